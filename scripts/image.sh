@@ -23,7 +23,7 @@ mariadb-11.8) suite=trixie binary=/usr/sbin/mariadbd packages=$mariadb ;;
 mysql-8.0 | mysql-8.4) suite=bookworm binary=/opt/mysql/bin/mysqld packages= ;;
 *) echo "image.sh: unknown server \"$server\"; use mysql-8.0, mysql-8.4, mariadb-10.11 or mariadb-11.8" >&2; exit 2 ;;
 esac
-version=$(sed -n 's/^const Version = "\(.*\)"$/\1/p' internal/version/version.go)
+version=$(sed -n 's/^const Version = "\(.*\)"$/\1/p' internal/base/version/version.go)
 tag=$version-$server
 epoch=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct 2>/dev/null || date +%s)}
 work=$(mktemp -d)

@@ -11,7 +11,7 @@ fail() {
   exit 1
 }
 
-built=$(sed -n 's/^const Version = "\(.*\)"$/\1/p' internal/version/version.go)
+built=$(sed -n 's/^const Version = "\(.*\)"$/\1/p' internal/base/version/version.go)
 [ "$built" = "$version" ] || fail "this commit builds $built, not $version; tag the commit that RELEASES names"
 notes=$(awk -v version="$version" '/^## / {selected = $2 == version; next} selected' CHANGELOG.md)
 [ -n "$notes" ] || fail "CHANGELOG.md has no section for $version; add one"

@@ -3,7 +3,7 @@
 #
 # Runs one tier of tests and ends with the line "N passed, N failed, N skipped".
 # An area is one of the names below or a package pattern such as ./internal/topo/...
-# Each test declares its tier with internal/testenv. "test.sh packages [AREA...]" only lists the
+# Each test declares its tier with internal/base/testenv. "test.sh packages [AREA...]" only lists the
 # packages of the areas, and "test.sh areas" their names. "test.sh status [AREA...]" summarizes the
 # recorded results of the full tier.
 #
@@ -22,20 +22,22 @@ declare -A areas=(
   [fault]="./test/fault"
   [chaos]="./test/chaos"
   [sim]="./test/sim/..."
-  [movement]="./test/e2e/advisor ./internal/move/... ./internal/ops/movement/... ./test/e2e/movement/...
+  [movement]="./test/e2e/advisor ./internal/move/... ./internal/ops/movement/... ./internal/changes/tailer
+    ./internal/ops/verify ./internal/ops/changefeed ./test/e2e/movement/...
     ./test/e2e/manyshards ./test/e2e/databases"
-  [import]="./internal/external ./test/e2e/imports"
+  [import]="./internal/move/external ./test/e2e/imports"
   [onlineddl]="./internal/move/shadow ./internal/ops/onlineddl ./test/e2e/onlineddl ./test/e2e/placement
     ./internal/ops/trash ./test/e2e/trash"
-  [backup]="./internal/backup/... ./internal/agent/backups ./internal/ops/backups ./test/e2e/backup"
-  [rehearsal]="./internal/rehearsal/... ./internal/gateway/mirror ./test/e2e/rehearsal"
-  [undo]="./internal/undo/... ./internal/agent/cascades ./test/e2e/undo"
-  [binlog]="./internal/mergedlog/... ./internal/ops/binlogs/... ./internal/gateway/binlogdump ./test/e2e/binlog"
-  [declared]="./internal/spec ./internal/provider/... ./test/sim/declared ./test/e2e/declared"
+  [backup]="./internal/backup/... ./internal/storage
+    ./internal/agent/backups ./internal/ops/backups ./test/e2e/backup"
+  [rehearsal]="./internal/insight/rehearsal/... ./internal/gateway/mirror ./test/e2e/rehearsal"
+  [undo]="./internal/changes/undo/... ./internal/agent/cascades ./test/e2e/undo"
+  [binlog]="./internal/changes/mergedlog/... ./internal/ops/binlogs/... ./internal/gateway/binlogdump ./test/e2e/binlog"
+  [declared]="./internal/deploy/spec ./internal/deploy/provider/... ./test/sim/declared ./test/e2e/declared"
   [matrix]="./test/e2e/matrix"
-  [console]="./internal/web ./test/e2e/console"
+  [console]="./internal/control/web ./test/e2e/console"
   [upgrade]="./test/e2e/upgrade ./test/e2e/deploy"
-  [control]="./internal/cli ./internal/control/... ./internal/devcluster/... ./internal/topo/...
+  [control]="./internal/cli ./internal/control/... ./internal/deploy/devcluster/... ./internal/topo/...
     ./internal/workflow/... ./test/e2e/slow ./test/harness/... ./internal/security/... ./test/e2e/tls"
 )
 
@@ -173,7 +175,7 @@ run_by_package() {
   run internal . "^./(test|examples)/|$pure" -p "$parallel" -race
   run pure "$pure" "$none" -p "$parallel"
   # The race detector distorts allocations, so tests that measure memory run again without it.
-  run memory '^./internal/(gateway/session|mergedlog/store|mysql/wire|orch)$' "$none" -run '^TestFootprint'
+  run memory '^./internal/(gateway/session|changes/mergedlog/store|mysql/wire|orch)$' "$none" -run '^TestFootprint'
   run clusters '^./(test|examples)/' "$exclusive" -p "$parallel"
   run exclusive "$exclusive" "$none" -p 1
   if $kubernetes; then

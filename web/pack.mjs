@@ -1,11 +1,11 @@
-// Compresses Vite's output into internal/web/dist and records a checksum of the sources, which
-// TestBuildIsCurrent in internal/web computes in the same way.
+// Compresses Vite's output into internal/control/web/dist and records a checksum of the sources, which
+// TestBuildIsCurrent in internal/control/web computes in the same way.
 import { createHash } from "node:crypto";
 import fs from "node:fs";
 import path from "node:path";
 import { gzipSync } from "node:zlib";
 
-const dist = "../internal/web/dist";
+const dist = "../internal/control/web/dist";
 const sha256 = (data) => createHash("sha256").update(data).digest("hex");
 const files = (dir) =>
   fs

@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 const deploymentInterval, addressTimeout = time.Second, 3 * time.Second

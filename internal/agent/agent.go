@@ -42,17 +42,17 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/request"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/audit"
-	"github.com/pelorusdb/pelorus/internal/move/tailer"
-	"github.com/pelorusdb/pelorus/internal/obs"
-	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/base/audit"
+	"github.com/pelorusdb/pelorus/internal/base/obs"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/base/version"
+	"github.com/pelorusdb/pelorus/internal/changes/tailer"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd"
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
-	"github.com/pelorusdb/pelorus/internal/version"
 )
 
 const (

@@ -17,7 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/undov1/undov1connect"
-	"github.com/pelorusdb/pelorus/internal/external"
+	"github.com/pelorusdb/pelorus/internal/move/external"
 	"github.com/pelorusdb/pelorus/internal/security/access"
 	"github.com/pelorusdb/pelorus/internal/support"
 )

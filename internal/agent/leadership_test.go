@@ -16,8 +16,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/mysql/fence"
-	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/leadership"
 	"github.com/pelorusdb/pelorus/test/harness/servers"

@@ -12,9 +12,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/statefile"
 	"github.com/pelorusdb/pelorus/internal/agent/txresolver"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
-	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
 )

@@ -21,11 +21,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/request"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/mergedlog/ddlnote"
+	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/redo"
-	"github.com/pelorusdb/pelorus/internal/routineddl"
+	"github.com/pelorusdb/pelorus/internal/schema/routineddl"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
 )

@@ -12,9 +12,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/suspend"
 	"github.com/pelorusdb/pelorus/internal/api/presence"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
-	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/base/version"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/version"
 )
 
 // processPollInterval is how often watchServer checks for the server process while none is running.

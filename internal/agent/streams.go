@@ -9,7 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/streamer"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/mergedlog/ddlnote"
+	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/userlocks"
-	"github.com/pelorusdb/pelorus/internal/obs"
-	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/base/obs"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 )
 
 // userLocksLoop clears the locks that users' stored code has left on a primary, until ctx is done.

@@ -18,8 +18,8 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/backup/storage"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/storage"
 )
 
 // Donor is the donor name with which a clone starts from the newest backup.

@@ -12,9 +12,9 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
-	"github.com/pelorusdb/pelorus/internal/backup/storage"
-	"github.com/pelorusdb/pelorus/internal/backup/storage/storagetest"
-	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
+	"github.com/pelorusdb/pelorus/internal/storage"
+	"github.com/pelorusdb/pelorus/internal/storage/storagetest"
 )
 
 // crashingStore fails the writes after a number of them.

@@ -11,8 +11,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
-	"github.com/pelorusdb/pelorus/internal/backup/storage"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/storage"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 

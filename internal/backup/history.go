@@ -10,8 +10,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/backup/cut"
-	"github.com/pelorusdb/pelorus/internal/backup/storage"
-	"github.com/pelorusdb/pelorus/internal/prose"
+	"github.com/pelorusdb/pelorus/internal/base/prose"
+	"github.com/pelorusdb/pelorus/internal/storage"
 )
 
 // This file reads the DDL around a restore point, for cut.WholeStatements.

@@ -3,8 +3,8 @@ package backup
 import (
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/changes/trash"
 	"github.com/pelorusdb/pelorus/internal/move"
-	"github.com/pelorusdb/pelorus/internal/trash"
 )
 
 // The trash removes the rows of a table before its DROP or TRUNCATE runs, so the archive has two

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/pelorusdb/pelorus/internal/trash"
+	"github.com/pelorusdb/pelorus/internal/changes/trash"
 )
 
 // keptLog is what a shard logs for DROP TABLE t with rows, and then for one without.

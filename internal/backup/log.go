@@ -12,9 +12,9 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
-	"github.com/pelorusdb/pelorus/internal/backup/storage"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/storage"
 )
 
 // segmentsPerDir bounds the listing that finds the end of a log.

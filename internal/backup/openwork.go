@@ -10,9 +10,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
-	"github.com/pelorusdb/pelorus/internal/backup/storage"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/storage"
 )
 
 // This file finds the workflows that were open at a restore point.

@@ -11,7 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
-	"github.com/pelorusdb/pelorus/internal/backup/storage"
+	"github.com/pelorusdb/pelorus/internal/storage"
 )
 
 // This file reads packs. A pack replaces consecutive entries of a run in the log's directory, so

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
+	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/prose"
 )
 
 const (

@@ -8,7 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
-	"github.com/pelorusdb/pelorus/internal/backup/storage"
+	"github.com/pelorusdb/pelorus/internal/storage"
 )
 
 // unsummarized is the number of newest backups, and of newest layouts, that are always read from

@@ -9,8 +9,8 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/activityv1"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/insight"
-	"github.com/pelorusdb/pelorus/internal/prose"
 )
 
 func (a *app) activityCommand() *cobra.Command {

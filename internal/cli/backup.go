@@ -21,9 +21,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/backup"
-	"github.com/pelorusdb/pelorus/internal/backup/storage"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/ops/backups"
+	"github.com/pelorusdb/pelorus/internal/storage"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 

@@ -16,10 +16,10 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/backup"
-	"github.com/pelorusdb/pelorus/internal/backup/storage"
-	"github.com/pelorusdb/pelorus/internal/devcluster"
+	"github.com/pelorusdb/pelorus/internal/base/progress"
+	"github.com/pelorusdb/pelorus/internal/deploy/devcluster"
 	"github.com/pelorusdb/pelorus/internal/ops/backups"
-	"github.com/pelorusdb/pelorus/internal/progress"
+	"github.com/pelorusdb/pelorus/internal/storage"
 )
 
 // restoreFlags select what a restore reads and where it ends.

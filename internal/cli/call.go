@@ -15,7 +15,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/request"
-	"github.com/pelorusdb/pelorus/internal/progress"
+	"github.com/pelorusdb/pelorus/internal/base/progress"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
 )
 

@@ -8,8 +8,8 @@ import (
 
 	"connectrpc.com/connect"
 
-	"github.com/pelorusdb/pelorus/internal/progress"
-	"github.com/pelorusdb/pelorus/internal/rowdata"
+	"github.com/pelorusdb/pelorus/internal/base/progress"
+	"github.com/pelorusdb/pelorus/internal/base/rowdata"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
 )
 

@@ -14,11 +14,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/hostv1"
 	"github.com/pelorusdb/pelorus/internal/api/specv1"
-	"github.com/pelorusdb/pelorus/internal/host"
-	"github.com/pelorusdb/pelorus/internal/ops/hosts"
-	"github.com/pelorusdb/pelorus/internal/progress"
-	"github.com/pelorusdb/pelorus/internal/prose"
-	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/base/progress"
+	"github.com/pelorusdb/pelorus/internal/base/prose"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/deploy/host"
+	"github.com/pelorusdb/pelorus/internal/deploy/hosts"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 )
 

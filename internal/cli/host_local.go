@@ -18,10 +18,10 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/hostv1"
-	"github.com/pelorusdb/pelorus/internal/host"
-	"github.com/pelorusdb/pelorus/internal/obs"
-	"github.com/pelorusdb/pelorus/internal/ops/hosts"
-	"github.com/pelorusdb/pelorus/internal/progress"
+	"github.com/pelorusdb/pelorus/internal/base/obs"
+	"github.com/pelorusdb/pelorus/internal/base/progress"
+	"github.com/pelorusdb/pelorus/internal/deploy/host"
+	"github.com/pelorusdb/pelorus/internal/deploy/hosts"
 	"github.com/pelorusdb/pelorus/internal/support"
 )
 

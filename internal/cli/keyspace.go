@@ -11,9 +11,9 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/control/doctor"
-	"github.com/pelorusdb/pelorus/internal/prose"
-	"github.com/pelorusdb/pelorus/internal/spec"
+	"github.com/pelorusdb/pelorus/internal/deploy/spec"
 )
 
 // durabilityAuto is displayed for a keyspace that has no explicit durability policy.

@@ -11,7 +11,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/orchv1"
-	"github.com/pelorusdb/pelorus/internal/prose"
+	"github.com/pelorusdb/pelorus/internal/base/prose"
 )
 
 // scopeFlags selects a keyspace or shard, as an alternative to a positional argument.

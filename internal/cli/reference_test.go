@@ -12,7 +12,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/pelorusdb/pelorus/internal/testenv/golden"
+	"github.com/pelorusdb/pelorus/internal/base/testenv/golden"
 )
 
 const referencePath = "../../docs/reference/cli.md"

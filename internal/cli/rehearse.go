@@ -15,12 +15,12 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/rehearsalv1"
+	"github.com/pelorusdb/pelorus/internal/base/prose"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/insight/rehearsal"
+	"github.com/pelorusdb/pelorus/internal/insight/rehearsal/querylog"
 	"github.com/pelorusdb/pelorus/internal/ops/rehearse"
-	"github.com/pelorusdb/pelorus/internal/prose"
-	"github.com/pelorusdb/pelorus/internal/rehearsal"
-	"github.com/pelorusdb/pelorus/internal/rehearsal/querylog"
-	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 const (

@@ -14,7 +14,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/pelorusdb/pelorus/internal/obs"
+	"github.com/pelorusdb/pelorus/internal/base/obs"
 	"github.com/pelorusdb/pelorus/internal/support"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd/embed"

@@ -18,8 +18,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
-	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 // runAsCLI is the environment variable that makes the test binary act as the pelorus binary.

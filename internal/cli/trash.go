@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
-	"github.com/pelorusdb/pelorus/internal/prose"
+	"github.com/pelorusdb/pelorus/internal/base/prose"
 )
 
 // maxShownTables limits the tables that a line about the trash names.

@@ -12,8 +12,8 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
-	"github.com/pelorusdb/pelorus/internal/ops/movement/verify"
-	"github.com/pelorusdb/pelorus/internal/prose"
+	"github.com/pelorusdb/pelorus/internal/base/prose"
+	"github.com/pelorusdb/pelorus/internal/ops/verify"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 

@@ -6,7 +6,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
-	"github.com/pelorusdb/pelorus/internal/version"
+	"github.com/pelorusdb/pelorus/internal/base/version"
 )
 
 func (a *app) versionCommand() *cobra.Command {

@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/base/version"
 	"github.com/pelorusdb/pelorus/internal/control"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
@@ -26,7 +27,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/security/access"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
-	"github.com/pelorusdb/pelorus/internal/version"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 
 	"connectrpc.com/connect"

@@ -13,9 +13,9 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/databases"
+	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/prose"
+	"github.com/pelorusdb/pelorus/internal/schema/databases"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
 	"github.com/pelorusdb/pelorus/internal/upgrade"

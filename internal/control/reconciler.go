@@ -15,9 +15,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/specv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/deploy/reconcile"
+	"github.com/pelorusdb/pelorus/internal/deploy/reconcile/loop"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
-	"github.com/pelorusdb/pelorus/internal/ops/reconcile"
-	"github.com/pelorusdb/pelorus/internal/ops/reconcile/loop"
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )

@@ -19,7 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/backup"
-	"github.com/pelorusdb/pelorus/internal/ops/reconcile/loop"
+	"github.com/pelorusdb/pelorus/internal/deploy/reconcile/loop"
 	"github.com/pelorusdb/pelorus/internal/orch/orchtest"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"

@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
-	"github.com/pelorusdb/pelorus/internal/audit"
+	"github.com/pelorusdb/pelorus/internal/base/audit"
 	"github.com/pelorusdb/pelorus/internal/control/doctor"
 	"github.com/pelorusdb/pelorus/internal/security/access"
 	"github.com/pelorusdb/pelorus/internal/security/certs"

@@ -11,13 +11,13 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/base/fact"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/base/version"
 	"github.com/pelorusdb/pelorus/internal/control/doctor"
-	"github.com/pelorusdb/pelorus/internal/fact"
-	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
 	"github.com/pelorusdb/pelorus/internal/upgrade"
-	"github.com/pelorusdb/pelorus/internal/version"
 )
 
 const (

@@ -13,11 +13,11 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/ddljournal"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/movetables"
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
+	"github.com/pelorusdb/pelorus/internal/schema/ddljournal"
+	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"

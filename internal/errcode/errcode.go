@@ -16,7 +16,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/pelorusdb/pelorus/internal/rowdata"
+	"github.com/pelorusdb/pelorus/internal/base/rowdata"
 )
 
 // Code identifies a Pelorus error. Valid codes are 1000 to 9999; zero means the error is not from

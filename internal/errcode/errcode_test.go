@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pelorusdb/pelorus/internal/testenv/golden"
+	"github.com/pelorusdb/pelorus/internal/base/testenv/golden"
 )
 
 var verb = regexp.MustCompile(`%[a-z]`)

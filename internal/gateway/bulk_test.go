@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 )
 
 // shardedBulk runs INSERT statements that are too large to parse into a single syntax tree. Each

@@ -3,7 +3,7 @@ package gateway
 import (
 	"testing"
 
-	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 )
 
 // TestWriteCompatibility compares upserts that become updates, staged timestamps, LOAD DATA and

@@ -7,10 +7,10 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
-	"github.com/pelorusdb/pelorus/internal/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/move/shadow"
 	"github.com/pelorusdb/pelorus/internal/mysql/capacity"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )

@@ -16,8 +16,8 @@ import (
 	_ "github.com/go-sql-driver/mysql"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/autoinc"
-	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
+	"github.com/pelorusdb/pelorus/internal/schema/autoinc"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"

@@ -20,19 +20,19 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/rehearsalv1/rehearsalv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/api/undov1/undov1connect"
+	"github.com/pelorusdb/pelorus/internal/changes/undo"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/clients"
 	"github.com/pelorusdb/pelorus/internal/gateway/plancache"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/session"
-	"github.com/pelorusdb/pelorus/internal/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/insight"
+	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/security/access"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/support"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/undo"
 )
 
 // maxRehearsalRequest is the limit of a request to a control node, which passes statements on.

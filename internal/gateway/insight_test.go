@@ -24,10 +24,10 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/gatewayv1"
 	"github.com/pelorusdb/pelorus/internal/api/gatewayv1/gatewayv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/insight"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 )

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 )
 
 // TestRemoteKeysInTools checks that tools see the foreign keys that gateways enforce as on a single

@@ -3,7 +3,7 @@ package gateway
 import (
 	"testing"
 
-	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 )
 
 // TestStatementsInSteps compares with one server the DDL and session statements that the gateway

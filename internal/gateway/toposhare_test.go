@@ -6,8 +6,8 @@ import (
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
-	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 // TestTopologyShare checks that a user's DDL is charged to that user, and to no other.

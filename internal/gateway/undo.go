@@ -12,14 +12,14 @@ import (
 	rpc "connectrpc.com/connect"
 
 	"github.com/pelorusdb/pelorus/internal/api/undov1"
+	"github.com/pelorusdb/pelorus/internal/changes/undo"
+	"github.com/pelorusdb/pelorus/internal/changes/undo/rowimage"
 	"github.com/pelorusdb/pelorus/internal/gateway/logins"
 	"github.com/pelorusdb/pelorus/internal/gateway/session"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/topo/users"
-	"github.com/pelorusdb/pelorus/internal/undo"
-	"github.com/pelorusdb/pelorus/internal/undo/rowimage"
 )
 
 const (

@@ -4,7 +4,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pelorusdb/pelorus/internal/api/activityv1"
-	"github.com/pelorusdb/pelorus/internal/audit"
+	"github.com/pelorusdb/pelorus/internal/base/audit"
 )
 
 // AuditEntries converts a process's audit entries for the API.

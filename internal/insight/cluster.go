@@ -27,11 +27,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/gatewayv1/gatewayv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/rehearsalv1/rehearsalv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/undov1/undov1connect"
+	"github.com/pelorusdb/pelorus/internal/changes/undo"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
-	"github.com/pelorusdb/pelorus/internal/undo"
 )
 
 const (

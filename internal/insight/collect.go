@@ -15,7 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/gatewayv1"
 	"github.com/pelorusdb/pelorus/internal/api/gatewayv1/gatewayv1connect"
-	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 

@@ -7,8 +7,8 @@ import (
 	"iter"
 	"strconv"
 
+	"github.com/pelorusdb/pelorus/internal/base/rowdata"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/rowdata"
 )
 
 // ConflictKey identifies a target row that received conflicting changes from several source

@@ -11,9 +11,9 @@ import (
 
 	orchv1 "github.com/pelorusdb/pelorus/internal/api/orchv1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	et "github.com/pelorusdb/pelorus/internal/orch/evidence/evidencetest"
-	"github.com/pelorusdb/pelorus/internal/testenv"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"

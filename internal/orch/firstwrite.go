@@ -13,7 +13,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/orchv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/obs"
+	"github.com/pelorusdb/pelorus/internal/base/obs"
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
 	"github.com/pelorusdb/pelorus/internal/orch/hooks"
 	"github.com/pelorusdb/pelorus/internal/orch/policy"

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	orchv1 "github.com/pelorusdb/pelorus/internal/api/orchv1"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/orch"
-	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
 )

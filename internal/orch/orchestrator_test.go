@@ -11,11 +11,11 @@ import (
 
 	orchv1 "github.com/pelorusdb/pelorus/internal/api/orchv1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
 	et "github.com/pelorusdb/pelorus/internal/orch/evidence/evidencetest"
 	"github.com/pelorusdb/pelorus/internal/orch/hooks"
-	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 
 	"github.com/prometheus/client_golang/prometheus"

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/fact"
+	"github.com/pelorusdb/pelorus/internal/base/fact"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
 	"github.com/pelorusdb/pelorus/internal/orch/decision"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"

@@ -13,8 +13,8 @@ import (
 
 	orchv1 "github.com/pelorusdb/pelorus/internal/api/orchv1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/base/obs"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/obs"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
 	"github.com/pelorusdb/pelorus/internal/orch/decision"
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"

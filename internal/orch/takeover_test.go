@@ -12,11 +12,11 @@ import (
 
 	orchv1 "github.com/pelorusdb/pelorus/internal/api/orchv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/orch"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
 	"github.com/pelorusdb/pelorus/internal/orch/hooks"
-	"github.com/pelorusdb/pelorus/internal/testenv"
 
 	"google.golang.org/protobuf/proto"
 )

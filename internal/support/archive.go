@@ -11,8 +11,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/prose"
-	"github.com/pelorusdb/pelorus/internal/version"
+	"github.com/pelorusdb/pelorus/internal/base/prose"
+	"github.com/pelorusdb/pelorus/internal/base/version"
 )
 
 const (

@@ -7,7 +7,7 @@ import (
 	"os"
 	"sync"
 
-	"github.com/pelorusdb/pelorus/internal/obs"
+	"github.com/pelorusdb/pelorus/internal/base/obs"
 )
 
 // MaxLogBytes is how much of one log a bundle can have.

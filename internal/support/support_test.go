@@ -19,7 +19,7 @@ import (
 	"google.golang.org/protobuf/types/known/anypb"
 
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
-	"github.com/pelorusdb/pelorus/internal/obs"
+	"github.com/pelorusdb/pelorus/internal/base/obs"
 )
 
 const stamp = "2026-01-02  3:04:05 7 "

@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/prose"
+	"github.com/pelorusdb/pelorus/internal/base/prose"
 )
 
 // MinLockTTL is the minimum TTL of a lock. etcd measures leases in whole seconds and must allow for

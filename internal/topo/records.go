@@ -11,7 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/prose"
+	"github.com/pelorusdb/pelorus/internal/base/prose"
 )
 
 var (

@@ -14,7 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 )
 
 // KeyspaceView is an immutable snapshot of a keyspace at one revision. It may be shared and must

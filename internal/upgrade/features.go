@@ -1,8 +1,8 @@
 package upgrade
 
 import (
+	"github.com/pelorusdb/pelorus/internal/base/fact"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/fact"
 )
 
 // Feature is a format, protocol or behavior that the previous release cannot handle.

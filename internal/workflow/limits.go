@@ -8,7 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
-	"github.com/pelorusdb/pelorus/internal/prose"
+	"github.com/pelorusdb/pelorus/internal/base/prose"
 )
 
 // Limits of a large record, which a workflow on many shards needs. See IsLarge.

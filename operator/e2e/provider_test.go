@@ -10,8 +10,8 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
 	"github.com/pelorusdb/pelorus/internal/api/specv1"
-	"github.com/pelorusdb/pelorus/internal/provider"
-	"github.com/pelorusdb/pelorus/internal/provider/providertest"
+	"github.com/pelorusdb/pelorus/internal/deploy/provider"
+	"github.com/pelorusdb/pelorus/internal/deploy/provider/providertest"
 	"github.com/pelorusdb/pelorus/operator/internal/manifest"
 	"github.com/pelorusdb/pelorus/operator/internal/secrets"
 	"github.com/pelorusdb/pelorus/operator/internal/tablets"

@@ -15,19 +15,22 @@ import (
 // layers lists the packages under internal/ by layer, lowest first. A package may import its own
 // layer and lower ones. Every package must be assigned to a layer here.
 var layers = [][]string{
-	{
-		"atomicfile", "audit", "fact", "filelock", "hostpause", "obs", "progress", "prose", "retry", "rowdata",
-		"testenv", "version",
-	},
+	{"base"},
 	{"mysql", "errcode", "upgrade"},
 	{"sql"},
-	{
-		"api", "security", "topo", "privilege", "redo", "autoinc", "workflow", "move", "backup", "insight", "support",
-		"databases", "ddljournal", "indexbuild", "indexddl", "gatewayfence", "spec", "undo", "trash", "external",
-		"rehearsal", "mergedlog", "marker", "routineddl",
-	},
-	{"gateway", "agent", "orch", "ops", "provider"},
-	{"control", "cli", "web", "devcluster", "host"},
+	{"api"},
+	{"redo", "security", "storage", "support"},
+	{"topo"},
+	{"workflow"},
+	{"changes"},
+	{"move"},
+	{"backup"},
+	{"schema"},
+	{"insight"},
+	{"gateway", "agent", "orch", "ops"},
+	{"deploy"},
+	{"control"},
+	{"cli"},
 }
 
 // roles must not import one another. They communicate through API messages and etcd.
@@ -35,7 +38,7 @@ var roles = []string{"internal/gateway", "internal/agent", "internal/orch", "int
 
 // pure packages have no goroutine, clock, network, disk or global randomness.
 var pure = []string{
-	"internal/errcode", "internal/fact", "internal/prose", "internal/rowdata", "internal/upgrade",
+	"internal/errcode", "internal/base/fact", "internal/base/prose", "internal/base/rowdata", "internal/upgrade",
 	"internal/mysql/errno", "internal/mysql/capacity",
 	"internal/mysql/value", "internal/mysql/gtid", "internal/mysql/flavor", "internal/mysql/binlog/event",
 	"internal/sql/parse", "internal/sql/vindex", "internal/sql/vschema", "internal/sql/plan",
@@ -46,33 +49,33 @@ var pure = []string{
 	"internal/sql/catalog", "internal/sql/shardkey", "internal/sql/exact", "internal/sql/planner",
 	"internal/sql/globalindex", "internal/sql/placement",
 	"internal/api/presence", "internal/topo/durability", "internal/topo/leadership", "internal/topo/acl",
-	"internal/privilege", "internal/redo", "internal/workflow", "internal/move", "internal/backup/cut",
+	"internal/security/privilege", "internal/redo", "internal/workflow", "internal/move", "internal/backup/cut",
 	"internal/gateway/rewrite", "internal/agent/lease", "internal/agent/suspend",
-	"internal/control/doctor", "internal/spec", "internal/ops/reconcile",
+	"internal/control/doctor", "internal/deploy/spec", "internal/deploy/reconcile",
 	"internal/orch/evidence", "internal/orch/analysis", "internal/orch/recovery", "internal/orch/decision",
-	"internal/orch/policy", "internal/undo", "internal/rehearsal/compare",
+	"internal/orch/policy", "internal/changes/undo", "internal/insight/rehearsal/compare",
 }
 
 // impureBelow lists packages below a pure one that are not pure themselves.
 var impureBelow = []string{
-	"internal/workflow/run", "internal/workflow/workflowtest", "internal/move/tailer", "internal/move/copier",
+	"internal/workflow/run", "internal/workflow/workflowtest", "internal/move/copier",
 	"internal/move/tabledef", "internal/move/chunk", "internal/move/keycheck",
 	"internal/move/applier", "internal/move/diff", "internal/move/blockers", "internal/move/shadow",
-	"internal/agent/lease/keeper", "internal/redo/newrows", "internal/redo/rowcheck", "internal/ops/reconcile/loop",
+	"internal/agent/lease/keeper", "internal/redo/newrows", "internal/redo/rowcheck", "internal/deploy/reconcile/loop",
 }
 
 // maxFileLines limits files. Functions have no limit: a long one that reads from top to bottom is
 // easier to follow than its fragments.
 const maxFileLines = 800
 
-// layerOf returns the layer of a project package. Layer 6 is cmd and the operator, and layer 7 is
-// tests and examples.
+// layerOf returns the layer of a project package. Above those of internal/ come cmd and the
+// operator, and then tests and examples.
 func layerOf(pkg string) (int, bool) {
 	if under(pkg, "cmd", "operator") {
-		return 6, true
+		return len(layers), true
 	}
 	if under(pkg, "test", "examples") {
-		return 7, true
+		return len(layers) + 1, true
 	}
 	rest, ok := strings.CutPrefix(pkg, "internal/")
 	if !ok {

@@ -23,10 +23,10 @@ import (
 	"github.com/go-sql-driver/mysql"
 
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
-	"github.com/pelorusdb/pelorus/internal/devcluster"
+	"github.com/pelorusdb/pelorus/internal/deploy/devcluster"
+	"github.com/pelorusdb/pelorus/internal/deploy/spec"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
-	"github.com/pelorusdb/pelorus/internal/spec"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/test/harness/orders"
 )

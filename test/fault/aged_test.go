@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/binlogs"
-	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/test/harness/lan"
 	"github.com/pelorusdb/pelorus/test/harness/site"
 )

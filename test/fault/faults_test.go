@@ -10,9 +10,9 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
 	"github.com/pelorusdb/pelorus/internal/orch/reparent"
-	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/test/harness/lan"
 	"github.com/pelorusdb/pelorus/test/harness/site"
 )

@@ -14,9 +14,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/devcluster"
-	"github.com/pelorusdb/pelorus/internal/devcluster/ports"
-	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/deploy/devcluster"
+	"github.com/pelorusdb/pelorus/internal/deploy/devcluster/ports"
 )
 
 // outageDuration returns how long control and etcd stay down. It exceeds two primary lease periods.

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/devcluster"
+	"github.com/pelorusdb/pelorus/internal/deploy/devcluster"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 )
 

@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/rehearsalv1"
-	"github.com/pelorusdb/pelorus/internal/rehearsal"
+	"github.com/pelorusdb/pelorus/internal/insight/rehearsal"
 )
 
 // RehearseReshard mirrors the clients' reads to the new shards of a reshard, and then cancels it.

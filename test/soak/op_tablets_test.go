@@ -3,7 +3,7 @@ package soak
 import (
 	"fmt"
 
-	"github.com/pelorusdb/pelorus/internal/devcluster"
+	"github.com/pelorusdb/pelorus/internal/deploy/devcluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
-	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 )
 
 // UndoDrop drops or truncates a table, and restores it from the trash.

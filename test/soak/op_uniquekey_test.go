@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
-	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 // AddUniqueKey adds a unique key while a transaction writes a duplicate on another shard. Either of

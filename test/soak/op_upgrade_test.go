@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/devcluster"
+	"github.com/pelorusdb/pelorus/internal/deploy/devcluster"
 	"github.com/pelorusdb/pelorus/test/harness/release"
 )
 

@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
-	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 	"github.com/pelorusdb/pelorus/test/sqlfuzz/ddlgen"
 	"github.com/pelorusdb/pelorus/test/sqlfuzz/script"

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 // testLostLocks lets another client write between a KILL and a crash. The replay must then make

@@ -8,13 +8,13 @@ import (
 	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
-	"github.com/pelorusdb/pelorus/internal/autoinc"
-	"github.com/pelorusdb/pelorus/internal/gatewayfence"
-	"github.com/pelorusdb/pelorus/internal/marker"
+	"github.com/pelorusdb/pelorus/internal/changes/marker"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/redo"
-	"github.com/pelorusdb/pelorus/internal/routineddl"
+	"github.com/pelorusdb/pelorus/internal/schema/autoinc"
+	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
+	"github.com/pelorusdb/pelorus/internal/schema/routineddl"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 )
 

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/backup"
-	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 )
 
 // compactInterval is the pause between two compactions. It is also the time that readers have to

@@ -8,8 +8,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/binlogs"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/backup"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
-	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 const (

@@ -18,13 +18,13 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/clone"
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
 	"github.com/pelorusdb/pelorus/internal/backup"
+	"github.com/pelorusdb/pelorus/internal/base/rowdata"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
-	"github.com/pelorusdb/pelorus/internal/rowdata"
 )
 
 const (

@@ -4,9 +4,9 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/pelorusdb/pelorus/internal/autoinc"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/schema/autoinc"
 )
 
 // createCounterObjects returns the statements that let gateways, agents and control nodes use

@@ -7,8 +7,8 @@ import (
 	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/api/undov1"
+	"github.com/pelorusdb/pelorus/internal/changes/undo/rowimage"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
-	"github.com/pelorusdb/pelorus/internal/undo/rowimage"
 )
 
 const (

@@ -8,7 +8,7 @@ import (
 	"os"
 	"slices"
 
-	"github.com/pelorusdb/pelorus/internal/undo/rowimage"
+	"github.com/pelorusdb/pelorus/internal/changes/undo/rowimage"
 )
 
 const (

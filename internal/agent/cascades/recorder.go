@@ -8,14 +8,14 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/changev1"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/changes/tailer"
+	"github.com/pelorusdb/pelorus/internal/changes/undo/rowimage"
 	"github.com/pelorusdb/pelorus/internal/move/cdc"
-	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
-	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
-	"github.com/pelorusdb/pelorus/internal/undo/rowimage"
 )
 
 const (

@@ -6,14 +6,14 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/pelorusdb/pelorus/internal/changes/tailer"
+	"github.com/pelorusdb/pelorus/internal/changes/undo/rowimage"
 	"github.com/pelorusdb/pelorus/internal/move"
-	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/dump"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/undo/rowimage"
 )
 
 // Rolling back to a savepoint releases the metadata locks taken since, and keeps the snapshot.

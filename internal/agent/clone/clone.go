@@ -31,7 +31,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/errorv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
-	"github.com/pelorusdb/pelorus/internal/atomicfile"
+	"github.com/pelorusdb/pelorus/internal/base/atomicfile"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 

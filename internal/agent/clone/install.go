@@ -7,7 +7,7 @@ import (
 	"os"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/atomicfile"
+	"github.com/pelorusdb/pelorus/internal/base/atomicfile"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 
 	"golang.org/x/sys/unix"

@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
-	"github.com/pelorusdb/pelorus/internal/atomicfile"
+	"github.com/pelorusdb/pelorus/internal/base/atomicfile"
 )
 
 // minFreeBytes is the free space below which a full disk may be why a server exits. A start can

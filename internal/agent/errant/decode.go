@@ -15,8 +15,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
-	"github.com/pelorusdb/pelorus/internal/prose"
 )
 
 const (

@@ -19,7 +19,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
-	"github.com/pelorusdb/pelorus/internal/atomicfile"
+	"github.com/pelorusdb/pelorus/internal/base/atomicfile"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 )

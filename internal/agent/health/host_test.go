@@ -8,8 +8,8 @@ import (
 	"time"
 
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
-	"github.com/pelorusdb/pelorus/internal/hostpause"
-	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/internal/base/hostpause"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 )
 
 // hostStatus returns a status filled in by the monitor.

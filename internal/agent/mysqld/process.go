@@ -16,7 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/pelorusdb/pelorus/internal/progress"
+	"github.com/pelorusdb/pelorus/internal/base/progress"
 )
 
 // Process identifies an operating system process. The start time distinguishes it from a later

@@ -10,8 +10,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/progress"
-	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/base/progress"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 )
 
 const (

@@ -11,7 +11,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/pelorusdb/pelorus/internal/atomicfile"
+	"github.com/pelorusdb/pelorus/internal/base/atomicfile"
 )
 
 // Renumber picks one of randomIDCount IDs starting at minRandomID. The range is above the UIDs that

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/timezones"
-	"github.com/pelorusdb/pelorus/internal/filelock"
+	"github.com/pelorusdb/pelorus/internal/base/filelock"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 )
 

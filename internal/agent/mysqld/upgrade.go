@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/atomicfile"
+	"github.com/pelorusdb/pelorus/internal/base/atomicfile"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 )
 

@@ -14,11 +14,11 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
-	"github.com/pelorusdb/pelorus/internal/mergedlog/ddlnote"
+	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/routineddl"
+	"github.com/pelorusdb/pelorus/internal/schema/routineddl"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 )
 

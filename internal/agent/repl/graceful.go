@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/mysql/fence"
-	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 const (

@@ -4,7 +4,7 @@ import (
 	"context"
 	"testing"
 
-	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 )
 
 // TestDemoteAlwaysDisconnectsClients verifies that clients are disconnected even if the caller

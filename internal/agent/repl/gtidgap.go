@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
-	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 // gapApplyTimeout is how long the applier gets, after the receiver stops, to apply everything

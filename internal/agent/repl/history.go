@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
-	"github.com/pelorusdb/pelorus/internal/fact"
+	"github.com/pelorusdb/pelorus/internal/base/fact"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
-	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 // checkExecuted calls checkHistory with the server's executed position.

@@ -6,8 +6,8 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
-	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 const (

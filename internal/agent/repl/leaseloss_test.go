@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 // TestSemiSyncResumesAfterLeaseLoss verifies that a primary that regains its lease gets ACKs again,

@@ -11,12 +11,12 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
-	"github.com/pelorusdb/pelorus/internal/marker"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/changes/marker"
 	"github.com/pelorusdb/pelorus/internal/mysql/fence"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 const (

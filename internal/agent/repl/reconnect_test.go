@@ -10,8 +10,8 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
-	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 
 	"google.golang.org/protobuf/proto"

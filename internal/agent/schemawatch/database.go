@@ -3,7 +3,7 @@ package schemawatch
 import (
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/shardschema"
 )
 

@@ -13,7 +13,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/binlogs"
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
-	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/shardschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"

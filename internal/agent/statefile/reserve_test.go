@@ -4,7 +4,7 @@ import (
 	"os"
 	"testing"
 
-	"github.com/pelorusdb/pelorus/internal/atomicfile"
+	"github.com/pelorusdb/pelorus/internal/base/atomicfile"
 )
 
 // TestFullDisk verifies that one state after another is persisted while no file can grow.

@@ -17,8 +17,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/atomicfile"
-	"github.com/pelorusdb/pelorus/internal/filelock"
+	"github.com/pelorusdb/pelorus/internal/base/atomicfile"
+	"github.com/pelorusdb/pelorus/internal/base/filelock"
 )
 
 // State is the agent's persistent state. A demotion, a stopped receiver and a revocation each apply

@@ -11,10 +11,10 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/shadow"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 const (

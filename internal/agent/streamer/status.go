@@ -11,9 +11,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/base/rowdata"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/copier"
-	"github.com/pelorusdb/pelorus/internal/rowdata"
 )
 
 // rateWindow is the period over which the copy rate is measured. The first estimate is available

@@ -5,9 +5,9 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/base/rowdata"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/move/copier"
-	"github.com/pelorusdb/pelorus/internal/rowdata"
-	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 // The first chunks of a copy are tiny, so their rate does not predict the remaining time.

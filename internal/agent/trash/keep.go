@@ -11,6 +11,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/objects"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/changes/trash"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
@@ -18,7 +19,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
-	"github.com/pelorusdb/pelorus/internal/trash"
 )
 
 // errNeedsRename is the refusal of a request that allows only copies.

@@ -9,9 +9,9 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 const (

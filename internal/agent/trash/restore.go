@@ -13,12 +13,12 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/objects"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/changes/trash"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
-	"github.com/pelorusdb/pelorus/internal/trash"
 )
 
 // RestoreTables implements the API.

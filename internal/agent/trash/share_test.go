@@ -10,7 +10,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 )
 
 func recordOf(user, database string, at time.Time, bytes uint64) *tabletv1.TrashRecord {

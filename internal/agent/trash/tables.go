@@ -10,6 +10,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/objects"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/changes/trash"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
@@ -18,7 +19,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
-	"github.com/pelorusdb/pelorus/internal/trash"
 )
 
 // This file moves one table. RENAME TABLE refuses to take triggers into another database, and the

@@ -7,11 +7,11 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/redo"
-	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 // errUndecided means that the coordinator's transaction is in the middle of its commit.

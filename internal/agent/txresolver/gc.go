@@ -9,8 +9,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/redo"
-	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 // gcBatchSize limits the decisions examined in one pass.

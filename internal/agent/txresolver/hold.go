@@ -9,11 +9,11 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/redo"
-	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 // A transaction that waits in the hold step has survived its gateway, with its rows and locks. The

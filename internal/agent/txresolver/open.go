@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
-	"github.com/pelorusdb/pelorus/internal/prose"
+	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/redo"
 )
 

@@ -4,9 +4,9 @@ import (
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/agent/bootstrap"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/redo"
-	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
-	"github.com/pelorusdb/pelorus/internal/fact"
+	"github.com/pelorusdb/pelorus/internal/base/fact"
 	"github.com/pelorusdb/pelorus/internal/move/blockers"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 )

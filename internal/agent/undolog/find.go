@@ -9,14 +9,14 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pelorusdb/pelorus/internal/api/undov1"
-	"github.com/pelorusdb/pelorus/internal/marker"
+	"github.com/pelorusdb/pelorus/internal/changes/marker"
+	"github.com/pelorusdb/pelorus/internal/changes/tailer"
+	"github.com/pelorusdb/pelorus/internal/changes/undo"
+	"github.com/pelorusdb/pelorus/internal/changes/undo/label"
 	"github.com/pelorusdb/pelorus/internal/move"
-	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/redo"
-	"github.com/pelorusdb/pelorus/internal/undo"
-	"github.com/pelorusdb/pelorus/internal/undo/label"
 )
 
 // noteBytes estimates the memory of a note.

@@ -7,7 +7,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pelorusdb/pelorus/internal/api/undov1"
-	"github.com/pelorusdb/pelorus/internal/move/tailer"
+	"github.com/pelorusdb/pelorus/internal/changes/tailer"
 )
 
 func TestOnlyClientsAreFound(t *testing.T) {

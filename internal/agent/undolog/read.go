@@ -10,12 +10,12 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/cascades"
 	"github.com/pelorusdb/pelorus/internal/api/changev1"
 	"github.com/pelorusdb/pelorus/internal/api/undov1"
+	"github.com/pelorusdb/pelorus/internal/changes/tailer"
+	"github.com/pelorusdb/pelorus/internal/changes/undo/rowimage"
 	"github.com/pelorusdb/pelorus/internal/move/cdc"
-	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/dump"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
-	"github.com/pelorusdb/pelorus/internal/undo/rowimage"
 )
 
 // pairBytes estimates the memory of a pair without its images.

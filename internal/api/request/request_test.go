@@ -9,8 +9,8 @@ import (
 
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
-	"github.com/pelorusdb/pelorus/internal/retry"
-	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 )
 
 func FuzzRead(f *testing.F) {

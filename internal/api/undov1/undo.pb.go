@@ -1219,7 +1219,7 @@ func (x *Images) GetNet() bool {
 	return false
 }
 
-// ImagePair holds a row in the encoding of internal/undo/rowimage. An absent row is empty.
+// ImagePair holds a row in the encoding of internal/changes/undo/rowimage. An absent row is empty.
 type ImagePair struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Before []byte                 `protobuf:"bytes,1,opt,name=before" json:"before,omitempty"`
@@ -1424,7 +1424,7 @@ func (x *RunStatementRequest) GetSql() []byte {
 
 type RunStatementResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// rows has the result in the encoding of internal/undo/rowimage.
+	// rows has the result in the encoding of internal/changes/undo/rowimage.
 	Rows     [][]byte `protobuf:"bytes,1,rep,name=rows" json:"rows,omitempty"`
 	Warnings *uint32  `protobuf:"varint,2,opt,name=warnings" json:"warnings,omitempty"`
 	// error_number and error_message are the statement's SQL error, if it has failed.

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pelorusdb/pelorus/internal/prose"
+	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 

@@ -5,8 +5,8 @@ import (
 	"net/netip"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/mysql/capacity"
-	"github.com/pelorusdb/pelorus/internal/prose"
 )
 
 // CheckDeployment reports gateways and tablets that are set up wrongly or incompletely.

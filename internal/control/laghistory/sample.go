@@ -4,9 +4,9 @@ import (
 	"context"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
-	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 // Sample adds the lag of all replicas in the fleet at every Interval, until ctx is done.

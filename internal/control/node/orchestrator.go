@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/orchv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/base/version"
 	"github.com/pelorusdb/pelorus/internal/mysql/fence"
 	"github.com/pelorusdb/pelorus/internal/ops/advisor"
 	"github.com/pelorusdb/pelorus/internal/ops/backups"
@@ -25,9 +26,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement/movedatabase"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/movetables"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/reshard"
-	"github.com/pelorusdb/pelorus/internal/ops/movement/verify"
 	"github.com/pelorusdb/pelorus/internal/ops/onlineddl"
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
+	"github.com/pelorusdb/pelorus/internal/ops/verify"
 	"github.com/pelorusdb/pelorus/internal/orch"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/hooks"
@@ -38,7 +39,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
-	"github.com/pelorusdb/pelorus/internal/version"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 

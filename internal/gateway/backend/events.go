@@ -7,7 +7,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/privilege"
+	"github.com/pelorusdb/pelorus/internal/security/privilege"
 )
 
 // EventHasDynamicSQL reports whether a scheduled event has dynamic SQL on any shard. It asks the

@@ -11,7 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
-	"github.com/pelorusdb/pelorus/internal/indexddl"
+	"github.com/pelorusdb/pelorus/internal/schema/indexddl"
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 )
 

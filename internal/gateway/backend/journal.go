@@ -4,9 +4,9 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/pelorusdb/pelorus/internal/ddljournal"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/schema/ddljournal"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 

@@ -4,14 +4,14 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/stamp"
+	"github.com/pelorusdb/pelorus/internal/changes/undo/label"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
-	"github.com/pelorusdb/pelorus/internal/mergedlog/stamp"
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
-	"github.com/pelorusdb/pelorus/internal/undo/label"
 )
 
 // This file adds to a shard's binlog what only the gateway knows: the user, for an undo, and the

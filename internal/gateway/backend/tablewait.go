@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 )
 
 // A read view keeps the metadata locks of its queries until it ends. If one view waits behind an

@@ -13,9 +13,9 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/binlogv1"
 	"github.com/pelorusdb/pelorus/internal/api/binlogv1/binlogv1connect"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/changes/mergedlog"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/mergedlog"
-	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/topo"

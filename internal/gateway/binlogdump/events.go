@@ -7,7 +7,7 @@ import (
 	"math"
 	"slices"
 
-	"github.com/pelorusdb/pelorus/internal/mergedlog"
+	"github.com/pelorusdb/pelorus/internal/changes/mergedlog"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )

@@ -10,8 +10,8 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/pelorusdb/pelorus/internal/api/binlogv1"
+	"github.com/pelorusdb/pelorus/internal/changes/mergedlog"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/mergedlog"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"

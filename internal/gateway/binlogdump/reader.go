@@ -12,11 +12,11 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/binlogv1"
 	"github.com/pelorusdb/pelorus/internal/api/binlogv1/binlogv1connect"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/changes/mergedlog"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/mergedlog"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
-	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 const (

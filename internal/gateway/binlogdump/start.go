@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/api/binlogv1"
-	"github.com/pelorusdb/pelorus/internal/mergedlog"
+	"github.com/pelorusdb/pelorus/internal/changes/mergedlog"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 )
 

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"strconv"
 
-	"github.com/pelorusdb/pelorus/internal/mergedlog"
+	"github.com/pelorusdb/pelorus/internal/changes/mergedlog"
 )
 
 // Kind is the type of a system variable.

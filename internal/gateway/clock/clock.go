@@ -12,7 +12,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 )
 
 const (

@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/retry"
-	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 )
 
 // roundTrip is the shortest one in these tests.

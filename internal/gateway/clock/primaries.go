@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/stamp"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
-	"github.com/pelorusdb/pelorus/internal/mergedlog/stamp"
 )
 
 // maxServers is how many primaries are tried in turn.

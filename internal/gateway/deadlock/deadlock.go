@@ -22,8 +22,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
-	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 const (

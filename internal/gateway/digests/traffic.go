@@ -7,8 +7,8 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/gatewayv1"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/insight"
-	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 const (

@@ -4,9 +4,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/catalogtest"
-	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 func TestReadableSince(t *testing.T) {

@@ -7,9 +7,9 @@ import (
 	"slices"
 	"strconv"
 
+	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/stamp"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
-	"github.com/pelorusdb/pelorus/internal/mergedlog/stamp"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"

@@ -9,11 +9,11 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/pelorusdb/pelorus/internal/autoinc"
 	"github.com/pelorusdb/pelorus/internal/gateway/dml"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/gather"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/schema/autoinc"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"

@@ -8,8 +8,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/pelorusdb/pelorus/internal/base/rowdata"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
-	"github.com/pelorusdb/pelorus/internal/rowdata"
 )
 
 // lookups checks the sequence and lookup vindexes of table customer.

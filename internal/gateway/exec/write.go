@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/pelorusdb/pelorus/internal/mergedlog/stamp"
+	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/stamp"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )

@@ -8,7 +8,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/rehearsalv1"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
-	"github.com/pelorusdb/pelorus/internal/rehearsal"
+	"github.com/pelorusdb/pelorus/internal/insight/rehearsal"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 

@@ -8,11 +8,11 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/rehearsalv1"
+	"github.com/pelorusdb/pelorus/internal/base/prose"
+	"github.com/pelorusdb/pelorus/internal/base/rowdata"
 	"github.com/pelorusdb/pelorus/internal/gateway/session"
 	"github.com/pelorusdb/pelorus/internal/insight"
-	"github.com/pelorusdb/pelorus/internal/prose"
-	"github.com/pelorusdb/pelorus/internal/rehearsal/compare"
-	"github.com/pelorusdb/pelorus/internal/rowdata"
+	"github.com/pelorusdb/pelorus/internal/insight/rehearsal/compare"
 )
 
 const (

@@ -8,10 +8,10 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
-	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 // redefining is a gateway whose snapshot has a redefinition of shop.t.

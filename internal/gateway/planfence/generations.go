@@ -7,7 +7,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
-	"github.com/pelorusdb/pelorus/internal/gatewayfence"
+	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 )

@@ -7,16 +7,16 @@ import (
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/api/busv1"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
-	"github.com/pelorusdb/pelorus/internal/gatewayfence"
+	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/catalogtest"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
-	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 // snapshots returns a gateway's view before and after shop.t has got an index table.

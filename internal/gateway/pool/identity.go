@@ -7,7 +7,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
-	"github.com/pelorusdb/pelorus/internal/privilege"
+	"github.com/pelorusdb/pelorus/internal/security/privilege"
 	sqlgrant "github.com/pelorusdb/pelorus/internal/sql/grant"
 )
 

@@ -5,10 +5,10 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/mysql/capacity"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
-	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 // ExecOverflow runs one autocommit statement on an overflow connection. It is for callers that

@@ -11,8 +11,8 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/binlogv1"
 	"github.com/pelorusdb/pelorus/internal/api/busv1"
-	"github.com/pelorusdb/pelorus/internal/retry"
-	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 )
 
 // fakeCluster is a Session whose log grows as a test says.

@@ -6,8 +6,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
-	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 const (

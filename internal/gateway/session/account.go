@@ -7,7 +7,7 @@ import (
 	"os"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/audit"
+	"github.com/pelorusdb/pelorus/internal/base/audit"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/logins"
 	"github.com/pelorusdb/pelorus/internal/gateway/variables"

@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/binlogv1"
+	"github.com/pelorusdb/pelorus/internal/changes/mergedlog"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/binlogdump"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
-	"github.com/pelorusdb/pelorus/internal/mergedlog"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"

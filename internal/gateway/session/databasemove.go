@@ -4,9 +4,9 @@ import (
 	"cmp"
 	"context"
 
-	"github.com/pelorusdb/pelorus/internal/databases"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/schema/databases"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )

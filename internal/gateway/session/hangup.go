@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 )
 
 // hangUpInterval is the time between checks of the client's socket during a multi-shard read.

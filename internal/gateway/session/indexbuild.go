@@ -1,7 +1,7 @@
 package session
 
 import (
-	"github.com/pelorusdb/pelorus/internal/indexbuild"
+	"github.com/pelorusdb/pelorus/internal/schema/indexbuild"
 )
 
 // awaitIndexBuild has a control node build the global indexes that some tables lack, after DDL of

@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
-	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 // TestCostlyPlanningWaitsForItsUser checks that only a costly statement needs its user's turn, and

@@ -5,7 +5,7 @@ import (
 	"cmp"
 	"errors"
 
-	"github.com/pelorusdb/pelorus/internal/audit"
+	"github.com/pelorusdb/pelorus/internal/base/audit"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/digests"

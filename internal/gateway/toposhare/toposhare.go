@@ -13,8 +13,8 @@ import (
 	"github.com/dustin/go-humanize"
 	"golang.org/x/time/rate"
 
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 const (

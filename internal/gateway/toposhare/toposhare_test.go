@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 // TestWritesAreBounded has many sessions of one user write as fast as they can for an hour.

@@ -24,11 +24,11 @@ import (
 	"go.opentelemetry.io/otel/trace"
 	"golang.org/x/time/rate"
 
+	"github.com/pelorusdb/pelorus/internal/base/version"
 	"github.com/pelorusdb/pelorus/internal/gateway/digests"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/insight"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
-	"github.com/pelorusdb/pelorus/internal/version"
 )
 
 const (

@@ -7,11 +7,11 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/clientcharset"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
-	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 

@@ -5,9 +5,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/redo/footprint"
-	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 // TestHistoryHasEverySuspect runs a model of one server, whose participants get their receipts'

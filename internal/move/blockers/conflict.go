@@ -9,8 +9,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
-	"github.com/pelorusdb/pelorus/internal/prose"
 )
 
 // Search finds the sessions for which a server's replication appliers wait.

@@ -7,16 +7,16 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/api/changev1"
-	"github.com/pelorusdb/pelorus/internal/marker"
-	"github.com/pelorusdb/pelorus/internal/mergedlog"
-	"github.com/pelorusdb/pelorus/internal/mergedlog/ddlnote"
-	"github.com/pelorusdb/pelorus/internal/mergedlog/stamp"
-	"github.com/pelorusdb/pelorus/internal/move/tailer"
+	"github.com/pelorusdb/pelorus/internal/changes/marker"
+	"github.com/pelorusdb/pelorus/internal/changes/mergedlog"
+	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/ddlnote"
+	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/stamp"
+	"github.com/pelorusdb/pelorus/internal/changes/tailer"
+	"github.com/pelorusdb/pelorus/internal/changes/trash"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/redo"
-	"github.com/pelorusdb/pelorus/internal/trash"
 )
 
 // This file serves a request with as_logged. It copies events without decoding their rows.

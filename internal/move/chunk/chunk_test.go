@@ -13,12 +13,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/chunk"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
-	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 // newTable returns a table whose primary key has the columns k0, k1 and so on, of the given types.

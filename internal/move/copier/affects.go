@@ -1,8 +1,8 @@
 package copier
 
 import (
+	"github.com/pelorusdb/pelorus/internal/changes/tailer"
 	"github.com/pelorusdb/pelorus/internal/move"
-	"github.com/pelorusdb/pelorus/internal/move/tailer"
 )
 
 // Affects reports whether a statement from the binlog may change a table's definition, or its rows

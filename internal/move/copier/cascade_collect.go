@@ -6,9 +6,9 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/pelorusdb/pelorus/internal/changes/tailer"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
-	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
 

@@ -6,8 +6,8 @@ import (
 	"errors"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/changes/tailer"
 	"github.com/pelorusdb/pelorus/internal/move/chunk"
-	"github.com/pelorusdb/pelorus/internal/move/tailer"
 )
 
 const (

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/pelorusdb/pelorus/internal/move/tailer"
+	"github.com/pelorusdb/pelorus/internal/changes/tailer"
 )
 
 func TestDatabasesOf(t *testing.T) {

@@ -4,9 +4,9 @@ import (
 	"errors"
 	"testing"
 
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/move/copier"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
-	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 

@@ -4,8 +4,8 @@ import (
 	"errors"
 	"testing"
 
+	"github.com/pelorusdb/pelorus/internal/changes/tailer"
 	"github.com/pelorusdb/pelorus/internal/move"
-	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
 

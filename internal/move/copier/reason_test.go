@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pelorusdb/pelorus/internal/move/tailer"
+	"github.com/pelorusdb/pelorus/internal/changes/tailer"
 )
 
 func TestStatementReasonHidesRows(t *testing.T) {

@@ -6,9 +6,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 // Between two passes, up to maxWatchedRows rows are read every watchInterval for at most

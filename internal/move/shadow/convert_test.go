@@ -5,8 +5,8 @@ import (
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 

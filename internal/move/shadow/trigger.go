@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/pelorusdb/pelorus/internal/mergedlog/ddlnote"
+	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/blockers"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"

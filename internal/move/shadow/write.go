@@ -5,12 +5,12 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/pelorusdb/pelorus/internal/base/rowdata"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
-	"github.com/pelorusdb/pelorus/internal/rowdata"
 )
 
 // isDataError reports whether a server rejected the values of a row.

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 )
 
 // simulate runs a copy against a workload with the given loaded and baseline rates. It returns the

@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
-	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 // DialReserved is like Dial for a caller that may use a server's last connections. Gateways leave

@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"maps"
 
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
-	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 // SchedulerProcedure is a stored procedure on MariaDB that sets event_scheduler to its boolean

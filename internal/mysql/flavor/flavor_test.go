@@ -8,9 +8,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/base/fact"
+	"github.com/pelorusdb/pelorus/internal/base/testenv/golden"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/fact"
-	"github.com/pelorusdb/pelorus/internal/testenv/golden"
 )
 
 // versions lists the greeting versions of the servers that have a golden file.

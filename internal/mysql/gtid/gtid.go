@@ -9,8 +9,8 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/pelorusdb/pelorus/internal/fact"
-	"github.com/pelorusdb/pelorus/internal/prose"
+	"github.com/pelorusdb/pelorus/internal/base/fact"
+	"github.com/pelorusdb/pelorus/internal/base/prose"
 )
 
 // Flavor identifies the GTID implementation. The zero value is NoFlavor.

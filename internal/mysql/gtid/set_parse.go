@@ -3,7 +3,7 @@ package gtid
 import (
 	"fmt"
 
-	"github.com/pelorusdb/pelorus/internal/prose"
+	"github.com/pelorusdb/pelorus/internal/base/prose"
 )
 
 // ParseSet parses a MySQL GTID set as leniently as the server does. It accepts UUIDs with or

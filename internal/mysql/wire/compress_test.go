@@ -7,7 +7,7 @@ import (
 	"net"
 	"testing"
 
-	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 )
 
 // framed returns a pair of connections that use the compressed protocol.

@@ -7,7 +7,7 @@ import (
 	"testing/synctest"
 
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
-	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 )
 
 func TestParallelShards(t *testing.T) {

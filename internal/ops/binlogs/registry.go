@@ -11,8 +11,8 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/binlogv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/mergedlog/store"
-	"github.com/pelorusdb/pelorus/internal/obs"
+	"github.com/pelorusdb/pelorus/internal/base/obs"
+	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/store"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 

@@ -12,9 +12,9 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/pelorusdb/pelorus/internal/api/binlogv1"
+	"github.com/pelorusdb/pelorus/internal/changes/mergedlog"
+	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/store"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/mergedlog"
-	"github.com/pelorusdb/pelorus/internal/mergedlog/store"
 	"github.com/pelorusdb/pelorus/internal/ops/binlogs/merge"
 )
 

@@ -16,9 +16,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/orchv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/changes/mergedlog"
+	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/store"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/mergedlog"
-	"github.com/pelorusdb/pelorus/internal/mergedlog/store"
 	"github.com/pelorusdb/pelorus/internal/ops/binlogs/merge"
 )
 

@@ -15,12 +15,12 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/busv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/backup/storage"
-	"github.com/pelorusdb/pelorus/internal/mergedlog/store"
+	"github.com/pelorusdb/pelorus/internal/base/obs"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/store"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
-	"github.com/pelorusdb/pelorus/internal/obs"
 	"github.com/pelorusdb/pelorus/internal/ops/binlogs/merge"
-	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/storage"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 )

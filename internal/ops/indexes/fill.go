@@ -14,12 +14,12 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
-	"github.com/pelorusdb/pelorus/internal/indexbuild"
+	"github.com/pelorusdb/pelorus/internal/base/prose"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/throttle"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
-	"github.com/pelorusdb/pelorus/internal/prose"
-	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/schema/indexbuild"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )

@@ -9,7 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
-	"github.com/pelorusdb/pelorus/internal/indexbuild"
+	"github.com/pelorusdb/pelorus/internal/schema/indexbuild"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 	"github.com/pelorusdb/pelorus/internal/workflow"

@@ -6,10 +6,10 @@ import (
 	"testing"
 
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
+	"github.com/pelorusdb/pelorus/internal/changes/tailer"
 	"github.com/pelorusdb/pelorus/internal/move"
-	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 
 	"google.golang.org/protobuf/proto"

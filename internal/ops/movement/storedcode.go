@@ -10,7 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
-	"github.com/pelorusdb/pelorus/internal/routineddl"
+	"github.com/pelorusdb/pelorus/internal/schema/routineddl"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )

@@ -6,9 +6,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/indexbuild"
+	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/ops/indexes"
-	"github.com/pelorusdb/pelorus/internal/prose"
+	"github.com/pelorusdb/pelorus/internal/schema/indexbuild"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 

@@ -13,9 +13,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/rehearsalv1"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/insight"
-	"github.com/pelorusdb/pelorus/internal/rehearsal"
-	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/insight/rehearsal"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 

@@ -4,9 +4,9 @@ import (
 	"context"
 	"errors"
 
-	"github.com/pelorusdb/pelorus/internal/autoinc"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/indexddl"
+	"github.com/pelorusdb/pelorus/internal/schema/autoinc"
+	"github.com/pelorusdb/pelorus/internal/schema/indexddl"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"

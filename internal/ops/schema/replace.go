@@ -5,7 +5,7 @@ import (
 	"context"
 	"slices"
 
-	"github.com/pelorusdb/pelorus/internal/indexddl"
+	"github.com/pelorusdb/pelorus/internal/schema/indexddl"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"

@@ -13,9 +13,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/ddljournal"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/gatewayfence"
+	"github.com/pelorusdb/pelorus/internal/schema/ddljournal"
+	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )

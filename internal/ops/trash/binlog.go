@@ -12,8 +12,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/ddlnote"
+	"github.com/pelorusdb/pelorus/internal/changes/trash"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/move/chunk"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
@@ -26,7 +27,6 @@ import (
 	tableplacement "github.com/pelorusdb/pelorus/internal/sql/placement"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/trash"
 )
 
 // A restore brings rows back with RENAME TABLE, which a consumer of a merged binlog cannot follow.

@@ -11,11 +11,11 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/busv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/changes/trash"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
-	"github.com/pelorusdb/pelorus/internal/trash"
 )
 
 // Handlers returns the handlers for the requests of DDL statements. A gateway can thereby empty

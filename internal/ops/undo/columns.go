@@ -8,8 +8,8 @@ import (
 	"strconv"
 
 	"github.com/pelorusdb/pelorus/internal/api/changev1"
+	"github.com/pelorusdb/pelorus/internal/changes/undo/rowimage"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/undo/rowimage"
 )
 
 // This file compares the values of a column whose type may have changed since the transaction.

@@ -5,10 +5,10 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/changes/undo"
+	"github.com/pelorusdb/pelorus/internal/changes/undo/rowimage"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/undo"
-	"github.com/pelorusdb/pelorus/internal/undo/rowimage"
 )
 
 // An undo writes with foreign_key_checks off. Otherwise the order of its rows would matter, and

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pelorusdb/pelorus/internal/mergedlog"
+	"github.com/pelorusdb/pelorus/internal/changes/mergedlog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )

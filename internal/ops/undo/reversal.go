@@ -10,13 +10,13 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/api/undov1"
+	"github.com/pelorusdb/pelorus/internal/base/prose"
+	"github.com/pelorusdb/pelorus/internal/changes/undo"
+	"github.com/pelorusdb/pelorus/internal/changes/undo/rowimage"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
-	"github.com/pelorusdb/pelorus/internal/prose"
-	"github.com/pelorusdb/pelorus/internal/undo"
-	"github.com/pelorusdb/pelorus/internal/undo/rowimage"
 )
 
 const (

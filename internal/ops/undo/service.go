@@ -18,15 +18,15 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/api/undov1"
 	"github.com/pelorusdb/pelorus/internal/api/undov1/undov1connect"
+	"github.com/pelorusdb/pelorus/internal/base/prose"
+	"github.com/pelorusdb/pelorus/internal/changes/undo"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/insight"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
-	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/undo"
 )
 
 const (

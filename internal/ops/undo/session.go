@@ -13,9 +13,9 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/undov1"
 	"github.com/pelorusdb/pelorus/internal/api/undov1/undov1connect"
+	"github.com/pelorusdb/pelorus/internal/changes/undo/rowimage"
 	"github.com/pelorusdb/pelorus/internal/insight"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
-	"github.com/pelorusdb/pelorus/internal/undo/rowimage"
 )
 
 // sessionCallTimeout limits opening and closing a session.

@@ -7,11 +7,11 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/base/prose"
+	"github.com/pelorusdb/pelorus/internal/changes/undo"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
-	"github.com/pelorusdb/pelorus/internal/undo"
 )
 
 // No session can turn triggers off, so the undo checks what they have done. Before a trigger first

@@ -5,8 +5,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pelorusdb/pelorus/internal/base/testenv/golden"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
-	"github.com/pelorusdb/pelorus/internal/testenv/golden"
 )
 
 const head = `# Findings

@@ -12,10 +12,10 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/presence"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
 	et "github.com/pelorusdb/pelorus/internal/orch/evidence/evidencetest"
-	"github.com/pelorusdb/pelorus/internal/testenv"
 
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"pgregory.net/rapid"

@@ -13,7 +13,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/fact"
+	"github.com/pelorusdb/pelorus/internal/base/fact"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"

@@ -8,13 +8,13 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/fact"
+	"github.com/pelorusdb/pelorus/internal/base/fact"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
 	"github.com/pelorusdb/pelorus/internal/orch/decision"
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
 	et "github.com/pelorusdb/pelorus/internal/orch/evidence/evidencetest"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
-	"github.com/pelorusdb/pelorus/internal/testenv"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"

@@ -3,7 +3,7 @@ package evidence
 import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/fact"
+	"github.com/pelorusdb/pelorus/internal/base/fact"
 )
 
 // Fitness mirrors FitnessStatus with one fact per field.

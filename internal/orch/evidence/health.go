@@ -7,9 +7,9 @@ import (
 
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/fact"
+	"github.com/pelorusdb/pelorus/internal/base/fact"
+	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
-	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/topo/durability"
 )
 

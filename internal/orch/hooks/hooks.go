@@ -18,8 +18,8 @@ import (
 	"time"
 
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/base/obs"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/obs"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 
 	"github.com/prometheus/client_golang/prometheus"

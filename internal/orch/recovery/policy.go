@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/fact"
+	"github.com/pelorusdb/pelorus/internal/base/fact"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
 )

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/fact"
+	"github.com/pelorusdb/pelorus/internal/base/fact"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
 	et "github.com/pelorusdb/pelorus/internal/orch/evidence/evidencetest"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"

@@ -3,8 +3,8 @@ package recovery
 import (
 	"slices"
 
+	"github.com/pelorusdb/pelorus/internal/base/fact"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/topo/durability"
 )
 

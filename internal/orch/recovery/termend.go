@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/fact"
+	"github.com/pelorusdb/pelorus/internal/base/fact"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/topo/durability"
 	"github.com/pelorusdb/pelorus/internal/topo/leadership"

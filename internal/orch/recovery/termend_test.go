@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/fact"
+	"github.com/pelorusdb/pelorus/internal/base/fact"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
 	"github.com/pelorusdb/pelorus/internal/topo/leadership"
 )

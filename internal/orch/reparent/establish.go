@@ -18,11 +18,11 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/fact"
+	"github.com/pelorusdb/pelorus/internal/base/fact"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
-	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/durability"
 	"github.com/pelorusdb/pelorus/internal/workflow"

@@ -10,11 +10,11 @@ import (
 	orchv1 "github.com/pelorusdb/pelorus/internal/api/orchv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/orch/orchtest"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
 	"github.com/pelorusdb/pelorus/internal/orch/reparent"
-	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 

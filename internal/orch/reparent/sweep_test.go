@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"testing"
 
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/orch/orchtest"
 	"github.com/pelorusdb/pelorus/internal/orch/reparent"
-	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 	"github.com/pelorusdb/pelorus/internal/workflow/workflowtest"
 )

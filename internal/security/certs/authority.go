@@ -21,7 +21,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/atomicfile"
+	"github.com/pelorusdb/pelorus/internal/base/atomicfile"
 )
 
 const (

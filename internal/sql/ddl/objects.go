@@ -6,7 +6,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/fact"
+	"github.com/pelorusdb/pelorus/internal/base/fact"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 

@@ -8,8 +8,8 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/base/rowdata"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/rowdata"
 )
 
 // MySQL's JSON has scalars that its text form cannot express: DECIMAL, dates, times, binary strings

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pelorusdb/pelorus/internal/testenv/golden"
+	"github.com/pelorusdb/pelorus/internal/base/testenv/golden"
 )
 
 // The parser modes for the corpus. Statements in testdata/both apply to both.

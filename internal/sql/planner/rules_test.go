@@ -8,11 +8,11 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pelorusdb/pelorus/internal/base/testenv/golden"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/catalogtest"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/planner"
-	"github.com/pelorusdb/pelorus/internal/testenv/golden"
 )
 
 // TestRules checks each rule of the planner with statements to which it must apply, and with near

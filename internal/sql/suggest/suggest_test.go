@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/catalogtest"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
@@ -13,7 +14,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/placement"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
-	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 // input builds a database from lines: "ROWS definition", "fk child.column parent.column [RULE]",

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"github.com/pelorusdb/pelorus/internal/rowdata"
+	"github.com/pelorusdb/pelorus/internal/base/rowdata"
 )
 
 // generalPairs has the characters that utf8mb4_general_ci or latin1_swedish_ci equates although

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/base/rowdata"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/rowdata"
 )
 
 // Lookup is a vindex whose mapping is stored in a table. The executor reads and writes that table.

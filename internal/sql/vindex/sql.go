@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/base/rowdata"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/rowdata"
 )
 
 // Format formats values for an error message, truncating long ones.

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"github.com/pelorusdb/pelorus/internal/rowdata"
+	"github.com/pelorusdb/pelorus/internal/base/rowdata"
 )
 
 // Each table describes the primary weights of one version of the Unicode Collation Algorithm, as

@@ -11,7 +11,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pelorusdb/pelorus/internal/rowdata"
+	"github.com/pelorusdb/pelorus/internal/base/rowdata"
 )
 
 // maxVectorLine limits an input line of MapJSONLines. It allows a hex-encoded 64 MiB value plus the

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pelorusdb/pelorus/internal/testenv/golden"
+	"github.com/pelorusdb/pelorus/internal/base/testenv/golden"
 )
 
 // TestDocumentGolden checks the canonical form of a document that uses every field and both

@@ -13,7 +13,7 @@ import (
 
 	"gopkg.in/yaml.v3"
 
-	"github.com/pelorusdb/pelorus/internal/atomicfile"
+	"github.com/pelorusdb/pelorus/internal/base/atomicfile"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 )
 

@@ -17,8 +17,8 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
-	"github.com/pelorusdb/pelorus/internal/atomicfile"
-	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/base/atomicfile"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
 )

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"testing"
 
-	"github.com/pelorusdb/pelorus/internal/fact"
+	"github.com/pelorusdb/pelorus/internal/base/fact"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
-	"github.com/pelorusdb/pelorus/internal/fact"
+	"github.com/pelorusdb/pelorus/internal/base/fact"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 

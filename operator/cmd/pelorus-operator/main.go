@@ -17,7 +17,7 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/client"
 	"sigs.k8s.io/controller-runtime/pkg/healthz"
 
-	"github.com/pelorusdb/pelorus/internal/obs"
+	"github.com/pelorusdb/pelorus/internal/base/obs"
 	"github.com/pelorusdb/pelorus/operator/api/v1alpha1"
 	"github.com/pelorusdb/pelorus/operator/internal/controller"
 	"github.com/pelorusdb/pelorus/operator/internal/manifest"

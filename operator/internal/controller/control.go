@@ -15,7 +15,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
-	"github.com/pelorusdb/pelorus/internal/provider"
+	"github.com/pelorusdb/pelorus/internal/deploy/provider"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/operator/api/v1alpha1"
 	"github.com/pelorusdb/pelorus/operator/internal/manifest"

@@ -19,7 +19,7 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/controller"
 	"sigs.k8s.io/controller-runtime/pkg/predicate"
 
-	"github.com/pelorusdb/pelorus/internal/obs"
+	"github.com/pelorusdb/pelorus/internal/base/obs"
 	"github.com/pelorusdb/pelorus/operator/api/v1alpha1"
 	"github.com/pelorusdb/pelorus/operator/internal/manifest"
 	"github.com/pelorusdb/pelorus/operator/internal/secrets"

@@ -12,7 +12,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/specv1"
-	"github.com/pelorusdb/pelorus/internal/obs"
+	"github.com/pelorusdb/pelorus/internal/base/obs"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/operator/api/v1alpha1"
 	"github.com/pelorusdb/pelorus/operator/internal/manifest"

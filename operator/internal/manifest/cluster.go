@@ -13,8 +13,8 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/intstr"
 
+	"github.com/pelorusdb/pelorus/internal/deploy/spec"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
-	"github.com/pelorusdb/pelorus/internal/spec"
 	"github.com/pelorusdb/pelorus/operator/api/v1alpha1"
 )
 

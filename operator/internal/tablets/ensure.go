@@ -15,9 +15,9 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
 	"github.com/pelorusdb/pelorus/internal/api/specv1"
-	"github.com/pelorusdb/pelorus/internal/provider"
-	"github.com/pelorusdb/pelorus/internal/retry"
-	"github.com/pelorusdb/pelorus/internal/spec"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/deploy/provider"
+	"github.com/pelorusdb/pelorus/internal/deploy/spec"
 	"github.com/pelorusdb/pelorus/operator/internal/manifest"
 	"github.com/pelorusdb/pelorus/operator/internal/secrets"
 )

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/devcluster"
+	"github.com/pelorusdb/pelorus/internal/deploy/devcluster"
 )
 
 // merges completes a split and then measures the copy back into one shard, once per round. It runs

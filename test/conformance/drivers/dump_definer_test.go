@@ -5,8 +5,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pelorusdb/pelorus/internal/privilege"
-	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
+	"github.com/pelorusdb/pelorus/internal/security/privilege"
 	"github.com/pelorusdb/pelorus/internal/topo/users"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"

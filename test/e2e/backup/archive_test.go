@@ -8,7 +8,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
 	"github.com/pelorusdb/pelorus/internal/backup"
-	"github.com/pelorusdb/pelorus/internal/backup/storage"
+	"github.com/pelorusdb/pelorus/internal/storage"
 )
 
 // segment is an archived segment that a test reads or forges.

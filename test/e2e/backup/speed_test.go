@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
-	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )

@@ -15,10 +15,10 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/backup"
-	"github.com/pelorusdb/pelorus/internal/backup/storage"
-	"github.com/pelorusdb/pelorus/internal/backup/storage/storagetest"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/ops/backups"
-	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/internal/storage"
+	"github.com/pelorusdb/pelorus/internal/storage/storagetest"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/archive"
 )

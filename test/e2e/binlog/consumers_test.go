@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/follower"
 	"github.com/pelorusdb/pelorus/test/harness/servers"

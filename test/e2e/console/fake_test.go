@@ -20,8 +20,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/specv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/testenv"
-	"github.com/pelorusdb/pelorus/internal/web"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
+	"github.com/pelorusdb/pelorus/internal/control/web"
 )
 
 const fakeShards = 1000

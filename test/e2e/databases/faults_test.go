@@ -13,9 +13,9 @@ import (
 	"sync"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/databases"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/schema/databases"
 )
 
 // send starts a statement on the second gateway, and waits until the operation on a database has

@@ -17,8 +17,8 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
-	"github.com/pelorusdb/pelorus/internal/devcluster"
-	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/deploy/devcluster"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 )
 

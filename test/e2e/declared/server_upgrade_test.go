@@ -19,10 +19,10 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
-	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
+	"github.com/pelorusdb/pelorus/internal/base/version"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
-	"github.com/pelorusdb/pelorus/internal/testenv"
-	"github.com/pelorusdb/pelorus/internal/version"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
@@ -152,7 +152,7 @@ func buildLaterPatch(t *testing.T) (binary, release string) {
 		}
 	}
 	release = version.Version[:strings.LastIndex(version.Version, ".")] + ".99"
-	original, err := filepath.Abs("../../../internal/version/version.go")
+	original, err := filepath.Abs("../../../internal/base/version/version.go")
 	check(err)
 	source, err := os.ReadFile(original)
 	check(err)

@@ -12,7 +12,7 @@ import (
 
 	"github.com/go-sql-driver/mysql"
 
-	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 	"github.com/pelorusdb/pelorus/test/harness/workload"

@@ -13,7 +13,7 @@ import (
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
-	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
-	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"

@@ -14,9 +14,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/presence"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
-	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 const (

@@ -15,7 +15,7 @@ import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
-	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 )
 
 const primary, donor, diverged = "zone1-101", "zone1-102", "zone1-103"

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
-	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 )
 
 // TestTwoOfThreeReturn kills the primary together with the only replica that acknowledged some

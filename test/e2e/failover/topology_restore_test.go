@@ -8,7 +8,7 @@ import (
 	"time"
 
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 
 	"google.golang.org/protobuf/proto"

@@ -12,9 +12,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/external"
-	"github.com/pelorusdb/pelorus/internal/retry"
-	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
+	"github.com/pelorusdb/pelorus/internal/move/external"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 	"github.com/pelorusdb/pelorus/test/harness/workload"
 )

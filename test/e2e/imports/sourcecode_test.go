@@ -6,9 +6,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pelorusdb/pelorus/internal/external"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/move"
-	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/internal/move/external"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 

@@ -19,11 +19,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/base/version"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
 	"github.com/pelorusdb/pelorus/internal/upgrade"
-	"github.com/pelorusdb/pelorus/internal/version"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 

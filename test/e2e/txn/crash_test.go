@@ -12,8 +12,8 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/agent/txresolver"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
-	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 // TestGatewayCrash commits a transaction across two shards and then kills a gateway at each step of

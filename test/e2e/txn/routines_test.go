@@ -3,9 +3,9 @@ package txn
 import (
 	"testing"
 
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/redo"
-	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 // TestReplayConfinesRoutines replays transactions whose routines have SQL SECURITY INVOKER, and try

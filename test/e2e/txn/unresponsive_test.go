@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/redo"
-	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 // unresponsivePrefix is the name prefix of shards whose servers accept connections but never

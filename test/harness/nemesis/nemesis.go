@@ -21,8 +21,8 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/devcluster"
-	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/deploy/devcluster"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"

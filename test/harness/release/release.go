@@ -28,7 +28,7 @@ type Release struct {
 var linePattern = regexp.MustCompile(`^(\d+\.\d+\.\d+) ([0-9a-f]{40}) (\d{4}-\d{2}-\d{2})$`)
 
 // versionFile declares the version of a commit, in a line that versionPattern matches.
-const versionFile = "internal/version/version.go"
+const versionFile = "internal/base/version/version.go"
 
 var versionPattern = regexp.MustCompile(`const Version = "(.*)"`)
 

@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pelorusdb/pelorus/internal/base/version"
 	"github.com/pelorusdb/pelorus/internal/upgrade"
-	"github.com/pelorusdb/pelorus/internal/version"
 )
 
 func TestParse(t *testing.T) {

@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 )
 
 // OlderBinaries returns the server binaries of other MySQL and MariaDB releases, from the

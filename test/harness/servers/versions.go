@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 )
 
 // DefaultMySQL is the version on which tests run unless they name another, because most users run

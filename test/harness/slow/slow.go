@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd/embed"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )

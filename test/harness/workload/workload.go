@@ -19,7 +19,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 )
 
 const (

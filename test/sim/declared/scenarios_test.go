@@ -13,9 +13,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/specv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
+	"github.com/pelorusdb/pelorus/internal/deploy/reconcile"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
-	"github.com/pelorusdb/pelorus/internal/ops/reconcile"
-	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 // file returns a spec with keys for the keyspace shop, and further lines.

@@ -8,9 +8,9 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/specv1"
-	"github.com/pelorusdb/pelorus/internal/ops/reconcile"
-	"github.com/pelorusdb/pelorus/internal/spec"
-	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
+	"github.com/pelorusdb/pelorus/internal/deploy/reconcile"
+	"github.com/pelorusdb/pelorus/internal/deploy/spec"
 )
 
 // TestSeeds edits the spec at random moments while calls fail and processes crash. The cluster must

@@ -18,9 +18,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/specv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/deploy/reconcile"
+	"github.com/pelorusdb/pelorus/internal/deploy/spec"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
-	"github.com/pelorusdb/pelorus/internal/ops/reconcile"
-	"github.com/pelorusdb/pelorus/internal/spec"
 	"github.com/pelorusdb/pelorus/internal/topo/durability"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )

@@ -15,7 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/lease"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/leadership"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"

@@ -15,8 +15,8 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/changev1"
+	"github.com/pelorusdb/pelorus/internal/base/version"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
-	"github.com/pelorusdb/pelorus/internal/version"
 )
 
 // Encoder converts the events of one keyspace.

@@ -20,10 +20,10 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/binlogv1"
 	"github.com/pelorusdb/pelorus/internal/api/changev1"
-	"github.com/pelorusdb/pelorus/internal/mergedlog"
-	"github.com/pelorusdb/pelorus/internal/mergedlog/statement"
-	"github.com/pelorusdb/pelorus/internal/mergedlog/weave"
-	"github.com/pelorusdb/pelorus/internal/ops/movement/changefeed"
+	"github.com/pelorusdb/pelorus/internal/changes/mergedlog"
+	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/statement"
+	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/weave"
+	"github.com/pelorusdb/pelorus/internal/ops/changefeed"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )

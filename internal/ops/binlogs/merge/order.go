@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/changev1"
-	"github.com/pelorusdb/pelorus/internal/mergedlog/stamp"
-	"github.com/pelorusdb/pelorus/internal/mergedlog/statement"
-	"github.com/pelorusdb/pelorus/internal/move/tailer"
+	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/stamp"
+	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/statement"
+	"github.com/pelorusdb/pelorus/internal/changes/tailer"
 )
 
 // This file chooses the next transaction. It performs no I/O and reads no clock.

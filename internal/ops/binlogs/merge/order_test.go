@@ -9,8 +9,8 @@ import (
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/api/changev1"
-	"github.com/pelorusdb/pelorus/internal/mergedlog/statement"
-	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
+	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/statement"
 )
 
 // simulation runs transactions on shards step by step, and merges them with arbitrary delays.

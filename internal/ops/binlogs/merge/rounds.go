@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/mergedlog/stamp"
+	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/stamp"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"

@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/mergedlog/statement"
+	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/statement"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
-	"github.com/pelorusdb/pelorus/internal/privilege"
+	"github.com/pelorusdb/pelorus/internal/security/privilege"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/topo/users"
 )

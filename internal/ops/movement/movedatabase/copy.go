@@ -4,14 +4,14 @@ import (
 	"context"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
-	"github.com/pelorusdb/pelorus/internal/databases"
+	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
-	"github.com/pelorusdb/pelorus/internal/prose"
+	"github.com/pelorusdb/pelorus/internal/schema/databases"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 

@@ -13,11 +13,11 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
-	"github.com/pelorusdb/pelorus/internal/external"
+	"github.com/pelorusdb/pelorus/internal/changes/tailer"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/blockers"
-	"github.com/pelorusdb/pelorus/internal/move/tailer"
+	"github.com/pelorusdb/pelorus/internal/move/external"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"

@@ -14,9 +14,9 @@ import (
 
 	"go.etcd.io/etcd/server/v3/etcdserver/api/membership"
 
-	"github.com/pelorusdb/pelorus/internal/audit"
-	"github.com/pelorusdb/pelorus/internal/obs"
-	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/base/audit"
+	"github.com/pelorusdb/pelorus/internal/base/obs"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
 )

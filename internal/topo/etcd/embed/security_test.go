@@ -22,11 +22,11 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/security/certs/certstest"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
-	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd/embed"

@@ -4,8 +4,8 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/ops/indexes"
-	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/bank"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )

@@ -9,8 +9,8 @@ import (
 
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
-	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 	"github.com/pelorusdb/pelorus/test/harness/servers"

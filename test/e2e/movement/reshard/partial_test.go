@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )

@@ -12,7 +12,7 @@ import (
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
-	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/failpoint"

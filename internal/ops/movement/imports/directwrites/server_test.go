@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/move/tailer"
+	"github.com/pelorusdb/pelorus/internal/changes/tailer"
 )
 
 // A frequent event must not hide short-lived clients that write its table.

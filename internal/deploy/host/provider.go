@@ -1,0 +1,270 @@
+package host
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"os"
+	"slices"
+	"sync"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pelorusdb/pelorus/internal/api/specv1"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/deploy/hosts"
+	"github.com/pelorusdb/pelorus/internal/deploy/provider"
+	"github.com/pelorusdb/pelorus/internal/deploy/provider/process"
+	"github.com/pelorusdb/pelorus/internal/deploy/spec"
+	"github.com/pelorusdb/pelorus/internal/security/certs"
+)
+
+const (
+	healthTimeout = 3 * time.Second
+	claimInterval = 10 * time.Millisecond
+	// replacing is the revision of a gateway while it may have processes with different settings.
+	// After an interruption it matches no assignment, so that the gateway is replaced again.
+	replacing = "replacing"
+)
+
+// Report implements provider.Provider.
+func (d *daemon) Report(ctx context.Context) (*specv1.Report, error) {
+	self := d.config.Load().GetHost()
+	settings, _ := d.settings.Current() // it logs an error, and returns the last valid settings
+	report := &specv1.Report{
+		Provider: self.Name, Cell: &settings.Cell, SingleHost: new(true),
+		MaxTablets: new(uint32(settings.MaxTablets)), Revision: new(settings.revision()),
+	}
+	if hosts.Offers(self, certs.Tablet) {
+		report.Roles = append(report.Roles, specv1.Role_ROLE_TABLET)
+	}
+	if hosts.Offers(self, certs.Gateway) {
+		report.Roles = append(report.Roles, specv1.Role_ROLE_GATEWAY)
+	}
+	// Any earlier, the reconciler would add a control node beside the one that takeSeat starts.
+	if d.has(seatedFile) {
+		report.Roles = append(report.Roles, specv1.Role_ROLE_CONTROL)
+	}
+
+	var probes sync.WaitGroup
+	defer probes.Wait()
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	report.Releases = d.offeredReleases()
+	for _, server := range d.servers {
+		report.Servers = append(report.Servers, server.Proto())
+	}
+	for name, r := range d.records {
+		entry := &specv1.InstanceReport{Instance: proto.CloneOf(r.Instance)}
+		report.Instances = append(report.Instances, entry)
+		if err := d.starts[name].err; err != nil {
+			entry.Error = new(err.Error())
+		}
+		if url := healthURL(r, self); url != "" && r.runs() {
+			probes.Go(func() { entry.Ready = new(isHealthy(ctx, url)) })
+		}
+	}
+	return report, nil
+}
+
+func isHealthy(ctx context.Context, url string) bool {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
+	if err != nil {
+		return false
+	}
+	client := http.Client{Timeout: healthTimeout, Transport: &http.Transport{DisableKeepAlives: true}}
+	res, err := client.Do(req)
+	if err != nil {
+		return false
+	}
+	defer res.Body.Close()
+	return res.StatusCode == http.StatusOK
+}
+
+// offeredReleases lists the releases with the default first. That is the one that most instances
+// run, so that a new instance does not get a package that was only installed. It needs d.mu.
+func (d *daemon) offeredReleases() []string {
+	users := map[string]int{}
+	for _, r := range d.records {
+		if r.runs() {
+			users[r.Instance.GetSettings().GetRelease()]++
+		}
+	}
+	return slices.SortedStableFunc(slices.Values(d.installed), func(a, b string) int { return users[b] - users[a] })
+}
+
+// claim gives the caller the sole right to start and stop an instance, and returns its record or
+// nil. ok is false if another caller has that right.
+func (d *daemon) claim(name string) (_ *record, ok bool) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.claimed[name] {
+		return nil, false
+	}
+	d.claimed[name] = true
+	return d.records[name], true
+}
+
+func (d *daemon) unclaim(name string) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	delete(d.claimed, name)
+}
+
+// Ensure implements provider.Provider.
+func (d *daemon) Ensure(ctx context.Context, want *specv1.Instance) error {
+	var have *record
+	err := retry.Poll(ctx, claimInterval, func() (ok bool, _ error) {
+		have, ok = d.claim(want.GetName())
+		return ok, nil
+	})
+	if err != nil {
+		return err
+	}
+	defer d.unclaim(want.GetName())
+	if have != nil && have.Instance.GetRole() != want.GetRole() {
+		return fmt.Errorf("%s exists with another role", want.GetName())
+	}
+	if want.GetState() != running {
+		return d.retire(ctx, have, want.GetState())
+	}
+	if have.runs() && spec.Fulfills(have.Instance, want) {
+		return d.startIfDead(have)
+	}
+
+	// Everything that can be refused is checked before the old processes are touched.
+	next, err := d.plan(have, want)
+	if err != nil {
+		return err
+	}
+	switch {
+	case have.runs() && have.role() == certs.Gateway:
+		err = d.replaceGateway(ctx, have, next)
+	case have != nil:
+		err = d.stop(ctx, have)
+	}
+	if err != nil {
+		return err
+	}
+	if err := d.save(next); err != nil {
+		return err
+	}
+	return d.startIfDead(next)
+}
+
+// plan makes the choices that an assignment leaves to the host. have is nil for a new instance.
+func (d *daemon) plan(have *record, want *specv1.Instance) (*record, error) {
+	settings, _ := d.settings.Current() // see Report
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	next := new(record)
+	current := &specv1.Settings{Release: new(cmp.Or(d.offeredReleases()...)), Revision: new(settings.revision())}
+	if have != nil {
+		*next = *have
+		current = have.Instance.GetSettings()
+	}
+	next.Instance = proto.CloneOf(want)
+	chosen := provider.Complete(want.GetSettings(), current)
+	next.Instance.Settings = chosen
+
+	role := next.role()
+	switch {
+	case !instancePattern.MatchString(next.name()) || process.RoleOf(process.Name(want)) != string(role):
+		return nil, fmt.Errorf("%q is not a valid name for a %s", next.name(), role)
+	case !slices.Contains(hosts.ActiveRoles(d.config.Load().GetHost()), role):
+		return nil, fmt.Errorf("this host does not have the role %s", role)
+	case !slices.Contains(d.installed, chosen.GetRelease()):
+		return nil, fmt.Errorf("release %s is not installed on this host", chosen.GetRelease())
+	case chosen.GetRevision() == settings.revision():
+		next.Flags = settings.flags(role)
+	case chosen.GetRevision() != current.GetRevision():
+		return nil, fmt.Errorf("%s no longer has revision %s", d.SettingsFile, chosen.GetRevision())
+	}
+	if role != certs.Tablet {
+		return next, nil
+	}
+
+	server := chosen.GetServer()
+	i := slices.IndexFunc(d.servers, func(s process.Server) bool {
+		return cmp.Or(server.GetFlavor(), s.Flavor) == s.Flavor && cmp.Or(server.GetSeries(), s.Series) == s.Series
+	})
+	if i < 0 {
+		return nil, fmt.Errorf("server %s %s is not installed on this host", server.GetFlavor(), server.GetSeries())
+	}
+	chosen.Server = d.servers[i].Proto()
+	next.ServerBinary = d.servers[i].Path
+	return next, nil
+}
+
+// save stores a record, and gives a new tablet its slot.
+func (d *daemon) save(r *record) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	isNewTablet := d.records[r.name()] == nil && r.role() == certs.Tablet
+	isTaken := map[int]bool{}
+	for _, other := range d.records {
+		switch {
+		case other.role() != r.role() || other.name() == r.name():
+		case r.role() == certs.Tablet:
+			isTaken[other.Slot] = true
+		case r.runs() && other.runs():
+			return fmt.Errorf("%s already uses the ports of its role on this host", other.name())
+		}
+	}
+	for isNewTablet && isTaken[r.Slot] {
+		r.Slot++
+	}
+	if r.Slot >= maxSlots {
+		return fmt.Errorf("this host has %d running or stopped tablets; lower retire_after", maxSlots)
+	}
+	if err := d.writeRecord(r); err != nil {
+		return err
+	}
+	d.records[r.name()] = r
+	delete(d.starts, r.name())
+	return nil
+}
+
+func (d *daemon) replaceGateway(ctx context.Context, have, next *record) error {
+	marked := *have
+	marked.Instance = proto.CloneOf(have.Instance)
+	marked.Instance.Settings.Revision = new(replacing)
+	if err := d.save(&marked); err != nil {
+		return err
+	}
+	_, err := d.group(certs.Gateway).Replace(ctx, d.command(next, d.config.Load()), gatewayPort)
+	return err
+}
+
+// retire stops an instance, and deletes its files if state says so.
+func (d *daemon) retire(ctx context.Context, have *record, state specv1.InstanceState) error {
+	if have == nil {
+		return nil
+	}
+	if have.role() == certs.Topo {
+		return errors.New("an etcd member is removed only with its host")
+	}
+	if err := d.stop(ctx, have); err != nil {
+		return err
+	}
+	// This also precedes a deletion, so that a half-deleted tablet is never started.
+	next := *have
+	next.Instance = proto.CloneOf(have.Instance)
+	next.Instance.State = stopped.Enum()
+	if err := d.save(&next); err != nil || state != deleted {
+		return err
+	}
+	log := d.group(have.role()).Log(process.Name(have.Instance))
+	for _, path := range []string{d.dataDir(have), log, log + oldLogSuffix, d.recordFile(have.name())} {
+		if err := os.RemoveAll(path); err != nil {
+			return err
+		}
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	delete(d.records, have.name())
+	return nil
+}
