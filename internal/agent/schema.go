@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
@@ -107,7 +108,7 @@ func listTables(ctx context.Context, c *dba.Conn, database string, only []string
 		}
 		query += " AND table_name IN (" + strings.Join(names, ", ") + ")"
 	} else {
-		query += " AND NOT " + flavor.HasPrefixSQL("table_name", infoschema.ShadowTablePrefix)
+		query += " AND NOT " + flavor.HasPrefixSQL("table_name", reserved.HelperTablePrefix)
 	}
 	r, err := c.Query(ctx, query+" ORDER BY table_name", dba.MaxTables)
 	if err != nil {

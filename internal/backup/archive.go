@@ -13,11 +13,11 @@ import (
 	"strings"
 	"time"
 
-	"golang.org/x/sync/errgroup"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/storage"
 )
@@ -158,13 +158,14 @@ func (a Archive) readBackups(
 	ctx context.Context, keyspace string, ids []string, summary *backupv1.Summary,
 ) ([]Backup, error) {
 	list := make([]Backup, len(ids))
-	return list, forEach(ctx, len(ids), func(ctx context.Context, i int) (err error) {
-		list[i] = Backup{summary.GetManifests()[ids[i]], summary.GetVerifications()[ids[i]]}
-		if list[i].Manifest == nil {
-			list[i], err = a.readBackup(ctx, keyspace, ids[i])
-		}
-		return err
-	})
+	return list, fanout.UntilError(ctx, storage.Parallelism, ids,
+		func(ctx context.Context, i int, _ string) (err error) {
+			list[i] = Backup{summary.GetManifests()[ids[i]], summary.GetVerifications()[ids[i]]}
+			if list[i].Manifest == nil {
+				list[i], err = a.readBackup(ctx, keyspace, ids[i])
+			}
+			return err
+		})
 }
 
 func (a Archive) readBackup(ctx context.Context, keyspace, id string) (Backup, error) {
@@ -213,14 +214,4 @@ func (a Archive) Shards(ctx context.Context, keyspace string) ([]*backupv1.Shard
 	}
 	slices.SortStableFunc(out, func(x, y *backupv1.ShardRef) int { return cmp.Compare(x.GetId(), y.GetId()) })
 	return out, err
-}
-
-// forEach calls f for 0 to n-1 with bounded parallelism and returns the first error.
-func forEach(ctx context.Context, n int, f func(ctx context.Context, i int) error) error {
-	group, groupCtx := errgroup.WithContext(ctx)
-	group.SetLimit(storage.Parallelism)
-	for i := 0; i < n && groupCtx.Err() == nil; i++ {
-		group.Go(func() error { return f(groupCtx, i) })
-	}
-	return cmp.Or(group.Wait(), ctx.Err())
 }

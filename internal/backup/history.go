@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/backup/cut"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/storage"
 )
@@ -275,7 +276,7 @@ func (p *planner) readDDL(ctx context.Context, w *window, from, to int64) ([]log
 			unread = append(unread, i)
 		}
 	}
-	if err := forEach(ctx, len(unread), func(ctx context.Context, n int) error {
+	if err := fanout.UntilError(ctx, storage.Parallelism, unread, func(ctx context.Context, n int, _ int) error {
 		i := unread[n]
 		s, err := log.Read(ctx, segments[i])
 		if storage.IsUnavailable(err) {

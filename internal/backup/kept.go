@@ -3,8 +3,8 @@ package backup
 import (
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/changes/marker"
 	"github.com/pelorusdb/pelorus/internal/changes/trash"
-	"github.com/pelorusdb/pelorus/internal/move"
 )
 
 // The trash removes the rows of a table before its DROP or TRUNCATE runs, so the archive has two
@@ -46,7 +46,7 @@ func (k *KeptStatements) Rewrite(text, session []byte) (markText, markSession []
 		}
 		return []byte(keepingComment + statement), []byte(database)
 	}
-	if len(k.announced) == 0 || strings.HasPrefix(header, move.RelatedComment) {
+	if len(k.announced) == 0 || strings.HasPrefix(header, marker.RelatedComment) {
 		return text, session
 	}
 	x := parseDDL([]byte(header))

@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/storage"
@@ -222,10 +223,11 @@ func (l Log) Each(ctx context.Context, refs []SegmentRef, visit func(SegmentRef,
 		}
 		refs = refs[len(batch):]
 		segments := make([]*backupv1.Segment, len(batch))
-		if err := forEach(ctx, len(batch), func(ctx context.Context, i int) (err error) {
-			segments[i], err = l.Read(ctx, batch[i])
-			return err
-		}); err != nil {
+		if err := fanout.UntilError(ctx, storage.Parallelism, batch,
+			func(ctx context.Context, i int, _ SegmentRef) (err error) {
+				segments[i], err = l.Read(ctx, batch[i])
+				return err
+			}); err != nil {
 			return err
 		}
 		for i, s := range segments {

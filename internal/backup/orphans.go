@@ -15,7 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/archive"
@@ -33,7 +33,7 @@ func hasEnded(m *reshardv1.Movement) bool {
 func copiedTables(m *reshardv1.Movement) (names []string) {
 	for _, t := range m.GetTables() {
 		// The staging table of a materialization is a helper table, and is named after the result.
-		names = append(names, cmp.Or(strings.TrimPrefix(t.GetInto(), catalog.StagingTablePrefix), t.GetName()))
+		names = append(names, cmp.Or(strings.TrimPrefix(t.GetInto(), reserved.StagingTablePrefix), t.GetName()))
 	}
 	return names
 }

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/storage"
 )
 
@@ -91,10 +92,11 @@ func (l Log) Unpack(ctx context.Context, c Chain, pick func(Chain) Chain) (Chain
 			return c, nil
 		}
 		contents := make([]Chain, len(packs))
-		if err := forEach(ctx, len(packs), func(ctx context.Context, i int) (err error) {
-			contents[i], err = l.open(ctx, packs[i])
-			return err
-		}); err != nil {
+		if err := fanout.UntilError(ctx, storage.Parallelism, packs,
+			func(ctx context.Context, i int, _ SegmentRef) (err error) {
+				contents[i], err = l.open(ctx, packs[i])
+				return err
+			}); err != nil {
 			return nil, err
 		}
 		var unpacked Chain

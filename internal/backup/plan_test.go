@@ -15,8 +15,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
-	"github.com/pelorusdb/pelorus/internal/move"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/changes/marker"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/storage"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -116,7 +116,7 @@ func (s scenario) archive(t *testing.T) Archive {
 
 func swapOf(id, sql string) string {
 	return fmt.Sprintf("%s%x */ %s%s */ RENAME TABLE `k`.`t` TO `k`.`_plr_%[4]s_old`, `k`.`_plr_%[4]s_new` TO `k`.`t`",
-		move.SwapComment, sql, move.ChangeComment, id)
+		marker.SwapComment, sql, marker.ChangeComment, id)
 }
 
 func changeRecord(id string, generation uint32, decided bool, foreignKeys ...string) proto.Message {
@@ -143,13 +143,13 @@ const (
 func TestPlanAtEveryMoment(t *testing.T) {
 	const alter, id = "ALTER TABLE t ADD c INT", "0123abcd"
 	long := alter + " COMMENT '" + strings.Repeat("x", 2000) + "'"
-	addKeys := move.ChangeComment + id + " */ ALTER TABLE `k`.`t` ADD CONSTRAINT f FOREIGN KEY (p) REFERENCES p (id)"
+	addKeys := marker.ChangeComment + id + " */ ALTER TABLE `k`.`t` ADD CONSTRAINT f FOREIGN KEY (p) REFERENCES p (id)"
 	both := func(text string, first, second int) [2]map[int]string {
 		return [2]map[int]string{{first: text}, {second: text}}
 	}
 	decided := map[int][]proto.Message{10: {changeRecord(id, 1, false)}, 19: {changeRecord(id, 1, true)}}
 	// A cutover ends with the statement that adds the table's foreign keys, even if it has none.
-	closing := move.ChangeComment + id + " */ ALTER TABLE `k`.`t`"
+	closing := marker.ChangeComment + id + " */ ALTER TABLE `k`.`t`"
 	swaps := func(sql string) [2]map[int]string {
 		return [2]map[int]string{{20: swapOf(id, sql), 21: closing}, {79: swapOf(id, sql), 80: closing}}
 	}
@@ -180,7 +180,7 @@ func TestPlanAtEveryMoment(t *testing.T) {
 		}, [][2]int{{20, 99}}, false},
 		"disaster before the triggers": {scenario{
 			ddl: [2]map[int]string{
-				{20: swapOf(id, alter), 22: move.RelatedComment + id + " */ ALTER TABLE `k`.`t` DROP FOREIGN KEY f"},
+				{20: swapOf(id, alter), 22: marker.RelatedComment + id + " */ ALTER TABLE `k`.`t` DROP FOREIGN KEY f"},
 				{21: swapOf(id, alter), 25: closing},
 			},
 			records: map[int][]proto.Message{19: {changeRecord(id, 1, true)}},
@@ -295,7 +295,7 @@ func TestAllowDrift(t *testing.T) {
 // TestOrphansAtEveryStage follows a movetables workflow into keyspace k, and one out of it.
 func TestOrphansAtEveryStage(t *testing.T) {
 	materialization := moveRecord("other", "k", 3, running)
-	materialization.Tables[0].Into = new(catalog.StagingTablePrefix + "sums")
+	materialization.Tables[0].Into = new(reserved.StagingTablePrefix + "sums")
 	pending := moveRecord("other", "k", 1, reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING)
 	pending.PendingCleanups = []*reshardv1.PendingCleanup{
 		{Keyspace: new("k"), Shard: new("80-"), Drop: []string{"t", "u"}, Since: timestamppb.New(time.Unix(80, 0))},
@@ -394,9 +394,9 @@ func TestUserStatement(t *testing.T) {
 	const alter = "ALTER TABLE t DROP COLUMN c"
 	for logged, want := range map[string]string{
 		alter: alter, swapOf("0123abcd", alter): alter, "DELETE FROM t (150 rows)": "DELETE FROM t (150 rows)",
-		"ALTER TABLE k._plr_0123abcd_new DROP COLUMN c":                             "",
-		move.ChangeComment + "0123abcd */ ALTER TABLE t ADD CONSTRAINT f CHECK (1)": "",
-		"CREATE TABLE _pelorus.redo (id INT)":                                       "",
+		"ALTER TABLE k._plr_0123abcd_new DROP COLUMN c":                               "",
+		marker.ChangeComment + "0123abcd */ ALTER TABLE t ADD CONSTRAINT f CHECK (1)": "",
+		"CREATE TABLE _pelorus.redo (id INT)":                                         "",
 	} {
 		if got, ok := UserStatement(logged); ok != (want != "") || (ok && got != want) {
 			t.Errorf("%s: %q, %v, want %q", logged, got, ok, want)

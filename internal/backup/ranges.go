@@ -8,8 +8,10 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/storage"
 )
 
 const (
@@ -159,10 +161,11 @@ func (c *Catalog) Inventory(ctx context.Context, keyspace string) (inv *Inventor
 		return nil, err
 	}
 	chains := make([][]Chain, len(inv.shards))
-	if err := forEach(ctx, len(chains), func(ctx context.Context, i int) (err error) {
-		chains[i], err = c.Log(inv.shards[i]).Chains(ctx)
-		return err
-	}); err != nil {
+	if err := fanout.UntilError(ctx, storage.Parallelism, chains,
+		func(ctx context.Context, i int, _ []Chain) (err error) {
+			chains[i], err = c.Log(inv.shards[i]).Chains(ctx)
+			return err
+		}); err != nil {
 		return nil, err
 	}
 	idle, err := c.Idle(ctx)

@@ -6,11 +6,11 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/changes/marker"
 	"github.com/pelorusdb/pelorus/internal/changes/trash"
-	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 )
 
 // statement is what the beginning of a logged DDL statement says about it.
@@ -52,8 +52,8 @@ func ChangedObjects(text string) []string {
 // ChangedDatabase returns the name on the server of the database that a logged statement changes.
 // session is the default database of the session that has run it.
 func ChangedDatabase(text, session string) string {
-	_, text, _ = cutComment(text, move.SwapComment)
-	_, text, _ = cutComment(text, move.ChangeComment)
+	_, text, _ = cutComment(text, marker.SwapComment)
+	_, text, _ = cutComment(text, marker.ChangeComment)
 	const maxHeader = 1024 // the names come first, and a body can be very long
 	x := parseDDL([]byte(text[:min(len(text), maxHeader)]))
 	switch {
@@ -71,11 +71,11 @@ func ChangedDatabase(text, session string) string {
 // change, that is the submitted statement. ok is false for Pelorus' own work, such as that on
 // helper tables: a restore before it would omit all writes during the copy.
 func UserStatement(text string) (_ string, ok bool) {
-	if submitted, _, isSwap := cutComment(text, move.SwapComment); isSwap {
+	if submitted, _, isSwap := cutComment(text, marker.SwapComment); isSwap {
 		decoded, _ := hex.DecodeString(submitted[:len(submitted)&^1]) // see readStatement
 		return strings.ToValidUTF8(string(decoded), "?"), true
 	}
-	for _, comment := range []string{move.ChangeComment, move.RelatedComment, keptComment} {
+	for _, comment := range []string{marker.ChangeComment, marker.RelatedComment, keptComment} {
 		if strings.HasPrefix(text, comment) {
 			return "", false
 		}
@@ -83,25 +83,22 @@ func UserStatement(text string) (_ string, ok bool) {
 	text = strings.TrimPrefix(text, keepingComment)
 	var s statement
 	s.names, s.tables = objectNames(parseDDL([]byte(text)))
-	return text, !s.changesOnly(IsInternalTable) && !isInternalDatabase(ChangedDatabase(text, ""))
+	return text, !s.changesOnly(reserved.IsInternalTable) && !isInternalDatabase(ChangedDatabase(text, ""))
 }
 
 func isInternalDatabase(name string) bool {
 	return name == flavor.Sidecar || trash.IsHoldingDatabase(name)
 }
 
-// IsInternalTable reports whether a table in an application's database belongs to Pelorus.
-func IsInternalTable(name string) bool { return move.IsHelperTable(name) || catalog.IsIndexTable(name) }
-
 // readStatement interprets the text of a DDL mark. ok is false if it does not change the
 // application's schema.
 func readStatement(text string) (s statement, ok bool) {
-	if strings.HasPrefix(text, move.RelatedComment) { // it lies within a swap, or changes nothing
+	if strings.HasPrefix(text, marker.RelatedComment) { // it lies within a swap, or changes nothing
 		return s, false
 	}
-	submitted, rest, isSwap := cutComment(text, move.SwapComment)
-	id, rest, _ := cutComment(rest, move.ChangeComment)
-	if rest != "" && id != move.KeysChangeID { // without a rest, the ID may be incomplete
+	submitted, rest, isSwap := cutComment(text, marker.SwapComment)
+	id, rest, _ := cutComment(rest, marker.ChangeComment)
+	if rest != "" && id != marker.KeysChangeID { // without a rest, the ID may be incomplete
 		s.change = id
 	}
 	if isSwap {
@@ -147,7 +144,7 @@ func readStatement(text string) (s statement, ok bool) {
 	createsOrDrops := x.Verb == "CREATE" || x.Verb == "DROP"
 	s.idempotent = s.truncates || createsOrDrops && x.Object == "TABLE"
 	// A restore drops these tables, so their DDL need not be whole.
-	return s, !s.changesOnly(IsInternalTable)
+	return s, !s.changesOnly(reserved.IsInternalTable)
 }
 
 // changesOnly reports whether everything that the statement changes satisfies is. A trigger counts

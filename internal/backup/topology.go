@@ -19,9 +19,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/fact"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/storage"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/archive"
 	"github.com/pelorusdb/pelorus/internal/upgrade"
@@ -332,7 +334,7 @@ func (a Archive) readPeriods(ctx context.Context) ([]period, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := forEach(ctx, len(out), func(ctx context.Context, i int) (err error) {
+	if err := fanout.UntilError(ctx, storage.Parallelism, out, func(ctx context.Context, i int, _ period) (err error) {
 		p := &out[i]
 		p.layout = summary.GetLayouts()[p.snapshots[0].Name()]
 		if p.layout == nil {

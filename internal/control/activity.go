@@ -10,10 +10,10 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
-	"golang.org/x/sync/errgroup"
 
 	"github.com/pelorusdb/pelorus/internal/api/activityv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/control/sessions"
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -58,17 +58,11 @@ func (g *gaps) askAll(ctx context.Context, n int, ask func(ctx context.Context, 
 	defer cancel()
 	names := make([]string, n)
 	errs := make([]error, n)
-	var group errgroup.Group
-	group.SetLimit(maxParallelReads)
-	for i := range n {
-		group.Go(func() error {
-			ctx, cancel := context.WithTimeout(ctx, activityTimeout)
-			defer cancel()
-			names[i], errs[i] = ask(ctx, i)
-			return nil
-		})
-	}
-	_ = group.Wait() // no task returns an error
+	fanout.Do(maxParallelReads, names, func(i int, _ string) {
+		ctx, cancel := context.WithTimeout(ctx, activityTimeout)
+		defer cancel()
+		names[i], errs[i] = ask(ctx, i)
+	})
 	for i, err := range errs {
 		if connect.CodeOf(err) == connect.CodeUnimplemented {
 			g.add(names[i], "its release does not report this")

@@ -12,17 +12,17 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
-	"golang.org/x/sync/errgroup"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/control/sizes"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/insight"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/schema/databases"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -246,25 +246,19 @@ func (s databaseService) tableSizes(
 	find := movement.NewPrimaryFinder(s.Topo, len(d.Shards))
 	results := make([][]*tabletv1.TableSchema, len(d.Shards))
 	errs := make([]error, len(d.Shards))
-	var group errgroup.Group
-	group.SetLimit(maxParallelShards)
-	for i, shard := range d.Shards {
-		group.Go(func() error {
-			p, err := find(ctx, d.Keyspace, shard.GetName())
-			if err != nil {
-				errs[i] = err
-				return nil
-			}
-			resp, err := s.Agents.Agent(p.Tablet).GetSchema(ctx,
-				connect.NewRequest(&tabletv1.GetSchemaRequest{Database: &d.DBName, SizesOnly: new(true)}))
+	fanout.Do(maxParallelShards, d.Shards, func(i int, shard *topov1.Shard) {
+		p, err := find(ctx, d.Keyspace, shard.GetName())
+		if err != nil {
 			errs[i] = err
-			if err == nil {
-				results[i] = resp.Msg.GetTables()
-			}
-			return nil
-		})
-	}
-	_ = group.Wait() // the functions return nil
+			return
+		}
+		resp, err := s.Agents.Agent(p.Tablet).GetSchema(ctx,
+			connect.NewRequest(&tabletv1.GetSchemaRequest{Database: &d.DBName, SizesOnly: new(true)}))
+		errs[i] = err
+		if err == nil {
+			results[i] = resp.Msg.GetTables()
+		}
+	})
 	byShard = map[string]map[string]*tabletv1.TableSchema{}
 	for i, shard := range d.Shards {
 		if errs[i] != nil {
@@ -274,7 +268,7 @@ func (s databaseService) tableSizes(
 		tables := map[string]*tabletv1.TableSchema{}
 		for _, t := range results[i] {
 			isView := t.DataBytes == nil
-			if !isView && !catalog.IsIndexTable(t.GetName()) {
+			if !isView && !reserved.IsIndexTable(t.GetName()) {
 				tables[t.GetName()] = t
 			}
 		}

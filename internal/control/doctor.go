@@ -7,11 +7,12 @@ import (
 	"strings"
 
 	"connectrpc.com/connect"
-	"golang.org/x/sync/errgroup"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/base/version"
 	"github.com/pelorusdb/pelorus/internal/control/doctor"
@@ -209,37 +210,31 @@ func (s *Server) checkPrivileges(ctx context.Context, f *doctor.Findings, keyspa
 	objects, prepared := make([][]string, len(primaries)), make([]int, len(primaries))
 	otherEngines := make([][]string, len(primaries))
 	functions, reserved := make([][]string, len(primaries)), make([][]string, len(primaries))
-	var group errgroup.Group
-	group.SetLimit(maxParallelShards)
-	for i, t := range primaries {
-		group.Go(func() error {
-			r, err := s.Agents.Agent(t).ReassignDefiners(ctx,
-				connect.NewRequest(&tabletv1.ReassignDefinersRequest{DryRun: new(true)}))
-			if err == nil {
-				objects[i] = r.Msg.GetObjects()
+	fanout.Do(maxParallelShards, primaries, func(i int, t *topov1.Tablet) {
+		r, err := s.Agents.Agent(t).ReassignDefiners(ctx,
+			connect.NewRequest(&tabletv1.ReassignDefinersRequest{DryRun: new(true)}))
+		if err == nil {
+			objects[i] = r.Msg.GetObjects()
+		}
+		if xa, err := s.Agents.Agent(t).ExecuteSql(ctx,
+			connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: new("XA RECOVER")})); err == nil {
+			prepared[i] = len(xa.Msg.GetRows())
+		}
+		listNames := func(query string) (names []string) {
+			list, err := s.Agents.Agent(t).ExecuteSql(ctx,
+				connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: new(query + " LIMIT 100")}))
+			if err != nil {
+				return nil
 			}
-			if xa, err := s.Agents.Agent(t).ExecuteSql(ctx,
-				connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: new("XA RECOVER")})); err == nil {
-				prepared[i] = len(xa.Msg.GetRows())
+			for _, row := range list.Msg.GetRows() {
+				names = append(names, string(row.GetValues()[0].GetText()))
 			}
-			listNames := func(query string) (names []string) {
-				list, err := s.Agents.Agent(t).ExecuteSql(ctx,
-					connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: new(query + " LIMIT 100")}))
-				if err != nil {
-					return nil
-				}
-				for _, row := range list.Msg.GetRows() {
-					names = append(names, string(row.GetValues()[0].GetText()))
-				}
-				return names
-			}
-			otherEngines[i] = listNames("SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME)" + ddl.OtherEnginesSQL)
-			functions[i] = listNames(doctor.InvokerFunctionsSQL)
-			reserved[i] = listNames(doctor.ReservedTablesSQL)
-			return nil
-		})
-	}
-	_ = group.Wait() // the functions return nil
+			return names
+		}
+		otherEngines[i] = listNames("SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME)" + ddl.OtherEnginesSQL)
+		functions[i] = listNames(doctor.InvokerFunctionsSQL)
+		reserved[i] = listNames(doctor.ReservedTablesSQL)
+	})
 	for i, t := range primaries {
 		f.CheckDefiners(t, objects[i])
 		f.CheckPreparedXA(t, prepared[i])

@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/schema/databases"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -126,7 +127,7 @@ func (s *Server) checkRowsOffHome(
 	}
 	var unsharded []*vschema.Table
 	for _, def := range definitions.Tables() {
-		isInternal := move.IsHelperTable(def.Name) || catalog.IsIndexTable(def.Name)
+		isInternal := reserved.IsInternalTable(def.Name)
 		isEverywhere := def.Drift == nil || !def.Drift.Whole
 		if def.View != nil || isInternal || !isEverywhere {
 			continue

@@ -11,7 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 )
 
 // agentTimeout is the timeout for short agent RPCs.
@@ -40,7 +40,7 @@ func (s keyspaceService) GetSchema(
 	if err != nil {
 		return nil, fmt.Errorf("schema of %s/%s from %s: %w", m.GetKeyspace(), p.Shard, p.Tablet.GetAlias(), err)
 	}
-	tables = slices.DeleteFunc(tables, func(t *tabletv1.TableSchema) bool { return catalog.IsIndexTable(t.GetName()) })
+	tables = slices.DeleteFunc(tables, func(t *tabletv1.TableSchema) bool { return reserved.IsIndexTable(t.GetName()) })
 	// As after USE KEYSPACE:SHARD, a named shard is shown as it is.
 	if m.GetShard() == "" {
 		if err := s.schemas().Supplement(ctx, d.Name, p.Shard, tables); err != nil {

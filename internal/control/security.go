@@ -9,10 +9,9 @@ import (
 	"strings"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/base/audit"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/control/doctor"
 	"github.com/pelorusdb/pelorus/internal/security/access"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
@@ -63,21 +62,15 @@ func (s *Server) checkSecurity(ctx context.Context, f *doctor.Findings, status *
 	ctx, cancel := s.Topo.WithTimeout(context.WithoutCancel(ctx), topoTimeout, topoRequests)
 	defer cancel()
 	found := make([]doctor.Findings, len(list))
-	var group errgroup.Group
-	group.SetLimit(reportConcurrency)
-	for i, p := range list {
-		group.Go(func() error {
-			ctx, cancel := context.WithTimeout(ctx, reportTimeout)
-			defer cancel()
-			if r, err := p.dialer.FetchReport(ctx, p.addr); err == nil {
-				found[i].CheckSecurity(p.scope, doctor.Security(r), time.Now())
-			} else if transport.Rejected(err) {
-				found[i].AddRejection(p.scope, err)
-			}
-			return nil
-		})
-	}
-	_ = group.Wait() // no task returns an error
+	fanout.Do(reportConcurrency, list, func(i int, p securedProcess) {
+		ctx, cancel := context.WithTimeout(ctx, reportTimeout)
+		defer cancel()
+		if r, err := p.dialer.FetchReport(ctx, p.addr); err == nil {
+			found[i].CheckSecurity(p.scope, doctor.Security(r), time.Now())
+		} else if transport.Rejected(err) {
+			found[i].AddRejection(p.scope, err)
+		}
+	})
 	for _, one := range found {
 		f.List = append(f.List, one.List...)
 	}

@@ -16,6 +16,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/specv1"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/insight"
 	"github.com/pelorusdb/pelorus/internal/security/access"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
@@ -165,17 +166,11 @@ func (b *bundle) addDatabases(ctx context.Context) {
 		databases = databases[:maxBundleDatabases]
 	}
 	keyspaces := keyspaceService{b.Server}
-	var group errgroup.Group
-	group.SetLimit(bundleSchemaConcurrency)
-	for _, d := range databases {
-		group.Go(func() error {
-			dir := "databases/" + d.GetName()
-			addResponse(ctx, b, dir+"/vschema", keyspaces.GetVSchema, &controlv1.GetVSchemaRequest{Keyspace: d.Name})
-			addResponse(ctx, b, dir+"/schema", keyspaces.GetSchema, &controlv1.GetSchemaRequest{Keyspace: d.Name})
-			return nil
-		})
-	}
-	_ = group.Wait() // no task returns an error
+	fanout.Do(bundleSchemaConcurrency, databases, func(_ int, d *controlv1.DatabaseSummary) {
+		dir := "databases/" + d.GetName()
+		addResponse(ctx, b, dir+"/vschema", keyspaces.GetVSchema, &controlv1.GetVSchemaRequest{Keyspace: d.Name})
+		addResponse(ctx, b, dir+"/schema", keyspaces.GetSchema, &controlv1.GetSchemaRequest{Keyspace: d.Name})
+	})
 }
 
 // reportSource is another process, whose report goes into the directory dir.

@@ -3,7 +3,6 @@ package control
 import (
 	"context"
 	"slices"
-	"sync"
 	"time"
 
 	"connectrpc.com/connect"
@@ -12,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/fact"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/base/version"
 	"github.com/pelorusdb/pelorus/internal/control/doctor"
@@ -136,13 +136,9 @@ func (s *Server) topoMembers(ctx context.Context) []upgrade.Process {
 	defer cancel()
 	cfg, _ := s.Security.Etcd.Resolve() // the store logs an unusable file
 	members := make([]upgrade.Process, len(cfg.Endpoints))
-	var requests sync.WaitGroup
-	for i, e := range cfg.Endpoints {
-		requests.Go(func() {
-			members[i] = upgrade.Process{Kind: upgrade.Topo, Name: e, Release: cfg.MemberRelease(ctx, e, s.Log)}
-		})
-	}
-	requests.Wait()
+	fanout.Do(len(cfg.Endpoints), cfg.Endpoints, func(i int, e string) {
+		members[i] = upgrade.Process{Kind: upgrade.Topo, Name: e, Release: cfg.MemberRelease(ctx, e, s.Log)}
+	})
 	return slices.DeleteFunc(members, func(p upgrade.Process) bool { return p.Release == "" })
 }
 

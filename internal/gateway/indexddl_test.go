@@ -9,7 +9,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -64,7 +64,7 @@ func (x indexDDLTest) indexTables(t *testing.T, server int) (names, states []str
 		"WHERE t.table_schema = 'indexed' AND c.table_schema = 'indexed' AND c.data_type = 'tinyint' ORDER BY 1")
 	for line := range strings.Lines(list) {
 		f := strings.Fields(line) // name, marker, identities, state
-		if catalog.IsIndexTable(f[0]) {
+		if reserved.IsIndexTable(f[0]) {
 			owner, _, _ := strings.Cut(f[2], "/")
 			names = append(names, f[0])
 			states = append(states, owner+":"+f[len(f)-1])

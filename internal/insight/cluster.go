@@ -19,7 +19,6 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
-	"golang.org/x/sync/errgroup"
 
 	"github.com/pelorusdb/pelorus/internal/api/activityv1/activityv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/apierr"
@@ -27,6 +26,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/gatewayv1/gatewayv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/rehearsalv1/rehearsalv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/undov1/undov1connect"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/changes/undo"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
@@ -184,17 +184,11 @@ func ask[Req, Res any](ctx context.Context, s *survey, call method[Req, Res], re
 // askEach is like ask, with a request for each gateway.
 func askEach[Req, Res any](ctx context.Context, s *survey, call method[Req, Res], request func(Gateway) *Req) []*Res {
 	responses, errs := make([]*connect.Response[Res], len(s.gateways)), make([]error, len(s.gateways))
-	var group errgroup.Group
-	group.SetLimit(maxParallelCalls)
-	for i, g := range s.gateways {
-		group.Go(func() error {
-			ctx, cancel := context.WithTimeout(ctx, callTimeout)
-			defer cancel()
-			responses[i], errs[i] = call(g.Service, ctx, connect.NewRequest(request(g)))
-			return nil
-		})
-	}
-	_ = group.Wait() // the functions return nil
+	fanout.Do(maxParallelCalls, s.gateways, func(i int, g Gateway) {
+		ctx, cancel := context.WithTimeout(ctx, callTimeout)
+		defer cancel()
+		responses[i], errs[i] = call(g.Service, ctx, connect.NewRequest(request(g)))
+	})
 	var out []*Res
 	var answered []Gateway
 	for i, g := range s.gateways {

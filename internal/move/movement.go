@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
@@ -292,6 +292,6 @@ func WritesTable(m *reshardv1.Movement, database, table string) bool {
 		return UsesDatabase(m, database)
 	}
 	writes, _ := tablesOf(m)
-	staging := catalog.StagingTablePrefix + table
+	staging := reserved.StagingTablePrefix + table
 	return slices.Contains(writes, database+"."+table) || slices.Contains(writes, database+"."+staging)
 }

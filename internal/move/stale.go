@@ -6,25 +6,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
-
-// HelperTablePrefix is the name prefix of the tables that workflows create temporarily in a
-// keyspace's database.
-const HelperTablePrefix = "_plr_"
-
-// RestoreTablePrefix starts the names of the helper tables that a restore fills and then renames.
-const RestoreTablePrefix = HelperTablePrefix + "restore_"
-
-// RevertTablePrefix starts the names of the helper tables through which the consumers of a merged
-// binlog get the rows of a reverted table.
-const RevertTablePrefix = HelperTablePrefix + "revert_"
-
-// IsHelperTable reports whether a table belongs to a workflow and not to the application. Such a
-// table is never moved.
-func IsHelperTable(name string) bool {
-	return strings.HasPrefix(name, HelperTablePrefix) || strings.HasPrefix(name, catalog.StagingTablePrefix)
-}
 
 // PausesStreams reports whether a running movement's streams must wait while a control node
 // replaces the result of a materialization.

@@ -9,13 +9,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 )
-
-// WriteBlockPrefix is the name prefix of write block triggers. A write block rejects application
-// writes to one table while the server's other tables keep serving.
-const WriteBlockPrefix = infoschema.WriteBlockPrefix
 
 // BypassWriteBlockSQL lets a session write to blocked tables. It is used to complete transactions
 // that were prepared before the block. It has no effect for the account of a gateway user,
@@ -28,7 +24,7 @@ var blockedEvents = []struct{ letter, event string }{{"i", "INSERT"}, {"u", "UPD
 
 // SchemaChangeBlockPrefix is the name prefix of the write blocks of online schema changes. Package
 // shadow manages them, and ListWriteBlocksSQL omits them.
-const SchemaChangeBlockPrefix = WriteBlockPrefix + "plr_"
+const SchemaChangeBlockPrefix = reserved.WriteBlockPrefix + "plr_"
 
 // ReplaceTriggerPrefix is the name prefix of the empty triggers that make a server log each REPLACE
 // as a delete and an insert, while a migration can be reverted. They block nothing. They share the
@@ -38,25 +34,10 @@ const ReplaceTriggerPrefix = SchemaChangeBlockPrefix + "replace_"
 // IsReplaceTrigger reports whether the name of a trigger starts with ReplaceTriggerPrefix.
 func IsReplaceTrigger(name string) bool { return strings.HasPrefix(name, ReplaceTriggerPrefix) }
 
-// An online schema change starts its statements with comments, which readers of the binlog
-// recognize. SwapComment precedes a swap and holds the submitted statement in hexadecimal.
-// ChangeComment holds the ID of the change. Readers see such a comment only if the connection has
-// sealed its statement; see ddlnote.Sign.
-const SwapComment, ChangeComment = "/* pelorus:alter ", "/* pelorus:change "
-
-// KeysChangeID takes the place of the ID in a statement that converts a foreign key between the
-// servers and the gateways. Change feeds omit it, since clients still see the key. For all other
-// readers it is ordinary DDL.
-const KeysChangeID = "keys"
-
-// RelatedComment takes the place of ChangeComment in the statements on the children of the changed
-// table. Together they leave a child's definition as it was, so readers of the binlog ignore them.
-const RelatedComment = "/* pelorus:related "
-
 func writeBlockName(table string) string {
 	h := fnv.New64a()
 	_, _ = h.Write([]byte(table)) // never fails
-	return fmt.Sprintf("%s%016x", WriteBlockPrefix, h.Sum64())
+	return fmt.Sprintf("%s%016x", reserved.WriteBlockPrefix, h.Sum64())
 }
 
 func writeBlockTrigger(database, table, letter string) string {
@@ -125,7 +106,7 @@ func ResumeInsertsSQL(database, table string) string {
 // Such a statement changes no rows.
 func IsWriteBlockStatement(statement string) bool {
 	x := parse.ParseHeader([]byte(statement), parse.Mode{ANSIQuotes: true})
-	return x != nil && x.Object == "TRIGGER" && strings.HasPrefix(x.Name.Name.Name, WriteBlockPrefix)
+	return x != nil && x.Object == "TRIGGER" && strings.HasPrefix(x.Name.Name.Name, reserved.WriteBlockPrefix)
 }
 
 // UnblockWritesSQL returns idempotent statements that undo BlockWritesSQL.
@@ -150,7 +131,7 @@ func ListWriteBlocksInSQL(database string) string {
 func listWriteBlocksSQL(restriction string) string {
 	return "SELECT trigger_schema, event_object_table, MIN(TIMESTAMPDIFF(SECOND, created, NOW())) FROM " +
 		"information_schema.triggers WHERE " + restriction + "LEFT(trigger_name, " +
-		fmt.Sprint(len(WriteBlockPrefix)) + ") = " + value.String(WriteBlockPrefix) + " AND trigger_schema <> " +
+		fmt.Sprint(len(reserved.WriteBlockPrefix)) + ") = " + value.String(reserved.WriteBlockPrefix) + " AND trigger_schema <> " +
 		value.String(flavor.Sidecar) + " AND NOT " + flavor.HasPrefixSQL("trigger_name", SchemaChangeBlockPrefix) +
 		" GROUP BY trigger_schema, event_object_table"
 }

@@ -4,8 +4,7 @@ import (
 	"context"
 	"errors"
 
-	"golang.org/x/sync/errgroup"
-
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
@@ -25,24 +24,19 @@ func (t *Topo) VSchemaInputs(ctx context.Context) (map[string]vschema.Input, err
 	databases := make([][]*Database, len(keyspaces))
 	serving := make([][]string, len(keyspaces))
 	// The reads are concurrent, so that their time does not grow with the number of keyspaces.
-	var reads errgroup.Group
-	reads.SetLimit(MaxConcurrentReads)
-	for i, keyspace := range keyspaces {
-		reads.Go(func() error {
-			found, shards, err := t.readKeyspace(ctx, keyspace)
-			if errors.Is(err, ErrNotFound) { // it has just been deleted
-				return nil
+	if err := fanout.All(MaxConcurrentReads, keyspaces, func(i int, keyspace string) error {
+		found, shards, err := t.readKeyspace(ctx, keyspace)
+		if errors.Is(err, ErrNotFound) { // it has just been deleted
+			return nil
+		}
+		databases[i] = found
+		for _, shard := range shards {
+			if shard.GetServing() {
+				serving[i] = append(serving[i], shard.GetName())
 			}
-			databases[i] = found
-			for _, shard := range shards {
-				if shard.GetServing() {
-					serving[i] = append(serving[i], shard.GetName())
-				}
-			}
-			return err
-		})
-	}
-	if err := reads.Wait(); err != nil {
+		}
+		return err
+	}); err != nil {
 		return nil, err
 	}
 	inputs := map[string]vschema.Input{}

@@ -47,7 +47,7 @@ var pure = []string{
 	"internal/sql/grant", "internal/sql/ddl", "internal/sql/suggest", "internal/sql/schemadiff",
 	"internal/sql/shardschema", "internal/sql/param", "internal/sql/effort",
 	"internal/sql/catalog", "internal/sql/shardkey", "internal/sql/exact", "internal/sql/planner",
-	"internal/sql/globalindex", "internal/sql/placement",
+	"internal/sql/globalindex", "internal/sql/placement", "internal/sql/reserved", "internal/topo/dbstate",
 	"internal/api/presence", "internal/topo/durability", "internal/topo/leadership", "internal/topo/acl",
 	"internal/security/privilege", "internal/redo", "internal/workflow", "internal/move", "internal/backup/cut",
 	"internal/gateway/rewrite", "internal/agent/lease", "internal/agent/suspend",

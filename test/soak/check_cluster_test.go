@@ -13,7 +13,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/deploy/devcluster"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/test/harness/bank"
 	"github.com/pelorusdb/pelorus/test/harness/history"
 )
@@ -88,7 +88,7 @@ func (s *soak) uniformTablesOf(database string, servers []devcluster.Process) ([
 	names := map[string]bool{}
 	for _, line := range first {
 		// An index table gets a new name each time that it is built.
-		if name, _, ok := strings.Cut(line, "\t"); ok && !catalog.IsIndexTable(name) {
+		if name, _, ok := strings.Cut(line, "\t"); ok && !reserved.IsIndexTable(name) {
 			names[name] = true
 		}
 	}

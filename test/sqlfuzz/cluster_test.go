@@ -17,7 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/schema/autoinc"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -199,7 +199,7 @@ func (c *cluster) dropSomeIndexes() {
 		// The comment starts with the name of the indexed table.
 		owner, _, _ := strings.Cut(table[1].String(), "/")
 		keeps := (int(crc32.ChecksumIEEE([]byte(owner)))+len(c.shards))%2 == 0
-		if keeps || !catalog.IsIndexTable(name) {
+		if keeps || !reserved.IsIndexTable(name) {
 			continue
 		}
 		for _, s := range c.shards {

@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/storage"
 )
@@ -285,7 +286,7 @@ func (r *reader) index(t *openTxn, e *event.Event) (last bool, _ error) {
 			return false, r.indexSidecar(t, b)
 		}
 		t.changesData = true
-		if b.Change == event.Insert || backup.IsInternalTable(b.Table.Name) {
+		if b.Change == event.Insert || reserved.IsInternalTable(b.Table.Name) {
 			break
 		}
 		if t.summary == "" {

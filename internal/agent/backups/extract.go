@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 )
 
 // This file has the job that restores a table or a database. See docs/design/partial-restore.md.
@@ -161,7 +162,7 @@ func (s *scratchServer) describe(ctx context.Context, database, table string) (*
 	for _, definition := range definitions {
 		// MariaDB also finds a table whose name differs in case, which has another vschema entry.
 		isOther := table != "" && definition.Name != table
-		if isOther || backup.IsInternalTable(definition.Name) {
+		if isOther || reserved.IsInternalTable(definition.Name) {
 			continue
 		}
 		create, err := tabledef.ReadDefinition(ctx, conn, database, definition.Name)

@@ -22,12 +22,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/backup"
 	"github.com/pelorusdb/pelorus/internal/base/rowdata"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/redo"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
@@ -327,7 +326,7 @@ func (s *Service) detach(ctx context.Context, db *dba.DB, a backup.Archive, plan
 		statements = append(statements, "DELETE FROM "+sidecar+"."+value.Ident(table))
 	}
 	res, err := db.Query(ctx, "SELECT TRIGGER_SCHEMA, TRIGGER_NAME FROM information_schema.TRIGGERS WHERE "+
-		flavor.HasPrefixSQL("TRIGGER_NAME", move.WriteBlockPrefix))
+		flavor.HasPrefixSQL("TRIGGER_NAME", reserved.WriteBlockPrefix))
 	if err != nil {
 		return fmt.Errorf("list write blocks: %w", err)
 	}
@@ -392,7 +391,7 @@ func (s *Service) verify(ctx context.Context, j *job, a backup.Archive, id strin
 			for i := range res.Rows {
 				after = fmt.Sprintf("x'%x'", res.Text(i, 0)+"."+res.Text(i, 1))
 				// a restore drops it
-				if name := res.Text(i, 1); move.IsHelperTable(name) || catalog.IsIndexTable(name) {
+				if name := res.Text(i, 1); reserved.IsInternalTable(name) {
 					continue
 				}
 				rows, err := server.checkTable(ctx, res.Text(i, 0), res.Text(i, 1))

@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 )
 
 type tableName struct{ database, table string }
@@ -94,7 +95,7 @@ func loadDatabase(ctx context.Context, conn *client.Conn, database string) (*dat
 	names := map[string][]string{}
 	for _, r := range references {
 		// A key without columns was dropped meanwhile. The recorder will see that statement.
-		if !r.Cascades() || len(r.Columns) == 0 || strings.HasPrefix(r.ChildTable, move.HelperTablePrefix) {
+		if !r.Cascades() || len(r.Columns) == 0 || strings.HasPrefix(r.ChildTable, reserved.HelperTablePrefix) {
 			continue
 		}
 		k := foreignKey{
@@ -302,7 +303,7 @@ func (g *graph) affectedBy(s tailer.Statement) (databases []string) {
 		for _, t := range ddl.Tables {
 			name := tableName{cmp.Or(t.Schema.Name, s.Database), t.Name.Name}.folded()
 			// An online schema change renames a helper table, whose keys were ignored until then.
-			revealsKeys := ddl.Verb == "RENAME" && strings.HasPrefix(name.table, move.HelperTablePrefix)
+			revealsKeys := ddl.Verb == "RENAME" && strings.HasPrefix(name.table, reserved.HelperTablePrefix)
 			isRelevant = isRelevant || revealsKeys || g.names[name]
 			databases = append(databases, name.database)
 		}

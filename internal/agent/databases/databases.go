@@ -14,8 +14,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
-	"github.com/pelorusdb/pelorus/internal/schema/databases"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/dbstate"
 )
 
 const (
@@ -184,9 +184,9 @@ func (r *runner) start(ctx context.Context, s *server) {
 		}
 		d := t.database
 		op := d.Record.GetOperation()
-		isAbandoned := op.GetPhase() != databases.Applying && time.Since(t.changedAt) > abandonedAfter
-		isDue := d.Revision != t.handled && databases.Awaits(d, s.shard)
-		t.isDrop = drops(op) && op.GetPhase() == databases.Applying
+		isAbandoned := op.GetPhase() != dbstate.Applying && time.Since(t.changedAt) > abandonedAfter
+		isDue := d.Revision != t.handled && dbstate.Awaits(d, s.shard)
+		t.isDrop = drops(op) && op.GetPhase() == dbstate.Applying
 		if !isDue && !isAbandoned || running[t.isDrop] >= maxRunning {
 			continue
 		}
@@ -226,5 +226,5 @@ func (r *runner) complete(ctx context.Context, s *server) {
 }
 
 func drops(op *topov1.DatabaseOperation) bool {
-	return op.GetAction() == databases.ActionDrop || op.GetAction() == databases.ActionRemoveShards
+	return op.GetAction() == dbstate.ActionDrop || op.GetAction() == dbstate.ActionRemoveShards
 }

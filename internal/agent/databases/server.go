@@ -28,10 +28,10 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/schema/autoinc"
 	"github.com/pelorusdb/pelorus/internal/schema/databases"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/dbstate"
 )
 
 const (
@@ -87,10 +87,10 @@ func (s *server) work(ctx context.Context, seen *topo.Database) error {
 	if err != nil {
 		return err
 	}
-	if d.Keyspace != s.shard.GetKeyspace() || !databases.Awaits(d, s.shard) {
+	if d.Keyspace != s.shard.GetKeyspace() || !dbstate.Awaits(d, s.shard) {
 		return nil
 	}
-	report := func(ctx context.Context, outcome databases.Outcome) error {
+	report := func(ctx context.Context, outcome dbstate.Outcome) error {
 		ctx, cancel := s.Topo.WithTimeout(ctx, etcdTimeout, etcdRequests)
 		defer cancel()
 		return databases.Report(ctx, s.Topo, d, s.shard.GetName(), outcome)
@@ -100,12 +100,12 @@ func (s *server) work(ctx context.Context, seen *topo.Database) error {
 	running, stop := context.WithCancel(ctx)
 	heartbeats.Go(func() {
 		for retry.Sleep(running, databases.HeartbeatInterval) == nil {
-			_ = report(running, databases.Outcome{IsRunning: true}) // the requester notices if all fail
+			_ = report(running, dbstate.Outcome{IsRunning: true}) // the requester notices if all fail
 		}
 	})
-	var outcome databases.Outcome
+	var outcome dbstate.Outcome
 	op := d.Record.GetOperation()
-	if op.GetPhase() == databases.Checking {
+	if op.GetPhase() == dbstate.Checking {
 		outcome, err = s.check(ctx, d)
 	} else {
 		outcome, err = s.apply(ctx, d)
@@ -121,10 +121,10 @@ func (s *server) work(ctx context.Context, seen *topo.Database) error {
 	if failure == nil || op.GetReport().GetError() != nil {
 		return err
 	}
-	if reportErr := report(ctx, databases.Outcome{Error: failure}); reportErr != nil {
+	if reportErr := report(ctx, dbstate.Outcome{Error: failure}); reportErr != nil {
 		return reportErr
 	}
-	if op.GetPhase() == databases.Applying && drops(op) {
+	if op.GetPhase() == dbstate.Applying && drops(op) {
 		return err
 	}
 	return nil
@@ -149,7 +149,7 @@ func describeFailure(err error) *errorv1.Error {
 }
 
 // check looks for a reason to refuse d's operation.
-func (s *server) check(ctx context.Context, d *topo.Database) (outcome databases.Outcome, _ error) {
+func (s *server) check(ctx context.Context, d *topo.Database) (outcome dbstate.Outcome, _ error) {
 	op, where := d.Record.GetOperation(), d.Keyspace+"/"+s.shard.GetName()
 	err := session(ctx, s.Admin(), func(c *dba.Conn) (err error) {
 		// A server reports a mistake in the options before anything else.
@@ -160,16 +160,16 @@ func (s *server) check(ctx context.Context, d *topo.Database) (outcome databases
 			return err
 		}
 		exists := outcome.Collation != ""
-		isNew := op.GetAction() == databases.ActionCreate && !d.IsFirst()
-		isNewHere := op.GetAction() == databases.ActionAddShards && slices.Contains(op.GetShards(), s.shard.GetName())
+		isNew := op.GetAction() == dbstate.ActionCreate && !d.IsFirst()
+		isNewHere := op.GetAction() == dbstate.ActionAddShards && slices.Contains(op.GetShards(), s.shard.GetName())
 		switch {
 		case exists && (isNew || isNewHere):
 			return errcode.New(errcode.UnmanagedDatabase, d.DBName, where)
-		case !exists && op.GetAction() == databases.ActionAdopt:
+		case !exists && op.GetAction() == dbstate.ActionAdopt:
 			return errcode.New(errcode.RecordMissing, "database "+d.DBName+" on the primary of", where)
-		case isNew, isNewHere, op.GetAction() == databases.ActionAdopt:
+		case isNew, isNewHere, op.GetAction() == dbstate.ActionAdopt:
 			return s.checkGrantable(ctx, c, d)
-		case op.GetAction() != databases.ActionDrop:
+		case op.GetAction() != dbstate.ActionDrop:
 			return nil
 		}
 		if err := s.checkWritable(ctx, c, d); err != nil {
@@ -177,7 +177,7 @@ func (s *server) check(ctx context.Context, d *topo.Database) (outcome databases
 		}
 		tables, err := listTables(ctx, c, d)
 		for name := range tables {
-			if !catalog.IsIndexTable(name) && !strings.HasPrefix(name, infoschema.ShadowTablePrefix) {
+			if !reserved.IsIndexTable(name) && !strings.HasPrefix(name, reserved.HelperTablePrefix) {
 				outcome.Tables++
 			}
 		}
@@ -226,7 +226,7 @@ func checkOptions(ctx context.Context, c *dba.Conn, d *topo.Database) (warnings 
 }
 
 // readDefaults sets the character set and the collation, if the server has the database.
-func readDefaults(ctx context.Context, c *dba.Conn, d *topo.Database, outcome *databases.Outcome) error {
+func readDefaults(ctx context.Context, c *dba.Conn, d *topo.Database, outcome *dbstate.Outcome) error {
 	r, err := c.Query(ctx, "SELECT DEFAULT_CHARACTER_SET_NAME, DEFAULT_COLLATION_NAME FROM "+
 		"information_schema.SCHEMATA WHERE SCHEMA_NAME = "+value.String(d.DBName), 1)
 	if err != nil {
@@ -296,7 +296,7 @@ func (s *server) checkUnreferenced(ctx context.Context, c *dba.Conn, d *topo.Dat
 }
 
 // apply changes the server. Every statement can be repeated, and goes through the binlog.
-func (s *server) apply(ctx context.Context, d *topo.Database) (outcome databases.Outcome, _ error) {
+func (s *server) apply(ctx context.Context, d *topo.Database) (outcome dbstate.Outcome, _ error) {
 	op := d.Record.GetOperation()
 	if drops(op) {
 		s.Log.Info("database_dropping", "database", d.Name)
@@ -314,17 +314,17 @@ func (s *server) apply(ctx context.Context, d *topo.Database) (outcome databases
 	if err != nil {
 		return outcome, err
 	}
-	if op.GetAction() == databases.ActionAddShards {
+	if op.GetAction() == dbstate.ActionAddShards {
 		options = defaultsSQL(d)
 	}
 	var statements []string
-	if op.GetAction() != databases.ActionAdopt {
+	if op.GetAction() != dbstate.ActionAdopt {
 		statements = append(statements, createSQL(d, options))
 	}
 	if d.IsFirst() && options != "" {
 		statements = append(statements, "ALTER DATABASE "+value.Ident(d.DBName)+options)
 	}
-	if op.GetAction() == databases.ActionCreate {
+	if op.GetAction() == dbstate.ActionCreate {
 		last := &statements[len(statements)-1]
 		*last = s.note(d, "CREATE DATABASE "+value.Ident(d.Name)+options).On(*last)
 	}
@@ -341,7 +341,7 @@ func (s *server) apply(ctx context.Context, d *topo.Database) (outcome databases
 // shard has only a copy that a workflow has made.
 func (s *server) note(d *topo.Database, sql string) ddlnote.Note {
 	op := d.Record.GetOperation()
-	if op.GetAction() == databases.ActionRemoveShards || !d.BelongsOn(s.shard.GetName()) {
+	if op.GetAction() == dbstate.ActionRemoveShards || !d.BelongsOn(s.shard.GetName()) {
 		return ddlnote.Note{}
 	}
 	note := ddlnote.Note{
@@ -380,7 +380,7 @@ func (s *server) drop(ctx context.Context, d *topo.Database) error {
 		}
 		// Afterward, a crash would leave no trace of the tables' names. A copy that is only removed
 		// from this shard leaves the counters alone, since its database goes on.
-		endsDatabase := d.Record.GetOperation().GetAction() == databases.ActionDrop
+		endsDatabase := d.Record.GetOperation().GetAction() == dbstate.ActionDrop
 		if endsDatabase {
 			if err := s.keep(ctx, d); err != nil {
 				return err
@@ -437,7 +437,7 @@ func (s *server) keep(ctx context.Context, d *topo.Database) error {
 		return err
 	}
 	// The last shard's report removes the operation, so the requester would not see these in it.
-	outcome := databases.Outcome{IsRunning: true}
+	outcome := dbstate.Outcome{IsRunning: true}
 	for _, warning := range warnings[:min(len(warnings), maxWarnings)] {
 		outcome.Warnings = append(outcome.Warnings, apierr.ToProto(warning))
 	}

@@ -8,11 +8,9 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
-	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/schemadiff"
 )
 
@@ -56,7 +54,7 @@ func read(ctx context.Context, c *dba.Conn, database string) (*tabletv1.Definiti
 		for i := range list.Rows {
 			kind, name := strings.ToLower(list.Text(i, 0)), list.Text(i, 1)
 			table := list.Text(i, 2)
-			isInternalTable := move.IsHelperTable(table) || catalog.IsIndexTable(table)
+			isInternalTable := reserved.IsInternalTable(table)
 			if isInternalTable || kind == schemadiff.Trigger && isInternalTrigger(name) {
 				continue
 			}
@@ -75,8 +73,8 @@ func read(ctx context.Context, c *dba.Conn, database string) (*tabletv1.Definiti
 }
 
 func isInternalTrigger(name string) bool {
-	return strings.HasPrefix(name, infoschema.WriteBlockPrefix) || strings.HasPrefix(name, flavor.Sidecar) ||
-		move.IsHelperTable(name)
+	return strings.HasPrefix(name, reserved.WriteBlockPrefix) || strings.HasPrefix(name, flavor.Sidecar) ||
+		reserved.IsHelperTable(name)
 }
 
 // createColumn returns the position of the statement in the result of SHOW CREATE.

@@ -14,11 +14,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/changes/trash"
-	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
 
@@ -85,7 +85,7 @@ func (d Database) list(ctx context.Context, c *dba.Conn, kinds ...string) (out [
 			o := &stored.Object{Kind: new(r.Text(i, 0)), Name: new(r.Text(i, 1)), Definer: new(r.Text(i, 2))}
 			switch detail := r.Text(i, 3); {
 			case kind == stored.Trigger &&
-				(strings.HasPrefix(o.GetName(), move.WriteBlockPrefix) || move.IsHelperTable(detail)):
+				(strings.HasPrefix(o.GetName(), reserved.WriteBlockPrefix) || reserved.IsHelperTable(detail)):
 				continue
 			case kind == stored.Trigger:
 				o.Table = &detail
@@ -154,7 +154,7 @@ func (d Database) Read(ctx context.Context) (*tabletv1.ReadObjectsResponse, erro
 					return err
 				}
 				out.Objects = append(out.Objects, sequence)
-			case kind != stored.View && !move.IsHelperTable(name):
+			case kind != stored.View && !reserved.IsHelperTable(name):
 				out.Tables = append(out.Tables, name)
 			}
 		}

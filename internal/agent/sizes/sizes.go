@@ -17,8 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/shardschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
@@ -136,8 +135,8 @@ func measure(ctx context.Context, c *dba.Conn, d *topo.Database) (*tabletv1.Data
 	defer cancel()
 	r, err := c.Query(ctx, "SELECT SUM(data_length + index_length), SUM(table_rows), COUNT(*) "+
 		"FROM information_schema.tables WHERE table_schema = "+value.String(d.DBName)+
-		" AND table_type <> 'VIEW' AND NOT "+flavor.HasPrefixSQL("table_name", infoschema.ShadowTablePrefix)+
-		" AND NOT "+flavor.HasPrefixSQL("table_name", catalog.IndexTablePrefix), 1)
+		" AND table_type <> 'VIEW' AND NOT "+flavor.HasPrefixSQL("table_name", reserved.HelperTablePrefix)+
+		" AND NOT "+flavor.HasPrefixSQL("table_name", reserved.IndexTablePrefix), 1)
 	if err != nil {
 		return nil, err
 	}

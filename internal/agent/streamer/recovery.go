@@ -18,7 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/dump"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 )
 
 // skips reports whether a table's definition must not be loaded, because it may be missing. r may
@@ -117,7 +117,7 @@ func suspendChangedTables(ctx context.Context, cfg *copier.Config, source *clien
 		switch {
 		case from == nil:
 			r.Suspend[id] = "it was dropped or renamed on the source"
-		case r.StopAtAlter && !catalog.IsIndexTable(name), to == nil:
+		case r.StopAtAlter && !reserved.IsIndexTable(name), to == nil:
 		case from.Copyable() != to.Copyable() || slices.ContainsFunc(from.Columns, func(c move.Column) bool {
 			return !slices.ContainsFunc(to.Columns,
 				func(o move.Column) bool { return strings.EqualFold(c.Name, o.Name) })

@@ -11,14 +11,14 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/objects"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/changes/marker"
 	"github.com/pelorusdb/pelorus/internal/changes/trash"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 )
 
 // errNeedsRename is the refusal of a request that allows only copies.
@@ -338,7 +338,7 @@ func (c server) giveBack(ctx context.Context, r *tabletv1.TrashRecord, t *tablet
 	}
 	// A stream may have read the empty table, so it must see this statement and copy the table
 	// again. For a change feed, no row has changed.
-	const tag = move.ChangeComment + move.KeysChangeID + " */ "
+	const tag = marker.ChangeComment + marker.KeysChangeID + " */ "
 	_, err = c.bringBack(ctx, r, t.GetName(), live, t.GetDependents(), tag) // attach logs what it leaves out
 	if errcode.Has(err, errcode.RestoreNameTaken) {
 		c.log.Error("table_left_in_trash", "table", live.String(), "id", r.GetId(), "reason",
@@ -399,7 +399,7 @@ func (s *Service) KeepDatabase(ctx context.Context, wanted *tabletv1.TrashRecord
 func (c server) describeDatabase(ctx context.Context, r *tabletv1.TrashRecord) (*tabletv1.TrashRecord, error) {
 	database := r.GetDatabase().GetDbName()
 	err := c.EachRow(ctx, "SHOW FULL TABLES FROM "+value.Ident(database), func(row []string) {
-		isInternal := move.IsHelperTable(row[0]) || catalog.IsIndexTable(row[0])
+		isInternal := reserved.IsInternalTable(row[0])
 		if row[1] != stored.View && !isInternal {
 			r.Tables = append(r.Tables, &tabletv1.KeptTable{Name: new(row[0])})
 		}

@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 )
 
 // This file moves one table. RENAME TABLE refuses to take triggers into another database, and the
@@ -143,7 +144,7 @@ func (c server) dependents(
 		return nil, err
 	}
 	names = slices.DeleteFunc(names, move.IsReplaceTrigger)
-	if slices.ContainsFunc(names, func(name string) bool { return strings.HasPrefix(name, move.WriteBlockPrefix) }) {
+	if slices.ContainsFunc(names, func(name string) bool { return strings.HasPrefix(name, reserved.WriteBlockPrefix) }) {
 		return nil, errcode.Refused("a workflow blocks writes to table %s", t)
 	}
 	d := &tabletv1.TableDependents{Keys: keysOf(t, def, anyParent)}

@@ -17,10 +17,10 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/changes/marker"
 	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/changes/trash"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -51,7 +51,7 @@ const (
 
 	// unseen starts the statements that readers of the binlog must ignore. Together with the user's
 	// statement, which follows them, they have the effect of that statement alone.
-	unseen = move.RelatedComment + "trash */ "
+	unseen = marker.RelatedComment + "trash */ "
 )
 
 // Config configures a Service.

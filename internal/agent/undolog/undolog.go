@@ -23,7 +23,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 )
 
 const (
@@ -67,7 +67,7 @@ func (s *Service) admit(ctx context.Context) (release func(), _ error) {
 
 // isUserTable reports whether clients write a table in one of the databases.
 func isUserTable(t *event.Table, databases map[string]string) bool {
-	isInternal := strings.HasPrefix(t.Name, move.HelperTablePrefix) || catalog.IsIndexTable(t.Name)
+	isInternal := strings.HasPrefix(t.Name, reserved.HelperTablePrefix) || reserved.IsIndexTable(t.Name)
 	return databases[t.Database] != "" && !isInternal
 }
 

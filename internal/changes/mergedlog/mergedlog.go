@@ -9,9 +9,8 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 )
 
 // IsUserDatabase reports whether a database on a server belongs neither to it nor to Pelorus.
@@ -23,9 +22,9 @@ func IsUserDatabase(name string) bool {
 // IsUserTable reports whether the log has the rows of a table on a server.
 func IsUserTable(database, table string) bool {
 	// These become tables of the application, and a replica has no other source for their rows.
-	isStaging := strings.HasPrefix(table, move.RestoreTablePrefix) || strings.HasPrefix(table, move.RevertTablePrefix)
-	isHelper := move.IsHelperTable(table) && !isStaging
-	return IsUserDatabase(database) && !isHelper && !catalog.IsIndexTable(table)
+	isStaging := strings.HasPrefix(table, reserved.RestoreTablePrefix) || strings.HasPrefix(table, reserved.RevertTablePrefix)
+	isHelper := reserved.IsHelperTable(table) && !isStaging
+	return IsUserDatabase(database) && !isHelper && !reserved.IsIndexTable(table)
 }
 
 // SharedUUIDBytes is the length of the start that the UUIDs of a keyspace's successive logs share.

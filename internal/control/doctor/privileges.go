@@ -8,8 +8,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/move"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 )
 
 // CheckAccounts reports tablets with different credentials, and the code that primaries keep from
@@ -107,8 +106,8 @@ func (f *Findings) CheckInvokerFunctions(primary *topov1.Tablet, functions []str
 // ReservedTablesSQL selects the names for CheckReservedTables. It leaves the staging tables of
 // materializations to `workflow doctor`, which knows their movements.
 const ReservedTablesSQL = "SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME) FROM information_schema.TABLES WHERE " +
-	"TABLE_NAME REGEXP '^(" + move.HelperTablePrefix + "|" + catalog.IndexTablePrefix + ")' " +
-	"AND TABLE_NAME NOT REGEXP '" + move.GeneratedTablePattern + "'"
+	"TABLE_NAME REGEXP '^(" + reserved.HelperTablePrefix + "|" + reserved.IndexTablePrefix + ")' " +
+	"AND TABLE_NAME NOT REGEXP '" + reserved.GeneratedTablePattern + "'"
 
 // CheckReservedTables reports tables that dynamic SQL or a direct client has named like the helper
 // tables of workflows.

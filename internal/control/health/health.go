@@ -8,14 +8,13 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/topo/credentials"
-	"golang.org/x/sync/errgroup"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/fact"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/control/doctor"
 	"github.com/pelorusdb/pelorus/internal/mysql/activity"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -23,6 +22,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
 const (
@@ -48,15 +48,9 @@ func (r Reporter) Keyspace(ctx context.Context, v *topo.KeyspaceView) *controlv1
 		Name: &v.Name, Keyspace: v.Record, HasVschema: proto.Bool(v.VSchema != ""),
 		Shards: make([]*controlv1.ShardStatus, len(names)),
 	}
-	var g errgroup.Group
-	g.SetLimit(maxHealthProbes)
-	for i, name := range names {
-		g.Go(func() error {
-			out.Shards[i] = r.Shard(ctx, v, name)
-			return nil
-		})
-	}
-	_ = g.Wait() // nothing fails
+	fanout.Do(maxHealthProbes, names, func(i int, name string) {
+		out.Shards[i] = r.Shard(ctx, v, name)
+	})
 	return out
 }
 

@@ -11,13 +11,13 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
-	"golang.org/x/sync/errgroup"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
@@ -188,26 +188,20 @@ func (c *Cache) refresh(ctx context.Context, agent Agent, views map[string]*topo
 
 	// The time may not suffice for all shards. Those that were left out come first next time.
 	slices.SortFunc(due, func(a, b task) int { return a.size.tried.Compare(b.size.tried) })
-	var group errgroup.Group
-	group.SetLimit(maxParallel)
-	for _, t := range due {
-		group.Go(func() error {
-			if ctx.Err() != nil {
-				return nil
-			}
-			t.size.tried = time.Now()
-			t.size.databases = len(t.view.Databases)
-			request := &tabletv1.GetSchemaRequest{SizesOnly: new(true), OtherSizes: new(t.size.databases > 1)}
-			resp, err := agent(t.primary).GetSchema(ctx, connect.NewRequest(request))
-			if err != nil {
-				return nil // the shard's health reports an unreachable primary
-			}
-			t.size.set(resp.Msg.GetTables(), len(t.view.Shards))
-			t.size.setOthers(resp.Msg.GetOtherSizes())
-			return nil
-		})
-	}
-	_ = group.Wait() // no task returns an error
+	fanout.Do(maxParallel, due, func(_ int, t task) {
+		if ctx.Err() != nil {
+			return
+		}
+		t.size.tried = time.Now()
+		t.size.databases = len(t.view.Databases)
+		request := &tabletv1.GetSchemaRequest{SizesOnly: new(true), OtherSizes: new(t.size.databases > 1)}
+		resp, err := agent(t.primary).GetSchema(ctx, connect.NewRequest(request))
+		if err != nil {
+			return // the shard's health reports an unreachable primary
+		}
+		t.size.set(resp.Msg.GetTables(), len(t.view.Shards))
+		t.size.setOthers(resp.Msg.GetOtherSizes())
+	})
 }
 
 // maxCachedTables limits the sizes of tables that are kept for all shards of a keyspace together.
@@ -217,7 +211,7 @@ const maxCachedTables = 1_000_000
 func (s *shardSize) set(tables []*tabletv1.TableSchema, shards int) {
 	// The entries of global indexes are not the application's rows, and the sizes of the tables
 	// must add up to that of the shard.
-	tables = slices.DeleteFunc(tables, func(t *tabletv1.TableSchema) bool { return catalog.IsIndexTable(t.GetName()) })
+	tables = slices.DeleteFunc(tables, func(t *tabletv1.TableSchema) bool { return reserved.IsIndexTable(t.GetName()) })
 	s.measured = time.Now()
 	s.first = Total{}
 	for _, t := range tables {

@@ -7,11 +7,12 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/catalogtest"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 )
 
 func TestReadableSince(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
-		const name = catalog.IndexTablePrefix + "1"
+		const name = reserved.IndexTablePrefix + "1"
 		w := new(Watcher)
 		publish := func(state catalog.IndexState) (time.Time, bool) {
 			<-time.After(time.Second)

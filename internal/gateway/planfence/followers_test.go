@@ -7,6 +7,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/catalogtest"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
@@ -42,7 +43,7 @@ func TestWithFollowers(t *testing.T) {
 func TestWriteForDroppedTableIsStale(t *testing.T) {
 	planned := snapshotOf(t, catalogtest.Shard(catalogtest.MySQL, "shop", "account (s primary key)"))
 	shard := catalogtest.Shard(catalogtest.MySQL, "shop")
-	index := catalogtest.IndexTable(catalog.IndexTablePrefix+"1", catalog.Building,
+	index := catalogtest.IndexTable(reserved.IndexTablePrefix+"1", catalog.Building,
 		catalog.IndexIdentity{Table: "account", Key: "0123456789abcdef"})
 	shard.Tables[index.Name] = index
 	creating := snapshotOf(t, shard)

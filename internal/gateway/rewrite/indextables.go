@@ -7,8 +7,8 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 )
 
 // This file hides the tables of global indexes, and the triggers that migrations keep for a revert,
@@ -94,7 +94,7 @@ func (f *filterFinder) conditions(t parse.TableName, alias parse.Ident) []string
 	case strings.EqualFold(t.Name.Name, triggerListing):
 		return lacks("TRIGGER_NAME", move.ReplaceTriggerPrefix)
 	case f.v.HasIndexTables():
-		return lacks("TABLE_NAME", catalog.IndexTablePrefix)
+		return lacks("TABLE_NAME", reserved.IndexTablePrefix)
 	}
 	return nil
 }

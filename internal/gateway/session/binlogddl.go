@@ -4,12 +4,12 @@ import (
 	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 )
 
 // checkDDLForBinlog refuses DDL that the readers of a shard's binlog would misunderstand.
@@ -54,7 +54,7 @@ func (s *Session) checkDDLForBinlog(q *query) error {
 	return nil
 }
 
-func isReservedName(o ddl.Object) bool { return move.IsReservedName(o.Name) }
+func isReservedName(o ddl.Object) bool { return reserved.HasPrefix(o.Name) }
 
 // checkCodeForBinlog refuses a view, stored code or a compound statement that uses a reserved name.
 // No gateway sees the statements that such code runs later.
@@ -63,7 +63,7 @@ func (s *Session) checkCodeForBinlog(q *query) error {
 	if !mayBeCode || s.back.Route.Scope.Shard != "" {
 		return nil
 	}
-	name := move.ReservedNameIn(q.sql, s.back.Mode)
+	name := reserved.NameIn(q.sql, s.back.Mode)
 	if name == "" {
 		return nil
 	}
@@ -84,7 +84,7 @@ func checkWritesNoHelper(needs []plan.Need) error {
 	const changesRows = grant.Insert | grant.Update | grant.Delete
 	for _, n := range needs {
 		onlyWrites := n.AnyOf&changesRows != 0 && n.AnyOf&grant.Select == 0
-		if onlyWrites && move.IsReservedName(n.Table) {
+		if onlyWrites && reserved.HasPrefix(n.Table) {
 			return errcode.New(errcode.ForbiddenObject, n.Table)
 		}
 	}

@@ -11,7 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 )
 
 // comFieldList forwards COM_FIELD_LIST, which clients use for name completion. The server returns a
@@ -28,7 +28,7 @@ func (s *Session) comFieldList(payload []byte) error {
 	if db := s.back.Route.Scope.Database; s.back.Route.Snapshot().Databases[db] == nil && !route.SystemSchema(db) {
 		return s.fail(errcode.New(errcode.NoSuchDatabase, db))
 	}
-	if table, _, _ := bytes.Cut(payload[1:], []byte{0}); catalog.IsIndexTable(string(table)) {
+	if table, _, _ := bytes.Cut(payload[1:], []byte{0}); reserved.IsIndexTable(string(table)) {
 		return s.fail(errcode.New(errcode.ForbiddenObject, rewrite.Sidecar))
 	}
 	var clientErr error // error on the client connection

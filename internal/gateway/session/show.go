@@ -9,9 +9,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 )
 
 // show handles the SHOW statements that describe the cluster or session rather than one server.
@@ -133,7 +132,7 @@ func tableNameColumn(stmt parse.Statement) (position int, ok bool) {
 // isInternalObject reports whether a name is that of a shadow table or a trigger of an online
 // schema change, or of a table that stores a global index. None is the client's to use or to dump.
 func isInternalObject(name string) bool {
-	return strings.HasPrefix(name, infoschema.ShadowTablePrefix) ||
-		catalog.IsIndexTable(name) ||
+	return strings.HasPrefix(name, reserved.HelperTablePrefix) ||
+		reserved.IsIndexTable(name) ||
 		move.IsReplaceTrigger(name)
 }

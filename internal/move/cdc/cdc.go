@@ -22,6 +22,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
@@ -83,7 +84,7 @@ func NewFilter(
 // tableFilter reports whether the request includes a table, and returns the table's filter if it
 // has one.
 func (f *Filter) tableFilter(database, table string) (*changev1.TableFilter, bool) {
-	isInternal := strings.HasPrefix(table, move.HelperTablePrefix) || catalog.IsIndexTable(table)
+	isInternal := strings.HasPrefix(table, reserved.HelperTablePrefix) || reserved.IsIndexTable(table)
 	if database != f.req.GetDatabase() || isInternal {
 		return nil, false
 	}

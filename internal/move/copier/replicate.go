@@ -11,6 +11,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/base/rowdata"
+	"github.com/pelorusdb/pelorus/internal/changes/marker"
 	"github.com/pelorusdb/pelorus/internal/changes/tailer"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
@@ -259,7 +260,7 @@ func (c *copier) checkStatement(q tailer.Statement) error {
 // affectedTables returns the indexes of the tables that a statement may affect. unparsed is true if
 // the first is merely mentioned in its text.
 func (c *copier) affectedTables(q tailer.Statement) (affected []int, unparsed bool) {
-	if strings.HasPrefix(q.Text, move.RelatedComment) {
+	if strings.HasPrefix(q.Text, marker.RelatedComment) {
 		return nil, false
 	}
 	scope := ddl.ScopeOf([]byte(q.Text), q.Mode())

@@ -20,9 +20,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 )
 
 const (
@@ -345,7 +345,7 @@ func (c *copier) decode(decoded []Change, rows *event.Rows) (all []Change, size 
 		return all, size, err
 	}
 	_, altered := errors.AsType[*DDLError](err)
-	followsAlter := !c.Recovery.StopAtAlter && c.OnDDL != IgnoreDDL || catalog.IsIndexTable(rows.Table.Name)
+	followsAlter := !c.Recovery.StopAtAlter && c.OnDDL != IgnoreDDL || reserved.IsIndexTable(rows.Table.Name)
 	undecodable := errors.Is(err, move.ErrRowMismatch) || errors.Is(err, event.ErrUndefined)
 	if altered && followsAlter || undecodable {
 		err = &SuspendError{Tables: map[string]string{c.router.idOf(rows.Table): err.Error()}}
@@ -382,7 +382,7 @@ func (c *copier) handleStatement(txn *tailer.Txn[[]Change], q tailer.Statement, 
 	}
 	// An operator's policy is for the application's DDL. No operator would repeat the change of an
 	// index table on the targets.
-	if catalog.IsIndexTable(affected[0].Name) && c.OnDDL != ApplyDDL {
+	if reserved.IsIndexTable(affected[0].Name) && c.OnDDL != ApplyDDL {
 		return suspension
 	}
 	if found, ok := ddl.RotationOf(x); ok && c.OnDDL != IgnoreDDL {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/changes/marker"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/blockers"
@@ -390,7 +391,7 @@ func (c *Cutover) Swap(ctx context.Context, instant bool) error {
 
 // feedComment returns the comment from which change feeds take the statement to report for a swap.
 func feedComment(statement string) string {
-	return move.SwapComment + hex.EncodeToString([]byte(statement)) + " */ "
+	return marker.SwapComment + hex.EncodeToString([]byte(statement)) + " */ "
 }
 
 func (c *Cutover) describeRevert(ctx context.Context) (reversal, error) {

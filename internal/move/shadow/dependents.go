@@ -6,13 +6,14 @@ import (
 	"fmt"
 	"strconv"
 
+	"github.com/pelorusdb/pelorus/internal/changes/marker"
 	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 )
 
 // dependents describes the triggers and foreign keys that RENAME TABLE leaves with the previous
@@ -41,7 +42,7 @@ type dependents struct {
 func (c Change) dependentsID() string { return c.streamPrefix() + "dependents" }
 
 // relatedTag is like tag for a statement that leaves another table as it was.
-func (c Change) relatedTag() string { return move.RelatedComment + c.GetId() + " */ " }
+func (c Change) relatedTag() string { return marker.RelatedComment + c.GetId() + " */ " }
 
 // pinChildren prepares the children for a change of their keys. The statement also waits for the
 // transactions that use a child, which would be killed if they delayed the swap.
@@ -169,7 +170,7 @@ func (c *Cutover) moveChildKeys(ctx context.Context, d *dependents) error {
 			if k.Table != child {
 				continue
 			}
-			between := k.Key.named(infoschema.ShadowTablePrefix + c.GetId() + "_fk" + strconv.Itoa(i))
+			between := k.Key.named(reserved.HelperTablePrefix + c.GetId() + "_fk" + strconv.Itoa(i))
 			_, isBetween := findKey(current, between.Name)
 			if now, found := findKey(current, k.Key.Name); found && now.refersTo(d.Previous) {
 				stale = append(stale, now)

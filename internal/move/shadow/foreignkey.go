@@ -11,9 +11,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 )
 
 // foreignKey is a key as SHOW CREATE TABLE prints it. A rule that the server omits is empty. It
@@ -51,7 +51,7 @@ func (k foreignKey) refersTo(table string) bool {
 
 // isMoving reports whether the cutover of the key's parent has yet to restore the key.
 func (k foreignKey) isMoving() bool {
-	return helperName.MatchString(k.ParentTable) || strings.HasPrefix(k.Name, infoschema.ShadowTablePrefix)
+	return helperName.MatchString(k.ParentTable) || strings.HasPrefix(k.Name, reserved.HelperTablePrefix)
 }
 
 // findKey returns the key with a name. Such names are case-insensitive.

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/pelorusdb/pelorus/internal/changes/marker"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/blockers"
@@ -116,7 +117,7 @@ func RestoreChecksSQL(ctx context.Context, conn *client.Conn, c Change, names []
 		return "", err
 	}
 	// Change feeds have not reported the other names, and so must omit this.
-	return move.ChangeComment + move.KeysChangeID + " */ ALTER TABLE " + c.qualified(c.GetTable()) + " " +
+	return marker.ChangeComment + marker.KeysChangeID + " */ ALTER TABLE " + c.qualified(c.GetTable()) + " " +
 		strings.Join(clauses, ", "), nil
 }
 

@@ -23,14 +23,15 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
+	"github.com/pelorusdb/pelorus/internal/changes/marker"
 	"github.com/pelorusdb/pelorus/internal/changes/tailer"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 )
 
 // Change derives names from the record of a schema change.
@@ -43,10 +44,10 @@ const oldSide, newSide = "old", "new"
 const droppedSide = "dropped"
 
 // helperName matches the name of a helper table and captures the ID of its change.
-var helperName = regexp.MustCompile(`^` + infoschema.ShadowTablePrefix + `([0-9a-f]{8})_(?:old|new)$`)
+var helperName = regexp.MustCompile(`^` + reserved.HelperTablePrefix + `([0-9a-f]{8})_(?:old|new)$`)
 
 func (c Change) helper(side string) string {
-	return infoschema.ShadowTablePrefix + c.GetId() + "_" + side
+	return reserved.HelperTablePrefix + c.GetId() + "_" + side
 }
 
 // ClientDatabase returns the name by which clients and vschemas know the database.
@@ -95,12 +96,12 @@ func (c Change) qualified(table string) string {
 }
 
 // tag returns the comment that marks the change's own statements in the binlog.
-func (c Change) tag() string { return move.ChangeComment + c.GetId() + " */ " }
+func (c Change) tag() string { return marker.ChangeComment + c.GetId() + " */ " }
 
 // isOwnStatement reports whether the change has issued a statement from the tailer. Only the start
 // counts, because a client can put the tag anywhere else.
 func (c Change) isOwnStatement(text string) bool {
-	if strings.HasPrefix(text, move.SwapComment) {
+	if strings.HasPrefix(text, marker.SwapComment) {
 		_, text, _ = strings.Cut(text, " */ ")
 	}
 	return strings.HasPrefix(text, c.tag())

@@ -15,9 +15,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 )
 
 // This file gives the consumers of a merged binlog the rows of the target, if no ALTER TABLE can
@@ -33,7 +33,7 @@ func (c Change) Stages() bool {
 	return c.GetStaging() != nil && c.GetStaging().GetGeneration() == c.GetGeneration()
 }
 
-func (c Change) stagingPrefix() string { return move.RevertTablePrefix + c.GetId() + "_" }
+func (c Change) stagingPrefix() string { return reserved.RevertTablePrefix + c.GetId() + "_" }
 
 // StagingTable returns the name of the current generation's staging table. Each generation has
 // another, because the merge can reach the next generation on one shard before it has written the
@@ -111,7 +111,7 @@ func (c Change) layOutStaging(definition string, mariaDB bool) (l stagingLayout,
 			isHashed := mariaDB && e.Kind == "UNIQUE" && strings.EqualFold(e.Options.Value("USING"), "HASH")
 			hasPeriod := slices.ContainsFunc(e.Parts, func(part parse.KeyPart) bool { return part.WithoutOverlaps })
 			if !isHashed && !hasPeriod {
-				name := value.Ident(infoschema.ShadowTablePrefix + "key_" + strconv.Itoa(i))
+				name := value.Ident(reserved.HelperTablePrefix + "key_" + strconv.Itoa(i))
 				elements = append(elements, "KEY "+name+" "+d.Text[e.PartsSpan.Start:e.PartsSpan.End])
 				l.keys = append(l.keys, "DROP KEY "+name)
 			}

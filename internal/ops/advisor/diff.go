@@ -8,10 +8,10 @@ import (
 	"strings"
 
 	"connectrpc.com/connect"
-	"golang.org/x/sync/errgroup"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
@@ -90,11 +90,9 @@ func (a Advisor) groupShards(ctx context.Context, d *topo.Database) (groups []*e
 		return nil, err
 	}
 	shards := make([]*equalShards, len(primaries))
-	reads, readCtx := errgroup.WithContext(ctx)
-	reads.SetLimit(schema.MaxParallelShards)
-	for i, p := range primaries {
-		reads.Go(func() error {
-			res, err := a.readDefinitions(readCtx, d, p, nil)
+	if err := fanout.UntilError(ctx, schema.MaxParallelShards, primaries,
+		func(ctx context.Context, i int, p schema.Primary) error {
+			res, err := a.readDefinitions(ctx, d, p, nil)
 			if err != nil {
 				return err
 			}
@@ -106,9 +104,7 @@ func (a Advisor) groupShards(ctx context.Context, d *topo.Database) (groups []*e
 				}
 			}
 			return err
-		})
-	}
-	if err := reads.Wait(); err != nil {
+		}); err != nil {
 		return nil, err
 	}
 	if err := a.borrowEvents(ctx, d.Name, shards); err != nil {

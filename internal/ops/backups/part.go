@@ -22,6 +22,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -143,7 +144,7 @@ func validatePart(spec *backupv1.RestoreSpec) error {
 		return invalid(errors.New("specify the name of the database to create"))
 	case utf8.RuneCountInString(name) > maxTableName || strings.HasSuffix(name, " "):
 		return invalid(fmt.Errorf("%q is not a valid name for a table", name))
-	case backup.IsInternalTable(name) || strings.Contains(strings.ToLower(name), "_pelorus"):
+	case reserved.IsInternalTable(name) || strings.Contains(strings.ToLower(name), "_pelorus"):
 		return invalid(fmt.Errorf("the table name %s is reserved for Pelorus", name))
 	}
 	return cmp.Or(topo.ValidateDatabaseName(part.GetDatabase()),

@@ -21,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/ddlnote"
@@ -38,6 +39,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
 	"github.com/pelorusdb/pelorus/internal/schema/databases"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -83,7 +85,7 @@ type pass struct {
 
 // stagingPrefix starts the names of the staging tables of all passes.
 func (r *partRestore) stagingPrefix() string {
-	return fmt.Sprintf("%s%.6x_", move.RestoreTablePrefix, sha256.Sum256([]byte(r.work.ID())))
+	return fmt.Sprintf("%s%.6x_", reserved.RestoreTablePrefix, sha256.Sum256([]byte(r.work.ID())))
 }
 
 // interimName is the name that the staging table of a single table has just before it is published.
@@ -598,17 +600,13 @@ func (r *partRestore) onPrimaries(ctx context.Context, d *topo.Database, primari
 		}
 		return f(ctx, target, conn)
 	}
-	group, ctx := errgroup.WithContext(ctx)
-	group.SetLimit(schema.MaxParallelShards)
-	for _, target := range primaries {
-		group.Go(func() error {
+	return fanout.UntilError(ctx, schema.MaxParallelShards, primaries,
+		func(ctx context.Context, _ int, target schema.Primary) error {
 			if err := run(ctx, target); err != nil {
 				return fmt.Errorf("shard %s/%s: %w", d.Keyspace, target.Shard, err)
 			}
 			return nil
 		})
-	}
-	return group.Wait()
 }
 
 // listStaging returns the staging tables of all passes that a server has.

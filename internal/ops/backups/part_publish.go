@@ -31,6 +31,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/schema/indexbuild"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
@@ -206,7 +207,7 @@ func (r *partRestore) publishDatabase(ctx context.Context) error {
 	if err != nil {
 		return run.Permanent(err)
 	}
-	maps.DeleteFunc(copied.Tables, func(name string, _ vschema.TableDoc) bool { return backup.IsInternalTable(name) })
+	maps.DeleteFunc(copied.Tables, func(name string, _ vschema.TableDoc) bool { return reserved.IsInternalTable(name) })
 	if r.into == r.database { // it takes the place of its dropped original
 		copied.RequireExplicitRouting = o.doc.RequireExplicitRouting
 	}

@@ -22,8 +22,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/schemadiff"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -116,7 +116,7 @@ func (r *restore) removeOnShard(
 		func(row []string) {
 			// The entries of a global index are committed apart from their rows, so the cut can
 			// have a row and lack its entry. A control node builds the indexes again.
-			if move.IsGeneratedTable(row[1]) || strings.HasPrefix(row[1], catalog.StagingTablePrefix) {
+			if reserved.IsGeneratedTable(row[1]) || strings.HasPrefix(row[1], reserved.StagingTablePrefix) {
 				helpers[row[0]] = append(helpers[row[0]], row[1])
 			}
 		}); err != nil {
@@ -137,7 +137,7 @@ func (r *restore) removeOnShard(
 // isStray reports whether a table is named like the staging table of a materialization that the
 // restore does not remove. It then belongs to the application.
 func isStray(table string, orphans []*backupv1.Orphan) bool {
-	result, isStaging := strings.CutPrefix(table, catalog.StagingTablePrefix)
+	result, isStaging := strings.CutPrefix(table, reserved.StagingTablePrefix)
 	isResult := func(name string) bool { return strings.EqualFold(name, result) }
 	dropsResult := func(o *backupv1.Orphan) bool { return slices.ContainsFunc(o.GetDrop(), isResult) }
 	return isStaging && !slices.ContainsFunc(orphans, dropsResult)

@@ -17,7 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/cdc"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -165,7 +165,7 @@ func (d Deps) checkTablesExist(
 			return err
 		}
 		at := slices.IndexFunc(list, func(o *move.Table) bool { return o.Name == t.GetName() })
-		if at < 0 || catalog.IsIndexTable(t.GetName()) {
+		if at < 0 || reserved.IsIndexTable(t.GetName()) {
 			return fmt.Errorf("%w: database %s has no table %s", topo.ErrInvalid, db.Name, t.GetName())
 		}
 		if _, err := list[at].Project(t.GetColumns()); err != nil {

@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
-	"golang.org/x/sync/errgroup"
 
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/move"
@@ -112,18 +112,15 @@ type filler struct {
 
 func (f *filler) run(ctx context.Context) error {
 	f.load()
-	g, scanning := errgroup.WithContext(ctx)
-	g.SetLimit(maxParallelScans)
 	var todo []int
 	for shard, info := range f.servers.shards {
 		if !f.checkpoint.Shards[info.Name].Done {
 			todo = append(todo, shard)
 		}
 	}
-	for _, shard := range todo {
-		g.Go(func() error { return f.scanShard(scanning, shard) })
-	}
-	if err := g.Wait(); err != nil {
+	if err := fanout.UntilError(ctx, maxParallelScans, todo, func(ctx context.Context, _, shard int) error {
+		return f.scanShard(ctx, shard)
+	}); err != nil {
 		return err
 	}
 	if err := f.check(ctx); err != nil {

@@ -9,9 +9,8 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
@@ -148,17 +147,13 @@ func (s *servers) query(ctx context.Context, shard int, sql string) (out [][][]b
 
 // eachBatch calls fn concurrently for the batches of entries, and waits for all calls.
 func (s *servers) eachBatch(entries []globalindex.Entry, fn func(globalindex.Batch) error) error {
-	var g errgroup.Group
-	g.SetLimit(maxParallelBatches)
-	for _, batch := range globalindex.Batches(s.shards, entries) {
-		g.Go(func() error {
+	return fanout.All(maxParallelBatches, globalindex.Batches(s.shards, entries),
+		func(_ int, batch globalindex.Batch) error {
 			if batch.Shard < 0 {
 				return errors.New("the serving shards do not cover all keyspace IDs")
 			}
 			return fn(batch)
 		})
-	}
-	return g.Wait()
 }
 
 // claim creates or renews entries in an index table.

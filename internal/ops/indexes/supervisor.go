@@ -12,10 +12,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/base/obs"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
@@ -494,17 +493,13 @@ func (k *watcher) dropAll(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	var group errgroup.Group
-	group.SetLimit(maxParallelDrops)
-	for _, d := range databases {
-		if d.Spread {
-			group.Go(func() error {
-				names, listErr := k.IndexTables(ctx, d.Name, nil)
-				return cmp.Or(k.DropIndexTables(ctx, d.Name, names), listErr)
-			})
+	return fanout.All(maxParallelDrops, databases, func(_ int, d *topo.ResolvedDatabase) error {
+		if !d.Spread {
+			return nil
 		}
-	}
-	return group.Wait()
+		names, listErr := k.IndexTables(ctx, d.Name, nil)
+		return cmp.Or(k.DropIndexTables(ctx, d.Name, names), listErr)
+	})
 }
 
 // clearLoss clears Shard.commits_lost, unless the shard has had another reparent since.

@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -133,7 +134,7 @@ func (s *Sessions) OutdatedTargets(
 
 // HelperName returns the name of a workflow's temporary table for the given purpose.
 func HelperName(purpose, workflow string) string {
-	return fmt.Sprintf("%s%s_%.6x", move.HelperTablePrefix, purpose, sha256.Sum256([]byte(workflow)))
+	return fmt.Sprintf("%s%s_%.6x", reserved.HelperTablePrefix, purpose, sha256.Sum256([]byte(workflow)))
 }
 
 // trialDefinition returns a definition without its constraints, as a target of another version

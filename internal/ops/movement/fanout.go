@@ -1,15 +1,11 @@
 package movement
 
 import (
-	"cmp"
 	"context"
-	"fmt"
-	"runtime/debug"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 )
@@ -47,10 +43,10 @@ func reportProgress(ctx context.Context) {
 	}
 }
 
-// ForEach calls fn for the indexes of n shards, several at a time, and returns the error of each.
-// If fn panics, ForEach does so in the caller's goroutine, after all calls have ended.
+// ForEach is fanout.Errors for the indexes of n shards. Each shard that it finishes counts as
+// progress of the workflow's step, which therefore does not time out in a large keyspace.
 func ForEach(ctx context.Context, n int, fn func(i int) error) []error {
-	return forEach(ctx, n, maxConcurrentShards, fn)
+	return reportingProgress(ctx, n, maxConcurrentShards, fn)
 }
 
 // maxConcurrentParts limits the databases on which ForEachPart works at once. Unlike shards, they
@@ -59,7 +55,7 @@ const maxConcurrentParts = 8
 
 // ForEachPart is like ForEach for parts of a movement. The errors of a further database name it.
 func ForEachPart(ctx context.Context, parts []*reshardv1.Movement, fn func(i int) error) []error {
-	return forEach(ctx, len(parts), maxConcurrentParts, func(i int) error {
+	return reportingProgress(ctx, len(parts), maxConcurrentParts, func(i int) error {
 		if !move.IsFurtherPart(parts[i]) {
 			return fn(i)
 		}
@@ -67,30 +63,11 @@ func ForEachPart(ctx context.Context, parts []*reshardv1.Movement, fn func(i int
 	})
 }
 
-func forEach(ctx context.Context, n, limit int, fn func(i int) error) []error {
-	errs := make([]error, n)
-	panics := make([]string, n)
-	var g errgroup.Group
-	g.SetLimit(limit)
-	for i := range n {
-		g.Go(func() error {
-			// A workflow recovers only in the goroutine of its step. A panic here would crash this
-			// node, and then the node that takes over.
-			defer func() {
-				if p := recover(); p != nil {
-					panics[i] = fmt.Sprintf("%v\n%s", p, debug.Stack())
-				}
-			}()
-			errs[i] = fn(i)
-			reportProgress(ctx)
-			return nil
-		})
-	}
-	_ = g.Wait() // the functions return nil
-	if first := cmp.Or(panics...); first != "" {
-		panic(first)
-	}
-	return errs
+func reportingProgress(ctx context.Context, n, limit int, fn func(i int) error) []error {
+	return fanout.Errors(limit, make([]struct{}, n), func(i int, _ struct{}) error {
+		defer reportProgress(ctx)
+		return fn(i)
+	})
 }
 
 // maxSerialLocks is the number of shards up to which LockShards takes only one at a time.
@@ -105,14 +82,7 @@ const maxSerialLocks = 4
 func LockShards(n int, lock func(i int) error) error {
 	locked := make([]bool, n)
 	if n > maxSerialLocks {
-		var g errgroup.Group
-		for i := range n {
-			g.Go(func() error {
-				locked[i] = lock(i) == nil
-				return nil
-			})
-		}
-		_ = g.Wait() // the functions return nil
+		fanout.Do(n, locked, func(i int, _ bool) { locked[i] = lock(i) == nil })
 	}
 	for i := range n {
 		if locked[i] {

@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -196,5 +197,5 @@ func UnmovedTables(ctx context.Context, conn *client.Conn, database string, m *r
 // global indexes, and an external server needs none.
 func staysBehind(m *reshardv1.Movement, table string) bool {
 	leavesIndexes := move.AcrossDatabases(m) || move.Imports(m)
-	return move.IsHelperTable(table) || leavesIndexes && catalog.IsIndexTable(table)
+	return reserved.IsHelperTable(table) || leavesIndexes && reserved.IsIndexTable(table)
 }

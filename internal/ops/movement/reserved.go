@@ -12,7 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -70,8 +70,8 @@ func strayTables(names []string, dbName string, movements []*reshardv1.Movement)
 		isStaging := slices.ContainsFunc(movements, func(m *reshardv1.Movement) bool {
 			return slices.ContainsFunc(m.GetTables(), isTarget) && slices.ContainsFunc(m.GetTargets(), isInDatabase)
 		})
-		isSkipped := move.IsHelperTable(name) || catalog.IsIndexTable(name)
-		if isSkipped && !move.IsGeneratedTable(name) && !isStaging {
+		isSkipped := reserved.IsInternalTable(name)
+		if isSkipped && !reserved.IsGeneratedTable(name) && !isStaging {
 			stray = append(stray, name)
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/changes/tailer"
@@ -161,20 +162,15 @@ func (s *Sessions) WaitCaughtUp(ctx context.Context) error {
 // which ends their open transactions.
 func (s *Sessions) waitCaughtUpUsing(ctx context.Context, from []*client.Conn) error {
 	positions := make([]gtid.Position, len(from))
-	var g errgroup.Group
-	for i, c := range from {
-		g.Go(func() (err error) {
-			positions[i], err = currentPosition(ctx, c, s.Movement.GetSources()[i])
-			return err
-		})
-	}
-	if err := g.Wait(); err != nil {
+	if err := fanout.All(len(from), from, func(i int, c *client.Conn) (err error) {
+		positions[i], err = currentPosition(ctx, c, s.Movement.GetSources()[i])
+		return err
+	}); err != nil {
 		return err
 	}
-	for i, c := range s.Targets {
-		g.Go(func() error { return waitForStreams(ctx, c, s.Movement, s.sourcesOf[i], positions) })
-	}
-	return g.Wait()
+	return fanout.All(len(s.Targets), s.Targets, func(i int, c *client.Conn) error {
+		return waitForStreams(ctx, c, s.Movement, s.sourcesOf[i], positions)
+	})
 }
 
 // ParsePosition parses a GTID position of either flavor. It recognizes MySQL by the colon after the

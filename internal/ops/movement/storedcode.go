@@ -7,12 +7,12 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
-	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/schema/routineddl"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 )
 
 // checkStoredCode returns an obstacle for all stored code that would not work on managed MariaDB
@@ -24,7 +24,7 @@ func checkStoredCode(
 	var obstacles []error
 	for _, o := range plan.Objects {
 		mode := parse.Mode{MariaDB: true, Version: parse.AnyVersion}.WithSQLMode(o.GetSqlMode())
-		if name := move.ReservedNameIn(o.GetSql(), mode); isImport && name != "" {
+		if name := reserved.NameIn(o.GetSql(), mode); isImport && name != "" {
 			return preflight.Obstacle(stored.Describe(o), "it uses the name "+name+", which is reserved for Pelorus",
 				"create it again with another name in that place")
 		}

@@ -7,6 +7,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -59,7 +60,7 @@ func (j *Job) ObjectsNaming(ctx context.Context, p *Primary, dbName string) ([][
 		"information_schema.routines" +
 		" UNION ALL SELECT 'event', event_schema, event_name, event_definition FROM information_schema.events" +
 		" UNION ALL SELECT 'trigger', trigger_schema, trigger_name, action_statement FROM " +
-		"information_schema.triggers WHERE trigger_name NOT LIKE '" + move.WriteBlockPrefix + "%'"
+		"information_schema.triggers WHERE trigger_name NOT LIKE '" + reserved.WriteBlockPrefix + "%'"
 	name := value.String(dbName)
 	return j.PagedAdminQuery(ctx, p)("SELECT * FROM (" + all +
 		") o WHERE home NOT IN ('sys', 'mysql', 'information_schema', 'performance_schema') AND (home = " + name +

@@ -11,6 +11,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/base/fact"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move/shadow"
@@ -593,12 +594,8 @@ func (a *attempt) fallBackToCopy(ctx context.Context, cause error) error {
 
 // forEach calls fn concurrently and returns the first permanent error, or else the first error.
 func forEach[T any](items []T, fn func(int, T) error) error {
-	errs := make([]error, len(items))
-	var wg sync.WaitGroup
-	for i, item := range items {
-		wg.Go(func() { errs[i] = fn(i, item) })
-	}
-	wg.Wait()
+	// Writes wait during a cutover, and a call may wait for another, so all of them start at once.
+	errs := fanout.Errors(len(items), items, fn)
 	if i := slices.IndexFunc(errs, run.IsPermanent); i >= 0 {
 		return errs[i]
 	}

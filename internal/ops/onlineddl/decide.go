@@ -7,15 +7,15 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/base/fact"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move/shadow"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
-
-	"google.golang.org/protobuf/proto"
 )
 
 // This file has the decisions of the workflow. They do no I/O.
@@ -37,7 +37,7 @@ func checkSpec(spec *migrationv1.Spec) (*ddl.Alter, error) {
 			statement.Schema, statement.Table, spec.GetKeyspace()))
 	case statement.ForeignParent(spec.GetKeyspace()) != "":
 		return nil, ddl.Refuse(statement.ForeignParent(spec.GetKeyspace()))
-	case strings.HasPrefix(statement.Table, infoschema.ShadowTablePrefix):
+	case strings.HasPrefix(statement.Table, reserved.HelperTablePrefix):
 		return nil, ddl.Refuse(statement.Table + " is a helper table")
 	}
 	return statement, nil

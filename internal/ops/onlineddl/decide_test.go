@@ -17,7 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/fact"
 	"github.com/pelorusdb/pelorus/internal/move/shadow"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -50,7 +50,7 @@ func TestCheckSpec(t *testing.T) {
 		"ALTER TABLE other.orders ADD a INT": "not in database shop",
 		"ALTER TABLE orders ADD FOREIGN KEY (a) REFERENCES other.p (id)": "refers to database other",
 		"DROP TABLE orders": "direct strategy",
-		"ALTER TABLE " + infoschema.ShadowTablePrefix + "1_new ADD a INT":       "helper table",
+		"ALTER TABLE " + reserved.HelperTablePrefix + "1_new ADD a INT":         "helper table",
 		addColumn + " COMMENT '" + strings.Repeat("x", maxStatementBytes) + "'": "longer than",
 	} {
 		if _, err := checkSpec(&migrationv1.Spec{Keyspace: new("shop"), Sql: &sql}); !matches(err, want) {

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/base/prose"
+	"github.com/pelorusdb/pelorus/internal/changes/marker"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -262,7 +262,7 @@ func (m *mover) alterKeys(ctx context.Context, keys []placement.Conversion) erro
 		// all other users of the table.
 		err := conn.ExecAll(ctx,
 			"SET SESSION foreign_key_checks = 0, lock_wait_timeout = 1"+allowNonStandardKeys,
-			move.ChangeComment+move.KeysChangeID+" */ "+k.SQL)
+			marker.ChangeComment+marker.KeysChangeID+" */ "+k.SQL)
 		isBusy := errno.Is(err, errno.LockWaitTimeout, errno.Deadlock)
 		if movement.IsRejected(err) && !isBusy {
 			return run.Permanent(err)

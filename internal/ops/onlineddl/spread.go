@@ -27,6 +27,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/placement"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -292,12 +293,12 @@ func (j *job) readObjects(ctx context.Context, s spreading) (out definedObjects,
 	if err != nil {
 		return out, fmt.Errorf("read the views and stored code of %s: %w", s.Name, err)
 	}
-	out.tables = slices.DeleteFunc(resp.Msg.GetTables(), move.IsHelperTable)
+	out.tables = slices.DeleteFunc(resp.Msg.GetTables(), reserved.IsHelperTable)
 	views := &tabletv1.ReadObjectsResponse{Tables: out.tables}
 	var errs []error
 	for _, o := range resp.Msg.GetObjects() {
 		switch kind := o.GetKind(); {
-		case kind == stored.Event, kind == stored.Trigger && move.IsHelperTable(o.GetTable()):
+		case kind == stored.Event, kind == stored.Trigger && reserved.IsHelperTable(o.GetTable()):
 		case kind == stored.Sequence:
 			out.sequences = append(out.sequences, o.GetName())
 		case kind == stored.View:

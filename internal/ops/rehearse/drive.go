@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
-	"golang.org/x/sync/errgroup"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/rehearsalv1"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/insight"
 	"github.com/pelorusdb/pelorus/internal/insight/rehearsal"
@@ -281,21 +281,15 @@ func syncAll(
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	var mu sync.Mutex
-	var group errgroup.Group
-	group.SetLimit(maxParallelCalls)
-	for _, g := range gateways {
-		group.Go(func() error {
-			res, err := g.Rehearsal.SyncRehearsal(ctx, connect.NewRequest(req))
-			mu.Lock()
-			defer mu.Unlock()
-			if err != nil {
-				missing = append(missing, g.Name)
-			} else if res.Msg.GetRun() != "" {
-				answers = append(answers, res.Msg)
-			}
-			return nil
-		})
-	}
-	_ = group.Wait() // the functions return nil
+	fanout.Do(maxParallelCalls, gateways, func(_ int, g insight.Gateway) {
+		res, err := g.Rehearsal.SyncRehearsal(ctx, connect.NewRequest(req))
+		mu.Lock()
+		defer mu.Unlock()
+		if err != nil {
+			missing = append(missing, g.Name)
+		} else if res.Msg.GetRun() != "" {
+			answers = append(answers, res.Msg)
+		}
+	})
 	return answers, missing
 }

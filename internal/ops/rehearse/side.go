@@ -4,15 +4,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
-	"golang.org/x/sync/errgroup"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/rehearsalv1"
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/insight/rehearsal"
@@ -193,11 +194,10 @@ func (s *Service) catchUp(ctx context.Context, rec *rehearsalv1.Rehearsal) error
 			return err
 		}
 	}
-	var g errgroup.Group
-	for shard, alias := range rec.GetTablets() {
-		g.Go(func() error { return s.awaitReplica(ctx, rec.GetKeyspace(), shard, alias) })
-	}
-	return g.Wait()
+	shards := slices.Sorted(maps.Keys(rec.GetTablets()))
+	return fanout.All(len(shards), shards, func(_ int, shard string) error {
+		return s.awaitReplica(ctx, rec.GetKeyspace(), shard, rec.GetTablets()[shard])
+	})
 }
 
 // awaitReplica waits until a replica reaches the current position of its primary.

@@ -6,11 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync"
 	"time"
 
 	"connectrpc.com/connect"
-	"golang.org/x/sync/errgroup"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
@@ -18,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/request"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/security/privilege"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
@@ -157,28 +156,24 @@ func (c Client) Apply(
 // partial schema changes with a foreseeable cause.
 func (c Client) checkWritable(ctx context.Context, keyspace string, primaries []Primary) error {
 	errs := make([]error, len(primaries))
-	var wg sync.WaitGroup
-	for i, p := range primaries {
-		wg.Go(func() {
-			ctx, cancel := context.WithTimeout(ctx, statusTimeout)
-			defer cancel()
-			path := keyspace + "/" + p.Shard
-			resp, err := c.Agents.Agent(p.Tablet).GetFullStatus(ctx,
-				connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
-			if err != nil {
-				errs[i] = errcode.Wrap(errcode.EvidenceMissing, err, "whether the primary of "+path+" accepts writes")
-				return
-			}
-			server := resp.Msg.GetStatus().GetServer()
-			switch {
-			case server == nil || server.Responding == nil || server.ReadOnly == nil:
-				errs[i] = errcode.New(errcode.EvidenceMissing, "whether the primary of "+path+" accepts writes")
-			case !server.GetResponding() || server.GetReadOnly():
-				errs[i] = errcode.Refused("primary %s of %s does not accept writes", p.Tablet.GetAlias(), path)
-			}
-		})
-	}
-	wg.Wait()
+	fanout.Do(len(primaries), primaries, func(i int, p Primary) {
+		ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+		defer cancel()
+		path := keyspace + "/" + p.Shard
+		resp, err := c.Agents.Agent(p.Tablet).GetFullStatus(ctx,
+			connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
+		if err != nil {
+			errs[i] = errcode.Wrap(errcode.EvidenceMissing, err, "whether the primary of "+path+" accepts writes")
+			return
+		}
+		server := resp.Msg.GetStatus().GetServer()
+		switch {
+		case server == nil || server.Responding == nil || server.ReadOnly == nil:
+			errs[i] = errcode.New(errcode.EvidenceMissing, "whether the primary of "+path+" accepts writes")
+		case !server.GetResponding() || server.GetReadOnly():
+			errs[i] = errcode.Refused("primary %s of %s does not accept writes", p.Tablet.GetAlias(), path)
+		}
+	})
 	return errors.Join(errs...)
 }
 
@@ -218,15 +213,9 @@ func (b *batch) runUntil(ctx context.Context, end int) {
 		b.stop(err)
 		return
 	}
-	var group errgroup.Group
-	group.SetLimit(MaxParallelShards)
-	for i, p := range b.primaries {
-		group.Go(func() error {
-			b.runOn(ctx, p, b.results[i], end, accounts)
-			return nil
-		})
-	}
-	_ = group.Wait() // each result carries its own error
+	fanout.Do(MaxParallelShards, b.primaries, func(i int, p Primary) {
+		b.runOn(ctx, p, b.results[i], end, accounts)
+	})
 }
 
 func (b *batch) runOn(

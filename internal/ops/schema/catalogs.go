@@ -5,12 +5,12 @@ import (
 	"fmt"
 	"slices"
 
-	"golang.org/x/sync/errgroup"
-
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/shardschema"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
@@ -82,10 +82,8 @@ func (c *catalogs) update(ctx context.Context, db *vschema.Database, d *followed
 
 	schemas := make([]*shardschema.Schema, len(primaries))
 	events := make([][]*catalog.Routine, len(primaries))
-	group, ctx := errgroup.WithContext(ctx)
-	group.SetLimit(MaxParallelShards)
-	for i, p := range primaries {
-		group.Go(func() (err error) {
+	if err := fanout.UntilError(ctx, MaxParallelShards, primaries,
+		func(ctx context.Context, i int, p Primary) (err error) {
 			reader := infoschema.Reader{DBName: record.DBName}
 			reader.Query = func(sql string, row func([]string)) error { return c.QueryPages(ctx, p, sql, row) }
 			schemas[i], err = updateShard(reader, d.shards[p.Shard], d.pending)
@@ -97,9 +95,7 @@ func (c *catalogs) update(ctx context.Context, db *vschema.Database, d *followed
 				return fmt.Errorf("schema of %s/%s: %w", db.Name, p.Shard, err)
 			}
 			return nil
-		})
-	}
-	if err := group.Wait(); err != nil {
+		}); err != nil {
 		return err
 	}
 	*d = followedDatabase{shards: map[string]*shardschema.Schema{}, events: map[string][]*catalog.Routine{}}
@@ -133,7 +129,7 @@ func updateShard(
 			}
 		}
 		for name := range base.Tables {
-			if _, exists := comments[name]; !exists && catalog.IsIndexTable(name) {
+			if _, exists := comments[name]; !exists && reserved.IsIndexTable(name) {
 				names = append(names, name)
 			}
 		}

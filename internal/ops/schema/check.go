@@ -8,9 +8,8 @@ import (
 	"sync"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
@@ -156,17 +155,13 @@ func (c Client) shardQuery(ctx context.Context, vschemas *vschema.Cluster) const
 		}
 		var mu sync.Mutex
 		out := map[string][]string{}
-		g, ctx := errgroup.WithContext(ctx)
-		g.SetLimit(MaxParallelShards)
-		for _, p := range primaries {
-			g.Go(func() error {
-				values, err := c.ReadColumn(ctx, p, d.DBName, sql, true)
-				mu.Lock()
-				defer mu.Unlock()
-				out[p.Shard] = values
-				return err
-			})
-		}
-		return out, g.Wait()
+		err = fanout.UntilError(ctx, MaxParallelShards, primaries, func(ctx context.Context, _ int, p Primary) error {
+			values, err := c.ReadColumn(ctx, p, d.DBName, sql, true)
+			mu.Lock()
+			defer mu.Unlock()
+			out[p.Shard] = values
+			return err
+		})
+		return out, err
 	}
 }

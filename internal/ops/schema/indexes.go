@@ -9,8 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
@@ -24,6 +23,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 )
@@ -40,7 +40,7 @@ func checkIndexSyntax(statements []string) error {
 	mode := parse.Mode{MariaDB: true, Version: parse.AnyVersion}
 	for _, sql := range statements {
 		for _, token := range parse.Lexemes([]byte(sql), mode) {
-			if catalog.IsIndexTable(token.Name) {
+			if reserved.IsIndexTable(token.Name) {
 				return errcode.New(errcode.ForbiddenObject, token.Name)
 			}
 		}
@@ -386,12 +386,9 @@ func (s *indexServers) each(ctx context.Context, f func(Primary) error) error {
 	if err != nil {
 		return err
 	}
-	var group errgroup.Group
-	group.SetLimit(MaxParallelShards)
-	for _, p := range primaries {
-		group.Go(func() error { return f(p) })
-	}
-	return group.Wait()
+	return fanout.All(MaxParallelShards, primaries, func(_ int, p Primary) error {
+		return f(p)
+	})
 }
 
 // query sets a deadline, from which the agent derives the statement's lock timeout.
@@ -441,7 +438,7 @@ func (s *indexServers) Schema(ctx context.Context) (*catalog.Database, error) {
 // shards before the next starts, so one shard's state is at worst one step old.
 func (s *indexServers) readIndexTables(ctx context.Context) (map[string]*catalog.Table, error) {
 	where := " WHERE TABLE_SCHEMA = " + value.String(s.database) + " AND " +
-		flavor.HasPrefixSQL("TABLE_NAME", catalog.IndexTablePrefix)
+		flavor.HasPrefixSQL("TABLE_NAME", reserved.IndexTablePrefix)
 	tables := map[string]*catalog.Table{}
 	err := s.QueryPages(ctx, s.source,
 		"SELECT TABLE_NAME, TABLE_COMMENT FROM information_schema.TABLES"+where+" ORDER BY 1",

@@ -8,9 +8,9 @@ import (
 	"strings"
 
 	"connectrpc.com/connect"
-	"golang.org/x/sync/errgroup"
 
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
@@ -31,10 +31,8 @@ func (c Client) ReadCatalog(ctx context.Context, database string, only ...string
 		return nil, err
 	}
 	shards := make([]*catalog.Shard, len(primaries))
-	g, ctx := errgroup.WithContext(ctx)
-	g.SetLimit(MaxParallelShards)
-	for i, p := range primaries {
-		g.Go(func() (err error) {
+	if err := fanout.UntilError(ctx, MaxParallelShards, primaries,
+		func(ctx context.Context, i int, p Primary) (err error) {
 			r := infoschema.Reader{DBName: d.DBName, Paged: true}
 			r.Query = func(sql string, row func([]string)) error { return c.QueryPages(ctx, p, sql, row) }
 			if shards[i], err = r.Shard(p.Shard); err != nil {
@@ -43,9 +41,7 @@ func (c Client) ReadCatalog(ctx context.Context, database string, only ...string
 			events, err := r.Events()
 			shards[i].Routines = append(shards[i].Routines, events...)
 			return err
-		})
-	}
-	if err := g.Wait(); err != nil {
+		}); err != nil {
 		return nil, err
 	}
 	return catalog.Merge(database, shards...), nil

@@ -20,11 +20,10 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/changes/trash"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
 	"github.com/pelorusdb/pelorus/internal/schema/databases"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -85,7 +84,7 @@ func planRestore(e entry, m *controlv1.RestoreDroppedRequest) ([]restore, error)
 	case main.table == "" && len(tables) != 1:
 		return nil, errcode.Refused("%s has the tables %s; select one with --table", m.GetId(),
 			prose.List(tables, maxListed))
-	case utf8.RuneCountInString(into) > maxTableName, move.IsHelperTable(into), catalog.IsIndexTable(into):
+	case utf8.RuneCountInString(into) > maxTableName, reserved.IsInternalTable(into):
 		return nil, errcode.Refused("%s is too long for the name of a table, or is reserved", into)
 	case strings.Contains(into, "."):
 		return nil, errcode.Refused("a table is restored in its own database; give --into a name without a dot")

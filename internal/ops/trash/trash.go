@@ -13,12 +13,12 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
-	"golang.org/x/sync/errgroup"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
@@ -43,15 +43,9 @@ type Service struct {
 // each calls f for all elements, and returns the first error in their order.
 func each[T any](list []T, f func(i int, element T) error) error {
 	errs := make([]error, len(list))
-	var group errgroup.Group
-	group.SetLimit(schema.MaxParallelShards)
-	for i, element := range list {
-		group.Go(func() error {
-			errs[i] = f(i, element)
-			return nil
-		})
-	}
-	_ = group.Wait() // the functions return nil
+	fanout.Do(schema.MaxParallelShards, list, func(i int, element T) {
+		errs[i] = f(i, element)
+	})
 	return cmp.Or(errs...)
 }
 

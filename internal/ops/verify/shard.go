@@ -21,8 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -136,7 +135,7 @@ func (v *shardCheck) loadTables(ctx context.Context) error {
 		}
 		v.work.Progress()
 		for _, t := range list {
-			if strings.HasPrefix(t.Name, infoschema.ShadowTablePrefix) { // they come and go
+			if strings.HasPrefix(t.Name, reserved.HelperTablePrefix) { // they come and go
 				continue
 			}
 			if !db.IsFirst() {
@@ -202,7 +201,7 @@ func (v *shardCheck) compareReplica(ctx context.Context, t *topov1.Tablet) error
 			v.checkpoint.skip(scope, err)
 			return nil
 		// A build may just have created, published or dropped the table.
-		case errors.Is(err, diff.ErrTarget) && catalog.IsIndexTable(table.Name) &&
+		case errors.Is(err, diff.ErrTarget) && reserved.IsIndexTable(table.Name) &&
 			v.work.Attempt() < indexTableAttempts:
 			return err
 		case errors.Is(err, diff.ErrTarget): // for example, a missing table
@@ -250,7 +249,7 @@ func (v *shardCheck) checkPlacement(ctx context.Context, alias string) error {
 		var err error
 		switch known := db.Resolve(t.Name); {
 		// A staging table is placed like its result.
-		case known == nil, move.IsHelperTable(t.Name):
+		case known == nil, reserved.IsHelperTable(t.Name):
 		case known.Reference:
 			err = v.compareCopy(ctx, known, t, after)
 		case known.Pinned != nil && !keyRange.Contains(known.Pinned):
@@ -330,7 +329,7 @@ func tableNamesDigest(tables []*move.Table) string {
 	sum := fnv.New64a()
 	for _, t := range tables {
 		// Builds create and drop these by themselves, and never rename one.
-		if !catalog.IsIndexTable(t.Name) {
+		if !reserved.IsIndexTable(t.Name) {
 			fmt.Fprintf(sum, "%q", t.Name)
 		}
 	}

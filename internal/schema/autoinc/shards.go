@@ -8,8 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"golang.org/x/sync/errgroup"
-
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
@@ -49,29 +48,24 @@ func (t *Table) highest(ctx context.Context, shards []string) (uint64, error) {
 	if len(shards) == 0 {
 		return 0, nil
 	}
-	var g errgroup.Group
-	g.SetLimit(maxParallel)
 	values := make([]uint64, len(shards))
-	for i, name := range shards {
-		g.Go(func() error {
-			shard := t.Servers.Tables(name)
-			res, err := shard(ctx, "SELECT AUTO_INCREMENT FROM information_schema.TABLES"+t.where())
-			if err != nil {
-				return err
-			}
-			next, _ := strconv.ParseUint(res.Value, 10, 64) // NULL counts as 0
-			values[i] = max(next, 1) - 1
-			// MySQL's counter stops at the largest value, so that one may or may not be in use.
-			// NULL is reported for a locked table. In both cases only the rows can tell.
-			if next != t.Max && next != 0 {
-				return nil
-			}
-			stored, err := t.highestStored(ctx, shard)
-			values[i] = max(values[i], stored)
+	err := fanout.All(maxParallel, shards, func(i int, name string) error {
+		shard := t.Servers.Tables(name)
+		res, err := shard(ctx, "SELECT AUTO_INCREMENT FROM information_schema.TABLES"+t.where())
+		if err != nil {
 			return err
-		})
-	}
-	err := g.Wait()
+		}
+		next, _ := strconv.ParseUint(res.Value, 10, 64) // NULL counts as 0
+		values[i] = max(next, 1) - 1
+		// MySQL's counter stops at the largest value, so that one may or may not be in use.
+		// NULL is reported for a locked table. In both cases only the rows can tell.
+		if next != t.Max && next != 0 {
+			return nil
+		}
+		stored, err := t.highestStored(ctx, shard)
+		values[i] = max(values[i], stored)
+		return err
+	})
 	return slices.Max(values), err
 }
 

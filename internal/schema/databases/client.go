@@ -20,6 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
+	"github.com/pelorusdb/pelorus/internal/topo/dbstate"
 )
 
 const (
@@ -97,7 +98,7 @@ func (c Client) Create(ctx context.Context, def Definition) (Result, error) {
 		if err != nil {
 			return err
 		}
-		r = newRequest(c.Topo, keyspace, def.Name, ActionCreate)
+		r = newRequest(c.Topo, keyspace, def.Name, dbstate.ActionCreate)
 		r.op.Options = def.Options
 		// A spread database needs every shard, wherever its home is.
 		hasAlternative := len(homes) > 1 && len(silent) < maxHomes-1 && !isSpread
@@ -156,7 +157,7 @@ func (c Client) createFirst(ctx context.Context, d *topo.Database, def Definitio
 	if def.Keyspace != "" && def.Keyspace != d.Keyspace {
 		return nil, errcode.New(errcode.BadDatabaseName, d.Name, "it is the name of another keyspace")
 	}
-	r := newRequest(c.Topo, d.Keyspace, d.Name, ActionCreate)
+	r := newRequest(c.Topo, d.Keyspace, d.Name, dbstate.ActionCreate)
 	r.op.Options = def.Options
 	return r, r.runOn(ctx, d, func(rec *topov1.Database) {
 		rec.Sharding = &def.Sharding
@@ -167,14 +168,14 @@ func (c Client) createFirst(ctx context.Context, d *topo.Database, def Definitio
 // register runs r on a new record.
 func (c Client) register(ctx context.Context, r *request, home []byte, def Definition) error {
 	rec := &topov1.Database{
-		Name: &r.name, Keyspace: &r.keyspace, Home: home, Sharding: &def.Sharding, State: creating.Enum(),
+		Name: &r.name, Keyspace: &r.keyspace, Home: home, Sharding: &def.Sharding, State: dbstate.Creating.Enum(),
 		Operation: r.op, CreatedAt: def.CreatedAt,
 	}
 	if def.ChargedTo != "" {
 		rec.ChargedTo = &def.ChargedTo
 	}
 	return r.run(ctx, func(ctx context.Context) error {
-		_, err := c.Topo.CreateDatabase(ctx, rec, emptyVSchema(def.Sharding == topov1.Sharding_SHARDING_AUTO))
+		_, err := c.Topo.CreateDatabase(ctx, rec, dbstate.EmptyVSchema(def.Sharding == topov1.Sharding_SHARDING_AUTO))
 		if !errors.Is(err, topo.ErrExists) {
 			return err
 		}
@@ -195,7 +196,7 @@ func (c Client) announce(ctx context.Context, r *request) Result {
 	for _, reported := range report.GetWarnings() {
 		// The drop of CREATE OR REPLACE checks the options too, but the creation reports on them.
 		warning := apierr.FromProto(reported)
-		if r.op.GetAction() == ActionCreate || errcode.Has(warning, errcode.NotKept) {
+		if r.op.GetAction() == dbstate.ActionCreate || errcode.Has(warning, errcode.NotKept) {
 			result.Warnings = append(result.Warnings, warning)
 		}
 	}
@@ -228,7 +229,7 @@ func (c Client) Adopt(ctx context.Context, name, keyspace, shard string) (Result
 		if err != nil {
 			return err
 		}
-		r = newRequest(c.Topo, keyspace, name, ActionAdopt)
+		r = newRequest(c.Topo, keyspace, name, dbstate.ActionAdopt)
 		return c.register(ctx, r, home, Definition{Sharding: topov1.Sharding_SHARDING_MANUAL})
 	})
 	if err != nil {
@@ -260,7 +261,7 @@ func (c Client) Drop(ctx context.Context, name string, o DropOptions) (Result, e
 		if err := c.checkUnused(ctx, d, o.SkipForeignKeyChecks); err != nil {
 			return err
 		}
-		r = newRequest(c.Topo, d.Keyspace, name, ActionDrop)
+		r = newRequest(c.Topo, d.Keyspace, name, dbstate.ActionDrop)
 		r.op.Options = o.Replacement
 		r.op.User = &o.User
 		r.op.SkipForeignKeyChecks = &o.SkipForeignKeyChecks
@@ -282,7 +283,7 @@ func (c Client) SetSharding(ctx context.Context, name string, sharding topov1.Sh
 	var d *topo.Database
 	err := step(ctx, c.Topo, func(ctx context.Context) (err error) {
 		err = c.Topo.UpdateDatabase(ctx, name, func(rec *topov1.Database) error {
-			if rec.GetState() != serving {
+			if rec.GetState() != dbstate.Serving {
 				return topo.ErrNotFound
 			}
 			rec.Sharding = &sharding

@@ -24,6 +24,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/dbstate"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
 )
 
@@ -72,17 +73,17 @@ func (c *cluster) runAgent(ctx context.Context, shard *topov1.Shard) {
 	}
 }
 
-func (c *cluster) work(d *topo.Database, shard *topov1.Shard) (outcome Outcome, answers bool) {
+func (c *cluster) work(d *topo.Database, shard *topov1.Shard) (outcome dbstate.Outcome, answers bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.down[shard.GetName()] || !Awaits(d, shard) {
+	if c.down[shard.GetName()] || !dbstate.Awaits(d, shard) {
 		return outcome, false
 	}
 	op, key := d.Record.GetOperation(), shard.GetName()+" "+d.Name
-	switch drops := op.GetAction() == ActionDrop || op.GetAction() == ActionRemoveShards; {
-	case op.GetPhase() == Checking && op.GetAction() == ActionCreate && c.servers[key]:
+	switch drops := op.GetAction() == dbstate.ActionDrop || op.GetAction() == dbstate.ActionRemoveShards; {
+	case op.GetPhase() == dbstate.Checking && op.GetAction() == dbstate.ActionCreate && c.servers[key]:
 		outcome.Error = &errorv1.Error{Message: new("exists"), ServerErrno: new(uint32(errno.DatabaseExists))}
-	case op.GetPhase() == Checking:
+	case op.GetPhase() == dbstate.Checking:
 	case drops:
 		delete(c.servers, key)
 	case c.failing == shard.GetName():
@@ -183,7 +184,7 @@ func TestFirstDatabase(t *testing.T) {
 		c.must(c.drop("k"))
 		d, err := c.Topo.Database(c.Context(), "k")
 		c.must(err)
-		if !d.IsDropped() || d.VSchema != emptyVSchema(true) || !errcode.Has(c.drop("k"), errcode.DatabaseMissing) {
+		if !d.IsDropped() || d.VSchema != dbstate.EmptyVSchema(true) || !errcode.Has(c.drop("k"), errcode.DatabaseMissing) {
 			c.Errorf("after the drop: %v with vschema %s", d.Record, d.VSchema)
 		}
 		c.must(c.create("k", manual))

@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/dbstate"
 )
 
 const (
@@ -83,11 +84,11 @@ func awaitTurn(ctx context.Context, t *topo.Topo, name string) (*topo.Database, 
 		}
 		op, idle := d.Record.GetOperation(), time.Since(changedAt)
 		limit := abandonedAfter
-		if op.GetPhase() == Checked {
+		if op.GetPhase() == dbstate.Checked {
 			limit = decisionTimeout
 		}
 		switch {
-		case op.GetPhase() != Applying && idle > t.Allow(limit, etcdRequests):
+		case op.GetPhase() != dbstate.Applying && idle > t.Allow(limit, etcdRequests):
 			err = step(ctx, t, func(ctx context.Context) error { return Cancel(ctx, t, d) })
 		case idle > t.Allow(stallTimeout, etcdRequests), time.Since(began) > maxDuration:
 			err = fmt.Errorf("an earlier statement has not ended: %w", describeStall(ctx, t, d))
@@ -117,7 +118,7 @@ func describeStall(ctx context.Context, t *topo.Topo, d *topo.Database) error {
 	_ = step(ctx, t, func(ctx context.Context) error { // the names are only for the message
 		shards, err := t.Shards(ctx, d.Keyspace)
 		for _, shard := range shards {
-			if Awaits(d, shard) {
+			if dbstate.Awaits(d, shard) {
 				awaited = append(awaited, d.Keyspace+"/"+shard.GetName())
 			}
 		}
@@ -151,7 +152,7 @@ type request struct {
 func newRequest(t *topo.Topo, keyspace, name string, action topov1.DatabaseAction) *request {
 	return &request{
 		topo: t, keyspace: keyspace, name: name, checkTimeout: stallTimeout,
-		op: &topov1.DatabaseOperation{Id: new(max(rand.Uint64(), 1)), Action: &action, Phase: Checking.Enum()},
+		op: &topov1.DatabaseOperation{Id: new(max(rand.Uint64(), 1)), Action: &action, Phase: dbstate.Checking.Enum()},
 	}
 }
 
@@ -202,7 +203,7 @@ func (r *request) run(ctx context.Context, begin func(context.Context) error) er
 		switch {
 		case !isOwn && r.last == nil:
 			continue // it precedes the request
-		case !isOwn && r.last.GetPhase() != Applying:
+		case !isOwn && r.last.GetPhase() != dbstate.Applying:
 			return errOvertaken
 		case !isOwn:
 			return apierr.FromProto(r.last.GetReport().GetError()) // nil unless it was reverted
@@ -211,10 +212,10 @@ func (r *request) run(ctx context.Context, begin func(context.Context) error) er
 		failure := apierr.FromProto(op.GetReport().GetError())
 		isReverting := op.GetAction() != r.op.GetAction()
 		switch {
-		case op.GetPhase() == Checked && failure != nil:
+		case op.GetPhase() == dbstate.Checked && failure != nil:
 			r.cancel(ctx)
 			return failure
-		case op.GetPhase() == Checked:
+		case op.GetPhase() == dbstate.Checked:
 			if err := step(ctx, r.topo, r.decide); err != nil {
 				return r.giveUp(ctx, err)
 			}
@@ -262,11 +263,11 @@ func (r *request) next(ctx context.Context) (*topov1.Database, error) {
 // decide lets the agents apply the operation.
 func (r *request) decide(ctx context.Context) error {
 	return update(ctx, r.topo, r.name, r.op.GetId(), func(d *topo.Database) error {
-		if d.Record.GetOperation().GetPhase() != Checked {
+		if d.Record.GetOperation().GetPhase() != dbstate.Checked {
 			return nil
 		}
 		r.mayBeDecided = true
-		return write(ctx, r.topo, d, decided(d.Record), nil)
+		return write(ctx, r.topo, d, dbstate.Decided(d.Record), nil)
 	})
 }
 
@@ -277,10 +278,10 @@ func (r *request) cancel(ctx context.Context) (found *topo.Database) {
 	_ = step(context.WithoutCancel(ctx), r.topo, func(ctx context.Context) error {
 		return update(ctx, r.topo, r.name, r.op.GetId(), func(d *topo.Database) error {
 			found = d
-			if d.Record.GetOperation().GetPhase() == Applying {
+			if d.Record.GetOperation().GetPhase() == dbstate.Applying {
 				return nil
 			}
-			return write(ctx, r.topo, d, canceled(d.Record), nil)
+			return write(ctx, r.topo, d, dbstate.Canceled(d.Record), nil)
 		})
 	})
 	return found
@@ -315,7 +316,7 @@ func AddShards(ctx context.Context, t *topo.Topo, name string, shards []string) 
 		if err != nil {
 			return err
 		}
-		r := newRequest(t, d.Keyspace, name, ActionAddShards)
+		r := newRequest(t, d.Keyspace, name, dbstate.ActionAddShards)
 		for _, shard := range shards {
 			if !slices.ContainsFunc(existing, func(s *topov1.Shard) bool { return s.GetName() == shard }) {
 				return errcode.New(errcode.NoSuchShard, d.Keyspace, shard)
@@ -344,7 +345,7 @@ func RemoveShards(ctx context.Context, t *topo.Topo, name string, shards []strin
 		if d == nil {
 			return nil
 		}
-		r := newRequest(t, d.Keyspace, name, ActionRemoveShards)
+		r := newRequest(t, d.Keyspace, name, dbstate.ActionRemoveShards)
 		// Other databases may have had keys to the old copy, and the workflow has dealt with those.
 		r.op.SkipForeignKeyChecks = new(true)
 		for _, shard := range d.Record.GetExtraShards() {
@@ -362,11 +363,11 @@ func RemoveShards(ctx context.Context, t *topo.Topo, name string, shards []strin
 		requested := *d
 		requested.Record = proto.CloneOf(d.Record)
 		requested.Record.Operation = r.op
-		if slices.ContainsFunc(existing, func(s *topov1.Shard) bool { return Involves(&requested, s) }) {
+		if slices.ContainsFunc(existing, func(s *topov1.Shard) bool { return dbstate.Involves(&requested, s) }) {
 			return r.runOn(ctx, d, nil)
 		}
 		// No agent has anything to do, so none would end the operation.
-		err = write(ctx, t, d, finished(requested.Record), nil)
+		err = write(ctx, t, d, dbstate.Finished(requested.Record), nil)
 		if errors.Is(err, topo.ErrConflict) {
 			return errOvertaken
 		}

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/base/rowdata"
 	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/ddlnote"
@@ -226,7 +227,7 @@ func (j *job) dropReplacedIndexes(ctx context.Context) error {
 	}
 	table := main.Objects[0]
 	tables := make([]*ddl.Definition, len(main.Shards))
-	err = eachShard(main.Shards, func(i int, shard string) error {
+	err = fanout.All(fanout.Shards, main.Shards, func(i int, shard string) error {
 		return j.withSystem(ctx, main.Database, shard, func(c *Conn) error {
 			def, err := readDefinition(ctx, c, table)
 			tables[i] = def.table
@@ -236,7 +237,7 @@ func (j *job) dropReplacedIndexes(ctx context.Context) error {
 	if err != nil || slices.Contains(tables, nil) { // the statement may have renamed the table
 		return err
 	}
-	return eachShard(main.Shards, func(i int, shard string) error {
+	return fanout.All(fanout.Shards, main.Shards, func(i int, shard string) error {
 		clauses := tables[i].ReplacedIndexClauses(x, tables)
 		if len(clauses) == 0 {
 			return nil
@@ -546,7 +547,7 @@ func (j *job) probeNewTable(ctx context.Context) error {
 func (j *job) dropNewTable(ctx context.Context, w *run.Work) error {
 	main := j.plan.main()
 	table := main.Objects[0]
-	err := eachShard(main.Shards, func(_ int, shard string) error {
+	err := fanout.All(fanout.Shards, main.Shards, func(_ int, shard string) error {
 		return onShard(shard, j.withSystem(ctx, main.Database, shard, func(c *Conn) error {
 			// A merged binlog has the CREATE TABLE, and so needs this statement too.
 			note := ddlnote.Note{Scope: j.plan.scopeOn(main, shard)}

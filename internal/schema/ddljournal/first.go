@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/base/fact"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/base/rowdata"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
@@ -231,7 +232,7 @@ var errZeroDate = errors.New("a row has a zero date")
 // which the trial has failed, or nil.
 func (j *job) tryAll(ctx context.Context, trial *ddl.Trial, candidates, filled []*target) (*target, error) {
 	failures := make([]error, len(candidates))
-	err := eachShard(shardsOf(candidates), func(i int, _ string) (err error) {
+	err := fanout.All(fanout.Shards, shardsOf(candidates), func(i int, _ string) (err error) {
 		t := candidates[i]
 		failures[i], err = t.try(ctx, trial, slices.Contains(filled, t))
 		return err

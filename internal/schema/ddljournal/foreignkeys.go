@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move/keycheck"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -97,17 +98,18 @@ func (x *execution) queryAsReader(ctx context.Context, d *decision) constraint.Q
 	return func(database, sql string) (map[string][]string, error) {
 		var mu sync.Mutex
 		answers := map[string][]string{}
-		return answers, eachShard(shardNames(d.before.VSchema.Database(database)), func(_ int, shard string) error {
-			return withConn(ctx, x.client, AsReader, Session{}, database, shard, func(c *Conn) error {
-				_, rows, err := c.QueryAll(ctx, sql)
-				mu.Lock()
-				defer mu.Unlock()
-				for _, row := range rows {
-					answers[shard] = append(answers[shard], row[0].String())
-				}
-				return err
+		return answers, fanout.All(fanout.Shards, shardNames(d.before.VSchema.Database(database)),
+			func(_ int, shard string) error {
+				return withConn(ctx, x.client, AsReader, Session{}, database, shard, func(c *Conn) error {
+					_, rows, err := c.QueryAll(ctx, sql)
+					mu.Lock()
+					defer mu.Unlock()
+					for _, row := range rows {
+						answers[shard] = append(answers[shard], row[0].String())
+					}
+					return err
+				})
 			})
-		})
 	}
 }
 
@@ -180,7 +182,7 @@ func (j *job) convert(ctx context.Context, toRemote bool) (changed []name, _ err
 			shards = append(shards, shard.GetName())
 		}
 		changed = append(changed, name{conversion.Database, conversion.Table})
-		if err := eachShard(shards, func(_ int, shard string) error {
+		if err := fanout.All(fanout.Shards, shards, func(_ int, shard string) error {
 			return j.withSystem(ctx, conversion.Database, shard, func(c *Conn) error {
 				return runConversion(ctx, c, conversion)
 			})

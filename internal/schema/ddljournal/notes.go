@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
@@ -150,7 +151,7 @@ func (j *job) logAlso(ctx context.Context, w *run.Work, purpose string, clauses 
 	if len(clauses) > 0 {
 		note.SQL = [][]byte{[]byte("ALTER TABLE " + value.Ident(table.Name) + " " + strings.Join(clauses, ", "))}
 	}
-	return eachShard(main.Shards, func(_ int, shard string) error {
+	return fanout.All(fanout.Shards, main.Shards, func(_ int, shard string) error {
 		return onShard(shard, j.withSystem(ctx, main.Database, shard, func(c *Conn) error {
 			return c.ExecAll(ctx, note.Carrier(value.Ident(log.DBName)))
 		}))

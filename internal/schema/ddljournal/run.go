@@ -13,6 +13,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/ddlv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/base/rowdata"
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -135,7 +136,7 @@ func (x *execution) noEffect(ctx context.Context, d *decision) ([]Warning, error
 	}
 
 	var differs atomic.Bool
-	err := eachShard(shardNames(d.db), func(_ int, shard string) error {
+	err := fanout.All(fanout.Shards, shardNames(d.db), func(_ int, shard string) error {
 		return withConn(ctx, x.client, AsSystem, Session{}, x.database, shard, func(c *Conn) error {
 			def, err := readDefinition(ctx, c, object{Object: ddl.Object{Kind: ddl.TableKind, Name: table}})
 			if def.exists() != exists {

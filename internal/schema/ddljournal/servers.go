@@ -12,8 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
@@ -26,7 +25,6 @@ import (
 )
 
 const (
-	maxParallelShards = 32
 	// statementLockWait is how long, in seconds, a statement itself waits for a metadata lock. The
 	// lock was free a moment before. But an ALTER TABLE needs it again at its end, and would then
 	// lose all its work to a short transaction.
@@ -37,22 +35,6 @@ const (
 	// ended.
 	runningPollInterval = 100 * time.Millisecond
 )
-
-// eachShard calls fn for all shards, and returns the first error in their order. A failure does not
-// cancel the other calls, whose outcomes would then be unknown.
-func eachShard(shards []string, fn func(i int, shard string) error) error {
-	errs := make([]error, len(shards))
-	var group errgroup.Group
-	group.SetLimit(maxParallelShards)
-	for i, shard := range shards {
-		group.Go(func() error {
-			errs[i] = fn(i, shard)
-			return nil
-		})
-	}
-	_ = group.Wait() // the functions return nil
-	return cmp.Or(errs...)
-}
 
 // withConn calls use with a connection that it must leave without locks or a transaction.
 func withConn(
@@ -101,7 +83,7 @@ func countRows(
 	ctx context.Context, cluster Cluster, database string, shards, tables []string, limit int,
 ) ([]int, error) {
 	counts := make([]int, len(shards))
-	return counts, eachShard(shards, func(i int, shard string) error {
+	return counts, fanout.All(fanout.Shards, shards, func(i int, shard string) error {
 		return withConn(ctx, cluster, AsReader, Session{}, database, shard, func(c *Conn) error {
 			for _, table := range tables {
 				_, rows, err := c.QueryAll(ctx,
@@ -532,7 +514,7 @@ func (t *target) conditions(ctx context.Context) (list []Warning) {
 }
 
 func eachTarget(targets []*target, fn func(*target) error) error {
-	return eachShard(shardsOf(targets), func(i int, _ string) error { return fn(targets[i]) })
+	return fanout.All(fanout.Shards, shardsOf(targets), func(i int, _ string) error { return fn(targets[i]) })
 }
 
 func shardsOf(targets []*target) (shards []string) {

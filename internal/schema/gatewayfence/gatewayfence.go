@@ -16,11 +16,11 @@ import (
 	"slices"
 	"time"
 
-	"golang.org/x/sync/errgroup"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pelorusdb/pelorus/internal/api/busv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -274,20 +274,14 @@ func (f Fence) findServers(ctx context.Context, changes []Change, databases []*t
 
 // each calls step for the servers that have not failed, and stores its errors.
 func each(ctx context.Context, servers []*server, step func(context.Context, *server) error) {
-	var g errgroup.Group
-	g.SetLimit(maxParallelShards)
-	for _, s := range servers {
+	fanout.Do(maxParallelShards, servers, func(_ int, s *server) {
 		if s.err != nil {
-			continue
+			return
 		}
-		g.Go(func() error {
-			ctx, cancel := context.WithTimeout(ctx, serverTimeout)
-			defer cancel()
-			s.err = step(ctx, s)
-			return nil
-		})
-	}
-	_ = g.Wait() // the functions return nil
+		ctx, cancel := context.WithTimeout(ctx, serverTimeout)
+		defer cancel()
+		s.err = step(ctx, s)
+	})
 }
 
 // describeWait returns what the fence is waiting for, or "". busy names the gateways with old

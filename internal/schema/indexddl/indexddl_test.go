@@ -11,6 +11,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
@@ -29,7 +30,7 @@ func (r *recorder) note(word string) error {
 	return nil
 }
 
-var randomName = regexp.MustCompile(catalog.IndexTablePrefix + "[0-9a-f]{16}")
+var randomName = regexp.MustCompile(reserved.IndexTablePrefix + "[0-9a-f]{16}")
 
 func (r *recorder) Run(_ context.Context, steps []globalindex.Step) error {
 	table := "old"

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 )
 
 // Drift describes how the shards of a database disagree about one object.
@@ -47,7 +48,7 @@ func Merge(name string, shards ...*Shard) *Database {
 	indexTables := map[string]bool{}
 	for i, s := range shards {
 		for table := range s.Tables {
-			if IsIndexTable(table) {
+			if reserved.IsIndexTable(table) {
 				indexTables[table] = true
 			} else if key := db.fold(table); db.tables[key] == nil {
 				db.tables[key] = db.mergeTable(table, shards)

@@ -15,19 +15,6 @@ const GlobalMarker = "pelorus:global"
 // DeclaresGlobal reports whether the comment of an index declares it global.
 func DeclaresGlobal(comment string) bool { return strings.HasPrefix(comment, GlobalMarker) }
 
-// IndexTablePrefix starts the names of the tables that store the entries of global indexes.
-const IndexTablePrefix = "_pelorus_index_"
-
-// StagingTablePrefix starts the names of the tables that hold the source rows of a materialized
-// query.
-const StagingTablePrefix = "_rows_of_"
-
-// IsIndexTable reports whether a name is reserved for an index table. It ignores case, as a server
-// with lower_case_table_names does.
-func IsIndexTable(name string) bool {
-	return len(name) >= len(IndexTablePrefix) && strings.EqualFold(name[:len(IndexTablePrefix)], IndexTablePrefix)
-}
-
 // IndexState is the state of an index table, and the name of its last column. A query for entries
 // names the column "readable", so each server refuses it in any other state.
 type IndexState string

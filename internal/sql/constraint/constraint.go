@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/effort"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/shardkey"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
@@ -130,7 +131,7 @@ func (s Schema) Faults(database string) (out []*Fault) {
 		t := placed(db, def.Name)
 		// A materialization keeps its source rows on the shards of the result that their triggers
 		// write, whatever the vschema says.
-		if t == nil || strings.HasPrefix(def.Name, catalog.StagingTablePrefix) {
+		if t == nil || strings.HasPrefix(def.Name, reserved.StagingTablePrefix) {
 			continue
 		}
 		for _, key := range t.ForeignKeys {

@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 )
 
 const ddlSchema = `$C t (id INT PRIMARY KEY, s INT NOT NULL, a VARCHAR(20) UNIQUE, b VARCHAR(20), d DECIMAL(9,2) UNIQUE,
@@ -167,7 +168,7 @@ func FuzzPlanDDL(f *testing.F) {
 	f.Fuzz(func(t *testing.T, sql, comment string) {
 		shard := shardAfter(t, ddlSchema)
 		addWanted(v, shard)
-		shard.Tables[catalog.IndexTablePrefix+"t.a"].Comment = comment
+		shard.Tables[reserved.IndexTablePrefix+"t.a"].Comment = comment
 		stmt, _ := parse.Parse([]byte(sql), testMode)
 		if x, ok := stmt.(*parse.DDLStmt); ok {
 			describeChange(schemaOf(v, shard), sql, x)

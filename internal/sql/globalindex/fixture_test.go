@@ -9,6 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
@@ -63,7 +64,7 @@ func schemaOf(v *vschema.Cluster, shards ...*catalog.Shard) constraint.Schema {
 
 // addTable gives a shard an index table, whose name ends with suffix.
 func addTable(shard *catalog.Shard, suffix string, state catalog.IndexState, identities ...catalog.IndexIdentity) {
-	t := catalogtest.IndexTable(catalog.IndexTablePrefix+suffix, state, identities...)
+	t := catalogtest.IndexTable(reserved.IndexTablePrefix+suffix, state, identities...)
 	shard.Tables[t.Name] = t
 }
 
@@ -77,7 +78,7 @@ func addWanted(v *vschema.Cluster, shard *catalog.Shard) {
 func suffixes(tables []*catalog.IndexTable) string {
 	var names []string
 	for _, t := range tables {
-		names = append(names, strings.TrimPrefix(t.Name, catalog.IndexTablePrefix))
+		names = append(names, strings.TrimPrefix(t.Name, reserved.IndexTablePrefix))
 	}
 	return strings.Join(names, " ")
 }

@@ -7,12 +7,15 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 )
 
 // TableName returns the name for a new index table. A name must never be used again, because the
 // absence of its table is what stops a gateway with an old catalog. The caller therefore passes a
 // random number.
-func TableName(random uint64) string { return fmt.Sprintf("%s%016x", catalog.IndexTablePrefix, random) }
+func TableName(random uint64) string {
+	return fmt.Sprintf("%s%016x", reserved.IndexTablePrefix, random)
+}
 
 // ListSQL returns a query for some columns of information_schema.tables, with a row for each index
 // table in the database with the given name on the servers, or else in the session's.
@@ -22,7 +25,7 @@ func ListSQL(columns, dbName string) string {
 		schema = nameLiteral(dbName)
 	}
 	// A backslash is no escape character under NO_BACKSLASH_ESCAPES.
-	pattern := strings.ReplaceAll(catalog.IndexTablePrefix, "_", "!_") + "%"
+	pattern := strings.ReplaceAll(reserved.IndexTablePrefix, "_", "!_") + "%"
 	return "SELECT " + columns + " FROM information_schema.tables WHERE table_schema = " + schema +
 		" AND table_name LIKE '" + pattern + "' ESCAPE '!' LIMIT 1000000"
 }

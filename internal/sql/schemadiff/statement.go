@@ -7,6 +7,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 )
 
 // statement is a definition with its syntax tree. Its text has no executable comments, so any span
@@ -151,7 +152,7 @@ func (s statement) unqualified(databases []string, isObject func(string) bool) s
 
 // standInPrefix starts the name of a missing table in a scratch database that stands for a table of
 // another database. The database, a dot and the table follow. No database has a dot in its name.
-const standInPrefix = "_plr_"
+const standInPrefix = reserved.HelperTablePrefix
 
 // withStandInParents keeps the foreign keys of a table from using other databases, on which the
 // account of the scratch database has no privilege.

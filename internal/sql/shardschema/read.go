@@ -8,6 +8,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 )
 
 // SessionSQL prepares a session for a Reader. With other settings, a server prints definitions
@@ -78,7 +79,7 @@ func (r Reader) Update(base *Schema, c Changes, target *Summary) (_ *Schema, err
 	// DDL creates an index table, or extends its comment, before it creates or renames the indexed
 	// table. With that table but without its index, a gateway would write rows without entries.
 	isRedefined := func(name string) bool {
-		return next.Tables[name] != nil && next.Tables[name] != old.Tables[name] && !catalog.IsIndexTable(name)
+		return next.Tables[name] != nil && next.Tables[name] != old.Tables[name] && !reserved.IsIndexTable(name)
 	}
 	if c.All || slices.ContainsFunc(names, isRedefined) {
 		if err := r.readIndexTables(&next); err != nil {
@@ -146,7 +147,7 @@ func mayBeInCatalog(name string) bool {
 	if name == "" || !utf8.ValidString(name) || strings.ContainsFunc(name, isForeign) {
 		return false
 	}
-	return utf8.RuneCountInString(name) <= maxLength && !strings.HasPrefix(name, infoschema.ShadowTablePrefix)
+	return utf8.RuneCountInString(name) <= maxLength && !strings.HasPrefix(name, reserved.HelperTablePrefix)
 }
 
 // readTables replaces the named tables of s, whose maps may still belong to another Schema. all
@@ -217,12 +218,12 @@ func (r Reader) readIndexTables(s *Schema) error {
 	var names []string
 	for name, comment := range comments {
 		isKnown := s.Tables[name] != nil && s.Tables[name].Comment == comment
-		if catalog.IsIndexTable(name) && !isKnown {
+		if reserved.IsIndexTable(name) && !isKnown {
 			names = append(names, name)
 		}
 	}
 	for name := range s.Tables {
-		if _, exists := comments[name]; !exists && catalog.IsIndexTable(name) {
+		if _, exists := comments[name]; !exists && reserved.IsIndexTable(name) {
 			names = append(names, name)
 		}
 	}

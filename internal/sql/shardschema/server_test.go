@@ -8,8 +8,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -124,7 +124,7 @@ func testOnServer(t *testing.T, socket, database string) {
 	}
 
 	impossible := []string{
-		"", "a\x00b", "caf\xe9", "\U0001F600", strings.Repeat("x", 300), infoschema.ShadowTablePrefix + "x", "../x",
+		"", "a\x00b", "caf\xe9", "\U0001F600", strings.Repeat("x", 300), reserved.HelperTablePrefix + "x", "../x",
 	}
 	if update(gateway, bySummary, Changes{Names: impossible}, nil) != bySummary {
 		t.Error("names that no table has changed the schema")

@@ -17,6 +17,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
@@ -130,7 +131,7 @@ func Suggest(in Input) (*Result, error) {
 }
 
 // Hidden reports whether a table belongs to an online schema change and not to the application.
-func Hidden(table string) bool { return strings.HasPrefix(table, "_plr_") }
+func Hidden(table string) bool { return strings.HasPrefix(table, reserved.HelperTablePrefix) }
 
 // applicationTables returns the base tables that hold the application's rows, largest first.
 func applicationTables(in Input, db *catalog.Database, current *vschema.Document) ([]*catalog.Table, error) {

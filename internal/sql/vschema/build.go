@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
@@ -124,7 +124,7 @@ func (b *builder) addTables(db *Database, doc *Document) {
 		hasVindexes := len(td.ColumnVindexes) > 0
 		fixedLocation := t.Reference || td.Pinned != ""
 		switch {
-		case catalog.IsIndexTable(name):
+		case reserved.IsIndexTable(name):
 			b.invalidateTable(t, "", errors.New("the name is reserved for global indexes, which need no entry"))
 		case td.Source != "" && !t.Reference:
 			b.invalidateTable(t, ".source", errors.New("only a table of type reference has a source"))

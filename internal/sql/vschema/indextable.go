@@ -1,6 +1,6 @@
 package vschema
 
-import "github.com/pelorusdb/pelorus/internal/sql/catalog"
+import "github.com/pelorusdb/pelorus/internal/sql/reserved"
 
 // The sharding of every index table. Gateways and movers must agree on it, so it can never change.
 const (
@@ -12,7 +12,7 @@ const (
 // a global index. Such a table has an implicit entry for those who move or verify rows. It cannot
 // be declared, and Cluster.FindTable does not resolve it.
 func (d *Document) ForTable(name string) *Document {
-	if !catalog.IsIndexTable(name) {
+	if !reserved.IsIndexTable(name) {
 		return d
 	}
 	return &Document{

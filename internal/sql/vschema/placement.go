@@ -5,7 +5,7 @@ import (
 	"encoding/hex"
 	"strings"
 
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 )
 
 // Placement says where the rows of a table are.
@@ -37,7 +37,7 @@ func (db *Database) Resolve(name string) *Table {
 	}
 	switch {
 	// An index table can be left in a database that is no longer sharded.
-	case db.broken != nil, catalog.IsIndexTable(name):
+	case db.broken != nil, reserved.IsIndexTable(name):
 		return nil
 	case !db.Sharded:
 		return &Table{Database: db, Name: name}

@@ -14,9 +14,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
-	"github.com/pelorusdb/pelorus/internal/schema/databases"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/dbstate"
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
 	"github.com/pelorusdb/pelorus/internal/topo/mirror"
 )
@@ -145,8 +145,8 @@ func (w Writer) mayWriteDatabase(op topo.Op) bool {
 	}
 	switch {
 	case w.Role == certs.Tablet:
-		return databases.AgentMayWrite(stored, next)
-	case !databases.GatewayMayWrite(stored, next):
+		return dbstate.AgentMayWrite(stored, next)
+	case !dbstate.GatewayMayWrite(stored, next):
 		return false
 	case stored != nil:
 		return true
@@ -210,7 +210,7 @@ func (w Writer) agentAllows(op topo.Op, txn []topo.Op) bool {
 		key := topo.DatabaseKey(topo.DatabaseOfKey(op.Key))
 		written := decode[topov1.VSchema](op.Value)
 		return written != nil && slices.ContainsFunc(txn, func(record topo.Op) bool {
-			return record.Key == key && databases.EndsFirstDatabase(
+			return record.Key == key && dbstate.EndsFirstDatabase(
 				decode[topov1.Database](w.Get(key)), decode[topov1.Database](record.Value), written.GetJson())
 		})
 	case class == topo.ClassMovement:

@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/acl"
 	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
+	"github.com/pelorusdb/pelorus/internal/topo/dbstate"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
 	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
@@ -57,7 +58,7 @@ func TestDatabases(t *testing.T) {
 	expect("a gateway skips the check", err, errDenied)
 	rec.State = topov1.DatabaseState_DATABASE_STATE_CREATING.Enum()
 	rec.Operation = &topov1.DatabaseOperation{
-		Id: new(uint64(1)), Action: databases.ActionCreate.Enum(), Phase: databases.Checking.Enum(),
+		Id: new(uint64(1)), Action: dbstate.ActionCreate.Enum(), Phase: dbstate.Checking.Enum(),
 	}
 	_, err = agent.CreateDatabase(ctx, rec, "")
 	expect("an agent creates", err, errDenied)
@@ -65,11 +66,11 @@ func TestDatabases(t *testing.T) {
 	expect("a gateway creates", err, nil)
 
 	apply := func(rec *topov1.Database) error {
-		rec.Operation.Phase = databases.Applying.Enum()
+		rec.Operation.Phase = dbstate.Applying.Enum()
 		if report := rec.Operation.Report; report != nil {
 			report.Done = nil
 		}
-		if rec.Operation.GetAction() == databases.ActionDrop {
+		if rec.Operation.GetAction() == dbstate.ActionDrop {
 			rec.State = topov1.DatabaseState_DATABASE_STATE_DROPPING.Enum()
 		}
 		return nil
@@ -77,7 +78,7 @@ func TestDatabases(t *testing.T) {
 	report := func(as *topo.Topo, name string) error {
 		d, err := control.Database(ctx, name)
 		expect("read", err, nil)
-		return databases.Report(ctx, as, d, "-", databases.Outcome{})
+		return databases.Report(ctx, as, d, "-", dbstate.Outcome{})
 	}
 	complete := func(name string) {
 		t.Helper()
@@ -93,7 +94,7 @@ func TestDatabases(t *testing.T) {
 
 	drop := func(rec *topov1.Database) error {
 		rec.Operation = &topov1.DatabaseOperation{
-			Id: new(uint64(2)), Action: databases.ActionDrop.Enum(), Phase: databases.Checking.Enum(),
+			Id: new(uint64(2)), Action: dbstate.ActionDrop.Enum(), Phase: dbstate.Checking.Enum(),
 		}
 		return nil
 	}

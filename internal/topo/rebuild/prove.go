@@ -14,8 +14,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
-	"github.com/pelorusdb/pelorus/internal/schema/databases"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/dbstate"
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
 	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
@@ -84,7 +84,7 @@ func (p *Plan) settleDatabases() {
 	records := decodeAll[topov1.Database](p, topo.ClassDatabase)
 	for _, key := range slices.Sorted(maps.Keys(records)) {
 		rec := records[key]
-		switch next := databases.Interrupted(rec); next {
+		switch next := dbstate.Interrupted(rec); next {
 		case rec:
 		case nil:
 			delete(p.records, key)

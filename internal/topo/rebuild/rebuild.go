@@ -9,14 +9,15 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"maps"
+	"slices"
 	"strings"
 	"sync"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -250,22 +251,17 @@ func (r *Rebuilder) plan(ctx context.Context, src *sources) (*Plan, error) {
 	src.witnessed = src.header.Lacks(r.cfg.Guard.Checkpoint())
 	p, statuses := merge(src), map[string]*tabletv1.FullStatus{}
 	var mu sync.Mutex
-	var group errgroup.Group
-	group.SetLimit(maxStatusRequests)
-	for _, t := range decodeAll[topov1.Tablet](p, topo.ClassTablet) {
-		group.Go(func() error {
-			ctx, cancel := context.WithTimeout(ctx, statusTimeout)
-			defer cancel()
-			// The address in an old record may belong to another tablet by now.
-			if s, err := r.cfg.Status(ctx, t); err == nil && s.GetAlias() == t.GetAlias() && s.Term != nil {
-				mu.Lock()
-				defer mu.Unlock()
-				statuses[t.GetAlias()] = s
-			}
-			return nil
-		})
-	}
-	_ = group.Wait() // a tablet that does not respond is reported by prove
+	recorded := slices.Collect(maps.Values(decodeAll[topov1.Tablet](p, topo.ClassTablet)))
+	fanout.Do(maxStatusRequests, recorded, func(_ int, t *topov1.Tablet) {
+		ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+		defer cancel()
+		// The address in an old record may belong to another tablet by now.
+		if s, err := r.cfg.Status(ctx, t); err == nil && s.GetAlias() == t.GetAlias() && s.Term != nil {
+			mu.Lock()
+			defer mu.Unlock()
+			statuses[t.GetAlias()] = s
+		}
+	})
 	p.prove(statuses, time.Now())
 	return p, errors.Join(p.err, ctx.Err())
 }

@@ -16,10 +16,10 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
-	"github.com/pelorusdb/pelorus/internal/schema/databases"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/archive"
 	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
+	"github.com/pelorusdb/pelorus/internal/topo/dbstate"
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
 	"github.com/pelorusdb/pelorus/internal/topo/mirror"
@@ -149,13 +149,13 @@ func TestImportDatabases(t *testing.T) {
 				&topov1.Shard{Keyspace: new("k"), Name: new("0")}))
 		for name, rec := range map[string]*topov1.Database{
 			"a-b": {State: topov1.DatabaseState_DATABASE_STATE_DROPPING.Enum(), Operation: &topov1.DatabaseOperation{
-				Action: databases.ActionDrop.Enum(), Phase: databases.Applying.Enum(),
+				Action: dbstate.ActionDrop.Enum(), Phase: dbstate.Applying.Enum(),
 			}},
 			"new": {State: topov1.DatabaseState_DATABASE_STATE_CREATING.Enum(), Operation: &topov1.DatabaseOperation{
-				Action: databases.ActionCreate.Enum(), Phase: databases.Checking.Enum(),
+				Action: dbstate.ActionCreate.Enum(), Phase: dbstate.Checking.Enum(),
 			}},
 			"used": {State: topov1.DatabaseState_DATABASE_STATE_CREATING.Enum(), Operation: &topov1.DatabaseOperation{
-				Action: databases.ActionCreate.Enum(), Phase: databases.Applying.Enum(),
+				Action: dbstate.ActionCreate.Enum(), Phase: dbstate.Applying.Enum(),
 			}},
 		} {
 			rec.Name = &name

@@ -15,7 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
-	"github.com/pelorusdb/pelorus/internal/schema/databases"
+	"github.com/pelorusdb/pelorus/internal/topo/dbstate"
 )
 
 // send starts a statement on the second gateway, and waits until the operation on a database has
@@ -40,8 +40,8 @@ func testKilledEarly(fx *fixture) {
 	root.createFilled("survivor", "KEYSPACE app SHARDING = AUTO")
 	// A spread database needs the check of every shard.
 	fx.Kill("tablet-" + fx.primaries("app")["80-"].Tablet)
-	fx.send("DROP DATABASE survivor", "survivor", databases.Checking)
-	fx.send("CREATE DATABASE unfinished KEYSPACE app SHARDING = AUTO", "unfinished", databases.Checking)
+	fx.send("DROP DATABASE survivor", "survivor", dbstate.Checking)
+	fx.send("CREATE DATABASE unfinished KEYSPACE app SHARDING = AUTO", "unfinished", dbstate.Checking)
 	fx.Kill("gateway-2")
 	fx.Up()
 
@@ -58,7 +58,7 @@ func testKilledLate(fx *fixture) {
 	root, holder := fx.root(), fx.root()
 	root.createFilled("held", "KEYSPACE app")
 	holder.exec("BEGIN", "SELECT * FROM held.t FOR UPDATE")
-	fx.send("DROP DATABASE held", "held", databases.Applying)
+	fx.send("DROP DATABASE held", "held", dbstate.Applying)
 	fx.Kill("gateway-2")
 	holder.exec("ROLLBACK")
 	fx.WaitFor("the drop", func() error {

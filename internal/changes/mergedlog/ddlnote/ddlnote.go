@@ -115,7 +115,7 @@ func decode(encoded string) Note {
 
 const (
 	// ownPrefix starts all comments that Pelorus puts before a statement for the readers of the
-	// binlog, such as move.RelatedComment.
+	// binlog, such as marker.RelatedComment.
 	ownPrefix = "/* pelorus:"
 	// A seal is opening, the encoded note, a space, the tag and closing. The line break ends a
 	// comment that the statement may end with.

@@ -34,7 +34,7 @@ func (n Note) On(sql string) string { return requestPrefix + n.encode() + " */ "
 // Carrier is like On for a statement that only writes the note into the binlog. It locks no table,
 // and all other readers ignore it. database is a name on the server, as SQL.
 func (n Note) Carrier(database string) string {
-	// The comment is a move.RelatedComment.
+	// The comment is a marker.RelatedComment.
 	return n.On(ownPrefix + "related note */ DROP PROCEDURE IF EXISTS " + database + "._pelorus_note")
 }
 

@@ -7,14 +7,15 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/changes/marker"
 	"github.com/pelorusdb/pelorus/internal/changes/mergedlog"
 	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/changes/tailer"
-	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
@@ -39,7 +40,7 @@ func describe(state State, in Input) (*entry, ddlnote.Scope, error) {
 	}
 	l.mode = tailer.Statement{Session: l.session, MariaDB: state.MariaDB}.Mode()
 	scope := l.note.Scope
-	isHousekeeping := strings.HasPrefix(text, move.ChangeComment) || strings.HasPrefix(text, move.RelatedComment)
+	isHousekeeping := strings.HasPrefix(text, marker.ChangeComment) || strings.HasPrefix(text, marker.RelatedComment)
 	if scope == ddlnote.Hidden || isHousekeeping && scope == ddlnote.Unknown {
 		return nil, scope, nil
 	}
@@ -194,7 +195,7 @@ func (l logged) ownership(x *parse.DDLStmt) (own bool, replaced *Table) {
 	var clients []Table
 	for _, o := range ddl.Objects(x, l.GetDatabase()) {
 		// The triggers on a helper table are named after it.
-		isWriteBlock := o.Kind == "TRIGGER" && strings.HasPrefix(o.Name, move.WriteBlockPrefix)
+		isWriteBlock := o.Kind == "TRIGGER" && strings.HasPrefix(o.Name, reserved.WriteBlockPrefix)
 		isOwn := o.Database == "" || !mergedlog.IsUserTable(o.Database, o.Name) || isWriteBlock
 		own = own || isOwn
 		if !isOwn && o.IsTarget {

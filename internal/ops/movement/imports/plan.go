@@ -23,6 +23,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement/imports/sourceusers"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -261,7 +262,7 @@ func (j *job) planTables(ctx context.Context, part *reshardv1.Movement, db *move
 			preflight.CheckTables(ctx, conn, db.Name, nil), j.CheckStrayTables(ctx, conn, db.Name), checkVSchema(db),
 		}
 		for _, t := range tables {
-			if move.IsHelperTable(t.Name) || catalog.IsIndexTable(t.Name) {
+			if reserved.IsInternalTable(t.Name) {
 				continue
 			}
 			placement, err := db.Placement(t)

@@ -19,7 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -191,7 +191,7 @@ func (j *job) followShards(ctx context.Context, fence []topo.Cmp) (*reshardv1.Mo
 
 // helperTables returns all tables of the workflow except the result.
 func (j *job) helperTables() []string {
-	return []string{catalog.StagingTablePrefix + j.spec.GetInto(), j.rebuiltResult(), j.replacedResult()}
+	return []string{reserved.StagingTablePrefix + j.spec.GetInto(), j.rebuiltResult(), j.replacedResult()}
 }
 
 // requestRecopy prepares the targets for the current definition of the source table and asks the
@@ -243,7 +243,7 @@ func (j *job) requestRecopy(ctx context.Context, s *movement.Sessions, fence []t
 
 // createEmptyResult recreates the staging table and connects it to a second, empty result table.
 func (j *job) createEmptyResult(ctx context.Context, conn *client.Conn, database string, d *movement.Definition) error {
-	staging := catalog.StagingTablePrefix + j.spec.GetInto()
+	staging := reserved.StagingTablePrefix + j.spec.GetInto()
 	key := d.Table.KeyColumns()
 	createSQL, err := j.view.createTableSQL(value.Ident(j.rebuiltResult()), value.Ident(staging), key)
 	if err != nil {
@@ -288,7 +288,7 @@ func (j *job) replaceResult(ctx context.Context, s *movement.Sessions, fence []t
 
 // swapResult performs replaceResult on one target. It is idempotent.
 func (j *job) swapResult(ctx context.Context, conn *client.Conn, database string) error {
-	staging := catalog.StagingTablePrefix + j.spec.GetInto()
+	staging := reserved.StagingTablePrefix + j.spec.GetInto()
 	into := j.spec.GetInto()
 	tables, err := tabledef.Load(ctx, conn, database, []string{staging})
 	if err != nil {

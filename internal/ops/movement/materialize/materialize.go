@@ -28,7 +28,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -134,7 +134,7 @@ func (j *job) movedTable(
 	if !t.Copyable() {
 		return nil, run.Refused("table %s: %v", t.Name, copier.ErrNoKey)
 	}
-	moved := &reshardv1.MovedTable{Name: &t.Name, Into: proto.String(catalog.StagingTablePrefix + j.spec.GetInto())}
+	moved := &reshardv1.MovedTable{Name: &t.Name, Into: proto.String(reserved.StagingTablePrefix + j.spec.GetInto())}
 	if moved.OnSources, err = from.Placement(t); err == nil {
 		moved.OnTargets, err = to.PlacementAs(t, j.spec.GetInto(), j.view.sourceColumn)
 	}
@@ -193,7 +193,7 @@ func (j *job) extraCleanupTables(w *run.Work, m *reshardv1.Movement, shard strin
 		out = []string{j.rebuiltResult(), j.replacedResult()}
 	}
 	if keepData {
-		return append(out, catalog.StagingTablePrefix+j.spec.GetInto())
+		return append(out, reserved.StagingTablePrefix+j.spec.GetInto())
 	}
 	// In later generations, a reshard may have moved the result to this shard.
 	if _, created := w.Facts().Text(factResultCreated + shard); created || m.GetGeneration() > 1 {

@@ -5,8 +5,8 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
+	"github.com/pelorusdb/pelorus/internal/changes/marker"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -98,7 +98,7 @@ func (j *job) emptyTargets(ctx context.Context, w *run.Work, m *reshardv1.Moveme
 					continue
 				}
 				// Change feeds omit a statement with this comment.
-				_, err := conn.Exec(ctx, move.ChangeComment+j.ID+" */ TRUNCATE TABLE "+
+				_, err := conn.Exec(ctx, marker.ChangeComment+j.ID+" */ TRUNCATE TABLE "+
 					value.Ident(db.DBName)+"."+value.Ident(name))
 				if err != nil && !errno.IsMissingTable(err) {
 					return err

@@ -22,6 +22,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/schema/databases"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -32,7 +33,7 @@ const MaxTables = 10_000
 
 // moves reports whether a table's rows are on the home shard.
 func moves(db *movement.Database, table string) bool {
-	if move.IsHelperTable(table) || catalog.IsIndexTable(table) {
+	if reserved.IsInternalTable(table) {
 		return false
 	}
 	return !db.Spread || databases.FollowsHome(db.Doc, table)

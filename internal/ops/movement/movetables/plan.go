@@ -18,8 +18,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -165,7 +165,7 @@ func (j *job) tables(
 	var errs []error
 	for _, t := range list {
 		// The target builds its own global indexes.
-		if move.IsHelperTable(t.Name) || catalog.IsIndexTable(t.Name) {
+		if reserved.IsInternalTable(t.Name) {
 			continue
 		}
 		if sequence(t) {

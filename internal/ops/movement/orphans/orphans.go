@@ -24,7 +24,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
@@ -409,7 +409,7 @@ func (f *finder) checkRoutingRules(ctx context.Context, keyspaces []string) erro
 	for keyspace, names := range f.tables {
 		slices.Sort(names)
 		for _, name := range slices.Compact(names) {
-			if strings.HasPrefix(name, catalog.StagingTablePrefix) && !moved(name) {
+			if strings.HasPrefix(name, reserved.StagingTablePrefix) && !moved(name) {
 				f.add(Orphan{
 					Kind: KeptTables, Where: keyspace,
 					What: fmt.Sprintf("staging table %s belongs to no materialize workflow", name),

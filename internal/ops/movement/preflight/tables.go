@@ -6,12 +6,12 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 )
 
 // CheckTables returns an Obstacle for each reason why the rows of the named tables would not reach
@@ -23,8 +23,8 @@ func CheckTables(ctx context.Context, conn *client.Conn, database string, names 
 	}
 	if len(names) == 0 {
 		tables = slices.DeleteFunc(tables, func(t *catalog.Table) bool {
-			return strings.HasPrefix(t.Name, move.HelperTablePrefix) ||
-				strings.HasPrefix(t.Name, catalog.StagingTablePrefix)
+			return strings.HasPrefix(t.Name, reserved.HelperTablePrefix) ||
+				strings.HasPrefix(t.Name, reserved.StagingTablePrefix)
 		})
 	}
 	return errors.Join(checkBinlogSettings(ctx, conn), checkVersioning(tables),
@@ -50,7 +50,7 @@ func CheckTarget(ctx context.Context, conn *client.Conn, database string, names 
 // parents. It also rejects cascades, and the tables of a materialization.
 func CheckWithoutParents(ctx context.Context, conn *client.Conn, database, table string) error {
 	errs := []error{CheckGTIDs(ctx, conn), CheckTables(ctx, conn, database, []string{table})}
-	if strings.HasPrefix(table, catalog.StagingTablePrefix) {
+	if strings.HasPrefix(table, reserved.StagingTablePrefix) {
 		errs = append(errs, Obstacle("table "+table, "it belongs to a materialize workflow",
 			"end that with `pelorus materialize cancel`"))
 	}

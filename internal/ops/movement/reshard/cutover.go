@@ -9,13 +9,13 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
-	"golang.org/x/sync/errgroup"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
@@ -208,32 +208,29 @@ func (j *job) RoutingChange(
 	if switchesWrites {
 		facts = w.Facts()
 	}
-	var g errgroup.Group
-	for i, e := range slices.Concat(m.GetSources(), m.GetTargets()) {
-		g.Go(func() error {
-			rec, rev, err := read(e.GetShard())
-			if errors.Is(err, topo.ErrNotFound) && !switchesWrites {
-				return nil // a deleted shard gets no traffic
-			}
-			if err != nil {
+	ends := slices.Concat(m.GetSources(), m.GetTargets())
+	if err := fanout.All(len(ends), ends, func(i int, e *reshardv1.MovementEnd) error {
+		rec, rev, err := read(e.GetShard())
+		if errors.Is(err, topo.ErrNotFound) && !switchesWrites {
+			return nil // a deleted shard gets no traffic
+		}
+		if err != nil {
+			return err
+		}
+		before := proto.CloneOf(rec)
+		source := i < len(m.GetSources())
+		if switchesWrites && source {
+			if err := endServingTerm(rec, facts); err != nil && !w.Dry() {
 				return err
 			}
-			before := proto.CloneOf(rec)
-			source := i < len(m.GetSources())
-			if switchesWrites && source {
-				if err := endServingTerm(rec, facts); err != nil && !w.Dry() {
-					return err
-				}
-			}
-			// A source serves if traffic is not to go to the targets, and a target if it is.
-			topo.SetServing(rec, source != targets, types...)
-			if !proto.Equal(before, rec) {
-				changes[i], err = topo.ShardChange(rec, rev)
-			}
-			return err
-		})
-	}
-	if err := g.Wait(); err != nil {
+		}
+		// A source serves if traffic is not to go to the targets, and a target if it is.
+		topo.SetServing(rec, source != targets, types...)
+		if !proto.Equal(before, rec) {
+			changes[i], err = topo.ShardChange(rec, rev)
+		}
+		return err
+	}); err != nil {
 		return topo.Change{}, err
 	}
 	if targets {

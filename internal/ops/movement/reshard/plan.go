@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/materialize"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -203,7 +204,7 @@ func (j *job) tables(ctx context.Context, p *movement.Primary, db *movement.Data
 		j.CheckStrayTables(ctx, conn, db.DBName),
 	}
 	for _, t := range list {
-		if move.IsHelperTable(t.Name) {
+		if reserved.IsHelperTable(t.Name) {
 			continue
 		}
 		placement, err := db.Placement(t)

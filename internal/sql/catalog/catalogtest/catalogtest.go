@@ -78,7 +78,7 @@ func Table(definition string) *catalog.Table {
 }
 
 // IndexTable returns as much of an index table as catalog.Merge reads. Its name must start with
-// catalog.IndexTablePrefix, and globalindex.Compare provides identities.
+// reserved.IndexTablePrefix, and globalindex.Compare provides identities.
 func IndexTable(name string, state catalog.IndexState, identities ...catalog.IndexIdentity) *catalog.Table {
 	return &catalog.Table{
 		Name: name, Engine: "InnoDB", Comment: catalog.IndexComment(identities...),

@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 )
 
 // Reader reads one database.
@@ -108,7 +109,7 @@ func (r Reader) TableNames() (names []string, _ error) {
 // IndexComments returns the comment of each index table by name. It opens no other table.
 func (r Reader) IndexComments() (map[string]string, error) {
 	out := map[string]string{}
-	where := r.where("TABLE_SCHEMA", "", nil) + " AND " + flavor.HasPrefixSQL("TABLE_NAME", catalog.IndexTablePrefix)
+	where := r.where("TABLE_SCHEMA", "", nil) + " AND " + flavor.HasPrefixSQL("TABLE_NAME", reserved.IndexTablePrefix)
 	return out, r.scan("TABLE_NAME, TABLE_COMMENT", "TABLES", where, func(f []string) { out[f[0]] = f[1] })
 }
 
@@ -173,7 +174,7 @@ func (r Reader) Tables(f *flavor.Flavor, names []string) (map[string]*catalog.Ta
 	err := l.definitions(func(name string) bool {
 		// MariaDB matches a list of names without regard to case.
 		requested := names == nil || slices.Contains(names, name)
-		return requested && !strings.HasPrefix(name, ShadowTablePrefix)
+		return requested && !strings.HasPrefix(name, reserved.HelperTablePrefix)
 	})
 	if err == nil {
 		err = l.rereadIndexTables()

@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 )
 
 // tableReader fills in the details of a set of tables.
@@ -38,7 +39,7 @@ func (l *tableReader) definitions(keep func(name string) bool) error {
 				Name: f[0], Engine: f[2], Collation: f[3],
 				Sequence: f[1] == "SEQUENCE", Versioned: f[1] == "SYSTEM VERSIONED",
 			}
-			if catalog.IsIndexTable(t.Name) {
+			if reserved.IsIndexTable(t.Name) {
 				t.Comment = f[4]
 			}
 			if f[1] == "VIEW" {
@@ -286,7 +287,7 @@ func (l *tableReader) rereadIndexTables() error {
 	isUnopened := func(t *catalog.Table) bool { return t.View == nil && (t.Engine == "" || len(t.Columns) == 0) }
 	var names []string
 	for name, t := range l.tables {
-		if catalog.IsIndexTable(name) && isUnopened(t) {
+		if reserved.IsIndexTable(name) && isUnopened(t) {
 			names = append(names, name)
 		}
 	}
@@ -321,19 +322,13 @@ func (l *tableReader) foreignKeys() error {
 	return err
 }
 
-// ShadowTablePrefix starts the names of the helper tables of online schema changes.
-const ShadowTablePrefix = "_plr_"
-
-// WriteBlockPrefix starts the names of the triggers with which a cutover blocks writes.
-const WriteBlockPrefix = "pelorus_block_"
-
-// triggers leaves out those with WriteBlockPrefix. They are not part of the
+// triggers leaves out those with reserved.WriteBlockPrefix. They are not part of the
 // application's schema, and would appear as drift while they are created.
 func (l *tableReader) triggers() error {
 	err := l.each("TRIGGER_NAME, ACTION_TIMING, EVENT_MANIPULATION, ACTION_STATEMENT, SQL_MODE, DEFINER", "TRIGGERS",
 		"ORDER BY ACTION_TIMING = 'AFTER', CONCAT(EVENT_MANIPULATION), ACTION_ORDER",
 		func(t *catalog.Table, f []string) {
-			if !strings.HasPrefix(f[0], WriteBlockPrefix) {
+			if !strings.HasPrefix(f[0], reserved.WriteBlockPrefix) {
 				t.Triggers = append(t.Triggers,
 					catalog.Trigger{Name: f[0], Timing: f[1], Event: f[2], Body: f[3], SQLMode: f[4], Definer: f[5]})
 			}

@@ -1,6 +1,10 @@
-package move
+package reserved
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
+)
 
 func TestIsGeneratedTable(t *testing.T) {
 	for name, want := range map[string]bool{
@@ -17,8 +21,8 @@ func TestIsGeneratedTable(t *testing.T) {
 		"_pelorus_index_mine":             false,
 		"_rows_of_totals":                 false,
 	} {
-		if got := IsGeneratedTable(name); got != want || !IsReservedName(name) {
-			t.Errorf("%s: generated %t, reserved %t", name, got, IsReservedName(name))
+		if got := IsGeneratedTable(name); got != want || !reserved.HasPrefix(name) {
+			t.Errorf("%s: generated %t, reserved %t", name, got, reserved.HasPrefix(name))
 		}
 	}
 }
