@@ -12,6 +12,7 @@ const (
 	NotOnline            Code = 2020 // reason
 	RowDoesNotFit        Code = 2021 // key, table, cause
 	NoControlNode        Code = 2022
+	WouldBlock           Code = 2023 // table, cause
 )
 
 func workflowErrors() []Info {
@@ -43,8 +44,8 @@ func workflowErrors() []Info {
 		{Code: NotOnline, Errno: errno.AlterNotSupported, RPC: FailedPrecondition,
 			Text: "the schema change cannot run online: %s", Args: []string{"reason"},
 			Cause: "A shadow table cannot replace this table, or cannot carry out this statement.",
-			Hint: "Remove the obstacle, or use the direct strategy, which runs the server's own ALTER TABLE on " +
-				"each shard. See docs/guides/schema-changes.md."},
+			Hint: "Remove the obstacle, or use the strategy 'atomic --allow-blocking', under which writes " +
+				"may wait for the statement. See docs/guides/schema-changes.md."},
 		{Code: RowDoesNotFit, Errno: errno.DataTruncated, RPC: FailedPrecondition,
 			Text: "row (%s) of table %s does not fit the other definition: %s", Args: []string{"key", "table", "cause"},
 			Cause: "An online schema change or its revert would have to alter a value or drop a row.",
@@ -53,5 +54,12 @@ func workflowErrors() []Info {
 			Text:  "no control node has accepted the request; nothing was changed",
 			Cause: "Control nodes run online schema changes, and none is running or can reach etcd.",
 			Hint:  "Start a control node, and repeat the statement."},
+		{Code: WouldBlock, Errno: errno.AlterNotSupported, RPC: FailedPrecondition,
+			Text: "altering the large table %s would block its writes (to accept that, SET ddl_strategy = " +
+				"'atomic --allow-blocking', or pass --allow-blocking to schema apply): %s",
+			Args:  []string{"table", "cause"},
+			Cause: "The servers would have to read or rebuild the table, and a migration cannot do that online.",
+			Hint: "Remove the cause, or allow the statement to block writes. LOCK = SHARED in the statement " +
+				"allows that too. The table is unchanged. See docs/guides/schema-changes.md."},
 	}
 }

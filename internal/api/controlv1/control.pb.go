@@ -2174,7 +2174,9 @@ type ApplySchemaRequest struct {
 	ReassignDefiners *bool `protobuf:"varint,60,opt,name=reassign_definers,json=reassignDefiners" json:"reassign_definers,omitempty"`
 	// direct runs each statement on all shards at once, so that it can fail on only some of them.
 	// Otherwise, unless shards is set, a DDL statement changes all shards or none.
-	Direct        *bool `protobuf:"varint,5,opt,name=direct" json:"direct,omitempty"`
+	Direct *bool `protobuf:"varint,5,opt,name=direct" json:"direct,omitempty"`
+	// allow_blocking lets an ALTER TABLE that cannot run online block the writes of a large table.
+	AllowBlocking *bool `protobuf:"varint,6,opt,name=allow_blocking,json=allowBlocking" json:"allow_blocking,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2247,6 +2249,13 @@ func (x *ApplySchemaRequest) GetReassignDefiners() bool {
 func (x *ApplySchemaRequest) GetDirect() bool {
 	if x != nil && x.Direct != nil {
 		return *x.Direct
+	}
+	return false
+}
+
+func (x *ApplySchemaRequest) GetAllowBlocking() bool {
+	if x != nil && x.AllowBlocking != nil {
+		return *x.AllowBlocking
 	}
 	return false
 }
@@ -7300,14 +7309,15 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\tR\x05shard\x12\x16\n" +
 	"\x06tablet\x18\x03 \x01(\tR\x06tablet\x126\n" +
-	"\x06tables\x18\x04 \x03(\v2\x1e.pelorus.tablet.v1.TableSchemaR\x06tables\"\xb8\x01\n" +
+	"\x06tables\x18\x04 \x03(\v2\x1e.pelorus.tablet.v1.TableSchemaR\x06tables\"\xdf\x01\n" +
 	"\x12ApplySchemaRequest\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x10\n" +
 	"\x03sql\x18\x02 \x01(\tR\x03sql\x12\x16\n" +
 	"\x06shards\x18\x03 \x03(\tR\x06shards\x12\x17\n" +
 	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12+\n" +
 	"\x11reassign_definers\x18< \x01(\bR\x10reassignDefiners\x12\x16\n" +
-	"\x06direct\x18\x05 \x01(\bR\x06direct\"\xae\x01\n" +
+	"\x06direct\x18\x05 \x01(\bR\x06direct\x12%\n" +
+	"\x0eallow_blocking\x18\x06 \x01(\bR\rallowBlocking\"\xae\x01\n" +
 	"\x13ApplySchemaResponse\x12\x1e\n" +
 	"\n" +
 	"statements\x18\x01 \x03(\tR\n" +

@@ -94,12 +94,18 @@ type Spec struct {
 	SqlMode  *string `protobuf:"bytes,7,opt,name=sql_mode,json=sqlMode" json:"sql_mode,omitempty"`
 	TimeZone *string `protobuf:"bytes,8,opt,name=time_zone,json=timeZone" json:"time_zone,omitempty"`
 	// plain means that the statement came without a strategy, and must act as ALTER TABLE does on one
-	// server. The workflow may block writes while it copies. It fails with the server's own error, or
+	// server. The workflow fails with the server's own error, or
 	// with PLR2020 if only the server can give the right result. It ends at the cutover, so postpone
 	// and revert_window do not apply.
 	Plain *bool `protobuf:"varint,9,opt,name=plain" json:"plain,omitempty"`
 	// skip_foreign_key_checks is true if the submitter has set foreign_key_checks to 0.
 	SkipForeignKeyChecks *bool `protobuf:"varint,10,opt,name=skip_foreign_key_checks,json=skipForeignKeyChecks" json:"skip_foreign_key_checks,omitempty"`
+	// allow_blocking lets a plain statement block writes while it copies a table whose changes a
+	// stream cannot follow.
+	AllowBlocking *bool `protobuf:"varint,11,opt,name=allow_blocking,json=allowBlocking" json:"allow_blocking,omitempty"`
+	// no_copy is set by the control node, and says why the table cannot be copied at present. The
+	// statement then runs only if it changes nothing but metadata, and cannot be reverted.
+	NoCopy *string `protobuf:"bytes,12,opt,name=no_copy,json=noCopy" json:"no_copy,omitempty"`
 	// spread replaces sql. It asks to define a compact database on all shards of its keyspace.
 	Spread        *bool `protobuf:"varint,20,opt,name=spread" json:"spread,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -204,6 +210,20 @@ func (x *Spec) GetSkipForeignKeyChecks() bool {
 		return *x.SkipForeignKeyChecks
 	}
 	return false
+}
+
+func (x *Spec) GetAllowBlocking() bool {
+	if x != nil && x.AllowBlocking != nil {
+		return *x.AllowBlocking
+	}
+	return false
+}
+
+func (x *Spec) GetNoCopy() string {
+	if x != nil && x.NoCopy != nil {
+		return *x.NoCopy
+	}
+	return ""
 }
 
 func (x *Spec) GetSpread() bool {
@@ -324,9 +344,12 @@ type SchemaChange struct {
 	SubmittedSql *string `protobuf:"bytes,29,opt,name=submitted_sql,json=submittedSql" json:"submitted_sql,omitempty"`
 	// staging is present if the keyspace's merged binlog needs the rows of the table that does not
 	// serve. It applies only to the generation that it names.
-	Staging       *Staging `protobuf:"bytes,30,opt,name=staging" json:"staging,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Staging *Staging `protobuf:"bytes,30,opt,name=staging" json:"staging,omitempty"`
+	// fill_time_micros is the current time for the defaults of new columns, in microseconds since 1970.
+	// All shards and the consumers of a merged binlog use it. It is absent if no default reads the clock.
+	FillTimeMicros *int64 `protobuf:"varint,31,opt,name=fill_time_micros,json=fillTimeMicros" json:"fill_time_micros,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *SchemaChange) Reset() {
@@ -562,6 +585,13 @@ func (x *SchemaChange) GetStaging() *Staging {
 	return nil
 }
 
+func (x *SchemaChange) GetFillTimeMicros() int64 {
+	if x != nil && x.FillTimeMicros != nil {
+		return *x.FillTimeMicros
+	}
+	return 0
+}
+
 // Staging asks the streams to copy the table that does not serve into a staging table, which the
 // consumers of the merged binlog put in place of the table at the next swap.
 type Staging struct {
@@ -738,7 +768,7 @@ var File_pelorus_migration_v1_migration_proto protoreflect.FileDescriptor
 
 const file_pelorus_migration_v1_migration_proto_rawDesc = "" +
 	"\n" +
-	"$pelorus/migration/v1/migration.proto\x12\x14pelorus.migration.v1\x1a\x1egoogle/protobuf/duration.proto\"\xf5\x02\n" +
+	"$pelorus/migration/v1/migration.proto\x12\x14pelorus.migration.v1\x1a\x1egoogle/protobuf/duration.proto\"\xb5\x03\n" +
 	"\x04Spec\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x10\n" +
 	"\x03sql\x18\x02 \x01(\tR\x03sql\x12%\n" +
@@ -751,13 +781,15 @@ const file_pelorus_migration_v1_migration_proto_rawDesc = "" +
 	"\ttime_zone\x18\b \x01(\tR\btimeZone\x12\x14\n" +
 	"\x05plain\x18\t \x01(\bR\x05plain\x125\n" +
 	"\x17skip_foreign_key_checks\x18\n" +
-	" \x01(\bR\x14skipForeignKeyChecks\x12\x16\n" +
+	" \x01(\bR\x14skipForeignKeyChecks\x12%\n" +
+	"\x0eallow_blocking\x18\v \x01(\bR\rallowBlocking\x12\x17\n" +
+	"\ano_copy\x18\f \x01(\tR\x06noCopy\x12\x16\n" +
 	"\x06spread\x18\x14 \x01(\bR\x06spread\"C\n" +
 	"\vCutoverArgs\x12\x1e\n" +
 	"\n" +
 	"unverified\x18\x01 \x01(\bR\n" +
 	"unverified\x12\x14\n" +
-	"\x05force\x18\x02 \x01(\bR\x05force\"\xfa\a\n" +
+	"\x05force\x18\x02 \x01(\bR\x05force\"\xa4\b\n" +
 	"\fSchemaChange\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x1a\n" +
@@ -791,7 +823,8 @@ const file_pelorus_migration_v1_migration_proto_rawDesc = "" +
 	"\rdatabase_name\x18\x1b \x01(\tR\fdatabaseName\x12.\n" +
 	"\x04move\x18\x1c \x01(\v2\x1a.pelorus.migration.v1.MoveR\x04move\x12#\n" +
 	"\rsubmitted_sql\x18\x1d \x01(\tR\fsubmittedSql\x127\n" +
-	"\astaging\x18\x1e \x01(\v2\x1d.pelorus.migration.v1.StagingR\astagingJ\x04\b\x16\x10\x17\"q\n" +
+	"\astaging\x18\x1e \x01(\v2\x1d.pelorus.migration.v1.StagingR\astaging\x12(\n" +
+	"\x10fill_time_micros\x18\x1f \x01(\x03R\x0efillTimeMicrosJ\x04\b\x16\x10\x17\"q\n" +
 	"\aStaging\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\rR\n" +

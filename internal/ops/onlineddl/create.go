@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 
 	"github.com/dustin/go-humanize"
@@ -21,6 +22,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -403,7 +405,12 @@ func (j *job) instantAlgorithm(
 	if c.Numbering != nil {
 		return "", "each server would number its own rows", nil
 	}
-	if !s.OnlyDropsIndexes {
+	if slices.ContainsFunc(s.Stmt.Clauses, func(clause parse.AlterClause) bool {
+		_, isMethod := clause.(*parse.MethodClause)
+		drop, isDrop := clause.(*parse.DropClause)
+		dropsIndex := isDrop && drop.Part == parse.PartIndex && !drop.DropsPrimaryKey()
+		return !isMethod && !dropsIndex
+	}) {
 		return "INSTANT", "", nil
 	}
 	// Dropping an index changes only metadata, unless the index stands in for the primary key.

@@ -27,8 +27,6 @@ type Alter struct {
 	// the checks and foreign keys that the statement names. All old names are in lower case.
 	Renamed              map[string]string
 	Dropped, Constraints []string
-	// OnlyDropsIndexes is true if every clause drops an index other than the primary key.
-	OnlyDropsIndexes bool
 	// Repartitions is true if the statement changes the partitions or removes them.
 	Repartitions bool
 	// ChangesForeignKeys is true if it adds a foreign key or has a DROP FOREIGN KEY clause. Parents
@@ -76,7 +74,7 @@ func AlterOf(src []byte, stmt parse.Statement, mode parse.Mode) (*Alter, error) 
 	}
 	a := &Alter{
 		Stmt: x, Schema: x.Tables[0].Schema.Name, Table: x.Tables[0].Name.Name, Renamed: map[string]string{},
-		OnlyDropsIndexes: true, src: parse.NewSource(slices.Clone(src), mode),
+		src: parse.NewSource(slices.Clone(src), mode),
 	}
 	var direct []string
 	onlyDropsForeignKeys := true
@@ -148,7 +146,6 @@ func directClause(clause parse.AlterClause) string {
 // add records a clause for the shadow table.
 func (a *Alter) add(clause parse.AlterClause) {
 	a.clauses = append(a.clauses, clause)
-	dropsIndex := false
 	switch c := clause.(type) {
 	case *parse.ChangeClause:
 		if c.Old != c.Column.Name { // CHANGE, not MODIFY
@@ -167,8 +164,6 @@ func (a *Alter) add(clause parse.AlterClause) {
 		case parse.PartForeignKey:
 			a.ChangesForeignKeys = true
 			a.noteConstraint(c.Name)
-		case parse.PartIndex:
-			dropsIndex = !c.DropsPrimaryKey()
 		}
 	case *parse.SetClause:
 		if c.Part == parse.PartCheck || c.Part == parse.PartConstraint {
@@ -178,7 +173,6 @@ func (a *Alter) add(clause parse.AlterClause) {
 		a.Repartitions = true
 	}
 	a.Repartitions = a.Repartitions || endsStatement(clause)
-	a.OnlyDropsIndexes = a.OnlyDropsIndexes && dropsIndex
 }
 
 func (a *Alter) noteConstraint(name parse.Ident) {
@@ -232,10 +226,17 @@ func (a *Alter) Methods() string {
 }
 
 // ForbidsBlocking reports whether the statement has LOCK = NONE.
-func (a *Alter) ForbidsBlocking() bool {
-	return slices.ContainsFunc(a.methods, func(m *parse.MethodClause) bool {
-		return m.Name == "LOCK" && m.Value == "NONE"
-	})
+func (a *Alter) ForbidsBlocking() bool { return Method(a.Stmt, "LOCK") == "NONE" }
+
+// Method returns the value of a statement's ALGORITHM or LOCK clause, in upper case. As on a
+// server, the last clause counts, and the value is "DEFAULT" if there is none.
+func Method(x *parse.DDLStmt, name string) string {
+	for _, clause := range slices.Backward(x.Clauses) {
+		if method, ok := clause.(*parse.MethodClause); ok && method.Name == name {
+			return method.Value
+		}
+	}
+	return "DEFAULT"
 }
 
 // Clauses returns the clauses for an ALTER TABLE of a table, which may be a copy of a.Table. It

@@ -105,6 +105,7 @@ func FuzzParseStrategy(f *testing.F) {
 func TestParseStrategy(t *testing.T) {
 	for text, want := range map[string]string{
 		"": "atomic", "Atomic": "atomic",
+		"atomic  --allow-blocking": "atomic --allow-blocking", "online --allow-blocking": "PLR",
 		"DIRECT": "direct", "vitess --prefer-instant-ddl --postpone-completion": "auto --postpone",
 		"online --revert-window=0 --wait": "online --wait --revert-window=0s",
 		"direct --wait":                   "PLR", "gh-ost": "PLR", "auto --revert-window=-1s": "PLR", "auto 5s": "PLR",

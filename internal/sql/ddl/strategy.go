@@ -20,6 +20,8 @@ const (
 	Online = "online"
 )
 
+const atomicBlocking = Atomic + " --allow-blocking"
+
 // DefaultRevertWindow is how long a cutover can be undone unless the submitter chooses otherwise.
 const DefaultRevertWindow = 30 * time.Minute
 
@@ -29,6 +31,9 @@ type Strategy struct {
 	Name                       string
 	Direct                     bool
 	Postpone, Wait, NoThrottle bool
+	// AllowBlocking lets an atomic statement block the writes of a large table, if it cannot run
+	// online.
+	AllowBlocking bool
 	// RevertWindow is nil for the default.
 	RevertWindow *time.Duration
 }
@@ -36,12 +41,15 @@ type Strategy struct {
 // ParseStrategy parses a strategy name followed by flags, such as "online --postpone". It also
 // accepts the Vitess spellings vitess, --postpone-completion and --prefer-instant-ddl.
 func ParseStrategy(text string) (s Strategy, _ error) {
-	invalid := errcode.New(errcode.BadVariableValue, "ddl_strategy", fmt.Sprintf("%.100s (atomic, direct, or auto "+
-		"or online followed by any of --postpone, --wait, --no-throttle and --revert-window=DURATION)", text))
+	invalid := errcode.New(errcode.BadVariableValue, "ddl_strategy", fmt.Sprintf("%.100s (atomic, "+
+		"atomic --allow-blocking, direct, or auto or online followed by any of "+
+		"--postpone, --wait, --no-throttle and --revert-window=DURATION)", text))
 	words := strings.Fields(strings.ToLower(text))
 	switch strings.Join(words, " ") {
 	case "", Atomic:
 		return s, nil
+	case atomicBlocking:
+		return Strategy{AllowBlocking: true}, nil
 	case Direct:
 		return Strategy{Direct: true}, nil
 	}
@@ -74,6 +82,9 @@ func ParseStrategy(text string) (s Strategy, _ error) {
 func (s Strategy) String() string {
 	if s.Direct {
 		return Direct
+	}
+	if s.AllowBlocking {
+		return atomicBlocking
 	}
 	if s.Name == "" {
 		return Atomic

@@ -68,6 +68,8 @@ type Note struct {
 	Database string   `json:"database,omitempty"`
 	// TimeZone is the time_zone for SQL, if the logged statement may lack it.
 	TimeZone string `json:"time_zone,omitempty"`
+	// Now, if set, is the value of NOW() for SQL, in microseconds since 1970.
+	Now int64 `json:"now,omitempty"`
 	// Stop, if set, says why no statement gives a replica the same rows. Replicas stop there.
 	Stop string `json:"stop,omitempty"`
 	// Client is set if a client has written the statement.

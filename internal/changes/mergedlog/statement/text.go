@@ -60,7 +60,13 @@ func (l logged) output(texts [][]byte) (out []Output, _ error) {
 	if len(l.note.SQL) > 0 {
 		database = cmp.Or(l.note.Database, database)
 	}
-	settings := event.SettingsEdit{TimeZone: l.note.TimeZone}
+	settings := event.SettingsEdit{TimeZone: l.note.TimeZone, MariaDB: l.MariaDB}
+	// A replica takes NOW() from the time of the event.
+	began := l.Committed
+	if l.note.Now != 0 {
+		began = uint32(l.note.Now / 1e6)
+		settings.Microseconds = new(uint32(l.note.Now % 1e6))
+	}
 	if account := l.session.InvokerUser; privilege.IsInternalAccount(string(account)) {
 		user, err := l.definerFor(string(account))
 		if err != nil {
@@ -83,7 +89,7 @@ func (l logged) output(texts [][]byte) (out []Output, _ error) {
 		// The shards have accepted the statement. The other table of a key may be on another shard,
 		// whose statements a replica can get later.
 		settings.NoForeignKeyChecks = x != nil && dependsOnForeignKeys(x)
-		out = append(out, Output{Committed: l.Committed, Statement: &changev1.Statement{
+		out = append(out, Output{Committed: began, Statement: &changev1.Statement{
 			Database: &database, Text: text, StatusVariables: settings.Apply(l.GetStatusVariables()),
 			SqlMode: l.SqlMode, TimeNames: l.TimeNames, Thread: l.Thread,
 		}})

@@ -23,6 +23,10 @@ type SettingsEdit struct {
 	DefaultAutoIncrement bool
 	// TimeZone applies if the event has none.
 	TimeZone string
+	// Microseconds, unless it is nil, replaces the fractional part of the event's timestamp.
+	// MariaDB selects that flavor's code for it.
+	Microseconds *uint32
+	MariaDB      bool
 	// InvokerUser and InvokerHost replace the value of CURRENT_USER, if the event has one.
 	InvokerUser, InvokerHost string
 	// AnyDatabase removes the names of the databases that the statement changes. A parallel applier
@@ -46,6 +50,7 @@ func (e SettingsEdit) Apply(statusVariables []byte) (out []byte) {
 		rest = c.p
 		switch code := variable[0]; {
 		case code == varAutoIncrement && e.DefaultAutoIncrement:
+		case (code == varMicroseconds || code == varMariaMicros) && e.Microseconds != nil:
 		case code == varInvoker && e.InvokerUser != "":
 			out = appendShort(appendShort(append(out, code), e.InvokerUser), e.InvokerHost)
 		case code == varDatabases && e.AnyDatabase:
@@ -61,6 +66,13 @@ func (e SettingsEdit) Apply(statusVariables []byte) (out []byte) {
 	}
 	if e.TimeZone != "" && read.TimeZone == nil {
 		out = appendShort(append(out, varTimeZone), e.TimeZone)
+	}
+	if n := e.Microseconds; n != nil {
+		code := byte(varMicroseconds)
+		if e.MariaDB {
+			code = varMariaMicros
+		}
+		out = append(out, code, byte(*n), byte(*n>>8), byte(*n>>16))
 	}
 	return slices.Concat(out, rest)
 }
