@@ -2878,7 +2878,9 @@ type DeleteShardRequest struct {
 	// recursive also deletes the tablet records. The servers and their data are not affected.
 	Recursive *bool `protobuf:"varint,3,opt,name=recursive" json:"recursive,omitempty"`
 	// force is required if the shard is serving.
-	Force         *bool `protobuf:"varint,4,opt,name=force" json:"force,omitempty"`
+	Force *bool `protobuf:"varint,4,opt,name=force" json:"force,omitempty"`
+	// discard_undo is required if the shard has stopped serving, and is still needed to undo mistakes.
+	DiscardUndo   *bool `protobuf:"varint,5,opt,name=discard_undo,json=discardUndo" json:"discard_undo,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2941,8 +2943,17 @@ func (x *DeleteShardRequest) GetForce() bool {
 	return false
 }
 
+func (x *DeleteShardRequest) GetDiscardUndo() bool {
+	if x != nil && x.DiscardUndo != nil {
+		return *x.DiscardUndo
+	}
+	return false
+}
+
 type DeleteShardResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// warnings say what can no longer be undone.
+	Warnings      []string `protobuf:"bytes,1,rep,name=warnings" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2975,6 +2986,13 @@ func (x *DeleteShardResponse) ProtoReflect() protoreflect.Message {
 // Deprecated: Use DeleteShardResponse.ProtoReflect.Descriptor instead.
 func (*DeleteShardResponse) Descriptor() ([]byte, []int) {
 	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{44}
+}
+
+func (x *DeleteShardResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
 }
 
 // Step is an action that an operation performed or, in a dry run, would perform.
@@ -7359,13 +7377,15 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"\aserving\x18\x03 \x01(\bR\aserving\x12\x14\n" +
 	"\x05force\x18\x04 \x01(\bR\x05force\"C\n" +
 	"\x13UpdateShardResponse\x12,\n" +
-	"\x05shard\x18\x01 \x01(\v2\x16.pelorus.topo.v1.ShardR\x05shard\"x\n" +
+	"\x05shard\x18\x01 \x01(\v2\x16.pelorus.topo.v1.ShardR\x05shard\"\x9b\x01\n" +
 	"\x12DeleteShardRequest\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1c\n" +
 	"\trecursive\x18\x03 \x01(\bR\trecursive\x12\x14\n" +
-	"\x05force\x18\x04 \x01(\bR\x05force\"\x15\n" +
-	"\x13DeleteShardResponse\"\xd2\x01\n" +
+	"\x05force\x18\x04 \x01(\bR\x05force\x12!\n" +
+	"\fdiscard_undo\x18\x05 \x01(\bR\vdiscardUndo\"1\n" +
+	"\x13DeleteShardResponse\x12\x1a\n" +
+	"\bwarnings\x18\x01 \x03(\tR\bwarnings\"\xd2\x01\n" +
 	"\x04Step\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06target\x18\x02 \x01(\tR\x06target\x12\x16\n" +

@@ -45,7 +45,9 @@ type Dropped struct {
 	// shards keep the tables.
 	Shards []string `protobuf:"bytes,11,rep,name=shards" json:"shards,omitempty"`
 	// obstacle, if present, says why the entry cannot be restored under any name.
-	Obstacle      *string `protobuf:"bytes,12,opt,name=obstacle" json:"obstacle,omitempty"`
+	Obstacle *string `protobuf:"bytes,12,opt,name=obstacle" json:"obstacle,omitempty"`
+	// rows is the sum of the servers' estimates.
+	Rows          *uint64 `protobuf:"varint,13,opt,name=rows" json:"rows,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -162,6 +164,13 @@ func (x *Dropped) GetObstacle() string {
 		return *x.Obstacle
 	}
 	return ""
+}
+
+func (x *Dropped) GetRows() uint64 {
+	if x != nil && x.Rows != nil {
+		return *x.Rows
+	}
+	return 0
 }
 
 type ListDroppedRequest struct {
@@ -496,7 +505,7 @@ var File_pelorus_control_v1_trash_proto protoreflect.FileDescriptor
 
 const file_pelorus_control_v1_trash_proto_rawDesc = "" +
 	"\n" +
-	"\x1epelorus/control/v1/trash.proto\x12\x12pelorus.control.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xdf\x02\n" +
+	"\x1epelorus/control/v1/trash.proto\x12\x12pelorus.control.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xf3\x02\n" +
 	"\aDropped\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x1a\n" +
@@ -510,7 +519,8 @@ const file_pelorus_control_v1_trash_proto_rawDesc = "" +
 	"\x05bytes\x18\n" +
 	" \x01(\x04R\x05bytes\x12\x16\n" +
 	"\x06shards\x18\v \x03(\tR\x06shards\x12\x1a\n" +
-	"\bobstacle\x18\f \x01(\tR\bobstacle\"0\n" +
+	"\bobstacle\x18\f \x01(\tR\bobstacle\x12\x12\n" +
+	"\x04rows\x18\r \x01(\x04R\x04rows\"0\n" +
 	"\x12ListDroppedRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\tR\bdatabase\"h\n" +
 	"\x13ListDroppedResponse\x125\n" +

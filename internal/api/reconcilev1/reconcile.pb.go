@@ -418,8 +418,11 @@ type Keyspace struct {
 	// pinned_durability is true if the reconciler has replaced the default policy with semi_sync.
 	PinnedDurability *bool `protobuf:"varint,4,opt,name=pinned_durability,json=pinnedDurability" json:"pinned_durability,omitempty"`
 	RestoreStarted   *bool `protobuf:"varint,5,opt,name=restore_started,json=restoreStarted" json:"restore_started,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// kept has the old shards of completed reshards, each with the time of its cutover. They keep
+	// running for undo and the trash, and then join retiring.
+	Kept          map[string]*timestamppb.Timestamp `protobuf:"bytes,6,rep,name=kept" json:"kept,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Keyspace) Reset() {
@@ -485,6 +488,13 @@ func (x *Keyspace) GetRestoreStarted() bool {
 		return *x.RestoreStarted
 	}
 	return false
+}
+
+func (x *Keyspace) GetKept() map[string]*timestamppb.Timestamp {
+	if x != nil {
+		return x.Kept
+	}
+	return nil
 }
 
 // Reshard is recorded before anything is created for it.
@@ -640,13 +650,17 @@ const file_pelorus_reconcile_v1_reconcile_proto_rawDesc = "" +
 	"\funregistered\x18\n" +
 	" \x01(\bR\funregistered\x129\n" +
 	"\n" +
-	"dead_since\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\tdeadSince\"\xe7\x01\n" +
+	"dead_since\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\tdeadSince\"\xfa\x02\n" +
 	"\bKeyspace\x120\n" +
 	"\x05tasks\x18\x01 \x03(\x0e2\x1a.pelorus.reconcile.v1.TaskR\x05tasks\x127\n" +
 	"\areshard\x18\x02 \x01(\v2\x1d.pelorus.reconcile.v1.ReshardR\areshard\x12\x1a\n" +
 	"\bretiring\x18\x03 \x03(\tR\bretiring\x12+\n" +
 	"\x11pinned_durability\x18\x04 \x01(\bR\x10pinnedDurability\x12'\n" +
-	"\x0frestore_started\x18\x05 \x01(\bR\x0erestoreStarted\"\xc5\x02\n" +
+	"\x0frestore_started\x18\x05 \x01(\bR\x0erestoreStarted\x12<\n" +
+	"\x04kept\x18\x06 \x03(\v2(.pelorus.reconcile.v1.Keyspace.KeptEntryR\x04kept\x1aS\n" +
+	"\tKeptEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x120\n" +
+	"\x05value\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05value:\x028\x01\"\xc5\x02\n" +
 	"\aReshard\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x18\n" +
 	"\asources\x18\x02 \x03(\tR\asources\x12\x18\n" +
@@ -693,7 +707,7 @@ func file_pelorus_reconcile_v1_reconcile_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_reconcile_v1_reconcile_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_pelorus_reconcile_v1_reconcile_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
+var file_pelorus_reconcile_v1_reconcile_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_pelorus_reconcile_v1_reconcile_proto_goTypes = []any{
 	(Phase)(0),                    // 0: pelorus.reconcile.v1.Phase
 	(Task)(0),                     // 1: pelorus.reconcile.v1.Task
@@ -704,38 +718,41 @@ var file_pelorus_reconcile_v1_reconcile_proto_goTypes = []any{
 	nil,                           // 6: pelorus.reconcile.v1.Record.KeyspacesEntry
 	nil,                           // 7: pelorus.reconcile.v1.Record.ProviderModesEntry
 	nil,                           // 8: pelorus.reconcile.v1.Record.LastUidsEntry
-	(*specv1.Status)(nil),         // 9: pelorus.spec.v1.Status
-	(*specv1.Event)(nil),          // 10: pelorus.spec.v1.Event
-	(*specv1.Instance)(nil),       // 11: pelorus.spec.v1.Instance
-	(*timestamppb.Timestamp)(nil), // 12: google.protobuf.Timestamp
-	(topov1.TabletType)(0),        // 13: pelorus.topo.v1.TabletType
-	(specv1.ProviderMode)(0),      // 14: pelorus.spec.v1.ProviderMode
+	nil,                           // 9: pelorus.reconcile.v1.Keyspace.KeptEntry
+	(*specv1.Status)(nil),         // 10: pelorus.spec.v1.Status
+	(*specv1.Event)(nil),          // 11: pelorus.spec.v1.Event
+	(*specv1.Instance)(nil),       // 12: pelorus.spec.v1.Instance
+	(*timestamppb.Timestamp)(nil), // 13: google.protobuf.Timestamp
+	(topov1.TabletType)(0),        // 14: pelorus.topo.v1.TabletType
+	(specv1.ProviderMode)(0),      // 15: pelorus.spec.v1.ProviderMode
 }
 var file_pelorus_reconcile_v1_reconcile_proto_depIdxs = []int32{
 	3,  // 0: pelorus.reconcile.v1.Record.members:type_name -> pelorus.reconcile.v1.Member
 	6,  // 1: pelorus.reconcile.v1.Record.keyspaces:type_name -> pelorus.reconcile.v1.Record.KeyspacesEntry
 	7,  // 2: pelorus.reconcile.v1.Record.provider_modes:type_name -> pelorus.reconcile.v1.Record.ProviderModesEntry
 	8,  // 3: pelorus.reconcile.v1.Record.last_uids:type_name -> pelorus.reconcile.v1.Record.LastUidsEntry
-	9,  // 4: pelorus.reconcile.v1.Record.status:type_name -> pelorus.spec.v1.Status
-	10, // 5: pelorus.reconcile.v1.Record.events:type_name -> pelorus.spec.v1.Event
-	11, // 6: pelorus.reconcile.v1.Member.instance:type_name -> pelorus.spec.v1.Instance
+	10, // 4: pelorus.reconcile.v1.Record.status:type_name -> pelorus.spec.v1.Status
+	11, // 5: pelorus.reconcile.v1.Record.events:type_name -> pelorus.spec.v1.Event
+	12, // 6: pelorus.reconcile.v1.Member.instance:type_name -> pelorus.spec.v1.Instance
 	0,  // 7: pelorus.reconcile.v1.Member.phase:type_name -> pelorus.reconcile.v1.Phase
-	12, // 8: pelorus.reconcile.v1.Member.since:type_name -> google.protobuf.Timestamp
-	12, // 9: pelorus.reconcile.v1.Member.confirmed_at:type_name -> google.protobuf.Timestamp
-	13, // 10: pelorus.reconcile.v1.Member.type:type_name -> pelorus.topo.v1.TabletType
-	13, // 11: pelorus.reconcile.v1.Member.return_type:type_name -> pelorus.topo.v1.TabletType
-	12, // 12: pelorus.reconcile.v1.Member.dead_since:type_name -> google.protobuf.Timestamp
+	13, // 8: pelorus.reconcile.v1.Member.since:type_name -> google.protobuf.Timestamp
+	13, // 9: pelorus.reconcile.v1.Member.confirmed_at:type_name -> google.protobuf.Timestamp
+	14, // 10: pelorus.reconcile.v1.Member.type:type_name -> pelorus.topo.v1.TabletType
+	14, // 11: pelorus.reconcile.v1.Member.return_type:type_name -> pelorus.topo.v1.TabletType
+	13, // 12: pelorus.reconcile.v1.Member.dead_since:type_name -> google.protobuf.Timestamp
 	1,  // 13: pelorus.reconcile.v1.Keyspace.tasks:type_name -> pelorus.reconcile.v1.Task
 	5,  // 14: pelorus.reconcile.v1.Keyspace.reshard:type_name -> pelorus.reconcile.v1.Reshard
-	12, // 15: pelorus.reconcile.v1.Reshard.approved_at:type_name -> google.protobuf.Timestamp
-	12, // 16: pelorus.reconcile.v1.Reshard.switched_at:type_name -> google.protobuf.Timestamp
-	4,  // 17: pelorus.reconcile.v1.Record.KeyspacesEntry.value:type_name -> pelorus.reconcile.v1.Keyspace
-	14, // 18: pelorus.reconcile.v1.Record.ProviderModesEntry.value:type_name -> pelorus.spec.v1.ProviderMode
-	19, // [19:19] is the sub-list for method output_type
-	19, // [19:19] is the sub-list for method input_type
-	19, // [19:19] is the sub-list for extension type_name
-	19, // [19:19] is the sub-list for extension extendee
-	0,  // [0:19] is the sub-list for field type_name
+	9,  // 15: pelorus.reconcile.v1.Keyspace.kept:type_name -> pelorus.reconcile.v1.Keyspace.KeptEntry
+	13, // 16: pelorus.reconcile.v1.Reshard.approved_at:type_name -> google.protobuf.Timestamp
+	13, // 17: pelorus.reconcile.v1.Reshard.switched_at:type_name -> google.protobuf.Timestamp
+	4,  // 18: pelorus.reconcile.v1.Record.KeyspacesEntry.value:type_name -> pelorus.reconcile.v1.Keyspace
+	15, // 19: pelorus.reconcile.v1.Record.ProviderModesEntry.value:type_name -> pelorus.spec.v1.ProviderMode
+	13, // 20: pelorus.reconcile.v1.Keyspace.KeptEntry.value:type_name -> google.protobuf.Timestamp
+	21, // [21:21] is the sub-list for method output_type
+	21, // [21:21] is the sub-list for method input_type
+	21, // [21:21] is the sub-list for extension type_name
+	21, // [21:21] is the sub-list for extension extendee
+	0,  // [0:21] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_reconcile_v1_reconcile_proto_init() }
@@ -749,7 +766,7 @@ func file_pelorus_reconcile_v1_reconcile_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_reconcile_v1_reconcile_proto_rawDesc), len(file_pelorus_reconcile_v1_reconcile_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   7,
+			NumMessages:   8,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

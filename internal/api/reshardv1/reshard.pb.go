@@ -1055,8 +1055,10 @@ type CompleteArgs struct {
 	RenameTables *bool `protobuf:"varint,5,opt,name=rename_tables,json=renameTables" json:"rename_tables,omitempty"`
 	// keep_write_block leaves the tables on the source of an import unwritable.
 	KeepWriteBlock *bool `protobuf:"varint,6,opt,name=keep_write_block,json=keepWriteBlock" json:"keep_write_block,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// discard_undo lets remove_shards remove shards that are still needed to undo mistakes.
+	DiscardUndo   *bool `protobuf:"varint,7,opt,name=discard_undo,json=discardUndo" json:"discard_undo,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CompleteArgs) Reset() {
@@ -1127,6 +1129,13 @@ func (x *CompleteArgs) GetRenameTables() bool {
 func (x *CompleteArgs) GetKeepWriteBlock() bool {
 	if x != nil && x.KeepWriteBlock != nil {
 		return *x.KeepWriteBlock
+	}
+	return false
+}
+
+func (x *CompleteArgs) GetDiscardUndo() bool {
+	if x != nil && x.DiscardUndo != nil {
+		return *x.DiscardUndo
 	}
 	return false
 }
@@ -2185,14 +2194,15 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"\x13allow_direct_writes\x18\x06 \x01(\bR\x11allowDirectWrites\">\n" +
 	"\n" +
 	"ResumeArgs\x120\n" +
-	"\x06on_ddl\x18\x01 \x01(\x0e2\x19.pelorus.reshard.v1.OnDdlR\x05onDdl\"\xfa\x01\n" +
+	"\x06on_ddl\x18\x01 \x01(\x0e2\x19.pelorus.reshard.v1.OnDdlR\x05onDdl\"\x9d\x02\n" +
 	"\fCompleteArgs\x12\x1b\n" +
 	"\tkeep_data\x18\x01 \x01(\bR\bkeepData\x12#\n" +
 	"\rremove_shards\x18\x02 \x01(\bR\fremoveShards\x12+\n" +
 	"\x11force_unreachable\x18\x03 \x01(\bR\x10forceUnreachable\x12,\n" +
 	"\x12keep_routing_rules\x18\x04 \x01(\bR\x10keepRoutingRules\x12#\n" +
 	"\rrename_tables\x18\x05 \x01(\bR\frenameTables\x12(\n" +
-	"\x10keep_write_block\x18\x06 \x01(\bR\x0ekeepWriteBlock\"\x84\x01\n" +
+	"\x10keep_write_block\x18\x06 \x01(\bR\x0ekeepWriteBlock\x12!\n" +
+	"\fdiscard_undo\x18\a \x01(\bR\vdiscardUndo\"\x84\x01\n" +
 	"\n" +
 	"CancelArgs\x12\x1b\n" +
 	"\tkeep_data\x18\x01 \x01(\bR\bkeepData\x12+\n" +

@@ -28,7 +28,8 @@ const (
 // TrashRecord describes what one statement has removed from one database on one shard.
 type TrashRecord struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Id    *string                `protobuf:"bytes,1,opt,name=id" json:"id,omitempty"`
+	// id is that of the entry. In a copy for other shards, a dot and a random name follow.
+	Id *string `protobuf:"bytes,1,opt,name=id" json:"id,omitempty"`
 	// kind, statement and user are as in pelorus.control.v1.Dropped.
 	Kind      *string                `protobuf:"bytes,2,opt,name=kind" json:"kind,omitempty"`
 	Statement *string                `protobuf:"bytes,3,opt,name=statement" json:"statement,omitempty"`
@@ -207,8 +208,10 @@ type KeptTable struct {
 	Destination *RestoreDestination `protobuf:"bytes,7,opt,name=destination" json:"destination,omitempty"`
 	// is_copy is true if the agent copies the rows and leaves the table alone. Otherwise it renames
 	// the table. may_copy is true if the table's size and engine allow a copy.
-	IsCopy        *bool `protobuf:"varint,8,opt,name=is_copy,json=isCopy" json:"is_copy,omitempty"`
-	MayCopy       *bool `protobuf:"varint,9,opt,name=may_copy,json=mayCopy" json:"may_copy,omitempty"`
+	IsCopy  *bool `protobuf:"varint,8,opt,name=is_copy,json=isCopy" json:"is_copy,omitempty"`
+	MayCopy *bool `protobuf:"varint,9,opt,name=may_copy,json=mayCopy" json:"may_copy,omitempty"`
+	// rows is the server's estimate.
+	Rows          *uint64 `protobuf:"varint,10,opt,name=rows" json:"rows,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -304,6 +307,13 @@ func (x *KeptTable) GetMayCopy() bool {
 		return *x.MayCopy
 	}
 	return false
+}
+
+func (x *KeptTable) GetRows() uint64 {
+	if x != nil && x.Rows != nil {
+		return *x.Rows
+	}
+	return 0
 }
 
 // TableDependents are the objects that must not follow a table into another database.
@@ -805,7 +815,9 @@ type RestoreTablesRequest struct {
 	Into   *string `protobuf:"bytes,5,opt,name=into" json:"into,omitempty"`
 	DryRun *bool   `protobuf:"varint,6,opt,name=dry_run,json=dryRun" json:"dry_run,omitempty"`
 	// definers maps the definers to replace to their replacements, as USER@HOST.
-	Definers      map[string]string `protobuf:"bytes,20,rep,name=definers" json:"definers,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Definers map[string]string `protobuf:"bytes,20,rep,name=definers" json:"definers,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// planned stands in for the stored record in a dry run, on a shard that has yet to get its copy.
+	Planned       *TrashRecord `protobuf:"bytes,21,opt,name=planned" json:"planned,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -889,6 +901,13 @@ func (x *RestoreTablesRequest) GetDefiners() map[string]string {
 	return nil
 }
 
+func (x *RestoreTablesRequest) GetPlanned() *TrashRecord {
+	if x != nil {
+		return x.Planned
+	}
+	return nil
+}
+
 type RestoreTablesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// existing lists the destinations that existed before the call.
@@ -942,6 +961,86 @@ func (x *RestoreTablesResponse) GetWarnings() []string {
 	return nil
 }
 
+type SaveCopyRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Record        *TrashRecord           `protobuf:"bytes,1,opt,name=record" json:"record,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SaveCopyRequest) Reset() {
+	*x = SaveCopyRequest{}
+	mi := &file_pelorus_tablet_v1_trash_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SaveCopyRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SaveCopyRequest) ProtoMessage() {}
+
+func (x *SaveCopyRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_tablet_v1_trash_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SaveCopyRequest.ProtoReflect.Descriptor instead.
+func (*SaveCopyRequest) Descriptor() ([]byte, []int) {
+	return file_pelorus_tablet_v1_trash_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *SaveCopyRequest) GetRecord() *TrashRecord {
+	if x != nil {
+		return x.Record
+	}
+	return nil
+}
+
+type SaveCopyResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SaveCopyResponse) Reset() {
+	*x = SaveCopyResponse{}
+	mi := &file_pelorus_tablet_v1_trash_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SaveCopyResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SaveCopyResponse) ProtoMessage() {}
+
+func (x *SaveCopyResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_tablet_v1_trash_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SaveCopyResponse.ProtoReflect.Descriptor instead.
+func (*SaveCopyResponse) Descriptor() ([]byte, []int) {
+	return file_pelorus_tablet_v1_trash_proto_rawDescGZIP(), []int{14}
+}
+
 type DiscardTrashRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Id       *string                `protobuf:"bytes,1,opt,name=id" json:"id,omitempty"`
@@ -954,7 +1053,7 @@ type DiscardTrashRequest struct {
 
 func (x *DiscardTrashRequest) Reset() {
 	*x = DiscardTrashRequest{}
-	mi := &file_pelorus_tablet_v1_trash_proto_msgTypes[13]
+	mi := &file_pelorus_tablet_v1_trash_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -966,7 +1065,7 @@ func (x *DiscardTrashRequest) String() string {
 func (*DiscardTrashRequest) ProtoMessage() {}
 
 func (x *DiscardTrashRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_trash_proto_msgTypes[13]
+	mi := &file_pelorus_tablet_v1_trash_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -979,7 +1078,7 @@ func (x *DiscardTrashRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiscardTrashRequest.ProtoReflect.Descriptor instead.
 func (*DiscardTrashRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_trash_proto_rawDescGZIP(), []int{13}
+	return file_pelorus_tablet_v1_trash_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *DiscardTrashRequest) GetId() string {
@@ -1011,7 +1110,7 @@ type DiscardTrashResponse struct {
 
 func (x *DiscardTrashResponse) Reset() {
 	*x = DiscardTrashResponse{}
-	mi := &file_pelorus_tablet_v1_trash_proto_msgTypes[14]
+	mi := &file_pelorus_tablet_v1_trash_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1023,7 +1122,7 @@ func (x *DiscardTrashResponse) String() string {
 func (*DiscardTrashResponse) ProtoMessage() {}
 
 func (x *DiscardTrashResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_trash_proto_msgTypes[14]
+	mi := &file_pelorus_tablet_v1_trash_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1036,7 +1135,7 @@ func (x *DiscardTrashResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiscardTrashResponse.ProtoReflect.Descriptor instead.
 func (*DiscardTrashResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_trash_proto_rawDescGZIP(), []int{14}
+	return file_pelorus_tablet_v1_trash_proto_rawDescGZIP(), []int{16}
 }
 
 var File_pelorus_tablet_v1_trash_proto protoreflect.FileDescriptor
@@ -1060,7 +1159,7 @@ const file_pelorus_tablet_v1_trash_proto_rawDesc = "" +
 	"\aobjects\x18\f \x03(\v2\x1f.pelorus.tablet.v1.StoredObjectR\aobjects\x12\x1c\n" +
 	"\tcollation\x18\r \x01(\tR\tcollation\x12\x1c\n" +
 	"\tdiscarded\x18\x0e \x01(\bR\tdiscarded\x12\x1a\n" +
-	"\bcomplete\x18\x0f \x01(\bR\bcomplete\"\xcb\x02\n" +
+	"\bcomplete\x18\x0f \x01(\bR\bcomplete\"\xdf\x02\n" +
 	"\tKeptTable\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1e\n" +
 	"\n" +
@@ -1074,7 +1173,9 @@ const file_pelorus_tablet_v1_trash_proto_rawDesc = "" +
 	"\aproblem\x18\x06 \x01(\tR\aproblem\x12G\n" +
 	"\vdestination\x18\a \x01(\v2%.pelorus.tablet.v1.RestoreDestinationR\vdestination\x12\x17\n" +
 	"\ais_copy\x18\b \x01(\bR\x06isCopy\x12\x19\n" +
-	"\bmay_copy\x18\t \x01(\bR\amayCopy\"\x85\x01\n" +
+	"\bmay_copy\x18\t \x01(\bR\amayCopy\x12\x12\n" +
+	"\x04rows\x18\n" +
+	" \x01(\x04R\x04rows\"\x85\x01\n" +
 	"\x0fTableDependents\x12;\n" +
 	"\btriggers\x18\x01 \x03(\v2\x1f.pelorus.tablet.v1.StoredObjectR\btriggers\x125\n" +
 	"\x04keys\x18\x02 \x03(\v2!.pelorus.tablet.v1.KeptForeignKeyR\x04keys\"k\n" +
@@ -1105,7 +1206,7 @@ const file_pelorus_tablet_v1_trash_proto_rawDesc = "" +
 	"\x10ReadTrashRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"M\n" +
 	"\x11ReadTrashResponse\x128\n" +
-	"\arecords\x18\x01 \x03(\v2\x1e.pelorus.tablet.v1.TrashRecordR\arecords\"\xae\x02\n" +
+	"\arecords\x18\x01 \x03(\v2\x1e.pelorus.tablet.v1.TrashRecordR\arecords\"\xe8\x02\n" +
 	"\x14RestoreTablesRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\bdatabase\x18\x02 \x01(\tR\bdatabase\x12\x17\n" +
@@ -1113,24 +1214,29 @@ const file_pelorus_tablet_v1_trash_proto_rawDesc = "" +
 	"\x05table\x18\x04 \x01(\tR\x05table\x12\x12\n" +
 	"\x04into\x18\x05 \x01(\tR\x04into\x12\x17\n" +
 	"\adry_run\x18\x06 \x01(\bR\x06dryRun\x12Q\n" +
-	"\bdefiners\x18\x14 \x03(\v25.pelorus.tablet.v1.RestoreTablesRequest.DefinersEntryR\bdefiners\x1a;\n" +
+	"\bdefiners\x18\x14 \x03(\v25.pelorus.tablet.v1.RestoreTablesRequest.DefinersEntryR\bdefiners\x128\n" +
+	"\aplanned\x18\x15 \x01(\v2\x1e.pelorus.tablet.v1.TrashRecordR\aplanned\x1a;\n" +
 	"\rDefinersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"O\n" +
 	"\x15RestoreTablesResponse\x12\x1a\n" +
 	"\bexisting\x18\x01 \x03(\tR\bexisting\x12\x1a\n" +
-	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"f\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"I\n" +
+	"\x0fSaveCopyRequest\x126\n" +
+	"\x06record\x18\x01 \x01(\v2\x1e.pelorus.tablet.v1.TrashRecordR\x06record\"\x12\n" +
+	"\x10SaveCopyResponse\"f\n" +
 	"\x13DiscardTrashRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\bdatabase\x18\x02 \x01(\tR\bdatabase\x12#\n" +
 	"\ronly_restored\x18\x03 \x01(\bR\fonlyRestored\"\x16\n" +
-	"\x14DiscardTrashResponse2\xec\x03\n" +
+	"\x14DiscardTrashResponse2\xc1\x04\n" +
 	"\x11AgentTrashService\x12Y\n" +
 	"\n" +
 	"KeepTables\x12$.pelorus.tablet.v1.KeepTablesRequest\x1a%.pelorus.tablet.v1.KeepTablesResponse\x12_\n" +
 	"\fReturnTables\x12&.pelorus.tablet.v1.ReturnTablesRequest\x1a'.pelorus.tablet.v1.ReturnTablesResponse\x12V\n" +
 	"\tReadTrash\x12#.pelorus.tablet.v1.ReadTrashRequest\x1a$.pelorus.tablet.v1.ReadTrashResponse\x12b\n" +
-	"\rRestoreTables\x12'.pelorus.tablet.v1.RestoreTablesRequest\x1a(.pelorus.tablet.v1.RestoreTablesResponse\x12_\n" +
+	"\rRestoreTables\x12'.pelorus.tablet.v1.RestoreTablesRequest\x1a(.pelorus.tablet.v1.RestoreTablesResponse\x12S\n" +
+	"\bSaveCopy\x12\".pelorus.tablet.v1.SaveCopyRequest\x1a#.pelorus.tablet.v1.SaveCopyResponse\x12_\n" +
 	"\fDiscardTrash\x12&.pelorus.tablet.v1.DiscardTrashRequest\x1a'.pelorus.tablet.v1.DiscardTrashResponseB=Z;github.com/pelorusdb/pelorus/internal/api/tabletv1;tabletv1b\beditionsp\xe8\a"
 
 var (
@@ -1145,7 +1251,7 @@ func file_pelorus_tablet_v1_trash_proto_rawDescGZIP() []byte {
 	return file_pelorus_tablet_v1_trash_proto_rawDescData
 }
 
-var file_pelorus_tablet_v1_trash_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
+var file_pelorus_tablet_v1_trash_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
 var file_pelorus_tablet_v1_trash_proto_goTypes = []any{
 	(*TrashRecord)(nil),           // 0: pelorus.tablet.v1.TrashRecord
 	(*KeptTable)(nil),             // 1: pelorus.tablet.v1.KeptTable
@@ -1160,42 +1266,48 @@ var file_pelorus_tablet_v1_trash_proto_goTypes = []any{
 	(*ReadTrashResponse)(nil),     // 10: pelorus.tablet.v1.ReadTrashResponse
 	(*RestoreTablesRequest)(nil),  // 11: pelorus.tablet.v1.RestoreTablesRequest
 	(*RestoreTablesResponse)(nil), // 12: pelorus.tablet.v1.RestoreTablesResponse
-	(*DiscardTrashRequest)(nil),   // 13: pelorus.tablet.v1.DiscardTrashRequest
-	(*DiscardTrashResponse)(nil),  // 14: pelorus.tablet.v1.DiscardTrashResponse
-	nil,                           // 15: pelorus.tablet.v1.RestoreTablesRequest.DefinersEntry
-	(*timestamppb.Timestamp)(nil), // 16: google.protobuf.Timestamp
-	(*topov1.Database)(nil),       // 17: pelorus.topo.v1.Database
-	(*StoredObject)(nil),          // 18: pelorus.tablet.v1.StoredObject
+	(*SaveCopyRequest)(nil),       // 13: pelorus.tablet.v1.SaveCopyRequest
+	(*SaveCopyResponse)(nil),      // 14: pelorus.tablet.v1.SaveCopyResponse
+	(*DiscardTrashRequest)(nil),   // 15: pelorus.tablet.v1.DiscardTrashRequest
+	(*DiscardTrashResponse)(nil),  // 16: pelorus.tablet.v1.DiscardTrashResponse
+	nil,                           // 17: pelorus.tablet.v1.RestoreTablesRequest.DefinersEntry
+	(*timestamppb.Timestamp)(nil), // 18: google.protobuf.Timestamp
+	(*topov1.Database)(nil),       // 19: pelorus.topo.v1.Database
+	(*StoredObject)(nil),          // 20: pelorus.tablet.v1.StoredObject
 }
 var file_pelorus_tablet_v1_trash_proto_depIdxs = []int32{
-	16, // 0: pelorus.tablet.v1.TrashRecord.time:type_name -> google.protobuf.Timestamp
-	16, // 1: pelorus.tablet.v1.TrashRecord.expires:type_name -> google.protobuf.Timestamp
-	17, // 2: pelorus.tablet.v1.TrashRecord.database:type_name -> pelorus.topo.v1.Database
+	18, // 0: pelorus.tablet.v1.TrashRecord.time:type_name -> google.protobuf.Timestamp
+	18, // 1: pelorus.tablet.v1.TrashRecord.expires:type_name -> google.protobuf.Timestamp
+	19, // 2: pelorus.tablet.v1.TrashRecord.database:type_name -> pelorus.topo.v1.Database
 	1,  // 3: pelorus.tablet.v1.TrashRecord.tables:type_name -> pelorus.tablet.v1.KeptTable
-	18, // 4: pelorus.tablet.v1.TrashRecord.objects:type_name -> pelorus.tablet.v1.StoredObject
+	20, // 4: pelorus.tablet.v1.TrashRecord.objects:type_name -> pelorus.tablet.v1.StoredObject
 	2,  // 5: pelorus.tablet.v1.KeptTable.dependents:type_name -> pelorus.tablet.v1.TableDependents
 	4,  // 6: pelorus.tablet.v1.KeptTable.destination:type_name -> pelorus.tablet.v1.RestoreDestination
-	18, // 7: pelorus.tablet.v1.TableDependents.triggers:type_name -> pelorus.tablet.v1.StoredObject
+	20, // 7: pelorus.tablet.v1.TableDependents.triggers:type_name -> pelorus.tablet.v1.StoredObject
 	3,  // 8: pelorus.tablet.v1.TableDependents.keys:type_name -> pelorus.tablet.v1.KeptForeignKey
 	2,  // 9: pelorus.tablet.v1.RestoreDestination.dependents:type_name -> pelorus.tablet.v1.TableDependents
 	0,  // 10: pelorus.tablet.v1.KeepTablesRequest.record:type_name -> pelorus.tablet.v1.TrashRecord
 	0,  // 11: pelorus.tablet.v1.ReadTrashResponse.records:type_name -> pelorus.tablet.v1.TrashRecord
-	15, // 12: pelorus.tablet.v1.RestoreTablesRequest.definers:type_name -> pelorus.tablet.v1.RestoreTablesRequest.DefinersEntry
-	5,  // 13: pelorus.tablet.v1.AgentTrashService.KeepTables:input_type -> pelorus.tablet.v1.KeepTablesRequest
-	7,  // 14: pelorus.tablet.v1.AgentTrashService.ReturnTables:input_type -> pelorus.tablet.v1.ReturnTablesRequest
-	9,  // 15: pelorus.tablet.v1.AgentTrashService.ReadTrash:input_type -> pelorus.tablet.v1.ReadTrashRequest
-	11, // 16: pelorus.tablet.v1.AgentTrashService.RestoreTables:input_type -> pelorus.tablet.v1.RestoreTablesRequest
-	13, // 17: pelorus.tablet.v1.AgentTrashService.DiscardTrash:input_type -> pelorus.tablet.v1.DiscardTrashRequest
-	6,  // 18: pelorus.tablet.v1.AgentTrashService.KeepTables:output_type -> pelorus.tablet.v1.KeepTablesResponse
-	8,  // 19: pelorus.tablet.v1.AgentTrashService.ReturnTables:output_type -> pelorus.tablet.v1.ReturnTablesResponse
-	10, // 20: pelorus.tablet.v1.AgentTrashService.ReadTrash:output_type -> pelorus.tablet.v1.ReadTrashResponse
-	12, // 21: pelorus.tablet.v1.AgentTrashService.RestoreTables:output_type -> pelorus.tablet.v1.RestoreTablesResponse
-	14, // 22: pelorus.tablet.v1.AgentTrashService.DiscardTrash:output_type -> pelorus.tablet.v1.DiscardTrashResponse
-	18, // [18:23] is the sub-list for method output_type
-	13, // [13:18] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	17, // 12: pelorus.tablet.v1.RestoreTablesRequest.definers:type_name -> pelorus.tablet.v1.RestoreTablesRequest.DefinersEntry
+	0,  // 13: pelorus.tablet.v1.RestoreTablesRequest.planned:type_name -> pelorus.tablet.v1.TrashRecord
+	0,  // 14: pelorus.tablet.v1.SaveCopyRequest.record:type_name -> pelorus.tablet.v1.TrashRecord
+	5,  // 15: pelorus.tablet.v1.AgentTrashService.KeepTables:input_type -> pelorus.tablet.v1.KeepTablesRequest
+	7,  // 16: pelorus.tablet.v1.AgentTrashService.ReturnTables:input_type -> pelorus.tablet.v1.ReturnTablesRequest
+	9,  // 17: pelorus.tablet.v1.AgentTrashService.ReadTrash:input_type -> pelorus.tablet.v1.ReadTrashRequest
+	11, // 18: pelorus.tablet.v1.AgentTrashService.RestoreTables:input_type -> pelorus.tablet.v1.RestoreTablesRequest
+	13, // 19: pelorus.tablet.v1.AgentTrashService.SaveCopy:input_type -> pelorus.tablet.v1.SaveCopyRequest
+	15, // 20: pelorus.tablet.v1.AgentTrashService.DiscardTrash:input_type -> pelorus.tablet.v1.DiscardTrashRequest
+	6,  // 21: pelorus.tablet.v1.AgentTrashService.KeepTables:output_type -> pelorus.tablet.v1.KeepTablesResponse
+	8,  // 22: pelorus.tablet.v1.AgentTrashService.ReturnTables:output_type -> pelorus.tablet.v1.ReturnTablesResponse
+	10, // 23: pelorus.tablet.v1.AgentTrashService.ReadTrash:output_type -> pelorus.tablet.v1.ReadTrashResponse
+	12, // 24: pelorus.tablet.v1.AgentTrashService.RestoreTables:output_type -> pelorus.tablet.v1.RestoreTablesResponse
+	14, // 25: pelorus.tablet.v1.AgentTrashService.SaveCopy:output_type -> pelorus.tablet.v1.SaveCopyResponse
+	16, // 26: pelorus.tablet.v1.AgentTrashService.DiscardTrash:output_type -> pelorus.tablet.v1.DiscardTrashResponse
+	21, // [21:27] is the sub-list for method output_type
+	15, // [15:21] is the sub-list for method input_type
+	15, // [15:15] is the sub-list for extension type_name
+	15, // [15:15] is the sub-list for extension extendee
+	0,  // [0:15] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_tablet_v1_trash_proto_init() }
@@ -1210,7 +1322,7 @@ func file_pelorus_tablet_v1_trash_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_tablet_v1_trash_proto_rawDesc), len(file_pelorus_tablet_v1_trash_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   16,
+			NumMessages:   18,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -1151,7 +1151,10 @@ type Shard struct {
 	PromotionPosition *PromotionPosition `protobuf:"bytes,10,opt,name=promotion_position,json=promotionPosition" json:"promotion_position,omitempty"`
 	// commits_lost is set by a failover that may have lost acknowledged commits. In a sharded
 	// keyspace, a control node drops the global indexes and then clears it.
-	CommitsLost   *bool `protobuf:"varint,11,opt,name=commits_lost,json=commitsLost" json:"commits_lost,omitempty"`
+	CommitsLost *bool `protobuf:"varint,11,opt,name=commits_lost,json=commitsLost" json:"commits_lost,omitempty"`
+	// served_until is when a cutover last took the writes away from the shard. Its binlog and its
+	// trash have the mistakes from before that time. It is absent if no cutover has done so.
+	ServedUntil   *timestamppb.Timestamp `protobuf:"bytes,12,opt,name=served_until,json=servedUntil" json:"served_until,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1261,6 +1264,13 @@ func (x *Shard) GetCommitsLost() bool {
 		return *x.CommitsLost
 	}
 	return false
+}
+
+func (x *Shard) GetServedUntil() *timestamppb.Timestamp {
+	if x != nil {
+		return x.ServedUntil
+	}
+	return nil
 }
 
 // PromotionPosition is the promotion position: the transactions of earlier terms that a primary had to
@@ -1818,6 +1828,8 @@ type Database struct {
 	// charged_to is the SQL user whose share of etcd holds the database's records. It is absent if an
 	// administrator has created the database.
 	ChargedTo *string `protobuf:"bytes,11,opt,name=charged_to,json=chargedTo" json:"charged_to,omitempty"`
+	// moved_at is when home last changed. Earlier transactions are in the binlogs of other shards.
+	MovedAt *timestamppb.Timestamp `protobuf:"bytes,15,opt,name=moved_at,json=movedAt" json:"moved_at,omitempty"`
 	// extra_shards keep the database and its grants even if it does not belong there, while a
 	// workflow moves or spreads it.
 	ExtraShards []string `protobuf:"bytes,20,rep,name=extra_shards,json=extraShards" json:"extra_shards,omitempty"`
@@ -1934,6 +1946,13 @@ func (x *Database) GetChargedTo() string {
 		return *x.ChargedTo
 	}
 	return ""
+}
+
+func (x *Database) GetMovedAt() *timestamppb.Timestamp {
+	if x != nil {
+		return x.MovedAt
+	}
+	return nil
 }
 
 func (x *Database) GetExtraShards() []string {
@@ -3136,7 +3155,7 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\x04when\x18\x01 \x01(\tR\x04when\x12\x12\n" +
 	"\x04keep\x18\x02 \x01(\rR\x04keep\x124\n" +
 	"\bkeep_for\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\akeepFor\x12\x16\n" +
-	"\x06verify\x18\x04 \x01(\bR\x06verify\"\xdc\x03\n" +
+	"\x06verify\x18\x04 \x01(\bR\x06verify\"\x9b\x04\n" +
 	"\x05Shard\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -3152,7 +3171,8 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\x05reads\x18\t \x01(\v2\x16.pelorus.topo.v1.ReadsR\x05reads\x12Q\n" +
 	"\x12promotion_position\x18\n" +
 	" \x01(\v2\".pelorus.topo.v1.PromotionPositionR\x11promotionPosition\x12!\n" +
-	"\fcommits_lost\x18\v \x01(\bR\vcommitsLost\"C\n" +
+	"\fcommits_lost\x18\v \x01(\bR\vcommitsLost\x12=\n" +
+	"\fserved_until\x18\f \x01(\v2\x1a.google.protobuf.TimestampR\vservedUntil\"C\n" +
 	"\x11PromotionPosition\x12\x12\n" +
 	"\x04term\x18\x01 \x01(\x04R\x04term\x12\x1a\n" +
 	"\bposition\x18\x02 \x01(\tR\bposition\"9\n" +
@@ -3197,7 +3217,7 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"agent_host\x18\x02 \x01(\tR\tagentHost\"A\n" +
 	"\rTabletLocator\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
-	"\x05shard\x18\x02 \x01(\tR\x05shard\"\x99\x04\n" +
+	"\x05shard\x18\x02 \x01(\tR\x05shard\"\xd0\x04\n" +
 	"\bDatabase\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bkeyspace\x18\x02 \x01(\tR\bkeyspace\x12\x17\n" +
@@ -3212,7 +3232,8 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"created_at\x18\n" +
 	" \x01(\v2\x1a.google.protobuf.TimestampR\tcreatedAt\x12\x1d\n" +
 	"\n" +
-	"charged_to\x18\v \x01(\tR\tchargedTo\x12!\n" +
+	"charged_to\x18\v \x01(\tR\tchargedTo\x125\n" +
+	"\bmoved_at\x18\x0f \x01(\v2\x1a.google.protobuf.TimestampR\amovedAt\x12!\n" +
 	"\fextra_shards\x18\x14 \x03(\tR\vextraShards\x12@\n" +
 	"\toperation\x18\x15 \x01(\v2\".pelorus.topo.v1.DatabaseOperationR\toperation\x121\n" +
 	"\x04move\x18\x16 \x01(\v2\x1d.pelorus.topo.v1.DatabaseMoveR\x04move\"G\n" +
@@ -3442,37 +3463,39 @@ var file_pelorus_topo_v1_topo_proto_depIdxs = []int32{
 	19, // 16: pelorus.topo.v1.Shard.switchover:type_name -> pelorus.topo.v1.Switchover
 	18, // 17: pelorus.topo.v1.Shard.reads:type_name -> pelorus.topo.v1.Reads
 	17, // 18: pelorus.topo.v1.Shard.promotion_position:type_name -> pelorus.topo.v1.PromotionPosition
-	20, // 19: pelorus.topo.v1.Switchover.idle:type_name -> pelorus.topo.v1.IdleSessions
-	0,  // 20: pelorus.topo.v1.Tablet.type:type_name -> pelorus.topo.v1.TabletType
-	40, // 21: pelorus.topo.v1.Tablet.registered_at:type_name -> google.protobuf.Timestamp
-	2,  // 22: pelorus.topo.v1.Tablet.promotion:type_name -> pelorus.topo.v1.Promotion
-	39, // 23: pelorus.topo.v1.Tablet.restore:type_name -> pelorus.topo.v1.Restore
-	22, // 24: pelorus.topo.v1.Tablet.source_of:type_name -> pelorus.topo.v1.SourceOf
-	11, // 25: pelorus.topo.v1.SourceOf.import:type_name -> pelorus.topo.v1.Import
-	5,  // 26: pelorus.topo.v1.Database.sharding:type_name -> pelorus.topo.v1.Sharding
-	4,  // 27: pelorus.topo.v1.Database.state:type_name -> pelorus.topo.v1.DatabaseState
-	40, // 28: pelorus.topo.v1.Database.created_at:type_name -> google.protobuf.Timestamp
-	27, // 29: pelorus.topo.v1.Database.operation:type_name -> pelorus.topo.v1.DatabaseOperation
-	25, // 30: pelorus.topo.v1.Database.move:type_name -> pelorus.topo.v1.DatabaseMove
-	6,  // 31: pelorus.topo.v1.DatabaseOperation.action:type_name -> pelorus.topo.v1.DatabaseAction
-	7,  // 32: pelorus.topo.v1.DatabaseOperation.phase:type_name -> pelorus.topo.v1.DatabasePhase
-	26, // 33: pelorus.topo.v1.DatabaseOperation.options:type_name -> pelorus.topo.v1.DatabaseOption
-	28, // 34: pelorus.topo.v1.DatabaseOperation.report:type_name -> pelorus.topo.v1.DatabaseReport
-	42, // 35: pelorus.topo.v1.DatabaseReport.error:type_name -> pelorus.error.v1.Error
-	42, // 36: pelorus.topo.v1.DatabaseReport.warnings:type_name -> pelorus.error.v1.Error
-	40, // 37: pelorus.topo.v1.VSchema.updated_at:type_name -> google.protobuf.Timestamp
-	30, // 38: pelorus.topo.v1.VSchema.redefinitions:type_name -> pelorus.topo.v1.Redefinitions
-	31, // 39: pelorus.topo.v1.Redefinitions.list:type_name -> pelorus.topo.v1.Redefinition
-	34, // 40: pelorus.topo.v1.User.accounts:type_name -> pelorus.topo.v1.Account
-	35, // 41: pelorus.topo.v1.Account.password:type_name -> pelorus.topo.v1.Password
-	36, // 42: pelorus.topo.v1.Account.grants:type_name -> pelorus.topo.v1.Grant
-	40, // 43: pelorus.topo.v1.Lease.acquired_at:type_name -> google.protobuf.Timestamp
-	0,  // 44: pelorus.topo.v1.Restore.previous_type:type_name -> pelorus.topo.v1.TabletType
-	45, // [45:45] is the sub-list for method output_type
-	45, // [45:45] is the sub-list for method input_type
-	45, // [45:45] is the sub-list for extension type_name
-	45, // [45:45] is the sub-list for extension extendee
-	0,  // [0:45] is the sub-list for field type_name
+	40, // 19: pelorus.topo.v1.Shard.served_until:type_name -> google.protobuf.Timestamp
+	20, // 20: pelorus.topo.v1.Switchover.idle:type_name -> pelorus.topo.v1.IdleSessions
+	0,  // 21: pelorus.topo.v1.Tablet.type:type_name -> pelorus.topo.v1.TabletType
+	40, // 22: pelorus.topo.v1.Tablet.registered_at:type_name -> google.protobuf.Timestamp
+	2,  // 23: pelorus.topo.v1.Tablet.promotion:type_name -> pelorus.topo.v1.Promotion
+	39, // 24: pelorus.topo.v1.Tablet.restore:type_name -> pelorus.topo.v1.Restore
+	22, // 25: pelorus.topo.v1.Tablet.source_of:type_name -> pelorus.topo.v1.SourceOf
+	11, // 26: pelorus.topo.v1.SourceOf.import:type_name -> pelorus.topo.v1.Import
+	5,  // 27: pelorus.topo.v1.Database.sharding:type_name -> pelorus.topo.v1.Sharding
+	4,  // 28: pelorus.topo.v1.Database.state:type_name -> pelorus.topo.v1.DatabaseState
+	40, // 29: pelorus.topo.v1.Database.created_at:type_name -> google.protobuf.Timestamp
+	40, // 30: pelorus.topo.v1.Database.moved_at:type_name -> google.protobuf.Timestamp
+	27, // 31: pelorus.topo.v1.Database.operation:type_name -> pelorus.topo.v1.DatabaseOperation
+	25, // 32: pelorus.topo.v1.Database.move:type_name -> pelorus.topo.v1.DatabaseMove
+	6,  // 33: pelorus.topo.v1.DatabaseOperation.action:type_name -> pelorus.topo.v1.DatabaseAction
+	7,  // 34: pelorus.topo.v1.DatabaseOperation.phase:type_name -> pelorus.topo.v1.DatabasePhase
+	26, // 35: pelorus.topo.v1.DatabaseOperation.options:type_name -> pelorus.topo.v1.DatabaseOption
+	28, // 36: pelorus.topo.v1.DatabaseOperation.report:type_name -> pelorus.topo.v1.DatabaseReport
+	42, // 37: pelorus.topo.v1.DatabaseReport.error:type_name -> pelorus.error.v1.Error
+	42, // 38: pelorus.topo.v1.DatabaseReport.warnings:type_name -> pelorus.error.v1.Error
+	40, // 39: pelorus.topo.v1.VSchema.updated_at:type_name -> google.protobuf.Timestamp
+	30, // 40: pelorus.topo.v1.VSchema.redefinitions:type_name -> pelorus.topo.v1.Redefinitions
+	31, // 41: pelorus.topo.v1.Redefinitions.list:type_name -> pelorus.topo.v1.Redefinition
+	34, // 42: pelorus.topo.v1.User.accounts:type_name -> pelorus.topo.v1.Account
+	35, // 43: pelorus.topo.v1.Account.password:type_name -> pelorus.topo.v1.Password
+	36, // 44: pelorus.topo.v1.Account.grants:type_name -> pelorus.topo.v1.Grant
+	40, // 45: pelorus.topo.v1.Lease.acquired_at:type_name -> google.protobuf.Timestamp
+	0,  // 46: pelorus.topo.v1.Restore.previous_type:type_name -> pelorus.topo.v1.TabletType
+	47, // [47:47] is the sub-list for method output_type
+	47, // [47:47] is the sub-list for method input_type
+	47, // [47:47] is the sub-list for extension type_name
+	47, // [47:47] is the sub-list for extension extendee
+	0,  // [0:47] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_topo_v1_topo_proto_init() }

@@ -26,7 +26,7 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// OnConflict says what happens to a row that has changed since the transaction.
+// OnConflict says what happens to a row in which a later write has changed what the undo restores.
 type OnConflict int32
 
 const (
@@ -93,7 +93,9 @@ type ListUndoableRequest struct {
 	// inserts includes the transactions that only inserted rows.
 	Inserts *bool `protobuf:"varint,7,opt,name=inserts" json:"inserts,omitempty"`
 	// limit is 20 by default, and at most 1,000.
-	Limit         *uint32 `protobuf:"varint,8,opt,name=limit" json:"limit,omitempty"`
+	Limit *uint32 `protobuf:"varint,8,opt,name=limit" json:"limit,omitempty"`
+	// newest_first orders by time instead of size, so that a search can end at the limit.
+	NewestFirst   *bool `protobuf:"varint,9,opt,name=newest_first,json=newestFirst" json:"newest_first,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -184,13 +186,22 @@ func (x *ListUndoableRequest) GetLimit() uint32 {
 	return 0
 }
 
+func (x *ListUndoableRequest) GetNewestFirst() bool {
+	if x != nil && x.NewestFirst != nil {
+		return *x.NewestFirst
+	}
+	return false
+}
+
 type ListUndoableResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// transactions has the newest first.
+	// mistakes has all kinds, in the requested order.
+	Mistakes []*Mistake `protobuf:"bytes,4,rep,name=mistakes" json:"mistakes,omitempty"`
+	// transactions has the details of the mistakes of that kind, in the same order.
 	Transactions []*Transaction `protobuf:"bytes,1,rep,name=transactions" json:"transactions,omitempty"`
 	// notes say which shards or times the search did not cover.
 	Notes []string `protobuf:"bytes,2,rep,name=notes" json:"notes,omitempty"`
-	// dropped is for the output of "pelorus undo list", which fills it from TrashService.
+	// dropped has the details of the mistakes that are in the trash.
 	Dropped       []*controlv1.Dropped `protobuf:"bytes,3,rep,name=dropped" json:"dropped,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -226,6 +237,13 @@ func (*ListUndoableResponse) Descriptor() ([]byte, []int) {
 	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{1}
 }
 
+func (x *ListUndoableResponse) GetMistakes() []*Mistake {
+	if x != nil {
+		return x.Mistakes
+	}
+	return nil
+}
+
 func (x *ListUndoableResponse) GetTransactions() []*Transaction {
 	if x != nil {
 		return x.Transactions
@@ -247,6 +265,120 @@ func (x *ListUndoableResponse) GetDropped() []*controlv1.Dropped {
 	return nil
 }
 
+// Mistake is anything that Undo can reverse.
+type Mistake struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Id    *string                `protobuf:"bytes,1,opt,name=id" json:"id,omitempty"`
+	// kind is "transaction", "migration", or the kind of a pelorus.control.v1.Dropped.
+	Kind      *string                `protobuf:"bytes,2,opt,name=kind" json:"kind,omitempty"`
+	Time      *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=time" json:"time,omitempty"`
+	User      *string                `protobuf:"bytes,4,opt,name=user" json:"user,omitempty"`
+	Statement *string                `protobuf:"bytes,5,opt,name=statement" json:"statement,omitempty"`
+	// rows is exact for a transaction, and otherwise the servers' estimate.
+	Rows *uint64 `protobuf:"varint,6,opt,name=rows" json:"rows,omitempty"`
+	// effect is a short text, such as "orders: 150 deleted".
+	Effect *string `protobuf:"bytes,7,opt,name=effect" json:"effect,omitempty"`
+	// expires is absent for a transaction, which lasts as long as the binlogs.
+	Expires *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=expires" json:"expires,omitempty"`
+	// obstacle, if present, says why it cannot be undone now.
+	Obstacle      *string `protobuf:"bytes,9,opt,name=obstacle" json:"obstacle,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Mistake) Reset() {
+	*x = Mistake{}
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Mistake) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Mistake) ProtoMessage() {}
+
+func (x *Mistake) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Mistake.ProtoReflect.Descriptor instead.
+func (*Mistake) Descriptor() ([]byte, []int) {
+	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Mistake) GetId() string {
+	if x != nil && x.Id != nil {
+		return *x.Id
+	}
+	return ""
+}
+
+func (x *Mistake) GetKind() string {
+	if x != nil && x.Kind != nil {
+		return *x.Kind
+	}
+	return ""
+}
+
+func (x *Mistake) GetTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Time
+	}
+	return nil
+}
+
+func (x *Mistake) GetUser() string {
+	if x != nil && x.User != nil {
+		return *x.User
+	}
+	return ""
+}
+
+func (x *Mistake) GetStatement() string {
+	if x != nil && x.Statement != nil {
+		return *x.Statement
+	}
+	return ""
+}
+
+func (x *Mistake) GetRows() uint64 {
+	if x != nil && x.Rows != nil {
+		return *x.Rows
+	}
+	return 0
+}
+
+func (x *Mistake) GetEffect() string {
+	if x != nil && x.Effect != nil {
+		return *x.Effect
+	}
+	return ""
+}
+
+func (x *Mistake) GetExpires() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Expires
+	}
+	return nil
+}
+
+func (x *Mistake) GetObstacle() string {
+	if x != nil && x.Obstacle != nil {
+		return *x.Obstacle
+	}
+	return ""
+}
+
 // Transaction describes a client's transaction on all of its shards.
 type Transaction struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
@@ -266,7 +398,7 @@ type Transaction struct {
 
 func (x *Transaction) Reset() {
 	*x = Transaction{}
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[2]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -278,7 +410,7 @@ func (x *Transaction) String() string {
 func (*Transaction) ProtoMessage() {}
 
 func (x *Transaction) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[2]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -291,7 +423,7 @@ func (x *Transaction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Transaction.ProtoReflect.Descriptor instead.
 func (*Transaction) Descriptor() ([]byte, []int) {
-	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{2}
+	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Transaction) GetId() string {
@@ -350,7 +482,7 @@ type TableCount struct {
 
 func (x *TableCount) Reset() {
 	*x = TableCount{}
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[3]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -362,7 +494,7 @@ func (x *TableCount) String() string {
 func (*TableCount) ProtoMessage() {}
 
 func (x *TableCount) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[3]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -375,7 +507,7 @@ func (x *TableCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TableCount.ProtoReflect.Descriptor instead.
 func (*TableCount) Descriptor() ([]byte, []int) {
-	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{3}
+	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *TableCount) GetDatabase() string {
@@ -426,13 +558,17 @@ type UndoRequest struct {
 	// keep_trigger_changes lists the tables, as TABLE or DATABASE.TABLE, in which the changes that
 	// triggers make during the undo may stay. In any other table, such a change causes a refusal.
 	KeepTriggerChanges []string `protobuf:"bytes,6,rep,name=keep_trigger_changes,json=keepTriggerChanges" json:"keep_trigger_changes,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// into is another name for what a DROP or a TRUNCATE has removed.
+	Into *string `protobuf:"bytes,7,opt,name=into" json:"into,omitempty"`
+	// by names the caller in the history of a migration.
+	By            *string `protobuf:"bytes,8,opt,name=by" json:"by,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *UndoRequest) Reset() {
 	*x = UndoRequest{}
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[4]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -444,7 +580,7 @@ func (x *UndoRequest) String() string {
 func (*UndoRequest) ProtoMessage() {}
 
 func (x *UndoRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[4]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -457,7 +593,7 @@ func (x *UndoRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndoRequest.ProtoReflect.Descriptor instead.
 func (*UndoRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{4}
+	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *UndoRequest) GetId() string {
@@ -502,20 +638,37 @@ func (x *UndoRequest) GetKeepTriggerChanges() []string {
 	return nil
 }
 
+func (x *UndoRequest) GetInto() string {
+	if x != nil && x.Into != nil {
+		return *x.Into
+	}
+	return ""
+}
+
+func (x *UndoRequest) GetBy() string {
+	if x != nil && x.By != nil {
+		return *x.By
+	}
+	return ""
+}
+
 type UndoResponse struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Transaction *Transaction           `protobuf:"bytes,1,opt,name=transaction" json:"transaction,omitempty"`
 	Tables      []*TableUndo           `protobuf:"bytes,2,rep,name=tables" json:"tables,omitempty"`
 	Notes       []string               `protobuf:"bytes,3,rep,name=notes" json:"notes,omitempty"`
 	// refusal says why the undo has changed nothing, or in a dry run would not. It is absent otherwise.
-	Refusal       *string `protobuf:"bytes,4,opt,name=refusal" json:"refusal,omitempty"`
+	Refusal *string `protobuf:"bytes,4,opt,name=refusal" json:"refusal,omitempty"`
+	// For an entry of the trash or a migration, one of these takes the place of all other fields.
+	Restore       *controlv1.RestoreDroppedResponse  `protobuf:"bytes,5,opt,name=restore" json:"restore,omitempty"`
+	Revert        *controlv1.RevertMigrationResponse `protobuf:"bytes,6,opt,name=revert" json:"revert,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *UndoResponse) Reset() {
 	*x = UndoResponse{}
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[5]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -527,7 +680,7 @@ func (x *UndoResponse) String() string {
 func (*UndoResponse) ProtoMessage() {}
 
 func (x *UndoResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[5]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -540,7 +693,7 @@ func (x *UndoResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndoResponse.ProtoReflect.Descriptor instead.
 func (*UndoResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{5}
+	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *UndoResponse) GetTransaction() *Transaction {
@@ -571,6 +724,20 @@ func (x *UndoResponse) GetRefusal() string {
 	return ""
 }
 
+func (x *UndoResponse) GetRestore() *controlv1.RestoreDroppedResponse {
+	if x != nil {
+		return x.Restore
+	}
+	return nil
+}
+
+func (x *UndoResponse) GetRevert() *controlv1.RevertMigrationResponse {
+	if x != nil {
+		return x.Revert
+	}
+	return nil
+}
+
 // TableUndo is what an undo does to one table.
 type TableUndo struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -589,7 +756,7 @@ type TableUndo struct {
 
 func (x *TableUndo) Reset() {
 	*x = TableUndo{}
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[6]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -601,7 +768,7 @@ func (x *TableUndo) String() string {
 func (*TableUndo) ProtoMessage() {}
 
 func (x *TableUndo) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[6]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -614,7 +781,7 @@ func (x *TableUndo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TableUndo.ProtoReflect.Descriptor instead.
 func (*TableUndo) Descriptor() ([]byte, []int) {
-	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{6}
+	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *TableUndo) GetCount() *TableCount {
@@ -664,7 +831,7 @@ type Example struct {
 
 func (x *Example) Reset() {
 	*x = Example{}
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[7]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -676,7 +843,7 @@ func (x *Example) String() string {
 func (*Example) ProtoMessage() {}
 
 func (x *Example) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[7]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -689,7 +856,7 @@ func (x *Example) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Example.ProtoReflect.Descriptor instead.
 func (*Example) Descriptor() ([]byte, []int) {
-	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{7}
+	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Example) GetConflict() bool {
@@ -730,7 +897,7 @@ type FindPartsRequest struct {
 
 func (x *FindPartsRequest) Reset() {
 	*x = FindPartsRequest{}
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[8]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -742,7 +909,7 @@ func (x *FindPartsRequest) String() string {
 func (*FindPartsRequest) ProtoMessage() {}
 
 func (x *FindPartsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[8]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -755,7 +922,7 @@ func (x *FindPartsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindPartsRequest.ProtoReflect.Descriptor instead.
 func (*FindPartsRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{8}
+	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *FindPartsRequest) GetDatabases() map[string]string {
@@ -795,9 +962,9 @@ func (x *FindPartsRequest) GetFilter() *ListUndoableRequest {
 
 type FindPartsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// parts has the newest first.
+	// parts is in the order that the filter requests.
 	Parts []*Part `protobuf:"bytes,1,rep,name=parts" json:"parts,omitempty"`
-	// truncated is true if older parts match too.
+	// truncated is true if further parts match too.
 	Truncated *bool `protobuf:"varint,2,opt,name=truncated" json:"truncated,omitempty"`
 	// oldest is set if since precedes it. The server has no binlog of earlier times.
 	Oldest        *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=oldest" json:"oldest,omitempty"`
@@ -807,7 +974,7 @@ type FindPartsResponse struct {
 
 func (x *FindPartsResponse) Reset() {
 	*x = FindPartsResponse{}
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[9]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -819,7 +986,7 @@ func (x *FindPartsResponse) String() string {
 func (*FindPartsResponse) ProtoMessage() {}
 
 func (x *FindPartsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[9]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -832,7 +999,7 @@ func (x *FindPartsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindPartsResponse.ProtoReflect.Descriptor instead.
 func (*FindPartsResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{9}
+	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *FindPartsResponse) GetParts() []*Part {
@@ -877,7 +1044,7 @@ type Part struct {
 
 func (x *Part) Reset() {
 	*x = Part{}
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[10]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -889,7 +1056,7 @@ func (x *Part) String() string {
 func (*Part) ProtoMessage() {}
 
 func (x *Part) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[10]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -902,7 +1069,7 @@ func (x *Part) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Part.ProtoReflect.Descriptor instead.
 func (*Part) Descriptor() ([]byte, []int) {
-	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{10}
+	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Part) GetKey() string {
@@ -973,7 +1140,7 @@ type Statement struct {
 
 func (x *Statement) Reset() {
 	*x = Statement{}
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[11]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -985,7 +1152,7 @@ func (x *Statement) String() string {
 func (*Statement) ProtoMessage() {}
 
 func (x *Statement) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[11]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -998,7 +1165,7 @@ func (x *Statement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Statement.ProtoReflect.Descriptor instead.
 func (*Statement) Descriptor() ([]byte, []int) {
-	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{11}
+	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Statement) GetLabeled() bool {
@@ -1016,17 +1183,20 @@ func (x *Statement) GetText() string {
 }
 
 type ReadPartRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Databases     map[string]string      `protobuf:"bytes,1,rep,name=databases" json:"databases,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	Gtid          *string                `protobuf:"bytes,2,opt,name=gtid" json:"gtid,omitempty"`
-	Position      *string                `protobuf:"bytes,3,opt,name=position" json:"position,omitempty"`
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Databases map[string]string      `protobuf:"bytes,1,rep,name=databases" json:"databases,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Gtid      *string                `protobuf:"bytes,2,opt,name=gtid" json:"gtid,omitempty"`
+	Position  *string                `protobuf:"bytes,3,opt,name=position" json:"position,omitempty"`
+	// defined_on has the databases of the part that have left this shard, by their names on the
+	// server. Each value is a "keyspace/shard" whose primary has the present definitions.
+	DefinedOn     map[string]string `protobuf:"bytes,4,rep,name=defined_on,json=definedOn" json:"defined_on,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ReadPartRequest) Reset() {
 	*x = ReadPartRequest{}
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[12]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1038,7 +1208,7 @@ func (x *ReadPartRequest) String() string {
 func (*ReadPartRequest) ProtoMessage() {}
 
 func (x *ReadPartRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[12]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1051,7 +1221,7 @@ func (x *ReadPartRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadPartRequest.ProtoReflect.Descriptor instead.
 func (*ReadPartRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{12}
+	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ReadPartRequest) GetDatabases() map[string]string {
@@ -1075,6 +1245,13 @@ func (x *ReadPartRequest) GetPosition() string {
 	return ""
 }
 
+func (x *ReadPartRequest) GetDefinedOn() map[string]string {
+	if x != nil {
+		return x.DefinedOn
+	}
+	return nil
+}
+
 type ReadPartResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Images []*Images              `protobuf:"bytes,1,rep,name=images" json:"images,omitempty"`
@@ -1089,7 +1266,7 @@ type ReadPartResponse struct {
 
 func (x *ReadPartResponse) Reset() {
 	*x = ReadPartResponse{}
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[13]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1101,7 +1278,7 @@ func (x *ReadPartResponse) String() string {
 func (*ReadPartResponse) ProtoMessage() {}
 
 func (x *ReadPartResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[13]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1114,7 +1291,7 @@ func (x *ReadPartResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadPartResponse.ProtoReflect.Descriptor instead.
 func (*ReadPartResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{13}
+	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ReadPartResponse) GetImages() []*Images {
@@ -1156,7 +1333,7 @@ type Images struct {
 
 func (x *Images) Reset() {
 	*x = Images{}
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[14]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1168,7 +1345,7 @@ func (x *Images) String() string {
 func (*Images) ProtoMessage() {}
 
 func (x *Images) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[14]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1181,7 +1358,7 @@ func (x *Images) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Images.ProtoReflect.Descriptor instead.
 func (*Images) Descriptor() ([]byte, []int) {
-	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{14}
+	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Images) GetDatabase() string {
@@ -1232,7 +1409,7 @@ type ImagePair struct {
 
 func (x *ImagePair) Reset() {
 	*x = ImagePair{}
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[15]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1244,7 +1421,7 @@ func (x *ImagePair) String() string {
 func (*ImagePair) ProtoMessage() {}
 
 func (x *ImagePair) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[15]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1257,7 +1434,7 @@ func (x *ImagePair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImagePair.ProtoReflect.Descriptor instead.
 func (*ImagePair) Descriptor() ([]byte, []int) {
-	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{15}
+	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ImagePair) GetBefore() []byte {
@@ -1289,7 +1466,7 @@ type OpenSessionRequest struct {
 
 func (x *OpenSessionRequest) Reset() {
 	*x = OpenSessionRequest{}
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[16]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1301,7 +1478,7 @@ func (x *OpenSessionRequest) String() string {
 func (*OpenSessionRequest) ProtoMessage() {}
 
 func (x *OpenSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[16]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1314,7 +1491,7 @@ func (x *OpenSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenSessionRequest.ProtoReflect.Descriptor instead.
 func (*OpenSessionRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{16}
+	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{17}
 }
 
 type OpenSessionResponse struct {
@@ -1328,7 +1505,7 @@ type OpenSessionResponse struct {
 
 func (x *OpenSessionResponse) Reset() {
 	*x = OpenSessionResponse{}
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[17]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1340,7 +1517,7 @@ func (x *OpenSessionResponse) String() string {
 func (*OpenSessionResponse) ProtoMessage() {}
 
 func (x *OpenSessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[17]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1353,7 +1530,7 @@ func (x *OpenSessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenSessionResponse.ProtoReflect.Descriptor instead.
 func (*OpenSessionResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{17}
+	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *OpenSessionResponse) GetSession() string {
@@ -1380,7 +1557,7 @@ type RunStatementRequest struct {
 
 func (x *RunStatementRequest) Reset() {
 	*x = RunStatementRequest{}
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[18]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1392,7 +1569,7 @@ func (x *RunStatementRequest) String() string {
 func (*RunStatementRequest) ProtoMessage() {}
 
 func (x *RunStatementRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[18]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1405,7 +1582,7 @@ func (x *RunStatementRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunStatementRequest.ProtoReflect.Descriptor instead.
 func (*RunStatementRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{18}
+	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *RunStatementRequest) GetSession() string {
@@ -1436,7 +1613,7 @@ type RunStatementResponse struct {
 
 func (x *RunStatementResponse) Reset() {
 	*x = RunStatementResponse{}
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[19]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1448,7 +1625,7 @@ func (x *RunStatementResponse) String() string {
 func (*RunStatementResponse) ProtoMessage() {}
 
 func (x *RunStatementResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[19]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1461,7 +1638,7 @@ func (x *RunStatementResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunStatementResponse.ProtoReflect.Descriptor instead.
 func (*RunStatementResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{19}
+	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *RunStatementResponse) GetRows() [][]byte {
@@ -1501,7 +1678,7 @@ type CloseSessionRequest struct {
 
 func (x *CloseSessionRequest) Reset() {
 	*x = CloseSessionRequest{}
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[20]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1513,7 +1690,7 @@ func (x *CloseSessionRequest) String() string {
 func (*CloseSessionRequest) ProtoMessage() {}
 
 func (x *CloseSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[20]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1526,7 +1703,7 @@ func (x *CloseSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseSessionRequest.ProtoReflect.Descriptor instead.
 func (*CloseSessionRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{20}
+	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *CloseSessionRequest) GetSession() string {
@@ -1544,7 +1721,7 @@ type CloseSessionResponse struct {
 
 func (x *CloseSessionResponse) Reset() {
 	*x = CloseSessionResponse{}
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[21]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1556,7 +1733,7 @@ func (x *CloseSessionResponse) String() string {
 func (*CloseSessionResponse) ProtoMessage() {}
 
 func (x *CloseSessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[21]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1569,14 +1746,14 @@ func (x *CloseSessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseSessionResponse.ProtoReflect.Descriptor instead.
 func (*CloseSessionResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{21}
+	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{22}
 }
 
 var File_pelorus_undo_v1_undo_proto protoreflect.FileDescriptor
 
 const file_pelorus_undo_v1_undo_proto_rawDesc = "" +
 	"\n" +
-	"\x1apelorus/undo/v1/undo.proto\x12\x0fpelorus.undo.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1epelorus/change/v1/change.proto\x1a\x1epelorus/control/v1/trash.proto\"\x8a\x02\n" +
+	"\x1apelorus/undo/v1/undo.proto\x12\x0fpelorus.undo.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1epelorus/change/v1/change.proto\x1a\"pelorus/control/v1/migration.proto\x1a\x1epelorus/control/v1/trash.proto\"\xad\x02\n" +
 	"\x13ListUndoableRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\tR\bdatabase\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x12\n" +
@@ -1585,11 +1762,23 @@ const file_pelorus_undo_v1_undo_proto_rawDesc = "" +
 	"\x05until\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x05until\x12\x19\n" +
 	"\bmin_rows\x18\x06 \x01(\x04R\aminRows\x12\x18\n" +
 	"\ainserts\x18\a \x01(\bR\ainserts\x12\x14\n" +
-	"\x05limit\x18\b \x01(\rR\x05limit\"\xa5\x01\n" +
-	"\x14ListUndoableResponse\x12@\n" +
+	"\x05limit\x18\b \x01(\rR\x05limit\x12!\n" +
+	"\fnewest_first\x18\t \x01(\bR\vnewestFirst\"\xdb\x01\n" +
+	"\x14ListUndoableResponse\x124\n" +
+	"\bmistakes\x18\x04 \x03(\v2\x18.pelorus.undo.v1.MistakeR\bmistakes\x12@\n" +
 	"\ftransactions\x18\x01 \x03(\v2\x1c.pelorus.undo.v1.TransactionR\ftransactions\x12\x14\n" +
 	"\x05notes\x18\x02 \x03(\tR\x05notes\x125\n" +
-	"\adropped\x18\x03 \x03(\v2\x1b.pelorus.control.v1.DroppedR\adropped\"\xd8\x01\n" +
+	"\adropped\x18\x03 \x03(\v2\x1b.pelorus.control.v1.DroppedR\adropped\"\x8d\x02\n" +
+	"\aMistake\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
+	"\x04kind\x18\x02 \x01(\tR\x04kind\x12.\n" +
+	"\x04time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x12\n" +
+	"\x04user\x18\x04 \x01(\tR\x04user\x12\x1c\n" +
+	"\tstatement\x18\x05 \x01(\tR\tstatement\x12\x12\n" +
+	"\x04rows\x18\x06 \x01(\x04R\x04rows\x12\x16\n" +
+	"\x06effect\x18\a \x01(\tR\x06effect\x124\n" +
+	"\aexpires\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\aexpires\x12\x1a\n" +
+	"\bobstacle\x18\t \x01(\tR\bobstacle\"\xd8\x01\n" +
 	"\vTransaction\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x128\n" +
 	"\tcommitted\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\tcommitted\x12\x12\n" +
@@ -1605,7 +1794,7 @@ const file_pelorus_undo_v1_undo_proto_rawDesc = "" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x1a\n" +
 	"\binserted\x18\x03 \x01(\x04R\binserted\x12\x18\n" +
 	"\aupdated\x18\x04 \x01(\x04R\aupdated\x12\x18\n" +
-	"\adeleted\x18\x05 \x01(\x04R\adeleted\"\xf0\x01\n" +
+	"\adeleted\x18\x05 \x01(\x04R\adeleted\"\x94\x02\n" +
 	"\vUndoRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x17\n" +
 	"\adry_run\x18\x02 \x01(\bR\x06dryRun\x12<\n" +
@@ -1614,12 +1803,16 @@ const file_pelorus_undo_v1_undo_proto_rawDesc = "" +
 	"\x10without_cascades\x18\x04 \x01(\bR\x0fwithoutCascades\x12\x1d\n" +
 	"\n" +
 	"shown_rows\x18\x05 \x01(\rR\tshownRows\x120\n" +
-	"\x14keep_trigger_changes\x18\x06 \x03(\tR\x12keepTriggerChanges\"\xb2\x01\n" +
+	"\x14keep_trigger_changes\x18\x06 \x03(\tR\x12keepTriggerChanges\x12\x12\n" +
+	"\x04into\x18\a \x01(\tR\x04into\x12\x0e\n" +
+	"\x02by\x18\b \x01(\tR\x02by\"\xbd\x02\n" +
 	"\fUndoResponse\x12>\n" +
 	"\vtransaction\x18\x01 \x01(\v2\x1c.pelorus.undo.v1.TransactionR\vtransaction\x122\n" +
 	"\x06tables\x18\x02 \x03(\v2\x1a.pelorus.undo.v1.TableUndoR\x06tables\x12\x14\n" +
 	"\x05notes\x18\x03 \x03(\tR\x05notes\x12\x18\n" +
-	"\arefusal\x18\x04 \x01(\tR\arefusal\"\xc8\x01\n" +
+	"\arefusal\x18\x04 \x01(\tR\arefusal\x12D\n" +
+	"\arestore\x18\x05 \x01(\v2*.pelorus.control.v1.RestoreDroppedResponseR\arestore\x12C\n" +
+	"\x06revert\x18\x06 \x01(\v2+.pelorus.control.v1.RevertMigrationResponseR\x06revert\"\xc8\x01\n" +
 	"\tTableUndo\x121\n" +
 	"\x05count\x18\x01 \x01(\v2\x1b.pelorus.undo.v1.TableCountR\x05count\x12\x1a\n" +
 	"\brestored\x18\x02 \x01(\x04R\brestored\x12\x1c\n" +
@@ -1656,12 +1849,17 @@ const file_pelorus_undo_v1_undo_proto_rawDesc = "" +
 	"\x05peers\x18\b \x03(\tR\x05peers\"9\n" +
 	"\tStatement\x12\x18\n" +
 	"\alabeled\x18\x01 \x01(\bR\alabeled\x12\x12\n" +
-	"\x04text\x18\x02 \x01(\tR\x04text\"\xce\x01\n" +
+	"\x04text\x18\x02 \x01(\tR\x04text\"\xdc\x02\n" +
 	"\x0fReadPartRequest\x12M\n" +
 	"\tdatabases\x18\x01 \x03(\v2/.pelorus.undo.v1.ReadPartRequest.DatabasesEntryR\tdatabases\x12\x12\n" +
 	"\x04gtid\x18\x02 \x01(\tR\x04gtid\x12\x1a\n" +
-	"\bposition\x18\x03 \x01(\tR\bposition\x1a<\n" +
+	"\bposition\x18\x03 \x01(\tR\bposition\x12N\n" +
+	"\n" +
+	"defined_on\x18\x04 \x03(\v2/.pelorus.undo.v1.ReadPartRequest.DefinedOnEntryR\tdefinedOn\x1a<\n" +
 	"\x0eDatabasesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a<\n" +
+	"\x0eDefinedOnEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"}\n" +
 	"\x10ReadPartResponse\x12/\n" +
@@ -1724,81 +1922,91 @@ func file_pelorus_undo_v1_undo_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_undo_v1_undo_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_pelorus_undo_v1_undo_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
+var file_pelorus_undo_v1_undo_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
 var file_pelorus_undo_v1_undo_proto_goTypes = []any{
-	(OnConflict)(0),               // 0: pelorus.undo.v1.OnConflict
-	(*ListUndoableRequest)(nil),   // 1: pelorus.undo.v1.ListUndoableRequest
-	(*ListUndoableResponse)(nil),  // 2: pelorus.undo.v1.ListUndoableResponse
-	(*Transaction)(nil),           // 3: pelorus.undo.v1.Transaction
-	(*TableCount)(nil),            // 4: pelorus.undo.v1.TableCount
-	(*UndoRequest)(nil),           // 5: pelorus.undo.v1.UndoRequest
-	(*UndoResponse)(nil),          // 6: pelorus.undo.v1.UndoResponse
-	(*TableUndo)(nil),             // 7: pelorus.undo.v1.TableUndo
-	(*Example)(nil),               // 8: pelorus.undo.v1.Example
-	(*FindPartsRequest)(nil),      // 9: pelorus.undo.v1.FindPartsRequest
-	(*FindPartsResponse)(nil),     // 10: pelorus.undo.v1.FindPartsResponse
-	(*Part)(nil),                  // 11: pelorus.undo.v1.Part
-	(*Statement)(nil),             // 12: pelorus.undo.v1.Statement
-	(*ReadPartRequest)(nil),       // 13: pelorus.undo.v1.ReadPartRequest
-	(*ReadPartResponse)(nil),      // 14: pelorus.undo.v1.ReadPartResponse
-	(*Images)(nil),                // 15: pelorus.undo.v1.Images
-	(*ImagePair)(nil),             // 16: pelorus.undo.v1.ImagePair
-	(*OpenSessionRequest)(nil),    // 17: pelorus.undo.v1.OpenSessionRequest
-	(*OpenSessionResponse)(nil),   // 18: pelorus.undo.v1.OpenSessionResponse
-	(*RunStatementRequest)(nil),   // 19: pelorus.undo.v1.RunStatementRequest
-	(*RunStatementResponse)(nil),  // 20: pelorus.undo.v1.RunStatementResponse
-	(*CloseSessionRequest)(nil),   // 21: pelorus.undo.v1.CloseSessionRequest
-	(*CloseSessionResponse)(nil),  // 22: pelorus.undo.v1.CloseSessionResponse
-	nil,                           // 23: pelorus.undo.v1.FindPartsRequest.DatabasesEntry
-	nil,                           // 24: pelorus.undo.v1.ReadPartRequest.DatabasesEntry
-	(*timestamppb.Timestamp)(nil), // 25: google.protobuf.Timestamp
-	(*controlv1.Dropped)(nil),     // 26: pelorus.control.v1.Dropped
-	(*changev1.Column)(nil),       // 27: pelorus.change.v1.Column
+	(OnConflict)(0),                           // 0: pelorus.undo.v1.OnConflict
+	(*ListUndoableRequest)(nil),               // 1: pelorus.undo.v1.ListUndoableRequest
+	(*ListUndoableResponse)(nil),              // 2: pelorus.undo.v1.ListUndoableResponse
+	(*Mistake)(nil),                           // 3: pelorus.undo.v1.Mistake
+	(*Transaction)(nil),                       // 4: pelorus.undo.v1.Transaction
+	(*TableCount)(nil),                        // 5: pelorus.undo.v1.TableCount
+	(*UndoRequest)(nil),                       // 6: pelorus.undo.v1.UndoRequest
+	(*UndoResponse)(nil),                      // 7: pelorus.undo.v1.UndoResponse
+	(*TableUndo)(nil),                         // 8: pelorus.undo.v1.TableUndo
+	(*Example)(nil),                           // 9: pelorus.undo.v1.Example
+	(*FindPartsRequest)(nil),                  // 10: pelorus.undo.v1.FindPartsRequest
+	(*FindPartsResponse)(nil),                 // 11: pelorus.undo.v1.FindPartsResponse
+	(*Part)(nil),                              // 12: pelorus.undo.v1.Part
+	(*Statement)(nil),                         // 13: pelorus.undo.v1.Statement
+	(*ReadPartRequest)(nil),                   // 14: pelorus.undo.v1.ReadPartRequest
+	(*ReadPartResponse)(nil),                  // 15: pelorus.undo.v1.ReadPartResponse
+	(*Images)(nil),                            // 16: pelorus.undo.v1.Images
+	(*ImagePair)(nil),                         // 17: pelorus.undo.v1.ImagePair
+	(*OpenSessionRequest)(nil),                // 18: pelorus.undo.v1.OpenSessionRequest
+	(*OpenSessionResponse)(nil),               // 19: pelorus.undo.v1.OpenSessionResponse
+	(*RunStatementRequest)(nil),               // 20: pelorus.undo.v1.RunStatementRequest
+	(*RunStatementResponse)(nil),              // 21: pelorus.undo.v1.RunStatementResponse
+	(*CloseSessionRequest)(nil),               // 22: pelorus.undo.v1.CloseSessionRequest
+	(*CloseSessionResponse)(nil),              // 23: pelorus.undo.v1.CloseSessionResponse
+	nil,                                       // 24: pelorus.undo.v1.FindPartsRequest.DatabasesEntry
+	nil,                                       // 25: pelorus.undo.v1.ReadPartRequest.DatabasesEntry
+	nil,                                       // 26: pelorus.undo.v1.ReadPartRequest.DefinedOnEntry
+	(*timestamppb.Timestamp)(nil),             // 27: google.protobuf.Timestamp
+	(*controlv1.Dropped)(nil),                 // 28: pelorus.control.v1.Dropped
+	(*controlv1.RestoreDroppedResponse)(nil),  // 29: pelorus.control.v1.RestoreDroppedResponse
+	(*controlv1.RevertMigrationResponse)(nil), // 30: pelorus.control.v1.RevertMigrationResponse
+	(*changev1.Column)(nil),                   // 31: pelorus.change.v1.Column
 }
 var file_pelorus_undo_v1_undo_proto_depIdxs = []int32{
-	25, // 0: pelorus.undo.v1.ListUndoableRequest.since:type_name -> google.protobuf.Timestamp
-	25, // 1: pelorus.undo.v1.ListUndoableRequest.until:type_name -> google.protobuf.Timestamp
-	3,  // 2: pelorus.undo.v1.ListUndoableResponse.transactions:type_name -> pelorus.undo.v1.Transaction
-	26, // 3: pelorus.undo.v1.ListUndoableResponse.dropped:type_name -> pelorus.control.v1.Dropped
-	25, // 4: pelorus.undo.v1.Transaction.committed:type_name -> google.protobuf.Timestamp
-	4,  // 5: pelorus.undo.v1.Transaction.tables:type_name -> pelorus.undo.v1.TableCount
-	0,  // 6: pelorus.undo.v1.UndoRequest.on_conflict:type_name -> pelorus.undo.v1.OnConflict
-	3,  // 7: pelorus.undo.v1.UndoResponse.transaction:type_name -> pelorus.undo.v1.Transaction
-	7,  // 8: pelorus.undo.v1.UndoResponse.tables:type_name -> pelorus.undo.v1.TableUndo
-	4,  // 9: pelorus.undo.v1.TableUndo.count:type_name -> pelorus.undo.v1.TableCount
-	8,  // 10: pelorus.undo.v1.TableUndo.examples:type_name -> pelorus.undo.v1.Example
-	23, // 11: pelorus.undo.v1.FindPartsRequest.databases:type_name -> pelorus.undo.v1.FindPartsRequest.DatabasesEntry
-	25, // 12: pelorus.undo.v1.FindPartsRequest.since:type_name -> google.protobuf.Timestamp
-	25, // 13: pelorus.undo.v1.FindPartsRequest.until:type_name -> google.protobuf.Timestamp
-	1,  // 14: pelorus.undo.v1.FindPartsRequest.filter:type_name -> pelorus.undo.v1.ListUndoableRequest
-	11, // 15: pelorus.undo.v1.FindPartsResponse.parts:type_name -> pelorus.undo.v1.Part
-	25, // 16: pelorus.undo.v1.FindPartsResponse.oldest:type_name -> google.protobuf.Timestamp
-	25, // 17: pelorus.undo.v1.Part.committed:type_name -> google.protobuf.Timestamp
-	12, // 18: pelorus.undo.v1.Part.statements:type_name -> pelorus.undo.v1.Statement
-	4,  // 19: pelorus.undo.v1.Part.tables:type_name -> pelorus.undo.v1.TableCount
-	24, // 20: pelorus.undo.v1.ReadPartRequest.databases:type_name -> pelorus.undo.v1.ReadPartRequest.DatabasesEntry
-	15, // 21: pelorus.undo.v1.ReadPartResponse.images:type_name -> pelorus.undo.v1.Images
-	27, // 22: pelorus.undo.v1.Images.columns:type_name -> pelorus.change.v1.Column
-	16, // 23: pelorus.undo.v1.Images.rows:type_name -> pelorus.undo.v1.ImagePair
-	1,  // 24: pelorus.undo.v1.UndoService.ListUndoable:input_type -> pelorus.undo.v1.ListUndoableRequest
-	5,  // 25: pelorus.undo.v1.UndoService.Undo:input_type -> pelorus.undo.v1.UndoRequest
-	9,  // 26: pelorus.undo.v1.AgentUndoService.FindParts:input_type -> pelorus.undo.v1.FindPartsRequest
-	13, // 27: pelorus.undo.v1.AgentUndoService.ReadPart:input_type -> pelorus.undo.v1.ReadPartRequest
-	17, // 28: pelorus.undo.v1.GatewayUndoService.OpenSession:input_type -> pelorus.undo.v1.OpenSessionRequest
-	19, // 29: pelorus.undo.v1.GatewayUndoService.RunStatement:input_type -> pelorus.undo.v1.RunStatementRequest
-	21, // 30: pelorus.undo.v1.GatewayUndoService.CloseSession:input_type -> pelorus.undo.v1.CloseSessionRequest
-	2,  // 31: pelorus.undo.v1.UndoService.ListUndoable:output_type -> pelorus.undo.v1.ListUndoableResponse
-	6,  // 32: pelorus.undo.v1.UndoService.Undo:output_type -> pelorus.undo.v1.UndoResponse
-	10, // 33: pelorus.undo.v1.AgentUndoService.FindParts:output_type -> pelorus.undo.v1.FindPartsResponse
-	14, // 34: pelorus.undo.v1.AgentUndoService.ReadPart:output_type -> pelorus.undo.v1.ReadPartResponse
-	18, // 35: pelorus.undo.v1.GatewayUndoService.OpenSession:output_type -> pelorus.undo.v1.OpenSessionResponse
-	20, // 36: pelorus.undo.v1.GatewayUndoService.RunStatement:output_type -> pelorus.undo.v1.RunStatementResponse
-	22, // 37: pelorus.undo.v1.GatewayUndoService.CloseSession:output_type -> pelorus.undo.v1.CloseSessionResponse
-	31, // [31:38] is the sub-list for method output_type
-	24, // [24:31] is the sub-list for method input_type
-	24, // [24:24] is the sub-list for extension type_name
-	24, // [24:24] is the sub-list for extension extendee
-	0,  // [0:24] is the sub-list for field type_name
+	27, // 0: pelorus.undo.v1.ListUndoableRequest.since:type_name -> google.protobuf.Timestamp
+	27, // 1: pelorus.undo.v1.ListUndoableRequest.until:type_name -> google.protobuf.Timestamp
+	3,  // 2: pelorus.undo.v1.ListUndoableResponse.mistakes:type_name -> pelorus.undo.v1.Mistake
+	4,  // 3: pelorus.undo.v1.ListUndoableResponse.transactions:type_name -> pelorus.undo.v1.Transaction
+	28, // 4: pelorus.undo.v1.ListUndoableResponse.dropped:type_name -> pelorus.control.v1.Dropped
+	27, // 5: pelorus.undo.v1.Mistake.time:type_name -> google.protobuf.Timestamp
+	27, // 6: pelorus.undo.v1.Mistake.expires:type_name -> google.protobuf.Timestamp
+	27, // 7: pelorus.undo.v1.Transaction.committed:type_name -> google.protobuf.Timestamp
+	5,  // 8: pelorus.undo.v1.Transaction.tables:type_name -> pelorus.undo.v1.TableCount
+	0,  // 9: pelorus.undo.v1.UndoRequest.on_conflict:type_name -> pelorus.undo.v1.OnConflict
+	4,  // 10: pelorus.undo.v1.UndoResponse.transaction:type_name -> pelorus.undo.v1.Transaction
+	8,  // 11: pelorus.undo.v1.UndoResponse.tables:type_name -> pelorus.undo.v1.TableUndo
+	29, // 12: pelorus.undo.v1.UndoResponse.restore:type_name -> pelorus.control.v1.RestoreDroppedResponse
+	30, // 13: pelorus.undo.v1.UndoResponse.revert:type_name -> pelorus.control.v1.RevertMigrationResponse
+	5,  // 14: pelorus.undo.v1.TableUndo.count:type_name -> pelorus.undo.v1.TableCount
+	9,  // 15: pelorus.undo.v1.TableUndo.examples:type_name -> pelorus.undo.v1.Example
+	24, // 16: pelorus.undo.v1.FindPartsRequest.databases:type_name -> pelorus.undo.v1.FindPartsRequest.DatabasesEntry
+	27, // 17: pelorus.undo.v1.FindPartsRequest.since:type_name -> google.protobuf.Timestamp
+	27, // 18: pelorus.undo.v1.FindPartsRequest.until:type_name -> google.protobuf.Timestamp
+	1,  // 19: pelorus.undo.v1.FindPartsRequest.filter:type_name -> pelorus.undo.v1.ListUndoableRequest
+	12, // 20: pelorus.undo.v1.FindPartsResponse.parts:type_name -> pelorus.undo.v1.Part
+	27, // 21: pelorus.undo.v1.FindPartsResponse.oldest:type_name -> google.protobuf.Timestamp
+	27, // 22: pelorus.undo.v1.Part.committed:type_name -> google.protobuf.Timestamp
+	13, // 23: pelorus.undo.v1.Part.statements:type_name -> pelorus.undo.v1.Statement
+	5,  // 24: pelorus.undo.v1.Part.tables:type_name -> pelorus.undo.v1.TableCount
+	25, // 25: pelorus.undo.v1.ReadPartRequest.databases:type_name -> pelorus.undo.v1.ReadPartRequest.DatabasesEntry
+	26, // 26: pelorus.undo.v1.ReadPartRequest.defined_on:type_name -> pelorus.undo.v1.ReadPartRequest.DefinedOnEntry
+	16, // 27: pelorus.undo.v1.ReadPartResponse.images:type_name -> pelorus.undo.v1.Images
+	31, // 28: pelorus.undo.v1.Images.columns:type_name -> pelorus.change.v1.Column
+	17, // 29: pelorus.undo.v1.Images.rows:type_name -> pelorus.undo.v1.ImagePair
+	1,  // 30: pelorus.undo.v1.UndoService.ListUndoable:input_type -> pelorus.undo.v1.ListUndoableRequest
+	6,  // 31: pelorus.undo.v1.UndoService.Undo:input_type -> pelorus.undo.v1.UndoRequest
+	10, // 32: pelorus.undo.v1.AgentUndoService.FindParts:input_type -> pelorus.undo.v1.FindPartsRequest
+	14, // 33: pelorus.undo.v1.AgentUndoService.ReadPart:input_type -> pelorus.undo.v1.ReadPartRequest
+	18, // 34: pelorus.undo.v1.GatewayUndoService.OpenSession:input_type -> pelorus.undo.v1.OpenSessionRequest
+	20, // 35: pelorus.undo.v1.GatewayUndoService.RunStatement:input_type -> pelorus.undo.v1.RunStatementRequest
+	22, // 36: pelorus.undo.v1.GatewayUndoService.CloseSession:input_type -> pelorus.undo.v1.CloseSessionRequest
+	2,  // 37: pelorus.undo.v1.UndoService.ListUndoable:output_type -> pelorus.undo.v1.ListUndoableResponse
+	7,  // 38: pelorus.undo.v1.UndoService.Undo:output_type -> pelorus.undo.v1.UndoResponse
+	11, // 39: pelorus.undo.v1.AgentUndoService.FindParts:output_type -> pelorus.undo.v1.FindPartsResponse
+	15, // 40: pelorus.undo.v1.AgentUndoService.ReadPart:output_type -> pelorus.undo.v1.ReadPartResponse
+	19, // 41: pelorus.undo.v1.GatewayUndoService.OpenSession:output_type -> pelorus.undo.v1.OpenSessionResponse
+	21, // 42: pelorus.undo.v1.GatewayUndoService.RunStatement:output_type -> pelorus.undo.v1.RunStatementResponse
+	23, // 43: pelorus.undo.v1.GatewayUndoService.CloseSession:output_type -> pelorus.undo.v1.CloseSessionResponse
+	37, // [37:44] is the sub-list for method output_type
+	30, // [30:37] is the sub-list for method input_type
+	30, // [30:30] is the sub-list for extension type_name
+	30, // [30:30] is the sub-list for extension extendee
+	0,  // [0:30] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_undo_v1_undo_proto_init() }
@@ -1812,7 +2020,7 @@ func file_pelorus_undo_v1_undo_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_undo_v1_undo_proto_rawDesc), len(file_pelorus_undo_v1_undo_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   24,
+			NumMessages:   26,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

@@ -213,7 +213,7 @@ func AgentRules() Rules {
 	r.add(backups, allow(certs.Control, certs.Admin), "CancelJob StageRestore InstallRestore FinishRestore")
 	const trash = "/pelorus.tablet.v1.AgentTrashService/"
 	r.add(trash, quiet(certs.Control), "ReadTrash")
-	r.add(trash, allow(certs.Control), "KeepTables ReturnTables RestoreTables DiscardTrash")
+	r.add(trash, allow(certs.Control), "KeepTables ReturnTables RestoreTables SaveCopy DiscardTrash")
 	const activity = "/pelorus.activity.v1.AgentActivityService/"
 	r.add(activity, quiet(certs.Control), "ReadServer ReadAgentAudit")
 	r.add(activity, allow(certs.Control), "EndThread")

@@ -47,6 +47,9 @@ const (
 	// AgentTrashServiceRestoreTablesProcedure is the fully-qualified name of the AgentTrashService's
 	// RestoreTables RPC.
 	AgentTrashServiceRestoreTablesProcedure = "/pelorus.tablet.v1.AgentTrashService/RestoreTables"
+	// AgentTrashServiceSaveCopyProcedure is the fully-qualified name of the AgentTrashService's
+	// SaveCopy RPC.
+	AgentTrashServiceSaveCopyProcedure = "/pelorus.tablet.v1.AgentTrashService/SaveCopy"
 	// AgentTrashServiceDiscardTrashProcedure is the fully-qualified name of the AgentTrashService's
 	// DiscardTrash RPC.
 	AgentTrashServiceDiscardTrashProcedure = "/pelorus.tablet.v1.AgentTrashService/DiscardTrash"
@@ -60,6 +63,9 @@ type AgentTrashServiceClient interface {
 	ReturnTables(context.Context, *connect.Request[tabletv1.ReturnTablesRequest]) (*connect.Response[tabletv1.ReturnTablesResponse], error)
 	ReadTrash(context.Context, *connect.Request[tabletv1.ReadTrashRequest]) (*connect.Response[tabletv1.ReadTrashResponse], error)
 	RestoreTables(context.Context, *connect.Request[tabletv1.RestoreTablesRequest]) (*connect.Response[tabletv1.RestoreTablesResponse], error)
+	// SaveCopy stores a record whose tables the control node copies from other shards. If the record
+	// is not complete yet, the agent also creates its holding database.
+	SaveCopy(context.Context, *connect.Request[tabletv1.SaveCopyRequest]) (*connect.Response[tabletv1.SaveCopyResponse], error)
 	DiscardTrash(context.Context, *connect.Request[tabletv1.DiscardTrashRequest]) (*connect.Response[tabletv1.DiscardTrashResponse], error)
 }
 
@@ -98,6 +104,12 @@ func NewAgentTrashServiceClient(httpClient connect.HTTPClient, baseURL string, o
 			connect.WithSchema(agentTrashServiceMethods.ByName("RestoreTables")),
 			connect.WithClientOptions(opts...),
 		),
+		saveCopy: connect.NewClient[tabletv1.SaveCopyRequest, tabletv1.SaveCopyResponse](
+			httpClient,
+			baseURL+AgentTrashServiceSaveCopyProcedure,
+			connect.WithSchema(agentTrashServiceMethods.ByName("SaveCopy")),
+			connect.WithClientOptions(opts...),
+		),
 		discardTrash: connect.NewClient[tabletv1.DiscardTrashRequest, tabletv1.DiscardTrashResponse](
 			httpClient,
 			baseURL+AgentTrashServiceDiscardTrashProcedure,
@@ -113,6 +125,7 @@ type agentTrashServiceClient struct {
 	returnTables  *connect.Client[tabletv1.ReturnTablesRequest, tabletv1.ReturnTablesResponse]
 	readTrash     *connect.Client[tabletv1.ReadTrashRequest, tabletv1.ReadTrashResponse]
 	restoreTables *connect.Client[tabletv1.RestoreTablesRequest, tabletv1.RestoreTablesResponse]
+	saveCopy      *connect.Client[tabletv1.SaveCopyRequest, tabletv1.SaveCopyResponse]
 	discardTrash  *connect.Client[tabletv1.DiscardTrashRequest, tabletv1.DiscardTrashResponse]
 }
 
@@ -136,6 +149,11 @@ func (c *agentTrashServiceClient) RestoreTables(ctx context.Context, req *connec
 	return c.restoreTables.CallUnary(ctx, req)
 }
 
+// SaveCopy calls pelorus.tablet.v1.AgentTrashService.SaveCopy.
+func (c *agentTrashServiceClient) SaveCopy(ctx context.Context, req *connect.Request[tabletv1.SaveCopyRequest]) (*connect.Response[tabletv1.SaveCopyResponse], error) {
+	return c.saveCopy.CallUnary(ctx, req)
+}
+
 // DiscardTrash calls pelorus.tablet.v1.AgentTrashService.DiscardTrash.
 func (c *agentTrashServiceClient) DiscardTrash(ctx context.Context, req *connect.Request[tabletv1.DiscardTrashRequest]) (*connect.Response[tabletv1.DiscardTrashResponse], error) {
 	return c.discardTrash.CallUnary(ctx, req)
@@ -149,6 +167,9 @@ type AgentTrashServiceHandler interface {
 	ReturnTables(context.Context, *connect.Request[tabletv1.ReturnTablesRequest]) (*connect.Response[tabletv1.ReturnTablesResponse], error)
 	ReadTrash(context.Context, *connect.Request[tabletv1.ReadTrashRequest]) (*connect.Response[tabletv1.ReadTrashResponse], error)
 	RestoreTables(context.Context, *connect.Request[tabletv1.RestoreTablesRequest]) (*connect.Response[tabletv1.RestoreTablesResponse], error)
+	// SaveCopy stores a record whose tables the control node copies from other shards. If the record
+	// is not complete yet, the agent also creates its holding database.
+	SaveCopy(context.Context, *connect.Request[tabletv1.SaveCopyRequest]) (*connect.Response[tabletv1.SaveCopyResponse], error)
 	DiscardTrash(context.Context, *connect.Request[tabletv1.DiscardTrashRequest]) (*connect.Response[tabletv1.DiscardTrashResponse], error)
 }
 
@@ -183,6 +204,12 @@ func NewAgentTrashServiceHandler(svc AgentTrashServiceHandler, opts ...connect.H
 		connect.WithSchema(agentTrashServiceMethods.ByName("RestoreTables")),
 		connect.WithHandlerOptions(opts...),
 	)
+	agentTrashServiceSaveCopyHandler := connect.NewUnaryHandler(
+		AgentTrashServiceSaveCopyProcedure,
+		svc.SaveCopy,
+		connect.WithSchema(agentTrashServiceMethods.ByName("SaveCopy")),
+		connect.WithHandlerOptions(opts...),
+	)
 	agentTrashServiceDiscardTrashHandler := connect.NewUnaryHandler(
 		AgentTrashServiceDiscardTrashProcedure,
 		svc.DiscardTrash,
@@ -199,6 +226,8 @@ func NewAgentTrashServiceHandler(svc AgentTrashServiceHandler, opts ...connect.H
 			agentTrashServiceReadTrashHandler.ServeHTTP(w, r)
 		case AgentTrashServiceRestoreTablesProcedure:
 			agentTrashServiceRestoreTablesHandler.ServeHTTP(w, r)
+		case AgentTrashServiceSaveCopyProcedure:
+			agentTrashServiceSaveCopyHandler.ServeHTTP(w, r)
 		case AgentTrashServiceDiscardTrashProcedure:
 			agentTrashServiceDiscardTrashHandler.ServeHTTP(w, r)
 		default:
@@ -224,6 +253,10 @@ func (UnimplementedAgentTrashServiceHandler) ReadTrash(context.Context, *connect
 
 func (UnimplementedAgentTrashServiceHandler) RestoreTables(context.Context, *connect.Request[tabletv1.RestoreTablesRequest]) (*connect.Response[tabletv1.RestoreTablesResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.tablet.v1.AgentTrashService.RestoreTables is not implemented"))
+}
+
+func (UnimplementedAgentTrashServiceHandler) SaveCopy(context.Context, *connect.Request[tabletv1.SaveCopyRequest]) (*connect.Response[tabletv1.SaveCopyResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.tablet.v1.AgentTrashService.SaveCopy is not implemented"))
 }
 
 func (UnimplementedAgentTrashServiceHandler) DiscardTrash(context.Context, *connect.Request[tabletv1.DiscardTrashRequest]) (*connect.Response[tabletv1.DiscardTrashResponse], error) {

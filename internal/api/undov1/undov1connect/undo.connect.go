@@ -63,9 +63,10 @@ const (
 
 // UndoServiceClient is a client for the pelorus.undo.v1.UndoService service.
 type UndoServiceClient interface {
-	// ListUndoable searches the primaries' binlogs for transactions that changed a database.
+	// ListUndoable lists the transactions, DROPs, TRUNCATEs and migrations of a database.
 	ListUndoable(context.Context, *connect.Request[undov1.ListUndoableRequest]) (*connect.Response[undov1.ListUndoableResponse], error)
-	// Undo reverses a transaction in one atomic transaction. Repeating it changes nothing more.
+	// Undo reverses a transaction atomically, restores an entry of the trash, or starts the revert
+	// of a migration. The ID decides which. Repeating the call changes nothing more.
 	Undo(context.Context, *connect.Request[undov1.UndoRequest]) (*connect.Response[undov1.UndoResponse], error)
 }
 
@@ -113,9 +114,10 @@ func (c *undoServiceClient) Undo(ctx context.Context, req *connect.Request[undov
 
 // UndoServiceHandler is an implementation of the pelorus.undo.v1.UndoService service.
 type UndoServiceHandler interface {
-	// ListUndoable searches the primaries' binlogs for transactions that changed a database.
+	// ListUndoable lists the transactions, DROPs, TRUNCATEs and migrations of a database.
 	ListUndoable(context.Context, *connect.Request[undov1.ListUndoableRequest]) (*connect.Response[undov1.ListUndoableResponse], error)
-	// Undo reverses a transaction in one atomic transaction. Repeating it changes nothing more.
+	// Undo reverses a transaction atomically, restores an entry of the trash, or starts the revert
+	// of a migration. The ID decides which. Repeating the call changes nothing more.
 	Undo(context.Context, *connect.Request[undov1.UndoRequest]) (*connect.Response[undov1.UndoResponse], error)
 }
 
