@@ -14,7 +14,7 @@ const (
 func dumpErrors() []Info {
 	return []Info{
 		{Code: NoBinlog, Errno: errno.BinlogReadFailed, RPC: FailedPrecondition,
-			Text: "Binary log is not open: %s has no merged binlog; run \"pelorus binlog enable KEYSPACE\"",
+			Text: "Binary log is not open: %s has no merged binlog; run \"pelorus changes binlog enable KEYSPACE\"",
 			Args: []string{"subject"},
 			Cause: "A client asked a gateway for a binlog, and none is enabled for the keyspace of its database, " +
 				"or for any keyspace.",
@@ -34,7 +34,7 @@ func dumpErrors() []Info {
 		{Code: BinlogUnavailable, Errno: errno.NetReadTimeout, RPC: Unavailable, Retry: true,
 			Text: "cannot read the binlog of keyspace %s now: %v", Args: []string{"keyspace", "cause"},
 			Cause: "No control node serves the binlog, or the gateway lacks the memory for a large event.",
-			Hint:  "Connect again; the position stays valid. Check `pelorus binlog status`."},
+			Hint:  "Connect again; the position stays valid. Check `pelorus changes binlog status`."},
 		{Code: BinlogCommand, Errno: errno.CommandFailed, RPC: InvalidArgument,
 			Text: "Error when executing command %s: %s", Args: []string{"statement", "reason"},
 			Cause: "The binlog has no such file, or no event starts at that position.",

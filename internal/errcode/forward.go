@@ -44,6 +44,6 @@ func forwardErrors() []Info {
 			Text:  "DDL in database %s must wait for the cutover of import %s",
 			Args:  []string{"database", "workflow"},
 			Cause: "The other side would miss the change. A gateway waits for up to a minute.",
-			Hint:  "Retry the statement. `pelorus import show` says what delays the cutover."},
+			Hint:  "Retry the statement. `pelorus workflow show` says what delays the cutover."},
 	}
 }

@@ -15,7 +15,7 @@ func moveErrors() []Info {
 			Args: []string{"database", "workflow"},
 			Cause: "The database is moving to another shard, which would miss the change. A gateway waits for up " +
 				"to a minute.",
-			Hint: "Retry the statement. `pelorus movedatabase show` says what delays the cutover."},
+			Hint: "Retry the statement. `pelorus workflow show` says what delays the cutover."},
 		{Code: DatabaseMoving, Errno: errno.Unknown, RPC: FailedPrecondition,
 			Text: "cannot change %s while the unsharded tables of database %s are being moved by workflow %s",
 			Args: []string{"object", "database", "workflow"},

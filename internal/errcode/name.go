@@ -34,7 +34,7 @@ func nameErrors() []Info {
 		{Code: NoSuchTable, Errno: errno.NoSuchTable, RPC: NotFound,
 			Text: "table '%s.%s' is not in the vschema", Args: []string{"keyspace", "table"},
 			Cause: "The name is that of an index table, or of another table that clients cannot use.",
-			Hint:  "Check the name. \"pelorus index list\" shows the global indexes."},
+			Hint:  "Check the name. \"pelorus schema index list\" shows the global indexes."},
 		{Code: NoSuchShard, Errno: errno.NoSuchDatabase, RPC: NotFound,
 			Text: "keyspace '%s' has no shard '%s'", Args: []string{"keyspace", "shard"},
 			Cause: "The shard was named in USE or in a command, and is not in the topology; it may have " +
@@ -65,7 +65,7 @@ func nameErrors() []Info {
 			Text: "table '%s' is disabled by a routing rule", Args: []string{"table"},
 			Cause: "The table's routing rule has no target. This happens while a table is being moved or is about to " +
 				"be dropped.",
-			Hint: "Check \"pelorus routing-rules show\". Use the table's new database, or remove the rule."},
+			Hint: "Check \"pelorus vschema routing-rules show\". Use the table's new database, or remove the rule."},
 		{Code: InvalidView, Errno: errno.InvalidView, RPC: FailedPrecondition,
 			Text: "view '%s.%s' cannot be expanded", Args: []string{"keyspace", "view"},
 			Cause: "The view refers to objects that no longer exist, or the gateway cannot read its definition.",

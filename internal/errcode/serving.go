@@ -22,7 +22,8 @@ func servingErrors() []Info {
 		{Code: NoPrimary, Errno: errno.ServerUnavailable, RPC: Unavailable, Retry: true,
 			Text: "shard %s has no serving primary", Args: []string{"shard"},
 			Cause: "The primary is down, a reparent is in progress, or the shard has never had a primary.",
-			Hint:  "Wait for the recovery to finish. Check \"pelorus status\" and \"pelorus recovery list\"."},
+			Hint: "Wait for the recovery to finish. Check \"pelorus status\" and \"pelorus orchestrator recovery " +
+				"list\"."},
 		{Code: NoReplica, Errno: errno.ServerUnavailable, RPC: Unavailable, Retry: true,
 			Text: "no healthy %s serves shard %s", Args: []string{"tablet type", "shard"},
 			Cause: "The shard has no tablets of this type, or all of them are down or lagging too far behind.",

@@ -14,7 +14,7 @@ func shardByErrors() []Info {
 			Text: "%s is unavailable until workflow %s has switched its shards", Args: []string{"object", "workflow"},
 			Cause: "The cutover of ALTER TABLE ... SHARD BY has been decided, or DDL is waiting for a database to " +
 				"be created on more shards. That needs a control node, and a primary on every shard.",
-			Hint: "Retry, and see \"pelorus migration show\" and docs/runbooks/stuck-placement.md."},
+			Hint: "Retry, and see \"pelorus workflow show\" and docs/runbooks/stuck-placement.md."},
 		{Code: RowsDoNotFit, Errno: errno.Unknown, RPC: FailedPrecondition,
 			Text: "table %s is unchanged, because its rows do not all fit the new placement: %s",
 			Args: []string{"table", "cause"},

@@ -46,7 +46,8 @@ func statementErrors() []Info {
 			Args: []string{"keyspaces"},
 			Cause: "One server runs a view, a stored function, DDL or table maintenance by itself. The databases " +
 				"are in different keyspaces, or one is spread over more shards than the other.",
-			Hint: "Use a statement for each database, or bring the tables together with \"pelorus movetables\"."},
+			Hint: "Use a statement for each database, or bring the tables together with \"pelorus database " +
+				"move-tables\"."},
 		{Code: EmptyQuery, Errno: errno.EmptyQuery, RPC: InvalidArgument,
 			Text:  "the statement is empty",
 			Cause: "The client sent no statement, or only white space or a semicolon.",

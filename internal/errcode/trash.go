@@ -19,7 +19,7 @@ func trashErrors() []Info {
 		{Code: NoSuchDropped, Errno: errno.Unknown, RPC: NotFound,
 			Text: "the trash has no entry %s", Args: []string{"id"},
 			Cause: "The entry has expired, has been restored or purged, or was released because a disk ran short.",
-			Hint:  `Check the ID with "pelorus trash list". Older data is in the backups.`},
+			Hint:  `Check the ID with "pelorus undo trash list". Older data is in the backups.`},
 		{Code: RestoreNameTaken, Errno: errno.Unknown, RPC: FailedPrecondition,
 			Text:  "cannot restore %s, because %s; choose another name with --into",
 			Args:  []string{"object", "reason"},

@@ -107,12 +107,12 @@ func txnErrors() []Info {
 			Text: "no consistent snapshot across shards: %s", Args: []string{"reason"},
 			Cause: "The statement needs a shard that was unavailable, or had not finished a cross-shard " +
 				"transaction, when the snapshot was taken. Or it needs another keyspace that can no longer join.",
-			Hint: "Start the transaction again. If the error persists, see `pelorus transaction list`."},
+			Hint: "Start the transaction again. If the error persists, see `pelorus queries transaction list`."},
 		{Code: NoReadLock, Errno: errno.Unknown, RPC: Unavailable, Retry: true,
 			Text: "cannot lock keyspace %s at a position of its binlog: %s", Args: []string{"keyspace", "reason"},
 			Cause: "FLUSH TABLES WITH READ LOCK needs etcd, every primary of the keyspace, a merged binlog that is " +
 				"up to date, and a moment without commits.",
-			Hint: "See `pelorus binlog status`, and try again."},
+			Hint: "See `pelorus changes binlog status`, and try again."},
 		{Code: ReadLockExpires, Errno: errno.Unknown, RPC: FailedPrecondition,
 			Text: "a read lock stops the writes to keyspace %s for only %s; after that, only its own session reads " +
 				"the rows at its binlog position",

@@ -16,7 +16,7 @@ const (
 	Topo    = "topo"
 )
 
-// Process is a control node, a gateway, a tablet's agent or a member of `pelorus topo`.
+// Process is a control node, a gateway, a tablet's agent or a member of `pelorus run topo`.
 type Process struct {
 	Kind, Name string
 	// Release is MAJOR.MINOR.PATCH, or empty if the process has not reported it.

@@ -46,7 +46,7 @@ func TestRequire(t *testing.T) {
 	}
 	for _, cluster := range []string{"2.3", "", "newest", "9", "2.4.0", "-1.4", "2.99999"} {
 		err := f.Require(Parse(cluster))
-		if codeOf(err) != errcode.NotFinalized || !strings.Contains(err.Error(), "pelorus upgrade finalize") {
+		if codeOf(err) != errcode.NotFinalized || !strings.Contains(err.Error(), "pelorus cluster upgrade finalize") {
 			t.Errorf("cluster %q: %v", cluster, err)
 		}
 	}

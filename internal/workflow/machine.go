@@ -419,8 +419,8 @@ func (m *machine) refuse(why string) error {
 
 // refuseIdle returns the error for a request to pause or resume an idle workflow.
 func (m *machine) refuseIdle(verb string) error {
-	return m.refuse(fmt.Sprintf("there is nothing to %s; for its streams, run `pelorus %s %[1]s %[3]s`",
-		verb, m.w.GetKind(), m.w.GetId()))
+	return m.refuse(fmt.Sprintf("there is nothing to %s; for its streams, run `pelorus workflow %[1]s %[2]s`",
+		verb, m.w.GetId()))
 }
 
 func addTook(s *workflowv1.Step, took time.Duration) {

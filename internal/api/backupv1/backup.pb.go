@@ -1309,7 +1309,7 @@ func (x *Verification) GetRows() uint64 {
 // Snapshot is the topology at one time.
 type Snapshot struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// archive has the format of "pelorus topo export".
+	// archive has the format of "pelorus cluster topo export".
 	Archive []byte `protobuf:"bytes,1,opt,name=archive" json:"archive,omitempty"`
 	// previous_until is the last time at which the previous snapshot is known to have been current.
 	PreviousUntil *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=previous_until,json=previousUntil" json:"previous_until,omitempty"`

@@ -155,7 +155,7 @@ type SuggestVSchemaResponse struct {
 	Warnings []string      `protobuf:"bytes,10,rep,name=warnings" json:"warnings,omitempty"`
 	// statements must run in order. Without in_place, they are for the other keyspace after the move.
 	Statements []*SuggestedStatement `protobuf:"bytes,13,rep,name=statements" json:"statements,omitempty"`
-	// workflow is set only in the output of `pelorus vschema suggest --apply`.
+	// workflow is set only in the output of `pelorus schema suggest --apply`.
 	Workflow      *workflowv1.Workflow `protobuf:"bytes,14,opt,name=workflow" json:"workflow,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -42,7 +42,8 @@ func (a Authority) next() string    { return filepath.Join(string(a), "ca-next-k
 // Init creates the CA. The error wraps fs.ErrExist if the directory already has one.
 func (a Authority) Init() error {
 	if _, err := os.Stat(Dir(a).CA()); err == nil {
-		return fmt.Errorf("create a CA: %s: %w; replace it with `pelorus certs rotate --ca`", Dir(a).CA(), fs.ErrExist)
+		return fmt.Errorf("create a CA: %s: %w; replace it with `pelorus security certs rotate --ca`", Dir(a).CA(),
+			fs.ErrExist)
 	}
 	ca, err := ensureCA(a.current())
 	if err != nil {
@@ -79,7 +80,7 @@ func NewCA() (_ *x509.Certificate, pair []byte, _ error) {
 func (a Authority) signer() (*tls.Certificate, error) {
 	ca, err := tls.LoadX509KeyPair(a.current(), a.current())
 	if err != nil {
-		return nil, fmt.Errorf("load the CA in %s: %w; `pelorus certs init` creates one", a, err)
+		return nil, fmt.Errorf("load the CA in %s: %w; `pelorus security certs init` creates one", a, err)
 	}
 	return &ca, nil
 }

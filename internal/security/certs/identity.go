@@ -1,5 +1,5 @@
 // Package certs defines the identities in a cluster's certificates and the layout of a certificate
-// directory. It also implements the certificate authority behind `pelorus certs`.
+// directory. It also implements the certificate authority behind `pelorus security certs`.
 //
 // An identity is part of the subject, so that any CA can issue one: the organizational unit is
 // "pelorus-" followed by the role, and the common name is the holder's name.

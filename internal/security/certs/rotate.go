@@ -35,19 +35,20 @@ func (a Authority) list(dirs []Dir) ([]issued, error) {
 			// Certificates are public, so only the key shows that the directory holds the identity.
 			pair, err := tls.LoadX509KeyPair(dir.Cert(role), dir.Key(role))
 			if err != nil {
-				return nil, fmt.Errorf("%s: %w; replace it with `pelorus certs issue`", dir.Cert(role), err)
+				return nil, fmt.Errorf("%s: %w; replace it with `pelorus security certs issue`", dir.Cert(role), err)
 			}
 			signed := func(ca *x509.Certificate) bool { return pair.Leaf.CheckSignatureFrom(ca) == nil }
 			id, err := IdentityOf(pair.Leaf)
 			if err != nil || id.Role != role || !slices.ContainsFunc(trusted, signed) {
 				return nil,
-					fmt.Errorf("%s is not a %s certificate of the CA in %s; replace it with `pelorus certs issue`",
+					fmt.Errorf("%s is not a %s certificate of the CA in %s; replace it with `pelorus security certs "+
+						"issue`",
 						dir.Cert(role), role, a)
 			}
 			all = append(all, issued{dir, pair.Leaf, id})
 		}
 		if len(all) == before {
-			return nil, fmt.Errorf("%s contains no certificate; create one with `pelorus certs issue`", dir)
+			return nil, fmt.Errorf("%s contains no certificate; create one with `pelorus security certs issue`", dir)
 		}
 	}
 	return all, nil

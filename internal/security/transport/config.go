@@ -64,8 +64,8 @@ func (c Config) Validate(listen ...string) error {
 	}
 	for _, addr := range listen {
 		if c.CertsDir == "" && !c.Insecure && !IsLoopback(addr) {
-			return fmt.Errorf("refusing to listen on %s without TLS: pass --certs-dir (see `pelorus certs`), or "+
-				"--insecure if everyone on the network is trusted", addr)
+			return fmt.Errorf("refusing to listen on %s without TLS: pass --certs-dir (see `pelorus security "+
+				"certs`), or --insecure if everyone on the network is trusted", addr)
 		}
 	}
 	return nil

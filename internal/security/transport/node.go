@@ -65,7 +65,8 @@ func Open(cfg Config, role certs.Role, log *slog.Logger, hosts ...string) (*Node
 		return m, err
 	}, paths...)
 	if err != nil {
-		return nil, fmt.Errorf("load the %s certificates in %q: %w; see `pelorus certs issue`", role, cfg.CertsDir, err)
+		return nil, fmt.Errorf("load the %s certificates in %q: %w; see `pelorus security certs issue`", role,
+			cfg.CertsDir, err)
 	}
 	if n.mode == Permissive || cfg.Insecure && n.mode == Off {
 		log.Warn("this process accepts plaintext connections", "tls_mode", n.mode)

@@ -128,8 +128,8 @@ func CheckNotMoving(s constraint.Schema, st Statement) error {
 		}
 		if id := db.Document().Moving[table].Workflow; id != "" {
 			return errcode.New(errcode.PlacementRefused, "change table "+table, "migration "+id+" is moving it",
-				"let that finish (`pelorus migration cutover "+id+"` if it is postponed), or run "+
-					"`pelorus migration cancel "+id+"`")
+				"let that finish (`pelorus workflow switch-traffic "+id+"` if it is postponed), or run "+
+					"`pelorus workflow cancel "+id+"`")
 		}
 	}
 	return nil

@@ -174,7 +174,7 @@ func (p *planner) admitRename(from tableName, moves map[tableName]tableName) err
 	switch {
 	case source.Keyspace != destination.Keyspace:
 		return errcode.New(errcode.PlacementRefused, operation, "the databases are in different keyspaces",
-			"use pelorus movetables")
+			"use pelorus database move-tables")
 	case isAtHome && !isBeside(source, destination):
 		return errcode.New(errcode.PlacementRefused, operation, "the databases can be on different shards",
 			"run pelorus database move "+to.database+" --beside "+from.database)

@@ -63,7 +63,7 @@ func (b *builder) show(x *parse.ShowStmt) (*plan.Plan, error) {
 		// server.
 		if x.HasLike && strings.HasPrefix(strings.ToLower(x.Like), "binlog_snapshot") {
 			return nil, errcode.New(errcode.Unsupported, "a binlog position for the whole cluster",
-				"dump without --master-data, or run `pelorus binlog enable` first")
+				"dump without --master-data, or run `pelorus changes binlog enable` first")
 		}
 	}
 	b.readsMetadata = showsObjects(x)

@@ -115,7 +115,7 @@ func decode(data []byte) (*Archive, error) {
 	}
 	var e envelope
 	if json.Unmarshal(data, &e) != nil || e.Format != formatName {
-		return nil, errors.New("the file is truncated or was not written by \"pelorus topo export\"")
+		return nil, errors.New("the file is truncated or was not written by \"pelorus cluster topo export\"")
 	}
 	if e.Version != formatVersion {
 		return nil, fmt.Errorf("format version %d is not supported; use the release that wrote the file", e.Version)

@@ -119,7 +119,7 @@ func Finalize(ctx context.Context, t *topo.Topo, survey Survey, dryRun bool) (up
 	// If the intent has expired, an old process may have missed it.
 	stillAnnounced := topo.Cmp{Key: finalizingKey, Revision: announced}
 	if _, err := t.Txn(ctx, []topo.Cmp{unchanged, stillAnnounced}, []topo.Op{Put(status.Target)}); err != nil {
-		return status, fmt.Errorf("set the cluster version: %w; see `pelorus upgrade status`, and retry", err)
+		return status, fmt.Errorf("set the cluster version: %w; see `pelorus cluster upgrade status`, and retry", err)
 	}
 	return status, nil
 }

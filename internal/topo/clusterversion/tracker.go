@@ -88,7 +88,7 @@ func (t *Tracker) check(ctx context.Context) error {
 		return err
 	}
 	if err := upgrade.Admit(t.binary, intent); err != nil {
-		return fmt.Errorf("`pelorus upgrade finalize` is running: %w", err)
+		return fmt.Errorf("`pelorus cluster upgrade finalize` is running: %w", err)
 	}
 	return nil
 }

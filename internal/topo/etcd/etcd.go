@@ -294,7 +294,7 @@ func denialHint(ops []topo.Op) string {
 	if !slices.ContainsFunc(ops, isWrittenForDDL) {
 		return ""
 	}
-	return "; check --restrict-gateways of `pelorus topo`, or the permissions of an external etcd"
+	return "; check --restrict-gateways of `pelorus run topo`, or the permissions of an external etcd"
 }
 
 // commit sends a transaction once. It waits until ctx is done or the member is found to be

@@ -16,8 +16,8 @@ const maxMetricsBytes = 8 << 20
 // buildInfo matches the sample of obs.BuildInfo, in which a member reports its release.
 var buildInfo = regexp.MustCompile(`^pelorus_build_info\{.*\bversion="(\d+\.\d+\.\d+)"`)
 
-// MemberRelease returns the release of the `pelorus topo` at one of the endpoints. It returns ""
-// for an external etcd, and for a member that does not answer.
+// MemberRelease returns the release of the `pelorus run topo` at one of the endpoints. It returns
+// "" for an external etcd, and for a member that does not answer.
 func (c Config) MemberRelease(ctx context.Context, endpoint string, log *slog.Logger) string {
 	addr := strings.TrimPrefix(strings.TrimPrefix(endpoint, "http://"), "https://")
 	dialer, err := c.Dialer(log)

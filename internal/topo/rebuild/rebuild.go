@@ -141,7 +141,7 @@ func checkImport(src *sources, a *archive.Archive) error {
 		return errcode.Refused("the topology is in use and has keyspaces; import only after etcd has lost its data")
 	case clusterKnown && src.cluster() != a.Cluster:
 		return errcode.Refused(
-			"the archive is from another cluster; use this cluster's export, or \"pelorus topo resume\"")
+			"the archive is from another cluster; use this cluster's export, or \"pelorus cluster topo resume\"")
 	case h.Phase == lineage.Restored && src.base().After(a.At):
 		return errcode.Refused("etcd holds newer records than the archive; see \"pelorus doctor\"")
 	}
@@ -182,12 +182,12 @@ func (r *Rebuilder) InitShard(
 		rec = decode[topov1.Shard](p, p.records[key])
 		switch {
 		case len(p.Unproven) > 0:
-			return nil, errcode.Refused("%s; start the missing tablets, or run \"pelorus topo resume --force\"",
+			return nil, errcode.Refused("%s; start the missing tablets, or run \"pelorus cluster topo resume --force\"",
 				strings.Join(p.Unproven, "; "))
 		case rec.GetTerm() == 0:
 			return nil,
-				errcode.Refused("etcd lost its data, and no tablet knows a primary of %s/%s; run \"pelorus topo "+
-					"resume\" first", keyspace, shard)
+				errcode.Refused("etcd lost its data, and no tablet knows a primary of %s/%s; run \"pelorus cluster "+
+					"topo resume\" first", keyspace, shard)
 		case primary != "" && primary != rec.GetPrimary():
 			return nil,
 				errcode.Refused("%s is primary in term %d and has the latest writes; omit --primary, and reparent "+

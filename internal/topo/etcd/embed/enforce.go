@@ -206,7 +206,7 @@ func (c *check) txn(r *pb.TxnRequest) (deniedObject string, allowed bool) {
 			return "keys with this form of transaction", false
 		}
 		if ops[i].Key, allowed = strings.CutPrefix(ops[i].Key, c.prefix); !allowed {
-			return ops[i].Key + ", which is outside the --etcd-prefix of `pelorus topo`", false
+			return ops[i].Key + ", which is outside the --etcd-prefix of `pelorus run topo`", false
 		}
 	}
 	for _, op := range ops {

@@ -177,7 +177,8 @@ func (n *Node) servePeers() error {
 	server, want := n.etcd.Server, n.cfg.url(n.cfg.peerAddr())
 	if m := server.Cluster().Member(server.MemberID()); m != nil && !slices.Contains(m.PeerURLs, want.String()) {
 		return fmt.Errorf(
-			"the data in %s belongs to the member at %v, not %s; use an empty directory and `pelorus topo import`",
+			"the data in %s belongs to the member at %v, not %s; use an empty directory and `pelorus cluster topo "+
+				"import`",
 			n.cfg.DataDir, m.PeerURLs, &want)
 	}
 	ln, err := etcdtransport.NewTimeoutListener(n.cfg.addr(n.cfg.PeerPort), "http", nil, rafthttp.ConnReadTimeout,
