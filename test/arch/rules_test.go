@@ -59,7 +59,7 @@ var pure = []string{
 // impureBelow lists packages below a pure one that are not pure themselves.
 var impureBelow = []string{
 	"internal/workflow/run", "internal/workflow/workflowtest", "internal/move/copier",
-	"internal/move/tabledef", "internal/move/chunk", "internal/move/keycheck",
+	"internal/move/tabledef", "internal/move/chunk", "internal/move/keycheck", "internal/move/external",
 	"internal/move/applier", "internal/move/diff", "internal/move/blockers", "internal/move/shadow",
 	"internal/agent/lease/keeper", "internal/redo/newrows", "internal/redo/rowcheck", "internal/deploy/reconcile/loop",
 }
@@ -90,6 +90,13 @@ func layerOf(pkg string) (int, bool) {
 	return 0, false
 }
 
+func TestFewDirectories(t *testing.T) {
+	const limit = 24
+	if n := len(slices.Concat(layers...)); n > limit {
+		t.Errorf("internal/ has %d directories, more than %d: put the new package below an existing one", n, limit)
+	}
+}
+
 func TestImportDirection(t *testing.T) {
 	tr := load(t)
 	for _, f := range tr.files {
@@ -104,8 +111,12 @@ func TestImportDirection(t *testing.T) {
 				continue
 			}
 			to, _ := layerOf(pkg)
-			// A test may start real servers and clusters through the packages below test/.
-			if to > from && !(f.test && under(pkg, "test")) {
+			// A test may start real servers and clusters through the packages below test/. The test
+			// of a package between the API and the roles may also use the real callers among those.
+			firstShared, _ := layerOf("internal/api")
+			roleLayer, _ := layerOf(roles[0])
+			isFixture := f.test && (under(pkg, "test") || from >= firstShared && to < roleLayer)
+			if to > from && !isFixture {
 				t.Errorf("%s imports %s of a higher layer (%d > %d)", f.path, pkg, to, from)
 			}
 			for _, r := range roles {

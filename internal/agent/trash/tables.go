@@ -144,7 +144,8 @@ func (c server) dependents(
 		return nil, err
 	}
 	names = slices.DeleteFunc(names, move.IsReplaceTrigger)
-	if slices.ContainsFunc(names, func(name string) bool { return strings.HasPrefix(name, reserved.WriteBlockPrefix) }) {
+	isWriteBlock := func(name string) bool { return strings.HasPrefix(name, reserved.WriteBlockPrefix) }
+	if slices.ContainsFunc(names, isWriteBlock) {
 		return nil, errcode.Refused("a workflow blocks writes to table %s", t)
 	}
 	d := &tabletv1.TableDependents{Keys: keysOf(t, def, anyParent)}

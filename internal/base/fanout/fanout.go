@@ -56,7 +56,7 @@ func All[T any](limit int, items []T, fn func(i int, item T) error) error {
 
 // UntilError is like Do for work that is useless once a part of it has failed. The earliest error
 // cancels the context of the running calls, keeps the others from starting, and is returned. If ctx
-// ends before all calls have started, that counts as an error. A panic also cancels the other calls.
+// ends before all calls have started, that counts as an error. A panic also cancels the rest.
 func UntilError[T any](
 	ctx context.Context, limit int, items []T, fn func(ctx context.Context, i int, item T) error,
 ) error {

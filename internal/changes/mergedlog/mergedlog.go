@@ -22,7 +22,8 @@ func IsUserDatabase(name string) bool {
 // IsUserTable reports whether the log has the rows of a table on a server.
 func IsUserTable(database, table string) bool {
 	// These become tables of the application, and a replica has no other source for their rows.
-	isStaging := strings.HasPrefix(table, reserved.RestoreTablePrefix) || strings.HasPrefix(table, reserved.RevertTablePrefix)
+	isStaging := strings.HasPrefix(table, reserved.RestoreTablePrefix) ||
+		strings.HasPrefix(table, reserved.RevertTablePrefix)
 	isHelper := reserved.IsHelperTable(table) && !isStaging
 	return IsUserDatabase(database) && !isHelper && !reserved.IsIndexTable(table)
 }

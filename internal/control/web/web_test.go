@@ -41,7 +41,7 @@ func TestBuildIsCurrent(t *testing.T) {
 	}
 	built, err := os.ReadFile("dist/sources.sha256")
 	if err != nil || string(built) != fmt.Sprintf("%x\n", sum.Sum(nil)) {
-		t.Errorf("internal/control/web/dist was not built from the current sources in web; run `make console` (%v)", err)
+		t.Errorf("internal/control/web/dist was not built from the sources in web; run `make console` (%v)", err)
 	}
 }
 

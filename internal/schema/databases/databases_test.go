@@ -184,7 +184,8 @@ func TestFirstDatabase(t *testing.T) {
 		c.must(c.drop("k"))
 		d, err := c.Topo.Database(c.Context(), "k")
 		c.must(err)
-		if !d.IsDropped() || d.VSchema != dbstate.EmptyVSchema(true) || !errcode.Has(c.drop("k"), errcode.DatabaseMissing) {
+		if !d.IsDropped() || d.VSchema != dbstate.EmptyVSchema(true) ||
+			!errcode.Has(c.drop("k"), errcode.DatabaseMissing) {
 			c.Errorf("after the drop: %v with vschema %s", d.Record, d.VSchema)
 		}
 		c.must(c.create("k", manual))
