@@ -8,7 +8,7 @@ const (
 	DDLUnfinished     Code = 1856 // workflow, reason
 	DDLOutcomeUnknown Code = 1857 // workflow, reason
 	DDLUnprovable     Code = 1858 // table, reason
-	TableChanging     Code = 1859 // table, workflow
+	HeldByWorkflow    Code = 1859 // object, workflow
 	DDLAbandoned      Code = 1860 // workflow, reason
 	TopoShareUsed     Code = 1861 // user, reason
 )
@@ -40,11 +40,11 @@ func ddlErrors() []Info {
 				"a temporary copy nor run online. Nothing was changed.",
 			Hint: "Remove the obstacle. Or SET ddl_strategy = 'direct', with which the statement can fail on only " +
 				"some shards."},
-		{Code: TableChanging, Errno: errno.LockWaitTimeout, RPC: Unavailable, Retry: true,
-			Text: "table %s is being changed by workflow %s", Args: []string{"table", "workflow"},
-			Cause: "A DDL statement that changes the table's definition or its vschema entry has not finished. " +
-				"If its gateway has died, it needs a control node.",
-			Hint: "Retry, and see \"pelorus workflow show\" and docs/runbooks/unfinished-ddl.md."},
+		{Code: HeldByWorkflow, Errno: errno.LockWaitTimeout, RPC: Unavailable, Retry: true,
+			Text: "%s is being changed by workflow %s", Args: []string{"object", "workflow"},
+			Cause: "The statement has waited too long for a DDL statement or a cutover. That workflow may need a " +
+				"control node, and a primary on every shard.",
+			Hint: "Retry, and see \"pelorus workflow show\" and docs/runbooks/held-statements.md."},
 		{Code: DDLAbandoned, Errno: errno.Unknown, RPC: Aborted, Retry: true,
 			Text: "workflow %s has changed nothing: %s", Args: []string{"workflow", "reason"},
 			Cause: "The statement was interrupted or canceled before any shard had run it.",

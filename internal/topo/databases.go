@@ -32,6 +32,8 @@ type Database struct {
 	Generation uint64
 	// Redefinitions is nil until DDL changes a table on which the plans of writes depend.
 	Redefinitions *topov1.Redefinitions
+	// Barriers are stored with the vschema, and a change of them starts a generation.
+	Barriers vschema.Barriers
 	// sharded is the vschema's field of that name.
 	sharded bool
 }
@@ -94,7 +96,7 @@ func (d *Database) IsHome(shard string) bool {
 // Input returns the database's definition for vschema.NewCluster, without Shards.
 func (d *Database) Input() vschema.Input {
 	return vschema.Input{
-		JSON: d.VSchema, Keyspace: d.Keyspace, Home: d.Home(), Generation: d.Generation,
+		JSON: d.VSchema, Keyspace: d.Keyspace, Home: d.Home(), Generation: d.Generation, Barriers: d.Barriers,
 		AutoShard: d.Record.GetSharding() == topov1.Sharding_SHARDING_AUTO,
 	}
 }
@@ -419,6 +421,7 @@ func (x *databaseDecoder) build(kvs map[string]KV) map[string]*Database {
 		d.VSchemaRevision = kv.ModRevision
 		d.Generation = rec.GetGeneration()
 		d.Redefinitions = rec.GetRedefinitions()
+		d.Barriers = BarriersOf(rec)
 		// Each change of one database comes here, and must not parse the vschemas of all.
 		if last := x.last[name]; last != nil && last.VSchema == d.VSchema {
 			d.sharded = last.sharded

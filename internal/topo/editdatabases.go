@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
 // CreateDatabase stores a new database with its vschema, which is JSON and may be empty. It creates
@@ -48,7 +49,7 @@ func (t *Topo) CreateDatabase(ctx context.Context, rec *topov1.Database, vschema
 		return nil, err
 	}
 	// The vschema is stored even if it is empty, so that the database has a generation.
-	vschemaOp, err := encode(vschemaKey(keyspace, name), nextVSchema(vschemaJSON, 0, nil))
+	vschemaOp, err := encode(vschemaKey(keyspace, name), nextVSchema(vschemaJSON, nil))
 	if err != nil {
 		return nil, err
 	}
@@ -124,14 +125,16 @@ func databaseIndexOps(rec *topov1.Database) []Op {
 	}
 }
 
-// nextVSchema returns the record that follows one with the given generation.
-func nextVSchema(text string, previous uint64, redefinitions *topov1.Redefinitions) *topov1.VSchema {
+// nextVSchema returns the record that follows previous, which may be nil. It keeps the
+// redefinitions and the barriers.
+func nextVSchema(text string, previous *topov1.VSchema) *topov1.VSchema {
 	now := time.Now()
 	// A counter alone would repeat values after a database is dropped and created again, or an
 	// older export is imported.
-	generation := max(previous+1, uint64(now.UnixMicro()))
+	generation := max(previous.GetGeneration()+1, uint64(now.UnixMicro()))
 	return &topov1.VSchema{
-		Json: &text, UpdatedAt: timestamppb.New(now), Generation: &generation, Redefinitions: redefinitions,
+		Json: &text, UpdatedAt: timestamppb.New(now), Generation: &generation,
+		Redefinitions: previous.GetRedefinitions(), Barriers: previous.GetBarriers(),
 	}
 }
 
@@ -141,6 +144,8 @@ type DatabaseEdit struct {
 	Record *topov1.Database
 	// VSchema is the new vschema as JSON.
 	VSchema *string
+	// Barriers replaces the barriers. A new one holds only after a fence; see gatewayfence.Raised.
+	Barriers *vschema.Barriers
 }
 
 // Change returns the Change that applies an edit if neither the record nor the vschema has changed
@@ -165,10 +170,17 @@ func (d *Database) Change(edit DatabaseEdit) (_ Change, generation uint64, _ err
 			text = cmp.Or(text, &d.VSchema)
 		}
 	}
+	barriers := d.Barriers
+	if edit.Barriers != nil {
+		barriers = *edit.Barriers
+		text = cmp.Or(text, &d.VSchema)
+	}
 	if text == nil {
 		return change, d.Generation, nil
 	}
-	next := nextVSchema(*text, d.Generation, d.Redefinitions)
+	next := nextVSchema(*text, &topov1.VSchema{
+		Generation: &d.Generation, Redefinitions: d.Redefinitions, Barriers: encodeBarriers(barriers),
+	})
 	op, err := encode(vschemaKey(d.Keyspace, d.Name), next)
 	if err != nil {
 		return Change{}, 0, err
@@ -259,7 +271,9 @@ func RestoreDatabase(keyspace string, stored *Database, rec *topov1.Database, vs
 	}
 	// The new generation exceeds every one that the restored servers have recorded.
 	if changesRecord || vschemaJSON != stored.VSchema {
-		op, err := encode(vschemaKey(keyspace, name), nextVSchema(vschemaJSON, stored.Generation, nil))
+		// It has no barriers, because their workflows are not restored.
+		next := nextVSchema(vschemaJSON, &topov1.VSchema{Generation: &stored.Generation})
+		op, err := encode(vschemaKey(keyspace, name), next)
 		if err != nil {
 			return Change{}, err
 		}
@@ -334,7 +348,7 @@ func (t *Topo) PutVSchema(ctx context.Context, database string, rec *topov1.VSch
 	}
 	previous := new(topov1.VSchema)
 	_ = Unmarshal(stored.Value, previous) // a damaged record must be replaceable
-	next := nextVSchema(rec.GetJson(), previous.GetGeneration(), previous.GetRedefinitions())
+	next := nextVSchema(rec.GetJson(), previous)
 	next.UpdatedAt = cmp.Or(rec.GetUpdatedAt(), next.UpdatedAt)
 	return t.write(ctx, "vschema of "+database, key, next, rev)
 }

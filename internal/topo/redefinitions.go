@@ -53,7 +53,7 @@ func (t *Topo) tryRedefine(ctx context.Context, database string, r *topov1.Redef
 	if err != nil {
 		return err
 	}
-	next := nextVSchema(stored.GetJson(), stored.GetGeneration(), nil)
+	next := nextVSchema(stored.GetJson(), stored)
 	next.UpdatedAt = cmp.Or(stored.GetUpdatedAt(), next.UpdatedAt) // the document is the same
 	next.Redefinitions = withRedefinition(stored.GetRedefinitions(), r, next.GetGeneration())
 	if next.Redefinitions == nil {
@@ -124,7 +124,7 @@ func (t *Topo) ReplaceVSchema(ctx context.Context, database, owner, before, afte
 		if err != nil {
 			return 0, err
 		}
-		next := nextVSchema(after, stored.GetGeneration(), nil)
+		next := nextVSchema(after, stored)
 		closing := &topov1.Redefinition{Workflow: &owner}
 		next.Redefinitions = withRedefinition(stored.GetRedefinitions(), closing, next.GetGeneration())
 		wasOpen := next.Redefinitions != nil

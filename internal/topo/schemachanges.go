@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
 // SchemaChangesRange is the prefix of the records of online schema changes.
@@ -81,7 +82,11 @@ func (t *Topo) UpdateSchemaChangeWith(
 }
 
 // VSchemaEdit replaces the vschema of a database. Before and After are JSON.
-type VSchemaEdit struct{ Database, Before, After string }
+type VSchemaEdit struct {
+	Database, Before, After string
+	// Raises has the barriers to add in the same write. They hold only after a fence.
+	Raises vschema.Barriers
+}
 
 // VSchemaChange returns the Change that makes the edits. The error is ErrConflict if a vschema is
 // no longer the one that was edited.
@@ -94,7 +99,7 @@ func (t *Topo) VSchemaChange(ctx context.Context, edits []VSchemaEdit) (all Chan
 		if d.VSchema != edit.Before {
 			return Change{}, fmt.Errorf("edit the vschema of %s: %w", edit.Database, ErrConflict)
 		}
-		change, _, err := d.Change(DatabaseEdit{VSchema: &edit.After})
+		change, _, err := d.Change(DatabaseEdit{VSchema: &edit.After, Barriers: new(d.Barriers.With(edit.Raises...))})
 		if err != nil {
 			return Change{}, err
 		}

@@ -494,6 +494,59 @@ func (DatabasePhase) EnumDescriptor() ([]byte, []int) {
 	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{7}
 }
 
+// BarrierClass has the values of the Go type vschema.BarrierClass.
+type BarrierClass int32
+
+const (
+	BarrierClass_BARRIER_CLASS_UNSPECIFIED BarrierClass = 0
+	BarrierClass_BARRIER_CLASS_DDL         BarrierClass = 1
+	BarrierClass_BARRIER_CLASS_NAME        BarrierClass = 2
+	BarrierClass_BARRIER_CLASS_ROWS        BarrierClass = 3
+)
+
+// Enum value maps for BarrierClass.
+var (
+	BarrierClass_name = map[int32]string{
+		0: "BARRIER_CLASS_UNSPECIFIED",
+		1: "BARRIER_CLASS_DDL",
+		2: "BARRIER_CLASS_NAME",
+		3: "BARRIER_CLASS_ROWS",
+	}
+	BarrierClass_value = map[string]int32{
+		"BARRIER_CLASS_UNSPECIFIED": 0,
+		"BARRIER_CLASS_DDL":         1,
+		"BARRIER_CLASS_NAME":        2,
+		"BARRIER_CLASS_ROWS":        3,
+	}
+)
+
+func (x BarrierClass) Enum() *BarrierClass {
+	p := new(BarrierClass)
+	*p = x
+	return p
+}
+
+func (x BarrierClass) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (BarrierClass) Descriptor() protoreflect.EnumDescriptor {
+	return file_pelorus_topo_v1_topo_proto_enumTypes[8].Descriptor()
+}
+
+func (BarrierClass) Type() protoreflect.EnumType {
+	return &file_pelorus_topo_v1_topo_proto_enumTypes[8]
+}
+
+func (x BarrierClass) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use BarrierClass.Descriptor instead.
+func (BarrierClass) EnumDescriptor() ([]byte, []int) {
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{8}
+}
+
 // Keyspace is a set of shards.
 type Keyspace struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2280,6 +2333,8 @@ type VSchema struct {
 	// too.
 	Generation    *uint64        `protobuf:"varint,3,opt,name=generation" json:"generation,omitempty"`
 	Redefinitions *Redefinitions `protobuf:"bytes,4,opt,name=redefinitions" json:"redefinitions,omitempty"`
+	// barriers are in this record, so that gateways see them change together with the document.
+	Barriers      []*Barrier `protobuf:"bytes,5,rep,name=barriers" json:"barriers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2342,6 +2397,74 @@ func (x *VSchema) GetRedefinitions() *Redefinitions {
 	return nil
 }
 
+func (x *VSchema) GetBarriers() []*Barrier {
+	if x != nil {
+		return x.Barriers
+	}
+	return nil
+}
+
+// Barrier makes gateways hold statements. The Go type vschema.Barrier describes the fields.
+type Barrier struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Workflow      *string                `protobuf:"bytes,1,opt,name=workflow" json:"workflow,omitempty"`
+	Class         *BarrierClass          `protobuf:"varint,2,opt,name=class,enum=pelorus.topo.v1.BarrierClass" json:"class,omitempty"`
+	Table         *string                `protobuf:"bytes,3,opt,name=table" json:"table,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Barrier) Reset() {
+	*x = Barrier{}
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Barrier) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Barrier) ProtoMessage() {}
+
+func (x *Barrier) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Barrier.ProtoReflect.Descriptor instead.
+func (*Barrier) Descriptor() ([]byte, []int) {
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *Barrier) GetWorkflow() string {
+	if x != nil && x.Workflow != nil {
+		return *x.Workflow
+	}
+	return ""
+}
+
+func (x *Barrier) GetClass() BarrierClass {
+	if x != nil && x.Class != nil {
+		return *x.Class
+	}
+	return BarrierClass_BARRIER_CLASS_UNSPECIFIED
+}
+
+func (x *Barrier) GetTable() string {
+	if x != nil && x.Table != nil {
+		return *x.Table
+	}
+	return ""
+}
+
 // Redefinitions tells gateways which tables of a database DDL is changing or has changed. Each
 // update gives the vschema a new generation, so a fence can require it.
 type Redefinitions struct {
@@ -2356,7 +2479,7 @@ type Redefinitions struct {
 
 func (x *Redefinitions) Reset() {
 	*x = Redefinitions{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[22]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2368,7 +2491,7 @@ func (x *Redefinitions) String() string {
 func (*Redefinitions) ProtoMessage() {}
 
 func (x *Redefinitions) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[22]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2381,7 +2504,7 @@ func (x *Redefinitions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Redefinitions.ProtoReflect.Descriptor instead.
 func (*Redefinitions) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{22}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Redefinitions) GetList() []*Redefinition {
@@ -2418,7 +2541,7 @@ type Redefinition struct {
 
 func (x *Redefinition) Reset() {
 	*x = Redefinition{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[23]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2430,7 +2553,7 @@ func (x *Redefinition) String() string {
 func (*Redefinition) ProtoMessage() {}
 
 func (x *Redefinition) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[23]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2443,7 +2566,7 @@ func (x *Redefinition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Redefinition.ProtoReflect.Descriptor instead.
 func (*Redefinition) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{23}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Redefinition) GetWorkflow() string {
@@ -2498,7 +2621,7 @@ type RoutingRules struct {
 
 func (x *RoutingRules) Reset() {
 	*x = RoutingRules{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[24]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2510,7 +2633,7 @@ func (x *RoutingRules) String() string {
 func (*RoutingRules) ProtoMessage() {}
 
 func (x *RoutingRules) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[24]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2523,7 +2646,7 @@ func (x *RoutingRules) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoutingRules.ProtoReflect.Descriptor instead.
 func (*RoutingRules) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{24}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *RoutingRules) GetJson() string {
@@ -2545,7 +2668,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[25]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2557,7 +2680,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[25]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2570,7 +2693,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{25}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *User) GetName() string {
@@ -2617,7 +2740,7 @@ type Account struct {
 
 func (x *Account) Reset() {
 	*x = Account{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[26]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2629,7 +2752,7 @@ func (x *Account) String() string {
 func (*Account) ProtoMessage() {}
 
 func (x *Account) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[26]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2642,7 +2765,7 @@ func (x *Account) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Account.ProtoReflect.Descriptor instead.
 func (*Account) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{26}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Account) GetHost() string {
@@ -2740,7 +2863,7 @@ type Password struct {
 
 func (x *Password) Reset() {
 	*x = Password{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[27]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2752,7 +2875,7 @@ func (x *Password) String() string {
 func (*Password) ProtoMessage() {}
 
 func (x *Password) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[27]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2765,7 +2888,7 @@ func (x *Password) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Password.ProtoReflect.Descriptor instead.
 func (*Password) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{27}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Password) GetSaltedHash() []byte {
@@ -2811,7 +2934,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[28]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2823,7 +2946,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[28]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2836,7 +2959,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{28}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Grant) GetKeyspace() string {
@@ -2884,7 +3007,7 @@ type ClientConnection struct {
 
 func (x *ClientConnection) Reset() {
 	*x = ClientConnection{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[29]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2896,7 +3019,7 @@ func (x *ClientConnection) String() string {
 func (*ClientConnection) ProtoMessage() {}
 
 func (x *ClientConnection) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[29]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2909,7 +3032,7 @@ func (x *ClientConnection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClientConnection.ProtoReflect.Descriptor instead.
 func (*ClientConnection) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{29}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ClientConnection) GetId() uint32 {
@@ -2977,7 +3100,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[30]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2989,7 +3112,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[30]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3002,7 +3125,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{30}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Lease) GetAlias() string {
@@ -3048,7 +3171,7 @@ type Restore struct {
 
 func (x *Restore) Reset() {
 	*x = Restore{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[31]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3060,7 +3183,7 @@ func (x *Restore) String() string {
 func (*Restore) ProtoMessage() {}
 
 func (x *Restore) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[31]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3073,7 +3196,7 @@ func (x *Restore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Restore.ProtoReflect.Descriptor instead.
 func (*Restore) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{31}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Restore) GetPreviousType() TabletType {
@@ -3259,7 +3382,7 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\x06tables\x18\x04 \x01(\x04R\x06tables\x12\x1e\n" +
 	"\n" +
 	"heartbeats\x18\x05 \x01(\x04R\n" +
-	"heartbeats\"\xbe\x01\n" +
+	"heartbeats\"\xf4\x01\n" +
 	"\aVSchema\x12\x12\n" +
 	"\x04json\x18\x01 \x01(\tR\x04json\x129\n" +
 	"\n" +
@@ -3267,7 +3390,12 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\n" +
 	"generation\x18\x03 \x01(\x04R\n" +
 	"generation\x12D\n" +
-	"\rredefinitions\x18\x04 \x01(\v2\x1e.pelorus.topo.v1.RedefinitionsR\rredefinitions\"`\n" +
+	"\rredefinitions\x18\x04 \x01(\v2\x1e.pelorus.topo.v1.RedefinitionsR\rredefinitions\x124\n" +
+	"\bbarriers\x18\x05 \x03(\v2\x18.pelorus.topo.v1.BarrierR\bbarriers\"p\n" +
+	"\aBarrier\x12\x1a\n" +
+	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x123\n" +
+	"\x05class\x18\x02 \x01(\x0e2\x1d.pelorus.topo.v1.BarrierClassR\x05class\x12\x14\n" +
+	"\x05table\x18\x03 \x01(\tR\x05table\"`\n" +
 	"\rRedefinitions\x121\n" +
 	"\x04list\x18\x01 \x03(\v2\x1d.pelorus.topo.v1.RedefinitionR\x04list\x12\x1c\n" +
 	"\tforgotten\x18\x02 \x01(\x04R\tforgotten\"\xba\x01\n" +
@@ -3382,7 +3510,12 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\x1aDATABASE_PHASE_UNSPECIFIED\x10\x00\x12\x1b\n" +
 	"\x17DATABASE_PHASE_CHECKING\x10\x01\x12\x1a\n" +
 	"\x16DATABASE_PHASE_CHECKED\x10\x02\x12\x1b\n" +
-	"\x17DATABASE_PHASE_APPLYING\x10\x03B9Z7github.com/pelorusdb/pelorus/internal/api/topov1;topov1b\beditionsp\xe8\a"
+	"\x17DATABASE_PHASE_APPLYING\x10\x03*t\n" +
+	"\fBarrierClass\x12\x1d\n" +
+	"\x19BARRIER_CLASS_UNSPECIFIED\x10\x00\x12\x15\n" +
+	"\x11BARRIER_CLASS_DDL\x10\x01\x12\x16\n" +
+	"\x12BARRIER_CLASS_NAME\x10\x02\x12\x16\n" +
+	"\x12BARRIER_CLASS_ROWS\x10\x03B9Z7github.com/pelorusdb/pelorus/internal/api/topov1;topov1b\beditionsp\xe8\a"
 
 var (
 	file_pelorus_topo_v1_topo_proto_rawDescOnce sync.Once
@@ -3396,8 +3529,8 @@ func file_pelorus_topo_v1_topo_proto_rawDescGZIP() []byte {
 	return file_pelorus_topo_v1_topo_proto_rawDescData
 }
 
-var file_pelorus_topo_v1_topo_proto_enumTypes = make([]protoimpl.EnumInfo, 8)
-var file_pelorus_topo_v1_topo_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
+var file_pelorus_topo_v1_topo_proto_enumTypes = make([]protoimpl.EnumInfo, 9)
+var file_pelorus_topo_v1_topo_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
 var file_pelorus_topo_v1_topo_proto_goTypes = []any{
 	(TabletType)(0),               // 0: pelorus.topo.v1.TabletType
 	(Durability)(0),               // 1: pelorus.topo.v1.Durability
@@ -3407,95 +3540,99 @@ var file_pelorus_topo_v1_topo_proto_goTypes = []any{
 	(Sharding)(0),                 // 5: pelorus.topo.v1.Sharding
 	(DatabaseAction)(0),           // 6: pelorus.topo.v1.DatabaseAction
 	(DatabasePhase)(0),            // 7: pelorus.topo.v1.DatabasePhase
-	(*Keyspace)(nil),              // 8: pelorus.topo.v1.Keyspace
-	(*MergedBinlog)(nil),          // 9: pelorus.topo.v1.MergedBinlog
-	(*Imports)(nil),               // 10: pelorus.topo.v1.Imports
-	(*Import)(nil),                // 11: pelorus.topo.v1.Import
-	(*DatabaseNames)(nil),         // 12: pelorus.topo.v1.DatabaseNames
-	(*SealedPasswords)(nil),       // 13: pelorus.topo.v1.SealedPasswords
-	(*ExternalServer)(nil),        // 14: pelorus.topo.v1.ExternalServer
-	(*BackupSchedule)(nil),        // 15: pelorus.topo.v1.BackupSchedule
-	(*Shard)(nil),                 // 16: pelorus.topo.v1.Shard
-	(*PromotionPosition)(nil),     // 17: pelorus.topo.v1.PromotionPosition
-	(*Reads)(nil),                 // 18: pelorus.topo.v1.Reads
-	(*Switchover)(nil),            // 19: pelorus.topo.v1.Switchover
-	(*IdleSessions)(nil),          // 20: pelorus.topo.v1.IdleSessions
-	(*Tablet)(nil),                // 21: pelorus.topo.v1.Tablet
-	(*SourceOf)(nil),              // 22: pelorus.topo.v1.SourceOf
-	(*TabletLocator)(nil),         // 23: pelorus.topo.v1.TabletLocator
-	(*Database)(nil),              // 24: pelorus.topo.v1.Database
-	(*DatabaseMove)(nil),          // 25: pelorus.topo.v1.DatabaseMove
-	(*DatabaseOption)(nil),        // 26: pelorus.topo.v1.DatabaseOption
-	(*DatabaseOperation)(nil),     // 27: pelorus.topo.v1.DatabaseOperation
-	(*DatabaseReport)(nil),        // 28: pelorus.topo.v1.DatabaseReport
-	(*VSchema)(nil),               // 29: pelorus.topo.v1.VSchema
-	(*Redefinitions)(nil),         // 30: pelorus.topo.v1.Redefinitions
-	(*Redefinition)(nil),          // 31: pelorus.topo.v1.Redefinition
-	(*RoutingRules)(nil),          // 32: pelorus.topo.v1.RoutingRules
-	(*User)(nil),                  // 33: pelorus.topo.v1.User
-	(*Account)(nil),               // 34: pelorus.topo.v1.Account
-	(*Password)(nil),              // 35: pelorus.topo.v1.Password
-	(*Grant)(nil),                 // 36: pelorus.topo.v1.Grant
-	(*ClientConnection)(nil),      // 37: pelorus.topo.v1.ClientConnection
-	(*Lease)(nil),                 // 38: pelorus.topo.v1.Lease
-	(*Restore)(nil),               // 39: pelorus.topo.v1.Restore
-	(*timestamppb.Timestamp)(nil), // 40: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 41: google.protobuf.Duration
-	(*errorv1.Error)(nil),         // 42: pelorus.error.v1.Error
+	(BarrierClass)(0),             // 8: pelorus.topo.v1.BarrierClass
+	(*Keyspace)(nil),              // 9: pelorus.topo.v1.Keyspace
+	(*MergedBinlog)(nil),          // 10: pelorus.topo.v1.MergedBinlog
+	(*Imports)(nil),               // 11: pelorus.topo.v1.Imports
+	(*Import)(nil),                // 12: pelorus.topo.v1.Import
+	(*DatabaseNames)(nil),         // 13: pelorus.topo.v1.DatabaseNames
+	(*SealedPasswords)(nil),       // 14: pelorus.topo.v1.SealedPasswords
+	(*ExternalServer)(nil),        // 15: pelorus.topo.v1.ExternalServer
+	(*BackupSchedule)(nil),        // 16: pelorus.topo.v1.BackupSchedule
+	(*Shard)(nil),                 // 17: pelorus.topo.v1.Shard
+	(*PromotionPosition)(nil),     // 18: pelorus.topo.v1.PromotionPosition
+	(*Reads)(nil),                 // 19: pelorus.topo.v1.Reads
+	(*Switchover)(nil),            // 20: pelorus.topo.v1.Switchover
+	(*IdleSessions)(nil),          // 21: pelorus.topo.v1.IdleSessions
+	(*Tablet)(nil),                // 22: pelorus.topo.v1.Tablet
+	(*SourceOf)(nil),              // 23: pelorus.topo.v1.SourceOf
+	(*TabletLocator)(nil),         // 24: pelorus.topo.v1.TabletLocator
+	(*Database)(nil),              // 25: pelorus.topo.v1.Database
+	(*DatabaseMove)(nil),          // 26: pelorus.topo.v1.DatabaseMove
+	(*DatabaseOption)(nil),        // 27: pelorus.topo.v1.DatabaseOption
+	(*DatabaseOperation)(nil),     // 28: pelorus.topo.v1.DatabaseOperation
+	(*DatabaseReport)(nil),        // 29: pelorus.topo.v1.DatabaseReport
+	(*VSchema)(nil),               // 30: pelorus.topo.v1.VSchema
+	(*Barrier)(nil),               // 31: pelorus.topo.v1.Barrier
+	(*Redefinitions)(nil),         // 32: pelorus.topo.v1.Redefinitions
+	(*Redefinition)(nil),          // 33: pelorus.topo.v1.Redefinition
+	(*RoutingRules)(nil),          // 34: pelorus.topo.v1.RoutingRules
+	(*User)(nil),                  // 35: pelorus.topo.v1.User
+	(*Account)(nil),               // 36: pelorus.topo.v1.Account
+	(*Password)(nil),              // 37: pelorus.topo.v1.Password
+	(*Grant)(nil),                 // 38: pelorus.topo.v1.Grant
+	(*ClientConnection)(nil),      // 39: pelorus.topo.v1.ClientConnection
+	(*Lease)(nil),                 // 40: pelorus.topo.v1.Lease
+	(*Restore)(nil),               // 41: pelorus.topo.v1.Restore
+	(*timestamppb.Timestamp)(nil), // 42: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 43: google.protobuf.Duration
+	(*errorv1.Error)(nil),         // 44: pelorus.error.v1.Error
 }
 var file_pelorus_topo_v1_topo_proto_depIdxs = []int32{
 	1,  // 0: pelorus.topo.v1.Keyspace.durability:type_name -> pelorus.topo.v1.Durability
-	40, // 1: pelorus.topo.v1.Keyspace.created_at:type_name -> google.protobuf.Timestamp
-	41, // 2: pelorus.topo.v1.Keyspace.trash_period:type_name -> google.protobuf.Duration
-	15, // 3: pelorus.topo.v1.Keyspace.backup_schedule:type_name -> pelorus.topo.v1.BackupSchedule
-	10, // 4: pelorus.topo.v1.Keyspace.imports:type_name -> pelorus.topo.v1.Imports
-	9,  // 5: pelorus.topo.v1.Keyspace.binlog:type_name -> pelorus.topo.v1.MergedBinlog
-	41, // 6: pelorus.topo.v1.MergedBinlog.retention:type_name -> google.protobuf.Duration
-	40, // 7: pelorus.topo.v1.MergedBinlog.enabled_at:type_name -> google.protobuf.Timestamp
-	11, // 8: pelorus.topo.v1.Imports.list:type_name -> pelorus.topo.v1.Import
-	14, // 9: pelorus.topo.v1.Import.source:type_name -> pelorus.topo.v1.ExternalServer
-	12, // 10: pelorus.topo.v1.Import.databases:type_name -> pelorus.topo.v1.DatabaseNames
-	13, // 11: pelorus.topo.v1.ExternalServer.sealed_passwords:type_name -> pelorus.topo.v1.SealedPasswords
+	42, // 1: pelorus.topo.v1.Keyspace.created_at:type_name -> google.protobuf.Timestamp
+	43, // 2: pelorus.topo.v1.Keyspace.trash_period:type_name -> google.protobuf.Duration
+	16, // 3: pelorus.topo.v1.Keyspace.backup_schedule:type_name -> pelorus.topo.v1.BackupSchedule
+	11, // 4: pelorus.topo.v1.Keyspace.imports:type_name -> pelorus.topo.v1.Imports
+	10, // 5: pelorus.topo.v1.Keyspace.binlog:type_name -> pelorus.topo.v1.MergedBinlog
+	43, // 6: pelorus.topo.v1.MergedBinlog.retention:type_name -> google.protobuf.Duration
+	42, // 7: pelorus.topo.v1.MergedBinlog.enabled_at:type_name -> google.protobuf.Timestamp
+	12, // 8: pelorus.topo.v1.Imports.list:type_name -> pelorus.topo.v1.Import
+	15, // 9: pelorus.topo.v1.Import.source:type_name -> pelorus.topo.v1.ExternalServer
+	13, // 10: pelorus.topo.v1.Import.databases:type_name -> pelorus.topo.v1.DatabaseNames
+	14, // 11: pelorus.topo.v1.ExternalServer.sealed_passwords:type_name -> pelorus.topo.v1.SealedPasswords
 	3,  // 12: pelorus.topo.v1.ExternalServer.tls:type_name -> pelorus.topo.v1.ExternalTls
-	41, // 13: pelorus.topo.v1.BackupSchedule.keep_for:type_name -> google.protobuf.Duration
-	40, // 14: pelorus.topo.v1.Shard.primary_since:type_name -> google.protobuf.Timestamp
-	40, // 15: pelorus.topo.v1.Shard.created_at:type_name -> google.protobuf.Timestamp
-	19, // 16: pelorus.topo.v1.Shard.switchover:type_name -> pelorus.topo.v1.Switchover
-	18, // 17: pelorus.topo.v1.Shard.reads:type_name -> pelorus.topo.v1.Reads
-	17, // 18: pelorus.topo.v1.Shard.promotion_position:type_name -> pelorus.topo.v1.PromotionPosition
-	40, // 19: pelorus.topo.v1.Shard.served_until:type_name -> google.protobuf.Timestamp
-	20, // 20: pelorus.topo.v1.Switchover.idle:type_name -> pelorus.topo.v1.IdleSessions
+	43, // 13: pelorus.topo.v1.BackupSchedule.keep_for:type_name -> google.protobuf.Duration
+	42, // 14: pelorus.topo.v1.Shard.primary_since:type_name -> google.protobuf.Timestamp
+	42, // 15: pelorus.topo.v1.Shard.created_at:type_name -> google.protobuf.Timestamp
+	20, // 16: pelorus.topo.v1.Shard.switchover:type_name -> pelorus.topo.v1.Switchover
+	19, // 17: pelorus.topo.v1.Shard.reads:type_name -> pelorus.topo.v1.Reads
+	18, // 18: pelorus.topo.v1.Shard.promotion_position:type_name -> pelorus.topo.v1.PromotionPosition
+	42, // 19: pelorus.topo.v1.Shard.served_until:type_name -> google.protobuf.Timestamp
+	21, // 20: pelorus.topo.v1.Switchover.idle:type_name -> pelorus.topo.v1.IdleSessions
 	0,  // 21: pelorus.topo.v1.Tablet.type:type_name -> pelorus.topo.v1.TabletType
-	40, // 22: pelorus.topo.v1.Tablet.registered_at:type_name -> google.protobuf.Timestamp
+	42, // 22: pelorus.topo.v1.Tablet.registered_at:type_name -> google.protobuf.Timestamp
 	2,  // 23: pelorus.topo.v1.Tablet.promotion:type_name -> pelorus.topo.v1.Promotion
-	39, // 24: pelorus.topo.v1.Tablet.restore:type_name -> pelorus.topo.v1.Restore
-	22, // 25: pelorus.topo.v1.Tablet.source_of:type_name -> pelorus.topo.v1.SourceOf
-	11, // 26: pelorus.topo.v1.SourceOf.import:type_name -> pelorus.topo.v1.Import
+	41, // 24: pelorus.topo.v1.Tablet.restore:type_name -> pelorus.topo.v1.Restore
+	23, // 25: pelorus.topo.v1.Tablet.source_of:type_name -> pelorus.topo.v1.SourceOf
+	12, // 26: pelorus.topo.v1.SourceOf.import:type_name -> pelorus.topo.v1.Import
 	5,  // 27: pelorus.topo.v1.Database.sharding:type_name -> pelorus.topo.v1.Sharding
 	4,  // 28: pelorus.topo.v1.Database.state:type_name -> pelorus.topo.v1.DatabaseState
-	40, // 29: pelorus.topo.v1.Database.created_at:type_name -> google.protobuf.Timestamp
-	40, // 30: pelorus.topo.v1.Database.moved_at:type_name -> google.protobuf.Timestamp
-	27, // 31: pelorus.topo.v1.Database.operation:type_name -> pelorus.topo.v1.DatabaseOperation
-	25, // 32: pelorus.topo.v1.Database.move:type_name -> pelorus.topo.v1.DatabaseMove
+	42, // 29: pelorus.topo.v1.Database.created_at:type_name -> google.protobuf.Timestamp
+	42, // 30: pelorus.topo.v1.Database.moved_at:type_name -> google.protobuf.Timestamp
+	28, // 31: pelorus.topo.v1.Database.operation:type_name -> pelorus.topo.v1.DatabaseOperation
+	26, // 32: pelorus.topo.v1.Database.move:type_name -> pelorus.topo.v1.DatabaseMove
 	6,  // 33: pelorus.topo.v1.DatabaseOperation.action:type_name -> pelorus.topo.v1.DatabaseAction
 	7,  // 34: pelorus.topo.v1.DatabaseOperation.phase:type_name -> pelorus.topo.v1.DatabasePhase
-	26, // 35: pelorus.topo.v1.DatabaseOperation.options:type_name -> pelorus.topo.v1.DatabaseOption
-	28, // 36: pelorus.topo.v1.DatabaseOperation.report:type_name -> pelorus.topo.v1.DatabaseReport
-	42, // 37: pelorus.topo.v1.DatabaseReport.error:type_name -> pelorus.error.v1.Error
-	42, // 38: pelorus.topo.v1.DatabaseReport.warnings:type_name -> pelorus.error.v1.Error
-	40, // 39: pelorus.topo.v1.VSchema.updated_at:type_name -> google.protobuf.Timestamp
-	30, // 40: pelorus.topo.v1.VSchema.redefinitions:type_name -> pelorus.topo.v1.Redefinitions
-	31, // 41: pelorus.topo.v1.Redefinitions.list:type_name -> pelorus.topo.v1.Redefinition
-	34, // 42: pelorus.topo.v1.User.accounts:type_name -> pelorus.topo.v1.Account
-	35, // 43: pelorus.topo.v1.Account.password:type_name -> pelorus.topo.v1.Password
-	36, // 44: pelorus.topo.v1.Account.grants:type_name -> pelorus.topo.v1.Grant
-	40, // 45: pelorus.topo.v1.Lease.acquired_at:type_name -> google.protobuf.Timestamp
-	0,  // 46: pelorus.topo.v1.Restore.previous_type:type_name -> pelorus.topo.v1.TabletType
-	47, // [47:47] is the sub-list for method output_type
-	47, // [47:47] is the sub-list for method input_type
-	47, // [47:47] is the sub-list for extension type_name
-	47, // [47:47] is the sub-list for extension extendee
-	0,  // [0:47] is the sub-list for field type_name
+	27, // 35: pelorus.topo.v1.DatabaseOperation.options:type_name -> pelorus.topo.v1.DatabaseOption
+	29, // 36: pelorus.topo.v1.DatabaseOperation.report:type_name -> pelorus.topo.v1.DatabaseReport
+	44, // 37: pelorus.topo.v1.DatabaseReport.error:type_name -> pelorus.error.v1.Error
+	44, // 38: pelorus.topo.v1.DatabaseReport.warnings:type_name -> pelorus.error.v1.Error
+	42, // 39: pelorus.topo.v1.VSchema.updated_at:type_name -> google.protobuf.Timestamp
+	32, // 40: pelorus.topo.v1.VSchema.redefinitions:type_name -> pelorus.topo.v1.Redefinitions
+	31, // 41: pelorus.topo.v1.VSchema.barriers:type_name -> pelorus.topo.v1.Barrier
+	8,  // 42: pelorus.topo.v1.Barrier.class:type_name -> pelorus.topo.v1.BarrierClass
+	33, // 43: pelorus.topo.v1.Redefinitions.list:type_name -> pelorus.topo.v1.Redefinition
+	36, // 44: pelorus.topo.v1.User.accounts:type_name -> pelorus.topo.v1.Account
+	37, // 45: pelorus.topo.v1.Account.password:type_name -> pelorus.topo.v1.Password
+	38, // 46: pelorus.topo.v1.Account.grants:type_name -> pelorus.topo.v1.Grant
+	42, // 47: pelorus.topo.v1.Lease.acquired_at:type_name -> google.protobuf.Timestamp
+	0,  // 48: pelorus.topo.v1.Restore.previous_type:type_name -> pelorus.topo.v1.TabletType
+	49, // [49:49] is the sub-list for method output_type
+	49, // [49:49] is the sub-list for method input_type
+	49, // [49:49] is the sub-list for extension type_name
+	49, // [49:49] is the sub-list for extension extendee
+	0,  // [0:49] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_topo_v1_topo_proto_init() }
@@ -3508,8 +3645,8 @@ func file_pelorus_topo_v1_topo_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_topo_v1_topo_proto_rawDesc), len(file_pelorus_topo_v1_topo_proto_rawDesc)),
-			NumEnums:      8,
-			NumMessages:   32,
+			NumEnums:      9,
+			NumMessages:   33,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -114,7 +114,7 @@ func (e *RedefinitionError) Error() string { return e.Timeout().Error() }
 
 // Timeout returns the error for a client that has waited for too long.
 func (e *RedefinitionError) Timeout() error {
-	return errcode.New(errcode.TableChanging, e.Redefinition.GetTables()[0], e.Redefinition.GetWorkflow())
+	return errcode.New(errcode.HeldByWorkflow, "table "+e.Redefinition.GetTables()[0], e.Redefinition.GetWorkflow())
 }
 
 // CheckDefinitions must precede Session.Begin, with the same snapshot and plan. It fails with a

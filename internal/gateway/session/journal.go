@@ -227,7 +227,7 @@ func (s *Session) awaitMark(planned *vschema.Cluster, database, table string) er
 		select {
 		case <-changed:
 		case <-ctx.Done():
-			return cmp.Or(s.back.Interrupted(), errcode.New(errcode.TableChanging, table, workflow))
+			return cmp.Or(s.back.Interrupted(), errcode.New(errcode.HeldByWorkflow, "table "+table, workflow))
 		}
 	}
 }

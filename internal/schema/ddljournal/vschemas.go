@@ -243,7 +243,7 @@ func CheckMarks(ctx context.Context, t *topo.Topo, before, after *vschema.Docume
 		}
 		_, _, err := t.Workflow(ctx, id)
 		if err == nil {
-			return errcode.New(errcode.TableChanging, table, id)
+			return errcode.New(errcode.HeldByWorkflow, "table "+table, id)
 		}
 		if !errors.Is(err, topo.ErrNotFound) {
 			return err

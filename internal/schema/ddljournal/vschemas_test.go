@@ -55,7 +55,7 @@ func TestCheckMarks(t *testing.T) {
 	plain := &vschema.Document{}
 	running := &vschema.Document{Changing: map[string]string{"t": w.GetId()}}
 	gone := &vschema.Document{Changing: map[string]string{"t": topo.DDLWorkflowID("shop", "gone")}}
-	if err := CheckMarks(t.Context(), tp, running, plain); !errcode.Has(err, errcode.TableChanging) {
+	if err := CheckMarks(t.Context(), tp, running, plain); !errcode.Has(err, errcode.HeldByWorkflow) {
 		t.Errorf("removing the mark of a running statement: %v", err)
 	}
 	if CheckMarks(t.Context(), tp, plain, gone) == nil {

@@ -29,6 +29,11 @@ func (db *Database) ChangedSince(before *Database) (tables []string, all bool) {
 		}
 	}
 	// A statement that was planned before a table became unavailable must not reach it either.
+	for _, b := range db.Barriers() {
+		if b.Table != "" && !slices.Contains(before.Barriers(), b) {
+			changed[b.Table] = true
+		}
+	}
 	for name, workflow := range db.Document().Changing {
 		if before.Document().Changing[name] != workflow {
 			changed[name] = true

@@ -25,6 +25,8 @@ type Input struct {
 	AutoShard bool
 	// Generation is that of the stored vschema, or 0 if it has none.
 	Generation uint64
+	// Barriers belong to that generation.
+	Barriers Barriers
 }
 
 // WithJSON returns in with another vschema.
@@ -39,6 +41,7 @@ func (in Input) Equal(other Input) bool {
 	samePlace := in.Keyspace == other.Keyspace && bytes.Equal(in.Home, other.Home)
 	return sameVSchema &&
 		samePlace &&
+		slices.Equal(in.Barriers, other.Barriers) &&
 		in.AutoShard == other.AutoShard &&
 		slices.Equal(in.Shards, other.Shards)
 }
@@ -244,3 +247,6 @@ func Check(inputs map[string]Input, rules, database, text string, opts vindex.Op
 		return !own && known[err.Error()]
 	})
 }
+
+// RulesText returns the routing rules from which c was compiled, as JSON.
+func (c *Cluster) RulesText() string { return c.rulesText }

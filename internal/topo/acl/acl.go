@@ -63,7 +63,8 @@ func (w Writer) keepsDocument(op topo.Op) bool {
 	}
 	stored, next := decode[topov1.VSchema](w.Get(op.Key)), decode[topov1.VSchema](op.Value)
 	isRedefinition := next.GetRedefinitions() != nil && next.GetGeneration() > stored.GetGeneration()
-	return isRedefinition && next.GetJson() == stored.GetJson()
+	keepsBarriers := slices.Equal(topo.BarriersOf(next), topo.BarriersOf(stored))
+	return isRedefinition && keepsBarriers && next.GetJson() == stored.GetJson()
 }
 
 // gatewayAllows covers what account statements, DDL and ALTER VSCHEMA store.

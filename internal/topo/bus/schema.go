@@ -67,6 +67,15 @@ const (
 	Resume Phase = "resume"
 )
 
+// The phases of a movement whose sources have write blocks. They concern Database and
+// OtherDatabases as a whole, and have no Names.
+const (
+	// PauseTxns is like Drain. It expires unless it is repeated.
+	PauseTxns Phase = "pause_transactions"
+	// ResumeTxns ends the pause, once the gateway has the routing that the topology has now.
+	ResumeTxns Phase = "resume_transactions"
+)
+
 // ErrUnconfirmed means that a change was announced, but a gateway did not confirm it in time.
 var ErrUnconfirmed = errors.New("a gateway did not confirm the schema change")
 
