@@ -297,7 +297,7 @@ func (a *app) printWorkflow(w *workflowv1.Workflow) error {
 	a.printField("stage", w.GetStage())
 	a.printField("operation", op.GetName())
 	a.printField("reason", workflowReason(w))
-	a.printField("claims", strings.Join(w.GetClaims(), ", "))
+	a.printField("reservations", strings.Join(w.GetReservations(), ", "))
 	a.printField("owner", w.GetOwner().GetName())
 	a.printField("created", timeAndActor(formatTime(w.GetCreatedAt()), w.GetCreatedBy()))
 	a.printField("updated", formatTime(w.GetUpdatedAt()))

@@ -54,7 +54,8 @@ func (s fleetService) CloneTablet(
 			Keyspace: rec.Keyspace, Shard: rec.Shard, Term: shard.Term, Tablet: m.Alias, Source: m.Donor,
 			Force: m.Force,
 		},
-		Claims: policy.RecoveryClaims(analysis.Clone, rec.GetKeyspace(), rec.GetShard(), m.GetAlias()), By: m.GetBy(),
+		Reservations: policy.RecoveryReservations(analysis.Clone, rec.GetKeyspace(), rec.GetShard(), m.GetAlias()),
+		By:           m.GetBy(),
 	})
 	if err != nil {
 		return nil, err

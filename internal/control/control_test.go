@@ -253,7 +253,7 @@ func TestRefusedDeletionChangesNothing(t *testing.T) {
 		}
 	}
 	if _, err := a.runner.Begin(t.Context(), run.Request{
-		ID: "shop.move", Kind: "slow", Claims: []string{topo.RowsClaim("shop", "80-")},
+		ID: "shop.move", Kind: "slow", Reservations: []string{topo.RowsClaim("shop", "80-")},
 	}); err != nil {
 		t.Fatal(err)
 	}
@@ -447,7 +447,8 @@ func TestVSchema(t *testing.T) {
 	apply := func(json string) *controlv1.ApplyVSchemaRequest {
 		return &controlv1.ApplyVSchemaRequest{Keyspace: proto.String("shop"), Json: &json}
 	}
-	const good = `{"sharded": true, "vindexes": {"hash": {"type": "hash"}}, "tables": {"customer": {"column_vindexes": [{"column": "id", "name": "hash"}]}}}`
+	const good = `{"sharded": true, "vindexes": {"hash": {"type": "hash"}},
+		"tables": {"customer": {"column_vindexes": [{"column": "id", "name": "hash"}]}}}`
 	dry := apply(good)
 	dry.DryRun = proto.Bool(true)
 	call(t, a.keyspaces.ApplyVSchema, dry)

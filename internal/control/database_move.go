@@ -51,12 +51,12 @@ func (s databaseService) MoveDatabase(
 		Title: fmt.Sprintf("move database %s from %s to %s", m.GetName(), spec.GetSourceShard(), spec.GetTargetShard()),
 		// Other databases may move between the same shards. Their movement records exclude a
 		// reshard.
-		Claims: []string{topo.HomeClaim(m.GetName())},
+		Reservations: []string{topo.HomeReservation(m.GetName())},
 	}
 	if !movedatabase.MovesRows(spec) {
 		request.Title = fmt.Sprintf("move database %s beside %s", m.GetName(), m.GetBeside())
 		// This move has no such record, and a reshard assumes that homes do not change.
-		request.Claims = append(request.Claims, topo.RowsClaim(spec.GetKeyspace(), spec.GetSourceShard()))
+		request.Reservations = append(request.Reservations, topo.RowsClaim(spec.GetKeyspace(), spec.GetSourceShard()))
 	}
 	steps, err := ReshardService{Workflows: s.Workflows}.preflight(ctx, request, m.GetDryRun())
 	if err != nil || m.GetDryRun() {
@@ -120,8 +120,8 @@ func (s databaseService) moveSpec(
 func (s databaseService) continueMove(
 	ctx context.Context, spec *reshardv1.MoveDatabaseSpec, m *controlv1.MoveDatabaseRequest,
 ) (*workflowv1.Workflow, error) {
-	claim := topo.HomeClaim(spec.GetDatabase())
-	id, err := s.Topo.ClaimHolder(ctx, claim)
+	claim := topo.HomeReservation(spec.GetDatabase())
+	id, err := s.Topo.ReservedBy(ctx, claim)
 	if id == "" || err != nil {
 		return nil, err
 	}

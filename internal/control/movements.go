@@ -72,7 +72,7 @@ func (s ReshardService) CreateReshard(
 		if err := topo.ValidateShardName(name); err != nil {
 			return nil, err
 		}
-		request.Claims = append(request.Claims, topo.RowsClaim(keyspace, name))
+		request.Reservations = append(request.Reservations, topo.RowsClaim(keyspace, name))
 	}
 	if err := reshard.Check(spec); err != nil {
 		return nil, err
@@ -149,7 +149,7 @@ func (s ReshardService) CreateMoveTables(
 		ID: m.GetId(), Kind: movetables.Kind, Spec: spec, By: m.GetBy(),
 		Title: fmt.Sprintf("move %s from %s to %s", what, spec.GetSource(), target),
 	}
-	request.Claims = rowsClaims(from, to)
+	request.Reservations = rowsClaims(from, to)
 	list, err := s.preflight(ctx, request, m.GetDryRun())
 	if err != nil {
 		return nil, err
@@ -214,7 +214,7 @@ func (s ReshardService) CreateMaterialize(
 		ID: m.GetId(), Kind: materialize.Kind, Spec: spec, By: m.GetBy(),
 		Title: fmt.Sprintf("materialize %s.%s from %s", target, m.GetInto(), m.GetSource()),
 	}
-	request.Claims = []string{"table " + target + "." + m.GetInto()} // other workflows may read the same source
+	request.Reservations = []string{"table " + target + "." + m.GetInto()} // other workflows may read the same source
 	if m.GetDryRun() {
 		list, err := s.Workflows.DryRun(ctx, request)
 		return respond(&controlv1.CreateMaterializeResponse{Steps: s.Steps(list)}, err)

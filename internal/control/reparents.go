@@ -78,7 +78,7 @@ func (s shardService) InitShard(
 // runningElection returns the open workflow that elects a shard's first primary, or nil. A primary
 // that is not empty must be the one that the workflow was asked for.
 func (s *Server) runningElection(ctx context.Context, rec *topov1.Shard, primary string) (*workflowv1.Workflow, error) {
-	id, err := s.Topo.ClaimHolder(ctx, policy.ShardClaim(rec.GetKeyspace(), rec.GetName()))
+	id, err := s.Topo.ReservedBy(ctx, policy.ShardReservation(rec.GetKeyspace(), rec.GetName()))
 	if err != nil || id == "" {
 		return nil, err
 	}
@@ -195,7 +195,7 @@ func (s *Server) reparent(
 	req := run.Request{
 		ID: run.NewID(keyspace, strings.ReplaceAll(params.kind, "_", "-"), now), Kind: params.kind,
 		Title: fmt.Sprintf(params.title, path),
-		Spec:  spec, Claims: []string{policy.ShardClaim(keyspace, shard)}, By: "an operator",
+		Spec:  spec, Reservations: []string{policy.ShardReservation(keyspace, shard)}, By: "an operator",
 	}
 	if caller := access.Caller(ctx); caller.Role == certs.Tablet {
 		req.By = caller.String()

@@ -166,7 +166,7 @@ func (s shardService) UpdateShard(
 		if overlap := servingOverlap(shards, m.GetName()); m.GetServing() && overlap != "" {
 			return errcode.New(errcode.ShardsOverlap, m.GetKeyspace(), m.GetName()+" and "+overlap)
 		}
-		if workflowID, err := s.Topo.ClaimHolder(ctx, topo.RowsClaim(m.GetKeyspace(), m.GetName())); err != nil {
+		if workflowID, err := s.Topo.ReservedBy(ctx, topo.RowsClaim(m.GetKeyspace(), m.GetName())); err != nil {
 			return err
 		} else if workflowID != "" && !m.GetForce() {
 			return errcode.New(errcode.RecordInUse, "shard", m.GetKeyspace()+"/"+m.GetName(),
@@ -294,7 +294,7 @@ func (s *Server) checkDeletable(
 	if rec.GetServing() && rec.GetTerm() > 0 && !force {
 		return refuse("it is serving; use --force to delete it anyway")
 	}
-	workflowID, err := s.Topo.ClaimHolder(ctx, topo.RowsClaim(keyspace, name))
+	workflowID, err := s.Topo.ReservedBy(ctx, topo.RowsClaim(keyspace, name))
 	if err != nil {
 		return shardDeletion{}, err
 	}

@@ -49,7 +49,7 @@ func startVerify(
 	}
 	w, err := workflows.Begin(ctx, run.Request{
 		ID: run.NewID(db.Keyspace, verify.Kind, time.Now()), Kind: verify.Kind, Title: "verify " + path, Spec: spec,
-		Claims: []string{"comparison of " + path}, By: m.GetBy(),
+		Reservations: []string{"comparison of " + path}, By: m.GetBy(),
 	})
 	if err != nil {
 		return nil, err

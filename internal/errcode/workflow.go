@@ -7,7 +7,7 @@ const (
 	WorkflowInvalid      Code = 2001 // detail
 	WorkflowRefused      Code = 2002 // id, state, reason
 	WorkflowNoReturn     Code = 2003 // id, reason, next step
-	WorkflowConflict     Code = 2004 // resource, id
+	WorkflowConflict     Code = 2004 // object, holders
 	WorkflowUnknownSteps Code = 2005 // id, kind
 	NotOnline            Code = 2020 // reason
 	RowDoesNotFit        Code = 2021 // key, table, cause
@@ -32,10 +32,10 @@ func workflowErrors() []Info {
 			Cause: "The workflow has passed, or may have passed, its point of no return and cannot be rolled back.",
 			Hint:  "Take the next step given in the message."},
 		{Code: WorkflowConflict, Errno: errno.LockWaitTimeout, RPC: FailedPrecondition,
-			Text: "cannot claim %s until workflow %s has finished", Args: []string{"resource", "id"},
-			Cause: "Two workflows on the same resource would interfere with each other.",
-			Hint: "Wait for that workflow to finish, or cancel it. \"pelorus workflow show\" reports what it is " +
-				"waiting for."},
+			Text: "cannot claim %s: %s", Args: []string{"object", "holders"},
+			Cause: "Other operations use the same shards, database or table in a way that excludes this one. " +
+				"See docs/reference/concurrent-operations.md.",
+			Hint: "Wait for each listed operation, or end it with the command in the message."},
 		{Code: WorkflowUnknownSteps, Errno: errno.NotSupportedYet, RPC: FailedPrecondition,
 			Text: "this control node does not know the steps of workflow %s of kind %s", Args: []string{"id", "kind"},
 			Cause: "The workflow was started by a control node that runs a different release.",

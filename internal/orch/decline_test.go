@@ -43,7 +43,7 @@ func window(freeze bool) *orchv1.Policy {
 func startOtherRecovery(b *fixture) string {
 	w := b.record("shop.other-1", "planned_reparent",
 		&orchv1.RecoverySpec{Keyspace: proto.String("shop"), Shard: proto.String("0")})
-	w.Claims, w.State = []string{"recovery shop/0"}, workflowv1.State_STATE_RUNNING.Enum()
+	w.Reservations, w.State = []string{"recovery shop/0"}, workflowv1.State_STATE_RUNNING.Enum()
 	_, err := b.topo.CreateWorkflow(b.t.Context(), w)
 	b.must(err)
 	return w.GetId()

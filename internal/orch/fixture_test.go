@@ -267,7 +267,7 @@ func (b *fixture) Begin(ctx context.Context, req run.Request) (*workflowv1.Workf
 		}
 	}
 	w := b.record(req.ID, req.Kind, req.Spec)
-	w.Claims, w.State = req.Claims, workflowv1.State_STATE_RUNNING.Enum()
+	w.Reservations, w.State = req.Reservations, workflowv1.State_STATE_RUNNING.Enum()
 	if _, err := b.topo.CreateWorkflow(ctx, w); err != nil {
 		return nil, err
 	}

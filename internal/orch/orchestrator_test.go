@@ -65,7 +65,7 @@ func TestStartsRecoveryOnce(t *testing.T) {
 		}
 		req := got[0]
 		spec, _ := req.Spec.(*orchv1.RecoverySpec)
-		if req.Kind != "emergency_reparent" || !slices.Equal(req.Claims, []string{"recovery shop/0"}) ||
+		if req.Kind != "emergency_reparent" || !slices.Equal(req.Reservations, []string{"recovery shop/0"}) ||
 			!strings.HasPrefix(req.ID, "shop.emergency-reparent-") ||
 			spec.GetKeyspace() != "shop" || spec.GetShard() != "0" || spec.GetTerm() != et.Term ||
 			spec.GetCause() != "primary_server_dead" ||

@@ -129,8 +129,8 @@ func (w *watcher) request(in decision.Input, a decision.Actions) run.Request {
 	b := a.Start
 	return run.Request{
 		Kind: string(b.Action), Title: fmt.Sprintf("%s of %s: %s", b.Action, w.subject(b.Finding), b.Description),
-		Spec:   w.spec(in, b.Finding, b.Statements),
-		Claims: policy.RecoveryClaims(b.Action, w.keyspace, w.shard, b.Tablet),
+		Spec:         w.spec(in, b.Finding, b.Statements),
+		Reservations: policy.RecoveryReservations(b.Action, w.keyspace, w.shard, b.Tablet),
 		Evidence: w.evidence(b.Decided, a.Findings,
 			fmt.Sprintf("%s, because %s; %s", b.Action, b.Description, b.Decision.Reason)),
 		By:            "orchestrator on " + w.orch.cfg.Name,

@@ -41,14 +41,15 @@ func (t *Topo) ddlWorkflows(ctx context.Context, prefix string) ([]WorkflowEntry
 	return slices.DeleteFunc(entries, func(e WorkflowEntry) bool { return e.Record.GetKind() != DDLKind }), err
 }
 
-// IsJournalKey reports whether a key holds a workflow or a claim.
+// IsJournalKey reports whether a key holds a workflow, a reservation or claims.
 func IsJournalKey(key string) bool {
-	class := Classify(key)
-	return class == ClassOpenWorkflow || class == ClassFinishedWorkflow || strings.HasPrefix(key, claimsPrefix)
+	return strings.HasPrefix(key, workflowsPrefix)
 }
 
 // IsSchemaClaim reports whether a claim is a result of SchemaClaim.
 func IsSchemaClaim(claim string) bool { return strings.HasPrefix(claim, schemaClaimPrefix) }
 
 // IsSchemaClaimKey reports whether a key holds such a claim.
-func IsSchemaClaimKey(key string) bool { return strings.HasPrefix(key, claimKey(schemaClaimPrefix)) }
+func IsSchemaClaimKey(key string) bool {
+	return strings.HasPrefix(key, reservationKey(schemaClaimPrefix))
+}

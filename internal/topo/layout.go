@@ -72,7 +72,8 @@ var classPrefixes = []struct {
 	{leaseBlocksPrefix, ClassTransient}, {nodesPrefix, ClassTransient},
 	{BusPrefix, ClassTransient}, {ProvidersRange, ClassTransient}, {DigestHistoryRange, ClassTransient},
 	{directWritesPrefix, ClassTransient}, {RehearsalsRange, ClassTransient}, {BinlogsRange, ClassTransient},
-	{namesPrefix, ClassIndex}, {tabletsPrefix, ClassIndex}, {claimsPrefix, ClassIndex}, {databaseIndex, ClassIndex},
+	{namesPrefix, ClassIndex}, {tabletsPrefix, ClassIndex}, {databaseIndex, ClassIndex},
+	{reservationsPrefix, ClassIndex}, {claimsPrefix, ClassIndex},
 	{usersPrefix, ClassUser}, {routingRulesKey, ClassRoutingRules}, {policyKey, ClassPolicy},
 	{movementsPrefix, ClassMovement}, {openPrefix, ClassOpenWorkflow}, {finishedPrefix, ClassFinishedWorkflow},
 	{SchemaChangesRange, ClassSchemaChange},
@@ -136,7 +137,7 @@ func FinishedWorkflowKey(w *workflowv1.Workflow) string {
 }
 
 // IndexOps returns the writes of the index entries that must exist together with a record: a
-// keyspace's or database's name, a tablet's locator or an open workflow's claims.
+// keyspace's or database's name, a tablet's locator or an open workflow's reservations.
 func IndexOps(key string, value []byte) ([]Op, error) {
 	_, keyspace, shard, alias := parseKeyspaceKey(key)
 	switch Classify(key) {
@@ -156,11 +157,11 @@ func IndexOps(key string, value []byte) ([]Op, error) {
 		if err := Unmarshal(value, w); err != nil {
 			return nil, fmt.Errorf("the record at %s cannot be decoded: %w", key, err)
 		}
-		var ops []Op
-		for _, claim := range w.GetClaims() {
-			ops = append(ops, Op{Key: claimKey(claim), Value: []byte(w.GetId())})
+		ops, err := ClaimOps(nil, w)
+		for _, reservation := range w.GetReservations() {
+			ops = append(ops, Op{Key: reservationKey(reservation), Value: []byte(w.GetId())})
 		}
-		return ops, nil
+		return ops, err
 	default:
 		return nil, nil
 	}

@@ -164,7 +164,9 @@ func (t *Topo) UnblockLease(ctx context.Context, keyspace, shard string, term ui
 // ReparentInProgress reports whether a shard's primary may be about to change. This is the case if
 // a recovery is unfinished or the shard lock is held.
 func (t *Topo) ReparentInProgress(ctx context.Context, keyspace, shard string) (bool, error) {
-	for _, key := range []string{claimKey(RecoveryClaim(keyspace, shard)), lockKey(ShardLock(keyspace, shard))} {
+	for _, key := range []string{
+		reservationKey(RecoveryReservation(keyspace, shard)), lockKey(ShardLock(keyspace, shard)),
+	} {
 		_, err := t.Get(ctx, key)
 		if err == nil {
 			return true, nil

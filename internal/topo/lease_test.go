@@ -204,12 +204,12 @@ func TestReparentInProgress(t *testing.T) {
 	lock.Unlock()
 	want(false)
 	_, err = tp.CreateWorkflow(ctx, &workflowv1.Workflow{
-		Id: proto.String("shop.one"), Claims: []string{topo.RecoveryClaim("shop", "80-")},
+		Id: proto.String("shop.one"), Reservations: []string{topo.RecoveryReservation("shop", "80-")},
 	})
 	must(t, err)
 	want(false)
 	_, err = tp.CreateWorkflow(ctx, &workflowv1.Workflow{
-		Id: proto.String("shop.two"), Claims: []string{topo.RecoveryClaim("shop", "-80")},
+		Id: proto.String("shop.two"), Reservations: []string{topo.RecoveryReservation("shop", "-80")},
 	})
 	must(t, err)
 	want(true)

@@ -201,20 +201,21 @@ func ParseShardPath(path string) (keyspace, shard string, err error) {
 // ShardLock returns the name of the lock that must be held to change a shard's record or servers.
 func ShardLock(keyspace, shard string) string { return "shards/" + keyspace + "/" + shard }
 
-// RowsClaim returns the exclusive claim that a workflow holds while it moves a shard's rows.
+// RowsClaim returns the exclusive reservation that a workflow holds while it moves a shard's rows.
 func RowsClaim(keyspace, shard string) string { return "rows of " + keyspace + "/" + shard }
 
-// HomeClaim returns the exclusive claim that a workflow holds while it moves a database.
-func HomeClaim(database string) string { return "home of " + database }
+// HomeReservation returns the exclusive reservation that a workflow holds while it moves a
+// database.
+func HomeReservation(database string) string { return "home of " + database }
 
-// RecoveryClaim returns the exclusive claim that a recovery workflow holds, so that a shard has
-// only one recovery at a time.
-func RecoveryClaim(keyspace, shard string) string {
-	return RecoveryClaimPrefix + keyspace + "/" + shard
+// RecoveryReservation returns the exclusive reservation that a recovery workflow holds, so that a
+// shard has only one recovery at a time.
+func RecoveryReservation(keyspace, shard string) string {
+	return RecoveryReservationPrefix + keyspace + "/" + shard
 }
 
-// RecoveryClaimPrefix is the common prefix of all recovery claims.
-const RecoveryClaimPrefix = "recovery "
+// RecoveryReservationPrefix is the common prefix of all recovery reservations.
+const RecoveryReservationPrefix = "recovery "
 
 func validateLockName(name string) error {
 	ok := func(c byte) bool { return c > 0x20 && c < 0x7f }
@@ -268,12 +269,13 @@ const (
 	routingRulesKey = "routing_rules"
 	queryRulesKey   = "query_rules"
 	// The transaction that finishes a workflow moves its record from openPrefix to finishedPrefix
-	// and releases its claims.
-	workflowsPrefix = "workflows/"
-	openPrefix      = workflowsPrefix + "open/"
-	finishedPrefix  = workflowsPrefix + "finished/"
-	claimsPrefix    = workflowsPrefix + "claims/"
-	recordSuffix    = "/record"
+	// and releases its reservations.
+	workflowsPrefix    = "workflows/"
+	openPrefix         = workflowsPrefix + "open/"
+	finishedPrefix     = workflowsPrefix + "finished/"
+	reservationsPrefix = workflowsPrefix + "reservations/"
+	claimsPrefix       = workflowsPrefix + "claims/"
+	recordSuffix       = "/record"
 )
 
 func nameKey(keyspace string) string        { return namesPrefix + keyspace }
@@ -287,11 +289,11 @@ func shardKey(keyspace, shard string) string { return shardsPrefix(keyspace) + s
 func tabletKey(keyspace, shard, alias string) string {
 	return shardPrefix(keyspace, shard) + "tablets/" + alias
 }
-func locatorKey(alias string) string { return tabletsPrefix + alias }
-func userKey(name string) string     { return usersPrefix + name }
-func lockKey(name string) string     { return locksPrefix + name }
-func openKey(id string) string       { return openPrefix + id }
-func claimKey(claim string) string   { return claimsPrefix + claim }
+func locatorKey(alias string) string           { return tabletsPrefix + alias }
+func userKey(name string) string               { return usersPrefix + name }
+func lockKey(name string) string               { return locksPrefix + name }
+func openKey(id string) string                 { return openPrefix + id }
+func reservationKey(reservation string) string { return reservationsPrefix + reservation }
 func finishedKey(id string, createdAt time.Time) string {
 	// The fixed width makes the keys of one ID sort by creation time.
 	return fmt.Sprintf("%s%s/%020d", finishedPrefix, id, createdAt.UnixNano())

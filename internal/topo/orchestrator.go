@@ -126,9 +126,9 @@ type WorkflowsView struct {
 	// each ID.
 	Open     map[string]*workflowv1.Workflow
 	Finished []Finished
-	// Claims maps each claim to the ID of the workflow that holds it.
-	Claims   map[string]string
-	Revision int64
+	// Reservations maps each reservation to the ID of the workflow that holds it.
+	Reservations map[string]string
+	Revision     int64
 	// Epoch is described at Topo.Epoch.
 	Epoch int64
 }
@@ -147,12 +147,17 @@ type Finished struct {
 func (t *Topo) WatchWorkflows(ctx context.Context) <-chan *WorkflowsView {
 	records := newDecoder[workflowv1.Workflow](t.log)
 	return views(ctx, t.watchPrefix(ctx, workflowsPrefix), func(s snapshot) (*WorkflowsView, bool) {
-		v := &WorkflowsView{Open: map[string]*workflowv1.Workflow{}, Claims: map[string]string{}, Revision: s.revision}
+		v := &WorkflowsView{
+			Open: map[string]*workflowv1.Workflow{}, Reservations: map[string]string{}, Revision: s.revision,
+		}
 		v.Epoch = s.epoch
 		for _, key := range slices.Sorted(maps.Keys(s.kvs)) {
 			kv := s.kvs[key]
-			if claim, ok := strings.CutPrefix(key, claimsPrefix); ok {
-				v.Claims[claim] = string(kv.Value)
+			if strings.HasPrefix(key, claimsPrefix) {
+				continue
+			}
+			if reservation, ok := strings.CutPrefix(key, reservationsPrefix); ok {
+				v.Reservations[reservation] = string(kv.Value)
 			} else if id, ok := strings.CutPrefix(key, openPrefix); ok {
 				putNotNil(v.Open, id, records.get(kv))
 			} else if rec := records.get(kv); rec != nil {

@@ -74,17 +74,18 @@ func TestWatchWorkflows(t *testing.T) {
 	ctx := t.Context()
 	views := tp.WatchWorkflows(ctx)
 	w := &workflowv1.Workflow{
-		Id: proto.String("shop.one"), Claims: []string{"recovery shop/-80"}, CreatedAt: timestamppb.Now(),
+		Id: proto.String("shop.one"), Reservations: []string{"recovery shop/-80"}, CreatedAt: timestamppb.Now(),
 	}
 	rev, err := tp.CreateWorkflow(ctx, w)
 	must(t, err)
 	await(t, views, "the open workflow", func(v *topo.WorkflowsView) bool {
-		return v.Open["shop.one"] != nil && v.Claims["recovery shop/-80"] == "shop.one" && len(v.Finished) == 0
+		return v.Open["shop.one"] != nil && v.Reservations["recovery shop/-80"] == "shop.one" && len(v.Finished) == 0
 	})
 	_, err = tp.FinishWorkflow(ctx, w, rev)
 	must(t, err)
 	await(t, views, "the finished workflow", func(v *topo.WorkflowsView) bool {
-		return len(v.Open) == 0 && len(v.Claims) == 0 && len(v.Finished) == 1 && proto.Equal(v.Finished[0].Record, w) &&
+		return len(v.Open) == 0 && len(v.Reservations) == 0 && len(v.Finished) == 1 &&
+			proto.Equal(v.Finished[0].Record, w) &&
 			v.Finished[0].Revision > rev
 	})
 }

@@ -40,6 +40,9 @@ type LeaseID int64
 type Cmp struct {
 	Key      string
 	Revision int64
+	// Prefix requires instead that no key that starts with Key has a ModRevision above Revision. It
+	// does not notice deletions.
+	Prefix bool
 }
 
 // Op is a put or delete in a transaction.

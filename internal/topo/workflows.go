@@ -21,21 +21,21 @@ type WorkflowEntry struct {
 	key   string
 }
 
-// ClaimedError is returned when a new workflow claims a resource that another workflow holds.
-type ClaimedError struct {
-	// Claim names the resource, and Holder is the ID of the workflow that holds it.
-	Claim, Holder string
+// ReservedError is returned when a new workflow reserves a resource that another workflow holds.
+type ReservedError struct {
+	// Reservation names the resource, and Holder is the ID of the workflow that holds it.
+	Reservation, Holder string
 }
 
 // Error implements error.
-func (e *ClaimedError) Error() string {
-	return fmt.Sprintf("%s is claimed by workflow %s", e.Claim, e.Holder)
+func (e *ReservedError) Error() string {
+	return fmt.Sprintf("%s is reserved by workflow %s", e.Reservation, e.Holder)
 }
 
-// CreateWorkflow creates an open workflow and acquires its claims. It returns ErrExists if a
-// workflow with this ID is open, a ClaimedError if another workflow holds a claim, and a plain
-// ErrConflict if this same workflow has already finished.
-func (t *Topo) CreateWorkflow(ctx context.Context, rec *workflowv1.Workflow) (int64, error) {
+// CreateWorkflow creates an open workflow and acquires its reservations. It returns ErrExists if a
+// workflow with this ID is open, a ReservedError if another workflow holds a reservation, and a
+// plain ErrConflict if this same workflow has already finished or one of conds fails.
+func (t *Topo) CreateWorkflow(ctx context.Context, rec *workflowv1.Workflow, conds ...Cmp) (int64, error) {
 	id := rec.GetId()
 	if err := ValidateWorkflowID(id); err != nil {
 		return 0, err
@@ -46,11 +46,15 @@ func (t *Topo) CreateWorkflow(ctx context.Context, rec *workflowv1.Workflow) (in
 	}
 	// The second comparison keeps a retry from recreating a workflow that has finished meanwhile.
 	cmps, ops := []Cmp{{Key: openKey(id)}, {Key: finishedKey(id, rec.GetCreatedAt().AsTime())}}, []Op{op}
-	for _, c := range rec.GetClaims() {
-		cmps = append(cmps, Cmp{Key: claimKey(c)})
-		ops = append(ops, Op{Key: claimKey(c), Value: []byte(id)})
+	for _, c := range rec.GetReservations() {
+		cmps = append(cmps, Cmp{Key: reservationKey(c)})
+		ops = append(ops, Op{Key: reservationKey(c), Value: []byte(id)})
 	}
-	rev, err := t.Txn(ctx, cmps, ops)
+	claims, err := ClaimOps(nil, rec)
+	if err != nil {
+		return 0, err
+	}
+	rev, err := t.Txn(ctx, append(cmps, conds...), append(ops, claims...))
 	if errors.Is(err, ErrConflict) {
 		err = t.explainCreateConflict(ctx, rec, err)
 	}
@@ -70,38 +74,39 @@ func (t *Topo) explainCreateConflict(ctx context.Context, rec *workflowv1.Workfl
 	case !errors.Is(err, ErrNotFound):
 		return err
 	}
-	return cmp.Or(t.CheckUnclaimed(ctx, rec.GetClaims()), conflict)
+	return cmp.Or(t.CheckUnreserved(ctx, rec.GetReservations()), conflict)
 }
 
-// CheckUnclaimed returns a ClaimedError for the first of the claims that a workflow holds.
-func (t *Topo) CheckUnclaimed(ctx context.Context, claims []string) error {
-	holderOf := func(claim string) (string, error) { return t.ClaimHolder(ctx, claim) }
-	if len(claims) > MaxSingleReads {
-		kvs, _, err := t.List(ctx, claimsPrefix)
+// CheckUnreserved returns a ReservedError for the first of the reservations that a workflow holds.
+func (t *Topo) CheckUnreserved(ctx context.Context, reservations []string) error {
+	holderOf := func(reservation string) (string, error) { return t.ReservedBy(ctx, reservation) }
+	if len(reservations) > MaxSingleReads {
+		kvs, _, err := t.List(ctx, reservationsPrefix)
 		if err != nil {
-			return fmt.Errorf("list claims: %w", err)
+			return fmt.Errorf("list reservations: %w", err)
 		}
 		holders := make(map[string]string, len(kvs))
 		for _, kv := range kvs {
 			holders[kv.Key] = string(kv.Value)
 		}
-		holderOf = func(claim string) (string, error) { return holders[claimKey(claim)], nil }
+		holderOf = func(reservation string) (string, error) { return holders[reservationKey(reservation)], nil }
 	}
-	for _, claim := range claims {
-		holder, err := holderOf(claim)
+	for _, reservation := range reservations {
+		holder, err := holderOf(reservation)
 		if err != nil {
 			return err
 		}
 		if holder != "" {
-			return &ClaimedError{Claim: claim, Holder: holder}
+			return &ReservedError{Reservation: reservation, Holder: holder}
 		}
 	}
 	return nil
 }
 
-// ClaimHolder returns the ID of the workflow that holds a claim, or "" if the claim is free.
-func (t *Topo) ClaimHolder(ctx context.Context, claim string) (string, error) {
-	kv, err := t.Get(ctx, claimKey(claim))
+// ReservedBy returns the ID of the workflow that holds a reservation, or "" if the reservation is
+// free.
+func (t *Topo) ReservedBy(ctx context.Context, reservation string) (string, error) {
+	kv, err := t.Get(ctx, reservationKey(reservation))
 	if errors.Is(err, ErrNotFound) {
 		return "", nil
 	}
@@ -120,7 +125,7 @@ func (t *Topo) Workflow(ctx context.Context, id string) (*workflowv1.Workflow, i
 }
 
 // PutWorkflow writes an open workflow's record if it is still at revision rev and conds, such as
-// Lock.Cmp, hold.
+// Lock.Cmp, hold. A workflow with claims needs PutWorkflowWith and ClaimOps.
 func (t *Topo) PutWorkflow(ctx context.Context, rec *workflowv1.Workflow, rev int64, conds ...Cmp) (int64, error) {
 	op, err := encode(openKey(rec.GetId()), rec)
 	if err != nil {
@@ -140,16 +145,19 @@ func (t *Topo) PutWorkflowWith(
 	return t.changeWorkflow(ctx, rec, rev, append([]Op{op}, with.Do...), append(slices.Clone(with.If), conds...))
 }
 
-// FinishWorkflow moves a record from the open to the finished workflows and releases its claims, if
-// it is still at revision rev.
+// FinishWorkflow moves a record from the open to the finished workflows and releases its
+// reservations, if it is still at revision rev.
 func (t *Topo) FinishWorkflow(ctx context.Context, rec *workflowv1.Workflow, rev int64, conds ...Cmp) (int64, error) {
 	op, err := encode(finishedKey(rec.GetId(), rec.GetCreatedAt().AsTime()), rec)
 	if err != nil {
 		return 0, err
 	}
 	ops := []Op{op, {Key: openKey(rec.GetId()), Delete: true}}
-	for _, c := range rec.GetClaims() {
-		ops = append(ops, Op{Key: claimKey(c), Delete: true})
+	for _, c := range rec.GetReservations() {
+		ops = append(ops, Op{Key: reservationKey(c), Delete: true})
+	}
+	for key := range holdersByKey(rec.GetId(), rec.GetClaims()) {
+		ops = append(ops, Op{Key: key, Delete: true})
 	}
 	return t.changeWorkflow(ctx, rec, rev, ops, conds)
 }

@@ -17,9 +17,9 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
-func workflowRecord(id string, created int64, claims ...string) *workflowv1.Workflow {
+func workflowRecord(id string, created int64, reservations ...string) *workflowv1.Workflow {
 	return &workflowv1.Workflow{
-		Id: &id, Kind: proto.String("k"), Claims: claims, CreatedAt: timestamppb.New(time.Unix(created, 0)),
+		Id: &id, Kind: proto.String("k"), Reservations: reservations, CreatedAt: timestamppb.New(time.Unix(created, 0)),
 	}
 }
 
@@ -40,9 +40,9 @@ func TestWorkflowLifecycle(t *testing.T) {
 	_, err = tp.CreateWorkflow(ctx, workflowRecord("shop.a", 2))
 	wantErr(t, err, topo.ErrExists)
 	_, err = tp.CreateWorkflow(ctx, workflowRecord("shop.b", 2, "z", "y"))
-	var claimed *topo.ClaimedError
-	if !errors.As(err, &claimed) || claimed.Claim != "y" || claimed.Holder != "shop.a" {
-		t.Errorf("conflicting claim: %v", err)
+	var reserved *topo.ReservedError
+	if !errors.As(err, &reserved) || reserved.Reservation != "y" || reserved.Holder != "shop.a" {
+		t.Errorf("conflicting reservation: %v", err)
 	}
 	_, err = tp.PutWorkflow(ctx, rec, 0)
 	wantErr(t, err, topo.ErrInvalid)
@@ -56,7 +56,7 @@ func TestWorkflowLifecycle(t *testing.T) {
 	must(t, err)
 	_, _, err = tp.Workflow(ctx, "shop.a")
 	wantErr(t, err, topo.ErrNotFound)
-	_, err = tp.CreateWorkflow(ctx, workflowRecord("shop.b", 2, "z", "y")) // the claims are free again
+	_, err = tp.CreateWorkflow(ctx, workflowRecord("shop.b", 2, "z", "y")) // the reservations are free again
 	must(t, err)
 	must(t, tp.AddFinishedWorkflow(ctx, workflowRecord("shop.a", 3)))
 	wantErr(t, tp.AddFinishedWorkflow(ctx, workflowRecord("shop.a", 3)), topo.ErrExists)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -102,6 +103,23 @@ type Resume struct{}
 type Cancel struct {
 	By   string
 	Args *anypb.Any
+}
+
+// AddClaims gives a workflow more claims.
+type AddClaims struct{ Claims []*workflowv1.Claim }
+
+func (e AddClaims) apply(m *machine) error {
+	m.w.Claims = append(m.w.Claims, Missing(e.Claims, m.w.GetClaims())...)
+	return nil
+}
+
+// Missing returns the wanted claims that are not among those that a workflow has.
+func Missing(wanted, has []*workflowv1.Claim) []*workflowv1.Claim {
+	return slices.DeleteFunc(slices.Clone(wanted), func(c *workflowv1.Claim) bool {
+		return slices.ContainsFunc(has, func(old *workflowv1.Claim) bool {
+			return old.GetDatabase() == c.GetDatabase() && proto.Equal(old, c)
+		})
+	})
 }
 
 // Start begins the next operation of an idle workflow.

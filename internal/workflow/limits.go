@@ -17,10 +17,12 @@ const (
 	// values.
 	MaxFacts     = 32 << 10
 	MaxFactBytes = 8 << 20
-	// MaxClaims leaves room for the record and the lock comparisons in one topology transaction.
-	MaxClaims = 4000
-	// MaxCompressedBytes limits the facts and claims after compression. The journal checks it.
-	MaxCompressedBytes = PlainFactBytes + PlainClaims*maxClaimBytes
+	// MaxReservations leaves room for the record and the lock comparisons in one topology
+	// transaction.
+	MaxReservations = 4000
+	// MaxCompressedBytes limits the facts and reservations after compression. The journal checks
+	// it.
+	MaxCompressedBytes = PlainFactBytes + PlainReservations*maxReservationBytes
 )
 
 // Record size limits. Their sum, maxTotal, stays below the topology's limit of 1 MiB per record.
@@ -31,12 +33,12 @@ const (
 	MaxParts = 12
 	// MaxTries bounds Step.Tries.
 	MaxTries = 1000
-	// plainFacts, PlainFactBytes and PlainClaims are the limits of a record that is not large. They
-	// leave room for four GTID sets of over 100 KB.
-	plainFacts     = 256
-	PlainFactBytes = 480 << 10
-	PlainClaims    = 80
-	maxClaimBytes  = 256
+	// plainFacts, PlainFactBytes and PlainReservations are the limits of a record that is not
+	// large. They leave room for four GTID sets of over 100 KB.
+	plainFacts          = 256
+	PlainFactBytes      = 480 << 10
+	PlainReservations   = 80
+	maxReservationBytes = 256
 	// maxSpecBytes limits a spec. maxArgsBytes limits the arguments of an operation or a cancel.
 	maxSpecBytes     = 64 << 10
 	maxArgsBytes     = 15 << 10
@@ -63,7 +65,8 @@ const (
 	// Size of the fields that occur once: IDs, names, title and the operation's strings.
 	maxRest = 8 << 10
 
-	maxTotal = MaxSteps*maxStep + PlainFactBytes + PlainClaims*(maxClaimBytes+4) + maxSpecBytes + 2*maxArgsBytes +
+	maxTotal = MaxSteps*maxStep + PlainFactBytes + PlainReservations*(maxReservationBytes+4) + maxSpecBytes +
+		2*maxArgsBytes +
 		maxHistory*maxEnded + maxEvidenceBytes + maxInterruption + maxRest
 )
 
@@ -106,23 +109,25 @@ func checkRecord(w *workflowv1.Workflow) error {
 	if w.GetKind() == "" {
 		return invalidf("workflow %s has no kind", w.GetId())
 	}
-	if len(w.GetClaims()) > MaxClaims {
-		return invalidf("workflow %s has %d claims, the limit is %d", w.GetId(), len(w.GetClaims()), MaxClaims)
+	if len(w.GetReservations()) > MaxReservations {
+		return invalidf("workflow %s has %d reservations, the limit is %d", w.GetId(), len(w.GetReservations()),
+			MaxReservations)
 	}
-	for _, c := range w.GetClaims() {
-		if c == "" || len(c) > maxClaimBytes || !utf8.ValidString(c) {
-			return invalidf("workflow %s: claim %.40q has %d bytes, must have 1 to %d",
-				w.GetId(), c, len(c), maxClaimBytes)
+	for _, c := range w.GetReservations() {
+		if c == "" || len(c) > maxReservationBytes || !utf8.ValidString(c) {
+			return invalidf("workflow %s: reservation %.40q has %d bytes, must have 1 to %d",
+				w.GetId(), c, len(c), maxReservationBytes)
 		}
 	}
 	return checkFacts(w.GetFacts())
 }
 
-// IsLarge reports whether a record has so many facts or claims that it may fit into the topology
-// only after compression.
+// IsLarge reports whether a record has so many facts or reservations that it may fit into the
+// topology only after compression.
 func IsLarge(w *workflowv1.Workflow) bool {
 	facts := Facts(w.GetFacts())
-	return len(w.GetClaims()) > PlainClaims || len(facts) > plainFacts || facts.Size() > PlainFactBytes
+	size := facts.Size() + proto.Size(&workflowv1.Workflow{Claims: w.GetClaims()})
+	return len(w.GetReservations()) > PlainReservations || len(facts) > plainFacts || size > PlainFactBytes
 }
 
 // truncateEvidence returns a copy of e that fits the size limit, so that large evidence never makes

@@ -221,9 +221,9 @@ func TestLargestRecordFits(t *testing.T) {
 			Name: fmt.Sprintf("%064d", i), Changes: long, NoReturn: long, Tries: 9,
 		})
 	}
-	var claims []string
-	for i := range workflow.PlainClaims {
-		claims = append(claims, fmt.Sprintf("%0256d", i))
+	var reservations []string
+	for i := range workflow.PlainReservations {
+		reservations = append(reservations, fmt.Sprintf("%0256d", i))
 	}
 	spec, err := anypb.New(structpb.NewStringValue(strings.Repeat("s", 65_400)))
 	if err != nil {
@@ -239,7 +239,8 @@ func TestLargestRecordFits(t *testing.T) {
 		evidence.Observations = append(evidence.Observations, &workflowv1.Observation{Fact: &long})
 	}
 	w, err := workflow.New(workflow.Plan{
-		ID: "shop.w", Kind: strings.Repeat("k", 64), Title: long, Claims: claims, Spec: spec, Evidence: evidence,
+		ID: "shop.w", Kind: strings.Repeat("k", 64), Title: long, Reservations: reservations, Spec: spec,
+		Evidence:  evidence,
 		Operation: op,
 	}, epoch)
 	if err != nil {

@@ -71,8 +71,10 @@ type Plan struct {
 	// ID is KEYSPACE.NAME.
 	ID, Kind, Title string
 	Spec            *anypb.Any
-	// Claims name the resources that this workflow holds exclusively until it is final.
-	Claims []string
+	// Reservations name the resources that this workflow holds exclusively until it is final.
+	Reservations []string
+	// Claims say what it does to which data; see package claim.
+	Claims []*workflowv1.Claim
 	Facts  Facts
 	// Evidence records why the workflow was started. It is truncated, with a note, if it is too
 	// large.
@@ -98,6 +100,7 @@ func Declined(p Plan, times uint32, now time.Time) (*workflowv1.Workflow, error)
 	w := p.record(now)
 	// A declined workflow never runs, so it must not block others.
 	w.State, w.DeclineCount = workflowv1.State_STATE_DECLINED.Enum(), &times
+	w.Reservations = nil
 	w.Claims = nil
 	return w, checkRecord(w)
 }
@@ -121,7 +124,8 @@ func MergeDeclined(first, later *workflowv1.Workflow) (*workflowv1.Workflow, boo
 func (p Plan) record(now time.Time) *workflowv1.Workflow {
 	at := timestamppb.New(now)
 	w := &workflowv1.Workflow{
-		Id: &p.ID, Kind: &p.Kind, Title: proto.String(clip(p.Title, maxText)), Spec: p.Spec, Claims: p.Claims,
+		Id: &p.ID, Kind: &p.Kind, Title: proto.String(clip(p.Title, maxText)), Spec: p.Spec,
+		Reservations: p.Reservations, Claims: p.Claims,
 		CreatedAt: at, UpdatedAt: at, CreatedBy: proto.String(clip(p.Operation.By, maxName)),
 		Evidence: truncateEvidence(p.Evidence),
 	}

@@ -69,7 +69,8 @@ func (n *node) start() {
 	n.own, n.seen = map[string]bool{}, map[string]observedRevision{}
 	n.w.etcd.watch(n.Actor, func(s *snapshot) {
 		n.view, n.viewAt = s, n.wall()
-		n.history = policy.ReadHistory(&topo.WorkflowsView{Finished: s.finished, Claims: s.claims, Revision: s.rev},
+		n.history = policy.ReadHistory(&topo.WorkflowsView{Finished: s.finished, Reservations: s.reservations,
+			Revision: s.rev},
 			n.history, n.wall())
 		n.work.Fire()
 	})

@@ -44,15 +44,15 @@ type grant struct {
 
 // snapshot holds all records of the shard at one revision. It is shared and immutable.
 type snapshot struct {
-	rev      int64
-	keyspace *topov1.Keyspace
-	shard    *topov1.Shard
-	shardRev int64
-	tablets  []*topov1.Tablet
-	lease    *topov1.Lease
-	open     []topo.WorkflowEntry
-	finished []topo.Finished
-	claims   map[string]string
+	rev          int64
+	keyspace     *topov1.Keyspace
+	shard        *topov1.Shard
+	shardRev     int64
+	tablets      []*topov1.Tablet
+	lease        *topov1.Lease
+	open         []topo.WorkflowEntry
+	finished     []topo.Finished
+	reservations map[string]string
 	// nodes lists the registered control nodes.
 	nodes []string
 }
@@ -182,7 +182,7 @@ func (e *etcd) snapshot() *snapshot {
 	if e.cached != nil {
 		return e.cached
 	}
-	s := &snapshot{rev: e.rev, claims: map[string]string{}}
+	s := &snapshot{rev: e.rev, reservations: map[string]string{}}
 	for _, kv := range e.list("") {
 		switch key := kv.Key; {
 		case key == "keyspaces/"+keyspaceName+"/record":
@@ -201,8 +201,8 @@ func (e *etcd) snapshot() *snapshot {
 			s.finished = append(s.finished, topo.Finished{
 				Record: e.workflow(kv), Revision: kv.ModRevision,
 			})
-		case strings.HasPrefix(key, "workflows/claims/"):
-			s.claims[strings.TrimPrefix(key, "workflows/claims/")] = string(kv.Value)
+		case strings.HasPrefix(key, "workflows/reservations/"):
+			s.reservations[strings.TrimPrefix(key, "workflows/reservations/")] = string(kv.Value)
 		case strings.HasPrefix(key, nodesPrefix):
 			s.nodes = append(s.nodes, string(kv.Value))
 		}

@@ -249,7 +249,7 @@ func (w *world) injectTabletFault(t *tablet, f Fault) {
 func (w *world) writeOnReplica(s *server, detach bool) {
 	v := w.etcd.snapshot()
 	if !s.usable() || s.source == nil || s.lastTerm() != v.shard.GetTerm() ||
-		v.claims[policy.ShardClaim(keyspaceName, shardName)] != "" {
+		v.reservations[policy.ShardReservation(keyspaceName, shardName)] != "" {
 		return
 	}
 	if detach {
@@ -331,7 +331,7 @@ func (w *world) requestPlannedReparent(Fault) {
 		w.recoveries++
 		rec, err := workflow.New(workflow.Plan{
 			ID: fmt.Sprintf("%s.asked-%d", keyspaceName, w.recoveries), Kind: string(analysis.PlannedReparent),
-			Spec: spec, Claims: w.claims(analysis.PlannedReparent, ""),
+			Spec: spec, Reservations: w.reservations(analysis.PlannedReparent, ""),
 			Operation: workflow.Operation{
 				Name: operation, Steps: steps, By: "operator", Deadline: n.wall().Add(workflowTimeout),
 			},

@@ -73,7 +73,7 @@ func (n *node) begin(p *engine.Proc, b *decision.StartRequest) {
 	rec, err := workflow.New(workflow.Plan{
 		ID:   fmt.Sprintf("%s.%s-%d", keyspaceName, strings.ReplaceAll(string(b.Action), "_", "-"), n.w.recoveries),
 		Kind: string(b.Action), Title: string(b.Code), Spec: packed,
-		Claims: n.w.claims(b.Action, b.Tablet), Operation: op,
+		Reservations: n.w.reservations(b.Action, b.Tablet), Operation: op,
 	}, n.wall())
 	if err != nil {
 		panic(err)
@@ -97,12 +97,12 @@ func (w *world) lockOf(rec *workflowv1.Workflow) string {
 	return lockKey
 }
 
-// claims returns the claims that limit a shard to one recovery at a time.
-func (w *world) claims(action analysis.Recovery, tablet string) []string {
+// reservations returns the reservations that limit a shard to one recovery at a time.
+func (w *world) reservations(action analysis.Recovery, tablet string) []string {
 	if w.bug(bugPerRecoveryLock) {
 		return nil
 	}
-	return policy.RecoveryClaims(action, keyspaceName, shardName, tablet)
+	return policy.RecoveryReservations(action, keyspaceName, shardName, tablet)
 }
 
 // run polls for open workflows that need a driver.

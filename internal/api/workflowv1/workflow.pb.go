@@ -298,9 +298,10 @@ type Workflow struct {
 	Facts map[string]*Value `protobuf:"bytes,8,rep,name=facts" json:"facts,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// history lists the finished operations, oldest first.
 	History []*Ended `protobuf:"bytes,9,rep,name=history" json:"history,omitempty"`
-	// claims lists the resources reserved exclusively for this workflow until it reaches a final
-	// state.
-	Claims []string `protobuf:"bytes,10,rep,name=claims" json:"claims,omitempty"`
+	// reservations are names that no other workflow can have until this one reaches a final state.
+	Reservations []string `protobuf:"bytes,10,rep,name=reservations" json:"reservations,omitempty"`
+	// claims say what the workflow does to which data. They only grow, and end with the workflow.
+	Claims []*Claim `protobuf:"bytes,22,rep,name=claims" json:"claims,omitempty"`
 	// owner is the control node that runs the workflow, or ran it last.
 	Owner     *Owner                 `protobuf:"bytes,11,opt,name=owner" json:"owner,omitempty"`
 	CreatedAt *timestamppb.Timestamp `protobuf:"bytes,12,opt,name=created_at,json=createdAt" json:"created_at,omitempty"`
@@ -424,7 +425,14 @@ func (x *Workflow) GetHistory() []*Ended {
 	return nil
 }
 
-func (x *Workflow) GetClaims() []string {
+func (x *Workflow) GetReservations() []string {
+	if x != nil {
+		return x.Reservations
+	}
+	return nil
+}
+
+func (x *Workflow) GetClaims() []*Claim {
 	if x != nil {
 		return x.Claims
 	}
@@ -515,6 +523,188 @@ func (x *Workflow) GetRequests() []*Request {
 	return nil
 }
 
+// Claim says what an operation does to which data. The matrix of package workflow/claim decides
+// which claims exclude each other.
+type Claim struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// mode is a claim.Mode.
+	Mode     *string `protobuf:"bytes,1,opt,name=mode" json:"mode,omitempty"`
+	Keyspace *string `protobuf:"bytes,2,opt,name=keyspace" json:"keyspace,omitempty"`
+	// shards is empty for all shards of the keyspace, including future ones.
+	Shards []string `protobuf:"bytes,3,rep,name=shards" json:"shards,omitempty"`
+	// database is empty for everything on the shards.
+	Database *string `protobuf:"bytes,4,opt,name=database" json:"database,omitempty"`
+	// tables is empty for the whole database.
+	Tables []string `protobuf:"bytes,5,rep,name=tables" json:"tables,omitempty"`
+	// released_in names the stages, and the operations, during which the claim is not held.
+	ReleasedIn []string `protobuf:"bytes,6,rep,name=released_in,json=releasedIn" json:"released_in,omitempty"`
+	// step, if set, is the only step during which the claim is held.
+	Step *string `protobuf:"bytes,7,opt,name=step" json:"step,omitempty"`
+	// urgent is true if the claim is held only during urgent steps.
+	Urgent        *bool `protobuf:"varint,8,opt,name=urgent" json:"urgent,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Claim) Reset() {
+	*x = Claim{}
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Claim) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Claim) ProtoMessage() {}
+
+func (x *Claim) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Claim.ProtoReflect.Descriptor instead.
+func (*Claim) Descriptor() ([]byte, []int) {
+	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Claim) GetMode() string {
+	if x != nil && x.Mode != nil {
+		return *x.Mode
+	}
+	return ""
+}
+
+func (x *Claim) GetKeyspace() string {
+	if x != nil && x.Keyspace != nil {
+		return *x.Keyspace
+	}
+	return ""
+}
+
+func (x *Claim) GetShards() []string {
+	if x != nil {
+		return x.Shards
+	}
+	return nil
+}
+
+func (x *Claim) GetDatabase() string {
+	if x != nil && x.Database != nil {
+		return *x.Database
+	}
+	return ""
+}
+
+func (x *Claim) GetTables() []string {
+	if x != nil {
+		return x.Tables
+	}
+	return nil
+}
+
+func (x *Claim) GetReleasedIn() []string {
+	if x != nil {
+		return x.ReleasedIn
+	}
+	return nil
+}
+
+func (x *Claim) GetStep() string {
+	if x != nil && x.Step != nil {
+		return *x.Step
+	}
+	return ""
+}
+
+func (x *Claim) GetUrgent() bool {
+	if x != nil && x.Urgent != nil {
+		return *x.Urgent
+	}
+	return false
+}
+
+// Holder has the claims that an operation holds now in one database, or on the shards of one
+// keyspace.
+type Holder struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// id is that of a workflow, or describes a command that has no workflow.
+	Id     *string  `protobuf:"bytes,1,opt,name=id" json:"id,omitempty"`
+	Claims []*Claim `protobuf:"bytes,2,rep,name=claims" json:"claims,omitempty"`
+	// stage is that of the workflow.
+	Stage *string `protobuf:"bytes,3,opt,name=stage" json:"stage,omitempty"`
+	// idle_since is absent while the workflow has an operation in progress.
+	IdleSince     *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=idle_since,json=idleSince" json:"idle_since,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Holder) Reset() {
+	*x = Holder{}
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Holder) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Holder) ProtoMessage() {}
+
+func (x *Holder) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Holder.ProtoReflect.Descriptor instead.
+func (*Holder) Descriptor() ([]byte, []int) {
+	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Holder) GetId() string {
+	if x != nil && x.Id != nil {
+		return *x.Id
+	}
+	return ""
+}
+
+func (x *Holder) GetClaims() []*Claim {
+	if x != nil {
+		return x.Claims
+	}
+	return nil
+}
+
+func (x *Holder) GetStage() string {
+	if x != nil && x.Stage != nil {
+		return *x.Stage
+	}
+	return ""
+}
+
+func (x *Holder) GetIdleSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.IdleSince
+	}
+	return nil
+}
+
 // Request identifies a call of the control API.
 type Request struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -527,7 +717,7 @@ type Request struct {
 
 func (x *Request) Reset() {
 	*x = Request{}
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[1]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -539,7 +729,7 @@ func (x *Request) String() string {
 func (*Request) ProtoMessage() {}
 
 func (x *Request) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[1]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -552,7 +742,7 @@ func (x *Request) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Request.ProtoReflect.Descriptor instead.
 func (*Request) Descriptor() ([]byte, []int) {
-	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{1}
+	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Request) GetId() string {
@@ -585,7 +775,7 @@ type Condition struct {
 
 func (x *Condition) Reset() {
 	*x = Condition{}
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[2]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -597,7 +787,7 @@ func (x *Condition) String() string {
 func (*Condition) ProtoMessage() {}
 
 func (x *Condition) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[2]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -610,7 +800,7 @@ func (x *Condition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Condition.ProtoReflect.Descriptor instead.
 func (*Condition) Descriptor() ([]byte, []int) {
-	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{2}
+	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Condition) GetState() string {
@@ -654,7 +844,7 @@ type Cancelling struct {
 
 func (x *Cancelling) Reset() {
 	*x = Cancelling{}
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[3]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -666,7 +856,7 @@ func (x *Cancelling) String() string {
 func (*Cancelling) ProtoMessage() {}
 
 func (x *Cancelling) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[3]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -679,7 +869,7 @@ func (x *Cancelling) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cancelling.ProtoReflect.Descriptor instead.
 func (*Cancelling) Descriptor() ([]byte, []int) {
-	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{3}
+	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Cancelling) GetBy() string {
@@ -738,7 +928,7 @@ type Operation struct {
 
 func (x *Operation) Reset() {
 	*x = Operation{}
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[4]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -750,7 +940,7 @@ func (x *Operation) String() string {
 func (*Operation) ProtoMessage() {}
 
 func (x *Operation) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[4]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -763,7 +953,7 @@ func (x *Operation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Operation.ProtoReflect.Descriptor instead.
 func (*Operation) Descriptor() ([]byte, []int) {
-	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{4}
+	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Operation) GetName() string {
@@ -924,7 +1114,7 @@ type Step struct {
 
 func (x *Step) Reset() {
 	*x = Step{}
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[5]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -936,7 +1126,7 @@ func (x *Step) String() string {
 func (*Step) ProtoMessage() {}
 
 func (x *Step) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[5]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -949,7 +1139,7 @@ func (x *Step) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Step.ProtoReflect.Descriptor instead.
 func (*Step) Descriptor() ([]byte, []int) {
-	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{5}
+	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Step) GetName() string {
@@ -1120,7 +1310,7 @@ type Part struct {
 
 func (x *Part) Reset() {
 	*x = Part{}
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[6]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1132,7 +1322,7 @@ func (x *Part) String() string {
 func (*Part) ProtoMessage() {}
 
 func (x *Part) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[6]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1145,7 +1335,7 @@ func (x *Part) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Part.ProtoReflect.Descriptor instead.
 func (*Part) Descriptor() ([]byte, []int) {
-	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{6}
+	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Part) GetTarget() string {
@@ -1193,7 +1383,7 @@ type Ended struct {
 
 func (x *Ended) Reset() {
 	*x = Ended{}
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[7]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1205,7 +1395,7 @@ func (x *Ended) String() string {
 func (*Ended) ProtoMessage() {}
 
 func (x *Ended) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[7]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1218,7 +1408,7 @@ func (x *Ended) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ended.ProtoReflect.Descriptor instead.
 func (*Ended) Descriptor() ([]byte, []int) {
-	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{7}
+	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Ended) GetName() string {
@@ -1286,7 +1476,7 @@ type Owner struct {
 
 func (x *Owner) Reset() {
 	*x = Owner{}
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[8]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1298,7 +1488,7 @@ func (x *Owner) String() string {
 func (*Owner) ProtoMessage() {}
 
 func (x *Owner) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[8]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1311,7 +1501,7 @@ func (x *Owner) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Owner.ProtoReflect.Descriptor instead.
 func (*Owner) Descriptor() ([]byte, []int) {
-	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{8}
+	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Owner) GetName() string {
@@ -1360,7 +1550,7 @@ type Value struct {
 
 func (x *Value) Reset() {
 	*x = Value{}
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[9]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1372,7 +1562,7 @@ func (x *Value) String() string {
 func (*Value) ProtoMessage() {}
 
 func (x *Value) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[9]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1385,7 +1575,7 @@ func (x *Value) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Value.ProtoReflect.Descriptor instead.
 func (*Value) Descriptor() ([]byte, []int) {
-	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{9}
+	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Value) GetKind() isValue_Kind {
@@ -1499,7 +1689,7 @@ type TextList struct {
 
 func (x *TextList) Reset() {
 	*x = TextList{}
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[10]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1511,7 +1701,7 @@ func (x *TextList) String() string {
 func (*TextList) ProtoMessage() {}
 
 func (x *TextList) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[10]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1524,7 +1714,7 @@ func (x *TextList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TextList.ProtoReflect.Descriptor instead.
 func (*TextList) Descriptor() ([]byte, []int) {
-	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{10}
+	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *TextList) GetValues() []string {
@@ -1554,7 +1744,7 @@ type Evidence struct {
 
 func (x *Evidence) Reset() {
 	*x = Evidence{}
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[11]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1566,7 +1756,7 @@ func (x *Evidence) String() string {
 func (*Evidence) ProtoMessage() {}
 
 func (x *Evidence) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[11]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1579,7 +1769,7 @@ func (x *Evidence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Evidence.ProtoReflect.Descriptor instead.
 func (*Evidence) Descriptor() ([]byte, []int) {
-	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{11}
+	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Evidence) GetProblem() string {
@@ -1638,7 +1828,7 @@ type Observation struct {
 
 func (x *Observation) Reset() {
 	*x = Observation{}
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[12]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1650,7 +1840,7 @@ func (x *Observation) String() string {
 func (*Observation) ProtoMessage() {}
 
 func (x *Observation) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[12]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1663,7 +1853,7 @@ func (x *Observation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Observation.ProtoReflect.Descriptor instead.
 func (*Observation) Descriptor() ([]byte, []int) {
-	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{12}
+	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Observation) GetFact() string {
@@ -1705,7 +1895,7 @@ type Alternative struct {
 
 func (x *Alternative) Reset() {
 	*x = Alternative{}
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[13]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1717,7 +1907,7 @@ func (x *Alternative) String() string {
 func (*Alternative) ProtoMessage() {}
 
 func (x *Alternative) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[13]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1730,7 +1920,7 @@ func (x *Alternative) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Alternative.ProtoReflect.Descriptor instead.
 func (*Alternative) Descriptor() ([]byte, []int) {
-	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{13}
+	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Alternative) GetWhat() string {
@@ -1751,7 +1941,7 @@ var File_pelorus_workflow_v1_workflow_proto protoreflect.FileDescriptor
 
 const file_pelorus_workflow_v1_workflow_proto_rawDesc = "" +
 	"\n" +
-	"\"pelorus/workflow/v1/workflow.proto\x12\x13pelorus.workflow.v1\x1a\x19google/protobuf/any.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1cpelorus/error/v1/error.proto\"\x98\b\n" +
+	"\"pelorus/workflow/v1/workflow.proto\x12\x13pelorus.workflow.v1\x1a\x19google/protobuf/any.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1cpelorus/error/v1/error.proto\"\xd8\b\n" +
 	"\bWorkflow\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x14\n" +
@@ -1761,9 +1951,10 @@ const file_pelorus_workflow_v1_workflow_proto_rawDesc = "" +
 	"\x05stage\x18\x06 \x01(\tR\x05stage\x12<\n" +
 	"\toperation\x18\a \x01(\v2\x1e.pelorus.workflow.v1.OperationR\toperation\x12>\n" +
 	"\x05facts\x18\b \x03(\v2(.pelorus.workflow.v1.Workflow.FactsEntryR\x05facts\x124\n" +
-	"\ahistory\x18\t \x03(\v2\x1a.pelorus.workflow.v1.EndedR\ahistory\x12\x16\n" +
-	"\x06claims\x18\n" +
-	" \x03(\tR\x06claims\x120\n" +
+	"\ahistory\x18\t \x03(\v2\x1a.pelorus.workflow.v1.EndedR\ahistory\x12\"\n" +
+	"\freservations\x18\n" +
+	" \x03(\tR\freservations\x122\n" +
+	"\x06claims\x18\x16 \x03(\v2\x1a.pelorus.workflow.v1.ClaimR\x06claims\x120\n" +
 	"\x05owner\x18\v \x01(\v2\x1a.pelorus.workflow.v1.OwnerR\x05owner\x129\n" +
 	"\n" +
 	"created_at\x18\f \x01(\v2\x1a.google.protobuf.TimestampR\tcreatedAt\x129\n" +
@@ -1785,7 +1976,23 @@ const file_pelorus_workflow_v1_workflow_proto_rawDesc = "" +
 	"\n" +
 	"FactsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x120\n" +
-	"\x05value\x18\x02 \x01(\v2\x1a.pelorus.workflow.v1.ValueR\x05value:\x028\x01\"1\n" +
+	"\x05value\x18\x02 \x01(\v2\x1a.pelorus.workflow.v1.ValueR\x05value:\x028\x01\"\xd0\x01\n" +
+	"\x05Claim\x12\x12\n" +
+	"\x04mode\x18\x01 \x01(\tR\x04mode\x12\x1a\n" +
+	"\bkeyspace\x18\x02 \x01(\tR\bkeyspace\x12\x16\n" +
+	"\x06shards\x18\x03 \x03(\tR\x06shards\x12\x1a\n" +
+	"\bdatabase\x18\x04 \x01(\tR\bdatabase\x12\x16\n" +
+	"\x06tables\x18\x05 \x03(\tR\x06tables\x12\x1f\n" +
+	"\vreleased_in\x18\x06 \x03(\tR\n" +
+	"releasedIn\x12\x12\n" +
+	"\x04step\x18\a \x01(\tR\x04step\x12\x16\n" +
+	"\x06urgent\x18\b \x01(\bR\x06urgent\"\x9d\x01\n" +
+	"\x06Holder\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x122\n" +
+	"\x06claims\x18\x02 \x03(\v2\x1a.pelorus.workflow.v1.ClaimR\x06claims\x12\x14\n" +
+	"\x05stage\x18\x03 \x01(\tR\x05stage\x129\n" +
+	"\n" +
+	"idle_since\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\tidleSince\"1\n" +
 	"\aRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\fR\x06digest\"g\n" +
@@ -1934,79 +2141,84 @@ func file_pelorus_workflow_v1_workflow_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_workflow_v1_workflow_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_pelorus_workflow_v1_workflow_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_pelorus_workflow_v1_workflow_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
 var file_pelorus_workflow_v1_workflow_proto_goTypes = []any{
 	(State)(0),                    // 0: pelorus.workflow.v1.State
 	(StepState)(0),                // 1: pelorus.workflow.v1.StepState
 	(ErrorClass)(0),               // 2: pelorus.workflow.v1.ErrorClass
 	(End)(0),                      // 3: pelorus.workflow.v1.End
 	(*Workflow)(nil),              // 4: pelorus.workflow.v1.Workflow
-	(*Request)(nil),               // 5: pelorus.workflow.v1.Request
-	(*Condition)(nil),             // 6: pelorus.workflow.v1.Condition
-	(*Cancelling)(nil),            // 7: pelorus.workflow.v1.Cancelling
-	(*Operation)(nil),             // 8: pelorus.workflow.v1.Operation
-	(*Step)(nil),                  // 9: pelorus.workflow.v1.Step
-	(*Part)(nil),                  // 10: pelorus.workflow.v1.Part
-	(*Ended)(nil),                 // 11: pelorus.workflow.v1.Ended
-	(*Owner)(nil),                 // 12: pelorus.workflow.v1.Owner
-	(*Value)(nil),                 // 13: pelorus.workflow.v1.Value
-	(*TextList)(nil),              // 14: pelorus.workflow.v1.TextList
-	(*Evidence)(nil),              // 15: pelorus.workflow.v1.Evidence
-	(*Observation)(nil),           // 16: pelorus.workflow.v1.Observation
-	(*Alternative)(nil),           // 17: pelorus.workflow.v1.Alternative
-	nil,                           // 18: pelorus.workflow.v1.Workflow.FactsEntry
-	(*anypb.Any)(nil),             // 19: google.protobuf.Any
-	(*timestamppb.Timestamp)(nil), // 20: google.protobuf.Timestamp
-	(*errorv1.Error)(nil),         // 21: pelorus.error.v1.Error
-	(*durationpb.Duration)(nil),   // 22: google.protobuf.Duration
+	(*Claim)(nil),                 // 5: pelorus.workflow.v1.Claim
+	(*Holder)(nil),                // 6: pelorus.workflow.v1.Holder
+	(*Request)(nil),               // 7: pelorus.workflow.v1.Request
+	(*Condition)(nil),             // 8: pelorus.workflow.v1.Condition
+	(*Cancelling)(nil),            // 9: pelorus.workflow.v1.Cancelling
+	(*Operation)(nil),             // 10: pelorus.workflow.v1.Operation
+	(*Step)(nil),                  // 11: pelorus.workflow.v1.Step
+	(*Part)(nil),                  // 12: pelorus.workflow.v1.Part
+	(*Ended)(nil),                 // 13: pelorus.workflow.v1.Ended
+	(*Owner)(nil),                 // 14: pelorus.workflow.v1.Owner
+	(*Value)(nil),                 // 15: pelorus.workflow.v1.Value
+	(*TextList)(nil),              // 16: pelorus.workflow.v1.TextList
+	(*Evidence)(nil),              // 17: pelorus.workflow.v1.Evidence
+	(*Observation)(nil),           // 18: pelorus.workflow.v1.Observation
+	(*Alternative)(nil),           // 19: pelorus.workflow.v1.Alternative
+	nil,                           // 20: pelorus.workflow.v1.Workflow.FactsEntry
+	(*anypb.Any)(nil),             // 21: google.protobuf.Any
+	(*timestamppb.Timestamp)(nil), // 22: google.protobuf.Timestamp
+	(*errorv1.Error)(nil),         // 23: pelorus.error.v1.Error
+	(*durationpb.Duration)(nil),   // 24: google.protobuf.Duration
 }
 var file_pelorus_workflow_v1_workflow_proto_depIdxs = []int32{
-	19, // 0: pelorus.workflow.v1.Workflow.spec:type_name -> google.protobuf.Any
+	21, // 0: pelorus.workflow.v1.Workflow.spec:type_name -> google.protobuf.Any
 	0,  // 1: pelorus.workflow.v1.Workflow.state:type_name -> pelorus.workflow.v1.State
-	8,  // 2: pelorus.workflow.v1.Workflow.operation:type_name -> pelorus.workflow.v1.Operation
-	18, // 3: pelorus.workflow.v1.Workflow.facts:type_name -> pelorus.workflow.v1.Workflow.FactsEntry
-	11, // 4: pelorus.workflow.v1.Workflow.history:type_name -> pelorus.workflow.v1.Ended
-	12, // 5: pelorus.workflow.v1.Workflow.owner:type_name -> pelorus.workflow.v1.Owner
-	20, // 6: pelorus.workflow.v1.Workflow.created_at:type_name -> google.protobuf.Timestamp
-	20, // 7: pelorus.workflow.v1.Workflow.updated_at:type_name -> google.protobuf.Timestamp
-	15, // 8: pelorus.workflow.v1.Workflow.evidence:type_name -> pelorus.workflow.v1.Evidence
-	7,  // 9: pelorus.workflow.v1.Workflow.cancelling:type_name -> pelorus.workflow.v1.Cancelling
-	6,  // 10: pelorus.workflow.v1.Workflow.condition:type_name -> pelorus.workflow.v1.Condition
-	5,  // 11: pelorus.workflow.v1.Workflow.requests:type_name -> pelorus.workflow.v1.Request
-	20, // 12: pelorus.workflow.v1.Cancelling.at:type_name -> google.protobuf.Timestamp
-	19, // 13: pelorus.workflow.v1.Cancelling.args:type_name -> google.protobuf.Any
-	19, // 14: pelorus.workflow.v1.Operation.args:type_name -> google.protobuf.Any
-	21, // 15: pelorus.workflow.v1.Operation.error_detail:type_name -> pelorus.error.v1.Error
-	2,  // 16: pelorus.workflow.v1.Operation.error_class:type_name -> pelorus.workflow.v1.ErrorClass
-	9,  // 17: pelorus.workflow.v1.Operation.steps:type_name -> pelorus.workflow.v1.Step
-	20, // 18: pelorus.workflow.v1.Operation.began_at:type_name -> google.protobuf.Timestamp
-	20, // 19: pelorus.workflow.v1.Operation.ended_at:type_name -> google.protobuf.Timestamp
-	20, // 20: pelorus.workflow.v1.Operation.give_up_at:type_name -> google.protobuf.Timestamp
-	1,  // 21: pelorus.workflow.v1.Step.state:type_name -> pelorus.workflow.v1.StepState
-	20, // 22: pelorus.workflow.v1.Step.began_at:type_name -> google.protobuf.Timestamp
-	22, // 23: pelorus.workflow.v1.Step.took:type_name -> google.protobuf.Duration
-	21, // 24: pelorus.workflow.v1.Step.error_detail:type_name -> pelorus.error.v1.Error
-	2,  // 25: pelorus.workflow.v1.Step.error_class:type_name -> pelorus.workflow.v1.ErrorClass
-	20, // 26: pelorus.workflow.v1.Step.retry_at:type_name -> google.protobuf.Timestamp
-	10, // 27: pelorus.workflow.v1.Step.parts:type_name -> pelorus.workflow.v1.Part
-	20, // 28: pelorus.workflow.v1.Step.failed_at:type_name -> google.protobuf.Timestamp
-	22, // 29: pelorus.workflow.v1.Part.took:type_name -> google.protobuf.Duration
-	3,  // 30: pelorus.workflow.v1.Ended.end:type_name -> pelorus.workflow.v1.End
-	21, // 31: pelorus.workflow.v1.Ended.error_detail:type_name -> pelorus.error.v1.Error
-	20, // 32: pelorus.workflow.v1.Ended.began_at:type_name -> google.protobuf.Timestamp
-	20, // 33: pelorus.workflow.v1.Ended.ended_at:type_name -> google.protobuf.Timestamp
-	20, // 34: pelorus.workflow.v1.Owner.since:type_name -> google.protobuf.Timestamp
-	14, // 35: pelorus.workflow.v1.Value.texts:type_name -> pelorus.workflow.v1.TextList
-	20, // 36: pelorus.workflow.v1.Value.time:type_name -> google.protobuf.Timestamp
-	16, // 37: pelorus.workflow.v1.Evidence.observations:type_name -> pelorus.workflow.v1.Observation
-	17, // 38: pelorus.workflow.v1.Evidence.alternatives:type_name -> pelorus.workflow.v1.Alternative
-	20, // 39: pelorus.workflow.v1.Observation.at:type_name -> google.protobuf.Timestamp
-	13, // 40: pelorus.workflow.v1.Workflow.FactsEntry.value:type_name -> pelorus.workflow.v1.Value
-	41, // [41:41] is the sub-list for method output_type
-	41, // [41:41] is the sub-list for method input_type
-	41, // [41:41] is the sub-list for extension type_name
-	41, // [41:41] is the sub-list for extension extendee
-	0,  // [0:41] is the sub-list for field type_name
+	10, // 2: pelorus.workflow.v1.Workflow.operation:type_name -> pelorus.workflow.v1.Operation
+	20, // 3: pelorus.workflow.v1.Workflow.facts:type_name -> pelorus.workflow.v1.Workflow.FactsEntry
+	13, // 4: pelorus.workflow.v1.Workflow.history:type_name -> pelorus.workflow.v1.Ended
+	5,  // 5: pelorus.workflow.v1.Workflow.claims:type_name -> pelorus.workflow.v1.Claim
+	14, // 6: pelorus.workflow.v1.Workflow.owner:type_name -> pelorus.workflow.v1.Owner
+	22, // 7: pelorus.workflow.v1.Workflow.created_at:type_name -> google.protobuf.Timestamp
+	22, // 8: pelorus.workflow.v1.Workflow.updated_at:type_name -> google.protobuf.Timestamp
+	17, // 9: pelorus.workflow.v1.Workflow.evidence:type_name -> pelorus.workflow.v1.Evidence
+	9,  // 10: pelorus.workflow.v1.Workflow.cancelling:type_name -> pelorus.workflow.v1.Cancelling
+	8,  // 11: pelorus.workflow.v1.Workflow.condition:type_name -> pelorus.workflow.v1.Condition
+	7,  // 12: pelorus.workflow.v1.Workflow.requests:type_name -> pelorus.workflow.v1.Request
+	5,  // 13: pelorus.workflow.v1.Holder.claims:type_name -> pelorus.workflow.v1.Claim
+	22, // 14: pelorus.workflow.v1.Holder.idle_since:type_name -> google.protobuf.Timestamp
+	22, // 15: pelorus.workflow.v1.Cancelling.at:type_name -> google.protobuf.Timestamp
+	21, // 16: pelorus.workflow.v1.Cancelling.args:type_name -> google.protobuf.Any
+	21, // 17: pelorus.workflow.v1.Operation.args:type_name -> google.protobuf.Any
+	23, // 18: pelorus.workflow.v1.Operation.error_detail:type_name -> pelorus.error.v1.Error
+	2,  // 19: pelorus.workflow.v1.Operation.error_class:type_name -> pelorus.workflow.v1.ErrorClass
+	11, // 20: pelorus.workflow.v1.Operation.steps:type_name -> pelorus.workflow.v1.Step
+	22, // 21: pelorus.workflow.v1.Operation.began_at:type_name -> google.protobuf.Timestamp
+	22, // 22: pelorus.workflow.v1.Operation.ended_at:type_name -> google.protobuf.Timestamp
+	22, // 23: pelorus.workflow.v1.Operation.give_up_at:type_name -> google.protobuf.Timestamp
+	1,  // 24: pelorus.workflow.v1.Step.state:type_name -> pelorus.workflow.v1.StepState
+	22, // 25: pelorus.workflow.v1.Step.began_at:type_name -> google.protobuf.Timestamp
+	24, // 26: pelorus.workflow.v1.Step.took:type_name -> google.protobuf.Duration
+	23, // 27: pelorus.workflow.v1.Step.error_detail:type_name -> pelorus.error.v1.Error
+	2,  // 28: pelorus.workflow.v1.Step.error_class:type_name -> pelorus.workflow.v1.ErrorClass
+	22, // 29: pelorus.workflow.v1.Step.retry_at:type_name -> google.protobuf.Timestamp
+	12, // 30: pelorus.workflow.v1.Step.parts:type_name -> pelorus.workflow.v1.Part
+	22, // 31: pelorus.workflow.v1.Step.failed_at:type_name -> google.protobuf.Timestamp
+	24, // 32: pelorus.workflow.v1.Part.took:type_name -> google.protobuf.Duration
+	3,  // 33: pelorus.workflow.v1.Ended.end:type_name -> pelorus.workflow.v1.End
+	23, // 34: pelorus.workflow.v1.Ended.error_detail:type_name -> pelorus.error.v1.Error
+	22, // 35: pelorus.workflow.v1.Ended.began_at:type_name -> google.protobuf.Timestamp
+	22, // 36: pelorus.workflow.v1.Ended.ended_at:type_name -> google.protobuf.Timestamp
+	22, // 37: pelorus.workflow.v1.Owner.since:type_name -> google.protobuf.Timestamp
+	16, // 38: pelorus.workflow.v1.Value.texts:type_name -> pelorus.workflow.v1.TextList
+	22, // 39: pelorus.workflow.v1.Value.time:type_name -> google.protobuf.Timestamp
+	18, // 40: pelorus.workflow.v1.Evidence.observations:type_name -> pelorus.workflow.v1.Observation
+	19, // 41: pelorus.workflow.v1.Evidence.alternatives:type_name -> pelorus.workflow.v1.Alternative
+	22, // 42: pelorus.workflow.v1.Observation.at:type_name -> google.protobuf.Timestamp
+	15, // 43: pelorus.workflow.v1.Workflow.FactsEntry.value:type_name -> pelorus.workflow.v1.Value
+	44, // [44:44] is the sub-list for method output_type
+	44, // [44:44] is the sub-list for method input_type
+	44, // [44:44] is the sub-list for extension type_name
+	44, // [44:44] is the sub-list for extension extendee
+	0,  // [0:44] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_workflow_v1_workflow_proto_init() }
@@ -2014,7 +2226,7 @@ func file_pelorus_workflow_v1_workflow_proto_init() {
 	if File_pelorus_workflow_v1_workflow_proto != nil {
 		return
 	}
-	file_pelorus_workflow_v1_workflow_proto_msgTypes[9].OneofWrappers = []any{
+	file_pelorus_workflow_v1_workflow_proto_msgTypes[11].OneofWrappers = []any{
 		(*Value_Text)(nil),
 		(*Value_Number)(nil),
 		(*Value_Flag)(nil),
@@ -2028,7 +2240,7 @@ func file_pelorus_workflow_v1_workflow_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_workflow_v1_workflow_proto_rawDesc), len(file_pelorus_workflow_v1_workflow_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   15,
+			NumMessages:   17,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -209,8 +209,8 @@ func (o *orchestrator) shouldTakeOver(w *workflowv1.Workflow, idle time.Duration
 		return false
 	}
 	ownershipKey := w.GetId()
-	for _, claim := range w.GetClaims() {
-		if shard, ok := policy.ParseShardClaim(claim); ok {
+	for _, reservation := range w.GetReservations() {
+		if shard, ok := policy.ParseShardReservation(reservation); ok {
 			ownershipKey = shard
 		}
 	}

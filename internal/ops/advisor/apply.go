@@ -49,8 +49,8 @@ type Applier struct {
 func NewRequest(keyspace string, m *controlv1.ApplySuggestionRequest, now time.Time) run.Request {
 	return run.Request{
 		ID: run.NewID(keyspace, "suggestion", now), Kind: Kind, Spec: m, By: m.GetBy(),
-		Title:  "run " + prose.Count(len(m.GetStatements()), "suggested statement") + " in " + m.GetDatabase(),
-		Claims: []string{"placement of " + m.GetDatabase()},
+		Title:        "run " + prose.Count(len(m.GetStatements()), "suggested statement") + " in " + m.GetDatabase(),
+		Reservations: []string{"placement of " + m.GetDatabase()},
 	}
 }
 

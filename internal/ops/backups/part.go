@@ -177,9 +177,10 @@ func (m *Manager) restorePart(
 	}
 	request := run.Request{
 		ID: run.NewID(r.keyspace, "restore-table", time.Now()), Kind: KindRestoreTable, Spec: r.spec, By: req.GetBy(),
-		Title:  fmt.Sprintf("restore %s as %s to %s", r.original(), cmp.Or(r.intoTable, r.into), r.point()),
-		Claims: []string{prose.ClipMiddle("restore into "+r.copy(), 200)},
-		Facts:  workflow.Facts{factPlan: workflow.Data(plan), FactPoint: workflow.Time(r.plan.GetPoint().AsTime())},
+		Title:        fmt.Sprintf("restore %s as %s to %s", r.original(), cmp.Or(r.intoTable, r.into), r.point()),
+		Reservations: []string{prose.ClipMiddle("restore into "+r.copy(), 200)},
+		Facts: workflow.Facts{factPlan: workflow.Data(plan),
+			FactPoint: workflow.Time(r.plan.GetPoint().AsTime())},
 	}
 	if r.table == "" {
 		request.ID = run.NewID(r.keyspace, "restore-database", time.Now())

@@ -81,7 +81,7 @@ func (r *partRestore) isRenamed(ctx context.Context) (bool, error) {
 	if err := retry.Poll(ctx, pollInterval, func() (bool, error) {
 		open, err := r.Topo.OpenDDL(ctx, r.keyspace, "")
 		return !slices.ContainsFunc(open, func(e topo.WorkflowEntry) bool {
-			return slices.Contains(e.Record.GetClaims(), claim)
+			return slices.Contains(e.Record.GetReservations(), claim)
 		}), err
 	}); err != nil {
 		return false, err

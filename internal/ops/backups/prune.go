@@ -33,8 +33,8 @@ func pruneRequest(spec *backupv1.PruneSpec, by string) run.Request {
 	}
 	return run.Request{
 		ID: run.NewID(spec.GetKeyspace(), "backup-prune", time.Now()), Kind: KindPrune, Title: title, Spec: spec,
-		By:     by,
-		Claims: []string{"retention of " + spec.GetKeyspace()},
+		By:           by,
+		Reservations: []string{"retention of " + spec.GetKeyspace()},
 	}
 }
 

@@ -225,7 +225,7 @@ func dueWork(rec *topov1.Keyspace, s *keyspaceState, pruned string, now time.Tim
 	default:
 		return req, ""
 	}
-	req.Claims = append(req.Claims, "automatic backups of "+keyspace)
+	req.Reservations = append(req.Reservations, "automatic backups of "+keyspace)
 	return req, req.Kind + " " + newest.GetId()
 }
 

@@ -428,9 +428,9 @@ func (m *Manager) RestoreBackup(
 	first, _, _ := strings.Cut(slices.Min(slices.Collect(maps.Keys(RestoredShards(spec, plan)))), "/")
 	r := run.Request{
 		ID: run.NewID(first, "restore", time.Now()), Kind: KindRestore, Spec: spec, By: req.Msg.GetBy(),
-		Title:  "restore the cluster to " + backup.FormatTime(plan.GetPoint().AsTime()),
-		Claims: []string{"restore into " + cmp.Or(spec.GetInto(), "the cluster")},
-		Facts:  workflow.Facts{factPlan: workflow.Data(data), FactPoint: workflow.Time(plan.GetPoint().AsTime())},
+		Title:        "restore the cluster to " + backup.FormatTime(plan.GetPoint().AsTime()),
+		Reservations: []string{"restore into " + cmp.Or(spec.GetInto(), "the cluster")},
+		Facts:        workflow.Facts{factPlan: workflow.Data(data), FactPoint: workflow.Time(plan.GetPoint().AsTime())},
 	}
 	if spec.Into != nil {
 		r.Title = strings.Replace(r.Title, "the cluster", spec.GetKeyspaces()[0]+" as "+spec.GetInto(), 1)

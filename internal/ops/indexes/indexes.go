@@ -64,11 +64,11 @@ func Request(keyspace string, spec *reshardv1.IndexSpec, by string) run.Request 
 		r.Title += " in " + spec.GetKeyspace()
 	}
 	for _, table := range spec.GetTables() {
-		r.Claims = append(r.Claims, claim(spec.GetKeyspace(), table))
+		r.Reservations = append(r.Reservations, claim(spec.GetKeyspace(), table))
 	}
 	// After an upgrade or a restore every table needs a build, and they must not all scan at once.
 	if spec.GetAutomatic() {
-		r.Claims = append(r.Claims, automaticClaim(keyspace))
+		r.Reservations = append(r.Reservations, automaticClaim(keyspace))
 	}
 	return r
 }
@@ -97,8 +97,8 @@ func (s Starter) Start(ctx context.Context, r *busv1.BuildIndexes) (*busv1.Index
 			return &busv1.IndexBuild{Workflow: new(w.GetId()), Tables: tables}, err
 		}
 		// If no claim is held any more, the other build has just ended.
-		for _, c := range request.Claims {
-			if holder, err := s.Topo.ClaimHolder(ctx, c); holder != "" || err != nil {
+		for _, c := range request.Reservations {
+			if holder, err := s.Topo.ReservedBy(ctx, c); holder != "" || err != nil {
 				return &busv1.IndexBuild{Workflow: &holder}, err
 			}
 		}
@@ -149,5 +149,5 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (run.
 
 // Builds reports whether an open workflow builds the global indexes of a table.
 func Builds(w *workflowv1.Workflow, database, table string) bool {
-	return slices.Contains(w.GetClaims(), claim(database, table))
+	return slices.Contains(w.GetReservations(), claim(database, table))
 }

@@ -67,7 +67,7 @@ func TestPlanBuilds(t *testing.T) {
 	expect("between the operations of a reshard")
 	o.movements[0].State = reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING.Enum()
 	expect("when a reshard has no streams left", "t")
-	o.open = []*workflowv1.Workflow{{Id: new("shop.index"), Claims: []string{claim("shop", "t")}}}
+	o.open = []*workflowv1.Workflow{{Id: new("shop.index"), Reservations: []string{claim("shop", "t")}}}
 	expect("during another build")
 	o.open = nil
 	s = testSurvey(t, catalog.Readable)

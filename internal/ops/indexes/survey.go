@@ -199,7 +199,7 @@ func (o *others) tableObstacle(table string) string {
 		}
 		// Each of the following drops the table's indexes once, and must not find new ones
 		// afterwards.
-		if !isIdle(w) && slices.Contains(w.GetClaims(), topo.SchemaClaim(o.database, table)) {
+		if !isIdle(w) && slices.Contains(w.GetReservations(), topo.SchemaClaim(o.database, table)) {
 			return fmt.Sprintf("migration %s is altering %s", w.GetId(), table)
 		}
 		if !isReshard && o.isActive(w) && o.streamsWrite(w, table) {
@@ -219,7 +219,7 @@ func (o *others) streamsWrite(w *workflowv1.Workflow, table string) bool {
 // holder returns the workflow that holds a claim, or nil.
 func (o *others) holder(claim string) *workflowv1.Workflow {
 	for _, w := range o.open {
-		if slices.Contains(w.GetClaims(), claim) {
+		if slices.Contains(w.GetReservations(), claim) {
 			return w
 		}
 	}

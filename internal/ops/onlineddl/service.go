@@ -186,15 +186,15 @@ func (s *Service) create(
 	request := run.Request{
 		ID:   newID(d.Keyspace, statement.Table),
 		Kind: Kind, Spec: spec, By: req.GetBy(), Title: "alter table " + database + "." + statement.Table + " online",
-		Claims: []string{topo.SchemaClaim(database, statement.Table)},
+		Reservations: []string{topo.SchemaClaim(database, statement.Table)},
 	}
-	previous, err := s.previous(ctx, request.Claims[0])
+	previous, err := s.previous(ctx, request.Reservations[0])
 	if err != nil {
 		return nil, nil, err
 	}
 	check := request
 	if previous != "" {
-		check.Claims = nil
+		check.Reservations = nil
 	}
 	switch {
 	case statement.Moves && !req.GetDryRun():
@@ -306,7 +306,7 @@ func (s *Service) complete(ctx context.Context, id, by string) {
 
 // previous returns the migration that holds a claim, if it has been cut over.
 func (s *Service) previous(ctx context.Context, claim string) (string, error) {
-	id, err := s.Topo.ClaimHolder(ctx, claim)
+	id, err := s.Topo.ReservedBy(ctx, claim)
 	if id == "" || err != nil {
 		return "", err
 	}

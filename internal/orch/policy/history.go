@@ -16,28 +16,30 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
-// ShardClaim returns the journal claim that each recovery of a shard takes, so that only one runs
-// at a time.
-func ShardClaim(keyspace, shard string) string { return topo.RecoveryClaim(keyspace, shard) }
-
-// ParseShardClaim returns the KEYSPACE/SHARD of a claim created by ShardClaim, or false for any
-// other claim.
-func ParseShardClaim(claim string) (string, bool) {
-	return strings.CutPrefix(claim, topo.RecoveryClaimPrefix)
+// ShardReservation returns the journal reservation that each recovery of a shard takes, so that
+// only one runs at a time.
+func ShardReservation(keyspace, shard string) string {
+	return topo.RecoveryReservation(keyspace, shard)
 }
 
-// RecoveryClaims returns the claims for a recovery. Most recoveries claim the shard. One that
-// clones data may take hours, so it claims only its tablet's data and does not block other
-// recoveries.
-func RecoveryClaims(action analysis.Recovery, keyspace, shard, tablet string) []string {
+// ParseShardReservation returns the KEYSPACE/SHARD of a reservation created by ShardReservation, or
+// false for any other reservation.
+func ParseShardReservation(reservation string) (string, bool) {
+	return strings.CutPrefix(reservation, topo.RecoveryReservationPrefix)
+}
+
+// RecoveryReservations returns the reservations for a recovery. Most recoveries reserve the shard.
+// One that clones data may take hours, so it reserves only its tablet's data and does not block
+// other recoveries.
+func RecoveryReservations(action analysis.Recovery, keyspace, shard, tablet string) []string {
 	if action.MayClone() {
-		return []string{dataClaimPrefix + tablet}
+		return []string{dataReservationPrefix + tablet}
 	}
-	return []string{ShardClaim(keyspace, shard)}
+	return []string{ShardReservation(keyspace, shard)}
 }
 
-// dataClaimPrefix starts the claim on a tablet's data.
-const dataClaimPrefix = "data of "
+// dataReservationPrefix starts the reservation on a tablet's data.
+const dataReservationPrefix = "data of "
 
 func shardPath(keyspace, shard string) string { return keyspace + "/" + shard }
 
@@ -110,11 +112,11 @@ func ReadHistory(v *topo.WorkflowsView, before *History, now time.Time) *History
 		shards: map[string]*shardHistory{}, copying: map[string]string{},
 		decoded: make(map[recordVersion]historyEntry, len(v.Finished)),
 	}
-	for claim, id := range v.Claims {
-		if name, ok := ParseShardClaim(claim); ok {
+	for reservation, id := range v.Reservations {
+		if name, ok := ParseShardReservation(reservation); ok {
 			b.shard(name).running = id
 		}
-		if alias, ok := strings.CutPrefix(claim, dataClaimPrefix); ok {
+		if alias, ok := strings.CutPrefix(reservation, dataReservationPrefix); ok {
 			b.copying[alias] = id
 		}
 	}

@@ -60,9 +60,9 @@ func TestHistory(t *testing.T) {
 	unreadable := ended(t, "rejoin", failed, 9, spec("0", "x"))
 	unreadable.Spec.Value = []byte{0xff}
 	v := &topo.WorkflowsView{
-		Claims: map[string]string{
-			policy.ShardClaim("shop", "0"): "shop.now", "tables of shop": "shop.other",
-			policy.RecoveryClaims(analysis.Clone, "shop", "-80", "a-2")[0]: "shop.copy",
+		Reservations: map[string]string{
+			policy.ShardReservation("shop", "0"): "shop.now", "tables of shop": "shop.other",
+			policy.RecoveryReservations(analysis.Clone, "shop", "-80", "a-2")[0]: "shop.copy",
 		},
 		Finished: inOrder(
 			ended(t, "emergency_reparent", failed, 10, spec("0", "primary_server_dead")),
@@ -84,9 +84,9 @@ func TestHistory(t *testing.T) {
 	if got := b.Copying(); len(got) != 1 || got["a-2"] != "shop.copy" {
 		t.Errorf("Copying() = %v", got)
 	}
-	if got := policy.RecoveryClaims(analysis.SetType, "shop", "0", "a-2"); len(got) != 1 ||
-		got[0] != policy.ShardClaim("shop", "0") {
-		t.Errorf("a repair claims %v", got)
+	if got := policy.RecoveryReservations(analysis.SetType, "shop", "0", "a-2"); len(got) != 1 ||
+		got[0] != policy.ShardReservation("shop", "0") {
+		t.Errorf("a repair reservations %v", got)
 	}
 	rec := &orchv1.Policy{Acknowledgements: []*orchv1.Acknowledgement{
 		{Keyspace: proto.String("shop"), Shard: proto.String("0"), Revision: proto.Int64(1)},
@@ -175,8 +175,8 @@ func TestVetoed(t *testing.T) {
 // once.
 func TestHistoryChanges(t *testing.T) {
 	first := &topo.WorkflowsView{
-		Claims:   map[string]string{policy.ShardClaim("shop", "0"): "shop.now"},
-		Finished: inOrder(ended(t, "set_type", workflowv1.State_STATE_DONE, 10, spec("-80", "type_mismatch"))),
+		Reservations: map[string]string{policy.ShardReservation("shop", "0"): "shop.now"},
+		Finished:     inOrder(ended(t, "set_type", workflowv1.State_STATE_DONE, 10, spec("-80", "type_mismatch"))),
 	}
 	a := policy.ReadHistory(first, nil, start)
 	if got := policy.ReadHistory(first, a, start).Changed(a); len(got) != 0 {
@@ -223,12 +223,12 @@ func TestEndTimeWithClockSkew(t *testing.T) {
 	}
 }
 
-func TestShardClaim(t *testing.T) {
-	if shard, ok := policy.ParseShardClaim(policy.ShardClaim("shop", "-80")); !ok || shard != "shop/-80" {
+func TestShardReservation(t *testing.T) {
+	if shard, ok := policy.ParseShardReservation(policy.ShardReservation("shop", "-80")); !ok || shard != "shop/-80" {
 		t.Errorf("%q, %v", shard, ok)
 	}
-	if _, ok := policy.ParseShardClaim("tables of shop"); ok {
-		t.Error("an unrelated claim was parsed as a recovery claim")
+	if _, ok := policy.ParseShardReservation("tables of shop"); ok {
+		t.Error("an unrelated reservation was parsed as a recovery reservation")
 	}
 }
 

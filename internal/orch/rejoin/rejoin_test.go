@@ -93,7 +93,8 @@ func request(kind analysis.Recovery, cause analysis.Code, edit func(*orchv1.Reco
 		edit(spec)
 	}
 	return run.Request{
-		ID: "shop.x", Kind: string(kind), Spec: spec, Claims: policy.RecoveryClaims(kind, "shop", "0", c), By: "test",
+		ID: "shop.x", Kind: string(kind), Spec: spec, Reservations: policy.RecoveryReservations(kind, "shop", "0", c),
+		By: "test",
 	}
 }
 

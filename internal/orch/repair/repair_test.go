@@ -100,7 +100,7 @@ func request(action analysis.Recovery, cause analysis.Code, tablet string) run.R
 	}
 	return run.Request{
 		ID: "shop.repair", Kind: string(action), Title: "a test", Spec: spec,
-		Claims: []string{"recovery shop/0"}, By: "test",
+		Reservations: []string{"recovery shop/0"}, By: "test",
 	}
 }
 

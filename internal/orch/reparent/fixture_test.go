@@ -136,7 +136,7 @@ func (f *fixture) request(kind string, change func(*orchv1.RecoverySpec)) run.Re
 	<-time.After(time.Millisecond) // IDs derive from the time, so the virtual clock must advance
 	return run.Request{
 		ID: run.NewID("shop", "test", time.Now()), Kind: kind, Title: "a test", Spec: spec,
-		Claims: []string{"recovery shop/0"}, By: "test",
+		Reservations: []string{"recovery shop/0"}, By: "test",
 	}
 }
 

@@ -21,7 +21,7 @@ func IsMoving(ctx context.Context, t *topo.Topo, rec *topov1.Database) bool {
 	}
 	var holder string
 	err := step(ctx, t, func(ctx context.Context) (err error) {
-		holder, err = t.ClaimHolder(ctx, topo.HomeClaim(rec.GetName()))
+		holder, err = t.ReservedBy(ctx, topo.HomeReservation(rec.GetName()))
 		return err
 	})
 	return err != nil || holder != ""

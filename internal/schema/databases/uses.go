@@ -109,7 +109,7 @@ func findUser(ctx context.Context, t *topo.Topo, database string) (user string, 
 
 func altersTableOf(w *workflowv1.Workflow, database string) bool {
 	isInside := func(claim string) bool { return strings.HasPrefix(claim, topo.SchemaClaim(database, "")) }
-	return slices.ContainsFunc(w.GetClaims(), isInside)
+	return slices.ContainsFunc(w.GetReservations(), isInside)
 }
 
 // usesDatabase reports whether an open workflow depends on a database.

@@ -205,7 +205,8 @@ func HasSucceeded(w *workflowv1.Workflow) bool {
 func (x *execution) create(ctx context.Context, runner *run.Runner, d *decision) (*workflowv1.Workflow, error) {
 	name := cmp.Or(x.Name, time.Now().UTC().Format("20060102T150405")) + "-" + strings.ToLower(rand.Text()[:10])
 	request := run.Request{
-		ID: topo.DDLWorkflowID(d.keyspace, name), Kind: topo.DDLKind, Title: x.title(), By: x.By, Claims: d.claims(),
+		ID: topo.DDLWorkflowID(d.keyspace, name), Kind: topo.DDLKind, Title: x.title(), By: x.By,
+		Reservations: d.claims(),
 		Spec: &ddlv1.Spec{
 			Database: &x.database, Vschemas: d.vschemas(), User: x.Session.User, RequestDigest: x.RequestDigest,
 		},
@@ -226,7 +227,7 @@ func (x *execution) create(ctx context.Context, runner *run.Runner, d *decision)
 		case attempt > maxRestarts:
 			return nil, ErrRestart
 		}
-		if request.Claims, err = x.awaitClaims(ctx, request.Claims); err != nil {
+		if request.Reservations, err = x.awaitClaims(ctx, request.Reservations); err != nil {
 			return nil, err
 		}
 	}

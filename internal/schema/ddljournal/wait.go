@@ -102,7 +102,7 @@ func (x *execution) awaitClaims(ctx context.Context, claims []string) ([]string,
 func (x *execution) holderOf(ctx context.Context, claim string) (*workflowv1.Workflow, error) {
 	ctx, cancel := x.runner.Topo.WithTimeout(ctx, topoTimeout, 2)
 	defer cancel()
-	id, err := x.runner.Topo.ClaimHolder(ctx, claim)
+	id, err := x.runner.Topo.ReservedBy(ctx, claim)
 	if err != nil || id == "" {
 		return nil, err
 	}

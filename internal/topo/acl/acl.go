@@ -92,7 +92,7 @@ func (w Writer) mayWriteJournal(op topo.Op, txn []topo.Op) bool {
 		} else if len(w.Get(op.Key)) > 0 {
 			return false
 		}
-		// Claims come and go with their record. Any other kind could block a recovery.
+		// Reservations come and go with their record. Any other kind could block a recovery.
 		changesRecord := slices.ContainsFunc(txn, func(o topo.Op) bool {
 			return o.Key == topo.OpenWorkflowKey(string(holder)) && o.Delete == op.Delete
 		})
@@ -112,7 +112,7 @@ func (w Writer) mayWriteJournal(op topo.Op, txn []topo.Op) bool {
 		return false
 	}
 	// Finishing a workflow deletes the claims that its record lists.
-	if slices.ContainsFunc(next.GetClaims(), func(claim string) bool { return !topo.IsSchemaClaim(claim) }) {
+	if slices.ContainsFunc(next.GetReservations(), func(claim string) bool { return !topo.IsSchemaClaim(claim) }) {
 		return false
 	}
 	// A control node would write the vschemas on the gateway's behalf.

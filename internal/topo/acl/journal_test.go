@@ -58,13 +58,13 @@ func testJournal(t *testing.T) {
 	gateway := runner(certs.Gateway)
 	allowed := run.Request{
 		ID: topo.DDLWorkflowID("k", "a"), Kind: topo.DDLKind, Title: "drop table k.t", Spec: &ddlv1.Spec{},
-		Claims: []string{topo.SchemaClaim("k", "t")},
+		Reservations: []string{topo.SchemaClaim("k", "t")},
 	}
 
 	for what, change := range map[string]func(*run.Request){
 		"another kind":  func(r *run.Request) { r.Kind = "reshard" },
 		"another ID":    func(r *run.Request) { r.ID = "k.split" },
-		"another claim": func(r *run.Request) { r.Claims = []string{"primary of k/-"} },
+		"another claim": func(r *run.Request) { r.Reservations = []string{"primary of k/-"} },
 	} {
 		request := allowed
 		change(&request)

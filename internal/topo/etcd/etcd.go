@@ -237,6 +237,9 @@ func (s *Store) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) (int64,
 	ifs := make([]clientv3.Cmp, len(cmps))
 	for i, c := range cmps {
 		ifs[i] = clientv3.Compare(clientv3.ModRevision(s.prefix+c.Key), "=", c.Revision)
+		if c.Prefix {
+			ifs[i] = clientv3.Compare(clientv3.ModRevision(s.prefix+c.Key), "<", c.Revision+1).WithPrefix()
+		}
 	}
 	thens := make([]clientv3.Op, len(ops))
 	for i, op := range ops {

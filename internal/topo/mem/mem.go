@@ -86,6 +86,18 @@ func (s *Store) List(ctx context.Context, prefix string) ([]topo.KV, int64, erro
 	return kvs, s.revision, nil
 }
 
+func (s *Store) holds(c topo.Cmp) bool {
+	if !c.Prefix {
+		return s.keys[c.Key].ModRevision == c.Revision
+	}
+	for key, kv := range s.keys {
+		if kv.ModRevision > c.Revision && strings.HasPrefix(key, c.Key) {
+			return false
+		}
+	}
+	return true
+}
+
 // Txn implements topo.Store.
 func (s *Store) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) (int64, error) {
 	s.mu.Lock()
@@ -97,7 +109,7 @@ func (s *Store) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) (int64,
 		return 0, err
 	}
 	for _, cmp := range cmps {
-		if s.keys[cmp.Key].ModRevision != cmp.Revision {
+		if !s.holds(cmp) {
 			return 0, fmt.Errorf("%s: %w", cmp.Key, topo.ErrConflict)
 		}
 	}

@@ -110,7 +110,7 @@ func TestImportWithoutCopies(t *testing.T) {
 			source.CreateMovement(ctx, &reshardv1.Movement{Workflow: new("k.move")}, 0))
 		for _, id := range []string{"k.clone", "k.move"} {
 			must(t, errorOf(source.CreateWorkflow(ctx, &workflowv1.Workflow{
-				Id: &id, Claims: []string{id}, State: workflowv1.State_STATE_RUNNING.Enum(),
+				Id: &id, Reservations: []string{id}, State: workflowv1.State_STATE_RUNNING.Enum(),
 				Owner: &workflowv1.Owner{Token: new(int64(1000))},
 			})))
 		}
@@ -133,7 +133,7 @@ func TestImportWithoutCopies(t *testing.T) {
 			t.Errorf("the open workflows are %v, %v", open, err)
 		}
 		for claim, want := range map[string]string{"k.clone": "", "k.move": "k.move"} {
-			if got, err := target.ClaimHolder(ctx, claim); err != nil || got != want {
+			if got, err := target.ReservedBy(ctx, claim); err != nil || got != want {
 				t.Errorf("claim %s is held by %q, %v", claim, got, err)
 			}
 		}

@@ -34,6 +34,7 @@ func Run(t *testing.T, open func(t *testing.T) Harness) {
 	}{
 		{"GetMissing", testGetMissing},
 		{"CompareAndPut", testCompareAndPut},
+		{"ComparePrefix", testComparePrefix},
 		{"TxnAllOrNothing", testTxnAllOrNothing},
 		{"TxnLimits", testTxnLimits},
 		{"ListPrefix", testListPrefix},
@@ -445,4 +446,25 @@ func testLeaseUnknown(t *testing.T, ctx context.Context, h Harness) {
 	wantErr(t, err, topo.ErrNotFound)
 	_, err = h.Store.Grant(ctx, 0)
 	wantErr(t, err, topo.ErrInvalid)
+}
+
+func testComparePrefix(t *testing.T, ctx context.Context, h Harness) {
+	// The store for etcd sends a large transaction in another form.
+	for _, size := range []int{1, 500} {
+		prefix := fmt.Sprintf("p%d/", size)
+		_, revision, err := h.Store.List(ctx, prefix)
+		must(t, err)
+		write := func(key string) (int64, error) {
+			cmps := slices.Repeat([]topo.Cmp{{Key: prefix, Revision: revision, Prefix: true}}, size)
+			return h.Store.Txn(ctx, cmps, []topo.Op{put(key, "v")})
+		}
+		_, err = write("outside")
+		must(t, err)
+		revision, err = write(prefix + "a")
+		must(t, err)
+		_, err = write(prefix + "b")
+		must(t, err)
+		_, err = write(prefix + "c")
+		wantErr(t, err, topo.ErrConflict)
+	}
 }

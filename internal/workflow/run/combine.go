@@ -86,6 +86,11 @@ func (d *driver) writeBoth(ctx context.Context, first, second workflow.Outcome, 
 	if workflow.Final(record.GetState()) {
 		return fmt.Errorf("step %d finishes the workflow and cannot be combined", second.Run.Step)
 	}
+	claims, err := topo.ClaimOps(d.entry.Record, record)
+	if err != nil {
+		return err
+	}
+	change = topo.Combine(change, topo.Change{Do: claims})
 	rev, err := d.r.cfg.Topo.PutWorkflowWith(ctx, record, d.entry.Revision, change, d.locks.current().fence()...)
 	if err == nil {
 		d.entry = topo.WorkflowEntry{Record: record, Revision: rev}

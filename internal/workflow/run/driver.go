@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 )
 
 // Audit log events.
@@ -296,6 +297,10 @@ func (d *driver) perform(ctx context.Context, run workflow.Run) error {
 	work.sealer = d.r.cfg.Sealer
 	work.save = func(ctx context.Context, facts workflow.Facts) error {
 		_, err := d.locks.write(ctx, at, workflow.Checkpoint{Run: run, Facts: facts})
+		return err
+	}
+	work.claim = func(ctx context.Context, claims []*claim.Claim) error {
+		_, err := d.locks.write(ctx, at, workflow.AddClaims{Claims: claims})
 		return err
 	}
 	if err := d.failpoint.hit(Point{At: BeforeDo, Step: step.Name, Rollback: run.Rollback}); err != nil {

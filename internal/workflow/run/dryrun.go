@@ -6,7 +6,9 @@ import (
 	"time"
 
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 
 	"google.golang.org/protobuf/proto"
 )
@@ -24,12 +26,21 @@ func (r *Runner) DryRun(ctx context.Context, req Request) ([]*workflowv1.Step, e
 	if err != nil {
 		return nil, err
 	}
+	yielding, err := r.dryClaim(ctx, w.GetId(), topo.HeldClaims(w))
+	if err != nil {
+		return nil, err
+	}
 	if !isRecovery(w) { // the claims of recoveries come and go within seconds
 		if err := r.journal.checkAvailable(ctx, w); err != nil {
 			return nil, err
 		}
 	}
-	return r.dryRun(ctx, w, op)
+	steps, err := r.dryRun(ctx, w, op)
+	for _, c := range yielding {
+		steps[0].Parts = append(steps[0].Parts,
+			&workflowv1.Part{Target: c.Holder.Id, Detail: new("complete this workflow, which ends its revert window")})
+	}
+	return steps, err
 }
 
 // DryOperate is like DryRun for the next operation of an idle workflow.
@@ -46,7 +57,11 @@ func (r *Runner) DryOperate(ctx context.Context, id, name string, args proto.Mes
 	if err != nil {
 		return nil, err
 	}
+	idle := w
 	if w, err = workflow.Apply(w, ev, time.Now()); err != nil {
+		return nil, err
+	}
+	if _, err := r.dryClaim(ctx, id, claimsToCheck(idle, w)); err != nil {
 		return nil, err
 	}
 	op, err := r.kinds.currentOperation(w)
@@ -107,6 +122,10 @@ func (r *Runner) dryRun(ctx context.Context, w *workflowv1.Workflow, op Operatio
 	for i, step := range op.Steps {
 		work := newWork(w)
 		work.dry = true
+		work.claim = func(ctx context.Context, claims []*claim.Claim) error {
+			_, err := r.dryClaim(ctx, w.GetId(), slices.DeleteFunc(claims, (*claim.Claim).GetUrgent))
+			return err
+		}
 		err := r.dryStep(ctx, step, work)
 		var out workflow.Outcome
 		work.fillOutcome(&out)

@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 
 	"google.golang.org/protobuf/proto"
 
@@ -122,14 +123,17 @@ func (j *Journal) create(ctx context.Context, w *workflowv1.Workflow) error {
 		return err
 	}
 	for ambiguous := false; ; ambiguous = true {
-		_, err := j.topo.CreateWorkflow(ctx, w)
-		var claimed *topo.ClaimedError
+		err := withClaims(ctx, j.topo, w.GetId(), topo.HeldClaims(w), func(unchanged []topo.Cmp) error {
+			_, err := j.topo.CreateWorkflow(ctx, w, unchanged...)
+			return err
+		})
+		var reserved *topo.ReservedError
 		switch {
 		case err == nil || errors.Is(err, topo.ErrInvalid):
 			return err
-		case errors.As(err, &claimed):
-			return errcode.New(errcode.WorkflowConflict, claimed.Claim, claimed.Holder)
-		case errors.Is(err, topo.ErrConflict):
+		case errors.As(err, &reserved):
+			return claim.Taken(reserved.Reservation, reserved.Holder)
+		case errors.Is(err, topo.ErrConflict), errcode.Has(err, errcode.WorkflowConflict):
 			// Only after a lost response can the existing record be this call's own. The creation
 			// time tells it from another workflow with the same ID.
 			if now, readErr := j.Get(ctx, w.GetId()); ambiguous && readErr == nil &&
@@ -155,7 +159,9 @@ func checkLarge(next *workflowv1.Workflow) error {
 	if !workflow.IsLarge(next) {
 		return nil
 	}
-	growing := &workflowv1.Workflow{Facts: next.GetFacts(), Claims: next.GetClaims()}
+	growing := &workflowv1.Workflow{
+		Facts: next.GetFacts(), Reservations: next.GetReservations(), Claims: next.GetClaims(),
+	}
 	encoded, err := proto.MarshalOptions{Deterministic: true}.Marshal(growing)
 	if err != nil || len(encoded) <= workflow.MaxCompressedBytes {
 		return err
@@ -174,14 +180,15 @@ func nameTaken(id string) error {
 		errcode.New(errcode.RecordExists, "workflow", id), id)
 }
 
-// checkAvailable returns the error that create would return for a name or claim that is in use.
+// checkAvailable returns the error that create would return for a name or reservation that is in
+// use.
 func (j *Journal) checkAvailable(ctx context.Context, w *workflowv1.Workflow) error {
 	if _, _, err := j.topo.Workflow(ctx, w.GetId()); !errors.Is(err, topo.ErrNotFound) {
 		return cmp.Or(err, nameTaken(w.GetId()))
 	}
-	if err := j.topo.CheckUnclaimed(ctx, w.GetClaims()); err != nil {
-		if claimed, ok := errors.AsType[*topo.ClaimedError](err); ok {
-			return errcode.New(errcode.WorkflowConflict, claimed.Claim, claimed.Holder)
+	if err := j.topo.CheckUnreserved(ctx, w.GetReservations()); err != nil {
+		if reserved, ok := errors.AsType[*topo.ReservedError](err); ok {
+			return claim.Taken(reserved.Reservation, reserved.Holder)
 		}
 		return err
 	}
@@ -301,15 +308,11 @@ func (j *Journal) write(
 		if err := checkLarge(next); err != nil {
 			return at, err
 		}
-		put := j.topo.PutWorkflow
-		if workflow.Final(next.GetState()) {
-			put = j.topo.FinishWorkflow
-		}
-		rev, err := put(ctx, next, at.Revision, lockCmps...)
+		rev, err := j.put(ctx, at, next, lockCmps)
 		if err == nil {
 			return topo.WorkflowEntry{Record: next, Revision: rev}, nil
 		}
-		if errors.Is(err, topo.ErrInvalid) {
+		if errors.Is(err, topo.ErrInvalid) || errcode.Has(err, errcode.WorkflowConflict) {
 			return at, err
 		}
 		var committed bool

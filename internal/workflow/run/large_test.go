@@ -13,7 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
-// onShards returns a record with the claims and the positions of a cutover on n shards.
+// onShards returns a record with the reservations and the positions of a cutover on n shards.
 func onShards(n int) *workflowv1.Workflow {
 	w := &workflowv1.Workflow{
 		Id: new(fmt.Sprint("shop.shards-", n)), Kind: new("reshard"), Facts: workflow.Facts{},
@@ -21,7 +21,7 @@ func onShards(n int) *workflowv1.Workflow {
 	}
 	random := rand.New(rand.NewPCG(1, uint64(n)))
 	for i := range n {
-		w.Claims = append(w.Claims, fmt.Sprintf("rows:k%d/%04x-%04x", n, i, i+1))
+		w.Reservations = append(w.Reservations, fmt.Sprintf("rows:k%d/%04x-%04x", n, i, i+1))
 		position := fmt.Sprintf("%016x%016x:1-%d", random.Uint64(), random.Uint64(), random.Uint32())
 		w.Facts[fmt.Sprint("end ", i)] = workflow.Text(position)
 	}

@@ -49,10 +49,10 @@ func recordCall(ctx context.Context, w *workflowv1.Workflow) {
 		return
 	}
 	w.Requests = []*workflowv1.Request{{Id: &call.ID, Digest: call.Digest}}
-	// Two attempts of a call can overlap, and then both find no earlier workflow. Any claim lets
-	// only one of them succeed.
-	if len(w.Claims) == 0 {
-		w.Claims = []string{"request " + call.ID}
+	// Two attempts of a call can overlap, and then both find no earlier workflow. Any reservation
+	// lets only one of them succeed.
+	if len(w.Reservations) == 0 {
+		w.Reservations = []string{"request " + call.ID}
 	}
 }
 

@@ -128,9 +128,11 @@ func nodeWithTTL(
 
 const id = "shop.w"
 
-func begin(t *testing.T, r *run.Runner, claims ...string) *workflowv1.Workflow {
+func begin(t *testing.T, r *run.Runner, reservations ...string) *workflowv1.Workflow {
 	t.Helper()
-	w, err := r.Begin(t.Context(), run.Request{ID: id, Kind: "script", Title: "a test", By: "ann", Claims: claims})
+	w, err := r.Begin(t.Context(), run.Request{
+		ID: id, Kind: "script", Title: "a test", By: "ann", Reservations: reservations,
+	})
 	must(t, err)
 	return w
 }

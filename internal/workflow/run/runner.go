@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 
 	"github.com/pelorusdb/pelorus/internal/base/rowdata"
 	"google.golang.org/protobuf/proto"
@@ -264,11 +265,11 @@ func (r *Runner) spawn(w *workflowv1.Workflow) {
 	})
 }
 
-// isRecovery reports whether a workflow holds a shard's recovery claim, which blocks the shard's
-// other recoveries.
+// isRecovery reports whether a workflow holds a shard's recovery reservation, which blocks the
+// shard's other recoveries.
 func isRecovery(w *workflowv1.Workflow) bool {
-	return slices.ContainsFunc(w.GetClaims(), func(c string) bool {
-		return strings.HasPrefix(c, topo.RecoveryClaimPrefix)
+	return slices.ContainsFunc(w.GetReservations(), func(c string) bool {
+		return strings.HasPrefix(c, topo.RecoveryReservationPrefix)
 	})
 }
 
@@ -279,9 +280,11 @@ type Request struct {
 	// Title is a human-readable description.
 	Title string
 	Spec  proto.Message
-	// Claims name the resources that this workflow holds exclusively until it finishes, such as
-	// "primary of shop/-80".
-	Claims   []string
+	// Reservations name the resources that this workflow holds exclusively until it finishes, such
+	// as "primary of shop/-80".
+	Reservations []string
+	// Claims say what it does to which data. Its steps can add more with Work.Claim.
+	Claims   []*claim.Claim
 	Facts    workflow.Facts
 	Evidence *workflowv1.Evidence
 	// Operation is FirstOperation if empty.
@@ -304,7 +307,8 @@ func (r *Runner) plan(req Request, now time.Time) (workflow.Plan, Operation, err
 		req.Operation = FirstOperation
 	}
 	p := workflow.Plan{
-		ID: req.ID, Kind: req.Kind, Title: req.Title, Claims: req.Claims, Facts: req.Facts, Evidence: req.Evidence,
+		ID: req.ID, Kind: req.Kind, Title: req.Title, Reservations: req.Reservations, Claims: req.Claims,
+		Facts: req.Facts, Evidence: req.Evidence,
 	}
 	args, err := pack(req.Args)
 	if err != nil {
@@ -334,8 +338,8 @@ func pack(m proto.Message) (*anypb.Any, error) {
 }
 
 // Begin records a workflow and returns while it runs in the background. It fails with
-// WorkflowConflict if another workflow holds one of the claims, and with RecordExists if an open
-// workflow has the same ID.
+// WorkflowConflict if another workflow holds a reservation or excludes a claim, and with
+// RecordExists if an open workflow has the same ID.
 func (r *Runner) Begin(ctx context.Context, req Request) (*workflowv1.Workflow, error) {
 	now := time.Now()
 	p, _, err := r.plan(req, now)
@@ -363,7 +367,7 @@ func (r *Runner) Begin(ctx context.Context, req Request) (*workflowv1.Workflow, 
 		defer cancel()
 	}
 	recordCall(ctx, w)
-	if err := r.journal.create(ctx, w); err != nil {
+	if err := patiently(ctx, func() error { return r.journal.create(ctx, w) }); err != nil {
 		// The conflict may be with an overlapping attempt of the same API call.
 		if earlier, _ := r.journal.Requested(ctx, ""); earlier != nil {
 			return earlier, nil
@@ -498,7 +502,11 @@ func (r *Runner) Amend(ctx context.Context, id, name string, args proto.Message)
 func (r *Runner) change(
 	ctx context.Context, id string, event func(*workflowv1.Workflow) (workflow.Event, error),
 ) (*workflowv1.Workflow, error) {
-	w, err := r.journal.change(ctx, id, oncePerCall(ctx, event))
+	var w *workflowv1.Workflow
+	err := patiently(ctx, func() (err error) {
+		w, err = r.journal.change(ctx, id, oncePerCall(ctx, event))
+		return err
+	})
 	if recordsCall(ctx, w) {
 		err = nil // an overlapping attempt of the same API call has applied the event
 	}

@@ -307,7 +307,7 @@ func TestMaxActive(t *testing.T) {
 			t.Errorf("the second is %v, %v", w, err)
 		}
 		recovery, err := r.Begin(t.Context(), run.Request{
-			ID: "shop.r", Kind: "script", Claims: []string{topo.RecoveryClaim("shop", "0")},
+			ID: "shop.r", Kind: "script", Reservations: []string{topo.RecoveryReservation("shop", "0")},
 		})
 		must(t, err)
 		settle(time.Second)

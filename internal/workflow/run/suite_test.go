@@ -31,8 +31,8 @@ func suite(t *testing.T, sweep workflowtest.Options, open func(t *testing.T) top
 		test func(t *testing.T, store topo.Store)
 	}{
 		{"RunsToCompletion", testRunsToCompletion},
-		{"ClaimsExclude", testClaimsExclude},
-		{"ConcurrentClaims", testConcurrentClaims},
+		{"ReservationsExclude", testReservationsExclude},
+		{"ConcurrentReservations", testConcurrentReservations},
 		{"PauseAndResume", testPauseAndResume},
 		{"CancelFromAnotherNode", testCancelFromAnotherNode},
 		{"NodeStops", testNodeStops},
@@ -112,7 +112,7 @@ func testRunsToCompletion(t *testing.T, store topo.Store) {
 	awaitState(t, r, done)
 }
 
-func testClaimsExclude(t *testing.T, store topo.Store) {
+func testReservationsExclude(t *testing.T, store topo.Store) {
 	d := &stepLog{}
 	begun, release := make(chan struct{}), make(chan struct{})
 	r, _ := node(t, topo.New(store).WithLogger(quiet), "n1", singleOp(d.blocked("a", begun, release)))
@@ -122,20 +122,22 @@ func testClaimsExclude(t *testing.T, store topo.Store) {
 	if !errcode.Has(err, errcode.RecordExists) {
 		t.Errorf("the same id: %v", err)
 	}
-	_, err = r.Begin(t.Context(), run.Request{ID: "shop.other", Kind: "script", Claims: []string{"shard shop/80-"}})
+	_, err = r.Begin(t.Context(), run.Request{ID: "shop.other", Kind: "script",
+		Reservations: []string{"shard shop/80-"}})
 	if !errcode.Has(err, errcode.WorkflowConflict) ||
-		err.Error() != "PLR2004: cannot claim shard shop/80- until workflow shop.w has finished" {
-		t.Errorf("conflicting claim: %v", err)
+		err.Error() != "PLR2004: cannot claim shard shop/80-: workflow shop.w has not finished; "+
+			"see `pelorus workflow show shop.w`" {
+		t.Errorf("conflicting reservation: %v", err)
 	}
 	close(release)
 	awaitState(t, r, done)
-	_, err = r.Begin(t.Context(), run.Request{ID: id, Kind: "script", Claims: []string{"shard shop/80-"}})
+	_, err = r.Begin(t.Context(), run.Request{ID: id, Kind: "script", Reservations: []string{"shard shop/80-"}})
 	must(t, err)
 	<-begun
 	awaitState(t, r, done)
 }
 
-func testConcurrentClaims(t *testing.T, store topo.Store) {
+func testConcurrentReservations(t *testing.T, store topo.Store) {
 	d := &stepLog{}
 	tp := topo.New(store).WithLogger(quiet)
 	begun, release := make(chan struct{}), make(chan struct{})
@@ -146,7 +148,7 @@ func testConcurrentClaims(t *testing.T, store topo.Store) {
 		r, _ := node(t, tp, fmt.Sprint("n", i), k)
 		wg.Go(func() {
 			_, err := r.Begin(t.Context(), run.Request{
-				ID: fmt.Sprintf("shop.w%d", i), Kind: "script", Claims: []string{"it"},
+				ID: fmt.Sprintf("shop.w%d", i), Kind: "script", Reservations: []string{"it"},
 			})
 			switch {
 			case err == nil:
@@ -158,7 +160,7 @@ func testConcurrentClaims(t *testing.T, store topo.Store) {
 	}
 	wg.Wait()
 	if won.Load() != 1 {
-		t.Errorf("%d of four have the claim", won.Load())
+		t.Errorf("%d of four have the reservation", won.Load())
 	}
 	<-begun
 	close(release)

@@ -12,6 +12,7 @@ import (
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 
 	"github.com/pelorusdb/pelorus/internal/base/rowdata"
 	"google.golang.org/protobuf/proto"
@@ -29,6 +30,7 @@ type Work struct {
 	dry       bool
 	point     func(name string) error
 	save      func(ctx context.Context, facts workflow.Facts) error
+	claim     func(ctx context.Context, claims []*claim.Claim) error
 	// progress is nil if the step has no ProgressTimeout.
 	progress func()
 	sealer   rowdata.Sealer // see Config

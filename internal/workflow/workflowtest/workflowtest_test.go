@@ -223,7 +223,7 @@ func trial(t *testing.T, operation, bug string) workflowtest.Trial {
 		Topo: tp, Kind: func() run.Kind { return mover{cluster: cluster, bug: bug} },
 		State: func(*testing.T) string { return cluster.String() },
 	}
-	req := run.Request{ID: id, Kind: "mover", Operation: "create", Claims: []string{"range -80"}, By: "ann"}
+	req := run.Request{ID: id, Kind: "mover", Operation: "create", Reservations: []string{"range -80"}, By: "ann"}
 	if operation == "create" {
 		out.Start = func(ctx context.Context, r *run.Runner) (string, error) {
 			_, err := r.Begin(ctx, req)

@@ -199,7 +199,7 @@ func failOverWithoutAcker(fx *fixture) {
 		return nil
 	})
 	fx.t.Log(fx.Pelorus("recovery", "list"))
-	holder, err := fx.topo.ClaimHolder(fx.t.Context(), policy.ShardClaim(keyspace, shard))
+	holder, err := fx.topo.ReservedBy(fx.t.Context(), policy.ShardReservation(keyspace, shard))
 	if waiting := fx.lastRecovery("emergency_reparent").GetId(); err != nil || holder == waiting {
 		fx.t.Errorf("the waiting recovery claims the shard: %v", err)
 	}

@@ -69,7 +69,7 @@ func (l *Loop) Observe(ctx context.Context, rec *reconcilev1.Record) (*reconcile
 			s := k.Shard(shard)
 			s.Record = view.Shard
 			s.Tablets = l.Tablets(view)
-			s.Recovery = claims[topo.RecoveryClaim(name, shard)]
+			s.Recovery = claims[topo.RecoveryReservation(name, shard)]
 			s.Movement = claims[topo.RowsClaim(name, shard)]
 			for _, w := range policy.GetWindows() {
 				scope := w.GetScope()
@@ -97,7 +97,7 @@ func (l *Loop) observeWorkflows(
 	var followed []*workflowv1.Workflow
 	for _, e := range entries {
 		w := e.Record
-		for _, claim := range w.GetClaims() {
+		for _, claim := range w.GetReservations() {
 			claims[claim] = w.GetId()
 		}
 		keyspace, _, _ := strings.Cut(w.GetId(), ".")

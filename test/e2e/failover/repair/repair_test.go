@@ -160,7 +160,7 @@ func (s *shard) request(action analysis.Recovery, cause analysis.Code, tablet st
 	}
 	return run.Request{
 		ID: keyspace + ".repair", Kind: string(action), Title: "a test", Spec: spec,
-		Claims: []string{"recovery " + keyspace + "/" + name}, By: "test",
+		Reservations: []string{"recovery " + keyspace + "/" + name}, By: "test",
 	}
 }
 

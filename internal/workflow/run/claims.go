@@ -1,0 +1,165 @@
+package run
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
+)
+
+const (
+	// claimWait is how long a command waits for holders that end by themselves.
+	claimWait = 3 * time.Second
+	// maxClaimRounds limits the attempts of a write that others keep overtaking. Each round admits
+	// one of the operations that start together in a database.
+	maxClaimRounds = 1000
+	// holdTTL is how long the claims of Hold outlive a crashed process.
+	holdTTL = 30 * time.Second
+)
+
+// Conflicts returns the operations, other than self, that exclude the wanted claims now. It takes
+// no claim.
+func Conflicts(ctx context.Context, t *topo.Topo, self string, wanted ...*claim.Claim) (claim.Conflicts, error) {
+	holders, _, err := t.Holders(ctx, wanted...)
+	return claim.Check(wanted, holders, self, time.Now()), err
+}
+
+// CheckClaims is Conflicts, and returns them as a *claim.Error.
+func CheckClaims(ctx context.Context, t *topo.Topo, self string, wanted ...*claim.Claim) error {
+	conflicts, err := Conflicts(ctx, t, self, wanted...)
+	return cmp.Or(err, conflicts.Err())
+}
+
+// withClaims returns a *claim.Error, or else the result of write. That must make its transaction
+// conditional on unchanged, and is called again if another operation took a claim first.
+func withClaims(
+	ctx context.Context, t *topo.Topo, self string, wanted []*claim.Claim, write func(unchanged []topo.Cmp) error,
+) error {
+	for round := 1; ; round++ {
+		holders, unchanged, err := t.Holders(ctx, wanted...)
+		if err := cmp.Or(err, claim.Check(wanted, holders, self, time.Now()).Err()); err != nil {
+			return err
+		}
+		err = write(unchanged)
+		mayBeOvertaken := len(wanted) > 0 && errors.Is(err, topo.ErrConflict) && !errors.Is(err, topo.ErrExists)
+		if !mayBeOvertaken || round == maxClaimRounds {
+			return err
+		}
+		// If the claims are as they were, a condition of the caller has failed. But the claim that
+		// came first may also have ended since, so the first rounds do not ask.
+		if round > 2 {
+			if _, probe := t.Txn(ctx, unchanged, nil); !errors.Is(probe, topo.ErrConflict) {
+				return err
+			}
+		}
+	}
+}
+
+// patiently repeats attempt for up to claimWait while it fails with conflicts that are no refusal.
+func patiently(ctx context.Context, attempt func() error) error {
+	for began := time.Now(); ; {
+		err := attempt()
+		excluded, ok := errors.AsType[*claim.Error](err)
+		mayPass := ok && excluded.Conflicts.Answer() != claim.Refuse && time.Since(began) < claimWait
+		if !mayPass || retry.Sleep(ctx, topoRetryDelay) != nil {
+			return err
+		}
+	}
+}
+
+// claimsToCheck returns the claims that a change of a record needs permission for: those that are
+// added, and those that a new operation takes up again. Nothing may refuse a cancel, or the outcome
+// of a step.
+func claimsToCheck(before, after *workflowv1.Workflow) []*claim.Claim {
+	op := after.GetOperation()
+	startsWork := op.GetNumber() != before.GetOperation().GetNumber() && !op.GetCancels()
+	if !startsWork && len(after.GetClaims()) == len(before.GetClaims()) {
+		return nil
+	}
+	return workflow.Missing(topo.HeldClaims(after), topo.HeldClaims(before))
+}
+
+// put replaces a record, and takes and releases its claims in the same transaction.
+func (j *Journal) put(
+	ctx context.Context, at topo.WorkflowEntry, next *workflowv1.Workflow, conds []topo.Cmp,
+) (revision int64, _ error) {
+	if workflow.Final(next.GetState()) {
+		return j.topo.FinishWorkflow(ctx, next, at.Revision, conds...)
+	}
+	ops, err := topo.ClaimOps(at.Record, next)
+	if err != nil {
+		return 0, err
+	}
+	err = withClaims(ctx, j.topo, next.GetId(), claimsToCheck(at.Record, next), func(unchanged []topo.Cmp) (err error) {
+		revision, err = j.topo.PutWorkflowWith(ctx, next, at.Revision, topo.Change{If: unchanged, Do: ops}, conds...)
+		return err
+	})
+	return revision, err
+}
+
+// AddClaims is Work.Claim for work that goes on between the operations of an open workflow.
+func (j *Journal) AddClaims(ctx context.Context, id string, claims ...*claim.Claim) error {
+	_, err := j.change(ctx, id, func(*workflowv1.Workflow) (workflow.Event, error) {
+		return workflow.AddClaims{Claims: claims}, nil
+	})
+	return permanentIfRefused(err)
+}
+
+// Claim gives the workflow claims that were not known when it was requested. A dry run only checks
+// them. A *claim.Error is permanent if it has a refusal. Step.Write must not call Claim.
+func (w *Work) Claim(ctx context.Context, claims ...*claim.Claim) error {
+	missing := workflow.Missing(claims, w.record.GetClaims())
+	if len(missing) == 0 {
+		return nil
+	}
+	return permanentIfRefused(patiently(ctx, func() error { return w.claim(ctx, slices.Clone(missing)) }))
+}
+
+func permanentIfRefused(err error) error {
+	if excluded, ok := errors.AsType[*claim.Error](err); ok && excluded.Conflicts.Answer() == claim.Refuse {
+		return Permanent(err)
+	}
+	return err
+}
+
+// dryClaim returns the error that taking the claims would cause, and the holders that would yield.
+func (r *Runner) dryClaim(ctx context.Context, id string, wanted []*claim.Claim) (yielding claim.Conflicts, err error) {
+	err = patiently(ctx, func() error {
+		conflicts, err := Conflicts(ctx, r.cfg.Topo, id, wanted...)
+		yielding = conflicts.With(claim.Yield)
+		return cmp.Or(err, conflicts.With(claim.Wait, claim.Refuse).Err())
+	})
+	return yielding, err
+}
+
+// Hold calls work while it holds claims for a command that has no workflow. command names it in the
+// errors of others. The context of work ends if the claims are lost. A conflict is a *claim.Error.
+func Hold(
+	ctx context.Context, t *topo.Topo, command string, claims []*claim.Claim, work func(context.Context) error,
+) error {
+	token := rand.Text()[:8]
+	lock, err := t.Lock(ctx, "commands/"+token, command, holdTTL)
+	if err != nil {
+		return err
+	}
+	defer lock.Unlock()
+	id := command + " (" + token + ")"
+	if err := patiently(ctx, func() error {
+		return withClaims(ctx, t, id, claims, func(unchanged []topo.Cmp) error {
+			return lock.PutClaims(ctx, id, claims, unchanged...)
+		})
+	}); err != nil {
+		return err
+	}
+	held, cancel := lock.Context(ctx)
+	defer cancel()
+	return work(held)
+}
