@@ -15,7 +15,7 @@ import (
 
 func (a *app) activityCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "activity", Short: "Show running statements, lock waits and server load", GroupID: groupSQL,
+		Use: "activity", Short: "Show running statements, lock waits and server load",
 		RunE: helpOnly,
 	}
 	cmd.AddCommand(

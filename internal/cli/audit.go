@@ -47,7 +47,7 @@ func (a *app) auditCommand() *cobra.Command {
 	a.jsonFlag(list)
 	list.Flags().BoolVar(&wholeCluster, "cluster", false, "include other control nodes, gateways and agents")
 	cmd := &cobra.Command{
-		Use: "audit", Short: "Show who did what through the control API", GroupID: groupCluster, RunE: helpOnly,
+		Use: "audit", Short: "Show who did what through the control API", RunE: helpOnly,
 	}
 	cmd.AddCommand(list)
 	return cmd

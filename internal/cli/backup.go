@@ -40,7 +40,7 @@ func backupFlags(f *pflag.FlagSet, cfg *storage.Config) {
 
 func (a *app) backupCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "backup", Short: "Create, verify and restore backups", GroupID: groupCluster, RunE: helpOnly,
+		Use: "backup", Short: "Create, verify and restore backups", RunE: helpOnly,
 		Long: "Create, verify and restore backups.\n\nWith --backup-url on all agents and control nodes, each " +
 			"primary archives its binlog\ncontinuously. A backup and the binlogs after it restore all shards to any " +
 			"one instant.\nUse `pelorus workflow` to pause, resume or cancel an operation. See\n" +

@@ -20,7 +20,7 @@ import (
 func (a *app) binlogCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "binlog", Short: "Serve a keyspace as one binlog, to replicas and other consumers",
-		GroupID: groupCluster, RunE: helpOnly,
+		RunE: helpOnly,
 		Long: "A control node merges the binlogs of a keyspace's shards and stores the result. Gateways serve it\n" +
 			"as a single server would, to users with the privilege REPLICATION SLAVE.",
 	}

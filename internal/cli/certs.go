@@ -14,7 +14,7 @@ import (
 func (a *app) certsCommand() *cobra.Command {
 	ca := new(certs.Authority)
 	cmd := &cobra.Command{
-		Use: "certs", Short: "Create and rotate the cluster's TLS certificates", GroupID: groupCluster, RunE: helpOnly,
+		Use: "certs", Short: "Create and rotate the cluster's TLS certificates", RunE: helpOnly,
 		Long: "Create and rotate the cluster's TLS certificates.\n\nThese commands only change files. Running " +
 			"processes reload them within seconds.\nKeep --ca-dir off the cluster's hosts.",
 	}

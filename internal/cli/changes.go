@@ -19,16 +19,16 @@ import (
 	"github.com/spf13/cobra"
 )
 
-func (a *app) changesCommand() *cobra.Command {
+func (a *app) feedCommand() *cobra.Command {
 	var tables []string
 	var cursor, keys, format, decimals string
 	var snapshot bool
 	var envelope debezium.Encoder
 	cmd := &cobra.Command{
-		Use: "changes DATABASE", Short: "Stream a database's row changes as JSON (change data capture)",
+		Use: "feed DATABASE", Short: "Stream a database's row changes as JSON (change data capture)",
 		Example: "  pelorus changes commerce --table orders --table customer:id,email\n" +
 			"  pelorus changes commerce --snapshot --format debezium",
-		GroupID: groupCluster, Args: exactArgs("DATABASE"),
+		Args: exactArgs("DATABASE"),
 		Long: "Stream a database's committed row changes, one JSON object per line.\n\nThe feed runs until it is " +
 			"interrupted and continues across failovers and reshards.\n\nCursor lines appear between transactions. " +
 			"To resume, pass the last cursor you\nprocessed to --cursor. Changes printed after that cursor are " +

@@ -47,7 +47,7 @@ func TestUsageErrors(t *testing.T) {
 		{"keyspace", "create", "k", "--durability", "strong"}, {"local", "add-tablet", "k/-", "--type", "primary"},
 		{"up", "--shards", "-80,90-"}, {"up", "--replicas", "-1"}, {"up", "--bin", "mysqld=/bin/true"},
 		{"up", "--config", "x", "--keyspace", "k"},
-		{"topo", "--client-port", "0"}, {"vindex", "map", "--file", "/does/not/exist"},
+		{"run", "topo", "--client-port", "0"}, {"vindex", "map", "--file", "/does/not/exist"},
 	} {
 		code, out, errOut := run(t, "", args...)
 		if code != exitUsage || out != "" {

@@ -26,7 +26,7 @@ const gatewayFileUsage = "also write this file, which has only the login that ga
 func (a *app) credentialsCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "credentials", Short: "Create and rotate the passwords of the internal server accounts",
-		GroupID: groupCluster, RunE: helpOnly,
+		RunE: helpOnly,
 	}
 	cmd.AddCommand(a.credentialsInit(), a.credentialsRotate())
 	return cmd

@@ -18,13 +18,13 @@ import (
 
 func (a *app) databaseCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "database", Short: "List, create, drop and move databases", GroupID: groupCluster, RunE: helpOnly,
+		Use: "database", Short: "List, create, drop and move databases", RunE: helpOnly,
 		Long: "A keyspace holds many databases. A compact database exists only on its home shard.\n" +
 			"A spread one has sharded tables, and keeps its unsharded tables on the home shard.\n\n" +
 			"See docs/guides/databases.md.",
 	}
 	cmd.AddCommand(a.databaseList(), a.databaseShow(), a.databaseCreate(), a.databaseAdopt(), a.databaseDrop(),
-		a.databaseMove())
+		a.databaseMove(), a.moveTablesCreate(), a.materializeCreate())
 	return cmd
 }
 

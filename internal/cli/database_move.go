@@ -107,21 +107,3 @@ func (a *app) awaitMove(cmd *cobra.Command, w *workflowv1.Workflow) error {
 	return &codedError{Code: exitRefused, Err: fmt.Errorf("workflow %s was paused or reversed; go on with "+
 		"`pelorus movedatabase resume`, `switch-traffic` or `cancel`", w.GetId())}
 }
-
-func (a *app) moveDatabaseCommand() *cobra.Command {
-	cmd := &cobra.Command{
-		Use: "movedatabase", Short: "Follow, reverse or cancel the move of a database", GroupID: groupCluster,
-		RunE: helpOnly,
-		Long: "Control a workflow that `pelorus database move` has started. `pelorus database list`\n" +
-			"shows its name.\n\nUntil `complete` has removed the old copy, `reverse-traffic` switches back to it. " +
-			"`cancel`\nremoves the new copy, and is possible only while writes go to the old one.",
-	}
-	cmd.AddCommand(a.movementCommands(movementHelp{
-		command: "movedatabase", exampleID: "shop.move-20260301T120000-000123", source: "old home", target: "new home",
-		cancel: "Roll back the workflow and remove the copy from the new home",
-		unusedFlags: []string{
-			"keep-routing-rules", "remove-shards", "keep-data", "rename-tables", "force-unreachable",
-		},
-	})...)
-	return cmd
-}

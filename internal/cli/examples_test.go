@@ -18,12 +18,12 @@ import (
 
 // readOnlyCommands lists the commands that change no state and therefore need no example.
 var readOnlyCommands = []string{
-	"audit list", "backup show", "database show", "movedatabase show", "token list", "import list", "import show",
-	"doctor", "keyspace list", "keyspace show", "local ps", "maintenance list", "materialize show",
-	"movetables show", "orchestrator analyse", "recovery list", "recovery show", "reshard show",
-	"routing-rules show", "schema show", "shard list", "shard show", "status", "stream list", "stream show",
-	"tablet errant", "tablet list", "tablet show", "tablet status", "top", "transaction list",
-	"transaction show", "user list", "version", "vindex map", "vschema show", "workflow list", "workflow show",
+	"backup show", "cluster top", "database show", "doctor", "keyspace list", "keyspace show", "local ps",
+	"orchestrator analyse", "orchestrator maintenance list", "orchestrator recovery list",
+	"orchestrator recovery show", "queries transaction list", "queries transaction show", "schema show",
+	"security audit list", "security token list", "shard list", "shard show", "status", "tablet errant",
+	"tablet list", "tablet show", "tablet status", "user list", "version", "vschema routing-rules show",
+	"vschema show", "vschema vindex map", "workflow list", "workflow streams",
 }
 
 func TestCommandExamples(t *testing.T) {
@@ -167,7 +167,7 @@ id=$(pelorus changes k --cursor $(cat c))`)
 func TestCheckInvocationRejectsMistakes(t *testing.T) {
 	for _, line := range []string{
 		"nonsense", "reshard nonsense", "status --nonsense", "status extra", "shard show", "vschema apply k",
-		"gateway --memory lots", "gateway --held-bytes 1", "movetables complete k.w --remove-shards",
+		"run gateway --memory lots", "run gateway --held-bytes 1", "reshard complete k.w --keep-write-block",
 	} {
 		if _, err := checkInvocation(strings.Fields(line)); err == nil {
 			t.Errorf("pelorus %s was accepted", line)

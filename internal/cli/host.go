@@ -26,11 +26,11 @@ const defaultJoinValidity = time.Hour
 
 func (a *app) hostCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "host", Short: "Join, drain and remove the machines of a cluster", GroupID: groupCluster, RunE: helpOnly,
+		Use: "host", Short: "Join, drain and remove the machines of a cluster", RunE: helpOnly,
 		Long: "Join, drain and remove the machines of a cluster.\n\nA host offers room for tablets, a gateway and a " +
 			"control node, which `pelorus apply`\nthen places. See docs/guides/deployment.md.",
 	}
-	cmd.AddCommand(a.hostInit(), a.hostJoin(), a.hostRun(), a.hostStop(), a.hostReset(), a.hostRecover())
+	cmd.AddCommand(a.hostInit(), a.hostJoin(), a.hostStop(), a.hostReset(), a.hostRecover())
 	cmd.AddCommand(a.hostToken(), a.hostList(), a.hostDrain(), a.hostUndrain(), a.hostRemove(), a.hostRotate())
 	return cmd
 }

@@ -195,7 +195,7 @@ func (a *app) hostJoin() *cobra.Command {
 
 func (a *app) hostRun() *cobra.Command {
 	return &cobra.Command{
-		Use: "run", Short: "Run this host's daemon, as the service " + hostUnit + " does", Args: noArgs,
+		Use: "host", Short: "Run this host's daemon, as the service " + hostUnit + " does", Args: noArgs,
 		Example: "  pelorus host run",
 		RunE: onHost(func(ctx context.Context, h host.Host, _ []string) error {
 			log, err := support.NewLogger(a.Err, obs.DefaultLogConfig())

@@ -11,96 +11,25 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
-	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move/external"
-	"github.com/pelorusdb/pelorus/internal/ops/movement/imports"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/imports/directwrites"
 )
 
-var importHelp = movementHelp{
-	command: "import", exampleID: "legacy", source: "source server", target: "keyspace",
-	cancel:      "Remove the copy from the keyspace, and leave the source as it was",
-	unusedFlags: []string{"keep-routing-rules", "tablet-types"},
-}
-
 func (a *app) importCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "import", Short: "Move databases in from any MySQL or MariaDB server", GroupID: groupCluster,
+		Use: "import", Short: "Move databases in from any MySQL or MariaDB server",
 		RunE: helpOnly,
 		Long: "Move databases in from a server that you run or rent, while the application keeps running.\n" +
 			"The server needs no agent, no plugin and no SUPER.\n\n" +
-			"  1. create          Copy the databases and users, and keep replicating changes.\n" +
-			"                     Then connect the applications to a gateway, which forwards to the source.\n" +
-			"  2. rehearse        Compare the answers of both sides to real reads.\n" +
-			"  3. switch-traffic  Verify the copy and serve it. The source is kept up to date.\n" +
-			"  4. complete        Disconnect from the source, which keeps its tables.\n\n" +
-			"Before `complete`, `reverse-traffic` switches back. See docs/guides/import.md.",
+			"  1. import create            Copy the databases and users, and keep replicating changes.\n" +
+			"                              Then connect the applications to a gateway, which forwards to the " +
+			"source.\n  2. workflow rehearse        Compare the answers of both sides to real reads.\n" +
+			"  3. workflow switch-traffic  Verify the copy and serve it. The source is kept up to date.\n" +
+			"  4. workflow complete        Disconnect from the source, which keeps its tables.\n\n" +
+			"Before that, `pelorus workflow reverse-traffic` switches back. See docs/guides/import.md.",
 	}
-	h := importHelp
-	cmd.AddCommand(a.importCreate(), a.importList())
-	switchTraffic := a.movementSwitch(h)
-	switchTraffic.Long = "Serve the databases from the keyspace.\n\nThe switch is refused while clients write to the " +
-		"source without a gateway. Gateways buffer\nwrites for a moment. Afterward the source rejects writes, and " +
-		"reverse replication keeps it\nup to date, so that `reverse-traffic` can switch back."
-	switchTraffic.Example = h.example("switch-traffic", "--wait")
-	cancel := a.movementCancel(h)
-	cancel.Long = h.cancel + ".\n\nGateways then no longer forward to the source, so first connect the applications " +
-		"to it again.\nThe copied users remain."
-	cancel.Flags().Lookup("keep-data").Usage = "keep the copy, which gateways then serve; it has no triggers, and " +
-		"its events are disabled"
-	cancel.Flags().Lookup("force-unreachable").Usage = "finish even if the source is unreachable"
-	for _, sub := range []*cobra.Command{
-		a.importShow(), a.movementPause(h), a.movementResume(h), a.movementVerify(h), switchTraffic,
-		a.movementReverse(h), a.importComplete(), cancel, a.importSetSource(),
-		a.rehearseWorkflow("the imported copy", "pelorus import rehearse legacy"),
-	} {
-		cmd.AddCommand(a.byImportName(sub))
-	}
+	cmd.AddCommand(a.importCreate(), a.importSetSource())
 	return cmd
-}
-
-// byImportName makes a command of a movement take the name of an import without its keyspace.
-func (a *app) byImportName(cmd *cobra.Command) *cobra.Command {
-	cmd.Use = strings.Replace(cmd.Use, "KEYSPACE.NAME", "NAME", 1)
-	cmd.Args = exactArgs("NAME")
-	importHelp.hideFlags(cmd)
-	run := cmd.RunE
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		id, err := a.importID(cmd.Context(), args[0])
-		if err != nil {
-			return err
-		}
-		return run(cmd, []string{id})
-	}
-	return cmd
-}
-
-// importID returns the ID of the workflow that NAME or KEYSPACE.NAME stands for. An unfinished
-// import hides the finished ones of that name.
-func (a *app) importID(ctx context.Context, name string) (string, error) {
-	if strings.Contains(name, ".") {
-		return name, nil
-	}
-	for _, all := range []bool{false, true} {
-		res, err := call(ctx, a, a.control().Workflows.ListWorkflows,
-			&controlv1.ListWorkflowsRequest{Kind: new(imports.Kind), Finished: &all})
-		if err != nil {
-			return "", err
-		}
-		var ids []string
-		for _, w := range res.GetWorkflows() {
-			if strings.HasSuffix(w.GetId(), "."+name) && !slices.Contains(ids, w.GetId()) {
-				ids = append(ids, w.GetId())
-			}
-		}
-		if len(ids) > 1 {
-			return "", usagef("several imports are named %s; use one of %s", name, strings.Join(ids, ", "))
-		}
-		if len(ids) == 1 {
-			return ids[0], nil
-		}
-	}
-	return "", errcode.New(errcode.RecordMissing, "import", name)
 }
 
 // importSourceFlags holds the flags that say how to reach a source.
@@ -235,21 +164,26 @@ func (a *app) importSetSource() *cobra.Command {
 			"Another server is refused while the current source accepts writes. If the new one lacks\n" +
 			"transactions that were copied, the copy is replaced with its data; --dry-run warns of that.",
 		Example: "  pelorus import set-source legacy --source mysql://admin@db2 --password-file password.txt",
+		Args:    exactArgs("NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			login, err := source.login()
 			if err != nil {
 				return err
 			}
+			w, err := a.findWorkflow(cmd.Context(), args[0])
+			if err != nil {
+				return err
+			}
 			res, err := call(cmd.Context(), a, a.control().Imports.SetImportSource,
-				&controlv1.SetImportSourceRequest{Id: &args[0], Source: login, DryRun: &dryRun, Force: &force})
+				&controlv1.SetImportSourceRequest{Id: &w.id, Source: login, DryRun: &dryRun, Force: &force})
 			if err != nil {
 				return a.printObstacles(err)
 			}
 			a.printWarnings(res.GetWarnings())
 			if dryRun {
-				return a.printOutcome(res, "the server can be the source of %s; nothing was changed", args[0])
+				return a.printOutcome(res, "the server can be the source of %s; nothing was changed", w.id)
 			}
-			return a.printOutcome(res, "changed the source of %s", args[0])
+			return a.printOutcome(res, "changed the source of %s", w.id)
 		},
 	}
 	a.jsonFlag(cmd)
@@ -282,53 +216,47 @@ func servingSide(status *controlv1.ImportStatus) string {
 	return "keyspace"
 }
 
-func (a *app) importList() *cobra.Command {
-	cmd := &cobra.Command{
-		Use: "list", Short: "List the unfinished imports", Args: exactArgs(),
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			res, err := a.listImports(cmd.Context())
-			if err != nil {
-				return err
-			}
-			if a.JSON {
-				return a.printProto(res)
-			}
-			var rows [][]string
-			for _, status := range res.GetImports() {
-				rec := status.GetRecord()
-				rows = append(rows, []string{
-					rec.GetWorkflow(), external.Addr(rec.GetSource()), strings.Join(rec.GetDatabases().GetList(), ","),
-					servingSide(status),
-				})
-			}
-			return a.printTable([]string{"IMPORT", "SOURCE", "DATABASES", "SERVED BY"}, rows)
-		},
-	}
-	a.jsonFlag(cmd)
-	return cmd
-}
-
-func (a *app) importShow() *cobra.Command {
-	cmd := a.movementShow()
-	cmd.Short = "Show the progress of an import, and the clients that write to its source directly"
-	show := cmd.RunE
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if err := show(cmd, args); err != nil || a.JSON {
-			return err
-		}
-		status, err := a.importStatus(cmd.Context(), args[0])
-		if status == nil {
-			return err
-		}
-		source := status.GetRecord().GetSource()
-		fmt.Fprintf(a.Out, "\nsource\n  %s@%s (%s %s)\n  served by the %s: %s\n", source.GetUser(),
-			external.Addr(source), source.GetFlavor(), source.GetServerVersion(), servingSide(status),
-			strings.Join(status.GetRecord().GetDatabases().GetList(), ", "))
-		_, err = fmt.Fprintln(a.Out, "\nwrites to the source without a gateway\n  "+
-			strings.Join(directWriteLines(status.GetDirectWrites()), "\n  "))
+// printImports prints the listed workflows, with the source of each unfinished import.
+func (a *app) printImports(ctx context.Context, list *controlv1.ListWorkflowsResponse) error {
+	res, err := a.listImports(ctx)
+	if err != nil {
 		return err
 	}
-	return cmd
+	res.Imports = slices.DeleteFunc(res.Imports, func(status *controlv1.ImportStatus) bool {
+		return !isListed(list, status.GetRecord().GetWorkflow())
+	})
+	if a.JSON {
+		return a.printMerged(list, res)
+	}
+	var rows [][]string
+	for _, w := range list.GetWorkflows() {
+		var source, databases, side string
+		for _, status := range res.GetImports() {
+			if rec := status.GetRecord(); rec.GetWorkflow() == w.GetId() {
+				source = external.Addr(rec.GetSource())
+				databases = strings.Join(rec.GetDatabases().GetList(), ",")
+				side = servingSide(status)
+			}
+		}
+		rows = append(rows, []string{w.GetId(), workflowState(w), source, databases, side, workflowReason(w)})
+	}
+	return a.printTable([]string{"IMPORT", "STATE", "SOURCE", "DATABASES", "SERVED BY", "REASON"}, rows)
+}
+
+// showImportSource prints the source of an unfinished import, and the clients that write to it
+// directly.
+func (a *app) showImportSource(ctx context.Context, id string) error {
+	status, err := a.importStatus(ctx, id)
+	if status == nil {
+		return err
+	}
+	source := status.GetRecord().GetSource()
+	fmt.Fprintf(a.Out, "\nsource\n  %s@%s (%s %s)\n  served by the %s: %s\n", source.GetUser(),
+		external.Addr(source), source.GetFlavor(), source.GetServerVersion(), servingSide(status),
+		strings.Join(status.GetRecord().GetDatabases().GetList(), ", "))
+	_, err = fmt.Fprintln(a.Out, "\nwrites to the source without a gateway\n  "+
+		strings.Join(directWriteLines(status.GetDirectWrites()), "\n  "))
+	return err
 }
 
 func directWriteLines(rec *reshardv1.DirectWrites) (lines []string) {
@@ -353,41 +281,13 @@ func directWriteLines(rec *reshardv1.DirectWrites) (lines []string) {
 	return lines
 }
 
-func (a *app) importComplete() *cobra.Command {
-	var opts operationFlags
-	var keepBlock, force bool
-	cmd := &cobra.Command{
-		Use: "complete NAME", Short: "Stop reverse replication and disconnect from the source (irreversible)",
-		Long: "Stop reverse replication and disconnect from the source.\n\nThe source keeps its tables and gets its " +
-			"triggers back. Its events stay disabled. It accepts\nwrites again, which nothing reads, so shut it down " +
-			"or pass --keep-write-block.",
-		Example: importHelp.example("complete", "--wait"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			status, err := a.importStatus(cmd.Context(), args[0])
-			if err != nil {
-				return err
-			}
-			for _, writer := range status.GetDirectWrites().GetWriters() {
-				if writer.GetAfterSwitch() {
-					a.printWarnings([]string{"only the source has these changes: " + directwrites.Describe(writer)})
-				}
-			}
-			res, err := call(cmd.Context(), a, a.control().Reshards.CompleteReshard, &controlv1.CompleteReshardRequest{
-				Id: &args[0], DryRun: &opts.dryRun, By: new(currentUser()),
-				Args: &reshardv1.CompleteArgs{
-					KeepWriteBlock:   flagIfSet(cmd, "keep-write-block", keepBlock),
-					ForceUnreachable: flagIfSet(cmd, "force-unreachable", force),
-				},
-			})
-			if err != nil {
-				return err
-			}
-			return a.reportOperation(cmd, opts, res, res.GetWorkflow(), res.GetSteps(), "is completing")
-		},
+// warnOfDirectWrites warns of the changes that an import's source has accepted since the switch.
+func (a *app) warnOfDirectWrites(ctx context.Context, id string) error {
+	status, err := a.importStatus(ctx, id)
+	for _, writer := range status.GetDirectWrites().GetWriters() {
+		if writer.GetAfterSwitch() {
+			a.warn("only the source has these changes: " + directwrites.Describe(writer))
+		}
 	}
-	a.jsonFlag(cmd)
-	cmd.Flags().BoolVar(&keepBlock, "keep-write-block", false, "leave the triggers that reject writes on the source")
-	cmd.Flags().BoolVar(&force, "force-unreachable", false, "finish even if the source is unreachable")
-	opts.register(cmd, "wait until the import is complete")
-	return cmd
+	return err
 }

@@ -10,7 +10,7 @@ import (
 )
 
 func (a *app) indexCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "index", Short: "List and rebuild global indexes", GroupID: groupCluster, RunE: helpOnly}
+	cmd := &cobra.Command{Use: "index", Short: "List and rebuild global indexes", RunE: helpOnly}
 	cmd.AddCommand(a.indexList(), a.indexRebuild())
 	return cmd
 }

@@ -39,7 +39,7 @@ func parseDurability(word string) (*topov1.Durability, error) {
 }
 
 func (a *app) keyspaceCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "keyspace", Short: "Manage keyspaces", GroupID: groupCluster, RunE: helpOnly}
+	cmd := &cobra.Command{Use: "keyspace", Short: "Manage keyspaces", RunE: helpOnly}
 	cmd.AddCommand(a.keyspaceCreate(), a.keyspaceList(), a.keyspaceShow(), a.keyspaceSet(), a.keyspaceDelete())
 	return cmd
 }

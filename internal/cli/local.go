@@ -31,7 +31,7 @@ const defaultDir = "./pelorus-data"
 
 func (a *app) localCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "local", Short: "Manage a local cluster for development and testing", GroupID: groupLocal, RunE: helpOnly,
+		Use: "local", Short: "Manage a local cluster for development and testing", RunE: helpOnly,
 		Long: "Manage a local cluster for development and testing.\n\nThe cluster uses real MySQL or MariaDB servers " +
 			"and runs each Pelorus role as a\nseparate process. All data and logs are kept in one directory (--dir).",
 	}

@@ -14,7 +14,7 @@ import (
 
 func (a *app) maintenanceCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "maintenance", Short: "Manage maintenance windows, which suspend automatic repairs", GroupID: groupCluster,
+		Use: "maintenance", Short: "Manage maintenance windows, which suspend automatic repairs",
 		RunE: helpOnly,
 	}
 	cmd.AddCommand(a.maintenanceStart(), a.maintenanceEnd(), a.maintenanceList())

@@ -5,11 +5,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
@@ -110,21 +110,14 @@ func (a *app) createMigration(cmd *cobra.Command, keyspace, sql string, f *onlin
 	return a.reportMigration(cmd, res, dryRun, f.wait)
 }
 
-// migrationResponse is the response to any request that changes a migration.
-type migrationResponse interface {
-	proto.Message
-	GetWorkflow() *workflowv1.Workflow
-	GetSteps() []*controlv1.Step
-}
-
 // reportMigration waits for an operation or for its checks, and prints the migration.
-func (a *app) reportMigration(cmd *cobra.Command, res migrationResponse, dryRun, wait bool) (err error) {
+func (a *app) reportMigration(cmd *cobra.Command, res verbResponse, dryRun, wait bool) (err error) {
 	w := res.GetWorkflow()
 	switch {
 	case dryRun && a.JSON:
 		return a.printProto(res)
 	case dryRun:
-		return a.printSteps(true, nil, res.GetSteps())
+		return a.printSteps(true, nil, plannedSteps(res))
 	case wait:
 		cancels := isCanceling(w)
 		if w, err = a.follow(cmd, w); err == nil {
@@ -172,11 +165,11 @@ func nextMigrationStep(m *controlv1.Migration, w *workflowv1.Workflow) string {
 	case state == "failed":
 		return "remove the cause, or run " + command("cancel")
 	case state == "ready":
-		return command("cutover")
+		return command("switch-traffic")
 	case state == "switched":
-		return command("revert") + " is possible until " + formatTime(m.GetEndsAt())
+		return command("reverse-traffic") + " is possible until " + formatTime(m.GetEndsAt())
 	case state == "reverted":
-		return command("cutover") + " is possible until " + formatTime(m.GetEndsAt())
+		return command("switch-traffic") + " is possible until " + formatTime(m.GetEndsAt())
 	}
 	return command("show") + " --wait"
 }
@@ -195,153 +188,27 @@ func migrationRows(shards ...*controlv1.MigrationShard) string {
 	return fmt.Sprintf("%d of about %d", done, total)
 }
 
-func (a *app) migrationCommand() *cobra.Command {
-	cmd := &cobra.Command{
-		Use: "migration", Short: "Follow and control online schema changes", GroupID: groupCluster, RunE: helpOnly,
-		Long: "Follow and control online schema changes.\n\n" +
-			"Start one with `pelorus schema apply --strategy auto|online`, or with SET ddl_strategy.\n" +
-			"ALTER TABLE ... SHARD BY, and a plain ALTER TABLE that copies a large table, start one too.",
+// printMigrations prints the listed workflows with the details of their migrations. keyspace is
+// empty for all keyspaces.
+func (a *app) printMigrations(ctx context.Context, keyspace string, list *controlv1.ListWorkflowsResponse) error {
+	res, err := call(ctx, a, a.control().Migrations.ListMigrations,
+		&controlv1.ListMigrationsRequest{Keyspace: &keyspace})
+	if err != nil {
+		return err
 	}
-	cmd.AddCommand(a.migrationList(), a.schemaChangeShow(),
-		a.rehearseWorkflow("the new placement of a SHARD BY", "pelorus migration rehearse commerce.customer-k3x9qa"))
-	type verb = func(context.Context, *string, *string, *bool, *migrationv1.CutoverArgs) (migrationResponse, error)
-	add := func(name, short string, send verb) { cmd.AddCommand(a.migrationVerb(name, short, send)) }
-	add("pause", "Stop copying and applying changes", func(
-		ctx context.Context, id, by *string, dryRun *bool, _ *migrationv1.CutoverArgs,
-	) (migrationResponse, error) {
-		return call(ctx, a, a.control().Migrations.PauseMigration,
-			&controlv1.PauseMigrationRequest{Id: id, By: by, DryRun: dryRun})
+	res.Migrations = slices.DeleteFunc(res.Migrations, func(m *controlv1.Migration) bool {
+		return !isListed(list, m.GetId())
 	})
-	add("resume", "Continue a paused migration", func(
-		ctx context.Context, id, by *string, dryRun *bool, _ *migrationv1.CutoverArgs,
-	) (migrationResponse, error) {
-		return call(ctx, a, a.control().Migrations.ResumeMigration,
-			&controlv1.ResumeMigrationRequest{Id: id, By: by, DryRun: dryRun})
-	})
-	add("cutover", "Switch all shards to the new definition", func(
-		ctx context.Context, id, by *string, dryRun *bool, args *migrationv1.CutoverArgs,
-	) (migrationResponse, error) {
-		return call(ctx, a, a.control().Migrations.CutOverMigration,
-			&controlv1.CutOverMigrationRequest{Id: id, By: by, DryRun: dryRun, Args: args})
-	})
-	add("revert", "Switch all shards back to the old definition, keeping later writes", func(
-		ctx context.Context, id, by *string, dryRun *bool, args *migrationv1.CutoverArgs,
-	) (migrationResponse, error) {
-		return call(ctx, a, a.control().Migrations.RevertMigration,
-			&controlv1.RevertMigrationRequest{Id: id, By: by, DryRun: dryRun, Args: args})
-	})
-	add("complete", "End the revert window now and drop the table that no longer serves", func(
-		ctx context.Context, id, by *string, dryRun *bool, _ *migrationv1.CutoverArgs,
-	) (migrationResponse, error) {
-		return call(ctx, a, a.control().Migrations.CompleteMigration,
-			&controlv1.CompleteMigrationRequest{Id: id, By: by, DryRun: dryRun})
-	})
-	add("cancel", "Stop a migration before its cutover and drop its shadow tables", func(
-		ctx context.Context, id, by *string, dryRun *bool, _ *migrationv1.CutoverArgs,
-	) (migrationResponse, error) {
-		return call(ctx, a, a.control().Migrations.CancelMigration,
-			&controlv1.CancelMigrationRequest{Id: id, By: by, DryRun: dryRun})
-	})
-	return cmd
-}
-
-func (a *app) migrationVerb(
-	name, short string,
-	send func(ctx context.Context, id, by *string, dryRun *bool, args *migrationv1.CutoverArgs) (migrationResponse,
-		error),
-) *cobra.Command {
-	var wait, dryRun, unverified, force, rehearsed bool
-	cmd := &cobra.Command{
-		Use: name + " KEYSPACE.NAME", Short: short, Args: exactArgs("KEYSPACE.NAME"),
-		Example: "  pelorus migration " + name + " commerce.customer-k3x9qa",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			if rehearsed {
-				if err := a.requireCleanRehearsal(cmd.Context(), args[0]); err != nil {
-					return err
-				}
-			}
-			res, err := send(cmd.Context(), &args[0], new(currentUser()), &dryRun,
-				&migrationv1.CutoverArgs{Unverified: &unverified, Force: &force})
-			if err != nil {
-				return err
-			}
-			// The workflow's record shows neither a pause nor, if it is idle, a resume.
-			idle := res.GetWorkflow().GetStage() != ""
-			unfollowedResume := name == "resume" && (!wait || idle)
-			if !dryRun && (name == "pause" || unfollowedResume) {
-				return a.showMigration(cmd.Context(), args[0])
-			}
-			return a.reportMigration(cmd, res, dryRun, wait)
-		},
+	if a.JSON {
+		return a.printMerged(list, res)
 	}
-	a.jsonFlag(cmd)
-	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "print the steps without running them")
-	if name != "pause" {
-		cmd.Flags().BoolVar(&wait, "wait", false, "wait until the operation has finished")
+	var rows [][]string
+	for _, m := range res.GetMigrations() {
+		rows = append(rows, []string{
+			m.GetId(), m.GetState(), m.GetMethod(), migrationRows(m.GetShards()...),
+			formatTime(m.GetCreatedAt()),
+			fmt.Sprintf("%.80s", strings.Join(strings.Fields(m.GetSpec().GetSql()), " ")), m.GetDetail(),
+		})
 	}
-	if name == "cutover" {
-		cmd.Flags().BoolVar(&rehearsed, "require-rehearsal", false,
-			"refuse unless the last rehearsal of this SHARD BY is clean")
-	}
-	if name == "cutover" || name == "revert" {
-		cmd.Flags().BoolVar(&unverified, "no-verify", false, "do not compare all rows again first")
-		cmd.Flags().BoolVar(&force, "force", false, "kill the connections that hold the table; their transactions fail")
-	}
-	return cmd
-}
-
-func (a *app) migrationList() *cobra.Command {
-	var keyspace string
-	cmd := &cobra.Command{
-		Use: "list [KEYSPACE]", Short: "List online schema changes, newest first", Args: cobra.MaximumNArgs(1),
-		Example: "  pelorus migration list commerce",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			res, err := call(cmd.Context(), a, a.control().Migrations.ListMigrations,
-				&controlv1.ListMigrationsRequest{Keyspace: new(cmp.Or(append(args, keyspace)...))})
-			if err != nil {
-				return err
-			}
-			if a.JSON {
-				return a.printProto(res)
-			}
-			var rows [][]string
-			for _, m := range res.GetMigrations() {
-				rows = append(rows, []string{
-					m.GetId(), m.GetState(), m.GetMethod(), migrationRows(m.GetShards()...),
-					formatTime(m.GetCreatedAt()),
-					fmt.Sprintf("%.80s", strings.Join(strings.Fields(m.GetSpec().GetSql()), " ")), m.GetDetail(),
-				})
-			}
-			return a.printTable([]string{"MIGRATION", "STATE", "METHOD", "ROWS", "CREATED", "STATEMENT", "DETAIL"},
-				rows)
-		},
-	}
-	a.jsonFlag(cmd)
-	cmd.Flags().StringVar(&keyspace, "keyspace", "", "list only the migrations of this keyspace")
-	return cmd
-}
-
-func (a *app) schemaChangeShow() *cobra.Command {
-	var wait bool
-	cmd := &cobra.Command{
-		Use: "show KEYSPACE.NAME", Short: "Show a migration's state and its progress on each shard",
-		Args: exactArgs("KEYSPACE.NAME"), Example: "  pelorus migration show commerce.customer-k3x9qa --wait",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			if !wait {
-				return a.showMigration(cmd.Context(), args[0])
-			}
-			res, err := call(cmd.Context(), a, a.control().Migrations.GetMigration,
-				&controlv1.GetMigrationRequest{Id: &args[0]})
-			if err == nil {
-				_, err = a.follow(cmd, res.GetWorkflow())
-			}
-			if err != nil {
-				return err
-			}
-			return a.showMigration(cmd.Context(), args[0])
-		},
-	}
-	a.jsonFlag(cmd)
-	cmd.Flags().BoolVar(&wait, "wait", false, "wait until the migration is ready, cut over or has ended")
-	return cmd
+	return a.printTable([]string{"MIGRATION", "STATE", "METHOD", "ROWS", "CREATED", "STATEMENT", "DETAIL"}, rows)
 }

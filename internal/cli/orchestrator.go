@@ -71,10 +71,10 @@ func atMostOne(name string) cobra.PositionalArgs {
 
 func (a *app) orchestratorCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "orchestrator", Short: "Inspect failure detection and control automatic recovery", GroupID: groupCluster,
+		Use: "orchestrator", Short: "Inspect failure detection and control automatic recovery",
 		RunE: helpOnly,
 	}
-	cmd.AddCommand(a.orchestratorMode(), a.orchestratorAnalyze())
+	cmd.AddCommand(a.orchestratorMode(), a.orchestratorAnalyze(), a.recoveryCommand(), a.maintenanceCommand())
 	return cmd
 }
 
@@ -165,7 +165,7 @@ func (a *app) orchestratorAnalyze() *cobra.Command {
 	var where scopeFlags
 	var all bool
 	cmd := &cobra.Command{
-		Use: "analyse [KEYSPACE[/SHARD]]", Aliases: []string{"analyze"},
+		Use:   "analyse [KEYSPACE[/SHARD]]",
 		Short: "Show current findings with their evidence and recovery actions",
 		Long: "Show each shard's current findings, the facts behind them, and whether a recovery\nwill start.\n\nA " +
 			"finding is unknown if facts needed to confirm it are missing. The orchestrator\ndoes not act on unknown " +

@@ -65,26 +65,28 @@ func (a *app) workflowDoctor() *cobra.Command {
 	return cmd
 }
 
-func (a *app) streamCommand() *cobra.Command {
+func (a *app) workflowStreams() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "stream", Short: "Inspect the streams that replicate rows between shards", GroupID: groupCluster,
-		RunE: helpOnly,
-	}
-	cmd.AddCommand(a.streamList(), a.streamShow())
-	return cmd
-}
-
-func (a *app) streamList() *cobra.Command {
-	cmd := &cobra.Command{
-		Use: "list", Short: "List the streams of all workflows", Args: noArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			res, err := call(cmd.Context(), a, a.control().Reshards.ListStreams,
-				&controlv1.ListStreamsRequest{})
-			if err != nil {
-				return err
+		Use: "streams [KEYSPACE.NAME]", Args: rangeArgs(0, 1, "at most one KEYSPACE.NAME"),
+		Short: "List the streams of all workflows, or those of one with the position of each target",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			req := new(controlv1.ListStreamsRequest)
+			if len(args) > 0 {
+				w, err := a.findWorkflow(cmd.Context(), args[0])
+				if err != nil {
+					return err
+				}
+				req.Workflow = &w.id
 			}
-			if a.JSON {
+			res, err := call(cmd.Context(), a, a.control().Reshards.ListStreams, req)
+			switch {
+			case err != nil:
+				return err
+			case a.JSON:
 				return a.printProto(res)
+			case len(args) > 0:
+				a.printStreamTargets(res)
+				return nil
 			}
 			var rows [][]string
 			for _, s := range res.GetStreams() {
@@ -107,36 +109,19 @@ func streamState(s *controlv1.WorkflowStream) string {
 	return formatStream(s.GetSource())
 }
 
-func (a *app) streamShow() *cobra.Command {
-	cmd := &cobra.Command{
-		Use: "show KEYSPACE.NAME", Short: "Show a workflow's streams and the position of each target",
-		Args: exactArgs("KEYSPACE.NAME"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			res, err := call(cmd.Context(), a, a.control().Reshards.ListStreams,
-				&controlv1.ListStreamsRequest{Workflow: &args[0]})
-			if err != nil {
-				return err
+func (a *app) printStreamTargets(res *controlv1.ListStreamsResponse) {
+	for _, s := range res.GetStreams() {
+		fmt.Fprintf(a.Out, "from %s (%s): %s\n", s.GetSource().GetShard(), s.GetSource().GetTablet(),
+			streamState(s))
+		for _, t := range s.GetTargets() {
+			if t.GetError() != "" {
+				fmt.Fprintf(a.Out, "  to %s: unknown: %s\n", t.GetShard(), t.GetError())
+				continue
 			}
-			if a.JSON {
-				return a.printProto(res)
-			}
-			for _, s := range res.GetStreams() {
-				fmt.Fprintf(a.Out, "from %s (%s): %s\n", s.GetSource().GetShard(), s.GetSource().GetTablet(),
-					streamState(s))
-				for _, t := range s.GetTargets() {
-					if t.GetError() != "" {
-						fmt.Fprintf(a.Out, "  to %s: unknown: %s\n", t.GetShard(), t.GetError())
-						continue
-					}
-					fmt.Fprintf(a.Out, "  to %s: at %.300s (epoch %d)\n", t.GetShard(), t.GetPosition(), t.GetEpoch())
-				}
-			}
-			if len(res.GetStreams()) == 0 {
-				fmt.Fprintln(a.Out, "no streams")
-			}
-			return nil
-		},
+			fmt.Fprintf(a.Out, "  to %s: at %.300s (epoch %d)\n", t.GetShard(), t.GetPosition(), t.GetEpoch())
+		}
 	}
-	a.jsonFlag(cmd)
-	return cmd
+	if len(res.GetStreams()) == 0 {
+		fmt.Fprintln(a.Out, "no streams")
+	}
 }

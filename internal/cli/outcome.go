@@ -172,12 +172,9 @@ func conditionError(w *workflowv1.Workflow) error {
 	}
 }
 
-// reportResume finishes `resume`. It succeeds only if the streams run again.
-func (a *app) reportResume(cmd *cobra.Command, opts operationFlags, res *controlv1.ResumeReshardResponse) error {
-	w := res.GetWorkflow()
-	if opts.dryRun || w.GetOperation().GetName() != movement.Resume {
-		return a.reportOperation(cmd, opts, res, w, res.GetSteps(), "is resuming")
-	}
+// awaitStreamsRunning finishes the `resume` of a movement. It succeeds only if the streams run
+// again.
+func (a *app) awaitStreamsRunning(cmd *cobra.Command, w *workflowv1.Workflow) error {
 	if err := a.awaitAccepted(cmd, w); err != nil {
 		return err
 	}

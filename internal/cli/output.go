@@ -35,6 +35,21 @@ func (a *app) printProto(m proto.Message) error {
 	return a.printJSON(b)
 }
 
+// printMerged prints the fields of several messages as one JSON object.
+func (a *app) printMerged(messages ...proto.Message) error {
+	fields := map[string]json.RawMessage{}
+	for _, m := range messages {
+		b, err := protoJSON(m)
+		if err != nil {
+			return err
+		}
+		if err := json.Unmarshal(b, &fields); err != nil {
+			return fmt.Errorf("encode response: %w", err)
+		}
+	}
+	return a.printJSON(fields)
+}
+
 // protoJSON encodes a message like printProto, for embedding in a larger document.
 func protoJSON(m proto.Message) (json.RawMessage, error) {
 	b, err := protojson.MarshalOptions{UseProtoNames: true, UseEnumNumbers: false}.Marshal(m)

@@ -22,10 +22,10 @@ const maxQueryColumn = 80
 
 func (a *app) queriesCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "queries", Short: "Find expensive statements, and block or limit them", GroupID: groupSQL, RunE: helpOnly,
+		Use: "queries", Short: "Find expensive, running or stuck statements, and limit them", RunE: helpOnly,
 	}
 	cmd.AddCommand(a.queriesTop(), a.queriesShow(), a.queriesHot(), a.queriesSlow(), a.queriesExplain(),
-		a.queryRuleCommand())
+		a.queryRuleCommand(), a.activityCommand(), a.transactionCommand())
 	return cmd
 }
 

@@ -18,7 +18,7 @@ import (
 
 func (a *app) recoveryCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "recovery", Short: "Inspect and acknowledge failovers, reparents and repairs", GroupID: groupCluster,
+		Use: "recovery", Short: "Inspect and acknowledge failovers, reparents and repairs",
 		RunE: helpOnly,
 	}
 	cmd.AddCommand(a.recoveryList(), a.recoveryShow(), a.recoveryAllow())

@@ -29,7 +29,7 @@ func descendants(cmd *cobra.Command) []*cobra.Command {
 	return all
 }
 
-// isGroup reports whether cmd only groups subcommands. `pelorus tablet` also runs an agent.
+// isGroup reports whether cmd only groups subcommands. `pelorus undo` also takes an ID.
 func isGroup(cmd *cobra.Command) bool { return cmd.HasSubCommands() && !cmd.HasAvailableLocalFlags() }
 
 // pflag takes a word in backticks for the name of the flag's value, and prints it after the flag.
@@ -64,7 +64,7 @@ func renderReference(root *cobra.Command) string {
 	b.WriteString("# Command-line reference\n\n" +
 		"<!-- Generated from the help texts by `go test ./internal/cli -rewrite`. Do not edit. -->\n\n")
 	fmt.Fprintf(b, "%s\n", root.Long)
-	for _, group := range slices.Concat(root.Groups(), []*cobra.Group{{Title: "Other:"}}) {
+	for _, group := range root.Groups() {
 		fmt.Fprintf(b, "\n| %s | Description |\n|---|---|\n", strings.TrimSuffix(group.Title, ":"))
 		for _, cmd := range root.Commands() {
 			if cmd.GroupID == group.ID && !cmd.Hidden {

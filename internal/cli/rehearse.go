@@ -40,45 +40,35 @@ type rehearseFlags struct {
 	wait, stop, report   bool
 }
 
-// rehearseSubject resolves a command's arguments to the name of the rehearsal, and to a request
-// that names the other side.
-type rehearseSubject func(ctx context.Context, args []string) (string, *rehearsalv1.StartRehearsalRequest, error)
-
-// rehearseWorkflow returns the rehearse command of a kind of workflow. otherSide completes "the
-// serving side and".
-func (a *app) rehearseWorkflow(otherSide, example string) *cobra.Command {
-	cmd := &cobra.Command{Use: "rehearse KEYSPACE.NAME", Args: exactArgs("KEYSPACE.NAME")}
-	return a.rehearseCommand(cmd, otherSide, example,
-		func(_ context.Context, args []string) (string, *rehearsalv1.StartRehearsalRequest, error) {
-			return args[0], &rehearsalv1.StartRehearsalRequest{Workflow: &args[0]}, nil
-		})
-}
+// rehearseHelp follows the summary in the help of every rehearse command.
+const rehearseHelp = "\n\n" +
+	"Gateways repeat a share of the reads on both sides in the background. They plan writes for the\n" +
+	"other side, but never run them. The command prints the report by digest, and fails unless reads\n" +
+	"were compared and no statement was different or refused."
 
 func (a *app) tabletRehearse() *cobra.Command {
-	cmd := &cobra.Command{Use: "rehearse ALIAS...", Args: cobra.MinimumNArgs(1)}
-	return a.rehearseCommand(cmd, "replicas, such as upgraded ones", "pelorus tablet rehearse zone1-101 zone1-201",
-		func(ctx context.Context, args []string) (string, *rehearsalv1.StartRehearsalRequest, error) {
-			res, err := call(ctx, a, a.control().Fleet.GetTablet, &controlv1.GetTabletRequest{Alias: &args[0]})
-			return res.GetTablet().GetTablet().GetKeyspace(), &rehearsalv1.StartRehearsalRequest{Tablets: args}, err
-		})
-}
-
-func (a *app) rehearseCommand(cmd *cobra.Command, otherSide, example string, subject rehearseSubject) *cobra.Command {
+	const short = "Compare real reads on the serving side and on replicas, such as upgraded ones"
 	var flags rehearseFlags
-	cmd.Short = "Compare real reads on the serving side and on " + otherSide
-	cmd.Long = cmd.Short + ".\n\n" +
-		"Gateways repeat a share of the reads on both sides in the background. They plan writes for the\n" +
-		"other side, but never run them. The command prints the report by digest, and fails unless reads\n" +
-		"were compared and no statement was different or refused."
-	cmd.Example = "  " + example + "\n  " + example + " --duration 24h --wait=false\n  " + example + " --log slow.log"
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		name, req, err := subject(cmd.Context(), args)
-		if err != nil {
-			return err
-		}
-		return a.rehearse(cmd.Context(), name, req, flags)
+	cmd := &cobra.Command{
+		Use: "rehearse ALIAS...", Short: short, Long: short + "." + rehearseHelp, Args: cobra.MinimumNArgs(1),
+		Example: "  pelorus tablet rehearse zone1-101 zone1-201\n" +
+			"  pelorus tablet rehearse zone1-101 zone1-201 --log slow.log",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			ctx := cmd.Context()
+			res, err := call(ctx, a, a.control().Fleet.GetTablet, &controlv1.GetTabletRequest{Alias: &args[0]})
+			if err != nil {
+				return err
+			}
+			keyspace := res.GetTablet().GetTablet().GetKeyspace()
+			return a.rehearse(ctx, keyspace, &rehearsalv1.StartRehearsalRequest{Tablets: args}, flags)
+		},
 	}
 	a.jsonFlag(cmd)
+	flags.register(cmd)
+	return cmd
+}
+
+func (flags *rehearseFlags) register(cmd *cobra.Command) {
 	f := cmd.Flags()
 	f.StringVar(&flags.share, "share", "10%", "share of the statements to mirror")
 	f.DurationVar(&flags.duration, "duration", rehearse.DefaultDuration, "how long to mirror")
@@ -89,7 +79,6 @@ func (a *app) rehearseCommand(cmd *cobra.Command, otherSide, example string, sub
 	f.StringVar(&flags.database, "database", "", "default database of the statements for which --log names none")
 	cmd.MarkFlagsMutuallyExclusive("stop", "report", "log", "duration")
 	cmd.MarkFlagsMutuallyExclusive("stop", "report", "log", "share")
-	return cmd
 }
 
 func (a *app) rehearse(

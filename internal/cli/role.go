@@ -37,7 +37,6 @@ func (a *app) roleCommand(
 			", and to the key log-level in the YAML\nfile of --config. Flags override the environment, which " +
 			"overrides the file.",
 		Example: example,
-		GroupID: groupRoles,
 		Args:    noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := fromEnvironment(cmd, role, os.LookupEnv); err != nil {
@@ -109,7 +108,7 @@ func etcdFlags(f *pflag.FlagSet, endpoints *[]string, prefix *string) {
 
 func (a *app) topoCommand() *cobra.Command {
 	cfg := embed.DefaultConfig()
-	cmd := a.roleCommand("topo", "Run an embedded etcd member, or export and import the topology",
+	return a.roleCommand("topo", "Run an embedded etcd member, which stores the topology",
 		"  pelorus topo --data-dir /var/lib/pelorus/topo",
 		func(f *pflag.FlagSet) {
 			f.StringVar(&cfg.DataDir, "data-dir", cfg.DataDir, "etcd data directory")
@@ -132,6 +131,4 @@ func (a *app) topoCommand() *cobra.Command {
 		}, func() error { return cfg.Validate() }, func(ctx context.Context, log *slog.Logger) error {
 			return embed.Run(ctx, cfg, log)
 		})
-	cmd.AddCommand(a.topoExportCommand(), a.topoImportCommand(), a.topoResumeCommand())
-	return cmd
 }

@@ -68,7 +68,7 @@ func TestWrongSetupsFailAtStart(t *testing.T) {
 		{"tablet", tablet + "bind: 10.0.0.1", "--host 127.0.0.1"},
 		{"tablet", tablet + "host: 0.0.0.0", "cannot connect to --host"},
 	} {
-		code, _, errOut := run(t, "", c.role, "--config", configFile(t, c.config, 0o644))
+		code, _, errOut := run(t, "", "run", c.role, "--config", configFile(t, c.config, 0o644))
 		if code == 0 || !strings.Contains(errOut, c.want) {
 			t.Errorf("%s with %q: exit code %d, %q; want %q", c.role, c.config, code, errOut, c.want)
 		}

@@ -32,8 +32,8 @@ func (a *app) controlCommand() *cobra.Command {
 				"unreachable")
 		f.BoolVar(&cfg.Observe, "observe", cfg.Observe,
 			"detect problems but start no automatic recovery from this node")
-		f.StringVar(&cfg.RegistryFile, "registry-file", "", "copy of the registry of hosts (set by pelorus host)")
-		f.StringVar(&cfg.RegistryKeyFile, "registry-key-file", "", "key of --registry-file (set by pelorus host)")
+		f.StringVar(&cfg.RegistryFile, "registry-file", "", "copy of the registry of hosts (set by pelorus run host)")
+		f.StringVar(&cfg.RegistryKeyFile, "registry-key-file", "", "key of --registry-file (set by pelorus run host)")
 		etcdFlags(f, &cfg.Etcd, &cfg.Prefix)
 		securityFlags(f, &cfg.Security, &cfg.EtcdAuth)
 		backupFlags(f, &cfg.Backup)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"log/slog"
 	"net"
-	"os"
 	"os/signal"
 	"strconv"
 	"syscall"
@@ -71,15 +70,13 @@ func (a *app) tabletRoleFlags(cfg *agent.Config, bind *string, port *int) func(*
 	}
 }
 
-// tabletRole builds `pelorus tablet`. Given an alias, the command runs an agent. It is also the
-// parent of the tablet management commands.
 func (a *app) tabletRole() *cobra.Command {
 	cfg := agent.DefaultConfig()
 	bind, port := "127.0.0.1", 15100
 	const example = "  pelorus tablet --alias zone1-101 --keyspace commerce --shard=-80 \\\n" +
 		"    --dir /var/lib/pelorus/zone1-101 --server-binary /usr/sbin/mysqld --buffer-pool-bytes 8GiB \\\n" +
 		"    --etcd https://etcd1:15379 --certs-dir /etc/pelorus/certs --credentials /etc/pelorus/credentials.yaml"
-	cmd := a.roleCommand("tablet", "Run a tablet agent (with --alias or --config), or manage tablets", example,
+	cmd := a.roleCommand("tablet", "Run a tablet agent, which manages one MySQL server", example,
 		a.tabletRoleFlags(&cfg, &bind, &port),
 		func() error {
 			cfg.Listen = net.JoinHostPort(bind, strconv.Itoa(port))
@@ -92,13 +89,5 @@ func (a *app) tabletRole() *cobra.Command {
 		})
 	cmd.Long += "\n\nAn agent that exits leaves its server running. On SIGUSR1, it first hands over\n" +
 		"the primary role and stops the server. The next agent starts the server again.\n\n" + sizeHelp
-	run := cmd.RunE
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		given := func(flag string) bool { return cmd.Flags().Changed(flag) || os.Getenv(envName("tablet", flag)) != "" }
-		if !given("alias") && !given("config") {
-			return helpOnly(cmd, args)
-		}
-		return run(cmd, args)
-	}
 	return cmd
 }

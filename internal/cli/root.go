@@ -47,14 +47,6 @@ func Run(ctx context.Context, args []string, in io.Reader, out, errOut io.Writer
 	return exitCode(err)
 }
 
-// Command groups in the help output.
-const (
-	groupLocal   = "local"
-	groupCluster = "cluster"
-	groupSQL     = "sql"
-	groupRoles   = "roles"
-)
-
 func (a *app) root() *cobra.Command {
 	root := &cobra.Command{
 		Use:   "pelorus",
@@ -77,9 +69,6 @@ func (a *app) root() *cobra.Command {
 		return usagef("%v; see `%s --help`", err, cmd.CommandPath())
 	})
 	root.CompletionOptions.HiddenDefaultCmd = true
-	root.AddGroup(&cobra.Group{ID: groupLocal, Title: "Local cluster:"},
-		&cobra.Group{ID: groupCluster, Title: "Cluster management:"},
-		&cobra.Group{ID: groupSQL, Title: "SQL:"}, &cobra.Group{ID: groupRoles, Title: "Server roles:"})
 	flags := root.PersistentFlags()
 	flags.StringVar(&a.ControlAddr, "control", envOr("PELORUS_CONTROL", defaultControl),
 		"HOST:PORT of a control node (env PELORUS_CONTROL)")
@@ -104,23 +93,43 @@ func (a *app) root() *cobra.Command {
 		}
 		return nil
 	}
-	// These are shortcuts for `local up` and `local down`.
-	up, down := a.upCommand("pelorus up"), a.downCommand("pelorus down")
-	up.GroupID, down.GroupID = groupLocal, groupLocal
-	root.AddCommand(up, down, a.localCommand())
-	root.AddCommand(a.databaseCommand(), a.moveDatabaseCommand(), a.trashCommand())
-	root.AddCommand(a.statusCommand(), a.doctorCommand(), a.keyspaceCommand(), a.shardCommand(), a.tabletCommand(),
-		a.transactionCommand(), a.vschemaCommand(),
-		a.routingRulesCommand(), a.schemaCommand(), a.reparentCommand(), a.userCommand())
-	root.AddCommand(a.migrationCommand(), a.applyCommand(), a.specCommand())
-	root.AddCommand(a.workflowCommand(), a.recoveryCommand(), a.orchestratorCommand(), a.maintenanceCommand(),
-		a.topCommand(), a.verifyCommand(), a.indexCommand())
-	root.AddCommand(a.reshardCommand(), a.moveTablesCommand(), a.materializeCommand(), a.streamCommand(),
-		a.changesCommand(), a.binlogCommand(), a.backupCommand(), a.importCommand())
-	root.AddCommand(a.sqlCommand(), a.explainCommand(), a.queriesCommand(), a.activityCommand(), a.undoCommand(),
-		a.vindexCommand())
-	root.AddCommand(a.gatewayCommand(), a.controlCommand(), a.topoCommand())
-	root.AddCommand(a.hostCommand(), a.certsCommand(), a.tokenCommand(), a.auditCommand())
-	root.AddCommand(a.credentialsCommand(), a.versionCommand(), a.upgradeCommand(), a.supportBundleCommand())
+	a.addCommands(root)
 	return root
+}
+
+// addCommands adds the top-level commands, under the tasks by which the help lists them.
+func (a *app) addCommands(root *cobra.Command) {
+	task := func(title string, commands ...*cobra.Command) {
+		root.AddGroup(&cobra.Group{ID: title, Title: title + ":"})
+		for _, cmd := range commands {
+			cmd.GroupID = title
+		}
+		root.AddCommand(commands...)
+	}
+	task("Try it on this machine", a.upCommand("pelorus up"), a.downCommand("pelorus down"), a.localCommand())
+	task("Work with data", a.sqlCommand(), a.explainCommand(), a.databaseCommand(), a.schemaCommand(),
+		a.vschemaCommand(), a.userCommand())
+	task("Move data in, around and out", a.importCommand(), a.reshardCommand(), a.workflowCommand(),
+		group("changes", "Stream row changes to other systems, as JSON or as a binlog",
+			a.feedCommand(), a.binlogCommand()))
+	task("Find problems", a.statusCommand(), a.doctorCommand(), a.queriesCommand(), a.verifyCommand())
+	task("Recover from mistakes and failures", a.undoCommand(), a.backupCommand(), a.reparentCommand(),
+		a.orchestratorCommand())
+	topology := group("topo", "Export, import and rebuild the topology",
+		a.topoExportCommand(), a.topoImportCommand(), a.topoResumeCommand())
+	task("Deploy and upgrade", a.applyCommand(), a.hostCommand(), a.versionCommand(),
+		group("cluster", "Monitor the cluster, follow rollouts and upgrades, and save its state",
+			a.topCommand(), a.specCommand(), a.upgradeCommand(), a.supportBundleCommand(), topology),
+		group("security", "Manage certificates, internal passwords, API tokens and the audit log",
+			a.certsCommand(), a.credentialsCommand(), a.tokenCommand(), a.auditCommand()))
+	task("Manage the parts by hand", a.keyspaceCommand(), a.shardCommand(), a.tabletCommand(),
+		group("run", "Run a server process in the foreground",
+			a.gatewayCommand(), a.tabletRole(), a.controlCommand(), a.topoCommand(), a.hostRun()))
+}
+
+// group returns a command that only holds subcommands.
+func group(name, short string, commands ...*cobra.Command) *cobra.Command {
+	cmd := &cobra.Command{Use: name, Short: short, RunE: helpOnly}
+	cmd.AddCommand(commands...)
+	return cmd
 }

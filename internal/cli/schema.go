@@ -20,7 +20,7 @@ import (
 
 func (a *app) vschemaCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "vschema", Short: "Manage vschemas, which define how tables are sharded", GroupID: groupCluster,
+		Use: "vschema", Short: "Manage vschemas, which define how tables are sharded",
 		RunE: helpOnly,
 	}
 	show := &cobra.Command{
@@ -82,13 +82,13 @@ func (a *app) vschemaCommand() *cobra.Command {
 	apply.Flags().StringVar(&file, "file", "", "vschema JSON file, or - for standard input (required)")
 	apply.Flags().BoolVar(&dryRun, "dry-run", false, "validate the vschema without applying it")
 	apply.Flags().BoolVar(&force, "force", false, "apply it even if it hides existing rows or breaks constraints")
-	cmd.AddCommand(show, apply, a.vschemaSuggest())
+	cmd.AddCommand(show, apply, a.routingRulesCommand(), a.vindexCommand())
 	return cmd
 }
 
 func (a *app) routingRulesCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "routing-rules", Short: "Manage routing rules, which map table names to databases", GroupID: groupCluster,
+		Use: "routing-rules", Short: "Manage routing rules, which map table names to databases",
 		RunE: helpOnly,
 	}
 	show := &cobra.Command{
@@ -138,9 +138,9 @@ func (a *app) routingRulesCommand() *cobra.Command {
 
 func (a *app) schemaCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "schema", Short: "Show and change table definitions", GroupID: groupCluster, RunE: helpOnly,
+		Use: "schema", Short: "Show and change table definitions", RunE: helpOnly,
 	}
-	cmd.AddCommand(a.schemaShow(), a.schemaDiff(), a.schemaApply())
+	cmd.AddCommand(a.schemaShow(), a.schemaDiff(), a.schemaApply(), a.schemaSuggest(), a.indexCommand())
 	return cmd
 }
 
@@ -278,7 +278,7 @@ func (a *app) printSchemaResults(res *controlv1.ApplySchemaResponse) error {
 
 func (a *app) userCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "user", Short: "Manage the users that can log in to gateways", GroupID: groupCluster, RunE: helpOnly,
+		Use: "user", Short: "Manage the users that can log in to gateways", RunE: helpOnly,
 	}
 	cmd.AddCommand(a.userSet(), a.userList(), a.userShow(), a.userRename(), a.userDelete(),
 		a.userGrant("grant", "Grant privileges on *.*, DATABASE.* or DATABASE.TABLE"),

@@ -15,7 +15,7 @@ import (
 )
 
 func (a *app) shardCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "shard", Short: "Manage shards", GroupID: groupCluster, RunE: helpOnly}
+	cmd := &cobra.Command{Use: "shard", Short: "Manage shards", RunE: helpOnly}
 	cmd.AddCommand(a.shardCreate(), a.shardList(), a.shardShow(), a.shardSet(), a.shardDelete(), a.shardInit())
 	return cmd
 }
@@ -250,7 +250,7 @@ func (a *app) shardInit() *cobra.Command {
 
 func (a *app) reparentCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "reparent", Short: "Change the primary of a shard", GroupID: groupCluster, RunE: helpOnly,
+		Use: "reparent", Short: "Change the primary of a shard", RunE: helpOnly,
 	}
 	cmd.AddCommand(a.reparentPlanned(), a.reparentEmergency())
 	return cmd

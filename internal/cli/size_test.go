@@ -52,8 +52,8 @@ func TestSizeFlags(t *testing.T) {
 	}
 	t.Setenv("PELORUS_GATEWAY_MEMORY", "-1G")
 	for line, want := range map[string]string{
-		"gateway --max-packet lots": `"--max-packet" flag: expected a number of bytes`,
-		"gateway":                   `PELORUS_GATEWAY_MEMORY: invalid argument "-1G"`,
+		"run gateway --max-packet lots": `"--max-packet" flag: expected a number of bytes`,
+		"run gateway":                   `PELORUS_GATEWAY_MEMORY: invalid argument "-1G"`,
 	} {
 		code, _, errOut := run(t, "", strings.Fields(line)...)
 		if code != exitUsage || !strings.Contains(errOut, want) {

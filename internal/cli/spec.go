@@ -31,7 +31,7 @@ func (a *app) applyCommand() *cobra.Command {
 	var file string
 	req := &controlv1.ApplySpecRequest{DryRun: new(false), CorrectDrift: new(false)}
 	cmd := &cobra.Command{
-		Use: "apply --file FILE", Short: "Make the cluster match a file", GroupID: groupCluster, Args: noArgs,
+		Use: "apply --file FILE", Short: "Make the cluster match a file", Args: noArgs,
 		Long: "Store a file as the cluster's spec. A control node then adds, reshards, restarts and\nremoves " +
 			"whatever is needed, while the cluster serves queries.\n\nChanging the file back reverts the work. " +
 			"A keyspace that the file lacks keeps running.\n`pelorus spec show` reports the progress.",
@@ -199,7 +199,7 @@ func (a *app) printNotes(notes []*specv1.Note) error {
 
 func (a *app) specCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "spec", Short: "Follow and approve the work of `pelorus apply`", GroupID: groupCluster, RunE: helpOnly,
+		Use: "spec", Short: "Follow and approve the work of `pelorus apply`", RunE: helpOnly,
 	}
 	var documentOnly bool
 	show := &cobra.Command{

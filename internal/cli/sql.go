@@ -80,7 +80,7 @@ func (a *app) sqlCommand() *cobra.Command {
 		Use: "sql", Short: "Run SQL statements through a gateway",
 		Example: "  pelorus sql --database commerce\n" +
 			"  pelorus sql --database commerce -e 'SELECT COUNT(*) FROM customer'",
-		GroupID: groupSQL, Args: noArgs,
+		Args: noArgs,
 		Long: "Run SQL statements through a gateway.\n\nStatements are taken from --execute or, without it, from " +
 			"standard input. On standard\ninput, a semicolon at the end of a line sends the statement.\n\n" +
 			"On a terminal, the arrow keys edit the line and recall earlier statements, and Ctrl-R\n" +
@@ -115,7 +115,7 @@ func (a *app) explainCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "explain SQL", Short: "Show the gateway's query plan for a statement",
 		Example: "  pelorus explain --database commerce 'SELECT * FROM customer WHERE id = 42'",
-		GroupID: groupSQL, Args: exactArgs("SQL"),
+		Args:    exactArgs("SQL"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			conn, err := a.dial(cmd.Context(), &g)
 			if err != nil {
@@ -316,7 +316,7 @@ func (a *app) printResult(r sqlResult) error {
 }
 
 func (a *app) vindexCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "vindex", Short: "Evaluate vindexes offline", GroupID: groupSQL, RunE: helpOnly}
+	cmd := &cobra.Command{Use: "vindex", Short: "Evaluate vindexes offline", RunE: helpOnly}
 	var file string
 	mapping := &cobra.Command{
 		Use: "map", Short: "Map column values to keyspace IDs", Args: noArgs,

@@ -17,7 +17,7 @@ import (
 // The report of `vschema suggest` lists this many expensive statements, and tables that stay.
 const listedQueries, listedTables = 10, 10
 
-func (a *app) vschemaSuggest() *cobra.Command {
+func (a *app) schemaSuggest() *cobra.Command {
 	var queries, output, indexOutput string
 	var apply, wait bool
 	req := &controlv1.SuggestVSchemaRequest{Source: new(""), NoLookups: new(false), MinBytes: new(int64(0))}

@@ -26,7 +26,7 @@ func (a *app) supportBundleCommand() *cobra.Command {
 	var maxMiB uint32
 	cmd := &cobra.Command{
 		Use: "support-bundle", Short: "Collect the cluster's state and recent logs in one archive",
-		GroupID: groupCluster, Args: noArgs,
+		Args: noArgs,
 		Long: "Collect the cluster's state and recent logs in one archive, without secrets or\nrow values. It needs " +
 			"the role admin.\n\nWhatever does not answer within --timeout, one minute by default, is listed as\n" +
 			"missing. The command fails only if the control node does not finish, and then\nkeeps what it has.",

@@ -16,8 +16,7 @@ import (
 )
 
 func (a *app) tabletCommand() *cobra.Command {
-	cmd := a.tabletRole()
-	cmd.AddCommand(a.tabletRehearse())
+	cmd := group("tablet", "Manage tablets: the MySQL servers and their agents", a.tabletRehearse())
 	cmd.AddCommand(a.tabletList(), a.tabletShow(), a.tabletStatus(), a.tabletSet(), a.tabletSetType(),
 		a.tabletStart(), a.tabletStop(),
 		a.tabletDelete(), a.tabletClone(), a.tabletErrant())
@@ -225,7 +224,7 @@ func (a *app) statusCommand() *cobra.Command {
 	var keyspace string
 	cmd := &cobra.Command{
 		Use: "status", Short: "Show the health of all shards, tablets and gateways",
-		GroupID: groupCluster, Args: noArgs,
+		Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			res, err := call(cmd.Context(), a, a.control().Cluster.GetStatus,
 				&controlv1.GetStatusRequest{Keyspace: flagIfSet(cmd, "keyspace", keyspace)})
@@ -287,7 +286,7 @@ var errUnhealthy = errors.New("doctor found critical problems")
 func (a *app) doctorCommand() *cobra.Command {
 	var keyspace string
 	cmd := &cobra.Command{
-		Use: "doctor", Short: "Check the cluster for problems and suggest fixes", GroupID: groupCluster, Args: noArgs,
+		Use: "doctor", Short: "Check the cluster for problems and suggest fixes", Args: noArgs,
 		Long: "Check the cluster for current and impending problems, and suggest a fix for each.\n\nThe report also " +
 			"lists the Pelorus releases in use and what to upgrade next.\nThe exit code is 1 if any finding has the " +
 			"severity \"critical\" (SEVERITY_ERROR in JSON).",

@@ -23,7 +23,7 @@ func (a *app) tokenCommand() *cobra.Command {
 	)
 	file := &accessFile{app: a}
 	cmd := &cobra.Command{
-		Use: "token", Short: "Manage the tokens of the control API", GroupID: groupCluster, RunE: helpOnly,
+		Use: "token", Short: "Manage the tokens of the control API", RunE: helpOnly,
 		Long: "Manage the tokens of the control API.\n\nThese commands edit the access file, which holds only " +
 			"hashes. Joined hosts share one.\nOtherwise, copy it to every control node. " +
 			"A change applies within a second.",

@@ -32,7 +32,7 @@ func (a *app) topCommand() *cobra.Command {
 	var interval time.Duration
 	var once, plain bool
 	cmd := &cobra.Command{
-		Use: "top [KEYSPACE[/SHARD]]", Short: "Monitor shards, findings and recoveries live", GroupID: groupCluster,
+		Use: "top [KEYSPACE[/SHARD]]", Short: "Monitor shards, findings and recoveries live",
 		Args: atMostOne("KEYSPACE[/SHARD]"),
 		Long: "Monitor shards, findings and recoveries until interrupted.\n\nOn a terminal the display fills the " +
 			"screen and refreshes in place. When the output\nis a file or a pipe, each refresh is " +

@@ -180,11 +180,11 @@ func TestTopCommand(t *testing.T) {
 	defer srv.Close()
 	addr := strings.TrimPrefix(srv.URL, "http://")
 
-	code, out, errOut := runAgainst(ctx, t, addr, "top", "--once", "shop/-80")
+	code, out, errOut := runAgainst(ctx, t, addr, "cluster", "top", "--once", "shop/-80")
 	if code != 0 || !strings.Contains(out, "shop/-80  degraded  zone1-101") || strings.Contains(out, "80-  unknown") {
 		t.Errorf("exit code %d, %s\n%s", code, errOut, out)
 	}
-	code, out, _ = runAgainst(ctx, t, addr, "top", "--json")
+	code, out, _ = runAgainst(ctx, t, addr, "cluster", "top", "--json")
 	var doc map[string]map[string]any
 	if err := json.Unmarshal([]byte(out), &doc); code != 0 || err != nil || doc["status"]["keyspaces"] == nil ||
 		doc["findings"]["node"] != "c1" || doc["policy"]["windows"] == nil {
@@ -195,12 +195,12 @@ func TestTopCommand(t *testing.T) {
 			cancel() // simulate Ctrl-C
 		}
 	}
-	code, out, errOut = runAgainst(ctx, t, addr, "top", "--interval", "100ms")
+	code, out, errOut = runAgainst(ctx, t, addr, "cluster", "top", "--interval", "100ms")
 	if code != 0 || strings.Count(out, "SHARD") != 4 || !strings.Contains(squeeze(out), "2.0s 100 3") ||
 		strings.Contains(out, "\x1b") {
 		t.Errorf("exit code %d, %s\n%s", code, errOut, out)
 	}
-	if code, _, _ := runAgainst(t.Context(), t, addr, "top", "--interval", "1ms"); code != exitUsage {
+	if code, _, _ := runAgainst(t.Context(), t, addr, "cluster", "top", "--interval", "1ms"); code != exitUsage {
 		t.Errorf("exit code %d of an interval that is too short", code)
 	}
 }

@@ -14,7 +14,7 @@ import (
 
 func (a *app) transactionCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "transaction", Short: "Inspect and resolve unfinished cross-shard transactions", GroupID: groupCluster,
+		Use: "transaction", Short: "Inspect and resolve unfinished cross-shard transactions",
 		RunE: helpOnly,
 	}
 	cmd.AddCommand(a.transactionList(), a.transactionShow(), a.transactionRetry(), a.transactionDiscard())

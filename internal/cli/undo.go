@@ -24,7 +24,7 @@ func (a *app) undoCommand() *cobra.Command {
 	var onConflict, into string
 	var yes bool
 	cmd := &cobra.Command{
-		Use: "undo ID", Short: "Reverse a transaction, a DROP or a TRUNCATE", GroupID: groupSQL, Args: exactArgs("ID"),
+		Use: "undo ID", Short: "Reverse a transaction, a DROP or a TRUNCATE", Args: exactArgs("ID"),
 		Long: "Reverse a transaction from its row images, on all shards atomically.\n\n" +
 			"The command first shows the rows, and on a terminal asks before it writes. If a row has\n" +
 			"changed since, it changes nothing unless --on-conflict says what to do. \"undo list\" shows\n" +
@@ -68,7 +68,7 @@ func (a *app) undoCommand() *cobra.Command {
 	cmd.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask on a terminal")
 	cmd.Flags().Bool("wait", true, "wait until the undo has committed, which the command always does")
 	a.jsonFlag(cmd)
-	cmd.AddCommand(a.undoList())
+	cmd.AddCommand(a.undoList(), a.trashCommand())
 	return cmd
 }
 

@@ -12,7 +12,7 @@ import (
 
 func (a *app) upgradeCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "upgrade", Short: "Follow and finalize an upgrade of Pelorus", GroupID: groupCluster, RunE: helpOnly,
+		Use: "upgrade", Short: "Follow and finalize an upgrade of Pelorus", RunE: helpOnly,
 		Long: "Follow and finalize an upgrade of Pelorus.\n\nRestart each process with the new release. Until you " +
 			"finalize, the cluster uses\nno new feature, and you can go back to the previous release.",
 	}

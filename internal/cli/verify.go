@@ -25,7 +25,6 @@ func (a *app) verifyCommand() *cobra.Command {
 		Use:     "verify KEYSPACE[/SHARD]|DATABASE|KEYSPACE.NAME",
 		Short:   "Check that replicas match their primary and rows are on the correct shard",
 		Example: "  pelorus verify commerce --wait",
-		GroupID: groupCluster,
 		Args:    exactArgs("KEYSPACE[/SHARD]"),
 		Long: "Check that replicas match their primary and that rows are on the correct shard.\n\nThe check runs " +
 			"online and changes no data. The servers checksum each table in chunks,\nand rows are compared only " +

@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -16,6 +17,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/ops/backups"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/imports"
+	"github.com/pelorusdb/pelorus/internal/ops/onlineddl"
 	"github.com/pelorusdb/pelorus/internal/ops/verify"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
@@ -29,11 +32,18 @@ const (
 
 func (a *app) workflowCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "workflow", Short: "Inspect and control multi-step background operations", GroupID: groupCluster,
-		RunE: helpOnly,
+		Use: "workflow", Short: "Follow, switch, reverse, complete or cancel any long operation", RunE: helpOnly,
+		Long: "Follow and control long operations, such as imports, reshards, online schema changes\n" +
+			"(migrations), moves and backups. Each is a workflow, which survives the failure of any process.\n\n" +
+			"A workflow that copies data has these steps:\n" +
+			"  1. rehearse        Optionally compare the answers of both sides to real reads.\n" +
+			"  2. switch-traffic  Verify the copy and serve it. The old side is kept up to date.\n" +
+			"  3. complete        Make the switch permanent.\n\n" +
+			"Before `complete`, `reverse-traffic` switches back. `cancel` removes the copy.\n\n" +
+			"A workflow is identified as KEYSPACE.NAME, or as NAME if no other keyspace uses that name.",
 	}
-	cmd.AddCommand(a.workflowList(), a.workflowShow(), a.workflowPause(), a.workflowResume(), a.workflowCancel(),
-		a.workflowDoctor())
+	cmd.AddCommand(a.workflowList(), a.workflowStreams(), a.workflowDoctor())
+	cmd.AddCommand(a.workflowVerbs(cmd.Name(), "")...)
 	return cmd
 }
 
@@ -50,7 +60,12 @@ func (a *app) workflowList() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if a.JSON {
+			switch {
+			case kind == onlineddl.Kind:
+				return a.printMigrations(cmd.Context(), keyspace, res)
+			case kind == imports.Kind:
+				return a.printImports(cmd.Context(), res)
+			case a.JSON:
 				return a.printProto(res)
 			}
 			var rows [][]string
@@ -65,7 +80,8 @@ func (a *app) workflowList() *cobra.Command {
 	}
 	a.jsonFlag(cmd)
 	cmd.Flags().StringVar(&keyspace, "keyspace", "", "list only the workflows of this keyspace")
-	cmd.Flags().StringVar(&kind, "kind", "", "list only workflows of this kind, such as planned_reparent")
+	cmd.Flags().StringVar(&kind, "kind", "",
+		"list only workflows of this kind, such as reshard; migration and import have further columns")
 	cmd.Flags().BoolVar(&all, "all", false, "include finished workflows")
 	return cmd
 }
@@ -95,108 +111,6 @@ func workflowReason(w *workflowv1.Workflow) string {
 		return fmt.Sprintf("step %q is being repeated (attempts: %d): %s", s.GetName(), s.GetAttempts(), why)
 	}
 	return w.GetOperation().GetError()
-}
-
-func (a *app) workflowShow() *cobra.Command {
-	var wait bool
-	cmd := &cobra.Command{
-		Use: "show KEYSPACE.NAME", Short: "Show a workflow's state, steps and evidence",
-		Args: exactArgs("KEYSPACE.NAME"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			res, err := call(cmd.Context(), a, a.control().Workflows.GetWorkflow,
-				&controlv1.GetWorkflowRequest{Id: &args[0]})
-			if err != nil {
-				return err
-			}
-			w := res.GetWorkflow()
-			if wait {
-				if w, err = a.follow(cmd, w); err != nil {
-					return err
-				}
-			}
-			if a.JSON {
-				return a.printProto(&controlv1.GetWorkflowResponse{Workflow: w})
-			}
-			return a.printWorkflow(w)
-		},
-	}
-	a.jsonFlag(cmd)
-	cmd.Flags().BoolVar(&wait, "wait", false, "wait until the workflow finishes, becomes idle or needs an operator")
-	return cmd
-}
-
-func (a *app) workflowPause() *cobra.Command {
-	cmd := &cobra.Command{
-		Use: "pause KEYSPACE.NAME", Short: "Pause a workflow at its next safe point",
-		Example: "  pelorus workflow pause commerce.split",
-		Args:    exactArgs("KEYSPACE.NAME"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			res, err := call(cmd.Context(), a, a.control().Workflows.PauseWorkflow,
-				&controlv1.PauseWorkflowRequest{Id: &args[0]})
-			if err != nil {
-				return err
-			}
-			if res.GetWorkflow().GetState() == workflowv1.State_STATE_PAUSED {
-				return a.printOutcome(res, "workflow %s is paused; resume it with `pelorus workflow resume %s`",
-					args[0], args[0])
-			}
-			return a.printOutcome(res, "workflow %s will pause at its next safe point", args[0])
-		},
-	}
-	a.jsonFlag(cmd)
-	return cmd
-}
-
-func (a *app) workflowResume() *cobra.Command {
-	var wait bool
-	cmd := &cobra.Command{
-		Use: "resume KEYSPACE.NAME", Short: "Resume a paused or waiting workflow, or retry its current step now",
-		Example: "  pelorus workflow resume commerce.split",
-		Args:    exactArgs("KEYSPACE.NAME"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			res, err := call(cmd.Context(), a, a.control().Workflows.ResumeWorkflow,
-				&controlv1.ResumeWorkflowRequest{Id: &args[0]})
-			if err != nil {
-				return err
-			}
-			if wait {
-				return a.waitAndPrint(cmd, res.GetWorkflow(), isCanceling(res.GetWorkflow()))
-			}
-			return a.reportAccepted(cmd, res, res.GetWorkflow(), "workflow "+args[0]+" resumed")
-		},
-	}
-	a.jsonFlag(cmd)
-	cmd.Flags().BoolVar(&wait, "wait", false, "wait until the workflow finishes, becomes idle or needs an operator")
-	return cmd
-}
-
-func (a *app) workflowCancel() *cobra.Command {
-	var wait bool
-	cmd := &cobra.Command{
-		Use: "cancel KEYSPACE.NAME", Short: "Cancel a workflow and roll back its changes",
-		Example: "  pelorus workflow cancel commerce.split --wait",
-		Args:    exactArgs("KEYSPACE.NAME"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			by := currentUser()
-			res, err := call(cmd.Context(), a, a.control().Workflows.CancelWorkflow,
-				&controlv1.CancelWorkflowRequest{Id: &args[0], By: &by})
-			if err != nil {
-				return err
-			}
-			if wait {
-				return a.waitAndPrint(cmd, res.GetWorkflow(), true)
-			}
-			if workflow.Final(res.GetWorkflow().GetState()) {
-				return a.printOutcome(res, "workflow %s is %s",
-					args[0], workflow.StateName(res.GetWorkflow().GetState()))
-			}
-			return a.printOutcome(res, "workflow %s is rolling back; follow it with `pelorus workflow show %s --wait`",
-				args[0], args[0])
-		},
-	}
-	a.jsonFlag(cmd)
-	cmd.Flags().BoolVar(&wait, "wait", false, "wait until the rollback has finished")
-	return cmd
 }
 
 // waitAndPrint is like followAndPrint but returns an error if the requested operation did not
@@ -381,4 +295,9 @@ func (a *app) printEvidence(e *workflowv1.Evidence) error {
 		fmt.Fprintf(a.Out, "rejected alternative: %s: %s\n", alt.GetWhat(), alt.GetWhyNot())
 	}
 	return nil
+}
+
+// isListed reports whether a list has the workflow with an ID.
+func isListed(list *controlv1.ListWorkflowsResponse, id string) bool {
+	return slices.ContainsFunc(list.GetWorkflows(), func(w *workflowv1.Workflow) bool { return w.GetId() == id })
 }

@@ -36,7 +36,8 @@ func (w *fixture) startGateway(args ...string) *gateway {
 		fixture: &sub, log: filepath.Join(dir, "gateway.log"), http: fmt.Sprintf("127.0.0.1:%d", servers.FreePort(w.t)),
 	}
 	args = append([]string{
-		"gateway", "--listen", sub.Gateway, "--http", g.http, "--credentials", filepath.Join(w.Dir, "credentials.yaml"),
+		"run", "gateway", "--listen", sub.Gateway, "--http", g.http, "--credentials",
+		filepath.Join(w.Dir, "credentials.yaml"),
 		"--etcd", fmt.Sprintf("http://127.0.0.1:%d", w.process("topo").Port), "--certs-dir", string(w.Access().Certs),
 	}, args...)
 	logFile, err := os.Create(g.log)

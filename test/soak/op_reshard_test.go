@@ -71,7 +71,7 @@ func (s *soak) copyFromFlag() string {
 func (s *soak) switchTraffic(kind, id string) {
 	step := func(goal func(*workflowv1.Workflow) bool, command string) {
 		s.sleep(between(s.rng, 0, 5*time.Second))
-		s.moment(func() { s.drive(id, goal, fmt.Sprintf("%s %s --wait %s", kind, command, id)) })
+		s.moment(func() { s.drive(id, goal, fmt.Sprintf("workflow %s --wait %s", command, id)) })
 	}
 	// The side keyspace has no replicas that could take the reads.
 	if s.rng.IntN(2) == 0 && kind == "reshard" {

@@ -10,7 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 )
 
-// RoleName returns the pelorus command that runs a role, such as "tablet".
+// RoleName returns the subcommand of `pelorus run` for a role, such as "tablet".
 func RoleName(role specv1.Role) string {
 	return strings.ToLower(strings.TrimPrefix(role.String(), "ROLE_"))
 }
@@ -24,7 +24,7 @@ func TypeName(instance *specv1.Instance) string {
 // Args returns the role's command and the flags that an instance determines. The provider appends
 // those that it chooses: addresses, directories, credentials and the server's binary.
 func Args(instance *specv1.Instance) []string {
-	args := []string{RoleName(instance.GetRole())}
+	args := []string{"run", RoleName(instance.GetRole())}
 	add := func(flag, value string) {
 		if value != "" {
 			args = append(args, "--"+flag+"="+value)

@@ -60,20 +60,7 @@ func StreamCondition(
 
 // command returns the quoted command line that applies verb to a movement's workflow.
 func command(m *reshardv1.Movement, verb string) string {
-	kind := "reshard"
-	switch {
-	case move.Materializes(m):
-		kind = "materialize"
-	case move.KindOf(m) == move.KindPlacement:
-		kind = "migration"
-	case move.KindOf(m) == move.KindDatabase:
-		kind = "movedatabase"
-	case move.Imports(m):
-		kind = "import"
-	case !move.Reshards(m):
-		kind = "movetables"
-	}
-	return fmt.Sprintf("`pelorus %s %s %s`", kind, verb, m.GetWorkflow())
+	return fmt.Sprintf("`pelorus workflow %s %s`", verb, m.GetWorkflow())
 }
 
 // choices lists what the operator can do about a failed stream.

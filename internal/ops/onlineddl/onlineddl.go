@@ -129,7 +129,7 @@ func (j *job) operation(w *workflowv1.Workflow, name string) (run.Operation, err
 		return run.Operation{}, errcode.New(errcode.WorkflowRefused, j.ID, workflow.StateName(w.GetState()), reason)
 	}
 	command := func(verb string) string { return fmt.Sprintf("`pelorus migration %s %s`", verb, j.ID) }
-	revertHint := "wait for the cutover to finish, and run " + command("revert")
+	revertHint := "wait for the cutover to finish, and run " + command("reverse-traffic")
 	switch stage := w.GetStage(); {
 	case name == run.FirstOperation && j.spec.GetSpread():
 		return run.Operation{Steps: []run.Step{j.spreadStep()}}, nil
@@ -156,10 +156,10 @@ func (j *job) operation(w *workflowv1.Workflow, name string) (run.Operation, err
 			CancelHint: "wait for the revert to finish",
 		}, nil
 	case name == Complete && stage == Ready:
-		return refuse("it has not been cut over; run " + command("cutover") + " or " + command("cancel"))
+		return refuse("it has not been cut over; run " + command("switch-traffic") + " or " + command("cancel"))
 	case name == run.CancelOperation && stage == Switched:
 		return run.Operation{}, errcode.New(errcode.WorkflowNoReturn, j.ID, "the table has the new definition",
-			"run "+command("revert")+" or "+command("complete"))
+			"run "+command("reverse-traffic")+" or "+command("complete"))
 	case name == Complete, name == run.CancelOperation:
 		return run.Operation{Steps: []run.Step{j.removeStep(name == Complete)}, Cancels: name != Complete}, nil
 	}

@@ -74,7 +74,7 @@ func (c Cluster) topo() workload {
 	w := c.workload(certs.Topo, c.Spec.Pods.Topo, TopoMembers)
 	w.volumeSize = resource.MustParse("8Gi") // etcd's quota of 2 GiB, a snapshot and the log
 	w.args = []string{
-		"topo", "--name=$(POD)", "--host=" + c.PodHost(certs.Topo, "$(POD)"), "--data-dir=" + dataDir + "topo",
+		"run", "topo", "--name=$(POD)", "--host=" + c.PodHost(certs.Topo, "$(POD)"), "--data-dir=" + dataDir + "topo",
 		"--members=" + strings.Join(members, ","),
 	}
 	// The kubelet reads the variable at each start of the container, so setting it restarts
@@ -100,7 +100,7 @@ func (c Cluster) clientArgs() []string {
 func (c Cluster) control() workload {
 	w := c.workload(certs.Control, c.Spec.Pods.Control, c.Spec.Controls)
 	w.args = append([]string{
-		"control", "--name=$(POD)", fmt.Sprint("--listen=0.0.0.0:", ControlPort),
+		"run", "control", "--name=$(POD)", fmt.Sprint("--listen=0.0.0.0:", ControlPort),
 		"--token-file=" + secretsDir + TokenFile,
 	}, c.clientArgs()...)
 	if url := c.backupURL(); url != "" {
@@ -126,7 +126,7 @@ func (c Cluster) gateways(cell string, replicas int32) workload {
 	w.labels[CellLabel] = cell
 	w.graceSeconds += drainDelaySeconds + drainLingerSeconds + int64(c.Spec.DrainSeconds)
 	w.args = append([]string{
-		"gateway", "--cell=" + cell, fmt.Sprint("--listen=0.0.0.0:", gatewayPort),
+		"run", "gateway", "--cell=" + cell, fmt.Sprint("--listen=0.0.0.0:", gatewayPort),
 		fmt.Sprint("--http=0.0.0.0:", gatewayHTTPPort), fmt.Sprintf("--drain-delay=%ds", drainDelaySeconds),
 		fmt.Sprintf("--drain-linger=%ds", drainLingerSeconds), fmt.Sprintf("--drain-time=%ds", c.Spec.DrainSeconds),
 	}, c.clientArgs()...)

@@ -459,5 +459,5 @@ func (o operator) anotherKeyspace() {
 		return err
 	})
 	o.exec(db, "INSERT INTO t VALUES (1)")
-	o.fail("database move extra --beside shop", "movetables")
+	o.fail("database move extra --beside shop", "move-tables")
 }

@@ -56,7 +56,7 @@ func (j *joined) operate() {
 
 // processes lists the user, PID, program and first argument of a host's roles and servers.
 func (j *joined) processes(h *lan.Host) string {
-	return j.run(h, `ps -o user:16=,pid=,args= -u pelorus,pelorus-gateway | awk '!/<defunct>/ {print $1, $2, $3, $4}'`)
+	return j.run(h, `ps -o user:16=,pid=,args= -u pelorus,pelorus-gateway | awk '!/<defunct>/ {print $1, $2, $3, $5}'`)
 }
 
 func (j *joined) checkAccounts() {

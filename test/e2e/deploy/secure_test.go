@@ -81,7 +81,8 @@ func (r *rollout) startCluster(bin string) {
 		pelorus credentials init ../credentials.yaml
 		pelorus certs init --ca-dir ca
 		for n in 1 2 3; do
-			pelorus certs issue --ca-dir ca --dir ../db$n --roles topo,control,tablet,gateway --hosts db$n,10.0.0.$n
+			pelorus certs issue --ca-dir ca --dir ../db$n \
+				--roles topo,control,tablet,gateway --hosts db$n,10.0.0.$n
 		done
 		export PELORUS_CONTROL=http://10.0.0.2:15000 PELORUS_TOKEN=the-token-of-the-old-cluster
 		echo $PELORUS_TOKEN >../token`)
@@ -129,7 +130,7 @@ func (r *rollout) restart(p process, bin, flags string) {
 	}
 	r.run(r.hosts[p.host], fmt.Sprintf(`IP=10.0.0.$N role=%s
 		if [ -e $role.pid ]; then kill $(<$role.pid); while [ -e /proc/$(<$role.pid)/exe ]; do sleep 0.05; done; fi
-		XDG_CACHE_HOME=~/../cache %s $role %s %s >>$role.log 2>&1 &
+		XDG_CACHE_HOME=~/../cache %s run $role %s %s >>$role.log 2>&1 &
 		echo $! >$role.pid`, p.role, bin, args[p.role], flags))
 }
 

@@ -154,7 +154,7 @@ func checkHealthyOutput(o *operator) {
 		o.t.Errorf("the shard: %v", s)
 	}
 	o.waitOutput("top --once", "1 shard  1 ok", o.shard, "2/2")
-	if doc := o.runJSON("top"); doc["status"] == nil || doc["findings"] == nil || doc["policy"] == nil ||
+	if doc := o.runJSON("cluster", "top"); doc["status"] == nil || doc["findings"] == nil || doc["policy"] == nil ||
 		doc["workflows"] == nil {
 		o.t.Errorf("top: %v", doc)
 	}

@@ -179,7 +179,7 @@ func (f fixture) secrets() []string {
 func (f fixture) bundle(want map[string][]string, args ...string) error {
 	f.t.Helper()
 	file := filepath.Join(f.t.TempDir(), "bundle.tar.gz")
-	out, commandErr := f.Try(append([]string{"support-bundle", "--file", file}, args...)...)
+	out, commandErr := f.Try(append([]string{"cluster", "support-bundle", "--file", file}, args...)...)
 	f.t.Log(out, commandErr)
 	unzipped, err := gzip.NewReader(strings.NewReader(readFile(f.t, file)))
 	must(f.t, err)

@@ -189,7 +189,7 @@ func (c *processes) start(role string, args ...string) {
 	log, err := os.Create(filepath.Join(c.dir, role+".log"))
 	must(c.t, err)
 	defer log.Close()
-	cmd := exec.CommandContext(c.t.Context(), c.bin, append([]string{role}, args...)...)
+	cmd := exec.CommandContext(c.t.Context(), c.bin, append([]string{"run", role}, args...)...)
 	cmd.Stdout, cmd.Stderr = log, log
 	must(c.t, cmd.Start())
 	c.t.Cleanup(func() {

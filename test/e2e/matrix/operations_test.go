@@ -93,7 +93,7 @@ func changeSchema(f *fixture) {
 	f.load.WaitProgress(f.Cluster)
 	// A reshard is refused while a migration can still be reverted.
 	res := new(controlv1.ListMigrationsResponse)
-	f.runJSON(res, "migration list bank")
+	f.runJSON(res, "migration list --keyspace bank")
 	for _, m := range res.GetMigrations() {
 		f.run("migration complete --wait " + m.GetId())
 	}

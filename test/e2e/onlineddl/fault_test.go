@@ -41,7 +41,7 @@ func (c *crashingControl) start() {
 			etcd = fmt.Sprint("http://127.0.0.1:", p.Port)
 		}
 	}
-	cmd := exec.CommandContext(c.t.Context(), c.binary, "control", "--etcd="+etcd, "--listen="+c.Control,
+	cmd := exec.CommandContext(c.t.Context(), c.binary, "run", "control", "--etcd="+etcd, "--listen="+c.Control,
 		"--name=crashing", "--trigger="+c.triggerFile, "--certs-dir="+string(local.Certs),
 		"--access-file="+local.AccessFile, "--credentials="+filepath.Join(c.Dir, "credentials.yaml"))
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}

@@ -71,7 +71,7 @@ func TestSpeed(t *testing.T) {
 		})
 		ours += measure("cutover", func() { f.want("switched", "migration", "cutover", id, "--wait", "--no-verify") })
 		t.Logf("%.2f times as fast\n%s", theirs.Seconds()/ours.Seconds(), f.Pelorus("workflow", "show", id))
-		for _, verb := range []string{"revert", "cutover"} {
+		for _, verb := range []string{"reverse-traffic", "switch-traffic"} {
 			measure(verb, func() { f.want("", "migration", verb, id, "--wait", "--no-verify") })
 		}
 		f.Pelorus("migration", "complete", id, "--wait")

@@ -374,7 +374,7 @@ func (f *fixture) startControl() {
 			etcd = fmt.Sprint("http://127.0.0.1:", p.Port)
 		}
 	}
-	cmd := exec.CommandContext(c.root.t.Context(), c.binary, "control", "--etcd="+etcd, "--listen="+f.Control,
+	cmd := exec.CommandContext(c.root.t.Context(), c.binary, "run", "control", "--etcd="+etcd, "--listen="+f.Control,
 		"--name=crashing", "--trigger="+c.triggerFile, "--certs-dir="+string(local.Certs),
 		"--access-file="+local.AccessFile, "--credentials="+filepath.Join(f.Dir, "credentials.yaml"))
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}

@@ -261,7 +261,8 @@ func TestAdoptedServerThatRequiresTLS(t *testing.T) {
 		t.Errorf("verifying an unknown certificate gives %v", err)
 	}
 	fx.Pelorus("keyspace", "create", "legacy", "--shards=-", "--durability=none")
-	agent := exec.CommandContext(t.Context(), fx.Bin, "tablet", "--alias=zone1-900", "--keyspace=legacy", "--shard=-",
+	agent := exec.CommandContext(t.Context(), fx.Bin, "run", "tablet", "--alias=zone1-900", "--keyspace=legacy",
+		"--shard=-",
 		"--adopt="+addr,
 		"--dir="+t.TempDir(), "--lease="+cluster.LongLease.String(), "--etcd="+fx.addrs[certs.Topo],
 		fmt.Sprint("--port=", servers.FreePort(t)),

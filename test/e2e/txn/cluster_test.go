@@ -44,7 +44,7 @@ func runClusterBank(t *testing.T, flavor string) {
 	c.Up()
 	load.Audit(t, c)
 	for _, verb := range []string{"show", "retry", "discard"} {
-		if _, err := c.Try("transaction", verb, "bank/-80", "none"); err == nil ||
+		if _, err := c.Try("queries", "transaction", verb, "bank/-80", "none"); err == nil ||
 			!strings.Contains(err.Error(), "no redo record for this transaction") {
 			t.Errorf("%s of a nonexistent transaction: %v", verb, err)
 		}

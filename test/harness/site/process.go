@@ -30,9 +30,8 @@ func (c *Cluster) Pid(name string, role Role) int {
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	verb := c.args(name)[0]
 	for _, p := range list {
-		agent := len(p.Args) > 1 && p.Args[1] == verb
+		agent := len(p.Args) > 1 && p.Args[1] == "run"
 		if role == Agent && agent || role == Server && !agent && slices.ContainsFunc(p.Args, isServer) {
 			return p.Pid
 		}

@@ -222,7 +222,7 @@ func (c *Cluster) initShards() {
 
 func (c *Cluster) addHost(name string) {
 	c.hosts[name] = c.Lan.Host(name)
-	c.issue(name, certs.Role(c.args(name)[0]), c.hosts[name].Addr().String())
+	c.issue(name, certs.Role(c.args(name)[1]), c.hosts[name].Addr().String())
 }
 
 // CA returns the cluster's certificate authority.
@@ -289,19 +289,19 @@ func (c *Cluster) args(name string) []string {
 	switch role {
 	case "topo":
 		return []string{
-			"topo", "--host=" + ip, "--data-dir=" + filepath.Join(c.Dir, "topo"),
+			"run", "topo", "--host=" + ip, "--data-dir=" + filepath.Join(c.Dir, "topo"),
 			fmt.Sprintf("--client-port=%d", topoPort), fmt.Sprintf("--peer-port=%d", topoPeerPort),
 		}
 	case "control":
-		return []string{"control", etcd, "--listen=" + at(controlPort), "--name=" + name}
+		return []string{"run", "control", etcd, "--listen=" + at(controlPort), "--name=" + name}
 	case "gateway":
 		return []string{
-			"gateway", etcd, "--listen=" + at(gatewayPort), "--http=" + at(gatewayHTTP), "--cell=" + cell,
+			"run", "gateway", etcd, "--listen=" + at(gatewayPort), "--http=" + at(gatewayHTTP), "--cell=" + cell,
 			"--credentials=" + c.credentialsFile(),
 		}
 	}
 	args := []string{
-		"tablet", etcd, "--alias=" + name, "--keyspace=" + Keyspace, "--shard=" + c.shardOf(name),
+		"run", "tablet", etcd, "--alias=" + name, "--keyspace=" + Keyspace, "--shard=" + c.shardOf(name),
 		"--dir=" + c.TabletDir(name),
 		"--host=" + ip, "--bind=" + ip, fmt.Sprintf("--port=%d", AgentPort), "--server-bind=" + ip,
 		fmt.Sprintf("--server-port=%d", ServerPort),

@@ -110,7 +110,12 @@ func (g Group) Identify(pid int) string {
 	if alias := serverOf(args, g.Dir); alias != "" {
 		return ServerName(alias)
 	}
-	if dir, name := tagOf(pid); dir == g.Dir && RoleOf(name) == string(args[1]) {
+	// A server role follows "run". The local cluster's provider is `pelorus local provider`.
+	role := string(args[1])
+	if role == "run" && len(args) > 2 {
+		role = string(args[2])
+	}
+	if dir, name := tagOf(pid); dir == g.Dir && RoleOf(name) == role {
 		return name
 	}
 	return ""

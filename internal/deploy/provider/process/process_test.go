@@ -43,7 +43,7 @@ func await(t *testing.T, holds func() bool) {
 
 func start(t *testing.T, g process.Group, name string, flags ...string) process.Child {
 	t.Helper()
-	child, err := g.Start(process.Command{Name: name, Args: append([]string{process.RoleOf(name)}, flags...)})
+	child, err := g.Start(process.Command{Name: name, Args: append([]string{"run", process.RoleOf(name)}, flags...)})
 	must(t, err)
 	await(t, func() bool { return strings.Contains(g.Tail(name), "ready") })
 	return child
@@ -83,7 +83,8 @@ func TestStopTablet(t *testing.T) {
 	// The stand-in agent does not stop its server, so that StopTablet has to.
 	for _, alias := range []string{"a-1", "a-11"} {
 		options := "--defaults-file=" + filepath.Join(g.TabletDir(alias), "my.cnf")
-		_, err := g.Start(process.Command{Name: process.ServerName(alias), Args: []string{"topo", "mysqld", options}})
+		_, err := g.Start(process.Command{Name: process.ServerName(alias),
+			Args: []string{"run", "topo", "mysqld", options}})
 		must(t, err)
 	}
 	must(t, g.StopTablet(t.Context(), "a-1"))
@@ -104,11 +105,13 @@ func TestReplace(t *testing.T) {
 	listen := fmt.Sprintf("--listen=127.0.0.1:%d", port)
 	old := start(t, g, "gateway-1", listen)
 
-	_, err = g.Replace(t.Context(), process.Command{Name: "gateway-1", Args: []string{"gateway", "--listen=bad"}}, port)
+	_, err = g.Replace(t.Context(),
+		process.Command{Name: "gateway-1", Args: []string{"run", "gateway", "--listen=bad"}}, port)
 	if err == nil || !strings.Contains(err.Error(), "missing port") || process.Listener(port) != old.Pid {
 		t.Fatalf("a failing successor must leave the gateway running, and show its log: %v", err)
 	}
-	next, err := g.Replace(t.Context(), process.Command{Name: "gateway-1", Args: []string{"gateway", listen}}, port)
+	next, err := g.Replace(t.Context(), process.Command{Name: "gateway-1", Args: []string{"run", "gateway", listen}},
+		port)
 	must(t, err)
 	if g.Identify(old.Pid) != "" || process.Listener(port) != next.Pid {
 		t.Error("the successor has not taken over")

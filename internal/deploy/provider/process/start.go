@@ -29,7 +29,8 @@ type Command struct {
 	Name string
 	// Binary is the path of pelorus. The default is the running binary.
 	Binary string
-	// Args begins with the role, as provider.Args does. Env is added to the caller's environment.
+	// Args begins with the command, as provider.Args does. Env is added to the caller's
+	// environment.
 	Args, Env []string
 }
 

@@ -7,7 +7,6 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -31,7 +30,7 @@ func ActAsPelorus() {
 		fmt.Printf(`{"version": %q}`, version.Version)
 		os.Exit(0)
 	}
-	if !slices.Contains([]string{"tablet", "gateway", "control", "topo"}, os.Args[1]) {
+	if os.Args[1] != "run" {
 		return
 	}
 	stop := make(chan os.Signal, 1)

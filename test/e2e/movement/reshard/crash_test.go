@@ -174,7 +174,7 @@ func (s *crashFixture) startControls() {
 		nodes.Go(func() {
 			defer log.Close()
 			for t.Context().Err() == nil {
-				cmd := exec.CommandContext(t.Context(), binary, "control", "--etcd="+etcd, "--listen="+addr,
+				cmd := exec.CommandContext(t.Context(), binary, "run", "control", "--etcd="+etcd, "--listen="+addr,
 					"--name="+name, "--trigger="+s.triggerFile, "--certs-dir="+string(local.Certs),
 					"--access-file="+local.AccessFile,
 					"--credentials="+filepath.Join(s.Dir, "credentials.yaml"))

@@ -82,8 +82,8 @@ func replaceTable(clauses string) []string {
 // eventFixture runs events on the sources of one workflow.
 type eventFixture struct {
 	*fixture
-	// kind and id name the workflow. sources and targets are admin connections.
-	kind, id         string
+	// id names the workflow. sources and targets are admin connections.
+	id               string
 	sources, targets []*sql.DB
 	sharded          bool
 }
@@ -91,7 +91,7 @@ type eventFixture struct {
 // do runs a workflow command, which must succeed.
 func (fx *eventFixture) do(verb string, patterns ...string) string {
 	fx.t.Helper()
-	return fx.expect(0, fx.kind+" "+verb+" "+fx.id, patterns...)
+	return fx.expect(0, "workflow "+verb+" "+fx.id, patterns...)
 }
 
 // addTable creates a table through the gateway and fills it. It is sharded by k, which is not part
@@ -277,7 +277,7 @@ func TestMoveTablesOutlivesEvents(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
-			fx := &eventFixture{kind: "movetables", id: "dst.m", fixture: &fixture{
+			fx := &eventFixture{id: "dst.m", fixture: &fixture{
 				t: t, Cluster: cluster.Start(t, cluster.Options{Flavor: flavor, Config: sourceAndTarget}),
 			}}
 			fx.db, fx.sources, fx.targets = fx.DB("src"), []*sql.DB{fx.adminOf("src/0")}, []*sql.DB{fx.adminOf("dst/0")}
@@ -341,8 +341,9 @@ func TestMergeOutlivesEvents(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
-			fx := &eventFixture{kind: "reshard", id: "shop.r", sharded: true, fixture: startWith(t, 5000,
-				cluster.Options{Flavor: flavor, Config: `keyspaces: [{name: shop, shards: ["-80", "80-"], replicas: 0}]`})}
+			fx := &eventFixture{id: "shop.r", sharded: true, fixture: startWith(t, 5000,
+				cluster.Options{Flavor: flavor,
+					Config: `keyspaces: [{name: shop, shards: ["-80", "80-"], replicas: 0}]`})}
 			fx.addEventTables("f_", "r_")
 			fx.Pelorus("local", "add-shards", "shop", "-", "--replicas=0", "--dir", fx.Dir)
 			fx.Pelorus("schema", "apply", "shop", "--sql", "ALTER TABLE f_alter ADD early INT")
@@ -470,7 +471,7 @@ func TestEventsDuringCopy(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
-			fx := &eventFixture{kind: "reshard", id: "shop.r", sharded: true,
+			fx := &eventFixture{id: "shop.r", sharded: true,
 				fixture: start(t, flavor, 5000, "--replicas=0")}
 			fx.addEventTables("f_", "r_")
 			fx.Pelorus("local", "add-shards", "shop", "-80,80-", "--replicas=0", "--dir", fx.Dir)

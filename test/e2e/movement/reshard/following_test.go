@@ -34,7 +34,7 @@ func TestMaterializationFollows(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			fx := &followingFixture{eventFixture: &eventFixture{
-				kind: "materialize", id: "reports.m", sharded: true,
+				id: "reports.m", sharded: true,
 				fixture: startWith(t, 0, cluster.Options{Flavor: flavor, Config: twoShardsAndReports}),
 			}}
 			fx.reports, fx.sources = fx.DB("reports"), []*sql.DB{fx.adminOf("shop/-80"), fx.adminOf("shop/80-")}

@@ -236,7 +236,7 @@ func (fx *fixture) adopt(addr, keyspace, database, alias string) {
 	if err != nil {
 		fx.t.Fatal(err)
 	}
-	cmd := exec.Command(fx.Bin, "tablet", "--alias="+alias, "--keyspace="+keyspace, "--shard=-", "--adopt="+addr,
+	cmd := exec.Command(fx.Bin, "run", "tablet", "--alias="+alias, "--keyspace="+keyspace, "--shard=-", "--adopt="+addr,
 		"--dir="+filepath.Join(fx.t.TempDir(), "agent"),
 		"--lease="+cluster.LongLease.String(), "--etcd="+etcd, "--credentials="+file,
 		"--certs-dir="+string(fx.Access().Certs),

@@ -78,7 +78,7 @@ func TestMoveTablesRoundTrip(t *testing.T) {
 			}
 			insertMore()
 			for _, verb := range []string{"switch-traffic", "reverse-traffic", "switch-traffic"} {
-				fx.switchTrafficWith("movetables", verb, "shop.in")
+				fx.switchTraffic(verb, "shop.in")
 				insertMore()
 			}
 			fx.Pelorus("movetables", "complete", "shop.in", "--keep-routing-rules", "--wait")
@@ -88,7 +88,7 @@ func TestMoveTablesRoundTrip(t *testing.T) {
 			}
 			fx.Pelorus("movetables", "create", "commerce.out", "--source=shop", "--all-tables", "--wait")
 			insertMore()
-			fx.switchTrafficWith("movetables", "switch-traffic", "commerce.out")
+			fx.switchTraffic("switch-traffic", "commerce.out")
 			insertMore()
 			fx.Pelorus("movetables", "complete", "commerce.out", "--wait")
 			if n := fx.count("SELECT COUNT(*) FROM item"); n != items {

@@ -44,20 +44,19 @@ func TestCopyFromReplicas(t *testing.T) {
 				{"movetables", "create", "reports.m", "--source=shop", "--tables=plain"},
 				{"reshard", "create", "shop.r", "--source-shards=-", "--target-shards=-80,80-"},
 			} {
-				fx.kind = command[0]
 				fx.id = command[2]
 				before := fx.indexReads(replica)
 				fx.Pelorus(append(command, "--copy-from=rdonly,replica", "--wait")...)
 				s := fx.streamStatus()
 				if s.GetReadsFrom() != replica.Tablet || s.GetRows() < rows || s.GetReplicaRows() != s.GetRows() {
-					t.Errorf("%s did not copy all rows from %s: %v", fx.kind, replica.Tablet, s)
+					t.Errorf("%s did not copy all rows from %s: %v", fx.id, replica.Tablet, s)
 				}
 				if n := fx.indexReads(replica) - before; n < rows/2 {
-					t.Errorf("%s: the replica has read %d rows", fx.kind, n)
+					t.Errorf("%s: the replica has read %d rows", fx.id, n)
 				}
 				fx.do("show", "rows from replicas")
 				fx.do("verify --wait", "no_difference")
-				if fx.kind != "reshard" {
+				if command[0] != "reshard" {
 					fx.do("cancel --wait")
 				}
 			}
@@ -122,7 +121,7 @@ func (fx *eventFixture) streamStatus() (s *tabletv1.StreamStatus) {
 	fx.t.Helper()
 	fx.WaitFor("the stream to catch up", func() error {
 		var res controlv1.GetReshardResponse
-		must(fx.t, protojson.Unmarshal([]byte(fx.Pelorus(fx.kind, "show", fx.id, "--json")), &res))
+		must(fx.t, protojson.Unmarshal([]byte(fx.Pelorus("workflow", "show", fx.id, "--json")), &res))
 		if len(res.GetStreams()) != 1 {
 			return errors.New("there is no stream")
 		}

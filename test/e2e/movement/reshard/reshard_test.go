@@ -89,16 +89,11 @@ func (fx *fixture) count(query string) int {
 // switchTraffic switches or reverses traffic under load and logs the write downtime.
 func (fx *fixture) switchTraffic(verb, name string) {
 	fx.t.Helper()
-	fx.switchTrafficWith("reshard", verb, name)
-}
-
-func (fx *fixture) switchTrafficWith(command, verb, name string) {
-	fx.t.Helper()
 	if err := fx.load.WaitProgress(20, time.Minute); err != nil {
 		fx.t.Fatal(err)
 	}
 	from := time.Now()
-	fx.PelorusWithin(moveTimeout, command, verb, name, "--wait")
+	fx.PelorusWithin(moveTimeout, "workflow", verb, name, "--wait")
 	if err := fx.load.WaitProgress(20, time.Minute); err != nil {
 		fx.t.Fatalf("after %s: %v", verb, err)
 	}

@@ -36,7 +36,7 @@ keyspaces:
 			}
 			fx.Pelorus("movetables", "create", "depot.in", "--source=shop", "--all-tables", "--wait")
 			for _, verb := range []string{"switch-traffic", "reverse-traffic", "switch-traffic"} {
-				fx.switchTrafficWith("movetables", verb, "depot.in")
+				fx.switchTraffic(verb, "depot.in")
 			}
 			fx.Pelorus("movetables", "complete", "depot.in", "--keep-routing-rules", "--wait")
 			if left := fx.tables("shop"); len(left) > 0 {

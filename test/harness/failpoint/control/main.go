@@ -28,10 +28,10 @@ func main() {
 	}
 }
 
-// serve runs the node. The first argument is the name of the role.
+// serve runs the node. The arguments begin like those of the real one.
 func serve(args []string) error {
-	if len(args) == 0 || args[0] != "control" {
-		return fmt.Errorf("invalid arguments %q: the first must be control", args)
+	if len(args) < 2 || args[0] != "run" || args[1] != "control" {
+		return fmt.Errorf("invalid arguments %q: they must begin with run control", args)
 	}
 	cfg := node.DefaultConfig()
 	flags := flag.NewFlagSet("failpoint control", flag.ContinueOnError)
@@ -42,7 +42,7 @@ func serve(args []string) error {
 	flags.StringVar(&cfg.Security.CertsDir, "certs-dir", "", "directory with the certificates")
 	flags.StringVar(&cfg.AccessFile, "access-file", "", "file with the API tokens")
 	file := flags.String("trigger", "", "file that specifies the workflow point at which to crash")
-	if err := flags.Parse(args[1:]); err != nil {
+	if err := flags.Parse(args[2:]); err != nil {
 		return err
 	}
 	cfg.Failpoint = func(p run.Point) error {
