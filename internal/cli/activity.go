@@ -29,7 +29,7 @@ func (a *app) activityCommand() *cobra.Command {
 func (a *app) activityView(name, short string, show func(*activityv1.GetActivityResponse) error) *cobra.Command {
 	req := &activityv1.GetActivityRequest{}
 	cmd := &cobra.Command{
-		Use: name, Short: short, Args: noArgs, Example: "  pelorus activity " + name + " --keyspace commerce",
+		Use: name, Short: short, Args: noArgs, Example: "  pelorus queries activity " + name + " --keyspace commerce",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			res, err := call(cmd.Context(), a, a.control().Activity.GetActivity, req)
 			if err != nil {
@@ -113,7 +113,7 @@ func (a *app) printLockWaits(res *activityv1.GetActivityResponse) error {
 		case s.GetProtection() != "":
 			line("  blocks %s, and cannot be ended: %s", blocked, s.GetProtection())
 		default:
-			line("  blocks %s; to end it: pelorus activity end %s", blocked, s.GetId())
+			line("  blocks %s; to end it: pelorus queries activity end %s", blocked, s.GetId())
 		}
 	}
 	if !found {
@@ -159,9 +159,9 @@ func (a *app) activityEnd() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "end SESSION", Short: "Disconnect a session and roll back its transaction", Args: exactArgs("SESSION"),
 		Long: "Disconnect a session and roll back its transaction on all shards.\n\nCopy SESSION from `pelorus " +
-			"activity locks` or `list`. The command fails if the listed\ntransaction has already ended. A gateway " +
-			"finishes a commit that is in progress.",
-		Example: "  pelorus activity end client/gw1/10.0.0.2:15306/42/hmx3k0q1ab",
+			"queries activity locks` or `list`. The command fails if the listed\ntransaction has already ended. A " +
+			"gateway finishes a commit that is in progress.",
+		Example: "  pelorus queries activity end client/gw1/10.0.0.2:15306/42/hmx3k0q1ab",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req := &activityv1.EndSessionRequest{Id: &args[0]}
 			res, err := call(cmd.Context(), a, a.control().Activity.EndSession, req)

@@ -36,8 +36,9 @@ func (a *app) binlogEnable() *cobra.Command {
 		Use: "enable KEYSPACE", Short: "Start the merged binlog, or change its settings",
 		Long: "Start the merged binlog, or change its settings. Every transaction that begins after the command\n" +
 			"has returned is in the log.\n\n" + sizeHelp,
-		Example: "  pelorus binlog enable commerce\n  pelorus binlog enable commerce --retention 7d --max-size 100GiB",
-		Args:    exactArgs("KEYSPACE"),
+		Example: "  pelorus changes binlog enable commerce\n  pelorus changes binlog enable commerce --retention 7d " +
+			"--max-size 100GiB",
+		Args: exactArgs("KEYSPACE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req.Keyspace = &args[0]
 			req.MaxBytes = flagIfSet(cmd, "max-size", maxBytes)
@@ -98,7 +99,7 @@ func (a *app) binlogDisable() *cobra.Command {
 		Use: "disable KEYSPACE", Short: "Disconnect the consumers and delete the merged binlog (irreversible)",
 		Long: "Disconnect the consumers and delete the merged binlog. Their positions are not valid in a log that\n" +
 			"is enabled later.",
-		Example: "  pelorus binlog disable commerce", Args: exactArgs("KEYSPACE"),
+		Example: "  pelorus changes binlog disable commerce", Args: exactArgs("KEYSPACE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req.Keyspace = &args[0]
 			res, err := call(cmd.Context(), a, a.control().Binlogs.DisableBinlog, req)
@@ -129,7 +130,7 @@ func (a *app) binlogDisable() *cobra.Command {
 func (a *app) binlogStatus() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "status KEYSPACE", Short: "Show the lag, position, size and consumers of the merged binlog",
-		Example: "  pelorus binlog status commerce", Args: exactArgs("KEYSPACE"),
+		Example: "  pelorus changes binlog status commerce", Args: exactArgs("KEYSPACE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			res, err := call(cmd.Context(), a, a.control().Binlogs.GetBinlog,
 				&controlv1.GetBinlogRequest{Keyspace: &args[0]})
@@ -137,7 +138,8 @@ func (a *app) binlogStatus() *cobra.Command {
 				return err
 			}
 			if a.JSON || res.Status == nil {
-				return a.printOutcome(res, "keyspace %s has no merged binlog; `pelorus binlog enable %[1]s` starts one",
+				return a.printOutcome(res,
+					"keyspace %s has no merged binlog; `pelorus changes binlog enable %[1]s` starts one",
 					args[0])
 			}
 			return a.printBinlog(res.GetStatus())

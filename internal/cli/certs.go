@@ -19,12 +19,13 @@ func (a *app) certsCommand() *cobra.Command {
 			"processes reload them within seconds.\nKeep --ca-dir off the cluster's hosts.",
 	}
 	cmd.AddCommand(&cobra.Command{
-		Use: "init", Short: "Create a certificate authority", Args: noArgs, Example: "  pelorus certs init --ca-dir ca",
+		Use: "init", Short: "Create a certificate authority", Args: noArgs,
+		Example: "  pelorus security certs init --ca-dir ca",
 		RunE: func(*cobra.Command, []string) error {
 			if err := ca.Init(); err != nil {
 				return err
 			}
-			fmt.Fprintf(a.Out, "created a CA in %s; next, run `pelorus certs issue` for each host\n", *ca)
+			fmt.Fprintf(a.Out, "created a CA in %s; next, run `pelorus security certs issue` for each host\n", *ca)
 			return nil
 		},
 	}, a.certsIssueCommand(ca), a.certsRotateCommand(ca))
@@ -42,8 +43,8 @@ func (a *app) certsIssueCommand(ca *certs.Authority) *cobra.Command {
 	)
 	cmd := &cobra.Command{
 		Use: "issue", Short: "Issue certificates for a host or an API user", Args: noArgs,
-		Example: "  pelorus certs issue --ca-dir ca --dir db1 --roles tablet,gateway --hosts db1,10.0.0.1\n" +
-			"  pelorus certs issue --ca-dir ca --dir ann --roles admin --name ann",
+		Example: "  pelorus security certs issue --ca-dir ca --dir db1 --roles tablet,gateway --hosts db1,10.0.0.1\n" +
+			"  pelorus security certs issue --ca-dir ca --dir ann --roles admin --name ann",
 		RunE: func(*cobra.Command, []string) error {
 			if dir == "" || len(roles) == 0 || r.Validity <= 0 {
 				return usagef("certs issue requires --dir, --roles and a positive --valid-for")
@@ -80,8 +81,8 @@ func (a *app) certsRotateCommand(ca *certs.Authority) *cobra.Command {
 		Long: "Replace the keys and certificates in each DIR, keeping their identities.\n\nTo replace the CA, run " +
 			"the steps add, switch and retire. After each step, copy the\ndirectories to all hosts and wait " +
 			"30 seconds.",
-		Example: "  pelorus certs rotate --ca-dir ca db1 db2 db3\n  pelorus certs rotate --ca-dir ca --ca add " +
-			"db1 db2 db3",
+		Example: "  pelorus security certs rotate --ca-dir ca db1 db2 db3\n  pelorus security certs rotate --ca-dir " +
+			"ca --ca add db1 db2 db3",
 		RunE: func(_ *cobra.Command, args []string) (err error) {
 			if len(args) == 0 || validity <= 0 {
 				return usagef("certs rotate requires at least one DIR and a positive --valid-for")

@@ -26,8 +26,8 @@ func (a *app) feedCommand() *cobra.Command {
 	var envelope debezium.Encoder
 	cmd := &cobra.Command{
 		Use: "feed DATABASE", Short: "Stream a database's row changes as JSON (change data capture)",
-		Example: "  pelorus changes commerce --table orders --table customer:id,email\n" +
-			"  pelorus changes commerce --snapshot --format debezium",
+		Example: "  pelorus changes feed commerce --table orders --table customer:id,email\n" +
+			"  pelorus changes feed commerce --snapshot --format debezium",
 		Args: exactArgs("DATABASE"),
 		Long: "Stream a database's committed row changes, one JSON object per line.\n\nThe feed runs until it is " +
 			"interrupted and continues across failovers and reshards.\n\nCursor lines appear between transactions. " +

@@ -47,7 +47,7 @@ func TestUsageErrors(t *testing.T) {
 		{"keyspace", "create", "k", "--durability", "strong"}, {"local", "add-tablet", "k/-", "--type", "primary"},
 		{"up", "--shards", "-80,90-"}, {"up", "--replicas", "-1"}, {"up", "--bin", "mysqld=/bin/true"},
 		{"up", "--config", "x", "--keyspace", "k"},
-		{"run", "topo", "--client-port", "0"}, {"vindex", "map", "--file", "/does/not/exist"},
+		{"run", "topo", "--client-port", "0"}, {"vschema", "vindex", "map", "--file", "/does/not/exist"},
 	} {
 		code, out, errOut := run(t, "", args...)
 		if code != exitUsage || out != "" {
@@ -204,7 +204,7 @@ func TestFromEnvironment(t *testing.T) {
 
 func TestVindexMap(t *testing.T) {
 	in := `{"type":"hash","values":[{"type":"INT64","hex":"31"}]}` + "\n"
-	code, out, errOut := run(t, in, "vindex", "map")
+	code, out, errOut := run(t, in, "vschema", "vindex", "map")
 	if want := `{"type":"hash","values":[{"type":"INT64","hex":"31"}],"keyspace_id":"166b40b44aba4bd6"}` +
 		"\n"; code != 0 || out != want {
 		t.Errorf("exit code %d, %q, %s", code, out, errOut)

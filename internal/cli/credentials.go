@@ -36,12 +36,12 @@ func (a *app) credentialsInit() *cobra.Command {
 	var gatewayFile string
 	cmd := &cobra.Command{
 		Use: "init FILE", Short: "Write a credentials file with random passwords", Args: exactArgs("FILE"),
-		Example: "  pelorus credentials init credentials.yaml --gateway-file gateway-credentials.yaml",
+		Example: "  pelorus security credentials init credentials.yaml --gateway-file gateway-credentials.yaml",
 		RunE: func(_ *cobra.Command, args []string) error {
 			for _, path := range []string{args[0], gatewayFile} {
 				if _, err := os.Lstat(path); !errors.Is(err, fs.ErrNotExist) {
 					return cmp.Or(err,
-						fmt.Errorf("%s exists; change its passwords with pelorus credentials rotate", path))
+						fmt.Errorf("%s exists; change its passwords with pelorus security credentials rotate", path))
 				}
 			}
 			return a.saveCredentials(credentials.Generate(), "init", args[0], gatewayFile)
@@ -77,7 +77,7 @@ func (a *app) credentialsRotate() *cobra.Command {
 			"every agent has applied FILE. If all processes read the same file, one call takes all\n" +
 			"steps. Otherwise use --step, and copy the file to every host after each step. Processes\n" +
 			"reload it within a second.",
-		Example: "  pelorus credentials rotate pelorus-data/credentials.yaml",
+		Example: "  pelorus security credentials rotate pelorus-data/credentials.yaml",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			c, err := credentials.Load(args[0])
 			switch {

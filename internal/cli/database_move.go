@@ -23,7 +23,7 @@ func (a *app) databaseMove() *cobra.Command {
 			"spread database, the unsharded tables move.\n\n" +
 			"The workflow copies and verifies the rows, switches traffic, and removes the old copy.\n" +
 			"Gateways buffer the database's writes during the switch. Repeat the command to follow a\n" +
-			"move or to retry it. `pelorus movedatabase` has the commands for the single steps.",
+			"move or to retry it. `pelorus workflow` has the commands for the single steps.",
 		Example: "  pelorus database move tenant42 --to-shard 80- --wait\n" +
 			"  pelorus database move reports --beside shop --dry-run",
 		Args: exactArgs("DATABASE"),
@@ -101,9 +101,9 @@ func (a *app) awaitMove(cmd *cobra.Command, w *workflowv1.Workflow) error {
 	case w.GetState() == workflowv1.State_STATE_CANCELLED:
 		return fmt.Errorf("workflow %s was canceled", w.GetId())
 	case w.GetStage() == movement.Switched:
-		return a.printOutcome(res, "%s; remove the old copy with `pelorus movedatabase complete %s`, or go back with "+
-			"`pelorus movedatabase reverse-traffic %[2]s`", moved, w.GetId())
+		return a.printOutcome(res, "%s; remove the old copy with `pelorus workflow complete %s`, or go back with "+
+			"`pelorus workflow reverse-traffic %[2]s`", moved, w.GetId())
 	}
 	return &codedError{Code: exitRefused, Err: fmt.Errorf("workflow %s was paused or reversed; go on with "+
-		"`pelorus movedatabase resume`, `switch-traffic` or `cancel`", w.GetId())}
+		"`pelorus workflow resume`, `switch-traffic` or `cancel`", w.GetId())}
 }

@@ -155,9 +155,10 @@ pelorus> SELECT 1;
 cat f | A=b pelorus sql \
   -e 'SELECT 1;
 SELECT 2' 2>&1 | head && ./pelorus down > log
-id=$(pelorus changes k --cursor $(cat c))`)
+id=$(pelorus changes feed k --cursor $(cat c))`)
 	want := [][]string{
-		{"up", "--detach"}, {"sql", "-e", "SELECT 1;\nSELECT 2"}, {"down"}, {"changes", "k", "--cursor", "$(cat c)"},
+		{"up", "--detach"}, {"sql", "-e", "SELECT 1;\nSELECT 2"}, {"down"},
+		{"changes", "feed", "k", "--cursor", "$(cat c)"},
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Error(diff)

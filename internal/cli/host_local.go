@@ -196,7 +196,7 @@ func (a *app) hostJoin() *cobra.Command {
 func (a *app) hostRun() *cobra.Command {
 	return &cobra.Command{
 		Use: "host", Short: "Run this host's daemon, as the service " + hostUnit + " does", Args: noArgs,
-		Example: "  pelorus host run",
+		Example: "  pelorus run host",
 		RunE: onHost(func(ctx context.Context, h host.Host, _ []string) error {
 			log, err := support.NewLogger(a.Err, obs.DefaultLogConfig())
 			if err != nil {
@@ -262,7 +262,7 @@ func (a *app) hostRecover() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "recover", Short: "Start a new etcd on this host after the other members are lost", Args: noArgs,
 		Long: "Start a new, empty etcd on this host, and remove the hosts of all other members.\n\nThose hosts must " +
-			"be off for good. Afterward, rebuild the topology from the\ntablets with `pelorus topo resume`.",
+			"be off for good. Afterward, rebuild the topology from the\ntablets with `pelorus cluster topo resume`.",
 		Example: "  pelorus host recover --lost db1,db2",
 		RunE: onHost(func(ctx context.Context, h host.Host, _ []string) error {
 			if err := systemctl(ctx, "stop", hostUnit); err != nil {

@@ -18,7 +18,7 @@ func (a *app) indexCommand() *cobra.Command {
 func (a *app) indexList() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "list DATABASE", Short: "List the global indexes of a database with their state and progress",
-		Args: exactArgs("DATABASE"), Example: "  pelorus index list commerce",
+		Args: exactArgs("DATABASE"), Example: "  pelorus schema index list commerce",
 		Long: "List the global indexes of a database with their state and progress.\n\nGateways use an index that is " +
 			"readable. For one that is pending, building or refused,\nstatements use all shards instead.",
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -52,7 +52,7 @@ func (a *app) indexRebuild() *cobra.Command {
 	var wait bool
 	cmd := &cobra.Command{
 		Use: "rebuild DATABASE.TABLE", Short: "Replace the global indexes of a table with new ones, online",
-		Args: exactArgs("DATABASE.TABLE"), Example: "  pelorus index rebuild commerce.customer --wait",
+		Args: exactArgs("DATABASE.TABLE"), Example: "  pelorus schema index rebuild commerce.customer --wait",
 		Long: "Replace the global indexes of a table with new ones, online.\n\nThe new indexes have no orphaned " +
 			"entries. Gateways use the old ones until the new ones\nare complete. A control node does this by itself " +
 			"when most entries are orphans.",

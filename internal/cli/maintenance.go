@@ -28,7 +28,7 @@ func (a *app) maintenanceStart() *cobra.Command {
 	var freeze bool
 	cmd := &cobra.Command{
 		Use: "start [KEYSPACE[/SHARD]]", Short: "Start a maintenance window for the cluster, a keyspace or a shard",
-		Example: "  pelorus maintenance start commerce/-80 --for 2h --reason 'replacing disks'",
+		Example: "  pelorus orchestrator maintenance start commerce/-80 --for 2h --reason 'replacing disks'",
 		Args:    atMostOne("KEYSPACE[/SHARD]"),
 		Long: "Start a maintenance window for the cluster, a keyspace or a shard.\n\nThe orchestrator makes no " +
 			"automatic repairs during the window, but it still fails\nover a dead primary unless --freeze is given. " +
@@ -57,7 +57,8 @@ func (a *app) maintenanceStart() *cobra.Command {
 				return err
 			}
 			w := res.GetWindow()
-			return a.printOutcome(res, "%s of %s is active until %s; end it early with `pelorus maintenance end %s`",
+			return a.printOutcome(res,
+				"%s of %s is active until %s; end it early with `pelorus orchestrator maintenance end %s`",
 				windowKind(w), formatScope(w.GetScope()), formatTime(w.GetUntil()), w.GetId())
 		},
 	}
@@ -82,7 +83,7 @@ func windowKind(w *orchv1.Window) string {
 func (a *app) maintenanceEnd() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "end ID", Short: "End a maintenance window or freeze early",
-		Example: "  pelorus maintenance end m3f9a1c",
+		Example: "  pelorus orchestrator maintenance end m3f9a1c",
 		Args:    exactArgs("ID"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req := &controlv1.EndMaintenanceRequest{Id: &args[0], By: proto.String(currentUser())}

@@ -34,7 +34,7 @@ func (f *onlineFlags) register(cmd *cobra.Command) {
 		"otherwise online)")
 	flags.BoolVar(&f.wait, "wait", false, "wait until an online change has been cut over or, with --postpone, is ready")
 	flags.BoolVar(&f.postpone, "postpone", false,
-		"copy the table, but leave the cutover to \"pelorus migration cutover\"")
+		"copy the table, but leave the cutover to \"pelorus workflow switch-traffic\"")
 	flags.BoolVar(&f.noThrottle, "no-throttle", false, "copy at full speed, even if that slows applications down")
 	flags.DurationVar(&f.revertWindow, "revert-window", ddl.DefaultRevertWindow,
 		"how long an online change can be reverted after its cutover")
@@ -156,7 +156,7 @@ func (a *app) showMigration(ctx context.Context, id string) error {
 }
 
 func nextMigrationStep(m *controlv1.Migration, w *workflowv1.Workflow) string {
-	command := func(verb string) string { return "`pelorus migration " + verb + " " + m.GetId() + "`" }
+	command := func(verb string) string { return "`pelorus workflow " + verb + " " + m.GetId() + "`" }
 	switch state := m.GetState(); {
 	case workflow.Final(w.GetState()):
 		return ""

@@ -189,12 +189,12 @@ func serve(t *testing.T, f *fakeOrchestrator) string {
 func TestOrchestratorOutput(t *testing.T) {
 	addr := serve(t, new(fakeOrchestrator))
 	tests := []struct{ args, want string }{
-		{"recovery list", `
+		{"orchestrator recovery list", `
 RECOVERY                   SHARD     CAUSE                ACTION                TABLET     STATE                 STARTED                 TOOK  OUTAGE  REASON
 shop.rejoin-2              shop/-80  errant_transactions  rejoin              zone1-101  declined              2026-11-21T12:00:00Z  -     -       keyspace shop is in observe mode (set by ann) (3 times, last seen 2026-11-21T13:00:00Z)
 shop.emergency-reparent-1  shop/-80  primary_server_dead  emergency_reparent  -          failed, acknowledged  2026-11-21T12:00:00Z  1.5s  -       no reachable replica
 `},
-		{"recovery show shop.emergency-reparent-1", `
+		{"orchestrator recovery show shop.emergency-reparent-1", `
 recovery    shop.emergency-reparent-1
 title       replace the primary of shop/-80
 shard       shop/-80, term 7
@@ -216,7 +216,8 @@ STEP         STATE  ATTEMPTS  TOOK  DESCRIPTION           ERROR
 copy         done   1         1.5s  tables on the targets  -
   zone1-101  -      -         1s    create t              -
 `},
-		{"recovery acknowledge shop/-80", "\nrecoveries of shop/-80 are allowed again; acknowledged 1 failure\n"},
+		{"orchestrator recovery acknowledge shop/-80",
+			"\nrecoveries of shop/-80 are allowed again; acknowledged 1 failure\n"},
 		{"orchestrator mode", `
 SCOPE    MODE     BY   SINCE
 cluster  act      -    -
@@ -245,13 +246,14 @@ shop/80-: no problems found
 
 2 shards, as seen by c1
 `},
-		{"maintenance list", `
+		{"orchestrator maintenance list", `
 ID  SCOPE  TYPE    FROM                  UNTIL                 OWNER  REASON
 m1  shop   freeze  2026-11-21T12:00:00Z  2026-11-21T13:00:00Z  ann    new disks
 `},
-		{"maintenance start shop --freeze --for 1h --reason disks",
-			"\nfreeze of shop is active until 2026-11-21T13:00:00Z; end it early with `pelorus maintenance end m1`\n"},
-		{"maintenance end m1", "\nfreeze of shop has ended\n"},
+		{"orchestrator maintenance start shop --freeze --for 1h --reason disks",
+			"\nfreeze of shop is active until 2026-11-21T13:00:00Z; end it early with `pelorus orchestrator " +
+				"maintenance end m1`\n"},
+		{"orchestrator maintenance end m1", "\nfreeze of shop has ended\n"},
 	}
 	for _, tt := range tests {
 		code, out, errOut := runAgainst(t.Context(), t, addr, strings.Fields(tt.args)...)
@@ -284,18 +286,19 @@ func TestOrchestratorRequests(t *testing.T) {
 		args string
 		want proto.Message
 	}{
-		{"recovery list --keyspace shop --shard -80 --since 2026-11-21T12:00:00Z --declined --action rejoin",
+		{"orchestrator recovery list --keyspace shop --shard -80 --since 2026-11-21T12:00:00Z --declined --action " +
+			"rejoin",
 			&controlv1.ListRecoveriesRequest{
 				Keyspace: shop, Shard: shard, Since: timestamppb.New(noon), Action: proto.String("rejoin"),
 				Outcome: controlv1.RecoveryOutcome_RECOVERY_OUTCOME_DECLINED.Enum()}},
-		{"recovery list shop/-80 --run", &controlv1.ListRecoveriesRequest{
+		{"orchestrator recovery list shop/-80 --run", &controlv1.ListRecoveriesRequest{
 			Keyspace: shop, Shard: shard, Outcome: controlv1.RecoveryOutcome_RECOVERY_OUTCOME_RUN.Enum(),
 		}},
-		{"recovery list", &controlv1.ListRecoveriesRequest{}},
-		{"recovery acknowledge shop.x", &controlv1.AcknowledgeRecoveryRequest{
+		{"orchestrator recovery list", &controlv1.ListRecoveriesRequest{}},
+		{"orchestrator recovery acknowledge shop.x", &controlv1.AcknowledgeRecoveryRequest{
 			Id: proto.String("shop.x"), By: proto.String("ann"),
 		}},
-		{"recovery acknowledge shop/-80", &controlv1.AcknowledgeRecoveryRequest{
+		{"orchestrator recovery acknowledge shop/-80", &controlv1.AcknowledgeRecoveryRequest{
 			Keyspace: shop, Shard: shard, By: proto.String("ann"),
 		}},
 		{"orchestrator mode observe", &controlv1.SetModeRequest{
@@ -307,13 +310,16 @@ func TestOrchestratorRequests(t *testing.T) {
 		{"orchestrator mode inherit --keyspace shop --shard -80",
 			&controlv1.SetModeRequest{Scope: &orchv1.Scope{Keyspace: shop, Shard: shard}, By: proto.String("ann")}},
 		{"orchestrator analyse", &controlv1.ListFindingsRequest{}},
-		{"maintenance start shop --for 90m --reason disks", &controlv1.StartMaintenanceRequest{
+		{"orchestrator maintenance start shop --for 90m --reason disks", &controlv1.StartMaintenanceRequest{
 			Scope: &orchv1.Scope{Keyspace: shop}, Duration: durationpb.New(90 * time.Minute), Freeze: proto.Bool(false),
 			Owner: proto.String("ann"), Reason: proto.String("disks")}},
-		{"maintenance start --until 2026-11-21T12:00:00Z --owner bob --freeze", &controlv1.StartMaintenanceRequest{
-			Scope: &orchv1.Scope{}, Until: timestamppb.New(noon), Freeze: proto.Bool(true), Owner: proto.String("bob"),
-			Reason: proto.String("")}},
-		{"maintenance end m1", &controlv1.EndMaintenanceRequest{Id: proto.String("m1"), By: proto.String("ann")}},
+		{"orchestrator maintenance start --until 2026-11-21T12:00:00Z --owner bob --freeze",
+			&controlv1.StartMaintenanceRequest{
+				Scope: &orchv1.Scope{}, Until: timestamppb.New(noon), Freeze: proto.Bool(true),
+				Owner:  proto.String("bob"),
+				Reason: proto.String("")}},
+		{"orchestrator maintenance end m1",
+			&controlv1.EndMaintenanceRequest{Id: proto.String("m1"), By: proto.String("ann")}},
 	}
 	for _, tt := range tests {
 		f := new(fakeOrchestrator)
@@ -328,12 +334,15 @@ func TestOrchestratorRequests(t *testing.T) {
 
 func TestOrchestratorUsageErrors(t *testing.T) {
 	for _, args := range []string{
-		"recovery list a b", "recovery list shop/", "recovery list shop --keyspace shop", "recovery list --shard -80",
-		"recovery list --since yesterday", "recovery list --run --declined",
-		"recovery show", "recovery acknowledge", "recovery acknowledge /x", "orchestrator mode loud",
+		"orchestrator recovery list a b", "orchestrator recovery list shop/",
+		"orchestrator recovery list shop --keyspace shop", "orchestrator recovery list --shard -80",
+		"orchestrator recovery list --since yesterday", "orchestrator recovery list --run --declined",
+		"orchestrator recovery show", "orchestrator recovery acknowledge", "orchestrator recovery acknowledge /x",
+		"orchestrator mode loud",
 		"orchestrator mode observe a b", "orchestrator mode --keyspace shop", "orchestrator analyse /",
-		"maintenance start --reason x", "maintenance start --reason x --for 1h --until 2026-11-21T12:00:00Z",
-		"maintenance start --until soon", "maintenance end",
+		"orchestrator maintenance start --reason x",
+		"orchestrator maintenance start --reason x --for 1h --until 2026-11-21T12:00:00Z",
+		"orchestrator maintenance start --until soon", "orchestrator maintenance end",
 	} {
 		f := new(fakeOrchestrator)
 		code, out, errOut := runAgainst(t.Context(), t, serve(t, f), strings.Fields(args)...)

@@ -181,7 +181,7 @@ func (a *app) printField(name, value string) {
 func (a *app) recoveryAllow() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "acknowledge ID|KEYSPACE/SHARD", Short: "Acknowledge a failed recovery so that the next one can start",
-		Example: "  pelorus recovery acknowledge commerce/-80",
+		Example: "  pelorus orchestrator recovery acknowledge commerce/-80",
 		Args:    exactArgs("ID|KEYSPACE/SHARD"),
 		Long: "Acknowledge a failed recovery so that the next one can start.\n\nAfter an emergency reparent " +
 			"fails, the orchestrator waits up to 4 minutes for\nnew evidence before it retries, or a day if the " +

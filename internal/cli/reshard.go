@@ -51,7 +51,7 @@ func (a *app) materializeCreate() *cobra.Command {
 			"The query reads one table. It can select columns and expressions, or compute COUNT\n" +
 			"and SUM with GROUP BY.\n\n`pelorus workflow cancel` stops the workflow and drops the table. With " +
 			"--keep-data,\nthe table is kept but no longer updated.",
-		Example: "  pelorus materialize create reports.totals --source commerce --into order_count \\\n" +
+		Example: "  pelorus database materialize reports.totals --source commerce --into order_count \\\n" +
 			"    --query 'SELECT customer_id, COUNT(*) AS n FROM orders GROUP BY customer_id'",
 		Args: exactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -177,7 +177,7 @@ func (a *app) moveTablesCreate() *cobra.Command {
 			"`pelorus workflow switch-traffic` then routes queries to the target database, whichever\n" +
 			"database they name, and `pelorus workflow complete` drops the source tables.\n\n" +
 			"Move tables together if queries join them: a join across shards copies rows between servers.",
-		Example: "  pelorus movetables create sales.move --source commerce --tables orders,order_item",
+		Example: "  pelorus database move-tables sales.move --source commerce --tables orders,order_item",
 		Args:    exactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			switch {

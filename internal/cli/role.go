@@ -109,7 +109,7 @@ func etcdFlags(f *pflag.FlagSet, endpoints *[]string, prefix *string) {
 func (a *app) topoCommand() *cobra.Command {
 	cfg := embed.DefaultConfig()
 	return a.roleCommand("topo", "Run an embedded etcd member, which stores the topology",
-		"  pelorus topo --data-dir /var/lib/pelorus/topo",
+		"  pelorus run topo --data-dir /var/lib/pelorus/topo",
 		func(f *pflag.FlagSet) {
 			f.StringVar(&cfg.DataDir, "data-dir", cfg.DataDir, "etcd data directory")
 			f.StringVar(&cfg.Host, "host", cfg.Host, "IP address or DNS name to listen on")

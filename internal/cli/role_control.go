@@ -14,7 +14,7 @@ import (
 func (a *app) controlCommand() *cobra.Command {
 	cfg := node.DefaultConfig()
 	const short = "Run a control node (admin API, orchestrator and web console)"
-	const example = "  pelorus control --listen 10.0.0.5:15000 --access-file /etc/pelorus/access.yaml \\\n" +
+	const example = "  pelorus run control --listen 10.0.0.5:15000 --access-file /etc/pelorus/access.yaml \\\n" +
 		"    --etcd https://etcd1:15379 --certs-dir /etc/pelorus/certs --credentials /etc/pelorus/credentials.yaml"
 	return a.roleCommand("control", short, example, func(f *pflag.FlagSet) {
 		f.StringVar(&cfg.Listen, "listen", cfg.Listen,
@@ -24,7 +24,7 @@ func (a *app) controlCommand() *cobra.Command {
 		f.StringVar(&cfg.TokenFile, "token-file", cfg.TokenFile,
 			"file containing one admin token in plaintext")
 		f.StringVar(&cfg.AccessFile, "access-file", "",
-			"YAML file of API tokens and the OIDC issuer (see pelorus token)")
+			"YAML file of API tokens and the OIDC issuer (see pelorus security token)")
 		f.StringVar(&cfg.HooksFile, "hooks", cfg.HooksFile,
 			"YAML file of commands and webhooks to notify about findings and recoveries")
 		f.StringVar(&cfg.CredentialsFile, "credentials", cfg.CredentialsFile,

@@ -14,7 +14,7 @@ import (
 func (a *app) gatewayCommand() *cobra.Command {
 	cfg := gateway.DefaultConfig()
 	const short = "Run a gateway, the MySQL endpoint for applications"
-	const example = "  pelorus gateway --listen 0.0.0.0:15306 --cell zone1 --memory 4GiB \\\n" +
+	const example = "  pelorus run gateway --listen 0.0.0.0:15306 --cell zone1 --memory 4GiB \\\n" +
 		"    --etcd https://etcd1:15379 --certs-dir /etc/pelorus/certs --credentials /etc/pelorus/credentials.yaml"
 	cmd := a.roleCommand("gateway", short, example, func(f *pflag.FlagSet) {
 		f.StringVar(&cfg.Listen, "listen", cfg.Listen, "HOST:PORT to accept MySQL connections on")
@@ -91,7 +91,7 @@ func (a *app) gatewayCommand() *cobra.Command {
 			return err
 		}
 		return errors.New(
-			"a gateway needs --credentials to log in to the servers; see `pelorus credentials init --help`")
+			"a gateway needs --credentials to log in to the servers; see `pelorus security credentials init --help`")
 	}, func(ctx context.Context, log *slog.Logger) error {
 		return gateway.Run(ctx, cfg, log)
 	})

@@ -73,7 +73,7 @@ func (a *app) tabletRoleFlags(cfg *agent.Config, bind *string, port *int) func(*
 func (a *app) tabletRole() *cobra.Command {
 	cfg := agent.DefaultConfig()
 	bind, port := "127.0.0.1", 15100
-	const example = "  pelorus tablet --alias zone1-101 --keyspace commerce --shard=-80 \\\n" +
+	const example = "  pelorus run tablet --alias zone1-101 --keyspace commerce --shard=-80 \\\n" +
 		"    --dir /var/lib/pelorus/zone1-101 --server-binary /usr/sbin/mysqld --buffer-pool-bytes 8GiB \\\n" +
 		"    --etcd https://etcd1:15379 --certs-dir /etc/pelorus/certs --credentials /etc/pelorus/credentials.yaml"
 	cmd := a.roleCommand("tablet", "Run a tablet agent, which manages one MySQL server", example,

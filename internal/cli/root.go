@@ -1,6 +1,6 @@
-// Package cli implements the pelorus command line: the server roles (`pelorus gateway`), the client
-// of the control API (`pelorus keyspace list`), the local cluster (`pelorus up`) and offline tools
-// (`pelorus vindex map`).
+// Package cli implements the pelorus command line: the server roles (`pelorus run gateway`), the
+// client of the control API (`pelorus keyspace list`), the local cluster (`pelorus up`) and offline
+// tools (`pelorus vschema vindex map`).
 //
 // Commands parse arguments, call the API, print the result and map errors to exit codes. All
 // decisions about the cluster are made by the control node.

@@ -108,7 +108,7 @@ func (a *app) routingRulesCommand() *cobra.Command {
 	var dryRun bool
 	apply := &cobra.Command{
 		Use: "apply", Short: "Validate and replace the routing rules",
-		Example: "  pelorus routing-rules apply --file rules.json",
+		Example: "  pelorus vschema routing-rules apply --file rules.json",
 		Args:    noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if file == "" {
@@ -191,7 +191,7 @@ func (a *app) schemaApply() *cobra.Command {
 			"With --strategy direct or --shards, each shard succeeds or fails by itself. --shards also\n" +
 			"skips all checks and leaves the vschema alone; use it to repair shards that differ.\n\n" +
 			"With --strategy auto or online, each ALTER TABLE, CREATE INDEX and DROP INDEX becomes a\n" +
-			"migration, which can run in the background and be reverted. See `pelorus migration`.",
+			"migration, which can run in the background and be reverted. See `pelorus workflow`.",
 		Example: "  pelorus schema apply commerce --file schema.sql\n" +
 			"  pelorus schema apply commerce --strategy auto --sql 'ALTER TABLE customer ADD phone VARCHAR(20)'",
 		Args: exactArgs("DATABASE"),

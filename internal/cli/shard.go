@@ -362,7 +362,8 @@ func noteUnknownOutcome(err error, shard string, dryRun bool) error {
 	if dryRun || connect.IsWireError(err) || neverSent(err) {
 		return err
 	}
-	return fmt.Errorf("%w; the operation may still be running: check `pelorus recovery list %s`", err, shard)
+	return fmt.Errorf("%w; the operation may still be running: check `pelorus orchestrator recovery list %s`", err,
+		shard)
 }
 
 // printSteps prints the steps that an operation performed or, in a dry run, would perform.

@@ -23,7 +23,7 @@ const (
 	// specFailureGrace is how long a step must keep failing before --wait gives up. The reconciler
 	// retries, and a provider may still report the failure that a new spec has corrected.
 	specFailureGrace = 15 * time.Second
-	// shownEvents is the number of events that `spec show` lists.
+	// shownEvents is the number of events that `cluster spec show` lists.
 	shownEvents = 15
 )
 
@@ -34,7 +34,7 @@ func (a *app) applyCommand() *cobra.Command {
 		Use: "apply --file FILE", Short: "Make the cluster match a file", Args: noArgs,
 		Long: "Store a file as the cluster's spec. A control node then adds, reshards, restarts and\nremoves " +
 			"whatever is needed, while the cluster serves queries.\n\nChanging the file back reverts the work. " +
-			"A keyspace that the file lacks keeps running.\n`pelorus spec show` reports the progress.",
+			"A keyspace that the file lacks keeps running.\n`pelorus cluster spec show` reports the progress.",
 		Example: "  pelorus apply --file cluster.yaml --dry-run\n  pelorus apply --file cluster.yaml --wait",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if file == "" {
@@ -76,9 +76,9 @@ func (a *app) applySpec(ctx context.Context, req *controlv1.ApplySpecRequest) er
 	case a.waits && !req.GetDryRun():
 		return a.awaitSpec(ctx, res.GetGeneration(), before.GetEvents())
 	case !req.GetDryRun() && res.GetGeneration() == before.GetGeneration():
-		return a.printOutcome(res, "the spec is unchanged; see `pelorus spec show`")
+		return a.printOutcome(res, "the spec is unchanged; see `pelorus cluster spec show`")
 	case !req.GetDryRun():
-		return a.printOutcome(res, "stored spec %d; follow the work with `pelorus spec show --wait`",
+		return a.printOutcome(res, "stored spec %d; follow the work with `pelorus cluster spec show --wait`",
 			res.GetGeneration())
 	case a.JSON:
 		return a.printProto(res)
@@ -148,7 +148,7 @@ func (a *app) awaitSpec(ctx context.Context, generation uint64, seen []*specv1.E
 		return notes[0].GetKind() == specv1.NoteKind_NOTE_KIND_APPROVAL && !isWorking, nil
 	})
 	if err != nil && ctx.Err() != nil {
-		return fmt.Errorf("%w; the work continues: see `pelorus spec show`", context.Cause(ctx))
+		return fmt.Errorf("%w; the work continues: see `pelorus cluster spec show`", context.Cause(ctx))
 	}
 	if err != nil {
 		return err
@@ -204,13 +204,13 @@ func (a *app) specCommand() *cobra.Command {
 	var documentOnly bool
 	show := &cobra.Command{
 		Use: "show", Short: "Show progress, drift and what the reconciler waits for", Args: noArgs,
-		Example: "  pelorus spec show --wait\n  pelorus spec show --document",
+		Example: "  pelorus cluster spec show --wait\n  pelorus cluster spec show --document",
 		RunE:    func(cmd *cobra.Command, _ []string) error { return a.showSpec(cmd.Context(), documentOnly) },
 	}
 	show.Flags().BoolVar(&documentOnly, "document", false, "print only the stored file")
 	approve := &cobra.Command{
 		Use: "approve KEYSPACE", Short: "Let a keyspace's reshard switch traffic as soon as it is ready",
-		Args: exactArgs("KEYSPACE"), Example: "  pelorus spec approve shop --wait",
+		Args: exactArgs("KEYSPACE"), Example: "  pelorus cluster spec approve shop --wait",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			res, err := call(cmd.Context(), a, a.control().Spec.ApproveCutover,
 				&controlv1.ApproveCutoverRequest{Keyspace: &args[0]})

@@ -14,7 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 )
 
-// The report of `vschema suggest` lists this many expensive statements, and tables that stay.
+// The report of `schema suggest` lists this many expensive statements, and tables that stay.
 const listedQueries, listedTables = 10, 10
 
 func (a *app) schemaSuggest() *cobra.Command {
@@ -28,11 +28,11 @@ func (a *app) schemaSuggest() *cobra.Command {
 			"reasons as SQL comments. It changes nothing without --apply. With --apply, a workflow runs\n" +
 			"the statements online, one after another, and goes on if the command ends.\n\n" +
 			"With --output, it proposes a vschema for another keyspace instead, to which\n" +
-			"`pelorus movetables` can move the database.",
-		Example: "  pelorus vschema suggest shop\n" +
-			"  pelorus vschema suggest shop --min-size 10GiB --apply --wait\n" +
-			"  pelorus vschema suggest shop --queries queries.sql --place orders=customer_id\n" +
-			"  pelorus vschema suggest legacy --output vschema.json",
+			"`pelorus database move-tables` can move the database.",
+		Example: "  pelorus schema suggest shop\n" +
+			"  pelorus schema suggest shop --min-size 10GiB --apply --wait\n" +
+			"  pelorus schema suggest shop --queries queries.sql --place orders=customer_id\n" +
+			"  pelorus schema suggest legacy --output vschema.json",
 		Args: exactArgs("DATABASE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			switch {

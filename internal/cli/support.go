@@ -30,7 +30,8 @@ func (a *app) supportBundleCommand() *cobra.Command {
 		Long: "Collect the cluster's state and recent logs in one archive, without secrets or\nrow values. It needs " +
 			"the role admin.\n\nWhatever does not answer within --timeout, one minute by default, is listed as\n" +
 			"missing. The command fails only if the control node does not finish, and then\nkeeps what it has.",
-		Example: "  pelorus support-bundle\n  pelorus support-bundle --file outage.tar.gz --logs ./pelorus-data/logs",
+		Example: "  pelorus cluster support-bundle\n  pelorus cluster support-bundle --file outage.tar.gz --logs " +
+			"./pelorus-data/logs",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if maxMiB == 0 {
 				return usagef("--max-mib must be positive")

@@ -32,8 +32,8 @@ func (a *app) tokenCommand() *cobra.Command {
 	var keyspaces []string
 	create := &cobra.Command{
 		Use: "create NAME", Short: "Create a token and print it", Args: exactArgs("NAME"),
-		Example: "  pelorus token create ann --role operator --valid-for 720h\n" +
-			"  pelorus token create search-indexer --role feed --keyspace commerce",
+		Example: "  pelorus security token create ann --role operator --valid-for 720h\n" +
+			"  pelorus security token create search-indexer --role feed --keyspace commerce",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			isFeed := certs.Role(role) == certs.Feed
 			if isFeed != (len(keyspaces) > 0) {
@@ -71,7 +71,8 @@ func (a *app) tokenCommand() *cobra.Command {
 	}
 	a.jsonFlag(list)
 	cmd.AddCommand(create, list, a.tokenOIDC(file), &cobra.Command{
-		Use: "revoke NAME", Short: "Revoke a token", Args: exactArgs("NAME"), Example: "  pelorus token revoke ann",
+		Use: "revoke NAME", Short: "Revoke a token", Args: exactArgs("NAME"),
+		Example: "  pelorus security token revoke ann",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			err := file.edit(cmd.Context(), func(f *access.File) error {
 				if !f.Remove(args[0]) {

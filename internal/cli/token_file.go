@@ -74,7 +74,7 @@ func (f *accessFile) edit(ctx context.Context, edit func(*access.File) error) er
 func (a *app) tokenOIDC(target *accessFile) *cobra.Command {
 	return &cobra.Command{
 		Use: "oidc FILE", Short: "Set the OIDC issuer to the key oidc of a YAML file, or remove it if there is none",
-		Args: exactArgs("FILE"), Example: "  pelorus token oidc issuer.yaml",
+		Args: exactArgs("FILE"), Example: "  pelorus security token oidc issuer.yaml",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			source, err := access.LoadFile(args[0])
 			if err != nil {

@@ -80,7 +80,7 @@ func terminalSize(w io.Writer) (columns, lines int) {
 	return 120, 40
 }
 
-// topRunner holds the state of `pelorus top`.
+// topRunner holds the state of `pelorus cluster top`.
 type topRunner struct {
 	*app
 	scope *orchv1.Scope

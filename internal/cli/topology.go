@@ -23,7 +23,7 @@ func (a *app) topoExportCommand() *cobra.Command {
 		Use: "export --file FILE", Short: "Save a consistent snapshot of the topology", Args: noArgs,
 		Long: "Save all keyspaces, shards, tablets, vschemas, routing rules, users, policies and\nworkflows at one " +
 			"revision. The file contains password hashes and gets mode 0600.",
-		Example: "  pelorus topo export --file topology.json",
+		Example: "  pelorus cluster topo export --file topology.json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if info, err := os.Lstat(file); file == "" || err == nil && !info.Mode().IsRegular() {
 				return usagef("--file must name a new or regular file")
@@ -58,7 +58,7 @@ func (a *app) topoImportCommand() *cobra.Command {
 		Use: "import --file FILE", Short: "Restore the topology after etcd has lost its data", Args: noArgs,
 		Long: "Restore the topology from an export. Later failovers, cutovers and other changes\nare taken from the " +
 			"tablets. A topology that is in use and has keyspaces is never\nreplaced. The command can be repeated.",
-		Example: "  pelorus topo import --file topology.json --dry-run",
+		Example: "  pelorus cluster topo import --file topology.json --dry-run",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if file == "" {
 				return usagef("--file is required")
@@ -95,7 +95,7 @@ func (a *app) topoResumeCommand() *cobra.Command {
 	var force, dryRun bool
 	cmd := &cobra.Command{
 		Use: "resume", Short: "Rebuild a suspended topology from the tablets' copies", Args: noArgs,
-		Example: "  pelorus topo resume --dry-run",
+		Example: "  pelorus cluster topo resume --dry-run",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			res, err := call(cmd.Context(), a, a.control().Topology.ResumeTopology,
 				&controlv1.ResumeTopologyRequest{Force: &force, DryRun: &dryRun})

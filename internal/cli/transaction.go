@@ -103,7 +103,7 @@ func (a *app) transactionRetry() *cobra.Command {
 	var acceptDifference bool
 	cmd := &cobra.Command{
 		Use: "retry KEYSPACE/SHARD TRANSACTION", Short: "Retry the recovery of a transaction immediately",
-		Example: "  pelorus transaction retry commerce/-80 $TXN_ID",
+		Example: "  pelorus queries transaction retry commerce/-80 $TXN_ID",
 		Args:    exactArgs("KEYSPACE/SHARD", "TRANSACTION"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			keyspace, shard, err := splitShard(args[0])
@@ -117,7 +117,8 @@ func (a *app) transactionRetry() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.printOutcome(res, "retrying transaction %s; see `pelorus transaction list %s`", args[1], args[0])
+			return a.printOutcome(res, "retrying transaction %s; see `pelorus queries transaction list %s`", args[1],
+				args[0])
 		},
 	}
 	cmd.Flags().BoolVar(&acceptDifference, "accept-difference", false,
@@ -130,13 +131,13 @@ func (a *app) transactionDiscard() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "discard KEYSPACE/SHARD TRANSACTION",
 		Short: "Discard a transaction's changes on one shard (may lose data)",
-		Example: "  pelorus transaction show commerce/-80 $TXN_ID\n" +
-			"  pelorus transaction discard commerce/-80 $TXN_ID",
+		Example: "  pelorus queries transaction show commerce/-80 $TXN_ID\n" +
+			"  pelorus queries transaction discard commerce/-80 $TXN_ID",
 		Args: exactArgs("KEYSPACE/SHARD", "TRANSACTION"),
 		Long: "Discard a transaction's changes on one shard.\n\nWarning: the transaction may already be committed on " +
 			"other shards. In that case it\nstays partially applied and this shard's changes are lost. Their " +
 			"statements remain\nonly in the file discarded-TRANSACTION.sql in the agent's directory.\n\nReview the " +
-			"transaction with `pelorus transaction show` first.",
+			"transaction with `pelorus queries transaction show` first.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			keyspace, shard, err := splitShard(args[0])
 			if err != nil {

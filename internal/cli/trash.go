@@ -60,7 +60,7 @@ func (a *app) printDropped(entries []*controlv1.Dropped) error {
 func (a *app) trashList() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "list [DATABASE]", Short: "List the statements that can be undone, and the space that they hold",
-		Example: "  pelorus trash list commerce", Args: rangeArgs(0, 1, "[DATABASE]"),
+		Example: "  pelorus undo trash list commerce", Args: rangeArgs(0, 1, "[DATABASE]"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			res, err := a.listDropped(cmd.Context(), strings.Join(args, ""))
 			if err != nil {
@@ -100,8 +100,8 @@ func (a *app) trashRestore() *cobra.Command {
 		Use: "restore ID", Short: "Bring back what a statement has dropped or truncated",
 		Long: "Bring back what a statement has dropped or truncated. No row is overwritten: if the name is taken\n" +
 			"or the table has new rows, the command fails, and --into restores under another name.",
-		Example: "  pelorus trash restore drop-3f9a1c07be52\n" +
-			"  pelorus trash restore drop-3f9a1c07be52 --into orders_old",
+		Example: "  pelorus undo trash restore drop-3f9a1c07be52\n" +
+			"  pelorus undo trash restore drop-3f9a1c07be52 --into orders_old",
 		Args: exactArgs("ID"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req.Id = &args[0]
@@ -118,7 +118,7 @@ func (a *app) trashRestore() *cobra.Command {
 func (a *app) trashPurge() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "purge ID", Short: "Release the space of an entry before it expires (irreversible)",
-		Example: "  pelorus trash purge drop-3f9a1c07be52", Args: exactArgs("ID"),
+		Example: "  pelorus undo trash purge drop-3f9a1c07be52", Args: exactArgs("ID"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			res, err := call(cmd.Context(), a, a.control().Trash.PurgeDropped,
 				&controlv1.PurgeDroppedRequest{Id: &args[0]})

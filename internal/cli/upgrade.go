@@ -18,7 +18,7 @@ func (a *app) upgradeCommand() *cobra.Command {
 	}
 	status := &cobra.Command{
 		Use: "status", Short: "Show the cluster version and the release of each process", Args: noArgs,
-		Example: "  pelorus upgrade status",
+		Example: "  pelorus cluster upgrade status",
 		RunE:    func(cmd *cobra.Command, _ []string) error { return a.upgradeStatus(cmd) },
 	}
 	a.jsonFlag(status)
@@ -28,7 +28,7 @@ func (a *app) upgradeCommand() *cobra.Command {
 		Long: "Raise the cluster version to the release that all processes run. This enables the\nrelease's new " +
 			"features and cannot be undone: older binaries then refuse to start.\nIt is refused while any process " +
 			"is old or has not reported its release.",
-		Example: "  pelorus upgrade finalize --dry-run",
+		Example: "  pelorus cluster upgrade finalize --dry-run",
 		RunE:    func(cmd *cobra.Command, _ []string) error { return a.finalizeUpgrade(cmd, dryRun) },
 	}
 	a.jsonFlag(finalize)
@@ -50,7 +50,7 @@ func (a *app) upgradeStatus(cmd *cobra.Command) error {
 	case res.GetFinalized():
 		progress = "no upgrade is under way"
 	case res.GetReady():
-		progress = "all processes run " + res.GetTargetVersion() + ", so you can run `pelorus upgrade finalize`"
+		progress = "all processes run " + res.GetTargetVersion() + ", so you can run `pelorus cluster upgrade finalize`"
 	}
 	fmt.Fprintf(a.Out, "cluster version %s; %s%s\n\n", cmp.Or(res.GetClusterVersion(), "unknown"), progress,
 		featureLines("finalizing enables", res.GetPendingFeatures()))

@@ -90,7 +90,7 @@ func (s databaseService) moveSpec(
 			return nil, err
 		case other.Keyspace != d.Keyspace:
 			return nil, errcode.Refused("database %s is in keyspace %s, and %s in %s; move its tables with "+
-				"`pelorus movetables`", d.Name, d.Keyspace, other.Name, other.Keyspace)
+				"`pelorus database move-tables`", d.Name, d.Keyspace, other.Name, other.Keyspace)
 		case other.HomeShard() == nil:
 			return nil, errcode.Refused("no serving shard contains the home of database %s", other.Name)
 		}

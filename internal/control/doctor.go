@@ -117,7 +117,7 @@ func (s *Server) checkVSchemas(ctx context.Context, f *doctor.Findings) error {
 	_, problems := vschema.NewCluster(inputs, rules.GetJson(), 0)
 	for _, p := range problems {
 		f.Add(doctor.Failure, "vschema_problem", "cluster", p.Error(),
-			"fix the definition and apply it with pelorus vschema apply or pelorus routing-rules apply")
+			"fix the definition and apply it with pelorus vschema apply or pelorus vschema routing-rules apply")
 	}
 	return nil
 }

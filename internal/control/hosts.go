@@ -95,7 +95,8 @@ func (s hostCluster) AdmitProvider(ctx context.Context, name string) error {
 			// The new host would get it as an assignment, and start it without its data.
 			if m.GetProvider() == name {
 				return errcode.New(errcode.RefusedByState, fmt.Sprintf(
-					"%s of the former host %s is not retired yet; see `pelorus spec show`, or choose another --name",
+					"%s of the former host %s is not retired yet; see `pelorus cluster spec show`, or choose "+
+						"another --name",
 					m.GetInstance().GetName(), name))
 			}
 		}

@@ -253,7 +253,8 @@ func (s *Server) awaitFirstWrite(ctx context.Context, w *workflowv1.Workflow) (*
 	for attempt := 1; recovery.WriteStateOf(w) == recovery.WriteAwaited; attempt++ {
 		if retry.Sleep(ctx, backoff.Delay(attempt)) != nil {
 			return w, connect.NewError(connect.CodeDeadlineExceeded, fmt.Errorf(
-				"the primary has been replaced, but the reparent is still %s: %s; see \"pelorus recovery show %s\"",
+				"the primary has been replaced, but the reparent is still %s: %s; see \"pelorus orchestrator "+
+					"recovery show %s\"",
 				recovery.ResultOf(w).Reason, s.Orchestrator.WriteObstacle(spec), w.GetId()))
 		}
 		// A failed read is repeated like any other.
@@ -263,7 +264,7 @@ func (s *Server) awaitFirstWrite(ctx context.Context, w *workflowv1.Workflow) (*
 	}
 	if recovery.WriteStateOf(w) == recovery.TermEndedFirst {
 		return w, connect.NewError(connect.CodeUnavailable,
-			fmt.Errorf("%s; see \"pelorus recovery list\"", recovery.ResultOf(w).Reason))
+			fmt.Errorf("%s; see \"pelorus orchestrator recovery list\"", recovery.ResultOf(w).Reason))
 	}
 	return w, nil
 }

@@ -47,11 +47,13 @@ func (s *Server) suspension() *controlv1.Finding {
 
 func describeSuspension(phase lineage.Phase, reasons []string) *controlv1.Finding {
 	code, cause := "topology_lost", "etcd has lost its data"
-	next := "run \"pelorus topo import --file FILE\", or \"pelorus topo resume\" to rebuild it from the tablets"
+	next := "run \"pelorus cluster topo import --file FILE\", or \"pelorus cluster topo resume\" to rebuild it from " +
+		"the tablets"
 	switch phase {
 	case lineage.Lost:
 	case lineage.Importing:
-		cause, next = "a topology import has not finished", "if it was interrupted, repeat \"pelorus topo import\""
+		cause, next = "a topology import has not finished",
+			"if it was interrupted, repeat \"pelorus cluster topo import\""
 	default:
 		code, cause = "topology_unverified", "the topology was restored and is being compared with the tablets"
 		next = "wait a few seconds"
@@ -61,7 +63,8 @@ func describeSuspension(phase lineage.Phase, reasons []string) *controlv1.Findin
 			if n < len(reasons) {
 				cause += fmt.Sprintf("; and %d more", len(reasons)-n)
 			}
-			next = "start the missing tablets, or run \"pelorus topo resume --force\" to lose what only they know"
+			next = "start the missing tablets, or run \"pelorus cluster topo resume --force\" to lose what only " +
+				"they know"
 		}
 	}
 	return &controlv1.Finding{

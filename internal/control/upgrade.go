@@ -128,9 +128,9 @@ func (s *Server) surveyProcesses(ctx context.Context) ([]upgrade.Process, error)
 	return append(processes, self), nil // this node counts even while its lease has lapsed
 }
 
-// topoMembers returns the members of `pelorus topo` among this node's endpoints. The access rules
-// of an old one refuse the keys that new features write. A member that does not answer is left out,
-// because it may be an external etcd.
+// topoMembers returns the members of `pelorus run topo` among this node's endpoints. The access
+// rules of an old one refuse the keys that new features write. A member that does not answer is
+// left out, because it may be an external etcd.
 func (s *Server) topoMembers(ctx context.Context) []upgrade.Process {
 	ctx, cancel := context.WithTimeout(ctx, memberTimeout)
 	defer cancel()

@@ -194,7 +194,7 @@ func (s clusterService) ApplyRoutingRules(
 	if owner, table := movetables.Owner(moving, before, rules); owner != "" {
 		return nil, errcode.Refused(
 			"workflow %s is moving table %s and manages its routing rules; leave them unchanged until it "+
-				"finishes (see `pelorus routing-rules show`)", owner, table)
+				"finishes (see `pelorus vschema routing-rules show`)", owner, table)
 	}
 	inputs, err := s.Topo.VSchemaInputs(ctx)
 	if err != nil {

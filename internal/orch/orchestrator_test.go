@@ -166,13 +166,13 @@ func TestWindows(t *testing.T) {
 		"frozen": {
 			freeze: true, change: killPrimary, action: "emergency_reparent",
 			want: "the cluster is frozen until 2000-01-01 00:02:05Z by ann: a move (end it with \"pelorus " +
-				"maintenance end w\")",
+				"orchestrator maintenance end w\")",
 		},
 		"under maintenance": {
 			change: func(s *et.Shard) { s.Status(et.Near).Replication.Configured = proto.Bool(false) },
 			action: "set_source",
 			want: "the cluster is under maintenance until 2000-01-01 00:02:05Z by ann: a move (end it with \"pelorus " +
-				"maintenance end w\")",
+				"orchestrator maintenance end w\")",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -372,7 +372,7 @@ func (s *shop) primary(t *testing.T) *corev1.Pod {
 
 func (s *shop) failovers(t *testing.T) int {
 	var list json.RawMessage
-	s.pelorus(t, &list, "recovery list")
+	s.pelorus(t, &list, "orchestrator recovery list")
 	return strings.Count(string(list), `"emergency_reparent"`)
 }
 

@@ -41,7 +41,7 @@ const (
 func (s *siteFixture) listRecoveries() []*controlv1.Recovery {
 	s.t.Helper()
 	var list controlv1.ListRecoveriesResponse
-	if err := s.runJSON(&list, "recovery", "list", site.Keyspace+"/"+s.shard(), "--run"); err != nil {
+	if err := s.runJSON(&list, "orchestrator", "recovery", "list", site.Keyspace+"/"+s.shard(), "--run"); err != nil {
 		s.t.Fatalf("list recoveries: %v", err)
 	}
 	return list.GetRecoveries()

@@ -346,7 +346,7 @@ func (s *siteFixture) describeRecoveries(injectedAt time.Time, before, now []str
 	out := "fault injected at " + injectedAt.UTC().Format("15:04:05.000") + "\n"
 	for _, id := range now {
 		if !slices.Contains(before, id) {
-			head, steps, _ := strings.Cut(s.Pelorus("recovery", "show", id), "\nSTEP")
+			head, steps, _ := strings.Cut(s.Pelorus("orchestrator", "recovery", "show", id), "\nSTEP")
 			out += head[:strings.Index(head+"\n\n", "\n\n")] + "\nSTEP" + steps
 		}
 	}

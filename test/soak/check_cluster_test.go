@@ -134,7 +134,7 @@ func (s *soak) ruleTargets() (targets []string) {
 			To []string `json:"to_tables"`
 		}
 	}
-	if err := json.Unmarshal([]byte(s.run("routing-rules show --json")), &document); err != nil {
+	if err := json.Unmarshal([]byte(s.run("vschema routing-rules show --json")), &document); err != nil {
 		s.t.Fatal(err)
 	}
 	for _, rule := range document.Rules {

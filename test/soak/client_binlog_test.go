@@ -78,7 +78,7 @@ func (r *outsideReplica) watch(ctx context.Context, _ *rand.Rand, _, _ int) erro
 
 // start enables the log, and loads a dump that it takes while the clients write.
 func (r *outsideReplica) start(s *soak) {
-	s.run("binlog enable " + bank.Keyspace)
+	s.run("changes binlog enable " + bank.Keyspace)
 	f := r.For(s.t)
 	source := follower.Source{Addr: s.Gateway, User: "root"}
 	databases := append(slices.Sorted(maps.Keys(furtherTables())), bank.Keyspace)

@@ -90,7 +90,7 @@ func (clients) Feed(s *soak) client {
 
 // consume runs the feed from the last cursor until it is interrupted.
 func (c *consumer) consume(s *soak) error {
-	args := []string{"changes", "bank", "--snapshot"}
+	args := []string{"changes", "feed", "bank", "--snapshot"}
 	for _, table := range feedTables() {
 		args = append(args, "--table", table.name+":"+strings.Join(table.columns, ","))
 	}

@@ -81,7 +81,7 @@ func (checks) GlobalIndexes(s *soak) {
 	s.insist(func() error {
 		for _, database := range []string{bank.Keyspace, depot} {
 			res := new(controlv1.ListIndexesResponse)
-			s.read(res, "index list "+database)
+			s.read(res, "schema index list "+database)
 			for _, x := range res.GetIndexes() {
 				if x.GetState() != indexes.Readable {
 					return fmt.Errorf("an index is not readable: %v", x)

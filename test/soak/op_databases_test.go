@@ -56,11 +56,11 @@ func (operations) MoveDatabaseInSteps() operation {
 		}
 		if cancels {
 			if idleIn(movement.Switched)(s.settled(id)) {
-				s.moment(func() { s.drive(id, idleIn(movement.Running), "movedatabase reverse-traffic --wait "+id) })
+				s.moment(func() { s.drive(id, idleIn(movement.Running), "workflow reverse-traffic --wait "+id) })
 			}
-			s.moment(func() { s.drive(id, isCancelled, "movedatabase cancel --wait "+id) })
+			s.moment(func() { s.drive(id, isCancelled, "workflow cancel --wait "+id) })
 		} else {
-			s.moment(func() { s.drive(id, isDone, "movedatabase complete --wait "+id) })
+			s.moment(func() { s.drive(id, isDone, "workflow complete --wait "+id) })
 		}
 		if m.hasMoved(s) == cancels {
 			s.t.Fatalf("canceled: %t, the home was %s, and the database is %v", cancels, m.oldHome, s.database(m.name))

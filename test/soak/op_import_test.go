@@ -59,20 +59,20 @@ func (operations) Import() operation {
 			bank.Keyspace, external.Addr, database, dir))
 		write := func(key int) { s.execute(database, fmt.Sprintf("REPLACE INTO entry VALUES (%d, 1)", key)) }
 		write(5)
-		s.drive(id, idleIn(movement.Switched), "import switch-traffic --wait "+id)
+		s.drive(id, idleIn(movement.Switched), "workflow switch-traffic --wait "+id)
 		write(6)
 		want := s.rows(s.gateways[0], "SELECT * FROM "+table+" ORDER BY id")
 		if len(want) != 6 {
 			s.t.Errorf("the imported table has the rows %v", want)
 		}
 		if s.rng.IntN(2) == 0 {
-			s.drive(id, isDone, "import complete --wait "+id)
+			s.drive(id, isDone, "workflow complete --wait "+id)
 			s.wantRows(table, want)
 			s.execute(bank.Keyspace, "DROP DATABASE IF EXISTS "+database)
 			return
 		}
-		s.drive(id, idleIn(movement.Running), "import reverse-traffic --wait "+id)
-		s.drive(id, isCancelled, "import cancel --wait "+id)
+		s.drive(id, idleIn(movement.Running), "workflow reverse-traffic --wait "+id)
+		s.drive(id, isCancelled, "workflow cancel --wait "+id)
 		if got := s.rows(source, "SELECT * FROM "+table+" ORDER BY id"); !slices.Equal(got, want) {
 			s.t.Errorf("the source has the rows %v, want %v", got, want)
 		}

@@ -15,17 +15,18 @@ func (operations) MoveTable() operation {
 		create := func(source, target string) (id string) {
 			id = s.uniqueName(target + ".move")
 			s.drive(id, idleIn(movement.Running),
-				fmt.Sprintf("movetables create --wait %s --tables note --source %s %s", s.copyFromFlag(), source, id))
+				fmt.Sprintf("database move-tables --wait %s --tables note --source %s %s", s.copyFromFlag(), source,
+					id))
 			return id
 		}
 		finish := func(id, target string) {
 			s.switchTraffic("movetables", id)
 			s.noteDatabase.Store(target)
-			s.moment(func() { s.drive(id, isDone, "movetables complete --wait "+id) })
+			s.moment(func() { s.drive(id, isDone, "workflow complete --wait "+id) })
 		}
 		if s.rng.IntN(2) == 0 {
 			id := create(bank.Keyspace, sideKeyspace)
-			s.moment(func() { s.drive(id, isCancelled, "movetables cancel --wait "+id) })
+			s.moment(func() { s.drive(id, isCancelled, "workflow cancel --wait "+id) })
 		}
 		vschema := filepath.Join(s.t.TempDir(), "vschema.json")
 		if err := os.WriteFile(vschema, []byte(s.run("vschema show bank")), 0o600); err != nil {

@@ -15,15 +15,15 @@ import (
 func (operations) OnlineChange() operation {
 	return operation{lane: "schema", run: func(s *soak) {
 		id, table, comment := s.prepareMigration()
-		s.moment(func() { s.drive(id, idleIn(onlineddl.Switched), "migration cutover --wait "+id) })
+		s.moment(func() { s.drive(id, idleIn(onlineddl.Switched), "workflow switch-traffic --wait "+id) })
 		s.wantComment(table, comment, true)
 		if s.rng.IntN(2) == 0 && s.outside.dumping.TryLock() {
 			defer s.outside.dumping.Unlock()
 			s.sleep(between(s.rng, 0, 5*time.Second))
-			s.moment(func() { s.drive(id, idleIn(onlineddl.Reverted), "migration revert --wait "+id) })
+			s.moment(func() { s.drive(id, idleIn(onlineddl.Reverted), "workflow reverse-traffic --wait "+id) })
 			s.wantComment(table, comment, false)
 		}
-		s.drive(id, isDone, "migration complete --wait "+id)
+		s.drive(id, isDone, "workflow complete --wait "+id)
 	}}
 }
 
@@ -37,14 +37,14 @@ func (operations) RevertConversion() operation {
 		})
 		s.execute(depot, "REPLACE INTO "+table+" VALUES (1, '007'), (4, '0042')")
 		id := s.submitMigration(depot, "ALTER TABLE "+table+" MODIFY n int")
-		s.moment(func() { s.drive(id, idleIn(onlineddl.Switched), "migration cutover --wait "+id) })
+		s.moment(func() { s.drive(id, idleIn(onlineddl.Switched), "workflow switch-traffic --wait "+id) })
 		s.wantRows(depot+"."+table, []string{"1\t7", "4\t42"})
 		if s.outside.dumping.TryLock() {
 			defer s.outside.dumping.Unlock()
-			s.moment(func() { s.drive(id, idleIn(onlineddl.Reverted), "migration revert --wait "+id) })
+			s.moment(func() { s.drive(id, idleIn(onlineddl.Reverted), "workflow reverse-traffic --wait "+id) })
 			s.wantRows(depot+"."+table, []string{"1\t007", "4\t0042"})
 		}
-		s.drive(id, isDone, "migration complete --wait "+id)
+		s.drive(id, isDone, "workflow complete --wait "+id)
 		s.moment(func() { s.execute(depot, "DROP TABLE IF EXISTS "+table) })
 		s.wantNoTable(depot + "." + table)
 	}}
@@ -54,7 +54,7 @@ func (operations) RevertConversion() operation {
 func (operations) CancelOnlineChange() operation {
 	return operation{lane: "schema", run: func(s *soak) {
 		id, table, comment := s.prepareMigration()
-		s.moment(func() { s.drive(id, isCancelled, "migration cancel --wait "+id) })
+		s.moment(func() { s.drive(id, isCancelled, "workflow cancel --wait "+id) })
 		s.wantComment(table, comment, false)
 	}}
 }
@@ -100,7 +100,7 @@ func (s *soak) submitMigration(database, statement string) (id string) {
 func (s *soak) idleMigration(statement string) (id string) {
 	open := s.openWorkflows(onlineddl.Kind)
 	res := new(controlv1.ListMigrationsResponse)
-	s.read(res, "migration list")
+	s.read(res, "workflow list --kind migration --all")
 	for _, m := range res.GetMigrations() {
 		isCandidate := m.GetSpec().GetSql() == statement && slices.Contains(open, m.GetId())
 		if isCandidate && s.settled(m.GetId()).GetState() == workflowv1.State_STATE_IDLE {

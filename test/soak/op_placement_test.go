@@ -18,7 +18,7 @@ func (operations) ChangePlacement() operation {
 		if s.rng.IntN(2) == 0 {
 			id = s.submitMigration(depot, c.statement())
 			s.sleep(between(s.rng, 0, 5*time.Second))
-			s.moment(func() { s.drive(id, idleIn(onlineddl.Switched), "migration cutover --wait "+id) })
+			s.moment(func() { s.drive(id, idleIn(onlineddl.Switched), "workflow switch-traffic --wait "+id) })
 		} else {
 			s.moment(func() { s.execute(depot, c.statement()) })
 			id = s.idleMigration(c.statement())
@@ -29,10 +29,10 @@ func (operations) ChangePlacement() operation {
 		}
 		if s.rng.IntN(3) == 0 {
 			s.sleep(between(s.rng, 0, 5*time.Second))
-			s.moment(func() { s.drive(id, idleIn(onlineddl.Reverted), "migration revert --wait "+id) })
+			s.moment(func() { s.drive(id, idleIn(onlineddl.Reverted), "workflow reverse-traffic --wait "+id) })
 			s.wantPlacement(c.table, c.from)
 		}
-		s.drive(id, isDone, "migration complete --wait "+id)
+		s.drive(id, isDone, "workflow complete --wait "+id)
 	}}
 }
 
@@ -41,7 +41,7 @@ func (operations) CancelPlacementChange() operation {
 	return operation{lane: "placement", run: func(s *soak) {
 		c := s.choosePlacement()
 		id := s.submitMigration(depot, c.statement())
-		s.moment(func() { s.drive(id, isCancelled, "migration cancel --wait "+id) })
+		s.moment(func() { s.drive(id, isCancelled, "workflow cancel --wait "+id) })
 		s.wantPlacement(c.table, c.from)
 	}}
 }

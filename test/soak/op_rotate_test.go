@@ -9,7 +9,7 @@ import (
 // RotatePasswords replaces the passwords of Pelorus' own accounts on the servers.
 func (operations) RotatePasswords() operation {
 	return operation{lane: "tablets", run: func(s *soak) {
-		s.run("credentials rotate", filepath.Join(s.Dir, "credentials.yaml"))
+		s.run("security credentials rotate", filepath.Join(s.Dir, "credentials.yaml"))
 	}}
 }
 
@@ -18,7 +18,8 @@ func (operations) RotateCertificates() operation {
 	return operation{lane: "tablets", run: func(s *soak) {
 		// stepDelay is the wait that the guide asks for after each step.
 		const stepDelay = 30 * time.Second
-		rotate := fmt.Sprintf("certs rotate --ca-dir %s %s", filepath.Join(s.Dir, "security", "ca"), s.Access().Certs)
+		rotate := fmt.Sprintf("security certs rotate --ca-dir %s %s", filepath.Join(s.Dir, "security", "ca"),
+			s.Access().Certs)
 		if s.rng.IntN(2) == 0 {
 			s.run(rotate)
 			return

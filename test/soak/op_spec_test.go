@@ -84,7 +84,7 @@ func (s *soak) currentSpec() *spec.Spec {
 		},
 	}
 	s.insist(func() error {
-		document, err := s.try("spec show --document")
+		document, err := s.try("cluster spec show --document")
 		if stored, _ := spec.Parse(document); stored != nil {
 			declared.ServerOptions = stored.ServerOptions
 		}
@@ -108,7 +108,7 @@ func (s *soak) apply(declared *spec.Spec) {
 func (s *soak) awaitSpec() {
 	s.insist(func() error {
 		res := new(controlv1.GetSpecResponse)
-		s.read(res, "spec show")
+		s.read(res, "cluster spec show")
 		for _, n := range res.GetStatus().GetNotes() {
 			if n.GetKind() != specv1.NoteKind_NOTE_KIND_SCHEDULED {
 				return fmt.Errorf("%s: %s", n.GetScope(), n.GetMessage())

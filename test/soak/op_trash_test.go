@@ -29,7 +29,7 @@ func (operations) UndoDrop() operation {
 		var hasTried, isLost bool
 		s.insist(func() error {
 			list := new(controlv1.ListDroppedResponse)
-			s.read(list, "trash list "+depot)
+			s.read(list, "undo trash list "+depot)
 			i := slices.IndexFunc(list.GetEntries(), func(e *controlv1.Dropped) bool {
 				return slices.Contains(e.GetTables(), table)
 			})
@@ -47,7 +47,7 @@ func (operations) UndoDrop() operation {
 				s.t.Fatalf("the trash lacks %s: %v", table, list)
 			}
 			hasTried = true
-			_, err := s.try("trash restore " + list.Entries[i].GetId())
+			_, err := s.try("undo trash restore " + list.Entries[i].GetId())
 			// Nor does an entry follow a move of its database, which the list does not show.
 			isLost = err != nil && strings.Contains(err.Error(), "database "+depot+" has been moved")
 			if isLost {

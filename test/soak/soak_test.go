@@ -306,7 +306,8 @@ func (s *soak) subtest(name string, f func(*soak)) (passed bool) {
 func (s *soak) fail() {
 	s.logf("FAILED")
 	s.abort()
-	commands := []string{"workflow list --all", "workflow doctor", "migration list", "stream list", "backup list"}
+	commands := []string{"workflow list --all", "workflow doctor", "workflow list --kind migration --all",
+		"workflow streams", "backup list"}
 	if out, err := s.Try("workflow", "list"); err == nil {
 		for _, line := range strings.Split(strings.TrimSpace(out), "\n")[1:] {
 			id, _, _ := strings.Cut(line, " ")

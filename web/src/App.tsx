@@ -88,7 +88,7 @@ function SignIn({ reason }: { reason?: string }) {
         </Button>
         <p className="dim small">
           For a local cluster, open the link that <code>pelorus up</code> prints. Otherwise, an administrator creates a
-          token with <code>pelorus token create</code>.
+          token with <code>pelorus security token create</code>.
         </p>
       </form>
     </main>

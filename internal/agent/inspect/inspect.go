@@ -145,7 +145,8 @@ func (s *Service) protection(t blockers.Thread) string {
 	case !t.Client:
 		return "it is a thread of replication or of the server itself"
 	case derived || slices.Contains(s.cfg.Accounts, t.User):
-		return "it uses an account of Pelorus and may hold a prepared transaction; see `pelorus transaction list`"
+		return "it uses an account of Pelorus and may hold a prepared transaction; see `pelorus queries transaction " +
+			"list`"
 	}
 	return ""
 }

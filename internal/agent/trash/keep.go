@@ -342,7 +342,8 @@ func (c server) giveBack(ctx context.Context, r *tabletv1.TrashRecord, t *tablet
 	_, err = c.bringBack(ctx, r, t.GetName(), live, t.GetDependents(), tag) // attach logs what it leaves out
 	if errcode.Has(err, errcode.RestoreNameTaken) {
 		c.log.Error("table_left_in_trash", "table", live.String(), "id", r.GetId(), "reason",
-			"its statement has failed, and the empty table has got rows", "hint", "use pelorus trash restore --into")
+			"its statement has failed, and the empty table has got rows", "hint",
+			"use pelorus undo trash restore --into")
 		return false, nil
 	}
 	return true, err

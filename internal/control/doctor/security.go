@@ -23,7 +23,7 @@ func (f *Findings) CheckSecurity(scope string, s Security, now time.Time) {
 		f.Add(Warning, "role_unsecured", scope, "the process still accepts plaintext connections",
 			"once all processes and servers have certificates, restart it without --tls-mode permissive")
 	}
-	const renew = "run pelorus certs rotate, or renew the certificate at your CA; no restart is needed"
+	const renew = "run pelorus security certs rotate, or renew the certificate at your CA; no restart is needed"
 	left, lifetime, at := s.NotAfter.Sub(now), s.NotAfter.Sub(s.NotBefore), s.NotAfter.UTC().Format(time.RFC3339)
 	switch {
 	case s.NotAfter.IsZero():

@@ -28,23 +28,23 @@ func (f *Findings) CheckClusterVersion(s upgrade.Status) {
 		f.Add(Warning, "cluster_version_unknown", "cluster",
 			"the record of the cluster version is missing or unreadable, so a process that starts refuses the "+
 				"newest features and any release can join",
-			"run `pelorus upgrade finalize` once all processes run the release that you mean to keep")
+			"run `pelorus cluster upgrade finalize` once all processes run the release that you mean to keep")
 	case !s.Finalized() && s.Check() == nil:
 		f.Add(Info, "upgrade_not_finalized", "cluster",
 			fmt.Sprintf("all processes run release %s, but the cluster version is %s, so new features are refused",
 				s.Target, upgrade.Describe(s.Cluster)),
-			"run `pelorus upgrade finalize` once you no longer need to roll back")
+			"run `pelorus cluster upgrade finalize` once you no longer need to roll back")
 	}
 }
 
-// CheckTopoMembers reports each member of `pelorus topo` that is older than this control node.
+// CheckTopoMembers reports each member of `pelorus run topo` that is older than this control node.
 func (f *Findings) CheckTopoMembers(members []upgrade.Process, own upgrade.Version) {
 	for _, m := range members {
 		if v, known := upgrade.OfRelease(m.Release).Get(); known && v.Before(own) {
 			f.Add(Info, "version_skew", "etcd "+m.Name,
-				fmt.Sprintf("this member of `pelorus topo` runs release %s, whose access rules may refuse the "+
+				fmt.Sprintf("this member of `pelorus run topo` runs release %s, whose access rules may refuse the "+
 					"features of %s", m.Release, own),
-				fmt.Sprintf("restart it with release %s; `pelorus upgrade finalize` requires that", own))
+				fmt.Sprintf("restart it with release %s; `pelorus cluster upgrade finalize` requires that", own))
 		}
 	}
 }

@@ -40,5 +40,5 @@ func ParseID(text string) (ID, error) {
 			return ID{Kind: Kind(parts[1]), Process: parts[2], Connection: connection, Stamp: stamp}, nil
 		}
 	}
-	return ID{}, fmt.Errorf("%q is not a session ID; copy one from `pelorus activity list`", text)
+	return ID{}, fmt.Errorf("%q is not a session ID; copy one from `pelorus queries activity list`", text)
 }

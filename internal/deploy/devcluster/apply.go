@@ -172,7 +172,8 @@ func (st *starter) awaitSpec(ctx context.Context, api *controlClient, generation
 		case len(failed) > 0:
 			return progress.Fatal(errors.New(strings.Join(failed, "\n")))
 		case len(waiting) > 0 && !s.Creating:
-			st.logf("the change is not complete: %s; follow it with `pelorus spec show`", strings.Join(waiting, "; "))
+			st.logf("the change is not complete: %s; follow it with `pelorus cluster spec show`",
+				strings.Join(waiting, "; "))
 			return nil
 		}
 		return errors.New(prose.List(slices.Concat(failed, working, waiting), 3))

@@ -164,8 +164,8 @@ func (s *state) adapt(ctx context.Context, o Options, alloc *allocator, running 
 	}
 	// Flags describe only a part of a cluster. The rest would revert what was applied since.
 	if o.File == nil && !file.sameAs(s.File) {
-		return nil, fmt.Errorf("%s contains a cluster with a different layout (see `pelorus spec show`); start it "+
-			"without layout options, change it with --config or `pelorus apply`, or delete it with "+
+		return nil, fmt.Errorf("%s contains a cluster with a different layout (see `pelorus cluster spec show`); "+
+			"start it without layout options, change it with --config or `pelorus apply`, or delete it with "+
 			"`pelorus down --purge`: %w", o.Dir, ErrConfigMismatch)
 	}
 	if flavor := cmp.Or(o.Flavor, file.spec.Flavor, spec.FlavorAuto); flavor != spec.FlavorAuto && flavor != s.Flavor {

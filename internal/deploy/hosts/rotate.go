@@ -55,7 +55,8 @@ func laggingTablets(r *hostv1.Registry, tablets []Tablet) ([]string, error) {
 	return aliases, nil
 }
 
-// rotateCA takes one of the steps of `pelorus certs rotate --ca`. Repeating one changes nothing.
+// rotateCA takes one of the steps of `pelorus security certs rotate --ca`. Repeating one changes
+// nothing.
 func rotateCA(r *hostv1.Registry, step string) error {
 	signer, err := certs.Parse(r.GetSigner())
 	if err != nil {

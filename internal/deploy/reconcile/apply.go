@@ -149,7 +149,7 @@ func Approve(rec *reconcilev1.Record, req *controlv1.ApproveCutoverRequest, now 
 	state := rec.GetKeyspaces()[req.GetKeyspace()]
 	r := state.GetReshard()
 	if r == nil || cmp.Or(req.GetWorkflow(), r.GetWorkflow()) != r.GetWorkflow() {
-		return "", errcode.Refused("keyspace %s has no such cutover to approve; see `pelorus spec show`",
+		return "", errcode.Refused("keyspace %s has no such cutover to approve; see `pelorus cluster spec show`",
 			req.GetKeyspace())
 	}
 	r.ApprovedAt = timestamppb.New(now)

@@ -85,7 +85,8 @@ func Forecast(rec *reconcilev1.Record, c *Cluster, now time.Time) (plan []*specv
 			case r.ApprovedAt == nil && (declared.Cutover == spec.CutoverApproval || declared.CutoverWindow != ""):
 				r.ApprovedAt = timestamppb.New(now)
 				pause = max(pause, typeDelay)
-				add(name, "wait for %s", cmp.Or(string(declared.CutoverWindow), "`pelorus spec approve "+name+"`"))
+				add(name, "wait for %s",
+					cmp.Or(string(declared.CutoverWindow), "`pelorus cluster spec approve "+name+"`"))
 			}
 		}
 		hasFiles := slices.ContainsFunc(rec.GetMembers(), func(m *reconcilev1.Member) bool {

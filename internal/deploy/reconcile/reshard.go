@@ -307,7 +307,7 @@ func (k *keyspace) mayOperate(r *reconcilev1.Reshard, w *workflowv1.Workflow) bo
 	}
 	switch {
 	case len(failures) >= maxOperationFailures:
-		k.note(failed, k.name, "%q has failed %d times; remove the cause and run `pelorus spec approve %s`: %s",
+		k.note(failed, k.name, "%q has failed %d times; remove the cause and run `pelorus cluster spec approve %s`: %s",
 			failures[0].GetName(), len(failures), k.name, failures[0].GetError()).Workflow = w.Id
 	case len(failures) > 0 && !k.elapsed(failures[0].GetEndedAt(), operationRetryDelay):
 		k.note(working, k.name, "%q was rolled back and will be repeated: %s", failures[0].GetName(),
@@ -332,7 +332,7 @@ func (k *keyspace) cutOver(r *reconcilev1.Reshard, w *workflowv1.Workflow) {
 	switch window := k.spec.CutoverWindow; {
 	case r.ApprovedAt != nil:
 	case k.spec.Cutover == spec.CutoverApproval:
-		k.note(approval, k.name, "the cutover to %s waits for `pelorus spec approve %s`", describeShards(to),
+		k.note(approval, k.name, "the cutover to %s waits for `pelorus cluster spec approve %s`", describeShards(to),
 			k.name).Workflow = w.Id
 		return
 	case window != "":
@@ -347,7 +347,8 @@ func (k *keyspace) cutOver(r *reconcilev1.Reshard, w *workflowv1.Workflow) {
 			return
 		}
 		if !window.Contains(k.now) {
-			k.note(waiting, k.name, "the cutover to %s waits for the window %s UTC, or for `pelorus spec approve %s`",
+			k.note(waiting, k.name,
+				"the cutover to %s waits for the window %s UTC, or for `pelorus cluster spec approve %s`",
 				describeShards(to), window, k.name).Workflow = w.Id
 			return
 		}

@@ -246,7 +246,7 @@ func (s *Session) callControl(request, response proto.Message, forClient func(er
 		return nil
 	})
 	if errors.Is(failure, bus.ErrNoReply) {
-		failure = fmt.Errorf("%w; check `pelorus migration list`", failure)
+		failure = fmt.Errorf("%w; check `pelorus workflow list --kind migration --all`", failure)
 	}
 	if failure != nil && !errcode.Has(failure, errcode.NoControlNode) {
 		failure = forClient(failure)

@@ -85,7 +85,7 @@ type Unresolved struct {
 }
 
 func (u Unresolved) Error() string {
-	return fmt.Sprintf("transaction %s is not resolved; see `pelorus transaction list %s`", u.ID, u.Shard)
+	return fmt.Sprintf("transaction %s is not resolved; see `pelorus queries transaction list %s`", u.ID, u.Shard)
 }
 
 // Failing returns the unresolved transactions of a shard for which it is useless to wait.

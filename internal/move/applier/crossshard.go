@@ -40,7 +40,7 @@ func WaitForCrossShardCommits(
 			return err
 		}
 		if time.Now().After(deadline) || retry.Sleep(ctx, commitPollInterval) != nil {
-			return fmt.Errorf("%s %s; `pelorus transaction list` shows those that are stuck",
+			return fmt.Errorf("%s %s; `pelorus queries transaction list` shows those that are stuck",
 				prose.Count(len(rows), "cross-shard transaction")+
 					prose.Pick(len(rows), " is still committing:", " are still committing, including"), rows[0][0])
 		}

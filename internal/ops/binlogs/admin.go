@@ -248,7 +248,7 @@ func (s *Service) awaitStart(ctx context.Context, keyspace *topov1.Keyspace) (*c
 		status = s.Statuses(ctx, keyspace)[keyspace.GetName()]
 		if status.Stored == nil && time.Now().After(deadline) {
 			return true, errcode.Refused("the merged binlog of keyspace %s is enabled, but has not started: %s. "+
-				"Follow it with `pelorus binlog status %[1]s`, or disable it", keyspace.GetName(),
+				"Follow it with `pelorus changes binlog status %[1]s`, or disable it", keyspace.GetName(),
 				cmp.Or(status.GetProblem(), "the storage, a gateway or a shard is slow"))
 		}
 		return status.Stored != nil, nil

@@ -79,6 +79,6 @@ func (o OldShards) AwaitRead(ctx context.Context, keyspace, shard string) error 
 	case <-waiting.Done():
 		return errcode.New(errcode.RecordInUse, "shard", keyspace+"/"+shard, fmt.Sprintf(
 			"the merged binlog has not caught up, and may still need its transactions; wait, or disable the log. "+
-				"See `pelorus binlog status %s`", keyspace))
+				"See `pelorus changes binlog status %s`", keyspace))
 	}
 }

@@ -119,7 +119,8 @@ func (w *writer) addConsumer(c *consumer) error {
 	defer w.mu.Unlock()
 	if len(w.consumers) >= maxConsumers {
 		return connect.NewError(connect.CodeResourceExhausted, fmt.Errorf(
-			"the merged binlog of keyspace %s has its limit of %d consumers; `pelorus binlog status` lists them",
+			"the merged binlog of keyspace %s has its limit of %d consumers; `pelorus changes binlog status` lists "+
+				"them",
 			w.keyspace, maxConsumers))
 	}
 	w.consumers[c] = true

@@ -87,7 +87,8 @@ func explain(keyspace string, failure error) (controlv1.BinlogState, string) {
 		return stateFailed, failure.Error()
 	case isRefused, errcode.Has(failure, errcode.BackupDamaged):
 		return stateFailed, fmt.Sprintf("%v; unless that can be repaired, the log can never continue: run `pelorus "+
-			"binlog disable %s` and `pelorus binlog enable %[2]s`, and start each consumer again from a new dump",
+			"changes binlog disable %s` and `pelorus changes binlog enable %[2]s`, and start each consumer again "+
+			"from a new dump",
 			failure, keyspace)
 	}
 	return stateInterrupted, failure.Error() + "; the control node tries again"

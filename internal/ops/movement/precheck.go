@@ -159,7 +159,7 @@ func (j *Job) checkCopyComplete(ctx context.Context, w *run.Work, m *reshardv1.M
 				}
 				if !p.Done {
 					return run.Refused(
-						"not all rows of %s are copied yet; check the progress with \"pelorus stream show %s\"",
+						"not all rows of %s are copied yet; check the progress with \"pelorus workflow streams %s\"",
 						m.GetSources()[source].GetShard(), j.ID)
 				}
 			}

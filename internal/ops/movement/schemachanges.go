@@ -21,7 +21,7 @@ func checkNotAltered(m *reshardv1.Movement, changes []*migrationv1.SchemaChange)
 	for _, c := range changes {
 		if move.WritesTable(m, cmp.Or(c.GetDatabaseName(), c.GetKeyspace()), c.GetTable()) {
 			return run.Refused("migration %s is altering table %s; "+
-				"end it with `pelorus migration complete %[1]s` after its cutover, or cancel it", c.GetWorkflow(),
+				"end it with `pelorus workflow complete %[1]s` after its cutover, or cancel it", c.GetWorkflow(),
 				c.GetTable())
 		}
 	}

@@ -215,7 +215,7 @@ func (j *job) cutOver(ctx context.Context, w *run.Work, forward bool) error {
 	}
 	err = a.run(ctx)
 	if errors.Is(err, shadow.ErrLocked) {
-		return fmt.Errorf("%w; end that transaction, or run `pelorus migration cutover %s --force`", err, j.ID)
+		return fmt.Errorf("%w; end that transaction, or run `pelorus workflow switch-traffic %s --force`", err, j.ID)
 	}
 	return err
 }

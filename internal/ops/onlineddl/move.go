@@ -79,7 +79,7 @@ func newMover(j *job, statement *ddl.Alter, operation string) *mover {
 func (m *mover) operation(w *workflowv1.Workflow, name string) run.Operation {
 	op := run.Operation{
 		Steps: slices.Concat(m.prepareSteps(), m.copySteps(), m.switchSteps()), NextStage: Switched,
-		CancelHint: "wait for the cutover to finish, and run `pelorus migration revert " + m.ID + "`",
+		CancelHint: "wait for the cutover to finish, and run `pelorus workflow reverse-traffic " + m.ID + "`",
 	}
 	switch isPostponed := w.GetStage() == Ready; {
 	case name == run.FirstOperation && m.spec.GetPostpone():

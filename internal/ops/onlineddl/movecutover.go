@@ -57,7 +57,7 @@ func (m *mover) cutOver(ctx context.Context, w *run.Work) error {
 		}
 	}
 	if errors.Is(err, shadow.ErrLocked) {
-		return fmt.Errorf("%w; end that transaction, or run `pelorus migration cutover %s --force`", err, m.ID)
+		return fmt.Errorf("%w; end that transaction, or run `pelorus workflow switch-traffic %s --force`", err, m.ID)
 	}
 	if err != nil {
 		return err

@@ -128,7 +128,7 @@ func (j *job) operation(w *workflowv1.Workflow, name string) (run.Operation, err
 	refuse := func(reason string) (run.Operation, error) {
 		return run.Operation{}, errcode.New(errcode.WorkflowRefused, j.ID, workflow.StateName(w.GetState()), reason)
 	}
-	command := func(verb string) string { return fmt.Sprintf("`pelorus migration %s %s`", verb, j.ID) }
+	command := func(verb string) string { return fmt.Sprintf("`pelorus workflow %s %s`", verb, j.ID) }
 	revertHint := "wait for the cutover to finish, and run " + command("reverse-traffic")
 	switch stage := w.GetStage(); {
 	case name == run.FirstOperation && j.spec.GetSpread():

@@ -21,7 +21,7 @@ func (d Deps) OtherSide(
 ) (*rehearsalv1.Placement, error) {
 	if w.GetStage() != Ready || !isIdle(w) {
 		return nil, errcode.Refused("migration %s is not waiting for its cutover; start it with --postpone, and "+
-			"wait until \"pelorus migration show\" says ready", w.GetId())
+			"wait until \"pelorus workflow show\" says ready", w.GetId())
 	}
 	var to placement.Target
 	data, _ := workflow.Facts(w.GetFacts()).Data(factNewPlacement)

@@ -304,11 +304,11 @@ func (s shardState) describe(shard string) *controlv1.MigrationShard {
 // condition explains why a shard delays the change. After a cutover, a failed stream only rules
 // out going back, which is normal once the application uses a wider column.
 func (s shardState) condition(w *workflowv1.Workflow, c shadow.Change, shard string) *workflowv1.Condition {
-	cancel := "`pelorus migration cancel " + w.GetId() + "`"
+	cancel := "`pelorus workflow cancel " + w.GetId() + "`"
 	switch {
 	case c.GetPaused():
 		return workflow.NewCondition(workflow.Paused, "the migration is paused",
-			"run `pelorus migration resume "+w.GetId()+"`")
+			"run `pelorus workflow resume "+w.GetId()+"`")
 	case c.GetDecided(), c.GetGeneration() > 1 && isIdle(w):
 		return nil
 	case s.failure != nil:

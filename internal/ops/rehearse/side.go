@@ -145,7 +145,7 @@ func checkCopied(ctx context.Context, sessions *movement.Sessions) error {
 	}
 	if stale.Copying || len(stale.Suspended)+len(stale.Recopying) > 0 {
 		id := sessions.Movement.GetWorkflow()
-		return errcode.Refused("not all rows of %s are copied yet; see \"pelorus stream show %s\"", id, id)
+		return errcode.Refused("not all rows of %s are copied yet; see \"pelorus workflow streams %s\"", id, id)
 	}
 	return nil
 }

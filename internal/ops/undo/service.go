@@ -147,7 +147,7 @@ func checkRevertWindows(tables []*table, changes []*migrationv1.SchemaChange) er
 		if hasSwitched && slices.ContainsFunc(tables, isChanged) {
 			return refusef("a revert of migration %s would not give the restored rows of %s.%s their original "+
 				"values of dropped or converted columns; first end its revert window with "+
-				"`pelorus migration complete %[1]s --wait`", change.GetWorkflow(), database, change.GetTable())
+				"`pelorus workflow complete %[1]s --wait`", change.GetWorkflow(), database, change.GetTable())
 		}
 	}
 	return nil

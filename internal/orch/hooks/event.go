@@ -42,7 +42,8 @@ type Event struct {
 	// is true if the recovery starts now.
 	Action  string `json:"action,omitempty"`
 	WillRun *bool  `json:"will_run,omitempty"`
-	// Workflow is the ID accepted by `pelorus recovery show`. State and Error describe the outcome.
+	// Workflow is the ID accepted by `pelorus orchestrator recovery show`. State and Error describe
+	// the outcome.
 	Workflow string `json:"workflow,omitempty"`
 	Title    string `json:"title,omitempty"`
 	State    string `json:"state,omitempty"`

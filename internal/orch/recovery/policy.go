@@ -77,7 +77,7 @@ type Window struct {
 
 // describe describes the window and how to end it.
 func (win Window) describe(what string) string {
-	return fmt.Sprintf("%s is %s until %s by %s: %s (end it with \"pelorus maintenance end %s\")",
+	return fmt.Sprintf("%s is %s until %s by %s: %s (end it with \"pelorus orchestrator maintenance end %s\")",
 		win.Scope, what, formatTime(win.Until), win.Owner, win.Reason, win.ID)
 }
 
@@ -338,7 +338,7 @@ func checkFailures(
 		if !newEvidence && !(replicaReturned && mayRetry) {
 			return Decision{
 				Reason: fmt.Sprintf("an emergency reparent for the same cause failed at %s and there is no new "+
-					"evidence; %s with \"pelorus recovery acknowledge %s/%s\"",
+					"evidence; %s with \"pelorus orchestrator recovery acknowledge %s/%s\"",
 					formatTime(p.Ended), next, w.Keyspace, w.Shard), Until: until, BlockedBy: ByFailure,
 			}, true
 		}

@@ -230,7 +230,7 @@ func (s *server) awaitRedoRecords(ctx context.Context) error {
 			return nil
 		}
 		if err := retry.Sleep(ctx, roundDelay(round)); err != nil {
-			return fmt.Errorf("%s unresolved; see `pelorus transaction list`: %w",
+			return fmt.Errorf("%s unresolved; see `pelorus queries transaction list`: %w",
 				prose.Count(len(awaited), "transaction"), context.Cause(ctx))
 		}
 	}

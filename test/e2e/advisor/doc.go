@@ -1,2 +1,2 @@
-// Package advisor tests `vschema suggest` and `schema diff` on real clusters.
+// Package advisor tests `schema suggest` and `schema diff` on real clusters.
 package advisor

@@ -96,7 +96,7 @@ func TestSuggest(t *testing.T) {
 						c.Kill(name)
 					}
 				}
-				out, err := c.Try("vschema", "suggest", "shop", "--source", "gateways")
+				out, err := c.Try("schema", "suggest", "shop", "--source", "gateways")
 				if err == nil || !strings.Contains(err.Error(), "digests cannot be read") {
 					t.Errorf("got %v and %s", err, out)
 				}
@@ -164,7 +164,7 @@ func applyInPlace(t *testing.T, c *cluster.Cluster) {
 		}
 	}
 	var first, second controlv1.SuggestVSchemaResponse
-	ask(t, c, &first, "vschema", "suggest", "tenant", "--apply")
+	ask(t, c, &first, "schema", "suggest", "tenant", "--apply")
 	const want = "ALTER TABLE product SHARD BY REFERENCE; ALTER TABLE orders SHARD BY (customer_id); " +
 		"ALTER TABLE customer SHARD BY (id); ALTER TABLE parcel SHARD BY (id); " +
 		"CREATE GLOBAL INDEX by_code ON parcel (code); "
@@ -173,7 +173,7 @@ func applyInPlace(t *testing.T, c *cluster.Cluster) {
 	}
 	// The command has ended, and the workflow goes on.
 	t.Log(c.PelorusWithin(20*time.Minute, "workflow", "show", first.GetWorkflow().GetId(), "--wait"))
-	ask(t, c, &second, "vschema", "suggest", "tenant", "--apply", "--wait")
+	ask(t, c, &second, "schema", "suggest", "tenant", "--apply", "--wait")
 	if got := statementsOf(&second); got != "" {
 		t.Errorf("a second run proposes %s", got)
 	}
@@ -194,7 +194,7 @@ func importLegacy(t *testing.T, c *cluster.Cluster) {
 		"gateways": nil, "servers": {"--source", "servers"}, "file": {"--queries", file},
 	} {
 		var res controlv1.SuggestVSchemaResponse
-		ask(t, c, &res, append([]string{"vschema", "suggest", "legacy", "--output", vschema}, args...)...)
+		ask(t, c, &res, append([]string{"schema", "suggest", "legacy", "--output", vschema}, args...)...)
 		got := res.GetSource() + statementsOf(&res)
 		for _, table := range res.GetTables() {
 			got += " " + table.GetPlacement() + ":" + table.GetColumn()
@@ -205,9 +205,9 @@ func importLegacy(t *testing.T, c *cluster.Cluster) {
 		}
 	}
 	c.Pelorus("vschema", "apply", "shop", "--file", vschema)
-	c.Pelorus("movetables", "create", "shop.all", "--source", "legacy", "--all-tables", "--wait")
-	c.Pelorus("movetables", "switch-traffic", "shop.all", "--wait")
-	c.Pelorus("movetables", "complete", "shop.all", "--wait")
+	c.Pelorus("database", "move-tables", "shop.all", "--source", "legacy", "--all-tables", "--wait")
+	c.Pelorus("workflow", "switch-traffic", "shop.all", "--wait")
+	c.Pelorus("workflow", "complete", "shop.all", "--wait")
 	// A control node builds the index of the unique key after the move.
 	const explain = "SELECT id FROM shop.customer WHERE email = 'c7'"
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
@@ -226,7 +226,7 @@ func importLegacy(t *testing.T, c *cluster.Cluster) {
 	}
 	var predicted controlv1.SuggestVSchemaResponse
 	var measured controlv1.ListDigestsResponse
-	ask(t, c, &predicted, "vschema", "suggest", "shop", "--source", "gateways")
+	ask(t, c, &predicted, "schema", "suggest", "shop", "--source", "gateways")
 	ask(t, c, &measured, "queries", "top", "--database", "shop")
 	compared := 0
 	for _, q := range predicted.GetQueries() {

@@ -192,7 +192,7 @@ func TestUnfinishedTransactions(t *testing.T) {
 		r.run("backup restore bank --into again --dry-run")
 		r.expect(bank.Keyspace, state, "2 1005")
 		for _, shard := range bank.Shards() {
-			if out := r.run("transaction list bank/" + shard); strings.Count(out, "\n") != 1 {
+			if out := r.run("queries transaction list bank/" + shard); strings.Count(out, "\n") != 1 {
 				t.Errorf("unresolved transactions:\n%s", out)
 			}
 		}

@@ -76,7 +76,7 @@ func TestS3(t *testing.T) {
 		f := on(t, bank.StartCluster(t, bank.Options{
 			Flavor: flavor, Args: []string{"--backup-url", url, "--backup-key-file", key},
 		}))
-		f.run("binlog enable bank")
+		f.run("changes binlog enable bank")
 		load := bank.StartLoad(t, f.DB(bank.Keyspace))
 		f.backUp(bank.Keyspace)
 		f.backUp(bank.Keyspace)
@@ -102,7 +102,8 @@ func TestS3(t *testing.T) {
 			t.Errorf("the restore point %s precedes the listed range, which reached %s", point, archived)
 		}
 		load.AuditRestored(t, r.Cluster, bank.Keyspace, point, time.Now())
-		if out := r.Pelorus("binlog", "status", bank.Keyspace); !strings.Contains(out, "has no merged binlog") {
+		if out := r.Pelorus("changes", "binlog", "status", bank.Keyspace); !strings.Contains(out,
+			"has no merged binlog") {
 			t.Errorf("the restored keyspace has the original's log:\n%s", out)
 		}
 		if left := mergedBinlogObjects(t, url, key); left < logged {

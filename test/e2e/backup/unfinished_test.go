@@ -151,10 +151,10 @@ func TestRestoreInsideSchemaChanges(t *testing.T) {
 
 		// A table under the name that the swap needs keeps 80- from swapping after the decision.
 		f.run("schema apply bank --strategy online --postpone --wait --sql", "ALTER TABLE card ADD c3 int")
-		migration := strings.Fields(strings.Split(f.run("migration list"), "\n")[1])[0]
+		migration := strings.Fields(strings.Split(f.run("workflow list --kind migration --all"), "\n")[1])[0]
 		obstacle := strings.Replace(high.query(`SHOW TABLES LIKE '\_plr\_%'`), "_new", "_old", 1)
 		high.query("CREATE TABLE " + obstacle + " (id int PRIMARY KEY)")
-		f.run("migration cutover " + migration)
+		f.run("workflow switch-traffic " + migration)
 		f.await(low, columns, "c3 id")
 		swapped := time.Now()
 		f.backUp(bank.Keyspace) // it is of no use until the other shard has swapped
@@ -164,7 +164,7 @@ func TestRestoreInsideSchemaChanges(t *testing.T) {
 		high.query("DROP TABLE " + obstacle)
 		f.WaitFor("the cutover", func() error {
 			_, _ = f.Try("workflow", "resume", migration) // it fails unless the workflow waits
-			if out := f.run("migration list"); !strings.Contains(out, "switched") {
+			if out := f.run("workflow list --kind migration --all"); !strings.Contains(out, "switched") {
 				return fmt.Errorf("%s", out)
 			}
 			return nil
@@ -173,7 +173,7 @@ func TestRestoreInsideSchemaChanges(t *testing.T) {
 		check("online", f.restore(bank.Keyspace, "online", "--to-time", rfc3339(between)), swapped, "id")
 		added := lastLogged(t, store, "ALTER TABLE `bank`.`card` ADD CONSTRAINT")
 		expectText(t, planned("--before", added), movedBack)
-		f.run("migration complete --wait " + migration)
+		f.run("workflow complete --wait " + migration)
 
 		// A reader keeps a direct statement waiting on 80-, until the end of the archive.
 		reader := f.server(bank.Keyspace, "80-", "bank")
@@ -247,8 +247,8 @@ keyspaces:
 			"INSERT INTO basket VALUES (1)", "INSERT INTO item VALUES (1, 1)", "INSERT INTO visit VALUES (1, 1)")
 		f.exec(f.DB("shop"), "CREATE TABLE own (id int PRIMARY KEY)")
 		f.applyVSchema("shop", `{"tables": {"basket": {}, "item": {}, "own": {}}}`)
-		f.run("movetables create shop.items --source main --tables basket,item --wait")
-		f.run("materialize create shop.cities --source main --into cities --wait --query",
+		f.run("database move-tables shop.items --source main --tables basket,item --wait")
+		f.run("database materialize shop.cities --source main --into cities --wait --query",
 			"SELECT city, COUNT(*) AS visits FROM visit GROUP BY city")
 		// No workflow has created these, so a restore must keep them.
 		const stray = "_plr_mine _rows_of_mine "
@@ -260,7 +260,7 @@ keyspaces:
 		f.exec(db, "INSERT INTO item VALUES (2, 1)")
 		copying := f.outlast("main")
 		f.outlast("shop")
-		f.run("movetables switch-traffic shop.items --wait")
+		f.run("workflow switch-traffic shop.items --wait")
 		f.exec(db, "INSERT INTO item VALUES (3, 1)")
 		f.outlast("main")
 		expectText(t, f.run("backup verify shop --wait"), "passed", "a restore from it reaches", "shop.cities")
@@ -285,7 +285,7 @@ keyspaces:
 			r.server("shop", "-", "shop").expect("SHOW TABLES", c.shop)
 			r.expect("main", "SELECT COUNT(*) FROM items", c.rows)
 			r.exec(r.DB("main"), "INSERT INTO item VALUES (4, 1)")
-			rules := r.run("routing-rules show")
+			rules := r.run("vschema routing-rules show")
 			if !strings.Contains(rules, c.rules) || c.rules == "" && strings.Contains(rules, "item") {
 				t.Errorf("the routing rules are %s", rules)
 			}
@@ -293,7 +293,7 @@ keyspaces:
 				t.Errorf("the vschema of shop is %s", vschema)
 			}
 			if c.rules == "" { // nothing is in the way of a second attempt
-				r.run("movetables create shop.items --source main --tables basket,item --wait")
+				r.run("database move-tables shop.items --source main --tables basket,item --wait")
 			}
 			r.Down()
 		}

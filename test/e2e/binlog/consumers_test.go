@@ -131,7 +131,7 @@ func (fx fixture) rotateLog() {
 func (fx fixture) refuseExpiredPosition() {
 	fx.awaitReplica()
 	fx.replica.Exec("STOP REPLICA")
-	fx.Pelorus("binlog", "enable", keyspace, "--max-size=1MiB")
+	fx.Pelorus("changes", "binlog", "enable", keyspace, "--max-size=1MiB")
 	for range 8 {
 		fx.rotateLog()
 	}
@@ -215,7 +215,7 @@ func (fx fixture) replicateLargeEvent() {
 			"INSTALL PLUGIN rpl_semi_sync_replica SONAME 'semisync_replica.so'",
 			"SET GLOBAL rpl_semi_sync_replica_enabled = ON"}
 	}
-	fx.Pelorus("binlog", "enable", keyspace, "--max-size=1GiB")
+	fx.Pelorus("changes", "binlog", "enable", keyspace, "--max-size=1GiB")
 	fx.exec("ALTER USER " + consumer + " REQUIRE SSL")
 	fx.replica.Exec("STOP REPLICA")
 	fx.replica.Exec(setup...)

@@ -32,9 +32,9 @@ func TestCost(t *testing.T) {
 				const rounds = 3
 				var ratios []float64
 				for range rounds {
-					fx.Pelorus("binlog", "disable", keyspace)
+					fx.Pelorus("changes", "binlog", "disable", keyspace)
 					without := fx.insertNotes(&lastID, rowsPerCommit)
-					fx.Pelorus("binlog", "enable", keyspace)
+					fx.Pelorus("changes", "binlog", "enable", keyspace)
 					lags := fx.readNotes()
 					with := fx.insertNotes(&lastID, rowsPerCommit)
 					sorted := lags(with * rowsPerCommit)

@@ -226,18 +226,18 @@ func (l ddlLog) migrations() {
 		l.Pelorus("schema", "apply", keyspace, "--strategy", strategy, "--wait", "--sql", statement)
 		load.await(l)
 		var list struct{ Migrations []struct{ ID string } }
-		l.must(json.Unmarshal([]byte(l.Pelorus("migration", "list", "--json")), &list))
+		l.must(json.Unmarshal([]byte(l.Pelorus("workflow", "list", "--kind", "migration", "--all", "--json")), &list))
 		return list.Migrations[0].ID
 	}
 	id := migrate("online",
 		"ALTER TABLE item ADD a INT DEFAULT 3 FIRST, MODIFY n BIGINT NOT NULL DEFAULT 0, LOCK = NONE")
 	l.expect("ALTER TABLE `item` ADD a INT DEFAULT 3 FIRST, MODIFY n BIGINT NOT NULL DEFAULT 0")
-	l.Pelorus("migration", "revert", id, "--wait")
+	l.Pelorus("workflow", "reverse-traffic", id, "--wait")
 	l.expect("ALTER TABLE `item` DROP COLUMN `a`, MODIFY ...")
-	l.Pelorus("migration", "complete", id, "--wait")
+	l.Pelorus("workflow", "complete", id, "--wait")
 	for _, m := range [][2]string{{"auto", "ALTER TABLE item ADD b INT DEFAULT 4"}, {"online",
 		"CREATE INDEX by_b ON item (b)"}} {
-		l.Pelorus("migration", "complete", migrate(m[0], m[1]), "--wait")
+		l.Pelorus("workflow", "complete", migrate(m[0], m[1]), "--wait")
 		l.expect(m[1])
 	}
 	load.stop()
@@ -249,7 +249,7 @@ func (l ddlLog) migrations() {
 	l.shows(review+" SHARD BY (id)", review)
 	l.fill("review", 44_000, "#, NULL")
 	l.same("ALTER TABLE review DROP FOREIGN KEY of_item, ADD stars INT DEFAULT 5 FIRST")
-	if list := l.Pelorus("migration", "list"); !strings.Contains(list, "review") {
+	if list := l.Pelorus("workflow", "list", "--kind", "migration", "--all"); !strings.Contains(list, "review") {
 		l.t.Errorf("the statement was no migration:\n%s", list)
 	}
 	l.check(keyspace)
@@ -289,19 +289,19 @@ func (l ddlLog) moves() {
 	// This really creates a table in one database, and drops it in another.
 	l.same("CREATE TABLE tenant.bill (id INT PRIMARY KEY)")
 	l.fill("tenant.bill", 8, "#")
-	l.Pelorus("movetables", "create", "shop.bills", "--source", "tenant", "--tables", "bill", "--wait")
-	l.Pelorus("movetables", "switch-traffic", "shop.bills", "--wait")
-	l.Pelorus("movetables", "complete", "shop.bills", "--wait")
+	l.Pelorus("database", "move-tables", "shop.bills", "--source", "tenant", "--tables", "bill", "--wait")
+	l.Pelorus("workflow", "switch-traffic", "shop.bills", "--wait")
+	l.Pelorus("workflow", "complete", "shop.bills", "--wait")
 	l.expect("CREATE TABLE ...`bill` (...", "DROP TABLE IF EXISTS ...`bill` ...")
 
-	l.Pelorus("materialize", "create", "shop.totals", "--source", "tenant", "--into", "totals", "--wait",
+	l.Pelorus("database", "materialize", "shop.totals", "--source", "tenant", "--into", "totals", "--wait",
 		"--query", "SELECT n, COUNT(*) AS items FROM item GROUP BY n")
 	l.expect("DROP TABLE IF EXISTS ...`totals` ...", "CREATE TABLE ...`totals` (...")
 	// The gateway also lists the view's staging table, which is not in the log.
 	l.WaitFor("the totals", func() error {
 		return l.replica.CompareQuery(l.t.Context(), l.db, "SELECT * FROM shop.totals")
 	})
-	l.Pelorus("materialize", "cancel", "shop.totals", "--wait")
+	l.Pelorus("workflow", "cancel", "shop.totals", "--wait")
 	l.expect("DROP TABLE IF EXISTS ...`totals` ...")
 	l.check("tenant")
 }
@@ -332,8 +332,8 @@ func (l ddlLog) reshard() {
 func (l ddlLog) trash() {
 	restore := func(name string, flags ...string) {
 		l.t.Helper()
-		id := regexp.MustCompile(`(drop-\w+) .*` + name).FindStringSubmatch(l.Pelorus("trash", "list"))[1]
-		l.Pelorus(append([]string{"trash", "restore", id}, flags...)...)
+		id := regexp.MustCompile(`(drop-\w+) .*` + name).FindStringSubmatch(l.Pelorus("undo", "trash", "list"))[1]
+		l.Pelorus(append([]string{"undo", "trash", "restore", id}, flags...)...)
 	}
 	const owners = "CREATE TABLE owners (id INT PRIMARY KEY)"
 	const lost = "CREATE TABLE lost (id INT PRIMARY KEY AUTO_INCREMENT, owner INT, twice INT AS (owner * 2), " +

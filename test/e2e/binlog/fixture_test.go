@@ -22,7 +22,7 @@ type options struct {
 	gateways, controls, replicas int
 	// moreKeyspaces is YAML that continues the list of keyspaces.
 	moreKeyspaces string
-	// enable has further flags for "pelorus binlog enable".
+	// enable has further flags for "pelorus changes binlog enable".
 	enable []string
 }
 
@@ -45,7 +45,7 @@ func start(t *testing.T, o options) fixture {
 	fx := fixture{Cluster: cluster.Start(t, o.Options), t: t, options: o}
 	fx.gateways = bank.GatewaysFor(t, fx.Cluster, keyspace)
 	fx.db = fx.gateways[0]
-	fx.Pelorus(append([]string{"binlog", "enable", keyspace}, o.enable...)...)
+	fx.Pelorus(append([]string{"changes", "binlog", "enable", keyspace}, o.enable...)...)
 	plugin := "caching_sha2_password"
 	if fx.Flavor == servers.MariaDB { // its replicas lack that plugin
 		plugin = "mysql_native_password"

@@ -185,7 +185,7 @@ func (s *scratch) testTenant() {
 	})
 	// The trigger of the migration must not keep the table from the trash.
 	s.runScript("DROP TABLE t")
-	if list := s.Pelorus("trash", "list", s.database); !strings.Contains(list, "DROP TABLE") {
+	if list := s.Pelorus("undo", "trash", "list", s.database); !strings.Contains(list, "DROP TABLE") {
 		s.t.Errorf("the trash lacks the table:\n%s", list)
 	}
 }

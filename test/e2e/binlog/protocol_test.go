@@ -416,13 +416,13 @@ func (fx fixture) testEndsOfDumps() {
 	fx.rawLogin(consumer, "").dump(7, logEnd{file: "binlog.999999", offset: 4}).
 		wantError(errno.BinlogReadFailed, "Could not find first log file name")
 	fx.rawLogin(consumer, "").dump(7, logEnd{file: end.file, offset: 5}).wantError(errno.BinlogReadFailed, "position")
-	fx.rawLogin("root", "side").dump(7, end).wantError(errno.BinlogReadFailed, "pelorus binlog enable")
+	fx.rawLogin("root", "side").dump(7, end).wantError(errno.BinlogReadFailed, "pelorus changes binlog enable")
 }
 
 func (fx fixture) testSeveralLogs() {
 	shopID := fx.rawLogin(consumer, "").ask("SELECT @@server_id")
 	fx.createConsumer("shopper", "REPLICATION SLAVE ON shop.*", "REPLICATION CLIENT ON *.*")
-	fx.Pelorus("binlog", "enable", "side")
+	fx.Pelorus("changes", "binlog", "enable", "side")
 	const ambiguous = "error 1236.*shop, side.*"
 	fx.rawLogin(consumer, "").want("SELECT @@server_id", ambiguous, "SHOW MASTER STATUS", ambiguous)
 	first := logEnd{offset: 4}
@@ -434,7 +434,7 @@ func (fx fixture) testSeveralLogs() {
 	if shop.await(typeHeartbeat).Server == side.await(typeHeartbeat).Server {
 		fx.t.Error("both dumps have the same log")
 	}
-	fx.Pelorus("binlog", "disable", "side")
+	fx.Pelorus("changes", "binlog", "disable", "side")
 	side.wantError(errno.BinlogReadFailed, "")
 	fx.commitAndLocate(addNote)
 	shop.await(event.TypeXID)

@@ -68,7 +68,7 @@ func (fx fixture) awaitLog(control, what string, isWanted func(*controlv1.Binlog
 	fx.t.Helper()
 	var res controlv1.GetBinlogResponse
 	fx.WaitFor(what, func() error {
-		out, err := fx.Try("binlog", "status", keyspace, "--json", "--control", control)
+		out, err := fx.Try("changes", "binlog", "status", keyspace, "--json", "--control", control)
 		if err == nil {
 			err = protojson.Unmarshal([]byte(out), &res)
 		}
@@ -109,11 +109,11 @@ func (fx fixture) wantOutput(command, pattern string) {
 
 func (fx fixture) changeLogSettings() {
 	before := fx.awaitLog(fx.Control, "the log", isRunning).GetSettings()
-	fx.wantOutput("binlog enable shop --retention 1d --dry-run", "would update .* 1 day or 20 GiB")
-	fx.wantOutput("binlog disable shop --dry-run", "would disable .* 1 consumer")
-	fx.wantOutput("binlog enable shop --max-size 5GiB", "updated .* 3 days or 5.0 GiB")
-	fx.wantOutput("binlog enable shop --storage-url file:///elsewhere", "cannot move")
-	fx.wantOutput("binlog enable absent", "no keyspace absent")
+	fx.wantOutput("changes binlog enable shop --retention 1d --dry-run", "would update .* 1 day or 20 GiB")
+	fx.wantOutput("changes binlog disable shop --dry-run", "would disable .* 1 consumer")
+	fx.wantOutput("changes binlog enable shop --max-size 5GiB", "updated .* 3 days or 5.0 GiB")
+	fx.wantOutput("changes binlog enable shop --storage-url file:///elsewhere", "cannot move")
+	fx.wantOutput("changes binlog enable absent", "no keyspace absent")
 	fx.Pelorus("keyspace", "set", keyspace, "--trash-period=2d")
 	now := fx.awaitLog(fx.Control, "the log", isRunning).GetSettings()
 	if now.GetUuid() != before.GetUuid() || now.GetMaxBytes() != 5<<30 || now.EnabledAt == nil {
@@ -131,7 +131,7 @@ func (fx fixture) showLogEverywhere() {
 		})
 		at := " --control " + addressOf(node)
 		fx.wantOutput("status"+at, `shop +running +\S+ +binlog\.000001:\d+ +\S+ KiB +1 `)
-		fx.wantOutput("binlog status shop"+at, `(?s)Writer: +`+writer.Name+`.*\nrepl +127\.0\.0\.1:\d+ +\S+`)
+		fx.wantOutput("changes binlog status shop"+at, `(?s)Writer: +`+writer.Name+`.*\nrepl +127\.0\.0\.1:\d+ +\S+`)
 	}
 	for address, series := range map[string][]string{
 		addressOf(writer): {"running 1", "lag_seconds ", "consumers 1", "consumer_lag_seconds 0", "size_bytes "},
@@ -260,8 +260,8 @@ func (fx fixture) expireLogByTime() {
 			return err
 		})
 	}
-	fx.Pelorus("binlog", "enable", keyspace, "--retention=3s")
-	defer fx.Pelorus("binlog", "enable", keyspace, "--retention=1h")
+	fx.Pelorus("changes", "binlog", "enable", keyspace, "--retention=3s")
+	defer fx.Pelorus("changes", "binlog", "enable", keyspace, "--retention=1h")
 	fx.addEntry()
 	fx.replica.Exec("STOP REPLICA")
 	awaitExpiry()
@@ -323,7 +323,7 @@ func (fx fixture) purgeBeforeLog() {
 		return log.GetState() == controlv1.BinlogState_BINLOG_STATE_FAILED && log.Stored != nil
 	})
 	fx.t.Log(log.GetProblem())
-	if !strings.Contains(log.GetProblem(), "pelorus binlog disable shop") {
+	if !strings.Contains(log.GetProblem(), "pelorus changes binlog disable shop") {
 		fx.t.Error("the problem lacks the remedy")
 	}
 }
@@ -339,13 +339,13 @@ func (fx fixture) disableLog() {
 		})
 	}
 	old := fx.awaitLog(fx.Control, "the log", func(log *controlv1.BinlogStatus) bool { return log != nil })
-	fx.wantOutput("binlog disable shop", "disabled the merged binlog")
+	fx.wantOutput("changes binlog disable shop", "disabled the merged binlog")
 	awaitNoObjects()
-	fx.wantOutput("binlog disable shop", "has no merged binlog")
-	fx.wantOutput("binlog enable shop --dry-run", "would enable")
-	fx.wantOutput("binlog status shop", "has no merged binlog")
+	fx.wantOutput("changes binlog disable shop", "has no merged binlog")
+	fx.wantOutput("changes binlog enable shop --dry-run", "would enable")
+	fx.wantOutput("changes binlog status shop", "has no merged binlog")
 
-	fx.wantOutput("binlog enable shop", "enabled the merged binlog")
+	fx.wantOutput("changes binlog enable shop", "enabled the merged binlog")
 	if fx.awaitLog(fx.Control, "the new log", isRunning).GetSettings().GetUuid() == old.GetSettings().GetUuid() {
 		fx.t.Error("the new log has the identity of the old one")
 	}

@@ -77,7 +77,7 @@ func TestMigration(t *testing.T) {
 func TestBinlog(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	c := startShop(t, servers.MariaDB)
-	c.Pelorus("binlog", "enable", "shop")
+	c.Pelorus("changes", "binlog", "enable", "shop")
 	host, port, _ := strings.Cut(c.Gateway, ":")
 	consumer := exec.CommandContext(t.Context(), "mariadb-binlog", "--no-defaults", "--read-from-remote-server",
 		"--host="+host, "--port="+port, "--user=root", "--stop-never", "--stop-never-slave-server-id=4242",

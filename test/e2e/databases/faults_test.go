@@ -262,7 +262,7 @@ func testEtcdLost(fx *fixture) {
 	export := filepath.Join(fx.t.TempDir(), "topology.json")
 	root.createFilled("exported", "")
 	root.createFilled("outdated", "")
-	fx.Pelorus("topo", "export", "--file", export)
+	fx.Pelorus("cluster", "topo", "export", "--file", export)
 	root.exec("DROP DATABASE outdated")
 	root.createFilled("mirrored", "")
 	fx.WaitFor("the tablets' copies", func() error {
@@ -279,7 +279,7 @@ func testEtcdLost(fx *fixture) {
 	root.exec("CREATE DATABASE IF NOT EXISTS mirrored")
 	fx.command("local restart topo --dir " + fx.Dir)
 	fx.WaitFor("the import", func() error {
-		_, err := fx.Try("topo", "import", "--file", export)
+		_, err := fx.Try("cluster", "topo", "import", "--file", export)
 		return err
 	})
 	fx.WaitFor("a new database", func() error {

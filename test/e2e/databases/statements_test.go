@@ -239,11 +239,11 @@ func testMigrations(fx *fixture) {
 	if !strings.Contains(fmt.Sprint(err), errcode.DatabaseInUse.String()) {
 		fx.t.Fatalf("dropping the database before the cutover: %v", err)
 	}
-	fx.Pelorus("migration", "cutover", id, "--wait")
+	fx.Pelorus("workflow", "switch-traffic", id, "--wait")
 
 	// The migration is now in its revert window.
 	root.exec("SET ddl_strategy = ''", "DROP DATABASE migrated", "CREATE DATABASE migrated")
-	if shown := fx.Pelorus("migration", "show", id); !strings.Contains(shown, "complete") {
+	if shown := fx.Pelorus("workflow", "show", id); !strings.Contains(shown, "complete") {
 		fx.t.Errorf("the drop has not completed the migration:\n%s", shown)
 	}
 	// The new database may belong to another tenant.

@@ -21,12 +21,12 @@ func forEachFlavor(t *testing.T, o cluster.Options, test func(*testing.T, *fixtu
 
 func TestSplit(t *testing.T) {
 	forEachFlavor(t, cluster.Options{Config: file("shards: 1, replicas: 0")}, func(t *testing.T, f *fixture) {
-		stored := f.Pelorus("spec", "show", "--document")
+		stored := f.Pelorus("cluster", "spec", "show", "--document")
 		_, err := f.Try("apply", "--file", f.write(file("shards: 2", "server_version: 5.7")))
 		f.wantText(fmt.Sprint(err), "line 4: server_version", "cannot be downgraded")
 		split := file("shards: 2, replicas: 0")
 		f.wantText(f.apply(split, "--dry-run"), "add replica zone1-301", "switch the traffic", "delete its files")
-		if f.Pelorus("spec", "show", "--document") != stored {
+		if f.Pelorus("cluster", "spec", "show", "--document") != stored {
 			t.Fatal("an invalid spec or a dry run has changed the stored one")
 		}
 		f.underLoad(func() { f.apply(split) })
@@ -76,7 +76,7 @@ func TestRevertedMerge(t *testing.T) {
 			f.apply(file(two))
 			f.wantTablets("zone1-101", "zone1-201")
 			streams := new(controlv1.ListStreamsResponse)
-			f.read(streams, "stream", "list")
+			f.read(streams, "workflow", "streams")
 			orphans := new(controlv1.FindOrphansResponse)
 			f.read(orphans, "workflow", "doctor")
 			if len(streams.GetStreams())+len(orphans.GetOrphans()) > 0 {
@@ -85,7 +85,7 @@ func TestRevertedMerge(t *testing.T) {
 		}
 		f.underLoad(func() {
 			gated := file(one, "cutover: approval", "revert_within: 1h")
-			f.wantText(f.apply(gated), "pelorus spec approve shop")
+			f.wantText(f.apply(gated), "pelorus cluster spec approve shop")
 			revert()
 
 			f.Pelorus("apply", "--file", f.write(gated))
@@ -95,7 +95,8 @@ func TestRevertedMerge(t *testing.T) {
 			})
 			f.Kill("control-1")
 			f.Pelorus("local", "restart", "--dir", f.Dir, "control-1")
-			f.wantText(f.PelorusWithin(applyTimeout, "spec", "approve", "shop", "--wait"), "can be reverted until")
+			f.wantText(f.PelorusWithin(applyTimeout, "cluster", "spec", "approve", "shop", "--wait"),
+				"can be reverted until")
 			revert()
 
 			f.apply(file(one, "cutover_window: 00:01-00:00"))

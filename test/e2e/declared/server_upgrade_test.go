@@ -105,7 +105,7 @@ func TestReleaseUpgrade(t *testing.T) {
 			})
 			f.underLoad(func() { f.apply(file("shards: 1", "release: "+release)) }, "shop@replica")
 			f.WaitFor("the new release everywhere", func() error {
-				status := f.Pelorus("upgrade", "status", "--json")
+				status := f.Pelorus("cluster", "upgrade", "status", "--json")
 				if strings.Contains(status, strconv.Quote(version.Version)) || !strings.Contains(status, release) {
 					return errors.New(status)
 				}

@@ -127,7 +127,7 @@ func (fx *fixture) await(what, script string, ok func(out []byte) bool) {
 		out, _ := fx.try(fx.workstation, script+" 2>/dev/null")
 		return ok([]byte(out)), nil
 	}) != nil {
-		out, _ := fx.try(fx.workstation, "pelorus status; pelorus host list; pelorus spec show; pelorus doctor")
+		out, _ := fx.try(fx.workstation, "pelorus status; pelorus host list; pelorus cluster spec show; pelorus doctor")
 		fx.t.Fatalf("timed out waiting for %s\n%s", what, out)
 	}
 }
@@ -200,6 +200,6 @@ func (fx *fixture) wantNoRecovery(requested int) {
 	})
 	if len(others) != requested {
 		fx.t.Fatalf("want %d workflows:\n%s", requested,
-			fx.run(fx.workstation, "pelorus workflow list --all; pelorus recovery list"))
+			fx.run(fx.workstation, "pelorus workflow list --all; pelorus orchestrator recovery list"))
 	}
 }

@@ -121,7 +121,7 @@ func (fx *fixture) checkInstallation() {
 // checkWrongSetups breaks the configuration of a replica's host and restores it.
 func (fx *fixture) checkWrongSetups() {
 	h := fx.hosts[2]
-	if out, _ := fx.try(h, `timeout 60 pelorus tablet --config /etc/pelorus/tablet.yaml \
+	if out, _ := fx.try(h, `timeout 60 pelorus run tablet --config /etc/pelorus/tablet.yaml \
 		--alias zone1-101 --dir /var/twin --port 15101 --server-port 16002`); !strings.Contains(out, "has this alias") {
 		fx.t.Errorf("an agent with the primary's alias did not fail:\n%s", out)
 	}

@@ -45,11 +45,11 @@ func (j *joined) operate() {
 	j.underLoad("renewals", j.outliveCertificates)
 	j.underLoad("an upgrade", j.upgrade)
 	var recoveries controlv1.ListRecoveriesResponse
-	must(j.t, protojson.Unmarshal([]byte(j.run(j.db2, "pelorus recovery list --json")), &recoveries))
+	must(j.t, protojson.Unmarshal([]byte(j.run(j.db2, "pelorus orchestrator recovery list --json")), &recoveries))
 	// The list also has the requested reparents, which have no cause.
 	isRepair := func(r *controlv1.Recovery) bool { return r.GetCause() != "" }
 	if slices.ContainsFunc(recoveries.GetRecoveries(), isRepair) {
-		j.t.Errorf("routine work has caused recoveries:\n%s", j.run(j.db2, "pelorus recovery list"))
+		j.t.Errorf("routine work has caused recoveries:\n%s", j.run(j.db2, "pelorus orchestrator recovery list"))
 	}
 	j.movePrimaryTo(j.db1)
 }
@@ -190,7 +190,7 @@ func (j *joined) replaceFirstHost() {
 	j.join(j.db4, "--roles control,tablet,gateway")
 	j.awaitMembers("db2", "db3", "db4")
 	j.awaitHealthy()
-	j.run(j.db2, `pelorus spec show --wait
+	j.run(j.db2, `pelorus cluster spec show --wait
 		pelorus --control 10.0.0.4:15000 --control-ca $PELORUS_GATEWAY_CA --token $(cat token) user list`)
 }
 
@@ -300,7 +300,7 @@ func TestControlPlane(t *testing.T) {
 	j.db3.PowerOff()
 	t.Log(j.run(j.db2, `pelorus host recover --lost db1,db3
 		until pelorus status 2>&1 | grep topology_lost; do sleep 1; done
-		until pelorus topo resume --force; do sleep 1; done
+		until pelorus cluster topo resume --force; do sleep 1; done
 		pelorus apply --file cluster.yaml --wait`))
 	j.awaitMembers("db2")
 	j.underLoad("the rotation after the recovery", func() { j.awaitNone("passwords_rotating") })

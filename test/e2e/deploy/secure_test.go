@@ -60,7 +60,7 @@ func TestSecureRunningCluster(t *testing.T) {
 			r.roll(bin, "--certs-dir ~/../db$N")
 			r.awaitNone("role_unsecured", "server_without_tls", "authentication_failed", "replication_unverified",
 				"gateway_login_failed", "no_gateway_registered", "version_skew")
-			r.run(r.workstation, "pelorus credentials rotate ../credentials.yaml --timeout 2m")
+			r.run(r.workstation, "pelorus security credentials rotate ../credentials.yaml --timeout 2m")
 			r.check("the password rotation")
 			r.reparent("zone1-103")
 			const plaintext = "PELORUS_CA= pelorus --control http://10.0.0.2:15000 status"
@@ -78,10 +78,10 @@ func TestSecureRunningCluster(t *testing.T) {
 
 func (r *rollout) startCluster(bin string) {
 	r.run(r.workstation, `umask 077
-		pelorus credentials init ../credentials.yaml
-		pelorus certs init --ca-dir ca
+		pelorus security credentials init ../credentials.yaml
+		pelorus security certs init --ca-dir ca
 		for n in 1 2 3; do
-			pelorus certs issue --ca-dir ca --dir ../db$n \
+			pelorus security certs issue --ca-dir ca --dir ../db$n \
 				--roles topo,control,tablet,gateway --hosts db$n,10.0.0.$n
 		done
 		export PELORUS_CONTROL=http://10.0.0.2:15000 PELORUS_TOKEN=the-token-of-the-old-cluster

@@ -27,7 +27,7 @@ func TestSupportBundle(t *testing.T) {
 	j.run(j.db1, `kill -KILL $(ss -Hltnp 'sport = 15306' | grep -oP 'pid=\K\d+')`)
 
 	const collect = `rm -rf bundle.tar.gz pelorus-support
-		pelorus support-bundle --file bundle.tar.gz
+		pelorus cluster support-bundle --file bundle.tar.gz
 		tar -xzf bundle.tar.gz
 		cd pelorus-support
 		grep -q 'a process has exited' controls/*/hosts/db1/process.log &&

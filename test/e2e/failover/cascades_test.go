@@ -66,7 +66,7 @@ func TestCascadeRecordsFollowThePrimary(t *testing.T) {
 		}
 		// The recorder's sessions are listed only at the moments when they run a statement.
 		fx.WaitFor("a list of activity without the snapshot", func() error {
-			if out := fx.Pelorus("activity", "list", "--json"); strings.Contains(out, `"_pelorus"`) {
+			if out := fx.Pelorus("queries", "activity", "list", "--json"); strings.Contains(out, `"_pelorus"`) {
 				return fmt.Errorf("it is %s", out)
 			}
 			return nil

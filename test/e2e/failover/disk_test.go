@@ -51,12 +51,12 @@ func TestDiskTurnsReadOnly(t *testing.T) {
 		d.run("mount", "-o", "remount,abort", d.mountPoint)
 		fx.WaitFor("a new primary", func() error {
 			if fx.primary() == alias {
-				return fmt.Errorf("%s is still primary:\n%s", alias, fx.Pelorus("recovery", "list"))
+				return fmt.Errorf("%s is still primary:\n%s", alias, fx.Pelorus("orchestrator", "recovery", "list"))
 			}
 			return nil
 		})
 		fx.waitWrites(20)
-		fx.t.Log(fx.Pelorus("recovery", "list"))
+		fx.t.Log(fx.Pelorus("orchestrator", "recovery", "list"))
 		fx.WaitFor("a finding about the disk", func() error {
 			if out := fx.Pelorus("orchestrator", "analyse"); !strings.Contains(out,
 				alias+" server.disk_read_only: true") {

@@ -79,6 +79,6 @@ func stutterPrimary(fx *fixture) {
 		fx.waitWrites(1)
 	}
 	if now := fx.recoveryIDs(); !slices.Equal(now, before) {
-		fx.t.Errorf("recoveries ran: %s", fx.Pelorus("recovery", "list"))
+		fx.t.Errorf("recoveries ran: %s", fx.Pelorus("orchestrator", "recovery", "list"))
 	}
 }

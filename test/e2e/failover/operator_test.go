@@ -153,7 +153,7 @@ func checkHealthyOutput(o *operator) {
 	if s := shards[0].(map[string]any); s["analyzed_at"] == nil || s["running"] != "" || s["standby_reason"] != nil {
 		o.t.Errorf("the shard: %v", s)
 	}
-	o.waitOutput("top --once", "1 shard  1 ok", o.shard, "2/2")
+	o.waitOutput("cluster top --once", "1 shard  1 ok", o.shard, "2/2")
 	if doc := o.runJSON("cluster", "top"); doc["status"] == nil || doc["findings"] == nil || doc["policy"] == nil ||
 		doc["workflows"] == nil {
 		o.t.Errorf("top: %v", doc)
@@ -167,7 +167,7 @@ func checkHealthyOutput(o *operator) {
 		upgrade["incomplete_analyses"] != nil {
 		o.t.Errorf("upgrade: %v", upgrade)
 	}
-	o.waitOutput("maintenance list", "ID  SCOPE")
+	o.waitOutput("orchestrator maintenance list", "ID  SCOPE")
 	o.waitOutput("orchestrator mode", "cluster  act")
 }
 
@@ -175,7 +175,8 @@ func checkHealthyOutput(o *operator) {
 // the control node.
 func checkPolicySurvivesRestart(o *operator) {
 	o.Pelorus("orchestrator", "mode", "observe", "commerce")
-	out := o.Pelorus("maintenance", "start", "--keyspace", "commerce", "--shard", "-", "--for", "1h", "--freeze",
+	out := o.Pelorus("orchestrator", "maintenance", "start", "--keyspace", "commerce", "--shard", "-", "--for", "1h",
+		"--freeze",
 		"--reason", "new disks")
 	id := regexp.MustCompile(`m[0-9a-f]{6}`).FindString(out)
 	if id == "" {
@@ -189,18 +190,20 @@ func checkPolicySurvivesRestart(o *operator) {
 		}
 	}
 	o.waitOutput("orchestrator mode", "commerce  observe  admin:local (ann)")
-	o.waitOutput("maintenance list", id, o.shard, "freeze", "ann", "new disks")
-	windows, _ := o.runJSON("maintenance", "list")["windows"].([]any)
+	o.waitOutput("orchestrator maintenance list", id, o.shard, "freeze", "ann", "new disks")
+	windows, _ := o.runJSON("orchestrator", "maintenance", "list")["windows"].([]any)
 	if len(windows) != 1 || windows[0].(map[string]any)["id"] != id {
 		o.t.Errorf("windows %v", windows)
 	}
-	o.waitOutput("top --once", "observe mode: commerce (by admin:local (ann))", "freeze: "+o.shard)
-	o.Pelorus("maintenance", "end", id)
-	_, _ = o.Try("recovery", "acknowledge", o.shard) // on a busy machine a repair may have failed during startup
+	o.waitOutput("cluster top --once", "observe mode: commerce (by admin:local (ann))", "freeze: "+o.shard)
+	o.Pelorus("orchestrator", "maintenance", "end", id)
+	_, _ = o.Try("orchestrator", "recovery", "acknowledge",
+		o.shard) // on a busy machine a repair may have failed during startup
 	for _, refused := range []string{
-		"maintenance end " + id, "orchestrator mode observe nothing", "recovery show commerce.none",
-		"recovery acknowledge " + o.shard,
-		"maintenance start commerce --for 1000h --reason x", "orchestrator analyse commerce/80-",
+		"orchestrator maintenance end " + id, "orchestrator mode observe nothing",
+		"orchestrator recovery show commerce.none",
+		"orchestrator recovery acknowledge " + o.shard,
+		"orchestrator maintenance start commerce --for 1000h --reason x", "orchestrator analyse commerce/80-",
 	} {
 		if out, err := o.Try(strings.Fields(refused)...); err == nil {
 			o.t.Errorf("%s: %s", refused, out)
@@ -215,16 +218,18 @@ func checkObserveMode(o *operator) {
 	o.waitOutput("orchestrator analyse "+o.shard, "primary_server_dead, the shard",
 		o.firstPrimary+" server.running: false ("+o.firstPrimary,
 		"not started: keyspace commerce is in observe mode (set by admin:local (ann))")
-	out := o.waitOutput("recovery list commerce --declined", "primary_server_dead", "emergency_reparent", "declined",
+	out := o.waitOutput("orchestrator recovery list commerce --declined", "primary_server_dead", "emergency_reparent",
+		"declined",
 		"observe mode (set by admin:local (ann))")
 	id := regexp.MustCompile(`commerce\.emergency\S+`).FindString(out)
-	o.waitOutput("recovery show "+id, "cause       primary_server_dead", "state       declined",
+	o.waitOutput("orchestrator recovery show "+id, "cause       primary_server_dead", "state       declined",
 		"(primary_server_dead)", "server.running", o.shard+", term 1")
-	if doc := o.runJSON("recovery", "show", id); doc["recovery"].(map[string]any)["state"] != "STATE_DECLINED" ||
+	if doc := o.runJSON("orchestrator", "recovery", "show",
+		id); doc["recovery"].(map[string]any)["state"] != "STATE_DECLINED" ||
 		doc["workflow"] == nil {
 		o.t.Errorf("%v", doc)
 	}
-	if out := o.Pelorus("recovery", "list", "--run"); strings.Contains(out, "primary_server_dead") {
+	if out := o.Pelorus("orchestrator", "recovery", "list", "--run"); strings.Contains(out, "primary_server_dead") {
 		o.t.Errorf("a recovery ran in observe mode:\n%s", out)
 	}
 	o.WaitFor("the detected hook", func() error {
@@ -241,11 +246,11 @@ func checkObserveMode(o *operator) {
 // checkRecoveryAfterObserveMode leaves observe mode and checks that the recovery runs.
 func checkRecoveryAfterObserveMode(o *operator) {
 	o.Pelorus("orchestrator", "mode", "inherit", "commerce")
-	out := o.waitOutput("recovery list "+o.shard+" --run --since 1h --action emergency_reparent",
+	out := o.waitOutput("orchestrator recovery list "+o.shard+" --run --since 1h --action emergency_reparent",
 		"primary_server_dead", "done")
 	id := regexp.MustCompile(`commerce\.emergency\S+`).FindString(out)
-	o.waitOutput("recovery show "+id, "state       done", "STEP", "server.running", "by orchestrator on ")
-	list, _ := o.runJSON("recovery", "list", "--run")["recoveries"].([]any)
+	o.waitOutput("orchestrator recovery show "+id, "state       done", "STEP", "server.running", "by orchestrator on ")
+	list, _ := o.runJSON("orchestrator", "recovery", "list", "--run")["recoveries"].([]any)
 	if !slices.ContainsFunc(list, func(r any) bool { return r.(map[string]any)["id"] == id }) {
 		o.t.Errorf("recoveries %v", list)
 	}

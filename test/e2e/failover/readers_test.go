@@ -41,7 +41,7 @@ func TestBlockingReaders(t *testing.T) {
 			if !told {
 				fx.t.Error("no reader was told why its transaction ended")
 			}
-			fx.t.Log(fx.Pelorus("recovery", "list"))
+			fx.t.Log(fx.Pelorus("orchestrator", "recovery", "list"))
 		})
 		fx.step("failover", func(fx *fixture) {
 			fx.blockReplicas("ALTER TABLE commerce.t ADD b INT")
@@ -52,7 +52,7 @@ func TestBlockingReaders(t *testing.T) {
 			if r := fx.awaitRecovery("emergency_reparent", workflowv1.State_STATE_DONE); r.Outage == nil {
 				fx.t.Errorf("the recovery has no outage: %v", r)
 			}
-			fx.t.Log(fx.Pelorus("recovery", "list"))
+			fx.t.Log(fx.Pelorus("orchestrator", "recovery", "list"))
 			fx.Pelorus("local", "restart", old, "--dir", fx.Dir)
 		})
 		fx.step("a backup lock on the candidate", reparentToLockedReplica)
@@ -134,7 +134,7 @@ func (fx *fixture) checkOneFinding() {
 func (fx *fixture) lastRecovery(action string) *controlv1.Recovery {
 	fx.t.Helper()
 	var res controlv1.ListRecoveriesResponse
-	out := fx.Pelorus("recovery", "list", "--run", "--action", action, "--json")
+	out := fx.Pelorus("orchestrator", "recovery", "list", "--run", "--action", action, "--json")
 	if err := protojson.Unmarshal([]byte(out), &res); err != nil || len(res.GetRecoveries()) == 0 {
 		fx.t.Fatalf("%v: %s", err, out)
 	}
@@ -198,7 +198,7 @@ func failOverWithoutAcker(fx *fixture) {
 		}
 		return nil
 	})
-	fx.t.Log(fx.Pelorus("recovery", "list"))
+	fx.t.Log(fx.Pelorus("orchestrator", "recovery", "list"))
 	holder, err := fx.topo.ReservedBy(fx.t.Context(), policy.ShardReservation(keyspace, shard))
 	if waiting := fx.lastRecovery("emergency_reparent").GetId(); err != nil || holder == waiting {
 		fx.t.Errorf("the waiting recovery claims the shard: %v", err)
@@ -207,5 +207,5 @@ func failOverWithoutAcker(fx *fixture) {
 	if r := fx.awaitRecovery("emergency_reparent", workflowv1.State_STATE_DONE); r.Outage == nil {
 		fx.t.Errorf("the recovery has no outage: %v", r)
 	}
-	fx.t.Log(fx.Pelorus("recovery", "list"))
+	fx.t.Log(fx.Pelorus("orchestrator", "recovery", "list"))
 }

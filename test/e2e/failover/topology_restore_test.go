@@ -25,7 +25,7 @@ func TestTopologyRestore(t *testing.T) {
 			o := newOperator(t, flavor, options{shortLease: true})
 			o.waitHealthy()
 			o.Pelorus("tablet", "stop", o.firstPrimary, "--force", "--fast")
-			o.waitOutput("recovery list "+o.shard+" --run --action emergency_reparent", "done")
+			o.waitOutput("orchestrator recovery list "+o.shard+" --run --action emergency_reparent", "done")
 			checkTopologyRestore(o)
 		})
 	}
@@ -78,7 +78,7 @@ func checkTopologyRestore(o *operator) {
 		write()
 		return err
 	})
-	o.waitOutput("recovery list "+o.shard+" --run --action restore_record", "restore_record", "done")
+	o.waitOutput("orchestrator recovery list "+o.shard+" --run --action restore_record", "restore_record", "done")
 	o.Pelorus("reparent", "planned", o.shard)
 	write()
 }

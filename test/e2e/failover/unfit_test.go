@@ -87,7 +87,7 @@ func TestFailoverSkipsFilteredReplica(t *testing.T) {
 		fx.Kill("mysqld-" + old)
 		fx.waitTicks(good, "tick")
 		fx.waitRows(fx.primary(), keyspace+".ticks WHERE name = 'row'", 1)
-		for _, args := range [][]string{{"status"}, {"doctor"}, {"orchestrator", "analyze", keyspace}} {
+		for _, args := range [][]string{{"status"}, {"doctor"}, {"orchestrator", "analyse", keyspace}} {
 			fx.waitPrinted("replicate_ignore_table="+keyspace+".ticks", args...)
 		}
 	})

@@ -80,9 +80,9 @@ func TestDefiners(t *testing.T) {
 			attack("le_g", map[string]string{"own": owner})
 
 			exec(t, root, "DROP DATABASE le_g")
-			for line := range strings.Lines(fx.Pelorus("trash", "list")) {
+			for line := range strings.Lines(fx.Pelorus("undo", "trash", "list")) {
 				if strings.Contains(line, "le_g") {
-					fx.Pelorus("trash", "restore", strings.Fields(line)[0], "--into", "copy")
+					fx.Pelorus("undo", "trash", "restore", strings.Fields(line)[0], "--into", "copy")
 				}
 			}
 			attack("copy", map[string]string{"of_root": "plr_u_ownercopy_"})

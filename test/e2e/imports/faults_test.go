@@ -54,11 +54,11 @@ func TestCrashes(t *testing.T) {
 			fx.Kill("mysqld-zone1-101")
 			progress()
 			fx.WaitFor("the streams", func() error {
-				_, err := fx.Try("import", "verify", "legacy", "--wait")
+				_, err := fx.Try("workflow", "verify", "legacy", "--wait")
 				return err
 			})
 
-			fx.Pelorus("import", "switch-traffic", "legacy")
+			fx.Pelorus("workflow", "switch-traffic", "legacy")
 			fx.crashControlNodes("stop writes")
 			fx.reach("switched", "switch-traffic")
 			crashSource()
@@ -98,7 +98,7 @@ func (fx *fixture) crashControlNodes(step string) {
 func (fx *fixture) workflow() *workflowv1.Workflow {
 	fx.t.Helper()
 	res := new(controlv1.GetReshardResponse)
-	must(fx.t, protojson.Unmarshal([]byte(fx.Pelorus("import", "show", keyspace+".legacy", "--json")), res))
+	must(fx.t, protojson.Unmarshal([]byte(fx.Pelorus("workflow", "show", keyspace+".legacy", "--json")), res))
 	return res.GetWorkflow()
 }
 
@@ -113,7 +113,7 @@ func (fx *fixture) reach(stage, operation string) {
 		case w.GetStage() == stage:
 			return nil
 		}
-		_, err := fx.Try("import", operation, "legacy", "--wait")
+		_, err := fx.Try("workflow", operation, "legacy", "--wait")
 		return err
 	})
 }
@@ -154,7 +154,7 @@ func TestReplicaAndFailover(t *testing.T) {
 			}
 			fx.create(replica)
 			placeOrder(t, open(t, primary.Addr, appUser, appPassword, "shop"), "direct@example.com")
-			fx.wantRefused([]string{"import", "switch-traffic", "legacy", "--wait"}, "set-source")
+			fx.wantRefused([]string{"workflow", "switch-traffic", "legacy", "--wait"}, "set-source")
 			setSource(primary)
 			setSource(primary) // a repeated call changes nothing
 			app := fx.app()
@@ -171,7 +171,7 @@ func TestReplicaAndFailover(t *testing.T) {
 			fx.reach("switched", "switch-traffic")
 			placeOrder(t, app, "sharded@example.com")
 			fx.awaitEqual(replica)
-			if out := fx.Pelorus("import", "show", "legacy", "--json"); strings.Contains(out, `"recopy"`) {
+			if out := fx.Pelorus("workflow", "show", "legacy", "--json"); strings.Contains(out, `"recopy"`) {
 				t.Errorf("a table was copied again: %s", out)
 			}
 		})

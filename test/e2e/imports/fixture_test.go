@@ -187,7 +187,7 @@ func (fx *fixture) create(s *source, more ...string) string {
 // do runs an operation of the import and waits for it.
 func (fx *fixture) do(operation string, more ...string) string {
 	fx.t.Helper()
-	return fx.Pelorus(append([]string{"import", operation, "legacy", "--wait"}, more...)...)
+	return fx.Pelorus(append([]string{"workflow", operation, "legacy", "--wait"}, more...)...)
 }
 
 // wantRefused runs a command that must fail with all the given words.

@@ -82,7 +82,7 @@ func TestImport(t *testing.T) {
 			wantSame(t, "the view of both databases", rows(t, app, "SELECT COUNT(*) FROM wiki.titles"), []string{"8"})
 			wantSame(t, "events", rows(t, fx.DB("shop"),
 				"SELECT status FROM information_schema.events WHERE event_name = 'tick'"), []string{"ENABLED"})
-			if out := fx.Pelorus("import", "list"); strings.Contains(out, "legacy") {
+			if out := fx.Pelorus("workflow", "list", "--kind", "import"); strings.Contains(out, "legacy") {
 				t.Errorf("the import is still listed: %s", out)
 			}
 			fx.wantNoPasswordInLogs()
@@ -218,7 +218,7 @@ func TestSafety(t *testing.T) {
 				fx := cluster.sub(t)
 				fx.create(s)
 				stop := writeDirectly(t, s)
-				fx.wantRefused([]string{"import", "switch-traffic", "legacy", "--wait"}, appUser+"@", "wiki.page")
+				fx.wantRefused([]string{"workflow", "switch-traffic", "legacy", "--wait"}, appUser+"@", "wiki.page")
 				stop()
 				isWorker := func(row string) bool { return s.isMariaDB() && external.IsForwardingAccount(row) }
 				wantSame(t, "the source after a refused switch", slices.DeleteFunc(s.definitions(), isWorker),
@@ -228,13 +228,13 @@ func TestSafety(t *testing.T) {
 				// A trigger cannot stop this.
 				exec(t, s.root, "TRUNCATE shop.setting")
 				fx.WaitFor("the report of the direct write", func() error {
-					out := fx.Pelorus("import", "show", "legacy")
+					out := fx.Pelorus("workflow", "show", "legacy")
 					if !strings.Contains(out, "the keyspace lacks these changes") {
 						return errors.New(out)
 					}
 					return nil
 				})
-				fx.wantRefused([]string{"import", "cancel", "legacy", "--wait"}, "reverse-traffic")
+				fx.wantRefused([]string{"workflow", "cancel", "legacy", "--wait"}, "reverse-traffic")
 			})
 
 			t.Run("migrations and back", func(t *testing.T) {
@@ -258,7 +258,7 @@ func TestSafety(t *testing.T) {
 			t.Run("rotation and a lost source", func(t *testing.T) {
 				fx := cluster.sub(t)
 				fx.create(s)
-				fx.Pelorus("credentials", "rotate", filepath.Join(fx.Dir, "credentials.yaml"))
+				fx.Pelorus("security", "credentials", "rotate", filepath.Join(fx.Dir, "credentials.yaml"))
 				fx.Pelorus("local", "restart", "gateway-1", "--dir", fx.Dir)
 				placeOrder(t, fx.app(), "rotated@example.com")
 				// The switch must end this transaction, which the import's account may not kill.

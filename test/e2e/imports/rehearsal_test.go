@@ -43,8 +43,8 @@ func TestRehearsal(t *testing.T) {
 				}
 			}
 			db := fx.DB("shop")
-			r := storefront.Rehearsal{T: t, Cluster: fx.Cluster, Command: []string{"import", "rehearse", "legacy"}}
-			switchTraffic := []string{"import", "switch-traffic", "legacy", "--require-rehearsal", "--wait"}
+			r := storefront.Rehearsal{T: t, Cluster: fx.Cluster, Command: []string{"workflow", "rehearse", "legacy"}}
+			switchTraffic := []string{"workflow", "switch-traffic", "legacy", "--require-rehearsal", "--wait"}
 			fx.wantRefused(switchTraffic, "has not been rehearsed")
 
 			onShards(fmt.Sprintf(storefront.PlantRow, "shop"))

@@ -108,7 +108,7 @@ func (fx *fixture) plantInView(s *source) {
 		return err
 	})
 	fx.WaitFor("the refusal of the function", func() error {
-		out, err := fx.Try("import", "switch-traffic", "legacy", "--allow-direct-writes", "--dry-run")
+		out, err := fx.Try("workflow", "switch-traffic", "legacy", "--allow-direct-writes", "--dry-run")
 		if !strings.Contains(fmt.Sprint(out, err), "function bait") {
 			return errors.Join(errors.New(out), err)
 		}

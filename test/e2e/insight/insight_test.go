@@ -74,7 +74,8 @@ func (f fixture) findAndBlock() {
 	f.says("queries show "+digest, "Plan: single-shard")
 
 	access := f.Access()
-	operator := f.Pelorus("token", "create", "oncall", "--role=operator", "--access-file", access.AccessFile)
+	operator := f.Pelorus("security", "token", "create", "oncall", "--role=operator", "--access-file",
+		access.AccessFile)
 	as := " --control-ca " + access.Certs.CA() + " --token "
 	set := "queries rule set nap --block --digest " + digest
 	f.says("queries top"+as+access.ViewerToken, digest)
@@ -88,7 +89,7 @@ func (f fixture) findAndBlock() {
 	}
 	f.says("queries rule list", "oncall")
 	f.says("queries rule delete nap"+as+access.ViewerToken, "may not call DeleteQueryRule")
-	f.says("audit list", "digest="+digest)
+	f.says("security audit list", "digest="+digest)
 	f.says("queries rule delete nap", "deleted")
 	f.says("queries rule delete nap", "not found")
 }

@@ -83,9 +83,9 @@ func (f fixture) plantStatements() {
 			f.t.Errorf("%s: got %v, want the error %q", s.sql, err, s.wantError)
 		}
 	}
-	f.says("migration list --json", canaryNumber) // the same admin gets the values elsewhere
+	f.says("workflow list --kind migration --all --json", canaryNumber) // the same admin gets the values elsewhere
 	f.says("status --token "+canary, "token")
-	f.Pelorus("materialize", "create", "reports.copy", "--source=commerce", "--into=copy", "--wait",
+	f.Pelorus("database", "materialize", "reports.copy", "--source=commerce", "--into=copy", "--wait",
 		"--query=SELECT id, card FROM sec")
 
 	blocker, err := db.Begin()
@@ -245,7 +245,7 @@ func (f fixture) checkBundle() {
 	must(f.t, f.bundle(want, "--timeout=5m"))
 
 	refused := filepath.Join(f.t.TempDir(), "refused.tar.gz")
-	f.says("support-bundle --file "+refused+" --token "+f.Access().ViewerToken, "may not call")
+	f.says("cluster support-bundle --file "+refused+" --token "+f.Access().ViewerToken, "may not call")
 	if _, err := os.Stat(refused); err == nil {
 		f.t.Error("a refused command has left an archive")
 	}

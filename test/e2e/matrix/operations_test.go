@@ -93,9 +93,9 @@ func changeSchema(f *fixture) {
 	f.load.WaitProgress(f.Cluster)
 	// A reshard is refused while a migration can still be reverted.
 	res := new(controlv1.ListMigrationsResponse)
-	f.runJSON(res, "migration list --keyspace bank")
+	f.runJSON(res, "workflow list --kind migration --all --keyspace bank")
 	for _, m := range res.GetMigrations() {
-		f.run("migration complete --wait " + m.GetId())
+		f.run("workflow complete --wait " + m.GetId())
 	}
 }
 

@@ -93,7 +93,7 @@ func TestDependents(t *testing.T) {
 			check, l := f.addDependents(), f.load()
 			m := f.want("switched", apply("online", widen, "--wait")...)
 			l.progress()
-			f.want("reverted", "migration", "revert", m.ID, "--wait")
+			f.want("reverted", "workflow", "reverse-traffic", m.ID, "--wait")
 			l.check(false)
 			check()
 		})
@@ -197,8 +197,8 @@ func numberOnline(f *fixture) {
 	f.exec("INSERT INTO t (id, n) VALUES (-1, 0)")
 	f.wantValue("SELECT COUNT(DISTINCT seq) FROM t", fmt.Sprint(rows+1))
 	f.wantValue("SELECT id FROM t ORDER BY seq DESC LIMIT 1", "-1")
-	f.want("reverted", "migration", "revert", m.ID, "--wait")
-	f.wantError("submit the statement again", "migration", "cutover", m.ID, "--wait")
+	f.want("reverted", "workflow", "reverse-traffic", m.ID, "--wait")
+	f.wantError("submit the statement again", "workflow", "switch-traffic", m.ID, "--wait")
 
 	// Only the row with 0 needs a value, and gets one above those of all shards.
 	f.exec("UPDATE t SET n = id + 1", "ALTER TABLE t MODIFY n int NOT NULL AUTO_INCREMENT UNIQUE")
@@ -245,7 +245,7 @@ func renameShardingColumn(f *fixture) {
 	m := f.want("switched", apply("online", "ALTER TABLE t CHANGE id k bigint", "--wait")...)
 	f.exec("INSERT INTO t (k, n) VALUES (-1, 5)")
 	f.wantValue("SELECT n FROM t WHERE k = -1", "5")
-	f.want("reverted", "migration", "revert", m.ID, "--wait")
+	f.want("reverted", "workflow", "reverse-traffic", m.ID, "--wait")
 	f.exec("INSERT INTO t (id, n) VALUES (-2, 6)")
 	f.wantValue("SELECT SUM(n) FROM t WHERE id IN (-1, -2)", "11")
 	f.wantError("use two statements", apply("online", "ALTER TABLE t CHANGE id k int, ADD id int", "--wait")...)
@@ -273,6 +273,6 @@ func otherDatabase(f *fixture) {
 	m := f.want("switched", "schema", "apply", "tenant-1", "--strategy=online", "--wait", "--sql", widen)
 	f.wantValue("SELECT CONCAT_WS(' ', n, extra IS NULL) FROM `tenant-1`.t", "2 1")
 	f.wantType("extra", "")
-	f.want("reverted", "migration", "revert", m.ID, "--wait")
-	f.want("", "migration", "complete", m.ID, "--wait")
+	f.want("reverted", "workflow", "reverse-traffic", m.ID, "--wait")
+	f.want("", "workflow", "complete", m.ID, "--wait")
 }

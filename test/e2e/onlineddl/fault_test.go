@@ -51,7 +51,10 @@ func (c *crashingControl) start() {
 		_ = cmd.Run() // it is killed
 	}()
 	c.exited = exited
-	c.WaitFor("the control node", func() error { _, err := c.Try("migration", "list"); return err })
+	c.WaitFor("the control node", func() error {
+		_, err := c.Try("workflow", "list", "--kind", "migration", "--all")
+		return err
+	})
 }
 
 // fire submits a postponed or immediate migration and waits until the trigger has fired.
@@ -70,7 +73,7 @@ func (c *crashingControl) fire(f *fixture, trigger failpoint.Trigger, strategy, 
 }
 
 func (f *fixture) newest() string {
-	return strings.Fields(strings.Split(f.Pelorus("migration", "list"), "\n")[1])[0]
+	return strings.Fields(strings.Split(f.Pelorus("workflow", "list", "--kind", "migration", "--all"), "\n")[1])[0]
 }
 
 // pid returns the server or agent process of a shard's primary.
@@ -115,7 +118,7 @@ func TestControlNodeDies(t *testing.T) {
 				id := f.newest()
 				f.awaitState(id, "switched")
 				f.wantType("extra", "int")
-				f.want("reverted", "migration", "revert", id, "--wait", "--no-verify")
+				f.want("reverted", "workflow", "reverse-traffic", id, "--wait", "--no-verify")
 				l.check(true)
 			})
 		}
@@ -148,11 +151,11 @@ func TestPrimaryDies(t *testing.T) {
 					})
 					if !x.server {
 						f.WaitFor("the agent", func() error {
-							_, err := f.Try("migration", "revert", id, "--wait")
+							_, err := f.Try("workflow", "reverse-traffic", id, "--wait")
 							return err
 						})
 					} else {
-						f.want("reverted", "migration", "revert", id, "--wait")
+						f.want("reverted", "workflow", "reverse-traffic", id, "--wait")
 					}
 					f.wantType("n", "int")
 					l.check(true)

@@ -170,7 +170,7 @@ func apply(strategy, sql string, flags ...string) []string {
 func (f *fixture) await(id, what string, cond func(migration) bool) {
 	f.t.Helper()
 	f.WaitFor(what, func() error {
-		m, err := f.migrate("migration", "show", id)
+		m, err := f.migrate("workflow", "show", id)
 		if err == nil && !cond(m) {
 			err = fmt.Errorf("%+v", m)
 		}
@@ -186,7 +186,8 @@ func (f *fixture) awaitState(id, state string) {
 // checkNoOrphans ends the open migrations, and requires that nothing of them remains.
 func (f *fixture) checkNoOrphans() {
 	var list struct{ Migrations []migration }
-	if err := json.Unmarshal([]byte(f.Pelorus("migration", "list", "--json")), &list); err != nil {
+	if err := json.Unmarshal([]byte(f.Pelorus("workflow", "list", "--kind", "migration", "--all", "--json")),
+		&list); err != nil {
 		f.t.Fatal(err)
 	}
 	for _, m := range list.Migrations {
@@ -194,7 +195,7 @@ func (f *fixture) checkNoOrphans() {
 		if m.State == "switched" {
 			verb = "complete"
 		}
-		_, _ = f.Try("migration", verb, m.ID, "--wait") // it may have ended
+		_, _ = f.Try("workflow", verb, m.ID, "--wait") // it may have ended
 	}
 	for _, shard := range shards {
 		n, err := f.onShard(shard, "SELECT (SELECT COUNT(*) FROM information_schema.tables WHERE table_schema = "+

@@ -13,9 +13,9 @@ func revertRestoresKey(f *fixture) {
 	f.exec("UPDATE t SET n = id", "ALTER TABLE t ADD UNIQUE k (n)")
 	id := f.want("switched", apply("online", "ALTER TABLE t DROP KEY k, RENAME COLUMN n TO m", "--wait")...).ID
 	f.exec(fmt.Sprintf("UPDATE t SET m = %d WHERE id = %d", lowKey, highKey))
-	f.wantError("Duplicate entry", "migration", "revert", id, "--wait", "--no-verify")
+	f.wantError("Duplicate entry", "workflow", "reverse-traffic", id, "--wait", "--no-verify")
 	f.exec("UPDATE t SET m = id")
-	f.want("reverted", "migration", "revert", id, "--wait", "--no-verify")
+	f.want("reverted", "workflow", "reverse-traffic", id, "--wait", "--no-verify")
 }
 
 // TestChecksOutlastFailures adds unique keys and vindexes while rows that violate them are written.

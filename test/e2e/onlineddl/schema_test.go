@@ -37,12 +37,12 @@ func copyAndRevert(f *fixture) {
 		f.t.Errorf("method %s, tables:\n%s", m.Method, out)
 	}
 	l.progress()
-	f.wantError("migration revert", "migration", "cancel", m.ID)
-	f.want("reverted", "migration", "revert", m.ID, "--wait")
+	f.wantError("workflow reverse-traffic", "workflow", "cancel", m.ID)
+	f.want("reverted", "workflow", "reverse-traffic", m.ID, "--wait")
 	f.wantType("n", "int")
 	l.progress()
-	f.want("switched", "migration", "cutover", m.ID, "--wait", "--no-verify")
-	f.want("reverted", "migration", "revert", m.ID, "--wait")
+	f.want("switched", "workflow", "switch-traffic", m.ID, "--wait", "--no-verify")
+	f.want("reverted", "workflow", "reverse-traffic", m.ID, "--wait")
 	l.check(false)
 	if out := f.text("SELECT COUNT(*) FROM t WHERE note = CONCAT('row ', id)"); !strings.Contains(out,
 		fmt.Sprint(rows)) {
@@ -60,25 +60,25 @@ func instantAndRevert(f *fixture) {
 		f.t.Errorf("method %s", m.Method)
 	}
 	l.progress()
-	f.want("reverted", "migration", "revert", m.ID, "--wait")
+	f.want("reverted", "workflow", "reverse-traffic", m.ID, "--wait")
 	f.wantType("extra", "")
 	l.check(false)
 }
 
 func pauseAndCancel(f *fixture) {
 	id := f.want("", apply("online", widen, "--postpone")...).ID
-	f.want("paused", "migration", "pause", id)
+	f.want("paused", "workflow", "pause", id)
 	f.wantError("cannot claim definition of shop.t", apply("online", "ALTER TABLE t FORCE")...)
-	f.want("", "migration", "resume", id)
+	f.want("", "workflow", "resume", id)
 	f.awaitState(id, "ready")
-	f.want("paused", "migration", "pause", id)
-	f.wantError("paused", "migration", "cutover", id, "--wait")
+	f.want("paused", "workflow", "pause", id)
+	f.wantError("paused", "workflow", "switch-traffic", id, "--wait")
 	f.exec(fmt.Sprintf("UPDATE t SET n = 5 WHERE id = %d", lowKey))
-	f.want("ready", "migration", "resume", id)
+	f.want("ready", "workflow", "resume", id)
 	f.wantType("n", "int")
-	f.want("cancelled", "migration", "cancel", id, "--wait")
+	f.want("cancelled", "workflow", "cancel", id, "--wait")
 	f.wantType("extra", "")
-	f.want("cancelled", "migration", "cancel", f.want("", apply("online", widen, "--postpone")...).ID, "--wait")
+	f.want("cancelled", "workflow", "cancel", f.want("", apply("online", widen, "--postpone")...).ID, "--wait")
 }
 
 func misfit(f *fixture) {
@@ -94,17 +94,17 @@ func misfit(f *fixture) {
 	if out, _ := f.Try("doctor"); !strings.Contains(out, "critical "+id) {
 		f.t.Errorf("doctor does not report it:\n%s", out)
 	}
-	f.wantError("(id = 4)", "migration", "cutover", id, "--wait")
+	f.wantError("(id = 4)", "workflow", "switch-traffic", id, "--wait")
 	f.wantType("n", "int")
 	set(1)
-	f.want("switched", "migration", "cutover", id, "--wait")
+	f.want("switched", "workflow", "switch-traffic", id, "--wait")
 	f.wantType("n", "tinyint")
 	f.wantError("vindex", apply("online", "ALTER TABLE t MODIFY id decimal(9, 2)", "--wait")...)
 	f.wantError("error 1054", apply("auto", "ALTER TABLE t MODIFY missing int", "--wait")...)
 	// Only a trial on a real table finds these.
 	f.wantError("error 1426", apply("online", "ALTER TABLE t ADD price DECIMAL(70, 2)", "--wait")...)
 	f.wantError("must use InnoDB", apply("online", "ALTER TABLE t ENGINE = MyISAM", "--wait")...)
-	f.want("switched", "migration", "show", id) // rejected statements have not ended its revert window
+	f.want("switched", "workflow", "show", id) // rejected statements have not ended its revert window
 }
 
 // lateDuplicate commits a duplicate on another shard after the rows have been checked.
@@ -115,11 +115,11 @@ func lateDuplicate(f *fixture) {
 	writer := f.session("BEGIN", set(lowKey))
 	done := make(chan error, 1)
 	go func() {
-		_, err := f.migrate("migration", "cutover", id, "--wait", "--no-verify")
+		_, err := f.migrate("workflow", "switch-traffic", id, "--wait", "--no-verify")
 		done <- err
 	}()
 	f.WaitFor("the cutover to wait for the transaction", func() error {
-		if out, _ := f.Try("migration", "show", id); !strings.Contains(out, "cannot lock table") {
+		if out, _ := f.Try("workflow", "show", id); !strings.Contains(out, "cannot lock table") {
 			return fmt.Errorf("the migration is at %s", out)
 		}
 		return nil
@@ -131,14 +131,14 @@ func lateDuplicate(f *fixture) {
 		f.t.Fatalf("the cutover has returned %v", err)
 	}
 	f.exec(set(highKey))
-	f.want("switched", "migration", "cutover", id, "--wait", "--no-verify")
+	f.want("switched", "workflow", "switch-traffic", id, "--wait", "--no-verify")
 
 	// A revert brings a key back, so it needs the same check.
 	id = f.want("switched", apply("online", "ALTER TABLE t DROP KEY n, FORCE", "--wait")...).ID
 	f.exec(set(lowKey))
-	f.wantError("Duplicate entry", "migration", "revert", id, "--wait", "--no-verify")
+	f.wantError("Duplicate entry", "workflow", "reverse-traffic", id, "--wait", "--no-verify")
 	f.exec(set(highKey))
-	f.want("reverted", "migration", "revert", id, "--wait", "--no-verify")
+	f.want("reverted", "workflow", "reverse-traffic", id, "--wait", "--no-verify")
 }
 
 func fromSQL(f *fixture) {
@@ -183,7 +183,7 @@ func openTransactions(f *fixture) {
 	id := f.want("ready", apply("online", widen, "--postpone", "--wait")...).ID
 	old := f.session("BEGIN", "SELECT * FROM other")
 	f.exec("UPDATE t SET n = 1")
-	f.want("switched", "migration", "cutover", id, "--wait")
+	f.want("switched", "workflow", "switch-traffic", id, "--wait")
 	if _, err := old.ExecContext(ctx, "SELECT COUNT(*) FROM t"); errno(err) != 1213 {
 		f.t.Errorf("a snapshot that is older than the cutover: %v", err)
 	}
@@ -199,7 +199,7 @@ func openTransactions(f *fixture) {
 	if _, err := holder.ExecContext(ctx, "SELECT * FROM other"); err != nil {
 		f.t.Errorf("the transaction did not survive: %v", err)
 	}
-	f.want("switched", "migration", "cutover", id, "--force", "--wait")
+	f.want("switched", "workflow", "switch-traffic", id, "--force", "--wait")
 	f.wantType("more", "int")
 }
 
@@ -211,9 +211,9 @@ func foreignKeys(f *fixture) {
 	defer f.exec("DROP TABLE child")
 	id := f.want("ready", apply("online", "ALTER TABLE child MODIFY v bigint", "--postpone", "--wait")...).ID
 	f.exec("DELETE FROM t WHERE id <= 4")
-	f.want("switched", "migration", "cutover", id, "--wait", "--no-verify")
+	f.want("switched", "workflow", "switch-traffic", id, "--wait", "--no-verify")
 	f.exec("DELETE FROM t WHERE id <= 8")
-	f.want("reverted", "migration", "revert", id, "--wait", "--no-verify")
+	f.want("reverted", "workflow", "reverse-traffic", id, "--wait", "--no-verify")
 	if _, err := f.db.Exec("INSERT INTO child VALUES (1, 1, 1)"); errno(err) != 1452 {
 		f.t.Errorf("an orphan: %v", err)
 	}
@@ -264,13 +264,13 @@ func renameFails(f *fixture) {
 		f.t.Fatal(err)
 	}
 	conn, l := f.session("USE `shop:80-`", "CREATE TABLE "+name+" (id int)"), f.load()
-	f.want("", "migration", "cutover", id)
+	f.want("", "workflow", "switch-traffic", id)
 	f.await(id, "the failure", func(m migration) bool { return strings.Contains(m.Detail, "already exists") })
 	f.exec(fmt.Sprintf("UPDATE t SET note = 'open' WHERE id = %d", highKey))
 	if _, err := conn.ExecContext(f.t.Context(), "DROP TABLE "+name); err != nil {
 		f.t.Fatal(err)
 	}
 	f.awaitState(id, "switched")
-	f.want("reverted", "migration", "revert", id, "--wait")
+	f.want("reverted", "workflow", "reverse-traffic", id, "--wait")
 	l.check(true)
 }

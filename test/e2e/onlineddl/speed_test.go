@@ -69,12 +69,14 @@ func TestSpeed(t *testing.T) {
 				apply("online", "ALTER TABLE t MODIFY n int NOT NULL", "--postpone", "--wait")...)
 			id = f.newest()
 		})
-		ours += measure("cutover", func() { f.want("switched", "migration", "cutover", id, "--wait", "--no-verify") })
+		ours += measure("cutover", func() {
+			f.want("switched", "workflow", "switch-traffic", id, "--wait", "--no-verify")
+		})
 		t.Logf("%.2f times as fast\n%s", theirs.Seconds()/ours.Seconds(), f.Pelorus("workflow", "show", id))
 		for _, verb := range []string{"reverse-traffic", "switch-traffic"} {
-			measure(verb, func() { f.want("", "migration", verb, id, "--wait", "--no-verify") })
+			measure(verb, func() { f.want("", "workflow", verb, id, "--wait", "--no-verify") })
 		}
-		f.Pelorus("migration", "complete", id, "--wait")
+		f.Pelorus("workflow", "complete", id, "--wait")
 		f.exec("TRUNCATE t", "ALTER VSCHEMA CREATE VINDEX hash USING hash", "ALTER VSCHEMA ON t ADD VINDEX hash(id)",
 			"INSERT INTO t VALUES (1, 1, 0, '', '')")
 		f.Pelorus("local", "add-shards", "shop", "-80,80-", "--replicas=0", "--dir", f.Dir)

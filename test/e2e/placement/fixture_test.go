@@ -186,7 +186,8 @@ func (f *fixture) apply(statement string, flags ...string) []string {
 func (f *fixture) migrations() []migration {
 	f.t.Helper()
 	var list struct{ Migrations []migration }
-	if err := json.Unmarshal([]byte(f.Pelorus("migration", "list", "--json")), &list); err != nil {
+	if err := json.Unmarshal([]byte(f.Pelorus("workflow", "list", "--kind", "migration", "--all", "--json")),
+		&list); err != nil {
 		f.t.Fatal(err)
 	}
 	return list.Migrations
@@ -384,7 +385,10 @@ func (f *fixture) startControl() {
 		_ = cmd.Run() // it is killed
 	}()
 	c.exited = exited
-	f.WaitFor("the control node", func() error { _, err := f.Try("migration", "list"); return err })
+	f.WaitFor("the control node", func() error {
+		_, err := f.Try("workflow", "list", "--kind", "migration", "--all")
+		return err
+	})
 }
 
 // fire submits a statement about a table, and waits until the trigger has fired.

@@ -69,7 +69,7 @@ func (f *fixture) emptyAndKeyless() {
 	f.exec("CREATE TABLE k (v int, note text)")
 	m = f.migrate("ready", f.apply("ALTER TABLE k SHARD BY (v)", "--wait", "--postpone")...)
 	f.exec("INSERT INTO k VALUES (1, 'a'), (1, 'a'), (4, NULL), (NULL, 'b')")
-	f.migrate("switched", "migration", "cutover", m.ID, "--wait")
+	f.migrate("switched", "workflow", "switch-traffic", m.ID, "--wait")
 	f.wantNumber("SELECT COUNT(*) FROM k WHERE v = 1", 2)
 	if n := f.onShards("SELECT COUNT(*) FROM k"); n[0]+n[1] != 4 || n[0]*n[1] == 0 {
 		f.t.Errorf("the shards have %v rows", n)
@@ -183,14 +183,14 @@ func (f *fixture) revert() {
 	f.exec("ALTER TABLE r SHARD BY (id)", "ALTER TABLE r SHARD BY (owner)")
 	m := f.newest("r")
 	l.progress()
-	f.migrate("reverted", "migration", "revert", m.ID, "--wait")
+	f.migrate("reverted", "workflow", "reverse-traffic", m.ID, "--wait")
 	var name, text string
 	err := f.db.QueryRow("SHOW CREATE TABLE r").Scan(&name, &text)
 	if !strings.Contains(text, "SHARD BY (`id`)") {
 		f.t.Errorf("after the revert: %s, %v", text, err)
 	}
-	f.migrate("switched", "migration", "cutover", m.ID, "--wait")
-	f.migrate("complete", "migration", "complete", m.ID, "--wait")
+	f.migrate("switched", "workflow", "switch-traffic", m.ID, "--wait")
+	f.migrate("complete", "workflow", "complete", m.ID, "--wait")
 	f.wantPlacement("r", "sharded")
 	l.check(false)
 }
@@ -202,10 +202,10 @@ func (f *fixture) pauseAndCancel() {
 	f.wantError("ALTER TABLE x SHARD BY (owner)", m.ID)
 	f.wantError("ALTER TABLE x ADD extra int", m.ID)
 	f.wantError("DROP TABLE x", m.ID)
-	f.migrate("paused", "migration", "pause", m.ID)
+	f.migrate("paused", "workflow", "pause", m.ID)
 	l.progress()
-	f.migrate("ready", "migration", "resume", m.ID)
-	f.migrate("", "migration", "cancel", m.ID, "--wait")
+	f.migrate("ready", "workflow", "resume", m.ID)
+	f.migrate("", "workflow", "cancel", m.ID, "--wait")
 	f.wantPlacement("x", "unsharded")
 	l.check(false)
 }
@@ -279,7 +279,7 @@ func (f *fixture) pausedGateway() {
 	defer signal(syscall.SIGCONT)
 	m := f.migrate("ready", f.apply("ALTER TABLE g SHARD BY (id)", "--wait", "--postpone")...)
 	// The gateway may have been paused within a transaction.
-	f.migrate("switched", "migration", "cutover", m.ID, "--wait", "--force")
+	f.migrate("switched", "workflow", "switch-traffic", m.ID, "--wait", "--force")
 	signal(syscall.SIGCONT)
 	second := f.open(1, "shop")
 	f.WaitFor("the second gateway", func() error {

@@ -252,8 +252,8 @@ func TestShardBy(t *testing.T) {
 			var applied struct{ Migration struct{ ID string } }
 			must(t, json.NewDecoder(strings.NewReader(out[strings.Index(out, "{"):])).Decode(&applied))
 			id := applied.Migration.ID
-			r := f.rehearsal("migration", "rehearse", id)
-			cutover := []string{"migration", "cutover", id, "--require-rehearsal", "--wait"}
+			r := f.rehearsal("workflow", "rehearse", id)
+			cutover := []string{"workflow", "switch-traffic", id, "--require-rehearsal", "--wait"}
 
 			primaries := f.servers("primary", "-80", "80-")
 			shadow, err := f.QueryServer(primaries[0], "SELECT table_name FROM information_schema.columns "+

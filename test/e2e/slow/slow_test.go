@@ -107,8 +107,8 @@ func runAll(t *testing.T, c *cluster.Cluster) {
 		awaitWrite(c, "shop", "shop0", "(id) VALUES (7)")
 	})
 	run("movetables", func(c *cluster.Cluster) {
-		await(c, "movetables", "create", "ddl.move", "--source", "legacy", "--all-tables")
-		await(c, "movetables", "switch-traffic", "ddl.move")
+		await(c, "database", "move-tables", "ddl.move", "--source", "legacy", "--all-tables")
+		await(c, "workflow", "switch-traffic", "ddl.move")
 		awaitWrite(c, "ddl", "legacy0", "(id) VALUES (7)")
 	})
 	run("backup and reparents", func(c *cluster.Cluster) {

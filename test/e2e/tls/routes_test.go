@@ -353,7 +353,7 @@ func (fx *fixture) checkCommandLine() {
 		"/pelorus.control.v1.ConsoleService/GetSession", "{}"); !strings.Contains(text, `"admin"`) {
 		fx.t.Errorf("the token in the printed link gives %d %s", status, text)
 	}
-	token := strings.TrimSpace(fx.Pelorus("token", "create", "ops", "--role=operator", "--access-file",
+	token := strings.TrimSpace(fx.Pelorus("security", "token", "create", "ops", "--role=operator", "--access-file",
 		fx.Access().AccessFile))
 	fx.WaitFor("the new token", func() error {
 		_, err := fx.Try("orchestrator", "mode", "act", "--token", token)
@@ -363,7 +363,8 @@ func (fx *fixture) checkCommandLine() {
 		token); !strings.Contains(fmt.Sprint(err), "operator:ops may not") {
 		fx.t.Errorf("an operator's schema change gives %v", err)
 	}
-	if out := fx.Pelorus("audit", "list"); !regexp.MustCompile(`operator:ops +SetMode +cluster +ok`).MatchString(out) {
+	if out := fx.Pelorus("security", "audit",
+		"list"); !regexp.MustCompile(`operator:ops +SetMode +cluster +ok`).MatchString(out) {
 		fx.t.Errorf("audit list prints %.1000s", out)
 	}
 	fx.waitSecurityFindings()

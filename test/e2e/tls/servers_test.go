@@ -73,7 +73,7 @@ func (fx *fixture) waitReloaded() {
 
 func (fx *fixture) wantNoRecovery() {
 	fx.t.Helper()
-	if out := fx.Pelorus("recovery", "list", "--json"); strings.Contains(out, `"cause"`) {
+	if out := fx.Pelorus("orchestrator", "recovery", "list", "--json"); strings.Contains(out, `"cause"`) {
 		fx.t.Errorf("a recovery has run:\n%s", out)
 	}
 }
@@ -127,7 +127,8 @@ func TestRotationUnderLoad(t *testing.T) {
 		defer open.Body.Close()
 		stop := fx.transferUntilStopped()
 		for _, step := range []string{"", "add", "switch", "retire"} {
-			fx.Pelorus("certs", "rotate", "--ca-dir", string(fx.ca()), "--ca="+step, string(fx.Access().Certs))
+			fx.Pelorus("security", "certs", "rotate", "--ca-dir", string(fx.ca()), "--ca="+step,
+				string(fx.Access().Certs))
 			must(t, fx.ca().Renew(0, fx.Access().Certs)) // a new certificate shows that ca.pem was read too
 			fx.waitReloaded()
 		}
@@ -228,7 +229,8 @@ func TestWrongCertificateIsNotAFailure(t *testing.T) {
 			return err == nil
 		})
 		if after, err := s.PrimaryTerm("-"); err != nil || after != before {
-			t.Errorf("the primary changed from %v to %v (%v)\n%s", before, after, err, s.Pelorus("recovery", "list"))
+			t.Errorf("the primary changed from %v to %v (%v)\n%s", before, after, err,
+				s.Pelorus("orchestrator", "recovery", "list"))
 		}
 	})
 }

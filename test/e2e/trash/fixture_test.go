@@ -97,7 +97,7 @@ func (fx *fixture) wantError(sql string, numbers ...uint16) {
 func (fx *fixture) entries() []*controlv1.Dropped {
 	fx.t.Helper()
 	res := new(controlv1.ListDroppedResponse)
-	fx.must(protojson.Unmarshal([]byte(fx.run("trash list --json")), res))
+	fx.must(protojson.Unmarshal([]byte(fx.run("undo trash list --json")), res))
 	return res.GetEntries()
 }
 

@@ -80,7 +80,7 @@ func (fx *fixture) killedLate() {
 	kill := "KILL QUERY " + fx.rows("SELECT CONNECTION_ID()")
 	fx.must(fx.interrupt("TRUNCATE child", func(*client.Conn) { bind(fx.t, fx.Cluster).exec(kill) }))
 	fx.want("SELECT COUNT(*) FROM child", "0")
-	fx.run("trash restore " + fx.entries()[0].GetId())
+	fx.run("undo trash restore " + fx.entries()[0].GetId())
 	fx.want("SELECT COUNT(*) FROM child", "1")
 }
 
@@ -130,7 +130,7 @@ func (fx *fixture) rowsReturn() {
 		fx.failTruncate()
 		isDone.Store(true)
 		writers.Wait()
-		fx.run("trash restore " + fx.remove("TRUNCATE child"))
+		fx.run("undo trash restore " + fx.remove("TRUNCATE child"))
 		fx.remove("DROP TABLE child")
 		fx.exec("DELETE FROM grand")
 	}
@@ -153,7 +153,7 @@ func (fx *fixture) eventOnParent() {
 	fx.exec("DROP EVENT sweeper") // it goes on running
 	fx.failTruncate()
 	fx.exec("DELETE FROM running")
-	fx.run("trash restore " + fx.remove("TRUNCATE child"))
+	fx.run("undo trash restore " + fx.remove("TRUNCATE child"))
 }
 
 // busyParents removes large tables while transactions use their parents. The trash must keep the

@@ -95,19 +95,19 @@ func (fx *fixture) sharded() {
 	}
 	fx.want("SHOW TABLES", "")
 	fx.want("SELECT COUNT(*) FROM information_schema.TABLES WHERE TABLE_NAME = 'item'", "0")
-	fx.run("trash restore --dry-run " + id)
+	fx.run("undo trash restore --dry-run " + id)
 	fx.want("SHOW TABLES", "")
-	fx.run("trash restore " + id)
+	fx.run("undo trash restore " + id)
 	fx.want("SHOW CREATE TABLE item", definition)
 	isBack()
-	fx.refused("trash restore "+id, "PLR2401")
+	fx.refused("undo trash restore "+id, "PLR2401")
 
 	id = fx.remove("TRUNCATE item")
 	fx.exec("INSERT INTO item (name) VALUES ('n7')")
 	fx.want("SELECT * FROM item", "1 n7")
-	fx.refused("trash restore "+id, "it has new rows")
+	fx.refused("undo trash restore "+id, "it has new rows")
 	fx.exec("DELETE FROM item")
-	fx.run("trash restore " + id)
+	fx.run("undo trash restore " + id)
 	isBack()
 	fx.exec("INSERT INTO item (name) VALUES ('next')")
 	fx.want("SELECT id > 20 FROM item WHERE name = 'next'", "1")
@@ -115,8 +115,8 @@ func (fx *fixture) sharded() {
 	// The names of the table and of its constraint are free at once.
 	id = fx.remove("DROP TABLE item")
 	fx.exec("CREATE TABLE item (id INT PRIMARY KEY, CONSTRAINT positive CHECK (id > 0))")
-	fx.refused("trash restore "+id, "--into")
-	fx.run("trash restore --into item_old " + id)
+	fx.refused("undo trash restore "+id, "--into")
+	fx.run("undo trash restore --into item_old " + id)
 	fx.want("SELECT COUNT(*) FROM item_old", "21")
 	fx.want("SELECT name FROM item_old WHERE id = 4", "n4")
 	fx.want("SELECT COUNT(*) FROM item", "0")
@@ -133,8 +133,8 @@ func (fx *fixture) placements() {
 		definitions = append(definitions, fx.rows("SHOW CREATE TABLE "+table))
 	}
 	id := fx.remove("DROP TABLE note, member, country")
-	fx.refused("trash restore --into x "+id, "--table")
-	fx.run("trash restore " + id)
+	fx.refused("undo trash restore --into x "+id, "--table")
+	fx.run("undo trash restore " + id)
 	for i, table := range tables {
 		fx.want("SHOW CREATE TABLE "+table, definitions[i])
 		fx.want("SELECT COUNT(*) FROM "+table, "8")
@@ -147,10 +147,10 @@ func (fx *fixture) placements() {
 	for _, table := range []string{"setting", "country"} {
 		fx.exec("DELETE FROM " + table)
 		fx.fill(table, 8)
-		fx.run("trash restore " + fx.remove("TRUNCATE "+table))
+		fx.run("undo trash restore " + fx.remove("TRUNCATE "+table))
 		id = fx.remove("TRUNCATE " + table)
 		fx.fill(table, 1)
-		fx.run("trash restore --into old_" + table + " " + id)
+		fx.run("undo trash restore --into old_" + table + " " + id)
 		fx.want("SELECT COUNT(*) FROM member JOIN old_"+table+" USING (id)", "8")
 	}
 	fx.want("SHOW PELORUS DRIFT", "")
@@ -180,7 +180,7 @@ func (fx *fixture) dependents() {
 	original := definitions()
 	restore := func(id string) {
 		fx.t.Helper()
-		fx.run("trash restore " + id)
+		fx.run("undo trash restore " + id)
 		if got := definitions(); got != original {
 			fx.t.Errorf("got %s\nwant %s", got, original)
 		}
@@ -222,9 +222,9 @@ func (fx *fixture) brokenDependents() {
 			"ALTER TABLE marked RENAME COLUMN seen TO was_seen")
 		id := fx.remove("TRUNCATE marked")
 		fx.want("SELECT COUNT(*) FROM marked", "0")
-		fx.refused("trash restore "+id, "--into")
+		fx.refused("undo trash restore "+id, "--into")
 		fx.want(triggers, "mark")
-		fx.run("trash restore --into marked_old " + id)
+		fx.run("undo trash restore --into marked_old " + id)
 		fx.want("SELECT LENGTH(pad) FROM marked_old", fmt.Sprint(bytes))
 
 		fx.exec("CREATE TABLE account (id INT PRIMARY KEY)", "INSERT INTO account VALUES (1)",
@@ -234,7 +234,7 @@ func (fx *fixture) brokenDependents() {
 		if fx.Flavor == servers.MariaDB { // MySQL refuses a parent with another type
 			fx.exec("CREATE TABLE account (id BIGINT PRIMARY KEY)")
 		}
-		fx.run("trash restore " + fx.remove("DROP TABLE bill"))
+		fx.run("undo trash restore " + fx.remove("DROP TABLE bill"))
 		fx.want("SELECT LENGTH(pad) FROM bill", fmt.Sprint(bytes))
 		fx.exec("DROP TABLE IF EXISTS bill, account, marked, marked_old", "SET foreign_key_checks = 1")
 	}
@@ -305,7 +305,7 @@ func (fx *fixture) plainStatements() {
 	// The statement commits the session's transaction, and must not wait for it.
 	fx.exec("CREATE DATABASE plain", "USE plain", "CREATE TABLE t ("+columns+")", "SET autocommit = 0")
 	fx.fill("t", 2)
-	fx.run("trash restore " + fx.remove("TRUNCATE t"))
+	fx.run("undo trash restore " + fx.remove("TRUNCATE t"))
 	fx.want("SELECT COUNT(*) FROM t", "2")
 	fx.exec("COMMIT")
 	fx.Pelorus("schema", "apply", "plain", "--sql", "DROP TABLE t")
@@ -322,11 +322,11 @@ func (fx *fixture) lookupTable() {
 	fx.fill("person", 8)
 	id := fx.remove("TRUNCATE person")
 	fx.want("SELECT COUNT(*) FROM by_name", "0")
-	fx.run("trash restore " + id)
+	fx.run("undo trash restore " + id)
 	fx.want("SELECT id FROM person WHERE name = 'n5'", "5")
 
 	id = fx.remove("DROP TABLE person")
-	fx.run("trash restore " + id)
+	fx.run("undo trash restore " + id)
 	fx.want("SELECT id FROM person WHERE name = 'n5'", "5")
 }
 
@@ -347,16 +347,16 @@ func (fx *fixture) compactDatabase() {
 		fx.wantError("INSERT INTO unused VALUES (9)", noParentRow)
 		fx.want("SELECT STATUS FROM information_schema.EVENTS WHERE EVENT_SCHEMA = DATABASE()", eventStatus)
 	}
-	fx.run("trash restore " + fx.remove("DROP DATABASE tenant"))
+	fx.run("undo trash restore " + fx.remove("DROP DATABASE tenant"))
 	isBack("tenant", "ENABLED")
 
 	id := fx.remove("DROP DATABASE tenant")
-	if out := fx.run("trash list tenant"); !strings.Contains(out, id) {
+	if out := fx.run("undo trash list tenant"); !strings.Contains(out, id) {
 		fx.t.Errorf("the list lacks %s:\n%s", id, out)
 	}
 	fx.createRelated("tenant")
-	fx.refused("trash restore "+id, "--into")
-	fx.run("trash restore --into tenant_old " + id)
+	fx.refused("undo trash restore "+id, "--into")
+	fx.run("undo trash restore --into tenant_old " + id)
 	fx.exec("DELETE FROM tenant.parent")
 	isBack("tenant_old", "DISABLED")
 }
@@ -366,7 +366,7 @@ func (fx *fixture) spreadDatabase() {
 		"CREATE TABLE big ("+columns+", UNIQUE KEY (name)) SHARD BY (id)")
 	fx.fill("small", 3)
 	fx.fill("big", 20)
-	fx.run("trash restore " + fx.remove("DROP DATABASE wide"))
+	fx.run("undo trash restore " + fx.remove("DROP DATABASE wide"))
 	fx.exec("USE wide", "INSERT INTO big (name) VALUES ('next')")
 	fx.want("SELECT COUNT(*), MAX(id) > 20 FROM big", "21 1")
 	fx.want("SELECT COUNT(*) FROM small", "3")
@@ -407,7 +407,7 @@ func (fx *fixture) gatewayDies() {
 		}
 		return nil
 	})
-	fx.run("trash restore " + fx.entries()[0].GetId())
+	fx.run("undo trash restore " + fx.entries()[0].GetId())
 	fx.want("SELECT COUNT(*) FROM doomed", "20")
 }
 
@@ -460,7 +460,7 @@ func (fx *fixture) firstDatabase() {
 	fx.exec("CREATE TABLE last (" + columns + ") SHARD BY (id)")
 	fx.fill("last", 20)
 	tables := fx.rows("SHOW TABLES")
-	fx.run("trash restore " + fx.remove("DROP DATABASE shop"))
+	fx.run("undo trash restore " + fx.remove("DROP DATABASE shop"))
 	fx.exec("USE shop")
 	fx.want("SHOW TABLES", tables)
 	fx.want("SELECT COUNT(*) FROM last", "20")
@@ -473,8 +473,8 @@ func (fx *fixture) purge() {
 		fx.t.Errorf("doctor reports:\n%s", out)
 	}
 	for _, e := range fx.entries() {
-		fx.run("trash purge " + e.GetId())
-		fx.refused("trash restore "+e.GetId(), "PLR2401")
+		fx.run("undo trash purge " + e.GetId())
+		fx.refused("undo trash restore "+e.GetId(), "PLR2401")
 	}
 	fx.WaitFor("the agents to drop the tables", fx.holdsOnlyEntries)
 	if n := fx.heldTables(); n > 0 {
@@ -487,7 +487,7 @@ func (fx *fixture) failover() {
 	fx.fill("item", 20)
 	id := fx.remove("DROP TABLE item")
 	fx.run("reparent planned shop/-")
-	fx.run("trash restore " + id)
+	fx.run("undo trash restore " + id)
 	fx.want("SELECT COUNT(*) FROM item", "20")
 }
 
@@ -497,9 +497,9 @@ func (fx *fixture) changeFeed() {
 		"CREATE TRIGGER fed BEFORE INSERT ON fed FOR EACH ROW SET NEW.boss = NULL")
 	fx.fill("fed", 2)
 	var start struct{ Cursor string }
-	fx.must(json.Unmarshal([]byte(fx.FirstLine("cursor", "changes", "shop")), &start))
+	fx.must(json.Unmarshal([]byte(fx.FirstLine("cursor", "changes", "feed", "shop")), &start))
 	fx.remove("TRUNCATE fed")
-	line := fx.FirstLine("fed", "changes", "shop", "--cursor", start.Cursor)
+	line := fx.FirstLine("fed", "changes", "feed", "shop", "--cursor", start.Cursor)
 	if !strings.Contains(line, "TRUNCATE fed") {
 		fx.t.Errorf("the feed begins with %s", line)
 	}
@@ -522,10 +522,10 @@ func (fx *fixture) migration() {
 	fx.remove("TRUNCATE altered")
 	fx.fill("altered", 2)
 	fx.WaitFor("the cutover", func() error {
-		_, err := fx.Try("migration", "cutover", id, "--wait")
+		_, err := fx.Try("workflow", "switch-traffic", id, "--wait")
 		return err
 	})
-	fx.run("migration complete --wait " + id)
+	fx.run("workflow complete --wait " + id)
 	fx.want("SELECT id FROM altered ORDER BY id", "1;2")
 }
 
@@ -552,7 +552,7 @@ func (fx *fixture) backups() {
 	if len(drops) == 0 || len(drops) > 2 {
 		fx.t.Fatalf("backup find shows %v", found)
 	}
-	fx.run("trash restore " + id)
+	fx.run("undo trash restore " + id)
 	fx.run("backup restore shop --into past --replicas 0 --wait --before " + drops[len(drops)-1])
 	defer fx.run("local remove-keyspace past --force --dir " + fx.Dir)
 	fx.WaitFor("the gateway to serve the copy", func() error {
@@ -571,21 +571,21 @@ func (fx *fixture) reshard() {
 	fx.run("local add-shards shop --replicas 0 --dir " + fx.Dir + " -- -80,80-")
 	fx.run("reshard create shop.split --source-shards=- --target-shards=-80,80- --wait")
 
-	fx.run("trash restore " + fx.remove("TRUNCATE item"))
+	fx.run("undo trash restore " + fx.remove("TRUNCATE item"))
 	fx.remove("TRUNCATE log")
 	fx.fill("log", 2)
 	left := fx.remove("DROP TABLE old")
 	fx.run("reshard switch-traffic shop.split --wait")
 	fx.want("SELECT COUNT(*) FROM item", "20")
 	fx.want("SELECT name FROM log ORDER BY id", "N1;N2")
-	fx.refused("trash restore "+left, "no longer serves")
+	fx.refused("undo trash restore "+left, "no longer serves")
 
-	fx.run("trash restore " + fx.remove("DROP TABLE item"))
+	fx.run("undo trash restore " + fx.remove("DROP TABLE item"))
 	fx.remove("TRUNCATE log")
 	fx.run("reshard reverse-traffic shop.split --wait")
 	fx.want("SELECT COUNT(*) FROM item", "20")
 	fx.want("SELECT COUNT(*) FROM log", "0")
-	fx.run("trash restore " + left)
+	fx.run("undo trash restore " + left)
 	fx.want("SELECT COUNT(*) FROM old", "20")
 
 	left = fx.remove("TRUNCATE old")

@@ -258,7 +258,7 @@ func (c *accountsCluster) rotation() {
 		}
 		c.t.Logf("%d transfers during the rotation", n)
 	})
-	c.t.Log(c.Pelorus("credentials", "rotate", c.file(), "--timeout=2m"))
+	c.t.Log(c.Pelorus("security", "credentials", "rotate", c.file(), "--timeout=2m"))
 	addr := c.primary()
 	for _, login := range []credentials.Login{old.App, old.DBA, old.Repl, old.Stream} {
 		if _, err := c.query(addr, login, ""); !errno.IsLoginDenied(err) {

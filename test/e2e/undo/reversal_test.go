@@ -24,9 +24,9 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// TestReversals checks one property of undo and of "migration revert" on generated schemas: the
-// result is the state from before the mistake, or a refusal that has changed nothing. A replica of
-// the merged binlog must agree.
+// TestReversals checks one property of undo and of "workflow reverse-traffic" on generated schemas:
+// the result is the state from before the mistake, or a refusal that has changed nothing. A replica
+// of the merged binlog must agree.
 func TestReversals(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
@@ -47,7 +47,7 @@ func TestReversals(t *testing.T) {
 
 // startReplica enables the merged binlog, and starts a plain server that follows it.
 func (fx fixture) startReplica() *follower.Follower {
-	fx.Pelorus("binlog", "enable", "shop")
+	fx.Pelorus("changes", "binlog", "enable", "shop")
 	replica := follower.Start(fx.t, fx.Flavor, "")
 	var name, create string
 	fx.must(fx.db.QueryRowContext(fx.t.Context(), "SHOW CREATE DATABASE shop").Scan(&name, &create))
@@ -310,7 +310,7 @@ func (fx fixture) revertRound(s *generated, replica *follower.Follower) (refused
 	afterWrites := fx.rows(written...)
 	altered := fx.rows(s.queries("*")...)
 
-	revert := []string{"migration", "revert", id, "--wait"}
+	revert := []string{"workflow", "reverse-traffic", id, "--wait"}
 	if s.round%3 == 1 {
 		revert = append(revert, "--no-verify")
 	}
@@ -325,13 +325,13 @@ func (fx fixture) revertRound(s *generated, replica *follower.Follower) (refused
 		fx.t.Errorf("after the revert, the replica has\n%s\nand before the migration\n%s", got, definitions)
 	}
 	if s.round%3 == 0 {
-		fx.Pelorus("migration", "cutover", id, "--wait")
+		fx.Pelorus("workflow", "switch-traffic", id, "--wait")
 		fx.wantRows(altered, s.queries("*")...)
 	}
 	// The replica needs the keys of the children for the cascade.
 	fx.exec(s.sql("DELETE FROM item$ WHERE id = 2")...)
 	replica.AwaitEqual(fx.db, "shop")
-	fx.Pelorus("migration", "complete", id, "--wait")
+	fx.Pelorus("workflow", "complete", id, "--wait")
 	return false
 }
 
@@ -340,7 +340,7 @@ func (fx fixture) migrate(statement string) string {
 	fx.t.Helper()
 	fx.Pelorus("schema", "apply", "shop", "--strategy", "online", "--no-throttle", "--wait", "--sql", statement)
 	var list struct{ Migrations []struct{ ID string } }
-	fx.must(json.Unmarshal([]byte(fx.Pelorus("migration", "list", "--json")), &list))
+	fx.must(json.Unmarshal([]byte(fx.Pelorus("workflow", "list", "--kind", "migration", "--all", "--json")), &list))
 	return list.Migrations[0].ID
 }
 
@@ -450,13 +450,13 @@ func (fx fixture) revertExamples(replica *follower.Follower) {
 				_, _ = fx.db.Exec("UPDATE member SET k = ? WHERE id = 200", n) // it can meet the cutover
 			}
 		})
-		_, err := fx.Try("migration", "revert", id, "--wait")
+		_, err := fx.Try("workflow", "reverse-traffic", id, "--wait")
 		stop()
 		writer.Wait()
 		fx.must(err)
 		fx.wantRows(original, "SELECT * FROM "+table+" WHERE id < 190")
 		replica.AwaitEqual(fx.db, "shop")
-		fx.Pelorus("migration", "complete", id, "--wait")
+		fx.Pelorus("workflow", "complete", id, "--wait")
 	}
 	const keys = "SELECT CONSTRAINT_NAME FROM information_schema.REFERENTIAL_CONSTRAINTS WHERE TABLE_NAME = 'member'"
 	fixture{fx.Cluster, fx.t, replica.DB}.wantRows(fx.rows("SELECT 'led'"), keys)
@@ -465,7 +465,8 @@ func (fx fixture) revertExamples(replica *follower.Follower) {
 	id := fx.migrate("ALTER TABLE member MODIFY zip BIGINT")
 	fx.exec("UPDATE member SET zip = 12345678901 WHERE id = 1")
 	before := fx.rows("SELECT * FROM member")
-	if out, err := fx.Try("migration", "revert", id, "--wait"); !strings.Contains(fmt.Sprint(out, err), "PLR2021") {
+	if out, err := fx.Try("workflow", "reverse-traffic", id, "--wait"); !strings.Contains(fmt.Sprint(out, err),
+		"PLR2021") {
 		fx.t.Errorf("a row does not fit, but the revert says: %s %v", out, err)
 	}
 	fx.wantRows(before, "SELECT * FROM member")
@@ -473,6 +474,6 @@ func (fx fixture) revertExamples(replica *follower.Follower) {
 		var name string
 		return replica.DB.QueryRow("SHOW TABLES FROM shop LIKE '%revert%'").Scan(&name)
 	})
-	fx.Pelorus("migration", "complete", id, "--wait")
+	fx.Pelorus("workflow", "complete", id, "--wait")
 	replica.AwaitEqual(fx.db, "shop")
 }

@@ -59,17 +59,17 @@ func TestUpgrade(t *testing.T) {
 			fx.restartWith(fx.process(replica), n)
 			fx.waitHealthy()
 			fx.waitForOutput("upgrade_not_finalized", "doctor", "--json")
-			fx.Pelorus("upgrade", "finalize", "--dry-run")
+			fx.Pelorus("cluster", "upgrade", "finalize", "--dry-run")
 			if status := fx.upgradeStatus(); !status.GetReady() {
 				t.Fatalf("after a dry run: %v", status)
 			}
 
-			fx.Pelorus("upgrade", "finalize")
+			fx.Pelorus("cluster", "upgrade", "finalize")
 			status := fx.upgradeStatus()
 			if !status.GetFinalized() || status.GetClusterVersion() != upgrade.Own().String() {
 				t.Fatalf("after finalizing: %v", status)
 			}
-			fx.waitForOutput("FinalizeUpgrade", "audit", "list", "--json")
+			fx.waitForOutput("FinalizeUpgrade", "security", "audit", "list", "--json")
 
 			server := fx.Running()["mysqld-"+fx.tablets[1]]
 			fx.load.SwitchDB(fx.gateways[0].db)
@@ -95,7 +95,7 @@ func TestUpgrade(t *testing.T) {
 func (fx *fixture) upgradeStatus() *controlv1.GetUpgradeStatusResponse {
 	fx.t.Helper()
 	res := new(controlv1.GetUpgradeStatusResponse)
-	if err := protojson.Unmarshal([]byte(fx.Pelorus("upgrade", "status", "--json")), res); err != nil {
+	if err := protojson.Unmarshal([]byte(fx.Pelorus("cluster", "upgrade", "status", "--json")), res); err != nil {
 		fx.t.Fatalf("upgrade status --json: %v", err)
 	}
 	return res
@@ -115,7 +115,7 @@ func (fx *fixture) wantRefused(code errcode.Code, args ...string) string {
 // wantFinalizeRefused checks that the refusal has one line for each prefix, in order.
 func (fx *fixture) wantFinalizeRefused(prefixes ...string) {
 	fx.t.Helper()
-	message := fx.wantRefused(errcode.FinalizeRefused, "upgrade", "finalize")
+	message := fx.wantRefused(errcode.FinalizeRefused, "cluster", "upgrade", "finalize")
 	fx.t.Log(message)
 	lines := strings.Split(message, "\n  ")[1:]
 	if len(lines) != len(prefixes) {

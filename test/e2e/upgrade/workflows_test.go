@@ -36,11 +36,12 @@ func TestWorkflowsInMixedCluster(t *testing.T) {
 
 			fx.Pelorus("schema", "apply", keyspace, "--strategy=online", "--postpone", "--wait", "--sql",
 				"ALTER TABLE "+workload.Table+" MODIFY written_at DECIMAL(20) NOT NULL")
-			id := strings.Fields(strings.Split(fx.Pelorus("migration", "list"), "\n")[1])[0]
+			id := strings.Fields(strings.Split(fx.Pelorus("workflow", "list", "--kind", "migration", "--all"),
+				"\n")[1])[0]
 			restartControls(o)
 			fx.waitHealthy()
-			fx.Pelorus("migration", "cutover", id, "--wait")
-			fx.Pelorus("migration", "complete", id, "--wait")
+			fx.Pelorus("workflow", "switch-traffic", id, "--wait")
+			fx.Pelorus("workflow", "complete", id, "--wait")
 			fx.wantColumnType("decimal")
 			fx.checkClients("during the schema change")
 

@@ -267,7 +267,7 @@ func (f fixture) rowsInErrors() {
 	for i := range 8 {
 		f.run(root, fmt.Sprintf("INSERT INTO sec VALUES ('%s-%d', '%[1]s')", canary, i))
 	}
-	viewer := strings.TrimSpace(f.Pelorus("token", "create", "eve", "--access-file", f.Access().AccessFile))
+	viewer := strings.TrimSpace(f.Pelorus("security", "token", "create", "eve", "--access-file", f.Access().AccessFile))
 	alt, owner := f.user("alt", "ALTER, CREATE, INSERT, INDEX ON sec"), f.user("owner", "ALTER, SELECT ON sec")
 	hides := func(sql string) {
 		f.t.Helper()
@@ -282,14 +282,14 @@ func (f fixture) rowsInErrors() {
 	hides("ALTER TABLE sec MODIFY card INT")
 	f.exec(owner, "ALTER TABLE sec MODIFY card INT", "row (id = ")
 	f.exec(owner, "ALTER TABLE sec ADD UNIQUE (card)", "Duplicate entry '"+canary+"'")
-	f.says("migration list --json", "Incorrect integer value: '"+canary+"'")
+	f.says("workflow list --kind migration --all --json", "Incorrect integer value: '"+canary+"'")
 
-	f.Pelorus("materialize", "create", "idx.copy", "--source=commerce", "--into=copy", "--wait",
+	f.Pelorus("database", "materialize", "idx.copy", "--source=commerce", "--into=copy", "--wait",
 		"--query=SELECT id, email FROM cust")
 	f.onServer(f.server("idx", "-", "primary"), "CREATE TRIGGER idx.refuse BEFORE INSERT ON idx.copy "+
 		"FOR EACH ROW SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = NEW.email")
 	f.run(root, "INSERT INTO cust (id, email) VALUES (101, '"+canary+"@example.org')")
-	f.awaitOutput(canary+"@example.org", "stream", "list", "--json")
+	f.awaitOutput(canary+"@example.org", "workflow", "streams", "--json")
 
 	// A row that only the replica has fails a verification, and then stops the applier.
 	replica := f.server("commerce", "-80", "replica")
@@ -305,8 +305,9 @@ func (f fixture) rowsInErrors() {
 
 	texts := map[string]string{"etcd": f.etcdContent()}
 	for _, command := range []string{
-		"migration list", "stream list", "materialize show idx.copy", "workflow list --all", "status", "doctor",
-		"recovery list", "tablet status " + replica.Tablet,
+		"workflow list --kind migration --all", "workflow streams", "workflow show idx.copy", "workflow list --all",
+		"status", "doctor",
+		"orchestrator recovery list", "tablet status " + replica.Tablet,
 	} {
 		out, err := f.Try(append(strings.Fields(command), "--json", "--token", viewer)...)
 		if out == "" {
@@ -314,8 +315,8 @@ func (f fixture) rowsInErrors() {
 		}
 		texts[command] = fmt.Sprint(out, err)
 	}
-	if !strings.Contains(texts["migration list"], strings.Trim(rowdata.Hidden, "<>")) {
-		f.t.Errorf("a viewer sees no failed migration: %s", texts["migration list"])
+	if !strings.Contains(texts["workflow list --kind migration --all"], strings.Trim(rowdata.Hidden, "<>")) {
+		f.t.Errorf("a viewer sees no failed migration: %s", texts["workflow list --kind migration --all"])
 	}
 	for _, p := range f.Processes() {
 		if p.Log != "" && !strings.HasPrefix(p.Name, "mysqld-") {

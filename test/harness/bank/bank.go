@@ -271,7 +271,7 @@ func WaitResolved(c *cluster.Cluster) {
 	}
 	c.WaitFor("all transactions to be resolved", func() error {
 		for _, shard := range shards {
-			out, err := c.Try("transaction", "list", Keyspace+"/"+shard)
+			out, err := c.Try("queries", "transaction", "list", Keyspace+"/"+shard)
 			if err != nil || strings.Count(out, "\n") != 1 {
 				return errors.Join(err, fmt.Errorf("unresolved transactions on %s: %s", shard, out))
 			}
@@ -285,11 +285,11 @@ func WaitResolved(c *cluster.Cluster) {
 func AcceptDifferences(c *cluster.Cluster) error {
 	err := errors.New("no replay is failing")
 	for _, shard := range Shards() {
-		list, _ := c.Try("transaction", "list", Keyspace+"/"+shard) // a failure lists nothing
+		list, _ := c.Try("queries", "transaction", "list", Keyspace+"/"+shard) // a failure lists nothing
 		for line := range strings.Lines(list) {
 			if strings.Contains(line, " failing ") {
 				id := strings.Fields(line)[0]
-				_, err = c.Try("transaction", "retry", Keyspace+"/"+shard, id, "--accept-difference")
+				_, err = c.Try("queries", "transaction", "retry", Keyspace+"/"+shard, id, "--accept-difference")
 			}
 		}
 	}

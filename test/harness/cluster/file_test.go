@@ -39,7 +39,7 @@ func TestUpAndApply(t *testing.T) {
 
 	c.Pelorus("local", "add-shards", "k", "80-", "--replicas", "0", "--dir", c.Dir)
 	c.WaitFor("the adoption of the new tablet", func() error {
-		if out := c.Pelorus("spec", "show", "--json"); strings.Count(out, `"zone1-201"`) < 3 {
+		if out := c.Pelorus("cluster", "spec", "show", "--json"); strings.Count(out, `"zone1-201"`) < 3 {
 			return fmt.Errorf("it is not yet reported, assigned and a primary: %s", out)
 		}
 		return nil

@@ -34,10 +34,11 @@ func (n *Nemesis) report(commands []string) string {
 		}
 	}
 	section(fmt.Sprintf("schedule (PELORUS_SEED=%d)", testenv.Seed()), n.Schedule(), nil)
-	commands = append([]string{"status", "doctor", "recovery list", "orchestrator analyse " + n.keyspace}, commands...)
+	commands = append([]string{"status", "doctor", "orchestrator recovery list", "orchestrator analyse " + n.keyspace},
+		commands...)
 	processes, shards := n.list()
 	for _, shard := range shards {
-		commands = append(commands, "transaction list "+n.keyspace+"/"+shard)
+		commands = append(commands, "queries transaction list "+n.keyspace+"/"+shard)
 	}
 	for _, command := range commands {
 		out, err := n.cluster.Try(strings.Fields(command)...)

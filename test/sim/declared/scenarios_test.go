@@ -126,11 +126,11 @@ func TestCutoverPolicies(t *testing.T) {
 	w := start(t, 0, file("shards: 1"))
 	w.apply(file("shards: 2", "cutover: approval"))
 	w.untilNote("APPROVAL")
-	w.staysIdle("spec approve shop")
+	w.staysIdle("cluster spec approve shop")
 	w.approve()
 	w.untilNote("can be reverted")
 	w.apply(file("shards: 1", "cutover: approval"))
-	w.staysIdle("spec approve shop") // the first approval does not cover the reversal
+	w.staysIdle("cluster spec approve shop") // the first approval does not cover the reversal
 	w.approve()
 	w.settle()
 

@@ -29,7 +29,7 @@ export function Binlogs() {
         ) : (
           <Card>
             <Empty icon={ScrollText} title="No keyspace has a merged binlog">
-              With <code>pelorus binlog enable</code>, a replica can follow a keyspace as if it were one server.
+              With <code>pelorus changes binlog enable</code>, a replica can follow a keyspace as if it were one server.
             </Empty>
           </Card>
         )

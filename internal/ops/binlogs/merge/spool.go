@@ -62,7 +62,7 @@ func (s *spool) allocate(length int64) (chunk, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if limit := s.limit(); s.bytes+length > limit {
-		return chunk{}, fmt.Errorf("%w, which is %d bytes; raise it with `pelorus binlog enable --max-size`",
+		return chunk{}, fmt.Errorf("%w, which is %d bytes; raise it with `pelorus changes binlog enable --max-size`",
 			ErrSpoolFull, limit)
 	}
 	if s.current == nil || s.current.size >= spoolFileBytes {

@@ -77,7 +77,7 @@ func adaptArgs(operation string, packed *anypb.Any) (*anypb.Any, error) {
 	case *reshardv1.SwitchArgs:
 		if types := args.GetTypes(); len(types) > 0 && !slices.Contains(types, "primary") {
 			return nil, errcode.New(errcode.WorkflowInvalid,
-				"an import switches reads and writes together; try the reads with `pelorus import rehearse`")
+				"an import switches reads and writes together; try the reads with `pelorus workflow rehearse`")
 		}
 	case *reshardv1.CompleteArgs:
 		if args.GetRemoveShards() || args.GetRenameTables() {

@@ -265,7 +265,7 @@ func keepsStreamUser(rec *topov1.Import, next *topov1.ExternalServer) error {
 	hasWriteBlocks := !rec.GetSourceServes() || rec.GetHoldsDdl()
 	if hasWriteBlocks && external.SessionUser(next) != external.SessionUser(rec.GetSource()) {
 		return errcode.Refused("the write blocks on the source admit only the account %s; keep that user name, "+
-			"or first run `pelorus import reverse-traffic`", external.SessionUser(rec.GetSource()))
+			"or first run `pelorus workflow reverse-traffic`", external.SessionUser(rec.GetSource()))
 	}
 	return nil
 }

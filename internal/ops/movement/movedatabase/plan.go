@@ -66,7 +66,7 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 	if len(names) > MaxTables {
 		found = append(found, preflight.Obstacle("database "+db.Name,
 			fmt.Sprintf("it has %d tables to move, and the limit is %d", len(names), MaxTables),
-			"move some of them to another database with `pelorus movetables`"))
+			"move some of them to another database with `pelorus database move-tables`"))
 	}
 	if len(names) > 0 { // an empty list would mean all tables
 		found = append(found, j.CheckTablets(ctx, primaries[:1], primaries[1:], db.DBName, names))

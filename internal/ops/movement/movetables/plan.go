@@ -135,7 +135,7 @@ func (j *job) checkRoutingRules(ctx context.Context, m *reshardv1.Movement) erro
 		if rule := conflictingRule(rules, j.spec.GetSource(), j.spec.GetTarget(), name); rule != "" {
 			errs = append(errs, preflight.Obstacle("the routing rule from "+rule,
 				"it conflicts with moving table "+name,
-				"remove it with `pelorus routing-rules apply`"))
+				"remove it with `pelorus vschema routing-rules apply`"))
 		}
 	}
 	return errors.Join(errs...)

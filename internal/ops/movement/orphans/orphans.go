@@ -394,7 +394,7 @@ func (f *finder) checkRoutingRules(ctx context.Context, keyspaces []string) erro
 			f.add(Orphan{
 				Kind: Rule, Where: "topology",
 				What: fmt.Sprintf("the routing rule for %s points to %s, which does not exist", r.FromTable, to),
-				Hint: "remove the rule with `pelorus routing-rules show` and `apply`",
+				Hint: "remove the rule with `pelorus vschema routing-rules show` and `apply`",
 			})
 		}
 		if at, name, _ := strings.Cut(from, "."); !used[from] && slices.Contains(f.tables[at], name) {

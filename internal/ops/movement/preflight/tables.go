@@ -52,7 +52,7 @@ func CheckWithoutParents(ctx context.Context, conn *client.Conn, database, table
 	errs := []error{CheckGTIDs(ctx, conn), CheckTables(ctx, conn, database, []string{table})}
 	if strings.HasPrefix(table, reserved.StagingTablePrefix) {
 		errs = append(errs, Obstacle("table "+table, "it belongs to a materialize workflow",
-			"end that with `pelorus materialize cancel`"))
+			"end that with `pelorus workflow cancel`"))
 	}
 	definition, err := tabledef.Normalized(ctx, conn, database, table)
 	errs = append(errs, err)

@@ -146,7 +146,7 @@ func (j *job) checkNoDependentTransactions(ctx context.Context, w *run.Work) err
 				_, rows, err := conn.QueryAll(ctx, redo.CountByCoordinators(removed))
 				if err == nil && rows[0][0].String() != "0" {
 					err = fmt.Errorf("%s cross-shard transactions on %s need a commit decision from a shard that "+
-						"would be removed; see `pelorus transaction list %s`", rows[0][0], path, path)
+						"would be removed; see `pelorus queries transaction list %s`", rows[0][0], path, path)
 				}
 				return err
 			})

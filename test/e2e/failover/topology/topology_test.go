@@ -53,15 +53,15 @@ func TestImport(t *testing.T) {
 				if info, err := os.Stat(fx.export); err != nil || info.Mode().Perm() != 0o600 {
 					t.Errorf("the export is %v, %v; want mode 0600", info, err)
 				}
-				fx.refused("in use", "topo", "import", "--file", fx.export)
+				fx.refused("in use", "cluster", "topo", "import", "--file", fx.export)
 				fx.Pelorus("reparent", "planned", "commerce/-")
 				primary := fx.primary("commerce")
 				fx.wipe()
 				fx.restart("control-1")
-				if out := fx.runbook(diagnose); strings.Count(out, "pelorus topo import") != 2 {
+				if out := fx.runbook(diagnose); strings.Count(out, "pelorus cluster topo import") != 2 {
 					t.Error("status and doctor must both name the next step")
 				}
-				fx.refused("lost its data", "topo", "export", "--file", fx.export)
+				fx.refused("lost its data", "cluster", "topo", "export", "--file", fx.export)
 				progress()
 				fx.runbook(importExport)
 				fx.waitHealthy()
@@ -72,7 +72,7 @@ func TestImport(t *testing.T) {
 					!strings.Contains(out, "mirrored") {
 					t.Errorf("a query rule was lost:\n%s", out)
 				}
-				fx.waitOutput("already imported", "topo", "import", "--file", fx.export)
+				fx.waitOutput("already imported", "cluster", "topo", "import", "--file", fx.export)
 				fx.runbook(check)
 			})
 		})
@@ -201,7 +201,7 @@ func TestFormerPrimaryStartsFirst(t *testing.T) {
 			fx.wipe()
 			fx.runbook(importExport)
 			fx.waitOutput("have not reported: "+current, "doctor")
-			fx.refused(current, "topo", "resume")
+			fx.refused(current, "cluster", "topo", "resume")
 			staysReadOnly()
 
 			fx.restart("tablet-" + current)
@@ -216,7 +216,7 @@ func TestFormerPrimaryStartsFirst(t *testing.T) {
 			fx.Kill("mysqld-" + old)
 			fx.Kill("mysqld-" + current)
 			fx.restart("tablet-" + current)
-			fx.refused(old, "topo", "resume")
+			fx.refused(old, "cluster", "topo", "resume")
 			fx.runbook(missing)
 			fx.Pelorus("tablet", "delete", old, "--force")
 			fx.waitHealthy()
@@ -238,23 +238,23 @@ func TestCutoverSurvives(t *testing.T) {
 				"tables": {"t": {"column_vindexes": [{"column": "id", "name": "hash"}]}}}`), 0o600))
 			fx.sql("legacy", "CREATE TABLE t (id INT PRIMARY KEY)")
 			fx.sql("legacy", "INSERT INTO t (id) VALUES (1)")
-			fx.Pelorus("movetables", "create", "commerce.move", "--source", "legacy", "--tables", "t", "--wait")
+			fx.Pelorus("database", "move-tables", "commerce.move", "--source", "legacy", "--tables", "t", "--wait")
 			fx.takeSnapshot()
-			fx.Pelorus("movetables", "switch-traffic", "commerce.move", "--wait")
-			rules := fx.Pelorus("routing-rules", "show")
+			fx.Pelorus("workflow", "switch-traffic", "commerce.move", "--wait")
+			rules := fx.Pelorus("vschema", "routing-rules", "show")
 
 			fx.Down() // only the tablets' files know of the cutover
 			fx.must(os.RemoveAll(filepath.Join(fx.Dir, "topo")))
 			fx.must(os.CopyFS(filepath.Join(fx.Dir, "topo"), os.DirFS(fx.snapshot)))
 			fx.Up()
-			if got := fx.Pelorus("routing-rules", "show"); got != rules {
+			if got := fx.Pelorus("vschema", "routing-rules", "show"); got != rules {
 				t.Errorf("the routing rules are %s, want %s", got, rules)
 			}
 			fx.sql("legacy", "INSERT INTO t (id) VALUES (2)")
-			if _, err := fx.Try("movetables", "cancel", "commerce.move", "--wait"); err == nil {
+			if _, err := fx.Try("workflow", "cancel", "commerce.move", "--wait"); err == nil {
 				t.Fatal("the workflow was canceled after its cutover")
 			}
-			fx.Pelorus("movetables", "complete", "commerce.move", "--wait")
+			fx.Pelorus("workflow", "complete", "commerce.move", "--wait")
 
 			fx.runbook(prepare) // it lacks even the target shards
 			source := fx.primary("commerce")

@@ -145,29 +145,30 @@ func (fx fixture) fails(want string, args ...string) {
 
 func (fx fixture) chain() {
 	root := fx.client("gateway-2", "BEGIN", update(fx.high, "earlier"))
-	earlier := fx.await(`(client/\S+) .* idle .*earlier`, "activity", "list")
+	earlier := fx.await(`(client/\S+) .* idle .*earlier`, "queries", "activity", "list")
 	must(fx.t, <-fx.start(root, "COMMIT", "BEGIN", update(fx.high, "forgotten")))
 	must(fx.t, root.PingContext(fx.t.Context()))
-	fx.fails("already finished", "activity", "end", earlier)
+	fx.fails("already finished", "queries", "activity", "end", earlier)
 
 	middle := fx.start(fx.client("gateway-1", "BEGIN", update(fx.low, "middle")), update(fx.high, "middle"), "COMMIT")
 	last := fx.start(fx.client("gateway-2"), update(fx.low, "last"))
 	id := fx.await(`(?s)last statement: [^\n]*'forgotten'.*blocks 2 sessions.* end (\S+)\n {4}root.*`+
-		`row lock in shop.t \(shop/80-.*\n {8}root.*'last'.*\(shop/-80`, "activity", "locks")
+		`row lock in shop.t \(shop/80-.*\n {8}root.*'last'.*\(shop/-80`, "queries", "activity", "locks")
 
 	viewer := "--token=" + fx.Access().ViewerToken
-	out := fx.Pelorus("activity", "list", "--json", viewer)
+	out := fx.Pelorus("queries", "activity", "list", "--json", viewer)
 	if strings.Contains(out, "forgotten") || !strings.Contains(out, "SET v = ?") {
 		fx.t.Errorf("a viewer sees %s", out)
 	}
-	fx.fails("may not call", "activity", "end", id, viewer)
-	fx.Pelorus("activity", "end", id)
+	fx.fails("may not call", "queries", "activity", "end", id, viewer)
+	fx.Pelorus("queries", "activity", "end", id)
 	must(fx.t, errors.Join(<-middle, <-last))
 	if <-fx.start(root, "COMMIT") == nil {
 		fx.t.Error("the blocker could still commit")
 	}
 	other := fmt.Sprint("--control=127.0.0.1:", fx.process("control", "control-2").Port)
-	fx.await(`(?s)EndSession +`+regexp.QuoteMeta(id)+` +ok.*CREATE USER`, "audit", "list", "--cluster", other)
+	fx.await(`(?s)EndSession +`+regexp.QuoteMeta(id)+` +ok.*CREATE USER`, "security", "audit", "list", "--cluster",
+		other)
 }
 
 func (fx fixture) metadata() {
@@ -175,14 +176,15 @@ func (fx fixture) metadata() {
 	server := fx.process("mysqld", "80-")
 	fx.open("direct:secret", server, "BEGIN", "SELECT * FROM t")
 	alter := fx.start(fx.open("direct:secret", server), "ALTER TABLE t COMMENT 'private'")
-	fx.await(`ALTER TABLE t COMMENT \?\n.*metadata lock`, "activity", "locks", "--token="+fx.Access().ViewerToken)
+	fx.await(`ALTER TABLE t COMMENT \?\n.*metadata lock`, "queries", "activity", "locks",
+		"--token="+fx.Access().ViewerToken)
 	read := fx.start(fx.client("gateway-1"), fmt.Sprint("SELECT v FROM t WHERE id = ", fx.high))
 	id := fx.await(`(?s)^direct@.* end (server/\S+)\n {4}direct.*'private'.*\n {8}root.*metadata lock on shop.t`,
-		"activity", "locks")
-	fx.fails("already finished", "activity", "end", id[:len(id)-1]) // another stamp
-	fx.Pelorus("activity", "end", id)
+		"queries", "activity", "locks")
+	fx.fails("already finished", "queries", "activity", "end", id[:len(id)-1]) // another stamp
+	fx.Pelorus("queries", "activity", "end", id)
 	must(fx.t, errors.Join(<-alter, <-read))
-	if out := fx.Pelorus("activity", "locks"); strings.Contains(out, id) {
+	if out := fx.Pelorus("queries", "activity", "locks"); strings.Contains(out, id) {
 		fx.t.Errorf("the ended session is still listed: %s", out)
 	}
 }
@@ -194,8 +196,8 @@ func (fx fixture) queue() {
 	for range 24 {
 		waiters = append(waiters, fx.start(fx.client("gateway-2"), update(fx.low, "queued")))
 	}
-	id := fx.await(`SHARE MODE\n  blocks 24 sessions.* end (\S+)`, "activity", "locks")
-	fx.Pelorus("activity", "end", id)
+	id := fx.await(`SHARE MODE\n  blocks 24 sessions.* end (\S+)`, "queries", "activity", "locks")
+	fx.Pelorus("queries", "activity", "end", id)
 	for _, done := range waiters {
 		must(fx.t, <-done)
 	}
@@ -206,8 +208,8 @@ func (fx fixture) globalLock() {
 	writer := fx.client("gateway-1")
 	fx.open("dumper:secret", fx.process("mysqld", "-80"), "FLUSH TABLES WITH READ LOCK")
 	write := fx.start(writer, update(fx.low, "global"))
-	id := fx.await(`(?s)^dumper@.* end (\S+).*'global'.*global read lock`, "activity", "locks")
-	fx.Pelorus("activity", "end", id)
+	id := fx.await(`(?s)^dumper@.* end (\S+).*'global'.*global read lock`, "queries", "activity", "locks")
+	fx.Pelorus("queries", "activity", "end", id)
 	must(fx.t, <-write)
 }
 
@@ -215,7 +217,7 @@ func (fx fixture) silentAgent() {
 	agent := fx.process("tablet", "80-")
 	must(fx.t, syscall.Kill(*agent.Pid, syscall.SIGSTOP))
 	defer func() { must(fx.t, syscall.Kill(*agent.Pid, syscall.SIGCONT)) }()
-	fx.await(`(?s)"cpu_cores".*"missing".*`+agent.Tablet, "activity", "servers", "--json")
+	fx.await(`(?s)"cpu_cores".*"missing".*`+agent.Tablet, "queries", "activity", "servers", "--json")
 }
 
 // holdStep keeps a participant prepared, by blocking the coordinator's decision.
@@ -223,7 +225,7 @@ func (fx fixture) holdStep() {
 	conn := fx.client("gateway-1", "BEGIN", update(fx.low, "held"), update(fx.high, "held"))
 	lock := fx.dba("-80", "BEGIN", "SELECT * FROM _pelorus.decision FOR UPDATE")
 	commit := fx.start(conn, "COMMIT")
-	id := fx.await(`(client/\S+) .* waiting .*COMMIT`, "activity", "list")
+	id := fx.await(`(client/\S+) .* waiting .*COMMIT`, "queries", "activity", "list")
 
 	// Only the agent tells the ID that the hold step would have if its gateway were gone.
 	tablet := fx.process("tablet", "80-")
@@ -240,12 +242,12 @@ func (fx fixture) holdStep() {
 		}
 		return fmt.Errorf("the threads are %v", res.Msg.GetThreads())
 	})
-	fx.fails("prepared transaction", "activity", "end", sessions.ID{
+	fx.fails("prepared transaction", "queries", "activity", "end", sessions.ID{
 		Kind: sessions.OnServer, Process: tablet.Tablet, Connection: hold.GetSession().GetConnectionId(),
 		Stamp: hold.GetStamp(),
 	}.String())
 
-	fx.Pelorus("activity", "end", id)
+	fx.Pelorus("queries", "activity", "end", id)
 	<-commit // the client has lost its connection
 	if <-fx.start(fx.dba("80-"), "SELECT * FROM t FOR UPDATE NOWAIT") == nil {
 		fx.t.Error("the prepared transaction has lost its locks")
@@ -287,7 +289,8 @@ func (fx fixture) deadlock() {
 
 func (fx fixture) loadAndPlans() {
 	fx.client("gateway-1", update(fx.high, "written"))
-	fx.await(`shop/80- +primary +[\d.]+% +\d\S+B +\d+ +\d\S*B +[1-9]\S*B +\d+ +\d+MiB +[\d.]+%`, "activity", "servers")
+	fx.await(`shop/80- +primary +[\d.]+% +\d\S+B +\d+ +\d\S*B +[1-9]\S*B +\d+ +\d+MiB +[\d.]+%`, "queries", "activity",
+		"servers")
 	for statement, want := range map[string]string{
 		"SELECT v FROM t WHERE v > 'a' ORDER BY v LIMIT 2": `(?s)Gateway: scatter.*\n-80 .*ALL.*\n80- .*filesort`,
 		"SELECT a.id FROM t a JOIN t b ON a.v = b.v":       `(?s)Servers of.*\n80- .*Servers of.*\n80- `,

@@ -1,2 +1,2 @@
-// Package activity tests `pelorus activity` on real clusters.
+// Package activity tests `pelorus queries activity` on real clusters.
 package activity

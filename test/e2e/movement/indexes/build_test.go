@@ -53,7 +53,7 @@ func (fx fixture) orphans() {
 	if out := fx.run("verify bank --tables parcel --wait"); !strings.Contains(out, "orphaned") {
 		fx.t.Errorf("verify counts no orphans: %s", out)
 	}
-	fx.run("index rebuild bank.parcel --wait")
+	fx.run("schema index rebuild bank.parcel --wait")
 	// The primary key is the first index.
 	if n := fx.countEntries(fx.awaitReadable(bank.Keyspace, "parcel", old...)[0]); n != seedRows-deleted {
 		fx.t.Errorf("the new index has %d entries for %d rows", n, seedRows-deleted)
@@ -145,7 +145,7 @@ func (fx fixture) pausedGateway() {
 	}
 	signal(syscall.SIGSTOP)
 	defer signal(syscall.SIGCONT)
-	fx.run("index rebuild bank.parcel --wait")
+	fx.run("schema index rebuild bank.parcel --wait")
 	fx.awaitReadable(bank.Keyspace, "parcel", old...)
 	signal(syscall.SIGCONT)
 

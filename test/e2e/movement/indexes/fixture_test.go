@@ -132,7 +132,7 @@ func (fx fixture) beginWrite(db *sql.DB) *sql.Tx {
 
 // list returns the indexes of a table.
 func (fx fixture) list(keyspace, table string) ([]*controlv1.GlobalIndex, error) {
-	out, err := fx.Try("index", "list", keyspace, "--json")
+	out, err := fx.Try("schema", "index", "list", keyspace, "--json")
 	if err != nil {
 		return nil, err
 	}
@@ -167,7 +167,7 @@ func (fx fixture) awaitReadable(keyspace, table string, replaced ...string) (nam
 // startRebuild starts a rebuild that an open write blocks, and waits until it is in the fence.
 func (fx fixture) startRebuild() {
 	fx.t.Helper()
-	fx.run("index rebuild bank.parcel")
+	fx.run("schema index rebuild bank.parcel")
 	fx.WaitFor("the fence", func() error {
 		list, err := fx.list(bank.Keyspace, "parcel")
 		if len(list) == 0 || !strings.Contains(list[0].GetDetail(), "fence") {

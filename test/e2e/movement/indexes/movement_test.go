@@ -51,16 +51,16 @@ func (fx fixture) moveTables() {
 		}
 	}
 
-	fx.run("movetables create --wait --source side --tables crate bank.in")
+	fx.run("database move-tables --wait --source side --tables crate bank.in")
 	fx.exec(side, fx.insertSQL("crate", 10))
 	expectNoIndex("before the switch")
-	fx.run("movetables switch-traffic --wait bank.in")
-	fx.run("index rebuild bank.crate --wait")
-	fx.run("movetables reverse-traffic --wait bank.in")
+	fx.run("workflow switch-traffic --wait bank.in")
+	fx.run("schema index rebuild bank.crate --wait")
+	fx.run("workflow reverse-traffic --wait bank.in")
 	fx.exec(side, fx.insertSQL("crate", 10))
 	expectNoIndex("after the reversal")
-	fx.run("movetables switch-traffic --wait bank.in")
-	fx.run("movetables complete --wait bank.in")
+	fx.run("workflow switch-traffic --wait bank.in")
+	fx.run("workflow complete --wait bank.in")
 	fx.awaitReadable(bank.Keyspace, "crate")
 	fx.verify(bank.Keyspace, "crate")
 }
@@ -71,11 +71,11 @@ func (fx fixture) reshard() {
 	fx.run("local add-shards --replicas 0 --dir " + fx.Dir + " bank -- -40,40-80")
 	fx.run("reshard create --wait --source-shards=-80 --target-shards=-40,40-80 bank.split")
 	// The streams must follow the creation of index tables and their removal, in both directions.
-	fx.run("index rebuild bank.parcel --wait")
+	fx.run("schema index rebuild bank.parcel --wait")
 	first := fx.awaitReadable(bank.Keyspace, "parcel", original...)
 	fx.run("reshard switch-traffic --wait bank.split")
 	fx.verify(bank.Keyspace, "parcel")
-	fx.run("index rebuild bank.parcel --wait")
+	fx.run("schema index rebuild bank.parcel --wait")
 	second := fx.awaitReadable(bank.Keyspace, "parcel", first...)
 	fx.run("reshard reverse-traffic --wait bank.split")
 	fx.verify(bank.Keyspace, "parcel")

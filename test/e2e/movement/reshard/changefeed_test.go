@@ -93,7 +93,7 @@ func (m *mirror) start() {
 // read runs the command until it exits. It reports whether changes arrived after the last cursor,
 // and why the command exited.
 func (m *mirror) read(ctx context.Context) (midTransaction bool, exitErr error) {
-	args := append([]string{"changes", m.database, "--control=" + m.fx.Control}, m.args...)
+	args := append([]string{"changes", "feed", m.database, "--control=" + m.fx.Control}, m.args...)
 	if m.cursor != "" {
 		args = append(args, "--cursor="+m.cursor)
 	}
@@ -187,7 +187,7 @@ func TestChangeFeed(t *testing.T) {
 				"no table items": {"--table=items"}, "no column nn": {"--table=item:nn"},
 				"malformed cursor": {"--cursor="}, "parse key range": {"--key-range=80-40"},
 			} {
-				if out, err := fx.Try(append([]string{"changes", "shop"}, args...)...); err == nil ||
+				if out, err := fx.Try(append([]string{"changes", "feed", "shop"}, args...)...); err == nil ||
 					!strings.Contains(err.Error(), wantErr) {
 					t.Errorf("%q: %s (%v)", args, out, err)
 				}

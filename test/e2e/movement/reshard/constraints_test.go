@@ -46,11 +46,11 @@ keyspaces:
 			fx.expect(0, byHash)
 			fx.expect(0, "vschema show shop", `"shard_local"`)
 			stop := fx.generateTickets()
-			fx.expect(0, "movetables create shop.in --source=commerce --all-tables --wait")
+			fx.expect(0, "database move-tables shop.in --source=commerce --all-tables --wait")
 			for _, verb := range []string{
 				"switch-traffic", "reverse-traffic", "switch-traffic", "complete --keep-routing-rules",
 			} {
-				fx.expect(0, "movetables "+verb+" shop.in --wait")
+				fx.expect(0, "workflow "+verb+" shop.in --wait")
 			}
 			fx.expect(0, "reparent planned shop/-")
 			fx.Pelorus("local", "add-shards", "shop", "-80,80-", "--replicas=0", "--dir", fx.Dir)

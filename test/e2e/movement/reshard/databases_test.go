@@ -380,9 +380,9 @@ func (fx *databasesFixture) movesTables() {
 	for i, ends := range [][2]string{{"wide", tenant}, {tenant, "wide"}} {
 		source, target := ends[0], ends[1]
 		id := fmt.Sprint("shop.move", i)
-		fx.expect(0, "movetables create "+id+" --tables=extra --source="+source+" --target="+target+" --wait")
-		fx.expect(0, "movetables switch-traffic "+id+" --wait")
-		fx.expect(0, "movetables complete "+id+" --wait")
+		fx.expect(0, "database move-tables "+id+" --tables=extra --source="+source+" --target="+target+" --wait")
+		fx.expect(0, "workflow switch-traffic "+id+" --wait")
+		fx.expect(0, "workflow complete "+id+" --wait")
 		if got := rowsOf(fx.t, fx.db, "SELECT id FROM `"+target+"`.extra"); !slices.Equal(got, want) {
 			fx.t.Errorf("%s has the rows %q, want %q", target, got, want)
 		}
@@ -398,9 +398,9 @@ func (fx *databasesFixture) movesTables() {
 
 func (fx *databasesFixture) materializes() {
 	tenant := fx.high[3]
-	fx.Pelorus("materialize", "create", "shop.m", "--source=wide", "--target="+tenant, "--into=copied",
+	fx.Pelorus("database", "materialize", "shop.m", "--source=wide", "--target="+tenant, "--into=copied",
 		"--query=SELECT id, n FROM item", "--wait")
-	defer fx.expect(0, "materialize cancel shop.m --wait")
+	defer fx.expect(0, "workflow cancel shop.m --wait")
 	fx.exec("UPDATE wide.item SET n = n + 1 WHERE id > 1")
 	want := rowsOf(fx.t, fx.db, "SELECT id, n FROM wide.item")
 	fx.WaitFor("the result to match the source", func() error {

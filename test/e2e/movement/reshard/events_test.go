@@ -292,7 +292,7 @@ func TestMoveTablesOutlivesEvents(t *testing.T) {
 			fx.do("switch-traffic --tablet-types=replica --wait")
 			fx.runEvents("f_", false)
 			fx.do("show", "replica reads were routed back")
-			if rules := fx.Pelorus("routing-rules", "show"); strings.Contains(rules, "@replica") ||
+			if rules := fx.Pelorus("vschema", "routing-rules", "show"); strings.Contains(rules, "@replica") ||
 				strings.Contains(rules, `f_drop"`) {
 				t.Errorf("the rules still route reads to the target, or route a dropped table:\n%s", rules)
 			}
@@ -302,7 +302,7 @@ func TestMoveTablesOutlivesEvents(t *testing.T) {
 			fx.survivesCrashes("tablet-" + fx.primary("src/0"))
 
 			fx.runOn(fx.sources, "", "CREATE TABLE taken "+plainColumns)
-			fx.expect(3, "movetables switch-traffic dst.m --wait", "taken .dst/0 already has a table")
+			fx.expect(3, "workflow switch-traffic dst.m --wait", "taken .dst/0 already has a table")
 			fx.runOn(fx.sources, "", "DROP TABLE taken")
 			fx.addTable("late", plainColumns, 100)
 			fx.do("switch-traffic --wait")
@@ -447,7 +447,7 @@ func (fx *eventFixture) refusesCutoverDuringRecopy() {
 		}
 		return nil
 	})
-	fx.expect(3, "movetables switch-traffic dst.m --no-verify --max-lag=1s --wait", "f_statement is being copied again")
+	fx.expect(3, "workflow switch-traffic dst.m --no-verify --max-lag=1s --wait", "f_statement is being copied again")
 	must(fx.t, tx.Rollback())
 	fx.WaitFor("the recopy", func() error { return fx.compareTables("f_", sourceEvents()) })
 }

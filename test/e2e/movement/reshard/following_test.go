@@ -40,13 +40,13 @@ func TestMaterializationFollows(t *testing.T) {
 			fx.reports, fx.sources = fx.DB("reports"), []*sql.DB{fx.adminOf("shop/-80"), fx.adminOf("shop/80-")}
 			fx.addTable("sale", partitioned, 5000)
 			fx.exec("INSERT INTO sale SELECT id + 10000, k, v FROM sale")
-			fx.Pelorus("materialize", "create", fx.id, "--source=shop", "--query="+totalsQuery, "--into=totals",
+			fx.Pelorus("database", "materialize", fx.id, "--source=shop", "--query="+totalsQuery, "--into=totals",
 				"--wait")
 			execOn(t, fx.reports, "CREATE INDEX by_total ON totals (total)")
 			stop := fx.watchResult()
 
 			for _, wait := range []string{"", " --wait"} {
-				fx.expect(3, "movetables create reports.x --source=shop --tables=sale"+wait, "reports.m is using")
+				fx.expect(3, "database move-tables reports.x --source=shop --tables=sale"+wait, "reports.m is using")
 			}
 			fx.tableChanges()
 			fx.reshardSource()
@@ -76,7 +76,7 @@ func (fx *followingFixture) tableChanges() {
 	fx.Pelorus("schema", "apply", "shop", "--strategy=auto", "--wait", "--sql", "ALTER TABLE sale MODIFY w BIGINT")
 	fx.check("an online schema change")
 	migration := regexp.MustCompile(`shop\.sale-\w+`).FindString(fx.Pelorus("workflow", "list"))
-	fx.Pelorus("migration", "complete", migration, "--wait")
+	fx.Pelorus("workflow", "complete", migration, "--wait")
 
 	fx.do("pause --wait")
 	fx.exec("DELETE FROM sale WHERE id % 7 = 0")
@@ -85,7 +85,7 @@ func (fx *followingFixture) tableChanges() {
 	fx.check("a purge")
 
 	fx.runOn(fx.sources, "sale", "ALTER TABLE @ CHANGE v renamed BIGINT")
-	fx.expect(3, "materialize verify reports.m --wait", "has no column v")
+	fx.expect(3, "workflow verify reports.m --wait", "has no column v")
 	fx.runOn(fx.sources, "sale", "ALTER TABLE @ CHANGE renamed v BIGINT")
 	fx.check("a column's return")
 }
@@ -134,7 +134,7 @@ func (fx *followingFixture) check(after string) {
 		want := queryAll([]*sql.DB{fx.db}, totalsQuery)
 		if got := queryAll([]*sql.DB{fx.reports}, "SELECT k, n, total FROM totals"); !slices.Equal(got, want) {
 			return fmt.Errorf("%d groups, want %d: %.100q\n%s", len(got), len(want), got,
-				fx.Pelorus("materialize", "show", fx.id))
+				fx.Pelorus("workflow", "show", fx.id))
 		}
 		return nil
 	})

@@ -60,34 +60,34 @@ func TestFailuresAreReported(t *testing.T) {
 	}
 }
 
-const createMove = "movetables create dst.m --source=src --tables=a,b --on-ddl=stop"
+const createMove = "database move-tables dst.m --source=src --tables=a,b --on-ddl=stop"
 
 func (fx *healthFixture) refusals() {
-	fx.expect(3, "movetables create dst.m --source=src --tables=absent", "absent")
-	fx.expect(3, "movetables create dst.m --source=src --tables=absent --wait", `check +failed +1 `)
+	fx.expect(3, "database move-tables dst.m --source=src --tables=absent", "absent")
+	fx.expect(3, "database move-tables dst.m --source=src --tables=absent --wait", `check +failed +1 `)
 	fx.expect(3, "verify src --tables=absent", "absent")
-	fx.expect(3, "movetables show dst.absent --watch")
+	fx.expect(3, "workflow show dst.absent --watch")
 	fx.expect(0, createMove+" --wait")
 	fx.expect(3, createMove, "dst.m already exists; choose another name")
 	fx.expect(3, createMove+" --dry-run", "already exists")
 }
 
 func (fx *healthFixture) purgedBinlogs() {
-	fx.expect(0, "movetables pause dst.m")
+	fx.expect(0, "workflow pause dst.m")
 	fx.expect(0, "workflow list", "movetables +paused")
 	fx.expect(0, "doctor")
-	fx.expect(3, "movetables verify dst.m", "resume")
+	fx.expect(3, "workflow verify dst.m", "resume")
 	fx.exec("UPDATE a SET v = 2")
 	fx.purgeBinlogs(fx.source)
-	fx.expect(0, "movetables resume dst.m")
-	fx.expect(0, "movetables verify dst.m --wait", "no_difference")
-	fx.expect(0, "movetables show dst.m", "new copy of table a was needed: .*purged")
+	fx.expect(0, "workflow resume dst.m")
+	fx.expect(0, "workflow verify dst.m --wait", "no_difference")
+	fx.expect(0, "workflow show dst.m", "new copy of table a was needed: .*purged")
 
 	execOn(fx.t, fx.target, "DELETE FROM _pelorus.stream")
 	fx.exec("UPDATE a SET v = 1")
 	fx.expectFailed("is missing.*movetables cancel dst.m")
-	fx.expect(3, "movetables switch-traffic dst.m", "is missing")
-	fx.expect(0, "movetables cancel dst.m --wait")
+	fx.expect(3, "workflow switch-traffic dst.m", "is missing")
+	fx.expect(0, "workflow cancel dst.m --wait")
 	fx.expect(0, createMove+" --wait")
 	fx.expect(0, "doctor")
 }
@@ -96,16 +96,16 @@ func (fx *healthFixture) recoverableFailures() {
 	execOn(fx.t, fx.target, "RENAME TABLE a TO hidden")
 	fx.exec("UPDATE a SET v = 3")
 	fx.expectFailed("doesn't exist.*movetables resume dst.m")
-	fx.expect(3, "movetables resume dst.m --wait", "doesn't exist")
+	fx.expect(3, "workflow resume dst.m --wait", "doesn't exist")
 	execOn(fx.t, fx.target, "RENAME TABLE hidden TO a")
-	fx.expect(0, "movetables resume dst.m")
+	fx.expect(0, "workflow resume dst.m")
 
 	execOn(fx.t, fx.source, "ALTER TABLE a ADD w INT", "UPDATE a SET w = 1")
 	fx.expectFailed("resume --on-ddl=apply")
-	fx.expect(0, "movetables resume --on-ddl=apply dst.m")
+	fx.expect(0, "workflow resume --on-ddl=apply dst.m")
 
 	execOn(fx.t, fx.source, "ALTER TABLE b DROP PARTITION p0")
-	fx.expect(0, "movetables verify dst.m --wait", "no_difference")
+	fx.expect(0, "workflow verify dst.m --wait", "no_difference")
 }
 
 func (fx *healthFixture) blockedCutover() {
@@ -117,7 +117,7 @@ func (fx *healthFixture) blockedCutover() {
 		must(fx.t, tx.QueryRow("SELECT CONNECTION_ID()").Scan(&id))
 		return tx, id
 	}
-	const cutover = "movetables switch-traffic dst.m --wait"
+	const cutover = "workflow switch-traffic dst.m --wait"
 	bystander, _ := begin(fx.db, "INSERT INTO other VALUES (1)")
 	admin, id := begin(fx.source, "INSERT INTO b VALUES (12)")
 	fx.expect(3, cutover, `stop writes +failed +1 `, `table b on \S+ it is in use by connection `+id+` \S+;`)
@@ -141,16 +141,16 @@ func (fx *healthFixture) reverseStreamFailure() {
 	execOn(fx.t, fx.source, "DELETE FROM _pelorus.stream")
 	fx.exec("UPDATE a SET v = 4")
 	fx.expectFailed("is missing.*movetables complete dst.m")
-	fx.expect(3, "movetables reverse-traffic dst.m", "reverse stream")
-	fx.expect(0, "movetables complete dst.m --keep-data --wait")
+	fx.expect(3, "workflow reverse-traffic dst.m", "reverse stream")
+	fx.expect(0, "workflow complete dst.m --keep-data --wait")
 	fx.expect(0, "workflow doctor", "kept_tables")
 	fx.expect(0, "doctor")
 }
 
 func (fx *healthFixture) stalledMaterialize() {
-	fx.Pelorus("materialize", "create", "dst.v", "--source=src", "--query=SELECT id FROM other", "--into=v", "--wait")
-	fx.expect(0, "materialize verify dst.v --wait", "no_difference")
-	if out := fx.expect(0, "materialize resume dst.v --json"); strings.Contains(out, "no_difference") {
+	fx.Pelorus("database", "materialize", "dst.v", "--source=src", "--query=SELECT id FROM other", "--into=v", "--wait")
+	fx.expect(0, "workflow verify dst.v --wait", "no_difference")
+	if out := fx.expect(0, "workflow resume dst.v --json"); strings.Contains(out, "no_difference") {
 		fx.t.Errorf("a later operation shows the result of the verification: %s", out)
 	}
 	conn, err := fx.target.Conn(fx.t.Context())
@@ -173,13 +173,13 @@ func (fx *healthFixture) expectFailed(reason string) {
 	fx.t.Helper()
 	fx.waitState("failed")
 	for _, command := range []string{
-		"workflow list", "workflow show dst.m", "movetables show dst.m", "stream list", "status",
+		"workflow list", "workflow show dst.m", "workflow show dst.m", "workflow streams", "status",
 	} {
 		fx.expect(0, command, `  failed\b`, reason)
 		fx.expect(0, command+" --json", `"state": "failed"`)
 	}
 	fx.expect(1, "doctor", "(?s)"+reason)
-	fx.expect(3, "movetables verify dst.m --wait", "has failed")
+	fx.expect(3, "workflow verify dst.m --wait", "has failed")
 	res, err := http.Get("http://" + fx.Control + "/metrics")
 	must(fx.t, err)
 	defer res.Body.Close()

@@ -79,7 +79,7 @@ func TestImportRejectsHashedUniqueKey(t *testing.T) {
 		_, err := fx.Try("shard", "init", "legacy/-")
 		return err
 	})
-	out, err := fx.Try("movetables", "create", "shop.import", "--source=legacy", "--all-tables", "--wait")
+	out, err := fx.Try("database", "move-tables", "shop.import", "--source=legacy", "--all-tables", "--wait")
 	if err == nil || !strings.Contains(out+err.Error(), "key url of table page") {
 		t.Fatalf("the import was not rejected because of the key: %s (%v)", out, err)
 	}
@@ -138,7 +138,7 @@ func runImport(t *testing.T, sourceAddr, flavor string, tableCases []edgeCase) {
 
 	// From now on the application connects through the gateway.
 	m.switchDB(legacy)
-	fx.Pelorus("movetables", "create", "shop.import", "--source=legacy", "--all-tables", "--wait")
+	fx.Pelorus("database", "move-tables", "shop.import", "--source=legacy", "--all-tables", "--wait")
 	for _, tc := range tableCases {
 		execOn(t, direct, tc.churn(rows)...)
 	}
@@ -150,7 +150,7 @@ func runImport(t *testing.T, sourceAddr, flavor string, tableCases []edgeCase) {
 			}
 			execOn(t, serving, "ALTER TABLE item COMMENT '"+verb+strconv.Itoa(i)+"'")
 		}
-		fx.Pelorus("movetables", verb, "shop.import", "--wait")
+		fx.Pelorus("workflow", verb, "shop.import", "--wait")
 	}
 	for _, tc := range tableCases {
 		if want, got := collations(t, direct, tc.name), collations(t, fx.db, tc.name); want != got {
@@ -161,7 +161,7 @@ func runImport(t *testing.T, sourceAddr, flavor string, tableCases []edgeCase) {
 		"WHERE table_schema = DATABASE() AND table_name = 'item'"); len(got) != 2 || got[0] != got[1] {
 		t.Errorf("the two sides have the table comments %q", got)
 	}
-	fx.Pelorus("movetables", "complete", "shop.import", "--keep-data", "--wait")
+	fx.Pelorus("workflow", "complete", "shop.import", "--keep-data", "--wait")
 	m.stopAndCheck()
 	if n := fx.count("SELECT COUNT(*) FROM item"); n < seedRows/2 {
 		t.Errorf("%d rows are in the new keyspace", n)

@@ -29,9 +29,9 @@ keyspaces:
 			m := startModel(t, fx.db, seedRows)
 			const query = "SELECT LEFT(name, 6) AS kind, COUNT(*) AS how_many, SUM(n) AS total, COUNT(NULLIF(n, 0)) " +
 				"AS touched FROM item WHERE id % 10 < 5 GROUP BY kind"
-			fx.Pelorus("materialize", "create", "reports.kinds", "--source=shop", "--query="+query,
+			fx.Pelorus("database", "materialize", "reports.kinds", "--source=shop", "--query="+query,
 				"--into=kinds", "--wait")
-			fx.Pelorus("materialize", "create", "reports.names", "--source=shop",
+			fx.Pelorus("database", "materialize", "reports.names", "--source=shop",
 				"--query=SELECT id, UPPER(name) AS name FROM item WHERE n > 1", "--into=names", "--wait")
 			m.stopAndCheck()
 			reports := fx.DB("reports")
@@ -50,9 +50,9 @@ keyspaces:
 					"id % 10 < 5 GROUP BY LEFT(name, 6)",
 				"SELECT CONCAT_WS(' ', kind, how_many, total, touched) FROM kinds")
 			waitEqual("SELECT CONCAT(id, UPPER(name)) FROM item WHERE n > 1", "SELECT CONCAT(id, name) FROM names")
-			fx.Pelorus("materialize", "verify", "reports.kinds", "--wait")
-			fx.Pelorus("materialize", "cancel", "reports.kinds", "--keep-data", "--wait")
-			fx.Pelorus("materialize", "cancel", "reports.names", "--wait")
+			fx.Pelorus("workflow", "verify", "reports.kinds", "--wait")
+			fx.Pelorus("workflow", "cancel", "reports.kinds", "--keep-data", "--wait")
+			fx.Pelorus("workflow", "cancel", "reports.names", "--wait")
 			if got := fx.tables("reports"); !slices.Equal(got, []string{"kinds"}) {
 				t.Errorf("reports has %q", got)
 			}

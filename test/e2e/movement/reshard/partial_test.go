@@ -42,10 +42,10 @@ keyspaces:
 			file := filepath.Join(t.TempDir(), "vschema.json")
 			must(t, os.WriteFile(file, []byte(partialVSchema), 0o600))
 			fx.expect(0, "vschema apply shop --file "+file)
-			fx.expect(0, "movetables create shop.some --source=src --tables=docs,visits,par,kid --wait")
+			fx.expect(0, "database move-tables shop.some --source=src --tables=docs,visits,par,kid --wait")
 			fx.exec("DELETE FROM par WHERE id = 1", "INSERT INTO par (v) VALUES (4)",
 				"DELETE FROM visits WHERE b = BINARY 'X'")
-			const verify = "movetables verify shop.some --wait"
+			const verify = "workflow verify shop.some --wait"
 			fx.expect(0, verify, "no_difference")
 
 			low := fx.adminOf("shop/-80")
@@ -58,12 +58,12 @@ keyspaces:
 				fx.expect(1, verify, "table docs")
 			}
 			execOn(t, low, "CREATE TABLE note (d INT, CONSTRAINT outside FOREIGN KEY (d) REFERENCES docs (id))")
-			fx.expect(3, "movetables switch-traffic shop.some --wait", "foreign key outside")
+			fx.expect(3, "workflow switch-traffic shop.some --wait", "foreign key outside")
 			execOn(t, low, "DROP TABLE note")
-			fx.expect(0, "movetables switch-traffic shop.some --wait")
+			fx.expect(0, "workflow switch-traffic shop.some --wait")
 			fx.exec("DELETE FROM par WHERE id = 2", "INSERT INTO par (v) VALUES (5)")
 			fx.expect(0, verify, "no_difference")
-			fx.expect(0, "movetables complete shop.some --keep-routing-rules --wait")
+			fx.expect(0, "workflow complete shop.some --keep-routing-rules --wait")
 
 			for query, want := range map[string]string{
 				"CALL count_kids()": "1", "CALL src.count_kids()": "1", "SELECT * FROM src.kids": "3",
@@ -110,29 +110,29 @@ keyspaces:
 				"audit": {"column_vindexes": [{"column": "item", "name": "v"}], "shard_local": ["auto_increment"]}}}`),
 				0o600))
 			fx.expect(0, "vschema apply shop --file "+file)
-			fx.expect(0, "movetables create shop.all --source=src --all-tables --wait")
-			const switchTraffic = "movetables switch-traffic shop.all --wait"
+			fx.expect(0, "database move-tables shop.all --source=src --all-tables --wait")
+			const switchTraffic = "workflow switch-traffic shop.all --wait"
 			fx.exec("ALTER TABLE audit ADD n BIGINT AUTO_INCREMENT PRIMARY KEY")
 			fx.expect(3, switchTraffic, "add item to key PRIMARY")
 			fx.exec("ALTER TABLE audit DROP PRIMARY KEY, ADD PRIMARY KEY (n, item)")
 			fx.expect(0, switchTraffic)
 			fx.exec("INSERT INTO item VALUES (2), (3), (5), (6), (7), (8)")
-			fx.expect(0, "movetables reverse-traffic shop.all --wait", "no_difference")
+			fx.expect(0, "workflow reverse-traffic shop.all --wait", "no_difference")
 			const query = "SELECT COUNT(*), COUNT(DISTINCT n) < COUNT(*) FROM audit"
 			if got := rowsOf(t, fx.adminOf("src/0"), query); got[0] != "8|1" {
 				t.Errorf("%s on the source: %s, want 8 rows with repeated numbers", query, got)
 			}
 
-			fx.expect(0, "movetables cancel shop.all --wait")
+			fx.expect(0, "workflow cancel shop.all --wait")
 			fx.exec("CREATE TABLE hits (id INT PRIMARY KEY, n INT)",
 				"CREATE TRIGGER twice BEFORE INSERT ON hits FOR EACH ROW SET NEW.n = 2 * NEW.n")
 			must(t, os.WriteFile(file, []byte(`{"sharded": true, "vindexes": {"v": {"type": "hash"}}, "tables": {
 				"copies": {"column_vindexes": [{"column": "id", "name": "v"}]}}}`), 0o600))
 			fx.expect(0, "vschema apply shop --file "+file)
-			fx.Pelorus("materialize", "create", "shop.m", "--source=src", "--into=copies", "--wait",
+			fx.Pelorus("database", "materialize", "shop.m", "--source=src", "--into=copies", "--wait",
 				"--query", "SELECT id, n FROM hits")
 			fx.exec("INSERT INTO hits VALUES (1, 21)")
-			fx.expect(0, "materialize verify shop.m --wait", "no_difference")
+			fx.expect(0, "workflow verify shop.m --wait", "no_difference")
 			if got := rowsOf(t, fx.db, "SELECT n FROM shop.copies"); !slices.Equal(got, []string{"42"}) {
 				t.Errorf("the materialization of a table with a trigger has %q", got)
 			}

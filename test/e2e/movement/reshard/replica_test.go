@@ -40,8 +40,9 @@ func TestCopyFromReplicas(t *testing.T) {
 			replica := fx.awaitReplica()
 
 			for _, command := range [][]string{
-				{"materialize", "create", "reports.l", "--source=shop", "--into=l", "--query=SELECT id, v FROM plain"},
-				{"movetables", "create", "reports.m", "--source=shop", "--tables=plain"},
+				{"database", "materialize", "reports.l", "--source=shop", "--into=l",
+					"--query=SELECT id, v FROM plain"},
+				{"database", "move-tables", "reports.m", "--source=shop", "--tables=plain"},
 				{"reshard", "create", "shop.r", "--source-shards=-", "--target-shards=-80,80-"},
 			} {
 				fx.id = command[2]

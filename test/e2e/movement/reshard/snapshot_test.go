@@ -54,7 +54,7 @@ func (c *consumer) until(what string, stop func() bool) {
 	t := c.fx.t
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
-	args := append([]string{"changes", "shop", "--snapshot", "--control=" + c.fx.Control}, c.args...)
+	args := append([]string{"changes", "feed", "shop", "--snapshot", "--control=" + c.fx.Control}, c.args...)
 	if c.cursor != "" {
 		args = append(args, "--cursor="+c.cursor)
 	}
@@ -169,7 +169,7 @@ func TestFeedSnapshot(t *testing.T) {
 				"CREATE TABLE log (id INT, n INT)",
 				"INSERT INTO named SELECT CONCAT('é', id), id, 0 FROM item WHERE id < 3000",
 				"INSERT INTO log SELECT id % 50, 0 FROM item WHERE id < 5000")
-			if _, err := fx.Try("changes", "shop", "--snapshot", "--table=named:id,n"); err == nil ||
+			if _, err := fx.Try("changes", "feed", "shop", "--snapshot", "--table=named:id,n"); err == nil ||
 				!strings.Contains(err.Error(), "key column owner") {
 				t.Errorf("a snapshot without the sharding column: %v", err)
 			}
@@ -238,7 +238,8 @@ func TestDebeziumFormat(t *testing.T) {
 			fx.exec("ALTER VSCHEMA ON typed ADD VINDEX hash(owner)", `CREATE TABLE typed (id INT PRIMARY KEY, owner INT,
 				z INT(4) ZEROFILL, d DECIMAL(5,2), f FLOAT, b BIT(1), bits BIT(9), y YEAR, day DATE, t TIME(1),
 				dt DATETIME(3), ts TIMESTAMP(2) NULL, l CHAR(3) CHARSET latin1, e ENUM('é') CHARSET latin1,
-				s SET('a','b'), bin BINARY(2), j JSON, g POINT, v INT AS (owner + 1), empty_text TEXT, n INT, u `+other+")")
+				s SET('a','b'), bin BINARY(2), j JSON, g POINT, v INT AS (owner + 1), empty_text TEXT, n INT,
+					u `+other+")")
 			insert := `INSERT INTO typed VALUES (%d, 7, 5, 1.28, 0.1, 1, 258, 2020, '1970-01-03', '-00:00:01.5',
 				'1970-01-01 00:00:01.5', FROM_UNIXTIME(1), 'é', 'é', 'a,b', 'a', '{"a": 1}', POINT(1, 2), DEFAULT, '',
 				NULL, '123e4567-e89b-12d3-a456-426614174000')`

@@ -34,11 +34,11 @@ keyspaces:
 			for _, table := range []string{"item", workload.Table} {
 				execOn(t, depot, "ALTER VSCHEMA ON "+table+" ADD VINDEX other(id)")
 			}
-			fx.Pelorus("movetables", "create", "depot.in", "--source=shop", "--all-tables", "--wait")
+			fx.Pelorus("database", "move-tables", "depot.in", "--source=shop", "--all-tables", "--wait")
 			for _, verb := range []string{"switch-traffic", "reverse-traffic", "switch-traffic"} {
 				fx.switchTraffic(verb, "depot.in")
 			}
-			fx.Pelorus("movetables", "complete", "depot.in", "--keep-routing-rules", "--wait")
+			fx.Pelorus("workflow", "complete", "depot.in", "--keep-routing-rules", "--wait")
 			if left := fx.tables("shop"); len(left) > 0 {
 				t.Errorf("shop has %q left", left)
 			}

@@ -73,7 +73,7 @@ func newWholeFixture(t *testing.T, flavor string) *wholeFixture {
 	return fx
 }
 
-const createImport = "movetables create shop.import --source=books --all-tables"
+const createImport = "database move-tables shop.import --source=books --all-tables"
 
 // checkPreflight checks that one report lists obstacles of all kinds.
 func (fx *wholeFixture) checkPreflight() {
@@ -109,7 +109,7 @@ func (fx *wholeFixture) checkPreflight() {
 			fx.t.Errorf("the JSON report lacks %q: %s", text, out)
 		}
 	}
-	fx.expect(3, "movetables create shop.import --source=books --tables=reminder,audit --dry-run",
+	fx.expect(3, "database move-tables shop.import --source=books --tables=reminder,audit --dry-run",
 		"trigger log_name: it uses table audit, which moves, and customer, which stays")
 	execOn(fx.t, fx.source, "DROP TABLE zz_old, zz_older, zz_refund", "DROP VIEW twin.zz_report, zz_outside",
 		"DROP FUNCTION zz_count")
@@ -119,7 +119,7 @@ func (fx *wholeFixture) checkPreflight() {
 func (fx *wholeFixture) applySuggestedVSchema() {
 	fx.waitForWrites(200)
 	file := filepath.Join(fx.t.TempDir(), "vschema.json")
-	fx.expect(0, "vschema suggest books --tables=customer,reminder --place=country=reference --output "+file,
+	fx.expect(0, "schema suggest books --tables=customer,reminder --place=country=reference --output "+file,
 		`customer: sharded by`, `article: sharded by`)
 	if text, err := os.ReadFile(file); err != nil || strings.Contains(string(text), "shard_local") {
 		fx.t.Fatalf("the suggestion opts out of a check: %s (%v)", text, err)
@@ -133,10 +133,10 @@ func (fx *wholeFixture) checkCancel() {
 	before := definitions(fx.t, fx.source)
 	fx.expect(0, createImport+" --wait")
 	fx.checkServing("books:-")
-	fx.expect(0, "movetables switch-traffic shop.import --wait")
+	fx.expect(0, "workflow switch-traffic shop.import --wait")
 	fx.checkServing("shop:-80", "shop:80-")
-	fx.expect(0, "movetables reverse-traffic shop.import --wait")
-	fx.expect(0, "movetables cancel shop.import --wait")
+	fx.expect(0, "workflow reverse-traffic shop.import --wait")
+	fx.expect(0, "workflow cancel shop.import --wait")
 	fx.checkServing("books:-")
 	if after := definitions(fx.t, fx.source); !slices.Equal(before, after) {
 		fx.t.Errorf("the source had\n%s\nand has\n%s", strings.Join(before, "\n"), strings.Join(after, "\n"))
@@ -152,30 +152,30 @@ func (fx *wholeFixture) checkImport() {
 	fx.alter(fx.source, "DROP VIEW best", "CREATE VIEW best AS SELECT customer_id, due FROM totals WHERE net > 30",
 		"DROP TRIGGER price_second", "CREATE PROCEDURE short_lived() DO 1",
 		"CREATE TRIGGER price_third BEFORE INSERT ON article FOR EACH ROW SET NEW.amount = NEW.amount + 2")
-	fx.expect(0, "movetables verify shop.import --wait", "no_difference")
+	fx.expect(0, "workflow verify shop.import --wait", "no_difference")
 
 	// One target creates its triggers, and the other cannot.
 	blocker, err := fx.server("shop:80-").Begin()
 	must(fx.t, err)
 	_, err = blocker.Exec("SELECT 1 FROM article LIMIT 1")
 	must(fx.t, err)
-	fx.expect(1, "movetables switch-traffic shop.import --no-verify --wait", "rolled back")
+	fx.expect(1, "workflow switch-traffic shop.import --no-verify --wait", "rolled back")
 	must(fx.t, blocker.Rollback())
 	fx.checkServing("books:-")
-	fx.expect(0, "movetables verify shop.import --wait", "no_difference")
+	fx.expect(0, "workflow verify shop.import --wait", "no_difference")
 
 	fx.alter(fx.source, "DROP PROCEDURE short_lived")
-	fx.crashBeforeSwitch("movetables switch-traffic shop.import", "books:-")
+	fx.crashBeforeSwitch("workflow switch-traffic shop.import", "books:-")
 	fx.checkServing("shop:-80", "shop:80-")
-	fx.expect(0, "movetables verify shop.import --wait", "no_difference")
+	fx.expect(0, "workflow verify shop.import --wait", "no_difference")
 	fx.alter(fx.DB("shop"), "CREATE VIEW late AS SELECT id FROM customer")
-	fx.crashAfterSwitch("movetables reverse-traffic shop.import")
+	fx.crashAfterSwitch("workflow reverse-traffic shop.import")
 	fx.checkServing("books:-")
 	execOn(fx.t, fx.source, "SELECT * FROM late LIMIT 1")
 	before := definitions(fx.t, fx.source)
-	fx.expect(0, "movetables switch-traffic shop.import --wait")
-	fx.expect(0, "movetables verify shop.import --wait", "no_difference")
-	fx.expect(0, "movetables complete shop.import --keep-data --wait")
+	fx.expect(0, "workflow switch-traffic shop.import --wait")
+	fx.expect(0, "workflow verify shop.import --wait", "no_difference")
+	fx.expect(0, "workflow complete shop.import --keep-data --wait")
 	before = strings.Split(strings.ReplaceAll(strings.Join(before, "\x00"), "ENABLED", "DISABLED"), "\x00")
 	if after := definitions(fx.t, fx.source); !slices.Equal(before, after) {
 		fx.t.Errorf("the source had\n%s\nand has\n%s", strings.Join(before, "\n"), strings.Join(after, "\n"))

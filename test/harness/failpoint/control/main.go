@@ -1,5 +1,5 @@
 // Command control is a test-only control node that crashes with SIGKILL at a chosen point of a
-// workflow. It takes the arguments of `pelorus control` and --trigger=FILE, where FILE holds a
+// workflow. It takes the arguments of `pelorus run control` and --trigger=FILE, where FILE holds a
 // failpoint.Trigger.
 //
 // On reaching that point, the node removes the file and kills itself or the process named in the
