@@ -251,8 +251,8 @@ ID  SCOPE  TYPE    FROM                  UNTIL                 OWNER  REASON
 m1  shop   freeze  2026-11-21T12:00:00Z  2026-11-21T13:00:00Z  ann    new disks
 `},
 		{"orchestrator maintenance start shop --freeze --for 1h --reason disks",
-			"\nfreeze of shop is active until 2026-11-21T13:00:00Z; end it early with `pelorus orchestrator " +
-				"maintenance end m1`\n"},
+			"\nfreeze of shop is active until 2026-11-21T13:00:00Z; end it early with " +
+				"`pelorus orchestrator maintenance end m1`\n"},
 		{"orchestrator maintenance end m1", "\nfreeze of shop has ended\n"},
 	}
 	for _, tt := range tests {

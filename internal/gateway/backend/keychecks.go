@@ -93,7 +93,8 @@ func readProof(response client.Pending) error {
 const recordWait = 5 * time.Second
 
 // errRecordRemains means that another transaction's commit has not ended within recordWait.
-var errRecordRemains = errors.New("the commit of another transaction is unfinished; see pelorus queries transaction list")
+var errRecordRemains = errors.New(
+	"the commit of another transaction is unfinished; see pelorus queries transaction list")
 
 // awaitRecords waits until query no longer lists any of the redo records that it lists at first.
 // Later ones do not count, because a busy server always has some.

@@ -83,7 +83,7 @@ func TestCheckNotMoving(t *testing.T) {
 		"ALTER TABLE u ADD FOREIGN KEY (id) REFERENCES m(id)": false,
 	} {
 		err := CheckNotMoving(twoShards(t), statementInShop(t, sql))
-		if strings.Contains(fmt.Sprint(err), "migration cancel shop.m-1") != refused {
+		if strings.Contains(fmt.Sprint(err), "workflow cancel shop.m-1") != refused {
 			t.Errorf("%s: got %v", sql, err)
 		}
 	}

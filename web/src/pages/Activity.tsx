@@ -32,7 +32,7 @@ export function ActivityPage({ path }: { path: string[] }) {
         current={servers ? "Servers" : "Sessions"}
         tabs={[
           ["Sessions", href("activity")],
-          ["Servers", href("queries", "activity", "servers")],
+          ["Servers", href("activity", "servers")],
         ]}
       />
       <Loaded query={activity}>

@@ -85,7 +85,7 @@ func (fx *healthFixture) purgedBinlogs() {
 
 	execOn(fx.t, fx.target, "DELETE FROM _pelorus.stream")
 	fx.exec("UPDATE a SET v = 1")
-	fx.expectFailed("is missing.*movetables cancel dst.m")
+	fx.expectFailed("is missing.*workflow cancel dst.m")
 	fx.expect(3, "workflow switch-traffic dst.m", "is missing")
 	fx.expect(0, "workflow cancel dst.m --wait")
 	fx.expect(0, createMove+" --wait")
@@ -95,7 +95,7 @@ func (fx *healthFixture) purgedBinlogs() {
 func (fx *healthFixture) recoverableFailures() {
 	execOn(fx.t, fx.target, "RENAME TABLE a TO hidden")
 	fx.exec("UPDATE a SET v = 3")
-	fx.expectFailed("doesn't exist.*movetables resume dst.m")
+	fx.expectFailed("doesn't exist.*workflow resume dst.m")
 	fx.expect(3, "workflow resume dst.m --wait", "doesn't exist")
 	execOn(fx.t, fx.target, "RENAME TABLE hidden TO a")
 	fx.expect(0, "workflow resume dst.m")
@@ -140,7 +140,7 @@ func (fx *healthFixture) blockedCutover() {
 func (fx *healthFixture) reverseStreamFailure() {
 	execOn(fx.t, fx.source, "DELETE FROM _pelorus.stream")
 	fx.exec("UPDATE a SET v = 4")
-	fx.expectFailed("is missing.*movetables complete dst.m")
+	fx.expectFailed("is missing.*workflow complete dst.m")
 	fx.expect(3, "workflow reverse-traffic dst.m", "reverse stream")
 	fx.expect(0, "workflow complete dst.m --keep-data --wait")
 	fx.expect(0, "workflow doctor", "kept_tables")
