@@ -25,8 +25,7 @@ const vitess = `{"sharded": true,
 var tableScripts = []script{
 	{"create", "", `
 		CREATE TABLE plain (id INT PRIMARY KEY) => !stores && ![
-		CREATE TABLE a (id INT) ENGINE=InnoDB, SHARD BY (ID) => sql: CREATE TABLE a (id INT) ENGINE=InnoDB; &&
-			[shop.a hash(id)]
+		CREATE TABLE a (id INT) ENGINE=InnoDB, SHARD BY (ID) => sql: CREATE TABLE a (id INT) ENGINE=InnoDB; && [shop.a hash(id)]
 		CREATE TABLE r (id INT) /*!999999 SHARD BY REFERENCE */ => sql: CREATE TABLE r (id INT); && [shop.r reference]
 		CREATE TABLE n (id INT) SHARD BY NONE, COMMENT 'x' => sql: CREATE TABLE n (id INT) COMMENT 'x'; && !stores
 		CREATE TABLE IF NOT EXISTS plain (id INT) SHARD BY (id) => !stores && !SHARD
@@ -84,8 +83,7 @@ var tableScripts = []script{
 		CREATE TABLE u (id INT, mail INT) SHARD BY (id) => !stores
 		CREATE TABLE main.m (mail INT, k BINARY(8))
 		CREATE TABLE main.seq (id INT)
-		ALTER TABLE u RENAME COLUMN id TO k, CHANGE mail email INT,
-			RENAME v => [shop.v xxhash(k) lookup_unique(email) in main.m [mail] owned=true k from main.seq]
+		ALTER TABLE u RENAME COLUMN id TO k, CHANGE mail email INT, RENAME v => [shop.v xxhash(k) lookup_unique(email) in main.m [mail] owned=true k from main.seq]
 		ALTER TABLE main.m RENAME COLUMN mail TO email, RENAME main.m2 => in main.m2 [email]
 		RENAME TABLE main.seq TO main.seq2 => k from main.seq2
 		CREATE TABLE copy LIKE v => [shop.copy xxhash(k)]
@@ -106,8 +104,7 @@ var tableScripts = []script{
 		RENAME TABLE p TO near.q => [far.c c_ibfk_1(p)>near.q(id)]
 		DROP DATABASE near => error 3730
 		CREATE TABLE l LIKE near.q => sql: CREATE TABLE l LIKE near.q;
-		CREATE TABLE far.l LIKE l => sql: CREATE TABLE far.l ( id int, KEY k (id), CHECK (id > 0)) ENGINE=InnoDB; &&
-			!CONSTRAINT
+		CREATE TABLE far.l LIKE l => sql: CREATE TABLE far.l ( id int, KEY k (id), CHECK (id > 0)) ENGINE=InnoDB; && !CONSTRAINT
 		CREATE TABLE shop.s (id INT) SHARD BY (id)
 		RENAME TABLE shop.s TO far.s => spreads far && [far.s hash(id)] && ![shop.s
 		ALTER TABLE l SHARD BY (id) => spreads one && moves unsharded to sharded
@@ -134,8 +131,7 @@ var tableScripts = []script{
 		CREATE TABLE doc (id INT PRIMARY KEY, m INT, CONSTRAINT k FOREIGN KEY (m) REFERENCES member (id))
 		ALTER TABLE doc SHARD BY NONE, ADD v INT => sql: ALTER TABLE doc ADD v INT; && !moves
 		ALTER TABLE doc ADD w INT SHARD BY (m) => error PLR1806
-		ALTER TABLE doc SHARD BY (m) => sql: ALTER TABLE doc; then: ALTER TABLE shop.doc DROP FOREIGN KEY k; &&
-			!validate
+		ALTER TABLE doc SHARD BY (m) => sql: ALTER TABLE doc; then: ALTER TABLE shop.doc DROP FOREIGN KEY k; && !validate
 		ALTER TABLE member SHARD BY (id) => then: ALTER TABLE shop.doc ADD CONSTRAINT k FOREIGN KEY (m) REFERENCES member (id); && [shop.doc hash(m)]
 		ALTER TABLE doc ADD w INT SHARD BY (m), ADD x INT => sql: ALTER TABLE doc ADD w INT, ADD x INT; && !moves
 		ALTER TABLE member SHARD BY REFERENCE => moves sharded to reference && !then
@@ -162,23 +158,16 @@ var keyScripts = []script{
 	{"remote keys", "", `
 		CREATE TABLE p (id INT PRIMARY KEY, u INT, UNIQUE (u)) SHARD BY (id)
 		CREATE TABLE near (p INT, FOREIGN KEY (p) REFERENCES p (id)) SHARD BY (p) => FOREIGN KEY && [shop.near hash(p)]
-		CREATE TABLE a (id INT, p INT, FOREIGN KEY (P) REFERENCES p (ID)) => sql: CREATE TABLE a (id INT, p INT,
-			KEY (p)); && [shop.a a_ibfk_1(p)>shop.p(id)] && !validate
-		CREATE TABLE b (CONSTRAINT kb FOREIGN KEY (p) REFERENCES p (id), p INT, KEY (p)) => sql: CREATE TABLE b ( p INT,
-			KEY (p));
-		CREATE TABLE c (p INT REFERENCES p, q INT) => sql: CREATE TABLE c (p INT, KEY (p), q INT); &&
-			c_ibfk_1(p)>shop.p(id)
-		CREATE TABLE d (p INT, q INT, FOREIGN KEY (q) REFERENCES p (id),
-			FOREIGN KEY (p) REFERENCES p (id)) SHARD BY (p) => KEY (q), KEY (p), CONSTRAINT d_ibfk_2 FOREIGN KEY (p)
-		CREATE TABLE node (id INT PRIMARY KEY, up INT,
-			FOREIGN KEY (up) REFERENCES node (id)) SHARD BY (id) => node_ibfk_1(up)>shop.node(id)
+		CREATE TABLE a (id INT, p INT, FOREIGN KEY (P) REFERENCES p (ID)) => sql: CREATE TABLE a (id INT, p INT, KEY (p)); && [shop.a a_ibfk_1(p)>shop.p(id)] && !validate
+		CREATE TABLE b (CONSTRAINT kb FOREIGN KEY (p) REFERENCES p (id), p INT, KEY (p)) => sql: CREATE TABLE b ( p INT, KEY (p));
+		CREATE TABLE c (p INT REFERENCES p, q INT) => sql: CREATE TABLE c (p INT, KEY (p), q INT); && c_ibfk_1(p)>shop.p(id)
+		CREATE TABLE d (p INT, q INT, FOREIGN KEY (q) REFERENCES p (id), FOREIGN KEY (p) REFERENCES p (id)) SHARD BY (p) => KEY (q), KEY (p), CONSTRAINT d_ibfk_2 FOREIGN KEY (p)
+		CREATE TABLE node (id INT PRIMARY KEY, up INT, FOREIGN KEY (up) REFERENCES node (id)) SHARD BY (id) => node_ibfk_1(up)>shop.node(id)
 		CREATE TABLE my (p INT, FOREIGN KEY (p) REFERENCES p (id)) ENGINE=MyISAM => KEY (p) && !stores
 		ALTER TABLE a ADD CONSTRAINT k2 FOREIGN KEY (id) REFERENCES p (u) => sql: ALTER TABLE a ADD KEY k2 (id); validate k2 && rows: none
 		ALTER TABLE b ADD FOREIGN KEY (p) REFERENCES p (u), ADD x INT => sql: ALTER TABLE b ADD x INT; validate b_ibfk_1
-		ALTER TABLE c ADD r INT REFERENCES p (id) FIRST => sql: ALTER TABLE c ADD r INT FIRST, ADD KEY (r); &&
-			c_ibfk_2(r)
-		CREATE UNIQUE INDEX better ON a (id, p) ALGORITHM=INPLACE => sql: ALTER TABLE a DROP INDEX k2,
-			ADD UNIQUE INDEX better (id, p), ALGORITHM=INPLACE;
+		ALTER TABLE c ADD r INT REFERENCES p (id) FIRST => sql: ALTER TABLE c ADD r INT FIRST, ADD KEY (r); && c_ibfk_2(r)
+		CREATE UNIQUE INDEX better ON a (id, p) ALGORITHM=INPLACE => sql: ALTER TABLE a DROP INDEX k2, ADD UNIQUE INDEX better (id, p), ALGORITHM=INPLACE;
 		ALTER TABLE a ADD KEY p (p, id) => sql: ALTER TABLE a DROP INDEX p, ADD KEY p (p, id);
 		ALTER TABLE a DROP FOREIGN KEY K2, DROP INDEX better => sql: ALTER TABLE a DROP INDEX better; && !k2(
 		ALTER TABLE p RENAME COLUMN id TO k => a_ibfk_1(p)>shop.p(k) && [shop.p hash(k)]
@@ -190,8 +179,7 @@ var keyScripts = []script{
 		CREATE TABLE a (id INT PRIMARY KEY)
 		CREATE TABLE b (id INT PRIMARY KEY, a INT, CONSTRAINT ba FOREIGN KEY (a) REFERENCES a (id) ON DELETE CASCADE)
 		CREATE TABLE c (id INT PRIMARY KEY, b INT, a INT, CONSTRAINT cb FOREIGN KEY (b) REFERENCES b (id) ON DELETE CASCADE, CONSTRAINT ca FOREIGN KEY (a) REFERENCES a (id) ON DELETE SET NULL)
-		CREATE TABLE d (c INT, CONSTRAINT dc FOREIGN KEY (c) REFERENCES c (id)) SHARD BY (c) => DROP FOREIGN KEY ba &&
-			DROP FOREIGN KEY cb && !FOREIGN KEY ca
+		CREATE TABLE d (c INT, CONSTRAINT dc FOREIGN KEY (c) REFERENCES c (id)) SHARD BY (c) => DROP FOREIGN KEY ba && DROP FOREIGN KEY cb && !FOREIGN KEY ca
 		CREATE TRIGGER g AFTER DELETE ON b FOR EACH ROW SET @a = 1 => error PLR1660 && would fire trigger g
 		CREATE TRIGGER g BEFORE UPDATE ON d FOR EACH ROW SET @a = 1
 		CREATE TRIGGER h BEFORE UPDATE ON b FOR EACH ROW SET NEW.a = 1 => error PLR1660 && foreign key ba
@@ -199,18 +187,15 @@ var keyScripts = []script{
 		CREATE PROCEDURE p() INSERT INTO a VALUES (1)
 		DROP TABLE d => ADD CONSTRAINT ba && REFERENCES b (id) ON DELETE CASCADE; && ![
 		CREATE PROCEDURE q() DELETE FROM c
-		CREATE TABLE d (c INT, CONSTRAINT dc FOREIGN KEY (c) REFERENCES c (id)) SHARD BY (c) => error PLR1660 &&
-			procedure shop.q`},
+		CREATE TABLE d (c INT, CONSTRAINT dc FOREIGN KEY (c) REFERENCES c (id)) SHARD BY (c) => error PLR1660 && procedure shop.q`},
 	{"a dump", "", `
 		checks off
 		CREATE TABLE a (p INT, CONSTRAINT ka FOREIGN KEY (p) REFERENCES p (id)) => FOREIGN KEY && !stores
-		CREATE TABLE b (p INT,
-			CONSTRAINT kb FOREIGN KEY (p) REFERENCES p (id)) SHARD BY (p) USING xxhash => kb(p)>shop.p(id)
+		CREATE TABLE b (p INT, CONSTRAINT kb FOREIGN KEY (p) REFERENCES p (id)) SHARD BY (p) USING xxhash => kb(p)>shop.p(id)
 		CREATE TRIGGER g BEFORE INSERT ON b FOR EACH ROW INSERT INTO b VALUES (NEW.p)
 		CREATE TABLE p (id BIGINT PRIMARY KEY) SHARD BY (id) => error 3780
 		CREATE TABLE p (id INT PRIMARY KEY) => error PLR1660 && trigger shop.g
-		CREATE TABLE p (id INT PRIMARY KEY) SHARD BY (id) => shop.a DROP FOREIGN KEY ka && shop.b ADD CONSTRAINT kb &&
-			[shop.p xxhash(id)]
+		CREATE TABLE p (id INT PRIMARY KEY) SHARD BY (id) => shop.a DROP FOREIGN KEY ka && shop.b ADD CONSTRAINT kb && [shop.p xxhash(id)]
 		TRUNCATE p
 		DROP TABLE IF EXISTS p => !then && [shop.a ka(p)>shop.p(id)]
 		CREATE TABLE p (id INT PRIMARY KEY) SHARD BY REFERENCE => shop.a ADD CONSTRAINT ka && !kb
@@ -247,16 +232,14 @@ var keyErrors = [][3]string{
 
 const keyErrorTables = `
 	CREATE TABLE p (id INT PRIMARY KEY, n INT, s VARCHAR(9), UNIQUE (s)) SHARD BY (id)
-	CREATE TABLE c (p INT, s VARCHAR(9), CONSTRAINT k FOREIGN KEY (p) REFERENCES p (id) ON DELETE SET NULL,
-		FOREIGN KEY (s) REFERENCES p (s))
+	CREATE TABLE c (p INT, s VARCHAR(9), CONSTRAINT k FOREIGN KEY (p) REFERENCES p (id) ON DELETE SET NULL, FOREIGN KEY (s) REFERENCES p (s))
 `
 
 func TestTables(t *testing.T) { runScripts(t, catalogtest.MySQL, tableScripts) }
 
 func TestForeignKeys(t *testing.T) {
 	runScripts(t, catalogtest.MySQL, keyScripts)
-	runScripts(t, "8.0.33",
-		[]script{{"MySQL 8.0", "", keyErrorTables + `CREATE TABLE x (p INT REFERENCES p (id)) => !stores
+	runScripts(t, "8.0.33", []script{{"MySQL 8.0", "", keyErrorTables + `CREATE TABLE x (p INT REFERENCES p (id)) => !stores
 		ALTER TABLE x ADD FOREIGN KEY (p) REFERENCES p (n) => error 1822
 		ALTER TABLE p ADD KEY (n)
 		ALTER TABLE x ADD FOREIGN KEY ix (p) REFERENCES p (n) => ADD KEY ix (p) && x_ibfk_1(p)`}})
