@@ -214,29 +214,6 @@ func TestArgsCoverEveryRole(t *testing.T) {
 	}
 }
 
-func TestRestartBackoff(t *testing.T) {
-	now := time.Unix(0, 0)
-	p := &restartBackoff{startedAt: now}
-	var got []time.Duration
-	// The process crashes immediately several times, then runs for a while and crashes again.
-	for _, uptime := range []time.Duration{0, 0, 0, 0, 0, 0, 0, stableUptime, stableUptime / 2} {
-		p.markRunning(now)
-		now = now.Add(uptime)
-		if !p.markExited(now) {
-			t.Error("a new exit was not reported")
-		}
-		if p.markExited(now.Add(time.Second)) {
-			t.Error("the same exit was reported twice")
-		}
-		got = append(got, p.delay)
-		now = p.restartAt
-	}
-	const s = time.Second
-	if d := cmp.Diff([]time.Duration{s, 2 * s, 4 * s, 8 * s, 16 * s, 30 * s, 30 * s, s, 2 * s}, got); d != "" {
-		t.Error(d)
-	}
-}
-
 func TestCheckSpace(t *testing.T) {
 	const need = topoBytes + 3*tabletBytes
 	if err := checkSpace("/d", need, 3); err != nil {

@@ -13,7 +13,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/version"
 	"github.com/pelorusdb/pelorus/internal/deploy/provider/process"
-	"github.com/pelorusdb/pelorus/internal/deploy/spec"
 )
 
 // member is one process of the cluster; for a tablet, its agent. Its PID is not stored but looked
@@ -57,10 +56,6 @@ func (s *settings) proto() *specv1.Settings {
 		out.Server = s.Server.Proto()
 	}
 	return out
-}
-
-func (s *settings) fulfill(want *specv1.Settings) bool {
-	return len(spec.Differences(s.proto(), want)) == 0
 }
 
 func ifSet(value string) *string {

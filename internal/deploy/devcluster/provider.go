@@ -6,9 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
-	"path/filepath"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -21,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/deploy/provider"
 	"github.com/pelorusdb/pelorus/internal/deploy/provider/process"
+	"github.com/pelorusdb/pelorus/internal/deploy/supervisor"
 )
 
 const (
@@ -224,100 +223,86 @@ func (s *state) forgetRemoved(report *specv1.Report, assigned []*specv1.Instance
 
 // Ensure implements provider.Provider.
 func (l *localProvider) Ensure(ctx context.Context, want *specv1.Instance) error {
-	name := process.Name(want)
-	isFileName := filepath.IsLocal(want.GetName()) && !strings.ContainsAny(name, "/.")
-	if !isFileName || process.RoleOf(name) != provider.RoleName(want.GetRole()) {
-		return fmt.Errorf("%q is not a valid name for a %s", want.GetName(), provider.RoleName(want.GetRole()))
+	if err := supervisor.CheckName(want); err != nil {
+		return err
 	}
 	d, err := l.open()
 	if err != nil {
 		return err
 	}
-	return d.withMember(ctx, name, func(p *member) error {
-		isDeletion := want.GetState() == specv1.InstanceState_INSTANCE_STATE_DELETED
-		switch {
-		case p == nil && (isDeletion || slices.Contains(d.state.Removed, want.GetName())):
-			return nil
-		case p == nil:
-			return l.create(ctx, d, want)
-		case want.GetState() == specv1.InstanceState_INSTANCE_STATE_RUNNING:
-			return l.change(ctx, d, p, want.GetSettings())
-		}
-		if err := d.stopMember(ctx, p); err != nil {
-			return err
-		}
-		// This also precedes a deletion, so that nothing starts a tablet with half of its files.
-		p.Retired = true
-		if err := d.saveMember(ctx, p); err != nil || !isDeletion {
-			return err
-		}
-		return d.erase(ctx, p)
+	return d.withMember(ctx, process.Name(want), func(p *member) error {
+		return supervisor.Ensure(ctx, memberStore{provider: l, dir: d}, p, want)
 	})
 }
 
-func (l *localProvider) create(ctx context.Context, d *directory, want *specv1.Instance) error {
+// memberStore implements supervisor.Store with the state of a cluster directory. It is used inside
+// withMember.
+type memberStore struct {
+	provider *localProvider
+	dir      *directory
+}
+
+func (m memberStore) Unit(p *member) supervisor.Unit {
+	unit := supervisor.Unit{Instance: p.instance(), Group: m.dir.group(), Command: m.dir.command(p), ClientPort: p.Port}
+	if p.Role == RoleTablet {
+		unit.ServerConfig = fmt.Sprintf("%v %q", p.Server, p.ServerOptions)
+	}
+	return unit
+}
+
+func (m memberStore) Plan(ctx context.Context, have *member, want *specv1.Instance) (*member, error) {
+	isRetired := want.GetState() != specv1.InstanceState_INSTANCE_STATE_RUNNING
+	if have != nil {
+		next := *have
+		next.Retired = isRetired
+		if isRetired {
+			return &next, nil
+		}
+		return &next, m.provider.resolve(ctx, &next.settings, want.GetSettings())
+	}
+	if slices.Contains(m.dir.state.Removed, want.GetName()) {
+		return nil, nil // the reconciler has yet to learn that a command has removed the tablet
+	}
 	p := &member{
 		Name: process.Name(want), Role: provider.RoleName(want.GetRole()), Cell: want.GetCell(),
-		Keyspace: want.GetKeyspace(), Shard: want.GetShard(),
-		Retired: want.GetState() != specv1.InstanceState_INSTANCE_STATE_RUNNING,
+		Keyspace: want.GetKeyspace(), Shard: want.GetShard(), Retired: isRetired,
 	}
 	if p.Role == RoleTablet {
 		p.Tablet = want.GetName()
 		p.Type = provider.TypeName(want)
-		p.Server = d.state.server()
+		p.Server = m.dir.state.server()
 	}
-	p.Binary = d.state.FirstBinaries[p.Role]
-	if err := l.resolve(ctx, &p.settings, want.GetSettings()); err != nil && !p.Retired {
-		return err
+	p.Binary = m.dir.state.FirstBinaries[p.Role]
+	if err := m.provider.resolve(ctx, &p.settings, want.GetSettings()); err != nil && !isRetired {
+		return nil, err
 	}
-	err := d.allocate(ctx, func(s *state, alloc *allocator) error {
+	return p, nil
+}
+
+func (m memberStore) Save(ctx context.Context, p *member) error {
+	if m.dir.state.byName(p.Name) != nil {
+		return m.dir.saveMember(ctx, p)
+	}
+	return m.dir.allocate(ctx, func(s *state, alloc *allocator) error {
 		err := s.add(p, alloc)
 		// Instances are created concurrently, but `local ps` lists them in order.
 		slices.SortStableFunc(s.Processes, func(a, b *member) int { return a.number() - b.number() })
 		return err
 	})
-	if err != nil || p.Retired {
-		return err
-	}
-	return d.launch(p)
 }
 
-// change makes an existing member run with the wanted settings.
-func (l *localProvider) change(ctx context.Context, d *directory, p *member, want *specv1.Settings) error {
-	pids, err := d.group().PIDs(p.Name)
-	if err != nil {
-		return err
-	}
-	if len(pids) == 1 && !p.Retired && p.fulfill(want) {
-		return nil
-	}
-	before := p.settings
-	if err := l.resolve(ctx, &p.settings, want); err != nil {
-		return err
-	}
-	p.Retired = false
+// BeginReplacement stores nothing. The record keeps the old settings until the replacement is done,
+// so the provider repeats one that was interrupted.
+func (m memberStore) BeginReplacement(*member) error { return nil }
 
-	keepsServer := before.Server == p.Server && slices.Equal(before.ServerOptions, p.ServerOptions)
-	switch {
-	case p.Role == RoleGateway && len(pids) > 0:
-		if _, err := d.group().Replace(ctx, d.command(p), p.Port); err != nil {
-			return err
-		}
-		return d.saveMember(ctx, p)
-	case p.Role == RoleTablet && keepsServer:
-		err = d.group().StopAll(ctx, p.Name, process.StallLimit)
-	default:
-		err = d.stopMember(ctx, p)
-	}
-	if err != nil {
+func (m memberStore) Start(p *member) error {
+	if pids, err := m.dir.group().PIDs(p.Name); err != nil || len(pids) > 0 {
 		return err
 	}
-	ctx = context.WithoutCancel(ctx) // nothing else would start the member again
-	if err := d.saveMember(ctx, p); err != nil {
-		return err
-	}
-	return d.launch(p)
+	return m.dir.launch(p)
 }
+
+func (m memberStore) Erase(ctx context.Context, p *member) error { return m.dir.erase(ctx, p) }
 
 // resolve changes s to the wanted settings, with binaries from the provider's offer.
 func (l *localProvider) resolve(ctx context.Context, s *settings, want *specv1.Settings) error {
@@ -342,12 +327,4 @@ func (l *localProvider) resolve(ctx context.Context, s *settings, want *specv1.S
 		s.Server = server
 	}
 	return nil
-}
-
-// stopMember stops a member gracefully, including a tablet's server.
-func (d *directory) stopMember(ctx context.Context, p *member) error {
-	if p.Role == RoleTablet {
-		return d.group().StopTablet(ctx, p.Tablet)
-	}
-	return d.group().StopAll(ctx, p.Name, process.DataStallLimit)
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/specv1"
 	"github.com/pelorusdb/pelorus/internal/deploy/provider"
 	"github.com/pelorusdb/pelorus/internal/deploy/provider/providertest"
+	"github.com/pelorusdb/pelorus/internal/deploy/supervisor"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 )
 
@@ -102,7 +103,7 @@ func TestRemovedTabletIsNotRecreated(t *testing.T) {
 	d.state.Removed = []string{"a-101"} // as `local remove-shards` does
 	must(t, d.save())
 	deliver()
-	must(t, d.stopMember(ctx, p))
+	must(t, supervisor.Stop(ctx, d.group(), p.instance()))
 	must(t, d.erase(ctx, p))
 	if deliver(assigned) != nil {
 		t.Error("the old assignment has recreated the tablet")

@@ -20,6 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/deploy/hosts"
 	"github.com/pelorusdb/pelorus/internal/deploy/provider"
 	"github.com/pelorusdb/pelorus/internal/deploy/provider/process"
+	"github.com/pelorusdb/pelorus/internal/deploy/supervisor"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/security/reload"
 	"github.com/pelorusdb/pelorus/internal/support"
@@ -38,12 +39,12 @@ type daemon struct {
 	// config is what the files have.
 	config atomic.Pointer[hostv1.Config]
 	// logs is for support bundles.
-	logs support.Outbox
+	logs      support.Outbox
+	restarter supervisor.Restarter
 
 	mu sync.Mutex
-	// These three are keyed by the names of instances.
+	// These two are keyed by the names of instances.
 	records map[string]*record
-	starts  map[string]start
 	claimed map[string]bool
 	// installed has the releases, the most recently installed first.
 	installed []string
@@ -55,7 +56,8 @@ func openDaemon(ctx context.Context, h Host, log *slog.Logger) (*daemon, error) 
 	if err != nil {
 		return nil, err
 	}
-	d := &daemon{Host: h, log: log, starts: map[string]start{}, claimed: map[string]bool{}}
+	d := &daemon{Host: h, log: log, claimed: map[string]bool{}}
+	d.restarter.OnExit = d.reportExit
 	d.config.Store(config)
 	d.settings, err = reload.New(log, func(files [][]byte) (Settings, error) { return parseSettings(files[0]) },
 		h.SettingsFile)
@@ -114,7 +116,7 @@ func (d *daemon) run(ctx context.Context) error {
 	repeat(syncInterval, "cannot update the host's secrets", func(ctx context.Context) error {
 		return d.sync(ctx, service)
 	})
-	repeat(superviseInterval, "cannot start a process", d.supervise)
+	repeat(supervisor.CheckInterval, "cannot start a process", d.supervise)
 	repeat(scanInterval, "cannot offer all installed software", func(ctx context.Context) error {
 		d.rotateLogs()
 		return d.scan(ctx)

@@ -1,12 +1,10 @@
 package host
 
 import (
-	"context"
 	"encoding/json"
 	"fmt"
 	"os"
 	"path/filepath"
-	"regexp"
 	"strings"
 
 	"google.golang.org/protobuf/encoding/protojson"
@@ -28,11 +26,7 @@ const (
 
 	running = specv1.InstanceState_INSTANCE_STATE_RUNNING
 	stopped = specv1.InstanceState_INSTANCE_STATE_STOPPED
-	deleted = specv1.InstanceState_INSTANCE_STATE_DELETED
 )
-
-// instancePattern keeps the name of an instance from leaving its directory.
-var instancePattern = regexp.MustCompile(`^\w[\w-]{0,127}$`)
 
 // record has every choice that was made for an instance, so that it starts in the same way after a
 // crash or a reboot. It is immutable once saved.
@@ -163,14 +157,6 @@ func (h Host) command(r *record, c *hostv1.Config) process.Command {
 		Name: process.Name(r.Instance), Binary: h.releaseBinary(r.Instance.GetSettings().GetRelease()),
 		Args: append(args, r.Flags...), Env: env,
 	}
-}
-
-// stop ends an instance's processes. A primary first hands over its role.
-func (h Host) stop(ctx context.Context, r *record) error {
-	if r.role() == certs.Tablet {
-		return h.group(certs.Tablet).StopTablet(ctx, r.name())
-	}
-	return h.group(r.role()).StopAll(ctx, r.name(), process.DataStallLimit)
 }
 
 // healthURL returns the health check of an instance. It is "" for a tablet.

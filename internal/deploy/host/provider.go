@@ -18,7 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/deploy/hosts"
 	"github.com/pelorusdb/pelorus/internal/deploy/provider"
 	"github.com/pelorusdb/pelorus/internal/deploy/provider/process"
-	"github.com/pelorusdb/pelorus/internal/deploy/spec"
+	"github.com/pelorusdb/pelorus/internal/deploy/supervisor"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 )
 
@@ -57,10 +57,10 @@ func (d *daemon) Report(ctx context.Context) (*specv1.Report, error) {
 	for _, server := range d.servers {
 		report.Servers = append(report.Servers, server.Proto())
 	}
-	for name, r := range d.records {
+	for _, r := range d.records {
 		entry := &specv1.InstanceReport{Instance: proto.CloneOf(r.Instance)}
 		report.Instances = append(report.Instances, entry)
-		if err := d.starts[name].err; err != nil {
+		if err := d.restarter.Err(process.Name(r.Instance)); err != nil {
 			entry.Error = new(err.Error())
 		}
 		if url := healthURL(r, self); url != "" && r.runs() {
@@ -116,6 +116,9 @@ func (d *daemon) unclaim(name string) {
 
 // Ensure implements provider.Provider.
 func (d *daemon) Ensure(ctx context.Context, want *specv1.Instance) error {
+	if err := supervisor.CheckName(want); err != nil {
+		return err
+	}
 	var have *record
 	err := retry.Poll(ctx, claimInterval, func() (ok bool, _ error) {
 		have, ok = d.claim(want.GetName())
@@ -128,31 +131,56 @@ func (d *daemon) Ensure(ctx context.Context, want *specv1.Instance) error {
 	if have != nil && have.Instance.GetRole() != want.GetRole() {
 		return fmt.Errorf("%s exists with another role", want.GetName())
 	}
-	if want.GetState() != running {
-		return d.retire(ctx, have, want.GetState())
-	}
-	if have.runs() && spec.Fulfills(have.Instance, want) {
-		return d.startIfDead(have)
-	}
+	return supervisor.Ensure(ctx, recordStore{d}, have, want)
+}
 
-	// Everything that can be refused is checked before the old processes are touched.
-	next, err := d.plan(have, want)
-	if err != nil {
-		return err
+// recordStore implements supervisor.Store with the records in a host's directory.
+type recordStore struct{ *daemon }
+
+func (s recordStore) Unit(r *record) supervisor.Unit {
+	// ServerConfig stays empty, because the host's settings can pass any flag to an agent.
+	return supervisor.Unit{
+		Instance: r.Instance, Group: s.group(r.role()), Command: s.command(r, s.config.Load()), ClientPort: gatewayPort,
 	}
+}
+
+func (s recordStore) Start(r *record) error { return s.startIfDead(r) }
+
+func (s recordStore) Save(_ context.Context, r *record) error { return s.save(r) }
+
+func (s recordStore) Plan(_ context.Context, have *record, want *specv1.Instance) (*record, error) {
 	switch {
-	case have.runs() && have.role() == certs.Gateway:
-		err = d.replaceGateway(ctx, have, next)
-	case have != nil:
-		err = d.stop(ctx, have)
+	case want.GetState() == running:
+		return s.plan(have, want)
+	case have == nil:
+		return nil, nil
+	case have.role() == certs.Topo:
+		return nil, errors.New("an etcd member is removed only with its host")
 	}
-	if err != nil {
-		return err
+	next := *have
+	next.Instance = proto.CloneOf(have.Instance)
+	next.Instance.State = stopped.Enum()
+	return &next, nil
+}
+
+func (s recordStore) BeginReplacement(have *record) error {
+	marked := *have
+	marked.Instance = proto.CloneOf(have.Instance)
+	marked.Instance.Settings.Revision = new(replacing)
+	return s.save(&marked)
+}
+
+func (s recordStore) Erase(_ context.Context, r *record) error {
+	log := s.group(r.role()).Log(process.Name(r.Instance))
+	for _, path := range []string{s.dataDir(r), log, log + oldLogSuffix, s.recordFile(r.name())} {
+		if err := os.RemoveAll(path); err != nil {
+			return err
+		}
 	}
-	if err := d.save(next); err != nil {
-		return err
-	}
-	return d.startIfDead(next)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.records, r.name())
+	return nil
 }
 
 // plan makes the choices that an assignment leaves to the host. have is nil for a new instance.
@@ -172,8 +200,6 @@ func (d *daemon) plan(have *record, want *specv1.Instance) (*record, error) {
 
 	role := next.role()
 	switch {
-	case !instancePattern.MatchString(next.name()) || process.RoleOf(process.Name(want)) != string(role):
-		return nil, fmt.Errorf("%q is not a valid name for a %s", next.name(), role)
 	case !slices.Contains(hosts.ActiveRoles(d.config.Load().GetHost()), role):
 		return nil, fmt.Errorf("this host does not have the role %s", role)
 	case !slices.Contains(d.installed, chosen.GetRelease()):
@@ -224,47 +250,6 @@ func (d *daemon) save(r *record) error {
 		return err
 	}
 	d.records[r.name()] = r
-	delete(d.starts, r.name())
-	return nil
-}
-
-func (d *daemon) replaceGateway(ctx context.Context, have, next *record) error {
-	marked := *have
-	marked.Instance = proto.CloneOf(have.Instance)
-	marked.Instance.Settings.Revision = new(replacing)
-	if err := d.save(&marked); err != nil {
-		return err
-	}
-	_, err := d.group(certs.Gateway).Replace(ctx, d.command(next, d.config.Load()), gatewayPort)
-	return err
-}
-
-// retire stops an instance, and deletes its files if state says so.
-func (d *daemon) retire(ctx context.Context, have *record, state specv1.InstanceState) error {
-	if have == nil {
-		return nil
-	}
-	if have.role() == certs.Topo {
-		return errors.New("an etcd member is removed only with its host")
-	}
-	if err := d.stop(ctx, have); err != nil {
-		return err
-	}
-	// This also precedes a deletion, so that a half-deleted tablet is never started.
-	next := *have
-	next.Instance = proto.CloneOf(have.Instance)
-	next.Instance.State = stopped.Enum()
-	if err := d.save(&next); err != nil || state != deleted {
-		return err
-	}
-	log := d.group(have.role()).Log(process.Name(have.Instance))
-	for _, path := range []string{d.dataDir(have), log, log + oldLogSuffix, d.recordFile(have.name())} {
-		if err := os.RemoveAll(path); err != nil {
-			return err
-		}
-	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	delete(d.records, have.name())
+	d.restarter.Reset(process.Name(r.Instance))
 	return nil
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/deploy/hosts"
 	"github.com/pelorusdb/pelorus/internal/deploy/provider/process"
+	"github.com/pelorusdb/pelorus/internal/deploy/supervisor"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 )
 
@@ -41,7 +42,7 @@ func (h Host) stopRoles(ctx context.Context, roles ...certs.Role) error {
 	var stops errgroup.Group
 	for _, r := range records {
 		if slices.Contains(roles, r.role()) {
-			stops.Go(func() error { return h.stop(ctx, r) })
+			stops.Go(func() error { return supervisor.Stop(ctx, h.group(r.role()), r.Instance) })
 		}
 	}
 	return stops.Wait()

@@ -12,7 +12,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/hostv1"
 	"github.com/pelorusdb/pelorus/internal/api/specv1"
 	"github.com/pelorusdb/pelorus/internal/base/obs"
-	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/deploy/hosts"
 	"github.com/pelorusdb/pelorus/internal/deploy/provider"
 	"github.com/pelorusdb/pelorus/internal/deploy/provider/process"
@@ -20,33 +19,12 @@ import (
 )
 
 const (
-	superviseInterval = 500 * time.Millisecond
-	// A process that exits within stableAfter has failed to start. Its restarts then slow down.
-	stableAfter     = 10 * time.Second
-	maxRestartDelay = 10 * time.Second
 	// scanInterval is how soon an installed package is offered.
 	scanInterval = 30 * time.Second
 
 	maxLogBytes  = 64 << 20
 	oldLogSuffix = ".1"
 )
-
-// start is the latest start of an instance's process.
-type start struct {
-	// pid is 0 if the process has exited or has not been looked for.
-	pid int
-	at  time.Time
-	// failures counts the consecutive starts that have failed, and err describes the last.
-	failures  int
-	err       error
-	notBefore time.Time
-}
-
-func (s *start) fail(err error) {
-	s.failures++
-	s.err = err
-	s.notBefore = time.Now().Add(retry.Backoff{Min: superviseInterval, Max: maxRestartDelay}.Delay(s.failures))
-}
 
 // supervise starts the processes that should run and do not. It needs no control node.
 func (d *daemon) supervise(ctx context.Context) error {
@@ -67,58 +45,25 @@ func (d *daemon) supervise(ctx context.Context) error {
 
 // startIfDead needs the instance's claim.
 func (d *daemon) startIfDead(r *record) error {
-	d.mu.Lock()
-	last := d.starts[r.name()]
-	d.mu.Unlock()
-	defer func() {
-		d.mu.Lock()
-		defer d.mu.Unlock()
-		d.starts[r.name()] = last
-	}()
-
 	group, name := d.group(r.role()), process.Name(r.Instance)
-	isStable := time.Since(last.at) > stableAfter
-	if last.pid != 0 && group.Identify(last.pid) == name {
-		if isStable {
-			last = start{pid: last.pid}
+	return d.restarter.Check(group, name, func() error {
+		if dir := d.dataDir(r); dir != "" {
+			if err := makeDir(dir, 0o700, d.Service); err != nil {
+				return err
+			}
 		}
-		return nil
-	}
-	pids, err := group.PIDs(name)
-	if err != nil {
-		return err
-	}
-	if len(pids) > 0 { // an earlier daemon has started it
-		last.pid = pids[0]
-		return nil
-	}
-	if last.pid != 0 {
-		d.log.Warn("a process has exited, and will be started again", "process", name, "log", group.Log(name))
-		d.logs.RecordExit(name, group.Log(name))
-		last.pid = 0
-		if !isStable {
-			last.fail(group.ExitError(name))
+		if _, err := group.Start(d.command(r, d.config.Load())); err != nil {
+			return err
 		}
-	}
-	if time.Now().Before(last.notBefore) {
+		d.log.Info("started a process", "process", name, "release", r.Instance.GetSettings().GetRelease())
 		return nil
-	}
+	})
+}
 
-	if dir := d.dataDir(r); dir != "" {
-		err = makeDir(dir, 0o700, d.Service)
-	}
-	var child process.Child
-	if err == nil {
-		child, err = group.Start(d.command(r, d.config.Load()))
-	}
-	if err != nil {
-		last.fail(err)
-		return err
-	}
-	last.pid = child.Pid
-	last.at = time.Now()
-	d.log.Info("started a process", "process", name, "release", r.Instance.GetSettings().GetRelease())
-	return nil
+func (d *daemon) reportExit(name string) {
+	log := d.group(certs.Role(process.RoleOf(name))).Log(name)
+	d.log.Warn("a process has exited, and will be started again", "process", name, "log", log)
+	d.logs.RecordExit(name, log)
 }
 
 // takeSeat creates the instances that come with the host's seat. The reconciler adopts them.
