@@ -5,14 +5,12 @@ import (
 	"context"
 	"log/slog"
 	"math"
-	"os"
 	"runtime/debug"
 	"slices"
-	"strconv"
-	"strings"
 	"sync/atomic"
 	"time"
 
+	"github.com/KimMachineGun/automemlimit/memlimit"
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/pelorusdb/pelorus/internal/base/retry"
@@ -52,26 +50,15 @@ func (c *Config) memory() int {
 // machineMemory returns the memory available to the process in bytes, or 2 GiB if it cannot be
 // determined.
 func machineMemory() int {
-	total := 2 << 30
-	if b, err := os.ReadFile("/proc/meminfo"); err == nil {
-		if rest, ok := strings.CutPrefix(string(b), "MemTotal:"); ok {
-			if f := strings.Fields(rest); len(f) > 0 {
-				if kib, err := strconv.Atoi(f[0]); err == nil {
-					total = kib << 10
-				}
-			}
-		}
+	total, err := memlimit.FromSystem()
+	if err != nil {
+		total = 2 << 30
 	}
-	for _, file := range []string{"/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes"} {
-		b, err := os.ReadFile(file)
-		if err != nil {
-			continue
-		}
-		if n, err := strconv.Atoi(strings.TrimSpace(string(b))); err == nil { // skips the value "max"
-			total = min(total, n)
-		}
+	// The process's cgroup has the limit of its container, or the MemoryMax of its systemd unit.
+	if limit, err := memlimit.FromCgroup(); err == nil {
+		total = min(total, limit)
 	}
-	return total
+	return int(total)
 }
 
 // limitHeap sets the Go runtime's soft memory limit, unless GOMEMLIMIT has already set one.

@@ -74,8 +74,9 @@ func (r *restore) removeOrphans(ctx context.Context, k *restoredKeyspace) error 
 		})
 }
 
-// keepTablesWithRows removes the application's tables from an orphan. A workflow is recorded
-// before it checks its target, and gives up if it finds a table with rows there.
+// keepTablesWithRows takes the application's own tables off the list of tables that the restore
+// drops for an unfinished workflow. A workflow is recorded before it checks its target, and gives
+// up if it finds a table with rows there. So if it had not started, such a table is not its own.
 func (r *restore) keepTablesWithRows(ctx context.Context, d *topo.Database, o *backupv1.Orphan) error {
 	if o.GetStarted() {
 		return nil
