@@ -413,17 +413,17 @@ func TestListedPackagesExist(t *testing.T) {
 	}
 }
 
-// TestArchitectureNamesPackages verifies that ARCHITECTURE.md lists every gateway package, since
+// TestReferenceNamesPackages verifies that the package reference lists every gateway package, since
 // the gateway has the most.
-func TestArchitectureNamesPackages(t *testing.T) {
+func TestReferenceNamesPackages(t *testing.T) {
 	tr := load(t)
-	doc, err := os.ReadFile(filepath.Join(tr.root, "ARCHITECTURE.md"))
+	doc, err := os.ReadFile(filepath.Join(tr.root, "docs/design/packages.md"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	for pkg := range tr.packages() {
 		if name, ok := strings.CutPrefix(pkg, "internal/gateway/"); ok && !strings.Contains(string(doc), "`"+name+"`") {
-			t.Errorf("ARCHITECTURE.md does not name %s", pkg)
+			t.Errorf("docs/design/packages.md does not name %s", pkg)
 		}
 	}
 }
