@@ -179,7 +179,7 @@ func (a *app) schemaShow() *cobra.Command {
 func (a *app) schemaApply() *cobra.Command {
 	var sql, file string
 	var shards []string
-	var dryRun, reassign bool
+	var dryRun, reassign, allowBlocking bool
 	var online onlineFlags
 	cmd := &cobra.Command{
 		Use: "apply DATABASE", Short: "Run DDL statements on all shards of a database",
@@ -205,7 +205,8 @@ func (a *app) schemaApply() *cobra.Command {
 			direct := func(text string) error {
 				return a.applyDirect(cmd, &controlv1.ApplySchemaRequest{
 					Keyspace: &args[0], Sql: &text, Shards: shards, DryRun: &dryRun, ReassignDefiners: &reassign,
-					Direct: flagIfSet(cmd, "strategy", online.strategy == ddl.Direct),
+					Direct:        flagIfSet(cmd, "strategy", online.strategy == ddl.Direct),
+					AllowBlocking: &allowBlocking,
 				})
 			}
 			switch isOnline, err := online.isOnline(cmd); {
@@ -224,6 +225,8 @@ func (a *app) schemaApply() *cobra.Command {
 	cmd.Flags().StringSliceVar(&shards, "shards", nil,
 		"comma-separated shards to change (default: all except those that a reshard is replicating to)")
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "print the statements without running them")
+	cmd.Flags().BoolVar(&allowBlocking, "allow-blocking", false,
+		"let an ALTER TABLE that cannot run online block the writes of a large table")
 	cmd.Flags().BoolVar(&reassign, "reassign-definers", false,
 		"give the database's owner the views, routines, triggers and events of foreign or dropped definers")
 	return cmd

@@ -96,7 +96,8 @@ func (s *Session) runJournaled(q *query) (*ddlResult, error) {
 		NoKeyChecks: s.vars.SkipsForeignKeyChecks(), NonStandardKeys: s.vars.AllowsNonStandardKeys(),
 		HoldsLocks: s.back.Tx.Locked(), Direct: s.vars.DDLStrategy().Direct, AtHome: q.plan.StaysOnPinnedShard(),
 		MayHaveTemporary: s.back.Tx.HasCreatedTemporary(), Fill: state.fill, Progress: &state.progress,
-		HasBinlog: func(keyspace string) bool { return q.snap.Binlogs[keyspace] != nil },
+		HasBinlog:     func(keyspace string) bool { return q.snap.Binlogs[keyspace] != nil },
+		AllowBlocking: s.vars.DDLStrategy().AllowBlocking,
 	}
 	hidesRows := s.changesUnreadable(q.plan)
 	st.MayNotRead = hidesRows || slices.ContainsFunc(q.plan.Needs, func(n plan.Need) bool {

@@ -24,7 +24,7 @@ type blockNeeded struct{ error }
 func (e blockNeeded) Unwrap() error { return e.error }
 
 func needsBlock(reason string) error {
-	return blockNeeded{ddl.Refuse(reason + "; without a strategy, the statement runs and blocks writes")}
+	return blockNeeded{ddl.Refuse(reason + "; the strategy 'atomic --allow-blocking' runs it and blocks writes")}
 }
 
 // NeedsBlock reports whether a refusal of CheckCopy applies only to a copy that follows changes.

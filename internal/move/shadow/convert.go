@@ -134,6 +134,23 @@ func (p pair) guards(alias string) (out []guard) {
 	return out
 }
 
+// roundsLikeAlter reports whether the conversion can round or trim a value, and INSERT ... SELECT
+// is known to do that exactly as ALTER TABLE does.
+func (p pair) roundsLikeAlter() bool {
+	from, to := p.from, p.to
+	switch {
+	case from.isExactNumber() && to.isExactNumber():
+		return from.Scale > to.Scale
+	case from.is("float", "double"):
+		return to.isExactNumber()
+	case from.is("datetime", "timestamp") && to.is("date"):
+		return true
+	case from.is("datetime", "timestamp", "time") && from.kind() == to.kind():
+		return from.Scale > to.Scale
+	}
+	return from.is("varchar") && to.is("char") && from.maxChars() <= to.maxChars()
+}
+
 // keepsValues reports whether the converted value can be compared with the original.
 func (p pair) keepsValues() bool {
 	bothExact := p.from.isExactNumber() && p.to.isExactNumber()

@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/changes/tailer"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
+	"github.com/pelorusdb/pelorus/internal/move/blockers"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
@@ -172,27 +173,27 @@ func CheckStatement(ctx context.Context, conn *client.Conn, c Change) error {
 }
 
 // CreateShadow creates an empty table with the new definition, replacing any earlier helper tables.
-// If algorithm is not "", instant reports whether the server accepts the statement with it.
+// If admin is not nil, it also finds out whether the statement changes only metadata.
 func CreateShadow(
-	ctx context.Context, conn *client.Conn, c Change, algorithm string,
-) (l Layout, instant bool, _ error) {
+	ctx context.Context, conn *client.Conn, c Change, admin blockers.Query,
+) (l Layout, instant Instant, _ error) {
 	s, err := c.statement(conn)
 	if err != nil {
-		return l, false, err
+		return l, instant, err
 	}
 	shadow := c.helper(newSide)
 	oldKeys, renamed, err := createHelper(ctx, conn, c, shadow)
 	if err != nil {
-		return l, false, err
+		return l, instant, err
 	}
 	lost, err := RenamedChecks(ctx, conn, c)
 	if err != nil {
-		return l, false, err
+		return l, instant, err
 	}
 	l.RenamesChecks = len(lost) > 0
 	keys, err := addTrialKeys(ctx, conn, c, oldKeys)
 	if err != nil {
-		return l, false, err
+		return l, instant, err
 	}
 	for i, k := range oldKeys {
 		renamed[strings.ToLower(k.Name)] = keys.own[i].Name
@@ -201,9 +202,17 @@ func CreateShadow(
 	begin := c.tag() + "ALTER TABLE " + c.qualified(shadow) + " "
 	clauses := s.Clauses(shadow, renamed)
 	avoidsInstant := !conn.IsMariaDB() && damagesChildKey(s, keys.children)
-	triesInstant := algorithm != "" && !avoidsInstant
-	instant = triesInstant && runStatement(ctx, conn, c, begin+"ALGORITHM = "+algorithm+", ", clauses) == nil
-	if !instant {
+	isAltered := false
+	switch {
+	case admin == nil:
+	case avoidsInstant:
+		instant.Obstacle = "the server would damage the foreign key of a child"
+	default:
+		if instant, isAltered, err = tryInstant(ctx, conn, admin, c, s, clauses); err != nil {
+			return l, instant, err
+		}
+	}
+	if !isAltered {
 		// The server also judges the ALGORITHM and LOCK of a plain statement. Applications use them
 		// to avoid a costly change.
 		if c.GetPlain() {
@@ -214,31 +223,31 @@ func CreateShadow(
 			begin += "ALGORITHM = INPLACE, "
 		}
 		if err := runStatement(ctx, conn, c, begin, clauses); err != nil {
-			return l, false, c.rejection(err, keys.realNames()...)
+			return l, instant, c.rejection(err, keys.realNames()...)
 		}
 	}
 
 	before, err := loadTable(ctx, conn, c.GetDatabase(), c.GetTable())
 	if err != nil {
-		return l, false, err
+		return l, instant, err
 	}
 	after, err := loadTable(ctx, conn, c.GetDatabase(), shadow)
 	if err != nil {
-		return l, false, err
+		return l, instant, err
 	}
 	if l.Columns, err = mapColumns(s, before, after); err != nil {
-		return l, false, err
+		return l, instant, err
 	}
 	newKeys, err := keys.remove(ctx, conn)
 	if err != nil {
-		return l, false, err
+		return l, instant, err
 	}
 	l.OldForeignKeys = clausesOf(oldKeys)
 	l.NewForeignKeys = clausesOf(newKeys)
 	all, err := tabledef.Reader(ctx, conn, c.GetDatabase()).ForeignKeys()
 	l.Parents = ancestors(all, c.GetTable(), append(oldKeys, newKeys...))
 	if slices.ContainsFunc(l.Parents, helperName.MatchString) {
-		return l, false, errParentIsMoving
+		return l, instant, errParentIsMoving
 	}
 	return l, instant, err
 }

@@ -363,7 +363,9 @@ func (c *Cutover) Swap(ctx context.Context, instant bool) error {
 		err = c.retryLocking(ctx, true, tables[:1], func() error {
 			begin := feedComment(c.GetSql()) + c.tag() + "ALTER TABLE " + c.qualified(c.GetTable()) +
 				" ALGORITHM = " + c.GetInstantAlgorithm() + ", "
-			return runStatement(ctx, c.Conn, c.Change, c.swapNote().On(begin), s.Clauses(s.Table, checks))
+			return c.atFillTime(ctx, c.Conn, func() error {
+				return runStatement(ctx, c.Conn, c.Change, c.swapNote().On(begin), s.Clauses(s.Table, checks))
+			})
 		})
 		if isRejection(err) {
 			return fmt.Errorf("%w: %w", ErrNotInstant, err)

@@ -154,8 +154,8 @@ func renameInstantly(f *fixture) {
 	must(f.t, f.create("RENAME COLUMN code TO serial_no, ADD extra int"))
 	for _, skipsChecks := range []bool{false, true} {
 		f.SkipForeignKeyChecks = &skipsChecks
-		_, instant, err := CreateShadow(f.t.Context(), f.dial("root"), f.Change, "INSTANT")
-		if err != nil || instant && !f.conn.IsMariaDB() {
+		_, instant, err := CreateShadow(f.t.Context(), f.dial("root"), f.Change, f.admin())
+		if err != nil || instant.Algorithm != "" && !f.conn.IsMariaDB() {
 			f.t.Errorf("without checks %v: got instant %v, %v", skipsChecks, instant, err)
 		}
 	}

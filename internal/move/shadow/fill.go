@@ -144,6 +144,9 @@ func (c *Cutover) copyAll(ctx context.Context, p *plan) (err error) {
 		// The session goes on to run other statements, which expect its usual settings.
 		err = cmp.Or(err, c.Conn.ExecAll(ctx, move.SessionSQL()...))
 	}()
+	if err := p.fillClockTable(ctx, c.Conn, c.Change); err != nil {
+		return err
+	}
 	err = c.insertAll(ctx, p)
 	if isRejection(err) {
 		return p.asPlain(ctx, c.Conn, c.Change, p.explain(ctx, c.Conn, c.Change, "TRUE", err))

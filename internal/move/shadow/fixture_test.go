@@ -131,7 +131,7 @@ func (f *fixture) create(clauses string) error {
 		Sql: new("ALTER TABLE t " + clauses), SqlMode: new(strictMode), TimeZone: new(zone),
 	}
 	proto.Merge(f.SchemaChange, f.settings)
-	l, _, err := CreateShadow(ctx, conn, f.Change, "")
+	l, _, err := CreateShadow(ctx, conn, f.Change, nil)
 	if err != nil {
 		return err
 	}
@@ -237,7 +237,9 @@ func (f *fixture) alterPlain(clauses string) error {
 	conn := f.dial("root")
 	defer conn.Close()
 	must(f.t, conn.ExecAll(f.t.Context(), "USE plain"))
-	return runStatement(f.t.Context(), conn, c, "ALTER TABLE t ", clauses)
+	return c.atFillTime(f.t.Context(), conn, func() error {
+		return runStatement(f.t.Context(), conn, c, "ALTER TABLE t ", clauses)
+	})
 }
 
 func texts(ctx context.Context, conn *client.Conn, sql string) (out [][]string, _ error) {

@@ -18,7 +18,11 @@ import (
 func (c Change) GeneratesValues(s *ddl.Alter) bool {
 	numbers := c.Numbering != nil ||
 		slices.ContainsFunc(s.Stmt.AddedColumns(), func(column *parse.ColumnDef) bool { return column.AutoIncrement })
-	return numbers || ddl.FindImpure(ddl.FillExprs(s.Stmt), ddl.VariesBetweenServers|props.Clock) != nil
+	defaults := ddl.FillExprs(s.Stmt)
+	if c.FillTimeMicros != nil {
+		defaults = slices.DeleteFunc(defaults, dependsOnlyOnClock)
+	}
+	return numbers || ddl.FindImpure(defaults, ddl.VariesBetweenServers|props.Clock) != nil
 }
 
 // blankSwapNote returns the note of the swap without its statements.
@@ -56,6 +60,7 @@ func (c *Cutover) swapNote() ddlnote.Note {
 		note.Stop = "a migration has filled a column of " + c.GetTable()
 	default:
 		note.SQL = [][]byte{[]byte(c.replicaSQL())}
+		note.Now = c.GetFillTimeMicros()
 	}
 	return note
 }

@@ -78,7 +78,7 @@ func TestPlainErrors(t *testing.T) {
 			}
 			// The server would change these values, and must run the statement itself.
 			for clauses, mode := range map[string]string{
-				"MODIFY d decimal(9, 2)": strictMode, "MODIFY s varchar(5)": "", "MODIFY n tinyint": "",
+				"MODIFY s varchar(5)": "", "MODIFY n tinyint": "",
 			} {
 				t.Run(kind+" lenient "+clauses, func(t *testing.T) {
 					f := newFixture(t, s, setup)

@@ -33,6 +33,12 @@ type plan struct {
 	// unmapped lists the other stored columns of the target. If keep is true, they hold values from
 	// the time when the target served, which a new copy of the row must preserve.
 	unmapped []*column
+	// clocked holds those of them that get their values from clockTable, which createClockSQL
+	// creates.
+	clocked        []*column
+	createClockSQL string
+	// rounded holds the copied pairs whose values a plain change rounds or trims.
+	rounded []pair
 	// lossy holds the copied pairs for which the target may have a value of its own that no
 	// conversion gives back. It is empty unless keep is true. See originals.go.
 	lossy []pair
@@ -84,7 +90,7 @@ func loadPlan(ctx context.Context, conn *client.Conn, c Change) (*plan, error) {
 		return nil, err
 	}
 	p.mariaDB = conn.IsMariaDB()
-	return p, nil
+	return p, p.findClocked(ctx, conn, c)
 }
 
 // newPlan plans the copy into the definition that does not serve. A stream must also call follow.
@@ -130,7 +136,28 @@ func newPlan(c Change, source, target *table) (*plan, error) {
 	if !c.GetSkipForeignKeyChecks() {
 		p.gained = p.gainedKeys(serving, receiving)
 	}
+	for _, x := range p.copied {
+		if p.plain && x.roundsLikeAlter() && !p.isInKey(x, slices.Concat(serving, receiving)) {
+			p.rounded = append(p.rounded, x)
+		}
+	}
 	return p, err
+}
+
+// isInKey reports whether a column is part of a unique key or of one of the foreign keys. A stream
+// finds rows and parents by such values, so they must be equal in both tables.
+func (p *plan) isInKey(x pair, foreignKeys []foreignKey) bool {
+	isNamed := func(name string) bool {
+		return strings.EqualFold(name, x.from.Name) || strings.EqualFold(name, x.to.Name)
+	}
+	for _, index := range slices.Concat(p.source.Definition.Indexes, p.target.Definition.Indexes) {
+		for _, part := range index.Parts {
+			if index.Unique && isNamed(part.Column) {
+				return true
+			}
+		}
+	}
+	return slices.ContainsFunc(foreignKeys, func(k foreignKey) bool { return slices.ContainsFunc(k.Columns, isNamed) })
 }
 
 // follow selects the key and the links by which a stream follows changes. Its errors satisfy
@@ -249,14 +276,17 @@ func (p *plan) needsUTC() bool {
 // dependsOnZone reports whether the time zone can affect the stored values.
 func (p *plan) dependsOnZone() bool {
 	return slices.ContainsFunc(p.copied, func(x pair) bool { return x.from.is("timestamp") != x.to.is("timestamp") }) ||
-		slices.ContainsFunc(p.unmapped, func(c *column) bool { return c.isDate() && c.Default != "" })
+		slices.ContainsFunc(p.unmapped, func(c *column) bool { return c.isDate() && c.Default != "" }) ||
+		len(p.clocked) > 0
 }
 
 // sessionSQL returns the statements that initialize a session that copies rows. The submitter's
 // rules for dates apply only if dates are converted or added, so old zero dates are no obstacle.
 func (p *plan) sessionSQL(c Change) []string {
 	modes := []string{"STRICT_ALL_TABLES", "NO_AUTO_VALUE_ON_ZERO"}
-	inherited := []string{"ERROR_FOR_DIVISION_BY_ZERO", "NO_UNSIGNED_SUBTRACTION"}
+	inherited := []string{
+		"ERROR_FOR_DIVISION_BY_ZERO", "NO_UNSIGNED_SUBTRACTION", "TIME_TRUNCATE_FRACTIONAL", "TIME_ROUND_FRACTIONAL",
+	}
 	if slices.ContainsFunc(p.copied, func(x pair) bool { return x.to.isDate() && !x.from.isDate() }) ||
 		!p.keep && slices.ContainsFunc(p.unmapped, func(c *column) bool { return c.isDate() && needsFill(c) }) {
 		inherited = append(inherited, "NO_ZERO_DATE", "NO_ZERO_IN_DATE", "ALLOW_INVALID_DATES")
@@ -354,6 +384,9 @@ func (p *plan) guards() (out []guard) {
 	}
 	for _, x := range p.copied {
 		guards := x.guards("s")
+		if slices.Contains(p.rounded, x) {
+			guards = slices.DeleteFunc(guards, func(g guard) bool { return g.kind == conversionGuard })
+		}
 		if x == p.renumbered {
 			guards = slices.DeleteFunc(guards, func(g guard) bool { return g.kind == nullGuard })
 			// Only a blocking copy knows a value above those of all other rows.
@@ -403,6 +436,8 @@ func (p *plan) insertSQL(condition string, stashed bool) string {
 			values = append(values, "NULLIF("+c.in("z")+", 0)")
 		case stashed:
 			values = append(values, c.in("z"))
+		case slices.Contains(p.clocked, c):
+			values = append(values, c.in("clock"))
 		// ALTER TABLE fills such a column, whereas an INSERT that omits it fails in strict mode.
 		case needsFill(c):
 			values = append(values, c.implicitDefault())
@@ -417,6 +452,10 @@ func (p *plan) insertSQL(condition string, stashed bool) string {
 		from = " FROM " + p.temporary(snapshotTable) + " s"
 		// A value that the target keeps need not be convertible. The others have been checked.
 		guards = slices.DeleteFunc(guards, func(g guard) bool { return slices.Contains(p.lossy, g.pair) })
+	}
+	if len(p.clocked) > 0 {
+		// With its key, the server reads the row once, and keeps the order of the source.
+		from += " JOIN " + p.temporary(clockTable) + " clock ON clock." + keyAlias(0) + " = 0"
 	}
 	if stashed {
 		from += " STRAIGHT_JOIN " + p.joinTemporary(stashTable, "z")

@@ -128,14 +128,15 @@ func (s *stream) copyChunks(ctx context.Context) error {
 
 // comparesDirectly reports whether verification can compare a source value with its copy as they
 // are.
-func (p pair) comparesDirectly() bool {
-	return p.keepsValues() && !(p.from.isText() && p.mayMergeCharacters())
+func (p *plan) comparesDirectly(x pair) bool {
+	mergesCharacters := x.from.isText() && x.mayMergeCharacters()
+	return x.keepsValues() && !mergesCharacters && !slices.Contains(p.rounded, x)
 }
 
 // converted returns the pairs whose values verification must convert before it can compare them.
 func (p *plan) converted() (pairs []pair, columns []*column) {
 	for _, x := range p.copied {
-		if !x.comparesDirectly() {
+		if !p.comparesDirectly(x) {
 			pairs, columns = append(pairs, x), append(columns, x.to)
 		}
 	}
@@ -165,7 +166,7 @@ func (s *stream) differing(ctx context.Context, conn *client.Conn, condition str
 	}
 	equal := join(p.copied, " AND ", func(_ int, x pair) string {
 		isCopy := x.to.equal(x.to.in("t"), x.to.in("z"))
-		if x.comparesDirectly() {
+		if p.comparesDirectly(x) {
 			isCopy = x.from.equal(x.from.in("s"), x.to.in("t"))
 		}
 		if slices.Contains(p.lossy, x) {

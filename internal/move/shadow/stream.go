@@ -214,6 +214,9 @@ func (s *stream) prepare(ctx context.Context) (err error) {
 		if err := conn.ExecAll(ctx, append(statements, s.plan.sessionSQL(s.Change)...)...); err != nil {
 			return fmt.Errorf("initialize a session: %w", err)
 		}
+		if err := s.plan.fillClockTable(ctx, conn, s.Change); err != nil {
+			return fmt.Errorf("evaluate the defaults of the new columns: %w", err)
+		}
 	}
 	return nil
 }

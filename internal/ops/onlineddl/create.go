@@ -5,8 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strconv"
+	"time"
 
 	"github.com/dustin/go-humanize"
 	"google.golang.org/protobuf/proto"
@@ -16,13 +16,13 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/blockers"
 	"github.com/pelorusdb/pelorus/internal/move/shadow"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
-	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -94,6 +94,10 @@ func (j *job) plan(ctx context.Context) (shadow.Change, error) {
 		return c, run.Permanent(err)
 	}
 	c.Table = &s.Table
+	if shadow.ReadsClock(s) {
+		// A server reads SET timestamp as a floating-point number. Multiples of 1/64 s are exact.
+		c.FillTimeMicros = new(time.Now().Truncate(time.Second / 64).UnixMicro())
+	}
 	// Only a plain statement may change remote keys, because a revert could not give them back.
 	if c.GetPlain() && j.deps.ServerSQL != nil {
 		sql, err := j.deps.ServerSQL(ctx, c.SchemaChange)
@@ -353,33 +357,29 @@ func (j *job) helperTables(keyspace, database string) shadow.Change {
 func (j *job) runTrial(
 	ctx context.Context, c shadow.Change, p *movement.Primary, conn *client.Conn,
 ) (out trial, err error) {
-	if out.algorithm, out.noInstant, err = j.instantAlgorithm(ctx, c, conn); err != nil {
-		return out, err
-	}
-	instant := false
-	if out.Layout, instant, err = shadow.CreateShadow(ctx, conn, c, out.algorithm); err != nil {
-		return out, err
-	}
-	if out.algorithm != "" && !instant {
-		out.noInstant = "the server cannot run this statement instantly"
-	}
-	// The shadow table is new, so its trial cannot show that the real table has reached this limit.
-	if instant && !conn.IsMariaDB() {
-		if exhausted, err := j.rowVersionsExhausted(ctx, c, p, conn); err != nil {
-			return out, err
-		} else if exhausted {
-			out.noInstant = "it has used up its instant column changes"
-		}
-	}
-	out.noCopy = shadow.CheckCopy(ctx, conn, j.admin(p), c, out.Layout, revertWindow(j.spec) > 0)
-	if out.noCopy != nil && !errcode.Has(out.noCopy, errcode.NotOnline) {
-		return out, out.noCopy
-	}
 	s, err := ddl.ParseAlter(c.GetSql(), ddl.ModeOf(c.GetSqlMode(), conn.ServerVersion()))
 	if err != nil {
 		return out, run.Permanent(err)
 	}
-	out.needsBlock = shadow.NeedsBlock(out.noCopy) && !s.ForbidsBlocking()
+	out.noInstant = whyNotInstant(j.spec, s)
+	if c.Numbering != nil {
+		out.noInstant = cmp.Or(out.noInstant, "each server would number its own rows")
+	}
+	var askServer blockers.Query
+	if out.noInstant == "" {
+		askServer = j.admin(p)
+	}
+	var instant shadow.Instant
+	if out.Layout, instant, err = shadow.CreateShadow(ctx, conn, c, askServer); err != nil {
+		return out, err
+	}
+	out.algorithm = instant.Algorithm
+	out.noInstant = cmp.Or(out.noInstant, instant.Obstacle)
+	out.noCopy = shadow.CheckCopy(ctx, conn, j.admin(p), c, out.Layout, revertWindow(j.spec) > 0)
+	if out.noCopy != nil && !errcode.Has(out.noCopy, errcode.NotOnline) {
+		return out, out.noCopy
+	}
+	out.needsBlock = shadow.NeedsBlock(out.noCopy) && j.spec.GetAllowBlocking() && !s.ForbidsBlocking()
 	if c.GetPlain() && c.Numbering != nil {
 		_, rows, err := conn.QueryAll(ctx, fmt.Sprintf("SELECT 1 FROM %s.%s LIMIT 1 OFFSET %d",
 			value.Ident(c.GetDatabase()), value.Ident(c.GetTable())+move.NoView, maxSmallRows))
@@ -387,63 +387,6 @@ func (j *job) runTrial(
 		return out, err
 	}
 	return out, nil
-}
-
-// instantAlgorithm returns the ALGORITHM with which the statement may avoid a copy, or else a
-// reason.
-func (j *job) instantAlgorithm(
-	ctx context.Context, c shadow.Change, conn *client.Conn,
-) (algorithm, reason string, _ error) {
-	mode := ddl.ModeOf(c.GetSqlMode(), conn.ServerVersion())
-	s, err := ddl.ParseAlter(c.GetSql(), mode)
-	if err != nil {
-		return "", "", run.Permanent(err)
-	}
-	if reason := whyNotInstant(j.spec, s); reason != "" {
-		return "", reason, nil
-	}
-	if c.Numbering != nil {
-		return "", "each server would number its own rows", nil
-	}
-	if slices.ContainsFunc(s.Stmt.Clauses, func(clause parse.AlterClause) bool {
-		_, isMethod := clause.(*parse.MethodClause)
-		drop, isDrop := clause.(*parse.DropClause)
-		dropsIndex := isDrop && drop.Part == parse.PartIndex && !drop.DropsPrimaryKey()
-		return !isMethod && !dropsIndex
-	}) {
-		return "INSTANT", "", nil
-	}
-	// Dropping an index changes only metadata, unless the index stands in for the primary key.
-	t, err := tabledef.LoadOne(ctx, conn, c.GetDatabase(), c.GetTable())
-	if err != nil {
-		return "", "", err
-	}
-	if t.Definition.PrimaryKey() != nil {
-		return "INPLACE", "", nil
-	}
-	return "INSTANT", "", nil
-}
-
-// rowVersionsExhausted reports whether the statement needs a new row version, and the table has
-// none left. MySQL allows 64, and 255 since 9.1. Releases before 8.0.29 have no such column.
-func (j *job) rowVersionsExhausted(
-	ctx context.Context, c shadow.Change, p *movement.Primary, conn *client.Conn,
-) (bool, error) {
-	version := ddl.ModeOf("", conn.ServerVersion()).Version
-	if version < 80029 {
-		return false, nil
-	}
-	versions := func(table string) string {
-		return "(SELECT COALESCE(MAX(total_row_versions), 0) FROM information_schema.innodb_tables WHERE " +
-			"SUBSTRING_INDEX(name, '#', 1) = " + value.String(c.GetDatabase()+"/"+table) + ")"
-	}
-	limit := 64
-	if version >= 90100 {
-		limit = 255
-	}
-	rows, err := j.AdminQuery(ctx, p,
-		"SELECT "+versions(c.Target())+" > 0 AND "+versions(c.GetTable())+" >= "+strconv.Itoa(limit))
-	return err == nil && rows[0][0] == "1", err
 }
 
 // checkDiskSpace requires room for a second copy of the table, and for the same rows in the binlog.

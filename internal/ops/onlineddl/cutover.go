@@ -578,7 +578,7 @@ func (a *attempt) fallBackToCopy(ctx context.Context, cause error) error {
 		if !s.notInstant {
 			return nil
 		}
-		layout, _, err := shadow.CreateShadow(ctx, s.Conn, s.Change, "")
+		layout, _, err := shadow.CreateShadow(ctx, s.Conn, s.Change, nil)
 		if err == nil {
 			err = shadow.CheckCopy(ctx, s.Conn, s.Admin, s.Change, layout, false)
 		}

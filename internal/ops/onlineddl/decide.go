@@ -44,7 +44,9 @@ func checkSpec(spec *migrationv1.Spec) (*ddl.Alter, error) {
 }
 
 // prefersInstant reports whether a request allows instant DDL.
-func prefersInstant(spec *migrationv1.Spec) bool { return spec.GetPreferInstant() || spec.GetPlain() }
+func prefersInstant(spec *migrationv1.Spec) bool {
+	return spec.GetPreferInstant() || spec.GetPlain() || spec.NoCopy != nil
+}
 
 // whyNotInstant returns the reason why a statement must copy the table although a server might run
 // it instantly, or "".
@@ -69,7 +71,7 @@ type trial struct {
 	// noInstant says why the shard cannot use instant DDL, and noCopy why it cannot use a copy.
 	noInstant string
 	noCopy    error
-	// needsBlock is true if noCopy does not apply while writes are blocked, and the statement
+	// needsBlock is true if noCopy does not apply while writes are blocked, and the client
 	// allows that.
 	needsBlock bool
 	// small is true if a plain change numbers the rows, and the shard has at most maxSmallRows.
@@ -100,7 +102,10 @@ func chooseMethod(c shadow.Change, trials []trial) (*migrationv1.SchemaChange, e
 				c.GetTable(), shards[0], shards[i], c.ClientDatabase())
 		}
 	}
-	instant := !slices.ContainsFunc(trials, func(t trial) bool { return t.noInstant != "" })
+	instant := !slices.ContainsFunc(trials, func(t trial) bool {
+		// One shard's INPLACE could make another, with a different version, rebuild its table.
+		return t.noInstant != "" || t.algorithm != trials[0].algorithm
+	})
 	// A blocking copy numbers the rows without gaps, as one server does.
 	blocking := !slices.ContainsFunc(trials, func(t trial) bool { return !t.small })
 	for i, t := range trials {

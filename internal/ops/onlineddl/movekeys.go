@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/base/prose"
@@ -125,17 +124,14 @@ func (m *mover) convertKeys(ctx context.Context, w *run.Work, s constraint.Schem
 		}
 	}
 	// An earlier attempt may have dropped them.
-	toRemote, err := m.onAnyShard(ctx, toRemote)
+	toRemote, err := m.unfinished(ctx, toRemote)
 	if err != nil {
 		return err
 	}
 	converts := len(toLocal)+len(toRemote) > 0
-	if converts {
-		defer m.announceKeys(ctx, slices.Concat(toLocal, toRemote))
-	}
 
-	if err := m.alterKeys(ctx, toLocal); err != nil {
-		m.withdrawKeys(ctx, toLocal)
+	if err := m.alterKeys(ctx, s, toLocal); err != nil {
+		m.withdrawKeys(ctx, s, toLocal)
 		return err
 	}
 	if err := w.Point("keys added"); err != nil {
@@ -159,7 +155,7 @@ func (m *mover) convertKeys(ctx context.Context, w *run.Work, s constraint.Schem
 	if err := m.deps.fence(ctx, keyTables(change.After.VSchema, toRemote)...); err != nil {
 		return err
 	}
-	return m.alterKeys(ctx, toRemote)
+	return m.alterKeys(ctx, s, toRemote)
 }
 
 // editsOf returns the edits that give the databases of s other documents.
@@ -203,72 +199,123 @@ func (d Deps) fence(ctx context.Context, changes ...gatewayfence.Change) error {
 	return d.Schemas.Fence().Require(ctx, changes...)
 }
 
-// eachKey calls fn for each key on each shard of its database. exists tells whether that server has
-// the key. The shards are visited concurrently.
-func (m *mover) eachKey(
-	ctx context.Context, keys []placement.Conversion,
-	fn func(k placement.Conversion, conn *client.Conn, exists bool) error,
-) error {
+// byTable groups conversions by their child table, and otherwise keeps their order.
+func byTable(keys []placement.Conversion) (groups [][]placement.Conversion) {
 	for _, k := range keys {
-		d, err := m.deps.resolve(ctx, k.Database)
+		i := slices.IndexFunc(groups, func(group []placement.Conversion) bool {
+			return group[0].Database == k.Database && group[0].Table == k.Table
+		})
+		if i < 0 {
+			i = len(groups)
+			groups = append(groups, nil)
+		}
+		groups[i] = append(groups[i], k)
+	}
+	return groups
+}
+
+// keyServer is a session on one shard of a table whose keys are converted.
+type keyServer struct {
+	shard string
+	conn  *client.Conn
+	// pending has the conversions that the server still needs.
+	pending []placement.Conversion
+}
+
+// withKeyServers calls fn with all shards of a database, unless none needs any of the conversions.
+// Those must be of one table.
+func (m *mover) withKeyServers(ctx context.Context, keys []placement.Conversion, fn func([]keyServer) error) error {
+	d, err := m.deps.resolve(ctx, keys[0].Database)
+	if err != nil {
+		return err
+	}
+	servers := make([]keyServer, len(d.Shards))
+	defer func() {
+		for _, s := range servers {
+			if s.conn != nil {
+				_ = s.conn.Close()
+			}
+		}
+	}()
+	err = forEach(shardNames(d), func(i int, shard string) error {
+		_, conn, err := m.deps.connect(ctx, d.Keyspace, shard)
 		if err != nil {
 			return err
 		}
-		if err := forEach(shardNames(d), func(_ int, shard string) error {
-			_, conn, err := m.deps.connect(ctx, d.Keyspace, shard)
-			if err != nil {
-				return err
-			}
-			defer conn.Close()
-			if err := conn.InitDB(ctx, d.DBName); err != nil {
-				return onShard(shard, err)
-			}
+		servers[i] = keyServer{shard: shard, conn: conn}
+		// Without the checks, ADD reads no rows. A statement that waits for a metadata lock blocks
+		// all other users of the table.
+		if err := conn.ExecAll(ctx, "USE "+value.Ident(d.DBName),
+			"SET SESSION foreign_key_checks = 0, lock_wait_timeout = 1"+allowNonStandardKeys); err != nil {
+			return onShard(shard, err)
+		}
+		for _, k := range keys {
 			_, rows, err := conn.QueryAll(ctx, "SELECT 1 FROM information_schema.referential_constraints WHERE "+
 				"constraint_schema = "+value.String(d.DBName)+" AND table_name = "+value.String(k.Table)+
 				" AND constraint_name = "+value.String(k.Key))
-			if err == nil {
-				err = fn(k, conn, len(rows) > 0)
+			if err != nil {
+				return onShard(shard, err)
 			}
-			return onShard(shard, err)
+			if exists := len(rows) > 0; exists == k.ToRemote {
+				servers[i].pending = append(servers[i].pending, k)
+			}
+		}
+		return nil
+	})
+	if err == nil && slices.ContainsFunc(servers, func(s keyServer) bool { return len(s.pending) > 0 }) {
+		err = fn(servers)
+	}
+	if err != nil {
+		return fmt.Errorf("convert the foreign keys of table %s: %w", keys[0].Table, err)
+	}
+	return nil
+}
+
+// unfinished returns those of the conversions that some server still needs.
+func (m *mover) unfinished(ctx context.Context, keys []placement.Conversion) (found []placement.Conversion, _ error) {
+	for _, group := range byTable(keys) {
+		if err := m.withKeyServers(ctx, group, func(servers []keyServer) error {
+			for _, k := range group {
+				if slices.ContainsFunc(servers, func(s keyServer) bool { return slices.Contains(s.pending, k) }) {
+					found = append(found, k)
+				}
+			}
+			return nil
 		}); err != nil {
-			return fmt.Errorf("convert foreign key %s of table %s: %w", k.Key, k.Table, err)
+			return nil, err
+		}
+	}
+	return found, nil
+}
+
+// alterKeys runs conversions on the servers that still need them. Clients wait for one table at a
+// time, so their pause does not grow with the number of tables. The error is permanent if a server
+// refuses a conversion.
+func (m *mover) alterKeys(ctx context.Context, s constraint.Schema, keys []placement.Conversion) error {
+	for _, group := range byTable(keys) {
+		if err := m.withKeyServers(ctx, group, func(servers []keyServer) error {
+			return m.whileHeld(ctx, s, group[0].Database, group[0].Table, servers, func() error {
+				return forEach(servers, func(_ int, server keyServer) error { return server.convert(ctx) })
+			})
+		}); err != nil {
+			return err
 		}
 	}
 	return nil
 }
 
-// onAnyShard returns those of the keys that some server has.
-func (m *mover) onAnyShard(ctx context.Context, keys []placement.Conversion) (found []placement.Conversion, _ error) {
-	var mu sync.Mutex
-	err := m.eachKey(ctx, keys, func(k placement.Conversion, _ *client.Conn, exists bool) error {
-		mu.Lock()
-		defer mu.Unlock()
-		if exists && !slices.Contains(found, k) {
-			found = append(found, k)
+// convert runs the pending conversions.
+func (s keyServer) convert(ctx context.Context) error {
+	for _, k := range s.pending {
+		_, err := s.conn.Exec(ctx, marker.ChangeComment+marker.KeysChangeID+" */ "+k.SQL)
+		if movement.IsRejected(err) && !errno.IsLockConflict(err) {
+			err = run.Permanent(err)
 		}
-		return nil
-	})
-	return found, err
-}
-
-// alterKeys runs conversions on the servers that still need them. The error is permanent if a
-// server refuses one.
-func (m *mover) alterKeys(ctx context.Context, keys []placement.Conversion) error {
-	return m.eachKey(ctx, keys, func(k placement.Conversion, conn *client.Conn, exists bool) error {
-		if exists != k.ToRemote {
-			return nil
+		if err != nil {
+			return fmt.Errorf("shard %s: key %s: %w", s.shard, k.Key, err)
 		}
-		// Without the checks, ADD reads no rows. A statement that waits for a metadata lock blocks
-		// all other users of the table.
-		err := conn.ExecAll(ctx,
-			"SET SESSION foreign_key_checks = 0, lock_wait_timeout = 1"+allowNonStandardKeys,
-			marker.ChangeComment+marker.KeysChangeID+" */ "+k.SQL)
-		isBusy := errno.Is(err, errno.LockWaitTimeout, errno.Deadlock)
-		if movement.IsRejected(err) && !isBusy {
-			return run.Permanent(err)
-		}
-		return err
-	})
+	}
+	return nil
 }
 
 // allowNonStandardKeys continues a SET statement. MySQL 8.4 otherwise refuses a foreign key whose
@@ -277,25 +324,17 @@ const allowNonStandardKeys = " /*!80400 , restrict_fk_on_non_standard_key = OFF 
 
 // withdrawKeys drops keys that only some servers have accepted. One that stays does no harm, since
 // the gateways enforce the same rule, and the next move of its table drops it.
-func (m *mover) withdrawKeys(ctx context.Context, keys []placement.Conversion) {
-	for _, k := range keys {
-		k.ToRemote = true
-		k.SQL = "ALTER TABLE " + value.Ident(k.Table) + " DROP FOREIGN KEY " + value.Ident(k.Key)
-		_ = m.alterKeys(ctx, []placement.Conversion{k})
+func (m *mover) withdrawKeys(ctx context.Context, s constraint.Schema, keys []placement.Conversion) {
+	for _, group := range byTable(keys) {
+		for i, k := range group {
+			group[i].ToRemote = true
+			group[i].SQL = "ALTER TABLE " + value.Ident(k.Table) + " DROP FOREIGN KEY " + value.Ident(k.Key)
+		}
+		_ = m.alterKeys(ctx, s, group)
 	}
 }
 
-// announceKeys makes the gateways read the definitions of the converted tables.
-func (m *mover) announceKeys(ctx context.Context, keys []placement.Conversion) {
-	tables := map[string][]string{}
-	for _, k := range keys {
-		tables[k.Database] = append(tables[k.Database], k.Table)
-	}
-	for database, names := range tables {
-		m.announceAltered(ctx, database, names)
-	}
-}
-
+// announceAltered makes the gateways read the definitions of tables.
 func (m *mover) announceAltered(ctx context.Context, database string, tables []string) {
 	ctx, cancel := m.Topo.WithTimeout(ctx, announceTimeout, announceRequests)
 	defer cancel()

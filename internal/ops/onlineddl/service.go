@@ -188,6 +188,22 @@ func (s *Service) create(
 		Kind: Kind, Spec: spec, By: req.GetBy(), Title: "alter table " + database + "." + statement.Table + " online",
 		Reservations: []string{topo.SchemaClaim(database, statement.Table)},
 	}
+	spec.NoCopy = nil
+	// The journal has submitted a plain statement, and can run it by itself.
+	if !statement.Moves && !spec.GetPlain() {
+		if spec.NoCopy, err = s.whyNoCopy(ctx, database, statement.Table); err != nil {
+			return nil, nil, err
+		}
+	}
+	if spec.NoCopy != nil {
+		request = run.Request{ID: request.ID, Kind: Kind, Spec: spec, By: request.By, Title: request.Title}
+		if req.GetDryRun() {
+			steps, err := s.Workflows.DryRun(ctx, request)
+			return nil, steps, err
+		}
+		w, err := s.Workflows.Begin(ctx, request)
+		return w, nil, err
+	}
 	previous, err := s.previous(ctx, request.Reservations[0])
 	if err != nil {
 		return nil, nil, err

@@ -105,7 +105,9 @@ func (c Client) Apply(
 	b.setPrimaries(primaries)
 	resp := &controlv1.ApplySchemaResponse{Statements: statements, Complete: new(false)}
 	if usesJournal {
-		if err := newScript(b, d, vschemas, m.GetDirect()).apply(ctx, m.GetDryRun(), resp); err != nil {
+		s := newScript(b, d, vschemas, m.GetDirect())
+		s.allowsBlocking = m.GetAllowBlocking()
+		if err := s.apply(ctx, m.GetDryRun(), resp); err != nil {
 			return nil, err
 		}
 		return resp, nil

@@ -54,6 +54,8 @@ type script struct {
 	db       *topo.Database
 	isDirect bool
 	mode     parse.Mode
+	// allowsBlocking is ddljournal.Statement.AllowBlocking.
+	allowsBlocking bool
 
 	// vschemas is nil if they must be read.
 	vschemas *vschema.Cluster
@@ -297,7 +299,7 @@ func (s *script) runStatement(ctx context.Context) error {
 		SQL: sql, Tree: tree, Mode: s.mode, Database: s.db.Name, By: scriptAuthor,
 		Direct: s.isDirect || fillsEachShard || b.onlyOn[s.next] != "",
 		Name:   s.namePrefix() + strconv.Itoa(s.next), RequestDigest: b.call.Digest,
-		Interrupt: ctx, Progress: new(ddljournal.Progress),
+		Interrupt: ctx, Progress: new(ddljournal.Progress), AllowBlocking: s.allowsBlocking,
 	}
 	if statement.Session.User, err = s.c.authorOf(ctx, b.authors, s.next); err != nil {
 		return err
@@ -310,15 +312,7 @@ func (s *script) runStatement(ctx context.Context) error {
 		}
 		statement.HasBinlog = func(string) bool { return keyspace.GetBinlog() != nil }
 	}
-	result, err := s.c.DDL.Run(context.WithoutCancel(ctx), s, statement)
-	for errors.Is(err, ddljournal.ErrRestart) {
-		s.vschemas = nil
-		s.catalogs.suspect(shardschema.Changes{All: true})
-		if err := s.followTopology(ctx, tree); err != nil {
-			return err
-		}
-		result, err = s.c.DDL.Run(context.WithoutCancel(ctx), s, statement)
-	}
+	result, err := s.runJournaled(ctx, statement)
 	if err != nil {
 		return err
 	}
@@ -338,6 +332,21 @@ func (s *script) runStatement(ctx context.Context) error {
 	}
 	b.skipTo(s.next + 1)
 	return nil
+}
+
+// runJournaled is ddljournal.Runner.Run, repeated for as long as that asks for a new plan.
+func (s *script) runJournaled(ctx context.Context, statement *ddljournal.Statement) (*ddljournal.Result, error) {
+	for {
+		result, err := s.c.DDL.Run(context.WithoutCancel(ctx), s, statement)
+		if !errors.Is(err, ddljournal.ErrRestart) {
+			return result, err
+		}
+		s.vschemas = nil
+		s.catalogs.suspect(shardschema.Changes{All: true})
+		if err := s.followTopology(ctx, statement.Tree); err != nil {
+			return nil, err
+		}
+	}
 }
 
 // substituteEngine replaces a storage engine in the running statement with InnoDB.

@@ -40,6 +40,7 @@ type execution struct {
 	databases []string
 	// onlineErr is the reason why the statement has not become an online schema change, or nil.
 	onlineErr error
+	cost      alterCost
 	// keeps is true if the rows of the statement's tables go to the trash. notices says why they do
 	// not, if the client must know.
 	keeps   bool
@@ -146,8 +147,9 @@ func (x *execution) schema(ctx context.Context, fresh bool) (constraint.Schema, 
 		x.databases = append(x.databases, x.database)
 	}
 	// The plan must know which tables exist, so that gateways hold their statements.
+	needsTables := x.keeps || x.OnlyMetadata
 	for _, o := range x.objects {
-		if x.keeps && schema.VSchema.Database(o.Database) != nil && !slices.Contains(x.databases, o.Database) {
+		if needsTables && schema.VSchema.Database(o.Database) != nil && !slices.Contains(x.databases, o.Database) {
 			x.databases = append(x.databases, o.Database)
 		}
 	}
@@ -198,6 +200,7 @@ func (x *execution) decideOn(ctx context.Context, schema constraint.Schema) (*de
 	needsAllOrNone := (changesShards || stopsWrites) && !isDirect
 	needsVSchemas := changesVSchemas || x.Fill != nil // for the mark of the new table
 	d.needsJournal = needsVSchemas || checksRows || needsAllOrNone
+	d.needsJournal = d.needsJournal || x.OnlyMetadata
 	d.onlyKeeps = x.keeps && !d.needsJournal
 	d.needsJournal = d.needsJournal || x.keeps
 	return d, nil
@@ -258,9 +261,11 @@ func (x *execution) query(ctx context.Context) constraint.Query {
 }
 
 func (x *execution) hasASCIINames() bool {
-	return !slices.ContainsFunc(x.objects, func(o ddl.Object) bool {
-		return strings.ContainsFunc(o.Database+o.Name, func(r rune) bool { return r >= utf8.RuneSelf })
-	})
+	return !slices.ContainsFunc(x.objects, func(o ddl.Object) bool { return !isASCII(o.Database + o.Name) })
+}
+
+func isASCII(text string) bool {
+	return !strings.ContainsFunc(text, func(r rune) bool { return r >= utf8.RuneSelf })
 }
 
 // title describes the statement without its text, which can have row values.

@@ -1,14 +1,17 @@
 package ddljournal
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
@@ -35,6 +38,8 @@ func (x *execution) delegate(ctx context.Context, d *decision) (done bool, _ err
 		return true, x.move(ctx, d)
 	case len(spreads) > 0:
 		return false, x.spread(ctx, spreads)
+	case x.OnlyMetadata:
+		x.cost = costMetadata
 	case d.Move == nil && ddl.AltersTable(x.ddl):
 		return x.alterOnline(ctx, d)
 	}
@@ -148,7 +153,8 @@ func (x *execution) migrate(ctx context.Context, spec *migrationv1.Spec, table s
 }
 
 // alterOnline runs an ALTER TABLE as an online schema change if the journal would stall its table
-// for long, or could not get it right. It returns false if the journal must run it.
+// for long, or could not get it right. It returns false if the journal must run it, and
+// errcode.WouldBlock if that would block a large table without the client's consent.
 func (x *execution) alterOnline(ctx context.Context, d *decision) (done bool, _ error) {
 	table := d.nameOf(x.objects[0]).Table
 	def := d.before.Catalog.Table(x.database, table)
@@ -157,46 +163,69 @@ func (x *execution) alterOnline(ctx context.Context, d *decision) (done bool, _ 
 	if def == nil || t == nil || t.Placement() == vschema.Unsharded {
 		return false, nil
 	}
+	trial := ddl.TrialOf(parse.NewSource(x.SQL, x.Mode), x.ddl, x.checksKeys)
+	readsRows := d.Rows.Kind != vindex.DestNone && trial.ReadsRows()
+	// Servers build an index online, but another clause can make the writes wait for that.
+	addsIndex := len(parse.ElementsOf[*parse.IndexDef](x.ddl.Elements())) > 0
+	stopsWritesForIndex := addsIndex && len(d.redefined()) > 0
+	growsWithRows := readsRows || ddl.RedefinesColumns(x.ddl) || stopsWritesForIndex
+	isLeftToServers := x.Direct || len(d.db.Shards) == 1
+
 	largest, err := x.largestShard(ctx, d, maxSmallRows+1)
+	// A table that another session has locked may be large. Each attempt has waited for a second.
+	needsSize := growsWithRows && !isLeftToServers && !x.mayBlock()
+	if errno.IsLockConflict(err) && needsSize && time.Now().Before(x.lockDeadline(ctx)) {
+		return false, cmp.Or(context.Cause(x.Interrupt), ErrRestart)
+	}
 	if err != nil || largest == 0 { // the journal reports a shard that is down
 		return false, nil
 	}
 	d.isLarge = largest > maxSmallRows
 
-	// The workflow can neither convert a key, nor look for orphans after its cutover.
-	keysNeedJournal := len(d.Conversions) > 0 || !d.KnowsNewKeys()
-	if keysNeedJournal || x.Direct || len(d.db.Shards) == 1 {
-		return false, nil
-	}
-	sql, tree := x.SQL, x.Tree
-	if set, ok := tree.(*parse.SetStmt); ok && onlyLimitsTime(set) {
+	sql := x.SQL
+	set, isSet := x.Tree.(*parse.SetStmt)
+	if isSet {
 		sql = sql[x.ddl.Start:]
-		tree, _ = parse.Parse(sql, x.Mode) // AlterOf refuses nil
 	}
-	alter, err := ddl.AlterOf(sql, tree, x.Mode)
-	if err != nil {
+	alter, refusal := ddl.ParseAlter(string(sql), x.Mode)
+	if isLeftToServers || errors.Is(refusal, ddl.ErrDirect) {
 		return false, nil
 	}
-	assessment := alter.Assess(x.database, def)
-	trial := ddl.TrialOf(parse.NewSource(x.SQL, x.Mode), x.ddl, x.checksKeys)
-	readsRows := d.Rows.Kind != vindex.DestNone && trial.ReadsRows()
-	isSlow := d.isLarge && (readsRows || ddl.RedefinesColumns(x.ddl))
+	var assessment ddl.Assessment
+	switch {
+	case refusal != nil:
+	case isSet && !onlyLimitsTime(set):
+		refusal = ddl.Refuse("a migration would not have the variables of SET STATEMENT")
+	// The workflow can neither convert a key, nor look for orphans after its cutover.
+	case len(d.Conversions) > 0 || !d.KnowsNewKeys():
+		refusal = ddl.Refuse("it also changes a foreign key across shards, which needs a statement of its own")
+	default:
+		assessment = alter.Assess(x.database, def)
+	}
+	isSlow := d.isLarge && growsWithRows
 	// A trial reads the rows with the client's account, and a server needs no SELECT for DDL.
 	lacksTrial := trial.Obstacle != "" || readsRows && x.MayNotRead
 	if !isSlow && !assessment.Numbers && !lacksTrial {
 		return false, nil
 	}
 
-	err = x.onlineObstacle(ctx, table, assessment)
-	if err == nil {
-		err = x.migrate(ctx, &migrationv1.Spec{Keyspace: &x.database, Sql: new(string(sql)), Plain: new(true)}, table)
+	if refusal == nil {
+		refusal = x.onlineObstacle(ctx, table, assessment)
 	}
-	isRefused := errcode.Has(err, errcode.NotOnline) || errcode.Has(err, errcode.NoControlNode)
-	if !isRefused {
-		return true, err
+	if refusal == nil {
+		refusal = x.migrate(ctx, &migrationv1.Spec{
+			Keyspace: &x.database, Sql: new(string(sql)), Plain: new(true),
+			AllowBlocking: new(!d.isLarge || x.mayBlock()),
+		}, table)
+	}
+	if !errcode.Has(refusal, errcode.NotOnline) && !errcode.Has(refusal, errcode.NoControlNode) {
+		return true, refusal
 	}
 	if assessment.Numbers {
-		x.onlineErr = err
+		x.onlineErr = refusal
+	}
+	if isSlow {
+		return false, x.admitOffline(ctx, d, table, refusal)
 	}
 	return false, nil
 }

@@ -78,7 +78,9 @@ func (j *job) chooseFirst(ctx context.Context) (choice, error) {
 		candidates = targets
 	case len(filled) == 0:
 		return choice{target: home}, nil
-	case len(filled) == 1, j.plan.SameRows:
+	// A statement that reads no rows can still fail because there are some, as for a new date
+	// column without a default.
+	case len(filled) == 1, j.plan.SameRows, j.plan.Cost == costMetadata:
 		return choice{target: filled[0]}, nil
 	}
 

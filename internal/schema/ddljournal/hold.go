@@ -84,8 +84,8 @@ func (j *job) tryTables(ctx context.Context, w *run.Work) error {
 }
 
 // tryLocks returns nil if the targets are reachable and no transaction uses their tables. None can
-// begin to use them until release, or for maxHoldTime. An attempt stalls the tables for about a
-// second.
+// begin to use them until release, or for maxHoldTime; but see letsReadsPass. An attempt stalls the
+// tables for about a second.
 func (j *job) tryLocks(ctx context.Context, targets []*target) error {
 	j.release(ctx)
 	if len(j.plan.Buffered) == 0 {
@@ -97,6 +97,11 @@ func (j *job) tryLocks(ctx context.Context, targets []*target) error {
 	}); err != nil {
 		return err
 	}
+	// From this phase on, gateways note which transactions use the tables. A write in any other can
+	// wait for the statement, and need not be rolled back.
+	if j.plan.letsReadsPass() {
+		j.announcePhase(ctx, bus.BufferWrites)
+	}
 	// Open transactions must be able to finish first. One that reaches a table between the two
 	// phases is found by the second probe.
 	for _, phase := range []bus.Phase{bus.Buffer, bus.Hold} {
@@ -106,7 +111,30 @@ func (j *job) tryLocks(ctx context.Context, targets []*target) error {
 			return err
 		}
 	}
+	if j.plan.letsReadsPass() && !j.decided {
+		j.announcePhase(ctx, bus.HoldWrites)
+	}
+	j.keepHold(ctx)
+	return nil
+}
 
+// letsReadsPass reports whether reads go on until the first shard has run the statement. All shards
+// have the old definition until then, and a large table would keep the reads waiting in vain.
+func (p *plan) letsReadsPass() bool { return p.Cost == costBlocking && len(p.Marked) == 0 }
+
+// holdReads makes the reads that have passed so far wait for the remaining shards, for at most
+// maxHoldTime, if they would find different columns there.
+func (j *job) holdReads(ctx context.Context) {
+	if j.hold == nil || !j.plan.letsReadsPass() || !j.plan.ChangesColumns {
+		return
+	}
+	j.hold.stop()
+	j.announcePhase(ctx, bus.Hold)
+	j.keepHold(ctx)
+}
+
+// keepHold renews or ends the announced hold after each maxHoldTime, until release.
+func (j *job) keepHold(ctx context.Context) {
 	// The hold spans several steps.
 	holding, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	h := &hold{cancel: cancel}
@@ -114,7 +142,7 @@ func (j *job) tryLocks(ctx context.Context, targets []*target) error {
 	// A write could add a row that does not fit to a shard that has yet to run the statement. A
 	// single server blocks writes while it copies a table too. A row in the empty table that the
 	// trash has left would be lost.
-	holdsWrites := j.plan.ReadsRows || j.plan.main().Keeps
+	holdsWrites := j.plan.ReadsRows || j.plan.main().Keeps || j.plan.Cost == costBlocking
 	// A merged binlog cannot have rows of the old format after those of the new one.
 	holdsWrites = holdsWrites || j.plan.Log != nil && j.plan.Log.ChangesFormat
 	renewed := bus.HoldWrites
@@ -131,7 +159,6 @@ func (j *job) tryLocks(ctx context.Context, targets []*target) error {
 			j.announcePhase(holding, renewed)
 		}
 	})
-	return nil
 }
 
 // release lets the gateways go on, if they buffer statements.

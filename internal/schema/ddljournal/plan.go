@@ -42,6 +42,10 @@ type plan struct {
 	ChecksKeys bool
 	// ReadsRows is true if the first statement can fail because of a shard's rows.
 	ReadsRows bool
+	// Cost is known for some statements that alter a large table.
+	Cost alterCost `json:",omitempty"`
+	// ChangesColumns is true if a read cannot combine shards before and after the first statement.
+	ChangesColumns bool `json:",omitempty"`
 	// ChecksRows is true if Pelorus itself must check the rows, as for a unique key across shards.
 	ChecksRows bool `json:",omitempty"`
 	// HoldsBriefly is true if gateways buffer statements only until the writes have been stopped.
@@ -393,6 +397,11 @@ func (d *decision) describeRows(p *plan, x *parse.DDLStmt) {
 	if ddl.AltersTable(x) && d.Move == nil {
 		trial := ddl.TrialOf(parse.NewSource(d.SQL, p.Mode), x, p.ChecksKeys)
 		p.ReadsRows = d.Rows.Kind != vindex.DestNone && trial.ReadsRows()
+		p.Cost = d.x.cost
+		p.ChangesColumns = ddl.RedefinesColumns(x) || slices.ContainsFunc(x.Clauses, func(c parse.AlterClause) bool {
+			rename, ok := c.(*parse.RenameClause)
+			return ok && rename.Part == parse.PartColumn
+		})
 		t := d.db.Resolve(main.Objects[0].Name)
 		p.SameRows = t != nil && t.Placement() == vschema.Reference
 		p.AddsCounts = t != nil && t.Placement() == vschema.Sharded

@@ -542,6 +542,7 @@ func (j *job) decide(ctx context.Context, w *run.Work) (err error) {
 		}
 	}
 	j.decided = true
+	j.holdReads(ctx)
 	if err := w.Point("decided"); err != nil {
 		return err
 	}

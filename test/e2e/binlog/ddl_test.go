@@ -256,7 +256,7 @@ func (l ddlLog) migrations() {
 	l.shows("DROP TABLE review", "DROP TABLE ...`review` ...")
 
 	_, err := l.Try("schema", "apply", keyspace, "--strategy", "online", "--wait", "--sql",
-		"ALTER TABLE item ADD at DATETIME DEFAULT CURRENT_TIMESTAMP")
+		"ALTER TABLE item ADD at DATETIME DEFAULT (NOW() + INTERVAL n DAY)")
 	if err == nil {
 		l.t.Error("a migration has filled a column with times that a replica does not get")
 	}

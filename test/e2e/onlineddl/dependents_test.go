@@ -164,7 +164,7 @@ func waitForCopy(f *fixture) {
 	txn := f.session("BEGIN", "SELECT COUNT(*) FROM t")
 	done := make(chan error, 1)
 	go func() {
-		_, err := f.db.Exec("ALTER TABLE tag MODIFY label varchar(10)")
+		_, err := f.db.Exec("ALTER TABLE tag MODIFY label varchar(10), LOCK = SHARED")
 		done <- err
 	}()
 	primaries := f.PrimaryServers()

@@ -1,0 +1,126 @@
+package ddljournal
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+
+	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
+	"github.com/pelorusdb/pelorus/internal/base/rowdata"
+	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/ddlnote"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/shadow"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+)
+
+// This file decides about an ALTER TABLE of a large table that no migration can run.
+
+// alterCost says how long the journal would keep applications from an altered table.
+type alterCost uint8
+
+// The costs. The journal stores them.
+const (
+	// costUnknown is that of a statement that needed no examination, as on a small table.
+	costUnknown alterCost = iota
+	// costMetadata means that every shard has been found to run the statement without reading rows.
+	costMetadata
+	// costBlocking means that writes wait while the rows of a large table are read.
+	costBlocking
+)
+
+// mayBlock reports whether the client has accepted that writes wait for the statement.
+func (x *execution) mayBlock() bool {
+	lock := ddl.Method(x.ddl, "LOCK")
+	locksTable := x.HoldsLocks || lock == "SHARED" || lock == "EXCLUSIVE"
+	return x.AllowBlocking || locksTable
+}
+
+// admitOffline sets x.cost, or returns errcode.WouldBlock if the statement would block writes
+// without the client's consent. refusal is the reason why it is no migration.
+func (x *execution) admitOffline(ctx context.Context, d *decision, table string, refusal error) error {
+	onlyMetadata, err := x.changesOnlyMetadata(ctx, d, table)
+	switch {
+	case onlyMetadata:
+		x.cost = costMetadata
+		return nil
+	case x.mayBlock():
+		x.cost = costBlocking
+		return nil
+	case err == nil, errcode.Has(err, errcode.NotOnline), errors.Is(err, ddl.ErrDirect):
+		return errcode.New(errcode.WouldBlock, table, rowdata.Message(refusal))
+	case errno.IsLockConflict(err):
+		return fmt.Errorf("%w: %s", errStale, err.Error())
+	}
+	// A mistake in the statement gets the server's own error.
+	if text, isServers := shadow.ServerMessage(err); isServers {
+		return &wire.MySQLError{Errno: errno.Of(err), State: errno.StateOf(err), Message: text.Quote(rowdata.Show)}
+	}
+	return fmt.Errorf("try the statement on an empty copy of table %s: %w", table, err)
+}
+
+// changesOnlyMetadata asks all shards, because each counts the instant changes of its own table.
+func (x *execution) changesOnlyMetadata(ctx context.Context, d *decision, table string) (bool, error) {
+	// The trial runs on other connections, which would wait for the session's locks, and have
+	// neither its character set nor the variables of SET STATEMENT.
+	set, isSet := x.Tree.(*parse.SetStmt)
+	hasOwnSettings := isSet && !onlyLimitsTime(set)
+	needsCharset := x.NotUTF8 && !isASCII(string(d.SQL))
+	if x.HoldsLocks || hasOwnSettings || needsCharset {
+		return false, nil
+	}
+	record := &migrationv1.SchemaChange{
+		Table: &table, Sql: new(string(d.SQL[x.ddl.Start:])), Plain: new(true),
+		SkipForeignKeyChecks: new(!x.checksKeys), Database: &d.before.Catalog.Database(x.database).DBName,
+	}
+	if !isSet { // the statement may start inside a version comment
+		record.Sql = new(string(d.SQL))
+	}
+	shards := shardNames(d.db)
+	if err := withConn(ctx, x.client, AsClient, x.Session, x.database, shards[0], func(c *Conn) error {
+		_, rows, err := c.QueryAll(ctx, "SELECT CAST(@@sql_mode AS BINARY), CAST(@@time_zone AS BINARY) LIMIT 1")
+		if err == nil {
+			record.SqlMode = new(rows[0][0].String())
+			record.TimeZone = new(rows[0][1].String())
+		}
+		return err
+	}); err != nil {
+		return false, err
+	}
+
+	var readsRows atomic.Bool
+	err := fanout.All(fanout.Shards, shards, func(_ int, shard string) error {
+		c, err := x.client.Connect(ctx, AsSystem, Session{}, x.database, shard)
+		if err != nil {
+			return err
+		}
+		defer c.Release(false) // it keeps other settings and a named lock
+		ddlnote.Hide(c.Conn)
+		if err := c.ExecAll(ctx, move.SessionSQL()...); err != nil {
+			return err
+		}
+		onlyMetadata, err := shadow.ChangesOnlyMetadata(ctx, c.Conn, c.queryTexts, shadow.Change{SchemaChange: record})
+		if !onlyMetadata {
+			readsRows.Store(true)
+		}
+		return err
+	})
+	return err == nil && !readsRows.Load(), err
+}
+
+// queryTexts implements blockers.Query.
+func (c *Conn) queryTexts(ctx context.Context, sql string) ([][]string, error) {
+	_, rows, err := c.QueryAll(ctx, sql)
+	texts := make([][]string, len(rows))
+	for i, row := range rows {
+		for _, v := range row {
+			texts[i] = append(texts[i], v.String())
+		}
+	}
+	return texts, err
+}
