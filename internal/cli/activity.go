@@ -49,7 +49,7 @@ func (a *app) activityView(name, short string, show func(*activityv1.GetActivity
 
 func (a *app) warnOfUnknown(missing []*activityv1.Missing) {
 	for _, m := range missing {
-		fmt.Fprintf(a.Err, "warning: incomplete for %s: %s\n", inert(m.GetName()), inert(m.GetReason()))
+		a.warn(fmt.Sprintf("incomplete for %s: %s", m.GetName(), m.GetReason()))
 	}
 }
 

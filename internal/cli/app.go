@@ -27,6 +27,8 @@ type app struct {
 
 	// RequestID is the flag --request-id.
 	RequestID string
+	// Verbose makes a long command print its steps.
+	Verbose bool
 
 	connection controlConnection
 	// waits is true if the command has --wait, and reached once a control node has answered it.
@@ -36,8 +38,11 @@ type app struct {
 	generatedID string
 	generateID  sync.Once
 	calls       atomic.Int64
-	// reporting serializes the lines of reportWait.
+	// reporting guards stderr's progress output and the fields below. lineDrawn is set while a
+	// terminal shows a progressLine. warnings holds those that are not printed yet.
 	reporting sync.Mutex
+	lineDrawn bool
+	warnings  []string
 }
 
 // envOr returns the value of an environment variable, or fallback if it is unset or empty.

@@ -106,7 +106,7 @@ func (a *app) binlogDisable() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			a.warnAll(res.GetWarnings())
+			a.warn(res.GetWarnings()...)
 			if res.Status == nil {
 				return a.printOutcome(res, "keyspace %s has no merged binlog", args[0])
 			}

@@ -167,10 +167,3 @@ func awaited(method string, msg proto.Message) string {
 	}
 	return "the control node has answered " + method
 }
-
-// reportWait prints what a command is waiting for. Commands can wait for several calls at once.
-func (a *app) reportWait(line string) {
-	a.reporting.Lock()
-	defer a.reporting.Unlock()
-	fmt.Fprintln(a.Err, line)
-}

@@ -133,7 +133,7 @@ func (a *app) databaseShow() *cobra.Command {
 			if a.JSON {
 				return a.printProto(res)
 			}
-			a.warnAll(res.GetWarnings())
+			a.warn(res.GetWarnings()...)
 			a.warnOfMissing(res.GetGateways())
 			if err := a.databaseTable(res.GetDatabase()); err != nil {
 				return err
@@ -160,12 +160,6 @@ func (a *app) databaseShow() *cobra.Command {
 	return cmd
 }
 
-func (a *app) warnAll(warnings []string) {
-	for _, warning := range warnings {
-		a.warn(warning)
-	}
-}
-
 const defaultKeyspaceHelp = "keyspace of the database (default: the cluster's default keyspace)"
 
 func (a *app) databaseCreate() *cobra.Command {
@@ -179,7 +173,7 @@ func (a *app) databaseCreate() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			a.warnAll(res.GetWarnings())
+			a.warn(res.GetWarnings()...)
 			outcome := "created"
 			if res.GetExisted() {
 				outcome = "already exists"
@@ -210,7 +204,7 @@ func (a *app) databaseAdopt() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			a.warnAll(res.GetWarnings())
+			a.warn(res.GetWarnings()...)
 			d := res.GetDatabase()
 			return a.printOutcome(res, "database %s adopted with its home on %s/%s", args[0], d.GetKeyspace(),
 				d.GetHomeShard())
@@ -234,7 +228,7 @@ func (a *app) databaseDrop() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			a.warnAll(res.GetWarnings())
+			a.warn(res.GetWarnings()...)
 			if res.Tables == nil {
 				return a.printOutcome(res, "database %s does not exist", args[0])
 			}

@@ -69,12 +69,9 @@ func (a *app) awaitMove(cmd *cobra.Command, w *workflowv1.Workflow) error {
 		return err
 	}
 	if spec.GetNoSwitch() && movedatabase.MovesRows(spec) {
-		if err := a.waitAndPrint(cmd, w, false); err != nil {
-			return err
-		}
-		return a.awaitCopy(cmd, w.GetId())
+		return a.followCopy(cmd, w)
 	}
-	err = a.watchStreams(cmd, w.GetId(), func(res *controlv1.GetReshardResponse) (bool, error) {
+	err = a.watchStreams(cmd, w.GetId(), a.Verbose, func(res *controlv1.GetReshardResponse) (bool, error) {
 		w = res.GetWorkflow()
 		switch isIdle := w.GetState() == workflowv1.State_STATE_IDLE; {
 		case !isIdle:

@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/move/external"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/imports"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/imports/directwrites"
 )
 
@@ -69,12 +70,6 @@ func (f *importSourceFlags) login() (*controlv1.SourceLogin, error) {
 	return login, nil
 }
 
-func (a *app) printWarnings(warnings []string) {
-	for _, warning := range warnings {
-		fmt.Fprintln(a.Err, "warning: "+warning)
-	}
-}
-
 func (a *app) importCreate() *cobra.Command {
 	var source importSourceFlags
 	var opts operationFlags
@@ -111,7 +106,7 @@ func (a *app) importCreate() *cobra.Command {
 			if err != nil {
 				return a.printObstacles(err)
 			}
-			a.printWarnings(res.GetWarnings())
+			a.warn(res.GetWarnings()...)
 			return a.reportCopy(cmd, opts, res, res.GetWorkflow(), res.GetSteps())
 		},
 	}
@@ -164,7 +159,7 @@ func (a *app) importSetSource() *cobra.Command {
 			"Another server is refused while the current source accepts writes. If the new one lacks\n" +
 			"transactions that were copied, the copy is replaced with its data; --dry-run warns of that.",
 		Example: "  pelorus import set-source legacy --source mysql://admin@db2 --password-file password.txt",
-		Args:    exactArgs("NAME"),
+		Args:    exactArgs("NAME"), ValidArgsFunction: completeFirstArg(a.workflowIDs([]string{imports.Kind})),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			login, err := source.login()
 			if err != nil {
@@ -179,7 +174,7 @@ func (a *app) importSetSource() *cobra.Command {
 			if err != nil {
 				return a.printObstacles(err)
 			}
-			a.printWarnings(res.GetWarnings())
+			a.warn(res.GetWarnings()...)
 			if dryRun {
 				return a.printOutcome(res, "the server can be the source of %s; nothing was changed", w.id)
 			}

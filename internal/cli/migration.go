@@ -148,11 +148,15 @@ func (a *app) showMigration(ctx context.Context, id string) error {
 	for _, s := range m.GetShards() {
 		rows = append(rows, []string{s.GetShard(), cmp.Or(s.GetPhase(), "unknown"), migrationRows(s), s.GetDetail()})
 	}
-	if len(rows) == 0 {
-		return nil
+	if len(rows) > 0 {
+		fmt.Fprintln(a.Out)
+		err = a.printTable([]string{"SHARD", "PHASE", "ROWS", "DETAIL"}, rows)
+	}
+	if err != nil || !a.Verbose {
+		return err
 	}
 	fmt.Fprintln(a.Out)
-	return a.printTable([]string{"SHARD", "PHASE", "ROWS", "DETAIL"}, rows)
+	return a.printWorkflow(res.GetWorkflow())
 }
 
 func nextMigrationStep(m *controlv1.Migration, w *workflowv1.Workflow) string {

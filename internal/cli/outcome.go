@@ -57,16 +57,15 @@ func (a *app) awaitAccepted(cmd *cobra.Command, w *workflowv1.Workflow) error {
 	ctx, stop := progress.WithStallLimit(ctx, acceptStallLimit,
 		func(context.Context) bool { return advanced.Swap(false) })
 	defer stop()
-	reported := time.Now()
+	line := workflowProgress{progressLine: a.startProgress()}
+	defer line.end()
+	defer func() { a.warn(workflow.Warnings(w)...) }()
 	cancels := isCanceling(w)
 	for checking := time.Now(); workflow.Next(w).Type != workflow.Nothing; {
 		// The grace period starts when the checks end.
 		if !pastChecks(w) {
 			checking = time.Now()
 		} else if time.Since(checking) >= acceptGrace {
-			if s := workflow.CurrentStep(w); workflow.RetryReason(s) != "" {
-				fmt.Fprintf(a.Err, "step %q is being retried: %s\n", s.GetName(), workflow.RetryReason(s))
-			}
 			return nil
 		}
 		_ = retry.Sleep(ctx, acceptPollInterval) // the call checks ctx
@@ -80,10 +79,7 @@ func (a *app) awaitAccepted(cmd *cobra.Command, w *workflowv1.Workflow) error {
 			advanced.Store(true)
 		}
 		w = res.GetWorkflow()
-		if time.Since(reported) >= progress.ReportInterval {
-			reported = time.Now()
-			a.reportWait(progressLine(w))
-		}
+		line.show(ctx, w)
 	}
 	// The request was accepted, although outcomeError reports a pause as a refusal.
 	if w.GetState() == workflowv1.State_STATE_PAUSED {
@@ -179,7 +175,7 @@ func (a *app) awaitStreamsRunning(cmd *cobra.Command, w *workflowv1.Workflow) er
 		return err
 	}
 	began := time.Now()
-	err := a.watchStreams(cmd, w.GetId(), func(now *controlv1.GetReshardResponse) (bool, error) {
+	err := a.watchStreams(cmd, w.GetId(), a.Verbose, func(now *controlv1.GetReshardResponse) (bool, error) {
 		w = now.GetWorkflow()
 		over := time.Since(began) >= resumeWatch
 		if c := w.GetCondition(); c != nil {

@@ -3,9 +3,11 @@ package cli
 import (
 	"encoding/json"
 	"fmt"
+	"slices"
 	"strings"
 	"text/tabwriter"
 
+	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
@@ -122,4 +124,26 @@ func helpOnly(cmd *cobra.Command, args []string) error {
 		return usagef("unknown command %q for `%s`; see `%s --help`", args[0], cmd.CommandPath(), cmd.CommandPath())
 	}
 	return cmd.Help()
+}
+
+// warn records warnings. They are printed last, where no other output can scroll them away.
+func (a *app) warn(warnings ...string) {
+	a.reporting.Lock()
+	defer a.reporting.Unlock()
+	for _, warning := range warnings {
+		if !slices.Contains(a.warnings, warning) {
+			a.warnings = append(a.warnings, warning)
+		}
+	}
+}
+
+// flushWarnings prints the recorded warnings. Run calls it at the end, and a command does before it
+// asks for a confirmation.
+func (a *app) flushWarnings() {
+	a.reporting.Lock()
+	defer a.reporting.Unlock()
+	for _, warning := range a.warnings {
+		fmt.Fprintln(a.Err, "pelorus: warning: "+inert(prose.OneLine(warning)))
+	}
+	a.warnings = nil
 }

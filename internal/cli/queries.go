@@ -107,10 +107,10 @@ func (a *app) notePeriod(p *controlv1.DigestPeriod) {
 
 func (a *app) warnOfMissing(c *controlv1.GatewayCoverage) {
 	for _, g := range c.GetMissing() {
-		fmt.Fprintf(a.Err, "warning: the figures omit gateway %s: %s\n", inert(g.GetName()), inert(g.GetReason()))
+		a.warn(fmt.Sprintf("the figures omit gateway %s: %s", g.GetName(), g.GetReason()))
 	}
 	if len(c.GetAnswered())+len(c.GetMissing()) == 0 {
-		fmt.Fprintln(a.Err, "warning: no gateway is registered")
+		a.warn("no gateway is registered")
 	}
 }
 

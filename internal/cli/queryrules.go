@@ -50,7 +50,7 @@ func (a *app) queryRuleSet() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			a.warnOfUnconfirmed(res.GetWarnings())
+			a.warn(res.GetWarnings()...)
 			return a.printOutcome(res, "query rule %s is set for %s: %s", args[0], ruleConditions(rule),
 				ruleActions(rule))
 		},
@@ -68,12 +68,6 @@ func (a *app) queryRuleSet() *cobra.Command {
 		"send reads outside transactions to replicas, which may return stale rows")
 	f.StringVar(&comment, "comment", "", "reason for the rule")
 	return cmd
-}
-
-func (a *app) warnOfUnconfirmed(warnings []string) {
-	for _, w := range warnings {
-		fmt.Fprintf(a.Err, "warning: %s\n", inert(w))
-	}
 }
 
 func ruleConditions(r *topov1.QueryRule) string {
@@ -144,7 +138,7 @@ func (a *app) queryRuleDelete() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			a.warnOfUnconfirmed(res.GetWarnings())
+			a.warn(res.GetWarnings()...)
 			return a.printOutcome(res, "query rule %s deleted", args[0])
 		},
 	}

@@ -96,9 +96,6 @@ func renderCommand(b *strings.Builder, cmd *cobra.Command) {
 	if !isGroup(cmd) {
 		fmt.Fprintf(b, "\nUsage: `%s %s`\n", cmd.Parent().CommandPath(), cmd.Use)
 	}
-	if len(cmd.Aliases) > 0 {
-		fmt.Fprintf(b, "\nAlias: `%s`\n", strings.Join(cmd.Aliases, "`, `"))
-	}
 	if cmd.Example != "" {
 		fmt.Fprintf(b, "\n```sh%s\n```\n", strings.ReplaceAll("\n"+cmd.Example, "\n  ", "\n"))
 	}

@@ -189,7 +189,7 @@ func (a *app) rehearseLog(
 		err = fmt.Errorf("rehearse the log %s: %w", flags.log, err)
 	}
 	if tooLong > 0 {
-		a.warnAll([]string{"left out " + prose.Count(tooLong, "statement") + " of more than 64 KiB"})
+		a.warn("left out " + prose.Count(tooLong, "statement") + " of more than 64 KiB")
 	}
 	if renewed.IsZero() {
 		return err
@@ -198,7 +198,7 @@ func (a *app) rehearseLog(
 }
 
 func (a *app) printRehearsal(res *rehearsalv1.GetRehearsalResponse) error {
-	a.warnAll(res.GetWarnings())
+	a.warn(res.GetWarnings()...)
 	if a.JSON {
 		return a.printProto(res)
 	}

@@ -102,6 +102,9 @@ func (a *app) reportOperation(
 		var rows [][]string
 		for _, s := range steps {
 			rows = append(rows, []string{s.GetName(), s.GetTarget(), s.GetDetail()})
+			if s.GetTarget() == workflow.WarningTarget {
+				a.warn(s.GetDetail())
+			}
 		}
 		err := a.printTable([]string{"STEP", "TARGET", "DETAIL"}, rows)
 		fmt.Fprintln(a.Out, "\nnothing was changed")
@@ -156,10 +159,7 @@ func (a *app) reportCopy(
 	if !opts.wait || opts.dryRun {
 		return a.reportOperation(cmd, opts, res, w, steps, "is starting the copy")
 	}
-	if err := a.waitAndPrint(cmd, w, false); err != nil {
-		return err
-	}
-	return a.awaitCopy(cmd, w.GetId())
+	return a.followCopy(cmd, w)
 }
 
 func (a *app) moveTablesCreate() *cobra.Command {
@@ -271,9 +271,30 @@ func (o *onDDL) Set(word string) error {
 // streamPollInterval is the interval between polls of a workflow's streams.
 const streamPollInterval = 250 * time.Millisecond
 
+// followCopy waits until a new movement has been set up and has copied all rows.
+func (a *app) followCopy(cmd *cobra.Command, w *workflowv1.Workflow) error {
+	w, err := a.follow(cmd, w)
+	if err != nil {
+		return err
+	}
+	if a.JSON || a.Verbose || outcomeError(w, false) != nil {
+		if err := a.waitAndPrint(cmd, w, false); err != nil {
+			return err
+		}
+	}
+	if err := a.awaitCopy(cmd, w.GetId()); err != nil || a.JSON {
+		return err
+	}
+	fmt.Fprintf(a.Out, "workflow %s has copied all rows, and keeps the copy up to date\n", w.GetId())
+	if slices.Contains(cutoverKinds(), w.GetKind()) {
+		fmt.Fprintf(a.Out, "to serve the copy, run `pelorus workflow switch-traffic %s --wait`\n", w.GetId())
+	}
+	return nil
+}
+
 // awaitCopy displays progress until the copy phase is complete.
 func (a *app) awaitCopy(cmd *cobra.Command, id string) error {
-	return a.watchStreams(cmd, id, func(res *controlv1.GetReshardResponse) (bool, error) {
+	return a.watchStreams(cmd, id, a.Verbose, func(res *controlv1.GetReshardResponse) (bool, error) {
 		if workflow.Final(res.GetWorkflow().GetState()) {
 			return false, errors.New("the workflow is " + workflow.StateName(res.GetWorkflow().GetState()))
 		}
@@ -294,11 +315,14 @@ func (a *app) awaitCopy(cmd *cobra.Command, id string) error {
 	})
 }
 
-// watchStreams displays a workflow's streams until isDone returns true or an error.
+// watchStreams displays a workflow's streams until isDone returns true or an error. It shows one
+// line for all of them, unless perShard is set.
 func (a *app) watchStreams(
-	cmd *cobra.Command, id string, isDone func(*controlv1.GetReshardResponse) (bool, error),
+	cmd *cobra.Command, id string, perShard bool, isDone func(*controlv1.GetReshardResponse) (bool, error),
 ) error {
 	view := liveView{w: a.Err}
+	line := workflowProgress{progressLine: a.startProgress()}
+	defer line.end()
 	var result error
 	ctx, cancel := a.waitContext(cmd)
 	defer cancel()
@@ -307,7 +331,16 @@ func (a *app) watchStreams(
 			&controlv1.GetReshardRequest{Id: &id})
 		switch {
 		case err == nil:
-			view.show(streamLines(res.GetMovement(), res.GetStreams()), streamProgressKey(res.GetStreams()))
+			switch w := res.GetWorkflow(); {
+			case perShard:
+				view.show(streamLines(res.GetMovement(), res.GetStreams()), streamProgressKey(res.GetStreams()))
+			case workflow.Next(w).Type != workflow.Nothing:
+				line.show(ctx, w)
+			default:
+				text, problem := summarizeStreams(res.GetStreams())
+				line.update(id+": "+text, problem)
+			}
+			a.warn(workflow.Warnings(res.GetWorkflow())...)
 			if done, err := isDone(res); done || err != nil {
 				result = err
 				return true, nil
@@ -318,7 +351,8 @@ func (a *app) watchStreams(
 		case ctx.Err() == nil:
 			// The control node may be restarting. The workflow does not depend on it, so keep
 			// watching.
-			view.show([]string{formatError(err)}, err.Error())
+			view.drawn = 0 // the next lines follow the error
+			line.update(id+": unknown", formatError(err))
 		}
 		return false, nil
 	})

@@ -44,6 +44,7 @@ func Run(ctx context.Context, args []string, in io.Reader, out, errOut io.Writer
 	if err != nil {
 		fmt.Fprintln(errOut, formatError(err))
 	}
+	a.flushWarnings()
 	return exitCode(err)
 }
 
@@ -54,7 +55,8 @@ func (a *app) root() *cobra.Command {
 		Long: "Pelorus runs many MySQL or MariaDB servers as one sharded database.\n\nTo get started, run " +
 			"`pelorus up`, which starts a complete cluster on this machine.\nCluster commands connect to a control " +
 			"node (--control), and SQL commands connect\nto a gateway (--gateway).\n\nExit codes: 0 success, 1 " +
-			"failure, 2 invalid usage, 3 refused because of the\ncluster's state, 4 timeout.",
+			"failure, 2 invalid usage, 3 refused because of the\ncluster's state, 4 timeout.\n\n" +
+			"For shell completion, see `pelorus completion --help`.",
 		SilenceUsage:  true,
 		SilenceErrors: true,
 		Args:          cobra.ArbitraryArgs,
@@ -82,6 +84,7 @@ func (a *app) root() *cobra.Command {
 		"stop waiting after this long, and leave the work running (default: wait while it makes progress)")
 	flags.StringVar(&a.RequestID, "request-id", "",
 		"identify the command, so that repeating it finishes its work instead of starting it again")
+	flags.BoolVar(&a.Verbose, "verbose", false, "print the steps of a long operation, and not only its progress")
 	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error {
 		a.waits, _ = cmd.Flags().GetBool("wait") // false for a command without the flag
 		if a.Timeout < 0 {
@@ -94,6 +97,7 @@ func (a *app) root() *cobra.Command {
 		return nil
 	}
 	a.addCommands(root)
+	a.addCompletions(root)
 	return root
 }
 

@@ -60,17 +60,13 @@ func (a *app) vschemaCommand() *cobra.Command {
 			} else if _, unreadable := errors.AsType[*fs.PathError](err); unreadable {
 				return err
 			}
-			for _, w := range warnings {
-				fmt.Fprintln(a.Err, "warning:", w)
-			}
+			a.warn(warnings...)
 			res, err := call(cmd.Context(), a, a.control().Keyspaces.ApplyVSchema,
 				&controlv1.ApplyVSchemaRequest{Keyspace: &args[0], Json: &doc, DryRun: &dryRun, Force: &force})
 			if err != nil {
 				return err
 			}
-			for _, w := range res.GetWarnings() {
-				fmt.Fprintln(a.Err, "warning:", w)
-			}
+			a.warn(res.GetWarnings()...)
 			res.Warnings = append(warnings, res.GetWarnings()...)
 			if dryRun {
 				return a.printOutcome(res, "the vschema is valid; nothing was changed")
@@ -237,9 +233,7 @@ func (a *app) applyDirect(cmd *cobra.Command, req *controlv1.ApplySchemaRequest)
 	if err != nil {
 		return err
 	}
-	for _, w := range res.GetWarnings() {
-		fmt.Fprintln(a.Err, "warning:", w)
-	}
+	a.warn(res.GetWarnings()...)
 	if a.JSON {
 		err = a.printProto(res)
 	} else {

@@ -96,14 +96,14 @@ func (a *app) applySpec(ctx context.Context, req *controlv1.ApplySpecRequest) er
 	return a.printNotes(res.GetNotes())
 }
 
-// awaitSpec prints the events after those in seen, until a generation of the spec needs no more
-// work or needs an operator.
+// awaitSpec shows progress until a generation of the spec needs no more work or needs an operator.
+// With --verbose, it prints the events after those in seen.
 func (a *app) awaitSpec(ctx context.Context, generation uint64, seen []*specv1.Event) error {
 	ctx, cancel := progress.WithTimeout(ctx, a.Timeout)
 	defer cancel()
 	var res *controlv1.GetSpecResponse
 	var failingSince time.Time
-	lastLine := time.Now()
+	line := a.startProgress()
 	err := retry.Poll(ctx, specPollInterval, func() (done bool, err error) {
 		res, err = call(ctx, a, a.control().Spec.GetSpec, &controlv1.GetSpecRequest{})
 		if connect.IsWireError(err) && isTopologyDown(err) { // a rollout also restarts etcd
@@ -117,9 +117,10 @@ func (a *app) awaitSpec(ctx context.Context, generation uint64, seen []*specv1.E
 			return false, &codedError{Code: exitRefused, Err: errors.New("another spec has been applied meanwhile")}
 		}
 		for _, e := range res.GetEvents() {
-			if len(seen) == 0 || e.GetSequence() > seen[len(seen)-1].GetSequence() {
+			isNew := len(seen) == 0 || e.GetSequence() > seen[len(seen)-1].GetSequence()
+			if isNew && a.Verbose {
+				line.end()
 				printEvent(a.Err, e)
-				lastLine = time.Now()
 			}
 		}
 		seen = res.GetEvents()
@@ -136,17 +137,19 @@ func (a *app) awaitSpec(ctx context.Context, generation uint64, seen []*specv1.E
 		case time.Since(failingSince) > specFailureGrace:
 			return false, errors.New(text)
 		}
-		if time.Since(lastLine) >= progress.ReportInterval {
-			// Work in progress often waits for what a later note names, such as a free host.
-			if i := indexOfNote(notes, specv1.NoteKind_NOTE_KIND_WAITING); i > 0 {
-				text += "; " + notes[i].GetScope() + ": " + notes[i].GetMessage()
-			}
-			a.reportWait(text)
-			lastLine = time.Now()
+		// Work in progress often waits for what a later note names, such as a free host.
+		if i := indexOfNote(notes, specv1.NoteKind_NOTE_KIND_WAITING); i > 0 {
+			text += "; " + notes[i].GetScope() + ": " + notes[i].GetMessage()
+		}
+		if notes[0].GetKind() == specv1.NoteKind_NOTE_KIND_FAILED {
+			line.update("retrying", text)
+		} else {
+			line.update(text, "")
 		}
 		isWorking := indexOfNote(notes, specv1.NoteKind_NOTE_KIND_WORKING) >= 0
 		return notes[0].GetKind() == specv1.NoteKind_NOTE_KIND_APPROVAL && !isWorking, nil
 	})
+	line.end()
 	if err != nil && ctx.Err() != nil {
 		return fmt.Errorf("%w; the work continues: see `pelorus cluster spec show`", context.Cause(ctx))
 	}

@@ -12,7 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 
 	"github.com/peterh/liner"
-	"golang.org/x/sys/unix"
+	"golang.org/x/term"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 )
@@ -32,8 +32,8 @@ func (a *app) canEditLines() bool {
 	if redirected || !isTerminal(os.Stdin) || !liner.TerminalSupported() {
 		return false
 	}
-	size, err := unix.IoctlGetWinsize(unix.Stdout, unix.TIOCGWINSZ)
-	return err == nil && size.Col > 0
+	columns, _, err := term.GetSize(int(os.Stdout.Fd()))
+	return err == nil && columns > 0
 }
 
 // runEditor runs an interactive session with line editing and history.

@@ -97,7 +97,7 @@ func (a *app) tokenCommand() *cobra.Command {
 func (a *app) warnOfUnknownKeyspaces(ctx context.Context, names []string) {
 	res, err := call(ctx, a, a.control().Keyspaces.ListKeyspaces, &controlv1.ListKeyspacesRequest{})
 	if err != nil {
-		fmt.Fprintf(a.Err, "pelorus: warning: cannot check that the keyspaces exist: %v\n", err)
+		a.warn(fmt.Sprintf("cannot check that the keyspaces exist: %v", err))
 		return
 	}
 	var existing []string
@@ -111,8 +111,8 @@ func (a *app) warnOfUnknownKeyspaces(ctx context.Context, names []string) {
 		// Any database has a vschema, and a keyspace is the name of its first.
 		if _, err := call(ctx, a, a.control().Keyspaces.GetVSchema,
 			&controlv1.GetVSchemaRequest{Keyspace: &name}); err != nil {
-			fmt.Fprintf(a.Err, "pelorus: warning: keyspace %q does not exist; the cluster has %s\n",
-				name, cmp.Or(prose.List(existing, 10), "none"))
+			a.warn(fmt.Sprintf("keyspace %q does not exist; the cluster has %s",
+				name, cmp.Or(prose.List(existing, 10), "none")))
 		}
 	}
 }

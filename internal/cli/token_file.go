@@ -66,7 +66,7 @@ func (f *accessFile) edit(ctx context.Context, edit func(*access.File) error) er
 	res, err := call(ctx, f.app, f.app.control().Hosts.WriteAccessFile,
 		&hostv1.WriteAccessFileRequest{Previous: previous, Text: text})
 	if len(res.GetBehind()) > 0 {
-		fmt.Fprintf(f.app.Err, "pelorus: warning: the change has not reached %s yet\n", prose.List(res.GetBehind(), 3))
+		f.app.warn(fmt.Sprintf("the change has not reached %s yet", prose.List(res.GetBehind(), 3)))
 	}
 	return err
 }

@@ -29,7 +29,7 @@ func (a *app) trashCommand() *cobra.Command {
 // listDropped returns the entries of a database, or of all for "". It prints the warnings.
 func (a *app) listDropped(ctx context.Context, database string) (*controlv1.ListDroppedResponse, error) {
 	res, err := call(ctx, a, a.control().Trash.ListDropped, &controlv1.ListDroppedRequest{Database: &database})
-	a.warnAll(res.GetWarnings())
+	a.warn(res.GetWarnings()...)
 	return res, err
 }
 
@@ -66,6 +66,10 @@ func (a *app) trashList() *cobra.Command {
 			if err != nil {
 				return err
 			}
+			if len(args) > 0 && len(res.GetEntries()) == 0 {
+				a.warnOfOtherDatabases(cmd.Context())
+				return a.printOutcome(res, "the trash has nothing from database %s", args[0])
+			}
 			if a.JSON || len(res.GetEntries()) == 0 {
 				return a.printOutcome(res, "the trash is empty")
 			}
@@ -76,13 +80,28 @@ func (a *app) trashList() *cobra.Command {
 	return cmd
 }
 
+// warnOfOtherDatabases names the databases that have entries in the trash. A user who finds none
+// has often given the name of the keyspace, which is also that of its first database.
+func (a *app) warnOfOtherDatabases(ctx context.Context) {
+	res, _ := call(ctx, a, a.control().Trash.ListDropped, new(controlv1.ListDroppedRequest)) // it is only advice
+	var names []string
+	for _, e := range res.GetEntries() {
+		names = append(names, e.GetDatabase())
+	}
+	slices.Sort(names)
+	if len(names) > 0 {
+		a.warn("this command takes a database, not a keyspace, and the trash has entries from " +
+			prose.List(slices.Compact(names), 5) + "; `pelorus undo trash list` shows all")
+	}
+}
+
 // restoreDropped restores an entry and prints the outcome.
 func (a *app) restoreDropped(ctx context.Context, req *controlv1.RestoreDroppedRequest) error {
 	res, err := call(ctx, a, a.control().Trash.RestoreDropped, req)
 	if err != nil {
 		return err
 	}
-	a.warnAll(res.GetWarnings())
+	a.warn(res.GetWarnings()...)
 	if res.Entry == nil {
 		return a.printOutcome(res, "%s is no longer in the trash", req.GetId())
 	}
@@ -145,5 +164,5 @@ func (a *app) warnAboutTrash(ctx context.Context, workflow string) {
 				prose.List(e.GetTables(), maxShownTables), e.GetDatabase(), e.GetId(), e.GetObstacle()))
 		}
 	}
-	a.warnAll(warnings)
+	a.warn(warnings...)
 }

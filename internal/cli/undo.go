@@ -96,6 +96,7 @@ func (a *app) runUndo(ctx context.Context, req *undov1.UndoRequest, asks bool) e
 	if err := send(preview, true); err != nil {
 		return err
 	}
+	a.flushWarnings()
 	fmt.Fprint(a.Out, "Undo this transaction? [y/N] ")
 	answer, _ := bufio.NewReader(a.In).ReadString('\n') // the end of the input is a no
 	if !slices.Contains([]string{"y", "yes"}, strings.ToLower(strings.TrimSpace(answer))) {

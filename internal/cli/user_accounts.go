@@ -12,12 +12,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 )
 
-func (a *app) warn(warnings ...string) {
-	for _, w := range warnings {
-		_, _ = fmt.Fprintln(a.Err, "pelorus: warning: "+w)
-	}
-}
-
 // hostFlag adds --host and returns its getter, which gives nil if the flag is absent.
 func hostFlag(cmd *cobra.Command) func() *string {
 	host := cmd.Flags().String("host", "%", "host part of the account: an address, network or pattern such as 10.0.%")

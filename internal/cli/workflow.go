@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -14,17 +15,14 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/base/progress"
-	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
-	"github.com/pelorusdb/pelorus/internal/ops/backups"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/imports"
 	"github.com/pelorusdb/pelorus/internal/ops/onlineddl"
-	"github.com/pelorusdb/pelorus/internal/ops/verify"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
-// longPollTimeout is how long one call waits for a workflow to change. pollRetryDelay is the delay
-// after a failed call.
+// longPollTimeout is the longest wait of a call for a workflow to change. pollRetryDelay is the
+// delay after a failed call.
 const (
 	longPollTimeout = 20 * time.Second
 	pollRetryDelay  = time.Second
@@ -132,7 +130,7 @@ func (a *app) followAndPrint(cmd *cobra.Command, w *workflowv1.Workflow) (*workf
 	if a.JSON {
 		return w, a.printProto(&controlv1.GetWorkflowResponse{Workflow: w})
 	}
-	return w, a.printWorkflow(w)
+	return w, a.printEnding(w)
 }
 
 // waitContext returns the context for a wait, which only an explicit --timeout limits.
@@ -152,18 +150,16 @@ func stoppedWaiting(ctx context.Context, id string) error {
 func (a *app) follow(cmd *cobra.Command, w *workflowv1.Workflow) (*workflowv1.Workflow, error) {
 	ctx, cancel := a.waitContext(cmd)
 	defer cancel()
-	lastLine := ""
+	line := workflowProgress{progressLine: a.startProgress()}
+	defer line.end()
+	wait := refreshInterval
 	for {
-		if line := progressLine(w); line != lastLine {
-			lastLine = line
-			fmt.Fprintln(a.Err, line)
-		}
 		if workflow.Next(w).Type == workflow.Nothing {
+			a.warn(workflow.Warnings(w)...)
 			return w, nil
 		}
-		req := &controlv1.GetWorkflowRequest{
-			Id: w.Id, ChangedSince: w.GetUpdatedAt(), Wait: durationpb.New(longPollTimeout),
-		}
+		line.show(ctx, w)
+		req := &controlv1.GetWorkflowRequest{Id: w.Id, ChangedSince: w.GetUpdatedAt(), Wait: durationpb.New(wait)}
 		res, err := call(ctx, a, a.control().Workflows.GetWorkflow, req)
 		switch {
 		case ctx.Err() != nil:
@@ -174,31 +170,12 @@ func (a *app) follow(cmd *cobra.Command, w *workflowv1.Workflow) (*workflowv1.Wo
 		case exitCode(err) == exitRefused:
 			return w, err
 		}
-		fmt.Fprintln(a.Err, formatError(err))
+		// The wait also limits the control node's first read, so it may be too short for a slow
+		// etcd.
+		wait = longPollTimeout
+		line.update(w.GetId()+": unknown", formatError(err))
 		_ = retry.Sleep(ctx, pollRetryDelay) // the loop checks ctx
 	}
-}
-
-// progressLine formats a workflow's state and current step as one line.
-func progressLine(w *workflowv1.Workflow) string {
-	next, steps := workflow.Next(w), w.GetOperation().GetSteps()
-	line := w.GetId() + ": " + workflow.StateName(w.GetState())
-	if next.Type != workflow.ToPerform || next.Run.Step >= len(steps) {
-		return line
-	}
-	s := steps[next.Run.Step]
-	line += fmt.Sprintf(", step %d of %d, %s: %s", next.Run.Step+1, len(steps), s.GetName(), s.GetChanges())
-	if why := workflow.RetryReason(s); why != "" {
-		line += fmt.Sprintf(" (attempt %d; %s)", s.GetAttempts(), why)
-	}
-	if n, ok := workflow.Facts(w.GetFacts()).Number(verify.FactRows); ok &&
-		(s.GetName() == "verify" || s.GetName() == "compare") {
-		line += fmt.Sprintf("; %s so far", prose.Count(n, "row"))
-	}
-	if text, ok := workflow.Facts(w.GetFacts()).Text(backups.FactProgress); ok {
-		line += "; " + text
-	}
-	return line
 }
 
 // printWorkflow prints a workflow in human-readable form.
@@ -218,14 +195,37 @@ func (a *app) printWorkflow(w *workflowv1.Workflow) error {
 	if step, why, past := workflow.PastPointOfNoReturn(w); past && !workflow.Final(w.GetState()) {
 		a.printField("rollback", fmt.Sprintf("impossible after step %q: %s", step, why))
 	}
-	if rows := stepRows(op.GetSteps()); len(rows) > 0 {
-		fmt.Fprintln(a.Out)
-		if err := a.printTable([]string{"STEP", "STATE", "ATTEMPTS", "TOOK", "DESCRIPTION", "ERROR"},
-			rows); err != nil {
-			return err
+	a.warn(workflow.Warnings(w)...)
+	return cmp.Or(a.printStepTable(op.GetSteps()), a.printEvidence(w.GetEvidence()))
+}
+
+// printEnding prints a workflow at the end of a wait. Without --verbose, it leaves out the steps
+// that had no error.
+func (a *app) printEnding(w *workflowv1.Workflow) error {
+	if a.Verbose {
+		return a.printWorkflow(w)
+	}
+	a.printField("workflow", w.GetId())
+	a.printField("state", workflowState(w))
+	a.printField("stage", w.GetStage())
+	a.printField("reason", workflowReason(w))
+	var failed []*workflowv1.Step
+	for _, s := range w.GetOperation().GetSteps() {
+		hasFailedPart := slices.ContainsFunc(s.GetParts(), func(p *workflowv1.Part) bool { return p.Error != nil })
+		if s.GetFailed() || workflow.RetryReason(s) != "" || hasFailedPart {
+			failed = append(failed, s)
 		}
 	}
-	return a.printEvidence(w.GetEvidence())
+	return cmp.Or(a.printStepTable(failed), a.printEvidence(w.GetEvidence()))
+}
+
+// printStepTable prints steps after an empty line, or nothing if there are none.
+func (a *app) printStepTable(steps []*workflowv1.Step) error {
+	if len(steps) == 0 {
+		return nil
+	}
+	fmt.Fprintln(a.Out)
+	return a.printTable([]string{"STEP", "STATE", "ATTEMPTS", "TOOK", "DESCRIPTION", "ERROR"}, stepRows(steps))
 }
 
 func timeAndActor(when, by string) string {

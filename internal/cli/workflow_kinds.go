@@ -85,6 +85,11 @@ func (a *app) workflowVerbs(parent, kind string) []*cobra.Command {
 		v.describe(parent, kind)
 		a.jsonFlag(v.cmd)
 		v.cmd.Args = exactArgs("KEYSPACE.NAME")
+		offered := v.kinds
+		if kind != "" {
+			offered = []string{kind}
+		}
+		v.cmd.ValidArgsFunction = completeFirstArg(a.workflowIDs(offered))
 		v.cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
 			w := workflowRef{id: args[0], kind: kind}
 			if kind == "" {

@@ -60,7 +60,7 @@ func (f *fakeWorkflows) ListWorkflows(
 func sampleWorkflow(state workflowv1.State, step workflowv1.StepState) *workflowv1.Workflow {
 	at := timestamppb.New(time.Date(2026, 11, 21, 15, 0, 0, 0, time.UTC))
 	return &workflowv1.Workflow{
-		Id: proto.String("shop.move"), Kind: proto.String("reshard"), State: state.Enum(), CreatedAt: at, UpdatedAt: at,
+		Id: proto.String("shop.move"), Kind: proto.String("restore"), State: state.Enum(), CreatedAt: at, UpdatedAt: at,
 		CreatedBy: proto.String("ann"),
 		Owner:     &workflowv1.Owner{Name: proto.String("n1"), Token: proto.Int64(7)},
 		Operation: &workflowv1.Operation{
@@ -98,6 +98,8 @@ func TestWorkflowCommands(t *testing.T) {
 	waiting.WaitingFor = proto.String("the disk is full. Fix that, then resume")
 	cancelled := sampleWorkflow(workflowv1.State_STATE_CANCELLED, workflowv1.StepState_STEP_STATE_PENDING)
 	cancelled.Operation.Rollback = proto.Bool(true)
+	undoing := proto.CloneOf(running)
+	undoing.Operation.Cancels = proto.Bool(true)
 	tests := []struct {
 		args    string
 		records []*workflowv1.Workflow
@@ -106,25 +108,26 @@ func TestWorkflowCommands(t *testing.T) {
 		err     string
 	}{
 		{"list", []*workflowv1.Workflow{running, waiting}, 0,
-			[]string{"WORKFLOW", "shop.move  reshard  running", "waiting for an operator", "the disk is full"}, ""},
+			[]string{"WORKFLOW", "shop.move  restore  running", "waiting for an operator", "the disk is full"}, ""},
 		{"show shop.move", []*workflowv1.Workflow{done}, 0, []string{
 			"state       done", "created     2026-11-21", "by ann",
 			"copy         done   1         1.5s  tables on the targets", "  zone1-101  -      -         1s    create t",
 			"shop/-80: replaced (dead_primary)", "receiver  zone1-102  15:00:00.000  stopped",
 			"unknown: zone1-103: never reported", "rejected alternative: waiting: both replicas agree",
 		}, ""},
-		{"show shop.move --wait", []*workflowv1.Workflow{running, nil, running, done}, 0, []string{"state       done"},
-			"shop.move: running, step 1 of 1, copy: tables on the targets\npelorus: gone for a " +
-				"moment\nshop.move: done\n"},
+		// Each verb first reads a record to learn the kind.
+		{"show shop.move --wait --verbose", []*workflowv1.Workflow{running, running, nil, running, done}, 0,
+			[]string{"state       done"},
+			"shop.move: copy (step 1 of 1): tables on the targets\nshop.move: unknown; pelorus: gone for a moment\n"},
 		{"show shop.move --json", []*workflowv1.Workflow{done}, 0,
 			[]string{`"state": "STATE_DONE"`, `"created_by": "ann"`}, ""},
-		{"cancel shop.move", []*workflowv1.Workflow{running}, 0, []string{"is rolling back"}, ""},
+		{"cancel shop.move", []*workflowv1.Workflow{running, undoing, cancelled}, 0, []string{"is rolling back"}, ""},
 		{"cancel shop.move", []*workflowv1.Workflow{cancelled}, 0, []string{"workflow shop.move is cancelled"}, ""},
-		{"cancel shop.move --wait", []*workflowv1.Workflow{running, cancelled}, 0, []string{"state       cancelled"},
-			"shop.move: running, step 1 of 1, copy: tables on the targets\nshop.move: cancelled\n"},
-		{"cancel shop.move --wait", []*workflowv1.Workflow{running, waiting}, exitRefused, []string{"the disk is full"},
-			"shop.move: running, step 1 of 1, copy: tables on the targets\nshop.move: waiting for an " +
-				"operator\npelorus: workflow shop.move is waiting for an operator: the disk is full. Fix that, " +
+		{"cancel shop.move --wait", []*workflowv1.Workflow{running, undoing, cancelled}, 0,
+			[]string{"state       cancelled"}, ""},
+		{"cancel shop.move --wait", []*workflowv1.Workflow{running, running, waiting}, exitRefused,
+			[]string{"the disk is full"},
+			"pelorus: workflow shop.move is waiting for an operator: the disk is full. Fix that, " +
 				"then resume\n"},
 		{"show", nil, exitUsage, nil,
 			"pelorus: pelorus workflow show requires KEYSPACE.NAME; see `pelorus workflow show --help`\n"},

@@ -48,13 +48,16 @@ func (a *app) reportVerb(
 }
 
 func (a *app) showVerb() verb {
-	cmd := &cobra.Command{Use: "show", Short: "Show a workflow's state and progress"}
+	cmd := &cobra.Command{
+		Use: "show", Short: "Show a workflow's state and progress",
+		Long: "\n\nThe steps of a migration are listed only with --verbose.",
+	}
 	wait := cmd.Flags().Bool("wait", false, "wait until the workflow finishes, becomes idle or needs an operator")
 	watch := cmd.Flags().Bool("watch", false, "refresh the progress of the streams until the workflow finishes")
 	limitFlags(cmd, movementKinds(), "watch")
 	return verb{cmd: cmd, examples: []string{"", "--wait"}, run: func(w workflowRef) (err error) {
 		if *watch {
-			return a.watchStreams(cmd, w.id, func(res *controlv1.GetReshardResponse) (bool, error) {
+			return a.watchStreams(cmd, w.id, true, func(res *controlv1.GetReshardResponse) (bool, error) {
 				return workflow.Final(res.GetWorkflow().GetState()), nil
 			})
 		}

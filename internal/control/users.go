@@ -282,6 +282,11 @@ func (s userService) ChangeGrants(
 	if err != nil {
 		return nil, err
 	}
+	for _, database := range granted {
+		if d, err := s.Topo.Database(ctx, database); err == nil { // update has warned of a missing one
+			warnings = append(warnings, messages(users.KeyspaceWarnings(st.Privileges, database, d.Keyspace))...)
+		}
+	}
 	return connect.NewResponse(&controlv1.ChangeGrantsResponse{User: userInfo(edit.Find(name)), Warnings: warnings}),
 		nil
 }

@@ -2,6 +2,7 @@ package workflow
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"unicode/utf8"
 
@@ -172,46 +173,30 @@ func truncateEvidence(e *workflowv1.Evidence) *workflowv1.Evidence {
 	return e
 }
 
-// truncateParts shortens per-target results and limits their number, keeping failures first.
+// truncateParts shortens per-target results. If there are too many, it keeps the failures first and
+// then the warnings.
 func truncateParts(in []*workflowv1.Part) []*workflowv1.Part {
-	var failed, succeeded []*workflowv1.Part
+	var all, failed, warnings, others []*workflowv1.Part
 	for _, p := range in {
 		q := &workflowv1.Part{Target: proto.String(clip(p.GetTarget(), maxName)), Took: p.GetTook()}
+		room := maxText / 2
+		switch {
+		case p.Error != nil:
+			q.Error = proto.String(clipError(p.GetError(), maxError/4))
+			failed = append(failed, q)
+		case p.GetTarget() == WarningTarget:
+			room += maxError / 4 // it has no error
+			warnings = append(warnings, q)
+		default:
+			others = append(others, q)
+		}
 		if p.GetDetail() != "" {
-			q.Detail = proto.String(clip(p.GetDetail(), maxText/2))
+			q.Detail = proto.String(clip(p.GetDetail(), room))
 		}
-		if p.Error == nil {
-			succeeded = append(succeeded, q)
-			continue
-		}
-		q.Error = proto.String(clipError(p.GetError(), maxError/4))
-		failed = append(failed, q)
+		all = append(all, q)
 	}
-	all := append(failed, succeeded...)
-	if len(in) <= MaxParts {
-		return restoreOrder(in, all)
+	if len(all) <= MaxParts {
+		return all
 	}
-	return all[:MaxParts]
-}
-
-// restoreOrder puts the shortened results back into their original start order. It requires that
-// none was dropped.
-func restoreOrder(in, short []*workflowv1.Part) []*workflowv1.Part {
-	nextFailed, nextSucceeded := 0, 0
-	for _, p := range in {
-		if p.Error != nil {
-			nextSucceeded++
-		}
-	}
-	out := make([]*workflowv1.Part, len(in))
-	for i, p := range in {
-		if p.Error != nil {
-			out[i] = short[nextFailed]
-			nextFailed++
-		} else {
-			out[i] = short[nextSucceeded]
-			nextSucceeded++
-		}
-	}
-	return out
+	return slices.Concat(failed, warnings, others)[:MaxParts]
 }

@@ -311,7 +311,7 @@ func (s *soak) fail() {
 	if out, err := s.Try("workflow", "list"); err == nil {
 		for _, line := range strings.Split(strings.TrimSpace(out), "\n")[1:] {
 			id, _, _ := strings.Cut(line, " ")
-			commands = append(commands, "workflow show "+id)
+			commands = append(commands, "workflow show --verbose "+id)
 		}
 	}
 	dir, _ := s.faults.KeepEvidence(commands...)

@@ -67,6 +67,9 @@ func (s *Session) accountStatement(snap *discovery.Snapshot, sql []byte) error {
 		} else if db != nil && o.Table != "" && db.Table(o.Table) == nil {
 			s.addConditions("Warning", errcode.New(errcode.NoSuchTable, o.Database, o.Table))
 		}
+		if d := snap.Databases[o.Database]; d != nil {
+			s.addConditions("Warning", users.KeyspaceWarnings(st.Privileges, o.Database, d.Keyspace.Name)...)
+		}
 	}
 	if err == nil && st.Verb == grant.VerbGrant && st.Privileges == st.Privileges&grant.Replication {
 		s.warnOfReplicaPlugin(st.Targets)

@@ -48,7 +48,7 @@ const (
 
 // Workflow facts that clients display.
 const (
-	// FactProgress is a text with the bytes done and the time left.
+	// FactProgress is a text with the bytes done, the rate and the time left.
 	FactProgress = "progress"
 	// FactResult is a text that summarizes the outcome.
 	FactResult = "result"
@@ -282,11 +282,13 @@ func (p *progress) update(ctx context.Context, target string, done, total uint64
 	p.saved = time.Now()
 	done = 0
 	total = 0
+	var copied uint64         // since began
 	left := time.Duration(-1) // the targets run in parallel, so the slowest decides
 	for t, n := range p.done {
 		done = done + n
 		total = total + p.total[t]
 		if n > p.first[t] {
+			copied += n - p.first[t]
 			left = max(left, time.Duration(float64(time.Since(p.began))*float64(p.total[t]-n)/float64(n-p.first[t])))
 		}
 	}
@@ -295,7 +297,8 @@ func (p *progress) update(ctx context.Context, target string, done, total uint64
 	}
 	text := fmt.Sprintf("%s of about %s", humanize.IBytes(done), humanize.IBytes(total))
 	if left >= 0 && done < total {
-		text += fmt.Sprintf(" (%d%%), about %s left", done*100/max(total, 1), left.Round(time.Second))
+		rate := humanize.IBytes(uint64(float64(copied) / time.Since(p.began).Seconds()))
+		text += fmt.Sprintf(" (%d%%), %s/s, about %s left", done*100/max(total, 1), rate, left.Round(time.Second))
 	}
 	if p.obstacle != "" {
 		text += ", waiting for " + p.obstacle

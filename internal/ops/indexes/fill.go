@@ -132,8 +132,9 @@ func (f *filler) run(ctx context.Context) error {
 	duplicates, _ := facts.Number(indexbuild.FactDuplicates)
 	if n := f.checkpoint.Duplicates; n > 0 {
 		table := f.targets[0].Table
-		f.work.Note(table.Name, "duplicates across shards: "+prose.Count(n, "row")+"; list them with `pelorus verify "+
-			table.Database.Name+"`")
+		f.work.Warn(table.Name + ": duplicates across shards: " + prose.Count(n,
+			"row") + "; list them with `pelorus verify " +
+			table.Database.Name + "`")
 	}
 	return errors.Join(
 		f.work.Set(factFilled, workflow.Texts(append(filled, f.checkpoint.IndexTables...))),

@@ -253,7 +253,7 @@ func (j *Job) buildDeferredIndexes(ctx context.Context, w *run.Work) error {
 			if len(unknown) > 0 {
 				more, err := j.planIndexesFromSource(ctx, m, conn, targetDB, unknown)
 				if err != nil {
-					w.Note(p.Shard.GetName(), fmt.Sprintf("indexes may be missing: %v", err))
+					w.Warn(p.Shard.GetName() + ": " + fmt.Sprintf("indexes may be missing: %v", err))
 				}
 				plan = append(plan, more...)
 			}
@@ -268,7 +268,7 @@ func (j *Job) buildDeferredIndexes(ctx context.Context, w *run.Work) error {
 				if refused && w.Attempt() >= maxStepAttempts {
 					if _, writableErr := ExecutedPosition(ctx, conn, true); writableErr == nil {
 						// A read-only server rejects everything, so keep retrying there.
-						w.Note(p.Shard.GetName(), fmt.Sprintf("indexes are missing: %v", err))
+						w.Warn(p.Shard.GetName() + ": " + fmt.Sprintf("indexes are missing: %v", err))
 						continue
 					}
 				}

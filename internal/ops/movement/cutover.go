@@ -489,6 +489,6 @@ func (j *Job) abandonReverseReplication(ctx context.Context, w *run.Work, cause 
 		// Reads on the old shards would become increasingly stale.
 		return err
 	}
-	w.Note(j.ID, "reverse replication was abandoned: the previously serving shards will not receive new writes")
+	w.Warn("reverse replication was abandoned: the previously serving shards will not receive new writes")
 	return w.Set(factReverseAbandoned, workflow.Flag(true))
 }

@@ -269,8 +269,8 @@ func (j *Job) Cleanup(
 		case errcode.Has(err, errcode.RecordMissing):
 			return nil
 		case unreachable && IsExternal(shards[at]) && force:
-			w.Note(j.ID, "the source is unreachable; it keeps its write blocks, the database _pelorus and "+
-				"any account whose name starts with "+external.AccountPrefix(j.ID))
+			w.Warn("the source is unreachable; it keeps its write blocks, the database _pelorus and " +
+				"any account whose name starts with " + external.AccountPrefix(j.ID))
 			return nil
 		case unreachable && IsExternal(shards[at]):
 			return fmt.Errorf("%w; the step will be retried, or repeat the command with --force-unreachable to leave "+
@@ -281,7 +281,7 @@ func (j *Job) Cleanup(
 			mu.Lock()
 			defer mu.Unlock()
 			skipped = append(skipped, shardPath(shards[at].GetKeyspace(), shard))
-			w.Note(shard, "the shard is unreachable; its agent will clean up later")
+			w.Warn(shard + ": the shard is unreachable; its agent will clean up later")
 			return nil
 		case unreachable:
 			return fmt.Errorf("%w; the step will be retried, or repeat the command with --force-unreachable to leave "+

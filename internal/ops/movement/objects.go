@@ -650,7 +650,7 @@ func (j *Job) copyFirstObjects(ctx context.Context, w *run.Work, m *reshardv1.Mo
 	// No stream runs yet that could tell which databases are changing, and a view may use a table
 	// that has yet to join. A switch copies the objects again and reports what still fails.
 	if err := j.copyObjects(ctx, w, nil, nil); err != nil {
-		w.Note(j.ID, "some views, routines or events are copied later: "+prose.Clip(Cause(err), maxObstacleBytes))
+		w.Warn("some views, routines or events are copied later: " + prose.Clip(Cause(err), maxObstacleBytes))
 	}
 	return context.Cause(ctx)
 }

@@ -209,7 +209,7 @@ func (j *Job) restartAfterRollback(ctx context.Context, w *run.Work) error {
 	limited, cancel := j.Topo.WithTimeout(ctx, restartTimeout, 12)
 	defer cancel()
 	if err := j.restartStreams(limited, w); err != nil {
-		w.Note(j.ID, "the streams are stopped until they are resumed: "+err.Error())
+		w.Warn("the streams are stopped until they are resumed: " + err.Error())
 	}
 	return context.Cause(ctx)
 }

@@ -465,7 +465,7 @@ func (j *job) removeWith(ctx context.Context, w *run.Work, first func(context.Co
 			err = abandonStaging(ctx, w, server, d)
 		}
 		if err != nil && w.Attempt() >= cleanupAttempts && ctx.Err() == nil {
-			w.Note(shard, "its agent will drop the helper tables: "+prose.OneLine(err.Error()))
+			w.Warn(shard + ": its agent will drop the helper tables: " + prose.OneLine(err.Error()))
 			return nil
 		}
 		return err

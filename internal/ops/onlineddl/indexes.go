@@ -32,7 +32,7 @@ func (j *job) buildIndexes(ctx context.Context, w *run.Work, database, table str
 	outcome := indexbuild.Await(ctx, j.Topo, slog.New(slog.DiscardHandler),
 		indexbuild.Request{Database: database, Tables: []string{table}, ForWorkflow: j.ID})
 	if outcome.Pending != "" {
-		w.Note(table, "its global indexes are not built yet: "+prose.OneLine(outcome.Pending))
+		w.Warn(table + ": its global indexes are not built yet: " + prose.OneLine(outcome.Pending))
 	}
 }
 

@@ -90,7 +90,7 @@ func (m *mover) releaseKeys(ctx context.Context, w *run.Work) error {
 		if err == nil || !givesUp || ctx.Err() != nil {
 			return err
 		}
-		w.Note(table, "the gateways go on enforcing its foreign keys: "+prose.OneLine(err.Error()))
+		w.Warn(table + ": the gateways go on enforcing its foreign keys: " + prose.OneLine(err.Error()))
 	}
 	return m.deps.editVSchema(ctx, m.database, func(doc *vschema.Document) {
 		doc.EditMove(table, func(state *vschema.MoveDoc) { state.Workflow = "" })

@@ -66,7 +66,7 @@ func (m *mover) restoreCheckNames(ctx context.Context, w *run.Work) error {
 	// Once an earlier attempt has changed a shard, the others must follow.
 	hasBegun := slices.Contains(statements, "")
 	if slices.Contains(isLarge, true) && !hasBegun {
-		w.Note(table, fmt.Sprintf("the CHECK constraints %v have other names; see SHOW CREATE TABLE", names))
+		w.Warn(table + ": " + fmt.Sprintf("the CHECK constraints %v have other names; see SHOW CREATE TABLE", names))
 		return nil
 	}
 	defer m.announceAltered(ctx, m.database, []string{table})

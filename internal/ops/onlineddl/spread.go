@@ -416,7 +416,7 @@ func (j *job) endSpread(ctx context.Context, w *run.Work) error {
 		if w.Attempt() < cleanupAttempts || ctx.Err() != nil {
 			return err
 		}
-		w.Note(db.Name, "some shards may keep an empty copy: "+prose.OneLine(err.Error()))
+		w.Warn(db.Name + ": some shards may keep an empty copy: " + prose.OneLine(err.Error()))
 	}
 	return j.deps.editVSchema(ctx, db.Name, func(doc *vschema.Document) { doc.Spreading = "" }, w.Fence()...)
 }

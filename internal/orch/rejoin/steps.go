@@ -160,7 +160,7 @@ func save(ctx context.Context, a *attempt) error {
 	})
 	switch {
 	case err != nil && a.spec.GetForce():
-		a.work.Note(a.alias(), "forced: errant transactions could not be determined and will be discarded")
+		a.work.Warn(a.alias() + ": forced: errant transactions could not be determined and will be discarded")
 		return nil
 	case err != nil, a.work.Dry():
 		return err
@@ -170,11 +170,11 @@ func save(ctx context.Context, a *attempt) error {
 			return a.permanentf("cannot save errant transactions: the binlogs of %s no longer have %s; review their "+
 				"effects, then use --force to discard them", a.alias(), unsaved)
 		}
-		a.work.Note(a.alias(), "forced: discarding these transactions without saving them: "+unsaved)
+		a.work.Warn(a.alias() + ": forced: discarding these transactions without saving them: " + unsaved)
 	}
 	f := resp.Msg.GetFile()
 	if f == nil && resp.Msg.Errant == nil {
-		a.work.Note(a.alias(), "the server's binlogs cannot be read, so its old data directory will not be deleted")
+		a.work.Warn(a.alias() + ": the server's binlogs cannot be read, so its old data directory will not be deleted")
 		return nil
 	}
 	if f == nil {
@@ -421,7 +421,7 @@ func abandon(ctx context.Context, a *attempt) error {
 	})
 	switch connect.CodeOf(err) {
 	case connect.CodeUnavailable, connect.CodeDeadlineExceeded:
-		a.work.Note(a.alias(), "the agent does not respond; the partial clone remains until the next one starts")
+		a.work.Warn(a.alias() + ": the agent does not respond; the partial clone remains until the next one starts")
 		return nil
 	}
 	return err
@@ -538,7 +538,7 @@ func join(ctx context.Context, a *attempt) error {
 	var since, checkedAt time.Time // when it became stuck, and the last check
 	return a.waitForClone(ctx, func(c *tabletv1.CloneStatus) (bool, error) {
 		if c == nil { // rebuilt since, or its agent does not report clones
-			a.work.Note(a.alias(), "stopped waiting for replication: the agent does not report this clone")
+			a.work.Warn(a.alias() + ": stopped waiting for replication: the agent does not report this clone")
 			return true, nil
 		}
 		if c.GetPhase() == tabletv1.ClonePhase_CLONE_PHASE_DONE {
@@ -557,7 +557,7 @@ func join(ctx context.Context, a *attempt) error {
 		case since.IsZero():
 			since = checkedAt
 		case checkedAt.Sub(since) >= a.deps.StuckTimeout:
-			a.work.Note(a.alias(), "stopped waiting for replication: "+why)
+			a.work.Warn(a.alias() + ": stopped waiting for replication: " + why)
 			return true, nil
 		}
 		return false, nil

@@ -186,6 +186,10 @@ func (w *Work) Note(target, detail string) {
 	w.parts = append(w.parts, &workflowv1.Part{Target: &target, Detail: &detail})
 }
 
+// Warn records something that the operator must know although the step succeeds. Unlike a note,
+// commands print it also when they leave out the steps.
+func (w *Work) Warn(text string) { w.Note(workflow.WarningTarget, text) }
+
 // Explain replaces the workflow's evidence with a step's newer decision, unknown facts and rejected
 // alternatives. The evidence is persisted when the step returns, even with an error, and is
 // truncated if it is too large.

@@ -30,12 +30,14 @@ func TestLeaving(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
-			const config = "keyspaces:\n  - {name: commerce, shards: 2, replicas: 0}\n"
+			const config = "keyspaces:\n  - {name: main, shards: 2, replicas: 0}\n"
 			fx := fixture{Cluster: cluster.Start(t, cluster.Options{Flavor: flavor, Config: config}), t: t}
-			fx.db = bank.GatewaysFor(t, fx.Cluster, "commerce")[0]
-			fx.exec("CREATE USER app IDENTIFIED BY 'the password of app'", "GRANT ALL ON commerce.* TO app")
+			fx.Pelorus("database", "create", "shop", "--keyspace", "main")
+			fx.db = bank.GatewaysFor(t, fx.Cluster, "shop")[0]
+			fx.exec("CREATE USER app IDENTIFIED BY 'the password of app'", "GRANT ALL ON shop.* TO app")
+			fx.checkKeyspaceHints()
 			open := func(addr string) *sql.DB {
-				db, err := sql.Open("mysql", "app:the password of app@tcp("+addr+")/commerce")
+				db, err := sql.Open("mysql", "app:the password of app@tcp("+addr+")/shop")
 				fx.must(err)
 				t.Cleanup(func() { db.Close() })
 				return db
@@ -70,13 +72,13 @@ func TestLeaving(t *testing.T) {
 
 			// The event has begun to run on the server.
 			fx.WaitFor("a run of the event", func() error {
-				if single.CompareQuery(t.Context(), fx.db, "SELECT * FROM commerce.sweep") == nil {
+				if single.CompareQuery(t.Context(), fx.db, "SELECT * FROM shop.sweep") == nil {
 					return errors.New("its table is unchanged")
 				}
 				return nil
 			})
 			for _, table := range []string{"account", "log", "customer", "cart", "country"} {
-				fx.must(single.CompareQuery(t.Context(), fx.db, "SELECT * FROM commerce."+table))
+				fx.must(single.CompareQuery(t.Context(), fx.db, "SELECT * FROM shop."+table))
 			}
 			app.db = open(single.Addr)
 			// Stored code runs only if its definer exists. A transfer fires the trigger.
@@ -139,4 +141,18 @@ func leavingScripts(fx fixture, single *follower.Follower) (before, after string
 	}
 	functions := blocks(first)[0]
 	return strings.Join(blocks(first), ""), functions + strings.Join(blocks(second), "")
+}
+
+// checkKeyspaceHints confuses the keyspace main with its database shop, in both directions.
+func (fx fixture) checkKeyspaceHints() {
+	fx.exec("CREATE USER confused", "CREATE TABLE gone (id INT PRIMARY KEY)", "INSERT INTO gone VALUES (1)",
+		"DROP TABLE gone")
+	fx.wantOutput("undo trash list main", "entries from shop")
+	fx.wantOutput("user grant confused RELOAD shop.*", `grant it ON main\.\*`)
+	for object, wantsWarning := range map[string]bool{"shop.*": true, "main.*": false} {
+		out := fx.Pelorus("sql", "-e", "GRANT REPLICATION SLAVE ON "+object+" TO confused; SHOW WARNINGS")
+		if strings.Contains(out, "gives no access") != wantsWarning {
+			fx.t.Errorf("a grant on %s:\n%s", object, out)
+		}
+	}
 }

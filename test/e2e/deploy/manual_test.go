@@ -28,12 +28,12 @@ func buildPackages(t *testing.T, bin string) string {
 	return dist
 }
 
-// TestManualGuide runs every shell block of the guide for hand-configured roles where its first
+// TestManualGuide runs every shell block of the page on hand-configured roles where its first
 // line says.
 func TestManualGuide(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	lan.SkipIfUnsupported(t)
-	guide, err := os.ReadFile(repo + "/docs/guides/manual-deployment.md")
+	guide, err := os.ReadFile(repo + "/docs/reference/roles.md")
 	must(t, err)
 	bin := cluster.Binary(t)
 	dist := buildPackages(t, bin)

@@ -72,7 +72,8 @@ func TestSpeed(t *testing.T) {
 		ours += measure("cutover", func() {
 			f.want("switched", "workflow", "switch-traffic", id, "--wait", "--no-verify")
 		})
-		t.Logf("%.2f times as fast\n%s", theirs.Seconds()/ours.Seconds(), f.Pelorus("workflow", "show", id))
+		t.Logf("%.2f times as fast\n%s", theirs.Seconds()/ours.Seconds(),
+			f.Pelorus("workflow", "show", id, "--verbose"))
 		for _, verb := range []string{"reverse-traffic", "switch-traffic"} {
 			measure(verb, func() { f.want("", "workflow", verb, id, "--wait", "--no-verify") })
 		}

@@ -120,6 +120,6 @@ func (j *job) tryToDropAccounts(ctx context.Context, w *run.Work, source *topov1
 }
 
 func noteLeftAccounts(w *run.Work, source *topov1.ExternalServer, warning string) error {
-	w.Note("warning", warning)
+	w.Warn(warning)
 	return w.Set(movement.FactLeftAccounts, workflow.Text(external.Addr(source)))
 }

@@ -94,7 +94,7 @@ func (j *job) checkDefaults(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	for _, note := range differences(source, parseDefaults(rows)) {
-		w.Note("warning", note)
+		w.Warn(note)
 	}
 	return nil
 }

@@ -61,7 +61,7 @@ func (j *job) removeRecord(ctx context.Context, w *run.Work) error {
 	}
 	for _, writer := range direct.GetWriters() {
 		if writer.GetAfterSwitch() {
-			w.Note("direct write", "only the source has these changes: "+directwrites.Describe(writer))
+			w.Warn("only the source has these changes: " + directwrites.Describe(writer))
 		}
 	}
 	return w.Act(ctx, j.spec.GetIntoKeyspace(), "remove the import's record", func(ctx context.Context) error {
@@ -165,7 +165,7 @@ func (j *job) dropDatabases(ctx context.Context, w *run.Work) error {
 	}
 	if args.GetKeepData() {
 		// Only a switch gives the copy its triggers and enables its events.
-		w.Note("warning", "gateways now serve the copy, which has no triggers and whose events are disabled; "+
+		w.Warn("gateways now serve the copy, which has no triggers and whose events are disabled; " +
 			"it no longer follows the source, and lacks rows unless it was complete")
 		return nil
 	}
@@ -210,10 +210,11 @@ func (j *job) copyUsers(ctx context.Context, w *run.Work) error {
 		w.Note("users", "create "+prose.List(names, maxListedUsers))
 	}
 	for _, note := range notes[:min(len(notes), maxListedUsers)] {
-		w.Note("users", note)
+		w.Warn(note)
 	}
 	if len(notes) > maxListedUsers {
-		w.Note("users", fmt.Sprintf("and %d more notes; compare with `pelorus user list`", len(notes)-maxListedUsers))
+		w.Warn(fmt.Sprintf("there are %d more warnings about users; compare with `pelorus user list`",
+			len(notes)-maxListedUsers))
 	}
 	return nil
 }

@@ -94,7 +94,7 @@ func (j *job) emptyTargets(ctx context.Context, w *run.Work, m *reshardv1.Moveme
 			for _, name := range movement.TableNames(m) {
 				// A forced change of the vschema may have given the table rows of its own here.
 				if !moves(db, name) {
-					w.Note(name, "the table is not emptied, because it is no longer unsharded")
+					w.Warn(name + ": the table is not emptied, because it is no longer unsharded")
 					continue
 				}
 				// Change feeds omit a statement with this comment.

@@ -215,7 +215,7 @@ func (j *job) awaitReplicas(ctx context.Context, w *run.Work) error {
 		return j.awaitPosition(waiting, tablets[i], position)
 	}) {
 		if err != nil {
-			w.Note(tablets[i].GetAlias(), "the replica may lack the copy: "+err.Error())
+			w.Warn(tablets[i].GetAlias() + ": the replica may lack the copy: " + err.Error())
 		}
 	}
 	return context.Cause(ctx)

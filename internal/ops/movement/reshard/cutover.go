@@ -356,7 +356,7 @@ func (j *job) removeShards(ctx context.Context, w *run.Work) error {
 				_, err := j.Agents.Agent(t).StopServer(ctx,
 					connect.NewRequest(&tabletv1.StopServerRequest{KeepDown: proto.Bool(true)}))
 				if err != nil && (force || connect.CodeOf(err) == connect.CodeFailedPrecondition) {
-					w.Note(shard,
+					w.Warn(shard + ": " +
 						fmt.Sprintf("the shard stays in the topology because the server of %s could not be stopped: "+
 							"%v; stop it and run: pelorus shard delete %s/%s --recursive",
 							t.GetAlias(), err, j.spec.GetKeyspace(), shard))
