@@ -147,8 +147,14 @@ func leavingScripts(fx fixture, single *follower.Follower) (before, after string
 func (fx fixture) checkKeyspaceHints() {
 	fx.exec("CREATE USER confused", "CREATE TABLE gone (id INT PRIMARY KEY)", "INSERT INTO gone VALUES (1)",
 		"DROP TABLE gone")
-	fx.wantOutput("undo trash list main", "entries from shop")
-	fx.wantOutput("user grant confused RELOAD shop.*", `grant it ON main\.\*`)
+	for command, warning := range map[string]string{
+		"undo trash list main": "entries from shop", "user grant confused RELOAD shop.*": "grant it ON main.*",
+	} {
+		out, err := fx.Command(fx.t.Context(), strings.Fields(command)...).CombinedOutput()
+		if err != nil || !strings.Contains(string(out), warning) {
+			fx.t.Errorf("%s: %v\n%s", command, err, out)
+		}
+	}
 	for object, wantsWarning := range map[string]bool{"shop.*": true, "main.*": false} {
 		out := fx.Pelorus("sql", "-e", "GRANT REPLICATION SLAVE ON "+object+" TO confused; SHOW WARNINGS")
 		if strings.Contains(out, "gives no access") != wantsWarning {
