@@ -18,7 +18,7 @@ import (
 
 func (a *app) databaseCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "database", Short: "List, create, drop and move databases", RunE: helpOnly,
+		Use: "database", Short: "List, create, drop and move databases, or move tables between them", RunE: helpOnly,
 		Long: "A keyspace holds many databases. A compact database exists only on its home shard.\n" +
 			"A spread one has sharded tables, and keeps its unsharded tables on the home shard.\n\n" +
 			"See docs/guides/databases.md.",

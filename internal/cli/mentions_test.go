@@ -19,15 +19,19 @@ import (
 
 var (
 	// mention matches a command up to the end of its quotation or clause. The first alternative
-	// skips the Unix user and group of that name.
-	mention = regexp.MustCompile("-[gou] pelorus|(?:^|[^\\w./=-]|bin/)pelorus ([a-z][^`\"'<;|&()\n]*)")
+	// skips the Unix account, the Kubernetes resource and the SQL comments of that name.
+	mention = regexp.MustCompile(`(?:-[gou]|\bas|kubectl.*(?:get|annotate|describe)|/\*) ?pelorus|` +
+		"(?:^|[^\\w./=-]|bin/)pelorus ([a-z][^`\"'<;|&()\n]*)")
 	// commandWord matches what can be a command's name, unlike a placeholder such as %s or VERB.
 	commandWord = regexp.MustCompile(`^[a-z][a-z-]*$`)
 	flagWord    = regexp.MustCompile(`^--([a-z][a-z-]*[a-z])(=|$)`)
 	// wrappedCode matches a command in backticks that continues on the next line.
 	wrappedCode = regexp.MustCompile("(`pelorus[^`\n]*)\n[ \t]*(?:// )?")
-	// nounsAfterName follow the program's name in ordinary sentences.
-	nounsAfterName = []string{"binary", "command", "commands", "process", "processes", "executable"}
+	// wordsAfterName follow the program's name in ordinary sentences and in markers.
+	wordsAfterName = []string{
+		"binary", "binaries", "command", "commands", "process", "processes", "executable", "and", "at", "of", "or",
+		"with", "placeholder", "waits",
+	}
 )
 
 // resolve returns an error if a command line names a command or a flag that does not exist. The
@@ -69,9 +73,15 @@ func mentionsIn(text string) (lines [][]string) {
 	if !strings.Contains(text, "pelorus") {
 		return nil
 	}
-	for _, m := range mention.FindAllStringSubmatch(wrappedCode.ReplaceAllString(text, "$1 "), -1) {
+	var matches [][]string
+	for line := range strings.Lines(wrappedCode.ReplaceAllString(text, "$1 ")) {
+		if strings.Contains(line, "pelorus ") { // much faster than the expression
+			matches = append(matches, mention.FindAllStringSubmatch(line, -1)...)
+		}
+	}
+	for _, m := range matches {
 		words := strings.Fields(m[1])
-		if len(words) > 0 && !slices.Contains(nounsAfterName, strings.TrimRight(words[0], ".,:")) {
+		if len(words) > 0 && !slices.Contains(wordsAfterName, strings.TrimRight(words[0], ".,:")) {
 			lines = append(lines, words)
 		}
 		lines = append(lines, mentionsIn(m[1])...)
@@ -188,10 +198,11 @@ func TestMentionedCommandsExist(t *testing.T) {
 		}
 		source, err := fs.ReadFile(repo, name)
 		var lines [][]string
+		isClusterTest := strings.HasPrefix(name, "test/")
 		if path.Ext(name) != ".go" {
 			lines = mentionsIn(string(source))
-		} else if err == nil {
-			lines, err = commandsInGo(root, source, strings.HasPrefix(name, "test/"))
+		} else if err == nil && (isClusterTest || strings.Contains(string(source), "pelorus ")) {
+			lines, err = commandsInGo(root, source, isClusterTest)
 		}
 		for _, words := range lines {
 			checked[strings.Split(name, "/")[0]]++

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
-	"github.com/dustin/go-humanize"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
@@ -115,7 +114,7 @@ func (p rowProgress) String() string {
 		text = fmt.Sprintf("%d%% of about %s", cappedPercent(p.done, p.total), prose.Count(max(p.done, p.total), "row"))
 	}
 	if p.rate >= 1 {
-		text += ", " + humanize.Comma(int64(p.rate)) + "/s"
+		text += fmt.Sprintf(", %.0f/s", p.rate)
 	}
 	if p.left > 0 {
 		text += ", " + p.left.String() + " left"
@@ -155,7 +154,7 @@ func (m *rateMeter) read(now time.Time, counter string, done, total uint64) rowP
 // summarizeStreams describes all streams of a movement for a progressLine.
 func summarizeStreams(streams []*controlv1.ShardStream) (text, problem string) {
 	var sum rowProgress
-	var copying, indexing, unreported, hasStandstill bool
+	var copying, indexing, unreported, hasStall bool
 	var waitsFor string
 	for _, s := range streams {
 		st := s.GetStatus()
@@ -172,7 +171,7 @@ func summarizeStreams(streams []*controlv1.ShardStream) (text, problem string) {
 			sum.total += st.GetRows()
 		default:
 			copying = true
-			hasStandstill = hasStandstill || st.GetRowsPerSecond() < 1
+			hasStall = hasStall || st.GetRowsPerSecond() < 1
 			sum.total += max(st.GetRows(), st.GetTotalRows())
 			sum.rate += st.GetRowsPerSecond()
 			// The shards copy in parallel, so the slowest decides.
@@ -182,7 +181,7 @@ func summarizeStreams(streams []*controlv1.ShardStream) (text, problem string) {
 	if unreported {
 		sum.total = 0
 	}
-	if unreported || hasStandstill {
+	if unreported || hasStall {
 		sum.left = 0
 	}
 	switch {
@@ -228,7 +227,7 @@ type workflowProgress struct {
 func (p *workflowProgress) show(ctx context.Context, w *workflowv1.Workflow) {
 	text, problem := stepSummary(w)
 	step := workflow.CurrentStep(w)
-	if p.app.Verbose && text != p.lastStep && step != nil {
+	if p.app.Verbose && text != p.lastStep && workflow.Next(w).Type == workflow.ToPerform {
 		p.app.reportWait(w.GetId() + ": " + text + ": " + step.GetChanges())
 	}
 	p.lastStep = text

@@ -99,7 +99,7 @@ shop/-80 - primary_server_dead the agent reports that its server is not running 
 shop/-80 zone1-103 type_mismatch the type is incorrect shard shop/-80 is frozen
 
 WORKFLOW KIND STATE AGE REASON
-shop.move reshard waiting for an operator 1m30s the disk is full`
+shop.move restore waiting for an operator 1m30s the disk is full`
 	if d := cmp.Diff(want, squeeze(got)); d != "" {
 		t.Error(d)
 	}

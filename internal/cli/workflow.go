@@ -188,7 +188,7 @@ func (a *app) printWorkflow(w *workflowv1.Workflow) error {
 	a.printField("stage", w.GetStage())
 	a.printField("operation", op.GetName())
 	a.printField("reason", workflowReason(w))
-	a.printField("reservations", strings.Join(w.GetReservations(), ", "))
+	a.printField("reserves", strings.Join(w.GetReservations(), ", "))
 	a.printField("owner", w.GetOwner().GetName())
 	a.printField("created", timeAndActor(formatTime(w.GetCreatedAt()), w.GetCreatedBy()))
 	a.printField("updated", formatTime(w.GetUpdatedAt()))
