@@ -18,7 +18,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/imports"
 	"github.com/pelorusdb/pelorus/internal/ops/onlineddl"
+	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 )
 
 // longPollTimeout is the longest wait of a call for a workflow to change. pollRetryDelay is the
@@ -188,6 +190,13 @@ func (a *app) printWorkflow(w *workflowv1.Workflow) error {
 	a.printField("stage", w.GetStage())
 	a.printField("operation", op.GetName())
 	a.printField("reason", workflowReason(w))
+	var claims []string
+	if !workflow.Final(w.GetState()) {
+		for _, c := range topo.HeldClaims(w) {
+			claims = append(claims, claim.Describe(c))
+		}
+	}
+	a.printField("claims", strings.Join(claims, "; "))
 	a.printField("reserves", strings.Join(w.GetReservations(), ", "))
 	a.printField("owner", w.GetOwner().GetName())
 	a.printField("created", timeAndActor(formatTime(w.GetCreatedAt()), w.GetCreatedBy()))

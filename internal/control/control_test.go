@@ -27,6 +27,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/security/access"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 
 	"connectrpc.com/connect"
@@ -253,7 +254,7 @@ func TestRefusedDeletionChangesNothing(t *testing.T) {
 		}
 	}
 	if _, err := a.runner.Begin(t.Context(), run.Request{
-		ID: "shop.move", Kind: "slow", Reservations: []string{topo.RowsClaim("shop", "80-")},
+		ID: "shop.move", Kind: "slow", Claims: claim.Reshard("shop", []string{"80-"}),
 	}); err != nil {
 		t.Fatal(err)
 	}

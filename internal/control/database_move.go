@@ -20,6 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement/movedatabase"
 	"github.com/pelorusdb/pelorus/internal/schema/databases"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -49,14 +50,17 @@ func (s databaseService) MoveDatabase(
 	request := run.Request{
 		ID: run.NewID(spec.GetKeyspace(), "move", time.Now()), Kind: movedatabase.Kind, Spec: spec, By: m.GetBy(),
 		Title: fmt.Sprintf("move database %s from %s to %s", m.GetName(), spec.GetSourceShard(), spec.GetTargetShard()),
-		// Other databases may move between the same shards. Their movement records exclude a
-		// reshard.
+		// The reservation lets others find the move by the name of its database.
 		Reservations: []string{topo.HomeReservation(m.GetName())},
 	}
+	path := claim.Path{
+		Keyspace: spec.GetKeyspace(), Database: spec.GetDatabase(),
+		Shards: []string{spec.GetSourceShard(), spec.GetTargetShard()},
+	}
+	request.Claims = claim.MoveDatabase(path, !spec.GetSpread())
 	if !movedatabase.MovesRows(spec) {
 		request.Title = fmt.Sprintf("move database %s beside %s", m.GetName(), m.GetBeside())
-		// This move has no such record, and a reshard assumes that homes do not change.
-		request.Reservations = append(request.Reservations, topo.RowsClaim(spec.GetKeyspace(), spec.GetSourceShard()))
+		request.Claims = claim.Rehome(path)
 	}
 	steps, err := ReshardService{Workflows: s.Workflows}.preflight(ctx, request, m.GetDryRun())
 	if err != nil || m.GetDryRun() {
@@ -120,8 +124,8 @@ func (s databaseService) moveSpec(
 func (s databaseService) continueMove(
 	ctx context.Context, spec *reshardv1.MoveDatabaseSpec, m *controlv1.MoveDatabaseRequest,
 ) (*workflowv1.Workflow, error) {
-	claim := topo.HomeReservation(spec.GetDatabase())
-	id, err := s.Topo.ReservedBy(ctx, claim)
+	home := topo.HomeReservation(spec.GetDatabase())
+	id, err := s.Topo.ReservedBy(ctx, home)
 	if id == "" || err != nil {
 		return nil, err
 	}
@@ -135,7 +139,7 @@ func (s databaseService) continueMove(
 	}
 	isSame := open.GetTargetShard() == spec.GetTargetShard() && open.GetBeside() == spec.GetBeside()
 	if !isSame || m.GetDryRun() {
-		return nil, errcode.New(errcode.WorkflowConflict, claim, id)
+		return nil, claim.Taken(home, id)
 	}
 	last := w.GetOperation()
 	isAutomatic := last.GetName() == movement.Switch || last.GetName() == movement.Complete

@@ -33,6 +33,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/security/access"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -67,12 +68,12 @@ func (s ReshardService) CreateReshard(
 		ID: m.GetId(), Kind: reshard.Kind, Spec: spec, By: m.GetBy(),
 		Title: fmt.Sprintf("reshard %s from %s to %s", keyspace, strings.Join(spec.GetSourceShards(), ", "),
 			strings.Join(spec.GetTargetShards(), ", ")),
+		Claims: claim.Reshard(keyspace, slices.Concat(spec.GetSourceShards(), spec.GetTargetShards())),
 	}
 	for _, name := range slices.Concat(spec.GetSourceShards(), spec.GetTargetShards()) {
 		if err := topo.ValidateShardName(name); err != nil {
 			return nil, err
 		}
-		request.Reservations = append(request.Reservations, topo.RowsClaim(keyspace, name))
 	}
 	if err := reshard.Check(spec); err != nil {
 		return nil, err
@@ -149,7 +150,7 @@ func (s ReshardService) CreateMoveTables(
 		ID: m.GetId(), Kind: movetables.Kind, Spec: spec, By: m.GetBy(),
 		Title: fmt.Sprintf("move %s from %s to %s", what, spec.GetSource(), target),
 	}
-	request.Reservations = rowsClaims(from, to)
+	request.Claims = claim.MoveTables(pathOf(from, m.GetTables()...), pathOf(to, m.GetTables()...))
 	list, err := s.preflight(ctx, request, m.GetDryRun())
 	if err != nil {
 		return nil, err
@@ -181,15 +182,8 @@ func (s ReshardService) resolveEnds(
 	return from, to, nil
 }
 
-// rowsClaims returns the workflow claims on the rows of the shards that serve the databases.
-func rowsClaims(databases ...*movement.Database) (claims []string) {
-	for _, db := range databases {
-		for _, shard := range db.Shards {
-			claims = append(claims, topo.RowsClaim(db.Keyspace, shard))
-		}
-	}
-	slices.Sort(claims)
-	return slices.Compact(claims)
+func pathOf(db *movement.Database, tables ...string) claim.Path {
+	return claim.Path{Keyspace: db.Keyspace, Shards: db.Shards, Database: db.Name, Tables: tables}
 }
 
 // CreateMaterialize implements the API.
@@ -214,7 +208,8 @@ func (s ReshardService) CreateMaterialize(
 		ID: m.GetId(), Kind: materialize.Kind, Spec: spec, By: m.GetBy(),
 		Title: fmt.Sprintf("materialize %s.%s from %s", target, m.GetInto(), m.GetSource()),
 	}
-	request.Reservations = []string{"table " + target + "." + m.GetInto()} // other workflows may read the same source
+	// The workflow claims the source table when it has planned the query.
+	request.Claims = []*claim.Claim{claim.Fills.On(pathOf(to, m.GetInto())), claim.Uses.On(pathOf(from))}
 	if m.GetDryRun() {
 		list, err := s.Workflows.DryRun(ctx, request)
 		return respond(&controlv1.CreateMaterializeResponse{Steps: s.Steps(list)}, err)

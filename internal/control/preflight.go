@@ -9,6 +9,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -27,6 +28,10 @@ func (s ReshardService) preflight(ctx context.Context, request run.Request, dry 
 	steps, err := s.Workflows.DryRun(ctx, request)
 	if _, hasObstacles := errors.AsType[*preflight.ReportError](err); hasObstacles {
 		return nil, withReport(err)
+	}
+	// The journal would cut a list of holders short too.
+	if excluded, ok := errors.AsType[*claim.Error](err); ok && excluded.Conflicts.Answer() == claim.Refuse {
+		return nil, err
 	}
 	if !dry {
 		return nil, nil

@@ -18,6 +18,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/ops/binlogs"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
 const (
@@ -166,12 +168,10 @@ func (s shardService) UpdateShard(
 		if overlap := servingOverlap(shards, m.GetName()); m.GetServing() && overlap != "" {
 			return errcode.New(errcode.ShardsOverlap, m.GetKeyspace(), m.GetName()+" and "+overlap)
 		}
-		if workflowID, err := s.Topo.ReservedBy(ctx, topo.RowsClaim(m.GetKeyspace(), m.GetName())); err != nil {
-			return err
-		} else if workflowID != "" && !m.GetForce() {
-			return errcode.New(errcode.RecordInUse, "shard", m.GetKeyspace()+"/"+m.GetName(),
-				"workflow "+workflowID+
-					" is moving its rows and controls its serving state; cancel or complete the workflow first")
+		if !m.GetForce() {
+			if err := s.checkShardUnclaimed(ctx, m.GetKeyspace(), m.GetName()); err != nil {
+				return err
+			}
 		}
 		return s.Topo.UpdateShard(ctx, m.GetKeyspace(), m.GetName(), func(rec *topov1.Shard) error {
 			if rec.GetServing() && !m.GetServing() && !m.GetForce() {
@@ -294,12 +294,8 @@ func (s *Server) checkDeletable(
 	if rec.GetServing() && rec.GetTerm() > 0 && !force {
 		return refuse("it is serving; use --force to delete it anyway")
 	}
-	workflowID, err := s.Topo.ReservedBy(ctx, topo.RowsClaim(keyspace, name))
-	if err != nil {
+	if err := s.checkShardUnclaimed(ctx, keyspace, name); err != nil {
 		return shardDeletion{}, err
-	}
-	if workflowID != "" {
-		return refuse("workflow " + workflowID + " is moving its rows; cancel or complete the workflow first")
 	}
 	tablets, err := s.Topo.Tablets(ctx, keyspace, name)
 	if err != nil {
@@ -310,4 +306,14 @@ func (s *Server) checkDeletable(
 			prose.Pick(len(tablets), "its record", "their records")))
 	}
 	return shardDeletion{rec: rec, rev: rev, tablets: tablets}, nil
+}
+
+// checkShardUnclaimed returns errcode.RecordInUse if a workflow needs a shard to stay as it is.
+func (s *Server) checkShardUnclaimed(ctx context.Context, keyspace, shard string) error {
+	wanted := claim.EditsShard.On(claim.Path{Keyspace: keyspace, Shards: []string{shard}})
+	conflicts, err := run.Conflicts(ctx, s.Topo, "", wanted)
+	if len(conflicts) > 0 {
+		return errcode.New(errcode.RecordInUse, "shard", keyspace+"/"+shard, conflicts.String())
+	}
+	return err
 }

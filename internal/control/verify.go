@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/ops/verify"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -49,6 +50,7 @@ func startVerify(
 	}
 	w, err := workflows.Begin(ctx, run.Request{
 		ID: run.NewID(db.Keyspace, verify.Kind, time.Now()), Kind: verify.Kind, Title: "verify " + path, Spec: spec,
+		Claims:       []*claim.Claim{claim.Uses.On(claim.Path{Keyspace: db.Keyspace, Database: db.Name})},
 		Reservations: []string{"comparison of " + path}, By: m.GetBy(),
 	})
 	if err != nil {

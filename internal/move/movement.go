@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
-	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
@@ -105,39 +104,6 @@ func IsReshardTarget(list []*reshardv1.Movement, keyspace, shard string) bool {
 	})
 }
 
-// Conflict names the object that prevents two movements from running concurrently, or returns "".
-// Movements that only read the same table do not conflict.
-func Conflict(a, b *reshardv1.Movement) string {
-	if Reshards(a) || Reshards(b) {
-		if Materializes(a) || Materializes(b) {
-			return "" // it follows changes of shards and table definitions
-		}
-		if e := commonShard(a, b); e != nil {
-			return "rows of " + e.GetKeyspace() + "/" + e.GetShard()
-		}
-		return ""
-	}
-	// These kinds change the server of tables that the other movement has yet to add.
-	for _, pair := range [][2]*reshardv1.Movement{{a, b}, {b, a}} {
-		if KindOf(pair[0]) != KindDatabase && !Imports(pair[0]) {
-			continue
-		}
-		for _, part := range Parts(pair[0]) {
-			if UsesDatabase(pair[1], SourceDatabase(part)) {
-				return "database " + SourceDatabase(part)
-			}
-		}
-	}
-	writes, reads := tablesOf(a)
-	others, read := tablesOf(b)
-	for _, name := range append(writes, reads...) {
-		if slices.Contains(others, name) || slices.Contains(writes, name) && slices.Contains(read, name) {
-			return "table " + name
-		}
-	}
-	return ""
-}
-
 // commonShard returns a shard that both movements read or write, or nil.
 func commonShard(a, b *reshardv1.Movement) *reshardv1.MovementEnd {
 	others := slices.Concat(b.GetSources(), b.GetTargets())
@@ -156,21 +122,6 @@ func commonShard(a, b *reshardv1.Movement) *reshardv1.MovementEnd {
 func HasPriorityOver(a, b *reshardv1.Movement) bool {
 	return a.GetState() == reshardv1.MovementState_MOVEMENT_STATE_RUNNING && a.GetPriority() > b.GetPriority() &&
 		commonShard(a, b) != nil
-}
-
-// tablesOf returns the tables that a movement modifies and those that it only reads, as
-// DATABASE.TABLE.
-func tablesOf(m *reshardv1.Movement) (writes, reads []string) {
-	for _, t := range m.GetTables() {
-		from := SourceDatabase(m) + "." + t.GetName()
-		if Materializes(m) {
-			reads = append(reads, from)
-		} else {
-			writes = append(writes, from)
-		}
-		writes = append(writes, TargetDatabase(m)+"."+cmp.Or(t.GetInto(), t.GetName()))
-	}
-	return writes, reads
 }
 
 // RequiresWriteBlock reports whether a table on a shard must reject writes because another database
@@ -275,23 +226,12 @@ func (t *Table) PlacementFromProto(spec *reshardv1.Placement) (*Placement, error
 // FillsTable reports whether the streams of a movement write the rows of a table that they take
 // from another database or an external server.
 func FillsTable(m *reshardv1.Movement, database, table string) bool {
-	if Imports(m) {
-		return !IsReverse(m) && WritesTable(m, database, table)
-	}
-	return AcrossDatabases(m) && TargetDatabase(m) == database && WritesTable(m, database, table)
-}
-
-// WritesTable reports whether a movement moves or maintains the rows of a table, so that the table
-// cannot be altered online.
-func WritesTable(m *reshardv1.Movement, database, table string) bool {
-	if m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING || len(m.GetSources()) == 0 {
+	switch {
+	case m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING:
 		return false
+	case Imports(m): // it also moves the tables that are created later
+		return !IsReverse(m) && UsesDatabase(m, database)
 	}
-	// These move every table of their databases, including those that are created later.
-	if Reshards(m) || Imports(m) {
-		return UsesDatabase(m, database)
-	}
-	writes, _ := tablesOf(m)
-	staging := reserved.StagingTablePrefix + table
-	return slices.Contains(writes, database+"."+table) || slices.Contains(writes, database+"."+staging)
+	isTarget := func(t *reshardv1.MovedTable) bool { return t.GetInto() == table || targetName(t) == table }
+	return AcrossDatabases(m) && TargetDatabase(m) == database && slices.ContainsFunc(m.GetTables(), isTarget)
 }

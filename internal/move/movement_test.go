@@ -30,17 +30,17 @@ func TestConflict(t *testing.T) {
 		movement(end("shop", "-"), end("main", "0"), "item", "b")
 	for name, c := range map[string]struct {
 		a, b *reshardv1.Movement
-		want string
+		want bool
 	}{
-		"the same shard": {split, split, "rows of shop/-"}, "other shards": {split, other, ""},
-		"a shard's tables and the shard": {split, in, "rows of shop/-"},
-		"the same table":                 {in, in, "table main.item"}, "other tables": {in, in2, ""},
-		"a moved table that is copied": {in, view, "table shop.item"}, "copied twice": {view, view2, ""},
-		"the same copy": {view, view, "table main.a"},
+		"the same shard": {split, split, true}, "other shards": {split, other, false},
+		"a shard's tables and the shard": {split, in, true},
+		"the same table":                 {in, in, true}, "other tables": {in, in2, false},
+		"a moved table that is copied": {in, view, true}, "copied twice": {view, view2, false},
+		"the same copy": {view, view, true},
 	} {
-		for _, got := range []string{move.Conflict(c.a, c.b), move.Conflict(c.b, c.a)} {
-			if (got == "") != (c.want == "") || got != c.want && name != "a shard's tables and the shard" {
-				t.Errorf("%s: %q, want %q", name, got, c.want)
+		for _, got := range []bool{move.ShareRows(c.a, c.b), move.ShareRows(c.b, c.a)} {
+			if got != c.want {
+				t.Errorf("%s: %t, want %t", name, got, c.want)
 			}
 		}
 	}

@@ -110,14 +110,14 @@ func TestConflictOfDatabases(t *testing.T) {
 		Targets: endsIn("b", "80-")}
 	for name, c := range map[string]struct {
 		other *reshardv1.Movement
-		want  string
+		want  bool
 	}{
-		"an equal name in other databases": {between("c", "d"), ""},
-		"the same table":                   {between("b", "c"), "table b.item"},
-		"a move of the database":           {newHome, "database b"},
+		"an equal name in other databases": {between("c", "d"), false},
+		"the same table":                   {between("b", "c"), true},
+		"a move of the database":           {newHome, true},
 	} {
-		if got := move.Conflict(between("a", "b"), c.other); got != c.want {
-			t.Errorf("%s: %q, want %q", name, got, c.want)
+		if got := move.ShareRows(between("a", "b"), c.other); got != c.want {
+			t.Errorf("%s: %t, want %t", name, got, c.want)
 		}
 	}
 }

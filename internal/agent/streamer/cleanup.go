@@ -370,7 +370,7 @@ func (m *Streamer) reasonToKeepTables(
 		return "the shard is serving", nil
 	}
 	for _, other := range list {
-		if move.Conflict(owner, other) != "" && other.GetWorkflow() != owner.GetWorkflow() &&
+		if move.ShareRows(owner, other) && other.GetWorkflow() != owner.GetWorkflow() &&
 			other.GetState() != reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING {
 			return "workflow " + other.GetWorkflow() + " is moving the tables", nil
 		}

@@ -40,6 +40,8 @@ type Keyspace struct {
 	RestoredShards []string
 	// Backup is the ID of a running backup or its verification, which a restart would interrupt.
 	Backup string
+	// Holders are the claims of the operations in the keyspace.
+	Holders []*workflowv1.Holder
 }
 
 // Shard is an observed shard.

@@ -67,6 +67,10 @@ func Forecast(rec *reconcilev1.Record, c *Cluster, now time.Time) (plan []*specv
 			continue
 		}
 		notes = rec.GetStatus().GetNotes()
+		if awaited := c.assumeHoldersEnd(rec); len(awaited) > 0 {
+			plan = append(plan, awaited...)
+			continue
+		}
 		if hasWaited {
 			return plan, notes
 		}
@@ -116,6 +120,29 @@ func (c *Cluster) assumeWorkflowsEnd(rec *reconcilev1.Record, now time.Time) {
 		}
 		c.assumeOperation(w.GetId(), w.GetOperation().GetName(), now)
 	}
+}
+
+// assumeHoldersEnd removes the claims of the other operations for which the record's notes wait,
+// and returns a step of the plan for each.
+func (c *Cluster) assumeHoldersEnd(rec *reconcilev1.Record) (steps []*specv1.Event) {
+	for _, n := range rec.GetStatus().GetNotes() {
+		k := c.Keyspaces[n.GetScope()]
+		isOwn := n.GetWorkflow() == rec.GetKeyspaces()[n.GetScope()].GetReshard().GetWorkflow()
+		if k == nil || isOwn || n.GetKind() != waiting {
+			continue
+		}
+		if k.release(n.GetWorkflow()) {
+			steps = append(steps, &specv1.Event{Scope: n.Scope, Message: n.Message})
+		}
+	}
+	return steps
+}
+
+// release removes the claims of a workflow, and reports whether it had any.
+func (k *Keyspace) release(id string) bool {
+	before := len(k.Holders)
+	k.Holders = slices.DeleteFunc(k.Holders, func(h *workflowv1.Holder) bool { return h.GetId() == id })
+	return len(k.Holders) < before
 }
 
 func (c *Cluster) tabletOf(instance *specv1.Instance) *Tablet {
@@ -248,6 +275,9 @@ func (c *Cluster) assumeOperation(id, name string, now time.Time) {
 		w.State = workflowv1.State_STATE_DONE.Enum()
 	case run.CancelOperation:
 		w.State = workflowv1.State_STATE_CANCELLED.Enum()
+	}
+	if workflow.Final(w.GetState()) {
+		c.keyspaceOf(id).release(id)
 	}
 	for _, s := range c.keyspaceOf(id).Shards {
 		switch {

@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 )
 
 const (
@@ -131,11 +132,10 @@ func (k *keyspace) reconcileLayout() {
 	span := vindex.KeyRange{Start: ranges(sources)[0].Start, End: ranges(sources)[count-1].End}
 	targets := filter(missing, func(name string) bool { return span.Covers(ranges([]string{name})[0]) })
 	slices.SortFunc(targets, topo.CompareShards)
+	if k.waitsForClaims("", slices.Concat(sources, targets)) {
+		return
+	}
 	for _, name := range slices.Concat(sources, targets) {
-		if id := k.shard(name).seen.Movement; id != "" {
-			k.note(waiting, k.name, "the reshard waits until workflow %s is completed or canceled", id).Workflow = &id
-			return
-		}
 		// Rows are copied between servers of one version.
 		if k.shard(name).isRollingOut() {
 			k.note(working, k.name, "the reshard follows the rollout")
@@ -151,6 +151,16 @@ func (k *keyspace) reconcileLayout() {
 		Sources:  sources, Targets: targets, Created: filter(targets, isAbsent), Generation: k.Record.Generation,
 	}
 	addTask(k.state, taskTablets)
+}
+
+// waitsForClaims reports whether other operations exclude a reshard, and adds a note for each.
+func (k *keyspace) waitsForClaims(self string, shards []string) bool {
+	wanted := claim.Reshards.On(claim.Path{Keyspace: k.name, Shards: shards})
+	conflicts := claim.Check([]*claim.Claim{wanted}, k.seen.Holders, self, k.now)
+	for _, c := range conflicts {
+		k.note(waiting, k.name, "the reshard waits, because %s; %s", c.Reason(), c.Remedy()).Workflow = c.Holder.Id
+	}
+	return len(conflicts) > 0
 }
 
 // newWorkflowID names a reshard after the event that the caller has just recorded.
@@ -237,6 +247,10 @@ func (k *keyspace) prepareReshard(r *reconcilev1.Reshard) {
 		}
 	}
 	if k.isBlocked("the reshard", slices.Concat(r.GetSources(), r.GetTargets())) {
+		return
+	}
+	// A migration may have started while the servers did.
+	if k.waitsForClaims(r.GetWorkflow(), slices.Concat(r.GetSources(), r.GetTargets())) {
 		return
 	}
 	k.call(k.name, &controlv1.CreateReshardRequest{

@@ -21,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -50,6 +51,7 @@ func NewRequest(keyspace string, m *controlv1.ApplySuggestionRequest, now time.T
 	return run.Request{
 		ID: run.NewID(keyspace, "suggestion", now), Kind: Kind, Spec: m, By: m.GetBy(),
 		Title:        "run " + prose.Count(len(m.GetStatements()), "suggested statement") + " in " + m.GetDatabase(),
+		Claims:       []*claim.Claim{claim.Uses.On(claim.Path{Keyspace: keyspace, Database: m.GetDatabase()})},
 		Reservations: []string{"placement of " + m.GetDatabase()},
 	}
 }

@@ -21,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/fact"
 	"github.com/pelorusdb/pelorus/internal/storage"
 	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -37,6 +38,7 @@ func backupRequest(keyspace string, options *controlv1.CreateBackupRequest, by s
 	id := run.NewID(keyspace, "backup", time.Now())
 	return run.Request{
 		ID: id, Kind: KindBackup, Title: "back up " + keyspace, By: by,
+		Claims: []*claim.Claim{claim.BacksUp.On(claim.Path{Keyspace: keyspace})},
 		Spec: &backupv1.BackupSpec{
 			Keyspace: &keyspace, Id: &id, Tablets: options.GetTablets(), Limits: options.GetLimits(),
 		},

@@ -18,13 +18,12 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/backup"
-	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -168,17 +167,14 @@ func (m *Manager) restorePart(
 	if err := r.chooseKeyspace(ctx); err != nil {
 		return nil, err
 	}
-	if err := r.checkNoMove(ctx); err != nil {
-		return nil, err
-	}
 	plan, err := proto.Marshal(r.plan)
 	if err != nil {
 		return nil, err
 	}
 	request := run.Request{
 		ID: run.NewID(r.keyspace, "restore-table", time.Now()), Kind: KindRestoreTable, Spec: r.spec, By: req.GetBy(),
-		Title:        fmt.Sprintf("restore %s as %s to %s", r.original(), cmp.Or(r.intoTable, r.into), r.point()),
-		Reservations: []string{prose.ClipMiddle("restore into "+r.copy(), 200)},
+		Title:  fmt.Sprintf("restore %s as %s to %s", r.original(), cmp.Or(r.intoTable, r.into), r.point()),
+		Claims: []*claim.Claim{claim.Restores.On(r.claimedPath())},
 		Facts: workflow.Facts{factPlan: workflow.Data(plan),
 			FactPoint: workflow.Time(r.plan.GetPoint().AsTime())},
 	}
@@ -305,35 +301,13 @@ func (r *partRestore) checkTarget(ctx context.Context) error {
 	return nil
 }
 
-// checkNoMove fails while a workflow moves the target. Its streams ignore staging tables, so the
-// other side would get no rows.
-func (r *partRestore) checkNoMove(ctx context.Context) error {
-	movements, err := r.Topo.Movements(ctx)
-	if err != nil {
-		return err
+// claimedPath returns the table or the database that the restore creates.
+func (r *partRestore) claimedPath() claim.Path {
+	path := claim.Path{Keyspace: r.keyspace, Database: r.into}
+	if r.intoTable != "" {
+		path.Tables = []string{r.intoTable}
 	}
-	d, err := r.liveDatabase(ctx, r.into)
-	if err != nil {
-		return err
-	}
-	for _, m := range movements {
-		hasSources := len(m.GetSources()) > 0
-		reshards := move.Reshards(m) && hasSources && m.GetSources()[0].GetKeyspace() == r.keyspace
-		movesDatabase := d != nil && d.Record.GetMove().GetWorkflow() == m.GetWorkflow()
-		if !reshards && !movesDatabase {
-			continue
-		}
-		// The record outlives its workflow while an agent still has tables to remove.
-		w, _, err := r.Topo.Workflow(ctx, m.GetWorkflow())
-		if err != nil && !errors.Is(err, topo.ErrNotFound) {
-			return err
-		}
-		if err == nil && !workflow.Final(w.GetState()) {
-			return r.refuse("workflow %s is moving the shards that would get the copy; complete or cancel it first",
-				m.GetWorkflow())
-		}
-	}
-	return nil
+	return path
 }
 
 // readOriginal reads what the archived topology says about the database.

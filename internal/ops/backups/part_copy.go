@@ -716,7 +716,7 @@ func (r *partRestore) discard(ctx context.Context) error {
 		return err
 	}
 	if r.table == "" {
-		_, err := r.databases().Drop(ctx, r.into, databases.DropOptions{})
+		_, err := r.databases().Drop(ctx, r.into, databases.DropOptions{Workflow: r.work.ID()})
 		if errcode.Has(err, errcode.DatabaseMissing) {
 			return nil
 		}

@@ -37,6 +37,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 	"github.com/pelorusdb/pelorus/internal/topo/users"
 	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -77,12 +78,10 @@ func (r *partRestore) editVSchema(ctx context.Context, edit func(*vschema.Docume
 // isRenamed reports whether the staging table has got its name. It first waits for a rename that an
 // earlier attempt has left to the DDL journal.
 func (r *partRestore) isRenamed(ctx context.Context) (bool, error) {
-	claim := topo.SchemaClaim(r.into, r.interimName())
+	rename := claim.Defines.On(claim.Path{Keyspace: r.keyspace, Database: r.into, Tables: []string{r.interimName()}})
 	if err := retry.Poll(ctx, pollInterval, func() (bool, error) {
-		open, err := r.Topo.OpenDDL(ctx, r.keyspace, "")
-		return !slices.ContainsFunc(open, func(e topo.WorkflowEntry) bool {
-			return slices.Contains(e.Record.GetReservations(), claim)
-		}), err
+		conflicts, err := run.Conflicts(ctx, r.Topo, r.work.ID(), rename)
+		return len(conflicts) == 0, err
 	}); err != nil {
 		return false, err
 	}
@@ -124,7 +123,7 @@ func (r *partRestore) publishTable(ctx context.Context) error {
 	if renamed, err := r.isRenamed(ctx); err != nil || renamed {
 		return err
 	}
-	if err := cmp.Or(r.checkNoMove(ctx), r.checkTarget(ctx)); err != nil {
+	if err := r.checkTarget(ctx); err != nil {
 		return err
 	}
 	o, err := r.readOriginal(ctx)
@@ -189,7 +188,7 @@ func (r *partRestore) publishDatabase(ctx context.Context) error {
 		return nil
 	}
 	contents := new(tabletv1.ExtractContents)
-	if err := cmp.Or(getMessage(r.work, factContents, contents), r.checkNoMove(ctx)); err != nil {
+	if err := getMessage(r.work, factContents, contents); err != nil {
 		return err
 	}
 	o, err := r.readOriginal(ctx)

@@ -24,6 +24,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -46,8 +47,8 @@ type Deps struct {
 
 func (d Deps) schemas() schema.Client { return schema.Client{Topo: d.Topo, Agents: d.Agents} }
 
-// claim returns the claim that a workflow holds while it builds indexes of a table.
-func claim(database, table string) string { return "global indexes of " + database + "." + table }
+// reservation returns the name that a workflow reserves while it builds indexes of a table.
+func reservation(database, table string) string { return "global indexes of " + database + "." + table }
 
 // Request returns the request that starts a build in a database of the keyspace. The spec's field
 // keyspace names the database.
@@ -58,22 +59,23 @@ func Request(keyspace string, spec *reshardv1.IndexSpec, by string) run.Request 
 	}
 	r := run.Request{
 		ID: run.NewID(keyspace, Kind, time.Now()), Kind: Kind, Spec: spec, By: by,
-		Title: fmt.Sprintf("%s the global indexes of %s", verb, prose.List(spec.GetTables(), 4)),
+		Title:  fmt.Sprintf("%s the global indexes of %s", verb, prose.List(spec.GetTables(), 4)),
+		Claims: []*claim.Claim{claim.Uses.On(claim.Path{Keyspace: keyspace, Database: spec.GetKeyspace()})},
 	}
 	if spec.GetKeyspace() != keyspace {
 		r.Title += " in " + spec.GetKeyspace()
 	}
 	for _, table := range spec.GetTables() {
-		r.Reservations = append(r.Reservations, claim(spec.GetKeyspace(), table))
+		r.Reservations = append(r.Reservations, reservation(spec.GetKeyspace(), table))
 	}
 	// After an upgrade or a restore every table needs a build, and they must not all scan at once.
 	if spec.GetAutomatic() {
-		r.Reservations = append(r.Reservations, automaticClaim(keyspace))
+		r.Reservations = append(r.Reservations, automaticReservation(keyspace))
 	}
 	return r
 }
 
-func automaticClaim(keyspace string) string { return "automatic index builds of " + keyspace }
+func automaticReservation(keyspace string) string { return "automatic index builds of " + keyspace }
 
 // Starter answers the requests of package indexbuild.
 type Starter struct {
@@ -96,7 +98,7 @@ func (s Starter) Start(ctx context.Context, r *busv1.BuildIndexes) (*busv1.Index
 		if !errcode.Has(err, errcode.WorkflowConflict) {
 			return &busv1.IndexBuild{Workflow: new(w.GetId()), Tables: tables}, err
 		}
-		// If no claim is held any more, the other build has just ended.
+		// If no reservation is held any more, the other build has just ended.
 		for _, c := range request.Reservations {
 			if holder, err := s.Topo.ReservedBy(ctx, c); holder != "" || err != nil {
 				return &busv1.IndexBuild{Workflow: &holder}, err
@@ -149,5 +151,5 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (run.
 
 // Builds reports whether an open workflow builds the global indexes of a table.
 func Builds(w *workflowv1.Workflow, database, table string) bool {
-	return slices.Contains(w.GetReservations(), claim(database, table))
+	return slices.Contains(w.GetReservations(), reservation(database, table))
 }

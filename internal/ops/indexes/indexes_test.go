@@ -6,14 +6,15 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
-	"github.com/pelorusdb/pelorus/internal/ops/movement/reshard"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/catalogtest"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 )
 
 // testSurvey has a table t that wants one index. If state is not empty, it has an index table.
@@ -57,17 +58,13 @@ func TestPlanBuilds(t *testing.T) {
 	o.now = o.now.Add(minBuildDelay)
 	expect("after the delay", "t")
 
-	o.open = []*workflowv1.Workflow{
-		{Id: new("shop.split"), Kind: new(reshard.Kind), State: workflowv1.State_STATE_RUNNING.Enum()},
-	}
+	o.holders = []*workflowv1.Holder{{Id: new("shop.split"), Claims: claim.Reshard("shop", nil)}}
 	expect("during an operation of a reshard")
-	o.open[0].State = workflowv1.State_STATE_IDLE.Enum()
-	ends := []*reshardv1.MovementEnd{{Keyspace: new("shop")}}
-	o.movements = []*reshardv1.Movement{{Workflow: new("shop.split"), Sources: ends, Targets: ends}}
+	o.holders[0].IdleSince = timestamppb.New(o.now.Add(-time.Hour))
 	expect("between the operations of a reshard")
-	o.movements[0].State = reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING.Enum()
-	expect("when a reshard has no streams left", "t")
-	o.open = []*workflowv1.Workflow{{Id: new("shop.index"), Reservations: []string{claim("shop", "t")}}}
+	o.holders = nil
+	expect("after a reshard", "t")
+	o.open = []*workflowv1.Workflow{{Id: new("shop.index"), Reservations: []string{reservation("shop", "t")}}}
 	expect("during another build")
 	o.open = nil
 	s = testSurvey(t, catalog.Readable)

@@ -51,7 +51,7 @@ func (d Deps) List(ctx context.Context, database string) (list []*controlv1.Glob
 		default:
 			item.State = new(Pending)
 		}
-		w := o.holder(claim(database, x.Table.Name))
+		w := o.holder(reservation(database, x.Table.Name))
 		isComplete := x.Readable() != nil && building == nil
 		switch {
 		case isComplete:

@@ -82,7 +82,10 @@ func (p *planner) plan(s *survey, o *others) (todo work) {
 			delay = readableSurplusDelay
 		}
 		isUsable := !t.Partial && t.State != catalog.Retired
-		isInBuild := isUsable && hasOwner(func(table string) bool { return o.holder(claim(o.database, table)) != nil })
+		isInBuild := isUsable && hasOwner(func(table string) bool {
+			return o.holder(reservation(o.database,
+				table)) != nil
+		})
 		isDue := o.now.Sub(since[t.Name]) >= delay
 		if isDue && !isInBuild && obstacle == "" {
 			todo.drop = append(todo.drop, t.Name)
@@ -108,7 +111,7 @@ func (p *planner) plan(s *survey, o *others) (todo work) {
 
 // mayStart reports whether an automatic build of a table can start now.
 func mayStart(o *others, table string) bool {
-	isClaimed := o.holder(automaticClaim(o.keyspace)) != nil || o.holder(claim(o.database, table)) != nil
+	isClaimed := o.holder(automaticReservation(o.keyspace)) != nil || o.holder(reservation(o.database, table)) != nil
 	return !isClaimed && o.keyspaceObstacle() == "" && o.tableObstacle(table) == ""
 }
 

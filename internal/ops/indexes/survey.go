@@ -11,13 +11,12 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/move"
-	"github.com/pelorusdb/pelorus/internal/ops/backups"
-	"github.com/pelorusdb/pelorus/internal/ops/movement/reshard"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -110,16 +109,14 @@ func unfinished(x *globalindex.Index) *catalog.IndexTable {
 	return nil
 }
 
-// quietTime is how long automatic work leaves a movement alone after an operation of it. Scripts
-// run one operation after the other, and a new index table would delay the next.
-const quietTime = time.Minute
-
 // others holds the workflows to which a build yields.
 type others struct {
 	// database is the one whose indexes are to change, in keyspace.
 	database, keyspace string
-	open               []*workflowv1.Workflow
-	movements          []*reshardv1.Movement
+	holders            []*workflowv1.Holder
+	// open has the other builds, and movements says which tables streams fill.
+	open      []*workflowv1.Workflow
+	movements []*reshardv1.Movement
 	// automatic is true if no client waits for the work.
 	automatic bool
 	now       time.Time
@@ -134,45 +131,41 @@ func (d Deps) readOthers(ctx context.Context, database string, automatic bool, e
 	if err != nil {
 		return nil, err
 	}
-	// A move of tables out of the keyspace is listed under its target.
-	entries, openErr := d.Topo.OpenWorkflows(ctx, "")
+	holders, _, claimsErr := d.Topo.Holders(ctx, claim.Uses.On(claim.Path{
+		Keyspace: stored.Keyspace, Database: database,
+	}))
+	entries, openErr := d.Topo.OpenWorkflows(ctx, stored.Keyspace)
 	movements, err := d.Topo.Movements(ctx)
-	if err := errors.Join(openErr, err); err != nil {
+	if err := errors.Join(claimsErr, openErr, err); err != nil {
 		return nil, err
 	}
 	o := &others{
 		database: database, keyspace: stored.Keyspace, movements: movements, automatic: automatic, now: time.Now(),
+		holders: slices.DeleteFunc(holders, func(h *workflowv1.Holder) bool { return h.GetId() == except }),
 	}
 	for _, e := range entries {
-		if e.Record.GetId() != except {
+		if e.Record.GetKind() == Kind && e.Record.GetId() != except {
 			o.open = append(o.open, e.Record)
 		}
 	}
 	return o, nil
 }
 
-func isIdle(w *workflowv1.Workflow) bool { return w.GetState() == workflowv1.State_STATE_IDLE }
-
-// isActive reports whether a movement's workflow runs an operation, or is likely to start one.
-func (o *others) isActive(w *workflowv1.Workflow) bool {
-	return !isIdle(w) || o.automatic && o.now.Sub(w.GetUpdatedAt().AsTime()) < quietTime
-}
-
-// keyspaceObstacle returns the reason why no index table of the keyspace may change now, or "".
-func (o *others) keyspaceObstacle() string {
-	for _, w := range o.open {
-		if !strings.HasPrefix(w.GetId(), o.keyspace+".") {
-			continue
-		}
-		switch kind := w.GetKind(); {
-		case kind == reshard.Kind && o.isActive(w):
-			return fmt.Sprintf("reshard %s is active", w.GetId())
-		// DDL and the copy of a server wait for each other.
-		case kind == backups.KindBackup && o.automatic:
-			return fmt.Sprintf("backup %s is running", w.GetId())
-		}
+// obstacle returns the reason why a claim on some tables, or on the database, must wait, or "".
+func (o *others) obstacle(mode claim.Mode, tables ...string) string {
+	wanted := mode.On(claim.Path{Keyspace: o.keyspace, Database: o.database, Tables: tables})
+	if conflicts := claim.Check([]*claim.Claim{wanted}, o.holders, "", o.now); len(conflicts) > 0 {
+		return conflicts[0].Reason()
 	}
 	return ""
+}
+
+// keyspaceObstacle returns the reason why no index table of the database may change now, or "".
+func (o *others) keyspaceObstacle() string {
+	if o.automatic {
+		return o.obstacle(claim.TidiesIndexes)
+	}
+	return o.obstacle(claim.WritesIndexes)
 }
 
 // streamInto returns the workflow whose streams write the rows of a table, or "".
@@ -190,36 +183,16 @@ func (o *others) tableObstacle(table string) string {
 	if id := o.streamInto(table); id != "" {
 		return fmt.Sprintf("workflow %s writes the rows of %s", id, table)
 	}
-	for _, w := range o.open {
-		// Publishing alters the index table, so the streams copy it again. Until they have, reads
-		// go to the sources, and the operator can neither switch nor reverse the traffic.
-		isReshard := w.GetKind() == reshard.Kind && o.streamsWrite(w, table)
-		if isReshard && o.automatic {
-			return fmt.Sprintf("reshard %s has not been completed", w.GetId())
-		}
-		// Each of the following drops the table's indexes once, and must not find new ones
-		// afterwards.
-		if !isIdle(w) && slices.Contains(w.GetReservations(), topo.SchemaClaim(o.database, table)) {
-			return fmt.Sprintf("migration %s is altering %s", w.GetId(), table)
-		}
-		if !isReshard && o.isActive(w) && o.streamsWrite(w, table) {
-			return fmt.Sprintf("workflow %s is moving %s", w.GetId(), table)
-		}
+	if o.automatic {
+		return o.obstacle(claim.RepairsIndex, table)
 	}
-	return ""
+	return o.obstacle(claim.AddsIndex, table)
 }
 
-// streamsWrite reports whether a workflow has a movement that moves or maintains a table.
-func (o *others) streamsWrite(w *workflowv1.Workflow, table string) bool {
-	return slices.ContainsFunc(o.movements, func(m *reshardv1.Movement) bool {
-		return m.GetWorkflow() == w.GetId() && move.WritesTable(m, o.database, table)
-	})
-}
-
-// holder returns the workflow that holds a claim, or nil.
-func (o *others) holder(claim string) *workflowv1.Workflow {
+// holder returns the workflow that has a reservation, or nil.
+func (o *others) holder(name string) *workflowv1.Workflow {
 	for _, w := range o.open {
-		if slices.Contains(w.GetReservations(), claim) {
+		if slices.Contains(w.GetReservations(), name) {
 			return w
 		}
 	}

@@ -409,7 +409,7 @@ func (a TableAdapter) admit(
 	}
 	// The workflow owns the further databases on the targets.
 	if c.joins && !move.IsFurtherPart(s.Movement) {
-		if err := a.checkUnclaimed(ctx, s, c.spec); err != nil {
+		if err := a.claimTable(ctx, s, c.spec); err != nil {
 			return err
 		}
 	}
@@ -429,21 +429,17 @@ func (a TableAdapter) admit(
 	return err
 }
 
-// checkUnclaimed rejects a new table that another workflow uses or whose name is taken on a target.
-// On a shard that does not serve the table, an empty one does not count.
-func (a TableAdapter) checkUnclaimed(ctx context.Context, s *Sessions, t *reshardv1.MovedTable) error {
+// claimTable claims a new table. It fails if another workflow uses the table, or its name is taken
+// on a target. On a shard that does not serve the table, an empty one does not count.
+func (a TableAdapter) claimTable(ctx context.Context, s *Sessions, t *reshardv1.MovedTable) error {
 	m := s.Movement
-	all, err := a.Job.Topo.Movements(ctx)
-	if err != nil {
-		return err
-	}
-	alone := &reshardv1.Movement{
-		Kind: m.Kind, Sources: m.GetSources(), Targets: m.GetTargets(), Tables: []*reshardv1.MovedTable{t},
-	}
-	for _, other := range all {
-		if other.GetWorkflow() != m.GetWorkflow() && move.Conflict(alone, other) != "" &&
-			other.GetState() != reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING {
-			return run.Permanent(fmt.Errorf("workflow %s is using it", other.GetWorkflow()))
+	// The claims of a reshard and of an import cover future tables.
+	if !move.Reshards(m) && !move.Imports(m) {
+		alone := &reshardv1.Movement{
+			Kind: m.Kind, Sources: m.GetSources(), Targets: m.GetTargets(), Tables: []*reshardv1.MovedTable{t},
+		}
+		if err := run.AddClaims(ctx, a.Job.Topo, m.GetWorkflow(), move.Claims(alone)...); err != nil {
+			return err
 		}
 	}
 	for at, e := range m.GetTargets() {

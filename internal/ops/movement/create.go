@@ -86,6 +86,9 @@ func (j *Job) registerMovement(ctx context.Context, w *run.Work) error {
 	if err != nil {
 		return err
 	}
+	if err := w.Claim(ctx, move.Claims(m)...); err != nil {
+		return err
+	}
 	return j.Topo.RetryCreate(ctx, func(since int64) error { return j.createMovement(ctx, w, m, since) })
 }
 
@@ -99,10 +102,10 @@ func (j *Job) createMovement(ctx context.Context, w *run.Work, m *reshardv1.Move
 	for _, other := range all {
 		sameName := other.GetWorkflow() == j.ID
 		ended := other.GetState() == reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING
-		if conflict := move.Conflict(m, other); conflict != "" && !sameName && !ended {
-			return run.Refused(
-				"workflow %s is using the %s; wait for it to finish or cancel it",
-				other.GetWorkflow(), conflict)
+		// The claims are ours, so such a record has lost its workflow.
+		if !sameName && !ended && move.ShareRows(m, other) {
+			return run.Refused("workflow %s has left streams of these tables behind; see `pelorus workflow doctor`",
+				other.GetWorkflow())
 		}
 		for _, d := range other.GetPendingCleanups() {
 			if move.BuildsIndexes(d) && !sameName {
@@ -117,9 +120,6 @@ func (j *Job) createMovement(ctx context.Context, w *run.Work, m *reshardv1.Move
 					d.GetKeyspace(), d.GetShard(), other.GetWorkflow())
 			}
 		}
-	}
-	if err := j.checkSchemaChanges(ctx, m); err != nil {
-		return err
 	}
 	old, _, err := j.Movement(ctx)
 	if err != nil {

@@ -4,9 +4,11 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
@@ -19,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -181,7 +184,9 @@ func (j *Job) NewDatabases(
 	if err != nil {
 		return nil, nil, err
 	}
-	changes, err := j.Topo.SchemaChanges(ctx)
+	// A database can get to the sources with claims that name only the shard that it had before.
+	keyspace := m.GetSources()[0].GetKeyspace()
+	holders, _, err := j.Topo.Holders(ctx, claim.Reshards.On(claim.Path{Keyspace: keyspace}))
 	if err != nil {
 		return nil, nil, err
 	}
@@ -192,8 +197,12 @@ func (j *Job) NewDatabases(
 			continue
 		}
 		var obstacle error
-		if err := checkNotAltered(part, changes); err != nil {
-			obstacle = preflight.Obstacle("database "+name, "it has an online schema change", Cause(err))
+		joining := []*claim.Claim{claim.Reshards.On(claim.Path{Keyspace: keyspace, Database: name})}
+		for _, c := range claim.Check(joining, holders, j.ID, time.Now()) {
+			// The reshard has been checked against the other modes, whose shards cannot change.
+			if claim.Mode(c.Held.GetMode()) == claim.MayRevert {
+				obstacle = errors.Join(obstacle, preflight.Obstacle("database "+name, c.Reason(), c.Remedy()))
+			}
 		}
 		for _, e := range part.GetTargets() {
 			if obstacle == nil && present.has(e) {

@@ -15,7 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/copier"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
-	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -303,29 +303,20 @@ func (j *Job) settleDatabases(
 	return m, changed, j.raiseServerCounters(limited, w, m, changed.furtherParts(m))
 }
 
-// checkNoOpenDDL fails if a journaled DDL statement of the movement's keyspaces is still unfinished
-// after the timeout. Its vschema change may be missing, or it may have run on only some shards. No
-// new one starts during a cutover.
+// checkNoOpenDDL fails if the cutover's claims still have conflicts after the timeout. An
+// unfinished DDL statement may lack its vschema change, or have run on only some shards. No new one
+// starts during a cutover.
 func (j *Job) checkNoOpenDDL(ctx context.Context, m *reshardv1.Movement, timeout time.Duration) error {
-	began := time.Now()
-	keyspaces := []string{m.GetSources()[0].GetKeyspace(), m.GetTargets()[0].GetKeyspace()}
-	for _, keyspace := range slices.DeleteFunc(slices.Compact(keyspaces), topo.IsSourceKeyspace) {
-		for {
-			open, err := j.Topo.OpenDDL(ctx, keyspace, "")
-			if err != nil {
-				return err
-			}
-			if len(open) == 0 {
-				break
-			}
-			if time.Since(began) >= timeout {
-				return errcode.Refused("the DDL statement of workflow %s has not finished; retry when it has",
-					open[0].Record.GetId())
-			}
-			if err := retry.Sleep(ctx, 10*pollInterval); err != nil {
-				return err
-			}
+	wanted := []*claim.Claim{
+		claim.Cutover(m.GetSources()[0].GetKeyspace()), claim.Cutover(m.GetTargets()[0].GetKeyspace()),
+	}
+	for began := time.Now(); ; {
+		err := run.CheckClaims(ctx, j.Topo, j.ID, wanted...)
+		if !errcode.Has(err, errcode.WorkflowConflict) || time.Since(began) >= timeout {
+			return err
+		}
+		if err := retry.Sleep(ctx, 10*pollInterval); err != nil {
+			return err
 		}
 	}
-	return nil
 }

@@ -26,6 +26,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -183,9 +184,6 @@ func (j *job) check(ctx context.Context, _ *run.Work) error {
 	if err != nil {
 		return err
 	}
-	if err := j.checkMovements(ctx, c); err != nil {
-		return err
-	}
 	if err := j.checkBinlog(ctx, c); err != nil {
 		return err
 	}
@@ -228,15 +226,13 @@ func permanentIfRefusal(err error) error {
 	return err
 }
 
-func (j *job) checkMovements(ctx context.Context, c shadow.Change) error {
-	all, err := j.Topo.Movements(ctx)
-	for _, m := range all {
-		if move.WritesTable(m, c.ClientDatabase(), c.GetTable()) {
-			return run.Refused("workflow %s is moving the rows of table %s; wait for it to finish, or cancel it",
-				m.GetWorkflow(), c.GetTable())
-		}
+// claimTable claims the table as the servers spell it, which can differ from the request.
+func (j *job) claimTable(ctx context.Context, w *run.Work, c shadow.Change) error {
+	d, err := j.deps.resolve(ctx, c.ClientDatabase())
+	if err != nil {
+		return err
 	}
-	return err
+	return w.Claim(ctx, claim.Migration(pathOf(d, c.GetTable()), j.spec.GetPlain())...)
 }
 
 func (j *job) register(ctx context.Context, w *run.Work) error {
@@ -246,7 +242,7 @@ func (j *job) register(ctx context.Context, w *run.Work) error {
 	return j.Topo.RetryCreate(ctx, func(since int64) error {
 		c, err := j.plan(ctx)
 		if err == nil {
-			err = j.checkMovements(ctx, c)
+			err = j.claimTable(ctx, w, c)
 		}
 		if err != nil {
 			return err

@@ -271,9 +271,6 @@ func (m *mover) register(ctx context.Context, w *run.Work) error {
 			if err := exists(); !errors.Is(err, topo.ErrNotFound) {
 				return err // an earlier attempt has succeeded, or etcd is unreachable
 			}
-			if err := preflight.Report(m.checkAlone(ctx, planned)); err != nil {
-				return err
-			}
 			return put(since)
 		})
 	}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync/atomic"
 
 	"connectrpc.com/connect"
@@ -25,6 +26,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/placement"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -62,6 +64,13 @@ func (m *mover) check(ctx context.Context, w *run.Work) error {
 		err = route{table: change.Move.From.Name, from: placement.TargetOf(change.Move.From), to: r.to}.record(w)
 	}
 	if err != nil {
+		return err
+	}
+
+	// The servers' spelling of the table can differ from that of the request.
+	keyspace, _, _ := strings.Cut(m.ID, ".")
+	path := claim.Path{Keyspace: keyspace, Database: m.database, Tables: []string{change.Move.From.Name}}
+	if err := w.Claim(ctx, claim.Placement(path)...); err != nil {
 		return err
 	}
 
@@ -186,7 +195,7 @@ func (m *mover) checkRows(ctx context.Context, change *placement.Change) error {
 		found = append(found, preflight.Obstacle(object,
 			"shards "+c.GetShards()[0]+" and "+c.GetShards()[i]+" have different definitions of it", "make them equal"))
 	}
-	return errors.Join(placementErr, errors.Join(found...), m.checkAlone(ctx, planned), m.checkSpace(ctx, planned))
+	return errors.Join(placementErr, errors.Join(found...), m.checkSpace(ctx, planned))
 }
 
 // planRecords returns the change and the movement that carry out a plan. If the error has only
@@ -252,25 +261,6 @@ func holders(db *movement.Database, p *reshardv1.Placement) []*reshardv1.Movemen
 		return all[i : i+1]
 	}
 	return all
-}
-
-// checkAlone returns an obstacle for each movement that depends on where the table's rows are.
-func (m *mover) checkAlone(ctx context.Context, planned *reshardv1.Movement) error {
-	all, err := m.Topo.Movements(ctx)
-	errs := []error{err}
-	table := planned.GetTables()[0].GetName()
-	for _, other := range all {
-		if other.GetWorkflow() == m.ID || other.GetState() == reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING {
-			continue
-		}
-		reads := move.SourceDatabase(other) == m.database && slices.Contains(movement.TableNames(other), table)
-		if reads || move.WritesTable(other, m.database, table) || move.Conflict(planned, other) != "" {
-			errs = append(errs, preflight.Obstacle("table "+table,
-				"workflow "+other.GetWorkflow()+" is copying its rows",
-				"complete or cancel that workflow"))
-		}
-	}
-	return errors.Join(errs...)
 }
 
 // checkSpace requires room on each target for its share of the rows, and for the same in the

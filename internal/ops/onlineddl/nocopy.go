@@ -5,29 +5,28 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/base/fact"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/shadow"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
 // This file runs a migration during a reshard; see Spec.no_copy. The streams of the reshard cannot
 // follow a swap of tables, but they repeat a plain ALTER TABLE on their targets. So the journal
-// runs the statement, and the migration has neither a record nor claims of its own.
+// runs the statement, and the migration has neither a record nor a claim on the table.
 
-// whyNoCopy returns Spec.no_copy for a migration of a table, or nil.
-func (d Deps) whyNoCopy(ctx context.Context, database, table string) (*string, error) {
-	movements, err := d.Topo.Movements(ctx)
-	for _, m := range movements {
-		if move.Reshards(m) && move.WritesTable(m, database, table) {
-			return new("workflow " + m.GetWorkflow() + " is resharding the keyspace"), nil
+// whyNoCopy returns Spec.no_copy for a migration whose copy would have these conflicts, or nil.
+func whyNoCopy(conflicts claim.Conflicts) *string {
+	for _, c := range conflicts {
+		if claim.Mode(c.Held.GetMode()) == claim.Reshards {
+			return new(c.Reason())
 		}
 	}
-	return nil, err
+	return nil
 }
 
 func (j *job) noCopySteps() []run.Step {

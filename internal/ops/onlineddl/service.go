@@ -32,6 +32,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -70,9 +71,9 @@ func (s *Service) Run(ctx context.Context) {
 	wg.Go(func() { s.settleAll(ctx) })
 
 	// A change of placement has no record in its revert window, and only a claim.
-	recordUpdates, claimUpdates := s.Topo.WatchSchemaChanges(ctx), s.Topo.WatchSchemaClaims(ctx)
+	recordUpdates, claimUpdates := s.Topo.WatchSchemaChanges(ctx), s.Topo.WatchHolders(ctx)
 	var records []*migrationv1.SchemaChange
-	var holders []string
+	var holders []*workflowv1.Holder
 	ends := map[string]time.Time{}
 	tick := time.NewTicker(expiryInterval)
 	defer tick.Stop()
@@ -81,7 +82,12 @@ func (s *Service) Run(ctx context.Context) {
 		case records, ok = <-recordUpdates:
 		case holders, ok = <-claimUpdates:
 		case <-tick.C:
-			ids := slices.Clone(holders)
+			var ids []string
+			for _, h := range holders {
+				if slices.ContainsFunc(h.GetClaims(), mayMoveBack) {
+					ids = append(ids, h.GetId())
+				}
+			}
 			for _, c := range records {
 				ids = append(ids, c.GetWorkflow())
 			}
@@ -91,13 +97,15 @@ func (s *Service) Run(ctx context.Context) {
 	}
 }
 
+func mayMoveBack(c *claim.Claim) bool { return claim.Mode(c.GetMode()) == claim.MayMoveBack }
+
 // expireAll calls expire for the workflows whose windows are not known to be open, and returns the
 // ends of the windows. A later operation can only postpone an end.
 func (s *Service) expireAll(ctx context.Context, ids []string, known map[string]time.Time) map[string]time.Time {
 	ends := map[string]time.Time{}
 	for _, id := range ids {
 		end := known[id]
-		if !end.After(time.Now()) && !topo.IsDDLWorkflow(id) {
+		if !end.After(time.Now()) {
 			var err error
 			if end, err = s.expire(ctx, id); err != nil && ctx.Err() == nil {
 				s.Log.Debug("migration_not_completed", "workflow", id, "error", err)
@@ -180,23 +188,27 @@ func (s *Service) create(
 	if err != nil {
 		return nil, nil, err
 	}
+	claims := claim.Migration(pathOf(d, statement.Table), spec.GetPlain())
 	if statement.Moves {
+		claims = claim.Placement(pathOf(d, statement.Table))
 		spec.Plain = nil // no server could run the statement instead
 	}
 	request := run.Request{
 		ID:   newID(d.Keyspace, statement.Table),
 		Kind: Kind, Spec: spec, By: req.GetBy(), Title: "alter table " + database + "." + statement.Table + " online",
-		Reservations: []string{topo.SchemaClaim(database, statement.Table)},
+		Claims: claims,
+	}
+	conflicts, err := run.Conflicts(ctx, s.Topo, request.ID, claims[0])
+	if err != nil {
+		return nil, nil, err
 	}
 	spec.NoCopy = nil
 	// The journal has submitted a plain statement, and can run it by itself.
 	if !statement.Moves && !spec.GetPlain() {
-		if spec.NoCopy, err = s.whyNoCopy(ctx, database, statement.Table); err != nil {
-			return nil, nil, err
-		}
+		spec.NoCopy = whyNoCopy(conflicts)
 	}
 	if spec.NoCopy != nil {
-		request = run.Request{ID: request.ID, Kind: Kind, Spec: spec, By: request.By, Title: request.Title}
+		request.Claims = []*claim.Claim{claim.Uses.On(pathOf(d))}
 		if req.GetDryRun() {
 			steps, err := s.Workflows.DryRun(ctx, request)
 			return nil, steps, err
@@ -204,38 +216,41 @@ func (s *Service) create(
 		w, err := s.Workflows.Begin(ctx, request)
 		return w, nil, err
 	}
-	previous, err := s.previous(ctx, request.Reservations[0])
-	if err != nil {
-		return nil, nil, err
-	}
-	check := request
-	if previous != "" {
-		check.Reservations = nil
-	}
+	previous := conflicts.With(claim.Yield)
 	switch {
 	case statement.Moves && !req.GetDryRun():
-		if err := s.reportEarly(ctx, check); err != nil {
+		if err := s.reportEarly(ctx, request); err != nil {
 			return nil, nil, err
 		}
-	case req.GetDryRun() || previous != "": // a rejected statement must not end the revert window
-		if steps, err := s.Workflows.DryRun(ctx, check); err != nil || req.GetDryRun() {
+	case req.GetDryRun() || len(previous) > 0: // a rejected statement must not end the revert window
+		if steps, err := s.Workflows.DryRun(ctx, request); err != nil || req.GetDryRun() {
 			return nil, steps, err
 		}
 	}
 	// The dry run tries the statement on a temporary table, which finds only common mistakes. A
 	// named constraint cannot be rehearsed, because the previous helper table may have its name.
-	if previous != "" && len(statement.Constraints) == 0 && !statement.Moves {
+	if len(previous) > 0 && len(statement.Constraints) == 0 && !statement.Moves {
 		rehearsal := &job{Job: &movement.Job{Deps: s.Deps.Deps, ID: request.ID + " rehearsal"}, deps: s.Deps,
 			spec: spec}
 		if err := rehearsal.rehearse(ctx); err != nil {
 			return nil, nil, err
 		}
 	}
-	if previous != "" {
-		s.complete(ctx, previous, request.ID)
+	for _, c := range previous {
+		s.complete(ctx, c.Holder.GetId(), request.ID)
 	}
 	w, err := s.Workflows.Begin(ctx, request)
 	return w, nil, err
+}
+
+// pathOf returns the path of a database, or of some of its tables.
+func pathOf(d *topo.ResolvedDatabase, tables ...string) claim.Path {
+	p := claim.Path{Keyspace: d.Keyspace, Database: d.Name, Tables: tables}
+	// The first database is a part of every reshard.
+	if !d.Spread && !d.IsFirst() {
+		p.Shards = shardNames(d)
+	}
+	return p
 }
 
 // newID returns the ID for a migration of a table or a database.
@@ -264,8 +279,9 @@ func (s *Service) createSpread(
 	}
 	request := run.Request{
 		ID: newID(d.Keyspace, "spread_"+d.Name), Kind: Kind, By: req.GetBy(),
-		Spec:  &migrationv1.Spec{Keyspace: &d.Name, Spread: new(true)},
-		Title: "create database " + d.Name + " on all shards",
+		Spec:   &migrationv1.Spec{Keyspace: &d.Name, Spread: new(true)},
+		Title:  "create database " + d.Name + " on all shards",
+		Claims: []*claim.Claim{claim.Uses.On(pathOf(d))},
 	}
 	if req.GetDryRun() {
 		steps, err := s.Workflows.DryRun(ctx, request)
@@ -298,17 +314,6 @@ func (s *Service) Spread(ctx context.Context, database, by string) error {
 	return nil
 }
 
-// EndRevertWindow completes the migration of a table if it has been cut over, so that another
-// workflow can claim the table. by names that workflow. A migration that is still at work keeps its
-// claim.
-func (s *Service) EndRevertWindow(ctx context.Context, database, table, by string) error {
-	previous, err := s.previous(ctx, topo.SchemaClaim(database, table))
-	if previous != "" {
-		s.complete(ctx, previous, by)
-	}
-	return err
-}
-
 // complete ends a migration's revert window, and waits for a while until it has released its claim.
 func (s *Service) complete(ctx context.Context, id, by string) {
 	// A concurrent request may have begun this. The caller's Begin reports a workflow that stays
@@ -318,26 +323,6 @@ func (s *Service) complete(ctx context.Context, id, by string) {
 	settle, cancel := s.Topo.WithTimeout(ctx, settleTimeout, 20)
 	defer cancel()
 	_, _ = s.Workflows.Journal().Follow(settle, id, func(*workflowv1.Workflow) bool { return false })
-}
-
-// previous returns the migration that holds a claim, if it has been cut over.
-func (s *Service) previous(ctx context.Context, claim string) (string, error) {
-	id, err := s.Topo.ReservedBy(ctx, claim)
-	if id == "" || err != nil {
-		return "", err
-	}
-	w, err := s.get(ctx, id)
-	if errcode.Has(err, errcode.RecordMissing) { // another kind of workflow has the claim
-		return "", nil
-	}
-	if err != nil {
-		return "", err
-	}
-	inRevertWindow := !windowEnd(w, nil).IsZero()
-	if !inRevertWindow && w.GetOperation().GetName() != Complete {
-		return "", nil
-	}
-	return id, nil
 }
 
 func (s *Service) get(ctx context.Context, id string) (*workflowv1.Workflow, error) {

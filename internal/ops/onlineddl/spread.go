@@ -10,13 +10,10 @@ import (
 
 	"connectrpc.com/connect"
 
-	"github.com/pelorusdb/pelorus/internal/api/ddlv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/move"
-	"github.com/pelorusdb/pelorus/internal/move/shadow"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -31,21 +28,24 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
 // spreadLockTTL is how long the shard locks outlive a control node that crashes while spreading.
 const spreadLockTTL = 10 * time.Second
 
-// ddlPollInterval is how often awaitDDL reads the journal.
+// ddlPollInterval is how often awaitDDL reads the claims.
 const ddlPollInterval = 50 * time.Millisecond
+
+const spreadStepName = "spread database"
 
 // spreadStep returns the step that defines a compact database on all shards of its keyspace. It
 // does nothing for a spread one. A database stays spread if a later step fails.
 func (j *job) spreadStep() run.Step {
 	return run.Step{
 		Step: workflow.Step{
-			Name: "spread database", Tries: maxAttempts,
+			Name: spreadStepName, Tries: maxAttempts,
 			Changes: "creates a compact database with all its definitions on the other shards",
 		},
 		Locks: []string{"spreads/" + changeID(j.spec.GetKeyspace())},
@@ -106,7 +106,13 @@ func (j *job) checkSpread(ctx context.Context) error {
 		return err
 	}
 	_, err = j.readObjects(ctx, s)
-	return errors.Join(err, j.checkUnused(ctx, s))
+	conflicts, readErr := run.Conflicts(ctx, j.Topo, j.ID, s.claim())
+	errs := []error{err, readErr}
+	for _, c := range conflicts {
+		errs = append(errs, preflight.Obstacle("database "+s.Name,
+			"it cannot be created on the other shards while "+c.Reason(), c.Remedy()))
+	}
+	return errors.Join(errs...)
 }
 
 func (j *job) spread(ctx context.Context, w *run.Work) error {
@@ -138,53 +144,21 @@ func (j *job) spread(ctx context.Context, w *run.Work) error {
 	return j.endSpread(ctx, w)
 }
 
-// checkUnused returns an obstacle for each workflow that relies on the shards of the database, or
-// could change a definition on its home shard alone.
-func (j *job) checkUnused(ctx context.Context, s spreading) error {
-	var errs []error
-	refuse := func(workflow string) {
-		errs = append(errs, preflight.Obstacle("database "+s.Name,
-			"it cannot be created on the other shards while "+workflow+" is using it", "let that end, or cancel it"))
-	}
-	movements, err := j.Topo.Movements(ctx)
-	if err != nil {
-		return err
-	}
-	for _, m := range movements {
-		followsSpread := move.Reshards(m) || move.Materializes(m)
-		if !followsSpread && move.UsesDatabase(m, s.Name) {
-			refuse("workflow " + m.GetWorkflow())
-		}
-	}
-	// A move of the database adds its shards before it has a movement.
-	if len(errs) == 0 && s.Doc.Spreading == "" && len(s.Record.GetExtraShards()) > 0 {
-		refuse("a move of the database")
-	}
-	changes, err := j.Topo.SchemaChanges(ctx)
-	if err != nil {
-		return err
-	}
-	for _, c := range changes {
-		if (shadow.Change{SchemaChange: c}).ClientDatabase() != s.Name {
-			continue
-		}
-		// One that has been cut over only loses its revert; see checkShards.
-		w, _, err := j.Topo.Workflow(ctx, c.GetWorkflow())
-		if err != nil {
-			return err
-		}
-		if windowEnd(w, nil).IsZero() {
-			refuse("migration " + c.GetWorkflow())
-		}
-	}
-	return errors.Join(errs...)
+// claim returns the claim that a workflow holds while it spreads the database.
+func (s spreading) claim() *claim.Claim {
+	c := claim.Spreads.On(claim.Path{Keyspace: s.Keyspace, Database: s.Name})
+	c.Step = new(spreadStepName)
+	return c
 }
 
 // copyDefinitions stops DDL on the database, and creates it on the shards that lack it.
 func (j *job) copyDefinitions(ctx context.Context, w *run.Work, s spreading) error {
-	// This spares the applications a wait. Only the check after the fence is reliable.
-	if err := preflight.Report(j.checkUnused(ctx, s)); err != nil {
+	if err := w.Claim(ctx, s.claim()); err != nil {
 		return err
+	}
+	// The code below removes the database from its extra shards, so those must be its own.
+	if s.Doc.Spreading == "" && len(s.Record.GetExtraShards()) > 0 {
+		return run.Refused("a move has left database %s on other shards; see `pelorus workflow doctor`", s.Name)
 	}
 	mark := func(doc *vschema.Document) { doc.Spreading = j.ID }
 	if err := j.deps.editVSchema(ctx, s.Name, mark, w.Fence()...); err != nil {
@@ -201,7 +175,7 @@ func (j *job) copyDefinitions(ctx context.Context, w *run.Work, s spreading) err
 		return err
 	}
 	objects, err := j.readObjects(ctx, marked)
-	if err := preflight.Report(err, j.checkUnused(ctx, marked)); err != nil {
+	if err := preflight.Report(err); err != nil {
 		return err
 	}
 	tables, err := j.readTables(ctx, marked, objects)
@@ -260,14 +234,10 @@ func (j *job) copyDefinitions(ctx context.Context, w *run.Work, s spreading) err
 func (j *job) awaitDDL(ctx context.Context, s spreading) error {
 	ctx, cancel := j.Topo.WithTimeout(ctx, fenceTimeout, attemptRequests)
 	defer cancel()
-	usesDatabase := func(e topo.WorkflowEntry) bool {
-		spec := new(ddlv1.Spec)
-		_ = e.Record.GetSpec().UnmarshalTo(spec) // it was validated when the workflow began
-		return spec.GetDatabase() == s.Name || slices.Contains(spec.GetVschemas(), s.Name)
-	}
+	wanted := claim.CopiesSchema.On(claim.Path{Keyspace: s.Keyspace, Database: s.Name})
 	if err := retry.Poll(ctx, ddlPollInterval, func() (bool, error) {
-		open, err := j.Topo.OpenDDL(ctx, s.Keyspace, "")
-		return !slices.ContainsFunc(open, usesDatabase), err
+		conflicts, err := run.Conflicts(ctx, j.Topo, j.ID, wanted)
+		return len(conflicts) == 0, err
 	}); err != nil {
 		return fmt.Errorf("wait for the DDL statements on %s: %w", s.Name, err)
 	}

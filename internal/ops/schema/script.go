@@ -36,6 +36,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -566,7 +567,7 @@ func (s *script) resumeAt(ctx context.Context) (next int, _ error) {
 			s.vschemas = nil
 		}
 		if !workflow.Final(w.GetState()) {
-			return 0, errcode.New(errcode.WorkflowConflict, "database "+s.db.Name, w.GetId())
+			return 0, claim.Taken("database "+s.db.Name, w.GetId())
 		}
 		rest := strings.TrimPrefix(w.GetId(), topo.DDLWorkflowID(s.db.Keyspace, s.namePrefix()))
 		digits, _, _ := strings.Cut(rest, "-")

@@ -28,6 +28,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/users"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
 const (
@@ -137,6 +139,11 @@ func (s Service) RestoreDropped(
 	if resp.Entry.Obstacle != nil {
 		restores = nil
 	}
+	claims := claimsOf(restores)
+	// Those for which the restore only has to wait are left to run.Hold.
+	if conflicts, err := run.Conflicts(ctx, s.Topo, "", claims...); err != nil || conflicts.Answer() == claim.Refuse {
+		return nil, cmp.Or(err, conflicts.Err())
+	}
 	for _, r := range restores {
 		if _, err := s.run(ctx, r, true); err != nil {
 			return nil, err
@@ -148,16 +155,30 @@ func (s Service) RestoreDropped(
 
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), restoreTimeout)
 	defer cancel()
-	// The lookup tables come first. A row without its lookup row cannot be found, whereas the
-	// opposite does no harm.
-	for _, r := range slices.Backward(restores) {
-		warnings, err := s.run(ctx, r, false)
-		if err != nil {
-			return nil, fmt.Errorf("%w; the entry stays in the trash, and the same command continues", err)
+	err = run.Hold(ctx, s.Topo, "a restore from the trash", claims, func(ctx context.Context) error {
+		// The lookup tables come first. A row without its lookup row cannot be found, whereas the
+		// opposite does no harm.
+		for _, r := range slices.Backward(restores) {
+			warnings, err := s.run(ctx, r, false)
+			if err != nil {
+				return fmt.Errorf("%w; the entry stays in the trash, and the same command continues", err)
+			}
+			resp.Warnings = append(resp.Warnings, warnings...)
 		}
-		resp.Warnings = append(resp.Warnings, warnings...)
+		return s.discard(ctx, e, true)
+	})
+	return connect.NewResponse(resp), err
+}
+
+func claimsOf(restores []restore) (claims []*claim.Claim) {
+	for _, r := range restores {
+		path := claim.Path{Keyspace: r.first().GetDatabase().GetKeyspace(), Database: r.into}
+		if !r.isWholeDatabase() {
+			path.Tables = r.destinations()
+		}
+		claims = append(claims, claim.Untrashes.On(path))
 	}
-	return connect.NewResponse(resp), s.discard(ctx, e, true)
+	return claims
 }
 
 // run restores one part, or with dryRun only looks for obstacles.
@@ -293,8 +314,6 @@ func (s Service) checkShards(ctx context.Context, r restore, d *topo.Database) e
 		fits = fits && isSubset(kept, current)
 	}
 	switch {
-	case d.Record.GetMove() != nil:
-		return errcode.New(errcode.WorkflowConflict, "database "+d.Name, d.Record.GetMove().GetWorkflow())
 	case fits:
 		return nil
 	case r.isWholeDatabase():

@@ -244,6 +244,8 @@ type DropOptions struct {
 	SkipForeignKeyChecks bool
 	// User names the requester in the trash.
 	User string
+	// Workflow is the ID of the workflow that drops the database, if any. Its claims do not count.
+	Workflow string
 	// Replacement has the options of a database that is to be created next. A mistake in them fails
 	// the drop, as on a server.
 	Replacement []*topov1.DatabaseOption
@@ -258,7 +260,7 @@ func (c Client) Drop(ctx context.Context, name string, o DropOptions) (Result, e
 		if d == nil || d.IsDropped() {
 			return errcode.New(errcode.DatabaseMissing, name)
 		}
-		if err := c.checkUnused(ctx, d, o.SkipForeignKeyChecks); err != nil {
+		if err := c.checkUnused(ctx, d, o); err != nil {
 			return err
 		}
 		r = newRequest(c.Topo, d.Keyspace, name, dbstate.ActionDrop)

@@ -10,13 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"google.golang.org/protobuf/types/known/anypb"
-
 	"github.com/pelorusdb/pelorus/internal/api/errorv1"
-	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
-	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
@@ -294,16 +289,6 @@ func TestConcurrentRequests(t *testing.T) {
 }
 
 func TestUses(t *testing.T) {
-	migration, _ := anypb.New(&migrationv1.Spec{Keyspace: new("d")})
-	move, _ := anypb.New(&reshardv1.MoveTablesSpec{Source: new("x"), Target: new("d")})
-	reshard, _ := anypb.New(&reshardv1.ReshardSpec{Keyspace: new("d")})
-	for spec, want := range map[*anypb.Any]bool{migration: true, move: true, reshard: false, nil: false} {
-		w := &workflowv1.Workflow{Spec: spec}
-		if usesDatabase(w, "d") != want || usesDatabase(w, "other") {
-			t.Errorf("%v: want %v", spec, want)
-		}
-	}
-
 	compiled, _ := vschema.NewCluster(map[string]vschema.Input{
 		"k": {}, "source": {Keyspace: "k", JSON: `{"tables": {"c": {}}}`}, "parent": {Keyspace: "k"},
 		"user": {Keyspace: "k", JSON: `{"sharded": true, "tables": {"c": {"type": "reference", "source": "source.c"},

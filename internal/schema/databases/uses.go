@@ -2,24 +2,21 @@ package databases
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
 	"time"
 
-	"google.golang.org/protobuf/reflect/protoreflect"
-
-	"github.com/pelorusdb/pelorus/internal/api/backupv1"
 	"github.com/pelorusdb/pelorus/internal/api/busv1"
-	"github.com/pelorusdb/pelorus/internal/api/orchv1"
-	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
-	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
 // workflowTimeout is how long a drop waits for a running workflow to end. DDL starts short ones,
@@ -28,116 +25,89 @@ const workflowTimeout, workflowInterval = 5 * time.Second, 100 * time.Millisecon
 
 // checkUnused returns an error if something outside a database depends on it. The agents look for
 // the foreign keys on the servers.
-func (c Client) checkUnused(ctx context.Context, d *topo.Database, skipForeignKeys bool) error {
+func (c Client) checkUnused(ctx context.Context, d *topo.Database, o DropOptions) error {
 	cluster, err := c.vschemas(ctx)
 	if err != nil {
 		return err
 	}
-	if err := checkUnreferenced(cluster, d.Name, skipForeignKeys); err != nil {
+	if err := checkUnreferenced(cluster, d.Name, o.SkipForeignKeyChecks); err != nil {
 		return err
 	}
+	if err := c.awaitUnclaimed(ctx, d, o.Workflow); err != nil {
+		return err
+	}
+	var user string
+	if err := step(ctx, c.Topo, func(ctx context.Context) (err error) {
+		user, err = findReference(ctx, c.Topo, d.Name)
+		return err
+	}); err != nil || user == "" {
+		return err
+	}
+	return errcode.New(errcode.DatabaseInUse, d.Name, user)
+}
+
+// awaitUnclaimed returns errcode.DatabaseInUse unless the claims that exclude a drop end soon.
+func (c Client) awaitUnclaimed(ctx context.Context, d *topo.Database, self string) error {
+	wanted := claim.Drops.On(claim.Path{Keyspace: d.Keyspace, Database: d.Name})
 	asked := map[string]bool{}
 	for began := time.Now(); ; {
-		var user string
-		var w *workflowv1.Workflow
-		err := step(ctx, c.Topo, func(ctx context.Context) (err error) {
-			user, w, err = findUser(ctx, c.Topo, d.Name)
+		var conflicts claim.Conflicts
+		if err := step(ctx, c.Topo, func(ctx context.Context) (err error) {
+			conflicts, err = run.Conflicts(ctx, c.Topo, self, wanted)
 			return err
-		})
-		if err != nil || user == "" {
+		}); err != nil || len(conflicts) == 0 {
 			return err
 		}
-		// A finished ALTER TABLE must not keep its client from dropping the database.
-		mayBeRevertible := w.GetState() == workflowv1.State_STATE_IDLE && altersTableOf(w, d.Name)
-		if mayBeRevertible && !asked[w.GetId()] {
-			asked[w.GetId()] = true
-			// After a failure, the next pass reports the workflow.
-			_ = bus.Call(ctx, c.Topo, &busv1.EndRevertWindow{Workflow: w.Id}, new(busv1.Done))
+		// A finished ALTER TABLE must not keep its client from dropping the database. But a drop
+		// that is refused must not cost a revert window.
+		at := slices.IndexFunc(conflicts, func(c claim.Conflict) bool { return !asked[c.Holder.GetId()] })
+		if conflicts.Answer() != claim.Yield {
+			conflicts = conflicts.With(claim.Wait, claim.Refuse)
+		} else if at >= 0 {
+			id := conflicts[at].Holder.GetId()
+			asked[id] = true
+			// After a failure, a later pass reports the workflow.
+			_ = bus.Call(ctx, c.Topo, &busv1.EndRevertWindow{Workflow: &id}, new(busv1.Done))
 			began = time.Now()
 			continue
 		}
-		isRunning := slices.Contains([]workflowv1.State{
-			workflowv1.State_STATE_PENDING, workflowv1.State_STATE_RUNNING, workflowv1.State_STATE_UNDOING,
-		}, w.GetState())
-		mayEndSoon := isRunning && time.Since(began) < workflowTimeout
+		isIdle := func(c claim.Conflict) bool { return c.Holder.GetIdleSince() != nil }
+		mayEndSoon := !slices.ContainsFunc(conflicts, isIdle) && time.Since(began) < workflowTimeout
 		if !mayEndSoon || retry.Sleep(ctx, workflowInterval) != nil {
-			return errcode.New(errcode.DatabaseInUse, d.Name, user)
+			return errcode.Wrap(errcode.DatabaseInUse, errors.New(conflicts.String()), d.Name, "another operation")
 		}
 	}
 }
 
-// findUser describes a workflow or a routing rule that uses a database, or returns "". It also
-// returns the workflow if that is open.
-func findUser(ctx context.Context, t *topo.Topo, database string) (user string, _ *workflowv1.Workflow, _ error) {
-	open, err := t.OpenWorkflows(ctx, "")
-	if err != nil {
-		return "", nil, err
-	}
-	for _, entry := range open {
-		if w := entry.Record; usesDatabase(w, database) {
-			return "workflow " + w.GetId(), w, nil
-		}
-	}
+// findReference describes a pending cleanup or a routing rule that names a database, or returns "".
+func findReference(ctx context.Context, t *topo.Topo, database string) (string, error) {
 	// This record outlives its workflow while an agent still has tables to remove.
 	movements, err := t.Movements(ctx)
 	if err != nil {
-		return "", nil, err
+		return "", err
 	}
 	for _, m := range movements {
 		if !move.Reshards(m) && move.UsesDatabase(m, database) {
-			return "workflow " + m.GetWorkflow(), nil, nil
+			return "workflow " + m.GetWorkflow(), nil
 		}
 	}
 	stored, _, err := t.RoutingRules(ctx)
 	if err != nil {
-		return "", nil, err
+		return "", err
 	}
 	rules, err := vschema.ParseRules(stored.GetJson())
 	if err != nil {
-		return "", nil, nil // gateways ignore such rules too
+		return "", nil // gateways ignore such rules too
 	}
 	isInDatabase := func(table string) bool {
 		return strings.HasPrefix(strings.ReplaceAll(table, "`", ""), database+".")
 	}
 	for _, rule := range rules.Rules {
 		if rule.ToDatabase == database || slices.ContainsFunc(rule.ToTables, isInDatabase) {
-			return "the routing rule for " + rule.FromTable + rule.FromDatabase, nil, nil
+			return "the routing rule for " + rule.FromTable + rule.FromDatabase, nil
 		}
 	}
-	return "", nil, nil
-}
-
-func altersTableOf(w *workflowv1.Workflow, database string) bool {
-	isInside := func(claim string) bool { return strings.HasPrefix(claim, topo.SchemaClaim(database, "")) }
-	return slices.ContainsFunc(w.GetReservations(), isInside)
-}
-
-// usesDatabase reports whether an open workflow depends on a database.
-func usesDatabase(w *workflowv1.Workflow, database string) bool {
-	if altersTableOf(w, database) {
-		return true
-	}
-	spec, err := w.GetSpec().UnmarshalNew()
-	if err != nil {
-		return false // a later release's workflow fails cleanly if its database disappears
-	}
-	switch spec.(type) {
-	// These work on the shards of a keyspace, whatever databases come and go.
-	case *reshardv1.ReshardSpec, *orchv1.RecoverySpec, *backupv1.BackupSpec, *backupv1.RestoreSpec,
-		*backupv1.VerifySpec, *backupv1.PruneSpec:
-		return false
-	}
-	message := spec.ProtoReflect()
-	fields := message.Descriptor().Fields()
-	names := []protoreflect.Name{"keyspace", "source", "target"}
-	// The older specs call a database a keyspace. One that has both fields means a real keyspace.
-	if fields.ByName("database") != nil {
-		names = []protoreflect.Name{"database"}
-	}
-	return slices.ContainsFunc(names, func(name protoreflect.Name) bool {
-		field := fields.ByName(name)
-		return field != nil && message.Get(field).Interface() == any(database)
-	})
+	return "", nil
 }
 
 // checkUnreferenced returns an error if the vschema of another database needs a table of this one.

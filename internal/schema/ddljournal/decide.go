@@ -3,7 +3,6 @@ package ddljournal
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
 	"fmt"
 	"maps"
 	"slices"
@@ -19,11 +18,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/placement"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
-	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 )
-
-// maxClaimName keeps a claim within the journal's limit, whatever the name of its database.
-const maxClaimName = 200
 
 // execution is one call of Runner.Run.
 type execution struct {
@@ -381,8 +377,8 @@ func (d *decision) vschemas() (databases []string) {
 	return slices.Compact(databases)
 }
 
-// claims returns the sorted claims on all that the statement changes or relies on.
-func (d *decision) claims() (claims []string) {
+// claimedNames returns all that the statement changes or relies on.
+func (d *decision) claimedNames() []name {
 	// One server orders its statements by itself. With a claim, TRUNCATE would wait for the end of
 	// a migration that can follow it.
 	if d.onlyKeeps {
@@ -402,18 +398,32 @@ func (d *decision) claims() (claims []string) {
 	if d.x.ddl.Object == "DATABASE" {
 		names = append(names, name{d.x.database, ""})
 	}
-	for _, n := range names {
-		claims = append(claims, claimOf(n))
-	}
-	slices.Sort(claims)
-	return slices.Compact(claims)
+	return names
 }
 
-func claimOf(n name) string {
-	if len(n.String()) > maxClaimName || !utf8.ValidString(n.String()) {
-		return topo.SchemaClaim("", fmt.Sprintf("%x", sha256.Sum256([]byte(n.String()))))
+// claims returns the claims of the statement's workflow.
+func (d *decision) claims() (claims []*claim.Claim) {
+	objects := map[string][]string{d.x.database: nil}
+	for _, database := range d.vschemas() {
+		objects[database] = nil
 	}
-	return topo.SchemaClaim(n.Database, n.Table)
+	for _, n := range d.claimedNames() {
+		database := cmp.Or(n.Database, d.x.database)
+		objects[database] = append(objects[database], n.Table)
+	}
+	for _, database := range slices.Sorted(maps.Keys(objects)) {
+		claims = append(claims, claim.Statement(d.pathOf(database, objects[database]...))...)
+	}
+	return claims
+}
+
+// pathOf returns the path of some tables, or of a whole database. The database need not exist.
+func (d *decision) pathOf(database string, tables ...string) claim.Path {
+	p := claim.Path{Keyspace: d.keyspace, Database: strings.ToValidUTF8(database, "?"), Tables: tables}
+	if db := d.before.VSchema.Database(database); db != nil && database != d.x.database {
+		p.Keyspace = cmp.Or(db.Keyspace, database)
+	}
+	return p
 }
 
 // name is a table with the name of its database that clients use.

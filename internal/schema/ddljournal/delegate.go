@@ -8,14 +8,13 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
-	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 )
 
 // This file hands statements over to the workflows of control nodes.
@@ -37,7 +36,7 @@ func (x *execution) delegate(ctx context.Context, d *decision) (done bool, _ err
 	case d.Move != nil && (len(spreads) > 0 || x.movesRows(ctx, d)):
 		return true, x.move(ctx, d)
 	case len(spreads) > 0:
-		return false, x.spread(ctx, spreads)
+		return false, x.spread(ctx, d, spreads)
 	case x.OnlyMetadata:
 		x.cost = costMetadata
 	case d.Move == nil && ddl.AltersTable(x.ddl):
@@ -69,7 +68,7 @@ func (x *execution) needsSpreading(ctx context.Context, d *decision) (databases 
 }
 
 // spread has a control node spread the databases, and returns ErrRestart.
-func (x *execution) spread(ctx context.Context, databases []string) error {
+func (x *execution) spread(ctx context.Context, d *decision, databases []string) error {
 	if x.HoldsLocks { // the workflow could wait for the session itself
 		return errcode.New(errcode.Unsupported, "creating the first sharded table of a database under LOCK TABLES",
 			"run UNLOCK TABLES first")
@@ -86,7 +85,7 @@ func (x *execution) spread(ctx context.Context, databases []string) error {
 		if invalid == nil && doc.Sharded { // this process has yet to learn of that
 			return errStale
 		}
-		if err := x.migrate(ctx, &migrationv1.Spec{Keyspace: &database, Spread: new(true)}, ""); err != nil {
+		if err := x.migrate(ctx, d, &migrationv1.Spec{Keyspace: &database, Spread: new(true)}, ""); err != nil {
 			return err
 		}
 	}
@@ -123,16 +122,16 @@ func (x *execution) move(ctx context.Context, d *decision) error {
 	if _, hasSettings := x.Tree.(*parse.SetStmt); hasSettings {
 		sql = sql[x.ddl.Start:]
 	}
-	return x.migrate(ctx, &migrationv1.Spec{Keyspace: &x.database, Sql: new(string(sql))}, d.Move.From.Name)
+	return x.migrate(ctx, d, &migrationv1.Spec{Keyspace: &x.database, Sql: new(string(sql))}, d.Move.From.Name)
 }
 
 // migrate runs a migration after the statements that have its table. table may be empty.
-func (x *execution) migrate(ctx context.Context, spec *migrationv1.Spec, table string) error {
+func (x *execution) migrate(ctx context.Context, d *decision, spec *migrationv1.Spec, table string) error {
 	if !x.hasControlNode(ctx) {
 		return errcode.New(errcode.NoControlNode)
 	}
-	claims := []string{claimOf(name{spec.GetKeyspace(), table})}
-	if _, err := x.awaitClaims(ctx, claims); err != nil {
+	path := d.pathOf(spec.GetKeyspace(), table)
+	if err := x.awaitClaims(ctx, claim.Defines.On(path)); err != nil {
 		return err
 	}
 	waiting, cancel := x.interruptible(ctx)
@@ -142,11 +141,21 @@ func (x *execution) migrate(ctx context.Context, spec *migrationv1.Spec, table s
 		return err
 	}
 	// Another statement may have come first. It may even have finished already.
-	usable, waitErr := x.awaitClaims(ctx, claims)
+	if err := x.awaitClaims(ctx, claim.Defines.On(path)); err != nil {
+		return err
+	}
+	wanted := claim.Alters.On(path)
 	switch {
-	case waitErr != nil:
-		return waitErr
-	case slices.Equal(usable, claims) && x.Progress.restarts < maxRestarts:
+	case spec.GetSpread():
+		wanted = claim.Spreads.On(d.pathOf(path.Database))
+	case d.Move != nil:
+		wanted = claim.Places.On(path)
+	}
+	conflicts, readErr := x.conflicts(ctx, wanted)
+	// The next of several statements may have the table by now. A restart waits for it.
+	statements, _ := x.conflicts(ctx, claim.Defines.On(path)) // without etcd, the first error stands
+	mayPass := conflicts.Answer() != claim.Refuse || len(statements) > 0
+	if readErr == nil && mayPass && x.Progress.restarts < maxRestarts {
 		return errStale
 	}
 	return err
@@ -210,10 +219,10 @@ func (x *execution) alterOnline(ctx context.Context, d *decision) (done bool, _ 
 	}
 
 	if refusal == nil {
-		refusal = x.onlineObstacle(ctx, table, assessment)
+		refusal = x.onlineObstacle(ctx, d, table, assessment)
 	}
 	if refusal == nil {
-		refusal = x.migrate(ctx, &migrationv1.Spec{
+		refusal = x.migrate(ctx, d, &migrationv1.Spec{
 			Keyspace: &x.database, Sql: new(string(sql)), Plain: new(true),
 			AllowBlocking: new(!d.isLarge || x.mayBlock()),
 		}, table)
@@ -236,25 +245,20 @@ func onlyLimitsTime(set *parse.SetStmt) bool {
 }
 
 // onlineObstacle returns errcode.NotOnline if the workflow would refuse the table.
-func (x *execution) onlineObstacle(ctx context.Context, table string, assessment ddl.Assessment) error {
+func (x *execution) onlineObstacle(ctx context.Context, d *decision, table string, assessment ddl.Assessment) error {
 	if assessment.Obstacle != "" {
 		return ddl.Refuse(assessment.Obstacle)
 	}
 	if x.HoldsLocks { // the cutover would wait for the session itself
 		return ddl.Refuse("the session holds table locks")
 	}
-	ctx, cancel := x.runner.Topo.WithTimeout(ctx, topoTimeout, 1)
-	defer cancel()
-	movements, err := x.runner.Topo.Movements(ctx)
-	if err != nil {
-		return x.withoutEtcd(err)
-	}
-	at := slices.IndexFunc(movements, func(m *reshardv1.Movement) bool {
-		return move.WritesTable(m, x.database,
-			table)
+	conflicts, err := x.conflicts(ctx, claim.Alters.On(d.pathOf(x.database, table)))
+	// If the journal ran the statement instead, it would make another migration of the table fail.
+	lasting := slices.DeleteFunc(conflicts.With(claim.Refuse), func(c claim.Conflict) bool {
+		return claim.Mode(c.Held.GetMode()) == claim.Alters
 	})
-	if at >= 0 {
-		return ddl.Refuse("workflow " + movements[at].GetWorkflow() + " is moving the table")
+	if len(lasting) > 0 {
+		return ddl.Refuse(lasting.String())
 	}
-	return nil
+	return err
 }

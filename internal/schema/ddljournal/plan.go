@@ -142,13 +142,6 @@ type firstOwner struct {
 // makePlan plans the statement again, now that no other can change its tables.
 func (o *firstOwner) makePlan(ctx context.Context) (*plan, error) {
 	early := o.planned
-	cutover, err := o.findCutover(ctx, early.keyspace)
-	if err != nil {
-		return nil, err
-	}
-	if cutover != nil {
-		return nil, errCutover
-	}
 	if err := o.checkMoves(ctx); err != nil {
 		return nil, err
 	}
@@ -164,7 +157,9 @@ func (o *firstOwner) makePlan(ctx context.Context) (*plan, error) {
 		return nil, err
 	}
 	sameCourse := (d.Move == nil) == (early.Move == nil) && slices.Equal(d.Spread, early.Spread)
-	if !sameCourse || !isSubset(d.claims(), early.claims()) || !isSubset(d.vschemas(), early.vschemas()) {
+	claimed := early.claimedNames()
+	lacksClaim := slices.ContainsFunc(d.claimedNames(), func(n name) bool { return !slices.Contains(claimed, n) })
+	if !sameCourse || lacksClaim || !isSubset(d.vschemas(), early.vschemas()) {
 		return nil, errStale
 	}
 	d.isLarge = early.isLarge

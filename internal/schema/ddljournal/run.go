@@ -22,6 +22,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -101,7 +102,7 @@ func (x *execution) run(ctx context.Context) (*Result, error) {
 	if note, err := x.noEffect(ctx, d); note != nil || err != nil {
 		return &Result{OK: wire.OK{Warnings: 1}, Warnings: note}, err
 	}
-	if err := x.awaitCutovers(ctx, d); err != nil {
+	if err := x.awaitClaims(ctx, claim.RunsDDL.On(d.pathOf(x.database))); err != nil {
 		return nil, err
 	}
 	if done, err := x.delegate(ctx, d); done || err != nil {
@@ -206,31 +207,25 @@ func (x *execution) create(ctx context.Context, runner *run.Runner, d *decision)
 	name := cmp.Or(x.Name, time.Now().UTC().Format("20060102T150405")) + "-" + strings.ToLower(rand.Text()[:10])
 	request := run.Request{
 		ID: topo.DDLWorkflowID(d.keyspace, name), Kind: topo.DDLKind, Title: x.title(), By: x.By,
-		Reservations: d.claims(),
+		Claims: d.claims(),
 		Spec: &ddlv1.Spec{
 			Database: &x.database, Vschemas: d.vschemas(), User: x.Session.User, RequestDigest: x.RequestDigest,
 		},
 	}
-	for attempt := 1; ; attempt++ {
-		limited, cancel := x.runner.Topo.WithTimeout(ctx, topoTimeout, 4)
-		w, err := runner.Create(limited, request)
-		cancel()
-		// The claim may have been released before the journal could name its holder.
-		isClaimed := errcode.Has(err, errcode.WorkflowConflict) || errors.Is(err, topo.ErrConflict)
-		switch {
-		case err == nil:
-			return w, nil
-		case errcode.Has(err, errcode.RecordExists), errcode.Has(err, errcode.WorkflowInvalid):
-			return nil, err
-		case !isClaimed:
-			return nil, x.withoutEtcd(err)
-		case attempt > maxRestarts:
-			return nil, ErrRestart
-		}
-		if request.Reservations, err = x.awaitClaims(ctx, request.Reservations); err != nil {
-			return nil, err
-		}
+	limited, cancel := x.runner.Topo.WithTimeout(ctx, topoTimeout, 4+len(request.Claims))
+	defer cancel()
+	w, err := runner.Create(limited, request)
+	switch excluded, isExcluded := errors.AsType[*claim.Error](err); {
+	case err == nil:
+		return w, nil
+	case isExcluded:
+		return nil, x.await(ctx, excluded.Conflicts)
+	case errcode.Has(err, errcode.RecordExists), errcode.Has(err, errcode.WorkflowInvalid):
+		return nil, err
+	case errors.Is(err, topo.ErrConflict): // other statements in the database have kept coming first
+		return nil, ErrRestart
 	}
+	return nil, x.withoutEtcd(err)
 }
 
 func (x *execution) withoutEtcd(cause error) error {
@@ -277,7 +272,7 @@ func (x *execution) afterRollback(ctx context.Context, j *job, w *workflowv1.Wor
 	// This process has lost its lock. The statement is still wanted, and gives its own error again.
 	case err == nil, w.GetOwner().GetName() != x.runner.Owner:
 		return fmt.Errorf("%w: %s", errStale, rowdata.Strip(w.GetOperation().GetError()))
-	case errors.Is(err, errCutover), errors.Is(err, errHasRows):
+	case errors.Is(err, errHasRows):
 		return ErrRestart
 	// After DISABLE KEYS or ENABLE KEYS, a server shows a locked table to no other connection. The
 	// statement would wait for its own session.

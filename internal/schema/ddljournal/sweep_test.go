@@ -131,7 +131,7 @@ func (c *testCluster) begin(ctx context.Context, r *run.Runner, sql string) (str
 		return "", err
 	}
 	request := requestFor("shop", d.vschemas()...)
-	request.Reservations = d.claims()
+	request.Claims = d.claims()
 	request.Facts = workflow.Facts{factPlan: workflow.Data(data)}
 	w, err := r.Begin(ctx, request)
 	return w.GetId(), err

@@ -85,18 +85,18 @@ func (w Writer) gatewayAllows(op topo.Op, txn []topo.Op) bool {
 // mayWriteJournal lets a gateway record its DDL statements. A control node that takes one over uses
 // only accounts whose privileges a gateway has anyway.
 func (w Writer) mayWriteJournal(op topo.Op, txn []topo.Op) bool {
-	if topo.Classify(op.Key) == topo.ClassIndex { // a claim, whose value is the ID of its holder
-		holder := op.Value
-		if op.Delete {
-			holder = w.Get(op.Key)
-		} else if len(w.Get(op.Key)) > 0 {
-			return false
-		}
-		// Reservations come and go with their record. Any other kind could block a recovery.
+	if holder := topo.HolderOfKey(op.Key); holder != "" {
+		// Claims come and go with their record, whose write is checked in its turn.
 		changesRecord := slices.ContainsFunc(txn, func(o topo.Op) bool {
-			return o.Key == topo.OpenWorkflowKey(string(holder)) && o.Delete == op.Delete
+			return o.Key == topo.OpenWorkflowKey(holder) && o.Delete == op.Delete
 		})
-		return changesRecord && topo.IsSchemaClaimKey(op.Key)
+		h := decode[workflowv1.Holder](op.Value)
+		isValid := op.Delete || h.GetId() == holder && areForDDL(h.GetClaims())
+		return changesRecord && topo.IsDDLWorkflow(holder) && isValid
+	}
+	// A reservation could block a recovery.
+	if class := topo.Classify(op.Key); class != topo.ClassOpenWorkflow && class != topo.ClassFinishedWorkflow {
+		return false
 	}
 
 	stored := decode[workflowv1.Workflow](w.Get(op.Key))
@@ -111,13 +111,19 @@ func (w Writer) mayWriteJournal(op topo.Op, txn []topo.Op) bool {
 	if next.GetKind() != topo.DDLKind || !topo.IsDDLWorkflow(next.GetId()) || !isOwnKey {
 		return false
 	}
-	// Finishing a workflow deletes the claims that its record lists.
-	if slices.ContainsFunc(next.GetReservations(), func(claim string) bool { return !topo.IsSchemaClaim(claim) }) {
+	// A control node that takes over writes and deletes the keys that the record lists.
+	if len(next.GetReservations()) > 0 || !areForDDL(next.GetClaims()) {
 		return false
 	}
 	// A control node would write the vschemas on the gateway's behalf.
 	spec := new(ddlv1.Spec)
 	return next.GetSpec().UnmarshalTo(spec) == nil && (!w.Restricted || len(spec.GetVschemas()) == 0)
+}
+
+func areForDDL(claims []*workflowv1.Claim) bool {
+	return !slices.ContainsFunc(claims, func(c *workflowv1.Claim) bool {
+		return c.GetDatabase() == "" || c.GetMode() != topo.ModeDefines && c.GetMode() != topo.ModeRunsDDL
+	})
 }
 
 // isDeletedWithRecord reports whether op deletes the vschema or an index entry of a database whose

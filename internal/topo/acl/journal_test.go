@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/acl"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
 	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -58,13 +59,14 @@ func testJournal(t *testing.T) {
 	gateway := runner(certs.Gateway)
 	allowed := run.Request{
 		ID: topo.DDLWorkflowID("k", "a"), Kind: topo.DDLKind, Title: "drop table k.t", Spec: &ddlv1.Spec{},
-		Reservations: []string{topo.SchemaClaim("k", "t")},
+		Claims: claim.Statement(claim.Path{Keyspace: "k", Database: "k", Tables: []string{"t"}}),
 	}
 
 	for what, change := range map[string]func(*run.Request){
 		"another kind":  func(r *run.Request) { r.Kind = "reshard" },
 		"another ID":    func(r *run.Request) { r.ID = "k.split" },
-		"another claim": func(r *run.Request) { r.Reservations = []string{"primary of k/-"} },
+		"another claim": func(r *run.Request) { r.Claims = claim.Import("k", nil, []string{"k"}) },
+		"a reservation": func(r *run.Request) { r.Reservations = []string{"primary of k/-"} },
 	} {
 		request := allowed
 		change(&request)

@@ -111,7 +111,7 @@ func TestImportWithoutCopies(t *testing.T) {
 		for _, id := range []string{"k.clone", "k.move"} {
 			must(t, errorOf(source.CreateWorkflow(ctx, &workflowv1.Workflow{
 				Id: &id, Reservations: []string{id}, State: workflowv1.State_STATE_RUNNING.Enum(),
-				Owner: &workflowv1.Owner{Token: new(int64(1000))},
+				Owner: &workflowv1.Owner{Token: new(int64(1000))}, Claims: []*workflowv1.Claim{{Keyspace: new("k")}},
 			})))
 		}
 		data, _ := export(t, source)
@@ -131,6 +131,10 @@ func TestImportWithoutCopies(t *testing.T) {
 		if open, err := target.OpenWorkflows(ctx, ""); len(open) != 1 || open[0].Record.GetOwner().GetToken() != 0 ||
 			open[0].Record.GetState() != workflowv1.State_STATE_PAUSED {
 			t.Errorf("the open workflows are %v, %v", open, err)
+		}
+		holders, _, err := target.Holders(ctx, &workflowv1.Claim{Keyspace: new("k")})
+		if len(holders) != 1 || holders[0].GetId() != "k.move" {
+			t.Errorf("the holders of claims are %v, %v", holders, err)
 		}
 		for claim, want := range map[string]string{"k.clone": "", "k.move": "k.move"} {
 			if got, err := target.ReservedBy(ctx, claim); err != nil || got != want {

@@ -48,15 +48,6 @@ func (m Mode) On(p Path, releasedIn ...string) *Claim {
 	return c
 }
 
-// Cutover returns the claim that a workflow holds during its urgent steps. The workflow gets it
-// without a check, so that a stream of statements cannot starve it. It must then wait until the
-// claim has no conflicts.
-func Cutover(keyspace string) *Claim {
-	c := CutsOver.On(Path{Keyspace: keyspace})
-	c.Urgent = new(true)
-	return c
-}
-
 func sortedSet(names []string) []string { return slices.Compact(slices.Sorted(slices.Values(names))) }
 
 // common intersects two sorted sets, of which an empty one stands for everything.
@@ -109,11 +100,11 @@ func Check(wanted []*Claim, holders []*workflowv1.Holder, self string, now time.
 		}
 		for _, held := range h.GetClaims() {
 			for _, want := range wanted {
-				path, overlap := intersect(want, held)
-				if !overlap {
+				answer := Decide(Mode(want.GetMode()), Mode(held.GetMode())).given(h, now)
+				if answer == Allow {
 					continue
 				}
-				if answer := Decide(Mode(want.GetMode()), Mode(held.GetMode())).given(h, now); answer != Allow {
+				if path, overlap := intersect(want, held); overlap {
 					found = append(found, Conflict{Answer: answer, Holder: h, Wanted: want, Held: held, Path: path})
 				}
 			}

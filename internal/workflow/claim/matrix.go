@@ -59,6 +59,8 @@ const (
 	Drops Mode = "drops"
 	// EditsShard deletes a shard, or changes whether it serves.
 	EditsShard Mode = "edits shard"
+	// CopiesSchema reads the definitions of a database after a barrier has stopped new DDL.
+	CopiesSchema Mode = "copies schema"
 	// AddsIndex gives a table a global index for which a client waits.
 	AddsIndex Mode = "adds index"
 	// RepairsIndex is AddsIndex on the initiative of a control node.
@@ -123,7 +125,7 @@ var columns = []column{
 }
 
 // matrix has a row for the wanted mode, and a column for the held one. docs/design/claims.md gives
-// the reasons. After a change, run the tests of internal/control with -rewrite to update the
+// the reasons. After a change, run the tests of this package with -rewrite to update the
 // manual.
 var matrix = map[Mode]string{
 	//              Rs Pn MD Im MT Pl PW Al AW Fe Fi Sp Df DD CO Re Un Bk Us
@@ -148,6 +150,7 @@ var matrix = map[Mode]string{
 	Uses:          ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
 	Drops:         ".  .  R  R  R  R  Y  R  Y  R  R  W  W  W  .  R  W  .  W",
 	EditsShard:    "R  R  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
+	CopiesSchema:  ".  .  .  .  .  .  .  .  .  .  .  .  .  W  .  .  .  .  .",
 	AddsIndex:     ".  .  .  B  B  B  B  B  B  .  B  .  W  .  .  .  .  .  .",
 	RepairsIndex:  "W  .  .  Q  Q  Q  B  B  B  .  Q  .  W  .  .  .  .  .  .",
 	WritesIndexes: "B  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",

@@ -5,7 +5,7 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
-	"slices"
+	"log/slog"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
@@ -36,6 +36,18 @@ func Conflicts(ctx context.Context, t *topo.Topo, self string, wanted ...*claim.
 func CheckClaims(ctx context.Context, t *topo.Topo, self string, wanted ...*claim.Claim) error {
 	conflicts, err := Conflicts(ctx, t, self, wanted...)
 	return cmp.Or(err, conflicts.Err())
+}
+
+// Excludes reports whether a workflow, in the state of its record, is in the way of a claim.
+func Excludes(w *workflowv1.Workflow, wanted *claim.Claim) bool {
+	if workflow.Final(w.GetState()) {
+		return false
+	}
+	holder := &workflowv1.Holder{Id: w.Id, Claims: topo.HeldClaims(w)}
+	if w.GetState() == workflowv1.State_STATE_IDLE {
+		holder.IdleSince = w.GetOperation().GetEndedAt()
+	}
+	return len(claim.Check([]*claim.Claim{wanted}, []*workflowv1.Holder{holder}, "", time.Now())) > 0
 }
 
 // withClaims returns a *claim.Error, or else the result of write. That must make its transaction
@@ -106,10 +118,14 @@ func (j *Journal) put(
 }
 
 // AddClaims is Work.Claim for work that goes on between the operations of an open workflow.
-func (j *Journal) AddClaims(ctx context.Context, id string, claims ...*claim.Claim) error {
-	_, err := j.change(ctx, id, func(*workflowv1.Workflow) (workflow.Event, error) {
-		return workflow.AddClaims{Claims: claims}, nil
-	})
+func AddClaims(ctx context.Context, t *topo.Topo, id string, claims ...*claim.Claim) error {
+	w, revision, err := t.Workflow(ctx, id)
+	if err != nil || len(workflow.Missing(claims, w.GetClaims())) == 0 {
+		return err
+	}
+	add := func(*workflowv1.Workflow) (workflow.Event, error) { return workflow.AddClaims{Claims: claims}, nil }
+	_, err = NewJournal(t, slog.New(slog.DiscardHandler)).write(ctx, topo.WorkflowEntry{Record: w, Revision: revision},
+		add)
 	return permanentIfRefused(err)
 }
 
@@ -120,7 +136,7 @@ func (w *Work) Claim(ctx context.Context, claims ...*claim.Claim) error {
 	if len(missing) == 0 {
 		return nil
 	}
-	return permanentIfRefused(patiently(ctx, func() error { return w.claim(ctx, slices.Clone(missing)) }))
+	return permanentIfRefused(patiently(ctx, func() error { return w.claim(ctx, missing) }))
 }
 
 func permanentIfRefused(err error) error {

@@ -123,7 +123,7 @@ func (r *Runner) dryRun(ctx context.Context, w *workflowv1.Workflow, op Operatio
 		work := newWork(w)
 		work.dry = true
 		work.claim = func(ctx context.Context, claims []*claim.Claim) error {
-			_, err := r.dryClaim(ctx, w.GetId(), slices.DeleteFunc(claims, (*claim.Claim).GetUrgent))
+			_, err := r.dryClaim(ctx, w.GetId(), slices.DeleteFunc(slices.Clone(claims), (*claim.Claim).GetUrgent))
 			return err
 		}
 		err := r.dryStep(ctx, step, work)

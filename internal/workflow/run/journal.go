@@ -122,6 +122,7 @@ func (j *Journal) create(ctx context.Context, w *workflowv1.Workflow) error {
 	if err := checkLarge(w); err != nil {
 		return err
 	}
+	var failure error
 	for ambiguous := false; ; ambiguous = true {
 		err := withClaims(ctx, j.topo, w.GetId(), topo.HeldClaims(w), func(unchanged []topo.Cmp) error {
 			_, err := j.topo.CreateWorkflow(ctx, w, unchanged...)
@@ -145,9 +146,13 @@ func (j *Journal) create(ctx context.Context, w *workflowv1.Workflow) error {
 			}
 			return err
 		}
+		// An attempt that the deadline has cut short says less than the one before it.
+		if failure == nil || ctx.Err() == nil {
+			failure = err
+		}
 		if retry.Sleep(ctx, topoRetryDelay) != nil {
 			return fmt.Errorf("cannot determine whether workflow %s was created: %w (%w)",
-				w.GetId(), context.Cause(ctx), err)
+				w.GetId(), context.Cause(ctx), failure)
 		}
 	}
 }

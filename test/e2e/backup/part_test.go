@@ -247,7 +247,7 @@ func TestRestoreTable(t *testing.T) {
 			gtid := s.find("commerce", "DROP TABLE.*heap")[0].GetGtid()
 			s.run("local add-shards --replicas 0 --dir " + s.Dir + " commerce -- -40,40-80")
 			s.run("reshard create --wait --source-shards=-80 --target-shards=-40,40-80 commerce.split")
-			s.fails("backup restore commerce --table heap --into-table h "+at, "PLR2432", "commerce.split")
+			s.fails("backup restore commerce --table heap --into-table h "+at, "PLR2004", "commerce.split")
 			s.run("reshard switch-traffic --wait commerce.split")
 			s.run("reshard complete --wait commerce.split")
 			s.restoreTable("heap", "--before", gtid)

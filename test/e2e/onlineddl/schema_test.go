@@ -68,7 +68,7 @@ func instantAndRevert(f *fixture) {
 func pauseAndCancel(f *fixture) {
 	id := f.want("", apply("online", widen, "--postpone")...).ID
 	f.want("paused", "workflow", "pause", id)
-	f.wantError("cannot claim definition of shop.t", apply("online", "ALTER TABLE t FORCE")...)
+	f.wantError("cannot claim shop.t", apply("online", "ALTER TABLE t FORCE")...)
 	f.want("", "workflow", "resume", id)
 	f.awaitState(id, "ready")
 	f.want("paused", "workflow", "pause", id)

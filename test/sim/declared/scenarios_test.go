@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/deploy/reconcile"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 )
 
 // file returns a spec with keys for the keyspace shop, and further lines.
@@ -399,4 +400,29 @@ func TestRolloutRepairsErrantTablet(t *testing.T) {
 	})
 	w.settle()
 	w.require(w.count("let the orchestrator repair it") == 1, "the tablet has needed no repair")
+}
+
+func TestReshardWaitsForClaims(t *testing.T) {
+	w := start(t, 0, file("shards: 1, replicas: 1"))
+	k := w.truth.Keyspace("shop")
+	migrate := func(table string) {
+		path := claim.Path{Keyspace: "shop", Database: "shop", Tables: []string{table}}
+		k.Holders = append(k.Holders, &workflowv1.Holder{
+			Id: new("shop." + table), Stage: new("switched"), Claims: []*claim.Claim{claim.MayRevert.On(path)},
+		})
+	}
+	migrate("a")
+	migrate("b")
+	w.apply(file("shards: 2, replicas: 1"))
+	w.untilNote("`pelorus workflow complete shop.a`")
+	w.staysIdle("`pelorus workflow complete shop.b`")
+	w.require(len(k.Shards) == 1, "the targets were created")
+
+	k.Holders = nil
+	w.untilEvent("reshard from")
+	migrate("late")
+	w.untilNote("`pelorus workflow complete shop.late`")
+	w.require(w.count("copy the rows") == 0, "the reshard was requested")
+	k.Holders = nil
+	w.settle()
 }

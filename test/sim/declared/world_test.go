@@ -233,6 +233,7 @@ func (w *world) observe() *reconcile.Cluster {
 	}
 	for name, k := range w.truth.Keyspaces {
 		c.Keyspace(name).Record = proto.CloneOf(k.Record)
+		c.Keyspace(name).Holders = slices.Clone(k.Holders)
 		for shard, s := range k.Shards {
 			out := c.Keyspace(name).Shard(shard)
 			out.Record = proto.CloneOf(s.Record)

@@ -20,6 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/condition"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 )
 
 // Observe reads the state of the cluster that a record refers to. It fails rather than omit
@@ -34,7 +35,7 @@ func (l *Loop) Observe(ctx context.Context, rec *reconcilev1.Record) (*reconcile
 		c.Reports[r.GetProvider()] = r
 	}
 	// Workflows are read before shards, so that the effects of a finished one are visible.
-	claims, err := l.observeWorkflows(ctx, rec, c)
+	reserved, err := l.observeWorkflows(ctx, rec, c)
 	if err != nil {
 		return nil, err
 	}
@@ -61,6 +62,9 @@ func (l *Loop) Observe(ctx context.Context, rec *reconcilev1.Record) (*reconcile
 		} else if err != nil {
 			return nil, err
 		}
+		if k.Holders, _, err = l.Topo.Holders(ctx, claim.Reshards.On(claim.Path{Keyspace: name})); err != nil {
+			return nil, err
+		}
 		views, err := l.Topo.ReadShards(ctx, name)
 		if err != nil {
 			return nil, err
@@ -69,8 +73,11 @@ func (l *Loop) Observe(ctx context.Context, rec *reconcilev1.Record) (*reconcile
 			s := k.Shard(shard)
 			s.Record = view.Shard
 			s.Tablets = l.Tablets(view)
-			s.Recovery = claims[topo.RecoveryReservation(name, shard)]
-			s.Movement = claims[topo.RowsClaim(name, shard)]
+			s.Recovery = reserved[topo.RecoveryReservation(name, shard)]
+			edit := claim.EditsShard.On(claim.Path{Keyspace: name, Shards: []string{shard}})
+			if conflicts := claim.Check([]*claim.Claim{edit}, k.Holders, "", now); len(conflicts) > 0 {
+				s.Movement = conflicts[0].Holder.GetId()
+			}
 			for _, w := range policy.GetWindows() {
 				scope := w.GetScope()
 				covers := cmp.Or(scope.GetKeyspace(), name) == name && cmp.Or(scope.GetShard(), shard) == shard
@@ -85,7 +92,7 @@ func (l *Loop) Observe(ctx context.Context, rec *reconcilev1.Record) (*reconcile
 	return c, nil
 }
 
-// observeWorkflows adds the workflows to c, and returns the holder of each claim.
+// observeWorkflows adds the workflows to c, and returns the holder of each reservation.
 func (l *Loop) observeWorkflows(
 	ctx context.Context, rec *reconcilev1.Record, c *reconcile.Cluster,
 ) (map[string]string, error) {
@@ -93,12 +100,12 @@ func (l *Loop) observeWorkflows(
 	if err != nil {
 		return nil, err
 	}
-	claims := map[string]string{}
+	reserved := map[string]string{}
 	var followed []*workflowv1.Workflow
 	for _, e := range entries {
 		w := e.Record
-		for _, claim := range w.GetReservations() {
-			claims[claim] = w.GetId()
+		for _, name := range w.GetReservations() {
+			reserved[name] = w.GetId()
 		}
 		keyspace, _, _ := strings.Cut(w.GetId(), ".")
 		switch {
@@ -137,7 +144,7 @@ func (l *Loop) observeWorkflows(
 	if err := l.observeBacklogs(ctx, c); err != nil {
 		return nil, err
 	}
-	return claims, condition.Set(ctx, l.Movement, followed...)
+	return reserved, condition.Set(ctx, l.Movement, followed...)
 }
 
 // observeBacklogs asks the source agents about the streams of the reshards in c.

@@ -28,6 +28,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -85,7 +86,8 @@ func (r Requests) Create(
 	}
 	return run.Request{
 		ID: req.GetId(), Kind: Kind, Spec: spec, By: req.GetBy(),
-		Title: fmt.Sprintf("import %s from %s", prose.List(names, 3), external.Addr(server)),
+		Title:  fmt.Sprintf("import %s from %s", prose.List(names, 3), external.Addr(server)),
+		Claims: claim.Import(keyspace, spec.GetShards(), names),
 	}, result.Warnings, err
 }
 

@@ -178,7 +178,7 @@ func (j *job) dropDatabases(ctx context.Context, w *run.Work) error {
 			return err
 		}
 		if err := w.Act(ctx, d.GetName(), "drop the database", func(ctx context.Context) error {
-			_, err := j.databaseClient().Drop(ctx, d.GetName(), databases.DropOptions{User: j.ID})
+			_, err := j.databaseClient().Drop(ctx, d.GetName(), databases.DropOptions{User: j.ID, Workflow: j.ID})
 			return err
 		}); err != nil {
 			return err

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"time"
 
@@ -14,7 +13,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/fact"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
-	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -23,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -116,29 +115,9 @@ func (j *job) awaitRunningDDL(ctx context.Context, w *run.Work) error {
 	if err != nil || !j.spec.GetSpread() || w.Dry() {
 		return err
 	}
-	// DDL on several shards is a workflow, which runs outside the fence. Later ones are not waited
-	// for, because those of other databases may never stop coming.
-	open, err := j.Topo.OpenWorkflows(ctx, j.spec.GetKeyspace())
-	if err != nil {
-		return err
-	}
-	for _, entry := range open {
-		id := entry.Record.GetId()
-		if !topo.IsDDLWorkflow(id) {
-			continue
-		}
-		err := movement.Await(ctx, func() error {
-			now, _, err := j.Topo.Workflow(ctx, id)
-			if errors.Is(err, topo.ErrNotFound) || err == nil && workflow.Final(now.GetState()) {
-				return nil
-			}
-			return errors.Join(fmt.Errorf("the DDL of workflow %s has not ended", id), err)
-		})
-		if err != nil {
-			return err
-		}
-	}
-	return nil
+	// DDL on several shards is a workflow, which runs outside the fence.
+	wanted := claim.CopiesSchema.On(claim.Path{Keyspace: j.spec.GetKeyspace(), Database: j.spec.GetDatabase()})
+	return movement.Await(ctx, func() error { return run.CheckClaims(ctx, j.Topo, j.ID, wanted) })
 }
 
 func (j *job) fence(ctx context.Context, w *run.Work, change gatewayfence.Change) error {
@@ -370,19 +349,7 @@ func (j *job) rehomeSteps() []run.Step {
 }
 
 func (j *job) checkRehome(ctx context.Context, _ *run.Work) error {
-	movements, err := j.Topo.Movements(ctx)
-	if err != nil {
-		return err
-	}
-	errs := []error{j.checkBeside(ctx, j.spec.GetNewHome()), j.checkHome(ctx, j.spec.GetNewHome())}
-	for _, m := range movements {
-		// Its record has the old home as the placement of the unsharded tables.
-		if move.UsesDatabase(m, j.spec.GetDatabase()) {
-			errs = append(errs, preflight.Obstacle("workflow "+m.GetWorkflow(),
-				"it uses database "+j.spec.GetDatabase(), "wait for it to finish or cancel it"))
-		}
-	}
-	return preflight.Report(errs...)
+	return preflight.Report(j.checkBeside(ctx, j.spec.GetNewHome()), j.checkHome(ctx, j.spec.GetNewHome()))
 }
 
 func (j *job) rehome(ctx context.Context, w *run.Work) error {

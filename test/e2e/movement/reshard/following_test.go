@@ -46,7 +46,8 @@ func TestMaterializationFollows(t *testing.T) {
 			stop := fx.watchResult()
 
 			for _, wait := range []string{"", " --wait"} {
-				fx.expect(3, "database move-tables reports.x --source=shop --tables=sale"+wait, "reports.m is using")
+				fx.expect(3, "database move-tables reports.x --source=shop --tables=sale"+wait,
+					"reports.m materializes")
 			}
 			fx.tableChanges()
 			fx.reshardSource()
