@@ -278,7 +278,7 @@ func withPendingCleanup(r *rig) {
 }
 
 func withSchemaChange(r *rig) {
-	r.check(r.topo.CreateSchemaChange(r.t.Context(), &migrationv1.SchemaChange{Workflow: new("shop.w")}, 0))
+	r.check(r.topo.CreateSchemaChange(r.t.Context(), &migrationv1.SchemaChange{Workflow: new("shop.w")}))
 }
 
 func withFailedRecovery(r *rig) {

@@ -10,12 +10,9 @@ import (
 // gateways run. See docs/design/journaled-ddl.md.
 const DDLKind = "ddl"
 
-const (
-	// ddlInfix follows the keyspace in the ID of such a workflow. Operators name reshards
-	// themselves, and are unlikely to choose two hyphens.
-	ddlInfix          = ".ddl--"
-	schemaClaimPrefix = "definition of "
-)
+// ddlInfix follows the keyspace in the ID of such a workflow. Operators name reshards themselves,
+// and are unlikely to choose two hyphens.
+const ddlInfix = ".ddl--"
 
 // DDLWorkflowID returns the ID of a DDL workflow. name must be unique, and consist of letters,
 // digits and hyphens.
@@ -44,12 +41,4 @@ func (t *Topo) ddlWorkflows(ctx context.Context, prefix string) ([]WorkflowEntry
 // IsJournalKey reports whether a key holds a workflow, a reservation or claims.
 func IsJournalKey(key string) bool {
 	return strings.HasPrefix(key, workflowsPrefix)
-}
-
-// IsSchemaClaim reports whether a claim is a result of SchemaClaim.
-func IsSchemaClaim(claim string) bool { return strings.HasPrefix(claim, schemaClaimPrefix) }
-
-// IsSchemaClaimKey reports whether a key holds such a claim.
-func IsSchemaClaimKey(key string) bool {
-	return strings.HasPrefix(key, reservationKey(schemaClaimPrefix))
 }

@@ -57,47 +57,10 @@ func (t *Topo) PutMovement(ctx context.Context, rec *reshardv1.Movement, rev int
 	return newRev, nil
 }
 
-// LastMovementRevision returns the revision of the most recent CreateMovement, or 0 if there has
-// been none.
-func (t *Topo) LastMovementRevision(ctx context.Context) (int64, error) {
-	kv, err := t.Get(ctx, lastMovementKey)
-	if errors.Is(err, ErrNotFound) {
-		return 0, nil
-	}
-	return kv.ModRevision, err
-}
-
-// CreateMovement creates a movement record. It returns ErrConflict if another was created after
-// since, a result of LastMovementRevision. A caller that has checked the existing movements for
-// overlap can therefore rely on that check.
-func (t *Topo) CreateMovement(ctx context.Context, rec *reshardv1.Movement, since int64, conds ...Cmp) error {
-	change, err := MovementChange(rec, 0)
-	if err != nil {
-		return err
-	}
-	ops := append(change.Do, Op{Key: lastMovementKey, Value: []byte(rec.GetWorkflow())})
-	if _, err := t.Txn(ctx, append(append(change.If, Cmp{Key: lastMovementKey, Revision: since}), conds...),
-		ops); err != nil {
-		return fmt.Errorf("create movement record of %s: %w", rec.GetWorkflow(), err)
-	}
-	return nil
-}
-
-// RetryCreate calls create with the result of LastMovementRevision. It does so again if create
-// returns ErrConflict because another movement or schema change was created first. Of the workflows
-// that start together, each round admits one, so a fixed number of attempts would fail the others.
-func (t *Topo) RetryCreate(ctx context.Context, create func(since int64) error) error {
-	since, err := t.LastMovementRevision(ctx)
-	for err == nil {
-		result := create(since)
-		if !errors.Is(result, ErrConflict) {
-			return result
-		}
-		previous := since
-		if since, err = t.LastMovementRevision(ctx); err == nil && since == previous {
-			return result // another condition failed
-		}
-	}
+// CreateMovement creates a movement record. It returns ErrConflict if that exists, or if one of
+// conds fails.
+func (t *Topo) CreateMovement(ctx context.Context, rec *reshardv1.Movement, conds ...Cmp) error {
+	_, err := t.PutMovement(ctx, rec, 0, conds...)
 	return err
 }
 

@@ -2,7 +2,6 @@ package topo_test
 
 import (
 	"errors"
-	"fmt"
 	"log/slog"
 	"testing"
 
@@ -20,10 +19,6 @@ func TestMovements(t *testing.T) {
 	defer store.Close()
 	tp := topo.New(store).WithLogger(slog.New(slog.DiscardHandler))
 	ctx := t.Context()
-	since, err := tp.LastMovementRevision(ctx)
-	if err != nil || since != 0 {
-		t.Fatalf("%d, %v", since, err)
-	}
 	move := func(id string, shards ...string) *reshardv1.Movement {
 		m := &reshardv1.Movement{Workflow: &id}
 		for _, s := range shards {
@@ -32,15 +27,13 @@ func TestMovements(t *testing.T) {
 		}
 		return m
 	}
-	if err := tp.CreateMovement(ctx, move("shop.a", "-80", "80-"), since); err != nil {
+	if err := tp.CreateMovement(ctx, move("shop.a", "-80", "80-")); err != nil {
 		t.Fatal(err)
 	}
-	if err := tp.CreateMovement(ctx, move("shop.b", "-80"), since); !errors.Is(err, topo.ErrConflict) {
+	if err := tp.CreateMovement(ctx, move("shop.a", "-80")); !errors.Is(err, topo.ErrConflict) {
 		t.Errorf("concurrent creation: got %v, want ErrConflict", err)
 	}
-	if since, err = tp.LastMovementRevision(ctx); err == nil {
-		err = tp.CreateMovement(ctx, move("shop.b", "-80"), since)
-	}
+	err := tp.CreateMovement(ctx, move("shop.b", "-80"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -52,22 +45,4 @@ func TestMovements(t *testing.T) {
 		list[0].GetPendingCleanups()[0].GetShard() != "80-" {
 		t.Errorf("remaining movements: %v (%v)", list, err)
 	}
-}
-
-func TestRetryCreateOutlastsCompetitors(t *testing.T) {
-	tp, _ := newTopo(t)
-	create := func(name string, since int64) error {
-		return tp.CreateMovement(t.Context(), &reshardv1.Movement{Workflow: &name}, since)
-	}
-	competitors := 0
-	must(t, tp.RetryCreate(t.Context(), func(since int64) error {
-		if competitors < 20 {
-			competitors++
-			must(t, create(fmt.Sprint("shop.other", competitors), since))
-		}
-		return create("shop.late", since)
-	}))
-	// A conflict with another cause is not retried.
-	wantErr(t, tp.RetryCreate(t.Context(), func(since int64) error { return create("shop.late", since) }),
-		topo.ErrConflict)
 }

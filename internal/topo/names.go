@@ -201,9 +201,6 @@ func ParseShardPath(path string) (keyspace, shard string, err error) {
 // ShardLock returns the name of the lock that must be held to change a shard's record or servers.
 func ShardLock(keyspace, shard string) string { return "shards/" + keyspace + "/" + shard }
 
-// RowsClaim returns the exclusive reservation that a workflow holds while it moves a shard's rows.
-func RowsClaim(keyspace, shard string) string { return "rows of " + keyspace + "/" + shard }
-
 // HomeReservation returns the exclusive reservation that a workflow holds while it moves a
 // database.
 func HomeReservation(database string) string { return "home of " + database }
@@ -262,12 +259,10 @@ const (
 	leasesPrefix      = "leases/"
 	leaseBlocksPrefix = "lease_blocks/"
 	movementsPrefix   = "movements/"
-	// lastMovementKey is rewritten whenever a movement record is created.
-	lastMovementKey = "last_movement"
-	nodesPrefix     = "nodes/"
-	policyKey       = "orchestrator_policy"
-	routingRulesKey = "routing_rules"
-	queryRulesKey   = "query_rules"
+	nodesPrefix       = "nodes/"
+	policyKey         = "orchestrator_policy"
+	routingRulesKey   = "routing_rules"
+	queryRulesKey     = "query_rules"
 	// The transaction that finishes a workflow moves its record from openPrefix to finishedPrefix
 	// and releases its reservations.
 	workflowsPrefix    = "workflows/"

@@ -32,14 +32,3 @@ func (t *Topo) PreventCutover(ctx context.Context, workflow string) (decided boo
 	})
 	return decided, err
 }
-
-// WatchSchemaClaims sends the IDs of the workflows that hold a SchemaClaim, initially and after
-// each change until ctx ends.
-func (t *Topo) WatchSchemaClaims(ctx context.Context) <-chan []string {
-	return views(ctx, t.watchPrefix(ctx, reservationKey(schemaClaimPrefix)), func(s snapshot) (ids []string, _ bool) {
-		for _, kv := range s.kvs {
-			ids = append(ids, string(kv.Value))
-		}
-		return ids, true
-	})
-}

@@ -14,9 +14,6 @@ import (
 // SchemaChangesRange is the prefix of the records of online schema changes.
 const SchemaChangesRange = "schemachanges/"
 
-// SchemaClaim returns the exclusive claim that a workflow holds while it alters a table.
-func SchemaClaim(database, table string) string { return schemaClaimPrefix + database + "." + table }
-
 // SchemaChange returns a workflow's schema change record and its revision, or ErrNotFound.
 func (t *Topo) SchemaChange(ctx context.Context, workflow string) (*migrationv1.SchemaChange, int64, error) {
 	rec := new(migrationv1.SchemaChange)
@@ -36,15 +33,11 @@ func (t *Topo) SchemaChanges(ctx context.Context) ([]*migrationv1.SchemaChange, 
 	return decodeAll[migrationv1.SchemaChange](kvs, nil)
 }
 
-// CreateSchemaChange is like CreateMovement. The two share LastMovementRevision, so that the caller
-// can check for overlap between movements and schema changes.
-func (t *Topo) CreateSchemaChange(
-	ctx context.Context, rec *migrationv1.SchemaChange, since int64, conds ...Cmp,
-) error {
+// CreateSchemaChange is like CreateMovement.
+func (t *Topo) CreateSchemaChange(ctx context.Context, rec *migrationv1.SchemaChange, conds ...Cmp) error {
 	op, err := encode(SchemaChangesRange+rec.GetWorkflow(), rec)
 	if err == nil {
-		_, err = t.Txn(ctx, append([]Cmp{{Key: op.Key}, {Key: lastMovementKey, Revision: since}}, conds...),
-			[]Op{op, {Key: lastMovementKey, Value: []byte(rec.GetWorkflow())}})
+		_, err = t.Txn(ctx, append([]Cmp{{Key: op.Key}}, conds...), []Op{op})
 	}
 	if err != nil {
 		return fmt.Errorf("create the schema change record of %s: %w", rec.GetWorkflow(), err)

@@ -89,12 +89,11 @@ func (j *Job) registerMovement(ctx context.Context, w *run.Work) error {
 	if err := w.Claim(ctx, move.Claims(m)...); err != nil {
 		return err
 	}
-	return j.Topo.RetryCreate(ctx, func(since int64) error { return j.createMovement(ctx, w, m, since) })
+	return j.createMovement(ctx, w, m)
 }
 
-// createMovement stores m unless it conflicts with another workflow. The write fails if a movement
-// was created after the revision since, which the checks may have missed.
-func (j *Job) createMovement(ctx context.Context, w *run.Work, m *reshardv1.Movement, since int64) error {
+// createMovement stores m, unless an ended workflow has left something in its way.
+func (j *Job) createMovement(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
 	all, err := j.Topo.Movements(ctx)
 	if err != nil {
 		return err
@@ -135,7 +134,7 @@ func (j *Job) createMovement(ctx context.Context, w *run.Work, m *reshardv1.Move
 	}
 	return w.Act(ctx, j.ID, fmt.Sprintf("register the movement (tables: %d, source shards: %d, target shards: %d)",
 		len(m.GetTables()), len(m.GetSources()), len(m.GetTargets())), func(ctx context.Context) error {
-		return j.Topo.CreateMovement(ctx, m, since, w.Fence()...)
+		return j.Topo.CreateMovement(ctx, m, w.Fence()...)
 	})
 }
 

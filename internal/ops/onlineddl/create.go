@@ -239,19 +239,17 @@ func (j *job) register(ctx context.Context, w *run.Work) error {
 	if _, err := j.change(ctx); !run.IsPermanent(err) {
 		return err // an earlier attempt has succeeded, or etcd is unreachable
 	}
-	return j.Topo.RetryCreate(ctx, func(since int64) error {
-		c, err := j.plan(ctx)
-		if err == nil {
-			err = j.claimTable(ctx, w, c)
-		}
-		if err != nil {
-			return err
-		}
-		return w.Act(ctx, j.ID, fmt.Sprintf("alter table %s (shards: %d)", c.GetTable(), len(c.GetShards())),
-			func(ctx context.Context) error {
-				return j.Topo.CreateSchemaChange(ctx, c.SchemaChange, since, w.Fence()...)
-			})
-	})
+	c, err := j.plan(ctx)
+	if err == nil {
+		err = j.claimTable(ctx, w, c)
+	}
+	if err != nil {
+		return err
+	}
+	return w.Act(ctx, j.ID, fmt.Sprintf("alter table %s (shards: %d)", c.GetTable(), len(c.GetShards())),
+		func(ctx context.Context) error {
+			return j.Topo.CreateSchemaChange(ctx, c.SchemaChange, w.Fence()...)
+		})
 }
 
 // createShadows chooses one method for all shards, and starts the streams.

@@ -266,26 +266,17 @@ func (m *mover) register(ctx context.Context, w *run.Work) error {
 	// for reverse replication.
 	planned.Generation = new(2*uint32(current.GetOperation().GetNumber()) - 1)
 
-	create := func(exists func() error, put func(since int64) error) error {
-		return m.Topo.RetryCreate(ctx, func(since int64) error {
-			if err := exists(); !errors.Is(err, topo.ErrNotFound) {
-				return err // an earlier attempt has succeeded, or etcd is unreachable
-			}
-			return put(since)
-		})
+	// An earlier attempt may have created either record.
+	if _, _, err = m.Topo.SchemaChange(ctx, m.ID); errors.Is(err, topo.ErrNotFound) {
+		err = m.Topo.CreateSchemaChange(ctx, c.SchemaChange, w.Fence()...)
 	}
-	if err := create(func() error {
-		_, _, err := m.Topo.SchemaChange(ctx, m.ID)
-		return err
-	}, func(since int64) error {
-		return m.Topo.CreateSchemaChange(ctx, c.SchemaChange, since, w.Fence()...)
-	}); err != nil {
+	if err != nil {
 		return err
 	}
-	return create(func() error {
-		_, _, err := m.Topo.Movement(ctx, m.ID)
-		return err
-	}, func(since int64) error { return m.Topo.CreateMovement(ctx, planned, since, w.Fence()...) })
+	if _, _, err = m.Topo.Movement(ctx, m.ID); errors.Is(err, topo.ErrNotFound) {
+		err = m.Topo.CreateMovement(ctx, planned, w.Fence()...)
+	}
+	return err
 }
 
 // records reads the change and its movement.

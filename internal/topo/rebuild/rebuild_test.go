@@ -107,7 +107,7 @@ func TestImportWithoutCopies(t *testing.T) {
 			source.CreateTablet(ctx, &topov1.Tablet{
 				Alias: new("z-2"), Cell: new("z"), Uid: new(uint32(2)), Keyspace: new("k"), Shard: new("0"),
 			}),
-			source.CreateMovement(ctx, &reshardv1.Movement{Workflow: new("k.move")}, 0))
+			source.CreateMovement(ctx, &reshardv1.Movement{Workflow: new("k.move")}))
 		for _, id := range []string{"k.clone", "k.move"} {
 			must(t, errorOf(source.CreateWorkflow(ctx, &workflowv1.Workflow{
 				Id: &id, Reservations: []string{id}, State: workflowv1.State_STATE_RUNNING.Enum(),
