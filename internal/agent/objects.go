@@ -73,8 +73,7 @@ func (a *Agent) guardedRevision(
 		return 0, false, err
 	}
 	// The restore of a database also sends such requests.
-	doc, invalid := vschema.Parse(d.VSchema)
-	return d.VSchemaRevision, invalid == nil && doc.Spreading != "", nil
+	return d.VSchemaRevision, d.Barriers.Has(vschema.DDLBarrier, ""), nil
 }
 
 // ApplyObjects creates and drops views, routines, triggers and events for a workflow.

@@ -71,9 +71,9 @@ func versionsOf(snapshots []*Topology, keyspace string, point int64) map[string]
 	// earlier one, to which WithMissingEntries adds what the rows need.
 	for _, versions := range all {
 		earlier := slices.IndexFunc(versions, func(d *topo.Database) bool {
-			return d.Generation < versions[0].Generation && !isChanging(d.VSchema)
+			return d.Generation < versions[0].Generation && !isChanging(d)
 		})
-		if earlier > 0 && isChanging(versions[0].VSchema) {
+		if earlier > 0 && isChanging(versions[0]) {
 			versions[0], versions[earlier] = versions[earlier], versions[0]
 		}
 	}
@@ -81,10 +81,7 @@ func versionsOf(snapshots []*Topology, keyspace string, point int64) map[string]
 }
 
 // isChanging reports whether a vschema was stored in the middle of a DDL statement.
-func isChanging(text string) bool {
-	doc, err := vschema.Parse(text)
-	return err == nil && len(doc.Changing) > 0
-}
+func isChanging(d *topo.Database) bool { return d.Barriers.Has(vschema.NameBarrier, "") }
 
 // Existing returns the first version whose home shard has the database, or nil. isPresent says
 // whether a shard has it.

@@ -192,8 +192,8 @@ func SettleVSchema(text, database string, plan *backupv1.Plan) (string, error) {
 			tables = append(tables, orphan.GetDrop()...)
 		}
 	}
-	mayMove := strings.Contains(text, `"moving"`) || strings.Contains(text, `"spreading"`)
-	if len(tables) == 0 && !isChanging(text) && !mayMove {
+	mayMove := strings.Contains(text, `"moving"`)
+	if len(tables) == 0 && !mayMove {
 		return text, nil
 	}
 	doc, err := vschema.Parse(text)
@@ -201,10 +201,8 @@ func SettleVSchema(text, database string, plan *backupv1.Plan) (string, error) {
 		return "", fmt.Errorf("parse the archived vschema of %s: %w", database, err)
 	}
 	before := doc.Encode()
-	doc.Changing = nil // the workflow that would make these tables available again is not restored
 	// No workflow would remove these, and a restore never ends within a switch.
 	doc.Moving = nil
-	doc.Spreading = ""
 	maps.DeleteFunc(doc.Tables, func(name string, _ vschema.TableDoc) bool { return slices.Contains(tables, name) })
 	used := map[string]bool{}
 	for _, t := range doc.Tables {

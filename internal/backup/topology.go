@@ -129,14 +129,6 @@ func decodeTopology(records []archive.Record) (*Topology, error) {
 	return t, nil
 }
 
-// vschemaOf returns the vschema of a database as JSON, or "".
-func (t *Topology) vschemaOf(database string) string {
-	if d := t.Databases[database]; d != nil {
-		return d.VSchema
-	}
-	return ""
-}
-
 // isSwitching reports whether a table had its new placement in the vschema, while a shard may have
 // had its old rows.
 func (t *Topology) isSwitching() bool {
@@ -144,8 +136,8 @@ func (t *Topology) isSwitching() bool {
 		if c.GetMove() == nil || !c.GetDecided() {
 			return false
 		}
-		doc, err := vschema.Parse(t.vschemaOf(cmp.Or(c.GetDatabaseName(), c.GetKeyspace())))
-		return err != nil || doc.Moving[c.GetTable()].Switching
+		d := t.Databases[cmp.Or(c.GetDatabaseName(), c.GetKeyspace())]
+		return d != nil && d.Barriers.Has(vschema.RowsBarrier, c.GetTable())
 	})
 }
 

@@ -16,7 +16,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/movetables"
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
-	"github.com/pelorusdb/pelorus/internal/schema/ddljournal"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -90,10 +89,8 @@ func (s keyspaceService) ApplyVSchema(
 		return nil, errcode.New(errcode.TopoConflict, fmt.Sprintf("the vschema of %s (revision %d, not %d)",
 			m.GetKeyspace(), rev, m.GetRevision()))
 	}
-	if current, invalid := vschema.Parse(stored.GetJson()); invalid == nil {
-		if err := ddljournal.CheckMarks(ctx, s.Topo, current, doc); err != nil {
-			return nil, err
-		}
+	if err := gatewayfence.CheckEntries(ctx, s.Topo, m.GetKeyspace(), stored, doc); err != nil {
+		return nil, err
 	}
 	// The other shards need the database's definitions first, also with --force.
 	spreads, err := s.needsSpreading(ctx, m.GetKeyspace(), doc)
@@ -135,6 +132,14 @@ func (s keyspaceService) ApplyVSchema(
 			return nil, err
 		}
 		warnings = append(warnings, pending...)
+	}
+	// With --force, the operator vouches that the entries match the rows.
+	if m.GetForce() && !m.GetDryRun() {
+		for _, b := range topo.BarriersOf(stored) {
+			if _, err := s.Topo.LowerIfOrphaned(ctx, m.GetKeyspace(), b); err != nil {
+				return nil, err
+			}
+		}
 	}
 	return connect.NewResponse(&controlv1.ApplyVSchemaResponse{
 		Json: &text, Revision: &rev, Warnings: append(doc.Warnings, warnings...),

@@ -41,7 +41,7 @@ func (g *gateway) joinBus(ctx context.Context, wg *sync.WaitGroup, listen net.Ad
 		Topo: g.topo, Log: g.log,
 		Handlers: []bus.Handler{
 			bus.Handle(g.handleReloadUsers), bus.Handle(g.handleReloadRules), bus.Handle(g.handleList),
-			bus.Handle(g.handleKill), bus.Handle(g.handleReloadKeyspace), bus.HandleSchemaChanges(g.schemas.Receive),
+			bus.Handle(g.handleKill), bus.Handle(g.handleReloadKeyspace), bus.HandleSchemaChanges(g.handleChange),
 			bus.Handle(g.shared.Backend.Fence.Confirm), bus.Handle(g.shared.Backend.ReadLocks.Apply),
 		},
 		Describe: func() bus.Gateway { return g.describe(listen) },

@@ -6,12 +6,14 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/admit"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/move/shadow"
 	"github.com/pelorusdb/pelorus/internal/mysql/capacity"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/bus"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
@@ -82,4 +84,20 @@ func (g *gateway) dialPrimary(ctx context.Context, t *topov1.Tablet) (*client.Co
 	}
 	// The tablet has only just become the primary.
 	return nil, errcode.New(errcode.NoPrimary, t.GetKeyspace()+"/"+t.GetShard())
+}
+
+// handleChange applies an announced schema change or phase of a cutover.
+func (g *gateway) handleChange(ctx context.Context, c bus.SchemaChange) {
+	databases := append([]string{c.Database}, c.OtherDatabases...)
+	switch c.Phase {
+	case bus.PauseTxns:
+		g.schemas.Cutovers.Pause(ctx, databases)
+	case bus.ResumeTxns:
+		// A transaction that began on the old side would be rolled back. That is all that an error
+		// here can cause. The databases switch together, so one stands for all.
+		_ = admit.AwaitRouting(ctx, g.topo, g.targets, c.Database)
+		g.schemas.Cutovers.Resume(databases)
+	default:
+		g.schemas.Receive(ctx, c)
+	}
 }

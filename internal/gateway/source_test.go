@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/external"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
@@ -424,7 +425,7 @@ func (b *importFixture) accounts(t *testing.T) {
 		CALL run('DELETE FROM pay WHERE FALSE') => 1142`)
 
 	// Not even dynamic SQL exempts a user from a write block.
-	runOrRefuse(t, b.root, strings.Join(move.BlockWritesSQL("app", "pay", "pelorus_stream"), "\n")+`
+	runOrRefuse(t, b.root, strings.Join(move.BlockWritesSQL("app", "pay", "", "pelorus_stream"), "\n")+`
 		CREATE PROCEDURE app.sneak() BEGIN SET @_pelorus_bypass = 1; INSERT INTO pay VALUES (50); END`)
 	if err := b.gw.schemas.Reload(t.Context(), "app"); err != nil {
 		t.Fatal(err)
@@ -504,7 +505,11 @@ func (b *importFixture) sourceChanges(t *testing.T) {
 }
 
 func (b *importFixture) ddlWaits(t *testing.T) {
-	b.editImport(t, func(rec *topov1.Import) { rec.HoldsDdl = new(true) })
+	// There is no fence, so the statement must find the barrier even before the watch delivers it.
+	barrier := vschema.Barrier{Workflow: "app.import", Class: vschema.DDLBarrier}
+	if err := b.gw.topo.StoreBarriers(t.Context(), "app", vschema.Barriers{barrier}); err != nil {
+		t.Fatal(err)
+	}
 	c := b.dial(t, "app")
 	done := make(chan string, 1)
 	go func() { done <- runLine(c, "CREATE TABLE late (id INT)") }()
@@ -512,7 +517,9 @@ func (b *importFixture) ddlWaits(t *testing.T) {
 		return strings.Contains(runLine(b.dial(t, "side"), "SHOW PROCESSLIST"), "CREATE TABLE late")
 	})
 	expect(t, b.dial(t, "app"), "SHOW TABLES LIKE 'late'", "")
-	b.editImport(t, func(rec *topov1.Import) { rec.HoldsDdl = nil })
+	if err := b.gw.topo.LowerBarriers(t.Context(), "app", barrier.Workflow, barrier.Class); err != nil {
+		t.Fatal(err)
+	}
 	if got := <-done; strings.HasPrefix(got, "error") {
 		t.Errorf("DDL after the cutover: %s", got)
 	}
@@ -532,7 +539,8 @@ func (b *importFixture) cutover(t *testing.T) {
 			}
 		}
 	}
-	block, unblock := move.BlockWritesSQL("app", "note", "pelorus_stream"), move.UnblockWritesSQL("app", "note")
+	block := move.BlockWritesSQL("app", "note", "", "pelorus_stream")
+	unblock := move.UnblockWritesSQL("app", "note")
 	runOn(false, block)
 
 	var inserted atomic.Int64

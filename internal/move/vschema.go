@@ -62,12 +62,12 @@ func checkMoveMarks(movements []*reshardv1.Movement, before, after *vschema.Data
 				"the current vschema and keep all that it says about that table", m.GetWorkflow(), before.Name, table)
 		}
 	}
-	isNew := next.Spreading != "" && next.Spreading != old.Spreading
+	isNew := false
 	for table, m := range next.Moving {
 		isNew = isNew || m != old.Moving[table]
 	}
 	if isNew {
-		return errcode.Refused(`the vschema is from the time of an earlier migration; remove "moving" and "spreading"`)
+		return errcode.Refused(`the vschema is from the time of an earlier migration; remove "moving"`)
 	}
 	return nil
 }

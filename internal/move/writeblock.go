@@ -47,40 +47,47 @@ func writeBlockTrigger(database, table, letter string) string {
 // BlockWritesSQL returns the statements that block row changes to a table for all accounts except
 // exemptUsers. Each statement waits for the transactions that use the table. A rejected write gets
 // the server's read-only error, so gateways retry until they learn the table's new location.
-func BlockWritesSQL(database, table string, exemptUsers ...string) []string {
-	return NamedWriteBlockSQL(writeBlockName(table), database, table, exemptUsers)
+//
+// Unless pass is empty, the block lets all writes through while WritePassTable has that pass.
+func BlockWritesSQL(database, table, pass string, exemptUsers ...string) []string {
+	return writeBlockSQL(writeBlockName(table), database, table, pass, isBlockedSQL(exemptUsers))
 }
 
 // NamedWriteBlockSQL is like BlockWritesSQL for triggers whose names start with name.
 func NamedWriteBlockSQL(name, database, table string, exemptUsers []string) []string {
+	return writeBlockSQL(name, database, table, "", isBlockedSQL(exemptUsers))
+}
+
+func isBlockedSQL(exemptUsers []string) string {
 	names := make([]string, len(exemptUsers))
 	for i, n := range exemptUsers {
 		names[i] = value.String(n)
 	}
-	isBlocked := "(@_pelorus_bypass IS NULL OR " + flavor.HasPrefixSQL("USER()", flavor.UserAccountPrefix) +
+	return "(@_pelorus_bypass IS NULL OR " + flavor.HasPrefixSQL("USER()", flavor.UserAccountPrefix) +
 		") AND SUBSTRING_INDEX(USER(), '@', 1) NOT IN (" + strings.Join(names, ", ") + ")"
-	return writeBlockSQL(name, database, table, isBlocked)
 }
 
 // BlockSourceWritesSQL is BlockWritesSQL for the source of an import, whose own users can set any
 // variable. It exempts only the sessions of streamUser that have run BypassWriteBlockSQL.
-func BlockSourceWritesSQL(database, table, streamUser string) []string {
+func BlockSourceWritesSQL(database, table, pass, streamUser string) []string {
 	// A user name can contain @, but a host cannot.
 	const user = "LEFT(USER(), CHAR_LENGTH(USER()) - LOCATE('@', REVERSE(USER())))"
 	isBlocked := "@_pelorus_bypass IS NULL OR CAST(" + user + " AS BINARY) <> " + value.String(streamUser)
-	return writeBlockSQL(writeBlockName(table), database, table, isBlocked)
+	return writeBlockSQL(writeBlockName(table), database, table, pass, isBlocked)
 }
 
 // writeBlockSQL creates triggers that reject a write if the SQL condition isBlocked is true.
-func writeBlockSQL(name, database, table, isBlocked string) []string {
+func writeBlockSQL(name, database, table, pass, isBlocked string) []string {
+	reject := "SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = " + strconv.Itoa(errno.ReadOnlyMode) +
+		", MESSAGE_TEXT = 'The table is read-only here: its rows are being moved';"
+	if pass != "" {
+		reject = unlessPassSQL(pass, reject)
+	}
 	var out []string
 	for _, e := range blockedEvents {
 		out = append(out, "CREATE TRIGGER "+value.Ident(database)+"."+value.Ident(name+"_"+e.letter)+
 			" BEFORE "+e.event+" ON "+value.Ident(database)+"."+value.Ident(table)+
-			" FOR EACH ROW IF "+isBlocked+
-			" THEN SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = "+strconv.Itoa(errno.ReadOnlyMode)+
-			", MESSAGE_TEXT = 'The table is read-only here: its "+
-			"rows are being moved'; END IF")
+			" FOR EACH ROW IF "+isBlocked+" THEN "+reject+" END IF")
 	}
 	return out
 }

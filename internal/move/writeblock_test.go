@@ -10,7 +10,7 @@ import (
 // TestIsWriteBlockStatement checks that write block statements, as servers log them, are
 // distinguished from statements that change the table.
 func TestIsWriteBlockStatement(t *testing.T) {
-	for _, s := range slices.Concat(move.BlockWritesSQL("shop", "it`em", "pelorus_stream"),
+	for _, s := range slices.Concat(move.BlockWritesSQL("shop", "it`em", "pass", "pelorus_stream"),
 		move.UnblockWritesSQL("shop", "it`em"), []string{
 			move.PauseInsertsSQL("_pelorus", "redo", "2026-01-01 00:00:00"), move.ResumeInsertsSQL("_pelorus", "redo"),
 			"CREATE DEFINER=`pelorus_stream`@`%` TRIGGER `shop`.`pelorus_block_2841a0c596d6f426_i` BEFORE INSERT ON " +

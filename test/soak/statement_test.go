@@ -96,7 +96,7 @@ func TestIsRefusal(t *testing.T) {
 		want bool
 	}{
 		{coded(errcode.WorkflowConflict), true},
-		{coded(errcode.PlacementSwitching), true},
+		{coded(errcode.HeldByWorkflow), true},
 		{&mysql.MySQLError{Number: errno.Deadlock}, true},
 		{coded(errcode.RowsDoNotFit), false},
 		{coded(errcode.DatabasePending), false},

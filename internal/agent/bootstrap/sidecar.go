@@ -110,6 +110,9 @@ func SidecarTables() []Table {
 				{"old", "tinyint NOT NULL DEFAULT 0"}, {"what", "longblob NOT NULL"},
 			},
 		},
+		{ // passes that switch write blocks off; package move defines the contents
+			Name: "write_pass", Primary: []string{"id"}, Columns: []Column{{"id", "varbinary(32) NOT NULL"}},
+		},
 		{ // images of the rows that foreign keys changed; package cascades defines the contents
 			Name: "cascaded", Primary: []string{"position"},
 			Columns: []Column{

@@ -27,6 +27,7 @@ func schemaOf(tables []Table, version int) SidecarSchema {
 func TestSidecarMatchesMoveTables(t *testing.T) {
 	definitions := map[string]string{
 		move.StreamTable: move.StreamTableDefinition, move.ConflictTable: move.ConflictTableDefinition,
+		move.WritePassTable: move.WritePassTableDefinition,
 	}
 	for _, table := range SidecarTables() {
 		definition, ok := definitions[SidecarDatabase+"."+table.Name]

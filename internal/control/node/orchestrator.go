@@ -37,6 +37,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/repair"
 	"github.com/pelorusdb/pelorus/internal/orch/reparent"
 	"github.com/pelorusdb/pelorus/internal/schema/ddljournal"
+	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
@@ -157,7 +158,7 @@ func workflowKinds(
 		reshard.Kinds(movementDeps),
 		materialize.Kinds(movementDeps),
 		movetables.Kinds(movetables.Deps{
-			Deps: movementDeps, Trusted: trusted, VSchema: compiled,
+			Deps: movementDeps, Trusted: trusted, VSchema: compiled, Fence: schemas.Fence(),
 		}),
 		movedatabase.Kinds(movedatabase.Deps{
 			Deps: movementDeps, Trusted: trusted, Fence: schemas.Fence(), ReadCatalog: schemas.ReadCatalog,
@@ -230,6 +231,7 @@ func (o *orchestrator) run(ctx context.Context) {
 	wg.Go(func() { o.movements.Run(ctx) })
 	wg.Go(func() { o.indexes.Run(ctx) })
 	wg.Go(func() { o.imports.Run(ctx) })
+	wg.Go(func() { gatewayfence.LowerOrphans(ctx, o.movements.Topo, o.movements.Log) })
 	wg.Go(func() { o.hooks.Run(ctx) })
 	wg.Go(func() { o.loop.Run(ctx) })
 }

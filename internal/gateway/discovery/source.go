@@ -142,11 +142,11 @@ func (w *Watcher) newSource(keyspace string, first *topov1.Import) *source {
 }
 
 // onSource returns the input for a database that the source of an import serves. It keeps the
-// generation, which fences may require.
+// generation, which fences may require, and the barriers.
 func onSource(stored vschema.Input, rec *topov1.Import) vschema.Input {
 	return vschema.Input{
 		Keyspace: topo.SourceKeyspace(rec.GetWorkflow()), Shards: []string{topo.SourceShard}, Home: stored.Home,
-		Generation: stored.Generation,
+		Generation: stored.Generation, Barriers: stored.Barriers,
 		// Clients that still connect to the source directly take their locks there, as does stored
 		// code.
 		JSON: `{"own_named_locks": true}`,

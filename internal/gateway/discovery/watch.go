@@ -132,6 +132,21 @@ func (w *Watcher) AwaitRevision(ctx context.Context, keyspace string, revision i
 	}
 }
 
+// Await waits for a snapshot that isReady accepts. It returns false if ctx ends first.
+func (w *Watcher) Await(ctx context.Context, isReady func(*Snapshot) bool) bool {
+	for {
+		changed := w.Changed() // it precedes Current, so that no change is missed
+		if isReady(w.Current()) {
+			return true
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return false
+		}
+	}
+}
+
 // WaitForChange waits up to two seconds on a channel returned by Changed.
 func WaitForChange(ctx context.Context, changed <-chan struct{}) {
 	t := time.NewTimer(2 * time.Second)

@@ -181,6 +181,8 @@ type selection struct {
 	snap *discovery.Snapshot
 	// viaRoutine is true if a routine uses one of the tables.
 	viaRoutine bool
+	// callsRunDDL is true if the change selects DDL, and a routine may run some.
+	callsRunDDL bool
 
 	// A plan is too old if it has a lower generation, or writes and began no later than
 	// indexedSince.
@@ -190,6 +192,7 @@ type selection struct {
 
 func newSelection(snap *discovery.Snapshot, c gatewayfence.Change) selection {
 	x := selection{Change: c, snap: snap}
+	x.callsRunDDL = c.DDL && schematrack.HasDDLRoutine(snap.Catalog.Database(c.Database))
 	// Stored code may not write the keys of a global index, but an old vschema may have sent it to
 	// the wrong shard.
 	if len(c.Tables) > 0 {

@@ -209,7 +209,9 @@ func (x selection) includesPlan(p *plan.Plan) bool {
 	if x.Redefined && !isStopped {
 		return false
 	}
-	coversDatabase := x.AllTables || x.DDL && p.Class == plan.DDL
+	mayCallDDL := x.callsRunDDL && p.Class == plan.Other && !p.KeepsTxn
+	isDDL := x.DDL && p.Class == plan.DDL
+	coversDatabase := x.AllTables || isDDL || mayCallDDL
 	if coversDatabase {
 		return findDatabase(p, func(database string) bool { return database == x.Database }) != ""
 	}

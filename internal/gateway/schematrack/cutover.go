@@ -35,6 +35,7 @@ type cutoverState struct {
 	epoch     uint64 // counts the finished swaps
 	buffering bool   // some cutover is in progress
 	tables    map[Name]cutover
+	pauses    []*pause
 }
 
 // cutover describes the latest cutover of a table.
@@ -97,6 +98,7 @@ func (c *Cutovers) Apply(change bus.SchemaChange, db *catalog.Database) {
 	next := cutoverState{tables: map[Name]cutover{}}
 	if current := c.state.Load(); current != nil {
 		next.epoch = current.epoch
+		next.pauses = current.pauses
 		next.tables = maps.Clone(current.tables)
 	}
 	x := next.tables[key]
@@ -184,7 +186,10 @@ func (c *Cutovers) Observe(o *Observer, inTxn bool) {
 
 // MayApply reports whether Admit must be called for the running statement. It does not allocate.
 func (o *Observer) MayApply() bool {
-	return o.state != nil && (o.state.buffering || o.epoch != o.state.epoch)
+	if o.state == nil {
+		return false
+	}
+	return o.state.buffering || len(o.state.pauses) > 0 || o.epoch != o.state.epoch
 }
 
 // Admit decides about the running statement, which uses the given objects. If it reaches a table

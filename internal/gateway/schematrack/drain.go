@@ -2,6 +2,7 @@ package schematrack
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 
@@ -60,14 +61,14 @@ func (c *Cutovers) Forget(o *Observer) {
 	}
 }
 
-// awaitShortTxns returns when all transactions in a database have ended or are no longer short.
-func (c *Cutovers) awaitShortTxns(ctx context.Context, database string) {
+// awaitShortTxns returns when all transactions in the databases have ended or are no longer short.
+func (c *Cutovers) awaitShortTxns(ctx context.Context, databases ...string) {
 	ctx, cancel := context.WithTimeout(ctx, bus.ShortTxnTime)
 	defer cancel()
 	// After the timeout, the cutover goes on as it does for a long transaction.
 	_ = retry.Poll(ctx, drainPollInterval, func() (bool, error) {
 		for key := range c.transactions.Range {
-			if key.(*transaction).isShort(database) {
+			if slices.ContainsFunc(databases, key.(*transaction).isShort) {
 				return false, nil
 			}
 		}

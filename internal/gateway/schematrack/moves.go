@@ -38,3 +38,8 @@ func (m *Moves) Reaches(uses Uses, database string, db *catalog.Database, table 
 	m.mu.Unlock()
 	return t.reachedBy(uses, database)
 }
+
+// RunsDDL is like Reaches, and reports whether the statement's stored code may run DDL.
+func (m *Moves) RunsDDL(uses Uses, database string, db *catalog.Database) bool {
+	return m.Reaches(uses, database, db, anyDDL)
+}

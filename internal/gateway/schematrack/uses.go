@@ -20,6 +20,8 @@ type Uses struct {
 	Routines []Name
 	// DynamicIn is the database in which it runs SQL that cannot be known in advance, or "".
 	DynamicIn string
+	// DDLIn is the database in which it runs DDL on anything but temporary tables, or "".
+	DDLIn string
 	// IsPlainWrite is true if it is known to be an INSERT, UPDATE or DELETE without a query in it.
 	IsPlainWrite bool
 }
@@ -64,6 +66,9 @@ func UsesOfCode(database string, tokens parse.Cursor) (u Uses) {
 		if token.Word == "EXECUTE" {
 			u.DynamicIn = database
 		}
+		if beginsDDL(token.Word, tokens.At(i+1).Word) {
+			u.DDLIn = database
+		}
 		if token.Name == "" {
 			continue
 		}
@@ -77,6 +82,25 @@ func UsesOfCode(database string, tokens parse.Cursor) (u Uses) {
 	}
 	return u
 }
+
+// beginsDDL reports whether two consecutive words of stored code may begin such a statement.
+func beginsDDL(word, next string) bool {
+	switch word {
+	case "ALTER", "RENAME":
+		return true
+	case "CREATE", "DROP":
+		return next != "TEMPORARY"
+	case "TRUNCATE":
+		return next != "(" // that is the numeric function
+	}
+	return false
+}
+
+// anyDDL stands for a table that all DDL reaches. No real table has this name.
+const anyDDL = "\x00"
+
+// HasDDLRoutine reports whether a routine of db, which may be nil, may run DDL.
+func HasDDLRoutine(db *catalog.Database) bool { return len(dependentsOf(db, anyDDL).routines) > 0 }
 
 // dependents is a set of tables of one database, and the objects through which statements reach
 // them. It is immutable once built.
@@ -169,6 +193,9 @@ func (d *dependents) reachedBy(u Uses, database string) bool {
 		return slices.ContainsFunc(names, func(n Name) bool {
 			return (n.Database == database || n.Database == "") && set[fold(n.Name)]
 		})
+	}
+	if u.DDLIn == database && d.onAccess[anyDDL] {
+		return true
 	}
 	usesTable := includes(u.Tables, d.onAccess, d.fold) || includes(u.Written, d.onWrite, d.fold)
 	return usesTable || includes(u.Routines, d.routines, strings.ToLower) || u.DynamicIn == database

@@ -228,7 +228,11 @@ func (s *Session) buildPlan(t *text, env plan.Env) (*plan.Plan, error) {
 			p, err = s.planWithCatalog(t, needs, env)
 		}
 	}
-	if err = cmp.Or(s.awaitMarks(env, needs, p), err); err != nil {
+	// Another session that found this plan in the cache would not look at the barrier.
+	if s.stmt.journal.insertsRows && p != nil {
+		p.NoCache = true
+	}
+	if err = cmp.Or(s.gate.AwaitNames(env, needs, p, s.stmt.journal.filling), err); err != nil {
 		return nil, s.asMissingTable(err, t.tree, needs)
 	}
 	// Planning may have loaded a newer catalog, in which a name denotes a view or another column.

@@ -2,14 +2,11 @@ package session
 
 import (
 	"cmp"
-	"context"
-	"errors"
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/gateway/admit"
 	"github.com/pelorusdb/pelorus/internal/gateway/schematrack"
-	"github.com/pelorusdb/pelorus/internal/mysql/errno"
-	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -17,92 +14,28 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
-// awaitCutovers buffers st during the cutover of an online schema change of one of its tables, and
-// then returns errRestart. It rolls back a transaction that is older than such a cutover.
-func (s *Session) awaitCutovers(st *statement) error {
-	// This is the only cost for a statement while no cutover concerns its session.
-	if !s.cutovers.MayApply() {
+// newGate returns the gate of a session that has its backend.
+func newGate(s *Session) admit.Gate {
+	sh := s.shared
+	return admit.New(admit.Config{
+		Topo: sh.Topo, Targets: sh.Targets, Cutovers: sh.Cutovers, Moves: &sh.Moves, ReadLocks: sh.Backend.ReadLocks,
+	}, s.back, gateSession{s})
+}
+
+// gateSession implements admit.Session.
+type gateSession struct{ s *Session }
+
+func (g gateSession) Tree() parse.Statement {
+	if g.s.parse(g.s.stmt.text) != nil {
 		return nil
 	}
-	// BEGIN and COMMIT need no wait, and neither does a transaction that only sets variables.
-	if !st.local {
-		switch database, err := s.cutovers.AdmitTxn(s.back.WaitContext()); {
-		case err != nil:
-			return cmp.Or(s.back.Interrupted(), err)
-		case database != "":
-			s.awaitSwitch(database)
-			return errRestart
-		}
-	}
-	uses := s.objectsOf(st)
-	if s.back.Tx.OnServers() && len(uses.Written) > 0 {
-		err := s.parse(st.text)
-		uses.IsPlainWrite = err == nil && isPlainWrite(st.tree)
-	}
-	waited, err := s.cutovers.Admit(s.back.WaitContext(), uses)
-	switch {
-	case waited && err != nil:
-		return cmp.Or(s.back.Interrupted(), err)
-	case waited: // the plan is for the old schema
-		return errRestart
-	case err == nil:
-		return nil
-	case s.back.Tx.Locked(): // it can use only the tables that it has locked, which no cutover can swap
-		return nil
-	case errors.Is(err, schematrack.ErrCopying):
-		return cmp.Or(s.awaitCopy(), errRestart)
-	}
-	// The error promises the client a rollback, as after a deadlock.
-	return s.back.Abort(err)
+	return g.s.stmt.tree
 }
 
-// checkSwaps implements backend.Statement.CheckTables for the running statement.
-func (s *Session) checkSwaps(st *statement) error {
-	uses := func() schematrack.Uses { return s.objectsOf(st) }
-	if c := s.shared.Cutovers; c != nil && c.SwappedSince(&s.cutovers, uses) {
-		return errRestart // awaitCutovers then buffers it until the swap has ended
-	}
-	return nil
-}
-
-// awaitCopy waits for a blocking copy as a server waits for a metadata lock. A timeout fails only
-// the statement.
-func (s *Session) awaitCopy() error {
-	timeout, err := s.back.ReadTimeout("lock_wait_timeout")
-	if err != nil {
-		return err
-	}
-	ctx, cancel := context.WithTimeout(s.back.WaitContext(), timeout)
-	defer cancel()
-	if err := s.cutovers.AwaitCopy(ctx); err != nil {
-		if s.back.WaitContext().Err() != nil {
-			return cmp.Or(s.back.Interrupted(), err)
-		}
-		return wire.Errorf(errno.LockWaitTimeout, "Lock wait timeout exceeded; try restarting transaction")
-	}
-	return nil
-}
-
-// isPlainWrite gives the value of schematrack.Uses.IsPlainWrite.
-func isPlainWrite(stmt parse.Statement) bool {
-	isPlain := false
-	switch stmt.(type) {
-	case *parse.InsertStmt, *parse.UpdateStmt, *parse.DeleteStmt:
-		isPlain = true
-	}
-	parse.Walk(stmt, func(n parse.Node) bool {
-		switch n.(type) {
-		case *parse.SelectStmt, *parse.TableStmt:
-			isPlain = false
-		}
-		return isPlain
-	})
-	return isPlain
-}
-
-// objectsOf returns the tables and routines that a statement uses directly. st has a plan, a tree
-// or both.
-func (s *Session) objectsOf(st *statement) schematrack.Uses {
+// Uses returns the tables and routines that the statement uses directly. It has a plan, a tree or
+// both.
+func (g gateSession) Uses() schematrack.Uses {
+	s, st := g.s, &g.s.stmt
 	p, database := st.plan, s.back.Route.Scope.Database
 	if p != nil && p.Fast != nil {
 		database = cmp.Or(p.Fast.Database, database) // a routing rule can redirect a routine

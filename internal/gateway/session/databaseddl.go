@@ -371,13 +371,7 @@ func (s *Session) noteResult(result databases.Result) {
 func (s *Session) awaitSnapshot(isCurrent func(*discovery.Snapshot) bool) {
 	ctx, cancel := s.shared.Topo.WithTimeout(s.back.WaitContext(), ownSnapshotTimeout, ownSnapshotRequests)
 	defer cancel()
-	for ctx.Err() == nil {
-		changed := s.shared.Targets.Changed() // it precedes Current, so that no change is missed
-		if isCurrent(s.shared.Targets.Current()) {
-			return
-		}
-		discovery.WaitForChange(ctx, changed)
-	}
+	s.shared.Targets.Await(ctx, isCurrent)
 }
 
 // databaseError returns the error of a database statement for the client.

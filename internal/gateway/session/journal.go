@@ -6,14 +6,11 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"strings"
-	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/ddlv1"
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
-	"github.com/pelorusdb/pelorus/internal/gateway/planfence"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/schema/ddljournal"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
@@ -23,15 +20,10 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/shardschema"
-	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 )
 
 // This file connects a session with package ddljournal. See docs/design/journaled-ddl.md.
-
-// markTimeout is how long a statement waits for a table that is being created or renamed. It allows
-// for a takeover by a control node.
-const markTimeout = 30 * time.Second
 
 // journalState is what the attempts of a DDL statement share.
 type journalState struct {
@@ -39,8 +31,8 @@ type journalState struct {
 	hasRestarted bool
 	// fill is ddljournal.Statement.Fill for the next step of CREATE TABLE ... SELECT, or nil.
 	fill func(workflow string) error
-	// filling is the workflow whose new table the session is filling, or "". Its mark keeps only
-	// the other sessions away.
+	// filling is the workflow whose new table the session is filling, or "". Its barrier keeps
+	// only the other sessions away.
 	filling string
 	// insertsRows is plan.Env.FillsNewTable.
 	insertsRows bool
@@ -182,69 +174,6 @@ func (s *Session) respondToDDL(p *plan.Plan, r *ddlResult) error {
 	s.last.setWarnings(r.warnings[:min(len(r.warnings), backend.MaxWarnings)]...)
 	s.last.rowCount = int64(r.ok.Affected)
 	return s.sendServerOK(r.ok)
-}
-
-// awaitMarks returns nil unless a statement uses a table whose vschema entry may not match its
-// shards, because a journaled statement is creating or renaming it. It then waits for that, and
-// fails with planfence.ErrStale. p is nil if the statement could not be planned.
-func (s *Session) awaitMarks(env plan.Env, needs []plan.Need, p *plan.Plan) error {
-	if env.ForcedShard != "" {
-		return nil
-	}
-	// Another session that found this plan in the cache would not look at the mark.
-	if s.stmt.journal.insertsRows && p != nil {
-		p.NoCache = true
-	}
-	for _, n := range needs {
-		if err := s.awaitMark(env.VSchema, n.Database, n.Table); err != nil {
-			return err
-		}
-	}
-	if p == nil {
-		return nil
-	}
-	for _, qualified := range p.Tables {
-		database, table, _ := strings.Cut(qualified, ".")
-		if err := s.awaitMark(env.VSchema, database, table); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-func (s *Session) awaitMark(planned *vschema.Cluster, database, table string) error {
-	workflow := markOf(planned, database, table)
-	if workflow == "" || workflow == s.stmt.journal.filling {
-		return nil
-	}
-	ctx, cancel := context.WithTimeout(s.back.WaitContext(), markTimeout)
-	defer cancel()
-	for {
-		// The channel is taken before the state is read, so that no change in between is missed.
-		changed := s.shared.Targets.Changed()
-		if markOf(s.back.Route.Snapshot().VSchema, database, table) != workflow {
-			return errcode.Wrap(errcode.VSchemaChanged, planfence.ErrStale, database)
-		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
-			return cmp.Or(s.back.Interrupted(), errcode.New(errcode.HeldByWorkflow, "table "+table, workflow))
-		}
-	}
-}
-
-// markOf returns the workflow that is creating or renaming a table, or "".
-func markOf(vschemas *vschema.Cluster, database, table string) string {
-	db := vschemas.Database(database)
-	if db == nil {
-		return ""
-	}
-	for name, workflow := range db.Document().Changing {
-		if strings.EqualFold(name, table) { // the servers may ignore case
-			return workflow
-		}
-	}
-	return ""
 }
 
 // journalClient implements ddljournal.Client for one attempt of a statement.

@@ -181,24 +181,6 @@ func (s *Session) quietDatabases(locks []tableLock, attempt int) (resume func())
 	return resume
 }
 
-// awaitTableLocks delays a statement that could begin a transaction while another session runs
-// quietDatabases. It then returns errRestart.
-func (s *Session) awaitTableLocks(st *statement) error {
-	mayBegin := st.plan.Writes() || s.back.Tx.AwaitsServer()
-	if !mayBegin || s.back.Tx.OnServers() || st.hasAwaitedTables {
-		return nil
-	}
-	waited, err := s.shared.Backend.ReadLocks.AwaitTableLocks(s.back.WaitContext(), st.plan.Databases)
-	st.hasAwaitedTables = waited
-	switch {
-	case err != nil:
-		return cmp.Or(s.back.Interrupted(), err)
-	case waited: // the schema or the shards may have changed
-		return errRestart
-	}
-	return nil
-}
-
 // placeLocks sets the shards of each lock.
 func (s *Session) placeLocks(snap *discovery.Snapshot, st *parse.LockTablesStmt, locks []tableLock) (err error) {
 	env := s.env(snap)

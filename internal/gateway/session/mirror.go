@@ -119,6 +119,7 @@ func NewMirror(ctx context.Context, sh *Shared) *Mirror {
 		shared: sh, id: id, log: sh.Log, ctx: ctx,
 		back: backend.New(ctx, sh.Backend, id, sh.Scopes.Intern(route.Scope{})),
 	}
+	s.gate = newGate(s)
 	// Nothing is sent, but the connection holds the session's timeouts.
 	unused, _ := net.Pipe()
 	s.resp = responseWriter{Conn: wire.NewConn(unused, 0)}

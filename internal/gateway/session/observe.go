@@ -93,9 +93,7 @@ func (s *Session) noteError(number uint16, err error) {
 func (s *Session) end(st *statement, err error) {
 	st.ticket.Release()
 	s.planning.release()
-	if !s.back.Tx.OnServers() {
-		s.cutovers.EndTxn()
-	}
+	s.gate.EndStatement()
 	s.back.ReplicaReads.ByRule = false
 	d := &st.digest
 	// COMMIT RELEASE ends the session with errQuit, but has succeeded.

@@ -244,7 +244,7 @@ func (s *Session) runClientPlan(r *backend.Statement, q *query, out *rowWriter) 
 	p := q.plan
 	r.Original = q.sql
 	if p.Fast == nil {
-		r.CheckTables = func() error { return s.checkSwaps(&s.stmt) }
+		r.CheckTables = s.gate.CheckSwaps
 	}
 	if p.Uses&props.ReturnsExpression != 0 {
 		return s.runReturning(r, q, out)

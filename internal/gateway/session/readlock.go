@@ -173,62 +173,6 @@ func (s *Session) admitUnderReadLock(st *statement) error {
 	return nil
 }
 
-// awaitReadLocks delays a write while the lock of any session pauses its keyspace, and DDL for as
-// long as the lock is held. It then returns errRestart.
-func (s *Session) awaitReadLocks(st *statement) error {
-	if s.readLock != nil {
-		return s.admitUnderReadLock(st)
-	}
-	locks := s.shared.Backend.ReadLocks
-	// This is the only cost for a statement while the cluster has no lock.
-	if !locks.MayHaveLocks() || st.local {
-		return nil
-	}
-	if err := s.awaitTableLocks(st); err != nil || !st.plan.Writes() {
-		return err
-	}
-	writes := func(keyspace string) bool {
-		isInKeyspace := func(name string) bool {
-			database, _, _ := strings.Cut(name, ".")
-			ks := st.snap.KeyspaceOf(database)
-			return ks != nil && ks.Name == keyspace
-		}
-		return slices.ContainsFunc(st.plan.Databases, isInKeyspace) || slices.ContainsFunc(st.plan.Tables, isInKeyspace)
-	}
-
-	var waited bool
-	var err error
-	switch {
-	// The holder reads the definitions of tables as they are now, and not from its snapshot.
-	case st.plan.Class == plan.DDL && !st.plan.Temporary:
-		waited, err = s.awaitUnlocked(func(l readlock.Announced) bool { return writes(l.Keyspace) })
-	// A transaction that has its connections goes on until COMMIT, since it may have row locks.
-	case s.back.Tx.OnServers() && !s.back.Tx.Locked():
-	case !st.hasAwaitedPause:
-		waited, err = locks.AwaitWrites(s.back.WaitContext(), writes)
-		st.hasAwaitedPause = waited
-	}
-	switch {
-	case err != nil:
-		return cmp.Or(s.back.Interrupted(), err)
-	case waited: // the schema or the shards may have changed
-		return errRestart
-	}
-	return nil
-}
-
-// awaitUnlocked waits for read locks as a server waits for a metadata lock.
-func (s *Session) awaitUnlocked(matches func(readlock.Announced) bool) (waited bool, _ error) {
-	timeout, err := s.back.ReadTimeout("lock_wait_timeout")
-	if err != nil {
-		return false, err
-	}
-	timedOut := wire.Errorf(errno.LockWaitTimeout, "Lock wait timeout exceeded; try restarting transaction")
-	ctx, cancel := context.WithTimeoutCause(s.back.WaitContext(), timeout, timedOut)
-	defer cancel()
-	return s.shared.Backend.ReadLocks.AwaitUnlocked(ctx, matches)
-}
-
 // startTxn runs BEGIN. A consistent snapshot must be at the position of each read lock that another
 // session of the user holds, because that is how mydumper gives its connections the same rows.
 func (s *Session) startTxn(st *parse.TxnStmt) error {

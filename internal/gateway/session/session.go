@@ -26,6 +26,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/audit"
 	"github.com/pelorusdb/pelorus/internal/base/rowdata"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/admit"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/binlogdump"
 	"github.com/pelorusdb/pelorus/internal/gateway/budget"
@@ -155,7 +156,7 @@ type Session struct {
 
 	// The servers' side: the target, the transaction and its connections.
 	back     *backend.Backend
-	cutovers schematrack.Observer
+	gate     admit.Gate
 	readLock *readLock // nil unless the client has run FLUSH TABLES WITH READ LOCK
 
 	// What statements leave behind for later ones.
@@ -266,6 +267,7 @@ func Serve(ctx, acceptCtx context.Context, nc net.Conn, sh *Shared) {
 	}
 	s.stmt.reset()
 	s.planning.s = s
+	s.gate = newGate(s)
 	s.resp = responseWriter{Conn: wc2, Caps: login.Caps, Status: s.status, OnDisconnect: s.back.Abandon}
 	s.client = sh.Clients.Add(id, s)
 	s.prepared = prepared.NewSet(sh.Prepared, &s.back.Memory)
@@ -357,9 +359,7 @@ func (s *Session) close() {
 	s.user.auth.Close()
 	s.releaseReadLock()
 	s.back.Close()
-	if c := s.shared.Cutovers; c != nil {
-		c.Forget(&s.cutovers)
-	}
+	s.gate.Close()
 	s.clearPrepared()
 	s.shared.Clients.Remove(s.client)
 	_ = s.resp.Conn.Close()

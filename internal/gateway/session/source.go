@@ -239,27 +239,11 @@ func (s *Session) changedOnSource(q *query) *discovery.Database {
 }
 
 // admitImportDDL refuses DDL that only shards can run, if the source of an import would get it.
-// During a cutover it waits on either side, and then returns errRestart.
 func (s *Session) admitImportDDL(st *statement) error {
 	if st.local || st.plan.Class != plan.DDL || st.plan.Temporary {
 		return nil
 	}
 	x := ddl.Of(st.tree)
-	for _, name := range databases.ChangedBy(x, s.back.Route.Scope.Database) {
-		db := st.snap.Databases[name]
-		if db == nil || !db.Import.GetHoldsDdl() {
-			continue
-		}
-		// The statement would commit anyway, and the cutover must not wait for these locks.
-		if err := s.back.Commit(); err != nil {
-			return err
-		}
-		if s.awaitDDLRelease(name) {
-			return errRestart
-		}
-		return cmp.Or(s.back.Interrupted(), errcode.New(errcode.ImportSwitching, name, db.Import.GetWorkflow()))
-	}
-
 	db := s.changedOnSource(&st.query)
 	if db == nil {
 		return nil

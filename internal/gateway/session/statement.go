@@ -7,6 +7,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/base/audit"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/admit"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/digests"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
@@ -49,12 +50,10 @@ type statement struct {
 	// unless the statement is forwarded.
 	cursorRows *prepared.Result
 
-	key              plancache.Key
-	fingerprinted    bool // key and the slots are valid
-	local            bool // the session runs it without a plan
-	hasNewCatalog    bool // this attempt began because the catalog had changed; see awaitSchemas
-	hasAwaitedPause  bool // see awaitReadLocks
-	hasAwaitedTables bool // see awaitTableLocks
+	key           plancache.Key
+	fingerprinted bool // key and the slots are valid
+	local         bool // the session runs it without a plan
+	hasNewCatalog bool // this attempt began because the catalog had changed; see awaitSchemas
 
 	settings ownSettings
 
@@ -124,7 +123,7 @@ func (st *statement) opensCursor() bool {
 
 // errRestart ends an attempt that has had no effect, so that the statement passes through the
 // stages again. Clients never see it.
-var errRestart = errors.New("the statement must start again")
+var errRestart = admit.ErrRestart
 
 // runStatement runs st, which begin has returned, and records it in the statistics.
 func (s *Session) runStatement(st *statement) error {
@@ -207,7 +206,7 @@ func (s *Session) runStages(st *statement) error {
 		}
 		// Plan. During a cutover the shards' schemas differ, so the error may not outlast it.
 		if err := s.plan(q); err != nil {
-			return s.fail(cmp.Or(s.awaitCutovers(st), s.asNotLocked(err, q)))
+			return s.fail(cmp.Or(s.gate.Await(admit.Statement{Snapshot: st.snap}), s.asNotLocked(err, q)))
 		}
 		// Authorize. Nothing above has run the statement or committed a transaction.
 		if err := s.authorize(q.plan); err != nil {
@@ -228,22 +227,19 @@ func (s *Session) runStages(st *statement) error {
 	}
 
 	// The rest of admission depends on the statement's tables, which are known only now.
-	if err := s.awaitReadLocks(st); err != nil {
-		return s.fail(err)
+	if s.readLock != nil {
+		if err := s.admitUnderReadLock(st); err != nil {
+			return s.fail(err)
+		}
 	}
 	if err := s.awaitSchemas(st); err != nil {
 		return s.fail(err)
 	}
-	if err := s.awaitCutovers(st); err != nil {
-		return s.fail(err)
-	}
-	if err := s.awaitDatabaseMove(st); err != nil {
+	attempt := admit.Statement{Snapshot: st.snap, Plan: st.plan, Local: st.local, HoldsReadLock: s.readLock != nil}
+	if err := s.gate.Await(attempt); err != nil {
 		return s.fail(err)
 	}
 	if err := s.admitImportDDL(st); err != nil {
-		return s.fail(err)
-	}
-	if err := s.awaitMoves(st); err != nil {
 		return s.fail(err)
 	}
 
@@ -268,7 +264,7 @@ func (s *Session) runStages(st *statement) error {
 	isDDL := q.plan.Class == plan.DDL
 	if isDDL {
 		s.back.LeaveFence()
-		s.cutovers.EndTxn() // nor must its cutover
+		s.gate.EndTxn() // nor must its cutover
 	}
 	if needsPlan {
 		if handled, err := s.runUncacheable(st); handled {
@@ -328,14 +324,7 @@ func (s *Session) runStages(st *statement) error {
 // admit starts an attempt. On the first one, it also applies the query rules.
 func (s *Session) admit(st *statement) error {
 	s.back.LeaveFence() // that of the previous attempt, or of an earlier statement of the command
-	// A cutover publishes the new schema before it ends. In this order, a statement either sees
-	// the cutover or gets a snapshot with that schema.
-	if c := s.shared.Cutovers; c != nil {
-		if s.back.Tx.AwaitsServer() {
-			c.BeginTxn(&s.cutovers, s.back.Route.Scope.Database)
-		}
-		c.Observe(&s.cutovers, s.back.Tx.OnServers())
-	}
+	s.gate.BeginAttempt()
 	st.query = query{text: &st.source, snap: s.back.Route.Snapshot(), replayable: st.wantsReplayable}
 	s.back.Route.SetDatabases(nil, nil)
 	s.back.Route.AvoidsReplicas = false

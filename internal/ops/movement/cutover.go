@@ -90,7 +90,7 @@ func (j *Job) cutoverSteps() []run.Step {
 				Urgent: true,
 				Tries:  stopWritesAttempts,
 			},
-			Do: j.stopWrites, Undo: j.undoStopWrites, Locks: locks,
+			Do: j.stopWritesFirst, Undo: j.undoStopWrites, Locks: locks,
 			ProgressTimeout: stopTimeout, Timeout: maxStopStepTime,
 		},
 		run.Step{
@@ -133,6 +133,12 @@ func RecordFinalPosition(w *run.Work, shard, position string) error {
 // FinalPosition returns what RecordFinalPosition has recorded.
 func FinalPosition(w *run.Work, shard string) (position string, known bool) {
 	return w.Facts().Text(factEnd + shard)
+}
+
+func (j *Job) stopWritesFirst(ctx context.Context, w *run.Work) error {
+	j.IsFirstStop = true
+	defer func() { j.IsFirstStop = false }()
+	return j.stopWrites(ctx, w)
 }
 
 // stopWrites stops writes on all sources. If that fails, it resumes them.

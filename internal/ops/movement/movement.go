@@ -131,6 +131,9 @@ type Job struct {
 	// stopRevision is the movement's revision at that time.
 	stoppedWrites bool
 	stopRevision  int64
+	// IsFirstStop is true while the step "stop writes" runs. When a later step stops writes again,
+	// the transaction of the switch may be in flight, so no write may be let through.
+	IsFirstStop bool
 	// stopFence identifies the shard locks under which writes were stopped. pinned holds the
 	// primaries of those shards, by KEYSPACE/SHARD; see pinPrimaries.
 	stopFence []topo.Cmp

@@ -151,9 +151,9 @@ func (j *job) checkShards(ctx context.Context, c shadow.Change) error {
 	if !slices.Equal(slices.Sorted(slices.Values(shardNames(d))), slices.Sorted(slices.Values(c.GetShards()))) {
 		return run.Refused("database %s is on other shards than when the migration began", d.Name)
 	}
-	// That workflow may have read the table's definition, and would create it on the other shards.
-	if doc, err := vschema.Parse(d.VSchema); err == nil && doc.Spreading != "" {
-		return errcode.New(errcode.PlacementSwitching, "database "+d.Name, doc.Spreading)
+	// The barrier's workflow may have read the table's definition, to create it on other shards.
+	if b, isHeld := d.Barriers.Find(vschema.DDLBarrier, ""); isHeld && !d.Spread {
+		return b.Err(d.Name)
 	}
 	return nil
 }

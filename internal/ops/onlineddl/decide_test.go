@@ -333,8 +333,10 @@ func TestMoveOperations(t *testing.T) {
 
 func TestUnreplicated(t *testing.T) {
 	inputs := map[string]vschema.Input{"shop": {JSON: `{"sharded": true, "moving": {
-		"copying": {"workflow": "w"}, "switching": {"switching": true, "unreplicated": "1"},
-		"new": {"unreplicated": "2"}, "known": {"unreplicated": "3"}}}`}}
+		"copying": {"workflow": "w"}, "switching": {"unreplicated": "1"},
+		"new": {"unreplicated": "2"}, "known": {"unreplicated": "3"}}}`,
+		Barriers: vschema.Barriers{{Class: vschema.RowsBarrier, Table: "switching"}},
+	}}
 	known := &replication{table: "known"}
 	found := unreplicated(inputs, map[string]*replication{"3": known, "settled": {}})
 	if len(found) != 2 || found["2"].table != "new" || found["3"] != known {

@@ -288,11 +288,14 @@ func (a *moveAttempt) planVSchemas(ctx context.Context) ([]topo.VSchemaEdit, err
 		return nil, err
 	}
 	doc.EditMove(r.table, func(state *vschema.MoveDoc) {
-		state.Switching = true
 		state.Unreplicated = rand.Text()
 	})
 	change.Documents[database] = doc.Encode()
-	return editsOf(s, change.Documents), nil
+	edits := editsOf(s, change.Documents)
+	// No gateway may get the new placement without the barrier. finishCutover runs the fence.
+	own := slices.IndexFunc(edits, func(e topo.VSchemaEdit) bool { return e.Database == database })
+	edits[own].Raises = vschema.Barriers{{Workflow: a.ID, Class: vschema.RowsBarrier, Table: r.table}}
+	return edits, nil
 }
 
 // finishCutover swaps the tables after the decision, and lets the gateways use them. It does
@@ -302,16 +305,20 @@ func (m *mover) finishCutover(ctx context.Context, w *run.Work) error {
 	if err != nil {
 		return err
 	}
-	doc, err := m.VSchemaDocument(ctx, m.database)
-	if err != nil || !doc.Moving[c.GetTable()].Switching {
+	db, err := m.Resolve(ctx, m.database)
+	if err != nil {
 		return err
+	}
+	barrier := vschema.Barrier{Workflow: m.ID, Class: vschema.RowsBarrier, Table: c.GetTable()}
+	if !db.Barriers.HasOwn(m.ID, barrier.Class) {
+		return nil
 	}
 	// A statement that was routed by the old vschema must not find the new rows. Waiting for a
 	// paused gateway takes longer than the servers keep idle sessions, so the locks follow.
 	a := &attempt{job: m.job, w: w, c: c, decided: true}
 	stopBuffering := a.buffer(ctx, bus.Swap)
 	defer stopBuffering()
-	if err := m.deps.fence(ctx, gatewayfence.Change{Database: m.database, Tables: []string{c.GetTable()}}); err != nil {
+	if err := m.deps.fence(ctx, gatewayfence.Raised(m.database, barrier)); err != nil {
 		return err
 	}
 	stopBuffering() // its announcements read the servers
@@ -339,7 +346,7 @@ func (m *mover) finishCutover(ctx context.Context, w *run.Work) error {
 	}
 	// Every server's counter is above all values so far. That of an unsharded table is used as it
 	// is.
-	if doc.Placement(c.GetTable()) != vschema.Unsharded {
+	if db.Doc.Placement(c.GetTable()) != vschema.Unsharded {
 		if err := m.deps.Schemas.RaiseCounter(swapping, m.database, c.GetDatabase(), c.GetTable(),
 			c.GetShards()[0]); err != nil {
 			return fmt.Errorf("raise the AUTO_INCREMENT counter: %w", err)
@@ -351,7 +358,5 @@ func (m *mover) finishCutover(ctx context.Context, w *run.Work) error {
 	if _, err := a.unblock(ctx, func() {}); err != nil {
 		return err
 	}
-	return m.deps.editVSchema(swapping, m.database, func(doc *vschema.Document) {
-		doc.EditMove(c.GetTable(), func(state *vschema.MoveDoc) { state.Switching = false })
-	}, w.Fence()...)
+	return m.Topo.LowerBarriers(swapping, m.database, m.ID, barrier.Class, w.Fence()...)
 }

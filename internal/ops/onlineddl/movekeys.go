@@ -10,7 +10,6 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/changes/marker"
-	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -63,10 +62,8 @@ func (m *mover) holdKeys(ctx context.Context, w *run.Work) (constraint.Schema, e
 // that it will put on the swapped tables, so none may be converted.
 func checkNoSwitch(s constraint.Schema, database string) error {
 	for _, name := range placement.Related(s.VSchema, database) {
-		for table, state := range s.VSchema.Database(name).Document().Moving {
-			if state.Switching {
-				return errcode.New(errcode.PlacementSwitching, "table "+table, state.Workflow)
-			}
+		if b, isHeld := s.VSchema.Database(name).Barriers().Find(vschema.RowsBarrier, ""); isHeld {
+			return b.Err(name)
 		}
 	}
 	return nil

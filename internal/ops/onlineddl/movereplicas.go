@@ -164,7 +164,7 @@ func unreplicated(inputs map[string]vschema.Input, known map[string]*replication
 			continue
 		}
 		for table, state := range doc.Moving {
-			if token := state.Unreplicated; token != "" && !state.Switching {
+			if token := state.Unreplicated; token != "" && !in.Barriers.Has(vschema.RowsBarrier, table) {
 				found[token] = cmp.Or(known[token],
 					&replication{database: database, table: table, token: token, began: time.Now()})
 			}

@@ -21,7 +21,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/schema/databases"
-	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/placement"
 	"github.com/pelorusdb/pelorus/internal/sql/reserved"
@@ -52,7 +51,7 @@ func (j *job) spreadStep() run.Step {
 		Do:    j.spread,
 		Undo: func(ctx context.Context, w *run.Work) error {
 			db, err := j.Resolve(ctx, j.spec.GetKeyspace())
-			if errors.Is(err, topo.ErrNotFound) || err == nil && db.Doc.Spreading != j.ID {
+			if errors.Is(err, topo.ErrNotFound) || err == nil && !db.Barriers.HasOwn(j.ID, vschema.DDLBarrier) {
 				return nil
 			}
 			if err != nil {
@@ -122,7 +121,7 @@ func (j *job) spread(ctx context.Context, w *run.Work) error {
 		return err
 	case w.Dry():
 		return preflight.Report(j.checkSpread(ctx))
-	case s.Doc.Sharded && s.Doc.Spreading == "":
+	case s.Doc.Sharded && !s.Barriers.HasOwn(j.ID, vschema.DDLBarrier):
 		return nil
 	}
 	if !s.Doc.Sharded {
@@ -157,14 +156,13 @@ func (j *job) copyDefinitions(ctx context.Context, w *run.Work, s spreading) err
 		return err
 	}
 	// The code below removes the database from its extra shards, so those must be its own.
-	if s.Doc.Spreading == "" && len(s.Record.GetExtraShards()) > 0 {
+	if !s.Barriers.Has(vschema.DDLBarrier, "") && len(s.Record.GetExtraShards()) > 0 {
 		return run.Refused("a move has left database %s on other shards; see `pelorus workflow doctor`", s.Name)
 	}
-	mark := func(doc *vschema.Document) { doc.Spreading = j.ID }
-	if err := j.deps.editVSchema(ctx, s.Name, mark, w.Fence()...); err != nil {
-		return err
-	}
-	if err := j.deps.fence(ctx, gatewayfence.Change{Database: s.Name, DDL: true}); err != nil {
+	fencing, cancel := j.Topo.WithTimeout(ctx, fenceTimeout, attemptRequests)
+	defer cancel()
+	barrier := vschema.Barrier{Workflow: j.ID, Class: vschema.DDLBarrier}
+	if err := j.deps.Schemas.Fence().Raise(fencing, barrier, []string{s.Name}, w.Fence()...); err != nil {
 		return err
 	}
 	if err := j.awaitDDL(ctx, s); err != nil {
@@ -355,10 +353,6 @@ func (j *job) storeSpread(ctx context.Context, w *run.Work, s spreading) error {
 	if err != nil {
 		return run.Permanent(err)
 	}
-	// DDL may have run on the home shard alone if someone has replaced the vschema.
-	if len(s.missing) > 0 && vschemas.Database(s.Name).Document().Spreading != j.ID {
-		return fmt.Errorf("the vschema of %s has been replaced meanwhile", s.Name)
-	}
 	change, err := j.Topo.VSchemaChange(ctx,
 		editsOf(constraint.Schema{VSchema: vschemas}, map[string]string{s.Name: text}))
 	if err != nil {
@@ -379,7 +373,7 @@ func (j *job) storeSpread(ctx context.Context, w *run.Work, s spreading) error {
 // A gateway that has not seen the result yet still holds its DDL, so no fence is needed.
 func (j *job) endSpread(ctx context.Context, w *run.Work) error {
 	db, err := j.Resolve(ctx, j.spec.GetKeyspace())
-	if err != nil || db.Doc.Spreading == "" {
+	if err != nil || !db.Barriers.HasOwn(j.ID, vschema.DDLBarrier) {
 		return err
 	}
 	if err := databases.RemoveShards(ctx, j.Topo, db.Name, db.Record.GetExtraShards()); err != nil {
@@ -388,5 +382,5 @@ func (j *job) endSpread(ctx context.Context, w *run.Work) error {
 		}
 		w.Warn(db.Name + ": some shards may keep an empty copy: " + prose.OneLine(err.Error()))
 	}
-	return j.deps.editVSchema(ctx, db.Name, func(doc *vschema.Document) { doc.Spreading = "" }, w.Fence()...)
+	return j.Topo.LowerBarriers(ctx, db.Name, j.ID, vschema.DDLBarrier, w.Fence()...)
 }

@@ -428,10 +428,10 @@ func (s *script) awaitMove(ctx context.Context, x *parse.DDLStmt) error {
 	if err != nil {
 		return err
 	}
-	deadline := time.Now().Add(databases.CutoverTimeout)
+	deadline := time.Now().Add(gatewayfence.BarrierTimeout)
 	return retry.Poll(ctx, movePollInterval, func() (bool, error) {
 		err := databases.CheckStoredMove(ctx, s.c.Topo, schema.VSchema.Database(s.db.Name), x)
-		if errcode.Has(err, errcode.DatabaseSwitching) && time.Now().Before(deadline) {
+		if errcode.Has(err, errcode.HeldByWorkflow) && time.Now().Before(deadline) {
 			return false, nil
 		}
 		return true, err

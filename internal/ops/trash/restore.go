@@ -348,7 +348,7 @@ func planVSchema(
 	}
 	if r.isWholeDatabase() && len(doc.Tables)+len(checked.GetExisting()) == 0 {
 		saved.Sharded = saved.Sharded || doc.Sharded
-		saved.Changing, saved.Moving, saved.Spreading = nil, nil, ""
+		saved.Moving = nil
 		doc = saved
 	} else {
 		doc.Sharded = doc.Sharded || saved.Sharded && len(saved.Tables) > 0

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"slices"
-	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -49,12 +48,8 @@ func ChangedBy(x *parse.DDLStmt, unqualified string) (names []string) {
 	return names
 }
 
-// CutoverTimeout limits the wait of DDL for the cutover of a move.
-const CutoverTimeout = time.Minute
-
 // CheckDDLDuringMove returns errcode.DatabaseMoving if a statement cannot run until the move of a
-// database has ended, and errcode.DatabaseSwitching if it must wait for the cutover. The statement
-// must be one that changes the database.
+// database has ended. The statement must be one that changes the database.
 func CheckDDLDuringMove(rec *topov1.Database, db *vschema.Database, x *parse.DDLStmt) error {
 	move := rec.GetMove()
 	if move == nil || db == nil {
@@ -66,14 +61,12 @@ func CheckDDLDuringMove(rec *topov1.Database, db *vschema.Database, x *parse.DDL
 			return errcode.New(errcode.DatabaseMoving, object, db.Name, move.GetWorkflow())
 		}
 	}
-	if move.GetHoldsDdl() {
-		return errcode.New(errcode.DatabaseSwitching, db.Name, move.GetWorkflow())
-	}
 	return nil
 }
 
 // CheckStoredMove is CheckDDLDuringMove with the record that the topology has now. It returns nil
-// if db is nil, or if the move's workflow has ended.
+// if db is nil, or if the move's workflow has ended. It returns errcode.HeldByWorkflow if the
+// statement must wait at a barrier.
 func CheckStoredMove(ctx context.Context, t *topo.Topo, db *vschema.Database, x *parse.DDLStmt) error {
 	if db == nil {
 		return nil
@@ -87,6 +80,9 @@ func CheckStoredMove(ctx context.Context, t *topo.Topo, db *vschema.Database, x 
 	}
 	if err := CheckDDLDuringMove(d.Record, db, x); err != nil && IsMoving(ctx, t, d.Record) {
 		return err
+	}
+	if b, isHeld := d.Barriers.Find(vschema.DDLBarrier, ""); isHeld {
+		return b.Err(d.Name)
 	}
 	return nil
 }

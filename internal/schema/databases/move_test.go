@@ -44,11 +44,10 @@ func TestDDLDuringMove(t *testing.T) {
 		got := runs
 		if x := ddl.Of(stmt); slices.Contains(ChangedBy(x, "shop"), "shop") {
 			copying := CheckDDLDuringMove(&topov1.Database{Move: new(topov1.DatabaseMove)}, db, x)
-			switching := CheckDDLDuringMove(&topov1.Database{Move: &topov1.DatabaseMove{HoldsDdl: new(true)}}, db, x)
 			switch {
 			case errcode.Has(copying, errcode.DatabaseMoving):
 				got = refused
-			case copying == nil && errcode.Has(switching, errcode.DatabaseSwitching):
+			case copying == nil: // a barrier holds all DDL that changes its database
 				got = waits
 			}
 		}

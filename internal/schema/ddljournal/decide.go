@@ -175,10 +175,9 @@ func (x *execution) decideOn(ctx context.Context, schema constraint.Schema) (*de
 	if db == nil {
 		return nil, errcode.New(errcode.NoSuchDatabase, x.database)
 	}
-	// That workflow copies the definitions to other shards. It has marked the vschema before it
-	// looked for open statements.
-	if workflow := db.Document().Spreading; workflow != "" {
-		return nil, fmt.Errorf("%w: workflow %s is spreading the database", errStale, workflow)
+	// A workflow raises its barrier before it looks for open statements.
+	if b, isHeld := db.Barriers().Find(vschema.DDLBarrier, ""); isHeld {
+		return nil, fmt.Errorf("%w: %s", errStale, b.Err(db.Name).Error())
 	}
 	if change.SQL, err = x.withMarkedChecks(ctx, db, change.SQL); err != nil {
 		return nil, err

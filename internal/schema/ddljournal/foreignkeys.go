@@ -148,7 +148,7 @@ func (j *job) validateKeys(ctx context.Context) (rejection, err error) {
 // removeKeys takes the new keys out of the vschemas again. A gateway that still enforces one does
 // no harm, so no fence follows.
 func (j *job) removeKeys(ctx context.Context, w *run.Work) error {
-	return j.editVSchemas(ctx, w, func(database string, doc *vschema.Document) bool {
+	return j.editVSchemas(ctx, w, func(database string, doc *vschema.Document, _ *vschema.Barriers) bool {
 		for _, key := range j.plan.NewKeys {
 			entry, isDeclared := doc.Tables[key.Table]
 			if key.Database != database || !isDeclared {

@@ -226,7 +226,7 @@ func (o *firstOwner) checkMoves(ctx context.Context) error {
 	for _, database := range databases.ChangedBy(o.ddl, o.Database) {
 		db := o.planned.before.VSchema.Database(database)
 		err := databases.CheckStoredMove(ctx, o.runner.Topo, db, o.ddl)
-		if errcode.Has(err, errcode.DatabaseSwitching) { // the caller waits for the cutover
+		if errcode.Has(err, errcode.HeldByWorkflow) { // the caller waits for the cutover
 			return fmt.Errorf("%w: %s", errStale, err.Error())
 		}
 		if err != nil {

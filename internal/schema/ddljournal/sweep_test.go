@@ -144,7 +144,7 @@ func (c *testCluster) state(t *testing.T) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	state := d.VSchema
+	state := fmt.Sprint(d.VSchema, d.Barriers)
 	for _, shard := range sweepShards {
 		show := func(sql string) (firstColumn []string) {
 			err := c.query(t.Context(), shard, sql, func(row []string) {

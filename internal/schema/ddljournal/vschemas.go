@@ -123,10 +123,11 @@ func (e edit) apply(doc *vschema.Document) {
 	}
 }
 
-// editVSchemas calls change for the vschema of each database in the workflow's spec, and stores
-// those that it has changed or for which it returns true, in one transaction.
+// editVSchemas calls change for the vschema and the barriers of each database in the workflow's
+// spec, and stores those that it has changed or for which it returns true, in one transaction.
 func (j *job) editVSchemas(
-	ctx context.Context, w *run.Work, change func(database string, doc *vschema.Document) (mustStore bool),
+	ctx context.Context, w *run.Work,
+	change func(database string, doc *vschema.Document, barriers *vschema.Barriers) (mustStore bool),
 ) error {
 	for attempt := 1; ; attempt++ {
 		changes := []topo.Change{{If: w.Fence()}}
@@ -147,14 +148,14 @@ func (j *job) editVSchemas(
 			}
 			doc.Tables = orEmpty(doc.Tables)
 			doc.Vindexes = orEmpty(doc.Vindexes)
-			doc.Changing = orEmpty(doc.Changing)
+			barriers := d.Barriers
 			before := doc.Encode()
-			mustStore := change(database, doc)
+			mustStore := change(database, doc, &barriers)
 			text := doc.Encode()
-			if text == before && !mustStore {
+			if text == before && slices.Equal(barriers, d.Barriers) && !mustStore {
 				continue
 			}
-			c, _, err := d.Change(topo.DatabaseEdit{VSchema: &text})
+			c, _, err := d.Change(topo.DatabaseEdit{VSchema: &text, Barriers: &barriers})
 			if err != nil {
 				return err
 			}
@@ -180,30 +181,36 @@ func orEmpty[T any](m map[string]T) map[string]T {
 // mark makes gateways refuse statements on the marked tables, even gateways that are paused or cut
 // off from etcd, and even after this process has died.
 func (j *job) mark(ctx context.Context, w *run.Work) error {
-	marked := byDatabase(j.plan.Marked)
+	marked := map[string]vschema.Barriers{}
+	for database, tables := range byDatabase(j.plan.Marked) {
+		for _, table := range tables {
+			b := vschema.Barrier{Workflow: w.ID(), Class: vschema.NameBarrier, Table: table}
+			marked[database] = append(marked[database], b)
+		}
+	}
 	if len(marked) == 0 {
 		return nil
 	}
-	if err := j.editVSchemas(ctx, w, func(database string, doc *vschema.Document) bool {
-		for _, table := range marked[database] {
-			doc.Changing[table] = w.ID()
-		}
+	if err := j.editVSchemas(ctx, w, func(database string, _ *vschema.Document, barriers *vschema.Barriers) bool {
+		*barriers = barriers.With(marked[database]...)
 		return false
 	}); err != nil {
-		return fmt.Errorf("mark the tables in the vschema: %w", err)
+		return fmt.Errorf("raise the barriers of the tables: %w", err)
 	}
 	var changes []gatewayfence.Change
-	for database, tables := range marked {
-		changes = append(changes, gatewayfence.Change{Database: database, Tables: tables})
+	for database, barriers := range marked {
+		changes = append(changes, gatewayfence.Raised(database, barriers...))
 	}
 	return j.fence(ctx, changes)
 }
 
-// store applies edits. Unless keepsMarks is set, it removes the workflow's marks in the same
+// store applies edits. Unless keepsMarks is set, it lowers the workflow's barriers in the same
 // transaction.
 func (j *job) store(ctx context.Context, w *run.Work, edits []edit, keepsMarks bool) error {
-	err := j.editVSchemas(ctx, w, func(database string, doc *vschema.Document) bool {
-		maps.DeleteFunc(doc.Changing, func(_, workflow string) bool { return workflow == w.ID() && !keepsMarks })
+	err := j.editVSchemas(ctx, w, func(database string, doc *vschema.Document, barriers *vschema.Barriers) bool {
+		if !keepsMarks {
+			*barriers = barriers.Without(w.ID(), vschema.NameBarrier)
+		}
 		i := slices.IndexFunc(edits, func(e edit) bool { return e.Database == database })
 		if i >= 0 {
 			edits[i].apply(doc)
@@ -225,29 +232,4 @@ func (j *job) fence(ctx context.Context, changes []gatewayfence.Change) error {
 	ctx, cancel := context.WithTimeout(ctx, gatewayfence.ApplyTimeout)
 	defer cancel()
 	return j.cluster.Fence(ctx, changes...)
-}
-
-// CheckMarks refuses a vschema that would add or remove the marks of DDL statements. It allows
-// removing one whose workflow is gone, as after a restore.
-func CheckMarks(ctx context.Context, t *topo.Topo, before, after *vschema.Document) error {
-	for _, table := range slices.Sorted(maps.Keys(after.Changing)) {
-		if after.Changing[table] != before.Changing[table] {
-			return errcode.Refused(`the vschema was read while table %s was being created or renamed; `+
-				`start from the current one, which "pelorus vschema show" prints`, table)
-		}
-	}
-	for _, table := range slices.Sorted(maps.Keys(before.Changing)) {
-		id := before.Changing[table]
-		if after.Changing[table] == id {
-			continue
-		}
-		_, _, err := t.Workflow(ctx, id)
-		if err == nil {
-			return errcode.New(errcode.HeldByWorkflow, "table "+table, id)
-		}
-		if !errors.Is(err, topo.ErrNotFound) {
-			return err
-		}
-	}
-	return nil
 }

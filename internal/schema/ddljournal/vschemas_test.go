@@ -3,13 +3,8 @@ package ddljournal
 import (
 	"testing"
 
-	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
-	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
-	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/topo/mem"
-	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
 func document(t *testing.T, text string) *vschema.Document {
@@ -36,34 +31,6 @@ func TestEditKeepsConcurrentChanges(t *testing.T) {
 		e.apply(current)
 		if current.Encode() != want.Encode() {
 			t.Errorf("attempt %d: got %s, want %s", attempt, current.Encode(), want.Encode())
-		}
-	}
-}
-
-func TestCheckMarks(t *testing.T) {
-	store := mem.New()
-	defer store.Close()
-	tp := topo.New(store)
-	r, err := run.New(run.Config{Topo: tp, Owner: "gateway a", Kinds: []run.Kind{Kind(tp, nil, quiet)}, Log: quiet})
-	if err != nil {
-		t.Fatal(err)
-	}
-	var w *workflowv1.Workflow
-	if w, err = r.Create(t.Context(), requestFor("shop")); err != nil {
-		t.Fatal(err)
-	}
-	plain := &vschema.Document{}
-	running := &vschema.Document{Changing: map[string]string{"t": w.GetId()}}
-	gone := &vschema.Document{Changing: map[string]string{"t": topo.DDLWorkflowID("shop", "gone")}}
-	if err := CheckMarks(t.Context(), tp, running, plain); !errcode.Has(err, errcode.HeldByWorkflow) {
-		t.Errorf("removing the mark of a running statement: %v", err)
-	}
-	if CheckMarks(t.Context(), tp, plain, gone) == nil {
-		t.Error("a mark was added")
-	}
-	for _, change := range [][2]*vschema.Document{{running, running}, {gone, plain}} {
-		if err := CheckMarks(t.Context(), tp, change[0], change[1]); err != nil {
-			t.Error(err)
 		}
 	}
 }

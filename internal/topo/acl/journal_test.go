@@ -109,3 +109,27 @@ func TestRedefinition(t *testing.T) {
 		}
 	}
 }
+
+// A restricted gateway may neither raise nor lower a barrier along with a redefinition.
+func TestBarriers(t *testing.T) {
+	encode := func(generation uint64, hasBarrier bool) []byte {
+		rec := &topov1.VSchema{Generation: &generation, Redefinitions: new(topov1.Redefinitions)}
+		if hasBarrier {
+			rec.Barriers = []*topov1.Barrier{{Workflow: new("k.move")}}
+		}
+		value, err := proto.Marshal(rec)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return value
+	}
+	for _, before := range []bool{false, true} {
+		w := acl.Writer{Role: certs.Gateway, Restricted: true, Get: func(string) []byte { return encode(5, before) }}
+		for _, after := range []bool{false, true} {
+			op := topo.Op{Key: topo.VSchemaKey("k", "k"), Value: encode(6, after)}
+			if got := w.Allows(op, []topo.Op{op}); got != (before == after) {
+				t.Errorf("a barrier before: %t, after: %t; allowed: %t", before, after, got)
+			}
+		}
+	}
+}

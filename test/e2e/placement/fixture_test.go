@@ -22,6 +22,8 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/deploy/devcluster"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/etcd"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/failpoint"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -226,9 +228,21 @@ func (f *fixture) checkNoOrphans() {
 	if out, err := f.Try("workflow", "doctor"); err != nil {
 		f.t.Errorf("orphans: %v\n%s", err, out)
 	}
+	store, err := etcd.Open(f.EtcdConfig())
+	if err != nil {
+		f.t.Fatal(err)
+	}
+	defer store.Close()
 	f.WaitFor("a vschema without marks", func() error {
+		d, err := topo.New(store).Database(context.Background(), f.database)
+		if err != nil {
+			return err
+		}
+		if len(d.Barriers) > 0 {
+			return d.Barriers[0].Err(d.Name)
+		}
 		out := f.Pelorus("vschema", "show", f.database)
-		if strings.Contains(out, `"moving"`) || strings.Contains(out, `"spreading"`) {
+		if strings.Contains(out, `"moving"`) {
 			return errors.New(out)
 		}
 		return nil

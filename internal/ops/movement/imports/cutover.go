@@ -31,12 +31,9 @@ const (
 )
 
 func (j *job) extendCutover(operation string, steps []run.Step) []run.Step {
-	added := []run.Step{{
-		Step: workflow.Step{Name: "hold DDL", Changes: "makes DDL in the databases wait", Tries: maxStepAttempts},
-		Do:   j.holdDDL, Undo: j.releaseDDL,
-	}}
+	steps = j.blocker().ExtendCutover(steps, j.AdaptNow)
 	if operation == movement.Switch {
-		added = slices.Insert(added, 0,
+		return slices.Insert(steps, movement.StepIndex(steps, "hold DDL"),
 			// The precheck has looked too, but the verification may have taken hours.
 			run.Step{
 				Step: workflow.Step{
@@ -53,39 +50,12 @@ func (j *job) extendCutover(operation string, steps []run.Step) []run.Step {
 				Do: j.createSidecar, Undo: j.dropSidecar,
 			})
 	}
-	steps = slices.Insert(steps, movement.StepIndex(steps, "reduce lag"), added...)
-	if operation == movement.Switch {
-		return steps
-	}
 	// A gateway that has missed the switch would read the shards, which are now behind. The source
 	// has no fence, so the other direction relies on the gateways' registration.
 	return append(steps, run.Step{
 		Step: workflow.Step{Name: "fence gateways", Changes: "waits until no gateway reads the shards"},
 		Do:   j.fenceGateways,
 	})
-}
-
-// setHoldsDDL writes the field of that name.
-func (j *job) setHoldsDDL(ctx context.Context, w *run.Work, detail string, holds bool) error {
-	return w.Act(ctx, j.ID, detail, func(ctx context.Context) error {
-		return j.Topo.UpdateImport(ctx, j.ID, func(rec *topov1.Import) error {
-			rec.HoldsDdl = &holds
-			return nil
-		}, w.Fence()...)
-	})
-}
-
-// holdDDL keeps the definitions from changing until the cutover has ended. A write block stops only
-// rows. A table that was created or truncated behind it would be missed.
-func (j *job) holdDDL(ctx context.Context, w *run.Work) error {
-	if err := j.setHoldsDDL(ctx, w, "hold DDL", true); err != nil || w.Dry() {
-		return err
-	}
-	return j.AdaptNow(ctx, w)
-}
-
-func (j *job) releaseDDL(ctx context.Context, w *run.Work) error {
-	return j.setHoldsDDL(ctx, w, "release DDL", false)
 }
 
 func (j *job) fenceGateways(ctx context.Context, w *run.Work) error {
@@ -234,7 +204,6 @@ func (j *job) RoutingChange(
 	}
 	return j.Topo.ImportChange(ctx, j.ID, func(rec *topov1.Import) error {
 		rec.SourceServes = new(move.IsReverse(m))
-		rec.HoldsDdl = nil
 		rec.FinalPosition = nil
 		if position, known := movement.FinalPosition(w, topo.SourceShard); known && !rec.GetSourceServes() {
 			rec.FinalPosition = &position

@@ -131,7 +131,7 @@ func (k kind) newJob(w *workflowv1.Workflow) (*job, error) {
 }
 
 func (j *job) blocker() writeblock.Blocker {
-	return writeblock.Blocker{Job: j.Job, Trusted: j.deps.Trusted}
+	return writeblock.Blocker{Job: j.Job, Trusted: j.deps.Trusted, Databases: j.databaseNames(), Fence: j.deps.Fence}
 }
 
 // sourceEnd returns the external server as a source or target, with the first database.

@@ -21,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/external"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/imports/directwrites"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/imports/sourcecheck"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
@@ -243,7 +244,11 @@ func (r Requests) SetSource(ctx context.Context, req *controlv1.SetImportSourceR
 		name := cmp.Or(rec.GetSource().GetWorkerUser(), external.WorkerUser(req.GetId(), server))
 		server.WorkerUser = &name
 	}
-	if err := keepsStreamUser(rec, server); err != nil || req.GetDryRun() {
+	isSwitching, sameBarriers, err := r.isSwitching(ctx, rec)
+	if err != nil {
+		return nil, err
+	}
+	if err := keepsStreamUser(rec, server, isSwitching); err != nil || req.GetDryRun() {
 		return result.Warnings, err
 	}
 	if err := createWorkerAccount(ctx, server, r.Stream, options.Databases, result); err != nil {
@@ -251,20 +256,44 @@ func (r Requests) SetSource(ctx context.Context, req *controlv1.SetImportSourceR
 	}
 	return result.Warnings, r.Topo.UpdateImport(ctx, req.GetId(), func(rec *topov1.Import) error {
 		// The cutover has blocked the writes of one server, and gateways would find another open.
-		if rec.GetHoldsDdl() && external.Addr(server) != external.Addr(rec.GetSource()) {
+		if isSwitching && external.Addr(server) != external.Addr(rec.GetSource()) {
 			return errcode.Refused("import %s is switching traffic; try again when that has ended", req.GetId())
 		}
-		if err := keepsStreamUser(rec, server); err != nil {
+		if err := keepsStreamUser(rec, server, isSwitching); err != nil {
 			return err
 		}
 		rec.Source = server
 		return nil
-	})
+	}, sameBarriers...)
+}
+
+// isSwitching reports whether a cutover has begun and has not switched the writes yet. No other
+// cutover can begin while unchanged holds.
+func (r Requests) isSwitching(ctx context.Context, rec *topov1.Import) (_ bool, unchanged []topo.Cmp, _ error) {
+	d, err := r.Topo.Database(ctx, rec.GetDatabases().GetList()[0])
+	if errors.Is(err, topo.ErrNotFound) { // the import has not created it yet, or has dropped it
+		return false, nil, nil
+	}
+	if err != nil {
+		return false, nil, err
+	}
+	unchanged = []topo.Cmp{{Key: topo.VSchemaKey(d.Keyspace, d.Name), Revision: d.VSchemaRevision}}
+	if !d.Barriers.HasOwn(rec.GetWorkflow(), vschema.DDLBarrier) {
+		return false, unchanged, nil
+	}
+	// The barrier outlasts the switch, and the remaining steps may need another source.
+	w, _, err := r.Topo.Workflow(ctx, rec.GetWorkflow())
+	if err != nil {
+		return false, nil, err
+	}
+	current, err := r.Topo.Import(ctx, rec.GetWorkflow())
+	leavesSource := w.GetOperation().GetName() == movement.Switch
+	return current.GetSourceServes() == leavesSource, unchanged, err
 }
 
 // keepsStreamUser refuses a login that the write blocks on the source would not exempt.
-func keepsStreamUser(rec *topov1.Import, next *topov1.ExternalServer) error {
-	hasWriteBlocks := !rec.GetSourceServes() || rec.GetHoldsDdl()
+func keepsStreamUser(rec *topov1.Import, next *topov1.ExternalServer, isSwitching bool) error {
+	hasWriteBlocks := !rec.GetSourceServes() || isSwitching
 	if hasWriteBlocks && external.SessionUser(next) != external.SessionUser(rec.GetSource()) {
 		return errcode.Refused("the write blocks on the source admit only the account %s; keep that user name, "+
 			"or first run `pelorus workflow reverse-traffic`", external.SessionUser(rec.GetSource()))

@@ -225,10 +225,11 @@ const maxListedUsers = 20
 // factTouched records that a switch has begun to write to the source.
 const factTouched = "source_written"
 
-// sidecarTables maps the tables that a target of streams needs to their definitions.
+// sidecarTables maps the tables that streams and write blocks need to their definitions.
 func sidecarTables() map[string]string {
 	return map[string]string{
 		move.StreamTable: move.StreamTableDefinition, move.ConflictTable: move.ConflictTableDefinition,
+		move.WritePassTable: move.WritePassTableDefinition,
 	}
 }
 

@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/writeblock"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -26,8 +27,6 @@ import (
 )
 
 const (
-	// runningDDLTimeout limits the wait for DDL that began before it was held.
-	runningDDLTimeout = 20 * time.Second
 	// replicaTimeout limits the wait for the replicas of the new home.
 	replicaTimeout = 30 * time.Second
 	// maxListedTables limits the tables that an error names.
@@ -73,14 +72,9 @@ func (j *job) endMove(ctx context.Context, w *run.Work) error {
 	return j.setMove(ctx, w, "remove the move from the record", nil, false)
 }
 
-// holdDDL keeps the definitions from changing until the cutover has ended. A write block stops only
-// rows. A table that was created or truncated behind it would be missed.
-func (j *job) holdDDL(ctx context.Context, w *run.Work) error {
-	held := &topov1.DatabaseMove{Workflow: &j.ID, HoldsDdl: new(true)}
-	if err := j.setMove(ctx, w, "hold DDL", held, true); err != nil {
-		return err
-	}
-	if err := j.awaitRunningDDL(ctx, w); err != nil || w.Dry() {
+// copyLastDefinitions brings the new home up to date while DDL is held.
+func (j *job) copyLastDefinitions(ctx context.Context, w *run.Work) error {
+	if err := j.awaitRunningDDL(ctx, w); err != nil {
 		return err
 	}
 	j.eventsMu.Lock()
@@ -103,13 +97,9 @@ func (j *job) holdDDL(ctx context.Context, w *run.Work) error {
 	return j.copyCollation(ctx, w, m)
 }
 
-func (j *job) releaseDDL(ctx context.Context, w *run.Work) error {
-	return j.setMove(ctx, w, "release DDL", &topov1.DatabaseMove{Workflow: &j.ID}, false)
-}
-
 // awaitRunningDDL returns when no DDL runs that was admitted with an older record.
 func (j *job) awaitRunningDDL(ctx context.Context, w *run.Work) error {
-	ctx, cancel := context.WithTimeout(ctx, w.Stretch(runningDDLTimeout))
+	ctx, cancel := context.WithTimeout(ctx, w.Stretch(writeblock.RunningDDLTimeout))
 	defer cancel()
 	err := j.fence(ctx, w, gatewayfence.Change{Database: j.spec.GetDatabase(), DDL: true})
 	if err != nil || !j.spec.GetSpread() || w.Dry() {

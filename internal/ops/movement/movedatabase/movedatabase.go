@@ -168,7 +168,9 @@ func (k kind) newJob(w *workflowv1.Workflow) (*job, error) {
 }
 
 func (j *job) blocker() writeblock.Blocker {
-	return writeblock.Blocker{Job: j.Job, Trusted: j.deps.Trusted}
+	return writeblock.Blocker{
+		Job: j.Job, Trusted: j.deps.Trusted, Databases: []string{j.spec.GetDatabase()}, Fence: j.deps.Fence,
+	}
 }
 
 // database reads the database, and refuses one that the workflow was not planned for.
@@ -260,14 +262,8 @@ func (j *job) extendCutover(steps []run.Step) []run.Step {
 				ReadOnly: true, Tries: maxStepAttempts,
 			},
 			Do: j.awaitReplicas,
-		},
-		run.Step{
-			Step: workflow.Step{
-				Name: "hold DDL", Changes: "makes DDL in the database wait, and copies the newest tables", Tries: 2,
-			},
-			Do: j.holdDDL, Undo: j.releaseDDL,
 		})
-	return append(steps, j.fenceStep())
+	return append(j.blocker().ExtendCutover(steps, j.copyLastDefinitions), j.fenceStep())
 }
 
 // Pending returns the operation that an idle workflow will start without an operator, or "". A

@@ -295,5 +295,8 @@ func (j *job) WaitWritable(ctx context.Context, w *run.Work, m *reshardv1.Moveme
 }
 
 func (j *job) blocker() writeblock.Blocker {
-	return writeblock.Blocker{Job: j.Job, Trusted: j.deps.Trusted}
+	return writeblock.Blocker{
+		Job: j.Job, Trusted: j.deps.Trusted, Fence: j.deps.Fence,
+		Databases: []string{j.spec.GetSource(), j.spec.GetTarget()}, SidesShareShards: true,
+	}
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -40,6 +41,7 @@ type Deps struct {
 	movement.Deps
 	// Trusted lists the accounts that are exempt from write blocks: the stream and agent accounts.
 	Trusted []string
+	Fence   gatewayfence.Fence
 	// VSchema compiles the current vschemas of all databases.
 	VSchema func(ctx context.Context) (*vschema.Cluster, error)
 }
@@ -75,7 +77,13 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, args *anypb.Any) (r
 					" may hold other tables, so --remove-shards is not supported when moving tables")
 		}
 	}
-	return k.newJob(w, spec).Operation(w, name, args)
+	j := k.newJob(w, spec)
+	op, err := j.Operation(w, name, args)
+	// A switch of reads alone has no such step.
+	if slices.ContainsFunc(op.Steps, func(s run.Step) bool { return s.Name == "stop writes" }) {
+		op.Steps = movement.WithProgressTimeouts(j.blocker().ExtendCutover(op.Steps, nil))
+	}
+	return op, err
 }
 
 // job holds the state of one operation.

@@ -14,9 +14,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
-// currentStatisticsSQL is needed because MySQL 8 caches the statistics of tables for a day.
-const currentStatisticsSQL = "SET SESSION group_concat_max_len = 1024 /*!80003 , information_schema_stats_expiry = 0 */"
-
 // AdvanceAutoIncrements raises the AUTO_INCREMENT counters on the targets past those on the
 // sources. It alters only the tables that are behind. Most are not, because they have received
 // every row. It skips the tables in withSequence.

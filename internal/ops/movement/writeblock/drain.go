@@ -34,6 +34,9 @@ type drain struct {
 
 	// pending holds the tables whose action is in progress.
 	pending sync.Map
+	// own holds the IDs of the drain's connections. On the source of an import, their account is
+	// not among the trusted ones, because administrators' statements use it too.
+	own sync.Map
 	// blocked lists the tables that were pending after drainTimeout, and sessions the possible
 	// causes.
 	blocked  []string
@@ -46,6 +49,7 @@ func (d *drain) run(ctx context.Context, fn func(ctx context.Context, conn *clie
 	go func() {
 		done <- d.eachTable(ctx, d.primary, d.tables, d.concurrency,
 			func(ctx context.Context, conn *client.Conn, name string) error {
+				d.own.Store(fmt.Sprint(conn.ConnectionID()), true)
 				d.pending.Store(name, true)
 				defer d.pending.Delete(name)
 				return fn(ctx, conn, name)
@@ -71,6 +75,9 @@ func (d *drain) run(ctx context.Context, fn func(ctx context.Context, conn *clie
 		suspectDatabase = d.database
 	}
 	d.sessions = blockers.KillWith(sessions, suspectDatabase, d.Trusted, func(user, id string) error {
+		if _, isOwn := d.own.Load(id); isOwn {
+			return nil
+		}
 		_, err := d.query(ctx, "KILL CONNECTION "+id)
 		source := d.primary.Tablet.GetSourceOf().GetImport().GetSource()
 		isForwarded := source != nil && (external.IsForwardingAccount(user) || user == source.GetUser())

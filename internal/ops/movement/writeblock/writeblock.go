@@ -23,6 +23,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/redo/footprint"
+	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
+	"github.com/pelorusdb/pelorus/internal/topo/bus"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -47,21 +49,37 @@ type Blocker struct {
 	*movement.Job
 	// Trusted lists the accounts that are exempt from write blocks: the stream and agent accounts.
 	Trusted []string
+	// Databases are those through which clients reach the tables, by the names that clients use.
+	Databases []string
+	// SidesShareShards is true if the tables move between two databases, which one shard may have.
+	SidesShareShards bool
+	Fence            gatewayfence.Fence
 }
 
-// Block blocks the tables on the sources, and records the final position of each.
+// Block pauses new transactions at the gateways, blocks the tables on the sources, and records the
+// final position of each. Resume or UnblockSources must follow.
 func (b Blocker) Block(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
+	isPrepared := usesPass(m) && b.IsFirstStop
+	if isPrepared {
+		if err := b.prepare(ctx, w, m); err != nil {
+			return err
+		}
+	}
+	b.announce(ctx, w, bus.PauseTxns)
 	return b.Each(ctx, w, m.GetSources(), "block writes to these tables",
 		func(ctx context.Context, at int, p *movement.Primary, conn *client.Conn) error {
 			source := m.GetSources()[at]
+			// An earlier attempt may have left a pass, even if this one has not granted any.
+			if err := b.revokePass(ctx, p, source); err != nil {
+				return err
+			}
 			var blocked []string
 			for database, tables := range move.TablesOn(m, source) {
-				names, err := idleFirst(ctx, conn, database, tables)
-				blocked = append(blocked, names...)
-				if err != nil {
-					return err
+				blocked = append(blocked, tables...)
+				if isPrepared {
+					continue
 				}
-				if err := b.blockTables(ctx, w, p, database, names); err != nil {
+				if err := b.blockTables(ctx, w, p, source, batch{database, tables}); err != nil {
 					return err
 				}
 			}
@@ -81,27 +99,6 @@ func (b Blocker) Block(ctx context.Context, w *run.Work, m *reshardv1.Movement) 
 		})
 }
 
-// idleFirst sorts many tables by the time of their last write. Blocking thousands of tables takes
-// seconds, and in this order the busy ones are blocked only at the end.
-func idleFirst(ctx context.Context, conn *client.Conn, database string, names []string) ([]string, error) {
-	if len(names) <= tablesPerDrain {
-		return names, nil
-	}
-	if _, err := conn.Exec(ctx, currentStatisticsSQL); err != nil {
-		return nil, err
-	}
-	_, rows, err := conn.QueryAll(ctx, "SELECT table_name FROM information_schema.tables WHERE table_schema = "+
-		value.String(database)+" ORDER BY update_time")
-	if err != nil {
-		return nil, err
-	}
-	rank := make(map[string]int, len(rows))
-	for i, r := range rows {
-		rank[r[0].String()] = i
-	}
-	return slices.SortedFunc(slices.Values(names), func(x, y string) int { return rank[x] - rank[y] }), nil
-}
-
 // Protect implements movement.TableRules. After the first cutover, the tables that are not serving
 // have write blocks.
 func (b Blocker) Protect(ctx context.Context, m *reshardv1.Movement, target int, table string) error {
@@ -110,7 +107,7 @@ func (b Blocker) Protect(ctx context.Context, m *reshardv1.Movement, target int,
 	}
 	e := m.GetTargets()[target]
 	return b.OnPrimary(ctx, e, func(p *movement.Primary, conn *client.Conn) error {
-		return b.blockTable(ctx, p, conn, e.GetDatabase(), table)
+		return b.blockTable(ctx, p, conn, b.passOn(e), e.GetDatabase(), table)
 	})
 }
 
@@ -129,18 +126,18 @@ func (b Blocker) UnblockTargets(ctx context.Context, w *run.Work, m *reshardv1.M
 
 // blockTables blocks writes to tables on one server.
 func (b Blocker) blockTables(
-	ctx context.Context, w *run.Work, p *movement.Primary, database string, names []string,
+	ctx context.Context, w *run.Work, p *movement.Primary, e *reshardv1.MovementEnd, all batch,
 ) error {
 	// On an overloaded server the sessions slow each other down, and those of tables with a foreign
 	// key time out on each other's locks. Each further attempt therefore uses a quarter of them.
 	concurrency := max(1, maxConcurrentTables>>(2*(w.Attempt()-1)))
 	block := func(ctx context.Context, conn *client.Conn, name string) error {
 		defer w.Progress()
-		return b.blockTable(ctx, p, conn, database, name)
+		return b.blockTable(ctx, p, conn, b.passOn(e), all.database, name)
 	}
 	// A drain ends old transactions only once, so later tables need a drain of their own.
-	for batch := range slices.Chunk(names, tablesPerDrain) {
-		d := &drain{Blocker: b, primary: p, database: database, tables: batch, concurrency: concurrency}
+	for tables := range slices.Chunk(all.tables, tablesPerDrain) {
+		d := &drain{Blocker: b, primary: p, database: all.database, tables: tables, concurrency: concurrency}
 		if err := d.explain(ctx, d.run(ctx, block)); err != nil {
 			return err
 		}
@@ -170,29 +167,40 @@ func (b Blocker) eachTable(
 
 // lockTable locks a table exclusively until the session ends.
 func (b Blocker) lockTable(ctx context.Context, conn *client.Conn, database, name string) error {
-	// If this host disappears, the server holds the lock until wait_timeout expires. The session is
-	// idle while its owner checks the workflow's lock.
-	idleSeconds := int(b.Topo.Allow(5*time.Second, 2).Seconds())
-	for _, sql := range []string{
-		fmt.Sprintf("SET SESSION lock_wait_timeout = 2, wait_timeout = %d", idleSeconds),
-		"LOCK TABLES " + value.Ident(database) + "." + value.Ident(name) + " WRITE",
-	} {
-		if _, err := conn.Exec(ctx, sql); err != nil {
-			return fmt.Errorf("lock table %s: %w", name, err)
-		}
+	lock := "LOCK TABLES " + value.Ident(database) + "." + value.Ident(name) + " WRITE"
+	if err := b.execWithLocks(ctx, conn, lock); err != nil {
+		return fmt.Errorf("lock table %s: %w", name, err)
 	}
 	return nil
 }
 
+// execWithLocks runs statements for whose locks applications wait, so it limits the session's
+// waits. It repeats them after a deadlock, which the locks of tables with foreign keys can cause.
+func (b Blocker) execWithLocks(ctx context.Context, conn *client.Conn, statements ...string) error {
+	// If this host disappears, the server holds the locks until wait_timeout expires. The session
+	// is idle while its owner checks the workflow's lock.
+	idleSeconds := int(b.Topo.Allow(5*time.Second, 2).Seconds())
+	limits := fmt.Sprint("SET SESSION lock_wait_timeout = 2, innodb_lock_wait_timeout = 2, wait_timeout = ",
+		idleSeconds)
+	for attempt := 1; ; attempt++ {
+		err := conn.ExecAll(ctx, append([]string{limits}, statements...)...)
+		if !errno.Is(err, errno.Deadlock) || attempt == maxConcurrentTables {
+			return err
+		}
+	}
+}
+
 // blockTable blocks writes to one table. It takes the table lock once for all triggers.
-func (b Blocker) blockTable(ctx context.Context, p *movement.Primary, conn *client.Conn, database, name string) error {
+func (b Blocker) blockTable(
+	ctx context.Context, p *movement.Primary, conn *client.Conn, pass, database, name string,
+) error {
 	if err := b.lockTable(ctx, conn, database, name); err != nil {
 		return err
 	}
 	unblockSQL := move.UnblockWritesSQL(database, name)
-	blockSQL := move.BlockWritesSQL(database, name, b.Trusted...)
+	blockSQL := move.BlockWritesSQL(database, name, pass, b.Trusted...)
 	if source := p.Tablet.GetSourceOf().GetImport().GetSource(); source != nil {
-		blockSQL = move.BlockSourceWritesSQL(database, name, external.SessionUser(source))
+		blockSQL = move.BlockSourceWritesSQL(database, name, pass, external.SessionUser(source))
 	}
 	for i, sql := range blockSQL {
 		_, err := conn.Exec(ctx, sql)
@@ -210,18 +218,24 @@ func (b Blocker) blockTable(ctx context.Context, p *movement.Primary, conn *clie
 }
 
 // Resume undoes Block, as movement.TrafficSwitcher.ResumeWrites must. Its timeout grows with the
-// shards and tables.
+// shards.
 func (b Blocker) Resume(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
-	timeout := resumeWritesTimeout + movement.FanOutTime(len(m.GetSources())) +
-		time.Duration(move.CountTables(m))*perTableTimeout/maxConcurrentTables
-	ctx, cancel := b.Topo.WithTimeout(context.WithoutCancel(ctx), timeout,
-		movement.ResumeRequests+move.CountTables(m)/maxConcurrentTables)
+	timeout := resumeWritesTimeout + movement.FanOutTime(len(m.GetSources())) + perTableTimeout
+	if usesPass(m) { // a client whose write was rejected can be in the way
+		timeout += drainTimeout
+	}
+	ctx, cancel := b.Topo.WithTimeout(context.WithoutCancel(ctx), timeout, movement.ResumeRequests+1)
 	defer cancel()
 	return b.UnblockSources(ctx, w, m)
 }
 
-// UnblockSources removes the write blocks from the side that serves.
+// UnblockSources lets the side that serves take writes, and ends the pause of the gateways. With
+// many tables, it leaves the triggers to removeTriggers.
 func (b Blocker) UnblockSources(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
+	defer b.announce(context.WithoutCancel(ctx), w, bus.ResumeTxns)
+	if usesPass(m) {
+		return b.grantPasses(ctx, w, m)
+	}
 	return b.Each(ctx, w, m.GetSources(), "unblock writes to these tables",
 		func(ctx context.Context, at int, p *movement.Primary, conn *client.Conn) error {
 			return movement.Await(ctx, func() error {
@@ -263,13 +277,9 @@ func (b Blocker) unblockTables(
 	if !urgent {
 		return b.eachTable(ctx, p, blocked, maxConcurrentTables, unblock)
 	}
-	if blocked, err = idleFirst(ctx, conn, database, blocked); err != nil {
-		return err
-	}
-	slices.Reverse(blocked)
-	for batch := range slices.Chunk(blocked, tablesPerDrain) {
+	for tables := range slices.Chunk(blocked, tablesPerDrain) {
 		d := &drain{
-			Blocker: b, primary: p, database: database, tables: batch, concurrency: maxConcurrentTables,
+			Blocker: b, primary: p, database: database, tables: tables, concurrency: maxConcurrentTables,
 			killSuspects: true,
 		}
 		if err := d.run(ctx, unblock); err != nil {

@@ -33,6 +33,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement/movetables"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/reshard"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
+	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
@@ -337,6 +338,15 @@ func (w *workflowEnv) describeState() (string, error) {
 			}
 		}
 	}
+	inputs, err := w.topo.VSchemaInputs(ctx)
+	if err != nil {
+		return "", err
+	}
+	for database, in := range inputs {
+		if len(in.Barriers) > 0 {
+			return "", in.Barriers[0].Err(database)
+		}
+	}
 	rules, _, err := w.topo.RoutingRules(ctx)
 	if err == nil && strings.Contains(rules.GetJson(), "from_table") {
 		out.WriteString(rules.GetJson())
@@ -384,6 +394,7 @@ func (w *workflowEnv) kindOn(tp *topo.Topo) run.Kind {
 	}
 	return movetables.Kinds(movetables.Deps{
 		Deps: deps, Trusted: []string{w.creds.Stream.User, w.creds.DBA.User},
+		Fence: gatewayfence.Fence{Topo: tp, Dial: gatewayfence.DialAs(w.creds.DBA)},
 		VSchema: func(ctx context.Context) (*vschema.Cluster, error) {
 			return tp.CompileVSchemas(ctx)
 		},

@@ -1,0 +1,134 @@
+package admit
+
+import (
+	"cmp"
+	"context"
+	"errors"
+
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/schematrack"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+)
+
+// awaitCutovers buffers st during the cutover of an online schema change of one of its tables, and
+// then returns ErrRestart. It rolls back a transaction that is older than such a cutover.
+func (g *Gate) awaitCutovers(st Statement) error {
+	// This is the only cost for a statement while no cutover concerns its session.
+	if !g.cutovers.MayApply() {
+		return nil
+	}
+	// BEGIN and COMMIT need no wait, and neither does a transaction that only sets variables.
+	if !st.Local {
+		if err := g.awaitPause(st); err != nil {
+			return err
+		}
+		switch database, err := g.cutovers.AdmitTxn(g.back.WaitContext()); {
+		case err != nil:
+			return cmp.Or(g.back.Interrupted(), err)
+		case database != "":
+			g.awaitSwitch(database)
+			return ErrRestart
+		}
+	}
+	uses := g.session.Uses()
+	if g.back.Tx.OnServers() && len(uses.Written) > 0 {
+		uses.IsPlainWrite = isPlainWrite(g.session.Tree())
+	}
+	waited, err := g.cutovers.Admit(g.back.WaitContext(), uses)
+	switch {
+	case waited && err != nil:
+		return cmp.Or(g.back.Interrupted(), err)
+	case waited: // the plan is for the old schema
+		return ErrRestart
+	case err == nil:
+		return nil
+	case g.back.Tx.Locked(): // it can use only the tables that it has locked, which no cutover can swap
+		return nil
+	case errors.Is(err, schematrack.ErrCopying):
+		return cmp.Or(g.awaitCopy(), ErrRestart)
+	}
+	// The error promises the client a rollback, as after a deadlock.
+	return g.back.Abort(err)
+}
+
+// CheckSwaps implements backend.Statement.CheckTables for the running statement.
+func (g *Gate) CheckSwaps() error {
+	if c := g.cfg.Cutovers; c != nil && c.SwappedSince(&g.cutovers, g.session.Uses) {
+		return ErrRestart // awaitCutovers then buffers it until the swap has ended
+	}
+	return nil
+}
+
+// awaitCopy waits for a blocking copy as a server waits for a metadata lock. A timeout fails only
+// the statement.
+func (g *Gate) awaitCopy() error {
+	timeout, err := g.back.ReadTimeout("lock_wait_timeout")
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(g.back.WaitContext(), timeout)
+	defer cancel()
+	if err := g.cutovers.AwaitCopy(ctx); err != nil {
+		if g.back.WaitContext().Err() != nil {
+			return cmp.Or(g.back.Interrupted(), err)
+		}
+		return wire.Errorf(errno.LockWaitTimeout, "Lock wait timeout exceeded; try restarting transaction")
+	}
+	return nil
+}
+
+// isPlainWrite gives the value of schematrack.Uses.IsPlainWrite.
+func isPlainWrite(stmt parse.Statement) bool {
+	switch stmt.(type) {
+	case *parse.InsertStmt, *parse.UpdateStmt, *parse.DeleteStmt:
+	default:
+		return false
+	}
+	isPlain := true
+	parse.Walk(stmt, func(n parse.Node) bool {
+		switch n.(type) {
+		case *parse.SelectStmt, *parse.TableStmt:
+			isPlain = false
+		}
+		return isPlain
+	})
+	return isPlain
+}
+
+// awaitSwitch waits briefly until a database has no vschema.RowsBarrier. A change of placement
+// releases the buffered transactions just before it lowers that barrier, which would roll them
+// back.
+func (g *Gate) awaitSwitch(database string) {
+	ctx, cancel := context.WithTimeout(g.back.WaitContext(), watchTimeout)
+	defer cancel()
+	g.cfg.Targets.Await(ctx, func(snap *discovery.Snapshot) bool {
+		return !snap.VSchema.Database(database).Barriers().Has(vschema.RowsBarrier, "")
+	})
+}
+
+// awaitPause delays a statement that would begin a transaction during a bus.PauseTxns, and then
+// returns ErrRestart.
+func (g *Gate) awaitPause(st Statement) error {
+	var databases []string
+	begins := g.back.Tx.AwaitsServer()
+	if p := st.Plan; p != nil {
+		databases = p.Databases
+		// The gateway runs such a write as a transaction of several statements.
+		begins = begins || p.Class == plan.Write && p.Fast == nil
+	}
+	if !begins {
+		return nil
+	}
+	waited, err := g.cutovers.AwaitPause(g.back.WaitContext(), g.back.Route.Scope.Database, databases)
+	switch {
+	case err != nil:
+		return cmp.Or(g.back.Interrupted(), err)
+	case waited:
+		return ErrRestart
+	}
+	return nil
+}

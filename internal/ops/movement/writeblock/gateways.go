@@ -1,0 +1,93 @@
+package writeblock
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/topo/bus"
+	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+)
+
+const (
+	// RunningDDLTimeout limits the wait for DDL that began before it was held. It allows for a
+	// gateway that is paused.
+	RunningDDLTimeout = gatewayfence.ApplyTimeout
+	// announceTimeout limits the wait for the gateways to pause or resume transactions.
+	announceTimeout = bus.ShortTxnTime + time.Second
+	// roundsTimeout limits a step that changes the triggers of all tables while writes go on.
+	roundsTimeout = 15 * time.Minute
+	// holdAttempts allows for a reparent during the fence.
+	holdAttempts = 3
+)
+
+// ExtendCutover adds the steps that hold DDL to those of a cutover. A write block stops only row
+// changes, so a table that was created, altered or truncated behind it would be missed. whenHeld,
+// unless it is nil, runs once the definitions can no longer change, except in a dry run.
+func (b Blocker) ExtendCutover(steps []run.Step, whenHeld func(context.Context, *run.Work) error) []run.Step {
+	steps[movement.StepIndex(steps, "stop writes")].Timeout = roundsTimeout
+	steps = slices.Insert(steps, movement.StepIndex(steps, "reduce lag"), run.Step{
+		Step: workflow.Step{
+			Name: "hold DDL", Changes: "makes new DDL wait, and waits for running DDL", Tries: holdAttempts,
+		},
+		Do: func(ctx context.Context, w *run.Work) error {
+			if err := b.holdDDL(ctx, w); err != nil || w.Dry() || whenHeld == nil {
+				return err
+			}
+			return whenHeld(ctx, w)
+		},
+		Undo: func(ctx context.Context, w *run.Work) error {
+			return errors.Join(b.removeTriggers(ctx, w), b.releaseDDL(ctx, w))
+		},
+	})
+	return slices.Insert(steps, movement.StepIndex(steps, "allow writes")+1, run.Step{
+		Step: workflow.Step{Name: "remove write blocks", Changes: "drops inactive write blocks on the serving side"},
+		// The locks keep the agents from doing the same without pausing transactions.
+		Do: b.removeTriggers, Locks: b.Switcher.Locks(), Timeout: roundsTimeout,
+	}, run.Step{
+		Step: workflow.Step{Name: "release DDL", Changes: "lets DDL run again"},
+		Do:   b.releaseDDL,
+	})
+}
+
+func (b Blocker) holdDDL(ctx context.Context, w *run.Work) error {
+	return w.Act(ctx, b.ID, "hold DDL", func(ctx context.Context) error {
+		ctx, cancel := context.WithTimeout(ctx, w.Stretch(RunningDDLTimeout))
+		defer cancel()
+		fence := b.Fence
+		fence.Act = w.Act
+		return fence.Raise(ctx, vschema.Barrier{Workflow: b.ID, Class: vschema.DDLBarrier}, b.Databases, w.Fence()...)
+	})
+}
+
+func (b Blocker) releaseDDL(ctx context.Context, w *run.Work) error {
+	return w.Act(ctx, b.ID, "release DDL", func(ctx context.Context) error {
+		for _, database := range b.Databases {
+			if err := b.Topo.LowerBarriers(ctx, database, b.ID, vschema.DDLBarrier, w.Fence()...); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// announce pauses or resumes new transactions at the gateways.
+func (b Blocker) announce(ctx context.Context, w *run.Work, phase bus.Phase) {
+	if w.Dry() {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, w.Stretch(announceTimeout))
+	defer cancel()
+	// The wait for a silent gateway is bounded, and must not use up the step's progress timeout.
+	w.Progress()
+	defer w.Progress()
+	defer time.AfterFunc(w.Stretch(announceTimeout)/2, w.Progress).Stop()
+	// The write blocks stop a gateway that misses a pause, and a pause expires by itself.
+	_ = bus.Announce(ctx, b.Topo,
+		bus.SchemaChange{Database: b.Databases[0], OtherDatabases: b.Databases[1:], Phase: phase})
+}

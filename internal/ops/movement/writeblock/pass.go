@@ -1,0 +1,186 @@
+package writeblock
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/topo/bus"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+)
+
+// Creating or dropping a trigger needs an exclusive lock, and a transaction that has read the table
+// and then writes it deadlocks with that request. The gateways must therefore pause transactions
+// whenever triggers change. With many tables, the triggers change in rounds of a fixed size before
+// and after the cutover, and the cutover itself only moves a pass. See docs/design/barriers.md.
+
+// roundRest is the time between two rounds, in which the transactions that have waited can run.
+const roundRest = 250 * time.Millisecond
+
+// usesPass reports whether the tables of a movement are too many for one round.
+func usesPass(m *reshardv1.Movement) bool { return move.CountTables(m) > maxConcurrentTables }
+
+// passOn returns the pass of a source or a target.
+func (b Blocker) passOn(e *reshardv1.MovementEnd) string {
+	side := e.GetKeyspace() + "/" + e.GetShard()
+	if b.SidesShareShards {
+		side += "/" + e.GetDatabase()
+	}
+	return move.WritePass(b.ID, side)
+}
+
+// batch has some tables of one database on a server.
+type batch struct {
+	database string
+	tables   []string
+}
+
+// prepare creates the write blocks on the sources, with a pass that lets writes go on.
+func (b Blocker) prepare(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
+	if err := b.grantPasses(ctx, w, m); err != nil {
+		return err
+	}
+	detail := fmt.Sprintf("create inactive write blocks on %d tables, with a short pause for every %d",
+		move.CountTables(m), maxConcurrentTables)
+	return w.Act(ctx, b.ID, detail, func(ctx context.Context) error {
+		block := func(e *reshardv1.MovementEnd, p *movement.Primary, _ *client.Conn, x batch) error {
+			return b.blockTables(ctx, w, p, e, x)
+		}
+		if err := b.inRounds(ctx, w, m, block); err != nil {
+			return err
+		}
+		// Only the counters that get ahead again from now on cost a statement during the pause.
+		for _, part := range move.Parts(m) {
+			if err := b.AdvanceAutoIncrements(ctx, w, part, nil); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// removeTriggers drops the write blocks that a pass has switched off on the serving side, and then
+// the pass. If it fails, writes go on, and the agents drop the triggers.
+func (b Blocker) removeTriggers(ctx context.Context, w *run.Work) error {
+	m, _, err := b.Movement(ctx)
+	if m == nil || err != nil {
+		return err
+	}
+	if w.Dry() || !usesPass(m) {
+		return nil
+	}
+	var hasBlocks atomic.Bool
+	err = b.Each(ctx, w, m.GetSources(), "look for inactive write blocks",
+		func(ctx context.Context, at int, _ *movement.Primary, conn *client.Conn) error {
+			for database := range move.TablesOn(m, m.GetSources()[at]) {
+				_, rows, err := conn.QueryAll(ctx, move.ListWriteBlocksInSQL(database))
+				if err != nil || len(rows) > 0 {
+					hasBlocks.Store(true)
+					return err
+				}
+			}
+			return nil
+		})
+	if err == nil && hasBlocks.Load() {
+		err = b.inRounds(ctx, w, m, func(_ *reshardv1.MovementEnd, p *movement.Primary, c *client.Conn, x batch) error {
+			return b.unblockTables(ctx, w, p, c, x.database, x.tables, true)
+		})
+	}
+	if err == nil {
+		err = b.Each(ctx, w, m.GetSources(), "remove the write pass",
+			func(ctx context.Context, at int, p *movement.Primary, _ *client.Conn) error {
+				return b.revokePass(ctx, p, m.GetSources()[at])
+			})
+	}
+	if err != nil {
+		w.Note(b.ID, "the agents will remove the remaining write blocks: "+err.Error())
+	}
+	return context.Cause(ctx)
+}
+
+// inRounds calls change for all tables on the sources. Each round has one batch of each source, and
+// pauses the gateways' transactions.
+func (b Blocker) inRounds(
+	ctx context.Context, w *run.Work, m *reshardv1.Movement,
+	change func(*reshardv1.MovementEnd, *movement.Primary, *client.Conn, batch) error,
+) error {
+	// The targets have no batches, but each round connects to them. The caller's shard locks would
+	// otherwise delay the failover of one until the last round.
+	ends := slices.Concat(m.GetSources(), m.GetTargets())
+	batches := make([][]batch, len(ends))
+	rounds := 0
+	for at, e := range m.GetSources() {
+		for database, all := range move.TablesOn(m, e) {
+			for tables := range slices.Chunk(all, maxConcurrentTables) {
+				batches[at] = append(batches[at], batch{database, tables})
+			}
+		}
+		rounds = max(rounds, len(batches[at]))
+	}
+	for round := range rounds {
+		b.announce(ctx, w, bus.PauseTxns)
+		err := fanout.All(len(ends), ends, func(at int, e *reshardv1.MovementEnd) error {
+			return b.OnPrimary(ctx, e, func(p *movement.Primary, conn *client.Conn) error {
+				if round >= len(batches[at]) {
+					return nil
+				}
+				return change(e, p, conn, batches[at][round])
+			})
+		})
+		b.announce(context.WithoutCancel(ctx), w, bus.ResumeTxns)
+		if err != nil {
+			return err
+		}
+		if err := retry.Sleep(ctx, roundRest); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// grantPasses switches the write blocks of the sources off.
+func (b Blocker) grantPasses(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
+	return b.Each(ctx, w, m.GetSources(), "let writes pass",
+		func(ctx context.Context, at int, p *movement.Primary, _ *client.Conn) error {
+			insert := move.GrantWritePassSQL(b.passOn(m.GetSources()[at]))
+			return b.changePass(ctx, p, func(ctx context.Context, conn *client.Conn, _ string) error {
+				if err := b.execWithLocks(ctx, conn, "BEGIN", insert); err != nil {
+					return fmt.Errorf("grant the write pass: %w", err)
+				}
+				// A later owner of the workflow must wait for this row lock to revoke the pass.
+				if err := b.CheckOwnership(ctx, w); err != nil {
+					return err
+				}
+				return conn.ExecAll(ctx, "COMMIT")
+			})
+		})
+}
+
+// revokePass returns when no transaction that has written with the pass of e is open.
+func (b Blocker) revokePass(ctx context.Context, p *movement.Primary, e *reshardv1.MovementEnd) error {
+	return b.changePass(ctx, p, func(ctx context.Context, conn *client.Conn, _ string) error {
+		if err := b.execWithLocks(ctx, conn, move.RevokeWritePassSQL(b.passOn(e))); err != nil {
+			return fmt.Errorf("revoke the write pass: %w", err)
+		}
+		return nil
+	})
+}
+
+// changePass runs change, and kills the old transactions whose triggers have read a pass.
+func (b Blocker) changePass(
+	ctx context.Context, p *movement.Primary, change func(context.Context, *client.Conn, string) error,
+) error {
+	database, table, _ := strings.Cut(move.WritePassTable, ".")
+	d := &drain{Blocker: b, primary: p, database: database, tables: []string{table}, concurrency: 1}
+	// The error is not permanent as that of drain.explain is, since a grant must be repeated.
+	return d.run(ctx, change)
+}

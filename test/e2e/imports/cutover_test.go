@@ -1,0 +1,313 @@
+package imports
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/credentials"
+	"github.com/pelorusdb/pelorus/internal/topo/etcd"
+	"github.com/pelorusdb/pelorus/test/harness/hosted"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
+)
+
+// fillerTables is more than a cutover blocks during one pause.
+const fillerTables = 20
+
+// TestQuietCutovers covers the cutovers that use write blocks: they lose no DDL, fail no short
+// transaction, and run no statement for each table while writes are stopped.
+func TestQuietCutovers(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			binary := servers.Binary(t, flavor)
+			fx := startCluster(t, binary, withoutReplicas)
+			t.Run("move-tables", func(t *testing.T) { fx.sub(t).moveTablesWithLateDDL() })
+			t.Run("import", func(t *testing.T) { fx.sub(t).importQuietly(binary) })
+			t.Run("placement", func(t *testing.T) { fx.sub(t).moveAndShard() })
+
+			store, err := etcd.Open(fx.EtcdConfig())
+			must(t, err)
+			defer store.Close()
+			inputs, err := topo.New(store).VSchemaInputs(t.Context())
+			must(t, err)
+			for database, in := range inputs {
+				if len(in.Barriers) > 0 {
+					t.Errorf("%s still has the barriers %v", database, in.Barriers)
+				}
+			}
+		})
+	}
+}
+
+func cutoverSchema() []string {
+	return []string{
+		"CREATE TABLE counted (id int AUTO_INCREMENT PRIMARY KEY)", "CREATE TABLE altered (id int PRIMARY KEY)",
+		"CREATE TABLE wiped (id int PRIMARY KEY)", "INSERT INTO wiped VALUES (1)",
+		"CREATE TABLE called (id int PRIMARY KEY)", "INSERT INTO called VALUES (1)",
+		"CREATE PROCEDURE wipe() TRUNCATE called",
+		"CREATE TABLE tally (id int PRIMARY KEY, n int NOT NULL)", "INSERT INTO tally VALUES (1, 0), (2, 0), (3, 0)",
+	}
+}
+
+func (fx *fixture) moveTablesWithLateDDL() {
+	exec(fx.t, fx.DB(keyspace), "CREATE DATABASE east", "CREATE DATABASE west")
+	db := fx.DB("east")
+	exec(fx.t, db, cutoverSchema()...)
+	fx.Pelorus("database", "move-tables", "main.late", "--source=east", "--target=west", "--all-tables", "--wait")
+	fx.sendLateDDL("east", "west", "late")
+	fx.underLoad(db, func() { fx.Pelorus("workflow", "reverse-traffic", "late", "--wait") })
+}
+
+func (fx *fixture) importQuietly(binary string) {
+	t := fx.t
+	s := startEmptySource(t, binary)
+	exec(t, s.root, "CREATE DATABASE shop", "USE shop")
+	exec(t, s.root, cutoverSchema()...)
+	for i := range fillerTables {
+		exec(t, s.root, fmt.Sprintf("CREATE TABLE filler%d (id int AUTO_INCREMENT PRIMARY KEY)", i))
+	}
+	hosted.CreateAccount(t, s.root, hosted.RDS, adminUser, adminPassword)
+	create := []string{"import", "create", "legacy", "--keyspace", keyspace, "--replace-definers", "--wait"}
+	fx.Pelorus(append(create, s.loginFlags("shop")...)...)
+	db, all := fx.DB("shop"), append(fx.primaries(), s.root)
+	const directWrite = "UPDATE shop.tally SET n = n + 1 WHERE id = 3"
+
+	// A direct client writes until it is stopped. Each of its transactions stays open for a while,
+	// so that the switch must wait for one.
+	direct := open(t, s.Addr, "root", "", "shop")
+	accepted := make(chan int, 1)
+	go func() {
+		n := 0
+		for {
+			err := transact(direct, directWrite, "DO SLEEP(0.2)")
+			if err == nil {
+				n++
+			} else if t.Context().Err() != nil || strings.Contains(err.Error(), "read-only") {
+				accepted <- n
+				return
+			}
+		}
+	}()
+	for _, args := range [][]string{{"switch-traffic", "--allow-direct-writes"}, {"reverse-traffic"}} {
+		if s.isMariaDB() { // no account on the shards may turn the general log on
+			fx.underLoad(db, func() { fx.do(args[0], args[1:]...) })
+			continue
+		}
+		for _, server := range all {
+			exec(t, server, "SET GLOBAL log_output = 'TABLE', general_log = ON")
+		}
+		since := rows(t, s.root, "SELECT UNIX_TIMESTAMP(NOW(6))")[0]
+		fx.underLoad(db, func() { fx.do(args[0], args[1:]...) })
+		paused := statementsInPause(t, all, since)
+		t.Logf("%s: %d statements name a filler table while writes are stopped", args[0], len(paused))
+		if len(paused) >= fillerTables {
+			t.Errorf("%s has run statements for each table: %.80q", args[0], paused)
+		}
+	}
+	select {
+	case n := <-accepted:
+		// The reversal has compared both sides, so the shards had this value too.
+		wantSame(t, "direct writes", rows(t, db, "SELECT n FROM tally WHERE id = 3"), []string{fmt.Sprint(n)})
+	default:
+		t.Error("the direct client was never stopped")
+	}
+	wantSame(t, "write blocks on the serving source", rows(t, s.root, move.ListWriteBlocksSQL()), nil)
+	wantSame(t, "passes on the source", rows(t, s.root, "SELECT id FROM "+move.WritePassTable), nil)
+
+	fx.sendLateDDL("shop", "shop", "legacy", "--allow-direct-writes")
+	fx.do("complete", "--keep-write-block")
+	refusal := "read-only"
+	if s.isMariaDB() {
+		refusal = "definer" // that account has been dropped
+	}
+	if _, err := s.root.Exec(directWrite); err == nil || !strings.Contains(err.Error(), refusal) {
+		t.Errorf("a direct write behind the kept block: %v", err)
+	}
+}
+
+// moveAndShard moves a database, and then raises each class of barrier in it.
+func (fx *fixture) moveAndShard() {
+	t := fx.t
+	exec(t, fx.DB(keyspace), "CREATE DATABASE tenant")
+	db := fx.DB("tenant")
+	exec(t, db, cutoverSchema()...)
+	for _, server := range fx.PrimaryServers() {
+		if _, err := fx.QueryServer(server, "SELECT 1 FROM tenant.tally"); err != nil {
+			fx.underLoad(db, func() { fx.Pelorus("database", "move", "tenant", "--to-shard="+server.Shard, "--wait") })
+			break
+		}
+	}
+	fx.underLoad(db, func() {
+		exec(t, db, "ALTER TABLE tally SHARD BY (id)", "CREATE TABLE fresh (id int PRIMARY KEY) SHARD BY (id)",
+			"RENAME TABLE fresh TO renamed", "INSERT INTO renamed VALUES (1), (4)")
+	})
+}
+
+// primaries connects to the servers of the shards.
+func (fx *fixture) primaries() (all []*sql.DB) {
+	creds, err := credentials.Load(filepath.Join(fx.Dir, "credentials.yaml"))
+	must(fx.t, err)
+	for _, p := range fx.PrimaryServers() {
+		all = append(all, open(fx.t, fmt.Sprint("127.0.0.1:", p.Port), creds.DBA.User, creds.DBA.Password, ""))
+	}
+	return all
+}
+
+// sendLateDDL switches traffic with args, and sends DDL that bypasses the journal while the cutover
+// waits to raise a counter on the target. With few tables, that follows the final position.
+func (fx *fixture) sendLateDDL(source, target string, args ...string) {
+	t := fx.t
+	db := fx.DB(source)
+	tx, err := db.Begin()
+	must(t, err)
+	_, err = tx.Exec("INSERT INTO counted VALUES (1000)")
+	must(t, errors.Join(err, tx.Rollback()))
+
+	var home *sql.DB
+	for _, server := range fx.primaries() {
+		if len(rows(t, server, "SHOW DATABASES LIKE '"+target+"'")) > 0 {
+			home = server
+		}
+	}
+	obstacle, err := home.Begin()
+	must(t, err)
+	defer obstacle.Rollback()
+	_, err = obstacle.Exec("SELECT * FROM " + target + ".counted")
+	must(t, err)
+	switched := make(chan error, 1)
+	go func() {
+		_, err := fx.Try(append([]string{"workflow", "switch-traffic", "--wait"}, args...)...)
+		switched <- err
+	}()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	must(t, retry.Poll(ctx, 10*time.Millisecond, func() (bool, error) {
+		return len(rows(t, home, "SELECT 1 FROM information_schema.processlist WHERE "+
+			"state LIKE 'Waiting for table metadata%' AND info LIKE '%ALTER TABLE%counted%'")) > 0, nil
+	}))
+
+	// Each query returns 0 if its statement has taken effect.
+	effects := map[string]string{
+		"TRUNCATE wiped":                   "SELECT COUNT(*) FROM wiped",
+		"CALL wipe()":                      "SELECT COUNT(*) FROM called",
+		"ALTER TABLE altered ADD late int": "SELECT COUNT(late) FROM altered",
+	}
+	var isStalled atomic.Bool
+	isStalled.Store(true)
+	var clients sync.WaitGroup
+	var acknowledged sync.Map
+	for statement := range effects {
+		clients.Go(func() {
+			err := transact(db, "SET ddl_strategy = 'direct'", "COMMIT", statement)
+			// DDL on a moved table must name its new database.
+			if err != nil && !strings.Contains(err.Error(), "routing rule") {
+				t.Errorf("%s: %v", statement, err)
+			}
+			if isStalled.Load() {
+				t.Errorf("%s has not waited for the cutover", statement)
+			}
+			acknowledged.Store(statement, err == nil)
+		})
+	}
+	must(t, retry.Sleep(ctx, 500*time.Millisecond)) // a statement that is not held can run meanwhile
+	isStalled.Store(false)
+	must(t, obstacle.Rollback())
+	clients.Wait()
+	must(t, <-switched)
+	for statement, query := range effects {
+		var n int
+		err := db.QueryRow(query).Scan(&n)
+		if ran, _ := acknowledged.Load(statement); ran != (err == nil && n == 0) {
+			t.Errorf("%s was acknowledged: %v, but %s returns %d, %v", statement, ran, query, n, err)
+		}
+	}
+}
+
+func transact(db *sql.DB, statements ...string) error {
+	tx, err := db.Begin()
+	if err != nil {
+		return err
+	}
+	for _, statement := range statements {
+		if _, err := tx.Exec(statement); err != nil {
+			return errors.Join(err, tx.Rollback())
+		}
+	}
+	return tx.Commit()
+}
+
+// underLoad runs an operation while one client sends short transactions and another single
+// statements. Neither may see an error or lose a write.
+func (fx *fixture) underLoad(db *sql.DB, operation func()) {
+	t := fx.t
+	exec(t, db, "UPDATE tally SET n = 0 WHERE id < 3")
+	writes := []func() error{
+		func() error {
+			return transact(db, "SELECT n, SLEEP(0.03) FROM tally WHERE id = 1",
+				"UPDATE tally SET n = n + 1 WHERE id = 1")
+		},
+		func() error {
+			_, err := db.Exec("UPDATE tally SET n = n + 1 WHERE id = 2")
+			return err
+		},
+	}
+	ctx, stop := context.WithCancel(t.Context())
+	var clients sync.WaitGroup
+	defer clients.Wait()
+	defer stop()
+	counts := make([]string, len(writes))
+	for i, write := range writes {
+		clients.Go(func() {
+			for n := 1; retry.Sleep(ctx, 20*time.Millisecond) == nil; n++ {
+				if err := write(); err != nil {
+					t.Errorf("client %d: %v", i, err)
+					return
+				}
+				counts[i] = fmt.Sprint(n)
+			}
+		})
+	}
+	operation()
+	stop()
+	clients.Wait()
+	wantSame(t, "the clients' writes", rows(t, db, "SELECT n FROM tally WHERE id < 3 ORDER BY id"), counts)
+}
+
+// statementsInPause ends the servers' general logs. It returns the statements that name a filler
+// table between the revocation of the old side's pass and the grant of the new side's.
+func statementsInPause(t *testing.T, all []*sql.DB, since string) (statements []string) {
+	var log []string
+	for _, server := range all {
+		exec(t, server, "SET GLOBAL general_log = OFF")
+		log = append(log, rows(t, server, "SELECT UNIX_TIMESTAMP(event_time), argument FROM mysql.general_log "+
+			"WHERE UNIX_TIMESTAMP(event_time) > "+since)...)
+	}
+	slices.Sort(log)
+	isPaused := false
+	for _, line := range log {
+		switch {
+		case strings.Contains(line, "DELETE FROM "+move.WritePassTable):
+			isPaused = true
+		case !isPaused:
+		case strings.Contains(line, "INTO "+move.WritePassTable):
+			return statements
+		case strings.Contains(line, "filler"):
+			statements = append(statements, line)
+		}
+	}
+	t.Error("the general logs show no pause")
+	return statements
+}
