@@ -22,10 +22,10 @@ func TestCheckRoutingRules(t *testing.T) {
 	tp := topo.New(store).WithLogger(slog.New(slog.DiscardHandler))
 	_, err := tp.PutRoutingRules(t.Context(), &topov1.RoutingRules{Json: proto.String(`{"rules": [
 		{"from_table": "item", "to_tables": ["shop.item"]}, {"from_table": "main.item", "to_tables": ["shop.item"]},
-			{"from_table": "main.other", "to_tables": ["shop.item"]},
-				{"from_table": "main.other@replica", "to_tables": ["main.other"]},
+		{"from_table": "main.other", "to_tables": ["shop.item"]},
+		{"from_table": "main.other@replica", "to_tables": ["main.other"]},
 		{"from_table": "old", "to_tables": ["main.old"]}, {"from_table": "far", "to_tables": ["away.far"]},
-			{"from_table": "lost", "to_tables": ["gone.lost"]},
+		{"from_table": "lost", "to_tables": ["gone.lost"]},
 		{"from_table": "view:other", "to_tables": ["main.view:other"]},
 		{"from_table": "function:f", "to_tables": ["main.function:f"]},
 		{"from_table": "shut", "to_tables": []}, {"from_keyspace": "a", "to_keyspace": "main"}]}`)}, 0)
