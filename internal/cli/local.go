@@ -422,7 +422,8 @@ func (a *app) removeShardsCommand() *cobra.Command {
 		Example: "  pelorus local remove-shards commerce 80-c0,c0- --force", Args: exactArgs("KEYSPACE", "RANGES"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if !force {
-				return usagef("this deletes the data of the shards %s; confirm with --force", args[1])
+				return usagef("this deletes the data of the shards %s, with their trash and the binlogs for undo; "+
+					"confirm with --force", args[1])
 			}
 			shards := strings.Split(args[1], ",")
 			return localError(devcluster.RemoveShards(cmd.Context(), dir, args[0], shards, a.waiting(a.Out)))

@@ -186,8 +186,10 @@ func (a *app) shardSet() *cobra.Command {
 	return cmd
 }
 
+const discardUndoHelp = "remove an old shard although it is still needed to undo mistakes from before the cutover"
+
 func (a *app) shardDelete() *cobra.Command {
-	var recursive, force bool
+	var recursive, force, discard bool
 	cmd := &cobra.Command{
 		Use: "delete KEYSPACE/SHARD", Short: "Delete a shard from the topology, keeping its servers and data",
 		Example: "  pelorus shard delete commerce/-80 --recursive",
@@ -198,17 +200,19 @@ func (a *app) shardDelete() *cobra.Command {
 				return err
 			}
 			req := &controlv1.DeleteShardRequest{
-				Keyspace: &keyspace, Name: &shard, Recursive: &recursive, Force: &force,
+				Keyspace: &keyspace, Name: &shard, Recursive: &recursive, Force: &force, DiscardUndo: &discard,
 			}
 			res, err := call(cmd.Context(), a, a.control().Shards.DeleteShard, req)
 			if err != nil {
 				return err
 			}
+			a.warn(res.GetWarnings()...)
 			return a.printOutcome(res, "shard %s deleted", args[0])
 		},
 	}
 	a.jsonFlag(cmd)
 	cmd.Flags().BoolVar(&recursive, "recursive", false, "also delete the records of the shard's tablets")
+	cmd.Flags().BoolVar(&discard, "discard-undo", false, discardUndoHelp)
 	cmd.Flags().BoolVar(&force, "force", false, "delete the shard even if it is serving (its queries will fail)")
 	return cmd
 }

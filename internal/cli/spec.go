@@ -72,6 +72,12 @@ func (a *app) applySpec(ctx context.Context, req *controlv1.ApplySpecRequest) er
 	if err != nil {
 		return err
 	}
+	for _, note := range res.GetNotes() {
+		if !req.GetDryRun() { // a dry run prints them after its plan
+			a.warn(note.GetMessage())
+		}
+	}
+	a.flushWarnings() // after the wait, it would be too late to change the file
 	switch {
 	case a.waits && !req.GetDryRun():
 		return a.awaitSpec(ctx, res.GetGeneration(), before.GetEvents())

@@ -101,12 +101,16 @@ func (a *app) restoreDropped(ctx context.Context, req *controlv1.RestoreDroppedR
 	if err != nil {
 		return err
 	}
+	return a.printRestored(req.GetId(), req.GetDryRun(), res)
+}
+
+func (a *app) printRestored(id string, dryRun bool, res *controlv1.RestoreDroppedResponse) error {
 	a.warn(res.GetWarnings()...)
 	if res.Entry == nil {
-		return a.printOutcome(res, "%s is no longer in the trash", req.GetId())
+		return a.printOutcome(res, "%s is no longer in the trash", id)
 	}
 	verb := "restored"
-	if req.GetDryRun() {
+	if dryRun {
 		verb = "would restore"
 	}
 	return a.printOutcome(res, "%s %s in database %s: %s", verb, prose.Count(len(res.GetTables()), "table"),
@@ -150,19 +154,4 @@ func (a *app) trashPurge() *cobra.Command {
 	}
 	a.jsonFlag(cmd)
 	return cmd
-}
-
-// warnAboutTrash names the entries in a workflow's keyspace that are on shards which no longer
-// serve. The workflow is given as KEYSPACE.NAME. It has not moved them.
-func (a *app) warnAboutTrash(ctx context.Context, workflow string) {
-	keyspace, _, _ := strings.Cut(workflow, ".")
-	res, _ := call(ctx, a, a.control().Trash.ListDropped, new(controlv1.ListDroppedRequest)) // it is only advice
-	var warnings []string
-	for _, e := range slices.Backward(res.GetEntries()) {
-		if e.GetKeyspace() == keyspace && e.Obstacle != nil {
-			warnings = append(warnings, fmt.Sprintf("%s of %s in %s (%s) cannot be undone after this: %s", e.GetKind(),
-				prose.List(e.GetTables(), maxShownTables), e.GetDatabase(), e.GetId(), e.GetObstacle()))
-		}
-	}
-	a.warn(warnings...)
 }

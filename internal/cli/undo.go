@@ -3,7 +3,6 @@ package cli
 import (
 	"bufio"
 	"cmp"
-	"context"
 	"fmt"
 	"slices"
 	"strings"
@@ -12,23 +11,22 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/undov1"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
-	"github.com/pelorusdb/pelorus/internal/changes/undo"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 )
 
 func (a *app) undoCommand() *cobra.Command {
 	req := &undov1.UndoRequest{}
-	var onConflict, into string
+	var onConflict string
 	var yes bool
 	cmd := &cobra.Command{
-		Use: "undo ID", Short: "Reverse a transaction, a DROP or a TRUNCATE", Args: exactArgs("ID"),
-		Long: "Reverse a transaction from its row images, on all shards atomically.\n\n" +
-			"The command first shows the rows, and on a terminal asks before it writes. If a row has\n" +
-			"changed since, it changes nothing unless --on-conflict says what to do. \"undo list\" shows\n" +
-			"the IDs.",
+		Use: "undo ID", Short: "Reverse a transaction, a DROP, a TRUNCATE or a migration", Args: exactArgs("ID"),
+		Long: "Reverse a mistake that \"undo list\" shows. The ID decides how.\n\n" +
+			"A transaction is reversed from its row images, on all shards atomically. If a later write has\n" +
+			"changed the same values, nothing is changed unless --on-conflict says what to do. A dropped or\n" +
+			"truncated table returns from the trash, and a migration is reverted. On a terminal, the\n" +
+			"command first shows what it will do, and asks.",
 		Example: "  pelorus undo list commerce --table orders\n" +
 			"  pelorus undo commerce.t6a1xk-4f9c1e0b7d21 --dry-run\n" +
 			"  pelorus undo commerce.t6a1xk-4f9c1e0b7d21 --on-conflict skip",
@@ -41,42 +39,38 @@ func (a *app) undoCommand() *cobra.Command {
 			if !valid {
 				return usagef("invalid --on-conflict %q: expected fail, skip or overwrite", onConflict)
 			}
-			_, err := undo.ParseID(args[0])
-			switch isDropped := err != nil && strings.HasPrefix(args[0], "drop-"); {
-			case isDropped:
-				return a.restoreDropped(cmd.Context(),
-					&controlv1.RestoreDroppedRequest{Id: &args[0], Into: &into, DryRun: req.DryRun})
-			case err != nil:
-				return usagef("%w", err)
-			case into != "":
-				return usagef("--into applies only to a DROP or a TRUNCATE")
-			}
+			req.By = new(currentUser())
 			req.Id = &args[0]
 			req.OnConflict = &choice
-			return a.runUndo(cmd.Context(), req, !yes && !a.JSON && a.canEditLines())
+			return a.runUndo(cmd, req, !yes && !a.JSON && a.canEditLines())
 		},
 	}
 	req.DryRun = cmd.Flags().Bool("dry-run", false, "show the rows and the conflicts, and change nothing")
 	cmd.Flags().StringVar(&onConflict, "on-conflict", "fail",
-		"for a row that has changed since: fail, skip, or overwrite, which loses that change")
+		"for a value that has changed since: fail, skip, or overwrite, which loses that change")
 	req.WithoutCascades = cmd.Flags().Bool("without-cascades", false,
 		"proceed although rows that a foreign key changed were not recorded; they stay lost")
 	cmd.Flags().StringSliceVar(&req.KeepTriggerChanges, "keep-trigger-changes", nil,
 		"tables in which triggers may leave changes, such as the rows of an audit table")
 	req.ShownRows = cmd.Flags().Uint32("show", 10, "number of rows to show for each table")
-	cmd.Flags().StringVar(&into, "into", "", "for a DROP or a TRUNCATE: restore under this other name")
+	req.Into = cmd.Flags().String("into", "", "for a DROP or a TRUNCATE: restore under this other name")
 	cmd.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask on a terminal")
-	cmd.Flags().Bool("wait", true, "wait until the undo has committed, which the command always does")
+	cmd.Flags().Bool("wait", true, "wait until the undo has ended, which the command always does")
 	a.jsonFlag(cmd)
 	cmd.AddCommand(a.undoList(), a.trashCommand())
 	return cmd
 }
 
-func (a *app) runUndo(ctx context.Context, req *undov1.UndoRequest, asks bool) error {
+func (a *app) runUndo(cmd *cobra.Command, req *undov1.UndoRequest, asks bool) error {
 	send := func(req *undov1.UndoRequest, showsRows bool) error {
-		res, err := call(ctx, a, a.control().Undo.Undo, req)
+		res, err := call(cmd.Context(), a, a.control().Undo.Undo, req)
 		switch {
 		case err != nil:
+		case res.Restore != nil:
+			err = a.printRestored(req.GetId(), req.GetDryRun(), res.GetRestore())
+		case res.Revert != nil:
+			a.waits = true
+			err = a.reportMigration(cmd, res.GetRevert(), req.GetDryRun(), true)
 		case a.JSON:
 			err = a.printProto(res)
 		default:
@@ -97,7 +91,7 @@ func (a *app) runUndo(ctx context.Context, req *undov1.UndoRequest, asks bool) e
 		return err
 	}
 	a.flushWarnings()
-	fmt.Fprint(a.Out, "Undo this transaction? [y/N] ")
+	fmt.Fprint(a.Out, "Undo this? [y/N] ")
 	answer, _ := bufio.NewReader(a.In).ReadString('\n') // the end of the input is a no
 	if !slices.Contains([]string{"y", "yes"}, strings.ToLower(strings.TrimSpace(answer))) {
 		fmt.Fprintln(a.Out, "nothing was changed")
@@ -189,7 +183,7 @@ func (a *app) undoList() *cobra.Command {
 	req := &undov1.ListUndoableRequest{}
 	var since, until string
 	cmd := &cobra.Command{
-		Use: "list DATABASE", Short: "Find the transactions, DROPs and TRUNCATEs of a database",
+		Use: "list DATABASE", Short: "List the mistakes of a database that can be undone, largest first",
 		Args: exactArgs("DATABASE"),
 		Example: "  pelorus undo list commerce --min-rows 100\n" +
 			"  pelorus undo list commerce --table orders --user ann --since 24h",
@@ -201,7 +195,7 @@ func (a *app) undoList() *cobra.Command {
 			if req.Until, err = parseSince(until, time.Now()); err != nil {
 				return err
 			}
-			res, err := a.listUndoable(cmd.Context(), req)
+			res, err := call(cmd.Context(), a, a.control().Undo.ListUndoable, req)
 			if err != nil {
 				return err
 			}
@@ -209,14 +203,13 @@ func (a *app) undoList() *cobra.Command {
 				return a.printProto(res)
 			}
 			var rows [][]string
-			for _, e := range res.GetDropped() {
-				rows = append(rows, inertRow(e.GetId(), formatTime(e.GetTime()), e.GetUser(),
-					fmt.Sprint(len(e.GetShards())), prose.List(e.GetTables(), 2)+": all", shortQuery(e.GetStatement())))
+			for _, m := range res.GetMistakes() {
+				rows = append(rows, mistakeRow(m))
+				if m.Obstacle != nil {
+					res.Notes = append(res.Notes, m.GetId()+" cannot be undone: "+m.GetObstacle())
+				}
 			}
-			for _, t := range res.GetTransactions() {
-				rows = append(rows, undoableRow(t))
-			}
-			err = a.printTable([]string{"ID", "COMMITTED", "USER", "SHARDS", "ROWS", "STATEMENT"}, rows)
+			err = a.printTable([]string{"ID", "TIME", "USER", "ROWS", "EFFECT", "STATEMENT"}, rows)
 			for _, note := range res.GetNotes() {
 				fmt.Fprintln(a.Err, "note: "+inert(note))
 			}
@@ -230,48 +223,17 @@ func (a *app) undoList() *cobra.Command {
 	cmd.Flags().StringVar(&until, "until", "", "latest commit, as a time or a duration ago (default: now)")
 	req.MinRows = cmd.Flags().Uint64("min-rows", 0, "least number of changed rows, counted over all shards")
 	req.Inserts = cmd.Flags().Bool("inserts", false, "also list transactions that only inserted rows")
+	req.NewestFirst = cmd.Flags().Bool("newest", false, "list the newest first, which reads less of the binlogs")
 	req.Limit = cmd.Flags().Uint32("limit", 20, "greatest number of transactions to list, up to 1000")
 	a.jsonFlag(cmd)
 	return cmd
 }
 
-// listUndoable adds the matching entries of the trash to the transactions. Those are few and have
-// no row count, so only the options that the user has given narrow them.
-func (a *app) listUndoable(ctx context.Context, req *undov1.ListUndoableRequest) (*undov1.ListUndoableResponse, error) {
-	trash, err := a.listDropped(ctx, req.GetDatabase())
-	if err != nil {
-		return nil, err
+func mistakeRow(m *undov1.Mistake) []string {
+	rows := "unknown"
+	if m.Rows != nil {
+		rows = fmt.Sprint(m.GetRows())
 	}
-	res, err := call(ctx, a, a.control().Undo.ListUndoable, req)
-	if wasDropped := errcode.Has(err, errcode.NoSuchDatabase) && len(trash.GetEntries()) > 0; wasDropped {
-		res = new(undov1.ListUndoableResponse)
-	} else if err != nil {
-		return nil, err
-	}
-	for _, e := range trash.GetEntries() {
-		at := e.GetTime().AsTime()
-		tooEarly := req.Since != nil && at.Before(req.GetSince().AsTime())
-		tooLate := req.Until != nil && at.After(req.GetUntil().AsTime())
-		wantedTable := req.GetTable() == "" || slices.Contains(e.GetTables(), req.GetTable())
-		wantedUser := req.GetUser() == "" || req.GetUser() == e.GetUser()
-		inPeriod := !tooEarly && !tooLate
-		if inPeriod && wantedTable && wantedUser {
-			res.Dropped = append(res.Dropped, e)
-		}
-	}
-	return res, nil
-}
-
-func undoableRow(t *undov1.Transaction) []string {
-	var counts []string
-	for _, c := range t.GetTables() {
-		counts = append(counts, c.GetTable()+": "+
-			nonZero([]uint64{c.GetDeleted(), c.GetUpdated(), c.GetInserted()}, "deleted", "updated", "inserted"))
-	}
-	statement := "unknown"
-	if statements := t.GetStatements(); len(statements) > 0 {
-		statement = shortQuery(prose.OneLine(strings.Join(statements, "; ")))
-	}
-	return inertRow(t.GetId(), formatTime(t.GetCommitted()), cmp.Or(t.GetUser(), "unknown"),
-		fmt.Sprint(len(t.GetShards())), prose.List(counts, 2), statement)
+	return inertRow(m.GetId(), formatTime(m.GetTime()), cmp.Or(m.GetUser(), "unknown"), rows, m.GetEffect(),
+		shortQuery(prose.OneLine(cmp.Or(m.GetStatement(), "unknown"))))
 }

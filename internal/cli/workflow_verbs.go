@@ -295,9 +295,10 @@ func completeFlags(cmd *cobra.Command) func() *reshardv1.CompleteArgs {
 		"keep routing queries that name the source database of moved tables to the target (default with --keep-data)")
 	remove := f.Bool("remove-shards", false, "stop the source shards' servers and remove the shards from the topology")
 	force := f.Bool("force-unreachable", false, forceUnreachableHelp)
+	discard := f.Bool("discard-undo", false, discardUndoHelp)
 	keepBlock := f.Bool("keep-write-block", false, "leave the triggers that reject writes on the source")
 	limitFlags(cmd, []string{reshard.Kind, movetables.Kind}, "keep-data", "rename-tables", "keep-routing-rules")
-	limitFlags(cmd, []string{reshard.Kind}, "remove-shards")
+	limitFlags(cmd, []string{reshard.Kind}, "remove-shards", "discard-undo")
 	limitFlags(cmd, []string{reshard.Kind, imports.Kind, movetables.Kind}, "force-unreachable")
 	limitFlags(cmd, []string{imports.Kind}, "keep-write-block")
 	return func() *reshardv1.CompleteArgs {
@@ -305,6 +306,7 @@ func completeFlags(cmd *cobra.Command) func() *reshardv1.CompleteArgs {
 			KeepData:         flagIfSet(cmd, "keep-data", *keep),
 			RemoveShards:     flagIfSet(cmd, "remove-shards", *remove),
 			ForceUnreachable: flagIfSet(cmd, "force-unreachable", *force),
+			DiscardUndo:      flagIfSet(cmd, "discard-undo", *discard),
 			KeepRoutingRules: flagIfSet(cmd, "keep-routing-rules", *rules),
 			KeepWriteBlock:   flagIfSet(cmd, "keep-write-block", *keepBlock),
 		}
@@ -331,8 +333,6 @@ func (a *app) completeVerb() verb {
 			if err := a.warnOfDirectWrites(ctx, w.id); err != nil {
 				return err
 			}
-		} else if w.isMovement() {
-			a.warnAboutTrash(ctx, w.id)
 		}
 		var res verbResponse
 		if w.isMigration() {

@@ -129,7 +129,6 @@ func (s *Server) dispatch(ctx context.Context, request proto.Message) error {
 	case *controlv1.ReverseTrafficRequest:
 		return invoke(ctx, s.reshards().ReverseTraffic, r)
 	case *controlv1.CompleteReshardRequest:
-		s.logTrashLeftBehind(ctx, r.GetId())
 		return invoke(ctx, s.reshards().CompleteReshard, r)
 	case *controlv1.CancelReshardRequest:
 		return invoke(ctx, s.reshards().CancelReshard, r)

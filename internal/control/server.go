@@ -200,6 +200,7 @@ func (s *Server) Handler() http.Handler {
 	mount(activityv1connect.NewActivityServiceHandler(newActivityService(s, gateways), opts...))
 	mount(undov1connect.NewUndoServiceHandler(undo.NewService(undo.Deps{
 		Movement: s.movementDeps(), Agent: s.Agents.Undo, Gateways: gateways, Schemas: s.schemas(),
+		Trash: s.trash(), Migrations: s.Migrations(), Workflows: s.Workflows,
 	}), opts...))
 	mount(rehearsalv1connect.NewRehearsalServiceHandler(s.rehearsals(gateways), opts...))
 	mount(controlv1connect.NewDatabaseServiceHandler(databaseService{s, gateways}, opts...))

@@ -215,7 +215,13 @@ func (s shardService) DeleteShard(
 	if err != nil {
 		return nil, err
 	}
+	res := new(controlv1.DeleteShardResponse)
 	if !rec.GetServing() && rec.GetTerm() > 0 {
+		res.Warnings, err = s.trash().CheckDeletion(ctx, rec.GetKeyspace(), []string{rec.GetName()},
+			req.Msg.GetDiscardUndo())
+		if err != nil {
+			return nil, err
+		}
 		old := binlogs.OldShards{Topo: s.Topo, App: s.App, Node: s.Security.Node}
 		if err := old.AwaitRead(ctx, rec.GetKeyspace(), rec.GetName()); err != nil {
 			return nil, err
@@ -224,7 +230,10 @@ func (s shardService) DeleteShard(
 	if err := s.deleteShards(ctx, []*topov1.Shard{rec}, req.Msg.GetRecursive(), req.Msg.GetForce()); err != nil {
 		return nil, err
 	}
-	return connect.NewResponse(&controlv1.DeleteShardResponse{}), nil
+	if len(res.Warnings) > 0 { // no operator sees the response to the reconciler
+		s.Log.Warn("undo_ended", "keyspace", rec.GetKeyspace(), "shard", rec.GetName(), "losses", res.Warnings)
+	}
+	return connect.NewResponse(res), nil
 }
 
 // shardDeletion holds the records of a shard as they were when checkDeletable approved them.

@@ -60,7 +60,11 @@ func (s specService) ApplySpec(
 	if err := s.checkNewReshards(ctx, stored, next, cluster); err != nil {
 		return nil, connect.NewError(connect.CodeInvalidArgument, err)
 	}
-	res := new(controlv1.ApplySpecResponse)
+	losses, err := s.undoLosses(ctx, stored, next, cluster)
+	if err != nil {
+		return nil, err
+	}
+	res := &controlv1.ApplySpecResponse{Notes: losses}
 	apply := func(rec *reconcilev1.Record) error {
 		err := reconcile.Apply(rec, cluster, next, req.Msg)
 		if _, isInvalid := errors.AsType[*spec.Error](err); isInvalid {
@@ -76,6 +80,7 @@ func (s specService) ApplySpec(
 		return nil, err
 	}
 	res.Plan, res.Notes = reconcile.Forecast(stored, cluster, time.Now())
+	res.Notes = append(res.Notes, losses...)
 	return connect.NewResponse(res), nil
 }
 

@@ -2,11 +2,15 @@ package control
 
 import (
 	"context"
-	"strings"
+	"time"
 
 	"connectrpc.com/connect"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/reconcilev1"
+	"github.com/pelorusdb/pelorus/internal/api/specv1"
+	"github.com/pelorusdb/pelorus/internal/deploy/reconcile"
+	"github.com/pelorusdb/pelorus/internal/deploy/spec"
 	"github.com/pelorusdb/pelorus/internal/ops/trash"
 )
 
@@ -20,19 +24,26 @@ func (s *Server) trash() trash.Service {
 	}
 }
 
-// logTrashLeftBehind logs the entries that a reshard, given as KEYSPACE.NAME, leaves on its old
-// shards. No operator sees the reconciler complete it.
-func (s *Server) logTrashLeftBehind(ctx context.Context, workflow string) {
-	keyspace, _, _ := strings.Cut(workflow, ".")
-	list, err := s.trash().ListDropped(ctx, connect.NewRequest(new(controlv1.ListDroppedRequest)))
-	if err != nil {
-		s.Log.Warn("trash_not_read", "workflow", workflow, "error", err)
-		return
-	}
-	for _, e := range list.Msg.GetEntries() {
-		if e.GetKeyspace() == keyspace && e.Obstacle != nil {
-			s.Log.Warn("trash_left_behind", "workflow", workflow, "id", e.GetId(), "database", e.GetDatabase(),
-				"tables", e.GetTables(), "reason", e.GetObstacle())
+// undoLosses returns a note for each loss that the deletion of a spec's old shards will cause.
+func (s *Server) undoLosses(
+	ctx context.Context, stored *reconcilev1.Record, next *spec.Spec, cluster *reconcile.Cluster,
+) (notes []*specv1.Note, _ error) {
+	for _, k := range next.Keyspaces {
+		shards, at := reconcile.OldShards(stored, cluster, next, k.Name, time.Now())
+		if len(shards) == 0 {
+			continue
+		}
+		losses, _, err := s.trash().Losses(ctx, k.Name, shards, at)
+		if err != nil {
+			return nil, err
+		}
+		for _, loss := range losses {
+			notes = append(notes, &specv1.Note{
+				Kind: specv1.NoteKind_NOTE_KIND_SCHEDULED.Enum(), Scope: &k.Name,
+				Message: new(loss + " cannot be undone once the old shards are deleted, at " +
+					at.UTC().Format(time.RFC3339) + " or later (retire_after)"),
+			})
 		}
 	}
+	return notes, nil
 }

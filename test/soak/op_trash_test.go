@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -38,8 +37,8 @@ func (operations) UndoDrop() operation {
 				return fmt.Errorf("the list is incomplete: %v", list.GetWarnings())
 			case i < 0 && hasTried: // a fault has hidden the answer
 				return nil
-			// A fault can keep the rows out of the trash, and a reshard leaves them on the old
-			// shards.
+			// A fault can keep the rows out of the trash, and the soak deletes the old shards of a
+			// reshard at once.
 			case i < 0 && s.followsFault(began), i >= 0 && list.Entries[i].Obstacle != nil:
 				isLost = true
 				return nil
@@ -48,11 +47,6 @@ func (operations) UndoDrop() operation {
 			}
 			hasTried = true
 			_, err := s.try("undo trash restore " + list.Entries[i].GetId())
-			// Nor does an entry follow a move of its database, which the list does not show.
-			isLost = err != nil && strings.Contains(err.Error(), "database "+depot+" has been moved")
-			if isLost {
-				return nil
-			}
 			return err
 		})
 		end()

@@ -50,7 +50,7 @@ func (operations) UndoDelete() operation {
 
 // undoNewest undoes the last DELETE of a table of the depot.
 func (s *soak) undoNewest(table string) error {
-	out, err := s.try("undo list " + depot + " --json --since 30m --table " + table)
+	out, err := s.try("undo list " + depot + " --json --newest --since 30m --table " + table)
 	if err != nil {
 		return err
 	}

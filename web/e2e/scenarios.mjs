@@ -194,8 +194,9 @@ const scenarios = {
     await page.setViewportSize({ width: 1280, height: 800 });
     await section("Undo");
     await page.getByLabel("At least this many rows").fill("150");
-    const deletion = page.getByRole("row", { name: /root DELETE FROM customer customer \d+ deleted 2/ });
-    const dropped = page.getByRole("row", { name: /DROP TABLE coupon/ });
+    const deletion = page.getByRole("row", { name: /root DELETE FROM customer customer: \d+ deleted/ });
+    const dropped = card("Dropped and truncated").getByRole("row", { name: /DROP TABLE coupon/ });
+    await page.getByRole("row", { name: /coupon: all rows removed/ }).waitFor();
     await dropped.waitFor();
     await deletion.waitFor();
     await screenshot("list");

@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/backup"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/loader"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -23,10 +24,6 @@ import (
 )
 
 // This file has the job that restores a table or a database. See docs/design/partial-restore.md.
-
-// patientSession keeps a session of the scratch server open while the copy is throttled. The values
-// are the servers' maximums, in seconds.
-const patientSession = "SET SESSION wait_timeout = 31536000, net_write_timeout = 31536000"
 
 // extraction is the state that an extract job shares with the requests that poll it.
 type extraction struct {
@@ -109,7 +106,7 @@ func (s *Service) extract(ctx context.Context, j *job, source *tabletv1.ExtractS
 func (s *scratchServer) dial(ctx context.Context) (*client.Conn, error) {
 	return client.Dial(ctx, client.Config{
 		Network: "unix", Addr: s.Socket(), User: s.root.User, Password: s.root.Secret(),
-		InitSQL: append(move.SessionSQL(), patientSession),
+		InitSQL: append(move.SessionSQL(), loader.PatientSessionSQL),
 	})
 }
 

@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -189,9 +190,10 @@ func (s *Service) recordWhileAllowed(ctx context.Context) error {
 //
 // The images are net, except those of a table without a key, which add to the logged events.
 // unrecorded names the tables, as "database.table", whose changed rows may be missing. Without a
-// record, Read finds them by the foreign keys that exist now.
+// record, Read finds them by the foreign keys that exist now, on this server and on the successors
+// to which its databases have moved.
 func (s *Service) Read(
-	ctx context.Context, id tailer.ID, triggers Triggers, emit func(*undov1.Images) error,
+	ctx context.Context, id tailer.ID, triggers Triggers, emit func(*undov1.Images) error, successors ...*client.Conn,
 ) (unrecorded []string, err error) {
 	if len(triggers.tables) == 0 {
 		return nil, nil
@@ -217,12 +219,16 @@ func (s *Service) Read(
 		return nil, nil
 	}
 	keys := s.update(nil).keys
+	servers := slices.Clone(successors)
 	if keys == nil {
+		servers = append(servers, conn)
+	}
+	for _, server := range servers {
 		all := schema{}
-		if err := all.load(ctx, conn); err != nil {
+		if err := all.load(ctx, server); err != nil {
 			return nil, err
 		}
-		keys = all.keys()
+		keys = slices.Concat(keys, all.keys())
 	}
 	return triggers.reach(keys), nil
 }

@@ -23,19 +23,21 @@ const (
 	maxCopiedBytes = 256 << 20
 )
 
-// sizeOf returns the bytes of a table's rows and indexes, or 0 if its engine reports none.
-func (c server) sizeOf(ctx context.Context, t table) (uint64, error) {
+// sizeOf returns the bytes of a table's rows and indexes, and an estimate of its rows. They are 0
+// if its engine reports none.
+func (c server) sizeOf(ctx context.Context, t table) (bytes, rows uint64, _ error) {
 	// The statistics of a table that has just been filled can be those of an empty one.
 	if _, err := c.Query(ctx, "ANALYZE NO_WRITE_TO_BINLOG TABLE "+t.sql(), 0); err != nil {
-		return 0, err
+		return 0, 0, err
 	}
-	size, err := c.Query(ctx, "SELECT DATA_LENGTH + INDEX_LENGTH FROM information_schema.TABLES "+
+	size, err := c.Query(ctx, "SELECT DATA_LENGTH + INDEX_LENGTH, TABLE_ROWS FROM information_schema.TABLES "+
 		"WHERE TABLE_SCHEMA = "+value.String(t.database)+" AND TABLE_NAME = "+value.String(t.name), 1)
 	if err != nil {
-		return 0, err
+		return 0, 0, err
 	}
-	bytes, _ := strconv.ParseUint(size.Text(0, 0), 10, 64)
-	return bytes, nil
+	bytes, _ = strconv.ParseUint(size.Text(0, 0), 10, 64)
+	rows, _ = strconv.ParseUint(size.Text(0, 1), 10, 64)
+	return bytes, rows, nil
 }
 
 // isCopyable reports whether INSERT ... SELECT reproduces a table. It would lose the history of a

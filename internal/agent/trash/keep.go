@@ -134,11 +134,12 @@ func (c server) chooseMethod(
 	ctx context.Context, r *tabletv1.TrashRecord, t *tabletv1.KeptTable, def *ddl.Definition,
 ) error {
 	live := table{r.GetDatabase().GetDbName(), t.GetName()}
-	bytes, err := c.sizeOf(ctx, live)
+	bytes, rows, err := c.sizeOf(ctx, live)
 	if err != nil {
 		return err
 	}
 	t.Bytes = &bytes
+	t.Rows = &rows
 	// A rename of such a table has nothing to put back, so a copy could only be slower.
 	if r.GetKind() == trash.DropDatabase && len(staying(r, t).GetKeys()) == 0 {
 		return nil

@@ -31,6 +31,9 @@ func (s *Service) RestoreTables(
 		if err != nil {
 			return err
 		}
+		if m.GetDryRun() && m.Planned != nil {
+			r = m.GetPlanned()
+		}
 		if r == nil || r.GetDiscarded() {
 			return errcode.New(errcode.NoSuchDropped, m.GetId())
 		}

@@ -222,7 +222,8 @@ func (s *Service) ReadTrash(
 ) (*connect.Response[tabletv1.ReadTrashResponse], error) {
 	column, where := "summary", "TRUE"
 	if id := req.Msg.GetId(); id != "" {
-		column, where = "record", "id = "+value.String(id)
+		column = "record"
+		where = "id = " + value.String(id) + " OR id LIKE " + value.String(trash.CopyID(id, "%"))
 	}
 	resp := new(tabletv1.ReadTrashResponse)
 	err := s.session(ctx, func(c server) error {

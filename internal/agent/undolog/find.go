@@ -1,8 +1,10 @@
 package undolog
 
 import (
+	"cmp"
 	"context"
 	"slices"
+	"sort"
 	"strings"
 
 	"connectrpc.com/connect"
@@ -59,15 +61,17 @@ func (s *Service) FindParts(
 	req := request.Msg
 	res := new(undov1.FindPartsResponse)
 	wanted := len(req.GetKeys())
-	// A listing wants the newest parts, and one more shows that it is incomplete. A search by key
-	// starts near its transactions, and may have no end.
+	isBySize := wanted == 0 && !req.GetFilter().GetNewestFirst()
+	// A listing wants the newest or the largest parts, and one more shows that it is incomplete. A
+	// search by key starts near its transactions, and may have no end.
 	if wanted == 0 {
 		wanted = int(req.GetFilter().GetLimit()) + 1
 		slices.Reverse(files)
 	}
 	for _, f := range files {
 		tooLate := req.Until != nil && f.first.After(req.GetUntil().AsTime())
-		if tooLate || f.last.Before(req.GetSince().AsTime()) || len(res.Parts) >= wanted {
+		hasEnough := len(res.Parts) >= wanted && !isBySize
+		if tooLate || f.last.Before(req.GetSince().AsTime()) || hasEnough {
 			continue
 		}
 		from, created, err := f.start(conn.IsMariaDB())
@@ -78,13 +82,17 @@ func (s *Service) FindParts(
 		if lacksEarlier && created.After(req.GetSince().AsTime()) {
 			res.Oldest = timestamppb.New(created)
 		}
-		found := finder{req: req, shard: s.cfg.Shard, position: from.String(), keep: wanted - len(res.Parts)}
+		found := finder{req: req, shard: s.cfg.Shard, position: from.String(), keep: wanted, isBySize: isBySize}
 		cfg := tailer.Config[[]note]{From: from, Decode: found.decode, Annotate: annotate}
 		if err := scan(ctx, s, cfg, f.end, found.visit, found.restart); err != nil {
 			return nil, err
 		}
 		slices.Reverse(found.parts)
 		res.Parts = append(res.Parts, found.parts...)
+		if isBySize {
+			slices.SortStableFunc(res.Parts, func(a, b *undov1.Part) int { return compareSizes(b, a) })
+		}
+		res.Parts = res.Parts[:min(len(res.Parts), wanted)]
 	}
 	if len(req.GetKeys()) == 0 && len(res.Parts) == wanted {
 		res.Parts = res.Parts[:wanted-1]
@@ -93,11 +101,16 @@ func (s *Service) FindParts(
 	return connect.NewResponse(res), nil
 }
 
-// finder collects the newest matching parts of one file.
+func compareSizes(a, b *undov1.Part) int {
+	return cmp.Compare(undo.TotalRows(a.GetTables()), undo.TotalRows(b.GetTables()))
+}
+
+// finder collects the newest or the largest matching parts of one file, in ascending order.
 type finder struct {
 	req             *undov1.FindPartsRequest
 	shard, position string
 	keep            int
+	isBySize        bool
 	parts           []*undov1.Part
 
 	// These describe the transaction that is being read.
@@ -221,9 +234,15 @@ func (f *finder) visit(txn *tailer.Txn[[]note]) error {
 	part.Gtid = new(txn.ID.String())
 	part.Position = &f.position
 	part.Committed = timestamppb.New(txn.Time)
-	if f.matches(part) {
-		f.parts = append(f.parts[max(0, len(f.parts)+1-f.keep):], part)
+	if !f.matches(part) {
+		return nil
 	}
+	at := len(f.parts)
+	if f.isBySize {
+		at = sort.Search(at, func(i int) bool { return compareSizes(f.parts[i], part) > 0 })
+	}
+	f.parts = slices.Insert(f.parts, at, part)
+	f.parts = f.parts[max(0, len(f.parts)-f.keep):]
 	return nil
 }
 

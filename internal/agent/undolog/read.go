@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 
 	"connectrpc.com/connect"
 
@@ -12,9 +14,12 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/undov1"
 	"github.com/pelorusdb/pelorus/internal/changes/tailer"
 	"github.com/pelorusdb/pelorus/internal/changes/undo/rowimage"
+	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/cdc"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/dump"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 )
 
@@ -51,6 +56,17 @@ func (s *Service) ReadPart(
 	}
 
 	r := &partReader{Service: s, ctx: ctx, req: req, views: map[*event.Table]view{}}
+	// A completed move has dropped the tables here. The binlog alone does not tell a UUID from a
+	// binary string, for example, or which foreign keys cascade.
+	r.successors = map[string]*client.Conn{}
+	for database, shard := range req.GetDefinedOn() {
+		successor, err := s.cfg.DialPrimary(ctx, shard)
+		if err != nil {
+			return fmt.Errorf("read the definitions of database %s on %s: %w", database, shard, err)
+		}
+		defer successor.Close()
+		r.successors[database] = successor
+	}
 	cfg := tailer.Config[[]*undov1.Images]{From: from, Decode: r.decode, Wanted: r.isWanted}
 	var id tailer.ID
 	sent := false
@@ -80,7 +96,7 @@ func (s *Service) ReadPart(
 	// The tailer's goroutine, which has written r.triggers, has ended.
 	unrecorded, err := s.cfg.Cascades.Read(ctx, id, r.triggers, func(images *undov1.Images) error {
 		return out.Send(&undov1.ReadPartResponse{Images: []*undov1.Images{images}})
-	})
+	}, slices.Collect(maps.Values(r.successors))...)
 	if err != nil {
 		return fmt.Errorf("read the rows that foreign keys changed: %w", err)
 	}
@@ -94,6 +110,8 @@ type partReader struct {
 	req      *undov1.ReadPartRequest
 	views    map[*event.Table]view
 	triggers cascades.Triggers
+	// successors has a session for each entry of ReadPartRequest.defined_on.
+	successors map[string]*client.Conn
 }
 
 // view is the result of cdc.LoggedColumns.
@@ -104,11 +122,24 @@ type view struct {
 
 func (r *partReader) isWanted(id tailer.ID) bool { return id.String() == r.req.GetGtid() }
 
+// describe returns the present definition of a table, or nil if it does not exist.
+func (r *partReader) describe(t *event.Table) (*move.Table, error) {
+	successor := r.successors[t.Database]
+	if successor == nil {
+		return r.cfg.Describe(r.ctx, t.Database, t.Name)
+	}
+	current, err := tabledef.LoadOne(r.ctx, successor, t.Database, t.Name)
+	if errors.Is(err, tabledef.ErrNoTable) {
+		return nil, nil
+	}
+	return current, err
+}
+
 func (r *partReader) viewOf(t *event.Table) (view, error) {
 	if v, known := r.views[t]; known {
 		return v, nil
 	}
-	current, err := r.cfg.Describe(r.ctx, t.Database, t.Name)
+	current, err := r.describe(t)
 	if err != nil {
 		return view{}, err
 	}

@@ -41,6 +41,12 @@ func Period(keyspace *topov1.Keyspace) time.Duration {
 	return keyspace.GetTrashPeriod().AsDuration()
 }
 
+// OldShardPeriod returns how long a shard is needed after it has stopped serving. By then its trash
+// has expired. Even without a trash, its last transactions can be undone for a day.
+func OldShardPeriod(keyspace *topov1.Keyspace) time.Duration {
+	return max(Period(keyspace), DefaultPeriod)
+}
+
 // DatabaseRecord returns what the trash must remember of a database.
 func DatabaseRecord(d *topo.Database) *topov1.Database {
 	return &topov1.Database{
@@ -52,6 +58,16 @@ func DatabaseRecord(d *topo.Database) *topov1.Database {
 func ID(operation string) string {
 	sum := sha256.Sum256([]byte(operation))
 	return IDPrefix + hex.EncodeToString(sum[:6])
+}
+
+// CopyID returns the ID for the records of an entry's copy on other shards. name is random, and
+// has at most 14 bytes.
+func CopyID(entryID, name string) string { return entryID + "." + name }
+
+// EntryID returns the ID of the entry to which a record belongs.
+func EntryID(recordID string) string {
+	id, _, _ := strings.Cut(recordID, ".")
+	return id
 }
 
 // HoldingDatabase returns the database on the servers that has the tables which an entry has taken

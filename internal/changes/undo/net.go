@@ -14,11 +14,17 @@ import (
 // ErrColumnsDiffer indicates that the images of one table have different columns.
 var ErrColumnsDiffer = errors.New("the shards had different definitions of the table")
 
+// ErrKeyRepeated indicates that different rows on two shards have the same present key.
+var ErrKeyRepeated = errors.New("two shards had different rows with the same key")
+
 // Change is the net change of one row. An image is nil if the row was absent.
 type Change struct {
 	// Key is equal for two images of the same row. See Table.KeyOf.
 	Key           string
 	Before, After []byte
+	// MayBeTwoRows is true unless the key is known to have belonged to one row throughout. After
+	// "SET id = id + 1", for example, Before and After are the images of two neighbors.
+	MayBeTwoRows bool
 }
 
 // Table collects the net changes that a transaction made to one table.
@@ -29,7 +35,9 @@ type Table struct {
 	KeyColumns []int
 	Changes    []*Change
 
-	byKey map[string]*Change
+	// byKey has the changes of the earlier parts, and earlierCopies those of a keyless table.
+	byKey         map[string]*Change
+	earlierCopies map[string]int
 	// part has the changes on the shard that is being added, and copies those of a keyless table.
 	part   []*Change
 	inPart map[string]*Change
@@ -42,6 +50,7 @@ type Table struct {
 func NewTable(columns []*changev1.Column, sharding []string) *Table {
 	t := &Table{
 		Columns: columns, byKey: map[string]*Change{}, inPart: map[string]*Change{}, copies: map[string]int{},
+		earlierCopies: map[string]int{},
 	}
 	if !slices.ContainsFunc(columns, (*changev1.Column).GetKey) {
 		return t
@@ -117,6 +126,8 @@ func (t *Table) Add(images *undov1.Images) error {
 				c.Before = pair.GetBefore()
 			}
 			c.After = nil
+			// A cascade's net images do not say what has happened between them.
+			c.MayBeTwoRows = c.MayBeTwoRows || afterKey != beforeKey || images.GetNet()
 			t.countCopy(beforeKey, -1)
 		}
 		if afterKey != "" {
@@ -150,11 +161,19 @@ func (t *Table) countCopy(key string, n int) {
 
 // EndPart moves the changes of the current shard to Changes. In a keyless table, each Change adds
 // or removes one copy of a row.
-func (t *Table) EndPart() {
+//
+// A change that an earlier shard has made too belongs to a copy of a reference table, and counts
+// once. The vschema cannot tell that, because the table may have got another placement since. The
+// only error is ErrKeyRepeated.
+func (t *Table) EndPart() error {
 	for _, c := range t.part {
 		earlier := t.byKey[c.Key]
 		switch {
 		case len(t.KeyColumns) == 0:
+			if t.earlierCopies[c.Key] == t.copies[c.Key] {
+				continue
+			}
+			t.earlierCopies[c.Key] = t.copies[c.Key]
 			for range t.copies[c.Key] {
 				t.Changes = append(t.Changes, &Change{Key: c.Key, After: c.After})
 			}
@@ -165,14 +184,19 @@ func (t *Table) EndPart() {
 		case earlier == nil:
 			t.byKey[c.Key] = c
 			t.Changes = append(t.Changes, c)
+		case bytes.Equal(earlier.Before, c.Before) && bytes.Equal(earlier.After, c.After):
 		// The row has followed a lookup vindex to another shard, and each has seen half of that.
-		case c.Before != nil:
+		case earlier.Before == nil && c.After == nil:
 			earlier.Before = c.Before
-		default:
+			earlier.MayBeTwoRows = true
+		case earlier.After == nil && c.Before == nil:
 			earlier.After = c.After
+		default:
+			return ErrKeyRepeated
 		}
 	}
 	t.part = nil
 	clear(t.inPart)
 	clear(t.copies)
+	return nil
 }

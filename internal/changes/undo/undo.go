@@ -166,6 +166,14 @@ func AddCount(counts []*undov1.TableCount, add *undov1.TableCount) []*undov1.Tab
 // Rows returns the number of changed rows.
 func Rows(c *undov1.TableCount) uint64 { return c.GetInserted() + c.GetUpdated() + c.GetDeleted() }
 
+// TotalRows returns the number of changed rows in all tables.
+func TotalRows(counts []*undov1.TableCount) (rows uint64) {
+	for _, c := range counts {
+		rows += Rows(c)
+	}
+	return rows
+}
+
 // Matches reports whether a transaction, or a part of one, meets all conditions of a filter other
 // than its times.
 func Matches(filter *undov1.ListUndoableRequest, user string, counts []*undov1.TableCount) bool {

@@ -47,6 +47,8 @@ func TestNetChanges(t *testing.T) {
 		{name: "a cascade before a logged change", changes: "1b>1c =1a>1c", want: "1a>1c"},
 		{name: "a cascade after a logged change", changes: "1a>1b =1a>", want: "1a>"},
 		{name: "a cascade to a new key", changes: "2a>2b =1a> =>2b", want: ">2b 1a>"},
+		{name: "a reference table", changes: "1a>1b 2a> | 1a>1b 2a>", want: "1a>1b 2a>"},
+		{name: "a reference table without a key", keyless: true, changes: "1a> 1a> | 1a> 1a>", want: "1a> 1a>"},
 		{name: "copies", keyless: true, changes: "1a> 1a> >1a 1a>1b", want: "1a> 1a> >1b"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -54,7 +56,9 @@ func TestNetChanges(t *testing.T) {
 			table := NewTable(columns, nil)
 			for change := range strings.FieldsSeq(tt.changes + " |") {
 				if change == "|" {
-					table.EndPart()
+					if err := table.EndPart(); err != nil {
+						t.Fatal(err)
+					}
 					continue
 				}
 				change, net := strings.CutPrefix(change, "=")

@@ -28,6 +28,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement/reshard"
 	"github.com/pelorusdb/pelorus/internal/ops/onlineddl"
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
+	"github.com/pelorusdb/pelorus/internal/ops/trash"
 	"github.com/pelorusdb/pelorus/internal/ops/verify"
 	"github.com/pelorusdb/pelorus/internal/orch"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
@@ -144,6 +145,7 @@ func workflowKinds(
 	trusted := []string{n.accounts.Stream.User, n.accounts.DBA.User}
 	movementDeps := movement.Deps{Topo: tp, Agents: dialer, Login: n.accounts.Stream, Compile: compiled}
 	movementDeps.AwaitRead = binlogs.OldShards{Topo: tp, App: n.accounts.App, Node: n.transport}.AwaitRead
+	movementDeps.CheckDeletion = trash.Service{Client: schema.Client{Topo: tp}, Trash: dialer.Trash}.CheckDeletion
 	indexDeps := indexes.Deps{Deps: movementDeps, DBA: n.accounts.DBA}
 	return slices.Concat(
 		repair.Kinds(repair.Deps{

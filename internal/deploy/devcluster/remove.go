@@ -54,7 +54,9 @@ func RemoveShards(ctx context.Context, dir, keyspace string, shards []string, w 
 		// All records go first, so that a refusal leaves every tablet's files in place.
 		for _, shard := range shards {
 			_, err := callControl(ctx, st, api.shards.DeleteShard,
-				&controlv1.DeleteShardRequest{Keyspace: &keyspace, Name: &shard, Recursive: new(true)})
+				&controlv1.DeleteShardRequest{
+					Keyspace: &keyspace, Name: &shard, Recursive: new(true), DiscardUndo: new(true),
+				})
 			if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
 				return fmt.Errorf("delete shard %s/%s: %w", keyspace, shard, err)
 			}

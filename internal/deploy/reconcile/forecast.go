@@ -82,6 +82,10 @@ func Forecast(rec *reconcilev1.Record, c *Cluster, now time.Time) (plan []*specv
 			r := rec.GetKeyspaces()[name].GetReshard()
 			want := declared.Keyspace(name)
 			switch {
+			case !r.GetStarted() && len(rec.GetKeyspaces()[name].GetKept()) > 0:
+				period := keepPeriod(declared, c.Keyspaces[name])
+				pause = max(pause, period)
+				add(name, "keep the old shards running for undo until %v after the cutover (retire_after)", period)
 			case !r.GetStarted() || want == nil:
 			case r.SwitchedAt != nil && len(without(r.GetSources(), want.Shards)) > 0:
 				pause = declared.RevertPeriod()

@@ -127,6 +127,7 @@ func (k *keyspace) reconcile() {
 		k.delete()
 		return
 	}
+	k.releaseKept()
 	k.retireUnregistered()
 	k.retireShards()
 	switch {
@@ -302,7 +303,9 @@ func (k *keyspace) retireShards() {
 		case hasData || s.seen.Movement != "": // an operator has put it to use
 			return false
 		case !k.isBlocked("the deletion of "+name, []string{name}):
-			req := &controlv1.DeleteShardRequest{Keyspace: &k.name, Name: &name, Recursive: new(true)}
+			req := &controlv1.DeleteShardRequest{
+				Keyspace: &k.name, Name: &name, Recursive: new(true), DiscardUndo: new(true), // see releaseKept
+			}
 			k.call(s.path, req, "delete the shard")
 		}
 		return true

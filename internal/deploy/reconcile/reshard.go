@@ -99,7 +99,9 @@ func (k *keyspace) reconcileLayout() {
 				describeShards(k.want.Shards))
 		}
 		for _, s := range k.selectShards(func(s *shard) bool { return s.seen.Record != nil && !s.serves() }) {
-			k.note(drift, s.path, "the shard does not serve, and is kept until you run `pelorus shard delete`")
+			if k.state.GetKept()[s.name] == nil {
+				k.note(drift, s.path, "the shard does not serve, and is kept until you run `pelorus shard delete`")
+			}
 		}
 		return
 	}
@@ -142,7 +144,7 @@ func (k *keyspace) reconcileLayout() {
 			return
 		}
 	}
-	if k.isBlocked("the reshard", sources) {
+	if k.awaitsKept(targets) || k.isBlocked("the reshard", sources) {
 		return
 	}
 	k.event(k.name, "reshard from %s to %s", describeShards(sources), describeShards(targets))
@@ -226,7 +228,7 @@ func (k *keyspace) prepareReshard(r *reconcilev1.Reshard) {
 	sourcesServe := !slices.ContainsFunc(r.GetSources(), func(name string) bool { return !k.shard(name).serves() })
 	if !isCalling && (!k.wantsAll(r.GetTargets()) || !sourcesServe) {
 		k.event(k.name, "give up the reshard, which has copied nothing")
-		k.state.Retiring = r.GetCreated()
+		k.state.Retiring = append(k.state.Retiring, r.GetCreated()...)
 		k.state.Reshard = nil
 		return
 	}
@@ -280,7 +282,7 @@ func (k *keyspace) endReshard(r *reconcilev1.Reshard, w *workflowv1.Workflow) {
 	repeats := isStillWanted && (mayPass || metObstacle)
 	switch {
 	case w.GetState() == workflowv1.State_STATE_DONE:
-		k.state.Retiring = r.GetSources()
+		k.keep(cmp.Or(r.GetSwitchedAt(), timestamppb.New(k.now)), r.GetSources()...)
 	case isStillWanted && mayPass && !k.elapsed(w.GetOperation().GetEndedAt(), operationRetryDelay):
 		k.note(working, k.name, "the reshard was rolled back and will be repeated: %s",
 			w.GetOperation().GetError()).Workflow = w.Id
@@ -301,7 +303,14 @@ func (k *keyspace) endReshard(r *reconcilev1.Reshard, w *workflowv1.Workflow) {
 			"--correct-drift`, or change the spec back", w.GetOperation().GetError()).Workflow = w.Id
 		return
 	case hasFailed || r.GetAbandoned():
-		k.state.Retiring = r.GetCreated()
+		// Targets that have served before the traffic was reversed have mistakes of their own.
+		for _, name := range r.GetCreated() {
+			if until := k.shard(name).seen.Record.GetServedUntil(); until != nil {
+				k.keep(until, name)
+			} else {
+				k.state.Retiring = append(k.state.Retiring, name)
+			}
+		}
 	default:
 		// The operator may have kept the rows on purpose, and does not want another attempt.
 		k.event(k.name, "keep the shards of workflow %s, which an operator has ended", r.GetWorkflow())

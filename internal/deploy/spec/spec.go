@@ -68,7 +68,8 @@ type Spec struct {
 	CutoverWindow Window `yaml:"cutover_window,omitempty"`
 	// RevertWithin is how long the old shards of a reshard stay current after its cutover.
 	RevertWithin Duration `yaml:"revert_within,omitempty"`
-	// RetireAfter is how long the files of old shards and other removed tablets are kept.
+	// RetireAfter is how long old shards keep running after a cutover, and how long the files of
+	// removed tablets are kept.
 	RetireAfter Duration `yaml:"retire_after,omitempty"`
 	// ReplaceAfter is how long a tablet may be dead before it is replaced.
 	ReplaceAfter Duration `yaml:"replace_after,omitempty"`

@@ -42,6 +42,7 @@ func (s *Session) beginDDL(q *query) (*ddlResult, error) {
 	} else if err := s.checkConstraints(q); err != nil {
 		return nil, err
 	}
+	s.warnIfNotKept(q)
 	s.noteCounters(q)
 	if err := s.beginIndexDDL(q); err != nil {
 		return nil, err

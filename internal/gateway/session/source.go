@@ -6,12 +6,14 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/planfence"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/sourceguard"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/schema/databases"
+	"github.com/pelorusdb/pelorus/internal/schema/ddljournal"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
@@ -225,6 +227,21 @@ func (s *Session) guardLocal(st *statement) error {
 	}
 	// The source evaluates the expressions of SET and similar statements.
 	return s.unlessAdministrator(sourceguard.CheckComments(st.sql, s.guardEnv(st.snap, db)))
+}
+
+// warnIfNotKept tells the client that the source of an import has no trash.
+func (s *Session) warnIfNotKept(q *query) {
+	if !q.snap.HasSource || q.plan.Class != plan.DDL || q.plan.Temporary {
+		return
+	}
+	x := ddl.Of(q.tree)
+	if x == nil || !ddljournal.RemovesRows(x.Verb, x.Object) {
+		return
+	}
+	if db := s.changedOnSource(q); db != nil {
+		reason := "the source of import " + db.Import.GetWorkflow() + " still serves the database"
+		s.AddWarnings([]backend.Warning{warningOf(errcode.New(errcode.NotKept, reason))})
+	}
 }
 
 // changedOnSource returns a database that q changes as DDL and the source of an import serves, or

@@ -73,7 +73,8 @@ func (m *Manager) tableSteps() []run.Step {
 			Name: "publish", Changes: "renames the staging table on all shards", Tries: maxAttempts,
 			NoReturn: "applications can use the restored table",
 		},
-		Do: m.withPart((*partRestore).publishTable), Done: m.isTablePublished, Timeout: stepTimeout,
+		Do: m.withPart(withoutCutover((*partRestore).publishTable)), Done: m.isTablePublished,
+		Timeout: stepTimeout,
 	})
 }
 
@@ -83,7 +84,7 @@ func (m *Manager) databaseSteps() []run.Step {
 			Name: "publish", Tries: maxAttempts,
 			Changes: "stores the vschema, renames the staging tables and creates the views and stored code",
 		},
-		Do: m.withPart((*partRestore).publishDatabase), Timeout: copyTimeout,
+		Do: m.withPart(withoutCutover((*partRestore).publishDatabase)), Timeout: copyTimeout,
 		Undo: func(context.Context, *run.Work) error { return nil }, // discard drops the whole database
 	})
 }

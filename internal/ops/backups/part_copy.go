@@ -1,6 +1,7 @@
 package backups
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/rand"
@@ -55,8 +56,8 @@ const (
 	// factPass is the random name of the pass. The other facts belong to it.
 	factPass = "pass"
 	// factContents is the tabletv1.ExtractContents for which the staging tables have been created,
-	// and factTargets lists their shards.
-	factContents, factTargets = "contents", "targets"
+	// and factTargets lists their shards. factHome is the home that placed their rows.
+	factContents, factTargets, factHome = "contents", "targets", "home"
 	// These are followed by a shard's name. The first is a flag, and the second a
 	// tabletv1.ExtractResult.
 	factStarted, factCopied = "started ", "copied "
@@ -64,6 +65,9 @@ const (
 	// hostsTimeout is how long a pass waits for a usable tablet, as after the crash of an agent.
 	hostsTimeout = 2 * time.Minute
 )
+
+// errCutOver indicates that the staging tables are on shards that no longer own their rows.
+var errCutOver = errors.New("a cutover has moved the database during the restore")
 
 // pass is the state that the jobs of one pass share.
 type pass struct {
@@ -91,7 +95,7 @@ func (r *partRestore) stagingPrefix() string {
 // interimName is the name that the staging table of a single table has just before it is published.
 // Catalogs leave out helper tables, so journaled DDL cannot rename one.
 func (r *partRestore) interimName() string {
-	return fmt.Sprintf("plr_restored_%.6x", sha256.Sum256([]byte(r.work.ID())))
+	return fmt.Sprintf("%s%.6x", databases.InterimPrefix, sha256.Sum256([]byte(r.work.ID())))
 }
 
 // staging returns the name of the current pass's staging table for the ith of its contents.
@@ -116,6 +120,10 @@ func (r *partRestore) copyRows(ctx context.Context) error {
 	err = p.open(ctx, cuts)
 	if err == nil {
 		err = p.run(ctx, cuts)
+	}
+	// The next pass fills the new shards. Without its code, the error is not permanent.
+	if errors.Is(err, errCutOver) {
+		err = errCutOver
 	}
 	// After a pause or the loss of the lock, the jobs go on and can be polled again.
 	if err != nil && ctx.Err() == nil {
@@ -455,6 +463,9 @@ func (p *pass) stage(ctx context.Context, contents *tabletv1.ExtractContents) er
 		return err
 	}
 	p.contents = contents
+	if err := p.work.Set(factHome, workflow.Data(p.destination.home)); err != nil {
+		return err
+	}
 	if err := p.work.Set(factTargets, workflow.Texts(p.destination.shards)); err != nil {
 		return err
 	}
@@ -538,8 +549,11 @@ func (r *partRestore) target(ctx context.Context) (*topo.Database, []schema.Prim
 	if err != nil {
 		return nil, nil, err
 	}
-	if staged, known := r.work.Facts().Texts(factTargets); known && !slices.Equal(staged, shardNames(primaries)) {
-		return nil, nil, r.refuse("the shards of database %s have changed during the restore; start it again", r.into)
+	staged, isStaged := r.work.Facts().Texts(factTargets)
+	home, _ := r.work.Facts().Data(factHome)
+	isInPlace := slices.Equal(staged, shardNames(primaries)) && bytes.Equal(home, d.Home())
+	if isStaged && !isInPlace {
+		return nil, nil, fmt.Errorf("%w, because %w", r.refuse("it must be started again"), errCutOver)
 	}
 	return d, primaries, nil
 }
@@ -620,7 +634,8 @@ func (r *partRestore) listStaging(ctx context.Context, conn *client.Conn) (names
 	return names, err
 }
 
-// dropStaging drops the staging tables of all passes, on the shards that serve now.
+// dropStaging drops the staging tables of all passes, on the shards that serve now and on those
+// that the last pass has filled.
 func (r *partRestore) dropStaging(ctx context.Context) error {
 	d, err := r.ownDatabase(ctx)
 	if err != nil || d == nil || !d.IsVisible() {
@@ -630,13 +645,28 @@ func (r *partRestore) dropStaging(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	err = r.onPrimaries(ctx, d, primaries, func(ctx context.Context, _ schema.Primary, conn *client.Conn) error {
+	drop := func(ctx context.Context, _ schema.Primary, conn *client.Conn) error {
 		names, err := r.listStaging(ctx, conn)
 		if err != nil {
 			return err
 		}
 		return applier.RemoveTables(ctx, conn, d.DBName, names, nil)
-	})
+	}
+	staged, _ := r.work.Facts().Texts(factTargets)
+	for _, shard := range staged {
+		if slices.Contains(shardNames(primaries), shard) {
+			continue
+		}
+		// An old shard may be down or deleted, or have lost the database.
+		old, err := r.Schemas.Primaries(ctx, r.into, []string{shard})
+		if err == nil {
+			err = r.onPrimaries(ctx, d, old, drop)
+		}
+		if err != nil {
+			r.work.Note(shard, "the old shard may still have staging tables: "+err.Error())
+		}
+	}
+	err = r.onPrimaries(ctx, d, primaries, drop)
 	if errno.Is(err, errno.NoSuchDatabase) { // it is being dropped
 		return nil
 	}

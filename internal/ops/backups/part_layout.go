@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/backup"
+	"github.com/pelorusdb/pelorus/internal/move/loader"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
@@ -143,25 +144,8 @@ type destination struct {
 
 // route returns the instruction to copy a table into a staging table.
 func (d destination) route(table, staging string) *tabletv1.LoadedTable {
-	out := &tabletv1.LoadedTable{Name: &table, Into: &staging}
-	switch d.doc.Placement(table) {
-	case vschema.Sharded:
-		primary := d.doc.Tables[table].ColumnVindexes[0]
-		def := d.doc.Vindexes[primary.Name]
-		out.VindexType = &def.Type
-		out.VindexParams = def.Params
-		out.VindexColumns = primary.Columns
-		if primary.Column != "" {
-			out.VindexColumns = []string{primary.Column}
-		}
-	case vschema.Unsharded:
-		id := d.doc.KeyspaceID(table, d.home)
-		at := slices.IndexFunc(d.shards, func(shard string) bool { return shardContains(shard, id) })
-		out.Shard = new("") // which an agent refuses
-		if at >= 0 {
-			out.Shard = &d.shards[at]
-		}
-	}
+	out := loader.Route(d.doc, table, d.home, d.shards)
+	out.Into = &staging
 	return out
 }
 

@@ -43,6 +43,20 @@ import (
 
 // This file gives the filled staging tables their names.
 
+// withoutCutover keeps cutovers away while publish runs. A movement ignores staging tables, and
+// copies a table once it has its name. It would miss a rename after its final position.
+func withoutCutover(publish func(*partRestore, context.Context) error) func(*partRestore, context.Context) error {
+	return func(r *partRestore, ctx context.Context) error {
+		if r.work.Dry() {
+			return nil
+		}
+		claims := []*claim.Claim{claim.RunsDDL.On(claim.Path{Keyspace: r.keyspace, Database: r.into})}
+		return run.Hold(ctx, r.Topo, "the last step of "+r.work.ID(), claims, func(ctx context.Context) error {
+			return publish(r, ctx)
+		})
+	}
+}
+
 // editVSchema stores the changes of edit to the database of the copy, unless edit returns false.
 func (r *partRestore) editVSchema(ctx context.Context, edit func(*vschema.Document, *topov1.Database) bool) error {
 	// DDL on other tables writes the same document.
@@ -117,9 +131,6 @@ func (m *Manager) isTablePublished(ctx context.Context, w *run.Work) fact.Truth 
 // publishTable renames the staging table with journaled DDL. That changes all shards or none, fails
 // if the name is taken, and gives the table its counter.
 func (r *partRestore) publishTable(ctx context.Context) error {
-	if r.work.Dry() {
-		return nil
-	}
 	if renamed, err := r.isRenamed(ctx); err != nil || renamed {
 		return err
 	}
@@ -184,9 +195,6 @@ func (r *partRestore) renameStaging(ctx context.Context, names []string) error {
 
 // publishDatabase makes the filled database usable. It can be repeated.
 func (r *partRestore) publishDatabase(ctx context.Context) error {
-	if r.work.Dry() {
-		return nil
-	}
 	contents := new(tabletv1.ExtractContents)
 	if err := getMessage(r.work, factContents, contents); err != nil {
 		return err

@@ -67,6 +67,8 @@ type Deps struct {
 	Compile func(ctx context.Context) (*vschema.Cluster, error)
 	// AwaitRead, if it is not nil, fails while a merged binlog needs a shard that no longer serves.
 	AwaitRead func(ctx context.Context, keyspace, shard string) error
+	// CheckDeletion, if it is not nil, is the method of trash.Service.
+	CheckDeletion func(ctx context.Context, keyspace string, shards []string, discards bool) ([]string, error)
 }
 
 // TrafficSwitcher is the part of a workflow that is specific to its kind. Its methods run inside

@@ -188,14 +188,16 @@ func (s *Service) create(
 	if err != nil {
 		return nil, nil, err
 	}
+	title := "alter table " + database + "." + statement.Table + " online"
 	claims := claim.Migration(pathOf(d, statement.Table), spec.GetPlain())
 	if statement.Moves {
+		title = "change the placement of table " + database + "." + statement.Table
 		claims = claim.Placement(pathOf(d, statement.Table))
 		spec.Plain = nil // no server could run the statement instead
 	}
 	request := run.Request{
 		ID:   newID(d.Keyspace, statement.Table),
-		Kind: Kind, Spec: spec, By: req.GetBy(), Title: "alter table " + database + "." + statement.Table + " online",
+		Kind: Kind, Spec: spec, By: req.GetBy(), Title: title,
 		Claims: claims,
 	}
 	conflicts, err := run.Conflicts(ctx, s.Topo, request.ID, claims[0])

@@ -122,14 +122,14 @@ func (l logging) logTables(ctx context.Context) error {
 }
 
 // readWholeRecord returns a shard's record with its definitions, which the agents' lists omit.
-func (l logging) readWholeRecord(ctx context.Context, conn *client.Conn) (*tabletv1.TrashRecord, error) {
+func (p *part) readWholeRecord(ctx context.Context, conn *client.Conn) (*tabletv1.TrashRecord, error) {
 	_, rows, err := conn.QueryAll(ctx, fmt.Sprintf("SELECT record FROM %s.%s WHERE id = %s AND db = %s", flavor.Sidecar,
-		trash.RecordTable, value.String(l.first().GetId()), value.String(l.database())))
+		trash.RecordTable, value.String(p.first().GetId()), value.String(p.database())))
 	if err != nil {
 		return nil, err
 	}
 	if len(rows) == 0 {
-		return nil, errcode.New(errcode.NoSuchDropped, l.first().GetId())
+		return nil, errcode.New(errcode.NoSuchDropped, p.id())
 	}
 	record := new(tabletv1.TrashRecord)
 	return record, proto.Unmarshal([]byte(rows[0][0].String()), record)

@@ -35,6 +35,8 @@ import (
 const (
 	// restoreTimeout limits a restore, which goes on after its caller has left.
 	restoreTimeout = 30 * time.Minute
+	// lockTTL is how long the lock of an entry outlives a crashed control node.
+	lockTTL = 15 * time.Second
 	// maxTableName is the servers' limit, in characters.
 	maxTableName = 64
 )
@@ -46,6 +48,8 @@ type restore struct {
 	into string
 	// table, if set, is the only table to restore. newName, if set, is its new name.
 	table, newName string
+	// isPlanned is true in a dry run if part is a copy that no shard has yet.
+	isPlanned bool
 }
 
 func (r restore) isWholeDatabase() bool {
@@ -115,6 +119,20 @@ func (s Service) RestoreDropped(
 	ctx context.Context, req *connect.Request[controlv1.RestoreDroppedRequest],
 ) (*connect.Response[controlv1.RestoreDroppedResponse], error) {
 	m, resp := req.Msg, new(controlv1.RestoreDroppedResponse)
+	// One restore must not discard the copy that another is filling or using.
+	if !m.GetDryRun() {
+		waiting, cancel := context.WithTimeout(ctx, restoreTimeout)
+		defer cancel()
+		// The hash makes a valid name of whatever the caller has sent.
+		lock, err := s.Topo.Lock(waiting, "trash/"+trash.ID(m.GetId()), "another restore", lockTTL)
+		if err != nil {
+			return nil, err
+		}
+		defer lock.Unlock()
+		held, release := lock.Context(ctx)
+		defer release()
+		ctx = held
+	}
 	e, shards, err := s.find(ctx, m.GetId())
 	if errcode.Has(err, errcode.NoSuchDropped) && request.From(ctx).Retry && !m.GetDryRun() {
 		resp.Warnings = []string{"the entry is no longer in the trash; an earlier attempt has probably restored it"}
@@ -145,12 +163,19 @@ func (s Service) RestoreDropped(
 		return nil, cmp.Or(err, conflicts.Err())
 	}
 	for _, r := range restores {
-		if _, err := s.run(ctx, r, true); err != nil {
+		warnings, err := s.checkRestore(ctx, r)
+		if err != nil {
 			return nil, err
 		}
+		resp.Warnings = append(resp.Warnings, warnings...)
 	}
 	if m.GetDryRun() {
 		return connect.NewResponse(resp), nil
+	}
+	for _, r := range restores {
+		if err := s.relocate(ctx, r); err != nil {
+			return nil, fmt.Errorf("%w; the entry stays in the trash", err)
+		}
 	}
 
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), restoreTimeout)
@@ -183,7 +208,7 @@ func claimsOf(restores []restore) (claims []*claim.Claim) {
 
 // run restores one part, or with dryRun only looks for obstacles.
 func (s Service) run(ctx context.Context, r restore, dryRun bool) (warnings []string, _ error) {
-	id := r.first().GetId()
+	id := r.id()
 	saved, err := vschema.Parse(r.first().GetVschema())
 	if err != nil {
 		return nil, errcode.Wrap(errcode.InvalidVSchema, err, r.database())
@@ -294,33 +319,18 @@ func (s Service) createDatabase(ctx context.Context, r restore) (*topo.Database,
 
 // checkShards refuses a database in which the kept rows would be on the wrong shards.
 func (s Service) checkShards(ctx context.Context, r restore, d *topo.Database) error {
-	then := &topo.Database{Record: r.first().GetDatabase()}
-	kept := r.first().GetShards()
-	primaries, err := s.Primaries(ctx, d.Name, nil)
-	if err != nil {
-		return err
-	}
-	var current []string
-	fits := d.Keyspace == then.Record.GetKeyspace()
-	for _, p := range primaries {
-		current = append(current, p.Shard)
-		fits = fits && d.IsHome(p.Shard) == then.IsHome(p.Shard)
-	}
-	// The vschema of a whole database spreads it again. An unsharded table needs only its own
-	// shard.
-	if r.isWholeDatabase() {
-		fits = fits && isSubset(current, kept)
-	} else {
-		fits = fits && isSubset(kept, current)
-	}
+	moved, err := s.planRelocation(ctx, r)
+	lacksDatabase := func(shard string) bool { return !d.BelongsOn(shard) }
 	switch {
-	case fits:
-		return nil
-	case r.isWholeDatabase():
-		return errcode.New(errcode.RestoreNameTaken, "database "+r.database(), d.Name+" exists on other shards")
+	case err != nil:
+		return err
+	case moved.isNeeded():
+		return moved.refuse("a cutover has just moved the rows of database %s", d.Name)
+	// Only the vschema of a whole database spreads it again.
+	case !r.isWholeDatabase() && slices.ContainsFunc(r.first().GetShards(), lacksDatabase):
+		return moved.refuse("the tables were on several shards, and database %s is on only one", d.Name)
 	}
-	return errcode.New(errcode.DroppedUnavailable, r.first().GetId(),
-		"database "+d.Name+" has been moved, and the tables are on "+prose.List(kept, maxListed))
+	return nil
 }
 
 func coversAll(shard string) bool {
@@ -380,7 +390,7 @@ func (s Service) callAgents(
 	err := each(r.shards, func(i int, sh *shard) error {
 		resp, err := s.Trash(sh.primary).RestoreTables(ctx, connect.NewRequest(&tabletv1.RestoreTablesRequest{
 			Id: r.first().Id, Database: new(r.database()), DbName: &d.DBName, Table: &r.table, Into: &r.newName,
-			DryRun: &dryRun, Definers: definers,
+			DryRun: &dryRun, Definers: definers, Planned: r.plannedRecord(i),
 		}))
 		if err == nil {
 			responses[i] = resp.Msg

@@ -20,6 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
+	"github.com/pelorusdb/pelorus/internal/changes/trash"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -79,7 +80,12 @@ func (s Service) read(ctx context.Context, id string) (shards []*shard, _ error)
 			}
 		}
 	}
-	return shards, each(shards, func(_ int, sh *shard) error {
+	return shards, s.readRecords(ctx, shards, id)
+}
+
+// readRecords sets the records or the error of each shard.
+func (s Service) readRecords(ctx context.Context, shards []*shard, id string) error {
+	return each(shards, func(_ int, sh *shard) error {
 		if sh.primary == nil {
 			sh.err = errcode.New(errcode.NoPrimary, sh.path())
 			return nil
@@ -102,7 +108,11 @@ type part struct {
 	// shards have the records, in the same order. Neither is empty.
 	shards  []*shard
 	records []*tabletv1.TrashRecord
+	// superseded has what an interrupted relocation has left: the original, or unfinished copies.
+	superseded []*part
 }
+
+func (p *part) id() string { return trash.EntryID(p.first().GetId()) }
 
 // first returns a record for the fields that all shards have alike.
 func (p *part) first() *tabletv1.TrashRecord { return p.records[0] }
@@ -123,26 +133,62 @@ func (p *part) tables() (names []string) {
 // entry has the parts of one statement. That of its own database comes first, if any shard has it.
 type entry []*part
 
-// join groups the records of shards by their IDs.
+// join groups the records of shards by the IDs of their entries.
 func join(shards []*shard) map[string]entry {
-	entries := map[string]entry{}
+	var parts []*part
+	byKey := map[[2]string]*part{}
 	for _, sh := range shards {
 		for _, r := range sh.records {
-			e := entries[r.GetId()]
-			i := slices.IndexFunc(e, func(p *part) bool { return p.database() == r.GetDatabase().GetName() })
-			if i < 0 {
-				i = len(e)
-				if slices.Index(r.GetDatabases(), r.GetDatabase().GetName()) == 0 {
-					i = 0
-				}
-				e = slices.Insert(e, i, new(part))
+			key := [2]string{r.GetId(), r.GetDatabase().GetName()}
+			if byKey[key] == nil {
+				byKey[key] = new(part)
+				parts = append(parts, byKey[key])
 			}
-			e[i].shards = append(e[i].shards, sh)
-			e[i].records = append(e[i].records, r)
-			entries[r.GetId()] = e
+			byKey[key].shards = append(byKey[key].shards, sh)
+			byKey[key].records = append(byKey[key].records, r)
 		}
 	}
+	entries := map[string]entry{}
+	for _, p := range parts {
+		e := entries[p.id()]
+		i := slices.IndexFunc(e, func(other *part) bool { return other.database() == p.database() })
+		switch {
+		case i >= 0 && p.rank(shards) > e[i].rank(shards):
+			p.superseded = []*part{e[i]}
+			e[i] = p
+		case i >= 0:
+			e[i].superseded = append(e[i].superseded, p)
+		case slices.Index(p.first().GetDatabases(), p.database()) == 0:
+			e = slices.Insert(e, 0, p)
+		default:
+			e = append(e, p)
+		}
+		entries[p.id()] = e
+	}
 	return entries
+}
+
+// rank orders a part and its copies, of which the highest counts.
+func (p *part) rank(all []*shard) int {
+	switch {
+	case p.hasBegun():
+		return 3
+	case p.obstacle(all) == "":
+		return 2
+	case !p.isUnfinishedCopy():
+		return 1
+	}
+	return 0
+}
+
+// hasBegun reports whether a restore may have taken tables out of the part.
+func (p *part) hasBegun() bool {
+	return entry{p}.anyTable(func(t *tabletv1.KeptTable) bool { return t.Destination != nil })
+}
+
+func (p *part) isUnfinishedCopy() bool {
+	isUnfinished := func(r *tabletv1.TrashRecord) bool { return !r.GetComplete() }
+	return p.id() != p.first().GetId() && slices.ContainsFunc(p.records, isUnfinished)
 }
 
 // anyTable reports whether a table of the entry satisfies is on any shard.
@@ -165,18 +211,27 @@ func (e entry) obstacle(all []*shard) string {
 		}
 	}
 	for _, p := range e {
-		keyspace := p.first().GetDatabase().GetKeyspace()
-		for _, name := range p.first().GetShards() {
-			path := keyspace + "/" + name
-			i := slices.IndexFunc(all, func(sh *shard) bool { return sh.path() == path })
-			switch {
-			case i < 0, !all[i].GetServing():
-				return "shard " + path + " no longer serves"
-			case all[i].err != nil:
-				return "shard " + path + " does not answer"
-			case !slices.Contains(p.shards, all[i]):
-				return "shard " + path + " has released its part"
-			}
+		if obstacle := p.obstacle(all); obstacle != "" {
+			return obstacle
+		}
+	}
+	return ""
+}
+
+func (p *part) obstacle(all []*shard) string {
+	if p.isUnfinishedCopy() {
+		return "only an unfinished copy of it is left"
+	}
+	for _, name := range p.first().GetShards() {
+		path := p.first().GetDatabase().GetKeyspace() + "/" + name
+		i := slices.IndexFunc(all, func(sh *shard) bool { return sh.path() == path })
+		switch {
+		case i < 0:
+			return "shard " + path + " has been deleted"
+		case all[i].err != nil:
+			return "shard " + path + " does not answer"
+		case !slices.Contains(p.shards, all[i]):
+			return "shard " + path + " has released its part"
 		}
 	}
 	return ""
@@ -185,13 +240,15 @@ func (e entry) obstacle(all []*shard) string {
 func (e entry) describe(all []*shard) *controlv1.Dropped {
 	r := e[0].first()
 	d := &controlv1.Dropped{
-		Id: r.Id, Kind: r.Kind, Database: r.Database.Name, Keyspace: r.Database.Keyspace, Tables: e[0].tables(),
+		Id: new(e[0].id()), Kind: r.Kind, Database: r.Database.Name, Keyspace: r.Database.Keyspace,
+		Tables: e[0].tables(), Rows: new(uint64),
 		Statement: r.Statement, User: r.User, Time: r.Time, Expires: r.Expires, Shards: r.Shards, Bytes: new(uint64),
 	}
 	for _, p := range e {
 		for _, r := range p.records {
 			for _, t := range r.GetTables() {
 				*d.Bytes += t.GetBytes()
+				*d.Rows += t.GetRows()
 			}
 		}
 	}
@@ -243,8 +300,8 @@ func (s Service) ListDropped(
 	return connect.NewResponse(resp), nil
 }
 
-// find returns an entry and all shards. It fails with errcode.NoSuchDropped only if all serving
-// shards have answered.
+// find returns an entry and all shards. It fails with errcode.NoSuchDropped only if all shards
+// that serve or have served have answered.
 func (s Service) find(ctx context.Context, id string) (entry, []*shard, error) {
 	shards, err := s.read(ctx, id)
 	if err != nil {
@@ -253,7 +310,7 @@ func (s Service) find(ctx context.Context, id string) (entry, []*shard, error) {
 	if e := join(shards)[id]; e != nil {
 		return e, shards, nil
 	}
-	serving := slices.DeleteFunc(shards, func(sh *shard) bool { return !sh.GetServing() })
+	serving := slices.DeleteFunc(shards, func(sh *shard) bool { return !sh.GetServing() && sh.ServedUntil == nil })
 	if message := unanswered(serving); message != "" {
 		return nil, nil, errcode.New(errcode.DroppedUnavailable, id, message)
 	}
@@ -276,6 +333,9 @@ func (s Service) PurgeDropped(
 
 func (s Service) discard(ctx context.Context, e entry, onlyRestored bool) error {
 	return each(e, func(_ int, p *part) error {
+		if err := s.discard(ctx, p.superseded, false); err != nil {
+			return err
+		}
 		return each(p.shards, func(_ int, sh *shard) error {
 			_, err := s.Trash(sh.primary).DiscardTrash(ctx, connect.NewRequest(&tabletv1.DiscardTrashRequest{
 				Id: p.first().Id, Database: new(p.database()), OnlyRestored: &onlyRestored,

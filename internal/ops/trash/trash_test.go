@@ -13,10 +13,11 @@ import (
 // A restore of some shards' rows would pass for the whole table.
 func TestObstacle(t *testing.T) {
 	for want, change := range map[string]func(*shard){
-		"":                                   func(*shard) {},
-		"shard ks/80- has released its part": func(s *shard) { s.records = nil },
-		"shard ks/80- no longer serves":      func(s *shard) { s.Serving = new(false) },
-		"shard ks/80- does not answer":       func(s *shard) { s.records, s.err = nil, errors.New("down") },
+		"":                                      func(*shard) {},
+		"shard ks/80- has released its part":    func(s *shard) { s.records = nil },
+		"shard ks/80- has been deleted":         func(s *shard) { s.Name = new("80-c0") },
+		"only an unfinished copy of it is left": func(s *shard) { s.records[0].Id = new("drop-1.copy") },
+		"shard ks/80- does not answer":          func(s *shard) { s.records, s.err = nil, errors.New("down") },
 		"no shard reports its part in database lookups": func(s *shard) {
 			s.records[0].Databases = []string{"shop", "lookups"}
 		},
@@ -62,5 +63,41 @@ func TestRestoreEntry(t *testing.T) {
 	}
 	if placementOf(current, "old").vindexType != "hash" || placementOf(current, "t").vindexType != "xxhash" {
 		t.Errorf("after the name of the vindex was reused, the vschema is %s", current.Encode())
+	}
+}
+
+// A control node can be lost after any write of a relocation. One whole version must count then.
+func TestInterruptedRelocation(t *testing.T) {
+	var shards []*shard
+	for _, name := range []string{"-80", "80-", "80-c0", "c0-"} {
+		shards = append(shards, &shard{Shard: &topov1.Shard{Keyspace: new("ks"), Name: &name}})
+	}
+	add := func(sh *shard, id string, on ...string) {
+		sh.records = append(sh.records, &tabletv1.TrashRecord{
+			Id: &id, Database: &topov1.Database{Name: new("shop"), Keyspace: new("ks")}, Shards: on,
+		})
+	}
+	check := func(want string) {
+		t.Helper()
+		e := join(shards)["drop-1"]
+		if len(e) != 1 || e[0].first().GetId() != want || e.obstacle(shards) != "" {
+			t.Fatalf("got %d parts, starting with %v; want %s", len(e), e[0].first(), want)
+		}
+	}
+	sources, targets := shards[:2], []*shard{shards[0], shards[2], shards[3]}
+	for _, sh := range sources {
+		add(sh, "drop-1", "-80", "80-")
+	}
+	for _, sh := range targets {
+		add(sh, "drop-1.copy", "-80", "80-c0", "c0-")
+		check("drop-1")
+	}
+	for _, sh := range targets {
+		check("drop-1")
+		sh.records[len(sh.records)-1].Complete = new(true)
+	}
+	for _, sh := range []*shard{sources[1], sources[0]} {
+		sh.records = sh.records[1:]
+		check("drop-1.copy")
 	}
 }

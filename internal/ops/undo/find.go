@@ -31,21 +31,20 @@ const (
 	maxClockSkew = time.Minute
 )
 
-// ListUndoable implements the API.
-func (s *Service) ListUndoable(
-	ctx context.Context, request *connect.Request[undov1.ListUndoableRequest],
-) (*connect.Response[undov1.ListUndoableResponse], error) {
-	filter := proto.CloneOf(request.Msg)
-	c := s.newCluster()
-	shards, err := c.shardsOf(ctx, filter.GetDatabase())
-	if err != nil {
-		return nil, err
-	}
+// listTransactions returns the transactions and the notes for ListUndoable.
+func (c *cluster) listTransactions(
+	ctx context.Context, filter *undov1.ListUndoableRequest,
+) (*undov1.ListUndoableResponse, error) {
+	filter = proto.CloneOf(filter)
 	if filter.Until == nil {
 		filter.Until = timestamppb.New(time.Now().Add(nearby))
 	}
 	if filter.Since == nil {
 		filter.Since = timestamppb.New(filter.GetUntil().AsTime().Add(-defaultPeriod))
+	}
+	shards, err := c.shardsOf(ctx, filter.GetDatabase(), filter.GetSince().AsTime())
+	if err != nil {
+		return nil, err
 	}
 	limit := min(cmp.Or(int(filter.GetLimit()), defaultLimit), maxLimit)
 
@@ -54,7 +53,8 @@ func (s *Service) ListUndoable(
 	perShard := proto.CloneOf(filter)
 	perShard.MinRows = new((filter.GetMinRows() + uint64(len(shards)) - 1) / uint64(len(shards)))
 	perShard.Limit = new(uint32(limit))
-	if perShard.GetMinRows() < filter.GetMinRows() {
+	isBySize := !filter.GetNewestFirst()
+	if perShard.GetMinRows() < filter.GetMinRows() || isBySize && len(shards) > 1 {
 		perShard.Limit = new(uint32(maxLimit))
 	}
 	found := make([]*undov1.FindPartsResponse, len(shards))
@@ -93,20 +93,21 @@ func (s *Service) ListUndoable(
 	if !slices.Contains(errs, nil) {
 		return nil, fmt.Errorf("search the binlog of %s: %w", shards[0], errs[0])
 	}
-	slices.SortStableFunc(candidates, func(a, b undo.Parts) int { return b.Committed().Compare(a.Committed()) })
-	hasOlder := !completeSince.IsZero()
+	c.sortTransactions(candidates, isBySize)
+	hasMore := !completeSince.IsZero()
 	if most := int(perShard.GetLimit()); len(candidates) > most {
 		candidates = candidates[:most]
-		hasOlder = true
+		hasMore = true
 	}
 	if err := c.complete(ctx, candidates); err != nil {
 		res.Notes = append(res.Notes, "some counts are too low: "+err.Error())
 	}
+	c.sortTransactions(candidates, isBySize)
 	var last time.Time
 	for _, parts := range candidates {
-		tooOld := parts.Committed().Before(completeSince.Add(-nearby))
+		tooOld := !isBySize && parts.Committed().Before(completeSince.Add(-nearby))
 		if tooOld || len(res.Transactions) == limit {
-			hasOlder = true
+			hasMore = true
 			break
 		}
 		last = parts.Committed()
@@ -114,16 +115,35 @@ func (s *Service) ListUndoable(
 			res.Transactions = append(res.Transactions, t)
 		}
 	}
-	if filter.GetTable() != "" && len(res.Transactions) == 0 {
-		res.Notes = append(res.Notes, "no transaction names table "+filter.GetTable()+
-			"; if a foreign key has changed its rows, search for the parent table")
-	}
-	if hasOlder {
-		res.Notes = append(res.Notes, fmt.Sprintf(
-			"the search ended early; narrow it, raise --limit, or continue with --until %s",
+	// The console shows the notes too, so they name no flags.
+	if hasMore && isBySize {
+		res.Notes = append(res.Notes, "smaller transactions are left out; narrow the search to see them")
+	} else if hasMore {
+		res.Notes = append(res.Notes, fmt.Sprintf("transactions before %s are left out; narrow the search to see them",
 			cmp.Or(last, completeSince).Format(time.RFC3339)))
 	}
-	return connect.NewResponse(res), nil
+	return res, nil
+}
+
+// sortTransactions puts the newest first, or with bySize the largest.
+func (c *cluster) sortTransactions(transactions []undo.Parts, bySize bool) {
+	type ranked struct {
+		undo.Parts
+		rows uint64
+	}
+	list := make([]ranked, len(transactions))
+	for i, parts := range transactions {
+		list[i].Parts = parts
+		if bySize {
+			list[i].rows = undo.TotalRows(parts.Describe(c.roleOf).GetTables())
+		}
+	}
+	slices.SortStableFunc(list, func(a, b ranked) int {
+		return cmp.Or(cmp.Compare(b.rows, a.rows), b.Committed().Compare(a.Committed()))
+	})
+	for i := range list {
+		transactions[i] = list[i].Parts
+	}
 }
 
 func (c *cluster) findParts(
@@ -211,7 +231,7 @@ func (c *cluster) complete(ctx context.Context, transactions []undo.Parts) error
 
 // locate returns all parts of a transaction.
 func (c *cluster) locate(ctx context.Context, id undo.ID) (undo.Parts, error) {
-	shards, err := c.shardsOf(ctx, id.Database)
+	shards, err := c.shardsOf(ctx, id.Database, id.Time)
 	if err != nil {
 		return nil, err
 	}
@@ -230,7 +250,7 @@ func (c *cluster) locate(ctx context.Context, id undo.ID) (undo.Parts, error) {
 		return nil, fmt.Errorf("search for transaction %s: %w", id, err)
 	}
 	if len(parts) == 0 {
-		return nil, errcode.New(errcode.NoSuchUndoable, id.String(), "no serving primary has it in its binlog")
+		return nil, errcode.New(errcode.NoSuchUndoable, id.String(), "no primary has it in its binlog")
 	}
 	if err := c.complete(ctx, []undo.Parts{parts}); err != nil {
 		return nil, errcode.New(errcode.CannotUndo, id.String(), "it needs all of its shards: "+err.Error())
@@ -255,8 +275,9 @@ func (c *cluster) readPart(
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	stream, err := agent.ReadPart(ctx,
-		connect.NewRequest(&undov1.ReadPartRequest{Databases: databases, Gtid: part.Gtid, Position: part.Position}))
+	stream, err := agent.ReadPart(ctx, connect.NewRequest(&undov1.ReadPartRequest{
+		Databases: databases, Gtid: part.Gtid, Position: part.Position, DefinedOn: c.definedOn(shard, part),
+	}))
 	if err != nil {
 		return nil, err
 	}

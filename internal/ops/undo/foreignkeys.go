@@ -64,7 +64,11 @@ func (c keyCheck) checkWithoutValues(names []string) error {
 	})
 	mayRemoveParents := c.isParent && len(deletions) > 0
 	mayAddOrphans := !c.isParent && len(insertions) > 0 && !getsNull
-	if mayRemoveParents || mayAddOrphans {
+	// No image has the value that a server generates from both earlier and later values.
+	getsNewValue := c.table.writesRebased() && slices.ContainsFunc(c.columns, func(i int) bool {
+		return i >= 0 && c.table.present[i].isGenerated
+	})
+	if mayRemoveParents || mayAddOrphans || getsNewValue {
 		return refusef("foreign key %s of %s cannot be checked, because it uses a column of %s that is generated "+
 			"or newer than the transaction; drop the key until the undo has ended", c.name, c.child, c.table)
 	}
@@ -84,7 +88,8 @@ func (t *table) keyChecks() (checks []keyCheck, _ error) {
 		}
 		// The images lack a newer column. The current rows, from which parents are removed, are
 		// also read without their generated columns.
-		isUnknown := func(i int) bool { return i < 0 || check.isParent && !slices.Contains(t.compared, i) }
+		lacksGenerated := check.isParent || t.writesRebased()
+		isUnknown := func(i int) bool { return i < 0 || lacksGenerated && !slices.Contains(t.compared, i) }
 		if slices.ContainsFunc(check.columns, isUnknown) {
 			if err := check.checkWithoutValues(names); err != nil {
 				return nil, err

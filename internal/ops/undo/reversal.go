@@ -37,6 +37,8 @@ type row struct {
 	skipped, pending bool
 	// stays is true if the row exists both before and after the undo.
 	stays bool
+	// isRebased is true if Before has values of a later write. See rebase.
+	isRebased bool
 }
 
 // keysOf returns the values of anyImage for each row.
@@ -202,12 +204,8 @@ func (r *reversal) read(ctx context.Context, t *table) error {
 			for n, i := range t.compared {
 				values[i] = rowimage.FromText(t.Columns[i], result[n].Text)
 			}
-			var image []byte
-			for _, v := range values {
-				image = rowimage.Append(image, v)
-			}
 			key := undo.KeyOf(values, t.identity())
-			images[key] = image
+			images[key] = encode(values)
 			copies[key]++
 		}
 		for n, one := range batch {
@@ -230,7 +228,9 @@ func (r *reversal) read(ctx context.Context, t *table) error {
 func (r *reversal) classify(t *table) *undov1.TableUndo {
 	var inserted, updated, deleted, restored, conflicts uint64
 	var changed, conflicting []*undov1.Example
+	totals := r.totalsTrigger(t)
 	for _, one := range t.rows {
+		t.rebase(one, totals == nil)
 		before, current := decode(one.Before), decode(one.current)
 		one.stays = !t.isKeyless() && before != nil && current != nil
 		// Without a key, no row can be recognized as the restored one.
@@ -264,6 +264,13 @@ func (r *reversal) classify(t *table) *undov1.TableUndo {
 		default:
 			updated++
 		}
+	}
+	if t.writesRebased() {
+		r.notes = append(r.notes, fmt.Sprintf("later changes of other columns of %s stay", t))
+	}
+	if totals != nil && conflicts > 0 {
+		r.notes = append(r.notes, fmt.Sprintf("a later change of any column of %s is a conflict, because %s may "+
+			"compute other rows of the transaction from it", t, totals))
 	}
 	examples := slices.Concat(conflicting, changed)
 	return &undov1.TableUndo{
@@ -404,6 +411,10 @@ func explainWriteError(t *table, err error) error {
 	if fromServer && len(fired) > 0 && !mayPassLater {
 		return refusef("a write to %s, which fires %s, has failed: %s", t, listTriggers(fired), my.Message)
 	}
+	// For example, a CHECK constraint relates a restored column to one that has changed since.
+	if fromServer && t.writesRebased() && !mayPassLater {
+		return refusef("a write to %s, whose rows keep later values of other columns, has failed: %s", t, my.Message)
+	}
 	return fmt.Errorf("write table %s: %w", t, err)
 }
 
@@ -444,7 +455,7 @@ func (t *table) firstWrites(event string) bool {
 	case onDelete:
 		return len(deletions) > 0
 	}
-	return len(updates) > 0 && !t.prefersReplace(len(updates))
+	return t.writesRebased() || len(updates) > 0 && !t.prefersReplace(len(updates))
 }
 
 // write writes the pending rows. Deletions go first, because they free unique values.
@@ -461,10 +472,17 @@ func (r *reversal) write(ctx context.Context, t *table) error {
 			return err
 		}
 	}
-	if err := r.delete(ctx, t, updates); err != nil {
+	// A rebased row is never replaced. A query does not return every value exactly, such as a date
+	// inside JSON, and a trigger on UPDATE must see the new combination of values.
+	rebased := slices.DeleteFunc(slices.Clone(updates), func(one *row) bool { return !one.isRebased })
+	replaced := slices.DeleteFunc(updates, func(one *row) bool { return one.isRebased })
+	if err := r.delete(ctx, t, replaced); err != nil {
 		return err
 	}
-	for batch := range t.batches(slices.Concat(updates, insertions)) {
+	if _, err := r.update(ctx, t, rebased); err != nil {
+		return err
+	}
+	for batch := range t.batches(slices.Concat(replaced, insertions)) {
 		sql := []byte("INSERT INTO " + t.sqlName() + " (" + identList(t.namesOf(t.stored)) + ") VALUES ")
 		for n, one := range batch {
 			if n > 0 {

@@ -1,6 +1,7 @@
 // Package undo serves "pelorus undo". It finds a transaction's parts in the primaries' binlogs, and
 // writes the rows back in one transaction of a gateway. That is atomic and can be repeated, so it
-// needs no workflow. See docs/design/undo.md.
+// needs no workflow. It also lists the entries of the trash and the revertible migrations,
+// and passes their IDs on. See docs/design/undo.md.
 package undo
 
 import (
@@ -10,15 +11,18 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/api/undov1"
 	"github.com/pelorusdb/pelorus/internal/api/undov1/undov1connect"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
+	"github.com/pelorusdb/pelorus/internal/changes/trash"
 	"github.com/pelorusdb/pelorus/internal/changes/undo"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/insight"
@@ -27,6 +31,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
 const (
@@ -41,10 +46,13 @@ const (
 
 // Deps holds what a Service needs.
 type Deps struct {
-	Movement movement.Deps
-	Agent    func(*topov1.Tablet) undov1connect.AgentUndoServiceClient
-	Gateways *insight.Cluster
-	Schemas  schema.Client
+	Movement   movement.Deps
+	Agent      func(*topov1.Tablet) undov1connect.AgentUndoServiceClient
+	Gateways   *insight.Cluster
+	Schemas    schema.Client
+	Trash      controlv1connect.TrashServiceHandler
+	Migrations controlv1connect.MigrationServiceHandler
+	Workflows  *run.Runner
 }
 
 // Service implements UndoService.
@@ -70,8 +78,18 @@ func (s *Service) Undo(
 ) (*connect.Response[undov1.UndoResponse], error) {
 	req := request.Msg
 	id, err := undo.ParseID(req.GetId())
-	if err != nil {
+	// The IDs of transactions and of workflows have a dot, and can start with any name.
+	hasDot := strings.Contains(req.GetId(), ".")
+	switch {
+	case !hasDot && strings.HasPrefix(req.GetId(), trash.IDPrefix):
+		return s.restore(ctx, req)
+	case !hasDot:
 		return nil, connect.NewError(connect.CodeInvalidArgument, err)
+	case req.GetInto() != "":
+		return nil, connect.NewError(connect.CodeInvalidArgument,
+			errors.New("only a DROP or a TRUNCATE can be undone under another name"))
+	case err != nil:
+		return s.revert(ctx, req)
 	}
 	select {
 	case s.turn <- struct{}{}:
@@ -157,12 +175,16 @@ func checkRevertWindows(tables []*table, changes []*migrationv1.SchemaChange) er
 type cluster struct {
 	Deps
 	// names maps a keyspace to its databases, by their names on the servers.
-	names map[string]map[string]string
-	docs  map[string]*vschema.Document
+	names     map[string]map[string]string
+	docs      map[string]*vschema.Document
+	databases map[string]*topo.ResolvedDatabase
 }
 
 func (s *Service) newCluster() *cluster {
-	return &cluster{Deps: s.Deps, names: map[string]map[string]string{}, docs: map[string]*vschema.Document{}}
+	return &cluster{
+		Deps: s.Deps, names: map[string]map[string]string{}, docs: map[string]*vschema.Document{},
+		databases: map[string]*topo.ResolvedDatabase{},
+	}
 }
 
 // load reads the databases of the keyspace of a shard, which is "keyspace/shard".
@@ -183,6 +205,7 @@ func (c *cluster) load(ctx context.Context, shard string) error {
 		}
 		names[db.DBName] = db.Name
 		c.docs[db.Name] = db.Doc
+		c.databases[db.Name] = resolved
 	}
 	c.names[keyspace] = names
 	return nil
@@ -200,19 +223,49 @@ func (c *cluster) agentOf(
 	return c.Agent(p.Tablet), c.names[keyspace], nil
 }
 
-// shardsOf returns the serving shards of a database.
-func (c *cluster) shardsOf(ctx context.Context, database string) (shards []string, _ error) {
-	db, err := c.Movement.Topo.ResolveDatabase(ctx, database)
+// shardsOf returns the shards that may have served a database at some moment since a time.
+func (c *cluster) shardsOf(ctx context.Context, database string, since time.Time) (shards []string, _ error) {
+	db, err := c.Movement.Topo.Database(ctx, database)
 	if errors.Is(err, topo.ErrNotFound) {
 		return nil, errcode.New(errcode.NoSuchDatabase, database)
 	}
 	if err != nil {
 		return nil, err
 	}
-	for _, shard := range db.Shards {
-		shards = append(shards, db.Keyspace+"/"+shard.GetName())
+	all, err := c.Movement.Topo.Shards(ctx, db.Keyspace)
+	if err != nil {
+		return nil, err
+	}
+	isSince := func(t *timestamppb.Timestamp) bool { return t != nil && t.AsTime().After(since.Add(-maxClockSkew)) }
+	for _, shard := range all {
+		hasServed := shard.GetServing() || isSince(shard.GetServedUntil())
+		mayHaveHadDatabase := db.BelongsOn(shard.GetName()) || isSince(db.Record.GetMovedAt())
+		if hasServed && mayHaveHadDatabase {
+			shards = append(shards, db.Keyspace+"/"+shard.GetName())
+		}
+	}
+	if len(shards) == 0 {
+		return nil, errcode.Refused("keyspace %s has no serving shards", db.Keyspace)
 	}
 	return shards, c.load(ctx, db.Keyspace)
+}
+
+// definedOn returns ReadPartRequest.defined_on for the part of a shard.
+func (c *cluster) definedOn(shard string, part *undov1.Part) map[string]string {
+	elsewhere := map[string]string{}
+	for _, count := range part.GetTables() {
+		db := c.databases[count.GetDatabase()]
+		pathOf := func(s *topov1.Shard) string { return db.Keyspace + "/" + s.GetName() }
+		if db == nil || slices.ContainsFunc(db.Shards, func(s *topov1.Shard) bool { return pathOf(s) == shard }) {
+			continue
+		}
+		for _, s := range db.Shards {
+			if db.IsHome(s.GetName()) {
+				elsewhere[db.DBName] = pathOf(s)
+			}
+		}
+	}
+	return elsewhere
 }
 
 func (c *cluster) roleOf(database, table string) undo.Role {
@@ -278,20 +331,18 @@ func (c *cluster) readImages(ctx context.Context, parts undo.Parts) (tables []*t
 				sharding := movement.PrimaryVindex(c.docs[database], images.GetTable()).GetColumns()
 				t = &table{
 					Table: undo.NewTable(images.GetColumns(), sharding), database: database, name: images.GetTable(),
-					firstShard: shard,
 				}
 				byName[name] = t
 				tables = append(tables, t)
-			}
-			if role == undo.Replicated && shard != t.firstShard {
-				continue
 			}
 			if err := t.Add(images); err != nil {
 				return nil, nil, refusef("table %s: %v", t, err)
 			}
 		}
 		for _, t := range tables {
-			t.EndPart()
+			if err := t.EndPart(); err != nil {
+				return nil, nil, refusef("table %s: %v", t, err)
+			}
 		}
 	}
 	slices.Sort(unrecorded)

@@ -18,7 +18,6 @@ import (
 type table struct {
 	*undo.Table
 	database, name string
-	firstShard     string // on which the transaction changed it
 
 	// These have indexes of Columns. compared lacks dropped columns and most generated ones, and
 	// stored all generated ones. automatic has those that a server sets in each UPDATE.

@@ -3,6 +3,7 @@ package databases
 import (
 	"cmp"
 	"context"
+	"regexp"
 	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
@@ -107,8 +108,19 @@ func movedObject(db *vschema.Database, x *parse.DDLStmt) string {
 	return ""
 }
 
+// InterimPrefix starts the name that a restored table has just before it gets its own. Twelve
+// hexadecimal digits follow.
+const InterimPrefix = "plr_restored_"
+
+var interimName = regexp.MustCompile("^" + InterimPrefix + "[0-9a-f]{12}$")
+
 // FollowsHome reports whether a table of a spread database has its rows on the home shard, wherever
 // that is.
 func FollowsHome(doc *vschema.Document, table string) bool {
+	// A table cannot be renamed once it has joined a move, so a restored one joins under its own
+	// name. The restore keeps a cutover away until then.
+	if interimName.MatchString(table) {
+		return false
+	}
 	return doc.Placement(table) == vschema.Unsharded && doc.Tables[table].Pinned == ""
 }

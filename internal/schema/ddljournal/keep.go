@@ -32,14 +32,15 @@ const (
 	maxKeepFailures = 3
 )
 
-func removesRows(verb, object string) bool {
+// RemovesRows reports whether the trash applies to DDL with this verb and kind of object.
+func RemovesRows(verb, object string) bool {
 	return verb == "TRUNCATE" || verb == "DROP" && object == "TABLE"
 }
 
 // wantsKeeping reports whether the rows of the statement's tables must go to the trash. If they
 // should but cannot, it says so in the log or in x.notices.
 func (x *execution) wantsKeeping(ctx context.Context) bool {
-	if !removesRows(x.ddl.Verb, x.ddl.Object) || x.Direct {
+	if !RemovesRows(x.ddl.Verb, x.ddl.Object) || x.Direct {
 		return false
 	}
 	schema, err := x.client.Schema(ctx, nil, nil)

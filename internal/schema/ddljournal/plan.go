@@ -321,7 +321,7 @@ func (d *decision) shardStatement(sql ShardSQL, x *parse.DDLStmt, database strin
 	db := d.before.VSchema.Database(sql.Database)
 	s := shardStatement{
 		ShardSQL: sql, Shards: shardNames(db), Verb: x.Verb, Object: x.Object, NoTrace: ddl.MayLeaveNoTrace(x),
-		Keeps: d.x.keeps && removesRows(x.Verb, x.Object),
+		Keeps: d.x.keeps && RemovesRows(x.Verb, x.Object),
 	}
 	named := ddl.Objects(x, database)
 	// A view, or the columns of a new table, can fail on a shard where one of these differs.

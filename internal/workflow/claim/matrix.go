@@ -129,9 +129,9 @@ var columns = []column{
 // manual.
 var matrix = map[Mode]string{
 	//              Rs Pn MD Im MT Pl PW Al AW Fe Fi Sp Df DD CO Re Un Bk Us
-	Reshards:      "R  R  R  R  R  R  .  R  R  .  .  .  .  .  .  R  .  .  .",
+	Reshards:      "R  R  R  R  R  R  .  R  R  .  .  .  .  .  .  .  .  .  .",
 	PinsShards:    "R  R  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
-	MovesDatabase: "R  .  R  R  R  R  .  .  .  R  R  W  .  .  .  R  W  .  .",
+	MovesDatabase: "R  .  R  R  R  R  .  .  .  R  R  W  .  .  .  .  W  .  .",
 	Imports:       "R  .  R  R  R  R  .  R  R  R  R  W  .  .  .  .  .  .  .",
 	MovesTables:   "R  .  R  R  R  R  .  R  R  R  R  W  .  .  .  .  .  .  .",
 	Places:        "R  .  R  R  R  R  Y  R  Y  R  R  .  W  .  .  .  .  .  .",
@@ -144,8 +144,8 @@ var matrix = map[Mode]string{
 	Defines:       ".  .  .  .  .  B  .  .  .  .  .  .  W  .  .  .  .  .  .",
 	RunsDDL:       ".  .  .  .  .  .  .  .  .  .  .  .  .  .  W  .  .  .  .",
 	CutsOver:      ".  .  .  .  .  .  .  .  .  .  .  .  .  W  .  .  W  .  .",
-	Restores:      "R  .  R  .  .  .  .  .  .  .  .  .  .  .  .  R  .  .  .",
-	Untrashes:     ".  .  R  .  .  .  .  .  .  .  .  .  .  .  W  .  .  .  .",
+	Restores:      ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  R  .  .  .",
+	Untrashes:     ".  .  .  .  .  .  .  .  .  .  .  .  .  .  W  .  .  .  .",
 	BacksUp:       ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
 	Uses:          ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
 	Drops:         ".  .  R  R  R  R  Y  R  Y  R  R  W  W  W  .  R  W  .  W",

@@ -54,7 +54,7 @@ func operations() []operation {
 	reshards := func(p claim.Path) []*claim.Claim { return claim.Reshard(p.Keyspace, p.Shards) }
 	these := func(names ...string) []string { return names }
 	movesAnd := func(names ...string) []string { return append(names, moveDatabase, moveTables, imports) }
-	duringReshard := movesAnd(reshard, migration, shardBy, restore)
+	duringReshard := movesAnd(reshard, migration, shardBy)
 	duringMove := slices.Clip(movesAnd(reshard, migration, shardBy, spread, viewOf, viewInto, drop))
 	return []operation{
 		{name: statement, claims: claim.Statement, delays: these(statement, migration, shardBy, index, drop)},
@@ -82,7 +82,7 @@ func operations() []operation {
 			delays: these(statement, untrash, index),
 		},
 		{
-			name: moveDatabase, refuses: append(duringMove, restore, untrash), delays: these(index),
+			name: moveDatabase, refuses: duringMove, delays: these(index),
 			claims: func(p claim.Path) []*claim.Claim { return claim.MoveDatabase(p, false) },
 		},
 		{
@@ -100,7 +100,7 @@ func operations() []operation {
 			name: viewInto, claims: onTable(claim.Fills), delays: these(index),
 			refuses: movesAnd(migration, shardBy, viewInto, drop),
 		},
-		{name: restore, claims: onTable(claim.Restores), refuses: these(reshard, moveDatabase, restore, drop)},
+		{name: restore, claims: onTable(claim.Restores), refuses: these(restore, drop)},
 		{name: untrash, claims: onTable(claim.Untrashes), delays: these(moveDatabase, drop)},
 		{name: backup, claims: func(p claim.Path) []*claim.Claim {
 			return onTable(claim.BacksUp)(claim.Path{Keyspace: p.Keyspace})

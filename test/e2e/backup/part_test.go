@@ -247,7 +247,7 @@ func TestRestoreTable(t *testing.T) {
 			gtid := s.find("commerce", "DROP TABLE.*heap")[0].GetGtid()
 			s.run("local add-shards --replicas 0 --dir " + s.Dir + " commerce -- -40,40-80")
 			s.run("reshard create --wait --source-shards=-80 --target-shards=-40,40-80 commerce.split")
-			s.fails("backup restore commerce --table heap --into-table h "+at, "PLR2004", "commerce.split")
+			s.run("backup restore commerce --table heap --into-table h --dry-run " + at)
 			s.run("reshard switch-traffic --wait commerce.split")
 			s.run("reshard complete --wait commerce.split")
 			s.restoreTable("heap", "--before", gtid)
@@ -422,6 +422,38 @@ func TestRestoreTableUnderFaults(t *testing.T) {
 				s.t.Errorf("the database remains:\n%s", list)
 			}
 		})
+	})
+}
+
+// TestRestoreAcrossCutover moves a database whose old home already has the rows of a restore.
+func TestRestoreAcrossCutover(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	eachFlavor(t, func(t *testing.T, flavor string) {
+		s := startStore(t, flavor, false)
+		s.exec(s.db, "CREATE TABLE note (id INT PRIMARY KEY)", "INSERT INTO note VALUES (1), (2)")
+		home, blocker := s.connect("-80"), s.blockDDL("80-")
+		awaitValue := func(query string) (found string) {
+			s.WaitFor(query, func() error {
+				_, rows, err := home.QueryAll(t.Context(), query)
+				if len(rows) == 0 {
+					return fmt.Errorf("there is no row (%v)", err)
+				}
+				found = rows[0][0].String()
+				return nil
+			})
+			return found
+		}
+		id := s.started("backup restore commerce --table note --into-table note_old")
+		must(t, home.ExecAll(t.Context(), "LOCK TABLES "+awaitValue("SHOW TABLES LIKE '_plr_restore%'")+" READ"))
+		must(t, blocker.Close())
+		awaitValue("SELECT ID FROM information_schema.PROCESSLIST WHERE INFO LIKE 'DO %_plr_restore%'")
+		s.run("workflow pause " + id)
+		must(t, home.Close())
+		s.run("database move commerce --to-shard=80- --wait")
+		s.run("workflow resume " + id)
+		s.await(id, succeeded)
+		s.wantRows("SELECT * FROM note_old", `"1"`, `"2"`)
+		s.wantNoRemains()
 	})
 }
 

@@ -189,6 +189,22 @@ func TestSafety(t *testing.T) {
 				wantGone(fx)
 			})
 
+			t.Run("no trash on the source", func(t *testing.T) {
+				fx := cluster.sub(t)
+				fx.create(s)
+				app := fx.app()
+				app.SetMaxOpenConns(1) // warnings belong to a session
+				exec(t, app, "CREATE TABLE doomed (id int PRIMARY KEY)", "DROP TABLE doomed")
+				if got := rows(t, app, "SHOW WARNINGS"); len(got) != 1 || !strings.Contains(got[0], "PLR2400") {
+					t.Errorf("the DROP has the warnings %q", got)
+				}
+				out := fx.Pelorus("undo", "list", "shop", "--table", "doomed", "--json")
+				if !strings.Contains(out, "the source of import") || strings.Contains(out, "parent") {
+					t.Errorf("the list does not explain why it is empty:\n%s", out)
+				}
+				fx.do("cancel")
+			})
+
 			t.Run("another server", func(t *testing.T) {
 				fx := cluster.sub(t)
 				staging := startSource(t, servers.Binary(t, flavor))

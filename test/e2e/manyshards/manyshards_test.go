@@ -76,7 +76,7 @@ func TestReshardAndSchemaChange(t *testing.T) {
 		t.Errorf("the numbers of serving shards were %v, want %v", got, want)
 	}
 
-	c.pelorus("reshard", "complete", workflowID, "--remove-shards", "--wait")
+	c.pelorus("reshard", "complete", workflowID, "--remove-shards", "--discard-undo", "--wait")
 	sim.expect(t, sources, "DROP TABLE")
 	remaining, err := c.topo.Shards(t.Context(), keyspace)
 	if err != nil || len(remaining) != len(targets) {

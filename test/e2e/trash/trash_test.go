@@ -578,7 +578,7 @@ func (fx *fixture) reshard() {
 	fx.run("reshard switch-traffic shop.split --wait")
 	fx.want("SELECT COUNT(*) FROM item", "20")
 	fx.want("SELECT name FROM log ORDER BY id", "N1;N2")
-	fx.refused("undo trash restore "+left, "no longer serves")
+	fx.run("undo trash restore --dry-run " + left)
 
 	fx.run("undo trash restore " + fx.remove("DROP TABLE item"))
 	fx.remove("TRUNCATE log")
@@ -590,8 +590,8 @@ func (fx *fixture) reshard() {
 
 	left = fx.remove("TRUNCATE old")
 	fx.run("reshard switch-traffic shop.split --wait")
-	out, err := fx.Command(fx.t.Context(), "reshard", "complete", "shop.split", "--wait").CombinedOutput()
-	if err != nil || !strings.Contains(string(out), left) {
-		fx.t.Errorf("complete does not name %s: %v\n%s", left, err, out)
-	}
+	fx.run("reshard complete shop.split --wait")
+	fx.refused("shard delete shop/- --recursive", left)
+	fx.run("undo trash restore " + left)
+	fx.want("SELECT COUNT(*) FROM old", "20")
 }

@@ -94,7 +94,7 @@ func (fx fixture) fill(table string, n int, row string) {
 func (fx fixture) list(flags ...string) []*undov1.Transaction {
 	fx.t.Helper()
 	var res undov1.ListUndoableResponse
-	out := fx.Pelorus(append([]string{"undo", "list", "shop", "--json"}, flags...)...)
+	out := fx.Pelorus(append([]string{"undo", "list", "shop", "--json", "--newest"}, flags...)...)
 	// Notes go to the standard error only without --json.
 	fx.must(protojson.Unmarshal([]byte(out), &res))
 	return res.GetTransactions()

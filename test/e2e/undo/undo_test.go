@@ -31,6 +31,7 @@ func TestUndo(t *testing.T) {
 			for name, test := range map[string]func(fixture){
 				"listing": fixture.listing, "conflicts": fixture.conflicts, "foreign keys": fixture.foreignKeys,
 				"definitions": fixture.definitions, "dropped": fixture.dropped, "large": fixture.large,
+				"busy rows": fixture.busyRows,
 			} {
 				fx.run(name, func(fx fixture) {
 					testenv.Require(fx.t, testenv.Full)
@@ -149,7 +150,8 @@ func mistakes(mariaDB bool) []mistake {
 			queries:    []string{"SELECT * FROM ranked", "SELECT * FROM ranked WHERE place = 2"}},
 		{name: "reference table", table: "country",
 			setup: []string{
-				"CREATE TABLE country (id INT PRIMARY KEY, v INT) SHARD BY REFERENCE", "INSERT INTO country" + eight,
+				"CREATE TABLE country (id INT PRIMARY KEY, v INT, at DATETIME(6) DEFAULT NOW(6)) SHARD BY REFERENCE",
+				"INSERT INTO country (id, v)" + eight,
 			},
 			statements: []string{"DELETE FROM country WHERE id > 2"}},
 		{name: "identical rows", table: "log",
@@ -412,4 +414,47 @@ func (fx fixture) lateAbort() {
 	onPrimaries("DROP TABLE _pelorus.seen")
 	fx.Pelorus("undo", fx.find("late", "DELETE FROM late").GetId())
 	fx.wantRows(want, query)
+}
+
+// busyRows undoes an UPDATE of rows that the application has gone on writing. A twin table gets the
+// same generated writes, without the mistake.
+func (fx fixture) busyRows() {
+	random := testenv.Rand(fx.t)
+	for round, rows := range []int{8, 150} { // the undo updates few rows, and replaces many
+		table, twin := fmt.Sprint("busy", round), fmt.Sprint("twin", round)
+		for _, name := range []string{table, twin} {
+			fx.exec("CREATE TABLE " + name + " (id INT PRIMARY KEY, price INT, views INT DEFAULT 0, f FLOAT, j JSON, " +
+				"worth INT AS (price * views) STORED, at DATETIME(6) ON UPDATE CURRENT_TIMESTAMP(6)) SHARD BY (id)")
+			fx.fill(name+" (id, price)", rows, "#, #")
+		}
+		mistake := "UPDATE " + table + " SET price = 0"
+		fx.exec(mistake)
+		for range 6 {
+			write := fmt.Sprintf(" SET views = views + 1, %s WHERE id = %d",
+				pick(random, "f = 1.2345678", "j = JSON_OBJECT('d', DATE '2020-01-02')"), 1+random.IntN(rows))
+			fx.exec("UPDATE "+table+write, "UPDATE "+twin+write)
+		}
+		times := fx.rows("SELECT id, at FROM " + table + " WHERE views > 0")
+		const values = "SELECT id, price, views, worth, f + 0e0, j, JSON_TYPE(JSON_EXTRACT(j, '$.d')) FROM "
+		for range 2 {
+			fx.Pelorus("undo", fx.find(table, mistake).GetId())
+			fx.wantRows(fx.rows(values+twin), values+table)
+			fx.wantRows(times, "SELECT id, at FROM "+table+" WHERE at IS NOT NULL")
+		}
+	}
+
+	fx.exec("CREATE TABLE line (id INT PRIMARY KEY, price INT, n INT, CHECK (price * n < 100))",
+		"INSERT INTO line VALUES (1, 5, 1)", "UPDATE line SET price = 0", "UPDATE line SET n = 50")
+	id := fx.find("line", "UPDATE line SET price = 0").GetId()
+	fx.wantRefusal("keep later values", id)
+	fx.exec("UPDATE line SET n = 2, price = 1")
+	fx.wantRefusal("1 row changed again", id)
+	fx.Pelorus("undo", id, "--on-conflict", "overwrite")
+	fx.wantRows(fx.rows("SELECT 1, 5, 2"), "SELECT * FROM line")
+
+	// The later write leaves the total at 0, but the earlier total would no longer be right.
+	fx.exec("CREATE TABLE bill (id INT PRIMARY KEY, total INT)", "INSERT INTO bill VALUES (1, 10)",
+		"CREATE TRIGGER bills AFTER UPDATE ON line FOR EACH ROW UPDATE bill SET total = NEW.price * NEW.n",
+		"UPDATE line SET price = 0", "UPDATE line SET n = 3")
+	fx.wantRefusal("because trigger bills", fx.list("--table", "bill")[0].GetId())
 }

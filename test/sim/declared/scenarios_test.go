@@ -74,6 +74,25 @@ func TestRevertedReshardKeepsTheOldShards(t *testing.T) {
 	}
 }
 
+func TestOldShardsRunForUndo(t *testing.T) {
+	keeping := func(keyspace string) string {
+		return strings.Replace(file(keyspace), "retire_after: 2m", "revert_within: 0s", 1)
+	}
+	w := start(t, 0, keeping("shards: 1"))
+	w.apply(keeping("shards: 2"))
+	w.untilNote("the old shard runs until")
+	w.converge()
+	w.staysIdle("the old shard runs until")
+	w.apply(keeping("shards: 4")) // it needs no name of an old shard
+	w.until("the second reshard", func() bool { return strings.Count(w.status(), "the old shard runs until") == 3 })
+	w.apply(keeping("shards: 1"))
+	w.untilNote("which is kept for undo")
+	w.staysIdle("which is kept for undo")
+	w.require(w.count("delete the shard") == 0 && w.isUp("zone1-101"), "an old shard was given up")
+	w.apply(file("shards: 1"))
+	w.settle()
+}
+
 func TestOnlyAPassingFailureRepeatsTheReshard(t *testing.T) {
 	permanent := workflowv1.ErrorClass_ERROR_CLASS_PERMANENT.Enum()
 	w := start(t, 0, file("shards: 1"))

@@ -1,9 +1,9 @@
-import { type Dropped, TrashService } from "@api/control/v1/trash_pb";
+import { TrashService } from "@api/control/v1/trash_pb";
 import {
+  type Mistake,
   OnConflict,
   type TableCount,
   type TableUndo,
-  type Transaction,
   type UndoResponse,
   UndoService,
 } from "@api/undo/v1/undo_pb";
@@ -13,22 +13,36 @@ import { Button, NativeSelect, TextInput } from "@mantine/core";
 import { useDebouncedValue, useInputState } from "@mantine/hooks";
 import { RefreshCw, SearchX, Trash2 } from "lucide-react";
 import { useMemo, useState } from "react";
-import { call, useRead } from "../api";
+import { call, known, useRead } from "../api";
 import { useDatabaseNames } from "../cluster";
 import { bytes, count, dateTime, plural, seconds } from "../format";
-import { useParam } from "../route";
+import { href, useParam } from "../route";
 import { useAllowed } from "../session";
 import { Action, Confirm, showWarnings } from "../ui/Action";
-import { AdminOnly, Card, Empty, Loaded, Notice, Page, Prose, Sql, Table, Tag, Unknown, When } from "../ui/basics";
+import {
+  AdminOnly,
+  Card,
+  Empty,
+  Loaded,
+  Notice,
+  Page,
+  Prose,
+  show,
+  Sql,
+  Table,
+  Tag,
+  Unknown,
+  When,
+} from "../ui/basics";
 
 const { listUndoable, undo } = UndoService.method;
-const { listDropped, restoreDropped } = TrashService.method;
+const { listDropped } = TrashService.method;
 
 export function Undo() {
   const allowed = useAllowed(listUndoable);
   return (
-    <Page title="Undo" about="Reverse a transaction, or bring back what was dropped or truncated.">
-      {allowed ? <Transactions /> : <AdminOnly what="transactions and their rows" />}
+    <Page title="Undo" about="Reverse a transaction or a migration, or bring back what was dropped or truncated.">
+      {allowed ? <Mistakes /> : <AdminOnly what="transactions and their rows" />}
       {allowed && <Trash />}
     </Page>
   );
@@ -39,6 +53,11 @@ const periods = [
   { value: "3600", label: "Last hour" },
   { value: "86400", label: "Last day" },
   { value: "604800", label: "Last week" },
+];
+
+const orders = [
+  { value: "largest", label: "Largest first" },
+  { value: "newest", label: "Newest first" },
 ];
 
 const counts = (pairs: [bigint, string][]) =>
@@ -54,13 +73,14 @@ const changes = (c: TableCount) =>
     [c.inserted, "inserted"],
   ]);
 
-function Transactions() {
+function Mistakes() {
   const names = useDatabaseNames();
   const [database, setDatabase] = useParam("database", names[0] ?? "");
   const [table, setTable] = useParam("table");
   const [user, setUser] = useParam("user");
   const [rows, setRows] = useParam("rows");
   const [period, setPeriod] = useParam("period", "3600");
+  const [order, setOrder] = useParam("order", "largest");
   const [now, setNow] = useState(Date.now());
   const filter = useMemo(
     () => ({
@@ -70,8 +90,9 @@ function Transactions() {
       minRows: BigInt(/^\d{1,15}$/.test(rows) ? rows : 0),
       since: timestampFromMs(now - 1000 * (Number(period) || 3600)),
       limit: 50,
+      newestFirst: order === "newest",
     }),
-    [database, table, user, rows, period, now],
+    [database, table, user, rows, period, order, now],
   );
   // Each search reads binlogs, so the page neither polls nor searches for every keystroke.
   const [request] = useDebouncedValue(filter, 400);
@@ -96,6 +117,13 @@ function Transactions() {
           value={period}
           onChange={(e) => setPeriod(e.target.value)}
         />
+        <NativeSelect
+          size="xs"
+          aria-label="Order"
+          data={orders}
+          value={order}
+          onChange={(e) => setOrder(e.target.value)}
+        />
         {field("Table", table, setTable)}
         {field("User", user, setUser)}
         {field("At least this many rows", rows, setRows)}
@@ -114,34 +142,26 @@ function Transactions() {
           {(data) => (
             <>
               <Notes notes={data.notes} />
-              <Card title="Updates and deletes" aside="newest first" flush>
+              <Card title="Changes that can be undone" flush>
                 <Table
-                  rows={data.transactions}
-                  id={(t) => t.id}
-                  empty={<Empty icon={SearchX} title="No such transaction in this period" />}
+                  rows={data.mistakes}
+                  id={(m) => m.id}
+                  empty={<Empty icon={SearchX} title="No such change in this period" />}
                   columns={[
-                    { title: "Committed", cell: (t) => <When at={t.committed} /> },
-                    { title: "User", cell: (t) => t.user || <Unknown why="No gateway has named the user" /> },
+                    { title: "Time", cell: (m) => <When at={m.time} /> },
+                    { title: "User", cell: (m) => m.user || <Unknown why="No gateway has named the user" /> },
                     {
                       title: "Statements",
                       kind: "wide",
-                      cell: (t) => (
-                        <span className="clamp" title={t.statements.join(";\n")}>
-                          {t.statements.length ? <Sql text={t.statements.join("; ")} /> : <Unknown />}
+                      cell: (m) => (
+                        <span className="clamp" title={m.statement}>
+                          {m.statement ? <Sql text={m.statement} /> : <Unknown />}
                         </span>
                       ),
                     },
-                    {
-                      title: "Rows",
-                      cell: (t) =>
-                        t.tables.slice(0, 3).map((c, i) => (
-                          <div key={i}>
-                            <b>{c.table}</b> {changes(c)}
-                          </div>
-                        )),
-                    },
-                    { title: "Shards", kind: "number", cell: (t) => t.shards.length },
-                    { title: "", cell: (t) => <UndoAction transaction={t} /> },
+                    { title: "Effect", cell: (m) => m.effect },
+                    { title: "Rows", kind: "number", cell: (m) => show(known(m, "rows"), count) },
+                    { title: "", cell: (m) => <UndoAction mistake={m} /> },
                   ]}
                 />
               </Card>
@@ -167,12 +187,26 @@ function Notes({ notes }: { notes: string[] }) {
   );
 }
 
-function UndoAction({ transaction: t }: { transaction: Transaction }) {
+function UndoAction({ mistake: m }: { mistake: Mistake }) {
+  const Form = m.kind === "transaction" ? UndoForm : m.kind === "migration" ? RevertForm : RestoreForm;
   return (
-    <Action label="Undo" title={`Undo ${t.id}`} method={undo} small>
-      <UndoForm id={t.id} />
+    <Action label="Undo" title={`Undo ${m.id}`} method={undo} unavailable={m.obstacle} small>
+      <Form id={m.id} />
     </Action>
   );
+}
+
+function RevertForm({ id }: { id: string }) {
+  const plan = async () => {
+    await call(undo, { id, dryRun: true });
+    return <p>All shards return to the old definition. Later writes are kept.</p>;
+  };
+  const started = () => (
+    <Notice tone="ok" title="The revert has started">
+      <a href={href("workflows", id)}>Follow its progress</a>
+    </Notice>
+  );
+  return <Confirm method={undo} request={{ id }} plan={plan} verb="Revert" done={started} />;
 }
 
 function UndoForm({ id }: { id: string }) {
@@ -287,14 +321,8 @@ function Trash() {
                 {
                   title: "",
                   cell: (e) => (
-                    <Action
-                      label="Restore"
-                      title={`Undo ${e.kind}`}
-                      method={restoreDropped}
-                      unavailable={e.obstacle}
-                      small
-                    >
-                      <RestoreForm entry={e} />
+                    <Action label="Restore" title={`Undo ${e.kind}`} method={undo} unavailable={e.obstacle} small>
+                      <RestoreForm id={e.id} />
                     </Action>
                   ),
                 },
@@ -307,20 +335,30 @@ function Trash() {
   );
 }
 
-function RestoreForm({ entry }: { entry: Dropped }) {
+function RestoreForm({ id }: { id: string }) {
   const [into, setInto] = useInputState("");
-  const request = { id: entry.id, into: into.trim() };
+  const request = { id, into: into.trim() };
   const plan = async () => {
-    const res = await call(restoreDropped, { ...request, dryRun: true });
+    const res = (await call(undo, { ...request, dryRun: true })).restore!;
     return (
-      <p>
-        This brings back {plural(res.tables.length, "table")} in database <b>{res.database}</b>:{" "}
-        {res.tables.slice(0, 20).join(", ")}
-      </p>
+      <div className="stack">
+        <p>
+          This brings back {plural(res.tables.length, "table")} in database <b>{res.database}</b>:{" "}
+          {res.tables.slice(0, 20).join(", ")}
+        </p>
+        <Notes notes={res.warnings} />
+      </div>
     );
   };
   return (
-    <Confirm method={restoreDropped} request={request} plan={plan} manual verb="Restore" done={showWarnings}>
+    <Confirm
+      method={undo}
+      request={request}
+      plan={plan}
+      manual
+      verb="Restore"
+      done={(res) => showWarnings(res.restore!)}
+    >
       <TextInput label="Under another name" placeholder="The original name" value={into} onChange={setInto} />
     </Confirm>
   );

@@ -117,7 +117,11 @@ const ends = (list: Movement["sources"]) => (
 
 /** Lists the open workflows for the topology page. Each visible row polls its own progress. */
 export function RunningWorkflows() {
-  const workflows = useRead(WorkflowService.method.listWorkflows, {}).data?.workflows ?? [];
+  const open = useRead(WorkflowService.method.listWorkflows, {}).data?.workflows ?? [];
+  // Such a migration has done its work, and completes by itself.
+  const isInRevertWindow = (w: Workflow) =>
+    w.kind === "migration" && w.state === State.IDLE && ["switched", "reverted"].includes(w.stage);
+  const workflows = open.filter((w) => !isInRevertWindow(w));
   if (!workflows.length) return null;
   return (
     <Card title="Running workflows" flush>

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
@@ -280,6 +281,9 @@ func (j *job) homeChange(ctx context.Context, home []byte, to *topov1.DatabaseMo
 		return topo.Change{}, err
 	}
 	rec := proto.CloneOf(db.Record)
+	if !bytes.Equal(rec.GetHome(), home) {
+		rec.MovedAt = timestamppb.Now()
+	}
 	rec.Home = home
 	rec.Move = to
 	change, _, err := db.Change(topo.DatabaseEdit{Record: rec})

@@ -11,6 +11,7 @@ import (
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
@@ -284,6 +285,7 @@ func endServingTerm(rec *topov1.Shard, facts workflow.Facts) error {
 	// The agent was demoted in the old term. A new one makes the server writable for the reverse
 	// streams, and makes the agent reject a delayed UndoDemote.
 	rec.Term = proto.Uint64(rec.GetTerm() + 1)
+	rec.ServedUntil = timestamppb.Now()
 	return nil
 }
 

@@ -6,6 +6,7 @@
 package reshard
 
 import (
+	"context"
 	"fmt"
 	"slices"
 
@@ -79,6 +80,12 @@ func (j *job) Extend(operation string, steps []run.Step) []run.Step {
 			ReadOnly: true, Tries: 3,
 		},
 		Do: j.checkNoDependentTransactions,
+	}, {
+		Step: workflow.Step{
+			Name: "check undo", Changes: "checks that the old shards are not needed to undo mistakes",
+			ReadOnly: true, Tries: 3,
+		},
+		Do: j.checkUndo,
 	}}, steps...), run.Step{
 		Step: workflow.Step{
 			Name:    "remove shards",
@@ -86,4 +93,18 @@ func (j *job) Extend(operation string, steps []run.Step) []run.Step {
 		},
 		Do: j.removeShards, Locks: j.locks(j.spec.GetSourceShards()),
 	})
+}
+
+func (j *job) checkUndo(ctx context.Context, w *run.Work) error {
+	if j.CheckDeletion == nil {
+		return nil
+	}
+	warnings, err := j.CheckDeletion(ctx, j.spec.GetKeyspace(), j.spec.GetSourceShards(), j.Completing.GetDiscardUndo())
+	for _, warning := range warnings {
+		w.Note("warning", warning)
+	}
+	if errcode.Has(err, errcode.RefusedByState) {
+		return run.Permanent(err)
+	}
+	return err
 }

@@ -101,7 +101,7 @@ func (fx *followingFixture) reshardSource() {
 	fx.do("pause --wait")
 	fx.expect(0, "reshard switch-traffic shop.r --wait")
 	fx.exec("DELETE FROM sale WHERE id % 11 = 0")
-	fx.expect(0, "reshard complete shop.r --remove-shards --wait")
+	fx.expect(0, "reshard complete shop.r --remove-shards --discard-undo --wait")
 	fx.do("resume")
 	fx.check("the end of the source's reshard")
 	fx.do("show", "shop/- +replicating", "keyspace shop was resharded")

@@ -1,0 +1,444 @@
+package trash
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/base/prose"
+	"github.com/pelorusdb/pelorus/internal/changes/marker"
+	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/ddlnote"
+	"github.com/pelorusdb/pelorus/internal/changes/trash"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/loader"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
+	"github.com/pelorusdb/pelorus/internal/move/throttle"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/topo"
+)
+
+// This file copies a part into the trash of the shards that own its rows today. The restore that
+// follows is an ordinary one. See docs/design/trash.md.
+
+// lagInterval is how often a copy looks at the lag of its targets' replicas.
+const lagInterval = time.Second
+
+// planRelocation reads where the tables of r belong.
+func (s Service) planRelocation(ctx context.Context, r restore) (none relocation, _ error) {
+	record := r.first()
+	saved, err := vschema.Parse(record.GetVschema())
+	if err != nil {
+		return none, errcode.Wrap(errcode.InvalidVSchema, err, r.database())
+	}
+	then := layout{doc: saved, home: record.GetDatabase().GetHome(), shards: record.GetShards()}
+	now := layout{home: then.home}
+	now.doc, _ = vschema.Parse(record.GetVschema()) // a copy of saved
+	keyspace := record.GetDatabase().GetKeyspace()
+	shards, err := s.Topo.Shards(ctx, keyspace)
+	if err != nil {
+		return none, err
+	}
+	for _, sh := range shards {
+		if sh.GetServing() {
+			now.shards = append(now.shards, sh.GetName())
+		}
+	}
+	d, err := s.Topo.Database(ctx, r.into)
+	switch {
+	case errors.Is(err, topo.ErrNotFound):
+		d = nil
+	case err != nil:
+		return none, err
+	case d.Keyspace != keyspace && r.isWholeDatabase():
+		return none, errcode.New(errcode.RestoreNameTaken, "database "+r.database(), d.Name+" is in another keyspace")
+	case d.Keyspace != keyspace:
+		return none, errcode.New(errcode.DroppedUnavailable, r.id(), "database "+d.Name+" is in another keyspace now")
+	case !d.IsDropped():
+		now.home = d.Home()
+		if err := s.adoptPlacements(ctx, r, d, now.doc); err != nil {
+			return none, err
+		}
+	}
+	return newRelocation(r.part, then, now, d), nil
+}
+
+// adoptPlacements gives each table in doc the placement of the existing table that it will replace.
+func (s Service) adoptPlacements(ctx context.Context, r restore, d *topo.Database, doc *vschema.Document) error {
+	if r.newName != "" || r.first().GetKind() == trash.DropDatabase {
+		return nil
+	}
+	current, err := vschema.Parse(d.VSchema)
+	if err != nil {
+		return errcode.Wrap(errcode.InvalidVSchema, err, d.Name)
+	}
+	primaries, err := s.Primaries(ctx, d.Name, nil)
+	if err != nil {
+		return err
+	}
+	for _, table := range r.selected() {
+		// The kept rows of a lookup table have the keyspace IDs of the earlier placement, so
+		// planVSchema must refuse such a table.
+		hasLookup := max(len(doc.Tables[table].ColumnVindexes), len(current.Tables[table].ColumnVindexes)) > 1
+		if hasLookup || samePlacement(doc, current, table) {
+			continue
+		}
+		exists := false
+		err := s.QueryPages(ctx, primaries[0], "SELECT 1 FROM information_schema.TABLES WHERE TABLE_SCHEMA = "+
+			value.String(d.DBName)+" AND TABLE_NAME = "+value.String(table), func([]string) { exists = true })
+		if err == nil && exists {
+			delete(doc.Tables, table)
+			doc.Sharded = doc.Sharded || current.Sharded
+			err = restoreEntry(doc, current, table, table, false)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// copying is one attempt at a relocation.
+type copying struct {
+	relocation
+	service Service
+	// readers and sources have a session and the whole record for each shard of the original.
+	readers []*client.Conn
+	sources []*tabletv1.TrashRecord
+	// result is the copy. writers has a session for each of its shards, once it is being filled.
+	result   *part
+	writers  []*client.Conn
+	replicas []*topov1.Tablet
+	// caughtUpAt is when none of the replicas was last seen to lag.
+	caughtUpAt time.Time
+}
+
+// withCopying plans the copy, and calls f unless something prevents it. It changes nothing itself.
+func (s Service) withCopying(ctx context.Context, r relocation, f func(*copying) error) error {
+	if r.hasBegun() {
+		return r.refuse("its rows belong on other shards since a restore of it was interrupted")
+	}
+	if len(r.targets) == 0 {
+		return r.refuse("no shard serves its rows")
+	}
+	c := &copying{
+		relocation: r, service: s, result: new(part),
+		readers: make([]*client.Conn, len(r.shards)), sources: make([]*tabletv1.TrashRecord, len(r.shards)),
+	}
+	defer func() {
+		for _, conn := range slices.Concat(c.readers, c.writers) {
+			if conn != nil {
+				conn.Close()
+			}
+		}
+	}()
+	if err := each(r.shards, func(i int, sh *shard) (err error) {
+		if c.readers[i], err = c.dial(ctx, sh); err == nil {
+			c.sources[i], err = r.readWholeRecord(ctx, c.readers[i])
+		}
+		return err
+	}); err != nil {
+		return err
+	}
+	for _, table := range r.tables() {
+		if _, err := c.readDefinitions(ctx, table); err != nil {
+			return err
+		}
+	}
+
+	keyspace := r.first().GetDatabase().GetKeyspace()
+	views, err := s.Topo.ReadShards(ctx, keyspace)
+	if err != nil {
+		return err
+	}
+	for _, name := range r.targets {
+		view := views[name]
+		if view == nil || view.Tablets[view.Shard.GetPrimary()] == nil {
+			return errcode.New(errcode.NoPrimary, keyspace+"/"+name)
+		}
+		target := &shard{Shard: view.Shard, primary: view.Tablets[view.Shard.GetPrimary()]}
+		c.result.shards = append(c.result.shards, target)
+		for _, t := range view.Tablets {
+			if t != target.primary {
+				c.replicas = append(c.replicas, t)
+			}
+		}
+	}
+	// A lost control node may still be writing an earlier copy, and cannot reach one of a new name.
+	c.result.records = r.planRecords(trash.CopyID(r.id(), rand.Text()[:8]), c.sources)
+	return f(c)
+}
+
+func (r relocation) refuse(format string, args ...any) error {
+	return errcode.New(errcode.DroppedUnavailable, r.id(), fmt.Sprintf(format, args...))
+}
+
+func (p *part) holdingDatabase() string {
+	return trash.HoldingDatabase(p.first().GetId(), p.database())
+}
+
+// dial returns a session that the caller must close, if it is not nil.
+func (c *copying) dial(ctx context.Context, sh *shard) (*client.Conn, error) {
+	conn, err := movement.Dial(ctx, sh.primary, c.service.DBA) // no other account may use the trash
+	if err != nil {
+		return nil, fmt.Errorf("connect to shard %s: %w", sh.path(), err)
+	}
+	ddlnote.Hide(conn)
+	return conn, conn.ExecAll(ctx, loader.PatientSessionSQL)
+}
+
+// keptRows is a table in the holding database of one source.
+type keptRows struct {
+	*move.Table
+	conn *client.Conn
+}
+
+// readDefinitions returns the kept tables that together have each row of a table once. It refuses a
+// table that INSERT statements would not reproduce.
+func (c *copying) readDefinitions(ctx context.Context, name string) (kept []keptRows, _ error) {
+	isDamaged := false
+	for i, source := range c.sources {
+		isDamaged = isDamaged || findTable(source, name).GetProblem() != ""
+		if !findTable(source, name).GetHasRows() {
+			continue
+		}
+		t, err := tabledef.LoadOne(ctx, c.readers[i], c.holdingDatabase(), name)
+		isSequence := errors.Is(err, tabledef.ErrNoTable)
+		if err != nil && !isSequence {
+			return nil, err
+		}
+		ownRowEngines := []string{"innodb", "myisam", "aria"}
+		isSpecial := isSequence || t.Definition.Versioned
+		if isSpecial || !slices.Contains(ownRowEngines, strings.ToLower(t.Definition.Engine)) {
+			return nil, c.refuse("its rows belong on other shards now, and %s is not an ordinary table", name)
+		}
+		if len(kept) > 0 && !kept[0].SameSchema(t) {
+			return nil, c.refuse("the shards had different definitions of table %s", name)
+		}
+		kept = append(kept, keptRows{t, c.readers[i]})
+	}
+	if isDamaged && len(kept) > 0 {
+		return nil, c.refuse("some shards could not keep table %s", name)
+	}
+	if c.then.doc.Placement(name) == vschema.Reference {
+		return kept[:min(1, len(kept))], nil
+	}
+	return kept, nil
+}
+
+// warnings describes the copy to the operator.
+func (c *copying) warnings() []string {
+	warnings := []string{fmt.Sprintf("the rows of %s were kept on %s, so the restore copies them to %s",
+		c.database(), prose.List(c.then.shards, maxListed), prose.List(c.targets, maxListed))}
+	if len(c.shards) == 1 && len(c.targets) > 1 && slices.ContainsFunc(c.sources[0].GetObjects(), isEvent) {
+		warnings = append(warnings, "only the home shard gets the events; create those on sharded tables again")
+	}
+	return warnings
+}
+
+// checkRestore is the dry run of a restore whose part may need a relocation.
+func (s Service) checkRestore(ctx context.Context, r restore) (warnings []string, _ error) {
+	moved, err := s.planRelocation(ctx, r)
+	if err != nil {
+		return nil, err
+	}
+	if !moved.isNeeded() {
+		return s.run(ctx, r, true)
+	}
+	err = s.withCopying(ctx, moved, func(c *copying) error {
+		warnings = c.warnings()
+		r.part = c.result
+		r.isPlanned = true
+		_, err := s.run(ctx, r, true)
+		return err
+	})
+	return warnings, err
+}
+
+// plannedRecord returns RestoreTablesRequest.planned for the ith shard.
+func (r restore) plannedRecord(i int) *tabletv1.TrashRecord {
+	if !r.isPlanned {
+		return nil
+	}
+	// For a table with rows, the agent would create a trial database that no stored record owns.
+	record := proto.CloneOf(r.records[i])
+	for _, t := range record.GetTables() {
+		t.HasRows = new(false)
+	}
+	return record
+}
+
+// relocate replaces the part of r with a copy on today's shards, if that is needed. Afterward the
+// part has no other copy, which a later restore could take for the whole.
+func (s Service) relocate(ctx context.Context, r restore) error {
+	if err := s.discard(ctx, r.superseded, false); err != nil {
+		return err
+	}
+	r.superseded = nil
+	moved, err := s.planRelocation(ctx, r)
+	if err != nil || !moved.isNeeded() {
+		return err
+	}
+	return s.withCopying(ctx, moved, func(c *copying) error {
+		// The copy takes as long as its size needs, but the agents release it at the expiry.
+		filling, cancel := context.WithDeadline(ctx, r.first().GetExpires().AsTime())
+		defer cancel()
+		if err := c.fill(filling); err != nil {
+			cleaning, cancel := context.WithTimeout(context.WithoutCancel(ctx), readTimeout)
+			defer cancel()
+			_ = s.discard(cleaning, entry{c.result}, false) // otherwise the next attempt or the expiry does it
+			return fmt.Errorf("copy the tables of %s to %s: %w", r.id(), prose.List(c.targets, maxListed), err)
+		}
+		original := *r.part
+		*r.part = *c.result
+		return s.discard(ctx, entry{&original}, false)
+	})
+}
+
+func (c *copying) saveRecords(ctx context.Context, isComplete bool) error {
+	return each(c.result.shards, func(i int, sh *shard) error {
+		c.result.records[i].Complete = &isComplete
+		_, err := c.service.Trash(sh.primary).SaveCopy(ctx,
+			connect.NewRequest(&tabletv1.SaveCopyRequest{Record: c.result.records[i]}))
+		return err
+	})
+}
+
+// fill creates the copy, and marks it as complete once it has all rows.
+func (c *copying) fill(ctx context.Context) error {
+	if err := c.saveRecords(ctx, false); err != nil {
+		return err
+	}
+	c.writers = make([]*client.Conn, len(c.targets))
+	if err := each(c.result.shards, func(i int, sh *shard) (err error) {
+		if c.writers[i], err = c.dial(ctx, sh); err != nil {
+			return err
+		}
+		return movement.PrepareForCreate(ctx, c.writers[i], c.result.holdingDatabase())
+	}); err != nil {
+		return err
+	}
+	var written atomic.Uint64
+	l, err := loader.New(loader.Config{
+		Keyspace: c.first().GetDatabase().GetKeyspace(), Shards: c.targets, Hold: c.isLagging,
+		Rows: new(atomic.Uint64), Bytes: new(atomic.Uint64), Copies: &written,
+		// A failover ends the attempt, because the new primary may lack some of the rows.
+		Primary: func(_ context.Context, _, name string) (client.Config, error) {
+			primary, login := c.result.shards[slices.Index(c.targets, name)].primary, c.service.DBA
+			return client.Config{Addr: topo.ServerAddr(primary), User: login.User, Password: login.Secret()}, nil
+		},
+	})
+	if err != nil {
+		return err
+	}
+	defer l.Close()
+	for _, name := range c.tables() {
+		if err := c.copyTable(ctx, l, name); err != nil {
+			return fmt.Errorf("table %s: %w", name, err)
+		}
+	}
+	if err := c.checkCount(ctx, written.Load()); err != nil {
+		return err
+	}
+	return c.saveRecords(ctx, true)
+}
+
+func (c *copying) copyTable(ctx context.Context, l *loader.Loader, name string) error {
+	kept, err := c.readDefinitions(ctx, name)
+	if err != nil || len(kept) == 0 {
+		return err
+	}
+	text, err := tabledef.ReadDefinition(ctx, kept[0].conn, c.holdingDatabase(), name)
+	if err != nil {
+		return err
+	}
+	def, err := ddl.ParseDefinition(text)
+	if err != nil {
+		return err
+	}
+	const unseen = marker.RelatedComment + "trash */ " // as in the agents' own statements
+	to := kept[0].WithName(c.result.holdingDatabase(), name)
+	statements := []string{unseen + text[:def.Name.Start] + to.String() + text[def.Name.End:]}
+	// The rows with the highest values may have been deleted, or have been on another source.
+	var counter uint64
+	for _, source := range c.sources {
+		counter = max(counter, counterOf(findTable(source, name)))
+	}
+	if counter > def.Counter() {
+		statements = append(statements, fmt.Sprintf("%sALTER TABLE %s AUTO_INCREMENT = %d", unseen, to, counter))
+	}
+	err = each(c.writers, func(_ int, conn *client.Conn) error { return execAll(ctx, conn, statements...) })
+	if err != nil {
+		return err
+	}
+	route := loader.Route(c.now.doc, name, c.now.home, c.targets)
+	for _, from := range kept {
+		if err := l.Copy(ctx, from.conn, from.Table, to, route); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkCount confirms that the targets have all rows, because the original is discarded next.
+func (c *copying) checkCount(ctx context.Context, written uint64) error {
+	var found atomic.Uint64
+	err := each(c.writers, func(_ int, conn *client.Conn) error {
+		for _, t := range c.result.first().GetTables() {
+			if !t.GetHasRows() {
+				continue
+			}
+			_, rows, err := conn.QueryAll(ctx, "SELECT COUNT(*) FROM "+value.Ident(t.GetName()))
+			if err != nil {
+				return err
+			}
+			n, err := strconv.ParseUint(rows[0][0].String(), 10, 64)
+			if err != nil {
+				return err
+			}
+			found.Add(n)
+		}
+		return nil
+	})
+	if err == nil && found.Load() != written {
+		return fmt.Errorf("%d rows were written, but the shards have %d", written, found.Load())
+	}
+	return err
+}
+
+// isLagging reports whether the copy must wait for a replica. One that does not answer cannot hold
+// it up.
+func (c *copying) isLagging(ctx context.Context) bool {
+	if time.Since(c.caughtUpAt) < lagInterval {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, lagInterval)
+	defer cancel()
+	var lags atomic.Bool
+	_ = each(c.replicas, func(_ int, t *topov1.Tablet) error {
+		res, err := c.service.Agents.Agent(t).GetFullStatus(ctx, connect.NewRequest(new(tabletv1.GetFullStatusRequest)))
+		if err == nil && throttle.ReplicaLag(res.Msg.GetStatus()) > throttle.MaxReplicaLag {
+			lags.Store(true)
+		}
+		return nil
+	})
+	if !lags.Load() {
+		c.caughtUpAt = time.Now()
+	}
+	return lags.Load()
+}
