@@ -17,8 +17,9 @@ func ddlErrors() []Info {
 	return []Info{
 		{Code: DDLNeedsEtcd, Errno: errno.Unknown, RPC: Unavailable, Retry: true,
 			Text: "cannot record the statement in etcd, so database %s is unchanged", Args: []string{"database"},
-			Cause: "DDL that changes several shards or a vschema is journaled in etcd, which did not respond or " +
-				"refused the write. With --restrict-gateways, it refuses DDL of gateways that changes a vschema.",
+			Cause: "DDL that changes several shards or a vschema is journaled in etcd, and DDL on the source of " +
+				"an import reads it. etcd did not respond, or refused the write. With --restrict-gateways, it " +
+				"refuses DDL of gateways that changes a vschema.",
 			Hint: "Repeat the statement when etcd is available, or use \"pelorus schema apply\". A statement that " +
 				"changes no vschema needs no etcd after SET ddl_strategy = 'direct', but can then fail on only " +
 				"some shards."},

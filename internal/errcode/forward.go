@@ -9,7 +9,6 @@ const (
 	SourceNeedsAdmin  Code = 2502 // what, workflow
 	WritesBothSides   Code = 2503 // workflow, shard
 	SourceLoginFailed Code = 2504 // server, workflow
-	ImportSwitching   Code = 2505 // database, workflow
 )
 
 func forwardErrors() []Info {
@@ -40,10 +39,5 @@ func forwardErrors() []Info {
 			Args:  []string{"server", "workflow"},
 			Cause: "The source has refused the import's account, or its access to the database.",
 			Hint:  "Restore the account, or supply its new password with `pelorus import set-source`."},
-		{Code: ImportSwitching, Errno: errno.LockWaitTimeout, RPC: Unavailable, Retry: true,
-			Text:  "DDL in database %s must wait for the cutover of import %s",
-			Args:  []string{"database", "workflow"},
-			Cause: "The other side would miss the change. A gateway waits for up to a minute.",
-			Hint:  "Retry the statement. `pelorus workflow show` says what delays the cutover."},
 	}
 }

@@ -139,6 +139,7 @@ func listWriteBlocksSQL(restriction string) string {
 	return "SELECT trigger_schema, event_object_table, MIN(TIMESTAMPDIFF(SECOND, created, NOW())) FROM " +
 		"information_schema.triggers WHERE " + restriction + "LEFT(trigger_name, " +
 		fmt.Sprint(len(reserved.WriteBlockPrefix)) + ") = " + value.String(reserved.WriteBlockPrefix) +
-		" AND trigger_schema <> " + value.String(flavor.Sidecar) + " AND NOT " + flavor.HasPrefixSQL("trigger_name", SchemaChangeBlockPrefix) +
+		" AND trigger_schema <> " + value.String(flavor.Sidecar) +
+		" AND NOT " + flavor.HasPrefixSQL("trigger_name", SchemaChangeBlockPrefix) +
 		" GROUP BY trigger_schema, event_object_table"
 }

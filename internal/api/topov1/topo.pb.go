@@ -817,8 +817,6 @@ type Import struct {
 	HostShard *string `protobuf:"bytes,4,opt,name=host_shard,json=hostShard" json:"host_shard,omitempty"`
 	// source_serves is true while gateways forward the statements on the databases to the source.
 	SourceServes *bool `protobuf:"varint,5,opt,name=source_serves,json=sourceServes" json:"source_serves,omitempty"`
-	// holds_ddl is true during a cutover.
-	HoldsDdl *bool `protobuf:"varint,6,opt,name=holds_ddl,json=holdsDdl" json:"holds_ddl,omitempty"`
 	// final_position is where the source's writes stopped. It is absent while the source serves.
 	FinalPosition *string `protobuf:"bytes,7,opt,name=final_position,json=finalPosition" json:"final_position,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -886,13 +884,6 @@ func (x *Import) GetHostShard() string {
 func (x *Import) GetSourceServes() bool {
 	if x != nil && x.SourceServes != nil {
 		return *x.SourceServes
-	}
-	return false
-}
-
-func (x *Import) GetHoldsDdl() bool {
-	if x != nil && x.HoldsDdl != nil {
-		return *x.HoldsDdl
 	}
 	return false
 }
@@ -2031,10 +2022,8 @@ func (x *Database) GetMove() *DatabaseMove {
 
 // DatabaseMove tells gateways which DDL they may run. It counts only while its workflow is open.
 type DatabaseMove struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	Workflow *string                `protobuf:"bytes,1,opt,name=workflow" json:"workflow,omitempty"`
-	// holds_ddl is true during a cutover.
-	HoldsDdl      *bool `protobuf:"varint,2,opt,name=holds_ddl,json=holdsDdl" json:"holds_ddl,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Workflow      *string                `protobuf:"bytes,1,opt,name=workflow" json:"workflow,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2074,13 +2063,6 @@ func (x *DatabaseMove) GetWorkflow() string {
 		return *x.Workflow
 	}
 	return ""
-}
-
-func (x *DatabaseMove) GetHoldsDdl() bool {
-	if x != nil && x.HoldsDdl != nil {
-		return *x.HoldsDdl
-	}
-	return false
 }
 
 // DatabaseOption is an option of CREATE DATABASE.
@@ -3249,16 +3231,15 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\n" +
 	"enabled_at\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\tenabledAt\"6\n" +
 	"\aImports\x12+\n" +
-	"\x04list\x18\x01 \x03(\v2\x17.pelorus.topo.v1.ImportR\x04list\"\xa3\x02\n" +
+	"\x04list\x18\x01 \x03(\v2\x17.pelorus.topo.v1.ImportR\x04list\"\x8c\x02\n" +
 	"\x06Import\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x127\n" +
 	"\x06source\x18\x02 \x01(\v2\x1f.pelorus.topo.v1.ExternalServerR\x06source\x12<\n" +
 	"\tdatabases\x18\x03 \x01(\v2\x1e.pelorus.topo.v1.DatabaseNamesR\tdatabases\x12\x1d\n" +
 	"\n" +
 	"host_shard\x18\x04 \x01(\tR\thostShard\x12#\n" +
-	"\rsource_serves\x18\x05 \x01(\bR\fsourceServes\x12\x1b\n" +
-	"\tholds_ddl\x18\x06 \x01(\bR\bholdsDdl\x12%\n" +
-	"\x0efinal_position\x18\a \x01(\tR\rfinalPosition\"#\n" +
+	"\rsource_serves\x18\x05 \x01(\bR\fsourceServes\x12%\n" +
+	"\x0efinal_position\x18\a \x01(\tR\rfinalPositionJ\x04\b\x06\x10\a\"#\n" +
 	"\rDatabaseNames\x12\x12\n" +
 	"\x04list\x18\x01 \x03(\tR\x04list\"%\n" +
 	"\x0fSealedPasswords\x12\x12\n" +
@@ -3359,10 +3340,9 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\bmoved_at\x18\x0f \x01(\v2\x1a.google.protobuf.TimestampR\amovedAt\x12!\n" +
 	"\fextra_shards\x18\x14 \x03(\tR\vextraShards\x12@\n" +
 	"\toperation\x18\x15 \x01(\v2\".pelorus.topo.v1.DatabaseOperationR\toperation\x121\n" +
-	"\x04move\x18\x16 \x01(\v2\x1d.pelorus.topo.v1.DatabaseMoveR\x04move\"G\n" +
+	"\x04move\x18\x16 \x01(\v2\x1d.pelorus.topo.v1.DatabaseMoveR\x04move\"0\n" +
 	"\fDatabaseMove\x12\x1a\n" +
-	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x1b\n" +
-	"\tholds_ddl\x18\x02 \x01(\bR\bholdsDdl\":\n" +
+	"\bworkflow\x18\x01 \x01(\tR\bworkflowJ\x04\b\x02\x10\x03\":\n" +
 	"\x0eDatabaseOption\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value\"\xe9\x02\n" +

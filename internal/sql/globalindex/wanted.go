@@ -62,8 +62,7 @@ func Compare(s constraint.Schema, database string, tables ...string) *Comparison
 		// Gateways refuse the table, so its indexes stay complete. A mistake in a vschema should
 		// not cost hours of rebuilding.
 		// While a table switches its placement, a build could also miss rows that change shards.
-		if t.Err() != nil || db.Barriers().Has(vschema.RowsBarrier, t.Name) ||
-			db.Document().Moving[t.Name].Switching {
+		if t.Err() != nil || db.Barriers().Has(vschema.RowsBarrier, t.Name) {
 			for _, table := range current.IndexTablesOf(t.Name) {
 				decided[table] = true
 			}

@@ -90,3 +90,10 @@ func (list Barriers) Without(workflow string, class BarrierClass) Barriers {
 		return b.Workflow == workflow && b.Class == class
 	})
 }
+
+// ignoreBarrier decodes a field that a saved file may have from the time when barriers were part of
+// the document.
+func ignoreBarrier(n node) error {
+	n.warnf("this state of a workflow is no part of the vschema; it is ignored")
+	return nil
+}

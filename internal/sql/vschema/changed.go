@@ -34,11 +34,6 @@ func (db *Database) ChangedSince(before *Database) (tables []string, all bool) {
 			changed[b.Table] = true
 		}
 	}
-	for name, workflow := range db.Document().Changing {
-		if before.Document().Changing[name] != workflow {
-			changed[name] = true
-		}
-	}
 	return slices.Sorted(maps.Keys(changed)), false
 }
 

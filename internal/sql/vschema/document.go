@@ -30,14 +30,8 @@ type Document struct {
 	ReadAtomicity ReadAtomicity `json:"read_atomicity,omitempty"`
 	// OwnNamedLocks keeps the named locks of the database's sessions on its home shard.
 	OwnNamedLocks bool `json:"own_named_locks,omitempty"`
-	// Changing maps the tables that a DDL statement is creating or renaming to its workflow. Their
-	// entries may not fit the servers yet, so gateways run no statement on them.
-	Changing map[string]string `json:"changing,omitempty"`
 	// Moving has the tables whose placement is being changed.
 	Moving map[string]MoveDoc `json:"moving,omitempty"`
-	// Spreading names the workflow that is copying the definitions of a compact database to the
-	// other shards. Gateways hold DDL meanwhile.
-	Spreading string `json:"spreading,omitempty"`
 	// Warnings describes the parts of the text that were left out, each with its path.
 	Warnings []string `json:"-"`
 }
@@ -164,15 +158,8 @@ func (d *Document) decode(n node) error {
 				return err
 			})
 		},
-		"changing": func(n node) error {
-			return n.entries(func(table string, n node) error {
-				var workflow string
-				err := n.text(&workflow)
-				put(&d.Changing, table, workflow)
-				return err
-			})
-		},
-		"spreading": func(n node) error { return n.text(&d.Spreading) },
+		"changing":  ignoreBarrier,
+		"spreading": ignoreBarrier,
 		"moving": func(n node) error {
 			return n.entries(func(table string, n node) error {
 				var m MoveDoc

@@ -6,9 +6,6 @@ type MoveDoc struct {
 	// Workflow is the migration that moves the rows. While it is set, no foreign key of the table
 	// returns to the servers.
 	Workflow string `json:"workflow,omitempty"`
-	// Switching is true while the entry has the new placement, and a shard may still have the old
-	// rows. Gateways hold the statements on the table.
-	Switching bool `json:"switching,omitempty"`
 	// Unreplicated identifies a switch that a replica may lack. Gateways read the table only on
 	// primaries.
 	Unreplicated string `json:"unreplicated,omitempty"`
@@ -17,7 +14,7 @@ type MoveDoc struct {
 func (m *MoveDoc) decode(n node) error {
 	return n.object(map[string]func(node) error{
 		"workflow":     func(n node) error { return n.text(&m.Workflow) },
-		"switching":    func(n node) error { return n.value(&m.Switching, "true or false") },
+		"switching":    ignoreBarrier,
 		"unreplicated": func(n node) error { return n.text(&m.Unreplicated) },
 	})
 }
@@ -33,11 +30,10 @@ func (d *Document) EditMove(table string, change func(*MoveDoc)) {
 	put(&d.Moving, table, m)
 }
 
-// IsMoving reports whether the vschema of db has Moving or Spreading. db may be nil. It does not
-// allocate.
+// IsMoving reports whether the vschema of db has Moving. db may be nil. It does not allocate.
 func (db *Database) IsMoving() bool {
 	if db == nil || db.source == nil || db.source.doc == nil {
 		return false
 	}
-	return len(db.source.doc.Moving) > 0 || db.source.doc.Spreading != ""
+	return len(db.source.doc.Moving) > 0
 }
