@@ -44,6 +44,16 @@ func (x *execution) mayBlock() bool {
 // admitOffline sets x.cost, or returns errcode.WouldBlock if the statement would block writes
 // without the client's consent. refusal is the reason why it is no migration.
 func (x *execution) admitOffline(ctx context.Context, d *decision, table string, refusal error) error {
+	// A migration refuses a remote key that the rows would violate. Blocking would not help then.
+	if !x.mayBlock() {
+		key, err := d.ViolatedKey(x.queryAsReader(ctx, d))
+		if err != nil {
+			return err
+		}
+		if key != nil {
+			return violation(foreignKeyOf(key, d.before.Catalog.Database(key.Child.Database.Name).Flavor))
+		}
+	}
 	onlyMetadata, err := x.changesOnlyMetadata(ctx, d, table)
 	switch {
 	case onlyMetadata:
