@@ -615,6 +615,7 @@ func (a *Agent) promote(ctx context.Context, rp *repl.Repl, d desiredState) (pos
 		return "", err
 	}
 	a.acks.Reset()
+	defer a.acks.Reset()
 	return rp.Promote(ctx, repl.Promotion{
 		Term: d.Term, Alias: a.cfg.Alias, Database: database, SemiSync: d.SemiSync,
 	})

@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/ddlnote"
+	"github.com/pelorusdb/pelorus/internal/changes/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
@@ -45,7 +46,7 @@ func (a *Agent) newStreamer() *streamer.Streamer {
 }
 
 // isReplicated implements tailer.AckCheck.IsReplicated for this tablet's server.
-func (a *Agent) isReplicated(ctx context.Context, position gtid.Position, hasReleased bool) bool {
+func (a *Agent) isReplicated(ctx context.Context, position gtid.Position, history tailer.SemiSyncHistory) bool {
 	view, keyspace := a.shardView()
 	if view == nil {
 		return false
@@ -56,8 +57,10 @@ func (a *Agent) isReplicated(ctx context.Context, position gtid.Position, hasRel
 	// them is drained.
 	mayHaveKeptSemiSync := len(ackers) > 0 && keyspace.GetDurability() != topov1.Durability_DURABILITY_NONE
 	isServing := view.Shard.GetPrimary() == a.cfg.Alias && a.isWritablePrimary() && !a.isDemotedPrimary()
-	isFencedWithCommits := mayHaveKeptSemiSync && hasReleased && !isServing
-	if !durability.SemiSync(keyspace, view.Tablets, a.cfg.Alias) && !isFencedWithCommits {
+	isFencedWithCommits := history.HasReleased && !isServing
+	// A remote fence or a KILL releases commits while this agent still considers itself serving.
+	hasKeptSemiSync := mayHaveKeptSemiSync && (history.WasOn || isFencedWithCommits)
+	if !durability.SemiSync(keyspace, view.Tablets, a.cfg.Alias) && !hasKeptSemiSync {
 		return true
 	}
 	ctx, cancel := context.WithTimeout(ctx, replicaStatusTimeout)

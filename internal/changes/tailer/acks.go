@@ -21,6 +21,15 @@ const confirmInterval = 100 * time.Millisecond
 // sets offline_mode, and then waits for two seconds before it releases any.
 const trustPeriod = 500 * time.Millisecond
 
+// SemiSyncHistory is what an AckCheck has seen of a server.
+type SemiSyncHistory struct {
+	// WasOn is true if commits have needed an ACK since the last Reset. It stays true while
+	// a fence has semi-sync switched off.
+	WasOn bool
+	// HasReleased is true if the server has ended the wait of a commit since its start.
+	HasReleased bool
+}
+
 // AckCheck finds out whether the visible commits of a server would survive a failover.
 //
 // A visible commit normally has its semi-sync ACK. But a server can only become read-only after the
@@ -32,8 +41,8 @@ const trustPeriod = 500 * time.Millisecond
 // One AckCheck serves all readers of a server. It is safe for concurrent use.
 type AckCheck struct {
 	// IsReplicated reports whether a replica has received a position, or the shard does not use
-	// semi-sync. hasReleased is true if the server has ended the wait of a commit since its start.
-	IsReplicated func(_ context.Context, _ gtid.Position, hasReleased bool) bool
+	// semi-sync.
+	IsReplicated func(context.Context, gtid.Position, SemiSyncHistory) bool
 
 	mu sync.Mutex
 	// confirmed is the server's count of commits without an ACK when a replica was last seen to
@@ -41,16 +50,20 @@ type AckCheck struct {
 	confirmed string
 	// resets counts the calls of Reset, and confirmedResets is that count at the same moment.
 	resets, confirmedResets int
+	// wasOn is SemiSyncHistory.WasOn.
+	wasOn bool
 	// trustedUntil spares a MySQL server most reads of its status, which visit all of its sessions.
 	trustedUntil time.Time
 }
 
 // Reset makes the next reader ask the replicas. Call it before a server becomes a primary: it may
-// have recovered commits after a crash, or be the only one to have received some.
+// have recovered commits after a crash, or be the only one to have received some. Call it again
+// afterward, because a promotion may turn semi-sync off.
 func (c *AckCheck) Reset() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.resets++
+	c.wasOn = false
 	c.trustedUntil = time.Time{}
 }
 
@@ -110,6 +123,10 @@ func (c *AckCheck) confirm(ctx context.Context, conn *client.Conn) (bool, error)
 		return err == nil, err
 	}
 	c.mu.Lock()
+	if isOn && resets == c.resets {
+		c.wasOn = true
+	}
+	history := SemiSyncHistory{WasOn: isOn || c.wasOn, HasReleased: unacknowledged != "0"}
 	isUnchanged := unacknowledged == cmp.Or(c.confirmed, "0") && c.resets == c.confirmedResets
 	c.mu.Unlock()
 	if isOn && isUnchanged {
@@ -130,7 +147,7 @@ func (c *AckCheck) confirm(ctx context.Context, conn *client.Conn) (bool, error)
 	if err != nil {
 		return false, err
 	}
-	if !c.IsReplicated(ctx, logged, unacknowledged != "0") {
+	if !c.IsReplicated(ctx, logged, history) {
 		return false, retry.Sleep(ctx, confirmInterval)
 	}
 	if isOn {

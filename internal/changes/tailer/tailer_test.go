@@ -239,12 +239,14 @@ func TestWaitsForSemiSyncAck(t *testing.T) {
 func TestHoldsBackReleasedCommit(t *testing.T) {
 	servers.ForEach(t, func(t *testing.T, server *servers.Server) {
 		s := start(t, server)
-		var replicated atomic.Bool
+		var replicated, wasOn atomic.Bool
 		var questions atomic.Int64
-		s.acks = &tailer.AckCheck{IsReplicated: func(context.Context, gtid.Position, bool) bool {
+		isReplicated := func(_ context.Context, _ gtid.Position, h tailer.SemiSyncHistory) bool {
 			questions.Add(1)
+			wasOn.Store(h.WasOn)
 			return replicated.Load()
-		}}
+		}
+		s.acks = &tailer.AckCheck{IsReplicated: isReplicated}
 		var release []string
 		if s.fl.IsMariaDB() {
 			s.run("SET GLOBAL rpl_semi_sync_master_wait_point=AFTER_SYNC, rpl_semi_sync_master_timeout=1000000000",
@@ -316,6 +318,19 @@ func TestHoldsBackReleasedCommit(t *testing.T) {
 				t.Error("want one question after a reset")
 			}
 			s.run(s.fl.Unfence()...)
+		}
+
+		if s.fl.IsMariaDB() {
+			s.run("SET GLOBAL rpl_semi_sync_master_enabled=OFF")
+		} else {
+			s.run(release...)
+		}
+		if !asksReplicas() || !wasOn.Load() {
+			t.Error("forgot during a fence that semi-sync was on")
+		}
+		s.acks.Reset()
+		if !asksReplicas() || wasOn.Load() {
+			t.Error("remembered after a reset that semi-sync was on")
 		}
 	})
 }
