@@ -214,6 +214,11 @@ type volatilityFinder struct {
 	readsOwnID bool
 	// generatesKeysFirst is true if a BEFORE trigger generates AUTO_INCREMENT values.
 	generatesKeysFirst bool
+	// nested has the writes of all triggers, and queried the tables that they name as no target.
+	nested  []tableWrite
+	queried []string
+	// depth counts the triggers around the write that is being followed.
+	depth int
 }
 
 func newVolatilityFinder(db *catalog.Database, mode parse.Mode) *volatilityFinder {
@@ -302,6 +307,9 @@ func (f *volatilityFinder) noteTable(code parse.Cursor, i int, verb string) {
 	if t == nil {
 		return
 	}
+	if verb == "" && code.At(i+1).Word != "." && !isRowColumn(code, i) {
+		f.queried = append(f.queried, t.Name)
+	}
 	following := code[i+1:]
 	rest := following.Until(";")
 	if verb != "INSERT" || rest.Has("DUPLICATE") {
@@ -313,7 +321,27 @@ func (f *volatilityFinder) noteTable(code parse.Cursor, i int, verb string) {
 }
 
 // addWrite records the causes of a write and returns the columns of its table that they affect.
-func (f *volatilityFinder) addWrite(w tableWrite) (columns []string) { return f.addInheriting(w, "") }
+func (f *volatilityFinder) addWrite(w tableWrite) (columns []string) {
+	columns = f.addInheriting(w, "")
+	// A value that one trigger has left in a table reaches those that other writes of it fire.
+	for known := 0; known < len(f.causes); {
+		known = len(f.causes)
+		for _, nested := range f.nested {
+			if cause := f.causes[f.database.Table(nested.table).Name]; cause != "" {
+				f.addNested([]tableWrite{nested}, cause)
+			}
+		}
+	}
+	// A trigger that queries such a table can copy the value to any row of the statement.
+	for _, name := range f.queried {
+		if cause := f.causes[name]; cause != "" {
+			// The triggers may have led back to w, which must be followed again for its columns.
+			clear(f.seen)
+			return f.addInheriting(w, cause)
+		}
+	}
+	return columns
+}
 
 // addInheriting is addWrite for a row in which other stored code may put volatile values. inherited
 // is their source, or "".
@@ -367,6 +395,7 @@ func (f *volatilityFinder) addInheriting(w tableWrite, inherited string) (column
 			if timing == "BEFORE" && slices.ContainsFunc(summary.writes, generatesKeys) {
 				f.generatesKeysFirst = true
 			}
+			f.nested = append(f.nested, summary.writes...)
 			f.addNested(summary.writes, cause)
 		}
 	}
@@ -386,7 +415,9 @@ func (f *volatilityFinder) addNested(writes []tableWrite, cause string) {
 		if t.AutoIncrement() != nil && w.events[0] == "INSERT" {
 			keyCause = "AUTO_INCREMENT values that a trigger generates in " + t.Name
 		}
+		f.depth++
 		f.addInheriting(w, cmp.Or(cause, keyCause))
+		f.depth--
 		if keyCause != "" {
 			f.causes[t.Name] = cmp.Or(f.causes[t.Name], keyCause)
 		}
@@ -430,7 +461,8 @@ func (f *volatilityFinder) scan(code parse.Cursor, out *codeSummary, called map[
 		// A replay runs on another connection, which another user has opened.
 		const differsOnReplay = Generator | ServerFile | ConnectionID | ClientUser
 		callsVolatile := next == "(" && (Function(x.Word).Is(differsOnReplay) || namesSequence(x.Word))
-		readsOwnID := x.Word == "LAST_INSERT_ID" && len(out.writes) > 0
+		// A nested trigger also sees the key that the trigger around it has generated.
+		readsOwnID := x.Word == "LAST_INSERT_ID" && (len(out.writes) > 0 || f.depth > 0)
 		// INSERT() is a string function; ON DUPLICATE KEY UPDATE and FOR UPDATE start no statement.
 		isClause := next == "(" || previous == "KEY" || previous == "FOR"
 		if events == nil {

@@ -1579,3 +1579,56 @@
   transaction: |
     INSERT INTO $a VALUES (1, 1)
     SELECT * FROM $c
+
+- name: handed to a nested trigger as the insert id
+  unsafe: true
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT AUTO_INCREMENT PRIMARY KEY, v INT)
+    CREATE TABLE $c (id INT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW BEGIN INSERT INTO $b (v) VALUES (1); INSERT INTO $c (id) VALUES (NEW.id); END
+    CREATE TRIGGER $u BEFORE INSERT ON $c FOR EACH ROW SET NEW.v = LAST_INSERT_ID()
+  transaction: |
+    INSERT INTO $a VALUES (1, 1)
+    SELECT * FROM $c
+
+- name: handed back through a table
+  unsafe: true
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT AUTO_INCREMENT PRIMARY KEY, k INT UNIQUE, v INT)
+    CREATE TABLE $c (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $d (id INT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW BEGIN INSERT INTO $b (k) VALUES (NEW.id); UPDATE $b SET v = 1 WHERE k = NEW.id; INSERT INTO $c VALUES (NEW.id, (SELECT v FROM $d WHERE id = 1)); END
+    CREATE TRIGGER $u AFTER UPDATE ON $b FOR EACH ROW UPDATE $d SET v = NEW.id WHERE id = 1
+  rows: INSERT INTO $d VALUES (1, 0)
+  transaction: |
+    INSERT INTO $a VALUES (1, 1)
+    SELECT * FROM $c
+
+- name: handed back in an updated row
+  unsafe: true
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, v INT, u CHAR(36))
+    CREATE TABLE $c (id INT PRIMARY KEY, u CHAR(36))
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW BEGIN UPDATE $b SET v = 1 WHERE id = 1; INSERT INTO $c VALUES (NEW.id, (SELECT u FROM $b WHERE id = 1)); END
+    CREATE TRIGGER $u BEFORE UPDATE ON $b FOR EACH ROW SET NEW.u = UUID()
+  rows: INSERT INTO $b VALUES (1, 0, '')
+  transaction: |
+    INSERT INTO $a VALUES (1, 1)
+    SELECT * FROM $c
+
+- name: handed to a delete trigger
+  unsafe: true
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, v INT, u CHAR(36))
+    CREATE TABLE $c (id INT PRIMARY KEY, u CHAR(36))
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW BEGIN UPDATE $b SET v = 1 WHERE id = 1; DELETE FROM $b WHERE id = 1; END
+    CREATE TRIGGER $u BEFORE UPDATE ON $b FOR EACH ROW SET NEW.u = UUID()
+    CREATE TRIGGER $w AFTER DELETE ON $b FOR EACH ROW INSERT INTO $c VALUES (OLD.id, OLD.u)
+  rows: INSERT INTO $b VALUES (1, 0, '')
+  transaction: |
+    INSERT INTO $a VALUES (1, 1)
+    SELECT * FROM $c
