@@ -211,6 +211,7 @@ func RunWith(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) error
 	a.redo = a.newResolver()
 	defer a.redo.Close()
 	a.acks = &tailer.AckCheck{IsReplicated: a.isReplicated}
+	a.acks.Reset() // the previous agent may have promoted the server just before it exited
 	a.streamer = a.newStreamer()
 	a.cascades = a.newCascades()
 	a.definitions = definitions.New(a.db, a.cfg.Keyspace, a.resolveDatabase, a.log)

@@ -214,9 +214,6 @@ type volatilityFinder struct {
 	readsOwnID bool
 	// generatesKeysFirst is true if a BEFORE trigger generates AUTO_INCREMENT values.
 	generatesKeysFirst bool
-	// nested has the writes of all triggers, and queried the tables that they name as no target.
-	nested  []tableWrite
-	queried []string
 	// depth counts the triggers around the write that is being followed.
 	depth int
 }
@@ -307,9 +304,6 @@ func (f *volatilityFinder) noteTable(code parse.Cursor, i int, verb string) {
 	if t == nil {
 		return
 	}
-	if verb == "" && code.At(i+1).Word != "." && !isRowColumn(code, i) {
-		f.queried = append(f.queried, t.Name)
-	}
 	following := code[i+1:]
 	rest := following.Until(";")
 	if verb != "INSERT" || rest.Has("DUPLICATE") {
@@ -323,21 +317,13 @@ func (f *volatilityFinder) noteTable(code parse.Cursor, i int, verb string) {
 // addWrite records the causes of a write and returns the columns of its table that they affect.
 func (f *volatilityFinder) addWrite(w tableWrite) (columns []string) {
 	columns = f.addInheriting(w, "")
-	// A value that one trigger has left in a table reaches those that other writes of it fire.
-	for known := 0; known < len(f.causes); {
-		known = len(f.causes)
-		for _, nested := range f.nested {
-			if cause := f.causes[f.database.Table(nested.table).Name]; cause != "" {
-				f.addNested([]tableWrite{nested}, cause)
-			}
-		}
-	}
-	// A trigger that queries such a table can copy the value to any row of the statement.
-	for _, name := range f.queried {
-		if cause := f.causes[name]; cause != "" {
-			// The triggers may have led back to w, which must be followed again for its columns.
-			clear(f.seen)
-			return f.addInheriting(w, cause)
+	// Stored code can get a value back from a table in many ways: by a query, through another
+	// trigger, or from a count of rows. The value is known to stay there only if the code does
+	// nothing with the table but insert into it. Otherwise it may reach any row of the statement.
+	for _, name := range slices.Sorted(maps.Keys(f.causes)) {
+		if f.usedOtherwise[name] {
+			clear(f.seen) // the triggers may have led back to w, which must be followed again
+			return f.addInheriting(w, f.causes[name])
 		}
 	}
 	return columns
@@ -395,7 +381,6 @@ func (f *volatilityFinder) addInheriting(w tableWrite, inherited string) (column
 			if timing == "BEFORE" && slices.ContainsFunc(summary.writes, generatesKeys) {
 				f.generatesKeysFirst = true
 			}
-			f.nested = append(f.nested, summary.writes...)
 			f.addNested(summary.writes, cause)
 		}
 	}

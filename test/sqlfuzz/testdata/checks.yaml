@@ -1632,3 +1632,14 @@
   transaction: |
     INSERT INTO $a VALUES (1, 1)
     SELECT * FROM $c
+
+# The gateway sends the value that the variable had before the statement, as the CHECK shows.
+- name: shared with the statement
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT, r INT CHECK (r IS NULL))
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW SET @r = RAND() * 9
+  rows: INSERT INTO $a VALUES (3, 0, NULL)
+  transaction: |
+    INSERT INTO $a VALUES (1, 0, NULL), (2, 0, @r)
+    UPDATE $a SET v = v + 1 WHERE id = 3
+  conflict: UPDATE $a SET v = 7 WHERE id = 3
