@@ -18,7 +18,7 @@ import (
 
 // checkCase is an entry of testdata/checks.yaml, which describes the fields.
 type checkCase struct {
-	Name, Flavor, Schema, Rows, Transaction, Harmless, Conflict, Cleanup string
+	Name, Flavor, Schema, Rows, Transaction, Harmless, Conflict, Stable, Cleanup string
 
 	Unchecked, Unsafe bool
 }
@@ -70,6 +70,13 @@ func (f *fleet) replayCase(t *testing.T, c *cluster, x *checkCase, run int) (isR
 		return err != nil && volatileRefusal.MatchString(err.Error())
 	}
 	execute(t, conn, statementsOf(x.Transaction, run)...)
+	readStable := func() (rows []string) {
+		for _, query := range statementsOf(x.Stable, run) {
+			must(t, conn.EachRow(t.Context(), query, func(row []string) { rows = append(rows, fmt.Sprint(row)) }))
+		}
+		return rows
+	}
+	written := readStable()
 	scanned := func() (sum int) {
 		must(t, other.EachRow(t.Context(), "SHOW GLOBAL STATUS LIKE 'Handler_read%next'", func(row []string) {
 			n, _ := strconv.Atoi(row[1])
@@ -102,6 +109,11 @@ func (f *fleet) replayCase(t *testing.T, c *cluster, x *checkCase, run int) (isR
 		execute(t, other, fmt.Sprintf("DELETE FROM _pelorus.redo WHERE txn_id = '%s'", failing.TxnID))
 	}
 	<-done
+	if shard == nil {
+		if stored := readStable(); !slices.Equal(stored, written) {
+			t.Errorf("the transaction has read %v, but its replay has stored %v", written, stored)
+		}
+	}
 	execute(t, other, statementsOf(x.Cleanup, run)...)
 	return shard != nil
 }

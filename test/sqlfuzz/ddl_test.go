@@ -322,12 +322,19 @@ func (c *ddlCluster) compareDatabases(tables []ddlgen.Table) *difference {
 // ownClauses matches what the two sides must show differently: a placement, and a view's account.
 var ownClauses = regexp.MustCompile(`\s*/\*!999999 SHARD BY .*? \*/| DEFINER=\S+`)
 
+// tableCollation matches the defaults of a table.
+var tableCollation = regexp.MustCompile(`DEFAULT CHARSET=(\w+) COLLATE=(\w+)`)
+
 // definitionOf returns the lines of the answer to SHOW CREATE TABLE.
 func definitionOf(t ddlgen.Table, a answer) []string {
 	if a.err != nil {
 		return []string{a.outcome()}
 	}
 	text := ownClauses.ReplaceAllString(string(a.values[0][1]), "")
+	// A column has the same collation whether or not it repeats the default of its table.
+	if defaults := tableCollation.FindStringSubmatch(text); defaults != nil {
+		text = strings.ReplaceAll(text, " CHARACTER SET "+defaults[1]+" COLLATE "+defaults[2]+" ", " ")
+	}
 	// In a view, a server omits the session's database, and a gateway omits the view's own.
 	if strings.HasPrefix(text, "CREATE ALGORITHM") {
 		text = strings.ReplaceAll(text, "`"+t.Database+"`.", "")

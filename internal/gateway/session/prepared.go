@@ -406,6 +406,9 @@ func (s *Session) checkPreparable(snap *discovery.Snapshot, t *text) error {
 		return err
 	}
 	p, err := s.authorizedPlan(t, s.env(snap))
+	if errcode.Has(err, errcode.NoDatabase) {
+		return err
+	}
 	if err != nil || !goesUnchanged(p) {
 		return nil
 	}

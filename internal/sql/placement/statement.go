@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/logical"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -62,6 +63,15 @@ func (p *planner) draft(sql []byte, x *parse.DDLStmt, old *catalog.Table) (*cata
 	return draft.Tables[name], draft.Origins[name]
 }
 
+// isOnOtherServers reports whether source is a compact database that some shard of target lacks.
+func (p *planner) isOnOtherServers(source, target string) bool {
+	from, to := p.change.before.VSchema.Database(source), p.change.before.VSchema.Database(target)
+	if from == nil || to == nil || from.Sharded {
+		return false
+	}
+	return to.Sharded || !logical.ShareShard(to, to.Home, from, from.Home)
+}
+
 func (p *planner) create() error {
 	x := p.Tree
 	n := p.name(x.Tables[0])
@@ -73,7 +83,9 @@ func (p *planner) create() error {
 		return nil
 	case isLike && p.def(source) == nil:
 		// A server may still find it, as a temporary table or in a system schema.
-		if x.ShardBy == nil || isNone(x.ShardBy) {
+		// A server that lacks its database would report a missing privilege instead.
+		isPlain := x.ShardBy == nil || isNone(x.ShardBy)
+		if isPlain && !p.isOnOtherServers(source.database, n.database) {
 			return nil
 		}
 		return noTable(source)

@@ -7,6 +7,7 @@
 # rows         runs on the participant's server first.
 # harmless     runs there while the transaction is prepared, and must not affect its replay.
 # conflict     runs there after the locks are lost, and must make the agent refuse the replay.
+# stable       has queries whose results in the transaction must be those after an accepted replay.
 # cleanup      runs there last.
 
 - name: moved child
@@ -1633,13 +1634,15 @@
     INSERT INTO $a VALUES (1, 1)
     SELECT * FROM $c
 
-# The gateway sends the value that the variable had before the statement, as the CHECK shows.
+# The gateway inserts one row at a time, so the record has the variable's value as a constant.
 - name: shared with the statement
   schema: |
-    CREATE TABLE $a (id INT PRIMARY KEY, v INT, r INT CHECK (r IS NULL))
-    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW SET @r = RAND() * 9
-  rows: INSERT INTO $a VALUES (3, 0, NULL)
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW SET @r = RAND() * 999999
+  rows: INSERT INTO $a VALUES (9, 0)
   transaction: |
-    INSERT INTO $a VALUES (1, 0, NULL), (2, 0, @r)
-    UPDATE $a SET v = v + 1 WHERE id = 3
-  conflict: UPDATE $a SET v = 7 WHERE id = 3
+    INSERT INTO $a VALUES (1, 0), (2, @r)
+    INSERT INTO $a VALUES (3, @r)
+    UPDATE $a SET v = v + 1 WHERE id = 9
+  conflict: UPDATE $a SET v = 7 WHERE id = 9
+  stable: SELECT * FROM $a ORDER BY id
