@@ -214,6 +214,8 @@ type volatilityFinder struct {
 	readsOwnID bool
 	// generatesKeysFirst is true if a BEFORE trigger generates AUTO_INCREMENT values.
 	generatesKeysFirst bool
+	// inVariable is the source of a volatile value that a trigger may leave in a user variable.
+	inVariable string
 	// depth counts the triggers around the write that is being followed.
 	depth int
 }
@@ -317,16 +319,21 @@ func (f *volatilityFinder) noteTable(code parse.Cursor, i int, verb string) {
 // addWrite records the causes of a write and returns the columns of its table that they affect.
 func (f *volatilityFinder) addWrite(w tableWrite) (columns []string) {
 	columns = f.addInheriting(w, "")
-	// Stored code can get a value back from a table in many ways: by a query, through another
-	// trigger, or from a count of rows. The value is known to stay there only if the code does
-	// nothing with the table but insert into it. Otherwise it may reach any row of the statement.
+	// Triggers share user variables and tables. They can get a value back from a table in many
+	// ways: by a query, through another trigger, or from a count of rows. The value is known to
+	// stay there only if they do nothing with the table but insert into it.
+	shared := f.inVariable
 	for _, name := range slices.Sorted(maps.Keys(f.causes)) {
 		if f.usedOtherwise[name] {
-			clear(f.seen) // the triggers may have led back to w, which must be followed again
-			return f.addInheriting(w, f.causes[name])
+			shared = cmp.Or(shared, f.causes[name])
 		}
 	}
-	return columns
+	if shared == "" {
+		return columns
+	}
+	// The value may reach any row of the statement, so every write is followed again.
+	clear(f.seen)
+	return f.addInheriting(w, shared)
 }
 
 // addInheriting is addWrite for a row in which other stored code may put volatile values. inherited
@@ -365,6 +372,9 @@ func (f *volatilityFinder) addInheriting(w tableWrite, inherited string) (column
 			summary := f.summarize(body)
 			if summary.source != "" {
 				cause = summary.source + " in trigger " + trigger.Name
+			}
+			if summary.assignsVariable {
+				f.inVariable = cmp.Or(f.inVariable, cause)
 			}
 			// A trigger often sets NEW.updated_at = NOW(), and also logs the change with USER() or
 			// UUID(). Those values stay in the log.
@@ -418,10 +428,20 @@ type codeSummary struct {
 	writes []tableWrite
 	// keepsValues is true if it may do more with such a value than to INSERT it.
 	keepsValues bool
+	// assignsVariable is true if it may assign a user variable.
+	assignsVariable bool
+	// namesInsertID is true if it calls LAST_INSERT_ID. mayRepeat is true if it has a loop or calls
+	// a routine, so that any part of it may also run after any other.
+	namesInsertID, mayRepeat bool
 }
 
 func (f *volatilityFinder) summarize(code parse.Cursor) (summary codeSummary) {
 	f.scan(code, &summary, map[*catalog.Routine]bool{})
+	if summary.namesInsertID && summary.mayRepeat && len(summary.writes) > 0 {
+		summary.source = cmp.Or(summary.source, "LAST_INSERT_ID()")
+		summary.keepsValues = true
+		f.readsOwnID = true
+	}
 	return summary
 }
 
@@ -458,6 +478,12 @@ func (f *volatilityFinder) scan(code parse.Cursor, out *codeSummary, called map[
 			onlyInserts = false
 		}
 		f.noteTable(code, i, verb)
+		out.namesInsertID = out.namesInsertID || x.Word == "LAST_INSERT_ID"
+		startsLoop := code[i:].Is("LOOP", "WHILE", "REPEAT", "FOR")
+		out.mayRepeat = out.mayRepeat || startsLoop || routine != nil
+		if x.Variable != "" && !onlyInserts && mayAssign(code, i) {
+			out.assignsVariable = true
+		}
 		f.readsOwnID = f.readsOwnID || readsOwnID
 		switch {
 		case callsVolatile || readsOwnID:
@@ -489,6 +515,13 @@ func (f *volatilityFinder) scan(code parse.Cursor, out *codeSummary, called map[
 			events = nil
 		}
 	}
+}
+
+// mayAssign reports whether code may assign the user variable at token i.
+func mayAssign(code parse.Cursor, i int) bool {
+	previous, next := code.At(i-1).Word, code.At(i+1).Word
+	mayReceiveResult := precededInStatement(code, i, "INTO") || precededInStatement(code, i, "CALL")
+	return next == ":=" || next == "=" && previous != "IF" || mayReceiveResult
 }
 
 // assignedColumns returns the columns of NEW that the body of a trigger may assign.

@@ -1646,3 +1646,27 @@
     UPDATE $a SET v = v + 1 WHERE id = 9
   conflict: UPDATE $a SET v = 7 WHERE id = 9
   stable: SELECT * FROM $a ORDER BY id
+
+- name: handed back in a variable
+  unsafe: true
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $c (id INT PRIMARY KEY, u CHAR(36))
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW BEGIN INSERT INTO $b VALUES (NEW.id, 1); INSERT INTO $c VALUES (NEW.id, @r); END
+    CREATE TRIGGER $u AFTER INSERT ON $b FOR EACH ROW SET @r = UUID()
+  transaction: |
+    INSERT INTO $a VALUES (1, 1)
+    SELECT * FROM $c
+
+- name: handed on by the second call of a function
+  unsafe: true
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT AUTO_INCREMENT PRIMARY KEY, v INT)
+    CREATE TABLE $c (id INT PRIMARY KEY, v INT)
+    CREATE FUNCTION $f() RETURNS INT NO SQL RETURN LAST_INSERT_ID()
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW BEGIN DECLARE x INT DEFAULT $f(); INSERT INTO $b (v) VALUES (1); INSERT INTO $c VALUES (1, $f()); END
+  transaction: |
+    INSERT INTO $a VALUES (1, 1)
+    SELECT * FROM $c
