@@ -567,6 +567,7 @@ func (a *Agent) ensurePrimary(ctx context.Context, rp *repl.Repl, d desiredState
 	}
 	changed, err := rp.AdjustSemiSync(ctx, d.SemiSync, d.DurabilityNone)
 	if changed {
+		a.acks.Reset()
 		a.log.Info("semi_sync_changed", "wanted", d.SemiSync, "term", d.Term)
 	}
 	if errors.Is(err, repl.ErrNoAckers) {

@@ -557,6 +557,9 @@ func (s *service) SetSemiSync(
 				"with the replica side: %w", term, repl.ErrRefused)
 		case req.Msg.Source != nil:
 			changed, err = rp.AdjustSemiSync(ctx, req.Msg.GetSource(), true)
+			if changed {
+				a.acks.Reset()
+			}
 		case req.Msg.Replica != nil && isPrimary:
 			return fmt.Errorf("cannot set replica-side semi-sync: this tablet is primary in term %d: %w",
 				term, repl.ErrRefused)

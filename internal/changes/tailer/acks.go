@@ -58,7 +58,7 @@ type AckCheck struct {
 
 // Reset makes the next reader ask the replicas. Call it before a server becomes a primary: it may
 // have recovered commits after a crash, or be the only one to have received some. Call it again
-// afterward, because a promotion may turn semi-sync off.
+// afterward, and whenever else the agent may have turned semi-sync off on purpose.
 func (c *AckCheck) Reset() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
