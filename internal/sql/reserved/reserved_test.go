@@ -1,10 +1,6 @@
 package reserved
 
-import (
-	"testing"
-
-	"github.com/pelorusdb/pelorus/internal/sql/reserved"
-)
+import "testing"
 
 func TestIsGeneratedTable(t *testing.T) {
 	for name, want := range map[string]bool{
@@ -21,8 +17,8 @@ func TestIsGeneratedTable(t *testing.T) {
 		"_pelorus_index_mine":             false,
 		"_rows_of_totals":                 false,
 	} {
-		if got := IsGeneratedTable(name); got != want || !reserved.HasPrefix(name) {
-			t.Errorf("%s: generated %t, reserved %t", name, got, reserved.HasPrefix(name))
+		if got := IsGeneratedTable(name); got != want || !HasPrefix(name) {
+			t.Errorf("%s: generated %t, reserved %t", name, got, HasPrefix(name))
 		}
 	}
 }
