@@ -521,7 +521,8 @@ func (f *volatilityFinder) scan(code parse.Cursor, out *codeSummary, called map[
 func mayAssign(code parse.Cursor, i int) bool {
 	previous, next := code.At(i-1).Word, code.At(i+1).Word
 	mayReceiveResult := precededInStatement(code, i, "INTO") || precededInStatement(code, i, "CALL")
-	return next == ":=" || next == "=" && previous != "IF" || mayReceiveResult
+	mayBeSetTarget := next == "=" && previous != "IF"
+	return next == ":=" || mayBeSetTarget || mayReceiveResult
 }
 
 // assignedColumns returns the columns of NEW that the body of a trigger may assign.
