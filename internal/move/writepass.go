@@ -23,6 +23,9 @@ func WritePass(workflow, side string) string {
 	return fmt.Sprintf("%.16x", sha256.Sum256([]byte(workflow+" "+side)))
 }
 
+// ListWritePassesSQL is a query for all passes of a server. It takes no row locks.
+const ListWritePassesSQL = "SELECT id FROM " + WritePassTable
+
 // GrantWritePassSQL returns an idempotent statement that stores a pass.
 func GrantWritePassSQL(pass string) string {
 	// Unlike REPLACE, this does not wait for the transactions that are using the pass.

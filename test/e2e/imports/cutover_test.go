@@ -67,7 +67,7 @@ func (fx *fixture) moveTablesWithLateDDL() {
 	db := fx.DB("east")
 	exec(fx.t, db, cutoverSchema()...)
 	fx.Pelorus("database", "move-tables", "main.late", "--source=east", "--target=west", "--all-tables", "--wait")
-	fx.sendLateDDL("east", "west", "late")
+	fx.sendLateDDL("east", "west", func() {}, "late")
 	fx.underLoad(db, func() { fx.Pelorus("workflow", "reverse-traffic", "late", "--wait") })
 }
 
@@ -101,7 +101,15 @@ func (fx *fixture) importQuietly(binary string) {
 			}
 		}
 	}()
+	admin := open(t, s.Addr, adminUser, adminPassword, "shop")
 	for _, args := range [][]string{{"switch-traffic", "--allow-direct-writes"}, {"reverse-traffic"}} {
+		if args[0] == "reverse-traffic" {
+			// This transaction stays open, and locks the gap where the pass belongs.
+			_, err := begin(t, admin).Exec("INSERT INTO filler0 VALUES (1)")
+			if err == nil || !strings.Contains(err.Error(), "read-only") {
+				t.Errorf("a direct write after the switch: %v", err)
+			}
+		}
 		if s.isMariaDB() { // no account on the shards may turn the general log on
 			fx.underLoad(db, func() { fx.do(args[0], args[1:]...) })
 			continue
@@ -125,10 +133,35 @@ func (fx *fixture) importQuietly(binary string) {
 		t.Error("the direct client was never stopped")
 	}
 	wantSame(t, "write blocks on the serving source", rows(t, s.root, move.ListWriteBlocksSQL()), nil)
-	wantSame(t, "passes on the source", rows(t, s.root, "SELECT id FROM "+move.WritePassTable), nil)
+	wantSame(t, "passes on the source", rows(t, s.root, move.ListWritePassesSQL), nil)
 
-	fx.sendLateDDL("shop", "shop", "legacy", "--allow-direct-writes")
+	// This pass and its reader stand in for another import from the same server.
+	exec(t, s.root, move.GrantWritePassSQL("other"))
+	bystander := begin(t, open(t, s.Addr, adminUser, adminPassword, ""),
+		move.ListWritePassesSQL+" WHERE id = 'other' LOCK IN SHARE MODE")
+	killed := make(chan error, 1)
+	fx.sendLateDDL("shop", "shop", func() {
+		// The table loses its triggers, as it would if it were recreated.
+		exec(t, s.root, move.UnblockWritesSQL("shop", "filler1")...)
+		holder := begin(t, admin, "INSERT INTO filler2 VALUES (1)")
+		go func() {
+			_, err := holder.Exec("SELECT SLEEP(60) FROM filler2")
+			killed <- errors.Join(err, holder.Commit())
+		}()
+	}, "legacy", "--allow-direct-writes")
+	if <-killed == nil {
+		t.Error("a transaction that held the pass has committed after the switch")
+	}
+	if err := bystander.Commit(); err != nil {
+		t.Errorf("the transaction of another import: %v", err)
+	}
+	_, err := direct.Exec("INSERT INTO filler1 VALUES (1)")
+	if err == nil || !strings.Contains(err.Error(), "read-only") {
+		t.Errorf("a direct write to the table that had lost its triggers: %v", err)
+	}
 	fx.do("complete", "--keep-write-block")
+	wantSame(t, "passes after the import", rows(t, s.root, move.ListWritePassesSQL), []string{"other"})
+	exec(t, s.root, "DROP DATABASE _pelorus") // as the last import does
 	refusal := "read-only"
 	if s.isMariaDB() {
 		refusal = "definer" // that account has been dropped
@@ -168,7 +201,8 @@ func (fx *fixture) primaries() (all []*sql.DB) {
 
 // sendLateDDL switches traffic with args, and sends DDL that bypasses the journal while the cutover
 // waits to raise a counter on the target. With few tables, that follows the final position.
-func (fx *fixture) sendLateDDL(source, target string, args ...string) {
+// With many, it follows the creation of the triggers.
+func (fx *fixture) sendLateDDL(source, target string, whileStalled func(), args ...string) {
 	t := fx.t
 	db := fx.DB(source)
 	tx, err := db.Begin()
@@ -198,6 +232,8 @@ func (fx *fixture) sendLateDDL(source, target string, args ...string) {
 		return len(rows(t, home, "SELECT 1 FROM information_schema.processlist WHERE "+
 			"state LIKE 'Waiting for table metadata%' AND info LIKE '%ALTER TABLE%counted%'")) > 0, nil
 	}))
+
+	whileStalled()
 
 	// Each query returns 0 if its statement has taken effect.
 	effects := map[string]string{
@@ -234,6 +270,18 @@ func (fx *fixture) sendLateDDL(source, target string, args ...string) {
 			t.Errorf("%s was acknowledged: %v, but %s returns %d, %v", statement, ran, query, n, err)
 		}
 	}
+}
+
+// begin runs statements in a transaction, and leaves it open until the test ends at the latest.
+func begin(t *testing.T, db *sql.DB, statements ...string) *sql.Tx {
+	t.Helper()
+	tx, err := db.BeginTx(t.Context(), nil)
+	must(t, err)
+	for _, statement := range statements {
+		_, err := tx.Exec(statement)
+		must(t, err)
+	}
+	return tx
 }
 
 func transact(db *sql.DB, statements ...string) error {

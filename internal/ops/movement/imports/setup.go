@@ -249,7 +249,7 @@ func (j *job) createSidecar(ctx context.Context, w *run.Work) error {
 		})
 }
 
-// dropSidecar undoes createSidecar, unless another import or an agent uses that database.
+// dropSidecar undoes createSidecar, unless another import, an agent or a write block needs it.
 func (j *job) dropSidecar(ctx context.Context, w *run.Work) error {
 	if touched, _ := w.Facts().Flag(factTouched); !touched {
 		return nil
@@ -265,6 +265,13 @@ func (j *job) dropSidecar(ctx context.Context, w *run.Work) error {
 				name := row[0].String()
 				if sidecarTables()[name] == "" {
 					return nil
+				}
+				if name == move.WritePassTable {
+					// Triggers reject writes without their pass. They may be this import's own,
+					// if a rollback could not drop them.
+					if _, passes, err := conn.QueryAll(ctx, move.ListWritePassesSQL); err != nil || len(passes) > 0 {
+						return err
+					}
 				}
 				if name != move.StreamTable {
 					continue

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"sync"
 	"time"
 
@@ -31,6 +32,8 @@ type drain struct {
 	// killSuspects also kills idle transactions in the database if no holder is known. It is for
 	// removing a write block, where giving up would leave the tables unwritable.
 	killSuspects bool
+	// holdersOf, if set, yields the databases and tables whose holders are killed instead.
+	holdersOf iter.Seq2[string, []string]
 
 	// pending holds the tables whose action is in progress.
 	pending sync.Map
@@ -69,10 +72,28 @@ func (d *drain) run(ctx context.Context, fn func(ctx context.Context, conn *clie
 			d.blocked = append(d.blocked, name)
 		}
 	}
-	sessions, findErr := blockers.Find(ctx, d.query, d.database, d.tables)
+	var findErr error
+	if d.holdersOf == nil {
+		findErr = d.killHolders(ctx, d.database, d.tables)
+	} else {
+		for database, tables := range d.holdersOf {
+			if findErr = d.killHolders(ctx, database, tables); findErr != nil || len(done) > 0 {
+				break
+			}
+		}
+	}
+	if err := <-done; err != nil {
+		return errors.Join(err, findErr)
+	}
+	return nil
+}
+
+// killHolders kills the old transactions that hold tables, and records the remaining ones.
+func (d *drain) killHolders(ctx context.Context, database string, tables []string) error {
+	sessions, findErr := blockers.Find(ctx, d.query, database, tables)
 	suspectDatabase := ""
 	if d.killSuspects {
-		suspectDatabase = d.database
+		suspectDatabase = database
 	}
 	d.sessions = blockers.KillWith(sessions, suspectDatabase, d.Trusted, func(user, id string) error {
 		if _, isOwn := d.own.Load(id); isOwn {
@@ -86,10 +107,7 @@ func (d *drain) run(ctx context.Context, fn func(ctx context.Context, conn *clie
 		}
 		return err
 	})
-	if err := <-done; err != nil {
-		return errors.Join(err, findErr)
-	}
-	return nil
+	return findErr
 }
 
 // explain turns a lock timeout of run into an error that names the tables and connections. It is

@@ -3,6 +3,7 @@ package writeblock
 import (
 	"context"
 	"fmt"
+	"iter"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -13,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -46,7 +48,7 @@ type batch struct {
 
 // prepare creates the write blocks on the sources, with a pass that lets writes go on.
 func (b Blocker) prepare(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
-	if err := b.grantPasses(ctx, w, m); err != nil {
+	if err := b.grantPasses(ctx, w, m, false); err != nil {
 		return err
 	}
 	detail := fmt.Sprintf("create inactive write blocks on %d tables, with a short pause for every %d",
@@ -97,8 +99,8 @@ func (b Blocker) removeTriggers(ctx context.Context, w *run.Work) error {
 	}
 	if err == nil {
 		err = b.Each(ctx, w, m.GetSources(), "remove the write pass",
-			func(ctx context.Context, at int, p *movement.Primary, _ *client.Conn) error {
-				return b.revokePass(ctx, p, m.GetSources()[at])
+			func(ctx context.Context, at int, _ *movement.Primary, conn *client.Conn) error {
+				return b.deleteUnusedPass(ctx, conn, m.GetSources()[at])
 			})
 	}
 	if err != nil {
@@ -147,13 +149,14 @@ func (b Blocker) inRounds(
 	return nil
 }
 
-// grantPasses switches the write blocks of the sources off.
-func (b Blocker) grantPasses(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
+// grantPasses switches the write blocks of the sources off. urgent is true if writes are stopped
+// until then.
+func (b Blocker) grantPasses(ctx context.Context, w *run.Work, m *reshardv1.Movement, urgent bool) error {
 	return b.Each(ctx, w, m.GetSources(), "let writes pass",
 		func(ctx context.Context, at int, p *movement.Primary, _ *client.Conn) error {
-			insert := move.GrantWritePassSQL(b.passOn(m.GetSources()[at]))
-			return b.changePass(ctx, p, func(ctx context.Context, conn *client.Conn, _ string) error {
-				if err := b.execWithLocks(ctx, conn, "BEGIN", insert); err != nil {
+			source := m.GetSources()[at]
+			grant := func(ctx context.Context, conn *client.Conn, _ string) error {
+				if err := b.execWithLocks(ctx, conn, "BEGIN", move.GrantWritePassSQL(b.passOn(source))); err != nil {
 					return fmt.Errorf("grant the write pass: %w", err)
 				}
 				// A later owner of the workflow must wait for this row lock to revoke the pass.
@@ -161,13 +164,24 @@ func (b Blocker) grantPasses(ctx context.Context, w *run.Work, m *reshardv1.Move
 					return err
 				}
 				return conn.ExecAll(ctx, "COMMIT")
-			})
+			}
+			// A transaction whose write was rejected still locks the gap where the pass belongs.
+			d := b.passDrain(p, move.TablesOn(m, source))
+			d.killSuspects = urgent
+			err := d.run(ctx, grant)
+			if urgent && errno.Is(err, errno.LockWaitTimeout) {
+				// The missing pass of another movement can belong in the same gap.
+				return b.passDrain(p, nil).run(ctx, grant)
+			}
+			return err // not permanent as that of drain.explain is, since a grant must be repeated
 		})
 }
 
 // revokePass returns when no transaction that has written with the pass of e is open.
-func (b Blocker) revokePass(ctx context.Context, p *movement.Primary, e *reshardv1.MovementEnd) error {
-	return b.changePass(ctx, p, func(ctx context.Context, conn *client.Conn, _ string) error {
+func (b Blocker) revokePass(
+	ctx context.Context, p *movement.Primary, m *reshardv1.Movement, e *reshardv1.MovementEnd,
+) error {
+	return b.passDrain(p, move.TablesOn(m, e)).run(ctx, func(ctx context.Context, conn *client.Conn, _ string) error {
 		if err := b.execWithLocks(ctx, conn, move.RevokeWritePassSQL(b.passOn(e))); err != nil {
 			return fmt.Errorf("revoke the write pass: %w", err)
 		}
@@ -175,12 +189,24 @@ func (b Blocker) revokePass(ctx context.Context, p *movement.Primary, e *reshard
 	})
 }
 
-// changePass runs change, and kills the old transactions whose triggers have read a pass.
-func (b Blocker) changePass(
-	ctx context.Context, p *movement.Primary, change func(context.Context, *client.Conn, string) error,
-) error {
+// deleteUnusedPass deletes the pass of e, if it has one. The triggers of e must have been dropped.
+func (b Blocker) deleteUnusedPass(ctx context.Context, conn *client.Conn, e *reshardv1.MovementEnd) error {
+	_, passes, err := conn.QueryAll(ctx, move.ListWritePassesSQL)
+	if errno.IsMissingTable(err) { // a rollback drops the table on the source of an import
+		return nil
+	}
+	isOwn := func(row []client.Value) bool { return row[0].String() == b.passOn(e) }
+	if err != nil || !slices.ContainsFunc(passes, isOwn) {
+		return err
+	}
+	return b.execWithLocks(ctx, conn, move.RevokeWritePassSQL(b.passOn(e)))
+}
+
+// passDrain returns a drain for one change of a pass. If holdersOf is nil, it kills the old
+// transactions that have read any pass, including those of other movements on the server.
+func (b Blocker) passDrain(p *movement.Primary, holdersOf iter.Seq2[string, []string]) *drain {
 	database, table, _ := strings.Cut(move.WritePassTable, ".")
-	d := &drain{Blocker: b, primary: p, database: database, tables: []string{table}, concurrency: 1}
-	// The error is not permanent as that of drain.explain is, since a grant must be repeated.
-	return d.run(ctx, change)
+	return &drain{
+		Blocker: b, primary: p, database: database, tables: []string{table}, concurrency: 1, holdersOf: holdersOf,
+	}
 }

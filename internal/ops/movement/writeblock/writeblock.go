@@ -70,14 +70,19 @@ func (b Blocker) Block(ctx context.Context, w *run.Work, m *reshardv1.Movement) 
 		func(ctx context.Context, at int, p *movement.Primary, conn *client.Conn) error {
 			source := m.GetSources()[at]
 			// An earlier attempt may have left a pass, even if this one has not granted any.
-			if err := b.revokePass(ctx, p, source); err != nil {
+			if err := b.revokePass(ctx, p, m, source); err != nil {
 				return err
 			}
 			var blocked []string
 			for database, tables := range move.TablesOn(m, source) {
 				blocked = append(blocked, tables...)
 				if isPrepared {
-					continue
+					// An event or a direct client may have recreated a table since its round.
+					_, missing, err := splitByBlock(ctx, conn, database, tables)
+					if err != nil {
+						return err
+					}
+					tables = missing
 				}
 				if err := b.blockTables(ctx, w, p, source, batch{database, tables}); err != nil {
 					return err
@@ -111,7 +116,7 @@ func (b Blocker) Protect(ctx context.Context, m *reshardv1.Movement, target int,
 	})
 }
 
-// UnblockTargets removes the write blocks from the side that does not serve.
+// UnblockTargets removes the write blocks and the pass from the side that does not serve.
 func (b Blocker) UnblockTargets(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
 	return b.Cleanup(ctx, w, m.GetTargets(), "remove the remaining write blocks",
 		func(ctx context.Context, at int, p *movement.Primary, conn *client.Conn) error {
@@ -120,8 +125,32 @@ func (b Blocker) UnblockTargets(ctx context.Context, w *run.Work, m *reshardv1.M
 					return err
 				}
 			}
-			return nil
+			return b.deleteUnusedPass(ctx, conn, m.GetTargets()[at])
 		})
+}
+
+// splitByBlock divides tables into those that have a write block and those that have none.
+func splitByBlock(
+	ctx context.Context, conn *client.Conn, database string, tables []string,
+) (with, without []string, _ error) {
+	_, rows, err := conn.QueryAll(ctx, move.ListWriteBlocksInSQL(database))
+	if err != nil {
+		return nil, nil, fmt.Errorf("list the write blocks in database %s: %w", database, err)
+	}
+	hasBlock := map[string]bool{}
+	for _, r := range rows {
+		if r[0].String() == database {
+			hasBlock[r[1].String()] = true
+		}
+	}
+	for _, name := range tables {
+		if hasBlock[name] {
+			with = append(with, name)
+		} else {
+			without = append(without, name)
+		}
+	}
+	return with, without, nil
 }
 
 // blockTables blocks writes to tables on one server.
@@ -234,7 +263,7 @@ func (b Blocker) Resume(ctx context.Context, w *run.Work, m *reshardv1.Movement)
 func (b Blocker) UnblockSources(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
 	defer b.announce(context.WithoutCancel(ctx), w, bus.ResumeTxns)
 	if usesPass(m) {
-		return b.grantPasses(ctx, w, m)
+		return b.grantPasses(ctx, w, m, true)
 	}
 	return b.Each(ctx, w, m.GetSources(), "unblock writes to these tables",
 		func(ctx context.Context, at int, p *movement.Primary, conn *client.Conn) error {
@@ -254,16 +283,9 @@ func (b Blocker) unblockTables(
 	ctx context.Context, w *run.Work, p *movement.Primary, conn *client.Conn, database string,
 	names []string, urgent bool,
 ) error {
-	_, rows, err := conn.QueryAll(ctx, move.ListWriteBlocksInSQL(database))
+	blocked, _, err := splitByBlock(ctx, conn, database, names)
 	if err != nil {
 		return err
-	}
-	var blocked []string
-	isMoved := move.NameSet(names)
-	for _, r := range rows {
-		if r[0].String() == database && isMoved[r[1].String()] {
-			blocked = append(blocked, r[1].String())
-		}
 	}
 	unblock := func(ctx context.Context, conn *client.Conn, name string) error {
 		if err := b.lockTable(ctx, conn, database, name); err != nil {
