@@ -25,5 +25,6 @@ func (a *Agent) newUndoLog() *undolog.Service {
 			})
 		},
 		ReaderID: a.streamer.ReaderID, Describe: a.streamer.DescribeTable, Cascades: a.cascades,
+		VSchemas: a.topo.CompileVSchemas,
 	})
 }

@@ -184,16 +184,24 @@ func (s *Service) recordWhileAllowed(ctx context.Context) error {
 	return err
 }
 
+// Elsewhere leads to the foreign keys that have left this server since a transaction.
+type Elsewhere struct {
+	// Successors has sessions on the servers to which its databases have moved.
+	Successors []*client.Conn
+	// FormerKeys, if not nil, returns the keys that gateways may have taken over. matter reports
+	// whether some keys would add a table to the result, so that a needless search can be skipped.
+	FormerKeys func(matter func([]Key) bool) ([]Key, error)
+}
+
 // Read calls emit with the images of the rows that foreign keys changed in a committed transaction.
 // triggers must have seen all of its row events. Read waits if the recorder has not finished with
 // the transaction.
 //
 // The images are net, except those of a table without a key, which add to the logged events.
 // unrecorded names the tables, as "database.table", whose changed rows may be missing. Without a
-// record, Read finds them by the foreign keys that exist now, on this server and on the successors
-// to which its databases have moved.
+// record, Read finds them by the foreign keys that exist now, on this server and elsewhere.
 func (s *Service) Read(
-	ctx context.Context, id tailer.ID, triggers Triggers, emit func(*undov1.Images) error, successors ...*client.Conn,
+	ctx context.Context, id tailer.ID, triggers Triggers, elsewhere Elsewhere, emit func(*undov1.Images) error,
 ) (unrecorded []string, err error) {
 	if len(triggers.tables) == 0 {
 		return nil, nil
@@ -219,7 +227,7 @@ func (s *Service) Read(
 		return nil, nil
 	}
 	keys := s.update(nil).keys
-	servers := slices.Clone(successors)
+	servers := slices.Clone(elsewhere.Successors)
 	if keys == nil {
 		servers = append(servers, conn)
 	}
@@ -230,7 +238,12 @@ func (s *Service) Read(
 		}
 		keys = slices.Concat(keys, all.keys())
 	}
-	return triggers.reach(keys), nil
+	reachWith := func(more []Key) []string { return triggers.reach(slices.Concat(keys, resolveKeys(more))) }
+	var former []Key
+	if elsewhere.FormerKeys != nil {
+		former, err = elsewhere.FormerKeys(func(more []Key) bool { return len(reachWith(more)) > len(reachWith(nil)) })
+	}
+	return reachWith(former), err
 }
 
 // settle waits until the recorder has finished with the transactions that have committed by now.

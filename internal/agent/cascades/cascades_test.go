@@ -254,7 +254,7 @@ func TestMillionChildren(t *testing.T) {
 		recorded := time.Now()
 		rows := 0
 		txn := f.transactions(t, from)[0]
-		unrecorded, err := f.Read(t.Context(), txn.id, txn.triggers, func(images *undov1.Images) error {
+		unrecorded, err := f.Read(t.Context(), txn.id, txn.triggers, Elsewhere{}, func(images *undov1.Images) error {
 			rows += len(images.Rows)
 			return nil
 		})

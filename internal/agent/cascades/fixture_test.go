@@ -236,7 +236,7 @@ func (f *fixture) commit(t *testing.T, statements ...string) logged {
 
 func (f *fixture) read(t *testing.T, txn logged) (images []*undov1.Images, unrecorded []string) {
 	t.Helper()
-	unrecorded, err := f.Read(t.Context(), txn.id, txn.triggers, func(more *undov1.Images) error {
+	unrecorded, err := f.Read(t.Context(), txn.id, txn.triggers, Elsewhere{}, func(more *undov1.Images) error {
 		images = append(images, more)
 		return nil
 	})

@@ -67,6 +67,23 @@ func differs(before, after *event.Row, column int) bool {
 	return before.IsNull(column) != after.IsNull(column) || !bytes.Equal(before.Raw(column), after.Raw(column))
 }
 
+// Key is a foreign key that no server has now. It names both databases as the server does.
+type Key struct {
+	catalog.ForeignKey
+	ChildDatabase, ChildTable string
+}
+
+func resolveKeys(keys []Key) (out []foreignKey) {
+	for _, k := range keys {
+		out = append(out, foreignKey{
+			ForeignKey: k.ForeignKey,
+			parent:     tableName{k.ParentDatabase, k.ParentTable},
+			child:      tableName{k.ChildDatabase, k.ChildTable},
+		})
+	}
+	return out
+}
+
 // reach returns the tables, as "database.table", that the keys can have changed.
 func (t *Triggers) reach(keys []foreignKey) []string {
 	byParent := map[tableName][]foreignKey{}

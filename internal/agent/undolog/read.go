@@ -93,10 +93,16 @@ func (s *Service) ReadPart(
 	if id == (tailer.ID{}) {
 		return connect.NewError(connect.CodeNotFound, errors.New("the binlog lacks transaction "+req.GetGtid()))
 	}
+	elsewhere := cascades.Elsewhere{
+		Successors: slices.Collect(maps.Values(r.successors)),
+		FormerKeys: func(matter func([]cascades.Key) bool) ([]cascades.Key, error) {
+			return r.formerKeys(conn, from, matter)
+		},
+	}
 	// The tailer's goroutine, which has written r.triggers, has ended.
-	unrecorded, err := s.cfg.Cascades.Read(ctx, id, r.triggers, func(images *undov1.Images) error {
+	unrecorded, err := s.cfg.Cascades.Read(ctx, id, r.triggers, elsewhere, func(images *undov1.Images) error {
 		return out.Send(&undov1.ReadPartResponse{Images: []*undov1.Images{images}})
-	}, slices.Collect(maps.Values(r.successors))...)
+	})
 	if err != nil {
 		return fmt.Errorf("read the rows that foreign keys changed: %w", err)
 	}

@@ -24,6 +24,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/sql/reserved"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
 const (
@@ -45,6 +46,8 @@ type Config struct {
 	ReaderID func() uint32
 	// Describe returns the current definition of a table, or nil if it does not exist.
 	Describe func(ctx context.Context, database, table string) (*move.Table, error)
+	// VSchemas returns the present vschemas, which have the remote foreign keys.
+	VSchemas func(ctx context.Context) (*vschema.Cluster, error)
 	// Cascades supplies the rows that the binlog omits.
 	Cascades *cascades.Service
 }

@@ -31,7 +31,7 @@ func TestUndo(t *testing.T) {
 			for name, test := range map[string]func(fixture){
 				"listing": fixture.listing, "conflicts": fixture.conflicts, "foreign keys": fixture.foreignKeys,
 				"definitions": fixture.definitions, "dropped": fixture.dropped, "large": fixture.large,
-				"busy rows": fixture.busyRows,
+				"busy rows": fixture.busyRows, "converted key": fixture.convertedKey,
 			} {
 				fx.run(name, func(fx fixture) {
 					testenv.Require(fx.t, testenv.Full)
@@ -320,6 +320,32 @@ func (fx fixture) foreignKeys() {
 		fx.exec(dropAll, "INSERT INTO team (id, founded) VALUES ('"+name+"', 2027)")
 		fx.wantRefusal("has taken the key", fx.find("team", dropAll).GetId(), "--on-conflict", "skip")
 		fx.exec("DROP TABLE player, team")
+	}
+}
+
+// convertedKey loses the record of a server's cascade, and then makes the key remote.
+func (fx fixture) convertedKey() {
+	fx.exec("CREATE TABLE shelf (id INT PRIMARY KEY) SHARD BY NONE",
+		"CREATE TABLE book (id INT PRIMARY KEY, shelf INT, "+
+			"FOREIGN KEY (shelf) REFERENCES shelf (id) ON DELETE CASCADE) SHARD BY NONE",
+		"INSERT INTO shelf VALUES (1), (2), (3)", "INSERT INTO book VALUES (1, 1), (2, 2), (4, 2)")
+	const byServer = "DELETE FROM shelf WHERE id = 1"
+	fx.exec(byServer, "ALTER TABLE book SHARD BY (id)")
+	for _, primary := range fx.PrimaryServers() {
+		_, err := fx.QueryServer(primary, "DELETE FROM _pelorus.cascaded")
+		fx.must(err)
+	}
+	id := fx.find("shelf", byServer).GetId()
+	fx.wantRefusal("book that were not recorded", id)
+	fx.Pelorus("undo", id, "--without-cascades")
+
+	// A gateway's cascade needs no record, whether or not it finds children.
+	queries := []string{"SELECT * FROM shelf", "SELECT * FROM book"}
+	want := fx.rows(queries...)
+	for _, byGateway := range []string{"DELETE FROM shelf WHERE id = 2", "DELETE FROM shelf WHERE id = 3"} {
+		fx.exec(byGateway)
+		fx.Pelorus("undo", fx.find("shelf", byGateway).GetId())
+		fx.wantRows(want, queries...)
 	}
 }
 
