@@ -111,26 +111,17 @@ func (j *job) tryLocks(ctx context.Context, targets []*target) error {
 			return err
 		}
 	}
-	if j.plan.letsReadsPass() && !j.decided {
+	if j.plan.letsReadsPass() {
 		j.announcePhase(ctx, bus.HoldWrites)
 	}
 	j.keepHold(ctx)
 	return nil
 }
 
-// letsReadsPass reports whether reads go on until the first shard has run the statement. All shards
-// have the old definition until then, and a large table would keep the reads waiting in vain.
-func (p *plan) letsReadsPass() bool { return p.Cost == costBlocking && len(p.Marked) == 0 }
-
-// holdReads makes the reads that have passed so far wait for the remaining shards, for at most
-// maxHoldTime, if they would find different columns there.
-func (j *job) holdReads(ctx context.Context) {
-	if j.hold == nil || !j.plan.letsReadsPass() || !j.plan.ChangesColumns {
-		return
-	}
-	j.hold.stop()
-	j.announcePhase(ctx, bus.Hold)
-	j.keepHold(ctx)
+// letsReadsPass reports whether reads go on while a large table is altered. They find the same
+// columns on all shards throughout.
+func (p *plan) letsReadsPass() bool {
+	return p.Cost == costBlocking && len(p.Marked) == 0 && !p.ChangesColumns
 }
 
 // keepHold renews or ends the announced hold after each maxHoldTime, until release.
@@ -147,6 +138,11 @@ func (j *job) keepHold(ctx context.Context) {
 	holdsWrites = holdsWrites || j.plan.Log != nil && j.plan.Log.ChangesFormat
 	renewed := bus.HoldWrites
 	if j.plan.MayRename { // a reader must not see the empty table of a statement that then fails
+		renewed = bus.Hold
+	}
+	// A gateway does not compare the types that shards return, and its catalog learns of the first
+	// shard's change only afterward. It would decode or merge one shard's rows by another's types.
+	if j.plan.Cost == costBlocking && j.plan.ChangesColumns {
 		renewed = bus.Hold
 	}
 	h.wg.Go(func() {

@@ -542,7 +542,6 @@ func (j *job) decide(ctx context.Context, w *run.Work) (err error) {
 		}
 	}
 	j.decided = true
-	j.holdReads(ctx)
 	if err := w.Point("decided"); err != nil {
 		return err
 	}

@@ -107,30 +107,43 @@ func (l ddlLog) blocksOnRequest() {
 	// No copy converts a number to an ENUM, so the servers must. The CHECK only takes time.
 	const convert = "ALTER TABLE keyless MODIFY n ENUM('1'), ADD CHECK (SHA2(REPEAT(k, 2000), 512) <> '')"
 	l.refuses("", convert, "PLR2023", "does not convert")
-	done := make(chan error, 1)
-	go func() {
-		_, err := l.Try("schema", "apply", keyspace, "--allow-blocking", "--sql", convert)
-		done <- err
-	}()
-	primary := l.PrimaryServers()[0]
-	isTrying := func() bool {
+	// A read that passed could get an INT from one shard and an ENUM from the other.
+	reads := 0
+	l.whileTried(convert, func() bool {
+		reads++
+		l.wantValue("SELECT COUNT(*) FROM keyless WHERE CHARSET(n) = 'binary'", "0")
+		return true
+	})
+	if reads == 0 {
+		l.t.Error("no read has begun while the statement was tried")
+	}
+}
+
+// isTrying reports whether the journal is trying a statement with a slow CHECK.
+func (l ddlLog) isTrying() bool {
+	for _, primary := range l.PrimaryServers() {
 		out, _ := l.QueryServer(primary, "SELECT info FROM information_schema.processlist "+
 			"WHERE info LIKE 'ALTER TABLE _pelorus_trial%'")
-		return strings.Contains(out, "ENUM")
+		if strings.Contains(out, "SHA2") {
+			return true
+		}
 	}
-	reads := 0
-	for len(done) == 0 && reads == 0 {
-		if isTrying() {
-			l.wantValue("SELECT k FROM keyless WHERE k = 1 LIMIT 1", "1")
-			if isTrying() {
-				reads++
-			}
+	return false
+}
+
+// whileTried runs a blocking statement, and calls read during its trial until that returns true.
+func (l ddlLog) whileTried(statement string, read func() bool) {
+	done := make(chan error, 1)
+	go func() {
+		_, err := l.Try("schema", "apply", keyspace, "--allow-blocking", "--sql", statement)
+		done <- err
+	}()
+	for len(done) == 0 {
+		if l.isTrying() && read() {
+			break
 		}
 	}
 	l.must(<-done)
-	if reads == 0 {
-		l.t.Error("no read has ended while the statement was tried")
-	}
 }
 
 func (l ddlLog) convertsKeysQuietly() {
@@ -193,6 +206,16 @@ func (l ddlLog) altersDuringReshard() {
 	l.refuses("auto", "ALTER TABLE item ADD n INT", "1060")
 	l.refuses("auto", "ALTER TABLE item DROP title", "PLR2020", "a revert needs")
 	l.refuses("auto --postpone", "ALTER TABLE item ADD late INT", "PLR2020", "postponed")
+	hasPassed := false
+	l.whileTried("ALTER TABLE item ADD CONSTRAINT slow CHECK (LENGTH(SHA2(REPEAT(id, 2000), 512)) > 0)", func() bool {
+		l.wantValue("SELECT id FROM item WHERE id = 1", "1")
+		hasPassed = l.isTrying()
+		return hasPassed
+	})
+	if !hasPassed {
+		l.t.Error("no read has ended during the trial of a statement that changes no column")
+	}
+	l.must(l.alter("atomic --allow-blocking", "ALTER TABLE item DROP CONSTRAINT slow"))
 	for i, command := range []string{"switch-traffic", "complete"} {
 		l.exec(fmt.Sprintf("ALTER TABLE item MODIFY title VARCHAR(%d)", 300+i))
 		l.migrates("instant", "auto --wait", fmt.Sprintf("ALTER TABLE item ADD a%d INT DEFAULT 1", i))
