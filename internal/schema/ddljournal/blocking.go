@@ -26,8 +26,8 @@ type alterCost uint8
 
 // The costs. The journal stores them.
 const (
-	// costUnknown is that of a statement that needed no examination, as on a small table.
-	costUnknown alterCost = iota
+	// The zero value is the cost of a statement that needed no examination, as on a small table.
+	_ alterCost = iota
 	// costMetadata means that every shard has been found to run the statement without reading rows.
 	costMetadata
 	// costBlocking means that writes wait while the rows of a large table are read.
