@@ -152,6 +152,10 @@ func (b *Backend) saveChecks(p *ShardSession) (err error) {
 			pending.trace.NoteAppended(table, rows.above)
 		}
 	}
+	if p.redo.hasImages { // any other table could have a copy of a value that the images restore
+		pending.trace.NoteAllShown()
+	}
+	pending.trace.SetHidden(b.hiddenOn(p))
 	err = pending.forEachBatch(func(rows keyed.Rows) error { return pending.trace.Follow(rows, r) })
 	if err == nil {
 		err = pending.trace.Finish(r)

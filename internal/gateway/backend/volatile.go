@@ -10,6 +10,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/keyed"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
@@ -116,8 +118,10 @@ func (b *Backend) noteVolatile(p *ShardSession, w *WriteRecord) {
 	}
 	// Variables and RETURNING show the new values to the client at once.
 	if exposesValues(pl) {
+		p.noteShown(nil, true)
 		p.markRead(pl, p.unsafeRead(v.Written, nil))
 	} else if w.Rows {
+		p.noteShown(pl.OwnTables(), false)
 		p.markRead(pl, p.unsafeRead(pl.OwnTables(), pl))
 	}
 	// The client has seen audit rows on the promise of images, which this write may have broken.
@@ -161,6 +165,8 @@ func (b *Backend) capture(p *ShardSession, c *props.Capture, w *WriteRecord) boo
 		p.appendRedo(redo.Statement{SQL: []byte(sql), Affected: -1, Database: p.database})
 	}
 	p.showsAudits = p.showsAudits || c.NeedsAudits
+	// A copy of these values that is not restored with them would disagree with its source.
+	p.redo.checks.trace.NoteShown(w.Plan.Volatility.Written)
 	return true
 }
 
@@ -240,27 +246,71 @@ func (b *Backend) volatileReads(p *ShardSession, pl *plan.Plan) (tables []string
 	if len(p.volatile) == 0 || pl == nil || pl.Class == plan.Show {
 		return nil, false
 	}
+	tables, readsAny, shows := b.readsOf(pl)
+	if readsAny {
+		tables = slices.Collect(maps.Keys(p.volatile))
+	}
+	return tables, shows
+}
+
+// readsOf returns the tables that a statement names. readsAny is true if it may read others too,
+// and shows if their values can leave the shard's tables.
+func (b *Backend) readsOf(pl *plan.Plan) (tables []string, readsAny, shows bool) {
 	// The checks of foreign keys show the client no values, and copy none that a server has filled.
-	own := pl.OwnTables()
-	tables = own
-	catalog := b.cfg.Targets.Current().Catalog
+	tables = pl.OwnTables()
+	schemas := b.cfg.Targets.Current().Catalog
 	readsView := slices.ContainsFunc(tables, func(name string) bool {
 		database, table, _ := strings.Cut(name, ".")
-		t := catalog.Table(database, table)
+		t := schemas.Table(database, table)
 		return t != nil && t.View != nil
 	})
 	// The plan does not list the tables behind views and routines, so any may be read.
-	if readsView || pl.Uses&props.CallsStored != 0 || pl.Class == plan.Other {
-		tables = slices.Collect(maps.Keys(p.volatile))
-	}
+	readsAny = readsView || pl.Uses&props.CallsStored != 0 || pl.Class == plan.Other
 	// A write shows nothing to the client, but it can take values off this shard.
-	mayCopyToOtherShard := pl.Fast == nil && (len(own) > 1 || selectsKeys(pl))
+	mayCopyToOtherShard := pl.Fast == nil && (len(tables) > 1 || selectsKeys(pl))
 	copiesToSession := pl.Uses&props.SetsUserVars != 0 || pl.WritesTemporary
-	return tables, pl.Class != plan.Write || mayCopyToOtherShard || copiesToSession
+	return tables, readsAny, pl.Class != plan.Write || mayCopyToOtherShard || copiesToSession
+}
+
+// noteShown has the checks of p cover what the client may have read in some tables, or in all.
+func (p *ShardSession) noteShown(tables []string, isAny bool) {
+	switch trace := &p.redo.checks.trace; {
+	case !trace.MayVary():
+	case isAny:
+		trace.NoteAllShown()
+	default:
+		trace.NoteShown(tables)
+	}
+}
+
+// hiddenOn returns the parts of the tables on p that the client was kept from reading.
+func (b *Backend) hiddenOn(p *ShardSession) keyed.Hidden {
+	return func(name string, t *catalog.Table) (columns []string, isWhole bool) {
+		for table, list := range p.volatile {
+			if !strings.EqualFold(table, name) {
+				continue
+			}
+			// The images of an audit table replace all of its new rows, so none can differ.
+			isWhole = isWhole || p.redo.hasImages && p.audits[table] != nil
+			for _, v := range list {
+				isWhole = isWhole || v.reach == anywhere
+				columns = append(columns, v.columns...)
+				if v.reach == inServerFilled {
+					columns = append(columns, props.FilledColumns(t, b.Mode)...)
+				}
+			}
+		}
+		return columns, isWhole
+	}
 }
 
 // noteReads handles a statement that is about to run on a shard with volatile values.
 func (b *Backend) noteReads(p *ShardSession, pl *plan.Plan) {
+	if p.redo.checks.trace.MayVary() && pl.Class != plan.Show && b.seesUncommitted(pl) {
+		if tables, readsAny, shows := b.readsOf(pl); shows {
+			p.noteShown(tables, readsAny)
+		}
+	}
 	if len(p.volatile) == 0 {
 		return
 	}

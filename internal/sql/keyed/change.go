@@ -8,6 +8,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
 // change is an UPDATE or a DELETE, or a locking SELECT of stored code.
@@ -51,6 +52,10 @@ func (s *scope) change(c *change) {
 	}
 	for _, a := range c.set {
 		s.value(a.Value)
+		// As with a call of UUID(), stored code may give such a value only to a new row.
+		if s.code != nil && props.NamesDefault(a.Value) && s.hasVaryingDefault(t.Table) {
+			s.reject("a default with a random value")
+		}
 	}
 	for _, item := range c.order {
 		s.value(item.Expr)

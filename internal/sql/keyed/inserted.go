@@ -366,7 +366,7 @@ func (ins *insertion) followNewRows() {
 		rows = selectionOf(ins.Target, fmt.Sprint(value.Ident(ins.Table.AutoIncrement().Name), " >= ", ins.InsertID))
 		rows.isLocked = false
 	}
-	if ins.code != nil || len(ins.rewritten) > 0 {
+	if ins.code != nil || len(ins.rewritten) > 0 || ins.hasVaryingDefault(ins.Table) {
 		ins.use(rows, outputs)
 	}
 	// The history has the constants of the statement, which saves a search for its rows.

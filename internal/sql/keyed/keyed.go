@@ -113,6 +113,8 @@ type Write struct {
 	// keepsRandomValues is true if stored code assigns a volatile value to a variable or to its
 	// row, or inserts one that is not generated.
 	keepsRandomValues bool
+	// mayVary is true if a table or stored code generates values that a replay does not repeat.
+	mayVary bool
 	// isTooLarge is true if some rows have not been named, to save memory.
 	isTooLarge bool
 }
@@ -257,6 +259,7 @@ func (s *scope) accepts(t Target, name string) bool {
 	case t.Table.View != nil:
 		s.reject("the view " + t.Table.Name)
 	default:
+		s.noteColumns(t.Table)
 		return true
 	}
 	return false

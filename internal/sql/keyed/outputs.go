@@ -53,7 +53,15 @@ func (t *Trace) isNeeded(s *Source) bool {
 	_, isAppended := t.appendedAbove[s.name()]
 	o := t.origins[s.name()]
 	mayHaveCopies := o != nil && o.hasCode || hasTriggers(s.Table)
-	return t.needsOutputs() && mayHaveCopies && !isAppended
+	if isAppended {
+		return false
+	}
+	_, isShown := t.shownPart(s.Target)
+	hasGenerated := o != nil && len(o.formulas) > 0
+	if isShown {
+		return mayHaveCopies || hasGenerated
+	}
+	return t.needsOutputs() && mayHaveCopies
 }
 
 // needsOutputs reports whether the outputs still stand in for the inputs.
@@ -76,15 +84,21 @@ func (t *Trace) compare(rows Rows, r Reader) error {
 	if err := r.Compare(old); err != nil {
 		return err
 	}
-	if !t.needsOutputs() && !rows.maySkip {
-		return nil
+	return t.compareNewValues(rows, r)
+}
+
+// compareNewValues has r compare as much of the new values of some rows as a replay must repeat.
+func (t *Trace) compareNewValues(rows Rows, r Reader) error {
+	if t.needsOutputs() || rows.maySkip {
+		if err := t.compareOutputs(rows, r); err != nil {
+			return err
+		}
 	}
-	return t.compareOutputs(rows, r)
+	return t.compareShown(rows, r)
 }
 
 // compareOutputs has r compare the changes of some rows, except for generated values.
 func (t *Trace) compareOutputs(rows Rows, r Reader) error {
-	rows.Use = Changes
 	if o := t.origins[rows.name()]; o != nil {
 		// Other rows can decide which of two new rows with one key is skipped. After an update, a
 		// varying value may be all that shows it.
@@ -99,6 +113,17 @@ func (t *Trace) compareOutputs(rows Rows, r Reader) error {
 			return from == generated || from == varying && !mayHideChoice
 		}
 	}
+	err := t.compareChanges(rows, r)
+	if errors.Is(err, ErrTooMany) && !rows.maySkip {
+		t.lacksOutputs = true
+		return nil
+	}
+	return err
+}
+
+// compareChanges passes some rows to r with the use Changes.
+func (t *Trace) compareChanges(rows Rows, r Reader) error {
+	rows.Use = Changes
 	if above, isAppended := t.appendedAbove[rows.name()]; isAppended && rows.Table.AutoIncrement() != nil {
 		id := value.Ident(rows.Table.AutoIncrement().Name)
 		// After a TRUNCATE, a replay would generate lower keys.
@@ -108,22 +133,15 @@ func (t *Trace) compareOutputs(rows Rows, r Reader) error {
 		rows.Conditions = []string{fmt.Sprint(id, " > ", above)}
 		rows.isWide = true
 	}
-	err := r.Compare(rows)
-	if errors.Is(err, ErrTooMany) && !rows.maySkip {
-		t.lacksOutputs = true
-		return nil
-	}
-	return err
+	return r.Compare(rows)
 }
 
 // compareAppended compares the outputs that isNeeded has left out.
 func (t *Trace) compareAppended(r Reader) error {
 	for _, name := range slices.Sorted(maps.Keys(t.appendedAbove)) {
-		if t.needsOutputs() {
-			all := Rows{Source: Source{Target: t.origins[name].table, isWide: true}, Conditions: []string{"TRUE"}}
-			if err := t.compareOutputs(all, r); err != nil {
-				return err
-			}
+		all := Rows{Source: Source{Target: t.origins[name].table, isWide: true}, Conditions: []string{"TRUE"}}
+		if err := t.compareNewValues(all, r); err != nil {
+			return err
 		}
 	}
 	return nil

@@ -43,6 +43,9 @@ type Trace struct {
 	volatile      []string
 	appendedAbove map[string]uint64
 	parents       []Parent
+	// mayVary is true if that of any Write was; see shown.go.
+	mayVary bool
+	shown   shownTables
 }
 
 // Parent is a table whose changes would cascade into any children. A catalog does not know the
@@ -93,11 +96,13 @@ func (t *Trace) Add(w *Write) {
 	if w.isTooLarge {
 		t.spend(1, maxTraceBytes)
 	}
+	t.mayVary = t.mayVary || w.mayVary
 	t.hasInputs = t.hasInputs || w.hasInputs
 	t.hasUnnamedInputs = t.hasUnnamedInputs || w.hasUnnamedInputs
 	for _, o := range w.origins {
 		all := t.origins.of(o.table)
 		all.merge(o)
+		t.mayVary = t.mayVary || len(o.formulas) > 0
 		t.mixesRandomValues = t.mixesRandomValues || all.mixesRandomValues()
 	}
 	t.mixesRandomValues = t.mixesRandomValues || w.keepsRandomValues
@@ -172,7 +177,7 @@ func (t *Trace) follow(rows Rows, r Reader, depth int) error {
 	case inputs:
 		return t.keepInputs(rows)
 	case outputs:
-		return t.compareOutputs(rows, r)
+		return t.compareNewValues(rows, r)
 	}
 	var links []int
 	var columns []string

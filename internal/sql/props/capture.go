@@ -250,7 +250,7 @@ func (c *Capture) queryInserted(x *parse.InsertStmt, w *ExecutedWrite) CaptureQu
 	}
 	// With an UPDATE trigger, an upsert can store volatile values in a row with another key.
 	isUpsert := len(x.OnDuplicate) > 0
-	assignsDefault := slices.ContainsFunc(x.OnDuplicate, func(a parse.Assignment) bool { return namesDefault(a.Value) })
+	assignsDefault := slices.ContainsFunc(x.OnDuplicate, func(a parse.Assignment) bool { return NamesDefault(a.Value) })
 	if isUpsert && (hasTrigger(c.table, "UPDATE") || assignsDefault) {
 		return CaptureQuery{}
 	}

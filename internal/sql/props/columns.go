@@ -34,14 +34,14 @@ func (e Env) readColumns(s Statement, uses Uses) (_ ReadColumns, serverFilled bo
 		if t == nil || t.View != nil || t.Versioned {
 			return ReadColumns{}, true
 		}
-		filled = append(filled, filledColumns(t, e.Mode)...)
+		filled = append(filled, FilledColumns(t, e.Mode)...)
 	}
-	read := namedColumns(s.Tree)
+	read := namedColumns(s.Tree, s.Src, e.Mode)
 	return read, read.HasAny(filled)
 }
 
 // namedColumns returns the columns that a statement on base tables reads.
-func namedColumns(stmt parse.Statement) ReadColumns {
+func namedColumns(stmt parse.Statement, src []byte, mode parse.Mode) ReadColumns {
 	var names []string
 	// A star reads nothing by itself in EXISTS, or in a derived table whose columns keep their
 	// names. The walk meets these before their queries.
@@ -53,6 +53,11 @@ func namedColumns(stmt parse.Statement) ReadColumns {
 			if indexFold(names, x.Name.Name) < 0 {
 				names = append(names, x.Name.Name)
 			}
+			return strings.EqualFold(x.Name.Name, "_rowid") // another name for an integer key
+		case *parse.Default: // MariaDB evaluates the default anew, with the values of the row
+			return x.Column.Name != ""
+		case *parse.TableRef: // the partition or period of a row depends on its columns
+			return parse.Lexemes(x.Extra.Text(src), mode).Has("PARTITION", "FOR")
 		case *parse.Derived:
 			if len(x.Columns) == 0 {
 				enclosed = append(enclosed, x.Query)
@@ -79,8 +84,8 @@ func namedColumns(stmt parse.Statement) ReadColumns {
 	return ReadColumns{isListed: true, names: names}
 }
 
-// filledColumns returns the columns in which a server may store a value that no statement shows.
-func filledColumns(t *catalog.Table, mode parse.Mode) (names []string) {
+// FilledColumns returns the columns in which a server may store a value that no statement shows.
+func FilledColumns(t *catalog.Table, mode parse.Mode) (names []string) {
 	for i := range t.Columns {
 		if c := &t.Columns[i]; c.DefaultIsExpr || c.Generated != "" || storesTime(c) {
 			names = append(names, c.Name)

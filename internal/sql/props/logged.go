@@ -22,7 +22,7 @@ type logFinder struct {
 
 // loggedColumns returns Volatility.Logged for a write to t, with unqualified names.
 func loggedColumns(db *catalog.Database, t *catalog.Table, events []string, mode parse.Mode) map[string][]string {
-	f := logFinder{database: db, mode: mode, filled: filledColumns(t, mode), logged: map[string][]string{}}
+	f := logFinder{database: db, mode: mode, filled: FilledColumns(t, mode), logged: map[string][]string{}}
 	for _, trigger := range t.Triggers {
 		if !slices.Contains(events, trigger.Event) {
 			continue
@@ -110,7 +110,7 @@ func (f *logFinder) addInsert(statement parse.Cursor) bool {
 	}
 	slices.Sort(columns)
 	f.logged[log.Name] = slices.Compact(columns)
-	return true
+	return !isInForeignKey(log, f.logged[log.Name])
 }
 
 // listedRows returns the columns and rows of a plain INSERT into t, or no rows for any other. rest

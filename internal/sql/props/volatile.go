@@ -35,7 +35,7 @@ type Volatility struct {
 	// current time.
 	Logged map[string][]string
 	// Confined is true if such values, and the current time, can reach only the columns that the
-	// server fills itself; see filledColumns. It does not apply to the tables of Logged.
+	// server fills itself; see FilledColumns. It does not apply to the tables of Logged.
 	Confined bool
 	// Returned is true if the statement has a RETURNING clause.
 	Returned bool
@@ -44,16 +44,16 @@ type Volatility struct {
 // tableWrite describes what a statement does to a table.
 type tableWrite struct {
 	table       string
-	events      []string                 // of the triggers that it fires; INSERT comes first
-	usesDefault func(column string) bool // whether it may store the column's default
+	events      []string                   // of the triggers that it fires; INSERT comes first
+	usesDefault func(*catalog.Column) bool // whether it may store the column's default
 }
 
-func allEvents() []string    { return []string{"INSERT", "UPDATE", "DELETE"} }
-func allColumns(string) bool { return true }
-func noColumns(string) bool  { return false }
+func allEvents() []string             { return []string{"INSERT", "UPDATE", "DELETE"} }
+func allColumns(*catalog.Column) bool { return true }
+func noColumns(*catalog.Column) bool  { return false }
 
-// namesDefault reports whether n contains DEFAULT or DEFAULT(column).
-func namesDefault(n parse.Node) bool {
+// NamesDefault reports whether n contains DEFAULT or DEFAULT(column).
+func NamesDefault(n parse.Node) bool {
 	return contains(n, func(n parse.Node) bool {
 		_, ok := n.(*parse.Default)
 		return ok
@@ -69,16 +69,16 @@ func writeOf(stmt parse.Statement, form Form) tableWrite {
 	if isStaged {
 		evaluatedOnShard = &parse.InsertStmt{OnDuplicate: insert.OnDuplicate}
 	}
-	hasDefault := namesDefault(evaluatedOnShard)
+	hasDefault := NamesDefault(evaluatedOnShard)
 	switch x := stmt.(type) {
 	case *parse.UpdateStmt:
 		// An UPDATE stores a default only for SET a = DEFAULT.
-		return tableWrite{events: []string{"UPDATE"}, usesDefault: func(string) bool { return hasDefault }}
+		return tableWrite{events: []string{"UPDATE"}, usesDefault: func(*catalog.Column) bool { return hasDefault }}
 	case *parse.DeleteStmt:
 		return tableWrite{events: []string{"DELETE"}, usesDefault: noColumns}
 	case *parse.InsertStmt:
 		w := tableWrite{events: []string{"INSERT"}}
-		w.usesDefault = func(column string) bool { return hasDefault || !isStaged && !givesColumn(x, column) }
+		w.usesDefault = func(c *catalog.Column) bool { return hasDefault || !isStaged && !givesColumn(x, c) }
 		if x.Replace || len(x.OnDuplicate) > 0 { // it may delete or update an existing row
 			w.events = allEvents()
 		}
@@ -89,12 +89,13 @@ func writeOf(stmt parse.Statement, form Form) tableWrite {
 }
 
 // givesColumn reports whether an INSERT has a value for the column.
-func givesColumn(x *parse.InsertStmt, column string) bool {
+func givesColumn(x *parse.InsertStmt, column *catalog.Column) bool {
 	if len(x.Columns) == 0 && len(x.Set) == 0 {
-		// Without a list, the rows have all columns, except in VALUES ().
-		return x.Query != nil || len(x.Rows) > 0 && len(x.Rows[0].Values) > 0
+		// Without a list, the rows have all visible columns, except in VALUES ().
+		hasValues := x.Query != nil || len(x.Rows) > 0 && len(x.Rows[0].Values) > 0
+		return hasValues && !column.Invisible
 	}
-	listed := func(c parse.Ident) bool { return strings.EqualFold(c.Name, column) }
+	listed := func(c parse.Ident) bool { return strings.EqualFold(c.Name, column.Name) }
 	assigned := func(a parse.Assignment) bool { return listed(a.Column.Name) }
 	return slices.ContainsFunc(x.Columns, listed) || slices.ContainsFunc(x.Set, assigned)
 }
@@ -105,7 +106,7 @@ func (e Env) volatility(s Statement, readsServerFilled bool) Volatility {
 	w := writeOf(s.Tree, s.Form)
 	insert, _ := s.Tree.(*parse.InsertStmt)
 	_, isUpdate := s.Tree.(*parse.UpdateStmt)
-	writesOtherTables := false
+	writesOtherTables, hasVolatileReference := false, false
 	var notAudits []string
 	for _, name := range s.Tables {
 		db, t := e.table(name)
@@ -150,8 +151,12 @@ func (e Env) volatility(s Statement, readsServerFilled bool) Volatility {
 			v.Causes[database+"."+affected] = cause
 		}
 		if (insert != nil || isUpdate) && len(columns) > 0 {
+			if f.hasVolatileDefault(t, w) {
+				columns = append(columns, copyingColumns(t, s.Tree, e.Mode)...)
+			}
 			v.Capture = f.capture(database, t, columns, isUpdate)
 		}
+		hasVolatileReference = hasVolatileReference || isInForeignKey(t, columns)
 		if insert != nil && s.Form != StagedRows && f.hasVolatileDefault(t, w) {
 			mayFail := v.Capture == nil || v.Capture.NeedsAudits || len(v.Capture.idleIf) > 0
 			v.NeedsStaging = mayFail || !isShortList(insert)
@@ -160,9 +165,62 @@ func (e Env) volatility(s Statement, readsServerFilled bool) Volatility {
 	// The statement, or the triggers of another of its tables, may do more than add rows.
 	v.Audits = slices.DeleteFunc(v.Audits, func(a *AuditTable) bool { return slices.Contains(notAudits, a.Name) })
 	// Each of these can put such a value in an ordinary column, as in SET note = created_at.
-	spreads := writesOtherTables && v.Logged == nil
+	spreads := writesOtherTables && v.Logged == nil || hasVolatileReference
 	v.Confined = !readsServerFilled && !callsClock(s.Tree) && !spreads
 	return v
+}
+
+// copyingColumns returns the columns of t whose values a write may compute from others of the same
+// row, and thus from a volatile default that the row has just got.
+func copyingColumns(t *catalog.Table, stmt parse.Statement, mode parse.Mode) (columns []string) {
+	isColumn := func(x parse.Lexeme) bool { return x.Name != "" && t.Column(x.Name) != nil }
+	for i := range t.Columns {
+		if c := &t.Columns[i]; c.DefaultIsExpr && slices.ContainsFunc(tokensOf(c.Default, "", mode), isColumn) {
+			columns = append(columns, c.Name)
+		}
+	}
+	add := func(column string, expr parse.Expr) {
+		if contains(expr, namesColumn) && indexFold(columns, column) < 0 {
+			columns = append(columns, column)
+		}
+	}
+	var set []parse.Assignment
+	switch x := stmt.(type) {
+	case *parse.UpdateStmt:
+		set = x.Set
+	case *parse.InsertStmt:
+		set = x.OnDuplicate
+		names, rows := ValuesOf(t, x)
+		for _, row := range rows {
+			for i := range min(len(row), len(names)) {
+				add(names[i], row[i])
+			}
+		}
+	}
+	for _, a := range set {
+		// An upsert often assigns its key to itself, and a Capture needs a key that does not vary.
+		if ref, isRef := a.Value.(*parse.ColumnRef); !isRef || !strings.EqualFold(ref.Name.Name, a.Column.Name.Name) {
+			add(a.Column.Name.Name, a.Value)
+		}
+	}
+	return columns
+}
+
+// namesColumn reports whether n is a column or DEFAULT(column).
+func namesColumn(n parse.Node) bool {
+	_, isRef := n.(*parse.ColumnRef)
+	x, isDefault := n.(*parse.Default)
+	return isRef || isDefault && x.Column.Name != ""
+}
+
+// isInForeignKey reports whether any of some columns of t refers to a parent. A cascade lets the
+// value of such a column decide whether its row exists.
+func isInForeignKey(t *catalog.Table, columns []string) bool {
+	isListed := func(name string) bool { return indexFold(columns, name) >= 0 }
+	return slices.ContainsFunc(t.ForeignKeys, func(key catalog.ForeignKey) bool {
+		cascades := func(rule string) bool { return rule == "CASCADE" || strings.HasPrefix(rule, "SET ") }
+		return (cascades(key.OnDelete) || cascades(key.OnUpdate)) && slices.ContainsFunc(key.Columns, isListed)
+	})
 }
 
 // isShortList reports whether an INSERT adds exactly the rows that it lists, and few enough for a
@@ -266,7 +324,7 @@ func (f *volatilityFinder) logged(database string, t *catalog.Table, events []st
 
 // defaultSource returns the source of volatile values in the default that w stores in c, or "".
 func (f *volatilityFinder) defaultSource(c *catalog.Column, w tableWrite) string {
-	if !c.DefaultIsExpr || !w.usesDefault(c.Name) {
+	if !c.DefaultIsExpr || !w.usesDefault(c) {
 		return ""
 	}
 	return f.summarize(tokensOf(c.Default, "", f.mode)).source
@@ -462,6 +520,10 @@ func (f *volatilityFinder) scan(code parse.Cursor, out *codeSummary, called map[
 		}
 		if routine == nil && next == "(" {
 			routine = f.database.Function(x.Name)
+		}
+		// A routine can have the name of a table, as in INSERT INTO log (id).
+		if isTarget := events != nil && f.database.Table(x.Name) != nil; isTarget {
+			routine = nil
 		}
 		// A replay runs on another connection, which another user has opened.
 		const differsOnReplay = Generator | ServerFile | ConnectionID | ClientUser

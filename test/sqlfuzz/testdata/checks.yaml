@@ -1670,3 +1670,97 @@
   transaction: |
     INSERT INTO $a VALUES (1, 1)
     SELECT * FROM $c
+
+- name: default that copies a random default
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, u CHAR(36) DEFAULT (UUID()), w CHAR(8) DEFAULT (LEFT(u, 8)))
+  transaction: |
+    INSERT INTO $a (id) VALUES (1)
+  stable: SELECT * FROM $a
+  conflict: INSERT INTO $a (id) VALUES (1)
+
+- name: assignment that copies a random default
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, u CHAR(36) DEFAULT (UUID()), w CHAR(36))
+  rows: INSERT INTO $a VALUES (1, '', '')
+  transaction: |
+    UPDATE $a SET u = DEFAULT, w = u WHERE id = 1
+  stable: SELECT * FROM $a
+  conflict: UPDATE $a SET w = 'x'
+
+- name: invisible random default
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, w CHAR(36), u CHAR(36) DEFAULT (UUID()) INVISIBLE)
+    CREATE TRIGGER $t BEFORE INSERT ON $a FOR EACH ROW SET NEW.w = UUID()
+  transaction: |
+    INSERT INTO $a VALUES (1, '')
+  stable: SELECT id, u FROM $a
+  conflict: INSERT INTO $a (id) VALUES (1)
+
+- name: cascade by a random reference
+  unsafe: true
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY)
+    CREATE TABLE $b (id INT PRIMARY KEY)
+    CREATE TABLE $c (id INT PRIMARY KEY, p INT, FOREIGN KEY (p) REFERENCES $b (id) ON DELETE CASCADE)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW INSERT INTO $c VALUES (NEW.id, 1 + FLOOR(RAND() * 2))
+  rows: INSERT INTO $b VALUES (1), (2)
+  transaction: |
+    INSERT INTO $a VALUES (1), (2), (3), (4), (5), (6), (7), (8)
+    DELETE FROM $b WHERE id = 1
+    SELECT id FROM $c ORDER BY id
+
+- name: generated key read as _rowid
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY)
+    CREATE TABLE $b (id INT AUTO_INCREMENT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW INSERT INTO $b (v) VALUES (NEW.id)
+  transaction: |
+    INSERT INTO $a VALUES (1)
+  stable: SELECT _rowid FROM $b
+  conflict: INSERT INTO $a (id) VALUES (1)
+
+- name: table named like a function
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY)
+    CREATE TABLE $b (id INT PRIMARY KEY, u CHAR(36))
+    CREATE FUNCTION $b() RETURNS INT NO SQL RETURN 1
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW INSERT INTO $b (id, u) VALUES (NEW.id, UUID())
+  transaction: |
+    INSERT INTO $a VALUES (1)
+  stable: SELECT * FROM $b
+  conflict: INSERT INTO $a VALUES (1)
+
+- name: copy of a random virtual column
+  flavor: mariadb
+  unsafe: true
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, r DOUBLE AS (RAND()) VIRTUAL)
+    CREATE TABLE $b (id INT PRIMARY KEY, v DOUBLE)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW INSERT INTO $b VALUES (NEW.id, NEW.r)
+  transaction: |
+    INSERT INTO $a (id) VALUES (1)
+    SELECT * FROM $b
+
+- name: trigger that assigns a random default
+  unsafe: true
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY)
+    CREATE TABLE $b (id INT PRIMARY KEY, u CHAR(36) DEFAULT (UUID()))
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW UPDATE $b SET u = DEFAULT WHERE id = 1
+  rows: INSERT INTO $b VALUES (1, '')
+  transaction: |
+    INSERT INTO $a VALUES (1)
+    SELECT * FROM $b
+
+# The gateway does not take a system variable in a default for a source of random values, and lets
+# the client read them. Only the comparison of all that the client has read stops the replay.
+- name: random default that the analysis misses
+  flavor: mariadb
+  unchecked: true
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY)
+    CREATE TABLE $b (id INT PRIMARY KEY, n BIGINT DEFAULT (@@pseudo_thread_id))
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW INSERT INTO $b (id) VALUES (NEW.id)
+  transaction: INSERT INTO $a VALUES (1)
+  stable: SELECT * FROM $b
