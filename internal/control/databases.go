@@ -21,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/insight"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/schema/databases"
 	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
@@ -243,7 +244,7 @@ func (s databaseService) tableSizes(
 ) (byShard map[string]map[string]*tabletv1.TableSchema, warnings []string) {
 	ctx, cancel := context.WithTimeout(ctx, tableSizesTimeout)
 	defer cancel()
-	find := movement.NewPrimaryFinder(s.Topo, len(d.Shards))
+	find := shards.NewPrimaryFinder(s.Topo, len(d.Shards))
 	results := make([][]*tabletv1.TableSchema, len(d.Shards))
 	errs := make([]error, len(d.Shards))
 	fanout.Do(maxParallelShards, d.Shards, func(i int, shard *topov1.Shard) {

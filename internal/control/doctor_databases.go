@@ -9,11 +9,12 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/control/doctor"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/schema/databases"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
@@ -27,7 +28,7 @@ import (
 const tablesPerProbe = 200
 
 // reachablePrimaries returns those of a keyspace's serving shards that are not known to be down.
-func reachablePrimaries(ks *controlv1.KeyspaceStatus) (primaries []schema.Primary) {
+func reachablePrimaries(ks *controlv1.KeyspaceStatus) (primaries []shards.Primary) {
 	for _, shard := range ks.GetShards() {
 		isDown := shard.GetHealth() == controlv1.Health_HEALTH_DOWN ||
 			shard.GetHealth() == controlv1.Health_HEALTH_UNKNOWN
@@ -36,7 +37,7 @@ func reachablePrimaries(ks *controlv1.KeyspaceStatus) (primaries []schema.Primar
 		}
 		for _, t := range shard.GetTablets() {
 			if t.GetTablet().GetAlias() == shard.GetShard().GetPrimary() {
-				primaries = append(primaries, schema.Primary{Shard: shard.GetName(), Tablet: t.GetTablet()})
+				primaries = append(primaries, *shards.NewPrimary(shard.GetShard(), t.GetTablet(), 0))
 			}
 		}
 	}
@@ -58,7 +59,7 @@ func (s *Server) checkDatabases(ctx context.Context, f *doctor.Findings, status 
 		}
 		primaries := reachablePrimaries(ks)
 		onServers := make([][]string, len(primaries))
-		errs := movement.ForEach(ctx, len(primaries), func(i int) error {
+		errs := fanout.Errors(fanout.Shards, primaries, func(i int, _ shards.Primary) error {
 			ctx, cancel := context.WithTimeout(ctx, agentTimeout)
 			defer cancel()
 			return s.schemas().QueryPages(ctx, primaries[i],
@@ -120,7 +121,7 @@ func (s *Server) checkSchemas(ctx context.Context, f *doctor.Findings, status *c
 // checkRowsOffHome looks for a row in each copy of an unsharded table that must be empty.
 func (s *Server) checkRowsOffHome(
 	ctx context.Context, f *doctor.Findings, d *topo.Database, db *vschema.Database, definitions *catalog.Database,
-	primaries []schema.Primary,
+	primaries []shards.Primary,
 ) error {
 	if !db.Sharded {
 		return nil
@@ -137,7 +138,7 @@ func (s *Server) checkRowsOffHome(
 		}
 	}
 	found := make([][]string, len(primaries))
-	errs := movement.ForEach(ctx, len(primaries), func(i int) error {
+	errs := fanout.Errors(fanout.Shards, primaries, func(i int, _ shards.Primary) error {
 		keys, err := vindex.ParseShardName(primaries[i].Shard)
 		if err != nil {
 			return err

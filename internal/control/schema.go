@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 )
 
@@ -30,12 +31,12 @@ func (s keyspaceService) GetSchema(
 	if m.GetShard() != "" {
 		only = []string{m.GetShard()}
 	}
-	primaries, err := s.schemas().Primaries(ctx, m.GetKeyspace(), only)
+	primaries, err := shards.Primaries(ctx, s.Topo, m.GetKeyspace(), only)
 	if err != nil {
 		return nil, err
 	}
 	// Stored code may have changed the definition of an unsharded table on its home alone.
-	p := primaries[max(0, slices.IndexFunc(primaries, func(p schema.Primary) bool { return d.IsHome(p.Shard) }))]
+	p := primaries[max(0, slices.IndexFunc(primaries, func(p shards.Primary) bool { return d.IsHome(p.Shard) }))]
 	tables, err := s.schemas().Describe(ctx, p, d.DBName, m.GetTables())
 	if err != nil {
 		return nil, fmt.Errorf("schema of %s/%s from %s: %w", m.GetKeyspace(), p.Shard, p.Tablet.GetAlias(), err)

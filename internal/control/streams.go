@@ -13,8 +13,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/condition"
-	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/orphans"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 )
 
 // ListStreams implements the API.
@@ -59,14 +59,14 @@ func (s ReshardService) addTargets(
 	if err != nil {
 		return err
 	}
-	find := movement.NewPrimaryFinder(s.Movement.Topo, len(into))
+	find := shards.NewPrimaryFinder(s.Movement.Topo, len(into))
 	states := make([][]*controlv1.TargetStream, len(into))
-	_ = movement.ForEach(ctx, len(into), func(at int) error { // each state carries its own error
+	_ = shards.ForEach(ctx, len(into), func(at int) error { // each state carries its own error
 		e := m.GetTargets()[at]
 		var conn *client.Conn
 		p, connectErr := find(ctx, e.GetKeyspace(), e.GetShard())
 		if connectErr == nil {
-			conn, connectErr = movement.Dial(ctx, p.Tablet, s.Movement.Login)
+			conn, connectErr = shards.Dial(ctx, p.Tablet, s.Movement.Login)
 		}
 		if connectErr == nil {
 			defer conn.Close()

@@ -16,6 +16,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/specv1"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/insight"
 	"github.com/pelorusdb/pelorus/internal/security/access"
@@ -140,18 +141,11 @@ func (b *bundle) addWorkflows(ctx context.Context) {
 	service := workflowService{b.Server}
 	list := addResponse(ctx, b, "cluster/workflows", service.ListWorkflows,
 		&controlv1.ListWorkflowsRequest{Finished: new(true)})
-	var group errgroup.Group
-	group.SetLimit(bundleConcurrency)
-	for i, w := range list.GetWorkflows() { // newest first
-		if i >= maxFinishedWorkflows && workflow.Final(w.GetState()) {
-			continue
-		}
-		group.Go(func() error {
+	fanout.Do(bundleConcurrency, list.GetWorkflows(), func(i int, w *workflowv1.Workflow) { // newest first
+		if i < maxFinishedWorkflows || !workflow.Final(w.GetState()) {
 			addResponse(ctx, b, "workflows/"+w.GetId(), service.GetWorkflow, &controlv1.GetWorkflowRequest{Id: w.Id})
-			return nil
-		})
-	}
-	_ = group.Wait() // no task returns an error
+		}
+	})
 }
 
 func (b *bundle) addDatabases(ctx context.Context) {

@@ -7,8 +7,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 )
 
 // ListTransactions implements the API.
@@ -16,14 +15,14 @@ func (s shardService) ListTransactions(
 	ctx context.Context, req *connect.Request[controlv1.ListTransactionsRequest],
 ) (*connect.Response[controlv1.ListTransactionsResponse], error) {
 	m := req.Msg
-	primary, err := s.primaryOf(ctx, m.GetKeyspace(), m.GetShard())
+	primary, err := shards.FindPrimary(ctx, s.Topo, m.GetKeyspace(), m.GetShard())
 	if err != nil {
 		return nil, err
 	}
-	resp, err := s.Agents.Agent(primary).ListTransactions(ctx,
+	resp, err := s.Agents.Agent(primary.Tablet).ListTransactions(ctx,
 		connect.NewRequest(&tabletv1.ListTransactionsRequest{TxnId: m.TxnId}))
 	if err != nil {
-		return nil, agentError(primary, err)
+		return nil, agentError(primary.Tablet, err)
 	}
 	return connect.NewResponse(&controlv1.ListTransactionsResponse{Transactions: resp.Msg.GetTransactions()}), nil
 }
@@ -33,14 +32,14 @@ func (s shardService) RetryTransaction(
 	ctx context.Context, req *connect.Request[controlv1.RetryTransactionRequest],
 ) (*connect.Response[controlv1.RetryTransactionResponse], error) {
 	m := req.Msg
-	primary, err := s.primaryOf(ctx, m.GetKeyspace(), m.GetShard())
+	primary, err := shards.FindPrimary(ctx, s.Topo, m.GetKeyspace(), m.GetShard())
 	if err != nil {
 		return nil, err
 	}
-	_, err = s.Agents.Agent(primary).RetryTransaction(ctx,
+	_, err = s.Agents.Agent(primary.Tablet).RetryTransaction(ctx,
 		connect.NewRequest(&tabletv1.RetryTransactionRequest{TxnId: m.TxnId, AcceptDifference: m.AcceptDifference}))
 	if err != nil && !resolvedEarlier(ctx, err) {
-		return nil, agentError(primary, err)
+		return nil, agentError(primary.Tablet, err)
 	}
 	return connect.NewResponse(&controlv1.RetryTransactionResponse{}), nil
 }
@@ -50,14 +49,14 @@ func (s shardService) DiscardTransaction(
 	ctx context.Context, req *connect.Request[controlv1.DiscardTransactionRequest],
 ) (*connect.Response[controlv1.DiscardTransactionResponse], error) {
 	m := req.Msg
-	primary, err := s.primaryOf(ctx, m.GetKeyspace(), m.GetShard())
+	primary, err := shards.FindPrimary(ctx, s.Topo, m.GetKeyspace(), m.GetShard())
 	if err != nil {
 		return nil, err
 	}
-	_, err = s.Agents.Agent(primary).DiscardTransaction(ctx,
+	_, err = s.Agents.Agent(primary.Tablet).DiscardTransaction(ctx,
 		connect.NewRequest(&tabletv1.DiscardTransactionRequest{TxnId: m.TxnId}))
 	if err != nil && !resolvedEarlier(ctx, err) {
-		return nil, agentError(primary, err)
+		return nil, agentError(primary.Tablet, err)
 	}
 	return connect.NewResponse(&controlv1.DiscardTransactionResponse{}), nil
 }
@@ -66,18 +65,4 @@ func (s shardService) DiscardTransaction(
 // may have ended.
 func resolvedEarlier(ctx context.Context, err error) bool {
 	return isRetry(ctx) && connect.CodeOf(err) == connect.CodeNotFound
-}
-
-// primaryOf reads the tablet record of a shard's primary.
-func (s *Server) primaryOf(ctx context.Context, keyspace, shard string) (*topov1.Tablet, error) {
-	rec, err := s.shardRecord(ctx, keyspace, shard)
-	if err != nil {
-		return nil, err
-	}
-	if rec.GetPrimary() == "" {
-		return nil, errcode.Refused("cannot access the transactions of %s/%s: the shard has no primary",
-			keyspace, shard)
-	}
-	tablet, _, err := s.tablet(ctx, rec.GetPrimary())
-	return tablet, err
 }

@@ -13,10 +13,10 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
-	"golang.org/x/sync/errgroup"
 
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/base/atomicfile"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/base/progress"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/deploy/provider/process"
@@ -196,7 +196,7 @@ func (d *directory) stopServers(ctx context.Context, running pidMap) error {
 	if d.state == nil {
 		return nil
 	}
-	var group errgroup.Group
+	var tablets []*member
 	for _, p := range d.state.byRole(RoleTablet) {
 		if _, ok := running[p.Name]; !ok {
 			continue
@@ -204,15 +204,15 @@ func (d *directory) stopServers(ctx context.Context, running pidMap) error {
 		if _, ok := running[process.ServerName(p.Tablet)]; !ok {
 			continue
 		}
-		group.Go(func() error {
-			err := d.stopServer(ctx, p)
-			if ctx.Err() != nil {
-				return err
-			}
-			return nil
-		})
+		tablets = append(tablets, p)
 	}
-	return group.Wait()
+	return fanout.All(len(tablets), tablets, func(_ int, p *member) error {
+		err := d.stopServer(ctx, p)
+		if ctx.Err() != nil {
+			return err
+		}
+		return nil
+	})
 }
 
 // stopServer stops a server through its agent, which kills it only if the shutdown stalls.

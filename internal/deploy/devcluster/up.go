@@ -13,9 +13,9 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
-	"golang.org/x/sync/errgroup"
 
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/base/progress"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/deploy/provider/process"
@@ -299,23 +299,21 @@ func (st *starter) start(ctx context.Context, members []*member) error {
 func (st *starter) await(
 	ctx context.Context, all []*member, what string, cond func(context.Context, *member) error,
 ) error {
-	g, ctx := errgroup.WithContext(ctx)
 	for _, p := range all {
 		st.dependOn(p.Name)
-		g.Go(func() error {
-			err := st.poll(ctx, what+" on "+p.Name, st.d.working(p), func(ctx context.Context) error {
-				if !st.isDependency(p.Name) {
-					return nil // the reconciler has removed it
-				}
-				return cond(ctx, p)
-			})
-			if errors.Is(err, progress.ErrTimeout) {
-				return fmt.Errorf("%w; its log is %s", err, st.d.log(p))
-			}
-			return err
-		})
 	}
-	return g.Wait()
+	return fanout.UntilError(ctx, len(all), all, func(ctx context.Context, _ int, p *member) error {
+		err := st.poll(ctx, what+" on "+p.Name, st.d.working(p), func(ctx context.Context) error {
+			if !st.isDependency(p.Name) {
+				return nil // the reconciler has removed it
+			}
+			return cond(ctx, p)
+		})
+		if errors.Is(err, progress.ErrTimeout) {
+			return fmt.Errorf("%w; its log is %s", err, st.d.log(p))
+		}
+		return err
+	})
 }
 
 func (st *starter) awaitControls(ctx context.Context, controls []*member) error {

@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/schemadiff"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -23,7 +24,7 @@ import (
 // equalShards is a group of shards with the same schema.
 type equalShards struct {
 	names   []string
-	primary schema.Primary // of the first shard
+	primary shards.Primary // of the first shard
 	schema  schemadiff.Schema
 	mode    parse.Mode
 	// borrowed has the events in schema that only the home shard is meant to have.
@@ -85,20 +86,20 @@ func (a Advisor) DiffSchema(
 
 // groupShards reads the schemas of the serving shards. It returns the largest group first.
 func (a Advisor) groupShards(ctx context.Context, d *topo.Database) (groups []*equalShards, _ error) {
-	primaries, err := a.Primaries(ctx, d.Name, nil)
+	primaries, err := shards.Primaries(ctx, a.Topo, d.Name, nil)
 	if err != nil {
 		return nil, err
 	}
-	shards := make([]*equalShards, len(primaries))
-	if err := fanout.UntilError(ctx, schema.MaxParallelShards, primaries,
-		func(ctx context.Context, i int, p schema.Primary) error {
+	perShard := make([]*equalShards, len(primaries))
+	if err := fanout.UntilError(ctx, fanout.Shards, primaries,
+		func(ctx context.Context, i int, p shards.Primary) error {
 			res, err := a.readDefinitions(ctx, d, p, nil)
 			if err != nil {
 				return err
 			}
 			fl, _, err := flavor.Detect(res.GetServerVersion())
 			if err == nil {
-				shards[i] = &equalShards{
+				perShard[i] = &equalShards{
 					names: []string{p.Shard}, primary: p, schema: schema.Defined(res.GetCurrent()),
 					mode: parse.Mode{MariaDB: fl.IsMariaDB(), Version: fl.Version().Number()},
 				}
@@ -107,10 +108,10 @@ func (a Advisor) groupShards(ctx context.Context, d *topo.Database) (groups []*e
 		}); err != nil {
 		return nil, err
 	}
-	if err := a.borrowEvents(ctx, d.Name, shards); err != nil {
+	if err := a.borrowEvents(ctx, d.Name, perShard); err != nil {
 		return nil, err
 	}
-	for _, shard := range shards {
+	for _, shard := range perShard {
 		if at := slices.IndexFunc(groups, func(g *equalShards) bool {
 			changes, err := schemadiff.Diff(shard.schema, g.schema, g.mode)
 			return err == nil && len(changes) == 0
@@ -148,7 +149,7 @@ func (a Advisor) borrowEvents(ctx context.Context, keyspace string, shards []*eq
 }
 
 func (a Advisor) readDefinitions(
-	ctx context.Context, d *topo.Database, p schema.Primary, file *string,
+	ctx context.Context, d *topo.Database, p shards.Primary, file *string,
 ) (*tabletv1.ReadDefinitionsResponse, error) {
 	request := &tabletv1.ReadDefinitionsRequest{File: file, Database: &d.DBName, ClientDatabase: &d.Name}
 	res, err := a.Definitions(p.Tablet).ReadDefinitions(ctx, connect.NewRequest(request))

@@ -26,6 +26,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/suggest"
@@ -60,7 +61,7 @@ func (a Advisor) SuggestVSchema(
 	ctx context.Context, m *controlv1.SuggestVSchemaRequest,
 ) (*controlv1.SuggestVSchemaResponse, error) {
 	name := m.GetKeyspace()
-	primaries, err := a.Primaries(ctx, name, nil)
+	primaries, err := shards.Primaries(ctx, a.Topo, name, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -96,7 +97,7 @@ func (a Advisor) SuggestVSchema(
 // observedQueries returns the queries of the requested source. It sets the source and warnings in
 // out.
 func (a Advisor) observedQueries(
-	ctx context.Context, m *controlv1.SuggestVSchemaRequest, db *catalog.Database, primaries []schema.Primary,
+	ctx context.Context, m *controlv1.SuggestVSchemaRequest, db *catalog.Database, primaries []shards.Primary,
 	out *controlv1.SuggestVSchemaResponse,
 ) ([]suggest.Query, error) {
 	out.Source = new(m.GetSource())
@@ -206,7 +207,7 @@ func rowsPerDay(rows uint64, active, age time.Duration) float64 {
 
 // serverDigests returns the statements that the primaries' performance_schema has counted.
 func (a Advisor) serverDigests(
-	ctx context.Context, db *catalog.Database, primaries []schema.Primary,
+	ctx context.Context, db *catalog.Database, primaries []shards.Primary,
 ) (queries []suggest.Query, _ error) {
 	sql := "SELECT DIGEST_TEXT, COUNT_STAR - SUM_ERRORS, SUM_ROWS_AFFECTED, " +
 		"TIMESTAMPDIFF(SECOND, FIRST_SEEN, LAST_SEEN), TIMESTAMPDIFF(SECOND, FIRST_SEEN, NOW()) " +
@@ -246,7 +247,7 @@ func number(field string) int64 {
 // addSizes adds the estimates of one shard to sizes. The server's statistics can be out of date,
 // and the first rows of a table can be untypical. Each figure is the greater of the two.
 func (a Advisor) addSizes(
-	ctx context.Context, p schema.Primary, db *catalog.Database, doc *vschema.Document, sizes map[string]suggest.Size,
+	ctx context.Context, p shards.Primary, db *catalog.Database, doc *vschema.Document, sizes map[string]suggest.Size,
 ) error {
 	agent := a.Agents.Agent(p.Tablet)
 	tables, err := agent.GetSchema(ctx,

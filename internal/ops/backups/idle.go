@@ -8,13 +8,13 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
-	"golang.org/x/sync/errgroup"
 
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/backup"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 )
 
@@ -85,29 +85,25 @@ func (m *Manager) pollIdle(ctx context.Context, reports *backupv1.IdleShards) (i
 	previous := reports.GetShards()
 	reports.Shards = map[string]*backupv1.Idle{}
 	var mu sync.Mutex
-	var polls errgroup.Group
-	polls.SetLimit(maxIdlePolls)
-	for keyspace, view := range m.Fleet.Keyspaces() {
-		for _, shard := range servingShards(view) {
-			polls.Go(func() error {
-				report := m.pollShard(ctx, shard, !isBusy[keyspace])
-				path := backup.Path(backup.RefOf(shard))
-				mu.Lock()
-				defer mu.Unlock()
-				if report != nil {
-					idle++
-				} else {
-					others++
-				}
-				// An earlier report stays true, and may be the last that a lost shard has made.
-				if report = cmp.Or(report, previous[path]); report != nil {
-					reports.Shards[path] = report
-				}
-				return nil
-			})
-		}
+	var serving []*topov1.Shard
+	for _, view := range m.Fleet.Keyspaces() {
+		serving = append(serving, servingShards(view)...)
 	}
-	_ = polls.Wait() // no poll returns an error
+	fanout.Do(maxIdlePolls, serving, func(_ int, shard *topov1.Shard) {
+		report := m.pollShard(ctx, shard, !isBusy[shard.GetKeyspace()])
+		path := backup.Path(backup.RefOf(shard))
+		mu.Lock()
+		defer mu.Unlock()
+		if report != nil {
+			idle++
+		} else {
+			others++
+		}
+		// An earlier report stays true, and may be the last that a lost shard has made.
+		if report = cmp.Or(report, previous[path]); report != nil {
+			reports.Shards[path] = report
+		}
+	})
 	return idle, others
 }
 

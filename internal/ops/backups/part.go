@@ -20,6 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/backup"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -284,7 +285,7 @@ func (r *partRestore) checkTarget(ctx context.Context) error {
 	case !exists:
 		return r.refuse("there is no database %s for the copy; create it, or name another with --into-database", r.into)
 	}
-	primaries, err := r.Schemas.Primaries(ctx, r.into, nil)
+	primaries, err := shards.Primaries(ctx, r.Topo, r.into, nil)
 	if err != nil {
 		return err
 	}

@@ -37,7 +37,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
-	"github.com/pelorusdb/pelorus/internal/ops/schema"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/schema/databases"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/reserved"
@@ -440,7 +440,7 @@ func (p *pass) stage(ctx context.Context, contents *tabletv1.ExtractContents) er
 	for i, t := range tables {
 		stagingNames[t.GetName()] = p.staging(i)
 	}
-	if err := p.onTargets(ctx, func(ctx context.Context, target schema.Primary, conn *client.Conn) error {
+	if err := p.onTargets(ctx, func(ctx context.Context, target shards.Primary, conn *client.Conn) error {
 		rules := copyRules{
 			database: p.source.DBName, wholeDatabase: p.table == "", stagingNames: stagingNames,
 			mariaDB: conn.IsMariaDB(),
@@ -477,7 +477,7 @@ func (p *pass) createSequences(ctx context.Context, contents *tabletv1.ExtractCo
 	if len(contents.GetSequencePositions()) == 0 {
 		return nil
 	}
-	return p.onTargets(ctx, func(ctx context.Context, _ schema.Primary, conn *client.Conn) error {
+	return p.onTargets(ctx, func(ctx context.Context, _ shards.Primary, conn *client.Conn) error {
 		for _, o := range contents.GetObjects().GetObjects() {
 			if !stored.IsSequence(o) {
 				continue
@@ -537,7 +537,7 @@ func (p *pass) createDatabase(ctx context.Context, collation string) error {
 
 // target returns the database that gets the copy, and its primaries. It fails if the staging tables
 // were created on other shards.
-func (r *partRestore) target(ctx context.Context) (*topo.Database, []schema.Primary, error) {
+func (r *partRestore) target(ctx context.Context) (*topo.Database, []shards.Primary, error) {
 	d, err := r.ownDatabase(ctx)
 	if err != nil {
 		return nil, nil, err
@@ -545,7 +545,7 @@ func (r *partRestore) target(ctx context.Context) (*topo.Database, []schema.Prim
 	if d == nil {
 		return nil, nil, r.refuse("database %s was dropped during the restore", r.into)
 	}
-	primaries, err := r.Schemas.Primaries(ctx, r.into, nil)
+	primaries, err := shards.Primaries(ctx, r.Topo, r.into, nil)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -558,7 +558,7 @@ func (r *partRestore) target(ctx context.Context) (*topo.Database, []schema.Prim
 	return d, primaries, nil
 }
 
-func shardNames(primaries []schema.Primary) (names []string) {
+func shardNames(primaries []shards.Primary) (names []string) {
 	for _, p := range primaries {
 		names = append(names, p.Shard)
 	}
@@ -577,7 +577,7 @@ func (p *pass) readDestination(ctx context.Context) error {
 
 // placement returns the vschema whose entries place the copies, under the names of the originals.
 // A table that is restored into a compact database is unsharded, so that it changes no other.
-func (r *partRestore) placement(o *original, target *topo.Database, primaries []schema.Primary) *vschema.Document {
+func (r *partRestore) placement(o *original, target *topo.Database, primaries []shards.Primary) *vschema.Document {
 	isSpread := vschema.IsSharded(target.VSchema) || len(primaries) > 1
 	if r.table != "" && !isSpread {
 		return new(vschema.Document)
@@ -585,7 +585,7 @@ func (r *partRestore) placement(o *original, target *topo.Database, primaries []
 	return o.doc
 }
 
-type onTarget func(ctx context.Context, target schema.Primary, conn *client.Conn) error
+type onTarget func(ctx context.Context, target shards.Primary, conn *client.Conn) error
 
 // onTargets calls f for each shard of the copy, with a session in its database.
 func (r *partRestore) onTargets(ctx context.Context, f onTarget) error {
@@ -596,8 +596,8 @@ func (r *partRestore) onTargets(ctx context.Context, f onTarget) error {
 	return r.onPrimaries(ctx, d, primaries, f)
 }
 
-func (r *partRestore) onPrimaries(ctx context.Context, d *topo.Database, primaries []schema.Primary, f onTarget) error {
-	run := func(ctx context.Context, target schema.Primary) error {
+func (r *partRestore) onPrimaries(ctx context.Context, d *topo.Database, primaries []shards.Primary, f onTarget) error {
+	run := func(ctx context.Context, target shards.Primary) error {
 		login := r.Schemas.Streams
 		conn, err := client.DialReserved(ctx, client.Config{
 			Addr: topo.ServerAddr(target.Tablet), User: login.User, Password: login.Secret(),
@@ -614,8 +614,8 @@ func (r *partRestore) onPrimaries(ctx context.Context, d *topo.Database, primari
 		}
 		return f(ctx, target, conn)
 	}
-	return fanout.UntilError(ctx, schema.MaxParallelShards, primaries,
-		func(ctx context.Context, _ int, target schema.Primary) error {
+	return fanout.UntilError(ctx, fanout.Shards, primaries,
+		func(ctx context.Context, _ int, target shards.Primary) error {
 			if err := run(ctx, target); err != nil {
 				return fmt.Errorf("shard %s/%s: %w", d.Keyspace, target.Shard, err)
 			}
@@ -641,11 +641,11 @@ func (r *partRestore) dropStaging(ctx context.Context) error {
 	if err != nil || d == nil || !d.IsVisible() {
 		return err
 	}
-	primaries, err := r.Schemas.Primaries(ctx, r.into, nil)
+	primaries, err := shards.Primaries(ctx, r.Topo, r.into, nil)
 	if err != nil {
 		return err
 	}
-	drop := func(ctx context.Context, _ schema.Primary, conn *client.Conn) error {
+	drop := func(ctx context.Context, _ shards.Primary, conn *client.Conn) error {
 		names, err := r.listStaging(ctx, conn)
 		if err != nil {
 			return err
@@ -658,7 +658,7 @@ func (r *partRestore) dropStaging(ctx context.Context) error {
 			continue
 		}
 		// An old shard may be down or deleted, or have lost the database.
-		old, err := r.Schemas.Primaries(ctx, r.into, []string{shard})
+		old, err := shards.Primaries(ctx, r.Topo, r.into, []string{shard})
 		if err == nil {
 			err = r.onPrimaries(ctx, d, old, drop)
 		}
@@ -707,7 +707,7 @@ func (p *pass) checkAndCount(ctx context.Context, cuts []*backupv1.Cut) error {
 		}
 	}
 	var found atomic.Uint64
-	if err := p.onTargets(ctx, func(ctx context.Context, _ schema.Primary, conn *client.Conn) error {
+	if err := p.onTargets(ctx, func(ctx context.Context, _ shards.Primary, conn *client.Conn) error {
 		for i, t := range p.contents.GetTables() {
 			_, rows, err := conn.QueryAll(ctx, "SELECT COUNT(*) FROM "+value.Ident(p.staging(i))+move.NoView)
 			if err != nil {

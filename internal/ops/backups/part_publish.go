@@ -28,7 +28,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/ops/schema"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/schema/indexbuild"
 	"github.com/pelorusdb/pelorus/internal/sql/reserved"
@@ -100,7 +100,7 @@ func (r *partRestore) isRenamed(ctx context.Context) (bool, error) {
 		return false, err
 	}
 	var remains atomic.Bool
-	err := r.onTargets(ctx, func(ctx context.Context, _ schema.Primary, conn *client.Conn) error {
+	err := r.onTargets(ctx, func(ctx context.Context, _ shards.Primary, conn *client.Conn) error {
 		names, err := r.listStaging(ctx, conn)
 		if len(names) > 0 {
 			remains.Store(true)
@@ -175,7 +175,7 @@ func (r *partRestore) publishTable(ctx context.Context) error {
 
 // renameStaging gives the ith staging table the ith name, on each server that has not done so yet.
 func (r *partRestore) renameStaging(ctx context.Context, names []string) error {
-	return r.onTargets(ctx, func(ctx context.Context, _ schema.Primary, conn *client.Conn) error {
+	return r.onTargets(ctx, func(ctx context.Context, _ shards.Primary, conn *client.Conn) error {
 		left, err := r.listStaging(ctx, conn)
 		if err != nil {
 			return err
@@ -268,7 +268,7 @@ func (r *partRestore) advanceOwnSequences(
 		}
 		var mu sync.Mutex
 		var highest int64
-		if err := r.onTargets(ctx, func(ctx context.Context, _ schema.Primary, conn *client.Conn) error {
+		if err := r.onTargets(ctx, func(ctx context.Context, _ shards.Primary, conn *client.Conn) error {
 			_, rows, err := conn.QueryAll(ctx,
 				"SELECT MAX("+value.Ident(auto.Column)+") FROM "+value.Ident(t.GetName())+move.NoView)
 			if err != nil {
@@ -282,7 +282,7 @@ func (r *partRestore) advanceOwnSequences(
 		}); err != nil {
 			return err
 		}
-		if err := r.onTargets(ctx, func(ctx context.Context, _ schema.Primary, conn *client.Conn) error {
+		if err := r.onTargets(ctx, func(ctx context.Context, _ shards.Primary, conn *client.Conn) error {
 			return conn.ExecAll(ctx, fmt.Sprintf("UPDATE %s SET next_id = GREATEST(next_id, %d) WHERE id = 0",
 				value.Ident(sequence)+move.NoView, highest+1))
 		}); err != nil {
@@ -330,7 +330,7 @@ func (r *partRestore) createObjects(ctx context.Context, o *original, contents *
 	if len(events) > 0 {
 		r.work.Note(r.into, "its events are disabled")
 	}
-	return r.onPrimaries(ctx, d, primaries, func(ctx context.Context, target schema.Primary, _ *client.Conn) error {
+	return r.onPrimaries(ctx, d, primaries, func(ctx context.Context, target shards.Primary, _ *client.Conn) error {
 		apply := func(objects []*stored.Object, triggerTables []string) error {
 			if len(objects) == 0 {
 				return nil

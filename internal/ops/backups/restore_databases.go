@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -179,14 +180,14 @@ func (r *restore) commit(ctx context.Context, changes []topo.Change) error {
 type restoredServers struct {
 	*restore
 	shards    []string
-	primaries map[string]schema.Primary
+	primaries map[string]shards.Primary
 	// present has the names of each shard's databases.
 	present map[string]map[string]bool
 }
 
 func (r *restore) readServers(ctx context.Context, keyspace string) (*restoredServers, error) {
 	s := &restoredServers{
-		restore: r, shards: r.shardsOf(keyspace), primaries: map[string]schema.Primary{},
+		restore: r, shards: r.shardsOf(keyspace), primaries: map[string]shards.Primary{},
 		present: map[string]map[string]bool{},
 	}
 	for _, shard := range s.shards {
@@ -194,7 +195,7 @@ func (r *restore) readServers(ctx context.Context, keyspace string) (*restoredSe
 		if err != nil {
 			return nil, err
 		}
-		s.primaries[shard] = schema.Primary{Shard: shard, Tablet: t}
+		s.primaries[shard] = shards.Primary{Keyspace: t.GetKeyspace(), Shard: shard, Tablet: t}
 		s.present[shard] = map[string]bool{}
 		err = s.query(ctx, shard, "SELECT SCHEMA_NAME FROM information_schema.SCHEMATA ORDER BY BINARY SCHEMA_NAME",
 			func(row []string) { s.present[shard][row[0]] = true })

@@ -22,6 +22,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/schemadiff"
@@ -111,7 +112,8 @@ func (r *restore) removeOnShard(
 	helpers := map[string][]string{} // by name of the database on the server
 	// Agents also drop the helper tables of schema changes, but only after the shard has begun to
 	// serve.
-	if err := (schema.Client{Agents: r.Agents}).QueryPages(ctx, schema.Primary{Shard: shard, Tablet: t},
+	if err := (schema.Client{Agents: r.Agents}).QueryPages(ctx,
+		shards.Primary{Keyspace: t.GetKeyspace(), Shard: shard, Tablet: t},
 		"SELECT table_schema, table_name FROM information_schema.tables WHERE table_type = 'BASE TABLE' AND "+
 			flavor.HasPrefixSQL("table_name", "_")+" ORDER BY BINARY table_schema, 2",
 		func(row []string) {

@@ -17,13 +17,14 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/changes/mergedlog"
 	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/store"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
-	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/storage"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
@@ -192,12 +193,12 @@ func (s *Service) checkPrimaries(ctx context.Context, keyspace string) error {
 	if s.cfg.App.Secret() == "" {
 		return errcode.Refused("this control node has no --credentials, with which it would read the shards")
 	}
-	shards, err := s.topo.Shards(ctx, keyspace)
+	records, err := s.topo.Shards(ctx, keyspace)
 	if err != nil {
 		return err
 	}
 	var serving []string
-	for _, shard := range shards {
+	for _, shard := range records {
 		if shard.GetServing() {
 			serving = append(serving, shard.GetName())
 		}
@@ -205,12 +206,12 @@ func (s *Service) checkPrimaries(ctx context.Context, keyspace string) error {
 	if len(serving) == 0 {
 		return errcode.Refused("keyspace %s has no serving shard", keyspace)
 	}
-	failures := movement.ForEach(ctx, len(serving), func(i int) error {
-		primary, err := movement.FindPrimary(ctx, s.topo, keyspace, serving[i])
+	failures := fanout.Errors(fanout.Shards, serving, func(i int, _ string) error {
+		primary, err := shards.FindPrimary(ctx, s.topo, keyspace, serving[i])
 		if err != nil {
 			return err
 		}
-		conn, err := movement.Dial(ctx, primary.Tablet, s.cfg.Feed.Movement.Login)
+		conn, err := shards.Dial(ctx, primary.Tablet, s.cfg.Feed.Movement.Login)
 		if err != nil {
 			return fmt.Errorf("connect to the primary of %s: %w", primary.Path(), err)
 		}

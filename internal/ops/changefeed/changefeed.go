@@ -29,6 +29,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -337,7 +338,7 @@ func (w *watch) readOnce(
 	defer cancel()
 	timer := time.AfterFunc(firstResponseTimeout, cancel)
 	defer timer.Stop()
-	p, err := movement.FindPrimary(ctx, w.Movement.Topo, w.cursor.GetKeyspace(), s.GetShard())
+	p, err := shards.FindPrimary(ctx, w.Movement.Topo, w.cursor.GetKeyspace(), s.GetShard())
 	if err != nil {
 		return err
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/cdc"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -67,7 +68,7 @@ func addPlacements(doc *vschema.Document, home []byte, existing []string, req *c
 }
 
 // prepareSnapshot completes a request that has a snapshot, for the primary of one shard.
-func (w *watch) prepareSnapshot(ctx context.Context, p *movement.Primary, req *changev1.ReadChangesRequest) error {
+func (w *watch) prepareSnapshot(ctx context.Context, p *shards.Primary, req *changev1.ReadChangesRequest) error {
 	w.mu.Lock()
 	home := w.cursor.home()
 	req.SkipsCopies = new(!w.cursor.GetCompact())
@@ -76,7 +77,7 @@ func (w *watch) prepareSnapshot(ctx context.Context, p *movement.Primary, req *c
 	isLimited := func(progress *changev1.SnapshotProgress) bool { return progress.KeyRange != nil }
 	var existing []string
 	if req.GetAllTables() && (!w.cursor.keys.IsComplete() || slices.ContainsFunc(req.GetSnapshot(), isLimited)) {
-		conn, err := movement.Dial(ctx, p.Tablet, w.Movement.Login)
+		conn, err := shards.Dial(ctx, p.Tablet, w.Movement.Login)
 		if err != nil {
 			return err
 		}
@@ -150,11 +151,11 @@ func (d Deps) checkTablesExist(
 	if err != nil {
 		return err
 	}
-	p, err := movement.FindPrimary(ctx, d.Movement.Topo, db.Keyspace, names[0])
+	p, err := shards.FindPrimary(ctx, d.Movement.Topo, db.Keyspace, names[0])
 	if err != nil {
 		return err
 	}
-	conn, err := movement.Dial(ctx, p.Tablet, d.Movement.Login)
+	conn, err := shards.Dial(ctx, p.Tablet, d.Movement.Login)
 	if err != nil {
 		return fmt.Errorf("connect to the primary of %s: %w", p.Path(), err)
 	}

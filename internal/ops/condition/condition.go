@@ -9,13 +9,13 @@ import (
 	"slices"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/onlineddl"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
@@ -72,29 +72,25 @@ func AddStreams(w *workflowv1.Workflow, streams []*controlv1.ShardStream) {
 // SourceStreams returns the status of each movement's streams, in the order of its sources.
 func SourceStreams(ctx context.Context, d movement.Deps, movements ...*reshardv1.Movement) [][]*controlv1.ShardStream {
 	out := make([][]*controlv1.ShardStream, len(movements))
-	var g errgroup.Group
-	g.SetLimit(maxConcurrentStatusCalls)
+	var calls []func()
 	for i, m := range movements {
 		if m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING {
 			continue
 		}
 		out[i] = make([]*controlv1.ShardStream, len(m.GetSources()))
-		find := movement.NewPrimaryFinder(d.Topo, len(m.GetSources()))
+		find := shards.NewPrimaryFinder(d.Topo, len(m.GetSources()))
 		for k, e := range m.GetSources() {
-			g.Go(func() error {
-				out[i][k] = sourceStream(ctx, d, find, m, e)
-				return nil
-			})
+			calls = append(calls, func() { out[i][k] = sourceStream(ctx, d, find, m, e) })
 		}
 	}
-	_ = g.Wait() // each stream carries its own error
+	fanout.Do(maxConcurrentStatusCalls, calls, func(_ int, call func()) { call() })
 	return out
 }
 
 // sourceStream returns the stream status reported by a source shard's primary, or the reason why it
 // is unavailable.
 func sourceStream(
-	ctx context.Context, d movement.Deps, find movement.PrimaryFinder, m *reshardv1.Movement, e *reshardv1.MovementEnd,
+	ctx context.Context, d movement.Deps, find shards.PrimaryFinder, m *reshardv1.Movement, e *reshardv1.MovementEnd,
 ) *controlv1.ShardStream {
 	out := &controlv1.ShardStream{Shard: new(e.GetKeyspace() + "/" + e.GetShard())}
 	p, err := find(ctx, e.GetKeyspace(), e.GetShard())

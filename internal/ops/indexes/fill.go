@@ -13,12 +13,13 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/throttle"
-	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/schema/indexbuild"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -217,7 +218,7 @@ func (f *filler) scanShard(ctx context.Context, shard int) error {
 func (f *filler) waitForReplicas(ctx context.Context) error {
 	f.lagMu.Lock()
 	defer f.lagMu.Unlock()
-	interval := lagInterval + movement.FanOutTime(len(f.servers.shards))
+	interval := lagInterval + shards.FanOutTime(len(f.servers.shards))
 	for time.Since(f.lagCheckedAt) >= interval {
 		tablets, err := f.build.Topo.Tablets(ctx, f.servers.keyspace, "")
 		if err != nil {
@@ -225,7 +226,7 @@ func (f *filler) waitForReplicas(ctx context.Context) error {
 		}
 		var isBehind atomic.Bool
 		// A replica that does not answer must not stop the build.
-		_ = movement.ForEach(ctx, len(tablets), func(i int) error {
+		_ = fanout.Errors(fanout.Shards, tablets, func(i int, _ *topov1.Tablet) error {
 			ctx, cancel := context.WithTimeout(ctx, lagTimeout)
 			defer cancel()
 			request := connect.NewRequest(&tabletv1.GetFullStatusRequest{})
@@ -250,7 +251,7 @@ func (f *filler) waitForReplicas(ctx context.Context) error {
 func (f *filler) checkIfDue(ctx context.Context) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if time.Since(f.checkedAt) < checkInterval+movement.FanOutTime(len(f.servers.shards)) {
+	if time.Since(f.checkedAt) < checkInterval+shards.FanOutTime(len(f.servers.shards)) {
 		return nil
 	}
 	return f.check(ctx)

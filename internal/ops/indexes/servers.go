@@ -13,7 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
-	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
@@ -35,7 +35,7 @@ type servers struct {
 	Deps
 	keyspace, dbName string
 	shards           []vschema.ShardInfo
-	primaries        []*movement.Primary
+	primaries        []*shards.Primary
 	sessions         []session
 	hasher           globalindex.Hasher
 }
@@ -63,9 +63,9 @@ func (d Deps) openServers(ctx context.Context, db *vschema.Database) (_ *servers
 	if err != nil {
 		return nil, err
 	}
-	s.primaries = make([]*movement.Primary, len(names))
+	s.primaries = make([]*shards.Primary, len(names))
 	for _, p := range serving {
-		at := slices.Index(names, p.Shard.GetName())
+		at := slices.Index(names, p.Shard)
 		if at < 0 {
 			return nil, errPrimaryChanged
 		}
@@ -94,12 +94,12 @@ func (s *servers) close() {
 
 // dial opens a session on a shard's primary, as the statements of package globalindex need it.
 func (s *servers) dial(ctx context.Context, shard int) (*client.Conn, error) {
-	conn, err := movement.Dial(ctx, s.primaries[shard].Tablet, s.Login)
+	conn, err := shards.Dial(ctx, s.primaries[shard].Tablet, s.Login)
 	if err != nil {
 		return nil, err
 	}
 	// A new primary is named before it has applied all transactions, and becomes writable after.
-	_, err = movement.ExecutedPosition(ctx, conn, true)
+	_, err = shards.ExecutedPosition(ctx, conn, true)
 	if err == nil {
 		err = conn.InitDB(ctx, s.dbName)
 	}
@@ -200,7 +200,7 @@ func (s *servers) checkPrimaries(ctx context.Context) error {
 	}
 	terms := map[string]uint64{}
 	for _, p := range s.primaries {
-		terms[p.Shard.GetName()] = p.Shard.GetTerm()
+		terms[p.Shard] = p.Record.GetTerm()
 	}
 	shards = slices.DeleteFunc(shards, func(shard *topov1.Shard) bool { return !shard.GetServing() })
 	hasChanged := func(shard *topov1.Shard) bool { return terms[shard.GetName()] != shard.GetTerm() }
@@ -222,7 +222,7 @@ func readStatus(ctx context.Context, conn *client.Conn, name string) (uint64, er
 	return strconv.ParseUint(rows[0][1].String(), 10, 64)
 }
 
-func onShard(p *movement.Primary, err error) error {
+func onShard(p *shards.Primary, err error) error {
 	if err == nil {
 		return nil
 	}

@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -17,11 +19,10 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
-
-	"google.golang.org/protobuf/proto"
 )
 
 // maxObstacles and maxObstacleBytes limit the obstacles in a movement record.
@@ -108,7 +109,7 @@ func (a TableAdapter) Outdated(ctx context.Context, m *reshardv1.Movement) (outd
 	if isPreparing(m) {
 		return true, nil
 	}
-	err = a.Job.OnPrimary(ctx, m.GetSources()[0], func(_ *Primary, conn *client.Conn) error {
+	err = a.Job.OnPrimary(ctx, m.GetSources()[0], func(_ *shards.Primary, conn *client.Conn) error {
 		changes, err := a.mainChanges(ctx, conn, m, nil)
 		outdated = len(changes.tables) > 0
 		return err
@@ -344,7 +345,7 @@ func (a TableAdapter) plan(
 	} {
 		var remaining []*tableChange
 		for _, c := range p.tables {
-			reportProgress(ctx)
+			shards.ReportProgress(ctx)
 			id := move.TableID(p.part, c.spec.GetName())
 			err := stage(c)
 			// A client can drop its database at any moment, and with it the stream account's
@@ -562,7 +563,7 @@ func (a TableAdapter) prepare(
 	ctx context.Context, m *reshardv1.Movement, fence []topo.Cmp, changes []*tableChange, obstacles map[string]string,
 ) error {
 	rejected := make([]map[string]string, len(m.GetTargets()))
-	errs := ForEach(ctx, len(rejected), func(at int) (err error) {
+	errs := shards.ForEach(ctx, len(rejected), func(at int) (err error) {
 		rejected[at], err = a.prepareTarget(ctx, m, at, fence, changes)
 		return err
 	})

@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/copier"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
@@ -162,7 +163,7 @@ func (a TableAdapter) removeDatabases(
 		parts = append(parts, move.PartOf(m, move.FindDatabase(m, name)))
 	}
 	find := a.Job.Finder(len(m.GetTargets()))
-	if err := cmp.Or(ForEach(ctx, len(m.GetTargets()), func(at int) error {
+	if err := cmp.Or(shards.ForEach(ctx, len(m.GetTargets()), func(at int) error {
 		e := m.GetTargets()[at]
 		return a.Job.applyOn(ctx, find, e, revision, dropRequests(parts, e))
 	})...); err != nil {
@@ -245,7 +246,7 @@ func (j *Job) unmovedFurtherTables(
 	}
 	var mu sync.Mutex
 	found := map[string][]string{}
-	err := cmp.Or(ForEach(ctx, len(m.GetSources()), func(at int) error {
+	err := cmp.Or(shards.ForEach(ctx, len(m.GetSources()), func(at int) error {
 		source := m.GetSources()[at : at+1]
 		suspects, err := j.withOtherTables(ctx, source, bySource[source[0].GetShard()])
 		if err != nil {

@@ -20,6 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -290,7 +291,7 @@ func (c *comparison) compareTable(
 	ctx context.Context, groups []*Sessions, t *move.Table, spec *reshardv1.MovedTable,
 ) error {
 	c.suspects = map[*Sessions]bool{}
-	return cmp.Or(ForEach(ctx, len(groups), func(i int) error {
+	return cmp.Or(shards.ForEach(ctx, len(groups), func(i int) error {
 		if !t.HasKey() {
 			return c.compareKeyless(ctx, groups[i], t, spec)
 		}

@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -191,7 +192,7 @@ func (p *comparisonPass) withRows(ctx context.Context, part *reshardv1.Movement,
 	s := p.sessions.forPart(part)
 	conns := slices.Concat(s.Sources, s.Targets)
 	found := make([][]string, len(conns))
-	err := cmp.Or(ForEach(ctx, len(conns), func(i int) (err error) {
+	err := cmp.Or(shards.ForEach(ctx, len(conns), func(i int) (err error) {
 		found[i], err = TablesWithRows(ctx, conns[i], part.GetSources()[0].GetDatabase(), names)
 		return err
 	})...)
@@ -251,7 +252,7 @@ func (c *comparison) compareAndRecopy(
 		}
 		// The table is compared again, so its counts start over.
 		c.outcome, c.differences, c.unverifiedRows = c.final, nil, nil
-		err = cmp.Or(ForEach(ctx, len(groups), func(i int) error {
+		err = cmp.Or(shards.ForEach(ctx, len(groups), func(i int) error {
 			if !c.suspects[groups[i]] {
 				return nil
 			}

@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -84,7 +85,7 @@ func (j *Job) dropOldTables(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	return j.Cleanup(ctx, w, m.GetTargets(), "drop the tables that were moved",
-		func(ctx context.Context, at int, _ *Primary, conn *client.Conn) error {
+		func(ctx context.Context, at int, _ *shards.Primary, conn *client.Conn) error {
 			return applier.RemoveTables(ctx, conn, m.GetTargets()[at].GetDatabase(), TableNames(m), nil)
 		})
 }
@@ -99,7 +100,7 @@ func (j *Job) checkRetiredNames(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	return j.Cleanup(ctx, w, m.GetTargets(), "check that the new table names are available",
-		func(ctx context.Context, at int, p *Primary, conn *client.Conn) error {
+		func(ctx context.Context, at int, p *shards.Primary, conn *client.Conn) error {
 			for part, e := range partsOn(m, at) {
 				w.Progress()
 				for _, table := range TableNames(part) {
@@ -143,7 +144,7 @@ func (j *Job) renameOldTables(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	return j.Cleanup(ctx, w, m.GetTargets(), "rename the tables that were moved",
-		func(ctx context.Context, at int, _ *Primary, conn *client.Conn) error {
+		func(ctx context.Context, at int, _ *shards.Primary, conn *client.Conn) error {
 			for part, e := range partsOn(m, at) {
 				w.Progress()
 				if err := applier.RetireTables(ctx, conn, e.GetDatabase(), TableNames(part)); err != nil {
@@ -160,7 +161,7 @@ func (j *Job) removeStreamsAndMovement(ctx context.Context, w *run.Work) error {
 	if m == nil || err != nil {
 		return err
 	}
-	drop := func(ctx context.Context, _ int, _ *Primary, conn *client.Conn) error {
+	drop := func(ctx context.Context, _ int, _ *shards.Primary, conn *client.Conn) error {
 		return forEachStream(ctx, conn, m, applier.DropStream)
 	}
 	// The serving shards must answer. The old ones may be gone, and then clean up when they return.
@@ -223,7 +224,7 @@ func (j *Job) stopAndDropStreams(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	return j.Cleanup(ctx, w, m.GetTargets(),
-		"remove streams", func(ctx context.Context, _ int, _ *Primary, conn *client.Conn) error {
+		"remove streams", func(ctx context.Context, _ int, _ *shards.Primary, conn *client.Conn) error {
 			// An index build keeps running on the server after its stream is gone, and locks the
 			// table.
 			return errors.Join(forEachStream(ctx, conn, m, applier.DropStream), tabledef.Kill(ctx, j.ID, conn))
@@ -241,9 +242,9 @@ func (j *Job) buildDeferredIndexes(ctx context.Context, w *run.Work) error {
 		return nil
 	}
 	return j.Cleanup(ctx, w, m.GetTargets(),
-		"build indexes", func(ctx context.Context, at int, p *Primary, conn *client.Conn) error {
+		"build indexes", func(ctx context.Context, at int, p *shards.Primary, conn *client.Conn) error {
 			// A table that joined later was created with all its indexes.
-			created := without(createdTables(w.Facts(), m, p.Shard.GetName()), m.GetJoinedTables()...)
+			created := without(createdTables(w.Facts(), m, p.Shard), m.GetJoinedTables()...)
 			targetDB := m.GetTargets()[at].GetDatabase()
 			keys, unknown := move.RecordedIndexes(m, created)
 			plan, err := tabledef.PlanIndexes(ctx, conn, targetDB, keys)
@@ -253,7 +254,7 @@ func (j *Job) buildDeferredIndexes(ctx context.Context, w *run.Work) error {
 			if len(unknown) > 0 {
 				more, err := j.planIndexesFromSource(ctx, m, conn, targetDB, unknown)
 				if err != nil {
-					w.Warn(p.Shard.GetName() + ": " + fmt.Sprintf("indexes may be missing: %v", err))
+					w.Warn(p.Shard + ": " + fmt.Sprintf("indexes may be missing: %v", err))
 				}
 				plan = append(plan, more...)
 			}
@@ -266,9 +267,9 @@ func (j *Job) buildDeferredIndexes(ctx context.Context, w *run.Work) error {
 				err := tabledef.BuildIndexes(ctx, j.ID, conn, []string{alter})
 				_, refused := errors.AsType[*wire.MySQLError](err)
 				if refused && w.Attempt() >= maxStepAttempts {
-					if _, writableErr := ExecutedPosition(ctx, conn, true); writableErr == nil {
+					if _, writableErr := shards.ExecutedPosition(ctx, conn, true); writableErr == nil {
 						// A read-only server rejects everything, so keep retrying there.
-						w.Warn(p.Shard.GetName() + ": " + fmt.Sprintf("indexes are missing: %v", err))
+						w.Warn(p.Shard + ": " + fmt.Sprintf("indexes are missing: %v", err))
 						continue
 					}
 				}
@@ -286,11 +287,11 @@ func (j *Job) planIndexesFromSource(
 	ctx context.Context, m *reshardv1.Movement, conn *client.Conn, targetDB string, tables []string,
 ) ([]string, error) {
 	e := m.GetSources()[0]
-	source, err := FindPrimary(ctx, j.Topo, e.GetKeyspace(), e.GetShard())
+	source, err := shards.FindPrimary(ctx, j.Topo, e.GetKeyspace(), e.GetShard())
 	if err != nil {
 		return nil, err
 	}
-	from, err := Dial(ctx, source.Tablet, j.Login)
+	from, err := shards.Dial(ctx, source.Tablet, j.Login)
 	if err != nil {
 		return nil, fmt.Errorf("read index definitions from %s: %w", source.Path(), err)
 	}

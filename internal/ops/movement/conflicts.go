@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -36,7 +37,7 @@ const (
 
 // updateAllConflicts applies a statement to the conflict keys of all targets.
 func (s *Sessions) updateAllConflicts(ctx context.Context, change func(move.ConflictRange) string) error {
-	return cmp.Or(ForEach(ctx, len(s.Targets), func(at int) error {
+	return cmp.Or(shards.ForEach(ctx, len(s.Targets), func(at int) error {
 		return s.updateTargetConflicts(ctx, at, change)
 	})...)
 }

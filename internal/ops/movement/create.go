@@ -23,6 +23,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -211,11 +212,11 @@ func (j *Job) createTables(ctx context.Context, w *run.Work) error {
 	if err != nil || len(m.GetTables()) == 0 {
 		return err
 	}
-	source, err := FindPrimary(ctx, j.Topo, m.GetSources()[0].GetKeyspace(), m.GetSources()[0].GetShard())
+	source, err := shards.FindPrimary(ctx, j.Topo, m.GetSources()[0].GetKeyspace(), m.GetSources()[0].GetShard())
 	if err != nil {
 		return err
 	}
-	from, err := Dial(ctx, source.Tablet, j.Login)
+	from, err := shards.Dial(ctx, source.Tablet, j.Login)
 	if err != nil {
 		return err
 	}
@@ -246,7 +247,7 @@ func (j *Job) createTables(ctx context.Context, w *run.Work) error {
 	if err := w.Point("tables recorded"); err != nil {
 		return err
 	}
-	definitions, keys, err := j.definitions(withProgress(ctx, w.Progress), from, tables, onTarget)
+	definitions, keys, err := j.definitions(shards.WithProgress(ctx, w.Progress), from, tables, onTarget)
 	if err != nil {
 		return err
 	}
@@ -254,7 +255,7 @@ func (j *Job) createTables(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	return j.Each(ctx, w, m.GetTargets(),
-		"create tables", func(ctx context.Context, at int, _ *Primary, conn *client.Conn) error {
+		"create tables", func(ctx context.Context, at int, _ *shards.Primary, conn *client.Conn) error {
 			if err := prepareForDDL(ctx, conn, m.GetTargets()[at].GetDatabase()); err != nil {
 				return err
 			}
@@ -287,7 +288,7 @@ func (j *Job) definitions(
 		if err != nil {
 			return nil, nil, err
 		}
-		reportProgress(ctx)
+		shards.ReportProgress(ctx)
 		// The target may have other default collations than the source.
 		text = tabledef.Rename(tabledef.WithExplicitCollations(text), onTarget[i].Name)
 		if onTarget[i].Name != t.Name { // a staging table needs no constraints
@@ -325,7 +326,7 @@ func (j *Job) missingTables(
 	out := make([][]string, len(m.GetTargets()))
 	// The checks of all targets share the session on the source.
 	var fromMu sync.Mutex
-	checkTarget := func(target int, p *Primary, conn *client.Conn) error {
+	checkTarget := func(target int, p *shards.Primary, conn *client.Conn) error {
 		e := m.GetTargets()[target]
 		loaded, err := tabledef.Load(ctx, conn, e.GetDatabase(), nil)
 		if err != nil {
@@ -382,8 +383,8 @@ func (j *Job) missingTables(
 			setTableList(w, m, factPreexisting+e.GetShard(), preexisting, shorten))
 	}
 	find := j.Finder(len(out))
-	return out, cmp.Or(ForEach(ctx, len(out), func(target int) error {
-		return j.onPrimary(ctx, find, m.GetTargets()[target], func(p *Primary, conn *client.Conn) error {
+	return out, cmp.Or(shards.ForEach(ctx, len(out), func(target int) error {
+		return j.onPrimary(ctx, find, m.GetTargets()[target], func(p *shards.Primary, conn *client.Conn) error {
 			return checkTarget(target, p, conn)
 		})
 	})...)
@@ -408,7 +409,7 @@ func checkSameMembers(
 }
 
 // TableExistsError returns the permanent error for a target that already has a table.
-func TableExistsError(p *Primary, name string) error {
+func TableExistsError(p *shards.Primary, name string) error {
 	return run.Refused(
 		"%s already has a table %s; drop it or rename one of the two", p.Path(), name)
 }
@@ -475,9 +476,9 @@ func (j *Job) dropCreatedTables(ctx context.Context, w *run.Work) error {
 	}
 	facts := w.Facts()
 	return j.Cleanup(ctx, w, m.GetTargets(), "drop the created tables",
-		func(ctx context.Context, at int, p *Primary, conn *client.Conn) error {
-			created := createdTables(facts, m, p.Shard.GetName())
-			preexisting := tableList(facts, m, factPreexisting+p.Shard.GetName())
+		func(ctx context.Context, at int, p *shards.Primary, conn *client.Conn) error {
+			created := createdTables(facts, m, p.Shard)
+			preexisting := tableList(facts, m, factPreexisting+p.Shard)
 			return applier.RemoveTables(ctx, conn, m.GetTargets()[at].GetDatabase(), created, preexisting)
 		})
 }
@@ -514,7 +515,7 @@ func (j *Job) createStreams(ctx context.Context, w *run.Work) error {
 func (j *Job) readPositions(ctx context.Context, w *run.Work, m *reshardv1.Movement) ([]gtid.Position, error) {
 	positions := make([]gtid.Position, len(m.GetSources()))
 	return positions, j.Each(ctx, w, m.GetSources(), "read the GTID position",
-		func(ctx context.Context, at int, _ *Primary, conn *client.Conn) (err error) {
+		func(ctx context.Context, at int, _ *shards.Primary, conn *client.Conn) (err error) {
 			positions[at], err = currentPosition(ctx, conn, m.GetSources()[at])
 			return err
 		})
@@ -530,7 +531,7 @@ func (j *Job) insertStreams(
 		return err
 	}
 	return j.Each(ctx, w, m.GetTargets(),
-		"create streams", func(ctx context.Context, at int, p *Primary, conn *client.Conn) error {
+		"create streams", func(ctx context.Context, at int, p *shards.Primary, conn *client.Conn) error {
 			for _, source := range into[at] {
 				if _, err := conn.Exec(ctx,
 					move.CreateStreamSQL(move.StreamID(m, source), 0, positions[source].String(),
@@ -551,11 +552,11 @@ const schemaPageRows = 10_000
 
 // AdminQuery runs a statement through the agent of a primary, for statements that the stream
 // account is not allowed to run.
-func (j *Job) AdminQuery(ctx context.Context, p *Primary, sql string) ([][]string, error) {
+func (j *Job) AdminQuery(ctx context.Context, p *shards.Primary, sql string) ([][]string, error) {
 	return j.adminQuery(ctx, p, sql, MaxAdminRows)
 }
 
-func (j *Job) adminQuery(ctx context.Context, p *Primary, sql string, maxRows int) ([][]string, error) {
+func (j *Job) adminQuery(ctx context.Context, p *shards.Primary, sql string, maxRows int) ([][]string, error) {
 	resp, err := j.Agents.Agent(p.Tablet).ExecuteSql(ctx,
 		connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: &sql, MaxRows: proto.Uint32(uint32(maxRows))}))
 	if err != nil {
@@ -572,11 +573,13 @@ func (j *Job) adminQuery(ctx context.Context, p *Primary, sql string, maxRows in
 
 // PagedAdminQuery returns a function that runs AdminQuery page by page. The query must end with an
 // ORDER BY that defines a total order.
-func (j *Job) PagedAdminQuery(ctx context.Context, p *Primary) func(query string) ([][]string, error) {
+func (j *Job) PagedAdminQuery(ctx context.Context, p *shards.Primary) func(query string) ([][]string, error) {
 	return j.pagedAdminQuery(ctx, p, MaxAdminRows)
 }
 
-func (j *Job) pagedAdminQuery(ctx context.Context, p *Primary, pageRows int) func(query string) ([][]string, error) {
+func (j *Job) pagedAdminQuery(
+	ctx context.Context, p *shards.Primary, pageRows int,
+) func(query string) ([][]string, error) {
 	return func(query string) (out [][]string, err error) {
 		for {
 			rows, err := j.adminQuery(ctx, p, fmt.Sprintf("%s LIMIT %d, %d", query, len(out), pageRows), pageRows)
@@ -590,9 +593,9 @@ func (j *Job) pagedAdminQuery(ctx context.Context, p *Primary, pageRows int) fun
 
 // AdminSchema returns a reader of a database's schema that uses AdminQuery. Unlike the stream
 // account, it sees other databases and the bodies of stored code.
-func (j *Job) AdminSchema(ctx context.Context, p *Primary, database string) infoschema.Reader {
+func (j *Job) AdminSchema(ctx context.Context, p *shards.Primary, database string) infoschema.Reader {
 	return infoschema.Reader{DBName: database, Paged: true, Query: func(sql string, row func([]string)) error {
-		reportProgress(ctx)
+		shards.ReportProgress(ctx)
 		query := j.pagedAdminQuery(ctx, p, schemaPageRows)
 		if !strings.HasPrefix(sql, "SELECT") { // SHOW and CALL have no LIMIT
 			query = func(sql string) ([][]string, error) { return j.AdminQuery(ctx, p, sql) }
@@ -623,7 +626,7 @@ func (j *Job) stopStreams(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	return j.Each(ctx, w, m.GetTargets(),
-		"fence streams", func(ctx context.Context, _ int, _ *Primary, conn *client.Conn) error {
+		"fence streams", func(ctx context.Context, _ int, _ *shards.Primary, conn *client.Conn) error {
 			return forEachStream(ctx, conn, m, applier.StopStream)
 		})
 }
@@ -641,7 +644,7 @@ func (j *Job) onStreams(
 		return err
 	}
 	return j.Cleanup(ctx, w, m.GetTargets(),
-		detail, func(ctx context.Context, _ int, _ *Primary, conn *client.Conn) error {
+		detail, func(ctx context.Context, _ int, _ *shards.Primary, conn *client.Conn) error {
 			return forEachStream(ctx, conn, m, do)
 		})
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -56,7 +57,7 @@ func (j *Job) createFurtherDatabases(ctx context.Context, w *run.Work) error {
 	if len(m.GetDatabases()) == 0 || err != nil || w.Dry() {
 		return err
 	}
-	ctx = withProgress(ctx, w.Progress)
+	ctx = shards.WithProgress(ctx, w.Progress)
 	// The indexes are recorded first, because a table without them would look complete.
 	if !j.EarlyIndexes {
 		if err := j.deferLargeIndexes(ctx, w, m); err != nil {
@@ -90,7 +91,7 @@ func (j *Job) deferLargeIndexes(ctx context.Context, w *run.Work, m *reshardv1.M
 	keys := map[string]string{}
 	if err := cmp.Or(ForEachPart(ctx, parts, func(i int) error {
 		source := parts[i].GetSources()[0]
-		return j.OnPrimary(ctx, source, func(_ *Primary, conn *client.Conn) error {
+		return j.OnPrimary(ctx, source, func(_ *shards.Primary, conn *client.Conn) error {
 			rows, err := tabledef.EstimateRows(ctx, conn, source.GetDatabase())
 			if err != nil {
 				return err
@@ -151,7 +152,7 @@ func (j *Job) createTablesOf(ctx context.Context, part *reshardv1.Movement) erro
 	}
 	source := part.GetSources()[0]
 	definitions := map[string]string{}
-	if err := j.OnPrimary(ctx, source, func(_ *Primary, conn *client.Conn) error {
+	if err := j.OnPrimary(ctx, source, func(_ *shards.Primary, conn *client.Conn) error {
 		for _, t := range part.GetTables() {
 			text, err := tabledef.ReadDefinition(ctx, conn, source.GetDatabase(), t.GetName())
 			if IsRejected(err) {
@@ -172,14 +173,14 @@ func (j *Job) createTablesOf(ctx context.Context, part *reshardv1.Movement) erro
 	}); err != nil || len(definitions) == 0 {
 		return err
 	}
-	return cmp.Or(ForEach(ctx, len(part.GetTargets()), func(at int) error {
+	return cmp.Or(shards.ForEach(ctx, len(part.GetTargets()), func(at int) error {
 		e := part.GetTargets()[at]
-		return j.OnPrimary(ctx, e, func(p *Primary, conn *client.Conn) error {
+		return j.OnPrimary(ctx, e, func(p *shards.Primary, conn *client.Conn) error {
 			if err := prepareForDDL(ctx, conn, e.GetDatabase()); err != nil {
 				return fmt.Errorf("%s: %w", p.Path(), err)
 			}
 			for _, name := range sortedNames(definitions) {
-				reportProgress(ctx)
+				shards.ReportProgress(ctx)
 				if err := createPlaceholders(ctx, conn, definitions[name]); err != nil {
 					return fmt.Errorf("%s: %w", p.Path(), err)
 				}

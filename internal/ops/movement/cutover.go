@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/copier"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -51,10 +52,10 @@ const (
 )
 
 // StopAllowance returns what a cutover on that many shards adds to the timeout for stopping writes.
-func StopAllowance(shards int) time.Duration {
-	// Some shards may have to be visited one at a time; see LockShards.
+func StopAllowance(count int) time.Duration {
+	// Some shards may have to be visited one at a time; see shards.Lock.
 	const perShard, serialShards = 50 * time.Millisecond, 80
-	return time.Duration(min(shards, serialShards))*perShard + FanOutTime(shards)
+	return time.Duration(min(count, serialShards))*perShard + shards.FanOutTime(count)
 }
 
 func (j *Job) precheckStep() run.Step {
@@ -71,7 +72,7 @@ func (j *Job) precheckStep() run.Step {
 func (j *Job) cutoverSteps() []run.Step {
 	locks := j.Switcher.Locks()
 	stopTimeout := stopWritesTimeout + StopAllowance(len(locks))
-	catchUpTimeout := finalCatchUpTimeout + FanOutTime(len(locks))
+	catchUpTimeout := finalCatchUpTimeout + shards.FanOutTime(len(locks))
 	steps := []run.Step{j.precheckStep()}
 	if !j.Switching.GetUnverified() {
 		steps = append(steps, j.verifyStep(true))
@@ -185,10 +186,10 @@ func (j *Job) writesStopped(w *run.Work) bool {
 // pinPrimaries looks up the primaries of a movement once, so that the steps during which writes are
 // stopped do not wait for etcd each time. The shard locks keep the primaries from changing.
 func (j *Job) pinPrimaries(ctx context.Context, m *reshardv1.Movement) {
-	pinned := map[string]*Primary{}
+	pinned := map[string]*shards.Primary{}
 	var mu sync.Mutex
 	var wg sync.WaitGroup
-	find := NewPrimaryFinder(j.Topo, shardCount(m))
+	find := shards.NewPrimaryFinder(j.Topo, shardCount(m))
 	for _, e := range slices.Concat(m.GetSources(), m.GetTargets()) {
 		wg.Go(func() {
 			// After an error, the action that needs the primary looks it up and reports that.
@@ -205,17 +206,17 @@ func (j *Job) pinPrimaries(ctx context.Context, m *reshardv1.Movement) {
 
 // AssumePrimary makes Primary and Finder return p for its shard, which the topology may not have
 // yet.
-func (j *Job) AssumePrimary(p *Primary) { j.pinned = map[string]*Primary{p.Path(): p} }
+func (j *Job) AssumePrimary(p *shards.Primary) { j.pinned = map[string]*shards.Primary{p.Path(): p} }
 
 // Primary is FindPrimary, without a request to etcd during a cutover.
-func (j *Job) Primary(ctx context.Context, keyspace, shard string) (*Primary, error) {
+func (j *Job) Primary(ctx context.Context, keyspace, shard string) (*shards.Primary, error) {
 	return j.Finder(1)(ctx, keyspace, shard)
 }
 
 // Finder is NewPrimaryFinder, without requests to etcd during a cutover.
-func (j *Job) Finder(shards int) PrimaryFinder {
-	find := NewPrimaryFinder(j.Topo, shards)
-	return func(ctx context.Context, keyspace, shard string) (*Primary, error) {
+func (j *Job) Finder(count int) shards.PrimaryFinder {
+	find := shards.NewPrimaryFinder(j.Topo, count)
+	return func(ctx context.Context, keyspace, shard string) (*shards.Primary, error) {
 		if p := j.pinned[shardPath(keyspace, shard)]; p != nil {
 			return p, nil
 		}
@@ -243,7 +244,7 @@ func (j *Job) undoStopWrites(ctx context.Context, w *run.Work) error {
 func (j *Job) resumeWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
 	j.stoppedWrites = false
 	// The caller's deadline may already have expired.
-	timeout := resumeWritesTimeout + FanOutTime(len(m.GetSources()))
+	timeout := resumeWritesTimeout + shards.FanOutTime(len(m.GetSources()))
 	ctx, cancel := j.Topo.WithTimeout(context.WithoutCancel(ctx), timeout, ResumeRequests)
 	defer cancel()
 	return j.Switcher.ResumeWrites(ctx, w, m)
@@ -317,7 +318,7 @@ func (j *Job) applyRemaining(
 	ctx context.Context, w *run.Work, m *reshardv1.Movement, into [][]int, ends []gtid.Position,
 ) error {
 	return j.Each(ctx, w, m.GetTargets(), "apply the remaining changes",
-		func(ctx context.Context, at int, p *Primary, conn *client.Conn) error {
+		func(ctx context.Context, at int, p *shards.Primary, conn *client.Conn) error {
 			if err := waitForStreams(ctx, conn, m, into[at], ends); err != nil {
 				return err
 			}
@@ -342,7 +343,7 @@ func (j *Job) applyRemaining(
 			if err != nil {
 				return err
 			}
-			return w.Set(factStart+p.Shard.GetName(), workflow.Text(position.String()))
+			return w.Set(factStart+p.Shard, workflow.Text(position.String()))
 		})
 }
 
@@ -423,7 +424,7 @@ func (j *Job) waitWritable(ctx context.Context, w *run.Work) error {
 	if err != nil || w.Dry() {
 		return err
 	}
-	ctx, cancel := j.Topo.WithTimeout(ctx, writableTimeout+FanOutTime(len(m.GetSources())), 2*ResumeRequests)
+	ctx, cancel := j.Topo.WithTimeout(ctx, writableTimeout+shards.FanOutTime(len(m.GetSources())), 2*ResumeRequests)
 	defer cancel()
 	return j.Switcher.WaitWritable(ctx, w, m)
 }
@@ -437,7 +438,7 @@ func (j *Job) reverseStreams(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	if err := j.Each(ctx, w, m.GetSources(), "remove incoming streams",
-		func(ctx context.Context, _ int, _ *Primary, conn *client.Conn) error {
+		func(ctx context.Context, _ int, _ *shards.Primary, conn *client.Conn) error {
 			return forEachStream(ctx, conn, m, applier.DropStream)
 		}); err != nil {
 		return err

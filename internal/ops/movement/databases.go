@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow/claim"
@@ -236,11 +237,11 @@ func (j *Job) checkNoTables(ctx context.Context, e *reshardv1.MovementEnd) error
 
 // queryEach runs a query through the agent of each shard's primary, and returns the rows by shard.
 // The stream account sees only the databases that it has been granted. See PagedAdminQuery.
-func (j *Job) queryEach(ctx context.Context, shards []*reshardv1.MovementEnd, sql string) ([][][]string, error) {
-	rows := make([][][]string, len(shards))
-	find := j.Finder(len(shards))
-	return rows, cmp.Or(ForEach(ctx, len(shards), func(i int) error {
-		p, err := find(ctx, shards[i].GetKeyspace(), shards[i].GetShard())
+func (j *Job) queryEach(ctx context.Context, ends []*reshardv1.MovementEnd, sql string) ([][][]string, error) {
+	rows := make([][][]string, len(ends))
+	find := j.Finder(len(ends))
+	return rows, cmp.Or(shards.ForEach(ctx, len(ends), func(i int) error {
+		p, err := find(ctx, ends[i].GetKeyspace(), ends[i].GetShard())
 		if err != nil {
 			return err
 		}
@@ -326,7 +327,7 @@ func (j *Job) syncDatabases(
 		return err
 	}
 	find := j.Finder(len(m.GetTargets()))
-	return cmp.Or(ForEach(ctx, len(m.GetTargets()), func(at int) error {
+	return cmp.Or(shards.ForEach(ctx, len(m.GetTargets()), func(at int) error {
 		var requests []*tabletv1.ApplyObjectsRequest
 		for i, part := range parts {
 			e := move.EndOn(part.GetTargets(), m.GetTargets()[at])
@@ -345,7 +346,7 @@ func (j *Job) syncDatabases(
 
 // applyOn is applyObjects for the primary of a shard.
 func (j *Job) applyOn(
-	ctx context.Context, find PrimaryFinder, e *reshardv1.MovementEnd, revision int64,
+	ctx context.Context, find shards.PrimaryFinder, e *reshardv1.MovementEnd, revision int64,
 	requests []*tabletv1.ApplyObjectsRequest,
 ) error {
 	if len(requests) == 0 {
@@ -401,8 +402,8 @@ func (j *Job) dropFurtherDatabases(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	parts := move.Parts(m)[1:]
-	return j.Cleanup(withProgress(ctx, w.Progress), w, m.GetTargets(), "drop the further databases",
-		func(ctx context.Context, at int, p *Primary, conn *client.Conn) error {
+	return j.Cleanup(shards.WithProgress(ctx, w.Progress), w, m.GetTargets(), "drop the further databases",
+		func(ctx context.Context, at int, p *shards.Primary, conn *client.Conn) error {
 			if !move.Imports(m) {
 				return j.applyObjects(ctx, p, revision, dropRequests(parts, m.GetTargets()[at]))
 			}

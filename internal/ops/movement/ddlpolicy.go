@@ -6,6 +6,7 @@ import (
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -34,7 +35,7 @@ func (j *Job) checkDDLPolicy(ctx context.Context, m *reshardv1.Movement, policy 
 	}
 	flavors := map[bool]bool{}
 	for _, e := range []*reshardv1.MovementEnd{m.GetSources()[0], m.GetTargets()[0]} {
-		if err := j.OnPrimary(ctx, e, func(_ *Primary, conn *client.Conn) error {
+		if err := j.OnPrimary(ctx, e, func(_ *shards.Primary, conn *client.Conn) error {
 			flavors[conn.IsMariaDB()] = true
 			return nil
 		}); err != nil {

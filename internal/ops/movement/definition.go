@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -202,7 +203,7 @@ func (j *Job) AlterTarget(
 	ctx context.Context, m *reshardv1.Movement, at int, fence []topo.Cmp, do func(*client.Conn) error,
 ) error {
 	e := m.GetTargets()[at]
-	return j.OnPrimary(ctx, e, func(p *Primary, conn *client.Conn) error {
+	return j.OnPrimary(ctx, e, func(p *shards.Primary, conn *client.Conn) error {
 		// A statement that waits for a metadata lock blocks the table's readers.
 		err := cmp.Or(forEachStream(ctx, conn, m, applier.StopStream), prepareForDDL(ctx, conn, e.GetDatabase()),
 			ExecAll(ctx, conn, "SET SESSION lock_wait_timeout = 2, wait_timeout = 60"))

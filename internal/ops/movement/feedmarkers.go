@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -60,7 +61,7 @@ func (j *Job) announceNewHome(ctx context.Context, w *run.Work, m *reshardv1.Mov
 		MovedTo: &changev1.ShardPosition{Shard: m.GetSources()[0].Shard, Position: new(starts[0].String())},
 	}
 	return j.Each(ctx, w, m.GetTargets(), "tell change feeds of the new home",
-		func(ctx context.Context, _ int, _ *Primary, conn *client.Conn) error {
+		func(ctx context.Context, _ int, _ *shards.Primary, conn *client.Conn) error {
 			return writeMarker(ctx, conn, marker)
 		})
 }
@@ -73,12 +74,12 @@ func (d Deps) AnnounceSpread(ctx context.Context, db *topo.Database) (again func
 	if err != nil {
 		return nil, err
 	}
-	home := slices.IndexFunc(primaries, func(p *Primary) bool { return db.IsHome(p.Shard.GetName()) })
+	home := slices.IndexFunc(primaries, func(p *shards.Primary) bool { return db.IsHome(p.Shard) })
 	if home < 0 {
 		return nil, fmt.Errorf("no shard of %s serves the home of database %s", db.Keyspace, db.Name)
 	}
-	onServer := func(ctx context.Context, p *Primary, do func(*client.Conn) error) error {
-		conn, err := Dial(ctx, p.Tablet, d.Login)
+	onServer := func(ctx context.Context, p *shards.Primary, do func(*client.Conn) error) error {
+		conn, err := shards.Dial(ctx, p.Tablet, d.Login)
 		if err != nil {
 			return fmt.Errorf("connect to the primary of %s: %w", p.Path(), err)
 		}
@@ -91,20 +92,20 @@ func (d Deps) AnnounceSpread(ctx context.Context, db *topo.Database) (again func
 	afterHome := &changev1.Marker{Database: new(db.DBName)}
 	if err := onServer(ctx, primaries[home], func(conn *client.Conn) error {
 		position, err := tailer.Position(ctx, conn)
-		end := &changev1.ShardPosition{Shard: primaries[home].Shard.Name, Position: new(position.String())}
+		end := &changev1.ShardPosition{Shard: primaries[home].Record.Name, Position: new(position.String())}
 		afterHome.After = append(afterHome.After, end)
 		return err
 	}); err != nil {
 		return nil, err
 	}
 	marker := &changev1.Marker{Database: new(db.DBName), SpreadTo: make([]*changev1.ShardPosition, len(others))}
-	if err := cmp.Or(ForEach(ctx, len(others), func(i int) error {
+	if err := cmp.Or(shards.ForEach(ctx, len(others), func(i int) error {
 		return onServer(ctx, others[i], func(conn *client.Conn) error {
 			if err := writeMarker(ctx, conn, afterHome); err != nil {
 				return err
 			}
 			position, err := tailer.Position(ctx, conn)
-			marker.SpreadTo[i] = &changev1.ShardPosition{Shard: others[i].Shard.Name, Position: new(position.String())}
+			marker.SpreadTo[i] = &changev1.ShardPosition{Shard: others[i].Record.Name, Position: new(position.String())}
 			return err
 		})
 	})...); err != nil {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
@@ -27,7 +28,7 @@ const (
 )
 
 // ServingPrimaries returns the primaries of the serving shards that have a database.
-func (d Deps) ServingPrimaries(ctx context.Context, database string) ([]*Primary, error) {
+func (d Deps) ServingPrimaries(ctx context.Context, database string) ([]*shards.Primary, error) {
 	db, err := d.Topo.ResolveDatabase(ctx, database)
 	if err != nil {
 		return nil, err
@@ -78,8 +79,8 @@ func (d Deps) onServingPrimaries(ctx context.Context, database string, fn func(*
 	if err != nil {
 		return err
 	}
-	visit := func(p *Primary) error {
-		conn, err := Dial(ctx, p.Tablet, d.Login)
+	visit := func(p *shards.Primary) error {
+		conn, err := shards.Dial(ctx, p.Tablet, d.Login)
 		if err != nil {
 			return err
 		}
@@ -89,7 +90,7 @@ func (d Deps) onServingPrimaries(ctx context.Context, database string, fn func(*
 		}
 		return fn(conn)
 	}
-	return cmp.Or(ForEach(ctx, len(primaries), func(i int) error {
+	return cmp.Or(shards.ForEach(ctx, len(primaries), func(i int) error {
 		if err := visit(primaries[i]); err != nil {
 			return fmt.Errorf("%s: %w", primaries[i].Path(), err)
 		}

@@ -24,6 +24,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move/external"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
@@ -139,7 +140,7 @@ type Job struct {
 	// stopFence identifies the shard locks under which writes were stopped. pinned holds the
 	// primaries of those shards, by KEYSPACE/SHARD; see pinPrimaries.
 	stopFence []topo.Cmp
-	pinned    map[string]*Primary
+	pinned    map[string]*shards.Primary
 	// dryPlan caches the plan of a dry run. copiedObjects is what copyObjects has copied.
 	dryPlan       *reshardv1.Movement
 	copiedObjects objectPlans
@@ -184,7 +185,7 @@ func shardPath(keyspace, shard string) string { return keyspace + "/" + shard }
 
 // Action runs on the primary of a shard. at is the shard's index in the list, and conn is a session
 // on its server.
-type Action func(ctx context.Context, at int, p *Primary, conn *client.Conn) error
+type Action func(ctx context.Context, at int, p *shards.Primary, conn *client.Conn) error
 
 // unreachableError indicates that a shard has no reachable primary.
 type unreachableError struct{ error }
@@ -194,12 +195,12 @@ func (e *unreachableError) Unwrap() error { return e.error }
 
 // Each runs fn on the primaries of the given shards concurrently. An unreachable primary causes an
 // unreachableError.
-func (j *Job) Each(ctx context.Context, w *run.Work, shards []*reshardv1.MovementEnd, detail string, fn Action) error {
-	names := ShardNames(shards)
-	find := j.Finder(len(shards))
+func (j *Job) Each(ctx context.Context, w *run.Work, ends []*reshardv1.MovementEnd, detail string, fn Action) error {
+	names := ShardNames(ends)
+	find := j.Finder(len(ends))
 	return w.Each(ctx, names, run.Quorum{}, detail, func(ctx context.Context, shard string) error {
 		at := slices.Index(names, shard)
-		return j.onPrimary(ctx, find, shards[at], func(p *Primary, conn *client.Conn) error {
+		return j.onPrimary(ctx, find, ends[at], func(p *shards.Primary, conn *client.Conn) error {
 			return fn(ctx, at, p, conn)
 		})
 	})
@@ -207,13 +208,14 @@ func (j *Job) Each(ctx context.Context, w *run.Work, shards []*reshardv1.Movemen
 
 // OnPrimary runs fn on the primary of one shard.
 func (j *Job) OnPrimary(
-	ctx context.Context, e *reshardv1.MovementEnd, fn func(p *Primary, conn *client.Conn) error,
+	ctx context.Context, e *reshardv1.MovementEnd, fn func(p *shards.Primary, conn *client.Conn) error,
 ) error {
 	return j.onPrimary(ctx, j.Primary, e, fn)
 }
 
 func (j *Job) onPrimary(
-	ctx context.Context, find PrimaryFinder, e *reshardv1.MovementEnd, fn func(p *Primary, conn *client.Conn) error,
+	ctx context.Context, find shards.PrimaryFinder, e *reshardv1.MovementEnd,
+	fn func(p *shards.Primary, conn *client.Conn) error,
 ) error {
 	p, err := find(ctx, e.GetKeyspace(), e.GetShard())
 	switch {
@@ -225,7 +227,7 @@ func (j *Job) onPrimary(
 	case err != nil:
 		return err
 	}
-	conn, err := Dial(ctx, p.Tablet, j.Login)
+	conn, err := shards.Dial(ctx, p.Tablet, j.Login)
 	if err != nil {
 		return &unreachableError{fmt.Errorf("connect to the server of %s: %w", p.Tablet.GetAlias(), err)}
 	}
@@ -247,7 +249,7 @@ const factUnreachable = "unreachable"
 // unreachable shards, and finishMovement records a pending cleanup for their agents. It ignores
 // deleted shards.
 func (j *Job) Cleanup(
-	ctx context.Context, w *run.Work, shards []*reshardv1.MovementEnd, detail string, fn Action,
+	ctx context.Context, w *run.Work, ends []*reshardv1.MovementEnd, detail string, fn Action,
 ) error {
 	force, err := j.Force(w)
 	if err != nil {
@@ -258,7 +260,7 @@ func (j *Job) Cleanup(
 	skipped, _ := w.Facts().Texts(factUnreachable)
 	var remaining []*reshardv1.MovementEnd
 	indexes := map[string]int{}
-	for i, e := range shards {
+	for i, e := range ends {
 		if !slices.Contains(skipped, shardPath(e.GetKeyspace(), e.GetShard())) {
 			remaining, indexes[e.GetShard()] = append(remaining, e), i
 		}
@@ -266,18 +268,18 @@ func (j *Job) Cleanup(
 	find := j.Finder(len(remaining))
 	err = w.Each(ctx, ShardNames(remaining), run.Quorum{}, detail, func(ctx context.Context, shard string) error {
 		at := indexes[shard]
-		err := j.onPrimary(ctx, find, shards[at], func(p *Primary, conn *client.Conn) error {
+		err := j.onPrimary(ctx, find, ends[at], func(p *shards.Primary, conn *client.Conn) error {
 			return fn(ctx, at, p, conn)
 		})
 		_, unreachable := errors.AsType[*unreachableError](err)
 		switch {
 		case errcode.Has(err, errcode.RecordMissing):
 			return nil
-		case unreachable && IsExternal(shards[at]) && force:
+		case unreachable && IsExternal(ends[at]) && force:
 			w.Warn("the source is unreachable; it keeps its write blocks, the database _pelorus and " +
 				"any account whose name starts with " + external.AccountPrefix(j.ID))
 			return nil
-		case unreachable && IsExternal(shards[at]):
+		case unreachable && IsExternal(ends[at]):
 			return fmt.Errorf("%w; the step will be retried, or repeat the command with --force-unreachable to leave "+
 				"the source as it is", err)
 		case unreachable && j.NeedsAllShards:
@@ -285,7 +287,7 @@ func (j *Job) Cleanup(
 		case unreachable && force:
 			mu.Lock()
 			defer mu.Unlock()
-			skipped = append(skipped, shardPath(shards[at].GetKeyspace(), shard))
+			skipped = append(skipped, shardPath(ends[at].GetKeyspace(), shard))
 			w.Warn(shard + ": the shard is unreachable; its agent will clean up later")
 			return nil
 		case unreachable:

@@ -24,6 +24,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -71,7 +72,7 @@ func (j *Job) newReview(ctx context.Context, m *reshardv1.Movement) *review {
 }
 
 func (j *Job) readAllObjects(
-	ctx context.Context, find PrimaryFinder, e *reshardv1.MovementEnd,
+	ctx context.Context, find shards.PrimaryFinder, e *reshardv1.MovementEnd,
 ) (*tabletv1.ReadObjectsResponse, error) {
 	p, err := find(ctx, e.GetKeyspace(), e.GetShard())
 	if err != nil {
@@ -170,7 +171,7 @@ func (r *review) checkObjects(ctx context.Context, part *reshardv1.Movement, pla
 	if mayMeetObjects {
 		var existingMu sync.Mutex
 		obstacles := make([]error, len(part.GetTargets()))
-		if err := cmp.Or(ForEach(ctx, len(obstacles), func(i int) error {
+		if err := cmp.Or(shards.ForEach(ctx, len(obstacles), func(i int) error {
 			target, err := r.readObjects(ctx, find, part.GetTargets()[i])
 			if err == nil {
 				existingMu.Lock()
@@ -201,7 +202,7 @@ func (r *review) checkObjects(ctx context.Context, part *reshardv1.Movement, pla
 	}
 	sources := part.GetSources()
 	obstacles := make([]error, len(sources))
-	if err := cmp.Or(ForEach(ctx, len(sources), func(i int) error {
+	if err := cmp.Or(shards.ForEach(ctx, len(sources), func(i int) error {
 		if i == first {
 			return nil
 		}
@@ -355,7 +356,7 @@ func (j *Job) objectWriter(
 		}
 		writers = append(writers, writer)
 	}
-	return func(ctx context.Context, at int, p *Primary, conn *client.Conn) error {
+	return func(ctx context.Context, at int, p *shards.Primary, conn *client.Conn) error {
 		fl, _, err := flavor.Detect(conn.ServerVersion())
 		if err != nil {
 			return err
@@ -466,7 +467,7 @@ func requestsFor(
 
 // applyObjects sends the requests for several databases to the agent of a primary, some at a time.
 func (j *Job) applyObjects(
-	ctx context.Context, p *Primary, revision int64, requests []*tabletv1.ApplyObjectsRequest,
+	ctx context.Context, p *shards.Primary, revision int64, requests []*tabletv1.ApplyObjectsRequest,
 ) error {
 	for batch := range slices.Chunk(requests, databasesPerRequest) {
 		if err := j.applyTogether(ctx, p, revision, batch); err != nil {
@@ -478,12 +479,12 @@ func (j *Job) applyObjects(
 
 // applyTogether is like applyObjects with a single RPC.
 func (j *Job) applyTogether(
-	ctx context.Context, p *Primary, revision int64, requests []*tabletv1.ApplyObjectsRequest,
+	ctx context.Context, p *shards.Primary, revision int64, requests []*tabletv1.ApplyObjectsRequest,
 ) error {
 	if len(requests) == 0 {
 		return nil
 	}
-	defer reportProgress(ctx)
+	defer shards.ReportProgress(ctx)
 	req := proto.CloneOf(requests[0])
 	req.Workflow = &j.ID
 	req.Revision = &revision
@@ -502,7 +503,7 @@ func (j *Job) copyObjects(
 	if m == nil || !move.MovesObjects(m) || err != nil {
 		return err
 	}
-	ctx = withProgress(ctx, w.Progress)
+	ctx = shards.WithProgress(ctx, w.Progress)
 	before := proto.CloneOf(m)
 	parts := append([]*reshardv1.Movement{m}, scope.furtherParts(m)...)
 	plans, errs, err := j.newReview(ctx, m).all(ctx, parts, nil)
@@ -580,7 +581,7 @@ func (j *Job) dropObjects(ctx context.Context, w *run.Work, match func(*reshardv
 		return err
 	}
 	return j.Cleanup(ctx, w, m.GetTargets(), "drop views, routines and events",
-		func(ctx context.Context, at int, p *Primary, _ *client.Conn) error {
+		func(ctx context.Context, at int, p *shards.Primary, _ *client.Conn) error {
 			req := &tabletv1.ApplyObjectsRequest{Database: m.GetTargets()[at].Database, Drop: drop}
 			return j.applyTogether(ctx, p, revision, []*tabletv1.ApplyObjectsRequest{req})
 		})
@@ -660,7 +661,7 @@ func (j *Job) copyFirstObjects(ctx context.Context, w *run.Work, m *reshardv1.Mo
 func (j *Job) copyDefaultCollation(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
 	const read = "SELECT default_collation_name FROM information_schema.schemata WHERE schema_name = "
 	var collation string
-	err := j.OnPrimary(ctx, m.GetSources()[0], func(_ *Primary, conn *client.Conn) error {
+	err := j.OnPrimary(ctx, m.GetSources()[0], func(_ *shards.Primary, conn *client.Conn) error {
 		_, rows, err := conn.QueryAll(ctx, read+value.String(m.GetSources()[0].GetDatabase()))
 		if len(rows) > 0 {
 			collation = value.String(rows[0][0].String())
@@ -671,7 +672,7 @@ func (j *Job) copyDefaultCollation(ctx context.Context, w *run.Work, m *reshardv
 		return err
 	}
 	return j.Each(ctx, w, m.GetTargets(), "set the default collation",
-		func(ctx context.Context, at int, _ *Primary, conn *client.Conn) error {
+		func(ctx context.Context, at int, _ *shards.Primary, conn *client.Conn) error {
 			database := m.GetTargets()[at].GetDatabase()
 			_, rows, err := conn.QueryAll(ctx, read+value.String(database)+" AND default_collation_name <> "+collation+
 				" AND EXISTS (SELECT 1 FROM information_schema.collations WHERE collation_name = "+collation+

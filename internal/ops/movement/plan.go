@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -33,10 +34,10 @@ const mergeDiskSpaceFactor = 2
 
 // Primaries returns the primaries of the named shards. It fails unless every shard has the given
 // serving state.
-func (d Deps) Primaries(ctx context.Context, keyspace string, names []string, serving bool) ([]*Primary, error) {
-	out := make([]*Primary, len(names))
-	find := NewPrimaryFinder(d.Topo, len(names))
-	errs := ForEach(ctx, len(names), func(i int) (err error) {
+func (d Deps) Primaries(ctx context.Context, keyspace string, names []string, serving bool) ([]*shards.Primary, error) {
+	out := make([]*shards.Primary, len(names))
+	find := shards.NewPrimaryFinder(d.Topo, len(names))
+	errs := shards.ForEach(ctx, len(names), func(i int) (err error) {
 		out[i], err = find(ctx, keyspace, names[i])
 		return err
 	})
@@ -44,7 +45,7 @@ func (d Deps) Primaries(ctx context.Context, keyspace string, names []string, se
 		if errs[i] != nil {
 			return nil, errs[i]
 		}
-		if p.Shard.GetServing() != serving {
+		if p.Record.GetServing() != serving {
 			problem := "is not serving"
 			if !serving {
 				problem = "is already serving"
@@ -55,22 +56,24 @@ func (d Deps) Primaries(ctx context.Context, keyspace string, names []string, se
 	return out, nil
 }
 
-func movementEnds(primaries []*Primary, dbName string) []*reshardv1.MovementEnd {
+func movementEnds(primaries []*shards.Primary, dbName string) []*reshardv1.MovementEnd {
 	out := make([]*reshardv1.MovementEnd, len(primaries))
 	for i, p := range primaries {
-		out[i] = &reshardv1.MovementEnd{Keyspace: p.Shard.Keyspace, Shard: p.Shard.Name, Database: &dbName}
+		out[i] = &reshardv1.MovementEnd{Keyspace: p.Record.Keyspace, Shard: p.Record.Name, Database: &dbName}
 	}
 	return out
 }
 
 // CheckTablets checks that the primaries respond and that the targets have disk space for the
 // tables (all tables if the list is empty) of the database that has the name dbName on the sources.
-func (d Deps) CheckTablets(ctx context.Context, sources, targets []*Primary, dbName string, tables []string) error {
+func (d Deps) CheckTablets(
+	ctx context.Context, sources, targets []*shards.Primary, dbName string, tables []string,
+) error {
 	return d.checkTablets(ctx, sources, targets, tables, func(int) []string { return []string{dbName} })
 }
 
 // CheckPartTablets is CheckTablets for all databases of a movement.
-func (d Deps) CheckPartTablets(ctx context.Context, m *reshardv1.Movement, sources, targets []*Primary) error {
+func (d Deps) CheckPartTablets(ctx context.Context, m *reshardv1.Movement, sources, targets []*shards.Primary) error {
 	dbNames := map[string][]string{}
 	for _, part := range move.Parts(m) {
 		for _, e := range part.GetSources() {
@@ -78,17 +81,17 @@ func (d Deps) CheckPartTablets(ctx context.Context, m *reshardv1.Movement, sourc
 		}
 	}
 	return d.checkTablets(ctx, sources, targets, nil,
-		func(at int) []string { return dbNames[sources[at].Shard.GetName()] })
+		func(at int) []string { return dbNames[sources[at].Shard] })
 }
 
 // checkTablets is CheckTablets for the databases that dbNames returns for each source.
 func (d Deps) checkTablets(
-	ctx context.Context, sources, targets []*Primary, tables []string, dbNames func(source int) []string,
+	ctx context.Context, sources, targets []*shards.Primary, tables []string, dbNames func(source int) []string,
 ) error {
 	var used atomic.Uint64
 	free := make([]*uint64, len(targets))
 	all := slices.Concat(sources, targets)
-	if err := cmp.Or(ForEach(ctx, len(all), func(i int) error {
+	if err := cmp.Or(shards.ForEach(ctx, len(all), func(i int) error {
 		p := all[i]
 		resp, err := d.Agents.Agent(p.Tablet).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
 		if err != nil {
@@ -107,7 +110,7 @@ func (d Deps) checkTablets(
 			for _, t := range schema.Msg.GetTables() {
 				used.Add(t.GetDataBytes())
 			}
-			reportProgress(ctx)
+			shards.ReportProgress(ctx)
 		}
 		return nil
 	})...); err != nil {
@@ -122,7 +125,7 @@ func (d Deps) checkTablets(
 
 // diskFactorFor returns mergeDiskSpaceFactor if any target has several sources, and diskSpaceFactor
 // otherwise.
-func diskFactorFor(sources, targets []*Primary) (float64, error) {
+func diskFactorFor(sources, targets []*shards.Primary) (float64, error) {
 	into, err := move.StreamsInto(&reshardv1.Movement{
 		Sources: movementEnds(sources, ""), Targets: movementEnds(targets, ""),
 	})

@@ -3,9 +3,10 @@ package movement
 import (
 	"testing"
 
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
-
 	"google.golang.org/protobuf/proto"
+
+	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 )
 
 // TestCheckDiskSpace checks that a full disk is rejected and that unknown free space is accepted.
@@ -31,14 +32,14 @@ func TestCheckDiskSpace(t *testing.T) {
 
 // TestDiskFactorFor checks that extra space is required only if a target has several sources.
 func TestDiskFactorFor(t *testing.T) {
-	primaries := func(keyspace string, shards ...string) (out []*Primary) {
-		for _, name := range shards {
-			out = append(out, &Primary{Shard: &topov1.Shard{Keyspace: &keyspace, Name: &name}})
+	primaries := func(keyspace string, names ...string) (out []*shards.Primary) {
+		for _, name := range names {
+			out = append(out, shards.NewPrimary(&topov1.Shard{Keyspace: &keyspace, Name: &name}, nil, 0))
 		}
 		return out
 	}
 	for name, tt := range map[string]struct {
-		targets []*Primary
+		targets []*shards.Primary
 		want    float64
 	}{
 		"split":            {primaries("shop", "-40", "40-80", "80-c0", "c0-"), diskSpaceFactor},

@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/copier"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -77,7 +78,7 @@ func (j *Job) precheck(ctx context.Context, w *run.Work) error {
 	if err := j.checkNewObjects(ctx, m); err != nil {
 		return err
 	}
-	if err := preflight.Report(j.checkRowsAtHome(withProgress(ctx, w.Progress), m)); err != nil {
+	if err := preflight.Report(j.checkRowsAtHome(shards.WithProgress(ctx, w.Progress), m)); err != nil {
 		return err
 	}
 	// This finds the obstacles of further databases before the verification takes its time.
@@ -144,7 +145,7 @@ func (j *Job) checkCopyComplete(ctx context.Context, w *run.Work, m *reshardv1.M
 		return err
 	}
 	return j.Each(ctx, w, m.GetTargets(), "check that the copy is complete",
-		func(ctx context.Context, at int, _ *Primary, conn *client.Conn) error {
+		func(ctx context.Context, at int, _ *shards.Primary, conn *client.Conn) error {
 			for _, source := range into[at] {
 				id := move.StreamID(m, source)
 				_, rows, err := conn.QueryAll(ctx, move.ReadStreamSQL(id))
@@ -175,7 +176,7 @@ func (j *Job) waitCaughtUp(ctx context.Context, w *run.Work, timeout time.Durati
 }
 
 func (s *Sessions) waitCaughtUpWithin(ctx context.Context, timeout time.Duration) error {
-	ctx, cancel := context.WithTimeout(ctx, timeout+FanOutTime(shardCount(s.Movement)))
+	ctx, cancel := context.WithTimeout(ctx, timeout+shards.FanOutTime(shardCount(s.Movement)))
 	defer cancel()
 	if err := s.WaitCaughtUp(ctx); err != nil {
 		return errcode.Wrap(errcode.RefusedByState, err, fmt.Sprintf("the streams did not catch up within %s", timeout))

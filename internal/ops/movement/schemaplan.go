@@ -8,24 +8,25 @@ import (
 	"strconv"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
-
-	"google.golang.org/protobuf/proto"
 )
 
 // Planned is like TrafficSwitcher.Plan. The steps of a dry run share one result.
 func (j *Job) Planned(ctx context.Context, w *run.Work) (m *reshardv1.Movement, err error) {
 	if !w.Dry() {
-		return j.Switcher.Plan(withProgress(ctx, w.Progress))
+		return j.Switcher.Plan(shards.WithProgress(ctx, w.Progress))
 	}
 	if j.dryPlan == nil {
 		if j.dryPlan, err = j.Switcher.Plan(ctx); err != nil {
@@ -61,7 +62,7 @@ func (j *Job) PlanSchema(ctx context.Context, m *reshardv1.Movement) error {
 // Streams copy in this order, and a cascade finds children only through parents that are copied.
 func (j *Job) sortTables(ctx context.Context, part *reshardv1.Movement) (cascades bool, _ error) {
 	source := part.GetSources()[0]
-	err := j.OnPrimary(ctx, source, func(_ *Primary, conn *client.Conn) error {
+	err := j.OnPrimary(ctx, source, func(_ *shards.Primary, conn *client.Conn) error {
 		keys, err := tabledef.CascadingKeys(ctx, conn, source.GetDatabase())
 		if err != nil {
 			return err
@@ -154,9 +155,9 @@ func (r *review) checkOnTargets(ctx context.Context, m *reshardv1.Movement) erro
 }
 
 // movedSchema reads the part of a source's schema that moves.
-func (j *Job) movedSchema(ctx context.Context, m *reshardv1.Movement, source *Primary) (*catalog.Shard, error) {
+func (j *Job) movedSchema(ctx context.Context, m *reshardv1.Movement, source *shards.Primary) (*catalog.Shard, error) {
 	r := j.AdminSchema(ctx, source, m.GetSources()[0].GetDatabase())
-	shard, err := r.Shard(source.Shard.GetName())
+	shard, err := r.Shard(source.Shard)
 	if err != nil {
 		return nil, fmt.Errorf("read the schema of %s: %w", source.Path(), err)
 	}
@@ -210,19 +211,19 @@ func (j *Job) checkConnections(ctx context.Context, m *reshardv1.Movement) error
 		if err != nil {
 			return err
 		}
-		errs = append(errs, ForEach(ctx, len(into), func(at int) error {
+		errs = append(errs, shards.ForEach(ctx, len(into), func(at int) error {
 			streams := len(into[at])
 			if streams <= maxUncheckedStreams {
 				return nil
 			}
-			return j.OnPrimary(ctx, direction.GetTargets()[at], func(p *Primary, conn *client.Conn) error {
+			return j.OnPrimary(ctx, direction.GetTargets()[at], func(p *shards.Primary, conn *client.Conn) error {
 				// The other half remains for the gateways.
 				needed := strconv.Itoa(2 * streams)
 				_, rows, err := conn.QueryAll(ctx, "SELECT @@GLOBAL.max_connections >= "+needed)
 				if err != nil || rows[0][0].String() == "1" {
 					return err
 				}
-				return preflight.Obstacle("the servers of keyspace "+p.Shard.GetKeyspace(),
+				return preflight.Obstacle("the servers of keyspace "+p.Keyspace,
 					fmt.Sprintf("%d streams would connect to one of them", streams),
 					"raise their max_connections to "+needed)
 			})
@@ -234,10 +235,10 @@ func (j *Job) checkConnections(ctx context.Context, m *reshardv1.Movement) error
 // SourceTables calls read for each source and returns the tables of the first. It adds an Obstacle
 // to the errors for each source that has other tables.
 func SourceTables(
-	ctx context.Context, sources []*Primary, read func(at int) ([]*reshardv1.MovedTable, error),
+	ctx context.Context, sources []*shards.Primary, read func(at int) ([]*reshardv1.MovedTable, error),
 ) ([]*reshardv1.MovedTable, error) {
 	first, err := read(0)
-	others := ForEach(ctx, len(sources)-1, func(i int) error {
+	others := shards.ForEach(ctx, len(sources)-1, func(i int) error {
 		tables, err := read(i + 1)
 		return errors.Join(err, checkSameTables(first, tables, sources[0], sources[i+1]))
 	})
@@ -245,7 +246,7 @@ func SourceTables(
 }
 
 // checkSameTables returns an Obstacle if two sources have different tables.
-func checkSameTables(a, b []*reshardv1.MovedTable, first, second *Primary) error {
+func checkSameTables(a, b []*reshardv1.MovedTable, first, second *shards.Primary) error {
 	if slices.EqualFunc(a, b, func(x, y *reshardv1.MovedTable) bool { return x.GetName() == y.GetName() }) {
 		return nil
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
@@ -137,7 +138,7 @@ func (j *Job) advanceSequencesOf(ctx context.Context, part *reshardv1.Movement) 
 		margin = 0
 	}
 	var inserts [][]string // a transaction for each sequence
-	if err := j.OnPrimary(ctx, source, func(_ *Primary, conn *client.Conn) error {
+	if err := j.OnPrimary(ctx, source, func(_ *shards.Primary, conn *client.Conn) error {
 		for _, name := range sequencesOf(part) {
 			row, err := readSequence(ctx, conn, source.GetDatabase(), name, margin)
 			if err != nil {
@@ -151,19 +152,19 @@ func (j *Job) advanceSequencesOf(ctx context.Context, part *reshardv1.Movement) 
 				"BEGIN", move.HoldTablesSQL(sequence),
 				"SET STATEMENT foreign_key_checks = 0 FOR INSERT INTO " + sequence + " VALUES (" + row + ")", "COMMIT",
 			})
-			reportProgress(ctx)
+			shards.ReportProgress(ctx)
 		}
 		return nil
 	}); err != nil {
 		return err
 	}
-	return j.OnPrimary(ctx, target, func(p *Primary, conn *client.Conn) error {
+	return j.OnPrimary(ctx, target, func(p *shards.Primary, conn *client.Conn) error {
 		for _, insert := range inserts {
 			if err := ExecAll(ctx, conn, insert...); err != nil {
 				_, _ = conn.Exec(ctx, "ROLLBACK") // closing the connection has the same effect
 				return fmt.Errorf("advance a sequence on %s: %w", p.Path(), err)
 			}
-			reportProgress(ctx)
+			shards.ReportProgress(ctx)
 		}
 		return nil
 	})

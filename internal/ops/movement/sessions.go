@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -72,7 +73,7 @@ func OpenSessions(
 	s.reopen = func(ctx context.Context, m *reshardv1.Movement) (*Sessions, error) {
 		return OpenSessions(ctx, t, login, m, true)
 	}
-	find := NewPrimaryFinder(t, shardCount(m))
+	find := shards.NewPrimaryFinder(t, shardCount(m))
 	if s.sourcesOf, err = move.StreamsInto(m); err != nil {
 		return nil, err
 	}
@@ -90,7 +91,7 @@ func OpenSessions(
 				if err != nil {
 					return err
 				}
-				if side.conns[i], err = Dial(ctx, p.Tablet, login); err == nil {
+				if side.conns[i], err = shards.Dial(ctx, p.Tablet, login); err == nil {
 					// Gap locks would block the streams.
 					_, err = side.conns[i].Exec(ctx, "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
 				}
@@ -204,7 +205,7 @@ func waitForStreams(
 			if c := gtid.Compare(at, want[source]); c == gtid.Equal || c == gtid.Ahead {
 				break
 			}
-			if err := retry.Sleep(ctx, PollInterval(streamPollInterval, len(m.GetTargets()))); err != nil {
+			if err := retry.Sleep(ctx, shards.PollInterval(streamPollInterval, len(m.GetTargets()))); err != nil {
 				return fmt.Errorf("stream %s is at %.200q and has not reached %.200q: %w",
 					id, tailer.Describe(at), tailer.Describe(want[source]), err)
 			}

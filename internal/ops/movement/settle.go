@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/copier"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -136,7 +137,7 @@ func (j *Job) awaitDatabases(ctx context.Context, w *run.Work, scope databaseSet
 	if !ok || w.Dry() {
 		return nil
 	}
-	ctx = withProgress(ctx, w.Progress)
+	ctx = shards.WithProgress(ctx, w.Progress)
 	obstaclePasses := 0
 	for began := time.Now(); ; w.Progress() {
 		pass, err := adapter.adapt(ctx, w.Fence(), adaptScope{further: scope, skipsMain: true})
@@ -262,7 +263,7 @@ func (j *Job) settleDatabases(
 		return nil, nil, err
 	}
 	defer s.Close()
-	if err := cmp.Or(ForEach(withProgress(ctx, w.Progress), len(s.Targets), func(at int) error {
+	if err := cmp.Or(shards.ForEach(shards.WithProgress(ctx, w.Progress), len(s.Targets), func(at int) error {
 		return waitForStreams(ctx, s.Targets[at], m, s.sourcesOf[at], ends)
 	})...); err != nil {
 		return nil, nil, err

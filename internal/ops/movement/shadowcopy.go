@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -72,9 +73,9 @@ func (j *Job) Drain(ctx context.Context, w *run.Work, m *reshardv1.Movement) err
 	}
 	ends := make([]gtid.Position, len(m.GetSources()))
 	err = j.Each(ctx, w, m.GetSources(), "read the GTID position",
-		func(ctx context.Context, at int, _ *Primary, conn *client.Conn) (err error) {
+		func(ctx context.Context, at int, _ *shards.Primary, conn *client.Conn) (err error) {
 			// This fails unless the server is writable, and thus still the primary.
-			if _, err = ExecutedPosition(ctx, conn, true); err == nil {
+			if _, err = shards.ExecutedPosition(ctx, conn, true); err == nil {
 				ends[at], err = tailer.Position(ctx, conn)
 			}
 			return err

@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/copier"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -159,7 +160,7 @@ func (j *Job) awaitRecopies(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	for began := time.Now(); !w.Dry(); w.Progress() {
-		if err := j.Adapter.Adapt(withProgress(ctx, w.Progress), w.Fence()); err != nil {
+		if err := j.Adapter.Adapt(shards.WithProgress(ctx, w.Progress), w.Fence()); err != nil {
 			return err
 		}
 		var stale Staleness

@@ -9,6 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/schema/routineddl"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -19,7 +20,7 @@ import (
 // servers: a function that routineddl.Check refuses, and imported code that needs another engine.
 // On any flavor, it refuses imported code that a gateway would refuse for a reserved name.
 func checkStoredCode(
-	ctx context.Context, find PrimaryFinder, part *reshardv1.Movement, plan *objectPlan, isImport bool,
+	ctx context.Context, find shards.PrimaryFinder, part *reshardv1.Movement, plan *objectPlan, isImport bool,
 ) error {
 	var obstacles []error
 	for _, o := range plan.Objects {

@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -84,9 +85,9 @@ func choices(m *reshardv1.Movement, remedy string) string {
 // streamStatuses returns the results of StreamStatus for all sources.
 func (j *Job) streamStatuses(ctx context.Context, m *reshardv1.Movement) ([]*tabletv1.StreamStatus, []error) {
 	sources := m.GetSources()
-	find := NewPrimaryFinder(j.Topo, len(sources))
+	find := shards.NewPrimaryFinder(j.Topo, len(sources))
 	statuses := make([]*tabletv1.StreamStatus, len(sources))
-	return statuses, ForEach(ctx, len(sources), func(i int) error {
+	return statuses, shards.ForEach(ctx, len(sources), func(i int) error {
 		p, err := find(ctx, sources[i].GetKeyspace(), sources[i].GetShard())
 		if err == nil {
 			statuses[i], err = StreamStatus(ctx, j.Agents.Agent(p.Tablet), m)
@@ -141,7 +142,7 @@ func (j *Job) whileStreaming(do func(context.Context, *run.Work) error) func(con
 		defer wg.Wait()
 		defer cancel(nil)
 		wg.Go(func() {
-			for retry.Sleep(ctx, streamCheckInterval+FanOutTime(len(m.GetSources()))) == nil {
+			for retry.Sleep(ctx, streamCheckInterval+shards.FanOutTime(len(m.GetSources()))) == nil {
 				if err := j.checkStreams(ctx, m); run.IsPermanent(err) {
 					cancel(err)
 				}

@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/obs"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -84,7 +85,7 @@ func (s Supervisor) Run(ctx context.Context) {
 // sizeAllowance returns the time that a check may need because it asks every source of a movement
 // and lists all tables.
 func sizeAllowance(m *reshardv1.Movement) time.Duration {
-	return FanOutTime(shardCount(m)) + time.Duration(move.CountTables(m))*100*time.Microsecond
+	return shards.FanOutTime(shardCount(m)) + time.Duration(move.CountTables(m))*100*time.Microsecond
 }
 
 // supervise checks one workflow until ctx is done. allowance is the result of sizeAllowance.

@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -71,7 +72,7 @@ func (j *Job) catchUpAndInstall(
 	if err := errors.Join(catchUp(), g.Wait()); err != nil {
 		return err
 	}
-	ctx = withProgress(ctx, w.Progress)
+	ctx = shards.WithProgress(ctx, w.Progress)
 	revision := j.stopRevision
 	err := j.installTriggers(ctx, w, m, plan, changed)
 	if err == nil && j.stopRevision != revision { // it may have recorded new sequences
@@ -145,7 +146,7 @@ func (j *Job) installTriggers(
 		return err
 	}
 	err = j.Each(ctx, w, m.GetTargets(), "stop the streams and create triggers",
-		func(ctx context.Context, at int, p *Primary, conn *client.Conn) error {
+		func(ctx context.Context, at int, p *shards.Primary, conn *client.Conn) error {
 			// The agents may not have seen the new state yet.
 			if hasTriggers(m) {
 				if err := forEachStream(ctx, conn, m, applier.StopStream); err != nil {
@@ -175,9 +176,9 @@ func (j *Job) dropTargetTriggers(ctx context.Context, w *run.Work) error {
 	dropAll := func(part *reshardv1.Movement) *tabletv1.ApplyObjectsRequest {
 		return &tabletv1.ApplyObjectsRequest{TriggerTables: TableNames(part)}
 	}
-	return j.Each(withProgress(ctx, w.Progress), w, m.GetTargets(),
+	return j.Each(shards.WithProgress(ctx, w.Progress), w, m.GetTargets(),
 		"drop the triggers on the shards that receive the streams",
-		func(ctx context.Context, at int, p *Primary, _ *client.Conn) error {
+		func(ctx context.Context, at int, p *shards.Primary, _ *client.Conn) error {
 			requests := requestsFor(parts, (*reshardv1.Movement).GetTargets, m.GetTargets()[at], dropAll)
 			for attempt := 1; ; attempt++ { // a reshard's old primary is about to become writable
 				err := j.applyObjects(ctx, p, revision, requests)
@@ -221,7 +222,7 @@ func (j *Job) restoreTriggers(ctx context.Context, w *run.Work) error {
 	if !mayHaveTargetTriggers(m) || err != nil {
 		return err
 	}
-	ctx = withProgress(ctx, w.Progress)
+	ctx = shards.WithProgress(ctx, w.Progress)
 	r := j.newReview(ctx, m)
 	plans := objectPlans{}
 	for _, part := range partsWithTriggers(m) {
@@ -274,8 +275,8 @@ func (j *Job) afterCutover(ctx context.Context, w *run.Work) error {
 			}
 			return &tabletv1.ApplyObjectsRequest{EventStatus: events}
 		}
-		return j.Each(withProgress(ctx, w.Progress), w, side(m), detail,
-			func(ctx context.Context, at int, p *Primary, _ *client.Conn) error {
+		return j.Each(shards.WithProgress(ctx, w.Progress), w, side(m), detail,
+			func(ctx context.Context, at int, p *shards.Primary, _ *client.Conn) error {
 				return j.applyObjects(ctx, p, revision, requestsFor(parts, side, side(m)[at], build))
 			})
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -67,7 +68,7 @@ func (j *Job) checkRowsAtHome(ctx context.Context, m *reshardv1.Movement) error 
 		if err != nil {
 			return err
 		}
-		return errors.Join(ForEach(ctx, len(ranges), func(at int) error {
+		return errors.Join(shards.ForEach(ctx, len(ranges), func(at int) error {
 			var elsewhere []string
 			for _, t := range part.GetTables() {
 				if id := move.PinnedID(t.GetOnSources()); id != nil && !ranges[at].Contains(id) {
@@ -78,7 +79,7 @@ func (j *Job) checkRowsAtHome(ctx context.Context, m *reshardv1.Movement) error 
 				return nil
 			}
 			e := part.GetSources()[at]
-			return j.onPrimary(ctx, find, e, func(p *Primary, conn *client.Conn) error {
+			return j.onPrimary(ctx, find, e, func(p *shards.Primary, conn *client.Conn) error {
 				stray, err := TablesWithRows(ctx, conn, e.GetDatabase(), elsewhere)
 				errs := []error{err}
 				for _, name := range stray {
@@ -102,7 +103,7 @@ func (j *Job) raiseServerCounters(
 	if w.Dry() || !move.Reshards(m) {
 		return nil
 	}
-	return cmp.Or(ForEachPart(withProgress(ctx, w.Progress), parts, func(i int) error {
+	return cmp.Or(ForEachPart(shards.WithProgress(ctx, w.Progress), parts, func(i int) error {
 		part := parts[i]
 		byID := map[string][]string{}
 		for _, t := range part.GetTables() {
@@ -130,13 +131,13 @@ func (j *Job) raiseServerCounters(
 // raiseCounters is raiseServerCounters for the named tables of one source and target.
 func (j *Job) raiseCounters(ctx context.Context, source, target *reshardv1.MovementEnd, names []string) error {
 	var last map[string]uint64
-	if err := j.OnPrimary(ctx, source, func(_ *Primary, conn *client.Conn) (err error) {
+	if err := j.OnPrimary(ctx, source, func(_ *shards.Primary, conn *client.Conn) (err error) {
 		last, err = tabledef.LastAutoIncrements(ctx, conn, source.GetDatabase(), names)
 		return err
 	}); err != nil || len(last) == 0 {
 		return err
 	}
-	return j.OnPrimary(ctx, target, func(_ *Primary, conn *client.Conn) error {
+	return j.OnPrimary(ctx, target, func(_ *shards.Primary, conn *client.Conn) error {
 		current, err := tabledef.LastAutoIncrements(ctx, conn, target.GetDatabase(), names)
 		for name, n := range current {
 			if err == nil && n < last[name] {

@@ -7,6 +7,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -28,7 +29,7 @@ type ObjectFilter interface {
 }
 
 func (j *Job) readObjects(
-	ctx context.Context, find PrimaryFinder, e *reshardv1.MovementEnd,
+	ctx context.Context, find shards.PrimaryFinder, e *reshardv1.MovementEnd,
 ) (*tabletv1.ReadObjectsResponse, error) {
 	read := func() (*tabletv1.ReadObjectsResponse, error) { return j.readAllObjects(ctx, find, e) }
 	if filter, ok := j.Switcher.(ObjectFilter); ok {
@@ -53,7 +54,7 @@ func (j *Job) RestoreTargetObjects(ctx context.Context, w *run.Work) error {
 
 // ObjectsNaming returns the views, routines, events and triggers of a server that are in a database
 // or contain its name. Each row has the kind in lower case, the database, the name and the text.
-func (j *Job) ObjectsNaming(ctx context.Context, p *Primary, dbName string) ([][]string, error) {
+func (j *Job) ObjectsNaming(ctx context.Context, p *shards.Primary, dbName string) ([][]string, error) {
 	const all = "SELECT 'view' AS kind, table_schema AS home, table_name AS name, view_definition AS text FROM " +
 		"information_schema.views" +
 		" UNION ALL SELECT LOWER(routine_type), routine_schema, routine_name, COALESCE(routine_definition, '') FROM " +

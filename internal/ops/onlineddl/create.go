@@ -22,6 +22,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -187,7 +188,7 @@ func (j *job) check(ctx context.Context, _ *run.Work) error {
 	if err := j.checkBinlog(ctx, c); err != nil {
 		return err
 	}
-	if err := j.deps.each(ctx, c, func(ctx context.Context, _ int, p *movement.Primary, conn *client.Conn) error {
+	if err := j.deps.each(ctx, c, func(ctx context.Context, _ int, p *shards.Primary, conn *client.Conn) error {
 		err := shadow.CheckTable(ctx, conn, j.admin(p), c)
 		if errcode.Has(err, errcode.NotOnline) && prefersInstant(j.spec) { // that needs no copy
 			err = nil
@@ -278,7 +279,7 @@ func (j *job) createShadows(ctx context.Context, w *run.Work) error {
 
 func (j *job) startStreams(ctx context.Context, w *run.Work, c shadow.Change) (shadow.Change, error) {
 	trials := make([]trial, len(c.GetShards()))
-	if err := j.deps.each(ctx, c, func(ctx context.Context, i int, p *movement.Primary, conn *client.Conn) (err error) {
+	if err := j.deps.each(ctx, c, func(ctx context.Context, i int, p *shards.Primary, conn *client.Conn) (err error) {
 		trials[i], err = j.runTrial(ctx, c, p, conn)
 		return err
 	}); err != nil {
@@ -296,7 +297,7 @@ func (j *job) startStreams(ctx context.Context, w *run.Work, c shadow.Change) (s
 	instant := result.InstantAlgorithm != nil
 	result.Generation = new(uint32(1))
 	proto.Merge(c.SchemaChange, result)
-	if err := j.deps.each(ctx, c, func(ctx context.Context, _ int, p *movement.Primary, conn *client.Conn) error {
+	if err := j.deps.each(ctx, c, func(ctx context.Context, _ int, p *shards.Primary, conn *client.Conn) error {
 		if !instant {
 			if err := j.checkDiskSpace(ctx, c, p, conn); err != nil {
 				return err
@@ -349,7 +350,7 @@ func (j *job) helperTables(keyspace, database string) shadow.Change {
 
 // runTrial creates and alters the shadow table on one shard.
 func (j *job) runTrial(
-	ctx context.Context, c shadow.Change, p *movement.Primary, conn *client.Conn,
+	ctx context.Context, c shadow.Change, p *shards.Primary, conn *client.Conn,
 ) (out trial, err error) {
 	s, err := ddl.ParseAlter(c.GetSql(), ddl.ModeOf(c.GetSqlMode(), conn.ServerVersion()))
 	if err != nil {
@@ -385,7 +386,7 @@ func (j *job) runTrial(
 
 // checkDiskSpace requires room for a second copy of the table, and for the same rows in the binlog.
 // It passes if the free space is unknown.
-func (j *job) checkDiskSpace(ctx context.Context, c shadow.Change, p *movement.Primary, conn *client.Conn) error {
+func (j *job) checkDiskSpace(ctx context.Context, c shadow.Change, p *shards.Primary, conn *client.Conn) error {
 	status, err := j.deps.status(ctx, p.Tablet)
 	if err != nil || status.GetServer() == nil || status.Server.DiskFreeBytes == nil {
 		return err

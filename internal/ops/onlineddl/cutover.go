@@ -15,7 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move/shadow"
-	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -175,7 +175,7 @@ func (j *job) isCutOver(ctx context.Context, w *run.Work) fact.Truth {
 type server struct {
 	*shadow.Cutover
 	shard            string
-	primary          *movement.Primary
+	primary          *shards.Primary
 	swapped, instant bool
 	// notInstant is true if the server has refused the instant ALTER TABLE.
 	notInstant bool
@@ -453,7 +453,7 @@ func (a *attempt) block(ctx context.Context) error {
 	defer cancel()
 	_ = retry.Sleep(ctx, transactionGrace) // the statements check ctx
 	pending := a.pending()
-	return movement.LockShards(len(pending), func(i int) error {
+	return shards.Lock(len(pending), func(i int) error {
 		return onShard(pending[i].shard, pending[i].Block(ctx))
 	})
 }
@@ -501,7 +501,7 @@ func (a *attempt) buffer(ctx context.Context, phase bus.Phase) (stop func()) {
 // unblock completes the swaps, removes the write blocks and lets the gateways continue. It returns
 // when they did.
 func (a *attempt) unblock(ctx context.Context, stopBuffering func()) (released time.Time, _ error) {
-	timeout := unblockTimeout + movement.FanOutTime(len(a.servers))
+	timeout := unblockTimeout + shards.FanOutTime(len(a.servers))
 	ctx, cancel := a.Topo.WithTimeout(context.WithoutCancel(ctx), timeout, announceRequests)
 	defer cancel()
 	// Gateways then read the new definition from one shard, and not from each.

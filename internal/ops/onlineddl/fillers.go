@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/move/shadow"
-	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 )
 
 const (
@@ -25,13 +25,13 @@ func (f streamFiller) checkReady(ctx context.Context, s *server) error {
 	if err := checkReady(f.c, f.deps.shardState(ctx, f.c, s.primary, s.Conn), s.swapped); err != nil {
 		return err
 	}
-	return s.Drain(ctx, f.Topo.Allow(lagTimeout+movement.FanOutTime(len(f.servers)), 4))
+	return s.Drain(ctx, f.Topo.Allow(lagTimeout+shards.FanOutTime(len(f.servers)), 4))
 }
 
 func (f streamFiller) complete(ctx context.Context) error {
 	ctx, cancel := f.phase(ctx)
 	defer cancel()
-	limit := f.Topo.Allow(f.w.Stretch(drainTimeout)+movement.FanOutTime(len(f.pending())), 2)
+	limit := f.Topo.Allow(f.w.Stretch(drainTimeout)+shards.FanOutTime(len(f.pending())), 2)
 	return f.eachPending(func(s *server) error { return s.Drain(ctx, limit) })
 }
 

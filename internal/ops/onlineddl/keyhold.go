@@ -11,7 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 )
@@ -65,7 +65,7 @@ func (m *mover) whileHeld(
 		a.announce(context.WithoutCancel(ctx), bus.SchemaChange{Phase: bus.Resume})
 	}()
 	_ = retry.Sleep(ctx, transactionGrace) // the statements check ctx
-	if err := movement.LockShards(len(servers), func(i int) error {
+	if err := shards.Lock(len(servers), func(i int) error {
 		if servers[i].conn.IsMariaDB() { // its ALTER TABLE does not lock the relatives
 			return awaitUnused(ctx, servers[i].conn, table)
 		}

@@ -22,6 +22,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/placement"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -340,7 +341,7 @@ func (m *mover) createShadows(ctx context.Context, w *run.Work) error {
 
 // digest returns the current value of Move.digest.
 func (m *mover) digest(ctx context.Context, c shadow.Change, stored *reshardv1.Movement) (digest string, err error) {
-	err = m.OnPrimary(ctx, stored.GetSources()[0], func(_ *movement.Primary, conn *client.Conn) (err error) {
+	err = m.OnPrimary(ctx, stored.GetSources()[0], func(_ *shards.Primary, conn *client.Conn) (err error) {
 		digest, err = shadow.StructureDigest(ctx, conn, c)
 		return err
 	})
@@ -376,7 +377,7 @@ func (m *mover) copyRows(ctx context.Context, w *run.Work) error {
 	if !c.GetMove().GetStreaming() {
 		var hasRows atomic.Bool
 		if err := m.Each(ctx, w, stored.GetSources(), "look for rows",
-			func(ctx context.Context, _ int, _ *movement.Primary, conn *client.Conn) error {
+			func(ctx context.Context, _ int, _ *shards.Primary, conn *client.Conn) error {
 				found, err := shadow.HasRows(ctx, conn, c)
 				hasRows.CompareAndSwap(false, found)
 				return err

@@ -22,6 +22,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/placement"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -162,7 +163,7 @@ func (m *mover) checkRows(ctx context.Context, change *placement.Change) error {
 	isUnsharded := move.IsPinned(planned.GetTables()[0].GetOnSources())
 	tables := make([]*move.Table, len(c.GetShards()))
 	found := make([]error, len(c.GetShards()))
-	if err := m.deps.each(ctx, c, func(ctx context.Context, i int, p *movement.Primary, conn *client.Conn) (err error) {
+	if err := m.deps.each(ctx, c, func(ctx context.Context, i int, p *shards.Primary, conn *client.Conn) (err error) {
 		if tables[i], err = tabledef.LoadOne(ctx, conn, c.GetDatabase(), c.GetTable()); err != nil {
 			return err
 		}

@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/shadow"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/placement"
@@ -167,7 +168,7 @@ func (a *moveAttempt) prepareAll(ctx context.Context) error {
 		return nil
 	}
 	// The sessions that hold the locks are idle meanwhile, and the servers close them after that.
-	waiting, cancel := a.Topo.WithTimeout(ctx, lagTimeout+movement.FanOutTime(len(a.servers)), 4)
+	waiting, cancel := a.Topo.WithTimeout(ctx, lagTimeout+shards.FanOutTime(len(a.servers)), 4)
 	defer cancel()
 	return a.judge(a.ReduceLag(waiting, a.w))
 }
@@ -209,7 +210,7 @@ func (a *moveAttempt) complete(ctx context.Context) error {
 		return err
 	}
 	if a.c.GetMove().GetStreaming() {
-		limit := a.Topo.Allow(a.w.Stretch(drainTimeout)+movement.FanOutTime(len(a.servers)), 2)
+		limit := a.Topo.Allow(a.w.Stretch(drainTimeout)+shards.FanOutTime(len(a.servers)), 2)
 		draining, cancel := context.WithTimeout(ctx, limit)
 		defer cancel()
 		if err := a.Drain(draining, a.w, a.movement); err != nil {

@@ -9,7 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/move/shadow"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -25,7 +25,7 @@ const factCheckNames = "check names"
 const maxRenameRows = 100_000
 
 func (m *mover) recordCheckNames(ctx context.Context, w *run.Work, c shadow.Change, stored *reshardv1.Movement) error {
-	return m.OnPrimary(ctx, stored.GetSources()[0], func(_ *movement.Primary, conn *client.Conn) error {
+	return m.OnPrimary(ctx, stored.GetSources()[0], func(_ *shards.Primary, conn *client.Conn) error {
 		names, err := shadow.RenamedChecks(ctx, conn, c)
 		if err != nil {
 			return err
@@ -54,7 +54,7 @@ func (m *mover) restoreCheckNames(ctx context.Context, w *run.Work) error {
 
 	statements := make([]string, len(c.Shards))
 	isLarge := make([]bool, len(c.Shards))
-	if err := m.deps.each(ctx, c, func(ctx context.Context, i int, _ *movement.Primary, conn *client.Conn) (err error) {
+	if err := m.deps.each(ctx, c, func(ctx context.Context, i int, _ *shards.Primary, conn *client.Conn) (err error) {
 		if statements[i], err = shadow.RestoreChecksSQL(ctx, conn, c, names); err != nil {
 			return err
 		}
@@ -70,7 +70,7 @@ func (m *mover) restoreCheckNames(ctx context.Context, w *run.Work) error {
 		return nil
 	}
 	defer m.announceAltered(ctx, m.database, []string{table})
-	return m.deps.each(ctx, c, func(ctx context.Context, i int, _ *movement.Primary, conn *client.Conn) error {
+	return m.deps.each(ctx, c, func(ctx context.Context, i int, _ *shards.Primary, conn *client.Conn) error {
 		if statements[i] == "" {
 			return nil
 		}

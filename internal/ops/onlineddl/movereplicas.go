@@ -15,7 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
-	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
@@ -106,12 +106,12 @@ func (d Deps) checkReplicas(ctx context.Context, r *replication, view *topo.Shar
 func (d Deps) position(ctx context.Context, t *topov1.Tablet) (gtid.Position, error) {
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
-	conn, err := movement.Dial(ctx, t, d.Login)
+	conn, err := shards.Dial(ctx, t, d.Login)
 	if err != nil {
 		return gtid.Position{}, err
 	}
 	defer conn.Close()
-	return movement.ExecutedPosition(ctx, conn, false)
+	return shards.ExecutedPosition(ctx, conn, false)
 }
 
 // awaitReplicas settles a table's switch if the replicas are current.

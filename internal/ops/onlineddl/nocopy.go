@@ -9,6 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/claim"
@@ -66,7 +67,7 @@ func (j *job) checkOnlyMetadata(ctx context.Context, w *run.Work) error {
 	if err := j.checkDDL(ctx, c); err != nil {
 		return err
 	}
-	return j.deps.each(ctx, c, func(ctx context.Context, _ int, p *movement.Primary, conn *client.Conn) error {
+	return j.deps.each(ctx, c, func(ctx context.Context, _ int, p *shards.Primary, conn *client.Conn) error {
 		// A table that no copy can replace is no obstacle here, but a missing one is.
 		if err := shadow.CheckTable(ctx, conn, j.admin(p), c); err != nil && !errcode.Has(err, errcode.NotOnline) {
 			return err

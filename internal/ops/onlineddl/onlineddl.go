@@ -25,6 +25,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
@@ -81,8 +82,8 @@ type Deps struct {
 	// invalidates. The caller calls the result after it has tried to swap the tables.
 	DropIndexes func(ctx context.Context, database, sql, sqlMode string, reverts bool) (func(), error)
 
-	// find, if set, replaces movement.FindPrimary.
-	find movement.PrimaryFinder
+	// find, if set, replaces shards.FindPrimary.
+	find shards.PrimaryFinder
 }
 
 // Kinds returns the workflow kind.
@@ -200,21 +201,21 @@ func (j *job) update(ctx context.Context, w *run.Work, fn func(*migrationv1.Sche
 
 // forAllShards returns dependencies that suit one visit to all shards of a change.
 func (d Deps) forAllShards(c shadow.Change) Deps {
-	d.find = movement.NewPrimaryFinder(d.Topo, len(c.GetShards()))
+	d.find = shards.NewPrimaryFinder(d.Topo, len(c.GetShards()))
 	return d
 }
 
 // connect opens a session on a shard's primary.
-func (d Deps) connect(ctx context.Context, keyspace, shard string) (*movement.Primary, *client.Conn, error) {
+func (d Deps) connect(ctx context.Context, keyspace, shard string) (*shards.Primary, *client.Conn, error) {
 	find := d.find
 	if find == nil {
-		find = movement.NewPrimaryFinder(d.Topo, 1)
+		find = shards.NewPrimaryFinder(d.Topo, 1)
 	}
 	p, err := find(ctx, keyspace, shard)
 	if err != nil {
 		return nil, nil, err
 	}
-	conn, err := movement.Dial(ctx, p.Tablet, d.Login)
+	conn, err := shards.Dial(ctx, p.Tablet, d.Login)
 	if err != nil {
 		return nil, nil, fmt.Errorf("connect to the primary of %s: %w", p.Path(), err)
 	}
@@ -223,7 +224,7 @@ func (d Deps) connect(ctx context.Context, keyspace, shard string) (*movement.Pr
 
 // lock opens a session on a shard's primary and takes the change's lock. It also returns the
 // primary. The caller must close the session.
-func (j *job) lock(ctx context.Context, c shadow.Change, shard string) (*shadow.Cutover, *movement.Primary, error) {
+func (j *job) lock(ctx context.Context, c shadow.Change, shard string) (*shadow.Cutover, *shards.Primary, error) {
 	const agentTimeout = 5 * time.Second // an agent may be cleaning up
 	p, conn, err := j.deps.connect(ctx, c.GetKeyspace(), shard)
 	if err != nil {
@@ -232,11 +233,11 @@ func (j *job) lock(ctx context.Context, c shadow.Change, shard string) (*shadow.
 	out := &shadow.Cutover{
 		Change: c, Conn: conn, Exempt: j.deps.Trusted, Force: j.args.GetForce(),
 		// The session is idle while it waits for the other shards and the decision is recorded.
-		ExtraIdleTime: j.Topo.Allow(2*movement.FanOutTime(len(c.GetShards())), 6),
-		PollInterval:  movement.PollInterval(0, len(c.GetShards())),
+		ExtraIdleTime: j.Topo.Allow(2*shards.FanOutTime(len(c.GetShards())), 6),
+		PollInterval:  shards.PollInterval(0, len(c.GetShards())),
 		Admin:         j.admin(p),
 		DialAdmin: func(ctx context.Context) (*client.Conn, error) {
-			return movement.Dial(ctx, p.Tablet, j.deps.DBA)
+			return shards.Dial(ctx, p.Tablet, j.deps.DBA)
 		},
 	}
 	if err := out.Lock(ctx, agentTimeout); err != nil {
@@ -247,7 +248,7 @@ func (j *job) lock(ctx context.Context, c shadow.Change, shard string) (*shadow.
 }
 
 // admin returns a function that runs statements as the administrator of a primary.
-func (j *job) admin(p *movement.Primary) blockers.Query {
+func (j *job) admin(p *shards.Primary) blockers.Query {
 	return func(ctx context.Context, sql string) ([][]string, error) { return j.AdminQuery(ctx, p, sql) }
 }
 

@@ -28,6 +28,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/shadow"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
@@ -527,7 +528,7 @@ func (s *Service) setPaused(
 	case req.GetDryRun():
 		steps = []*controlv1.Step{{Name: new("resume"), Detail: new("starts the streams on all shards")}}
 	case paused: // an agent that cannot be fenced stops when it sees the record
-		_ = s.each(settle, c, func(ctx context.Context, _ int, _ *movement.Primary, conn *client.Conn) error {
+		_ = s.each(settle, c, func(ctx context.Context, _ int, _ *shards.Primary, conn *client.Conn) error {
 			return applier.StopStream(ctx, conn, c.StreamID())
 		})
 	case w.GetState() != workflowv1.State_STATE_IDLE:

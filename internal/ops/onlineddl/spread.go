@@ -20,6 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/schema/databases"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/placement"
@@ -206,7 +207,7 @@ func (j *job) copyDefinitions(ctx context.Context, w *run.Work, s spreading) err
 		}
 	}
 	return j.Each(ctx, w, s.Ends(s.missing), "create the tables, views and stored code",
-		func(ctx context.Context, _ int, p *movement.Primary, conn *client.Conn) error {
+		func(ctx context.Context, _ int, p *shards.Primary, conn *client.Conn) error {
 			if err := movement.PrepareForCreate(ctx, conn, s.DBName); err != nil {
 				return err
 			}

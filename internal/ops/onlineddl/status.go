@@ -22,6 +22,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -62,7 +63,7 @@ func (s shardState) ready(c shadow.Change) bool {
 	return healthy && current && done
 }
 
-func (d Deps) shardState(ctx context.Context, c shadow.Change, p *movement.Primary, conn *client.Conn) (s shardState) {
+func (d Deps) shardState(ctx context.Context, c shadow.Change, p *shards.Primary, conn *client.Conn) (s shardState) {
 	progress, err := shadow.ReadProgress(ctx, conn, c)
 	status, statusErr := d.status(ctx, p.Tablet)
 	s.progress = progress
@@ -87,11 +88,11 @@ func (d Deps) shardState(ctx context.Context, c shadow.Change, p *movement.Prima
 
 // shardStates reads the state of all shards.
 func (d Deps) shardStates(ctx context.Context, c shadow.Change) []shardState {
-	ctx, cancel := d.Topo.WithTimeout(ctx, statusTimeout+2*movement.FanOutTime(len(c.GetShards())), 4)
+	ctx, cancel := d.Topo.WithTimeout(ctx, statusTimeout+2*shards.FanOutTime(len(c.GetShards())), 4)
 	defer cancel()
 	d = d.forAllShards(c)
 	out := make([]shardState, len(c.GetShards()))
-	_ = movement.ForEach(ctx, len(out), func(i int) error { // each state has its own error
+	_ = shards.ForEach(ctx, len(out), func(i int) error { // each state has its own error
 		p, conn, err := d.connect(ctx, c.GetKeyspace(), c.GetShards()[i])
 		if err != nil {
 			out[i].detail = err.Error()
@@ -132,7 +133,7 @@ func (j *job) awaitReady(ctx context.Context, w *run.Work) error {
 		w.Progress() // Condition reports a stream that does not advance
 		// A client may be waiting, so the pause is a small part of the time so far.
 		pause := min(max(time.Since(start)/8, minPollInterval), maxPollInterval)
-		if err := retry.Sleep(ctx, pause+movement.FanOutTime(len(c.GetShards()))); err != nil {
+		if err := retry.Sleep(ctx, pause+shards.FanOutTime(len(c.GetShards()))); err != nil {
 			return err
 		}
 	}
@@ -258,8 +259,8 @@ func (d Deps) Describe(ctx context.Context, w *workflowv1.Workflow) (*controlv1.
 // it does not proceed.
 func (d Deps) describeStreams(
 	ctx context.Context, c shadow.Change,
-) (shards []*controlv1.MigrationShard, condition *workflowv1.Condition) {
-	ctx, cancel := d.Topo.WithTimeout(ctx, statusTimeout+movement.FanOutTime(len(c.GetShards())), 4)
+) (perShard []*controlv1.MigrationShard, condition *workflowv1.Condition) {
+	ctx, cancel := d.Topo.WithTimeout(ctx, statusTimeout+shards.FanOutTime(len(c.GetShards())), 4)
 	defer cancel()
 	m, _, err := d.Topo.Movement(ctx, c.GetWorkflow())
 	if err != nil {
@@ -280,10 +281,10 @@ func (d Deps) describeStreams(
 		if s.GetWaitsFor() != "" {
 			shard.Detail = new("waiting for " + s.GetWaitsFor())
 		}
-		shards = append(shards, shard)
+		perShard = append(perShard, shard)
 		condition = workflow.Worse(condition, movement.StreamCondition(m, e, s, errs[i]))
 	}
-	return shards, condition
+	return perShard, condition
 }
 
 func (s shardState) describe(shard string) *controlv1.MigrationShard {

@@ -21,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
@@ -211,7 +212,7 @@ func (s *Service) awaitReplica(ctx context.Context, keyspace, shardName, alias s
 		if err != nil {
 			return nil, err
 		}
-		return movement.Dial(ctx, tablet, s.Login)
+		return shards.Dial(ctx, tablet, s.Login)
 	}
 	primary, err := dial(shard.GetPrimary())
 	if err != nil {

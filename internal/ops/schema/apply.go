@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/security/privilege"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
@@ -51,7 +52,7 @@ func (c Client) Apply(
 	for i, sql := range statements {
 		statements[i] = ddl.RewriteGlobal(sql, parse.Mode{MariaDB: true})
 	}
-	primaries, err := c.Primaries(ctx, name, m.GetShards())
+	primaries, err := shards.Primaries(ctx, c.Topo, name, m.GetShards())
 	if err != nil {
 		return nil, err
 	}
@@ -156,9 +157,9 @@ func (c Client) Apply(
 
 // checkWritable checks before the first statement that every primary accepts writes. This avoids
 // partial schema changes with a foreseeable cause.
-func (c Client) checkWritable(ctx context.Context, keyspace string, primaries []Primary) error {
+func (c Client) checkWritable(ctx context.Context, keyspace string, primaries []shards.Primary) error {
 	errs := make([]error, len(primaries))
-	fanout.Do(len(primaries), primaries, func(i int, p Primary) {
+	fanout.Do(len(primaries), primaries, func(i int, p shards.Primary) {
 		ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 		defer cancel()
 		path := keyspace + "/" + p.Shard
@@ -184,7 +185,7 @@ type batch struct {
 	Client
 	call       request.Call
 	database   string
-	primaries  []Primary
+	primaries  []shards.Primary
 	statements []string
 	results    []*controlv1.ShardSchemaResult // in the order of primaries
 	// onlyOn has the shard of each statement that the other shards skip, by the statement's index.
@@ -194,7 +195,7 @@ type batch struct {
 }
 
 // setPrimaries starts new results.
-func (b *batch) setPrimaries(primaries []Primary) {
+func (b *batch) setPrimaries(primaries []shards.Primary) {
 	b.primaries = primaries
 	b.results = nil
 	for _, p := range primaries {
@@ -215,13 +216,14 @@ func (b *batch) runUntil(ctx context.Context, end int) {
 		b.stop(err)
 		return
 	}
-	fanout.Do(MaxParallelShards, b.primaries, func(i int, p Primary) {
+	fanout.Do(fanout.Shards, b.primaries, func(i int, p shards.Primary) {
 		b.runOn(ctx, p, b.results[i], end, accounts)
 	})
 }
 
 func (b *batch) runOn(
-	ctx context.Context, p Primary, out *controlv1.ShardSchemaResult, end int, accounts map[int]privilege.Account,
+	ctx context.Context, p shards.Primary, out *controlv1.ShardSchemaResult, end int,
+	accounts map[int]privilege.Account,
 ) {
 	began := time.Now()
 	agent := b.Agents.Agent(p.Tablet)
@@ -304,7 +306,7 @@ func splitStatements(text string) ([]string, error) {
 func (c Client) ReassignDefiners(
 	ctx context.Context, m *controlv1.ApplySchemaRequest,
 ) (*controlv1.ApplySchemaResponse, error) {
-	primaries, err := c.Primaries(ctx, m.GetKeyspace(), m.GetShards())
+	primaries, err := shards.Primaries(ctx, c.Topo, m.GetKeyspace(), m.GetShards())
 	if err != nil {
 		return nil, err
 	}

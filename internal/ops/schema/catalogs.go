@@ -7,6 +7,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -71,19 +72,19 @@ func (c *catalogs) update(ctx context.Context, db *vschema.Database, d *followed
 		home = db.Shards[at].Name
 		names = append(names, home)
 	}
-	primaries, err := c.Primaries(ctx, db.Name, names)
+	primaries, err := shards.Primaries(ctx, c.Topo, db.Name, names)
 	if err != nil {
 		return err
 	}
 	// Merge prefers the first definition, and only that of the home matters for an unsharded table.
-	if at := slices.IndexFunc(primaries, func(p Primary) bool { return p.Shard == home }); at > 0 {
+	if at := slices.IndexFunc(primaries, func(p shards.Primary) bool { return p.Shard == home }); at > 0 {
 		primaries[0], primaries[at] = primaries[at], primaries[0]
 	}
 
 	schemas := make([]*shardschema.Schema, len(primaries))
 	events := make([][]*catalog.Routine, len(primaries))
-	if err := fanout.UntilError(ctx, MaxParallelShards, primaries,
-		func(ctx context.Context, i int, p Primary) (err error) {
+	if err := fanout.UntilError(ctx, fanout.Shards, primaries,
+		func(ctx context.Context, i int, p shards.Primary) (err error) {
 			reader := infoschema.Reader{DBName: record.DBName}
 			reader.Query = func(sql string, row func([]string)) error { return c.QueryPages(ctx, p, sql, row) }
 			schemas[i], err = updateShard(reader, d.shards[p.Shard], d.pending)
@@ -139,7 +140,7 @@ func updateShard(
 }
 
 // modeOf returns the mode in which a primary parses the statements of Apply.
-func (c Client) modeOf(ctx context.Context, p Primary, dbName string) (parse.Mode, error) {
+func (c Client) modeOf(ctx context.Context, p shards.Primary, dbName string) (parse.Mode, error) {
 	query := func(sql string, row func([]string)) error { return c.QueryPages(ctx, p, sql, row) }
 	properties, err := infoschema.Reader{DBName: dbName, Query: query}.Properties()
 	if err != nil {

@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
@@ -29,7 +30,7 @@ func servingShardNames(db *vschema.Database) (names []string) {
 // whole keyspace, so in a large one an evenly spaced sample is enough.
 func checkedShardNames(db *vschema.Database) []string {
 	all := servingShardNames(db)
-	sample := make([]string, min(len(all), MaxParallelShards))
+	sample := make([]string, min(len(all), fanout.Shards))
 	for i := range sample {
 		sample[i] = all[i*len(all)/len(sample)]
 	}
@@ -149,19 +150,20 @@ func (c Client) shardQuery(ctx context.Context, vschemas *vschema.Cluster) const
 		if err != nil {
 			return nil, err
 		}
-		primaries, err := c.Primaries(ctx, database, servingShardNames(vschemas.Database(database)))
+		primaries, err := shards.Primaries(ctx, c.Topo, database, servingShardNames(vschemas.Database(database)))
 		if err != nil {
 			return nil, err
 		}
 		var mu sync.Mutex
 		out := map[string][]string{}
-		err = fanout.UntilError(ctx, MaxParallelShards, primaries, func(ctx context.Context, _ int, p Primary) error {
-			values, err := c.ReadColumn(ctx, p, d.DBName, sql, true)
-			mu.Lock()
-			defer mu.Unlock()
-			out[p.Shard] = values
-			return err
-		})
+		err = fanout.UntilError(ctx, fanout.Shards, primaries,
+			func(ctx context.Context, _ int, p shards.Primary) error {
+				values, err := c.ReadColumn(ctx, p, d.DBName, sql, true)
+				mu.Lock()
+				defer mu.Unlock()
+				out[p.Shard] = values
+				return err
+			})
 		return out, err
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/schema/autoinc"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
@@ -70,7 +71,7 @@ func (c Client) resetCountersOf(ctx context.Context, db *vschema.Database, dbNam
 }
 
 func (c Client) counterServers(ctx context.Context, db *vschema.Database) (*autoinc.Direct, error) {
-	primaries, err := c.Primaries(ctx, db.Keyspace, nil)
+	primaries, err := shards.Primaries(ctx, c.Topo, db.Keyspace, nil)
 	if err != nil {
 		return nil, err
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/schema/indexbuild"
 	"github.com/pelorusdb/pelorus/internal/schema/indexddl"
@@ -88,7 +89,7 @@ func (c Client) newIndexedBatch(
 	// A canceled reshard can leave its tables on shards that do not serve. The index tables there
 	// belong to those copies.
 	serving := servingShardNames(vschemas.Database(keyspace))
-	if !slices.ContainsFunc(b.primaries, func(p Primary) bool { return slices.Contains(serving, p.Shard) }) {
+	if !slices.ContainsFunc(b.primaries, func(p shards.Primary) bool { return slices.Contains(serving, p.Shard) }) {
 		x.servers.only = shardsOf(b.primaries)
 	}
 	if current == nil {
@@ -104,11 +105,11 @@ func (c Client) newIndexedBatch(
 
 // readCatalog reads only shards that the batch changes, because the others may be down.
 func (x *indexedBatch) readCatalog(ctx context.Context) (*catalog.Database, error) {
-	sample := x.primaries[:min(len(x.primaries), MaxParallelShards)]
+	sample := x.primaries[:min(len(x.primaries), fanout.Shards)]
 	return x.ReadCatalog(ctx, x.servers.keyspace, shardsOf(sample)...)
 }
 
-func shardsOf(primaries []Primary) (names []string) {
+func shardsOf(primaries []shards.Primary) (names []string) {
 	for _, p := range primaries {
 		names = append(names, p.Shard)
 	}
@@ -359,7 +360,7 @@ func (c Client) DropIndexesForCutover(
 
 // readForIndexes returns the servers and the schema of a keyspace.
 func (c Client) readForIndexes(ctx context.Context, db *vschema.Database) (*indexServers, *catalog.Database, error) {
-	primaries, err := c.Primaries(ctx, db.Name, nil)
+	primaries, err := shards.Primaries(ctx, c.Topo, db.Name, nil)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -375,31 +376,31 @@ type indexServers struct {
 	Client
 	keyspace, database string
 	// source is the primary to ask if one is enough.
-	source Primary
+	source shards.Primary
 	// only names the shards to use instead of the serving ones.
 	only []string
 }
 
 // each calls f for the primaries that serve now, which a reshard can change between two steps.
-func (s *indexServers) each(ctx context.Context, f func(Primary) error) error {
-	primaries, err := s.Primaries(ctx, s.keyspace, s.only)
+func (s *indexServers) each(ctx context.Context, f func(shards.Primary) error) error {
+	primaries, err := shards.Primaries(ctx, s.Topo, s.keyspace, s.only)
 	if err != nil {
 		return err
 	}
-	return fanout.All(MaxParallelShards, primaries, func(_ int, p Primary) error {
+	return fanout.All(fanout.Shards, primaries, func(_ int, p shards.Primary) error {
 		return f(p)
 	})
 }
 
 // query sets a deadline, from which the agent derives the statement's lock timeout.
-func (s *indexServers) query(ctx context.Context, p Primary, sql string, asOwner bool) ([]string, error) {
+func (s *indexServers) query(ctx context.Context, p shards.Primary, sql string, asOwner bool) ([]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, 3*indexddl.LockTimeout)
 	defer cancel()
 	return s.ReadColumn(ctx, p, s.database, sql, asOwner)
 }
 
 func (s *indexServers) Run(ctx context.Context, steps []globalindex.Step) error {
-	return s.each(ctx, func(p Primary) error {
+	return s.each(ctx, func(p shards.Primary) error {
 		for _, step := range steps {
 			if _, err := s.query(ctx, p, step.SQL, true); step.Check(err) != nil {
 				return err
@@ -411,7 +412,7 @@ func (s *indexServers) Run(ctx context.Context, steps []globalindex.Step) error 
 
 func (s *indexServers) HasRows(ctx context.Context, check globalindex.Check) (bool, error) {
 	var found atomic.Bool
-	err := s.each(ctx, func(p Primary) error {
+	err := s.each(ctx, func(p shards.Primary) error {
 		rows, err := s.query(ctx, p, check.SQL, check.OpensTable)
 		if len(rows) > 0 {
 			found.Store(true)

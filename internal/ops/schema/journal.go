@@ -21,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/schema/ddljournal"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
@@ -231,7 +232,7 @@ func (k cluster) IndexServers(ctx context.Context, database string) (indexddl.Se
 	if err != nil {
 		return nil, err
 	}
-	primaries, err := k.c.Primaries(ctx, database, nil)
+	primaries, err := shards.Primaries(ctx, k.c.Topo, database, nil)
 	if err != nil {
 		return nil, err
 	}

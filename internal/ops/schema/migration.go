@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
@@ -99,7 +100,7 @@ func (c Client) PlanRevertCheck(
 		return nil, err
 	}
 	database := cmp.Or(m.GetDatabaseName(), m.GetKeyspace())
-	primaries, err := c.Primaries(ctx, database, nil)
+	primaries, err := shards.Primaries(ctx, c.Topo, database, nil)
 	if err != nil || len(primaries) == 1 { // a single server finds its own duplicates
 		return nil, err
 	}

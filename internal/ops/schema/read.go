@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
@@ -26,29 +27,29 @@ func (c Client) ReadCatalog(ctx context.Context, database string, only ...string
 	if err != nil {
 		return nil, err
 	}
-	primaries, err := c.Primaries(ctx, database, only)
+	primaries, err := shards.Primaries(ctx, c.Topo, database, only)
 	if err != nil {
 		return nil, err
 	}
-	shards := make([]*catalog.Shard, len(primaries))
-	if err := fanout.UntilError(ctx, MaxParallelShards, primaries,
-		func(ctx context.Context, i int, p Primary) (err error) {
+	perShard := make([]*catalog.Shard, len(primaries))
+	if err := fanout.UntilError(ctx, fanout.Shards, primaries,
+		func(ctx context.Context, i int, p shards.Primary) (err error) {
 			r := infoschema.Reader{DBName: d.DBName, Paged: true}
 			r.Query = func(sql string, row func([]string)) error { return c.QueryPages(ctx, p, sql, row) }
-			if shards[i], err = r.Shard(p.Shard); err != nil {
+			if perShard[i], err = r.Shard(p.Shard); err != nil {
 				return fmt.Errorf("schema of %s/%s: %w", database, p.Shard, err)
 			}
 			events, err := r.Events()
-			shards[i].Routines = append(shards[i].Routines, events...)
+			perShard[i].Routines = append(perShard[i].Routines, events...)
 			return err
 		}); err != nil {
 		return nil, err
 	}
-	return catalog.Merge(database, shards...), nil
+	return catalog.Merge(database, perShard...), nil
 }
 
 // QueryPages runs a query through an agent, which returns a limited number of rows per request.
-func (c Client) QueryPages(ctx context.Context, p Primary, sql string, row func([]string)) error {
+func (c Client) QueryPages(ctx context.Context, p shards.Primary, sql string, row func([]string)) error {
 	const pageRows = 10_000
 	for offset := 0; ; offset += pageRows {
 		page := sql
@@ -80,7 +81,7 @@ func (c Client) QueryPages(ctx context.Context, p Primary, sql string, row func(
 // ReadColumn runs a statement and returns the first column of its rows. A statement on
 // application tables must set asOwner, because a user may have replaced one with a view.
 func (c Client) ReadColumn(
-	ctx context.Context, p Primary, database, sql string, asOwner bool,
+	ctx context.Context, p shards.Primary, database, sql string, asOwner bool,
 ) (values []string, _ error) {
 	resp, err := c.Agents.Agent(p.Tablet).ExecuteSql(ctx, connect.NewRequest(&tabletv1.ExecuteSqlRequest{
 		Sql: &sql, Database: &database, MaxRows: new(uint32(constraint.SampleRows)), AsOwner: &asOwner,
@@ -112,7 +113,7 @@ const tablesPerRequest = 250
 
 // Describe returns the definitions of the tables on a primary that are named in only, or of all.
 func (c Client) Describe(
-	ctx context.Context, p Primary, dbName string, only []string,
+	ctx context.Context, p shards.Primary, dbName string, only []string,
 ) ([]*tabletv1.TableSchema, error) {
 	get := func(req *tabletv1.GetSchemaRequest) ([]*tabletv1.TableSchema, error) {
 		req.Database = &dbName

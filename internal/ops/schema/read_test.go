@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 )
 
 // limitedAgent has the given tables, and describes at most 5,000 in a response, as an agent does.
@@ -48,7 +49,7 @@ func TestDescribeFiftyThousandTables(t *testing.T) {
 	for i := range 50_001 {
 		agent.tables = append(agent.tables, fmt.Sprint("t", i))
 	}
-	got, err := Client{Agents: agent}.Describe(t.Context(), Primary{}, "shop", nil)
+	got, err := Client{Agents: agent}.Describe(t.Context(), shards.Primary{}, "shop", nil)
 	isDescribed := func(table *tabletv1.TableSchema, name string) bool {
 		return table.GetCreateStatement() == "CREATE TABLE "+name
 	}

@@ -23,6 +23,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/schema/databases"
 	"github.com/pelorusdb/pelorus/internal/schema/ddljournal"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
@@ -401,7 +402,7 @@ func (s *script) followTopology(ctx context.Context, tree parse.Statement) error
 	if err != nil {
 		return err
 	}
-	primaries, err := s.c.Primaries(ctx, d.Name, nil)
+	primaries, err := shards.Primaries(ctx, s.c.Topo, d.Name, nil)
 	if err != nil {
 		return err
 	}

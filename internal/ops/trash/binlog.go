@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/changes/trash"
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -21,7 +22,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	tableplacement "github.com/pelorusdb/pelorus/internal/sql/placement"
@@ -62,8 +63,8 @@ func (s Service) withLogging(ctx context.Context, l logging, f func(logging) err
 			}
 		}
 	}()
-	err = each(l.shards, func(i int, sh *shard) (err error) {
-		l.conns[i], err = movement.Dial(ctx, sh.primary, s.DBA) // no other account may read the trash
+	err = fanout.All(fanout.Shards, l.shards, func(i int, sh *shard) (err error) {
+		l.conns[i], err = shards.Dial(ctx, sh.primary, s.DBA) // no other account may read the trash
 		return err
 	})
 	if err == nil {
@@ -78,7 +79,7 @@ func (s Service) withLogging(ctx context.Context, l logging, f func(logging) err
 // logTables logs the tables that no earlier attempt has begun to move.
 func (l logging) logTables(ctx context.Context) error {
 	records := make([]*tabletv1.TrashRecord, len(l.conns))
-	if err := each(l.conns, func(i int, conn *client.Conn) (err error) {
+	if err := fanout.All(fanout.Shards, l.conns, func(i int, conn *client.Conn) (err error) {
 		records[i], err = l.readWholeRecord(ctx, conn)
 		return err
 	}); err != nil {
@@ -109,7 +110,7 @@ func (l logging) logTables(ctx context.Context) error {
 		if l.saved.Tables[name].Type == vschema.TypeReference {
 			copies = copies[:1]
 		}
-		if err := each(copies, func(shard int, t *tabletv1.KeptTable) error {
+		if err := fanout.All(fanout.Shards, copies, func(shard int, t *tabletv1.KeptTable) error {
 			if !t.GetHasRows() {
 				return nil
 			}
@@ -203,7 +204,7 @@ func (l logging) logNote(ctx context.Context, table, settings string, note ddlno
 	// The merge waits for a note that only some shards have, so a canceled call must not stop here.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
 	defer cancel()
-	return each(l.conns, func(_ int, conn *client.Conn) error {
+	return fanout.All(fanout.Shards, l.conns, func(_ int, conn *client.Conn) error {
 		return execAll(ctx, conn, settings, note.Carrier(flavor.Sidecar))
 	})
 }

@@ -11,9 +11,10 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/busv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/changes/trash"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/ops/schema"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 )
@@ -25,9 +26,9 @@ func (s Service) Handlers() []bus.Handler {
 }
 
 // primariesOf returns the primaries that have the database of a part and run its statement.
-func (s Service) primariesOf(ctx context.Context, p *busv1.DoomedTables) ([]schema.Primary, error) {
-	primaries, err := s.Primaries(ctx, p.GetDatabase(), nil)
-	return slices.DeleteFunc(primaries, func(primary schema.Primary) bool {
+func (s Service) primariesOf(ctx context.Context, p *busv1.DoomedTables) ([]shards.Primary, error) {
+	primaries, err := shards.Primaries(ctx, s.Topo, p.GetDatabase(), nil)
+	return slices.DeleteFunc(primaries, func(primary shards.Primary) bool {
 		return !slices.Contains(p.GetShards(), primary.Shard)
 	}), err
 }
@@ -36,12 +37,12 @@ func (s Service) primariesOf(ctx context.Context, p *busv1.DoomedTables) ([]sche
 func (s Service) probe(ctx context.Context, req *busv1.KeepTables) error {
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
-	return each(req.GetParts(), func(_ int, p *busv1.DoomedTables) error {
+	return fanout.All(fanout.Shards, req.GetParts(), func(_ int, p *busv1.DoomedTables) error {
 		primaries, err := s.primariesOf(ctx, p)
 		if err != nil {
 			return err
 		}
-		return each(primaries, func(_ int, primary schema.Primary) error {
+		return fanout.All(fanout.Shards, primaries, func(_ int, primary shards.Primary) error {
 			_, err := s.Trash(primary.Tablet).ReadTrash(ctx, connect.NewRequest(&tabletv1.ReadTrashRequest{Id: req.Id}))
 			if err != nil {
 				return fmt.Errorf("the agent of shard %s does not answer: %w", primary.Shard, err)
@@ -98,7 +99,7 @@ func (s Service) keep(ctx context.Context, req *busv1.KeepTables) (*busv1.Tables
 		}
 
 		responses := make([]*tabletv1.KeepTablesResponse, len(primaries))
-		if err := each(primaries, func(i int, primary schema.Primary) error {
+		if err := fanout.All(fanout.Shards, primaries, func(i int, primary shards.Primary) error {
 			resp, err := s.Trash(primary.Tablet).KeepTables(ctx, connect.NewRequest(&tabletv1.KeepTablesRequest{
 				Record: record, SkipForeignKeyChecks: req.SkipForeignKeyChecks, OnlyCopies: req.OnlyCopies,
 			}))
@@ -123,12 +124,12 @@ func (s Service) keep(ctx context.Context, req *busv1.KeepTables) (*busv1.Tables
 }
 
 func (s Service) giveBack(ctx context.Context, req *busv1.ReturnTables) (*busv1.Done, error) {
-	return new(busv1.Done), each(req.GetParts(), func(_ int, p *busv1.DoomedTables) error {
+	return new(busv1.Done), fanout.All(fanout.Shards, req.GetParts(), func(_ int, p *busv1.DoomedTables) error {
 		primaries, err := s.primariesOf(ctx, p)
 		if err != nil {
 			return err
 		}
-		return each(primaries, func(_ int, primary schema.Primary) error {
+		return fanout.All(fanout.Shards, primaries, func(_ int, primary shards.Primary) error {
 			_, err := s.Trash(primary.Tablet).ReturnTables(ctx,
 				connect.NewRequest(&tabletv1.ReturnTablesRequest{Id: req.Id, Database: p.Database}))
 			return err

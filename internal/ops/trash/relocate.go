@@ -16,6 +16,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/changes/marker"
 	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/ddlnote"
@@ -28,6 +29,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -87,7 +89,7 @@ func (s Service) adoptPlacements(ctx context.Context, r restore, d *topo.Databas
 	if err != nil {
 		return errcode.Wrap(errcode.InvalidVSchema, err, d.Name)
 	}
-	primaries, err := s.Primaries(ctx, d.Name, nil)
+	primaries, err := shards.Primaries(ctx, s.Topo, d.Name, nil)
 	if err != nil {
 		return err
 	}
@@ -147,7 +149,7 @@ func (s Service) withCopying(ctx context.Context, r relocation, f func(*copying)
 			}
 		}
 	}()
-	if err := each(r.shards, func(i int, sh *shard) (err error) {
+	if err := fanout.All(fanout.Shards, r.shards, func(i int, sh *shard) (err error) {
 		if c.readers[i], err = c.dial(ctx, sh); err == nil {
 			c.sources[i], err = r.readWholeRecord(ctx, c.readers[i])
 		}
@@ -194,7 +196,7 @@ func (p *part) holdingDatabase() string {
 
 // dial returns a session that the caller must close, if it is not nil.
 func (c *copying) dial(ctx context.Context, sh *shard) (*client.Conn, error) {
-	conn, err := movement.Dial(ctx, sh.primary, c.service.DBA) // no other account may use the trash
+	conn, err := shards.Dial(ctx, sh.primary, c.service.DBA) // no other account may use the trash
 	if err != nil {
 		return nil, fmt.Errorf("connect to shard %s: %w", sh.path(), err)
 	}
@@ -311,7 +313,7 @@ func (s Service) relocate(ctx context.Context, r restore) error {
 }
 
 func (c *copying) saveRecords(ctx context.Context, isComplete bool) error {
-	return each(c.result.shards, func(i int, sh *shard) error {
+	return fanout.All(fanout.Shards, c.result.shards, func(i int, sh *shard) error {
 		c.result.records[i].Complete = &isComplete
 		_, err := c.service.Trash(sh.primary).SaveCopy(ctx,
 			connect.NewRequest(&tabletv1.SaveCopyRequest{Record: c.result.records[i]}))
@@ -325,7 +327,7 @@ func (c *copying) fill(ctx context.Context) error {
 		return err
 	}
 	c.writers = make([]*client.Conn, len(c.targets))
-	if err := each(c.result.shards, func(i int, sh *shard) (err error) {
+	if err := fanout.All(fanout.Shards, c.result.shards, func(i int, sh *shard) (err error) {
 		if c.writers[i], err = c.dial(ctx, sh); err != nil {
 			return err
 		}
@@ -382,7 +384,8 @@ func (c *copying) copyTable(ctx context.Context, l *loader.Loader, name string) 
 	if counter > def.Counter() {
 		statements = append(statements, fmt.Sprintf("%sALTER TABLE %s AUTO_INCREMENT = %d", unseen, to, counter))
 	}
-	err = each(c.writers, func(_ int, conn *client.Conn) error { return execAll(ctx, conn, statements...) })
+	err = fanout.All(fanout.Shards, c.writers,
+		func(_ int, conn *client.Conn) error { return execAll(ctx, conn, statements...) })
 	if err != nil {
 		return err
 	}
@@ -398,7 +401,7 @@ func (c *copying) copyTable(ctx context.Context, l *loader.Loader, name string) 
 // checkCount confirms that the targets have all rows, because the original is discarded next.
 func (c *copying) checkCount(ctx context.Context, written uint64) error {
 	var found atomic.Uint64
-	err := each(c.writers, func(_ int, conn *client.Conn) error {
+	err := fanout.All(fanout.Shards, c.writers, func(_ int, conn *client.Conn) error {
 		for _, t := range c.result.first().GetTables() {
 			if !t.GetHasRows() {
 				continue
@@ -430,7 +433,7 @@ func (c *copying) isLagging(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, lagInterval)
 	defer cancel()
 	var lags atomic.Bool
-	_ = each(c.replicas, func(_ int, t *topov1.Tablet) error {
+	_ = fanout.All(fanout.Shards, c.replicas, func(_ int, t *topov1.Tablet) error {
 		res, err := c.service.Agents.Agent(t).GetFullStatus(ctx, connect.NewRequest(new(tabletv1.GetFullStatusRequest)))
 		if err == nil && throttle.ReplicaLag(res.Msg.GetStatus()) > throttle.MaxReplicaLag {
 			lags.Store(true)

@@ -17,10 +17,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/request"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/changes/trash"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/ops/schema"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/schema/databases"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/reserved"
@@ -273,8 +274,8 @@ func (s Service) run(ctx context.Context, r restore, dryRun bool) (warnings []st
 // createCopies gives unsharded tables that only their own shard has kept their empty copies on the
 // other shards.
 func (s Service) createCopies(ctx context.Context, r restore, d *topo.Database) error {
-	primaries, err := s.Primaries(ctx, d.Name, nil)
-	others := slices.DeleteFunc(primaries, func(p schema.Primary) bool {
+	primaries, err := shards.Primaries(ctx, s.Topo, d.Name, nil)
+	others := slices.DeleteFunc(primaries, func(p shards.Primary) bool {
 		return slices.Contains(r.first().GetShards(), p.Shard)
 	})
 	if err != nil || len(others) == 0 {
@@ -291,7 +292,7 @@ func (s Service) createCopies(ctx context.Context, r restore, d *topo.Database) 
 			return err
 		}
 		sql := "CREATE TABLE IF NOT EXISTS " + def.WithoutCounter()[def.Name.Start:]
-		if err := each(others, func(_ int, p schema.Primary) error {
+		if err := fanout.All(fanout.Shards, others, func(_ int, p shards.Primary) error {
 			_, err := s.Agents.Agent(p.Tablet).ExecuteSql(ctx, connect.NewRequest(&tabletv1.ExecuteSqlRequest{
 				Sql: &sql, Database: &d.DBName, AsOwner: new(true), Hidden: new(true),
 			}))
@@ -387,7 +388,7 @@ func (s Service) callAgents(
 		}
 	}
 	responses := make([]*tabletv1.RestoreTablesResponse, len(r.shards))
-	err := each(r.shards, func(i int, sh *shard) error {
+	err := fanout.All(fanout.Shards, r.shards, func(i int, sh *shard) error {
 		resp, err := s.Trash(sh.primary).RestoreTables(ctx, connect.NewRequest(&tabletv1.RestoreTablesRequest{
 			Id: r.first().Id, Database: new(r.database()), DbName: &d.DBName, Table: &r.table, Into: &r.newName,
 			DryRun: &dryRun, Definers: definers, Planned: r.plannedRecord(i),

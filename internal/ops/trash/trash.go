@@ -41,15 +41,6 @@ type Service struct {
 	ApplyVSchema func(context.Context, *controlv1.ApplyVSchemaRequest) error
 }
 
-// each calls f for all elements, and returns the first error in their order.
-func each[T any](list []T, f func(i int, element T) error) error {
-	errs := make([]error, len(list))
-	fanout.Do(schema.MaxParallelShards, list, func(i int, element T) {
-		errs[i] = f(i, element)
-	})
-	return cmp.Or(errs...)
-}
-
 // shard is a shard of any keyspace, serving or not.
 type shard struct {
 	*topov1.Shard
@@ -85,7 +76,7 @@ func (s Service) read(ctx context.Context, id string) (shards []*shard, _ error)
 
 // readRecords sets the records or the error of each shard.
 func (s Service) readRecords(ctx context.Context, shards []*shard, id string) error {
-	return each(shards, func(_ int, sh *shard) error {
+	return fanout.All(fanout.Shards, shards, func(_ int, sh *shard) error {
 		if sh.primary == nil {
 			sh.err = errcode.New(errcode.NoPrimary, sh.path())
 			return nil
@@ -332,11 +323,11 @@ func (s Service) PurgeDropped(
 }
 
 func (s Service) discard(ctx context.Context, e entry, onlyRestored bool) error {
-	return each(e, func(_ int, p *part) error {
+	return fanout.All(fanout.Shards, e, func(_ int, p *part) error {
 		if err := s.discard(ctx, p.superseded, false); err != nil {
 			return err
 		}
-		return each(p.shards, func(_ int, sh *shard) error {
+		return fanout.All(fanout.Shards, p.shards, func(_ int, sh *shard) error {
 			_, err := s.Trash(sh.primary).DiscardTrash(ctx, connect.NewRequest(&tabletv1.DiscardTrashRequest{
 				Id: p.first().Id, Database: new(p.database()), OnlyRestored: &onlyRestored,
 			}))

@@ -15,10 +15,10 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pelorusdb/pelorus/internal/api/undov1"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/changes/undo"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/ops/movement"
 )
 
 const (
@@ -58,7 +58,7 @@ func (c *cluster) listTransactions(
 		perShard.Limit = new(uint32(maxLimit))
 	}
 	found := make([]*undov1.FindPartsResponse, len(shards))
-	errs := movement.ForEach(ctx, len(shards), func(i int) (err error) {
+	errs := fanout.Errors(fanout.Shards, shards, func(i int, _ string) (err error) {
 		found[i], err = c.findParts(ctx, shards[i], &undov1.FindPartsRequest{
 			Since: filter.Since, Until: timestamppb.New(filter.GetUntil().AsTime().Add(nearby)), Filter: perShard,
 		})
@@ -173,7 +173,7 @@ func (c *cluster) search(
 		}
 	}
 	found := make([]*undov1.FindPartsResponse, len(shards))
-	errs := movement.ForEach(ctx, len(shards), func(i int) (err error) {
+	errs := fanout.Errors(fanout.Shards, shards, func(i int, _ string) (err error) {
 		req := &undov1.FindPartsRequest{Keys: keysByShard[shards[i]], Since: timestamppb.New(first.Add(-maxClockSkew))}
 		if !far {
 			req.Since = timestamppb.New(first.Add(-time.Second))

@@ -20,7 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/changes/undo"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
-	"github.com/pelorusdb/pelorus/internal/ops/schema"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
@@ -172,12 +172,12 @@ func (c *cluster) listMigrations(
 func (c *cluster) estimateRows(ctx context.Context, db *topo.ResolvedDatabase, table string) *uint64 {
 	ctx, cancel := context.WithTimeout(ctx, estimateTimeout)
 	defer cancel()
-	primaries, err := c.Schemas.Primaries(ctx, db.Name, nil)
+	primaries, err := shards.Primaries(ctx, c.Schemas.Topo, db.Name, nil)
 	if err != nil {
 		return nil
 	}
 	var rows atomic.Uint64
-	err = fanout.All(fanout.Shards, primaries, func(_ int, p schema.Primary) error {
+	err = fanout.All(fanout.Shards, primaries, func(_ int, p shards.Primary) error {
 		res, err := c.Movement.Agents.Agent(p.Tablet).GetSchema(ctx, connect.NewRequest(&tabletv1.GetSchemaRequest{
 			Database: &db.DBName, Tables: []string{table}, SizesOnly: new(true),
 		}))

@@ -21,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/api/undov1"
 	"github.com/pelorusdb/pelorus/internal/api/undov1/undov1connect"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/changes/trash"
 	"github.com/pelorusdb/pelorus/internal/changes/undo"
@@ -29,6 +30,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -216,7 +218,7 @@ func (c *cluster) agentOf(
 	ctx context.Context, shard string,
 ) (undov1connect.AgentUndoServiceClient, map[string]string, error) {
 	keyspace, name, _ := strings.Cut(shard, "/")
-	p, err := movement.FindPrimary(ctx, c.Movement.Topo, keyspace, name)
+	p, err := shards.FindPrimary(ctx, c.Movement.Topo, keyspace, name)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -308,7 +310,7 @@ func (c *cluster) readImages(ctx context.Context, parts undo.Parts) (tables []*t
 	shards := parts.Shards()
 	budget := newImageBudget()
 	read := make([]*undov1.ReadPartResponse, len(shards))
-	errs := movement.ForEach(ctx, len(shards), func(i int) (err error) {
+	errs := fanout.Errors(fanout.Shards, shards, func(i int, _ string) (err error) {
 		read[i], err = c.readPart(ctx, shards[i], parts[shards[i]], budget)
 		return err
 	})

@@ -12,7 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/keycheck"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -69,19 +69,19 @@ func unitsOfKey(key keycheck.Key) string {
 }
 
 func (j *job) checkForeignKey(ctx context.Context, w *run.Work, b *checkpoint, key keycheck.Key) error {
-	var shards []string
+	var shardNames []string
 	for _, shard := range key.Shards {
 		isSelected := len(j.spec.GetShards()) == 0 || slices.Contains(j.spec.GetShards(), shard.Name)
 		if isSelected && !b.passed(unitsOfKey(key)+shard.Name) {
-			shards = append(shards, shard.Name)
+			shardNames = append(shardNames, shard.Name)
 		}
 	}
-	if len(shards) == 0 {
+	if len(shardNames) == 0 {
 		return nil
 	}
-	slices.Sort(shards)
+	slices.Sort(shardNames)
 
-	var primaries []*movement.Primary
+	var primaries []*shards.Primary
 	dial := func(ctx context.Context, database, shard string) (*client.Conn, func(), error) {
 		p, conn, err := j.dialDatabase(ctx, database, shard)
 		primaries = append(primaries, p)
@@ -92,7 +92,7 @@ func (j *job) checkForeignKey(ctx context.Context, w *run.Work, b *checkpoint, k
 		return err
 	}
 	defer checker.Close()
-	for _, shard := range shards {
+	for _, shard := range shardNames {
 		where := j.spec.GetKeyspace() + "/" + shard + " " + key.Database + "." + key.Table
 		start := func(keyDigest uint64) (move.Key, bool) { return b.beginUnit(unitsOfKey(key)+shard, keyDigest) }
 		// A chunk is recorded as a whole, because the checkpoint cannot point into one.
@@ -132,16 +132,16 @@ func (j *job) checkForeignKey(ctx context.Context, w *run.Work, b *checkpoint, k
 }
 
 // dialDatabase connects to the primary of a shard, with a database as the default.
-func (j *job) dialDatabase(ctx context.Context, database, shard string) (*movement.Primary, *client.Conn, error) {
+func (j *job) dialDatabase(ctx context.Context, database, shard string) (*shards.Primary, *client.Conn, error) {
 	d, err := j.Topo.Database(ctx, database)
 	if err != nil {
 		return nil, nil, err
 	}
-	p, err := movement.FindPrimary(ctx, j.Topo, d.Keyspace, shard)
+	p, err := shards.FindPrimary(ctx, j.Topo, d.Keyspace, shard)
 	if err != nil {
 		return nil, nil, err
 	}
-	conn, err := movement.Dial(ctx, p.Tablet, j.Login)
+	conn, err := shards.Dial(ctx, p.Tablet, j.Login)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -153,7 +153,7 @@ func (j *job) dialDatabase(ctx context.Context, database, shard string) (*moveme
 
 // checkUnchanged fails if the rows of a key may no longer be where the check looks for them, as
 // after a failover, a reshard or SHARD BY. The next attempt starts from the new topology.
-func (j *job) checkUnchanged(ctx context.Context, key keycheck.Key, primaries []*movement.Primary) error {
+func (j *job) checkUnchanged(ctx context.Context, key keycheck.Key, primaries []*shards.Primary) error {
 	cluster, err := j.VSchema(ctx)
 	if err != nil {
 		return err
@@ -163,11 +163,11 @@ func (j *job) checkUnchanged(ctx context.Context, key keycheck.Key, primaries []
 		return errors.New("the key or the placement of its tables has changed")
 	}
 	for _, p := range primaries {
-		now, err := movement.FindPrimary(ctx, j.Topo, p.Shard.GetKeyspace(), p.Shard.GetName())
+		now, err := shards.FindPrimary(ctx, j.Topo, p.Keyspace, p.Shard)
 		if err != nil {
 			return err
 		}
-		if now.Shard.GetTerm() != p.Shard.GetTerm() {
+		if now.Record.GetTerm() != p.Record.GetTerm() {
 			return fmt.Errorf("%s has a new primary", p.Path())
 		}
 	}

@@ -11,7 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
@@ -36,11 +36,11 @@ func (v *shardCheck) compareCopy(ctx context.Context, known *vschema.Table, t *m
 	if err != nil {
 		return err
 	}
-	p, err := movement.FindPrimary(ctx, v.Topo, db.Keyspace, db.Shards[0].Name)
+	p, err := shards.FindPrimary(ctx, v.Topo, db.Keyspace, db.Shards[0].Name)
 	if err != nil {
 		return err
 	}
-	conn, err := movement.Dial(ctx, p.Tablet, v.Login)
+	conn, err := shards.Dial(ctx, p.Tablet, v.Login)
 	if err != nil {
 		return err
 	}

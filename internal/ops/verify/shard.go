@@ -20,7 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
-	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -92,7 +92,7 @@ func (v *shardCheck) run(ctx context.Context) error {
 	if primaryIndex < 0 {
 		return fmt.Errorf("%s has no record of its primary tablet %s", v.path(), v.shard.GetPrimary())
 	}
-	if v.primary, err = movement.Dial(ctx, tablets[primaryIndex], v.Login); err != nil {
+	if v.primary, err = shards.Dial(ctx, tablets[primaryIndex], v.Login); err != nil {
 		return fmt.Errorf("connect to the primary of %s: %w", v.path(), err)
 	}
 	defer v.primary.Close()
@@ -167,7 +167,7 @@ func (v *shardCheck) compareReplica(ctx context.Context, t *topov1.Tablet) error
 	if v.checkpoint.passed(scope + " \xff") { // sorts after all of its tables
 		return nil
 	}
-	conn, err := movement.Dial(ctx, t, v.Login)
+	conn, err := shards.Dial(ctx, t, v.Login)
 	if err != nil {
 		if ctx.Err() == nil {
 			v.checkpoint.skip(scope, err)
@@ -215,7 +215,7 @@ func (v *shardCheck) compareReplica(ctx context.Context, t *topov1.Tablet) error
 
 // waitCaughtUp waits until a replica reaches the primary's current position.
 func (v *shardCheck) waitCaughtUp(ctx context.Context, replica *client.Conn) error {
-	current, err := movement.ExecutedPosition(ctx, v.primary, true)
+	current, err := shards.ExecutedPosition(ctx, v.primary, true)
 	if err != nil {
 		return fmt.Errorf("read position of the primary of %s: %w", v.path(), err)
 	}

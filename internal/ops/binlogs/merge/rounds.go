@@ -11,10 +11,11 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/stamp"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
-	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
@@ -112,7 +113,7 @@ func (m *Merger) runRound(ctx context.Context, conns map[string]*primaryConn) {
 	}
 	positions := make([]gtid.Position, len(shards))
 	// A shard that fails completes a later round. The status names it meanwhile.
-	_ = movement.ForEach(ctx, len(shards), func(i int) (err error) {
+	_ = fanout.Errors(fanout.Shards, shards, func(i int, _ string) (err error) {
 		positions[i], err = m.readPosition(ctx, conns[shards[i]])
 		return err
 	})
@@ -148,7 +149,7 @@ func (m *Merger) readPosition(ctx context.Context, p *primaryConn) (_ gtid.Posit
 	ctx, cancel := context.WithTimeout(ctx, roundTimeout)
 	defer cancel()
 	if p.conn == nil {
-		if p.conn, err = movement.Dial(ctx, p.tablet, m.cfg.Feed.Movement.Login); err != nil {
+		if p.conn, err = shards.Dial(ctx, p.tablet, m.cfg.Feed.Movement.Login); err != nil {
 			return gtid.Position{}, err
 		}
 	}
@@ -190,7 +191,7 @@ func (m *Merger) readClock(ctx context.Context) (int64, error) {
 		return 0, fmt.Errorf("no shard of keyspace %s has a primary", view.Name)
 	}
 	shard := stamp.ClockShard(slices.Collect(maps.Keys(primaries)))
-	conn, err := movement.Dial(ctx, primaries[shard], m.cfg.Feed.Movement.Login)
+	conn, err := shards.Dial(ctx, primaries[shard], m.cfg.Feed.Movement.Login)
 	if err != nil {
 		return 0, fmt.Errorf("connect to the primary of shard %s: %w", shard, err)
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/imports/directwrites"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -171,7 +172,7 @@ func (j *job) StopWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement
 // checkNoneUnmoved refuses a cutover that would leave a table of a part of m behind.
 func (j *job) checkNoneUnmoved(ctx context.Context, m, part *reshardv1.Movement) error {
 	source := part.GetSources()[0]
-	return j.OnPrimary(ctx, source, func(_ *movement.Primary, conn *client.Conn) error {
+	return j.OnPrimary(ctx, source, func(_ *shards.Primary, conn *client.Conn) error {
 		if err := preflight.Report(j.CheckStrayTables(ctx, conn, source.GetDatabase())); err != nil {
 			return err
 		}

@@ -8,8 +8,8 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -75,7 +75,7 @@ func differences(source, target sessionDefaults) (notes []string) {
 // gateways do not forward (pool.ErrSourceMode).
 func (j *job) checkDefaults(ctx context.Context, w *run.Work) error {
 	var rows [][]string
-	if err := j.OnPrimary(ctx, j.sourceEnd(), func(_ *movement.Primary, conn *client.Conn) error {
+	if err := j.OnPrimary(ctx, j.sourceEnd(), func(_ *shards.Primary, conn *client.Conn) error {
 		return conn.EachRow(ctx, defaultsQuery, func(row []string) { rows = append(rows, slices.Clone(row)) })
 	}); err != nil {
 		return err

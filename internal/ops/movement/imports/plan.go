@@ -22,6 +22,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement/imports/sourcecheck"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/imports/sourceusers"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -62,7 +63,7 @@ func (j *job) checkAll(ctx context.Context, w *run.Work) error {
 	common := *j.Job
 	early := &job{Job: &common, deps: j.deps, record: j.record, spec: j.spec}
 	early.Switcher = early
-	early.AssumePrimary(&movement.Primary{Shard: topo.SourceShardRecord(rec), Tablet: tablet})
+	early.AssumePrimary(shards.NewPrimary(topo.SourceShardRecord(rec), tablet, 0))
 
 	checked, ofServer := j.checkSource(ctx, rec.GetSource())
 	if checked.Flavor == "" {
@@ -138,7 +139,7 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 		move.AddDatabase(m, movement.NewMovedDatabase(&topo.ResolvedDatabase{Database: db.Database, Spread: db.Spread}))
 	}
 
-	found := []error{j.CheckPartTablets(ctx, m, []*movement.Primary{source}, targets)}
+	found := []error{j.CheckPartTablets(ctx, m, []*shards.Primary{source}, targets)}
 	parts := move.Parts(m)
 	found = append(found, movement.ForEachPart(ctx, parts, func(i int) error {
 		part := parts[i]
@@ -235,7 +236,7 @@ func (j *job) checkEmpty(ctx context.Context, part *reshardv1.Movement) error {
 	query := "SELECT table_name FROM information_schema.tables WHERE table_schema = " + name +
 		" UNION ALL SELECT routine_name FROM information_schema.routines WHERE routine_schema = " + name +
 		" UNION ALL SELECT event_name FROM information_schema.events WHERE event_schema = " + name + " LIMIT 1"
-	return errors.Join(movement.ForEach(ctx, len(part.GetTargets()), func(at int) error {
+	return errors.Join(shards.ForEach(ctx, len(part.GetTargets()), func(at int) error {
 		e := part.GetTargets()[at]
 		p, err := j.Primary(ctx, e.GetKeyspace(), e.GetShard())
 		if err != nil {
@@ -253,7 +254,7 @@ func (j *job) checkEmpty(ctx context.Context, part *reshardv1.Movement) error {
 
 // planTables sets the tables of a part, and returns their obstacles.
 func (j *job) planTables(ctx context.Context, part *reshardv1.Movement, db *movement.Database) error {
-	return j.OnPrimary(ctx, part.GetSources()[0], func(_ *movement.Primary, conn *client.Conn) error {
+	return j.OnPrimary(ctx, part.GetSources()[0], func(_ *shards.Primary, conn *client.Conn) error {
 		tables, err := tabledef.Load(ctx, conn, db.Name, nil)
 		if err != nil {
 			return err

@@ -20,6 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/imports/directwrites"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/imports/sourceusers"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/schema/databases"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -240,7 +241,7 @@ func (j *job) createSidecar(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	return j.Each(ctx, w, []*reshardv1.MovementEnd{j.sourceEnd()}, "create the database "+flavor.Sidecar,
-		func(ctx context.Context, _ int, _ *movement.Primary, conn *client.Conn) error {
+		func(ctx context.Context, _ int, _ *shards.Primary, conn *client.Conn) error {
 			statements := []string{"CREATE DATABASE IF NOT EXISTS " + flavor.Sidecar}
 			for name, definition := range sidecarTables() {
 				statements = append(statements, "CREATE TABLE IF NOT EXISTS "+name+" ("+definition+") ENGINE = InnoDB")
@@ -255,7 +256,7 @@ func (j *job) dropSidecar(ctx context.Context, w *run.Work) error {
 		return nil
 	}
 	return j.Cleanup(ctx, w, []*reshardv1.MovementEnd{j.sourceEnd()}, "drop the database "+flavor.Sidecar,
-		func(ctx context.Context, _ int, _ *movement.Primary, conn *client.Conn) error {
+		func(ctx context.Context, _ int, _ *shards.Primary, conn *client.Conn) error {
 			_, tables, err := conn.QueryAll(ctx, "SELECT CONCAT(table_schema, '.', table_name) "+
 				"FROM information_schema.tables WHERE table_schema = "+value.String(flavor.Sidecar))
 			if err != nil {

@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -205,7 +206,7 @@ func (j *job) requestRecopy(ctx context.Context, s *movement.Sessions, fence []t
 	if d.Table == nil {
 		return run.Permanent(errors.New("the source has no such table"))
 	}
-	source, err := movement.FindPrimary(ctx, j.Topo, m.GetSources()[0].GetKeyspace(), m.GetSources()[0].GetShard())
+	source, err := shards.FindPrimary(ctx, j.Topo, m.GetSources()[0].GetKeyspace(), m.GetSources()[0].GetShard())
 	if err != nil {
 		return err
 	}

@@ -28,6 +28,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -118,7 +119,7 @@ func (j *job) databases(ctx context.Context) (from, to *movement.Database, err e
 // movedTable validates the query against the source table and both vschemas. source is the primary
 // of the movement's first source.
 func (j *job) movedTable(
-	ctx context.Context, source *movement.Primary, m *reshardv1.Movement,
+	ctx context.Context, source *shards.Primary, m *reshardv1.Movement,
 ) (*reshardv1.MovedTable, error) {
 	from, to, err := j.databases(ctx)
 	if err != nil {
@@ -145,8 +146,8 @@ func (j *job) movedTable(
 }
 
 // sourceTable loads the table that the query selects from and validates the query against it.
-func (j *job) sourceTable(ctx context.Context, p *movement.Primary, database string) (*move.Table, error) {
-	conn, err := movement.Dial(ctx, p.Tablet, j.Login)
+func (j *job) sourceTable(ctx context.Context, p *shards.Primary, database string) (*move.Table, error) {
+	conn, err := shards.Dial(ctx, p.Tablet, j.Login)
 	if err != nil {
 		return nil, err
 	}
@@ -260,7 +261,7 @@ func (j *job) createResult(ctx context.Context, w *run.Work) error {
 	if err != nil || m == nil {
 		return err // a dry run
 	}
-	source, err := movement.FindPrimary(ctx, j.Topo, m.GetSources()[0].GetKeyspace(), m.GetSources()[0].GetShard())
+	source, err := shards.FindPrimary(ctx, j.Topo, m.GetSources()[0].GetKeyspace(), m.GetSources()[0].GetShard())
 	if err != nil {
 		return err
 	}
@@ -270,10 +271,10 @@ func (j *job) createResult(ctx context.Context, w *run.Work) error {
 	}
 	name := m.GetTables()[0].GetInto()
 	return j.Each(ctx, w, m.GetTargets(), "create the result table",
-		func(ctx context.Context, at int, p *movement.Primary, conn *client.Conn) error {
+		func(ctx context.Context, at int, p *shards.Primary, conn *client.Conn) error {
 			database := m.GetTargets()[at].GetDatabase()
 			result := value.Ident(database) + "." + value.Ident(j.spec.GetInto())
-			if _, created := w.Facts().Text(factResultCreated + p.Shard.GetName()); !created {
+			if _, created := w.Facts().Text(factResultCreated + p.Shard); !created {
 				existing, err := tabledef.Load(ctx, conn, database, nil)
 				if err != nil {
 					return err
@@ -283,7 +284,7 @@ func (j *job) createResult(ctx context.Context, w *run.Work) error {
 				}
 				// The claim is saved before the table is created, so that a retry can tell it from
 				// a table of the application.
-				if err := errors.Join(w.Set(factResultCreated+p.Shard.GetName(), workflow.Text("made")),
+				if err := errors.Join(w.Set(factResultCreated+p.Shard, workflow.Text("made")),
 					w.Save(ctx)); err != nil {
 					return err
 				}
@@ -327,8 +328,8 @@ func (j *job) dropOnTargets(ctx context.Context, w *run.Work, keepData bool) err
 		return err
 	}
 	return j.Cleanup(ctx, w, m.GetTargets(), "drop the tables that are not kept",
-		func(ctx context.Context, at int, p *movement.Primary, conn *client.Conn) error {
+		func(ctx context.Context, at int, p *shards.Primary, conn *client.Conn) error {
 			return applier.RemoveTables(ctx, conn, m.GetTargets()[at].GetDatabase(),
-				j.extraCleanupTables(w, m, p.Shard.GetName(), keepData), nil)
+				j.extraCleanupTables(w, m, p.Shard, keepData), nil)
 		})
 }

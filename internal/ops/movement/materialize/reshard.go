@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -37,7 +38,7 @@ func CheckReshard(ctx context.Context, d movement.Deps, keyspace string) error {
 		if err != nil {
 			return err
 		}
-		source, err := movement.FindPrimary(ctx, d.Topo, sources[0].GetKeyspace(), sources[0].GetShard())
+		source, err := shards.FindPrimary(ctx, d.Topo, sources[0].GetKeyspace(), sources[0].GetShard())
 		if err != nil {
 			return err
 		}

@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/schema/databases"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -87,7 +88,7 @@ func (j *job) emptyTargets(ctx context.Context, w *run.Work, m *reshardv1.Moveme
 		return run.Refused("shard %s is the home of database %s, so its tables are not emptied", shard, db.Name)
 	}
 	return j.Each(ctx, w, m.GetTargets(), "empty the unsharded tables",
-		func(ctx context.Context, _ int, _ *movement.Primary, conn *client.Conn) error {
+		func(ctx context.Context, _ int, _ *shards.Primary, conn *client.Conn) error {
 			if err := movement.ExecAll(ctx, conn, "SET foreign_key_checks = 0, lock_wait_timeout = 2"); err != nil {
 				return err
 			}

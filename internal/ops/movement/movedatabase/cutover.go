@@ -20,6 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/writeblock"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -132,7 +133,7 @@ func (j *job) copyCollation(ctx context.Context, w *run.Work, m *reshardv1.Movem
 		return rows[0][0].String(), nil
 	}
 	var wanted string
-	err := j.OnPrimary(ctx, m.GetSources()[0], func(_ *movement.Primary, conn *client.Conn) (err error) {
+	err := j.OnPrimary(ctx, m.GetSources()[0], func(_ *shards.Primary, conn *client.Conn) (err error) {
 		wanted, err = read(conn)
 		return err
 	})
@@ -140,7 +141,7 @@ func (j *job) copyCollation(ctx context.Context, w *run.Work, m *reshardv1.Movem
 		return err
 	}
 	return j.Each(ctx, w, m.GetTargets(), "set the default collation",
-		func(ctx context.Context, _ int, _ *movement.Primary, conn *client.Conn) error {
+		func(ctx context.Context, _ int, _ *shards.Primary, conn *client.Conn) error {
 			if present, err := read(conn); err != nil || present == wanted {
 				return err
 			}
@@ -162,9 +163,9 @@ func (j *job) awaitReplicas(ctx context.Context, w *run.Work) error {
 	e := m.GetTargets()[0]
 	var primary string
 	var position gtid.Position
-	err = j.OnPrimary(ctx, e, func(p *movement.Primary, conn *client.Conn) (err error) {
+	err = j.OnPrimary(ctx, e, func(p *shards.Primary, conn *client.Conn) (err error) {
 		primary = p.Tablet.GetAlias()
-		position, err = movement.ExecutedPosition(ctx, conn, true)
+		position, err = shards.ExecutedPosition(ctx, conn, true)
 		return err
 	})
 	if err != nil {
@@ -181,7 +182,7 @@ func (j *job) awaitReplicas(ctx context.Context, w *run.Work) error {
 	})
 	waiting, cancel := context.WithTimeout(ctx, replicaTimeout)
 	defer cancel()
-	for i, err := range movement.ForEach(waiting, len(tablets), func(i int) error {
+	for i, err := range shards.ForEach(waiting, len(tablets), func(i int) error {
 		return j.awaitPosition(waiting, tablets[i], position)
 	}) {
 		if err != nil {
@@ -192,13 +193,13 @@ func (j *job) awaitReplicas(ctx context.Context, w *run.Work) error {
 }
 
 func (j *job) awaitPosition(ctx context.Context, t *topov1.Tablet, position gtid.Position) error {
-	conn, err := movement.Dial(ctx, t, j.Login)
+	conn, err := shards.Dial(ctx, t, j.Login)
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
 	return movement.Await(ctx, func() error {
-		executed, err := movement.ExecutedPosition(ctx, conn, false)
+		executed, err := shards.ExecutedPosition(ctx, conn, false)
 		switch {
 		case err != nil:
 			return run.Permanent(err)
@@ -228,7 +229,7 @@ func (j *job) Precheck(ctx context.Context, _ *run.Work, m *reshardv1.Movement) 
 // checkNoneUnmoved refuses a cutover that would leave a table behind.
 func (j *job) checkNoneUnmoved(ctx context.Context, m *reshardv1.Movement) error {
 	source := m.GetSources()[0]
-	if err := j.OnPrimary(ctx, source, func(_ *movement.Primary, conn *client.Conn) error {
+	if err := j.OnPrimary(ctx, source, func(_ *shards.Primary, conn *client.Conn) error {
 		return preflight.Report(j.CheckStrayTables(ctx, conn, source.GetDatabase()))
 	}); err != nil {
 		return err

@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/schema/databases"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
@@ -59,7 +60,7 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 		Sources: db.Ends([]string{from}), Targets: db.Ends([]string{to}),
 		NoThrottle: j.spec.NoThrottle, CopyFrom: j.spec.GetCopyFrom(), Priority: j.spec.Priority,
 	}
-	found := []error{j.OnPrimary(ctx, m.GetSources()[0], func(_ *movement.Primary, conn *client.Conn) error {
+	found := []error{j.OnPrimary(ctx, m.GetSources()[0], func(_ *shards.Primary, conn *client.Conn) error {
 		return errors.Join(addTables(ctx, conn, db, m), j.CheckStrayTables(ctx, conn, db.DBName))
 	})}
 	names := movement.TableNames(m)
@@ -117,7 +118,7 @@ func (j *job) PlacingDatabases(
 
 // checkTarget reports what the target already has of the things that a cancel would remove.
 func (j *job) checkTarget(ctx context.Context, db *movement.Database, m *reshardv1.Movement) error {
-	return j.OnPrimary(ctx, m.GetTargets()[0], func(p *movement.Primary, conn *client.Conn) error {
+	return j.OnPrimary(ctx, m.GetTargets()[0], func(p *shards.Primary, conn *client.Conn) error {
 		if !db.Spread {
 			// The stream account does not see a database on which it has no grants.
 			rows, err := j.AdminQuery(ctx, p,
@@ -238,7 +239,7 @@ func (j *job) Admit(
 	}
 	// CREATE TABLE reaches the home first, and would fail on a shard where the workflow was faster.
 	e := m.GetTargets()[0]
-	return j.OnPrimary(ctx, e, func(p *movement.Primary, conn *client.Conn) error {
+	return j.OnPrimary(ctx, e, func(p *shards.Primary, conn *client.Conn) error {
 		exists, err := applier.TableExists(ctx, conn, e.GetDatabase(), t.GetName())
 		if exists {
 			return nil
@@ -260,7 +261,7 @@ func (j *job) Protect(ctx context.Context, m *reshardv1.Movement, target int, ta
 // unmovedTables returns the tables on a source or target that belong in the movement but are not.
 func (j *job) unmovedTables(ctx context.Context, m *reshardv1.Movement, e *reshardv1.MovementEnd) ([]string, error) {
 	var names []string
-	err := j.OnPrimary(ctx, e, func(_ *movement.Primary, conn *client.Conn) (err error) {
+	err := j.OnPrimary(ctx, e, func(_ *shards.Primary, conn *client.Conn) (err error) {
 		names, err = movement.UnmovedTables(ctx, conn, e.GetDatabase(), m)
 		return err
 	})

@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -65,7 +66,7 @@ func keyObstacle(key, database, table string) error {
 }
 
 // checkKeys reports the foreign keys on the source's server of which only one side moves.
-func (j *job) checkKeys(ctx context.Context, db *movement.Database, p *movement.Primary) error {
+func (j *job) checkKeys(ctx context.Context, db *movement.Database, p *shards.Primary) error {
 	keys, err := j.AdminSchema(ctx, p, db.DBName).AllForeignKeys()
 	if err != nil {
 		return err
@@ -110,7 +111,7 @@ func (j *job) isReferenceTable(ctx context.Context, db *movement.Database, dbNam
 // checkReaders reports the views and stored code of other databases that use what moves. The common
 // checks report the objects of the database itself.
 func (j *job) checkReaders(
-	ctx context.Context, db *movement.Database, p *movement.Primary, m *reshardv1.Movement,
+	ctx context.Context, db *movement.Database, p *shards.Primary, m *reshardv1.Movement,
 ) error {
 	objects, err := j.ObjectsNaming(ctx, p, db.DBName)
 	if err != nil {

@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -66,7 +67,7 @@ func (j *job) Admit(
 	if !j.isForward(m) {
 		return nil
 	}
-	p, err := movement.FindPrimary(ctx, j.Topo, source.GetKeyspace(), source.GetShard())
+	p, err := shards.FindPrimary(ctx, j.Topo, source.GetKeyspace(), source.GetShard())
 	if err != nil {
 		return err
 	}

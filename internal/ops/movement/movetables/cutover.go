@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/writeblock"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -208,7 +209,7 @@ func (j *job) Precheck(ctx context.Context, w *run.Work, m *reshardv1.Movement) 
 	// Only a workflow that moves all tables promises to leave none behind.
 	if len(j.spec.GetTables()) == 0 && j.isForward(m) {
 		err := j.Each(ctx, w, m.GetSources()[:1], "check for new tables",
-			func(ctx context.Context, at int, p *movement.Primary, conn *client.Conn) error {
+			func(ctx context.Context, at int, p *shards.Primary, conn *client.Conn) error {
 				others, err := movement.UnmovedTables(ctx, conn, m.GetSources()[at].GetDatabase(), m)
 				if err != nil {
 					return err
@@ -248,13 +249,13 @@ func (j *job) recheckSchema(ctx context.Context, m *reshardv1.Movement) error {
 		return err
 	}
 	source, target := m.GetSources()[0], m.GetTargets()[0]
-	return errors.Join(j.OnPrimary(ctx, source, func(p *movement.Primary, conn *client.Conn) error {
+	return errors.Join(j.OnPrimary(ctx, source, func(p *shards.Primary, conn *client.Conn) error {
 		if !j.isForward(m) {
 			return preflight.CheckForeignKeys(j.AdminSchema(ctx, p, source.GetDatabase()), m.GetTables(), nil)
 		}
 		return errors.Join(j.checkAutoIncrement(ctx, conn, source.GetDatabase(), m.GetTables(), from, to),
 			preflight.CheckForeignKeys(j.AdminSchema(ctx, p, source.GetDatabase()), m.GetTables(), to))
-	}), j.OnPrimary(ctx, target, func(p *movement.Primary, _ *client.Conn) error {
+	}), j.OnPrimary(ctx, target, func(p *shards.Primary, _ *client.Conn) error {
 		return preflight.CheckForeignKeys(j.AdminSchema(ctx, p, target.GetDatabase()), m.GetTables(), nil)
 	}))
 }

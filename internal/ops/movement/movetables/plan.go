@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
@@ -74,10 +75,10 @@ func (j *job) databases(ctx context.Context) (from, to *movement.Database, err e
 
 // checkTargetTablesAbsent rejects targets that already have tables with these names, because the
 // routing rules would hide them.
-func (j *job) checkTargetTablesAbsent(ctx context.Context, targets []*movement.Primary, m *reshardv1.Movement) error {
+func (j *job) checkTargetTablesAbsent(ctx context.Context, targets []*shards.Primary, m *reshardv1.Movement) error {
 	moved := move.NameSet(movement.TableNames(m))
-	return errors.Join(movement.ForEach(ctx, len(targets), func(i int) error {
-		conn, err := movement.Dial(ctx, targets[i].Tablet, j.Login)
+	return errors.Join(shards.ForEach(ctx, len(targets), func(i int) error {
+		conn, err := shards.Dial(ctx, targets[i].Tablet, j.Login)
 		if err != nil {
 			return err
 		}
@@ -143,9 +144,9 @@ func (j *job) checkRoutingRules(ctx context.Context, m *reshardv1.Movement) erro
 
 // tables returns the tables to move from a source, with their primary vindexes in both databases.
 func (j *job) tables(
-	ctx context.Context, p *movement.Primary, database string, from, to *movement.Database,
+	ctx context.Context, p *shards.Primary, database string, from, to *movement.Database,
 ) ([]*reshardv1.MovedTable, error) {
-	conn, err := movement.Dial(ctx, p.Tablet, j.Login)
+	conn, err := shards.Dial(ctx, p.Tablet, j.Login)
 	if err != nil {
 		return nil, err
 	}
@@ -250,7 +251,7 @@ func checkRemoteKey(k *vschema.ForeignKey, moved func(*vschema.Table) bool, targ
 // checkDependents rejects tables that a view, routine, event or trigger in any database of the
 // server refers to. It passes over the objects for which skip is true (see dependsOn).
 func (j *job) checkDependents(
-	ctx context.Context, p *movement.Primary, database string, names []string, skip func(object []string) bool,
+	ctx context.Context, p *shards.Primary, database string, names []string, skip func(object []string) bool,
 ) error {
 	rows, err := j.ObjectsNaming(ctx, p, database)
 	if err != nil {
@@ -277,7 +278,7 @@ func (j *job) checkNewDependents(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	return j.Cleanup(ctx, w, m.GetTargets(), "check that nothing uses these tables",
-		func(ctx context.Context, at int, p *movement.Primary, _ *client.Conn) error {
+		func(ctx context.Context, at int, p *shards.Primary, _ *client.Conn) error {
 			database := m.GetTargets()[at].GetDatabase()
 			others, err := j.RemainingDependents(ctx, m, m.GetTargets()[at])
 			if err != nil {

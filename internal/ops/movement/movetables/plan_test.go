@@ -7,15 +7,16 @@ import (
 	"strings"
 	"testing"
 
+	"connectrpc.com/connect"
+
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
-
-	"connectrpc.com/connect"
 )
 
 // fakeAgent implements only ExecuteSql.
@@ -59,7 +60,7 @@ func TestCheckDependents(t *testing.T) {
 			}
 		}
 		j := &job{Job: &movement.Job{Deps: movement.Deps{Agents: fakeAgent{conn: conn}}}}
-		p := &movement.Primary{Shard: &topov1.Shard{}, Tablet: &topov1.Tablet{}}
+		p := &shards.Primary{Tablet: &topov1.Tablet{}}
 		try := func(want string) {
 			t.Helper()
 			err := j.checkDependents(t.Context(), p, "shop", []string{"item", "user"},

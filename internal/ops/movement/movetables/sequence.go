@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -23,13 +24,12 @@ type sequenceTable struct {
 	name     string
 	autoInc  *vschema.AutoInc
 	database string
-	primary  *movement.Primary
+	primary  *shards.Primary
 }
 
 // sharesShard reports whether the sequence of t is on the primary that was found for other.
 func (t sequenceTable) sharesShard(other sequenceTable) bool {
-	shard := other.primary.Shard
-	keys, err := vindex.ParseShardName(shard.GetName())
+	keys, err := vindex.ParseShardName(other.primary.Shard)
 	sequence := t.autoInc.Sequence
 	return err == nil && other.autoInc.Sequence.Database == sequence.Database && keys.Contains(sequence.KeyspaceID())
 }
@@ -61,7 +61,7 @@ func (j *job) advanceSequences(
 	for i, c := range list {
 		table := value.Ident(c.database) + "." + value.Ident(c.autoInc.Sequence.Name)
 		err := func() error {
-			conn, err := movement.Dial(ctx, c.primary.Tablet, j.Login)
+			conn, err := shards.Dial(ctx, c.primary.Tablet, j.Login)
 			if err != nil {
 				return err
 			}
@@ -111,16 +111,16 @@ func (j *job) sequenceTables(ctx context.Context, m *reshardv1.Movement) ([]sequ
 			out = append(out, c)
 			continue
 		}
-		shards, err := j.Topo.Shards(ctx, holder.Keyspace)
+		records, err := j.Topo.Shards(ctx, holder.Keyspace)
 		if err != nil {
 			return nil, err
 		}
-		for _, s := range shards {
+		for _, s := range records {
 			keys, err := vindex.ParseShardName(s.GetName())
 			if err != nil || !s.GetServing() || !keys.Contains(c.autoInc.Sequence.KeyspaceID()) {
 				continue
 			}
-			if c.primary, err = movement.FindPrimary(ctx, j.Topo, holder.Keyspace, s.GetName()); err != nil {
+			if c.primary, err = shards.FindPrimary(ctx, j.Topo, holder.Keyspace, s.GetName()); err != nil {
 				return nil, err
 			}
 		}
@@ -143,7 +143,7 @@ func (j *job) readMaxIDs(
 ) error {
 	var mu sync.Mutex
 	return j.Each(ctx, w, m.GetSources(), "read the highest IDs",
-		func(ctx context.Context, at int, _ *movement.Primary, conn *client.Conn) error {
+		func(ctx context.Context, at int, _ *shards.Primary, conn *client.Conn) error {
 			database := m.GetSources()[at].GetDatabase()
 			last, err := tabledef.LastAutoIncrements(ctx, conn, database, movement.TableNames(m))
 			if err != nil {

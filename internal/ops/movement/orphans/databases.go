@@ -9,15 +9,15 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
 // checkKeptDatabases finds the further databases on a shard that neither serves nor is part of a
 // movement. They keep a later reshard from using the shard.
-func (f *finder) checkKeptDatabases(ctx context.Context, p *movement.Primary, conn *client.Conn) error {
-	all, err := f.Topo.Databases(ctx, p.Shard.GetKeyspace())
+func (f *finder) checkKeptDatabases(ctx context.Context, p *shards.Primary, conn *client.Conn) error {
+	all, err := f.Topo.Databases(ctx, p.Keyspace)
 	if len(all) <= 1 || err != nil {
 		return err
 	}
@@ -77,11 +77,11 @@ func (f *finder) listRoutedDatabases(
 
 // tablesAtHome lists the tables and views of a database.
 func (f *finder) tablesAtHome(ctx context.Context, db *topo.ResolvedDatabase) (names []string, _ error) {
-	p, err := movement.FindPrimary(ctx, f.Topo, db.Keyspace, db.HomeShard().GetName())
+	p, err := shards.FindPrimary(ctx, f.Topo, db.Keyspace, db.HomeShard().GetName())
 	if err != nil {
 		return nil, err
 	}
-	conn, err := movement.Dial(ctx, p.Tablet, f.Login)
+	conn, err := shards.Dial(ctx, p.Tablet, f.Login)
 	if err != nil {
 		return nil, err
 	}

@@ -6,10 +6,9 @@ import (
 	"slices"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/move/external"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -32,8 +31,7 @@ func (f *finder) checkImports(ctx context.Context, open []topo.WorkflowEntry) er
 	if err != nil {
 		return err
 	}
-	var g errgroup.Group
-	g.SetLimit(maxConcurrentShards)
+	var checks []func()
 	seen := map[[2]string]bool{}
 	for _, entry := range slices.Backward(finished) { // the latest use of a name comes first
 		id := entry.Record.GetId()
@@ -47,12 +45,10 @@ func (f *finder) checkImports(ctx context.Context, open []topo.WorkflowEntry) er
 		}
 		seen[key] = true
 		leftOn, _ := workflow.Facts(entry.Record.GetFacts()).Text(movement.FactLeftAccounts)
-		g.Go(func() error {
-			f.checkSource(ctx, id, spec.GetFirstSource(), leftOn)
-			return nil
-		})
+		checks = append(checks, func() { f.checkSource(ctx, id, spec.GetFirstSource(), leftOn) })
 	}
-	return g.Wait()
+	fanout.Do(maxConcurrentShards, checks, func(_ int, check func()) { check() })
+	return nil
 }
 
 // checkSource reports the accounts of one finished import. leftOn is the address at which the

@@ -16,14 +16,16 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
-	"golang.org/x/sync/errgroup"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -107,30 +109,26 @@ func Find(ctx context.Context, d movement.Deps) (found []Orphan, unknown []strin
 	if err != nil {
 		return nil, nil, err
 	}
-	var g errgroup.Group
-	g.SetLimit(maxConcurrentShards)
+	var all []*topov1.Shard
 	for _, k := range keyspaces {
-		shards, err := d.Topo.Shards(ctx, k)
+		list, err := d.Topo.Shards(ctx, k)
 		if err != nil {
 			return nil, nil, err
 		}
-		for _, s := range shards {
-			if s.GetPrimary() == "" {
-				continue // the shard has never been written to
-			}
-			g.Go(func() error {
-				ctx, cancel := context.WithTimeout(ctx, shardTimeout)
-				defer cancel()
-				if err := f.checkShard(ctx, k, s.GetName()); err != nil {
-					f.mu.Lock()
-					defer f.mu.Unlock()
-					f.unknown = append(f.unknown, fmt.Sprintf("%s/%s: %v", k, s.GetName(), err))
-				}
-				return nil
-			})
-		}
+		all = append(all, list...)
 	}
-	_ = g.Wait() // errors are collected in f.unknown
+	fanout.Do(maxConcurrentShards, all, func(_ int, s *topov1.Shard) {
+		if s.GetPrimary() == "" {
+			return // the shard has never been written to
+		}
+		ctx, cancel := context.WithTimeout(ctx, shardTimeout)
+		defer cancel()
+		if err := f.checkShard(ctx, s.GetKeyspace(), s.GetName()); err != nil {
+			f.mu.Lock()
+			defer f.mu.Unlock()
+			f.unknown = append(f.unknown, fmt.Sprintf("%s/%s: %v", s.GetKeyspace(), s.GetName(), err))
+		}
+	})
 	if err := f.checkRoutingRules(ctx, keyspaces); err != nil {
 		return nil, nil, err
 	}
@@ -185,7 +183,7 @@ func (f *finder) checkMovement(m *reshardv1.Movement, owned bool) {
 // discardPendingCleanup drops a pending cleanup after the agent has had time to perform it. Any
 // tables that remain may belong to an application.
 func (f *finder) discardPendingCleanup(ctx context.Context, m *reshardv1.Movement, d *reshardv1.PendingCleanup) error {
-	p, err := movement.FindPrimary(ctx, f.Topo, d.GetKeyspace(), d.GetShard())
+	p, err := shards.FindPrimary(ctx, f.Topo, d.GetKeyspace(), d.GetShard())
 	if err != nil {
 		return err
 	}
@@ -225,11 +223,11 @@ func (f *finder) deleteMovement(ctx context.Context, m *reshardv1.Movement) erro
 
 // checkShard checks the primary of one shard.
 func (f *finder) checkShard(ctx context.Context, keyspace, shard string) error {
-	p, err := movement.FindPrimary(ctx, f.Topo, keyspace, shard)
+	p, err := shards.FindPrimary(ctx, f.Topo, keyspace, shard)
 	if err != nil {
 		return err
 	}
-	conn, err := movement.Dial(ctx, p.Tablet, f.Login)
+	conn, err := shards.Dial(ctx, p.Tablet, f.Login)
 	if err != nil {
 		return err
 	}
@@ -240,7 +238,7 @@ func (f *finder) checkShard(ctx context.Context, keyspace, shard string) error {
 
 // checkStreams finds streams that belong to no movement. It reads the movements after the streams,
 // because a movement is created before its streams.
-func (f *finder) checkStreams(ctx context.Context, p *movement.Primary, conn *client.Conn) error {
+func (f *finder) checkStreams(ctx context.Context, p *shards.Primary, conn *client.Conn) error {
 	_, rows, err := conn.QueryAll(ctx, move.ListStreamsSQL())
 	if err != nil {
 		return err
@@ -268,7 +266,7 @@ func (f *finder) checkStreams(ctx context.Context, p *movement.Primary, conn *cl
 }
 
 // checkWriteBlocks finds tables that reject writes although no other keyspace serves them.
-func (f *finder) checkWriteBlocks(ctx context.Context, p *movement.Primary, conn *client.Conn) error {
+func (f *finder) checkWriteBlocks(ctx context.Context, p *shards.Primary, conn *client.Conn) error {
 	_, rows, err := conn.QueryAll(ctx, move.ListWriteBlocksSQL())
 	if err != nil || len(rows) == 0 {
 		return err
@@ -283,7 +281,7 @@ func (f *finder) checkWriteBlocks(ctx context.Context, p *movement.Primary, conn
 		if err != nil {
 			return err
 		}
-		if seconds < maxCutoverBlock || move.RequiresWriteBlock(list, p.Shard.GetKeyspace(), p.Shard.GetName(),
+		if seconds < maxCutoverBlock || move.RequiresWriteBlock(list, p.Keyspace, p.Shard,
 			database, table) {
 			continue
 		}
@@ -298,15 +296,15 @@ func (f *finder) checkWriteBlocks(ctx context.Context, p *movement.Primary, conn
 
 // checkKeptTables reports the tables of a non-serving shard, and records those of a serving shard
 // in f.tables.
-func (f *finder) checkKeptTables(ctx context.Context, p *movement.Primary, conn *client.Conn) error {
+func (f *finder) checkKeptTables(ctx context.Context, p *shards.Primary, conn *client.Conn) error {
 	owned := slices.ContainsFunc(f.movements, func(m *reshardv1.Movement) bool {
 		return slices.ContainsFunc(slices.Concat(m.GetSources(), m.GetTargets()), func(e *reshardv1.MovementEnd) bool {
-			return e.GetKeyspace() == p.Shard.GetKeyspace() && e.GetShard() == p.Shard.GetName()
+			return e.GetKeyspace() == p.Keyspace && e.GetShard() == p.Shard
 		})
 	})
-	serves := p.Shard.GetServing()
+	serves := p.Record.GetServing()
 	only := " AND table_type IN ('BASE TABLE', 'SYSTEM VERSIONED')"
-	if !serves && (owned || p.Shard.GetReads() != nil) {
+	if !serves && (owned || p.Record.GetReads() != nil) {
 		return nil
 	}
 	if serves { // a rule may point to a view
@@ -317,7 +315,7 @@ func (f *finder) checkKeptTables(ctx context.Context, p *movement.Primary, conn 
 			return err
 		}
 	}
-	database, err := f.Database(ctx, p.Shard.GetKeyspace())
+	database, err := f.Database(ctx, p.Keyspace)
 	if err != nil {
 		return err
 	}
@@ -333,7 +331,7 @@ func (f *finder) checkKeptTables(ctx context.Context, p *movement.Primary, conn 
 	if serves {
 		f.mu.Lock()
 		defer f.mu.Unlock()
-		f.tables[p.Shard.GetKeyspace()] = append(f.tables[p.Shard.GetKeyspace()], names...)
+		f.tables[p.Keyspace] = append(f.tables[p.Keyspace], names...)
 		return nil
 	}
 	f.add(Orphan{
@@ -431,12 +429,12 @@ func (f *finder) tableMissing(keyspace, table string) bool {
 
 // checkAccountLock finds a primary whose application account lock does not match the shard's
 // serving state.
-func (f *finder) checkAccountLock(ctx context.Context, p *movement.Primary) error {
+func (f *finder) checkAccountLock(ctx context.Context, p *shards.Primary) error {
 	resp, err := f.Agents.Agent(p.Tablet).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
 	if err != nil {
 		return fmt.Errorf("read agent status: %w", err)
 	}
-	serves := p.Shard.GetServing()
+	serves := p.Record.GetServing()
 	if s := resp.Msg.GetStatus(); s.AppAccountLocked != nil && s.GetAppAccountLocked() == serves {
 		f.add(Orphan{
 			Kind: AccountLock, Where: p.Path(),

@@ -6,7 +6,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/schema/autoinc"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
@@ -22,7 +22,7 @@ func (j *job) copyCounters(ctx context.Context, w *run.Work, m *reshardv1.Moveme
 	exported := make([][]autoinc.Exported, len(m.GetSources()))
 	required := make([]map[gatewayfence.Key]uint64, len(m.GetSources()))
 	err := j.Each(ctx, w, m.GetSources(), "read the AUTO_INCREMENT counters",
-		func(ctx context.Context, at int, _ *movement.Primary, conn *client.Conn) (err error) {
+		func(ctx context.Context, at int, _ *shards.Primary, conn *client.Conn) (err error) {
 			if required[at], err = gatewayfence.Export(ctx, conn); err != nil {
 				return err
 			}
@@ -34,7 +34,7 @@ func (j *job) copyCounters(ctx context.Context, w *run.Work, m *reshardv1.Moveme
 	}
 	all := slices.Concat(exported...)
 	return j.Each(ctx, w, m.GetTargets(), "store the AUTO_INCREMENT counters",
-		func(ctx context.Context, at int, _ *movement.Primary, conn *client.Conn) error {
+		func(ctx context.Context, at int, _ *shards.Primary, conn *client.Conn) error {
 			keys, err := vindex.ParseShardName(m.GetTargets()[at].GetShard())
 			if err != nil {
 				return err

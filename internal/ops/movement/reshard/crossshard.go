@@ -2,19 +2,19 @@ package reshard
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/redo/footprint"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -43,9 +43,9 @@ const (
 func (j *job) pauseCrossShardCommits(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
 	// A transaction can wait behind the trigger DDL on one shard while it blocks that DDL on
 	// another.
-	err := movement.LockShards(len(m.GetSources()), func(i int) error {
+	err := shards.Lock(len(m.GetSources()), func(i int) error {
 		return j.Each(ctx, w, m.GetSources()[i:i+1], "pause cross-shard commits",
-			func(ctx context.Context, _ int, p *movement.Primary, conn *client.Conn) error {
+			func(ctx context.Context, _ int, p *shards.Primary, conn *client.Conn) error {
 				return j.pauseRedoInserts(ctx, w, p, conn)
 			})
 	})
@@ -56,8 +56,8 @@ func (j *job) pauseCrossShardCommits(ctx context.Context, w *run.Work, m *reshar
 }
 
 // pauseRedoInserts blocks new redo records on a server. A read-only server needs no block.
-func (j *job) pauseRedoInserts(ctx context.Context, w *run.Work, p *movement.Primary, conn *client.Conn) error {
-	_, st, err := movement.ServerState(ctx, conn)
+func (j *job) pauseRedoInserts(ctx context.Context, w *run.Work, p *shards.Primary, conn *client.Conn) error {
+	_, st, err := shards.ServerState(ctx, conn)
 	if err != nil || st.ReadOnly != nil && *st.ReadOnly {
 		return err
 	}
@@ -72,9 +72,9 @@ func (j *job) pauseRedoInserts(ctx context.Context, w *run.Work, p *movement.Pri
 }
 
 // execAsAdmin runs statements that the stream account is not allowed to run.
-func (j *job) execAsAdmin(ctx context.Context, w *run.Work, p *movement.Primary, statements ...string) error {
+func (j *job) execAsAdmin(ctx context.Context, w *run.Work, p *shards.Primary, statements ...string) error {
 	for _, sql := range statements {
-		timeout := w.Stretch(triggerLockTimeout) + movement.FanOutTime(len(j.spec.GetSourceShards()))
+		timeout := w.Stretch(triggerLockTimeout) + shards.FanOutTime(len(j.spec.GetSourceShards()))
 		limited, cancel := context.WithTimeout(ctx, timeout)
 		_, err := j.AdminQuery(limited, p, sql)
 		timedOut := limited.Err() != nil
@@ -91,9 +91,9 @@ func (j *job) execAsAdmin(ctx context.Context, w *run.Work, p *movement.Primary,
 }
 
 // resumeCrossShardCommits undoes pauseCrossShardCommits on the given shards.
-func (j *job) resumeCrossShardCommits(ctx context.Context, w *run.Work, shards []*reshardv1.MovementEnd) error {
-	return j.Each(ctx, w, shards, "resume cross-shard commits",
-		func(ctx context.Context, _ int, p *movement.Primary, _ *client.Conn) error {
+func (j *job) resumeCrossShardCommits(ctx context.Context, w *run.Work, ends []*reshardv1.MovementEnd) error {
+	return j.Each(ctx, w, ends, "resume cross-shard commits",
+		func(ctx context.Context, _ int, p *shards.Primary, _ *client.Conn) error {
 			return j.execAsAdmin(ctx, w, p, move.ResumeInsertsSQL(flavor.Sidecar, redo.Table))
 		})
 }
@@ -102,7 +102,7 @@ func (j *job) resumeCrossShardCommits(ctx context.Context, w *run.Work, shards [
 // checks without waiting.
 func (j *job) waitForCommits(ctx context.Context, w *run.Work, m *reshardv1.Movement, timeout time.Duration) error {
 	return j.Each(ctx, w, m.GetSources(), "wait for cross-shard commits",
-		func(ctx context.Context, _ int, _ *movement.Primary, conn *client.Conn) error {
+		func(ctx context.Context, _ int, _ *shards.Primary, conn *client.Conn) error {
 			return applier.WaitForCrossShardCommits(ctx, conn, footprint.Everything(), timeout)
 		})
 }
@@ -121,36 +121,33 @@ func (j *job) checkNoDependentTransactions(ctx context.Context, w *run.Work) err
 	if err != nil {
 		return err
 	}
-	g, ctx := errgroup.WithContext(ctx)
-	g.SetLimit(maxConcurrentShards)
+	var all []*topov1.Shard
 	for _, k := range keyspaces {
 		list, err := j.Topo.Shards(ctx, k)
 		if err != nil {
-			return errors.Join(err, g.Wait())
+			return err
 		}
-		for _, s := range list {
-			path := k + "/" + s.GetName()
-			if slices.Contains(removed, path) || !s.GetServing() {
-				continue
-			}
-			g.Go(func() error {
-				p, err := movement.FindPrimary(ctx, j.Topo, k, s.GetName())
-				if err != nil {
-					return err
-				}
-				conn, err := movement.Dial(ctx, p.Tablet, j.Login)
-				if err != nil {
-					return fmt.Errorf("check %s for unresolved cross-shard transactions: %w", path, err)
-				}
-				defer conn.Close()
-				_, rows, err := conn.QueryAll(ctx, redo.CountByCoordinators(removed))
-				if err == nil && rows[0][0].String() != "0" {
-					err = fmt.Errorf("%s cross-shard transactions on %s need a commit decision from a shard that "+
-						"would be removed; see `pelorus queries transaction list %s`", rows[0][0], path, path)
-				}
-				return err
-			})
-		}
+		all = append(all, list...)
 	}
-	return g.Wait()
+	return fanout.UntilError(ctx, maxConcurrentShards, all, func(ctx context.Context, _ int, s *topov1.Shard) error {
+		path := s.GetKeyspace() + "/" + s.GetName()
+		if slices.Contains(removed, path) || !s.GetServing() {
+			return nil
+		}
+		p, err := shards.FindPrimary(ctx, j.Topo, s.GetKeyspace(), s.GetName())
+		if err != nil {
+			return err
+		}
+		conn, err := shards.Dial(ctx, p.Tablet, j.Login)
+		if err != nil {
+			return fmt.Errorf("check %s for unresolved cross-shard transactions: %w", path, err)
+		}
+		defer conn.Close()
+		_, rows, err := conn.QueryAll(ctx, redo.CountByCoordinators(removed))
+		if err == nil && rows[0][0].String() != "0" {
+			err = fmt.Errorf("%s cross-shard transactions on %s need a commit decision from a shard that "+
+				"would be removed; see `pelorus queries transaction list %s`", rows[0][0], path, path)
+		}
+		return err
+	})
 }

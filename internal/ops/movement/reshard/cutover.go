@@ -22,6 +22,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/materialize"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -84,7 +85,7 @@ func (j *job) recheckCounters(ctx context.Context, m *reshardv1.Movement) error 
 			return err
 		}
 		from := part.GetSources()[0]
-		return j.OnPrimary(ctx, from, func(_ *movement.Primary, conn *client.Conn) error {
+		return j.OnPrimary(ctx, from, func(_ *shards.Primary, conn *client.Conn) error {
 			return j.checkAutoIncrement(ctx, conn, from.GetDatabase(), part.GetTables(), doc)
 		})
 	})...)
@@ -94,7 +95,7 @@ func (j *job) recheckCounters(ctx context.Context, m *reshardv1.Movement) error 
 // movement.
 func (j *job) checkNoNewTables(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
 	return j.Each(ctx, w, m.GetSources(), "check for new tables",
-		func(ctx context.Context, at int, p *movement.Primary, conn *client.Conn) error {
+		func(ctx context.Context, at int, p *shards.Primary, conn *client.Conn) error {
 			dbName := m.GetSources()[at].GetDatabase()
 			if err := preflight.Report(j.CheckStrayTables(ctx, conn, dbName)); err != nil {
 				return err
@@ -116,7 +117,7 @@ func (j *job) StopWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement
 			return err
 		}
 	}
-	callTimeout := w.Stretch(drainTimeout+agentCallTimeout) + movement.FanOutTime(len(m.GetSources()))
+	callTimeout := w.Stretch(drainTimeout+agentCallTimeout) + shards.FanOutTime(len(m.GetSources()))
 	err := w.Each(ctx, movement.ShardNames(m.GetSources()), run.Quorum{},
 		"stop writes", func(ctx context.Context, shard string) error {
 			p, err := j.Primary(ctx, j.spec.GetKeyspace(), shard)
@@ -126,7 +127,7 @@ func (j *job) StopWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement
 			ctx, cancel := j.Topo.WithTimeout(ctx, callTimeout, 1)
 			defer cancel()
 			resp, err := j.Agents.Agent(p.Tablet).Demote(ctx,
-				connect.NewRequest(&tabletv1.DemoteRequest{Term: p.Shard.Term, Drain: durationpb.New(drainTimeout)}))
+				connect.NewRequest(&tabletv1.DemoteRequest{Term: p.Record.Term, Drain: durationpb.New(drainTimeout)}))
 			if err != nil {
 				return fmt.Errorf("make the primary %s read-only: %w", p.Tablet.GetAlias(), err)
 			}
@@ -144,12 +145,12 @@ func (j *job) StopWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement
 			if share := maxIdleSessions / len(m.GetSources()); len(sessions.GetIds()) > share {
 				sessions.Ids = sessions.Ids[:share]
 			}
-			idle, err := proto.Marshal(&topov1.Switchover{Term: p.Shard.Term, Idle: sessions})
+			idle, err := proto.Marshal(&topov1.Switchover{Term: p.Record.Term, Idle: sessions})
 			if err != nil {
 				return err
 			}
 			return errors.Join(movement.RecordFinalPosition(w, shard, resp.Msg.GetPosition()),
-				w.Set(factTerm+shard, workflow.Number(int64(p.Shard.GetTerm()))),
+				w.Set(factTerm+shard, workflow.Number(int64(p.Record.GetTerm()))),
 				w.Set(factIdle+shard, workflow.Data(idle)))
 		})
 	if err != nil || w.Dry() {
@@ -169,7 +170,7 @@ func (j *job) StopWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement
 
 // ResumeWrites implements movement.TrafficSwitcher.
 func (j *job) ResumeWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
-	find := movement.NewPrimaryFinder(j.Topo, len(m.GetSources()))
+	find := shards.NewPrimaryFinder(j.Topo, len(m.GetSources()))
 	err := w.Each(ctx, movement.ShardNames(m.GetSources()), run.Quorum{},
 		"resume writes", func(ctx context.Context, shard string) error {
 			return movement.Await(ctx, func() error {
@@ -181,7 +182,7 @@ func (j *job) ResumeWrites(ctx context.Context, w *run.Work, m *reshardv1.Moveme
 					return err
 				}
 				_, err = j.Agents.Agent(p.Tablet).UndoDemote(ctx,
-					connect.NewRequest(&tabletv1.UndoDemoteRequest{Term: p.Shard.Term}))
+					connect.NewRequest(&tabletv1.UndoDemoteRequest{Term: p.Record.Term}))
 				if connect.CodeOf(err) == connect.CodeFailedPrecondition {
 					return nil // a new primary term has started
 				}
@@ -292,7 +293,7 @@ func endServingTerm(rec *topov1.Shard, facts workflow.Facts) error {
 // WaitWritable implements movement.TrafficSwitcher. The agents of the newly serving primaries
 // enable writes on their own.
 func (j *job) WaitWritable(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
-	find := movement.NewPrimaryFinder(j.Topo, len(m.GetSources()))
+	find := shards.NewPrimaryFinder(j.Topo, len(m.GetSources()))
 	return w.Each(ctx, movement.ShardNames(m.GetSources()), run.Quorum{}, "wait until writes are accepted",
 		func(ctx context.Context, shard string) error {
 			return movement.Await(ctx, func() error {

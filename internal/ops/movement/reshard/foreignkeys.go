@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
 
@@ -51,7 +52,7 @@ func (j *job) checkKeysAcrossDatabases(ctx context.Context, m *reshardv1.Movemen
 		}
 	}
 	sources := slices.Sorted(maps.Keys(asked))
-	return errors.Join(movement.ForEach(ctx, len(sources), func(i int) error {
+	return errors.Join(shards.ForEach(ctx, len(sources), func(i int) error {
 		e := m.GetSources()[sources[i]]
 		p, err := j.Primary(ctx, e.GetKeyspace(), e.GetShard())
 		if err != nil {

@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/materialize"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -70,9 +71,9 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 	}
 	found = append(found, j.CheckPartTablets(ctx, m, sources, targets))
 
-	byShard := map[string]*movement.Primary{}
+	byShard := map[string]*shards.Primary{}
 	for _, p := range sources {
-		byShard[p.Shard.GetName()] = p
+		byShard[p.Shard] = p
 	}
 	parts := move.Parts(m)
 	found = append(found, movement.ForEachPart(ctx, parts, func(i int) (err error) {
@@ -82,7 +83,7 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 				return err
 			}
 		}
-		var holders []*movement.Primary
+		var holders []*shards.Primary
 		for _, e := range part.GetSources() {
 			holders = append(holders, byShard[e.GetShard()])
 		}
@@ -188,8 +189,8 @@ func combinedRange(names []string) (vindex.KeyRange, error) {
 }
 
 // tables returns the tables that a database has on a source, with their placements.
-func (j *job) tables(ctx context.Context, p *movement.Primary, db *movement.Database) ([]*reshardv1.MovedTable, error) {
-	conn, err := movement.Dial(ctx, p.Tablet, j.Login)
+func (j *job) tables(ctx context.Context, p *shards.Primary, db *movement.Database) ([]*reshardv1.MovedTable, error) {
+	conn, err := shards.Dial(ctx, p.Tablet, j.Login)
 	if err != nil {
 		return nil, err
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/schema/autoinc"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -23,7 +24,7 @@ func (b Blocker) AdvanceAutoIncrements(
 	var mu sync.Mutex
 	last := map[string]uint64{}
 	err := b.Each(ctx, w, m.GetSources(), "read AUTO_INCREMENT counters",
-		func(ctx context.Context, at int, _ *movement.Primary, conn *client.Conn) error {
+		func(ctx context.Context, at int, _ *shards.Primary, conn *client.Conn) error {
 			all, err := tabledef.LastAutoIncrements(ctx, conn, m.GetSources()[at].GetDatabase(), movement.TableNames(m))
 			mu.Lock()
 			defer mu.Unlock()
@@ -39,7 +40,7 @@ func (b Blocker) AdvanceAutoIncrements(
 		delete(last, name)
 	}
 	return b.Each(ctx, w, m.GetTargets(), "advance AUTO_INCREMENT counters",
-		func(ctx context.Context, at int, p *movement.Primary, conn *client.Conn) error {
+		func(ctx context.Context, at int, p *shards.Primary, conn *client.Conn) error {
 			database := m.GetTargets()[at].GetDatabase()
 			// A gateway's counter has not seen the rows that the streams have written.
 			if !movement.IsExternal(m.GetTargets()[at]) {

@@ -13,7 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/external"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
-	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -24,7 +24,7 @@ const maxListedTables = 4
 // that are known to hold one of the tables for longer than drainTimeout.
 type drain struct {
 	Blocker
-	primary  *movement.Primary
+	primary  *shards.Primary
 	database string
 	tables   []string
 	// concurrency is the number of tables that are locked at once.

@@ -15,7 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
-	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -54,7 +54,7 @@ func (b Blocker) prepare(ctx context.Context, w *run.Work, m *reshardv1.Movement
 	detail := fmt.Sprintf("create inactive write blocks on %d tables, with a short pause for every %d",
 		move.CountTables(m), maxConcurrentTables)
 	return w.Act(ctx, b.ID, detail, func(ctx context.Context) error {
-		block := func(e *reshardv1.MovementEnd, p *movement.Primary, _ *client.Conn, x batch) error {
+		block := func(e *reshardv1.MovementEnd, p *shards.Primary, _ *client.Conn, x batch) error {
 			return b.blockTables(ctx, w, p, e, x)
 		}
 		if err := b.inRounds(ctx, w, m, block); err != nil {
@@ -82,7 +82,7 @@ func (b Blocker) removeTriggers(ctx context.Context, w *run.Work) error {
 	}
 	var hasBlocks atomic.Bool
 	err = b.Each(ctx, w, m.GetSources(), "look for inactive write blocks",
-		func(ctx context.Context, at int, _ *movement.Primary, conn *client.Conn) error {
+		func(ctx context.Context, at int, _ *shards.Primary, conn *client.Conn) error {
 			for database := range move.TablesOn(m, m.GetSources()[at]) {
 				_, rows, err := conn.QueryAll(ctx, move.ListWriteBlocksInSQL(database))
 				if err != nil || len(rows) > 0 {
@@ -93,13 +93,13 @@ func (b Blocker) removeTriggers(ctx context.Context, w *run.Work) error {
 			return nil
 		})
 	if err == nil && hasBlocks.Load() {
-		err = b.inRounds(ctx, w, m, func(_ *reshardv1.MovementEnd, p *movement.Primary, c *client.Conn, x batch) error {
+		err = b.inRounds(ctx, w, m, func(_ *reshardv1.MovementEnd, p *shards.Primary, c *client.Conn, x batch) error {
 			return b.unblockTables(ctx, w, p, c, x.database, x.tables, true)
 		})
 	}
 	if err == nil {
 		err = b.Each(ctx, w, m.GetSources(), "remove the write pass",
-			func(ctx context.Context, at int, _ *movement.Primary, conn *client.Conn) error {
+			func(ctx context.Context, at int, _ *shards.Primary, conn *client.Conn) error {
 				return b.deleteUnusedPass(ctx, conn, m.GetSources()[at])
 			})
 	}
@@ -113,7 +113,7 @@ func (b Blocker) removeTriggers(ctx context.Context, w *run.Work) error {
 // pauses the gateways' transactions.
 func (b Blocker) inRounds(
 	ctx context.Context, w *run.Work, m *reshardv1.Movement,
-	change func(*reshardv1.MovementEnd, *movement.Primary, *client.Conn, batch) error,
+	change func(*reshardv1.MovementEnd, *shards.Primary, *client.Conn, batch) error,
 ) error {
 	// The targets have no batches, but each round connects to them. The caller's shard locks would
 	// otherwise delay the failover of one until the last round.
@@ -131,7 +131,7 @@ func (b Blocker) inRounds(
 	for round := range rounds {
 		b.announce(ctx, w, bus.PauseTxns)
 		err := fanout.All(len(ends), ends, func(at int, e *reshardv1.MovementEnd) error {
-			return b.OnPrimary(ctx, e, func(p *movement.Primary, conn *client.Conn) error {
+			return b.OnPrimary(ctx, e, func(p *shards.Primary, conn *client.Conn) error {
 				if round >= len(batches[at]) {
 					return nil
 				}
@@ -153,7 +153,7 @@ func (b Blocker) inRounds(
 // until then.
 func (b Blocker) grantPasses(ctx context.Context, w *run.Work, m *reshardv1.Movement, urgent bool) error {
 	return b.Each(ctx, w, m.GetSources(), "let writes pass",
-		func(ctx context.Context, at int, p *movement.Primary, _ *client.Conn) error {
+		func(ctx context.Context, at int, p *shards.Primary, _ *client.Conn) error {
 			source := m.GetSources()[at]
 			grant := func(ctx context.Context, conn *client.Conn, _ string) error {
 				if err := b.execWithLocks(ctx, conn, "BEGIN", move.GrantWritePassSQL(b.passOn(source))); err != nil {
@@ -179,7 +179,7 @@ func (b Blocker) grantPasses(ctx context.Context, w *run.Work, m *reshardv1.Move
 
 // revokePass returns when no transaction that has written with the pass of e is open.
 func (b Blocker) revokePass(
-	ctx context.Context, p *movement.Primary, m *reshardv1.Movement, e *reshardv1.MovementEnd,
+	ctx context.Context, p *shards.Primary, m *reshardv1.Movement, e *reshardv1.MovementEnd,
 ) error {
 	return b.passDrain(p, move.TablesOn(m, e)).run(ctx, func(ctx context.Context, conn *client.Conn, _ string) error {
 		if err := b.execWithLocks(ctx, conn, move.RevokeWritePassSQL(b.passOn(e))); err != nil {
@@ -204,7 +204,7 @@ func (b Blocker) deleteUnusedPass(ctx context.Context, conn *client.Conn, e *res
 
 // passDrain returns a drain for one change of a pass. If holdersOf is nil, it kills the old
 // transactions that have read any pass, including those of other movements on the server.
-func (b Blocker) passDrain(p *movement.Primary, holdersOf iter.Seq2[string, []string]) *drain {
+func (b Blocker) passDrain(p *shards.Primary, holdersOf iter.Seq2[string, []string]) *drain {
 	database, table, _ := strings.Cut(move.WritePassTable, ".")
 	return &drain{
 		Blocker: b, primary: p, database: database, tables: []string{table}, concurrency: 1, holdersOf: holdersOf,

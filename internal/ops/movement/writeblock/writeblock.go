@@ -10,9 +10,8 @@ import (
 	"slices"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/changes/tailer"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
@@ -22,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/redo/footprint"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
@@ -67,7 +67,7 @@ func (b Blocker) Block(ctx context.Context, w *run.Work, m *reshardv1.Movement) 
 	}
 	b.announce(ctx, w, bus.PauseTxns)
 	return b.Each(ctx, w, m.GetSources(), "block writes to these tables",
-		func(ctx context.Context, at int, p *movement.Primary, conn *client.Conn) error {
+		func(ctx context.Context, at int, p *shards.Primary, conn *client.Conn) error {
 			source := m.GetSources()[at]
 			// An earlier attempt may have left a pass, even if this one has not granted any.
 			if err := b.revokePass(ctx, p, m, source); err != nil {
@@ -100,7 +100,7 @@ func (b Blocker) Block(ctx context.Context, w *run.Work, m *reshardv1.Movement) 
 			if err != nil {
 				return err
 			}
-			return movement.RecordFinalPosition(w, p.Shard.GetName(), position.String())
+			return movement.RecordFinalPosition(w, p.Shard, position.String())
 		})
 }
 
@@ -111,7 +111,7 @@ func (b Blocker) Protect(ctx context.Context, m *reshardv1.Movement, target int,
 		return nil
 	}
 	e := m.GetTargets()[target]
-	return b.OnPrimary(ctx, e, func(p *movement.Primary, conn *client.Conn) error {
+	return b.OnPrimary(ctx, e, func(p *shards.Primary, conn *client.Conn) error {
 		return b.blockTable(ctx, p, conn, b.passOn(e), e.GetDatabase(), table)
 	})
 }
@@ -119,7 +119,7 @@ func (b Blocker) Protect(ctx context.Context, m *reshardv1.Movement, target int,
 // UnblockTargets removes the write blocks and the pass from the side that does not serve.
 func (b Blocker) UnblockTargets(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
 	return b.Cleanup(ctx, w, m.GetTargets(), "remove the remaining write blocks",
-		func(ctx context.Context, at int, p *movement.Primary, conn *client.Conn) error {
+		func(ctx context.Context, at int, p *shards.Primary, conn *client.Conn) error {
 			for database, tables := range move.TablesOn(m, m.GetTargets()[at]) {
 				if err := b.unblockTables(ctx, w, p, conn, database, tables, false); err != nil {
 					return err
@@ -155,7 +155,7 @@ func splitByBlock(
 
 // blockTables blocks writes to tables on one server.
 func (b Blocker) blockTables(
-	ctx context.Context, w *run.Work, p *movement.Primary, e *reshardv1.MovementEnd, all batch,
+	ctx context.Context, w *run.Work, p *shards.Primary, e *reshardv1.MovementEnd, all batch,
 ) error {
 	// On an overloaded server the sessions slow each other down, and those of tables with a foreign
 	// key time out on each other's locks. Each further attempt therefore uses a quarter of them.
@@ -176,22 +176,17 @@ func (b Blocker) blockTables(
 
 // eachTable calls fn for tables of a server concurrently, each in its own session.
 func (b Blocker) eachTable(
-	ctx context.Context, p *movement.Primary, names []string, concurrency int,
+	ctx context.Context, p *shards.Primary, names []string, concurrency int,
 	fn func(ctx context.Context, conn *client.Conn, name string) error,
 ) error {
-	g, ctx := errgroup.WithContext(ctx)
-	g.SetLimit(concurrency)
-	for _, name := range names {
-		g.Go(func() error {
-			conn, err := movement.Dial(ctx, p.Tablet, b.Login)
-			if err != nil {
-				return err
-			}
-			defer conn.Close()
-			return fn(ctx, conn, name)
-		})
-	}
-	return g.Wait()
+	return fanout.UntilError(ctx, concurrency, names, func(ctx context.Context, _ int, name string) error {
+		conn, err := shards.Dial(ctx, p.Tablet, b.Login)
+		if err != nil {
+			return err
+		}
+		defer conn.Close()
+		return fn(ctx, conn, name)
+	})
 }
 
 // lockTable locks a table exclusively until the session ends.
@@ -221,7 +216,7 @@ func (b Blocker) execWithLocks(ctx context.Context, conn *client.Conn, statement
 
 // blockTable blocks writes to one table. It takes the table lock once for all triggers.
 func (b Blocker) blockTable(
-	ctx context.Context, p *movement.Primary, conn *client.Conn, pass, database, name string,
+	ctx context.Context, p *shards.Primary, conn *client.Conn, pass, database, name string,
 ) error {
 	if err := b.lockTable(ctx, conn, database, name); err != nil {
 		return err
@@ -249,7 +244,7 @@ func (b Blocker) blockTable(
 // Resume undoes Block, as movement.TrafficSwitcher.ResumeWrites must. Its timeout grows with the
 // shards.
 func (b Blocker) Resume(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
-	timeout := resumeWritesTimeout + movement.FanOutTime(len(m.GetSources())) + perTableTimeout
+	timeout := resumeWritesTimeout + shards.FanOutTime(len(m.GetSources())) + perTableTimeout
 	if usesPass(m) { // a client whose write was rejected can be in the way
 		timeout += drainTimeout
 	}
@@ -266,7 +261,7 @@ func (b Blocker) UnblockSources(ctx context.Context, w *run.Work, m *reshardv1.M
 		return b.grantPasses(ctx, w, m, true)
 	}
 	return b.Each(ctx, w, m.GetSources(), "unblock writes to these tables",
-		func(ctx context.Context, at int, p *movement.Primary, conn *client.Conn) error {
+		func(ctx context.Context, at int, p *shards.Primary, conn *client.Conn) error {
 			return movement.Await(ctx, func() error {
 				var errs []error
 				for database, tables := range move.TablesOn(m, m.GetSources()[at]) {
@@ -280,7 +275,7 @@ func (b Blocker) UnblockSources(ctx context.Context, w *run.Work, m *reshardv1.M
 // unblockTables removes the write blocks of the given tables. If urgent is true, it kills sessions
 // that delay it.
 func (b Blocker) unblockTables(
-	ctx context.Context, w *run.Work, p *movement.Primary, conn *client.Conn, database string,
+	ctx context.Context, w *run.Work, p *shards.Primary, conn *client.Conn, database string,
 	names []string, urgent bool,
 ) error {
 	blocked, _, err := splitByBlock(ctx, conn, database, names)

@@ -13,6 +13,10 @@ import (
 	"testing"
 	"time"
 
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
+
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
@@ -21,13 +25,10 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
-
-	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/durationpb"
 )
 
 // TestReshardGuarantees covers mistakes that other systems have made in their reshard commands.
@@ -99,7 +100,7 @@ func (w *workflowEnv) wantRows(shard, query, want string) {
 func (w *workflowEnv) waitStream(what string, ok func(*tabletv1.StreamStatus) bool) {
 	w.t.Helper()
 	w.await(what, func() error {
-		p, err := movement.FindPrimary(context.Background(), w.topo, w.source, sourceShard)
+		p, err := shards.FindPrimary(context.Background(), w.topo, w.source, sourceShard)
 		if err != nil {
 			return err
 		}
@@ -272,7 +273,7 @@ func (w *workflowEnv) pauseAndStreamErrors() {
 
 // register creates a tablet record that points to the given port and returns its alias.
 func (w *workflowEnv) register(shard string, kind topov1.TabletType, port int) string {
-	p, err := movement.FindPrimary(w.t.Context(), w.topo, "shop", shard)
+	p, err := shards.FindPrimary(w.t.Context(), w.topo, "shop", shard)
 	must(w.t, err)
 	t, n := proto.CloneOf(p.Tablet), uint32(port)
 	t.Alias, t.Uid, t.Type, t.AgentPort, t.MysqlPort = proto.String(fmt.Sprint("zone1-", n)), &n, kind.Enum(), &n, &n

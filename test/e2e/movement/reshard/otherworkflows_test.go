@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/changefeed"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/materialize"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/ops/verify"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -228,7 +229,7 @@ func (w *workflowEnv) checkCopyPriority() {
 			_, err := r.Begin(ctx, req)
 			w.waitIdle(ctx, r, req.ID, workflowv1.State_STATE_IDLE, err)
 		}
-		p, err := movement.FindPrimary(ctx, w.topo, mainKeyspace, sourceShard)
+		p, err := shards.FindPrimary(ctx, w.topo, mainKeyspace, sourceShard)
 		must(w.t, err)
 		m, _, err := w.topo.Movement(ctx, second)
 		must(w.t, err)

@@ -32,6 +32,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/movetables"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/reshard"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -285,7 +286,7 @@ func (w *workflowEnv) describeState() (string, error) {
 		}
 	}
 	for _, shard := range []string{sourceShard, lowShard, highShard} {
-		p, err := movement.FindPrimary(ctx, w.topo, w.keyspace(shard), shard)
+		p, err := shards.FindPrimary(ctx, w.topo, w.keyspace(shard), shard)
 		if err != nil {
 			return "", err
 		}
@@ -299,9 +300,9 @@ func (w *workflowEnv) describeState() (string, error) {
 			_ = app.Close()
 		}
 		accessible := err != nil && strings.Contains(err.Error(), "nothing")
-		if accessible != p.Shard.GetServing() {
+		if accessible != p.Record.GetServing() {
 			return "", fmt.Errorf("%s is serving: %v, but accepts applications: %v (%w)",
-				shard, p.Shard.GetServing(), accessible, err)
+				shard, p.Record.GetServing(), accessible, err)
 		}
 		tables, err := w.rows(shard,
 			"SELECT table_name FROM information_schema.tables WHERE table_schema = '"+w.keyspace(shard)+"' ORDER BY 1")
