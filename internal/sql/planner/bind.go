@@ -211,7 +211,8 @@ func (b *builder) analyze(stmt parse.Statement) (*analysis, error) {
 	if err != nil {
 		return nil, err
 	}
-	firstCopies := b.firstCopies(bound.Sources)
+	lockedReferences := b.lockedReferences(bound.Sources)
+	redirectToOriginals(lockedReferences)
 	for _, s := range bound.Sources {
 		b.noteTemporary(s)
 		if databaseColumn(s) != "" {
@@ -228,7 +229,7 @@ func (b *builder) analyze(stmt parse.Statement) (*analysis, error) {
 	}
 	a := &analysis{b: b}
 	a.Tree = logical.Build(bound, a)
-	a.FirstCopies = firstCopies
+	a.FirstCopies = lockedReferences
 	a.BoundedLocks = b.root().claimsByKey
 	// GROUP BY 1 and GROUP BY 2 share a fingerprint, but only one may name the sharding key.
 	// Without sharded tables, a statement that goes to one server need not care.

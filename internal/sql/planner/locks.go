@@ -45,27 +45,33 @@ func BuildLockQuery(src []byte, env plan.Env, gather bool) (op plan.Op, err erro
 	return op, err
 }
 
-// firstCopies returns the reference tables that a locking clause applies to. Two sessions exclude
-// each other only if they lock the same copy of a row, which is the one that writers lock first. If
-// that is in another database, firstCopies makes the source stand for the table there.
-func (b *builder) firstCopies(sources []*semantics.Source) (first []*semantics.Source) {
+// lockedReferences returns the reference tables that a locking clause applies to. Two sessions
+// exclude each other only if they lock the same copy of a row, so the statement must use the copy
+// that writers lock first.
+func (b *builder) lockedReferences(sources []*semantics.Source) (locked []*semantics.Source) {
 	// The locks that the planner adds to the query of a write only keep its inputs from changing.
 	// Any copy does that, because a writer needs them all.
 	if write := b.root().write; write != nil && !write.ownLocks {
 		return nil
 	}
 	for _, s := range sources {
-		if s.Kind != semantics.Reference || !logical.Locked(s) {
-			continue
+		if s.Kind == semantics.Reference && logical.Locked(s) {
+			locked = append(locked, s)
 		}
+	}
+	return locked
+}
+
+// redirectToOriginals changes each reference table that is copied from an unsharded database, so
+// that it stands for the table in that database. Writers lock that table first.
+func redirectToOriginals(references []*semantics.Source) {
+	for _, s := range references {
 		// The name of a table in a view cannot be edited.
 		if original := s.Table.Source; original != nil && s.Block.View == nil && !original.Database.Sharded {
 			s.Table = original
 			s.Kind = semantics.Unsharded
 		}
-		first = append(first, s)
 	}
-	return first
 }
 
 // locksCopies reports whether the client's query locks rows of a reference table exclusively, and
