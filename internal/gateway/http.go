@@ -23,9 +23,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/changes/undo"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/clients"
+	"github.com/pelorusdb/pelorus/internal/gateway/ddl"
 	"github.com/pelorusdb/pelorus/internal/gateway/plancache"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
-	"github.com/pelorusdb/pelorus/internal/gateway/session"
 	"github.com/pelorusdb/pelorus/internal/insight"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/security/access"
@@ -182,7 +182,7 @@ func stack() string { return string(debug.Stack()) }
 
 // AlterVSchema applies an ALTER VSCHEMA statement to the database's vschema using compare-and-swap.
 func (g *gateway) AlterVSchema(
-	ctx context.Context, database, sql string, store func(session.VSchemaChange) error,
+	ctx context.Context, database, sql string, store func(ddl.VSchemaChange) error,
 ) error {
 	alter, err := vschema.ParseAlter(sql)
 	if err != nil {
@@ -227,7 +227,7 @@ func (g *gateway) AlterVSchema(
 			})
 			return err
 		}
-		err = store(session.VSchemaChange{Database: database, Before: before, After: after, Put: put})
+		err = store(ddl.VSchemaChange{Database: database, Before: before, After: after, Put: put})
 		if err == nil || !errors.Is(err, topo.ErrConflict) {
 			return err
 		}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/base/audit"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/logins"
 	"github.com/pelorusdb/pelorus/internal/gateway/variables"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
@@ -54,7 +55,7 @@ func (sh *Shared) accountError(err error) error {
 	if err == nil {
 		return nil
 	}
-	my := toMySQLError(err)
+	my := backend.ToMySQLError(err)
 	switch {
 	case !sh.MariaDB: // the registry has MySQL's numbers
 	case errcode.Has(err, errcode.AccountLocked):

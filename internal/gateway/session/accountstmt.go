@@ -2,36 +2,16 @@ package session
 
 import (
 	"context"
-	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/busv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/show"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 	"github.com/pelorusdb/pelorus/internal/topo/users"
 )
-
-const topoTimeout = 15 * time.Second
-
-// withTopo runs f, which uses etcd. Each user who lacks the given privilege has a rate limit, so
-// that no such user can overload etcd.
-func (s *Session) withTopo(exempt grant.Privilege, f func(context.Context) error) error {
-	ctx, cancel := s.shared.Topo.WithTimeout(s.back.WaitContext(), topoTimeout, 16)
-	defer cancel()
-	if !s.user.global.Has(exempt) {
-		if err := s.shared.TopoShares.AdmitRequest(ctx, s.user.login.User); err != nil {
-			return err
-		}
-	}
-	err := f(ctx)
-	// An error without a code comes from etcd, not from the statement.
-	if _, coded := errcode.Of(err); err != nil && !coded {
-		return errcode.Wrap(errcode.AccountStoreFailed, err)
-	}
-	return err
-}
 
 // accountStatement runs a statement for which grant.IsStatement is true.
 func (s *Session) accountStatement(snap *discovery.Snapshot, sql []byte) error {
@@ -53,13 +33,13 @@ func (s *Session) accountStatement(snap *discovery.Snapshot, sql []byte) error {
 	if err := s.back.Commit(); err != nil {
 		return s.fail(err)
 	}
-	err = s.withTopo(grant.CreateUser, func(ctx context.Context) error { return s.changeAccounts(ctx, st) })
+	err = s.meta.WithTopo(grant.CreateUser, func(ctx context.Context) error { return s.changeAccounts(ctx, st) })
 	// A grant may precede its object, so a name that does not exist is only a warning.
 	o := st.Object
 	namesDatabase := o.Database != "" && !o.Pattern
 	if err == nil && st.Verb == grant.VerbGrant && namesDatabase {
 		if o.Table != "" && s.shared.Schemas != nil {
-			_ = s.loadDatabase(o.Database, false) // the grant has been made, even if the statement is killed now
+			_ = s.meta.LoadDatabase(o.Database, false) // the grant has been made, even if the statement is killed now
 		}
 		db := s.shared.Targets.Current().Catalog.Database(o.Database)
 		if snap.Databases[o.Database] == nil {
@@ -118,15 +98,10 @@ func (s *Session) changeAccounts(ctx context.Context, st *grant.Statement) error
 
 // addConditions adds warnings to the response of sendOK.
 func (s *Session) addConditions(level string, errs ...error) {
-	for _, err := range errs[:min(len(errs), backend.MaxWarnings)] {
-		my := toMySQLError(err)
-		s.stmt.conditions = append(s.stmt.conditions, backend.Warning{
-			Level: level, Code: my.Errno, Text: my.Message, State: my.State,
-		})
-	}
+	s.AddWarnings(backend.Conditions(level, errs...))
 }
 
-func (s *Session) showAccount(verb grant.Verb, name grant.Name) (*textResult, error) {
+func (s *Session) showAccount(verb grant.Verb, name grant.Name) (*show.Result, error) {
 	manages := s.user.global.Has(grant.CreateUser)
 	// The refusals come first, so that they do not reveal whether the account exists. Each flavor
 	// has its own errors.
@@ -142,11 +117,11 @@ func (s *Session) showAccount(verb grant.Verb, name grant.Name) (*textResult, er
 	case a == nil:
 		return nil, errcode.New(errcode.AccountOperation, verb, name, "the account does not exist")
 	case verb == grant.VerbShowGrants:
-		return singleColumnResult("Grants for "+actorName(name), a.Grants.Statements(name)...), nil
+		return show.SingleColumn("Grants for "+actorName(name), a.Grants.Statements(name)...), nil
 	default:
 		// The password hash could be cracked, so it is shown only to a manager with all of the
 		// account's privileges.
 		sql := a.CreateStatement(manages && s.user.account.Grants.Covers(a.Grants))
-		return singleColumnResult("CREATE USER for "+actorName(name), sql), nil
+		return show.SingleColumn("CREATE USER for "+actorName(name), sql), nil
 	}
 }

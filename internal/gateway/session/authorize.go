@@ -2,14 +2,11 @@ package session
 
 import (
 	"cmp"
-	"slices"
 
-	"github.com/pelorusdb/pelorus/internal/base/rowdata"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
-	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/gateway/show"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -43,7 +40,7 @@ func (s *Session) authorize(p *plan.Plan) error {
 		}
 	}
 	if p.Effects != nil && p.Effects.Dynamic && p.Fast != nil {
-		if err := s.checkDynamicSQL(p.Fast.Database); err != nil {
+		if err := s.ddl.CheckDynamicSQL(p.Fast.Database); err != nil {
 			return err
 		}
 	}
@@ -62,30 +59,6 @@ func (s *Session) authorize(p *plan.Plan) error {
 		return errcode.New(errcode.DatabaseDenied, s.user.login.User, p.Fast.Database)
 	}
 	return nil
-}
-
-// changesUnreadable reports whether p is DDL on a table that the user may not read. A
-// server would quote that table's rows to the user, as in "Incorrect integer value".
-func (s *Session) changesUnreadable(p *plan.Plan) bool {
-	if p.Class != plan.DDL {
-		return false
-	}
-	return slices.ContainsFunc(p.Needs, func(n plan.Need) bool {
-		rewritesRows := n.AnyOf&(grant.Alter|grant.Index) != 0 && n.Table != ""
-		return rewritesRows && !s.mayRead(n.Database, n.Table)
-	})
-}
-
-func (s *Session) mayRead(database, table string) bool {
-	return s.user.account.Grants.On(database, table).Has(grant.Select)
-}
-
-func hideRowValues(warnings []backend.Warning) {
-	for i, w := range warnings {
-		if errno.MayQuoteRows(uint32(w.Code)) {
-			warnings[i].Text = rowdata.Hidden
-		}
-	}
 }
 
 // checkShardAccess returns an error unless an account with the global privileges may select a
@@ -183,7 +156,7 @@ func (s *Session) authorizeLocal(snap *discovery.Snapshot, stmt parse.Statement)
 		return s.checkNeeds(planner.NeedsOf(stmt, s.env(snap)))
 	case *parse.ShowStmt:
 		// These describe the whole gateway, and cannot be filtered by database.
-		coversAllDatabases := showKind(st) == "PELORUS POOLS" || showKind(st) == "PELORUS PLANS"
+		coversAllDatabases := show.Kind(st) == "PELORUS POOLS" || show.Kind(st) == "PELORUS PLANS"
 		seesAllDatabases := s.back.Route.Visible == nil
 		if coversAllDatabases && !seesAllDatabases && !s.user.global.Has(grant.Process) {
 			return errcode.New(errcode.PrivilegeNeeded, "PROCESS")

@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	sqlddl "github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -20,17 +20,17 @@ func (s *Session) checkDDLForBinlog(q *query) error {
 	if q.plan.Class != plan.DDL || q.plan.Temporary {
 		return nil
 	}
-	x := ddl.Of(q.tree)
+	x := sqlddl.Of(q.tree)
 	if x == nil {
 		x = parse.ParseHeader(q.sql, s.back.Mode)
 	}
 	if x == nil {
 		return nil
 	}
-	objects := ddl.Objects(x, s.back.Route.Scope.Database)
+	objects := sqlddl.Objects(x, s.back.Route.Scope.Database)
 	if s.back.Route.Scope.Shard != "" {
 		// An operator selects a shard in order to repair it, which may involve Pelorus' own tables.
-		if !ddl.RemovesRows(x) || len(objects) == 0 {
+		if !sqlddl.RemovesRows(x) || len(objects) == 0 {
 			return nil
 		}
 		db := q.snap.Databases[objects[0].Database]
@@ -44,7 +44,7 @@ func (s *Session) checkDDLForBinlog(q *query) error {
 
 	// Backups, streams and binlog readers skip the objects with these names. An administrator may
 	// drop those that a workflow has left behind, which hides nothing from them.
-	onlyDropsReserved := x.Verb == "DROP" && !slices.ContainsFunc(objects, func(o ddl.Object) bool {
+	onlyDropsReserved := x.Verb == "DROP" && !slices.ContainsFunc(objects, func(o sqlddl.Object) bool {
 		return !isReservedName(o)
 	})
 	isCleanup := onlyDropsReserved && s.user.global.Has(grant.ShardAdmin)
@@ -54,7 +54,7 @@ func (s *Session) checkDDLForBinlog(q *query) error {
 	return nil
 }
 
-func isReservedName(o ddl.Object) bool { return reserved.HasPrefix(o.Name) }
+func isReservedName(o sqlddl.Object) bool { return reserved.HasPrefix(o.Name) }
 
 // checkCodeForBinlog refuses a view, stored code or a compound statement that uses a reserved name.
 // No gateway sees the statements that such code runs later.
@@ -68,7 +68,7 @@ func (s *Session) checkCodeForBinlog(q *query) error {
 		return nil
 	}
 	if s.parse(q.text) == nil {
-		x := ddl.Of(q.tree)
+		x := sqlddl.Of(q.tree)
 		isCode := x != nil && (x.Stored != nil || x.Object == "VIEW")
 		definesCode := isCode && x.Verb != "DROP"
 		if !definesCode && !props.IsCompound(props.Body(q.tree)) {

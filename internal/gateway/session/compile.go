@@ -86,13 +86,8 @@ func (s *Session) compileAs(options query, sql []byte) (_ *query, err error) {
 	if err := s.authorize(q.plan); err != nil {
 		return nil, err
 	}
-	q.snap = s.withLoadedCatalog(q.snap)
+	q.snap = s.meta.WithLoadedCatalog(q.snap)
 	return q, nil
-}
-
-// withLoadedCatalog returns snap with the databases that planning has loaded since it was taken.
-func (s *Session) withLoadedCatalog(snap *discovery.Snapshot) *discovery.Snapshot {
-	return snap.WithCatalog(s.shared.Targets.Current().Catalog)
 }
 
 // rewrite is the rewrite stage. It substitutes session state, such as user variables and
@@ -139,7 +134,7 @@ func (s *Session) plan(q *query) error {
 func (s *Session) planWithVariables(q *query) (err error) {
 	env := s.env(q.snap)
 	env.Replayable = q.replayable
-	env.FillsNewTable = s.stmt.journal.insertsRows
+	env.FillsNewTable = s.stmt.newTable.insertsRows
 	q.plan, err = s.buildPlan(q.text, env)
 	if err != nil || len(q.uses.Replaced) == 0 {
 		return err
@@ -164,7 +159,7 @@ func (s *Session) planWithVariables(q *query) (err error) {
 	}
 	losesCollation := q.uses.LosesCollation && !needsAllValues
 	if losesCollation {
-		q.values.HasCollation = hasCollation(s.withLoadedCatalog(q.snap).Catalog, p.Tables)
+		q.values.HasCollation = hasCollation(s.meta.WithLoadedCatalog(q.snap).Catalog, p.Tables)
 	}
 	// CREATE TABLE ... SELECT derives columns from the types. Its INSERT gets a plan of its own.
 	definesColumns := p.Class == plan.DDL && !needsAllValues
@@ -229,10 +224,10 @@ func (s *Session) buildPlan(t *text, env plan.Env) (*plan.Plan, error) {
 		}
 	}
 	// Another session that found this plan in the cache would not look at the barrier.
-	if s.stmt.journal.insertsRows && p != nil {
+	if s.stmt.newTable.insertsRows && p != nil {
 		p.NoCache = true
 	}
-	if err = cmp.Or(s.gate.AwaitNames(env, needs, p, s.stmt.journal.filling), err); err != nil {
+	if err = cmp.Or(s.gate.AwaitNames(env, needs, p, s.stmt.newTable.filling), err); err != nil {
 		return nil, s.asMissingTable(err, t.tree, needs)
 	}
 	// Planning may have loaded a newer catalog, in which a name denotes a view or another column.
@@ -298,4 +293,21 @@ func (s *Session) env(snap *discovery.Snapshot) plan.Env {
 
 func (s *Session) privilegesOn(database, table string) grant.Privilege {
 	return s.user.account.Grants.On(database, table)
+}
+
+// planWithSizes plans a query of information_schema.TABLES again, with the statistics that its
+// first plan has asked for.
+func (s *Session) planWithSizes(q *query) error {
+	// A statement that will be refused must not query every shard.
+	if err := s.authorize(q.plan); err != nil {
+		return err
+	}
+	sizes, err := s.show.ReadSizes(q.snap, q.plan.Sizes)
+	if err != nil {
+		return err
+	}
+	env := s.env(q.snap)
+	env.Sizes = sizes
+	q.plan, err = s.buildPlan(q.text, env)
+	return err
 }

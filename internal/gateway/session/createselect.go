@@ -13,6 +13,17 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
+// newTable is the state of CREATE TABLE ... SELECT.
+type newTable struct {
+	// fill is ddljournal.Statement.Fill for the next step of CREATE TABLE ... SELECT, or nil.
+	fill func(workflow string) error
+	// filling is the workflow whose new table the session is filling, or "". Its barrier keeps
+	// only the other sessions away.
+	filling string
+	// insertsRows is plan.Env.FillsNewTable.
+	insertsRows bool
+}
+
 // createSelect runs a CREATE TABLE ... SELECT in steps.
 func (s *Session) createSelect(q *query, op *plan.CreateSelect) error {
 	if op.Query != "" {
@@ -32,14 +43,14 @@ func (s *Session) createSelect(q *query, op *plan.CreateSelect) error {
 	var ok wire.OK
 	var filled *backend.Statement
 	fill := func(workflow string) (err error) {
-		s.stmt.journal.fill, s.stmt.journal.filling = nil, workflow
-		defer func() { s.stmt.journal.filling = "" }()
+		s.stmt.newTable.fill, s.stmt.newTable.filling = nil, workflow
+		defer func() { s.stmt.newTable.filling = "" }()
 		ok, filled, err = s.fillNewTable(q, op)
 		return err
 	}
-	s.stmt.journal.fill = fill
+	s.stmt.newTable.fill = fill
 	_, created, err := s.runStep([]byte(op.Create))
-	s.stmt.journal.fill = nil
+	s.stmt.newTable.fill = nil
 	// With IF NOT EXISTS, an existing table gets no rows.
 	if op.MayExist != "" && errno.Is(err, errno.TableExists) {
 		s.last.setWarnings(backend.Warning{
@@ -52,7 +63,7 @@ func (s *Session) createSelect(q *query, op *plan.CreateSelect) error {
 		return s.fail(s.back.HandleError(err))
 	}
 	// The journal has filled its table, or has dropped it again.
-	if !s.stmt.journal.hasRun {
+	if !s.stmt.ddl.WasJournaled() {
 		err = fill("")
 	}
 	if err != nil {
@@ -64,7 +75,7 @@ func (s *Session) createSelect(q *query, op *plan.CreateSelect) error {
 		return s.fail(err)
 	}
 	r := cmp.Or(filled, created) // a control node may have finished the statement
-	pending := s.awaitIndexes()
+	pending := s.ddl.AwaitIndexes()
 	ok.Warnings += uint16(len(pending))
 	s.last.setWarnings(append(r.Warnings, pending...)...)
 	s.last.rowCount = int64(ok.Affected)
@@ -76,9 +87,9 @@ func (s *Session) createSelect(q *query, op *plan.CreateSelect) error {
 
 // fillNewTable runs and commits the steps of CREATE TABLE ... SELECT that follow the first.
 func (s *Session) fillNewTable(q *query, op *plan.CreateSelect) (wire.OK, *backend.Statement, error) {
-	s.stmt.journal.insertsRows = true
+	s.stmt.newTable.insertsRows = true
 	ok, r, err := s.runStep([]byte(op.Insert))
-	s.stmt.journal.insertsRows = false
+	s.stmt.newTable.insertsRows = false
 	if err == nil && op.Copy != "" {
 		ok, r, err = s.runStep([]byte(op.Copy))
 	}
@@ -154,8 +165,8 @@ func (s *Session) attemptStep(sql []byte) (_ wire.OK, _ *backend.Statement, err 
 	}
 	r := s.back.Statement(q.snap)
 	if journaled != nil {
-		r.Warnings = journaled.warnings
-		return journaled.ok, r, nil
+		r.Warnings = journaled.Warnings
+		return journaled.OK, r, nil
 	}
 	if rewrite.IsTemporaryDDL(q.tree) {
 		s.back.ReserveConn()
@@ -163,12 +174,12 @@ func (s *Session) attemptStep(sql []byte) (_ wire.OK, _ *backend.Statement, err 
 	s.noteTemporaryChanges(q)
 	defer s.back.LeaveFence()
 	if err := s.enterFence(q, planned); err != nil {
-		s.publishDDL(false) // it undoes the work on index tables
+		s.ddl.Publish(false) // it undoes the work on index tables
 		return wire.OK{}, r, err
 	}
 	ok, err := s.runPlan(r, q, s.resp.Rows(false, false))
 	// The next step is planned with the table that this one has created.
-	s.publishDDL(err == nil)
+	s.ddl.Publish(err == nil)
 	s.back.ReleaseIdleConns()
 	return ok, r, err
 }

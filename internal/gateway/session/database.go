@@ -5,10 +5,15 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/meta"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	sqlddl "github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
@@ -183,4 +188,60 @@ func (h *headerPatcher) renamedSchema(packet []byte) (name string, end int) {
 	}
 	name, _ = h.databases.ClientName(packet[schemaAt+1 : end])
 	return name, end
+}
+
+// checkNotDropped refuses a statement on a first database that was dropped. The planner still knows
+// it, because statements without a database run there.
+func checkNotDropped(snap *discovery.Snapshot, needs []plan.Need) error {
+	for _, n := range needs {
+		if db := snap.Databases[n.Database]; db != nil && db.IsDropped() {
+			return errcode.New(errcode.NoSuchDatabase, n.Database)
+		}
+	}
+	return nil
+}
+
+// unknownDatabase returns the error for using a table of a database that does not exist.
+func unknownDatabase(database, table string, mariaDB bool) error {
+	if mariaDB { // it reports the table, whereas MySQL reports the database
+		return errcode.New(errcode.MissingTable, database, table)
+	}
+	return errcode.New(errcode.NoSuchDatabase, database)
+}
+
+// asMissingTable replaces a planning error about an unknown database with the result of
+// unknownDatabase, if the statement expects an existing table there.
+func (s *Session) asMissingTable(err error, stmt parse.Statement, needs []plan.Need) error {
+	if !s.shared.MariaDB || !errcode.Has(err, errcode.NoSuchDatabase) {
+		return err
+	}
+	x := sqlddl.Of(stmt)
+	if x != nil && x.Verb == "DROP" { // under IF EXISTS, a missing table would not explain the error
+		return err
+	}
+	for _, n := range needs {
+		namesTable := n.Database != "" && n.Table != ""
+		if !namesTable || meta.LiveDatabase(s.shared.Targets.Current(), n.Database) != nil {
+			continue
+		}
+		// CREATE reports the database of its new table.
+		if x != nil && x.Verb == "CREATE" && n.AnyOf&(grant.Create|grant.CreateView) != 0 {
+			return err
+		}
+		return unknownDatabase(n.Database, n.Table, true)
+	}
+	return err
+}
+
+// visibleIn returns the value of plan.Env.Visible, which also hides the dropped first databases.
+func (s *Session) visibleIn(snap *discovery.Snapshot) func(database string) bool {
+	for _, ks := range snap.Keyspaces {
+		if ks.First != nil && ks.First.IsDropped() {
+			return func(database string) bool {
+				db := snap.Databases[database]
+				return s.sees(database) && (db == nil || !db.IsDropped())
+			}
+		}
+	}
+	return s.back.Route.Visible
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
+	"github.com/pelorusdb/pelorus/internal/gateway/show"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -35,11 +36,11 @@ func (d *diagnostics) setFailure(my *wire.MySQLError, conditions []wire.Conditio
 	failure := backend.Warning{Level: "Error", Code: my.Errno, Text: my.Message, State: my.State}
 	d.setWarnings()
 	for _, c := range conditions {
-		text := withoutCheckMark(c.Code, c.Text)
+		text := show.WithoutCheckMark(c.Code, c.Text)
 		d.warnings = append(d.warnings, backend.Warning{Level: c.Level, Code: c.Code, Text: text})
 	}
 	if hidesRows {
-		hideRowValues(d.warnings)
+		backend.HideRowValues(d.warnings)
 	}
 	// The error that ended the statement is the last condition with its number. The client's
 	// version replaces it, because the gateway may have edited the message, and the list lacks the
@@ -68,7 +69,7 @@ func (s *Session) keepsWarnings(p *plan.Plan) bool {
 
 // showConditions runs SHOW WARNINGS and SHOW ERRORS, which do not change FOUND_ROWS().
 func (s *Session) showConditions(st *parse.ShowStmt, sql []byte) error {
-	t := localShow(st, &showContext{Warnings: s.last.warnings})
+	t := s.show.Local(s.stmt.snap, st, s.last.warnings)
 	count := func(e parse.Expr) uint64 { return min(parseUint(e.Range().Text(sql)), uint64(len(t.Rows))) }
 	if st.Limit != nil && st.Limit.Offset != nil {
 		t.Rows = t.Rows[count(st.Limit.Offset):]
@@ -78,7 +79,7 @@ func (s *Session) showConditions(st *parse.ShowStmt, sql []byte) error {
 	}
 	s.last.rowCount = -1
 	t.Numeric = []int{1} // the column Code
-	return s.resp.textResult(t, s.stmt.binary, s.stmt.more)
+	return s.resp.Text(t, s.stmt.binary, s.stmt.more)
 }
 
 // getDiagnostics runs GET DIAGNOSTICS. A pooled connection would report another client's statement.
@@ -150,7 +151,7 @@ func (s *Session) runReturning(r *backend.Statement, q *query, out *rowWriter) (
 		return wire.OK{}, err
 	}
 	ok, err := s.runPlan(r, q, out)
-	if failed := onlyErrors(r.Warnings); err == nil && len(failed) > 0 {
+	if failed := show.OnlyErrors(r.Warnings); err == nil && len(failed) > 0 {
 		err = wire.Errorf(failed[0].Code, "%s", failed[0].Text)
 	}
 	return ok, leave(err)

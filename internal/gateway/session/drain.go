@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/clients"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
@@ -125,7 +126,7 @@ func (s *Session) readUnlessDrained() (payload, raw []byte, err error) {
 		}
 	}
 	// A client that sent nothing gets the error unsolicited, as MySQL does on wait_timeout.
-	if s.resp.Err(toMySQLError(errcode.New(errcode.GatewayShutdown))) == nil {
+	if s.resp.Err(backend.ToMySQLError(errcode.New(errcode.GatewayShutdown))) == nil {
 		_ = s.resp.Conn.Flush() // the client may have disconnected
 	}
 	return nil, nil, errQuit

@@ -17,19 +17,6 @@ import (
 // stopped reading would otherwise keep it until the write timeout.
 const dumpGraceTime = 2 * time.Second
 
-func (s *Session) mayDump(log binlogdump.Log) bool {
-	return s.user.account.Grants.On(log.Keyspace, "").Has(grant.ReplicationSlave)
-}
-
-// binlogToDump is chooseForReplica, but requires the privilege to read the events.
-func (s *Session) binlogToDump() (binlogdump.Log, error) {
-	log, err := s.chooseForReplica()
-	if errcode.Has(err, errcode.PrivilegeNeeded) || err == nil && !s.mayDump(log) {
-		err = errcode.New(errcode.PrivilegeNeeded, grant.ReplicationSlave.String())
-	}
-	return log, err
-}
-
 // comRegisterReplica handles COM_REGISTER_SLAVE.
 func (s *Session) comRegisterReplica(payload []byte) error {
 	registration, err := binlogdump.ParseRegistration(payload)
@@ -38,7 +25,7 @@ func (s *Session) comRegisterReplica(payload []byte) error {
 	}
 	// A replica retries a refused registration, but reports the error of a dump and stops. Only a
 	// missing privilege is therefore reported here, as by a server.
-	if log, err := s.binlogToDump(); errcode.Has(err, errcode.PrivilegeNeeded) {
+	if log, err := s.binlog.ChooseForDump(); errcode.Has(err, errcode.PrivilegeNeeded) {
 		s.beginAudit("REGISTER REPLICA", log.Keyspace, fmt.Sprint("server ID ", registration.ServerID))
 		return s.fail(err)
 	}
@@ -59,7 +46,7 @@ func (s *Session) comBinlogDump(payload []byte) error {
 		return s.badInput(err)
 	}
 	settings := binlogdump.ReadSettings(s.userVariable)
-	log, err := s.binlogToDump()
+	log, err := s.binlog.ChooseForDump()
 	s.beginAudit("BINLOG DUMP", log.Keyspace, describeDump(command, settings))
 	if err != nil {
 		return s.fail(err)

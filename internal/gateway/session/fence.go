@@ -7,16 +7,13 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/gateway/meta"
 	"github.com/pelorusdb/pelorus/internal/gateway/planfence"
-	"github.com/pelorusdb/pelorus/internal/mysql/errno"
-	"github.com/pelorusdb/pelorus/internal/mysql/wire"
-	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
-	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	sqlddl "github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
@@ -42,8 +39,8 @@ func (s *Session) enterFence(q *query, planned *discovery.Snapshot) error {
 		err = s.back.Fence.Begin(s.back.WaitContext(), planned, q.plan)
 	}
 	// The stop gives the vschema a new generation, so Begin would refuse the plan after it.
-	if err == nil && len(s.stmt.journal.redefined) > 0 {
-		err = s.stopForDirectDDL()
+	if err == nil && s.stmt.ddl.MustStopWrites() {
+		err = s.ddl.StopWrites()
 	}
 	if err != nil {
 		return cmp.Or(s.back.Interrupted(), err)
@@ -60,7 +57,7 @@ func (s *Session) awaitDefinitions(err error, planned *discovery.Snapshot, p *pl
 	// During a failover, the write waits for a server to read as it would wait for its primary.
 	failover, cancel := context.WithTimeout(s.back.WaitContext(), s.shared.Backend.WaitPrimary)
 	defer cancel()
-	for errcode.Has(err, errcode.SchemaUnavailable) && retry.Sleep(failover, catalogRetry) == nil {
+	for errcode.Has(err, errcode.SchemaUnavailable) && retry.Sleep(failover, meta.CatalogRetry) == nil {
 		if err = fence.CheckDefinitions(s.back.WaitContext(), planned, p); err == nil {
 			return planfence.ErrStale
 		}
@@ -101,75 +98,15 @@ func (s *Session) awaitDefinitions(err error, planned *discovery.Snapshot, p *pl
 	return open.Timeout()
 }
 
-// stopForDirectDDL stops the writes that depend on the tables of DDL which runs without the
-// journal. publishDDL lets them go on. Such DDL is the way to change a table while etcd or a shard
-// is down, so it also runs if the writes cannot be stopped for those reasons.
-func (s *Session) stopForDirectDDL() error {
-	ctx, state := s.back.WaitContext(), &s.stmt.journal
-	began := time.Now()
-	for attempt := 1; state.stop == nil; attempt++ {
-		var err error
-		if state.stop, err = s.shared.Fence.StopForDDL(ctx, state.redefined...); !errors.Is(err, gatewayfence.ErrBusy) {
-			return s.back.Interrupted()
-		}
-		// The write would run with its old plan after UNLOCK TABLES, and cannot end before that.
-		if s.back.Tx.Locked() {
-			return errcode.New(errcode.Unsupported, "changing a table while another session's write waits for it",
-				"run UNLOCK TABLES first")
-		}
-		timeout, err := s.back.ReadTimeout("lock_wait_timeout")
-		if err != nil {
-			return err
-		}
-		if time.Since(began) >= timeout || retry.Sleep(ctx, gatewayfence.BusyDelay(attempt)) != nil {
-			return wire.Errorf(errno.LockWaitTimeout, "Lock wait timeout exceeded; try restarting transaction")
-		}
-	}
-	return nil
-}
-
-// fenceDirectDDL follows DDL that has run without the journal, and has failed to stop the writes to
-// its tables. It returns when no gateway can run a write with the old definitions. Otherwise the
-// statement gets a warning.
-func (s *Session) fenceDirectDDL(changes []gatewayfence.Change) {
-	ctx, cancel := context.WithTimeout(s.back.WaitContext(), gatewayfence.ApplyTimeout)
-	defer cancel()
-	var err error
-	for _, c := range changes {
-		err = cmp.Or(err, s.shared.Topo.Redefine(ctx, c.Database, &topov1.Redefinition{Tables: c.Tables}))
-	}
-	if err == nil {
-		err = s.requireVSchemas(ctx, changes...)
-	}
-	// The older writes may be waiting for the session's table locks.
-	for errors.Is(err, gatewayfence.ErrBusy) && !s.back.Tx.Locked() {
-		err = s.requireVSchemas(ctx, changes...)
-	}
-	if err == nil {
-		return
-	}
-	if !errcode.Has(err, errcode.FenceIncomplete) {
-		err = errcode.New(errcode.FenceIncomplete, changes[0].Database, err.Error())
-	}
-	s.stmt.conditions = append(s.stmt.conditions, warningOf(err))
-}
-
 // planIsStale reports whether a statement failed because its plan had an old vschema or a global
 // index that is gone, or lacked a new one.
 func planIsStale(err error) bool {
 	return errors.Is(err, exec.ErrIndexDropped) || errors.Is(err, planfence.ErrStale)
 }
 
-// requireVSchemas runs gatewayfence.Fence.Require for vschemas that the running statement has
-// stored. The session must not have an open transaction that has written the tables.
-func (s *Session) requireVSchemas(ctx context.Context, changes ...gatewayfence.Change) error {
-	s.back.LeaveFence() // the fence would wait for this statement
-	return s.shared.Fence.Require(ctx, changes...)
-}
-
 // databasesOfNewCode returns plan.Plan.CodeReaches.
 func databasesOfNewCode(t *text, env plan.Env) []string {
-	x := ddl.Of(t.tree)
+	x := sqlddl.Of(t.tree)
 	if x == nil || x.Verb == "DROP" {
 		return nil
 	}

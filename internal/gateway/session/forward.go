@@ -424,7 +424,7 @@ func (s *Session) finishResponse(c *pool.Conn, n int, release bool) error {
 		s.releaseConn(c)
 	}
 	// Once the client has the response, it may use the new schema through any gateway.
-	s.publishDDL(!s.buf.scan.IsErr)
+	s.ddl.Publish(!s.buf.scan.IsErr)
 	s.auditForwarded()
 	if s.stmt.defersEnd {
 		start := max(n-s.buf.scan.LastPacket, 0)
@@ -440,7 +440,7 @@ func (s *Session) finishResponse(c *pool.Conn, n int, release bool) error {
 
 // addWarning records statement.addedWarning, and counts it in the OK packet that ends response.
 func (s *Session) addWarning(response []byte) {
-	s.last.warnings = append(s.last.warnings, warningOf(s.stmt.addedWarning))
+	s.last.warnings = append(s.last.warnings, backend.WarningOf(s.stmt.addedWarning))
 	start := len(response) - s.buf.scan.LastPacket
 	if start < 0 { // the client already has the start of the packet
 		return

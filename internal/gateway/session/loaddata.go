@@ -73,7 +73,7 @@ func (s *Session) loadData(running *statement, st *parse.LoadDataStmt) error {
 	isSpread := database != nil && database.Sharded
 	hasRemoteKeys := database != nil && database.HasForeignKeys && !env.Conversion.SkipsForeignKeys
 	if isSpread || hasRemoteKeys {
-		if err := s.loadDatabase(name, !targetsOneShard); err != nil {
+		if err := s.meta.LoadDatabase(name, !targetsOneShard); err != nil {
 			return s.fail(err)
 		}
 		env.Catalog = s.shared.Targets.Current().Catalog
@@ -141,7 +141,7 @@ func (s *Session) loadSharded(st *parse.LoadDataStmt, sql []byte, database strin
 	}
 	rows.Reserve = s.back.TryReserveMemory
 	// Fields are assigned to columns by position, so an outdated catalog would misplace values.
-	if err := s.loadDatabase(database, true); err != nil {
+	if err := s.meta.LoadDatabase(database, true); err != nil {
 		return s.fail(err)
 	}
 	s.shared.Schemas.Check(s.back.WaitContext(), database,

@@ -6,8 +6,10 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
+	"github.com/pelorusdb/pelorus/internal/gateway/ddl"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/prepared"
+	"github.com/pelorusdb/pelorus/internal/gateway/show"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -17,7 +19,7 @@ import (
 // isLocal reports whether the session handles stmt itself instead of passing it to the planner.
 func isLocal(stmt parse.Statement) bool {
 	// Accounts and databases are stored in the topology, from which agents set up the servers.
-	if grant.IsStatement(stmt) || databaseStatement(stmt) != nil {
+	if grant.IsStatement(stmt) || ddl.DatabaseStatement(stmt) != nil {
 		return true
 	}
 	switch st := stmt.(type) {
@@ -28,8 +30,8 @@ func isLocal(stmt parse.Statement) bool {
 		*parse.ExecuteStmt, *parse.DeallocateStmt, *parse.VSchemaStmt, *parse.LoadDataStmt, *parse.DoStmt:
 		return true
 	case *parse.ShowStmt:
-		return slices.Contains([]string{"VARIABLES", "PELORUS CONNECTIONS", "PELORUS DIGESTS"}, showKind(st)) ||
-			showKind(st) == "PELORUS MIGRATIONS" || isLocalShow(st)
+		return slices.Contains([]string{"VARIABLES", "PELORUS CONNECTIONS", "PELORUS DIGESTS"}, show.Kind(st)) ||
+			show.Kind(st) == "PELORUS MIGRATIONS" || show.IsLocal(st)
 	case *parse.ExplainStmt:
 		return st.Format == "PELORUS" && !st.Analyze
 	// These would affect one arbitrary server, or read a pooled connection's diagnostics.
@@ -53,7 +55,7 @@ func (s *Session) runLocal(local *statement) error {
 	if grant.IsStatement(stmt) {
 		return s.accountStatement(snap, sql)
 	}
-	if x := databaseStatement(stmt); x != nil {
+	if x := ddl.DatabaseStatement(stmt); x != nil {
 		return s.runDatabaseStatement(x, sql)
 	}
 	// A statement that executes itself would recurse forever.
@@ -100,7 +102,7 @@ func (s *Session) runLocal(local *statement) error {
 		}
 		return s.sendOK()
 	case *parse.ShowStmt:
-		return s.show(snap, st, sql)
+		return s.runShow(snap, st, sql)
 	case *parse.ExplainStmt:
 		return s.explain(snap, st, sql)
 	case *parse.OtherStmt:
@@ -154,7 +156,7 @@ func (s *Session) runServerAdmin(st *parse.OtherStmt, sql []byte) error {
 		}
 		if isGlobalReadLock(sql, s.back.Mode) {
 			// The lock exists to find a position, so it needs a merged binlog.
-			if log, err := s.chooseBinlog(); !errcode.Has(err, errcode.NoBinlog) {
+			if log, err := s.binlog.Choose(); !errcode.Has(err, errcode.NoBinlog) {
 				if err == nil {
 					err = s.takeReadLock(log)
 				}
@@ -184,7 +186,7 @@ func (s *Session) explain(snap *discovery.Snapshot, st *parse.ExplainStmt, sql [
 		return s.fail(err)
 	}
 	if isLocal(body.tree) {
-		return s.sendTextResult(singleColumnResult("plan", "answered by the gateway"))
+		return s.sendTextResult(show.SingleColumn("plan", "answered by the gateway"))
 	}
 	p, err := s.authorizedPlan(body, s.env(snap))
 	if err != nil {
@@ -194,28 +196,7 @@ func (s *Session) explain(snap *discovery.Snapshot, st *parse.ExplainStmt, sql [
 	if p.Fast != nil {
 		to, _ = s.back.Find(snap, p.Fast, body.sql, body.slots, nil) // on error, show the plan without a shard
 	}
-	return s.sendTextResult(planResult(p, to.Shard))
-}
-
-// alterVSchema runs ALTER VSCHEMA.
-func (s *Session) alterVSchema(sql []byte) error {
-	if s.back.Route.Scope.Database == "" {
-		return s.fail(errcode.New(errcode.NoDatabase))
-	}
-	if err := s.admitDefinition(s.shared.Targets.Current(), s.back.Route.Scope.Database, len(sql), true); err != nil {
-		return s.fail(err)
-	}
-	// This precedes the change, so that its notification cannot be missed.
-	changed := s.shared.Targets.Changed()
-	err := s.shared.Admin.AlterVSchema(s.ctx, s.back.Route.Scope.Database, string(sql), s.storeVSchema)
-	if err != nil {
-		return s.fail(err)
-	}
-	// The client expects its next statement to see the change, so wait a bounded time for the
-	// topology watch.
-	discovery.WaitForChange(s.ctx, changed)
-	s.AddWarnings(s.awaitIndexes())
-	return s.sendOK()
+	return s.sendTextResult(show.Plan(p, to.Shard))
 }
 
 // kill runs KILL [QUERY] id.

@@ -15,7 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	sqlddl "github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -79,7 +79,7 @@ func (s *Session) syncTableLocks(st *statement) {
 		return
 	}
 	if st.plan.Class == plan.DDL {
-		s.back.Tx.NoteKeysDisabled(st.digest.Errno == 0 && ddl.DisablesKeys(st.tree))
+		s.back.Tx.NoteKeysDisabled(st.digest.Errno == 0 && sqlddl.DisablesKeys(st.tree))
 	}
 	switch {
 	case st.plan.Class == plan.Other:
@@ -96,7 +96,7 @@ func (s *Session) syncTableLocks(st *statement) {
 // forgetDroppedOwners removes the tables that a statement has dropped from s.lockOwners, and
 // reports whether it has removed the last one.
 func (s *Session) forgetDroppedOwners(st *statement) bool {
-	x := ddl.Of(st.tree)
+	x := sqlddl.Of(st.tree)
 	if x == nil || x.Verb != "DROP" || len(s.lockOwners) == 0 {
 		return false
 	}

@@ -127,6 +127,7 @@ func NewMirror(ctx context.Context, sh *Shared) *Mirror {
 	s.client = sh.Clients.Add(id, s)
 	s.vars = variables.New(sh.Variables, s, s.back, s.client)
 	s.back.State = s.vars
+	s.attachParts()
 	s.back.Reset()
 	return &Mirror{s}
 }
@@ -199,7 +200,7 @@ func (m *Mirror) Try(sample *Sample, sink exec.Sink, limit time.Duration) (t Tri
 	s.back.Visits.Reset()
 	s.back.Route.SetDatabases(st.snap, p.Databases)
 	began := time.Now()
-	_, err = s.runPlan(s.back.Statement(s.withLoadedCatalog(st.snap)), &st.query, sink)
+	_, err = s.runPlan(s.back.Statement(s.meta.WithLoadedCatalog(st.snap)), &st.query, sink)
 	t.Ran, t.Took = true, time.Since(began)
 	t.Shards = append(t.Shards, s.back.Visits.Shards()...)
 	if err != nil {

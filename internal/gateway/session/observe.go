@@ -1,17 +1,11 @@
 package session
 
 import (
-	"context"
 	"errors"
-	"fmt"
-	"time"
 
-	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/digests"
-	"github.com/pelorusdb/pelorus/internal/insight"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
-	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
@@ -115,51 +109,4 @@ func (s *Session) end(st *statement, err error) {
 		s.offerSample(st, *taps)
 	}
 	s.back.Visits.Reset()
-}
-
-// showDigests runs SHOW PELORUS DIGESTS. Without the PROCESS privilege, a user sees only their own.
-func (s *Session) showDigests(st *parse.ShowStmt) error {
-	if st.HasLike || st.Where != nil || st.Limit != nil {
-		return s.fail(errcode.New(errcode.BadQueryRequest,
-			"SHOW PELORUS DIGESTS takes no LIKE, WHERE or LIMIT; use the filters of `pelorus queries top`"))
-	}
-	req := &controlv1.ListDigestsRequest{Limit: new(uint32(insight.MaxListed))}
-	all := s.user.global.Has(grant.Process)
-	if !all {
-		req.User = &s.user.login.User
-	}
-	var res *controlv1.ListDigestsResponse
-	if err := s.withTopo(grant.Process, func(ctx context.Context) (err error) {
-		res, err = s.shared.Insight.Digests(ctx, req, nil)
-		return err
-	}); err != nil {
-		return s.fail(err)
-	}
-	millis := func(d interface{ AsDuration() time.Duration }) string {
-		return fmt.Sprintf("%.3f", d.AsDuration().Seconds()*1000)
-	}
-	var rows [][]string
-	for _, d := range res.GetDigests() {
-		if !all && d.GetUser() != s.user.login.User { // an empty filter matches every user
-			continue
-		}
-		advice := ""
-		if list := d.GetAdvice(); len(list) > 0 && all { // it can name the tables behind a view
-			advice = list[0].GetText()
-		}
-		rows = append(rows, []string{
-			d.GetDigest(), d.GetUser(), d.GetKeyspace(), d.GetText(), d.GetPlanType(), fmt.Sprint(d.GetCalls()),
-			fmt.Sprint(d.GetErrors()), millis(d.GetTotalTime()), millis(d.GetP50()), millis(d.GetP99()),
-			millis(d.GetMax()), fmt.Sprint(d.GetRowsReturned()), fmt.Sprint(d.GetRowsAffected()),
-			fmt.Sprintf("%.1f", insight.ShardsPerCall(d)), d.GetLastSeen().AsTime().Format(time.DateTime), advice,
-		})
-	}
-	// The totals lack these gateways, and must not look complete.
-	for _, g := range res.GetGateways().GetMissing() {
-		s.addConditions("Warning", errcode.New(errcode.StatisticsMissing, g.GetName(), g.GetReason()))
-	}
-	return s.sendWithConditions(newTextResult([]string{
-		"Digest", "User", "Keyspace", "Query", "Plan_type", "Calls", "Errors", "Total_ms", "P50_ms", "P99_ms", "Max_ms",
-		"Rows_returned", "Rows_affected", "Shards_per_call", "Last_seen", "Advice",
-	}, rows...))
 }

@@ -137,7 +137,7 @@ func (s *Session) deriveContexts(c *prepared.Contexts, sql []byte, snap *discove
 		c.KeepOrGuess(t.tree, n)
 		return nil
 	}
-	snap = s.withLoadedCatalog(snap)
+	snap = s.meta.WithLoadedCatalog(snap)
 	definitions, err := s.describeParameters(t, p, snap)
 	if err != nil {
 		return err

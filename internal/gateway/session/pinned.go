@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"math"
+	"slices"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -15,13 +16,14 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
 // Values returns the session state that can be substituted into statements.
 func (s *Session) Values() *rewrite.Values {
 	v := &rewrite.Values{
 		User: s.user.login.User, Host: s.user.host, Database: s.back.Route.Scope.Database, Version: s.shared.Version,
-		ConnectionID: s.id, AccountHost: s.user.account.Name.Host, SystemTable: s.systemTables(),
+		ConnectionID: s.id, AccountHost: s.user.account.Name.Host, SystemTable: s.show.SystemTables(),
 		ReadAtomicity: string(s.back.Atomicity()),
 		ReadSplitting: s.back.ReplicaReads.Mode.String(), MaxReplicaLag: s.back.ReplicaReads.MaxLag,
 		LastInsertID: s.last.insertID, FoundRows: s.last.foundRows, RowCount: s.last.rowCount,
@@ -30,7 +32,7 @@ func (s *Session) Values() *rewrite.Values {
 		WriteTimeout: s.resp.Conn.WriteTimeout(),
 		MaxPacket:    s.shared.Limits.MaxPacket, Completion: s.vars.CompletionType(), LockHolders: s.back.LockHolders,
 		DDLStrategy: s.vars.DDLStrategy().String(), HasIndexTables: s.shared.mayHaveIndexTables,
-		TypedVars: s.vars.Typed(), OwnCollation: s.vars.OwnCollation, Binlog: s.binlogValues(),
+		TypedVars: s.vars.Typed(), OwnCollation: s.vars.OwnCollation, Binlog: s.binlog.Values(),
 	}
 	for _, w := range s.last.warnings {
 		if w.Level == "Error" {
@@ -220,3 +222,10 @@ func (s *Session) SetWriteTimeout(d time.Duration) { s.resp.Conn.SetWriteTimeout
 
 // SetLastInsertID sets the value of LAST_INSERT_ID().
 func (s *Session) SetLastInsertID(n uint64) { s.last.insertID = n }
+
+// mayHaveIndexTables implements rewrite.Values.HasIndexTables. The catalog cannot tell, because a
+// query of information_schema does not load the databases that it is about.
+func (sh *Shared) mayHaveIndexTables() bool {
+	return slices.ContainsFunc(sh.Targets.Current().VSchema.Databases(),
+		func(db *vschema.Database) bool { return db.Sharded })
+}

@@ -82,7 +82,7 @@ func (s *Session) prepareOnce(t *text) error {
 	if err != nil {
 		return s.fail(err)
 	}
-	snap = s.withLoadedCatalog(snap)
+	snap = s.meta.WithLoadedCatalog(snap)
 
 	// A server can execute the prepared statement only if it gets the client's text unchanged. All
 	// others run as text, because their session values or their tree matter at each execution.

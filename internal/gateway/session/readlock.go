@@ -5,13 +5,13 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/binlogv1"
 	"github.com/pelorusdb/pelorus/internal/api/busv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/binlogdump"
+	"github.com/pelorusdb/pelorus/internal/gateway/ddl"
 	"github.com/pelorusdb/pelorus/internal/gateway/readlock"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -160,7 +160,7 @@ func (s *Session) admitUnderReadLock(st *statement) error {
 	}
 	if st.local {
 		_, loadsRows := st.tree.(*parse.LoadDataStmt)
-		if loadsRows || databaseStatement(st.tree) != nil {
+		if loadsRows || ddl.DatabaseStatement(st.tree) != nil {
 			return readLockConflict()
 		}
 		return nil
@@ -189,7 +189,7 @@ func (s *Session) startTxn(st *parse.TxnStmt) error {
 	if err := s.back.StartTxn(st); err != nil || len(locks) == 0 {
 		return err
 	}
-	log, err := s.chooseBinlog()
+	log, err := s.binlog.Choose()
 	if err != nil || !s.back.Tx.HasSnapshot() {
 		return nil // the session cannot be part of a dump of that keyspace
 	}
@@ -231,22 +231,4 @@ func (s *Session) joinReadLock(log binlogdump.Log, lock readlock.Announced) erro
 		return errcode.New(errcode.ReadLockMissed, log.Keyspace, missed.Error())
 	}
 	return nil
-}
-
-// asksSnapshotPosition reports whether stmt asks for MariaDB's position of the session's snapshot,
-// while a merged binlog exists. An ordinary snapshot has none. With an empty result, mariadb-dump
-// takes a read lock instead.
-func (s *Session) asksSnapshotPosition(stmt parse.Statement) bool {
-	show, ok := stmt.(*parse.ShowStmt)
-	if !ok || !s.hidesShardPositions() {
-		return false
-	}
-	pattern := strings.ToLower(strings.ReplaceAll(show.Like, `\`, ""))
-	return showKind(show) == "STATUS" && strings.HasPrefix(pattern, "binlog_snapshot")
-}
-
-// hidesShardPositions reports whether the client could take a position in a shard's binlog for one
-// in a merged binlog.
-func (s *Session) hidesShardPositions() bool {
-	return s.back.Route.Scope.Shard == "" && len(s.shared.Targets.Current().Binlogs) > 0
 }

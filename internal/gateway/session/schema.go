@@ -1,16 +1,11 @@
 package session
 
 import (
-	"cmp"
-	"context"
-	"errors"
-	"maps"
 	"slices"
 	"strings"
-	"time"
 
-	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/show"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -19,11 +14,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/shardschema"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
-	"github.com/pelorusdb/pelorus/internal/topo/bus"
 )
 
 const (
-	catalogRetry = 250 * time.Millisecond
 	// maxPlanAttempts limits how often a statement is planned because the catalog has changed. A
 	// plan can reveal another database, as that of a view does, and then a mismatch.
 	maxPlanAttempts = 5
@@ -48,7 +41,7 @@ func (s *Session) planWithCatalog(t *text, needs []plan.Need, env plan.Env) (*pl
 			p.Databases = d.databases
 			p.CodeReaches = databasesOfNewCode(t, env)
 		}
-		if err := s.loadDatabases(d.databases, d.required); err != nil {
+		if err := s.meta.LoadDatabases(d.databases, d.required); err != nil {
 			return nil, err
 		}
 
@@ -276,7 +269,7 @@ func (s *Session) awaitSchemas(st *statement) error {
 		return nil
 	}
 	if !schemas.Use(databases, joins) {
-		if err := s.loadDatabases(databases, nil); err != nil {
+		if err := s.meta.LoadDatabases(databases, nil); err != nil {
 			return err
 		}
 	}
@@ -295,7 +288,7 @@ func (s *Session) awaitSchemas(st *statement) error {
 	// A later attempt needs a restart of its own: while a cutover buffers the statement, its
 	// database can become idle, and the old plan then stays in the cache until the next load.
 	st.hasNewCatalog = false
-	st.snap = s.withLoadedCatalog(st.snap)
+	st.snap = s.meta.WithLoadedCatalog(st.snap)
 	return nil
 }
 
@@ -310,7 +303,7 @@ func (s *Session) databasesOfLocal(st *statement) []string {
 			d.addDatabase(n.Database, env)
 		}
 	case *parse.ShowStmt:
-		if showKind(x) != "PELORUS DRIFT" {
+		if show.Kind(x) != "PELORUS DRIFT" {
 			return nil
 		}
 		for name, db := range st.snap.Databases {
@@ -352,127 +345,4 @@ func hasUnknownColumn(stmt parse.Statement, p *plan.Plan, env plan.Env) bool {
 		}
 	}
 	return false
-}
-
-// loadDatabases calls loadDatabase for each of the databases.
-func (s *Session) loadDatabases(databases, required []string) error {
-	for _, name := range databases {
-		if err := s.loadDatabase(name, slices.Contains(required, name)); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// loadDatabase waits until the catalog has a database and is up to date. If its servers are down
-// and the schema is required, it retries for as long as a statement would wait for a primary.
-func (s *Session) loadDatabase(name string, required bool) error {
-	if s.shared.Schemas.Use([]string{name}, false) && s.shared.Targets.Current().Catalog.Database(name) != nil {
-		return nil
-	}
-	ctx := s.back.WaitContext()
-	// The limit applies between attempts, so that it does not cut off a slow first load.
-	retries, cancel := context.WithTimeout(ctx, s.shared.Backend.WaitPrimary)
-	defer cancel()
-	for {
-		err := s.shared.Schemas.Load(ctx, name, required)
-		// Unless the statement was killed, reason is nil and it goes on.
-		if reason := s.back.Interrupted(); reason != nil || err == nil || !required {
-			return reason
-		}
-		if retry.Sleep(retries, catalogRetry) != nil {
-			// The cause is kept as text, because a server's error is not a response to the
-			// statement.
-			return errcode.Wrap(errcode.SchemaUnavailable, errors.New(err.Error()), name)
-		}
-	}
-}
-
-// schemaChange describes what a statement may change in the catalog, or returns nil.
-func (s *Session) schemaChange(stmt parse.Statement, p *plan.Plan) *bus.SchemaChange {
-	// This saves walking the tree of the common statements.
-	if p.Class == plan.Read || p.Class == plan.Write || s.shared.Schemas == nil {
-		return nil
-	}
-	var ddl *parse.DDLStmt
-	parse.Walk(stmt, func(n parse.Node) bool { // it may be inside SET STATEMENT
-		if d, ok := n.(*parse.DDLStmt); ok {
-			ddl = d
-		}
-		return ddl == nil
-	})
-	if ddl == nil {
-		return nil
-	}
-	inCatalog := !ddl.Temporary && !p.Temporary && ddl.Object != "EVENT"
-	// ANALYZE changes the row estimates.
-	changesDefinition := slices.Contains([]string{"CREATE", "ALTER", "DROP", "RENAME", "ANALYZE"}, ddl.Verb)
-	if !inCatalog || !changesDefinition {
-		return nil
-	}
-	scope := s.back.Route.Scope
-	c := &bus.SchemaChange{Database: scope.Database, Shard: scope.Shard, Verb: ddl.Verb, Object: ddl.Object}
-	named := map[string]bool{}
-	for _, t := range append(slices.Clone(ddl.Tables), ddl.Name) {
-		if t.Name.Name == "" {
-			continue
-		}
-		c.Names = append(c.Names, strings.Clone(t.Name.Name))
-		// The name of a database is not that of a table.
-		if ddl.Object != "DATABASE" {
-			c.Database = cmp.Or(t.Schema.Name, scope.Database, c.Database)
-			named[strings.Clone(c.Database)] = true
-		} else {
-			c.Database = strings.Clone(t.Name.Name)
-		}
-	}
-	// DROP TABLE and RENAME TABLE can change several databases.
-	delete(named, c.Database)
-	c.OtherDatabases = slices.Sorted(maps.Keys(named))
-	return c
-}
-
-// publishDDL updates the catalogs of all gateways if the running statement is DDL. It must be
-// called before the client receives the end of the response. Further calls do nothing.
-func (s *Session) publishDDL(succeeded bool) {
-	s.resetCounters(succeeded)
-	c := s.stmt.ddl
-	s.stmt.ddl = nil
-	s.endIndexDDL(succeeded, c)
-	if c != nil {
-		// A failure is announced too, because the statement may have succeeded on some shards.
-		c.Succeeded = succeeded
-		// Gateways also learn of the change by themselves, so the statement does not fail.
-		err := s.shared.Schemas.Changed(s.ctx, *c)
-		s.stmt.indexes.lacksEtcd = err != nil && !errors.Is(err, bus.ErrUnconfirmed)
-	}
-	redefined, stop := s.stmt.journal.redefined, s.stmt.journal.stop
-	s.stmt.journal.redefined = nil
-	s.stmt.journal.stop = nil
-	if stop != nil {
-		if err := stop.Resume(s.ctx); err == nil {
-			return
-		}
-	}
-	// Direct DDL is the way to change a table while etcd is down, so it must not wait for etcd.
-	if succeeded && len(redefined) > 0 && !s.stmt.indexes.lacksEtcd {
-		s.fenceDirectDDL(redefined)
-	}
-}
-
-// showDrift lists the objects that differ between shards.
-func showDrift(_ *parse.ShowStmt, f *showContext) *textResult {
-	var rows [][]string
-	for _, db := range f.Snapshot.Catalog.Databases() {
-		if f.Visible != nil && !f.Visible(db.Name) {
-			continue
-		}
-		for _, d := range db.Drifts() {
-			// The differences reveal definitions, so the user needs some privilege on the object.
-			if f.Grants.On(db.Name, d.Name)&grant.DatabaseLevel != 0 {
-				rows = append(rows, []string{db.Name, d.Kind, d.Name, d.Detail})
-			}
-		}
-	}
-	return newTextResult([]string{"Keyspace", "Type", "Name", "Difference"}, rows...)
 }

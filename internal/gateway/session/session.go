@@ -22,7 +22,6 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/audit"
 	"github.com/pelorusdb/pelorus/internal/base/rowdata"
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -31,9 +30,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/binlogdump"
 	"github.com/pelorusdb/pelorus/internal/gateway/budget"
 	"github.com/pelorusdb/pelorus/internal/gateway/clients"
+	"github.com/pelorusdb/pelorus/internal/gateway/ddl"
 	"github.com/pelorusdb/pelorus/internal/gateway/digests"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/logins"
+	"github.com/pelorusdb/pelorus/internal/gateway/meta"
 	"github.com/pelorusdb/pelorus/internal/gateway/plancache"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/prepared"
@@ -41,6 +42,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/gateway/rules"
 	"github.com/pelorusdb/pelorus/internal/gateway/schematrack"
+	"github.com/pelorusdb/pelorus/internal/gateway/show"
 	"github.com/pelorusdb/pelorus/internal/gateway/toposhare"
 	"github.com/pelorusdb/pelorus/internal/gateway/tracing"
 	"github.com/pelorusdb/pelorus/internal/gateway/variables"
@@ -129,15 +131,7 @@ type Shared struct {
 type Admin interface {
 	// AlterVSchema checks the statement and passes the result to store. It does both again if the
 	// vschema has changed meanwhile.
-	AlterVSchema(ctx context.Context, database, sql string, store func(VSchemaChange) error) error
-}
-
-// VSchemaChange is a new vschema of a database that has passed its checks.
-type VSchemaChange struct {
-	Database      string
-	Before, After *vschema.Cluster
-	// Put writes the vschema to the topology.
-	Put func() error
+	AlterVSchema(ctx context.Context, database, sql string, store func(ddl.VSchemaChange) error) error
 }
 
 // Session is one client connection. Its methods must be called from a single goroutine, except
@@ -159,6 +153,12 @@ type Session struct {
 	gate     admit.Gate
 	readLock *readLock // nil unless the client has run FLUSH TABLES WITH READ LOCK
 
+	// The parts that serve some kinds of statements; see attachParts.
+	meta   *meta.Client
+	ddl    *ddl.Runner
+	show   *show.Handler
+	binlog *binlogdump.View
+
 	// What statements leave behind for later ones.
 	temporary temporaryNames
 	vars      *variables.Variables
@@ -174,8 +174,6 @@ type Session struct {
 	hiddenLocks []grant.Object
 	// lockedByAlias has the tables of locksByName, which the client may use only with an alias.
 	lockedByAlias []grant.Object
-	// lastDropped is the record of the last database that the session has dropped, or nil.
-	lastDropped *topov1.Database
 	// registration is the client's COM_REGISTER_SLAVE, or nil.
 	registration *binlogdump.Registration
 
@@ -274,6 +272,7 @@ func Serve(ctx, acceptCtx context.Context, nc net.Conn, sh *Shared) {
 	s.cursors = prepared.NewCursors(s.back)
 	s.vars = variables.New(sh.Variables, s, s.back, s.client)
 	s.back.State = s.vars
+	s.attachParts()
 	defer s.close()
 	// From now on, a large command reserves memory before it is read.
 	s.resp.Conn.SetMeter(&s.back.Memory)
@@ -618,11 +617,11 @@ func (s *Session) sendErr(err error) error {
 	if s.stmt.hidesRows && !errno.Is(err, errno.Syntax) {
 		style = rowdata.Hide
 	}
-	my := s.clientError(quoteError(err, style))
+	my := s.clientError(backend.QuoteError(err, style))
 	e, isCoded := errcode.Of(err)
 	// A replica takes a shutdown for a network error anyway.
 	isOutage := isCoded && e.RPC() == errcode.Unavailable && my.Errno != errno.ServerShutdown
-	if isOutage && s.retriesOnlyNetworkErrors() {
+	if isOutage && s.binlog.RetriesOnlyNetworkErrors() {
 		my = wire.Errorf(errno.NetReadTimeout, "%s", my.Message)
 	}
 	// A deadlock error tells the client that its transaction was rolled back.
@@ -647,12 +646,12 @@ func (s *Session) sendErr(err error) error {
 // clientError replaces the server's generic "query interrupted" error with the gateway's reason for
 // the kill, such as a timeout. It also gives a CHECK constraint the name that clients know.
 func (s *Session) clientError(my *wire.MySQLError) *wire.MySQLError {
-	if message := withoutCheckMark(my.Errno, my.Message); message != my.Message {
+	if message := show.WithoutCheckMark(my.Errno, my.Message); message != my.Message {
 		return &wire.MySQLError{Errno: my.Errno, State: my.State, Message: message}
 	}
 	if my.Errno == errno.Interrupted {
 		if reason := s.back.Interrupted(); reason != nil {
-			my = toMySQLError(reason)
+			my = backend.ToMySQLError(reason)
 		}
 	}
 	// MariaDB has its own number for max_statement_time, by which drivers recognize a timeout.

@@ -2,81 +2,53 @@ package session
 
 import (
 	"fmt"
-	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
-	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
-	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/gateway/show"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
-	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 )
 
-// show handles the SHOW statements that describe the cluster or session rather than one server.
-func (s *Session) show(snap *discovery.Snapshot, st *parse.ShowStmt, sql []byte) error {
-	if isReplicationShow(showKind(st)) {
-		return s.showReplication(st, sql)
+// runShow handles the SHOW statements that describe the cluster or session rather than one server.
+func (s *Session) runShow(snap *discovery.Snapshot, st *parse.ShowStmt, sql []byte) error {
+	if show.Kind(st) == "BINLOG EVENTS" {
+		return s.streamBinlogEvents(st, sql)
+	}
+	if show.IsReplication(show.Kind(st)) {
+		return s.sendShown(s.show.Replication(st))
 	}
 	if db := s.sourceOfRoutine(snap, st); db != nil {
 		return s.showSourceRoutine(snap, db, st)
 	}
-	switch showKind(st) {
+	switch show.Kind(st) {
 	case "VARIABLES":
 		return s.showVariables(snap, st)
-	case "STATUS": // see asksSnapshotPosition
-		return s.sendTextResult(newTextResult([]string{"Variable_name", "Value"}))
-	case "TABLES", "EVENTS": // see listsSystemObjectsForDump
-		return s.sendTextResult(singleColumnResult("Name"))
+	case "STATUS": // see show.Handler.AsksSnapshotPosition
+		return s.sendTextResult(show.NewResult([]string{"Variable_name", "Value"}))
+	case "TABLES", "EVENTS": // see show.Handler.ListsSystemObjectsForDump
+		return s.sendTextResult(show.SingleColumn("Name"))
 	case "PELORUS CONNECTIONS":
-		return s.showConnections()
+		return s.sendWithConditions(s.show.Connections())
 	case "PELORUS DIGESTS":
-		return s.showDigests(st)
+		return s.sendWithConditions(s.show.Digests(st))
 	case "PELORUS MIGRATIONS":
-		return s.showMigrations(st)
+		return s.sendShown(s.show.Migrations(st))
 	case "WARNINGS", "ERRORS":
 		return s.showConditions(st, sql)
 	}
-	result := localShow(st, &showContext{
-		Snapshot: snap, Database: s.back.Route.Scope.Database, Grants: s.user.account.Grants, Warnings: s.last.warnings,
-		Visible: s.back.Route.Visible, Plans: s.shared.Plans.Len,
-		Clients: s.visibleClients, ListsMySQL: s.isMysqldump(),
-		Pools: func() map[string]pool.Stats {
-			stats := map[string]pool.Stats{}
-			for server, p := range s.shared.Targets.Pools() {
-				stats[server] = p.Stats()
-			}
-			return stats
-		},
-	})
-	listsDatabases := showKind(st) == "DATABASES" || showKind(st) == "SCHEMAS"
+	result := s.show.Local(snap, st, s.last.warnings)
+	listsDatabases := show.Kind(st) == "DATABASES" || show.Kind(st) == "SCHEMAS"
 	if listsDatabases && st.Where != nil {
 		return s.filterDatabases(result, st.Where.Range().Text(sql))
 	}
 	return s.sendTextResult(result)
 }
 
-// isMysqldump reports whether the client is MySQL's mysqldump. With --all-databases, it puts off
-// every database until it has dumped the one called mysql. If there is none, it dumps nothing and
-// reports success. That client is therefore shown an empty one.
-func (s *Session) isMysqldump() bool {
-	attributes := s.user.login.Attrs
-	return attributes["program_name"] == "mysqldump" && attributes["_client_name"] == "libmysql"
-}
-
-// listsSystemObjectsForDump reports whether mysqldump asks what its empty database has.
-func (s *Session) listsSystemObjectsForDump(stmt parse.Statement) bool {
-	show, ok := stmt.(*parse.ShowStmt)
-	if !ok || s.back.Route.Scope.Database != "mysql" || !s.isMysqldump() {
-		return false
-	}
-	return show.DB.Name == "" && (showKind(show) == "TABLES" || showKind(show) == "EVENTS")
-}
-
 // filterDatabases replaces SHOW DATABASES WHERE with a query, by which any server evaluates the
 // condition on the names in all.
-func (s *Session) filterDatabases(all *textResult, condition []byte) error {
-	rows := rewrite.Rows{Columns: []string{"Database VARCHAR(64)"}, AsUnion: s.isOnSource()}
+func (s *Session) filterDatabases(all *show.Result, condition []byte) error {
+	rows := rewrite.Rows{Columns: []string{"Database VARCHAR(64)"}, AsUnion: s.meta.IsOnSource()}
 	for _, row := range all.Rows {
 		rows.Values = append(rows.Values, []any{row[0].Text})
 	}
@@ -91,10 +63,10 @@ func (s *Session) showVariables(snap *discovery.Snapshot, st *parse.ShowStmt) er
 		return s.fail(err)
 	}
 	out := s.rowWriter()
-	sink := &showVariablesSink{
+	sink := &show.VariablesSink{
 		Sink: out, Version: s.shared.Version, WaitTimeout: s.client.IdleTimeout(), MaxPacket: s.shared.Limits.MaxPacket,
 		Completion: s.vars.CompletionType(), WriteTimeout: s.resp.Conn.WriteTimeout(),
-		Binlog: s.shownBinlogVariables(st),
+		Binlog: s.show.BinlogVariables(st),
 	}
 	q := &query{text: s.stmt.text, snap: snap, plan: p}
 	if _, err := s.runPlan(s.back.Statement(snap), q, sink); err != nil {
@@ -104,35 +76,35 @@ func (s *Session) showVariables(snap *discovery.Snapshot, st *parse.ShowStmt) er
 	return out.Finish(wire.OK{}, s.stmt.more)
 }
 
-// sendWithConditions sends a result set whose warnings addConditions has collected.
-func (s *Session) sendWithConditions(t *textResult) error {
+// streamBinlogEvents runs SHOW BINLOG EVENTS.
+func (s *Session) streamBinlogEvents(st *parse.ShowStmt, sql []byte) error {
+	out := s.resp.Rows(s.stmt.binary, s.stmt.more)
+	writeErr, err := s.show.BinlogEvents(st, sql, out)
+	if writeErr != nil {
+		return writeErr
+	}
+	if err != nil {
+		return s.fail(err)
+	}
+	s.last.setResultSet(out.Count())
+	return out.Finish(wire.OK{}, s.stmt.more)
+}
+
+// sendShown responds with err, or with t if err is nil.
+func (s *Session) sendShown(t *show.Result, err error) error {
+	if err != nil {
+		return s.fail(err)
+	}
+	return s.sendTextResult(t)
+}
+
+// sendWithConditions is sendShown for a statement that can have warnings.
+func (s *Session) sendWithConditions(t *show.Result, err error) error {
+	if err != nil {
+		return s.fail(err)
+	}
 	s.last.setWarnings(s.stmt.conditions...)
 	s.stmt.conditions = nil
 	t.Warnings = uint16(len(s.last.warnings))
 	return s.sendTextResult(t)
-}
-
-// tableNameColumn returns the position of the table's name in the rows of a SHOW statement that
-// lists tables, or of the trigger's name for SHOW TRIGGERS. ok is false for any other statement.
-func tableNameColumn(stmt parse.Statement) (position int, ok bool) {
-	switch st := stmt.(type) {
-	case *parse.SetStmt: // MariaDB's SET STATEMENT ... FOR
-		return tableNameColumn(st.Body)
-	case *parse.ShowStmt:
-		switch kind := showKind(st); {
-		case kind == "OPEN TABLES", kind == "TABLE_STATISTICS", kind == "INDEX_STATISTICS":
-			return 1, true // it follows the database
-		case strings.HasSuffix(kind, "TABLES"), kind == "TABLE STATUS", strings.HasSuffix(kind, "TRIGGERS"):
-			return 0, true
-		}
-	}
-	return 0, false
-}
-
-// isInternalObject reports whether a name is that of a shadow table or a trigger of an online
-// schema change, or of a table that stores a global index. None is the client's to use or to dump.
-func isInternalObject(name string) bool {
-	return strings.HasPrefix(name, reserved.HelperTablePrefix) ||
-		reserved.IsIndexTable(name) ||
-		move.IsReplaceTrigger(name)
 }

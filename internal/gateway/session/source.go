@@ -6,16 +6,14 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/planfence"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
+	"github.com/pelorusdb/pelorus/internal/gateway/show"
 	"github.com/pelorusdb/pelorus/internal/gateway/sourceguard"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/schema/databases"
-	"github.com/pelorusdb/pelorus/internal/schema/ddljournal"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
-	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	sqlddl "github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -26,11 +24,6 @@ import (
 )
 
 // This file admits statements to the source of an import. See docs/design/import.md.
-
-// isOnSource reports whether the source of an import serves the session's database.
-func (s *Session) isOnSource() bool {
-	return s.shared.Targets.Current().SourceDatabase(s.back.Route.Scope.Database) != nil
-}
 
 // sourceOf returns a database through which p may reach the source of an import, or nil.
 func (s *Session) sourceOf(snap *discovery.Snapshot, needs []plan.Need, p *plan.Plan) *discovery.Database {
@@ -105,8 +98,8 @@ func (s *Session) guardSource(t *text, needs []plan.Need, p *plan.Plan, snap *di
 // showsRoutine returns stmt if it asks for the definition of a routine, and otherwise nil.
 func showsRoutine(stmt parse.Statement) *parse.ShowStmt {
 	kinds := []string{"CREATE PROCEDURE", "CREATE FUNCTION", "CREATE PACKAGE", "CREATE PACKAGE BODY"}
-	if show, ok := stmt.(*parse.ShowStmt); ok && slices.Contains(kinds, show.What) {
-		return show
+	if x, ok := stmt.(*parse.ShowStmt); ok && slices.Contains(kinds, x.What) {
+		return x
 	}
 	return nil
 }
@@ -118,38 +111,38 @@ func (s *Session) sourceOfRoutine(snap *discovery.Snapshot, stmt parse.Statement
 	if !snap.HasSource || s.user.global.Has(grant.GlobalLevel) {
 		return nil
 	}
-	show := showsRoutine(stmt)
-	if show == nil {
+	x := showsRoutine(stmt)
+	if x == nil {
 		return nil
 	}
-	database := cmp.Or(show.Table.Schema.Name, s.back.Route.Scope.Database)
+	database := cmp.Or(x.Table.Schema.Name, s.back.Route.Scope.Database)
 	// Only ASCII names are quoted in the same way in every character set.
-	if strings.ContainsFunc(database+show.Table.Name.Name, func(r rune) bool { return r > '~' }) {
+	if strings.ContainsFunc(database+x.Table.Name.Name, func(r rune) bool { return r > '~' }) {
 		return nil
 	}
 	return snap.SourceDatabase(database)
 }
 
 // showSourceRoutine reads the definition of a routine in db with the import's account.
-func (s *Session) showSourceRoutine(snap *discovery.Snapshot, db *discovery.Database, show *parse.ShowStmt) error {
-	needs := planner.NeedsOf(show, s.env(snap))
+func (s *Session) showSourceRoutine(snap *discovery.Snapshot, db *discovery.Database, x *parse.ShowStmt) error {
+	needs := planner.NeedsOf(x, s.env(snap))
 	further, err := s.guardSource(s.stmt.text, needs, &plan.Plan{Fast: &plan.Fast{Database: db.Name}}, snap)
 	if err := cmp.Or(err, s.checkNeeds(needs), s.checkNeeds(further)); err != nil {
 		return s.fail(err)
 	}
-	query := "SHOW " + show.What + " " + value.Ident(db.Name) + "." + value.Ident(show.Table.Name.Name)
+	query := "SHOW " + x.What + " " + value.Ident(db.Name) + "." + value.Ident(x.Table.Name.Name)
 	columns, rows, err := s.back.QuerySource(db, query, s.back.Settings)
 	if err != nil {
 		return s.fail(err)
 	}
-	result := new(textResult)
+	result := new(show.Result)
 	for _, column := range columns {
 		result.Names = append(result.Names, column.Name)
 	}
 	for _, row := range rows {
-		values := make([]textValue, len(row))
+		values := make([]show.Value, len(row))
 		for i, v := range row {
-			values[i] = textValue{Text: v.String(), Null: v.IsNull()}
+			values[i] = show.Value{Text: v.String(), Null: v.IsNull()}
 		}
 		result.Rows = append(result.Rows, values)
 	}
@@ -166,7 +159,7 @@ func (s *Session) checkSparesCopies(t *text, needs []plan.Need, snap *discovery.
 	for _, n := range needs {
 		names = append(names, n.Database)
 	}
-	x := ddl.Of(t.tree)
+	x := sqlddl.Of(t.tree)
 	definesCode := x != nil && x.Stored != nil
 	if definesCode || t.tree == nil || props.IsCompound(props.Body(t.tree)) {
 		names = append(names, sourceguard.Qualifiers(parse.Lexemes(t.sql, s.back.Mode))...)
@@ -201,7 +194,7 @@ func (s *Session) guardEnv(snap *discovery.Snapshot, db *discovery.Database) sou
 		IsKnown:      func(name string) bool { return snap.Databases[name] != nil },
 		AllDatabases: func() ([]string, error) { return s.back.SourceDatabases(db) },
 		Catalog: func(name string) (*catalog.Database, error) {
-			err := s.loadDatabase(name, true)
+			err := s.meta.LoadDatabase(name, true)
 			return s.shared.Targets.Current().Catalog.Database(name), err
 		},
 	}
@@ -227,54 +220,4 @@ func (s *Session) guardLocal(st *statement) error {
 	}
 	// The source evaluates the expressions of SET and similar statements.
 	return s.unlessAdministrator(sourceguard.CheckComments(st.sql, s.guardEnv(st.snap, db)))
-}
-
-// warnIfNotKept tells the client that the source of an import has no trash.
-func (s *Session) warnIfNotKept(q *query) {
-	if !q.snap.HasSource || q.plan.Class != plan.DDL || q.plan.Temporary {
-		return
-	}
-	x := ddl.Of(q.tree)
-	if x == nil || !ddljournal.RemovesRows(x.Verb, x.Object) {
-		return
-	}
-	if db := s.changedOnSource(q); db != nil {
-		reason := "the source of import " + db.Import.GetWorkflow() + " still serves the database"
-		s.AddWarnings([]backend.Warning{warningOf(errcode.New(errcode.NotKept, reason))})
-	}
-}
-
-// changedOnSource returns a database that q changes as DDL and the source of an import serves, or
-// nil.
-func (s *Session) changedOnSource(q *query) *discovery.Database {
-	for _, name := range databases.ChangedBy(ddl.Of(q.tree), s.back.Route.Scope.Database) {
-		if db := q.snap.SourceDatabase(name); db != nil {
-			return db
-		}
-	}
-	return nil
-}
-
-// admitImportDDL refuses DDL that only shards can run, if the source of an import would get it.
-func (s *Session) admitImportDDL(st *statement) error {
-	if st.local || st.plan.Class != plan.DDL || st.plan.Temporary {
-		return nil
-	}
-	x := ddl.Of(st.tree)
-	db := s.changedOnSource(&st.query)
-	if db == nil {
-		return nil
-	}
-	refuse := func(what string) error { return errcode.New(errcode.NotOnSource, what, db.Import.GetWorkflow()) }
-	online, err := s.onlineStatement(st.tree, st.sql)
-	_, fillsInSteps := st.plan.Root.(*plan.CreateSelect)
-	switch {
-	case x.ShardBy != nil:
-		return refuse("SHARD BY")
-	case online != nil || err != nil:
-		return refuse("a schema change with ddl_strategy")
-	case st.plan.Fast == nil && !fillsInSteps:
-		return refuse("DDL that also changes a database on shards")
-	}
-	return nil
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/admit"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
+	"github.com/pelorusdb/pelorus/internal/gateway/ddl"
 	"github.com/pelorusdb/pelorus/internal/gateway/digests"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/plancache"
@@ -17,15 +18,12 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/gateway/rules"
 	"github.com/pelorusdb/pelorus/internal/gateway/sourceguard"
-	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	sqlddl "github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/planner"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
-	"github.com/pelorusdb/pelorus/internal/sql/vschema"
-	"github.com/pelorusdb/pelorus/internal/topo/bus"
-	"github.com/pelorusdb/pelorus/internal/topo/users"
 )
 
 // statement is the state of the running statement. A session reuses one value for all statements,
@@ -57,17 +55,13 @@ type statement struct {
 
 	settings ownSettings
 
-	// definer is the other user whom the DEFINER clause has named, or nil. See becomeDefiner.
-	definer        *users.Account
-	runsAsDefiner  bool
-	hasCheckedCode bool // see warnOfServerConnection
+	ddl      ddl.State
+	newTable newTable
 
 	// See avoidReplayConflict.
 	wantsReplayable bool // the following attempts set query.replayable
 	guarded         bool // it runs behind a savepoint, so it cannot be forwarded
 	hasRival        bool // another shard is unsafe for replay, so the types of its parameters matter
-
-	changesRoutine bool // see checkRoutineDDL
 
 	// The state of forwarding.
 	shard      *discovery.Shard
@@ -85,13 +79,9 @@ type statement struct {
 	isEndPartial bool
 
 	// The outcome.
-	hidesRows  bool              // errors and warnings must not quote rows; see changesUnreadable
+	hidesRows  bool              // errors and warnings must not quote rows; see ddl.Runner.ChangesUnreadable
 	failed     bool              // the client has received an error
 	conditions []backend.Warning // the gateway's own warnings, until the statement responds
-	ddl        *bus.SchemaChange // see publishDDL
-	counters   []*vschema.Table  // to reset if the DDL succeeds
-	indexes    indexWork         // see beginIndexDDL
-	journal    journalState      // see runJournaled
 	audited    []audit.Entry     // see endAudit
 	digest     digests.Statement // its Shape is nil until the query rules were applied
 	ticket     rules.Ticket
@@ -159,8 +149,8 @@ func (s *Session) runAttempts(st *statement) error {
 	for {
 		err := s.runStages(st)
 		// DDL that ended without a response may still have changed some shards.
-		s.publishDDL(false)
-		s.leaveDefiner(st)
+		s.ddl.Publish(false)
+		s.ddl.LeaveDefiner()
 		s.finishAudit(err)
 		if !startsAgain(err) {
 			return err
@@ -239,8 +229,11 @@ func (s *Session) runStages(st *statement) error {
 	if err := s.gate.Await(attempt); err != nil {
 		return s.fail(err)
 	}
-	if err := s.admitImportDDL(st); err != nil {
-		return s.fail(err)
+	isDDL := !st.local && q.plan.Class == plan.DDL
+	if isDDL {
+		if err := s.ddl.CheckForSource(st.forDDL()); err != nil {
+			return s.fail(err)
+		}
 	}
 
 	// Run.
@@ -261,7 +254,6 @@ func (s *Session) runStages(st *statement) error {
 	}
 	// DDL can wait for a workflow, whose fence must not wait for it in turn. It enters the fence
 	// again if this session goes on to run it with its plan.
-	isDDL := q.plan.Class == plan.DDL
 	if isDDL {
 		s.back.LeaveFence()
 		s.gate.EndTxn() // nor must its cutover
@@ -280,12 +272,12 @@ func (s *Session) runStages(st *statement) error {
 	if err := s.avoidReplayConflict(st); err != nil {
 		return s.fail(err)
 	}
-	needsText := st.guarded || st.hasRival || st.changesRoutine
+	needsText := st.guarded || st.hasRival || st.ddl.ChangesRoutine()
 	if needsText && st.prepared != nil {
 		return s.restartAsText(st)
 	}
 	// A forwarded response would bypass the filter of errors and warnings.
-	st.hidesRows = s.changesUnreadable(q.plan)
+	st.hidesRows = s.ddl.ChangesUnreadable(q.plan)
 	bypassed := s.bypassedIndexes(st)
 	editsWarnings := st.hidesRows || bypassed != ""
 	if editsWarnings && st.prepared != nil {
@@ -307,14 +299,14 @@ func (s *Session) runStages(st *statement) error {
 	}
 	res, err := s.execute(st)
 	if st.hidesRows && res.run != nil {
-		hideRowValues(res.run.Warnings)
+		backend.HideRowValues(res.run.Warnings)
 	}
 	if err == nil && bypassed != "" {
-		res.warn(warningOf(errcode.New(errcode.GlobalIndexBypassed, bypassed)))
+		res.warn(backend.WarningOf(errcode.New(errcode.GlobalIndexBypassed, bypassed)))
 	}
 	if err == nil && st.plan.Class == plan.DDL {
 		res.warn(st.conditions...) // see resetCounters
-		res.warn(s.awaitIndexes()...)
+		res.warn(s.ddl.AwaitIndexes()...)
 	}
 
 	// Respond.
@@ -431,8 +423,8 @@ func (s *Session) parseSource(st *statement) error {
 	s.auditDDL(st.tree, st.sql)
 
 	st.local = isLocal(st.tree) ||
-		s.asksSnapshotPosition(st.tree) ||
-		s.listsSystemObjectsForDump(st.tree) ||
+		s.show.AsksSnapshotPosition(st.tree) ||
+		s.show.ListsSystemObjectsForDump(st.tree) ||
 		s.sourceOfRoutine(st.snap, st.tree) != nil
 	if st.local {
 		// BEGIN and COMMIT are as frequent as queries. Without literals, all statements with this
@@ -443,8 +435,8 @@ func (s *Session) parseSource(st *statement) error {
 		}
 		return nil
 	}
-	s.warnOfServerConnection(st)
-	resolved, err := s.resolveDefiner(st)
+	s.ddl.WarnOfServerConnection(st.forDDL())
+	resolved, err := s.ddl.ResolveDefiner(st.forDDL())
 	if err != nil {
 		return err
 	}
@@ -453,7 +445,7 @@ func (s *Session) parseSource(st *statement) error {
 		st.replaceSource(resolved)
 		return errRestart
 	}
-	if sql := ddl.WithGlobalMarkers(st.sql, st.tree, s.back.Mode); sql != nil {
+	if sql := sqlddl.WithGlobalMarkers(st.sql, st.tree, s.back.Mode); sql != nil {
 		st.replaceSource(sql)
 		return errRestart
 	}
@@ -483,8 +475,8 @@ func (s *Session) planUnparsed(st *statement, syntaxErr error) error {
 	}
 	// The client asked for an online schema change, and must not get a blocking one instead.
 	if s.vars.DDLStrategy().Name != "" {
-		if _, err := ddl.ParseAlter(string(st.sql), s.back.Mode); !errors.Is(err, ddl.ErrDirect) {
-			return ddl.Refuse("the gateway cannot parse it")
+		if _, err := sqlddl.ParseAlter(string(st.sql), s.back.Mode); !errors.Is(err, sqlddl.ErrDirect) {
+			return sqlddl.Refuse("the gateway cannot parse it")
 		}
 	}
 	s.beginAudit("UNPARSED STATEMENT", db.Name, "") // it may be DDL
@@ -511,10 +503,10 @@ func (s *Session) shardOfUnparsed(st *statement, db *discovery.Database) (*plan.
 	case !isSpread, s.shared.Schemas == nil:
 		return nil, nil
 	}
-	if err := s.loadDatabase(db.Name, true); err != nil {
+	if err := s.meta.LoadDatabase(db.Name, true); err != nil {
 		return nil, err
 	}
-	schema := s.env(s.withLoadedCatalog(st.snap)).Schema()
+	schema := s.env(s.meta.WithLoadedCatalog(st.snap)).Schema()
 	// A spread database keeps its global indexes even while it has one shard.
 	if len(db.Shards) == 1 && len(schema.Catalog.Database(db.Name).IndexTables()) == 0 {
 		return onlyShard, nil
@@ -545,7 +537,7 @@ func (s *Session) runUncacheable(st *statement) (handled bool, err error) {
 		}
 	}
 	// Its queries can begin a transaction, which the commit below ends.
-	if err := s.placeEvent(&st.query); err != nil {
+	if err := s.ddl.PlaceEvent(st.forDDL()); err != nil {
 		return true, s.fail(err)
 	}
 	// A server's implicit commit would end the transaction on its own shard only.
@@ -554,7 +546,7 @@ func (s *Session) runUncacheable(st *statement) (handled bool, err error) {
 			return true, s.fail(err)
 		}
 	}
-	if err := s.becomeDefiner(st); err != nil {
+	if err := s.ddl.BecomeDefiner(st.forDDL()); err != nil {
 		return true, s.fail(err)
 	}
 	// Its steps are statements of their own, each of which gets the checks below.
@@ -572,12 +564,12 @@ func (s *Session) runUncacheable(st *statement) (handled bool, err error) {
 	}
 	// With ddl_strategy, the statement becomes a request to a control node, and no server gets it.
 	if p.Class == plan.DDL && !p.Temporary {
-		online, err := s.onlineStatement(st.tree, st.sql)
+		online, err := s.ddl.OnlineStatement(st.tree, st.sql)
 		if err != nil {
 			return true, s.fail(err)
 		}
 		if online != nil {
-			return true, s.submitMigration(online, p, st.sql)
+			return true, s.submitMigration(online, &st.query)
 		}
 	}
 	journaled, err := s.beginDDL(&st.query)
@@ -610,7 +602,7 @@ func (st *statement) canForward() bool {
 	switch {
 	case p.Fast == nil, p.Class == plan.Show: // the rows of SHOW may need filtering
 		return false
-	case st.changesRoutine: // the executor sends it through routineddl.Call
+	case st.ddl.ChangesRoutine(): // the executor sends it through routineddl.Call
 		return false
 	case st.guarded: // the response must wait until the write is accepted
 		return false
@@ -624,4 +616,12 @@ func (st *statement) canForward() bool {
 		return false
 	}
 	return !needsDecoding(st.snap, p)
+}
+
+// setsPurgedGTIDs recognizes mysqldump's SET @@GLOBAL.GTID_PURGED=/*!80000 '+'*/ '...'. The parser
+// does not join strings across the end of a comment.
+func setsPurgedGTIDs(sql []byte, mode parse.Mode) bool {
+	tokens := parse.Lexemes(sql, mode)
+	start := []string{"SET", "@@", "GLOBAL", ".", "GTID_PURGED", "="}
+	return tokens.Starts(start...) && len(tokens) == len(start)+2
 }

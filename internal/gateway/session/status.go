@@ -46,7 +46,7 @@ func (s *Session) statusOverrides(isGlobal bool) map[string]string {
 	if login.Caps.Has(wire.ClientCompress) {
 		status["Compression"] = "ON"
 	}
-	if s.hidesShardPositions() { // these are the values of a server without a binlog
+	if s.show.HidesShardPositions() { // these are the values of a server without a binlog
 		status["Binlog_snapshot_file"] = ""
 		status["Binlog_snapshot_position"] = "0"
 	}

@@ -6,11 +6,12 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
+	"github.com/pelorusdb/pelorus/internal/gateway/ddl"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
-	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	sqlddl "github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
@@ -78,7 +79,7 @@ func (s *Session) noteTemporaryChanges(q *query) {
 			return !plan.Hides(t.Temporary, q.snap.VSchema, q.snap.Catalog)
 		})
 	}
-	for _, t := range ddl.Of(q.tree).Tables { // DDL is never cached, so it has its tree
+	for _, t := range sqlddl.Of(q.tree).Tables { // DDL is never cached, so it has its tree
 		s.temporary.suspect(cmp.Or(t.Schema.Name, s.back.Route.Scope.Database), t.Name.Name)
 	}
 }
@@ -96,7 +97,7 @@ func (s *Session) temporaryTables(stmt parse.Statement, env plan.Env) (tables []
 	// DROP TABLE t must not reach the other shards if t is temporary, even if a procedure has
 	// created it. With the word TEMPORARY, it cannot mean anything else.
 	var named temporaryNames
-	if x := ddl.Of(stmt); x != nil && !x.Temporary && x.Object != "DATABASE" {
+	if x := sqlddl.Of(stmt); x != nil && !x.Temporary && x.Object != "DATABASE" {
 		for _, t := range append(slices.Clip(x.Tables), x.Like) {
 			if t.Name.Name != "" {
 				database := cmp.Or(t.Schema.Name, env.Database)
@@ -159,23 +160,16 @@ func (s *Session) defineTemporary(stmt parse.Statement, needs []plan.Need) (tabl
 			continue
 		}
 		created, err := s.parseDerived(sql)
-		x := ddl.Of(created.tree)
+		x := sqlddl.Of(created.tree)
 		if err != nil || x == nil || len(x.Opaque) > 0 { // the client gets the planner's refusal
 			continue
 		}
 		x.Temporary = false // a draft ignores temporary tables
-		if def := s.draftOf(db, sql, x).Tables[x.Tables[0].Name.Name]; def != nil {
+		if def := ddl.DraftOf(db, sql, x, s.back.Mode).Tables[x.Tables[0].Name.Name]; def != nil {
 			tables = append(tables, catalog.Temporary{Database: n.Database, Name: n.Table, Def: def})
 		}
 	}
 	return tables, nil
-}
-
-// draftOf returns what a statement would create in an empty database with the settings of db.
-func (s *Session) draftOf(db *catalog.Database, sql []byte, x *parse.DDLStmt) *ddl.Draft {
-	draft := ddl.NewDraft(catalog.Merge(db.Name, &catalog.Shard{Properties: db.Properties}), s.back.Mode)
-	draft.Apply(sql, x)
-	return draft
 }
 
 // dropTables runs a DROP TABLE in steps. The permanent tables come first, because only their

@@ -10,7 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
-	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	sqlddl "github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -47,7 +47,7 @@ func (s *Session) hiddenLocksOf(snap *discovery.Snapshot, named, added []tableLo
 // table, it unlocks the table nevertheless. The gateway usually reports that error itself, and its
 // shards then still have the lock.
 func (s *Session) hideReleasedLock(st *statement) {
-	x := ddl.Of(st.tree)
+	x := sqlddl.Of(st.tree)
 	namesOneTable := x != nil && x.Object == "TABLE" && len(x.Tables) == 1
 	dropsOneTable := namesOneTable && (x.Verb == "DROP" || x.OrReplace)
 	isReferenced := st.failed && slices.ContainsFunc(s.last.warnings, func(w backend.Warning) bool {
@@ -57,7 +57,7 @@ func (s *Session) hideReleasedLock(st *statement) {
 		return
 	}
 	database := strings.Clone(cmp.Or(x.Tables[0].Schema.Name, s.back.Route.Scope.Database))
-	if def := s.withLoadedCatalog(st.snap).Catalog.Table(database, x.Tables[0].Name.Name); def != nil {
+	if def := s.meta.WithLoadedCatalog(st.snap).Catalog.Table(database, x.Tables[0].Name.Name); def != nil {
 		if table := (grant.Object{Database: database, Table: def.Name}); !slices.Contains(s.hiddenLocks, table) {
 			s.hiddenLocks = append(s.hiddenLocks, table)
 		}
@@ -79,7 +79,7 @@ func (s *Session) checkLocked(st *statement) error {
 	if p.Class == plan.Show || p.Class == plan.Other {
 		return nil
 	}
-	snap := s.withLoadedCatalog(st.snap)
+	snap := s.meta.WithLoadedCatalog(st.snap)
 	for _, n := range p.Needs {
 		if needsTableLock(snap, n) && s.isUnlocked(snap, n, p.Class == plan.DDL) {
 			return notLocked(n.Table)
@@ -111,7 +111,7 @@ func (s *Session) checkLockedByName(snap *discovery.Snapshot, stmt parse.Stateme
 	if !s.checksLocks() {
 		return nil
 	}
-	snap = s.withLoadedCatalog(snap)
+	snap = s.meta.WithLoadedCatalog(snap)
 	env := s.env(snap)
 	needs := planner.NeedsOf(stmt, env)
 	// The result could reveal whether a table exists.
@@ -202,7 +202,7 @@ func notLocked(table string) error {
 // asNotLocked replaces a planning error about a missing table with error 1100, if a server would
 // give that. It looks for the table among the locked ones first.
 func (s *Session) asNotLocked(err error, q *query) error {
-	if !s.checksLocks() || !errno.IsMissingTable(toMySQLError(err)) {
+	if !s.checksLocks() || !errno.IsMissingTable(backend.ToMySQLError(err)) {
 		return err
 	}
 	return cmp.Or(s.checkLockedByName(q.snap, q.tree), err)

@@ -1,25 +1,25 @@
-package session
+package ddl
 
 import (
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
-	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	sqlddl "github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// placeEvent sends CREATE, ALTER or DROP EVENT to the home shard alone, unless the event uses
+// PlaceEvent sends CREATE, ALTER or DROP EVENT to the home shard alone, unless the event uses
 // sharded tables. It changes the plan of q, which DDL never shares. See
 // docs/design/unsharded-tables.md.
-func (s *Session) placeEvent(q *query) error {
-	x := ddl.Of(q.tree)
+func (r *Runner) PlaceEvent(q Statement) error {
+	x := sqlddl.Of(q.Tree)
 	if x == nil || x.Object != "EVENT" {
 		return nil
 	}
-	if q.plan.Fast != nil || s.shared.Schemas == nil {
+	if q.Plan.Fast != nil || r.meta.Schemas == nil {
 		return nil
 	}
-	name := s.databaseOfDDL(x)
-	db, serving := q.snap.VSchema.Database(name), q.snap.Databases[name]
+	name := r.databaseOfDDL(x)
+	db, serving := q.Snapshot.VSchema.Database(name), q.Snapshot.Databases[name]
 	if db == nil || serving == nil {
 		return nil
 	}
@@ -27,16 +27,16 @@ func (s *Session) placeEvent(q *query) error {
 	if home == nil || len(serving.Shards) == 1 {
 		return nil
 	}
-	if err := s.loadDatabase(name, true); err != nil {
+	if err := r.meta.LoadDatabase(name, true); err != nil {
 		return err
 	}
 
 	// The catalog has no events, and the tables of an existing one may have changed their
 	// placement. So the shards are asked. The LIMIT overrides the session's sql_select_limit.
-	found, err := s.queryShards(name, "SELECT 1 FROM information_schema.EVENTS WHERE EVENT_SCHEMA = "+
+	found, err := r.queryShards(name, "SELECT 1 FROM information_schema.EVENTS WHERE EVENT_SCHEMA = "+
 		rewrite.String(name)+" AND EVENT_NAME = "+rewrite.String(x.Name.Name.Name)+" LIMIT 1")
 	if err != nil {
-		return s.back.HandleError(err)
+		return r.back.HandleError(err)
 	}
 	exists, existsElsewhere := false, false
 	for shard, rows := range found {
@@ -46,9 +46,9 @@ func (s *Session) placeEvent(q *query) error {
 
 	// If the event is missing, the home reports that.
 	atHome := !existsElsewhere
-	schema := s.env(s.withLoadedCatalog(q.snap)).Schema()
+	schema := r.session.Env(r.meta.WithLoadedCatalog(q.Snapshot)).Schema()
 	// The draft has the event only if the statement has a body.
-	for _, event := range s.draftOf(schema.Catalog.Database(name), q.sql, x).Routines {
+	for _, event := range DraftOf(schema.Catalog.Database(name), q.SQL, x, r.back.Mode).Routines {
 		belongsAtHome := schema.EventAtHome(db, event)
 		replacesBody := x.Verb == "ALTER" || x.OrReplace
 		switch {
@@ -59,8 +59,8 @@ func (s *Session) placeEvent(q *query) error {
 		}
 	}
 	if atHome {
-		q.plan.Root = nil
-		q.plan.Fast = &plan.Fast{Database: name, Kind: plan.Pinned, ID: db.Home}
+		q.Plan.Root = nil
+		q.Plan.Fast = &plan.Fast{Database: name, Kind: plan.Pinned, ID: db.Home}
 	}
 	return nil
 }

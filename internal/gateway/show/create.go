@@ -1,4 +1,4 @@
-package session
+package show
 
 import (
 	"cmp"
@@ -9,20 +9,27 @@ import (
 	"golang.org/x/text/encoding/charmap"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/meta"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/security/privilege"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/placement"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// definitionEdit completes the statement in a result of SHOW CREATE, which column describes.
-type definitionEdit func(column *wire.Column, definition string) string
+// DefinitionEdit completes the statement in a result of SHOW CREATE, which column describes.
+type DefinitionEdit func(column *wire.Column, definition string) string
 
-// row returns a result row with the edit applied.
-func (edit definitionEdit) row(cols []wire.Column, values [][]byte) [][]byte {
+// Row returns a result row with the edit applied.
+func (edit DefinitionEdit) Row(cols []wire.Column, values [][]byte) [][]byte {
 	// The statement follows the object's name, and the settings of stored code.
 	at := 1
 	for at < len(cols) && (cols[at].Name == "sql_mode" || cols[at].Name == "time_zone") {
@@ -37,7 +44,7 @@ func (edit definitionEdit) row(cols []wire.Column, values [][]byte) [][]byte {
 }
 
 // withoutCheckMarks removes ddl.CheckMark, and then applies the edit, which may be nil.
-func (edit definitionEdit) withoutCheckMarks(column *wire.Column, definition string) string {
+func (edit DefinitionEdit) withoutCheckMarks(column *wire.Column, definition string) string {
 	definition = ddl.WithoutCheckMarks(definition)
 	if edit == nil {
 		return definition
@@ -45,46 +52,47 @@ func (edit definitionEdit) withoutCheckMarks(column *wire.Column, definition str
 	return edit(column, definition)
 }
 
-// withoutCheckMark returns the message of an error without ddl.CheckMark. The protocol
+// WithoutCheckMark returns the message of an error without ddl.CheckMark. The protocol
 // has the name of a constraint only there.
-func withoutCheckMark(number uint16, message string) string {
+func WithoutCheckMark(number uint16, message string) string {
 	if number != errno.CheckViolated {
 		return message
 	}
 	return strings.Replace(message, ddl.CheckMark+"'", "'", 1)
 }
 
-// showCreateEdit returns the edit that adds what the servers do not know to the result of SHOW
+// CreateEdit returns the edit that adds what the servers do not know to the result of SHOW
 // CREATE TABLE or DATABASE, or nil. The warnings name what it had to leave out.
-func (s *Session) showCreateEdit(q *query) (definitionEdit, []backend.Warning, error) {
-	tree := q.tree
+func (h *Handler) CreateEdit(
+	snap *discovery.Snapshot, tree parse.Statement, p *plan.Plan,
+) (DefinitionEdit, []backend.Warning, error) {
 	if set, ok := tree.(*parse.SetStmt); ok { // MariaDB's SET STATEMENT ... FOR
 		tree = set.Body
 	}
-	show, isShow := tree.(*parse.ShowStmt)
-	scope := s.back.Route.Scope
+	x, isShow := tree.(*parse.ShowStmt)
+	scope := h.back.Route.Scope
 	// A session that has selected a shard sees that server as it is.
-	if !isShow || scope.Shard != "" || q.plan.Fast == nil {
+	if !isShow || scope.Shard != "" || p.Fast == nil {
 		return nil, nil, nil
 	}
 	// Without a default database, the planner has found the table by its name.
-	db := q.snap.VSchema.Database(cmp.Or(show.DB.Name, show.Table.Schema.Name, scope.Database, q.plan.Fast.Database))
+	db := snap.VSchema.Database(cmp.Or(x.DB.Name, x.Table.Schema.Name, scope.Database, p.Fast.Database))
 	if db == nil {
 		return nil, nil, nil
 	}
-	switch showKind(show) {
+	switch Kind(x) {
 	case "CREATE DATABASE", "CREATE SCHEMA":
 		if db.AutoShard {
 			return addAutoSharding, nil, nil
 		}
 	case "CREATE TABLE":
-		name := semantics.DeclaredName(s.shared.Targets.Current().Catalog, db, show.Table.Name.Name)
+		name := semantics.DeclaredName(h.meta.Targets.Current().Catalog, db, x.Table.Name.Name)
 		t := db.Resolve(name)
 		if t == nil {
 			break
 		}
-		edit, warnings, err := s.showTableEdit(q, t)
-		if s.shared.MariaDB {
+		edit, warnings, err := h.showTableEdit(snap, t)
+		if h.cfg.MariaDB {
 			return edit, warnings, err
 		}
 		return edit.withoutCheckMarks, warnings, err
@@ -96,18 +104,20 @@ func addAutoSharding(_ *wire.Column, definition string) string {
 	return definition + " " + placement.Comment("SHARDING = AUTO")
 }
 
-func (s *Session) showTableEdit(q *query, t *vschema.Table) (_ definitionEdit, warnings []backend.Warning, _ error) {
+func (h *Handler) showTableEdit(
+	snap *discovery.Snapshot, t *vschema.Table,
+) (_ DefinitionEdit, warnings []backend.Warning, _ error) {
 	isPlain := t.Placement() == vschema.Unsharded && len(t.ForeignKeys) == 0 && len(t.ReferencedBy) == 0
 	if isPlain && t.Source == nil && !t.Database.AutoShard {
 		return nil, nil, nil
 	}
 	// A dump must fail rather than lose the placement or a key.
-	if s.shared.Schemas != nil {
-		if err := s.loadDatabase(t.Database.Name, true); err != nil {
+	if h.meta.Schemas != nil {
+		if err := h.meta.LoadDatabase(t.Database.Name, true); err != nil {
 			return nil, nil, err
 		}
 	}
-	env := s.env(s.withLoadedCatalog(q.snap))
+	env := h.session.Env(h.meta.WithLoadedCatalog(snap))
 	supplement := placement.SupplementOf(env.Catalog, t)
 	supplement.ANSIQuotes = env.Mode.ANSIQuotes
 
@@ -116,9 +126,9 @@ func (s *Session) showTableEdit(q *query, t *vschema.Table) (_ definitionEdit, w
 	if column := env.Counted(counted); column != nil {
 		// The definition stays available while the counter's shard is down. A dump needs that shard
 		// for its rows anyway.
-		last, err := s.back.ReadCounter(counted, column)
+		last, err := h.back.ReadCounter(counted, column)
 		if err != nil {
-			warnings = append(warnings, warningOf(err))
+			warnings = append(warnings, backend.WarningOf(err))
 		}
 		supplement.AutoIncrement = last + 1
 	}
@@ -135,4 +145,29 @@ func (s *Session) showTableEdit(q *query, t *vschema.Table) (_ definitionEdit, w
 func toLatin1(text string) string {
 	out, _ := encoding.ReplaceUnsupported(charmap.Windows1252.NewEncoder()).String(text) // it cannot fail
 	return out
+}
+
+// WithPlainDefiner extends the edit of a SHOW statement, which may be nil. A dump at a position of
+// the merged binlog is for a server without Pelorus' accounts, so it names definers as the log
+// does.
+func (h *Handler) WithPlainDefiner(snap *discovery.Snapshot, tree parse.Statement, edit DefinitionEdit) DefinitionEdit {
+	x, ok := props.Body(tree).(*parse.ShowStmt)
+	if !ok || !strings.HasPrefix(Kind(x), "CREATE ") {
+		return edit
+	}
+	return func(column *wire.Column, definition string) string {
+		if edit != nil {
+			definition = edit(column, definition)
+		}
+		d, ok := privilege.FindDefiner([]byte(definition), h.cfg.DefaultMode)
+		if !ok || !privilege.IsInternalAccount(d.User) {
+			return definition
+		}
+		var user grant.Name
+		if account := meta.FindDefiner(h.cfg.Accounts.All(), grant.Name{User: d.User}, snap); account != nil {
+			user = account.Name
+		}
+		plain := privilege.PlainDefiner(user)
+		return string(d.Replace([]byte(definition), value.Ident(plain.User)+"@"+value.Ident(plain.Host)))
+	}
 }

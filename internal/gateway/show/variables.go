@@ -1,4 +1,4 @@
-package session
+package show
 
 import (
 	"errors"
@@ -10,9 +10,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
-// showVariablesSink forwards a server's SHOW VARIABLES rows to another sink. It replaces values
+// VariablesSink forwards a server's SHOW VARIABLES rows to another sink. It replaces values
 // that describe that server rather than the cluster.
-type showVariablesSink struct {
+type VariablesSink struct {
 	exec.Sink
 	Completion   string        // completion_type
 	Version      string        // as announced to clients
@@ -24,11 +24,11 @@ type showVariablesSink struct {
 	Binlog func(name string) (*string, error)
 }
 
-// errOmitVariable is the result of showVariablesSink.Binlog for a value that is unknown.
+// errOmitVariable is the result of VariablesSink.Binlog for a value that is unknown.
 var errOmitVariable = errors.New("the variable is left out")
 
 // Row forwards one variable, overriding its value if necessary.
-func (v *showVariablesSink) Row(values [][]byte) error {
+func (v *VariablesSink) Row(values [][]byte) error {
 	if len(values) == 2 {
 		name := string(values[0])
 		if text, ok := v.override(name); ok {
@@ -53,7 +53,7 @@ func (v *showVariablesSink) Row(values [][]byte) error {
 	return v.Sink.Row(values)
 }
 
-func (v *showVariablesSink) override(name string) (string, bool) {
+func (v *VariablesSink) override(name string) (string, bool) {
 	switch name {
 	// Without a merged binlog there is no single GTID position, and a tool such as mysqldump would
 	// record one shard's.
@@ -78,7 +78,7 @@ func (v *showVariablesSink) override(name string) (string, bool) {
 }
 
 // RawRow decodes a row and passes it to Row.
-func (v *showVariablesSink) RawRow(row []byte) error {
+func (v *VariablesSink) RawRow(row []byte) error {
 	values, err := wire.ParseTextRow(row, nil)
 	if err != nil {
 		return err

@@ -1,4 +1,4 @@
-package session
+package meta
 
 import (
 	"errors"
@@ -8,6 +8,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
@@ -26,7 +27,7 @@ func TestRemoteError(t *testing.T) {
 		{"the control node's deadlock", wire.Errorf(errno.Deadlock, "Deadlock found"), errno.Unknown, "HY000"},
 	} {
 		sent := fmt.Errorf("migration shop.m: %w", tt.cause)
-		got := toMySQLError(remoteError(apierr.FromProto(apierr.ToProto(sent))))
+		got := backend.ToMySQLError(RemoteError(apierr.FromProto(apierr.ToProto(sent))))
 		want := wire.MySQLError{Errno: tt.number, State: tt.state, Message: sent.Error()}
 		if !reflect.DeepEqual(*got, want) {
 			t.Errorf("%s: got %v, want %v", tt.name, got, &want)

@@ -1,4 +1,4 @@
-package session
+package show
 
 import (
 	"strings"
@@ -49,7 +49,7 @@ func testShowContext() *showContext {
 }
 
 // formatTextResult formats a result as lines of values separated by "|".
-func formatTextResult(t *textResult) string {
+func formatTextResult(t *Result) string {
 	lines := []string{strings.Join(t.Names, "|")}
 	for _, r := range t.Rows {
 		var cells []string
@@ -90,7 +90,7 @@ func TestLocalShow(t *testing.T) {
 			t.Fatalf("%s: %v", sql, err)
 		}
 		got, st := "not known", stmt.(*parse.ShowStmt)
-		if isLocalShow(st) {
+		if IsLocal(st) {
 			got = formatTextResult(localShow(st, testShowContext()))
 		}
 		if got != want {
@@ -115,7 +115,7 @@ func (k *recordingSink) Row(values [][]byte) error {
 
 func TestShowVariablesSink(t *testing.T) {
 	k := &recordingSink{}
-	v := &showVariablesSink{Sink: k, Version: "9.7.4-pelorus", WaitTimeout: time.Minute}
+	v := &VariablesSink{Sink: k, Version: "9.7.4-pelorus", WaitTimeout: time.Minute}
 	for _, row := range [][2]string{
 		{"version", "9.7.4"}, {"read_only", "ON"}, {"gtid_executed", "x:1"}, {"wait_timeout", "28800"},
 		{"sql_mode", "ANSI"},

@@ -1,4 +1,4 @@
-package session
+package show
 
 import (
 	"cmp"
@@ -11,64 +11,13 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/clients"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/meta"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
-	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
-
-// textResult is a result set whose values are given as text.
-type textResult struct {
-	Names    []string
-	Numeric  []int // positions of INT UNSIGNED columns
-	Big      []int // positions of BIGINT UNSIGNED columns
-	Rows     [][]textValue
-	Warnings uint16
-}
-
-// textValue is one value in a textResult.
-type textValue struct {
-	Text string
-	Null bool
-}
-
-// newTextResult creates a textResult without NULL values.
-func newTextResult(names []string, rows ...[]string) *textResult {
-	t := &textResult{Names: names}
-	for _, r := range rows {
-		cells := make([]textValue, len(r))
-		for i, v := range r {
-			cells[i].Text = v
-		}
-		t.Rows = append(t.Rows, cells)
-	}
-	return t
-}
-
-// singleColumnResult creates a result with one column and one row per value.
-func singleColumnResult(name string, values ...string) *textResult {
-	t := &textResult{Names: []string{name}}
-	for _, v := range values {
-		t.Rows = append(t.Rows, []textValue{{Text: v}})
-	}
-	return t
-}
-
-// planResult formats a statement's plan. If to is not nil, it adds the single shard that the
-// statement is routed to.
-func planResult(p *plan.Plan, to *discovery.Shard) *textResult {
-	lines := strings.Split(strings.TrimRight(p.Explain(), "\n"), "\n")
-	if to != nil {
-		where := to.Keyspace.Name + "/" + to.Name
-		if to.Primary != nil {
-			where += " at " + to.Primary.Alias
-		}
-		lines = append(lines, "to "+where)
-	}
-	return singleColumnResult("plan", lines...)
-}
 
 // showContext is the input for SHOW statements that describe the whole cluster, which the gateway
 // answers without querying a server. Clients, Pools and Plans are called only when needed.
@@ -85,32 +34,32 @@ type showContext struct {
 	ListsMySQL bool
 }
 
-// showKind returns the keywords of a SHOW statement in upper case, separated by single spaces.
-func showKind(st *parse.ShowStmt) string {
+// Kind returns the keywords of a SHOW statement in upper case, separated by single spaces.
+func Kind(st *parse.ShowStmt) string {
 	return strings.ToUpper(strings.Join(strings.Fields(st.What), " "))
 }
 
-// isLocalShow reports whether showHandlers or showReplication handles st.
-func isLocalShow(st *parse.ShowStmt) bool {
-	_, ok := showHandlers[showKind(st)]
-	return ok || isReplicationShow(showKind(st))
+// IsLocal reports whether showHandlers or Replication handles st.
+func IsLocal(st *parse.ShowStmt) bool {
+	_, ok := showHandlers[Kind(st)]
+	return ok || IsReplication(Kind(st))
 }
 
-// showHandlers maps the result of showKind to its handler. It is read-only.
-var showHandlers = map[string]func(st *parse.ShowStmt, f *showContext) *textResult{
+// showHandlers maps the result of Kind to its handler. It is read-only.
+var showHandlers = map[string]func(st *parse.ShowStmt, f *showContext) *Result{
 	"DATABASES": showDatabases, "SCHEMAS": showDatabases, "KEYSPACES": showDatabases,
-	"WARNINGS": func(_ *parse.ShowStmt, f *showContext) *textResult { return showWarnings(f.Warnings) },
-	"ERRORS":   func(_ *parse.ShowStmt, f *showContext) *textResult { return showWarnings(onlyErrors(f.Warnings)) },
-	"COUNT(*) WARNINGS": func(_ *parse.ShowStmt, f *showContext) *textResult {
-		return singleColumnResult("@@session.warning_count", strconv.Itoa(len(f.Warnings)))
+	"WARNINGS": func(_ *parse.ShowStmt, f *showContext) *Result { return showWarnings(f.Warnings) },
+	"ERRORS":   func(_ *parse.ShowStmt, f *showContext) *Result { return showWarnings(OnlyErrors(f.Warnings)) },
+	"COUNT(*) WARNINGS": func(_ *parse.ShowStmt, f *showContext) *Result {
+		return SingleColumn("@@session.warning_count", strconv.Itoa(len(f.Warnings)))
 	},
-	"COUNT(*) ERRORS": func(_ *parse.ShowStmt, f *showContext) *textResult {
-		return singleColumnResult("@@session.error_count", strconv.Itoa(len(onlyErrors(f.Warnings))))
+	"COUNT(*) ERRORS": func(_ *parse.ShowStmt, f *showContext) *Result {
+		return SingleColumn("@@session.error_count", strconv.Itoa(len(OnlyErrors(f.Warnings))))
 	},
-	"PROCESSLIST": func(_ *parse.ShowStmt, f *showContext) *textResult {
+	"PROCESSLIST": func(_ *parse.ShowStmt, f *showContext) *Result {
 		return showProcesslist(f.Clients(), 100)
 	},
-	"FULL PROCESSLIST":  func(_ *parse.ShowStmt, f *showContext) *textResult { return showProcesslist(f.Clients(), 0) },
+	"FULL PROCESSLIST":  func(_ *parse.ShowStmt, f *showContext) *Result { return showProcesslist(f.Clients(), 0) },
 	"VSCHEMA TABLES":    showVSchemaTables,
 	"VSCHEMA VINDEXES":  showVindexes,
 	"PELORUS KEYSPACES": showKeyspaces,
@@ -118,13 +67,13 @@ var showHandlers = map[string]func(st *parse.ShowStmt, f *showContext) *textResu
 	"PELORUS TABLETS":   showTablets,
 	"PELORUS DRIFT":     showDrift,
 	"PELORUS POOLS":     showPools,
-	"PELORUS PLANS": func(_ *parse.ShowStmt, f *showContext) *textResult {
-		return singleColumnResult("Plans", strconv.Itoa(f.Plans()))
+	"PELORUS PLANS": func(_ *parse.ShowStmt, f *showContext) *Result {
+		return SingleColumn("Plans", strconv.Itoa(f.Plans()))
 	},
 }
 
-// isReplicationShow reports whether a SHOW statement is about binlogs or replication.
-func isReplicationShow(what string) bool {
+// IsReplication reports whether a SHOW statement is about binlogs or replication.
+func IsReplication(what string) bool {
 	switch what {
 	case "MASTER STATUS", "BINARY LOG STATUS", "BINARY LOGS", "MASTER LOGS", "SLAVE STATUS", "REPLICA STATUS",
 		"ALL SLAVES STATUS", "SLAVE HOSTS", "REPLICAS", "BINLOG STATUS", "BINLOG EVENTS", "REPLICA HOSTS",
@@ -134,19 +83,19 @@ func isReplicationShow(what string) bool {
 	return false
 }
 
-// localShow returns the result of a statement for which isLocalShow is true, in a cluster without a
+// localShow returns the result of a statement for which IsLocal is true, in a cluster without a
 // merged binlog.
-func localShow(st *parse.ShowStmt, f *showContext) *textResult {
-	if show := showHandlers[showKind(st)]; show != nil {
+func localShow(st *parse.ShowStmt, f *showContext) *Result {
+	if show := showHandlers[Kind(st)]; show != nil {
 		return show(st, f)
 	}
 	// A statement about replication gets no rows, as from a server that has no binlog.
-	return newTextResult(binlogStatusColumns())
+	return NewResult(binlogStatusColumns())
 }
 
-func showDatabases(st *parse.ShowStmt, f *showContext) *textResult {
+func showDatabases(st *parse.ShowStmt, f *showContext) *Result {
 	// No user has a privilege on mysql or sys, and tools would try to dump them.
-	isDropped := func(name string) bool { return liveDatabase(f.Snapshot, name) == nil }
+	isDropped := func(name string) bool { return meta.LiveDatabase(f.Snapshot, name) == nil }
 	names := append(slices.DeleteFunc(f.databases(), isDropped), "information_schema", "performance_schema")
 	if f.ListsMySQL {
 		names = append(names, "mysql")
@@ -157,24 +106,25 @@ func showDatabases(st *parse.ShowStmt, f *showContext) *textResult {
 		title += " (" + st.Like + ")"
 		names = slices.DeleteFunc(names, func(n string) bool { return !value.Like(n, st.Like) })
 	}
-	return singleColumnResult(title, names...)
+	return SingleColumn(title, names...)
 }
 
-func onlyErrors(ws []backend.Warning) []backend.Warning {
+// OnlyErrors returns the conditions that SHOW ERRORS lists.
+func OnlyErrors(ws []backend.Warning) []backend.Warning {
 	return slices.DeleteFunc(slices.Clone(ws), func(w backend.Warning) bool { return w.Level != "Error" })
 }
 
-func showWarnings(ws []backend.Warning) *textResult {
-	t := newTextResult([]string{"Level", "Code", "Message"})
+func showWarnings(ws []backend.Warning) *Result {
+	t := NewResult([]string{"Level", "Code", "Message"})
 	for _, w := range ws {
-		t.Rows = append(t.Rows, []textValue{{Text: w.Level}, {Text: strconv.Itoa(int(w.Code))}, {Text: w.Text}})
+		t.Rows = append(t.Rows, []Value{{Text: w.Level}, {Text: strconv.Itoa(int(w.Code))}, {Text: w.Text}})
 	}
 	return t
 }
 
 // showProcesslist truncates statement text to length characters; 0 means no limit.
-func showProcesslist(list []clients.Info, length int) *textResult {
-	t := newTextResult([]string{"Id", "User", "Host", "db", "Command", "Time", "State", "Info"})
+func showProcesslist(list []clients.Info, length int) *Result {
+	t := NewResult([]string{"Id", "User", "Host", "db", "Command", "Time", "State", "Info"})
 	for _, c := range list {
 		// The text is in another client's character set, and may be cut inside a character.
 		state, text := "", []rune(strings.ToValidUTF8(c.Text, "?"))
@@ -184,7 +134,7 @@ func showProcesslist(list []clients.Info, length int) *textResult {
 		if c.Command != "Sleep" {
 			state = "executing"
 		}
-		t.Rows = append(t.Rows, []textValue{
+		t.Rows = append(t.Rows, []Value{
 			{Text: strconv.FormatUint(uint64(c.ID), 10)}, {Text: c.User}, {Text: c.Host},
 			{Text: c.Database, Null: c.Database == ""}, {Text: c.Command},
 			{Text: strconv.Itoa(int(c.Time.Seconds()))}, {Text: state}, {Text: string(text), Null: len(text) == 0},
@@ -215,17 +165,17 @@ func (f *showContext) tables(db *vschema.Database) []*vschema.Table {
 	})
 }
 
-func showVSchemaTables(_ *parse.ShowStmt, f *showContext) *textResult {
-	t := singleColumnResult("Tables")
+func showVSchemaTables(_ *parse.ShowStmt, f *showContext) *Result {
+	t := SingleColumn("Tables")
 	if db := f.Snapshot.VSchema.Database(f.Database); db != nil {
 		for _, x := range f.tables(db) {
-			t.Rows = append(t.Rows, []textValue{{Text: x.Name}})
+			t.Rows = append(t.Rows, []Value{{Text: x.Name}})
 		}
 	}
 	return t
 }
 
-func showVindexes(_ *parse.ShowStmt, f *showContext) *textResult {
+func showVindexes(_ *parse.ShowStmt, f *showContext) *Result {
 	var rows [][]string
 	if db := f.Snapshot.VSchema.Database(f.Database); db != nil {
 		for _, t := range f.tables(db) {
@@ -236,15 +186,15 @@ func showVindexes(_ *parse.ShowStmt, f *showContext) *textResult {
 			}
 		}
 	}
-	return newTextResult([]string{"Table", "Columns", "Name", "Type"}, rows...)
+	return NewResult([]string{"Table", "Columns", "Name", "Type"}, rows...)
 }
 
-func showKeyspaces(_ *parse.ShowStmt, f *showContext) *textResult {
+func showKeyspaces(_ *parse.ShowStmt, f *showContext) *Result {
 	var rows [][]string
 	for _, n := range f.keyspaces() {
 		rows = append(rows, []string{n, strconv.Itoa(len(f.Snapshot.Keyspaces[n].Shards))})
 	}
-	return newTextResult([]string{"Keyspace", "Shards"}, rows...)
+	return NewResult([]string{"Keyspace", "Shards"}, rows...)
 }
 
 // servingShards returns the serving shards of the visible keyspaces, in order.
@@ -256,7 +206,7 @@ func servingShards(f *showContext) []*discovery.Shard {
 	return all
 }
 
-func showShards(_ *parse.ShowStmt, f *showContext) *textResult {
+func showShards(_ *parse.ShowStmt, f *showContext) *Result {
 	var rows [][]string
 	for _, sh := range servingShards(f) {
 		primary := cmp.Or(sh.Primary, &discovery.Endpoint{})
@@ -265,10 +215,10 @@ func showShards(_ *parse.ShowStmt, f *showContext) *textResult {
 			strconv.Itoa(len(sh.Replicas)),
 		})
 	}
-	return newTextResult([]string{"Keyspace", "Shard", "Term", "Primary", "Address", "Replicas"}, rows...)
+	return NewResult([]string{"Keyspace", "Shard", "Term", "Primary", "Address", "Replicas"}, rows...)
 }
 
-func showTablets(_ *parse.ShowStmt, f *showContext) *textResult {
+func showTablets(_ *parse.ShowStmt, f *showContext) *Result {
 	var rows [][]string
 	for _, sh := range servingShards(f) {
 		if sh.Primary != nil {
@@ -278,10 +228,10 @@ func showTablets(_ *parse.ShowStmt, f *showContext) *textResult {
 			rows = append(rows, []string{r.Alias, sh.Keyspace.Name, sh.Name, r.Type, r.Addr})
 		}
 	}
-	return newTextResult([]string{"Alias", "Keyspace", "Shard", "Type", "Address"}, rows...)
+	return NewResult([]string{"Alias", "Keyspace", "Shard", "Type", "Address"}, rows...)
 }
 
-func showPools(_ *parse.ShowStmt, f *showContext) *textResult {
+func showPools(_ *parse.ShowStmt, f *showContext) *Result {
 	var rows [][]string
 	stats := f.Pools()
 	for _, n := range slices.Sorted(maps.Keys(stats)) {
@@ -289,5 +239,22 @@ func showPools(_ *parse.ShowStmt, f *showContext) *textResult {
 		rows = append(rows, []string{n, strconv.Itoa(st.Open), strconv.Itoa(st.Idle), strconv.Itoa(st.Waiting),
 			fmt.Sprint(st.Dials), fmt.Sprint(st.Resets), fmt.Sprint(st.Waits), fmt.Sprint(st.Timeouts)})
 	}
-	return newTextResult([]string{"Server", "Open", "Idle", "Waiting", "Dials", "Resets", "Waits", "Timeouts"}, rows...)
+	return NewResult([]string{"Server", "Open", "Idle", "Waiting", "Dials", "Resets", "Waits", "Timeouts"}, rows...)
+}
+
+// showDrift lists the objects that differ between shards.
+func showDrift(_ *parse.ShowStmt, f *showContext) *Result {
+	var rows [][]string
+	for _, db := range f.Snapshot.Catalog.Databases() {
+		if f.Visible != nil && !f.Visible(db.Name) {
+			continue
+		}
+		for _, d := range db.Drifts() {
+			// The differences reveal definitions, so the user needs some privilege on the object.
+			if f.Grants.On(db.Name, d.Name)&grant.DatabaseLevel != 0 {
+				rows = append(rows, []string{db.Name, d.Kind, d.Name, d.Detail})
+			}
+		}
+	}
+	return NewResult([]string{"Keyspace", "Type", "Name", "Difference"}, rows...)
 }

@@ -1,4 +1,4 @@
-package session
+package show
 
 import (
 	"cmp"
@@ -9,30 +9,29 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
-	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo/users"
 )
 
-// systemTables returns rewrite.Values.SystemTable for one statement. The servers' versions of these
+// SystemTables returns rewrite.Values.SystemTable for one statement. The servers' versions of these
 // tables describe server accounts and pooled connections, which mean nothing to clients.
-func (s *Session) systemTables() func(parse.TableName) *rewrite.Rows {
+func (h *Handler) SystemTables() func(parse.TableName) *rewrite.Rows {
 	const maxUses = 8 // limits the growth of the statement; a server answers for any further ones
 	uses := 0
 	return func(t parse.TableName) (rows *rewrite.Rows) {
-		schema := cmp.Or(t.Schema.Name, s.back.Route.Scope.Database)
+		schema := cmp.Or(t.Schema.Name, h.back.Route.Scope.Database)
 		if !route.SystemSchema(schema) || uses == maxUses {
 			return nil
 		}
 		switch name := strings.ToLower(schema + "." + t.Name.Name); {
 		case name == "information_schema.processlist", name == "performance_schema.processlist":
-			rows = s.processlistTable()
+			rows = h.processlistTable()
 		case name == "information_schema.user_privileges":
-			rows = s.privilegesTable(grant.GlobalLevel)
+			rows = h.privilegesTable(grant.GlobalLevel)
 		case name == "information_schema.schema_privileges":
-			rows = s.privilegesTable(grant.DatabaseLevel, "TABLE_SCHEMA VARCHAR(64)")
+			rows = h.privilegesTable(grant.DatabaseLevel, "TABLE_SCHEMA VARCHAR(64)")
 		case name == "information_schema.table_privileges":
-			rows = s.privilegesTable(grant.TableLevel, "TABLE_SCHEMA VARCHAR(64)", "TABLE_NAME VARCHAR(64)")
-		case name == "information_schema.files" && !s.shared.MariaDB:
+			rows = h.privilegesTable(grant.TableLevel, "TABLE_SCHEMA VARCHAR(64)", "TABLE_NAME VARCHAR(64)")
+		case name == "information_schema.files" && !h.cfg.MariaDB:
 			// mysqldump looks for NDB tablespaces, and a server would demand PROCESS.
 			rows = &rewrite.Rows{Columns: []string{
 				"FILE_NAME VARCHAR(255)", "FILE_TYPE VARCHAR(64)", "TABLESPACE_NAME VARCHAR(268)",
@@ -40,35 +39,28 @@ func (s *Session) systemTables() func(parse.TableName) *rewrite.Rows {
 				"INITIAL_SIZE BIGINT", "EXTRA VARCHAR(255)",
 			}}
 		// mysqldump reads this. The source of an import would show the values in all its databases.
-		case name == "information_schema.column_statistics" && s.isOnSource():
+		case name == "information_schema.column_statistics" && h.meta.IsOnSource():
 			rows = &rewrite.Rows{Columns: []string{
 				"SCHEMA_NAME VARCHAR(64)", "TABLE_NAME VARCHAR(64)", "COLUMN_NAME VARCHAR(64)", "HISTOGRAM VARCHAR(64)",
 			}}
 		// Other users have already been refused by checkNeeds.
-		case name == "mysql.user" && s.user.global.Has(grant.CreateUser):
-			rows = userTable(s.shared.Accounts.All())
+		case name == "mysql.user" && h.meta.Grants().Global().Has(grant.CreateUser):
+			rows = userTable(h.cfg.Accounts.All())
 		default:
 			return nil
 		}
 		uses++
-		rows.AsUnion = s.isOnSource()
+		rows.AsUnion = h.meta.IsOnSource()
 		return rows
 	}
 }
 
-// mayHaveIndexTables implements rewrite.Values.HasIndexTables. The catalog cannot tell, because a
-// query of information_schema does not load the databases that it is about.
-func (sh *Shared) mayHaveIndexTables() bool {
-	return slices.ContainsFunc(sh.Targets.Current().VSchema.Databases(),
-		func(db *vschema.Database) bool { return db.Sharded })
-}
-
-func (s *Session) processlistTable() *rewrite.Rows {
+func (h *Handler) processlistTable() *rewrite.Rows {
 	t := &rewrite.Rows{Columns: []string{
 		"ID BIGINT", "USER VARCHAR(128)", "HOST VARCHAR(64)", "DB VARCHAR(64)", "COMMAND VARCHAR(16)", "TIME INT",
 		"STATE VARCHAR(64)", "INFO VARCHAR(1100)",
 	}}
-	for _, cells := range showProcesslist(s.visibleClients(), 0).Rows {
+	for _, cells := range showProcesslist(h.visibleClients(), 0).Rows {
 		row := make([]any, len(cells))
 		for i, c := range cells {
 			if !c.Null {
@@ -81,13 +73,13 @@ func (s *Session) processlistTable() *rewrite.Rows {
 }
 
 // privilegesTable lists the grants at one level, which objectColumns describe.
-func (s *Session) privilegesTable(level grant.Privilege, objectColumns ...string) *rewrite.Rows {
+func (h *Handler) privilegesTable(level grant.Privilege, objectColumns ...string) *rewrite.Rows {
 	t := &rewrite.Rows{Columns: slices.Concat([]string{"GRANTEE VARCHAR(292)", "TABLE_CATALOG VARCHAR(64)"},
 		objectColumns, []string{"PRIVILEGE_TYPE VARCHAR(64)", "IS_GRANTABLE VARCHAR(3)"})}
 	// As on a server, users who cannot manage accounts see only their own grants.
-	accounts := []*users.Account{s.user.account}
-	if s.user.global.Has(grant.CreateUser) {
-		accounts = s.shared.Accounts.All()
+	accounts := []*users.Account{h.meta.User.Account()}
+	if h.meta.Grants().Global().Has(grant.CreateUser) {
+		accounts = h.cfg.Accounts.All()
 	}
 	for _, a := range accounts {
 		// The zero object is *.*, for which an account without global privileges has a USAGE row.

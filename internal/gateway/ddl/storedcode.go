@@ -1,4 +1,4 @@
-package session
+package ddl
 
 import (
 	"cmp"
@@ -10,7 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/schema/routineddl"
 	"github.com/pelorusdb/pelorus/internal/security/privilege"
-	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	sqlddl "github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -21,46 +21,46 @@ import (
 
 // checkNewCode refuses the definition of stored code with which a user could exceed its rights. It
 // accepts all other statements.
-func (s *Session) checkNewCode(q *query) error {
-	if err := s.checkRoutineDDL(q); err != nil {
+func (r *Runner) checkNewCode(q Statement) error {
+	if err := r.checkRoutineDDL(q); err != nil {
 		return err
 	}
-	x := ddl.Of(q.tree)
+	x := sqlddl.Of(q.Tree)
 	definesCode := x != nil && x.Stored != nil
-	if !definesCode && !isCompound(q.tree) {
+	if !definesCode && !isCompound(q.Tree) {
 		return nil
 	}
 	// The first word is left out, so that an ALTER EVENT statement is not taken for one in a body.
-	code := parse.Lexemes(q.sql, s.back.Mode)
+	code := parse.Lexemes(q.SQL, r.back.Mode)
 	if definesCode {
 		code = code.Within(x.Range())
 		code.Next()
 	}
-	database := s.back.Route.Scope.Database
+	database := r.back.Route.Scope.Database
 	if definesCode {
-		database = s.databaseOfDDL(x)
+		database = r.databaseOfDDL(x)
 	}
 	// This concerns the procedure's callers, so it also applies to an administrator's statement.
-	if s.user.global.Has(grant.GlobalLevel) {
-		return s.checkInvoker(x, code, database)
+	if r.meta.Grants().Global().Has(grant.GlobalLevel) {
+		return r.checkInvoker(x, code, database)
 	}
 	// An event runs without a gateway, so this cannot wait for a CALL.
-	if code.Has("EXECUTE") && q.plan.Fast != nil {
-		if err := s.checkDynamicSQL(q.plan.Fast.Database); err != nil {
+	if code.Has("EXECUTE") && q.Plan.Fast != nil {
+		if err := r.CheckDynamicSQL(q.Plan.Fast.Database); err != nil {
 			return err
 		}
 	}
-	account := cmp.Or(s.stmt.definer, s.user.account)
+	account := cmp.Or(r.stmt.definer, r.meta.User.Account())
 	if privilege.AltersEvent(code) {
-		if threat := s.threatOf(account, database); threat != "" {
+		if threat := r.threatOf(account, database); threat != "" {
 			return errcode.New(errcode.Unsupported, "ALTER EVENT in stored code for a user who may write "+threat,
 				"send it as a statement of its own, or grant SHARD_ADMIN")
 		}
 	}
 	if definesCode && x.Object == "EVENT" && x.Verb == "ALTER" {
-		return s.checkAlterEvent(x, account, database)
+		return r.checkAlterEvent(x, account, database)
 	}
-	return s.checkInvoker(x, code, database)
+	return r.checkInvoker(x, code, database)
 }
 
 // isCompound reports whether a statement is one of MariaDB's, such as BEGIN NOT ATOMIC.
@@ -71,8 +71,8 @@ func isCompound(stmt parse.Statement) bool {
 
 // threatOf describes what dynamic SQL in a database could damage under a user's account, or returns
 // "".
-func (s *Session) threatOf(user *users.Account, database string) string {
-	snap := s.shared.Targets.Current()
+func (r *Runner) threatOf(user *users.Account, database string) string {
+	snap := r.meta.Targets.Current()
 	own := snap.VSchema.Database(database)
 	if own == nil || own.ShardLocal(vschema.Routines) {
 		return ""
@@ -89,8 +89,8 @@ func (s *Session) threatOf(user *users.Account, database string) string {
 // checkAlterEvent keeps a user who must run no dynamic SQL from taking over an event that has some.
 // Every ALTER EVENT makes its user the definer, and the agents would block the event only after it
 // has run.
-func (s *Session) checkAlterEvent(x *parse.DDLStmt, user *users.Account, database string) error {
-	threat := cmp.Or(s.threatOf(user, database), s.threatOf(user, x.Stored.RenameTo.Schema.Name))
+func (r *Runner) checkAlterEvent(x *parse.DDLStmt, user *users.Account, database string) error {
+	threat := cmp.Or(r.threatOf(user, database), r.threatOf(user, x.Stored.RenameTo.Schema.Name))
 	// An unrecognized header can look like a body.
 	replacesBody := x.Stored.Body.End > x.Stored.Body.Start && len(x.Opaque) == 0
 	if threat == "" || replacesBody {
@@ -102,12 +102,12 @@ func (s *Session) checkAlterEvent(x *parse.DDLStmt, user *users.Account, databas
 			"repeat the event's statement in a DO clause without dynamic SQL, or grant SHARD_ADMIN")
 	}
 	// No lock keeps the body from changing between the check below and the statement.
-	for _, other := range s.shared.Accounts.All() {
+	for _, other := range r.cfg.Accounts.All() {
 		mayDefine := other.Grants.On(database, "")&(grant.Event|grant.CreateRoutine) != 0
 		isTrusted := users.IsOwner(other.Name) || other.Grants.Global().Has(grant.ShardAdmin)
 		isOther := other.Name != user.Name
 		mayInterfere := isOther && mayDefine && !isTrusted
-		if mayInterfere && s.threatOf(other, database) == "" {
+		if mayInterfere && r.threatOf(other, database) == "" {
 			return refuse("another user may put dynamic SQL into the event")
 		}
 	}
@@ -115,7 +115,7 @@ func (s *Session) checkAlterEvent(x *parse.DDLStmt, user *users.Account, databas
 	if strings.ContainsFunc(x.Name.Name.Name, func(r rune) bool { return r > unicode.MaxASCII }) {
 		return refuse("the event's name is not in ASCII")
 	}
-	isDynamic, err := s.back.EventHasDynamicSQL(s.ctx, database, x.Name.Name.Name)
+	isDynamic, err := r.back.EventHasDynamicSQL(r.ctx, database, x.Name.Name.Name)
 	if isDynamic {
 		return refuse("the event has dynamic SQL")
 	}
@@ -124,13 +124,13 @@ func (s *Session) checkAlterEvent(x *parse.DDLStmt, user *users.Account, databas
 
 // checkInvoker refuses a procedure that would run dynamic SQL as its caller, if a user who must run
 // none may call it. That user's running event could call it before the agents have blocked it.
-func (s *Session) checkInvoker(x *parse.DDLStmt, code parse.Cursor, database string) error {
+func (r *Runner) checkInvoker(x *parse.DDLStmt, code parse.Cursor, database string) error {
 	if !privilege.LendsDynamicSQL(x, code) {
 		return nil
 	}
-	for _, caller := range s.shared.Accounts.All() {
+	for _, caller := range r.cfg.Accounts.All() {
 		// The message names neither that user nor the database, which may be another tenant's.
-		if caller.Grants.On(database, "").Has(grant.Execute) && s.threatOf(caller, database) != "" {
+		if caller.Grants.On(database, "").Has(grant.Execute) && r.threatOf(caller, database) != "" {
 			return errcode.New(errcode.Unsupported, "SQL SECURITY INVOKER for a procedure that may have dynamic SQL, "+
 				"because a user who may call it may also write a sharded database, a reference table or "+
 				"the merged binlog of other tenants",
@@ -142,16 +142,16 @@ func (s *Session) checkInvoker(x *parse.DDLStmt, code parse.Cursor, database str
 
 // checkRoutineDDL makes the checks that routineddl.Call relies on. No server checks the user's
 // privileges for a statement that goes through that call.
-func (s *Session) checkRoutineDDL(q *query) error {
-	if q.plan.Class != plan.DDL {
+func (r *Runner) checkRoutineDDL(q Statement) error {
+	if q.Plan.Class != plan.DDL {
 		return nil
 	}
-	x := routineddl.Header(q.sql, s.back.Mode)
+	x := routineddl.Header(q.SQL, r.back.Mode)
 	if x == nil {
 		return nil
 	}
-	database := s.databaseOfDDL(x)
-	account := cmp.Or(s.stmt.definer, s.user.account)
+	database := r.databaseOfDDL(x)
+	account := cmp.Or(r.stmt.definer, r.meta.User.Account())
 	missing := routineddl.Needs(x) &^ account.Grants.On(database, "")
 	switch {
 	case missing.Has(grant.CreateRoutine):
@@ -160,17 +160,17 @@ func (s *Session) checkRoutineDDL(q *query) error {
 		return wire.Errorf(errno.RoutineAccessDenied, "alter routine command denied to user %s for routine '%s.%s'",
 			account.Name.SQL(), database, x.Name.Name.Name)
 	}
-	s.stmt.changesRoutine = true
-	return routineddl.Check(q.sql, s.back.Mode)
+	r.stmt.changesRoutine = true
+	return routineddl.Check(q.SQL, r.back.Mode)
 }
 
-// checkDynamicSQL refuses dynamic SQL in a database, if the user may write in another one on the
+// CheckDynamicSQL refuses dynamic SQL in a database, if the user may write in another one on the
 // same servers that is spread, or a reference table. No gateway sees that SQL, so it would change
 // one shard or one copy only. Package constraint refuses it in a database that has sharded tables
 // itself, unless the vschema opts out. It also refuses dynamic SQL that could stop the replicas
 // of a merged binlog for other tenants.
-func (s *Session) checkDynamicSQL(database string) error {
-	snap := s.shared.Targets.Current()
+func (r *Runner) CheckDynamicSQL(database string) error {
+	snap := r.meta.Targets.Current()
 	vschemas := snap.VSchema
 	own := vschemas.Database(database)
 	if own == nil || !own.AllAtHome() || own.ShardLocal(vschema.Routines) {
@@ -180,13 +180,13 @@ func (s *Session) checkDynamicSQL(database string) error {
 		if other == own || other.Keyspace != own.Keyspace {
 			continue
 		}
-		if what := privilege.UnsafeTarget(s.user.account.Grants, other); what != "" {
+		if what := privilege.UnsafeTarget(r.meta.Grants(), other); what != "" {
 			return errcode.New(errcode.Unsupported, "dynamic SQL for a user who may write "+what,
 				"use a user without those grants, grant SHARD_ADMIN, or add routines to shard_local in the vschema of "+
 					own.Name)
 		}
 	}
-	if snap.Binlogs[own.Keyspace] != nil && privilege.SharesKeyspace(s.user.account.Grants, vschemas, own.Keyspace) {
+	if snap.Binlogs[own.Keyspace] != nil && privilege.SharesKeyspace(r.meta.Grants(), vschemas, own.Keyspace) {
 		return errcode.New(errcode.Unsupported, "dynamic SQL for a user who shares a merged binlog with other tenants",
 			"grant SHARD_ADMIN, or add routines to shard_local in the vschema of "+own.Name)
 	}

@@ -1,0 +1,270 @@
+// Package ddl checks and runs the statements by which a client changes definitions. It leaves
+// planning and responding to package session, and the order of the shards to schema/ddljournal.
+//
+// A statement takes one of four paths:
+//
+//   - Runner.ChangeDatabase creates or drops a database through its record in etcd.
+//   - Runner.Migrate asks a control node for the online schema change that ddl_strategy demands.
+//   - Runner.Submit has the journal run a statement that several servers need.
+//   - The session runs any other statement itself, between Runner.BeginDirect and Runner.Publish.
+package ddl
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/base/rowdata"
+	"github.com/pelorusdb/pelorus/internal/gateway/backend"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/logins"
+	"github.com/pelorusdb/pelorus/internal/gateway/meta"
+	"github.com/pelorusdb/pelorus/internal/gateway/prepared"
+	"github.com/pelorusdb/pelorus/internal/gateway/variables"
+	"github.com/pelorusdb/pelorus/internal/schema/ddljournal"
+	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	sqlddl "github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/topo/bus"
+	"github.com/pelorusdb/pelorus/internal/topo/users"
+)
+
+// Config is what the runners of all sessions share.
+type Config struct {
+	Accounts *logins.Directory
+	Prepared *prepared.Config
+	Fence    gatewayfence.Fence
+	// Journal may be nil, in which case statements run on all shards at once.
+	Journal *ddljournal.Runner
+	// Sealer opens the row values in the errors of online schema changes.
+	Sealer  rowdata.Sealer
+	MariaDB bool // announced flavor
+	Log     *slog.Logger
+}
+
+// Session is what a Runner needs from its session.
+type Session interface {
+	// Env returns the session state that the planner needs.
+	Env(snap *discovery.Snapshot) plan.Env
+	// Compile parses, plans and authorizes a statement that the gateway has produced.
+	Compile(snap *discovery.Snapshot, sql []byte) (Statement, error)
+	// RunStep runs such a statement as a part of the client's, and returns its warnings.
+	RunStep(sql []byte) ([]backend.Warning, error)
+	// MayBeTemporary reports whether a name may denote a temporary table.
+	MayBeTemporary(table grant.Object) bool
+	// AddWarnings adds to the warnings of the running statement.
+	AddWarnings(list []backend.Warning)
+	// OnHangUp calls f in another goroutine if the client disconnects before stop is called.
+	OnHangUp(f func()) (stop func())
+	// KillOnHangUp ends the session if the client disconnects before stop is called.
+	KillOnHangUp() (stop func())
+}
+
+// Statement is a statement of any kind, as far as the session has compiled it.
+type Statement struct {
+	SQL      []byte
+	Slots    []parse.Slot
+	Tree     parse.Statement // nil if the parser does not support the statement
+	Snapshot *discovery.Snapshot
+	Plan     *plan.Plan // nil before planning
+}
+
+// State is what the attempts and steps of one client statement share. The session sets it to the
+// zero value before each statement.
+type State struct {
+	// definer is the other user whom the DEFINER clause has named, or nil. See BecomeDefiner.
+	definer        *users.Account
+	runsAsDefiner  bool
+	hasCheckedCode bool // see WarnOfServerConnection
+	changesRoutine bool // see checkRoutineDDL
+
+	announcement *bus.SchemaChange // see Publish
+	counters     []*vschema.Table  // to reset if the DDL succeeds
+	indexes      indexWork         // see beginIndexDDL
+	journal      journalState      // see runJournaled
+}
+
+// ChangesRoutine reports whether the statement must go through routineddl.Call.
+func (state *State) ChangesRoutine() bool { return state.changesRoutine }
+
+// MustStopWrites reports whether Runner.StopWrites must precede the statement.
+func (state *State) MustStopWrites() bool { return len(state.journal.redefined) > 0 }
+
+// WasJournaled reports whether the journal has run a step of the statement.
+func (state *State) WasJournaled() bool { return state.journal.hasRun }
+
+// Runner handles the DDL of one session. It is not safe for concurrent use.
+type Runner struct {
+	cfg     Config
+	ctx     context.Context // ends with the gateway, and not with a killed statement
+	session Session
+	meta    *meta.Client
+	back    *backend.Backend
+	vars    *variables.Variables
+	stmt    *State
+	// lastDropped is the record of the last database that the session has dropped, or nil.
+	lastDropped *topov1.Database
+}
+
+// New returns the runner of a session.
+func New(
+	ctx context.Context, cfg Config, session Session,
+	client *meta.Client, back *backend.Backend, vars *variables.Variables, state *State,
+) *Runner {
+	return &Runner{cfg: cfg, ctx: ctx, session: session, meta: client, back: back, vars: vars, stmt: state}
+}
+
+// Outcome says how a statement goes on after Runner.Submit.
+type Outcome struct {
+	// Result is the response if the journal has run the statement. Otherwise it is nil, and the
+	// session must run the statement itself.
+	Result *Result
+	// Replacement is the text that the session must run in place of the statement's, or nil.
+	Replacement []byte
+	// HidesRows accompanies an error whose row values the user must not see.
+	HidesRows bool
+}
+
+// Submit refuses DDL that would break a constraint, hide rows or make replicas diverge, and gives
+// the DDL of tables to the journal. It accepts statements of other kinds. fill is
+// ddljournal.Statement.Fill. Submit fails with admit.ErrRestart if q must be planned again.
+func (r *Runner) Submit(q Statement, fill func(workflow string) error) (Outcome, error) {
+	// An event runs without a gateway, and can call any procedure, so this cannot wait for a CALL.
+	if sqlddl.Of(q.Tree) != nil && props.UsesXA(q.SQL, r.back.Mode) {
+		return Outcome{}, backend.RefuseXA()
+	}
+	if err := r.checkNewCode(q); err != nil {
+		return Outcome{}, err
+	}
+	if r.back.Mode.MariaDB {
+		if err := r.checkReplicable(q); err != nil {
+			return Outcome{}, err
+		}
+	}
+	if r.usesJournal(q) {
+		return r.runJournaled(q, fill)
+	}
+	return Outcome{}, r.checkConstraints(q)
+}
+
+// BeginDirect precedes a statement that Submit has left to the session. Unless it fails, Publish
+// must follow the statement.
+func (r *Runner) BeginDirect(q Statement) error {
+	r.warnIfNotKept(q)
+	r.noteCounters(q)
+	if err := r.beginIndexDDL(q); err != nil {
+		return err
+	}
+	r.stmt.announcement = r.schemaChange(q.Tree, q.Plan)
+	return nil
+}
+
+// Publish updates the catalogs of all gateways if the running statement is DDL. It must be
+// called before the client receives the end of the response. Further calls do nothing.
+func (r *Runner) Publish(succeeded bool) {
+	r.resetCounters(succeeded)
+	c := r.stmt.announcement
+	r.stmt.announcement = nil
+	r.endIndexDDL(succeeded, c)
+	if c != nil {
+		// A failure is announced too, because the statement may have succeeded on some shards.
+		c.Succeeded = succeeded
+		// Gateways also learn of the change by themselves, so the statement does not fail.
+		err := r.meta.Schemas.Changed(r.ctx, *c)
+		r.stmt.indexes.lacksEtcd = err != nil && !errors.Is(err, bus.ErrUnconfirmed)
+	}
+	redefined, stop := r.stmt.journal.redefined, r.stmt.journal.stop
+	r.stmt.journal.redefined = nil
+	r.stmt.journal.stop = nil
+	if stop != nil {
+		if err := stop.Resume(r.ctx); err == nil {
+			return
+		}
+	}
+	// Direct DDL is the way to change a table while etcd is down, so it must not wait for etcd.
+	if succeeded && len(redefined) > 0 && !r.stmt.indexes.lacksEtcd {
+		r.fenceDirectDDL(redefined)
+	}
+}
+
+// schemaChange describes what a statement may change in the catalog, or returns nil.
+func (r *Runner) schemaChange(stmt parse.Statement, p *plan.Plan) *bus.SchemaChange {
+	// This saves walking the tree of the common statements.
+	if p.Class == plan.Read || p.Class == plan.Write || r.meta.Schemas == nil {
+		return nil
+	}
+	var x *parse.DDLStmt
+	parse.Walk(stmt, func(n parse.Node) bool { // it may be inside SET STATEMENT
+		if d, ok := n.(*parse.DDLStmt); ok {
+			x = d
+		}
+		return x == nil
+	})
+	if x == nil {
+		return nil
+	}
+	inCatalog := !x.Temporary && !p.Temporary && x.Object != "EVENT"
+	// ANALYZE changes the row estimates.
+	changesDefinition := slices.Contains([]string{"CREATE", "ALTER", "DROP", "RENAME", "ANALYZE"}, x.Verb)
+	if !inCatalog || !changesDefinition {
+		return nil
+	}
+	scope := r.back.Route.Scope
+	c := &bus.SchemaChange{Database: scope.Database, Shard: scope.Shard, Verb: x.Verb, Object: x.Object}
+	named := map[string]bool{}
+	for _, t := range append(slices.Clone(x.Tables), x.Name) {
+		if t.Name.Name == "" {
+			continue
+		}
+		c.Names = append(c.Names, strings.Clone(t.Name.Name))
+		// The name of a database is not that of a table.
+		if x.Object != "DATABASE" {
+			c.Database = cmp.Or(t.Schema.Name, scope.Database, c.Database)
+			named[strings.Clone(c.Database)] = true
+		} else {
+			c.Database = strings.Clone(t.Name.Name)
+		}
+	}
+	// DROP TABLE and RENAME TABLE can change several databases.
+	delete(named, c.Database)
+	c.OtherDatabases = slices.Sorted(maps.Keys(named))
+	return c
+}
+
+// ChangesUnreadable reports whether p is DDL on a table that the user may not read. A
+// server would quote that table's rows to the user, as in "Incorrect integer value".
+func (r *Runner) ChangesUnreadable(p *plan.Plan) bool {
+	if p.Class != plan.DDL {
+		return false
+	}
+	return slices.ContainsFunc(p.Needs, func(n plan.Need) bool {
+		rewritesRows := n.AnyOf&(grant.Alter|grant.Index) != 0 && n.Table != ""
+		return rewritesRows && !r.mayRead(n.Database, n.Table)
+	})
+}
+
+func (r *Runner) mayRead(database, table string) bool {
+	return r.meta.Grants().On(database, table).Has(grant.Select)
+}
+
+// DraftOf returns what a statement would create in an empty database with the settings of db.
+func DraftOf(db *catalog.Database, sql []byte, x *parse.DDLStmt, mode parse.Mode) *sqlddl.Draft {
+	draft := sqlddl.NewDraft(catalog.Merge(db.Name, &catalog.Shard{Properties: db.Properties}), mode)
+	draft.Apply(sql, x)
+	return draft
+}
+
+// addConditions adds notes or warnings to the running statement.
+func (r *Runner) addConditions(level string, errs ...error) {
+	r.session.AddWarnings(backend.Conditions(level, errs...))
+}

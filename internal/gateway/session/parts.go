@@ -1,0 +1,62 @@
+package session
+
+import (
+	"github.com/pelorusdb/pelorus/internal/gateway/backend"
+	"github.com/pelorusdb/pelorus/internal/gateway/binlogdump"
+	"github.com/pelorusdb/pelorus/internal/gateway/ddl"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/meta"
+	"github.com/pelorusdb/pelorus/internal/gateway/show"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/topo/users"
+)
+
+// attachParts completes a session that has its backend and its variables.
+func (s *Session) attachParts() {
+	sh, own := s.shared, services{s}
+	s.meta = meta.New(meta.Config{
+		Targets: sh.Targets, Schemas: sh.Schemas, Topo: sh.Topo, TopoShares: sh.TopoShares,
+		WaitPrimary: sh.Backend.WaitPrimary,
+	}, &s.user, s.back)
+	s.ddl = ddl.New(s.ctx, ddl.Config{
+		Accounts: sh.Accounts, Prepared: sh.Prepared, Fence: sh.Fence, Journal: sh.DDL, Sealer: sh.Sealer,
+		MariaDB: sh.MariaDB, Log: s.log,
+	}, own, s.meta, s.back, s.vars, &s.stmt.ddl)
+	s.binlog = binlogdump.NewView(sh.Binlogs, s.meta, s.back, s.vars, sh.MariaDB)
+	s.show = show.New(show.Config{
+		Accounts: sh.Accounts, Clients: sh.Clients, Plans: sh.Plans, Insight: sh.Insight, Binlogs: sh.Binlogs,
+		Consumers: &sh.Consumers, Sealer: sh.Sealer, DefaultMode: sh.defaultMode(), MariaDB: sh.MariaDB,
+	}, own, s.meta, s.back, s.binlog)
+}
+
+// Login and Account implement meta.User.
+func (u *user) Login() *wire.Login      { return u.login }
+func (u *user) Account() *users.Account { return u.account }
+
+// services is all that the parts of a session may ask of it. It implements ddl.Session and
+// show.Session.
+type services struct{ s *Session }
+
+func (v services) Env(snap *discovery.Snapshot) plan.Env  { return v.s.env(snap) }
+func (v services) MayBeTemporary(table grant.Object) bool { return v.s.mayBeTemporary(table) }
+func (v services) AddWarnings(list []backend.Warning)     { v.s.AddWarnings(list) }
+func (v services) OnHangUp(f func()) (stop func())        { return v.s.onHangUp(f) }
+func (v services) KillOnHangUp() (stop func())            { return v.s.killOnHangUp() }
+
+func (v services) Compile(snap *discovery.Snapshot, sql []byte) (ddl.Statement, error) {
+	q, err := v.s.compile(snap, sql)
+	if err != nil {
+		return ddl.Statement{}, err
+	}
+	return q.forDDL(), nil
+}
+
+func (v services) RunStep(sql []byte) ([]backend.Warning, error) {
+	_, r, err := v.s.runStep(sql)
+	if err != nil {
+		return nil, err
+	}
+	return r.Warnings, nil
+}
