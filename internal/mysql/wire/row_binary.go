@@ -364,8 +364,9 @@ func AppendBinaryRow(dst []byte, cols []Column, values [][]byte) ([]byte, error)
 func appendBinaryValue(dst []byte, c *Column, v []byte) ([]byte, bool) {
 	switch c.Type {
 	case TypeTiny, TypeShort, TypeYear, TypeLong, TypeInt24, TypeLongLong:
-		n, ok := parseInt(v, c.Unsigned())
+		// A value can be too large if it is from a shard on which the column is wider.
 		size := valueSize(c.Type)
+		n, ok := parseInt(v, c.Unsigned(), 8*size)
 		for i := range size {
 			dst = append(dst, byte(n>>(8*i)))
 		}
@@ -386,12 +387,12 @@ func appendBinaryValue(dst []byte, c *Column, v []byte) ([]byte, bool) {
 	return AppendLenencString(dst, v), true
 }
 
-func parseInt(v []byte, unsigned bool) (uint64, bool) {
+func parseInt(v []byte, unsigned bool, bits int) (uint64, bool) {
 	if unsigned {
-		n, err := strconv.ParseUint(string(v), 10, 64)
+		n, err := strconv.ParseUint(string(v), 10, bits)
 		return n, err == nil
 	}
-	n, err := strconv.ParseInt(string(v), 10, 64)
+	n, err := strconv.ParseInt(string(v), 10, bits)
 	return uint64(n), err == nil
 }
 
