@@ -65,7 +65,9 @@ func HeldClaims(w *workflowv1.Workflow) []*workflowv1.Claim {
 	return slices.DeleteFunc(slices.Clone(w.GetClaims()), func(c *workflowv1.Claim) bool {
 		isForAnotherStep := c.GetStep() != "" && c.GetStep() != active.GetName()
 		lacksUrgentStep := c.GetUrgent() && !active.GetUrgent()
-		return isForAnotherStep || lacksUrgentStep || slices.Contains(c.GetReleasedIn(), phase)
+		isForOtherOperations := len(c.GetOperations()) > 0 && !slices.Contains(c.GetOperations(), phase)
+		isReleased := isForOtherOperations || slices.Contains(c.GetReleasedIn(), phase)
+		return isForAnotherStep || lacksUrgentStep || isReleased
 	})
 }
 

@@ -103,9 +103,6 @@ type Spec struct {
 	// allow_blocking lets a plain statement block writes while it copies a table whose changes a
 	// stream cannot follow.
 	AllowBlocking *bool `protobuf:"varint,11,opt,name=allow_blocking,json=allowBlocking" json:"allow_blocking,omitempty"`
-	// no_copy is set by the control node, and says why the table cannot be copied at present. The
-	// statement then runs only if it changes nothing but metadata, and cannot be reverted.
-	NoCopy *string `protobuf:"bytes,12,opt,name=no_copy,json=noCopy" json:"no_copy,omitempty"`
 	// spread replaces sql. It asks to define a compact database on all shards of its keyspace.
 	Spread        *bool `protobuf:"varint,20,opt,name=spread" json:"spread,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -217,13 +214,6 @@ func (x *Spec) GetAllowBlocking() bool {
 		return *x.AllowBlocking
 	}
 	return false
-}
-
-func (x *Spec) GetNoCopy() string {
-	if x != nil && x.NoCopy != nil {
-		return *x.NoCopy
-	}
-	return ""
 }
 
 func (x *Spec) GetSpread() bool {
@@ -768,7 +758,7 @@ var File_pelorus_migration_v1_migration_proto protoreflect.FileDescriptor
 
 const file_pelorus_migration_v1_migration_proto_rawDesc = "" +
 	"\n" +
-	"$pelorus/migration/v1/migration.proto\x12\x14pelorus.migration.v1\x1a\x1egoogle/protobuf/duration.proto\"\xb5\x03\n" +
+	"$pelorus/migration/v1/migration.proto\x12\x14pelorus.migration.v1\x1a\x1egoogle/protobuf/duration.proto\"\xa2\x03\n" +
 	"\x04Spec\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x10\n" +
 	"\x03sql\x18\x02 \x01(\tR\x03sql\x12%\n" +
@@ -782,9 +772,8 @@ const file_pelorus_migration_v1_migration_proto_rawDesc = "" +
 	"\x05plain\x18\t \x01(\bR\x05plain\x125\n" +
 	"\x17skip_foreign_key_checks\x18\n" +
 	" \x01(\bR\x14skipForeignKeyChecks\x12%\n" +
-	"\x0eallow_blocking\x18\v \x01(\bR\rallowBlocking\x12\x17\n" +
-	"\ano_copy\x18\f \x01(\tR\x06noCopy\x12\x16\n" +
-	"\x06spread\x18\x14 \x01(\bR\x06spread\"C\n" +
+	"\x0eallow_blocking\x18\v \x01(\bR\rallowBlocking\x12\x16\n" +
+	"\x06spread\x18\x14 \x01(\bR\x06spreadJ\x04\b\f\x10\r\"C\n" +
 	"\vCutoverArgs\x12\x1e\n" +
 	"\n" +
 	"unverified\x18\x01 \x01(\bR\n" +

@@ -541,7 +541,9 @@ type Claim struct {
 	// step, if set, is the only step during which the claim is held.
 	Step *string `protobuf:"bytes,7,opt,name=step" json:"step,omitempty"`
 	// urgent is true if the claim is held only during urgent steps.
-	Urgent        *bool `protobuf:"varint,8,opt,name=urgent" json:"urgent,omitempty"`
+	Urgent *bool `protobuf:"varint,8,opt,name=urgent" json:"urgent,omitempty"`
+	// operations, if not empty, names the only operations during which the claim is held.
+	Operations    []string `protobuf:"bytes,9,rep,name=operations" json:"operations,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -630,6 +632,13 @@ func (x *Claim) GetUrgent() bool {
 		return *x.Urgent
 	}
 	return false
+}
+
+func (x *Claim) GetOperations() []string {
+	if x != nil {
+		return x.Operations
+	}
+	return nil
 }
 
 // Holder has the claims that an operation holds now in one database, or on the shards of one
@@ -1976,7 +1985,7 @@ const file_pelorus_workflow_v1_workflow_proto_rawDesc = "" +
 	"\n" +
 	"FactsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x120\n" +
-	"\x05value\x18\x02 \x01(\v2\x1a.pelorus.workflow.v1.ValueR\x05value:\x028\x01\"\xd0\x01\n" +
+	"\x05value\x18\x02 \x01(\v2\x1a.pelorus.workflow.v1.ValueR\x05value:\x028\x01\"\xf0\x01\n" +
 	"\x05Claim\x12\x12\n" +
 	"\x04mode\x18\x01 \x01(\tR\x04mode\x12\x1a\n" +
 	"\bkeyspace\x18\x02 \x01(\tR\bkeyspace\x12\x16\n" +
@@ -1986,7 +1995,10 @@ const file_pelorus_workflow_v1_workflow_proto_rawDesc = "" +
 	"\vreleased_in\x18\x06 \x03(\tR\n" +
 	"releasedIn\x12\x12\n" +
 	"\x04step\x18\a \x01(\tR\x04step\x12\x16\n" +
-	"\x06urgent\x18\b \x01(\bR\x06urgent\"\x9d\x01\n" +
+	"\x06urgent\x18\b \x01(\bR\x06urgent\x12\x1e\n" +
+	"\n" +
+	"operations\x18\t \x03(\tR\n" +
+	"operations\"\x9d\x01\n" +
 	"\x06Holder\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x122\n" +
 	"\x06claims\x18\x02 \x03(\v2\x1a.pelorus.workflow.v1.ClaimR\x06claims\x12\x14\n" +

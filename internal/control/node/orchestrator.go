@@ -37,7 +37,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/rejoin"
 	"github.com/pelorusdb/pelorus/internal/orch/repair"
 	"github.com/pelorusdb/pelorus/internal/orch/reparent"
-	"github.com/pelorusdb/pelorus/internal/schema/ddljournal"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -139,7 +138,6 @@ func workflowKinds(
 	compiled := tp.CompileVSchemas
 	schemas := schema.Client{
 		Topo: tp, Agents: dialer, Streams: n.accounts.Stream, DBA: n.accounts.DBA, App: n.accounts.App, Log: log,
-		DDL: &ddljournal.Runner{Topo: tp, Owner: n.name + " (migration)", Sealer: n.accounts.Sealer(), Log: log},
 	}
 	// A cutover must not block or kill the connections that carry it out.
 	trusted := []string{n.accounts.Stream.User, n.accounts.DBA.User}

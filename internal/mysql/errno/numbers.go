@@ -178,6 +178,7 @@ const (
 	MalformedPacket        = 1835 // ER_MALFORMED_PACKET
 	ReadOnlyMode           = 1836 // ER_READ_ONLY_MODE
 	GTIDNextConsumed       = 1837 // ER_GTID_NEXT_TYPE_UNDEFINED_GTID
+	MethodNotSupported     = 1845 // ER_ALTER_OPERATION_NOT_SUPPORTED
 	AlterNotSupported      = 1846 // ER_ALTER_OPERATION_NOT_SUPPORTED_REASON
 	PasswordExpired        = 1862 // ER_MUST_CHANGE_PASSWORD_LOGIN
 	ConnectionMetadata     = 1871 // ER_REPLICA_CM_INIT_REPOSITORY
@@ -248,6 +249,7 @@ const (
 	AccountBlocked          = 3955  // ER_USER_ACCESS_DENIED_FOR_USER_ACCOUNT_BLOCKED_BY_PASSWORD_LOCK
 	ImpossibleConversion    = 3988  // ER_IMPOSSIBLE_STRING_CONVERSION
 	IdleTimeout             = 4031  // ER_CLIENT_INTERACTION_TIMEOUT
+	TooManyRowVersions      = 4092  // ER_INNODB_MAX_ROW_VERSION
 	ReplicaBinlogReadFailed = 13114 // ER_SERVER_SOURCE_FATAL_ERROR_READING_BINLOG
 	ReplicaFatalLogged      = 13117 // ER_REPLICA_FATAL_ERROR
 )

@@ -45,7 +45,7 @@ func checkSpec(spec *migrationv1.Spec) (*ddl.Alter, error) {
 
 // prefersInstant reports whether a request allows instant DDL.
 func prefersInstant(spec *migrationv1.Spec) bool {
-	return spec.GetPreferInstant() || spec.GetPlain() || spec.NoCopy != nil
+	return spec.GetPreferInstant() || spec.GetPlain()
 }
 
 // whyNotInstant returns the reason why a statement must copy the table although a server might run

@@ -134,8 +134,6 @@ func (j *job) operation(w *workflowv1.Workflow, name string) (run.Operation, err
 	switch stage := w.GetStage(); {
 	case name == run.FirstOperation && j.spec.GetSpread():
 		return run.Operation{Steps: []run.Step{j.spreadStep()}}, nil
-	case name == run.FirstOperation && j.spec.NoCopy != nil:
-		return run.Operation{Steps: j.noCopySteps(), CancelHint: "wait for the statement to finish"}, nil
 	case name == run.FirstOperation && j.spec.GetPlain():
 		steps := slices.Concat(j.createSteps(), j.cutoverSteps(true), []run.Step{j.removeStep(true)})
 		return run.Operation{Steps: withServerErrors(steps), CancelHint: "wait for the cutover to finish"}, nil

@@ -205,20 +205,6 @@ func (s *Service) create(
 	if err != nil {
 		return nil, nil, err
 	}
-	spec.NoCopy = nil
-	// The journal has submitted a plain statement, and can run it by itself.
-	if !statement.Moves && !spec.GetPlain() {
-		spec.NoCopy = whyNoCopy(conflicts)
-	}
-	if spec.NoCopy != nil {
-		request.Claims = []*claim.Claim{claim.Uses.On(pathOf(d))}
-		if req.GetDryRun() {
-			steps, err := s.Workflows.DryRun(ctx, request)
-			return nil, steps, err
-		}
-		w, err := s.Workflows.Begin(ctx, request)
-		return w, nil, err
-	}
 	previous := conflicts.With(claim.Yield)
 	switch {
 	case statement.Moves && !req.GetDryRun():

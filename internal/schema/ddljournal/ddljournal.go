@@ -145,9 +145,6 @@ type Statement struct {
 	Direct bool
 	// AllowBlocking lets an ALTER TABLE that cannot run online block the writes of a large table.
 	AllowBlocking bool
-	// OnlyMetadata is true for an ALTER TABLE that the caller has found to read no rows on any
-	// shard. The journal then runs it itself, even on a single server.
-	OnlyMetadata bool
 	// HasBinlog, if set, reports whether a keyspace has a merged binlog. Direct then does not keep
 	// a statement on several shards out of the journal.
 	HasBinlog func(keyspace string) bool

@@ -143,9 +143,8 @@ func (x *execution) schema(ctx context.Context, fresh bool) (constraint.Schema, 
 		x.databases = append(x.databases, x.database)
 	}
 	// The plan must know which tables exist, so that gateways hold their statements.
-	needsTables := x.keeps || x.OnlyMetadata
 	for _, o := range x.objects {
-		if needsTables && schema.VSchema.Database(o.Database) != nil && !slices.Contains(x.databases, o.Database) {
+		if x.keeps && schema.VSchema.Database(o.Database) != nil && !slices.Contains(x.databases, o.Database) {
 			x.databases = append(x.databases, o.Database)
 		}
 	}
@@ -195,7 +194,6 @@ func (x *execution) decideOn(ctx context.Context, schema constraint.Schema) (*de
 	needsAllOrNone := (changesShards || stopsWrites) && !isDirect
 	needsVSchemas := changesVSchemas || x.Fill != nil // for the mark of the new table
 	d.needsJournal = needsVSchemas || checksRows || needsAllOrNone
-	d.needsJournal = d.needsJournal || x.OnlyMetadata
 	d.onlyKeeps = x.keeps && !d.needsJournal
 	d.needsJournal = d.needsJournal || x.keeps
 	return d, nil

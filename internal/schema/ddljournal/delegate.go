@@ -37,8 +37,6 @@ func (x *execution) delegate(ctx context.Context, d *decision) (done bool, _ err
 		return true, x.move(ctx, d)
 	case len(spreads) > 0:
 		return false, x.spread(ctx, d, spreads)
-	case x.OnlyMetadata:
-		x.cost = costMetadata
 	case d.Move == nil && ddl.AltersTable(x.ddl):
 		return x.alterOnline(ctx, d)
 	}
