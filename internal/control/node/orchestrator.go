@@ -100,12 +100,14 @@ func newOrchestrator(
 		Deps:  movement.Deps{Topo: tp, Agents: dialer, Login: n.accounts.Stream},
 		Kinds: kinds, Name: n.name, Owns: o.member.Owns, Log: log,
 	}
-	o.workflows, err = run.New(run.Config{
+	runner := run.Config{
 		Topo: tp, Owner: n.name, ShouldTakeOver: o.shouldTakeOver,
 		Kinds:  slices.Concat(kinds, o.backups.Kinds(), []run.Kind{&o.suggestions}),
 		Sealer: n.accounts.Sealer(),
 		Admit:  o.hooks.Admit, OnStopped: o.hooks.NotifyOutcome, Failpoint: cfg.Failpoint, Log: log,
-	})
+	}
+	addCrashes(&runner)
+	o.workflows, err = run.New(runner)
 	if err != nil {
 		return nil, fmt.Errorf("control: %w", err)
 	}

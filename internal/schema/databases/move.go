@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 )
 
 // IsMoving reports whether the workflow in a record's move may be open. A restore keeps the record
@@ -57,7 +58,7 @@ func CheckDDLDuringMove(rec *topov1.Database, db *vschema.Database, x *parse.DDL
 		return nil
 	}
 	// The stream applies the DDL of a compact database, which only its home runs.
-	if db.Sharded {
+	if db.Sharded && claim.Decide(claim.DefinesAtHome, claim.MovesDatabase) != claim.Allow {
 		if object := movedObject(db, x); object != "" {
 			return errcode.New(errcode.DatabaseMoving, object, db.Name, move.GetWorkflow())
 		}

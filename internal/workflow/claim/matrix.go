@@ -57,6 +57,8 @@ const (
 const (
 	// Drops drops a database.
 	Drops Mode = "drops"
+	// DefinesAtHome is a statement that redefines an unsharded table of a spread database.
+	DefinesAtHome Mode = "defines at home"
 	// EditsShard deletes a shard, or changes whether it serves.
 	EditsShard Mode = "edits shard"
 	// CopiesSchema reads the definitions of a database after a barrier has stopped new DDL.
@@ -149,6 +151,7 @@ var matrix = map[Mode]string{
 	BacksUp:       ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
 	Uses:          ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
 	Drops:         ".  .  R  R  R  R  Y  R  Y  R  R  W  W  W  .  R  W  .  W",
+	DefinesAtHome: ".  .  R  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
 	EditsShard:    "R  R  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
 	CopiesSchema:  ".  .  .  .  .  .  .  .  .  .  .  .  .  W  .  .  .  .  .",
 	AddsIndex:     ".  .  .  B  B  B  B  B  B  .  B  .  W  .  .  .  .  .  .",
@@ -162,6 +165,9 @@ const cellWidth = 3
 func columnOf(m Mode) int {
 	return slices.IndexFunc(columns, func(c column) bool { return c.mode == m })
 }
+
+// CanBeHeld reports whether a mode has a column in the matrix. The others are only checked.
+func (m Mode) CanBeHeld() bool { return columnOf(m) >= 0 }
 
 // Decide returns the cell of the matrix. A mode of a later release is not known to be safe beside
 // anything, so the answer for it is Refuse.

@@ -109,7 +109,7 @@ func (r *Runner) driveOperation(ctx context.Context, at topo.WorkflowEntry, log 
 		return err
 	}
 	d := &driver{r: r, op: op, entry: at, log: log, locks: locks}
-	d.failpoint = failpointState{fn: r.cfg.Failpoint, id: at.Record.GetId()}
+	d.failpoint = failpointState{fn: r.cfg.Failpoint, record: at.Record}
 	owned, release := locks.keep(ctx)
 	defer release()
 	defer d.unlockStep()

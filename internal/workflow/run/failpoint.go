@@ -3,6 +3,8 @@ package run
 import (
 	"errors"
 	"sync"
+
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 )
 
 // At is the position of a failpoint relative to a step or a journal write.
@@ -20,8 +22,9 @@ const (
 
 // Point is a location at which a test can crash a node. Every step gets its points automatically.
 type Point struct {
-	Workflow string
-	At       At
+	// Workflow is an ID. Kind and Operation are the names of its kind and of its current operation.
+	Workflow, Kind, Operation string
+	At                        At
 	// Step is the name of the running step, if any.
 	Step     string
 	Rollback bool
@@ -40,10 +43,10 @@ var ErrCrashed = errors.New("simulated crash at a failpoint")
 // failpointState wraps the Failpoint for one driver. Once it has fired, every later point fails
 // too, even if the step ignores the error.
 type failpointState struct {
-	fn   Failpoint
-	id   string
-	mu   sync.Mutex
-	dead bool
+	fn     Failpoint
+	record *workflowv1.Workflow // as the driver has found it
+	mu     sync.Mutex
+	dead   bool
 }
 
 func (s *failpointState) hit(p Point) error {
@@ -52,7 +55,9 @@ func (s *failpointState) hit(p Point) error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	p.Workflow = s.id
+	p.Workflow = s.record.GetId()
+	p.Kind = s.record.GetKind()
+	p.Operation = s.record.GetOperation().GetName()
 	if !s.dead && s.fn(p) != nil {
 		s.dead = true
 	}
