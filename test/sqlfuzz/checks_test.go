@@ -49,7 +49,8 @@ func (f *fleet) testChecks(t *testing.T) {
 }
 
 // volatileRefusal matches the refusal of a decision by a random value, or of a read of one.
-var volatileRefusal = regexp.MustCompile(`PLR1215.*(random value|values that a trigger generates|which has values from)`)
+var volatileRefusal = regexp.MustCompile(
+	`PLR1215.*(random value|values that a trigger generates|which has values from|copying generated values)`)
 
 // statementsOf returns the lines of a field, with the names of one run.
 func statementsOf(field string, run int) []string {

@@ -165,7 +165,7 @@ func (b *Backend) saveChecks(p *ShardSession) (err error) {
 	}
 	if err != nil {
 		cause := fmt.Sprint("error ", errno.Of(err)) // a server's message can show values
-		if errors.Is(err, keyed.ErrTooMany) {
+		if errors.Is(err, keyed.ErrTooMany) || errors.Is(err, keyed.ErrRandomCascade) {
 			cause = err.Error()
 		}
 		b.cfg.Log.Info("txn_unchecked", "shard", p.name(), "cause", cause)

@@ -137,6 +137,10 @@ func (b *Backend) capture(p *ShardSession, c *props.Capture, w *WriteRecord) boo
 	if p.unsafeReason != "" || !b.mayBeReplayed(p, w.Plan) {
 		return false
 	}
+	// The new values may be copies of earlier ones, which the replay would generate anew.
+	if len(p.volatile[c.Table]) > 0 {
+		return false
+	}
 	if c.NeedsAudits && !p.canSaveImages(w.Plan) {
 		return false
 	}
@@ -246,7 +250,7 @@ func (b *Backend) volatileReads(p *ShardSession, pl *plan.Plan) (tables []string
 	if len(p.volatile) == 0 || pl == nil || pl.Class == plan.Show {
 		return nil, false
 	}
-	tables, readsAny, shows := b.readsOf(pl)
+	tables, readsAny, shows := b.readsOf(p, pl)
 	if readsAny {
 		tables = slices.Collect(maps.Keys(p.volatile))
 	}
@@ -255,7 +259,7 @@ func (b *Backend) volatileReads(p *ShardSession, pl *plan.Plan) (tables []string
 
 // readsOf returns the tables that a statement names. readsAny is true if it may read others too,
 // and shows if their values can leave the shard's tables.
-func (b *Backend) readsOf(pl *plan.Plan) (tables []string, readsAny, shows bool) {
+func (b *Backend) readsOf(p *ShardSession, pl *plan.Plan) (tables []string, readsAny, shows bool) {
 	// The checks of foreign keys show the client no values, and copy none that a server has filled.
 	tables = pl.OwnTables()
 	schemas := b.cfg.Targets.Current().Catalog
@@ -268,7 +272,8 @@ func (b *Backend) readsOf(pl *plan.Plan) (tables []string, readsAny, shows bool)
 	readsAny = readsView || pl.Uses&props.CallsStored != 0 || pl.Class == plan.Other
 	// A write shows nothing to the client, but it can take values off this shard.
 	mayCopyToOtherShard := pl.Fast == nil && (len(tables) > 1 || selectsKeys(pl))
-	copiesToSession := pl.Uses&props.SetsUserVars != 0 || pl.WritesTemporary
+	reportsKey := pl.Upserts && slices.ContainsFunc(tables, p.redo.checks.trace.HasGeneratedKeys)
+	copiesToSession := pl.Uses&(props.SetsUserVars|props.SetsLastInsertID) != 0 || pl.WritesTemporary || reportsKey
 	return tables, readsAny, pl.Class != plan.Write || mayCopyToOtherShard || copiesToSession
 }
 
@@ -307,7 +312,7 @@ func (b *Backend) hiddenOn(p *ShardSession) keyed.Hidden {
 // noteReads handles a statement that is about to run on a shard with volatile values.
 func (b *Backend) noteReads(p *ShardSession, pl *plan.Plan) {
 	if p.redo.checks.trace.MayVary() && pl.Class != plan.Show && b.seesUncommitted(pl) {
-		if tables, readsAny, shows := b.readsOf(pl); shows {
+		if tables, readsAny, shows := b.readsOf(p, pl); shows {
 			p.noteShown(tables, readsAny)
 		}
 	}

@@ -352,6 +352,7 @@ func (s *scope) assign(items []parse.Cursor, isVolatile bool) {
 		delete(s.code.arguments, name)
 		s.keepsRandomValues = s.keepsRandomValues || isVolatile
 		if column, isOfRow := strings.CutPrefix(name, "new."); isOfRow && isVolatile && s.code.table != nil {
+			s.rejectEscape(s.code.table.Column(column))
 			s.varyingColumns = append(s.varyingColumns, s.code.table.Column(column))
 			s.code.randomColumns = append(s.code.randomColumns, column)
 		}

@@ -17,7 +17,7 @@ type rowSets struct {
 	// is nil for an index in which it can meet no row.
 	indexes []catalog.Index
 	byKey   []*selection
-	// byIndexedValues has all new rows. It is nil unless stored code runs or rows are skipped.
+	// byIndexedValues has all new rows. It is nil if the statement alone determines them.
 	byIndexedValues *selection
 	// rewritten has the columns that a trigger may assign before a row is stored.
 	rewritten []*catalog.Column
@@ -38,7 +38,8 @@ func (ins *insertion) newRowSets() *rowSets {
 			sets.rewritten = append(sets.rewritten, &t.Columns[i])
 		}
 	}
-	if ins.code != nil || sets.history != nil || ins.x.Ignore {
+	hasServerValues := ins.code != nil || sets.history != nil || ins.hasVaryingDefault(t)
+	if hasServerValues || ins.x.Ignore {
 		sets.byIndexedValues = ins.newSelection(ins.Target)
 		sets.byIndexedValues.isLocked = false
 	}
@@ -256,6 +257,8 @@ func (ins *insertion) checkRows() {
 		ins.follow(own, false, nil)
 	} else if ins.code != nil || ins.history != nil {
 		ins.followNewRows()
+	} else if ins.hasVaryingDefault(ins.Table) {
+		ins.use(ins.byIndexedValues, outputs)
 	}
 }
 

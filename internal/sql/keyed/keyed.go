@@ -25,8 +25,8 @@ type Verdict struct {
 	NeedsGaps string
 	// NeedsMatches is true if only Response.Matched can show that the key had no row.
 	NeedsMatches bool
-	// StoresSession is true if a trigger calls a function such as USER(), which would describe the
-	// connection of the replay.
+	// StoresSession is true if a trigger or default calls a function such as USER(), which would
+	// describe the connection of the replay.
 	StoresSession bool
 }
 
@@ -113,7 +113,7 @@ type Write struct {
 	// keepsRandomValues is true if stored code assigns a volatile value to a variable or to its
 	// row, or inserts one that is not generated.
 	keepsRandomValues bool
-	// mayVary is true if a table or stored code generates values that a replay does not repeat.
+	// mayVary is true if stored code generates values that a replay does not repeat.
 	mayVary bool
 	// isTooLarge is true if some rows have not been named, to save memory.
 	isTooLarge bool

@@ -15,7 +15,7 @@ import (
 
 // noteMovedRows records that rows of a table may have got keys that no selection has.
 func (a *analysis) noteMovedRows(t Target) {
-	rows := &selection{Rows: Rows{Source: Source{Target: t}}}
+	rows := &selection{Rows: Rows{Source: Source{Target: t, haveMoved: true}}}
 	rows.add(filter{isPartial: true})
 	a.use(rows, outputs)
 }
@@ -58,7 +58,7 @@ func (t *Trace) isNeeded(s *Source) bool {
 	}
 	_, isShown := t.shownPart(s.Target)
 	hasGenerated := o != nil && len(o.formulas) > 0
-	if isShown {
+	if isShown && !s.haveMoved {
 		return mayHaveCopies || hasGenerated
 	}
 	return t.needsOutputs() && mayHaveCopies
@@ -113,6 +113,13 @@ func (t *Trace) compareOutputs(rows Rows, r Reader) error {
 			return from == generated || from == varying && !mayHideChoice
 		}
 	}
+	if above, isAppended := t.appendedAbove[rows.name()]; isAppended && rows.Table.AutoIncrement() != nil {
+		id := value.Ident(rows.Table.AutoIncrement().Name)
+		// After a TRUNCATE, a replay would generate lower keys.
+		if err := r.Require(fmt.Sprintf("SELECT 1 FROM %s WHERE %s >= %d LIMIT 1", rows.sql(), id, above)); err != nil {
+			return err
+		}
+	}
 	err := t.compareChanges(rows, r)
 	if errors.Is(err, ErrTooMany) && !rows.maySkip {
 		t.lacksOutputs = true
@@ -126,10 +133,6 @@ func (t *Trace) compareChanges(rows Rows, r Reader) error {
 	rows.Use = Changes
 	if above, isAppended := t.appendedAbove[rows.name()]; isAppended && rows.Table.AutoIncrement() != nil {
 		id := value.Ident(rows.Table.AutoIncrement().Name)
-		// After a TRUNCATE, a replay would generate lower keys.
-		if err := r.Require(fmt.Sprintf("SELECT 1 FROM %s WHERE %s >= %d LIMIT 1", rows.sql(), id, above)); err != nil {
-			return err
-		}
 		rows.Conditions = []string{fmt.Sprint(id, " > ", above)}
 		rows.isWide = true
 	}

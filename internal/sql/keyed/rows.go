@@ -41,6 +41,8 @@ type Source struct {
 	mayFireUnchanged bool
 	// maySkip is true if other rows decide which of these an INSERT stores.
 	maySkip bool
+	// haveMoved is true if the rows have got unknown keys, so that the source is the whole table.
+	haveMoved bool
 }
 
 // Rows names the rows of a Source that satisfy any of the conditions.
@@ -292,6 +294,9 @@ func (a *analysis) linkCascade(parent Target, child catalog.Child, deletes, sets
 		uses = append(uses, toCascades)
 	}
 	for _, use := range uses {
-		a.links = append(a.links, link{from: parent, kind: toCascades, to: Source{Target: t, Use: use}, filter: f})
+		a.links = append(a.links, link{
+			from: parent, kind: toCascades, to: Source{Target: t, Use: use}, filter: f,
+			copiesKey: !deletes && !setsNull,
+		})
 	}
 }

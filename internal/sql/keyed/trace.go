@@ -1,6 +1,7 @@
 package keyed
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"hash/maphash"
@@ -18,6 +19,8 @@ type link struct {
 	to   Source
 	// filter selects the rows of to. Its references are to columns of from.
 	filter filter
+	// copiesKey is true for ON UPDATE CASCADE.
+	copiesKey bool
 }
 
 // Trace finds the rows that the triggers and cascades of one transaction may have changed on one
@@ -158,7 +161,7 @@ func (t *Trace) Finish(r Reader) error {
 			return err
 		}
 	}
-	if err := t.checkBudget(); err != nil {
+	if err := cmp.Or(t.checkBudget(), t.checkCascades()); err != nil {
 		return err
 	}
 	if err := t.compareAppended(r); err != nil {
@@ -317,7 +320,10 @@ func (t *Trace) filtersOf(l *link, found literals) iter.Seq[filter] {
 	combinesRows := len(found) == 0
 	if l.kind == toTriggers {
 		h := t.histories[l.from.sql()]
-		hidden = h.hiddenValues
+		hidden = func(name string) ([]string, bool) {
+			values, areKnown := h.hiddenValues(name)
+			return values, areKnown && !t.hidesReference(l, name)
+		}
 		// A trigger can combine the old value of one column with the new value of another.
 		combinesRows = combinesRows || slices.ContainsFunc(names, h.hasSeveralVersions)
 	}

@@ -44,9 +44,6 @@ func isRestoredSetting(scope, name string) bool {
 	return scope != "GLOBAL" && slices.Contains(restored, strings.ToLower(name))
 }
 
-// restoredTraits are those of the functions whose inputs a replay restores.
-const restoredTraits = props.Clock | props.Database | props.LastStatement | props.Sleep
-
 func (s *scope) function(call *parse.FuncCall) {
 	switch {
 	case slices.Contains(s.evaluated, call):
@@ -58,16 +55,6 @@ func (s *scope) function(call *parse.FuncCall) {
 	}
 }
 
-// isRepeatable reports whether a built-in function returns the same in a replay.
-func isRepeatable(name string, traits props.Trait) bool {
-	// These are pure for the planner, but depend on the server or on the order of the rows.
-	varying := []string{
-		"ENCRYPT", "ROWNUM", "PS_CURRENT_THREAD_ID", "PS_THREAD_ID", "BINLOG_GTID_POS", "MASTER_POS_WAIT",
-		"SOURCE_POS_WAIT", "MASTER_GTID_WAIT", "WAIT_FOR_EXECUTED_GTID_SET", "ICU_VERSION",
-	}
-	return traits&^restoredTraits == 0 && !slices.Contains(varying, name)
-}
-
 // builtin accepts or rejects a call of a built-in function. It reports whether it has accepted a
 // volatile one.
 func (s *scope) builtin(name string, traits props.Trait) (isVolatile bool) {
@@ -77,7 +64,7 @@ func (s *scope) builtin(name string, traits props.Trait) (isVolatile bool) {
 	// One may count the rows of an unlocked query, and the other depends on CLIENT_FOUND_ROWS.
 	case s.code != nil && (name == "FOUND_ROWS" || name == "ROW_COUNT"):
 		s.reject(name + "()")
-	case isRepeatable(name, traits):
+	case props.IsRepeatable(name, traits):
 	case inTrigger && traits.Is(props.Account): // a trigger always runs as its definer
 	case inTrigger && traits.Is(props.Generator|props.Sequence|ofSession):
 		s.mayVary = true

@@ -27,7 +27,7 @@ func (e Env) readColumns(s Statement, uses Uses) (_ ReadColumns, serverFilled bo
 	if !analyzed || uses&CallsStored != 0 {
 		return ReadColumns{}, true
 	}
-	var filled []string
+	var filled, reported []string
 	for _, name := range s.Tables {
 		// A view may rename such a column, and a versioned table has hidden timestamps.
 		_, t := e.table(name)
@@ -35,9 +35,18 @@ func (e Env) readColumns(s Statement, uses Uses) (_ ReadColumns, serverFilled bo
 			return ReadColumns{}, true
 		}
 		filled = append(filled, FilledColumns(t, e.Mode)...)
+		if id := t.AutoIncrement(); id != nil && isUpsert(s.Tree) {
+			reported = append(reported, id.Name)
+		}
 	}
 	read := namedColumns(s.Tree, s.Src, e.Mode)
+	read.names = append(read.names, reported...)
 	return read, read.HasAny(filled)
+}
+
+func isUpsert(stmt parse.Statement) bool {
+	x, isInsert := stmt.(*parse.InsertStmt)
+	return isInsert && len(x.OnDuplicate) > 0
 }
 
 // namedColumns returns the columns that a statement on base tables reads.

@@ -1,6 +1,7 @@
 package props
 
 import (
+	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -84,4 +85,30 @@ func UsesSequence(f *parse.FuncCall, mode parse.Mode) bool {
 func namesSequence(name string) bool {
 	name = strings.ToUpper(name)
 	return Function(name).Is(Sequence) || name == "CURRVAL"
+}
+
+// restoredTraits are those of the functions whose inputs a replay restores.
+const restoredTraits = Clock | Database | LastStatement | Sleep
+
+// IsRepeatable reports whether a built-in function returns the same in a replay.
+func IsRepeatable(name string, traits Trait) bool {
+	// These are pure for the planner, but depend on the server or on the order of the rows.
+	varying := []string{
+		"ENCRYPT", "ROWNUM", "PS_CURRENT_THREAD_ID", "PS_THREAD_ID", "BINLOG_GTID_POS", "MASTER_POS_WAIT",
+		"SOURCE_POS_WAIT", "MASTER_GTID_WAIT", "WAIT_FOR_EXECUTED_GTID_SET", "ICU_VERSION",
+	}
+	return traits&^restoredTraits == 0 && !slices.Contains(varying, name)
+}
+
+// VaryingIn returns the functions and system variables in the expression of a default or of a
+// generated column that can have another value in a replay.
+func VaryingIn(expr string, mode parse.Mode) (names []string) {
+	tokens := tokensOf(expr, "", mode)
+	for i, x := range tokens {
+		isCall := tokens.At(i+1).Word == "("
+		if isCall && !IsRepeatable(x.Word, Function(x.Word)) || strings.HasPrefix(x.Word, "@@") {
+			names = append(names, x.Word)
+		}
+	}
+	return names
 }

@@ -45,6 +45,9 @@ type Properties struct {
 	HasNondeterministicValues bool
 	// Inserts is true for INSERT and REPLACE.
 	Inserts bool
+	// Upserts is true with ON DUPLICATE KEY UPDATE. The response then has the AUTO_INCREMENT value
+	// of an existing row.
+	Upserts bool
 	// RepeatableCall is true for a CALL that generates no values, and uses no connection state that
 	// a replay lacks. The planner clears it unless package keyed accepts the procedure's
 	// statements.
@@ -132,6 +135,7 @@ func (e Env) Derive(s Statement) Properties {
 		p.UnchangedIf = e.unchangedIf(s, uses)
 		p.HasNondeterministicValues = s.Form == Verbatim && len(NondeterministicCalls(s.Tree)) > 0
 		_, p.Inserts = s.Tree.(*parse.InsertStmt)
+		p.Upserts = isUpsert(s.Tree)
 		p.Volatility = e.volatility(s, p.ReadsServerFilled)
 	}
 	p.HasInnerQuery = s.Locks && e.hasInnerQuery(s)

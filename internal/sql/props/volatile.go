@@ -327,7 +327,8 @@ func (f *volatilityFinder) defaultSource(c *catalog.Column, w tableWrite) string
 	if !c.DefaultIsExpr || !w.usesDefault(c) {
 		return ""
 	}
-	return f.summarize(tokensOf(c.Default, "", f.mode)).source
+	source := f.summarize(tokensOf(c.Default, "", f.mode)).source
+	return cmp.Or(source, cmp.Or(VaryingIn(c.Default, f.mode)...))
 }
 
 func (f *volatilityFinder) hasVolatileDefault(t *catalog.Table, w tableWrite) bool {

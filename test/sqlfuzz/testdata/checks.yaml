@@ -8,7 +8,7 @@
 # harmless     runs there while the transaction is prepared, and must not affect its replay.
 # conflict     runs there after the locks are lost, and must make the agent refuse the replay.
 # stable       has queries whose results in the transaction must be those after an accepted replay.
-# cleanup      runs there last.
+# cleanup      runs there last, and must succeed. Some fail on purpose if the stored rows disagree.
 
 - name: moved child
   schema: |
@@ -1753,14 +1753,145 @@
     INSERT INTO $a VALUES (1)
     SELECT * FROM $b
 
-# The gateway does not take a system variable in a default for a source of random values, and lets
-# the client read them. Only the comparison of all that the client has read stops the replay.
-- name: random default that the analysis misses
-  flavor: mariadb
-  unchecked: true
+- name: cascade of a random key
+  unsafe: true
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, n INT, u CHAR(36) NOT NULL UNIQUE)
+    CREATE TABLE $b (id INT PRIMARY KEY, u CHAR(36), FOREIGN KEY (u) REFERENCES $a (u) ON UPDATE CASCADE)
+    CREATE TRIGGER $t BEFORE UPDATE ON $a FOR EACH ROW SET NEW.u = UUID()
+  rows: |
+    INSERT INTO $a VALUES (1, 0, 'x')
+    INSERT INTO $b VALUES (1, 'x')
+  transaction: UPDATE $a SET n = 1 WHERE id = 1
+
+- name: hidden key read by LAST_INSERT_ID
+  unsafe: true
   schema: |
     CREATE TABLE $a (id INT PRIMARY KEY)
-    CREATE TABLE $b (id INT PRIMARY KEY, n BIGINT DEFAULT (@@pseudo_thread_id))
-    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW INSERT INTO $b (id) VALUES (NEW.id)
+    CREATE TABLE $b (id INT AUTO_INCREMENT PRIMARY KEY, k INT UNIQUE, n INT)
+    CREATE TABLE $c (id INT PRIMARY KEY)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW INSERT INTO $b (k, n) VALUES (NEW.id, 0)
+  transaction: |
+    INSERT INTO $a VALUES (1)
+    UPDATE $b SET n = 1, id = LAST_INSERT_ID(id) WHERE k = 1
+    INSERT INTO $c VALUES (LAST_INSERT_ID())
+
+- name: hidden key reported by an upsert
+  unsafe: true
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY)
+    CREATE TABLE $b (id INT AUTO_INCREMENT PRIMARY KEY, k INT UNIQUE, n INT)
+    CREATE TABLE $c (id INT PRIMARY KEY)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW INSERT INTO $b (k, n) VALUES (NEW.id, 0)
+  transaction: |
+    INSERT INTO $a VALUES (1)
+    INSERT INTO $b (k, n) VALUES (1, 1) ON DUPLICATE KEY UPDATE n = 1, id = LAST_INSERT_ID(id)
+    INSERT INTO $c VALUES (LAST_INSERT_ID())
+
+- name: restored copy of a value that is not restored
+  schema: |
+    CREATE TABLE $a (id INT AUTO_INCREMENT PRIMARY KEY, tok CHAR(36), w CHAR(36), u CHAR(36) DEFAULT (UUID()))
+    CREATE TRIGGER $t BEFORE INSERT ON $a FOR EACH ROW SET NEW.tok = UUID()
+  transaction: |
+    INSERT INTO $a (u) VALUES (''), ('')
+    UPDATE $a SET u = DEFAULT, w = tok WHERE id = 1
+  conflict: INSERT INTO $a (id) VALUES (1)
+  cleanup: INSERT INTO $a (id) SELECT id FROM $a WHERE w <> tok
+
+- name: system variable as a default in a table without a key
+  flavor: mariadb
+  unsafe: true
+  schema: CREATE TABLE $a (v INT, n BIGINT DEFAULT (@@pseudo_thread_id))
+  transaction: INSERT INTO $a (v) VALUES (1)
+
+- name: user as a default
+  schema: CREATE TABLE $a (id INT PRIMARY KEY, n VARCHAR(300) DEFAULT (USER()), m VARCHAR(300) DEFAULT (CURRENT_USER()))
+  transaction: INSERT INTO $a (id) VALUES (1)
+  stable: SELECT * FROM $a
+  conflict: INSERT INTO $a (id) VALUES (1)
+
+- name: ORM upsert and read-back in a large table
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, u CHAR(36) DEFAULT (UUID()), v INT, changed DATETIME)
+    CREATE TRIGGER $t BEFORE UPDATE ON $a FOR EACH ROW SET NEW.changed = NOW()
+  rows: INSERT INTO $a (id, u, v) SELECT i, i, 0 FROM $many
+  transaction: INSERT INTO $a (id, u, v) VALUES (1, '1', 1) ON DUPLICATE KEY UPDATE id = VALUES(id), v = VALUES(v)
+  stable: SELECT * FROM $a WHERE id = 1
+  conflict: UPDATE $a SET v = 5 WHERE id = 1
+
+- name: SET NULL and read-back in a large table
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, u CHAR(36) DEFAULT (UUID()))
+    CREATE TABLE $b (id INT PRIMARY KEY, p INT, changed DATETIME, FOREIGN KEY (p) REFERENCES $a (id) ON DELETE SET NULL)
+    CREATE TRIGGER $t BEFORE UPDATE ON $b FOR EACH ROW SET NEW.changed = NOW()
+  rows: |
+    INSERT INTO $a VALUES (1, 'x'), (2, 'y')
+    INSERT INTO $b (id, p) SELECT i, LEAST(i, 2) FROM $many
+  transaction: DELETE FROM $a WHERE id = 1
+  stable: SELECT * FROM $b WHERE id = 1
+  conflict: UPDATE $b SET p = 1 WHERE id = 2
+
+- name: large audit table with UUID keys
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY)
+    CREATE TABLE $b (id CHAR(36) PRIMARY KEY, kind INT NOT NULL, v INT, KEY (kind))
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW INSERT INTO $b VALUES (UUID(), 1, NEW.id)
+  rows: INSERT INTO $b SELECT i, 1, 0 FROM $many
   transaction: INSERT INTO $a VALUES (1)
-  stable: SELECT * FROM $b
+  stable: SELECT COUNT(*) FROM $b WHERE v = 1
+  conflict: INSERT INTO $a VALUES (1)
+
+- name: unrelated view beside a large log
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, u CHAR(36) DEFAULT (UUID()), v INT)
+    CREATE TABLE $b (p INT, v INT)
+    CREATE VIEW $v AS SELECT id, v FROM $a
+    CREATE TRIGGER $t AFTER UPDATE ON $a FOR EACH ROW INSERT INTO $b VALUES (NEW.id, NEW.v)
+  rows: |
+    INSERT INTO $a VALUES (1, 'x', 0)
+    INSERT INTO $b SELECT i, 0 FROM $many
+  transaction: UPDATE $a SET v = 1 WHERE id = 1
+  stable: SELECT * FROM $v
+  conflict: UPDATE $a SET v = 5
+
+- name: audit rows indexed by a hidden UUID
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, u CHAR(36))
+    CREATE TABLE $b (id CHAR(36) PRIMARY KEY, entity CHAR(36), v INT, KEY (entity))
+    CREATE TRIGGER $s BEFORE INSERT ON $a FOR EACH ROW SET NEW.u = UUID()
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW INSERT INTO $b VALUES (UUID(), NEW.u, NEW.id)
+  transaction: INSERT INTO $a (id) VALUES (1)
+  stable: SELECT v FROM $b
+  conflict: INSERT INTO $a (id) VALUES (1)
+
+- name: drained outbox
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY)
+    CREATE TABLE $b (id INT AUTO_INCREMENT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW INSERT INTO $b (v) VALUES (NEW.id)
+  rows: INSERT INTO $b VALUES (5, 0)
+  transaction: INSERT INTO $a VALUES (1)
+  stable: SELECT v FROM $b WHERE v = 1
+  harmless: DELETE FROM $b WHERE id = 5
+  conflict: INSERT INTO $a VALUES (1)
+
+- name: cascade of a copy of a random default
+  unchecked: true
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, u CHAR(36) DEFAULT (UUID()), k CHAR(36) UNIQUE)
+    CREATE TABLE $b (id INT PRIMARY KEY, k CHAR(36), FOREIGN KEY (k) REFERENCES $a (k) ON UPDATE CASCADE)
+  rows: |
+    INSERT INTO $a VALUES (1, '', 'x')
+    INSERT INTO $b VALUES (1, 'x')
+  transaction: UPDATE $a SET u = DEFAULT, k = u WHERE id = 1
+
+# Here the conflict changes the definition, which no analysis can foresee. Only the comparison of the
+# columns that the client has read notices it.
+- name: other value in a column that the client has read
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY)
+    CREATE TABLE $b (id INT PRIMARY KEY, u CHAR(36), n INT DEFAULT 1)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW INSERT INTO $b (id, u) VALUES (NEW.id, UUID())
+  transaction: INSERT INTO $a VALUES (1)
+  stable: SELECT id, n FROM $b
+  conflict: ALTER TABLE $b ALTER n SET DEFAULT 2
