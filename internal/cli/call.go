@@ -159,9 +159,9 @@ func awaited(method string, msg proto.Message) string {
 	case *controlv1.InitShardRequest:
 		return m.GetKeyspace() + "/" + m.GetName() + " has a primary"
 	case *controlv1.ApplySchemaRequest:
-		return "the shards of " + m.GetKeyspace() + " have run the statements"
+		return "the shards of " + m.GetDatabase() + " have run the statements"
 	case *controlv1.ApplyVSchemaRequest:
-		return "the global indexes of " + m.GetKeyspace() + " match the vschema"
+		return "the global indexes of " + m.GetDatabase() + " match the vschema"
 	case *controlv1.GetWorkflowRequest:
 		return "workflow " + m.GetId() + " has advanced"
 	}

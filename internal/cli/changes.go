@@ -45,7 +45,7 @@ func (a *app) feedCommand() *cobra.Command {
 				printer.envelope = &envelope
 			}
 			req := connect.NewRequest(&controlv1.WatchChangesRequest{
-				Keyspace: &args[0], KeyRange: &keys, Snapshot: &snapshot, RequireKeys: new(printer.envelope != nil),
+				Database: &args[0], KeyRange: &keys, Snapshot: &snapshot, RequireKeys: new(printer.envelope != nil),
 			})
 			if cmd.Flags().Changed("cursor") { // an empty cursor must fail, not silently skip changes
 				req.Msg.Cursor = &cursor

@@ -23,7 +23,7 @@ func (a *app) indexList() *cobra.Command {
 			"readable. For one that is pending, building or refused,\nstatements use all shards instead.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			res, err := call(cmd.Context(), a, a.control().Keyspaces.ListIndexes,
-				&controlv1.ListIndexesRequest{Keyspace: &args[0]})
+				&controlv1.ListIndexesRequest{Database: &args[0]})
 			if err != nil {
 				return err
 			}
@@ -62,7 +62,7 @@ func (a *app) indexRebuild() *cobra.Command {
 				return usagef("specify the table as DATABASE.TABLE")
 			}
 			res, err := call(cmd.Context(), a, a.control().Keyspaces.RebuildIndexes,
-				&controlv1.RebuildIndexesRequest{Keyspace: &keyspace, Table: &table, By: new(currentUser())})
+				&controlv1.RebuildIndexesRequest{Database: &keyspace, Table: &table, By: new(currentUser())})
 			if err != nil {
 				return err
 			}

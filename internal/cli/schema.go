@@ -27,7 +27,7 @@ func (a *app) vschemaCommand() *cobra.Command {
 		Use: "show DATABASE", Short: "Print a database's vschema", Args: exactArgs("DATABASE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			res, err := call(cmd.Context(), a, a.control().Keyspaces.GetVSchema,
-				&controlv1.GetVSchemaRequest{Keyspace: &args[0]})
+				&controlv1.GetVSchemaRequest{Database: &args[0]})
 			if err != nil {
 				return err
 			}
@@ -62,7 +62,7 @@ func (a *app) vschemaCommand() *cobra.Command {
 			}
 			a.warn(warnings...)
 			res, err := call(cmd.Context(), a, a.control().Keyspaces.ApplyVSchema,
-				&controlv1.ApplyVSchemaRequest{Keyspace: &args[0], Json: &doc, DryRun: &dryRun, Force: &force})
+				&controlv1.ApplyVSchemaRequest{Database: &args[0], Json: &doc, DryRun: &dryRun, Force: &force})
 			if err != nil {
 				return err
 			}
@@ -147,7 +147,7 @@ func (a *app) schemaShow() *cobra.Command {
 		Use: "show DATABASE", Short: "Print the CREATE statements of a database's tables", Args: exactArgs("DATABASE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req := &controlv1.GetSchemaRequest{
-				Keyspace: &args[0], Shard: flagIfSet(cmd, "shard", shard), Tables: tables,
+				Database: &args[0], Shard: flagIfSet(cmd, "shard", shard), Tables: tables,
 			}
 			res, err := call(cmd.Context(), a, a.control().Keyspaces.GetSchema, req)
 			if err != nil {
@@ -200,7 +200,7 @@ func (a *app) schemaApply() *cobra.Command {
 			}
 			direct := func(text string) error {
 				return a.applyDirect(cmd, &controlv1.ApplySchemaRequest{
-					Keyspace: &args[0], Sql: &text, Shards: shards, DryRun: &dryRun, ReassignDefiners: &reassign,
+					Database: &args[0], Sql: &text, Shards: shards, DryRun: &dryRun, ReassignDefiners: &reassign,
 					Direct:        flagIfSet(cmd, "strategy", online.strategy == ddl.Direct),
 					AllowBlocking: &allowBlocking,
 				})
@@ -241,7 +241,7 @@ func (a *app) applyDirect(cmd *cobra.Command, req *controlv1.ApplySchemaRequest)
 	}
 	if err == nil && !req.GetDryRun() && !res.GetComplete() {
 		err = fmt.Errorf("schema change of %s is incomplete: a statement has failed",
-			req.GetKeyspace())
+			req.GetDatabase())
 	}
 	return err
 }

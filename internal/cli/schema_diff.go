@@ -25,7 +25,7 @@ func (a *app) schemaDiff() *cobra.Command {
 			if !slices.Contains([]string{"", "destructive", "any"}, failOn) {
 				return usagef("--fail-on must be destructive or any")
 			}
-			req := &controlv1.DiffSchemaRequest{Keyspace: &args[0], Shard: &shard}
+			req := &controlv1.DiffSchemaRequest{Database: &args[0], Shard: &shard}
 			if cmd.Flags().Changed("file") {
 				text, err := a.readFile(file)
 				if err != nil {

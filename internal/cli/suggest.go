@@ -41,7 +41,7 @@ func (a *app) schemaSuggest() *cobra.Command {
 			case wait && !apply:
 				return usagef("--wait needs --apply")
 			}
-			req.Keyspace = &args[0]
+			req.Database = &args[0]
 			req.InPlace = new(output == "")
 			if queries != "" {
 				text, err := a.readFile(queries)

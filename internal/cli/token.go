@@ -110,7 +110,7 @@ func (a *app) warnOfUnknownKeyspaces(ctx context.Context, names []string) {
 		}
 		// Any database has a vschema, and a keyspace is the name of its first.
 		if _, err := call(ctx, a, a.control().Keyspaces.GetVSchema,
-			&controlv1.GetVSchemaRequest{Keyspace: &name}); err != nil {
+			&controlv1.GetVSchemaRequest{Database: &name}); err != nil {
 			a.warn(fmt.Sprintf("keyspace %q does not exist; the cluster has %s",
 				name, cmp.Or(prose.List(existing, 10), "none")))
 		}

@@ -22,7 +22,7 @@ type advisorService struct {
 func (s advisorService) SuggestVSchema(
 	ctx context.Context, req *connect.Request[controlv1.SuggestVSchemaRequest],
 ) (*connect.Response[controlv1.SuggestVSchemaResponse], error) {
-	if _, err := s.database(ctx, req.Msg.GetKeyspace()); err != nil {
+	if _, err := s.database(ctx, req.Msg.GetDatabase()); err != nil {
 		return nil, err
 	}
 	return respond(s.advisor.SuggestVSchema(ctx, req.Msg))
@@ -70,7 +70,7 @@ func (s *Server) applier() advisor.Applier {
 func (s advisorService) DiffSchema(
 	ctx context.Context, req *connect.Request[controlv1.DiffSchemaRequest],
 ) (*connect.Response[controlv1.DiffSchemaResponse], error) {
-	if _, err := s.database(ctx, req.Msg.GetKeyspace()); err != nil {
+	if _, err := s.database(ctx, req.Msg.GetDatabase()); err != nil {
 		return nil, err
 	}
 	return respond(s.advisor.DiffSchema(ctx, req.Msg))

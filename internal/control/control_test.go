@@ -446,7 +446,7 @@ func TestVSchema(t *testing.T) {
 	a := newAPI(t, "")
 	createShop(t, a, "-80", "80-")
 	apply := func(json string) *controlv1.ApplyVSchemaRequest {
-		return &controlv1.ApplyVSchemaRequest{Keyspace: proto.String("shop"), Json: &json}
+		return &controlv1.ApplyVSchemaRequest{Database: proto.String("shop"), Json: &json}
 	}
 	const good = `{"sharded": true, "vindexes": {"hash": {"type": "hash"}},
 		"tables": {"customer": {"column_vindexes": [{"column": "id", "name": "hash"}]}}}`
@@ -454,11 +454,11 @@ func TestVSchema(t *testing.T) {
 	dry.DryRun = proto.Bool(true)
 	call(t, a.keyspaces.ApplyVSchema, dry)
 	if got := call(t, a.keyspaces.GetVSchema,
-		&controlv1.GetVSchemaRequest{Keyspace: proto.String("shop")}); got.GetJson() != "" || got.GetRevision() != 0 {
+		&controlv1.GetVSchemaRequest{Database: proto.String("shop")}); got.GetJson() != "" || got.GetRevision() != 0 {
 		t.Errorf("a dry run wrote %v", got)
 	}
 	first := call(t, a.keyspaces.ApplyVSchema, apply(good))
-	got := call(t, a.keyspaces.GetVSchema, &controlv1.GetVSchemaRequest{Keyspace: proto.String("shop")})
+	got := call(t, a.keyspaces.GetVSchema, &controlv1.GetVSchemaRequest{Database: proto.String("shop")})
 	if got.GetRevision() != first.GetRevision() || !strings.Contains(got.GetJson(), "customer") ||
 		got.GetUpdatedAt() == nil {
 		t.Errorf("got %v", got)
@@ -494,7 +494,7 @@ func TestApplySchema(t *testing.T) {
 	a := newAPI(t, "")
 	w := withShard(t, a)
 	apply := func(sql string) *controlv1.ApplySchemaRequest {
-		return &controlv1.ApplySchemaRequest{Keyspace: proto.String("shop"), Sql: &sql}
+		return &controlv1.ApplySchemaRequest{Database: proto.String("shop"), Sql: &sql}
 	}
 	got := call(t, a.keyspaces.ApplySchema,
 		apply("CREATE TABLE a (id INT); -- the second\nCREATE TABLE b (c VARCHAR(9) DEFAULT ';');\n"))

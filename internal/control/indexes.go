@@ -25,10 +25,10 @@ func (s *Server) indexes() indexes.Deps { return indexes.Deps{Deps: s.movementDe
 func (s keyspaceService) ListIndexes(
 	ctx context.Context, req *connect.Request[controlv1.ListIndexesRequest],
 ) (*connect.Response[controlv1.ListIndexesResponse], error) {
-	if _, err := s.database(ctx, req.Msg.GetKeyspace()); err != nil {
+	if _, err := s.database(ctx, req.Msg.GetDatabase()); err != nil {
 		return nil, err
 	}
-	list, err := s.indexes().List(ctx, req.Msg.GetKeyspace())
+	list, err := s.indexes().List(ctx, req.Msg.GetDatabase())
 	return respond(&controlv1.ListIndexesResponse{Indexes: list}, err)
 }
 
@@ -37,14 +37,14 @@ func (s keyspaceService) RebuildIndexes(
 	ctx context.Context, req *connect.Request[controlv1.RebuildIndexesRequest],
 ) (*connect.Response[controlv1.RebuildIndexesResponse], error) {
 	m := req.Msg
-	d, err := s.database(ctx, m.GetKeyspace())
+	d, err := s.database(ctx, m.GetDatabase())
 	if err != nil {
 		return nil, err
 	}
 	if m.GetTable() == "" {
 		return nil, errcode.New(errcode.WorkflowInvalid, "the request names no table")
 	}
-	spec := &reshardv1.IndexSpec{Keyspace: m.Keyspace, Tables: []string{m.GetTable()}, Rebuild: new(true)}
+	spec := &reshardv1.IndexSpec{Keyspace: m.Database, Tables: []string{m.GetTable()}, Rebuild: new(true)}
 	w, err := s.Workflows.Begin(ctx, indexes.Request(d.Keyspace, spec, m.GetBy()))
 	return respond(&controlv1.RebuildIndexesResponse{Workflow: w}, err)
 }

@@ -105,10 +105,10 @@ func (s ReshardService) WatchChanges(
 	ctx context.Context, req *connect.Request[controlv1.WatchChangesRequest],
 	out *connect.ServerStream[controlv1.WatchChangesResponse],
 ) error {
-	if err := access.CheckKeyspace(ctx, req.Msg.GetKeyspace()); err != nil {
+	if err := access.CheckKeyspace(ctx, req.Msg.GetDatabase()); err != nil {
 		return err
 	}
-	log := s.Log.With("keyspace", req.Msg.GetKeyspace(), "peer", req.Peer().Addr)
+	log := s.Log.With("keyspace", req.Msg.GetDatabase(), "peer", req.Peer().Addr)
 	log.InfoContext(ctx, "change_feed_begun")
 	err := changefeed.Deps{Movement: s.Movement, Agent: s.Changes}.Watch(ctx, req.Msg, out.Send)
 	if cause := context.Cause(ctx); errors.Is(cause, access.ErrRevoked) {

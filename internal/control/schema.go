@@ -23,7 +23,7 @@ func (s keyspaceService) GetSchema(
 	ctx context.Context, req *connect.Request[controlv1.GetSchemaRequest],
 ) (*connect.Response[controlv1.GetSchemaResponse], error) {
 	m := req.Msg
-	d, err := s.database(ctx, m.GetKeyspace())
+	d, err := s.database(ctx, m.GetDatabase())
 	if err != nil {
 		return nil, err
 	}
@@ -31,7 +31,7 @@ func (s keyspaceService) GetSchema(
 	if m.GetShard() != "" {
 		only = []string{m.GetShard()}
 	}
-	primaries, err := shards.Primaries(ctx, s.Topo, m.GetKeyspace(), only)
+	primaries, err := shards.Primaries(ctx, s.Topo, m.GetDatabase(), only)
 	if err != nil {
 		return nil, err
 	}
@@ -39,7 +39,7 @@ func (s keyspaceService) GetSchema(
 	p := primaries[max(0, slices.IndexFunc(primaries, func(p shards.Primary) bool { return d.IsHome(p.Shard) }))]
 	tables, err := s.schemas().Describe(ctx, p, d.DBName, m.GetTables())
 	if err != nil {
-		return nil, fmt.Errorf("schema of %s/%s from %s: %w", m.GetKeyspace(), p.Shard, p.Tablet.GetAlias(), err)
+		return nil, fmt.Errorf("schema of %s/%s from %s: %w", m.GetDatabase(), p.Shard, p.Tablet.GetAlias(), err)
 	}
 	tables = slices.DeleteFunc(tables, func(t *tabletv1.TableSchema) bool { return reserved.IsIndexTable(t.GetName()) })
 	// As after USE KEYSPACE:SHARD, a named shard is shown as it is.
@@ -49,7 +49,7 @@ func (s keyspaceService) GetSchema(
 		}
 	}
 	return connect.NewResponse(&controlv1.GetSchemaResponse{
-		Keyspace: m.Keyspace, Shard: &p.Shard, Tablet: p.Tablet.Alias, Tables: tables,
+		Keyspace: m.Database, Shard: &p.Shard, Tablet: p.Tablet.Alias, Tables: tables,
 	}), nil
 }
 
@@ -58,7 +58,7 @@ func (s keyspaceService) ApplySchema(
 	ctx context.Context, req *connect.Request[controlv1.ApplySchemaRequest],
 ) (*connect.Response[controlv1.ApplySchemaResponse], error) {
 	m := req.Msg
-	d, err := s.database(ctx, m.GetKeyspace())
+	d, err := s.database(ctx, m.GetDatabase())
 	if err != nil {
 		return nil, err
 	}

@@ -162,8 +162,8 @@ func (b *bundle) addDatabases(ctx context.Context) {
 	keyspaces := keyspaceService{b.Server}
 	fanout.Do(bundleSchemaConcurrency, databases, func(_ int, d *controlv1.DatabaseSummary) {
 		dir := "databases/" + d.GetName()
-		addResponse(ctx, b, dir+"/vschema", keyspaces.GetVSchema, &controlv1.GetVSchemaRequest{Keyspace: d.Name})
-		addResponse(ctx, b, dir+"/schema", keyspaces.GetSchema, &controlv1.GetSchemaRequest{Keyspace: d.Name})
+		addResponse(ctx, b, dir+"/vschema", keyspaces.GetVSchema, &controlv1.GetVSchemaRequest{Database: d.Name})
+		addResponse(ctx, b, dir+"/schema", keyspaces.GetSchema, &controlv1.GetSchemaRequest{Database: d.Name})
 	})
 }
 

@@ -26,10 +26,10 @@ import (
 func (s keyspaceService) GetVSchema(
 	ctx context.Context, req *connect.Request[controlv1.GetVSchemaRequest],
 ) (*connect.Response[controlv1.GetVSchemaResponse], error) {
-	if _, err := s.database(ctx, req.Msg.GetKeyspace()); err != nil {
+	if _, err := s.database(ctx, req.Msg.GetDatabase()); err != nil {
 		return nil, err
 	}
-	rec, rev, err := s.Topo.VSchema(ctx, req.Msg.GetKeyspace())
+	rec, rev, err := s.Topo.VSchema(ctx, req.Msg.GetDatabase())
 	if errors.Is(err, topo.ErrNotFound) {
 		rec = &topov1.VSchema{}
 		err = nil
@@ -48,12 +48,12 @@ func (s keyspaceService) ApplyVSchema(
 	ctx context.Context, req *connect.Request[controlv1.ApplyVSchemaRequest],
 ) (*connect.Response[controlv1.ApplyVSchemaResponse], error) {
 	m := req.Msg
-	if _, err := s.database(ctx, m.GetKeyspace()); err != nil {
+	if _, err := s.database(ctx, m.GetDatabase()); err != nil {
 		return nil, err
 	}
 	doc, err := vschema.Import(m.GetJson(), vindex.Options{})
 	if err != nil {
-		return nil, errcode.Wrap(errcode.InvalidVSchema, err, m.GetKeyspace())
+		return nil, errcode.Wrap(errcode.InvalidVSchema, err, m.GetDatabase())
 	}
 	text := doc.Encode()
 	before, err := s.Topo.VSchemaInputs(ctx)
@@ -68,12 +68,12 @@ func (s keyspaceService) ApplyVSchema(
 	for name, in := range before {
 		after[name] = in
 	}
-	after[m.GetKeyspace()] = before[m.GetKeyspace()].WithJSON(text)
-	warnings, err := schema.CheckVSchemaChange(before, after, rules.GetJson(), rules.GetJson(), m.GetKeyspace())
+	after[m.GetDatabase()] = before[m.GetDatabase()].WithJSON(text)
+	warnings, err := schema.CheckVSchemaChange(before, after, rules.GetJson(), rules.GetJson(), m.GetDatabase())
 	if err != nil {
-		return nil, errcode.Wrap(errcode.InvalidVSchema, err, m.GetKeyspace())
+		return nil, errcode.Wrap(errcode.InvalidVSchema, err, m.GetDatabase())
 	}
-	stored, rev, err := s.Topo.VSchema(ctx, m.GetKeyspace())
+	stored, rev, err := s.Topo.VSchema(ctx, m.GetDatabase())
 	if err != nil && !errors.Is(err, topo.ErrNotFound) {
 		return nil, err
 	}
@@ -81,36 +81,36 @@ func (s keyspaceService) ApplyVSchema(
 		// The revision may have moved because an earlier attempt has stored this document.
 		if isRetry(ctx) && stored.GetJson() == text {
 			// That attempt may have died before its fence. What it replaced is unknown by now.
-			warnings := s.schemas().RequireVSchema(ctx, gatewayfence.Change{Database: m.GetKeyspace(), AllTables: true})
+			warnings := s.schemas().RequireVSchema(ctx, gatewayfence.Change{Database: m.GetDatabase(), AllTables: true})
 			return connect.NewResponse(&controlv1.ApplyVSchemaResponse{
 				Json: &text, Revision: &rev, Warnings: warnings,
 			}), nil
 		}
 		return nil, errcode.New(errcode.TopoConflict, fmt.Sprintf("the vschema of %s (revision %d, not %d)",
-			m.GetKeyspace(), rev, m.GetRevision()))
+			m.GetDatabase(), rev, m.GetRevision()))
 	}
-	if err := gatewayfence.CheckEntries(ctx, s.Topo, m.GetKeyspace(), stored, doc); err != nil {
+	if err := gatewayfence.CheckEntries(ctx, s.Topo, m.GetDatabase(), stored, doc); err != nil {
 		return nil, err
 	}
 	// The other shards need the database's definitions first, also with --force.
-	spreads, err := s.needsSpreading(ctx, m.GetKeyspace(), doc)
+	spreads, err := s.needsSpreading(ctx, m.GetDatabase(), doc)
 	if err != nil {
 		return nil, err
 	}
 	if spreads && m.GetDryRun() {
 		warnings = append(warnings, "the database will first be created on the other shards; its rows are checked then")
 	} else if spreads {
-		if err := s.Migrations().Spread(ctx, m.GetKeyspace(), "vschema apply"); err != nil {
+		if err := s.Migrations().Spread(ctx, m.GetDatabase(), "vschema apply"); err != nil {
 			return nil, err
 		}
 		again := proto.CloneOf(m)
 		again.Revision = nil // the workflow has written the vschema
 		return s.ApplyVSchema(ctx, connect.NewRequest(again))
 	}
-	change := gatewayfence.CheckedVSchema{Database: m.GetKeyspace(), OldJSON: stored.GetJson(), NewJSON: text}
+	change := gatewayfence.CheckedVSchema{Database: m.GetDatabase(), OldJSON: stored.GetJson(), NewJSON: text}
 	if !m.GetForce() && !spreads {
 		var unchecked []string
-		change.Check, unchecked, err = s.schemas().CheckPlacement(ctx, m.GetKeyspace(), before, after)
+		change.Check, unchecked, err = s.schemas().CheckPlacement(ctx, m.GetDatabase(), before, after)
 		if err != nil {
 			return nil, err
 		}
@@ -118,7 +118,7 @@ func (s keyspaceService) ApplyVSchema(
 	}
 	if !m.GetDryRun() {
 		rec := &topov1.VSchema{Json: new(doc.Encode()), UpdatedAt: timestamppb.New(time.Now())}
-		change.Put = func() (int64, error) { return s.Topo.PutVSchema(ctx, m.GetKeyspace(), rec, rev) }
+		change.Put = func() (int64, error) { return s.Topo.PutVSchema(ctx, m.GetDatabase(), rec, rev) }
 		if change.Check != nil {
 			change.Before, _ = vschema.NewCluster(before, "", 0) // the problems have been reported above
 			change.After, _ = vschema.NewCluster(after, "", 0)
@@ -127,7 +127,7 @@ func (s keyspaceService) ApplyVSchema(
 			rev, err = s.schemas().Fence().Store(ctx, change)
 			return err
 		}
-		pending, err := s.schemas().StoreVSchema(ctx, m.GetKeyspace(), before, after, put)
+		pending, err := s.schemas().StoreVSchema(ctx, m.GetDatabase(), before, after, put)
 		if err != nil {
 			return nil, err
 		}
@@ -136,7 +136,7 @@ func (s keyspaceService) ApplyVSchema(
 	// With --force, the operator vouches that the entries match the rows.
 	if m.GetForce() && !m.GetDryRun() {
 		for _, b := range topo.BarriersOf(stored) {
-			if _, err := s.Topo.LowerIfOrphaned(ctx, m.GetKeyspace(), b); err != nil {
+			if _, err := s.Topo.LowerIfOrphaned(ctx, m.GetDatabase(), b); err != nil {
 				return nil, err
 			}
 		}

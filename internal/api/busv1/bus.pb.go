@@ -671,7 +671,7 @@ func (x *Connections) GetOmitted() uint32 {
 // with an IndexBuild.
 type BuildIndexes struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
-	Keyspace *string                `protobuf:"bytes,1,opt,name=keyspace" json:"keyspace,omitempty"`
+	Database *string                `protobuf:"bytes,1,opt,name=database" json:"database,omitempty"`
 	Tables   []string               `protobuf:"bytes,2,rep,name=tables" json:"tables,omitempty"`
 	// for_workflow is described in pelorus.reshard.v1.IndexSpec.
 	ForWorkflow   *string `protobuf:"bytes,3,opt,name=for_workflow,json=forWorkflow" json:"for_workflow,omitempty"`
@@ -709,9 +709,9 @@ func (*BuildIndexes) Descriptor() ([]byte, []int) {
 	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{12}
 }
 
-func (x *BuildIndexes) GetKeyspace() string {
-	if x != nil && x.Keyspace != nil {
-		return *x.Keyspace
+func (x *BuildIndexes) GetDatabase() string {
+	if x != nil && x.Database != nil {
+		return *x.Database
 	}
 	return ""
 }
@@ -898,7 +898,7 @@ func (x *FenceReply) GetConnections() map[string]*FenceReply_Connections {
 // describes the fields.
 type SchemaChange struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
-	Keyspace       *string                `protobuf:"bytes,1,opt,name=keyspace" json:"keyspace,omitempty"`
+	Database       *string                `protobuf:"bytes,1,opt,name=database" json:"database,omitempty"`
 	Shard          *string                `protobuf:"bytes,2,opt,name=shard" json:"shard,omitempty"`
 	Verb           *string                `protobuf:"bytes,3,opt,name=verb" json:"verb,omitempty"`
 	Object         *string                `protobuf:"bytes,4,opt,name=object" json:"object,omitempty"`
@@ -941,9 +941,9 @@ func (*SchemaChange) Descriptor() ([]byte, []int) {
 	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{16}
 }
 
-func (x *SchemaChange) GetKeyspace() string {
-	if x != nil && x.Keyspace != nil {
-		return *x.Keyspace
+func (x *SchemaChange) GetDatabase() string {
+	if x != nil && x.Database != nil {
+		return *x.Database
 	}
 	return ""
 }
@@ -1455,7 +1455,7 @@ const file_pelorus_bus_v1_bus_proto_rawDesc = "" +
 	"\vconnections\x18\x01 \x03(\v2!.pelorus.topo.v1.ClientConnectionR\vconnections\x12\x18\n" +
 	"\aomitted\x18\x02 \x01(\rR\aomitted\"e\n" +
 	"\fBuildIndexes\x12\x1a\n" +
-	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x16\n" +
+	"\bdatabase\x18\x01 \x01(\tR\bdatabase\x12\x16\n" +
 	"\x06tables\x18\x02 \x03(\tR\x06tables\x12!\n" +
 	"\ffor_workflow\x18\x03 \x01(\tR\vforWorkflow\"@\n" +
 	"\n" +
@@ -1491,7 +1491,7 @@ const file_pelorus_bus_v1_bus_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12<\n" +
 	"\x05value\x18\x02 \x01(\v2&.pelorus.bus.v1.FenceReply.ConnectionsR\x05value:\x028\x01\"\x80\x02\n" +
 	"\fSchemaChange\x12\x1a\n" +
-	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
+	"\bdatabase\x18\x01 \x01(\tR\bdatabase\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\tR\x05shard\x12\x12\n" +
 	"\x04verb\x18\x03 \x01(\tR\x04verb\x12\x16\n" +
 	"\x06object\x18\x04 \x01(\tR\x06object\x12\x14\n" +

@@ -25,9 +25,8 @@ const (
 )
 
 type SuggestVSchemaRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// keyspace is the name of any database.
-	Keyspace *string `protobuf:"bytes,1,opt,name=keyspace" json:"keyspace,omitempty"`
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Database *string                `protobuf:"bytes,1,opt,name=database,json=keyspace" json:"database,omitempty"`
 	// source of the observed queries: "gateways", "servers" (their performance_schema), "file" or
 	// "none". By default it is the file if there is one, and else the source that saw the application.
 	Source *string `protobuf:"bytes,2,opt,name=source" json:"source,omitempty"`
@@ -78,9 +77,9 @@ func (*SuggestVSchemaRequest) Descriptor() ([]byte, []int) {
 	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{0}
 }
 
-func (x *SuggestVSchemaRequest) GetKeyspace() string {
-	if x != nil && x.Keyspace != nil {
-		return *x.Keyspace
+func (x *SuggestVSchemaRequest) GetDatabase() string {
+	if x != nil && x.Database != nil {
+		return *x.Database
 	}
 	return ""
 }
@@ -617,7 +616,7 @@ func (x *QueryReach) GetReach() string {
 
 type DiffSchemaRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
-	Keyspace *string                `protobuf:"bytes,1,opt,name=keyspace" json:"keyspace,omitempty"`
+	Database *string                `protobuf:"bytes,1,opt,name=database,json=keyspace" json:"database,omitempty"`
 	// desired has the CREATE statements of the whole schema. If it is absent, only drift is reported.
 	Desired *string `protobuf:"bytes,2,opt,name=desired" json:"desired,omitempty"`
 	// shard is the shard whose schema the others are compared with. By default it is the first of the
@@ -657,9 +656,9 @@ func (*DiffSchemaRequest) Descriptor() ([]byte, []int) {
 	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{7}
 }
 
-func (x *DiffSchemaRequest) GetKeyspace() string {
-	if x != nil && x.Keyspace != nil {
-		return *x.Keyspace
+func (x *DiffSchemaRequest) GetDatabase() string {
+	if x != nil && x.Database != nil {
+		return *x.Database
 	}
 	return ""
 }
@@ -880,7 +879,7 @@ const file_pelorus_control_v1_advisor_proto_rawDesc = "" +
 	"\n" +
 	" pelorus/control/v1/advisor.proto\x12\x12pelorus.control.v1\x1a\"pelorus/workflow/v1/workflow.proto\"\xee\x02\n" +
 	"\x15SuggestVSchemaRequest\x12\x1a\n" +
-	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x16\n" +
+	"\bdatabase\x18\x01 \x01(\tR\bkeyspace\x12\x16\n" +
 	"\x06source\x18\x02 \x01(\tR\x06source\x12\x18\n" +
 	"\aqueries\x18\x03 \x01(\tR\aqueries\x12Y\n" +
 	"\n" +
@@ -937,7 +936,7 @@ const file_pelorus_control_v1_advisor_proto_rawDesc = "" +
 	"\x05calls\x18\x02 \x01(\x04R\x05calls\x12\x14\n" +
 	"\x05reach\x18\x03 \x01(\tR\x05reach\"_\n" +
 	"\x11DiffSchemaRequest\x12\x1a\n" +
-	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x18\n" +
+	"\bdatabase\x18\x01 \x01(\tR\bkeyspace\x12\x18\n" +
 	"\adesired\x18\x02 \x01(\tR\adesired\x12\x14\n" +
 	"\x05shard\x18\x03 \x01(\tR\x05shard\"\xc1\x01\n" +
 	"\x12DiffSchemaResponse\x12\x16\n" +

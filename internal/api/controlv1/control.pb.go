@@ -1790,7 +1790,7 @@ func (*DeleteKeyspaceResponse) Descriptor() ([]byte, []int) {
 
 type GetVSchemaRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Keyspace      *string                `protobuf:"bytes,1,opt,name=keyspace" json:"keyspace,omitempty"`
+	Database      *string                `protobuf:"bytes,1,opt,name=database,json=keyspace" json:"database,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1825,9 +1825,9 @@ func (*GetVSchemaRequest) Descriptor() ([]byte, []int) {
 	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{26}
 }
 
-func (x *GetVSchemaRequest) GetKeyspace() string {
-	if x != nil && x.Keyspace != nil {
-		return *x.Keyspace
+func (x *GetVSchemaRequest) GetDatabase() string {
+	if x != nil && x.Database != nil {
+		return *x.Database
 	}
 	return ""
 }
@@ -1894,7 +1894,7 @@ func (x *GetVSchemaResponse) GetUpdatedAt() *timestamppb.Timestamp {
 
 type ApplyVSchemaRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
-	Keyspace *string                `protobuf:"bytes,1,opt,name=keyspace" json:"keyspace,omitempty"`
+	Database *string                `protobuf:"bytes,1,opt,name=database,json=keyspace" json:"database,omitempty"`
 	Json     *string                `protobuf:"bytes,2,opt,name=json" json:"json,omitempty"`
 	// revision, if set, must match the revision of the current vschema. 0 requires that no vschema
 	// exists.
@@ -1936,9 +1936,9 @@ func (*ApplyVSchemaRequest) Descriptor() ([]byte, []int) {
 	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{28}
 }
 
-func (x *ApplyVSchemaRequest) GetKeyspace() string {
-	if x != nil && x.Keyspace != nil {
-		return *x.Keyspace
+func (x *ApplyVSchemaRequest) GetDatabase() string {
+	if x != nil && x.Database != nil {
+		return *x.Database
 	}
 	return ""
 }
@@ -2034,7 +2034,7 @@ func (x *ApplyVSchemaResponse) GetWarnings() []string {
 
 type GetSchemaRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
-	Keyspace *string                `protobuf:"bytes,1,opt,name=keyspace" json:"keyspace,omitempty"`
+	Database *string                `protobuf:"bytes,1,opt,name=database,json=keyspace" json:"database,omitempty"`
 	// shard is the shard to read from; absent means the first that has a primary.
 	Shard *string `protobuf:"bytes,2,opt,name=shard" json:"shard,omitempty"`
 	// tables limits the response; empty means all.
@@ -2073,9 +2073,9 @@ func (*GetSchemaRequest) Descriptor() ([]byte, []int) {
 	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{30}
 }
 
-func (x *GetSchemaRequest) GetKeyspace() string {
-	if x != nil && x.Keyspace != nil {
-		return *x.Keyspace
+func (x *GetSchemaRequest) GetDatabase() string {
+	if x != nil && x.Database != nil {
+		return *x.Database
 	}
 	return ""
 }
@@ -2164,7 +2164,7 @@ func (x *GetSchemaResponse) GetTables() []*tabletv1.TableSchema {
 
 type ApplySchemaRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
-	Keyspace *string                `protobuf:"bytes,1,opt,name=keyspace" json:"keyspace,omitempty"`
+	Database *string                `protobuf:"bytes,1,opt,name=database,json=keyspace" json:"database,omitempty"`
 	// sql holds one or more statements, separated by semicolons.
 	Sql *string `protobuf:"bytes,2,opt,name=sql" json:"sql,omitempty"`
 	// shards selects the shards to change; empty means all.
@@ -2211,9 +2211,9 @@ func (*ApplySchemaRequest) Descriptor() ([]byte, []int) {
 	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{32}
 }
 
-func (x *ApplySchemaRequest) GetKeyspace() string {
-	if x != nil && x.Keyspace != nil {
-		return *x.Keyspace
+func (x *ApplySchemaRequest) GetDatabase() string {
+	if x != nil && x.Database != nil {
+		return *x.Database
 	}
 	return ""
 }
@@ -3355,7 +3355,7 @@ func (x *VerifyResponse) GetWorkflow() *workflowv1.Workflow {
 
 type ListIndexesRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Keyspace      *string                `protobuf:"bytes,1,opt,name=keyspace" json:"keyspace,omitempty"`
+	Database      *string                `protobuf:"bytes,1,opt,name=database,json=keyspace" json:"database,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3390,9 +3390,9 @@ func (*ListIndexesRequest) Descriptor() ([]byte, []int) {
 	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{50}
 }
 
-func (x *ListIndexesRequest) GetKeyspace() string {
-	if x != nil && x.Keyspace != nil {
-		return *x.Keyspace
+func (x *ListIndexesRequest) GetDatabase() string {
+	if x != nil && x.Database != nil {
+		return *x.Database
 	}
 	return ""
 }
@@ -3549,7 +3549,7 @@ func (x *GlobalIndex) GetDetail() string {
 
 type RebuildIndexesRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
-	Keyspace *string                `protobuf:"bytes,1,opt,name=keyspace" json:"keyspace,omitempty"`
+	Database *string                `protobuf:"bytes,1,opt,name=database,json=keyspace" json:"database,omitempty"`
 	Table    *string                `protobuf:"bytes,2,opt,name=table" json:"table,omitempty"`
 	// by identifies the requester.
 	By            *string `protobuf:"bytes,3,opt,name=by" json:"by,omitempty"`
@@ -3587,9 +3587,9 @@ func (*RebuildIndexesRequest) Descriptor() ([]byte, []int) {
 	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{53}
 }
 
-func (x *RebuildIndexesRequest) GetKeyspace() string {
-	if x != nil && x.Keyspace != nil {
-		return *x.Keyspace
+func (x *RebuildIndexesRequest) GetDatabase() string {
+	if x != nil && x.Database != nil {
+		return *x.Database
 	}
 	return ""
 }
@@ -7303,14 +7303,14 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"\x05force\x18\x03 \x01(\bR\x05force\"\x18\n" +
 	"\x16DeleteKeyspaceResponse\"/\n" +
 	"\x11GetVSchemaRequest\x12\x1a\n" +
-	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\"\x7f\n" +
+	"\bdatabase\x18\x01 \x01(\tR\bkeyspace\"\x7f\n" +
 	"\x12GetVSchemaResponse\x12\x12\n" +
 	"\x04json\x18\x01 \x01(\tR\x04json\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x129\n" +
 	"\n" +
 	"updated_at\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\tupdatedAt\"\x90\x01\n" +
 	"\x13ApplyVSchemaRequest\x12\x1a\n" +
-	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x12\n" +
+	"\bdatabase\x18\x01 \x01(\tR\bkeyspace\x12\x12\n" +
 	"\x04json\x18\x02 \x01(\tR\x04json\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x03R\brevision\x12\x17\n" +
 	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12\x14\n" +
@@ -7320,7 +7320,7 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12\x1a\n" +
 	"\bwarnings\x18\x03 \x03(\tR\bwarnings\"\\\n" +
 	"\x10GetSchemaRequest\x12\x1a\n" +
-	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
+	"\bdatabase\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\tR\x05shard\x12\x16\n" +
 	"\x06tables\x18\x03 \x03(\tR\x06tables\"\x95\x01\n" +
 	"\x11GetSchemaResponse\x12\x1a\n" +
@@ -7329,7 +7329,7 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"\x06tablet\x18\x03 \x01(\tR\x06tablet\x126\n" +
 	"\x06tables\x18\x04 \x03(\v2\x1e.pelorus.tablet.v1.TableSchemaR\x06tables\"\xdf\x01\n" +
 	"\x12ApplySchemaRequest\x12\x1a\n" +
-	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x10\n" +
+	"\bdatabase\x18\x01 \x01(\tR\bkeyspace\x12\x10\n" +
 	"\x03sql\x18\x02 \x01(\tR\x03sql\x12\x16\n" +
 	"\x06shards\x18\x03 \x03(\tR\x06shards\x12\x17\n" +
 	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12+\n" +
@@ -7414,7 +7414,7 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"\x0eVerifyResponse\x129\n" +
 	"\bworkflow\x18\x01 \x01(\v2\x1d.pelorus.workflow.v1.WorkflowR\bworkflow\"0\n" +
 	"\x12ListIndexesRequest\x12\x1a\n" +
-	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\"P\n" +
+	"\bdatabase\x18\x01 \x01(\tR\bkeyspace\"P\n" +
 	"\x13ListIndexesResponse\x129\n" +
 	"\aindexes\x18\x01 \x03(\v2\x1f.pelorus.control.v1.GlobalIndexR\aindexes\"\xdd\x01\n" +
 	"\vGlobalIndex\x12\x14\n" +
@@ -7428,7 +7428,7 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"\frows_scanned\x18\a \x01(\x03R\vrowsScanned\x12\x16\n" +
 	"\x06detail\x18\b \x01(\tR\x06detail\"Y\n" +
 	"\x15RebuildIndexesRequest\x12\x1a\n" +
-	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
+	"\bdatabase\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x0e\n" +
 	"\x02by\x18\x03 \x01(\tR\x02by\"S\n" +
 	"\x16RebuildIndexesResponse\x129\n" +

@@ -29,9 +29,8 @@ const (
 )
 
 type WatchChangesRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// keyspace names any database.
-	Keyspace *string `protobuf:"bytes,1,opt,name=keyspace" json:"keyspace,omitempty"`
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Database *string                `protobuf:"bytes,1,opt,name=database,json=keyspace" json:"database,omitempty"`
 	// cursor comes from an earlier response. If absent, the feed starts at the current position.
 	Cursor *string `protobuf:"bytes,2,opt,name=cursor" json:"cursor,omitempty"`
 	// tables selects the tables; empty means all. Their placements come from the vschema.
@@ -78,9 +77,9 @@ func (*WatchChangesRequest) Descriptor() ([]byte, []int) {
 	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{0}
 }
 
-func (x *WatchChangesRequest) GetKeyspace() string {
-	if x != nil && x.Keyspace != nil {
-		return *x.Keyspace
+func (x *WatchChangesRequest) GetDatabase() string {
+	if x != nil && x.Database != nil {
+		return *x.Database
 	}
 	return ""
 }
@@ -2157,7 +2156,7 @@ const file_pelorus_control_v1_reshard_proto_rawDesc = "" +
 	"\n" +
 	" pelorus/control/v1/reshard.proto\x12\x12pelorus.control.v1\x1a\x1epelorus/change/v1/change.proto\x1a pelorus/control/v1/control.proto\x1a pelorus/reshard/v1/reshard.proto\x1a\x1epelorus/tablet/v1/tablet.proto\x1a\"pelorus/workflow/v1/workflow.proto\"\xdd\x01\n" +
 	"\x13WatchChangesRequest\x12\x1a\n" +
-	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x16\n" +
+	"\bdatabase\x18\x01 \x01(\tR\bkeyspace\x12\x16\n" +
 	"\x06cursor\x18\x02 \x01(\tR\x06cursor\x126\n" +
 	"\x06tables\x18\x03 \x03(\v2\x1e.pelorus.change.v1.TableFilterR\x06tables\x12\x1b\n" +
 	"\tkey_range\x18\x04 \x01(\tR\bkeyRange\x12\x1a\n" +

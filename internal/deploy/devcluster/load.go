@@ -105,7 +105,7 @@ func (st *starter) load(ctx context.Context, api *controlClient) error {
 				return fmt.Errorf("vschema of keyspace %s: %w", k.Name, err)
 			}
 			resp, err := callControl(ctx, st, api.keyspaces.ApplyVSchema,
-				&controlv1.ApplyVSchemaRequest{Keyspace: &k.Name, Json: &doc})
+				&controlv1.ApplyVSchemaRequest{Database: &k.Name, Json: &doc})
 			if err != nil {
 				return fmt.Errorf("apply vschema %s to keyspace %s: %w", k.VSchema, k.Name, err)
 			}
@@ -139,7 +139,7 @@ func (st *starter) loadSchema(ctx context.Context, api *controlClient, k spec.Ke
 	}
 	// A dry run returns the statements of the file one by one.
 	res, err := callControl(ctx, st, api.keyspaces.ApplySchema,
-		&controlv1.ApplySchemaRequest{Keyspace: &k.Name, Sql: &text, DryRun: proto.Bool(true)})
+		&controlv1.ApplySchemaRequest{Database: &k.Name, Sql: &text, DryRun: proto.Bool(true)})
 	if err != nil {
 		return err
 	}
@@ -156,7 +156,7 @@ func (st *starter) loadSchema(ctx context.Context, api *controlClient, k spec.Ke
 			return err
 		}
 		res, err := callControl(ctx, st, api.keyspaces.ApplySchema,
-			&controlv1.ApplySchemaRequest{Keyspace: &k.Name, Sql: &sql})
+			&controlv1.ApplySchemaRequest{Database: &k.Name, Sql: &sql})
 		if err != nil {
 			return err
 		}

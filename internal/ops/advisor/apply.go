@@ -170,7 +170,7 @@ func (j applyJob) createIndex(ctx context.Context, s *controlv1.SuggestedStateme
 	if def := db.Table(s.GetTable()); def != nil && slices.ContainsFunc(def.Indexes, isCreated) {
 		return nil
 	}
-	res, err := j.ApplySchema(ctx, &controlv1.ApplySchemaRequest{Keyspace: j.spec.Database, Sql: s.Sql})
+	res, err := j.ApplySchema(ctx, &controlv1.ApplySchemaRequest{Database: j.spec.Database, Sql: s.Sql})
 	if err != nil || res.GetComplete() {
 		return err
 	}

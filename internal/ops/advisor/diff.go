@@ -36,7 +36,7 @@ type equalShards struct {
 func (a Advisor) DiffSchema(
 	ctx context.Context, m *controlv1.DiffSchemaRequest,
 ) (*controlv1.DiffSchemaResponse, error) {
-	d, err := a.Topo.Database(ctx, m.GetKeyspace())
+	d, err := a.Topo.Database(ctx, m.GetDatabase())
 	if err != nil {
 		return nil, err
 	}
@@ -48,7 +48,7 @@ func (a Advisor) DiffSchema(
 		return m.GetShard() == "" || slices.Contains(g.names, m.GetShard())
 	})
 	if at < 0 {
-		return nil, errcode.New(errcode.RecordMissing, "serving shard", m.GetKeyspace()+"/"+m.GetShard())
+		return nil, errcode.New(errcode.RecordMissing, "serving shard", m.GetDatabase()+"/"+m.GetShard())
 	}
 	chosen := groups[at]
 	out := &controlv1.DiffSchemaResponse{Shards: chosen.names}

@@ -60,7 +60,7 @@ type Advisor struct {
 func (a Advisor) SuggestVSchema(
 	ctx context.Context, m *controlv1.SuggestVSchemaRequest,
 ) (*controlv1.SuggestVSchemaResponse, error) {
-	name := m.GetKeyspace()
+	name := m.GetDatabase()
 	primaries, err := shards.Primaries(ctx, a.Topo, name, nil)
 	if err != nil {
 		return nil, err

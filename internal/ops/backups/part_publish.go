@@ -160,7 +160,7 @@ func (r *partRestore) publishTable(ctx context.Context) error {
 		return err
 	}
 	res, err := r.Schemas.Apply(ctx, d, &controlv1.ApplySchemaRequest{
-		Keyspace: &r.into, Sql: new("RENAME TABLE " + value.Ident(interim) + " TO " + value.Ident(r.intoTable)),
+		Database: &r.into, Sql: new("RENAME TABLE " + value.Ident(interim) + " TO " + value.Ident(r.intoTable)),
 	})
 	if err != nil {
 		return err

@@ -84,7 +84,7 @@ func (d Deps) Watch(
 	if err != nil {
 		return fmt.Errorf("%w: parse key range: %w", topo.ErrInvalid, err)
 	}
-	db, err := d.Movement.Resolve(ctx, req.GetKeyspace())
+	db, err := d.Movement.Resolve(ctx, req.GetDatabase())
 	if err != nil {
 		return err
 	}

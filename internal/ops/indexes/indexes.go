@@ -87,11 +87,11 @@ type Starter struct {
 func (s Starter) Start(ctx context.Context, r *busv1.BuildIndexes) (*busv1.IndexBuild, error) {
 	tables := slices.Compact(slices.Sorted(slices.Values(r.GetTables())))
 	tables = tables[:min(len(tables), maxTables)]
-	d, err := s.Topo.Database(ctx, r.GetKeyspace())
+	d, err := s.Topo.Database(ctx, r.GetDatabase())
 	if err != nil {
 		return nil, err
 	}
-	spec := &reshardv1.IndexSpec{Keyspace: r.Keyspace, Tables: tables, ForWorkflow: r.ForWorkflow}
+	spec := &reshardv1.IndexSpec{Keyspace: r.Database, Tables: tables, ForWorkflow: r.ForWorkflow}
 	request := Request(d.Keyspace, spec, "DDL")
 	for {
 		w, err := s.Workflows.Begin(ctx, request)

@@ -40,7 +40,7 @@ const maxStatements = 1000
 func (c Client) Apply(
 	ctx context.Context, d *topo.Database, m *controlv1.ApplySchemaRequest,
 ) (*controlv1.ApplySchemaResponse, error) {
-	name := m.GetKeyspace()
+	name := m.GetDatabase()
 	// The servers keep a dropped first database, so its tables would appear in its successor.
 	if d.IsDropped() {
 		return nil, errcode.New(errcode.NoSuchDatabase, name)
@@ -306,7 +306,7 @@ func splitStatements(text string) ([]string, error) {
 func (c Client) ReassignDefiners(
 	ctx context.Context, m *controlv1.ApplySchemaRequest,
 ) (*controlv1.ApplySchemaResponse, error) {
-	primaries, err := shards.Primaries(ctx, c.Topo, m.GetKeyspace(), m.GetShards())
+	primaries, err := shards.Primaries(ctx, c.Topo, m.GetDatabase(), m.GetShards())
 	if err != nil {
 		return nil, err
 	}
@@ -314,7 +314,7 @@ func (c Client) ReassignDefiners(
 	for _, p := range primaries {
 		began := time.Now()
 		result := &controlv1.ShardSchemaResult{Shard: &p.Shard, Tablet: p.Tablet.Alias}
-		objects, err := c.ReassignOn(ctx, p.Tablet, m.Keyspace, m.GetDryRun())
+		objects, err := c.ReassignOn(ctx, p.Tablet, m.Database, m.GetDryRun())
 		if err != nil {
 			result.Error = new(err.Error())
 			resp.Complete = new(false)
@@ -330,7 +330,7 @@ func (c Client) ReassignDefiners(
 	slices.Sort(resp.Statements)
 	resp.Statements = slices.Compact(resp.Statements)
 	if !m.GetDryRun() {
-		c.announce(ctx, bus.SchemaChange{Database: m.GetKeyspace()})
+		c.announce(ctx, bus.SchemaChange{Database: m.GetDatabase()})
 	}
 	return resp, nil
 }

@@ -243,7 +243,7 @@ func (s Service) run(ctx context.Context, r restore, dryRun bool) (warnings []st
 	}
 	if doc != nil {
 		if err := s.ApplyVSchema(ctx, &controlv1.ApplyVSchemaRequest{
-			Keyspace: &d.Name, Json: new(doc.Encode()), Revision: &d.VSchemaRevision, DryRun: &dryRun,
+			Database: &d.Name, Json: new(doc.Encode()), Revision: &d.VSchemaRevision, DryRun: &dryRun,
 		}); err != nil {
 			return nil, fmt.Errorf("restore the vschema of %s: %w", d.Name, err)
 		}

@@ -62,7 +62,7 @@ func Await(ctx context.Context, t *topo.Topo, log *slog.Logger, r Request) (out 
 	remaining := slices.Clone(r.Tables)
 	for earlier := 0; len(remaining) > 0; {
 		build := new(busv1.IndexBuild)
-		request := &busv1.BuildIndexes{Keyspace: &r.Database, Tables: remaining, ForWorkflow: &r.ForWorkflow}
+		request := &busv1.BuildIndexes{Database: &r.Database, Tables: remaining, ForWorkflow: &r.ForWorkflow}
 		if err := bus.Call(ctx, t, request, build); err != nil {
 			out.Pending = err.Error()
 			return out

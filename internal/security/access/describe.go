@@ -158,6 +158,9 @@ const maxListed = 32
 
 func (d *description) addValue(f protoreflect.FieldDescriptor, v protoreflect.Value) {
 	name := string(f.Name())
+	if f.JSONName() == "keyspace" { // also the database of a request about a schema
+		name = f.JSONName()
+	}
 	text := ""
 	switch f.Kind() {
 	case protoreflect.MessageKind:

@@ -87,7 +87,7 @@ func Announce(ctx context.Context, t *topo.Topo, c SchemaChange) error {
 	// not ASCII either, so the receiver still knows that it cannot trust the name.
 	valid := func(name string) string { return strings.ToValidUTF8(name, "\uFFFD") }
 	request := &busv1.SchemaChange{
-		Keyspace: new(valid(c.Database)), Shard: &c.Shard, Verb: &c.Verb, Object: &c.Object,
+		Database: new(valid(c.Database)), Shard: &c.Shard, Verb: &c.Verb, Object: &c.Object,
 		Succeeded: &c.Succeeded, Phase: new(string(c.Phase)), AllSwapped: &c.AllSwapped,
 	}
 	for _, name := range c.Names {
@@ -115,7 +115,7 @@ func Announce(ctx context.Context, t *topo.Topo, c SchemaChange) error {
 func HandleSchemaChanges(apply func(context.Context, SchemaChange)) Handler {
 	h := Handle(func(ctx context.Context, r *busv1.SchemaChange) (*busv1.Done, error) {
 		apply(ctx, SchemaChange{
-			Database: r.GetKeyspace(), Shard: r.GetShard(), Verb: r.GetVerb(), Object: r.GetObject(),
+			Database: r.GetDatabase(), Shard: r.GetShard(), Verb: r.GetVerb(), Object: r.GetObject(),
 			Names: r.GetNames(), Succeeded: r.GetSucceeded(), Phase: Phase(r.GetPhase()), AllSwapped: r.GetAllSwapped(),
 			OtherDatabases: r.GetOtherDatabases(),
 		})

@@ -41,9 +41,9 @@ const indent = (json: string) => JSON.stringify(parse(json), null, 2) + "\n";
 /** The path is DATABASE, DATABASE/vschema, DATABASE/migrations or DATABASE/tables/TABLE. */
 export function Schema({ path }: { path: string[] }) {
   const map = useClusterMap();
-  const keyspaces = useDatabaseNames();
-  const keyspace = path[0] ?? keyspaces[0];
-  if (keyspace) return <Keyspace keyspace={keyspace} keyspaces={keyspaces} view={path[1]} table={path[2]} />;
+  const databases = useDatabaseNames();
+  const database = path[0] ?? databases[0];
+  if (database) return <Database database={database} databases={databases} view={path[1]} table={path[2]} />;
   return (
     <Page title="Schema">
       <Card>
@@ -53,21 +53,21 @@ export function Schema({ path }: { path: string[] }) {
   );
 }
 
-function Keyspace({
-  keyspace,
-  keyspaces,
+function Database({
+  database,
+  databases,
   view,
   table,
 }: {
-  keyspace: string;
-  keyspaces: string[];
+  database: string;
+  databases: string[];
   view?: string;
   table?: string;
 }) {
-  const stored = useRead(getVSchema, { keyspace }, { every: false });
+  const stored = useRead(getVSchema, { database }, { every: false });
   const missing = !!stored.error && codeOf(stored.error) === Code.NotFound;
   const vschema = missing ? {} : parse(stored.data?.json);
-  if (table) return <TablePage keyspace={keyspace} name={table} vschema={vschema} />;
+  if (table) return <TablePage database={database} name={table} vschema={vschema} />;
   return (
     <Page
       title="Schema"
@@ -75,8 +75,8 @@ function Keyspace({
         <NativeSelect
           size="xs"
           aria-label="Database"
-          data={keyspaces}
-          value={keyspace}
+          data={databases}
+          value={database}
           onChange={(e) => go(href("schema", e.currentTarget.value, ...(view ? [view] : [])))}
         />
       }
@@ -84,32 +84,32 @@ function Keyspace({
         <>
           <Action
             label="Edit vschema"
-            title={`Edit the vschema of ${keyspace}`}
+            title={`Edit the vschema of ${database}`}
             icon={FileJson}
             method={applyVSchema}
             unavailable={!vschema && "The vschema has not been loaded"}
           >
-            <EditVSchema keyspace={keyspace} stored={stored.data} />
+            <EditVSchema database={database} stored={stored.data} />
           </Action>
-          <Action label="Change schema" title={`Change the schema of ${keyspace}`} icon={Pencil} method={applySchema}>
-            <ChangeSchema keyspace={keyspace} />
+          <Action label="Change schema" title={`Change the schema of ${database}`} icon={Pencil} method={applySchema}>
+            <ChangeSchema database={database} />
           </Action>
-          <AlterOnline keyspace={keyspace} />
+          <AlterOnline keyspace={database} />
         </>
       }
     >
       <Tabs
         current={view === "vschema" ? "VSchema" : view === "migrations" ? "Migrations" : "Tables"}
         tabs={[
-          ["Tables", href("schema", keyspace)],
-          ["VSchema", href("schema", keyspace, "vschema")],
-          ["Migrations", href("schema", keyspace, "migrations")],
+          ["Tables", href("schema", database)],
+          ["VSchema", href("schema", database, "vschema")],
+          ["Migrations", href("schema", database, "migrations")],
         ]}
       />
       {view === "migrations" ? (
-        <MigrationList keyspace={keyspace} />
+        <MigrationList keyspace={database} />
       ) : view !== "vschema" ? (
-        <Tables keyspace={keyspace} vschema={vschema} />
+        <Tables database={database} vschema={vschema} />
       ) : missing ? (
         <Card>
           <Empty icon={FileJson} title="This database has no vschema">
@@ -137,10 +137,10 @@ function Placement({ vschema, table }: { vschema?: VSchema; table: string }) {
   });
 }
 
-function Tables({ keyspace, vschema }: { keyspace: string; vschema?: VSchema }) {
-  const schema = useRead(getSchema, { keyspace }, { every: 60_000 });
+function Tables({ database, vschema }: { database: string; vschema?: VSchema }) {
+  const schema = useRead(getSchema, { database }, { every: 60_000 });
   const sizes = new Map(
-    useRead(DatabaseService.method.getDatabase, { name: keyspace }, { every: 30_000 }).data?.tables.map((t) => [
+    useRead(DatabaseService.method.getDatabase, { name: database }, { every: 30_000 }).data?.tables.map((t) => [
       t.name,
       t,
     ]),
@@ -161,7 +161,7 @@ function Tables({ keyspace, vschema }: { keyspace: string; vschema?: VSchema }) 
           {({ tables }) => (
             <Table
               rows={tables.filter((t) => includes([t, ...t.columns].map((x) => x.name).join(" "), filter))}
-              link={(t) => href("schema", keyspace, "tables", t.name)}
+              link={(t) => href("schema", database, "tables", t.name)}
               empty={tables.length ? undefined : <Empty icon={Table2} title="This database has no tables" />}
               columns={[
                 { title: "Table", cell: (t) => <b>{t.name}</b> },
@@ -182,14 +182,14 @@ function Tables({ keyspace, vschema }: { keyspace: string; vschema?: VSchema }) 
   );
 }
 
-function TablePage({ keyspace, name, vschema }: { keyspace: string; name: string; vschema?: VSchema }) {
-  const schema = useRead(getSchema, { keyspace, tables: [name] }, { every: 60_000 });
+function TablePage({ database, name, vschema }: { database: string; name: string; vschema?: VSchema }) {
+  const schema = useRead(getSchema, { database, tables: [name] }, { every: 60_000 });
   return (
     <Page
       title={name}
       parents={[
         ["Schema", href("schema")],
-        [keyspace, href("schema", keyspace)],
+        [database, href("schema", database)],
       ]}
       status={<Placement vschema={vschema} table={name} />}
     >
@@ -283,14 +283,14 @@ function VSchemaView({ stored }: { stored: GetVSchemaResponse }) {
   );
 }
 
-function EditVSchema({ keyspace, stored }: { keyspace: string; stored?: GetVSchemaResponse }) {
+function EditVSchema({ database, stored }: { database: string; stored?: GetVSchemaResponse }) {
   // The revision at the start of the edit makes the control node refuse to overwrite a later change.
   const [base] = useState({ text: indent(stored?.json ?? ""), revision: stored?.revision ?? 0n });
   const [json, setJson] = useInputState(base.text);
   return (
     <Confirm
       method={applyVSchema}
-      request={json !== base.text && { keyspace, json, revision: base.revision }}
+      request={json !== base.text && { database, json, revision: base.revision }}
       manual
       plan={async (request) => {
         const { warnings } = await call(applyVSchema, { ...request, dryRun: true });
@@ -314,7 +314,7 @@ function EditVSchema({ keyspace, stored }: { keyspace: string; stored?: GetVSche
         );
       }}
       verb="Apply vschema"
-      danger={{ name: keyspace, warning: "All gateways route statements by the new vschema at once." }}
+      danger={{ name: database, warning: "All gateways route statements by the new vschema at once." }}
       done={showWarnings}
     >
       <Textarea
@@ -329,12 +329,12 @@ function EditVSchema({ keyspace, stored }: { keyspace: string; stored?: GetVSche
   );
 }
 
-function ChangeSchema({ keyspace }: { keyspace: string }) {
+function ChangeSchema({ database }: { database: string }) {
   const [sql, setSql] = useInputState("");
   return (
     <Confirm
       method={applySchema}
-      request={!!sql.trim() && { keyspace, sql }}
+      request={!!sql.trim() && { database, sql }}
       manual
       plan={async (request) => {
         const { statements } = await call(applySchema, { ...request, dryRun: true });
@@ -347,7 +347,7 @@ function ChangeSchema({ keyspace }: { keyspace: string }) {
       }}
       verb="Apply to all shards"
       danger={{
-        name: keyspace,
+        name: database,
         warning:
           "A schema change cannot be rolled back, and can fail on some shards only. Keep this page open until it ends.",
       }}

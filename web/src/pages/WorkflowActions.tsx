@@ -99,7 +99,7 @@ function MoveTables() {
   const [target, setTarget] = useInputState("");
   const [name, setName] = useInputState("");
   const [tables, setTables] = useState<string[]>([]);
-  const schema = useRead(KeyspaceService.method.getSchema, { keyspace: source }, { every: false, enabled: !!source });
+  const schema = useRead(KeyspaceService.method.getSchema, { database: source }, { every: false, enabled: !!source });
   return (
     <Confirm
       method={m.createMoveTables}

@@ -284,7 +284,7 @@ func (fx *fixture) initShard() {
 	fx.report("shard initialization", began, steps, last)
 	fx.await("a healthy shard", func() bool { return fx.isHealthy(a, 3) })
 	resp, err := fx.schema.ApplySchema(ctx, connect.NewRequest(&controlv1.ApplySchemaRequest{
-		Keyspace: proto.String("shop"), Sql: proto.String("CREATE TABLE t (id INT PRIMARY KEY)"),
+		Database: proto.String("shop"), Sql: proto.String("CREATE TABLE t (id INT PRIMARY KEY)"),
 	}))
 	if err != nil || !resp.Msg.GetComplete() {
 		fx.t.Fatalf("schema: %v, %v", resp, err)

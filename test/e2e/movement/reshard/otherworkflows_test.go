@@ -108,7 +108,7 @@ func TestSweepOtherWorkflows(t *testing.T) {
 				ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 				defer cancel()
 				err := changefeed.Deps{Movement: deps, Agent: w.dialer.Changes}.Watch(ctx,
-					&controlv1.WatchChangesRequest{Keyspace: proto.String(mainKeyspace)},
+					&controlv1.WatchChangesRequest{Database: proto.String(mainKeyspace)},
 					func(*controlv1.WatchChangesResponse) error {
 						return w.topo.UpdateShard(ctx, mainKeyspace, sourceShard, func(s *topov1.Shard) error {
 							s.Serving = proto.Bool(false)
