@@ -68,6 +68,7 @@ func (f *fleet) replayCase(t *testing.T, c *cluster, x *checkCase, run int) (isR
 	if x.Unsafe {
 		defer execute(t, conn, "ROLLBACK")
 		err := conn.ExecAll(t.Context(), statementsOf(x.Transaction, run)...)
+		t.Logf("the transaction has ended with %v", err)
 		return err != nil && volatileRefusal.MatchString(err.Error())
 	}
 	execute(t, conn, statementsOf(x.Transaction, run)...)

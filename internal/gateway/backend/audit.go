@@ -99,11 +99,15 @@ func (b *Backend) besideTxn(ctx context.Context, p *ShardSession, sh *discovery.
 // noteRewrites records the tables that a write on p may have changed other than as audit tables.
 func (p *ShardSession) noteRewrites(v *props.Volatility) {
 	for _, name := range v.Written {
-		isAudit := slices.ContainsFunc(v.Audits, func(a *props.AuditTable) bool { return a.Name == name })
-		if !isAudit && !slices.Contains(p.rewritten, name) {
+		if rewrites(v, name) && !slices.Contains(p.rewritten, name) {
 			p.rewritten = append(p.rewritten, name)
 		}
 	}
+}
+
+func rewrites(v *props.Volatility, table string) bool {
+	isAudit := slices.ContainsFunc(v.Audits, func(a *props.AuditTable) bool { return a.Name == table })
+	return !isAudit && slices.Contains(v.Written, table)
 }
 
 // canSaveImages reports whether row images can restore all volatile values on p, once pl has read
@@ -116,7 +120,8 @@ func (p *ShardSession) canSaveImages(pl *plan.Plan) bool {
 	// Any other volatile value could be a copy of one in an audit table, or its source. Restoring
 	// only one of the two would make them disagree.
 	for table := range p.volatile {
-		if p.audits[table] == nil || slices.Contains(p.rewritten, table) {
+		isRewritten := slices.Contains(p.rewritten, table) || pl != nil && rewrites(&pl.Volatility, table)
+		if p.audits[table] == nil || isRewritten {
 			return false
 		}
 	}

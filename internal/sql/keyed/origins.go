@@ -130,6 +130,9 @@ func (ins *insertion) countValues(row []parse.Expr, hasNewKey bool) {
 		case !ins.isVolatile(expr):
 			n.given++
 		case ins.isSelfContained(expr):
+			if isReference(ins.Table, c) { // a replay could choose a parent that is deleted later
+				ins.reject("a random value for the foreign key " + ins.Table.Name + "." + c.Name)
+			}
 			n.generated++
 			ins.origins.of(ins.Target).addFormula(c.Name, formula{ins.src, expr})
 		default:
@@ -138,6 +141,11 @@ func (ins *insertion) countValues(row []parse.Expr, hasNewKey bool) {
 			ins.keepsRandomValues = true
 		}
 	}
+}
+
+func isReference(t *catalog.Table, c *catalog.Column) bool {
+	hasColumn := func(key catalog.ForeignKey) bool { return indexFold(key.Columns, c.Name) >= 0 }
+	return slices.ContainsFunc(t.ForeignKeys, hasColumn)
 }
 
 // hasGeneratedDefault reports whether a default consists of calls such as UUID() and of constants.

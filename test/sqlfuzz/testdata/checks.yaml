@@ -1800,9 +1800,10 @@
 
 - name: system variable as a default in a table without a key
   flavor: mariadb
-  unsafe: true
   schema: CREATE TABLE $a (v INT, n BIGINT DEFAULT (@@pseudo_thread_id))
   transaction: INSERT INTO $a (v) VALUES (1)
+  stable: SELECT * FROM $a
+  conflict: ALTER TABLE $a ADD CHECK (v > 1)
 
 - name: user as a default
   schema: CREATE TABLE $a (id INT PRIMARY KEY, n VARCHAR(300) DEFAULT (USER()), m VARCHAR(300) DEFAULT (CURRENT_USER()))
