@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"go/ast"
 	"go/token"
+	"go/types"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -400,6 +401,23 @@ func TestSizes(t *testing.T) {
 		if f.lines > maxFileLines {
 			t.Errorf("%s has %d lines, more than %d: split it", f.path, f.lines, maxFileLines)
 		}
+	}
+}
+
+// TestSessionSize keeps the gateway's Session from absorbing every new kind of statement.
+func TestSessionSize(t *testing.T) {
+	const limit = 250
+	methods := 0
+	for _, f := range load(t).packages()["internal/gateway/session"] {
+		for _, d := range f.ast.Decls {
+			fn, ok := d.(*ast.FuncDecl)
+			if ok && fn.Recv != nil && types.ExprString(fn.Recv.List[0].Type) == "*Session" {
+				methods++
+			}
+		}
+	}
+	if methods == 0 || methods >= limit {
+		t.Errorf("Session has %d methods, want under %d: give a group of them a type of its own", methods, limit)
 	}
 }
 

@@ -27,7 +27,7 @@ func (s *Session) accountStatement(snap *discovery.Snapshot, sql []byte) error {
 		return s.sendTextResult(result)
 	}
 	for _, t := range st.Targets {
-		s.beginAudit(string(st.Verb), actorName(t.Name), st.Summary(t))
+		s.audit.begin(string(st.Verb), actorName(t.Name), st.Summary(t))
 	}
 	// As on a server, account statements commit implicitly.
 	if err := s.back.Commit(); err != nil {
@@ -88,7 +88,7 @@ func (s *Session) changeAccounts(ctx context.Context, st *grant.Statement) error
 		return err
 	}
 	// The change is stored now, even if waiting for the gateways fails.
-	s.endAudit(nil)
+	s.audit.end(nil)
 	s.addConditions("Note", edit.Notes...)
 	// A gateway that does not confirm applies the change later, so that is only a warning.
 	s.addConditions("Warning", bus.Notify(ctx, t, &busv1.ReloadUsers{Names: names})...)

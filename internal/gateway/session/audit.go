@@ -3,10 +3,12 @@ package session
 import (
 	"cmp"
 	"fmt"
+	"net"
 	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/base/audit"
+	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -18,15 +20,26 @@ var deniedErrnos = []uint16{
 	errno.ColumnAccessDenied, errno.PrivilegeNeeded, errno.ExplainDenied, errno.RoutineAccessDenied,
 }
 
-// beginAudit notes an action of the running statement, which endAudit records.
-func (s *Session) beginAudit(action, object, detail string) {
-	s.stmt.audited = append(s.stmt.audited, audit.Entry{Action: action, Object: object, Detail: detail})
+// auditTrail writes the audit entries of one session's statements.
+type auditTrail struct {
+	log    *audit.Log
+	user   *user
+	socket net.Conn
+	back   *backend.Backend
+	// pending has the actions of the running statement. Each attempt and each command ends with
+	// finish, which empties it.
+	pending []audit.Entry
 }
 
-// endAudit records the noted actions with the statement's outcome, which is nil for success. It
+// begin notes an action of the running statement, which end records.
+func (a *auditTrail) begin(action, object, detail string) {
+	a.pending = append(a.pending, audit.Entry{Action: action, Object: object, Detail: detail})
+}
+
+// end records the noted actions with the statement's outcome, which is nil for success. It
 // also records any other statement that was denied. It omits the messages of other errors, because
 // they can quote data.
-func (s *Session) endAudit(failure *wire.MySQLError) {
+func (a *auditTrail) end(failure *wire.MySQLError) {
 	result, reason := audit.OK, ""
 	switch {
 	case failure == nil:
@@ -34,53 +47,53 @@ func (s *Session) endAudit(failure *wire.MySQLError) {
 		result = audit.Denied
 		reason = fmt.Sprint("; error ", failure.Errno, " ", failure.Message)
 		// The statement's text is not recorded, because it can contain data.
-		if s.stmt.audited == nil {
-			s.beginAudit("STATEMENT", s.back.Route.Scope.Database, "")
+		if a.pending == nil {
+			a.begin("STATEMENT", a.back.Route.Scope.Database, "")
 		}
-	case s.stmt.audited != nil:
+	case a.pending != nil:
 		result, reason = audit.Failed, fmt.Sprint("; error ", failure.Errno)
 	}
-	for _, e := range s.stmt.audited {
-		e.Actor = actorName(s.user.account.Name)
-		e.Peer, e.Result = s.resp.Conn.NetConn().RemoteAddr().String(), result
+	for _, e := range a.pending {
+		e.Actor = actorName(a.user.account.Name)
+		e.Peer, e.Result = a.socket.RemoteAddr().String(), result
 		e.Detail = strings.Trim(e.Detail+reason, "; ")
-		s.shared.Audit.Record(e)
+		a.log.Record(e)
 	}
 	// Several paths end a statement, and only the first may record it.
-	s.stmt.audited = nil
+	a.pending = nil
 }
 
-// auditForwarded is endAudit for a response that was forwarded from a server.
+// auditForwarded is auditTrail.end for a response that was forwarded from a server.
 func (s *Session) auditForwarded() {
 	if s.buf.scan.IsErr {
-		s.endAudit(&wire.MySQLError{Errno: s.buf.scan.Errno})
-	} else if s.stmt.audited != nil {
-		s.endAudit(nil)
+		s.audit.end(&wire.MySQLError{Errno: s.buf.scan.Errno})
+	} else if s.audit.pending != nil {
+		s.audit.end(nil)
 	}
 }
 
-// finishAudit records the actions that no response has completed. err is the result of the
+// finish records the actions that no response has completed. err is the result of the
 // statement's handler.
-func (s *Session) finishAudit(err error) {
+func (a *auditTrail) finish(err error) {
 	switch {
-	case s.stmt.audited == nil:
+	case a.pending == nil:
 	case startsAgain(err): // the next attempt notes the actions again
-		s.stmt.audited = nil
+		a.pending = nil
 	case err != nil:
-		s.endAudit(&wire.MySQLError{Errno: errno.ConnectionLost}) // the statement may have taken effect
+		a.end(&wire.MySQLError{Errno: errno.ConnectionLost}) // the statement may have taken effect
 	default:
-		s.endAudit(nil)
+		a.end(nil)
 	}
 }
 
-// auditDDL notes a statement that changes the schema or the vschema.
-func (s *Session) auditDDL(stmt parse.Statement, sql []byte) {
-	scope := s.back.Route.Scope
+// beginDDL notes a statement that changes the schema or the vschema.
+func (a *auditTrail) beginDDL(stmt parse.Statement, sql []byte) {
+	scope := a.back.Route.Scope
 	switch x := stmt.(type) {
 	case *parse.SetStmt: // SET STATEMENT ... FOR can contain DDL
-		s.auditDDL(x.Body, sql)
+		a.beginDDL(x.Body, sql)
 	case *parse.VSchemaStmt:
-		s.beginAudit("ALTER VSCHEMA", scope.Database, string(x.Text(sql)))
+		a.begin("ALTER VSCHEMA", scope.Database, string(x.Text(sql)))
 	case *parse.DDLStmt:
 		// A temporary table affects only its session, and accountStatement records changes of
 		// users.
@@ -107,7 +120,7 @@ func (s *Session) auditDDL(stmt parse.Statement, sql []byte) {
 		}
 		const perEntry, maxNames = 6, 6000 // an entry has room for six long names
 		for some := range slices.Chunk(names[:min(len(names), maxNames)], perEntry) {
-			s.beginAudit(x.Verb+" "+x.Object, strings.Join(some, ", "), detail)
+			a.begin(x.Verb+" "+x.Object, strings.Join(some, ", "), detail)
 		}
 	}
 }

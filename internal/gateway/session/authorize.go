@@ -124,7 +124,8 @@ func (s *Session) mayBeTemporary(o grant.Object) bool {
 	snap := s.shared.Targets.Current()
 	db := snap.VSchema.Database(o.Database)
 	targetsOneShard := s.back.Route.Scope.Shard != ""
-	if i := s.temporary.index(o.Database, o.Table); i >= 0 && s.temporary[i].confirmed && !targetsOneShard {
+	names := s.temporary.names
+	if i := names.index(o.Database, o.Table); i >= 0 && names[i].confirmed && !targetsOneShard {
 		return true
 	}
 	allowsTemporary := targetsOneShard || db != nil && !db.Sharded

@@ -47,8 +47,8 @@ func TestPrivilegesOnParent(t *testing.T) {
 			{Database: "shop", Table: "child"}:  grant.Create,
 			{Database: "shop", Table: "parent"}: c.onParent,
 		}}
-		s.temporary.suspect("shop", "parent")
-		s.temporary[0].confirmed = true
+		s.temporary.names.suspect("shop", "parent")
+		s.temporary.names[0].confirmed = true
 		err = s.checkNeeds(planner.NeedsOf(stmt, plan.Env{Database: "shop", Mode: c.mode}))
 		if (err == nil) != c.allowed || err != nil && !errcode.Has(err, errcode.TableDenied) {
 			t.Errorf("%s, version %d, with %v on the parent: got %v", c.sql, c.mode.Version, c.onParent, err)

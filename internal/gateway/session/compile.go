@@ -203,7 +203,7 @@ func hasCollation(c *catalog.Catalog, tables []string) func(column, collation st
 // must authorize the plan.
 func (s *Session) buildPlan(t *text, env plan.Env) (*plan.Plan, error) {
 	var err error
-	if env.Temporary, err = s.temporaryTables(t.tree, env); err != nil {
+	if env.Temporary, err = s.temporary.forPlanning(t.tree, env); err != nil {
 		return nil, err
 	}
 	// The named objects are checked first. Otherwise a planning error could reveal the existence or

@@ -15,7 +15,7 @@ func (s *Session) checkKill(id uint64, owner string) error {
 		return nil
 	}
 	// This precedes the check, so that a refused attempt is recorded too.
-	s.beginAudit("KILL", owner, fmt.Sprint("connection ", id))
+	s.audit.begin("KILL", owner, fmt.Sprint("connection ", id))
 	if !s.user.global.Has(grant.ConnectionAdmin) {
 		return errcode.New(errcode.NotThreadOwner, id)
 	}

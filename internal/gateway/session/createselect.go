@@ -171,7 +171,7 @@ func (s *Session) attemptStep(sql []byte) (_ wire.OK, _ *backend.Statement, err 
 	if rewrite.IsTemporaryDDL(q.tree) {
 		s.back.ReserveConn()
 	}
-	s.noteTemporaryChanges(q)
+	s.temporary.noteChanges(q)
 	defer s.back.LeaveFence()
 	if err := s.enterFence(q, planned); err != nil {
 		s.ddl.Publish(false) // it undoes the work on index tables

@@ -26,7 +26,7 @@ func (s *Session) comRegisterReplica(payload []byte) error {
 	// A replica retries a refused registration, but reports the error of a dump and stops. Only a
 	// missing privilege is therefore reported here, as by a server.
 	if log, err := s.binlog.ChooseForDump(); errcode.Has(err, errcode.PrivilegeNeeded) {
-		s.beginAudit("REGISTER REPLICA", log.Keyspace, fmt.Sprint("server ID ", registration.ServerID))
+		s.audit.begin("REGISTER REPLICA", log.Keyspace, fmt.Sprint("server ID ", registration.ServerID))
 		return s.fail(err)
 	}
 	s.registration = &registration
@@ -47,7 +47,7 @@ func (s *Session) comBinlogDump(payload []byte) error {
 	}
 	settings := binlogdump.ReadSettings(s.userVariable)
 	log, err := s.binlog.ChooseForDump()
-	s.beginAudit("BINLOG DUMP", log.Keyspace, describeDump(command, settings))
+	s.audit.begin("BINLOG DUMP", log.Keyspace, describeDump(command, settings))
 	if err != nil {
 		return s.fail(err)
 	}
@@ -72,7 +72,7 @@ func (s *Session) comBinlogDump(payload []byte) error {
 			User: &s.user.login.User, Address: new(s.conn.socket.RemoteAddr().String()), Gateway: &s.shared.Name,
 			ConnectionId: &s.id, ServerId: &command.ServerID,
 		},
-		Started: func() { s.endAudit(nil) },
+		Started: func() { s.audit.end(nil) },
 		Check:   func() error { return s.checkDump(log) },
 	})
 	if err == nil {
@@ -99,7 +99,7 @@ func (s *Session) checkDump(log binlogdump.Log) error {
 		err = errcode.New(errcode.PrivilegeNeeded, grant.ReplicationSlave.String())
 	}
 	if err != nil {
-		s.beginAudit("BINLOG DUMP", log.Keyspace, "ended while running")
+		s.audit.begin("BINLOG DUMP", log.Keyspace, "ended while running")
 	}
 	return s.shared.accountError(err)
 }

@@ -90,7 +90,7 @@ func (s *Session) loadData(running *statement, st *parse.LoadDataStmt) error {
 	}
 	if isSpread && !targetsOneShard {
 		var err error
-		if env.Temporary, err = s.temporaryTables(st, env); err != nil {
+		if env.Temporary, err = s.temporary.forPlanning(st, env); err != nil {
 			return s.fail(err)
 		}
 		if id := planner.KeyspaceIDOfLoad(sql, st, env); id != nil {

@@ -74,7 +74,10 @@ func (s *Session) runLocal(local *statement) error {
 	case *parse.KillStmt:
 		return s.kill(snap, st, sql)
 	case *parse.LockTablesStmt:
-		return s.lockTables(snap, st, sql)
+		if s.readLock != nil {
+			return s.sendOutcome(s.lockUnderReadLock(st))
+		}
+		return s.sendOutcome(s.locks.run(snap, st, sql))
 	case *parse.PrepareStmt:
 		return s.sqlPrepare(snap, st, sql)
 	case *parse.ExecuteStmt:

@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/meta"
 	"github.com/pelorusdb/pelorus/internal/gateway/readlock"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
@@ -25,88 +26,114 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// lockTables runs LOCK TABLES and UNLOCK TABLES. Each shard locks the tables that it has.
-func (s *Session) lockTables(snap *discovery.Snapshot, st *parse.LockTablesStmt, sql []byte) error {
-	if s.readLock != nil {
-		return s.sendOutcome(s.lockUnderReadLock(st))
-	}
-	if st.Unlock && !s.back.Tx.UnlockCommits() {
-		return s.sendOK() // as in MySQL, UNLOCK TABLES commits only if tables were locked
+// lockedTables runs LOCK TABLES for one session, and checks its later statements against the locks.
+type lockedTables struct {
+	compiler  lockCompiler
+	meta      *meta.Client
+	back      *backend.Backend
+	temporary *temporaryTables
+	// announcer asks the gateways to delay transactions.
+	announcer readlock.Session
+	mariaDB   bool
+
+	// lockOwners has the tables that the last LOCK TABLES has named, if the gateway has also locked
+	// others on their behalf. It is empty otherwise.
+	lockOwners []grant.Object
+	// hiddenLocks has the tables that are locked on some shards, although a single server would not
+	// let the client use them.
+	hiddenLocks []grant.Object
+	// lockedByAlias has the tables of locksByName, which the client may use only with an alias.
+	lockedByAlias []grant.Object
+}
+
+// lockCompiler is the part of a session with which lockedTables finds the tables of a statement.
+type lockCompiler interface {
+	env(snap *discovery.Snapshot) plan.Env
+	parse(t *text) error
+	checkNeeds(needs []plan.Need) error
+}
+
+// run runs LOCK TABLES and UNLOCK TABLES. Each shard locks the tables that it has.
+func (lt *lockedTables) run(snap *discovery.Snapshot, st *parse.LockTablesStmt, sql []byte) error {
+	if st.Unlock && !lt.back.Tx.UnlockCommits() {
+		return nil // as in MySQL, UNLOCK TABLES commits only if tables were locked
 	}
 	// Both statements commit implicitly, which a server would do for its own shard only.
-	if err := s.back.Commit(); err != nil {
+	if err := lt.back.Commit(); err != nil {
 		// An application does not repeat UNLOCK TABLES before it returns a connection to its pool.
 		if st.Unlock {
-			_ = s.back.UnlockTables() // it closes the connections on which it fails
+			_ = lt.back.UnlockTables() // it closes the connections on which it fails
 		}
-		return s.fail(err)
+		return err
 	}
 	// A new LOCK TABLES releases the old locks, also on the shards that it does not need.
-	if s.back.Tx.UnlockCommits() {
-		if err := s.back.UnlockTables(); err != nil || st.Unlock {
-			return s.sendOutcome(err)
+	if lt.back.Tx.UnlockCommits() {
+		if err := lt.back.UnlockTables(); err != nil || st.Unlock {
+			return err
 		}
 	}
-	tokens, wait := cutLockWait(parse.Lexemes(sql[:st.End], s.back.Mode), sql)
-	locks, err := s.tableLocksOf(snap, st, sql, tokens)
+	tokens, wait := cutLockWait(parse.Lexemes(sql[:st.End], lt.back.Mode), sql)
+	locks, err := lt.tableLocksOf(snap, st, sql, tokens)
 	if err != nil {
-		return s.fail(err)
+		return err
 	}
 	named := locks
 	if st.Write {
-		locks = append(foreignKeyLocks(snap, s.env(snap), locks), locks...)
+		locks = append(foreignKeyLocks(snap, lt.compiler.env(snap), locks), locks...)
 	}
 	locks = append(lookupLocks(snap, locks, st.Write), locks...)
-	s.lockOwners = nil
+	lt.lockOwners = nil
 	if len(locks) > len(named) {
 		for _, l := range named {
-			s.lockOwners = append(s.lockOwners, grant.Object{Database: l.database.Name, Table: strings.Clone(l.table)})
+			owner := grant.Object{Database: l.database.Name, Table: strings.Clone(l.table)}
+			lt.lockOwners = append(lt.lockOwners, owner)
 		}
 	}
-	s.hiddenLocks = s.hiddenLocksOf(snap, named, locks[:len(locks)-len(named)])
-	byName := s.locksByName(named)
-	s.lockedByAlias = s.hiddenLocksOf(snap, named, byName)
+	lt.hiddenLocks = lt.hiddenLocksOf(snap, named, locks[:len(locks)-len(named)])
+	byName := lt.locksByName(named)
+	lt.lockedByAlias = lt.hiddenLocksOf(snap, named, byName)
 	locks = append(locks, byName...)
-	if err := s.placeLocks(snap, st, locks); err != nil {
-		return s.fail(err)
+	if err := lt.placeLocks(snap, st, locks); err != nil {
+		return err
 	}
-	return s.sendOutcome(s.lockShards(locks, wait))
+	return lt.lockShards(locks, wait)
 }
 
-// syncTableLocks follows a statement that may have ended LOCK TABLES on a server.
-func (s *Session) syncTableLocks(st *statement) {
-	if !s.back.Tx.Locked() || st.plan == nil {
+// sync follows a statement that may have ended LOCK TABLES on a server. conditions are
+// its errors and warnings.
+func (lt *lockedTables) sync(st *statement, conditions []backend.Warning) {
+	if !lt.back.Tx.Locked() || st.plan == nil {
 		return
 	}
 	if st.plan.Class == plan.DDL {
-		s.back.Tx.NoteKeysDisabled(st.digest.Errno == 0 && sqlddl.DisablesKeys(st.tree))
+		lt.back.Tx.NoteKeysDisabled(st.digest.Errno == 0 && sqlddl.DisablesKeys(st.tree))
 	}
 	switch {
 	case st.plan.Class == plan.Other:
-		s.back.SyncTableLocks(backend.ByStoredCode)
+		lt.back.SyncTableLocks(backend.ByStoredCode)
 	case st.plan.Class != plan.DDL:
-	case s.forgetDroppedOwners(st):
-		s.back.SyncTableLocks(backend.ByLastDrop)
+	case lt.forgetDroppedOwners(st):
+		lt.back.SyncTableLocks(backend.ByLastDrop)
 	default:
-		s.back.SyncTableLocks(backend.ByDrop)
-		s.hideReleasedLock(st)
+		lt.back.SyncTableLocks(backend.ByDrop)
+		lt.hideReleasedLock(st, conditions)
 	}
 }
 
-// forgetDroppedOwners removes the tables that a statement has dropped from s.lockOwners, and
+// forgetDroppedOwners removes the tables that a statement has dropped from lockOwners, and
 // reports whether it has removed the last one.
-func (s *Session) forgetDroppedOwners(st *statement) bool {
+func (lt *lockedTables) forgetDroppedOwners(st *statement) bool {
 	x := sqlddl.Of(st.tree)
-	if x == nil || x.Verb != "DROP" || len(s.lockOwners) == 0 {
+	if x == nil || x.Verb != "DROP" || len(lt.lockOwners) == 0 {
 		return false
 	}
-	current := s.shared.Targets.Current().Catalog
-	s.lockOwners = slices.DeleteFunc(s.lockOwners, func(o grant.Object) bool {
+	current := lt.meta.Targets.Current().Catalog
+	lt.lockOwners = slices.DeleteFunc(lt.lockOwners, func(o grant.Object) bool {
 		isNamed := slices.ContainsFunc(x.Tables, func(t parse.TableName) bool { return t.Name.Name == o.Table })
 		isGone := current.Database(o.Database) != nil && current.Table(o.Database, o.Table) == nil
 		return isNamed && isGone
 	})
-	return len(s.lockOwners) == 0
+	return len(lt.lockOwners) == 0
 }
 
 // shardsWithRows returns the shards that may have rows of a table or view. env must have the
@@ -131,19 +158,19 @@ const maxLockAttempts = 20
 //
 // In a busy database, some transaction would close that cycle in every attempt. The gateways
 // therefore delay new transactions during the later attempts.
-func (s *Session) lockShards(locks []tableLock, wait string) error {
+func (lt *lockedTables) lockShards(locks []tableLock, wait string) error {
 	shards := locksByShard(locks)
 	for attempt := 1; ; attempt++ {
 		resume := func() {}
 		if attempt > 1 {
-			resume = s.quietDatabases(locks, attempt)
+			resume = lt.quietDatabases(locks, attempt)
 		}
 		var err error
 		busy := 0
 		for i := 0; i < len(shards) && err == nil; i++ {
 			busy = i
 			isBrief := i > 0 && wait == ""
-			err = s.back.LockTables(shards[i].shard, "LOCK TABLES "+strings.Join(shards[i].items, ", ")+wait, isBrief)
+			err = lt.back.LockTables(shards[i].shard, "LOCK TABLES "+strings.Join(shards[i].items, ", ")+wait, isBrief)
 		}
 		resume()
 		hasGivenWay := busy > 0 && wait == "" && errno.Is(err, errno.LockWaitTimeout)
@@ -152,8 +179,8 @@ func (s *Session) lockShards(locks []tableLock, wait string) error {
 		}
 		// The transactions that have waited need time to finish.
 		pause := retry.Backoff{Min: 50 * time.Millisecond, Max: 4 * time.Second}.Delay(attempt)
-		if retry.Sleep(s.back.WaitContext(), pause) != nil {
-			return cmp.Or(s.back.Interrupted(), err)
+		if retry.Sleep(lt.back.WaitContext(), pause) != nil {
+			return cmp.Or(lt.back.Interrupted(), err)
 		}
 		shards = slices.Concat(shards[busy:], shards[:busy])
 	}
@@ -161,30 +188,30 @@ func (s *Session) lockShards(locks []tableLock, wait string) error {
 
 // quietDatabases delays new transactions in the databases of some locks, and gives the running ones
 // time to end, which grows with each attempt.
-func (s *Session) quietDatabases(locks []tableLock, attempt int) (resume func()) {
+func (lt *lockedTables) quietDatabases(locks []tableLock, attempt int) (resume func()) {
 	var databases []string
 	for _, l := range locks {
 		// A user may delay only the statements that it could also block with a lock.
-		granted := s.user.account.Grants.On(l.database.Name, "")
+		granted := lt.meta.Grants().On(l.database.Name, "")
 		mayLockAll := granted.Has(grant.LockTables) && granted.Has(grant.Select)
 		if mayLockAll && !slices.Contains(databases, l.database.Name) {
 			databases = append(databases, l.database.Name)
 		}
 	}
-	ctx := s.back.WaitContext()
-	if len(databases) == 0 || s.shared.TopoShares.AdmitRequest(ctx, s.user.login.User) != nil {
+	ctx := lt.back.WaitContext()
+	if len(databases) == 0 || lt.meta.TopoShares.AdmitRequest(ctx, lt.meta.User.Login().User) != nil {
 		return func() {}
 	}
-	resume = readlock.DelayTransactions(ctx, lockSession{s: s}, databases)
+	resume = readlock.DelayTransactions(ctx, lt.announcer, databases)
 	// After an interruption, the first lock fails.
 	_ = retry.Sleep(ctx, min(50*time.Millisecond<<attempt, readlock.MaxPause*3/4))
 	return resume
 }
 
 // placeLocks sets the shards of each lock.
-func (s *Session) placeLocks(snap *discovery.Snapshot, st *parse.LockTablesStmt, locks []tableLock) (err error) {
-	env := s.env(snap)
-	if env.Temporary, err = s.temporaryTables(st, env); err != nil {
+func (lt *lockedTables) placeLocks(snap *discovery.Snapshot, st *parse.LockTablesStmt, locks []tableLock) (err error) {
+	env := lt.compiler.env(snap)
+	if env.Temporary, err = lt.temporary.forPlanning(st, env); err != nil {
 		return err
 	}
 	visible := env.Catalog.WithTemporary(env.Temporary)
@@ -238,17 +265,17 @@ type tableLock struct {
 }
 
 // tableLocksOf returns the items of a statement.
-func (s *Session) tableLocksOf(
+func (lt *lockedTables) tableLocksOf(
 	snap *discovery.Snapshot, st *parse.LockTablesStmt, sql []byte, tokens parse.Cursor,
 ) (locks []tableLock, _ error) {
 	for _, t := range st.Tables {
-		name := cmp.Or(t.Schema.Name, s.back.Route.Scope.Database)
+		name := cmp.Or(t.Schema.Name, lt.back.Route.Scope.Database)
 		db := snap.Databases[name]
 		switch {
 		case name == "" || route.SystemSchema(name):
 			return nil, errcode.New(errcode.NoDatabase)
 		case db == nil:
-			return nil, unknownDatabase(name, t.Name.Name, s.shared.MariaDB)
+			return nil, unknownDatabase(name, t.Name.Name, lt.mariaDB)
 		}
 		// The words are taken one by one, because an item can begin or end inside a versioned
 		// comment, as in mysqldump's READ /*!32311 LOCAL */.
@@ -278,13 +305,13 @@ func (s *Session) tableLocksOf(
 
 // locksByName returns a lock for each table of a spread database that the client has locked for
 // writing only under an alias. The gateway uses the table's own name when it takes a write apart.
-func (s *Session) locksByName(named []tableLock) (added []tableLock) {
+func (lt *lockedTables) locksByName(named []tableLock) (added []tableLock) {
 	for _, l := range named {
 		hasName := func(other tableLock) bool {
 			return other.database == l.database && strings.EqualFold(other.alias, l.table)
 		}
 		isLocked := slices.ContainsFunc(named, hasName) || slices.ContainsFunc(added, hasName)
-		mayBeTakenApart := len(l.database.Shards) > 1 && s.temporary.index(l.database.Name, l.table) < 0
+		mayBeTakenApart := len(l.database.Shards) > 1 && lt.temporary.names.index(l.database.Name, l.table) < 0
 		if l.isWrite && mayBeTakenApart && !isLocked {
 			table := strings.Clone(l.table) // the session keeps it beyond the statement's buffer
 			text := value.Ident(l.database.Name) + "." + value.Ident(table) + " WRITE"

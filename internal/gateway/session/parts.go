@@ -29,14 +29,19 @@ func (s *Session) attachParts() {
 		Accounts: sh.Accounts, Clients: sh.Clients, Plans: sh.Plans, Insight: sh.Insight, Binlogs: sh.Binlogs,
 		Consumers: &sh.Consumers, Sealer: sh.Sealer, DefaultMode: sh.defaultMode(), MariaDB: sh.MariaDB,
 	}, own, s.meta, s.back, s.binlog)
+	s.audit = auditTrail{log: sh.Audit, user: &s.user, socket: s.conn.socket, back: s.back}
+	s.temporary = temporaryTables{back: s.back}
+	s.locks = lockedTables{
+		compiler: s, meta: s.meta, back: s.back, temporary: &s.temporary, announcer: lockSession{s: s},
+		mariaDB: sh.MariaDB,
+	}
 }
 
 // Login and Account implement meta.User.
 func (u *user) Login() *wire.Login      { return u.login }
 func (u *user) Account() *users.Account { return u.account }
 
-// services is all that the parts of a session may ask of it. It implements ddl.Session and
-// show.Session.
+// services implements ddl.Session and show.Session.
 type services struct{ s *Session }
 
 func (v services) Env(snap *discovery.Snapshot) plan.Env  { return v.s.env(snap) }

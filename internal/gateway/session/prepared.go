@@ -73,7 +73,7 @@ func (s *Session) prepareOnce(t *text) error {
 	if err := variables.CheckStatementSet(t.tree); err != nil {
 		return s.fail(err)
 	}
-	if err := s.checkLockedByName(snap, t.tree); err != nil {
+	if err := s.locks.checkByName(snap, t.tree); err != nil {
 		return s.fail(err)
 	}
 	uses := rewrite.Statement(t.tree, t.sql, mode, s.Values())
@@ -87,7 +87,7 @@ func (s *Session) prepareOnce(t *text) error {
 	// A server can execute the prepared statement only if it gets the client's text unchanged. All
 	// others run as text, because their session values or their tree matter at each execution.
 	// A plan for a temporary table would outlive it, and miss the table that it has hidden.
-	needsTree := p.Class == plan.DDL || s.temporary.mayHide(snap)
+	needsTree := p.Class == plan.DDL || s.temporary.names.mayHide(snap)
 	needsSession := uses.SQL != nil || needsPinnedConn(uses, p) || needsTree
 	needsSession = needsSession || mustPlanAgain(snap, p)
 	if goesUnchanged(p) && !needsSession {
@@ -253,7 +253,7 @@ func (s *Session) preparedPlan(st *statement) *plan.Plan {
 	if ps.Plan == nil || ps.Mode != s.back.Mode {
 		return nil
 	}
-	if s.temporary.mayHide(st.snap) { // a new plan must not be kept either; see prepareOnce
+	if s.temporary.names.mayHide(st.snap) { // a new plan must not be kept either; see prepareOnce
 		return nil
 	}
 	// A prepared statement outlives reshards and schema changes, and its plan must follow them.
@@ -394,7 +394,7 @@ func (s *Session) checkPreparable(snap *discovery.Snapshot, t *text) error {
 	if rewrite.ReferencesSidecar(t.sql, t.slots) || variables.CheckStatementSet(t.tree) != nil {
 		return nil
 	}
-	if err := s.checkLockedByName(snap, t.tree); err != nil {
+	if err := s.locks.checkByName(snap, t.tree); err != nil {
 		return err
 	}
 	// The text that a server gets depends on the session's values at the time of EXECUTE.

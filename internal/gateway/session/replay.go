@@ -79,7 +79,7 @@ func (s *Session) writesTemporary(q *query) (bool, error) {
 	} else {
 		return false, nil
 	}
-	definition, err := s.showTemporary(database, table)
+	definition, err := s.temporary.showCreate(database, table)
 	return definition != nil, err
 }
 

@@ -147,6 +147,7 @@ type Session struct {
 	resp   responseWriter
 	client *clients.Client // its entry in the process list
 	user   user
+	audit  auditTrail
 
 	// The servers' side: the target, the transaction and its connections.
 	back     *backend.Backend
@@ -160,20 +161,13 @@ type Session struct {
 	binlog *binlogdump.View
 
 	// What statements leave behind for later ones.
-	temporary temporaryNames
+	temporary temporaryTables
 	vars      *variables.Variables
 	prepared  *prepared.Set
 	cursors   prepared.Cursors
 	last      diagnostics
 	counts    commandCounts
-	// lockOwners has the tables that the last LOCK TABLES has named, if the gateway has also locked
-	// others on their behalf. It is empty otherwise.
-	lockOwners []grant.Object
-	// hiddenLocks has the tables that are locked on some shards, although a single server would not
-	// let the client use them.
-	hiddenLocks []grant.Object
-	// lockedByAlias has the tables of locksByName, which the client may use only with an alias.
-	lockedByAlias []grant.Object
+	locks     lockedTables
 	// registration is the client's COM_REGISTER_SLAVE, or nil.
 	registration *binlogdump.Registration
 
@@ -342,7 +336,7 @@ func (s *Session) reset() {
 		s.back.ReadAtomicity = backend.ReadAtomicity{OfUser: ofUser}
 	}
 	s.clearPrepared()
-	s.temporary = nil
+	s.temporary.names = nil
 	// On a server, this capability turns on the sql_mode of the same name.
 	ignoreSpace := s.resp.Caps&wire.ClientIgnoreSpace != 0
 	s.back.Mode = s.shared.defaultMode()
@@ -441,7 +435,7 @@ func (s *Session) loop() error {
 		if err == nil {
 			err = s.vars.Settle()
 		}
-		s.finishAudit(err)
+		s.audit.finish(err)
 		s.planning.release()
 		s.client.End()
 		s.back.EndCommand()
@@ -634,7 +628,7 @@ func (s *Session) sendErr(err error) error {
 	s.last.rowCount = -1
 	s.shared.Errors.Inc()
 	s.noteError(my.Errno, err)
-	s.endAudit(my)
+	s.audit.end(my)
 	if bulk := s.resp.bulk; bulk != nil {
 		bulk.failure = my
 		bulk.cause = err

@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"errors"
 
-	"github.com/pelorusdb/pelorus/internal/base/audit"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/admit"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
@@ -82,7 +81,6 @@ type statement struct {
 	hidesRows  bool              // errors and warnings must not quote rows; see ddl.Runner.ChangesUnreadable
 	failed     bool              // the client has received an error
 	conditions []backend.Warning // the gateway's own warnings, until the statement responds
-	audited    []audit.Entry     // see endAudit
 	digest     digests.Statement // its Shape is nil until the query rules were applied
 	ticket     rules.Ticket
 }
@@ -119,7 +117,7 @@ var errRestart = admit.ErrRestart
 func (s *Session) runStatement(st *statement) error {
 	err := s.runAttempts(st)
 	if err == nil {
-		s.syncTableLocks(st)
+		s.locks.sync(st, s.last.warnings)
 		s.noteReadVariables(st)
 	}
 	err = cmp.Or(err, s.endSettings(st))
@@ -151,7 +149,7 @@ func (s *Session) runAttempts(st *statement) error {
 		// DDL that ended without a response may still have changed some shards.
 		s.ddl.Publish(false)
 		s.ddl.LeaveDefiner()
-		s.finishAudit(err)
+		s.audit.finish(err)
 		if !startsAgain(err) {
 			return err
 		}
@@ -196,7 +194,7 @@ func (s *Session) runStages(st *statement) error {
 		}
 		// Plan. During a cutover the shards' schemas differ, so the error may not outlast it.
 		if err := s.plan(q); err != nil {
-			return s.fail(cmp.Or(s.gate.Await(admit.Statement{Snapshot: st.snap}), s.asNotLocked(err, q)))
+			return s.fail(cmp.Or(s.gate.Await(admit.Statement{Snapshot: st.snap}), s.locks.asNotLocked(err, q)))
 		}
 		// Authorize. Nothing above has run the statement or committed a transaction.
 		if err := s.authorize(q.plan); err != nil {
@@ -240,7 +238,7 @@ func (s *Session) runStages(st *statement) error {
 	if st.local {
 		return s.runLocal(st)
 	}
-	if err := s.checkLocked(st); err != nil {
+	if err := s.locks.check(st); err != nil {
 		if rewrite.EndsTransaction(st.tree) { // a server commits before it opens the tables of DDL
 			err = cmp.Or(s.back.Commit(), err)
 		}
@@ -285,7 +283,7 @@ func (s *Session) runStages(st *statement) error {
 	}
 	s.beginPlan(q.plan)
 	s.limitPlan(st)
-	s.noteTemporaryChanges(q)
+	s.temporary.noteChanges(q)
 	s.back.NoteShardWrite(q.plan)
 	if st.canForward() && !editsWarnings {
 		// The server's response goes to the client as it arrives, so this responds too.
@@ -381,7 +379,7 @@ func (s *Session) reusePlan(st *statement) bool {
 	if p == nil || s.back.NeedsPreEvaluation(p) {
 		return false
 	}
-	if s.temporary.mayHide(st.snap) {
+	if s.temporary.names.mayHide(st.snap) {
 		return false
 	}
 	// A refusal is not reported from here, because it could name a table that only the plan
@@ -420,7 +418,7 @@ func (s *Session) parseSource(st *statement) error {
 		return s.restartWithSettings(st)
 	}
 	// This precedes authorization, so that the audit log also names the objects of denied DDL.
-	s.auditDDL(st.tree, st.sql)
+	s.audit.beginDDL(st.tree, st.sql)
 
 	st.local = isLocal(st.tree) ||
 		s.show.AsksSnapshotPosition(st.tree) ||
@@ -479,7 +477,7 @@ func (s *Session) planUnparsed(st *statement, syntaxErr error) error {
 			return sqlddl.Refuse("the gateway cannot parse it")
 		}
 	}
-	s.beginAudit("UNPARSED STATEMENT", db.Name, "") // it may be DDL
+	s.audit.begin("UNPARSED STATEMENT", db.Name, "") // it may be DDL
 	p := &plan.Plan{Class: plan.Other, Fast: fast, NoCache: true}
 	p.Databases = []string{db.Name}
 	p.Effects = planner.EffectsOf(p, st.sql, nil, s.env(st.snap))

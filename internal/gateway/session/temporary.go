@@ -61,34 +61,40 @@ func (list temporaryNames) mayHide(snap *discovery.Snapshot) bool {
 	return false
 }
 
-// noteTemporaryChanges must precede each planned statement, since DDL and procedures can create,
+// temporaryTables is what a session knows about its temporary tables.
+type temporaryTables struct {
+	back  *backend.Backend
+	names temporaryNames
+}
+
+// noteChanges must precede each planned statement, since DDL and procedures can create,
 // rename and drop temporary tables even if they fail.
-func (s *Session) noteTemporaryChanges(q *query) {
+func (tt *temporaryTables) noteChanges(q *query) {
 	p := q.plan
 	if p.Class != plan.DDL && p.Class != plan.Other {
 		return
 	}
-	for i := range s.temporary {
-		s.temporary[i].confirmed = false
+	for i := range tt.names {
+		tt.names[i].confirmed = false
 	}
 	if !p.Temporary || p.Fast == nil {
 		return
 	}
-	if len(s.temporary) >= maxTemporaryNames {
-		s.temporary = slices.DeleteFunc(s.temporary, func(t temporaryName) bool {
+	if len(tt.names) >= maxTemporaryNames {
+		tt.names = slices.DeleteFunc(tt.names, func(t temporaryName) bool {
 			return !plan.Hides(t.Temporary, q.snap.VSchema, q.snap.Catalog)
 		})
 	}
 	for _, t := range sqlddl.Of(q.tree).Tables { // DDL is never cached, so it has its tree
-		s.temporary.suspect(cmp.Or(t.Schema.Name, s.back.Route.Scope.Database), t.Name.Name)
+		tt.names.suspect(cmp.Or(t.Schema.Name, tt.back.Route.Scope.Database), t.Name.Name)
 	}
 }
 
-// temporaryTables returns plan.Env.Temporary for a statement. It may query the session's
+// forPlanning returns plan.Env.Temporary for a statement. It may query the session's
 // connections.
-func (s *Session) temporaryTables(stmt parse.Statement, env plan.Env) (tables []catalog.Temporary, _ error) {
-	if !s.back.Tx.HasCreatedTemporary() {
-		s.temporary = nil
+func (tt *temporaryTables) forPlanning(stmt parse.Statement, env plan.Env) (tables []catalog.Temporary, _ error) {
+	if !tt.back.Tx.HasCreatedTemporary() {
+		tt.names = nil
 		return nil, nil
 	}
 	if env.ForcedShard != "" { // that server resolves all names
@@ -102,16 +108,16 @@ func (s *Session) temporaryTables(stmt parse.Statement, env plan.Env) (tables []
 			if t.Name.Name != "" {
 				database := cmp.Or(t.Schema.Name, env.Database)
 				named.suspect(database, t.Name.Name)
-				s.temporary.suspect(database, t.Name.Name)
+				tt.names.suspect(database, t.Name.Name)
 			}
 		}
 	}
 
 	var kept temporaryNames
-	for _, t := range s.temporary {
+	for _, t := range tt.names {
 		matters := named.index(t.Database, t.Name) >= 0 || plan.Hides(t.Temporary, env.VSchema, env.Catalog)
 		if matters && !t.confirmed {
-			definition, err := s.showTemporary(t.Database, t.Name)
+			definition, err := tt.showCreate(t.Database, t.Name)
 			if err != nil {
 				return nil, err
 			}
@@ -123,17 +129,17 @@ func (s *Session) temporaryTables(stmt parse.Statement, env plan.Env) (tables []
 		kept = append(kept, t)
 		tables = append(tables, t.Temporary)
 	}
-	s.temporary = kept
+	tt.names = kept
 	return tables, nil
 }
 
-// showTemporary returns the CREATE statement of a temporary table, or nil if there is none.
-func (s *Session) showTemporary(database, table string) ([]byte, error) {
-	db := s.back.Route.Snapshot().Databases[database]
+// showCreate returns the CREATE statement of a temporary table, or nil if there is none.
+func (tt *temporaryTables) showCreate(database, table string) ([]byte, error) {
+	db := tt.back.Route.Snapshot().Databases[database]
 	if db == nil || db.HomeShard() == nil {
 		return nil, nil
 	}
-	return s.back.ShowTemporary(db.HomeShard(), table)
+	return tt.back.ShowTemporary(db.HomeShard(), table)
 }
 
 // defineTemporary returns the temporary tables among those that an UPDATE or DELETE names, with
@@ -152,7 +158,7 @@ func (s *Session) defineTemporary(stmt parse.Statement, needs []plan.Need) (tabl
 			continue
 		}
 		seen.suspect(n.Database, n.Table)
-		sql, err := s.showTemporary(n.Database, n.Table)
+		sql, err := s.temporary.showCreate(n.Database, n.Table)
 		if err != nil {
 			return nil, err
 		}

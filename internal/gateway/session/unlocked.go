@@ -22,21 +22,22 @@ import (
 // Under LOCK TABLES, a server refuses the tables that are not locked with error 1100. This file has
 // the cases in which no shard would do that by itself.
 
-// hiddenLocksOf returns Session.hiddenLocks. named are the client's locks, and added the gateway's.
-func (s *Session) hiddenLocksOf(snap *discovery.Snapshot, named, added []tableLock) (hidden []grant.Object) {
+// hiddenLocksOf returns lockedTables.hiddenLocks. named are the client's locks, and added the
+// gateway's.
+func (lt *lockedTables) hiddenLocksOf(snap *discovery.Snapshot, named, added []tableLock) (hidden []grant.Object) {
 	// A server also locks the tables of views and triggers, and lets the client use them. They may
 	// be among the added ones.
 	for _, l := range named {
 		db := snap.Catalog.Database(l.database.Name)
 		def := db.Table(l.table)
-		usesTables := func(trigger catalog.Trigger) bool { return !props.OnlyEditsRow(db, trigger, s.back.Mode) }
+		usesTables := func(trigger catalog.Trigger) bool { return !props.OnlyEditsRow(db, trigger, lt.back.Mode) }
 		if def != nil && (def.View != nil || slices.ContainsFunc(def.Triggers, usesTables)) {
 			return nil
 		}
 	}
 	for _, l := range added {
 		// MariaDB does the same for the children of foreign keys.
-		if !l.isChild || !s.shared.MariaDB {
+		if !l.isChild || !lt.mariaDB {
 			hidden = append(hidden, grant.Object{Database: l.database.Name, Table: l.table})
 		}
 	}
@@ -46,45 +47,47 @@ func (s *Session) hiddenLocksOf(snap *discovery.Snapshot, named, added []tableLo
 // hideReleasedLock follows DDL under LOCK TABLES. If a foreign key keeps MariaDB from dropping a
 // table, it unlocks the table nevertheless. The gateway usually reports that error itself, and its
 // shards then still have the lock.
-func (s *Session) hideReleasedLock(st *statement) {
+func (lt *lockedTables) hideReleasedLock(st *statement, conditions []backend.Warning) {
 	x := sqlddl.Of(st.tree)
 	namesOneTable := x != nil && x.Object == "TABLE" && len(x.Tables) == 1
 	dropsOneTable := namesOneTable && (x.Verb == "DROP" || x.OrReplace)
-	isReferenced := st.failed && slices.ContainsFunc(s.last.warnings, func(w backend.Warning) bool {
+	isReferenced := st.failed && slices.ContainsFunc(conditions, func(w backend.Warning) bool {
 		return w.Code == errno.RowIsReferenced
 	})
-	if !s.shared.MariaDB || !dropsOneTable || !isReferenced {
+	if !lt.mariaDB || !dropsOneTable || !isReferenced {
 		return
 	}
-	database := strings.Clone(cmp.Or(x.Tables[0].Schema.Name, s.back.Route.Scope.Database))
-	if def := s.meta.WithLoadedCatalog(st.snap).Catalog.Table(database, x.Tables[0].Name.Name); def != nil {
-		if table := (grant.Object{Database: database, Table: def.Name}); !slices.Contains(s.hiddenLocks, table) {
-			s.hiddenLocks = append(s.hiddenLocks, table)
+	database := strings.Clone(cmp.Or(x.Tables[0].Schema.Name, lt.back.Route.Scope.Database))
+	if def := lt.meta.WithLoadedCatalog(st.snap).Catalog.Table(database, x.Tables[0].Name.Name); def != nil {
+		if table := (grant.Object{Database: database, Table: def.Name}); !slices.Contains(lt.hiddenLocks, table) {
+			lt.hiddenLocks = append(lt.hiddenLocks, table)
 		}
 	}
 }
 
 // checksLocks reports whether the gateway must look for tables that are not locked. If the session
 // has selected a shard, that server does it alone.
-func (s *Session) checksLocks() bool { return s.back.Tx.Locked() && s.back.Route.Scope.Shard == "" }
+func (lt *lockedTables) checksLocks() bool {
+	return lt.back.Tx.Locked() && lt.back.Route.Scope.Shard == ""
+}
 
-// checkLocked returns the server's error if st uses a table that the client has not locked, and its
+// check returns the server's error if st uses a table that the client has not locked, and its
 // shards would accept it. Either the session has locked nothing there, or the gateway has locked
 // the table for its own statements.
-func (s *Session) checkLocked(st *statement) error {
+func (lt *lockedTables) check(st *statement) error {
 	p := st.plan
-	if !s.checksLocks() || p == nil {
+	if !lt.checksLocks() || p == nil {
 		return nil
 	}
 	if p.Class == plan.Show || p.Class == plan.Other {
 		return nil
 	}
-	snap := s.meta.WithLoadedCatalog(st.snap)
+	snap := lt.meta.WithLoadedCatalog(st.snap)
 	for _, n := range p.Needs {
-		if needsTableLock(snap, n) && s.isUnlocked(snap, n, p.Class == plan.DDL) {
+		if needsTableLock(snap, n) && lt.isUnlocked(snap, n, p.Class == plan.DDL) {
 			return notLocked(n.Table)
 		}
-		if p.Class != plan.DDL && needsTableLock(snap, n) && s.lacksLockedAlias(st, n.Object) {
+		if p.Class != plan.DDL && needsTableLock(snap, n) && lt.lacksLockedAlias(st, n.Object) {
 			return notLocked(n.Table)
 		}
 	}
@@ -93,29 +96,29 @@ func (s *Session) checkLocked(st *statement) error {
 
 // lacksLockedAlias reports whether st gives no alias to a table that the client has locked only
 // under one. The shards would accept that, because of locksByName.
-func (s *Session) lacksLockedAlias(st *statement, table grant.Object) bool {
-	if !slices.Contains(s.lockedByAlias, table) || s.temporary.index(table.Database, table.Table) >= 0 {
+func (lt *lockedTables) lacksLockedAlias(st *statement, table grant.Object) bool {
+	if !slices.Contains(lt.lockedByAlias, table) || lt.temporary.names.index(table.Database, table.Table) >= 0 {
 		return false
 	}
-	return s.parse(st.text) == nil && aliasesOf(st.tree, s.back.Route.Scope.Database)[table] == ""
+	return lt.compiler.parse(st.text) == nil && aliasesOf(st.tree, lt.back.Route.Scope.Database)[table] == ""
 }
 
-// checkLockedByName is checkLocked for a query or write that the locked connections do not get,
+// checkByName is check for a query or write that the locked connections do not get,
 // because it is only being prepared or has no plan. It therefore asks them about each table.
-func (s *Session) checkLockedByName(snap *discovery.Snapshot, stmt parse.Statement) error {
+func (lt *lockedTables) checkByName(snap *discovery.Snapshot, stmt parse.Statement) error {
 	switch stmt.(type) {
 	case parse.Query, *parse.InsertStmt, *parse.UpdateStmt, *parse.DeleteStmt:
 	default: // a server prepares the others without opening their tables
 		return nil
 	}
-	if !s.checksLocks() {
+	if !lt.checksLocks() {
 		return nil
 	}
-	snap = s.meta.WithLoadedCatalog(snap)
-	env := s.env(snap)
+	snap = lt.meta.WithLoadedCatalog(snap)
+	env := lt.compiler.env(snap)
 	needs := planner.NeedsOf(stmt, env)
 	// The result could reveal whether a table exists.
-	if err := s.checkNeeds(needs); err != nil {
+	if err := lt.compiler.checkNeeds(needs); err != nil {
 		return err
 	}
 	aliases := aliasesOf(stmt, env.Database)
@@ -123,15 +126,15 @@ func (s *Session) checkLockedByName(snap *discovery.Snapshot, stmt parse.Stateme
 		if !needsTableLock(snap, n) {
 			continue
 		}
-		if s.isUnlocked(snap, n, false) {
+		if lt.isUnlocked(snap, n, false) {
 			return notLocked(n.Table)
 		}
 		shards := shardsWithRows(snap.Databases[n.Database], n.Table, env)
 		// A temporary table needs no lock, and only one shard knows it.
-		if len(shards) == 0 || s.temporary.index(n.Database, n.Table) >= 0 {
+		if len(shards) == 0 || lt.temporary.names.index(n.Database, n.Table) >= 0 {
 			continue
 		}
-		if err := s.back.ProbeTableLock(shards[0], n.Table, cmp.Or(aliases[n.Object], n.Table)); err != nil {
+		if err := lt.back.ProbeTableLock(shards[0], n.Table, cmp.Or(aliases[n.Object], n.Table)); err != nil {
 			return err
 		}
 	}
@@ -170,28 +173,28 @@ func needsTableLock(snap *discovery.Snapshot, n plan.Need) bool {
 
 // isUnlocked reports whether the gateway knows that the client has not locked the table of n. It is
 // false only for a database of the snapshot, unless isDDL is true.
-func (s *Session) isUnlocked(snap *discovery.Snapshot, n plan.Need, isDDL bool) bool {
+func (lt *lockedTables) isUnlocked(snap *discovery.Snapshot, n plan.Need, isDDL bool) bool {
 	db := snap.Databases[n.Database]
 	if db == nil {
 		return !isDDL
 	}
 	def := snap.Catalog.Table(n.Database, n.Table)
 	switch {
-	case s.temporary.index(n.Database, n.Table) >= 0:
+	case lt.temporary.names.index(n.Database, n.Table) >= 0:
 		return false
 	case def != nil:
-		if slices.Contains(s.hiddenLocks, grant.Object{Database: n.Database, Table: def.Name}) {
+		if slices.Contains(lt.hiddenLocks, grant.Object{Database: n.Database, Table: def.Name}) {
 			return true
 		}
 	// A query or write fails with the same error for a table that does not exist. But the name can
 	// be that of a temporary table which stored code has created.
-	case isDDL, s.back.Tx.HasCreatedTemporary():
+	case isDDL, lt.back.Tx.HasCreatedTemporary():
 		return false
 	case len(db.Shards) > 1 && snap.Catalog.Database(n.Database) == nil: // its shards are unknown
 		return false
 	}
-	return slices.ContainsFunc(shardsWithRows(db, n.Table, s.env(snap)), func(sh *discovery.Shard) bool {
-		return !s.back.Tx.HasTableLocks(sh)
+	return slices.ContainsFunc(shardsWithRows(db, n.Table, lt.compiler.env(snap)), func(sh *discovery.Shard) bool {
+		return !lt.back.Tx.HasTableLocks(sh)
 	})
 }
 
@@ -201,9 +204,9 @@ func notLocked(table string) error {
 
 // asNotLocked replaces a planning error about a missing table with error 1100, if a server would
 // give that. It looks for the table among the locked ones first.
-func (s *Session) asNotLocked(err error, q *query) error {
-	if !s.checksLocks() || !errno.IsMissingTable(backend.ToMySQLError(err)) {
+func (lt *lockedTables) asNotLocked(err error, q *query) error {
+	if !lt.checksLocks() || !errno.IsMissingTable(backend.ToMySQLError(err)) {
 		return err
 	}
-	return cmp.Or(s.checkLockedByName(q.snap, q.tree), err)
+	return cmp.Or(lt.checkByName(q.snap, q.tree), err)
 }
