@@ -609,8 +609,11 @@ type LocateResponse struct {
 	Terms map[string]uint64 `protobuf:"bytes,2,rep,name=terms" json:"terms,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	// has_pending_statement is true if some shards have run a DDL statement that the log still lacks.
 	HasPendingStatement *bool `protobuf:"varint,3,opt,name=has_pending_statement,json=hasPendingStatement" json:"has_pending_statement,omitempty"`
-	unknownFields       protoimpl.UnknownFields
-	sizeCache           protoimpl.SizeCache
+	// dump_obstacle, if present, says why a consumer could not continue from a dump at this position.
+	// Only the answer to an urgent request can have one.
+	DumpObstacle  *string `protobuf:"bytes,4,opt,name=dump_obstacle,json=dumpObstacle" json:"dump_obstacle,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *LocateResponse) Reset() {
@@ -662,6 +665,13 @@ func (x *LocateResponse) GetHasPendingStatement() bool {
 		return *x.HasPendingStatement
 	}
 	return false
+}
+
+func (x *LocateResponse) GetDumpObstacle() string {
+	if x != nil && x.DumpObstacle != nil {
+		return *x.DumpObstacle
+	}
+	return ""
 }
 
 // Checkpoint says how far the shards' binlogs have been merged. It is stored with the events that
@@ -794,11 +804,12 @@ const file_pelorus_binlog_v1_binlog_proto_rawDesc = "" +
 	"\rLocateRequest\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x12\n" +
 	"\x04uuid\x18\x02 \x01(\tR\x04uuid\x12\x1b\n" +
-	"\tis_urgent\x18\x03 \x01(\bR\bisUrgent\"\xfb\x01\n" +
+	"\tis_urgent\x18\x03 \x01(\bR\bisUrgent\"\xa0\x02\n" +
 	"\x0eLocateResponse\x127\n" +
 	"\bposition\x18\x01 \x01(\v2\x1b.pelorus.binlog.v1.PositionR\bposition\x12B\n" +
 	"\x05terms\x18\x02 \x03(\v2,.pelorus.binlog.v1.LocateResponse.TermsEntryR\x05terms\x122\n" +
-	"\x15has_pending_statement\x18\x03 \x01(\bR\x13hasPendingStatement\x1a8\n" +
+	"\x15has_pending_statement\x18\x03 \x01(\bR\x13hasPendingStatement\x12#\n" +
+	"\rdump_obstacle\x18\x04 \x01(\tR\fdumpObstacle\x1a8\n" +
 	"\n" +
 	"TermsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +

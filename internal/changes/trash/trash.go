@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/changes/marker"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
@@ -41,10 +42,13 @@ func Period(keyspace *topov1.Keyspace) time.Duration {
 	return keyspace.GetTrashPeriod().AsDuration()
 }
 
+// undoPeriod is how long servers keep their binlogs by default.
+const undoPeriod = 7 * 24 * time.Hour
+
 // OldShardPeriod returns how long a shard is needed after it has stopped serving. By then its trash
-// has expired. Even without a trash, its last transactions can be undone for a day.
+// has expired, and its last transactions are too old to be undone on a serving shard too.
 func OldShardPeriod(keyspace *topov1.Keyspace) time.Duration {
-	return max(Period(keyspace), DefaultPeriod)
+	return max(Period(keyspace), undoPeriod)
 }
 
 // DatabaseRecord returns what the trash must remember of a database.
@@ -104,3 +108,11 @@ func ParseMarker(text string) (dbName, statement string, found bool) {
 	}
 	return string(name), string(sql), true
 }
+
+// RestoringComment and RestoredComment start the statements that each shard logs before and after a
+// restore renames its tables. A point-in-time restore must not end between them. The name by which
+// clients know the database follows in hexadecimal, and then " */ ".
+const (
+	RestoringComment = marker.RelatedComment + "restoring-"
+	RestoredComment  = marker.RelatedComment + "restored-"
+)

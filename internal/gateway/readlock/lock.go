@@ -127,6 +127,8 @@ func (l *Lock) awaitLog(ctx context.Context) error {
 			return fmt.Errorf("the binlog has not caught up with the shards: %w", err)
 		case err != nil:
 			return err
+		case end.DumpObstacle != nil:
+			return errors.New(end.GetDumpObstacle())
 		case end.GetHasPendingStatement():
 			return errPendingStatement
 		case time.Since(began) <= maxLag:
@@ -179,6 +181,8 @@ func Verify(transactions uint64, terms map[string]uint64, after *binlogv1.Locate
 	// A former primary, or a shard that has been replaced, lacks the latest transactions.
 	case !maps.Equal(terms, after.GetTerms()):
 		return errors.New("the shards or their primaries have changed")
+	case after.DumpObstacle != nil:
+		return errors.New(after.GetDumpObstacle())
 	case after.GetHasPendingStatement():
 		return errPendingStatement
 	case after.GetPosition().GetTransactions() != transactions:

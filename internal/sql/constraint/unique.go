@@ -47,6 +47,21 @@ func (r *rowCheck) uniqueKeys(def *catalog.Table) {
 	}
 }
 
+// CheckUnique returns errcode.CrossShardDuplicate if rows of a table on different shards have the
+// same value in one of its unique keys. It scans the table for each key.
+func CheckUnique(database string, def *catalog.Table, mode parse.Mode, query Query) error {
+	r := rowCheck{
+		change: &change{before: Schema{Mode: mode}, query: query}, origin: &ddl.Origin{},
+		table: &vschema.Table{Name: def.Name}, old: def, database: database,
+	}
+	for _, index := range def.Indexes {
+		if parts := r.keyParts(def, index); index.Unique && len(parts) > 0 {
+			r.findDuplicate(index.Name, parts)
+		}
+	}
+	return r.err
+}
+
 // keyPart has expressions over the old table for the new value of a part of a key, and for bytes
 // that are equal if the values are.
 type keyPart struct{ value, weight string }

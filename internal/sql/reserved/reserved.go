@@ -22,6 +22,10 @@ const RestoreTablePrefix = HelperTablePrefix + "restore_"
 // binlog get the rows of a reverted table.
 const RevertTablePrefix = HelperTablePrefix + "revert_"
 
+// ResultTablePrefix starts the names of the helper tables in which materializations rebuild their
+// results.
+const ResultTablePrefix = HelperTablePrefix + "result_"
+
 // IsHelperTable reports whether a table belongs to a workflow and not to the application. Such a
 // table is never moved.
 func IsHelperTable(name string) bool {

@@ -72,8 +72,19 @@ type Note struct {
 	Now int64 `json:"now,omitempty"`
 	// Stop, if set, says why no statement gives a replica the same rows. Replicas stop there.
 	Stop string `json:"stop,omitempty"`
+	// Keys, if set, takes the place of SQL. The subject is then a database.
+	Keys *Keys `json:"keys,omitempty"`
 	// Client is set if a client has written the statement.
 	Client *Client `json:"client,omitempty"`
+}
+
+// Keys changes the unique keys that consumers have on tables which streams fill.
+type Keys struct {
+	// Relaxed is true if the statements replace those keys with plain indexes, and false if they
+	// bring them back. The log omits a statement whose table is in that state already.
+	Relaxed bool `json:"relaxed,omitempty"`
+	// SQL has an ALTER TABLE statement by table name. It is empty for a table without such keys.
+	SQL map[string]string `json:"sql"`
 }
 
 // Subject is a table by the name of its database on the servers. Without Table, it is the database.
