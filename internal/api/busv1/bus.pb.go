@@ -907,6 +907,7 @@ type SchemaChange struct {
 	Phase          *string                `protobuf:"bytes,7,opt,name=phase" json:"phase,omitempty"`
 	AllSwapped     *bool                  `protobuf:"varint,8,opt,name=all_swapped,json=allSwapped" json:"all_swapped,omitempty"`
 	OtherDatabases []string               `protobuf:"bytes,9,rep,name=other_databases,json=otherDatabases" json:"other_databases,omitempty"`
+	FurtherTables  *uint32                `protobuf:"varint,10,opt,name=further_tables,json=furtherTables" json:"further_tables,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -1002,6 +1003,13 @@ func (x *SchemaChange) GetOtherDatabases() []string {
 		return x.OtherDatabases
 	}
 	return nil
+}
+
+func (x *SchemaChange) GetFurtherTables() uint32 {
+	if x != nil && x.FurtherTables != nil {
+		return *x.FurtherTables
+	}
+	return 0
 }
 
 // SchemaVersions is a part of what the agent of a primary knows about its server's schemas. It is not
@@ -1489,7 +1497,7 @@ const file_pelorus_bus_v1_bus_proto_rawDesc = "" +
 	"\x03ids\x18\x01 \x03(\rR\x03ids\x1af\n" +
 	"\x10ConnectionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12<\n" +
-	"\x05value\x18\x02 \x01(\v2&.pelorus.bus.v1.FenceReply.ConnectionsR\x05value:\x028\x01\"\x80\x02\n" +
+	"\x05value\x18\x02 \x01(\v2&.pelorus.bus.v1.FenceReply.ConnectionsR\x05value:\x028\x01\"\xa7\x02\n" +
 	"\fSchemaChange\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\tR\bdatabase\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\tR\x05shard\x12\x12\n" +
@@ -1500,7 +1508,9 @@ const file_pelorus_bus_v1_bus_proto_rawDesc = "" +
 	"\x05phase\x18\a \x01(\tR\x05phase\x12\x1f\n" +
 	"\vall_swapped\x18\b \x01(\bR\n" +
 	"allSwapped\x12'\n" +
-	"\x0fother_databases\x18\t \x03(\tR\x0eotherDatabases\"\x9d\x04\n" +
+	"\x0fother_databases\x18\t \x03(\tR\x0eotherDatabases\x12%\n" +
+	"\x0efurther_tables\x18\n" +
+	" \x01(\rR\rfurtherTables\"\x9d\x04\n" +
 	"\x0eSchemaVersions\x12C\n" +
 	"\bbaseline\x18\x01 \x01(\v2'.pelorus.bus.v1.SchemaVersions.BaselineR\bbaseline\x12\x16\n" +
 	"\x06behind\x18\x02 \x01(\bR\x06behind\x12E\n" +

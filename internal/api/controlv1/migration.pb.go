@@ -43,8 +43,10 @@ type Migration struct {
 	Detail    *string                `protobuf:"bytes,6,opt,name=detail" json:"detail,omitempty"`
 	CreatedAt *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=created_at,json=createdAt" json:"created_at,omitempty"`
 	// ends_at is the end of the revert window.
-	EndsAt        *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=ends_at,json=endsAt" json:"ends_at,omitempty"`
-	Shards        []*MigrationShard      `protobuf:"bytes,9,rep,name=shards" json:"shards,omitempty"`
+	EndsAt *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=ends_at,json=endsAt" json:"ends_at,omitempty"`
+	Shards []*MigrationShard      `protobuf:"bytes,9,rep,name=shards" json:"shards,omitempty"`
+	// further_tables has those that a SHARD BY of several tables names after table.
+	FurtherTables []string `protobuf:"bytes,10,rep,name=further_tables,json=furtherTables" json:"further_tables,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -138,6 +140,13 @@ func (x *Migration) GetEndsAt() *timestamppb.Timestamp {
 func (x *Migration) GetShards() []*MigrationShard {
 	if x != nil {
 		return x.Shards
+	}
+	return nil
+}
+
+func (x *Migration) GetFurtherTables() []string {
+	if x != nil {
+		return x.FurtherTables
 	}
 	return nil
 }
@@ -1209,7 +1218,7 @@ var File_pelorus_control_v1_migration_proto protoreflect.FileDescriptor
 
 const file_pelorus_control_v1_migration_proto_rawDesc = "" +
 	"\n" +
-	"\"pelorus/control/v1/migration.proto\x12\x12pelorus.control.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a pelorus/control/v1/control.proto\x1a$pelorus/migration/v1/migration.proto\x1a\"pelorus/workflow/v1/workflow.proto\"\xd3\x02\n" +
+	"\"pelorus/control/v1/migration.proto\x12\x12pelorus.control.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a pelorus/control/v1/control.proto\x1a$pelorus/migration/v1/migration.proto\x1a\"pelorus/workflow/v1/workflow.proto\"\xfa\x02\n" +
 	"\tMigration\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12.\n" +
@@ -1220,7 +1229,9 @@ const file_pelorus_control_v1_migration_proto_rawDesc = "" +
 	"\n" +
 	"created_at\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\tcreatedAt\x123\n" +
 	"\aends_at\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\x06endsAt\x12:\n" +
-	"\x06shards\x18\t \x03(\v2\".pelorus.control.v1.MigrationShardR\x06shards\"\x87\x01\n" +
+	"\x06shards\x18\t \x03(\v2\".pelorus.control.v1.MigrationShardR\x06shards\x12%\n" +
+	"\x0efurther_tables\x18\n" +
+	" \x03(\tR\rfurtherTables\"\x87\x01\n" +
 	"\x0eMigrationShard\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\tR\x05shard\x12\x14\n" +
 	"\x05phase\x18\x02 \x01(\tR\x05phase\x12\x12\n" +

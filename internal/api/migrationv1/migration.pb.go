@@ -649,10 +649,12 @@ func (x *Staging) GetRemoteForeignKeys() []string {
 // Move is the part of a SchemaChange that only a change of placement has.
 type Move struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// digest identifies the table's definition on the first source, without its constraints.
+	// digest identifies the tables' definitions on the first source, without their constraints.
 	Digest *string `protobuf:"bytes,1,opt,name=digest" json:"digest,omitempty"`
-	// streaming is true once the movement has streams. An empty table needs none.
-	Streaming     *bool `protobuf:"varint,2,opt,name=streaming" json:"streaming,omitempty"`
+	// streaming is true once the movement has streams. Empty tables need none.
+	Streaming *bool `protobuf:"varint,2,opt,name=streaming" json:"streaming,omitempty"`
+	// further lists the tables that move in the same cutover as SchemaChange.table.
+	Further       []*FurtherTable `protobuf:"bytes,3,rep,name=further" json:"further,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -701,6 +703,74 @@ func (x *Move) GetStreaming() bool {
 	return false
 }
 
+func (x *Move) GetFurther() []*FurtherTable {
+	if x != nil {
+		return x.Further
+	}
+	return nil
+}
+
+// FurtherTable has the fields of a SchemaChange that differ between the tables of one cutover.
+type FurtherTable struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            *string                `protobuf:"bytes,1,opt,name=id" json:"id,omitempty"`
+	Table         *string                `protobuf:"bytes,2,opt,name=table" json:"table,omitempty"`
+	Sql           *string                `protobuf:"bytes,3,opt,name=sql" json:"sql,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FurtherTable) Reset() {
+	*x = FurtherTable{}
+	mi := &file_pelorus_migration_v1_migration_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FurtherTable) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FurtherTable) ProtoMessage() {}
+
+func (x *FurtherTable) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_migration_v1_migration_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FurtherTable.ProtoReflect.Descriptor instead.
+func (*FurtherTable) Descriptor() ([]byte, []int) {
+	return file_pelorus_migration_v1_migration_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *FurtherTable) GetId() string {
+	if x != nil && x.Id != nil {
+		return *x.Id
+	}
+	return ""
+}
+
+func (x *FurtherTable) GetTable() string {
+	if x != nil && x.Table != nil {
+		return *x.Table
+	}
+	return ""
+}
+
+func (x *FurtherTable) GetSql() string {
+	if x != nil && x.Sql != nil {
+		return *x.Sql
+	}
+	return ""
+}
+
 // ColumnPair holds the names of one column before and after the change.
 type ColumnPair struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -712,7 +782,7 @@ type ColumnPair struct {
 
 func (x *ColumnPair) Reset() {
 	*x = ColumnPair{}
-	mi := &file_pelorus_migration_v1_migration_proto_msgTypes[5]
+	mi := &file_pelorus_migration_v1_migration_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -724,7 +794,7 @@ func (x *ColumnPair) String() string {
 func (*ColumnPair) ProtoMessage() {}
 
 func (x *ColumnPair) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_migration_v1_migration_proto_msgTypes[5]
+	mi := &file_pelorus_migration_v1_migration_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -737,7 +807,7 @@ func (x *ColumnPair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ColumnPair.ProtoReflect.Descriptor instead.
 func (*ColumnPair) Descriptor() ([]byte, []int) {
-	return file_pelorus_migration_v1_migration_proto_rawDescGZIP(), []int{5}
+	return file_pelorus_migration_v1_migration_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ColumnPair) GetOldName() string {
@@ -819,10 +889,15 @@ const file_pelorus_migration_v1_migration_proto_rawDesc = "" +
 	"generation\x18\x01 \x01(\rR\n" +
 	"generation\x12\x16\n" +
 	"\x06shards\x18\x02 \x03(\tR\x06shards\x12.\n" +
-	"\x13remote_foreign_keys\x18\x03 \x03(\tR\x11remoteForeignKeys\"<\n" +
+	"\x13remote_foreign_keys\x18\x03 \x03(\tR\x11remoteForeignKeys\"z\n" +
 	"\x04Move\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x1c\n" +
-	"\tstreaming\x18\x02 \x01(\bR\tstreaming\"B\n" +
+	"\tstreaming\x18\x02 \x01(\bR\tstreaming\x12<\n" +
+	"\afurther\x18\x03 \x03(\v2\".pelorus.migration.v1.FurtherTableR\afurther\"F\n" +
+	"\fFurtherTable\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
+	"\x05table\x18\x02 \x01(\tR\x05table\x12\x10\n" +
+	"\x03sql\x18\x03 \x01(\tR\x03sql\"B\n" +
 	"\n" +
 	"ColumnPair\x12\x19\n" +
 	"\bold_name\x18\x01 \x01(\tR\aoldName\x12\x19\n" +
@@ -845,7 +920,7 @@ func file_pelorus_migration_v1_migration_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_migration_v1_migration_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_pelorus_migration_v1_migration_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
+var file_pelorus_migration_v1_migration_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
 var file_pelorus_migration_v1_migration_proto_goTypes = []any{
 	(Numbering)(0),              // 0: pelorus.migration.v1.Numbering
 	(*Spec)(nil),                // 1: pelorus.migration.v1.Spec
@@ -853,20 +928,22 @@ var file_pelorus_migration_v1_migration_proto_goTypes = []any{
 	(*SchemaChange)(nil),        // 3: pelorus.migration.v1.SchemaChange
 	(*Staging)(nil),             // 4: pelorus.migration.v1.Staging
 	(*Move)(nil),                // 5: pelorus.migration.v1.Move
-	(*ColumnPair)(nil),          // 6: pelorus.migration.v1.ColumnPair
-	(*durationpb.Duration)(nil), // 7: google.protobuf.Duration
+	(*FurtherTable)(nil),        // 6: pelorus.migration.v1.FurtherTable
+	(*ColumnPair)(nil),          // 7: pelorus.migration.v1.ColumnPair
+	(*durationpb.Duration)(nil), // 8: google.protobuf.Duration
 }
 var file_pelorus_migration_v1_migration_proto_depIdxs = []int32{
-	7, // 0: pelorus.migration.v1.Spec.revert_window:type_name -> google.protobuf.Duration
-	6, // 1: pelorus.migration.v1.SchemaChange.columns:type_name -> pelorus.migration.v1.ColumnPair
+	8, // 0: pelorus.migration.v1.Spec.revert_window:type_name -> google.protobuf.Duration
+	7, // 1: pelorus.migration.v1.SchemaChange.columns:type_name -> pelorus.migration.v1.ColumnPair
 	0, // 2: pelorus.migration.v1.SchemaChange.numbering:type_name -> pelorus.migration.v1.Numbering
 	5, // 3: pelorus.migration.v1.SchemaChange.move:type_name -> pelorus.migration.v1.Move
 	4, // 4: pelorus.migration.v1.SchemaChange.staging:type_name -> pelorus.migration.v1.Staging
-	5, // [5:5] is the sub-list for method output_type
-	5, // [5:5] is the sub-list for method input_type
-	5, // [5:5] is the sub-list for extension type_name
-	5, // [5:5] is the sub-list for extension extendee
-	0, // [0:5] is the sub-list for field type_name
+	6, // 5: pelorus.migration.v1.Move.further:type_name -> pelorus.migration.v1.FurtherTable
+	6, // [6:6] is the sub-list for method output_type
+	6, // [6:6] is the sub-list for method input_type
+	6, // [6:6] is the sub-list for extension type_name
+	6, // [6:6] is the sub-list for extension extendee
+	0, // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_migration_v1_migration_proto_init() }
@@ -880,7 +957,7 @@ func file_pelorus_migration_v1_migration_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_migration_v1_migration_proto_rawDesc), len(file_pelorus_migration_v1_migration_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   6,
+			NumMessages:   7,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

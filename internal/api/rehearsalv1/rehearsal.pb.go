@@ -267,9 +267,8 @@ func (x *Rehearsal) GetMissingGateways() []string {
 type Placement struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Database *string                `protobuf:"bytes,1,opt,name=database" json:"database,omitempty"`
-	Table    *string                `protobuf:"bytes,2,opt,name=table" json:"table,omitempty"`
-	// shadow is the table that has the rows in their new places.
-	Shadow *string `protobuf:"bytes,3,opt,name=shadow" json:"shadow,omitempty"`
+	// shadows maps each table that moves to the table that has its rows in their new places.
+	Shadows map[string]string `protobuf:"bytes,6,rep,name=shadows" json:"shadows,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// vschemas has the JSON that the cutover would store, by database. generations has the generations
 	// of the vschemas from which it was derived.
 	Vschemas      map[string]string `protobuf:"bytes,4,rep,name=vschemas" json:"vschemas,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
@@ -315,18 +314,11 @@ func (x *Placement) GetDatabase() string {
 	return ""
 }
 
-func (x *Placement) GetTable() string {
-	if x != nil && x.Table != nil {
-		return *x.Table
+func (x *Placement) GetShadows() map[string]string {
+	if x != nil {
+		return x.Shadows
 	}
-	return ""
-}
-
-func (x *Placement) GetShadow() string {
-	if x != nil && x.Shadow != nil {
-		return *x.Shadow
-	}
-	return ""
+	return nil
 }
 
 func (x *Placement) GetVschemas() map[string]string {
@@ -1620,19 +1612,21 @@ const file_pelorus_rehearsal_v1_rehearsal_proto_rawDesc = "" +
 	"\x10missing_gateways\x18\x11 \x03(\tR\x0fmissingGateways\x1a:\n" +
 	"\fTabletsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xf1\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd3\x03\n" +
 	"\tPlacement\x12\x1a\n" +
-	"\bdatabase\x18\x01 \x01(\tR\bdatabase\x12\x14\n" +
-	"\x05table\x18\x02 \x01(\tR\x05table\x12\x16\n" +
-	"\x06shadow\x18\x03 \x01(\tR\x06shadow\x12I\n" +
+	"\bdatabase\x18\x01 \x01(\tR\bdatabase\x12F\n" +
+	"\ashadows\x18\x06 \x03(\v2,.pelorus.rehearsal.v1.Placement.ShadowsEntryR\ashadows\x12I\n" +
 	"\bvschemas\x18\x04 \x03(\v2-.pelorus.rehearsal.v1.Placement.VschemasEntryR\bvschemas\x12R\n" +
-	"\vgenerations\x18\x05 \x03(\v20.pelorus.rehearsal.v1.Placement.GenerationsEntryR\vgenerations\x1a;\n" +
+	"\vgenerations\x18\x05 \x03(\v20.pelorus.rehearsal.v1.Placement.GenerationsEntryR\vgenerations\x1a:\n" +
+	"\fShadowsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a;\n" +
 	"\rVschemasEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10GenerationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"\xc6\x01\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01J\x04\b\x02\x10\x03J\x04\b\x03\x10\x04\"\xc6\x01\n" +
 	"\x06Counts\x12\x14\n" +
 	"\x05equal\x18\x01 \x01(\x04R\x05equal\x12\x1c\n" +
 	"\tdifferent\x18\x02 \x01(\x04R\tdifferent\x12\x18\n" +
@@ -1751,7 +1745,7 @@ func file_pelorus_rehearsal_v1_rehearsal_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_rehearsal_v1_rehearsal_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_pelorus_rehearsal_v1_rehearsal_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
+var file_pelorus_rehearsal_v1_rehearsal_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
 var file_pelorus_rehearsal_v1_rehearsal_proto_goTypes = []any{
 	(State)(0),                         // 0: pelorus.rehearsal.v1.State
 	(*Rehearsal)(nil),                  // 1: pelorus.rehearsal.v1.Rehearsal
@@ -1778,62 +1772,64 @@ var file_pelorus_rehearsal_v1_rehearsal_proto_goTypes = []any{
 	(*MirrorStatementsRequest)(nil),    // 22: pelorus.rehearsal.v1.MirrorStatementsRequest
 	(*MirrorStatementsResponse)(nil),   // 23: pelorus.rehearsal.v1.MirrorStatementsResponse
 	nil,                                // 24: pelorus.rehearsal.v1.Rehearsal.TabletsEntry
-	nil,                                // 25: pelorus.rehearsal.v1.Placement.VschemasEntry
-	nil,                                // 26: pelorus.rehearsal.v1.Placement.GenerationsEntry
-	nil,                                // 27: pelorus.rehearsal.v1.SyncRehearsalRequest.ReachedEntry
-	(*timestamppb.Timestamp)(nil),      // 28: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),        // 29: google.protobuf.Duration
+	nil,                                // 25: pelorus.rehearsal.v1.Placement.ShadowsEntry
+	nil,                                // 26: pelorus.rehearsal.v1.Placement.VschemasEntry
+	nil,                                // 27: pelorus.rehearsal.v1.Placement.GenerationsEntry
+	nil,                                // 28: pelorus.rehearsal.v1.SyncRehearsalRequest.ReachedEntry
+	(*timestamppb.Timestamp)(nil),      // 29: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),        // 30: google.protobuf.Duration
 }
 var file_pelorus_rehearsal_v1_rehearsal_proto_depIdxs = []int32{
 	0,  // 0: pelorus.rehearsal.v1.Rehearsal.state:type_name -> pelorus.rehearsal.v1.State
-	28, // 1: pelorus.rehearsal.v1.Rehearsal.started_at:type_name -> google.protobuf.Timestamp
-	28, // 2: pelorus.rehearsal.v1.Rehearsal.ends_at:type_name -> google.protobuf.Timestamp
-	28, // 3: pelorus.rehearsal.v1.Rehearsal.workflow_created_at:type_name -> google.protobuf.Timestamp
+	29, // 1: pelorus.rehearsal.v1.Rehearsal.started_at:type_name -> google.protobuf.Timestamp
+	29, // 2: pelorus.rehearsal.v1.Rehearsal.ends_at:type_name -> google.protobuf.Timestamp
+	29, // 3: pelorus.rehearsal.v1.Rehearsal.workflow_created_at:type_name -> google.protobuf.Timestamp
 	24, // 4: pelorus.rehearsal.v1.Rehearsal.tablets:type_name -> pelorus.rehearsal.v1.Rehearsal.TabletsEntry
 	2,  // 5: pelorus.rehearsal.v1.Rehearsal.placement:type_name -> pelorus.rehearsal.v1.Placement
 	3,  // 6: pelorus.rehearsal.v1.Rehearsal.totals:type_name -> pelorus.rehearsal.v1.Counts
-	25, // 7: pelorus.rehearsal.v1.Placement.vschemas:type_name -> pelorus.rehearsal.v1.Placement.VschemasEntry
-	26, // 8: pelorus.rehearsal.v1.Placement.generations:type_name -> pelorus.rehearsal.v1.Placement.GenerationsEntry
-	3,  // 9: pelorus.rehearsal.v1.Digest.counts:type_name -> pelorus.rehearsal.v1.Counts
-	6,  // 10: pelorus.rehearsal.v1.Digest.example:type_name -> pelorus.rehearsal.v1.Example
-	5,  // 11: pelorus.rehearsal.v1.Digest.serving:type_name -> pelorus.rehearsal.v1.Latency
-	5,  // 12: pelorus.rehearsal.v1.Digest.other:type_name -> pelorus.rehearsal.v1.Latency
-	29, // 13: pelorus.rehearsal.v1.Latency.p50:type_name -> google.protobuf.Duration
-	29, // 14: pelorus.rehearsal.v1.Latency.p99:type_name -> google.protobuf.Duration
-	3,  // 15: pelorus.rehearsal.v1.Report.totals:type_name -> pelorus.rehearsal.v1.Counts
-	4,  // 16: pelorus.rehearsal.v1.Report.digests:type_name -> pelorus.rehearsal.v1.Digest
-	3,  // 17: pelorus.rehearsal.v1.StoredReport.totals:type_name -> pelorus.rehearsal.v1.Counts
-	29, // 18: pelorus.rehearsal.v1.StartRehearsalRequest.duration:type_name -> google.protobuf.Duration
-	1,  // 19: pelorus.rehearsal.v1.StartRehearsalResponse.rehearsal:type_name -> pelorus.rehearsal.v1.Rehearsal
-	1,  // 20: pelorus.rehearsal.v1.StopRehearsalResponse.rehearsal:type_name -> pelorus.rehearsal.v1.Rehearsal
-	1,  // 21: pelorus.rehearsal.v1.GetRehearsalResponse.rehearsal:type_name -> pelorus.rehearsal.v1.Rehearsal
-	7,  // 22: pelorus.rehearsal.v1.GetRehearsalResponse.report:type_name -> pelorus.rehearsal.v1.Report
-	1,  // 23: pelorus.rehearsal.v1.ListRehearsalsResponse.rehearsals:type_name -> pelorus.rehearsal.v1.Rehearsal
-	9,  // 24: pelorus.rehearsal.v1.RehearseStatementsRequest.statements:type_name -> pelorus.rehearsal.v1.Statement
-	1,  // 25: pelorus.rehearsal.v1.SyncRehearsalRequest.rehearsal:type_name -> pelorus.rehearsal.v1.Rehearsal
-	27, // 26: pelorus.rehearsal.v1.SyncRehearsalRequest.reached:type_name -> pelorus.rehearsal.v1.SyncRehearsalRequest.ReachedEntry
-	7,  // 27: pelorus.rehearsal.v1.SyncRehearsalResponse.report:type_name -> pelorus.rehearsal.v1.Report
-	1,  // 28: pelorus.rehearsal.v1.MirrorStatementsRequest.rehearsal:type_name -> pelorus.rehearsal.v1.Rehearsal
-	9,  // 29: pelorus.rehearsal.v1.MirrorStatementsRequest.statements:type_name -> pelorus.rehearsal.v1.Statement
-	10, // 30: pelorus.rehearsal.v1.RehearsalService.StartRehearsal:input_type -> pelorus.rehearsal.v1.StartRehearsalRequest
-	12, // 31: pelorus.rehearsal.v1.RehearsalService.StopRehearsal:input_type -> pelorus.rehearsal.v1.StopRehearsalRequest
-	14, // 32: pelorus.rehearsal.v1.RehearsalService.GetRehearsal:input_type -> pelorus.rehearsal.v1.GetRehearsalRequest
-	16, // 33: pelorus.rehearsal.v1.RehearsalService.ListRehearsals:input_type -> pelorus.rehearsal.v1.ListRehearsalsRequest
-	18, // 34: pelorus.rehearsal.v1.RehearsalService.RehearseStatements:input_type -> pelorus.rehearsal.v1.RehearseStatementsRequest
-	20, // 35: pelorus.rehearsal.v1.GatewayRehearsalService.SyncRehearsal:input_type -> pelorus.rehearsal.v1.SyncRehearsalRequest
-	22, // 36: pelorus.rehearsal.v1.GatewayRehearsalService.MirrorStatements:input_type -> pelorus.rehearsal.v1.MirrorStatementsRequest
-	11, // 37: pelorus.rehearsal.v1.RehearsalService.StartRehearsal:output_type -> pelorus.rehearsal.v1.StartRehearsalResponse
-	13, // 38: pelorus.rehearsal.v1.RehearsalService.StopRehearsal:output_type -> pelorus.rehearsal.v1.StopRehearsalResponse
-	15, // 39: pelorus.rehearsal.v1.RehearsalService.GetRehearsal:output_type -> pelorus.rehearsal.v1.GetRehearsalResponse
-	17, // 40: pelorus.rehearsal.v1.RehearsalService.ListRehearsals:output_type -> pelorus.rehearsal.v1.ListRehearsalsResponse
-	19, // 41: pelorus.rehearsal.v1.RehearsalService.RehearseStatements:output_type -> pelorus.rehearsal.v1.RehearseStatementsResponse
-	21, // 42: pelorus.rehearsal.v1.GatewayRehearsalService.SyncRehearsal:output_type -> pelorus.rehearsal.v1.SyncRehearsalResponse
-	23, // 43: pelorus.rehearsal.v1.GatewayRehearsalService.MirrorStatements:output_type -> pelorus.rehearsal.v1.MirrorStatementsResponse
-	37, // [37:44] is the sub-list for method output_type
-	30, // [30:37] is the sub-list for method input_type
-	30, // [30:30] is the sub-list for extension type_name
-	30, // [30:30] is the sub-list for extension extendee
-	0,  // [0:30] is the sub-list for field type_name
+	25, // 7: pelorus.rehearsal.v1.Placement.shadows:type_name -> pelorus.rehearsal.v1.Placement.ShadowsEntry
+	26, // 8: pelorus.rehearsal.v1.Placement.vschemas:type_name -> pelorus.rehearsal.v1.Placement.VschemasEntry
+	27, // 9: pelorus.rehearsal.v1.Placement.generations:type_name -> pelorus.rehearsal.v1.Placement.GenerationsEntry
+	3,  // 10: pelorus.rehearsal.v1.Digest.counts:type_name -> pelorus.rehearsal.v1.Counts
+	6,  // 11: pelorus.rehearsal.v1.Digest.example:type_name -> pelorus.rehearsal.v1.Example
+	5,  // 12: pelorus.rehearsal.v1.Digest.serving:type_name -> pelorus.rehearsal.v1.Latency
+	5,  // 13: pelorus.rehearsal.v1.Digest.other:type_name -> pelorus.rehearsal.v1.Latency
+	30, // 14: pelorus.rehearsal.v1.Latency.p50:type_name -> google.protobuf.Duration
+	30, // 15: pelorus.rehearsal.v1.Latency.p99:type_name -> google.protobuf.Duration
+	3,  // 16: pelorus.rehearsal.v1.Report.totals:type_name -> pelorus.rehearsal.v1.Counts
+	4,  // 17: pelorus.rehearsal.v1.Report.digests:type_name -> pelorus.rehearsal.v1.Digest
+	3,  // 18: pelorus.rehearsal.v1.StoredReport.totals:type_name -> pelorus.rehearsal.v1.Counts
+	30, // 19: pelorus.rehearsal.v1.StartRehearsalRequest.duration:type_name -> google.protobuf.Duration
+	1,  // 20: pelorus.rehearsal.v1.StartRehearsalResponse.rehearsal:type_name -> pelorus.rehearsal.v1.Rehearsal
+	1,  // 21: pelorus.rehearsal.v1.StopRehearsalResponse.rehearsal:type_name -> pelorus.rehearsal.v1.Rehearsal
+	1,  // 22: pelorus.rehearsal.v1.GetRehearsalResponse.rehearsal:type_name -> pelorus.rehearsal.v1.Rehearsal
+	7,  // 23: pelorus.rehearsal.v1.GetRehearsalResponse.report:type_name -> pelorus.rehearsal.v1.Report
+	1,  // 24: pelorus.rehearsal.v1.ListRehearsalsResponse.rehearsals:type_name -> pelorus.rehearsal.v1.Rehearsal
+	9,  // 25: pelorus.rehearsal.v1.RehearseStatementsRequest.statements:type_name -> pelorus.rehearsal.v1.Statement
+	1,  // 26: pelorus.rehearsal.v1.SyncRehearsalRequest.rehearsal:type_name -> pelorus.rehearsal.v1.Rehearsal
+	28, // 27: pelorus.rehearsal.v1.SyncRehearsalRequest.reached:type_name -> pelorus.rehearsal.v1.SyncRehearsalRequest.ReachedEntry
+	7,  // 28: pelorus.rehearsal.v1.SyncRehearsalResponse.report:type_name -> pelorus.rehearsal.v1.Report
+	1,  // 29: pelorus.rehearsal.v1.MirrorStatementsRequest.rehearsal:type_name -> pelorus.rehearsal.v1.Rehearsal
+	9,  // 30: pelorus.rehearsal.v1.MirrorStatementsRequest.statements:type_name -> pelorus.rehearsal.v1.Statement
+	10, // 31: pelorus.rehearsal.v1.RehearsalService.StartRehearsal:input_type -> pelorus.rehearsal.v1.StartRehearsalRequest
+	12, // 32: pelorus.rehearsal.v1.RehearsalService.StopRehearsal:input_type -> pelorus.rehearsal.v1.StopRehearsalRequest
+	14, // 33: pelorus.rehearsal.v1.RehearsalService.GetRehearsal:input_type -> pelorus.rehearsal.v1.GetRehearsalRequest
+	16, // 34: pelorus.rehearsal.v1.RehearsalService.ListRehearsals:input_type -> pelorus.rehearsal.v1.ListRehearsalsRequest
+	18, // 35: pelorus.rehearsal.v1.RehearsalService.RehearseStatements:input_type -> pelorus.rehearsal.v1.RehearseStatementsRequest
+	20, // 36: pelorus.rehearsal.v1.GatewayRehearsalService.SyncRehearsal:input_type -> pelorus.rehearsal.v1.SyncRehearsalRequest
+	22, // 37: pelorus.rehearsal.v1.GatewayRehearsalService.MirrorStatements:input_type -> pelorus.rehearsal.v1.MirrorStatementsRequest
+	11, // 38: pelorus.rehearsal.v1.RehearsalService.StartRehearsal:output_type -> pelorus.rehearsal.v1.StartRehearsalResponse
+	13, // 39: pelorus.rehearsal.v1.RehearsalService.StopRehearsal:output_type -> pelorus.rehearsal.v1.StopRehearsalResponse
+	15, // 40: pelorus.rehearsal.v1.RehearsalService.GetRehearsal:output_type -> pelorus.rehearsal.v1.GetRehearsalResponse
+	17, // 41: pelorus.rehearsal.v1.RehearsalService.ListRehearsals:output_type -> pelorus.rehearsal.v1.ListRehearsalsResponse
+	19, // 42: pelorus.rehearsal.v1.RehearsalService.RehearseStatements:output_type -> pelorus.rehearsal.v1.RehearseStatementsResponse
+	21, // 43: pelorus.rehearsal.v1.GatewayRehearsalService.SyncRehearsal:output_type -> pelorus.rehearsal.v1.SyncRehearsalResponse
+	23, // 44: pelorus.rehearsal.v1.GatewayRehearsalService.MirrorStatements:output_type -> pelorus.rehearsal.v1.MirrorStatementsResponse
+	38, // [38:45] is the sub-list for method output_type
+	31, // [31:38] is the sub-list for method input_type
+	31, // [31:31] is the sub-list for extension type_name
+	31, // [31:31] is the sub-list for extension extendee
+	0,  // [0:31] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_rehearsal_v1_rehearsal_proto_init() }
@@ -1847,7 +1843,7 @@ func file_pelorus_rehearsal_v1_rehearsal_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_rehearsal_v1_rehearsal_proto_rawDesc), len(file_pelorus_rehearsal_v1_rehearsal_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   27,
+			NumMessages:   28,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

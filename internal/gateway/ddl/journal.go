@@ -259,17 +259,17 @@ func (c journalClient) Migrate(_ context.Context, spec *migrationv1.Spec, table 
 	if spec.GetSpread() {
 		return r.spreadDatabase(spec.GetKeyspace())
 	}
-	x := &sqlddl.Alter{Table: table}
-	if spec.GetPlain() {
-		var err error
-		if x, err = sqlddl.ParseAlter(spec.GetSql(), r.back.Mode); err != nil {
-			return sqlddl.Refuse(err.Error())
-		}
-		// The servers may still accept the statement, as they do CREATE INDEX without ALTER.
-		if r.authorizeMigration(x, spec.GetKeyspace()) != nil {
-			return sqlddl.Refuse("it needs the privileges of ALTER TABLE")
-		}
+	x, err := sqlddl.ParseAlter(spec.GetSql(), r.back.Mode)
+	if err != nil {
+		return sqlddl.Refuse(err.Error())
 	}
-	_, err := r.runMigration(x, spec, true)
+	// The servers may still accept the statement, as they do CREATE INDEX without ALTER.
+	if spec.GetPlain() && r.authorizeMigration(x, spec.GetKeyspace()) != nil {
+		return sqlddl.Refuse("it needs the privileges of ALTER TABLE")
+	}
+	if x.Moves && len(x.Tables()) == 1 {
+		x.Table = table // as the servers spell it
+	}
+	_, err = r.runMigration(x, spec, true)
 	return err
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -107,7 +108,7 @@ func (r *Runner) runMigration(x *sqlddl.Alter, spec *migrationv1.Spec, toEnd boo
 		if spec.GetPlain() && errcode.Has(failure, errcode.NotOnline) {
 			return failure
 		}
-		return r.withRowValues(meta.RemoteError(failure), database, x.Table)
+		return r.withRowValues(meta.RemoteError(failure), database, x.Tables())
 	}
 	before := r.session.Env(r.back.Route.Snapshot()).Schema()
 	request := &controlv1.CreateMigrationRequest{Spec: spec, By: new("SQL user " + r.meta.User.Login().User)}
@@ -126,7 +127,7 @@ func (r *Runner) runMigration(x *sqlddl.Alter, spec *migrationv1.Spec, toEnd boo
 		return id, cmp.Or(r.back.Interrupted(), meta.RemoteError(stopped))
 	}
 	if toEnd && !spec.GetPostpone() {
-		r.stmt.indexes = indexWork{database: database, tables: []string{x.Table}, before: before}
+		r.stmt.indexes = indexWork{database: database, tables: x.Tables(), before: before}
 		r.session.AddWarnings(r.AwaitIndexes())
 	}
 	return id, nil
@@ -135,9 +136,10 @@ func (r *Runner) runMigration(x *sqlddl.Alter, spec *migrationv1.Spec, toEnd boo
 // authorizeMigration requires the privileges of ALTER TABLE. Temporary tables and CREATE INDEX need
 // fewer, and no server checks a migration's statement against the user's grants.
 func (r *Runner) authorizeMigration(x *sqlddl.Alter, database string) error {
-	granted := r.meta.Grants().On(database, x.Table)
-	if !granted.Has(grant.Alter) {
-		return errcode.New(errcode.TableDenied, grant.Alter, r.meta.User.Account().Name, x.Table)
+	for _, table := range x.Tables() {
+		if !r.meta.Grants().On(database, table).Has(grant.Alter) {
+			return errcode.New(errcode.TableDenied, grant.Alter, r.meta.User.Account().Name, table)
+		}
 	}
 	for _, parent := range x.Parents {
 		granted := r.meta.Grants().On(database, parent.Name.Name)
@@ -181,14 +183,14 @@ func migrationFailure(w *workflowv1.Workflow) error {
 }
 
 // withRowValues opens the sealed values in an error of meta.RemoteError if the user may read the
-// table, and hides them otherwise.
-func (r *Runner) withRowValues(err error, database, table string) error {
+// tables, and hides them otherwise.
+func (r *Runner) withRowValues(err error, database string, tables []string) error {
 	my, ok := err.(*wire.MySQLError)
 	if !ok {
 		return err
 	}
 	style := rowdata.Strip
-	if r.mayRead(database, table) {
+	if !slices.ContainsFunc(tables, func(table string) bool { return !r.mayRead(database, table) }) {
 		style = r.cfg.Sealer.Open
 	}
 	return &wire.MySQLError{Errno: my.Errno, State: my.State, Message: style(my.Message)}

@@ -259,7 +259,7 @@ func (r *run) concerns(snap *discovery.Snapshot, p *plan.Plan) bool {
 
 func (r *run) covers(snap *discovery.Snapshot, database, table string) bool {
 	if moved := r.record.GetPlacement(); moved != nil {
-		return database == moved.GetDatabase() && table == moved.GetTable()
+		return database == moved.GetDatabase() && moved.GetShadows()[table] != ""
 	}
 	if only := r.record.GetDatabases(); len(only) > 0 {
 		return slices.Contains(only, database)

@@ -45,7 +45,7 @@ func (r *run) work(ctx context.Context, cfg Config) {
 
 	var shadow *rewrite.Shadow
 	if moved := r.record.GetPlacement(); moved != nil {
-		shadow = &rewrite.Shadow{Database: moved.GetDatabase(), Table: moved.GetTable(), Name: moved.GetShadow()}
+		shadow = &rewrite.Shadow{Database: moved.GetDatabase(), Names: moved.GetShadows()}
 	}
 	serving, other := cfg.NewShared(cfg.Clients.Targets, nil), cfg.NewShared(targets, shadow)
 	start := func(loop func(*worker, context.Context)) {

@@ -3,7 +3,6 @@ package rewrite
 import (
 	"cmp"
 	"errors"
-	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
@@ -11,11 +10,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
-// Shadow makes queries read the shadow table of a SHARD BY in place of the table.
+// Shadow makes queries read the shadow tables of a SHARD BY in place of its tables.
 type Shadow struct {
-	Database, Table string
-	// Name is that of the shadow table, in the same database.
-	Name string
+	Database string
+	// Names maps each table that moves, as the servers spell it, to its shadow table.
+	Names map[string]string
 }
 
 // ErrIndirect means that a query may reach the table in a way that its text does not show.
@@ -43,8 +42,8 @@ func (s *Shadow) Apply(sql []byte, mode parse.Mode, database string, schemas *ca
 			switch {
 			case table != nil && table.View != nil:
 				err = ErrIndirect
-			case table != nil && schema == s.Database && strings.EqualFold(table.Name, s.Table):
-				edits.Replace(x.Table.Name.Span, value.Ident(s.Name))
+			case table != nil && schema == s.Database && s.Names[table.Name] != "":
+				edits.Replace(x.Table.Name.Span, value.Ident(s.Names[table.Name]))
 				if x.Alias.Name == "" {
 					edits.Insert(max(x.Table.End, x.Extra.End), " AS "+value.Ident(x.Table.Name.Name))
 				}

@@ -3,6 +3,7 @@ package schematrack
 import (
 	"context"
 	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -282,7 +283,13 @@ func (t *Tracker) Receive(ctx context.Context, c bus.SchemaChange) {
 			t.apply(ctx, db, c)
 		}
 	}
-	if c.Phase != "" && len(c.Names) > 0 {
+	if c.Phase == "" {
+		return
+	}
+	// Each replaced table needs an entry, which keeps older snapshots away from it.
+	names := c.Names
+	for i := range min(1+c.FurtherTables, len(names)) {
+		c.Names = slices.Concat(names[i:], names[:i])
 		t.Cutovers.Apply(c, t.targets.Current().Catalog.Database(c.Database))
 	}
 }

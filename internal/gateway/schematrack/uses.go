@@ -66,7 +66,7 @@ func UsesOfCode(database string, tokens parse.Cursor) (u Uses) {
 		if token.Word == "EXECUTE" {
 			u.DynamicIn = database
 		}
-		if beginsDDL(token.Word, tokens.At(i+1).Word) {
+		if parse.BeginsDDL(token.Word, tokens.At(i+1).Word) {
 			u.DDLIn = database
 		}
 		if token.Name == "" {
@@ -81,19 +81,6 @@ func UsesOfCode(database string, tokens parse.Cursor) (u Uses) {
 		u.Routines = append(u.Routines, name)
 	}
 	return u
-}
-
-// beginsDDL reports whether two consecutive words of stored code may begin such a statement.
-func beginsDDL(word, next string) bool {
-	switch word {
-	case "ALTER", "RENAME":
-		return true
-	case "CREATE", "DROP":
-		return next != "TEMPORARY"
-	case "TRUNCATE":
-		return next != "(" // that is the numeric function
-	}
-	return false
 }
 
 // anyDDL stands for a table that all DDL reaches. No real table has this name.

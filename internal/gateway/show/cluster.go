@@ -122,6 +122,9 @@ func (h *Handler) Migrations(st *parse.ShowStmt) (*Result, error) {
 			continue
 		}
 		granted := h.meta.Grants().On(m.GetSpec().GetKeyspace(), m.GetTable())
+		for _, table := range m.GetFurtherTables() { // the detail can quote a row of any of them
+			granted &= h.meta.Grants().On(m.GetSpec().GetKeyspace(), table)
+		}
 		if !granted.Has(grant.Alter) || st.HasLike && !value.Like(m.GetId(), st.Like) {
 			continue
 		}

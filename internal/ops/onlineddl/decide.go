@@ -30,6 +30,8 @@ func checkSpec(spec *migrationv1.Spec) (*ddl.Alter, error) {
 		return nil, err
 	case len(spec.GetSql()) > maxStatementBytes:
 		return nil, ddl.Refuse(fmt.Sprintf("the statement is longer than %d bytes", maxStatementBytes))
+	case len(statement.Tables()) > 1:
+		return nil, ddl.Refuse("a migration moves only one table")
 	case revertWindow(spec) < 0:
 		return nil, errcode.New(errcode.WorkflowInvalid, "the revert window is negative")
 	case statement.Schema != "" && statement.Schema != spec.GetKeyspace():

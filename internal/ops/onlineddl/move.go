@@ -251,12 +251,12 @@ func (m *mover) register(ctx context.Context, w *run.Work) error {
 	if err != nil {
 		return err
 	}
-	c, planned, err := m.planRecords(ctx, change.Move)
+	c, planned, err := m.planRecords(ctx, change.Moves[0])
 	if err != nil {
 		return preflight.Report(err)
 	}
 	if m.reverts { // change feeds report this statement
-		clause := cmp.Or(placement.Clause(s.Catalog, change.Move.To), "SHARD BY NONE")
+		clause := cmp.Or(placement.Clause(s.Catalog, change.Moves[0].To), "SHARD BY NONE")
 		c.Sql = new("ALTER TABLE " + value.Ident(r.table) + " " + clause)
 	}
 	current, _, err := m.Topo.Workflow(ctx, m.ID)

@@ -46,23 +46,24 @@ func (m *mover) check(ctx context.Context, w *run.Work) error {
 	case isLater:
 		r, err = m.routeOf(w)
 	default:
-		r.to, err = placement.Resolve(s, m.database, r.table, m.statement.Stmt.ShardBy)
+		r.to, err = placement.Resolve(s, m.database, r.table, m.statement.Stmt.ShardBy[0])
 	}
 	if err != nil {
 		return run.Permanent(err)
 	}
-	change, err := placement.PlanHold(s, m.database, r.table, r.to, m.ID)
+	change, err := placement.PlanHold(s, m.database, m.ID, placement.Goal{Table: r.table, Target: r.to})
 	if err != nil {
 		return run.Permanent(err)
 	}
 	switch {
 	case isLater:
 		err = checkRoute(r, change)
-	case change.Move == nil:
+	case change.Moves == nil:
 		w.Note(r.table, "the table has that placement already")
 		return w.Set(factMethod, workflow.Text(methodNone))
 	default:
-		err = route{table: change.Move.From.Name, from: placement.TargetOf(change.Move.From), to: r.to}.record(w)
+		err = route{table: change.Moves[0].From.Name,
+			from: placement.TargetOf(change.Moves[0].From), to: r.to}.record(w)
 	}
 	if err != nil {
 		return err
@@ -70,15 +71,15 @@ func (m *mover) check(ctx context.Context, w *run.Work) error {
 
 	// The servers' spelling of the table can differ from that of the request.
 	keyspace, _, _ := strings.Cut(m.ID, ".")
-	path := claim.Path{Keyspace: keyspace, Database: m.database, Tables: []string{change.Move.From.Name}}
+	path := claim.Path{Keyspace: keyspace, Database: m.database, Tables: []string{change.Moves[0].From.Name}}
 	if err := w.Claim(ctx, claim.Placement(path)...); err != nil {
 		return err
 	}
 
 	// A table that cannot even be given its new entry has no placement to check the rows against.
 	var found error
-	if to := change.Move.To; to != nil && to.Err() == nil {
-		found = errors.Join(m.checkRows(ctx, change), checkCascades(s, change.Move))
+	if to := change.Moves[0].To; to != nil && to.Err() == nil {
+		found = errors.Join(m.checkRows(ctx, change), checkCascades(s, change.Moves[0]))
 	}
 	if len(change.Spread) > 0 {
 		found = errors.Join(found, m.checkSpread(ctx))
@@ -108,7 +109,7 @@ func reportObstacles(change *placement.Change, found error) error {
 
 // checkRoute refuses a plan that does not start where the route does.
 func checkRoute(r route, change *placement.Change) error {
-	if change.Move == nil || !placement.TargetOf(change.Move.From).Equal(r.from) {
+	if change.Moves == nil || !placement.TargetOf(change.Moves[0].From).Equal(r.from) {
 		return run.Refused("something else has changed the placement of table %s; repeat the statement", r.table)
 	}
 	return nil
@@ -125,7 +126,7 @@ func (m *mover) readSchema(ctx context.Context) (constraint.Schema, error) {
 
 // planHold is placement.PlanHold for the steps after the check. Its Move is never nil.
 func (m *mover) planHold(s constraint.Schema, r route) (*placement.Change, error) {
-	change, err := placement.PlanHold(s, m.database, r.table, r.to, m.ID)
+	change, err := placement.PlanHold(s, m.database, m.ID, placement.Goal{Table: r.table, Target: r.to})
 	if err != nil {
 		return nil, run.Permanent(err)
 	}
@@ -155,7 +156,7 @@ func checkCascades(s constraint.Schema, planned *placement.Move) error {
 
 // checkRows returns the obstacles to copying the rows.
 func (m *mover) checkRows(ctx context.Context, change *placement.Change) error {
-	c, planned, placementErr := m.planRecords(ctx, change.Move)
+	c, planned, placementErr := m.planRecords(ctx, change.Moves[0])
 	if planned == nil {
 		return placementErr
 	}

@@ -276,7 +276,7 @@ func (a *moveAttempt) planVSchemas(ctx context.Context) ([]topo.VSchemaEdit, err
 	if len(changed) > 0 {
 		s.VSchema, _ = s.VSchema.With(changed) // PlanMove reports the problems that concern it
 	}
-	change, err := placement.PlanMove(s, database, r.table, r.to)
+	change, err := placement.PlanMove(s, database, placement.Goal{Table: r.table, Target: r.to})
 	if err != nil {
 		return nil, err
 	}

@@ -33,12 +33,12 @@ func (d Deps) OtherSide(
 	if err != nil {
 		return nil, err
 	}
-	change, err := placement.PlanMove(s, database, table.GetName(), to)
+	change, err := placement.PlanMove(s, database, placement.Goal{Table: table.GetName(), Target: to})
 	if err != nil {
 		return nil, err
 	}
 	side := &rehearsalv1.Placement{
-		Database: &database, Table: table.Name, Shadow: table.Into, Vschemas: change.Documents,
+		Database: &database, Shadows: map[string]string{table.GetName(): table.GetInto()}, Vschemas: change.Documents,
 		Generations: map[string]uint64{},
 	}
 	for name := range change.Documents {

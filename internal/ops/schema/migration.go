@@ -276,7 +276,7 @@ func (c Client) planMigration(
 // obstacle returns why a cutover cannot carry out the plan, or "". serverSQL is the statement that
 // the shadow tables get.
 func (p *migrationPlan) obstacle(database, serverSQL string) string {
-	movesRows := p.Move != nil || len(p.Spread) > 0
+	movesRows := p.Moves != nil || len(p.Spread) > 0
 	keysNeedJournal := len(p.Conversions) > 0 || !p.KnowsNewKeys()
 	if movesRows || keysNeedJournal || string(p.SQL) != serverSQL {
 		return "it changes a placement, or a foreign key that gateways enforce; run it without a strategy"

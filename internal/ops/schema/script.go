@@ -195,7 +195,7 @@ func (s *script) preview(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if change.Move != nil || len(change.Spread) > 0 {
+		if change.Moves != nil || len(change.Spread) > 0 {
 			return nil
 		}
 		err = change.Check(func(database, sql string) (map[string][]string, error) {
@@ -621,6 +621,9 @@ func (s *script) Migrate(ctx context.Context, spec *migrationv1.Spec, table stri
 	}
 	if table != "" {
 		s.indexed = append(s.indexed, table)
+	}
+	if alter, err := ddl.ParseAlter(spec.GetSql(), s.mode); err == nil {
+		s.indexed = append(s.indexed, alter.Tables()[1:]...)
 	}
 	return s.awaitMigration(ctx, id)
 }

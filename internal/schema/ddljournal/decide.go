@@ -182,7 +182,7 @@ func (x *execution) decideOn(ctx context.Context, schema constraint.Schema) (*de
 		return nil, err
 	}
 	d := &decision{Change: change, x: x, before: schema, db: db, keyspace: db.Keyspace}
-	changesVSchemas := len(change.Documents)+len(change.Conversions) > 0 || change.Move != nil
+	changesVSchemas := len(change.Documents)+len(change.Conversions) > 0 || change.Moves != nil
 	// The journal has names in UTF-8, so it could not check what becomes of others. A merged binlog
 	// has no place for a statement while clients write rows of both definitions.
 	staysDirect := x.Direct && !x.isLogged(db.Keyspace)
@@ -319,7 +319,7 @@ func (d *decision) isNewKey(key *vschema.ForeignKey) bool {
 func (d *decision) marksTargets() bool {
 	x := d.x.ddl
 	createsTable := x.Verb == "CREATE" && x.Object == "TABLE"
-	placesRows := createsTable || ddl.Renames(x) || d.Move != nil
+	placesRows := createsTable || ddl.Renames(x) || d.Moves != nil
 	// No other session may use a table that is dropped again unless it gets its rows.
 	return len(d.Documents) > 0 && placesRows || d.x.Fill != nil
 }

@@ -33,11 +33,11 @@ func (x *execution) delegate(ctx context.Context, d *decision) (done bool, _ err
 		return false, err
 	}
 	switch {
-	case d.Move != nil && (len(spreads) > 0 || x.movesRows(ctx, d)):
+	case d.Moves != nil && (len(spreads) > 0 || x.movesRows(ctx, d)):
 		return true, x.move(ctx, d)
 	case len(spreads) > 0:
 		return false, x.spread(ctx, d, spreads)
-	case d.Move == nil && ddl.AltersTable(x.ddl):
+	case d.Moves == nil && ddl.AltersTable(x.ddl):
 		return x.alterOnline(ctx, d)
 	}
 	return false, nil
@@ -95,6 +95,10 @@ func (x *execution) movesRows(ctx context.Context, d *decision) bool {
 	if len(d.db.Shards) == 1 {
 		return false
 	}
+	// The journal's note for a merged binlog orders the rows of only one table.
+	if len(x.ddl.ShardBy) > 1 {
+		return true
+	}
 	// The workflow adds its own obstacles, so that the client gets them all in one report.
 	if len(d.Obstacles) > 0 {
 		return x.hasControlNode(ctx)
@@ -120,7 +124,7 @@ func (x *execution) move(ctx context.Context, d *decision) error {
 	if _, hasSettings := x.Tree.(*parse.SetStmt); hasSettings {
 		sql = sql[x.ddl.Start:]
 	}
-	return x.migrate(ctx, d, &migrationv1.Spec{Keyspace: &x.database, Sql: new(string(sql))}, d.Move.From.Name)
+	return x.migrate(ctx, d, &migrationv1.Spec{Keyspace: &x.database, Sql: new(string(sql))}, d.Moves[0].From.Name)
 }
 
 // migrate runs a migration after the statements that have its table. table may be empty.
@@ -129,6 +133,9 @@ func (x *execution) migrate(ctx context.Context, d *decision, spec *migrationv1.
 		return errcode.New(errcode.NoControlNode)
 	}
 	path := d.pathOf(spec.GetKeyspace(), table)
+	if d.Moves != nil {
+		path.Tables = d.MovedTables()
+	}
 	if err := x.awaitClaims(ctx, claim.Defines.On(path)); err != nil {
 		return err
 	}
@@ -146,7 +153,7 @@ func (x *execution) migrate(ctx context.Context, d *decision, spec *migrationv1.
 	switch {
 	case spec.GetSpread():
 		wanted = claim.Spreads.On(d.pathOf(path.Database))
-	case d.Move != nil:
+	case d.Moves != nil:
 		wanted = claim.Places.On(path)
 	}
 	conflicts, readErr := x.conflicts(ctx, wanted)

@@ -156,7 +156,7 @@ func (o *firstOwner) makePlan(ctx context.Context) (*plan, error) {
 	if err != nil {
 		return nil, err
 	}
-	sameCourse := (d.Move == nil) == (early.Move == nil) && slices.Equal(d.Spread, early.Spread)
+	sameCourse := (d.Moves == nil) == (early.Moves == nil) && slices.Equal(d.Spread, early.Spread)
 	claimed := early.claimedNames()
 	lacksClaim := slices.ContainsFunc(d.claimedNames(), func(n name) bool { return !slices.Contains(claimed, n) })
 	if !sameCourse || lacksClaim || !isSubset(d.vschemas(), early.vschemas()) {
@@ -176,9 +176,9 @@ func (o *firstOwner) makePlan(ctx context.Context) (*plan, error) {
 	x := ddl.Of(tree)
 	p := &plan{
 		Planned: time.Now(), Session: o.Session, Mode: o.Mode, Home: shardOf(d.db, d.db.Home), ChecksKeys: o.checksKeys,
-		NeedsEmptyTable: d.Move != nil && len(d.db.Shards) > 1, Fills: o.Fill != nil, By: o.By,
+		NeedsEmptyTable: d.Moves != nil && len(d.db.Shards) > 1, Fills: o.Fill != nil, By: o.By,
 		Marked: d.marks(), Edits: d.edits(), Fences: d.fences(), Conversions: d.Conversions,
-		Redefined: d.redefined(), ChecksRows: d.Move == nil && d.ChecksRows(),
+		Redefined: d.redefined(), ChecksRows: d.Moves == nil && d.ChecksRows(),
 	}
 	p.Mode.Seed = 0 // it is a secret of this process, and only fingerprints need it
 	if p.Statements, err = o.shardStatements(ctx, d, x); err != nil {
@@ -278,7 +278,7 @@ func (o *firstOwner) check(ctx context.Context, d *decision) error {
 	if errcode.Has(err, errcode.PlacementChange) && o.onlineErr != nil {
 		return o.onlineErr
 	}
-	if err != nil || d.Move == nil {
+	if err != nil || d.Moves == nil {
 		return err
 	}
 	movements, err := o.runner.Topo.Movements(ctx)
@@ -290,7 +290,7 @@ func (o *firstOwner) check(ctx context.Context, d *decision) error {
 
 // shardStatements returns the statements for the servers. x is the tree of d.SQL.
 func (o *firstOwner) shardStatements(ctx context.Context, d *decision, x *parse.DDLStmt) ([]shardStatement, error) {
-	if d.Move != nil {
+	if d.Moves != nil {
 		statement := d.shardStatement(ShardSQL{Database: o.database}, x, o.Database)
 		return []shardStatement{statement}, nil
 	}
@@ -389,7 +389,7 @@ func (d *decision) describeRows(p *plan, x *parse.DDLStmt) {
 	if i := slices.IndexFunc(main.Objects, func(o object) bool { return o.IsTarget && o.Home != "" }); i >= 0 {
 		p.Home = main.Objects[i].Home
 	}
-	if ddl.AltersTable(x) && d.Move == nil {
+	if ddl.AltersTable(x) && d.Moves == nil {
 		trial := ddl.TrialOf(parse.NewSource(d.SQL, p.Mode), x, p.ChecksKeys)
 		p.ReadsRows = d.Rows.Kind != vindex.DestNone && trial.ReadsRows()
 		p.Cost = d.x.cost
@@ -436,9 +436,9 @@ func (d *decision) describeRows(p *plan, x *parse.DDLStmt) {
 
 // planIndexes decides what becomes of the global indexes. x is the tree of d.SQL.
 func (o *firstOwner) planIndexes(d *decision, p *plan, x *parse.DDLStmt) (err error) {
-	if d.Move != nil {
+	if d.Moves != nil {
 		o.indexes = globalindex.PlanNextVSchema(d.before, o.database, d.After.VSchema)
-		p.Reindexed = []string{d.Move.From.Name}
+		p.Reindexed = d.MovedTables()
 		return nil
 	}
 	if o.indexes, err = globalindex.PlanPlacedDDL(d.before, d.After.VSchema, o.database, d.SQL, x); err != nil {
@@ -462,7 +462,7 @@ func (o *firstOwner) planIndexes(d *decision, p *plan, x *parse.DDLStmt) (err er
 
 // counters returns the tables whose AUTO_INCREMENT counters must follow the statement.
 func (d *decision) counters() (tables []name) {
-	if d.Move == nil && len(ddl.ResetTables(d.x.ddl)) == 0 {
+	if d.Moves == nil && len(ddl.ResetTables(d.x.ddl)) == 0 {
 		return nil
 	}
 	for _, o := range d.x.objects {

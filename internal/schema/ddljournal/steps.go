@@ -278,7 +278,7 @@ func (j *job) check(ctx context.Context, w *run.Work) (err error) {
 		j.adopt(w, p)
 		d := j.first.planned
 		j.result = Result{Before: d.before, Database: j.first.database, Tables: j.first.indexes.Tables}
-		if d.Move != nil {
+		if d.Moves != nil {
 			j.result.Tables = p.Reindexed
 		}
 	} else if err := j.load(w); err != nil {

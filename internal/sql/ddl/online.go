@@ -93,7 +93,7 @@ func AlterOf(src []byte, stmt parse.Statement, mode parse.Mode) (*Alter, error) 
 	}
 	switch {
 	case OnlyMoves(x):
-		return &Alter{Stmt: x, Schema: a.Schema, Table: a.Table, Moves: true}, nil
+		return &Alter{Stmt: x, Schema: a.Schema, Table: a.Table, Moves: true, src: a.src}, nil
 	case onlyDropsForeignKeys: // that includes a statement without any clause for a shadow table
 		return nil, ErrDirect
 	case len(direct) > 0:
@@ -122,6 +122,26 @@ func OnlyMoves(x *parse.DDLStmt) bool {
 		_, isMethod := clause.(*parse.MethodClause)
 		return !isMethod
 	})
+}
+
+// Tables returns Table, followed by the further tables of a SHARD BY.
+func (a *Alter) Tables() []string {
+	names := []string{a.Table}
+	if a.Moves {
+		for _, t := range a.Stmt.Tables[1:] {
+			names = append(names, t.Name.Name)
+		}
+	}
+	return names
+}
+
+// MoveSQL returns the statement that moves only Tables()[i]. Moves must be true.
+func (a *Alter) MoveSQL(i int) string {
+	x, sql := a.Stmt, string(a.src.Bytes)
+	if len(x.ShardBy) == 1 { // its clause can be in a comment, anywhere
+		return sql
+	}
+	return sql[:x.Tables[0].Start] + sql[x.Tables[i].Start:x.ShardBy[i].End]
 }
 
 // directClause names a clause that only changes metadata or discards data, or returns "".

@@ -6,6 +6,7 @@ func (p *parser) alterTable(d *DDLStmt) {
 	p.lockWait()
 	for !p.atStatementEnd() {
 		if p.shardBy(d) {
+			p.furtherShardBy(d)
 			p.clauseSeparator()
 			continue
 		}

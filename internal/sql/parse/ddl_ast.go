@@ -37,9 +37,9 @@ type DDLStmt struct {
 	Options Options    // CREATE or ALTER of a database or sequence
 
 	// These clauses are Pelorus's own. They may be in a PlacementComment.
-	ShardBy  *ShardBy // CREATE or ALTER TABLE; it is not among the Clauses
-	Keyspace string   // CREATE DATABASE; "" if absent
-	Sharding string   // CREATE or ALTER DATABASE: "MANUAL", "AUTO", or "" if absent
+	ShardBy  []*ShardBy // CREATE or ALTER TABLE, in the order of Tables; not among the Clauses
+	Keyspace string     // CREATE DATABASE; "" if absent
+	Sharding string     // CREATE or ALTER DATABASE: "MANUAL", "AUTO", or "" if absent
 	// PlacementSpans has the spans of those clauses, or of their whole comments, in source order.
 	PlacementSpans []Span
 
@@ -544,3 +544,17 @@ func (*CommandClause) alterClause()     {}
 func (*PartitionClause) alterClause()   {}
 func (*Partitioning) alterClause()      {}
 func (*Opaque) alterClause()            {}
+
+// BeginsDDL reports whether two consecutive words of stored code may begin DDL on a permanent
+// object. They are values of Lexeme.Word.
+func BeginsDDL(word, next string) bool {
+	switch word {
+	case "ALTER", "RENAME":
+		return true
+	case "CREATE", "DROP":
+		return next != "TEMPORARY"
+	case "TRUNCATE":
+		return next != "(" // that is the numeric function
+	}
+	return false
+}

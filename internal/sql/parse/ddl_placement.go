@@ -30,6 +30,39 @@ func (p *parser) shardBy(d *DDLStmt) bool {
 		p.failWith("a second SHARD BY")
 		return false
 	}
+	x := p.shardByClause()
+	d.ShardBy = []*ShardBy{x}
+	d.PlacementSpans = append(d.PlacementSpans, x.Span)
+	return true
+}
+
+// furtherShardBy parses the rest of ALTER TABLE a SHARD BY ..., b SHARD BY ..., if that follows the
+// first clause. Such a statement has no other clauses, and all its tables are in one database.
+func (p *parser) furtherShardBy(d *DDLStmt) {
+	var table TableName
+	nextTable := func() {
+		p.expect(",")
+		table = p.objectName()
+		if !p.atWords("SHARD", "BY") {
+			p.fail()
+		}
+	}
+	for len(d.Clauses) == 0 && p.attempt(nextTable) {
+		if table.Schema.Name != d.Tables[0].Schema.Name {
+			p.failWith("name the same database for all tables of SHARD BY, or for none")
+			return
+		}
+		x := p.shardByClause()
+		d.Tables = append(d.Tables, table)
+		d.ShardBy = append(d.ShardBy, x)
+		d.PlacementSpans[0].End = x.End
+	}
+	if len(d.ShardBy) > 1 && !p.atStatementEnd() {
+		p.failWith("SHARD BY of several tables allows no other clause")
+	}
+}
+
+func (p *parser) shardByClause() *ShardBy {
 	start := p.start()
 	p.words("SHARD", "BY")
 	x := &ShardBy{}
@@ -47,9 +80,7 @@ func (p *parser) shardBy(d *DDLStmt) bool {
 		}
 	}
 	x.Span = p.from(start)
-	d.ShardBy = x
-	d.PlacementSpans = append(d.PlacementSpans, x.Span)
-	return true
+	return x
 }
 
 // databasePlacement parses KEYSPACE or SHARDING into d, and reports whether one came next.

@@ -30,6 +30,15 @@ var placementCases = []struct{ sql, want string }{
 	{"CREATE TABLE t (a INT) /*!999999 SHARD BY (a) USNG hash */", ""},
 	{"CREATE TABLE t (a INT) SHARD BY (a) /*!999999 SHARD BY (a) */", ""},
 	{"ALTER TABLE t SHARD BY NONE,", ""},
+	{"ALTER TABLE t SHARD BY (a) USING hash, u SHARD BY REFERENCE", "t by[a] using[hash] u reference"},
+	{"ALTER TABLE d.t SHARD BY REFERENCE, d.`u` SHARD BY (b)", "t reference u by[b] using[]"},
+	{"ALTER TABLE t SHARD BY (a), ALGORITHM = COPY", "t by[a] using[] 1 clauses"},
+	{"ALTER TABLE t SHARD BY (a), d.u SHARD BY (b)", ""},
+	{"ALTER TABLE d.t SHARD BY (a), u SHARD BY (b)", ""},
+	{"ALTER TABLE t SHARD BY (a), u SHARD BY (b), RENAME TO v", ""},
+	{"ALTER TABLE t RENAME TO v, SHARD BY (a), u SHARD BY (b)", ""},
+	{"ALTER TABLE t /*!999999 SHARD BY (a), u SHARD BY (b) */", ""},
+	{"CREATE TABLE t (a INT) SHARD BY (a), u SHARD BY (b)", ""},
 
 	{"CREATE SCHEMA IF NOT EXISTS d CHARSET utf8mb4 KEYSPACE k SHARDING auto", "d in k AUTO 1 options"},
 	{"CREATE OR REPLACE DATABASE keyspace KEYSPACE = 'a-b'", "keyspace in a-b"},
@@ -75,7 +84,8 @@ func describePlacement(x *DDLStmt) string {
 	if len(x.Tables) > 0 {
 		add(true, x.Tables[0].Name.Name)
 	}
-	if by := x.ShardBy; by != nil {
+	for i, by := range x.ShardBy {
+		add(i > 0, x.Tables[i].Name.Name)
 		add(by.Reference, "reference")
 		add(!by.Reference, fmt.Sprintf("by%v using%v", NamesOf(by.Columns), NamesOf(by.Using)))
 	}

@@ -122,7 +122,7 @@ func (c *cluster) describe(change *Change, err error) string {
 	for _, warning := range change.Warnings {
 		parts = append(parts, warning.Error())
 	}
-	if m := change.Move; m != nil {
+	for _, m := range change.Moves {
 		parts = append(parts, fmt.Sprint("moves ", m.From.Placement(), " to ", m.To.Placement()))
 	}
 	parts = append(parts, map[vindex.DestKind]string{

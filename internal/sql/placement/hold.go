@@ -9,36 +9,43 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// A workflow moves a table in three changes: PlanHold, PlanMove and PlanRelease. Only the first
+// A workflow moves tables in three changes: PlanHold, PlanMove and PlanRelease. Only the first
 // makes keys remote, and only the last makes them local. The cutover in between thus converts none.
 
-// PlanHold returns the Change that prepares the foreign keys for a move, and leaves the table where
-// it is. It makes remote those keys that are remote under the target, and those that cascade into
-// the table, because the binlog does not show what a server's cascade changes. They stay remote
-// until PlanRelease.
+// PlanHold returns the Change that prepares the foreign keys for a move, and leaves the tables
+// where they are. It makes remote those keys that are remote under the goals, and those that
+// cascade into a table, because the binlog does not show what a server's cascade changes. They stay
+// remote until PlanRelease.
 //
-// Move and Obstacles are those of the whole move. If Move is nil, or Obstacles or Spread is not
+// Moves and Obstacles are those of the whole move. If Moves is nil, or Obstacles or Spread is not
 // empty, the rest must not be applied. Conversions also lists the keys that are remote already,
 // since an interrupted conversion may have left them on some servers.
-func PlanHold(s constraint.Schema, database, table string, target Target, workflow string) (*Change, error) {
-	final, n, err := plannerFor(s, database, table)
+func PlanHold(s constraint.Schema, database, workflow string, goals ...Goal) (*Change, error) {
+	final, err := plannerFor(s, database)
 	if err != nil {
 		return nil, err
 	}
-	final.setMover(n, workflow)
-	if err := final.planMove(n, target); err != nil {
+	if err := final.moveAll(database, goals); err != nil {
 		return nil, err
 	}
 	whole := final.change
-	if whole.Move == nil || len(whole.Obstacles)+len(whole.Spread) > 0 {
+	var moved []tableName
+	for _, m := range whole.Moves {
+		moved = append(moved, nameOf(m.From))
+	}
+	final.setMover(workflow, moved...)
+	if err := final.finish(); err != nil {
+		return nil, err
+	}
+	if whole.Moves == nil || len(whole.Obstacles)+len(whole.Spread) > 0 {
 		return whole, nil
 	}
 
-	p, _, err := plannerFor(s, database, table)
+	p, err := plannerFor(s, database)
 	if err != nil {
 		return nil, err
 	}
-	p.setMover(n, workflow)
+	p.setMover(workflow, moved...)
 	for i, k := range p.keys { // both planners have loaded the same list
 		k.remote = k.remote || final.keys[i].remote
 		k.isFixed = true
@@ -46,34 +53,37 @@ func PlanHold(s constraint.Schema, database, table string, target Target, workfl
 	if err := p.finish(); err != nil {
 		return nil, err
 	}
-	for _, k := range p.keysAround(n) {
+	for _, k := range p.keysAround(moved) {
 		if k.wasRemote {
 			p.change.Conversions = append(p.change.Conversions, p.conversion(k))
 		}
 	}
-	p.change.Move = whole.Move
+	p.change.Moves = whole.Moves
 	return p.change, nil
 }
 
-// PlanRelease returns the Change that ends PlanHold, whether or not the table has moved. The table
+// PlanRelease returns the Change that ends PlanHold, whether or not the tables have moved. They
 // need not exist anymore.
-func PlanRelease(s constraint.Schema, database, table string) (*Change, error) {
-	p, err := newPlanner(s, Related(s.VSchema, database))
+func PlanRelease(s constraint.Schema, database string, tables ...string) (*Change, error) {
+	p, err := plannerFor(s, database)
 	if err != nil {
 		return nil, err
 	}
-	p.flavor = p.shards[database].Flavor
-	n := p.named(database, table)
-	p.setMover(n, "")
-	p.reopenKeys(n)
+	for _, table := range tables {
+		n := p.named(database, table)
+		p.setMover("", n)
+		p.reopenKeys(n)
+	}
 	if err := p.finish(); err != nil {
 		return nil, err
 	}
 	return p.change, nil
 }
 
-func (p *planner) setMover(n tableName, workflow string) {
-	p.edit(n.database).EditMove(n.table, func(m *vschema.MoveDoc) { m.Workflow = workflow })
+func (p *planner) setMover(workflow string, tables ...tableName) {
+	for _, n := range tables {
+		p.edit(n.database).EditMove(n.table, func(m *vschema.MoveDoc) { m.Workflow = workflow })
+	}
 }
 
 // isHeld reports whether the move of one of its tables requires a key to be remote.
@@ -89,11 +99,11 @@ func (p *planner) isHeld(k *key) bool {
 	return k.Cascades() && isMoving(k.child)
 }
 
-// keysAround returns the remote keys of a table, and those whose cascades could violate one of
-// them. No other statement can make them local while the table moves.
-func (p *planner) keysAround(n tableName) (found []*key) {
+// keysAround returns the remote keys of some tables, and those whose cascades could violate one of
+// them. No other statement can make them local while the tables move.
+func (p *planner) keysAround(tables []tableName) (found []*key) {
 	for _, k := range p.keys {
-		if k.remote && k.touches(n) {
+		if k.remote && slices.ContainsFunc(tables, k.touches) {
 			found = append(found, k)
 		}
 	}

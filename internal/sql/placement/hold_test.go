@@ -43,14 +43,14 @@ func (m mover) apply(change *Change, err error, want []string) {
 
 func (m mover) hold(want ...string) {
 	m.t.Helper()
-	change, err := PlanHold(m.c.Schema, "shop", m.table, m.target, "shop."+m.table)
+	change, err := PlanHold(m.c.Schema, "shop", "shop."+m.table, Goal{m.table, m.target})
 	m.apply(change, err, want)
 }
 
 // cutOver must never convert a key.
 func (m mover) cutOver() {
 	m.t.Helper()
-	change, err := PlanMove(m.c.Schema, "shop", m.table, m.target)
+	change, err := PlanMove(m.c.Schema, "shop", Goal{m.table, m.target})
 	m.apply(change, err, nil)
 }
 

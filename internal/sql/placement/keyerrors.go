@@ -36,7 +36,7 @@ func (p *planner) malformed(number uint16, format string, args ...any) error {
 func (p *planner) checkKeys() error {
 	for _, k := range p.keys {
 		isUnknownToServers := k.wasRemote || k.remote
-		isNew := k.declared != nil || k.isReopened && p.change.Move == nil
+		isNew := k.declared != nil || k.isReopened && p.change.Moves == nil
 		if isUnknownToServers && isNew {
 			if err := p.checkDefinition(k); err != nil {
 				return err

@@ -8,6 +8,8 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -18,49 +20,95 @@ import (
 // database. The catalogs should include events.
 func Related(c *vschema.Cluster, database string) []string { return related(c, []string{database}) }
 
-// PlanMove returns the Change that gives an existing table another placement. Its Move is nil if
-// the table has that already. The result holds for the vschemas of s, so a workflow must plan again
-// for its cutover, since other tables may have moved by then. To revert, pass the old TargetOf.
-func PlanMove(s constraint.Schema, database, table string, target Target) (*Change, error) {
-	p, n, err := plannerFor(s, database, table)
+// MaxGoals limits the tables of one move. Their writes wait while each shard swaps them in turn.
+const MaxGoals = 16
+
+// Goal is an existing table and the placement that it is to get.
+type Goal struct {
+	Table  string
+	Target Target
+}
+
+// GoalsOf returns one Goal for each SHARD BY of an ALTER TABLE, with the servers' spelling of its
+// table. s needs only the catalog of the database.
+func GoalsOf(s constraint.Schema, database string, x *parse.DDLStmt) (goals []Goal, _ error) {
+	if len(x.ShardBy) > MaxGoals {
+		return nil, errcode.New(errcode.PlacementRefused, fmt.Sprintf("move %d tables at once", len(x.ShardBy)),
+			fmt.Sprint("the limit is ", MaxGoals), "give the tables that no stored code joins their own statements")
+	}
+	p, err := newPlanner(s, []string{database})
 	if err != nil {
 		return nil, err
 	}
-	if err := p.planMove(n, target); err != nil {
+	for i, by := range x.ShardBy {
+		n := p.named(database, x.Tables[i].Name.Name)
+		if p.def(n) == nil {
+			return nil, noTable(n)
+		}
+		if slices.ContainsFunc(goals, func(g Goal) bool { return g.Table == n.table }) {
+			return nil, wire.Errorf(errno.NonUniqueTable, "Not unique table/alias: '%s'", n.table)
+		}
+		target, err := p.resolveExisting(n, by)
+		if err != nil {
+			return nil, err
+		}
+		p.setTarget(n, target) // a later parent or child gets the same vindex
+		goals = append(goals, Goal{Table: n.table, Target: target})
+	}
+	return goals, nil
+}
+
+// PlanMove returns the Change that gives distinct tables of a database other placements, all at
+// once. Its Moves are in the order of the goals, and omit a table that has its placement already.
+// The result holds for the vschemas of s, so a workflow must plan again for its cutover, since
+// other tables may have moved by then. To revert, pass the old TargetOf.
+func PlanMove(s constraint.Schema, database string, goals ...Goal) (*Change, error) {
+	p, err := plannerFor(s, database)
+	if err != nil {
+		return nil, err
+	}
+	if err := p.moveAll(database, goals); err != nil {
+		return nil, err
+	}
+	if err := p.finish(); err != nil {
 		return nil, err
 	}
 	return p.change, nil
 }
 
-// plannerFor returns a planner for an existing table, and the table's name on the servers.
-func plannerFor(s constraint.Schema, database, table string) (_ *planner, n tableName, _ error) {
+// plannerFor returns a planner for a database and those that are related to it.
+func plannerFor(s constraint.Schema, database string) (*planner, error) {
 	if s.VSchema.Database(database) == nil {
-		return nil, n, errcode.New(errcode.NoSuchDatabase, database)
+		return nil, errcode.New(errcode.NoSuchDatabase, database)
 	}
 	p, err := newPlanner(s, Related(s.VSchema, database))
 	if err != nil {
-		return nil, n, err
+		return nil, err
 	}
 	p.flavor = p.shards[database].Flavor
-	n = p.named(database, table)
-	if p.def(n) == nil {
-		return nil, n, noTable(n)
-	}
-	return p, n, nil
+	return p, nil
 }
 
-func (p *planner) planMove(n tableName, target Target) error {
-	for _, column := range target.Columns {
-		if p.def(n).Column(column) == nil {
-			return noKeyColumn(column)
+// moveAll starts a Move for each goal that has not been reached.
+func (p *planner) moveAll(database string, goals []Goal) error {
+	for _, g := range goals {
+		n := p.named(database, g.Table)
+		if p.def(n) == nil {
+			return noTable(n)
 		}
-	}
-	if !p.hasTarget(n, target) {
-		if err := p.move(n, target); err != nil {
+		for _, column := range g.Target.Columns {
+			if p.def(n).Column(column) == nil {
+				return noKeyColumn(column)
+			}
+		}
+		if p.hasTarget(n, g.Target) {
+			continue
+		}
+		if err := p.move(n, g.Target); err != nil {
 			return err
 		}
 	}
-	return p.finish()
+	return nil
 }
 
 // PlanHome returns the Change that gives a database another home. It has only Documents,
@@ -127,7 +175,7 @@ func (p *planner) move(n tableName, target Target) error {
 	if from.Err() != nil { // it is unknown where the rows are
 		return from.Err()
 	}
-	p.change.Move = &Move{From: from, Target: target}
+	p.change.Moves = append(p.change.Moves, &Move{From: from, Target: target})
 	// Changing an entry that others depend on would make those invalid, and hide the obstacle.
 	if !p.isLinked(n) && from.Source == nil {
 		p.setTarget(n, target)
@@ -140,10 +188,29 @@ func (p *planner) addObstacle(object, reason, fix string) {
 	p.change.Obstacles = append(p.change.Obstacles, &constraint.Fault{Object: object, Reason: reason, Fix: fix})
 }
 
-// findObstacles lists what prevents the Move. Whether the rows can be copied is for the workflow to
-// check.
+// findObstacles lists what prevents the Moves. Whether the rows can be copied is for the workflow
+// to check.
 func (p *planner) findObstacles() {
-	from := p.change.Move.From
+	for _, m := range p.change.Moves {
+		p.addTableObstacles(m)
+	}
+	db := p.change.Moves[0].From.Database
+	after := p.change.After
+	for _, r := range p.shards[db.Name].Routines {
+		if r.Kind != catalog.Event {
+			continue
+		}
+		if p.before.EventAtHome(db, r) != after.EventAtHome(after.VSchema.Database(db.Name), r) {
+			p.addObstacle("event "+r.Name, "it would have to run on other shards than now",
+				"drop it, and create it again after the move")
+		}
+	}
+	p.addFaults()
+	p.addTriggerFixes(db.Name)
+}
+
+func (p *planner) addTableObstacles(m *Move) {
+	from := m.From
 	n := nameOf(from)
 	def := p.def(n)
 	object := "table " + n.String()
@@ -174,28 +241,16 @@ func (p *planner) findObstacles() {
 				"make them unique, and remove auto_increment from shard_local")
 		}
 	}
-	if p.change.Move.Target.needsAllShards() {
+	if m.Target.needsAllShards() {
 		if c := sequenceUser(def); c != nil {
 			p.addObstacle(object, fmt.Sprintf(sequenceReason, c.Name), sequenceFix)
 		}
 		p.addReaders(func(_, database, table string) bool { return p.named(database, table) == n })
 	}
-	after := p.change.After
-	for _, r := range p.shards[n.database].Routines {
-		if r.Kind != catalog.Event {
-			continue
-		}
-		if p.before.EventAtHome(from.Database, r) != after.EventAtHome(after.VSchema.Database(n.database), r) {
-			p.addObstacle("event "+r.Name, "it would have to run on other shards than now",
-				"drop it, and create it again after the move")
-		}
-	}
-	p.addFaults()
-	p.addTriggerFixes(n.database)
 }
 
 // addTriggerFixes completes the obstacles that are triggers. One that joins two tables may work
-// once both have moved, but a statement moves only one.
+// if both move in the same cutover.
 func (p *planner) addTriggerFixes(database string) {
 	isTrigger := map[string]bool{}
 	for _, def := range p.before.Catalog.Database(database).Tables() {
@@ -205,7 +260,8 @@ func (p *planner) addTriggerFixes(database string) {
 	}
 	for _, f := range p.change.Obstacles {
 		if isTrigger[f.Object] {
-			f.Fix += "; if its other tables are to follow, drop it, move them all, and create it again"
+			// Clients cut a long message off, so the likelier fix comes first.
+			f.Fix = "move all its tables at once with ALTER TABLE a SHARD BY (x), b SHARD BY (y); or " + f.Fix
 		}
 	}
 }

@@ -2,7 +2,7 @@
 // docs/design/placement.md.
 //
 //   - Plan turns any DDL statement into a Change: a statement for the servers, and new vschemas.
-//   - PlanMove and PlanHome do the same for moving a table or a database.
+//   - PlanMove and PlanHome do the same for moving tables or a database.
 //   - Clause prints a table's placement as SHARD BY.
 //
 // A foreign key is local if the servers have it. It is remote if it is in the vschema instead, and
@@ -44,7 +44,7 @@ type Statement struct {
 //
 //  1. If Spread is not empty, spread those databases and plan again.
 //  2. Call Check.
-//  3. Run SQL on the servers. For a Move, move the rows instead.
+//  3. Run SQL on the servers. For Moves, move the rows instead.
 //  4. Run the Conversions to local keys, store the Documents, and run the Conversions to remote
 //     keys. Each key is then enforced at all times.
 //  5. Check the rows against the keys in Validate, once all gateways enforce those.
@@ -63,9 +63,9 @@ type Change struct {
 	// Spread names the compact databases that become spread. If their keyspace has one shard,
 	// storing the Documents is enough for that.
 	Spread []string
-	// Move is set if the placement of an existing table changes.
-	Move *Move
-	// Obstacles lists all that prevents a Move, or the move of PlanHome.
+	// Moves has the existing tables whose placement changes. It is nil if there are none.
+	Moves []*Move
+	// Obstacles lists all that prevents the Moves, or the move of PlanHome.
 	Obstacles []*constraint.Fault
 	// Rows selects the shards with rows on which SQL can fail; see vschema.ShardsFor. It is
 	// DestNone if the outcome is the same for any rows, DestID if one shard has all of them, and an
@@ -97,6 +97,14 @@ type Conversion struct {
 type Move struct {
 	From, To *vschema.Table // To belongs to Change.After
 	Target   Target
+}
+
+// MovedTables returns the tables of the Moves, as the servers spell them.
+func (c *Change) MovedTables() (names []string) {
+	for _, m := range c.Moves {
+		names = append(names, m.From.Name)
+	}
+	return names
 }
 
 // Databases returns the sorted names of the databases whose current catalogs Plan needs. If there
@@ -250,7 +258,7 @@ func Plan(s constraint.Schema, st Statement) (*Change, error) {
 // refuseClause refuses SHARD BY in the statements that Databases leaves out.
 func refuseClause(st Statement) error {
 	x := st.Tree
-	if x.ShardBy == nil || isNone(x.ShardBy) {
+	if x.ShardBy == nil || isNone(x.ShardBy[0]) {
 		return nil
 	}
 	if x.Temporary {

@@ -146,8 +146,15 @@ var tableScripts = []script{
 		CREATE TABLE c (id INT PRIMARY KEY, n INT)
 		CREATE TABLE h (c INT, n INT)
 		CREATE TRIGGER g AFTER UPDATE ON c FOR EACH ROW INSERT INTO h (c, n) VALUES (NEW.id, OLD.n)
-		ALTER TABLE c SHARD BY (id) => error PLR1807 && trigger shop.g && drop it, move them all
-		ALTER TABLE h SHARD BY (c) => error PLR1807 && trigger shop.g && drop it, move them all
+		ALTER TABLE c SHARD BY (id) => error PLR1807 && trigger shop.g && SHARD BY (x), b SHARD BY (y)
+		ALTER TABLE h SHARD BY (c) => error PLR1807 && trigger shop.g && SHARD BY (x), b SHARD BY (y)
+		ALTER TABLE c SHARD BY (id), h SHARD BY (n) => error PLR1807 && trigger shop.g
+		ALTER TABLE c SHARD BY (id), c SHARD BY (n) => error && Not unique
+		ALTER TABLE c SHARD BY (id), missing SHARD BY (n) => error && missing
+		ALTER TABLE c SHARD BY (id), h SHARD BY (c) => [shop.c hash(id)] && [shop.h hash(c)]
+		ALTER TABLE c SHARD BY (id), h SHARD BY (c) => sql: ALTER TABLE c; && !moves
+		ALTER TABLE c SHARD BY (id), h SHARD BY NONE => error PLR1807
+		ALTER TABLE h SHARD BY NONE, c SHARD BY NONE => moves && ![
 		DROP TRIGGER g
 		ALTER TABLE c SHARD BY (id) => moves
 		ALTER TABLE h SHARD BY (c) => moves
@@ -357,11 +364,11 @@ func TestPlanMoveAndRevert(t *testing.T) {
 	c.mustRun(t, "CREATE TABLE num (id INT PRIMARY KEY)",
 		"CREATE TABLE c (p INT, CONSTRAINT k FOREIGN KEY (p) REFERENCES num (id)) SHARD BY (p)")
 	original := c.VSchema.Database("shop")
-	there, err := PlanMove(c.Schema, "shop", "num", Target{})
+	there, err := PlanMove(c.Schema, "shop", Goal{Table: "num"})
 	if err != nil || len(there.Conversions) != 1 || !there.Conversions[0].ToRemote {
 		t.Fatalf("got %+v, %v", there, err)
 	}
-	back, err := PlanMove(there.After, "shop", "num", TargetOf(there.Move.From))
+	back, err := PlanMove(there.After, "shop", Goal{"num", TargetOf(there.Moves[0].From)})
 	if err != nil || len(back.Conversions) != 1 || back.Documents["shop"] != original.Document().Encode() {
 		t.Fatalf("got %+v, %v", back, err)
 	}

@@ -247,8 +247,10 @@ func (p *planner) finish() error {
 		}
 	}
 	p.listKeyChanges()
-	if c.Move != nil {
-		c.Move.To = c.After.VSchema.Database(c.Move.From.Database.Name).Resolve(c.Move.From.Name)
+	for _, m := range c.Moves {
+		m.To = c.After.VSchema.Database(m.From.Database.Name).Resolve(m.From.Name)
+	}
+	if c.Moves != nil {
 		p.findObstacles()
 	}
 	return nil

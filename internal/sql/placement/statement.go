@@ -84,7 +84,7 @@ func (p *planner) create() error {
 	case isLike && p.def(source) == nil:
 		// A server may still find it, as a temporary table or in a system schema.
 		// A server that lacks its database would report a missing privilege instead.
-		isPlain := x.ShardBy == nil || isNone(x.ShardBy)
+		isPlain := x.ShardBy == nil || isNone(x.ShardBy[0])
 		if isPlain && !p.isOnOtherServers(source.database, n.database) {
 			return nil
 		}
@@ -170,11 +170,11 @@ func (p *planner) placeNew(n, source tableName) error {
 	switch by := p.Tree.ShardBy; {
 	case by != nil:
 		var err error
-		if target, err = p.resolve(n, by, declared); err != nil {
+		if target, err = p.resolve(n, by[0], declared); err != nil {
 			return err
 		}
 		// These are the clauses that Clause prints for an entry that it cannot describe in full.
-		isPinned := isNone(by) && declared.Pinned != ""
+		isPinned := isNone(by[0]) && declared.Pinned != ""
 		isMulticol := declared.Vindex.Type == "multicol" && target.Vindex.Type == "multicol"
 		if isPinned || isMulticol && sameNames(target.Columns, declared.Columns) {
 			return nil
@@ -390,7 +390,7 @@ func (p *planner) alter() error {
 		return nil
 	}
 	if x.ShardBy != nil {
-		if err := p.shardBy(n); err != nil || p.change.Move != nil {
+		if err := p.shardBy(n); err != nil || p.change.Moves != nil {
 			return err
 		}
 	}
@@ -431,10 +431,13 @@ func (p *planner) alter() error {
 	return p.rename([]tableName{n, to})
 }
 
-// shardBy starts a Move, unless the table already has the placement.
+// shardBy starts a Move for each table that lacks its placement. n is the first table.
 func (p *planner) shardBy(n tableName) error {
-	target, err := p.resolveExisting(n, p.Tree.ShardBy)
-	if err != nil || p.hasTarget(n, target) {
+	goals, err := GoalsOf(p.before, n.database, p.Tree)
+	if err != nil {
+		return err
+	}
+	if err := p.moveAll(n.database, goals); err != nil || p.change.Moves == nil {
 		return err
 	}
 	for _, clause := range p.Tree.Clauses {
@@ -443,7 +446,7 @@ func (p *planner) shardBy(n tableName) error {
 				"the statement has other clauses than SHARD BY", "run those in a statement of their own")
 		}
 	}
-	return p.move(n, target)
+	return nil
 }
 
 // movePartition handles the clauses that move rows between a partition and another table. Each

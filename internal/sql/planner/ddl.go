@@ -116,6 +116,10 @@ func (b *builder) ddlDatabase(x *parse.DDLStmt) (*vschema.Database, error) {
 		if b.database(name) == nil {
 			return nil, errcode.New(errcode.NoSuchDatabase, name)
 		}
+		// A migration would move the permanent table that the session cannot see.
+		if len(x.ShardBy) > 1 && b.namesTemporary(t) {
+			return nil, checkTemporary(x)
+		}
 		// DDL does not follow routing rules, so it would change a table that queries no longer use.
 		if to := b.env.VSchema.RoutedTo(name, t.Name.Name); to != "" && x.Object != "DATABASE" {
 			return nil, errcode.New(errcode.Unsupported,

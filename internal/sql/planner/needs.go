@@ -370,8 +370,8 @@ func (n *needFinder) ddl(x *parse.DDLStmt) {
 		privilege = cmp.Or(grant.Named(x.Verb), grant.Select)
 	}
 	for i, t := range x.Tables {
-		// A rename lists old and new names in turn.
-		if isNewName := privilege == grant.Alter && i%2 == 1; isNewName {
+		// A rename lists old and new names in turn. A table with SHARD BY is never a new one.
+		if isNewName := privilege == grant.Alter && i%2 == 1 && i >= len(x.ShardBy); isNewName {
 			n.table(t, grant.Create)
 		} else {
 			n.table(t, privilege)

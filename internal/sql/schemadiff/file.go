@@ -85,7 +85,11 @@ func newPiece(original string, line int, mode parse.Mode) (piece, error) {
 		return p, fmt.Errorf("line %d: %w", line, err)
 	}
 	if x := ddl.Of(stmt); x != nil && x.ShardBy != nil {
-		p.shardBy = shardBy{x.ShardBy, original[x.ShardBy.Start:x.ShardBy.End]}
+		if len(x.ShardBy) > 1 {
+			return p, fmt.Errorf("line %d: give each table of a schema file its own statement with SHARD BY", line)
+		}
+		by := x.ShardBy[0]
+		p.shardBy = shardBy{by, original[by.Start:by.End]}
 		p.statement = s.without(s.tree.PlacementSpans...)
 	}
 	return p, nil

@@ -1,11 +1,10 @@
 package suggest
 
 import (
-	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/placement"
 )
 
@@ -14,7 +13,7 @@ const maxSearches = maxKeys + 2
 
 // route is a series of moves that would all be accepted.
 type route struct {
-	order   []int // tables; empty for an import
+	order   [][]int // the tables of each statement; empty for an import
 	reached assignment
 	after   constraint.Schema
 	// stuck has the obstacles of the tables that have not reached their goal.
@@ -42,7 +41,9 @@ func (p *problem) findRoute() (r route) {
 			}
 			t.options[goal[i]].cost += faultCost
 			if t.obstacles == nil {
-				t.obstacles = p.describeObstacles(r, goal, i, faults)
+				for _, f := range faults {
+					t.obstacles = append(t.obstacles, describe(f))
+				}
 			}
 		}
 	}
@@ -85,14 +86,17 @@ func (p *problem) moveInTurn(goal assignment) route {
 			if r.reached[i] != 0 {
 				continue
 			}
-			after, obstacles := p.move(r.after, p.tables[i], goal[i])
+			group := p.groupOf(i, r.reached, goal)
+			after, obstacles := p.move(r.after, group, goal)
 			if len(obstacles) > 0 {
 				r.stuck[i] = obstacles
 				continue
 			}
-			delete(r.stuck, i)
-			r.order = append(r.order, i)
-			r.reached[i] = goal[i]
+			for _, j := range group {
+				delete(r.stuck, j)
+				r.reached[j] = goal[j]
+			}
+			r.order = append(r.order, group)
 			r.after = after
 			advanced = true
 		}
@@ -100,48 +104,48 @@ func (p *problem) moveInTurn(goal assignment) route {
 	return r
 }
 
-// move plans one ALTER TABLE as its workflow would, and returns the new schema or the obstacles.
-func (p *problem) move(s constraint.Schema, t *table, option byte) (constraint.Schema, []*constraint.Fault) {
-	object := "table " + p.source.Name + "." + t.def.Name
-	// Package placement does not check whether the rows can be copied.
-	if t.def.Versioned {
-		return s, []*constraint.Fault{{
-			Object: object, Reason: "a copy would lose its history", Fix: "run ALTER TABLE ... DROP SYSTEM VERSIONING",
-		}}
-	}
-	var change *placement.Change
-	target, err := placement.Resolve(s, p.source.Name, t.def.Name, t.options[option].clause())
-	if err == nil {
-		change, err = placement.PlanMove(s, p.source.Name, t.def.Name, target)
-	}
-	if err != nil {
-		return s, []*constraint.Fault{{Object: object, Reason: err.Error(), Fix: "remove that cause"}}
-	}
-	return change.After, change.Obstacles
-}
-
-// describeObstacles says why table i is stuck on the way to goal.
-func (p *problem) describeObstacles(r route, goal assignment, i int, faults []*constraint.Fault) (out []string) {
-	alone := slices.Clone(r.reached)
-	alone[i] = goal[i]
-	for _, f := range faults {
-		// A trigger that writes a second table works before both have moved, and afterwards.
-		at := slices.IndexFunc(p.tables[i].terms, func(x *term) bool {
-			own := p.judge(x, alone).fault
-			return own != nil && own.Object == f.Object && p.judge(x, goal).fault == nil
-		})
-		if at < 0 || p.forImport {
-			out = append(out, describe(f))
-			continue
-		}
-		var statements []string
-		for _, j := range p.tables[i].terms[at].tables {
-			if r.reached[j] != goal[j] {
-				statements = append(statements, p.tables[j].alter(goal[j]))
+// groupOf returns table i and those that must move in the same statement. A trigger that writes a
+// second table works before both have moved and afterward, but not in between.
+func (p *problem) groupOf(i int, reached, goal assignment) []int {
+	group := []int{i}
+	next := slices.Clone(reached)
+	next[i] = goal[i]
+	for at := 0; at < len(group); at++ {
+		for _, x := range p.tables[group[at]].terms {
+			needsOthers := p.judge(x, next).fault != nil && p.judge(x, goal).fault == nil
+			for _, j := range x.tables {
+				if needsOthers && next[j] != goal[j] {
+					next[j] = goal[j]
+					group = append(group, j)
+				}
 			}
 		}
-		out = append(out, fmt.Sprintf("%s works again only when several tables have moved, and a statement moves one. "+
-			"Fix: drop it, run %s, and create it again.", f.Object, strings.Join(statements, "; ")))
 	}
-	return out
+	return group
+}
+
+// move plans one ALTER TABLE as its workflow would, and returns the new schema or the obstacles.
+func (p *problem) move(s constraint.Schema, group []int, goal assignment) (constraint.Schema, []*constraint.Fault) {
+	refuse := func(t *table, reason, fix string) (constraint.Schema, []*constraint.Fault) {
+		return s, []*constraint.Fault{{Object: "table " + p.source.Name + "." + t.def.Name, Reason: reason, Fix: fix}}
+	}
+	x := new(parse.DDLStmt)
+	for _, i := range group {
+		t := p.tables[i]
+		// Package placement does not check whether the rows can be copied.
+		if t.def.Versioned {
+			return refuse(t, "a copy would lose its history", "run ALTER TABLE ... DROP SYSTEM VERSIONING")
+		}
+		x.Tables = append(x.Tables, parse.TableName{Name: parse.Ident{Name: t.def.Name}})
+		x.ShardBy = append(x.ShardBy, t.options[goal[i]].clause())
+	}
+	var change *placement.Change
+	goals, err := placement.GoalsOf(s, p.source.Name, x)
+	if err == nil {
+		change, err = placement.PlanMove(s, p.source.Name, goals...)
+	}
+	if err != nil {
+		return refuse(p.tables[group[0]], err.Error(), "remove that cause")
+	}
+	return change.After, change.Obstacles
 }

@@ -110,10 +110,19 @@ func Suggest(in Input) (*Result, error) {
 	if in.ForImport {
 		out.VSchema = p.importDocument(r.reached)
 	}
-	for _, i := range r.order {
-		t := p.tables[i]
-		out.Statements = append(out.Statements,
-			Statement{SQL: t.alter(r.reached[i]), Table: t.def.Name, Reasons: out.Tables[i].Reasons})
+	for _, group := range r.order {
+		s := Statement{Table: p.tables[group[0]].def.Name}
+		var moves []string
+		for _, i := range group {
+			t := p.tables[i]
+			if i != group[0] {
+				s.Reasons = append(s.Reasons, t.def.Name+" must move at the same time:")
+			}
+			s.Reasons = append(s.Reasons, out.Tables[i].Reasons...)
+			moves = append(moves, t.shardBy(r.reached[i]))
+		}
+		s.SQL = "ALTER TABLE " + strings.Join(moves, ", ")
+		out.Statements = append(out.Statements, s)
 	}
 	if !in.NoIndexes {
 		out.Statements = append(out.Statements, p.indexQueries(d, r.reached)...)

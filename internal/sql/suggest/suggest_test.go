@@ -153,8 +153,8 @@ func TestPlacements(t *testing.T) {
 		{name: "nor in an import", stays: "procedure shop.p", forImport: true, in: `
 			9000 t (id bigint primary key)
 			procedure p PREPARE s FROM @text`},
-		{name: "two tables cannot move at once", in: logged, stays: "ALTER TABLE `log` SHARD BY (`account_id`)"},
-		{name: "except in an import", in: logged, forImport: true, want: "account=id log=account_id"},
+		{name: "two tables move at once", in: logged, want: "account=id log=account_id"},
+		{name: "also in an import", in: logged, forImport: true, want: "account=id log=account_id"},
 		{name: "an import keeps foreign keys on the servers", in: shopKeys, forImport: true,
 			want: "country=reference customer=id orders=customer_id product=reference"},
 		{name: "or leaves their tables", in: chain, forImport: true, stays: "movetables"},

@@ -93,13 +93,13 @@ func (t *table) belongsOnShards() bool {
 	return t.large != "" || t.options[0].placement() == Sharded
 }
 
-// alter returns the statement that gives the table one of its options.
-func (t *table) alter(option byte) string {
+// shardBy returns the part of ALTER TABLE that gives the table an option: its name and the clause.
+func (t *table) shardBy(option byte) string {
 	o := t.options[option]
 	key := map[string]string{
 		Sharded: "(" + catalog.Idents(o.target.Columns) + ")", Reference: "REFERENCE", Unsharded: "NONE",
 	}[o.placement()]
-	return "ALTER TABLE " + value.Ident(t.def.Name) + " SHARD BY " + key
+	return value.Ident(t.def.Name) + " SHARD BY " + key
 }
 
 // CanBeKey reports whether the type of a column suits a sharding key. Dates, flags and measurements

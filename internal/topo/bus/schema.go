@@ -33,6 +33,8 @@ type SchemaChange struct {
 	Phase Phase
 	// AllSwapped is set with Release if every shard is known to have swapped the table.
 	AllSwapped bool
+	// FurtherTables is how many of the Names after the first a cutover replaces too.
+	FurtherTables int
 }
 
 // Phase is a phase of a cutover.
@@ -89,6 +91,7 @@ func Announce(ctx context.Context, t *topo.Topo, c SchemaChange) error {
 	request := &busv1.SchemaChange{
 		Database: new(valid(c.Database)), Shard: &c.Shard, Verb: &c.Verb, Object: &c.Object,
 		Succeeded: &c.Succeeded, Phase: new(string(c.Phase)), AllSwapped: &c.AllSwapped,
+		FurtherTables: new(uint32(c.FurtherTables)),
 	}
 	for _, name := range c.Names {
 		request.Names = append(request.Names, valid(name))
@@ -117,7 +120,7 @@ func HandleSchemaChanges(apply func(context.Context, SchemaChange)) Handler {
 		apply(ctx, SchemaChange{
 			Database: r.GetDatabase(), Shard: r.GetShard(), Verb: r.GetVerb(), Object: r.GetObject(),
 			Names: r.GetNames(), Succeeded: r.GetSucceeded(), Phase: Phase(r.GetPhase()), AllSwapped: r.GetAllSwapped(),
-			OtherDatabases: r.GetOtherDatabases(),
+			OtherDatabases: r.GetOtherDatabases(), FurtherTables: int(r.GetFurtherTables()),
 		})
 		return new(busv1.Done), nil
 	})
