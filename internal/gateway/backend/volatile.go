@@ -120,7 +120,7 @@ func (b *Backend) noteVolatile(p *ShardSession, w *WriteRecord) {
 	if exposesValues(pl) {
 		p.noteShown(nil, true)
 		p.markRead(pl, p.unsafeRead(v.Written, nil))
-	} else if w.Rows {
+	} else if w.Rows || v.Returned {
 		p.noteShown(pl.OwnTables(), false)
 		p.markRead(pl, p.unsafeRead(pl.OwnTables(), pl))
 	}
@@ -322,7 +322,10 @@ func (b *Backend) noteReads(p *ShardSession, pl *plan.Plan) {
 	tables, shows := b.volatileReads(p, pl)
 	if shows {
 		p.markRead(pl, p.unsafeRead(tables, pl))
-		tables = nil // only those that its triggers read remain
+	}
+	// A statement that shows values cannot copy others, unless its triggers get them with the row.
+	if hasWritingTriggers := len(pl.Volatility.Written) > 1; shows && !hasWritingTriggers {
+		tables = nil
 	}
 	// The write or its triggers may copy the values to other columns and tables.
 	for table, list := range maps.Clone(p.volatile) {

@@ -52,8 +52,12 @@ func (s *scope) change(c *change) {
 	}
 	for _, a := range c.set {
 		s.value(a.Value)
+		if !props.NamesDefault(a.Value) {
+			continue
+		}
+		s.noteDefaults(t.Table)
 		// As with a call of UUID(), stored code may give such a value only to a new row.
-		if s.code != nil && props.NamesDefault(a.Value) && s.hasVaryingDefault(t.Table) {
+		if s.code != nil && s.hasVaryingDefault(t.Table) {
 			s.reject("a default with a random value")
 		}
 	}

@@ -36,6 +36,9 @@ func (s *scope) insert(x *parse.InsertStmt) {
 	if s.hasRun() {
 		ins.rowSets = ins.newRowSets()
 	}
+	if !ins.isStaged() || props.NamesDefault(&parse.InsertStmt{OnDuplicate: x.OnDuplicate}) {
+		s.noteDefaults(t.Table)
+	}
 	ins.readRows()
 	for _, a := range x.OnDuplicate {
 		s.value(a.Value)

@@ -77,18 +77,22 @@ func (a *analysis) hasVaryingDefault(t *catalog.Table) bool {
 	})
 }
 
-// noteColumns reads the expressions in the definition of a table that a statement uses.
+// noteColumns reads the generated columns of a table that a statement uses.
 func (s *scope) noteColumns(t *catalog.Table) {
-	describesSession := func(name string) bool { return !props.Function(name).Is(props.Generator | props.Sequence) }
 	for i := range t.Columns {
-		switch c := &t.Columns[i]; {
 		// MariaDB allows RAND() in a virtual column, which any condition or trigger could then use.
-		case c.Generated != "" && len(props.VaryingIn(c.Generated, s.env.Mode)) > 0:
+		if c := &t.Columns[i]; c.Generated != "" && len(props.VaryingIn(c.Generated, s.env.Mode)) > 0 {
 			s.reject("a random value in the virtual column " + t.Name + "." + c.Name)
-		case c.DefaultIsExpr && slices.ContainsFunc(props.VaryingIn(c.Default, s.env.Mode), describesSession):
-			s.StoresSession = true
 		}
 	}
+}
+
+// noteDefaults reads the defaults of a table, which a statement may store.
+func (s *scope) noteDefaults(t *catalog.Table) {
+	describesSession := func(name string) bool { return !props.Function(name).Is(props.Generator | props.Sequence) }
+	s.StoresSession = s.StoresSession || slices.ContainsFunc(t.Columns, func(c catalog.Column) bool {
+		return c.DefaultIsExpr && slices.ContainsFunc(props.VaryingIn(c.Default, s.env.Mode), describesSession)
+	})
 }
 
 // rejectEscape rejects a trigger that gives a random value to a column of its row, if the server
@@ -120,15 +124,14 @@ func (t *Trace) checkCascades() error {
 	return nil
 }
 
-// HasGeneratedKeys reports whether stored code has generated AUTO_INCREMENT values in a table,
+// HasGeneratedKeys reports whether stored code may have generated AUTO_INCREMENT values in a table,
 // which is named as DATABASE.TABLE.
 func (t *Trace) HasGeneratedKeys(table string) bool {
 	o := t.origins[strings.ToLower(table)]
 	if o == nil || o.table.Table.AutoIncrement() == nil {
 		return false
 	}
-	_, isGenerated := o.formulas[o.table.Table.AutoIncrement().Name]
-	return isGenerated
+	return o.hasCode && slices.Contains(t.volatile, o.table.name())
 }
 
 // hidesReference reports whether a link must do without the value of a column, because a replay may

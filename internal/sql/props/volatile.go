@@ -37,7 +37,8 @@ type Volatility struct {
 	// Confined is true if such values, and the current time, can reach only the columns that the
 	// server fills itself; see FilledColumns. It does not apply to the tables of Logged.
 	Confined bool
-	// Returned is true if the statement has a RETURNING clause.
+	// Returned is true if the statement has a RETURNING clause, or passes a value to
+	// LAST_INSERT_ID().
 	Returned bool
 }
 
@@ -102,7 +103,8 @@ func givesColumn(x *parse.InsertStmt, column *catalog.Column) bool {
 
 // volatility returns Properties.Volatility.
 func (e Env) volatility(s Statement, readsServerFilled bool) Volatility {
-	v := Volatility{Returned: len(returningOf(s.Tree)) > 0}
+	setsInsertID := UsesOf(s.Tree, e.Mode)&SetsLastInsertID != 0
+	v := Volatility{Returned: len(returningOf(s.Tree)) > 0 || setsInsertID}
 	w := writeOf(s.Tree, s.Form)
 	insert, _ := s.Tree.(*parse.InsertStmt)
 	_, isUpdate := s.Tree.(*parse.UpdateStmt)
@@ -151,7 +153,8 @@ func (e Env) volatility(s Statement, readsServerFilled bool) Volatility {
 			v.Causes[database+"."+affected] = cause
 		}
 		if (insert != nil || isUpdate) && len(columns) > 0 {
-			if f.hasVolatileDefault(t, w) {
+			// VALUES() in an upsert also has what a trigger has assigned.
+			if f.hasVolatileDefault(t, w) || isUpsert(s.Tree) {
 				columns = append(columns, copyingColumns(t, s.Tree, e.Mode)...)
 			}
 			v.Capture = f.capture(database, t, columns, isUpdate)
@@ -159,7 +162,9 @@ func (e Env) volatility(s Statement, readsServerFilled bool) Volatility {
 		hasVolatileReference = hasVolatileReference || isInForeignKey(t, columns)
 		if insert != nil && s.Form != StagedRows && f.hasVolatileDefault(t, w) {
 			mayFail := v.Capture == nil || v.Capture.NeedsAudits || len(v.Capture.idleIf) > 0
-			v.NeedsStaging = mayFail || !isShortList(insert)
+			// The response does not show which of several rows has got which key.
+			mayLackKeys := t.AutoIncrement() != nil && len(insert.Rows) > 1 && !givesColumn(insert, t.AutoIncrement())
+			v.NeedsStaging = mayFail || mayLackKeys || !isShortList(insert)
 		}
 	}
 	// The statement, or the triggers of another of its tables, may do more than add rows.
@@ -199,7 +204,12 @@ func copyingColumns(t *catalog.Table, stmt parse.Statement, mode parse.Mode) (co
 	}
 	for _, a := range set {
 		// An upsert often assigns its key to itself, and a Capture needs a key that does not vary.
-		if ref, isRef := a.Value.(*parse.ColumnRef); !isRef || !strings.EqualFold(ref.Name.Name, a.Column.Name.Name) {
+		usesAnother := func(n parse.Node) bool {
+			ref, isRef := n.(*parse.ColumnRef)
+			isTarget := isRef && strings.EqualFold(ref.Name.Name, a.Column.Name.Name)
+			return namesColumn(n) && !isTarget
+		}
+		if contains(a.Value, usesAnother) {
 			add(a.Column.Name.Name, a.Value)
 		}
 	}

@@ -1896,3 +1896,65 @@
   transaction: INSERT INTO $a VALUES (1)
   stable: SELECT id, n FROM $b
   conflict: ALTER TABLE $b ALTER n SET DEFAULT 2
+
+- name: trigger copies a hidden value in a write that sets LAST_INSERT_ID
+  unsafe: true
+  schema: |
+    CREATE TABLE $a (id INT AUTO_INCREMENT PRIMARY KEY, n INT, u CHAR(36))
+    CREATE TABLE $b (p INT, u CHAR(36))
+    CREATE TRIGGER $s BEFORE INSERT ON $a FOR EACH ROW SET NEW.u = UUID()
+    CREATE TRIGGER $t AFTER UPDATE ON $a FOR EACH ROW INSERT INTO $b VALUES (NEW.id, NEW.u)
+  rows: INSERT INTO $b SELECT 0, '' FROM $many
+  transaction: |
+    INSERT INTO $a (n) VALUES (0), (0)
+    UPDATE $a SET n = LAST_INSERT_ID(n + 1) WHERE id = 1
+    SELECT u FROM $b WHERE p = 1
+
+- name: upsert copies a trigger's value, and a later write hides the table
+  schema: |
+    CREATE TABLE $a (id INT AUTO_INCREMENT PRIMARY KEY, tok CHAR(36), w CHAR(36), made DATETIME)
+    CREATE TABLE $c (id INT PRIMARY KEY, w CHAR(36))
+    CREATE TRIGGER $t BEFORE INSERT ON $a FOR EACH ROW SET NEW.tok = UUID()
+  rows: INSERT INTO $a (id) VALUES (1)
+  transaction: |
+    INSERT INTO $a (id, tok) VALUES (1, '') ON DUPLICATE KEY UPDATE w = VALUES(tok)
+    SELECT w INTO @w FROM $a WHERE id = 1
+    INSERT INTO $c VALUES (1, @w)
+    INSERT INTO $a (made) VALUES (NOW()), (NOW())
+  conflict: UPDATE $a SET w = 'x' WHERE id = 1
+  cleanup: INSERT INTO $c (id) SELECT c.id FROM $c c JOIN $a a ON a.id = c.id WHERE a.w <> c.w
+
+- name: LAST_INSERT_ID shows a value of its own statement
+  unsafe: true
+  schema: |
+    CREATE TABLE $a (id INT UNIQUE, r BIGINT DEFAULT (CRC32(UUID())), n BIGINT)
+    CREATE TABLE $c (id BIGINT PRIMARY KEY)
+  rows: INSERT INTO $a VALUES (1, 0, 0)
+  transaction: |
+    UPDATE $a SET r = DEFAULT, n = LAST_INSERT_ID(r) WHERE id = 1
+    INSERT INTO $c VALUES (LAST_INSERT_ID())
+
+- name: upsert reports a key that a NULL expression has generated
+  unsafe: true
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, wanted INT)
+    CREATE TABLE $b (id INT AUTO_INCREMENT PRIMARY KEY, k INT UNIQUE, n INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW INSERT INTO $b VALUES (NEW.wanted, NEW.id, 0)
+  transaction: |
+    INSERT INTO $a VALUES (1, NULL)
+    INSERT INTO $b (k, n) VALUES (1, 1) ON DUPLICATE KEY UPDATE n = 1
+
+- name: update that does not use the session default
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT, creator VARCHAR(300) DEFAULT (CURRENT_USER()))
+    CREATE TABLE $b (id INT AUTO_INCREMENT, made DATETIME, v INT, PRIMARY KEY (id, made))
+    CREATE TRIGGER $t AFTER UPDATE ON $a FOR EACH ROW INSERT INTO $b (made, v) VALUES (NOW(), NEW.v)
+  rows: INSERT INTO $a VALUES (1, 0, 'x')
+  transaction: UPDATE $a SET v = 1 WHERE id = 1
+  conflict: UPDATE $a SET v = 5
+
+- name: several rows with generated keys and a session default
+  schema: CREATE TABLE $a (id INT AUTO_INCREMENT PRIMARY KEY, v INT, creator VARCHAR(300) DEFAULT (CURRENT_USER()))
+  transaction: INSERT INTO $a (v) VALUES (1), (2)
+  stable: SELECT * FROM $a
+  conflict: INSERT INTO $a (id) VALUES (1)
