@@ -20,6 +20,7 @@ import (
 func snapshotWith(t *testing.T, home byte, generation uint64, text string, more ...proto.Message) []archive.Record {
 	records := map[string]proto.Message{
 		topo.KeyspaceKey("k"):      &topov1.Keyspace{Name: new("k")},
+		topo.DatabaseKey("k", "k"): &topov1.Database{Name: new("k"), Keyspace: new("k"), Home: []byte{0}},
 		topo.DatabaseKey("k", "d"): &topov1.Database{Name: new("d"), Keyspace: new("k"), Home: []byte{home}},
 		topo.VSchemaKey("k", "d"):  &topov1.VSchema{Json: &text, Generation: &generation},
 	}

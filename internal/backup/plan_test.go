@@ -57,6 +57,10 @@ func (s scenario) archive(t *testing.T) Archive {
 		return archive.Record{Key: key, Value: data, Revision: 1}
 	}
 	fixed := []archive.Record{record(topo.KeyspaceKey("k"), &topov1.Keyspace{Name: new("k")})}
+	if _, isListed := s.vschemas["k"]; !isListed {
+		fixed = append(fixed,
+			record(topo.DatabaseKey("k", "k"), &topov1.Database{Name: new("k"), Keyspace: new("k"), Home: []byte{0}}))
+	}
 	for name, text := range s.vschemas {
 		fixed = append(fixed, record(topo.DatabaseKey("k", name), &topov1.Database{Name: &name, Keyspace: new("k")}),
 			record(topo.VSchemaKey("k", name), &topov1.VSchema{Json: &text}))

@@ -78,7 +78,6 @@ func decodeTopology(records []archive.Record) (*Topology, error) {
 			k := new(topov1.Keyspace)
 			err = topo.Unmarshal(r.Value, k)
 			t.Keyspaces[k.GetName()] = k
-			ofKeyspace[k.GetName()] = append(ofKeyspace[k.GetName()], kv)
 		case topo.ClassShard:
 			s := new(topov1.Shard)
 			err = topo.Unmarshal(r.Value, s)

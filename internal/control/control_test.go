@@ -14,6 +14,10 @@ import (
 	"testing"
 	"time"
 
+	"connectrpc.com/connect"
+	"go.uber.org/goleak"
+	"google.golang.org/protobuf/proto"
+
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
@@ -29,10 +33,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
 	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
-
-	"connectrpc.com/connect"
-	"go.uber.org/goleak"
-	"google.golang.org/protobuf/proto"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -452,9 +452,11 @@ func TestVSchema(t *testing.T) {
 		"tables": {"customer": {"column_vindexes": [{"column": "id", "name": "hash"}]}}}`
 	dry := apply(good)
 	dry.DryRun = proto.Bool(true)
+	initial := call(t, a.keyspaces.GetVSchema, &controlv1.GetVSchemaRequest{Database: proto.String("shop")})
 	call(t, a.keyspaces.ApplyVSchema, dry)
 	if got := call(t, a.keyspaces.GetVSchema,
-		&controlv1.GetVSchemaRequest{Database: proto.String("shop")}); got.GetJson() != "" || got.GetRevision() != 0 {
+		&controlv1.GetVSchemaRequest{Database: proto.String("shop")}); got.GetJson() != "" ||
+		!proto.Equal(got, initial) {
 		t.Errorf("a dry run wrote %v", got)
 	}
 	first := call(t, a.keyspaces.ApplyVSchema, apply(good))
@@ -472,6 +474,8 @@ func TestVSchema(t *testing.T) {
 	}
 	stale := apply(good)
 	stale.Revision = proto.Int64(first.GetRevision() - 1)
+	wantRPCError(t, connect.CodeAborted, a.keyspaces.ApplyVSchema, stale)
+	stale.Revision = proto.Int64(0)
 	wantRPCError(t, connect.CodeAborted, a.keyspaces.ApplyVSchema, stale)
 }
 

@@ -162,7 +162,7 @@ func (s keyspaceService) ListKeyspaces(
 			return nil, err
 		}
 		resp.Keyspaces = append(resp.Keyspaces, rec)
-		resp.Databases[name] = uint32(1 + counts[name])
+		resp.Databases[name] = uint32(counts[name])
 	}
 	return connect.NewResponse(resp), nil
 }
@@ -180,7 +180,7 @@ func (s keyspaceService) GetKeyspace(
 		return nil, err
 	}
 	counts, err := s.Topo.CountDatabases(ctx)
-	count := uint32(1 + counts[rec.GetName()])
+	count := uint32(counts[rec.GetName()])
 	return respond(&controlv1.GetKeyspaceResponse{Keyspace: rec, Shards: shards, Databases: &count}, err)
 }
 
@@ -271,7 +271,7 @@ func (s keyspaceService) DeleteKeyspace(
 	if err != nil {
 		return nil, err
 	}
-	further := counts[m.GetName()]
+	further := max(counts[m.GetName()]-1, 0) // every keyspace has one database
 	if len(shards)+len(tablets)+further > 0 && !m.GetRecursive() {
 		contents := prose.Count(len(shards), "shard") + " and " + prose.Count(len(tablets), "tablet")
 		if further > 0 {

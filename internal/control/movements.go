@@ -132,15 +132,10 @@ func (s ReshardService) CreateMoveTables(
 	}
 	target := to.Name
 	spec := &reshardv1.MoveTablesSpec{
+		SourceKeyspace: &from.Keyspace, TargetKeyspace: &to.Keyspace,
 		SourceShards: from.Shards, TargetShards: to.Shards,
 		Source: m.Source, Target: &target, Tables: m.GetTables(), EarlyIndexes: m.EarlyIndexes,
 		NoThrottle: m.NoThrottle, OnDdl: m.OnDdl, Priority: m.Priority, CopyFrom: m.GetCopyFrom(),
-	}
-	if !from.IsFirst() {
-		spec.SourceKeyspace = &from.Keyspace
-	}
-	if !to.IsFirst() {
-		spec.TargetKeyspace = &to.Keyspace
 	}
 	what := "all tables"
 	if len(m.GetTables()) > 0 {

@@ -186,7 +186,7 @@ func TestConflictingRequestsFail(t *testing.T) {
 		{"CreateShard", `{"keyspace":"shop","name":"0","serving":false}`, connect.CodeAlreadyExists},
 		{"CreateBackup", `{"keyspace":"shop","tablets":["zone1-101"]}`, connect.CodeInvalidArgument},
 		{"Verify", `{"keyspace":"shop"}`, connect.CodeInvalidArgument},
-		{"ApplyVSchema", `{"keyspace":"shop","json":"{}","revision":1}`, connect.CodeAborted},
+		{"ApplyVSchema", `{"keyspace":"shop","json":"{}","revision":1000000}`, connect.CodeAborted},
 		{"RenameUser", `{"name":"ann","new_name":"bob"}`, connect.CodeFailedPrecondition},
 	} {
 		err := r.send(t.Context(), c.method, c.body, request.Call{ID: "used", Retry: true})

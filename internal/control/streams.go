@@ -10,6 +10,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/condition"
@@ -61,7 +62,7 @@ func (s ReshardService) addTargets(
 	}
 	find := shards.NewPrimaryFinder(s.Movement.Topo, len(into))
 	states := make([][]*controlv1.TargetStream, len(into))
-	_ = shards.ForEach(ctx, len(into), func(at int) error { // each state carries its own error
+	_ = fanout.All(fanout.Shards, into, func(at int, _ []int) error { // each state carries its own error
 		e := m.GetTargets()[at]
 		var conn *client.Conn
 		p, connectErr := find(ctx, e.GetKeyspace(), e.GetShard())

@@ -2,7 +2,6 @@ package control
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -30,10 +29,6 @@ func (s keyspaceService) GetVSchema(
 		return nil, err
 	}
 	rec, rev, err := s.Topo.VSchema(ctx, req.Msg.GetDatabase())
-	if errors.Is(err, topo.ErrNotFound) {
-		rec = &topov1.VSchema{}
-		err = nil
-	}
 	if err != nil {
 		return nil, err
 	}
@@ -74,10 +69,11 @@ func (s keyspaceService) ApplyVSchema(
 		return nil, errcode.Wrap(errcode.InvalidVSchema, err, m.GetDatabase())
 	}
 	stored, rev, err := s.Topo.VSchema(ctx, m.GetDatabase())
-	if err != nil && !errors.Is(err, topo.ErrNotFound) {
+	if err != nil {
 		return nil, err
 	}
-	if m.Revision != nil && m.GetRevision() != rev {
+	isEmptyAsRequired := m.GetRevision() == 0 && stored.GetJson() == ""
+	if m.Revision != nil && m.GetRevision() != rev && !isEmptyAsRequired {
 		// The revision may have moved because an earlier attempt has stored this document.
 		if isRetry(ctx) && stored.GetJson() == text {
 			// That attempt may have died before its fence. What it replaced is unknown by now.

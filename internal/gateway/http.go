@@ -195,15 +195,11 @@ func (g *gateway) AlterVSchema(
 	// After a concurrent change, the statement is applied and checked again on the new document.
 	const tries = 5
 	for range tries {
-		doc := "{}"
 		rec, rev, err := g.topo.VSchema(ctx, database)
-		switch {
-		case err == nil:
-			doc = rec.GetJson()
-		case !errors.Is(err, topo.ErrNotFound):
+		if err != nil {
 			return err
 		}
-		text, err := vschema.Apply(doc, alter)
+		text, err := vschema.Apply(rec.GetJson(), alter)
 		if err != nil {
 			return errcode.Wrap(errcode.InvalidVSchema, err, database)
 		}
@@ -232,5 +228,5 @@ func (g *gateway) AlterVSchema(
 			return err
 		}
 	}
-	return fmt.Errorf("vschema of keyspace %s: %w", database, topo.ErrConflict)
+	return fmt.Errorf("vschema of database %s: %w", database, topo.ErrConflict)
 }

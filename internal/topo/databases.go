@@ -20,11 +20,10 @@ type Database struct {
 	Name, Keyspace string
 	// DBName is the name on the servers.
 	DBName string
-	// Record is never nil. For a first database without a record it has the defaults, and Revision
-	// is 0.
+	// Record is never nil.
 	Record   *topov1.Database
 	Revision int64
-	// VSchema is the vschema as JSON, and may be empty. VSchemaRevision is 0 if none is stored.
+	// VSchema is the vschema as JSON, and may be empty.
 	VSchema         string
 	VSchemaRevision int64
 	// Generation grows with each change of the vschema or the home. Unlike a revision, it survives
@@ -38,16 +37,8 @@ type Database struct {
 	sharded bool
 }
 
-// FirstRecord returns what stands for the record of a keyspace's first database until one is
-// stored.
-func FirstRecord(keyspace string) *topov1.Database {
-	return &topov1.Database{
-		Name: &keyspace, Keyspace: &keyspace, Home: vschema.DefaultHome(),
-		State: topov1.DatabaseState_DATABASE_STATE_SERVING.Enum(),
-	}
-}
-
-// IsFirst reports whether d is the first database of its keyspace.
+// IsFirst reports whether d is the first database of its keyspace. It is stored like any other, but
+// every server of the keyspace always has it, because connections select it when they log in.
 func (d *Database) IsFirst() bool { return d.Name == d.Keyspace }
 
 // Home returns the keyspace ID of the unsharded tables.
@@ -142,8 +133,8 @@ func (d *Database) Resolve(shards []*topov1.Shard) *ResolvedDatabase {
 	return r
 }
 
-// ResolveDatabase finds the keyspace and the serving shards of a database. The name of a keyspace
-// stands for its first database. The error is ErrNotFound unless the database IsVisible.
+// ResolveDatabase finds the keyspace and the serving shards of a database. The error is ErrNotFound
+// unless the database IsVisible.
 func (t *Topo) ResolveDatabase(ctx context.Context, name string) (*ResolvedDatabase, error) {
 	d, err := t.Database(ctx, name)
 	if err != nil {
@@ -178,26 +169,9 @@ func (t *Topo) Database(ctx context.Context, name string) (*Database, error) {
 	if err != nil {
 		return nil, err
 	}
-	// A client chooses the name. With slashes, it would select another kind of record.
-	if ValidateKeyspaceName(keyspace) != nil {
-		return nil, fmt.Errorf("read database %s: %w", name, ErrNotFound)
-	}
 	kvs, _, err := t.List(ctx, databasePrefix(keyspace, name))
 	if err != nil {
 		return nil, fmt.Errorf("read database %s: %w", name, err)
-	}
-	if name == keyspace {
-		record, err := t.Get(ctx, keyspaceKey(keyspace))
-		if err != nil {
-			return nil, fmt.Errorf("read database %s: %w", name, err)
-		}
-		kvs = append(kvs, record)
-		switch kv, err := t.Get(ctx, vschemaKey(keyspace, name)); {
-		case err == nil:
-			kvs = append(kvs, kv)
-		case !errors.Is(err, ErrNotFound):
-			return nil, fmt.Errorf("read database %s: %w", name, err)
-		}
 	}
 	databases, err := decodeDatabases(keyspace, byKey(kvs))
 	if err == nil && databases[name] == nil {
@@ -209,7 +183,7 @@ func (t *Topo) Database(ctx context.Context, name string) (*Database, error) {
 	return databases[name], nil
 }
 
-// Databases returns the databases of a keyspace in all states, including the first, sorted by name.
+// Databases returns the databases of a keyspace in all states, sorted by name.
 // The error is ErrNotFound if the keyspace does not exist.
 func (t *Topo) Databases(ctx context.Context, keyspace string) ([]*Database, error) {
 	databases, _, err := t.readKeyspace(ctx, keyspace)
@@ -218,13 +192,6 @@ func (t *Topo) Databases(ctx context.Context, keyspace string) ([]*Database, err
 
 // DatabaseOnServers returns the database that has a name on the servers of a keyspace, or "".
 func (t *Topo) DatabaseOnServers(ctx context.Context, keyspace, dbName string) (string, error) {
-	rec, _, err := t.Keyspace(ctx, keyspace)
-	if err != nil {
-		return "", err
-	}
-	if dbName == cmp.Or(rec.GetDbName(), keyspace) {
-		return keyspace, nil
-	}
 	kv, err := t.Get(ctx, serverNameKey(keyspace, dbName))
 	if err != nil && !errors.Is(err, ErrNotFound) {
 		return "", fmt.Errorf("find database %s on the servers of %s: %w", dbName, keyspace, err)
@@ -232,18 +199,9 @@ func (t *Topo) DatabaseOnServers(ctx context.Context, keyspace, dbName string) (
 	return string(kv.Value), nil
 }
 
-// HasFurtherDatabases reports whether any keyspace has more than its first database.
-func (t *Topo) HasFurtherDatabases(ctx context.Context) (bool, error) {
-	names, _, err := t.List(ctx, databaseNameKey(""))
-	if err != nil {
-		return false, fmt.Errorf("list the databases: %w", err)
-	}
-	return len(names) > 0, nil
-}
-
-// CountDatabases returns the number of each keyspace's databases other than its first.
+// CountDatabases returns the number of each keyspace's databases.
 func (t *Topo) CountDatabases(ctx context.Context) (map[string]int, error) {
-	names, _, err := t.List(ctx, databaseNameKey(""))
+	names, _, err := t.List(ctx, DatabaseNamesRange)
 	if err != nil {
 		return nil, fmt.Errorf("list the databases: %w", err)
 	}
@@ -254,15 +212,11 @@ func (t *Topo) CountDatabases(ctx context.Context) (map[string]int, error) {
 	return counts, nil
 }
 
-// keyspaceOf returns the keyspace of a database. It takes an unknown name for that of a keyspace,
-// without checking that one exists.
+// keyspaceOf returns the keyspace of a database, or ErrNotFound.
 func (t *Topo) keyspaceOf(ctx context.Context, database string) (string, error) {
 	kv, err := t.Get(ctx, databaseNameKey(database))
-	switch {
-	case errors.Is(err, ErrNotFound):
-		return database, nil
-	case err != nil:
-		return "", fmt.Errorf("find database %s: %w", database, err)
+	if err != nil {
+		return "", fmt.Errorf("read database %s: %w", database, err)
 	}
 	return string(kv.Value), nil
 }
@@ -304,24 +258,22 @@ func byKey(kvs []KV) map[string]KV {
 // databaseDecoder turns the keys of a keyspace into its databases. It decodes only the records that
 // have changed since its last call.
 type databaseDecoder struct {
-	keyspace  string
-	keyspaces *decoder[topov1.Keyspace, *topov1.Keyspace]
-	records   *decoder[topov1.Database, *topov1.Database]
-	vschemas  *decoder[topov1.VSchema, *topov1.VSchema]
-	last      map[string]*Database
+	keyspace string
+	records  *decoder[topov1.Database, *topov1.Database]
+	vschemas *decoder[topov1.VSchema, *topov1.VSchema]
+	last     map[string]*Database
 }
 
 func newDatabaseDecoder(keyspace string, log *slog.Logger) *databaseDecoder {
 	return &databaseDecoder{
-		keyspace:  keyspace,
-		keyspaces: newDecoder[topov1.Keyspace](log),
-		records:   newDecoder[topov1.Database](log),
-		vschemas:  newDecoder[topov1.VSchema](log),
+		keyspace: keyspace,
+		records:  newDecoder[topov1.Database](log),
+		vschemas: newDecoder[topov1.VSchema](log),
 	}
 }
 
 // DecodeDatabases returns the databases by name among the keys of a keyspace, such as those of an
-// export. They always include the first.
+// export.
 func DecodeDatabases(keyspace string, kvs []KV) (map[string]*Database, error) {
 	return decodeDatabases(keyspace, byKey(kvs))
 }
@@ -330,10 +282,10 @@ func DecodeDatabases(keyspace string, kvs []KV) (map[string]*Database, error) {
 func decodeDatabases(keyspace string, kvs map[string]KV) (map[string]*Database, error) {
 	x := newDatabaseDecoder(keyspace, slog.New(slog.DiscardHandler))
 	databases := x.decode(kvs)
-	return databases, cmp.Or(x.keyspaces.err, x.records.err, x.vschemas.err)
+	return databases, cmp.Or(x.records.err, x.vschemas.err)
 }
 
-// decode returns the databases by name. They always include the first.
+// decode returns the databases by name.
 func (x *databaseDecoder) decode(kvs map[string]KV) map[string]*Database {
 	x.last = x.build(kvs)
 	x.records.prune(kvs)
@@ -349,20 +301,15 @@ func (x *databaseDecoder) follow(s snapshot) map[string]*Database {
 	}
 	var names []string
 	for _, key := range s.delta.keys {
-		switch Classify(key) {
-		case ClassKeyspace:
-			names = append(names, x.keyspace)
-		case ClassDatabase, ClassVSchema:
-			_, name := DatabaseOfKey(key)
+		if _, name := DatabaseOfKey(key); name != "" {
 			names = append(names, name)
 		}
 	}
 	if len(names) == 0 {
 		return x.last
 	}
-	// The result of build always has the first database, which therefore needs its keys.
-	keys := []string{keyspaceKey(x.keyspace)}
-	for _, name := range append(names, x.keyspace) {
+	var keys []string
+	for _, name := range names {
 		keys = append(keys, databaseKey(x.keyspace, name), vschemaKey(x.keyspace, name))
 	}
 	some := map[string]KV{}
@@ -383,14 +330,10 @@ func (x *databaseDecoder) follow(s snapshot) map[string]*Database {
 	return next
 }
 
-// build returns the first database, and the others whose records are among kvs.
+// build returns the databases whose records are among kvs.
 func (x *databaseDecoder) build(kvs map[string]KV) map[string]*Database {
 	keyspace := x.keyspace
-	first := &Database{Name: keyspace, Keyspace: keyspace, DBName: keyspace, Record: FirstRecord(keyspace)}
-	if kv, ok := kvs[keyspaceKey(keyspace)]; ok {
-		first.DBName = cmp.Or(x.keyspaces.get(kv).GetDbName(), keyspace)
-	}
-	databases := map[string]*Database{keyspace: first}
+	databases := map[string]*Database{}
 	for key, kv := range kvs {
 		if Classify(key) != ClassDatabase {
 			continue
@@ -399,13 +342,11 @@ func (x *databaseDecoder) build(kvs map[string]KV) map[string]*Database {
 		if rec == nil {
 			continue
 		}
-		d := first
-		if name := rec.GetName(); name != keyspace {
-			d = &Database{Name: name, Keyspace: keyspace, DBName: cmp.Or(rec.GetDbName(), name)}
-			databases[name] = d
+		name := rec.GetName()
+		databases[name] = &Database{
+			Name: name, Keyspace: keyspace, DBName: cmp.Or(rec.GetDbName(), name),
+			Record: rec, Revision: kv.ModRevision,
 		}
-		d.Record = rec
-		d.Revision = kv.ModRevision
 	}
 	for name, d := range databases {
 		kv, ok := kvs[vschemaKey(keyspace, name)]

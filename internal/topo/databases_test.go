@@ -58,6 +58,33 @@ func TestDatabaseNamesAreUnique(t *testing.T) {
 	}
 }
 
+// TestFirstDatabaseIsStoredLikeOthers compares its keys with those of a database created later.
+func TestFirstDatabaseIsStoredLikeOthers(t *testing.T) {
+	tp, _ := topoWithTenant(t)
+	ctx := t.Context()
+	for name, dbName := range map[string]string{"shop": "legacy", tenant: tenant} {
+		d, err := tp.Database(ctx, name)
+		must(t, err)
+		if d.Revision == 0 || d.VSchemaRevision != d.Revision || d.Generation == 0 || d.Record.GetId() == 0 {
+			t.Errorf("%s lacks a record or a vschema: %+v", name, d)
+		}
+		if owner, err := tp.DatabaseOnServers(ctx, "shop", dbName); err != nil || owner != name {
+			t.Errorf("%s on the servers is %q, want %s: %v", dbName, owner, name, err)
+		}
+		doc := &topov1.VSchema{Json: new("{}")}
+		_, err = tp.PutVSchema(ctx, name, doc, 0)
+		must(t, err)
+		_, err = tp.PutVSchema(ctx, name, doc, 0)
+		wantErr(t, err, topo.ErrConflict)
+	}
+	if counts, err := tp.CountDatabases(ctx); err != nil || counts["shop"] != 2 {
+		t.Errorf("got the counts %v, %v, want 2 in shop", counts, err)
+	}
+	// A client chooses the name, which must not select another kind of record.
+	_, err := tp.Database(ctx, "shop/shards/-80")
+	wantErr(t, err, topo.ErrNotFound)
+}
+
 func TestResolveDatabase(t *testing.T) {
 	tp, d := topoWithTenant(t)
 	ctx := t.Context()

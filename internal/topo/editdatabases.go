@@ -34,26 +34,10 @@ func (t *Topo) CreateDatabase(ctx context.Context, rec *topov1.Database, vschema
 	if rec.GetState() == topov1.DatabaseState_DATABASE_STATE_UNSPECIFIED {
 		return nil, fmt.Errorf("create database %s: the record has no state: %w", name, ErrInvalid)
 	}
-	rec = proto.CloneOf(rec)
-	if rec.GetId() == 0 {
-		rec.Id = new(binary.BigEndian.Uint64(randomID()))
-	}
-	if len(rec.GetHome()) == 0 {
-		rec.Home = randomID()
-	}
-	if rec.CreatedAt == nil {
-		rec.CreatedAt = timestamppb.Now()
-	}
-	recordOp, err := encode(databaseKey(keyspace, name), rec)
+	ops, err := newDatabaseOps(rec, vschemaJSON)
 	if err != nil {
 		return nil, err
 	}
-	// The vschema is stored even if it is empty, so that the database has a generation.
-	vschemaOp, err := encode(vschemaKey(keyspace, name), nextVSchema(vschemaJSON, nil))
-	if err != nil {
-		return nil, err
-	}
-	ops := append(databaseIndexOps(rec), recordOp, vschemaOp)
 
 	var revision int64
 	err = retryOnConflict(ctx, "database "+name, func() error {
@@ -75,21 +59,39 @@ func (t *Topo) CreateDatabase(ctx context.Context, rec *topov1.Database, vschema
 	return databases[name], err
 }
 
+// newDatabaseOps returns the writes that store a new database, with defaults as in CreateDatabase.
+func newDatabaseOps(rec *topov1.Database, vschemaJSON string) ([]Op, error) {
+	name, keyspace := rec.GetName(), rec.GetKeyspace()
+	rec = proto.CloneOf(rec)
+	if rec.GetId() == 0 {
+		rec.Id = new(binary.BigEndian.Uint64(randomID()))
+	}
+	if len(rec.GetHome()) == 0 {
+		rec.Home = randomID()
+	}
+	if rec.CreatedAt == nil {
+		rec.CreatedAt = timestamppb.Now()
+	}
+	recordOp, err := encode(databaseKey(keyspace, name), rec)
+	if err != nil {
+		return nil, err
+	}
+	// The vschema is stored even if it is empty, so that the database has a generation.
+	vschemaOp, err := encode(vschemaKey(keyspace, name), nextVSchema(vschemaJSON, nil))
+	if err != nil {
+		return nil, err
+	}
+	return append(databaseIndexOps(rec), recordOp, vschemaOp), nil
+}
+
 // checkNewDatabase checks that a database can be created, and returns the conditions under which
 // that stays true.
 func (t *Topo) checkNewDatabase(ctx context.Context, keyspace, name, dbName string) (conditions []Cmp, _ error) {
-	for _, key := range []string{nameKey(name), databaseNameKey(name), serverNameKey(keyspace, dbName)} {
+	for _, key := range []string{databaseNameKey(name), serverNameKey(keyspace, dbName)} {
 		if _, err := t.Get(ctx, key); !errors.Is(err, ErrNotFound) {
 			return nil, cmp.Or(err, ErrExists)
 		}
 		conditions = append(conditions, Cmp{Key: key})
-	}
-	rec, _, err := t.Keyspace(ctx, keyspace)
-	if err != nil {
-		return nil, err
-	}
-	if dbName == cmp.Or(rec.GetDbName(), keyspace) {
-		return nil, fmt.Errorf("on the servers, %s is the name of database %s: %w", dbName, keyspace, ErrExists)
 	}
 	// A keyspace with a shard cannot be deleted. Comparing a shard's record thus excludes
 	// DeleteKeyspace, and concurrent creations do not conflict with each other.
@@ -112,13 +114,9 @@ func randomID() []byte {
 	return id
 }
 
-// databaseIndexOps returns the writes that reserve the names of a database. The keyspace's own
-// records reserve those of a first database.
+// databaseIndexOps returns the writes that reserve the names of a database.
 func databaseIndexOps(rec *topov1.Database) []Op {
 	name, keyspace := rec.GetName(), rec.GetKeyspace()
-	if name == keyspace {
-		return nil
-	}
 	return []Op{
 		{Key: databaseNameKey(name), Value: []byte(keyspace)},
 		{Key: serverNameKey(keyspace, cmp.Or(rec.GetDbName(), name)), Value: []byte(name)},
@@ -251,17 +249,17 @@ func (d *Database) deletions() []Op {
 
 // RestoreDatabase returns the Change that gives a database of a keyspace that does not serve yet
 // a record and a vschema. It writes nothing that is already stored. stored is the present database,
-// or nil if there is none. rec is nil for a first database that needs no record.
-func RestoreDatabase(keyspace string, stored *Database, rec *topov1.Database, vschemaJSON string) (Change, error) {
-	name := cmp.Or(rec.GetName(), keyspace)
+// or nil if there is none.
+func RestoreDatabase(stored *Database, rec *topov1.Database, vschemaJSON string) (Change, error) {
+	name, keyspace := rec.GetName(), rec.GetKeyspace()
 	var change Change
 	if stored == nil {
 		stored = &Database{Name: name, Keyspace: keyspace}
-		change.If = []Cmp{{Key: nameKey(name)}, {Key: databaseNameKey(name)}}
+		change.If = []Cmp{{Key: databaseNameKey(name)}}
 		change.Do = databaseIndexOps(rec)
 	}
 	change.If = append(change.If, stored.unchanged()...)
-	changesRecord := rec != nil && (stored.Revision == 0 || !proto.Equal(rec, stored.Record))
+	changesRecord := !proto.Equal(rec, stored.Record)
 	if changesRecord {
 		op, err := encode(databaseKey(keyspace, name), rec)
 		if err != nil {
@@ -286,9 +284,9 @@ func RestoreDatabase(keyspace string, stored *Database, rec *topov1.Database, vs
 // that the restored servers turn out not to have.
 func ForgetDatabase(d *Database) Change { return Change{If: d.unchanged(), Do: d.deletions()} }
 
-// deleteDatabasesOf deletes every database of a keyspace that has a record, for as long as conds
-// hold. Thousands of them need several transactions.
-func (t *Topo) deleteDatabasesOf(ctx context.Context, keyspace string, conds []Cmp) error {
+// deleteWithDatabases deletes a keyspace and its databases, for as long as conds hold. Thousands of
+// databases need several transactions.
+func (t *Topo) deleteWithDatabases(ctx context.Context, keyspace string, conds []Cmp) error {
 	kvs, _, err := t.List(ctx, databasesPrefix(keyspace))
 	if err != nil {
 		return err
@@ -298,13 +296,17 @@ func (t *Topo) deleteDatabasesOf(ctx context.Context, keyspace string, conds []C
 		return err
 	}
 	var deletions []Change
+	// An interrupted deletion must not leave the keyspace without its first database.
+	last := Change{Do: []Op{{Key: keyspaceKey(keyspace), Delete: true}, {Key: nameKey(keyspace), Delete: true}}}
 	for _, d := range databases {
-		if d.Revision != 0 {
+		if d.IsFirst() {
+			last.Do = append(last.Do, d.deletions()...)
+		} else {
 			deletions = append(deletions, Change{Do: d.deletions()})
 		}
 	}
 	const databasesPerTxn = 128
-	for batch := range slices.Chunk(deletions, databasesPerTxn) {
+	for batch := range slices.Chunk(append(deletions, last), databasesPerTxn) {
 		if _, err := t.Txn(ctx, conds, Combine(batch...).Do); err != nil {
 			return err
 		}
@@ -327,8 +329,8 @@ func (t *Topo) VSchema(ctx context.Context, database string) (*topov1.VSchema, i
 }
 
 // PutVSchema writes a database's vschema with a new generation if it is still at revision rev, and
-// returns the new revision. A rev of 0 creates it. The error is ErrNotFound if the database does
-// not exist.
+// returns the new revision. A rev of 0 stands for any revision of the empty document with which a
+// database starts. The error is ErrNotFound if the database does not exist.
 func (t *Topo) PutVSchema(ctx context.Context, database string, rec *topov1.VSchema, rev int64) (int64, error) {
 	keyspace, err := t.keyspaceOf(ctx, database)
 	if err != nil {
@@ -336,18 +338,17 @@ func (t *Topo) PutVSchema(ctx context.Context, database string, rec *topov1.VSch
 	}
 	key := vschemaKey(keyspace, database)
 	stored, err := t.Get(ctx, key)
-	// Only a first database can lack a vschema. The revision of any other's excludes its deletion.
-	if errors.Is(err, ErrNotFound) && database == keyspace {
-		_, err = t.Get(ctx, nameKey(keyspace))
-	}
-	if err == nil && stored.ModRevision != rev {
-		err = ErrConflict
-	}
 	if err != nil {
 		return 0, fmt.Errorf("write vschema of %s: %w", database, err)
 	}
 	previous := new(topov1.VSchema)
-	_ = Unmarshal(stored.Value, previous) // a damaged record must be replaceable
+	isDamaged := Unmarshal(stored.Value, previous) != nil // it must be replaceable
+	if rev == 0 && !isDamaged && previous.GetJson() == "" {
+		rev = stored.ModRevision
+	}
+	if stored.ModRevision != rev {
+		return 0, fmt.Errorf("write vschema of %s: %w", database, ErrConflict)
+	}
 	next := nextVSchema(rec.GetJson(), previous)
 	next.UpdatedAt = cmp.Or(rec.GetUpdatedAt(), next.UpdatedAt)
 	return t.write(ctx, "vschema of "+database, key, next, rev)

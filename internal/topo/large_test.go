@@ -41,8 +41,9 @@ func TestFiftyThousandTables(t *testing.T) {
 	must(t, err)
 	watch, stop := context.WithCancel(ctx)
 	defer stop()
-	if view := <-tp.WatchKeyspace(watch, "shop"); view.VSchema != vschema.GetJson() {
-		t.Errorf("a watcher got a vschema of %d bytes, want %d", len(view.VSchema), len(vschema.GetJson()))
+	if view := <-tp.WatchKeyspace(watch, "shop"); view.Databases["shop"].VSchema != vschema.GetJson() {
+		t.Errorf("a watcher got a vschema of %d bytes, want %d", len(view.Databases["shop"].VSchema),
+			len(vschema.GetJson()))
 	}
 	if got, _, err := tp.Movement(ctx, "shop.split"); len(got.GetTables()) != len(movement.GetTables()) {
 		t.Errorf("the movement has %d tables: %v", len(got.GetTables()), err)

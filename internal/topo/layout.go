@@ -36,6 +36,9 @@ const RehearsalsRange = "rehearsals/"
 // them. Nothing copies it, so a restored cluster never deletes a log of the original.
 const BinlogsRange = "merged_binlogs/"
 
+// DatabaseNamesRange is the index that gives the keyspace of each database.
+const DatabaseNamesRange = databaseIndex + "names/"
+
 // ClusterVersionKey holds the cluster version; see package clusterversion.
 const ClusterVersionKey = "cluster_version"
 

@@ -307,15 +307,11 @@ func databasePrefix(keyspace, name string) string {
 func databaseKey(keyspace, name string) string { return databasePrefix(keyspace, name) + "record" }
 
 func vschemaKey(keyspace, database string) string {
-	// A first database need not have a record, so its vschema is stored with the keyspace.
-	if database == keyspace {
-		return keyspacePrefix(keyspace) + "vschema"
-	}
 	return databasePrefix(keyspace, database) + "vschema"
 }
 
-// databaseNameKey holds the keyspace of a database other than a first one.
-func databaseNameKey(name string) string { return databaseIndex + "names/" + url.PathEscape(name) }
+// databaseNameKey holds the keyspace of a database.
+func databaseNameKey(name string) string { return DatabaseNamesRange + url.PathEscape(name) }
 
 // serverNameKey holds the database that has a name on the servers of a keyspace.
 func serverNameKey(keyspace, dbName string) string {
@@ -329,11 +325,7 @@ func DatabaseOfKey(key string) (keyspace, database string) {
 		return "", ""
 	}
 	keyspace, rest, _ := strings.Cut(strings.TrimPrefix(key, keyspacesPrefix), "/")
-	rest, hasOwnRange := strings.CutPrefix(rest, "databases/")
-	if !hasOwnRange {
-		return keyspace, keyspace
-	}
-	escaped, _, _ := strings.Cut(rest, "/")
+	escaped, _, _ := strings.Cut(strings.TrimPrefix(rest, "databases/"), "/")
 	database, err := url.PathUnescape(escaped)
 	if err != nil {
 		return "", ""
@@ -348,8 +340,6 @@ func parseKeyspaceKey(key string) (kind Class, keyspace, shard, alias string) {
 	switch {
 	case len(parts) == 2 && parts[1] == "record":
 		return ClassKeyspace, parts[0], "", ""
-	case len(parts) == 2 && parts[1] == "vschema":
-		return ClassVSchema, parts[0], "", ""
 	case len(parts) == 4 && parts[1] == "databases" && parts[3] == "record":
 		return ClassDatabase, parts[0], "", ""
 	case len(parts) == 4 && parts[1] == "databases" && parts[3] == "vschema":

@@ -12,6 +12,7 @@ import (
 
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
 var (
@@ -56,8 +57,8 @@ func (t *Topo) Keyspace(ctx context.Context, name string) (*topov1.Keyspace, int
 // ShardsPerTxn is the number of shards that one transaction creates.
 const ShardsPerTxn = 64
 
-// CreateKeyspace creates a keyspace together with up to ShardsPerTxn shards. It returns ErrExists
-// if a keyspace or a database has the name.
+// CreateKeyspace creates a keyspace together with its first database and up to ShardsPerTxn shards.
+// It returns ErrExists if a keyspace or a database has the name.
 func (t *Topo) CreateKeyspace(ctx context.Context, rec *topov1.Keyspace, shards ...*topov1.Shard) error {
 	name := rec.GetName()
 	if err := ValidateKeyspaceName(name); err != nil {
@@ -71,6 +72,15 @@ func (t *Topo) CreateKeyspace(ctx context.Context, rec *topov1.Keyspace, shards 
 	if err != nil {
 		return err
 	}
+	// The database serves at once, because each agent creates it when it sets up its server.
+	database, err := newDatabaseOps(&topov1.Database{
+		Name: &name, Keyspace: &name, DbName: rec.DbName, Home: vschema.DefaultHome(),
+		State: topov1.DatabaseState_DATABASE_STATE_SERVING.Enum(),
+	}, "")
+	if err != nil {
+		return err
+	}
+	change.Do = append(change.Do, database...)
 	cmps := append(change.If, Cmp{Key: keyspaceKey(name)}, Cmp{Key: nameKey(name)}, Cmp{Key: databaseNameKey(name)})
 	if _, err := t.Txn(ctx, cmps, append(change.Do, op, Op{Key: nameKey(name), Value: []byte{}})); err != nil {
 		return fmt.Errorf("create keyspace %s: %w", name, existsOr(err))
@@ -121,15 +131,10 @@ func (t *Topo) DeleteKeyspace(ctx context.Context, name string) error {
 			return fmt.Errorf("delete keyspace %s: it still has shards or tablets: %w", name, ErrNotEmpty)
 		}
 		unchanged := []Cmp{{Key: nameKey(name), Revision: nameKV.ModRevision}}
-		if err := t.deleteDatabasesOf(ctx, name, unchanged); err != nil {
+		if err := t.deleteWithDatabases(ctx, name, unchanged); err != nil {
 			return fmt.Errorf("delete keyspace %s: %w", name, err)
 		}
-		_, err = t.Txn(ctx, unchanged, []Op{
-			{Key: keyspaceKey(name), Delete: true},
-			{Key: vschemaKey(name, name), Delete: true},
-			{Key: nameKey(name), Delete: true},
-		})
-		return err
+		return nil
 	})
 }
 

@@ -46,10 +46,6 @@ func (t *Topo) tryRedefine(ctx context.Context, database string, r *topov1.Redef
 	key := vschemaKey(keyspace, database)
 	stored := new(topov1.VSchema)
 	revision, err := t.read(ctx, "vschema of "+database, key, stored)
-	// Only a first database can lack a vschema.
-	if errors.Is(err, ErrNotFound) && database == keyspace {
-		_, err = t.Get(ctx, nameKey(keyspace))
-	}
 	if err != nil {
 		return err
 	}

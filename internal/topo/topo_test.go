@@ -249,7 +249,8 @@ func TestWatchKeyspace(t *testing.T) {
 	createKeyspace(t, tp, "shopping", "0") // shares a prefix with "shop"
 	views := tp.WatchKeyspace(ctx, "shop")
 	first := <-views
-	if first.Record == nil || len(first.Shards) != 1 || first.VSchema != "" || len(first.Tablets) != 0 {
+	hasVSchema := first.Databases["shop"].VSchema != ""
+	if first.Record == nil || len(first.Shards) != 1 || hasVSchema || len(first.Tablets) != 0 {
 		t.Fatalf("first view %+v", first)
 	}
 	must(t, tp.CreateShard(ctx, &topov1.Shard{Keyspace: proto.String("shop"), Name: proto.String("80-")}))
@@ -257,7 +258,7 @@ func TestWatchKeyspace(t *testing.T) {
 	_, err := tp.PutVSchema(ctx, "shop", &topov1.VSchema{Json: proto.String("{}")}, 0)
 	must(t, err)
 	full := await(t, views, "shard, tablet and vschema", func(v *topo.KeyspaceView) bool {
-		return len(v.Shards) == 2 && v.Tablets["zone1-101"] != nil && v.VSchema == "{}"
+		return len(v.Shards) == 2 && v.Tablets["zone1-101"] != nil && v.Databases["shop"].VSchema == "{}"
 	})
 	if len(first.Shards) != 1 {
 		t.Error("a view was changed after it was sent")

@@ -23,11 +23,7 @@ type KeyspaceView struct {
 	Name string
 	// Record is nil if the keyspace does not exist. Tablets may register before it is created.
 	Record *topov1.Keyspace
-	// VSchema is the first database's vschema as JSON, or empty if none is set.
-	VSchema string
-	// VSchemaRevision is the vschema's modification revision, or 0 if none is set.
-	VSchemaRevision int64
-	// Databases holds the databases in all states by name, and always includes the first.
+	// Databases holds the databases in all states by name.
 	Databases map[string]*Database
 	Shards    map[string]*topov1.Shard
 	// Tablets holds the tablets of all shards, keyed by alias.
@@ -371,8 +367,6 @@ func (t *Topo) WatchKeyspace(ctx context.Context, keyspace string) <-chan *Keysp
 			}
 		}
 		v.Databases = databases.follow(s)
-		v.VSchema = v.Databases[keyspace].VSchema
-		v.VSchemaRevision = v.Databases[keyspace].VSchemaRevision
 		shards.prune(s.kvs)
 		tablets.prune(s.kvs)
 		return v, true

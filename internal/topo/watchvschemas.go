@@ -12,22 +12,11 @@ import (
 // change until ctx ends. The map is empty if the keyspace does not exist, and must not be modified.
 // Unlike WatchKeyspace, it gets no events of shards and tablets, so every agent can afford it.
 //
-// A database's record and vschema are of one revision, except for the first database.
+// A database's record and vschema are of one revision.
 func (t *Topo) WatchDatabases(ctx context.Context, keyspace string) <-chan map[string]*Database {
-	keys := merged(ctx, t.watchPrefix(ctx, keyspaceKey(keyspace)), t.watchDatabaseKeys(ctx, keyspace))
+	keys := t.watchPrefix(ctx, databasesPrefix(keyspace))
 	decoder := newDatabaseDecoder(keyspace, t.log)
-	return views(ctx, keys, func(s snapshot) (map[string]*Database, bool) {
-		databases := decoder.follow(s) // it must see every snapshot
-		if _, exists := s.kvs[keyspaceKey(keyspace)]; !exists {
-			return map[string]*Database{}, true
-		}
-		return databases, true
-	})
-}
-
-func (t *Topo) watchDatabaseKeys(ctx context.Context, keyspace string) <-chan snapshot {
-	return merged(ctx, t.watchPrefix(ctx, vschemaKey(keyspace, keyspace)),
-		t.watchPrefix(ctx, databasesPrefix(keyspace)))
+	return views(ctx, keys, func(s snapshot) (map[string]*Database, bool) { return decoder.follow(s), true })
 }
 
 // WatchVSchemas sends Database.Input of the visible databases of all keyspaces by name, once all
@@ -58,7 +47,7 @@ func (t *Topo) relayVSchemas(
 	for _, keyspace := range keyspaces {
 		go func() {
 			decoder := newDatabaseDecoder(keyspace, t.log)
-			for s := range t.watchDatabaseKeys(ctx, keyspace) {
+			for s := range t.watchPrefix(ctx, databasesPrefix(keyspace)) {
 				select {
 				case changes <- change{keyspace, decoder.follow(s)}:
 				case <-ctx.Done():

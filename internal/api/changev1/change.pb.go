@@ -1344,7 +1344,7 @@ type Cursor struct {
 	// key_range is the key range requested for the feed.
 	KeyRange *string          `protobuf:"bytes,2,opt,name=key_range,json=keyRange" json:"key_range,omitempty"`
 	Shards   []*ShardPosition `protobuf:"bytes,3,rep,name=shards" json:"shards,omitempty"`
-	// database and database_id are absent for the keyspace's first database.
+	// database_id tells the database from a dropped one with the same name.
 	Database   *string `protobuf:"bytes,4,opt,name=database" json:"database,omitempty"`
 	DatabaseId *uint64 `protobuf:"fixed64,5,opt,name=database_id,json=databaseId" json:"database_id,omitempty"`
 	// home is the database's home at this position. Absent means the default.

@@ -497,7 +497,7 @@ type MoveTablesSpec struct {
 	// source is the database that serves the tables before the cutover, and target the one after it.
 	Source *string `protobuf:"bytes,1,opt,name=source" json:"source,omitempty"`
 	Target *string `protobuf:"bytes,2,opt,name=target" json:"target,omitempty"`
-	// source_keyspace and target_keyspace are absent for the first database of a keyspace.
+	// source_keyspace and target_keyspace have the shards of the two databases.
 	SourceKeyspace *string `protobuf:"bytes,10,opt,name=source_keyspace,json=sourceKeyspace" json:"source_keyspace,omitempty"`
 	TargetKeyspace *string `protobuf:"bytes,11,opt,name=target_keyspace,json=targetKeyspace" json:"target_keyspace,omitempty"`
 	// source_shards and target_shards are the serving shards of the two databases.

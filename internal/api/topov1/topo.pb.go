@@ -1849,14 +1849,13 @@ func (x *TabletLocator) GetShard() string {
 	return ""
 }
 
-// Database is a name under which clients use a set of tables. The database that has the name of its
-// keyspace needs no record. name, keyspace, db_name and id never change.
+// Database is a name under which clients use a set of tables. name, keyspace, db_name and id never
+// change.
 type Database struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Name     *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
 	Keyspace *string                `protobuf:"bytes,2,opt,name=keyspace" json:"keyspace,omitempty"`
-	// db_name is the name on the servers. It defaults to name, or for a keyspace's first database to
-	// Keyspace.db_name.
+	// db_name is the name on the servers. It defaults to name.
 	DbName *string `protobuf:"bytes,3,opt,name=db_name,json=dbName" json:"db_name,omitempty"`
 	// id is random. It distinguishes the database from a dropped one with the same name.
 	Id *uint64 `protobuf:"fixed64,4,opt,name=id" json:"id,omitempty"`

@@ -44,8 +44,9 @@ type Reporter struct {
 // Keyspace returns the status of a keyspace and of all its shards.
 func (r Reporter) Keyspace(ctx context.Context, v *topo.KeyspaceView) *controlv1.KeyspaceStatus {
 	names := shardNames(v)
+	first := v.Databases[v.Name]
 	out := &controlv1.KeyspaceStatus{
-		Name: &v.Name, Keyspace: v.Record, HasVschema: proto.Bool(v.VSchema != ""),
+		Name: &v.Name, Keyspace: v.Record, HasVschema: proto.Bool(first != nil && first.VSchema != ""),
 		Shards: make([]*controlv1.ShardStatus, len(names)),
 	}
 	fanout.Do(maxHealthProbes, names, func(i int, name string) {

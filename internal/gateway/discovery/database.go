@@ -41,8 +41,7 @@ type Database struct {
 	// Shards are the serving shards that have the database, sorted by key range: all of the
 	// keyspace, or only the home shard of a compact database.
 	Shards []*Shard
-	// Record has the home, the ID and the options. For a first database without a record, it has
-	// the defaults. Snapshot.VSchema has the generation.
+	// Record has the home, the ID and the options. Snapshot.VSchema has the generation.
 	Record *topov1.Database
 	// Redefinitions belongs to the generation in Snapshot.VSchema. It may be nil.
 	Redefinitions *topov1.Redefinitions
@@ -191,6 +190,11 @@ func (db *Database) Is(other *Database) bool {
 func (db *Database) OnServers() pool.Database {
 	if db.placeholder {
 		return pool.NoDatabase()
+	}
+	// The servers never drop a first database. Without an ID, it equals the pool's own default, so
+	// that a connection does not select it again.
+	if db.IsFirst() {
+		return pool.Database{Name: db.DBName}
 	}
 	return pool.Database{Name: db.DBName, ID: db.Record.GetId()}
 }

@@ -32,7 +32,6 @@ func (w *Watcher) populate(
 		for _, rec := range view.Record.GetImports().GetList() {
 			source := addKeyspace(topo.SourceKeyspace(rec.GetWorkflow()))
 			source.Import = rec
-			source.addPlaceholder()
 		}
 		ks := addKeyspace(name)
 		ks.Binlog = view.Record.GetBinlog()
@@ -42,10 +41,9 @@ func (w *Watcher) populate(
 		}
 		for _, stored := range view.Databases {
 			// Each keyspace has its own watch. One may still show a database that has since been
-			// dropped, and whose name another keyspace or its database now has.
-			isKeyspaceName := !stored.IsFirst() && w.views[stored.Name] != nil
+			// dropped, and whose name a database of another keyspace now has.
 			rival, isTaken := inputs[stored.Name]
-			isOutdated := isKeyspaceName || isTaken && rival.Generation > stored.Generation
+			isOutdated := isTaken && rival.Generation > stored.Generation
 			if !stored.IsVisible() || isOutdated {
 				continue
 			}
@@ -71,15 +69,17 @@ func (w *Watcher) populate(
 		view := w.views[in.Keyspace]
 		stored := view.Databases[name]
 		if keyspace := served[name].Keyspace; keyspace != in.Keyspace {
-			if stored.IsFirst() {
-				snap.Keyspaces[in.Keyspace].addPlaceholder()
-			}
 			stored = &topo.Database{Name: name, Keyspace: keyspace, DBName: name, Record: stored.Record}
 		}
 		db := snap.Keyspaces[stored.Keyspace].addDatabase(stored, snap.VSchema.Database(name).Sharded)
 		db.moving = snap.VSchema.Database(name).Document().Moving
 		db.Import = topo.ImportOf(view.Record, name)
 		snap.Databases[name] = db
+	}
+	for _, ks := range snap.Keyspaces {
+		if ks.First == nil {
+			ks.addPlaceholder()
+		}
 	}
 	return inputs
 }

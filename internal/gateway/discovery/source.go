@@ -156,7 +156,8 @@ func onSource(stored vschema.Input, rec *topov1.Import) vschema.Input {
 // addPlaceholder gives ks a first database that no statement can name. Statements without tables
 // reach the shards through it.
 func (ks *Keyspace) addPlaceholder() {
-	db := ks.addDatabase(&topo.Database{Name: ks.Name, Keyspace: ks.Name, Record: topo.FirstRecord(ks.Name)}, true)
+	record := &topov1.Database{Name: &ks.Name, Keyspace: &ks.Name, Home: vschema.DefaultHome()}
+	db := ks.addDatabase(&topo.Database{Name: ks.Name, Keyspace: ks.Name, Record: record}, true)
 	db.placeholder = true
 }
 

@@ -1,6 +1,7 @@
 package discovery
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"maps"
@@ -517,7 +518,7 @@ func (w *Watcher) attachTablets(
 			t.GetType() != topov1.TabletType_TABLET_TYPE_RDONLY {
 			continue
 		}
-		e := w.endpoint(t, view.Databases[keyspace].DBName, used)
+		e := w.endpoint(t, cmp.Or(view.Record.GetDbName(), keyspace), used)
 		if primary {
 			sh.Primary = &Endpoint{
 				Alias: a, Addr: e.Addr, socket: e.socket, Type: "primary", Pool: e.Pool, Keyspace: keyspace,

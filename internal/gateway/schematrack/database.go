@@ -90,8 +90,7 @@ func (db *database) is(current *discovery.Database) bool {
 	if current == nil || current.Keyspace.Name != db.watch.keyspace {
 		return false
 	}
-	// A first database gets its record, and with it an ID, only when it needs one.
-	return current.DBName == db.dbName && (db.isFirst || current.Record.GetId() == db.id)
+	return current.DBName == db.dbName && current.Record.GetId() == db.id
 }
 
 func (db *database) newTicket() uint64 {

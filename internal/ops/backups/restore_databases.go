@@ -85,7 +85,7 @@ func (r *restore) readKeyspace(ctx context.Context, name string) (*restoredKeysp
 }
 
 // definition returns the record and the vschema of the restored copy of d, whose archived vschema
-// is text. The record is nil for a first database that needs none.
+// is text.
 func (r *restore) definition(
 	k *restoredKeyspace, d *topo.Database, text string,
 ) (rec *topov1.Database, vschema string, notes []string, err error) {
@@ -98,9 +98,6 @@ func (r *restore) definition(
 			return nil, "", nil, run.Permanent(err)
 		}
 	}
-	if d.Revision == 0 {
-		return nil, vschema, notes, nil
-	}
 	// No operation or workflow is resumed. Above all, a drop must not be.
 	rec = proto.CloneOf(d.Record)
 	rec.Operation = nil
@@ -109,7 +106,7 @@ func (r *restore) definition(
 	rec.State = topov1.DatabaseState_DATABASE_STATE_SERVING.Enum()
 	rec.Keyspace = &k.name
 	rec.Name = new(k.names[d.Name])
-	if isCopy && !d.IsFirst() {
+	if isCopy {
 		rec.DbName = &d.DBName
 	}
 	return rec, vschema, notes, nil
@@ -134,9 +131,10 @@ func (r *restore) createDatabases(ctx context.Context, keyspace string) error {
 			return err
 		}
 		notes = append(notes, found...)
+		// The new keyspace has come with an empty first database.
 		isMissing := d.IsFirst() || k.stored[name] == nil
 		if isMissing && !r.work.Dry() {
-			change, err := topo.RestoreDatabase(keyspace, k.stored[name], rec, vschema)
+			change, err := topo.RestoreDatabase(k.stored[name], rec, vschema)
 			if err != nil {
 				return err
 			}
@@ -321,5 +319,5 @@ func (s *restoredServers) settle(
 			return topo.Change{}, fmt.Errorf("drop the copy of database %s on shard %s: %w", d.Name, shard, err)
 		}
 	}
-	return topo.RestoreDatabase(k.name, k.stored[k.names[d.Name]], rec, vschema)
+	return topo.RestoreDatabase(k.stored[k.names[d.Name]], rec, vschema)
 }

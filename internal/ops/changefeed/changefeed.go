@@ -116,13 +116,13 @@ func (w *watch) resume(db *movement.Database, req *controlv1.WatchChangesRequest
 	if w.cursor, err = parseCursor(req.GetCursor()); err != nil {
 		return fmt.Errorf("%w: malformed cursor: %w", topo.ErrInvalid, err)
 	}
-	if w.cursor.database() != db.Name || !w.cursor.keys.Equal(keys) {
+	if w.cursor.GetDatabase() != db.Name || !w.cursor.keys.Equal(keys) {
 		return fmt.Errorf("%w: the cursor belongs to database %s and key range %s",
-			topo.ErrInvalid, w.cursor.database(), w.cursor.keys.Name())
+			topo.ErrInvalid, w.cursor.GetDatabase(), w.cursor.keys.Name())
 	}
 	// A caller may read only this database, and other keyspaces can have the same name on their
 	// servers.
-	isSame := w.cursor.GetKeyspace() == db.Keyspace && (db.IsFirst() || w.cursor.GetDatabaseId() == db.Record.GetId())
+	isSame := w.cursor.GetKeyspace() == db.Keyspace && w.cursor.GetDatabaseId() == db.Record.GetId()
 	if !isSame {
 		return fmt.Errorf("%w: the cursor belongs to an earlier database %s, which was dropped", topo.ErrInvalid,
 			db.Name)
@@ -132,14 +132,15 @@ func (w *watch) resume(db *movement.Database, req *controlv1.WatchChangesRequest
 
 // startAtCurrent positions the feed at the current position of each serving shard.
 func (w *watch) startAtCurrent(ctx context.Context, db *movement.Database, keys vindex.KeyRange, snapshot bool) error {
-	w.cursor = &cursor{Cursor: &changev1.Cursor{Keyspace: new(db.Keyspace), KeyRange: new(keys.Name())}, keys: keys}
+	w.cursor = &cursor{keys: keys, Cursor: &changev1.Cursor{
+		Keyspace: new(db.Keyspace), Database: new(db.Name), DatabaseId: new(db.Record.GetId()),
+		KeyRange: new(keys.Name()),
+	}}
 	if !bytes.Equal(db.Home(), vschema.DefaultHome()) {
 		w.cursor.Home = db.Home()
 	}
 	// A reshard spreads a first database without a marker.
 	if !db.IsFirst() {
-		w.cursor.Database = new(db.Name)
-		w.cursor.DatabaseId = new(db.Record.GetId())
 		w.cursor.Compact = new(!db.Spread)
 	}
 	names, err := servingShards(db, keys)
@@ -269,7 +270,7 @@ func (w *watch) noticeSpread(ctx context.Context, s *changev1.ShardPosition, r *
 	if r.Successor == nil || !w.cursor.GetCompact() || !keyRangeOf(s).IsComplete() {
 		return nil
 	}
-	db, err := w.Movement.Topo.Database(ctx, w.cursor.database())
+	db, err := w.Movement.Topo.Database(ctx, w.cursor.GetDatabase())
 	if err != nil {
 		return err
 	}

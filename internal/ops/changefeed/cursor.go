@@ -133,9 +133,6 @@ func (c *cursor) hasAwaits() bool {
 	return slices.ContainsFunc(c.GetShards(), func(s *changev1.ShardPosition) bool { return len(s.GetAwaits()) > 0 })
 }
 
-// database returns the name by which clients know the feed's database.
-func (c *cursor) database() string { return cmp.Or(c.GetDatabase(), c.GetKeyspace()) }
-
 func (c *cursor) home() []byte {
 	if len(c.GetHome()) == 0 {
 		return vschema.DefaultHome()

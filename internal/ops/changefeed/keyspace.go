@@ -41,7 +41,9 @@ func (d Deps) ReadLogged(
 	s := proto.CloneOf(from)
 	w := &watch{
 		Deps: d, agentReq: &changev1.ReadChangesRequest{AsLogged: new(true)},
-		cursor: &cursor{Cursor: &changev1.Cursor{Keyspace: &keyspace, Shards: []*changev1.ShardPosition{s}}},
+		cursor: &cursor{Cursor: &changev1.Cursor{
+			Keyspace: &keyspace, Database: &keyspace, Shards: []*changev1.ShardPosition{s},
+		}},
 	}
 	check := &successorCheck{watch: w, shard: s.GetShard(), lastCheck: time.Now()}
 	return w.readWithRetry(ctx, s, func(r *changev1.ReadChangesResponse) (done bool, _ error) {

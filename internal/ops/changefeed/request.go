@@ -88,7 +88,7 @@ func (w *watch) prepareSnapshot(ctx context.Context, p *shards.Primary, req *cha
 	}
 	// A table may have been declared since the feed started. The vschema is read last, so that a
 	// new sharded table is not taken for an undeclared one.
-	doc, err := w.Movement.VSchemaDocument(ctx, w.cursor.database())
+	doc, err := w.Movement.VSchemaDocument(ctx, w.cursor.GetDatabase())
 	if err != nil {
 		return err
 	}
@@ -121,7 +121,7 @@ func (w *watch) markShardingColumns(ctx context.Context, list []*changev1.Transa
 			mayBeOld := cache.lacks(rows.GetTable()) || time.Since(cache.statementAt) < vschemaDelay
 			if mayBeOld && time.Since(cache.loadedAt) > time.Second {
 				limited, cancel := context.WithTimeout(ctx, idleTimeout)
-				if doc, err := w.Movement.VSchemaDocument(limited, w.cursor.database()); err == nil {
+				if doc, err := w.Movement.VSchemaDocument(limited, w.cursor.GetDatabase()); err == nil {
 					cache.doc = doc // a feed continues while etcd is down
 				}
 				cancel()

@@ -74,7 +74,7 @@ func (e *successorCheck) reasonToLeave(ctx context.Context) string {
 		return ""
 	}
 	for _, m := range all {
-		movesHome := move.KindOf(m) == move.KindDatabase && move.UsesDatabase(m, e.cursor.database())
+		movesHome := move.KindOf(m) == move.KindDatabase && move.UsesDatabase(m, e.cursor.GetDatabase())
 		if !movesHome && !move.IsReshardTarget([]*reshardv1.Movement{m}, keyspace, e.shard) {
 			continue
 		}
@@ -88,7 +88,7 @@ func (e *successorCheck) reasonToLeave(ctx context.Context) string {
 
 // databaseLeft is reasonToLeave for a shard that serves.
 func (e *successorCheck) databaseLeft(ctx context.Context) string {
-	name := e.cursor.database()
+	name := e.cursor.GetDatabase()
 	if name == e.cursor.GetKeyspace() { // a first database is on every shard, for as long as the keyspace exists
 		return ""
 	}

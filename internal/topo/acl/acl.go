@@ -142,9 +142,6 @@ func (w Writer) isDeletedWithRecord(op topo.Op, txn []topo.Op) bool {
 func (w Writer) mayWriteDatabase(op topo.Op) bool {
 	keyspace, name := topo.DatabaseOfKey(op.Key)
 	stored, next := decode[topov1.Database](w.Get(op.Key)), decode[topov1.Database](op.Value)
-	if stored == nil && name == keyspace {
-		stored = topo.FirstRecord(keyspace)
-	}
 	if op.Delete {
 		next = nil
 	} else if next == nil || op.Key != topo.DatabaseKey(next.GetKeyspace(), next.GetName()) {
@@ -159,11 +156,10 @@ func (w Writer) mayWriteDatabase(op topo.Op) bool {
 		return true
 	}
 	// Agents act on the name, so it must not be that of a system schema or of another database.
-	isValid := next.GetDbName() == "" && topo.ValidateDatabaseName(name) == nil
-	isFirstDatabase := len(w.Get(topo.KeyspaceKey(name))) > 0 ||
-		name == decode[topov1.Keyspace](w.Get(topo.KeyspaceKey(keyspace))).GetDbName()
+	// Only a control node creates a first database, together with its keyspace.
+	isValid := next.GetDbName() == "" && name != keyspace && topo.ValidateDatabaseName(name) == nil
 	index, err := topo.IndexOps(op.Key, op.Value)
-	isTaken := isFirstDatabase || slices.ContainsFunc(index, func(o topo.Op) bool { return len(w.Get(o.Key)) > 0 })
+	isTaken := slices.ContainsFunc(index, func(o topo.Op) bool { return len(w.Get(o.Key)) > 0 })
 	return err == nil && isValid && !isTaken
 }
 

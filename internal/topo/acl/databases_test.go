@@ -5,6 +5,8 @@ import (
 	"errors"
 	"testing"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/schema/databases"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
@@ -64,6 +66,20 @@ func TestDatabases(t *testing.T) {
 	expect("an agent creates", err, errDenied)
 	_, err = gateway.CreateDatabase(ctx, rec, "")
 	expect("a gateway creates", err, nil)
+	expect("keyspace", control.CreateKeyspace(ctx, &topov1.Keyspace{Name: new("o"), DbName: new("old")}), nil)
+	for name, keyspace := range map[string]string{"o": "k", "old": "o", "none": "none", "k": "k", "free": "o"} {
+		forged := proto.CloneOf(rec)
+		forged.Name = &name
+		forged.Keyspace = &keyspace
+		value, err := proto.Marshal(forged)
+		expect("encode", err, nil)
+		want := errDenied
+		if name == "free" {
+			want = nil
+		}
+		_, err = gateway.Txn(ctx, nil, []topo.Op{{Key: topo.DatabaseKey(keyspace, name), Value: value}})
+		expect("a gateway takes the name "+name, err, want)
+	}
 
 	apply := func(rec *topov1.Database) error {
 		rec.Operation.Phase = dbstate.Applying.Enum()

@@ -22,7 +22,7 @@ import (
 
 const (
 	formatName    = "pelorus-topology"
-	formatVersion = 1
+	formatVersion = 2
 	// MaxBytes limits the size of an encoded archive.
 	MaxBytes = 256 << 20
 )

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
@@ -68,6 +69,30 @@ func TestDeletionOfAllKeys(t *testing.T) {
 		}
 		if _, err := g.KeepAlive(ctx, lease); !errors.Is(err, topo.ErrNotFound) {
 			t.Errorf("renewing a lease of the old epoch: %v", err)
+		}
+	})
+}
+
+// TestLostDatabaseIsNotReportedAsDropped reads a database before anything else has noticed a loss.
+func TestLostDatabaseIsNotReportedAsDropped(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
+		ctx, store := t.Context(), mem.New()
+		defer store.Close()
+		guarded := topo.New(NewGuard(store, Config{AssignID: true, Log: slog.New(slog.DiscardHandler)}))
+		createErr := guarded.CreateKeyspace(ctx, &topov1.Keyspace{Name: new("k")})
+		kvs, _, listErr := store.List(ctx, "")
+		var deletions []topo.Op
+		for _, kv := range kvs {
+			deletions = append(deletions, topo.Op{Key: kv.Key, Delete: true})
+		}
+		_, err := store.Txn(ctx, nil, deletions)
+		if err := errors.Join(createErr, listErr, err); err != nil {
+			t.Fatal(err)
+		}
+		brief, cancel := context.WithTimeout(ctx, time.Second)
+		defer cancel()
+		if _, err := guarded.Database(brief, "k"); !errors.Is(err, ErrSuspended) {
+			t.Errorf("got %v, want a suspension", err)
 		}
 	})
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -68,6 +69,13 @@ func (g *Guard) confirm(ctx context.Context, s *session) error {
 	return g.Check(ctx)
 }
 
+// isAbsenceSignificant reports whether a read that finds nothing at a key or prefix must confirm
+// that the store has not lost its data. The names are only indexes, but a caller concludes from a
+// missing one that the keyspace or database does not exist.
+func isAbsenceSignificant(key string) bool {
+	return significant(key) || key == topo.NamesRange || strings.HasPrefix(key, topo.DatabaseNamesRange)
+}
+
 // Get implements topo.Store.
 func (g *Guard) Get(ctx context.Context, key string) (topo.KV, error) {
 	if bypassed(ctx) {
@@ -76,7 +84,7 @@ func (g *Guard) Get(ctx context.Context, key string) (topo.KV, error) {
 	var kv topo.KV
 	if err := g.do(ctx, func() (_ int64, _ bool, err error) {
 		kv, err = g.store.Get(ctx, key)
-		return kv.ModRevision, err != nil && significant(key), err
+		return kv.ModRevision, err != nil && isAbsenceSignificant(key), err
 	}); err != nil {
 		return topo.KV{}, err
 	}
@@ -90,9 +98,7 @@ func (g *Guard) List(ctx context.Context, prefix string) (kvs []topo.KV, revisio
 	}
 	if err := g.do(ctx, func() (_ int64, _ bool, err error) {
 		kvs, revision, err = g.store.List(ctx, prefix)
-		// The names are only an index, but an empty list of them would read as a cluster without
-		// keyspaces.
-		return revision, len(kvs) == 0 && (significant(prefix) || prefix == topo.NamesRange), err
+		return revision, len(kvs) == 0 && isAbsenceSignificant(prefix), err
 	}); err != nil {
 		return nil, 0, err
 	}

@@ -211,9 +211,11 @@ func (p *Plan) supersedes(kv topo.KV, copied topo.Position) bool {
 	case p.src.archive != nil:
 		return false
 	case kv.ModRevision > p.src.header.StateRevision:
-		// During a suspension, an operator can replace these two. Recreated keyspaces and shards
-		// only stand in for the real ones.
-		return p.src.header.Phase == lineage.Lost && (class == topo.ClassUser || class == topo.ClassVSchema)
+		// During a suspension, an operator can replace users and vschemas. Recreated keyspaces and
+		// shards only stand in for the real ones. So does the empty vschema that is created with a
+		// keyspace, which would send the rows of all tables to one shard.
+		isAppliedVSchema := class == topo.ClassVSchema && decode[topov1.VSchema](p, kv).GetJson() != ""
+		return p.src.header.Phase == lineage.Lost && (class == topo.ClassUser || isAppliedVSchema)
 	}
 	return p.src.sharesRevisions(copied) && kv.ModRevision > copied.Revision
 }

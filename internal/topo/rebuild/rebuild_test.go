@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -181,6 +182,43 @@ func TestImportDatabases(t *testing.T) {
 			t.Errorf("the database that was being created: %v", err)
 		}
 	})
+}
+
+// TestRecreatedKeyspace creates a keyspace again in a store that has lost everything. The tablets'
+// copy must replace its database, and also its vschema unless an operator has applied one.
+func TestRecreatedKeyspace(t *testing.T) {
+	const original, applied = `{"sharded": true}`, `{"sharded": true, "tables": {}}`
+	create := func(text string) []topo.KV {
+		store := topo.New(mem.New())
+		must(t, store.CreateKeyspace(t.Context(), &topov1.Keyspace{Name: new("k")}))
+		if text != "" {
+			must(t, errorOf(store.PutVSchema(t.Context(), "k", &topov1.VSchema{Json: &text}, 0)))
+		}
+		kvs, _, err := store.List(t.Context(), topo.KeyspaceRange("k"))
+		must(t, err)
+		return kvs
+	}
+	copied := topo.Range{At: topo.Position{Revision: 9}, Records: map[string][]byte{}}
+	for _, kv := range create(original) {
+		copied.Records[kv.Key] = kv.Value
+	}
+	for text, want := range map[string]string{"": original, applied: applied} {
+		src := &sources{
+			header: lineage.Header{State: lineage.State{Cluster: "c", Phase: lineage.Lost}},
+			stored: map[string]topo.KV{},
+		}
+		for _, kv := range create(text) {
+			src.stored[kv.Key] = kv
+		}
+		p := merge(src)
+		p.replaceRange(topo.KeyspaceRange("k"), copied)
+		if got := decode[topov1.VSchema](p, p.records[topo.VSchemaKey("k", "k")]).GetJson(); got != want {
+			t.Errorf("after %q was stored, the vschema is %q, want %q", text, got, want)
+		}
+		if key := topo.DatabaseKey("k", "k"); !slices.Equal(p.records[key].Value, copied.Records[key]) {
+			t.Errorf("after %q was stored, the database is not the original one", text)
+		}
+	}
 }
 
 // TestForgedLoss lets one tablet suspend an intact store and upload records of its own making.

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"time"
@@ -141,7 +142,8 @@ func concernsFurtherDatabases(ctx context.Context, t *topo.Topo, objects []grant
 	if !slices.Contains(objects, grant.Object{}) {
 		return false, nil
 	}
-	return t.HasFurtherDatabases(ctx)
+	counts, err := t.CountDatabases(ctx)
+	return slices.ContainsFunc(slices.Collect(maps.Values(counts)), func(n int) bool { return n > 1 }), err
 }
 
 // record returns a user's new record: nil if it has no accounts, and the old one if it is

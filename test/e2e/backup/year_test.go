@@ -77,6 +77,7 @@ func (g *generator) addDay(day int) {
 		return archive.Record{Key: key, Value: data, Revision: 1}
 	}
 	records := []archive.Record{
+		record(topo.DatabaseKey("k", "k"), &topov1.Database{Name: new("k"), Keyspace: new("k"), Home: []byte{0}}),
 		record(topo.KeyspaceKey("k"), &topov1.Keyspace{Name: new("k")}), record(topo.ShardKey("k", "-"), g.shard),
 	}
 	ref, snapshot, err := backup.NewSnapshot(&archive.Archive{Cluster: g.Cluster, TakenAt: began, Records: records})

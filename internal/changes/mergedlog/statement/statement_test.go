@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
@@ -32,7 +33,7 @@ func newScript(t testing.TB) *script {
 	keyspace := new(mergedlog.Keyspace)
 	keyspace.Update(&topo.KeyspaceView{Databases: map[string]*topo.Database{
 		"shop": {
-			Name: "shop", Keyspace: "shop", DBName: "shop", Record: topo.FirstRecord("shop"),
+			Name: "shop", Keyspace: "shop", DBName: "shop", Record: &topov1.Database{Home: vschema.DefaultHome()},
 			VSchema: `{"sharded": true, "vindexes": {"hash": {"type": "hash"}},
 				"tables": {"t": {"column_vindexes": [{"column": "id", "name": "hash"}]}}}`,
 		},

@@ -7,7 +7,6 @@
 package movetables
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -98,12 +97,11 @@ type job struct {
 func (j *job) Locks() []string {
 	var out []string
 	for _, s := range j.spec.GetSourceShards() {
-		out = append(out, topo.ShardLock(cmp.Or(j.spec.GetSourceKeyspace(), j.spec.GetSource()), s))
+		out = append(out, topo.ShardLock(j.spec.GetSourceKeyspace(), s))
 	}
 	for _, s := range j.spec.GetTargetShards() {
 		// Two databases of a keyspace can share shards.
-		if lock := topo.ShardLock(cmp.Or(j.spec.GetTargetKeyspace(), j.spec.GetTarget()), s); !slices.Contains(out,
-			lock) {
+		if lock := topo.ShardLock(j.spec.GetTargetKeyspace(), s); !slices.Contains(out, lock) {
 			out = append(out, lock)
 		}
 	}

@@ -108,7 +108,7 @@ func TestWritesAreAuthorized(t *testing.T) {
 	movement.Tables = []*reshardv1.MovedTable{{Name: new("secret")}}
 	denied := map[string]error{
 		"user by agent":      put(owner, "users/eve", "x"),
-		"vschema by agent":   put(owner, "keyspaces/k/vschema", "x"),
+		"vschema by agent":   put(owner, topo.VSchemaKey("k", "k"), "x"),
 		"tablet by gateway":  second(gateway.RegisterTablet(ctx, tablet(2, "0", "a"), false)),
 		"tablet elsewhere":   second(other.RegisterTablet(ctx, tablet(2, "0", "a"), false)),
 		"takeover":           second(other.RegisterTablet(ctx, tablet(1, "0", "b"), false)),

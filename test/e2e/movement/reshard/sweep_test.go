@@ -447,7 +447,7 @@ func (w *workflowEnv) request(name string, from, to []string) run.Request {
 		return run.Request{
 			ID: name, Kind: movetables.Kind, Title: "test", By: "a test", Spec: &reshardv1.MoveTablesSpec{
 				Source: proto.String(w.keyspace(from[0])), Target: proto.String(w.keyspace(to[0])), SourceShards: from,
-				TargetShards: to,
+				TargetShards: to, SourceKeyspace: new(w.keyspace(from[0])), TargetKeyspace: new(w.keyspace(to[0])),
 			},
 		}
 	}
