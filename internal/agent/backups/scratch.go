@@ -322,7 +322,9 @@ func (s *scratchServer) resetAccounts(ctx context.Context) error {
 func (s *Service) detach(ctx context.Context, db *dba.DB, a backup.Archive, plan *backupv1.Plan, from string) error {
 	const sidecar = flavor.Sidecar
 	var statements []string
-	for _, table := range []string{"term_marker", "heartbeat", "decision", "stream", "conflict_key", "cascaded"} {
+	for _, table := range []string{
+		"term_marker", "heartbeat", "decision", "stream", "conflict_key", "cascaded", "cascading_key",
+	} {
 		statements = append(statements, "DELETE FROM "+sidecar+"."+value.Ident(table))
 	}
 	res, err := db.Query(ctx, "SELECT TRIGGER_SCHEMA, TRIGGER_NAME FROM information_schema.TRIGGERS WHERE "+

@@ -19,7 +19,7 @@ import (
 const SidecarDatabase = "_pelorus"
 
 // SidecarVersion is incremented with each change to the sidecar tables.
-const SidecarVersion = 4
+const SidecarVersion = 5
 
 // Table is the desired definition of a sidecar table.
 type Table struct {
@@ -121,6 +121,13 @@ func SidecarTables() []Table {
 				{"images", "longblob NOT NULL"}, {"created_at", created},
 			},
 			Indexes: []Index{{"gtid", []string{"gtid", "part"}}},
+		},
+		{ // present and former cascading keys; package cascades defines the contents
+			Name: "cascading_key", Primary: []string{"id"},
+			Columns: []Column{
+				{"id", "varbinary(64) NOT NULL"}, {"definition", "blob NOT NULL"}, {"gone_by", "longblob"},
+				{"created_at", created},
+			},
 		},
 	}
 }

@@ -80,6 +80,8 @@ type Service struct {
 	limits limits
 	// written counts the bytes that were stored since the last expiry.
 	written atomic.Uint64
+	// remembersNoKeys is true if all keys in keyTable are known to be gone. Only Run uses it.
+	remembersNoKeys bool
 
 	mu       sync.Mutex
 	progress progress
@@ -136,6 +138,7 @@ func (s *Service) Run(ctx context.Context) {
 	failures := 0
 	for retry.Tick(ctx, checkInterval) == nil {
 		if !s.mayRecord() {
+			s.remembersNoKeys = false // another server may be the primary
 			search.Disturb()
 			continue
 		}
@@ -199,7 +202,7 @@ type Elsewhere struct {
 //
 // The images are net, except those of a table without a key, which add to the logged events.
 // unrecorded names the tables, as "database.table", whose changed rows may be missing. Without a
-// record, Read finds them by the foreign keys that exist now, on this server and elsewhere.
+// record, Read finds them by the foreign keys that this server has or had, and by those elsewhere.
 func (s *Service) Read(
 	ctx context.Context, id tailer.ID, triggers Triggers, elsewhere Elsewhere, emit func(*undov1.Images) error,
 ) (unrecorded []string, err error) {
@@ -238,6 +241,11 @@ func (s *Service) Read(
 		}
 		keys = slices.Concat(keys, all.keys())
 	}
+	remembered, err := rememberedKeys(ctx, conn, id)
+	if err != nil {
+		return nil, err
+	}
+	keys = slices.Concat(keys, remembered)
 	reachWith := func(more []Key) []string { return triggers.reach(slices.Concat(keys, resolveKeys(more))) }
 	var former []Key
 	if elsewhere.FormerKeys != nil {

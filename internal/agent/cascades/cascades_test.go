@@ -107,6 +107,23 @@ func TestService(t *testing.T) {
 			}
 		})
 
+		run("dropped key", nil, func(t *testing.T) {
+			f.stop()
+			earlier := f.commit(t, "DELETE FROM customer WHERE id = 2")
+			f.exec(t, "ALTER TABLE orders DROP FOREIGN KEY buyer")
+			f.expectUnrecorded(t, earlier, "shop.item", "shop.orders")
+			f.start(t, nil)
+			f.expectUnrecorded(t, earlier, "shop.item", "shop.orders")
+			f.expectUnrecorded(t, f.commit(t, "DELETE FROM customer WHERE id = 3"))
+
+			f.exec(t, "DROP TABLE item")
+			await(t, "the last key to be gone", func() bool {
+				return f.number(t, "SELECT COUNT(*) FROM "+keyTable+" WHERE gone_by IS NULL") == 0
+			})
+			f.expectUnrecorded(t, earlier, "shop.item", "shop.orders")
+			f.expectUnrecorded(t, f.commit(t, "DELETE FROM orders WHERE id = 4"))
+		})
+
 		run("DDL", nil, func(t *testing.T) {
 			f.expectRows(t, 4, "DELETE FROM customer WHERE id = 1")
 			// A snapshot that has read a table must not keep its lock.
@@ -142,7 +159,7 @@ func TestService(t *testing.T) {
 			f.exec(t, "RENAME TABLE item TO old, other TO item")
 			locker.Close()
 			f.awaitRecording(t)
-			f.expectUnrecorded(t, txn, "shop.old", "shop.orders")
+			f.expectUnrecorded(t, txn, "shop.item", "shop.old", "shop.orders")
 		})
 
 		run("table without a key", nil, func(t *testing.T) {

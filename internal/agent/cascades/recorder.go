@@ -48,8 +48,12 @@ func (s *Service) record(ctx context.Context) error {
 		return err
 	}
 	defer func() { conn.Close() }()
-	if found, err := hasCascadingKeys(ctx, conn); err != nil || !found {
+	found, err := hasCascadingKeys(ctx, conn)
+	if err != nil {
 		return err
+	}
+	if !found {
+		return s.rememberKeys(ctx, conn, nil)
 	}
 	// The position precedes the reading of the schema, so the recorder sees all later DDL.
 	from, err := tailer.Position(ctx, conn)
@@ -57,7 +61,10 @@ func (s *Service) record(ctx context.Context) error {
 		return err
 	}
 	for known := (schema{}); ; {
-		if err := known.load(ctx, conn); err != nil || len(known.keys()) == 0 {
+		if err := known.load(ctx, conn); err != nil {
+			return err
+		}
+		if err := s.rememberKeys(ctx, conn, known.keys()); err != nil || len(known.keys()) == 0 {
 			return err
 		}
 		conn.Close()

@@ -2,6 +2,7 @@ package cascades
 
 import (
 	"bytes"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -67,7 +68,7 @@ func differs(before, after *event.Row, column int) bool {
 	return before.IsNull(column) != after.IsNull(column) || !bytes.Equal(before.Raw(column), after.Raw(column))
 }
 
-// Key is a foreign key that no server has now. It names both databases as the server does.
+// Key is a foreign key that the server may no longer have. It names both databases as that does.
 type Key struct {
 	catalog.ForeignKey
 	ChildDatabase, ChildTable string
@@ -93,16 +94,17 @@ func (t *Triggers) reach(keys []foreignKey) []string {
 	reached := map[string]bool{}
 	type step struct {
 		child   tableName
-		key     string
+		key     string // with its columns, because a later key can have the name of a dropped one
 		deletes bool
 	}
 	taken := map[step]bool{}
 	var visit func(tableName, *trigger)
 	follow := func(k foreignKey, deletes bool) {
-		if taken[step{k.child, k.Name, deletes}] {
+		this := step{k.child, fmt.Sprint(k.Name, k.Columns), deletes}
+		if taken[this] {
 			return
 		}
-		taken[step{k.child, k.Name, deletes}] = true
+		taken[this] = true
 		reached[k.child.String()] = true
 		next := &trigger{deleted: deletes, updated: map[string]bool{}}
 		if !deletes {

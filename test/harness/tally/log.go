@@ -146,7 +146,8 @@ func (l *serverLog) commits(ctx context.Context) (commits []Commit, _ error) {
 					last.Tables = append(last.Tables, table)
 				}
 				changesMore = changesMore || table != flavor.Sidecar+".decision"
-				if table == flavor.Sidecar+".heartbeat" || table == flavor.Sidecar+".cascaded" { // by an agent
+				switch table {
+				case flavor.Sidecar + ".heartbeat", flavor.Sidecar + ".cascaded", flavor.Sidecar + ".cascading_key":
 					last.Kind = Background
 				}
 			// MariaDB appends _v1 to these names.
