@@ -91,6 +91,9 @@ func (w *openWork) statementsOf(keyspace string, log []loggedStatement) (out []c
 	// tenants on other shards run the same ones.
 	var spread []loggedStatement
 	for _, s := range log {
+		if s.isTrashWork() {
+			continue
+		}
 		// From here on, this is the name that clients use.
 		if s.database = w.spread[[2]string{keyspace, s.database}]; s.database != "" {
 			spread = append(spread, s)
@@ -237,6 +240,7 @@ func (p *planner) histories(
 			Statements: work.statementsOf(keyspace, log), From: max(from, p.servingSince(period, s)),
 			Until: w.whole.Last().Reaches(), End: logPosition(end.Ref.Seq, end.Index), Running: w.running,
 		}
+		h.Periods = work.trashPeriods(keyspace, log, h.Until)
 		if first := w.whole[0]; !first.startsAtOrigin() {
 			h.From = max(h.From, first.Time)
 		}

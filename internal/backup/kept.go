@@ -1,8 +1,12 @@
 package backup
 
 import (
+	"cmp"
+	"slices"
 	"strings"
+	"time"
 
+	"github.com/pelorusdb/pelorus/internal/backup/cut"
 	"github.com/pelorusdb/pelorus/internal/changes/marker"
 	"github.com/pelorusdb/pelorus/internal/changes/trash"
 )
@@ -72,4 +76,47 @@ func (k *KeptStatements) Rewrite(text, session []byte) (markText, markSession []
 		return append([]byte(keptComment), text...), session
 	}
 	return text, session
+}
+
+// maxRestoreTime is how long a restore from the trash counts as in progress without its second
+// mark. After that it has been interrupted, and has left a state that the cluster really had.
+const maxRestoreTime = 30 * time.Second
+
+// trashPeriods returns the parts of a shard's log in which tables lack their rows because the trash
+// renames them. until is when the log ends, in Unix microseconds.
+func (w *openWork) trashPeriods(keyspace string, log []loggedStatement, until int64) []cut.Statement {
+	var periods []cut.Statement
+	open := map[[2]string]int{}     // indexes in periods, by database and table
+	renames := map[string][]int64{} // positions by database
+	for _, s := range log {
+		s.database = cmp.Or(s.restoring, s.restored, w.names[[2]string{keyspace, s.database}], s.database)
+		if s.restoring != "" || s.restored != "" {
+			s.names = []string{"the tables from the trash"}
+		}
+		if s.takes || s.restoring != "" {
+			renames[s.database] = append(renames[s.database], s.at)
+		}
+		switch {
+		case s.kept, s.returns, s.restored != "":
+			endKeeping(periods, open, s)
+		case s.keeping, s.restoring != "":
+			period := cut.Statement{
+				Database: s.database, Names: s.names, At: s.at, Time: s.time, DoneAt: s.at, DoneTime: s.time,
+			}
+			if s.restoring != "" && until < s.time+maxRestoreTime.Microseconds() {
+				period.DoneAt = cut.Never
+			}
+			for _, name := range s.names {
+				open[[2]string{s.database, name}] = len(periods)
+			}
+			periods = append(periods, period)
+		}
+	}
+	// A copy leaves its table alone. If copies counted, tenants that keep truncating small tables
+	// would leave no moment for a cut.
+	return slices.DeleteFunc(periods, func(p cut.Statement) bool {
+		positions := renames[p.Database]
+		next, _ := slices.BinarySearch(positions, p.At)
+		return next == len(positions) || positions[next] > p.DoneAt
+	})
 }

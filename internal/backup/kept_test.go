@@ -3,7 +3,10 @@ package backup
 import (
 	"slices"
 	"testing"
+	"time"
 
+	"github.com/pelorusdb/pelorus/internal/backup/cut"
+	"github.com/pelorusdb/pelorus/internal/changes/marker"
 	"github.com/pelorusdb/pelorus/internal/changes/trash"
 )
 
@@ -46,6 +49,43 @@ func TestKeptStatements(t *testing.T) {
 	}
 	if want := [][2]int64{{0, 3}, {2, 2}, {5, 5}}; !slices.Equal(spans, want) {
 		t.Errorf("the statements span %v, want %v", spans, want)
+	}
+}
+
+// TestCutsAvoidTrashWork cuts the log of a compact database at every position.
+func TestCutsAvoidTrashWork(t *testing.T) {
+	holding := trash.HoldingDatabase("drop-1", "shop")
+	const mark = "73686f70 */ DROP PROCEDURE IF EXISTS _pelorus._pelorus_note"
+	exchange := "RENAME TABLE shop.t TO " + holding + "_spare.t, " + holding + ".t TO shop.t"
+	for name, texts := range map[string][]string{
+		"drop":    keptLog()[:4],
+		"copy":    slices.Delete(keptLog()[:4], 1, 2),
+		"return":  append(keptLog()[:2], marker.ChangeComment+marker.KeysChangeID+" */ "+exchange),
+		"restore": {trash.RestoringComment + mark, exchange, trash.RestoredComment + mark},
+	} {
+		var k KeptStatements
+		var log []loggedStatement
+		for i, logged := range texts {
+			text, session := k.Rewrite([]byte(logged), []byte("shop"))
+			if s, ok := readStatement(string(text)); ok {
+				s.database = ChangedDatabase(string(text), string(session))
+				log = append(log, loggedStatement{s, int64(i), int64(i)})
+			}
+		}
+		check := func(log []loggedStatement, end int, until int64, want bool) {
+			t.Helper()
+			h := &cut.History{Periods: new(openWork).trashPeriods("ks", log, until), End: int64(end), Until: until}
+			omit, partial := cut.WholeStatements(map[string]*cut.History{"-80": h, "80-": {Until: until}})
+			if got := len(omit) > 0 && omit[0].At == 0; got != want || len(partial) > 0 {
+				t.Errorf("%s, cut at %d: omitted %v, partial %v", name, end, omit, partial)
+			}
+		}
+		later := time.Hour.Microseconds()
+		for end := range len(texts) + 1 {
+			check(log, end, later, name != "copy" && end > 0 && end < len(texts))
+		}
+		check(log[:1], 2, 2, name == "restore") // the archive ends in the middle
+		check(log[:1], 2, later, false)         // the work was given up
 	}
 }
 

@@ -32,6 +32,11 @@ type statement struct {
 	idempotent, truncates bool
 	// keeping and kept are true for the two marks of a statement whose tables are in the trash.
 	keeping, kept bool
+	// takes is true if it renames such a table away. returns is true if it brings one back, because
+	// the statement has failed.
+	takes, returns bool
+	// restoring and restored have a database at the two marks of a restore from the trash.
+	restoring, restored string
 }
 
 // schemaObjects lists the kinds of objects that all shards of a keyspace have alike.
@@ -93,8 +98,12 @@ func isInternalDatabase(name string) bool {
 // readStatement interprets the text of a DDL mark. ok is false if it does not change the
 // application's schema.
 func readStatement(text string) (s statement, ok bool) {
-	if strings.HasPrefix(text, marker.RelatedComment) { // it lies within a swap, or changes nothing
-		return s, false
+	if strings.HasPrefix(text, marker.RelatedComment) {
+		s.restoring = commentValue(text, trash.RestoringComment)
+		s.restored = commentValue(text, trash.RestoredComment)
+		s.takes = strings.HasPrefix(text, marker.RelatedComment+"trash */ RENAME ")
+		// Any other lies within a swap, or changes nothing.
+		return s, s.isTrashWork()
 	}
 	submitted, rest, isSwap := cutComment(text, marker.SwapComment)
 	id, rest, _ := cutComment(rest, marker.ChangeComment)
@@ -136,6 +145,9 @@ func readStatement(text string) (s statement, ok bool) {
 	inSidecar := slices.ContainsFunc(x.Tables, func(t parse.TableName) bool {
 		return isInternalDatabase(t.Schema.Name)
 	})
+	if inSidecar && id == marker.KeysChangeID && x.Verb == "RENAME" {
+		return statement{returns: true, names: []string{x.Tables[0].Name.Name}}, true
+	}
 	if setsEventStatus || inSidecar {
 		return s, false
 	}
@@ -155,6 +167,19 @@ func (s statement) changesOnly(is func(name string) bool) bool {
 		subjects = s.names
 	}
 	return len(subjects) > 0 && !slices.ContainsFunc(subjects, func(name string) bool { return !is(name) })
+}
+
+// isTrashWork reports whether the statement matters only to trashPeriods.
+func (s statement) isTrashWork() bool {
+	isRestore := s.restoring != "" || s.restored != ""
+	return isRestore || s.takes || s.returns
+}
+
+// commentValue decodes the hexadecimal content of a leading comment, or returns "".
+func commentValue(text, opening string) string {
+	content, _, _ := cutComment(text, opening)
+	decoded, _ := hex.DecodeString(content)
+	return string(decoded)
 }
 
 // cutComment splits a leading comment that starts with opening from text. The comment need not end.

@@ -54,22 +54,17 @@ type columns struct {
 	assignable []string
 	// hasStored is true if one is a stored generated column.
 	hasStored bool
-	// hasLongDefault is true if a FLOAT has a default of six digits or more. Each ALTER TABLE or
-	// CREATE TABLE ... LIKE rounds such a default to six.
-	hasLongDefault bool
 }
 
 func (c server) columnsOf(ctx context.Context, t table) (columns, error) {
 	var found columns
-	err := c.EachRow(ctx, "SELECT COLUMN_NAME, COALESCE(GENERATION_EXPRESSION, '') <> '', EXTRA LIKE 'STORED%', "+
-		"IF(DATA_TYPE = 'float', REPLACE(CONVERT(COLUMN_DEFAULT USING utf8mb4), '.', '') REGEXP '[1-9][0-9]{5}', 0) "+
+	err := c.EachRow(ctx, "SELECT COLUMN_NAME, COALESCE(GENERATION_EXPRESSION, '') <> '', EXTRA LIKE 'STORED%' "+
 		"FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = "+value.String(t.database)+
 		" AND TABLE_NAME = "+value.String(t.name)+" ORDER BY ORDINAL_POSITION", func(row []string) {
 		if isGenerated := row[1] == "1"; !isGenerated {
 			found.assignable = append(found.assignable, value.Ident(row[0]))
 		}
 		found.hasStored = found.hasStored || row[2] == "1"
-		found.hasLongDefault = found.hasLongDefault || row[3] == "1"
 	})
 	return found, err
 }
@@ -102,7 +97,11 @@ func (c server) createLike(ctx context.Context, from, to table, def *ddl.Definit
 	if err != nil {
 		return nil, err
 	}
-	clauses := slices.Concat(keepIndexClauses(def), c.checkNameClauses(def, created))
+	defaults, err := c.floatDefaultClauses(ctx, from, def)
+	if err != nil {
+		return nil, err
+	}
+	clauses := slices.Concat(keepIndexClauses(def), c.checkNameClauses(def, created), defaults)
 	if def.Counter() > 0 {
 		clauses = append(clauses, fmt.Sprint("AUTO_INCREMENT = ", def.Counter()))
 	}

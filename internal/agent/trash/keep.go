@@ -91,8 +91,12 @@ func (c server) describe(ctx context.Context, r *tabletv1.TrashRecord, checksKey
 				hasRows, err = c.hasRows(ctx, live)
 			}
 		}
+		var defaults []string
+		if def != nil && err == nil && !hasRows {
+			defaults, err = c.floatDefaultClauses(ctx, live, def)
+		}
 		// An empty table is kept too if its text is not enough to create it again.
-		needsTable := def != nil && mayHaveLostCharacters(def.Text)
+		needsTable := def != nil && mayHaveLostCharacters(def.Text) || len(defaults) > 0
 		t.HasRows = new(hasRows || needsTable)
 		if t.GetHasRows() && err == nil {
 			err = c.chooseMethod(ctx, r, t, def)
@@ -153,8 +157,7 @@ func (c server) chooseMethod(
 	hasRoom := isSmall || bytes <= maxCopiedBytes && !c.isShort
 	t.MayCopy = new(isCopyable && hasRoom)
 	// A copy computes stored columns again, and their values can depend on the writer's time zone.
-	// A rename would leave the user's table with a rounded default.
-	prefersCopy := isSmall && !columns.hasStored || columns.hasLongDefault
+	prefersCopy := isSmall && !columns.hasStored
 	t.IsCopy = new(t.GetMayCopy() && prefersCopy)
 	return err
 }

@@ -35,7 +35,8 @@ func oddities() map[string]string {
 		"mismatched key": ownKey + "; DROP TABLE p; CREATE TABLE p (id BIGINT PRIMARY KEY)",
 		"self reference": "ALTER TABLE t ADD boss INT; " +
 			"ALTER TABLE t ADD CONSTRAINT `to boss` FOREIGN KEY (boss) REFERENCES t (id) ON DELETE RESTRICT",
-		"children": "CREATE TABLE c" + child + "; CREATE TABLE $DB_out.c" + child,
+		"float with a key": ownKey + "; ALTER TABLE t ADD e INT, ADD f FLOAT NOT NULL DEFAULT 1.0000001",
+		"children":         "CREATE TABLE c" + child + "; CREATE TABLE $DB_out.c" + child,
 		// MySQL refuses the parent, which then exists only after the child is gone.
 		"mismatched child": "CREATE TABLE u LIKE t; DROP TABLE t; " +
 			"CREATE TABLE $DB_out.d (id BIGINT, FOREIGN KEY (id) REFERENCES $DB.t (id)); CREATE TABLE t LIKE u; " +
@@ -113,7 +114,8 @@ func (w twins) query(sql string) (lines []string) {
 
 func (w twins) rowsOf(table string) string {
 	return strings.Join(slices.Concat(w.query("SELECT *, MD5(pad) FROM "+table+" ORDER BY id"),
-		w.query("SELECT HEX(e), f + 0e0 FROM "+table+" ORDER BY id"), w.query("SELECT h FROM "+table)), "\n")
+		w.query("SELECT HEX(e), f + 0e0 FROM "+table+" ORDER BY id"), w.query("SELECT h FROM "+table),
+		w.query("SELECT DEFAULT(f) + 0e0 FROM "+table)), "\n")
 }
 
 // state returns all that a client can see of a database and of its neighbor.

@@ -280,8 +280,7 @@ func (c server) restoreTable(
 		}
 		if def != nil && isRenamed {
 			for _, check := range c.checksWithSharedNames(def) {
-				sql := unseen + "ALTER TABLE " + kept.sql() + " DROP CHECK " + value.Ident(check.Name.Name)
-				if err := c.write(ctx, sql); err != nil {
+				if err := c.alter(ctx, kept, def, "DROP CHECK "+value.Ident(check.Name.Name)); err != nil {
 					return nil, err
 				}
 			}
@@ -303,7 +302,7 @@ func (c server) restoreTable(
 			return isNoKey(e) && !(isRenamed && slices.Contains(c.checksWithSharedNames(def), check))
 		}))
 	case def.Counter() > 0: // this shard may have had the highest value
-		err = c.write(ctx, fmt.Sprintf("%sALTER TABLE %s AUTO_INCREMENT = %d", unseen, live.sql(), def.Counter()))
+		err = c.alter(ctx, live, def, fmt.Sprint("AUTO_INCREMENT = ", def.Counter()))
 	}
 	if err != nil {
 		return nil, err

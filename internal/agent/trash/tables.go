@@ -362,7 +362,7 @@ func (c server) setKeys(ctx context.Context, keys []*tabletv1.KeptForeignKey, wa
 		if !wanted {
 			clauses = append(clauses, keepIndexClauses(def)...)
 		}
-		if err := c.write(ctx, unseen+"ALTER TABLE "+child.sql()+" "+strings.Join(clauses, ", ")); err != nil {
+		if err := c.alter(ctx, child, def, clauses...); err != nil {
 			return err
 		}
 	}

@@ -48,6 +48,8 @@ type History struct {
 	// Statements is in log order, and has every statement from the time From on.
 	Statements []Statement
 	From       int64
+	// Periods has work that a cut must not divide, and that needs no counterpart on other shards.
+	Periods []Statement
 	// Until is the time at which the whole log ends.
 	Until int64
 	// End is the cut: statements at lower positions are restored.
@@ -106,6 +108,9 @@ func WholeStatements(histories map[string]*History) (omit, partial []Execution) 
 					s.lone = true
 				}
 			}
+		}
+		for _, s := range own.Periods {
+			states = append(states, state{Execution: Execution{shard, s}, open: s.DoneAt >= own.End, last: s.DoneTime})
 		}
 		restored = append(restored, slices.DeleteFunc(states, func(s state) bool { return s.At >= own.End })...)
 	}

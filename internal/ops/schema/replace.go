@@ -4,7 +4,10 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"sync"
+	"time"
 
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/schema/indexddl"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
@@ -15,8 +18,10 @@ import (
 // gateways, or creates them. Gateways hold the tables' statements meanwhile, as far as they learn
 // of it. Afterward the catalogs, AUTO_INCREMENT counters and global indexes fit the new rows, even
 // if replace has failed on some shards.
+//
+// prepare runs first, when no write can reach the tables any more. If it takes long, reads go on.
 func (c Client) ReplaceTables(
-	ctx context.Context, database string, tables []string, replace func() error,
+	ctx context.Context, database string, tables []string, prepare, replace func() error,
 ) (warnings []string, _ error) {
 	vschemas, err := c.Topo.CompileVSchemas(ctx)
 	if err != nil {
@@ -39,7 +44,11 @@ func (c Client) ReplaceTables(
 	}
 	phase(bus.Buffer)
 	phase(bus.Hold)
-	err = replace()
+	err = whileRenewing(ctx, func() { phase(bus.HoldWrites) }, prepare)
+	if err == nil {
+		phase(bus.Hold)
+		err = whileRenewing(ctx, func() { phase(bus.Hold) }, replace)
+	}
 	// A control node may have built an index of the empty table meanwhile.
 	err = cmp.Or(err, dropIndexes())
 	c.announce(ctx, bus.SchemaChange{Database: database})
@@ -51,6 +60,23 @@ func (c Client) ReplaceTables(
 		return nil, err
 	}
 	return c.awaitIndexes(ctx, constraint.Schema{VSchema: vschemas}, vschemas, database, tables...), nil
+}
+
+// holdRenewal is a third of the time after which gateways end a hold by themselves.
+const holdRenewal = 5 * time.Second
+
+// whileRenewing calls work, and renew after each holdRenewal until that returns.
+func whileRenewing(ctx context.Context, renew func(), work func() error) error {
+	ctx, cancel := context.WithCancel(ctx)
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	defer cancel()
+	wg.Go(func() {
+		for retry.Sleep(ctx, holdRenewal) == nil {
+			renew()
+		}
+	})
+	return work()
 }
 
 // dropIndexesOf drops the global indexes of some tables, which is always safe.

@@ -16,13 +16,16 @@ import (
 	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/changes/trash"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/chunk"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	tableplacement "github.com/pelorusdb/pelorus/internal/sql/placement"
@@ -32,8 +35,8 @@ import (
 
 // A restore brings rows back with RENAME TABLE, which a consumer of a merged binlog cannot follow.
 // So the tables are first written into the shards' binlogs: their definitions as notes, and their
-// rows as inserts into a scratch table. No client can change the kept tables meanwhile. Each
-// attempt starts by emptying the consumers' tables, so it can be repeated.
+// rows as inserts into a scratch table. Gateways hold the writes of the destinations meanwhile.
+// Each attempt starts by emptying the consumers' tables, so it can be repeated.
 
 // scratchTable is in the holding database, and is released with it.
 const scratchTable = "_pelorus_logged_rows"
@@ -76,45 +79,123 @@ func (s Service) withLogging(ctx context.Context, l logging, f func(logging) err
 	return nil
 }
 
-// logTables logs the tables that no earlier attempt has begun to move.
-func (l logging) logTables(ctx context.Context) error {
+// loggedTable is a table that a restore writes into the log.
+type loggedTable struct {
+	// KeptTable is the one of copies with the most reliable definition.
+	*tabletv1.KeptTable
+	// copies has an element for each shard, which is nil if the shard has not kept the table.
+	copies []*tabletv1.KeptTable
+	into   string
+	// moving and staying count the shards whose agents have begun to move it, and the others.
+	moving, staying int
+}
+
+// readTables drops the scratch table, and returns the selected ones.
+// Sequences come first, because a default may use one.
+func (l logging) readTables(ctx context.Context) (tables []loggedTable, _ error) {
+	scratch := value.Ident(l.holdingDatabase()) + "." + scratchTable
 	records := make([]*tabletv1.TrashRecord, len(l.conns))
 	if err := fanout.All(fanout.Shards, l.conns, func(i int, conn *client.Conn) (err error) {
+		// This waits for a session of a failed attempt, whose rows must not follow the next note.
+		if err := execAll(ctx, conn, "DROP TABLE IF EXISTS "+scratch); err != nil {
+			return err
+		}
 		records[i], err = l.readWholeRecord(ctx, conn)
 		return err
 	}); err != nil {
-		return err
+		return nil, err
 	}
 	for i, name := range l.selected() {
-		copies := make([]*tabletv1.KeptTable, len(records))
-		var kept *tabletv1.KeptTable
-		isMoving := false
+		t := loggedTable{into: l.destinations()[i], copies: make([]*tabletv1.KeptTable, len(records))}
 		for shard, r := range records {
-			at := slices.IndexFunc(r.GetTables(), func(t *tabletv1.KeptTable) bool { return t.GetName() == name })
-			if at < 0 || r.Tables[at].Problem != nil {
+			kept := findTable(r, name)
+			switch {
+			case kept == nil, kept.Problem != nil:
 				continue
+			case kept.Destination != nil:
+				t.moving++
+			default:
+				t.staying++
 			}
-			copies[shard] = r.Tables[at]
-			isMoving = isMoving || copies[shard].Destination != nil
-			if kept == nil || !kept.GetHasRows() { // an empty copy can be out of date
-				kept = copies[shard]
+			t.copies[shard] = kept
+			if !t.GetHasRows() { // an empty copy can be out of date
+				t.KeptTable = kept
 			}
 		}
-		if kept == nil || isMoving {
-			continue
+		switch {
+		case t.KeptTable == nil:
+		case isSequence(t.KeptTable):
+			tables = slices.Insert(tables, 0, t)
+		default:
+			tables = append(tables, t)
 		}
-		into := l.destinations()[i]
-		if err := l.logDefinition(ctx, kept, into); err != nil {
+	}
+	return tables, nil
+}
+
+func hasOption(t *tabletv1.KeptTable, name string) bool {
+	def, err := ddl.ParseDefinition(string(t.GetDefinition()))
+	return err == nil && def.Options.Get(name) != nil
+}
+
+// isSequence reports whether a table, which may be nil, is one of MariaDB's sequences.
+func isSequence(t *tabletv1.KeptTable) bool { return hasOption(t, "SEQUENCE") }
+
+// checkTables returns the tables that no earlier attempt has begun to move. It refuses a restore
+// that an agent would refuse later, when the consumers have lost a client's rows.
+func (l logging) checkTables(ctx context.Context) ([]loggedTable, error) {
+	tables, err := l.readTables(ctx)
+	if err != nil {
+		return nil, err
+	}
+	tables = slices.DeleteFunc(tables, func(t loggedTable) bool { return t.moving > 0 })
+	for _, t := range tables {
+		// A replica could not truncate it.
+		if slices.Contains(l.existing, t.into) && hasOption(t.KeptTable, "WITH SYSTEM VERSIONING") {
+			return nil, errcode.New(errcode.RestoreNameTaken, "table "+t.into, "a system-versioned table has its name")
+		}
+		if err := l.checkUnused(ctx, t.into); err != nil {
+			return nil, err
+		}
+	}
+	return tables, nil
+}
+
+// checkUnused returns errcode.RestoreNameTaken if a client has created or filled a destination.
+func (l logging) checkUnused(ctx context.Context, into string) error {
+	// The lock makes the query wait for a row that an open transaction has inserted.
+	query := "SELECT 1 FROM " + value.Ident(l.db.DBName) + "." + value.Ident(into) + move.NoView +
+		" LIMIT 1 LOCK IN SHARE MODE"
+	return fanout.All(fanout.Shards, l.conns, func(_ int, conn *client.Conn) error {
+		_, rows, err := conn.QueryAll(ctx, query)
+		switch {
+		case errno.IsMissingTable(err):
+			return nil
+		case err != nil:
+			return err
+		case len(rows) > 0:
+			return errcode.New(errcode.RestoreNameTaken, "table "+into, "it has new rows")
+		case !slices.Contains(l.existing, into):
+			return errcode.New(errcode.RestoreNameTaken, "table "+into, "a new table has its name")
+		}
+		return nil
+	})
+}
+
+// logTables logs the result of checkTables.
+func (l logging) logTables(ctx context.Context, tables []loggedTable) error {
+	for _, t := range tables {
+		if err := l.logDefinition(ctx, t.KeptTable, t.into); err != nil {
 			return err
 		}
-		if l.saved.Tables[name].Type == vschema.TypeReference {
-			copies = copies[:1]
-		}
-		if err := fanout.All(fanout.Shards, copies, func(shard int, t *tabletv1.KeptTable) error {
-			if !t.GetHasRows() {
+		isReference := l.saved.Tables[t.GetName()].Type == vschema.TypeReference
+		if err := fanout.All(fanout.Shards, t.copies, func(shard int, kept *tabletv1.KeptTable) error {
+			isFurtherSequence := isSequence(kept) && !l.db.IsHome(l.shards[shard].GetName())
+			isCopy := isReference && shard > 0 || isFurtherSequence
+			if isCopy || !kept.GetHasRows() {
 				return nil
 			}
-			return l.logRows(ctx, l.conns[shard], name, into)
+			return l.logRows(ctx, l.conns[shard], kept, t.into)
 		}); err != nil {
 			return err
 		}
@@ -210,7 +291,8 @@ func (l logging) logNote(ctx context.Context, table, settings string, note ddlno
 }
 
 // logRows logs the rows that one shard has kept of a table as inserts into another.
-func (l logging) logRows(ctx context.Context, conn *client.Conn, name, into string) error {
+func (l logging) logRows(ctx context.Context, conn *client.Conn, t *tabletv1.KeptTable, into string) error {
+	name := t.GetName()
 	holding := trash.HoldingDatabase(l.first().GetId(), l.database())
 	kept := value.Ident(holding) + "." + value.Ident(name)
 	scratch := value.Ident(holding) + "." + scratchTable
@@ -220,24 +302,33 @@ func (l logging) logRows(ctx context.Context, conn *client.Conn, name, into stri
 		return err
 	}
 	subject := &ddlnote.Subject{Database: l.db.DBName, Table: into}
-	tables, err := tabledef.Load(ctx, conn, holding, []string{name})
-	// MariaDB's sequences and system-versioned tables have rows that no INSERT can repeat.
-	if errors.Is(err, tabledef.ErrNoTable) || err == nil && tables[0].Definition.Versioned {
-		note := ddlnote.Note{Scope: ddlnote.Alone, Subject: subject, Stop: into + " was restored from the trash"}
-		return execAll(ctx, conn, note.Carrier(flavor.Sidecar))
+	if err := execAll(ctx, conn, "CREATE TABLE "+scratch+" LIKE "+kept); err != nil {
+		return err
 	}
+	logWhole := func(rows string) error {
+		insert := ddlnote.Note{Subject: subject}.On("INSERT INTO " + scratch + " " + rows)
+		return execAll(ctx, conn, "BEGIN", insert, "COMMIT", "DROP TABLE "+scratch)
+	}
+	// An insert into a sequence replaces its only row.
+	if isSequence(t) {
+		return logWhole("SELECT * FROM " + kept)
+	}
+	table, err := tabledef.LoadOne(ctx, conn, holding, name)
 	if err != nil {
 		return err
 	}
-	table := tables[0]
 	var columns []string
 	for _, i := range table.WritableColumns() {
 		columns = append(columns, value.Ident(table.Columns[i].Name))
 	}
 	list := strings.Join(columns, ", ")
-	err = execAll(ctx, conn, "DROP TABLE IF EXISTS "+scratch, "CREATE TABLE "+scratch+" LIKE "+kept)
-	if err != nil {
-		return err
+	// A scan by key would miss the history, and a DELETE would not empty the scratch table.
+	if table.Definition.Versioned {
+		if err := execAll(ctx, conn, "SET system_versioning_insert_history = ON"); err != nil {
+			return err
+		}
+		list += ", " + move.IdentList(periodColumns(table.Definition))
+		return logWhole(fmt.Sprintf("(%s) SELECT %[1]s FROM %s FOR SYSTEM_TIME ALL", list, kept))
 	}
 
 	limits := chunk.Limits{
@@ -261,9 +352,48 @@ func (l logging) logRows(ctx context.Context, conn *client.Conn, name, into stri
 	return execAll(ctx, conn, "DROP TABLE "+scratch)
 }
 
-// logRefusal stops the consumers, which have got rows that the keyspace will not have.
-func (l logging) logRefusal(ctx context.Context) error {
-	return l.logNote(ctx, "", "DO 0", ddlnote.Note{Stop: "the restore of " + l.first().GetId() + " has failed"})
+// periodColumns returns the two columns that have the lifetime of a system-versioned row.
+func periodColumns(def *catalog.Table) (names []string) {
+	for _, c := range def.Columns {
+		if c.Generated == "ROW START" || c.Generated == "ROW END" {
+			names = append(names, c.Name)
+		}
+	}
+	if len(names) == 0 { // the server has added them, and hides them
+		return []string{"row_start", "row_end"}
+	}
+	return names
+}
+
+// retract takes those logged tables away from the consumers that stay in the trash after a failure.
+// Gateways must still hold the writes. isRefused is true if no repetition can finish the restore.
+func (l logging) retract(ctx context.Context, isRefused bool) error {
+	tables, err := l.readTables(ctx)
+	if err != nil {
+		return err
+	}
+	for _, t := range tables {
+		if t.staying == 0 || t.moving > 0 && !isRefused {
+			continue
+		}
+		undo := "DROP TABLE IF EXISTS "
+		if slices.Contains(l.existing, t.into) {
+			undo = "TRUNCATE "
+		}
+		note := ddlnote.Note{SQL: [][]byte{[]byte(undo + value.Ident(t.into))}}
+		err := l.checkUnused(ctx, t.into)
+		switch {
+		// A write has bypassed the gateways' hold, or only some shards have refused the table.
+		case t.moving > 0, errcode.Has(err, errcode.RestoreNameTaken):
+			note = ddlnote.Note{Stop: "the restore of " + t.into + " has failed halfway"}
+		case err != nil:
+			return err
+		}
+		if err := l.logNote(ctx, t.into, "SET NAMES utf8mb4", note); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // execAll runs statements while the server is writable. On MariaDB, the account ignores read_only.

@@ -216,17 +216,15 @@ func (c *copying) readDefinitions(ctx context.Context, name string) (kept []kept
 	isDamaged := false
 	for i, source := range c.sources {
 		isDamaged = isDamaged || findTable(source, name).GetProblem() != ""
-		if !findTable(source, name).GetHasRows() {
+		if t := findTable(source, name); !t.GetHasRows() || isSequence(t) { // see copySequence
 			continue
 		}
 		t, err := tabledef.LoadOne(ctx, c.readers[i], c.holdingDatabase(), name)
-		isSequence := errors.Is(err, tabledef.ErrNoTable)
-		if err != nil && !isSequence {
+		if err != nil {
 			return nil, err
 		}
 		ownRowEngines := []string{"innodb", "myisam", "aria"}
-		isSpecial := isSequence || t.Definition.Versioned
-		if isSpecial || !slices.Contains(ownRowEngines, strings.ToLower(t.Definition.Engine)) {
+		if t.Definition.Versioned || !slices.Contains(ownRowEngines, strings.ToLower(t.Definition.Engine)) {
 			return nil, c.refuse("its rows belong on other shards now, and %s is not an ordinary table", name)
 		}
 		if len(kept) > 0 && !kept[0].SameSchema(t) {
@@ -335,6 +333,13 @@ func (c *copying) fill(ctx context.Context) error {
 	}); err != nil {
 		return err
 	}
+	for _, t := range c.result.first().GetTables() {
+		if isSequence(t) && t.GetHasRows() {
+			if err := c.copySequence(ctx, t); err != nil {
+				return fmt.Errorf("sequence %s: %w", t.GetName(), err)
+			}
+		}
+	}
 	var written atomic.Uint64
 	l, err := loader.New(loader.Config{
 		Keyspace: c.first().GetDatabase().GetKeyspace(), Shards: c.targets, Hold: c.isLagging,
@@ -360,6 +365,38 @@ func (c *copying) fill(ctx context.Context) error {
 	return c.saveRecords(ctx, true)
 }
 
+// unseen starts the DDL of a copy, as it does the agents' own.
+const unseen = marker.RelatedComment + "trash */ "
+
+// copySequence gives each target a sequence that continues after the values of all sources.
+func (c *copying) copySequence(ctx context.Context, t *tabletv1.KeptTable) error {
+	name := value.Ident(t.GetName())
+	kept := value.Ident(c.holdingDatabase()) + "." + name
+	var statements []string
+	for i, source := range c.sources {
+		if !findTable(source, t.GetName()).GetHasRows() {
+			continue
+		}
+		if len(statements) == 0 {
+			create := func(row []string) { statements = append(statements, unseen+row[1]) }
+			if err := c.readers[i].EachRow(ctx, "SHOW CREATE SEQUENCE "+kept, create); err != nil {
+				return err
+			}
+		}
+		// SETVAL never moves a sequence backward.
+		advance := func(row []string) {
+			statements = append(statements, fmt.Sprintf("DO SETVAL(%s, %s, 0, %s)", name, row[0], row[1]))
+		}
+		err := c.readers[i].EachRow(ctx, "SELECT next_not_cached_value, cycle_count FROM "+kept, advance)
+		if err != nil {
+			return err
+		}
+	}
+	return fanout.All(fanout.Shards, c.writers, func(_ int, conn *client.Conn) error {
+		return execAll(ctx, conn, statements...)
+	})
+}
+
 func (c *copying) copyTable(ctx context.Context, l *loader.Loader, name string) error {
 	kept, err := c.readDefinitions(ctx, name)
 	if err != nil || len(kept) == 0 {
@@ -373,17 +410,19 @@ func (c *copying) copyTable(ctx context.Context, l *loader.Loader, name string) 
 	if err != nil {
 		return err
 	}
-	const unseen = marker.RelatedComment + "trash */ " // as in the agents' own statements
 	to := kept[0].WithName(c.result.holdingDatabase(), name)
-	statements := []string{unseen + text[:def.Name.Start] + to.String() + text[def.Name.End:]}
+	options := def.WithoutPartitioning()
+	partitioning := text[len(options):]
 	// The rows with the highest values may have been deleted, or have been on another source.
 	var counter uint64
 	for _, source := range c.sources {
 		counter = max(counter, counterOf(findTable(source, name)))
 	}
 	if counter > def.Counter() {
-		statements = append(statements, fmt.Sprintf("%sALTER TABLE %s AUTO_INCREMENT = %d", unseen, to, counter))
+		// The last such option counts. A separate ALTER TABLE would round the default of a FLOAT.
+		options += fmt.Sprint(" AUTO_INCREMENT=", counter)
 	}
+	statements := []string{unseen + text[:def.Name.Start] + to.String() + options[def.Name.End:] + partitioning}
 	err = fanout.All(fanout.Shards, c.writers,
 		func(_ int, conn *client.Conn) error { return execAll(ctx, conn, statements...) })
 	if err != nil {
@@ -403,7 +442,7 @@ func (c *copying) checkCount(ctx context.Context, written uint64) error {
 	var found atomic.Uint64
 	err := fanout.All(fanout.Shards, c.writers, func(_ int, conn *client.Conn) error {
 		for _, t := range c.result.first().GetTables() {
-			if !t.GetHasRows() {
+			if !t.GetHasRows() || isSequence(t) {
 				continue
 			}
 			_, rows, err := conn.QueryAll(ctx, "SELECT COUNT(*) FROM "+value.Ident(t.GetName()))

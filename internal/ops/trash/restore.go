@@ -21,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/changes/trash"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/schema/databases"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
@@ -252,23 +253,64 @@ func (s Service) run(ctx context.Context, r restore, dryRun bool) (warnings []st
 		return nil, nil
 	}
 	logged := logging{restore: r, db: d, saved: saved, existing: checked.GetExisting()}
-	if err := s.withLogging(ctx, logged, func(l logging) error { return l.logTables(ctx) }); err != nil {
-		return nil, err
+	// With ctx done, the consumers must still lose the rows that no shard will get.
+	retract := func(cause error) error {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
+		defer cancel()
+		return errors.Join(cause, s.withLogging(ctx, logged, func(l logging) error {
+			return l.retract(ctx, errcode.Has(cause, errcode.RestoreNameTaken))
+		}))
+	}
+	logTables := func() error {
+		hasBegun := false
+		err := s.withLogging(ctx, logged, func(l logging) error {
+			tables, err := l.checkTables(ctx)
+			if err != nil {
+				return err
+			}
+			hasBegun = true
+			return l.logTables(ctx, tables)
+		})
+		if err != nil && hasBegun {
+			return retract(err)
+		}
+		return err
 	}
 	var fromAgents []string
-	warnings, err = s.ReplaceTables(ctx, d.Name, r.destinations(), func() error {
-		outcome, err := s.callAgents(ctx, r, d, false)
-		if err != nil {
-			return err
+	warnings, err = s.ReplaceTables(ctx, d.Name, r.destinations(), logTables, func() error {
+		if err := s.markArchive(ctx, r, trash.RestoringComment); err != nil {
+			return retract(err)
 		}
+		outcome, err := s.callAgents(ctx, r, d, false)
 		fromAgents = outcome.GetWarnings()
-		return s.createCopies(ctx, r, d)
+		if err == nil {
+			err = s.createCopies(ctx, r, d)
+		}
+		// An agent answers a dry run only when it has stopped working on the failed call.
+		haveStopped := func() bool {
+			_, err := s.callAgents(ctx, r, d, true)
+			return err == nil
+		}
+		if errcode.Has(err, errcode.RestoreNameTaken) || err != nil && haveStopped() {
+			err = retract(err)
+		}
+		markErr := s.markArchive(ctx, r, trash.RestoredComment)
+		return cmp.Or(err, markErr)
 	})
-	// A client has used the table since the check, so no later attempt can succeed.
-	if errcode.Has(err, errcode.RestoreNameTaken) {
-		err = errors.Join(err, s.withLogging(ctx, logged, func(l logging) error { return l.logRefusal(ctx) }))
-	}
 	return append(warnings, fromAgents...), err
+}
+
+// markArchive logs trash.RestoringComment or trash.RestoredComment on the shards of r.
+func (s Service) markArchive(ctx context.Context, r restore, comment string) error {
+	return fanout.All(fanout.Shards, r.shards, func(_ int, sh *shard) error {
+		conn, err := shards.Dial(ctx, sh.primary, s.DBA)
+		if err != nil {
+			return fmt.Errorf("connect to shard %s: %w", sh.path(), err)
+		}
+		defer conn.Close()
+		return execAll(ctx, conn,
+			fmt.Sprintf("%s%x */ DROP PROCEDURE IF EXISTS %s._pelorus_note", comment, r.into, flavor.Sidecar))
+	})
 }
 
 // createCopies gives unsharded tables that only their own shard has kept their empty copies on the
