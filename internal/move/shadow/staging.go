@@ -42,6 +42,16 @@ func (c Change) StagingTable() string {
 	return c.stagingPrefix() + strconv.FormatUint(uint64(c.GetGeneration()), 10)
 }
 
+// KeepsOriginals reports whether the table that does not serve has values that the serving one
+// lacks, such as those of a dropped column. conn is a session on any shard of the change.
+func KeepsOriginals(ctx context.Context, conn *client.Conn, c Change) (bool, error) {
+	if c.GetGeneration() <= 1 || c.Moves() {
+		return false, nil
+	}
+	p, err := loadPlan(ctx, conn, c)
+	return err == nil && p.keep, err
+}
+
 // NeedsStaging reports whether the next swap may leave other rows or constraints than a statement
 // would give a replica. It is false for the first cutover, which the submitted statement describes.
 func NeedsStaging(ctx context.Context, conn *client.Conn, c Change) (bool, error) {

@@ -33,6 +33,9 @@ import (
 // maxTableName is the servers' limit, in characters.
 const maxTableName = 64
 
+// publishAttempts allows for two attempts that a cutover ends.
+const publishAttempts = maxAttempts + 2
+
 // partRestore is one execution of a step that restores a table or a database.
 type partRestore struct {
 	*Manager
@@ -71,18 +74,18 @@ func (m *Manager) partSteps(publish run.Step) []run.Step {
 func (m *Manager) tableSteps() []run.Step {
 	return m.partSteps(run.Step{
 		Step: workflow.Step{
-			Name: "publish", Changes: "renames the staging table on all shards", Tries: maxAttempts,
+			Name: "publish", Changes: "renames the staging table on all shards", Tries: publishAttempts,
 			NoReturn: "applications can use the restored table",
 		},
 		Do: m.withPart(withoutCutover((*partRestore).publishTable)), Done: m.isTablePublished,
-		Timeout: stepTimeout,
+		Timeout: copyTimeout,
 	})
 }
 
 func (m *Manager) databaseSteps() []run.Step {
 	return m.partSteps(run.Step{
 		Step: workflow.Step{
-			Name: "publish", Tries: maxAttempts,
+			Name: "publish", Tries: publishAttempts,
 			Changes: "stores the vschema, renames the staging tables and creates the views and stored code",
 		},
 		Do: m.withPart(withoutCutover((*partRestore).publishDatabase)), Timeout: copyTimeout,

@@ -58,6 +58,9 @@ const (
 	// factContents is the tabletv1.ExtractContents for which the staging tables have been created,
 	// and factTargets lists their shards. factHome is the home that placed their rows.
 	factContents, factTargets, factHome = "contents", "targets", "home"
+	// factFilled is set while the staging tables have all rows, and factPublishing before the first
+	// of them can get its name.
+	factFilled, factPublishing = "filled", "publishing"
 	// These are followed by a shard's name. The first is a flag, and the second a
 	// tabletv1.ExtractResult.
 	factStarted, factCopied = "started ", "copied "
@@ -120,6 +123,9 @@ func (r *partRestore) copyRows(ctx context.Context) error {
 	err = p.open(ctx, cuts)
 	if err == nil {
 		err = p.run(ctx, cuts)
+	}
+	if err == nil {
+		err = r.work.Set(factFilled, workflow.Flag(true))
 	}
 	// The next pass fills the new shards. Without its code, the error is not permanent.
 	if errors.Is(err, errCutOver) {
@@ -645,11 +651,15 @@ func (r *partRestore) dropStaging(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	// A merged binlog no longer reads the old shards of a reshard. So that its consumers lose these
+	// tables too, the serving shards drop them whether or not they have them.
+	var onOldShards []string
 	drop := func(ctx context.Context, _ shards.Primary, conn *client.Conn) error {
 		names, err := r.listStaging(ctx, conn)
 		if err != nil {
 			return err
 		}
+		names = slices.Compact(slices.Sorted(slices.Values(append(names, onOldShards...))))
 		return applier.RemoveTables(ctx, conn, d.DBName, names, nil)
 	}
 	staged, _ := r.work.Facts().Texts(factTargets)
@@ -660,7 +670,14 @@ func (r *partRestore) dropStaging(ctx context.Context) error {
 		// An old shard may be down or deleted, or have lost the database.
 		old, err := shards.Primaries(ctx, r.Topo, r.into, []string{shard})
 		if err == nil {
-			err = r.onPrimaries(ctx, d, old, drop)
+			err = r.onPrimaries(ctx, d, old, func(ctx context.Context, p shards.Primary, conn *client.Conn) error {
+				names, err := r.listStaging(ctx, conn)
+				if err != nil {
+					return err
+				}
+				onOldShards = append(onOldShards, names...)
+				return drop(ctx, p, conn)
+			})
 		}
 		if err != nil {
 			r.work.Note(shard, "the old shard may still have staging tables: "+err.Error())

@@ -45,16 +45,52 @@ import (
 
 // withoutCutover keeps cutovers away while publish runs. A movement ignores staging tables, and
 // copies a table once it has its name. It would miss a rename after its final position.
+//
+// If a cutover has come since the copy, the attempt fails, and the next one copies the rows again.
 func withoutCutover(publish func(*partRestore, context.Context) error) func(*partRestore, context.Context) error {
 	return func(r *partRestore, ctx context.Context) error {
 		if r.work.Dry() {
 			return nil
 		}
+		if _, isFilled := r.work.Facts().Flag(factFilled); !isFilled {
+			if err := r.copyRows(ctx); err != nil {
+				return err
+			}
+		}
 		claims := []*claim.Claim{claim.RunsDDL.On(claim.Path{Keyspace: r.keyspace, Database: r.into})}
+		// A cutover can last longer than run.Hold waits. The step's timeout limits this wait.
+		if err := retry.Poll(ctx, pollInterval, func() (bool, error) {
+			conflicts, err := run.Conflicts(ctx, r.Topo, r.work.ID(), claims...)
+			return len(conflicts) == 0, err
+		}); err != nil {
+			return err
+		}
 		return run.Hold(ctx, r.Topo, "the last step of "+r.work.ID(), claims, func(ctx context.Context) error {
+			if err := r.beginPublishing(ctx); err != nil {
+				return err
+			}
 			return publish(r, ctx)
 		})
 	}
+}
+
+// beginPublishing sets factPublishing, or ends the pass if its shards no longer own the rows.
+func (r *partRestore) beginPublishing(ctx context.Context) error {
+	if _, hasBegun := r.work.Facts().Flag(factPublishing); hasBegun {
+		return nil
+	}
+	_, _, err := r.target(ctx)
+	if errors.Is(err, errCutOver) {
+		// Without its code, the error is not permanent.
+		return errors.Join(errCutOver, r.work.Set(factFilled, nil), r.work.Set(factPass, nil))
+	}
+	if err != nil {
+		return err
+	}
+	if err := r.work.Set(factPublishing, workflow.Flag(true)); err != nil {
+		return err
+	}
+	return r.work.Save(ctx)
 }
 
 // editVSchema stores the changes of edit to the database of the copy, unless edit returns false.
@@ -111,6 +147,10 @@ func (r *partRestore) isRenamed(ctx context.Context) (bool, error) {
 }
 
 func (m *Manager) isTablePublished(ctx context.Context, w *run.Work) fact.Truth {
+	// The staging table is also missing between two passes.
+	if _, hasBegun := w.Facts().Flag(factPublishing); !hasBegun {
+		return fact.False
+	}
 	var renamed bool
 	err := m.withPart(func(r *partRestore, ctx context.Context) (err error) {
 		renamed, err = r.isRenamed(ctx)

@@ -27,6 +27,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/changes/undo"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/insight"
+	"github.com/pelorusdb/pelorus/internal/move/shadow"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
@@ -127,7 +128,9 @@ func (s *Service) reverse(
 		return err
 	}
 	var notes []string
-	incomplete := checkRevertWindows(tables, changes)
+	incomplete := checkRevertWindows(tables, changes, func(change *migrationv1.SchemaChange) bool {
+		return s.mayKeepOriginals(ctx, change)
+	})
 	if len(unrecorded) > 0 {
 		lost := "a foreign key may have changed rows of " + prose.List(unrecorded, 5) + " that were not recorded"
 		if req.GetWithoutCascades() {
@@ -156,15 +159,32 @@ func (s *Service) reverse(
 	}
 }
 
-// checkRevertWindows refuses an undo while a migration of one of its tables can be reverted. The
-// transaction has also removed its rows' values from the migration's old table, and the undo does
-// not write that.
-func checkRevertWindows(tables []*table, changes []*migrationv1.SchemaChange) error {
+// mayKeepOriginals is shadow.KeepsOriginals, and is true if the shard cannot tell.
+func (s *Service) mayKeepOriginals(ctx context.Context, change *migrationv1.SchemaChange) bool {
+	p, err := shards.FindPrimary(ctx, s.Movement.Topo, change.GetKeyspace(), cmp.Or(change.GetShards()...))
+	if err != nil {
+		return true
+	}
+	conn, err := shards.Dial(ctx, p.Tablet, s.Movement.Login)
+	if err != nil {
+		return true
+	}
+	defer conn.Close()
+	keeps, err := shadow.KeepsOriginals(ctx, conn, shadow.Change{SchemaChange: change})
+	return keeps || err != nil
+}
+
+// checkRevertWindows refuses an undo while a migration that has dropped or converted columns of one
+// of its tables can be reverted. The transaction has also removed its rows' original values from
+// the migration's old table, and the undo does not write that.
+func checkRevertWindows(
+	tables []*table, changes []*migrationv1.SchemaChange, keepsOriginals func(*migrationv1.SchemaChange) bool,
+) error {
 	for _, change := range changes {
 		database := cmp.Or(change.GetDatabaseName(), change.GetKeyspace())
 		isChanged := func(t *table) bool { return t.database == database && t.name == change.GetTable() }
 		hasSwitched := change.GetGeneration() > 1
-		if hasSwitched && slices.ContainsFunc(tables, isChanged) {
+		if hasSwitched && slices.ContainsFunc(tables, isChanged) && keepsOriginals(change) {
 			return refusef("a revert of migration %s would not give the restored rows of %s.%s their original "+
 				"values of dropped or converted columns; first end its revert window with "+
 				"`pelorus workflow complete %[1]s --wait`", change.GetWorkflow(), database, change.GetTable())

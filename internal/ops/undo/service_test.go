@@ -15,13 +15,14 @@ func TestCheckRevertWindows(t *testing.T) {
 	}
 	tables := []*table{{database: "shop", name: "item"}}
 	harmless := []*migrationv1.SchemaChange{
-		change("shop.copying", "", "item", 1),
+		change("shop.copying", "", "item", 1), change("shop.lossless", "", "item", 2),
 		change("shop.other_table", "", "customer", 2), change("shop.other_database", "crm", "item", 2),
 	}
-	if err := checkRevertWindows(tables, harmless); err != nil {
+	keeps := func(c *migrationv1.SchemaChange) bool { return c.GetWorkflow() != "shop.lossless" }
+	if err := checkRevertWindows(tables, harmless, keeps); err != nil {
 		t.Error(err)
 	}
-	err := checkRevertWindows(tables, append(harmless, change("shop.switched", "", "item", 2)))
+	err := checkRevertWindows(tables, append(harmless, change("shop.switched", "", "item", 2)), keeps)
 	if err == nil || !strings.Contains(err.Error(), "complete shop.switched") {
 		t.Errorf("got %v", err)
 	}
