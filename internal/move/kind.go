@@ -101,3 +101,7 @@ func KeepsSchema(m *reshardv1.Movement) bool {
 	kind := KindOf(m)
 	return kind == KindReshard || kind == KindPlacement || kind == KindDatabase
 }
+
+// FillsLoggedTables reports whether a merged binlog shows the tables on the targets as the streams
+// fill them, while clients read those on the sources under the same names.
+func FillsLoggedTables(m *reshardv1.Movement) bool { return KindOf(m) == KindTables || Imports(m) }

@@ -22,6 +22,7 @@ var recordReaders = map[string]string{
 	"deploy/reconcile/loop/observe.go":    "follows its own reshards, and keeps restarts from backups",
 	"ops/schema/script.go":                "finds an earlier attempt of the same call",
 	"agent/streamer/throttle.go":          "orders copies by priority",
+	"ops/binlogs/dumps.go":                "finds the tables that the log has and a dump would lack",
 	"ops/backups/idle.go":                 "chooses how often to archive",
 	"ops/changefeed/successor.go":         "finds the shard that continues a feed",
 	"ops/indexes/survey.go":               "finds its own builds, and the tables that streams fill without entries",

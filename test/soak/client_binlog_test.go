@@ -25,9 +25,6 @@ type outsideReplica struct {
 
 	// mu is held while replication is checked or restarted.
 	mu sync.Mutex
-	// dumping is held during the dump, and during a revert. A dump lacks the revert's staging
-	// table, so a replica that starts from it could not apply the table's rows.
-	dumping sync.Mutex
 }
 
 // Binlog has a plain server follow the keyspace. It must apply every transaction with all keys
@@ -84,10 +81,6 @@ func (r *outsideReplica) start(s *soak) {
 	databases := append(slices.Sorted(maps.Keys(furtherTables())), bank.Keyspace)
 	// As on one server, DDL can make a dump fail. So can the faults of the other lanes.
 	s.WaitFor("a dump for the outside replica", func() error {
-		if !r.dumping.TryLock() {
-			return errors.New("a migration is being reverted")
-		}
-		defer r.dumping.Unlock()
 		err := f.LoadDump(s.ctx, source, databases...)
 		if err != nil {
 			s.logf("will repeat: %v", err)

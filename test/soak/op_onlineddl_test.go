@@ -17,8 +17,7 @@ func (operations) OnlineChange() operation {
 		id, table, comment := s.prepareMigration()
 		s.moment(func() { s.drive(id, idleIn(onlineddl.Switched), "workflow switch-traffic --wait "+id) })
 		s.wantComment(table, comment, true)
-		if s.rng.IntN(2) == 0 && s.outside.dumping.TryLock() {
-			defer s.outside.dumping.Unlock()
+		if s.rng.IntN(2) == 0 {
 			s.sleep(between(s.rng, 0, 5*time.Second))
 			s.moment(func() { s.drive(id, idleIn(onlineddl.Reverted), "workflow reverse-traffic --wait "+id) })
 			s.wantComment(table, comment, false)
@@ -39,11 +38,8 @@ func (operations) RevertConversion() operation {
 		id := s.submitMigration(depot, "ALTER TABLE "+table+" MODIFY n int")
 		s.moment(func() { s.drive(id, idleIn(onlineddl.Switched), "workflow switch-traffic --wait "+id) })
 		s.wantRows(depot+"."+table, []string{"1\t7", "4\t42"})
-		if s.outside.dumping.TryLock() {
-			defer s.outside.dumping.Unlock()
-			s.moment(func() { s.drive(id, idleIn(onlineddl.Reverted), "workflow reverse-traffic --wait "+id) })
-			s.wantRows(depot+"."+table, []string{"1\t007", "4\t0042"})
-		}
+		s.moment(func() { s.drive(id, idleIn(onlineddl.Reverted), "workflow reverse-traffic --wait "+id) })
+		s.wantRows(depot+"."+table, []string{"1\t007", "4\t0042"})
 		s.drive(id, isDone, "workflow complete --wait "+id)
 		s.moment(func() { s.execute(depot, "DROP TABLE IF EXISTS "+table) })
 		s.wantNoTable(depot + "." + table)

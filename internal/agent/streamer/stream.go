@@ -60,6 +60,9 @@ func (s *stream) runOnce(ctx context.Context) error {
 	if !movesManyDatabases { // those keep their names
 		cfg.TargetDatabase = s.movement.GetTargets()[0].GetDatabase()
 	}
+	if s.fillsLoggedShards() {
+		cfg.HasConsumers = func() bool { return s.mayHaveConsumers(ctx) }
+	}
 	s.configureReplicas(&cfg)
 	throttler := &throttler{stream: s, conn: source}
 	cfg.Throttle = throttler.throttleCopy
@@ -112,6 +115,20 @@ func (s *stream) runOnce(ctx context.Context) error {
 		}
 	}
 	return err
+}
+
+// fillsLoggedShards reports whether a merged binlog would get a table's rows from several targets.
+func (s *stream) fillsLoggedShards() bool {
+	return move.FillsLoggedTables(s.movement) && len(s.movement.GetTargets()) > 1
+}
+
+// mayHaveConsumers is false if the keyspace of the targets is known to have no merged binlog.
+func (s *stream) mayHaveConsumers(ctx context.Context) bool {
+	const timeout = 10 * time.Second
+	ctx, cancel := s.cfg.Topo.WithTimeout(ctx, timeout, 1)
+	defer cancel()
+	keyspace, _, err := s.cfg.Topo.Keyspace(ctx, s.movement.GetTargets()[0].GetKeyspace())
+	return err != nil || keyspace.GetBinlog() != nil
 }
 
 // ddlPolicies maps API values to DDL policies. Any other value stops the stream at a DDL statement.
@@ -317,6 +334,9 @@ func (s *stream) dial(ctx context.Context, to *reshardv1.MovementEnd) (*client.C
 	cfg.User = s.cfg.Login.User
 	cfg.Password = s.cfg.Login.Secret()
 	conn, err := client.DialReserved(ctx, cfg)
+	if err == nil && s.fillsLoggedShards() {
+		ddlnote.Sign(conn)
+	}
 	// The targets of a reshard are not in a merged binlog while streams write to them.
 	if err == nil && move.KindOf(s.movement) == move.KindDatabase {
 		ddlnote.Hide(conn)

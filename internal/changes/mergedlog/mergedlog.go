@@ -23,7 +23,7 @@ func IsUserDatabase(name string) bool {
 func IsUserTable(database, table string) bool {
 	// These become tables of the application, and a replica has no other source for their rows.
 	isStaging := strings.HasPrefix(table, reserved.RestoreTablePrefix) ||
-		strings.HasPrefix(table, reserved.RevertTablePrefix)
+		strings.HasPrefix(table, reserved.RevertTablePrefix) || strings.HasPrefix(table, reserved.ResultTablePrefix)
 	isHelper := reserved.IsHelperTable(table) && !isStaging
 	return IsUserDatabase(database) && !isHelper && !reserved.IsIndexTable(table)
 }

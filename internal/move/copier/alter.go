@@ -10,17 +10,19 @@ import (
 	"slices"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/changes/tailer"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
-
-	"golang.org/x/sync/errgroup"
 )
 
 // OnDDL is the policy for a statement that alters or truncates a single copied table. Any other
@@ -95,6 +97,8 @@ type ddlEvent struct {
 	// table is an index into Config.Tables. text is the statement rewritten for the targets.
 	table int
 	text  string
+	// note is for a merged binlog, and may be zero.
+	note ddlnote.Note
 }
 
 func (a *ddlEvent) Error() string { return fmt.Sprintf("%.200s", a.text) }
@@ -127,7 +131,12 @@ func (c *copier) applyDDLPolicy(txn *tailer.Txn[[]Change], q tailer.Statement, s
 		return len(t.OtherStreams) > 0
 	})
 	stream := ddl.Stream{ShardingColumns: c.Tables[at].ShardingColumns, Merges: merges}
-	if reason := ddl.StreamObstacle([]byte(q.Text), x, stream); reason != "" {
+	reason := ddl.StreamObstacle([]byte(q.Text), x, stream)
+	// Only a control node can tell the consumers to do without the key until the switch.
+	if reason == "" && needsUniqueKeys(x) && c.isShardedForConsumers(c.Tables[at]) {
+		reason = "adds or needs a unique key, which replicas of the merged binlog cannot have yet"
+	}
+	if reason != "" {
 		return &DDLError{error: fmt.Errorf("%w (it cannot be applied to the targets because it %s)", stopErr, reason)}
 	}
 	if c.OnDDL == StopAtDDL {
@@ -137,6 +146,26 @@ func (c *copier) applyDDLPolicy(txn *tailer.Txn[[]Change], q tailer.Statement, s
 		id: txn.ID, at: txn.Time, query: q, table: at,
 		text: q.Text[:name.Start] + c.targetTables[at].String() + q.Text[name.End:],
 	}
+}
+
+// needsUniqueKeys reports whether a statement adds a unique key, or may fail on a table that has
+// plain indexes in their place.
+func needsUniqueKeys(x *parse.DDLStmt) bool {
+	usesKey := func(clause parse.AlterClause) bool {
+		drop, isDrop := clause.(*parse.DropClause)
+		_, partitions := clause.(*parse.Partitioning) // PARTITION BY KEY () uses the primary key
+		return partitions || isDrop && drop.Part == parse.PartConstraint
+	}
+	return slices.ContainsFunc(x.Clauses, usesKey) ||
+		slices.ContainsFunc(parse.ElementsOf[*parse.IndexDef](x.Elements()), (*parse.IndexDef).Unique) ||
+		slices.ContainsFunc(parse.ElementsOf[*parse.ColumnDef](x.Elements()),
+			func(c *parse.ColumnDef) bool { return c.Unique })
+}
+
+// isShardedForConsumers reports whether a merged binlog may get rows of t from several targets.
+func (c *copier) isShardedForConsumers(t Table) bool {
+	isSharded := len(c.Targets) > 1 && t.Placement != nil && len(t.ShardingColumns) > 0
+	return isSharded && c.HasConsumers != nil && c.HasConsumers()
 }
 
 // halt stops the copier for the given reason. If a table was altered, it first flushes all queued
@@ -373,7 +402,20 @@ func (c *copier) execDDL(ctx context.Context, conn *client.Conn, stream string, 
 	if err := conn.InitDB(ctx, c.targetTables[a.table].Database); err != nil {
 		return err
 	}
-	return tabledef.Exec(ctx, c.Owner, conn, a.text)
+	return tabledef.Exec(ctx, c.Owner, notedConn{conn, a.note}, a.text)
+}
+
+// notedConn adds a note, unless it is zero, to the statements of Exec.
+type notedConn struct {
+	*client.Conn
+	note ddlnote.Note
+}
+
+func (c notedConn) Exec(ctx context.Context, sql string) (wire.OK, error) {
+	if !c.note.IsZero() {
+		sql = c.note.On(sql)
+	}
+	return c.Conn.Exec(ctx, sql)
 }
 
 // definitionDigest returns the digest of a table's definition.

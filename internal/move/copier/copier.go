@@ -22,6 +22,8 @@ import (
 	"strings"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/pelorusdb/pelorus/internal/changes/tailer"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
@@ -30,8 +32,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
-
-	"golang.org/x/sync/errgroup"
 )
 
 // readAheadBytes limits the buffered binlog changes, as measured by Change.size.
@@ -162,6 +162,9 @@ type Config struct {
 	OnAlter func(Table)
 	// LogsDDL makes the stream maintain Progress.DDL. Hidden is the value for Progress.Hidden.
 	LogsDDL, Hidden bool
+	// HasConsumers is set if a merged binlog of the targets' keyspace would show the tables as they
+	// are filled. It reports whether there may be such a log. Target.Dial must use ddlnote.Sign.
+	HasConsumers func() bool
 	// WritesToSource is true if the source's binlog also has the commits of this movement's
 	// streams.
 	WritesToSource bool

@@ -9,6 +9,9 @@ import (
 	"slices"
 	"strings"
 
+	"golang.org/x/sync/errgroup"
+
+	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/changes/tailer"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
@@ -17,8 +20,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
-
-	"golang.org/x/sync/errgroup"
 )
 
 // rotation is a ddl.Rotation in the binlog. Unlike other DDL, it concerns only the rows of its own
@@ -71,6 +72,18 @@ func (c *copier) rotate(ctx context.Context, r *rotation) error {
 		return fmt.Errorf("%.200s: %w", r.text, err)
 	}
 	return nil
+}
+
+// removalNote tells a merged binlog that all targets will run a rotation that removes rows. Without
+// it, the log would stop its replicas if one target took a second longer than another.
+func (c *copier) removalNote(r *rotation, id string) ddlnote.Note {
+	switch {
+	case c.HasConsumers == nil, r.Kind == ddl.Layout:
+		return ddlnote.Note{}
+	case c.Tables[r.table].OnlyOn != nil:
+		return ddlnote.Note{Scope: ddlnote.Alone, ID: id}
+	}
+	return ddlnote.Note{Scope: ddlnote.ScopeOf(len(c.Targets)), ID: id}
 }
 
 // errOtherPartitions indicates that the partitions of a target do not match the statement.
@@ -146,13 +159,16 @@ func (c *copier) rotateTarget(ctx context.Context, r *rotation, at int, before, 
 			if err := lockEmptyPartitions(ctx, conn, t.Stream, c.Epoch, table, droppable); err != nil {
 				return err
 			}
-			if err := tabledef.Exec(ctx, c.Owner, conn, statement.text); err != nil {
+			// Each target may drop the partition for another source, so the note can have no ID.
+			noted := notedConn{conn, c.removalNote(r, "")}
+			if err := tabledef.Exec(ctx, c.Owner, noted, statement.text); err != nil {
 				return err
 			}
 			statement.text = ""
 		}
 	}
 	if statement.text != "" {
+		statement.note = c.removalNote(r, digest(t.Stream+" "+after))
 		if err := c.execDDL(ctx, conn, t.Stream, &statement); err != nil {
 			return err
 		}

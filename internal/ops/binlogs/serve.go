@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 
 	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/binlogv1"
 	"github.com/pelorusdb/pelorus/internal/changes/mergedlog"
@@ -148,9 +149,20 @@ func (s *Service) Locate(
 		return nil, connect.NewError(connect.CodeUnavailable,
 			errors.Join(errors.New("the merge is not running"), failure))
 	}
+	// A dump needs two equal answers. Before the second, this sees the operations at that position.
+	var obstacle string
+	if req.Msg.GetIsUrgent() {
+		if obstacle, err = s.dumpObstacle(ctx, req.Msg.GetKeyspace()); err != nil {
+			return nil, connect.NewError(connect.CodeUnavailable, err)
+		}
+	}
 	end, err := merger.Locate(ctx, req.Msg.GetIsUrgent())
 	if err != nil {
 		return nil, logError(err)
+	}
+	if obstacle != "" {
+		end = proto.CloneOf(end) // other calls share it
+		end.DumpObstacle = &obstacle
 	}
 	return connect.NewResponse(end), nil
 }

@@ -295,6 +295,11 @@ func (a TableAdapter) apply(
 			}
 		}
 	}
+	if len(work) > 0 {
+		if err := a.Job.relaxKeys(ctx, m); err != nil {
+			return err
+		}
+	}
 	// The tables are ready, so the streams may copy them.
 	_, err = a.update(ctx, fence, staleReason, dropped, func(m *reshardv1.Movement) {
 		last(m)

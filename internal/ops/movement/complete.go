@@ -29,7 +29,7 @@ func (j *Job) completeSteps() []run.Step {
 	// Replica reads may still go to the old shards, which become stale once the streams stop.
 	steps := []run.Step{j.switchReadsStep(readTypes, false), {
 		Step: workflow.Step{Name: "stop streams", Changes: "stops reverse replication", Tries: maxStepAttempts},
-		Do:   j.stopForGood, Undo: j.startStreams,
+		Do:   j.stopForGood, Undo: j.undoStopForGood,
 	}}
 	if !j.Completing.GetKeepData() {
 		steps = append(steps, run.Step{
@@ -66,10 +66,22 @@ func (j *Job) completeSteps() []run.Step {
 
 // stopForGood stops reverse replication. Old tables that keep their names get their triggers back.
 func (j *Job) stopForGood(ctx context.Context, w *run.Work) error {
-	if err := j.stop(ctx, w); err != nil || !j.Completing.GetKeepData() || j.Completing.GetRenameTables() {
+	if err := j.stop(ctx, w); err != nil || !j.Completing.GetKeepData() {
+		return err
+	}
+	if err := j.restoreKeysOfKept(ctx, w); err != nil || j.Completing.GetRenameTables() {
 		return err
 	}
 	return j.restoreTriggers(ctx, w)
+}
+
+func (j *Job) undoStopForGood(ctx context.Context, w *run.Work) error {
+	if j.Completing.GetKeepData() {
+		if err := j.relaxKeysBeforeStart(ctx, w); err != nil {
+			return err
+		}
+	}
+	return j.startStreams(ctx, w)
 }
 
 // dropOldTables drops the moved tables on the shards that no longer serve them.
@@ -234,6 +246,9 @@ func (j *Job) stopAndDropStreams(ctx context.Context, w *run.Work) error {
 // buildDeferredIndexes builds the indexes that the streams deferred. A cancel must finish, so it
 // skips an index that the server keeps rejecting.
 func (j *Job) buildDeferredIndexes(ctx context.Context, w *run.Work) error {
+	if err := j.restoreKeysOfKept(ctx, w); err != nil {
+		return err
+	}
 	m, _, err := j.Movement(ctx)
 	if m == nil || err != nil {
 		return err

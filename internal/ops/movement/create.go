@@ -161,6 +161,9 @@ func (j *Job) start(ctx context.Context, w *run.Work) error {
 	if err := j.dropTargetIndexes(ctx, w); err != nil {
 		return err
 	}
+	if err := j.relaxKeysBeforeStart(ctx, w); err != nil {
+		return err
+	}
 	facts := w.Facts()
 	return w.Act(ctx, j.ID, "start the streams", func(ctx context.Context) error {
 		return j.Topo.UpdateMovement(ctx, j.ID, func(m *reshardv1.Movement) (bool, error) {

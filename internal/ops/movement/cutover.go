@@ -424,9 +424,13 @@ func (j *Job) waitWritable(ctx context.Context, w *run.Work) error {
 	if err != nil || w.Dry() {
 		return err
 	}
-	ctx, cancel := j.Topo.WithTimeout(ctx, writableTimeout+shards.FanOutTime(len(m.GetSources())), 2*ResumeRequests)
+	timeout := writableTimeout + shards.FanOutTime(len(m.GetSources()))
+	limited, cancel := j.Topo.WithTimeout(ctx, timeout, 2*ResumeRequests)
 	defer cancel()
-	return j.Switcher.WaitWritable(ctx, w, m)
+	if err := j.Switcher.WaitWritable(limited, w, m); err != nil {
+		return err
+	}
+	return j.restoreKeysAfterSwitch(shards.WithProgress(ctx, w.Progress), m)
 }
 
 // reverseStreams starts reverse replication. It removes the streams of the old direction first,
@@ -468,6 +472,9 @@ func (j *Job) reverseStreams(ctx context.Context, w *run.Work) error {
 		return j.abandonReverseReplication(ctx, w, err)
 	}
 	if err := j.dropTargetIndexes(ctx, w); err != nil {
+		return j.abandonReverseReplication(ctx, w, err)
+	}
+	if err := j.relaxKeysBeforeStart(ctx, w); err != nil {
 		return j.abandonReverseReplication(ctx, w, err)
 	}
 	if err := j.insertStreams(ctx, w, m, starts, slices.Repeat([]string{progress}, len(starts))); err != nil {

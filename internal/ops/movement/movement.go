@@ -109,6 +109,8 @@ type Job struct {
 	Adapter  Adapter
 	// ID is the workflow ID.
 	ID string
+	// CreatedAt is when the workflow was created. Operation sets it.
+	CreatedAt time.Time
 	// EarlyIndexes creates the secondary indexes on the targets before the copy instead of after
 	// it.
 	EarlyIndexes bool

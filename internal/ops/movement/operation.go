@@ -83,6 +83,7 @@ func Repeatable(context.Context, *run.Work) fact.Truth { return fact.Unknown }
 
 // Operation builds an operation of a workflow.
 func (j *Job) Operation(w *workflowv1.Workflow, name string, args *anypb.Any) (run.Operation, error) {
+	j.CreatedAt = w.GetCreatedAt().AsTime()
 	op, err := j.buildOperation(w, name, args)
 	op.Steps = WithProgressTimeouts(op.Steps)
 	return op, err

@@ -139,6 +139,10 @@ func (j *job) recheck(ctx context.Context, w *run.Work, forward bool) error {
 	if err == nil && forward {
 		err = j.checkDDL(ctx, c)
 	}
+	// The log may have been enabled during the copy. Later cutovers log the rows if they need to.
+	if err == nil && c.GetGeneration() == 1 {
+		err = j.checkBinlog(ctx, c)
+	}
 	return cmp.Or(err, w.Set(factGeneration, workflow.Number(int64(c.GetGeneration()))))
 }
 

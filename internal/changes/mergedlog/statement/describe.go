@@ -91,6 +91,7 @@ func describe(state State, in Input) (*entry, ddlnote.Scope, error) {
 		e.Key = fmt.Sprintf("%.12x", sha256.Sum256(fmt.Append(nil, x.Verb, x.Object, x.Name.Name.Name, e.Objects)))
 	}
 	e.Breaks = breaksOldRows(x)
+	e.EndsTables = endsTables(x)
 	// Statements that only the home runs may lie before the home's copy.
 	e.IsReady = scope != ddlnote.Copy && fitsOldRows(x)
 	if scope == ddlnote.Unknown {
@@ -112,6 +113,9 @@ func describe(state State, in Input) (*entry, ddlnote.Scope, error) {
 
 // describeNote completes the entry of a statement that only carries its note.
 func (l logged) describeNote(e *entry, scope ddlnote.Scope) (err error) {
+	if l.note.Keys != nil {
+		return l.describeKeys(e)
+	}
 	subject := l.note.Subject
 	e.Tables = []Table{{subject.Database, subject.Table}}
 	e.Objects = []object{{fold(subject.Database), fold(subject.Table)}}
@@ -129,6 +133,7 @@ func (l logged) describeNote(e *entry, scope ddlnote.Scope) (err error) {
 		x := parseDDL(out.GetText(), l.mode)
 		e.IsReady = e.IsReady && x != nil && fitsOldRows(x)
 		e.Breaks = e.Breaks || x == nil || breaksOldRows(x)
+		e.EndsTables = e.EndsTables || x != nil && endsTables(x)
 	}
 	return nil
 }

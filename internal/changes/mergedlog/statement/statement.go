@@ -85,6 +85,9 @@ type entry struct {
 	Objects []object `json:",omitempty"`
 	// Breaks is true if a replica would misapply rows that a shard has logged before the statement.
 	Breaks bool `json:",omitempty"`
+	// EndsTables is true if it drops or renames Tables. Keys follows Output; see keys.go.
+	EndsTables bool        `json:",omitempty"`
+	Keys       []keyChange `json:",omitempty"`
 
 	Received time.Time
 	Passed   []string
@@ -130,6 +133,10 @@ func (e *entry) changes(tables []Table) bool {
 	return slices.ContainsFunc(e.Tables, func(own Table) bool { return slices.ContainsFunc(tables, own.overlaps) })
 }
 
+// isOrdered reports whether a shard logs the unwritten statement only after all earlier ones on its
+// tables. A note on keys locks no table, and can overtake an ALTER TABLE that is still running.
+func (e *entry) isOrdered() bool { return !e.IsUnknown && len(e.Keys) == 0 }
+
 // isRelated reports whether the order of two statements matters.
 func (e *entry) isRelated(other *entry) bool {
 	return slices.ContainsFunc(e.Objects, func(o object) bool { return slices.ContainsFunc(other.Objects, o.overlaps) })
@@ -143,11 +150,14 @@ type Tracker struct {
 	// finished has the fields ID and Run of the last entries that were removed. A step that is
 	// repeated after a failure can log its note again.
 	finished []string
+	// relaxed has the tables in which consumers have plain indexes in place of unique keys.
+	relaxed []Table
 }
 
 type checkpoint struct {
 	Entries  []*entry `json:",omitempty"`
 	Finished []string `json:",omitempty"`
+	Relaxed  []Table  `json:",omitempty"`
 }
 
 // NewTracker continues from a result of Encode, or starts with nil.
@@ -161,12 +171,12 @@ func NewTracker(encoded []byte) (*Tracker, error) {
 	if slices.Contains(c.Entries, nil) {
 		return nil, errors.New("a pending statement is empty")
 	}
-	return &Tracker{entries: c.Entries, finished: c.Finished}, nil
+	return &Tracker{entries: c.Entries, finished: c.Finished, relaxed: c.Relaxed}, nil
 }
 
 // Encode returns the state for a checkpoint.
 func (t *Tracker) Encode() []byte {
-	encoded, _ := json.Marshal(checkpoint{Entries: t.entries, Finished: t.finished}) // cannot fail
+	encoded, _ := json.Marshal(checkpoint{Entries: t.entries, Finished: t.finished, Relaxed: t.relaxed}) // cannot fail
 	return encoded
 }
 
@@ -209,7 +219,7 @@ func (t *Tracker) Pass(state State, in Input) ([]Output, error) {
 	// The statements on one table run in the same order everywhere. So the shard has skipped any
 	// earlier one that it has not passed yet.
 	for _, earlier := range t.entries[:at] {
-		if !seen.IsUnknown && earlier.changes(e.Tables) {
+		if seen.isOrdered() && earlier.changes(e.Tables) {
 			earlier.pass(in.Shard)
 		}
 	}
@@ -248,7 +258,7 @@ func (t *Tracker) insert(e *entry, shard string) int {
 		}
 		at = i
 		// Those shards have got further without running it.
-		if e.IsUnknown && !other.IsUnknown && other.changes(e.Tables) {
+		if e.IsUnknown && other.isOrdered() && other.changes(e.Tables) {
 			for _, ahead := range other.Passed {
 				e.pass(ahead)
 			}
@@ -271,6 +281,7 @@ func (t *Tracker) release(state State) (due []Output) {
 				due = append(due, e.IfPartial...)
 			}
 			due = append(due, e.Output...)
+			due = append(due, t.changeKeys(e)...)
 			e.Output = nil
 			e.IfPartial = nil
 			e.IsWritten = true

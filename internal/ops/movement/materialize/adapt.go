@@ -11,6 +11,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/changes/tailer"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
@@ -40,6 +41,7 @@ func (k kind) newJob(w *workflowv1.Workflow, spec *reshardv1.MaterializeSpec, v 
 		Job:  &movement.Job{Deps: k.Deps, ID: w.GetId(), EarlyIndexes: true, RequireNewTables: true},
 		spec: spec, view: v,
 	}
+	j.CreatedAt = w.GetCreatedAt().AsTime()
 	j.Switcher, j.Adapter, j.ExtraCleanupTables = j, j, j.extraCleanupTables
 	return j
 }
@@ -48,6 +50,18 @@ func (k kind) newJob(w *workflowv1.Workflow, spec *reshardv1.MaterializeSpec, v 
 // previous result until it is dropped.
 func (j *job) rebuiltResult() string  { return movement.HelperName("result", j.ID) }
 func (j *job) replacedResult() string { return movement.HelperName("stale", j.ID) }
+
+// rebuiltCopy takes the place of rebuiltResult for the further copies of a reference table. A
+// merged binlog has the rows of rebuiltResult, and its consumers need each row once.
+func (j *job) rebuiltCopy() string { return movement.HelperName("trial", j.ID) + "_result" }
+
+// rebuiltOn returns the table in which a target rebuilds the result.
+func (j *job) rebuiltOn(target int, t *reshardv1.MovedTable) string {
+	if target > 0 && t.GetOnTargets() == nil {
+		return j.rebuiltCopy()
+	}
+	return j.rebuiltResult()
+}
 
 // servingEnds returns the serving shards of the database of e.
 func (j *job) servingEnds(ctx context.Context, e *reshardv1.MovementEnd) ([]*reshardv1.MovementEnd, error) {
@@ -192,7 +206,9 @@ func (j *job) followShards(ctx context.Context, fence []topo.Cmp) (*reshardv1.Mo
 
 // helperTables returns all tables of the workflow except the result.
 func (j *job) helperTables() []string {
-	return []string{reserved.StagingTablePrefix + j.spec.GetInto(), j.rebuiltResult(), j.replacedResult()}
+	return []string{
+		reserved.StagingTablePrefix + j.spec.GetInto(), j.rebuiltResult(), j.rebuiltCopy(), j.replacedResult(),
+	}
 }
 
 // requestRecopy prepares the targets for the current definition of the source table and asks the
@@ -231,8 +247,13 @@ func (j *job) requestRecopy(ctx context.Context, s *movement.Sessions, fence []t
 			if !moved.GetRecopy().GetRebuilds() {
 				return nil
 			}
-			return j.createEmptyResult(ctx, conn, e.GetDatabase(), d)
+			return j.createEmptyResult(ctx, conn, e.GetDatabase(), j.rebuiltOn(at, moved), d, moved)
 		}); err != nil {
+			return err
+		}
+	}
+	if moved.GetRecopy().GetRebuilds() {
+		if err := j.logEmptyResult(ctx, m); err != nil {
 			return err
 		}
 	}
@@ -242,11 +263,31 @@ func (j *job) requestRecopy(ctx context.Context, s *movement.Sessions, fence []t
 	})
 }
 
+// logEmptyResult gives the consumers of a merged binlog the second result table. The statements of
+// createEmptyResult are hidden from them, because one target can repeat those without the others.
+func (j *job) logEmptyResult(ctx context.Context, m *reshardv1.Movement) error {
+	first := m.GetTargets()[0]
+	return j.OnPrimary(ctx, first, func(_ *shards.Primary, conn *client.Conn) error {
+		create, err := tabledef.ReadDefinition(ctx, conn, first.GetDatabase(), j.rebuiltResult())
+		if err != nil {
+			return err
+		}
+		return j.LogNote(ctx, m.GetTargets(), j.rebuiltResult(), ddlnote.Note{
+			ID:  j.NoteID(m.GetGeneration(), m.GetRecopies(), create),
+			SQL: [][]byte{[]byte("DROP TABLE IF EXISTS " + value.Ident(j.rebuiltResult())), []byte(create)},
+		})
+	})
+}
+
 // createEmptyResult recreates the staging table and connects it to a second, empty result table.
-func (j *job) createEmptyResult(ctx context.Context, conn *client.Conn, database string, d *movement.Definition) error {
+func (j *job) createEmptyResult(
+	ctx context.Context, conn *client.Conn, database, name string, d *movement.Definition, t *reshardv1.MovedTable,
+) error {
+	ddlnote.Hide(conn)
 	staging := reserved.StagingTablePrefix + j.spec.GetInto()
 	key := d.Table.KeyColumns()
-	createSQL, err := j.view.createTableSQL(value.Ident(j.rebuiltResult()), value.Ident(staging), key)
+	createSQL, err := j.view.createTableSQL(value.Ident(name), value.Ident(staging), d.Table,
+		t.GetOnTargets().GetColumns())
 	if err != nil {
 		return run.Refused("%v", err)
 	}
@@ -260,12 +301,12 @@ func (j *job) createEmptyResult(ctx context.Context, conn *client.Conn, database
 		return err
 	}
 	for _, clause := range tabledef.MissingIndexes(current, "") {
-		err := movement.ExecAll(ctx, conn, "ALTER TABLE "+value.Ident(j.rebuiltResult())+" "+clause)
+		err := movement.ExecAll(ctx, conn, "ALTER TABLE "+value.Ident(name)+" "+clause)
 		if err != nil && !movement.IsRejected(err) {
 			return err
 		}
 	}
-	return movement.ExecAll(ctx, conn, j.view.triggers(database, staging, j.rebuiltResult(), key)...)
+	return movement.ExecAll(ctx, conn, j.view.triggers(database, staging, name, key)...)
 }
 
 // replaceResult replaces the result with the rebuilt one on each target. Triggers name their table,
@@ -275,9 +316,9 @@ func (j *job) replaceResult(ctx context.Context, s *movement.Sessions, fence []t
 		func(m *reshardv1.Movement) { m.Tables[0].Recopy.Replacing = new(true) }); err != nil {
 		return err
 	}
-	for at, e := range s.Movement.GetTargets() {
+	for at := range s.Movement.GetTargets() {
 		if err := j.AlterTarget(ctx, s.Movement, at, fence, func(conn *client.Conn) error {
-			return j.swapResult(ctx, conn, e.GetDatabase())
+			return j.swapResult(ctx, conn, s.Movement, at)
 		}); err != nil {
 			return err
 		}
@@ -288,7 +329,10 @@ func (j *job) replaceResult(ctx context.Context, s *movement.Sessions, fence []t
 }
 
 // swapResult performs replaceResult on one target. It is idempotent.
-func (j *job) swapResult(ctx context.Context, conn *client.Conn, database string) error {
+func (j *job) swapResult(ctx context.Context, conn *client.Conn, m *reshardv1.Movement, target int) error {
+	ddlnote.Hide(conn)
+	database := m.GetTargets()[target].GetDatabase()
+	name := j.rebuiltOn(target, m.GetTables()[0])
 	staging := reserved.StagingTablePrefix + j.spec.GetInto()
 	into := j.spec.GetInto()
 	tables, err := tabledef.Load(ctx, conn, database, []string{staging})
@@ -296,16 +340,24 @@ func (j *job) swapResult(ctx context.Context, conn *client.Conn, database string
 		return err
 	}
 	// Without the rebuilt table, an interrupted call has already renamed it.
-	pending, err := applier.TableExists(ctx, conn, database, j.rebuiltResult())
+	pending, err := applier.TableExists(ctx, conn, database, name)
 	if err != nil {
 		return err
 	}
 	var statements []string
 	result := value.Ident(into)
-	rebuilt := value.Ident(j.rebuiltResult())
+	rebuilt := value.Ident(name)
 	if pending {
+		note := ddlnote.Note{
+			Scope: ddlnote.ScopeOf(len(m.GetTargets())), ID: j.NoteID(m.GetGeneration(), m.GetRecopies(), "swap"),
+			Subject: &ddlnote.Subject{Database: database, Table: into}, Database: move.TargetDatabase(m),
+			SQL: [][]byte{
+				[]byte("DROP TABLE IF EXISTS " + result),
+				[]byte("RENAME TABLE " + value.Ident(j.rebuiltResult()) + " TO " + result),
+			},
+		}
 		statements = append(statements, "CREATE TABLE IF NOT EXISTS "+result+" LIKE "+rebuilt,
-			"RENAME TABLE "+result+" TO "+value.Ident(j.replacedResult())+", "+rebuilt+" TO "+result)
+			note.On("RENAME TABLE "+result+" TO "+value.Ident(j.replacedResult())+", "+rebuilt+" TO "+result))
 	}
 	for _, s := range j.view.triggers(database, staging, into, tables[0].KeyColumns()) {
 		statements = append(statements, "DROP TRIGGER IF EXISTS "+triggerName(s), s)

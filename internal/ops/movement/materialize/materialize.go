@@ -163,7 +163,7 @@ func (j *job) sourceTable(ctx context.Context, p *shards.Primary, database strin
 		return nil, err
 	}
 	if err = j.view.check(list[0]); err == nil {
-		_, err = j.view.createTableSQL("t", "t", list[0].KeyColumns())
+		_, err = j.view.createTableSQL("t", "t", list[0], nil)
 	}
 	if err != nil {
 		return nil, run.Refused("%v", err)
@@ -191,7 +191,7 @@ func checkKeysUnique(m *reshardv1.Movement, t *move.Table, doc *vschema.Document
 func (j *job) extraCleanupTables(w *run.Work, m *reshardv1.Movement, shard string, keepData bool) []string {
 	var out []string
 	if m.GetTables()[0].GetRecopy().GetRebuilds() {
-		out = []string{j.rebuiltResult(), j.replacedResult()}
+		out = []string{j.rebuiltResult(), j.rebuiltCopy(), j.replacedResult()}
 	}
 	if keepData {
 		return append(out, reserved.StagingTablePrefix+j.spec.GetInto())
@@ -289,7 +289,8 @@ func (j *job) createResult(ctx context.Context, w *run.Work) error {
 					return err
 				}
 			}
-			createSQL, err := j.view.createTableSQL(result, value.Ident(database)+"."+value.Ident(name), t.KeyColumns())
+			createSQL, err := j.view.createTableSQL(result, value.Ident(database)+"."+value.Ident(name), t,
+				m.GetTables()[0].GetOnTargets().GetColumns())
 			if err != nil {
 				return run.Refused("%v", err)
 			}

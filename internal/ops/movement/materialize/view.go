@@ -8,6 +8,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
@@ -283,9 +284,10 @@ func coalesced(e parse.Expr) bool {
 	return ok && (f.Name == "COALESCE" || f.Name == "IFNULL")
 }
 
-// createTableSQL returns the statement that creates the empty result table. key lists the key
-// columns of the source table.
-func (v *view) createTableSQL(into, staging string, key []string) (string, error) {
+// createTableSQL returns the statement that creates the empty result table. sharding lists the
+// columns of the source table that choose the shard of a result row.
+func (v *view) createTableSQL(into, staging string, source *move.Table, sharding []string) (string, error) {
+	kind, key := "PRIMARY KEY", source.KeyColumns()
 	var list, by, primary []string
 	for _, c := range v.columns {
 		text := "COUNT(*)"
@@ -315,8 +317,33 @@ func (v *view) createTableSQL(into, staging string, key []string) (string, error
 			}
 			primary = append(primary, value.Ident(v.columns[i].name))
 		}
+		// Each shard is written on its own, so a row that changes its shard can be on two for a
+		// while. A replica of the merged binlog has both in one table.
+		for _, c := range v.columns {
+			isSource := func(name string) bool { return strings.EqualFold(name, c.source) }
+			if !slices.ContainsFunc(sharding, isSource) || slices.ContainsFunc(key, isSource) {
+				continue
+			}
+			def := source.Definition.Column(c.source)
+			primary = append(primary, value.Ident(c.name)+keyPrefix(def))
+			if def.Nullable {
+				kind = "UNIQUE KEY"
+			}
+		}
 	}
-	return "CREATE TABLE " + into + " (PRIMARY KEY (" + strings.Join(primary, ", ") + ")) " + out, nil
+	return "CREATE TABLE " + into + " (" + kind + " (" + strings.Join(primary, ", ") + ")) " + out, nil
+}
+
+// keyPrefix returns the length in parentheses with which a long string fits into a key, or "".
+func keyPrefix(c *catalog.Column) string {
+	const longest, longestOfLOB = 255, 63 // a TINYTEXT holds 63 characters of four bytes
+	switch {
+	case strings.HasSuffix(c.Base, "text"), strings.HasSuffix(c.Base, "blob"):
+		return fmt.Sprintf("(%d)", longestOfLOB)
+	case strings.HasPrefix(c.Base, "var") && c.Length > longest:
+		return fmt.Sprintf("(%d)", longest)
+	}
+	return ""
 }
 
 // addRowSQL returns the trigger body that adds NEW to the result. removeRowSQL returns the one that
