@@ -171,7 +171,7 @@ func TestRowsRoundTrip(t *testing.T) {
 		{TypeLong, "x"}, {TypeLong, ""}, {TypeDouble, "1,5"}, {TypeDate, "2024-01"},
 		{TypeDatetime, "2024-01-01T00:00:00"},
 		{TypeTime, "1:2"}, {TypeTime, "1:2:3.1234567"}, {TypeDatetime, "2024-01-01 00:00:00x"},
-		{TypeDate, "20240-01-01"},
+		{TypeDate, "20240-01-01"}, {TypeLong, "2147483648"}, {TypeTiny, "-129"},
 	} {
 		if _, err := AppendBinaryRow(nil, []Column{{Type: bad.typ}}, [][]byte{[]byte(bad.text)}); err == nil {
 			t.Errorf("type %d accepts %q", bad.typ, bad.text)

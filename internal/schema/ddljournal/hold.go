@@ -140,8 +140,8 @@ func (j *job) keepHold(ctx context.Context) {
 	if j.plan.MayRename { // a reader must not see the empty table of a statement that then fails
 		renewed = bus.Hold
 	}
-	// A gateway does not compare the types that shards return, and its catalog learns of the first
-	// shard's change only afterward. It would decode or merge one shard's rows by another's types.
+	// A gateway's catalog learns of the first shard's change only afterward. A read would fail on
+	// columns of different types, or merge strings of different collations.
 	if j.plan.Cost == costBlocking && j.plan.ChangesColumns {
 		renewed = bus.Hold
 	}

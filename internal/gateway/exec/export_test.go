@@ -1,0 +1,4 @@
+package exec
+
+// SameShape is sameShape, for the tests on real servers.
+var SameShape = sameShape
