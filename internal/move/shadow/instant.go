@@ -11,6 +11,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/move/blockers"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 )
@@ -124,21 +125,11 @@ func rowVersionsExhausted(ctx context.Context, conn *client.Conn, admin blockers
 // conn must have the settings of move.SessionSQL. The caller must close it afterward, because it
 // keeps a named lock.
 func ChangesOnlyMetadata(ctx context.Context, conn *client.Conn, admin blockers.Query, c Change) (bool, error) {
-	c = Change{proto.CloneOf(c.SchemaChange)}
-	c.Id = new(fmt.Sprintf("%08x", rand.Uint32()))
 	s, err := c.statement(conn)
 	if err != nil {
 		return false, err
 	}
-	// The agent drops helper tables without a record unless this lock is held. So it also cleans up
-	// after a failure.
-	if err := (&Cutover{Change: c, Conn: conn}).getLock(ctx, 0); err != nil {
-		return false, err
-	}
-	defer func() {
-		_, _ = conn.Exec(ctx, "DROP TABLE IF EXISTS "+c.qualified(c.helper(oldSide))+", "+c.qualified(c.Target()))
-	}()
-	_, instant, err := CreateShadow(ctx, conn, c, admin)
+	instant, err := tryOnEmptyCopy(ctx, conn, admin, c)
 	if err != nil || instant.Algorithm == "" {
 		return false, err
 	}
@@ -151,4 +142,38 @@ func ChangesOnlyMetadata(ctx context.Context, conn *client.Conn, admin blockers.
 	addsOrDrops := len(s.Stmt.AddedColumns())+len(s.Dropped) > 0
 	rebuildsInPlace := requested == "INPLACE" && addsOrDrops && !conn.IsMariaDB()
 	return requested != "COPY" && !rebuildsInPlace, nil
+}
+
+// AllowsWrites reports whether a server would accept writes to the table while it runs the
+// statement of c. It has the requirements and errors of ChangesOnlyMetadata.
+func AllowsWrites(ctx context.Context, conn *client.Conn, c Change) (bool, error) {
+	s, err := c.statement(conn)
+	if err != nil {
+		return false, err
+	}
+	c = Change{proto.CloneOf(c.SchemaChange)}
+	c.Plain = new(true) // the server then judges ALGORITHM and LOCK
+	c.Sql = new("ALTER TABLE " + value.Ident(s.Table) + " ALGORITHM = " + ddl.Method(s.Stmt, "ALGORITHM") +
+		", LOCK = NONE, " + s.Clauses(s.Table, nil))
+	_, err = tryOnEmptyCopy(ctx, conn, nil, c)
+	if errno.Is(err, errno.MethodNotSupported, errno.AlterNotSupported) {
+		return false, nil
+	}
+	return err == nil, err
+}
+
+// tryOnEmptyCopy calls CreateShadow under a random ID, and drops the tables again.
+func tryOnEmptyCopy(ctx context.Context, conn *client.Conn, admin blockers.Query, c Change) (Instant, error) {
+	c = Change{proto.CloneOf(c.SchemaChange)}
+	c.Id = new(fmt.Sprintf("%08x", rand.Uint32()))
+	// The agent drops helper tables without a record unless this lock is held. So it also cleans up
+	// after a failure.
+	if err := (&Cutover{Change: c, Conn: conn}).getLock(ctx, 0); err != nil {
+		return Instant{}, err
+	}
+	defer func() {
+		_, _ = conn.Exec(ctx, "DROP TABLE IF EXISTS "+c.qualified(c.helper(oldSide))+", "+c.qualified(c.Target()))
+	}()
+	_, instant, err := CreateShadow(ctx, conn, c, admin)
+	return instant, err
 }

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"sync/atomic"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/base/rowdata"
@@ -76,6 +78,16 @@ func (x *execution) admitOffline(ctx context.Context, d *decision, table string,
 
 // changesOnlyMetadata asks all shards, because each counts the instant changes of its own table.
 func (x *execution) changesOnlyMetadata(ctx context.Context, d *decision, table string) (bool, error) {
+	return x.askShards(ctx, d, table, func(c *Conn, change shadow.Change) (bool, error) {
+		return shadow.ChangesOnlyMetadata(ctx, c.Conn, c.queryTexts, change)
+	})
+}
+
+// askShards reports whether a trial of the statement on an empty copy of its table returns true on
+// all shards that have rows of the table. It returns false if the statement cannot be tried.
+func (x *execution) askShards(
+	ctx context.Context, d *decision, table string, trial func(*Conn, shadow.Change) (bool, error),
+) (bool, error) {
 	// The trial runs on other connections, which would wait for the session's locks, and have
 	// neither its character set nor the variables of SET STATEMENT.
 	set, isSet := x.Tree.(*parse.SetStmt)
@@ -86,12 +98,15 @@ func (x *execution) changesOnlyMetadata(ctx context.Context, d *decision, table 
 	}
 	record := &migrationv1.SchemaChange{
 		Table: &table, Sql: new(string(d.SQL[x.ddl.Start:])), Plain: new(true),
-		SkipForeignKeyChecks: new(!x.checksKeys), Database: &d.before.Catalog.Database(x.database).DBName,
+		SkipForeignKeyChecks: new(!x.checksKeys),
 	}
 	if !isSet { // the statement may start inside a version comment
 		record.Sql = new(string(d.SQL))
 	}
 	shards := shardNames(d.db)
+	if shard := d.onlyShardOf(table); shard != "" {
+		shards = []string{shard}
+	}
 	if err := withConn(ctx, x.client, AsClient, x.Session, x.database, shards[0], func(c *Conn) error {
 		_, rows, err := c.QueryAll(ctx, "SELECT CAST(@@sql_mode AS BINARY), CAST(@@time_zone AS BINARY) LIMIT 1")
 		if err == nil {
@@ -103,7 +118,7 @@ func (x *execution) changesOnlyMetadata(ctx context.Context, d *decision, table 
 		return false, err
 	}
 
-	var readsRows atomic.Bool
+	var hasFailed atomic.Bool
 	err := fanout.All(fanout.Shards, shards, func(_ int, shard string) error {
 		c, err := x.client.Connect(ctx, AsSystem, Session{}, x.database, shard)
 		if err != nil {
@@ -114,13 +129,20 @@ func (x *execution) changesOnlyMetadata(ctx context.Context, d *decision, table 
 		if err := c.ExecAll(ctx, move.SessionSQL()...); err != nil {
 			return err
 		}
-		onlyMetadata, err := shadow.ChangesOnlyMetadata(ctx, c.Conn, c.queryTexts, shadow.Change{SchemaChange: record})
-		if !onlyMetadata {
-			readsRows.Store(true)
+		// The catalog, which has the servers' name of the database, may not be loaded.
+		names, err := c.queryTexts(ctx, "SELECT DATABASE()")
+		if err != nil {
+			return err
+		}
+		change := shadow.Change{SchemaChange: proto.CloneOf(record)}
+		change.Database = &names[0][0]
+		passes, err := trial(c, change)
+		if !passes {
+			hasFailed.Store(true)
 		}
 		return err
 	})
-	return err == nil && !readsRows.Load(), err
+	return err == nil && !hasFailed.Load(), err
 }
 
 // queryTexts implements blockers.Query.

@@ -120,11 +120,8 @@ func (x *execution) move(ctx context.Context, d *decision) error {
 	}
 	// The variables of SET STATEMENT are left out. They would limit a server's statement, and no
 	// server runs this one.
-	sql := x.SQL
-	if _, hasSettings := x.Tree.(*parse.SetStmt); hasSettings {
-		sql = sql[x.ddl.Start:]
-	}
-	return x.migrate(ctx, d, &migrationv1.Spec{Keyspace: &x.database, Sql: new(string(sql))}, d.Moves[0].From.Name)
+	spec := &migrationv1.Spec{Keyspace: &x.database, Sql: new(x.withoutSettings())}
+	return x.migrate(ctx, d, spec, d.Moves[0].From.Name)
 }
 
 // migrate runs a migration after the statements that have its table. table may be empty.
@@ -171,24 +168,18 @@ func (x *execution) migrate(ctx context.Context, d *decision, spec *migrationv1.
 // errcode.WouldBlock if that would block a large table without the client's consent.
 func (x *execution) alterOnline(ctx context.Context, d *decision) (done bool, _ error) {
 	table := d.nameOf(x.objects[0]).Table
-	def := d.before.Catalog.Table(x.database, table)
-	t := d.db.Resolve(table)
-	// One server alters an unsharded table as it sees fit.
-	if def == nil || t == nil || t.Placement() == vschema.Unsharded {
+	if shard := d.onlyShardOf(table); shard != "" {
+		return x.alterOnOneServer(ctx, d, table, shard)
+	}
+	isKnown := d.before.Catalog.Table(x.database, table) != nil && d.db.Resolve(table) != nil
+	if !isKnown || !d.needsJournal {
 		return false, nil
 	}
-	trial := ddl.TrialOf(parse.NewSource(x.SQL, x.Mode), x.ddl, x.checksKeys)
-	readsRows := d.Rows.Kind != vindex.DestNone && trial.ReadsRows()
-	// Servers build an index online, but another clause can make the writes wait for that.
-	addsIndex := len(parse.ElementsOf[*parse.IndexDef](x.ddl.Elements())) > 0
-	stopsWritesForIndex := addsIndex && len(d.redefined()) > 0
-	growsWithRows := readsRows || ddl.RedefinesColumns(x.ddl) || stopsWritesForIndex
-	isLeftToServers := x.Direct || len(d.db.Shards) == 1
-
+	trial, readsRows := d.trial()
+	growsWithRows := d.growsWithRows()
 	largest, err := x.largestShard(ctx, d, maxSmallRows+1)
-	// A table that another session has locked may be large. Each attempt has waited for a second.
-	needsSize := growsWithRows && !isLeftToServers && !x.mayBlock()
-	if errno.IsLockConflict(err) && needsSize && time.Now().Before(x.lockDeadline(ctx)) {
+	needsSize := growsWithRows && !x.Direct && !x.mayBlock()
+	if needsSize && x.mayCountAgain(ctx, err) {
 		return false, cmp.Or(context.Cause(x.Interrupt), ErrRestart)
 	}
 	if err != nil || largest == 0 { // the journal reports a shard that is down
@@ -196,25 +187,9 @@ func (x *execution) alterOnline(ctx context.Context, d *decision) (done bool, _ 
 	}
 	d.isLarge = largest > maxSmallRows
 
-	sql := x.SQL
-	set, isSet := x.Tree.(*parse.SetStmt)
-	if isSet {
-		sql = sql[x.ddl.Start:]
-	}
-	alter, refusal := ddl.ParseAlter(string(sql), x.Mode)
-	if isLeftToServers || errors.Is(refusal, ddl.ErrDirect) {
+	assessment, refusal := x.assess(d, table)
+	if x.Direct || errors.Is(refusal, ddl.ErrDirect) {
 		return false, nil
-	}
-	var assessment ddl.Assessment
-	switch {
-	case refusal != nil:
-	case isSet && !onlyLimitsTime(set):
-		refusal = ddl.Refuse("a migration would not have the variables of SET STATEMENT")
-	// The workflow can neither convert a key, nor look for orphans after its cutover.
-	case len(d.Conversions) > 0 || !d.KnowsNewKeys():
-		refusal = ddl.Refuse("it also changes a foreign key across shards, which needs a statement of its own")
-	default:
-		assessment = alter.Assess(x.database, def)
 	}
 	isSlow := d.isLarge && growsWithRows
 	// A trial reads the rows with the client's account, and a server needs no SELECT for DDL.
@@ -224,15 +199,9 @@ func (x *execution) alterOnline(ctx context.Context, d *decision) (done bool, _ 
 	}
 
 	if refusal == nil {
-		refusal = x.onlineObstacle(ctx, d, table, assessment)
+		refusal = x.migratePlain(ctx, d, table, assessment)
 	}
-	if refusal == nil {
-		refusal = x.migrate(ctx, d, &migrationv1.Spec{
-			Keyspace: &x.database, Sql: new(string(sql)), Plain: new(true),
-			AllowBlocking: new(!d.isLarge || x.mayBlock()),
-		}, table)
-	}
-	if !errcode.Has(refusal, errcode.NotOnline) && !errcode.Has(refusal, errcode.NoControlNode) {
+	if !isOffline(refusal) {
 		return true, refusal
 	}
 	if assessment.Numbers {
@@ -244,12 +213,80 @@ func (x *execution) alterOnline(ctx context.Context, d *decision) (done bool, _ 
 	return false, nil
 }
 
+// trial returns the trial of an ALTER TABLE, and whether a row could make the statement fail.
+func (d *decision) trial() (_ *ddl.Trial, readsRows bool) {
+	trial := ddl.TrialOf(parse.NewSource(d.x.SQL, d.x.Mode), d.x.ddl, d.x.checksKeys)
+	return trial, d.Rows.Kind != vindex.DestNone && trial.ReadsRows()
+}
+
+// growsWithRows reports whether the journal could keep writes waiting while the servers read all
+// rows of the altered table.
+func (d *decision) growsWithRows() bool {
+	_, readsRows := d.trial()
+	indexes := parse.ElementsOf[*parse.IndexDef](d.x.ddl.Elements())
+	// Servers build an ordinary index online, but another clause can make the writes wait for that.
+	stopsWritesForIndex := len(indexes) > 0 && len(d.redefined()) > 0
+	isFullText := func(index *parse.IndexDef) bool { return index.Kind == "FULLTEXT" }
+	waitsForIndex := stopsWritesForIndex || slices.ContainsFunc(indexes, isFullText)
+	return readsRows || ddl.RedefinesColumns(d.x.ddl) || waitsForIndex
+}
+
+// mayCountAgain reports whether a count of rows has failed on another session's lock, for which the
+// statement may still wait. Such a table may be large. Each count has waited for a second.
+func (x *execution) mayCountAgain(ctx context.Context, failure error) bool {
+	return errno.IsLockConflict(failure) && time.Now().Before(x.lockDeadline(ctx))
+}
+
+// withoutSettings returns the statement without an enclosing SET STATEMENT.
+func (x *execution) withoutSettings() string {
+	if _, isSet := x.Tree.(*parse.SetStmt); isSet {
+		return string(x.SQL[x.ddl.Start:])
+	}
+	return string(x.SQL)
+}
+
+// assess judges an ALTER TABLE as a migration. The error is ddl.ErrDirect if it rewrites no table,
+// and errcode.NotOnline if no migration can run it. Without a catalog, the assessment is empty.
+func (x *execution) assess(d *decision, table string) (assessment ddl.Assessment, _ error) {
+	alter, err := ddl.ParseAlter(x.withoutSettings(), x.Mode)
+	set, isSet := x.Tree.(*parse.SetStmt)
+	switch def := d.before.Catalog.Table(x.database, table); {
+	case err != nil:
+	case isSet && !onlyLimitsTime(set):
+		err = ddl.Refuse("a migration would not have the variables of SET STATEMENT")
+	// The workflow can neither convert a key, nor look for orphans after its cutover.
+	case len(d.Conversions) > 0 || !d.KnowsNewKeys():
+		err = ddl.Refuse("it also changes a foreign key across shards, which needs a statement of its own")
+	case def != nil:
+		assessment = alter.Assess(x.database, def)
+	}
+	return assessment, err
+}
+
+// migratePlain runs an ALTER TABLE as a migration that acts like the statement itself.
+func (x *execution) migratePlain(ctx context.Context, d *decision, table string, assessment ddl.Assessment) error {
+	if err := x.onlineObstacle(ctx, d, table, assessment); err != nil {
+		return err
+	}
+	return x.migrate(ctx, d, &migrationv1.Spec{
+		Keyspace: &x.database, Sql: new(x.withoutSettings()), Plain: new(true),
+		AllowBlocking: new(!d.isLarge || x.mayBlock()),
+	}, table)
+}
+
+// isOffline reports whether an error of migratePlain means that nothing has changed, and that the
+// servers may run the statement instead.
+func isOffline(err error) bool {
+	return errcode.Has(err, errcode.NotOnline) || errcode.Has(err, errcode.NoControlNode)
+}
+
 // onlyLimitsTime reports whether SET STATEMENT only carries a driver's query timeout.
 func onlyLimitsTime(set *parse.SetStmt) bool {
 	return len(set.Items) == 1 && set.Items[0].Var.Name == "max_statement_time"
 }
 
-// onlineObstacle returns errcode.NotOnline if the workflow would refuse the table.
+// onlineObstacle returns errcode.NotOnline if the workflow would refuse the table. It returns
+// ErrRestart after it has waited for a traffic switch.
 func (x *execution) onlineObstacle(ctx context.Context, d *decision, table string, assessment ddl.Assessment) error {
 	if assessment.Obstacle != "" {
 		return ddl.Refuse(assessment.Obstacle)
@@ -265,5 +302,16 @@ func (x *execution) onlineObstacle(ctx context.Context, d *decision, table strin
 	if len(lasting) > 0 {
 		return ddl.Refuse(lasting.String())
 	}
-	return err
+	switches := slices.DeleteFunc(conflicts.With(claim.Wait), func(c claim.Conflict) bool {
+		return claim.Mode(c.Held.GetMode()) != claim.SwitchesShards
+	})
+	if len(switches) == 0 || conflicts.Answer() == claim.Refuse {
+		return err
+	}
+	// A switch can verify rows for hours, and an instant change needs no migration. After a failure
+	// of the trial, the migration reports the cause.
+	if onlyMetadata, _ := x.changesOnlyMetadata(ctx, d, table); onlyMetadata && d.isLarge {
+		return ddl.Refuse(switches.String())
+	}
+	return x.await(ctx, switches)
 }

@@ -92,6 +92,11 @@ func (x *execution) run(ctx context.Context) (*Result, error) {
 		if err := d.check(ctx); err != nil {
 			return nil, err
 		}
+		if ddl.AltersTable(x.ddl) {
+			if done, err := x.alterOnline(ctx, d); done || err != nil {
+				return &Result{}, err
+			}
+		}
 		return &Result{Remaining: d.SQL, Redefined: redefinitionFences(d.redefined())}, nil
 	}
 	if x.NotUTF8 && !x.hasASCIINames() {
