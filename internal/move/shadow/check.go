@@ -257,7 +257,8 @@ func checkNumbering(ctx context.Context, conn *client.Conn, c Change, p *plan) e
 		return nil
 	}
 	// A new value must exceed those of all other rows, including the ones that are written later.
-	_, rows, err := conn.QueryAll(ctx, "SELECT 1 FROM "+aliased(p.source, "s")+" WHERE "+p.needsNumber()+" LIMIT 1")
+	_, rows, err := conn.QueryAll(ctx,
+		"SELECT 1 FROM "+aliased(p.source, sourceAlias)+" WHERE "+p.needsNumber()+" LIMIT 1")
 	if len(rows) > 0 {
 		return needsBlock("rows with NULL or 0 in column " + column.Name + " need new values")
 	}
@@ -318,7 +319,7 @@ func (c *Cutover) check(ctx context.Context) error {
 	}
 	for _, name := range ancestors(all, c.GetTable(), append(serving, receiving...)) {
 		if helperName.MatchString(name) {
-			return errParentIsMoving
+			return ErrParentIsMoving
 		}
 		if !slices.Contains(c.GetParents(), name) {
 			return c.obstacle("a new foreign key lets the changes of table " + name + " cascade towards it")

@@ -71,9 +71,9 @@ const (
 	numberGuard               // the target is AUTO_INCREMENT, and would replace the value
 )
 
-// guards returns the conditions under which the conversion loses information. ALTER TABLE rounds
-// and trims such values, at most with a note.
-func (p pair) guards(alias string) (out []guard) {
+// lossGuards returns the conditions under which the conversion loses information. ALTER TABLE
+// rounds and trims such values, at most with a note. alias is that of the source table.
+func (p pair) lossGuards(alias string) (out []guard) {
 	from, to, v := p.from, p.to, p.from.in(alias)
 	add := func(condition, cause string) {
 		out = append(out, guard{pair: p, condition: condition, cause: "column " + from.Name + " " + cause})

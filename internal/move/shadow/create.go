@@ -247,7 +247,7 @@ func CreateShadow(
 	all, err := tabledef.Reader(ctx, conn, c.GetDatabase()).ForeignKeys()
 	l.Parents = ancestors(all, c.GetTable(), append(oldKeys, newKeys...))
 	if slices.ContainsFunc(l.Parents, helperName.MatchString) {
-		return l, instant, errParentIsMoving
+		return l, instant, ErrParentIsMoving
 	}
 	return l, instant, err
 }

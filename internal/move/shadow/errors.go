@@ -85,7 +85,7 @@ func (p *plan) explain(ctx context.Context, conn *client.Conn, c Change, selecte
 	if !errno.Is(cause, errno.ValueOutOfRange) {
 		return c.reword(cause)
 	}
-	for _, g := range p.guards() {
+	for _, g := range p.rowGuards() {
 		g.condition = selected + " AND " + g.condition
 		_, rows, err := conn.QueryAll(ctx, "SELECT 1"+p.fromSource()+" WHERE "+g.condition+" LIMIT 1")
 		if err != nil {
@@ -128,7 +128,7 @@ func (p *plan) replay(ctx context.Context, conn *client.Conn, c Change, g guard)
 	const replayTable = "_plr_replay"
 	trial := p.temporary(replayTable)
 	if err := conn.ExecAll(ctx, "DROP TEMPORARY TABLE IF EXISTS "+trial,
-		"CREATE TEMPORARY TABLE "+trial+" ENGINE = InnoDB SELECT "+g.from.in("s")+p.fromSource()+
+		"CREATE TEMPORARY TABLE "+trial+" ENGINE = InnoDB SELECT "+g.from.in(sourceAlias)+p.fromSource()+
 			" WHERE "+g.condition+" LIMIT 1"); isRejection(err) {
 		return refusal
 	} else if err != nil {

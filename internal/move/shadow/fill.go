@@ -51,7 +51,8 @@ func (c *Cutover) TakeCensus(ctx context.Context, swapped bool) (out Census, _ e
 		}
 	}
 	out.Highest = max(out.Highest, first-1)
-	out.Unnumbered, err = c.queryNumber(ctx, "SELECT COUNT(*) FROM "+aliased(p.source, "s")+" WHERE "+unnumbered)
+	out.Unnumbered, err = c.queryNumber(ctx,
+		"SELECT COUNT(*) FROM "+aliased(p.source, sourceAlias)+" WHERE "+unnumbered)
 	return out, err
 }
 
@@ -175,7 +176,7 @@ func (p *plan) numberingOrder(numbering migrationv1.Numbering) string {
 		return ""
 	case p.source.HasKey():
 		return " ORDER BY " + join(p.source.KeyColumns(), ", ", func(_ int, name string) string {
-			return p.source.column(name).in("s")
+			return p.source.column(name).in(sourceAlias)
 		})
 	case numbering != migrationv1.Numbering_NUMBERING_EQUAL:
 		return "" // the order of insertion, as in ALTER TABLE
@@ -184,7 +185,7 @@ func (p *plan) numberingOrder(numbering migrationv1.Numbering) string {
 	// the rows that compare as equal, and only identical rows remain tied.
 	var digests []string
 	for _, x := range p.copied {
-		v := x.from.in("s")
+		v := x.from.in(sourceAlias)
 		switch {
 		case x.from.isSpatial():
 			v = "HEX(" + v + ")"
@@ -196,7 +197,7 @@ func (p *plan) numberingOrder(numbering migrationv1.Numbering) string {
 	// The first column keeps the usual order of a list that was inserted by its code.
 	var terms []string
 	if len(p.copied) > 0 && slices.Contains([]string{"exact", "date", "text"}, p.copied[0].from.kind()) {
-		terms = append(terms, p.copied[0].from.in("s"))
+		terms = append(terms, p.copied[0].from.in(sourceAlias))
 	}
 	terms = append(terms, "SHA2(CONCAT("+strings.Join(append(digests, "''"), ", ")+"), 256)")
 	return " ORDER BY " + strings.Join(terms, ", ")

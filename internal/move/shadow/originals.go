@@ -49,7 +49,7 @@ func (p *plan) keyGuards() (out []guard) {
 		if !k.from.isText() || !k.mayMergeCharacters() {
 			continue
 		}
-		v := k.from.in("s")
+		v := k.from.in(sourceAlias)
 		out = append(out, guard{
 			pair:      k,
 			condition: "NOT (" + k.from.equal(v, "CONVERT("+v+" USING "+k.to.Charset+")") + ")",
@@ -83,13 +83,13 @@ func (p *plan) createKeptSQL() (statements []string) {
 	if len(p.lossy) == 0 {
 		return statements
 	}
-	return append(statements, p.createTemporarySQL(atSwapTable, "s", sourceColumns(p.lossy)),
+	return append(statements, p.createTemporarySQL(atSwapTable, sourceAlias, sourceColumns(p.lossy)),
 		"CREATE TEMPORARY TABLE "+p.temporary(snapshotTable)+" ENGINE = InnoDB SELECT "+p.copiedFromSource()+
-			" FROM "+aliased(p.source, "s")+" LIMIT 0")
+			" FROM "+aliased(p.source, sourceAlias)+" LIMIT 0")
 }
 
 func (p *plan) copiedFromSource() string {
-	return join(p.copied, ", ", func(_ int, x pair) string { return x.from.in("s") })
+	return join(p.copied, ", ", func(_ int, x pair) string { return x.from.in(sourceAlias) })
 }
 
 // fillAtSwapSQL returns the statement that converts the target's values of p.lossy to the source's
@@ -107,7 +107,7 @@ func (p *plan) fillAtSwapSQL(condition string) string {
 func (x pair) isUnchanged(targetAlias string) string {
 	// If the source's column is NOT NULL, INSERT IGNORE has turned a NULL into another value.
 	return "(b." + keyAlias(0) + " IS NOT NULL AND " + x.to.in(targetAlias) + " IS NOT NULL AND " +
-		x.from.equal(x.from.in("s"), x.from.in("b")) + ")"
+		x.from.equal(x.from.in(sourceAlias), x.from.in("b")) + ")"
 }
 
 // convertChangedSQL returns the statements that must precede insertSQL for rows that were stashed.
@@ -129,7 +129,7 @@ func (p *plan) convertChangedSQL(condition string) []string {
 		"INSERT IGNORE INTO " + snapshot + " SELECT " + p.copiedFromSource() + p.fromSource() + " WHERE " + condition,
 	}
 	for _, x := range p.lossy {
-		assignments := []string{x.to.in("z") + " = " + x.value("s")}
+		assignments := []string{x.to.in("z") + " = " + x.value(sourceAlias)}
 		// The stash has inherited ON UPDATE CURRENT_TIMESTAMP, which only an assignment suppresses.
 		for _, c := range p.stashedColumns() {
 			if c.OnUpdate != "" && c != x.to {
@@ -137,7 +137,7 @@ func (p *plan) convertChangedSQL(condition string) []string {
 			}
 		}
 		isChanged := "NOT " + x.isUnchanged("z")
-		guards := slices.DeleteFunc(p.guards(), func(g guard) bool { return g.pair != x })
+		guards := slices.DeleteFunc(p.rowGuards(), func(g guard) bool { return g.pair != x })
 		for i := range guards {
 			guards[i].condition = "(" + isChanged + " AND " + guards[i].condition + ")"
 		}

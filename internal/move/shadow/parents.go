@@ -168,8 +168,8 @@ func decodeParentRows(all []entry, parents []*parent, rows *event.Rows) ([]entry
 // target still has the old values, and the source has the new ones.
 func (x *parent) childrenSQL(p *plan, e entry) string {
 	if e.updated {
-		return "SELECT " + p.sourceKey() + " FROM " + aliased(p.source, "s") + " WHERE " +
-			join(x.columns, " AND ", func(i int, c pair) string { return c.from.lookup("s", e.key[i]) })
+		return "SELECT " + p.sourceKey() + " FROM " + aliased(p.source, sourceAlias) + " WHERE " +
+			join(x.columns, " AND ", func(i int, c pair) string { return c.from.lookup(sourceAlias, e.key[i]) })
 	}
 	return "SELECT " + p.targetKey() + " FROM " + aliased(p.target, "t") + " WHERE " +
 		join(x.columns, " AND ", func(i int, c pair) string { return c.to.lookup("t", e.key[i]) })
@@ -262,7 +262,7 @@ func (s *stream) checkParents(ctx context.Context, conn *client.Conn, selected s
 		// both changes or neither.
 		for _, x := range p.copied {
 			if slices.Contains(k.Columns, x.to.Name) && x.keepsValues() {
-				isOrphan += " AND " + x.from.equal(x.from.in("s"), x.to.in("t"))
+				isOrphan += " AND " + x.from.equal(x.from.in(sourceAlias), x.to.in("t"))
 			}
 		}
 		keys, err := s.queryKeys(ctx, conn, "SELECT "+p.sourceKey()+p.fromSource()+" STRAIGHT_JOIN "+p.aliasedTarget()+

@@ -60,7 +60,7 @@ func (c *Cutover) checkMove(ctx context.Context) error {
 	}
 	for _, k := range keys {
 		if k.isMoving() {
-			return errParentIsMoving
+			return ErrParentIsMoving
 		}
 		if k.Cascades() {
 			return c.obstacle("foreign key " + k.Name + " may have changed rows that the copy has not seen")

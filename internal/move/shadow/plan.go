@@ -15,6 +15,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 )
 
+// sourceAlias is the name of the source table in the statements of a plan.
+const sourceAlias = "s"
+
 // plan builds the statements that copy rows from the serving table to a helper table. In them, the
 // source has the alias s. The target has the alias t where the statement allows one.
 type plan struct {
@@ -258,9 +261,9 @@ func (p *plan) needsNumber() string { return "(" + p.keptNumber() + " IS NULL)" 
 // keptNumber returns the value of p.renumbered, or NULL if the server must generate one.
 func (p *plan) keptNumber() string {
 	if p.keepsZero {
-		return p.renumbered.value("s")
+		return p.renumbered.value(sourceAlias)
 	}
-	return "NULLIF(" + p.renumbered.value("s") + ", 0)"
+	return "NULLIF(" + p.renumbered.value(sourceAlias) + ", 0)"
 }
 
 // needsUTC reports whether a key has a TIMESTAMP column. Its literals are in UTC.
@@ -324,7 +327,7 @@ func aliased(t *table, alias string) string { return t.String() + " " + alias + 
 
 func (p *plan) fromSource() string {
 	if p.sourceIndex == "" {
-		return " FROM " + aliased(p.source, "s")
+		return " FROM " + aliased(p.source, sourceAlias)
 	}
 	return " FROM " + p.source.String() + " s FORCE INDEX (" + value.Ident(p.sourceIndex) + ")"
 }
@@ -335,7 +338,7 @@ func (p *plan) aliasedTarget() string {
 
 // sourceKey and targetKey return select lists from which p.scan.KeyOf reads a source key.
 func (p *plan) sourceKey() string {
-	return join(p.key, ", ", func(_ int, k pair) string { return k.from.keyExpr("s", k.from) })
+	return join(p.key, ", ", func(_ int, k pair) string { return k.from.keyExpr(sourceAlias, k.from) })
 }
 
 func (p *plan) targetKey() string {
@@ -359,7 +362,7 @@ func (p *plan) hasKeys(alias string, side func(pair) *column, keys []move.Key) s
 }
 
 func (p *plan) inSource(keys []move.Key) string {
-	return p.hasKeys("s", func(k pair) *column { return k.from }, keys)
+	return p.hasKeys(sourceAlias, func(k pair) *column { return k.from }, keys)
 }
 
 func (p *plan) inTarget(alias string, keys []move.Key) string {
@@ -372,34 +375,36 @@ func (p *plan) findTarget(sourceRef func(int, pair) string) string {
 }
 
 func (p *plan) findSource() string {
-	return join(p.key, " AND ", func(_ int, k pair) string { return k.from.match("s", k.to, k.to.in("t")) })
+	return join(p.key, " AND ", func(_ int, k pair) string { return k.from.match(sourceAlias, k.to, k.to.in("t")) })
 }
 
-func sourceRef(_ int, k pair) string { return k.from.in("s") }
+func sourceRef(_ int, k pair) string { return k.from.in(sourceAlias) }
 
-// guards returns the conditions for the source rows that the copy must reject.
-func (p *plan) guards() (out []guard) {
+// rowGuards returns the conditions for the source rows that the copy must reject, because the
+// server would store another value without an error.
+func (p *plan) rowGuards() (all []guard) {
+	// The stream of a revert must find each row again by its key. A plain change has no revert.
 	if !p.plain {
-		out = p.keyGuards()
+		all = p.keyGuards()
 	}
 	for _, x := range p.copied {
-		guards := x.guards("s")
-		if slices.Contains(p.rounded, x) {
-			guards = slices.DeleteFunc(guards, func(g guard) bool { return g.kind == conversionGuard })
-		}
-		if x == p.renumbered {
-			guards = slices.DeleteFunc(guards, func(g guard) bool { return g.kind == nullGuard })
-			// Only a blocking copy knows a value above those of all other rows.
-			if !p.blocking {
-				guards = append(guards, guard{
-					pair: x, condition: p.needsNumber(), kind: numberGuard,
-					cause: "column " + x.from.Name + " is NULL or 0, and needs a new value",
-				})
+		for _, g := range x.lossGuards(sourceAlias) {
+			// ALTER TABLE would change these values in the same way.
+			isRounded := g.kind == conversionGuard && slices.Contains(p.rounded, x)
+			getsNumber := g.kind == nullGuard && x == p.renumbered
+			if !isRounded && !getsNumber {
+				all = append(all, g)
 			}
 		}
-		out = append(out, guards...)
+		// Only a blocking copy knows a value above those of all other rows.
+		if x == p.renumbered && !p.blocking {
+			all = append(all, guard{
+				pair: x, condition: p.needsNumber(), kind: numberGuard,
+				cause: "column " + x.from.Name + " is NULL or 0, and needs a new value",
+			})
+		}
 	}
-	return out
+	return all
 }
 
 // failIfAny returns a continuation of a WHERE clause that is true for a row for which no guard
@@ -425,7 +430,7 @@ func (p *plan) insertSQL(condition string, stashed bool) string {
 		case x == p.renumbered:
 			values = append(values, p.keptNumber())
 		default:
-			values = append(values, x.value("s"))
+			values = append(values, x.value(sourceAlias))
 		}
 	}
 	for _, c := range p.unmapped {
@@ -447,7 +452,7 @@ func (p *plan) insertSQL(condition string, stashed bool) string {
 		names = append(names, value.Ident(c.Name))
 	}
 	from := p.fromSource()
-	guards := p.guards()
+	guards := p.rowGuards()
 	if stashed && len(p.lossy) > 0 {
 		from = " FROM " + p.temporary(snapshotTable) + " s"
 		// A value that the target keeps need not be convertible. The others have been checked.
@@ -492,7 +497,9 @@ func (p *plan) keyAliases() string {
 // row in it.
 func (p *plan) joinTemporary(name, alias string) string {
 	return p.temporary(name) + " " + alias + " ON " +
-		join(p.key, " AND ", func(i int, k pair) string { return alias + "." + keyAlias(i) + " = " + k.from.in("s") })
+		join(p.key, " AND ", func(i int, k pair) string {
+			return alias + "." + keyAlias(i) + " = " + k.from.in(sourceAlias)
+		})
 }
 
 // createTemporarySQL returns the statement that creates a temporary table. The columns keep their
@@ -500,9 +507,9 @@ func (p *plan) joinTemporary(name, alias string) string {
 func (p *plan) createTemporarySQL(name, side string, columns []*column) string {
 	return "CREATE TEMPORARY TABLE " + p.temporary(name) + " (PRIMARY KEY (" + p.keyAliases() +
 		")) ENGINE = InnoDB SELECT " +
-		join(p.key, ", ", func(i int, k pair) string { return k.from.in("s") + " AS " + keyAlias(i) }) + ", " +
+		join(p.key, ", ", func(i int, k pair) string { return k.from.in(sourceAlias) + " AS " + keyAlias(i) }) + ", " +
 		join(columns, ", ", func(_ int, c *column) string { return c.in(side) }) + " FROM " +
-		aliased(p.source, "s") + ", " + aliased(p.target, "t") + " LIMIT 0"
+		aliased(p.source, sourceAlias) + ", " + aliased(p.target, "t") + " LIMIT 0"
 }
 
 // fillTemporary returns the start of a statement that inserts keys and columns, up to the key's

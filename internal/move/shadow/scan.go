@@ -82,7 +82,7 @@ func (s *stream) copied() string {
 	if s.progress.LastKey == nil {
 		return "FALSE"
 	}
-	return s.plan.scan.RangeCondition("s", move.Range{Upto: s.progress.lastKey()})
+	return s.plan.scan.RangeCondition(sourceAlias, move.Range{Upto: s.progress.lastKey()})
 }
 
 // copyChunks copies the next chunks. A chunk can fail because of a stale row, a row left by an
@@ -92,7 +92,7 @@ func (s *stream) copyChunks(ctx context.Context) error {
 	scan := s.plan.scan
 	chunks, err := s.forChunks(ctx, s.conns, scan, func(ctx context.Context, conn *client.Conn, ch *chunkJob) error {
 		ch.err = s.transact(ctx, conn, func() error {
-			inChunk := scan.RangeCondition("s", ch.Range)
+			inChunk := scan.RangeCondition(sourceAlias, ch.Range)
 			ok, err := conn.Exec(ctx, s.plan.insertSQL(inChunk, false))
 			if err != nil {
 				return err
@@ -112,10 +112,10 @@ func (s *stream) copyChunks(ctx context.Context) error {
 	for _, ch := range chunks {
 		if byKey = byKey || ch.err != nil; byKey {
 			keys, err := s.queryKeys(ctx, s.conn,
-				"SELECT "+s.plan.sourceKey()+s.plan.fromSource()+" WHERE "+scan.RangeCondition("s", ch.Range))
+				"SELECT "+s.plan.sourceKey()+s.plan.fromSource()+" WHERE "+scan.RangeCondition(sourceAlias, ch.Range))
 			if err == nil {
 				ch.rows, err = uint64(len(keys)), s.recopy(ctx, keys,
-					scan.RangeCondition("s", move.Range{Upto: ch.Upto}), nil)
+					scan.RangeCondition(sourceAlias, move.Range{Upto: ch.Upto}), nil)
 			}
 			if err != nil {
 				return err
@@ -152,7 +152,7 @@ func (s *stream) differing(ctx context.Context, conn *client.Conn, condition str
 		// A value that does not fit is stored altered. Its row is pending, so it is copied again.
 		if err := conn.ExecAll(ctx, "DELETE FROM "+p.temporary(convertedTable),
 			p.fillTemporary("INSERT IGNORE", convertedTable, columns)+
-				join(pairs, ", ", func(_ int, x pair) string { return x.value("s") })+p.fromSource()+
+				join(pairs, ", ", func(_ int, x pair) string { return x.value(sourceAlias) })+p.fromSource()+
 				" WHERE "+condition); err != nil {
 			return nil, err
 		}
@@ -167,7 +167,7 @@ func (s *stream) differing(ctx context.Context, conn *client.Conn, condition str
 	equal := join(p.copied, " AND ", func(_ int, x pair) string {
 		isCopy := x.to.equal(x.to.in("t"), x.to.in("z"))
 		if p.comparesDirectly(x) {
-			isCopy = x.from.equal(x.from.in("s"), x.to.in("t"))
+			isCopy = x.from.equal(x.from.in(sourceAlias), x.to.in("t"))
 		}
 		if slices.Contains(p.lossy, x) {
 			return "(" + isCopy + " OR " + x.isUnchanged("t") + ")"
@@ -181,14 +181,15 @@ func (s *stream) differing(ctx context.Context, conn *client.Conn, condition str
 func (s *stream) extra(ctx context.Context, conn *client.Conn, condition string) ([]move.Key, error) {
 	p := s.plan
 	return s.queryKeys(ctx, conn, "SELECT "+p.targetKey()+" FROM "+aliased(p.target, "t")+" LEFT JOIN "+
-		aliased(p.source, "s")+" ON "+p.findSource()+" WHERE "+condition+" AND "+p.key[0].from.in("s")+" IS NULL")
+		aliased(p.source, sourceAlias)+" ON "+p.findSource()+" WHERE "+condition+" AND "+
+		p.key[0].from.in(sourceAlias)+" IS NULL")
 }
 
 // verifyChunks compares the next chunks. Rows differ if their changes are still pending, or if a
 // write bypassed the binlog. Either way they are copied again, and must then match.
 func (s *stream) verifyChunks(ctx context.Context) error {
 	t := s.plan.scan
-	alias := "s"
+	alias := sourceAlias
 	find := s.differing
 	inKeys := s.plan.inSource
 	next := VerifyExtra
