@@ -15,12 +15,11 @@ import (
 func (operations) OnlineChange() operation {
 	return operation{lane: "schema", run: func(s *soak) {
 		id, table, comment := s.prepareMigration()
-		s.moment(func() { s.drive(id, idleIn(onlineddl.Switched), "workflow switch-traffic --wait "+id) })
+		s.moment(func() { s.drive(id, hasRun(onlineddl.CutOver), "workflow switch-traffic --wait "+id) })
 		s.wantComment(table, comment, true)
 		if s.rng.IntN(2) == 0 {
 			s.sleep(between(s.rng, 0, 5*time.Second))
-			s.moment(func() { s.drive(id, idleIn(onlineddl.Reverted), "workflow reverse-traffic --wait "+id) })
-			s.wantComment(table, comment, false)
+			s.wantComment(table, comment, !s.revertMigration(id))
 		}
 		s.drive(id, isDone, "workflow complete --wait "+id)
 	}}
@@ -36,14 +35,33 @@ func (operations) RevertConversion() operation {
 		})
 		s.execute(depot, "REPLACE INTO "+table+" VALUES (1, '007'), (4, '0042')")
 		id := s.submitMigration(depot, "ALTER TABLE "+table+" MODIFY n int")
-		s.moment(func() { s.drive(id, idleIn(onlineddl.Switched), "workflow switch-traffic --wait "+id) })
+		s.moment(func() { s.drive(id, hasRun(onlineddl.CutOver), "workflow switch-traffic --wait "+id) })
 		s.wantRows(depot+"."+table, []string{"1\t7", "4\t42"})
-		s.moment(func() { s.drive(id, idleIn(onlineddl.Reverted), "workflow reverse-traffic --wait "+id) })
-		s.wantRows(depot+"."+table, []string{"1\t007", "4\t0042"})
+		if s.revertMigration(id) {
+			s.wantRows(depot+"."+table, []string{"1\t007", "4\t0042"})
+		}
 		s.drive(id, isDone, "workflow complete --wait "+id)
 		s.moment(func() { s.execute(depot, "DROP TABLE IF EXISTS "+table) })
 		s.wantNoTable(depot + "." + table)
 	}}
+}
+
+// hasRun returns the goal that an operation has succeeded. The stage of a migration does not show
+// that for long, because the traffic switch of a reshard can complete it.
+func hasRun(operation string) func(*workflowv1.Workflow) bool {
+	return func(w *workflowv1.Workflow) bool {
+		return slices.ContainsFunc(w.GetHistory(), func(e *workflowv1.Ended) bool {
+			return e.GetName() == operation && e.GetEnd() == workflowv1.End_END_DONE
+		})
+	}
+}
+
+// revertMigration returns false if a reshard has ended the revert window first.
+func (s *soak) revertMigration(id string) bool {
+	isReverted := hasRun(onlineddl.Revert)
+	isOver := func(w *workflowv1.Workflow) bool { return isReverted(w) || isDone(w) }
+	s.moment(func() { s.drive(id, isOver, "workflow reverse-traffic --wait "+id) })
+	return isReverted(s.settled(id))
 }
 
 // CancelOnlineChange abandons an online change before its cutover.

@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/copier"
+	"github.com/pelorusdb/pelorus/internal/move/shadow"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
@@ -229,6 +230,10 @@ func (s *stream) loadPart(ctx context.Context, source *client.Conn, cfg *copier.
 	}
 	if loaded.keys, err = tabledef.CascadingKeysInto(ctx, source, p.database); err != nil {
 		return nil, err
+	}
+	// The run would not know the real parent of such a key, and so would miss its cascades.
+	if at := slices.IndexFunc(loaded.keys, shadow.IsMovingKey); at >= 0 && move.Reshards(p.Movement) {
+		return nil, fmt.Errorf("read the keys of table %s: %w", loaded.keys[at].ChildTable, shadow.ErrParentIsMoving)
 	}
 	loaded.referenceParents, err = p.loadReferenceParents(ctx, source, loaded.keys)
 	return loaded, err

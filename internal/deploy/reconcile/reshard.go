@@ -251,7 +251,7 @@ func (k *keyspace) prepareReshard(r *reconcilev1.Reshard) {
 	if k.isBlocked("the reshard", slices.Concat(r.GetSources(), r.GetTargets())) {
 		return
 	}
-	// A migration may have started while the servers did.
+	// Another move may have started while the servers did.
 	if k.waitsForClaims(r.GetWorkflow(), slices.Concat(r.GetSources(), r.GetTargets())) {
 		return
 	}
@@ -276,7 +276,7 @@ func (k *keyspace) endReshard(r *reconcilev1.Reshard, w *workflowv1.Workflow) {
 	}
 	mayPass := isRetryable || hadConflict
 	// The first step only checks, and the journal does not say which of its obstacles end by
-	// themselves, as an online schema change does. So each is reported, and checked again.
+	// themselves, as a half-created table does. So each is reported, and checked again.
 	steps := w.GetOperation().GetSteps()
 	metObstacle := len(steps) > 0 && steps[0].GetFailed()
 	repeats := isStillWanted && (mayPass || metObstacle)
@@ -351,6 +351,17 @@ func (k *keyspace) cutOver(r *reconcilev1.Reshard, w *workflowv1.Workflow) {
 	if isReverse {
 		to = r.GetSources()
 	}
+	// A switch would wait only briefly, and its failures are counted.
+	retires := claim.RetiresShards.On(claim.Path{
+		Keyspace: k.name, Shards: slices.Concat(r.GetSources(), r.GetTargets()),
+	})
+	migrations := claim.Check([]*claim.Claim{retires}, k.seen.Holders, w.GetId(), k.now)
+	if unfinished := migrations.With(claim.Wait, claim.Refuse); len(unfinished) > 0 {
+		for _, c := range unfinished {
+			k.note(waiting, k.name, "the cutover waits, because %s; %s", c.Reason(), c.Remedy()).Workflow = c.Holder.Id
+		}
+		return
+	}
 	args := &reshardv1.SwitchArgs{}
 	switch window := k.spec.CutoverWindow; {
 	case r.ApprovedAt != nil:
@@ -386,13 +397,17 @@ func (k *keyspace) cutOver(r *reconcilev1.Reshard, w *workflowv1.Workflow) {
 	if args.GetUnverified() {
 		verb = "switch"
 	}
+	losses := ""
+	for _, c := range migrations {
+		losses += ", and end the revert window of " + c.Holder.GetId()
+	}
 	if isReverse {
 		k.call(k.name, &controlv1.ReverseTrafficRequest{Id: r.Workflow, Args: args, By: new(Requester)},
-			"%s the traffic back to %s", verb, describeShards(to))
+			"%s the traffic back to %s%s", verb, describeShards(to), losses)
 		return
 	}
 	k.call(k.name, &controlv1.SwitchTrafficRequest{Id: r.Workflow, Args: args, By: new(Requester)},
-		"%s the traffic to %s", verb, describeShards(to))
+		"%s the traffic to %s%s", verb, describeShards(to), losses)
 }
 
 func (k *keyspace) completeReshard(r *reconcilev1.Reshard, w *workflowv1.Workflow) {

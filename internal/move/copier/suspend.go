@@ -440,6 +440,10 @@ func isMismatch(err error) bool {
 	if n := errno.Of(err); errno.PartitionNeedsValues <= n && n <= errno.NoPartitionForValue {
 		return true
 	}
+	// Whether a statement can be instant depends on the earlier changes of each server's table.
+	if errno.Is(err, errno.MethodNotSupported, errno.AlterNotSupported, errno.TooManyRowVersions) {
+		return true
+	}
 	return errno.Is(err, errno.BadField, errno.DuplicateColumn, errno.DuplicateIndex, errno.Syntax,
 		errno.DropMissingColumnOrKey, errno.UnknownCollation, errno.UnknownPartition, errno.NotPartitioned)
 }

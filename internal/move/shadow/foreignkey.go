@@ -54,6 +54,18 @@ func (k foreignKey) isMoving() bool {
 	return helperName.MatchString(k.ParentTable) || strings.HasPrefix(k.Name, reserved.HelperTablePrefix)
 }
 
+// IsMovingKey reports whether a key of an application's table has a temporary name or parent,
+// because the parent is being swapped.
+func IsMovingKey(k catalog.Reference) bool {
+	return !reserved.IsHelperTable(k.ChildTable) && foreignKey{k.ForeignKey}.isMoving()
+}
+
+// HasMovingKey reports whether a result of SHOW CREATE TABLE has such a key.
+func HasMovingKey(definition string) bool {
+	d, err := ddl.ParseDefinition(definition)
+	return err == nil && slices.ContainsFunc(foreignKeysOf(d), foreignKey.isMoving)
+}
+
 // findKey returns the key with a name. Such names are case-insensitive.
 func findKey(keys []foreignKey, name string) (foreignKey, bool) {
 	if i := slices.IndexFunc(keys, func(k foreignKey) bool { return strings.EqualFold(k.Name, name) }); i >= 0 {

@@ -13,8 +13,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 )
 
-// errParentIsMoving means that a foreign key has a temporary name or parent for a moment.
-var errParentIsMoving = errors.New("another migration is cutting over a parent of the table")
+// ErrParentIsMoving means that a foreign key has a temporary name or parent for a moment.
+var ErrParentIsMoving = errors.New("a migration is cutting over a parent of the table")
 
 // trialKeys are the foreign keys from and to the shadow table. They exist only while it is empty,
 // so that the server checks the statement against them. Later, stale rows in the shadow table would
@@ -31,7 +31,7 @@ type trialKeys struct {
 // addTrialKeys creates the keys. original has those of the table itself.
 func addTrialKeys(ctx context.Context, conn *client.Conn, c Change, original []foreignKey) (*trialKeys, error) {
 	if slices.ContainsFunc(original, foreignKey.isMoving) {
-		return nil, errParentIsMoving
+		return nil, ErrParentIsMoving
 	}
 	children, err := loadChildKeys(ctx, conn, c)
 	if err != nil {

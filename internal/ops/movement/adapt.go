@@ -339,6 +339,9 @@ func (a TableAdapter) plan(
 	if len(p.tables) == 0 {
 		return nil
 	}
+	if err := p.addChildrenOfRenamedColumns(ctx, s); err != nil {
+		return err
+	}
 	future := proto.CloneOf(s.Movement)
 	for _, c := range p.tables {
 		future.Tables = append(withoutTable(future.GetTables(), c.spec.GetName()), c.spec)

@@ -287,7 +287,7 @@ func (j *Job) definitions(
 ) (definitions, keys map[string]string, err error) {
 	definitions, keys = map[string]string{}, map[string]string{}
 	for i, t := range tables {
-		text, err := tabledef.ReadDefinition(ctx, from, t.Database, t.Name)
+		text, err := readSettledDefinition(ctx, from, t.Database, t.Name)
 		if err != nil {
 			return nil, nil, err
 		}

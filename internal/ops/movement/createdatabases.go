@@ -31,10 +31,12 @@ const (
 	minDeferredRows = 10_000
 )
 
-// recordFirstPositions records where the streams of a movement with further databases start.
-// Creating thousands of tables takes minutes, and the streams must see the DDL of that time.
+// recordFirstPositions records where the streams of a reshard, or of a movement with further
+// databases, start. They must see the DDL of the time in which the tables are created. That takes
+// minutes for thousands of tables, and during a reshard a migration can swap a table at any moment.
 func (j *Job) recordFirstPositions(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
-	if len(m.GetDatabases()) == 0 || w.Dry() {
+	startsEarly := move.Reshards(m) || len(m.GetDatabases()) > 0
+	if !startsEarly || w.Dry() {
 		return nil
 	}
 	positions, err := j.readPositions(ctx, w, m)
@@ -154,7 +156,7 @@ func (j *Job) createTablesOf(ctx context.Context, part *reshardv1.Movement) erro
 	definitions := map[string]string{}
 	if err := j.OnPrimary(ctx, source, func(_ *shards.Primary, conn *client.Conn) error {
 		for _, t := range part.GetTables() {
-			text, err := tabledef.ReadDefinition(ctx, conn, source.GetDatabase(), t.GetName())
+			text, err := readSettledDefinition(ctx, conn, source.GetDatabase(), t.GetName())
 			if IsRejected(err) {
 				t.Recopy = &reshardv1.Recopy{Reason: new("it could not be read on the source"), Preparing: new(true)}
 				continue

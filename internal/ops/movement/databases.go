@@ -4,11 +4,9 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
@@ -22,7 +20,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -185,12 +182,6 @@ func (j *Job) NewDatabases(
 	if err != nil {
 		return nil, nil, err
 	}
-	// A database can get to the sources with claims that name only the shard that it had before.
-	keyspace := m.GetSources()[0].GetKeyspace()
-	holders, _, err := j.Topo.Holders(ctx, claim.Reshards.On(claim.Path{Keyspace: keyspace}))
-	if err != nil {
-		return nil, nil, err
-	}
 	obstacles = map[string]error{}
 	for i, part := range parts {
 		name := candidates[i].GetName()
@@ -198,13 +189,6 @@ func (j *Job) NewDatabases(
 			continue
 		}
 		var obstacle error
-		joining := []*claim.Claim{claim.Reshards.On(claim.Path{Keyspace: keyspace, Database: name})}
-		for _, c := range claim.Check(joining, holders, j.ID, time.Now()) {
-			// The reshard has been checked against the other modes, whose shards cannot change.
-			if claim.Mode(c.Held.GetMode()) == claim.MayRevert {
-				obstacle = errors.Join(obstacle, preflight.Obstacle("database "+name, c.Reason(), c.Remedy()))
-			}
-		}
 		for _, e := range part.GetTargets() {
 			if obstacle == nil && present.has(e) {
 				obstacle = j.checkNoTables(ctx, e)

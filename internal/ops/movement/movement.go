@@ -29,6 +29,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -43,8 +44,8 @@ const (
 // Operations that are available after a workflow is created.
 const (
 	Verify   = "verify"
-	Switch   = "switch traffic"
-	Reverse  = "reverse traffic"
+	Switch   = claim.SwitchOperation
+	Reverse  = claim.ReverseOperation
 	Complete = "complete"
 	Pause    = "pause streams"
 	Resume   = "resume streams"

@@ -38,6 +38,10 @@ func (j *Job) maxLag() time.Duration {
 
 // precheck rejects a cutover while the copy is incomplete or a stream is stalled.
 func (j *Job) precheck(ctx context.Context, w *run.Work) error {
+	// The swap of a migration causes a recopy, so this wait comes first.
+	if err := j.awaitMigrations(ctx, w); err != nil {
+		return err
+	}
 	if err := j.awaitRecopies(ctx, w); err != nil {
 		return err
 	}
@@ -96,6 +100,10 @@ func (j *Job) reduceLag(ctx context.Context, w *run.Work) error {
 	}
 	// Objects that are copied now need no DDL while writes are stopped.
 	if err := j.refreshTargets(ctx, w); err != nil {
+		return err
+	}
+	// This is late, so that a switch that fails a check or the verification costs no window.
+	if err := j.endRevertWindows(ctx, w); err != nil {
 		return err
 	}
 	if err := j.withSessions(ctx, w, (*Sessions).ReduceConflicts); err != nil {

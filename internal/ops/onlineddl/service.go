@@ -61,7 +61,7 @@ type Service struct {
 
 // Handlers returns the handlers for the requests of gateways.
 func (s *Service) Handlers() []bus.Handler {
-	return []bus.Handler{bus.Handle(s.createForGateway), bus.Handle(s.listForGateway), bus.Handle(s.endForDrop)}
+	return []bus.Handler{bus.Handle(s.createForGateway), bus.Handle(s.listForGateway), bus.Handle(s.endWindow)}
 }
 
 // Run completes migrations whose revert windows have ended, and lets gateways read moved tables on
@@ -143,11 +143,12 @@ func (s *Service) listForGateway(
 	return s.list(ctx, req.GetKeyspace())
 }
 
-// endForDrop completes a migration whose database is about to be dropped.
-func (s *Service) endForDrop(ctx context.Context, req *busv1.EndRevertWindow) (*busv1.Done, error) {
+// endWindow completes a migration whose database is about to be dropped, or whose shards are
+// about to stop serving.
+func (s *Service) endWindow(ctx context.Context, req *busv1.EndRevertWindow) (*busv1.Done, error) {
 	w, err := s.get(ctx, req.GetWorkflow())
 	if err == nil && !windowEnd(w, nil).IsZero() {
-		s.complete(ctx, w.GetId(), "DROP DATABASE")
+		s.complete(ctx, w.GetId(), "DROP DATABASE or the traffic switch of a reshard")
 	}
 	return new(busv1.Done), nil // the sender finds out whether the workflow is still open
 }

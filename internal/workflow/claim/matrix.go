@@ -15,6 +15,9 @@ type Mode string
 const (
 	// Reshards moves everything on some shards to others.
 	Reshards Mode = "reshards"
+	// SwitchesShards is a reshard that is switching or reversing its traffic, from the first check
+	// onward. It gets this claim at once, and then waits until RetiresShards has no conflicts.
+	SwitchesShards Mode = "switches shards"
 	// PinsShards needs some shards to stay as they are.
 	PinsShards Mode = "pins shards"
 	// MovesDatabase gives a database another home.
@@ -61,6 +64,8 @@ const (
 	DefinesAtHome Mode = "defines at home"
 	// EditsShard deletes a shard, or changes whether it serves.
 	EditsShard Mode = "edits shard"
+	// RetiresShards takes the writes away from shards whose rows a reshard has copied.
+	RetiresShards Mode = "retires shards"
 	// CopiesSchema reads the definitions of a database after a barrier has stopped new DDL.
 	CopiesSchema Mode = "copies schema"
 	// AddsIndex gives a table a global index for which a client waits.
@@ -124,40 +129,43 @@ var columns = []column{
 	{Untrashes, "is restoring"},                        // Un
 	{BacksUp, "is backing up"},                         // Bk
 	{Uses, "is using"},                                 // Us
+	{SwitchesShards, "is switching the traffic of"},    // Sw
 }
 
 // matrix has a row for the wanted mode, and a column for the held one. docs/design/claims.md gives
 // the reasons. After a change, run the tests of this package with -rewrite to update the
 // manual.
 var matrix = map[Mode]string{
-	//              Rs Pn MD Im MT Pl PW Al AW Fe Fi Sp Df DD CO Re Un Bk Us
-	Reshards:      "R  R  R  R  R  R  .  R  R  .  .  .  .  .  .  .  .  .  .",
-	PinsShards:    "R  R  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
-	MovesDatabase: "R  .  R  R  R  R  .  .  .  R  R  W  .  .  .  .  W  .  .",
-	Imports:       "R  .  R  R  R  R  .  R  R  R  R  W  .  .  .  .  .  .  .",
-	MovesTables:   "R  .  R  R  R  R  .  R  R  R  R  W  .  .  .  .  .  .  .",
-	Places:        "R  .  R  R  R  R  Y  R  Y  R  R  .  W  .  .  .  .  .  .",
-	MayMoveBack:   ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
-	Alters:        "R  .  .  R  R  R  Y  R  Y  .  R  W  W  .  .  .  .  .  .",
-	MayRevert:     ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
-	Feeds:         ".  .  R  R  R  R  .  .  .  .  .  .  .  .  .  .  .  .  .",
-	Fills:         ".  .  R  R  R  R  .  R  R  .  R  .  .  .  .  .  .  .  .",
-	Spreads:       ".  .  R  R  R  .  .  R  .  .  .  .  .  .  .  .  .  .  .",
-	Defines:       ".  .  .  .  .  B  .  .  .  .  .  .  W  .  .  .  .  .  .",
-	RunsDDL:       ".  .  .  .  .  .  .  .  .  .  .  .  .  .  W  .  .  .  .",
-	CutsOver:      ".  .  .  .  .  .  .  .  .  .  .  .  .  W  .  .  W  .  .",
-	Restores:      ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  R  .  .  .",
-	Untrashes:     ".  .  .  .  .  .  .  .  .  .  .  .  .  .  W  .  .  .  .",
-	BacksUp:       ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
-	Uses:          ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
-	Drops:         ".  .  R  R  R  R  Y  R  Y  R  R  W  W  W  .  R  W  .  W",
-	DefinesAtHome: ".  .  R  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
-	EditsShard:    "R  R  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
-	CopiesSchema:  ".  .  .  .  .  .  .  .  .  .  .  .  .  W  .  .  .  .  .",
-	AddsIndex:     ".  .  .  B  B  B  B  B  B  .  B  .  W  .  .  .  .  .  .",
-	RepairsIndex:  "W  .  .  Q  Q  Q  B  B  B  .  Q  .  W  .  .  .  .  .  .",
-	WritesIndexes: "B  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
-	TidiesIndexes: "Q  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  W  .",
+	//               Rs Pn MD Im MT Pl PW Al AW Fe Fi Sp Df DD CO Re Un Bk Us Sw
+	Reshards:       "R  R  R  R  R  R  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
+	PinsShards:     "R  R  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
+	MovesDatabase:  "R  .  R  R  R  R  .  .  .  R  R  W  .  .  .  .  W  .  .  .",
+	Imports:        "R  .  R  R  R  R  .  R  R  R  R  W  .  .  .  .  .  .  .  .",
+	MovesTables:    "R  .  R  R  R  R  .  R  R  R  R  W  .  .  .  .  .  .  .  .",
+	Places:         "R  .  R  R  R  R  Y  R  Y  R  R  .  W  .  .  .  .  .  .  .",
+	MayMoveBack:    ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
+	Alters:         ".  .  .  R  R  R  Y  R  Y  .  R  W  W  .  .  .  .  .  .  W",
+	MayRevert:      ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
+	Feeds:          ".  .  R  R  R  R  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
+	Fills:          ".  .  R  R  R  R  .  R  R  .  R  .  .  .  .  .  .  .  .  .",
+	Spreads:        ".  .  R  R  R  .  .  R  .  .  .  .  .  .  .  .  .  .  .  .",
+	Defines:        ".  .  .  .  .  B  .  .  .  .  .  .  W  .  .  .  .  .  .  .",
+	RunsDDL:        ".  .  .  .  .  .  .  .  .  .  .  .  .  .  W  .  .  .  .  .",
+	CutsOver:       ".  .  .  .  .  .  .  .  .  .  .  .  .  W  .  .  W  .  .  .",
+	Restores:       ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  R  .  .  .  .",
+	Untrashes:      ".  .  .  .  .  .  .  .  .  .  .  .  .  .  W  .  .  .  .  .",
+	BacksUp:        ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
+	Uses:           ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
+	SwitchesShards: ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
+	Drops:          ".  .  R  R  R  R  Y  R  Y  R  R  W  W  W  .  R  W  .  W  .",
+	DefinesAtHome:  ".  .  R  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
+	EditsShard:     "R  R  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
+	RetiresShards:  ".  .  .  .  .  .  .  W  Y  .  .  .  .  .  .  .  .  .  .  .",
+	CopiesSchema:   ".  .  .  .  .  .  .  .  .  .  .  .  .  W  .  .  .  .  .  .",
+	AddsIndex:      ".  .  .  B  B  B  B  B  B  .  B  .  W  .  .  .  .  .  .  .",
+	RepairsIndex:   "W  .  .  Q  Q  Q  B  B  B  .  Q  .  W  .  .  .  .  .  .  .",
+	WritesIndexes:  "B  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
+	TidiesIndexes:  "Q  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  W  .  .",
 }
 
 const cellWidth = 3

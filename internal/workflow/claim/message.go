@@ -67,7 +67,7 @@ func (c Conflict) Reason() string {
 func (c Conflict) Remedy() string {
 	command := func(verb string) string { return "`pelorus workflow " + verb + " " + c.Holder.GetId() + "`" }
 	switch {
-	case c.isSecret(), !c.IsWorkflow():
+	case c.isSecret(), !c.IsWorkflow(), Mode(c.Held.GetMode()) == SwitchesShards:
 		return "wait for it"
 	case c.Holder.GetStage() == switchedStage:
 		return "end it with " + command("complete")

@@ -5,6 +5,9 @@ package claim
 // revertWindow lists the stages of a migration after its cutover, and the operation that ends them.
 var revertWindow = []string{switchedStage, "reverted", "complete"}
 
+// The operations with which a workflow that moves rows changes the side that serves.
+const SwitchOperation, ReverseOperation = "switch traffic", "reverse traffic"
+
 // Cutover returns the claim that a workflow holds during its urgent steps. The workflow gets it
 // without a check, so that a stream of statements cannot starve it. It must then wait until the
 // claim has no conflicts.
@@ -16,7 +19,10 @@ func Cutover(keyspace string) *Claim {
 
 // Reshard returns the claims of a reshard with these sources and targets.
 func Reshard(keyspace string, shards []string) []*Claim {
-	return []*Claim{Reshards.On(Path{Keyspace: keyspace, Shards: shards}), Cutover(keyspace)}
+	p := Path{Keyspace: keyspace, Shards: shards}
+	switches := SwitchesShards.On(p)
+	switches.Operations = []string{SwitchOperation, ReverseOperation}
+	return []*Claim{Reshards.On(p), switches, Cutover(keyspace)}
 }
 
 // MoveTables returns the claims of a move of tables between databases. Paths without tables claim

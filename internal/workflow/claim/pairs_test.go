@@ -25,6 +25,8 @@ type operation struct {
 	// requested.
 	stage    string
 	isUrgent bool
+	// command is the operation that a busy workflow runs, if its claims depend on that.
+	command string
 	// onlyChecks is true if the operation holds no claim.
 	onlyChecks bool
 	// refuses, delays and yieldsTo name the later operations that it does not simply allow. They
@@ -37,6 +39,7 @@ const (
 	reshard, moveDatabase, moveTables     = "Reshard", "Database move", "Table move"
 	imports, viewOf, viewInto             = "Import", "Materialize from", "Materialize into"
 	restore, untrash, index               = "Table restore", "Trash restore", "Index build"
+	switchShards                          = "Reshard's traffic switch"
 	backup, drop                          = "Backup", "DROP DATABASE"
 )
 
@@ -54,17 +57,17 @@ func operations() []operation {
 	reshards := func(p claim.Path) []*claim.Claim { return claim.Reshard(p.Keyspace, p.Shards) }
 	these := func(names ...string) []string { return names }
 	movesAnd := func(names ...string) []string { return append(names, moveDatabase, moveTables, imports) }
-	duringReshard := movesAnd(reshard, migration, shardBy)
+	duringReshard := movesAnd(reshard, shardBy)
 	duringMove := slices.Clip(movesAnd(reshard, migration, shardBy, spread, viewOf, viewInto, drop))
 	return []operation{
 		{name: statement, claims: claim.Statement, delays: these(statement, migration, shardBy, index, drop)},
 		{
-			name: migration, claims: alters, delays: these(index),
-			refuses: movesAnd(reshard, migration, shardBy, spread, viewInto, drop),
+			name: migration, claims: alters, delays: these(index, switchShards),
+			refuses: movesAnd(migration, shardBy, spread, viewInto, drop),
 		},
 		{
 			name: "Online ALTER, revert window", claims: alters, stage: "switched",
-			refuses: movesAnd(reshard, viewInto), yieldsTo: these(migration, shardBy, drop),
+			refuses: movesAnd(viewInto), yieldsTo: these(migration, shardBy, drop, switchShards),
 		},
 		{
 			name: shardBy, claims: claim.Placement, delays: these(statement, index),
@@ -78,9 +81,16 @@ func operations() []operation {
 		{name: reshard, claims: reshards, refuses: duringReshard, delays: these(index)},
 		{name: "Reshard, between commands", claims: reshards, stage: "running", refuses: duringReshard},
 		{
-			name: "Reshard, cutover", claims: reshards, isUrgent: true, refuses: duringReshard,
-			delays: these(statement, untrash, index),
+			name: "Reshard, traffic switch", claims: reshards, command: claim.ReverseOperation,
+			refuses: duringReshard, delays: these(migration, index),
 		},
+		{
+			name: "Reshard, cutover", claims: reshards, command: claim.SwitchOperation, isUrgent: true,
+			refuses: duringReshard, delays: these(statement, migration, untrash, index),
+		},
+		{name: switchShards, onlyChecks: true, claims: func(p claim.Path) []*claim.Claim {
+			return onTable(claim.RetiresShards)(claim.Path{Keyspace: p.Keyspace, Shards: p.Shards})
+		}},
 		{
 			name: moveDatabase, refuses: duringMove, delays: these(index),
 			claims: func(p claim.Path) []*claim.Claim { return claim.MoveDatabase(p, false) },
@@ -113,7 +123,7 @@ func operations() []operation {
 }
 
 func requestable() []operation {
-	return slices.DeleteFunc(operations(), func(o operation) bool { return o.stage != "" || o.isUrgent })
+	return slices.DeleteFunc(operations(), func(o operation) bool { return o.stage != "" || o.command != "" })
 }
 
 func holding() []operation {
@@ -122,6 +132,7 @@ func holding() []operation {
 
 func (o operation) record(id string, p claim.Path) *workflowv1.Workflow {
 	w := &workflowv1.Workflow{Id: &id, Claims: o.claims(p), Stage: &o.stage, Operation: &workflowv1.Operation{
+		Name:  &o.command,
 		Steps: []*workflowv1.Step{{Urgent: &o.isUrgent, State: workflowv1.StepState_STEP_STATE_BEGUN.Enum()}},
 	}}
 	if o.stage != "" {
@@ -216,7 +227,8 @@ func TestTenants(t *testing.T) {
 			continue
 		}
 		for _, next := range requestable() {
-			if next.name == reshard || next.name == moveTables { // they claim shards, and need an operator
+			// These claim shards, and need an operator.
+			if next.name == reshard || next.name == switchShards || next.name == moveTables {
 				continue
 			}
 			for _, open.isUrgent = range []bool{false, true} {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -32,6 +33,7 @@ func TestDeploying(t *testing.T) {
 		step("one time and rounding", ddlLog.fillsAndRounds)
 		step("blocking", ddlLog.blocksOnRequest)
 		step("foreign keys", ddlLog.convertsKeysQuietly)
+		step("unsharded", ddlLog.altersUnsharded)
 		step("reshard", ddlLog.altersDuringReshard)
 	})
 }
@@ -56,11 +58,17 @@ func (l ddlLog) migrates(method, strategy, statement string) {
 		l.t.Errorf("%s: %v", statement, err)
 		return
 	}
-	var id, table, state, got, rows, total, sql, detail string
-	l.must(l.db.QueryRow("SHOW PELORUS MIGRATIONS").Scan(&id, &table, &state, &got, &rows, &total, &sql, &detail))
+	_, state, got, sql := l.lastMigration()
 	if sql != statement || got != method || state == "failed" {
 		l.t.Errorf("%s: want the method %s, but the last migration is %q, %s, %s", statement, method, sql, got, state)
 	}
+}
+
+func (l ddlLog) lastMigration() (id, state, method, sql string) {
+	var other string
+	err := l.db.QueryRow("SHOW PELORUS MIGRATIONS").Scan(&id, &other, &state, &method, &other, &other, &sql, &other)
+	l.must(err)
+	return id, state, method, sql
 }
 
 func (l ddlLog) refuses(strategy, statement string, texts ...string) {
@@ -116,6 +124,17 @@ func (l ddlLog) blocksOnRequest() {
 	})
 	if reads == 0 {
 		l.t.Error("no read has begun while the statement was tried")
+	}
+
+	// No migration runs a statement that also switches the keys.
+	hasPassed := false
+	l.whileTried("ALTER TABLE keyless ADD CHECK (LENGTH(SHA2(REPEAT(k, 2000), 512)) > 0), ENABLE KEYS", func() bool {
+		l.wantValue("SELECT k FROM keyless WHERE k = 1", "1")
+		hasPassed = l.isTrying()
+		return hasPassed
+	})
+	if !hasPassed {
+		l.t.Error("no read has ended during the trial of a statement that changes no column")
 	}
 }
 
@@ -195,36 +214,152 @@ func (l ddlLog) convertsKeysQuietly() {
 	}
 }
 
-func (l ddlLog) altersDuringReshard() {
-	l.exec("CREATE DATABASE tenant", "CREATE TABLE tenant.note (id INT PRIMARY KEY)",
-		"INSERT INTO tenant.note VALUES (1)")
-	l.Pelorus("local", "add-shards", "--dir", l.Dir, "--replicas", "0", keyspace, "80-c0,c0-")
-	l.Pelorus("reshard", "create", "--wait", "--source-shards=80-", "--target-shards=80-c0,c0-", "shop.split")
-	defer l.startWrites("item").stop()
-	l.migrates("instant", "auto", "ALTER TABLE tenant.note ADD n INT DEFAULT 3")
-	l.refuses("", "ALTER TABLE item ADD n INT", "1060")
-	l.refuses("auto", "ALTER TABLE item ADD n INT", "1060")
-	l.refuses("auto", "ALTER TABLE item DROP title", "PLR2020", "a revert needs")
-	l.refuses("auto --postpone", "ALTER TABLE item ADD late INT", "PLR2020", "postponed")
-	hasPassed := false
-	l.whileTried("ALTER TABLE item ADD CONSTRAINT slow CHECK (LENGTH(SHA2(REPEAT(id, 2000), 512)) > 0)", func() bool {
-		l.wantValue("SELECT id FROM item WHERE id = 1", "1")
-		hasPassed = l.isTrying()
-		return hasPassed
+// altersUnsharded changes a table of a spread database, and one of a compact database.
+func (l ddlLog) altersUnsharded() {
+	l.exec("CREATE DATABASE solo")
+	for _, table := range []string{"shop.whole", "solo.whole"} {
+		alter := "ALTER TABLE " + table + " "
+		l.exec("CREATE TABLE " + table + " (id INT PRIMARY KEY, n INT NOT NULL DEFAULT 0, v INT)")
+		l.fill(table, largeRows/2, "#, 0, 1")
+		writes := l.startWrites(table)
+		l.migrates("copy", "", alter+"MODIFY v BIGINT")
+		l.refuses("", alter+"ADD n INT", "1060")
+		l.refuses("", alter+"MODIFY v INT, ALGORITHM = INPLACE", "1846")
+		l.refuses("", alter+"MODIFY v ENUM('1')", "PLR2023", "--allow-blocking")
+		writes.stop()
+
+		// The server runs these: beside the writes, on request, or because the table is small.
+		before, _, _, _ := l.lastMigration()
+		l.exec(alter+"ADD w INT", "CREATE UNIQUE INDEX w ON "+table+" (w)", "DROP INDEX w ON "+table,
+			alter+"MODIFY n INT NULL", alter+"MODIFY v ENUM('1'), LOCK = SHARED")
+		l.awaitReplica("solo")
+		l.exec("DELETE FROM "+table+" WHERE id > 20000", alter+"MODIFY n BIGINT", "DROP TABLE "+table)
+		if after, _, _, sql := l.lastMigration(); after != before {
+			l.t.Errorf("%s was a migration", sql)
+		}
+	}
+	l.wantNoHelpers()
+}
+
+// wantNoHelpers requires that no server has a helper table, a write block or a key to either.
+func (l ddlLog) wantNoHelpers() {
+	l.t.Helper()
+	for _, p := range l.PrimaryServers() {
+		out, err := l.QueryServer(p, "SELECT table_name FROM information_schema.tables "+
+			"WHERE table_name REGEXP '^_plr_.*_(old|new)$' UNION ALL "+
+			"SELECT table_name FROM information_schema.referential_constraints "+
+			"WHERE constraint_name REGEXP '^_plr_' OR referenced_table_name REGEXP '^_plr_' UNION ALL "+
+			"SELECT event_object_table FROM information_schema.triggers WHERE trigger_name REGEXP '^pelorus_block_plr'")
+		if strings.TrimSpace(out) != "" || err != nil {
+			l.t.Errorf("%s has %q, %v", p.Name, out, err)
+		}
+	}
+}
+
+// startCascades keeps inserting parents with a child each, and deleting earlier parents. It does
+// not name the column that the key refers to.
+func (l ddlLog) startCascades() (stop func()) {
+	ctx, cancel := context.WithCancel(l.t.Context())
+	var running sync.WaitGroup
+	running.Go(func() {
+		for n := 100; retry.Sleep(ctx, 30*time.Millisecond) == nil; n++ {
+			for _, statement := range []string{
+				"INSERT INTO box VALUES (#, #)", "INSERT INTO part VALUES (#, #)", "DELETE FROM box WHERE n < # - 20",
+			} {
+				// A statement can meet a cutover. The replica has those that have succeeded.
+				_, _ = l.db.ExecContext(l.t.Context(), strings.ReplaceAll(statement, "#", fmt.Sprint(n)))
+			}
+		}
 	})
-	if !hasPassed {
-		l.t.Error("no read has ended during the trial of a statement that changes no column")
+	return sync.OnceFunc(func() {
+		cancel()
+		running.Wait()
+	})
+}
+
+// altersDuringReshard relies on two comparisons. Each switch compares the two sides of the reshard,
+// and the replica gets the clients' writes and statements, but none of the copied rows.
+func (l ddlLog) altersDuringReshard() {
+	l.exec("CREATE TABLE box (id INT PRIMARY KEY, n INT) SHARD BY (id)",
+		"CREATE TABLE part (id INT, box INT PRIMARY KEY, FOREIGN KEY (box) REFERENCES box (id) ON DELETE CASCADE) "+
+			"SHARD BY (box)",
+		"CREATE DATABASE tenant", "CREATE TABLE tenant.note (id INT PRIMARY KEY, mail INT UNIQUE) SHARD BY (id)",
+		"CREATE TABLE tenant.tag (note INT PRIMARY KEY, FOREIGN KEY (note) REFERENCES note (id)) SHARD BY (note)")
+	l.fill("tenant.note", 20, "#, #")
+	l.fill("tenant.tag", 20, "#")
+	l.Pelorus("local", "add-shards", "--dir", l.Dir, "--replicas", "0", keyspace, "80-c0,c0-")
+	writes, stopCascades := l.startWrites("item"), l.startCascades()
+	defer stopCascades()
+	const split = "shop.split"
+	create := func(id string) {
+		l.Pelorus("reshard", "create", "--wait", "--source-shards=80-", "--target-shards=80-c0,c0-", id)
 	}
-	l.must(l.alter("atomic --allow-blocking", "ALTER TABLE item DROP CONSTRAINT slow"))
-	for i, command := range []string{"switch-traffic", "complete"} {
-		l.exec(fmt.Sprintf("ALTER TABLE item MODIFY title VARCHAR(%d)", 300+i))
-		l.migrates("instant", "auto --wait", fmt.Sprintf("ALTER TABLE item ADD a%d INT DEFAULT 1", i))
-		l.migrates("instant", "online", fmt.Sprintf("ALTER TABLE item ADD b%d INT DEFAULT 2", i))
-		widen := fmt.Sprintf("ALTER TABLE item MODIFY price DECIMAL(%d, 2)", 12+i)
-		l.refuses("", widen, "PLR2023", "shop.split", "--allow-blocking")
-		l.refuses("auto", widen, "PLR2020", "shop.split", "--allow-blocking")
-		l.must(l.alter("atomic --allow-blocking", widen))
-		l.Pelorus("reshard", command, "--wait", "shop.split")
+	operate := func(verb, id string) {
+		if out, err := l.Try("workflow", verb, "--wait", id); err != nil {
+			l.t.Errorf("%s of %s: %v\n%s", verb, id, err, out)
+		}
 	}
-	l.wantValue("SELECT n FROM tenant.note", "3")
+	migrate := func(strategy, statement string) string {
+		l.migrates("copy", strategy, statement)
+		id, _, _, _ := l.lastMigration()
+		return id
+	}
+
+	// A reshard starts beside open migrations, and is canceled while it has a table to copy again.
+	migrate("online --wait", "ALTER TABLE part MODIFY id BIGINT")
+	postponed := migrate("online --wait --postpone", "ALTER TABLE box MODIFY n BIGINT")
+	create("shop.canceled")
+	operate("switch-traffic", postponed)
+	operate("cancel", "shop.canceled")
+	for _, p := range l.PrimaryServers() {
+		out, err := l.QueryServer(p, "SHOW TABLES FROM shop")
+		if isTarget := strings.Contains(p.Shard, "c0"); isTarget != (strings.TrimSpace(out) == "") || err != nil {
+			l.t.Errorf("after the cancel, %s has the tables %q, %v", p.Name, out, err)
+		}
+	}
+	create(split)
+	operate("reverse-traffic", postponed)
+
+	postponed = migrate("online --wait --postpone", "ALTER TABLE tenant.tag ADD never INT")
+	out, err := l.Try("workflow", "switch-traffic", "--wait", split)
+	if !strings.Contains(fmt.Sprint(out, err), "pelorus workflow cancel "+postponed) || err == nil {
+		l.t.Errorf("a switch beside a postponed migration: %s, %v", out, err)
+	}
+	operate("cancel", postponed)
+
+	// The reverse streams of the second round merge two shards.
+	for i, verb := range []string{"switch-traffic", "reverse-traffic"} {
+		l.migrates("instant", "", fmt.Sprintf("ALTER TABLE item ADD a%d INT DEFAULT 1", i))
+		l.migrates("copy", "", fmt.Sprintf("ALTER TABLE item MODIFY price DECIMAL(%d, %d)", 12+i, 3+i))
+		// The first changes the vschema and the key of a child, and the second a global index.
+		clause := []string{"RENAME COLUMN id TO code", "MODIFY mail CHAR(9)"}[i]
+		migrate("online --wait", "ALTER TABLE tenant.note "+clause)
+		window := migrate("online --wait", fmt.Sprintf("ALTER TABLE box MODIFY n DECIMAL(%d)", 20+i))
+		l.wantOutput("workflow "+verb+" --dry-run "+split, regexp.QuoteMeta(window)+".*ends its revert window")
+
+		// The switch finds one migration running, and a plain statement finds the switch running.
+		migrate("online", fmt.Sprintf("ALTER TABLE item MODIFY title VARCHAR(%d)", 50-i))
+		l.Pelorus("workflow", verb, split)
+		l.WaitFor("the end of the migration", func() error {
+			_, err := l.db.Exec(fmt.Sprintf("ALTER TABLE item ADD b%d INT DEFAULT 2", i))
+			return err
+		})
+		l.migrates("copy", "", fmt.Sprintf("ALTER TABLE item MODIFY b%d BIGINT", i))
+		l.wantOutput("workflow show "+split, []string{"(?i)stage.*switched", "(?i)stage.*running"}[i])
+		l.wantNoHelpers()
+		writes.await(l)
+	}
+	operate("switch-traffic", split)
+	window := migrate("online --wait", "ALTER TABLE box MODIFY n BIGINT")
+	operate("complete", split)
+	operate("reverse-traffic", window)
+	operate("complete", window)
+
+	writes.stop()
+	stopCascades()
+	l.wantNoHelpers()
+	l.wantValue("SELECT COUNT(*) > 0 FROM part", "1")
+	l.wantValue("SELECT code FROM tenant.note WHERE mail = '4'", "4")
+	l.awaitReplica("tenant")
+	l.wantOutput("workflow doctor", "(?i)no orphan")
 }

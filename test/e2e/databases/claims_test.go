@@ -85,10 +85,9 @@ func testRevertWindows(fx *fixture) {
 
 	file := filepath.Join(fx.t.TempDir(), "cluster.yaml")
 	fx.must(os.WriteFile(file, fmt.Appendf(nil, claimsSpec, `"-"`), 0o600))
-	fx.t.Log(o.run("apply --dry-run --file "+file, append(remedies, "copy the rows")...))
+	fx.t.Log(o.run("apply --dry-run --file "+file, "copy the rows", remedies[1], "revert window of "+done))
 	_, other := o.shards("altered")
 	for _, dry := range []string{"", " --dry-run"} {
-		o.fail("reshard create app.merge --source-shards=-80,80- --target-shards=-"+dry, remedies...)
 		o.fail("database move altered --to-shard="+other+dry, append(remedies, "2 operations")...)
 	}
 	fx.wantExcluded("ALTER TABLE altered.u ADD b INT", "PLR2004", postponed)

@@ -91,7 +91,6 @@ func changeSchema(f *fixture) {
 	}
 	f.expect("5A6FC3AB", "SELECT HEX(latin) FROM note WHERE id = 1")
 	f.load.WaitProgress(f.Cluster)
-	// A reshard is refused while a migration can still be reverted.
 	res := new(controlv1.ListMigrationsResponse)
 	f.runJSON(res, "workflow list --kind migration --all --keyspace bank")
 	for _, m := range res.GetMigrations() {

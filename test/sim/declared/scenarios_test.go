@@ -424,14 +424,14 @@ func TestRolloutRepairsErrantTablet(t *testing.T) {
 func TestReshardWaitsForClaims(t *testing.T) {
 	w := start(t, 0, file("shards: 1, replicas: 1"))
 	k := w.truth.Keyspace("shop")
-	migrate := func(table string) {
+	moveTable := func(table string) {
 		path := claim.Path{Keyspace: "shop", Database: "shop", Tables: []string{table}}
 		k.Holders = append(k.Holders, &workflowv1.Holder{
-			Id: new("shop." + table), Stage: new("switched"), Claims: []*claim.Claim{claim.MayRevert.On(path)},
+			Id: new("shop." + table), Stage: new("switched"), Claims: []*claim.Claim{claim.MovesTables.On(path)},
 		})
 	}
-	migrate("a")
-	migrate("b")
+	moveTable("a")
+	moveTable("b")
 	w.apply(file("shards: 2, replicas: 1"))
 	w.untilNote("`pelorus workflow complete shop.a`")
 	w.staysIdle("`pelorus workflow complete shop.b`")
@@ -439,9 +439,24 @@ func TestReshardWaitsForClaims(t *testing.T) {
 
 	k.Holders = nil
 	w.untilEvent("reshard from")
-	migrate("late")
+	moveTable("late")
 	w.untilNote("`pelorus workflow complete shop.late`")
 	w.require(w.count("copy the rows") == 0, "the reshard was requested")
 	k.Holders = nil
+	w.settle()
+}
+
+func TestCutoverWaitsForMigration(t *testing.T) {
+	w := start(t, 0, file("shards: 1, replicas: 1"))
+	path := claim.Path{Keyspace: "shop", Database: "shop", Tables: []string{"t"}}
+	migration := &workflowv1.Holder{Id: new("shop.t"), Claims: claim.Migration(path, false)}
+	w.truth.Keyspace("shop").Holders = []*workflowv1.Holder{migration}
+	w.apply(file("shards: 2, replicas: 1"))
+	w.untilNote("the cutover waits, because workflow shop.t is altering")
+	w.require(w.count("copy the rows") > 0, "the copy has waited")
+	w.require(w.count("the traffic to") == 0, "the cutover was requested")
+
+	migration.Claims = []*claim.Claim{claim.MayRevert.On(path)}
+	w.untilEvent("end the revert window of shop.t")
 	w.settle()
 }

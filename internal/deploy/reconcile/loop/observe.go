@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/reconcilev1"
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/deploy/reconcile"
 	"github.com/pelorusdb/pelorus/internal/ops/backups"
@@ -169,7 +170,10 @@ func (l *Loop) observeBacklogs(ctx context.Context, c *reconcile.Cluster) error 
 // The text is coarse, because each change of it is written to etcd.
 func describeBacklog(streams []*controlv1.ShardStream) string {
 	var rows, total uint64
-	var isCopying, isIndexing, lags bool
+	var isCopying, isIndexing, isRecopying, lags bool
+	// A cutover itself copies the small tables that a test runner keeps creating. Those are done
+	// with their first batch, and never report rows.
+	hasBegun := func(r *tabletv1.TableRecopy) bool { return r.GetRows() > 0 }
 	for _, stream := range streams {
 		s := stream.GetStatus()
 		if s.GetWorkflow() == "" {
@@ -179,6 +183,7 @@ func describeBacklog(streams []*controlv1.ShardStream) string {
 		total += max(s.GetTotalRows(), s.GetRows())
 		isCopying = isCopying || !(s.GetCopied() || s.GetIndexing())
 		isIndexing = isIndexing || s.GetIndexing()
+		isRecopying = isRecopying || slices.ContainsFunc(s.GetRecopies().GetList(), hasBegun)
 		lags = lags || s.GetLag().AsDuration() > movement.DefaultLag
 	}
 	switch {
@@ -186,6 +191,8 @@ func describeBacklog(streams []*controlv1.ShardStream) string {
 		return fmt.Sprintf("about %d %% of the rows are copied", min(99, 100*rows/max(1, total)))
 	case isIndexing:
 		return "the new shards are building their indexes"
+	case isRecopying:
+		return "an altered table is being copied again"
 	case lags:
 		return "the streams are catching up with the writes"
 	}

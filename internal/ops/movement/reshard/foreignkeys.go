@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 )
 
 // checkOwnKeys checks the foreign keys within a spread database, or only those from and to one
@@ -26,7 +27,11 @@ func checkOwnKeys(
 	if err != nil {
 		return err
 	}
-	keys = slices.DeleteFunc(keys, func(k catalog.Reference) bool { return k.ParentDatabase != "" })
+	keys = slices.DeleteFunc(keys, func(k catalog.Reference) bool {
+		// The helper tables of a migration have keys for a moment, during its trial and its swap.
+		isTemporary := reserved.IsHelperTable(k.ChildTable) || reserved.IsHelperTable(k.ParentTable)
+		return isTemporary || k.ParentDatabase != ""
+	})
 	doc := db.Doc
 	// A single target holds all rows, so no foreign key can link different shards.
 	if targets == 1 {

@@ -1,0 +1,153 @@
+package movement
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pelorusdb/pelorus/internal/api/busv1"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/shadow"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/topo/bus"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+)
+
+// This file lets a reshard run beside online schema changes. A migration works only on the serving
+// shards. The streams see its swap as a RENAME TABLE, and copy the table again. See
+// docs/design/recopy.md.
+
+const (
+	// migrationWait is the least time that a switch gives the running migrations. After its swap, a
+	// migration can wait half a minute for an index build, which in turn waits for the switch.
+	migrationWait = time.Minute
+	// swapWait limits the wait for a swap to move the foreign keys of its table's children.
+	swapWait = 10 * time.Second
+)
+
+// openMigrations returns the operations whose helper tables and streams this switch would leave on
+// shards that no longer serve. The workflow's claims keep new ones from starting.
+func (j *Job) openMigrations(ctx context.Context, w *run.Work) (claim.Conflicts, error) {
+	if !slices.Contains(j.types, primaryType) {
+		return nil, nil
+	}
+	m, err := j.movementOrPlan(ctx, w)
+	if err != nil || !move.Reshards(m) {
+		return nil, err
+	}
+	return run.Conflicts(ctx, j.Topo, j.ID, claim.RetiresShards.On(claim.Path{
+		Keyspace: m.GetSources()[0].GetKeyspace(), Shards: ShardNames(slices.Concat(m.GetSources(), m.GetTargets())),
+	}))
+}
+
+// awaitMigrations returns when the open migrations have swapped their tables or ended. If one is
+// postponed or takes too long, it returns a permanent *claim.Error.
+func (j *Job) awaitMigrations(ctx context.Context, w *run.Work) error {
+	limit := max(migrationWait, j.maxLag())
+	needsOperator := func(c claim.Conflict) bool { return c.Holder.GetIdleSince() != nil }
+	for began := time.Now(); ; w.Progress() {
+		open, err := j.openMigrations(ctx, w)
+		unfinished := open.With(claim.Wait, claim.Refuse)
+		switch {
+		case err != nil, len(unfinished) == 0:
+			return err
+		case slices.ContainsFunc(unfinished, needsOperator), time.Since(began) >= limit:
+			return run.Permanent(unfinished.Err())
+		case w.Dry():
+			for _, c := range unfinished {
+				w.Note(c.Holder.GetId(), fmt.Sprintf("wait up to %s for this workflow", limit))
+			}
+			return nil
+		}
+		if err := retry.Sleep(ctx, recopyPollInterval); err != nil {
+			return err
+		}
+	}
+}
+
+// endRevertWindows completes the migrations that can still be reverted. It fails if any migration
+// is open afterward.
+func (j *Job) endRevertWindows(ctx context.Context, w *run.Work) error {
+	open, err := j.openMigrations(ctx, w)
+	if err != nil || len(open) == 0 {
+		return err
+	}
+	for _, c := range open {
+		w.Note(c.Holder.GetId(), "complete this workflow, which ends its revert window")
+		if w.Dry() {
+			continue
+		}
+		// After a failure, the check below reports the workflow.
+		_ = bus.Call(ctx, j.Topo, &busv1.EndRevertWindow{Workflow: c.Holder.Id}, new(busv1.Done))
+		w.Progress()
+	}
+	if open, err = j.openMigrations(ctx, w); err != nil || w.Dry() {
+		return err
+	}
+	return open.Err()
+}
+
+// readSettledDefinition is tabledef.ReadDefinition for a table that is about to be created on the
+// targets. It waits while a swap of the table's parent moves their foreign key. Streams skip the
+// statements that put the key back, so a target would keep a key to a helper table.
+func readSettledDefinition(ctx context.Context, conn *client.Conn, database, table string) (string, error) {
+	for began := time.Now(); time.Since(began) < swapWait; {
+		text, err := tabledef.ReadDefinition(ctx, conn, database, table)
+		if err != nil || !shadow.HasMovingKey(text) {
+			return text, err
+		}
+		if err := retry.Sleep(ctx, 10*pollInterval); err != nil {
+			return "", err
+		}
+	}
+	return "", fmt.Errorf("read the definition of table %s: %w", table, shadow.ErrParentIsMoving)
+}
+
+// addChildrenOfRenamedColumns adds to p.tables the children whose foreign keys name other columns
+// of such a table on the targets than on the sources. No statement suspends them when a swap
+// renames the column, but a target cannot create the parent beside their old keys.
+func (p *partChanges) addChildrenOfRenamedColumns(ctx context.Context, s *Sessions) error {
+	isReplaced := func(c *tableChange) bool { return !c.joins }
+	if !move.Reshards(p.part) || !slices.ContainsFunc(p.tables, isReplaced) {
+		return nil
+	}
+	onSource, err := tabledef.Reader(ctx, s.Sources[0], p.part.GetSources()[0].GetDatabase()).ForeignKeys()
+	if err != nil || len(onSource) == 0 {
+		return err
+	}
+	onTarget, err := tabledef.Reader(ctx, s.Targets[0], p.part.GetTargets()[0].GetDatabase()).ForeignKeys()
+	if err != nil {
+		return err
+	}
+	isListed := func(table string) bool {
+		return slices.ContainsFunc(p.tables, func(c *tableChange) bool { return c.spec.GetName() == table })
+	}
+	specs := tablesByName(p.part)
+	for _, old := range onTarget {
+		child := specs[old.ChildTable]
+		if child == nil || isListed(old.ChildTable) || !isListed(old.ParentTable) {
+			continue
+		}
+		for _, key := range onSource {
+			if key.ChildTable == old.ChildTable && shadow.IsMovingKey(key) { // its final columns are unknown
+				return fmt.Errorf("table %s: %w", key.ChildTable, shadow.ErrParentIsMoving)
+			}
+		}
+		if slices.ContainsFunc(onSource, func(key catalog.Reference) bool {
+			isSameKey := key.ChildTable == old.ChildTable && key.Name == old.Name
+			return isSameKey && !slices.Equal(key.ParentColumns, old.ParentColumns)
+		}) {
+			p.tables = append(p.tables, &tableChange{
+				spec: proto.CloneOf(child), reason: "a column of its parent " + old.ParentTable + " was renamed",
+			})
+		}
+	}
+	return nil
+}
