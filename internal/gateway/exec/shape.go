@@ -37,13 +37,13 @@ func sameShape(a, b []wire.Column) error {
 func sameTypes(a, b []wire.Column) error {
 	for i := range a {
 		x, y := formatOf(&a[i]), formatOf(&b[i])
+		x.stored, y.stored = storageOf(&a[i]), storageOf(&b[i])
 		isKnown := x.class != "" && y.class != ""
 		// GROUP BY and DISTINCT would keep 1.5 apart from 1.50.
 		scalesDiffer := x.hasScale && y.hasScale && x.scale != y.scale
-		// These sort differently, but only a table's own column keeps them apart in every plan.
-		stringsDiffer := x.stored != "" && y.stored != "" && x.stored != y.stored
-		differ := x.class != y.class || scalesDiffer || stringsDiffer
-		if isKnown && differ {
+		classesDiffer := isKnown && x.class != y.class
+		storageDiffers := x.stored != "" && y.stored != "" && x.stored != y.stored
+		if classesDiffer || scalesDiffer || storageDiffers {
 			return errcode.New(errcode.SchemaDrift, fmt.Sprintf("the type of column %d of the result", i+1),
 				x.String()+" and "+y.String())
 		}
@@ -61,7 +61,7 @@ type valueFormat struct {
 	// scale is the number of digits after the point.
 	scale    byte
 	hasScale bool
-	// stored is the kind of string in a column of a table. It is empty for an expression.
+	// stored is the result of storageOf.
 	stored string
 }
 
@@ -77,8 +77,7 @@ func formatOf(c *wire.Column) valueFormat {
 	timeFormat := func(class string) valueFormat {
 		return valueFormat{class: class, scale: c.Decimals, hasScale: c.Decimals <= maxTimeScale}
 	}
-	kind := TypeOf(c).Kind()
-	switch kind {
+	switch TypeOf(c).Kind() {
 	case value.KindNull, value.KindBit: // a temporary table stores them as a string and as an integer
 		return valueFormat{}
 	case value.KindInt, value.KindUint, value.KindYear:
@@ -96,17 +95,30 @@ func formatOf(c *wire.Column) valueFormat {
 	case value.KindTime:
 		return timeFormat("a time")
 	}
-	f := valueFormat{class: "a string"}
-	switch {
+	return valueFormat{class: "a string"}
+}
+
+// storageOf tells apart types that sort or print differently, but that only a table's own column
+// keeps in every plan. It returns "" for all others.
+func storageOf(c *wire.Column) string {
+	switch kind := TypeOf(c).Kind(); {
 	case c.OrgName == "" || c.Schema == "":
 	case kind == value.KindEnum, kind == value.KindSet:
-		f.stored = "an ENUM or SET"
+		return "an ENUM or SET"
 	case IsUUIDOrAddress(c):
-		f.stored = "a UUID or an address"
+		return "a UUID or an address"
 	case kind == value.KindBytes:
-		f.stored = "a binary string"
+		return "a binary string"
 	case kind == value.KindString:
-		f.stored = "a text"
+		return "a text"
+	case kind == value.KindFloat:
+		return "a FLOAT"
+	case kind == value.KindDouble:
+		return "a DOUBLE"
+	case kind == value.KindBit:
+		return "a BIT"
+	case kind == value.KindInt, c.Type == wire.TypeTiny: // a BIT becomes a wide unsigned integer
+		return "an integer"
 	}
-	return f
+	return ""
 }

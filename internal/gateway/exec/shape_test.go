@@ -32,6 +32,8 @@ func laggingShard(t *testing.T, f *serverSession) {
 		{"VARCHAR(9)", "INT", "9", "10", "SELECT MAX(v) FROM item"},
 		{"DECIMAL(5, 1)", "DECIMAL(6, 2)", "1.5", "2", grouped},
 		{"DECIMAL(5, 1)", "DOUBLE", "1", "2", "SELECT DISTINCT v + 1 FROM item"},
+		{"BIT(1)", "TINYINT", "0", "1", "SELECT v FROM item"},
+		{"FLOAT", "DOUBLE", "0.1", "0.2", "SELECT v FROM item"},
 		{"DATE", "DATETIME", "'2020-01-01'", "'2020-01-02'", grouped},
 		{"TIME", "TIME(3)", "'01:00'", "'02:00'", "SELECT v FROM item"},
 		{"VARCHAR(9)", "ENUM('b', 'a')", "'a'", "'b'", sorted},

@@ -96,6 +96,10 @@ func (x *execution) askShards(
 	if x.HoldsLocks || hasOwnSettings || needsCharset {
 		return false, nil
 	}
+	// The copy would look for the parent of a new key in its own database.
+	if alter, err := ddl.ParseAlter(x.withoutSettings(), x.Mode); err == nil && alter.ForeignParent(x.database) != "" {
+		return false, nil
+	}
 	record := &migrationv1.SchemaChange{
 		Table: &table, Sql: new(string(d.SQL[x.ddl.Start:])), Plain: new(true),
 		SkipForeignKeyChecks: new(!x.checksKeys),

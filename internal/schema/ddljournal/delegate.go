@@ -179,7 +179,7 @@ func (x *execution) alterOnline(ctx context.Context, d *decision) (done bool, _ 
 	growsWithRows := d.growsWithRows()
 	largest, err := x.largestShard(ctx, d, maxSmallRows+1)
 	needsSize := growsWithRows && !x.Direct && !x.mayBlock()
-	if needsSize && x.mayCountAgain(ctx, err) {
+	if needsSize && x.mayWaitForLock(ctx, err) {
 		return false, cmp.Or(context.Cause(x.Interrupt), ErrRestart)
 	}
 	if err != nil || largest == 0 { // the journal reports a shard that is down
@@ -231,9 +231,9 @@ func (d *decision) growsWithRows() bool {
 	return readsRows || ddl.RedefinesColumns(d.x.ddl) || waitsForIndex
 }
 
-// mayCountAgain reports whether a count of rows has failed on another session's lock, for which the
-// statement may still wait. Such a table may be large. Each count has waited for a second.
-func (x *execution) mayCountAgain(ctx context.Context, failure error) bool {
+// mayWaitForLock reports whether a count of rows or a trial has failed on another session's lock,
+// for which the statement may still wait. Each such attempt has waited for a second.
+func (x *execution) mayWaitForLock(ctx context.Context, failure error) bool {
 	return errno.IsLockConflict(failure) && time.Now().Before(x.lockDeadline(ctx))
 }
 

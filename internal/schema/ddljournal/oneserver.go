@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 )
 
 // This file decides about an ALTER TABLE of a table whose rows are all on one server. That server
@@ -26,20 +27,11 @@ func (d *decision) onlyShardOf(table string) string {
 
 // alterOnOneServer is alterOnline for such a table. For a small one, it costs at most one query.
 func (x *execution) alterOnOneServer(ctx context.Context, d *decision, table, shard string) (done bool, _ error) {
-	if x.Direct || x.AtHome || x.mayBlock() {
-		return false, nil
-	}
-	// Under a remote foreign key, gateways stop the writes however the server runs the statement.
-	stopsWrites := d.db.HasForeignKeys && len(d.redefined()) > 0 && d.growsWithRows()
-	if !stopsWrites && neverLocks(x.ddl) {
-		return false, nil
-	}
-	assessment, refusal := x.assess(d, table)
-	if errors.Is(refusal, ddl.ErrDirect) {
+	if x.Direct || x.AtHome || x.HoldsLocks {
 		return false, nil
 	}
 	counts, err := countRows(ctx, x.client, x.database, []string{shard}, []string{table}, maxSmallRows+1)
-	if x.mayCountAgain(ctx, err) {
+	if x.mayWaitForLock(ctx, err) {
 		return false, cmp.Or(context.Cause(x.Interrupt), ErrRestart)
 	}
 	if err != nil || counts[0] <= maxSmallRows { // the statement reports a view, or a shard that is down
@@ -49,12 +41,27 @@ func (x *execution) alterOnOneServer(ctx context.Context, d *decision, table, sh
 		return false, err
 	}
 	d.isLarge = true
+	// Another client's statement may have become a migration, which this one would make fail.
+	err = x.awaitClaims(ctx, claim.Defines.On(d.pathOf(x.database, table)))
+	if err != nil && !errcode.Has(err, errcode.DDLNeedsEtcd) {
+		return false, err
+	}
 
+	// Under a remote foreign key, gateways stop the writes however the server runs the statement.
+	stopsWrites := d.db.HasForeignKeys && len(d.redefined()) > 0 && d.growsWithRows()
+	assessment, refusal := x.assess(d, table)
+	isHarmless := errors.Is(refusal, ddl.ErrDirect) || !stopsWrites && neverLocks(x.ddl)
+	if isHarmless || x.mayBlock() {
+		return false, nil
+	}
 	if !stopsWrites {
-		// After a failure, the migration finds the same mistake, or waits for the same lock.
-		allowsWrites, _ := x.askShards(ctx, d, table, func(c *Conn, change shadow.Change) (bool, error) {
+		allowsWrites, err := x.askShards(ctx, d, table, func(c *Conn, change shadow.Change) (bool, error) {
 			return shadow.AllowsWrites(ctx, c.Conn, change)
 		})
+		// After any other failure, the migration reports the same mistake.
+		if x.mayWaitForLock(ctx, err) {
+			return false, cmp.Or(context.Cause(x.Interrupt), ErrRestart)
+		}
 		if allowsWrites {
 			return false, nil
 		}

@@ -226,6 +226,16 @@ func (l ddlLog) altersUnsharded() {
 		l.refuses("", alter+"ADD n INT", "1060")
 		l.refuses("", alter+"MODIFY v INT, ALGORITHM = INPLACE", "1846")
 		l.refuses("", alter+"MODIFY v ENUM('1')", "PLR2023", "--allow-blocking")
+
+		// A second statement waits for the migration, as it would for the first on a server.
+		first := make(chan error, 1)
+		go func() { first <- l.alter("", alter+"MODIFY v INT") }()
+		for isCopying := false; !isCopying && len(first) == 0; {
+			_, _, method, sql := l.lastMigration()
+			isCopying = method == "copy" && sql == alter+"MODIFY v INT"
+		}
+		l.exec("CREATE INDEX n ON " + table + " (n)")
+		l.must(<-first)
 		writes.stop()
 
 		// The server runs these: beside the writes, on request, or because the table is small.

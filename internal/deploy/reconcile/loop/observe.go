@@ -161,19 +161,22 @@ func (l *Loop) observeBacklogs(ctx context.Context, c *reconcile.Cluster) error 
 		return c.Workflows[m.GetWorkflow()].GetState() != workflowv1.State_STATE_IDLE
 	})
 	for i, streams := range condition.SourceStreams(ctx, l.Movement, movements...) {
-		c.Backlogs[movements[i].GetWorkflow()] = describeBacklog(streams)
+		id := movements[i].GetWorkflow()
+		c.Backlogs[id] = describeBacklog(streams, c.Workflows[id].GetOperation().GetError() != "")
 	}
 	return nil
 }
 
 // describeBacklog returns "" if every stream reports that it has copied its rows, and none lags.
-// The text is coarse, because each change of it is written to etcd.
-func describeBacklog(streams []*controlv1.ShardStream) string {
+// The text is coarse, because each change of it is written to etcd. hasFailed is true if the
+// workflow's last operation was rolled back.
+func describeBacklog(streams []*controlv1.ShardStream, hasFailed bool) string {
 	var rows, total uint64
 	var isCopying, isIndexing, isRecopying, lags bool
 	// A cutover itself copies the small tables that a test runner keeps creating. Those are done
-	// with their first batch, and never report rows.
-	hasBegun := func(r *tabletv1.TableRecopy) bool { return r.GetRows() > 0 }
+	// with their first batch, and never report rows. Nor does a large table while it is pruned, so
+	// after a failed cutover every table counts.
+	delaysCutover := func(r *tabletv1.TableRecopy) bool { return r.GetRows() > 0 || hasFailed }
 	for _, stream := range streams {
 		s := stream.GetStatus()
 		if s.GetWorkflow() == "" {
@@ -183,7 +186,7 @@ func describeBacklog(streams []*controlv1.ShardStream) string {
 		total += max(s.GetTotalRows(), s.GetRows())
 		isCopying = isCopying || !(s.GetCopied() || s.GetIndexing())
 		isIndexing = isIndexing || s.GetIndexing()
-		isRecopying = isRecopying || slices.ContainsFunc(s.GetRecopies().GetList(), hasBegun)
+		isRecopying = isRecopying || slices.ContainsFunc(s.GetRecopies().GetList(), delaysCutover)
 		lags = lags || s.GetLag().AsDuration() > movement.DefaultLag
 	}
 	switch {
