@@ -10,13 +10,8 @@
 package ddl
 
 import (
-	"cmp"
 	"context"
-	"errors"
-	"log/slog"
-	"maps"
 	"slices"
-	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/rowdata"
@@ -26,9 +21,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/meta"
 	"github.com/pelorusdb/pelorus/internal/gateway/prepared"
 	"github.com/pelorusdb/pelorus/internal/gateway/variables"
+	"github.com/pelorusdb/pelorus/internal/schema/ddldriver"
 	"github.com/pelorusdb/pelorus/internal/schema/ddljournal"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	sqlddl "github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -43,13 +38,12 @@ import (
 type Config struct {
 	Accounts *logins.Directory
 	Prepared *prepared.Config
-	Fence    gatewayfence.Fence
+	Driver   ddldriver.Driver
 	// Journal may be nil, in which case statements run on all shards at once.
 	Journal *ddljournal.Runner
 	// Sealer opens the row values in the errors of online schema changes.
 	Sealer  rowdata.Sealer
 	MariaDB bool // announced flavor
-	Log     *slog.Logger
 }
 
 // Session is what a Runner needs from its session.
@@ -88,17 +82,14 @@ type State struct {
 	hasCheckedCode bool // see WarnOfServerConnection
 	changesRoutine bool // see checkRoutineDDL
 
-	announcement *bus.SchemaChange // see Publish
-	counters     []*vschema.Table  // to reset if the DDL succeeds
-	indexes      indexWork         // see beginIndexDDL
-	journal      journalState      // see runJournaled
+	direct   *ddldriver.Direct // set between BeginDirect and Publish
+	counters []*vschema.Table  // to reset if the DDL succeeds
+	indexes  indexWork         // see AwaitIndexes
+	journal  journalState      // see runJournaled
 }
 
 // ChangesRoutine reports whether the statement must go through routineddl.Call.
 func (state *State) ChangesRoutine() bool { return state.changesRoutine }
-
-// MustStopWrites reports whether Runner.StopWrites must precede the statement.
-func (state *State) MustStopWrites() bool { return len(state.journal.redefined) > 0 }
 
 // WasJournaled reports whether the journal has run a step of the statement.
 func (state *State) WasJournaled() bool { return state.journal.hasRun }
@@ -133,6 +124,8 @@ type Outcome struct {
 	Replacement []byte
 	// HidesRows accompanies an error whose row values the user must not see.
 	HidesRows bool
+
+	redefined []gatewayfence.Change // see ddljournal.Result
 }
 
 // Submit refuses DDL that would break a constraint, hide rows or make replicas diverge, and gives
@@ -157,90 +150,6 @@ func (r *Runner) Submit(q Statement, fill func(workflow string) error) (Outcome,
 	return Outcome{}, r.checkConstraints(q)
 }
 
-// BeginDirect precedes a statement that Submit has left to the session. Unless it fails, Publish
-// must follow the statement.
-func (r *Runner) BeginDirect(q Statement) error {
-	r.warnIfNotKept(q)
-	r.noteCounters(q)
-	if err := r.beginIndexDDL(q); err != nil {
-		return err
-	}
-	r.stmt.announcement = r.schemaChange(q.Tree, q.Plan)
-	return nil
-}
-
-// Publish updates the catalogs of all gateways if the running statement is DDL. It must be
-// called before the client receives the end of the response. Further calls do nothing.
-func (r *Runner) Publish(succeeded bool) {
-	r.resetCounters(succeeded)
-	c := r.stmt.announcement
-	r.stmt.announcement = nil
-	r.endIndexDDL(succeeded, c)
-	if c != nil {
-		// A failure is announced too, because the statement may have succeeded on some shards.
-		c.Succeeded = succeeded
-		// Gateways also learn of the change by themselves, so the statement does not fail.
-		err := r.meta.Schemas.Changed(r.ctx, *c)
-		r.stmt.indexes.lacksEtcd = err != nil && !errors.Is(err, bus.ErrUnconfirmed)
-	}
-	redefined, stop := r.stmt.journal.redefined, r.stmt.journal.stop
-	r.stmt.journal.redefined = nil
-	r.stmt.journal.stop = nil
-	if stop != nil {
-		if err := stop.Resume(r.ctx); err == nil {
-			return
-		}
-	}
-	// Direct DDL is the way to change a table while etcd is down, so it must not wait for etcd.
-	if succeeded && len(redefined) > 0 && !r.stmt.indexes.lacksEtcd {
-		r.fenceDirectDDL(redefined)
-	}
-}
-
-// schemaChange describes what a statement may change in the catalog, or returns nil.
-func (r *Runner) schemaChange(stmt parse.Statement, p *plan.Plan) *bus.SchemaChange {
-	// This saves walking the tree of the common statements.
-	if p.Class == plan.Read || p.Class == plan.Write || r.meta.Schemas == nil {
-		return nil
-	}
-	var x *parse.DDLStmt
-	parse.Walk(stmt, func(n parse.Node) bool { // it may be inside SET STATEMENT
-		if d, ok := n.(*parse.DDLStmt); ok {
-			x = d
-		}
-		return x == nil
-	})
-	if x == nil {
-		return nil
-	}
-	inCatalog := !x.Temporary && !p.Temporary && x.Object != "EVENT"
-	// ANALYZE changes the row estimates.
-	changesDefinition := slices.Contains([]string{"CREATE", "ALTER", "DROP", "RENAME", "ANALYZE"}, x.Verb)
-	if !inCatalog || !changesDefinition {
-		return nil
-	}
-	scope := r.back.Route.Scope
-	c := &bus.SchemaChange{Database: scope.Database, Shard: scope.Shard, Verb: x.Verb, Object: x.Object}
-	named := map[string]bool{}
-	for _, t := range append(slices.Clone(x.Tables), x.Name) {
-		if t.Name.Name == "" {
-			continue
-		}
-		c.Names = append(c.Names, strings.Clone(t.Name.Name))
-		// The name of a database is not that of a table.
-		if x.Object != "DATABASE" {
-			c.Database = cmp.Or(t.Schema.Name, scope.Database, c.Database)
-			named[strings.Clone(c.Database)] = true
-		} else {
-			c.Database = strings.Clone(t.Name.Name)
-		}
-	}
-	// DROP TABLE and RENAME TABLE can change several databases.
-	delete(named, c.Database)
-	c.OtherDatabases = slices.Sorted(maps.Keys(named))
-	return c
-}
-
 // ChangesUnreadable reports whether p is DDL on a table that the user may not read. A
 // server would quote that table's rows to the user, as in "Incorrect integer value".
 func (r *Runner) ChangesUnreadable(p *plan.Plan) bool {
@@ -257,14 +166,20 @@ func (r *Runner) mayRead(database, table string) bool {
 	return r.meta.Grants().On(database, table).Has(grant.Select)
 }
 
-// DraftOf returns what a statement would create in an empty database with the settings of db.
-func DraftOf(db *catalog.Database, sql []byte, x *parse.DDLStmt, mode parse.Mode) *sqlddl.Draft {
-	draft := sqlddl.NewDraft(catalog.Merge(db.Name, &catalog.Shard{Properties: db.Properties}), mode)
-	draft.Apply(sql, x)
-	return draft
-}
-
 // addConditions adds notes or warnings to the running statement.
 func (r *Runner) addConditions(level string, errs ...error) {
 	r.session.AddWarnings(backend.Conditions(level, errs...))
+}
+
+// schemaChange describes what a statement may change in the catalog, or returns nil.
+func (r *Runner) schemaChange(stmt parse.Statement, p *plan.Plan) *bus.SchemaChange {
+	// This saves walking the tree of the common statements.
+	if p.Class == plan.Read || p.Class == plan.Write || r.meta.Schemas == nil {
+		return nil
+	}
+	if p.Temporary {
+		return nil
+	}
+	scope := r.back.Route.Scope
+	return ddldriver.ChangeOf(stmt, scope.Database, scope.Shard)
 }

@@ -32,10 +32,6 @@ type journalState struct {
 	hasRestarted bool
 	// hasRun is true once the journal has run a statement.
 	hasRun bool
-	// redefined is ddljournal.Result.Redefined for the statement that the session runs itself.
-	redefined []gatewayfence.Change
-	// stop keeps the writes away from those tables. It is nil if that has failed.
-	stop *gatewayfence.Stop
 }
 
 // Result is the response to a statement that the journal has run.
@@ -105,7 +101,6 @@ func (r *Runner) runJournaled(q Statement, fill func(workflow string) error) (Ou
 	r.back.LeaveFence() // the statement's own fence would wait for it
 	result, err := r.cfg.Journal.Run(context.WithoutCancel(r.ctx), journalClient{r, q}, st)
 	if err == nil && result.Remaining != nil {
-		state.redefined = result.Redefined
 		for _, notice := range result.Notices {
 			r.session.AddWarnings([]backend.Warning{backend.WarningOf(notice)})
 		}
@@ -117,9 +112,9 @@ func (r *Runner) runJournaled(q Statement, fill func(workflow string) error) (Ou
 	case err != nil:
 		return Outcome{HidesRows: hidesRows}, r.journalError(err)
 	case bytes.Equal(result.Remaining, q.SQL):
-		return Outcome{}, nil
+		return Outcome{redefined: result.Redefined}, nil
 	case result.Remaining != nil:
-		return Outcome{Replacement: result.Remaining}, nil
+		return Outcome{Replacement: result.Remaining, redefined: result.Redefined}, nil
 	}
 
 	state.hasRun = true
@@ -272,4 +267,11 @@ func (c journalClient) Migrate(_ context.Context, spec *migrationv1.Spec, table 
 	}
 	_, err = r.runMigration(x, spec, true)
 	return err
+}
+
+// requireVSchemas runs gatewayfence.Fence.Require for vschemas that the running statement has
+// stored. The session must not have an open transaction that has written the tables.
+func (r *Runner) requireVSchemas(ctx context.Context, changes ...gatewayfence.Change) error {
+	r.back.LeaveFence() // the fence would wait for this statement
+	return r.cfg.Driver.Fence.Require(ctx, changes...)
 }

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -12,22 +11,19 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
-	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/base/rowdata"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/meta"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/schema/ddldriver"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	sqlddl "github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
-	"github.com/pelorusdb/pelorus/internal/workflow"
-	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
 // migrationCheckTimeout limits the wait for the checks of a schema change that runs in the
@@ -111,20 +107,9 @@ func (r *Runner) runMigration(x *sqlddl.Alter, spec *migrationv1.Spec, toEnd boo
 		return r.withRowValues(meta.RemoteError(failure), database, x.Tables())
 	}
 	before := r.session.Env(r.back.Route.Snapshot()).Schema()
-	request := &controlv1.CreateMigrationRequest{Spec: spec, By: new("SQL user " + r.meta.User.Login().User)}
-	created := new(controlv1.CreateMigrationResponse)
-	if err := r.meta.CallControl(request, created, forClient); err != nil {
-		return "", err
-	}
-
-	id = created.GetWorkflow().GetId()
-	w := r.followMigration(id, toEnd)
-	switch history := w.GetHistory(); {
-	case len(history) > 0 && history[0].GetEnd() != workflowv1.End_END_DONE:
-		return id, forClient(migrationFailure(w))
-	case len(history) == 0 && (toEnd || r.back.Interrupted() != nil):
-		stopped := fmt.Errorf("stopped waiting for migration %s, which continues", id)
-		return id, cmp.Or(r.back.Interrupted(), meta.RemoteError(stopped))
+	id, err := r.requestMigration(spec, toEnd, forClient)
+	if err != nil {
+		return id, err
 	}
 	if toEnd && !spec.GetPostpone() {
 		r.stmt.indexes = indexWork{database: database, tables: x.Tables(), before: before}
@@ -172,16 +157,6 @@ func (r *Runner) addSettings(spec *migrationv1.Spec) error {
 	return nil
 }
 
-// migrationFailure returns the error of a migration whose first operation has not succeeded.
-func migrationFailure(w *workflowv1.Workflow) error {
-	first := w.GetHistory()[0]
-	// A plain migration records the server's own text, without the names of its step and shard.
-	if text, recorded := workflow.Facts(w.GetFacts()).Text("server error"); recorded {
-		return apierr.Restore(text, first.GetErrorDetail())
-	}
-	return fmt.Errorf("migration %s: %w", w.GetId(), cmp.Or(apierr.From(first), errors.New("it was canceled")))
-}
-
 // withRowValues opens the sealed values in an error of meta.RemoteError if the user may read the
 // tables, and hides them otherwise.
 func (r *Runner) withRowValues(err error, database string, tables []string) error {
@@ -196,9 +171,15 @@ func (r *Runner) withRowValues(err error, database string, tables []string) erro
 	return &wire.MySQLError{Errno: my.Errno, State: my.State, Message: style(my.Message)}
 }
 
-// followMigration waits until a migration has passed its checks or, if toEnd is true, until its
-// first operation has ended. It returns the last record that it has seen, which may be nil.
-func (r *Runner) followMigration(id string, toEnd bool) *workflowv1.Workflow {
+// requestMigration has a control node start a migration, and follows it; see
+// ddldriver.Driver.FollowMigration. forClient converts an error of that node or of the migration.
+func (r *Runner) requestMigration(spec *migrationv1.Spec, toEnd bool, forClient func(error) error) (string, error) {
+	request := &controlv1.CreateMigrationRequest{Spec: spec, By: new("SQL user " + r.meta.User.Login().User)}
+	created := new(controlv1.CreateMigrationResponse)
+	if err := r.meta.CallControl(request, created, forClient); err != nil {
+		return "", err
+	}
+	id := created.GetWorkflow().GetId()
 	ctx := r.back.WaitContext()
 	if !toEnd {
 		var cancel context.CancelFunc
@@ -207,34 +188,24 @@ func (r *Runner) followMigration(id string, toEnd bool) *workflowv1.Workflow {
 	}
 	// The wait can take hours. The migration goes on if the client leaves.
 	defer r.session.KillOnHangUp()()
-	w, _ := run.NewJournal(r.meta.Topo, r.cfg.Log).Follow(ctx, id, func(w *workflowv1.Workflow) bool {
-		// The checks end by choosing the method. After a failure, the error is in the history.
-		_, checked := workflow.Facts(w.GetFacts()).Text("method")
-		passedChecks := checked && !w.GetOperation().GetRollback()
-		return len(w.GetHistory()) > 0 || !toEnd && passedChecks
-	})
-	return w
+	switch err := r.cfg.Driver.FollowMigration(ctx, id, toEnd); {
+	case err == nil:
+		return id, nil
+	case !errors.Is(err, ddldriver.ErrStoppedWaiting):
+		return id, forClient(err)
+	case toEnd:
+		return id, cmp.Or(r.back.Interrupted(), meta.RemoteError(err))
+	}
+	return id, r.back.Interrupted() // slow checks go on in the background
 }
 
 // spreadDatabase has a control node define a compact database on all shards of its keyspace. It
 // returns when this gateway has the new vschema. The session must not have an open transaction.
 func (r *Runner) spreadDatabase(database string) error {
 	r.back.LeaveFence() // the workflow's fence would wait for this statement
-	request := &controlv1.CreateMigrationRequest{
-		Spec: &migrationv1.Spec{Keyspace: &database, Spread: new(true)},
-		By:   new("SQL user " + r.meta.User.Login().User),
-	}
-	created := new(controlv1.CreateMigrationResponse)
-	if err := r.meta.AskControl(request, created); err != nil {
+	spec := &migrationv1.Spec{Keyspace: &database, Spread: new(true)}
+	if _, err := r.requestMigration(spec, true, meta.RemoteError); err != nil {
 		return err
-	}
-	id := created.GetWorkflow().GetId()
-	w := r.followMigration(id, true)
-	switch history := w.GetHistory(); {
-	case len(history) == 0:
-		return cmp.Or(r.back.Interrupted(), meta.RemoteError(fmt.Errorf("stopped waiting for %s, which continues", id)))
-	case history[0].GetEnd() != workflowv1.End_END_DONE:
-		return meta.RemoteError(migrationFailure(w))
 	}
 	ctx, cancel := context.WithTimeout(r.back.WaitContext(), gatewayfence.BarrierTimeout)
 	defer cancel()

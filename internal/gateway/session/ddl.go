@@ -39,7 +39,7 @@ func (s *Session) beginDDL(q *query) (*ddl.Result, error) {
 		}
 		*q = *next
 	}
-	return nil, s.ddl.BeginDirect(q.forDDL())
+	return nil, s.ddl.BeginDirect(q.forDDL(), outcome)
 }
 
 // respondToDDL sends the response to a statement that the journal has run.

@@ -39,7 +39,7 @@ func (s *Session) enterFence(q *query, planned *discovery.Snapshot) error {
 		err = s.back.Fence.Begin(s.back.WaitContext(), planned, q.plan)
 	}
 	// The stop gives the vschema a new generation, so Begin would refuse the plan after it.
-	if err == nil && s.stmt.ddl.MustStopWrites() {
+	if err == nil && q.plan.Class == plan.DDL {
 		err = s.ddl.StopWrites()
 	}
 	if err != nil {

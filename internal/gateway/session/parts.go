@@ -8,6 +8,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/meta"
 	"github.com/pelorusdb/pelorus/internal/gateway/show"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/schema/ddldriver"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/topo/users"
@@ -21,8 +22,8 @@ func (s *Session) attachParts() {
 		WaitPrimary: sh.Backend.WaitPrimary,
 	}, &s.user, s.back)
 	s.ddl = ddl.New(s.ctx, ddl.Config{
-		Accounts: sh.Accounts, Prepared: sh.Prepared, Fence: sh.Fence, Journal: sh.DDL, Sealer: sh.Sealer,
-		MariaDB: sh.MariaDB, Log: s.log,
+		Accounts: sh.Accounts, Prepared: sh.Prepared, Journal: sh.DDL, Sealer: sh.Sealer, MariaDB: sh.MariaDB,
+		Driver: ddldriver.Driver{Topo: sh.Topo, Fence: sh.Fence, Log: s.log},
 	}, own, s.meta, s.back, s.vars, &s.stmt.ddl)
 	s.binlog = binlogdump.NewView(sh.Binlogs, s.meta, s.back, s.vars, sh.MariaDB)
 	s.show = show.New(show.Config{

@@ -6,10 +6,10 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
-	"github.com/pelorusdb/pelorus/internal/gateway/ddl"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/schema/ddldriver"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	sqlddl "github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -171,7 +171,7 @@ func (s *Session) defineTemporary(stmt parse.Statement, needs []plan.Need) (tabl
 			continue
 		}
 		x.Temporary = false // a draft ignores temporary tables
-		if def := ddl.DraftOf(db, sql, x, s.back.Mode).Tables[x.Tables[0].Name.Name]; def != nil {
+		if def := ddldriver.DraftOf(db, sql, x, s.back.Mode).Tables[x.Tables[0].Name.Name]; def != nil {
 			tables = append(tables, catalog.Temporary{Database: n.Database, Name: n.Table, Def: def})
 		}
 	}

@@ -26,6 +26,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
+	"github.com/pelorusdb/pelorus/internal/schema/ddldriver"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
@@ -252,7 +253,7 @@ func (j *job) admin(p *shards.Primary) blockers.Query {
 
 // factServerError is the message with which a server has refused a plain statement. Gateways send
 // it to the client in place of the workflow's error.
-const factServerError = "server error"
+const factServerError = ddldriver.FactServerError
 
 // withServerErrors makes the steps record factServerError.
 func withServerErrors(steps []run.Step) []run.Step {

@@ -19,8 +19,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
-	"github.com/pelorusdb/pelorus/internal/security/privilege"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -70,11 +68,10 @@ func (c Client) Apply(
 	needsJournal := !isRepair && db != nil
 	hasAccounts := c.DBA.User != "" && c.App.User != ""
 	usesJournal := needsJournal && hasAccounts
-	var current *catalog.Database
 	if isRepair || usesJournal {
 		err = checkIndexSyntax(statements)
 	} else {
-		current, err = c.checkDDL(ctx, vschemas, name, statements)
+		err = c.checkDDL(ctx, vschemas, name, statements)
 	}
 	if err != nil {
 		return nil, err
@@ -105,52 +102,18 @@ func (c Client) Apply(
 	}
 	b.setPrimaries(primaries)
 	resp := &controlv1.ApplySchemaResponse{Statements: statements, Complete: new(false)}
-	if usesJournal {
-		s := newScript(b, d, vschemas, m.GetDirect())
-		s.allowsBlocking = m.GetAllowBlocking()
-		if err := s.apply(ctx, m.GetDryRun(), resp); err != nil {
-			return nil, err
-		}
-		return resp, nil
-	}
-	if needsJournal && db.Sharded {
+	if needsJournal && !usesJournal && db.Sharded {
 		resp.Warnings = []string{"this control node has no --credentials, so each shard runs the statements by itself"}
 	}
-	if m.GetDryRun() {
-		return resp, nil
+	s := &script{
+		cluster: cluster{c}, batch: b, db: d, vschemas: vschemas, catalogs: catalogs{Client: c, only: m.GetShards()},
+		usesJournal: usesJournal, isRepair: isRepair, isDirect: m.GetDirect(), allowsBlocking: m.GetAllowBlocking(),
 	}
-	if !isRepair {
-		if err := b.placeEvents(ctx, vschemas, db); err != nil {
-			return nil, err
-		}
-	}
-	indexes, err := c.newIndexedBatch(ctx, b, vschemas, name, current, isRepair)
-	switch {
-	case err != nil:
+	if err := s.prepare(ctx); err != nil {
 		return nil, err
-	case indexes == nil:
-		b.runUntil(ctx, len(statements))
-	default:
-		indexes.run(ctx)
 	}
-	resp.Results = b.results
-
-	// A reset reads the shards, so it does no harm after a statement that only some of them ran.
-	var ran int
-	for _, r := range resp.Results {
-		ran = max(ran, int(r.GetStatementsDone()))
-	}
-	c.resetCounters(ctx, db, d.DBName, statements[:ran])
-	// Gateways must also learn of a change that reached only some shards.
-	change := changeOf(name, statements)
-	change.Succeeded = !b.hasFailed() && !isRepair
-	if indexes != nil {
-		change.Names = append(change.Names, indexes.changed...)
-	}
-	c.announce(ctx, change)
-	resp.Complete = new(!b.hasFailed())
-	if indexes != nil && resp.GetComplete() {
-		resp.Warnings = append(resp.Warnings, indexes.await(ctx)...)
+	if !m.GetDryRun() {
+		s.apply(ctx, resp)
 	}
 	return resp, nil
 }
@@ -188,8 +151,6 @@ type batch struct {
 	primaries  []shards.Primary
 	statements []string
 	results    []*controlv1.ShardSchemaResult // in the order of primaries
-	// onlyOn has the shard of each statement that the other shards skip, by the statement's index.
-	onlyOn map[int]string
 	// authors says which statements run as a user.
 	authors authors
 }
@@ -200,53 +161,44 @@ func (b *batch) setPrimaries(primaries []shards.Primary) {
 	b.results = nil
 	for _, p := range primaries {
 		b.results = append(b.results, &controlv1.ShardSchemaResult{
-			Shard: &p.Shard, Tablet: p.Tablet.Alias, StatementsDone: proto.Uint32(0), Duration: durationpb.New(0),
+			Shard: &p.Shard, Tablet: p.Tablet.Alias, StatementsDone: proto.Uint32(0),
 		})
 	}
 }
 
-// runUntil has each primary go on until it has run the first end statements, or one has failed.
-func (b *batch) runUntil(ctx context.Context, end int) {
-	start := end
-	for _, r := range b.results {
-		start = min(start, int(r.GetStatementsDone()))
-	}
-	accounts, err := b.accountsOf(ctx, b.authors, start, end)
+// run has the agents run the statement with an index, on each primary that has not failed. If
+// onlyOn is not "", all shards but that one skip the statement. The outcomes are in b.results.
+func (b *batch) run(ctx context.Context, index int, onlyOn string) {
+	author, err := b.authorOf(ctx, b.authors, index)
 	if err != nil {
 		b.stop(err)
 		return
 	}
-	fanout.Do(fanout.Shards, b.primaries, func(i int, p shards.Primary) {
-		b.runOn(ctx, p, b.results[i], end, accounts)
-	})
-}
-
-func (b *batch) runOn(
-	ctx context.Context, p shards.Primary, out *controlv1.ShardSchemaResult, end int,
-	accounts map[int]privilege.Account,
-) {
-	began := time.Now()
-	agent := b.Agents.Agent(p.Tablet)
-	for i := int(out.GetStatementsDone()); i < end && out.Error == nil; i++ {
-		if only := b.onlyOn[i]; only != "" && only != p.Shard {
-			*out.StatementsDone++
-			continue
+	execute := &tabletv1.ExecuteSqlRequest{Sql: &b.statements[index], Database: &b.database, AsOwner: new(true)}
+	if author != nil {
+		account, err := b.accountOf(ctx, author, b.authors.db.Keyspace)
+		if err != nil {
+			b.stop(err)
+			return
 		}
-		req := connect.NewRequest(&tabletv1.ExecuteSqlRequest{
-			Sql: &b.statements[i], Database: &b.database, AsOwner: new(true),
-		})
-		if account, ok := accounts[i]; ok {
-			req.Msg.Account = &account.Name
-			req.Msg.AccountVersion = new(account.Version())
-		}
-		b.call.Part(i).SetHeaders(req.Header())
-		if _, err := agent.ExecuteSql(ctx, req); err != nil {
-			setError(out, err)
-		} else {
-			*out.StatementsDone++
-		}
+		execute.Account = &account.Name
+		execute.AccountVersion = new(account.Version())
 	}
-	out.Duration = durationpb.New(out.GetDuration().AsDuration() + time.Since(began))
+	fanout.Do(fanout.Shards, b.primaries, func(i int, p shards.Primary) {
+		out := b.results[i]
+		if out.Error != nil {
+			return
+		}
+		if onlyOn == "" || onlyOn == p.Shard {
+			req := connect.NewRequest(proto.CloneOf(execute))
+			b.call.Part(index).SetHeaders(req.Header())
+			if _, err := b.Agents.Agent(p.Tablet).ExecuteSql(ctx, req); err != nil {
+				setError(out, err)
+				return
+			}
+		}
+		*out.StatementsDone++
+	})
 }
 
 // skipTo records that all primaries have run the first n statements.
@@ -333,24 +285,6 @@ func (c Client) ReassignDefiners(
 		c.announce(ctx, bus.SchemaChange{Database: m.GetDatabase()})
 	}
 	return resp, nil
-}
-
-// changeOf describes statements to the gateways. They read only the named tables if all statements
-// are DDL on tables, and otherwise the whole schema.
-func changeOf(keyspace string, statements []string) bus.SchemaChange {
-	change := bus.SchemaChange{Database: keyspace, Object: "TABLE"}
-	for _, text := range statements {
-		// The flavor is not known here, and the parser reads the DDL of both in every mode.
-		stmt, _ := parse.Parse([]byte(text), parse.Mode{Version: parse.AnyVersion})
-		x, isDDL := stmt.(*parse.DDLStmt)
-		if !isDDL || !slices.Contains([]string{"TABLE", "INDEX", "VIEW"}, x.Object) {
-			return bus.SchemaChange{Database: keyspace}
-		}
-		for _, t := range x.Tables {
-			change.Names = append(change.Names, t.Name.Name)
-		}
-	}
-	return change
 }
 
 // announce waits until the gateways have reloaded what has changed.

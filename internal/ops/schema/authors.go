@@ -117,29 +117,6 @@ func (c Client) authorOf(ctx context.Context, a authors, i int) (_ *ddlv1.User, 
 	return &ddlv1.User{Name: &author.Name.User, Host: &author.Name.Host, Id: &author.ID}, nil
 }
 
-// accountsOf returns the server accounts of the authors of the statements from start up to end.
-func (c Client) accountsOf(ctx context.Context, a authors, start, end int) (map[int]privilege.Account, error) {
-	byStatement := map[int]privilege.Account{}
-	byAuthor := map[*users.Account]privilege.Account{}
-	for i := start; i < end; i++ {
-		author, isUsers := a.byStatement[i]
-		if !isUsers {
-			continue
-		}
-		if _, isKnown := byAuthor[author]; !isKnown {
-			user, err := c.authorOf(ctx, a, i)
-			if err != nil {
-				return nil, err
-			}
-			if byAuthor[author], err = c.accountOf(ctx, user, a.db.Keyspace); err != nil {
-				return nil, err
-			}
-		}
-		byStatement[i] = byAuthor[author]
-	}
-	return byStatement, nil
-}
-
 // ReassignOn is ReassignDefiners for one primary. It returns descriptions of the objects. A nil
 // database stands for all that the primary has.
 func (c Client) ReassignOn(

@@ -20,6 +20,8 @@ import (
 // statement would make a long file slow.
 type catalogs struct {
 	Client
+	// only names the shards of a repair. No other is read, because it may be down.
+	only      []string
 	databases map[string]*followedDatabase
 }
 
@@ -28,12 +30,21 @@ type followedDatabase struct {
 	events  map[string][]*catalog.Routine
 	merged  *catalog.Database
 	pending shardschema.Changes
+	// checksIndexes makes the next read look at the index tables, even if nothing is pending.
+	checksIndexes bool
 }
 
 // suspect has the next read of each database look for changes.
 func (c *catalogs) suspect(changes shardschema.Changes) {
 	for _, d := range c.databases {
 		d.pending.Add(changes)
+	}
+}
+
+// suspectIndexes has the next read of a database look for the work of a control node's builds.
+func (c *catalogs) suspectIndexes(database string) {
+	if d := c.databases[database]; d != nil {
+		d.checksIndexes = true
 	}
 }
 
@@ -52,7 +63,7 @@ func (c *catalogs) read(ctx context.Context, vschemas *vschema.Cluster, names []
 			c.databases[name] = &followedDatabase{pending: shardschema.Changes{All: true}}
 		}
 		d := c.databases[name]
-		if !d.pending.Empty() {
+		if !d.pending.Empty() || d.checksIndexes {
 			if err := c.update(ctx, db, d); err != nil {
 				return nil, err
 			}
@@ -71,6 +82,9 @@ func (c *catalogs) update(ctx context.Context, db *vschema.Database, d *followed
 	if at := vschema.Locate(db.Shards, db.Home); at >= 0 {
 		home = db.Shards[at].Name
 		names = append(names, home)
+	}
+	if len(c.only) > 0 {
+		names = c.only[:min(len(c.only), fanout.Shards)]
 	}
 	primaries, err := shards.Primaries(ctx, c.Topo, db.Name, names)
 	if err != nil {
@@ -135,6 +149,9 @@ func updateShard(
 			}
 		}
 		changes.Add(shardschema.Changes{Names: names})
+		if changes.Empty() {
+			return base, nil
+		}
 	}
 	return shardschema.Reader{DBName: r.DBName, Query: r.Query}.Update(base, changes, nil)
 }

@@ -116,28 +116,26 @@ func (c Client) CheckPlacement(
 }
 
 // checkDDL refuses statements that would break a constraint, hide rows or declare a useless global
-// index. It returns the keyspace's schema if it had to read it.
-func (c Client) checkDDL(
-	ctx context.Context, vschemas *vschema.Cluster, keyspace string, statements []string,
-) (*catalog.Database, error) {
+// index.
+func (c Client) checkDDL(ctx context.Context, vschemas *vschema.Cluster, keyspace string, statements []string) error {
 	db := vschemas.Database(keyspace)
 	if err := checkIndexSyntax(statements); err != nil || db == nil {
-		return nil, err
+		return err
 	}
 	// Reading the catalog takes many requests, so skip it if no rule can apply.
 	hasShardedTables := constraint.Applies(db) && len(db.Tables()) > 0
 	if !hasShardedTables && db.ForeignKeyMode != "disallow" {
-		return nil, nil
+		return nil
 	}
 	current, err := c.ReadCatalog(ctx, keyspace, checkedShardNames(db)...)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	schema := schemaOf(vschemas, current)
 	if err := globalindex.CheckDeclarations(schema, keyspace, statements); err != nil {
-		return nil, err
+		return err
 	}
-	return current, schema.CheckDDL(keyspace, statements, c.shardQuery(ctx, vschemas))
+	return schema.CheckDDL(keyspace, statements, c.shardQuery(ctx, vschemas))
 }
 
 func schemaOf(vschemas *vschema.Cluster, db *catalog.Database) constraint.Schema {

@@ -26,17 +26,8 @@ func (c Client) ResetCounters(ctx context.Context, name, dbName, sql string) {
 		c.Log.Info("cannot reset AUTO_INCREMENT counters", "database", name, "error", err)
 		return
 	}
-	c.resetCounters(ctx, vschemas.Database(name), dbName, []string{sql})
-}
-
-// resetCounters is like ResetCounters for several statements. db may be nil.
-func (c Client) resetCounters(ctx context.Context, db *vschema.Database, dbName string, statements []string) {
-	var tables []string
-	for _, sql := range statements {
-		stmt, _ := parse.Parse([]byte(sql), parse.Mode{})
-		tables = append(tables, ddl.ResetTables(stmt)...)
-	}
-	c.resetCountersOf(ctx, db, dbName, tables)
+	stmt, _ := parse.Parse([]byte(sql), parse.Mode{})
+	c.resetCountersOf(ctx, vschemas.Database(name), dbName, ddl.ResetTables(stmt))
 }
 
 // resetCountersOf sorts tables, and resets their counters. db may be nil.

@@ -3,21 +3,17 @@ package schema
 import (
 	"context"
 	"fmt"
-	"maps"
-	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/base/fanout"
-	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
-	"github.com/pelorusdb/pelorus/internal/schema/indexbuild"
 	"github.com/pelorusdb/pelorus/internal/schema/indexddl"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
@@ -31,9 +27,6 @@ import (
 
 // This file makes changes of a schema or vschema treat global indexes as parts of their tables. See
 // docs/design/global-indexes.md.
-
-// maxListedTables limits the tables that a warning names.
-const maxListedTables = 5
 
 // checkIndexSyntax refuses statements that name an index table.
 func checkIndexSyntax(statements []string) error {
@@ -54,184 +47,11 @@ func mayHaveIndexes(db *vschema.Database) bool {
 	return db != nil && db.Sharded && len(db.Tables()) > 0
 }
 
-// indexedBatch runs a batch one statement at a time, with the work on index tables in between.
-type indexedBatch struct {
-	*batch
-	servers  *indexServers
-	vschemas *vschema.Cluster
-	// onlyDrops is true if a statement may not run on all shards, or may have run already.
-	onlyDrops bool
-	// first is the schema before the first statement.
-	first constraint.Schema
-	// draft predicts the tables before the next statement, because reading them for each would make
-	// a long file slow. It is nil if they must be read.
-	draft *ddl.Draft
-	// tables names those that the statements so far have acted on.
-	tables []string
-	// changed names the index tables that Apply must announce.
-	changed []string
-	// created has the names that the statements so far may have given to a table.
-	created map[string]bool
-}
-
-// newIndexedBatch returns nil if the statements cannot affect a global index. current may be nil.
-func (c Client) newIndexedBatch(
-	ctx context.Context, b *batch, vschemas *vschema.Cluster, keyspace string, current *catalog.Database,
-	onSomeShards bool,
-) (*indexedBatch, error) {
-	if !mayHaveIndexes(vschemas.Database(keyspace)) {
-		return nil, nil
-	}
-	x := &indexedBatch{
-		batch: b, vschemas: vschemas, onlyDrops: onSomeShards || b.call.Retry, created: map[string]bool{},
-		servers: &indexServers{Client: c, keyspace: keyspace, database: b.database, source: b.primaries[0]},
-	}
-	// A canceled reshard can leave its tables on shards that do not serve. The index tables there
-	// belong to those copies.
-	serving := servingShardNames(vschemas.Database(keyspace))
-	if !slices.ContainsFunc(b.primaries, func(p shards.Primary) bool { return slices.Contains(serving, p.Shard) }) {
-		x.servers.only = shardsOf(b.primaries)
-	}
-	if current == nil {
-		var err error
-		if current, err = x.readCatalog(ctx); err != nil {
-			return nil, err
-		}
-	}
-	x.first = schemaOf(vschemas, current)
-	x.predictFrom(current)
-	return x, nil
-}
-
-// readCatalog reads only shards that the batch changes, because the others may be down.
-func (x *indexedBatch) readCatalog(ctx context.Context) (*catalog.Database, error) {
-	sample := x.primaries[:min(len(x.primaries), fanout.Shards)]
-	return x.ReadCatalog(ctx, x.servers.keyspace, shardsOf(sample)...)
-}
-
 func shardsOf(primaries []shards.Primary) (names []string) {
 	for _, p := range primaries {
 		names = append(names, p.Shard)
 	}
 	return names
-}
-
-// predictFrom starts a new draft, unless that would be wrong for some shard.
-func (x *indexedBatch) predictFrom(current *catalog.Database) {
-	x.draft = nil
-	// Events have no bearing on indexes, and most exist on the home shard alone.
-	differs := slices.ContainsFunc(current.Drifts(), func(d *catalog.Drift) bool { return d.Kind != "event" })
-	if !x.onlyDrops && !differs {
-		x.draft = ddl.NewDraft(current, x.first.Mode)
-	}
-}
-
-func (x *indexedBatch) run(ctx context.Context) {
-	for i := 0; i < len(x.statements) && x.isRunning(); i++ {
-		if err := x.runStatement(ctx, i); err != nil {
-			x.stop(err)
-		}
-	}
-}
-
-// runStatement returns an error if the statement has run on no shard.
-func (x *indexedBatch) runStatement(ctx context.Context, i int) error {
-	src := []byte(x.statements[i])
-	stmt, syntaxErr := parse.Parse(src, x.first.Mode)
-	if syntaxErr != nil {
-		stmt = nil
-	}
-	tree := ddl.Of(stmt)
-	current, err := x.schemaFor(ctx, tree)
-	if err != nil {
-		return err
-	}
-	schema := schemaOf(x.vschemas, current)
-	var change *globalindex.Change
-	if tree == nil {
-		change = globalindex.PlanBypass(schema, x.servers.keyspace, src, stmt)
-	} else if change, err = globalindex.PlanDDL(schema, x.servers.keyspace, src, tree); err != nil {
-		return err
-	}
-	if x.onlyDrops {
-		change.OnlyDrops()
-	}
-	// Unknown syntax could do anything to the rows, but is usually a typing mistake. That must not
-	// cost a large table its indexes.
-	isUnknown := syntaxErr != nil || tree != nil && len(tree.Opaque) > 0
-	if isUnknown && len(change.Drop) > 0 {
-		if err := x.servers.checkSyntax(ctx, x.statements[i]); err != nil {
-			return err
-		}
-	}
-
-	operation, err := indexddl.Begin(ctx, x.servers, change, x.Log)
-	if err != nil {
-		return err
-	}
-	x.runUntil(ctx, i+1)
-	x.changed = append(x.changed, operation.End(ctx, !x.hasFailed())...)
-	x.tables = append(x.tables, change.Tables...)
-	if tree != nil && tree.Verb != "DROP" {
-		for _, name := range change.Tables {
-			x.created[name] = true
-		}
-	}
-
-	x.onlyDrops = x.onlyDrops || x.hasFailed()
-	// A draft lacks the columns that come from a query.
-	fillsTable := tree != nil && tree.Object == "TABLE" && tree.Query != nil
-	switch {
-	case x.onlyDrops, isUnknown, fillsTable:
-		x.draft = nil
-	case x.draft != nil && tree != nil:
-		x.draft.Apply(src, tree)
-	}
-	return nil
-}
-
-// schemaFor returns the schema before the next statement. tree is nil unless that is DDL.
-func (x *indexedBatch) schemaFor(ctx context.Context, tree *parse.DDLStmt) (*catalog.Database, error) {
-	if x.draft == nil {
-		current, err := x.readCatalog(ctx)
-		if err == nil {
-			x.predictFrom(current)
-		}
-		return current, err
-	}
-	shard := x.draft.Shard
-	if x.concernsNoIndexTable(tree) {
-		return catalog.Merge(x.servers.keyspace, &shard), nil
-	}
-	// A control node builds indexes meanwhile, so the index tables are read and not predicted.
-	indexTables, err := x.servers.readIndexTables(ctx)
-	if err != nil {
-		return nil, err
-	}
-	shard.Tables = maps.Clone(shard.Tables)
-	maps.Copy(shard.Tables, indexTables)
-	return catalog.Merge(x.servers.keyspace, &shard), nil
-}
-
-// concernsNoIndexTable recognizes the bulk of a schema file: CREATE TABLE and DROP TABLE IF EXISTS
-// for a table that is absent, and has had no index table.
-func (x *indexedBatch) concernsNoIndexTable(tree *parse.DDLStmt) bool {
-	if tree == nil || tree.Object != "TABLE" || len(tree.Tables) != 1 {
-		return false
-	}
-	name := tree.Tables[0].Name.Name
-	first := x.first.Catalog.Database(x.servers.keyspace)
-	hadIndexTables := first.Table(name) != nil || len(first.IndexTablesOf(name)) > 0 || x.created[name]
-	return x.draft.Tables[name] == nil && !hadIndexTables
-}
-
-// await waits for the indexes that the statements have added or invalidated, and returns warnings.
-func (x *indexedBatch) await(ctx context.Context) []string {
-	if len(x.tables) == 0 || x.servers.only != nil {
-		return nil
-	}
-	slices.Sort(x.tables)
-	return x.awaitIndexes(ctx, x.first, x.vschemas, x.servers.keyspace, slices.Compact(x.tables)...)
 }
 
 // awaitIndexes waits for the indexes that the named tables, or all, have come to lack since before.
@@ -248,12 +68,10 @@ func (c Client) awaitIndexes(
 	if len(unbuilt) == 0 {
 		return nil
 	}
-	outcome := indexbuild.Await(ctx, c.Topo, c.Log, indexbuild.Request{Database: keyspace, Tables: unbuilt})
-	if outcome.Pending == "" {
-		return nil
+	if pending := c.driver().AwaitIndexes(ctx, keyspace, unbuilt); pending != nil {
+		return []string{pending.Error()}
 	}
-	pending := errcode.New(errcode.GlobalIndexPending, prose.List(unbuilt, maxListedTables), outcome.Pending)
-	return []string{pending.Error()}
+	return nil
 }
 
 // StoreVSchema calls put, which replaces the vschemas from with to, and changes the index tables of
@@ -285,19 +103,18 @@ func (c Client) StoreVSchema(
 		return putAndFence()
 	}
 	before := schemaOf(old, current)
-	operation, err := indexddl.Begin(ctx, servers, globalindex.PlanNextVSchema(before, keyspace, next), c.Log)
-	if err != nil {
+	var putErr error
+	fenced := false
+	if err := c.driver().ChangeIndexes(ctx, servers, globalindex.PlanNextVSchema(before, keyspace, next), func() bool {
+		warnings, putErr = putAndFence()
+		fenced = putErr == nil && len(warnings) == 0
+		return fenced
+	}); err != nil {
 		return nil, err
-	}
-	warnings, err = putAndFence()
-	fenced := err == nil && len(warnings) == 0
-	changed := operation.End(ctx, fenced)
-	if len(changed) > 0 {
-		c.announce(ctx, bus.SchemaChange{Database: keyspace, Object: "TABLE", Names: changed})
 	}
 	// A build would wait for the same gateways as the fence did.
 	if !fenced || len(globalindex.NewlyUnbuilt(before, schemaOf(next, current), keyspace)) == 0 {
-		return warnings, err
+		return warnings, putErr
 	}
 	return c.awaitIndexes(ctx, before, next, keyspace), nil
 }
@@ -371,7 +188,7 @@ func (c Client) readForIndexes(ctx context.Context, db *vschema.Database) (*inde
 	return &indexServers{Client: c, keyspace: db.Name, database: current.DBName, source: primaries[0]}, current, nil
 }
 
-// indexServers implements indexddl.Servers.
+// indexServers implements ddldriver.Servers.
 type indexServers struct {
 	Client
 	keyspace, database string
@@ -457,9 +274,8 @@ func (s *indexServers) readIndexTables(ctx context.Context) (map[string]*catalog
 	return tables, err
 }
 
-// checkSyntax returns a server's syntax error for a statement, without running it.
-func (s *indexServers) checkSyntax(ctx context.Context, sql string) error {
-	_, err := s.query(ctx, s.source, "PREPARE syntax_check FROM "+value.String(sql), true)
+func (s *indexServers) CheckSyntax(ctx context.Context, sql []byte) error {
+	_, err := s.query(ctx, s.source, "PREPARE syntax_check FROM "+value.String(string(sql)), true)
 	if errno.Is(err, errno.Syntax) {
 		return err
 	}

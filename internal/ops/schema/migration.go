@@ -41,8 +41,7 @@ func (c Client) CheckMigration(ctx context.Context, m *migrationv1.SchemaChange,
 	}
 	database := cmp.Or(m.GetDatabaseName(), m.GetKeyspace())
 	if p == nil {
-		_, err = c.checkDDL(ctx, vschemas, database, []string{m.GetSql()})
-		return err
+		return c.checkDDL(ctx, vschemas, database, []string{m.GetSql()})
 	}
 	if reason := p.obstacle(database, m.GetSql()); reason != "" {
 		return ddl.Refuse(reason)

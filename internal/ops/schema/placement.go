@@ -6,7 +6,6 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/schema/autoinc"
-	"github.com/pelorusdb/pelorus/internal/schema/indexddl"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
@@ -77,12 +76,5 @@ func (c Client) DropSurplusIndexes(ctx context.Context, database, table string) 
 		return err
 	}
 	change := &globalindex.Change{Drop: globalindex.Compare(schemaOf(vschemas, current), database, table).Surplus}
-	operation, err := indexddl.Begin(ctx, servers, change, c.Log)
-	if err != nil {
-		return err
-	}
-	if changed := operation.End(ctx, false); len(changed) > 0 {
-		_ = servers.Announce(ctx, changed) // gateways also learn by themselves
-	}
-	return nil
+	return c.driver().ChangeIndexes(ctx, servers, change, nil)
 }

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/base/retry"
-	"github.com/pelorusdb/pelorus/internal/schema/indexddl"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
@@ -97,12 +96,5 @@ func (c Client) dropIndexesOf(ctx context.Context, database string, tables []str
 			}
 		}
 	}
-	operation, err := indexddl.Begin(ctx, servers, change, c.Log)
-	if err != nil {
-		return err
-	}
-	if changed := operation.End(ctx, false); len(changed) > 0 {
-		c.announce(ctx, bus.SchemaChange{Database: database, Object: "TABLE", Names: changed})
-	}
-	return nil
+	return c.driver().ChangeIndexes(ctx, servers, change, nil)
 }

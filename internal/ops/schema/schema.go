@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/schema/ddldriver"
 	"github.com/pelorusdb/pelorus/internal/schema/ddljournal"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -47,4 +48,8 @@ type Client struct {
 // Fence returns the fence that stops gateways with an old vschema.
 func (c Client) Fence() gatewayfence.Fence {
 	return gatewayfence.Fence{Topo: c.Topo, Dial: gatewayfence.DialAs(c.DBA)}
+}
+
+func (c Client) driver() ddldriver.Driver {
+	return ddldriver.Driver{Topo: c.Topo, Fence: c.Fence(), Log: c.Log}
 }

@@ -14,12 +14,10 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/ddlv1"
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/api/request"
-	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
@@ -36,6 +34,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/shardschema"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/bus"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -48,14 +47,19 @@ const (
 	movePollInterval = 100 * time.Millisecond
 )
 
-// script runs the statements of one call of Apply through the journal, one after the other. Those
-// that the journal leaves to its caller go to the batch. It implements ddljournal.Client.
+// script runs the statements of one call of Apply, one after the other. Those that the journal does
+// not run go to runDirect. It implements ddljournal.Client.
 type script struct {
 	cluster
-	batch    *batch
-	db       *topo.Database
+	batch *batch
+	db    *topo.Database
+	mode  parse.Mode
+	// usesJournal is false for a repair, and on a control node without credentials.
+	usesJournal bool
+	// isRepair is true if the request names shards.
+	isRepair bool
+	// isDirect is ddljournal.Statement.Direct.
 	isDirect bool
-	mode     parse.Mode
 	// allowsBlocking is ddljournal.Statement.AllowBlocking.
 	allowsBlocking bool
 
@@ -69,77 +73,69 @@ type script struct {
 	first *constraint.Schema
 	// indexed names the tables that may have come to lack global indexes.
 	indexed []string
-	// unannounced has the statements that the batch has run, and indexTables what they changed.
-	unannounced, indexTables []string
-	warnings                 []string
+	// mayHideDDL is true after a statement that is no DDL but may run some, as CALL does.
+	mayHideDDL bool
+	warnings   []string
 }
 
-func newScript(b *batch, d *topo.Database, vschemas *vschema.Cluster, isDirect bool) *script {
-	return &script{
-		cluster: cluster{b.Client}, batch: b, db: d, isDirect: isDirect, vschemas: vschemas,
-		catalogs: catalogs{Client: b.Client},
+// prepare finds the first statement to run, and checks what it can. It changes nothing.
+func (s *script) prepare(ctx context.Context) (err error) {
+	// Unless a statement is planned, its tree only names objects, which the parser finds in any
+	// mode.
+	s.mode = parse.Mode{MariaDB: true, Version: parse.AnyVersion}
+	if s.usesJournal || s.needsCatalog(s.vschemas.Database(s.db.Name)) {
+		if s.mode, err = s.c.modeOf(ctx, s.batch.primaries[0], s.db.DBName); err != nil {
+			return err
+		}
 	}
-}
-
-// apply is the rest of Client.Apply.
-func (s *script) apply(ctx context.Context, dryRun bool, resp *controlv1.ApplySchemaResponse) (err error) {
-	b := s.batch
-	if s.mode, err = s.c.modeOf(ctx, b.primaries[0], s.db.DBName); err != nil {
-		return err
+	if !s.usesJournal { // the agents skip what an earlier attempt has run
+		return nil
 	}
 	if s.next, err = s.resumeAt(ctx); err != nil {
 		return err
 	}
 	// The statements that an earlier attempt has run would be predicted wrongly.
-	if s.next == 0 && !b.call.Retry {
-		if err := s.preview(ctx); err != nil {
-			return err
-		}
-	}
-	if dryRun {
+	if s.next > 0 || s.batch.call.Retry {
 		return nil
 	}
+	return s.preview(ctx)
+}
 
-	began := time.Now()
-	b.onlyOn = map[int]string{}
+// apply runs the statements, and adds their outcome to resp.
+func (s *script) apply(ctx context.Context, resp *controlv1.ApplySchemaResponse) {
+	b, began := s.batch, time.Now()
 	b.skipTo(s.next)
-	for ; s.next < len(b.statements) && !b.hasFailed(); s.next++ {
+	for ; s.next < len(b.statements) && b.isRunning(); s.next++ {
 		if err := s.runStatement(ctx); err != nil {
 			b.stop(err)
+		}
+		// The journal plans for shards that are alike. In a repair, the other shards go on.
+		if s.usesJournal && b.hasFailed() {
+			break
 		}
 	}
 	for _, r := range b.results {
 		r.Duration = durationpb.New(time.Since(began))
 	}
+	if s.mayHideDDL {
+		s.c.announce(ctx, bus.SchemaChange{Database: s.db.Name})
+	}
 	resp.Results = b.results
 	resp.Complete = new(!b.hasFailed())
-	s.finish(ctx)
-	resp.Warnings = s.warnings
-	return nil
+	resp.Warnings = slices.Concat(resp.Warnings, s.warnings, s.awaitIndexes(ctx))
 }
 
-// finish does for the statements of the batch what the journal does for its own, and waits for the
-// global indexes of all.
-func (s *script) finish(ctx context.Context) {
-	succeeded := !s.batch.hasFailed()
+// awaitIndexes waits for the global indexes that the statements have added or invalidated.
+func (s *script) awaitIndexes(ctx context.Context) (warnings []string) {
+	if s.batch.hasFailed() || s.first == nil || len(s.indexed) == 0 {
+		return nil
+	}
 	schema, err := s.Schema(ctx, nil, nil)
-	if len(s.unannounced) > 0 {
-		if err == nil {
-			s.c.resetCounters(ctx, schema.VSchema.Database(s.db.Name), s.db.DBName, s.unannounced)
-		}
-		change := changeOf(s.db.Name, s.unannounced)
-		change.Succeeded = succeeded
-		change.Names = append(change.Names, s.indexTables...)
-		s.c.announce(ctx, change)
+	if err != nil || !mayHaveIndexes(schema.VSchema.Database(s.db.Name)) {
+		return nil
 	}
-	if err != nil || !succeeded || s.first == nil {
-		return
-	}
-	if mayHaveIndexes(schema.VSchema.Database(s.db.Name)) && len(s.indexed) > 0 {
-		slices.Sort(s.indexed)
-		s.warnings = append(s.warnings,
-			s.c.awaitIndexes(ctx, *s.first, schema.VSchema, s.db.Name, slices.Compact(s.indexed)...)...)
-	}
+	slices.Sort(s.indexed)
+	return s.c.awaitIndexes(ctx, *s.first, schema.VSchema, s.db.Name, slices.Compact(s.indexed)...)
 }
 
 // parse returns a statement as the servers get it, and its tree or nil.
@@ -273,6 +269,9 @@ func (s *script) checkDatabase(x *parse.DDLStmt) error {
 // runStatement returns an error if the statement has changed no shard, or if that is unknown.
 func (s *script) runStatement(ctx context.Context) error {
 	b := s.batch
+	if !s.usesJournal {
+		return s.runDirect(ctx, nil)
+	}
 	if err := s.substituteEngine(); err != nil {
 		return err
 	}
@@ -281,7 +280,7 @@ func (s *script) runStatement(ctx context.Context) error {
 		return err
 	}
 	if !ddljournal.Applies(tree) {
-		return s.runInBatch(ctx, tree)
+		return s.runDirect(ctx, nil)
 	}
 	x := ddl.Of(tree)
 	if err := s.checkDatabase(x); err != nil {
@@ -290,7 +289,8 @@ func (s *script) runStatement(ctx context.Context) error {
 	if isDone, err := s.awaitEarlierMigration(ctx, x); isDone || err != nil {
 		return err
 	}
-	if err := s.placeEvent(ctx); err != nil {
+	onlyOn, err := s.onlyShard(ctx, sql, tree)
+	if err != nil {
 		return err
 	}
 	fillsEachShard, err := s.checkCreateSelect(ctx, sql, x)
@@ -299,7 +299,7 @@ func (s *script) runStatement(ctx context.Context) error {
 	}
 	statement := &ddljournal.Statement{
 		SQL: sql, Tree: tree, Mode: s.mode, Database: s.db.Name, By: scriptAuthor,
-		Direct: s.isDirect || fillsEachShard || b.onlyOn[s.next] != "",
+		Direct: s.isDirect || fillsEachShard || onlyOn != "",
 		Name:   s.namePrefix() + strconv.Itoa(s.next), RequestDigest: b.call.Digest,
 		Interrupt: ctx, Progress: new(ddljournal.Progress), AllowBlocking: s.allowsBlocking,
 	}
@@ -307,7 +307,7 @@ func (s *script) runStatement(ctx context.Context) error {
 		return err
 	}
 	// The journal would run these two kinds differently.
-	if !fillsEachShard && b.onlyOn[s.next] == "" {
+	if !fillsEachShard && onlyOn == "" {
 		keyspace, _, err := s.c.Topo.Keyspace(ctx, s.db.Keyspace)
 		if err != nil {
 			return err
@@ -320,7 +320,7 @@ func (s *script) runStatement(ctx context.Context) error {
 	}
 	if result.Remaining != nil {
 		b.statements[s.next] = string(result.Remaining)
-		return s.runDirect(ctx, tree, result.Redefined)
+		return s.runDirect(ctx, result.Redefined)
 	}
 
 	s.noteChange(x)
@@ -364,32 +364,6 @@ func (s *script) substituteEngine() error {
 		s.warnings = append(s.warnings, substitution.Warning.Error())
 	}
 	return err
-}
-
-// runDirect is runInBatch for DDL. It stops the writes that depend on the redefined tables.
-func (s *script) runDirect(ctx context.Context, tree parse.Statement, redefined []gatewayfence.Change) error {
-	if len(redefined) == 0 {
-		return s.runInBatch(ctx, tree)
-	}
-	const maxAttempts = 8 // about half a minute
-	stop, err := s.c.Fence().StopForDDL(ctx, redefined...)
-	for attempt := 1; errors.Is(err, gatewayfence.ErrBusy); attempt++ {
-		if attempt == maxAttempts || retry.Sleep(ctx, gatewayfence.BusyDelay(attempt)) != nil {
-			return errcode.Refused("cannot change the table: %v; repeat the command when it has ended", err)
-		}
-		stop, err = s.c.Fence().StopForDDL(ctx, redefined...)
-	}
-	// A direct statement also runs while a shard is down.
-	if err != nil {
-		s.warnings = append(s.warnings, err.Error())
-		return s.runInBatch(ctx, tree)
-	}
-	defer func() {
-		if err := stop.Resume(ctx); err != nil {
-			s.warnings = append(s.warnings, "writes may have gone on during the statement: "+err.Error())
-		}
-	}()
-	return s.runInBatch(ctx, tree)
 }
 
 // followTopology adapts the script to a new vschema, new shards or new primaries. Its own
@@ -439,19 +413,6 @@ func (s *script) awaitMove(ctx context.Context, x *parse.DDLStmt) error {
 	})
 }
 
-// placeEvent is batch.placeEvents for the running statement. The earlier ones may have sharded the
-// tables of an event.
-func (s *script) placeEvent(ctx context.Context) error {
-	schema, err := s.Schema(ctx, nil, nil)
-	if err != nil {
-		return err
-	}
-	one := &batch{Client: s.c, call: s.batch.call, statements: s.batch.statements[s.next : s.next+1]}
-	err = one.placeEvents(ctx, schema.VSchema, schema.VSchema.Database(s.db.Name))
-	s.batch.onlyOn[s.next] = one.onlyOn[0]
-	return err
-}
-
 // checkCreateSelect refuses a CREATE TABLE ... SELECT that could put rows on the wrong shards. Each
 // shard fills its part of the table from its own rows. fillsEachShard is true if it may find some.
 func (s *script) checkCreateSelect(ctx context.Context, sql []byte, x *parse.DDLStmt) (fillsEachShard bool, _ error) {
@@ -480,55 +441,6 @@ func (s *script) checkCreateSelect(ctx context.Context, sql []byte, x *parse.DDL
 	}
 	return false, errcode.New(errcode.Unsupported, "CREATE TABLE ... SELECT across shards in schema apply",
 		"send it to a gateway")
-}
-
-// runInBatch has the agents run the statement. tree may be nil.
-func (s *script) runInBatch(ctx context.Context, tree parse.Statement) error {
-	b := s.batch
-	schema, err := s.Schema(ctx, nil, nil)
-	if err != nil {
-		return err
-	}
-	var indexes *indexedBatch
-	if db := schema.VSchema.Database(s.db.Name); db != nil && db.Sharded {
-		if schema, err = s.Schema(ctx, []string{db.Name}, nil); err != nil {
-			return err
-		}
-		s.placeWrite(schema, db, tree)
-		indexes, err = s.c.newIndexedBatch(ctx, b, schema.VSchema, db.Name, schema.Catalog.Database(db.Name), false)
-		if err != nil {
-			return err
-		}
-	}
-
-	if indexes == nil {
-		b.runUntil(ctx, s.next+1)
-	} else {
-		if err := indexes.runStatement(ctx, s.next); err != nil {
-			return err
-		}
-		s.indexed = append(s.indexed, indexes.tables...)
-		s.indexTables = append(s.indexTables, indexes.changed...)
-	}
-	s.unannounced = append(s.unannounced, b.statements[s.next])
-	if x := ddl.Of(tree); x != nil {
-		s.noteChange(x)
-	}
-	return nil
-}
-
-// placeWrite keeps a write to unsharded tables away from their empty copies.
-func (s *script) placeWrite(schema constraint.Schema, db *vschema.Database, tree parse.Statement) {
-	switch tree.(type) {
-	case *parse.InsertStmt, *parse.UpdateStmt, *parse.DeleteStmt:
-	default:
-		return
-	}
-	b := s.batch
-	id := schema.KeyspaceIDOf(db, b.statements[s.next], false)
-	if at := vschema.Locate(db.Shards, id); id != nil && at >= 0 {
-		b.onlyOn[s.next] = db.Shards[at].Name
-	}
 }
 
 // noteChange has the objects of a statement read again before the next one.
@@ -630,16 +542,8 @@ func (s *script) Migrate(ctx context.Context, spec *migrationv1.Spec, table stri
 
 // awaitMigration returns the outcome of a migration's first operation.
 func (s *script) awaitMigration(ctx context.Context, id string) error {
-	w, err := s.journal().Follow(ctx, id, func(w *workflowv1.Workflow) bool { return len(w.GetHistory()) > 0 })
 	s.vschemas = nil
-	switch history := w.GetHistory(); {
-	case len(history) == 0:
-		return fmt.Errorf("stopped waiting for migration %s, which continues: %w", id, cmp.Or(err, context.Canceled))
-	case history[0].GetEnd() == workflowv1.End_END_DONE:
-		return nil
-	default:
-		return fmt.Errorf("migration %s: %w", id, cmp.Or(apierr.From(history[0]), errors.New("it was canceled")))
-	}
+	return s.c.driver().FollowMigration(ctx, id, true)
 }
 
 // Schema implements ddljournal.Client.
