@@ -12,6 +12,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
 func (a *app) shardCommand() *cobra.Command {
@@ -291,7 +292,7 @@ func (a *app) reparentPlanned() *cobra.Command {
 			if a.JSON {
 				return a.printProto(res)
 			}
-			return a.printSteps(dryRun, res.GetShard(), res.GetSteps())
+			return a.printReparent(dryRun, res.GetShard(), res.GetSteps())
 		},
 	}
 	a.jsonFlag(cmd)
@@ -332,7 +333,7 @@ func (a *app) reparentEmergency() *cobra.Command {
 			if a.JSON {
 				return a.printProto(res)
 			}
-			return a.printSteps(dryRun, res.GetShard(), res.GetSteps())
+			return a.printReparent(dryRun, res.GetShard(), res.GetSteps())
 		},
 	}
 	a.jsonFlag(cmd)
@@ -370,6 +371,32 @@ func noteUnknownOutcome(err error, shard string, dryRun bool) error {
 		shard)
 }
 
+// printReparent prints the outcome of a reparent, and its steps only in a dry run or with
+// --verbose.
+func (a *app) printReparent(dryRun bool, shard *topov1.Shard, steps []*controlv1.Step) error {
+	if dryRun {
+		return a.printSteps(true, shard, steps)
+	}
+	for _, s := range steps {
+		switch {
+		case s.GetTarget() == workflow.WarningTarget:
+			a.warn(s.GetDetail())
+		case s.GetError() != "": // such as that of a replica which was not attached
+			a.warn("step " + strings.TrimSpace(s.GetName()+" "+s.GetTarget()) + ": " + s.GetError())
+		}
+	}
+	if a.Verbose {
+		return a.printSteps(false, shard, steps)
+	}
+	fmt.Fprintln(a.Out, primaryLine(shard))
+	return nil
+}
+
+func primaryLine(shard *topov1.Shard) string {
+	return fmt.Sprintf("%s/%s: primary %s, term %d",
+		shard.GetKeyspace(), shard.GetName(), shard.GetPrimary(), shard.GetTerm())
+}
+
 // printSteps prints the steps that an operation performed or, in a dry run, would perform.
 func (a *app) printSteps(dryRun bool, shard *topov1.Shard, steps []*controlv1.Step) error {
 	var rows [][]string
@@ -393,8 +420,7 @@ func (a *app) printSteps(dryRun bool, shard *topov1.Shard, steps []*controlv1.St
 		fmt.Fprintln(a.Out, "\nnothing was changed")
 	}
 	if shard != nil {
-		fmt.Fprintf(a.Out, "\n%s/%s: primary %s, term %d\n", shard.GetKeyspace(), shard.GetName(), shard.GetPrimary(),
-			shard.GetTerm())
+		fmt.Fprintln(a.Out, "\n"+primaryLine(shard))
 	}
 	return nil
 }

@@ -185,3 +185,28 @@ func TestStepsNeedVerboseAndWarningsComeLast(t *testing.T) {
 		}
 	}
 }
+
+func TestReparentPrintsStepsOnlyOnRequest(t *testing.T) {
+	shard := &topov1.Shard{Keyspace: new("shop"), Name: new("-80"), Primary: new("zone1-102"), Term: new(uint64(2))}
+	steps := []*controlv1.Step{
+		{Name: new("choose"), Target: new(workflow.WarningTarget), Detail: new("transactions are lost")},
+		{Name: new("promote"), Target: new("zone1-102")},
+		{Name: new("attach"), Target: new("zone1-103"), Error: new("no response")},
+	}
+	c := startCanned(t, map[string]proto.Message{
+		"ReparentPlanned":   &controlv1.ReparentPlannedResponse{Shard: shard, Steps: steps},
+		"ReparentEmergency": &controlv1.ReparentEmergencyResponse{Shard: shard, Steps: steps},
+	})
+	const brief = "shop/-80: primary zone1-102, term 2\npelorus: warning: transactions are lost\n" +
+		"pelorus: warning: step attach zone1-103: no response\n"
+	for _, command := range []string{"reparent planned shop/-80", "reparent emergency shop/-80"} {
+		if out := c.run(t, command).out; out != brief {
+			t.Errorf("%s:\n%s", command, out)
+		}
+		for _, flag := range []string{" --verbose", " --dry-run"} {
+			if out := c.run(t, command+flag).out; !strings.Contains(out, "promote") {
+				t.Errorf("%s:\n%s", command+flag, out)
+			}
+		}
+	}
+}

@@ -47,7 +47,7 @@ func plannedUnderLoad(w *fixture) {
 	first := w.primaryOf(reparentShard)
 	l := w.startLoad(allowTxnErrors)
 	began := time.Now()
-	w.t.Log(strings.TrimSpace(w.Pelorus("reparent", "planned", reparentShard)))
+	w.t.Log(strings.TrimSpace(w.Pelorus("reparent", "planned", reparentShard, "--verbose")))
 	took := time.Since(began)
 	second := w.primaryOf(reparentShard)
 	if second == first {
@@ -131,7 +131,7 @@ func (w *fixture) waitRejoinedOrFenced(alias, primary string) (rejoined bool) {
 // already have started one.
 func (w *fixture) replacePrimary(shard, old string) (next string) {
 	w.t.Helper()
-	out, err := w.Try("reparent", "emergency", shard)
+	out, err := w.Try("reparent", "emergency", shard, "--verbose")
 	if err != nil && !strings.Contains(err.Error(), errcode.WorkflowConflict.String()) {
 		w.t.Fatal(err)
 	}

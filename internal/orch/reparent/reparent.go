@@ -15,9 +15,11 @@ import (
 	"sync/atomic"
 	"time"
 
-	orchv1 "github.com/pelorusdb/pelorus/internal/api/orchv1"
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
-	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"google.golang.org/protobuf/types/known/anypb"
+
+	"github.com/pelorusdb/pelorus/internal/api/orchv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
@@ -26,8 +28,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/leadership"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
-
-	"google.golang.org/protobuf/types/known/anypb"
 )
 
 // Workflow kind names.
@@ -238,10 +238,11 @@ const (
 	factFencedAt = "fenced_at"
 )
 
-// recordPlan stores the selected candidate and the plan's notes in the journal.
+// recordPlan stores the selected candidate and the plan's notes in the journal. The notes are
+// warnings, because they can say that transactions are lost.
 func recordPlan(w *run.Work, p recovery.Plan) error {
 	for _, note := range p.Notes {
-		w.Note(p.New, note)
+		w.Warn(note)
 	}
 	from := workflow.Text(p.CatchUp)
 	if p.CatchUp == "" {

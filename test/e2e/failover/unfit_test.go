@@ -190,7 +190,7 @@ func TestUnfitSettings(t *testing.T) {
 		good := fx.otherReplica(bad)
 		fx.exec(bad, fx.byFlavor(change+"SOURCE_HOST = '192.0.2.1' FOR CHANNEL 'extra'",
 			"CHANGE MASTER 'extra' TO MASTER_HOST = '192.0.2.1'"))
-		if out := fx.Pelorus("reparent", "emergency", shardPath); fx.primary() != good ||
+		if out := fx.Pelorus("reparent", "emergency", shardPath, "--verbose"); fx.primary() != good ||
 			!strings.Contains(out, "channel=extra") {
 			fx.t.Errorf("failover with an extra channel on %s:\n%s", bad, out)
 		}
