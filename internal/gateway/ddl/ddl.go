@@ -173,11 +173,7 @@ func (r *Runner) addConditions(level string, errs ...error) {
 
 // schemaChange describes what a statement may change in the catalog, or returns nil.
 func (r *Runner) schemaChange(stmt parse.Statement, p *plan.Plan) *bus.SchemaChange {
-	// This saves walking the tree of the common statements.
-	if p.Class == plan.Read || p.Class == plan.Write || r.meta.Schemas == nil {
-		return nil
-	}
-	if p.Temporary {
+	if r.meta.Schemas == nil || p.Temporary {
 		return nil
 	}
 	scope := r.back.Route.Scope

@@ -31,6 +31,14 @@ type indexWork struct {
 	lacksEtcd bool
 }
 
+// VSchemaChange is a new vschema of a database that has passed its checks.
+type VSchemaChange struct {
+	Database      string
+	Before, After *vschema.Cluster
+	// Put writes the vschema to the topology.
+	Put func() error
+}
+
 // StoreVSchema stores a vschema, and changes the index tables to match it.
 func (r *Runner) StoreVSchema(c VSchemaChange) error {
 	isSharded := c.Before.Database(c.Database).Sharded || c.After.Database(c.Database).Sharded
@@ -138,14 +146,6 @@ func (x indexServers) Schema(context.Context) (*catalog.Database, error) {
 	// The database becomes idle during a long statement, and its catalog then stays as it was.
 	err := x.r.meta.LoadDatabase(x.database, false)
 	return x.r.meta.Targets.Current().Catalog.Database(x.database), err
-}
-
-// VSchemaChange is a new vschema of a database that has passed its checks.
-type VSchemaChange struct {
-	Database      string
-	Before, After *vschema.Cluster
-	// Put writes the vschema to the topology.
-	Put func() error
 }
 
 func (x indexServers) CheckSyntax(_ context.Context, sql []byte) error {

@@ -9,6 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/variables"
+	"github.com/pelorusdb/pelorus/internal/schema/ddldriver"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -93,7 +94,7 @@ func (s *Session) compileAs(options query, sql []byte) (_ *query, err error) {
 // rewrite is the rewrite stage. It substitutes session state, such as user variables and
 // LAST_INSERT_ID(), into q.
 func (s *Session) rewrite(q *query) error {
-	if err := variables.CheckStatementSet(q.tree); err != nil {
+	if err := cmp.Or(variables.CheckStatementSet(q.tree), ddldriver.CheckPrefix(q.tree)); err != nil {
 		return err
 	}
 	// The plan stage may repeat the substitution with fewer variables.

@@ -303,7 +303,7 @@ func (s *Session) runStages(st *statement) error {
 		res.warn(backend.WarningOf(errcode.New(errcode.GlobalIndexBypassed, bypassed)))
 	}
 	if err == nil && st.plan.Class == plan.DDL {
-		res.warn(st.conditions...) // see resetCounters
+		res.warn(st.conditions...) // see ddl.Runner.Publish
 		res.warn(s.ddl.AwaitIndexes()...)
 	}
 

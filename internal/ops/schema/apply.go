@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
+	"github.com/pelorusdb/pelorus/internal/schema/ddldriver"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -80,6 +81,9 @@ func (c Client) Apply(
 		// The mode can be MariaDB's on both flavors: MySQL would refuse the same statements.
 		mode := parse.Mode{MariaDB: true}
 		stmt, _ := parse.Parse([]byte(text), mode) // the servers report syntax errors
+		if err := ddldriver.CheckPrefix(stmt); err != nil {
+			return nil, err
+		}
 		if err := cmp.Or(ddl.CheckReplicable(stmt), ddl.CheckReplicableCode([]byte(text), mode)); err != nil {
 			return nil, err
 		}

@@ -76,14 +76,12 @@ func (s *script) runDirect(ctx context.Context, redefined []gatewayfence.Change)
 	return nil
 }
 
-// announcementOf is ddldriver.ChangeOf for a tree that may be nil.
+// announcementOf is ddldriver.ChangeOf for a statement that the agents run.
 func (s *script) announcementOf(tree parse.Statement) *bus.SchemaChange {
-	if tree == nil {
-		return nil
-	}
 	change := ddldriver.ChangeOf(tree, s.db.Name, "")
 	if change != nil {
-		// With a verb, gateways expect each server to count one more statement. An agent may skip it.
+		// With a verb, gateways expect each server to count one more statement. An agent may skip
+		// it.
 		change.Verb = ""
 		// The statement has the servers' names of databases, which gateways may not know.
 		change.Database = s.db.Name

@@ -21,7 +21,10 @@ import (
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/schema/indexbuild"
 	"github.com/pelorusdb/pelorus/internal/schema/indexddl"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -38,6 +41,15 @@ type Driver struct {
 	Topo  *topo.Topo
 	Fence gatewayfence.Fence
 	Log   *slog.Logger
+}
+
+// CheckPrefix refuses DDL inside more than one SET STATEMENT. The checks and the journal look
+// inside only one, so the servers would run such a statement without them.
+func CheckPrefix(stmt parse.Statement) error {
+	if ddl.Of(stmt) != nil || ddl.Of(props.Body(stmt)) == nil {
+		return nil
+	}
+	return errcode.New(errcode.Unsupported, "DDL inside more than one SET STATEMENT", "list all variables in one")
 }
 
 // ChangeIndexes makes a change of index tables that belongs to no statement, and announces it. If

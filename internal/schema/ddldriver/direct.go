@@ -194,13 +194,7 @@ func (d *Direct) fenceAfterward() (err error) {
 // ChangeOf describes what a statement may change in the gateways' catalogs, or returns nil.
 // database is that of unqualified names. shard is the only one that runs the statement, or "".
 func ChangeOf(stmt parse.Statement, database, shard string) *bus.SchemaChange {
-	var x *parse.DDLStmt
-	parse.Walk(stmt, func(n parse.Node) bool { // it may be inside SET STATEMENT
-		if d, ok := n.(*parse.DDLStmt); ok {
-			x = d
-		}
-		return x == nil
-	})
+	x := ddl.Of(stmt)
 	if x == nil {
 		return nil
 	}
