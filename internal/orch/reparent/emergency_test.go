@@ -8,6 +8,9 @@ import (
 	"testing"
 	"time"
 
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+
 	orchv1 "github.com/pelorusdb/pelorus/internal/api/orchv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
@@ -20,9 +23,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/reparent"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
-
-	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
 )
 
 // failRPC makes an RPC fail with an error that implies nothing about the server.
@@ -120,7 +120,7 @@ func TestEmergencyNeedsEveryAcknowledger(t *testing.T) {
 		w, err = f.perform(reparent.Emergency, force)
 		must(t, err)
 		f.wantPrimary(b, 2, a)
-		if !noted(w, b, c) {
+		if !noted(w, workflow.WarningTarget, c) {
 			t.Errorf("force is not noted: %v", w.GetOperation())
 		}
 	})

@@ -10,6 +10,10 @@ import (
 	"testing"
 	"time"
 
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
+
 	orchv1 "github.com/pelorusdb/pelorus/internal/api/orchv1"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
@@ -18,10 +22,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/orchtest"
 	"github.com/pelorusdb/pelorus/internal/orch/reparent"
 	"github.com/pelorusdb/pelorus/internal/topo"
-
-	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/durationpb"
+	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
 // TestEmergencyDeadHostProcesses checks that the reparent does not wait for the lease if both the
@@ -282,7 +283,7 @@ func TestEmergencyTimesOutWhileLeaseHeld(t *testing.T) {
 		w, err := f.perform(reparent.Emergency, force)
 		must(t, err)
 		f.wantPrimary(b, 2, a)
-		if !noted(w, b, "may not be over") {
+		if !noted(w, workflow.WarningTarget, "may not be over") {
 			t.Errorf("force is not noted: %v", w.GetOperation())
 		}
 	})
