@@ -19,7 +19,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
-	"github.com/pelorusdb/pelorus/internal/schema/ddldriver"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -81,9 +80,6 @@ func (c Client) Apply(
 		// The mode can be MariaDB's on both flavors: MySQL would refuse the same statements.
 		mode := parse.Mode{MariaDB: true}
 		stmt, _ := parse.Parse([]byte(text), mode) // the servers report syntax errors
-		if err := ddldriver.CheckPrefix(stmt); err != nil {
-			return nil, err
-		}
 		if err := cmp.Or(ddl.CheckReplicable(stmt), ddl.CheckReplicableCode([]byte(text), mode)); err != nil {
 			return nil, err
 		}
@@ -193,13 +189,20 @@ func (b *batch) run(ctx context.Context, index int, onlyOn string) {
 		if out.Error != nil {
 			return
 		}
-		if onlyOn == "" || onlyOn == p.Shard {
-			req := connect.NewRequest(proto.CloneOf(execute))
-			b.call.Part(index).SetHeaders(req.Header())
-			if _, err := b.Agents.Agent(p.Tablet).ExecuteSql(ctx, req); err != nil {
-				setError(out, err)
-				return
-			}
+		req := connect.NewRequest(proto.CloneOf(execute))
+		skips := onlyOn != "" && onlyOn != p.Shard
+		// Later statements can make a repeated call choose more shards for this one. An agent that
+		// remembers other SQL under its ID then refuses to run it out of order.
+		if skips {
+			req.Msg = &tabletv1.ExecuteSqlRequest{Sql: new("DO 0")}
+		}
+		b.call.Part(index).SetHeaders(req.Header())
+		_, err := b.Agents.Agent(p.Tablet).ExecuteSql(ctx, req)
+		// An earlier attempt may have needed this shard for the statement.
+		isRemembered := skips && b.call.Retry && connect.CodeOf(err) == connect.CodeFailedPrecondition
+		if err != nil && !isRemembered {
+			setError(out, err)
+			return
 		}
 		*out.StatementsDone++
 	})

@@ -147,7 +147,8 @@ func (s *script) onlyShard(ctx context.Context, sql []byte, tree parse.Statement
 		}
 		return "", nil
 	}
-	event := ddldriver.Event{SQL: sql, Tree: x, Database: db.Name, IsRetry: s.batch.call.Retry}
+	isRetry := s.batch.call.Retry
+	event := ddldriver.Event{SQL: sql, Tree: x, Database: db.Name, MayBeRepeated: !isRetry, IsRetry: isRetry}
 	find := ddldriver.FindEventSQL(value.String(s.db.DBName), value.String(x.Name.Name.Name))
 	if event.Found, err = s.Query(ctx, db.Name, find); err != nil {
 		return "", err

@@ -23,6 +23,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/schema/databases"
+	"github.com/pelorusdb/pelorus/internal/schema/ddldriver"
 	"github.com/pelorusdb/pelorus/internal/schema/ddljournal"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
@@ -85,6 +86,12 @@ func (s *script) prepare(ctx context.Context) (err error) {
 	s.mode = parse.Mode{MariaDB: true, Version: parse.AnyVersion}
 	if s.usesJournal || s.needsCatalog(s.vschemas.Database(s.db.Name)) {
 		if s.mode, err = s.c.modeOf(ctx, s.batch.primaries[0], s.db.DBName); err != nil {
+			return err
+		}
+	}
+	for _, text := range s.batch.statements {
+		_, tree := s.parse(text)
+		if err := ddldriver.CheckPrefix(tree); err != nil {
 			return err
 		}
 	}

@@ -32,8 +32,9 @@ type Event struct {
 	// Found has the rows of FindEventSQL by shard. The tables of an existing event may have changed
 	// their placement, so its body does not show where it is.
 	Found map[string][]string
-	// IsRetry is true if some shards may have run the statement.
-	IsRetry bool
+	// MayBeRepeated is true in the first attempt of schema apply, and IsRetry in a later one. Some
+	// shards may then have run the statement.
+	MayBeRepeated, IsRetry bool
 }
 
 // FindEventSQL returns a query that has a row if a server has an event. Both arguments are quoted
@@ -56,6 +57,11 @@ func PlaceEvent(schema constraint.Schema, e Event) (atHome bool, _ error) {
 
 	// If the event is missing, the home reports that.
 	atHome = !existsElsewhere
+	// The next statement may create it everywhere. All agents must then remember that they have run
+	// the DROP EVENT IF EXISTS before it.
+	if !exists && e.MayBeRepeated {
+		atHome = false
+	}
 	// The draft has the event only if the statement has a body.
 	for _, event := range DraftOf(schema.Catalog.Database(e.Database), e.SQL, x, schema.Mode).Routines {
 		belongsAtHome := schema.EventAtHome(db, event)

@@ -28,14 +28,16 @@ func TestPlaceEvent(t *testing.T) {
 
 	const create = "CREATE EVENT e ON SCHEDULE EVERY 1 DAY DO "
 	for _, c := range []struct {
-		sql                      string
-		found                    map[string][]string
-		isRetry, atHome, refused bool
+		sql                               string
+		found                             map[string][]string
+		isFirst, isRetry, atHome, refused bool
 	}{
 		{sql: "DROP EVENT e", found: everywhere},
 		{sql: "DROP EVENT e", found: onHome, atHome: true},
 		{sql: "DROP EVENT e", found: nowhere, atHome: true},
 		{sql: "DROP EVENT e", found: nowhere, isRetry: true, atHome: true},
+		{sql: "DROP EVENT e", found: nowhere, isFirst: true},
+		{sql: create + "DELETE FROM log", found: nowhere, isFirst: true, atHome: true},
 		{sql: "ALTER EVENT e DISABLE", found: onHome, atHome: true},
 		{sql: create + "DELETE FROM log", found: nowhere, atHome: true},
 		{sql: create + "DELETE FROM orders", found: nowhere},
@@ -48,8 +50,10 @@ func TestPlaceEvent(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		atHome, err := PlaceEvent(schema,
-			Event{SQL: []byte(c.sql), Tree: ddl.Of(tree), Database: "shop", Found: c.found, IsRetry: c.isRetry})
+		atHome, err := PlaceEvent(schema, Event{
+			SQL: []byte(c.sql), Tree: ddl.Of(tree), Database: "shop", Found: c.found,
+			MayBeRepeated: c.isFirst, IsRetry: c.isRetry,
+		})
 		if atHome != c.atHome || (err != nil) != c.refused {
 			t.Errorf("%+v: got %t, %v", c, atHome, err)
 		}

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 // TestOutsideTheJournal runs the statements of schema apply that each shard runs by itself.
@@ -21,6 +23,9 @@ func TestOutsideTheJournal(t *testing.T) {
 				f.t.Errorf("the gateway has returned %v", err)
 			}
 			f.wantError(refusal, apply("direct", sql)...)
+			if flavor == servers.MariaDB {
+				f.wantError(refusal, apply("direct", "/*M!100601 "+strings.Replace(sql, "FOR", "FOR */", 1))...)
+			}
 			f.wantType("id", "int")
 		})
 	})
@@ -87,4 +92,16 @@ func eventsAndWritesAtHome(f *fixture) {
 		run("ALTER EVENT Tick DISABLE; DROP EVENT Sweep; DROP EVENT tick; DROP EVENT IF EXISTS gone; DROP TABLE plain")
 		f.wantOnShards(events, "0 0")
 	}
+
+	// A repeated call finds the new event on all shards, and must not drop it there.
+	const replace = "DROP EVENT IF EXISTS e; CREATE EVENT e" + schedule + "DELETE FROM t"
+	f.exec("CREATE EVENT e" + schedule + "DO 1")
+	f.wantOnShards(events, "1 0")
+	f.Pelorus(apply("direct", replace, "--request-id=was-at-home")...)
+	f.wantError("incomplete", apply("direct", replace, "--request-id=was-at-home")...)
+	f.wantOnShards(events, "1 1")
+	for range 2 {
+		f.Pelorus(apply("direct", "DROP EVENT e", "--request-id=drop")...)
+	}
+	f.wantOnShards(events, "0 0")
 }
