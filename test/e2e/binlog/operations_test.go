@@ -267,7 +267,7 @@ func (l ddlLog) restoreFromTrash() {
 }
 
 func (l ddlLog) restoreSpecialTables() {
-	l.exec("CREATE DATABASE vault", "CREATE SEQUENCE vault.ticket", "SELECT NEXTVAL(vault.ticket)",
+	l.exec("CREATE DATABASE vault", "USE vault", "CREATE SEQUENCE ticket", "SELECT NEXTVAL(ticket)", "USE shop",
 		"CREATE TABLE vault.price (id INT PRIMARY KEY, n INT) WITH SYSTEM VERSIONING",
 		"INSERT INTO vault.price VALUES (1, 1), (2, 2)", "UPDATE vault.price SET n = 3", "DROP DATABASE vault")
 	l.Pelorus("undo", "trash", "restore", l.entryOf("vault"))
@@ -280,7 +280,7 @@ func (l ddlLog) restoreSpecialTables() {
 	l.Pelorus("undo", "trash", "restore", l.entryOf("ticket"))
 	l.awaitReplica("vault")
 	var next int
-	l.must(l.db.QueryRowContext(l.t.Context(), "SELECT NEXTVAL(vault.ticket)").Scan(&next))
+	l.must(l.DB("vault").QueryRowContext(l.t.Context(), "SELECT NEXTVAL(ticket)").Scan(&next))
 	if next <= 1 {
 		l.t.Errorf("the restored sequence repeats %d", next)
 	}
