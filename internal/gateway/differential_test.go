@@ -29,6 +29,7 @@ import (
 //	@reset, @ping, @init DB, @change DB, @option N, @fields TABLE   protocol commands
 //	@exec SQL    run as a prepared statement without parameters
 //	@bag SQL     ignore the row order
+//	@discards    the source of an import has no trash, so expect one more warning there
 //
 // The scripts in testdata/differential use the unsharded keyspace main. Those in
 // testdata/differential/sharded use shop, which has two shards. TestUnshardedTables runs those in
@@ -120,6 +121,10 @@ func (b *fixture) runScript(t *testing.T, file, addr, db string) {
 			loose, line = true, rest
 			verb, rest, _ = strings.Cut(line, " ")
 		}
+		discards := verb == "@discards"
+		if discards {
+			line = rest
+		}
 		if verb == "@bag" {
 			unordered, line = true, rest
 			verb, rest, _ = strings.Cut(line, " ")
@@ -133,6 +138,9 @@ func (b *fixture) runScript(t *testing.T, file, addr, db string) {
 		}
 		want := runLine(plain.conn(t, name), line)
 		got := runLine(gw.conn(t, name), line)
+		if discards && b.gw.targets.Current().SourceDatabase(db) != nil {
+			want = strings.Replace(want, "warnings 0", "warnings 1", 1)
+		}
 		if loose {
 			want, got = outcome(want), outcome(got)
 		}

@@ -17,14 +17,14 @@ SELECT LAST_INSERT_ID()
 @conn b
 BEGIN
 INSERT INTO two (pid) VALUES (1)
-TRUNCATE one
+@discards TRUNCATE one
 INSERT INTO two (pid) VALUES (2)
 ROLLBACK
 SELECT pid FROM two ORDER BY id
 @conn c
 BEGIN
 INSERT INTO two (pid) VALUES (3)
-TRUNCATE one
+@discards TRUNCATE one
 INSERT INTO two (pid) VALUES (4)
 ROLLBACK
 SELECT pid FROM two ORDER BY id
@@ -52,4 +52,4 @@ PREPARE s FROM @text
 EXECUTE s
 @mariadb EXECUTE IMMEDIATE 'SELECT ''a\\b'''
 @conn d
-DROP TABLE one, two
+@discards DROP TABLE one, two

@@ -30,7 +30,7 @@ DROP PROCEDURE outs
 DROP PROCEDURE begins
 DROP PROCEDURE fails
 DROP PROCEDURE ins
-DROP TABLE t
+@discards DROP TABLE t
 # MariaDB flags the results that a procedure sends while it has a cursor open.
 CREATE PROCEDURE scan() BEGIN DECLARE n int; DECLARE c CURSOR FOR SELECT 1 UNION SELECT 2; OPEN c; FETCH c INTO n; SELECT n; CLOSE c; SELECT 3; END
 CALL scan()

@@ -111,7 +111,7 @@ DESCRIBE st
 EXPLAIN SELECT * FROM st WHERE id = 1
 SHOW TABLES
 SHOW FULL TABLES
-DROP TABLE st
+@discards DROP TABLE st
 # The preamble of a dump taken with the binary character set.
 SET NAMES binary
 SET @saved_cs_client = @@character_set_client

@@ -169,7 +169,7 @@ SET @z = (SELECT id FROM job)
 SET @got = GET_LOCK(@l, 0)
 SELECT @got, RELEASE_LOCK(@l)
 DROP VIEW last_job, bumped
-DROP TABLE IF EXISTS job, step, visit
+@discards DROP TABLE IF EXISTS job, step, visit
 # An ID that an expression gives is not a generated one.
 @conn computed
 CREATE TABLE slip (id INT AUTO_INCREMENT PRIMARY KEY)
@@ -191,7 +191,7 @@ HANDLER slip READ FIRST
 HANDLER slip READ FIRST
 HANDLER slip READ NEXT
 HANDLER slip CLOSE
-DROP TABLE slip
+@discards DROP TABLE slip
 # An XPath expression can read user variables.
 SET @i = 1, @j = 2
 SELECT ExtractValue('<a><b>x</b><b>y</b></a>', '/a/b[$@i]') AS v
