@@ -264,6 +264,8 @@ func (c Client) Drop(ctx context.Context, name string, o DropOptions) (Result, e
 			return err
 		}
 		r = newRequest(c.Topo, d.Keyspace, name, dbstate.ActionDrop)
+		r.claim = dropClaim(d)
+		r.workflow = o.Workflow
 		r.op.Options = o.Replacement
 		r.op.User = &o.User
 		r.op.SkipForeignKeyChecks = &o.SkipForeignKeyChecks

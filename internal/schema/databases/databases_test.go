@@ -21,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/dbstate"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 )
 
 // cluster has keyspace k, whose agents keep their servers' databases in a map.
@@ -234,6 +235,42 @@ func (s *dyingStore) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) (i
 		return 0, errors.New("killed")
 	}
 	return s.Store.Txn(ctx, cmps, ops)
+}
+
+// overtakenStore calls overtake before one transaction, after it has passed left others on.
+type overtakenStore struct {
+	topo.Store
+	left     int
+	overtake func()
+}
+
+func (s *overtakenStore) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) (int64, error) {
+	s.left--
+	if s.left == -1 {
+		s.overtake()
+	}
+	return s.Store.Txn(ctx, cmps, ops)
+}
+
+// A drop writes its request and then its decision. A claim that precedes either one prevents it.
+func TestClaimOvertakesDrop(t *testing.T) {
+	for passed := range 2 {
+		withCluster(t, func(c *cluster) {
+			c.must(c.create("a", manual))
+			lock, err := c.Topo.Lock(c.Context(), "commands/move", "test", time.Hour)
+			c.must(err)
+			defer lock.Unlock()
+			moves := claim.MovesTables.On(claim.Path{Keyspace: "k", Database: "a"})
+			slow := c.Client
+			slow.Topo = topo.New(&overtakenStore{Store: c.Topo.Store, left: passed, overtake: func() {
+				c.must(lock.PutClaims(c.Context(), "k.move", []*claim.Claim{moves}))
+			}})
+			if _, err := slow.Drop(c.Context(), "a", DropOptions{}); !errcode.Has(err, errcode.DatabaseInUse) {
+				c.Errorf("after %d transactions: %v", passed, err)
+			}
+			c.expect("a", 1)
+		})
+	}
 }
 
 func TestRequesterDies(t *testing.T) {

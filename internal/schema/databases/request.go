@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/dbstate"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 )
 
 const (
@@ -137,6 +138,9 @@ type request struct {
 	op             *topov1.DatabaseOperation
 	// checkTimeout replaces stallTimeout until the decision.
 	checkTimeout time.Duration
+	// claim, unless it is nil, must have no conflict at the decision, except with workflow.
+	claim    *claim.Claim
+	workflow string
 
 	// events has every version of the record. A poll could miss the end of the operation, if the
 	// next one follows at once.
@@ -216,7 +220,12 @@ func (r *request) run(ctx context.Context, begin func(context.Context) error) er
 			r.cancel(ctx)
 			return failure
 		case op.GetPhase() == dbstate.Checked:
-			if err := step(ctx, r.topo, r.decide); err != nil {
+			err := step(ctx, r.topo, r.decide)
+			if errors.Is(err, errOvertaken) {
+				r.cancel(ctx)
+				return err
+			}
+			if err != nil {
 				return r.giveUp(ctx, err)
 			}
 		case failure != nil && !isReverting:
@@ -266,8 +275,12 @@ func (r *request) decide(ctx context.Context) error {
 		if d.Record.GetOperation().GetPhase() != dbstate.Checked {
 			return nil
 		}
+		unclaimed, err := r.stillUnclaimed(ctx)
+		if err != nil {
+			return err
+		}
 		r.mayBeDecided = true
-		return write(ctx, r.topo, d, dbstate.Decided(d.Record), nil)
+		return write(ctx, r.topo, d, dbstate.Decided(d.Record), nil, unclaimed...)
 	})
 }
 

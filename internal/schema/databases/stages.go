@@ -91,7 +91,10 @@ func read(ctx context.Context, t *topo.Topo, name string) (*topo.Database, error
 }
 
 // write replaces d's record with next, or deletes it if that is nil. vschema may be nil.
-func write(ctx context.Context, t *topo.Topo, d *topo.Database, next *topov1.Database, vschema *string) error {
+// conds apply only to a replacement.
+func write(
+	ctx context.Context, t *topo.Topo, d *topo.Database, next *topov1.Database, vschema *string, conds ...topo.Cmp,
+) error {
 	if next == nil {
 		return t.DeleteDatabase(ctx, d)
 	}
@@ -99,7 +102,7 @@ func write(ctx context.Context, t *topo.Topo, d *topo.Database, next *topov1.Dat
 	if err != nil {
 		return err
 	}
-	if err := t.Commit(ctx, change); err != nil {
+	if err := t.Commit(ctx, change, topo.Change{If: conds}); err != nil {
 		return fmt.Errorf("write database %s: %w", d.Name, err)
 	}
 	return nil

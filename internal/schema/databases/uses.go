@@ -46,9 +46,26 @@ func (c Client) checkUnused(ctx context.Context, d *topo.Database, o DropOptions
 	return errcode.New(errcode.DatabaseInUse, d.Name, user)
 }
 
+func dropClaim(d *topo.Database) *claim.Claim {
+	return claim.Drops.On(claim.Path{Keyspace: d.Keyspace, Database: d.Name})
+}
+
+// stillUnclaimed returns the comparisons under which no operation excludes the request. The error
+// is errOvertaken if one has begun since awaitUnclaimed.
+func (r *request) stillUnclaimed(ctx context.Context) ([]topo.Cmp, error) {
+	if r.claim == nil {
+		return nil, nil
+	}
+	holders, unchanged, err := r.topo.Holders(ctx, r.claim)
+	if err == nil && len(claim.Check([]*claim.Claim{r.claim}, holders, r.workflow, time.Now())) > 0 {
+		err = errOvertaken
+	}
+	return unchanged, err
+}
+
 // awaitUnclaimed returns errcode.DatabaseInUse unless the claims that exclude a drop end soon.
 func (c Client) awaitUnclaimed(ctx context.Context, d *topo.Database, self string) error {
-	wanted := claim.Drops.On(claim.Path{Keyspace: d.Keyspace, Database: d.Name})
+	wanted := dropClaim(d)
 	asked := map[string]bool{}
 	for began := time.Now(); ; {
 		var conflicts claim.Conflicts
