@@ -224,12 +224,17 @@ func (m *Streamer) listWriteBlocksSQL() string {
 
 // invalidateCutovers rewrites the movement records that include the table. A cutover commits only
 // if its record's revision is unchanged, so this fails any cutover that still assumes the table is
-// blocked. It reports whether a record now requires the block.
+// blocked. It reports whether a record or a cutover now requires the block.
 func (m *Streamer) invalidateCutovers(
 	ctx context.Context, list []*reshardv1.Movement, database, table string,
 ) (blocked bool, err error) {
-	ctx, cancel := m.cfg.Topo.WithTimeout(ctx, invalidateTimeout, 2*len(list)) // the table is locked
+	ctx, cancel := m.cfg.Topo.WithTimeout(ctx, invalidateTimeout, 1+2*len(list)) // the table is locked
 	defer cancel()
+	// A cutover that has begun since the caller's check reads the revision only after it has
+	// created its inactive write blocks, and could miss the rewrite below.
+	if busy, err := m.cfg.Topo.ReparentInProgress(ctx, m.cfg.Keyspace, m.cfg.Shard); busy || err != nil {
+		return busy, err
+	}
 	for _, mv := range list {
 		hasTable := func(e *reshardv1.MovementEnd) bool {
 			return m.isLocalShard(e) && move.HasTableOn(mv, e, database, table)

@@ -136,3 +136,25 @@ func TestSelectSequences(t *testing.T) {
 		}
 	}
 }
+
+func TestEventsWithDDL(t *testing.T) {
+	for body, want := range map[string]bool{
+		"TRUNCATE log": true, "RENAME TABLE a TO b": true, "CALL outer_one()": true, "CALL d.inner_one": true,
+		"CALL other.harmless()": true, "BEGIN PREPARE s FROM @s; EXECUTE s; END": true,
+		"CALL d.harmless()": false, "DELETE FROM log WHERE TRUNCATE(n, 0) = 'DROP'": false,
+		"CREATE TEMPORARY TABLE t (n INT)": false,
+	} {
+		event := object(Event, "e", "ON SCHEDULE EVERY 1 DAY DO "+body)
+		all := []*Object{
+			object(Procedure, "inner_one", "() ALTER TABLE log DROP PARTITION p"), event,
+			object(Procedure, "outer_one", "() CALL inner_one()"), object(Procedure, "harmless", "() CALL harmless()"),
+		}
+		if got := EventsWithDDL(all, "d"); slices.Contains(got, "e") != want {
+			t.Errorf("%s: got %q", body, got)
+		}
+		event.Enabled = new(false)
+		if got := EventsWithDDL(all, "d"); got != nil {
+			t.Errorf("%s: got %q, although the event is disabled", body, got)
+		}
+	}
+}

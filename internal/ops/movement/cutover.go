@@ -302,7 +302,7 @@ func (j *Job) catchUp(ctx context.Context, w *run.Work) error {
 	if err != nil {
 		return err
 	}
-	return j.catchUpAndInstall(ctx, w, m, changed, func() error {
+	err = j.catchUpAndInstall(ctx, w, m, changed, func() error {
 		if err := j.applyRemaining(ctx, w, m, into, ends); err != nil {
 			return err
 		}
@@ -311,6 +311,10 @@ func (j *Job) catchUp(ctx context.Context, w *run.Work) error {
 		defer cancel()
 		return j.compareLateTables(limited, w, true)
 	})
+	if err != nil || j.CheckStopped == nil {
+		return err
+	}
+	return j.CheckStopped(ctx, w, m)
 }
 
 // applyRemaining is the part of catchUp that concerns rows. into is the result of move.StreamsInto.

@@ -140,6 +140,11 @@ type Job struct {
 	// IsFirstStop is true while the step "stop writes" runs. When a later step stops writes again,
 	// the transaction of the switch may be in flight, so no write may be let through.
 	IsFirstStop bool
+	// CheckStopped, if set, is the last check of the sources before the switch.
+	CheckStopped func(context.Context, *run.Work, *reshardv1.Movement) error
+	// PreparedFence identifies the shard locks under which this node has created inactive write
+	// blocks on all tables. It is nil if it has not.
+	PreparedFence []topo.Cmp
 	// stopFence identifies the shard locks under which writes were stopped. pinned holds the
 	// primaries of those shards, by KEYSPACE/SHARD; see pinPrimaries.
 	stopFence []topo.Cmp

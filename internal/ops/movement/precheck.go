@@ -62,6 +62,11 @@ func (j *Job) precheck(ctx context.Context, w *run.Work) error {
 	if err := j.Switcher.Precheck(ctx, w, m); err != nil {
 		return err
 	}
+	if !move.Reshards(m) { // its sources stop their events together with their writes
+		if err := j.CheckEvents(ctx, w); err != nil {
+			return err
+		}
+	}
 	if j.Switching.GetRequireRehearsal() {
 		if err := rehearsal.RequireClean(ctx, j.Topo, j.ID, m.GetGeneration()); err != nil {
 			return run.Permanent(err)

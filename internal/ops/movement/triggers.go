@@ -13,6 +13,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
@@ -28,6 +29,8 @@ import (
 // triggers of the serving side are never touched.
 
 const (
+	// maxListedEvents limits the events that an error names.
+	maxListedEvents = 4
 	// eventPause separates the last execution of an event on the old side from the first on the new
 	// one. Schedules have whole seconds, so an execution could otherwise be repeated.
 	eventPause = 1100 * time.Millisecond
@@ -237,6 +240,29 @@ func (j *Job) restoreTriggers(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	return j.Cleanup(ctx, w, m.GetTargets(), "restore the triggers of the old tables", write)
+}
+
+// CheckEvents refuses a cutover with write blocks while an event may run DDL on the sources. The
+// events run there until afterCutover. A write block would not stop their DDL, and a table that
+// they create anew would take writes that no stream carries.
+func (j *Job) CheckEvents(ctx context.Context, w *run.Work) error {
+	m, err := j.movementOrPlan(ctx, w)
+	if err != nil {
+		return err
+	}
+	for _, part := range move.Parts(m) {
+		plan, err := j.newReview(ctx, m).planObjects(ctx, part)
+		if err != nil {
+			return err
+		}
+		if names := stored.EventsWithDDL(plan.Objects, part.GetSources()[0].GetDatabase()); names != nil {
+			return run.Refused("event %s of database %s may run DDL or dynamic SQL during the switch, which would "+
+				"lose its effect; run ALTER EVENT ... DISABLE, let a running execution end, switch traffic, and "+
+				"enable the event again", prose.List(names, maxListedEvents), move.SourceDatabase(part))
+		}
+		w.Progress()
+	}
+	return nil
 }
 
 // afterCutover starts reverse replication and hands the events over. It disables them on the old

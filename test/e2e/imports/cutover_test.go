@@ -67,6 +67,17 @@ func (fx *fixture) moveTablesWithLateDDL() {
 	db := fx.DB("east")
 	exec(fx.t, db, cutoverSchema()...)
 	fx.Pelorus("database", "move-tables", "main.late", "--source=east", "--target=west", "--all-tables", "--wait")
+	exec(fx.t, db, "CREATE EVENT wiper ON SCHEDULE EVERY 1 DAY STARTS '2037-01-01' DO CALL wipe()")
+	fx.wantRefused([]string{"workflow", "switch-traffic", "late", "--dry-run"}, "event wiper", "DISABLE")
+	exec(fx.t, db, "ALTER EVENT wiper DISABLE")
+
+	// After the final position, a table loses its triggers, as it would if it were recreated.
+	source := fx.homeOf("east")
+	finish := fx.stallSwitch("east", "west", "late")
+	exec(fx.t, source, move.UnblockWritesSQL("east", "tally")...)
+	if err := finish(); !strings.Contains(fmt.Sprint(err), "lost its write block") {
+		fx.t.Fatalf("a switch with a writable table: %v", err)
+	}
 	fx.sendLateDDL("east", "west", func() {}, "late")
 	fx.underLoad(db, func() { fx.Pelorus("workflow", "reverse-traffic", "late", "--wait") })
 }
@@ -84,6 +95,11 @@ func (fx *fixture) importQuietly(binary string) {
 	fx.Pelorus(append(create, s.loginFlags("shop")...)...)
 	db, all := fx.DB("shop"), append(fx.primaries(), s.root)
 	const directWrite = "UPDATE shop.tally SET n = n + 1 WHERE id = 3"
+
+	out := fx.do("switch-traffic", "--dry-run", "--allow-direct-writes")
+	if !strings.Contains(out, "estimated pause") || !strings.Contains(out, "2 further pauses") {
+		t.Errorf("the dry run has no estimate:\n%s", out)
+	}
 
 	// A direct client writes until it is stopped. Each of its transactions stays open for a while,
 	// so that the switch must wait for one.
@@ -139,8 +155,13 @@ func (fx *fixture) importQuietly(binary string) {
 	exec(t, s.root, move.GrantWritePassSQL("other"))
 	bystander := begin(t, open(t, s.Addr, adminUser, adminPassword, ""),
 		move.ListWritePassesSQL+" WHERE id = 'other' LOCK IN SHARE MODE")
+	const countMarkers = "SELECT COUNT(*) FROM information_schema.tables " +
+		"WHERE table_schema = '_pelorus' AND table_name LIKE 'import%'"
 	killed := make(chan error, 1)
 	fx.sendLateDDL("shop", "shop", func() {
+		// The write blocks are still inactive, so the journal runs DDL in other databases.
+		exec(t, fx.DB(keyspace), "CREATE TABLE meanwhile (id int PRIMARY KEY) SHARD BY (id)")
+		wantSame(t, "markers during the switch", rows(t, s.root, countMarkers), []string{"1"})
 		// The table loses its triggers, as it would if it were recreated.
 		exec(t, s.root, move.UnblockWritesSQL("shop", "filler1")...)
 		holder := begin(t, admin, "INSERT INTO filler2 VALUES (1)")
@@ -161,6 +182,7 @@ func (fx *fixture) importQuietly(binary string) {
 	}
 	fx.do("complete", "--keep-write-block")
 	wantSame(t, "passes after the import", rows(t, s.root, move.ListWritePassesSQL), []string{"other"})
+	wantSame(t, "markers after the import", rows(t, s.root, countMarkers), []string{"0"})
 	exec(t, s.root, "DROP DATABASE _pelorus") // as the last import does
 	refusal := "read-only"
 	if s.isMariaDB() {
@@ -199,31 +221,35 @@ func (fx *fixture) primaries() (all []*sql.DB) {
 	return all
 }
 
-// sendLateDDL switches traffic with args, and sends DDL that bypasses the journal while the cutover
-// waits to raise a counter on the target. With few tables, that follows the final position.
-// With many, it follows the creation of the triggers.
-func (fx *fixture) sendLateDDL(source, target string, whileStalled func(), args ...string) {
+// homeOf connects to the server that has a compact database.
+func (fx *fixture) homeOf(database string) (home *sql.DB) {
+	for _, server := range fx.primaries() {
+		if len(rows(fx.t, server, "SHOW DATABASES LIKE '"+database+"'")) > 0 {
+			home = server
+		}
+	}
+	return home
+}
+
+// stallSwitch switches traffic with args, and returns while the cutover waits to raise a counter on
+// the target. With few tables, that follows the final position. With many, it follows the creation
+// of the triggers. finish lets the cutover go on, and returns its error with its output.
+func (fx *fixture) stallSwitch(source, target string, args ...string) (finish func() error) {
 	t := fx.t
 	db := fx.DB(source)
 	tx, err := db.Begin()
 	must(t, err)
-	_, err = tx.Exec("INSERT INTO counted VALUES (1000)")
+	_, err = tx.Exec("INSERT INTO counted VALUES (NULL), (NULL)")
 	must(t, errors.Join(err, tx.Rollback()))
 
-	var home *sql.DB
-	for _, server := range fx.primaries() {
-		if len(rows(t, server, "SHOW DATABASES LIKE '"+target+"'")) > 0 {
-			home = server
-		}
-	}
-	obstacle, err := home.Begin()
-	must(t, err)
-	defer obstacle.Rollback()
-	_, err = obstacle.Exec("SELECT * FROM " + target + ".counted")
-	must(t, err)
+	home := fx.homeOf(target)
+	obstacle := begin(t, home, "SELECT * FROM "+target+".counted")
 	switched := make(chan error, 1)
 	go func() {
-		_, err := fx.Try(append([]string{"workflow", "switch-traffic", "--wait"}, args...)...)
+		out, err := fx.Try(append([]string{"workflow", "switch-traffic", "--wait"}, args...)...)
+		if err != nil {
+			err = fmt.Errorf("%w\n%s", err, out)
+		}
 		switched <- err
 	}()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -233,6 +259,17 @@ func (fx *fixture) sendLateDDL(source, target string, whileStalled func(), args 
 			"state LIKE 'Waiting for table metadata%' AND info LIKE '%ALTER TABLE%counted%'")) > 0, nil
 	}))
 
+	return func() error {
+		must(t, obstacle.Rollback())
+		return <-switched
+	}
+}
+
+// sendLateDDL sends DDL that bypasses the journal during stallSwitch.
+func (fx *fixture) sendLateDDL(source, target string, whileStalled func(), args ...string) {
+	t := fx.t
+	db := fx.DB(source)
+	finish := fx.stallSwitch(source, target, args...)
 	whileStalled()
 
 	// Each query returns 0 if its statement has taken effect.
@@ -258,11 +295,11 @@ func (fx *fixture) sendLateDDL(source, target string, whileStalled func(), args 
 			acknowledged.Store(statement, err == nil)
 		})
 	}
-	must(t, retry.Sleep(ctx, 500*time.Millisecond)) // a statement that is not held can run meanwhile
+	must(t, retry.Sleep(t.Context(), 500*time.Millisecond)) // a statement that is not held can run meanwhile
 	isStalled.Store(false)
-	must(t, obstacle.Rollback())
+	err := finish()
 	clients.Wait()
-	must(t, <-switched)
+	must(t, err)
 	for statement, query := range effects {
 		var n int
 		err := db.QueryRow(query).Scan(&n)

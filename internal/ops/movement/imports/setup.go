@@ -3,6 +3,7 @@ package imports
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"slices"
@@ -234,6 +235,25 @@ func sidecarTables() map[string]string {
 	}
 }
 
+// markerTable returns an empty table that shows other imports, also those of other clusters, that
+// this one needs the sidecar. A cutover does so before it has stored a stream or a pass there.
+func (j *job) markerTable() string {
+	return fmt.Sprintf("%s.import_%.8x", flavor.Sidecar, sha256.Sum256([]byte(j.ID+" "+j.sourceEnd().GetDatabase())))
+}
+
+// lockSidecar keeps other imports from creating or dropping the sidecar until the session ends.
+func lockSidecar(ctx context.Context, conn *client.Conn) error {
+	// If this host disappears, the server holds the lock until wait_timeout expires.
+	if err := conn.ExecAll(ctx, "SET SESSION wait_timeout = 30"); err != nil {
+		return err
+	}
+	_, rows, err := conn.QueryAll(ctx, "SELECT GET_LOCK("+value.String(flavor.Sidecar)+", 2)")
+	if err == nil && rows[0][0].String() != "1" {
+		return errors.New("another import is creating or dropping the database " + flavor.Sidecar)
+	}
+	return err
+}
+
 // createSidecar gives the source the tables of reverse replication. It precedes the write block, so
 // that a missing privilege stops the switch while nothing depends on it.
 func (j *job) createSidecar(ctx context.Context, w *run.Work) error {
@@ -242,7 +262,13 @@ func (j *job) createSidecar(ctx context.Context, w *run.Work) error {
 	}
 	return j.Each(ctx, w, []*reshardv1.MovementEnd{j.sourceEnd()}, "create the database "+flavor.Sidecar,
 		func(ctx context.Context, _ int, _ *shards.Primary, conn *client.Conn) error {
-			statements := []string{"CREATE DATABASE IF NOT EXISTS " + flavor.Sidecar}
+			if err := lockSidecar(ctx, conn); err != nil {
+				return err
+			}
+			statements := []string{
+				"CREATE DATABASE IF NOT EXISTS " + flavor.Sidecar,
+				"CREATE TABLE IF NOT EXISTS " + j.markerTable() + " (id int PRIMARY KEY) ENGINE = InnoDB",
+			}
 			for name, definition := range sidecarTables() {
 				statements = append(statements, "CREATE TABLE IF NOT EXISTS "+name+" ("+definition+") ENGINE = InnoDB")
 			}
@@ -257,6 +283,12 @@ func (j *job) dropSidecar(ctx context.Context, w *run.Work) error {
 	}
 	return j.Cleanup(ctx, w, []*reshardv1.MovementEnd{j.sourceEnd()}, "drop the database "+flavor.Sidecar,
 		func(ctx context.Context, _ int, _ *shards.Primary, conn *client.Conn) error {
+			if err := lockSidecar(ctx, conn); err != nil {
+				return err
+			}
+			if err := movement.ExecAll(ctx, conn, "DROP TABLE IF EXISTS "+j.markerTable()); err != nil {
+				return err
+			}
 			_, tables, err := conn.QueryAll(ctx, "SELECT CONCAT(table_schema, '.', table_name) "+
 				"FROM information_schema.tables WHERE table_schema = "+value.String(flavor.Sidecar))
 			if err != nil {
@@ -264,7 +296,7 @@ func (j *job) dropSidecar(ctx context.Context, w *run.Work) error {
 			}
 			for _, row := range tables {
 				name := row[0].String()
-				if sidecarTables()[name] == "" {
+				if sidecarTables()[name] == "" { // it is an agent's, or the marker of another import
 					return nil
 				}
 				if name == move.WritePassTable {

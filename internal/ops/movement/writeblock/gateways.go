@@ -2,7 +2,6 @@ package writeblock
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"time"
 
@@ -30,20 +29,33 @@ const (
 // changes, so a table that was created, altered or truncated behind it would be missed. whenHeld,
 // unless it is nil, runs once the definitions can no longer change, except in a dry run.
 func (b Blocker) ExtendCutover(steps []run.Step, whenHeld func(context.Context, *run.Work) error) []run.Step {
-	steps[movement.StepIndex(steps, "stop writes")].Timeout = roundsTimeout
+	b.Job.CheckStopped = b.checkBlocked
+	stop := movement.StepIndex(steps, "stop writes")
+	steps[stop].Timeout = roundsTimeout // it repeats the rounds if the locks were released after them
+	// This step is not urgent, so DDL in the keyspace's other databases goes on. It passes its
+	// locks to the next one, which keeps the agents from removing the triggers in between.
+	steps = slices.Insert(steps, stop, run.Step{
+		Step: workflow.Step{
+			Name: "prepare write blocks", Changes: "creates inactive write blocks if there are many tables",
+			Tries: steps[stop].Tries,
+		},
+		Do: b.prepareEarly, Undo: b.removeTriggers, Locks: steps[stop].Locks, Timeout: roundsTimeout,
+	})
 	steps = slices.Insert(steps, movement.StepIndex(steps, "reduce lag"), run.Step{
 		Step: workflow.Step{
 			Name: "hold DDL", Changes: "makes new DDL wait, and waits for running DDL", Tries: holdAttempts,
 		},
 		Do: func(ctx context.Context, w *run.Work) error {
-			if err := b.holdDDL(ctx, w); err != nil || w.Dry() || whenHeld == nil {
+			if err := b.holdDDL(ctx, w); err != nil || w.Dry() {
+				return err
+			}
+			// The precheck has looked too, but the verification may have taken hours.
+			if err := b.CheckEvents(ctx, w); err != nil || whenHeld == nil {
 				return err
 			}
 			return whenHeld(ctx, w)
 		},
-		Undo: func(ctx context.Context, w *run.Work) error {
-			return errors.Join(b.removeTriggers(ctx, w), b.releaseDDL(ctx, w))
-		},
+		Undo: b.releaseDDL,
 	})
 	return slices.Insert(steps, movement.StepIndex(steps, "allow writes")+1, run.Step{
 		Step: workflow.Step{Name: "remove write blocks", Changes: "drops inactive write blocks on the serving side"},

@@ -46,6 +46,19 @@ type batch struct {
 	tables   []string
 }
 
+// prepareEarly calls prepare if the movement uses a pass.
+func (b Blocker) prepareEarly(ctx context.Context, w *run.Work) error {
+	m, _, err := b.Movement(ctx)
+	if m == nil || err != nil || !usesPass(m) {
+		return err
+	}
+	if err := b.prepare(ctx, w, m); err != nil || w.Dry() {
+		return err
+	}
+	b.Job.PreparedFence = w.StepFence()
+	return nil
+}
+
 // prepare creates the write blocks on the sources, with a pass that lets writes go on.
 func (b Blocker) prepare(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
 	if err := b.grantPasses(ctx, w, m, false); err != nil {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/base/fanout"
+	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/changes/tailer"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
@@ -60,7 +61,11 @@ type Blocker struct {
 // final position of each. Resume or UnblockSources must follow.
 func (b Blocker) Block(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
 	isPrepared := usesPass(m) && b.IsFirstStop
-	if isPrepared {
+	// Without the locks, an agent may have begun to remove the triggers of prepareEarly.
+	hasKeptLocks := b.PreparedFence != nil && slices.Equal(b.PreparedFence, w.StepFence())
+	if w.Dry() {
+		w.Note(b.ID, describePauses(m))
+	} else if isPrepared && !hasKeptLocks {
 		if err := b.prepare(ctx, w, m); err != nil {
 			return err
 		}
@@ -101,6 +106,26 @@ func (b Blocker) Block(ctx context.Context, w *run.Work, m *reshardv1.Movement) 
 				return err
 			}
 			return movement.RecordFinalPosition(w, p.Shard, position.String())
+		})
+}
+
+// checkBlocked refuses the switch if a table has lost its write block since Block. A client that
+// bypasses the gateways has then dropped or replaced it, and it may have taken further writes.
+func (b Blocker) checkBlocked(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
+	return b.Each(ctx, w, m.GetSources(), "check the write blocks",
+		func(ctx context.Context, at int, _ *shards.Primary, conn *client.Conn) error {
+			for database, tables := range move.TablesOn(m, m.GetSources()[at]) {
+				_, missing, err := splitByBlock(ctx, conn, database, tables)
+				if err != nil {
+					return err
+				}
+				if len(missing) > 0 {
+					return run.Refused("table %s of database %s has lost its write block during the switch; stop "+
+						"the DDL that bypasses the gateways, and switch traffic again",
+						prose.List(missing, maxListedTables), database)
+				}
+			}
+			return nil
 		})
 }
 
