@@ -47,7 +47,8 @@ type decidedChange struct {
 // owns reports whether a swap belongs to the change.
 func (c decidedChange) owns(s loggedStatement) bool {
 	if s.change != "" {
-		return s.change == c.GetId()
+		isFurther := func(t *migrationv1.FurtherTable) bool { return s.change == t.GetId() }
+		return s.change == c.GetId() || slices.ContainsFunc(c.GetMove().GetFurther(), isFurther)
 	}
 	isInDatabase := s.database == cmp.Or(c.GetDatabaseName(), c.GetKeyspace())
 	return isInDatabase && s.time >= c.since && slices.Contains(s.tables, c.GetTable())

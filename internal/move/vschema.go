@@ -55,11 +55,14 @@ func checkMoveMarks(movements []*reshardv1.Movement, before, after *vschema.Data
 		if KindOf(m) != KindPlacement || SourceDatabase(m) != before.Name {
 			continue
 		}
-		table := m.GetTables()[0].GetName()
-		sameEntry := reflect.DeepEqual(old.Tables[table], next.Tables[table])
-		if !sameEntry || old.Moving[table] != next.Moving[table] {
-			return errcode.Refused("migration %s is changing the placement of table %s.%s; wait for it, or edit "+
-				"the current vschema and keep all that it says about that table", m.GetWorkflow(), before.Name, table)
+		for _, t := range m.GetTables() {
+			table := t.GetName()
+			sameEntry := reflect.DeepEqual(old.Tables[table], next.Tables[table])
+			if !sameEntry || old.Moving[table] != next.Moving[table] {
+				return errcode.Refused("migration %s is changing the placement of table %s.%s; wait for it, or edit "+
+					"the current vschema and keep all that it says about that table",
+					m.GetWorkflow(), before.Name, table)
+			}
 		}
 	}
 	isNew := false

@@ -157,9 +157,14 @@ func (m *Streamer) cleanUpSchemaChanges(
 	return err
 }
 
+// findChange returns the record for the helper tables with an ID, or nil.
 func findChange(list []*migrationv1.SchemaChange, id string) *migrationv1.SchemaChange {
-	if i := slices.IndexFunc(list, func(c *migrationv1.SchemaChange) bool { return c.GetId() == id }); i >= 0 {
-		return list[i]
+	for _, record := range list {
+		for _, c := range (shadow.Change{SchemaChange: record}).Members() {
+			if c.GetId() == id {
+				return c.SchemaChange
+			}
+		}
 	}
 	return nil
 }

@@ -71,6 +71,8 @@ type Cutover struct {
 	Unblocked func()
 	// Children lists the tables whose foreign keys the swap moves. Prepare sets it.
 	Children []string
+	// together lists the tables of the Group, if there is one.
+	together []string
 	// renames is true once Prepare has succeeded. revert is then set, for a revert.
 	renames bool
 	revert  reversal

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"slices"
 	"strconv"
 
 	"github.com/pelorusdb/pelorus/internal/changes/marker"
@@ -54,7 +55,7 @@ func (c *Cutover) pinChildren(ctx context.Context) error {
 	if s, err := c.statement(c.Conn); err == nil && !c.Conn.IsMariaDB() { // swapNote reports an error
 		c.avoidsInstant = damagesChildKey(s, keys)
 	}
-	c.Children = childTables(keys)
+	c.Children = c.withoutGroup(childTables(keys))
 	for _, child := range c.Children {
 		clauses, err := pinIndexesClauses(ctx, c.Conn, c.Change, child)
 		if err != nil {
@@ -197,7 +198,7 @@ func (c *Cutover) moveChildKeys(ctx context.Context, d *dependents) error {
 
 // moveOwnKeys gives the table its foreign keys. The parents are blocked, so the rows need no check.
 func (c *Cutover) moveOwnKeys(ctx context.Context, d *dependents) error {
-	tables := append([]string{d.Table, d.Previous}, c.GetParents()...)
+	tables := slices.Concat([]string{d.Table, d.Previous}, c.GetParents(), c.together)
 	// The names of foreign keys are unique in a database, so the old table must give them up first.
 	stale, err := loadForeignKeys(ctx, c.Conn, c.Change, d.Previous)
 	if err != nil {

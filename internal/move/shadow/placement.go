@@ -40,11 +40,17 @@ func (c *Cutover) CreateCopy(ctx context.Context) error {
 	return err
 }
 
-// StructureDigest is like Digest but leaves out the constraints, which the move of a related table
-// can convert at any time.
-func StructureDigest(ctx context.Context, conn *client.Conn, c Change) (string, error) {
-	text, err := showCreate(ctx, conn, c, c.GetTable())
-	return tabledef.Digest(tabledef.StripConstraints(tabledef.StripCounter(text))), err
+// StructureDigest is like Digest for all Tables. It leaves out the constraints, which the move of a
+// related table can convert at any time.
+func StructureDigest(ctx context.Context, conn *client.Conn, c Change) (digest string, _ error) {
+	for _, table := range c.Tables() {
+		text, err := showCreate(ctx, conn, c, table)
+		if err != nil {
+			return "", err
+		}
+		digest += tabledef.Digest(tabledef.StripConstraints(tabledef.StripCounter(text)))
+	}
+	return digest, nil
 }
 
 // checkMove is check for a change of placement. It also gives c a record of its own, with the
@@ -69,13 +75,18 @@ func (c *Cutover) checkMove(ctx context.Context) error {
 	c.SchemaChange = proto.CloneOf(c.SchemaChange)
 	c.OldForeignKeys = clausesOf(keys)
 	c.NewForeignKeys = c.OldForeignKeys
-	c.Parents = ancestors(all, c.GetTable(), keys)
+	c.Parents = c.withoutGroup(ancestors(all, c.GetTable(), keys))
 	return nil
 }
 
-// HasRows reports whether the table has a row on this server.
+// HasRows reports whether any of the Tables has a row on this server.
 func HasRows(ctx context.Context, conn *client.Conn, c Change) (bool, error) {
-	return HasMoreRows(ctx, conn, c, 0)
+	for _, member := range c.Members() {
+		if found, err := HasMoreRows(ctx, conn, member, 0); found || err != nil {
+			return found, err
+		}
+	}
+	return false, nil
 }
 
 // HasMoreRows reports whether the table has more than n rows on this server.
@@ -140,8 +151,8 @@ func (c *Cutover) RaiseCounter(ctx context.Context, next uint64) error {
 }
 
 // SwapMoved is Swap for a session that need not have blocked the table itself. It does nothing if
-// the tables have been swapped. statement is what change feeds report.
-func (c *Cutover) SwapMoved(ctx context.Context, statement string) error {
+// the tables have been swapped.
+func (c *Cutover) SwapMoved(ctx context.Context) error {
 	pending, err := applier.TableExists(ctx, c.Conn, c.GetDatabase(), c.Target())
 	if err != nil || !pending {
 		return err
@@ -155,7 +166,7 @@ func (c *Cutover) SwapMoved(ctx context.Context, statement string) error {
 		return errors.New("the table has not stayed blocked since the decision, so its copy may lack rows")
 	}
 	c.Children = childTables(d.Children)
-	c.reported = statement
+	c.reported = c.GetSql()
 	return c.Swap(ctx, false)
 }
 

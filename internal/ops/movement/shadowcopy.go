@@ -91,11 +91,11 @@ func (j *Job) DropStreams(ctx context.Context, conn *client.Conn) error {
 	return forEachStream(ctx, conn, &reshardv1.Movement{Workflow: &j.ID}, applier.DropStream)
 }
 
-// ShadowAdapter is the Adapter for a movement of one table into a shadow table. It has a suspended
+// ShadowAdapter is the Adapter for a movement of tables into shadow tables. It has a suspended
 // table copied again, as after TRUNCATE, and never changes a table itself.
 type ShadowAdapter struct {
 	Job *Job
-	// CheckDefinition returns a permanent error if the shadow table no longer fits the table.
+	// CheckDefinition returns a permanent error if a shadow table no longer fits its table.
 	CheckDefinition func(ctx context.Context) error
 }
 
@@ -114,24 +114,28 @@ func (a ShadowAdapter) Adapt(ctx context.Context, fence []topo.Cmp) error {
 	}
 	defer s.Close()
 	stale, err := s.Staleness(ctx)
-	t := m.GetTables()[0]
-	reason := stale.Suspended[t.GetName()]
-	if err != nil || reason == "" {
+	if err != nil || len(stale.Suspended) == 0 {
 		return err
 	}
 	if err := a.CheckDefinition(ctx); err != nil {
 		return err
 	}
-	d := &Definition{Digests: map[string]string{}}
-	for i, e := range m.GetSources() {
-		text, err := tabledef.Normalized(ctx, s.Sources[i], e.GetDatabase(), t.GetName())
-		if err != nil {
-			return err
+	for _, t := range m.GetTables() {
+		reason := stale.Suspended[t.GetName()]
+		if reason == "" {
+			continue
 		}
-		d.Digests[e.GetShard()] = tabledef.Digest(text)
+		d := &Definition{Digests: map[string]string{}}
+		for i, e := range m.GetSources() {
+			text, err := tabledef.Normalized(ctx, s.Sources[i], e.GetDatabase(), t.GetName())
+			if err != nil {
+				return err
+			}
+			d.Digests[e.GetShard()] = tabledef.Digest(text)
+		}
+		t.Recopy = &reshardv1.Recopy{Reason: &reason}
+		RequestRecopy(m, t, d)
 	}
-	t.Recopy = &reshardv1.Recopy{Reason: &reason}
-	RequestRecopy(m, t, d)
 	_, err = a.Job.Topo.PutMovement(ctx, m, revision, fence...)
 	return err
 }

@@ -427,11 +427,11 @@ func (j *job) removeStep(completes bool) run.Step {
 // remove deletes the record, which stops the streams, and then the helper tables. It leaves a shard
 // that keeps failing to its agent, which drops helper tables that have no record.
 func (j *job) remove(ctx context.Context, w *run.Work) error {
-	return j.removeWith(ctx, w, func(context.Context, *client.Conn) error { return nil })
+	return j.removeWith(ctx, w, func(context.Context, *shadow.Cutover) error { return nil })
 }
 
 // removeWith is like remove, and calls first on each shard before it drops the tables.
-func (j *job) removeWith(ctx context.Context, w *run.Work, first func(context.Context, *client.Conn) error) error {
+func (j *job) removeWith(ctx context.Context, w *run.Work, first func(context.Context, *shadow.Cutover) error) error {
 	d, err := j.Topo.ResolveDatabase(ctx, j.spec.GetKeyspace())
 	dropped := errors.Is(err, topo.ErrNotFound) // along with its helper tables
 	if err != nil && !dropped {
@@ -451,7 +451,7 @@ func (j *job) removeWith(ctx context.Context, w *run.Work, first func(context.Co
 		server, _, err := j.lock(ctx, c, shard)
 		if err == nil {
 			defer server.Conn.Close()
-			err = first(ctx, server.Conn)
+			err = first(ctx, server)
 		}
 		if err == nil {
 			err = server.Remove(ctx)

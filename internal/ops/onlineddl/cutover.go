@@ -178,6 +178,8 @@ func (j *job) isCutOver(ctx context.Context, w *run.Work) fact.Truth {
 // server is a shard's part in one attempt of a cutover.
 type server struct {
 	*shadow.Cutover
+	// group starts with Cutover. Only a change of placement can have further tables.
+	group            shadow.Group
 	shard            string
 	primary          *shards.Primary
 	swapped, instant bool
@@ -362,7 +364,7 @@ func (a *attempt) prepare(ctx context.Context, shard string) (*server, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &server{Cutover: cutover, shard: shard, primary: p}
+	s := &server{Cutover: cutover, group: shadow.Group{cutover}, shard: shard, primary: p}
 	if s.swapped, s.instant, err = s.Swapped(ctx); err != nil {
 		return s, err
 	}
@@ -458,7 +460,7 @@ func (a *attempt) block(ctx context.Context) error {
 	_ = retry.Sleep(ctx, transactionGrace) // the statements check ctx
 	pending := a.pending()
 	return shards.Lock(len(pending), func(i int) error {
-		return onShard(pending[i].shard, pending[i].Block(ctx))
+		return onShard(pending[i].shard, pending[i].group.Each(ctx, (*shadow.Cutover).Block))
 	})
 }
 
@@ -521,9 +523,9 @@ func (a *attempt) unblock(ctx context.Context, stopBuffering func()) (released t
 		released = time.Now()
 	})
 	err := forEach(a.servers, func(_ int, s *server) error {
-		s.Unblocked = sync.OnceFunc(writable.Done)
-		defer s.Unblocked()
-		return onShard(s.shard, s.Unblock(ctx))
+		unblocked := sync.OnceFunc(writable.Done)
+		defer unblocked()
+		return onShard(s.shard, s.group.Unblock(ctx, unblocked))
 	})
 	announced.Wait()
 	return released, cmp.Or(err, resumeErr)
@@ -545,11 +547,12 @@ func (a *attempt) announce(ctx context.Context, change bus.SchemaChange) {
 	defer cancel()
 	change.Database = a.c.ClientDatabase()
 	change.Verb, change.Object = "ALTER", "TABLE"
-	change.Names = append([]string{a.c.GetTable()}, a.c.GetParents()...)
+	change.Names = append(a.c.Tables(), a.c.GetParents()...)
+	change.FurtherTables = len(a.c.GetMove().GetFurther())
 	// The children are in the way of the swap, but not of a copy.
 	isCopying := change.Phase == bus.BufferWrites || change.Phase == bus.HoldWrites
 	for _, s := range a.servers {
-		for _, child := range s.Children {
+		for _, child := range s.group.Children() {
 			if !isCopying && !slices.Contains(change.Names, child) {
 				change.Names = append(change.Names, child)
 			}

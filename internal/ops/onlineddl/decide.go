@@ -30,8 +30,6 @@ func checkSpec(spec *migrationv1.Spec) (*ddl.Alter, error) {
 		return nil, err
 	case len(spec.GetSql()) > maxStatementBytes:
 		return nil, ddl.Refuse(fmt.Sprintf("the statement is longer than %d bytes", maxStatementBytes))
-	case len(statement.Tables()) > 1:
-		return nil, ddl.Refuse("a migration moves only one table")
 	case revertWindow(spec) < 0:
 		return nil, errcode.New(errcode.WorkflowInvalid, "the revert window is negative")
 	case statement.Schema != "" && statement.Schema != spec.GetKeyspace():
@@ -39,8 +37,11 @@ func checkSpec(spec *migrationv1.Spec) (*ddl.Alter, error) {
 			statement.Schema, statement.Table, spec.GetKeyspace()))
 	case statement.ForeignParent(spec.GetKeyspace()) != "":
 		return nil, ddl.Refuse(statement.ForeignParent(spec.GetKeyspace()))
-	case strings.HasPrefix(statement.Table, reserved.HelperTablePrefix):
-		return nil, ddl.Refuse(statement.Table + " is a helper table")
+	}
+	for _, table := range statement.Tables() {
+		if strings.HasPrefix(table, reserved.HelperTablePrefix) {
+			return nil, ddl.Refuse(table + " is a helper table")
+		}
 	}
 	return statement, nil
 }

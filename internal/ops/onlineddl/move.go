@@ -30,18 +30,15 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
-// This file and the others named move* change the placement of a table. A movement fills the shadow
+// This file and the others named move* change the placement of tables. A movement fills the shadow
 // tables in place of this package's streams. See docs/design/placement.md.
 
 // Values of factMethod for a change of placement. With methodNone, the table has it already.
 const methodMove, methodNone = "move", "none"
 
 const (
-	// factTable is the table's name as the servers spell it.
-	factTable = "table"
-	// factOldPlacement and factNewPlacement are placement.Target in JSON. A revert does not
-	// exchange them.
-	factOldPlacement, factNewPlacement = "old placement", "new placement"
+	// factRoutes is the routes in JSON. A revert does not exchange their placements.
+	factRoutes = "routes"
 	// factVerified is the copyVersion that has been verified.
 	factVerified = "verified copy"
 )
@@ -209,37 +206,64 @@ func (m *mover) cleanupSteps() []run.Step {
 	}}
 }
 
-// route is what an operation does to its table.
+// route is what an operation does to one table.
 type route struct {
-	table    string
-	from, to placement.Target
+	// Table is spelled as on the servers. SQL is the submitted statement without its other tables.
+	Table, SQL string
+	From, To   placement.Target
 }
 
-// routeOf returns the route that the first check has recorded.
-func (m *mover) routeOf(w *run.Work) (r route, _ error) {
-	facts := w.Facts()
-	r.table, _ = facts.Text(factTable)
-	from, _ := facts.Data(factOldPlacement)
-	to, _ := facts.Data(factNewPlacement)
-	if m.reverts {
-		from, to = to, from
+// routes has the tables of one cutover. It omits those that had their placement already.
+type routes []route
+
+// routesIn returns the routes that the first check has recorded.
+func routesIn(facts workflow.Facts) (all routes, _ error) {
+	data, _ := facts.Data(factRoutes)
+	if err := json.Unmarshal(data, &all); err != nil {
+		return nil, run.Permanent(fmt.Errorf("read the placements of the migration: %w", err))
 	}
-	if err := errors.Join(json.Unmarshal(from, &r.from), json.Unmarshal(to, &r.to)); err != nil {
-		return r, run.Permanent(fmt.Errorf("read the placements of migration %s: %w", m.ID, err))
-	}
-	return r, nil
+	return all, nil
 }
 
-func (r route) record(w *run.Work) error {
-	from, err := json.Marshal(r.from)
-	to, toErr := json.Marshal(r.to)
-	return errors.Join(err, toErr, w.Set(factTable, workflow.Text(r.table)),
-		w.Set(factOldPlacement, workflow.Data(from)), w.Set(factNewPlacement, workflow.Data(to)))
+// routesOf is routesIn in the direction of the operation.
+func (m *mover) routesOf(w *run.Work) (routes, error) {
+	all, err := routesIn(w.Facts())
+	for i, r := range all {
+		if m.reverts {
+			all[i].From, all[i].To = r.To, r.From
+		}
+	}
+	return all, err
+}
+
+func (all routes) goals() (goals []placement.Goal) {
+	for _, r := range all {
+		goals = append(goals, placement.Goal{Table: r.Table, Target: r.To})
+	}
+	return goals
+}
+
+func (all routes) tables() (names []string) {
+	for _, r := range all {
+		names = append(names, r.Table)
+	}
+	return names
+}
+
+// addTables makes c, which has the ID of a workflow's change, move the tables of some routes.
+func addTables(c shadow.Change, all routes) {
+	c.Table = &all[0].Table
+	c.Sql = &all[0].SQL
+	c.Move = new(migrationv1.Move)
+	for _, r := range all[1:] {
+		c.Move.Further = append(c.Move.Further,
+			&migrationv1.FurtherTable{Id: new(changeID(c.GetId() + r.Table)), Table: &r.Table, Sql: &r.SQL})
+	}
 }
 
 // register stores the change and its movement. The streams do not exist yet.
 func (m *mover) register(ctx context.Context, w *run.Work) error {
-	r, err := m.routeOf(w)
+	all, err := m.routesOf(w)
 	if err != nil {
 		return err
 	}
@@ -247,17 +271,19 @@ func (m *mover) register(ctx context.Context, w *run.Work) error {
 	if err != nil {
 		return err
 	}
-	change, err := m.planHold(s, r)
+	change, err := m.planHold(s, all)
 	if err != nil {
 		return err
 	}
-	c, planned, err := m.planRecords(ctx, change.Moves[0])
+	for i, moved := range change.Moves {
+		if m.reverts { // change feeds report this statement
+			clause := cmp.Or(placement.Clause(s.Catalog, moved.To), "SHARD BY NONE")
+			all[i].SQL = "ALTER TABLE " + value.Ident(all[i].Table) + " " + clause
+		}
+	}
+	c, planned, err := m.planRecords(ctx, all, change)
 	if err != nil {
 		return preflight.Report(err)
-	}
-	if m.reverts { // change feeds report this statement
-		clause := cmp.Or(placement.Clause(s.Catalog, change.Moves[0].To), "SHARD BY NONE")
-		c.Sql = new("ALTER TABLE " + value.Ident(r.table) + " " + clause)
 	}
 	current, _, err := m.Topo.Workflow(ctx, m.ID)
 	if err != nil {
@@ -292,15 +318,19 @@ func (m *mover) records(ctx context.Context) (c shadow.Change, _ *reshardv1.Move
 	return c, stored, revision, err
 }
 
-// eachLocked calls fn for all shards concurrently, each with the lock of the change.
-func (m *mover) eachLocked(ctx context.Context, c shadow.Change, fn func(*shadow.Cutover) error) error {
+// eachLocked calls fn for all shards concurrently, each with the locks of the change.
+func (m *mover) eachLocked(ctx context.Context, c shadow.Change, fn func(shadow.Group) error) error {
 	return forEach(c.GetShards(), func(_ int, shard string) error {
 		server, _, err := m.lock(ctx, c, shard)
 		if err != nil {
 			return onShard(shard, err)
 		}
 		defer server.Conn.Close()
-		return onShard(shard, permanent(fn(server)))
+		group, err := server.LockGroup(ctx, agentTimeout)
+		if err == nil {
+			err = permanent(fn(group))
+		}
+		return onShard(shard, err)
 	})
 }
 
@@ -317,12 +347,12 @@ func (m *mover) createShadows(ctx context.Context, w *run.Work) error {
 		if err != nil {
 			return err
 		}
-		if err := m.eachLocked(ctx, c, func(server *shadow.Cutover) error {
+		if err := m.eachLocked(ctx, c, func(group shadow.Group) error {
 			// A shard that was down at the end of the previous operation still has its streams.
-			if err := m.DropStreams(ctx, server.Conn); err != nil {
+			if err := m.DropStreams(ctx, group[0].Conn); err != nil {
 				return err
 			}
-			return server.CreateCopy(ctx)
+			return group.Each(ctx, (*shadow.Cutover).CreateCopy)
 		}); err != nil {
 			return err
 		}
@@ -363,12 +393,15 @@ func (m *mover) checkDefinition(ctx context.Context) error {
 func checkDigest(c shadow.Change, digest string, readErr error) error {
 	isDropped := errno.Is(readErr, errno.NoSuchTable)
 	if isDropped || readErr == nil && digest != c.GetMove().GetDigest() {
-		return run.Refused("table %s was altered or dropped during its move; repeat the statement", c.GetTable())
+		return run.Refused("table %s was altered or dropped during its move; repeat the statement", anyOf(c.Tables()))
 	}
 	return readErr
 }
 
-// copyRows returns when the shadow tables have all rows. An empty table gets no streams.
+// anyOf names tables in an error that concerns at least one of them.
+func anyOf(tables []string) string { return strings.Join(tables, " or ") }
+
+// copyRows returns when the shadow tables have all rows. Empty tables get no streams.
 func (m *mover) copyRows(ctx context.Context, w *run.Work) error {
 	c, stored, _, err := m.records(ctx)
 	if err != nil {
@@ -477,7 +510,7 @@ func (m *mover) verify(ctx context.Context, w *run.Work, again bool) error {
 	case failure != nil && c.GetPaused(): // stopped streams are no reason to give up
 		return errPaused
 	case run.IsPermanent(failure) && errcode.Has(failure, errcode.RefusedByState):
-		return run.Permanent(errcode.Wrap(errcode.RowsDoNotFit, failure, c.GetTable()))
+		return run.Permanent(errcode.Wrap(errcode.RowsDoNotFit, failure, anyOf(c.Tables())))
 	case failure != nil:
 		return m.explainRows(failure)
 	}
@@ -489,7 +522,7 @@ func (m *mover) explainRows(err error) error {
 	if !errno.Is(err, errno.DuplicateEntry) {
 		return err
 	}
-	return run.Permanent(errcode.Wrap(errcode.RowsDoNotFit, err, m.statement.Table))
+	return run.Permanent(errcode.Wrap(errcode.RowsDoNotFit, err, anyOf(m.statement.Tables())))
 }
 
 // remove deletes the records, which stops the streams, and then all that the move has left on the
@@ -502,25 +535,47 @@ func (m *mover) remove(ctx context.Context, w *run.Work) error {
 	if err != nil {
 		return err
 	}
-	return m.removeWith(ctx, w, m.DropStreams)
+	all, err := m.routesOf(w)
+	if err != nil {
+		return err
+	}
+	return m.removeWith(ctx, w, func(ctx context.Context, server *shadow.Cutover) error {
+		if err := m.DropStreams(ctx, server.Conn); err != nil {
+			return err
+		}
+		// The record is gone, so the routes must tell which helper tables there are.
+		first := *server
+		first.Change = m.helperTables(server.GetKeyspace(), server.GetDatabase())
+		addTables(first.Change, all)
+		group, err := first.LockGroup(ctx, agentTimeout)
+		if err != nil {
+			return err
+		}
+		return group[1:].Each(ctx, (*shadow.Cutover).Remove)
+	})
 }
 
 // replaceIndexes drops the global indexes that point to the old shards, and has new ones built.
 // Gateways have used neither since the cutover, and check unique keys on all shards meanwhile.
 func (m *mover) replaceIndexes(ctx context.Context, w *run.Work) error {
-	r, err := m.routeOf(w)
+	all, err := m.routesOf(w)
 	if err != nil {
 		return err
 	}
 	// This must not be left for later: after a revert, they would be used with entries missing.
-	if len(r.from.Columns) > 0 {
-		if err := m.deps.Schemas.DropSurplusIndexes(ctx, m.database, r.table); err != nil {
+	for _, r := range all {
+		if len(r.From.Columns) == 0 {
+			continue
+		}
+		if err := m.deps.Schemas.DropSurplusIndexes(ctx, m.database, r.Table); err != nil {
 			return err
 		}
 	}
-	if d, err := m.deps.resolve(ctx, m.database); err == nil && len(r.to.Columns) > 0 {
-		m.buildIndexes(ctx, w, m.database, r.table, shardNames(d))
+	for _, r := range all {
+		if d, err := m.deps.resolve(ctx, m.database); err == nil && len(r.To.Columns) > 0 {
+			m.buildIndexes(ctx, w, m.database, r.Table, shardNames(d))
+		}
+		m.deps.awaitReplicas(ctx, m.database, r.Table)
 	}
-	m.deps.awaitReplicas(ctx, m.database, r.table)
 	return nil
 }

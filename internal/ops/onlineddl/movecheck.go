@@ -3,6 +3,7 @@ package onlineddl
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -20,7 +21,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/shadow"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
@@ -31,7 +31,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
-// check finds the table's route, and reports all that prevents it.
+// check finds the routes, and reports all that prevents them.
 func (m *mover) check(ctx context.Context, w *run.Work) error {
 	s, err := m.readSchema(ctx)
 	if err != nil {
@@ -39,47 +39,54 @@ func (m *mover) check(ctx context.Context, w *run.Work) error {
 	}
 	// Later operations keep to the first one's placements, whatever the clause would mean by then.
 	method, isLater := w.Facts().Text(factMethod)
-	r := route{table: m.statement.Table}
+	var all routes
+	var goals []placement.Goal
 	switch {
 	case method == methodNone:
 		return nil
 	case isLater:
-		r, err = m.routeOf(w)
+		all, err = m.routesOf(w)
+		goals = all.goals()
 	default:
-		r.to, err = placement.Resolve(s, m.database, r.table, m.statement.Stmt.ShardBy[0])
+		goals, err = placement.GoalsOf(s, m.database, m.statement.Stmt)
 	}
 	if err != nil {
 		return run.Permanent(err)
 	}
-	change, err := placement.PlanHold(s, m.database, m.ID, placement.Goal{Table: r.table, Target: r.to})
+	change, err := placement.PlanHold(s, m.database, m.ID, goals...)
 	if err != nil {
 		return run.Permanent(err)
 	}
 	switch {
 	case isLater:
-		err = checkRoute(r, change)
+		err = checkRoutes(all, change)
 	case change.Moves == nil:
-		w.Note(r.table, "the table has that placement already")
+		for _, g := range goals {
+			w.Note(g.Table, "the table has that placement already")
+		}
 		return w.Set(factMethod, workflow.Text(methodNone))
 	default:
-		err = route{table: change.Moves[0].From.Name,
-			from: placement.TargetOf(change.Moves[0].From), to: r.to}.record(w)
+		all, err = m.recordRoutes(w, goals, change)
 	}
 	if err != nil {
 		return err
 	}
 
-	// The servers' spelling of the table can differ from that of the request.
+	// The servers' spelling of a table can differ from that of the request.
 	keyspace, _, _ := strings.Cut(m.ID, ".")
-	path := claim.Path{Keyspace: keyspace, Database: m.database, Tables: []string{change.Moves[0].From.Name}}
+	path := claim.Path{Keyspace: keyspace, Database: m.database, Tables: all.tables()}
 	if err := w.Claim(ctx, claim.Placement(path)...); err != nil {
 		return err
 	}
 
 	// A table that cannot even be given its new entry has no placement to check the rows against.
 	var found error
-	if to := change.Moves[0].To; to != nil && to.Err() == nil {
-		found = errors.Join(m.checkRows(ctx, change), checkCascades(s, change.Moves[0]))
+	lacksEntry := func(moved *placement.Move) bool { return moved.To == nil || moved.To.Err() != nil }
+	if !slices.ContainsFunc(change.Moves, lacksEntry) {
+		found = m.checkRows(ctx, all, change)
+		for _, moved := range change.Moves {
+			found = errors.Join(found, checkCascades(s, moved))
+		}
 	}
 	if len(change.Spread) > 0 {
 		found = errors.Join(found, m.checkSpread(ctx))
@@ -107,10 +114,28 @@ func reportObstacles(change *placement.Change, found error) error {
 	return nil
 }
 
-// checkRoute refuses a plan that does not start where the route does.
-func checkRoute(r route, change *placement.Change) error {
-	if change.Moves == nil || !placement.TargetOf(change.Moves[0].From).Equal(r.from) {
-		return run.Refused("something else has changed the placement of table %s; repeat the statement", r.table)
+// recordRoutes sets factRoutes from the plan for the statement's goals.
+func (m *mover) recordRoutes(w *run.Work, goals []placement.Goal, change *placement.Change) (all routes, _ error) {
+	for i, g := range goals {
+		if at := slices.Index(change.MovedTables(), g.Table); at >= 0 {
+			from := placement.TargetOf(change.Moves[at].From)
+			all = append(all, route{Table: g.Table, SQL: m.statement.MoveSQL(i), From: from, To: g.Target})
+		}
+	}
+	data, err := json.Marshal(all)
+	if err != nil {
+		return nil, err
+	}
+	return all, w.Set(factRoutes, workflow.Data(data))
+}
+
+// checkRoutes refuses a plan that does not start where the routes do.
+func checkRoutes(all routes, change *placement.Change) error {
+	if !slices.EqualFunc(all, change.Moves, func(r route, moved *placement.Move) bool {
+		return placement.TargetOf(moved.From).Equal(r.From)
+	}) {
+		return run.Refused("something else has changed the placement of table %s; repeat the statement",
+			anyOf(all.tables()))
 	}
 	return nil
 }
@@ -124,16 +149,16 @@ func (m *mover) readSchema(ctx context.Context) (constraint.Schema, error) {
 	return s, err
 }
 
-// planHold is placement.PlanHold for the steps after the check. Its Move is never nil.
-func (m *mover) planHold(s constraint.Schema, r route) (*placement.Change, error) {
-	change, err := placement.PlanHold(s, m.database, m.ID, placement.Goal{Table: r.table, Target: r.to})
+// planHold is placement.PlanHold for the steps after the check. It has a Move for each route.
+func (m *mover) planHold(s constraint.Schema, all routes) (*placement.Change, error) {
+	change, err := placement.PlanHold(s, m.database, m.ID, all.goals()...)
 	if err != nil {
 		return nil, run.Permanent(err)
 	}
 	if len(change.Spread) > 0 {
 		return nil, run.Refused("database %s is no longer on all shards", m.database)
 	}
-	return change, cmp.Or(checkRoute(r, change), reportObstacles(change, nil))
+	return change, cmp.Or(checkRoutes(all, change), reportObstacles(change, nil))
 }
 
 // checkCascades returns the obstacles that concern the way of moving, and not the result.
@@ -155,13 +180,25 @@ func checkCascades(s constraint.Schema, planned *placement.Move) error {
 }
 
 // checkRows returns the obstacles to copying the rows.
-func (m *mover) checkRows(ctx context.Context, change *placement.Change) error {
-	c, planned, placementErr := m.planRecords(ctx, change.Moves[0])
+func (m *mover) checkRows(ctx context.Context, all routes, change *placement.Change) error {
+	c, planned, found := m.planRecords(ctx, all, change)
 	if planned == nil {
-		return placementErr
+		return found
 	}
+	for i, member := range c.Members() {
+		onlyShard := ""
+		if p := planned.GetTables()[i].GetOnSources(); move.IsPinned(p) {
+			onlyShard = holders(planned.GetSources(), p)[0].GetShard()
+		}
+		found = errors.Join(found, m.checkTable(ctx, member, onlyShard))
+	}
+	return errors.Join(found, m.checkSpace(ctx, planned))
+}
+
+// checkTable is checkRows for one table. onlyShard has its rows if it is unsharded, and is
+// otherwise empty.
+func (m *mover) checkTable(ctx context.Context, c shadow.Change, onlyShard string) error {
 	object := "table " + c.GetTable()
-	isUnsharded := move.IsPinned(planned.GetTables()[0].GetOnSources())
 	tables := make([]*move.Table, len(c.GetShards()))
 	found := make([]error, len(c.GetShards()))
 	if err := m.deps.each(ctx, c, func(ctx context.Context, i int, p *shards.Primary, conn *client.Conn) (err error) {
@@ -179,8 +216,8 @@ func (m *mover) checkRows(ctx context.Context, change *placement.Change) error {
 			errs = append(errs, preflight.Obstacle(object, reason, "correct or drop the trigger"))
 		}
 		// No client can see such rows, but the swap would destroy them.
-		if shard := c.GetShards()[i]; isUnsharded && shard != planned.GetSources()[0].GetShard() {
-			hasRows, err := shadow.HasRows(ctx, conn, c)
+		if shard := c.GetShards()[i]; onlyShard != "" && shard != onlyShard {
+			hasRows, err := shadow.HasMoreRows(ctx, conn, c, 0)
 			if hasRows {
 				err = preflight.Obstacle(object, "it is unsharded, but also has rows on shard "+shard,
 					"delete them there")
@@ -197,13 +234,13 @@ func (m *mover) checkRows(ctx context.Context, change *placement.Change) error {
 		found = append(found, preflight.Obstacle(object,
 			"shards "+c.GetShards()[0]+" and "+c.GetShards()[i]+" have different definitions of it", "make them equal"))
 	}
-	return errors.Join(placementErr, errors.Join(found...), m.checkSpace(ctx, planned))
+	return errors.Join(found...)
 }
 
 // planRecords returns the change and the movement that carry out a plan. If the error has only
 // obstacles, they are complete enough for further checks.
 func (m *mover) planRecords(
-	ctx context.Context, plan *placement.Move,
+	ctx context.Context, all routes, plan *placement.Change,
 ) (c shadow.Change, _ *reshardv1.Movement, _ error) {
 	source, err := m.Resolve(ctx, m.database)
 	if err != nil {
@@ -215,9 +252,9 @@ func (m *mover) planRecords(
 	}
 	c.SchemaChange = &migrationv1.SchemaChange{
 		Workflow: &m.ID, Id: new(changeID(m.ID)), Keyspace: &source.Keyspace, Database: &source.DBName,
-		Table: new(plan.From.Name), Shards: source.Shards, Sql: m.spec.Sql, SqlMode: m.spec.SqlMode,
-		Move: new(migrationv1.Move),
+		Shards: source.Shards, SqlMode: m.spec.SqlMode,
 	}
+	addTables(c, all)
 	if source.Name != source.Keyspace {
 		c.DatabaseName = &source.Name
 	}
@@ -227,50 +264,63 @@ func (m *mover) planRecords(
 		return c, nil, err
 	}
 	defer conn.Close()
-	t, err := tabledef.LoadOne(ctx, conn, source.DBName, c.GetTable())
-	if err != nil {
-		return c, nil, err
-	}
 	target := *source
-	target.Doc = plan.To.Database.Document()
+	target.Doc = plan.Moves[0].To.Database.Document() // plan.After still has the old placements
 	target.Spread = true
-	onSources, sourceErr := source.Placement(t)
-	onTargets, targetErr := target.Placement(t)
 	// Only a check plans for a compact database. It must see the shards that will get the rows.
 	if !source.Spread {
 		if target.Shards, err = m.servingShards(ctx, source.Keyspace); err != nil {
 			return c, nil, err
 		}
 	}
-	sources := holders(source, onSources)
-	if onSources == nil { // any shard has all rows
-		sources = sources[home : home+1]
-	}
-	return c, &reshardv1.Movement{
+	planned := &reshardv1.Movement{
 		Workflow: &m.ID, Kind: move.KindPlacement.Enum(), State: reshardv1.MovementState_MOVEMENT_STATE_STOPPED.Enum(),
-		Generation: new(uint32(1)), NoThrottle: m.spec.NoThrottle, Sources: sources,
-		Targets: holders(&target, onTargets),
-		Tables: []*reshardv1.MovedTable{{
-			Name: c.Table, Into: new(c.Target()), OnSources: onSources, OnTargets: onTargets,
-		}},
-	}, errors.Join(sourceErr, targetErr)
+		Generation: new(uint32(1)), NoThrottle: m.spec.NoThrottle,
+	}
+	from, to := source.Ends(source.Shards), target.Ends(target.Shards)
+	isUsed := map[*reshardv1.MovementEnd]bool{}
+	var obstacles error
+	for _, member := range c.Members() {
+		t, err := tabledef.LoadOne(ctx, conn, source.DBName, member.GetTable())
+		if err != nil {
+			return c, nil, err
+		}
+		onSources, sourceErr := source.Placement(t)
+		onTargets, targetErr := target.Placement(t)
+		obstacles = errors.Join(obstacles, sourceErr, targetErr)
+		planned.Tables = append(planned.Tables, &reshardv1.MovedTable{
+			Name: member.Table, Into: new(member.Target()), OnSources: onSources, OnTargets: onTargets,
+		})
+		sources := holders(from, onSources)
+		if onSources == nil { // any shard has all rows
+			sources = from[home : home+1]
+		}
+		for _, e := range slices.Concat(sources, holders(to, onTargets)) {
+			isUsed[e] = true
+		}
+	}
+	isUnused := func(e *reshardv1.MovementEnd) bool { return !isUsed[e] }
+	planned.Sources = slices.DeleteFunc(from, isUnused)
+	planned.Targets = slices.DeleteFunc(to, isUnused)
+	return c, planned, obstacles
 }
 
-// holders returns the shards that have rows under a placement.
-func holders(db *movement.Database, p *reshardv1.Placement) []*reshardv1.MovementEnd {
-	all := db.Ends(db.Shards)
+// holders returns those of the shards that have rows under a placement.
+func holders(all []*reshardv1.MovementEnd, p *reshardv1.Placement) []*reshardv1.MovementEnd {
 	if i := move.ShardOf(all, move.PinnedID(p)); move.IsPinned(p) && i >= 0 {
 		return all[i : i+1]
 	}
 	return all
 }
 
-// checkSpace requires room on each target for its share of the rows, and for the same in the
-// binlog. It passes if the free space is unknown.
-func (m *mover) checkSpace(ctx context.Context, planned *reshardv1.Movement) error {
-	table := planned.GetTables()[0]
+// sizeOf returns the bytes of a table's rows.
+func (m *mover) sizeOf(ctx context.Context, planned *reshardv1.Movement, table *reshardv1.MovedTable) (uint64, error) {
+	sources := planned.GetSources()
+	if isReference := table.GetOnSources() == nil; isReference {
+		sources = sources[:1]
+	}
 	var size atomic.Uint64
-	if err := forEach(planned.GetSources(), func(_ int, e *reshardv1.MovementEnd) error {
+	err := forEach(sources, func(_ int, e *reshardv1.MovementEnd) error {
 		p, err := m.Primary(ctx, e.GetKeyspace(), e.GetShard())
 		if err != nil {
 			return err
@@ -285,12 +335,26 @@ func (m *mover) checkSpace(ctx context.Context, planned *reshardv1.Movement) err
 			size.Add(t.GetDataBytes())
 		}
 		return nil
-	}); err != nil {
-		return err
-	}
-	needed := 2 * size.Load()
-	if isReference := table.GetOnTargets() == nil; !isReference {
-		needed /= uint64(len(planned.GetTargets()))
+	})
+	return size.Load(), err
+}
+
+// checkSpace requires room on each target for its share of the rows, and for the same in the
+// binlog. It passes if the free space is unknown.
+func (m *mover) checkSpace(ctx context.Context, planned *reshardv1.Movement) error {
+	shares := map[string]uint64{} // bytes by shard
+	for _, table := range planned.GetTables() {
+		size, err := m.sizeOf(ctx, planned, table)
+		if err != nil {
+			return err
+		}
+		targets := holders(planned.GetTargets(), table.GetOnTargets())
+		if isReference := table.GetOnTargets() == nil; !isReference {
+			size /= uint64(len(targets))
+		}
+		for _, e := range targets {
+			shares[e.GetShard()] += size
+		}
 	}
 	return forEach(planned.GetTargets(), func(_ int, e *reshardv1.MovementEnd) error {
 		p, err := m.Primary(ctx, e.GetKeyspace(), e.GetShard())
@@ -301,6 +365,7 @@ func (m *mover) checkSpace(ctx context.Context, planned *reshardv1.Movement) err
 		if err != nil || status.GetServer() == nil || status.Server.DiskFreeBytes == nil {
 			return err
 		}
+		needed := 2 * shares[e.GetShard()]
 		if free := status.GetServer().GetDiskFreeBytes(); free < needed {
 			return preflight.Obstacle("shard "+e.GetShard(),
 				fmt.Sprintf("the copy and its binlog need %s, but %s is free",

@@ -140,7 +140,7 @@ func (m *mover) tryCutover(ctx context.Context, w *run.Work) error {
 	return cmp.Or(err, unblockErr)
 }
 
-// lockAll takes the change's lock on all shards. The caller must call close in any case.
+// lockAll takes the change's locks on all shards. The caller must call close in any case.
 func (a *attempt) lockAll(ctx context.Context) error {
 	ctx, cancel := a.phase(ctx)
 	defer cancel()
@@ -151,6 +151,7 @@ func (a *attempt) lockAll(ctx context.Context) error {
 		cutover, p, err := a.lock(ctx, a.c, shard)
 		if err == nil {
 			a.servers[i] = &server{Cutover: cutover, shard: shard, primary: p}
+			a.servers[i].group, err = cutover.LockGroup(ctx, agentTimeout)
 		}
 		return onShard(shard, err)
 	})
@@ -160,10 +161,12 @@ func (a *attempt) lockAll(ctx context.Context) error {
 func (a *moveAttempt) prepareAll(ctx context.Context) error {
 	preparing, cancel := a.phase(ctx)
 	defer cancel()
-	if err := a.eachPending(func(s *server) error { return permanent(s.Prepare(preparing)) }); err != nil {
+	if err := a.eachPending(func(s *server) error {
+		return permanent(s.group.Each(preparing, (*shadow.Cutover).Prepare))
+	}); err != nil {
 		return err
 	}
-	a.c = a.servers[0].Change // it has the parents now
+	a.c.Parents = a.servers[0].group.Parents() // Prepare has given each member a record of its own
 	if !a.c.GetMove().GetStreaming() {
 		return nil
 	}
@@ -187,8 +190,7 @@ func (a *moveAttempt) complete(ctx context.Context) error {
 	ctx, cancel := a.phase(ctx)
 	defer cancel()
 	sources := movement.ShardNames(a.movement.GetSources())
-	counters := make([]uint64, len(a.servers))
-	if err := forEach(a.servers, func(i int, s *server) (err error) {
+	if err := forEach(a.servers, func(_ int, s *server) error {
 		if s.shard == sources[0] {
 			digest, err := shadow.StructureDigest(ctx, s.Conn, a.c)
 			if err := checkDigest(a.c, digest, err); err != nil {
@@ -204,8 +206,7 @@ func (a *moveAttempt) complete(ctx context.Context) error {
 				return onShard(s.shard, err)
 			}
 		}
-		counters[i], err = s.Counter(ctx)
-		return onShard(s.shard, err)
+		return nil
 	}); err != nil {
 		return err
 	}
@@ -217,9 +218,26 @@ func (a *moveAttempt) complete(ctx context.Context) error {
 			return a.judge(err)
 		}
 	}
+	for member := range a.c.Tables() {
+		if err := a.carryCounter(ctx, member); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// carryCounter raises the AUTO_INCREMENT counters of the shadow tables of one member of the group.
+func (a *moveAttempt) carryCounter(ctx context.Context, member int) error {
+	counters := make([]uint64, len(a.servers))
+	if err := forEach(a.servers, func(i int, s *server) (err error) {
+		counters[i], err = s.group[member].Counter(ctx)
+		return onShard(s.shard, err)
+	}); err != nil {
+		return err
+	}
 	// A deleted row may have had the highest value, and may have been on any shard.
 	next := slices.Max(counters)
-	return a.eachPending(func(s *server) error { return s.RaiseCounter(ctx, next) })
+	return a.eachPending(func(s *server) error { return s.group[member].RaiseCounter(ctx, next) })
 }
 
 // decide stores the new vschema, stops the streams and marks the change as decided, all at once.
@@ -252,7 +270,7 @@ func (a *moveAttempt) decide(ctx context.Context) error {
 // planVSchemas plans the move from the vschemas that are stored now.
 func (a *moveAttempt) planVSchemas(ctx context.Context) ([]topo.VSchemaEdit, error) {
 	database := a.mover.database
-	r, err := a.mover.routeOf(a.w)
+	all, err := a.mover.routesOf(a.w)
 	if err != nil {
 		return nil, err
 	}
@@ -276,27 +294,36 @@ func (a *moveAttempt) planVSchemas(ctx context.Context) ([]topo.VSchemaEdit, err
 	if len(changed) > 0 {
 		s.VSchema, _ = s.VSchema.With(changed) // PlanMove reports the problems that concern it
 	}
-	change, err := placement.PlanMove(s, database, placement.Goal{Table: r.table, Target: r.to})
+	change, err := placement.PlanMove(s, database, all.goals()...)
 	if err != nil {
 		return nil, err
 	}
 	// The next attempt converts the keys, or reports the obstacles.
-	if checkRoute(r, change) != nil || len(change.Conversions)+len(change.Obstacles) > 0 {
+	if checkRoutes(all, change) != nil || len(change.Conversions)+len(change.Obstacles) > 0 {
 		return nil, errors.New("the schema has changed during the cutover")
 	}
 	doc, err := vschema.Parse(change.Documents[database])
 	if err != nil {
 		return nil, err
 	}
-	doc.EditMove(r.table, func(state *vschema.MoveDoc) {
-		state.Unreplicated = rand.Text()
-	})
+	for _, r := range all {
+		doc.EditMove(r.Table, func(state *vschema.MoveDoc) { state.Unreplicated = rand.Text() })
+	}
 	change.Documents[database] = doc.Encode()
 	edits := editsOf(s, change.Documents)
 	// No gateway may get the new placement without the barrier. finishCutover runs the fence.
 	own := slices.IndexFunc(edits, func(e topo.VSchemaEdit) bool { return e.Database == database })
-	edits[own].Raises = vschema.Barriers{{Workflow: a.ID, Class: vschema.RowsBarrier, Table: r.table}}
+	edits[own].Raises = barriersOf(a.c)
 	return edits, nil
+}
+
+// barriersOf returns the barriers that hold the statements on the tables of a decided change.
+func barriersOf(c shadow.Change) (barriers vschema.Barriers) {
+	for _, table := range c.Tables() {
+		barriers = append(barriers,
+			vschema.Barrier{Workflow: c.GetWorkflow(), Class: vschema.RowsBarrier, Table: table})
+	}
+	return barriers
 }
 
 // finishCutover swaps the tables after the decision, and lets the gateways use them. It does
@@ -310,8 +337,7 @@ func (m *mover) finishCutover(ctx context.Context, w *run.Work) error {
 	if err != nil {
 		return err
 	}
-	barrier := vschema.Barrier{Workflow: m.ID, Class: vschema.RowsBarrier, Table: c.GetTable()}
-	if !db.Barriers.HasOwn(m.ID, barrier.Class) {
+	if !db.Barriers.HasOwn(m.ID, vschema.RowsBarrier) {
 		return nil
 	}
 	// A statement that was routed by the old vschema must not find the new rows. Waiting for a
@@ -319,7 +345,7 @@ func (m *mover) finishCutover(ctx context.Context, w *run.Work) error {
 	a := &attempt{job: m.job, w: w, c: c, decided: true}
 	stopBuffering := a.buffer(ctx, bus.Swap)
 	defer stopBuffering()
-	if err := m.deps.fence(ctx, gatewayfence.Raised(m.database, barrier)); err != nil {
+	if err := m.deps.fence(ctx, gatewayfence.Raised(m.database, barriersOf(c)...)); err != nil {
 		return err
 	}
 	stopBuffering() // its announcements read the servers
@@ -335,7 +361,8 @@ func (m *mover) finishCutover(ctx context.Context, w *run.Work) error {
 		if err := m.DropStreams(swapping, s.Conn); err != nil {
 			return err
 		}
-		return s.SwapMoved(swapping, c.GetSql())
+		// The tables are renamed one by one, but all stay blocked until the last one has been.
+		return s.group.Each(swapping, (*shadow.Cutover).SwapMoved)
 	}); err != nil {
 		return err
 	}
@@ -347,8 +374,11 @@ func (m *mover) finishCutover(ctx context.Context, w *run.Work) error {
 	}
 	// Every server's counter is above all values so far. That of an unsharded table is used as it
 	// is.
-	if db.Doc.Placement(c.GetTable()) != vschema.Unsharded {
-		if err := m.deps.Schemas.RaiseCounter(swapping, m.database, c.GetDatabase(), c.GetTable(),
+	for _, table := range c.Tables() {
+		if db.Doc.Placement(table) == vschema.Unsharded {
+			continue
+		}
+		if err := m.deps.Schemas.RaiseCounter(swapping, m.database, c.GetDatabase(), table,
 			c.GetShards()[0]); err != nil {
 			return fmt.Errorf("raise the AUTO_INCREMENT counter: %w", err)
 		}
@@ -359,5 +389,5 @@ func (m *mover) finishCutover(ctx context.Context, w *run.Work) error {
 	if _, err := a.unblock(ctx, func() {}); err != nil {
 		return err
 	}
-	return m.Topo.LowerBarriers(swapping, m.database, m.ID, barrier.Class, w.Fence()...)
+	return m.Topo.LowerBarriers(swapping, m.database, m.ID, vschema.RowsBarrier, w.Fence()...)
 }

@@ -34,7 +34,7 @@ const (
 // holdKeys makes remote the foreign keys that must be so during the move, and keeps other
 // statements from making them local. It returns the schema that results.
 func (m *mover) holdKeys(ctx context.Context, w *run.Work) (constraint.Schema, error) {
-	r, err := m.routeOf(w)
+	all, err := m.routesOf(w)
 	if err != nil {
 		return constraint.Schema{}, err
 	}
@@ -47,7 +47,7 @@ func (m *mover) holdKeys(ctx context.Context, w *run.Work) (constraint.Schema, e
 		if err := checkNoSwitch(s, m.database); err != nil {
 			return s, err
 		}
-		change, err := m.planHold(s, r)
+		change, err := m.planHold(s, all)
 		if err != nil {
 			return s, err
 		}
@@ -72,29 +72,41 @@ func checkNoSwitch(s constraint.Schema, database string) error {
 // releaseKeys undoes holdKeys as far as the table's placement allows. A remote key is always
 // correct, so it leaves the keys as they are if a server refuses one or stays unreachable.
 func (m *mover) releaseKeys(ctx context.Context, w *run.Work) error {
-	table, _ := w.Facts().Text(factTable)
+	all, err := m.routesOf(w)
+	if err != nil {
+		return err
+	}
 	vschemas, err := m.Topo.CompileVSchemas(ctx)
 	if err != nil {
 		return err
 	}
 	db := vschemas.Database(m.database)
-	if db == nil || db.Document().Moving[table].Workflow != m.ID {
+	held := slices.DeleteFunc(all.tables(), func(table string) bool {
+		return db == nil || db.Document().Moving[table].Workflow != m.ID
+	})
+	if len(held) == 0 {
 		return nil
 	}
-	if t := db.Table(table); t != nil && len(t.ForeignKeys)+len(t.Children) > 0 {
-		err := m.returnKeys(ctx, w, table)
+	hasRemoteKeys := func(table string) bool {
+		t := db.Table(table)
+		return t != nil && len(t.ForeignKeys)+len(t.Children) > 0
+	}
+	if slices.ContainsFunc(held, hasRemoteKeys) {
+		err := m.returnKeys(ctx, w, held)
 		givesUp := run.IsPermanent(err) || w.Attempt() >= cleanupAttempts
 		if err == nil || !givesUp || ctx.Err() != nil {
 			return err
 		}
-		w.Warn(table + ": the gateways go on enforcing its foreign keys: " + prose.OneLine(err.Error()))
+		w.Warn(anyOf(held) + ": the gateways go on enforcing its foreign keys: " + prose.OneLine(err.Error()))
 	}
 	return m.deps.editVSchema(ctx, m.database, func(doc *vschema.Document) {
-		doc.EditMove(table, func(state *vschema.MoveDoc) { state.Workflow = "" })
+		for _, table := range held {
+			doc.EditMove(table, func(state *vschema.MoveDoc) { state.Workflow = "" })
+		}
 	}, w.Fence()...)
 }
 
-func (m *mover) returnKeys(ctx context.Context, w *run.Work, table string) error {
+func (m *mover) returnKeys(ctx context.Context, w *run.Work, tables []string) error {
 	s, err := m.readSchema(ctx)
 	if err != nil {
 		return err
@@ -102,7 +114,7 @@ func (m *mover) returnKeys(ctx context.Context, w *run.Work, table string) error
 	if err := checkNoSwitch(s, m.database); err != nil {
 		return err
 	}
-	change, err := placement.PlanRelease(s, m.database, table)
+	change, err := placement.PlanRelease(s, m.database, tables...)
 	if err != nil {
 		return run.Permanent(err)
 	}

@@ -17,7 +17,7 @@ import (
 // On MySQL, the name of a CHECK constraint can be too long for ddl.CheckMark. Migration tools drop
 // a constraint by the name that they gave it, so a move gives such a name back where it can.
 
-// factCheckNames is the result of shadow.RenamedChecks before the cutover, in JSON.
+// factCheckNames is the result of shadow.RenamedChecks before the cutover, in JSON by table.
 const factCheckNames = "check names"
 
 // maxRenameRows limits the rows of a shard on which CHECK constraints are renamed. The server
@@ -26,9 +26,15 @@ const maxRenameRows = 100_000
 
 func (m *mover) recordCheckNames(ctx context.Context, w *run.Work, c shadow.Change, stored *reshardv1.Movement) error {
 	return m.OnPrimary(ctx, stored.GetSources()[0], func(_ *shards.Primary, conn *client.Conn) error {
-		names, err := shadow.RenamedChecks(ctx, conn, c)
-		if err != nil {
-			return err
+		names := map[string][]string{}
+		for _, member := range c.Members() {
+			renamed, err := shadow.RenamedChecks(ctx, conn, member)
+			if err != nil {
+				return err
+			}
+			if len(renamed) > 0 {
+				names[member.GetTable()] = renamed
+			}
 		}
 		data, _ := json.Marshal(names) // cannot fail
 		return w.Set(factCheckNames, workflow.Data(data))
@@ -38,7 +44,7 @@ func (m *mover) recordCheckNames(ctx context.Context, w *run.Work, c shadow.Chan
 // restoreCheckNames renames the CHECK constraints on all shards, or on none if the table is large.
 // The previous table, which has the names, must have been dropped.
 func (m *mover) restoreCheckNames(ctx context.Context, w *run.Work) error {
-	var names []string
+	var names map[string][]string
 	data, _ := w.Facts().Data(factCheckNames)
 	if json.Unmarshal(data, &names) != nil || len(names) == 0 {
 		return nil
@@ -47,11 +53,27 @@ func (m *mover) restoreCheckNames(ctx context.Context, w *run.Work) error {
 	if err != nil {
 		return err
 	}
-	table, _ := w.Facts().Text(factTable)
+	all, err := m.routesOf(w)
+	if err != nil {
+		return err
+	}
 	c := m.helperTables(d.Keyspace, d.DBName)
-	c.Table = &table
 	c.Shards = shardNames(d)
+	addTables(c, all)
+	for _, member := range c.Members() {
+		if err := m.renameChecks(ctx, w, member, names[member.GetTable()]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
 
+// renameChecks is restoreCheckNames for one table.
+func (m *mover) renameChecks(ctx context.Context, w *run.Work, c shadow.Change, names []string) error {
+	if len(names) == 0 {
+		return nil
+	}
+	table := c.GetTable()
 	statements := make([]string, len(c.Shards))
 	isLarge := make([]bool, len(c.Shards))
 	if err := m.deps.each(ctx, c, func(ctx context.Context, i int, _ *shards.Primary, conn *client.Conn) (err error) {

@@ -54,6 +54,8 @@ const (
 	maxAttempts = 8
 	// manyAttempts is for steps that wait for a lock or a server. They last about eight hours.
 	manyAttempts = 1000
+	// agentTimeout limits the wait for the lock of a change, which an agent has while it cleans up.
+	agentTimeout = 5 * time.Second
 )
 
 // Deps holds the dependencies of the steps.
@@ -224,7 +226,6 @@ func (d Deps) connect(ctx context.Context, keyspace, shard string) (*shards.Prim
 // lock opens a session on a shard's primary and takes the change's lock. It also returns the
 // primary. The caller must close the session.
 func (j *job) lock(ctx context.Context, c shadow.Change, shard string) (*shadow.Cutover, *shards.Primary, error) {
-	const agentTimeout = 5 * time.Second // an agent may be cleaning up
 	p, conn, err := j.deps.connect(ctx, c.GetKeyspace(), shard)
 	if err != nil {
 		return nil, nil, err

@@ -22,6 +22,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	apirequest "github.com/pelorusdb/pelorus/internal/api/request"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
@@ -193,8 +194,8 @@ func (s *Service) create(
 	title := "alter table " + database + "." + statement.Table + " online"
 	claims := claim.Migration(pathOf(d, statement.Table), spec.GetPlain())
 	if statement.Moves {
-		title = "change the placement of table " + database + "." + statement.Table
-		claims = claim.Placement(pathOf(d, statement.Table))
+		title = "change the placement of table " + database + "." + prose.List(statement.Tables(), 3)
+		claims = claim.Placement(pathOf(d, statement.Tables()...))
 		spec.Plain = nil // no server could run the statement instead
 	}
 	request := run.Request{

@@ -199,6 +199,7 @@ func (d Deps) Describe(ctx context.Context, w *workflowv1.Workflow) (*controlv1.
 	_ = w.GetSpec().UnmarshalTo(m.Spec) // it was validated when the workflow began
 	if s, err := ddl.ParseAlter(m.Spec.GetSql(), ddl.ModeOf(m.Spec.GetSqlMode(), "")); err == nil {
 		m.Table = &s.Table
+		m.FurtherTables = s.Tables()[1:]
 	}
 	if method, ok := workflow.Facts(w.GetFacts()).Text(factMethod); ok {
 		m.Method = &method

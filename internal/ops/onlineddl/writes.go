@@ -91,7 +91,7 @@ func restoresColumns(sql string) bool {
 // redefinition returns the record of the cutover for the gateways.
 func (a *attempt) redefinition(open bool) *topov1.Redefinition {
 	// The plan for a parent depends on the foreign keys of its children.
-	tables := append([]string{a.c.GetTable()}, a.c.GetParents()...)
+	tables := append(a.c.Tables(), a.c.GetParents()...)
 	r := &topov1.Redefinition{Workflow: &a.ID, Tables: tables, Open: &open}
 	// With the ID, gateways resume their writes as soon as no server has the write block.
 	if !a.protectsCheck {

@@ -32,6 +32,7 @@ func TestShardBy(t *testing.T) {
 			f.run("paused gateway", (*fixture).pausedGateway)
 			f.replaceControl()
 			f.run("control node dies", (*fixture).controlDies)
+			f.run("control node dies with two tables", (*fixture).controlDiesInGroup)
 			f.run("primary dies", (*fixture).primaryDies)
 		})
 	}
@@ -318,6 +319,32 @@ func (f *fixture) controlDies() {
 		f.wantPlacement("v", "sharded")
 	}
 	l.check(true)
+}
+
+// controlDiesInGroup kills the control node in the cutover of a parent and its child.
+func (f *fixture) controlDiesInGroup() {
+	f.create("m")
+	f.create("n")
+	f.exec("ALTER TABLE n ADD FOREIGN KEY (owner) REFERENCES m (id)")
+	parent, child := f.load("m", 0), f.load("n", 1)
+	for _, step := range []struct{ point, clauses, want string }{
+		{"blocked", "SHARD BY (id), n SHARD BY (owner)", "sharded"},
+		{"swapped", "SHARD BY NONE, n SHARD BY NONE", "unsharded"},
+	} {
+		f.fire(inCutover(step.point), "m", step.clauses)
+		<-f.control.exited
+		if step.point == "blocked" { // the agents unblock both tables by themselves
+			parent.progress()
+			child.progress()
+		}
+		f.startControl()
+		f.awaitState("m", "switched")
+		f.wantPlacement("m", step.want)
+		f.wantPlacement("n", step.want)
+		f.wantError("INSERT INTO n (owner) VALUES (-1)", "1452")
+	}
+	parent.check(true)
+	child.check(true)
 }
 
 // primaryDies kills the server of a primary after the decision.

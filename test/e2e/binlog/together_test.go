@@ -1,0 +1,218 @@
+package binlog
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/base/retry"
+)
+
+const (
+	customers = 40
+	// shardBoth is accepted only as one statement, because a trigger joins the tables.
+	shardBoth = "ALTER TABLE customer SHARD BY (id), balance_log SHARD BY (customer)"
+)
+
+// TestMovingTogether moves several tables in one cutover, while clients write and a replica
+// follows. Each step starts from the placements that the previous one has left.
+func TestMovingTogether(t *testing.T) {
+	eachFlavorWithLog(t, func(*testing.T) options { return options{} }, func(l ddlLog) {
+		l.exec("CREATE TABLE customer (id INT PRIMARY KEY, balance INT NOT NULL)",
+			"CREATE TABLE balance_log (customer INT NOT NULL, balance INT NOT NULL, "+
+				"PRIMARY KEY (customer, balance), FOREIGN KEY (customer) REFERENCES customer (id))",
+			"CREATE TRIGGER audit AFTER UPDATE ON customer FOR EACH ROW "+
+				"INSERT INTO balance_log (customer, balance) VALUES (NEW.id, NEW.balance)")
+		l.fill("customer", customers, "#, 0")
+		step := func(name string, test func(ddlLog)) {
+			l.run(name, func(fx fixture) {
+				l := ddlLog{fixture: fx}
+				test(l)
+				l.wantOnServers("SELECT COUNT(*) FROM information_schema.tables WHERE table_name LIKE '_plr%'", "0")
+				l.wantOnServers("SELECT trigger_name FROM information_schema.triggers "+
+					"WHERE trigger_schema = 'shop'", "audit")
+				l.wantOnServers(keysOf("balance_log"), "balance_log_ibfk_1>customer")
+				if !fx.t.Failed() { // it would wait for minutes
+					fx.awaitReplica()
+				}
+			})
+		}
+		step("refusals", ddlLog.refusesToMoveTogether)
+		step("cancel", ddlLog.cancelsBoth)
+		step("move", ddlLog.movesBoth)
+		step("revert", ddlLog.revertsBoth)
+		step("different placements", ddlLog.movesInAllDirections)
+	})
+}
+
+func keysOf(table string) string {
+	return "SELECT CONCAT(constraint_name, '>', referenced_table_name) FROM " +
+		"information_schema.referential_constraints WHERE table_name = '" + table + "'"
+}
+
+func (l ddlLog) wantOnServers(query, want string) {
+	l.t.Helper()
+	for _, p := range l.PrimaryServers() {
+		if out, err := l.QueryServer(p, query); strings.TrimSpace(out) != want {
+			l.t.Errorf("%s: a server has %q, %v; want %q", query, out, err, want)
+		}
+	}
+}
+
+// wantShards requires that so many shards have rows of each table.
+func (l ddlLog) wantShards(want int, tables ...string) {
+	l.t.Helper()
+	for _, table := range tables {
+		got := 0
+		for _, p := range l.PrimaryServers() {
+			out, err := l.QueryServer(p, "SELECT EXISTS (SELECT 1 FROM shop."+table+")")
+			l.must(err)
+			got += strings.Count(out, "1")
+		}
+		if got != want {
+			l.t.Errorf("%d shards have rows of %s, want %d", got, table, want)
+		}
+	}
+}
+
+// lastMigration returns the ID of the newest migration.
+func (l ddlLog) lastMigration() (id string) {
+	var other string
+	l.must(l.db.QueryRow("SHOW PELORUS MIGRATIONS").Scan(&id, &other, &other, &other, &other, &other, &other, &other))
+	return id
+}
+
+// whileRepeating calls change while one client for each script repeats it. A # stands for a
+// customer. No statement may fail. It returns the total number of rounds.
+func (l ddlLog) whileRepeating(change func(), scripts ...[]string) (total int) {
+	ctx, cancel := context.WithCancel(l.t.Context())
+	var clients sync.WaitGroup
+	defer clients.Wait()
+	defer cancel()
+	rounds := make([]int, len(scripts))
+	for i, script := range scripts {
+		conn, err := l.db.Conn(ctx)
+		l.must(err)
+		clients.Go(func() {
+			defer conn.Close()
+			// Each customer is written once more after the change.
+			for after := 0; after < customers; rounds[i]++ {
+				if retry.Sleep(ctx, 15*time.Millisecond) != nil {
+					after++
+				}
+				for _, statement := range script {
+					statement = strings.ReplaceAll(statement, "#", fmt.Sprint(1+rounds[i]%customers))
+					if _, err := conn.ExecContext(l.t.Context(), statement); err != nil {
+						l.t.Errorf("%s: %v", statement, err)
+						return
+					}
+				}
+			}
+		})
+	}
+	change()
+	cancel()
+	clients.Wait()
+	for _, n := range rounds {
+		total += n
+	}
+	return total
+}
+
+// whilePaying calls change under updates, and requires exactly one audit row for each of them.
+func (l ddlLog) whilePaying(change func()) {
+	const pay = "UPDATE customer SET balance = balance + 1 WHERE id = #"
+	var payments int
+	l.must(l.db.QueryRow("SELECT SUM(balance) FROM customer").Scan(&payments))
+	payments += l.whileRepeating(change, []string{pay},
+		[]string{"BEGIN", "SELECT COUNT(*) FROM balance_log WHERE customer = #", pay, "COMMIT"})
+	l.wantValue("SELECT SUM(balance) FROM customer", fmt.Sprint(payments))
+	l.wantValue("SELECT COUNT(*) FROM balance_log", fmt.Sprint(payments))
+	l.wantValue("SELECT COUNT(*) FROM customer c JOIN balance_log b ON b.customer = c.id "+
+		"WHERE b.balance BETWEEN 1 AND c.balance", fmt.Sprint(payments))
+}
+
+func (l ddlLog) refusesToMoveTogether() {
+	l.refuses("", "ALTER TABLE customer SHARD BY (id)", "PLR1807", "ALTER TABLE a SHARD BY (x), b SHARD BY (y)")
+	l.refuses("", "ALTER TABLE customer SHARD BY (id), balance_log SHARD BY (balance)", "PLR1807")
+	l.refuses("online", "ALTER TABLE customer SHARD BY (id), customer SHARD BY NONE", "1066")
+
+	// CREATE is what the second table of any other ALTER TABLE needs.
+	l.exec("CREATE USER half", "GRANT ALL ON shop.customer TO half", "GRANT CREATE, SELECT ON shop.* TO half")
+	db, err := sql.Open("mysql", "half@tcp("+l.source(0).Addr+")/shop")
+	l.must(err)
+	defer db.Close()
+	l.db = db
+	for _, strategy := range []string{"", "direct", "online"} {
+		l.refuses(strategy, shardBoth, "1142", "balance_log")
+	}
+}
+
+func (l ddlLog) cancelsBoth() {
+	l.whilePaying(func() {
+		l.must(l.alter("online --postpone --wait", shardBoth))
+		id := l.lastMigration()
+		l.refuses("", "ALTER TABLE balance_log ADD extra INT", id)
+		l.Pelorus("workflow", "cancel", id, "--wait")
+	})
+	l.wantShards(1, "customer", "balance_log")
+}
+
+func (l ddlLog) movesBoth() {
+	// A snapshot from before the swap would lack rows of the second table too.
+	l.exec("CREATE TABLE unrelated (id INT PRIMARY KEY) SHARD BY (id)")
+	l.must(l.alter("online --postpone --wait", shardBoth))
+	old, err := l.db.Begin()
+	l.must(err)
+	defer func() { _ = old.Rollback() }() // the gateway has rolled it back
+	var n int
+	l.must(old.QueryRow("SELECT COUNT(*) FROM unrelated").Scan(&n))
+
+	l.whilePaying(func() { l.Pelorus("workflow", "switch-traffic", l.lastMigration(), "--wait") })
+	l.wantShards(2, "customer", "balance_log")
+	err = old.QueryRow("SELECT COUNT(*) FROM balance_log").Scan(&n)
+	if !strings.Contains(fmt.Sprint(err), "1213") {
+		l.t.Errorf("an older transaction has got %d, %v", n, err)
+	}
+}
+
+func (l ddlLog) revertsBoth() {
+	l.whilePaying(func() { l.Pelorus("workflow", "reverse-traffic", l.lastMigration(), "--wait") })
+	l.wantShards(1, "customer", "balance_log")
+}
+
+// movesInAllDirections moves tables that differ in their sources and targets. A child precedes its
+// parent, and the first table stays where it is.
+func (l ddlLog) movesInAllDirections() {
+	const columns = " (id INT AUTO_INCREMENT PRIMARY KEY, k INT NOT NULL, n INT NOT NULL"
+	l.exec("CREATE TABLE parent"+columns+")",
+		"CREATE TABLE child"+columns+", FOREIGN KEY (k) REFERENCES parent (id) ON DELETE CASCADE)",
+		"CREATE TABLE gathered"+columns+") SHARD BY (id)",
+		"CREATE TABLE copied"+columns+") SHARD BY REFERENCE",
+		"CREATE TABLE keyless (id INT, k INT, n INT)")
+	tables := []string{"parent", "child", "gathered", "copied", "keyless"}
+	var script []string
+	for _, table := range tables {
+		l.fill(table, customers, "#, #, 0")
+		script = append(script, "UPDATE "+table+" SET n = n + 1 WHERE id = #")
+	}
+	l.exec("INSERT INTO gathered VALUES (9000, 1, 0)", "DELETE FROM gathered WHERE id = 9000")
+	rounds := l.whileRepeating(func() {
+		l.exec("ALTER TABLE customer SHARD BY NONE, child SHARD BY (k), parent SHARD BY (id), " +
+			"gathered SHARD BY NONE, copied SHARD BY (id), keyless SHARD BY (k)")
+	}, script)
+	for _, table := range tables {
+		l.wantValue("SELECT COUNT(*) FROM "+table, fmt.Sprint(customers))
+		l.wantValue("SELECT SUM(n) FROM "+table, fmt.Sprint(rounds))
+	}
+	l.wantShards(1, "gathered")
+	l.wantShards(2, "parent", "child", "copied", "keyless")
+	l.wantOnServers(keysOf("child"), "child_ibfk_1>parent")
+	l.exec("DELETE FROM parent WHERE id > 10", "INSERT INTO gathered (k, n) VALUES (1, 0)")
+	l.wantValue("SELECT COUNT(*) FROM child", "10")
+	l.wantValue("SELECT COUNT(*) FROM gathered WHERE id > 9000", "1")
+}
