@@ -36,7 +36,7 @@ var placementCases = []struct{ sql, want string }{
 	{"ALTER TABLE t SHARD BY (a), d.u SHARD BY (b)", ""},
 	{"ALTER TABLE d.t SHARD BY (a), u SHARD BY (b)", ""},
 	{"ALTER TABLE t SHARD BY (a), u SHARD BY (b), RENAME TO v", ""},
-	{"ALTER TABLE t RENAME TO v, SHARD BY (a), u SHARD BY (b)", ""},
+	{"ALTER TABLE t RENAME TO v, SHARD BY (a), u SHARD BY (b)", "t by[a] using[] 2 clauses opaque"},
 	{"ALTER TABLE t /*!999999 SHARD BY (a), u SHARD BY (b) */", ""},
 	{"CREATE TABLE t (a INT) SHARD BY (a), u SHARD BY (b)", ""},
 
