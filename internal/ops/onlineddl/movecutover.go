@@ -8,6 +8,8 @@ import (
 	"fmt"
 	"slices"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/base/fact"
@@ -79,6 +81,8 @@ type moveAttempt struct {
 	mover *mover
 	// schema has the keys that holdKeys has left.
 	schema constraint.Schema
+	// source is the database before the cutover.
+	source *movement.Database
 	// movement was read at revision, after all shards were locked. An agent can remove a write
 	// block only with that lock, and changes the revision first.
 	movement *reshardv1.Movement
@@ -104,6 +108,9 @@ func (m *mover) tryCutover(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	a := &moveAttempt{attempt: &attempt{job: m.job, w: w, c: c}, mover: m, schema: s}
+	if a.source, err = m.Resolve(ctx, m.database); err != nil {
+		return err
+	}
 	defer a.close()
 	if err := a.lockAll(ctx); err != nil {
 		return err
@@ -305,6 +312,15 @@ func (a *moveAttempt) planVSchemas(ctx context.Context) ([]topo.VSchemaEdit, err
 	doc, err := vschema.Parse(change.Documents[database])
 	if err != nil {
 		return nil, err
+	}
+	// The verification has compared the rows only with the movement's own placements.
+	target := *a.source
+	target.Doc = doc
+	for _, t := range a.movement.GetTables() {
+		if !proto.Equal(target.PlacementOf(t.GetName()), t.GetOnTargets()) {
+			return nil, run.Refused("the copy of table %s does not fit its new vschema entry; repeat the statement",
+				t.GetName())
+		}
 	}
 	for _, r := range all {
 		doc.EditMove(r.Table, func(state *vschema.MoveDoc) { state.Unreplicated = rand.Text() })
