@@ -154,11 +154,10 @@ func (j *Job) stopWrites(ctx context.Context, w *run.Work) error {
 	if err := j.restartStreams(ctx, w); err != nil { // an earlier attempt may have stopped them
 		return err
 	}
+	if err := j.AwaitOpenDDL(ctx, w, m); err != nil {
+		return err
+	}
 	if !w.Dry() {
-		// DDL that is under way could not finish without writes.
-		if err := j.checkNoOpenDDL(ctx, m, w.Stretch(openDDLTimeout)); err != nil {
-			return err
-		}
 		// An agent that removes a write block changes the revision.
 		if _, j.stopRevision, err = j.Movement(ctx); err != nil {
 			return err
@@ -174,6 +173,15 @@ func (j *Job) stopWrites(ctx context.Context, w *run.Work) error {
 	j.stoppedWrites = true
 	j.stopFence = w.StepFence()
 	return nil
+}
+
+// AwaitOpenDDL fails unless the journaled DDL in the keyspaces of m ends soon. That DDL could not
+// finish while writes are stopped. A dry run does not check.
+func (j *Job) AwaitOpenDDL(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
+	if w.Dry() {
+		return nil
+	}
+	return j.checkNoOpenDDL(ctx, m, w.Stretch(openDDLTimeout))
 }
 
 // writesStopped reports whether writes are known to be stopped, which requires that this node

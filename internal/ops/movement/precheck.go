@@ -62,7 +62,8 @@ func (j *Job) precheck(ctx context.Context, w *run.Work) error {
 	if err := j.Switcher.Precheck(ctx, w, m); err != nil {
 		return err
 	}
-	if !move.Reshards(m) { // its sources stop their events together with their writes
+	// The sources of a reshard stop their events together with their writes.
+	if slices.Contains(j.types, primaryType) && !move.Reshards(m) {
 		if err := j.CheckEvents(ctx, w); err != nil {
 			return err
 		}

@@ -32,6 +32,8 @@ func (b Blocker) ExtendCutover(steps []run.Step, whenHeld func(context.Context, 
 	b.Job.CheckStopped = b.checkBlocked
 	stop := movement.StepIndex(steps, "stop writes")
 	steps[stop].Timeout = roundsTimeout // it repeats the rounds if the locks were released after them
+	// A failover needs the shard locks, so a step must give them up soon if a primary hangs.
+	hangTimeout := steps[stop].ProgressTimeout
 	// This step is not urgent, so DDL in the keyspace's other databases goes on. It passes its
 	// locks to the next one, which keeps the agents from removing the triggers in between.
 	steps = slices.Insert(steps, stop, run.Step{
@@ -40,6 +42,7 @@ func (b Blocker) ExtendCutover(steps []run.Step, whenHeld func(context.Context, 
 			Tries: steps[stop].Tries,
 		},
 		Do: b.prepareEarly, Undo: b.removeTriggers, Locks: steps[stop].Locks, Timeout: roundsTimeout,
+		ProgressTimeout: hangTimeout,
 	})
 	steps = slices.Insert(steps, movement.StepIndex(steps, "reduce lag"), run.Step{
 		Step: workflow.Step{
@@ -61,6 +64,7 @@ func (b Blocker) ExtendCutover(steps []run.Step, whenHeld func(context.Context, 
 		Step: workflow.Step{Name: "remove write blocks", Changes: "drops inactive write blocks on the serving side"},
 		// The locks keep the agents from doing the same without pausing transactions.
 		Do: b.removeTriggers, Locks: b.Switcher.Locks(), Timeout: roundsTimeout,
+		ProgressTimeout: hangTimeout,
 	}, run.Step{
 		Step: workflow.Step{Name: "release DDL", Changes: "lets DDL run again"},
 		Do:   b.releaseDDL,

@@ -52,6 +52,11 @@ func (b Blocker) prepareEarly(ctx context.Context, w *run.Work) error {
 	if m == nil || err != nil || !usesPass(m) {
 		return err
 	}
+	// The next step would fail because of it, after all the pauses of this one.
+	if err := b.AwaitOpenDDL(ctx, w, m); err != nil {
+		return err
+	}
+	w.Progress()
 	if err := b.prepare(ctx, w, m); err != nil || w.Dry() {
 		return err
 	}

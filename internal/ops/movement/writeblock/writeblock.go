@@ -308,6 +308,7 @@ func (b Blocker) unblockTables(
 		return err
 	}
 	unblock := func(ctx context.Context, conn *client.Conn, name string) error {
+		defer w.Progress()
 		if err := b.lockTable(ctx, conn, database, name); err != nil {
 			return err
 		}
