@@ -100,7 +100,8 @@ func movedObject(db *vschema.Database, x *parse.DDLStmt) string {
 		return ""
 	}
 	for i, t := range x.Tables {
-		isNewName := i%2 == 1 && i >= len(x.ShardBy) && (x.Verb == "RENAME" || x.Verb == "ALTER")
+		mayRename := x.Verb == "RENAME" || x.Verb == "ALTER"
+		isNewName := mayRename && i%2 == 1 && i >= len(x.ShardBy)
 		isElsewhere := t.Schema.Name != "" && t.Schema.Name != db.Name
 		if !isNewName && !isElsewhere && FollowsHome(db.Document(), t.Name.Name) {
 			return "table " + t.Name.Name

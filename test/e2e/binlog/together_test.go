@@ -79,10 +79,9 @@ func (l ddlLog) wantShards(want int, tables ...string) {
 	}
 }
 
-// lastMigration returns the ID of the newest migration.
-func (l ddlLog) lastMigration() (id string) {
-	var other string
-	l.must(l.db.QueryRow("SHOW PELORUS MIGRATIONS").Scan(&id, &other, &other, &other, &other, &other, &other, &other))
+// lastMigrationID returns the ID of the newest migration.
+func (l ddlLog) lastMigrationID() (id string) {
+	id, _, _, _ = l.lastMigration()
 	return id
 }
 
@@ -155,7 +154,7 @@ func (l ddlLog) refusesToMoveTogether() {
 func (l ddlLog) cancelsBoth() {
 	l.whilePaying(func() {
 		l.must(l.alter("online --postpone --wait", shardBoth))
-		id := l.lastMigration()
+		id := l.lastMigrationID()
 		l.refuses("", "ALTER TABLE balance_log ADD extra INT", id)
 		l.Pelorus("workflow", "cancel", id, "--wait")
 	})
@@ -172,7 +171,7 @@ func (l ddlLog) movesBoth() {
 	var n int
 	l.must(old.QueryRow("SELECT COUNT(*) FROM unrelated").Scan(&n))
 
-	l.whilePaying(func() { l.Pelorus("workflow", "switch-traffic", l.lastMigration(), "--wait") })
+	l.whilePaying(func() { l.Pelorus("workflow", "switch-traffic", l.lastMigrationID(), "--wait") })
 	l.wantShards(2, "customer", "balance_log")
 	err = old.QueryRow("SELECT COUNT(*) FROM balance_log").Scan(&n)
 	if !strings.Contains(fmt.Sprint(err), "1213") {
@@ -181,7 +180,7 @@ func (l ddlLog) movesBoth() {
 }
 
 func (l ddlLog) revertsBoth() {
-	l.whilePaying(func() { l.Pelorus("workflow", "reverse-traffic", l.lastMigration(), "--wait") })
+	l.whilePaying(func() { l.Pelorus("workflow", "reverse-traffic", l.lastMigrationID(), "--wait") })
 	l.wantShards(1, "customer", "balance_log")
 }
 
