@@ -92,7 +92,7 @@ func (f *fixture) moveTables() {
 		return id
 	}
 	f.workflow("cancel", create("commerce.abandoned"))
-	id := create("commerce.handover")
+	id := create("commerce.moved")
 	item.name = "taker.item"
 	f.switchTwice(id, item)
 }
