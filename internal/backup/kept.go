@@ -78,9 +78,9 @@ func (k *KeptStatements) Rewrite(text, session []byte) (markText, markSession []
 	return text, session
 }
 
-// maxRestoreTime is how long a restore from the trash counts as in progress without its second
+// maxTrashTime is how long a move into or out of the trash counts as in progress without its second
 // mark. After that it has been interrupted, and has left a state that the cluster really had.
-const maxRestoreTime = 30 * time.Second
+const maxTrashTime = 30 * time.Second
 
 // trashPeriods returns the parts of a shard's log in which tables lack their rows because the trash
 // renames them. until is when the log ends, in Unix microseconds.
@@ -88,6 +88,7 @@ func (w *openWork) trashPeriods(keyspace string, log []loggedStatement, until in
 	var periods []cut.Statement
 	open := map[[2]string]int{}     // indexes in periods, by database and table
 	renames := map[string][]int64{} // positions by database
+	awaited := map[[2]string]int{}  // like open, for renamed tables near the end of the log
 	for _, s := range log {
 		s.database = cmp.Or(s.restoring, s.restored, w.names[[2]string{keyspace, s.database}], s.database)
 		if s.restoring != "" || s.restored != "" {
@@ -96,14 +97,27 @@ func (w *openWork) trashPeriods(keyspace string, log []loggedStatement, until in
 		if s.takes || s.restoring != "" {
 			renames[s.database] = append(renames[s.database], s.at)
 		}
+		isNearEnd := until < s.time+maxTrashTime.Microseconds()
+		// An archiver that has restarted since the marker logs a plain DROP TABLE or TRUNCATE.
+		if s.returns || s.idempotent && !s.keeping {
+			endKeeping(periods, awaited, s)
+		}
 		switch {
+		case s.takes && isNearEnd:
+			// The marker alone opens no period, because nothing ends that of a copy whose statement
+			// has failed.
+			key := [2]string{s.database, s.taken}
+			if i, found := open[key]; found {
+				periods[i].DoneAt = cut.Never
+				awaited[key] = i
+			}
 		case s.kept, s.returns, s.restored != "":
 			endKeeping(periods, open, s)
 		case s.keeping, s.restoring != "":
 			period := cut.Statement{
 				Database: s.database, Names: s.names, At: s.at, Time: s.time, DoneAt: s.at, DoneTime: s.time,
 			}
-			if s.restoring != "" && until < s.time+maxRestoreTime.Microseconds() {
+			if s.restoring != "" && isNearEnd {
 				period.DoneAt = cut.Never
 			}
 			for _, name := range s.names {

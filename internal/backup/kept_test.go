@@ -86,6 +86,11 @@ func TestCutsAvoidTrashWork(t *testing.T) {
 		}
 		check(log[:1], 2, 2, name == "restore") // the archive ends in the middle
 		check(log[:1], 2, later, false)         // the work was given up
+
+		check(log[:2], 2, 2, name != "copy") // the archive ends right after the rename
+		check(log, len(texts), 9, false)     // it ends right after the work
+		log[len(log)-1].kept = false         // the archiver has restarted since the marker
+		check(log, len(texts), 9, false)
 	}
 }
 

@@ -35,6 +35,8 @@ type statement struct {
 	// takes is true if it renames such a table away. returns is true if it brings one back, because
 	// the statement has failed.
 	takes, returns bool
+	// taken is the table that it renames away, if the text shows that.
+	taken string
 	// restoring and restored have a database at the two marks of a restore from the trash.
 	restoring, restored string
 }
@@ -102,6 +104,11 @@ func readStatement(text string) (s statement, ok bool) {
 		s.restoring = commentValue(text, trash.RestoringComment)
 		s.restored = commentValue(text, trash.RestoredComment)
 		s.takes = strings.HasPrefix(text, marker.RelatedComment+"trash */ RENAME ")
+		if s.takes {
+			if _, tables := objectNames(parseDDL([]byte(text))); len(tables) > 0 {
+				s.taken = tables[0]
+			}
+		}
 		// Any other lies within a swap, or changes nothing.
 		return s, s.isTrashWork()
 	}
