@@ -416,7 +416,8 @@ func (w *Watcher) buildShards(
 	view *topo.KeyspaceView, used map[string]bool, snap *Snapshot,
 ) (shards []*Shard, superseded []*pool.Pool) {
 	name := view.Name
-	dbName := view.Databases[name].DBName
+	// The view of a keyspace that has just been deleted has no databases.
+	dbName := cmp.Or(view.Record.GetDbName(), name)
 	w.pruneTerms(name, view)
 	aliases := map[string][]string{} // by shard
 	for _, alias := range slices.Sorted(maps.Keys(view.Tablets)) {
