@@ -69,7 +69,7 @@ func (clients) Parcels(s *soak) client {
 
 // GlobalIndex drops the global index of the parcels' labels, and creates it again.
 func (operations) GlobalIndex() operation {
-	return operation{lane: "schema", run: func(s *soak) {
+	return operation{lane: "schema", claims: ddl, run: func(s *soak) {
 		s.alterDirectly("parcel", "DROP INDEX by_label", "ADD INDEX by_label (label)")
 		s.sleep(between(s.rng, 0, 5*time.Second))
 		s.alterDirectly("parcel", "DROP INDEX by_label", "ADD GLOBAL INDEX by_label (label)")

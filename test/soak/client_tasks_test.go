@@ -75,7 +75,7 @@ func (clients) Tasks(s *soak) client {
 // WidenTasks adds a column to the tasks while they move, and gives it a value. A move that was
 // planned before the ALTER would lose that value.
 func (operations) WidenTasks() operation {
-	return operation{lane: "schema", run: func(s *soak) {
+	return operation{lane: "scratch", claims: ddl, run: func(s *soak) {
 		// The error of a repeated statement shows that an earlier attempt has taken effect.
 		alter := func(clause string, repeated uint16) {
 			s.moment(func() {

@@ -1,10 +1,13 @@
 package soak
 
-import "github.com/pelorusdb/pelorus/test/harness/bank"
+import (
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
+	"github.com/pelorusdb/pelorus/test/harness/bank"
+)
 
 // Backup takes a full backup, and sometimes verifies it.
 func (operations) Backup() operation {
-	return operation{lane: "backups", run: func(s *soak) {
+	return operation{lane: "backups", claims: modes{claim.BacksUp}, run: func(s *soak) {
 		keyspace := pick(s.rng, bank.Keyspace, bank.Keyspace, sideKeyspace)
 		s.moment(func() { s.run("backup create --wait " + keyspace) })
 		if s.rng.IntN(3) == 0 {
@@ -15,5 +18,6 @@ func (operations) Backup() operation {
 
 // VerifyRows compares the replicas with their primaries under load, and checks the rows' placement.
 func (operations) VerifyRows() operation {
-	return operation{lane: "backups", run: func(s *soak) { s.run("verify --wait " + bank.Keyspace) }}
+	return operation{lane: "backups", claims: modes{claim.Uses},
+		run: func(s *soak) { s.run("verify --wait " + bank.Keyspace) }}
 }

@@ -15,7 +15,7 @@ import (
 // ConnectionShortage lowers max_connections, and sends both gateways more statements at once than
 // fit. The other clients must be served, and the other lanes' workflows must get their connections.
 func (operations) ConnectionShortage() operation {
-	return operation{lane: "tablets", run: func(s *soak) {
+	return operation{lane: "tablets", restartsTablets: true, run: func(s *soak) {
 		const small, usual, readers, duration = 120, 1000, 100, 30 * time.Second
 		setLimit := func(n int) {
 			for _, p := range s.Processes() {

@@ -9,12 +9,13 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/movedatabase"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 	"github.com/pelorusdb/pelorus/test/harness/bank"
 )
 
 // MoveDatabase takes a busy database to another shard with one command.
 func (operations) MoveDatabase() operation {
-	return operation{lane: "databases", run: func(s *soak) {
+	return operation{lane: "databases", claims: databaseHome, run: func(s *soak) {
 		m := s.chooseDatabaseMove()
 		s.moment(func() {
 			s.insist(func() error {
@@ -34,7 +35,7 @@ func (operations) MoveDatabase() operation {
 // MoveDatabaseInSteps copies a busy database, and then either cancels the move or switches, also
 // back and forth.
 func (operations) MoveDatabaseInSteps() operation {
-	return operation{lane: "databases", run: func(s *soak) {
+	return operation{lane: "databases", claims: databaseHome, run: func(s *soak) {
 		m := s.chooseDatabaseMove()
 		var id string
 		s.insist(func() error {
@@ -97,7 +98,7 @@ func (m *databaseMove) try(s *soak, flags string) error {
 // ScratchDatabase creates, fills and drops a database, as a test runner does. It always has the
 // same name, and must inherit nothing from its predecessor.
 func (operations) ScratchDatabase() operation {
-	return operation{lane: "databases", run: func(s *soak) {
+	return operation{lane: "scratch", claims: ddl.and(claim.Drops, claim.Spreads), run: func(s *soak) {
 		s.moment(func() {
 			s.execute(bank.Keyspace, "CREATE DATABASE IF NOT EXISTS "+scratch+pick(s.rng, "", " SHARDING = AUTO"))
 		})

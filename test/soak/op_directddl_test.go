@@ -9,7 +9,7 @@ import (
 // DirectChange alters a table with the default strategy. The streams of an open reshard must follow
 // it.
 func (operations) DirectChange() operation {
-	return operation{lane: "schema", run: func(s *soak) {
+	return operation{lane: "schema", claims: ddl, run: func(s *soak) {
 		s.alterDirectly(pick(s.rng, "account", "log", "member"))
 	}}
 }

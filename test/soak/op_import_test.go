@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 	"github.com/pelorusdb/pelorus/test/harness/bank"
 	"github.com/pelorusdb/pelorus/test/harness/hosted"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -17,7 +18,7 @@ import (
 // Import moves a database from an external server onto the bank's shards. It writes rows through a
 // gateway on either side of the switch, and then completes or goes back.
 func (operations) Import() operation {
-	return operation{lane: "movement", run: func(s *soak) {
+	return operation{lane: "import", claims: ddl.and(claim.Imports, claim.CutsOver, claim.Drops), run: func(s *soak) {
 		const password = "Soak-secret-1"
 		database := s.uniqueName("imported")
 		id := bank.Keyspace + "." + database

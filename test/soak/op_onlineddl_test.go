@@ -13,7 +13,7 @@ import (
 
 // OnlineChange alters a busy table online, and sometimes reverts the change.
 func (operations) OnlineChange() operation {
-	return operation{lane: "schema", run: func(s *soak) {
+	return operation{lane: "schema", claims: migration, run: func(s *soak) {
 		id, table, comment := s.prepareMigration()
 		s.moment(func() { s.drive(id, hasRun(onlineddl.CutOver), "workflow switch-traffic --wait "+id) })
 		s.wantComment(table, comment, true)
@@ -28,7 +28,7 @@ func (operations) OnlineChange() operation {
 // RevertConversion turns strings into numbers online, and reverts that. The strings must come back
 // with their leading zeros, which the numbers do not have.
 func (operations) RevertConversion() operation {
-	return operation{lane: "schema", run: func(s *soak) {
+	return operation{lane: "scratch", claims: ddl.and(migration...), run: func(s *soak) {
 		table := s.uniqueName(scratch)
 		s.moment(func() {
 			s.execute(depot, "CREATE TABLE IF NOT EXISTS "+table+" (id int PRIMARY KEY, n varchar(9)) SHARD BY (id)")
@@ -66,7 +66,7 @@ func (s *soak) revertMigration(id string) bool {
 
 // CancelOnlineChange abandons an online change before its cutover.
 func (operations) CancelOnlineChange() operation {
-	return operation{lane: "schema", run: func(s *soak) {
+	return operation{lane: "schema", claims: migration, run: func(s *soak) {
 		id, table, comment := s.prepareMigration()
 		s.moment(func() { s.drive(id, isCancelled, "workflow cancel --wait "+id) })
 		s.wantComment(table, comment, false)

@@ -12,7 +12,7 @@ import (
 
 // ChangePlacement gives a busy table another placement, and sometimes reverts that.
 func (operations) ChangePlacement() operation {
-	return operation{lane: "placement", run: func(s *soak) {
+	return operation{lane: "placement", claims: placement, run: func(s *soak) {
 		c := s.choosePlacement()
 		var id string
 		if s.rng.IntN(2) == 0 {
@@ -38,7 +38,7 @@ func (operations) ChangePlacement() operation {
 
 // CancelPlacementChange abandons the move of a table before its cutover.
 func (operations) CancelPlacementChange() operation {
-	return operation{lane: "placement", run: func(s *soak) {
+	return operation{lane: "placement", claims: placement, run: func(s *soak) {
 		c := s.choosePlacement()
 		id := s.submitMigration(depot, c.statement())
 		s.moment(func() { s.drive(id, isCancelled, "workflow cancel --wait "+id) })

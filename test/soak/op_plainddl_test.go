@@ -14,7 +14,7 @@ import (
 // PlainDDL takes a table from CREATE to DROP through the gateways. Its placement must follow it,
 // and an ALTER that one row refuses must change no shard.
 func (operations) PlainDDL() operation {
-	return operation{lane: "schema", run: func(s *soak) {
+	return operation{lane: "scratch", claims: ddl, run: func(s *soak) {
 		table, renamed := s.uniqueName(scratch), s.uniqueName(scratch)
 		placement := pick(s.rng, "(id)", "(id)", "(n)", "REFERENCE", "NONE")
 		s.moment(func() {
@@ -46,7 +46,7 @@ func (operations) PlainDDL() operation {
 		s.wantNoTable(depot + "." + renamed)
 		s.insist(func() error { // after a fault, a control node finishes the statement
 			vschema := s.run("vschema show " + depot)
-			if strings.Contains(vschema, `"`+scratch) {
+			if strings.Contains(vschema, table) || strings.Contains(vschema, renamed) {
 				return fmt.Errorf("the vschema has kept a dropped table: %s", vschema)
 			}
 			return nil

@@ -11,7 +11,7 @@ import (
 // BlockingReaders leaves transactions open on the replicas, alters the table that they have read,
 // and kills a primary. Writes must resume although the readers stay.
 func (operations) BlockingReaders() operation {
-	return operation{lane: "schema", run: func(s *soak) {
+	return operation{lane: "schema", claims: ddl, run: func(s *soak) {
 		// Gateways choose a replica for each transaction, so several reach all of them.
 		const readers = 6
 		db := bank.GatewaysFor(s.t, s.Cluster, "bank@replica")[1]

@@ -10,7 +10,7 @@ import (
 // RehearseReshard mirrors the clients' reads to the new shards of a reshard, and then cancels it.
 // No fault or other operation may make a result look different.
 func (operations) RehearseReshard() operation {
-	return operation{lane: "movement", run: func(s *soak) {
+	return operation{lane: "shards", claims: reshard, run: func(s *soak) {
 		id, _, targets := s.createReshard()
 		s.run("reshard rehearse --wait=false --share=20% --duration=1h " + id)
 		s.sleep(between(s.rng, 10*time.Second, 30*time.Second))

@@ -15,7 +15,7 @@ import (
 // Reshard splits the upper shard, or merges it again, and removes the old shards. Shard names and
 // tablet aliases therefore return with other servers behind them.
 func (operations) Reshard() operation {
-	return operation{lane: "movement", run: func(s *soak) {
+	return operation{lane: "shards", claims: reshard, run: func(s *soak) {
 		id, sources, _ := s.createReshard()
 		s.switchTraffic("reshard", id)
 		s.moment(func() { s.drive(id, isDone, "reshard complete --wait "+id) })
@@ -26,7 +26,7 @@ func (operations) Reshard() operation {
 
 // CancelReshard abandons a reshard, sometimes after it has served, and sometimes keeps its rows.
 func (operations) CancelReshard() operation {
-	return operation{lane: "movement", run: func(s *soak) {
+	return operation{lane: "shards", claims: reshard, run: func(s *soak) {
 		id, _, targets := s.createReshard()
 		if s.rng.IntN(2) == 0 {
 			s.switchTraffic("reshard", id)

@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/ops/backups"
 	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 	"github.com/pelorusdb/pelorus/test/harness/bank"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 )
@@ -119,11 +120,12 @@ func (s *soak) isAvoided(at time.Time) bool {
 	})
 }
 
-// RestoreTable restores the accounts beside the live ones. It is in the lane of the reshards,
-// during which it is refused.
+// RestoreTable restores the accounts beside the live ones.
 func (operations) RestoreTable() operation {
-	return operation{lane: "movement", run: func(s *soak) {
+	return operation{lane: "restore", claims: ddl.and(claim.Restores), run: func(s *soak) {
 		const drop = "DROP TABLE IF EXISTS account_old"
+		s.bankVSchema.Lock()
+		defer s.bankVSchema.Unlock()
 		s.insist(func() error {
 			// The command of an earlier attempt may have failed while its workflow went on.
 			res := new(controlv1.ListWorkflowsResponse)

@@ -18,7 +18,7 @@ import (
 // DeclaredReshard splits or merges the upper shard by an edit of the spec, which it sometimes
 // reverts at a random moment.
 func (operations) DeclaredReshard() operation {
-	return operation{lane: "movement", run: func(s *soak) {
+	return operation{lane: "shards", claims: reshard, run: func(s *soak) {
 		declared := s.currentSpec()
 		k := declared.Keyspace(bank.Keyspace)
 		before := k.Shards
@@ -49,7 +49,7 @@ func (operations) DeclaredReshard() operation {
 // RollOutOptions restarts every server with a new option. It shares the lane of the reshards,
 // because it writes the current shards into the spec.
 func (operations) RollOutOptions() operation {
-	return operation{lane: "movement", run: func(s *soak) {
+	return operation{lane: "shards", restartsTablets: true, run: func(s *soak) {
 		declared := s.currentSpec()
 		value := fmt.Sprint(100 + s.rng.IntN(10_000))
 		declared.ServerOptions = []string{"slow_launch_time = " + value}

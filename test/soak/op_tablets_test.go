@@ -12,12 +12,13 @@ const stableShard = "-80"
 
 // PlannedReparent moves a primary.
 func (operations) PlannedReparent() operation {
-	return operation{lane: "tablets", run: func(s *soak) { s.run("reparent planned bank/" + stableShard) }}
+	return operation{lane: "tablets", restartsTablets: true,
+		run: func(s *soak) { s.run("reparent planned bank/" + stableShard) }}
 }
 
 // Clone replaces the data of a replica with a copy of another tablet.
 func (operations) Clone() operation {
-	return operation{lane: "tablets", run: func(s *soak) {
+	return operation{lane: "tablets", restartsTablets: true, run: func(s *soak) {
 		s.insist(func() error {
 			_, err := s.try("tablet clone --wait " + pick(s.rng, s.stableReplicas()...))
 			return err
@@ -28,7 +29,7 @@ func (operations) Clone() operation {
 // LoseSetting turns off the setting of a replica that keeps the labels of writes in its binlog. The
 // agent must restore it, because the merged binlog depends on it once that replica is promoted.
 func (operations) LoseSetting() operation {
-	return operation{lane: "tablets", run: func(s *soak) {
+	return operation{lane: "tablets", restartsTablets: true, run: func(s *soak) {
 		setting := "binlog_rows_query_log_events"
 		if s.Flavor == servers.MariaDB {
 			setting = "binlog_annotate_row_events"

@@ -9,11 +9,12 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 )
 
 // UndoDrop drops or truncates a table, and restores it from the trash.
 func (operations) UndoDrop() operation {
-	return operation{lane: "schema", run: func(s *soak) {
+	return operation{lane: "trash", claims: ddl.and(claim.Untrashes), run: func(s *soak) {
 		table := s.uniqueName(scratch)
 		s.moment(func() {
 			s.execute(depot, fmt.Sprintf("CREATE TABLE IF NOT EXISTS %s (id int PRIMARY KEY, n int) SHARD BY %s",
@@ -61,7 +62,7 @@ func (operations) UndoDrop() operation {
 // KilledTruncate kills the TRUNCATE of a large child table at a random moment, while another
 // session keeps trying to delete the parent of its row. The row must not outlive that parent.
 func (operations) KilledTruncate() operation {
-	return operation{lane: "schema", run: func(s *soak) {
+	return operation{lane: "trash", claims: ddl, run: func(s *soak) {
 		parent := s.uniqueName(scratch)
 		child := parent + "_child"
 		s.moment(func() {

@@ -13,7 +13,7 @@ import (
 // UndoDelete empties a sharded table and undoes that, with the rows of a server's cascade. An undo
 // may be impossible after a fault or a change of primaries, but is never partial.
 func (operations) UndoDelete() operation {
-	return operation{lane: "schema", run: func(s *soak) {
+	return operation{lane: "undo", claims: ddl, run: func(s *soak) {
 		parent, child := s.uniqueName(scratch), s.uniqueName(scratch)
 		s.moment(func() {
 			s.execute(depot, "CREATE TABLE IF NOT EXISTS "+parent+" (id int PRIMARY KEY, n int) SHARD BY (id)")

@@ -14,7 +14,7 @@ import (
 // AddUniqueKey adds a unique key while a transaction writes a duplicate on another shard. Either of
 // them may fail, but they must not both succeed.
 func (operations) AddUniqueKey() operation {
-	return operation{lane: "schema", run: func(s *soak) {
+	return operation{lane: "scratch", claims: ddl, run: func(s *soak) {
 		table := s.uniqueName(scratch)
 		s.moment(func() {
 			s.execute(depot, "CREATE TABLE IF NOT EXISTS "+table+" (id int PRIMARY KEY, n int) SHARD BY (id)")

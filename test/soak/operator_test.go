@@ -48,8 +48,8 @@ func (s *soak) try(command string, more ...string) (string, error) {
 	return string(out), err
 }
 
-// insist repeats an attempt until it succeeds. The cluster may refuse a command at any time, but
-// another failure needs a fault that explains it.
+// insist repeats an attempt until it succeeds. A failure needs a fault that explains it. So does
+// the refusal of an operation, unless the matrix of claims predicts it.
 func (s *soak) insist(attempt func() error) {
 	s.t.Helper()
 	giveUp := time.Now().Add(stuckTimeout)
@@ -65,6 +65,11 @@ func (s *soak) insist(attempt func() error) {
 		failed := exited && exit.ExitCode() != exitRefused || errors.Is(err, errStatement)
 		if failed && !s.followsFault(began) {
 			s.t.Fatalf("a command failed without a fault: %v", err)
+		}
+		if code, isRefused := refusalCode(err); isRefused && s.episode != nil && !s.followsFault(began) {
+			if !s.episodes.predicts(s.episode, began, code) {
+				s.t.Fatalf("the matrix of claims does not predict this refusal: %v", err)
+			}
 		}
 		if time.Now().After(giveUp) {
 			s.t.Fatalf("still failing after %s: %v", stuckTimeout, err)

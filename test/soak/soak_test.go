@@ -39,6 +39,9 @@ var (
 const (
 	// roundLength is how long the lanes start operations before the next checkpoint.
 	roundLength = 2 * time.Minute
+	// lanesPerRound counts those that run beside the faults. More would starve the clients on a
+	// small machine.
+	lanesPerRound = 6
 	// coveringDuration is the duration from which every operation must have run.
 	coveringDuration = 40 * time.Minute
 	// sideKeyspace is an unsharded keyspace without replicas, which no fault hits.
@@ -57,8 +60,13 @@ type (
 
 // operation is something that an operator does to the cluster, or a fault.
 type operation struct {
-	// lane names a group of operations that run one at a time. The lanes overlap.
+	// lane names a group of operations that run one at a time, because their checks would confuse
+	// each other's changes. The lanes overlap, whether or not the matrix of claims allows that.
 	lane string
+	// claims predict which other operations can get it refused.
+	claims modes
+	// restartsTablets is true if it takes servers out of service for a while.
+	restartsTablets bool
 	// run does the whole operation and leaves no workflow open.
 	run func(*soak)
 }
@@ -71,6 +79,8 @@ type soak struct {
 	// rng depends only on the seed and the subtest's name.
 	rng    *rand.Rand
 	faults *nemesis.Nemesis
+	// episode is nil unless the subtest runs an operation.
+	episode *episode
 }
 
 // shared is the state that all subtests have in common.
@@ -101,6 +111,9 @@ type shared struct {
 	tables []string
 	// usage has the resources of each process at the checkpoints.
 	usage map[processID][]usage
+	// bankVSchema is locked to edit the bank's vschema as a file, or to add a table to it.
+	bankVSchema sync.Mutex
+	episodes    episodes
 
 	mu sync.Mutex
 	// done counts the finished operations by name.
@@ -136,12 +149,8 @@ func TestSoak(t *testing.T) {
 		}
 		roundEnd := time.Now().Add(min(roundLength, time.Until(end)))
 		var running sync.WaitGroup
-		for _, l := range lanes {
-			// A lane rests in one round of four. The others then run without its interference, and
-			// without faults every command must succeed.
-			if l.rng.IntN(4) > 0 {
-				running.Go(func() { l.runUntil(s, roundEnd) })
-			}
+		for _, l := range chooseLanes(lanes, testenv.Rand(t, "round", round)) {
+			running.Go(func() { l.runUntil(s, roundEnd) })
 		}
 		if round == 1 && *only == "" {
 			running.Go(func() { s.subtest("upgrade", (*soak).upgrade) })
@@ -150,6 +159,25 @@ func TestSoak(t *testing.T) {
 		s.subtest(fmt.Sprint("checkpoint-", round), (*soak).checkpoint)
 	}
 	s.logf("finished operations: %v", s.done)
+	s.logf("overlaps: %v", s.episodes.overlaps())
+}
+
+// chooseLanes returns those of one round. It prefers the lanes that have operations left to
+// try. The faults rest in one round of three, in which every failure and refusal needs a reason.
+func chooseLanes(lanes []*lane, rng *rand.Rand) (chosen []*lane) {
+	var others []*lane
+	for _, l := range lanes {
+		switch {
+		case l.name != "faults":
+			others = append(others, l)
+		case rng.IntN(3) > 0:
+			chosen = append(chosen, l)
+		}
+	}
+	rng.Shuffle(len(others), reflect.Swapper(others))
+	passes := func(l *lane) int { return l.started / len(l.operations) }
+	slices.SortStableFunc(others, func(a, b *lane) int { return passes(a) - passes(b) })
+	return append(chosen, others[:min(len(others), lanesPerRound)]...)
 }
 
 // neverRun returns the operations that have not finished once. No operation may be running.
@@ -226,7 +254,6 @@ func selectServer(t *testing.T) string {
 // lane runs its operations in a seeded order. Each runs once before any repeats.
 type lane struct {
 	name       string
-	rng        *rand.Rand
 	operations map[string]operation
 	next       []string
 	started    int
@@ -242,9 +269,7 @@ func newLanes(s *soak) []*lane {
 		i := slices.IndexFunc(lanes, func(l *lane) bool { return l.name == op.lane })
 		if i < 0 {
 			i = len(lanes)
-			lanes = append(lanes, &lane{
-				name: op.lane, rng: testenv.Rand(s.t, op.lane), operations: map[string]operation{},
-			})
+			lanes = append(lanes, &lane{name: op.lane, operations: map[string]operation{}})
 		}
 		lanes[i].operations[m.name] = op
 	}
@@ -271,7 +296,12 @@ func (l *lane) runUntil(s *soak, end time.Time) {
 		}
 		name := l.next[0]
 		l.next = l.next[1:]
-		if s.subtest(fmt.Sprintf("%s-%d-%s", l.name, l.started, name), l.operations[name].run) {
+		run := func(s *soak) {
+			s.episode = s.episodes.begin(name, l.operations[name])
+			defer s.episodes.end(s.episode)
+			s.episode.run(s)
+		}
+		if s.subtest(fmt.Sprintf("%s-%d-%s", l.name, l.started, name), run) {
 			s.mu.Lock()
 			s.done[name]++
 			s.mu.Unlock()

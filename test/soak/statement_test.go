@@ -67,18 +67,26 @@ func hasNumber(err error, numbers ...uint16) bool {
 
 var codeInMessage = regexp.MustCompile(`PLR([0-9]{4})`)
 
+// codeIn returns the first error code in a message, or 0.
+func codeIn(message string) errcode.Code {
+	match := codeInMessage.FindStringSubmatch(message)
+	if match == nil {
+		return 0
+	}
+	number, _ := strconv.ParseUint(match[1], 10, 16) // it has four digits
+	return errcode.Code(number)
+}
+
 // isRefusal reports whether another operation can explain the error of a statement.
 func isRefusal(err error) bool {
 	answer, answered := errors.AsType[*mysql.MySQLError](err)
 	if !answered {
 		return false
 	}
-	match := codeInMessage.FindStringSubmatch(answer.Message)
-	if match == nil { // a server's error
+	code := codeIn(answer.Message)
+	if code == 0 { // a server's error
 		return hasNumber(err, errno.LockWaitTimeout, errno.Deadlock)
 	}
-	number, _ := strconv.ParseUint(match[1], 10, 16) // it has four digits
-	code := errcode.Code(number)
 	conflicts := []errcode.Code{
 		errcode.WorkflowConflict, errcode.RefusedByState, errcode.PlacementObstacles, errcode.DatabaseMoving,
 		errcode.DatabaseInUse,

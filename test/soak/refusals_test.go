@@ -1,0 +1,147 @@
+package soak
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"os/exec"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
+)
+
+// The soak starts operations without regard to each other, and lets the claims keep them apart.
+// This file decides whether the matrix of claims predicts a refusal.
+
+// modes lists what an operation may claim.
+type modes []claim.Mode
+
+// The modes of the operations that the soak runs.
+var (
+	ddl          = modes{claim.Defines, claim.RunsDDL, claim.DefinesAtHome, claim.AddsIndex, claim.WritesIndexes}
+	migration    = modes{claim.Alters, claim.MayRevert}
+	placement    = modes{claim.Places, claim.MayMoveBack, claim.CutsOver}
+	reshard      = modes{claim.Reshards, claim.CutsOver, claim.EditsShard}
+	tableMove    = modes{claim.MovesTables, claim.PinsShards, claim.CutsOver}
+	databaseHome = modes{claim.MovesDatabase, claim.MovesTables, claim.CutsOver}
+)
+
+func (m modes) and(more ...claim.Mode) modes { return slices.Concat(m, more) }
+
+// episode is one run of an operation. ended is zero while it runs.
+type episode struct {
+	operation
+	name  string
+	ended time.Time
+}
+
+// episodes records which operations have run at the same time.
+type episodes struct {
+	mu   sync.Mutex
+	list []*episode
+	// pairs has the names of each two operations that have overlapped.
+	pairs map[string]bool
+}
+
+func (all *episodes) begin(name string, op operation) *episode {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	if all.pairs == nil {
+		all.pairs = map[string]bool{}
+	}
+	for _, other := range all.list {
+		if other.ended.IsZero() {
+			all.pairs[min(name, other.name)+"+"+max(name, other.name)] = true
+		}
+	}
+	e := &episode{operation: op, name: name}
+	all.list = append(all.list, e)
+	return e
+}
+
+func (all *episodes) end(e *episode) {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	e.ended = time.Now()
+}
+
+func (all *episodes) overlaps() []string {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	return slices.Sorted(maps.Keys(all.pairs))
+}
+
+// predicts reports whether another operation explains why an attempt of e, which began at some
+// time, was refused with a code.
+func (all *episodes) predicts(e *episode, began time.Time, code errcode.Code) bool {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	isConflict := slices.Contains(conflictCodes, code)
+	return slices.ContainsFunc(all.list, func(other *episode) bool {
+		if hadEnded := !other.ended.IsZero() && other.ended.Before(began); hadEnded || other == e {
+			return false
+		}
+		// The matrix is about data. Work on tablets takes the shard's lock, or leaves it degraded.
+		return other.restartsTablets || isConflict && e.claims.areExcludedBy(other.claims)
+	})
+}
+
+// conflictCodes are the errors that report a cell of the matrix.
+var conflictCodes = []errcode.Code{errcode.WorkflowConflict, errcode.DatabaseMoving, errcode.DatabaseInUse}
+
+func (m modes) areExcludedBy(others modes) bool {
+	for _, wanted := range m {
+		for _, held := range others {
+			if held.CanBeHeld() && claim.Decide(wanted, held) > claim.Yield {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// refusalCode returns the code with which the cluster has refused a command or a statement. An
+// error that invites a retry is no refusal, because cutovers and busy servers cause those.
+func refusalCode(err error) (_ errcode.Code, isRefused bool) {
+	exit, exited := errors.AsType[*exec.ExitError](err)
+	code := codeIn(err.Error())
+	info, _ := errcode.Lookup(code)
+	switch {
+	case info.Retry && !slices.Contains(conflictCodes, code):
+		return code, false
+	case exited:
+		return code, exit.ExitCode() == exitRefused
+	}
+	return code, code != 0 && isRefusal(err)
+}
+
+func TestPredicts(t *testing.T) {
+	for _, tt := range []struct {
+		wanted, held modes
+		code         errcode.Code
+		hasEnded     bool
+		want         bool
+	}{
+		{wanted: reshard, held: tableMove, code: errcode.WorkflowConflict, want: true},
+		{wanted: reshard, held: tableMove, code: errcode.WorkflowConflict, hasEnded: true},
+		{wanted: reshard, held: tableMove, code: errcode.RefusedByState},
+		{wanted: modes{claim.Restores}, held: reshard, code: errcode.WorkflowConflict},
+		{wanted: nil, held: reshard, code: errcode.WorkflowConflict},
+	} {
+		t.Run(fmt.Sprint(tt), func(t *testing.T) {
+			var all episodes
+			holder := all.begin("holder", operation{claims: tt.held})
+			if tt.hasEnded {
+				holder.ended = time.Now().Add(-time.Second)
+			}
+			refused := all.begin("refused", operation{claims: tt.wanted})
+			if got := all.predicts(refused, time.Now(), tt.code); got != tt.want {
+				t.Errorf("predicts() = %t", got)
+			}
+		})
+	}
+}
