@@ -36,6 +36,18 @@ func (operations) ChangePlacement() operation {
 	}}
 }
 
+// ChangePlacements moves the folders and their pages in one cutover.
+func (operations) ChangePlacements() operation {
+	return operation{lane: "placement", claims: placement, run: func(s *soak) {
+		parent, child := s.choosePlacementOf("folder"), s.choosePlacementOf("page")
+		id := s.submitMigration(depot, fmt.Sprintf("%s, %s SHARD BY %s", parent.statement(), child.table, child.to))
+		s.moment(func() { s.drive(id, idleIn(onlineddl.Switched), "workflow switch-traffic --wait "+id) })
+		s.wantPlacement(parent.table, parent.to)
+		s.wantPlacement(child.table, child.to)
+		s.drive(id, isDone, "workflow complete --wait "+id)
+	}}
+}
+
 // CancelPlacementChange abandons the move of a table before its cutover.
 func (operations) CancelPlacementChange() operation {
 	return operation{lane: "placement", claims: placement, run: func(s *soak) {
@@ -54,6 +66,10 @@ func (c placementChange) statement() string {
 }
 
 func (s *soak) choosePlacement() placementChange {
+	return s.choosePlacementOf(pick(s.rng, "crate", "crate", "folder", "page"))
+}
+
+func (s *soak) choosePlacementOf(table string) placementChange {
 	// The key from page to folder is local in two of their six combinations. The folders never
 	// become a reference table, because `database move` refuses a local cascade from one.
 	choices := map[string][]string{
@@ -61,7 +77,7 @@ func (s *soak) choosePlacement() placementChange {
 		"folder": {"NONE", "(id)"},
 		"page":   {"NONE", "(id)", "(folder_id)"},
 	}
-	c := placementChange{table: pick(s.rng, "crate", "crate", "folder", "page")}
+	c := placementChange{table: table}
 	c.from = s.placementOf(c.table)
 	c.to = pick(s.rng, slices.DeleteFunc(choices[c.table], func(to string) bool { return to == c.from })...)
 	return c

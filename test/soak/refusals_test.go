@@ -25,7 +25,7 @@ var (
 	ddl          = modes{claim.Defines, claim.RunsDDL, claim.DefinesAtHome, claim.AddsIndex, claim.WritesIndexes}
 	migration    = modes{claim.Alters, claim.MayRevert}
 	placement    = modes{claim.Places, claim.MayMoveBack, claim.CutsOver}
-	reshard      = modes{claim.Reshards, claim.CutsOver, claim.EditsShard}
+	reshard      = modes{claim.Reshards, claim.CutsOver, claim.EditsShard, claim.SwitchesShards, claim.RetiresShards}
 	tableMove    = modes{claim.MovesTables, claim.PinsShards, claim.CutsOver}
 	databaseHome = modes{claim.MovesDatabase, claim.MovesTables, claim.CutsOver}
 )
