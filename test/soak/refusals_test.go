@@ -109,9 +109,9 @@ func (m modes) areExcludedBy(others modes) bool {
 func refusalCode(err error) (_ errcode.Code, isRefused bool) {
 	exit, exited := errors.AsType[*exec.ExitError](err)
 	code := codeIn(err.Error())
-	info, _ := errcode.Lookup(code)
+	info, isKnown := errcode.Lookup(code)
 	switch {
-	case info.Retry && !slices.Contains(conflictCodes, code):
+	case isKnown && info.Retry && !slices.Contains(conflictCodes, code):
 		return code, false
 	case exited:
 		return code, exit.ExitCode() == exitRefused
