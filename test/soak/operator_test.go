@@ -48,8 +48,8 @@ func (s *soak) try(command string, more ...string) (string, error) {
 	return string(out), err
 }
 
-// insist repeats an attempt until it succeeds. A failure needs a fault that explains it. So does
-// the refusal of an operation, unless the matrix of claims predicts it.
+// insist repeats an attempt until it succeeds. A failure needs a fault that explains it. The
+// refusal of an operation must be predicted; see episodes.predicts.
 func (s *soak) insist(attempt func() error) {
 	s.t.Helper()
 	giveUp := time.Now().Add(stuckTimeout)
@@ -66,8 +66,8 @@ func (s *soak) insist(attempt func() error) {
 		if failed && !s.followsFault(began) {
 			s.t.Fatalf("a command failed without a fault: %v", err)
 		}
-		if code, isRefused := refusalCode(err); isRefused && s.episode != nil && !s.followsFault(began) {
-			if !s.episodes.predicts(s.episode, began, code) {
+		if code, isRefused := refusalCode(err); isRefused && s.episode != nil {
+			if !s.episodes.predicts(s.episode, refusal{began, code, s.followsFault(began)}) {
 				s.t.Fatalf("the matrix of claims does not predict this refusal: %v", err)
 			}
 		}

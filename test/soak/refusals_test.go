@@ -75,19 +75,43 @@ func (all *episodes) overlaps() []string {
 	return slices.Sorted(maps.Keys(all.pairs))
 }
 
-// predicts reports whether another operation explains why an attempt of e, which began at some
-// time, was refused with a code.
-func (all *episodes) predicts(e *episode, began time.Time, code errcode.Code) bool {
+// refusal is one refused command or statement of an episode.
+type refusal struct {
+	began        time.Time
+	code         errcode.Code
+	followsFault bool
+}
+
+// predicts reports whether the matrix or the state of the tablets explains a refusal of e.
+func (all *episodes) predicts(e *episode, r refusal) bool {
 	all.mu.Lock()
 	defer all.mu.Unlock()
-	isConflict := slices.Contains(conflictCodes, code)
-	return slices.ContainsFunc(all.list, func(other *episode) bool {
-		if hadEnded := !other.ended.IsZero() && other.ended.Before(began); hadEnded || other == e {
-			return false
-		}
-		// The matrix is about data. Work on tablets takes the shard's lock, or leaves it degraded.
-		return other.restartsTablets || isConflict && e.claims.areExcludedBy(other.claims)
+	others := slices.DeleteFunc(slices.Clone(all.list), func(other *episode) bool {
+		hadEnded := !other.ended.IsZero() && other.ended.Before(r.began)
+		return hadEnded || other == e
 	})
+	tabletsChange := r.followsFault ||
+		slices.ContainsFunc(others, func(other *episode) bool { return other.restartsTablets })
+	if !slices.Contains(conflictCodes, r.code) {
+		return tabletsChange && slices.Contains(degradedCodes, r.code)
+	}
+	// A fault can hide the answer to an earlier attempt, whose workflow is then in the way.
+	if r.followsFault && e.claims.areExcludedBy(e.claims) {
+		return true
+	}
+	// Work on tablets reserves its shard, which the matrix does not describe.
+	if tabletsChange && e.restartsTablets {
+		return true
+	}
+	return slices.ContainsFunc(others, func(other *episode) bool { return e.claims.areExcludedBy(other.claims) })
+}
+
+// degradedCodes are the refusals that a missing tablet or a lost answer can cause. Zero stands for
+// the command line's own refusals.
+var degradedCodes = []errcode.Code{
+	0, errcode.EvidenceMissing, errcode.RefusedByState, errcode.NoCandidate, errcode.RecordExists,
+	errcode.RecordMissing, errcode.RecordInUse, errcode.WorkflowRefused, errcode.NoControlNode, errcode.NotKept,
+	errcode.NotInArchive, errcode.RestoreTargetExists, errcode.CannotCopy, errcode.NoSuchDropped,
 }
 
 // conflictCodes are the errors that report a cell of the matrix.
@@ -124,12 +148,17 @@ func TestPredicts(t *testing.T) {
 		wanted, held modes
 		code         errcode.Code
 		hasEnded     bool
+		followsFault bool
 		want         bool
 	}{
 		{wanted: reshard, held: tableMove, code: errcode.WorkflowConflict, want: true},
 		{wanted: reshard, held: tableMove, code: errcode.WorkflowConflict, hasEnded: true},
 		{wanted: reshard, held: tableMove, code: errcode.RefusedByState},
 		{wanted: modes{claim.Restores}, held: reshard, code: errcode.WorkflowConflict},
+		{wanted: reshard, code: errcode.EvidenceMissing, followsFault: true, want: true},
+		{wanted: reshard, code: errcode.WorkflowConflict, followsFault: true, want: true},
+		{wanted: ddl, held: reshard, code: errcode.CannotUndo, followsFault: true},
+		{wanted: modes{claim.BacksUp}, held: reshard, code: errcode.WorkflowConflict, followsFault: true},
 		{wanted: nil, held: reshard, code: errcode.WorkflowConflict},
 	} {
 		t.Run(fmt.Sprint(tt), func(t *testing.T) {
@@ -139,7 +168,7 @@ func TestPredicts(t *testing.T) {
 				holder.ended = time.Now().Add(-time.Second)
 			}
 			refused := all.begin("refused", operation{claims: tt.wanted})
-			if got := all.predicts(refused, time.Now(), tt.code); got != tt.want {
+			if got := all.predicts(refused, refusal{time.Now(), tt.code, tt.followsFault}); got != tt.want {
 				t.Errorf("predicts() = %t", got)
 			}
 		})
