@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
@@ -13,7 +14,8 @@ import (
 // TestMaterialize materializes sums and counts of a sharded table under write load into another
 // keyspace. They must stay correct until the workflow is canceled.
 func TestMaterialize(t *testing.T) {
-	for _, flavor := range servers.FlavorsOr(servers.MariaDB) {
+	testenv.Require(t, testenv.Full)
+	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			t.Parallel()
 			fx := &fixture{t: t, Cluster: cluster.Start(t, cluster.Options{Flavor: flavor, Config: `

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 	"github.com/pelorusdb/pelorus/test/harness/workload"
@@ -22,7 +23,8 @@ keyspaces:
 // TestMoveTablesRoundTrip moves tables from an unsharded keyspace to a sharded one and back, under
 // load. Clients must see no errors.
 func TestMoveTablesRoundTrip(t *testing.T) {
-	for _, flavor := range servers.FlavorsOr(servers.MariaDB) {
+	testenv.Require(t, testenv.Full)
+	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			fx := &fixture{t: t, Cluster: cluster.Start(t, cluster.Options{Flavor: flavor, Config: twoKeyspaces})}
 			fx.db = fx.DB("commerce")

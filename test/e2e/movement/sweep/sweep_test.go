@@ -30,8 +30,8 @@ import (
 // Unlike workflowtest.Sweep, which repeats an operation for each point, this needs only one run of
 // it. The test fails for a new kind that it does not reach.
 func TestEveryKind(t *testing.T) {
-	testenv.Require(t, testenv.Full)
-	for _, flavor := range servers.Flavors() {
+	testenv.Require(t, testenv.Gate)
+	for _, flavor := range servers.FlavorsOr(servers.MariaDB) {
 		t.Run(flavor, func(t *testing.T) {
 			f := &fixture{t: t, crashes: servers.TempDir(t), backups: "file://" + servers.TempDir(t)}
 			f.start(flavor, "--shards=-80,80-", "--backup-url", f.backups)
@@ -44,10 +44,15 @@ func TestEveryKind(t *testing.T) {
 			f.sub("suggestion and index", (*fixture).suggestAndIndex)
 			f.sub("backups", (*fixture).backUpAndRestore)
 			f.sub("reshard", (*fixture).reshard)
-			f.wantEveryKind()
+			if injectsCrashes() {
+				f.wantEveryKind()
+			}
 		})
 	}
 }
+
+// injectsCrashes is false in the gate, which runs each kind once and saves the second build.
+func injectsCrashes() bool { return testenv.AtLeast(testenv.Full) }
 
 func (f *fixture) importDatabase() {
 	const password, id = "Sweep-secret-1", "commerce.imported"
@@ -186,7 +191,7 @@ type fixture struct {
 
 func (f *fixture) start(flavor string, args ...string) {
 	f.Cluster = cluster.Start(f.t, cluster.Options{
-		Flavor: flavor, Failpoints: true, Args: append(args, "--replicas=0"),
+		Flavor: flavor, Failpoints: injectsCrashes(), Args: append(args, "--replicas=0"),
 		Env: []string{"PELORUS_WORKFLOW_CRASHES=" + f.crashes},
 	})
 	f.db = f.DB("commerce")
