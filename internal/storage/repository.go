@@ -6,9 +6,9 @@ import (
 	"fmt"
 	"time"
 
-	"golang.org/x/sync/errgroup"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 )
@@ -213,19 +213,14 @@ func (r *Repository) List(ctx context.Context, dir string, recursive bool) ([]st
 
 // Delete removes objects. Missing ones are not an error.
 func (r *Repository) Delete(ctx context.Context, keys ...string) error {
-	group, ctx := errgroup.WithContext(ctx)
-	group.SetLimit(Parallelism)
-	for _, key := range keys {
-		group.Go(func() error {
-			ctx, cancel := context.WithTimeout(ctx, requestTimeout)
-			defer cancel()
-			if err := errors.Join(checkKey(key), ctx.Err()); err != nil {
-				return err
-			}
-			return r.store.Delete(ctx, key)
-		})
-	}
-	if err := group.Wait(); err != nil {
+	if err := fanout.UntilError(ctx, Parallelism, keys, func(ctx context.Context, _ int, key string) error {
+		ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+		defer cancel()
+		if err := errors.Join(checkKey(key), ctx.Err()); err != nil {
+			return err
+		}
+		return r.store.Delete(ctx, key)
+	}); err != nil {
 		return r.unavailable(err)
 	}
 	return nil

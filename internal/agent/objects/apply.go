@@ -6,14 +6,14 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"math"
 	"slices"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
@@ -335,16 +335,12 @@ func (w *writer) createTriggers(ctx context.Context, tables []string, list []*st
 		at := slices.Index(tables, o.GetTable()) % maxTriggerSessions
 		shares[at] = append(shares[at], o)
 	}
-	var g errgroup.Group
-	for _, share := range shares {
-		g.Go(func() error {
-			return w.session(ctx, func(c *dba.Conn) (err error) {
-				for i := 0; err == nil && i < len(share); i++ {
-					err = (&writer{Database: w.Database, conn: c}).create(ctx, share[i])
-				}
-				return err
-			})
+	return fanout.Earliest(len(shares), slices.Collect(maps.Values(shares)), func(_ int, share []*stored.Object) error {
+		return w.session(ctx, func(c *dba.Conn) (err error) {
+			for i := 0; err == nil && i < len(share); i++ {
+				err = (&writer{Database: w.Database, conn: c}).create(ctx, share[i])
+			}
+			return err
 		})
-	}
-	return g.Wait()
+	})
 }

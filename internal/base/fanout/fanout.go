@@ -54,6 +54,21 @@ func All[T any](limit int, items []T, fn func(i int, item T) error) error {
 	return cmp.Or(Errors(limit, items, fn)...)
 }
 
+// Earliest is like All, but returns the error that occurred first in time. Use it where one failure
+// can cause the others, as when it ends a transaction that the calls share.
+func Earliest[T any](limit int, items []T, fn func(i int, item T) error) error {
+	var (
+		earliest error
+		failure  sync.Once
+	)
+	Do(limit, items, func(i int, item T) {
+		if err := fn(i, item); err != nil {
+			failure.Do(func() { earliest = err })
+		}
+	})
+	return earliest
+}
+
 // UntilError is like Do for work that is useless once a part of it has failed. The earliest error
 // cancels the context of the running calls, keeps the others from starting, and is returned. If ctx
 // ends before all calls have started, that counts as an error. A panic also cancels the rest.

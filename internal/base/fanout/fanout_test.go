@@ -43,6 +43,23 @@ func TestAllGoesOnAfterFailure(t *testing.T) {
 	}
 }
 
+func TestEarliestReturnsCause(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
+		results := []error{errors.New("consequence"), errors.New("cause"), nil}
+		var calls atomic.Int32
+		err := Earliest(2, results, func(i int, result error) error {
+			if i == 0 {
+				synctest.Wait()
+			}
+			calls.Add(1)
+			return result
+		})
+		if !errors.Is(err, results[1]) || calls.Load() != 3 {
+			t.Errorf("%d calls ended with %v", calls.Load(), err)
+		}
+	})
+}
+
 // failSecond runs three items. The first waits to be canceled, and the third must not start.
 func failSecond(t *testing.T, fail func() error) error {
 	waiting := make(chan struct{})

@@ -2,10 +2,10 @@ package backend
 
 import (
 	"context"
+	"maps"
 	"slices"
 
-	"golang.org/x/sync/errgroup"
-
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
@@ -39,19 +39,11 @@ func (r *Statement) freeze(ctx context.Context, v *readView) {
 	if v.freezers == nil {
 		v.freezers = map[string]*pool.Conn{}
 	}
-	var group errgroup.Group
-	group.SetLimit(exec.MaxParallel)
-	for _, records := range byShard {
-		// With one query, a shard has nothing to disagree about.
-		if len(records) < 2 {
-			continue
-		}
-		group.Go(func() error {
-			r.freezeShard(ctx, v, records)
-			return nil
-		})
-	}
-	_ = group.Wait() // no function returns an error
+	// With one query, a shard has nothing to disagree about.
+	maps.DeleteFunc(byShard, func(_ string, records []*readRecord) bool { return len(records) < 2 })
+	fanout.Do(exec.MaxParallel, slices.Collect(maps.Values(byShard)), func(_ int, records []*readRecord) {
+		r.freezeShard(ctx, v, records)
+	})
 }
 
 // freezeShard is freeze for the records of one shard.

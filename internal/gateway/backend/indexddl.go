@@ -5,8 +5,7 @@ import (
 	"fmt"
 	"sync/atomic"
 
-	"golang.org/x/sync/errgroup"
-
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
@@ -61,12 +60,9 @@ func (b *Backend) onEachPrimary(ctx context.Context, database string, as identif
 	if db == nil || len(db.Shards) == 0 {
 		return errcode.New(errcode.KeyspaceIncomplete, database, "any key")
 	}
-	var group errgroup.Group
-	group.SetLimit(exec.MaxParallel)
-	for _, sh := range db.Shards {
-		group.Go(func() error { return b.onPrimary(ctx, sh, as, use) })
-	}
-	return group.Wait()
+	return fanout.Earliest(exec.MaxParallel, db.Shards, func(_ int, sh *discovery.Shard) error {
+		return b.onPrimary(ctx, sh, as, use)
+	})
 }
 
 func (b *Backend) onPrimary(ctx context.Context, sh *discovery.Shard, as identify, use func(*pool.Conn) error) error {

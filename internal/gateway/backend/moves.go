@@ -10,8 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/dml"
@@ -384,22 +383,18 @@ func (w *watchedRun) onEachServer(
 ) error {
 	waitCtx, end := w.b.waitContextWithin(ctx)
 	defer end()
-	var group errgroup.Group
-	group.SetLimit(exec.MaxParallel)
-	for shard, server := range servers {
-		group.Go(func() error {
-			switch err := f(waitCtx, shard, server); {
-			case err == nil:
-				return nil
-			case errors.Is(err, errRecordRemains):
-				timeout := wire.Errorf(errno.LockWaitTimeout, "Lock wait timeout exceeded on %s: %v", shard, err)
-				return markRowWait(timeout)
-			case isConnBroken(err):
-				return w.b.orInterrupted(errcode.Wrap(errcode.ServerUnreachable, err, server.Addr()))
-			default:
-				return fmt.Errorf("look for rows that have moved to %s: %w", shard, err)
-			}
-		})
-	}
-	return group.Wait()
+	return fanout.Earliest(exec.MaxParallel, slices.Collect(maps.Keys(servers)), func(_ int, shard string) error {
+		server := servers[shard]
+		switch err := f(waitCtx, shard, server); {
+		case err == nil:
+			return nil
+		case errors.Is(err, errRecordRemains):
+			timeout := wire.Errorf(errno.LockWaitTimeout, "Lock wait timeout exceeded on %s: %v", shard, err)
+			return markRowWait(timeout)
+		case isConnBroken(err):
+			return w.b.orInterrupted(errcode.Wrap(errcode.ServerUnreachable, err, server.Addr()))
+		default:
+			return fmt.Errorf("look for rows that have moved to %s: %w", shard, err)
+		}
+	})
 }

@@ -5,10 +5,11 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"hash/maphash"
+	"maps"
+	"slices"
 	"sync/atomic"
 
-	"golang.org/x/sync/errgroup"
-
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 )
@@ -82,31 +83,27 @@ func (r *Statement) verifyReads(ctx context.Context, v *readView) (agree bool, e
 		return true, nil
 	}
 	var changed atomic.Bool
-	var group errgroup.Group
-	group.SetLimit(exec.MaxParallel)
-	for _, records := range v.history.advance(v.records) {
-		group.Go(func() error {
-			// The transaction has one connection to the shard.
-			for _, record := range records {
-				if changed.Load() {
-					return nil
-				}
-				now, err := r.reread(ctx, record, v.history.seed)
-				if err != nil {
-					return err
-				}
-				if now != record.rows {
-					changed.Store(true)
-					// The series has ended, even if the next attempt sees the old rows again.
-					v.mu.Lock()
-					delete(v.history.latest, record.key)
-					v.mu.Unlock()
-				}
+	byShard := slices.Collect(maps.Values(v.history.advance(v.records)))
+	err = fanout.Earliest(exec.MaxParallel, byShard, func(_ int, records []*readRecord) error {
+		// The transaction has one connection to the shard.
+		for _, record := range records {
+			if changed.Load() {
+				return nil
 			}
-			return nil
-		})
-	}
-	err = group.Wait()
+			now, err := r.reread(ctx, record, v.history.seed)
+			if err != nil {
+				return err
+			}
+			if now != record.rows {
+				changed.Store(true)
+				// The series has ended, even if the next attempt sees the old rows again.
+				v.mu.Lock()
+				delete(v.history.latest, record.key)
+				v.mu.Unlock()
+			}
+		}
+		return nil
+	})
 	return err == nil && !changed.Load(), err
 }
 

@@ -7,8 +7,7 @@ import (
 	"strconv"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -45,18 +44,14 @@ func (b *Backend) ReadSizes(snap *discovery.Snapshot, request *plan.SizeRequest)
 			continue
 		}
 		byShard := make([]map[string]plan.TableSize, len(db.Shards))
-		var group errgroup.Group
-		group.SetLimit(sizeReaders)
-		for i, sh := range db.Shards {
+		// A shard that has failed has no result.
+		_ = fanout.All(sizeReaders, db.Shards, func(i int, sh *discovery.Shard) (err error) {
 			if sh.Primary == nil || !sh.Primary.Healthy() || failed[sh.Primary] {
-				continue
+				return nil
 			}
-			group.Go(func() (err error) {
-				byShard[i], err = b.readShardSizes(ctx, sh, request.Pattern)
-				return err
-			})
-		}
-		_ = group.Wait() // a shard that has failed has no result
+			byShard[i], err = b.readShardSizes(ctx, sh, request.Pattern)
+			return err
+		})
 		if err := b.Interrupted(); err != nil {
 			return nil, err
 		}

@@ -10,8 +10,7 @@ import (
 	"strconv"
 	"sync"
 
-	"golang.org/x/sync/errgroup"
-
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/stamp"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
@@ -78,34 +77,30 @@ func (ins *inserter) send(ctx context.Context, rows []*insertRow) (allNew bool, 
 	// Statements that can wait for each other's rows visit the shards one at a time, so that they
 	// do not deadlock across shards. Plain inserts write all shards at once.
 	spansShards := slices.ContainsFunc(ins.op.Keys, func(key plan.UniqueKey) bool { return key.Scope != plan.LocalKey })
-	var group errgroup.Group
-	group.SetLimit(ins.executor.Parallelism(ins.op.Resolves() || spansShards, len(parts)))
+	limit := ins.executor.Parallelism(ins.op.Resolves() || spansShards, len(parts))
 	var mu sync.Mutex // guards the warnings and the memory account
 	// A row that replaces others is sent alone.
 	role := rows[0].role | ins.firstCopyRole()
 	if len(parts) > 1 && ins.refersToItself() { // the rows of each shard can have parents on the others
 		role |= stamp.Unordered
 	}
-	for _, part := range parts {
-		group.Go(func() error {
-			query := exec.Query{SQL: ins.insertSQL(ins.table, part.rows), Write: true, Serial: true, Role: role}
-			query.Searched = ins.env.Replayable && ins.op.Searches
-			query.KeyspaceIDs = ins.keyspaceIDs(part.rows)
-			result, err := ins.session.Query(ctx, part.shard, query)
-			mu.Lock()
-			defer mu.Unlock()
-			if err == nil {
-				err = ins.receive(part, result)
-			}
-			part.err = err
-			// Any other error may have ended the transaction, so it takes precedence.
-			if isRowError(err) {
-				return nil
-			}
-			return err
-		})
-	}
-	err = group.Wait()
+	err = fanout.Earliest(limit, parts, func(_ int, part *shardInsert) error {
+		query := exec.Query{SQL: ins.insertSQL(ins.table, part.rows), Write: true, Serial: true, Role: role}
+		query.Searched = ins.env.Replayable && ins.op.Searches
+		query.KeyspaceIDs = ins.keyspaceIDs(part.rows)
+		result, err := ins.session.Query(ctx, part.shard, query)
+		mu.Lock()
+		defer mu.Unlock()
+		if err == nil {
+			err = ins.receive(part, result)
+		}
+		part.err = err
+		// Any other error may have ended the transaction, so it takes precedence.
+		if isRowError(err) {
+			return nil
+		}
+		return err
+	})
 
 	for _, part := range parts {
 		if server, ok := errors.AsType[*wire.MySQLError](part.err); ok {

@@ -10,8 +10,7 @@ import (
 	"strconv"
 	"strings"
 
-	"golang.org/x/sync/errgroup"
-
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/stamp"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
@@ -565,30 +564,26 @@ func (w *rowWriter) send(ctx context.Context, batch *keyBatch, settings ...strin
 	w.dropDeprecations(earlierWarnings)
 
 	// The locks on the first copy keep other writers out, so the rest can be written at once.
-	var group errgroup.Group
-	group.SetLimit(exec.MaxParallel)
+	limit := exec.MaxParallel
 	// The copies in two databases can be on one shard, to which the transaction has one connection.
 	if slices.ContainsFunc(w.copies, func(c tableCopy) bool { return c.shard.Database != w.copies[0].shard.Database }) {
-		group.SetLimit(1)
+		limit = 1
 	}
-	for _, other := range w.copies {
-		group.Go(func() error {
-			ok, err := exec.WriteShard(ctx, w.session, other.shard, exec.Query{
-				SQL: statementFor(other.name), Write: true, Internal: true, Role: stamp.Copy, Locked: query.Locked,
-			})
-			if err != nil {
-				return err
-			}
-			// A foreign key can protect a row only on the shard that has its children. IGNORE would
-			// hide that error and let the copies drift apart.
-			sameOutcome := ok.Affected == affected && uint64(ok.Warnings) == warnings
-			if w.modify.op.Ignore && !sameOutcome {
-				return errcode.New(errcode.CopiesDiffer, w.table.String(), "IGNORE skips a row on only some shards")
-			}
-			return nil
+	return fanout.Earliest(limit, w.copies, func(_ int, other tableCopy) error {
+		ok, err := exec.WriteShard(ctx, w.session, other.shard, exec.Query{
+			SQL: statementFor(other.name), Write: true, Internal: true, Role: stamp.Copy, Locked: query.Locked,
 		})
-	}
-	return group.Wait()
+		if err != nil {
+			return err
+		}
+		// A foreign key can protect a row only on the shard that has its children. IGNORE would
+		// hide that error and let the copies drift apart.
+		sameOutcome := ok.Affected == affected && uint64(ok.Warnings) == warnings
+		if w.modify.op.Ignore && !sameOutcome {
+			return errcode.New(errcode.CopiesDiffer, w.table.String(), "IGNORE skips a row on only some shards")
+		}
+		return nil
+	})
 }
 
 // dropDeprecations removes the last statement's warnings about syntax that the gateway has added or

@@ -1,14 +1,12 @@
 package dml
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
 
-	"golang.org/x/sync/errgroup"
-
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -167,17 +165,7 @@ func inParallel(n int, f func(int) error) error {
 	if n == 1 { // the usual case needs no goroutine
 		return f(0)
 	}
-	errs := make([]error, n)
-	var group errgroup.Group
-	group.SetLimit(exec.MaxParallel)
-	for i := range n {
-		group.Go(func() error {
-			errs[i] = f(i)
-			return nil
-		})
-	}
-	_ = group.Wait() // the errors are in errs
-	return cmp.Or(errs...)
+	return fanout.All(exec.MaxParallel, make([]struct{}, n), func(i int, _ struct{}) error { return f(i) })
 }
 
 // check returns nil if a shard has none of the rows' key values. For the first row whose value it

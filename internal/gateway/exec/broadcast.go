@@ -1,12 +1,12 @@
 package exec
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"strings"
 
-	"golang.org/x/sync/errgroup"
-
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/base/rowdata"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -23,17 +23,12 @@ func (e *Executor) broadcast(ctx context.Context, op *plan.Broadcast) (wire.OK, 
 	}
 	query := Query{SQL: op.Text.Append(nil, e.input.Src, e.input.Slots), Write: true}
 	oks := make([]wire.OK, len(shards))
-	errs := make([]error, len(shards))
 	// A failure does not cancel the other shards, because their outcome would then be unknown.
-	var group errgroup.Group
-	group.SetLimit(MaxParallel)
-	for i := range shards {
-		group.Go(func() error {
-			oks[i], errs[i] = WriteShard(ctx, e.session, ShardRef{op.Database, shards[i].Name}, query)
-			return errs[i]
-		})
-	}
-	if group.Wait() != nil {
+	errs := fanout.Errors(MaxParallel, shards, func(i int, shard vschema.ShardInfo) (err error) {
+		oks[i], err = WriteShard(ctx, e.session, ShardRef{op.Database, shard.Name}, query)
+		return err
+	})
+	if cmp.Or(errs...) != nil {
 		return wire.OK{}, broadcastError(op, shards, errs)
 	}
 

@@ -5,8 +5,7 @@ import (
 	"slices"
 	"sync"
 
-	"golang.org/x/sync/errgroup"
-
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
@@ -47,25 +46,22 @@ func (e *Executor) lockCopies(ctx context.Context) error {
 			return err
 		}
 		// The first copy has put the exclusive lockers in one order, so the others need none.
-		var group errgroup.Group
-		group.SetLimit(MaxParallel)
+		var others []ShardRef
 		for _, shard := range shards[1:] {
-			ref := ShardRef{lock.database, shard.Name}
 			// No transaction can commit with the locks of a shard that is down.
-			if !e.session.IsUp(ref) {
-				continue
+			if ref := (ShardRef{lock.database, shard.Name}); e.session.IsUp(ref) {
+				others = append(others, ref)
 			}
-			group.Go(func() error {
-				query := Query{SQL: lock.sql, Lock: true, Internal: true, Optional: true}
-				err := ForEachRow(ctx, e.session, ref, query, func([][]byte) error { return nil })
-				// IsUp knows of an outage only after a statement has met it.
-				if survivesOutage(err) {
-					return e.session.Interrupted()
-				}
-				return err
-			})
 		}
-		if err := group.Wait(); err != nil {
+		if err := fanout.Earliest(MaxParallel, others, func(_ int, ref ShardRef) error {
+			query := Query{SQL: lock.sql, Lock: true, Internal: true, Optional: true}
+			err := ForEachRow(ctx, e.session, ref, query, func([][]byte) error { return nil })
+			// IsUp knows of an outage only after a statement has met it.
+			if survivesOutage(err) {
+				return e.session.Interrupted()
+			}
+			return err
+		}); err != nil {
 			return err
 		}
 	}

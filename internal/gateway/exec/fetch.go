@@ -7,8 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
@@ -58,30 +57,26 @@ func (e *Executor) fetch(
 	ctx, abandon := abandonable(ctx, e.session)
 	defer abandon()
 	f := &fetcher{session: e.session, abandon: abandon}
-	var group errgroup.Group
-	group.SetLimit(e.Parallelism(route.Lock, len(sources)))
-	for i, src := range sources {
+	for _, src := range sources {
 		e.measure(route, measurement{queries: len(src.queries)})
 		e.copyLocks.note(route, src.queries...)
-		group.Go(func() error {
-			// The queries of one shard run in turn, because a transaction has one connection to it.
-			for _, sql := range src.queries {
-				// KILL QUERY can arrive between two queries, when there is none to kill.
-				f.fail(e.session.Interrupted())
-				if f.failed() {
-					break
-				}
-				rows, err := e.session.Query(ctx, src.shard, Query{SQL: sql, Lock: route.Lock})
-				if err != nil {
-					f.fail(err)
-					break
-				}
-				f.read(rows, func(row [][]byte) error { return add(i, row) })
-			}
-			return nil
-		})
 	}
-	_ = group.Wait() // the error is in f.failure
+	fanout.Do(e.Parallelism(route.Lock, len(sources)), sources, func(i int, src source) {
+		// The queries of one shard run in turn, because a transaction has one connection to it.
+		for _, sql := range src.queries {
+			// KILL QUERY can arrive between two queries, when there is none to kill.
+			f.fail(e.session.Interrupted())
+			if f.failed() {
+				break
+			}
+			rows, err := e.session.Query(ctx, src.shard, Query{SQL: sql, Lock: route.Lock})
+			if err != nil {
+				f.fail(err)
+				break
+			}
+			f.read(rows, func(row [][]byte) error { return add(i, row) })
+		}
+	})
 	if f.failed() {
 		return fetched{}, *f.failure.Load()
 	}

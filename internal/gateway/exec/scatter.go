@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
@@ -208,18 +209,13 @@ func (e *Executor) openAll(ctx context.Context, targets []Target, lock bool) (_ 
 			err = cmp.Or(err, failure)
 		}
 	} else {
-		var group errgroup.Group
 		// There are too many shards for one goroutine, or they must be locked one at a time. A
 		// goroutine ends with the first response, so a slow reader does not keep later shards
 		// waiting.
-		group.SetLimit(e.Parallelism(lock, len(targets)))
-		for i, target := range targets {
-			group.Go(func() (err error) {
-				results[i], err = e.session.Query(ctx, target.Shard, Query{SQL: target.SQL, Lock: lock})
-				return err
-			})
-		}
-		err = group.Wait()
+		err = fanout.Earliest(e.Parallelism(lock, len(targets)), targets, func(i int, target Target) (err error) {
+			results[i], err = e.session.Query(ctx, target.Shard, Query{SQL: target.SQL, Lock: lock})
+			return err
+		})
 	}
 	if err != nil {
 		return nil, errors.Join(err, closeAll(results))

@@ -7,8 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"golang.org/x/sync/errgroup"
-
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/stamp"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -95,26 +94,21 @@ func (e *Executor) writeAll(ctx context.Context, targets []Target, role stamp.Ro
 	var mu sync.Mutex // sink is not safe for concurrent use
 	// A failure does not cancel the other queries. That would close their connections, and so end
 	// the client's transaction instead of only this statement.
-	var group errgroup.Group
-	group.SetLimit(e.Parallelism(true, len(targets)))
-	for i, target := range targets {
-		group.Go(func() (err error) {
-			// The statement will be undone, so it need not wait for the locks of further shards.
-			if failed.Load() {
-				return nil
-			}
-			defer func() { failed.CompareAndSwap(false, err != nil) }()
-			rows, err := e.session.Query(ctx, target.Shard, Query{SQL: target.SQL, Write: true, Role: role})
-			if err != nil {
-				return err
-			}
-			mu.Lock()
-			defer mu.Unlock()
-			oks[i], err = FinishWrite(rows, sink)
+	if err := fanout.Earliest(e.Parallelism(true, len(targets)), targets, func(i int, target Target) (err error) {
+		// The statement will be undone, so it need not wait for the locks of further shards.
+		if failed.Load() {
+			return nil
+		}
+		defer func() { failed.CompareAndSwap(false, err != nil) }()
+		rows, err := e.session.Query(ctx, target.Shard, Query{SQL: target.SQL, Write: true, Role: role})
+		if err != nil {
 			return err
-		})
-	}
-	if err := group.Wait(); err != nil {
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		oks[i], err = FinishWrite(rows, sink)
+		return err
+	}); err != nil {
 		return wire.OK{}, err
 	}
 	return sumOK(oks), nil

@@ -18,8 +18,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
@@ -303,16 +302,12 @@ func (w *Writer) writeCopiedRows(ctx context.Context, batches []*move.Batch) err
 			shares[i] = append(shares[i], s)
 		}
 	}
-	g, ctx := errgroup.WithContext(ctx)
-	for i, conn := range conns {
-		g.Go(func() error {
-			return w.runTxn(ctx, conn, shares[i], false, func() (bool, error) {
-				_, rows, err := conn.QueryAll(ctx, move.CheckStreamOwnerSQL(w.id, w.epoch))
-				return len(rows) == 1, err
-			})
+	return fanout.UntilError(ctx, len(conns), conns, func(ctx context.Context, i int, conn *client.Conn) error {
+		return w.runTxn(ctx, conn, shares[i], false, func() (bool, error) {
+			_, rows, err := conn.QueryAll(ctx, move.CheckStreamOwnerSQL(w.id, w.epoch))
+			return len(rows) == 1, err
 		})
-	}
-	return g.Wait()
+	})
 }
 
 // runTxn writes batches in one transaction, or in part of one, after checkOwner has confirmed

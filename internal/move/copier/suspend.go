@@ -10,11 +10,11 @@ import (
 	"strings"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/base/rowdata"
 	"github.com/pelorusdb/pelorus/internal/changes/tailer"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -273,11 +273,9 @@ func (c *copier) saveAtStart(ctx context.Context, p Progress) error {
 	if err != nil {
 		return err
 	}
-	g, ctx := errgroup.WithContext(ctx)
-	for i, w := range c.writers {
-		g.Go(func() error { return w.Write(ctx, nil, c.startPositions[i].String(), progress[i]) })
-	}
-	return g.Wait()
+	return fanout.UntilError(ctx, len(c.writers), c.writers, func(ctx context.Context, i int, w *applier.Writer) error {
+		return w.Write(ctx, nil, c.startPositions[i].String(), progress[i])
+	})
 }
 
 // acceptRequests ends the suspension of the tables with new requests and returns ErrRestart. It

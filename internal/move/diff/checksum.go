@@ -8,12 +8,13 @@ import (
 	"slices"
 	"strconv"
 
+	"golang.org/x/sync/errgroup"
+
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/chunk"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
-
-	"golang.org/x/sync/errgroup"
 )
 
 // sideChecksum is the combined result of move.Table.ChecksumSQL on all servers of one side.
@@ -72,11 +73,10 @@ func combineChecksums(
 	t *move.Table, n int, read func(server int) (serverChecksum, error),
 ) (out sideChecksum, err error) {
 	results := make([]serverChecksum, n)
-	var g errgroup.Group
-	for i := range results {
-		g.Go(func() (err error) { results[i], err = read(i); return err })
-	}
-	if err := g.Wait(); err != nil {
+	if err := fanout.Earliest(len(results), results, func(i int, _ serverChecksum) (err error) {
+		results[i], err = read(i)
+		return err
+	}); err != nil {
 		return out, err
 	}
 	all := new(big.Int)

@@ -6,10 +6,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/chunk"
-
-	"golang.org/x/sync/errgroup"
 )
 
 // unseekableChunkRows is the chunk size if the server must scan the table for every chunk.
@@ -49,11 +48,10 @@ func (p *Pair) Compare(
 		table: t, chunks: chunk.NewScan(t, after, p.sizer), report: report,
 		slots: make(chan struct{}, maxUnreportedChunks), waiting: map[int]Progress{},
 	}
-	g, ctx := errgroup.WithContext(ctx)
-	for _, pair := range append([]*Pair{p}, others...) {
-		g.Go(func() error { return sc.run(ctx, pair) })
-	}
-	return g.Wait()
+	pairs := append([]*Pair{p}, others...)
+	return fanout.UntilError(ctx, len(pairs), pairs, func(ctx context.Context, _ int, pair *Pair) error {
+		return sc.run(ctx, pair)
+	})
 }
 
 // scan distributes the chunks of a table to one or more pairs.
