@@ -285,6 +285,7 @@ func (s *stream) describeMoved(p part, spec *reshardv1.MovedTable, t *move.Table
 	out := copier.Table{
 		Table: t, TargetName: spec.GetInto(), SingleSource: onSources == nil, OnlyOn: p.onlyOn,
 		ShardingColumns: slices.Concat(onSources.GetColumns(), onTargets.GetColumns()),
+		IsShadow:        move.KindOf(p.Movement) == move.KindPlacement,
 	}
 	var err error
 	if out.Placement, err = t.PlacementFromProto(onTargets); err != nil || onSources == nil {

@@ -61,7 +61,7 @@ func NewCascades(keys []catalog.Reference, tables, others []Table, targetDatabas
 	out := &Cascades{keys: keys, others: others}
 	byID := make(map[string]int, len(all))
 	for i, t := range all {
-		if t.TargetName == "" {
+		if t.TargetName == "" || t.IsShadow {
 			byID[t.ID()] = i
 		}
 	}
@@ -73,7 +73,7 @@ func NewCascades(keys []catalog.Reference, tables, others []Table, targetDatabas
 		}
 		l := &link{
 			Reference: k, parent: all[parent], child: all[child], foreign: child >= len(tables),
-			target: all[child].WithName(targetDatabase, ""), reach: map[string]bool{},
+			target: all[child].WithName(targetDatabase, all[child].TargetName), reach: map[string]bool{},
 		}
 		// Each source has its own copy of such a parent, and applies its cascades only to its own
 		// rows.

@@ -203,7 +203,7 @@ func (c *copier) recopying() bool {
 func (c *copier) removeOrphansOf(
 	ctx context.Context, source move.Session, l *link, target int,
 ) (more bool, err error) {
-	where := l.columns.WithoutParent(l.referenced, l.parent.WithName(c.TargetDatabase, ""))
+	where := l.columns.WithoutParent(l.referenced, l.parent.WithName(c.TargetDatabase, l.parent.TargetName))
 	batches := c.newBatches()
 	batches[target].addTask(l.target.NewTask(func(s move.Session) error {
 		x := cascade{link: l, onTarget: target}

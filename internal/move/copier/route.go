@@ -18,6 +18,8 @@ type Table struct {
 	Placement *move.Placement
 	// TargetName is the name of the table on the targets, if it differs.
 	TargetName string
+	// IsShadow is true if that table will replace this one, and so must get its cascades.
+	IsShadow bool
 	// ShardingColumns lists the sharding columns of source and target. DDL that changes one of them
 	// is never applied.
 	ShardingColumns []string

@@ -300,7 +300,7 @@ func (s *stream) applyStatement(ctx context.Context, q tailer.Statement, b *batc
 	}
 	// No server enforces a gained key yet, so its parent can be truncated or dropped.
 	for _, x := range s.parents {
-		if !x.cascades && copier.Affects(q, s.GetDatabase(), x.ParentTable) {
+		if !x.cascades && copier.Affects(q, s.GetDatabase(), x.ParentTable) && !x.survives(q) {
 			return fmt.Errorf("%w: DDL has changed table %s, the parent of foreign key %s", ErrAltered,
 				x.ParentTable, x.Name)
 		}

@@ -325,8 +325,28 @@ func (c *Cutover) check(ctx context.Context) error {
 			return c.obstacle("a new foreign key lets the changes of table " + name + " cascade towards it")
 		}
 	}
-	if c.GetBlocking() {
-		return nil
+	if err := c.checkParentNames(all, serving); err != nil || c.GetBlocking() {
+		return err
 	}
 	return p.checkFollow(all)
+}
+
+// checkParentNames fails if a key has followed the rename of its parent or of a referenced column.
+// The record has the old name, which something else may have taken.
+func (c Change) checkParentNames(all []catalog.Reference, recorded []foreignKey) error {
+	for _, now := range all {
+		k, found := findKey(recorded, now.Name)
+		if !found || now.ChildTable != c.GetTable() {
+			continue
+		}
+		if helperName.MatchString(now.ParentTable) {
+			return ErrParentIsMoving
+		}
+		// The columns are unknown if a parent's cutover has replaced the key during the read.
+		hasOtherColumns := len(now.ParentColumns) > 0 && !sameNames(now.ParentColumns, k.ParentColumns)
+		if !strings.EqualFold(now.ParentTable, k.ParentTable) || hasOtherColumns {
+			return c.obstacle("the table or a column to which foreign key " + k.Name + " refers was renamed")
+		}
+	}
+	return nil
 }

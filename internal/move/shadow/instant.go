@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
 // This file asks a server whether a statement changes only metadata. The answer depends on the
@@ -147,7 +148,8 @@ func ChangesOnlyMetadata(ctx context.Context, conn *client.Conn, admin blockers.
 // AllowsWrites reports whether a server would accept writes to the table while it runs the
 // statement of c. It has the requirements and errors of ChangesOnlyMetadata.
 func AllowsWrites(ctx context.Context, conn *client.Conn, c Change) (bool, error) {
-	s, err := c.statement(conn)
+	mode := ddl.ModeOf(c.GetSqlMode(), conn.ServerVersion())
+	s, err := ddl.ParseAlter(withoutNewName(c.GetSql(), mode), mode)
 	if err != nil {
 		return false, err
 	}
@@ -160,6 +162,23 @@ func AllowsWrites(ctx context.Context, conn *client.Conn, c Change) (bool, error
 		return false, nil
 	}
 	return err == nil, err
+}
+
+// withoutNewName replaces the RENAME TO of an ALTER TABLE, which no trial can run, with a clause
+// that does nothing. A server renames the table at the end, and takes no longer lock for that.
+func withoutNewName(sql string, mode parse.Mode) string {
+	stmt, err := parse.Parse([]byte(sql), mode)
+	alter, isDDL := stmt.(*parse.DDLStmt)
+	if err != nil || !isDDL {
+		return sql
+	}
+	var edits parse.Edits
+	for _, clause := range alter.Clauses {
+		if _, renames := clause.(*parse.RenameTableClause); renames {
+			edits.Replace(clause.Range(), "LOCK = DEFAULT")
+		}
+	}
+	return string(edits.Apply(nil, []byte(sql)))
 }
 
 // tryOnEmptyCopy calls CreateShadow under a random ID, and drops the tables again.

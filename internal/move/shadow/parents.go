@@ -2,10 +2,13 @@ package shadow
 
 import (
 	"context"
+	"encoding/hex"
 	"fmt"
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/changes/marker"
+	"github.com/pelorusdb/pelorus/internal/changes/tailer"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
@@ -14,6 +17,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
 // This file follows the changes of parents. There are two reasons to copy a row again when its
@@ -136,18 +141,87 @@ func loadParents(ctx context.Context, conn *client.Conn, p *plan) (out []*parent
 	return out, nil
 }
 
+// positionsIn defines the referenced columns of a table map, and returns their positions. The
+// parent may have been altered between the event and the start of the stream, in either order.
+func (x *parent) positionsIn(logged *event.Table) (found []int, _ error) {
+	mismatch := x.table.Define(logged)
+	if mismatch == nil {
+		return x.referenced, nil
+	}
+	for _, i := range x.referenced {
+		c := x.table.Columns[i]
+		found = append(found, logged.DefineColumn(event.Definition{Name: c.Name, Type: c.SQL, Charset: c.Charset}))
+	}
+	if slices.Contains(found, -1) {
+		return nil, fmt.Errorf("%w: its parent %s has changed: %w", ErrAltered, logged.Name, mismatch)
+	}
+	return found, nil
+}
+
+// survives reports whether a statement on the parent is known to keep all its rows, the referenced
+// columns and their index.
+func (x *parent) survives(q tailer.Statement) bool {
+	text := []byte(q.Text)
+	if rest, isSwap := strings.CutPrefix(q.Text, marker.SwapComment); isSwap {
+		submitted, _, _ := strings.Cut(rest, " ")
+		text, _ = hex.DecodeString(submitted) // feedComment has encoded it
+	}
+	stmt, err := parse.Parse(text, q.Mode())
+	alter, isDDL := stmt.(*parse.DDLStmt)
+	if err != nil || !isDDL || !ddl.AltersTable(alter) {
+		return false
+	}
+	discards := alter.Ignore || alter.OrReplace
+	isOrdinary := !discards && alter.ShardBy == nil && len(alter.Opaque) == 0
+	return isOrdinary && !slices.ContainsFunc(alter.Clauses, x.mayBreak)
+}
+
+// mayBreak is the opposite of survives for one clause.
+func (x *parent) mayBreak(clause parse.AlterClause) bool {
+	isReferenced := func(column parse.Ident) bool {
+		return slices.ContainsFunc(x.ParentColumns, func(c string) bool { return strings.EqualFold(c, column.Name) })
+	}
+	switch c := clause.(type) {
+	case *parse.AddClause, *parse.MethodClause, *parse.SetClause:
+		return false
+	case *parse.OptionsClause:
+		return slices.ContainsFunc(c.Options, func(o parse.Option) bool { return !ddl.OnlyDescribesTable(o) })
+	case *parse.ChangeClause:
+		return isReferenced(c.Old)
+	case *parse.RenameClause:
+		return c.Part == parse.PartColumn && isReferenced(c.Old)
+	case *parse.DropClause:
+		if c.Part == parse.PartIndex || c.Part == parse.PartConstraint {
+			return strings.EqualFold(c.Name.Name, "PRIMARY") || !x.refersToPrimaryKey()
+		}
+		return c.Part == parse.PartColumn && isReferenced(c.Name)
+	}
+	return true
+}
+
+func (x *parent) refersToPrimaryKey() bool {
+	isSame := func(part catalog.IndexPart, name string) bool { return strings.EqualFold(part.Column, name) }
+	return slices.ContainsFunc(x.table.Definition.Indexes, func(index catalog.Index) bool {
+		return index.Name == "PRIMARY" && slices.EqualFunc(index.Parts, x.ParentColumns, isSame)
+	})
+}
+
 // decodeParentRows adds entries for deleted parent rows and for changed referenced values.
 func decodeParentRows(all []entry, parents []*parent, rows *event.Rows) ([]entry, error) {
 	parents = slices.DeleteFunc(slices.Clone(parents), func(x *parent) bool { return !isTable(x.table, rows.Table) })
 	if len(parents) == 0 {
 		return all, nil
 	}
-	if err := parents[0].table.Define(rows.Table); err != nil {
-		return nil, fmt.Errorf("%w: its parent %s has changed: %w", ErrAltered, rows.Table.Name, err)
+	referenced := make([][]int, len(parents))
+	for i, x := range parents {
+		var err error
+		if referenced[i], err = x.positionsIn(rows.Table); err != nil {
+			return nil, err
+		}
 	}
 	for rows.Next() {
-		for _, x := range parents {
-			before, after, err := keysOf(rows, x.referenced)
+		for i, x := range parents {
+			before, after, err := keysOf(rows, referenced[i])
 			if err != nil {
 				return nil, err
 			}

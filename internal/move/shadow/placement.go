@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
@@ -15,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 )
 
@@ -48,9 +50,13 @@ func StructureDigest(ctx context.Context, conn *client.Conn, c Change) (digest s
 		if err != nil {
 			return "", err
 		}
-		digest += tabledef.Digest(tabledef.StripConstraints(tabledef.StripCounter(text)))
+		digest += structureDigest(text)
 	}
 	return digest, nil
+}
+
+func structureDigest(definition string) string {
+	return tabledef.Digest(tabledef.StripConstraints(tabledef.StripCounter(definition)))
 }
 
 // checkMove is check for a change of placement. It also gives c a record of its own, with the
@@ -68,7 +74,10 @@ func (c *Cutover) checkMove(ctx context.Context) error {
 		if k.isMoving() {
 			return ErrParentIsMoving
 		}
-		if k.Cascades() {
+		// The streams repeat the deletes that cascade from another table of the group.
+		isInGroup := slices.ContainsFunc(c.together, k.refersTo) && !k.refersTo(c.GetTable())
+		isFollowed := isInGroup && k.OnDelete == catalog.Cascade && !catalog.ChangesChildren(k.OnUpdate)
+		if k.Cascades() && !isFollowed {
 			return c.obstacle("foreign key " + k.Name + " may have changed rows that the copy has not seen")
 		}
 	}
@@ -130,24 +139,6 @@ func RestoreChecksSQL(ctx context.Context, conn *client.Conn, c Change, names []
 	// Change feeds have not reported the other names, and so must omit this.
 	return marker.ChangeComment + marker.KeysChangeID + " */ ALTER TABLE " + c.qualified(c.GetTable()) + " " +
 		strings.Join(clauses, ", "), nil
-}
-
-// Counter returns the next AUTO_INCREMENT value of the table on this server, or 0.
-func (c *Cutover) Counter(ctx context.Context) (uint64, error) {
-	d, err := readDefinition(ctx, c.Conn, c.Change, c.GetTable())
-	if err != nil {
-		return 0, err
-	}
-	return d.Counter(), nil
-}
-
-// RaiseCounter makes the shadow table generate no AUTO_INCREMENT value below next.
-func (c *Cutover) RaiseCounter(ctx context.Context, next uint64) error {
-	d, err := readDefinition(ctx, c.Conn, c.Change, c.Target())
-	if err != nil || d.Counter() >= next {
-		return err
-	}
-	return c.setCounter(ctx, next)
 }
 
 // SwapMoved is Swap for a session that need not have blocked the table itself. It does nothing if

@@ -343,7 +343,7 @@ func (a *attempt) fenceKeys(ctx context.Context) error {
 func (a *attempt) close() {
 	for _, s := range a.servers {
 		if s != nil {
-			_ = s.Conn.Close()
+			s.group.Close()
 		}
 	}
 }

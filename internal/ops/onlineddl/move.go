@@ -326,7 +326,7 @@ func (m *mover) eachLocked(ctx context.Context, c shadow.Change, fn func(shadow.
 			return onShard(shard, err)
 		}
 		defer server.Conn.Close()
-		group, err := server.LockGroup(ctx, agentTimeout)
+		group, err := server.LockGroup(ctx, agentTimeout, nil)
 		if err == nil {
 			err = permanent(fn(group))
 		}
@@ -547,7 +547,7 @@ func (m *mover) remove(ctx context.Context, w *run.Work) error {
 		first := *server
 		first.Change = m.helperTables(server.GetKeyspace(), server.GetDatabase())
 		addTables(first.Change, all)
-		group, err := first.LockGroup(ctx, agentTimeout)
+		group, err := first.LockGroup(ctx, agentTimeout, nil)
 		if err != nil {
 			return err
 		}

@@ -169,7 +169,8 @@ func checkCascades(s constraint.Schema, planned *placement.Move) error {
 	if def := s.Catalog.Table(db.Name, table); def != nil {
 		for _, key := range def.ForeignKeys {
 			isRemote := func(remote *vschema.ForeignKey) bool { return remote.Name == key.Name }
-			if key.Cascades() && !slices.ContainsFunc(planned.To.ForeignKeys, isRemote) {
+			isFollowed := slices.Contains(planned.Followed, key.Name)
+			if key.Cascades() && !isFollowed && !slices.ContainsFunc(planned.To.ForeignKeys, isRemote) {
 				errs = append(errs, preflight.Obstacle("foreign key "+key.Name,
 					"only the servers can enforce it, and the binlog does not show what its cascades change",
 					"drop it for the move, or remove it from shard_local"))

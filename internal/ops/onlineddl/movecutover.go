@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/base/rowdata"
 	"github.com/pelorusdb/pelorus/internal/move/shadow"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
@@ -158,7 +159,8 @@ func (a *attempt) lockAll(ctx context.Context) error {
 		cutover, p, err := a.lock(ctx, a.c, shard)
 		if err == nil {
 			a.servers[i] = &server{Cutover: cutover, shard: shard, primary: p}
-			a.servers[i].group, err = cutover.LockGroup(ctx, agentTimeout)
+			dial := func(ctx context.Context) (*client.Conn, error) { return shards.Dial(ctx, p.Tablet, a.deps.Login) }
+			a.servers[i].group, err = cutover.LockGroup(ctx, agentTimeout, dial)
 		}
 		return onShard(shard, err)
 	})
@@ -196,24 +198,10 @@ func (a *moveAttempt) judge(err error) error {
 func (a *moveAttempt) complete(ctx context.Context) error {
 	ctx, cancel := a.phase(ctx)
 	defer cancel()
-	sources := movement.ShardNames(a.movement.GetSources())
-	if err := forEach(a.servers, func(_ int, s *server) error {
-		if s.shard == sources[0] {
-			digest, err := shadow.StructureDigest(ctx, s.Conn, a.c)
-			if err := checkDigest(a.c, digest, err); err != nil {
-				return err
-			}
-		}
-		if !a.c.GetMove().GetStreaming() {
-			hasRows, err := shadow.HasRows(ctx, s.Conn, a.c)
-			if hasRows {
-				err = errNotEmpty
-			}
-			if err != nil {
-				return onShard(s.shard, err)
-			}
-		}
-		return nil
+	states := make([][]shadow.TableState, len(a.servers))
+	if err := forEach(a.servers, func(i int, s *server) (err error) {
+		states[i], err = a.checkBlocked(ctx, s)
+		return onShard(s.shard, err)
 	}); err != nil {
 		return err
 	}
@@ -225,26 +213,37 @@ func (a *moveAttempt) complete(ctx context.Context) error {
 			return a.judge(err)
 		}
 	}
-	for member := range a.c.Tables() {
-		if err := a.carryCounter(ctx, member); err != nil {
-			return err
+	// A deleted row may have had the highest value, and may have been on any shard.
+	next := make([]uint64, len(a.c.Tables()))
+	for _, onServer := range states {
+		for member, state := range onServer {
+			next[member] = max(next[member], state.Counter)
 		}
 	}
-	return nil
+	return a.eachPending(func(s *server) error { return s.group.RaiseCounters(ctx, next) })
 }
 
-// carryCounter raises the AUTO_INCREMENT counters of the shadow tables of one member of the group.
-func (a *moveAttempt) carryCounter(ctx context.Context, member int) error {
-	counters := make([]uint64, len(a.servers))
-	if err := forEach(a.servers, func(i int, s *server) (err error) {
-		counters[i], err = s.group[member].Counter(ctx)
-		return onShard(s.shard, err)
-	}); err != nil {
-		return err
+// checkBlocked returns the states of a server's blocked tables. It fails if one has been altered,
+// or has rows that no stream copies.
+func (a *moveAttempt) checkBlocked(ctx context.Context, s *server) ([]shadow.TableState, error) {
+	states, err := s.group.States(ctx)
+	if s.shard == a.movement.GetSources()[0].GetShard() {
+		digest := ""
+		for _, state := range states {
+			digest += state.Digest
+		}
+		err = checkDigest(a.c, digest, err)
 	}
-	// A deleted row may have had the highest value, and may have been on any shard.
-	next := slices.Max(counters)
-	return a.eachPending(func(s *server) error { return s.group[member].RaiseCounter(ctx, next) })
+	if err != nil || a.c.GetMove().GetStreaming() {
+		return states, err
+	}
+	return states, s.group.Each(ctx, func(c *shadow.Cutover, ctx context.Context) error {
+		hasRows, err := shadow.HasMoreRows(ctx, c.Conn, c.Change, 0)
+		if hasRows {
+			return errNotEmpty
+		}
+		return err
+	})
 }
 
 // decide stores the new vschema, stops the streams and marks the change as decided, all at once.
@@ -377,7 +376,7 @@ func (m *mover) finishCutover(ctx context.Context, w *run.Work) error {
 		if err := m.DropStreams(swapping, s.Conn); err != nil {
 			return err
 		}
-		// The tables are renamed one by one, but all stay blocked until the last one has been.
+		// All tables stay blocked until the last one has been renamed.
 		return s.group.Each(swapping, (*shadow.Cutover).SwapMoved)
 	}); err != nil {
 		return err
@@ -390,14 +389,13 @@ func (m *mover) finishCutover(ctx context.Context, w *run.Work) error {
 	}
 	// Every server's counter is above all values so far. That of an unsharded table is used as it
 	// is.
-	for _, table := range c.Tables() {
+	if err := forEach(c.Tables(), func(_ int, table string) error {
 		if db.Doc.Placement(table) == vschema.Unsharded {
-			continue
+			return nil
 		}
-		if err := m.deps.Schemas.RaiseCounter(swapping, m.database, c.GetDatabase(), table,
-			c.GetShards()[0]); err != nil {
-			return fmt.Errorf("raise the AUTO_INCREMENT counter: %w", err)
-		}
+		return m.deps.Schemas.RaiseCounter(swapping, m.database, c.GetDatabase(), table, c.GetShards()[0])
+	}); err != nil {
+		return fmt.Errorf("raise the AUTO_INCREMENT counter: %w", err)
 	}
 	// The swap can add foreign keys to the servers. A gateway that has missed the announcement must
 	// read them before it writes with the new vschema.

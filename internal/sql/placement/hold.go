@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -15,7 +16,7 @@ import (
 // PlanHold returns the Change that prepares the foreign keys for a move, and leaves the tables
 // where they are. It makes remote those keys that are remote under the goals, and those that
 // cascade into a table, because the binlog does not show what a server's cascade changes. They stay
-// remote until PlanRelease.
+// remote until PlanRelease. Move.Followed has the exceptions.
 //
 // Moves and Obstacles are those of the whole move. If Moves is nil, or Obstacles or Spread is not
 // empty, the rest must not be applied. Conversions also lists the keys that are remote already,
@@ -36,6 +37,11 @@ func PlanHold(s constraint.Schema, database, workflow string, goals ...Goal) (*C
 	final.setMover(workflow, moved...)
 	if err := final.finish(); err != nil {
 		return nil, err
+	}
+	for _, k := range final.keys {
+		if i := slices.Index(moved, k.child); i >= 0 && !k.remote && final.isFollowed(whole.After, k) {
+			whole.Moves[i].Followed = append(whole.Moves[i].Followed, k.Name)
+		}
 	}
 	if whole.Moves == nil || len(whole.Obstacles)+len(whole.Spread) > 0 {
 		return whole, nil
@@ -86,17 +92,44 @@ func (p *planner) setMover(workflow string, tables ...tableName) {
 	}
 }
 
-// isHeld reports whether the move of one of its tables requires a key to be remote.
-func (p *planner) isHeld(k *key) bool {
-	isMoving := func(n tableName) bool {
-		return p.before.VSchema.Database(n.database) != nil && p.document(n.database).Moving[n.table].Workflow != ""
+// moverOf returns the workflow that moves a table, or "".
+func (p *planner) moverOf(n tableName) string {
+	if p.before.VSchema.Database(n.database) == nil {
+		return ""
 	}
+	return p.document(n.database).Moving[n.table].Workflow
+}
+
+// isHeld reports whether the move of one of its tables requires a key to be remote. s has the
+// planned placements.
+func (p *planner) isHeld(s constraint.Schema, k *key) bool {
+	isMoving := func(n tableName) bool { return p.moverOf(n) != "" }
 	// A new key may reach the servers only after the cutover, when it no longer fits them.
 	// A swap cannot carry a key between two databases.
 	if k.wasRemote || k.declared != nil || k.child.database != k.ParentDatabase {
 		return isMoving(k.child) || isMoving(k.parent())
 	}
-	return k.Cascades() && isMoving(k.child)
+	return k.Cascades() && isMoving(k.child) && !p.isFollowed(s, k)
+}
+
+// isFollowed reports whether the streams that move the child of a local key can repeat its cascades
+// exactly. They see the deletes in a parent that moves with it. An update, or a cascade through
+// several tables, would depend on which rows they have copied so far.
+func (p *planner) isFollowed(s constraint.Schema, k *key) bool {
+	onlyDeletes := k.OnDelete == catalog.Cascade && !catalog.ChangesChildren(k.OnUpdate)
+	movesWithParent := k.child.database == k.ParentDatabase && p.moverOf(k.child) == p.moverOf(k.parent())
+	continues := func(next *key) bool { return next.parent() == k.child && next.Cascades() }
+	if !onlyDeletes || !movesWithParent || slices.ContainsFunc(p.keys, continues) {
+		return false
+	}
+	// Only one shard's stream reads a reference table. A revert starts from the planned placements.
+	for _, state := range []constraint.Schema{p.before, s} {
+		parent := state.VSchema.Database(k.ParentDatabase).Resolve(k.parent().table)
+		if parent == nil || parent.Reference || !p.fitsServers(state, k) {
+			return false
+		}
+	}
+	return true
 }
 
 // keysAround returns the remote keys of some tables, and those whose cascades could violate one of

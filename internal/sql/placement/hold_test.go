@@ -122,3 +122,40 @@ func TestOnlyCascadesAreHeld(t *testing.T) {
 		child.release(wants[1]...)
 	}
 }
+
+func TestCascadesWithinAGroup(t *testing.T) {
+	const deletes = "ON DELETE CASCADE"
+	for name, tc := range map[string]struct {
+		action, setup string
+		parent        parse.ShardBy
+		isFollowed    bool
+	}{
+		"an audit table": {deletes, "CREATE TRIGGER g AFTER UPDATE ON p FOR EACH ROW " +
+			"INSERT INTO c (p, n) VALUES (NEW.id, 1)", shardBy("id"), true},
+		"updates": {deletes + " ON UPDATE CASCADE", "", shardBy("id"), false},
+		"apart":   {deletes, "", shardBy("n"), false},
+		"a further cascade": {deletes, "ALTER TABLE c ADD up INT, ADD FOREIGN KEY (p, up) REFERENCES c (p, n) " +
+			deletes, shardBy("id"), false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := newCluster(t, catalogtest.MySQL, `{"sharded": true}`)
+			c.mustRun(t, "CREATE TABLE p (id INT PRIMARY KEY, n INT)", "CREATE TABLE c (p INT, n INT, "+
+				"PRIMARY KEY (p, n), CONSTRAINT k FOREIGN KEY (p) REFERENCES p (id) "+tc.action+")")
+			if tc.setup != "" {
+				c.mustRun(t, tc.setup)
+			}
+			child := c.mover(t, "c", shardBy("p"))
+			goals := []Goal{{"c", child.target}, {"p", c.mover(t, "p", tc.parent).target}}
+			hold, err := PlanHold(c.Schema, "shop", "shop.c", goals...)
+			if err != nil || len(hold.Obstacles) > 0 {
+				t.Fatalf("got %+v, %v", hold, err)
+			}
+			isFollowed, staysLocal := len(hold.Moves[0].Followed) > 0, len(hold.Conversions) == 0
+			if isFollowed != tc.isFollowed || staysLocal != tc.isFollowed {
+				t.Errorf("follows %v and converts %v", hold.Moves[0].Followed, hold.Conversions)
+			}
+			cutover, err := PlanMove(hold.After, "shop", goals...)
+			child.apply(cutover, err, nil)
+		})
+	}
+}

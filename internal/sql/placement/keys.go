@@ -115,7 +115,7 @@ func (p *planner) classify(s constraint.Schema) {
 		awaitsParent := k.declared == nil && p.def(k.parent()) == nil
 		isDecided := k.isFixed || awaitsParent || p.optsOut(k)
 		if !isDecided {
-			k.remote = p.isHeld(k) || !p.fitsServers(s, k)
+			k.remote = p.isHeld(s, k) || !p.fitsServers(s, k)
 		}
 		if k.remote {
 			remote = append(remote, k)

@@ -20,7 +20,7 @@ import (
 // database. The catalogs should include events.
 func Related(c *vschema.Cluster, database string) []string { return related(c, []string{database}) }
 
-// MaxGoals limits the tables of one move. Their writes wait while each shard swaps them in turn.
+// MaxGoals limits the tables of one move. Each needs a session on every shard, or a turn in one.
 const MaxGoals = 16
 
 // Goal is an existing table and the placement that it is to get.

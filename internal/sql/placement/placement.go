@@ -97,6 +97,9 @@ type Conversion struct {
 type Move struct {
 	From, To *vschema.Table // To belongs to Change.After
 	Target   Target
+	// Followed names the table's cascading keys that stay on the servers, because the streams
+	// repeat their cascades. Only PlanHold sets it.
+	Followed []string
 }
 
 // MovedTables returns the tables of the Moves, as the servers spell them.

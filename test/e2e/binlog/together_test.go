@@ -24,7 +24,7 @@ func TestMovingTogether(t *testing.T) {
 	eachFlavorWithLog(t, func(*testing.T) options { return options{} }, func(l ddlLog) {
 		l.exec("CREATE TABLE customer (id INT PRIMARY KEY, balance INT NOT NULL)",
 			"CREATE TABLE balance_log (customer INT NOT NULL, balance INT NOT NULL, "+
-				"PRIMARY KEY (customer, balance), FOREIGN KEY (customer) REFERENCES customer (id))",
+				"PRIMARY KEY (customer, balance), FOREIGN KEY (customer) REFERENCES customer (id) ON DELETE CASCADE)",
 			"CREATE TRIGGER audit AFTER UPDATE ON customer FOR EACH ROW "+
 				"INSERT INTO balance_log (customer, balance) VALUES (NEW.id, NEW.balance)")
 		l.fill("customer", customers, "#, 0")
@@ -46,6 +46,7 @@ func TestMovingTogether(t *testing.T) {
 		step("move", ddlLog.movesBoth)
 		step("revert", ddlLog.revertsBoth)
 		step("different placements", ddlLog.movesInAllDirections)
+		step("migrations of a parent and its children", ddlLog.revertsAfterParent)
 	})
 }
 
@@ -127,7 +128,12 @@ func (l ddlLog) whilePaying(change func()) {
 	const pay = "UPDATE customer SET balance = balance + 1 WHERE id = #"
 	var payments int
 	l.must(l.db.QueryRow("SELECT SUM(balance) FROM customer").Scan(&payments))
-	payments += l.whileRepeating(change, []string{pay},
+	// Only the cascade removes the audit rows of these customers.
+	comeAndGo := []string{
+		"INSERT INTO customer VALUES (100#, 0)", "UPDATE customer SET balance = 1 WHERE id = 100#",
+		"DELETE FROM customer WHERE id = 100#",
+	}
+	payments += l.whileRepeating(change, append(comeAndGo, pay),
 		[]string{"BEGIN", "SELECT COUNT(*) FROM balance_log WHERE customer = #", pay, "COMMIT"})
 	l.wantValue("SELECT SUM(balance) FROM customer", fmt.Sprint(payments))
 	l.wantValue("SELECT COUNT(*) FROM balance_log", fmt.Sprint(payments))
@@ -214,4 +220,28 @@ func (l ddlLog) movesInAllDirections() {
 	l.exec("DELETE FROM parent WHERE id > 10", "INSERT INTO gathered (k, n) VALUES (1, 0)")
 	l.wantValue("SELECT COUNT(*) FROM child", "10")
 	l.wantValue("SELECT COUNT(*) FROM gathered WHERE id > 9000", "1")
+}
+
+// revertsAfterParent reverts two migrations after their tables' parent has been swapped. One has
+// kept its key, and the other gets it back.
+func (l ddlLog) revertsAfterParent() {
+	l.exec("CREATE TABLE team (id INT PRIMARY KEY, n INT)")
+	l.fill("team", 5, "#, 0")
+	var ids []string
+	for table, clause := range map[string]string{"player": "", "coach": ", DROP FOREIGN KEY of_coach"} {
+		l.exec("CREATE TABLE " + table + " (id INT PRIMARY KEY, n INT, CONSTRAINT of_" + table +
+			" FOREIGN KEY (id) REFERENCES team (id) ON DELETE CASCADE)")
+		l.fill(table, 5, "#, 0")
+		l.must(l.alter("online --wait", "ALTER TABLE "+table+" MODIFY n BIGINT"+clause))
+		ids = append(ids, l.lastMigrationID())
+	}
+	l.must(l.alter("online --wait", "ALTER TABLE team ADD name TEXT FIRST"))
+	l.Pelorus("workflow", "complete", l.lastMigrationID(), "--wait")
+	l.exec("DELETE FROM coach WHERE id = 2", "DELETE FROM team WHERE id = 2")
+	for _, id := range ids {
+		l.Pelorus("workflow", "reverse-traffic", id, "--wait")
+		l.Pelorus("workflow", "complete", id, "--wait")
+	}
+	l.wantValue("SELECT COUNT(*) FROM player", "4")
+	l.wantOnServers(keysOf("coach"), "of_coach>team")
 }

@@ -2,6 +2,7 @@ package event
 
 import (
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -54,6 +55,18 @@ func (t *Table) Define(defs []Definition) error {
 	}
 	t.Columns, t.unsized = columns, false
 	return nil
+}
+
+// DefineColumn is Define for one column, which it finds by name, so the others may have changed.
+// It returns the column's position, or -1 if the table map has no such column or no names.
+func (t *Table) DefineColumn(def Definition) int {
+	columns := slices.Clone(t.Columns)
+	at := slices.IndexFunc(columns, func(c Column) bool { return strings.EqualFold(c.Name, def.Name) })
+	if at < 0 || !columns[at].define(&def) {
+		return -1
+	}
+	t.Columns = columns
+	return at
 }
 
 // define applies d to the column and reports whether they match.
