@@ -38,8 +38,8 @@ type Keyspace struct {
 	// Restore is the open workflow that creates the keyspace with RestoredShards, if any.
 	Restore        *workflowv1.Workflow
 	RestoredShards []string
-	// Backup is the ID of a running backup or its verification, which a restart would interrupt.
-	Backup string
+	// RestartBlocker is the ID of a workflow that a restart would interrupt, such as a backup.
+	RestartBlocker string
 	// Holders are the claims of the operations in the keyspace.
 	Holders []*workflowv1.Holder
 }

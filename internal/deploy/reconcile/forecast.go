@@ -115,7 +115,7 @@ func (c *Cluster) assumeWorkflowsEnd(rec *reconcilev1.Record, now time.Time) {
 	clear(c.Calls)
 	clear(c.Backlogs)
 	for _, k := range c.Keyspaces {
-		k.Backup = ""
+		k.RestartBlocker = ""
 	}
 	for _, k := range rec.GetKeyspaces() {
 		w := c.Workflows[k.GetReshard().GetWorkflow()]

@@ -283,7 +283,7 @@ func (s *shard) nextRemoval() *member {
 func (s *shard) disruptionObstacle(m *member) string {
 	// A backup cannot finish while tablets and control nodes have different storages.
 	changesStorage := m.settings().GetBackupUrl() != s.settingsFor(m).GetBackupUrl()
-	if id := s.keyspace.seen.Backup; id != "" && m.tablet.Healthy && !changesStorage {
+	if id := s.keyspace.seen.RestartBlocker; id != "" && m.tablet.Healthy && !changesStorage {
 		return "workflow " + id + " is running"
 	}
 	return cmp.Or(s.seen.obstacle(), s.unhealthyTablet(m))

@@ -20,13 +20,15 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
 func verifyRequest(spec *backupv1.VerifySpec, by string) run.Request {
 	return run.Request{
 		ID: run.NewID(spec.GetKeyspace(), "backup-verify", time.Now()), Kind: KindVerify, Spec: spec, By: by,
-		Title: "verify backup " + spec.GetId(),
+		Title:  "verify backup " + spec.GetId(),
+		Claims: []*claim.Claim{claim.VerifiesBackup.On(claim.Path{Keyspace: spec.GetKeyspace()})},
 	}
 }
 

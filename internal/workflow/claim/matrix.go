@@ -52,6 +52,8 @@ const (
 	Untrashes Mode = "untrashes"
 	// BacksUp copies servers.
 	BacksUp Mode = "backs up"
+	// VerifiesBackup restores a backup into scratch servers, which the agents run.
+	VerifiesBackup Mode = "verifies backup"
 	// Uses only needs a database to exist.
 	Uses Mode = "uses"
 )
@@ -64,6 +66,8 @@ const (
 	DefinesAtHome Mode = "defines at home"
 	// EditsShard deletes a shard, or changes whether it serves.
 	EditsShard Mode = "edits shard"
+	// Restarts restarts or replaces a healthy tablet, to apply a change of the cluster file.
+	Restarts Mode = "restarts"
 	// RetiresShards takes the writes away from shards whose rows a reshard has copied.
 	RetiresShards Mode = "retires shards"
 	// CopiesSchema reads the definitions of a database after a barrier has stopped new DDL.
@@ -130,42 +134,45 @@ var columns = []column{
 	{BacksUp, "is backing up"},                         // Bk
 	{Uses, "is using"},                                 // Us
 	{SwitchesShards, "is switching the traffic of"},    // Sw
+	{VerifiesBackup, "is verifying a backup of"},       // Vb
 }
 
 // matrix has a row for the wanted mode, and a column for the held one. docs/design/claims.md gives
 // the reasons. After a change, run the tests of this package with -rewrite to update the
 // manual.
 var matrix = map[Mode]string{
-	//               Rs Pn MD Im MT Pl PW Al AW Fe Fi Sp Df DD CO Re Un Bk Us Sw
-	Reshards:       "R  R  R  R  R  R  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
-	PinsShards:     "R  R  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
-	MovesDatabase:  "R  .  R  R  R  R  .  .  .  R  R  W  .  .  .  .  W  .  .  .",
-	Imports:        "R  .  R  R  R  R  .  R  R  R  R  W  .  .  .  .  .  .  .  .",
-	MovesTables:    "R  .  R  R  R  R  .  R  R  R  R  W  .  .  .  .  .  .  .  .",
-	Places:         "R  .  R  R  R  R  Y  R  Y  R  R  .  W  .  .  .  .  .  .  .",
-	MayMoveBack:    ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
-	Alters:         ".  .  .  R  R  R  Y  R  Y  .  R  W  W  .  .  .  .  .  .  W",
-	MayRevert:      ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
-	Feeds:          ".  .  R  R  R  R  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
-	Fills:          ".  .  R  R  R  R  .  R  R  .  R  .  .  .  .  .  .  .  .  .",
-	Spreads:        ".  .  R  R  R  .  .  R  .  .  .  .  .  .  .  .  .  .  .  .",
-	Defines:        ".  .  .  .  .  B  .  .  .  .  .  .  W  .  .  .  .  .  .  .",
-	RunsDDL:        ".  .  .  .  .  .  .  .  .  .  .  .  .  .  W  .  .  .  .  .",
-	CutsOver:       ".  .  .  .  .  .  .  .  .  .  .  .  .  W  .  .  W  .  .  .",
-	Restores:       ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  R  .  .  .  .",
-	Untrashes:      ".  .  .  .  .  .  .  .  .  .  .  .  .  .  W  .  .  .  .  .",
-	BacksUp:        ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
-	Uses:           ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
-	SwitchesShards: ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
-	Drops:          ".  .  R  R  R  R  Y  R  Y  R  R  W  W  W  .  R  W  .  W  .",
-	DefinesAtHome:  ".  .  R  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
-	EditsShard:     "R  R  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
-	RetiresShards:  ".  .  .  .  .  .  .  W  Y  .  .  .  .  .  .  .  .  .  .  .",
-	CopiesSchema:   ".  .  .  .  .  .  .  .  .  .  .  .  .  W  .  .  .  .  .  .",
-	AddsIndex:      ".  .  .  B  B  B  B  B  B  .  B  .  W  .  .  .  .  .  .  .",
-	RepairsIndex:   "W  .  .  Q  Q  Q  B  B  B  .  Q  .  W  .  .  .  .  .  .  .",
-	WritesIndexes:  "B  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
-	TidiesIndexes:  "Q  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  W  .  .",
+	//               Rs Pn MD Im MT Pl PW Al AW Fe Fi Sp Df DD CO Re Un Bk Us Sw Vb
+	Reshards:       "R  R  R  R  R  R  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
+	PinsShards:     "R  R  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
+	MovesDatabase:  "R  .  R  R  R  R  .  .  .  R  R  W  .  .  .  .  W  .  .  .  .",
+	Imports:        "R  .  R  R  R  R  .  R  R  R  R  W  .  .  .  .  .  .  .  .  .",
+	MovesTables:    "R  .  R  R  R  R  .  R  R  R  R  W  .  .  .  .  .  .  .  .  .",
+	Places:         "R  .  R  R  R  R  Y  R  Y  R  R  .  W  .  .  .  .  .  .  .  .",
+	MayMoveBack:    ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
+	Alters:         ".  .  .  R  R  R  Y  R  Y  .  R  W  W  .  .  .  .  .  .  W  .",
+	MayRevert:      ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
+	Feeds:          ".  .  R  R  R  R  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
+	Fills:          ".  .  R  R  R  R  .  R  R  .  R  .  .  .  .  .  .  .  .  .  .",
+	Spreads:        ".  .  R  R  R  .  .  R  .  .  .  .  .  .  .  .  .  .  .  .  .",
+	Defines:        ".  .  .  .  .  B  .  .  .  .  .  .  W  .  .  .  .  .  .  .  .",
+	RunsDDL:        ".  .  .  .  .  .  .  .  .  .  .  .  .  .  W  .  .  .  .  .  .",
+	CutsOver:       ".  .  .  .  .  .  .  .  .  .  .  .  .  W  .  .  W  .  .  .  .",
+	Restores:       ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  R  .  .  .  .  .",
+	Untrashes:      ".  .  .  .  .  .  .  .  .  .  .  .  .  .  W  .  .  .  .  .  .",
+	BacksUp:        ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
+	Uses:           ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
+	SwitchesShards: ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
+	VerifiesBackup: ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
+	Drops:          ".  .  R  R  R  R  Y  R  Y  R  R  W  W  W  .  R  W  .  W  .  .",
+	DefinesAtHome:  ".  .  R  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
+	EditsShard:     "R  R  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
+	Restarts:       ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  W  .  .  W",
+	RetiresShards:  ".  .  .  .  .  .  .  W  Y  .  .  .  .  .  .  .  .  .  .  .  .",
+	CopiesSchema:   ".  .  .  .  .  .  .  .  .  .  .  .  .  W  .  .  .  .  .  .  .",
+	AddsIndex:      ".  .  .  B  B  B  B  B  B  .  B  .  W  .  .  .  .  .  .  .  .",
+	RepairsIndex:   "W  .  .  Q  Q  Q  B  B  B  .  Q  .  W  .  .  .  .  .  .  .  .",
+	WritesIndexes:  "B  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
+	TidiesIndexes:  "Q  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  W  .  .  .",
 }
 
 const cellWidth = 3

@@ -257,3 +257,18 @@ func TestErrorListsAllHolders(t *testing.T) {
 		t.Errorf("got %v", got)
 	}
 }
+
+// A movement resumes after a restart and can last for days, so it must not delay a rollout.
+func TestOnlyBackupsDelayRestarts(t *testing.T) {
+	whole := claim.Path{Keyspace: "k"}
+	restart := &workflowv1.Workflow{Claims: []*claim.Claim{claim.Restarts.On(whole)}}
+	verification := operation{name: backup, claims: func(claim.Path) []*claim.Claim {
+		return []*claim.Claim{claim.VerifiesBackup.On(whole)}
+	}}
+	for _, open := range append(holding(), verification) {
+		got := try(t, restart, open.record("k.open", path("-80", "d", "t"))).Answer()
+		if (got != claim.Allow) != (open.name == backup) {
+			t.Errorf("a restart during %s: %s", open.name, words[got])
+		}
+	}
+}

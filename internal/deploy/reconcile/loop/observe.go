@@ -66,6 +66,10 @@ func (l *Loop) Observe(ctx context.Context, rec *reconcilev1.Record) (*reconcile
 		if k.Holders, _, err = l.Topo.Holders(ctx, claim.Reshards.On(claim.Path{Keyspace: name})); err != nil {
 			return nil, err
 		}
+		restart := claim.Restarts.On(claim.Path{Keyspace: name})
+		if conflicts := claim.Check([]*claim.Claim{restart}, k.Holders, "", now); len(conflicts) > 0 {
+			k.RestartBlocker = conflicts[0].Holder.GetId()
+		}
 		views, err := l.Topo.ReadShards(ctx, name)
 		if err != nil {
 			return nil, err
@@ -113,8 +117,6 @@ func (l *Loop) observeWorkflows(
 		case w.GetId() == rec.GetKeyspaces()[keyspace].GetReshard().GetWorkflow():
 			c.Workflows[w.GetId()] = w
 			followed = append(followed, w)
-		case w.GetKind() == backups.KindBackup || w.GetKind() == backups.KindVerify:
-			c.Keyspace(keyspace).Backup = w.GetId()
 		case w.GetKind() == backups.KindRestore:
 			restore := new(backupv1.RestoreSpec)
 			if err := w.GetSpec().UnmarshalTo(restore); err != nil {
