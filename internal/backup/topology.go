@@ -260,6 +260,9 @@ func (a Archive) readSnapshot(ctx context.Context, name string) (_ *Topology, pr
 	}
 	var t *Topology
 	export, err := archive.Decode(s.GetArchive())
+	if e, ok := errcode.Of(err); ok && e.Code() == errcode.OtherFormat {
+		return nil, 0, e
+	}
 	if err == nil {
 		t, err = decodeTopology(export.Records)
 	}

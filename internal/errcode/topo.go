@@ -21,6 +21,7 @@ const (
 	BinaryTooNew     Code = 1722 // binary, cluster
 	NotFinalized     Code = 1723 // feature, needed, cluster
 	FinalizeRefused  Code = 1724 // version, processes
+	OtherFormat      Code = 1725 // object, age
 )
 
 func topoErrors() []Info {
@@ -102,6 +103,13 @@ func topoErrors() []Info {
 			Args:  []string{"version", "processes"},
 			Cause: "A process runs an older release, or a tablet's agent did not answer. Nothing was changed.",
 			Hint:  "Take the step given for each process. A gateway that crashed stays listed for ten seconds."},
+		{Code: OtherFormat, Errno: errno.Unknown, RPC: FailedPrecondition,
+			Text: "cannot read %s: %s build of Pelorus wrote it in a format that this build does not support; " +
+				"use the build that wrote it",
+			Args:  []string{"object", "age"},
+			Cause: "Until release 1.0, a format can change without a conversion. The data is not damaged.",
+			Hint: "Run or restore the cluster with the build that wrote it. To change builds, dump the databases " +
+				"through a gateway, and load them into a new cluster."},
 		{Code: AccountNotReady, Errno: errno.ServerUnavailable, RPC: Unavailable, Retry: true,
 			Text: "the server of tablet %s does not accept the gateway's login as %s",
 			Args: []string{"tablet", "account"},

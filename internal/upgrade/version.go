@@ -19,7 +19,7 @@ import (
 // and no protocol.
 type Version struct{ Major, Minor uint16 }
 
-// String returns MAJOR.MINOR, which is also the stored form.
+// String returns MAJOR.MINOR.
 func (v Version) String() string { return fmt.Sprintf("%d.%d", v.Major, v.Minor) }
 
 // Before reports whether v is older than other.
@@ -36,8 +36,10 @@ func (v Version) Oldest() Version {
 	return Version{v.Major, v.Minor - 1}
 }
 
-// Parse reads MAJOR.MINOR. Any other text, including the empty one, gives an unknown version.
+// Parse reads MAJOR.MINOR, or the result of Version.Record. Any other text, including the empty
+// one, gives an unknown version.
 func Parse(text string) fact.Fact[Version] {
+	text, _, _ = strings.Cut(text, formatSeparator)
 	majorText, minorText, _ := strings.Cut(text, ".")
 	major, majorErr := strconv.ParseUint(majorText, 10, 16)
 	minor, minorErr := strconv.ParseUint(minorText, 10, 16)

@@ -200,7 +200,9 @@ func withSpec[S any, P interface {
 			return err
 		}
 		err := f(ctx, w, spec)
-		if code := codeOf(err); code >= errcode.BackupDamaged && code <= errcode.BackupRefused {
+		code := codeOf(err)
+		isRefused := code >= errcode.BackupDamaged && code <= errcode.BackupRefused
+		if isRefused || errcode.Has(err, errcode.OtherFormat) {
 			return run.Permanent(err)
 		}
 		return err

@@ -18,11 +18,11 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 const (
-	formatName    = "pelorus-topology"
-	formatVersion = 2
+	formatName = "pelorus-topology"
 	// MaxBytes limits the size of an encoded archive.
 	MaxBytes = 256 << 20
 )
@@ -92,7 +92,7 @@ func (a *Archive) Encode() ([]byte, error) {
 	data, err := json.Marshal(a)
 	if err == nil {
 		data, err = json.MarshalIndent(
-			envelope{Format: formatName, Version: formatVersion, SHA256: checksum(data), Topology: data}, "", " ")
+			envelope{Format: formatName, Version: upgrade.Format, SHA256: checksum(data), Topology: data}, "", " ")
 	}
 	if err != nil {
 		return nil, fmt.Errorf("encode the topology archive: %w", err)
@@ -100,7 +100,8 @@ func (a *Archive) Encode() ([]byte, error) {
 	return append(data, '\n'), nil
 }
 
-// Decode parses and verifies an archive file. All errors wrap topo.ErrInvalid.
+// Decode parses and verifies an archive file. All errors wrap topo.ErrInvalid. That for a file
+// from a build with other formats also wraps errcode.OtherFormat.
 func Decode(data []byte) (*Archive, error) {
 	a, err := decode(data)
 	if err != nil {
@@ -117,8 +118,8 @@ func decode(data []byte) (*Archive, error) {
 	if json.Unmarshal(data, &e) != nil || e.Format != formatName {
 		return nil, errors.New("the file is truncated or was not written by \"pelorus cluster topo export\"")
 	}
-	if e.Version != formatVersion {
-		return nil, fmt.Errorf("format version %d is not supported; use the release that wrote the file", e.Version)
+	if err := upgrade.CheckFormat("the backup or export", e.Version); err != nil {
+		return nil, err
 	}
 	var body bytes.Buffer
 	if json.Compact(&body, e.Topology) != nil || checksum(body.Bytes()) != e.SHA256 {

@@ -3,6 +3,7 @@ package clusterversion
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"slices"
 	"testing"
@@ -216,7 +217,7 @@ func TestJoinWithoutEtcd(t *testing.T) {
 			return ctx.Err()
 		}}
 		never := func() <-chan struct{} { return nil }
-		if err := newTracker(down, older, "2.4").Join(t.Context(), never); !errcode.Has(err, errcode.BinaryTooOld) {
+		if err := newTracker(down, older, newer.Record()).Join(t.Context(), never); !errcode.Has(err, errcode.BinaryTooOld) {
 			t.Errorf("an old binary with a saved version: %v", err)
 		}
 		for saved, active := range map[string]bool{"2.4": true, "2.3": false, "": false} {
@@ -226,6 +227,34 @@ func TestJoinWithoutEtcd(t *testing.T) {
 			}
 		}
 		// etcd overrules the saved version, which may be that of another cluster.
-		must(t, newTracker(oldCluster(t), older, "2.4").Join(t.Context(), registered))
+		must(t, newTracker(oldCluster(t), older, newer.Record()).Join(t.Context(), registered))
 	})
+}
+
+// The version is the binary's own in each case, so only the format tells the builds apart.
+func TestOtherFormatIsRefused(t *testing.T) {
+	for _, record := range []string{
+		"2.4", fmt.Sprint("2.4 format ", upgrade.Format-1), fmt.Sprint("2.4 format ", upgrade.Format+1),
+	} {
+		testenv.Bubble(t, func(t *testing.T) {
+			ctx, top := t.Context(), topo.New(mem.New())
+			_, err := top.Txn(ctx, nil, []topo.Op{{Key: topo.ClusterVersionKey, Value: []byte(record)}})
+			must(t, err)
+			must(t, Create(ctx, top, newer))
+			down := hookedStore{top, func(context.Context) error { return errors.New("unreachable") }}
+			register := func() <-chan struct{} {
+				t.Errorf("%q: the process has registered", record)
+				return registered()
+			}
+			for when, err := range map[string]error{
+				"at the start":     newTracker(top, newer, "").Join(ctx, register),
+				"during an outage": newTracker(down, newer, record).Join(ctx, register),
+				"after an outage":  newTracker(top, newer, newer.Record()).Run(ctx),
+			} {
+				if !errcode.Has(err, errcode.OtherFormat) {
+					t.Errorf("%q %s: %v", record, when, err)
+				}
+			}
+		})
+	}
 }

@@ -3,7 +3,7 @@
 //
 // Every later release must be understood by this code, so the two keys and their text never change.
 //
-//	cluster_version     MAJOR.MINOR
+//	cluster_version     MAJOR.MINOR format NUMBER
 //	_meta/finalizing    the MAJOR.MINOR that a control node is about to set, under its lease
 package clusterversion
 
@@ -42,7 +42,7 @@ func read(ctx context.Context, t *topo.Topo, key string) (fact.Fact[upgrade.Vers
 
 // Put returns the operation that sets the cluster version.
 func Put(v upgrade.Version) topo.Op {
-	return topo.Op{Key: topo.ClusterVersionKey, Value: []byte(v.String())}
+	return topo.Op{Key: topo.ClusterVersionKey, Value: []byte(v.Record())}
 }
 
 // Create gives a new cluster the version of the binary that creates it. It does nothing if the

@@ -24,19 +24,29 @@ type Tracker struct {
 	topo    *topo.Topo
 	binary  upgrade.Version
 	log     *slog.Logger
-	current atomic.Pointer[fact.Fact[upgrade.Version]]
+	current atomic.Pointer[view]
+}
+
+// view is what follows from one record of the cluster version.
+type view struct {
+	version fact.Fact[upgrade.Version]
+	refusal error
+}
+
+func (t *Tracker) viewOf(record []byte) *view {
+	return &view{version: upgrade.Parse(string(record)), refusal: upgrade.AdmitRecord(t.binary, string(record))}
 }
 
 // NewTracker returns a Tracker for a binary, normally upgrade.Own(). saved is the record as the
 // process last stored it on its own disk, or nil.
 func NewTracker(t *topo.Topo, binary upgrade.Version, saved []byte, log *slog.Logger) *Tracker {
 	tracker := &Tracker{topo: t, binary: binary, log: log}
-	tracker.current.Store(new(upgrade.Parse(string(saved))))
+	tracker.current.Store(tracker.viewOf(saved))
 	return tracker
 }
 
 // Version returns the last known cluster version.
-func (t *Tracker) Version() fact.Fact[upgrade.Version] { return *t.current.Load() }
+func (t *Tracker) Version() fact.Fact[upgrade.Version] { return t.current.Load().version }
 
 // Active reports whether the process may use a feature.
 func (t *Tracker) Active(f upgrade.Feature) bool { return f.Active(t.Version()) }
@@ -45,7 +55,7 @@ func (t *Tracker) Active(f upgrade.Feature) bool { return f.Active(t.Version()) 
 func (t *Tracker) Require(f upgrade.Feature) error { return f.Require(t.Version()) }
 
 // Refusal returns why this binary must not run in the cluster, or nil if it may.
-func (t *Tracker) Refusal() error { return upgrade.Admit(t.binary, t.Version()) }
+func (t *Tracker) Refusal() error { return t.current.Load().refusal }
 
 // Join decides whether the process may start, and returns the refusal if not. register must start
 // to publish the process's release, and return a channel that is closed once that is in etcd. It
@@ -81,8 +91,8 @@ func (t *Tracker) check(ctx context.Context) error {
 	// The intent comes first. If it is gone because Finalize has succeeded, the second read is sure
 	// to see the new version.
 	intent, _, _ := read(ctx, t.topo, finalizingKey) // unknown after an error
-	if v, err := Read(ctx, t.topo); err == nil {
-		t.observe(v)
+	if kv, err := t.topo.Get(ctx, topo.ClusterVersionKey); err == nil {
+		t.observe(kv.Value)
 	}
 	if err := t.Refusal(); err != nil {
 		return err
@@ -100,7 +110,7 @@ func (t *Tracker) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	for r := range t.topo.WatchRange(ctx, topo.ClusterVersionKey) {
-		t.observe(upgrade.Parse(string(r.Records[topo.ClusterVersionKey])))
+		t.observe(r.Records[topo.ClusterVersionKey])
 		if err := t.Refusal(); err != nil {
 			t.log.Error("stopping, because this binary cannot run in the cluster", "error", err)
 			return err
@@ -111,14 +121,15 @@ func (t *Tracker) Run(ctx context.Context) error {
 
 // observe records a version that was read from etcd. It can be lower than the last one, because a
 // restore or an import replaces the version of the empty cluster that receives it.
-func (t *Tracker) observe(read fact.Fact[upgrade.Version]) {
-	v, known := read.Get()
+func (t *Tracker) observe(record []byte) {
+	next := t.viewOf(record)
+	v, known := next.version.Get()
 	if !known {
 		// Data in the new formats does not go away with a deleted or damaged record.
 		return
 	}
-	if last, ok := t.Version().Get(); !ok || last != v {
-		t.current.Store(&read)
+	previous := t.current.Swap(next)
+	if last, ok := previous.version.Get(); !ok || last != v {
 		t.log.Info("cluster_version", "version", v.String())
 	}
 }

@@ -27,8 +27,7 @@ const verifyKind = "verify"
 // uncertain. statuses holds the responses by alias. It does no I/O.
 func (p *Plan) prove(statuses map[string]*tabletv1.FullStatus, now time.Time) {
 	// Publishing such a version would stop this node, and every process of its release.
-	version := upgrade.Parse(string(p.records[topo.ClusterVersionKey].Value))
-	if err := upgrade.Admit(upgrade.Own(), version); err != nil {
+	if err := upgrade.AdmitRecord(upgrade.Own(), string(p.records[topo.ClusterVersionKey].Value)); err != nil {
 		p.unproven("the records are for another release: %v", err)
 	}
 	shards, members := decodeAll[topov1.Shard](p, topo.ClassShard), map[string][]string{}

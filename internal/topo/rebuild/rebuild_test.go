@@ -270,7 +270,8 @@ func TestForgedLoss(t *testing.T) {
 // after a loss, and never the control node that found the store empty.
 func TestClusterVersionSurvives(t *testing.T) {
 	const key = topo.ClusterVersionKey
-	current, previous := upgrade.Own().String(), upgrade.Own().Oldest().String()
+	current, previous := upgrade.Own().Record(), upgrade.Own().Oldest().Record()
+	later, noFormat := upgrade.Version{Major: 99}.Record(), upgrade.Own().String()
 	for _, c := range []struct {
 		name, archived, copied, want string
 		phase                        lineage.Phase
@@ -281,7 +282,8 @@ func TestClusterVersionSurvives(t *testing.T) {
 		{name: "from an archive", phase: lineage.Imported, archived: previous, want: previous},
 		{name: "finalized later", phase: lineage.Imported, archived: previous, copied: current, want: current},
 		{name: "an etcd snapshot", phase: lineage.Restored, want: current},
-		{name: "a later release", phase: lineage.Imported, archived: "99.0", want: "99.0", refused: true},
+		{name: "a later release", phase: lineage.Imported, archived: later, want: later, refused: true},
+		{name: "an older format", phase: lineage.Lost, copied: noFormat, want: noFormat, refused: true},
 	} {
 		src := &sources{
 			header: lineage.Header{State: lineage.State{Cluster: "c", Phase: c.phase}},
