@@ -223,7 +223,7 @@ func (a *Agent) accountsLoop(ctx context.Context, views <-chan map[string]*topo.
 // furtherDatabases returns the databases other than the first that a shard's servers keep.
 func furtherDatabases(databases map[string]*topo.Database, shard string) (list []*topo.Database) {
 	for _, d := range databases {
-		if !d.IsFirst() && d.IsKeptOn(shard) {
+		if !d.IsPermanent() && d.IsKeptOn(shard) {
 			list = append(list, d)
 		}
 	}

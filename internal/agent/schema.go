@@ -84,7 +84,7 @@ func (a *Agent) otherSizes(ctx context.Context) ([]*tabletv1.DatabaseSize, error
 		return nil, err
 	}
 	databases = slices.DeleteFunc(databases, func(d *topo.Database) bool {
-		return d.IsFirst() || !d.IsVisible() || !d.BelongsOn(a.cfg.Shard)
+		return !d.IsCreatedOn(a.cfg.Shard)
 	})
 	return a.sizes.Get(ctx, databases), nil
 }

@@ -88,7 +88,7 @@ func isChanging(d *topo.Database) bool { return d.Barriers.Has(vschema.NameBarri
 func (v Versions) Existing(shards []string, isPresent func(shard string) bool) *topo.Database {
 	for _, d := range v {
 		hasDatabase := func(shard string) bool { return d.IsHome(shard) && isPresent(shard) }
-		if d.IsFirst() || slices.ContainsFunc(shards, hasDatabase) {
+		if d.IsPermanent() || slices.ContainsFunc(shards, hasDatabase) {
 			return d
 		}
 	}

@@ -11,7 +11,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/move"
-	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/storage"
 )
 
@@ -51,7 +50,7 @@ func (w *openWork) addDatabases(t *Topology) {
 		}
 		for _, key := range keys {
 			w.names[key] = d.Name
-			if d.IsFirst() || vschema.IsSharded(d.VSchema) {
+			if d.IsOnEveryShard() {
 				w.spread[key] = d.Name
 			}
 		}

@@ -97,7 +97,7 @@ func (s *Server) checkSchemas(ctx context.Context, f *doctor.Findings, status *c
 		for _, d := range all {
 			db := vschemas.Database(d.Name)
 			// Thousands of compact tenants may have a remote key each, and none can drift.
-			isChecked := constraint.Applies(db) && (db.Sharded || d.IsFirst())
+			isChecked := constraint.Applies(db) && d.IsOnEveryShard()
 			// During a move, one shard has a copy of the unsharded rows and lacks their triggers.
 			if !isChecked || shards == nil || databases.IsMoving(ctx, s.Topo, d.Record) {
 				continue

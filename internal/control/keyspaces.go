@@ -68,7 +68,7 @@ func (s keyspaceService) CreateKeyspace(
 	}
 	if existed {
 		// If this read fails, so do the following ones.
-		if d, err := s.Topo.Database(ctx, m.GetName()); err == nil && !d.IsFirst() {
+		if d, err := s.Topo.Database(ctx, m.GetName()); err == nil && d.Keyspace != m.GetName() {
 			return nil, errcode.New(errcode.RecordExists, "in keyspace "+d.Keyspace+", a database", d.Name)
 		}
 	}

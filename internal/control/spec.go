@@ -95,7 +95,7 @@ func (s *Server) checkNewKeyspaces(
 			continue
 		}
 		path := fmt.Sprintf("keyspaces[%d].", i)
-		if d, err := s.Topo.Database(ctx, k.Name); err == nil && !d.IsFirst() {
+		if d, err := s.Topo.Database(ctx, k.Name); err == nil && d.Keyspace != k.Name {
 			return next.Errorf(path+"name", "keyspace %s has a database named %s; choose another name",
 				d.Keyspace, d.Name)
 		}

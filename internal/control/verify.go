@@ -37,8 +37,8 @@ func startVerify(
 ) (*controlv1.VerifyResponse, error) {
 	spec := &reshardv1.VerifySpec{Keyspace: new(db.Keyspace), Tables: m.GetTables(), Every: m.GetEvery(),
 		Repair: m.Repair}
-	if !db.IsFirst() {
-		spec.Database = new(db.Name)
+	if name := db.Qualifier(); name != "" {
+		spec.Database = &name
 	}
 	path := m.GetKeyspace()
 	if m.GetShard() != "" {

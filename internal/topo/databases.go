@@ -37,9 +37,33 @@ type Database struct {
 	sharded bool
 }
 
-// IsFirst reports whether d is the first database of its keyspace. It is stored like any other, but
-// every server of the keyspace always has it, because connections select it when they log in.
+// IsFirst reports whether d is the first database of its keyspace, with whose record it is created
+// and deleted. Prefer a method that names the property which matters; docs/design/decisions.md
+// lists them.
 func (d *Database) IsFirst() bool { return d.Name == d.Keyspace }
+
+// IsPermanent reports whether every server of the keyspace has the database and its grants from
+// the start, and never drops it. The first database is, because connections select it at login.
+func (d *Database) IsPermanent() bool { return d.IsFirst() }
+
+// IsOnEveryShard reports whether all shards of the keyspace have the database, including those that
+// a reshard will add.
+func (d *Database) IsOnEveryShard() bool { return d.IsPermanent() || d.sharded }
+
+// IsCreatedOn reports whether the servers of a shard should now have the database in addition to
+// the permanent one.
+func (d *Database) IsCreatedOn(shard string) bool {
+	return !d.IsPermanent() && d.IsVisible() && d.BelongsOn(shard)
+}
+
+// Qualifier returns the name that selects the database within its keyspace, in records and in the
+// IDs of tables. It is "" for the first database, which the keyspace's name selects.
+func (d *Database) Qualifier() string {
+	if d.IsFirst() {
+		return ""
+	}
+	return d.Name
+}
 
 // Home returns the keyspace ID of the unsharded tables.
 func (d *Database) Home() []byte { return d.Record.GetHome() }
@@ -47,13 +71,13 @@ func (d *Database) Home() []byte { return d.Record.GetHome() }
 // IsVisible reports whether gateways know the database. They do not while it is being created or
 // dropped, unless it is a first database.
 func (d *Database) IsVisible() bool {
-	return d.IsFirst() || d.Record.GetState() == topov1.DatabaseState_DATABASE_STATE_SERVING
+	return d.IsPermanent() || d.Record.GetState() == topov1.DatabaseState_DATABASE_STATE_SERVING
 }
 
 // IsDropped reports whether d is a first database that clients have dropped and not created again.
 // Everything but clients still uses it.
 func (d *Database) IsDropped() bool {
-	return d.IsFirst() && IsGone(d.Record.GetState())
+	return d.IsPermanent() && IsGone(d.Record.GetState())
 }
 
 // IsGone reports whether a database in a state has been dropped, or is being dropped.
@@ -75,7 +99,7 @@ func (d *Database) IsKeptOn(shard string) bool {
 // shard may also have other databases, such as one that is being moved or spread, so false is no
 // reason to drop anything.
 func (d *Database) BelongsOn(shard string) bool {
-	return d.IsFirst() || d.sharded || d.IsHome(shard)
+	return d.IsOnEveryShard() || d.IsHome(shard)
 }
 
 // IsHome reports whether the key range of a shard contains the home.
@@ -127,7 +151,7 @@ func (d *Database) Resolve(shards []*topov1.Shard) *ResolvedDatabase {
 		return err == nil && keys.IsComplete()
 	}
 	// Every shard has the first database, even without a vschema.
-	if d.IsFirst() && len(r.Shards) > 0 && !slices.ContainsFunc(r.Shards, hasAllKeys) {
+	if d.IsPermanent() && len(r.Shards) > 0 && !slices.ContainsFunc(r.Shards, hasAllKeys) {
 		r.Spread = true
 	}
 	return r

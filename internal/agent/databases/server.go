@@ -29,7 +29,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/schema/autoinc"
 	"github.com/pelorusdb/pelorus/internal/schema/databases"
 	"github.com/pelorusdb/pelorus/internal/sql/reserved"
-	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/dbstate"
 )
@@ -160,7 +159,7 @@ func (s *server) check(ctx context.Context, d *topo.Database) (outcome dbstate.O
 			return err
 		}
 		exists := outcome.Collation != ""
-		isNew := op.GetAction() == dbstate.ActionCreate && !d.IsFirst()
+		isNew := op.GetAction() == dbstate.ActionCreate && !d.IsPermanent()
 		isNewHere := op.GetAction() == dbstate.ActionAddShards && slices.Contains(op.GetShards(), s.shard.GetName())
 		switch {
 		case exists && (isNew || isNewHere):
@@ -302,7 +301,7 @@ func (s *server) apply(ctx context.Context, d *topo.Database) (outcome dbstate.O
 		s.Log.Info("database_dropping", "database", d.Name)
 		return outcome, s.drop(ctx, d)
 	}
-	if !d.IsFirst() {
+	if !d.IsPermanent() {
 		waiting, cancel := context.WithTimeout(ctx, grantsTimeout)
 		defer cancel()
 		err := retry.Poll(waiting, grantsInterval, func() (bool, error) { return s.IsGranted(op.GetId()), nil })
@@ -321,7 +320,7 @@ func (s *server) apply(ctx context.Context, d *topo.Database) (outcome dbstate.O
 	if op.GetAction() != dbstate.ActionAdopt {
 		statements = append(statements, createSQL(d, options))
 	}
-	if d.IsFirst() && options != "" {
+	if d.IsPermanent() && options != "" {
 		statements = append(statements, "ALTER DATABASE "+value.Ident(d.DBName)+options)
 	}
 	if op.GetAction() == dbstate.ActionCreate {
@@ -348,11 +347,11 @@ func (s *server) note(d *topo.Database, sql string) ddlnote.Note {
 		Scope: ddlnote.Alone, ID: fmt.Sprint(op.GetId(), " ", op.GetAction()),
 		Subject: &ddlnote.Subject{Database: d.DBName}, SQL: [][]byte{[]byte(sql)}, Database: d.Name,
 	}
-	if d.IsFirst() || vschema.IsSharded(d.VSchema) {
+	if d.IsOnEveryShard() {
 		note.Scope = ddlnote.Shared
 	}
 	// Another shard may have dropped an earlier database of this name.
-	if created := d.Record.GetCreatedAt(); created != nil && !d.IsFirst() && !drops(op) {
+	if created := d.Record.GetCreatedAt(); created != nil && !d.IsPermanent() && !drops(op) {
 		note.Stamp = created.AsTime().UnixMicro()
 	}
 	return note
@@ -391,7 +390,7 @@ func (s *server) drop(ctx context.Context, d *topo.Database) error {
 		}
 		// The operation may undo a creation that has failed everywhere.
 		note := s.note(d, "DROP DATABASE IF EXISTS "+value.Ident(d.Name))
-		if d.IsFirst() {
+		if d.IsPermanent() {
 			err = empty(ctx, c, d, tables, note)
 		} else {
 			err = c.Exec(ctx, note.On("DROP DATABASE IF EXISTS "+value.Ident(d.DBName)))
@@ -522,7 +521,7 @@ func (s *server) createMissing(ctx context.Context) error {
 		return err
 	}
 	for _, d := range all {
-		isExpected := !d.IsFirst() && d.IsVisible() && d.BelongsOn(s.shard.GetName())
+		isExpected := d.IsCreatedOn(s.shard.GetName())
 		// With lower_case_table_names, the server lists the name in lower case, and the statement
 		// does nothing.
 		if !isExpected || exists[d.DBName] {

@@ -167,7 +167,7 @@ func (w *watcher) watch(ctx context.Context, server Server) {
 // adopted server may have more, which are none of the agent's concern.
 func secondaryNames(databases map[string]*topo.Database, shard string) (names []string) {
 	for _, d := range databases {
-		if !d.IsFirst() && d.IsVisible() && d.BelongsOn(shard) {
+		if d.IsCreatedOn(shard) {
 			names = append(names, d.DBName)
 		}
 	}

@@ -26,7 +26,7 @@ func (f *Findings) CheckDatabases(keyspace, shard string, onServer []string, bef
 		known[name] = true
 		kept[name] = kept[name] || d.IsKeptOn(shard) || d.Record.GetOperation() != nil
 		// Other checks report a shard that lacks the first database, to which all logins connect.
-		if !d.IsFirst() && d.IsVisible() && d.BelongsOn(shard) {
+		if d.IsCreatedOn(shard) {
 			expected[d.Name]++
 		}
 	}

@@ -123,7 +123,7 @@ func (r *restore) createDatabases(ctx context.Context, keyspace string) error {
 	var notes, renamed []string
 	for _, original := range slices.Sorted(maps.Keys(k.versions)) {
 		d, name := k.versions[original][0], k.names[original]
-		if name != original && !d.IsFirst() {
+		if name != original && name != keyspace {
 			renamed = append(renamed, original+" as "+name)
 		}
 		rec, vschema, found, err := r.definition(k, d, d.VSchema)

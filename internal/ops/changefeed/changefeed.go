@@ -140,7 +140,7 @@ func (w *watch) startAtCurrent(ctx context.Context, db *movement.Database, keys 
 		w.cursor.Home = db.Home()
 	}
 	// A reshard spreads a first database without a marker.
-	if !db.IsFirst() {
+	if !db.IsPermanent() {
 		w.cursor.Compact = new(!db.Spread)
 	}
 	names, err := servingShards(db, keys)

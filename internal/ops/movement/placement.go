@@ -47,7 +47,7 @@ func (d Deps) ResolveForReshard(ctx context.Context, name string) (*Database, er
 		return nil, err
 	}
 	resolved := db.Resolve(nil)
-	resolved.Spread = resolved.Spread || db.IsFirst()
+	resolved.Spread = db.IsOnEveryShard()
 	return NewDatabase(resolved)
 }
 
@@ -91,8 +91,8 @@ func (db *Database) Ends(shards []string) []*reshardv1.MovementEnd {
 	ends := make([]*reshardv1.MovementEnd, len(shards))
 	for i, shard := range shards {
 		ends[i] = &reshardv1.MovementEnd{Keyspace: new(db.Keyspace), Shard: &shard, Database: new(db.DBName)}
-		if !db.IsFirst() {
-			ends[i].LogicalDatabase = new(db.Name)
+		if name := db.Qualifier(); name != "" {
+			ends[i].LogicalDatabase = &name
 		}
 	}
 	return ends

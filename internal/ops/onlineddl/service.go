@@ -237,8 +237,8 @@ func (s *Service) create(
 // pathOf returns the path of a database, or of some of its tables.
 func pathOf(d *topo.ResolvedDatabase, tables ...string) claim.Path {
 	p := claim.Path{Keyspace: d.Keyspace, Database: d.Name, Tables: tables}
-	// The first database is a part of every reshard.
-	if !d.Spread && !d.IsFirst() {
+	// A database that every shard has is a part of every reshard.
+	if !d.IsOnEveryShard() {
 		p.Shards = shardNames(d)
 	}
 	return p

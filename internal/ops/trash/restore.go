@@ -396,7 +396,7 @@ func planVSchema(
 	}
 	before := doc.Encode()
 	if d.VSchema == "" { // the first database of several shards is spread without a document
-		doc.Sharded = d.IsFirst() && !slices.ContainsFunc(r.first().GetShards(), coversAll)
+		doc.Sharded = d.IsOnEveryShard() && !slices.ContainsFunc(r.first().GetShards(), coversAll)
 		before = doc.Encode()
 	}
 	if r.isWholeDatabase() && len(doc.Tables)+len(checked.GetExisting()) == 0 {

@@ -1,6 +1,7 @@
 package verify
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -24,16 +25,14 @@ func (j *job) checkIndexes(ctx context.Context, w *run.Work, b *checkpoint, data
 	if j.Indexes == nil || w.Dry() {
 		return nil
 	}
-	// The units of the first database sort before those of the others, which are in order.
-	for _, wantsFirst := range []bool{true, false} {
-		for _, db := range databases {
-			// Only sharded tables have global indexes.
-			if db.IsFirst() != wantsFirst || !db.IsFirst() && !db.Resolve(nil).Spread {
-				continue
-			}
-			if err := j.checkIndexesOf(ctx, w, b, db); err != nil {
-				return err
-			}
+	// The checkpoint is a single name, so the databases must be in the order of their units.
+	byQualifier := func(a, b *topo.Database) int { return cmp.Compare(a.Qualifier(), b.Qualifier()) }
+	for _, db := range slices.SortedFunc(slices.Values(databases), byQualifier) {
+		if !db.IsOnEveryShard() { // only sharded tables have global indexes
+			continue
+		}
+		if err := j.checkIndexesOf(ctx, w, b, db); err != nil {
+			return err
 		}
 	}
 	return nil
@@ -42,8 +41,8 @@ func (j *job) checkIndexes(ctx context.Context, w *run.Work, b *checkpoint, data
 // checkIndexesOf is checkIndexes for one database.
 func (j *job) checkIndexesOf(ctx context.Context, w *run.Work, b *checkpoint, db *topo.Database) error {
 	prefix := indexUnitPrefix
-	if !db.IsFirst() {
-		prefix = furtherIndexUnitPrefix + db.Name + "\x00"
+	if name := db.Qualifier(); name != "" {
+		prefix = furtherIndexUnitPrefix + name + "\x00"
 	}
 	checker, err := j.Indexes.NewChecker(ctx, db.Name, j.spec.GetTables())
 	if checker == nil || err != nil {
@@ -75,8 +74,8 @@ func (j *job) checkIndexesOf(ctx context.Context, w *run.Work, b *checkpoint, db
 						continue
 					}
 					id := table
-					if !db.IsFirst() {
-						id = move.QualifiedID(db.Name, table)
+					if name := db.Qualifier(); name != "" {
+						id = move.QualifiedID(name, table)
 					}
 					where := j.spec.GetKeyspace() + "/" + shard + " " + id
 					wrong = append(wrong, finding{where, describeFault(w, f), "primary"})

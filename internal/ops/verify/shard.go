@@ -71,7 +71,7 @@ type table struct {
 // database, or a table of it. A test runner does that all the time.
 func (t table) wasDropped(err error) bool {
 	isGone := errno.IsMissingTable(err) || errno.Is(err, errno.TableAccessDenied) || errors.Is(err, tabledef.ErrNoTable)
-	return !t.database.IsFirst() && !errors.Is(err, diff.ErrTarget) && isGone
+	return !t.database.IsPermanent() && !errors.Is(err, diff.ErrTarget) && isGone
 }
 
 func (v *shardCheck) path() string { return v.shard.GetKeyspace() + "/" + v.shard.GetName() }
@@ -138,8 +138,8 @@ func (v *shardCheck) loadTables(ctx context.Context) error {
 			if strings.HasPrefix(t.Name, reserved.HelperTablePrefix) { // they come and go
 				continue
 			}
-			if !db.IsFirst() {
-				t = t.WithID(move.QualifiedID(db.Name, t.Name))
+			if name := db.Qualifier(); name != "" {
+				t = t.WithID(move.QualifiedID(name, t.Name))
 			}
 			v.tables = append(v.tables, table{t, db})
 		}
@@ -153,7 +153,7 @@ func (v *shardCheck) loadTables(ctx context.Context) error {
 // many databases, some always change.
 func (v *shardCheck) lastingTables() (tables []*move.Table) {
 	for _, t := range v.tables {
-		if t.database.IsFirst() || len(v.databases) == 1 {
+		if t.database.IsPermanent() || len(v.databases) == 1 {
 			tables = append(tables, t.Table)
 		}
 	}

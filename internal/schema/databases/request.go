@@ -322,7 +322,7 @@ func AddShards(ctx context.Context, t *topo.Topo, name string, shards []string) 
 		if d == nil || !d.IsVisible() {
 			return errcode.New(errcode.NoSuchDatabase, name)
 		}
-		if d.IsFirst() {
+		if d.IsPermanent() {
 			return nil // every shard has it
 		}
 		existing, err := t.Shards(ctx, d.Keyspace)

@@ -128,7 +128,7 @@ func TestCutoverWaitsForTheCopy(t *testing.T) {
 
 func TestBackupDelaysRestartsExceptForANewStorage(t *testing.T) {
 	w := start(t, 0, file("shards: 1", "backups: {url: 'file:///old'}"))
-	w.distort = func(c *reconcile.Cluster) { c.Keyspace("shop").Backup = "shop.backup" }
+	w.distort = func(c *reconcile.Cluster) { c.Keyspace("shop").RestartBlocker = "shop.backup" }
 	w.apply(file("shards: 1", "backups: {url: 'file:///new'}"))
 	w.converge()
 	w.apply(file("shards: 1", "backups: {url: 'file:///new'}", "server_options: [wait_timeout = 1]"))

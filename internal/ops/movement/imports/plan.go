@@ -198,7 +198,7 @@ func (j *job) plannedDatabases(ctx context.Context) (map[string]*movement.Databa
 		refuse := func(problem, fix string) {
 			obstacles = append(obstacles, preflight.Obstacle("database "+name, problem, fix))
 		}
-		needsMoreShards := db.Spread && !wasSpread && !db.IsFirst()
+		needsMoreShards := db.Spread && !wasSpread && !db.IsPermanent()
 		const dropIt = "drop it, so that the import creates it"
 		isOnHomeShard := slices.ContainsFunc(j.spec.GetShards(), func(shard string) bool {
 			return db.IsHome(shard) && (&topo.Database{Record: &topov1.Database{Home: j.spec.GetHome()}}).IsHome(shard)

@@ -31,7 +31,7 @@ func (f *finder) checkKeptDatabases(ctx context.Context, p *shards.Primary, conn
 	}
 	var names []string
 	for _, db := range all {
-		if !db.IsFirst() && exists[db.DBName] {
+		if !db.IsPermanent() && exists[db.DBName] {
 			names = append(names, db.Name)
 		}
 	}
