@@ -19,8 +19,8 @@ import (
 func (a *app) databaseCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "database", Short: "List, create, drop and move databases, or move tables between them", RunE: helpOnly,
-		Long: "A keyspace holds many databases. A compact database exists only on its home shard.\n" +
-			"A spread one has sharded tables, and keeps its unsharded tables on the home shard.\n\n" +
+		Long: "A keyspace holds many databases. Each keeps its unsharded tables on one shard, its home.\n" +
+			"It exists on the other shards too once it has a sharded table.\n\n" +
 			"See docs/guides/databases.md.",
 	}
 	cmd.AddCommand(a.databaseList(), a.databaseShow(), a.databaseCreate(), a.databaseAdopt(), a.databaseDrop(),
@@ -100,21 +100,21 @@ func (a *app) databaseTable(list ...*controlv1.DatabaseSummary) error {
 	}
 	var rows [][]string
 	for _, d := range list {
-		layout, state := "compact", d.GetState()
+		shards, state := "home", d.GetState()
 		if d.GetSpread() {
-			layout = "spread"
+			shards = "all"
 		}
 		if d.GetMove() != "" {
 			state = "moving (" + d.GetMove() + ")"
 		}
 		rows = append(rows, []string{
-			inert(d.GetName()), d.GetKeyspace(), cmp.Or(d.GetHomeShard(), "-"), layout,
+			inert(d.GetName()), d.GetKeyspace(), cmp.Or(d.GetHomeShard(), "-"), shards,
 			formatKnown(d.Tables, formatCount), formatKnown(d.Bytes, humanize.IBytes),
 			formatKnown(d.QueriesPerSecond, rate), formatKnown(d.QuerySecondsPerSecond, busy), state,
 		})
 	}
 	return a.printTable(
-		[]string{"DATABASE", "KEYSPACE", "HOME", "LAYOUT", "TABLES", "SIZE", "QPS", "TIME/S", "STATE"}, rows)
+		[]string{"DATABASE", "KEYSPACE", "HOME", "SHARDS", "TABLES", "SIZE", "QPS", "TIME/S", "STATE"}, rows)
 }
 
 // maxListedNeighbors limits the databases that `database show` names.

@@ -19,8 +19,8 @@ func (a *app) databaseMove() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "move DATABASE --to-shard SHARD|--beside OTHER",
 		Short: "Move a database to another serving shard online",
-		Long: "Move a database to another serving shard of its keyspace while it stays in use. Of a\n" +
-			"spread database, the unsharded tables move.\n\n" +
+		Long: "Move a database to another serving shard of its keyspace while it stays in use. Its\n" +
+			"sharded tables stay where they are.\n\n" +
 			"The workflow copies and verifies the rows, switches traffic, and removes the old copy.\n" +
 			"Gateways buffer the database's writes during the switch. Repeat the command to follow a\n" +
 			"move or to retry it. `pelorus workflow` has the commands for the single steps.",

@@ -94,7 +94,7 @@ func adaptationLines(m *reshardv1.Movement) (out []string) {
 	}
 	// An import lists its databases with its source.
 	if n := len(m.GetDatabases()); n > 0 && m.GetKind() != move.KindImport {
-		out = append(out, fmt.Sprintf("also moves %s with %s", prose.Count(n, "further database"),
+		out = append(out, fmt.Sprintf("also moves %s with %s", prose.Count(n, "other database"),
 			prose.Count(move.CountTables(m)-len(m.GetTables()), "table")))
 	}
 	if dropped := m.GetDroppedTables(); len(dropped) > 0 {

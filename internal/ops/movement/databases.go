@@ -386,7 +386,7 @@ func (j *Job) dropFurtherDatabases(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	parts := move.Parts(m)[1:]
-	return j.Cleanup(shards.WithProgress(ctx, w.Progress), w, m.GetTargets(), "drop the further databases",
+	return j.Cleanup(shards.WithProgress(ctx, w.Progress), w, m.GetTargets(), "drop the other databases",
 		func(ctx context.Context, at int, p *shards.Primary, conn *client.Conn) error {
 			if !move.Imports(m) {
 				return j.applyObjects(ctx, p, revision, dropRequests(parts, m.GetTargets()[at]))

@@ -622,7 +622,7 @@ func (j *Job) createSchema(ctx context.Context, w *run.Work) error {
 		return j.copyFirstObjects(ctx, w, m)
 	}
 	if n := len(m.GetDatabases()); n > 0 {
-		w.Note(j.ID, fmt.Sprintf("move %s with %s", prose.Count(n, "further database"),
+		w.Note(j.ID, fmt.Sprintf("move %s with %s", prose.Count(n, "other database"),
 			prose.Count(move.CountTables(m)-len(m.GetTables()), "table")))
 	}
 	for _, kind := range []string{

@@ -38,7 +38,7 @@ const spreadLockTTL = 10 * time.Second
 // ddlPollInterval is how often awaitDDL reads the claims.
 const ddlPollInterval = 50 * time.Millisecond
 
-const spreadStepName = "spread database"
+const spreadStepName = "create database on all shards"
 
 // spreadStep returns the step that defines a compact database on all shards of its keyspace. It
 // does nothing for a spread one. A database stays spread if a later step fails.
@@ -46,7 +46,7 @@ func (j *job) spreadStep() run.Step {
 	return run.Step{
 		Step: workflow.Step{
 			Name: spreadStepName, Tries: maxAttempts,
-			Changes: "creates a compact database with all its definitions on the other shards",
+			Changes: "creates the database with all its definitions on the other shards",
 		},
 		Locks: []string{"spreads/" + changeID(j.spec.GetKeyspace())},
 		Do:    j.spread,

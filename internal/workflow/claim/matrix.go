@@ -125,7 +125,7 @@ var columns = []column{
 	{MayRevert, "can still revert"},                    // AW
 	{Feeds, "materializes a query of"},                 // Fe
 	{Fills, "maintains"},                               // Fi
-	{Spreads, "is spreading"},                          // Sp
+	{Spreads, "is preparing all shards for"},           // Sp
 	{Defines, "is changing the definition of"},         // Df
 	{RunsDDL, "is running DDL in"},                     // DD
 	{CutsOver, "is switching the traffic of"},          // CO

@@ -182,7 +182,7 @@ func (j *job) database(ctx context.Context) (*movement.Database, error) {
 	case db.Record.GetId() != j.spec.GetId(), db.IsDropped():
 		return nil, run.Refused("database %s was dropped after %s was requested", db.Name, j.ID)
 	case db.Spread != j.spec.GetSpread():
-		return nil, run.Refused("database %s has changed between compact and spread; cancel %s and move it again",
+		return nil, run.Refused("database %s is no longer on the same shards; cancel %s and move it again",
 			db.Name, j.ID)
 	}
 	return db, nil
