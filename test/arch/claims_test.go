@@ -22,8 +22,8 @@ var recordReaders = map[string]string{
 	// These look for what no record accounts for.
 	"agent/streamer/cleanup.go":       "removes what ended movements have left on its server",
 	"agent/streamer/schemacleanup.go": "drops the helper tables of ended migrations",
-	"ops/movement/orphans/orphans.go": "reports leftovers on the shards",
-	"ops/movement/orphans/imports.go": "reports leftovers of imports",
+	"ops/movement/orphans/orphans.go": "reports orphans on the shards",
+	"ops/movement/orphans/imports.go": "reports orphans of imports",
 	"ops/movement/reserved.go":        "tells helper tables in use from abandoned ones",
 
 	// These report or follow operations.

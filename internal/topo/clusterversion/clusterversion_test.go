@@ -217,8 +217,9 @@ func TestJoinWithoutEtcd(t *testing.T) {
 			return ctx.Err()
 		}}
 		never := func() <-chan struct{} { return nil }
-		if err := newTracker(down, older, newer.Record()).Join(t.Context(), never); !errcode.Has(err, errcode.BinaryTooOld) {
-			t.Errorf("an old binary with a saved version: %v", err)
+		refusal := newTracker(down, older, newer.Record()).Join(t.Context(), never)
+		if !errcode.Has(refusal, errcode.BinaryTooOld) {
+			t.Errorf("an old binary with a saved version: %v", refusal)
 		}
 		for saved, active := range map[string]bool{"2.4": true, "2.3": false, "": false} {
 			tracker := newTracker(down, newer, saved)

@@ -196,7 +196,7 @@ func (o operator) commands() {
 	db := o.DB("Ops-1")
 	o.exec(db, "CREATE TABLE t (id INT PRIMARY KEY)", "CREATE VIEW v AS SELECT * FROM t")
 	o.want(db, "SELECT @@collation_database", "utf8mb4_bin")
-	o.run("database show Ops-1", `Ops-1 +shop +\S+ +compact +1 `, `\nt +unsharded`)
+	o.run("database show Ops-1", `Ops-1 +shop +\S+ +home +1 `, `\nt +unsharded`)
 	o.run("schema show Ops-1", "CREATE TABLE `t`")
 	o.run("vschema show Ops-1")
 	o.run("keyspace list", `shop and \d+ more`)
