@@ -217,8 +217,12 @@ func (p *planner) histories(
 	ctx context.Context, windows map[string]*window, work *openWork, keyspace string, period int, target int64,
 ) (map[string]*cut.History, error) {
 	shards := p.servingIn(period, keyspace)
+	stalled, err := p.stalledSince(ctx, keyspace, period, target)
+	if err != nil {
+		return nil, err
+	}
 	// A statement that precedes the cut by cut.MaxSpread needs its earlier counterparts too.
-	from := target - 2*cut.MaxSpread.Microseconds()
+	from := stalled - 2*cut.MaxSpread.Microseconds()
 	for _, c := range work.decided {
 		if c.GetKeyspace() == keyspace {
 			from = min(from, c.since)
@@ -241,7 +245,7 @@ func (p *planner) histories(
 			Statements: work.statementsOf(keyspace, log), From: max(from, p.servingSince(period, s)),
 			Until: w.whole.Last().Reaches(), End: logPosition(end.Ref.Seq, end.Index), Running: w.running,
 		}
-		h.Periods = work.trashPeriods(keyspace, log, h.Until)
+		h.Periods = work.trashPeriods(keyspace, log)
 		if first := w.whole[0]; !first.startsAtOrigin() {
 			h.From = max(h.From, first.Time)
 		}

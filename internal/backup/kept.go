@@ -1,14 +1,17 @@
 package backup
 
 import (
+	"bytes"
 	"cmp"
+	"context"
 	"slices"
 	"strings"
-	"time"
 
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/backup/cut"
 	"github.com/pelorusdb/pelorus/internal/changes/marker"
 	"github.com/pelorusdb/pelorus/internal/changes/trash"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
 // The trash removes the rows of a table before its DROP or TRUNCATE runs, so the archive has two
@@ -35,6 +38,7 @@ type KeptStatements struct {
 // the text and the default database for the mark of each.
 func (k *KeptStatements) Rewrite(text, session []byte) (markText, markSession []byte) {
 	const maxHeader = 8 << 10
+	text = withNamesFirst(text)
 	header := string(text[:min(len(text), maxHeader)])
 	if database, statement, isMarker := trash.ParseMarker(header); isMarker {
 		if k.announced == nil || len(k.announced) >= maxAnnounced {
@@ -78,59 +82,137 @@ func (k *KeptStatements) Rewrite(text, session []byte) (markText, markSession []
 	return text, session
 }
 
-// maxTrashTime is how long a move into or out of the trash counts as in progress without its second
-// mark. After that it has been interrupted, and has left a state that the cluster really had.
-const maxTrashTime = 30 * time.Second
+// withNamesFirst reduces a long DROP TABLE or TRUNCATE to its names. A mark has only the beginning
+// of its statement, so a comment could otherwise hide the end of one of the trashPeriods.
+func withNamesFirst(text []byte) []byte {
+	const longText = 512
+	if len(text) < longText || bytes.HasPrefix(text, []byte("/* pelorus:")) {
+		return text
+	}
+	x := parseDDL(text)
+	if x == nil || x.Temporary {
+		return text
+	}
+	if removesRows := x.Verb == "TRUNCATE" || x.Verb == "DROP" && x.Object == "TABLE"; !removesRows {
+		return text
+	}
+	var names []string
+	for _, t := range x.Tables {
+		name := value.Ident(t.Name.Name)
+		if t.Schema.Name != "" {
+			name = value.Ident(t.Schema.Name) + "." + name
+		}
+		names = append(names, name)
+	}
+	return []byte(x.Verb + " TABLE " + strings.Join(names, ", "))
+}
 
 // trashPeriods returns the parts of a shard's log in which tables lack their rows because the trash
-// renames them. until is when the log ends, in Unix microseconds.
-func (w *openWork) trashPeriods(keyspace string, log []loggedStatement, until int64) []cut.Statement {
+// renames them. A workflow or an agent completes each of them, however long it stalls, so one whose
+// end is not in the log is still in progress.
+func (w *openWork) trashPeriods(keyspace string, log []loggedStatement) []cut.Statement {
 	var periods []cut.Statement
-	open := map[[2]string]int{}     // indexes in periods, by database and table
-	renames := map[string][]int64{} // positions by database
-	awaited := map[[2]string]int{}  // like open, for renamed tables near the end of the log
+	// marked has the markers by database and table. The table is "" for DROP DATABASE.
+	marked := map[[2]string]loggedStatement{}
+	// open has the indexes of the unfinished periods, with the marks at which they began.
+	open := map[int]loggedStatement{}
+	begin := func(s loggedStatement) {
+		open[len(periods)] = s
+		periods = append(periods, cut.Statement{
+			Database: s.database, Names: s.names, At: s.at, Time: s.time, DoneAt: cut.Never, DoneTime: s.time,
+		})
+	}
 	for _, s := range log {
 		s.database = cmp.Or(s.restoring, s.restored, w.names[[2]string{keyspace, s.database}], s.database)
-		if s.restoring != "" || s.restored != "" {
-			s.names = []string{"the tables from the trash"}
-		}
-		if s.takes || s.restoring != "" {
-			renames[s.database] = append(renames[s.database], s.at)
-		}
-		isNearEnd := until < s.time+maxTrashTime.Microseconds()
-		// An archiver that has restarted since the marker logs a plain DROP TABLE or TRUNCATE.
-		if s.returns || s.idempotent && !s.keeping {
-			endKeeping(periods, awaited, s)
-		}
 		switch {
-		case s.takes && isNearEnd:
-			// The marker alone opens no period, because nothing ends that of a copy whose statement
-			// has failed.
-			key := [2]string{s.database, s.taken}
-			if i, found := open[key]; found {
-				periods[i].DoneAt = cut.Never
-				awaited[key] = i
+		// The marker alone opens no period. A copy leaves its table alone, and tenants that keep
+		// truncating small tables would leave no moment for a cut.
+		case s.keeping && s.dropsDatabase:
+			marked[[2]string{s.database, ""}] = s
+		case s.keeping:
+			for _, table := range s.tables {
+				marked[[2]string{s.database, strings.ToLower(table)}] = s
 			}
-		case s.kept, s.returns, s.restored != "":
-			endKeeping(periods, open, s)
-		case s.keeping, s.restoring != "":
-			period := cut.Statement{
-				Database: s.database, Names: s.names, At: s.at, Time: s.time, DoneAt: s.at, DoneTime: s.time,
+		case s.takes:
+			first, found := marked[[2]string{s.database, ""}]
+			if !found {
+				first, found = marked[[2]string{s.database, strings.ToLower(s.taken)}]
 			}
-			if s.restoring != "" && isNearEnd {
-				period.DoneAt = cut.Never
+			if !found { // the marker is older than the log, or its text ends before this table
+				first = s
+				first.names = []string{s.taken}
 			}
-			for _, name := range s.names {
-				open[[2]string{s.database, name}] = len(periods)
+			first.taken = s.taken
+			begin(first)
+		case s.restoring != "":
+			s.names = []string{"the tables from the trash"}
+			begin(s)
+		default:
+			if s.dropsDatabase || s.altersDatabase {
+				delete(marked, [2]string{s.database, ""})
 			}
-			periods = append(periods, period)
+			for _, table := range s.tables {
+				if s.truncates || s.dropsTables {
+					delete(marked, [2]string{s.database, strings.ToLower(table)})
+				}
+			}
+			for i, first := range open {
+				if s.ends(first.statement) {
+					periods[i].DoneAt = s.at
+					periods[i].DoneTime = s.time
+					delete(open, i)
+				}
+			}
 		}
 	}
-	// A copy leaves its table alone. If copies counted, tenants that keep truncating small tables
-	// would leave no moment for a cut.
-	return slices.DeleteFunc(periods, func(p cut.Statement) bool {
-		positions := renames[p.Database]
-		next, _ := slices.BinarySearch(positions, p.At)
-		return next == len(positions) || positions[next] > p.DoneAt
-	})
+	return periods
+}
+
+// ends reports whether s completes the work of the trash that began with first. It does not rely on
+// kept, which an archiver that has restarted since the marker cannot set.
+func (s statement) ends(first statement) bool {
+	isInDatabase := s.database == first.database
+	hasTable := func(table string) bool {
+		return slices.ContainsFunc(s.names, func(name string) bool { return strings.EqualFold(name, table) })
+	}
+	switch {
+	case isInDatabase && s.dropsDatabase:
+		return true
+	case first.restoring != "":
+		return s.restored == first.restoring
+	case s.altersDatabase:
+		return isInDatabase && (first.dropsDatabase || !first.keeping)
+	case first.dropsDatabase:
+		return false
+	// A DROP TABLE can span databases. Its mark has only the first, and only the first tables.
+	case s.dropsTables && len(s.tables) > 1:
+		return !first.keeping || slices.ContainsFunc(first.tables, hasTable)
+	}
+	isOutcome := s.returns || s.truncates || s.dropsTables
+	return isOutcome && isInDatabase && hasTable(first.taken)
+}
+
+// stalledSince returns a time before the beginning of any move into or out of the trash that is
+// unfinished at target. Such a move keeps a redefinition for all writes open. Times are Unix
+// microseconds.
+func (p *planner) stalledSince(ctx context.Context, keyspace string, period int, target int64) (int64, error) {
+	stopsWrites := func(r *topov1.Redefinition) bool { return r.GetOpen() && r.GetAllWrites() }
+	since := target
+	for {
+		ref := p.periods[period].snapshotAt(since)
+		t, err := p.topology(ctx, ref, false)
+		if err != nil {
+			return 0, err
+		}
+		isStalled := false
+		for _, d := range t.Databases {
+			if d.Keyspace == keyspace && slices.ContainsFunc(d.Redefinitions.GetList(), stopsWrites) {
+				isStalled = true
+			}
+		}
+		if !isStalled || ref.Time > since {
+			return since, nil
+		}
+		since = ref.Time - cut.MaxSpread.Microseconds()
+	}
 }

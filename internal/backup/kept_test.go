@@ -2,6 +2,7 @@ package backup
 
 import (
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -57,24 +58,31 @@ func TestCutsAvoidTrashWork(t *testing.T) {
 	holding := trash.HoldingDatabase("drop-1", "shop")
 	const mark = "73686f70 */ DROP PROCEDURE IF EXISTS _pelorus._pelorus_note"
 	exchange := "RENAME TABLE shop.t TO " + holding + "_spare.t, " + holding + ".t TO shop.t"
+	rename := keptLog()[1]
+	keeping := func(sql string) string { return trash.Marker("shop", sql) + "CREATE DATABASE " + holding }
 	for name, texts := range map[string][]string{
-		"drop":    keptLog()[:4],
-		"copy":    slices.Delete(keptLog()[:4], 1, 2),
-		"return":  append(keptLog()[:2], marker.ChangeComment+marker.KeysChangeID+" */ "+exchange),
-		"restore": {trash.RestoringComment + mark, exchange, trash.RestoredComment + mark},
+		"truncate":       {keeping("TRUNCATE T"), rename, "CREATE TABLE IF NOT EXISTS t (n int)", "TRUNCATE T"},
+		"comment":        {keeping("TRUNCATE t"), rename, "TRUNCATE /*" + strings.Repeat(" ", 9000) + "*/ shop.t"},
+		"two databases":  {keeping("DROP TABLE t"), rename, "DROP TABLE crm.t", "DROP TABLE crm.u, shop.t"},
+		"database":       {keeping("DROP DATABASE shop"), rename, "DROP DATABASE crm", "DROP DATABASE shop"},
+		"first database": {keeping("DROP DATABASE shop"), rename, "DROP TABLE u", "ALTER DATABASE shop COLLATE 'x'"},
+		"drop":           keptLog()[:4],
+		"copy":           slices.Delete(keptLog()[:4], 1, 2),
+		"return":         append(keptLog()[:2], marker.ChangeComment+marker.KeysChangeID+" */ "+exchange),
+		"restore":        {trash.RestoringComment + mark, exchange, trash.RestoredComment + mark},
 	} {
 		var k KeptStatements
 		var log []loggedStatement
 		for i, logged := range texts {
 			text, session := k.Rewrite([]byte(logged), []byte("shop"))
-			if s, ok := readStatement(string(text)); ok {
+			if s, ok := readStatement(string(text[:min(len(text), 1024)])); ok {
 				s.database = ChangedDatabase(string(text), string(session))
 				log = append(log, loggedStatement{s, int64(i), int64(i)})
 			}
 		}
 		check := func(log []loggedStatement, end int, until int64, want bool) {
 			t.Helper()
-			h := &cut.History{Periods: new(openWork).trashPeriods("ks", log, until), End: int64(end), Until: until}
+			h := &cut.History{Periods: new(openWork).trashPeriods("ks", log), End: int64(end), Until: until}
 			omit, partial := cut.WholeStatements(map[string]*cut.History{"-80": h, "80-": {Until: until}})
 			if got := len(omit) > 0 && omit[0].At == 0; got != want || len(partial) > 0 {
 				t.Errorf("%s, cut at %d: omitted %v, partial %v", name, end, omit, partial)
@@ -84,8 +92,9 @@ func TestCutsAvoidTrashWork(t *testing.T) {
 		for end := range len(texts) + 1 {
 			check(log, end, later, name != "copy" && end > 0 && end < len(texts))
 		}
-		check(log[:1], 2, 2, name == "restore") // the archive ends in the middle
-		check(log[:1], 2, later, false)         // the work was given up
+		check(log[:1], 2, 2, name == "restore")     // the archive ends in the middle
+		check(log[:1], 2, later, name == "restore") // the work has stalled
+		check(log[:len(log)-1], len(texts), later, name != "copy")
 
 		check(log[:2], 2, 2, name != "copy") // the archive ends right after the rename
 		check(log, len(texts), 9, false)     // it ends right after the work

@@ -30,6 +30,9 @@ type statement struct {
 	// idempotent is true if running it again leaves the definitions as they are. truncates is true
 	// if it never changes them.
 	idempotent, truncates bool
+	// dropsTables and dropsDatabase are true for those two kinds of DROP. altersDatabase is true
+	// for ALTER DATABASE, which is the last of the statements that empty a first database.
+	dropsTables, dropsDatabase, altersDatabase bool
 	// keeping and kept are true for the two marks of a statement whose tables are in the trash.
 	keeping, kept bool
 	// takes is true if it renames such a table away. returns is true if it brings one back, because
@@ -141,7 +144,11 @@ func readStatement(text string) (s statement, ok bool) {
 	// A restore creates a database that only some shards have, but cannot bring back its rows.
 	if x.Object == "DATABASE" && x.Verb == "DROP" {
 		s.names, _ = objectNames(x)
+		s.dropsDatabase = true
 		return s, true
+	}
+	if x.Object == "DATABASE" && x.Verb == "ALTER" {
+		return statement{altersDatabase: true}, true
 	}
 	changesSchema := slices.Contains([]string{"CREATE", "ALTER", "DROP", "RENAME", "TRUNCATE"}, x.Verb)
 	if !changesSchema || x.Temporary || !slices.Contains(schemaObjects, x.Object) {
@@ -160,6 +167,7 @@ func readStatement(text string) (s statement, ok bool) {
 	}
 	s.names, s.tables = objectNames(x)
 	s.truncates = x.Verb == "TRUNCATE"
+	s.dropsTables = x.Verb == "DROP" && x.Object == "TABLE"
 	createsOrDrops := x.Verb == "CREATE" || x.Verb == "DROP"
 	s.idempotent = s.truncates || createsOrDrops && x.Object == "TABLE"
 	// A restore drops these tables, so their DDL need not be whole.
@@ -179,7 +187,8 @@ func (s statement) changesOnly(is func(name string) bool) bool {
 // isTrashWork reports whether the statement matters only to trashPeriods.
 func (s statement) isTrashWork() bool {
 	isRestore := s.restoring != "" || s.restored != ""
-	return isRestore || s.takes || s.returns
+	isRename := s.takes || s.returns
+	return isRestore || isRename || s.altersDatabase
 }
 
 // commentValue decodes the hexadecimal content of a leading comment, or returns "".

@@ -39,6 +39,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/condition"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/onlineddl"
+	"github.com/pelorusdb/pelorus/internal/ops/trash"
 	"github.com/pelorusdb/pelorus/internal/ops/undo"
 	"github.com/pelorusdb/pelorus/internal/orch"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
@@ -109,6 +110,8 @@ type Parts struct {
 	Security Security
 	// Suggestions is a kind of workflow that New completes with the API's handlers. It may be nil.
 	Suggestions *advisor.Applier
+	// Restores is another such kind, for restores from the trash.
+	Restores *trash.Service
 	// BinlogStorage is described at binlogs.Config.
 	BinlogStorage storage.Config
 }
@@ -165,6 +168,9 @@ func New(parts Parts) *Server {
 	}
 	if s.Hosts != nil {
 		s.Hosts.Cluster = hostCluster{s}
+	}
+	if s.Restores != nil {
+		*s.Restores = s.trash()
 	}
 	if s.Suggestions != nil {
 		*s.Suggestions = s.applier()

@@ -16,7 +16,7 @@ import (
 
 func (s *Server) trash() trash.Service {
 	return trash.Service{
-		Client: s.schemas(), Trash: s.Agents.Trash,
+		Client: s.schemas(), Trash: s.Agents.Trash, Workflows: s.Workflows,
 		ApplyVSchema: func(ctx context.Context, req *controlv1.ApplyVSchemaRequest) error {
 			_, err := keyspaceService{s}.ApplyVSchema(ctx, connect.NewRequest(req))
 			return err
@@ -36,6 +36,15 @@ func (s *Server) undoLosses(
 		losses, _, err := s.trash().Losses(ctx, k.Name, shards, at)
 		if err != nil {
 			return nil, err
+		}
+		stranded, err := s.trash().Stranded(ctx, k.Name, shards)
+		if err != nil {
+			return nil, err
+		}
+		for _, warning := range stranded {
+			notes = append(notes, &specv1.Note{
+				Kind: specv1.NoteKind_NOTE_KIND_SCHEDULED.Enum(), Scope: &k.Name, Message: &warning,
+			})
 		}
 		for _, loss := range losses {
 			notes = append(notes, &specv1.Note{

@@ -89,16 +89,16 @@ func (t *Topo) CreateKeyspace(ctx context.Context, rec *topov1.Keyspace, shards 
 }
 
 // PutKeyspace writes a keyspace record if it is still at revision rev.
-func (t *Topo) PutKeyspace(ctx context.Context, rec *topov1.Keyspace, rev int64) (int64, error) {
+func (t *Topo) PutKeyspace(ctx context.Context, rec *topov1.Keyspace, rev int64, conds ...Cmp) (int64, error) {
 	if rev == 0 {
 		return 0, fmt.Errorf("update keyspace %s: a nonzero revision is required: %w", rec.GetName(), ErrInvalid)
 	}
-	return t.write(ctx, "keyspace "+rec.GetName(), keyspaceKey(rec.GetName()), rec, rev)
+	return t.write(ctx, "keyspace "+rec.GetName(), keyspaceKey(rec.GetName()), rec, rev, conds...)
 }
 
 // UpdateKeyspace applies fn to a keyspace record and writes it, retrying on conflict. An error from
-// fn aborts the update.
-func (t *Topo) UpdateKeyspace(ctx context.Context, name string, fn func(*topov1.Keyspace) error) error {
+// fn aborts the update. It fails with ErrConflict unless conds hold.
+func (t *Topo) UpdateKeyspace(ctx context.Context, name string, fn func(*topov1.Keyspace) error, conds ...Cmp) error {
 	return retryOnConflict(ctx, "keyspace "+name, func() error {
 		rec, rev, err := t.Keyspace(ctx, name)
 		if err != nil {
@@ -107,7 +107,7 @@ func (t *Topo) UpdateKeyspace(ctx context.Context, name string, fn func(*topov1.
 		if err := fn(rec); err != nil {
 			return err
 		}
-		_, err = t.PutKeyspace(ctx, rec, rev)
+		_, err = t.PutKeyspace(ctx, rec, rev, conds...)
 		return err
 	})
 }

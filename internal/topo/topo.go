@@ -82,12 +82,12 @@ func encode(key string, rec proto.Message) (Op, error) {
 
 // write stores rec at key if the key is still at revision rev, and returns the new revision. A rev
 // of 0 creates the key.
-func (t *Topo) write(ctx context.Context, what, key string, rec proto.Message, rev int64) (int64, error) {
+func (t *Topo) write(ctx context.Context, what, key string, rec proto.Message, rev int64, conds ...Cmp) (int64, error) {
 	op, err := encode(key, rec)
 	if err != nil {
 		return 0, err
 	}
-	newRev, err := t.Txn(ctx, []Cmp{{Key: key, Revision: rev}}, []Op{op})
+	newRev, err := t.Txn(ctx, append([]Cmp{{Key: key, Revision: rev}}, conds...), []Op{op})
 	if err != nil {
 		return 0, fmt.Errorf("write %s: %w", what, err)
 	}

@@ -138,7 +138,7 @@ func (s *Service) reload(ctx context.Context, isNewTerm bool) (records []*tablet
 			return err
 		}); err != nil {
 			s.cfg.Log.Warn("restore_not_finished", "id", summary.GetId(), "error", err,
-				"hint", "repeat pelorus undo trash restore")
+				"hint", "see pelorus workflow list")
 		}
 	}
 	s.summaries.Store(&records)

@@ -37,6 +37,12 @@ func (s *Service) RestoreTables(
 		if r == nil || r.GetDiscarded() {
 			return errcode.New(errcode.NoSuchDropped, m.GetId())
 		}
+		// The caller takes a refusal to mean that no table will move later.
+		if !m.GetDryRun() && slices.ContainsFunc(r.GetTables(), isUnfinished) {
+			if resp.Warnings, err = c.restoreTables(ctx, r); err != nil {
+				return err
+			}
+		}
 		if err := c.planRestore(ctx, r, m, resp); err != nil || m.GetDryRun() {
 			return err
 		}
@@ -243,8 +249,10 @@ func (c server) checksWithSharedNames(def *ddl.Definition) []*parse.CheckDef {
 }
 
 // restoreTables moves the tables of r to their destinations, and saves r. It returns a warning for
-// each trigger or foreign key that the server refuses.
+// each trigger or foreign key that the server refuses. After errcode.RestoreNameTaken, no table is
+// left unfinished.
 func (c server) restoreTables(ctx context.Context, r *tabletv1.TrashRecord) (warnings []string, _ error) {
+	var refusal error
 	// A new table can need one of MariaDB's sequences, which all have rows.
 	for _, withRows := range []bool{true, false} {
 		for _, t := range r.GetTables() {
@@ -254,7 +262,12 @@ func (c server) restoreTables(ctx context.Context, r *tabletv1.TrashRecord) (war
 			lost, err := c.restoreTable(ctx, r, t)
 			// The table is still in the trash, and the next restore may choose another name.
 			if isRefusal(err) {
+				if !errcode.Has(err, errcode.RestoreNameTaken) {
+					err = errcode.New(errcode.RestoreNameTaken, "table "+t.GetName(), "the server says: "+err.Error())
+				}
+				refusal = cmp.Or(refusal, err)
 				t.Destination = nil
+				continue
 			}
 			if err != nil {
 				saveErr := c.save(ctx, r)
@@ -264,7 +277,7 @@ func (c server) restoreTables(ctx context.Context, r *tabletv1.TrashRecord) (war
 			t.Destination.Done = new(true)
 		}
 	}
-	return warnings, c.save(ctx, r)
+	return warnings, cmp.Or(c.save(ctx, r), refusal)
 }
 
 // restoreTable moves one table to its destination. lost is the result of attach.

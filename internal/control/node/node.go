@@ -202,7 +202,7 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 		Hooks: o.hooks, Orchestrator: o.loop, ClusterVersion: clusterVersion,
 		Sealer:  creds.Sealer(),
 		Streams: creds.Stream, DBA: creds.DBA, App: creds.App, Guard: guard, Rebuilder: rebuilder, Backups: o.backups,
-		Suggestions: &o.suggestions, Hosts: hostManager, TopoSpace: store.Space,
+		Suggestions: &o.suggestions, Restores: &o.restores, Hosts: hostManager, TopoSpace: store.Space,
 		BinlogStorage: storage.Config{URL: cmp.Or(cfg.BinlogURL, cfg.Backup.URL), KeyFile: cfg.Backup.KeyFile},
 	})
 	wg.Go(func() { o.run(ctx) }) // after New, which completes the workflows of backups and suggestions

@@ -59,7 +59,8 @@ type orchestrator struct {
 	loop      *orch.Orchestrator
 	hooks     *hooks.Hooks
 	backups   *backups.Manager
-	// suggestions is completed by control.New.
+	// suggestions and restores are completed by control.New.
+	restores    trash.Service
 	suggestions advisor.Applier
 	observe     bool
 }
@@ -102,7 +103,7 @@ func newOrchestrator(
 	}
 	runner := run.Config{
 		Topo: tp, Owner: n.name, ShouldTakeOver: o.shouldTakeOver,
-		Kinds:  slices.Concat(kinds, o.backups.Kinds(), []run.Kind{&o.suggestions}),
+		Kinds:  slices.Concat(kinds, o.backups.Kinds(), []run.Kind{&o.suggestions, &o.restores}),
 		Sealer: n.accounts.Sealer(),
 		Admit:  o.hooks.Admit, OnStopped: o.hooks.NotifyOutcome, Failpoint: cfg.Failpoint, Log: log,
 	}
@@ -145,7 +146,9 @@ func workflowKinds(
 	trusted := []string{n.accounts.Stream.User, n.accounts.DBA.User}
 	movementDeps := movement.Deps{Topo: tp, Agents: dialer, Login: n.accounts.Stream, Compile: compiled}
 	movementDeps.AwaitRead = binlogs.OldShards{Topo: tp, App: n.accounts.App, Node: n.transport}.AwaitRead
-	movementDeps.CheckDeletion = trash.Service{Client: schema.Client{Topo: tp}, Trash: dialer.Trash}.CheckDeletion
+	dropped := trash.Service{Client: schemas, Trash: dialer.Trash}
+	movementDeps.CheckDeletion = dropped.CheckDeletion
+	movementDeps.Stranded = dropped.Stranded
 	indexDeps := indexes.Deps{Deps: movementDeps, DBA: n.accounts.DBA}
 	return slices.Concat(
 		repair.Kinds(repair.Deps{

@@ -39,7 +39,8 @@ func (c Change) blankSwapNote() ddlnote.Note {
 func (c *Cutover) swapNote() ddlnote.Note {
 	note := c.blankSwapNote()
 	s, err := c.statement(c.Conn)
-	// The log was enabled after the control node had last looked for one.
+	// A note with Stop is written only while the keyspace has no log, because the control node has
+	// looked for one, and claim.StartsLog waits for the cutover.
 	if c.lacksStaging {
 		note.Stop = "a migration has brought back values or constraints of " + c.GetTable()
 	}

@@ -27,6 +27,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/storage"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
 // Defaults and limits of a log's settings.
@@ -93,7 +95,10 @@ func (s *Service) EnableBinlog(
 	if err != nil {
 		return nil, err
 	}
+	var claims []*claim.Claim
 	if previous == nil {
+		// A running operation may have found that there is no log, and change rows without events.
+		claims = append(claims, claim.StartsLog.On(claim.Path{Keyspace: name}))
 		if err := s.checkPrimaries(ctx, name); err != nil {
 			return nil, err
 		}
@@ -105,10 +110,10 @@ func (s *Service) EnableBinlog(
 		Status: &controlv1.BinlogStatus{Keyspace: &name, Settings: record}, WasEnabled: new(previous != nil),
 	}
 	if req.Msg.GetDryRun() {
-		return connect.NewResponse(res), nil
+		return connect.NewResponse(res), run.CheckClaims(ctx, s.topo, "", claims...)
 	}
 
-	err = s.topo.UpdateKeyspace(ctx, name, func(current *topov1.Keyspace) (err error) {
+	enable := func(current *topov1.Keyspace) (err error) {
 		keyspace = current
 		switch {
 		case current.Binlog != nil: // possibly by another attempt of this call
@@ -119,6 +124,9 @@ func (s *Service) EnableBinlog(
 			err = errcode.Refused("the merged binlog of keyspace %s has just been disabled", name)
 		}
 		return err
+	}
+	err = run.IfUnclaimed(ctx, s.topo, claims, func(unchanged []topo.Cmp) error {
+		return s.topo.UpdateKeyspace(ctx, name, enable, unchanged...)
 	})
 	if err != nil {
 		return nil, err

@@ -31,6 +31,9 @@ func (j *Job) completeSteps() []run.Step {
 		Step: workflow.Step{Name: "stop streams", Changes: "stops reverse replication", Tries: maxStepAttempts},
 		Do:   j.stopForGood, Undo: j.undoStopForGood,
 	}}
+	if j.Completing.GetKeepData() { // the step may scan the tables for duplicates
+		steps[1].ProgressTimeout = indexBuildTimeout
+	}
 	if !j.Completing.GetKeepData() {
 		steps = append(steps, run.Step{
 			Step: workflow.Step{

@@ -217,11 +217,22 @@ func (j *Job) restoreKeysAfterSwitch(ctx context.Context, m *reshardv1.Movement)
 }
 
 // restoreKeysOfKept gives consumers the keys of the targets' tables, which stay after their streams
-// have stopped. The workflow must be able to end, so a failure is only a warning.
+// have stopped. The workflow must be able to end, so a failure that lasts is only a warning.
 func (j *Job) restoreKeysOfKept(ctx context.Context, w *run.Work) error {
 	m, revision, err := j.Movement(ctx)
 	if m == nil || err != nil || w.Dry() {
 		return err
+	}
+	force, err := j.Force(w)
+	if err != nil {
+		return err
+	}
+	mayPass := func(err error) bool {
+		if _, isUnreachable := errors.AsType[*unreachableError](err); isUnreachable {
+			return !force
+		}
+		_, isCoded := errcode.Of(err)
+		return !isCoded && w.Attempt() < maxStepAttempts
 	}
 	warn := func(what, cause string) {
 		w.Warn("replicas of the merged binlog lack the unique keys of " + what + ": " + cause +
@@ -241,6 +252,9 @@ func (j *Job) restoreKeysOfKept(ctx context.Context, w *run.Work) error {
 			if err == nil {
 				continue
 			}
+			if mayPass(err) {
+				return err
+			}
 			cause := err.Error()
 			if errcode.Has(err, errcode.CrossShardDuplicate) {
 				cause = "its shards have duplicates"
@@ -253,7 +267,7 @@ func (j *Job) restoreKeysOfKept(ctx context.Context, w *run.Work) error {
 		id := j.NoteID("kept", revision, t.ends[0].GetDatabase())
 		return j.LogNote(ctx, t.ends, "", ddlnote.Note{ID: id, Keys: &ddlnote.Keys{SQL: t.restore}})
 	})
-	if err != nil && ctx.Err() == nil {
+	if err != nil && ctx.Err() == nil && !mayPass(err) {
 		warn("the kept tables", err.Error())
 		return nil
 	}
@@ -263,9 +277,6 @@ func (j *Job) restoreKeysOfKept(ctx context.Context, w *run.Work) error {
 // checkUnique is constraint.CheckUnique for a table on some shards.
 func (j *Job) checkUnique(ctx context.Context, ends []*reshardv1.MovementEnd, table string) error {
 	query := func(database, sql string) (map[string][]string, error) {
-		// A slow scan must become a warning before the step times out and is repeated.
-		ctx, cancel := context.WithTimeout(ctx, ProgressTimeout/2)
-		defer cancel()
 		values := make([][]string, len(ends))
 		errs := shards.ForEach(ctx, len(ends), func(at int) error {
 			return j.OnPrimary(ctx, ends[at], func(_ *shards.Primary, conn *client.Conn) error {

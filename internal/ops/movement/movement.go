@@ -71,6 +71,8 @@ type Deps struct {
 	AwaitRead func(ctx context.Context, keyspace, shard string) error
 	// CheckDeletion, if it is not nil, is the method of trash.Service.
 	CheckDeletion func(ctx context.Context, keyspace string, shards []string, discards bool) ([]string, error)
+	// Stranded, if it is not nil, is the method of trash.Service.
+	Stranded func(ctx context.Context, keyspace string, shards []string) ([]string, error)
 }
 
 // TrafficSwitcher is the part of a workflow that is specific to its kind. Its methods run inside

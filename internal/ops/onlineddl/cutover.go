@@ -155,6 +155,10 @@ func (j *job) checkShards(ctx context.Context, c shadow.Change) error {
 	if !slices.Equal(slices.Sorted(slices.Values(shardNames(d))), slices.Sorted(slices.Values(c.GetShards()))) {
 		return run.Refused("database %s is on other shards than when the migration began", d.Name)
 	}
+	// That workflow may be logging rows for the table's present definition.
+	if b, isHeld := d.Barriers.Find(vschema.RowsBarrier, c.GetTable()); isHeld && b.Workflow != j.ID {
+		return b.Err(d.Name)
+	}
 	// The barrier's workflow may have read the table's definition, to create it on other shards.
 	if b, isHeld := d.Barriers.Find(vschema.DDLBarrier, ""); isHeld && !d.Spread {
 		return b.Err(d.Name)

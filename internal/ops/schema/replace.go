@@ -15,16 +15,12 @@ import (
 
 // ReplaceTables calls replace, which gives some tables of a database other rows without the
 // gateways, or creates them. Gateways hold the tables' statements meanwhile, as far as they learn
-// of it. Afterward the catalogs, AUTO_INCREMENT counters and global indexes fit the new rows, even
-// if replace has failed on some shards.
-//
-// prepare runs first, when no write can reach the tables any more. If it takes long, reads go on.
-func (c Client) ReplaceTables(
-	ctx context.Context, database string, tables []string, prepare, replace func() error,
-) (warnings []string, _ error) {
+// of it. Afterward the catalogs and AUTO_INCREMENT counters fit the new rows, and the tables have
+// no global indexes, even if replace has failed on some shards.
+func (c Client) ReplaceTables(ctx context.Context, database string, tables []string, replace func() error) error {
 	vschemas, err := c.Topo.CompileVSchemas(ctx)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	db := vschemas.Database(database)
 	dropIndexes := func() error {
@@ -39,26 +35,32 @@ func (c Client) ReplaceTables(
 
 	// An index without the new rows must not outlast a crash of this process.
 	if err := dropIndexes(); err != nil {
-		return nil, err
+		return err
 	}
 	phase(bus.Buffer)
 	phase(bus.Hold)
-	err = whileRenewing(ctx, func() { phase(bus.HoldWrites) }, prepare)
-	if err == nil {
-		phase(bus.Hold)
-		err = whileRenewing(ctx, func() { phase(bus.Hold) }, replace)
-	}
+	err = whileRenewing(ctx, func() { phase(bus.Hold) }, replace)
 	// A control node may have built an index of the empty table meanwhile.
-	err = cmp.Or(err, dropIndexes())
+	err = cmp.Or(dropIndexes(), err)
 	c.announce(ctx, bus.SchemaChange{Database: database})
 	if constraint.Applies(db) {
 		cluster{c}.ResetCounters(ctx, database, tables)
 	}
 	phase(bus.Resume)
-	if err != nil || !mayHaveIndexes(db) {
-		return nil, err
+	return err
+}
+
+// AwaitReplacedIndexes waits until the global indexes that ReplaceTables has dropped are built
+// again. It returns a warning if some are not.
+func (c Client) AwaitReplacedIndexes(ctx context.Context, database string, tables []string) (warnings []string) {
+	vschemas, err := c.Topo.CompileVSchemas(ctx)
+	if err != nil {
+		return []string{"the global indexes of " + database + " were not checked: " + err.Error()}
 	}
-	return c.awaitIndexes(ctx, constraint.Schema{VSchema: vschemas}, vschemas, database, tables...), nil
+	if !mayHaveIndexes(vschemas.Database(database)) {
+		return nil
+	}
+	return c.awaitIndexes(ctx, constraint.Schema{VSchema: vschemas}, vschemas, database, tables...)
 }
 
 // holdRenewal is a third of the time after which gateways end a hold by themselves.

@@ -1,6 +1,7 @@
 package trash
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -21,7 +22,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
@@ -31,11 +31,12 @@ import (
 	tableplacement "github.com/pelorusdb/pelorus/internal/sql/placement"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
 // A restore brings rows back with RENAME TABLE, which a consumer of a merged binlog cannot follow.
 // So the tables are first written into the shards' binlogs: their definitions as notes, and their
-// rows as inserts into a scratch table. Gateways hold the writes of the destinations meanwhile.
+// rows as inserts into a scratch table. Gateways hold the statements on them meanwhile.
 // Each attempt starts by emptying the consumers' tables, so it can be repeated.
 
 // scratchTable is in the holding database, and is released with it.
@@ -46,91 +47,142 @@ type logging struct {
 	restore
 	db    *topo.Database
 	saved *vschema.Document
-	// existing has the destinations that are empty tables now.
-	existing []string
+	work  *run.Work
+	// dial opens a session of the only account that may read the trash.
+	dial func(*shard) (*client.Conn, error)
 	// conns has a session for each shard of the restore.
 	conns []*client.Conn
 }
 
-// withLogging calls f if the keyspace of a database has a merged binlog.
-func (s Service) withLogging(ctx context.Context, l logging, f func(logging) error) error {
-	keyspace, _, err := s.Topo.Keyspace(ctx, l.db.Keyspace)
+// eachLog returns a step that calls do for each part whose keyspace has a merged binlog.
+func (s Service) eachLog(do func(logging, context.Context) error) func(context.Context, *run.Work) error {
+	return s.eachPart(func(ctx context.Context, w *run.Work, r restore) error {
+		return s.withLogging(ctx, w, r, func(l logging) error { return do(l, ctx) })
+	})
+}
+
+// withLogging calls f if the keyspace of r has a merged binlog.
+func (s Service) withLogging(ctx context.Context, w *run.Work, r restore, f func(logging) error) error {
+	keyspace, _, err := s.Topo.Keyspace(ctx, r.first().GetDatabase().GetKeyspace())
 	if err != nil || keyspace.GetBinlog() == nil {
 		return err
 	}
-	l.conns = make([]*client.Conn, len(l.shards))
-	defer func() {
-		for _, conn := range l.conns {
-			if conn != nil {
-				conn.Close()
-			}
-		}
-	}()
-	err = fanout.All(fanout.Shards, l.shards, func(i int, sh *shard) (err error) {
-		l.conns[i], err = shards.Dial(ctx, sh.primary, s.DBA) // no other account may read the trash
+	l := logging{restore: r, work: w, conns: make([]*client.Conn, len(r.shards))}
+	l.dial = func(sh *shard) (*client.Conn, error) { return shards.Dial(ctx, sh.primary, s.DBA) }
+	if l.db, err = s.Topo.Database(ctx, r.into); err != nil {
 		return err
+	}
+	if l.saved, err = r.savedVSchema(); err != nil {
+		return err
+	}
+	defer closeAll(l.conns)
+	err = fanout.All(fanout.Shards, l.shards, func(i int, sh *shard) (err error) {
+		if l.conns[i], err = l.dial(sh); err != nil {
+			return err
+		}
+		return l.endEarlierSession(ctx, l.conns[i])
 	})
+	// If this node still owns the workflow now, a successor will find and end these sessions.
+	if err == nil {
+		_, err = s.Topo.Txn(ctx, w.Fence(), nil)
+	}
 	if err == nil {
 		err = f(l)
 	}
 	if err != nil {
-		return fmt.Errorf("write the tables of %s into the merged binlog: %w", l.first().GetId(), err)
+		return fmt.Errorf("write the tables of %s into the merged binlog: %w", l.id(), err)
 	}
 	return nil
 }
 
-// loggedTable is a table that a restore writes into the log.
-type loggedTable struct {
-	// KeptTable is the one of copies with the most reliable definition.
-	*tabletv1.KeptTable
-	// copies has an element for each shard, which is nil if the shard has not kept the table.
-	copies []*tabletv1.KeptTable
-	into   string
-	// moving and staying count the shards whose agents have begun to move it, and the others.
-	moving, staying int
+func closeAll(conns []*client.Conn) {
+	for _, conn := range conns {
+		if conn != nil {
+			conn.Close()
+		}
+	}
 }
 
-// readTables drops the scratch table, and returns the selected ones.
+// endEarlierSession kills the session of an earlier attempt, whose rows and notes must not follow
+// those of conn. Its control node may only have been paused. A named lock identifies the session.
+func (l logging) endEarlierSession(ctx context.Context, conn *client.Conn) error {
+	lock := value.String(l.holdingDatabase())
+	_, rows, err := conn.QueryAll(ctx, "SELECT IFNULL(IS_USED_LOCK("+lock+"), 0)")
+	if err != nil {
+		return err
+	}
+	if holder := rows[0][0].String(); holder != "0" {
+		_, _ = conn.Exec(ctx, "KILL "+holder) // it may have ended, and the lock tells
+	}
+	_, rows, err = conn.QueryAll(ctx, "SELECT GET_LOCK("+lock+", 30)")
+	if err == nil && rows[0][0].String() != "1" {
+		return errors.New("the session of an earlier attempt has not ended")
+	}
+	return err
+}
+
+// loggedTable is a table that a restore writes into the log.
+type loggedTable struct {
+	// KeptTable is the one of copies with the most reliable definition, or nil if there is none.
+	*tabletv1.KeptTable
+	name, into string
+	// copies has an element for each shard, which is nil if the shard does not keep the table.
+	copies []*tabletv1.KeptTable
+	// liveTypes has the TABLE_TYPE of the destination on each shard, or "" if it is no table.
+	liveTypes []string
+}
+
+func (t loggedTable) isLiveVersioned() bool { return slices.Contains(t.liveTypes, "SYSTEM VERSIONED") }
+
+// isSettled reports whether the table has left the trash on all shards. It was logged before that.
+func (t loggedTable) isSettled() bool {
+	return !slices.ContainsFunc(t.copies, func(kept *tabletv1.KeptTable) bool { return !isRestored(kept) })
+}
+
+func isRestored(t *tabletv1.KeptTable) bool { return t.GetDestination().GetDone() }
+
+// readTables returns the selected tables that are not settled, even if their records are gone.
 // Sequences come first, because a default may use one.
 func (l logging) readTables(ctx context.Context) (tables []loggedTable, _ error) {
-	scratch := value.Ident(l.holdingDatabase()) + "." + scratchTable
-	records := make([]*tabletv1.TrashRecord, len(l.conns))
-	if err := fanout.All(fanout.Shards, l.conns, func(i int, conn *client.Conn) (err error) {
-		// This waits for a session of a failed attempt, whose rows must not follow the next note.
-		if err := execAll(ctx, conn, "DROP TABLE IF EXISTS "+scratch); err != nil {
+	for _, into := range l.destinations() {
+		tables = append(tables, loggedTable{
+			name: cmp.Or(l.table, into), into: into,
+			copies: make([]*tabletv1.KeptTable, len(l.conns)), liveTypes: make([]string, len(l.conns)),
+		})
+	}
+	if err := fanout.All(fanout.Shards, l.conns, func(shard int, conn *client.Conn) error {
+		record, err := l.readWholeRecord(ctx, conn)
+		if err != nil && !errcode.Has(err, errcode.NoSuchDropped) {
 			return err
 		}
-		records[i], err = l.readWholeRecord(ctx, conn)
-		return err
+		for _, t := range tables {
+			if kept := findTable(record, t.name); kept != nil && kept.Problem == nil {
+				t.copies[shard] = kept
+			}
+			query := "SELECT TABLE_TYPE FROM information_schema.TABLES WHERE TABLE_TYPE <> 'VIEW' AND " +
+				"TABLE_SCHEMA = " + value.String(l.db.DBName) + " AND TABLE_NAME = " + value.String(t.into)
+			if err := conn.EachRow(ctx, query, func(row []string) { t.liveTypes[shard] = row[0] }); err != nil {
+				return err
+			}
+		}
+		return nil
 	}); err != nil {
 		return nil, err
 	}
-	for i, name := range l.selected() {
-		t := loggedTable{into: l.destinations()[i], copies: make([]*tabletv1.KeptTable, len(records))}
-		for shard, r := range records {
-			kept := findTable(r, name)
-			switch {
-			case kept == nil, kept.Problem != nil:
-				continue
-			case kept.Destination != nil:
-				t.moving++
-			default:
-				t.staying++
-			}
-			t.copies[shard] = kept
-			if !t.GetHasRows() { // an empty copy can be out of date
+	var sequences, others []loggedTable
+	for _, t := range slices.DeleteFunc(tables, loggedTable.isSettled) {
+		for _, kept := range t.copies {
+			if kept != nil && !t.GetHasRows() { // an empty copy can be out of date
 				t.KeptTable = kept
 			}
 		}
-		switch {
-		case t.KeptTable == nil:
-		case isSequence(t.KeptTable):
-			tables = slices.Insert(tables, 0, t)
-		default:
-			tables = append(tables, t)
+		if isSequence(t.KeptTable) {
+			sequences = append(sequences, t)
+		} else {
+			others = append(others, t)
 		}
 	}
-	return tables, nil
+	return append(sequences, others...), nil
 }
 
 func hasOption(t *tabletv1.KeptTable, name string) bool {
@@ -141,66 +193,121 @@ func hasOption(t *tabletv1.KeptTable, name string) bool {
 // isSequence reports whether a table, which may be nil, is one of MariaDB's sequences.
 func isSequence(t *tabletv1.KeptTable) bool { return hasOption(t, "SEQUENCE") }
 
-// checkTables returns the tables that no earlier attempt has begun to move. It refuses a restore
-// that an agent would refuse later, when the consumers have lost a client's rows.
-func (l logging) checkTables(ctx context.Context) ([]loggedTable, error) {
+// logKept gives the consumers the tables as they will be after the rename.
+func (l logging) logKept(ctx context.Context) error {
 	tables, err := l.readTables(ctx)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	tables = slices.DeleteFunc(tables, func(t loggedTable) bool { return t.moving > 0 })
 	for _, t := range tables {
-		// A replica could not truncate it.
-		if slices.Contains(l.existing, t.into) && hasOption(t.KeptTable, "WITH SYSTEM VERSIONING") {
-			return nil, errcode.New(errcode.RestoreNameTaken, "table "+t.into, "a system-versioned table has its name")
+		if t.KeptTable == nil {
+			continue
 		}
-		if err := l.checkUnused(ctx, t.into); err != nil {
-			return nil, err
-		}
-	}
-	return tables, nil
-}
-
-// checkUnused returns errcode.RestoreNameTaken if a client has created or filled a destination.
-func (l logging) checkUnused(ctx context.Context, into string) error {
-	// The lock makes the query wait for a row that an open transaction has inserted.
-	query := "SELECT 1 FROM " + value.Ident(l.db.DBName) + "." + value.Ident(into) + move.NoView +
-		" LIMIT 1 LOCK IN SHARE MODE"
-	return fanout.All(fanout.Shards, l.conns, func(_ int, conn *client.Conn) error {
-		_, rows, err := conn.QueryAll(ctx, query)
-		switch {
-		case errno.IsMissingTable(err):
-			return nil
-		case err != nil:
-			return err
-		case len(rows) > 0:
-			return errcode.New(errcode.RestoreNameTaken, "table "+into, "it has new rows")
-		case !slices.Contains(l.existing, into):
-			return errcode.New(errcode.RestoreNameTaken, "table "+into, "a new table has its name")
-		}
-		return nil
-	})
-}
-
-// logTables logs the result of checkTables.
-func (l logging) logTables(ctx context.Context, tables []loggedTable) error {
-	for _, t := range tables {
-		if err := l.logDefinition(ctx, t.KeptTable, t.into); err != nil {
-			return err
-		}
-		isReference := l.saved.Tables[t.GetName()].Type == vschema.TypeReference
-		if err := fanout.All(fanout.Shards, t.copies, func(shard int, kept *tabletv1.KeptTable) error {
-			isFurtherSequence := isSequence(kept) && !l.db.IsHome(l.shards[shard].GetName())
-			isCopy := isReference && shard > 0 || isFurtherSequence
-			if isCopy || !kept.GetHasRows() {
-				return nil
-			}
-			return l.logRows(ctx, l.conns[shard], kept, t.into)
-		}); err != nil {
+		if err := l.logTable(ctx, t); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// logLive reverses logKept, however far the restore has got: it gives the consumers the tables as
+// the servers have them now. These can have the rows of only some shards, or those of an event.
+func (l logging) logLive(ctx context.Context) error {
+	tables, err := l.readTables(ctx)
+	if err != nil {
+		return err
+	}
+	// The entry may have been released, and the scratch table needs its database.
+	holding := value.Ident(l.holdingDatabase())
+	if err := fanout.All(fanout.Shards, l.conns, func(_ int, conn *client.Conn) error {
+		return execAll(ctx, conn, unseen+"CREATE DATABASE IF NOT EXISTS "+holding)
+	}); err != nil {
+		return err
+	}
+	for _, t := range slices.Backward(tables) {
+		if cmp.Or(t.liveTypes...) == "" {
+			err = l.logStatement(ctx, "DROP TABLE IF EXISTS", t.into)
+		} else {
+			clear(t.copies)
+			err = l.logTable(ctx, t)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return fanout.All(fanout.Shards, l.conns, func(_ int, conn *client.Conn) error {
+		_, err := l.readWholeRecord(ctx, conn)
+		if errcode.Has(err, errcode.NoSuchDropped) {
+			return execAll(ctx, conn, unseen+"DROP DATABASE IF EXISTS "+holding)
+		}
+		return err
+	})
+}
+
+// logTable empties the consumers' table and fills it again. A shard logs its kept rows if it still
+// has them, and otherwise those of the destination.
+func (l logging) logTable(ctx context.Context, t loggedTable) error {
+	isKept := func(shard int) bool { return t.copies[shard] != nil && !isRestored(t.copies[shard]) }
+	// Gateways cannot hold an event, whose row would appear twice if it came after the note.
+	locks := make([]*client.Conn, len(l.shards))
+	defer closeAll(locks)
+	if err := fanout.All(fanout.Shards, l.shards, func(i int, sh *shard) (err error) {
+		if isKept(i) || t.liveTypes[i] == "" {
+			return nil
+		}
+		if locks[i], err = l.dial(sh); err != nil {
+			return err
+		}
+		return locks[i].ExecAll(ctx, "SET lock_wait_timeout = 10",
+			"LOCK TABLES "+value.Ident(l.db.DBName)+"."+value.Ident(t.into)+" READ")
+	}); err != nil {
+		return err
+	}
+	if err := l.logEmpty(ctx, t); err != nil {
+		return err
+	}
+
+	isReference := l.saved.Tables[t.name].Type == vschema.TypeReference
+	sequence := isSequence(t.KeptTable) || slices.Contains(t.liveTypes, "SEQUENCE")
+	if err := fanout.All(fanout.Shards, l.conns, func(i int, conn *client.Conn) error {
+		switch {
+		case isReference && i > 0, sequence && !l.db.IsHome(l.shards[i].GetName()): // only a copy
+		case locks[i] != nil:
+			return l.logRows(ctx, conn, rowSource{l.db.DBName, t.into, sequence}, t.into)
+		case isKept(i) && t.copies[i].GetHasRows():
+			return l.logRows(ctx, conn, rowSource{l.holdingDatabase(), t.name, sequence}, t.into)
+		}
+		return nil
+	}); err != nil {
+		return err
+	}
+	return l.work.Point("logged a table")
+}
+
+// logEmpty gives the consumers an empty table. They have one of its name if any shard does.
+func (l logging) logEmpty(ctx context.Context, t loggedTable) error {
+	switch {
+	case slices.Contains(t.liveTypes, "SEQUENCE"): // its next row replaces the old one
+		return nil
+	case cmp.Or(t.liveTypes...) != "" && !t.isLiveVersioned():
+		return l.logStatement(ctx, "TRUNCATE", t.into)
+	case t.KeptTable != nil:
+		return l.logDefinition(ctx, t.KeptTable, t.into)
+	}
+	// A system-versioned table cannot be truncated, and the records of this one are gone.
+	conn := l.conns[slices.Index(t.liveTypes, cmp.Or(t.liveTypes...))]
+	text, err := tabledef.ReadDefinition(ctx, conn, l.db.DBName, t.into)
+	if err != nil {
+		return err
+	}
+	return l.logDefinition(ctx, &tabletv1.KeptTable{Name: &t.name, Definition: []byte(text)}, t.into)
+}
+
+// tableSettings is for the notes that change a table, whose children the consumers may have.
+const tableSettings = "SET NAMES utf8mb4, sql_mode = 'ALLOW_INVALID_DATES', foreign_key_checks = 0"
+
+func (l logging) logStatement(ctx context.Context, verb, table string) error {
+	return l.logNote(ctx, table, tableSettings, ddlnote.Note{SQL: [][]byte{[]byte(verb + " " + value.Ident(table))}})
 }
 
 // readWholeRecord returns a shard's record with its definitions, which the agents' lists omit.
@@ -219,10 +326,6 @@ func (p *part) readWholeRecord(ctx context.Context, conn *client.Conn) (*tabletv
 
 // logDefinition gives consumers an empty table with its keys and triggers.
 func (l logging) logDefinition(ctx context.Context, kept *tabletv1.KeptTable, into string) error {
-	const settings = "SET NAMES utf8mb4, sql_mode = 'ALLOW_INVALID_DATES'"
-	if slices.Contains(l.existing, into) {
-		return l.logNote(ctx, into, settings, ddlnote.Note{SQL: [][]byte{[]byte("TRUNCATE " + value.Ident(into))}})
-	}
 	def, err := ddl.ParseDefinition(string(kept.GetDefinition()))
 	if err != nil {
 		return err
@@ -250,7 +353,7 @@ func (l logging) logDefinition(ctx context.Context, kept *tabletv1.KeptTable, in
 		triggers = kept.GetDependents().GetTriggers()
 	}
 	create := ddlnote.Note{SQL: [][]byte{[]byte("DROP TABLE IF EXISTS " + value.Ident(into)), []byte(text)}}
-	if err := l.logNote(ctx, into, settings, create); err != nil {
+	if err := l.logNote(ctx, into, tableSettings, create); err != nil {
 		return err
 	}
 
@@ -285,24 +388,34 @@ func (l logging) logNote(ctx context.Context, table, settings string, note ddlno
 	// The merge waits for a note that only some shards have, so a canceled call must not stop here.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
 	defer cancel()
-	return fanout.All(fanout.Shards, l.conns, func(_ int, conn *client.Conn) error {
+	l.work.Progress()
+	return fanout.All(fanout.Shards, l.conns, func(i int, conn *client.Conn) error {
+		if i > 0 {
+			if err := l.work.Point("logged a note on one shard"); err != nil {
+				return err
+			}
+		}
 		return execAll(ctx, conn, settings, note.Carrier(flavor.Sidecar))
 	})
 }
 
-// logRows logs the rows that one shard has kept of a table as inserts into another.
-func (l logging) logRows(ctx context.Context, conn *client.Conn, t *tabletv1.KeptTable, into string) error {
-	name := t.GetName()
-	holding := trash.HoldingDatabase(l.first().GetId(), l.database())
-	kept := value.Ident(holding) + "." + value.Ident(name)
-	scratch := value.Ident(holding) + "." + scratchTable
+// rowSource is a table on one server whose rows do not change.
+type rowSource struct {
+	database, name string
+	isSequence     bool
+}
+
+// logRows logs the rows of a table as inserts into another.
+func (l logging) logRows(ctx context.Context, conn *client.Conn, from rowSource, into string) error {
+	kept := value.Ident(from.database) + "." + value.Ident(from.name)
+	scratch := value.Ident(l.holdingDatabase()) + "." + scratchTable
 	const settings = "SET NAMES utf8mb4, character_set_results = NULL, foreign_key_checks = 0, " +
 		"sql_mode = 'ALLOW_INVALID_DATES,NO_AUTO_VALUE_ON_ZERO'"
-	if err := execAll(ctx, conn, settings); err != nil {
+	if err := execAll(ctx, conn, settings, "DROP TABLE IF EXISTS "+scratch); err != nil {
 		return err
 	}
 	subject := &ddlnote.Subject{Database: l.db.DBName, Table: into}
-	if err := execAll(ctx, conn, "CREATE TABLE "+scratch+" LIKE "+kept); err != nil {
+	if err := execAll(ctx, conn, unseen+"CREATE TABLE "+scratch+" LIKE "+kept); err != nil {
 		return err
 	}
 	logWhole := func(rows string) error {
@@ -310,10 +423,10 @@ func (l logging) logRows(ctx context.Context, conn *client.Conn, t *tabletv1.Kep
 		return execAll(ctx, conn, "BEGIN", insert, "COMMIT", "DROP TABLE "+scratch)
 	}
 	// An insert into a sequence replaces its only row.
-	if isSequence(t) {
+	if from.isSequence {
 		return logWhole("SELECT * FROM " + kept)
 	}
-	table, err := tabledef.LoadOne(ctx, conn, holding, name)
+	table, err := tabledef.LoadOne(ctx, conn, from.database, from.name)
 	if err != nil {
 		return err
 	}
@@ -347,6 +460,7 @@ func (l logging) logRows(ctx context.Context, conn *client.Conn, t *tabletv1.Kep
 		if err := execAll(ctx, conn, "BEGIN", insert, "DELETE FROM "+scratch, "COMMIT"); err != nil {
 			return err
 		}
+		l.work.Progress()
 		scan.Observe(next, chunk.Result{Rows: next.Rows, Elapsed: time.Since(began)})
 	}
 	return execAll(ctx, conn, "DROP TABLE "+scratch)
@@ -363,37 +477,6 @@ func periodColumns(def *catalog.Table) (names []string) {
 		return []string{"row_start", "row_end"}
 	}
 	return names
-}
-
-// retract takes those logged tables away from the consumers that stay in the trash after a failure.
-// Gateways must still hold the writes. isRefused is true if no repetition can finish the restore.
-func (l logging) retract(ctx context.Context, isRefused bool) error {
-	tables, err := l.readTables(ctx)
-	if err != nil {
-		return err
-	}
-	for _, t := range tables {
-		if t.staying == 0 || t.moving > 0 && !isRefused {
-			continue
-		}
-		undo := "DROP TABLE IF EXISTS "
-		if slices.Contains(l.existing, t.into) {
-			undo = "TRUNCATE "
-		}
-		note := ddlnote.Note{SQL: [][]byte{[]byte(undo + value.Ident(t.into))}}
-		err := l.checkUnused(ctx, t.into)
-		switch {
-		// A write has bypassed the gateways' hold, or only some shards have refused the table.
-		case t.moving > 0, errcode.Has(err, errcode.RestoreNameTaken):
-			note = ddlnote.Note{Stop: "the restore of " + t.into + " has failed halfway"}
-		case err != nil:
-			return err
-		}
-		if err := l.logNote(ctx, t.into, "SET NAMES utf8mb4", note); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // execAll runs statements while the server is writable. On MariaDB, the account ignores read_only.

@@ -7,9 +7,13 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/changes/trash"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
 // maxLosses limits the entries that Losses describes.
@@ -79,4 +83,65 @@ func (s Service) CheckDeletion(
 		warnings = append(warnings, loss+" can no longer be undone")
 	}
 	return warnings, err
+}
+
+// Stranded returns a warning for each entry that cannot be restored once a reshard has replaced
+// some serving shards of a keyspace, and for each of those whose trash cannot be read.
+func (s Service) Stranded(ctx context.Context, keyspace string, names []string) (warnings []string, _ error) {
+	views, err := s.Topo.ReadShards(ctx, keyspace)
+	if err != nil {
+		return nil, err
+	}
+	var serving []*shard
+	for _, name := range names {
+		if view := views[name]; view != nil && view.Shard.GetServing() {
+			serving = append(serving, &shard{Shard: view.Shard, primary: view.Tablets[view.Shard.GetPrimary()]})
+		}
+	}
+	if err := s.readRecords(ctx, serving, ""); err != nil {
+		return nil, err
+	}
+	found := make([][]string, len(serving))
+	_ = fanout.All(fanout.Shards, serving, func(i int, sh *shard) error { // each keeps its error
+		if len(sh.records) > 0 {
+			found[i], sh.err = s.strandedOn(ctx, sh)
+		}
+		return nil
+	})
+	warnings = slices.Compact(slices.Sorted(slices.Values(slices.Concat(found...))))
+	if message := unanswered(serving); message != "" {
+		warnings = append(warnings, message)
+	}
+	return warnings, nil
+}
+
+func (s Service) strandedOn(ctx context.Context, sh *shard) (warnings []string, _ error) {
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	conn, err := shards.Dial(ctx, sh.primary, s.DBA) // no other account may read the trash
+	if err != nil {
+		return nil, err
+	}
+	defer conn.Close()
+	for _, summary := range sh.records {
+		p := &part{records: []*tabletv1.TrashRecord{summary}}
+		record, err := p.readWholeRecord(ctx, conn)
+		if errcode.Has(err, errcode.NoSuchDropped) { // it has just expired
+			continue
+		}
+		if err != nil {
+			return warnings, err
+		}
+		doc, err := vschema.Parse(record.GetVschema())
+		if err != nil {
+			return warnings, err
+		}
+		for _, t := range record.GetTables() {
+			if reason := whyUncopyable(doc, t); reason != "" {
+				warnings = append(warnings, fmt.Sprintf("%s in %s (%s) cannot be undone after the cutover, because "+
+					"%s; restore it first", record.GetKind(), p.database(), p.id(), reason))
+			}
+		}
+	}
+	return warnings, nil
 }

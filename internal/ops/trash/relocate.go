@@ -31,6 +31,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
@@ -142,13 +143,7 @@ func (s Service) withCopying(ctx context.Context, r relocation, f func(*copying)
 		relocation: r, service: s, result: new(part),
 		readers: make([]*client.Conn, len(r.shards)), sources: make([]*tabletv1.TrashRecord, len(r.shards)),
 	}
-	defer func() {
-		for _, conn := range slices.Concat(c.readers, c.writers) {
-			if conn != nil {
-				conn.Close()
-			}
-		}
-	}()
+	defer func() { closeAll(slices.Concat(c.readers, c.writers)) }()
 	if err := fanout.All(fanout.Shards, r.shards, func(i int, sh *shard) (err error) {
 		if c.readers[i], err = c.dial(ctx, sh); err == nil {
 			c.sources[i], err = r.readWholeRecord(ctx, c.readers[i])
@@ -223,9 +218,8 @@ func (c *copying) readDefinitions(ctx context.Context, name string) (kept []kept
 		if err != nil {
 			return nil, err
 		}
-		ownRowEngines := []string{"innodb", "myisam", "aria"}
-		if t.Definition.Versioned || !slices.Contains(ownRowEngines, strings.ToLower(t.Definition.Engine)) {
-			return nil, c.refuse("its rows belong on other shards now, and %s is not an ordinary table", name)
+		if reason := whyUncopyable(c.now.doc, findTable(source, name)); reason != "" {
+			return nil, c.refuse("its rows belong on other shards now, and %s", reason)
 		}
 		if len(kept) > 0 && !kept[0].SameSchema(t) {
 			return nil, c.refuse("the shards had different definitions of table %s", name)
@@ -239,6 +233,29 @@ func (c *copying) readDefinitions(ctx context.Context, name string) (kept []kept
 		return kept[:min(1, len(kept))], nil
 	}
 	return kept, nil
+}
+
+// whyUncopyable says why the rows of a kept table cannot be copied to other shards, or returns "".
+func whyUncopyable(doc *vschema.Document, t *tabletv1.KeptTable) string {
+	if !t.GetHasRows() || isSequence(t) {
+		return ""
+	}
+	def, err := ddl.ParseDefinition(string(t.GetDefinition()))
+	ownRowEngines := []string{"innodb", "myisam", "aria"}
+	hasOwnRows := err == nil && slices.Contains(ownRowEngines, strings.ToLower(def.Options.Value("ENGINE")))
+	if !hasOwnRows || hasOption(t, "WITH SYSTEM VERSIONING") {
+		return t.GetName() + " is not an ordinary table"
+	}
+	p := placementOf(doc, t.GetName())
+	if p.vindexType == "" {
+		return ""
+	}
+	v, _ := vindex.New(p.vindexType, p.vindexType, p.params, vindex.Options{}) // nil has neither type
+	switch v.(type) {
+	case vindex.Functional, vindex.MultiColumn:
+		return ""
+	}
+	return "a lookup vindex places " + t.GetName()
 }
 
 // warnings describes the copy to the operator.
@@ -258,14 +275,13 @@ func (s Service) checkRestore(ctx context.Context, r restore) (warnings []string
 		return nil, err
 	}
 	if !moved.isNeeded() {
-		return s.run(ctx, r, true)
+		return nil, s.prepare(ctx, r, true)
 	}
 	err = s.withCopying(ctx, moved, func(c *copying) error {
 		warnings = c.warnings()
 		r.part = c.result
 		r.isPlanned = true
-		_, err := s.run(ctx, r, true)
-		return err
+		return s.prepare(ctx, r, true)
 	})
 	return warnings, err
 }

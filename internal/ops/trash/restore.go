@@ -35,7 +35,7 @@ import (
 )
 
 const (
-	// restoreTimeout limits a restore, which goes on after its caller has left.
+	// restoreTimeout limits a step of a restore, and the wait of its caller.
 	restoreTimeout = 30 * time.Minute
 	// lockTTL is how long the lock of an entry outlives a crashed control node.
 	lockTTL = 15 * time.Second
@@ -116,7 +116,7 @@ func planRestore(e entry, m *controlv1.RestoreDroppedRequest) ([]restore, error)
 	return []restore{main}, nil
 }
 
-// RestoreDropped implements the API. Each step can be repeated, and the records are removed last.
+// RestoreDropped implements the API. It starts a workflow, which goes on if the caller leaves.
 func (s Service) RestoreDropped(
 	ctx context.Context, req *connect.Request[controlv1.RestoreDroppedRequest],
 ) (*connect.Response[controlv1.RestoreDroppedResponse], error) {
@@ -151,16 +151,16 @@ func (s Service) RestoreDropped(
 	resp.Database = &restores[0].into
 	resp.Tables = restores[0].destinations()
 
-	// An earlier attempt may have stopped while it removed the records.
-	hasWork := e.anyTable(func(t *tabletv1.KeptTable) bool { return !t.GetDestination().GetDone() })
-	if resp.Entry.Obstacle != nil && hasWork {
+	switch isRunning, err := s.isRunning(ctx, e, m); {
+	case err != nil:
+		return nil, err
+	case isRunning:
+		return connect.NewResponse(resp), s.await(ctx, e, resp)
+	case resp.Entry.Obstacle != nil:
 		return nil, errcode.New(errcode.DroppedUnavailable, m.GetId(), resp.Entry.GetObstacle())
 	}
-	if resp.Entry.Obstacle != nil {
-		restores = nil
-	}
 	claims := claimsOf(restores)
-	// Those for which the restore only has to wait are left to run.Hold.
+	// Those for which the restore only has to wait are left to the workflow.
 	if conflicts, err := run.Conflicts(ctx, s.Topo, "", claims...); err != nil || conflicts.Answer() == claim.Refuse {
 		return nil, cmp.Or(err, conflicts.Err())
 	}
@@ -179,22 +179,10 @@ func (s Service) RestoreDropped(
 			return nil, fmt.Errorf("%w; the entry stays in the trash", err)
 		}
 	}
-
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), restoreTimeout)
-	defer cancel()
-	err = run.Hold(ctx, s.Topo, "a restore from the trash", claims, func(ctx context.Context) error {
-		// The lookup tables come first. A row without its lookup row cannot be found, whereas the
-		// opposite does no harm.
-		for _, r := range slices.Backward(restores) {
-			warnings, err := s.run(ctx, r, false)
-			if err != nil {
-				return fmt.Errorf("%w; the entry stays in the trash, and the same command continues", err)
-			}
-			resp.Warnings = append(resp.Warnings, warnings...)
-		}
-		return s.discard(ctx, e, true)
-	})
-	return connect.NewResponse(resp), err
+	if err := s.begin(ctx, e, restores, m); err != nil {
+		return nil, err
+	}
+	return connect.NewResponse(resp), s.await(ctx, e, resp)
 }
 
 func claimsOf(restores []restore) (claims []*claim.Claim) {
@@ -208,96 +196,58 @@ func claimsOf(restores []restore) (claims []*claim.Claim) {
 	return claims
 }
 
-// run restores one part, or with dryRun only looks for obstacles.
-func (s Service) run(ctx context.Context, r restore, dryRun bool) (warnings []string, _ error) {
-	id := r.id()
+// savedVSchema returns the entries that the tables had, for the database that gets them.
+func (r restore) savedVSchema() (*vschema.Document, error) {
 	saved, err := vschema.Parse(r.first().GetVschema())
 	if err != nil {
 		return nil, errcode.Wrap(errcode.InvalidVSchema, err, r.database())
 	}
 	renameDatabase(saved, r.database(), r.into)
+	return saved, nil
+}
 
+// prepare gives a part its database and its vschema, or with dryRun only looks for obstacles.
+func (s Service) prepare(ctx context.Context, r restore, dryRun bool) error {
+	id := r.id()
+	saved, err := r.savedVSchema()
+	if err != nil {
+		return err
+	}
 	d, err := s.Topo.Database(ctx, r.into)
 	isMissing := errors.Is(err, topo.ErrNotFound) || err == nil && d.IsDropped()
 	switch {
 	case isMissing && !r.isWholeDatabase():
-		return nil, errcode.New(errcode.DroppedUnavailable, id, "database "+r.into+" does not exist; restore it first")
+		return errcode.New(errcode.DroppedUnavailable, id, "database "+r.into+" does not exist; restore it first")
 	case isMissing && dryRun:
-		return nil, nil
+		return nil
 	case isMissing:
 		d, err = s.createDatabase(ctx, r)
 	}
 	if err != nil {
-		return nil, err
+		return err
 	}
 	if err := s.checkShards(ctx, r, d); err != nil {
-		return nil, err
+		return err
 	}
 
 	checked, err := s.callAgents(ctx, r, d, true)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	doc, err := planVSchema(r, d, saved, checked)
 	if err != nil {
-		return nil, err
-	}
-	if doc != nil {
-		if err := s.ApplyVSchema(ctx, &controlv1.ApplyVSchemaRequest{
-			Database: &d.Name, Json: new(doc.Encode()), Revision: &d.VSchemaRevision, DryRun: &dryRun,
-		}); err != nil {
-			return nil, fmt.Errorf("restore the vschema of %s: %w", d.Name, err)
-		}
-	}
-	if dryRun {
-		return nil, nil
-	}
-	logged := logging{restore: r, db: d, saved: saved, existing: checked.GetExisting()}
-	// With ctx done, the consumers must still lose the rows that no shard will get.
-	retract := func(cause error) error {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
-		defer cancel()
-		return errors.Join(cause, s.withLogging(ctx, logged, func(l logging) error {
-			return l.retract(ctx, errcode.Has(cause, errcode.RestoreNameTaken))
-		}))
-	}
-	logTables := func() error {
-		hasBegun := false
-		err := s.withLogging(ctx, logged, func(l logging) error {
-			tables, err := l.checkTables(ctx)
-			if err != nil {
-				return err
-			}
-			hasBegun = true
-			return l.logTables(ctx, tables)
-		})
-		if err != nil && hasBegun {
-			return retract(err)
-		}
 		return err
 	}
-	var fromAgents []string
-	warnings, err = s.ReplaceTables(ctx, d.Name, r.destinations(), logTables, func() error {
-		if err := s.markArchive(ctx, r, trash.RestoringComment); err != nil {
-			return retract(err)
+	if doc != nil {
+		apply := &controlv1.ApplyVSchemaRequest{Database: &d.Name, Json: new(doc.Encode()), DryRun: &dryRun}
+		if !dryRun { // after a conflict, the step is repeated with the new document
+			apply.Revision = &d.VSchemaRevision
 		}
-		outcome, err := s.callAgents(ctx, r, d, false)
-		fromAgents = outcome.GetWarnings()
-		if err == nil {
-			err = s.createCopies(ctx, r, d)
+		if err := s.ApplyVSchema(ctx, apply); err != nil {
+			return fmt.Errorf("restore the vschema of %s: %w", d.Name, err)
 		}
-		// An agent answers a dry run only when it has stopped working on the failed call.
-		haveStopped := func() bool {
-			_, err := s.callAgents(ctx, r, d, true)
-			return err == nil
-		}
-		if errcode.Has(err, errcode.RestoreNameTaken) || err != nil && haveStopped() {
-			err = retract(err)
-		}
-		markErr := s.markArchive(ctx, r, trash.RestoredComment)
-		return cmp.Or(err, markErr)
-	})
-	return append(warnings, fromAgents...), err
+	}
+	return nil
 }
 
 // markArchive logs trash.RestoringComment or trash.RestoredComment on the shards of r.
@@ -418,7 +368,8 @@ func planVSchema(
 	return doc, nil
 }
 
-// callAgents calls RestoreTables on all shards of a part, and merges the responses.
+// callAgents calls RestoreTables on all shards of a part, and merges the responses. The error is a
+// refusal only if all agents have ended their work.
 func (s Service) callAgents(
 	ctx context.Context, r restore, d *topo.Database, dryRun bool,
 ) (*tabletv1.RestoreTablesResponse, error) {
@@ -430,7 +381,7 @@ func (s Service) callAgents(
 		}
 	}
 	responses := make([]*tabletv1.RestoreTablesResponse, len(r.shards))
-	err := fanout.All(fanout.Shards, r.shards, func(i int, sh *shard) error {
+	errs := fanout.Errors(fanout.Shards, r.shards, func(i int, sh *shard) error {
 		resp, err := s.Trash(sh.primary).RestoreTables(ctx, connect.NewRequest(&tabletv1.RestoreTablesRequest{
 			Id: r.first().Id, Database: new(r.database()), DbName: &d.DBName, Table: &r.table, Into: &r.newName,
 			DryRun: &dryRun, Definers: definers, Planned: r.plannedRecord(i),
@@ -447,5 +398,6 @@ func (s Service) callAgents(
 	}
 	slices.Sort(merged.Warnings)
 	merged.Warnings = slices.Compact(merged.Warnings)
-	return merged, err
+	failures := slices.DeleteFunc(slices.Clone(errs), isRefusal)
+	return merged, cmp.Or(append(failures, errs...)...)
 }

@@ -1,6 +1,5 @@
 // Package trash coordinates the trash of all shards. It has agents keep the tables of a statement,
-// joins their records into entries, and restores or purges those. It has no state of its own. See
-// docs/design/trash.md.
+// joins their records into entries, and restores or purges those. See docs/design/trash.md.
 package trash
 
 import (
@@ -24,6 +23,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
 const (
@@ -39,6 +39,8 @@ type Service struct {
 	Trash func(*topov1.Tablet) tabletv1connect.AgentTrashServiceClient
 	// ApplyVSchema is the method of the API, with its checks and its fence.
 	ApplyVSchema func(context.Context, *controlv1.ApplyVSchemaRequest) error
+	// Workflows runs the restores, and must have this Service among its kinds.
+	Workflows *run.Runner
 }
 
 // shard is a shard of any keyspace, serving or not.

@@ -64,6 +64,8 @@ const (
 	Drops Mode = "drops"
 	// DefinesAtHome is a statement that redefines an unsharded table of a spread database.
 	DefinesAtHome Mode = "defines at home"
+	// StartsLog enables the merged binlog of a keyspace.
+	StartsLog Mode = "starts log"
 	// EditsShard deletes a shard, or changes whether it serves.
 	EditsShard Mode = "edits shard"
 	// Restarts restarts or replaces a healthy tablet, to apply a change of the cluster file.
@@ -149,22 +151,23 @@ var matrix = map[Mode]string{
 	MovesTables:    "R  .  R  R  R  R  .  R  R  R  R  W  .  .  .  .  .  .  .  .  .",
 	Places:         "R  .  R  R  R  R  Y  R  Y  R  R  .  W  .  .  .  .  .  .  .  .",
 	MayMoveBack:    ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
-	Alters:         ".  .  .  R  R  R  Y  R  Y  .  R  W  W  .  .  .  .  .  .  W  .",
+	Alters:         ".  .  .  R  R  R  Y  R  Y  .  R  W  W  .  .  .  W  .  .  W  .",
 	MayRevert:      ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
 	Feeds:          ".  .  R  R  R  R  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
 	Fills:          ".  .  R  R  R  R  .  R  R  .  R  .  .  .  .  .  .  .  .  .  .",
 	Spreads:        ".  .  R  R  R  .  .  R  .  .  .  .  .  .  .  .  .  .  .  .  .",
-	Defines:        ".  .  .  .  .  B  .  .  .  .  .  .  W  .  .  .  .  .  .  .  .",
+	Defines:        ".  .  .  .  .  B  .  .  .  .  .  .  W  .  .  .  W  .  .  .  .",
 	RunsDDL:        ".  .  .  .  .  .  .  .  .  .  .  .  .  .  W  .  .  .  .  .  .",
 	CutsOver:       ".  .  .  .  .  .  .  .  .  .  .  .  .  W  .  .  W  .  .  .  .",
 	Restores:       ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  R  .  .  .  .  .",
-	Untrashes:      ".  .  .  .  .  .  .  .  .  .  .  .  .  .  W  .  .  .  .  .  .",
+	Untrashes:      ".  .  .  .  .  .  .  B  .  .  .  .  W  .  W  .  W  .  .  .  .",
 	BacksUp:        ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
 	Uses:           ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
 	SwitchesShards: ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
 	VerifiesBackup: ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
 	Drops:          ".  .  R  R  R  R  Y  R  Y  R  R  W  W  W  .  R  W  .  W  .  .",
 	DefinesAtHome:  ".  .  R  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
+	StartsLog:      ".  .  .  .  .  .  .  B  .  .  .  .  .  .  .  .  W  .  .  .  .",
 	EditsShard:     "R  R  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
 	Restarts:       ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  W  .  .  W",
 	RetiresShards:  ".  .  .  .  .  .  .  W  Y  .  .  .  .  .  .  .  .  .  .  .  .",

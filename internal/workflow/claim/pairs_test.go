@@ -40,6 +40,7 @@ const (
 	imports, viewOf, viewInto             = "Import", "Materialize from", "Materialize into"
 	restore, untrash, index               = "Table restore", "Trash restore", "Index build"
 	switchShards                          = "Reshard's traffic switch"
+	startLog                              = "Enabling the binlog"
 	backup, drop                          = "Backup", "DROP DATABASE"
 )
 
@@ -60,9 +61,9 @@ func operations() []operation {
 	duringReshard := movesAnd(reshard, shardBy)
 	duringMove := slices.Clip(movesAnd(reshard, migration, shardBy, spread, viewOf, viewInto, drop))
 	return []operation{
-		{name: statement, claims: claim.Statement, delays: these(statement, migration, shardBy, index, drop)},
+		{name: statement, claims: claim.Statement, delays: these(statement, migration, shardBy, untrash, index, drop)},
 		{
-			name: migration, claims: alters, delays: these(index, switchShards),
+			name: migration, claims: alters, delays: these(index, switchShards, untrash, startLog),
 			refuses: movesAnd(migration, shardBy, spread, viewInto, drop),
 		},
 		{
@@ -111,7 +112,13 @@ func operations() []operation {
 			refuses: movesAnd(migration, shardBy, viewInto, drop),
 		},
 		{name: restore, claims: onTable(claim.Restores), refuses: these(restore, drop)},
-		{name: untrash, claims: onTable(claim.Untrashes), delays: these(moveDatabase, drop)},
+		{
+			name: untrash, claims: onTable(claim.Untrashes),
+			delays: these(statement, migration, moveDatabase, untrash, drop, startLog),
+		},
+		{name: startLog, onlyChecks: true, claims: func(p claim.Path) []*claim.Claim {
+			return onTable(claim.StartsLog)(claim.Path{Keyspace: p.Keyspace})
+		}},
 		{name: backup, claims: func(p claim.Path) []*claim.Claim {
 			return onTable(claim.BacksUp)(claim.Path{Keyspace: p.Keyspace})
 		}},
@@ -228,7 +235,7 @@ func TestTenants(t *testing.T) {
 		}
 		for _, next := range requestable() {
 			// These claim shards, and need an operator.
-			if next.name == reshard || next.name == switchShards || next.name == moveTables {
+			if slices.Contains([]string{reshard, switchShards, moveTables, startLog}, next.name) {
 				continue
 			}
 			for _, open.isUrgent = range []bool{false, true} {

@@ -87,6 +87,14 @@ func patiently(ctx context.Context, attempt func() error) error {
 	}
 }
 
+// IfUnclaimed calls write if no operation excludes the wanted claims, and otherwise returns a
+// *claim.Error after a short wait. write must make its transaction conditional on unchanged.
+func IfUnclaimed(
+	ctx context.Context, t *topo.Topo, wanted []*claim.Claim, write func(unchanged []topo.Cmp) error,
+) error {
+	return patiently(ctx, func() error { return withClaims(ctx, t, "", wanted, write) })
+}
+
 // claimsToCheck returns the claims that a change of a record needs permission for: those that are
 // added, and those that a new operation takes up again. Nothing may refuse a cancel, or the outcome
 // of a step.

@@ -13,9 +13,7 @@ import (
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/move"
-	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd"
 	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -39,6 +37,7 @@ func TestOperationsKeepReplicasRunning(t *testing.T) {
 		step("undo", ddlLog.undoInRevertWindows)
 		step("import", ddlLog.importExchanges)
 		step("movetables", ddlLog.reverseExchanges)
+		step("cancel", ddlLog.cancelIntoExisting)
 		step("materialize", ddlLog.rebuildResults)
 		step("trash", ddlLog.restoreFromTrash)
 	})
@@ -86,15 +85,8 @@ func (l ddlLog) exchangeMails(table, first, second string) {
 
 // onPrimaries runs statements in an administrator's session on each primary.
 func (l ddlLog) onPrimaries(statements ...string) (all error) {
-	logins, err := credentials.Load(filepath.Join(l.Dir, "credentials.yaml"))
-	l.must(err)
-	for _, p := range l.PrimaryServers() {
-		conn, err := client.Dial(l.t.Context(), client.Config{
-			Addr: fmt.Sprint("127.0.0.1:", p.Port), User: logins.DBA.User, Password: logins.DBA.Secret(),
-		})
-		l.must(err)
-		all = errors.Join(all, conn.ExecAll(l.t.Context(), statements...))
-		conn.Close()
+	for i := range l.PrimaryServers() {
+		all = errors.Join(all, l.admin(i).ExecAll(l.t.Context(), statements...))
 	}
 	return all
 }
@@ -179,6 +171,17 @@ func (l ddlLog) reverseExchanges() {
 	l.awaitSame("SHOW DATABASES LIKE 'club'")
 }
 
+// cancelIntoExisting cancels a move into a table that the workflow has not created, and so keeps.
+func (l ddlLog) cancelIntoExisting() {
+	const columns = " (id INT PRIMARY KEY, mail VARCHAR(9) UNIQUE)"
+	l.exec("CREATE TABLE guest"+columns, "INSERT INTO guest VALUES (1, 'a'), (4, 'b')",
+		"CREATE DATABASE hotel SHARDING = AUTO", "CREATE TABLE hotel.guest"+columns+" SHARD BY (id)")
+	l.Pelorus("database", "move-tables", "shop.guests", "--source", keyspace, "--target", "hotel",
+		"--tables", "guest", "--wait")
+	l.Pelorus("workflow", "cancel", "shop.guests", "--wait")
+	l.awaitKeys("hotel")
+}
+
 func (l ddlLog) rebuildResults() {
 	l.exec("CREATE DATABASE reports SHARDING = AUTO",
 		"CREATE TABLE sale (id INT PRIMARY KEY, buyer INT NOT NULL, seller INT)",
@@ -232,14 +235,15 @@ func (l ddlLog) restoreFromTrash() {
 	l.must(err)
 	id, refused := l.entryOf("memo"), make(chan string, 1)
 	go func() { refused <- fmt.Sprint(l.Try("undo", "trash", "restore", id)) }()
+	store, err := etcd.Open(l.EtcdConfig())
+	l.must(err)
+	defer store.Close()
 	l.WaitFor("the restore to wait for the row", func() error {
-		for _, p := range l.PrimaryServers() {
-			const waiting = "SELECT INFO FROM information_schema.PROCESSLIST WHERE INFO LIKE '%SHARE MODE'"
-			if out, _ := l.QueryServer(p, waiting); strings.Contains(out, "`memo`") {
-				return nil
-			}
+		d, err := topo.New(store).Database(l.t.Context(), keyspace)
+		if err == nil && len(d.Barriers) == 0 {
+			return errors.New("it has raised no barrier")
 		}
-		return errors.New("no query waits")
+		return err
 	})
 	l.must(txn.Commit())
 	if out := <-refused; !strings.Contains(out, "it has new rows") {

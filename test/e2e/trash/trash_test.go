@@ -569,7 +569,18 @@ func (fx *fixture) reshard() {
 	fx.fill("log", 20)
 	fx.fill("old", 20)
 	fx.run("local add-shards shop --replicas 0 --dir " + fx.Dir + " -- -80,80-")
-	fx.run("reshard create shop.split --source-shards=- --target-shards=-80,80- --wait")
+	const create = "reshard create shop.split --source-shards=- --target-shards=-80,80- "
+	options := "ENGINE = CSV"
+	if fx.Flavor == servers.MariaDB {
+		options = "WITH SYSTEM VERSIONING"
+	}
+	fx.exec("CREATE TABLE odd (n int NOT NULL) "+options, "INSERT INTO odd VALUES (1)")
+	stranded := fx.remove("DROP TABLE odd")
+	out, err := fx.Command(fx.t.Context(), strings.Fields(create+"--dry-run")...).CombinedOutput()
+	if err != nil || !strings.Contains(string(out), stranded+") cannot be undone") {
+		fx.t.Errorf("the dry run does not list %s: %v\n%s", stranded, err, out)
+	}
+	fx.run(create + "--wait")
 
 	fx.run("undo trash restore " + fx.remove("TRUNCATE item"))
 	fx.remove("TRUNCATE log")

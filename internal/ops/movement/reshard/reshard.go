@@ -10,15 +10,16 @@ import (
 	"fmt"
 	"slices"
 
+	"google.golang.org/protobuf/types/known/anypb"
+
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
-
-	"google.golang.org/protobuf/types/known/anypb"
 )
 
 // Kind is the name of the workflow kind.
@@ -69,6 +70,15 @@ func (j *job) locks(shards []string) []string {
 
 // Extend implements movement.TrafficSwitcher.
 func (j *job) Extend(operation string, steps []run.Step) []run.Step {
+	if operation == run.FirstOperation || operation == claim.SwitchOperation {
+		first := steps[0].Do
+		steps[0].Do = func(ctx context.Context, w *run.Work) error {
+			if err := first(ctx, w); err != nil {
+				return err
+			}
+			return j.warnOfTrash(ctx, w)
+		}
+	}
 	if operation != movement.Complete || !j.Completing.GetRemoveShards() {
 		return steps
 	}
@@ -105,6 +115,18 @@ func (j *job) checkUndo(ctx context.Context, w *run.Work) error {
 	}
 	if errcode.Has(err, errcode.RefusedByState) {
 		return run.Permanent(err)
+	}
+	return err
+}
+
+// warnOfTrash names the entries of the trash that cannot be restored on the new shards.
+func (j *job) warnOfTrash(ctx context.Context, w *run.Work) error {
+	if j.Stranded == nil {
+		return nil
+	}
+	warnings, err := j.Stranded(ctx, j.spec.GetKeyspace(), j.spec.GetSourceShards())
+	for _, warning := range warnings {
+		w.Warn(warning)
 	}
 	return err
 }

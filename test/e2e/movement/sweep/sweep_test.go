@@ -42,6 +42,7 @@ func TestEveryKind(t *testing.T) {
 			f.sub("alter", func(f *fixture) { f.migrate("altered", "MODIFY n bigint") })
 			f.sub("shard by", func(f *fixture) { f.migrate("placed", "SHARD BY (n)") })
 			f.sub("suggestion and index", (*fixture).suggestAndIndex)
+			f.sub("trash", (*fixture).restoreFromTrash)
 			f.sub("backups", (*fixture).backUpAndRestore)
 			f.sub("reshard", (*fixture).reshard)
 			if injectsCrashes() {
@@ -129,6 +130,15 @@ func (f *fixture) suggestAndIndex() {
 	f.exec("CREATE GLOBAL INDEX by_n ON advised.item (n)")
 	f.writeAndCheck(item)
 	f.run("verify --wait advised")
+}
+
+func (f *fixture) restoreFromTrash() {
+	item := f.newTable("careless", "SHARD BY (id)")
+	f.exec("DROP TABLE careless.item")
+	list := new(controlv1.ListDroppedResponse)
+	f.must(protojson.Unmarshal([]byte(f.run("undo trash list careless --json")), list))
+	f.run("undo trash restore", list.GetEntries()[0].GetId())
+	f.writeAndCheck(item)
 }
 
 func (f *fixture) backUpAndRestore() {

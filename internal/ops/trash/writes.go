@@ -1,0 +1,154 @@
+package trash
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+)
+
+// This file keeps clients away from the tables of a restore. The stop is in etcd, so it lasts
+// through the crash of a control node, until the next one has finished or rolled back the restore.
+
+const (
+	// factStopped lists the databases that may have a redefinition or barriers of the workflow.
+	factStopped = "stopped databases"
+	// fenceTimeout limits the wait for older statements, during which newer ones wait too.
+	fenceTimeout = 30 * time.Second
+)
+
+// stopWrites returns when no gateway can write the destinations, and nothing is in their way.
+func (s Service) stopWrites(ctx context.Context, w *run.Work) error {
+	// Both maps have tables by database.
+	unwritable, logged := map[string][]string{}, map[string][]string{}
+	err := s.eachPart(func(ctx context.Context, w *run.Work, r restore) error {
+		unwritable[r.into] = append(unwritable[r.into], r.destinations()...)
+		return s.withLogging(ctx, w, r, func(l logging) error {
+			logged[r.into] = r.destinations()
+			return l.addParents(ctx, unwritable)
+		})
+	})(ctx, w)
+	if err == nil {
+		err = s.hold(ctx, w, unwritable, logged)
+	}
+	// A client may have used a name since the first check.
+	if err == nil {
+		err = s.eachPart(func(ctx context.Context, w *run.Work, r restore) error {
+			if err := s.prepare(ctx, r, true); err != nil {
+				return err
+			}
+			return s.withLogging(ctx, w, r, func(l logging) error { return l.checkReplaceable(ctx) })
+		})(ctx, w)
+	}
+	if err != nil {
+		// An older write may be waiting for a transaction that waits for the stop.
+		_ = s.resumeWrites(ctx, w) // otherwise a later step or the rollback does it
+	}
+	return permanentIfRefusal(err)
+}
+
+// hold stops the writes of unwritable, and all statements on logged. A TRUNCATE or CREATE TABLE in
+// the middle of the logged rows would affect only the consumers.
+func (s Service) hold(ctx context.Context, w *run.Work, unwritable, logged map[string][]string) error {
+	databases, _ := w.Facts().Texts(factStopped)
+	databases = slices.AppendSeq(databases, maps.Keys(unwritable))
+	slices.Sort(databases)
+	if err := cmp.Or(w.Set(factStopped, workflow.Texts(slices.Compact(databases))), w.Save(ctx)); err != nil {
+		return err
+	}
+	var changes []gatewayfence.Change
+	for database, tables := range unwritable {
+		if d, err := s.Topo.Database(ctx, database); errors.Is(err, topo.ErrNotFound) || err == nil && d.IsDropped() {
+			continue // a foreign key can outlast the database of its parent
+		}
+		var barriers vschema.Barriers
+		for _, table := range logged[database] {
+			barriers = append(barriers, vschema.Barrier{Workflow: w.ID(), Class: vschema.RowsBarrier, Table: table})
+		}
+		if err := s.Topo.StoreBarriers(ctx, database, barriers, w.Fence()...); err != nil {
+			return err
+		}
+		stop := &topov1.Redefinition{Workflow: new(w.ID()), Tables: tables, Open: new(true), AllWrites: new(true)}
+		if err := s.Topo.Redefine(ctx, database, stop, w.Fence()...); err != nil {
+			return err
+		}
+		// Unlike the fence of DDL, this one also waits for open transactions that have written.
+		changes = append(changes, gatewayfence.Change{Database: database, Tables: tables})
+	}
+	ctx, cancel := context.WithTimeout(ctx, fenceTimeout)
+	defer cancel()
+	err := s.Fence().Require(ctx, changes...)
+	if err != nil && ctx.Err() != nil { // each further attempt would hold the writes for as long
+		return run.Permanent(err)
+	}
+	return err
+}
+
+func (s Service) resumeWrites(ctx context.Context, w *run.Work) error {
+	databases, _ := w.Facts().Texts(factStopped)
+	for _, database := range databases {
+		if err := cmp.Or(
+			s.Topo.Redefine(ctx, database, &topov1.Redefinition{Workflow: new(w.ID())}, w.Fence()...),
+			s.Topo.LowerBarriers(ctx, database, w.ID(), vschema.RowsBarrier, w.Fence()...),
+		); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// addParents adds the parents of the kept tables to a map by database. Until the rename, a server
+// would let a client delete a parent whose children a replica has already, and the replica would
+// stop or delete them.
+func (l logging) addParents(ctx context.Context, parents map[string][]string) error {
+	if l.newName != "" { // a copy has no foreign keys
+		return nil
+	}
+	tables, err := l.readTables(ctx)
+	if err != nil {
+		return err
+	}
+	add := func(database, table string) {
+		database = cmp.Or(database, l.into)
+		parents[database] = append(parents[database], table)
+	}
+	for _, t := range tables {
+		if t.KeptTable == nil {
+			continue
+		}
+		def, err := ddl.ParseDefinition(string(t.GetDefinition()))
+		if err != nil {
+			return err
+		}
+		for _, key := range parse.ElementsOf[*parse.ForeignKeyDef](def.Elements) {
+			add(key.Parent.Schema.Name, key.Parent.Name.Name)
+		}
+		for _, key := range l.saved.Tables[t.name].ForeignKeys {
+			add(key.ParentDatabase, key.ParentTable)
+		}
+	}
+	return nil
+}
+
+// checkReplaceable refuses to replace a table that a replica could not truncate.
+func (l logging) checkReplaceable(ctx context.Context) error {
+	tables, err := l.readTables(ctx)
+	for _, t := range tables {
+		if t.isLiveVersioned() && !slices.ContainsFunc(t.copies, isRestored) {
+			return errcode.New(errcode.RestoreNameTaken, "table "+t.into, "a system-versioned table has its name")
+		}
+	}
+	return err
+}

@@ -1,0 +1,206 @@
+package binlog
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/changes/trash"
+	"github.com/pelorusdb/pelorus/internal/deploy/devcluster"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	restores "github.com/pelorusdb/pelorus/internal/ops/trash"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/credentials"
+	"github.com/pelorusdb/pelorus/internal/topo/etcd"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+	"github.com/pelorusdb/pelorus/test/harness/cluster"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
+)
+
+// TestInterruptedTrashRestores requires a replica to stay equal, whatever happens to a restore. The
+// workflow also loses its executor once at each of its points. The IDs 1 and 2 are on the first
+// shard, and 4 is on the second.
+func TestInterruptedTrashRestores(t *testing.T) {
+	var crashes string
+	withCrashes := func(t *testing.T) options {
+		crashes = servers.TempDir(t)
+		return options{Options: cluster.Options{Failpoints: true, Env: []string{"PELORUS_WORKFLOW_CRASHES=" + crashes}}}
+	}
+	eachFlavorWithLog(t, withCrashes, func(l ddlLog) {
+		step := func(name string, test func(ddlLog)) {
+			l.run(name, func(fx fixture) {
+				test(ddlLog{fixture: fx})
+				fx.awaitReplica()
+			})
+		}
+		step("crashes", func(l ddlLog) { l.restoreUnderWrites("crashed", func() {}) })
+		if points, _ := os.ReadDir(filepath.Join(crashes, restores.KindRestore)); len(points) < 14 {
+			l.t.Errorf("the restore has crashed only at %v", points)
+		}
+		step("half refused", ddlLog.refuseOnOneShard)
+		step("cancel", ddlLog.cancelRestore)
+		step("purge", ddlLog.purgeDuringRestore)
+		step("killed processes", func(l ddlLog) {
+			l.restoreUnderWrites("killed", func() {
+				for _, p := range l.Processes() {
+					if p.Role == devcluster.RoleControl || p.Role == devcluster.RoleTablet {
+						l.Kill(p.Name)
+					}
+				}
+			})
+		})
+		l.enableDuringMigration()
+	})
+}
+
+// admin returns an administrator's session on the ith primary.
+func (l ddlLog) admin(i int) *client.Conn {
+	logins, err := credentials.Load(filepath.Join(l.Dir, "credentials.yaml"))
+	l.must(err)
+	conn, err := client.Dial(l.t.Context(), client.Config{
+		Addr: fmt.Sprint("127.0.0.1:", l.PrimaryServers()[i].Port),
+		User: logins.DBA.User, Password: logins.DBA.Secret(),
+	})
+	l.must(err)
+	l.t.Cleanup(func() { conn.Close() })
+	return conn
+}
+
+// stallRestore starts a restore, and returns when the second shard is about to log the rows of a
+// table. finish lets it go on, and returns the command's output when the workflow has ended.
+func (l ddlLog) stallRestore(table string) (id string, finish func() string) {
+	id = l.entryOf(table)
+	lock := l.admin(1)
+	l.must(lock.ExecAll(l.t.Context(), "LOCK TABLES "+trash.HoldingDatabase(id, keyspace)+"."+table+" WRITE"))
+	output := make(chan string, 1)
+	go func() { output <- fmt.Sprint(l.Try("undo", "trash", "restore", id)) }()
+	l.WaitFor("the restore to stall", func() error {
+		if len(output) > 0 {
+			l.t.Fatal(<-output)
+		}
+		_, rows, err := lock.QueryAll(l.t.Context(),
+			"SELECT 1 FROM information_schema.PROCESSLIST WHERE STATE LIKE '%metadata lock' AND INFO LIKE '%logged%'")
+		if err == nil && len(rows) == 0 {
+			return errors.New("no statement waits")
+		}
+		return err
+	})
+	return id, func() string {
+		lock.Close()
+		l.WaitFor("the end of the restore", func() error {
+			out, err := l.Try("workflow", "list", "--kind", restores.KindRestore)
+			if strings.Contains(out, id) {
+				return errors.New(out)
+			}
+			return err
+		})
+		return <-output
+	}
+}
+
+func (l ddlLog) createChild(child string) {
+	l.exec("CREATE TABLE a_"+child+" (id INT PRIMARY KEY) SHARD BY (id)",
+		"INSERT INTO a_"+child+" VALUES (1), (2), (4)",
+		"CREATE TABLE "+child+" (id INT PRIMARY KEY, n INT, FOREIGN KEY (id) REFERENCES a_"+child+" (id)) "+
+			"SHARD BY (id)",
+		"INSERT INTO "+child+" VALUES (1, 0), (4, 0)")
+}
+
+func (l ddlLog) wantChildren(table, want string) {
+	l.t.Helper()
+	var got string
+	query := "SELECT IFNULL(GROUP_CONCAT(id, ':', n ORDER BY id), '') FROM " + table
+	l.must(l.db.QueryRowContext(l.t.Context(), query).Scan(&got))
+	if got != want {
+		l.t.Errorf("%s has %q, want %q", table, got, want)
+	}
+}
+
+// restoreUnderWrites sends writes whose outcome shows whether they have waited for the restore.
+func (l ddlLog) restoreUnderWrites(table string, fault func()) {
+	l.createChild(table)
+	l.exec("TRUNCATE " + table)
+	_, finish := l.stallRestore(table)
+	fault()
+	writes := map[string]string{
+		"INSERT INTO " + table + " VALUES (1, 7)":     "Error 1062",
+		"UPDATE " + table + " SET n = 1 WHERE id = 4": "<nil>",
+		"DELETE FROM a_" + table + " WHERE id = 1":    "Error 1451",
+	}
+	results := make(chan error, len(writes))
+	write := func(ctx context.Context, sql, want string) error {
+		if _, err := l.db.ExecContext(ctx, sql); !strings.Contains(fmt.Sprint(err), want) {
+			return fmt.Errorf("%s: got %v, want %s", sql, err, want)
+		}
+		return nil
+	}
+	for sql, want := range writes {
+		go func() { results <- write(l.t.Context(), sql, want) }()
+	}
+	l.t.Log(finish())
+	for range writes {
+		l.must(<-results)
+	}
+	l.wantChildren(table, "1:0,4:1")
+}
+
+// refuseOnOneShard has a client of the first server fill the table, as an event could.
+func (l ddlLog) refuseOnOneShard() {
+	l.createChild("half")
+	l.exec("TRUNCATE half")
+	id, finish := l.stallRestore("half")
+	l.must(l.admin(0).ExecAll(l.t.Context(), "INSERT INTO shop.half VALUES (2, 2)"))
+	if out := finish(); !strings.Contains(out, "it has new rows") {
+		l.t.Errorf("the restore was not refused: %s", out)
+	}
+	l.wantChildren("half", "2:2,4:0")
+	l.awaitReplica()
+	l.exec("DELETE FROM half WHERE id = 2", "UPDATE half SET n = 5")
+	l.Pelorus("undo", "trash", "restore", id)
+	l.wantChildren("half", "1:0,4:5")
+}
+
+func (l ddlLog) cancelRestore() {
+	l.createChild("unwanted")
+	l.exec("DROP TABLE unwanted, a_unwanted")
+	id, finish := l.stallRestore("unwanted")
+	l.Pelorus("workflow", "cancel", "shop.restore-"+id)
+	l.t.Log(finish())
+	l.awaitSame("SHOW TABLES FROM shop LIKE '%unwanted'")
+
+	// The second attempt finds the parent and its child on the replica.
+	_, finish = l.stallRestore("unwanted")
+	find := "SET @id = IS_USED_LOCK('" + trash.HoldingDatabase(id, keyspace) + "')"
+	l.must(l.admin(1).ExecAll(l.t.Context(), find, "KILL @id"))
+	l.t.Log(finish())
+	l.wantChildren("unwanted", "1:0,4:0")
+}
+
+func (l ddlLog) purgeDuringRestore() {
+	l.createChild("purged")
+	l.exec("TRUNCATE purged")
+	id, finish := l.stallRestore("purged")
+	l.Pelorus("undo", "trash", "purge", id)
+	l.t.Log(finish())
+	l.exec("INSERT INTO purged VALUES (1, 1)")
+	l.wantChildren("purged", "1:1")
+}
+
+// enableDuringMigration ends the log, and so must come last.
+func (l ddlLog) enableDuringMigration() {
+	l.Pelorus("changes", "binlog", "disable", keyspace)
+	store, err := etcd.Open(l.EtcdConfig())
+	l.must(err)
+	defer store.Close()
+	fake := claim.Migration(claim.Path{Keyspace: keyspace, Database: keyspace, Tables: []string{"t"}}, false)
+	l.must(run.Hold(l.t.Context(), topo.New(store), "a fake cutover", fake, func(context.Context) error {
+		l.wantOutput("changes binlog enable shop", "a fake cutover")
+		return nil
+	}))
+	l.wantOutput("changes binlog enable shop", "enabled the merged binlog")
+}
