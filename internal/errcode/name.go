@@ -18,6 +18,7 @@ const (
 	MissingTable      Code = 1126 // keyspace, table
 	SchemaDrift       Code = 1130 // object, difference
 	SchemaUnavailable Code = 1131 // keyspace
+	ReplicaLacksDDL   Code = 1132 // tablet, column
 	SettingRefused    Code = 1139 // setting, workaround
 )
 
@@ -87,6 +88,13 @@ func nameErrors() []Info {
 			Cause: "No server of the database has responded since the gateway first used it. The gateway needs the " +
 				"column types to route statements on sharded tables.",
 			Hint: "Check \"pelorus status\", and retry when a server is up."},
+		{Code: ReplicaLacksDDL, Errno: errno.TableDefinitionChanged, RPC: Unavailable, Retry: true,
+			Text: "cannot read from replica %s, where column %s has another type than on the primary; " +
+				"retry when it has caught up",
+			Args: []string{"tablet", "column"},
+			Cause: "The replica has yet to apply a schema change. The gateway would sort or group the rows of " +
+				"several shards wrongly.",
+			Hint: "Wait for the replica, or read from the primary."},
 		{Code: SettingRefused, Errno: errno.NotSupportedYet, RPC: Unimplemented,
 			Text: "SET %s is not supported through a gateway; %s", Args: []string{"setting", "workaround"},
 			Cause: "The setting links consecutive statements of a server connection, which clients share.",

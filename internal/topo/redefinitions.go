@@ -17,6 +17,8 @@ const (
 	// maxClosedRedefinitions limits the history in a vschema record. A gateway that has missed more
 	// checks the whole schema.
 	maxClosedRedefinitions = 32
+	// maxSwaps limits the tables whose swaps a vschema record tells apart.
+	maxSwaps = 32
 	// maxRedefineAttempts allows for many statements on other tables, which write the same record.
 	maxRedefineAttempts = 50
 )
@@ -26,9 +28,39 @@ const (
 //
 // A redefinition without tables closes the workflow's open one, and does nothing if there is none.
 // A database that does not exist is no error, because nothing can write to it.
-func (t *Topo) Redefine(ctx context.Context, database string, r *topov1.Redefinition, conds ...Cmp) (err error) {
+func (t *Topo) Redefine(ctx context.Context, database string, r *topov1.Redefinition, conds ...Cmp) error {
+	return t.editRedefinitions(ctx, database, func(old *topov1.Redefinitions, generation uint64) *topov1.Redefinitions {
+		return withRedefinition(old, r, generation)
+	}, conds)
+}
+
+// RecordSwap stores a topov1.TableSwap if conds hold, and gives the vschema a new generation. The
+// caller must run a fence before it renames the table.
+func (t *Topo) RecordSwap(ctx context.Context, database, table string, conds ...Cmp) error {
+	return t.editRedefinitions(ctx, database, func(old *topov1.Redefinitions, generation uint64) *topov1.Redefinitions {
+		return withSwap(old, table, generation)
+	}, conds)
+}
+
+func withSwap(old *topov1.Redefinitions, table string, generation uint64) *topov1.Redefinitions {
+	isSame := func(s *topov1.TableSwap) bool { return s.GetTable() == table }
+	swaps := slices.DeleteFunc(slices.Clone(old.GetSwaps()), isSame)
+	swaps = append(swaps, &topov1.TableSwap{Table: &table, Generation: &generation})
+	if len(swaps) > maxSwaps {
+		swaps = swaps[1:]
+		swaps[0] = &topov1.TableSwap{Generation: swaps[0].Generation}
+	}
+	return &topov1.Redefinitions{List: old.GetList(), Forgotten: new(old.GetForgotten()), Swaps: swaps}
+}
+
+// redefinitionsEdit returns the value for a new generation, or nil to store nothing.
+type redefinitionsEdit func(old *topov1.Redefinitions, generation uint64) *topov1.Redefinitions
+
+func (t *Topo) editRedefinitions(
+	ctx context.Context, database string, edit redefinitionsEdit, conds []Cmp,
+) (err error) {
 	for range maxRedefineAttempts {
-		if err = t.tryRedefine(ctx, database, r, conds); !errors.Is(err, ErrConflict) {
+		if err = t.tryRedefine(ctx, database, edit, conds); !errors.Is(err, ErrConflict) {
 			break
 		}
 	}
@@ -38,7 +70,7 @@ func (t *Topo) Redefine(ctx context.Context, database string, r *topov1.Redefini
 	return nil
 }
 
-func (t *Topo) tryRedefine(ctx context.Context, database string, r *topov1.Redefinition, conds []Cmp) error {
+func (t *Topo) tryRedefine(ctx context.Context, database string, edit redefinitionsEdit, conds []Cmp) error {
 	keyspace, err := t.keyspaceOf(ctx, database)
 	if err != nil {
 		return err
@@ -51,7 +83,7 @@ func (t *Topo) tryRedefine(ctx context.Context, database string, r *topov1.Redef
 	}
 	next := nextVSchema(stored.GetJson(), stored)
 	next.UpdatedAt = cmp.Or(stored.GetUpdatedAt(), next.UpdatedAt) // the document is the same
-	next.Redefinitions = withRedefinition(stored.GetRedefinitions(), r, next.GetGeneration())
+	next.Redefinitions = edit(stored.GetRedefinitions(), next.GetGeneration())
 	if next.Redefinitions == nil {
 		return nil
 	}
@@ -66,7 +98,7 @@ func (t *Topo) tryRedefine(ctx context.Context, database string, r *topov1.Redef
 func withRedefinition(old *topov1.Redefinitions, r *topov1.Redefinition, generation uint64) *topov1.Redefinitions {
 	r = proto.CloneOf(r)
 	r.Generation = &generation
-	next := &topov1.Redefinitions{Forgotten: new(old.GetForgotten())}
+	next := &topov1.Redefinitions{Forgotten: new(old.GetForgotten()), Swaps: old.GetSwaps()}
 	closed := 0
 	for _, other := range old.GetList() {
 		if other.GetOpen() && other.GetWorkflow() == r.GetWorkflow() {

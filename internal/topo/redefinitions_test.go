@@ -30,3 +30,22 @@ func TestRedefinitionsAreBounded(t *testing.T) {
 		t.Errorf("after closing: %v", all)
 	}
 }
+
+func TestNoSwapIsForgotten(t *testing.T) {
+	var all *topov1.Redefinitions
+	latest := map[string]uint64{}
+	for generation := uint64(1); generation < 300; generation++ {
+		table := fmt.Sprint(generation * generation % 101)
+		latest[table] = generation
+		all = withSwap(all, table, generation)
+		all = withRedefinition(all, &topov1.Redefinition{Tables: []string{table}}, generation)
+		for table, at := range latest {
+			covers := func(s *topov1.TableSwap) bool {
+				return (s.Table == nil || s.GetTable() == table) && s.GetGeneration() >= at
+			}
+			if len(all.Swaps) > maxSwaps || !slices.ContainsFunc(all.Swaps, covers) {
+				t.Fatalf("table %s was swapped in generation %d, and the record has %v", table, at, all.Swaps)
+			}
+		}
+	}
+}

@@ -85,6 +85,8 @@ type Service struct {
 
 	mu       sync.Mutex
 	progress progress
+	// readings has times, oldest first, at which the server had no key that keyTable lacks.
+	readings []time.Time
 }
 
 // progress is what the recorder and the callers of Read tell each other. The zero value stands for
@@ -191,8 +193,9 @@ func (s *Service) recordWhileAllowed(ctx context.Context) error {
 type Elsewhere struct {
 	// Successors has sessions on the servers to which its databases have moved.
 	Successors []*client.Conn
-	// FormerKeys, if not nil, returns the keys that gateways may have taken over. matter reports
-	// whether some keys would add a table to the result, so that a needless search can be skipped.
+	// FormerKeys, if not nil, returns the keys that gateways may have taken over, and those that no
+	// recorder has read. matter reports whether some keys would add a table to the result, so that
+	// a needless search can be skipped.
 	FormerKeys func(matter func([]Key) bool) ([]Key, error)
 }
 

@@ -27,7 +27,28 @@ const (
 	minKeyRetention = 30 * 24 * time.Hour
 	// keysPerStatement keeps a statement below a megabyte.
 	keysPerStatement = 100
+	// Service.readings has at most maxReadings entries, which are at least readingInterval apart.
+	maxReadings, readingInterval = 20_000, time.Minute
 )
+
+func (s *Service) noteReading(at time.Time) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if n := len(s.readings); n == 0 || at.Sub(s.readings[n-1]) >= readingInterval {
+		s.readings = append(s.readings[max(0, n+1-maxReadings):], at)
+	}
+}
+
+// KnewAllKeys returns a recent time before limit such that Read knows every cascading key that the
+// server had then. It is zero if the agent has only started, or become the primary, since limit.
+func (s *Service) KnewAllKeys(limit time.Time) time.Time {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if i, _ := slices.BinarySearchFunc(s.readings, limit, time.Time.Compare); i > 0 {
+		return s.readings[i-1]
+	}
+	return time.Time{}
+}
 
 // rememberKeys brings keyTable up to date. keys has just been read with conn.
 func (s *Service) rememberKeys(ctx context.Context, conn *client.Conn, keys []foreignKey) error {

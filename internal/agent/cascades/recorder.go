@@ -48,11 +48,13 @@ func (s *Service) record(ctx context.Context) error {
 		return err
 	}
 	defer func() { conn.Close() }()
+	began := time.Now()
 	found, err := hasCascadingKeys(ctx, conn)
 	if err != nil {
 		return err
 	}
 	if !found {
+		s.noteReading(began)
 		return s.rememberKeys(ctx, conn, nil)
 	}
 	// The position precedes the reading of the schema, so the recorder sees all later DDL.
@@ -172,6 +174,7 @@ func (r *recorder) round(ctx context.Context) error {
 	if err := r.tail.CatchUp(ctx, r.consume); err != nil || r.sawDDL {
 		return err
 	}
+	r.noteReading(now)
 	r.promote(ctx)
 	if err := r.store.write(ctx, r.pending[:confirmed]); err != nil {
 		return err

@@ -120,7 +120,9 @@ func (t *Triggers) reach(keys []foreignKey) []string {
 			if what.deleted && catalog.ChangesChildren(k.OnDelete) {
 				follow(k, k.OnDelete == catalog.Cascade)
 			}
-			if catalog.ChangesChildren(k.OnUpdate) && slices.ContainsFunc(k.ParentColumns, isUpdated) {
+			// The statement that created a key may have left its columns to the server.
+			mayBeAny := len(k.ParentColumns) == 0 && len(what.updated) > 0
+			if catalog.ChangesChildren(k.OnUpdate) && (mayBeAny || slices.ContainsFunc(k.ParentColumns, isUpdated)) {
 				follow(k, false)
 			}
 		}

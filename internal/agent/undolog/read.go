@@ -79,6 +79,7 @@ func (s *Service) ReadPart(
 			return err
 		}
 		id = txn.ID
+		r.end = txn.End()
 		return errEnough
 	}
 	restart := func() error {
@@ -116,6 +117,8 @@ type partReader struct {
 	req      *undov1.ReadPartRequest
 	views    map[*event.Table]view
 	triggers cascades.Triggers
+	// end is the position after the transaction, once that has been found.
+	end event.Coordinates
 	// successors has a session for each entry of ReadPartRequest.defined_on.
 	successors map[string]*client.Conn
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/pelorusdb/pelorus/internal/agent/cascades"
 	"github.com/pelorusdb/pelorus/internal/changes/tailer"
@@ -16,30 +17,33 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-// formerKeys returns the remote foreign keys that may have been this server's own when it ran the
-// transaction. The binlog has the rows of a gateway's cascade, but not those of the server's. from
-// is a position before the transaction. See cascades.Elsewhere for matter.
+// formerKeys returns the foreign keys that this server may have had when it ran the transaction,
+// and that the recorder of cascades may not know. from is a position before the transaction. See
+// cascades.Elsewhere for matter.
 func (r *partReader) formerKeys(
 	conn *client.Conn, from gtid.Position, matter func([]cascades.Key) bool,
 ) ([]cascades.Key, error) {
-	keys, err := r.remoteKeys()
+	later := sync.OnceValues(func() (losses, error) { return r.laterLosses(conn, from) })
+	// The binlog has the rows of a gateway's cascade, but the key may have been the server's then.
+	remote, err := r.remoteKeys()
 	if err != nil {
 		return nil, fmt.Errorf("read the remote foreign keys: %w", err)
 	}
-	if !matter(keys) {
+	unread, err := r.unreadKeys(conn, later)
+	if err != nil {
+		return nil, fmt.Errorf("search the binlog for new foreign keys: %w", err)
+	}
+	if !matter(slices.Concat(remote, unread)) {
 		return nil, nil
 	}
-	suspects, err := r.databasesThatLostKeys(conn, from)
+	lost, err := later()
 	if err != nil {
 		return nil, fmt.Errorf("search the binlog for dropped foreign keys: %w", err)
 	}
-	// This binlog does not show what has happened to a database after it has moved.
-	for database := range r.successors {
-		suspects[strings.ToLower(database)] = true
-	}
-	return slices.DeleteFunc(keys, func(k cascades.Key) bool {
-		return !suspects[strings.ToLower(k.ChildDatabase)] && !suspects[strings.ToLower(k.ParentDatabase)]
-	}), nil
+	remote = slices.DeleteFunc(remote, func(k cascades.Key) bool { return !lost.inDatabaseOf(k) })
+	// The server would still have a key that no later statement has touched.
+	unread = slices.DeleteFunc(unread, func(k cascades.Key) bool { return !lost.mayInclude(k) })
+	return slices.Concat(remote, unread), nil
 }
 
 // remoteKeys returns the keys that gateways enforce now. A database of another keyspace keeps the
@@ -66,34 +70,73 @@ func (r *partReader) remoteKeys() (keys []cascades.Key, _ error) {
 	return keys, nil
 }
 
-// databasesThatLostKeys returns the databases, in lower case, in which the server has dropped a
-// foreign key after the transaction. It ignores which key, because a later RENAME TABLE can change
-// the names of both the key and its table.
-func (r *partReader) databasesThatLostKeys(conn *client.Conn, from gtid.Position) (map[string]bool, error) {
+// losses describes the statements after which a server may no longer show a foreign key as it was.
+// All names are in lower case.
+type losses struct {
+	// databases have lost a key. It does not matter which, because RENAME TABLE can change the
+	// names of both the key and its table.
+	databases map[string]bool
+	// tables were dropped, replaced, renamed or altered.
+	tables map[tableName]bool
+}
+
+func (l losses) add(s tailer.Statement) {
+	for _, database := range dropsKeysIn(s) {
+		l.databases[strings.ToLower(database)] = true
+	}
+	x := ddlOf(s)
+	if x == nil || x.Object != "TABLE" {
+		return
+	}
+	if x.OrReplace || slices.Contains([]string{"DROP", "RENAME", "ALTER"}, x.Verb) {
+		for _, t := range x.Tables {
+			l.tables[tableName{cmp.Or(t.Schema.Name, s.Database), t.Name.Name}.folded()] = true
+		}
+	}
+}
+
+func (l losses) inDatabaseOf(k cascades.Key) bool {
+	return l.databases[strings.ToLower(k.ChildDatabase)] || l.databases[strings.ToLower(k.ParentDatabase)]
+}
+
+func (l losses) mayInclude(k cascades.Key) bool {
+	return l.inDatabaseOf(k) || l.tables[childOf(k).folded()] || l.tables[parentOf(k).folded()]
+}
+
+// laterLosses reads the binlog from the transaction to its end.
+func (r *partReader) laterLosses(conn *client.Conn, from gtid.Position) (losses, error) {
+	found := losses{databases: map[string]bool{}, tables: map[tableName]bool{}}
+	// This binlog does not show what has happened to a database after it has moved.
+	for database := range r.successors {
+		found.databases[strings.ToLower(database)] = true
+	}
 	end, err := dump.End(r.ctx, conn)
 	if err != nil {
-		return nil, err
+		return found, err
 	}
-	found := map[string]bool{}
-	isLater := false
+	return found, r.eachStatement(from, r.end, end, found.add)
+}
+
+// eachStatement visits the statements between two coordinates once. from must not follow the first.
+func (r *partReader) eachStatement(
+	from gtid.Position, after, end event.Coordinates, visit func(tailer.Statement),
+) error {
 	skipRows := func(none struct{}, _ *event.Rows) (struct{}, int, error) { return none, 0, nil }
-	visit := func(txn *tailer.Txn[struct{}]) error {
-		if !isLater {
-			isLater = r.isWanted(txn.ID)
+	cfg := tailer.Config[struct{}]{From: from, Decode: skipRows}
+	seen := after
+	return scan(r.ctx, r.Service, cfg, end, func(txn *tailer.Txn[struct{}]) error {
+		// A large CREATE TABLE ... SELECT has its statement in a part that has no end yet.
+		if !txn.More && !seen.Before(txn.End()) {
 			return nil
 		}
 		for _, s := range txn.Statements {
-			for _, database := range dropsKeysIn(s) {
-				found[strings.ToLower(database)] = true
-			}
+			visit(s)
+		}
+		if !txn.More {
+			seen = txn.End()
 		}
 		return nil
-	}
-	restart := func() error {
-		isLater = false
-		return nil
-	}
-	return found, scan(r.ctx, r.Service, tailer.Config[struct{}]{From: from, Decode: skipRows}, end, visit, restart)
+	}, func() error { return nil })
 }
 
 // dropsKeysIn returns the databases in which a logged statement may have dropped a foreign key.

@@ -2453,7 +2453,9 @@ type Redefinitions struct {
 	// list has all open redefinitions and the latest closed ones, in the order of their generations.
 	List []*Redefinition `protobuf:"bytes,1,rep,name=list" json:"list,omitempty"`
 	// forgotten is the generation of the latest one that has been removed from the list.
-	Forgotten     *uint64 `protobuf:"varint,2,opt,name=forgotten" json:"forgotten,omitempty"`
+	Forgotten *uint64 `protobuf:"varint,2,opt,name=forgotten" json:"forgotten,omitempty"`
+	// swaps has the latest swap of each table, in the order of their generations.
+	Swaps         []*TableSwap `protobuf:"bytes,3,rep,name=swaps" json:"swaps,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2502,6 +2504,69 @@ func (x *Redefinitions) GetForgotten() uint64 {
 	return 0
 }
 
+func (x *Redefinitions) GetSwaps() []*TableSwap {
+	if x != nil {
+		return x.Swaps
+	}
+	return nil
+}
+
+// TableSwap says that a migration has replaced a table with a copy, or was about to.
+type TableSwap struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// table is absent in an entry that stands for the older swaps of all tables.
+	Table *string `protobuf:"bytes,1,opt,name=table" json:"table,omitempty"`
+	// generation is that of a vschema which was stored after the copy had got its last row, and
+	// which the servers recorded before they renamed the tables.
+	Generation    *uint64 `protobuf:"varint,2,opt,name=generation" json:"generation,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TableSwap) Reset() {
+	*x = TableSwap{}
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TableSwap) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TableSwap) ProtoMessage() {}
+
+func (x *TableSwap) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TableSwap.ProtoReflect.Descriptor instead.
+func (*TableSwap) Descriptor() ([]byte, []int) {
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *TableSwap) GetTable() string {
+	if x != nil && x.Table != nil {
+		return *x.Table
+	}
+	return ""
+}
+
+func (x *TableSwap) GetGeneration() uint64 {
+	if x != nil && x.Generation != nil {
+		return *x.Generation
+	}
+	return 0
+}
+
 // Redefinition is a change of the definitions of some tables.
 type Redefinition struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2522,7 +2587,7 @@ type Redefinition struct {
 
 func (x *Redefinition) Reset() {
 	*x = Redefinition{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[24]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2534,7 +2599,7 @@ func (x *Redefinition) String() string {
 func (*Redefinition) ProtoMessage() {}
 
 func (x *Redefinition) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[24]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2547,7 +2612,7 @@ func (x *Redefinition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Redefinition.ProtoReflect.Descriptor instead.
 func (*Redefinition) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{24}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Redefinition) GetWorkflow() string {
@@ -2602,7 +2667,7 @@ type RoutingRules struct {
 
 func (x *RoutingRules) Reset() {
 	*x = RoutingRules{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[25]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2614,7 +2679,7 @@ func (x *RoutingRules) String() string {
 func (*RoutingRules) ProtoMessage() {}
 
 func (x *RoutingRules) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[25]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2627,7 +2692,7 @@ func (x *RoutingRules) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoutingRules.ProtoReflect.Descriptor instead.
 func (*RoutingRules) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{25}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *RoutingRules) GetJson() string {
@@ -2649,7 +2714,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[26]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2661,7 +2726,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[26]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2674,7 +2739,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{26}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *User) GetName() string {
@@ -2721,7 +2786,7 @@ type Account struct {
 
 func (x *Account) Reset() {
 	*x = Account{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[27]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2733,7 +2798,7 @@ func (x *Account) String() string {
 func (*Account) ProtoMessage() {}
 
 func (x *Account) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[27]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2746,7 +2811,7 @@ func (x *Account) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Account.ProtoReflect.Descriptor instead.
 func (*Account) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{27}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Account) GetHost() string {
@@ -2844,7 +2909,7 @@ type Password struct {
 
 func (x *Password) Reset() {
 	*x = Password{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[28]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2856,7 +2921,7 @@ func (x *Password) String() string {
 func (*Password) ProtoMessage() {}
 
 func (x *Password) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[28]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2869,7 +2934,7 @@ func (x *Password) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Password.ProtoReflect.Descriptor instead.
 func (*Password) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{28}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Password) GetSaltedHash() []byte {
@@ -2915,7 +2980,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[29]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2927,7 +2992,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[29]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2940,7 +3005,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{29}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Grant) GetKeyspace() string {
@@ -2988,7 +3053,7 @@ type ClientConnection struct {
 
 func (x *ClientConnection) Reset() {
 	*x = ClientConnection{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[30]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3000,7 +3065,7 @@ func (x *ClientConnection) String() string {
 func (*ClientConnection) ProtoMessage() {}
 
 func (x *ClientConnection) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[30]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3013,7 +3078,7 @@ func (x *ClientConnection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClientConnection.ProtoReflect.Descriptor instead.
 func (*ClientConnection) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{30}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ClientConnection) GetId() uint32 {
@@ -3081,7 +3146,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[31]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3093,7 +3158,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[31]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3106,7 +3171,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{31}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Lease) GetAlias() string {
@@ -3152,7 +3217,7 @@ type Restore struct {
 
 func (x *Restore) Reset() {
 	*x = Restore{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[32]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3164,7 +3229,7 @@ func (x *Restore) String() string {
 func (*Restore) ProtoMessage() {}
 
 func (x *Restore) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[32]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3177,7 +3242,7 @@ func (x *Restore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Restore.ProtoReflect.Descriptor instead.
 func (*Restore) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{32}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Restore) GetPreviousType() TabletType {
@@ -3374,10 +3439,16 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\aBarrier\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x123\n" +
 	"\x05class\x18\x02 \x01(\x0e2\x1d.pelorus.topo.v1.BarrierClassR\x05class\x12\x14\n" +
-	"\x05table\x18\x03 \x01(\tR\x05table\"`\n" +
+	"\x05table\x18\x03 \x01(\tR\x05table\"\x92\x01\n" +
 	"\rRedefinitions\x121\n" +
 	"\x04list\x18\x01 \x03(\v2\x1d.pelorus.topo.v1.RedefinitionR\x04list\x12\x1c\n" +
-	"\tforgotten\x18\x02 \x01(\x04R\tforgotten\"\xba\x01\n" +
+	"\tforgotten\x18\x02 \x01(\x04R\tforgotten\x120\n" +
+	"\x05swaps\x18\x03 \x03(\v2\x1a.pelorus.topo.v1.TableSwapR\x05swaps\"A\n" +
+	"\tTableSwap\x12\x14\n" +
+	"\x05table\x18\x01 \x01(\tR\x05table\x12\x1e\n" +
+	"\n" +
+	"generation\x18\x02 \x01(\x04R\n" +
+	"generation\"\xba\x01\n" +
 	"\fRedefinition\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x16\n" +
 	"\x06tables\x18\x02 \x03(\tR\x06tables\x12\x12\n" +
@@ -3509,7 +3580,7 @@ func file_pelorus_topo_v1_topo_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_topo_v1_topo_proto_enumTypes = make([]protoimpl.EnumInfo, 9)
-var file_pelorus_topo_v1_topo_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
+var file_pelorus_topo_v1_topo_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
 var file_pelorus_topo_v1_topo_proto_goTypes = []any{
 	(TabletType)(0),               // 0: pelorus.topo.v1.TabletType
 	(Durability)(0),               // 1: pelorus.topo.v1.Durability
@@ -3544,74 +3615,76 @@ var file_pelorus_topo_v1_topo_proto_goTypes = []any{
 	(*VSchema)(nil),               // 30: pelorus.topo.v1.VSchema
 	(*Barrier)(nil),               // 31: pelorus.topo.v1.Barrier
 	(*Redefinitions)(nil),         // 32: pelorus.topo.v1.Redefinitions
-	(*Redefinition)(nil),          // 33: pelorus.topo.v1.Redefinition
-	(*RoutingRules)(nil),          // 34: pelorus.topo.v1.RoutingRules
-	(*User)(nil),                  // 35: pelorus.topo.v1.User
-	(*Account)(nil),               // 36: pelorus.topo.v1.Account
-	(*Password)(nil),              // 37: pelorus.topo.v1.Password
-	(*Grant)(nil),                 // 38: pelorus.topo.v1.Grant
-	(*ClientConnection)(nil),      // 39: pelorus.topo.v1.ClientConnection
-	(*Lease)(nil),                 // 40: pelorus.topo.v1.Lease
-	(*Restore)(nil),               // 41: pelorus.topo.v1.Restore
-	(*timestamppb.Timestamp)(nil), // 42: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 43: google.protobuf.Duration
-	(*errorv1.Error)(nil),         // 44: pelorus.error.v1.Error
+	(*TableSwap)(nil),             // 33: pelorus.topo.v1.TableSwap
+	(*Redefinition)(nil),          // 34: pelorus.topo.v1.Redefinition
+	(*RoutingRules)(nil),          // 35: pelorus.topo.v1.RoutingRules
+	(*User)(nil),                  // 36: pelorus.topo.v1.User
+	(*Account)(nil),               // 37: pelorus.topo.v1.Account
+	(*Password)(nil),              // 38: pelorus.topo.v1.Password
+	(*Grant)(nil),                 // 39: pelorus.topo.v1.Grant
+	(*ClientConnection)(nil),      // 40: pelorus.topo.v1.ClientConnection
+	(*Lease)(nil),                 // 41: pelorus.topo.v1.Lease
+	(*Restore)(nil),               // 42: pelorus.topo.v1.Restore
+	(*timestamppb.Timestamp)(nil), // 43: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 44: google.protobuf.Duration
+	(*errorv1.Error)(nil),         // 45: pelorus.error.v1.Error
 }
 var file_pelorus_topo_v1_topo_proto_depIdxs = []int32{
 	1,  // 0: pelorus.topo.v1.Keyspace.durability:type_name -> pelorus.topo.v1.Durability
-	42, // 1: pelorus.topo.v1.Keyspace.created_at:type_name -> google.protobuf.Timestamp
-	43, // 2: pelorus.topo.v1.Keyspace.trash_period:type_name -> google.protobuf.Duration
+	43, // 1: pelorus.topo.v1.Keyspace.created_at:type_name -> google.protobuf.Timestamp
+	44, // 2: pelorus.topo.v1.Keyspace.trash_period:type_name -> google.protobuf.Duration
 	16, // 3: pelorus.topo.v1.Keyspace.backup_schedule:type_name -> pelorus.topo.v1.BackupSchedule
 	11, // 4: pelorus.topo.v1.Keyspace.imports:type_name -> pelorus.topo.v1.Imports
 	10, // 5: pelorus.topo.v1.Keyspace.binlog:type_name -> pelorus.topo.v1.MergedBinlog
-	43, // 6: pelorus.topo.v1.MergedBinlog.retention:type_name -> google.protobuf.Duration
-	42, // 7: pelorus.topo.v1.MergedBinlog.enabled_at:type_name -> google.protobuf.Timestamp
+	44, // 6: pelorus.topo.v1.MergedBinlog.retention:type_name -> google.protobuf.Duration
+	43, // 7: pelorus.topo.v1.MergedBinlog.enabled_at:type_name -> google.protobuf.Timestamp
 	12, // 8: pelorus.topo.v1.Imports.list:type_name -> pelorus.topo.v1.Import
 	15, // 9: pelorus.topo.v1.Import.source:type_name -> pelorus.topo.v1.ExternalServer
 	13, // 10: pelorus.topo.v1.Import.databases:type_name -> pelorus.topo.v1.DatabaseNames
 	14, // 11: pelorus.topo.v1.ExternalServer.sealed_passwords:type_name -> pelorus.topo.v1.SealedPasswords
 	3,  // 12: pelorus.topo.v1.ExternalServer.tls:type_name -> pelorus.topo.v1.ExternalTls
-	43, // 13: pelorus.topo.v1.BackupSchedule.keep_for:type_name -> google.protobuf.Duration
-	42, // 14: pelorus.topo.v1.Shard.primary_since:type_name -> google.protobuf.Timestamp
-	42, // 15: pelorus.topo.v1.Shard.created_at:type_name -> google.protobuf.Timestamp
+	44, // 13: pelorus.topo.v1.BackupSchedule.keep_for:type_name -> google.protobuf.Duration
+	43, // 14: pelorus.topo.v1.Shard.primary_since:type_name -> google.protobuf.Timestamp
+	43, // 15: pelorus.topo.v1.Shard.created_at:type_name -> google.protobuf.Timestamp
 	20, // 16: pelorus.topo.v1.Shard.switchover:type_name -> pelorus.topo.v1.Switchover
 	19, // 17: pelorus.topo.v1.Shard.reads:type_name -> pelorus.topo.v1.Reads
 	18, // 18: pelorus.topo.v1.Shard.promotion_position:type_name -> pelorus.topo.v1.PromotionPosition
-	42, // 19: pelorus.topo.v1.Shard.served_until:type_name -> google.protobuf.Timestamp
+	43, // 19: pelorus.topo.v1.Shard.served_until:type_name -> google.protobuf.Timestamp
 	21, // 20: pelorus.topo.v1.Switchover.idle:type_name -> pelorus.topo.v1.IdleSessions
 	0,  // 21: pelorus.topo.v1.Tablet.type:type_name -> pelorus.topo.v1.TabletType
-	42, // 22: pelorus.topo.v1.Tablet.registered_at:type_name -> google.protobuf.Timestamp
+	43, // 22: pelorus.topo.v1.Tablet.registered_at:type_name -> google.protobuf.Timestamp
 	2,  // 23: pelorus.topo.v1.Tablet.promotion:type_name -> pelorus.topo.v1.Promotion
-	41, // 24: pelorus.topo.v1.Tablet.restore:type_name -> pelorus.topo.v1.Restore
+	42, // 24: pelorus.topo.v1.Tablet.restore:type_name -> pelorus.topo.v1.Restore
 	23, // 25: pelorus.topo.v1.Tablet.source_of:type_name -> pelorus.topo.v1.SourceOf
 	12, // 26: pelorus.topo.v1.SourceOf.import:type_name -> pelorus.topo.v1.Import
 	5,  // 27: pelorus.topo.v1.Database.sharding:type_name -> pelorus.topo.v1.Sharding
 	4,  // 28: pelorus.topo.v1.Database.state:type_name -> pelorus.topo.v1.DatabaseState
-	42, // 29: pelorus.topo.v1.Database.created_at:type_name -> google.protobuf.Timestamp
-	42, // 30: pelorus.topo.v1.Database.moved_at:type_name -> google.protobuf.Timestamp
+	43, // 29: pelorus.topo.v1.Database.created_at:type_name -> google.protobuf.Timestamp
+	43, // 30: pelorus.topo.v1.Database.moved_at:type_name -> google.protobuf.Timestamp
 	28, // 31: pelorus.topo.v1.Database.operation:type_name -> pelorus.topo.v1.DatabaseOperation
 	26, // 32: pelorus.topo.v1.Database.move:type_name -> pelorus.topo.v1.DatabaseMove
 	6,  // 33: pelorus.topo.v1.DatabaseOperation.action:type_name -> pelorus.topo.v1.DatabaseAction
 	7,  // 34: pelorus.topo.v1.DatabaseOperation.phase:type_name -> pelorus.topo.v1.DatabasePhase
 	27, // 35: pelorus.topo.v1.DatabaseOperation.options:type_name -> pelorus.topo.v1.DatabaseOption
 	29, // 36: pelorus.topo.v1.DatabaseOperation.report:type_name -> pelorus.topo.v1.DatabaseReport
-	44, // 37: pelorus.topo.v1.DatabaseReport.error:type_name -> pelorus.error.v1.Error
-	44, // 38: pelorus.topo.v1.DatabaseReport.warnings:type_name -> pelorus.error.v1.Error
-	42, // 39: pelorus.topo.v1.VSchema.updated_at:type_name -> google.protobuf.Timestamp
+	45, // 37: pelorus.topo.v1.DatabaseReport.error:type_name -> pelorus.error.v1.Error
+	45, // 38: pelorus.topo.v1.DatabaseReport.warnings:type_name -> pelorus.error.v1.Error
+	43, // 39: pelorus.topo.v1.VSchema.updated_at:type_name -> google.protobuf.Timestamp
 	32, // 40: pelorus.topo.v1.VSchema.redefinitions:type_name -> pelorus.topo.v1.Redefinitions
 	31, // 41: pelorus.topo.v1.VSchema.barriers:type_name -> pelorus.topo.v1.Barrier
 	8,  // 42: pelorus.topo.v1.Barrier.class:type_name -> pelorus.topo.v1.BarrierClass
-	33, // 43: pelorus.topo.v1.Redefinitions.list:type_name -> pelorus.topo.v1.Redefinition
-	36, // 44: pelorus.topo.v1.User.accounts:type_name -> pelorus.topo.v1.Account
-	37, // 45: pelorus.topo.v1.Account.password:type_name -> pelorus.topo.v1.Password
-	38, // 46: pelorus.topo.v1.Account.grants:type_name -> pelorus.topo.v1.Grant
-	42, // 47: pelorus.topo.v1.Lease.acquired_at:type_name -> google.protobuf.Timestamp
-	0,  // 48: pelorus.topo.v1.Restore.previous_type:type_name -> pelorus.topo.v1.TabletType
-	49, // [49:49] is the sub-list for method output_type
-	49, // [49:49] is the sub-list for method input_type
-	49, // [49:49] is the sub-list for extension type_name
-	49, // [49:49] is the sub-list for extension extendee
-	0,  // [0:49] is the sub-list for field type_name
+	34, // 43: pelorus.topo.v1.Redefinitions.list:type_name -> pelorus.topo.v1.Redefinition
+	33, // 44: pelorus.topo.v1.Redefinitions.swaps:type_name -> pelorus.topo.v1.TableSwap
+	37, // 45: pelorus.topo.v1.User.accounts:type_name -> pelorus.topo.v1.Account
+	38, // 46: pelorus.topo.v1.Account.password:type_name -> pelorus.topo.v1.Password
+	39, // 47: pelorus.topo.v1.Account.grants:type_name -> pelorus.topo.v1.Grant
+	43, // 48: pelorus.topo.v1.Lease.acquired_at:type_name -> google.protobuf.Timestamp
+	0,  // 49: pelorus.topo.v1.Restore.previous_type:type_name -> pelorus.topo.v1.TabletType
+	50, // [50:50] is the sub-list for method output_type
+	50, // [50:50] is the sub-list for method input_type
+	50, // [50:50] is the sub-list for extension type_name
+	50, // [50:50] is the sub-list for extension extendee
+	0,  // [0:50] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_topo_v1_topo_proto_init() }
@@ -3625,7 +3698,7 @@ func file_pelorus_topo_v1_topo_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_topo_v1_topo_proto_rawDesc), len(file_pelorus_topo_v1_topo_proto_rawDesc)),
 			NumEnums:      9,
-			NumMessages:   33,
+			NumMessages:   34,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -68,6 +68,7 @@ func New(cfg Config, back *backend.Backend, session Session) Gate {
 // BeginAttempt must be called before an attempt takes its snapshot. A cutover publishes the new
 // schema before it ends, so the attempt either sees the cutover or gets that schema.
 func (g *Gate) BeginAttempt() {
+	g.back.ReadsOnReplicas = backend.SnapshotReads{}
 	c := g.cfg.Cutovers
 	if c == nil {
 		return
@@ -92,7 +93,10 @@ func (g *Gate) Await(st Statement) error {
 	if err := g.awaitCutovers(st); err != nil {
 		return err
 	}
-	return g.awaitBarriers(st)
+	if err := g.awaitBarriers(st); err != nil {
+		return err
+	}
+	return g.guardSnapshots(st)
 }
 
 // EndTxn records that no cutover need wait for the session's transaction.
@@ -100,6 +104,7 @@ func (g *Gate) EndTxn() { g.cutovers.EndTxn() }
 
 // EndStatement must follow the last attempt of each statement.
 func (g *Gate) EndStatement() {
+	g.back.ReadsOnReplicas = backend.SnapshotReads{}
 	g.hasAwaitedPause, g.hasAwaitedTables = false, false
 	if !g.back.Tx.OnServers() {
 		g.EndTxn()

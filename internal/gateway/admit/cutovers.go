@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 
+	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/schematrack"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
@@ -53,6 +55,40 @@ func (g *Gate) awaitCutovers(st Statement) error {
 	}
 	// The error promises the client a rollback, as after a deadlock.
 	return g.back.Abort(err)
+}
+
+// guardSnapshots keeps st from reading a table in a snapshot that precedes its swap. Unlike
+// awaitCutovers, it relies on no announcement.
+func (g *Gate) guardSnapshots(st Statement) error {
+	tx := &g.back.Tx
+	// DDL ends the transaction, and no cutover can swap a table that the session has locked.
+	if st.Plan.Class == plan.DDL || tx.Locked() {
+		return nil
+	}
+	if !g.back.Route.Scope.Primary() && (tx.OnServers() || st.Plan.Fast == nil) {
+		g.back.ReadsOnReplicas = g.snapshotReads(st)
+	}
+	hasSwaps := func(name string) bool {
+		db := st.Snapshot.Databases[name]
+		return db != nil && len(db.Redefinitions.GetSwaps()) > 0
+	}
+	// snapshotReads may have to parse the statement.
+	if !tx.BeganBefore(st.Snapshot) || !slices.ContainsFunc(st.Plan.Databases, hasSwaps) {
+		return nil
+	}
+	if err := tx.CheckSwaps(st.Snapshot, g.snapshotReads(st)); err != nil {
+		return g.back.Abort(err)
+	}
+	return nil
+}
+
+func (g *Gate) snapshotReads(st Statement) backend.SnapshotReads {
+	uses := g.session.Uses()
+	uses.IsPlainWrite = len(uses.Written) > 0 && isPlainWrite(g.session.Tree())
+	schemas := st.Snapshot.Catalog
+	return backend.SnapshotReads{Databases: st.Plan.Databases, Includes: func(database, table string) bool {
+		return g.cfg.Moves.ReadsInSnapshot(uses, database, schemas.Database(database), table)
+	}}
 }
 
 // CheckSwaps implements backend.Statement.CheckTables for the running statement.

@@ -83,18 +83,20 @@ type Config struct {
 // except for Kill and Abandon. The session owns the exported fields and changes them between
 // statements.
 type Backend struct {
-	User          string // the name with which the client logged in
-	Route         route.Router
-	Class         pool.Class
-	Settings      *pool.Settings
-	Mode          parse.Mode
-	Tx            Txn
-	State         State
-	ReplicaReads  ReplicaReads
-	ReadAtomicity ReadAtomicity
-	Visits        Visits
-	Memory        budget.Account // the session's memory reservations
-	Fence         planfence.Session
+	User         string // the name with which the client logged in
+	Route        route.Router
+	Class        pool.Class
+	Settings     *pool.Settings
+	Mode         parse.Mode
+	Tx           Txn
+	State        State
+	ReplicaReads ReplicaReads
+	// ReadsOnReplicas is set while a statement may use an earlier snapshot of a replica.
+	ReadsOnReplicas SnapshotReads
+	ReadAtomicity   ReadAtomicity
+	Visits          Visits
+	Memory          budget.Account // the session's memory reservations
+	Fence           planfence.Session
 
 	cfg          *Config
 	id           uint32
@@ -482,7 +484,8 @@ func (b *Backend) ConnectError(ep *discovery.Endpoint, err error) error {
 // waited for a user's account.
 func isRefusal(err error) bool {
 	isSources := errcode.Has(err, errcode.SourceLoginFailed) || errcode.Has(err, errcode.SourceDenied)
-	return isSources || errcode.Has(err, errcode.AccountNotReady) || planfence.IsRefusal(err)
+	isBehind := errcode.Has(err, errcode.AccountNotReady) || errcode.Has(err, errcode.ReplicaLacksDDL)
+	return isSources || isBehind || planfence.IsRefusal(err)
 }
 
 // BusyError returns the client's error if err means that a working server had no connection to

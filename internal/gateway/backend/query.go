@@ -167,6 +167,9 @@ func (x *shardQuery) send() (err error) {
 	if err != nil {
 		return err
 	}
+	if err := r.checkReplicaTypes(waitCtx, x.shard, p.endpoint); err != nil {
+		return b.ConnectError(p.endpoint, err)
+	}
 	if err := b.AdmitReplay(waitCtx, p, r.plan, r.depth > 0 || b.Tx.implicit > 0); err != nil {
 		return err
 	}
@@ -227,6 +230,12 @@ func (x *shardQuery) sendAutocommit(waitCtx context.Context) error {
 		if waitsForView && pool.IsBusy(err) {
 			x.notePoolBusy()
 			return b.ConnectError(x.endpoint, err)
+		}
+		// Another replica of the shard may have caught up.
+		if err == nil {
+			if err = r.checkReplicaTypes(waitCtx, x.buffering.Shard(x.shard), x.endpoint); err != nil {
+				c.Release()
+			}
 		}
 		if err == nil && x.view != nil {
 			x.shard = x.buffering.Shard(x.shard)

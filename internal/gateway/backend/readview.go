@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/gateway/planfence"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
@@ -84,6 +85,8 @@ type heldConn struct {
 	endpoint *discovery.Endpoint
 	begun    bool // it has been sent START TRANSACTION
 	busy     bool // a query is running
+	// applied has the records of a replica from before the transaction began.
+	applied planfence.Applied
 }
 
 // ReadInSnapshot implements exec.Snapshotter.
@@ -256,6 +259,10 @@ func (x *shardQuery) sendHeld(waitCtx context.Context) (sent bool, err error) {
 	x.conn = held.Conn
 	x.endpoint = held.endpoint
 	held.Dirty = held.Dirty || DirtiesConn(r.plan)
+	if err := cmp.Or(r.checkReplicaTypes(waitCtx, x.shard, held.endpoint), x.admitToReplicaView(waitCtx)); err != nil {
+		_ = x.finishHeld(nil) // it returns its argument
+		return false, b.ConnectError(held.endpoint, err)
+	}
 	b.track(held.Conn, true)
 	// The previous query may have been in another database of the shard.
 	if !held.IsIn(b.defaultDatabase(x.shard.Database, held.Identity())) {

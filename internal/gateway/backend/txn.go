@@ -9,6 +9,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/planfence"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
@@ -74,6 +75,8 @@ type ShardSession struct {
 	database string
 	used     []*discovery.Database
 	topology *discovery.Snapshot
+	// applied has the records of a replica from before the transaction began there.
+	applied planfence.Applied
 }
 
 // mayBeInTxn reports whether a transaction may be open on the server.
@@ -377,7 +380,7 @@ func (b *Backend) join(
 		c.Release()
 		return b.rejoin(ctx, old, sh, write)
 	}
-	return p, nil
+	return p, b.admitToReplicaTxn(ctx, p, sh)
 }
 
 // rejoin prepares a shard session that already exists for a statement on sh, and returns it.
@@ -396,6 +399,9 @@ func (b *Backend) rejoin(ctx context.Context, p *ShardSession, sh *discovery.Sha
 		return nil, err
 	}
 	if err := b.selectDatabase(ctx, p, sh.Database); err != nil {
+		return nil, err
+	}
+	if err := b.admitToReplicaTxn(ctx, p, sh); err != nil {
 		return nil, err
 	}
 	b.txMu.Lock()

@@ -66,6 +66,7 @@ type Fence struct {
 	registration atomic.Pointer[registration]
 	verifying    singleflight.Group
 	definitions  definitions
+	replicas     replicas
 
 	mu sync.Mutex
 	// records has the highest generations that fences and servers have required.

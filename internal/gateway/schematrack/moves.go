@@ -39,6 +39,11 @@ func (m *Moves) Reaches(uses Uses, database string, db *catalog.Database, table 
 	return t.reachedBy(uses, database)
 }
 
+// ReadsInSnapshot is like Reaches, but is false for a write that uses only the latest rows.
+func (m *Moves) ReadsInSnapshot(uses Uses, database string, db *catalog.Database, table string) bool {
+	return m.Reaches(snapshotUses(uses, Name{database, table}), database, db, table)
+}
+
 // RunsDDL is like Reaches, and reports whether the statement's stored code may run DDL.
 func (m *Moves) RunsDDL(uses Uses, database string, db *catalog.Database) bool {
 	return m.Reaches(uses, database, db, anyDDL)

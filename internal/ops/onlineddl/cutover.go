@@ -418,6 +418,9 @@ func (a *attempt) swap(ctx context.Context) (err error) {
 	if err := a.checkTarget(ctx); err != nil {
 		return err
 	}
+	if err := a.fenceSnapshots(ctx); err != nil {
+		return err
+	}
 	stopBuffering()
 	stopBuffering = a.buffer(ctx, bus.Swap)
 

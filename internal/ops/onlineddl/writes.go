@@ -138,6 +138,24 @@ func (a *attempt) checkTarget(ctx context.Context) error {
 	return permanentIfRefusal(a.targetCheck(ctx))
 }
 
+// fenceSnapshots keeps older snapshots, which lack rows of the targets, from reading those after
+// the swap. The announcement alone would miss a gateway that is cut off, and a replica that applies
+// the swap later. The targets must have all rows.
+func (a *attempt) fenceSnapshots(ctx context.Context) error {
+	if !slices.ContainsFunc(a.pending(), func(s *server) bool { return !s.instant }) {
+		return nil
+	}
+	defer a.keepSessions(ctx)()
+	database := a.c.ClientDatabase()
+	recording, cancel := a.phase(ctx)
+	defer cancel()
+	if err := a.Topo.RecordSwap(recording, database, a.c.GetTable(), a.w.Fence()...); err != nil {
+		return err
+	}
+	// Without tables, the fence waits for no statement.
+	return a.deps.fence(ctx, gatewayfence.Change{Database: database, Redefined: true})
+}
+
 // keepSessions keeps the servers from closing the idle sessions of the attempt, and with them its
 // locks. The caller must not use the sessions until it has called stop.
 func (a *attempt) keepSessions(ctx context.Context) (stop func()) {

@@ -17,24 +17,25 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// withFunctions adapts a target to the stored functions that the statement itself calls. It returns
-// nil if one of its shards lacks the database of a function.
+// withFunctions adapts a target to the stored functions and sequences that the statement itself
+// uses. It returns nil if one of its shards lacks the database of one.
 func (a *analysis) withFunctions(target *logical.Target) *logical.Target {
 	env := a.b.env
 	var called []*vschema.Database
 	var own *vschema.Database // the session's, if a call depends on the default database
 	a.b.walk(a.Root.Node, func(n parse.Node) bool {
 		f, ok := n.(*parse.FuncCall)
-		if !ok || !props.IsStored(f, env.Mode) {
+		if !ok {
 			return true
 		}
-		db := a.b.database(cmp.Or(f.Schema.Name, env.Database))
+		qualifier, usesObject := objectQualifier(f, env.Mode)
+		db := a.b.database(cmp.Or(qualifier, env.Database))
 		switch {
-		case db == nil || slices.Contains(called, db) && f.Schema.Name != "":
-		case f.Schema.Name != "":
+		case !usesObject, db == nil, slices.Contains(called, db) && qualifier != "":
+		case qualifier != "":
 			called = append(called, db)
 		// An unknown name can be a loadable function, which every server has.
-		case own == nil && env.Catalog.Database(db.Name).Function(f.Name) != nil:
+		case own == nil && (props.UsesSequence(f, env.Mode) || env.Catalog.Database(db.Name).Function(f.Name) != nil):
 			own = db
 			called = append(called, db)
 		}

@@ -151,3 +151,24 @@ func TestGatherQualifiesTablesOfOtherDatabases(t *testing.T) {
 		t.Errorf("the plan is\n%s", got)
 	}
 }
+
+func TestSequencesOfOtherDatabases(t *testing.T) {
+	env := tenantEnv(t, "-80", "80-")
+	env.Mode = parse.Mode{MariaDB: true, Version: 101114}
+	for _, c := range [][3]string{
+		{"a", "SELECT NEXTVAL(b.ids)", "whole in b"},
+		{"", "SELECT NEXT VALUE FOR b.ids", "whole in b"},
+		{"shop", "DO SETVAL(b.ids, 5)", "whole in b"},
+		{"a", "SELECT NEXTVAL(wide.ids)", "whole in wide at a0"},
+		{"a", "SELECT NEXTVAL(a2.ids) FROM t", "whole in a"},
+		{"a", "SELECT NEXTVAL(ids) FROM a2.t", "whole in a"},
+		{"a", "SELECT NEXTVAL(b.ids) FROM t", "gather a"},
+		{"a", "INSERT INTO t VALUES (NEXTVAL(a2.ids), 1)", "whole in a"},
+		{"a", "INSERT INTO t VALUES (NEXTVAL(b.ids), 1)", "steps"},
+	} {
+		env.Database = c[0]
+		if got := destination(env, c[1]); got != c[2] {
+			t.Errorf("in %q, %s: got %s, want %s", c[0], c[1], got, c[2])
+		}
+	}
+}

@@ -115,12 +115,16 @@ func (g *gatherer) chooseServer() error {
 	hasTables := len(required) > 0
 	g.Walk(g.Root.Node, func(u *semantics.Unit, n parse.Node) bool {
 		f, ok := n.(*parse.FuncCall)
-		if !ok || !props.IsStored(f, env.Mode) {
+		if !ok {
+			return true
+		}
+		qualifier, usesObject := objectQualifier(f, env.Mode)
+		if !usesObject {
 			return true
 		}
 		if u.View != nil { // a view calls the functions of its own database
 			required[u.View.Table.Database.Name] = true
-		} else if name := cmp.Or(f.Schema.Name, env.Database); g.b.database(name) != nil {
+		} else if name := cmp.Or(qualifier, env.Database); g.b.database(name) != nil {
 			required[name] = true
 		}
 		return true

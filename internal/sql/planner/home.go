@@ -208,10 +208,7 @@ func (a *analysis) pinOfSequence(u *semantics.Unit, f *parse.FuncCall) *pin {
 	if !props.UsesSequence(f, a.b.env.Mode) || len(f.Args) == 0 {
 		return nil
 	}
-	qualifier := ""
-	if name, ok := f.Args[0].(*parse.ColumnRef); ok { // shop.ids is parsed like a column
-		qualifier = name.Table.Name.Name
-	}
+	qualifier, _ := objectQualifier(f, a.b.env.Mode)
 	if db := a.databaseOfName(u, qualifier); db != nil && db.Sharded {
 		return &pin{db, db.Home}
 	}
@@ -268,5 +265,20 @@ func (ins *insertPlanner) pinOfRows() (*pin, error) {
 			"a sequence, or a function that reads unsharded tables, in ON DUPLICATE KEY UPDATE or RETURNING",
 			"assign the value to a variable first")
 	}
-	return ins.pinOfCalls(ins.stmt), nil
+	return cmp.Or(ins.pinOfCalls(ins.stmt), ins.pinOfDistantSequence()), nil
+}
+
+// pinOfDistantSequence returns the one shard of a database whose sequence the rows use, if a shard
+// of their table lacks that database. Otherwise it returns nil.
+func (ins *insertPlanner) pinOfDistantSequence() (found *pin) {
+	ins.Walk(ins.stmt, func(u *semantics.Unit, n parse.Node) bool {
+		if f, ok := n.(*parse.FuncCall); ok && props.UsesSequence(f, ins.b.env.Mode) {
+			qualifier, _ := objectQualifier(f, ins.b.env.Mode)
+			if db := ins.databaseOfName(u, qualifier); db != nil && !isWherever(db, ins.op.Table.Database) {
+				found = &pin{database: db}
+			}
+		}
+		return found == nil
+	})
+	return found
 }

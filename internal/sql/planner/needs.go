@@ -171,11 +171,10 @@ func (n *needFinder) walk(stmt parse.Statement, scope needScope) {
 				n.read(x, scope)
 			}
 		case *parse.FuncCall:
-			if x.Schema.Name != "" { // the server checks EXECUTE
-				n.database(x.Schema.Name, 0)
-			}
 			if sequence, ok := sequenceName(x); ok {
 				n.table(sequence, grant.Insert)
+			} else if qualifier, _ := objectQualifier(x, n.env.Mode); qualifier != "" {
+				n.database(qualifier, 0) // the server checks the privilege on the object
 			}
 		}
 		return true

@@ -195,11 +195,15 @@ func destOf(f *plan.Fast) plan.Dest {
 	return plan.Dest{Kind: plan.DestAny}
 }
 
-// functionDatabase returns a database that qualifies a function in the statement, or "".
+// functionDatabase returns a database that qualifies a function or a sequence, or "".
 func (a *analysis) functionDatabase() (name string) {
 	a.b.walk(a.Root.Node, func(n parse.Node) bool {
-		if call, ok := n.(*parse.FuncCall); ok && a.b.database(call.Schema.Name) != nil {
-			name = call.Schema.Name
+		call, ok := n.(*parse.FuncCall)
+		if !ok {
+			return true
+		}
+		if qualifier, _ := objectQualifier(call, a.b.env.Mode); a.b.database(qualifier) != nil {
+			name = qualifier
 			a.b.recordTable(name, "*") // the user must be allowed to see the database
 		}
 		return true

@@ -7,6 +7,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
@@ -75,4 +76,15 @@ func sequenceName(call *parse.FuncCall) (_ parse.TableName, ok bool) {
 		return parse.TableName{}, false
 	}
 	return parse.TableName{Span: c.Span, Schema: c.Table.Name, Name: c.Name}, true
+}
+
+// objectQualifier returns the qualifier, or "", of the stored function or the server's sequence
+// that a call uses. usesObject is false for any other call.
+func objectQualifier(call *parse.FuncCall, mode parse.Mode) (qualifier string, usesObject bool) {
+	if props.UsesSequence(call, mode) && len(call.Args) > 0 {
+		if name, ok := call.Args[0].(*parse.ColumnRef); ok { // shop.ids is parsed like a column
+			return name.Table.Name.Name, true
+		}
+	}
+	return call.Schema.Name, props.IsStored(call, mode)
 }

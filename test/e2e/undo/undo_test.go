@@ -32,6 +32,7 @@ func TestUndo(t *testing.T) {
 				"listing": fixture.listing, "conflicts": fixture.conflicts, "foreign keys": fixture.foreignKeys,
 				"definitions": fixture.definitions, "dropped": fixture.dropped, "large": fixture.large,
 				"busy rows": fixture.busyRows, "converted key": fixture.convertedKey,
+				"unread key": fixture.unreadKey, "revert window": fixture.revertWindow,
 			} {
 				fx.run(name, func(fx fixture) {
 					testenv.Require(fx.t, testenv.Full)
@@ -483,4 +484,46 @@ func (fx fixture) busyRows() {
 		"CREATE TRIGGER bills AFTER UPDATE ON line FOR EACH ROW UPDATE bill SET total = NEW.price * NEW.n",
 		"UPDATE line SET price = 0", "UPDATE line SET n = 3")
 	fx.wantRefusal("because trigger bills", fx.list("--table", "bill")[0].GetId())
+}
+
+// unreadKey removes all that the agent has stored about a cascading key that is gone.
+func (fx fixture) unreadKey() {
+	const onDelete = "CONSTRAINT of_crate FOREIGN KEY (crate) REFERENCES crate (id) ON DELETE "
+	const dropKey = "ALTER TABLE apple DROP FOREIGN KEY of_crate"
+	remove := func(id int) string { return fmt.Sprint("DELETE FROM crate WHERE id = ", id) }
+	fx.exec("CREATE TABLE crate (id INT PRIMARY KEY) SHARD BY NONE", "INSERT INTO crate VALUES (1), (2), (3), (4)",
+		"CREATE TABLE apple (id INT PRIMARY KEY, crate INT) SHARD BY NONE", "INSERT INTO apple VALUES (1, 2)",
+		remove(1), "ALTER TABLE apple ADD "+onDelete+"CASCADE")
+	onPrimaries := func(statement string) {
+		for _, primary := range fx.PrimaryServers() {
+			_, err := fx.QueryServer(primary, statement)
+			fx.must(err)
+		}
+	}
+	onPrimaries("FLUSH LOCAL BINARY LOGS")
+	fx.exec(remove(2), dropKey, remove(3), "ALTER TABLE apple ADD "+onDelete+"RESTRICT", remove(4), dropKey)
+	cascaded := fx.find("crate", remove(2)).GetId()
+	_, _ = fx.Try("undo", cascaded, "--dry-run") // it waits for the recorder
+	onPrimaries("DELETE FROM _pelorus.cascaded")
+	onPrimaries("DELETE FROM _pelorus.cascading_key WHERE definition LIKE '%of_crate%'")
+
+	fx.wantRefusal("apple that were not recorded", cascaded)
+	for _, id := range []int{1, 3, 4} {
+		fx.Pelorus("undo", fx.find("crate", remove(id)).GetId())
+	}
+}
+
+// revertWindow follows the advice of the refusal during the revert window of a lossy migration.
+func (fx fixture) revertWindow() {
+	fx.exec("CREATE TABLE memo (id INT PRIMARY KEY, code VARCHAR(9)) SHARD BY (id)",
+		"INSERT INTO memo VALUES (1, '007'), (4, '08')")
+	migration := fx.migrate("ALTER TABLE memo MODIFY code INT")
+	want := fx.rows("SELECT * FROM memo")
+	fx.exec("DELETE FROM memo")
+	id := fx.find("memo", "DELETE FROM memo").GetId()
+	command := "workflow complete " + migration + " --wait"
+	fx.wantRefusal("`pelorus "+command+"`", id)
+	fx.Pelorus(strings.Fields(command)...)
+	fx.Pelorus("undo", id)
+	fx.wantRows(want, "SELECT * FROM memo")
 }
