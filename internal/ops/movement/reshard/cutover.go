@@ -46,6 +46,9 @@ const (
 // Precheck implements movement.TrafficSwitcher. It rejects new tables that could not join the
 // movement.
 func (j *job) Precheck(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
+	if err := j.warnOfTrash(ctx, w); err != nil {
+		return err
+	}
 	if w.Dry() {
 		return nil
 	}

@@ -18,7 +18,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
-	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -70,7 +69,7 @@ func (j *job) locks(shards []string) []string {
 
 // Extend implements movement.TrafficSwitcher.
 func (j *job) Extend(operation string, steps []run.Step) []run.Step {
-	if operation == run.FirstOperation || operation == claim.SwitchOperation {
+	if operation == run.FirstOperation {
 		first := steps[0].Do
 		steps[0].Do = func(ctx context.Context, w *run.Work) error {
 			if err := first(ctx, w); err != nil {
@@ -124,7 +123,9 @@ func (j *job) warnOfTrash(ctx context.Context, w *run.Work) error {
 	if j.Stranded == nil {
 		return nil
 	}
-	warnings, err := j.Stranded(ctx, j.spec.GetKeyspace(), j.spec.GetSourceShards())
+	// Only the side that serves counts, which is that of the targets before a reversal.
+	both := slices.Concat(j.spec.GetSourceShards(), j.spec.GetTargetShards())
+	warnings, err := j.Stranded(ctx, j.spec.GetKeyspace(), both)
 	for _, warning := range warnings {
 		w.Warn(warning)
 	}
