@@ -275,14 +275,3 @@ func directWriteLines(rec *reshardv1.DirectWrites) (lines []string) {
 	}
 	return lines
 }
-
-// warnOfDirectWrites warns of the changes that an import's source has accepted since the switch.
-func (a *app) warnOfDirectWrites(ctx context.Context, id string) error {
-	status, err := a.importStatus(ctx, id)
-	for _, writer := range status.GetDirectWrites().GetWriters() {
-		if writer.GetAfterSwitch() {
-			a.warn("only the source has these changes: " + directwrites.Describe(writer))
-		}
-	}
-	return err
-}

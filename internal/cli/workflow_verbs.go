@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/imports"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/materialize"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/movedatabase"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/movetables"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/reshard"
 	"github.com/pelorusdb/pelorus/internal/ops/onlineddl"
@@ -197,21 +198,36 @@ func switchFlags(cmd *cobra.Command, opts *operationFlags) func() (*reshardv1.Sw
 		"comma-separated tablet types to switch: primary, replica, rdonly (default: all)")
 	lag := f.Duration("max-lag", movement.DefaultLag,
 		"do not start the cutover unless the streams catch up within this time")
-	unverified := f.Bool("no-verify", false, "skip the row comparison before the switch (differences go undetected)")
+	unverified := f.Bool("no-verify", false,
+		"compare only the tables that were copied again since a verification (other differences go undetected)")
 	unreachable := f.Bool("force-unreachable", false,
 		"finish the switch even if reverse replication cannot start (traffic cannot be switched back afterward)")
 	rehearsed := f.Bool("require-rehearsal", false, "refuse unless the last rehearsal of this switch is clean")
 	force := f.Bool("force", false, "kill the connections that hold the table; their transactions fail")
+	discardLate := discardLateFlag(cmd)
+	migrationWait := f.Duration("migration-wait", movement.DefaultMigrationWait,
+		"give up if running migrations take longer than this; new ones cannot start meanwhile")
+	limitFlags(cmd, []string{reshard.Kind}, "migration-wait")
 	opts.register(cmd, "wait until traffic has been switched")
 	limitFlags(cmd, switchingMovements(), "tablet-types", "max-lag", "force-unreachable")
 	limitFlags(cmd, []string{onlineddl.Kind}, "force")
 	return func() (*reshardv1.SwitchArgs, *migrationv1.CutoverArgs) {
 		return &reshardv1.SwitchArgs{
 			Types: *types, MaxLag: durationpb.New(*lag), Unverified: unverified,
-			RequireRehearsal: flagIfSet(cmd, "require-rehearsal", *rehearsed),
-			ForceUnreachable: flagIfSet(cmd, "force-unreachable", *unreachable),
+			RequireRehearsal:   flagIfSet(cmd, "require-rehearsal", *rehearsed),
+			ForceUnreachable:   flagIfSet(cmd, "force-unreachable", *unreachable),
+			DiscardLateChanges: discardLate(),
+			MigrationWait:      durationpb.New(*migrationWait),
 		}, &migrationv1.CutoverArgs{Unverified: unverified, Force: force}
 	}
+}
+
+// discardLateFlag adds --discard-late-changes. The returned function gives its value.
+func discardLateFlag(cmd *cobra.Command) func() *bool {
+	const name = "discard-late-changes"
+	discard := cmd.Flags().Bool(name, false, "give up the changes that reached the old tables after the last switch")
+	limitFlags(cmd, []string{imports.Kind, movedatabase.Kind, movetables.Kind}, name)
+	return func() *bool { return flagIfSet(cmd, name, *discard) }
 }
 
 func (a *app) switchVerb() verb {
@@ -296,6 +312,7 @@ func completeFlags(cmd *cobra.Command) func() *reshardv1.CompleteArgs {
 	remove := f.Bool("remove-shards", false, "stop the source shards' servers and remove the shards from the topology")
 	force := f.Bool("force-unreachable", false, forceUnreachableHelp)
 	discard := f.Bool("discard-undo", false, discardUndoHelp)
+	discardLate := discardLateFlag(cmd)
 	keepBlock := f.Bool("keep-write-block", false, "leave the triggers that reject writes on the source")
 	limitFlags(cmd, []string{reshard.Kind, movetables.Kind}, "keep-data", "rename-tables", "keep-routing-rules")
 	limitFlags(cmd, []string{reshard.Kind}, "remove-shards", "discard-undo")
@@ -303,12 +320,13 @@ func completeFlags(cmd *cobra.Command) func() *reshardv1.CompleteArgs {
 	limitFlags(cmd, []string{imports.Kind}, "keep-write-block")
 	return func() *reshardv1.CompleteArgs {
 		args := &reshardv1.CompleteArgs{
-			KeepData:         flagIfSet(cmd, "keep-data", *keep),
-			RemoveShards:     flagIfSet(cmd, "remove-shards", *remove),
-			ForceUnreachable: flagIfSet(cmd, "force-unreachable", *force),
-			DiscardUndo:      flagIfSet(cmd, "discard-undo", *discard),
-			KeepRoutingRules: flagIfSet(cmd, "keep-routing-rules", *rules),
-			KeepWriteBlock:   flagIfSet(cmd, "keep-write-block", *keepBlock),
+			KeepData:           flagIfSet(cmd, "keep-data", *keep),
+			RemoveShards:       flagIfSet(cmd, "remove-shards", *remove),
+			ForceUnreachable:   flagIfSet(cmd, "force-unreachable", *force),
+			DiscardUndo:        flagIfSet(cmd, "discard-undo", *discard),
+			KeepRoutingRules:   flagIfSet(cmd, "keep-routing-rules", *rules),
+			KeepWriteBlock:     flagIfSet(cmd, "keep-write-block", *keepBlock),
+			DiscardLateChanges: discardLate(),
 		}
 		if *rename {
 			args.KeepData, args.RenameTables = rename, rename // renamed tables keep their data
@@ -329,11 +347,6 @@ func (a *app) completeVerb() verb {
 	opts.register(cmd, "wait until the workflow is complete")
 	return verb{cmd: cmd, kinds: cutoverKinds(), examples: []string{"--wait"}, run: func(w workflowRef) (err error) {
 		ctx := cmd.Context()
-		if w.kind == imports.Kind {
-			if err := a.warnOfDirectWrites(ctx, w.id); err != nil {
-				return err
-			}
-		}
 		var res verbResponse
 		if w.isMigration() {
 			res, err = call(ctx, a, a.control().Migrations.CompleteMigration,

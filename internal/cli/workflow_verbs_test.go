@@ -72,7 +72,9 @@ func TestVerbsOfEveryKind(t *testing.T) {
 	const switching = "PauseReshard ResumeReshard VerifyReshard SwitchTraffic ReverseTraffic CompleteReshard " +
 		"CancelReshard"
 	verbs := []string{"pause", "resume", "verify", "switch-traffic", "reverse-traffic", "complete", "cancel"}
-	values := map[string]string{"on-ddl": "=stop", "tablet-types": "=replica", "max-lag": "=1h"}
+	values := map[string]string{
+		"on-ddl": "=stop", "tablet-types": "=replica", "max-lag": "=1h", "migration-wait": "=1h",
+	}
 	for kind, methods := range map[string]string{
 		"reshard": switching, "import": switching, "movetables": switching, "movedatabase": switching,
 		"materialize": "PauseReshard ResumeReshard VerifyReshard - - - CancelReshard",

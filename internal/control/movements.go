@@ -438,6 +438,8 @@ func (s ReshardService) GetReshard(
 	}
 	out.Movement = m
 	out.Streams = condition.SourceStreams(ctx, s.Movement, m)[0]
-	condition.AddStreams(w, out.GetStreams())
+	if err := condition.AddMovement(ctx, s.Movement, w, m, out.GetStreams()); err != nil {
+		return nil, err
+	}
 	return connect.NewResponse(out), nil
 }

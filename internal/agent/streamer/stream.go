@@ -104,12 +104,19 @@ func (s *stream) runOnce(ctx context.Context) error {
 	if err := s.configureRecovery(ctx, &cfg, source, parts); err != nil {
 		return err
 	}
+	s.abortObsoleteBuilds(cfg.Recovery)
 	if err := s.loadTables(ctx, source, &cfg, parts, useLoadData); err != nil {
 		return err
 	}
+	isAltering := false
+	cfg.BeforeDDL = func(t copier.Table) {
+		isAltering = true
+		// The statement would wait for the build, and all other tables with it.
+		s.builds.abort(func(build *indexBuild) bool { return build.table == t.ID() })
+	}
 	err = copier.Run(ctx, cfg)
 	// A stopped stream must not leave its ALTER TABLE running on a target.
-	if ctx.Err() != nil && cfg.OnDDL == copier.ApplyDDL {
+	if ctx.Err() != nil && isAltering && !errors.Is(err, copier.ErrRestart) {
 		for _, i := range targetIndexes {
 			s.killIndexBuilds(ctx, s.movement.GetTargets()[i])
 		}
@@ -214,6 +221,10 @@ func (s *stream) buildDeferredIndexes(ctx context.Context, source *client.Conn) 
 			continue
 		}
 		g.Go(func() error {
+			// If the build of an earlier run fails, the plan below has it again.
+			if err := s.builds.awaitIdle(ctx, to.GetShard()); err != nil {
+				return err
+			}
 			conn, err := s.dial(ctx, to)
 			if err != nil {
 				return fmt.Errorf("connect to target %s/%s: %w", to.GetKeyspace(), to.GetShard(), err)
@@ -224,28 +235,37 @@ func (s *stream) buildDeferredIndexes(ctx context.Context, source *client.Conn) 
 				slices.DeleteFunc(slices.Clone(into[i]), isLocalSource)); err != nil {
 				return err
 			}
-			for _, p := range own {
-				end := move.EndOn(p.GetTargets(), to)
-				var clauses []string
-				// The goroutines of all targets share the session on the source.
-				sourceMu.Lock()
-				clauses, err = tabledef.PlanIndexesFromSource(ctx, source, p.GetSources()[0].GetDatabase(),
-					conn, end.GetDatabase(), move.CreatedTables(p, end))
-				sourceMu.Unlock()
-				if err == nil {
-					err = tabledef.BuildIndexes(ctx, s.movement.GetWorkflow(), conn, clauses)
-				}
-				if err != nil {
-					break
-				}
-			}
-			if ctx.Err() != nil {
-				s.killIndexBuilds(ctx, to)
+			// The goroutines of all targets share the session on the source.
+			sourceMu.Lock()
+			builds, err := planBuilds(ctx, source, conn, own, to)
+			sourceMu.Unlock()
+			for i := 0; err == nil && i < len(builds); i++ {
+				err = s.runBuild(ctx, builds[i])
 			}
 			return err
 		})
 	}
 	return g.Wait()
+}
+
+// planBuilds returns a build for each table of the parts that lacks indexes on a target.
+func planBuilds(
+	ctx context.Context, source, target *client.Conn, parts []*reshardv1.Movement, to *reshardv1.MovementEnd,
+) (builds []*indexBuild, _ error) {
+	for _, p := range parts {
+		end := move.EndOn(p.GetTargets(), to)
+		for _, table := range move.CreatedTables(p, end) {
+			plan, err := tabledef.PlanIndexesFromSource(ctx, source, p.GetSources()[0].GetDatabase(),
+				target, end.GetDatabase(), []string{table})
+			if err != nil {
+				return nil, err
+			}
+			if len(plan) > 0 {
+				builds = append(builds, &indexBuild{target: to, table: move.TableID(p, table), plan: plan})
+			}
+		}
+	}
+	return builds, nil
 }
 
 // waitForOtherSources waits until the given sources have also copied all their rows to target.

@@ -211,6 +211,11 @@ func (m *Streamer) reconcile(ctx context.Context, wg *sync.WaitGroup, list []*re
 		if !isSame || !s.status.acceptResume(next.movement.GetResumes()) {
 			s.stop()
 			delete(m.streams, id)
+			if next != nil {
+				next.builds = s.builds
+			} else {
+				s.builds.stop()
+			}
 			continue
 		}
 		s.compared = next.movement
@@ -220,6 +225,9 @@ func (m *Streamer) reconcile(ctx context.Context, wg *sync.WaitGroup, list []*re
 			continue
 		}
 		s.serverID, s.status.resumes = m.nextReaderID(), s.movement.GetResumes()
+		if s.builds == nil {
+			s.builds = newIndexBuilds(ctx, wg)
+		}
 		streamCtx, stop := context.WithCancel(ctx)
 		s.stop, m.streams[id] = stop, s
 		wg.Go(func() { s.run(streamCtx) })
@@ -266,6 +274,7 @@ type stream struct {
 	// compared is the last record that reconcile has found equivalent to movement.
 	compared *reshardv1.Movement
 	cache    *partCache
+	builds   *indexBuilds
 	serverID uint32
 	stop     context.CancelFunc
 	// rolledBack lists the events that the stream skips because their source transaction rolled

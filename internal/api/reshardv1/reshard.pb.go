@@ -906,7 +906,8 @@ type SwitchArgs struct {
 	Types []string `protobuf:"bytes,1,rep,name=types" json:"types,omitempty"`
 	// max_lag is the highest stream lag at which the cutover may start blocking writes.
 	MaxLag *durationpb.Duration `protobuf:"bytes,2,opt,name=max_lag,json=maxLag" json:"max_lag,omitempty"`
-	// unverified skips the verification of all rows.
+	// unverified skips the verification of all rows. The tables that were copied again after a
+	// successful verification are still compared.
 	Unverified *bool `protobuf:"varint,3,opt,name=unverified" json:"unverified,omitempty"`
 	// force_unreachable finishes a switch even if reverse replication to the previously serving
 	// shards cannot start. Traffic can then no longer be reversed.
@@ -916,8 +917,14 @@ type SwitchArgs struct {
 	// allow_direct_writes switches an import although clients bypass the gateways. Their writes then
 	// fail.
 	AllowDirectWrites *bool `protobuf:"varint,6,opt,name=allow_direct_writes,json=allowDirectWrites" json:"allow_direct_writes,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// discard_late_changes overwrites the changes that reached the other side after it had stopped
+	// serving. It cannot be combined with unverified.
+	DiscardLateChanges *bool `protobuf:"varint,7,opt,name=discard_late_changes,json=discardLateChanges" json:"discard_late_changes,omitempty"`
+	// migration_wait limits how long a reshard waits for running migrations, and for the new copies of
+	// their tables. The default is 12 hours.
+	MigrationWait *durationpb.Duration `protobuf:"bytes,8,opt,name=migration_wait,json=migrationWait" json:"migration_wait,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SwitchArgs) Reset() {
@@ -992,6 +999,20 @@ func (x *SwitchArgs) GetAllowDirectWrites() bool {
 	return false
 }
 
+func (x *SwitchArgs) GetDiscardLateChanges() bool {
+	if x != nil && x.DiscardLateChanges != nil {
+		return *x.DiscardLateChanges
+	}
+	return false
+}
+
+func (x *SwitchArgs) GetMigrationWait() *durationpb.Duration {
+	if x != nil {
+		return x.MigrationWait
+	}
+	return nil
+}
+
 // ResumeArgs holds the arguments for resuming streams.
 type ResumeArgs struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1056,9 +1077,11 @@ type CompleteArgs struct {
 	// keep_write_block leaves the tables on the source of an import unwritable.
 	KeepWriteBlock *bool `protobuf:"varint,6,opt,name=keep_write_block,json=keepWriteBlock" json:"keep_write_block,omitempty"`
 	// discard_undo lets remove_shards remove shards that are still needed to undo mistakes.
-	DiscardUndo   *bool `protobuf:"varint,7,opt,name=discard_undo,json=discardUndo" json:"discard_undo,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	DiscardUndo *bool `protobuf:"varint,7,opt,name=discard_undo,json=discardUndo" json:"discard_undo,omitempty"`
+	// discard_late_changes gives up the changes that reached the old side after it had stopped serving.
+	DiscardLateChanges *bool `protobuf:"varint,8,opt,name=discard_late_changes,json=discardLateChanges" json:"discard_late_changes,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *CompleteArgs) Reset() {
@@ -1136,6 +1159,13 @@ func (x *CompleteArgs) GetKeepWriteBlock() bool {
 func (x *CompleteArgs) GetDiscardUndo() bool {
 	if x != nil && x.DiscardUndo != nil {
 		return *x.DiscardUndo
+	}
+	return false
+}
+
+func (x *CompleteArgs) GetDiscardLateChanges() bool {
+	if x != nil && x.DiscardLateChanges != nil {
+		return *x.DiscardLateChanges
 	}
 	return false
 }
@@ -2181,7 +2211,7 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"\vno_throttle\x18\a \x01(\bR\n" +
 	"noThrottle\x12\x1a\n" +
 	"\bpriority\x18\b \x01(\x05R\bpriority\x12\x1b\n" +
-	"\tcopy_from\x18\x0f \x03(\tR\bcopyFrom\"\x80\x02\n" +
+	"\tcopy_from\x18\x0f \x03(\tR\bcopyFrom\"\xf4\x02\n" +
 	"\n" +
 	"SwitchArgs\x12\x14\n" +
 	"\x05types\x18\x01 \x03(\tR\x05types\x122\n" +
@@ -2191,10 +2221,12 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"unverified\x12+\n" +
 	"\x11force_unreachable\x18\x04 \x01(\bR\x10forceUnreachable\x12+\n" +
 	"\x11require_rehearsal\x18\x05 \x01(\bR\x10requireRehearsal\x12.\n" +
-	"\x13allow_direct_writes\x18\x06 \x01(\bR\x11allowDirectWrites\">\n" +
+	"\x13allow_direct_writes\x18\x06 \x01(\bR\x11allowDirectWrites\x120\n" +
+	"\x14discard_late_changes\x18\a \x01(\bR\x12discardLateChanges\x12@\n" +
+	"\x0emigration_wait\x18\b \x01(\v2\x19.google.protobuf.DurationR\rmigrationWait\">\n" +
 	"\n" +
 	"ResumeArgs\x120\n" +
-	"\x06on_ddl\x18\x01 \x01(\x0e2\x19.pelorus.reshard.v1.OnDdlR\x05onDdl\"\x9d\x02\n" +
+	"\x06on_ddl\x18\x01 \x01(\x0e2\x19.pelorus.reshard.v1.OnDdlR\x05onDdl\"\xcf\x02\n" +
 	"\fCompleteArgs\x12\x1b\n" +
 	"\tkeep_data\x18\x01 \x01(\bR\bkeepData\x12#\n" +
 	"\rremove_shards\x18\x02 \x01(\bR\fremoveShards\x12+\n" +
@@ -2202,7 +2234,8 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"\x12keep_routing_rules\x18\x04 \x01(\bR\x10keepRoutingRules\x12#\n" +
 	"\rrename_tables\x18\x05 \x01(\bR\frenameTables\x12(\n" +
 	"\x10keep_write_block\x18\x06 \x01(\bR\x0ekeepWriteBlock\x12!\n" +
-	"\fdiscard_undo\x18\a \x01(\bR\vdiscardUndo\"\x84\x01\n" +
+	"\fdiscard_undo\x18\a \x01(\bR\vdiscardUndo\x120\n" +
+	"\x14discard_late_changes\x18\b \x01(\bR\x12discardLateChanges\"\x84\x01\n" +
 	"\n" +
 	"CancelArgs\x12\x1b\n" +
 	"\tkeep_data\x18\x01 \x01(\bR\bkeepData\x12+\n" +
@@ -2367,30 +2400,31 @@ var file_pelorus_reshard_v1_reshard_proto_depIdxs = []int32{
 	0,  // 1: pelorus.reshard.v1.ReshardSpec.on_ddl:type_name -> pelorus.reshard.v1.OnDdl
 	0,  // 2: pelorus.reshard.v1.MoveTablesSpec.on_ddl:type_name -> pelorus.reshard.v1.OnDdl
 	24, // 3: pelorus.reshard.v1.SwitchArgs.max_lag:type_name -> google.protobuf.Duration
-	0,  // 4: pelorus.reshard.v1.ResumeArgs.on_ddl:type_name -> pelorus.reshard.v1.OnDdl
-	1,  // 5: pelorus.reshard.v1.Movement.state:type_name -> pelorus.reshard.v1.MovementState
-	16, // 6: pelorus.reshard.v1.Movement.sources:type_name -> pelorus.reshard.v1.MovementEnd
-	16, // 7: pelorus.reshard.v1.Movement.targets:type_name -> pelorus.reshard.v1.MovementEnd
-	17, // 8: pelorus.reshard.v1.Movement.tables:type_name -> pelorus.reshard.v1.MovedTable
-	20, // 9: pelorus.reshard.v1.Movement.pending_cleanups:type_name -> pelorus.reshard.v1.PendingCleanup
-	0,  // 10: pelorus.reshard.v1.Movement.on_ddl:type_name -> pelorus.reshard.v1.OnDdl
-	21, // 11: pelorus.reshard.v1.Movement.obstacles:type_name -> pelorus.reshard.v1.Movement.ObstaclesEntry
-	15, // 12: pelorus.reshard.v1.Movement.objects:type_name -> pelorus.reshard.v1.MovedObject
-	2,  // 13: pelorus.reshard.v1.Movement.kind:type_name -> pelorus.reshard.v1.MovementKind
-	14, // 14: pelorus.reshard.v1.Movement.databases:type_name -> pelorus.reshard.v1.MovedDatabase
-	17, // 15: pelorus.reshard.v1.MovedDatabase.tables:type_name -> pelorus.reshard.v1.MovedTable
-	15, // 16: pelorus.reshard.v1.MovedDatabase.objects:type_name -> pelorus.reshard.v1.MovedObject
-	19, // 17: pelorus.reshard.v1.MovedTable.on_sources:type_name -> pelorus.reshard.v1.Placement
-	19, // 18: pelorus.reshard.v1.MovedTable.on_targets:type_name -> pelorus.reshard.v1.Placement
-	18, // 19: pelorus.reshard.v1.MovedTable.recopy:type_name -> pelorus.reshard.v1.Recopy
-	22, // 20: pelorus.reshard.v1.Recopy.definitions:type_name -> pelorus.reshard.v1.Recopy.DefinitionsEntry
-	23, // 21: pelorus.reshard.v1.Placement.params:type_name -> pelorus.reshard.v1.Placement.ParamsEntry
-	25, // 22: pelorus.reshard.v1.PendingCleanup.since:type_name -> google.protobuf.Timestamp
-	23, // [23:23] is the sub-list for method output_type
-	23, // [23:23] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	24, // 4: pelorus.reshard.v1.SwitchArgs.migration_wait:type_name -> google.protobuf.Duration
+	0,  // 5: pelorus.reshard.v1.ResumeArgs.on_ddl:type_name -> pelorus.reshard.v1.OnDdl
+	1,  // 6: pelorus.reshard.v1.Movement.state:type_name -> pelorus.reshard.v1.MovementState
+	16, // 7: pelorus.reshard.v1.Movement.sources:type_name -> pelorus.reshard.v1.MovementEnd
+	16, // 8: pelorus.reshard.v1.Movement.targets:type_name -> pelorus.reshard.v1.MovementEnd
+	17, // 9: pelorus.reshard.v1.Movement.tables:type_name -> pelorus.reshard.v1.MovedTable
+	20, // 10: pelorus.reshard.v1.Movement.pending_cleanups:type_name -> pelorus.reshard.v1.PendingCleanup
+	0,  // 11: pelorus.reshard.v1.Movement.on_ddl:type_name -> pelorus.reshard.v1.OnDdl
+	21, // 12: pelorus.reshard.v1.Movement.obstacles:type_name -> pelorus.reshard.v1.Movement.ObstaclesEntry
+	15, // 13: pelorus.reshard.v1.Movement.objects:type_name -> pelorus.reshard.v1.MovedObject
+	2,  // 14: pelorus.reshard.v1.Movement.kind:type_name -> pelorus.reshard.v1.MovementKind
+	14, // 15: pelorus.reshard.v1.Movement.databases:type_name -> pelorus.reshard.v1.MovedDatabase
+	17, // 16: pelorus.reshard.v1.MovedDatabase.tables:type_name -> pelorus.reshard.v1.MovedTable
+	15, // 17: pelorus.reshard.v1.MovedDatabase.objects:type_name -> pelorus.reshard.v1.MovedObject
+	19, // 18: pelorus.reshard.v1.MovedTable.on_sources:type_name -> pelorus.reshard.v1.Placement
+	19, // 19: pelorus.reshard.v1.MovedTable.on_targets:type_name -> pelorus.reshard.v1.Placement
+	18, // 20: pelorus.reshard.v1.MovedTable.recopy:type_name -> pelorus.reshard.v1.Recopy
+	22, // 21: pelorus.reshard.v1.Recopy.definitions:type_name -> pelorus.reshard.v1.Recopy.DefinitionsEntry
+	23, // 22: pelorus.reshard.v1.Placement.params:type_name -> pelorus.reshard.v1.Placement.ParamsEntry
+	25, // 23: pelorus.reshard.v1.PendingCleanup.since:type_name -> google.protobuf.Timestamp
+	24, // [24:24] is the sub-list for method output_type
+	24, // [24:24] is the sub-list for method input_type
+	24, // [24:24] is the sub-list for extension type_name
+	24, // [24:24] is the sub-list for extension extendee
+	0,  // [0:24] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_reshard_v1_reshard_proto_init() }

@@ -162,6 +162,8 @@ type Config[T any] struct {
 	Dial func(ctx context.Context) (*client.Conn, error)
 	// From is the position that the caller has already processed. It must be known.
 	From gtid.Position
+	// StartAt is described at dump.Config.
+	StartAt event.Coordinates
 	// PendingXA is the Txn.PendingXA of the last transaction in From. Without it, the commit of an
 	// XA transaction prepared before From stops the tailer.
 	PendingXA PendingXA
@@ -265,6 +267,7 @@ func Open[T any](ctx context.Context, cfg Config[T]) (*Tailer[T], error) {
 	ctx, cancel := context.WithCancel(ctx)
 	stream, err := dump.Open(ctx, conn, dump.Config{
 		From: cfg.From, ServerID: cfg.ServerID, Heartbeat: cmp.Or(cfg.Heartbeat, heartbeatInterval), Hub: cfg.Hub,
+		StartAt: cfg.StartAt,
 	})
 	if err != nil {
 		cancel()

@@ -30,6 +30,9 @@ type Cluster struct {
 	Calls map[string]CallState
 }
 
+// RecopyBacklog is the entry of Cluster.Backlogs for a workflow that is copying a table again.
+const RecopyBacklog = "an altered table is being copied again"
+
 // Keyspace is an observed keyspace.
 type Keyspace struct {
 	// Record is nil if the keyspace does not exist.

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
@@ -201,6 +202,11 @@ func (k *keyspace) advanceReshard(r *reconcilev1.Reshard) {
 	// A cutover may be past its point of no return. It is reversed once it has ended.
 	isCuttingOver := !isIdle && w.GetOperation().GetName() == movement.Switch
 	mustCancel := !isSwitched && (r.GetAbandoned() || !k.wantsAll(r.GetTargets()))
+	// While migrations follow each other, there may always be a table to copy again.
+	backlog := k.cluster.Backlogs[w.GetId()]
+	if backlog == RecopyBacklog && len(k.openMigrations(r).With(claim.Wait)) > 0 {
+		backlog = ""
+	}
 	switch {
 	case mustCancel && !isCanceling && !isCuttingOver:
 		r.Abandoned = new(true)
@@ -214,8 +220,8 @@ func (k *keyspace) advanceReshard(r *reconcilev1.Reshard) {
 	case !k.has(taskShards):
 		k.note(drift, k.name, "an operator has moved the traffic of workflow %s away from the spec's shards",
 			w.GetId()).Workflow = w.Id
-	case k.cluster.Backlogs[w.GetId()] != "":
-		k.note(working, k.name, "workflow %s: %s", w.GetId(), k.cluster.Backlogs[w.GetId()]).Workflow = w.Id
+	case backlog != "":
+		k.note(working, k.name, "workflow %s: %s", w.GetId(), backlog).Workflow = w.Id
 	default:
 		k.cutOver(r, w)
 	}
@@ -341,6 +347,14 @@ func (k *keyspace) mayOperate(r *reconcilev1.Reshard, w *workflowv1.Workflow) bo
 	return false
 }
 
+// openMigrations returns the migrations that a cutover must wait for or complete.
+func (k *keyspace) openMigrations(r *reconcilev1.Reshard) claim.Conflicts {
+	retires := claim.RetiresShards.On(claim.Path{
+		Keyspace: k.name, Shards: slices.Concat(r.GetSources(), r.GetTargets()),
+	})
+	return claim.Check([]*claim.Claim{retires}, k.seen.Holders, r.GetWorkflow(), k.now)
+}
+
 // cutOver moves the traffic to the other side when the spec's policy allows it.
 func (k *keyspace) cutOver(r *reconcilev1.Reshard, w *workflowv1.Workflow) {
 	if !k.mayOperate(r, w) {
@@ -351,13 +365,12 @@ func (k *keyspace) cutOver(r *reconcilev1.Reshard, w *workflowv1.Workflow) {
 	if isReverse {
 		to = r.GetSources()
 	}
-	// A switch would wait only briefly, and its failures are counted.
-	retires := claim.RetiresShards.On(claim.Path{
-		Keyspace: k.name, Shards: slices.Concat(r.GetSources(), r.GetTargets()),
-	})
-	migrations := claim.Check([]*claim.Claim{retires}, k.seen.Holders, w.GetId(), k.now)
-	if unfinished := migrations.With(claim.Wait, claim.Refuse); len(unfinished) > 0 {
-		for _, c := range unfinished {
+	// A switch waits for running migrations itself, and keeps new ones from overtaking it. A
+	// postponed one would fail it, and failures are counted.
+	migrations := k.openMigrations(r)
+	running := migrations.With(claim.Wait, claim.Refuse)
+	if postponed := running.Idle(); len(postponed) > 0 {
+		for _, c := range postponed {
 			k.note(waiting, k.name, "the cutover waits, because %s; %s", c.Reason(), c.Remedy()).Workflow = c.Holder.Id
 		}
 		return
@@ -371,12 +384,15 @@ func (k *keyspace) cutOver(r *reconcilev1.Reshard, w *workflowv1.Workflow) {
 		return
 	case window != "":
 		// The comparison can take hours. As a part of the cutover, it would outlast the window.
+		// An unverified switch still compares the tables that have been copied again since.
 		last := w.GetHistory()[len(w.GetHistory())-1]
 		if last.GetName() == movement.Verify && last.GetEnd() == workflowv1.End_END_DONE {
 			args.Unverified = new(!k.elapsed(last.GetEndedAt(), verificationMaxAge))
 		}
-		// A cutover that has failed is repeated with its own comparison.
-		if !args.GetUnverified() && (last.GetName() == movement.Verify || last.GetEnd() == workflowv1.End_END_DONE) {
+		// A cutover that has failed is repeated with its own comparison. One that must wait for a
+		// migration has its own too, because the swap would fail a comparison that began now.
+		hasFailed := last.GetName() != movement.Verify && last.GetEnd() != workflowv1.End_END_DONE
+		if !args.GetUnverified() && !hasFailed && len(running) == 0 {
 			k.call(k.name, &controlv1.VerifyReshardRequest{Id: r.Workflow, By: new(Requester)}, "verify the rows")
 			return
 		}
@@ -386,6 +402,7 @@ func (k *keyspace) cutOver(r *reconcilev1.Reshard, w *workflowv1.Workflow) {
 				describeShards(to), window, k.name).Workflow = w.Id
 			return
 		}
+		args.MigrationWait = durationpb.New(window.Remaining(k.now))
 	}
 	for _, name := range to {
 		if problem := k.shard(name).unhealthyTablet(nil); problem != "" {

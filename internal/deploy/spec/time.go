@@ -42,14 +42,20 @@ func (d Duration) Or(fallback time.Duration) time.Duration {
 type Window string
 
 // Contains reports whether the window is open at t. An invalid window never is.
-func (w Window) Contains(t time.Time) bool {
+func (w Window) Contains(t time.Time) bool { return w.Remaining(t) > 0 }
+
+// Remaining returns how long the window stays open after t. It is zero outside the window.
+func (w Window) Remaining(t time.Time) time.Duration {
 	days, start, length, err := w.parse()
 	if err != nil {
-		return false
+		return 0
 	}
 	lastOpening := t.UTC().Add(-start).Truncate(day).Add(start)
 	opensThatDay := len(days) == 0 || slices.Contains(days, lastOpening.Weekday())
-	return opensThatDay && t.Sub(lastOpening) < length
+	if !opensThatDay {
+		return 0
+	}
+	return max(0, length-t.Sub(lastOpening))
 }
 
 func (w Window) parse() (days []time.Weekday, start, length time.Duration, err error) {

@@ -32,6 +32,9 @@ func (g *Gate) awaitBarriers(st Statement) error {
 			if b.Class == vschema.RowsBarrier && g.back.Tx.OnServers() { // its snapshot has the old rows
 				return g.abortForMove(b.Table)
 			}
+			if g.isLoneCall(st) { // the barrier's cutover must not wait for it in turn
+				g.EndTxn()
+			}
 			return cmp.Or(g.waitAt(b, name), ErrRestart)
 		}
 		if db.IsMoving() && !g.selectsShard() {

@@ -19,6 +19,9 @@ import (
 // awaitCutovers buffers st during the cutover of an online schema change of one of its tables, and
 // then returns ErrRestart. It rolls back a transaction that is older than such a cutover.
 func (g *Gate) awaitCutovers(st Statement) error {
+	if g.isLoneCall(st) && !g.cfg.Cutovers.BeginCall(&g.cutovers, st.Plan.Fast.Database) {
+		return ErrRestart
+	}
 	// This is the only cost for a statement while no cutover concerns its session.
 	if !g.cutovers.MayApply() {
 		return nil
@@ -91,6 +94,16 @@ func (g *Gate) snapshotReads(st Statement) backend.SnapshotReads {
 	}}
 }
 
+// isLoneCall reports whether st calls a procedure outside a transaction. Cutovers treat that like a
+// transaction: the gateway cannot repeat it, because some of its writes may have been committed.
+func (g *Gate) isLoneCall(st Statement) bool {
+	isCall := st.Plan != nil && st.Plan.IsCall && st.Plan.Fast != nil
+	if !isCall || g.cfg.Cutovers == nil {
+		return false
+	}
+	return !g.back.Tx.OnServers() && !g.back.Tx.AwaitsServer()
+}
+
 // CheckSwaps implements backend.Statement.CheckTables for the running statement.
 func (g *Gate) CheckSwaps() error {
 	if c := g.cfg.Cutovers; c != nil && c.SwappedSince(&g.cutovers, g.session.Uses) {
@@ -150,7 +163,7 @@ func (g *Gate) awaitSwitch(database string) {
 // returns ErrRestart.
 func (g *Gate) awaitPause(st Statement) error {
 	var databases []string
-	begins := g.back.Tx.AwaitsServer()
+	begins := g.back.Tx.AwaitsServer() || g.isLoneCall(st)
 	if p := st.Plan; p != nil {
 		databases = p.Databases
 		// The gateway runs such a write as a transaction of several statements.

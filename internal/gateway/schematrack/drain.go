@@ -44,6 +44,13 @@ func (c *Cutovers) BeginTxn(o *Observer, database string) {
 	o.txn.database = database
 }
 
+// BeginCall is BeginTxn for a statement that is found to need it only after Observe. If it returns
+// false, a drain may have missed the statement, which must start again.
+func (c *Cutovers) BeginCall(o *Observer, database string) bool {
+	c.BeginTxn(o, database)
+	return c.state.Load() == o.state
+}
+
 // EndTxn records that no drain need wait for the session.
 func (o *Observer) EndTxn() {
 	if o.txn == nil || o.txn.began.IsZero() {

@@ -158,6 +158,8 @@ type Config struct {
 	// Recovery, if set, makes the stream suspend the tables that it cannot follow instead of
 	// failing. It requires Target.Dial.
 	Recovery *Recovery
+	// BeforeDDL, if set, is called before the stream repeats a statement on the targets.
+	BeforeDDL func(Table)
 	// OnAlter, if set, is called after the stream may have changed a table on the targets.
 	OnAlter func(Table)
 	// LogsDDL makes the stream maintain Progress.DDL. Hidden is the value for Progress.Hidden.
@@ -260,6 +262,9 @@ func Run(ctx context.Context, cfg Config) error {
 	c.replicas.cfg = &c.Config
 	if c.OnWrite == nil {
 		c.OnWrite = func(int) func() { return func() {} }
+	}
+	if c.BeforeDDL == nil {
+		c.BeforeDDL = func(Table) {}
 	}
 	if c.OnAlter == nil {
 		c.OnAlter = func(Table) {}

@@ -3,7 +3,9 @@ package copier
 import (
 	"errors"
 	"fmt"
+	"slices"
 
+	"github.com/pelorusdb/pelorus/internal/changes/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 )
 
@@ -72,7 +74,10 @@ func (c *copier) checkDepartures(changes []Change, more bool) error {
 			c.departures[table]--
 		// The binlog lacks the update of a child that follows its parent. The stream's own cascade
 		// removes such a child from its target, but only if it has a key.
-		case !c.Tables[table].HasKey(), !c.Cascades.changes(c.Tables[table].ID()):
+		case c.Cascades.changes(c.Tables[table].ID()) && c.Tables[table].HasKey():
+		case c.Cascades.changes(c.Tables[table].ID()) && c.Recovery != nil:
+			return suspend("it has no key, and a row has followed its parent to another shard", c.Tables[table])
+		default:
 			return fmt.Errorf("table %s: %w", c.Tables[table], ErrUnroutable)
 		}
 	}
@@ -82,4 +87,9 @@ func (c *copier) checkDepartures(changes []Change, more bool) error {
 		}
 	}
 	return nil
+}
+
+// hasDeparture reports whether checkDepartures may suspend a table at a transaction.
+func hasDeparture(t tailer.Txn[[]Change]) bool {
+	return slices.ContainsFunc(t.Rows, func(c Change) bool { return c.From == departing })
 }

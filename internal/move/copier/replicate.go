@@ -155,7 +155,9 @@ func (c *copier) divideIntoGroups(txns []tailer.Txn[[]Change]) [][]tailer.Txn[[]
 	for _, t := range txns {
 		left += len(t.Rows)
 		// Groups are applied concurrently, and only row changes reveal on what they depend.
-		if t.More || len(t.Statements) > 0 || hasCascade(t) {
+		// And at a suspension, flushBeforeDDL writes only one group.
+		maySuspend := len(t.Statements) > 0 || hasDeparture(t)
+		if t.More || maySuspend || hasCascade(t) {
 			splittable = false
 		}
 	}

@@ -415,10 +415,14 @@ func (c *copier) handleStatement(txn *tailer.Txn[[]Change], q tailer.Statement, 
 // haltOrRecover is like halt. With a Recovery it also applies a rotation, and suspends the table if
 // the targets cannot run a statement.
 func (c *copier) haltOrRecover(ctx context.Context, reason error) error {
-	err := c.halt(ctx, reason)
 	a, isDDL := errors.AsType[*ddlEvent](reason)
+	if isDDL {
+		c.BeforeDDL(c.Tables[a.table])
+	}
+	err := c.halt(ctx, reason)
 	if r, ok := errors.AsType[*rotation](err); ok {
 		a, isDDL = &r.ddlEvent, true
+		c.BeforeDDL(c.Tables[a.table])
 		if err = c.rotate(ctx, r); err == nil {
 			return fmt.Errorf("%w: %.200s", ErrRestart, r.text)
 		}

@@ -3,12 +3,31 @@ package stored
 import (
 	"slices"
 
+	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
 // EventsWithDDL returns the names of those enabled events among the objects of a database that may
 // run DDL, by themselves or through procedures. Dynamic SQL counts as DDL.
-func EventsWithDDL(objects []*Object, database string) (names []string) {
+func EventsWithDDL(objects []*Object, database string) []string {
+	return eventsWithDDL(objects, database, func(*Object) bool { return true })
+}
+
+// EventsWithDDLOn is like EventsWithDDL, but omits the events that cannot reach the given tables of
+// the database target. Code in another database reaches them only if it names target.
+func EventsWithDDLOn(objects []*Object, database, target string, tables []string) []string {
+	return eventsWithDDL(objects, database, func(o *Object) bool {
+		// The strings of dynamic SQL have no syntax tree, and a false match only delays a switch.
+		mentions := func(name string) bool { return move.Mentions(string(o.GetSql()), name) }
+		if database != target {
+			return mentions(target)
+		}
+		return hidesStatements(lexemes(o), database) || slices.ContainsFunc(tables, mentions)
+	})
+}
+
+// eventsWithDDL is EventsWithDDL for the events that run some code for which matters is true.
+func eventsWithDDL(objects []*Object, database string, matters func(*Object) bool) (names []string) {
 	for _, event := range objects {
 		isDisabled := event.Enabled != nil && !event.GetEnabled()
 		if event.GetKind() != Event || isDisabled {
@@ -16,10 +35,6 @@ func EventsWithDDL(objects []*Object, database string) (names []string) {
 		}
 		reached := []*Object{event}
 		for i := 0; i < len(reached); i++ {
-			if mayRunDDL(reached[i], database) {
-				names = append(names, event.GetName())
-				break
-			}
 			u := usesOf(reached[i], database)
 			for _, o := range objects {
 				if o.GetKind() == Procedure && u.mentions(o) && !slices.Contains(reached, o) {
@@ -27,18 +42,31 @@ func EventsWithDDL(objects []*Object, database string) (names []string) {
 				}
 			}
 		}
+		runsDDL := slices.ContainsFunc(reached, func(o *Object) bool { return mayRunDDL(o, database) })
+		if runsDDL && slices.ContainsFunc(reached, matters) {
+			names = append(names, event.GetName())
+		}
 	}
 	return names
 }
 
-// mayRunDDL is true for code that has DDL, or that runs statements which the objects of its
-// database do not show.
+// mayRunDDL is true for code that has DDL or hides statements.
 func mayRunDDL(o *Object, database string) bool {
 	tokens := lexemes(o)
 	for i := 1; i < len(tokens); i++ { // the first token is the CREATE of the object itself
-		word := tokens[i].Word
-		callsOutside := word == "CALL" && tokens.At(i+2).Word == "." && tokens.At(i+1).Name != database
-		if word == "EXECUTE" || callsOutside || parse.BeginsDDL(word, tokens.At(i+1).Word) {
+		if parse.BeginsDDL(tokens[i].Word, tokens.At(i+1).Word) {
+			return true
+		}
+	}
+	return hidesStatements(tokens, database)
+}
+
+// hidesStatements is true for code that runs statements which the objects of its database do not
+// show.
+func hidesStatements(tokens parse.Cursor, database string) bool {
+	for i, token := range tokens {
+		callsOutside := token.Word == "CALL" && tokens.At(i+2).Word == "." && tokens.At(i+1).Name != database
+		if token.Word == "EXECUTE" || callsOutside {
 			return true
 		}
 	}

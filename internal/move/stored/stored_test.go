@@ -158,3 +158,23 @@ func TestEventsWithDDL(t *testing.T) {
 		}
 	}
 }
+
+func TestEventsWithDDLOn(t *testing.T) {
+	// The events are in d. want has the databases whose table "moved" they may change.
+	for body, want := range map[string][]string{
+		"TRUNCATE moved": {"d"}, "TRUNCATE log": nil, "DELETE FROM shop.moved": nil,
+		"EXECUTE s": {"d"}, "CALL run('TRUNCATE shop.x')": {"d", "shop"}, "CALL shop.p()": {"d", "shop"},
+		"DROP DATABASE `shop`": {"shop"}, "TRUNCATE workshop.log": nil,
+	} {
+		all := []*Object{
+			object(Event, "e", "ON SCHEDULE EVERY 1 DAY DO "+body),
+			object(Procedure, "run", "(s TEXT) EXECUTE IMMEDIATE s"),
+		}
+		for _, target := range []string{"d", "shop"} {
+			got := EventsWithDDLOn(all, "d", target, []string{"moved"})
+			if slices.Contains(got, "e") != slices.Contains(want, target) {
+				t.Errorf("%s, for database %s: got %q", body, target, got)
+			}
+		}
+	}
+}

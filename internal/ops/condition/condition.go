@@ -51,13 +51,19 @@ func Set(ctx context.Context, d movement.Deps, list ...*workflowv1.Workflow) err
 	}
 	movements = slices.DeleteFunc(movements, func(m *reshardv1.Movement) bool { return open[m.GetWorkflow()] == nil })
 	for i, streams := range SourceStreams(ctx, d, movements...) {
-		AddStreams(open[movements[i].GetWorkflow()], streams)
+		if err := AddMovement(ctx, d, open[movements[i].GetWorkflow()], movements[i], streams); err != nil {
+			return err
+		}
 	}
 	return nil
 }
 
-// AddStreams gives a workflow the worst condition of its streams, unless its own is worse.
-func AddStreams(w *workflowv1.Workflow, streams []*controlv1.ShardStream) {
+// AddMovement gives a workflow the worst condition of its movement and of that movement's streams,
+// unless its own is worse.
+func AddMovement(
+	ctx context.Context, d movement.Deps, w *workflowv1.Workflow, m *reshardv1.Movement,
+	streams []*controlv1.ShardStream,
+) error {
 	for _, s := range streams {
 		c := s.GetCondition()
 		// An operation stops and starts streams as part of its work, so only a fault counts then.
@@ -67,6 +73,9 @@ func AddStreams(w *workflowv1.Workflow, streams []*controlv1.ShardStream) {
 			w.Condition = workflow.Worse(w.GetCondition(), c)
 		}
 	}
+	late, err := movement.LateChangesCondition(ctx, d.Topo, w, m)
+	w.Condition = workflow.Worse(w.GetCondition(), late)
+	return err
 }
 
 // SourceStreams returns the status of each movement's streams, in the order of its sources.

@@ -65,19 +65,26 @@ func (p *comparisonPass) close() {
 }
 
 // compareLateTables compares the tables that have been copied since the step verify, or that it has
-// skipped. See comparisonPass for writesAreStopped.
+// skipped. An unverified switch relies on the last verification, if there was one, and so compares
+// the tables that this has not seen. See comparisonPass for writesAreStopped.
 func (j *Job) compareLateTables(ctx context.Context, w *run.Work, writesAreStopped bool) error {
-	if j.Switching.GetUnverified() || w.Dry() {
+	m, err := j.movementOrPlan(ctx, w)
+	if err != nil || w.Dry() {
+		return err
+	}
+	generation, _ := w.Facts().Number(factEqual)
+	verifiedEarlier := generation == int64(m.GetGeneration())
+	verifiesNow := slices.Contains(j.types, primaryType) && !j.Switching.GetUnverified()
+	if !verifiesNow && !verifiedEarlier {
 		return nil
 	}
 	saved, isKnown := readCheckpoint(w.Facts())
 	if !isKnown {
 		return run.Permanent(errors.New("the result of the comparison was not recorded"))
 	}
-	m, err := j.movementOrPlan(ctx, w)
 	// Every table that joins or is copied again gets a request.
-	if err != nil || m.GetRecopies() == saved.Recopies && len(saved.Skipped) == 0 {
-		return err
+	if m.GetRecopies() == saved.Recopies && len(saved.Skipped) == 0 {
+		return nil
 	}
 	c := &comparison{work: w, operation: saved.Operation, recopy: !writesAreStopped, saved: time.Now()}
 	c.restore(saved)

@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/bus"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -46,6 +47,8 @@ const (
 	// resumeWritesTimeout limits the attempts to resume writes on unreachable sources. Their agents
 	// resume writes later on their own.
 	resumeWritesTimeout = time.Second
+	// announceTimeout limits the wait for the gateways to pause or resume transactions.
+	announceTimeout = bus.ShortTxnTime + time.Second
 	// writableTimeout is how long the newly serving shards may take to accept writes before an
 	// error is reported.
 	writableTimeout = 10 * time.Second
@@ -480,6 +483,9 @@ func (j *Job) reverseStreams(ctx context.Context, w *run.Work) error {
 		}
 		progress = copier.SuccessorProgress(j.Topo.Epoch() + revision)
 	}
+	if err := j.recordLateChanges(ctx, w, m); err != nil {
+		return j.abandonReverseReplication(ctx, w, err)
+	}
 	if err := j.announceNewHome(ctx, w, m, starts); err != nil {
 		return j.abandonReverseReplication(ctx, w, err)
 	}
@@ -517,4 +523,20 @@ func (j *Job) abandonReverseReplication(ctx context.Context, w *run.Work, cause 
 	}
 	w.Warn("reverse replication was abandoned: the previously serving shards will not receive new writes")
 	return w.Set(factReverseAbandoned, workflow.Flag(true))
+}
+
+// Announce pauses or resumes the new transactions and calls of some databases at the gateways.
+func (j *Job) Announce(ctx context.Context, w *run.Work, phase bus.Phase, databases []string) {
+	if w.Dry() || len(databases) == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, w.Stretch(announceTimeout))
+	defer cancel()
+	// The wait for a silent gateway is bounded, and must not use up the step's progress timeout.
+	w.Progress()
+	defer w.Progress()
+	defer time.AfterFunc(w.Stretch(announceTimeout)/2, w.Progress).Stop()
+	// The servers stop a gateway that misses a pause, and a pause expires by itself.
+	_ = bus.Announce(ctx, j.Topo,
+		bus.SchemaChange{Database: databases[0], OtherDatabases: databases[1:], Phase: phase})
 }

@@ -2,6 +2,7 @@ package movement
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -9,13 +10,16 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/busv1"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/shadow"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
+	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -25,9 +29,10 @@ import (
 // docs/design/recopy.md.
 
 const (
-	// migrationWait is the least time that a switch gives the running migrations. After its swap, a
-	// migration can wait half a minute for an index build, which in turn waits for the switch.
-	migrationWait = time.Minute
+	// DefaultMigrationWait is the default for SwitchArgs.migration_wait.
+	DefaultMigrationWait = 12 * time.Hour
+	// MigrationsStep is the name of the step in which a switch waits for its turn.
+	MigrationsStep = "wait for migrations"
 	// swapWait limits the wait for a swap to move the foreign keys of its table's children.
 	swapWait = 10 * time.Second
 )
@@ -47,29 +52,87 @@ func (j *Job) openMigrations(ctx context.Context, w *run.Work) (claim.Conflicts,
 	}))
 }
 
-// awaitMigrations returns when the open migrations have swapped their tables or ended. If one is
-// postponed or takes too long, it returns a permanent *claim.Error.
+// WithMigrationsStep adds MigrationsStep to the steps of an operation that switches writes. It
+// comes first, because the swap of a migration causes a recopy.
+func (j *Job) WithMigrationsStep(steps []run.Step) []run.Step {
+	if !slices.Contains(j.types, primaryType) {
+		return steps
+	}
+	return slices.Insert(steps, 0, run.Step{
+		Step: workflow.Step{
+			Name: MigrationsStep, Changes: "lets running migrations finish, while no new one starts",
+			ReadOnly: true, Tries: maxStepAttempts,
+		},
+		Do: j.whileStreaming(j.awaitMigrations), ProgressTimeout: ProgressTimeout + j.maxLag(),
+	})
+}
+
+// awaitMigrations returns when the open migrations have ended, or have swapped their tables and
+// those have been copied again. If one needs an operator or takes too long, it returns a permanent
+// *claim.Error. A switch that gave up early would let the next migration start, and might never
+// get its turn.
 func (j *Job) awaitMigrations(ctx context.Context, w *run.Work) error {
-	limit := max(migrationWait, j.maxLag())
-	needsOperator := func(c claim.Conflict) bool { return c.Holder.GetIdleSince() != nil }
-	for began := time.Now(); ; w.Progress() {
-		open, err := j.openMigrations(ctx, w)
-		unfinished := open.With(claim.Wait, claim.Refuse)
-		switch {
-		case err != nil, len(unfinished) == 0:
-			return err
-		case slices.ContainsFunc(unfinished, needsOperator), time.Since(began) >= limit:
+	limit := DefaultMigrationWait
+	if d := j.Switching.GetMigrationWait(); d != nil {
+		limit = d.AsDuration()
+	}
+	deadline := time.Now().Add(limit)
+	unfinished, err := j.runningMigrations(ctx, w)
+	if err != nil || len(unfinished) == 0 {
+		return err
+	}
+	for _, c := range unfinished {
+		w.Note(c.Holder.GetId(), fmt.Sprintf("wait up to %s for this workflow", limit))
+	}
+	m, err := j.movementOrPlan(ctx, w)
+	if err != nil || w.Dry() {
+		return err
+	}
+	// The precheck would refuse this only after hours in which no migration could start.
+	if err := j.checkCopyComplete(ctx, w, m); err != nil {
+		return err
+	}
+	for ; len(unfinished) > 0; w.Progress() {
+		if time.Now().After(deadline) {
 			return run.Permanent(unfinished.Err())
-		case w.Dry():
-			for _, c := range unfinished {
-				w.Note(c.Holder.GetId(), fmt.Sprintf("wait up to %s for this workflow", limit))
-			}
-			return nil
 		}
 		if err := retry.Sleep(ctx, recopyPollInterval); err != nil {
 			return err
 		}
+		if unfinished, err = j.runningMigrations(ctx, w); err != nil {
+			return err
+		}
 	}
+	return j.awaitRecopiesFor(ctx, w, max(time.Until(deadline), j.maxLag()))
+}
+
+// runningMigrations returns the open migrations that have yet to swap their tables. It returns a
+// permanent error if one of them is postponed, paused or stuck.
+func (j *Job) runningMigrations(ctx context.Context, w *run.Work) (claim.Conflicts, error) {
+	open, err := j.openMigrations(ctx, w)
+	if err != nil {
+		return nil, err
+	}
+	unfinished := open.With(claim.Wait, claim.Refuse)
+	if idle := unfinished.Idle(); len(idle) > 0 {
+		return nil, run.Permanent(idle.Err())
+	}
+	for _, c := range unfinished {
+		holder, _, err := j.Topo.Workflow(ctx, c.Holder.GetId())
+		if err != nil && !errors.Is(err, topo.ErrNotFound) {
+			return nil, err
+		}
+		change, _, err := j.Topo.SchemaChange(ctx, c.Holder.GetId())
+		if err != nil && !errors.Is(err, topo.ErrNotFound) {
+			return nil, err
+		}
+		isPaused := change.GetPaused() || holder.GetState() == workflowv1.State_STATE_PAUSED
+		if isPaused || holder.GetState() == workflowv1.State_STATE_WAITING {
+			return nil, run.Permanent(fmt.Errorf("%w; it continues only after `pelorus workflow resume %s`",
+				claim.Conflicts{c}.Err(), holder.GetId()))
+		}
+	}
+	return unfinished, nil
 }
 
 // endRevertWindows completes the migrations that can still be reverted. It fails if any migration

@@ -154,6 +154,10 @@ func (j *Job) switchOperation(
 	if err := unmarshalArgs(args, j.Switching); err != nil {
 		return run.Operation{}, err
 	}
+	if j.Switching.GetDiscardLateChanges() && j.Switching.GetUnverified() {
+		return run.Operation{}, errcode.New(errcode.WorkflowInvalid,
+			"--discard-late-changes cannot be combined with --no-verify, because the verification restores the rows")
+	}
 	var err error
 	if j.types, err = parseTabletTypes(j.Switching.GetTypes()); err != nil {
 		return run.Operation{}, err

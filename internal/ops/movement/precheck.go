@@ -38,10 +38,6 @@ func (j *Job) maxLag() time.Duration {
 
 // precheck rejects a cutover while the copy is incomplete or a stream is stalled.
 func (j *Job) precheck(ctx context.Context, w *run.Work) error {
-	// The swap of a migration causes a recopy, so this wait comes first.
-	if err := j.awaitMigrations(ctx, w); err != nil {
-		return err
-	}
 	if err := j.awaitRecopies(ctx, w); err != nil {
 		return err
 	}

@@ -156,6 +156,11 @@ func (s *Sessions) checkCurrent(ctx context.Context) error {
 // awaitRecopies adapts the movement to the sources, in place of the Supervisor, and waits until no
 // table is stale. It returns at once during the copy phase, which the caller handles.
 func (j *Job) awaitRecopies(ctx context.Context, w *run.Work) error {
+	return j.awaitRecopiesFor(ctx, w, j.maxLag())
+}
+
+// awaitRecopiesFor is awaitRecopies with another limit than that of the lag.
+func (j *Job) awaitRecopiesFor(ctx context.Context, w *run.Work, limit time.Duration) error {
 	if err := j.awaitIndexDDL(ctx, w); err != nil {
 		return err
 	}
@@ -183,7 +188,7 @@ func (j *Job) awaitRecopies(ctx context.Context, w *run.Work) error {
 		if err != nil || unfinished == nil {
 			return err
 		}
-		if time.Since(began) >= j.maxLag() {
+		if time.Since(began) >= limit {
 			return run.Permanent(unfinished)
 		}
 	}

@@ -1,10 +1,12 @@
 package movement
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"connectrpc.com/connect"
@@ -19,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -255,14 +258,69 @@ func (j *Job) CheckEvents(ctx context.Context, w *run.Work) error {
 		if err != nil {
 			return err
 		}
-		if names := stored.EventsWithDDL(plan.Objects, part.GetSources()[0].GetDatabase()); names != nil {
-			return run.Refused("event %s of database %s may run DDL or dynamic SQL during the switch, which would "+
-				"lose its effect; run ALTER EVENT ... DISABLE, let a running execution end, switch traffic, and "+
-				"enable the event again", prose.List(names, maxListedEvents), move.SourceDatabase(part))
+		names := stored.EventsWithDDL(plan.Objects, part.GetSources()[0].GetDatabase())
+		if err := refuseEvents(names, move.SourceDatabase(part)); err != nil {
+			return err
+		}
+		if err := j.checkStayingEvents(ctx, part); err != nil {
+			return err
 		}
 		w.Progress()
 	}
 	return nil
+}
+
+// checkStayingEvents is CheckEvents for the events of a part's servers that do not move with it.
+func (j *Job) checkStayingEvents(ctx context.Context, part *reshardv1.Movement) error {
+	sources := part.GetSources()
+	// The import's account need not see other databases. Their events count as direct clients.
+	if IsExternal(sources[0]) {
+		return nil
+	}
+	moved := sources[0].GetDatabase()
+	candidates, err := j.queryEach(ctx, sources, databasesWithEventsSQL(moved))
+	if err != nil {
+		return err
+	}
+	find := j.Finder(len(sources))
+	return cmp.Or(shards.ForEach(ctx, len(sources), func(i int) error {
+		for _, row := range candidates[i] {
+			database := row[0]
+			e := &reshardv1.MovementEnd{Keyspace: sources[i].Keyspace, Shard: sources[i].Shard, Database: &database}
+			all, err := j.readAllObjects(ctx, find, e)
+			if err != nil {
+				return err
+			}
+			names := stored.EventsWithDDLOn(all.GetObjects(), database, moved, TableNames(part))
+			if err := refuseEvents(names, database); err != nil {
+				return err
+			}
+		}
+		return nil
+	})...)
+}
+
+// databasesWithEventsSQL lists the databases whose events may reach the given one. A server can
+// have thousands of others with events, which would take too long to read.
+func databasesWithEventsSQL(database string) string {
+	has := func(column string) string {
+		return "LOCATE(CAST(" + value.String(strings.ToLower(database)) + " AS BINARY), CAST(LOWER(" + column +
+			") AS BINARY))"
+	}
+	return "SELECT event_schema FROM information_schema.events WHERE event_schema = " + value.String(database) +
+		" OR " + has("event_definition") + " UNION SELECT routine_schema FROM information_schema.routines WHERE " +
+		has("routine_definition") + " AND routine_schema IN (SELECT event_schema FROM information_schema.events)" +
+		" ORDER BY 1"
+}
+
+// refuseEvents returns nil if there are no names.
+func refuseEvents(names []string, database string) error {
+	if len(names) == 0 {
+		return nil
+	}
+	return run.Refused("event %s of database %s may run DDL or dynamic SQL during the switch, which would "+
+		"lose its effect; run ALTER EVENT ... DISABLE, let a running execution end, switch traffic, and "+
+		"enable the event again", prose.List(names, maxListedEvents), database)
 }
 
 // afterCutover starts reverse replication and hands the events over. It disables them on the old

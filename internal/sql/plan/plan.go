@@ -68,6 +68,8 @@ type Plan struct {
 	// KeepsTxn is true if a statement of the class Other is known to have no statement that ends
 	// its server's transaction, or that undoes earlier statements.
 	KeepsTxn bool
+	// IsCall is true for the CALL of a procedure.
+	IsCall bool
 	// Sizes is set if the statement reads the statistics of sharded tables.
 	Sizes *SizeRequest
 	// TextBytes estimates the size of the plan's SQL for the planned statement, from above.

@@ -69,8 +69,8 @@ const (
 	Resume Phase = "resume"
 )
 
-// The phases of a movement whose sources have write blocks. They concern Database and
-// OtherDatabases as a whole, and have no Names.
+// The phases of a movement's cutover. They concern Database and OtherDatabases as a whole, and have
+// no Names.
 const (
 	// PauseTxns is like Drain. It expires unless it is repeated.
 	PauseTxns Phase = "pause_transactions"

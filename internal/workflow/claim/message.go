@@ -2,6 +2,7 @@ package claim
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/base/prose"
@@ -16,6 +17,8 @@ const (
 	// switchedStage is the stage in which a workflow of any kind can be completed, but not
 	// canceled.
 	switchedStage = "switched"
+	// postponedStage is the stage in which a migration waits for an operator to cut it over.
+	postponedStage = "ready"
 )
 
 func (p Path) String() string {
@@ -71,8 +74,16 @@ func (c Conflict) Remedy() string {
 		return "wait for it"
 	case c.Holder.GetStage() == switchedStage:
 		return "end it with " + command("complete")
+	case c.Holder.GetStage() == postponedStage && c.Holder.GetIdleSince() != nil:
+		return "it is postponed, so finish it with " + command("switch-traffic") + ", or end it with " +
+			command("cancel")
 	}
 	return "let it finish, or end it with " + command("cancel")
+}
+
+// Idle returns the conflicts whose holders run no operation, so that waiting does not help.
+func (cs Conflicts) Idle() Conflicts {
+	return slices.DeleteFunc(slices.Clone(cs), func(c Conflict) bool { return c.Holder.GetIdleSince() == nil })
 }
 
 // String lists the holders with their remedies. Several get a line each.

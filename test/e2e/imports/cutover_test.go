@@ -58,7 +58,10 @@ func cutoverSchema() []string {
 		"CREATE TABLE wiped (id int PRIMARY KEY)", "INSERT INTO wiped VALUES (1)",
 		"CREATE TABLE called (id int PRIMARY KEY)", "INSERT INTO called VALUES (1)",
 		"CREATE PROCEDURE wipe() TRUNCATE called",
-		"CREATE TABLE tally (id int PRIMARY KEY, n int NOT NULL)", "INSERT INTO tally VALUES (1, 0), (2, 0), (3, 0)",
+		"CREATE TABLE tally (id int PRIMARY KEY, n int NOT NULL)",
+		"INSERT INTO tally VALUES (0, 0), (1, 0), (2, 0), (3, 0)",
+		"CREATE PROCEDURE bump(k int) BEGIN UPDATE tally SET n = n + 2 WHERE id = k; DO SLEEP(0.05); " +
+			"UPDATE tally SET n = n - 1 WHERE id = k; END",
 	}
 }
 
@@ -71,15 +74,50 @@ func (fx *fixture) moveTablesWithLateDDL() {
 	fx.wantRefused([]string{"workflow", "switch-traffic", "late", "--dry-run"}, "event wiper", "DISABLE")
 	exec(fx.t, db, "ALTER EVENT wiper DISABLE")
 
-	// After the final position, a table loses its triggers, as it would if it were recreated.
 	source := fx.homeOf("east")
+	exec(fx.t, source, "CREATE EVENT "+keyspace+".outsider ON SCHEDULE EVERY 1 DAY STARTS '2037-01-01' "+
+		"DO TRUNCATE east.wiped")
+	fx.wantRefused([]string{"workflow", "switch-traffic", "late", "--dry-run"}, "event outsider", "DISABLE")
+	exec(fx.t, source, "DROP EVENT "+keyspace+".outsider")
+
+	// TRUNCATE keeps the triggers.
 	finish := fx.stallSwitch("east", "west", "late")
+	exec(fx.t, source, "TRUNCATE east.wiped")
+	if err := finish(); !strings.Contains(fmt.Sprint(err), "DDL has changed table east.wiped") {
+		fx.t.Fatalf("a switch after a direct TRUNCATE: %v", err)
+	}
+	exec(fx.t, db, "INSERT INTO wiped VALUES (1)")
+
+	// After the final position, a table loses its triggers, as it would if it were recreated.
+	finish = fx.stallSwitch("east", "west", "late")
 	exec(fx.t, source, move.UnblockWritesSQL("east", "tally")...)
 	if err := finish(); !strings.Contains(fmt.Sprint(err), "lost its write block") {
 		fx.t.Fatalf("a switch with a writable table: %v", err)
 	}
 	fx.sendLateDDL("east", "west", func() {}, "late")
 	fx.underLoad(db, func() { fx.Pelorus("workflow", "reverse-traffic", "late", "--wait") })
+
+	// Just after the routing has changed, the switch waits to unblock a table of the new side.
+	target := fx.homeOf("west")
+	obstacle := begin(fx.t, target, "SELECT * FROM west.altered")
+	finish = fx.switchUntilLocked(target, obstacle, "%LOCK TABLES%west%altered%", "late")
+	exec(fx.t, source, "TRUNCATE east.altered")
+	must(fx.t, finish())
+	fx.wantLateChange("late", "DDL on table east.altered")
+	exec(fx.t, source, "DROP TABLE east.wiped", "CREATE TABLE east.wiped (id int PRIMARY KEY)")
+	fx.wantRefused([]string{"workflow", "complete", "late", "--wait"}, "unblocked table east.wiped")
+	fx.Pelorus("workflow", "complete", "late", "--wait", "--discard-late-changes")
+}
+
+// wantLateChange checks that a change to the old side is reported, and that no command discards it.
+func (fx *fixture) wantLateChange(id, change string) {
+	for _, verb := range []string{"complete", "reverse-traffic"} {
+		fx.wantRefused([]string{"workflow", verb, id, "--wait"}, change, "--discard-late-changes")
+	}
+	fx.wantRefused([]string{"workflow", "reverse-traffic", id, "--discard-late-changes", "--no-verify"}, "combined")
+	if out, err := fx.Try("status"); !strings.Contains(out, change) {
+		fx.t.Errorf("the status does not report %q: %s, %v", change, out, err)
+	}
 }
 
 func (fx *fixture) importQuietly(binary string) {
@@ -180,6 +218,11 @@ func (fx *fixture) importQuietly(binary string) {
 	if err == nil || !strings.Contains(err.Error(), "read-only") {
 		t.Errorf("a direct write to the table that had lost its triggers: %v", err)
 	}
+	exec(t, s.root, "TRUNCATE shop.tally")
+	fx.wantLateChange("legacy", "shop.tally")
+	fx.do("reverse-traffic", "--discard-late-changes")
+	wantSame(t, "the truncated table", rows(t, s.root, "SELECT COUNT(*) FROM shop.tally"), []string{"4"})
+	fx.do("switch-traffic", "--allow-direct-writes")
 	fx.do("complete", "--keep-write-block")
 	wantSame(t, "passes after the import", rows(t, s.root, move.ListWritePassesSQL), []string{"other"})
 	wantSame(t, "markers after the import", rows(t, s.root, countMarkers), []string{"0"})
@@ -244,6 +287,13 @@ func (fx *fixture) stallSwitch(source, target string, args ...string) (finish fu
 
 	home := fx.homeOf(target)
 	obstacle := begin(t, home, "SELECT * FROM "+target+".counted")
+	return fx.switchUntilLocked(home, obstacle, "%ALTER TABLE%counted%", args...)
+}
+
+// switchUntilLocked is stallSwitch for a statement, given as a LIKE pattern, that waits for a
+// transaction on the server home.
+func (fx *fixture) switchUntilLocked(home *sql.DB, obstacle *sql.Tx, statement string, args ...string) func() error {
+	t := fx.t
 	switched := make(chan error, 1)
 	go func() {
 		out, err := fx.Try(append([]string{"workflow", "switch-traffic", "--wait"}, args...)...)
@@ -256,11 +306,11 @@ func (fx *fixture) stallSwitch(source, target string, args ...string) (finish fu
 	defer cancel()
 	must(t, retry.Poll(ctx, 10*time.Millisecond, func() (bool, error) {
 		return len(rows(t, home, "SELECT 1 FROM information_schema.processlist WHERE "+
-			"state LIKE 'Waiting for table metadata%' AND info LIKE '%ALTER TABLE%counted%'")) > 0, nil
+			"state LIKE 'Waiting for table metadata%' AND info LIKE '"+statement+"'")) > 0, nil
 	}))
 
 	return func() error {
-		must(t, obstacle.Rollback())
+		_ = obstacle.Rollback() // the cutover may have killed it
 		return <-switched
 	}
 }
@@ -334,12 +384,16 @@ func transact(db *sql.DB, statements ...string) error {
 	return tx.Commit()
 }
 
-// underLoad runs an operation while one client sends short transactions and another single
-// statements. Neither may see an error or lose a write.
+// underLoad runs an operation while one client calls a procedure, one sends short transactions and
+// one single statements. None may see an error or lose a write.
 func (fx *fixture) underLoad(db *sql.DB, operation func()) {
 	t := fx.t
 	exec(t, db, "UPDATE tally SET n = 0 WHERE id < 3")
 	writes := []func() error{
+		func() error {
+			_, err := db.Exec("CALL bump(0)")
+			return err
+		},
 		func() error {
 			return transact(db, "SELECT n, SLEEP(0.03) FROM tally WHERE id = 1",
 				"UPDATE tally SET n = n + 1 WHERE id = 1")

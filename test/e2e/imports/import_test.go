@@ -259,7 +259,7 @@ func TestSafety(t *testing.T) {
 				exec(t, app, "ALTER TABLE customer ADD name varchar(20)", "CREATE TABLE coupon (id int PRIMARY KEY)",
 					"INSERT INTO coupon VALUES (1), (2)")
 				placeOrder(t, app, "sharded@example.com")
-				fx.do("reverse-traffic")
+				fx.do("reverse-traffic", "--discard-late-changes")
 				wantSame(t, "the truncated table", rows(t, s.root, "SELECT name FROM shop.setting"), []string{"ticks"})
 				wantSame(t, "the new table", rows(t, s.root, "SELECT id FROM shop.coupon ORDER BY id"),
 					[]string{"1", "2"})

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/specv1"
@@ -16,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/deploy/reconcile"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/onlineddl"
 	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 )
 
@@ -446,13 +448,36 @@ func TestReshardWaitsForClaims(t *testing.T) {
 	w.settle()
 }
 
-func TestCutoverWaitsForMigration(t *testing.T) {
+// A switch keeps new migrations from starting, so it must not wait for a gap between them.
+func TestMigrationsDoNotStarveTheCutover(t *testing.T) {
+	for _, policy := range []string{"", "cutover_window: Mon 12:20-12:30"} {
+		w := start(t, 0, file("shards: 1"))
+		path := claim.Path{Keyspace: "shop", Database: "shop", Tables: []string{"t"}}
+		w.truth.Keyspace("shop").Holders = []*workflowv1.Holder{
+			{Id: new("shop.t"), Claims: claim.Migration(path, false)},
+		}
+		w.distort = func(c *reconcile.Cluster) {
+			for id := range c.Workflows {
+				c.Backlogs[id] = reconcile.RecopyBacklog
+			}
+		}
+		w.apply(file("shards: 2", policy))
+		w.untilEvent("verify the rows and switch the traffic")
+		w.require(policy == "" || w.now.Format("15:04") == "12:20", "the cutover is at %v", w.now)
+	}
+}
+
+func TestCutoverWaitsForPostponedMigration(t *testing.T) {
 	w := start(t, 0, file("shards: 1, replicas: 1"))
 	path := claim.Path{Keyspace: "shop", Database: "shop", Tables: []string{"t"}}
-	migration := &workflowv1.Holder{Id: new("shop.t"), Claims: claim.Migration(path, false)}
+	migration := &workflowv1.Holder{
+		Id: new("shop.t"), Claims: claim.Migration(path, false),
+		Stage: new(onlineddl.Ready), IdleSince: timestamppb.New(w.now),
+	}
 	w.truth.Keyspace("shop").Holders = []*workflowv1.Holder{migration}
 	w.apply(file("shards: 2, replicas: 1"))
 	w.untilNote("the cutover waits, because workflow shop.t is altering")
+	w.untilNote("finish it with `pelorus workflow switch-traffic shop.t`")
 	w.require(w.count("copy the rows") > 0, "the copy has waited")
 	w.require(w.count("the traffic to") == 0, "the cutover was requested")
 

@@ -197,7 +197,7 @@ func describeBacklog(streams []*controlv1.ShardStream, hasFailed bool) string {
 	case isIndexing:
 		return "the new shards are building their indexes"
 	case isRecopying:
-		return "an altered table is being copied again"
+		return reconcile.RecopyBacklog
 	case lags:
 		return "the streams are catching up with the writes"
 	}

@@ -11,6 +11,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"strings"
 	"sync"
 	"time"
@@ -54,6 +55,9 @@ type Config struct {
 	// From is the position that the caller already has. An empty position starts at the first
 	// binlog. An unknown position is rejected.
 	From gtid.Position
+	// StartAt, if set, is a result of End on the same server from before From was read. It spares
+	// the server the search for From, but the stream may then include transactions of From.
+	StartAt event.Coordinates
 	// ServerID must be unique among all servers and binlog readers. If two streams have the same
 	// ID, the server terminates the older one.
 	ServerID uint32
@@ -88,6 +92,8 @@ func Open(ctx context.Context, conn *client.Conn, cfg Config) (*Stream, error) {
 	open := openAtGTID
 	if IsFilePosition(cfg.From) {
 		open = openAtFilePosition
+	} else if cfg.StartAt.File != "" && cfg.StartAt.Offset <= math.MaxUint32 {
+		open = openAtStart
 	}
 	dedicated, err := open(ctx, conn, cfg)
 	if err != nil {
@@ -98,6 +104,16 @@ func Open(ctx context.Context, conn *client.Conn, cfg Config) (*Stream, error) {
 	decoder := event.NewDecoder()
 	decoder.KeepPartial = cfg.KeepPartial
 	return &Stream{cfg: cfg, ctx: ctx, cancel: cancel, decoder: decoder, dedicated: dedicated}, nil
+}
+
+// openAtStart starts a dump at cfg.StartAt.
+func openAtStart(ctx context.Context, conn *client.Conn, cfg Config) (*dumpConn, error) {
+	l, err := startDump(ctx, conn, cfg, "", wire.ComBinlogDump, encodeBinlogDump(conn, cfg.StartAt, cfg.ServerID))
+	if err != nil {
+		return nil, err
+	}
+	l.needsFormat = true
+	return l, nil
 }
 
 // Next waits for the next event, which may be a heartbeat and is valid until the next call. Any

@@ -3,7 +3,6 @@ package imports
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -24,12 +23,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
-const (
-	// quietPeriod is how long no client may have bypassed the gateways before a switch.
-	quietPeriod = 10 * time.Second
-	// watcherTimeout limits the wait for the watcher to reach the end of the source's binlog.
-	watcherTimeout = 30 * time.Second
-)
+// quietPeriod is how long no client may have bypassed the gateways before a switch.
+const quietPeriod = 10 * time.Second
 
 func (j *job) extendCutover(operation string, steps []run.Step) []run.Step {
 	steps = j.blocker().ExtendCutover(steps, j.AdaptNow)
@@ -101,11 +96,9 @@ func (j *job) checkNoDirectWrites(ctx context.Context, w *run.Work) error {
 	}
 	var first *reshardv1.DirectWrites
 	for began := time.Now(); ; w.Progress() {
-		limited, cancel := context.WithTimeout(ctx, watcherTimeout)
-		current, err := directwrites.Await(limited, j.Topo, j.ID, time.Now())
-		cancel()
+		current, err := j.AwaitDirectWrites(ctx)
 		if err != nil {
-			return fmt.Errorf("look for direct writes to the source: %w", err)
+			return err
 		}
 		first = cmp.Or(first, current)
 		active, last := activeWriters(first, current)

@@ -174,6 +174,7 @@ func (j *job) Extend(operation string, steps []run.Step) []run.Step {
 		unblock := &steps[movement.StepIndex(steps, "unblock writes")]
 		unblock.NoReturn = "the source can accept writes again"
 		unblock.Done = movement.Repeatable
+		steps = slices.Insert(steps, 0, j.blocker().OldSideStep())
 	}
 	steps = append(steps, run.Step{
 		Step: workflow.Step{Name: "clean source", Changes: "drops the source's database _pelorus, if any"},

@@ -221,7 +221,7 @@ func (j *job) Extend(operation string, steps []run.Step) []run.Step {
 			Tries: maxStepAttempts,
 		},
 		Do: j.checkOldCopy,
-	})
+	}, j.blocker().OldSideStep())
 }
 
 func (j *job) extendCreate(steps []run.Step) []run.Step {

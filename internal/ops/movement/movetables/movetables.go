@@ -141,6 +141,7 @@ func (j *job) Extend(operation string, steps []run.Step) []run.Step {
 		if operation == movement.Complete {
 			lift.NoReturn = "the old tables can accept writes again"
 			lift.Done = movement.Repeatable
+			steps = slices.Insert(steps, 0, j.blocker().OldSideStep())
 		}
 		// The last step deletes the movement, which lists the tables that this step needs.
 		return slices.Insert(steps, len(steps)-1, lift)

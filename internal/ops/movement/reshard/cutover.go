@@ -18,12 +18,14 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/materialize"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/bus"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -115,6 +117,7 @@ func (j *job) checkNoNewTables(ctx context.Context, w *run.Work, m *reshardv1.Mo
 // StopWrites implements movement.TrafficSwitcher. It fences the serving primaries as a planned
 // reparent does.
 func (j *job) StopWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
+	j.pauseCalls(ctx, w, m)
 	if !w.Dry() {
 		if err := j.pauseCrossShardCommits(ctx, w, m); err != nil {
 			return err
@@ -171,8 +174,27 @@ func (j *job) StopWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement
 	return j.waitForCommits(ctx, w, m, 0)
 }
 
+// pauseCalls pauses the databases that have procedures. A gateway cannot repeat a call that the
+// fence has interrupted. Other databases need no pause, and go on using the uninvolved shards.
+func (j *job) pauseCalls(ctx context.Context, w *run.Work, m *reshardv1.Movement) {
+	isProcedure := func(o *reshardv1.MovedObject) bool { return o.GetKind() == stored.Procedure && !o.GetGone() }
+	j.paused = nil
+	for _, part := range move.Parts(m) {
+		if slices.ContainsFunc(part.GetObjects(), isProcedure) {
+			j.paused = append(j.paused, move.SourceDatabase(part))
+		}
+	}
+	j.Announce(ctx, w, bus.PauseTxns, j.paused)
+}
+
+// resumeCalls undoes pauseCalls. The pause of another control node expires by itself.
+func (j *job) resumeCalls(ctx context.Context, w *run.Work) {
+	j.Announce(context.WithoutCancel(ctx), w, bus.ResumeTxns, j.paused)
+}
+
 // ResumeWrites implements movement.TrafficSwitcher.
 func (j *job) ResumeWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
+	defer j.resumeCalls(ctx, w)
 	find := shards.NewPrimaryFinder(j.Topo, len(m.GetSources()))
 	err := w.Each(ctx, movement.ShardNames(m.GetSources()), run.Quorum{},
 		"resume writes", func(ctx context.Context, shard string) error {
@@ -296,6 +318,7 @@ func endServingTerm(rec *topov1.Shard, facts workflow.Facts) error {
 // WaitWritable implements movement.TrafficSwitcher. The agents of the newly serving primaries
 // enable writes on their own.
 func (j *job) WaitWritable(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
+	defer j.resumeCalls(ctx, w)
 	find := shards.NewPrimaryFinder(j.Topo, len(m.GetSources()))
 	return w.Each(ctx, movement.ShardNames(m.GetSources()), run.Quorum{}, "wait until writes are accepted",
 		func(ctx context.Context, shard string) error {

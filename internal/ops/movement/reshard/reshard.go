@@ -43,13 +43,20 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, args *anypb.Any) (r
 		return run.Operation{}, errcode.New(errcode.WorkflowInvalid,
 			fmt.Sprintf("specify source and target shards, at most %d in total", movement.MaxShards))
 	}
-	return k.newJob(w, spec).Operation(w, name, args)
+	j := k.newJob(w, spec)
+	op, err := j.Operation(w, name, args)
+	if err == nil {
+		op.Steps = j.WithMigrationsStep(op.Steps)
+	}
+	return op, err
 }
 
 // job holds the state of one operation.
 type job struct {
 	*movement.Job
 	spec *reshardv1.ReshardSpec
+	// paused has the databases for which this node has last called pauseCalls.
+	paused []string
 }
 
 // Locks implements movement.TrafficSwitcher.

@@ -17,8 +17,6 @@ const (
 	// RunningDDLTimeout limits the wait for DDL that began before it was held. It allows for a
 	// gateway that is paused.
 	RunningDDLTimeout = gatewayfence.ApplyTimeout
-	// announceTimeout limits the wait for the gateways to pause or resume transactions.
-	announceTimeout = bus.ShortTxnTime + time.Second
 	// roundsTimeout limits a step that changes the triggers of all tables while writes go on.
 	roundsTimeout = 15 * time.Minute
 	// holdAttempts allows for a reparent during the fence.
@@ -30,6 +28,8 @@ const (
 // unless it is nil, runs once the definitions can no longer change, except in a dry run.
 func (b Blocker) ExtendCutover(steps []run.Step, whenHeld func(context.Context, *run.Work) error) []run.Step {
 	b.Job.CheckStopped = b.checkBlocked
+	// The precheck comes first, because it knows best why a stream or a server is unusable.
+	steps = slices.Insert(steps, movement.StepIndex(steps, "precheck")+1, b.OldSideStep())
 	stop := movement.StepIndex(steps, "stop writes")
 	steps[stop].Timeout = roundsTimeout // it repeats the rounds if the locks were released after them
 	// A failover needs the shard locks, so a step must give them up soon if a primary hangs.
@@ -49,6 +49,12 @@ func (b Blocker) ExtendCutover(steps []run.Step, whenHeld func(context.Context, 
 			Name: "hold DDL", Changes: "makes new DDL wait, and waits for running DDL", Tries: holdAttempts,
 		},
 		Do: func(ctx context.Context, w *run.Work) error {
+			// A change after the verification of its table would otherwise go unnoticed.
+			if !w.Dry() && !b.DiscardsLateChanges() {
+				if err := b.checkOldSide(ctx, w); err != nil {
+					return err
+				}
+			}
 			if err := b.holdDDL(ctx, w); err != nil || w.Dry() {
 				return err
 			}
@@ -94,16 +100,5 @@ func (b Blocker) releaseDDL(ctx context.Context, w *run.Work) error {
 
 // announce pauses or resumes new transactions at the gateways.
 func (b Blocker) announce(ctx context.Context, w *run.Work, phase bus.Phase) {
-	if w.Dry() {
-		return
-	}
-	ctx, cancel := context.WithTimeout(ctx, w.Stretch(announceTimeout))
-	defer cancel()
-	// The wait for a silent gateway is bounded, and must not use up the step's progress timeout.
-	w.Progress()
-	defer w.Progress()
-	defer time.AfterFunc(w.Stretch(announceTimeout)/2, w.Progress).Stop()
-	// The write blocks stop a gateway that misses a pause, and a pause expires by itself.
-	_ = bus.Announce(ctx, b.Topo,
-		bus.SchemaChange{Database: b.Databases[0], OtherDatabases: b.Databases[1:], Phase: phase})
+	b.Announce(ctx, w, phase, b.Databases)
 }

@@ -74,6 +74,9 @@ func (b Blocker) Block(ctx context.Context, w *run.Work, m *reshardv1.Movement) 
 	return b.Each(ctx, w, m.GetSources(), "block writes to these tables",
 		func(ctx context.Context, at int, p *shards.Primary, conn *client.Conn) error {
 			source := m.GetSources()[at]
+			if err := movement.RecordScanStart(ctx, w, p.Shard, conn); err != nil {
+				return err
+			}
 			// An earlier attempt may have left a pass, even if this one has not granted any.
 			if err := b.revokePass(ctx, p, m, source); err != nil {
 				return err
@@ -110,10 +113,11 @@ func (b Blocker) Block(ctx context.Context, w *run.Work, m *reshardv1.Movement) 
 }
 
 // checkBlocked refuses the switch if a table has lost its write block since Block. A client that
-// bypasses the gateways has then dropped or replaced it, and it may have taken further writes.
+// bypasses the gateways has then dropped or replaced it, and it may have taken further writes. It
+// also refuses after other DDL, which leaves the triggers in place.
 func (b Blocker) checkBlocked(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
 	return b.Each(ctx, w, m.GetSources(), "check the write blocks",
-		func(ctx context.Context, at int, _ *shards.Primary, conn *client.Conn) error {
+		func(ctx context.Context, at int, p *shards.Primary, conn *client.Conn) error {
 			for database, tables := range move.TablesOn(m, m.GetSources()[at]) {
 				_, missing, err := splitByBlock(ctx, conn, database, tables)
 				if err != nil {
@@ -125,7 +129,7 @@ func (b Blocker) checkBlocked(ctx context.Context, w *run.Work, m *reshardv1.Mov
 						prose.List(missing, maxListedTables), database)
 				}
 			}
-			return nil
+			return b.CheckNoLateDDL(ctx, w, m, at, p)
 		})
 }
 

@@ -296,6 +296,10 @@ func (s *session) readImport(ctx context.Context) error {
 	s.current = rec
 	s.final = gtid.Position{}
 	if rec.GetSourceServes() || rec.FinalPosition == nil {
+		// A reversal has discarded these writes, so they must not count against the next switch.
+		before := len(s.record.GetWriters())
+		s.record.Writers = slices.DeleteFunc(s.record.Writers, (*reshardv1.DirectWriter).GetAfterSwitch)
+		s.hasNews = s.hasNews || len(s.record.GetWriters()) < before
 		return nil
 	}
 	if s.final, err = gtid.Parse(flavorOf(rec), rec.GetFinalPosition()); err != nil {
