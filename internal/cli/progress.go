@@ -262,16 +262,20 @@ func (p *workflowProgress) readMigration(ctx context.Context, id string) string 
 	}
 	for _, phase := range []string{"copy", "verify"} {
 		var done, total uint64
-		counter := phase
+		isInPhase := false
 		for _, s := range res.Msg.GetMigration().GetShards() {
-			if s.GetPhase() == phase {
+			rows := max(s.GetRows(), s.GetTotalRows())
+			switch s.GetPhase() {
+			case phase:
+				isInPhase = true
 				done += s.GetRows()
-				total += max(s.GetRows(), s.GetTotalRows())
-				counter += " " + s.GetShard()
+			case "verify", "stage", "ready": // the shard has finished the phase
+				done += rows
 			}
+			total += rows
 		}
-		if total > 0 {
-			return phase + "ing, " + p.meter.read(time.Now(), counter, done, total).String()
+		if isInPhase && total > 0 {
+			return phase + "ing, " + p.meter.read(time.Now(), phase, done, total).String()
 		}
 	}
 	return ""

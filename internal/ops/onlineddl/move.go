@@ -55,6 +55,8 @@ type mover struct {
 	reverts bool
 	// cutsOver is true in the cutover step, whose lock the moves of other tables need too.
 	cutsOver bool
+	// spreads is true if the check has found a compact database. Only a dry run uses it.
+	spreads bool
 }
 
 // movesTable returns the statement of a spec if it changes a placement, and otherwise nil.

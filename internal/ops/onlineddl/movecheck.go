@@ -91,7 +91,32 @@ func (m *mover) check(ctx context.Context, w *run.Work) error {
 	if len(change.Spread) > 0 {
 		found = errors.Join(found, m.checkSpread(ctx))
 	}
+	m.spreads = len(change.Spread) > 0
 	return reportObstacles(change, found)
+}
+
+// describeDryRun makes the steps list what they would do, because a dry run skips them.
+func (m *mover) describeDryRun(steps []run.Step) []run.Step {
+	for i, step := range steps {
+		steps[i].Do = func(ctx context.Context, w *run.Work) error {
+			if w.Dry() {
+				m.describeStep(w, step.Step)
+			}
+			return step.Do(ctx, w)
+		}
+	}
+	return steps
+}
+
+func (m *mover) describeStep(w *run.Work, step workflow.Step) {
+	method, _ := w.Facts().Text(factMethod)
+	switch {
+	case method == methodNone, step.Name == "check":
+	case step.Name != spreadStepName:
+		w.Note(strings.Join(m.statement.Tables(), ", "), step.Changes)
+	case m.spreads:
+		w.Note(m.database, step.Changes+"; no cancel or revert undoes that")
+	}
 }
 
 // reportObstacles returns one error for the obstacles of a plan and those of package preflight.

@@ -122,7 +122,9 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, args *anypb.Any) (r
 	}
 	op, err := j.operation(w, name)
 	if statement := movesTable(j.spec); statement != nil && err == nil {
-		op = newMover(j, statement, name).operation(w, name)
+		m := newMover(j, statement, name)
+		op = m.operation(w, name)
+		op.Steps = m.describeDryRun(op.Steps)
 	}
 	op.Steps = movement.WithProgressTimeouts(op.Steps)
 	return op, err

@@ -297,6 +297,13 @@ func (s shardState) describe(shard string) *controlv1.MigrationShard {
 	if s.stream != nil {
 		out.TotalRows = s.stream.TotalRows
 	}
+	// A verification reads both tables, so each of its passes counts half.
+	switch total := out.GetTotalRows(); s.progress.Phase {
+	case shadow.Verify:
+		out.Rows = new(s.progress.Rows / 2)
+	case shadow.VerifyExtra:
+		out.Rows = new((total + s.progress.Rows) / 2)
+	}
 	if s.detail != "" {
 		out.Detail = &s.detail
 	}

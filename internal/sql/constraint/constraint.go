@@ -207,7 +207,7 @@ func (s Schema) unmaintained(w Write) *Fault {
 func generates(t *vschema.Table) *Fault {
 	f := &Fault{
 		Reason: "it bypasses the AUTO_INCREMENT counter or sequence of table " + t.Name,
-		Fix:    "write that table in the application",
+		Fix:    "give that table a key without generated values, or write it in the application",
 	}
 	if t.AutoIncrement == nil && !hasCopies(t) {
 		f.OptOut = optOut(vschema.AutoIncrement, "table "+t.Name)

@@ -252,14 +252,22 @@ func (p *planner) addTableObstacles(m *Move) {
 // addTriggerFixes completes the obstacles that are triggers. One that joins two tables may work
 // if both move in the same cutover.
 func (p *planner) addTriggerFixes(database string) {
-	isTrigger := map[string]bool{}
+	stays := func(table string) bool {
+		n := p.named(database, table)
+		return p.def(n) != nil && !slices.Contains(p.change.MovedTables(), n.table)
+	}
+	mayUseOther := func(token parse.Lexeme) bool { return token.Word == "CALL" || stays(token.Name) }
+	mode := constraint.ModeOf(p.before.Catalog.Database(database))
+	leavesTable := map[string]bool{}
 	for _, def := range p.before.Catalog.Database(database).Tables() {
 		for _, trigger := range def.Triggers {
-			isTrigger["trigger "+database+"."+trigger.Name] = true
+			body := parse.Lexemes([]byte(trigger.Body), mode.WithSQLMode(trigger.SQLMode))
+			object := "trigger " + database + "." + trigger.Name
+			leavesTable[object] = stays(def.Name) || slices.ContainsFunc(body, mayUseOther)
 		}
 	}
 	for _, f := range p.change.Obstacles {
-		if isTrigger[f.Object] {
+		if leavesTable[f.Object] {
 			// Clients cut a long message off, so the likelier fix comes first.
 			f.Fix = "move all its tables at once with ALTER TABLE a SHARD BY (x), b SHARD BY (y); or " + f.Fix
 		}

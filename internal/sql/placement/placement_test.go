@@ -148,7 +148,7 @@ var tableScripts = []script{
 		CREATE TRIGGER g AFTER UPDATE ON c FOR EACH ROW INSERT INTO h (c, n) VALUES (NEW.id, OLD.n)
 		ALTER TABLE c SHARD BY (id) => error PLR1807 && trigger shop.g && SHARD BY (x), b SHARD BY (y)
 		ALTER TABLE h SHARD BY (c) => error PLR1807 && trigger shop.g && SHARD BY (x), b SHARD BY (y)
-		ALTER TABLE c SHARD BY (id), h SHARD BY (n) => error PLR1807 && trigger shop.g
+		ALTER TABLE c SHARD BY (id), h SHARD BY (n) => error PLR1807 && trigger shop.g && !at once
 		ALTER TABLE c SHARD BY (id), c SHARD BY (n) => error && Not unique
 		ALTER TABLE c SHARD BY (id), missing SHARD BY (n) => error && missing
 		ALTER TABLE c SHARD BY (id), h SHARD BY (c) => [shop.c hash(id)] && [shop.h hash(c)]

@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -52,6 +53,10 @@ func (r *Runner) DryOperate(ctx context.Context, id, name string, args proto.Mes
 	w, err := r.journal.Get(ctx, id)
 	if err != nil {
 		return nil, err
+	}
+	if workflow.Final(w.GetState()) {
+		return nil, errcode.New(errcode.WorkflowRefused, id, workflow.StateName(w.GetState()),
+			"it has already finished")
 	}
 	ev, err := r.start(w, name, packed, "", 0)
 	if err != nil {

@@ -158,6 +158,10 @@ func (l ddlLog) refusesToMoveTogether() {
 }
 
 func (l ddlLog) cancelsBoth() {
+	out := l.Pelorus("schema", "apply", "shop", "--strategy", "online", "--dry-run", "--sql", shardBoth)
+	if !strings.Contains(out, "copies each row") {
+		l.t.Errorf("the dry run prints %s", out)
+	}
 	l.whilePaying(func() {
 		l.must(l.alter("online --postpone --wait", shardBoth))
 		id := l.lastMigrationID()
