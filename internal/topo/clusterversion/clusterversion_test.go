@@ -221,7 +221,7 @@ func TestJoinWithoutEtcd(t *testing.T) {
 		if !errcode.Has(refusal, errcode.BinaryTooOld) {
 			t.Errorf("an old binary with a saved version: %v", refusal)
 		}
-		for saved, active := range map[string]bool{"2.4": true, "2.3": false, "": false} {
+		for saved, active := range map[string]bool{newer.Record(): true, older.Record(): false, "": false} {
 			tracker := newTracker(down, newer, saved)
 			if err := tracker.Join(t.Context(), never); err != nil || tracker.Active(feature) != active {
 				t.Errorf("a new binary with saved version %q: %v, %v", saved, err, tracker.Active(feature))
