@@ -94,8 +94,9 @@ func adaptationLines(m *reshardv1.Movement) (out []string) {
 	}
 	// An import lists its databases with its source.
 	if n := len(m.GetDatabases()); n > 0 && m.GetKind() != move.KindImport {
+		_, tables := move.CountUserTables(m)
 		out = append(out, fmt.Sprintf("also moves %s with %s", prose.Count(n, "other database"),
-			prose.Count(move.CountTables(m)-len(m.GetTables()), "table")))
+			prose.Count(tables, "table")))
 	}
 	if dropped := m.GetDroppedTables(); len(dropped) > 0 {
 		out = append(out, "dropped on the source and no longer moved: "+strings.Join(dropped, ", "))

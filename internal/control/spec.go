@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/reconcilev1"
 	"github.com/pelorusdb/pelorus/internal/api/specv1"
+	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/deploy/reconcile"
 	"github.com/pelorusdb/pelorus/internal/deploy/spec"
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -24,6 +25,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement/reshard"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/upgrade"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
 // maxSyncWait limits how long SyncProvider waits for new assignments.
@@ -31,6 +34,9 @@ const maxSyncWait = 10 * time.Second
 
 // reshardCheckTimeout limits how long ApplySpec reads table definitions.
 const reshardCheckTimeout = 5 * time.Second
+
+// reshardTrialTimeout limits how long a dry run of ApplySpec tries its reshards.
+const reshardTrialTimeout = 15 * time.Second
 
 var providerNamePattern = regexp.MustCompile(`^\w[\w.-]{0,252}$`)
 
@@ -64,7 +70,8 @@ func (s specService) ApplySpec(
 	if err != nil {
 		return nil, err
 	}
-	res := &controlv1.ApplySpecResponse{Notes: losses}
+	notes := slices.Concat(losses, s.reshardNotes(ctx, stored, next, cluster, req.Msg.GetDryRun()))
+	res := &controlv1.ApplySpecResponse{Notes: notes}
 	apply := func(rec *reconcilev1.Record) error {
 		err := reconcile.Apply(rec, cluster, next, req.Msg)
 		if _, isInvalid := errors.AsType[*spec.Error](err); isInvalid {
@@ -80,7 +87,7 @@ func (s specService) ApplySpec(
 		return nil, err
 	}
 	res.Plan, res.Notes = reconcile.Forecast(stored, cluster, time.Now())
-	res.Notes = append(res.Notes, losses...)
+	res.Notes = append(res.Notes, notes...)
 	return connect.NewResponse(res), nil
 }
 
@@ -132,6 +139,49 @@ func (s *Server) checkNewReshards(
 		}
 	}
 	return nil
+}
+
+// reshardNotes names the reverts that the new reshards of a spec will prevent. For a dry run, it
+// adds the obstacles on targets that already exist. Those reject no spec, because the same spec may
+// remove them, for example by upgrading the servers.
+func (s *Server) reshardNotes(
+	ctx context.Context, stored *reconcilev1.Record, next *spec.Spec, cluster *reconcile.Cluster, isDryRun bool,
+) (notes []*specv1.Note) {
+	ctx, cancel := context.WithTimeout(ctx, reshardTrialTimeout)
+	defer cancel()
+	for _, k := range next.Keyspaces {
+		wanted := reconcile.NewReshard(stored, cluster, &k)
+		if wanted == nil {
+			continue
+		}
+		add := func(kind specv1.NoteKind, message string) {
+			notes = append(notes, &specv1.Note{Kind: &kind, Scope: &k.Name, Message: &message})
+		}
+		seen := cluster.Keyspaces[k.Name]
+		claims := claim.Reshard(k.Name, slices.Concat(wanted.GetSourceShards(), wanted.GetTargetShards()))
+		for _, warning := range claim.BlockedReverts(claims, seen.Holders, "") {
+			add(specv1.NoteKind_NOTE_KIND_SCHEDULED, warning)
+		}
+
+		getsNewServers := func(target string) bool {
+			_, isKeptForUndo := stored.GetKeyspaces()[k.Name].GetKept()[target]
+			return isKeptForUndo || seen.Shards[target] == nil || seen.Shards[target].Record.GetPrimary() == ""
+		}
+		// Separate key ranges become several reshards, which one request cannot describe.
+		canTry := reshard.Check(wanted) == nil && !slices.ContainsFunc(wanted.GetTargetShards(), getsNewServers)
+		if !isDryRun || !canTry {
+			continue
+		}
+		err := s.dispatch(ctx, &controlv1.CreateReshardRequest{
+			Id: new(run.NewID(k.Name, "reshard", time.Now())), DryRun: new(true),
+			SourceShards: wanted.GetSourceShards(), TargetShards: wanted.GetTargetShards(),
+		})
+		// The plan itself lists the operations that are in the way.
+		if err != nil && !errcode.Has(err, errcode.WorkflowConflict) {
+			add(specv1.NoteKind_NOTE_KIND_WAITING, "the reshard has not passed its checks: "+prose.OneLine(err.Error()))
+		}
+	}
+	return notes
 }
 
 // parseSpec adds the checks that depend on this node to those of spec.Parse.

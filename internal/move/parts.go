@@ -7,6 +7,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
@@ -196,6 +197,23 @@ func CountTables(m *reshardv1.Movement) int {
 		n += len(d.GetTables())
 	}
 	return n
+}
+
+// CountUserTables returns the number of tables in a movement's first database and in its further
+// ones, without those that clients do not see, such as the tables of global indexes.
+func CountUserTables(m *reshardv1.Movement) (first, further int) {
+	count := func(tables []*reshardv1.MovedTable) (n int) {
+		for _, t := range tables {
+			if !reserved.IsInternalTable(t.GetName()) {
+				n++
+			}
+		}
+		return n
+	}
+	for _, d := range m.GetDatabases() {
+		further += count(d.GetTables())
+	}
+	return count(m.GetTables()), further
 }
 
 // Home returns the home of the database of a reshard's part.

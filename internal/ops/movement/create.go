@@ -77,7 +77,10 @@ func (j *Job) check(ctx context.Context, w *run.Work) error {
 	if err != nil {
 		return err
 	}
-	return j.checkDDLPolicy(ctx, m, m.GetOnDdl())
+	if err := j.checkDDLPolicy(ctx, m, m.GetOnDdl()); err != nil {
+		return err
+	}
+	return w.WarnOfBlockedReverts(ctx, j.Topo, move.Claims(m)...)
 }
 
 // registerMovement stores the movement in the topology before any stream exists, so that its
@@ -133,8 +136,9 @@ func (j *Job) createMovement(ctx context.Context, w *run.Work, m *reshardv1.Move
 		}
 		return nil // created by an earlier attempt, since names are unique
 	}
+	first, further := move.CountUserTables(m)
 	return w.Act(ctx, j.ID, fmt.Sprintf("register the movement (tables: %d, source shards: %d, target shards: %d)",
-		len(m.GetTables()), len(m.GetSources()), len(m.GetTargets())), func(ctx context.Context) error {
+		first+further, len(m.GetSources()), len(m.GetTargets())), func(ctx context.Context) error {
 		return j.Topo.CreateMovement(ctx, m, w.Fence()...)
 	})
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -188,13 +189,13 @@ func (j *Job) NewDatabases(
 		if !slices.ContainsFunc(part.GetSources(), present.has) {
 			continue
 		}
-		var obstacle error
+		var existing []*reshardv1.MovementEnd
 		for _, e := range part.GetTargets() {
-			if obstacle == nil && present.has(e) {
-				obstacle = j.checkNoTables(ctx, e)
+			if present.has(e) {
+				existing = append(existing, e)
 			}
 		}
-		switch {
+		switch obstacle := j.checkNoTables(ctx, existing...); {
 		case obstacle == nil:
 			list = append(list, candidates[i])
 		case run.IsPermanent(obstacle):
@@ -206,17 +207,29 @@ func (j *Job) NewDatabases(
 	return list, obstacles, nil
 }
 
-// checkNoTables returns an Obstacle if a target's database has tables, which the workflow would
-// later take for its own.
-func (j *Job) checkNoTables(ctx context.Context, e *reshardv1.MovementEnd) error {
-	rows, err := j.queryEach(ctx, []*reshardv1.MovementEnd{e},
-		"SELECT table_name FROM information_schema.tables WHERE table_schema = "+value.String(e.GetDatabase())+
-			" ORDER BY 1")
-	if err != nil || len(rows[0]) == 0 {
+// checkNoTables returns an Obstacle if a database has tables on any of its targets. The workflow
+// would later take them for its own.
+func (j *Job) checkNoTables(ctx context.Context, targets ...*reshardv1.MovementEnd) error {
+	if len(targets) == 0 {
+		return nil
+	}
+	rows, err := j.queryEach(ctx, targets, "SELECT table_name FROM information_schema.tables WHERE table_schema = "+
+		value.String(targets[0].GetDatabase())+" ORDER BY 1")
+	if err != nil {
 		return err
 	}
-	return preflight.Obstacle("database "+move.DatabaseOf(e),
-		shardPath(e.GetKeyspace(), e.GetShard())+" already has tables in it", "drop the database there")
+	var occupied []string
+	for i, e := range targets {
+		if len(rows[i]) > 0 {
+			occupied = append(occupied, shardPath(e.GetKeyspace(), e.GetShard()))
+		}
+	}
+	if len(occupied) == 0 {
+		return nil
+	}
+	const maxNamed = 16
+	problem := prose.List(occupied, maxNamed) + " already " + prose.Pick(len(occupied), "has", "have") + " tables in it"
+	return preflight.Obstacle("database "+move.DatabaseOf(targets[0]), problem, "drop the database there")
 }
 
 // queryEach runs a query through the agent of each shard's primary, and returns the rows by shard.

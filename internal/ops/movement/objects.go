@@ -622,8 +622,9 @@ func (j *Job) createSchema(ctx context.Context, w *run.Work) error {
 		return j.copyFirstObjects(ctx, w, m)
 	}
 	if n := len(m.GetDatabases()); n > 0 {
+		_, tables := move.CountUserTables(m)
 		w.Note(j.ID, fmt.Sprintf("move %s with %s", prose.Count(n, "other database"),
-			prose.Count(move.CountTables(m)-len(m.GetTables()), "table")))
+			prose.Count(tables, "table")))
 	}
 	for _, kind := range []string{
 		stored.Sequence, stored.View, stored.Function, stored.Procedure, stored.Event, stored.Trigger,

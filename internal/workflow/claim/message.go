@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 )
@@ -122,4 +123,25 @@ func (cs Conflicts) Err() error {
 func Taken(object, workflowID string) error {
 	return errcode.New(errcode.WorkflowConflict, object,
 		fmt.Sprintf("workflow %s has not finished; see `pelorus workflow show %[1]s`", workflowID))
+}
+
+// BlockedReverts returns a warning for each holder other than self whose revert window stays open
+// beside the wanted claims, but whose revert they would refuse.
+func BlockedReverts(wanted []*Claim, holders []*workflowv1.Holder, self string) (warnings []string) {
+	for _, h := range holders {
+		for _, window := range h.GetClaims() {
+			needed, isWindow := revertNeeds[Mode(window.GetMode())]
+			blocks := func(want *Claim) bool {
+				mode := Mode(want.GetMode())
+				_, overlap := intersect(want, window)
+				return overlap && Decide(mode, Mode(window.GetMode())) == Allow && Decide(needed, mode) == Refuse
+			}
+			if isWindow && h.GetId() != self && slices.ContainsFunc(wanted, blocks) {
+				warnings = append(warnings, fmt.Sprintf("migration %s of %v cannot be reverted until this move is "+
+					"completed or canceled, and its revert window may end before that", h.GetId(), pathOf(window)))
+				break
+			}
+		}
+	}
+	return warnings
 }

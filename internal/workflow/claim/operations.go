@@ -5,6 +5,9 @@ package claim
 // revertWindow lists the stages of a migration after its cutover, and the operation that ends them.
 var revertWindow = []string{switchedStage, "reverted", "complete"}
 
+// revertNeeds maps the mode of a revert window to the one that the revert takes up again.
+var revertNeeds = map[Mode]Mode{MayRevert: Alters, MayMoveBack: Places}
+
 // The operations with which a workflow that moves rows changes the side that serves.
 const SwitchOperation, ReverseOperation = "switch traffic", "reverse traffic"
 

@@ -279,3 +279,29 @@ func TestOnlyBackupsDelayRestarts(t *testing.T) {
 		}
 	}
 }
+
+// An operation warns of a revert exactly if it can start beside the window and then refuses it.
+func TestBlockedReverts(t *testing.T) {
+	p, warned := path("-80", "d", "t"), 0
+	for _, window := range slices.DeleteFunc(holding(), func(o operation) bool { return o.stage != "switched" }) {
+		open := window.record("k.open", p)
+		holders := []*workflowv1.Holder{{Id: open.Id, Claims: topo.HeldClaims(open)}}
+		revert := operation{claims: window.claims, command: claim.ReverseOperation}.record("k.open", p)
+		for _, o := range requestable() {
+			for _, where := range []claim.Path{p, path("80-", "other", "t")} {
+				next := o.record("k.next", where)
+				if o.onlyChecks || len(try(t, next, open)) > 0 {
+					continue
+				}
+				warnings := claim.BlockedReverts(next.GetClaims(), holders, "k.next")
+				warned += len(warnings)
+				if isRefused := try(t, revert, next).Answer() == claim.Refuse; isRefused != (len(warnings) > 0) {
+					t.Errorf("%s of %v during %s: warnings %q", o.name, where, window.name, warnings)
+				}
+			}
+		}
+	}
+	if warned == 0 {
+		t.Error("no operation has warned")
+	}
+}

@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"log/slog"
+	"slices"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
@@ -145,6 +146,17 @@ func (w *Work) Claim(ctx context.Context, claims ...*claim.Claim) error {
 		return nil
 	}
 	return permanentIfRefused(patiently(ctx, func() error { return w.claim(ctx, missing) }))
+}
+
+// WarnOfBlockedReverts names the migrations that cannot be reverted while the workflow has its
+// claims, and the further ones that it is about to take.
+func (w *Work) WarnOfBlockedReverts(ctx context.Context, t *topo.Topo, further ...*claim.Claim) error {
+	claims := slices.Concat(w.record.GetClaims(), further)
+	holders, _, err := t.Holders(ctx, claims...)
+	for _, warning := range claim.BlockedReverts(claims, holders, w.ID()) {
+		w.Warn(warning)
+	}
+	return err
 }
 
 func permanentIfRefused(err error) error {

@@ -135,7 +135,21 @@ func testClaimsOfReshard(fx *fixture) {
 	root.createFilled("placed", "")
 	id := fx.migrate("", "ALTER TABLE placed.t SHARD BY (id)")
 	o.run("local add-shards --replicas 0 --dir " + fx.Dir + " app -- -")
-	o.run("reshard create app.merge --source-shards=-80,80- --target-shards=- --wait")
+	const shards = " --source-shards=-80,80- --target-shards=-"
+	warning := "migration " + id + " of placed.t cannot be reverted"
+	for _, option := range []string{"--dry-run", "--wait"} {
+		command := "reshard create app.kept " + option + shards
+		out, err := o.Command(fx.t.Context(), strings.Fields(command)...).CombinedOutput()
+		o.match(command, string(out), "warning: "+warning)
+		fx.must(err)
+	}
+	o.run("reshard cancel app.kept --wait --keep-data")
+	file := filepath.Join(fx.t.TempDir(), "cluster.yaml")
+	fx.must(os.WriteFile(file, fmt.Appendf(nil, claimsSpec, `"-"`), 0o600))
+	fx.t.Log(o.run("apply --dry-run --file "+file, warning, "database placed: app/- already has tables"))
+	o.run("local remove-shards --force --dir " + fx.Dir + " app -- -")
+	o.run("local add-shards --replicas 0 --dir " + fx.Dir + " app -- -")
+	o.run("reshard create app.merge --wait" + shards)
 	o.fail("workflow reverse-traffic --wait "+id, "PLR2004", "pelorus workflow cancel app.merge")
 	if _, err := root.rows("ALTER TABLE placed.t SHARD BY NONE"); !strings.Contains(fmt.Sprint(err), "app.merge") {
 		fx.t.Errorf("SHARD BY during a reshard: %v", err)
