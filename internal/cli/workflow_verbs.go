@@ -369,8 +369,8 @@ func cancelFlags(cmd *cobra.Command) func() *reshardv1.CancelArgs {
 	keep := f.Bool("keep-data", false, "keep the copied data on the target")
 	force := f.Bool("force-unreachable", false, forceUnreachableHelp)
 	rules := f.Bool("keep-routing-rules", false, "keep the rules that route moved tables to the source database")
-	limitFlags(cmd, []string{reshard.Kind, imports.Kind, movetables.Kind, materialize.Kind},
-		"keep-data", "force-unreachable")
+	limitFlags(cmd, []string{reshard.Kind, imports.Kind, movetables.Kind, materialize.Kind}, "force-unreachable")
+	limitFlags(cmd, append(switchingMovements(), materialize.Kind), "keep-data")
 	limitFlags(cmd, []string{reshard.Kind, movetables.Kind}, "keep-routing-rules")
 	return func() *reshardv1.CancelArgs {
 		return &reshardv1.CancelArgs{

@@ -132,6 +132,9 @@ type comparison struct {
 
 // verify compares all tables. It fails if rows differ, which prevents a cutover.
 func (j *Job) verify(ctx context.Context, w *run.Work, recopy bool) error {
+	if w.Dry() {
+		w.Note(j.ID, "compare all rows on the sources and targets")
+	}
 	if err := j.awaitRecopies(ctx, w); err != nil {
 		return err
 	}

@@ -451,6 +451,9 @@ func (j *Job) waitWritable(ctx context.Context, w *run.Work) error {
 // reverseStreams starts reverse replication. It removes the streams of the old direction first,
 // because they would otherwise send the reverse streams' writes back.
 func (j *Job) reverseStreams(ctx context.Context, w *run.Work) error {
+	if w.Dry() {
+		w.Note(j.ID, "start reverse replication")
+	}
 	m, err := j.movementOrPlan(ctx, w)
 	// Streams that are already running were started by an earlier attempt.
 	if err != nil || w.Dry() || m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_RUNNING {

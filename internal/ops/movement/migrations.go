@@ -11,6 +11,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/busv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/shadow"
@@ -33,6 +34,8 @@ const (
 	DefaultMigrationWait = 12 * time.Hour
 	// MigrationsStep is the name of the step in which a switch waits for its turn.
 	MigrationsStep = "wait for migrations"
+	// factEndedWindows is the warning about the revert windows that this switch has ended.
+	factEndedWindows = "ended_revert_windows"
 	// swapWait limits the wait for a swap to move the foreign keys of its table's children.
 	swapWait = 10 * time.Second
 )
@@ -52,12 +55,27 @@ func (j *Job) openMigrations(ctx context.Context, w *run.Work) (claim.Conflicts,
 	}))
 }
 
-// WithMigrationsStep adds MigrationsStep to the steps of an operation that switches writes. It
-// comes first, because the swap of a migration causes a recopy.
-func (j *Job) WithMigrationsStep(steps []run.Step) []run.Step {
+// WithMigrationSteps adds the steps that concern migrations to an operation that switches writes.
+func (j *Job) WithMigrationSteps(steps []run.Step) []run.Step {
 	if !slices.Contains(j.types, primaryType) {
 		return steps
 	}
+	// This is as late as possible, so that a switch that fails a check costs no window.
+	steps = slices.Insert(steps, StepIndex(steps, "stop writes"), run.Step{
+		Step: workflow.Step{
+			Name: "end revert windows", Changes: "completes the migrations that can still be reverted",
+			Tries: maxStepAttempts,
+		},
+		Do: j.endRevertWindows, ProgressTimeout: ProgressTimeout + j.maxLag(),
+		// The old tables are gone, so a rollback can only say so.
+		Undo: func(_ context.Context, w *run.Work) error {
+			if ended, _ := w.Facts().Text(factEndedWindows); ended != "" {
+				w.Warn(ended)
+			}
+			return nil
+		},
+	})
+	// This comes first, because the swap of a migration causes a recopy.
 	return slices.Insert(steps, 0, run.Step{
 		Step: workflow.Step{
 			Name: MigrationsStep, Changes: "lets running migrations finish, while no new one starts",
@@ -138,8 +156,23 @@ func (j *Job) runningMigrations(ctx context.Context, w *run.Work) (claim.Conflic
 // endRevertWindows completes the migrations that can still be reverted. It fails if any migration
 // is open afterward.
 func (j *Job) endRevertWindows(ctx context.Context, w *run.Work) error {
+	if w.Attempt() == 1 { // the fact is that of an earlier switch
+		if err := w.Set(factEndedWindows, nil); err != nil {
+			return err
+		}
+	}
 	open, err := j.openMigrations(ctx, w)
 	if err != nil || len(open) == 0 {
+		return err
+	}
+	var ids []string
+	for _, c := range open {
+		ids = append(ids, c.Holder.GetId())
+	}
+	const maxListed = 5
+	warning := "this switch ends the revert window of " + prose.List(ids, maxListed) + ", even if it is rolled back"
+	w.Warn(warning)
+	if err := w.Set(factEndedWindows, workflow.Text(warning)); err != nil {
 		return err
 	}
 	for _, c := range open {
@@ -154,7 +187,11 @@ func (j *Job) endRevertWindows(ctx context.Context, w *run.Work) error {
 	if open, err = j.openMigrations(ctx, w); err != nil || w.Dry() {
 		return err
 	}
-	return open.Err()
+	if len(open) > 0 {
+		return open.Err()
+	}
+	// That has taken some seconds, in which a table may have been replaced.
+	return j.whileStreaming(j.reduceLag)(ctx, w)
 }
 
 // readSettledDefinition is tabledef.ReadDefinition for a table that is about to be created on the

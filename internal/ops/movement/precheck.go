@@ -27,6 +27,8 @@ import (
 const (
 	// agentCallTimeout limits one RPC to an agent. pollInterval is the base interval for polling.
 	agentCallTimeout, pollInterval = 2 * time.Second, 5 * time.Millisecond
+	// maxLagRounds limits how often a cutover starts over because another table was replaced.
+	maxLagRounds = 4
 )
 
 func (j *Job) maxLag() time.Duration {
@@ -95,8 +97,39 @@ func (j *Job) precheck(ctx context.Context, w *run.Work) error {
 }
 
 // reduceLag resolves conflict keys and lets the streams catch up, so that the cutover blocks writes
-// only briefly.
+// only briefly. If a table is replaced meanwhile, it waits for the new copy and compares that.
 func (j *Job) reduceLag(ctx context.Context, w *run.Work) error {
+	for round := 1; ; round++ {
+		if err := j.reduceLagOnce(ctx, w); err != nil {
+			return err
+		}
+		// Catching up may have suspended a table. That must be known before writes are stopped.
+		var unfinished error
+		err := j.withSessions(ctx, w, func(s *Sessions, ctx context.Context) error {
+			stale, err := s.pressingStaleness(ctx)
+			unfinished = stale.err(s.Movement)
+			return err
+		})
+		if err != nil || unfinished == nil {
+			return err
+		}
+		if round == maxLagRounds {
+			return run.Permanent(unfinished)
+		}
+		if err := j.awaitRecopies(ctx, w); err != nil {
+			return err
+		}
+		m, err := j.movementOrPlan(ctx, w)
+		if err != nil {
+			return err
+		}
+		if err := j.checkMergeVerified(w, m); err != nil {
+			return err
+		}
+	}
+}
+
+func (j *Job) reduceLagOnce(ctx context.Context, w *run.Work) error {
 	if err := j.compareLateTables(ctx, w, false); err != nil {
 		return err
 	}
@@ -104,24 +137,10 @@ func (j *Job) reduceLag(ctx context.Context, w *run.Work) error {
 	if err := j.refreshTargets(ctx, w); err != nil {
 		return err
 	}
-	// This is late, so that a switch that fails a check or the verification costs no window.
-	if err := j.endRevertWindows(ctx, w); err != nil {
-		return err
-	}
 	if err := j.withSessions(ctx, w, (*Sessions).ReduceConflicts); err != nil {
 		return err
 	}
-	if err := j.waitCaughtUp(ctx, w, j.maxLag()); err != nil {
-		return err
-	}
-	// Catching up may have suspended a table. That must be known before writes are stopped.
-	return j.withSessions(ctx, w, func(s *Sessions, ctx context.Context) error {
-		stale, err := s.pressingStaleness(ctx)
-		if unfinished := stale.err(s.Movement); err == nil && unfinished != nil {
-			return run.Permanent(unfinished) // the table must also be verified again
-		}
-		return err
-	})
+	return j.waitCaughtUp(ctx, w, j.maxLag())
 }
 
 // StreamStatus returns the status of a movement's stream from the agent of a source primary. The

@@ -351,6 +351,23 @@ func AddShards(ctx context.Context, t *topo.Topo, name string, shards []string) 
 	})
 }
 
+// ForgetShards is like RemoveShards, but leaves the database on the servers, where Pelorus no
+// longer manages it.
+func ForgetShards(ctx context.Context, t *topo.Topo, name string, shards []string) error {
+	return withTurn(ctx, t, name, func(d *topo.Database) error {
+		if d == nil {
+			return nil
+		}
+		rec := proto.CloneOf(d.Record)
+		rec.ExtraShards = slices.DeleteFunc(rec.ExtraShards, func(s string) bool { return slices.Contains(shards, s) })
+		err := write(ctx, t, d, rec, nil)
+		if errors.Is(err, topo.ErrConflict) {
+			return errOvertaken
+		}
+		return err
+	})
+}
+
 // RemoveShards undoes AddShards for some of Record.ExtraShards, and ignores other names. It drops
 // the database with all its tables from those on which it does not belong. It can be repeated.
 func RemoveShards(ctx context.Context, t *topo.Topo, name string, shards []string) error {

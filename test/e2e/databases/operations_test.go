@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/deploy/devcluster"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
@@ -45,6 +46,7 @@ func TestOperations(t *testing.T) {
 				{"compact move", operator.compactMove},
 				{"steps of a move", operator.stepsOfMove},
 				{"spread move", operator.spreadMove},
+				{"kept copies", operator.keptCopies},
 				{"sequences", func(o operator) { o.sequences(flavor) }},
 				{"beside", operator.beside},
 				{"many tables", operator.manyTables},
@@ -302,6 +304,41 @@ func (o operator) stepsOfMove() {
 	o.wantOnServer(home, "SELECT COUNT(*) FROM ops_steps.late", 2)
 	o.want(db, "SELECT COUNT(*) FROM later", 1)
 	o.exec(db, "INSERT INTO item (n, c) VALUES (1, 1)")
+}
+
+func (o operator) keptCopies() {
+	o.run("database create ops_kept")
+	db := o.DB("ops_kept")
+	o.exec(db, "CREATE TABLE t (id INT PRIMARY KEY, twice INT AS (2 * id))", "INSERT INTO t (id) VALUES (1)")
+	_, other := o.shards("ops_kept")
+	move := "database move ops_kept --wait --to-shard=" + other
+	o.run(strings.Replace(move, "--wait", "--dry-run", 1), "switch traffic", "remove the old copy")
+	cancel := func() string {
+		o.run(move + " --no-switch")
+		id := o.show("ops_kept").GetMove()
+		o.run("workflow cancel --keep-data --wait " + id)
+		o.run("workflow doctor")
+		return id
+	}
+
+	cancel()
+	o.exec(db, "INSERT INTO t (id) VALUES (2)")
+	o.want(db, "SELECT COUNT(*) FROM t", 2)
+	o.fail(move, "already have a database")
+	const spread = "CREATE TABLE wide (id INT PRIMARY KEY) SHARD BY (id)"
+	if _, err := db.ExecContext(o.t.Context(), spread); err == nil {
+		o.t.Fatal("the database was spread over its stale copy")
+	}
+	o.wantOnServer(other, "SELECT COUNT(*) FROM ops_kept.t", 1)
+	o.onServer(other, "DROP DATABASE ops_kept")
+
+	o.exec(db, spread)
+	kept := movement.HelperName("kept", cancel()) + "_0_t"
+	o.wantOnServer(other, "SELECT COUNT(*) FROM ops_kept.t", 0)
+	onShard := o.DB("ops_kept:" + other)
+	o.want(onShard, "SELECT SUM(twice) FROM "+kept, 6)
+	o.exec(onShard, "DROP TABLE "+kept)
+	o.run("database drop ops_kept")
 }
 
 func (o operator) sequences(flavor string) {

@@ -108,17 +108,17 @@ func checkArgs(packed *anypb.Any) error {
 	case *reshardv1.CompleteArgs:
 		if args.GetRemoveShards() {
 			problem = "the old shard goes on serving, so it cannot be removed"
+		} else if args.GetKeepData() {
+			problem = "the old copy is kept until the workflow is completed, and no longer"
 		}
 	case *reshardv1.ResumeArgs:
 		if args.GetOnDdl() == reshardv1.OnDdl_ON_DDL_IGNORE {
 			problem = "the database must arrive with the definitions that it has, so DDL cannot be ignored"
 		}
 	}
-	if args, isCleanup := unpacked.(interface {
-		GetKeepData() bool
-		GetForceUnreachable() bool
-	}); isCleanup && (args.GetKeepData() || args.GetForceUnreachable()) {
-		problem = "the other shard goes on serving and must not keep a copy; wait until it is reachable"
+	_, isSwitch := unpacked.(*reshardv1.SwitchArgs)
+	if args, ok := unpacked.(interface{ GetForceUnreachable() bool }); ok && !isSwitch && args.GetForceUnreachable() {
+		problem = "the other shard goes on serving, so it cannot be skipped; wait until it is reachable"
 	}
 	if problem != "" {
 		return errcode.New(errcode.WorkflowInvalid, problem)
@@ -202,11 +202,15 @@ func (j *job) Extend(operation string, steps []run.Step) []run.Step {
 	if operation == run.FirstOperation {
 		return j.extendCreate(steps)
 	}
-	remove := &steps[movement.StepIndex(steps, "drop tables")]
-	remove.Do = j.removeCopy
-	remove.Changes = "drops the database on the shard that is not its home"
+	remove := "drops the database on the shard that is not its home"
 	if j.spec.GetSpread() {
-		remove.Changes = "empties the unsharded tables on the shard that is not their home"
+		remove = "empties the unsharded tables on the shard that is not their home"
+	}
+	if at := slices.IndexFunc(steps, func(s run.Step) bool { return s.Name == "drop tables" }); at >= 0 {
+		steps[at].Do = j.removeCopy
+		steps[at].Changes = remove
+	} else {
+		steps = slices.Insert(steps, movement.StepIndex(steps, "remove movement"), j.keepSteps(remove)...)
 	}
 	steps = append(steps, run.Step{
 		Step: workflow.Step{Name: "end move", Changes: "tells the gateways that the move has ended"},
@@ -225,6 +229,12 @@ func (j *job) Extend(operation string, steps []run.Step) []run.Step {
 }
 
 func (j *job) extendCreate(steps []run.Step) []run.Step {
+	last := &steps[len(steps)-1]
+	start := last.Do
+	last.Do = func(ctx context.Context, w *run.Work) error {
+		defer j.noteNextOperations(w)
+		return start(ctx, w)
+	}
 	at := movement.StepIndex(steps, "create tables")
 	added := []run.Step{{
 		Step: workflow.Step{
@@ -252,6 +262,17 @@ func (j *job) extendCreate(steps []run.Step) []run.Step {
 	}
 	steps[at].Undo = j.removeCopy
 	return slices.Insert(steps, at, added...)
+}
+
+// noteNextOperations makes a dry run show what Pending will start.
+func (j *job) noteNextOperations(w *run.Work) {
+	if !w.Dry() || j.spec.GetNoSwitch() {
+		return
+	}
+	w.Note(j.spec.GetTargetShard(), "after the copy, verify the rows and switch traffic, which pauses writes briefly")
+	if !j.spec.GetKeepOld() {
+		w.Note(j.spec.GetSourceShard(), "then remove the old copy, which cannot be undone")
+	}
 }
 
 func (j *job) extendCutover(steps []run.Step) []run.Step {

@@ -46,7 +46,7 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, args *anypb.Any) (r
 	j := k.newJob(w, spec)
 	op, err := j.Operation(w, name, args)
 	if err == nil {
-		op.Steps = j.WithMigrationsStep(op.Steps)
+		op.Steps = j.WithMigrationSteps(op.Steps)
 	}
 	return op, err
 }
