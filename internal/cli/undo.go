@@ -216,7 +216,7 @@ func (a *app) undoList() *cobra.Command {
 			return err
 		},
 	}
-	req.Table = cmd.Flags().String("table", "", "list only transactions that changed this table")
+	req.Table = cmd.Flags().String("table", "", "list only mistakes that changed this table")
 	req.User = cmd.Flags().String("user", "", "list only transactions of this user")
 	cmd.Flags().StringVar(&since, "since", "",
 		"earliest commit, as a time or a duration ago (default: an hour before --until)")

@@ -196,7 +196,7 @@ const scenarios = {
     await page.getByLabel("At least this many rows").fill("150");
     const deletion = page.getByRole("row", { name: /root DELETE FROM customer customer: \d+ deleted/ });
     const dropped = card("Dropped and truncated").getByRole("row", { name: /DROP TABLE coupon/ });
-    await page.getByRole("row", { name: /coupon: all rows removed/ }).waitFor();
+    await page.getByRole("row", { name: /coupon: dropped/ }).waitFor();
     await dropped.waitFor();
     await deletion.waitFor();
     await screenshot("list");

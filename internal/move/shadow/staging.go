@@ -43,13 +43,23 @@ func (c Change) StagingTable() string {
 }
 
 // KeepsOriginals reports whether the table that does not serve has values that the serving one
-// lacks, such as those of a dropped column. conn is a session on any shard of the change.
-func KeepsOriginals(ctx context.Context, conn *client.Conn, c Change) (bool, error) {
+// lacks, such as those of a dropped column. harmless names the columns whose update loses none of
+// them. conn is a session on any shard of the change.
+func KeepsOriginals(ctx context.Context, conn *client.Conn, c Change) (keeps bool, harmless []string, _ error) {
 	if c.GetGeneration() <= 1 || c.Moves() {
-		return false, nil
+		return false, nil, nil
 	}
 	p, err := loadPlan(ctx, conn, c)
-	return err == nil && p.keep, err
+	if err != nil {
+		return false, nil, err
+	}
+	for _, x := range p.mapped {
+		// The caller may have the name from either definition. A stream finds the values by a key.
+		if x.from.Name == x.to.Name && !slices.Contains(p.lossy, x) && !p.isInKey(x, nil) {
+			harmless = append(harmless, x.from.Name)
+		}
+	}
+	return p.keep, harmless, nil
 }
 
 // NeedsStaging reports whether the next swap may leave other rows or constraints than a statement

@@ -59,7 +59,7 @@ func (s *Service) ListUndoable(
 	for _, e := range dropped.Msg.GetEntries() {
 		m := &undov1.Mistake{
 			Id: e.Id, Kind: e.Kind, Time: e.Time, User: e.User, Statement: e.Statement, Rows: e.Rows,
-			Effect:  new(prose.List(e.GetTables(), maxNamedTables) + ": all rows removed"),
+			Effect:  new(effectOf(e)),
 			Expires: e.Expires, Obstacle: e.Obstacle,
 		}
 		if isSelected(filter, m, e.GetTables()...) {
@@ -83,6 +83,16 @@ func (s *Service) ListUndoable(
 			"; if a foreign key has changed its rows, search for the parent table")
 	}
 	return connect.NewResponse(res), nil
+}
+
+func effectOf(e *controlv1.Dropped) string {
+	switch e.GetKind() {
+	case "DROP DATABASE":
+		return "database dropped"
+	case "TRUNCATE":
+		return prose.List(e.GetTables(), maxNamedTables) + ": all rows removed"
+	}
+	return prose.List(e.GetTables(), maxNamedTables) + ": dropped"
 }
 
 // isSelected applies a filter to a mistake that is not a transaction. Those are few, and their rows
@@ -155,13 +165,14 @@ func (c *cluster) listMigrations(
 		if err != nil {
 			return nil, err
 		}
+		tables := append([]string{migration.GetTable()}, migration.GetFurtherTables()...)
 		m := &undov1.Mistake{
 			Id: migration.Id, Kind: new("migration"), Time: w.GetOperation().GetEndedAt(),
 			User: new(strings.TrimPrefix(w.GetCreatedBy(), "SQL user ")), Statement: new(migration.GetSpec().GetSql()),
-			Effect: new(migration.GetTable() + ": altered"), Expires: migration.GetEndsAt(),
+			Effect: new(prose.List(tables, maxNamedTables) + ": altered"), Expires: migration.GetEndsAt(),
 		}
-		if isSelected(filter, m, migration.GetTable()) {
-			m.Rows = c.estimateRows(ctx, db, migration.GetTable())
+		if isSelected(filter, m, tables...) {
+			m.Rows = c.estimateRows(ctx, db, tables)
 			mistakes = append(mistakes, m)
 		}
 	}
@@ -169,7 +180,7 @@ func (c *cluster) listMigrations(
 }
 
 // estimateRows returns the sum of the primaries' estimates, or nil if one does not answer.
-func (c *cluster) estimateRows(ctx context.Context, db *topo.ResolvedDatabase, table string) *uint64 {
+func (c *cluster) estimateRows(ctx context.Context, db *topo.ResolvedDatabase, tables []string) *uint64 {
 	ctx, cancel := context.WithTimeout(ctx, estimateTimeout)
 	defer cancel()
 	primaries, err := shards.Primaries(ctx, c.Schemas.Topo, db.Name, nil)
@@ -179,7 +190,7 @@ func (c *cluster) estimateRows(ctx context.Context, db *topo.ResolvedDatabase, t
 	var rows atomic.Uint64
 	err = fanout.All(fanout.Shards, primaries, func(_ int, p shards.Primary) error {
 		res, err := c.Movement.Agents.Agent(p.Tablet).GetSchema(ctx, connect.NewRequest(&tabletv1.GetSchemaRequest{
-			Database: &db.DBName, Tables: []string{table}, SizesOnly: new(true),
+			Database: &db.DBName, Tables: tables, SizesOnly: new(true),
 		}))
 		if err != nil {
 			return err

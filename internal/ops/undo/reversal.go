@@ -419,9 +419,10 @@ func explainWriteError(t *table, err error) error {
 }
 
 // mayReplace reports whether deleting a row and inserting it again may stand for an update. It
-// would fire the wrong triggers, and reset newer columns.
+// would fire the wrong triggers, and reset the values that the images lack.
 func (t *table) mayReplace() bool {
-	return !t.hasTrigger(onInsert) && !t.hasTrigger(onDelete) && len(t.newColumns) == 0
+	hasOtherValues := len(t.newColumns) > 0 || t.hasOriginals
+	return !t.hasTrigger(onInsert) && !t.hasTrigger(onDelete) && !hasOtherValues
 }
 
 // prefersReplace reports whether n rows are replaced without trying to update them. Replacing takes

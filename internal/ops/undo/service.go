@@ -128,8 +128,13 @@ func (s *Service) reverse(
 		return err
 	}
 	var notes []string
-	incomplete := checkRevertWindows(tables, changes, func(change *migrationv1.SchemaChange) bool {
-		return s.mayKeepOriginals(ctx, change)
+	incomplete := checkRevertWindows(tables, changes, func(change *migrationv1.SchemaChange) (bool, []string) {
+		keeps, harmless := s.mayKeepOriginals(ctx, change)
+		// Overwriting also inserts the updated rows that have been deleted since.
+		if req.GetOnConflict() == undov1.OnConflict_ON_CONFLICT_OVERWRITE {
+			harmless = nil
+		}
+		return keeps, harmless
 	})
 	if len(unrecorded) > 0 {
 		lost := "a foreign key may have changed rows of " + prose.List(unrecorded, 5) + " that were not recorded"
@@ -160,37 +165,68 @@ func (s *Service) reverse(
 }
 
 // mayKeepOriginals is shadow.KeepsOriginals, and is true if the shard cannot tell.
-func (s *Service) mayKeepOriginals(ctx context.Context, change *migrationv1.SchemaChange) bool {
+func (s *Service) mayKeepOriginals(ctx context.Context, change *migrationv1.SchemaChange) (bool, []string) {
 	p, err := shards.FindPrimary(ctx, s.Movement.Topo, change.GetKeyspace(), cmp.Or(change.GetShards()...))
 	if err != nil {
-		return true
+		return true, nil
 	}
 	conn, err := shards.Dial(ctx, p.Tablet, s.Movement.Login)
 	if err != nil {
-		return true
+		return true, nil
 	}
 	defer conn.Close()
-	keeps, err := shadow.KeepsOriginals(ctx, conn, shadow.Change{SchemaChange: change})
-	return keeps || err != nil
+	keeps, harmless, err := shadow.KeepsOriginals(ctx, conn, shadow.Change{SchemaChange: change})
+	return keeps || err != nil, harmless
 }
 
-// checkRevertWindows refuses an undo while a migration that has dropped or converted columns of one
-// of its tables can be reverted. The transaction has also removed its rows' original values from
-// the migration's old table, and the undo does not write that.
+// checkRevertWindows refuses the undo of a transaction that may have removed original values from
+// the other table of a migration, because the undo does not write that table. It sets hasOriginals.
 func checkRevertWindows(
-	tables []*table, changes []*migrationv1.SchemaChange, keepsOriginals func(*migrationv1.SchemaChange) bool,
+	tables []*table, changes []*migrationv1.SchemaChange,
+	keepsOriginals func(*migrationv1.SchemaChange) (keeps bool, harmless []string),
 ) error {
 	for _, change := range changes {
 		database := cmp.Or(change.GetDatabaseName(), change.GetKeyspace())
 		isChanged := func(t *table) bool { return t.database == database && t.name == change.GetTable() }
-		hasSwitched := change.GetGeneration() > 1
-		if hasSwitched && slices.ContainsFunc(tables, isChanged) && keepsOriginals(change) {
-			return refusef("a revert of migration %s would not give the restored rows of %s.%s their original "+
-				"values of dropped or converted columns; first end its revert window with "+
-				"`pelorus workflow complete %[1]s --wait`", change.GetWorkflow(), database, change.GetTable())
+		i := slices.IndexFunc(tables, isChanged)
+		if hasSwitched := change.GetGeneration() > 1; !hasSwitched || i < 0 {
+			continue
 		}
+		keeps, harmless := keepsOriginals(change)
+		t := tables[i]
+		t.hasOriginals = t.hasOriginals || keeps
+		if !keeps || t.onlyInsertsOrUpdates(harmless) {
+			continue
+		}
+		step, columns := "a revert of", "dropped"
+		if isReverted := (shadow.Change{SchemaChange: change}).Forward(); isReverted {
+			step, columns = "another switch-traffic of the reverted", "added"
+		}
+		return refusef("%s migration %s would not give the restored rows of %s their earlier values of %s or "+
+			"converted columns; first end its revert window with `pelorus workflow complete %[2]s --wait`",
+			step, change.GetWorkflow(), t, columns)
 	}
 	return nil
+}
+
+// onlyInsertsOrUpdates reports whether the transaction has done no more to t than insert rows and
+// update some columns.
+func (t *table) onlyInsertsOrUpdates(columns []string) bool {
+	for _, change := range t.Changes {
+		if change.Before == nil {
+			continue
+		}
+		if change.After == nil || change.MayBeTwoRows {
+			return false
+		}
+		before, after := decode(change.Before), decode(change.After)
+		for i, c := range t.Columns {
+			if !before[i].Equal(after[i]) && !slices.Contains(columns, c.GetName()) {
+				return false
+			}
+		}
+	}
+	return true
 }
 
 // cluster caches the topology for one request.

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
+	"github.com/pelorusdb/pelorus/internal/changes/undo"
 )
 
 func TestCheckRevertWindows(t *testing.T) {
@@ -13,12 +14,13 @@ func TestCheckRevertWindows(t *testing.T) {
 			Workflow: &workflow, Keyspace: new("shop"), DatabaseName: &database, Table: &table, Generation: &generation,
 		}
 	}
-	tables := []*table{{database: "shop", name: "item"}}
+	deletion := &undo.Table{Changes: []*undo.Change{{Before: []byte{0}}}}
+	tables := []*table{{database: "shop", name: "item", Table: deletion}}
 	harmless := []*migrationv1.SchemaChange{
 		change("shop.copying", "", "item", 1), change("shop.lossless", "", "item", 2),
 		change("shop.other_table", "", "customer", 2), change("shop.other_database", "crm", "item", 2),
 	}
-	keeps := func(c *migrationv1.SchemaChange) bool { return c.GetWorkflow() != "shop.lossless" }
+	keeps := func(c *migrationv1.SchemaChange) (bool, []string) { return c.GetWorkflow() != "shop.lossless", nil }
 	if err := checkRevertWindows(tables, harmless, keeps); err != nil {
 		t.Error(err)
 	}

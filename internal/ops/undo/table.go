@@ -18,6 +18,8 @@ import (
 type table struct {
 	*undo.Table
 	database, name string
+	// hasOriginals is true if a migration keeps further values of each row until that is deleted.
+	hasOriginals bool
 
 	// These have indexes of Columns. compared lacks dropped columns and most generated ones, and
 	// stored all generated ones. automatic has those that a server sets in each UPDATE.

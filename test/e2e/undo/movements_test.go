@@ -225,7 +225,7 @@ func (fx fixture) allKinds() {
 			effects = append(effects, m.GetEffect())
 		}
 	}
-	want := []string{"big: 100 updated", "dropped: all rows removed", "big: 1 updated"}
+	want := []string{"big: 100 updated", "dropped: dropped", "big: 1 updated"}
 	if !slices.Equal(effects, want) {
 		fx.t.Errorf("listed %q, want %q", effects, want)
 	}

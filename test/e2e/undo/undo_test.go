@@ -513,11 +513,27 @@ func (fx fixture) unreadKey() {
 	}
 }
 
-// revertWindow follows the advice of the refusal during the revert window of a lossy migration.
+// revertWindow undoes transactions while a lossy migration keeps the values of its other table.
 func (fx fixture) revertWindow() {
-	fx.exec("CREATE TABLE memo (id INT PRIMARY KEY, code VARCHAR(9)) SHARD BY (id)",
-		"INSERT INTO memo VALUES (1, '007'), (4, '08')")
-	migration := fx.migrate("ALTER TABLE memo MODIFY code INT")
+	fx.exec("CREATE TABLE memo (id INT PRIMARY KEY, price INT, code VARCHAR(9), note TEXT) SHARD BY (id)")
+	fx.fill("memo", 150, "#, #, '00#', 'note #'") // so many rows would otherwise be deleted and inserted
+	original := fx.rows("SELECT * FROM memo")
+	const earlier, later = "UPDATE memo SET price = 0", "UPDATE memo SET price = -1"
+	fx.exec(earlier)
+	migration := fx.migrate("ALTER TABLE memo MODIFY code INT, DROP note")
+	fx.exec(later)
+	fx.Pelorus("undo", fx.find("memo", later).GetId())
+	fx.Pelorus("undo", fx.find("memo", earlier).GetId())
+	fx.Pelorus("undo", migration)
+	fx.wantRows(original, "SELECT * FROM memo")
+
+	const reverted, converted = "UPDATE memo SET price = -2", "UPDATE memo SET code = '5'"
+	fx.exec(reverted)
+	fx.Pelorus("undo", fx.find("memo", reverted).GetId())
+	fx.wantRows(original, "SELECT * FROM memo")
+	fx.exec(converted)
+	fx.wantRefusal("another switch-traffic", fx.find("memo", converted).GetId())
+
 	want := fx.rows("SELECT * FROM memo")
 	fx.exec("DELETE FROM memo")
 	id := fx.find("memo", "DELETE FROM memo").GetId()
