@@ -34,11 +34,15 @@ func (t *Topo) Redefine(ctx context.Context, database string, r *topov1.Redefini
 	}, conds)
 }
 
-// RecordSwap stores a topov1.TableSwap if conds hold, and gives the vschema a new generation. The
-// caller must run a fence before it renames the table.
-func (t *Topo) RecordSwap(ctx context.Context, database, table string, conds ...Cmp) error {
+// RecordSwap stores a topov1.TableSwap for each table if conds hold, and gives the vschema a new
+// generation. The caller must run a fence before it renames the tables.
+func (t *Topo) RecordSwap(ctx context.Context, database string, tables []string, conds ...Cmp) error {
 	return t.editRedefinitions(ctx, database, func(old *topov1.Redefinitions, generation uint64) *topov1.Redefinitions {
-		return withSwap(old, table, generation)
+		next := old
+		for _, table := range tables {
+			next = withSwap(next, table, generation)
+		}
+		return next
 	}, conds)
 }
 

@@ -90,7 +90,10 @@ func (g *Gate) snapshotReads(st Statement) backend.SnapshotReads {
 	uses.IsPlainWrite = len(uses.Written) > 0 && isPlainWrite(g.session.Tree())
 	schemas := st.Snapshot.Catalog
 	return backend.SnapshotReads{Databases: st.Plan.Databases, Includes: func(database, table string) bool {
-		return g.cfg.Moves.ReadsInSnapshot(uses, database, schemas.Database(database), table)
+		schema := schemas.Database(database)
+		// If no table has that name now, the copy may have been renamed to any other.
+		mayBeRenamed := schema != nil && schema.Table(table) == nil && !uses.IsPlainWrite
+		return mayBeRenamed || g.cfg.Moves.ReadsInSnapshot(uses, database, schema, table)
 	}}
 }
 

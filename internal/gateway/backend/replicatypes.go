@@ -22,6 +22,7 @@ func (r *Statement) checkReplicaTypes(ctx context.Context, sh *discovery.Shard, 
 	if !combinesRows || !r.b.mayLackDDL(ep) {
 		return nil
 	}
+	_, onlyConcatenates := r.plan.Root.(*plan.Route)
 	for _, qualified := range r.plan.Tables {
 		database, table, _ := strings.Cut(qualified, ".")
 		db, def := r.snap.Databases[database], r.snap.Catalog.Table(database, table)
@@ -29,7 +30,7 @@ func (r *Statement) checkReplicaTypes(ctx context.Context, sh *discovery.Shard, 
 		if !isOnShard || def.View != nil || r.b.cfg.Fence.HasMatch(ep, db, def) {
 			continue
 		}
-		columns, err := r.b.retypedColumns(ctx, db.On(sh), ep, def)
+		columns, err := r.b.retypedColumns(ctx, db.On(sh), ep, def, onlyConcatenates)
 		if err != nil {
 			return err
 		}
@@ -42,7 +43,7 @@ func (r *Statement) checkReplicaTypes(ctx context.Context, sh *discovery.Shard, 
 
 // retypedColumns returns the columns of def whose values a replica compares in another way.
 func (b *Backend) retypedColumns(
-	ctx context.Context, sh *discovery.Shard, ep *discovery.Endpoint, def *catalog.Table,
+	ctx context.Context, sh *discovery.Shard, ep *discovery.Endpoint, def *catalog.Table, onlyConcatenates bool,
 ) (columns []string, _ error) {
 	applied, err := b.readApplied(ctx, sh, ep)
 	if err != nil {
@@ -59,6 +60,7 @@ func (b *Backend) retypedColumns(
 			case i < 0:
 			case comparesAlike(catalog.ParseType(row[1], row[2]), def.Columns[i].Type):
 				matching[i] = true
+			case onlyConcatenates && row[2] != "" && def.Columns[i].Collation != "": // both are sent as text
 			default:
 				columns = append(columns, def.Columns[i].Name)
 			}

@@ -3,6 +3,7 @@ package backend
 import (
 	"cmp"
 	"context"
+	"errors"
 	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
@@ -143,17 +144,10 @@ func (b *Backend) admitToReplicaTxn(ctx context.Context, p *ShardSession, sh *di
 	return err
 }
 
-// admitToReplicaView is like admitToReplicaTxn for a connection of a read view. It sends nothing
-// once the replica has the swaps of the statement's tables.
+// admitToReplicaView is like admitToReplicaTxn for a connection of a read view.
 func (x *shardQuery) admitToReplicaView(ctx context.Context) error {
 	b, held := x.r.b, x.held
 	if !b.mayLackDDL(held.endpoint) {
-		return nil
-	}
-	if !held.begun {
-		held.applied = b.cfg.Fence.LastApplied(held.endpoint)
-	}
-	if len(b.lackedSwaps(x.shard, held.applied)) == 0 {
 		return nil
 	}
 	if !held.begun {
@@ -163,6 +157,13 @@ func (x *shardQuery) admitToReplicaView(ctx context.Context) error {
 	swap, err := b.findMissedSwap(ctx, x.shard, held.endpoint, held.Conn, held.applied)
 	if swap != nil { // the view starts again after the error with which a server reports this
 		return wire.Errorf(errno.TableDefinitionChanged, "Table %s was altered; retry the statement", swap.GetTable())
+	}
+	// The next attempt can use another replica.
+	if err != nil && !isRefusal(err) && !pool.IsBusy(err) {
+		x.view.mu.Lock()
+		defer x.view.mu.Unlock()
+		x.view.spoiled = true
+		return errors.Join(err, errViewGivenUp)
 	}
 	return err
 }
@@ -198,7 +199,8 @@ func (b *Backend) findMissedSwap(
 		b.track(c, true)
 		_, _, err := c.QueryAll(b.ctx, "SELECT 1 FROM "+table+" LIMIT 0")
 		b.track(c, false)
-		if err != nil { // the user may be allowed to read the table only through a view
+		// The user may be allowed to read the table only through a view.
+		if err != nil && !errno.Is(err, errno.NoSuchTable) {
 			return swap.TableSwap, nil
 		}
 	}

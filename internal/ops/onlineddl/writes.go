@@ -149,7 +149,7 @@ func (a *attempt) fenceSnapshots(ctx context.Context) error {
 	database := a.c.ClientDatabase()
 	recording, cancel := a.phase(ctx)
 	defer cancel()
-	if err := a.Topo.RecordSwap(recording, database, a.c.GetTable(), a.w.Fence()...); err != nil {
+	if err := a.Topo.RecordSwap(recording, database, a.c.Tables(), a.w.Fence()...); err != nil {
 		return err
 	}
 	// Without tables, the fence waits for no statement.

@@ -77,6 +77,7 @@ func testLaggingTypes(fx fixture) {
 		}
 		replica.expect("1", firstBy("longer"))
 		replica.expect("2", "SELECT COUNT(*) FROM typed")
+		replica.expect("B", "SELECT c FROM typed WHERE id > 1")
 		replica.expect("B", "SELECT c FROM typed WHERE id = 4")
 	}
 	resume()
@@ -90,11 +91,13 @@ func testLaggingSwap(fx fixture) {
 	const read, other = "SELECT n FROM copied WHERE id = 1", "SELECT SUM(n) FROM item"
 	const joined = "SELECT COUNT(*) FROM copied x JOIN copied y ON x.id < y.id"
 	fx.connect("root", "app").exec("CREATE TABLE copied (id BIGINT PRIMARY KEY, n INT) SHARD BY (id)",
-		"INSERT INTO copied VALUES (1, 7), (4, 7)")
+		"INSERT INTO copied VALUES (1, 7), (4, 7)",
+		"CREATE TABLE moved (id BIGINT PRIMARY KEY) SHARD BY NONE", "INSERT INTO moved VALUES (1), (4)")
 	fx.catchUp()
 	resume := fx.stall()
 	defer resume()
 	fx.migrate("app", "ALTER TABLE copied MODIFY n BIGINT")
+	fx.migrate("app", "ALTER TABLE moved SHARD BY (id)")
 
 	c := fx.connect("reader", "app@replica")
 	expectWorking := func() {
@@ -108,15 +111,16 @@ func testLaggingSwap(fx fixture) {
 
 	// These transactions are younger than the cutover, but older than the swap on their servers.
 	older := map[string]conn{}
-	for _, q := range []string{read, joined} {
+	for _, q := range []string{read, joined, "SELECT COUNT(*) FROM moved"} {
 		older[q] = fx.connect("reader", "app@replica")
 		older[q].exec("BEGIN", other)
 	}
 	resume()
 	fx.catchUp()
+	fx.await(c, true, "SELECT @@port FROM moved")
 	for q, c := range older {
 		c.expect("0", other)
-		c.expectError("copied was altered after it began", q)
+		c.expectError("was altered after it began", q)
 	}
 	expectWorking()
 }
