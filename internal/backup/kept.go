@@ -186,7 +186,8 @@ func (s statement) ends(first statement) bool {
 		return false
 	// A DROP TABLE can span databases. Its mark has only the first, and only the first tables.
 	case s.dropsTables && len(s.tables) > 1:
-		return !first.keeping || slices.ContainsFunc(first.tables, hasTable)
+		mayBeSame := first.dropsTables && (isInDatabase || s.spansDatabases)
+		return !first.keeping || mayBeSame && slices.ContainsFunc(first.tables, hasTable)
 	}
 	isOutcome := s.returns || s.truncates || s.dropsTables
 	return isOutcome && isInDatabase && hasTable(first.taken)

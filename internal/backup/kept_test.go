@@ -63,7 +63,7 @@ func TestCutsAvoidTrashWork(t *testing.T) {
 	for name, texts := range map[string][]string{
 		"truncate":       {keeping("TRUNCATE T"), rename, "CREATE TABLE IF NOT EXISTS t (n int)", "TRUNCATE T"},
 		"comment":        {keeping("TRUNCATE t"), rename, "TRUNCATE /*" + strings.Repeat(" ", 9000) + "*/ shop.t"},
-		"two databases":  {keeping("DROP TABLE t"), rename, "DROP TABLE crm.t", "DROP TABLE crm.u, shop.t"},
+		"two databases":  {keeping("DROP TABLE t"), rename, "DROP TABLE crm.t, crm.u", "DROP TABLE crm.u, shop.t"},
 		"database":       {keeping("DROP DATABASE shop"), rename, "DROP DATABASE crm", "DROP DATABASE shop"},
 		"first database": {keeping("DROP DATABASE shop"), rename, "DROP TABLE u", "ALTER DATABASE shop COLLATE 'x'"},
 		"drop":           keptLog()[:4],

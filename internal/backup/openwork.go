@@ -144,6 +144,9 @@ func (p *planner) openWork(ctx context.Context, period int, point, end int64) (*
 			w.notes = append(w.notes, describeSchemaChange(c))
 		}
 	}
+	if p.spec.GetPart() != nil { // a copy of a table or a database leaves the workflows running
+		w.notes = nil
+	}
 	return w, nil
 }
 

@@ -33,6 +33,8 @@ type statement struct {
 	// dropsTables and dropsDatabase are true for those two kinds of DROP. altersDatabase is true
 	// for ALTER DATABASE, which is the last of the statements that empty a first database.
 	dropsTables, dropsDatabase, altersDatabase bool
+	// spansDatabases is true if its tables have different qualifiers.
+	spansDatabases bool
 	// keeping and kept are true for the two marks of a statement whose tables are in the trash.
 	keeping, kept bool
 	// takes is true if it renames such a table away. returns is true if it brings one back, because
@@ -168,6 +170,9 @@ func readStatement(text string) (s statement, ok bool) {
 	s.names, s.tables = objectNames(x)
 	s.truncates = x.Verb == "TRUNCATE"
 	s.dropsTables = x.Verb == "DROP" && x.Object == "TABLE"
+	s.spansDatabases = slices.ContainsFunc(x.Tables, func(t parse.TableName) bool {
+		return t.Schema.Name != x.Tables[0].Schema.Name
+	})
 	createsOrDrops := x.Verb == "CREATE" || x.Verb == "DROP"
 	s.idempotent = s.truncates || createsOrDrops && x.Object == "TABLE"
 	// A restore drops these tables, so their DDL need not be whole.

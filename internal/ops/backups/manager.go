@@ -251,6 +251,8 @@ type progress struct {
 	// first holds the bytes that were done when this attempt began.
 	first map[string]uint64
 	saved time.Time
+	// reported is the sum of done in the last report.
+	reported uint64
 	// obstacle is what the work is waiting for, or "".
 	obstacle string
 }
@@ -298,7 +300,10 @@ func (p *progress) update(ctx context.Context, target string, done, total uint64
 		return
 	}
 	text := fmt.Sprintf("%s of about %s", humanize.IBytes(done), humanize.IBytes(total))
-	if left >= 0 && done < total {
+	// Starting a server or replaying its log moves no bytes, so a rate would predict nothing.
+	hasAdvanced := done > p.reported
+	p.reported = done
+	if hasAdvanced && left >= 0 && done < total {
 		rate := humanize.IBytes(uint64(float64(copied) / time.Since(p.began).Seconds()))
 		text += fmt.Sprintf(" (%d%%), %s/s, about %s left", done*100/max(total, 1), rate, left.Round(time.Second))
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -22,6 +23,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
@@ -31,6 +33,7 @@ import (
 	tableplacement "github.com/pelorusdb/pelorus/internal/sql/placement"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -57,7 +60,12 @@ type logging struct {
 // eachLog returns a step that calls do for each part whose keyspace has a merged binlog.
 func (s Service) eachLog(do func(logging, context.Context) error) func(context.Context, *run.Work) error {
 	return s.eachPart(func(ctx context.Context, w *run.Work, r restore) error {
-		return s.withLogging(ctx, w, r, func(l logging) error { return do(l, ctx) })
+		return s.withLogging(ctx, w, r, func(l logging) error {
+			if err := l.finishNote(ctx); err != nil {
+				return err
+			}
+			return do(l, ctx)
+		})
 	})
 }
 
@@ -203,8 +211,13 @@ func (l logging) logKept(ctx context.Context) error {
 		if t.KeptTable == nil {
 			continue
 		}
-		if err := l.logTable(ctx, t); err != nil {
-			return err
+		err := l.logTable(ctx, t)
+		// Each attempt logs all rows again, so only an outage is worth many.
+		if errno.Of(err) != 0 && l.work.Attempt() >= stepTries && !errno.IsTransient(err) {
+			return run.Permanent(err)
+		}
+		if err != nil {
+			return permanentIfRefusal(err)
 		}
 	}
 	return nil
@@ -248,18 +261,26 @@ func (l logging) logLive(ctx context.Context) error {
 // has them, and otherwise those of the destination.
 func (l logging) logTable(ctx context.Context, t loggedTable) error {
 	isKept := func(shard int) bool { return t.copies[shard] != nil && !isRestored(t.copies[shard]) }
-	// Gateways cannot hold an event, whose row would appear twice if it came after the note.
+	// Gateways cannot hold an event, whose row could have the key of a logged one.
 	locks := make([]*client.Conn, len(l.shards))
 	defer closeAll(locks)
 	if err := fanout.All(fanout.Shards, l.shards, func(i int, sh *shard) (err error) {
-		if isKept(i) || t.liveTypes[i] == "" {
+		if t.liveTypes[i] == "" {
 			return nil
 		}
 		if locks[i], err = l.dial(sh); err != nil {
 			return err
 		}
-		return locks[i].ExecAll(ctx, "SET lock_wait_timeout = 10",
-			"LOCK TABLES "+value.Ident(l.db.DBName)+"."+value.Ident(t.into)+" READ")
+		live := value.Ident(l.db.DBName) + "." + value.Ident(t.into)
+		err = locks[i].ExecAll(ctx, "SET lock_wait_timeout = 10", "LOCK TABLES "+live+" READ")
+		if err != nil || !isKept(i) {
+			return err
+		}
+		_, rows, err := locks[i].QueryAll(ctx, "SELECT 1 FROM "+live+move.NoView+" LIMIT 1")
+		if len(rows) > 0 {
+			return errcode.New(errcode.RestoreNameTaken, "table "+t.into, "it has new rows")
+		}
+		return err
 	}); err != nil {
 		return err
 	}
@@ -272,7 +293,7 @@ func (l logging) logTable(ctx context.Context, t loggedTable) error {
 	if err := fanout.All(fanout.Shards, l.conns, func(i int, conn *client.Conn) error {
 		switch {
 		case isReference && i > 0, sequence && !l.db.IsHome(l.shards[i].GetName()): // only a copy
-		case locks[i] != nil:
+		case locks[i] != nil && !isKept(i):
 			return l.logRows(ctx, conn, rowSource{l.db.DBName, t.into, sequence}, t.into)
 		case isKept(i) && t.copies[i].GetHasRows():
 			return l.logRows(ctx, conn, rowSource{l.holdingDatabase(), t.name, sequence}, t.into)
@@ -385,18 +406,51 @@ func (l logging) logNote(ctx context.Context, table, settings string, note ddlno
 	note.Subject = &ddlnote.Subject{Database: l.db.DBName, Table: table}
 	note.Database = l.db.Name
 	note.TimeZone = "+00:00"
-	// The merge waits for a note that only some shards have, so a canceled call must not stop here.
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
-	defer cancel()
 	l.work.Progress()
-	return fanout.All(fanout.Shards, l.conns, func(i int, conn *client.Conn) error {
+	if len(l.conns) == 1 {
+		return execAll(ctx, l.conns[0], settings, note.Carrier(flavor.Sidecar))
+	}
+	encoded, err := json.Marshal(pendingNote{Settings: settings, Note: note})
+	if err != nil {
+		return err
+	}
+	if err := cmp.Or(l.work.Set(l.noteFact(), workflow.Data(encoded)), l.work.Save(ctx)); err != nil {
+		return err
+	}
+	return l.finishNote(ctx)
+}
+
+// pendingNote is a note that some shards may lack. The merge would wait for them, and could then
+// put the note after the rows of the next attempt. So that attempt first completes it.
+type pendingNote struct {
+	Settings string
+	Note     ddlnote.Note
+}
+
+// noteFact names the fact that has the part's pendingNote as JSON.
+func (l logging) noteFact() string { return "note " + l.holdingDatabase() }
+
+// finishNote writes the pendingNote, if there is one. The merge knows a second copy by its ID.
+func (l logging) finishNote(ctx context.Context) error {
+	encoded, isPending := l.work.Facts().Data(l.noteFact())
+	if !isPending {
+		return nil
+	}
+	var pending pendingNote
+	if err := json.Unmarshal(encoded, &pending); err != nil {
+		return err
+	}
+	if err := fanout.All(fanout.Shards, l.conns, func(i int, conn *client.Conn) error {
 		if i > 0 {
 			if err := l.work.Point("logged a note on one shard"); err != nil {
 				return err
 			}
 		}
-		return execAll(ctx, conn, settings, note.Carrier(flavor.Sidecar))
-	})
+		return execAll(ctx, conn, pending.Settings, pending.Note.Carrier(flavor.Sidecar))
+	}); err != nil {
+		return err
+	}
+	return cmp.Or(l.work.Set(l.noteFact(), nil), l.work.Save(ctx))
 }
 
 // rowSource is a table on one server whose rows do not change.

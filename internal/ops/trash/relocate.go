@@ -262,6 +262,9 @@ func whyUncopyable(doc *vschema.Document, t *tabletv1.KeptTable) string {
 func (c *copying) warnings() []string {
 	warnings := []string{fmt.Sprintf("the rows of %s were kept on %s, so the restore copies them to %s",
 		c.database(), prose.List(c.then.shards, maxListed), prose.List(c.targets, maxListed))}
+	if isSubset(c.then.shards, c.targets) && isSubset(c.targets, c.then.shards) {
+		warnings[0] = "the placement of the rows of " + c.database() + " has changed, so the restore copies them"
+	}
 	if len(c.shards) == 1 && len(c.targets) > 1 && slices.ContainsFunc(c.sources[0].GetObjects(), isEvent) {
 		warnings = append(warnings, "only the home shard gets the events; create those on sharded tables again")
 	}

@@ -6,7 +6,9 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -20,6 +22,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/changes/trash"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -35,8 +40,9 @@ const (
 	factParts = "parts"
 	// factRefused is true if all agents have answered the last attempt, and one has refused it.
 	factRefused = "refused"
-	// stepTries lets a step outlast the restart of an agent, or a failover.
-	stepTries = 8
+	// stepTries allows for conflicts with other writers of the vschema. The urgent steps are
+	// repeated every second, so urgentTries lets them outlast a failover.
+	stepTries, urgentTries = 8, 60
 )
 
 // storedRestore is a restore in the workflow's record.
@@ -131,18 +137,13 @@ func (s Service) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (r
 	}
 	// Writes wait during these steps, so the workflow must not pause among them.
 	urgent := func(name, changes string) workflow.Step {
-		return workflow.Step{Name: name, Changes: changes, Tries: stepTries, Urgent: true}
+		return workflow.Step{Name: name, Changes: changes, Tries: urgentTries, Urgent: true}
 	}
 	rename := urgent("rename tables", "moves the tables out of the trash")
 	rename.NoReturn = "the agents finish the tables that they have begun to move"
 	return run.Operation{CancelHint: "let it finish, and then drop the tables again", Steps: []run.Step{{
 		Step: workflow.Step{Name: "prepare", Changes: "creates the database and the vschema entries", Tries: stepTries},
-		Do: s.eachPart(func(ctx context.Context, _ *run.Work, r restore) error {
-			return permanentIfRefusal(s.prepare(ctx, r, false))
-		}),
-		// Both stay. Clients may be using the database, and a refused restore may have moved some
-		// tables, whose rows need their entries.
-		Undo: func(context.Context, *run.Work) error { return nil }, Timeout: restoreTimeout,
+		Do:   s.eachPart(s.addEntries), Undo: s.removeEntries, Timeout: restoreTimeout,
 	}, {
 		Step: urgent("stop writes", "makes gateways hold the writes of the tables"),
 		Do:   s.stopWrites, Undo: s.resumeWrites, Timeout: restoreTimeout,
@@ -209,6 +210,82 @@ func (s Service) load(ctx context.Context, stored storedRestore) (restore, error
 		r.shards = append(r.shards, &shard{Shard: view.Shard, primary: view.Tablets[view.Shard.GetPrimary()]})
 	}
 	return r, nil
+}
+
+// entriesFact names the fact that lists the destinations which had no vschema entries.
+func (r restore) entriesFact() string { return "new entries " + r.holdingDatabase() }
+
+func (s Service) readVSchema(ctx context.Context, database string) (_ *vschema.Document, revision int64, _ error) {
+	stored, revision, err := s.Topo.VSchema(ctx, database)
+	if err != nil && !errors.Is(err, topo.ErrNotFound) {
+		return nil, 0, err
+	}
+	doc, err := vschema.Parse(stored.GetJson())
+	return doc, revision, err
+}
+
+// addEntries calls prepare, after it has recorded what removeEntries may remove.
+func (s Service) addEntries(ctx context.Context, w *run.Work, r restore) error {
+	if _, known := w.Facts().Texts(r.entriesFact()); !known {
+		doc, _, err := s.readVSchema(ctx, r.into)
+		if err != nil {
+			return err
+		}
+		added := slices.DeleteFunc(r.destinations(), func(table string) bool {
+			_, hasEntry := doc.Tables[table]
+			return hasEntry
+		})
+		if err := cmp.Or(w.Set(r.entriesFact(), workflow.Texts(added)), w.Save(ctx)); err != nil {
+			return err
+		}
+	}
+	return permanentIfRefusal(s.prepare(ctx, r, false))
+}
+
+// removeEntries removes the new entries of the tables that no shard has got. A new database stays,
+// because clients may be using it.
+func (s Service) removeEntries(ctx context.Context, w *run.Work) error {
+	// A lookup table comes before its owner, whose entry may have to go first.
+	var failures error
+	err := s.eachPart(func(ctx context.Context, w *run.Work, r restore) error {
+		added, _ := w.Facts().Texts(r.entriesFact())
+		failures = errors.Join(failures, s.removeUnused(ctx, r.into, added))
+		return nil
+	})(ctx, w)
+	if err = cmp.Or(err, failures); err != nil && w.Attempt() >= stepTries {
+		w.Warn("the vschema keeps the entries of tables that were not restored: " + err.Error())
+		return nil
+	}
+	return err
+}
+
+func (s Service) removeUnused(ctx context.Context, database string, tables []string) error {
+	doc, revision, err := s.readVSchema(ctx, database)
+	if err != nil || len(tables) == 0 || len(doc.Tables) == 0 {
+		return err
+	}
+	d, err := s.Topo.Database(ctx, database)
+	if err != nil {
+		return err
+	}
+	primaries, err := shards.Primaries(ctx, s.Topo, database, nil)
+	if err != nil {
+		return err
+	}
+	for _, p := range primaries {
+		if err := s.QueryPages(ctx, p, "SELECT TABLE_NAME FROM information_schema.TABLES WHERE TABLE_SCHEMA = "+
+			value.String(d.DBName)+" ORDER BY 1", func(row []string) {
+			tables = slices.DeleteFunc(tables, func(table string) bool { return strings.EqualFold(table, row[0]) })
+		}); err != nil {
+			return err
+		}
+	}
+	for _, table := range tables {
+		delete(doc.Tables, table)
+		maps.DeleteFunc(doc.Vindexes, func(_ string, v vschema.VindexDoc) bool { return v.Owner == table })
+	}
+	return s.ApplyVSchema(ctx,
+		&controlv1.ApplyVSchemaRequest{Database: &database, Json: new(doc.Encode()), Revision: &revision})
 }
 
 // isRefusal reports whether another attempt would fail in the same way. An agent that has returned

@@ -10,6 +10,8 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -37,7 +39,7 @@ func (s Service) stopWrites(ctx context.Context, w *run.Work) error {
 		unwritable[r.into] = append(unwritable[r.into], r.destinations()...)
 		return s.withLogging(ctx, w, r, func(l logging) error {
 			logged[r.into] = r.destinations()
-			return l.addParents(ctx, unwritable)
+			return s.addParents(ctx, l, unwritable)
 		})
 	})(ctx, w)
 	if err == nil {
@@ -109,10 +111,10 @@ func (s Service) resumeWrites(ctx context.Context, w *run.Work) error {
 	return nil
 }
 
-// addParents adds the parents of the kept tables to a map by database. Until the rename, a server
-// would let a client delete a parent whose children a replica has already, and the replica would
-// stop or delete them.
-func (l logging) addParents(ctx context.Context, parents map[string][]string) error {
+// addParents adds the parents of the tables to a map by database, and each table from which a
+// cascade leads to a parent. Until the rename, a server would let a client delete a parent whose
+// children a replica has already, and the replica would stop or delete them.
+func (s Service) addParents(ctx context.Context, l logging, tablesOf map[string][]string) error {
 	if l.newName != "" { // a copy has no foreign keys
 		return nil
 	}
@@ -120,11 +122,25 @@ func (l logging) addParents(ctx context.Context, parents map[string][]string) er
 	if err != nil {
 		return err
 	}
+	first, err := s.Topo.Database(ctx, l.db.Keyspace)
+	if err != nil {
+		return err
+	}
+	var pending [][2]string // databases and tables
 	add := func(database, table string) {
-		database = cmp.Or(database, l.into)
-		parents[database] = append(parents[database], table)
+		if database == first.DBName { // no other database has another name on the servers
+			database = first.Name
+		}
+		if !slices.Contains(tablesOf[database], table) {
+			tablesOf[database] = append(tablesOf[database], table)
+			pending = append(pending, [2]string{database, table})
+		}
 	}
 	for _, t := range tables {
+		// A truncated table keeps the keys that it has now, and a dropped one gets its old ones.
+		if err := s.eachParent(ctx, l.into, t.into, false, add); err != nil {
+			return err
+		}
 		if t.KeptTable == nil {
 			continue
 		}
@@ -133,13 +149,50 @@ func (l logging) addParents(ctx context.Context, parents map[string][]string) er
 			return err
 		}
 		for _, key := range parse.ElementsOf[*parse.ForeignKeyDef](def.Elements) {
-			add(key.Parent.Schema.Name, key.Parent.Name.Name)
+			add(cmp.Or(key.Parent.Schema.Name, l.into), key.Parent.Name.Name)
 		}
-		for _, key := range l.saved.Tables[t.name].ForeignKeys {
-			add(key.ParentDatabase, key.ParentTable)
+	}
+	for i := 0; i < len(pending); i++ {
+		if err := s.eachParent(ctx, pending[i][0], pending[i][1], true, add); err != nil {
+			return err
 		}
 	}
 	return nil
+}
+
+// eachParent visits the parents of a table's present keys, both local and remote.
+func (s Service) eachParent(
+	ctx context.Context, database, table string, onlyCascades bool, visit func(database, table string),
+) error {
+	d, err := s.Topo.Database(ctx, database)
+	if errors.Is(err, topo.ErrNotFound) || err == nil && d.IsDropped() {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	doc, err := vschema.Parse(d.VSchema)
+	if err != nil {
+		return err
+	}
+	acts := func(rule string) bool { return rule == "CASCADE" || rule == "SET NULL" }
+	visitKey := func(parentDatabase, parent, onDelete, onUpdate string) {
+		if !onlyCascades || acts(onDelete) || acts(onUpdate) {
+			visit(cmp.Or(parentDatabase, database), parent)
+		}
+	}
+	for _, key := range doc.Tables[table].ForeignKeys {
+		visitKey(key.ParentDatabase, key.ParentTable, key.OnDelete, key.OnUpdate)
+	}
+	primaries, err := shards.Primaries(ctx, s.Topo, database, nil)
+	if err != nil {
+		return err
+	}
+	home := max(0, slices.IndexFunc(primaries, func(p shards.Primary) bool { return d.IsHome(p.Shard) }))
+	return s.QueryPages(ctx, primaries[home], "SELECT UNIQUE_CONSTRAINT_SCHEMA, REFERENCED_TABLE_NAME, DELETE_RULE, "+
+		"UPDATE_RULE FROM information_schema.REFERENTIAL_CONSTRAINTS WHERE CONSTRAINT_SCHEMA = "+
+		value.String(d.DBName)+" AND TABLE_NAME = "+value.String(table),
+		func(row []string) { visitKey(row[0], row[1], row[2], row[3]) })
 }
 
 // checkReplaceable refuses to replace a table that a replica could not truncate.

@@ -71,6 +71,19 @@ func (l ddlLog) admin(i int) *client.Conn {
 	return conn
 }
 
+// awaitLockWait returns when a statement with some text waits for a table on the ith primary.
+func (l ddlLog) awaitLockWait(i int, text string) {
+	conn := l.admin(i)
+	l.WaitFor("a wait for "+text, func() error {
+		_, rows, err := conn.QueryAll(l.t.Context(), "SELECT 1 FROM information_schema.PROCESSLIST "+
+			"WHERE STATE LIKE 'Waiting for table%' AND INFO LIKE '%"+text+"%'")
+		if err == nil && len(rows) == 0 {
+			return errors.New(fmt.Sprint(l.Try("workflow", "list", "--all", "--json", "--kind", restores.KindRestore)))
+		}
+		return err
+	})
+}
+
 // stallRestore starts a restore, and returns when the second shard is about to log the rows of a
 // table. finish lets it go on, and returns the command's output when the workflow has ended.
 func (l ddlLog) stallRestore(table string) (id string, finish func() string) {
@@ -79,17 +92,7 @@ func (l ddlLog) stallRestore(table string) (id string, finish func() string) {
 	l.must(lock.ExecAll(l.t.Context(), "LOCK TABLES "+trash.HoldingDatabase(id, keyspace)+"."+table+" WRITE"))
 	output := make(chan string, 1)
 	go func() { output <- fmt.Sprint(l.Try("undo", "trash", "restore", id)) }()
-	l.WaitFor("the restore to stall", func() error {
-		if len(output) > 0 {
-			l.t.Fatal(<-output)
-		}
-		_, rows, err := lock.QueryAll(l.t.Context(),
-			"SELECT 1 FROM information_schema.PROCESSLIST WHERE STATE LIKE '%metadata lock' AND INFO LIKE '%logged%'")
-		if err == nil && len(rows) == 0 {
-			return errors.New("no statement waits")
-		}
-		return err
-	})
+	l.awaitLockWait(1, "logged_rows")
 	return id, func() string {
 		lock.Close()
 		l.WaitFor("the end of the restore", func() error {
@@ -124,12 +127,15 @@ func (l ddlLog) wantChildren(table, want string) {
 // restoreUnderWrites sends writes whose outcome shows whether they have waited for the restore.
 func (l ddlLog) restoreUnderWrites(table string, fault func()) {
 	l.createChild(table)
-	l.exec("TRUNCATE " + table)
+	l.exec("CREATE TABLE b_"+table+" (id INT PRIMARY KEY) SHARD BY (id)",
+		"INSERT INTO b_"+table+" VALUES (1), (2), (4)",
+		"ALTER TABLE a_"+table+" ADD FOREIGN KEY (id) REFERENCES b_"+table+" (id) ON DELETE CASCADE", "TRUNCATE "+table)
 	_, finish := l.stallRestore(table)
 	fault()
 	writes := map[string]string{
 		"INSERT INTO " + table + " VALUES (1, 7)":     "Error 1062",
 		"UPDATE " + table + " SET n = 1 WHERE id = 4": "<nil>",
+		"DELETE FROM b_" + table + " WHERE id = 4":    "Error 1451",
 		"DELETE FROM a_" + table + " WHERE id = 1":    "Error 1451",
 	}
 	results := make(chan error, len(writes))
@@ -154,10 +160,13 @@ func (l ddlLog) refuseOnOneShard() {
 	l.createChild("half")
 	l.exec("TRUNCATE half")
 	id, finish := l.stallRestore("half")
-	l.must(l.admin(0).ExecAll(l.t.Context(), "INSERT INTO shop.half VALUES (2, 2)"))
+	direct, inserted := l.admin(0), make(chan error, 1)
+	go func() { inserted <- direct.ExecAll(l.t.Context(), "INSERT INTO shop.half VALUES (2, 2)") }()
+	l.awaitLockWait(0, "shop.half")
 	if out := finish(); !strings.Contains(out, "it has new rows") {
 		l.t.Errorf("the restore was not refused: %s", out)
 	}
+	l.must(<-inserted)
 	l.wantChildren("half", "2:2,4:0")
 	l.awaitReplica()
 	l.exec("DELETE FROM half WHERE id = 2", "UPDATE half SET n = 5")
@@ -172,6 +181,9 @@ func (l ddlLog) cancelRestore() {
 	l.Pelorus("workflow", "cancel", "shop.restore-"+id)
 	l.t.Log(finish())
 	l.awaitSame("SHOW TABLES FROM shop LIKE '%unwanted'")
+	if doc := l.Pelorus("vschema", "show", keyspace); strings.Contains(doc, "unwanted") {
+		l.t.Errorf("the cancel has left entries: %s", doc)
+	}
 
 	// The second attempt finds the parent and its child on the replica.
 	_, finish = l.stallRestore("unwanted")
