@@ -76,7 +76,7 @@ func describe(state State, in Input) (*entry, ddlnote.Scope, error) {
 		e.Output = []Output{stop(in.Committed, state.Keyspace.ClientName(visible.Database),
 			"DDL on "+visible.Name+" has used a table with a reserved name")}
 		return e, scope, nil
-	case own:
+	case own, scope == ddlnote.Unknown && l.dropsUnservedCopy(x):
 		return nil, scope, nil
 	case replaced != nil:
 		e.Tables = nil
@@ -234,6 +234,17 @@ func (l logged) mixesReservedNames(x *parse.DDLStmt) (visible Table, _ bool) {
 		}
 	}
 	return visible, hasReserved && visible.Name != ""
+}
+
+// dropsUnservedCopy reports whether a statement drops a compact database on another shard than its
+// home. An operator does that to remove the copy that a canceled move has kept.
+func (l logged) dropsUnservedCopy(x *parse.DDLStmt) bool {
+	if x.Verb != "DROP" || x.Object != "DATABASE" || len(x.Tables) == 0 {
+		return false
+	}
+	name := x.Tables[0].Name.Name
+	db := l.Keyspace.Database(name)
+	return db != nil && !db.IsHome(l.Shard) && !l.Keyspace.Document(name).Sharded
 }
 
 // guessScope returns the scope of a statement that does not give it, from the keyspace as it is

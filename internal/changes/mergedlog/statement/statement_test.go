@@ -434,3 +434,12 @@ func FuzzCheckpoint(f *testing.F) {
 		}
 	})
 }
+
+func TestDropOfKeptCopy(t *testing.T) {
+	s := newScript(t)
+	s.pass(right, "DROP DATABASE old_tenant")
+	s.idle(time.Minute)
+	if out := s.passIn(left, "shop", "DROP DATABASE old_tenant", nil); len(out) != 1 {
+		t.Errorf("the drop on the home appears as %v", out)
+	}
+}
