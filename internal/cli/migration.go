@@ -170,6 +170,9 @@ func nextMigrationStep(m *controlv1.Migration, w *workflowv1.Workflow) string {
 		return "remove the cause, or run " + command("cancel")
 	case state == "ready":
 		return command("switch-traffic")
+	case m.GetEndsAt() != nil && slices.ContainsFunc(m.GetShards(), hasProblem):
+		return "going back is possible only if the shards' problems end before " + formatTime(m.GetEndsAt()) +
+			"; otherwise run " + command("complete")
 	case state == "switched":
 		return command("reverse-traffic") + " is possible until " + formatTime(m.GetEndsAt())
 	case state == "reverted":
@@ -177,6 +180,8 @@ func nextMigrationStep(m *controlv1.Migration, w *workflowv1.Workflow) string {
 	}
 	return command("show") + " --wait"
 }
+
+func hasProblem(s *controlv1.MigrationShard) bool { return s.GetDetail() != "" }
 
 // migrationRows formats the progress of the current phase on some shards.
 func migrationRows(shards ...*controlv1.MigrationShard) string {

@@ -139,7 +139,8 @@ func (j *job) awaitReady(ctx context.Context, w *run.Work) error {
 	}
 }
 
-// windowEnd returns when an idle workflow completes by itself, or the zero time.
+// windowEnd returns when an idle workflow completes by itself, or the zero time. A failed revert
+// starts the window again, so that the old table is not dropped while the operator corrects a row.
 func windowEnd(w *workflowv1.Workflow, spec *migrationv1.Spec) time.Time {
 	if w.GetState() != workflowv1.State_STATE_IDLE || w.GetStage() == Ready {
 		return time.Time{}
