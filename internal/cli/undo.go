@@ -50,6 +50,8 @@ func (a *app) undoCommand() *cobra.Command {
 		"for a value that has changed since: fail, skip, or overwrite, which loses that change")
 	req.WithoutCascades = cmd.Flags().Bool("without-cascades", false,
 		"proceed although rows that a foreign key changed were not recorded; they stay lost")
+	req.ByName = cmd.Flags().Bool("by-name", false,
+		"write to the tables and columns that have the names now, even if they have replaced the original ones")
 	cmd.Flags().StringSliceVar(&req.KeepTriggerChanges, "keep-trigger-changes", nil,
 		"tables in which triggers may leave changes, such as the rows of an audit table")
 	req.ShownRows = cmd.Flags().Uint32("show", 10, "number of rows to show for each table")

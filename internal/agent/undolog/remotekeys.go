@@ -117,11 +117,12 @@ func (r *partReader) laterLosses(conn *client.Conn, from gtid.Position) (losses,
 	return found, r.eachStatement(from, r.end, end, found.add)
 }
 
+func skipRows(none struct{}, _ *event.Rows) (struct{}, int, error) { return none, 0, nil }
+
 // eachStatement visits the statements between two coordinates once. from must not follow the first.
 func (r *partReader) eachStatement(
 	from gtid.Position, after, end event.Coordinates, visit func(tailer.Statement),
 ) error {
-	skipRows := func(none struct{}, _ *event.Rows) (struct{}, int, error) { return none, 0, nil }
 	cfg := tailer.Config[struct{}]{From: from, Decode: skipRows}
 	seen := after
 	return scan(r.ctx, r.Service, cfg, end, func(txn *tailer.Txn[struct{}]) error {

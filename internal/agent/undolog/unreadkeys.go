@@ -2,6 +2,7 @@ package undolog
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -72,9 +73,7 @@ func (r *partReader) keysDeclaredSince(conn *client.Conn, first file) ([]cascade
 		return nil, err
 	}
 	d := declaredKeys{hasColumnKeys: server.HasImplicitForeignKeys()}
-	if err := conn.EachRow(r.ctx, "SELECT @@lower_case_table_names", func(row []string) {
-		d.foldsNames = row[0] != "0"
-	}); err != nil {
+	if d.naming, err = readNaming(r.ctx, conn); err != nil {
 		return nil, err
 	}
 	err = r.eachStatement(from, event.Coordinates{File: first.end.File}, r.end, d.apply)
@@ -104,15 +103,23 @@ func ddlOf(s tailer.Statement) *parse.DDLStmt {
 // declaredKeys has the cascading keys that a series of statements has created. It keeps a key
 // unless it is certain that a statement has dropped it.
 type declaredKeys struct {
-	foldsNames bool
+	naming
 	// hasColumnKeys is false if the server ignores REFERENCES in the definition of a column.
 	hasColumnKeys bool
 	keys          []cascades.Key
 }
 
-func (d *declaredKeys) resolve(t parse.TableName, database string) tableName {
+// naming says how a server compares the names of tables.
+type naming struct{ foldsNames bool }
+
+func readNaming(ctx context.Context, conn *client.Conn) (n naming, _ error) {
+	err := conn.EachRow(ctx, "SELECT @@lower_case_table_names", func(row []string) { n.foldsNames = row[0] != "0" })
+	return n, err
+}
+
+func (n naming) resolve(t parse.TableName, database string) tableName {
 	name := tableName{cmp.Or(t.Schema.Name, database), t.Name.Name}
-	if d.foldsNames {
+	if n.foldsNames {
 		return name.folded()
 	}
 	return name

@@ -561,7 +561,10 @@ type UndoRequest struct {
 	// into is another name for what a DROP or a TRUNCATE has removed.
 	Into *string `protobuf:"bytes,7,opt,name=into" json:"into,omitempty"`
 	// by names the caller in the history of a migration.
-	By            *string `protobuf:"bytes,8,opt,name=by" json:"by,omitempty"`
+	By *string `protobuf:"bytes,8,opt,name=by" json:"by,omitempty"`
+	// by_name writes to the tables and columns that now have the names from the transaction, although
+	// they are other ones.
+	ByName        *bool `protobuf:"varint,9,opt,name=by_name,json=byName" json:"by_name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -650,6 +653,13 @@ func (x *UndoRequest) GetBy() string {
 		return *x.By
 	}
 	return ""
+}
+
+func (x *UndoRequest) GetByName() bool {
+	if x != nil && x.ByName != nil {
+		return *x.ByName
+	}
+	return false
 }
 
 type UndoResponse struct {
@@ -1749,6 +1759,182 @@ func (*CloseSessionResponse) Descriptor() ([]byte, []int) {
 	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{22}
 }
 
+type TraceTablesRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// gtid and position are those of the shard's Part. A shard without one gets since instead.
+	Gtid          *string                `protobuf:"bytes,1,opt,name=gtid" json:"gtid,omitempty"`
+	Position      *string                `protobuf:"bytes,2,opt,name=position" json:"position,omitempty"`
+	Since         *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=since" json:"since,omitempty"`
+	Tables        []*TracedTable         `protobuf:"bytes,4,rep,name=tables" json:"tables,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TraceTablesRequest) Reset() {
+	*x = TraceTablesRequest{}
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TraceTablesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TraceTablesRequest) ProtoMessage() {}
+
+func (x *TraceTablesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TraceTablesRequest.ProtoReflect.Descriptor instead.
+func (*TraceTablesRequest) Descriptor() ([]byte, []int) {
+	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *TraceTablesRequest) GetGtid() string {
+	if x != nil && x.Gtid != nil {
+		return *x.Gtid
+	}
+	return ""
+}
+
+func (x *TraceTablesRequest) GetPosition() string {
+	if x != nil && x.Position != nil {
+		return *x.Position
+	}
+	return ""
+}
+
+func (x *TraceTablesRequest) GetSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Since
+	}
+	return nil
+}
+
+func (x *TraceTablesRequest) GetTables() []*TracedTable {
+	if x != nil {
+		return x.Tables
+	}
+	return nil
+}
+
+type TraceTablesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// changes has a sentence for each table of the request, such as "it was renamed to a.b". It is
+	// empty if the names still mean the same table and columns.
+	Changes       []string `protobuf:"bytes,1,rep,name=changes" json:"changes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TraceTablesResponse) Reset() {
+	*x = TraceTablesResponse{}
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TraceTablesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TraceTablesResponse) ProtoMessage() {}
+
+func (x *TraceTablesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TraceTablesResponse.ProtoReflect.Descriptor instead.
+func (*TraceTablesResponse) Descriptor() ([]byte, []int) {
+	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *TraceTablesResponse) GetChanges() []string {
+	if x != nil {
+		return x.Changes
+	}
+	return nil
+}
+
+// TracedTable has the names of a table on the server at the time of a transaction.
+type TracedTable struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Database      *string                `protobuf:"bytes,1,opt,name=database" json:"database,omitempty"`
+	Table         *string                `protobuf:"bytes,2,opt,name=table" json:"table,omitempty"`
+	Columns       []string               `protobuf:"bytes,3,rep,name=columns" json:"columns,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TracedTable) Reset() {
+	*x = TracedTable{}
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TracedTable) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TracedTable) ProtoMessage() {}
+
+func (x *TracedTable) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TracedTable.ProtoReflect.Descriptor instead.
+func (*TracedTable) Descriptor() ([]byte, []int) {
+	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *TracedTable) GetDatabase() string {
+	if x != nil && x.Database != nil {
+		return *x.Database
+	}
+	return ""
+}
+
+func (x *TracedTable) GetTable() string {
+	if x != nil && x.Table != nil {
+		return *x.Table
+	}
+	return ""
+}
+
+func (x *TracedTable) GetColumns() []string {
+	if x != nil {
+		return x.Columns
+	}
+	return nil
+}
+
 var File_pelorus_undo_v1_undo_proto protoreflect.FileDescriptor
 
 const file_pelorus_undo_v1_undo_proto_rawDesc = "" +
@@ -1794,7 +1980,7 @@ const file_pelorus_undo_v1_undo_proto_rawDesc = "" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x1a\n" +
 	"\binserted\x18\x03 \x01(\x04R\binserted\x12\x18\n" +
 	"\aupdated\x18\x04 \x01(\x04R\aupdated\x12\x18\n" +
-	"\adeleted\x18\x05 \x01(\x04R\adeleted\"\x94\x02\n" +
+	"\adeleted\x18\x05 \x01(\x04R\adeleted\"\xad\x02\n" +
 	"\vUndoRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x17\n" +
 	"\adry_run\x18\x02 \x01(\bR\x06dryRun\x12<\n" +
@@ -1805,7 +1991,8 @@ const file_pelorus_undo_v1_undo_proto_rawDesc = "" +
 	"shown_rows\x18\x05 \x01(\rR\tshownRows\x120\n" +
 	"\x14keep_trigger_changes\x18\x06 \x03(\tR\x12keepTriggerChanges\x12\x12\n" +
 	"\x04into\x18\a \x01(\tR\x04into\x12\x0e\n" +
-	"\x02by\x18\b \x01(\tR\x02by\"\xbd\x02\n" +
+	"\x02by\x18\b \x01(\tR\x02by\x12\x17\n" +
+	"\aby_name\x18\t \x01(\bR\x06byName\"\xbd\x02\n" +
 	"\fUndoResponse\x12>\n" +
 	"\vtransaction\x18\x01 \x01(\v2\x1c.pelorus.undo.v1.TransactionR\vtransaction\x122\n" +
 	"\x06tables\x18\x02 \x03(\v2\x1a.pelorus.undo.v1.TableUndoR\x06tables\x12\x14\n" +
@@ -1892,7 +2079,18 @@ const file_pelorus_undo_v1_undo_proto_rawDesc = "" +
 	"\rerror_message\x18\x04 \x01(\fR\ferrorMessage\"/\n" +
 	"\x13CloseSessionRequest\x12\x18\n" +
 	"\asession\x18\x01 \x01(\tR\asession\"\x16\n" +
-	"\x14CloseSessionResponse*Z\n" +
+	"\x14CloseSessionResponse\"\xac\x01\n" +
+	"\x12TraceTablesRequest\x12\x12\n" +
+	"\x04gtid\x18\x01 \x01(\tR\x04gtid\x12\x1a\n" +
+	"\bposition\x18\x02 \x01(\tR\bposition\x120\n" +
+	"\x05since\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x124\n" +
+	"\x06tables\x18\x04 \x03(\v2\x1c.pelorus.undo.v1.TracedTableR\x06tables\"/\n" +
+	"\x13TraceTablesResponse\x12\x18\n" +
+	"\achanges\x18\x01 \x03(\tR\achanges\"Y\n" +
+	"\vTracedTable\x12\x1a\n" +
+	"\bdatabase\x18\x01 \x01(\tR\bdatabase\x12\x14\n" +
+	"\x05table\x18\x02 \x01(\tR\x05table\x12\x18\n" +
+	"\acolumns\x18\x03 \x03(\tR\acolumns*Z\n" +
 	"\n" +
 	"OnConflict\x12\x1b\n" +
 	"\x17ON_CONFLICT_UNSPECIFIED\x10\x00\x12\x14\n" +
@@ -1900,10 +2098,11 @@ const file_pelorus_undo_v1_undo_proto_rawDesc = "" +
 	"\x15ON_CONFLICT_OVERWRITE\x10\x022\xaf\x01\n" +
 	"\vUndoService\x12[\n" +
 	"\fListUndoable\x12$.pelorus.undo.v1.ListUndoableRequest\x1a%.pelorus.undo.v1.ListUndoableResponse\x12C\n" +
-	"\x04Undo\x12\x1c.pelorus.undo.v1.UndoRequest\x1a\x1d.pelorus.undo.v1.UndoResponse2\xb9\x01\n" +
+	"\x04Undo\x12\x1c.pelorus.undo.v1.UndoRequest\x1a\x1d.pelorus.undo.v1.UndoResponse2\x93\x02\n" +
 	"\x10AgentUndoService\x12R\n" +
 	"\tFindParts\x12!.pelorus.undo.v1.FindPartsRequest\x1a\".pelorus.undo.v1.FindPartsResponse\x12Q\n" +
-	"\bReadPart\x12 .pelorus.undo.v1.ReadPartRequest\x1a!.pelorus.undo.v1.ReadPartResponse0\x012\xa8\x02\n" +
+	"\bReadPart\x12 .pelorus.undo.v1.ReadPartRequest\x1a!.pelorus.undo.v1.ReadPartResponse0\x01\x12X\n" +
+	"\vTraceTables\x12#.pelorus.undo.v1.TraceTablesRequest\x1a$.pelorus.undo.v1.TraceTablesResponse2\xa8\x02\n" +
 	"\x12GatewayUndoService\x12X\n" +
 	"\vOpenSession\x12#.pelorus.undo.v1.OpenSessionRequest\x1a$.pelorus.undo.v1.OpenSessionResponse\x12[\n" +
 	"\fRunStatement\x12$.pelorus.undo.v1.RunStatementRequest\x1a%.pelorus.undo.v1.RunStatementResponse\x12[\n" +
@@ -1922,7 +2121,7 @@ func file_pelorus_undo_v1_undo_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_undo_v1_undo_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_pelorus_undo_v1_undo_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
+var file_pelorus_undo_v1_undo_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
 var file_pelorus_undo_v1_undo_proto_goTypes = []any{
 	(OnConflict)(0),                           // 0: pelorus.undo.v1.OnConflict
 	(*ListUndoableRequest)(nil),               // 1: pelorus.undo.v1.ListUndoableRequest
@@ -1948,65 +2147,72 @@ var file_pelorus_undo_v1_undo_proto_goTypes = []any{
 	(*RunStatementResponse)(nil),              // 21: pelorus.undo.v1.RunStatementResponse
 	(*CloseSessionRequest)(nil),               // 22: pelorus.undo.v1.CloseSessionRequest
 	(*CloseSessionResponse)(nil),              // 23: pelorus.undo.v1.CloseSessionResponse
-	nil,                                       // 24: pelorus.undo.v1.FindPartsRequest.DatabasesEntry
-	nil,                                       // 25: pelorus.undo.v1.ReadPartRequest.DatabasesEntry
-	nil,                                       // 26: pelorus.undo.v1.ReadPartRequest.DefinedOnEntry
-	(*timestamppb.Timestamp)(nil),             // 27: google.protobuf.Timestamp
-	(*controlv1.Dropped)(nil),                 // 28: pelorus.control.v1.Dropped
-	(*controlv1.RestoreDroppedResponse)(nil),  // 29: pelorus.control.v1.RestoreDroppedResponse
-	(*controlv1.RevertMigrationResponse)(nil), // 30: pelorus.control.v1.RevertMigrationResponse
-	(*changev1.Column)(nil),                   // 31: pelorus.change.v1.Column
+	(*TraceTablesRequest)(nil),                // 24: pelorus.undo.v1.TraceTablesRequest
+	(*TraceTablesResponse)(nil),               // 25: pelorus.undo.v1.TraceTablesResponse
+	(*TracedTable)(nil),                       // 26: pelorus.undo.v1.TracedTable
+	nil,                                       // 27: pelorus.undo.v1.FindPartsRequest.DatabasesEntry
+	nil,                                       // 28: pelorus.undo.v1.ReadPartRequest.DatabasesEntry
+	nil,                                       // 29: pelorus.undo.v1.ReadPartRequest.DefinedOnEntry
+	(*timestamppb.Timestamp)(nil),             // 30: google.protobuf.Timestamp
+	(*controlv1.Dropped)(nil),                 // 31: pelorus.control.v1.Dropped
+	(*controlv1.RestoreDroppedResponse)(nil),  // 32: pelorus.control.v1.RestoreDroppedResponse
+	(*controlv1.RevertMigrationResponse)(nil), // 33: pelorus.control.v1.RevertMigrationResponse
+	(*changev1.Column)(nil),                   // 34: pelorus.change.v1.Column
 }
 var file_pelorus_undo_v1_undo_proto_depIdxs = []int32{
-	27, // 0: pelorus.undo.v1.ListUndoableRequest.since:type_name -> google.protobuf.Timestamp
-	27, // 1: pelorus.undo.v1.ListUndoableRequest.until:type_name -> google.protobuf.Timestamp
+	30, // 0: pelorus.undo.v1.ListUndoableRequest.since:type_name -> google.protobuf.Timestamp
+	30, // 1: pelorus.undo.v1.ListUndoableRequest.until:type_name -> google.protobuf.Timestamp
 	3,  // 2: pelorus.undo.v1.ListUndoableResponse.mistakes:type_name -> pelorus.undo.v1.Mistake
 	4,  // 3: pelorus.undo.v1.ListUndoableResponse.transactions:type_name -> pelorus.undo.v1.Transaction
-	28, // 4: pelorus.undo.v1.ListUndoableResponse.dropped:type_name -> pelorus.control.v1.Dropped
-	27, // 5: pelorus.undo.v1.Mistake.time:type_name -> google.protobuf.Timestamp
-	27, // 6: pelorus.undo.v1.Mistake.expires:type_name -> google.protobuf.Timestamp
-	27, // 7: pelorus.undo.v1.Transaction.committed:type_name -> google.protobuf.Timestamp
+	31, // 4: pelorus.undo.v1.ListUndoableResponse.dropped:type_name -> pelorus.control.v1.Dropped
+	30, // 5: pelorus.undo.v1.Mistake.time:type_name -> google.protobuf.Timestamp
+	30, // 6: pelorus.undo.v1.Mistake.expires:type_name -> google.protobuf.Timestamp
+	30, // 7: pelorus.undo.v1.Transaction.committed:type_name -> google.protobuf.Timestamp
 	5,  // 8: pelorus.undo.v1.Transaction.tables:type_name -> pelorus.undo.v1.TableCount
 	0,  // 9: pelorus.undo.v1.UndoRequest.on_conflict:type_name -> pelorus.undo.v1.OnConflict
 	4,  // 10: pelorus.undo.v1.UndoResponse.transaction:type_name -> pelorus.undo.v1.Transaction
 	8,  // 11: pelorus.undo.v1.UndoResponse.tables:type_name -> pelorus.undo.v1.TableUndo
-	29, // 12: pelorus.undo.v1.UndoResponse.restore:type_name -> pelorus.control.v1.RestoreDroppedResponse
-	30, // 13: pelorus.undo.v1.UndoResponse.revert:type_name -> pelorus.control.v1.RevertMigrationResponse
+	32, // 12: pelorus.undo.v1.UndoResponse.restore:type_name -> pelorus.control.v1.RestoreDroppedResponse
+	33, // 13: pelorus.undo.v1.UndoResponse.revert:type_name -> pelorus.control.v1.RevertMigrationResponse
 	5,  // 14: pelorus.undo.v1.TableUndo.count:type_name -> pelorus.undo.v1.TableCount
 	9,  // 15: pelorus.undo.v1.TableUndo.examples:type_name -> pelorus.undo.v1.Example
-	24, // 16: pelorus.undo.v1.FindPartsRequest.databases:type_name -> pelorus.undo.v1.FindPartsRequest.DatabasesEntry
-	27, // 17: pelorus.undo.v1.FindPartsRequest.since:type_name -> google.protobuf.Timestamp
-	27, // 18: pelorus.undo.v1.FindPartsRequest.until:type_name -> google.protobuf.Timestamp
+	27, // 16: pelorus.undo.v1.FindPartsRequest.databases:type_name -> pelorus.undo.v1.FindPartsRequest.DatabasesEntry
+	30, // 17: pelorus.undo.v1.FindPartsRequest.since:type_name -> google.protobuf.Timestamp
+	30, // 18: pelorus.undo.v1.FindPartsRequest.until:type_name -> google.protobuf.Timestamp
 	1,  // 19: pelorus.undo.v1.FindPartsRequest.filter:type_name -> pelorus.undo.v1.ListUndoableRequest
 	12, // 20: pelorus.undo.v1.FindPartsResponse.parts:type_name -> pelorus.undo.v1.Part
-	27, // 21: pelorus.undo.v1.FindPartsResponse.oldest:type_name -> google.protobuf.Timestamp
-	27, // 22: pelorus.undo.v1.Part.committed:type_name -> google.protobuf.Timestamp
+	30, // 21: pelorus.undo.v1.FindPartsResponse.oldest:type_name -> google.protobuf.Timestamp
+	30, // 22: pelorus.undo.v1.Part.committed:type_name -> google.protobuf.Timestamp
 	13, // 23: pelorus.undo.v1.Part.statements:type_name -> pelorus.undo.v1.Statement
 	5,  // 24: pelorus.undo.v1.Part.tables:type_name -> pelorus.undo.v1.TableCount
-	25, // 25: pelorus.undo.v1.ReadPartRequest.databases:type_name -> pelorus.undo.v1.ReadPartRequest.DatabasesEntry
-	26, // 26: pelorus.undo.v1.ReadPartRequest.defined_on:type_name -> pelorus.undo.v1.ReadPartRequest.DefinedOnEntry
+	28, // 25: pelorus.undo.v1.ReadPartRequest.databases:type_name -> pelorus.undo.v1.ReadPartRequest.DatabasesEntry
+	29, // 26: pelorus.undo.v1.ReadPartRequest.defined_on:type_name -> pelorus.undo.v1.ReadPartRequest.DefinedOnEntry
 	16, // 27: pelorus.undo.v1.ReadPartResponse.images:type_name -> pelorus.undo.v1.Images
-	31, // 28: pelorus.undo.v1.Images.columns:type_name -> pelorus.change.v1.Column
+	34, // 28: pelorus.undo.v1.Images.columns:type_name -> pelorus.change.v1.Column
 	17, // 29: pelorus.undo.v1.Images.rows:type_name -> pelorus.undo.v1.ImagePair
-	1,  // 30: pelorus.undo.v1.UndoService.ListUndoable:input_type -> pelorus.undo.v1.ListUndoableRequest
-	6,  // 31: pelorus.undo.v1.UndoService.Undo:input_type -> pelorus.undo.v1.UndoRequest
-	10, // 32: pelorus.undo.v1.AgentUndoService.FindParts:input_type -> pelorus.undo.v1.FindPartsRequest
-	14, // 33: pelorus.undo.v1.AgentUndoService.ReadPart:input_type -> pelorus.undo.v1.ReadPartRequest
-	18, // 34: pelorus.undo.v1.GatewayUndoService.OpenSession:input_type -> pelorus.undo.v1.OpenSessionRequest
-	20, // 35: pelorus.undo.v1.GatewayUndoService.RunStatement:input_type -> pelorus.undo.v1.RunStatementRequest
-	22, // 36: pelorus.undo.v1.GatewayUndoService.CloseSession:input_type -> pelorus.undo.v1.CloseSessionRequest
-	2,  // 37: pelorus.undo.v1.UndoService.ListUndoable:output_type -> pelorus.undo.v1.ListUndoableResponse
-	7,  // 38: pelorus.undo.v1.UndoService.Undo:output_type -> pelorus.undo.v1.UndoResponse
-	11, // 39: pelorus.undo.v1.AgentUndoService.FindParts:output_type -> pelorus.undo.v1.FindPartsResponse
-	15, // 40: pelorus.undo.v1.AgentUndoService.ReadPart:output_type -> pelorus.undo.v1.ReadPartResponse
-	19, // 41: pelorus.undo.v1.GatewayUndoService.OpenSession:output_type -> pelorus.undo.v1.OpenSessionResponse
-	21, // 42: pelorus.undo.v1.GatewayUndoService.RunStatement:output_type -> pelorus.undo.v1.RunStatementResponse
-	23, // 43: pelorus.undo.v1.GatewayUndoService.CloseSession:output_type -> pelorus.undo.v1.CloseSessionResponse
-	37, // [37:44] is the sub-list for method output_type
-	30, // [30:37] is the sub-list for method input_type
-	30, // [30:30] is the sub-list for extension type_name
-	30, // [30:30] is the sub-list for extension extendee
-	0,  // [0:30] is the sub-list for field type_name
+	30, // 30: pelorus.undo.v1.TraceTablesRequest.since:type_name -> google.protobuf.Timestamp
+	26, // 31: pelorus.undo.v1.TraceTablesRequest.tables:type_name -> pelorus.undo.v1.TracedTable
+	1,  // 32: pelorus.undo.v1.UndoService.ListUndoable:input_type -> pelorus.undo.v1.ListUndoableRequest
+	6,  // 33: pelorus.undo.v1.UndoService.Undo:input_type -> pelorus.undo.v1.UndoRequest
+	10, // 34: pelorus.undo.v1.AgentUndoService.FindParts:input_type -> pelorus.undo.v1.FindPartsRequest
+	14, // 35: pelorus.undo.v1.AgentUndoService.ReadPart:input_type -> pelorus.undo.v1.ReadPartRequest
+	24, // 36: pelorus.undo.v1.AgentUndoService.TraceTables:input_type -> pelorus.undo.v1.TraceTablesRequest
+	18, // 37: pelorus.undo.v1.GatewayUndoService.OpenSession:input_type -> pelorus.undo.v1.OpenSessionRequest
+	20, // 38: pelorus.undo.v1.GatewayUndoService.RunStatement:input_type -> pelorus.undo.v1.RunStatementRequest
+	22, // 39: pelorus.undo.v1.GatewayUndoService.CloseSession:input_type -> pelorus.undo.v1.CloseSessionRequest
+	2,  // 40: pelorus.undo.v1.UndoService.ListUndoable:output_type -> pelorus.undo.v1.ListUndoableResponse
+	7,  // 41: pelorus.undo.v1.UndoService.Undo:output_type -> pelorus.undo.v1.UndoResponse
+	11, // 42: pelorus.undo.v1.AgentUndoService.FindParts:output_type -> pelorus.undo.v1.FindPartsResponse
+	15, // 43: pelorus.undo.v1.AgentUndoService.ReadPart:output_type -> pelorus.undo.v1.ReadPartResponse
+	25, // 44: pelorus.undo.v1.AgentUndoService.TraceTables:output_type -> pelorus.undo.v1.TraceTablesResponse
+	19, // 45: pelorus.undo.v1.GatewayUndoService.OpenSession:output_type -> pelorus.undo.v1.OpenSessionResponse
+	21, // 46: pelorus.undo.v1.GatewayUndoService.RunStatement:output_type -> pelorus.undo.v1.RunStatementResponse
+	23, // 47: pelorus.undo.v1.GatewayUndoService.CloseSession:output_type -> pelorus.undo.v1.CloseSessionResponse
+	40, // [40:48] is the sub-list for method output_type
+	32, // [32:40] is the sub-list for method input_type
+	32, // [32:32] is the sub-list for extension type_name
+	32, // [32:32] is the sub-list for extension extendee
+	0,  // [0:32] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_undo_v1_undo_proto_init() }
@@ -2020,7 +2226,7 @@ func file_pelorus_undo_v1_undo_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_undo_v1_undo_proto_rawDesc), len(file_pelorus_undo_v1_undo_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   26,
+			NumMessages:   29,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

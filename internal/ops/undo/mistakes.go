@@ -95,8 +95,8 @@ func effectOf(e *controlv1.Dropped) string {
 	return prose.List(e.GetTables(), maxNamedTables) + ": dropped"
 }
 
-// isSelected applies a filter to a mistake that is not a transaction. Those are few, and their rows
-// are only estimated. So neither the limit, the default period nor min_rows hides one.
+// isSelected applies a filter to a mistake that is not a transaction. Those are few, so neither the
+// limit nor the default period hides one.
 func isSelected(filter *undov1.ListUndoableRequest, m *undov1.Mistake, tables ...string) bool {
 	at := m.GetTime().AsTime()
 	tooEarly := filter.Since != nil && at.Before(filter.GetSince().AsTime())
@@ -104,7 +104,10 @@ func isSelected(filter *undov1.ListUndoableRequest, m *undov1.Mistake, tables ..
 	inPeriod := !tooEarly && !tooLate
 	wantedTable := filter.GetTable() == "" || slices.Contains(tables, filter.GetTable())
 	wantedUser := filter.GetUser() == "" || filter.GetUser() == m.GetUser()
-	return inPeriod && wantedTable && wantedUser
+	// A server's estimate can still be 0 for a table that has rows.
+	tooSmall := m.GetRows() > 0 && m.GetRows() < filter.GetMinRows()
+	isWanted := wantedTable && wantedUser
+	return inPeriod && isWanted && !tooSmall
 }
 
 func sortMistakes(mistakes []*undov1.Mistake, newestFirst bool) {
@@ -173,6 +176,8 @@ func (c *cluster) listMigrations(
 		}
 		if isSelected(filter, m, tables...) {
 			m.Rows = c.estimateRows(ctx, db, tables)
+		}
+		if isSelected(filter, m, tables...) { // now with its size
 			mistakes = append(mistakes, m)
 		}
 	}

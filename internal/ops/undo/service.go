@@ -120,6 +120,9 @@ func (s *Service) reverse(
 	ctx context.Context, c *cluster, parts undo.Parts, req *undov1.UndoRequest, res *undov1.UndoResponse,
 ) error {
 	tables, unrecorded, err := c.readImages(ctx, parts)
+	if err == nil && !req.GetByName() {
+		err = c.trace(ctx, parts, tables)
+	}
 	if err != nil {
 		return err
 	}
@@ -389,6 +392,7 @@ func (c *cluster) readImages(ctx context.Context, parts undo.Parts) (tables []*t
 				sharding := movement.PrimaryVindex(c.docs[database], images.GetTable()).GetColumns()
 				t = &table{
 					Table: undo.NewTable(images.GetColumns(), sharding), database: database, name: images.GetTable(),
+					shard: shard,
 				}
 				byName[name] = t
 				tables = append(tables, t)

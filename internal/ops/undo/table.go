@@ -18,6 +18,10 @@ import (
 type table struct {
 	*undo.Table
 	database, name string
+	// shard is a "keyspace/shard" on which the transaction has changed it.
+	shard string
+	// displacement, unless it is "", says why the names now mean another table or other columns.
+	displacement string
 	// hasOriginals is true if a migration keeps further values of each row until that is deleted.
 	hasOriginals bool
 
@@ -117,6 +121,9 @@ func (t *table) define(ctx context.Context, s *session) (note string, _ error) {
 	switch {
 	case mayBeRenamed, lostKey:
 		return "", refusef("table %s no longer has column %s; rename or add it again first", t, prose.List(dropped, 5))
+	case t.displacement != "":
+		return "", refusef("table %s is not the same as in the transaction, because %s; reverse that first, "+
+			"or add --by-name to write to what has the names now", t, t.displacement)
 	case len(added) > 0:
 		note = fmt.Sprintf("inserted rows of %s get the default for the newer column %s", t, prose.List(added, 5))
 	case len(dropped) > 0:

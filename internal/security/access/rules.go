@@ -217,7 +217,7 @@ func AgentRules() Rules {
 	const activity = "/pelorus.activity.v1.AgentActivityService/"
 	r.add(activity, quiet(certs.Control), "ReadServer ReadAgentAudit")
 	r.add(activity, allow(certs.Control), "EndThread")
-	r.add("/pelorus.undo.v1.AgentUndoService/", allow(certs.Control), "FindParts ReadPart")
+	r.add("/pelorus.undo.v1.AgentUndoService/", allow(certs.Control), "FindParts ReadPart TraceTables")
 	r["/pelorus.tablet.v1.DefinitionService/ReadDefinitions"] = allow(certs.Control, certs.Admin)
 	r["/pelorus.change.v1.ChangeService/ReadChanges"] = allow(certs.Control, certs.Admin)
 	return r

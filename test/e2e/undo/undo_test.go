@@ -32,7 +32,7 @@ func TestUndo(t *testing.T) {
 				"listing": fixture.listing, "conflicts": fixture.conflicts, "foreign keys": fixture.foreignKeys,
 				"definitions": fixture.definitions, "dropped": fixture.dropped, "large": fixture.large,
 				"busy rows": fixture.busyRows, "converted key": fixture.convertedKey,
-				"unread key": fixture.unreadKey, "revert window": fixture.revertWindow,
+				"unread key": fixture.unreadKey, "revert window": fixture.revertWindow, "taken names": fixture.takenNames,
 			} {
 				fx.run(name, func(fx fixture) {
 					testenv.Require(fx.t, testenv.Full)
@@ -542,4 +542,27 @@ func (fx fixture) revertWindow() {
 	fx.Pelorus(strings.Fields(command)...)
 	fx.Pelorus("undo", id)
 	fx.wantRows(want, "SELECT * FROM memo")
+}
+
+func (fx fixture) takenNames() {
+	const columns = " (id INT PRIMARY KEY, a INT, b INT) SHARD BY (id)"
+	fx.exec("CREATE TABLE entry"+columns, "CREATE TABLE fresh"+columns, "INSERT INTO entry VALUES (1, 2, 3), (4, 5, 6)")
+	want := fx.rows("SELECT * FROM entry")
+	fx.exec("DELETE FROM entry")
+	id := fx.find("entry", "DELETE FROM entry").GetId()
+
+	fx.exec("RENAME TABLE entry TO archived, fresh TO entry")
+	fx.wantRefusal("renamed to shop.archived", id)
+	fx.exec("RENAME TABLE entry TO fresh, archived TO entry")
+	migration := fx.migrate("ALTER TABLE entry CHANGE a b BIGINT, CHANGE b a BIGINT")
+	fx.wantRefusal("column a was renamed to b", id)
+	fx.Pelorus("undo", migration)
+	fx.Pelorus("undo", id)
+	fx.wantRows(want, "SELECT * FROM entry")
+
+	fx.Pelorus("workflow", "complete", migration, "--wait")
+	fx.exec("DROP TABLE entry", "CREATE TABLE entry"+columns)
+	fx.wantRefusal("another table got its name", id)
+	fx.Pelorus("undo", id, "--by-name")
+	fx.wantRows(want, "SELECT * FROM entry")
 }

@@ -50,6 +50,9 @@ const (
 	// AgentUndoServiceReadPartProcedure is the fully-qualified name of the AgentUndoService's ReadPart
 	// RPC.
 	AgentUndoServiceReadPartProcedure = "/pelorus.undo.v1.AgentUndoService/ReadPart"
+	// AgentUndoServiceTraceTablesProcedure is the fully-qualified name of the AgentUndoService's
+	// TraceTables RPC.
+	AgentUndoServiceTraceTablesProcedure = "/pelorus.undo.v1.AgentUndoService/TraceTables"
 	// GatewayUndoServiceOpenSessionProcedure is the fully-qualified name of the GatewayUndoService's
 	// OpenSession RPC.
 	GatewayUndoServiceOpenSessionProcedure = "/pelorus.undo.v1.GatewayUndoService/OpenSession"
@@ -169,6 +172,8 @@ type AgentUndoServiceClient interface {
 	FindParts(context.Context, *connect.Request[undov1.FindPartsRequest]) (*connect.Response[undov1.FindPartsResponse], error)
 	// ReadPart streams the row images of one part, followed by those of its cascades.
 	ReadPart(context.Context, *connect.Request[undov1.ReadPartRequest]) (*connect.ServerStreamForClient[undov1.ReadPartResponse], error)
+	// TraceTables follows tables through the DDL that the shard has run after a transaction.
+	TraceTables(context.Context, *connect.Request[undov1.TraceTablesRequest]) (*connect.Response[undov1.TraceTablesResponse], error)
 }
 
 // NewAgentUndoServiceClient constructs a client for the pelorus.undo.v1.AgentUndoService service.
@@ -194,13 +199,20 @@ func NewAgentUndoServiceClient(httpClient connect.HTTPClient, baseURL string, op
 			connect.WithSchema(agentUndoServiceMethods.ByName("ReadPart")),
 			connect.WithClientOptions(opts...),
 		),
+		traceTables: connect.NewClient[undov1.TraceTablesRequest, undov1.TraceTablesResponse](
+			httpClient,
+			baseURL+AgentUndoServiceTraceTablesProcedure,
+			connect.WithSchema(agentUndoServiceMethods.ByName("TraceTables")),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
 // agentUndoServiceClient implements AgentUndoServiceClient.
 type agentUndoServiceClient struct {
-	findParts *connect.Client[undov1.FindPartsRequest, undov1.FindPartsResponse]
-	readPart  *connect.Client[undov1.ReadPartRequest, undov1.ReadPartResponse]
+	findParts   *connect.Client[undov1.FindPartsRequest, undov1.FindPartsResponse]
+	readPart    *connect.Client[undov1.ReadPartRequest, undov1.ReadPartResponse]
+	traceTables *connect.Client[undov1.TraceTablesRequest, undov1.TraceTablesResponse]
 }
 
 // FindParts calls pelorus.undo.v1.AgentUndoService.FindParts.
@@ -213,12 +225,19 @@ func (c *agentUndoServiceClient) ReadPart(ctx context.Context, req *connect.Requ
 	return c.readPart.CallServerStream(ctx, req)
 }
 
+// TraceTables calls pelorus.undo.v1.AgentUndoService.TraceTables.
+func (c *agentUndoServiceClient) TraceTables(ctx context.Context, req *connect.Request[undov1.TraceTablesRequest]) (*connect.Response[undov1.TraceTablesResponse], error) {
+	return c.traceTables.CallUnary(ctx, req)
+}
+
 // AgentUndoServiceHandler is an implementation of the pelorus.undo.v1.AgentUndoService service.
 type AgentUndoServiceHandler interface {
 	// FindParts lists the shard's parts of the matching transactions, without their rows.
 	FindParts(context.Context, *connect.Request[undov1.FindPartsRequest]) (*connect.Response[undov1.FindPartsResponse], error)
 	// ReadPart streams the row images of one part, followed by those of its cascades.
 	ReadPart(context.Context, *connect.Request[undov1.ReadPartRequest], *connect.ServerStream[undov1.ReadPartResponse]) error
+	// TraceTables follows tables through the DDL that the shard has run after a transaction.
+	TraceTables(context.Context, *connect.Request[undov1.TraceTablesRequest]) (*connect.Response[undov1.TraceTablesResponse], error)
 }
 
 // NewAgentUndoServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -240,12 +259,20 @@ func NewAgentUndoServiceHandler(svc AgentUndoServiceHandler, opts ...connect.Han
 		connect.WithSchema(agentUndoServiceMethods.ByName("ReadPart")),
 		connect.WithHandlerOptions(opts...),
 	)
+	agentUndoServiceTraceTablesHandler := connect.NewUnaryHandler(
+		AgentUndoServiceTraceTablesProcedure,
+		svc.TraceTables,
+		connect.WithSchema(agentUndoServiceMethods.ByName("TraceTables")),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/pelorus.undo.v1.AgentUndoService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case AgentUndoServiceFindPartsProcedure:
 			agentUndoServiceFindPartsHandler.ServeHTTP(w, r)
 		case AgentUndoServiceReadPartProcedure:
 			agentUndoServiceReadPartHandler.ServeHTTP(w, r)
+		case AgentUndoServiceTraceTablesProcedure:
+			agentUndoServiceTraceTablesHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -261,6 +288,10 @@ func (UnimplementedAgentUndoServiceHandler) FindParts(context.Context, *connect.
 
 func (UnimplementedAgentUndoServiceHandler) ReadPart(context.Context, *connect.Request[undov1.ReadPartRequest], *connect.ServerStream[undov1.ReadPartResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.undo.v1.AgentUndoService.ReadPart is not implemented"))
+}
+
+func (UnimplementedAgentUndoServiceHandler) TraceTables(context.Context, *connect.Request[undov1.TraceTablesRequest]) (*connect.Response[undov1.TraceTablesResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.undo.v1.AgentUndoService.TraceTables is not implemented"))
 }
 
 // GatewayUndoServiceClient is a client for the pelorus.undo.v1.GatewayUndoService service.
