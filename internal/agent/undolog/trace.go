@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/changes/tailer"
 	"github.com/pelorusdb/pelorus/internal/changes/trash"
+	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/dump"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
@@ -64,7 +65,8 @@ func (s *Service) TraceTables(
 	_ = restart()                                          // it cannot fail
 	since := req.GetSince().AsTime().Truncate(time.Second) // MariaDB logs whole seconds
 	visit := func(txn *tailer.Txn[struct{}]) error {
-		isLater = isLater || txn.ID.String() == req.GetGtid() || req.Since != nil && !txn.Time.Before(since)
+		isInPeriod := req.Since != nil && !txn.Time.Before(since)
+		isLater = isLater || isInPeriod || txn.ID.String() == req.GetGtid()
 		if isLater {
 			for _, statement := range txn.Statements {
 				follow(traces, statement)
@@ -175,7 +177,10 @@ func (t *trace) apply(x *parse.DDLStmt, s tailer.Statement) {
 			t.applyMigration(s)
 		}
 		for pair := range slices.Chunk(names, 2) {
-			t.rename(pair[0], pair[len(pair)-1])
+			from, to := pair[0], pair[len(pair)-1]
+			if keepsOldCopy := isOwnWork(s) && to.table == move.RetiredName(from.table); !keepsOldCopy {
+				t.rename(from, to)
+			}
 		}
 	case "ALTER TABLE":
 		if isNamed {

@@ -32,7 +32,8 @@ func TestUndo(t *testing.T) {
 				"listing": fixture.listing, "conflicts": fixture.conflicts, "foreign keys": fixture.foreignKeys,
 				"definitions": fixture.definitions, "dropped": fixture.dropped, "large": fixture.large,
 				"busy rows": fixture.busyRows, "converted key": fixture.convertedKey,
-				"unread key": fixture.unreadKey, "revert window": fixture.revertWindow, "taken names": fixture.takenNames,
+				"unread key": fixture.unreadKey, "revert window": fixture.revertWindow,
+				"taken names": fixture.takenNames,
 			} {
 				fx.run(name, func(fx fixture) {
 					testenv.Require(fx.t, testenv.Full)
