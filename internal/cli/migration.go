@@ -170,9 +170,9 @@ func nextMigrationStep(m *controlv1.Migration, w *workflowv1.Workflow) string {
 		return "remove the cause, or run " + command("cancel")
 	case state == "ready":
 		return command("switch-traffic")
-	case m.GetEndsAt() != nil && slices.ContainsFunc(m.GetShards(), hasProblem):
-		return "going back is possible only if the shards' problems end before " + formatTime(m.GetEndsAt()) +
-			"; otherwise run " + command("complete")
+	case state == "switched" && slices.ContainsFunc(m.GetShards(), hasProblem):
+		return command("reverse-traffic") + " is possible until " + formatTime(m.GetEndsAt()) +
+			", but not while the problem in the shards' details lasts"
 	case state == "switched":
 		return command("reverse-traffic") + " is possible until " + formatTime(m.GetEndsAt())
 	case state == "reverted":

@@ -298,9 +298,15 @@ func (s *stream) applyStatement(ctx context.Context, q tailer.Statement, b *batc
 	if ddl.ScopeOf([]byte(q.Text), q.Mode()).Trigger {
 		return nil
 	}
-	// No server enforces a gained key yet, so its parent can be truncated or dropped.
 	for _, x := range s.parents {
-		if !x.cascades && copier.Affects(q, s.GetDatabase(), x.ParentTable) && !x.survives(q) {
+		if !copier.Affects(q, s.GetDatabase(), x.ParentTable) {
+			continue
+		}
+		// The cutover checks for such a key too, but it may have been dropped again by then.
+		_, hidesChanges := s.plan.hiddenCascade(addedKeys(q, x.ParentTable))
+		// No server enforces a gained key yet, so its parent can be truncated or dropped.
+		breaksGainedKey := !x.cascades && !x.survives(q)
+		if hidesChanges || breaksGainedKey {
 			return fmt.Errorf("%w: DDL has changed table %s, the parent of foreign key %s", ErrAltered,
 				x.ParentTable, x.Name)
 		}

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/changes/tailer"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -74,14 +75,27 @@ func findKey(keys []foreignKey, name string) (foreignKey, bool) {
 	return foreignKey{}, false
 }
 
-func foreignKeysOf(d *ddl.Definition) (keys []foreignKey) {
+func foreignKeysOf(d *ddl.Definition) []foreignKey { return foreignKeysIn(d.Elements) }
+
+// addedKeys returns the foreign keys that an ALTER TABLE from the binlog gives a table.
+func addedKeys(q tailer.Statement, table string) (keys []catalog.Reference) {
+	stmt, _ := parse.Parse([]byte(q.Text), q.Mode())
+	if x, isDDL := stmt.(*parse.DDLStmt); isDDL && ddl.AltersTable(x) {
+		for _, k := range foreignKeysIn(x.Elements()) {
+			keys = append(keys, catalog.Reference{ChildTable: table, ForeignKey: k.ForeignKey})
+		}
+	}
+	return keys
+}
+
+func foreignKeysIn(elements []parse.TableElement) (keys []foreignKey) {
 	names := func(columns []parse.Ident) (out []string) {
 		for _, c := range columns {
 			out = append(out, c.Name)
 		}
 		return out
 	}
-	for _, e := range parse.ElementsOf[*parse.ForeignKeyDef](d.Elements) {
+	for _, e := range parse.ElementsOf[*parse.ForeignKeyDef](elements) {
 		keys = append(keys, foreignKey{catalog.ForeignKey{
 			Name: e.Name.Name, Columns: names(e.Columns), OnDelete: e.OnDelete, OnUpdate: e.OnUpdate,
 			ParentDatabase: e.Parent.Schema.Name, ParentTable: e.Parent.Name.Name,

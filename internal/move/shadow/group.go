@@ -54,52 +54,43 @@ const pingInterval = idleTimeout / 4
 type Group []*Cutover
 
 // LockGroup takes the locks of the other members, as Lock has done for c. The result starts with c.
-// dial opens further sessions like c.Conn. If it is nil, all members use c.Conn. Otherwise the
-// caller must close the result, also after an error.
+// leaders is a result of FindLeaders, and dial opens their sessions. If both are nil, all members
+// use c.Conn. Otherwise the caller must close the result, also after an error.
 func (c *Cutover) LockGroup(
-	ctx context.Context, wait time.Duration, dial func(context.Context) (*client.Conn, error),
-) (_ Group, err error) {
+	ctx context.Context, wait time.Duration, leaders []int, dial func(context.Context) (*client.Conn, error),
+) (Group, error) {
 	c.together = c.Tables()
-	members := c.Members()
-	leaders := make([]int, len(members))
-	if dial != nil && len(members) > 1 {
-		if leaders, err = findLeaders(ctx, c.Conn, members); err != nil {
-			return Group{c}, err
-		}
-	}
 	g := Group{c}
-	for _, member := range members[1:] {
+	for _, member := range c.Members()[1:] {
 		next := *c
 		next.Change = member
 		g = append(g, &next)
 	}
-	if err := fanout.All(len(g), g, func(i int, member *Cutover) error {
-		if i == 0 || leaders[i] != i {
-			return nil
+	fanout.Do(len(leaders), leaders, func(i, leader int) {
+		if i == 0 || leader != i {
+			return
 		}
-		conn, err := dial(ctx)
-		if err == nil {
-			member.Conn = conn
+		// If the server has no connection to spare, the member takes its turn on c.Conn.
+		if conn, err := dial(ctx); err == nil {
+			g[i].Conn = conn
 		}
-		return err
-	}); err != nil {
-		return g, err
-	}
-	for i, member := range g {
-		member.Conn = g[leaders[i]].Conn
+	})
+	for i, leader := range leaders {
+		g[i].Conn = g[leader].Conn
 	}
 	return g, g[1:].Each(ctx, func(member *Cutover, ctx context.Context) error { return member.Lock(ctx, wait) })
 }
 
-// findLeaders returns for each member the index of the first one that foreign keys or triggers
+// FindLeaders returns for each member the index of the first one that foreign keys or triggers
 // connect with it. A server locks such tables together, so separate sessions would time out or
-// deadlock.
-func findLeaders(ctx context.Context, conn *client.Conn, members []Change) (leaders []int, _ error) {
-	keys, err := tabledef.Reader(ctx, conn, members[0].GetDatabase()).ForeignKeys()
+// deadlock. It reads the whole database, so call it before writes are blocked.
+func FindLeaders(ctx context.Context, conn *client.Conn, c Change) (leaders []int, _ error) {
+	members := c.Members()
+	keys, err := tabledef.Reader(ctx, conn, c.GetDatabase()).ForeignKeys()
 	if err != nil {
 		return nil, err
 	}
-	database := value.String(members[0].GetDatabase())
+	database := value.String(c.GetDatabase())
 	// mentions has all tables and routines, each with the names in its code.
 	mentions := map[string][]string{}
 	for _, query := range []string{
@@ -130,10 +121,6 @@ func findLeaders(ctx context.Context, conn *client.Conn, members []Change) (lead
 				connected.join(object, name)
 			}
 		}
-	}
-	// An interrupted swap leaves keys and triggers with the previous table.
-	for _, member := range members {
-		connected.join(member.GetTable(), member.helper(oldSide))
 	}
 	for _, member := range members {
 		leaders = append(leaders, slices.IndexFunc(members, func(other Change) bool {

@@ -54,7 +54,9 @@ func swapGroup(f *fixture, tables int, setup string, wantSessions int) (consecut
 		Move: &migrationv1.Move{Further: all[1:]},
 	}
 	first := f.cutover()
-	g, err := first.LockGroup(ctx, longWait, first.DialAdmin)
+	leaders, err := FindLeaders(ctx, f.conn, f.Change)
+	must(t, err)
+	g, err := first.LockGroup(ctx, longWait, leaders, first.DialAdmin)
 	defer g.Close()
 	must(t, err)
 	if got := len(g.sessions()); got != wantSessions {

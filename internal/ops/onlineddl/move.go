@@ -55,6 +55,8 @@ type mover struct {
 	reverts bool
 	// cutsOver is true in the cutover step, whose lock the moves of other tables need too.
 	cutsOver bool
+	// leaders is the result of shadow.FindLeaders during the cutover step, and otherwise nil.
+	leaders []int
 	// spreads is true if the check has found a compact database. Only a dry run uses it.
 	spreads bool
 }
@@ -328,7 +330,7 @@ func (m *mover) eachLocked(ctx context.Context, c shadow.Change, fn func(shadow.
 			return onShard(shard, err)
 		}
 		defer server.Conn.Close()
-		group, err := server.LockGroup(ctx, agentTimeout, nil)
+		group, err := server.LockGroup(ctx, agentTimeout, nil, nil)
 		if err == nil {
 			err = permanent(fn(group))
 		}
@@ -549,7 +551,7 @@ func (m *mover) remove(ctx context.Context, w *run.Work) error {
 		first := *server
 		first.Change = m.helperTables(server.GetKeyspace(), server.GetDatabase())
 		addTables(first.Change, all)
-		group, err := first.LockGroup(ctx, agentTimeout, nil)
+		group, err := first.LockGroup(ctx, agentTimeout, nil, nil)
 		if err != nil {
 			return err
 		}

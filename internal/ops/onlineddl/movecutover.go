@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/base/fact"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/base/rowdata"
 	"github.com/pelorusdb/pelorus/internal/move/shadow"
@@ -54,6 +55,8 @@ func (m *mover) cutOver(ctx context.Context, w *run.Work) error {
 		return errPaused
 	}
 	m.cutsOver = true
+	// A lack of connections may be why a later step must finish the cutover, so that uses only one.
+	defer func() { m.leaders = nil }()
 	err = m.tryCutover(ctx, w)
 	if errors.Is(err, errNotEmpty) {
 		if err = m.startStreams(ctx, w); err == nil {
@@ -108,12 +111,15 @@ func (m *mover) tryCutover(ctx context.Context, w *run.Work) error {
 	if err := m.checkShards(ctx, c); err != nil {
 		return err
 	}
+	if m.leaders, err = m.findLeaders(ctx, c); err != nil {
+		return err
+	}
 	a := &moveAttempt{attempt: &attempt{job: m.job, w: w, c: c}, mover: m, schema: s}
 	if a.source, err = m.Resolve(ctx, m.database); err != nil {
 		return err
 	}
 	defer a.close()
-	if err := a.lockAll(ctx); err != nil {
+	if err := a.lockAll(ctx, m.leaders); err != nil {
 		return err
 	}
 	if _, a.movement, a.revision, err = m.records(ctx); err != nil {
@@ -148,8 +154,21 @@ func (m *mover) tryCutover(ctx context.Context, w *run.Work) error {
 	return cmp.Or(err, unblockErr)
 }
 
+// findLeaders asks one shard, because all have the same keys and triggers.
+func (m *mover) findLeaders(ctx context.Context, c shadow.Change) ([]int, error) {
+	if len(c.Tables()) == 1 {
+		return nil, nil
+	}
+	_, conn, err := m.deps.connect(ctx, c.GetKeyspace(), c.GetShards()[0])
+	if err != nil {
+		return nil, err
+	}
+	defer conn.Close()
+	return shadow.FindLeaders(ctx, conn, c)
+}
+
 // lockAll takes the change's locks on all shards. The caller must call close in any case.
-func (a *attempt) lockAll(ctx context.Context) error {
+func (a *attempt) lockAll(ctx context.Context, leaders []int) error {
 	ctx, cancel := a.phase(ctx)
 	defer cancel()
 	gateways, _ := bus.Gateways(ctx, a.Topo) // without them, the announcements only wait less
@@ -160,7 +179,7 @@ func (a *attempt) lockAll(ctx context.Context) error {
 		if err == nil {
 			a.servers[i] = &server{Cutover: cutover, shard: shard, primary: p}
 			dial := func(ctx context.Context) (*client.Conn, error) { return shards.Dial(ctx, p.Tablet, a.deps.Login) }
-			a.servers[i].group, err = cutover.LockGroup(ctx, agentTimeout, dial)
+			a.servers[i].group, err = cutover.LockGroup(ctx, agentTimeout, leaders, dial)
 		}
 		return onShard(shard, err)
 	})
@@ -369,7 +388,7 @@ func (m *mover) finishCutover(ctx context.Context, w *run.Work) error {
 	}
 	stopBuffering() // its announcements read the servers
 	defer a.close()
-	if err := a.lockAll(ctx); err != nil {
+	if err := a.lockAll(ctx, m.leaders); err != nil {
 		return err
 	}
 
@@ -393,7 +412,7 @@ func (m *mover) finishCutover(ctx context.Context, w *run.Work) error {
 	}
 	// Every server's counter is above all values so far. That of an unsharded table is used as it
 	// is.
-	if err := forEach(c.Tables(), func(_ int, table string) error {
+	if err := fanout.All(max(1, len(m.leaders)), c.Tables(), func(_ int, table string) error {
 		if db.Doc.Placement(table) == vschema.Unsharded {
 			return nil
 		}

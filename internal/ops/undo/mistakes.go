@@ -174,6 +174,10 @@ func (c *cluster) listMigrations(
 			User: new(strings.TrimPrefix(w.GetCreatedBy(), "SQL user ")), Statement: new(migration.GetSpec().GetSql()),
 			Effect: new(prose.List(tables, maxNamedTables) + ": altered"), Expires: migration.GetEndsAt(),
 		}
+		hasProblem := func(s *controlv1.MigrationShard) bool { return s.GetDetail() != "" }
+		if slices.ContainsFunc(migration.GetShards(), hasProblem) {
+			*m.Effect += " (its revert is held up; see workflow show)"
+		}
 		if isSelected(filter, m, tables...) {
 			m.Rows = c.estimateRows(ctx, db, tables)
 		}
