@@ -185,6 +185,9 @@ type Config[T any] struct {
 	Decode func(decoded T, rows *event.Rows) (all T, size int, err error)
 	// Wanted, if not nil, selects the transactions for which Decode is called.
 	Wanted func(ID) bool
+	// OnlyDDL is for a consumer that needs no rows. Decode is not called, and XA transactions and
+	// rollbacks cause no error, because they cannot concern DDL.
+	OnlyDDL bool
 	// Annotate, if not nil, receives the text of each statement before its rows, if the server has
 	// logged it. keys verifies the markers in the text. The rules of Decode apply.
 	Annotate func(decoded T, statement []byte, keys marker.Keyring) T
@@ -539,6 +542,9 @@ func (tl *Tailer[T]) run(stream *dump.Stream, keys *Keyring) error {
 				txn.Rows = tl.cfg.Annotate(txn.Rows, b.Text, keys)
 			}
 		case *event.Rows:
+			if tl.cfg.OnlyDDL {
+				continue
+			}
 			if err := tl.addRows(&txn, b); err != nil {
 				return err
 			}
@@ -562,7 +568,7 @@ func (tl *Tailer[T]) run(stream *dump.Stream, keys *Keyring) error {
 			}
 		case *event.XAPrepare:
 			// XA COMMIT ... ONE PHASE is logged as this event too, and is an ordinary commit.
-			if !b.OnePhase {
+			if !b.OnePhase && !tl.cfg.OnlyDDL {
 				if err := txn.prepare(); err != nil {
 					return err
 				}
@@ -571,7 +577,12 @@ func (tl *Tailer[T]) run(stream *dump.Stream, keys *Keyring) error {
 		case *event.XID:
 			end = true
 		case *event.Query:
-			if end, err = txn.addStatement(b, keys, tl.cfg.Savepoint); err != nil {
+			end, err = txn.addStatement(b, keys, tl.cfg.Savepoint)
+			switch {
+			case tl.cfg.OnlyDDL && errors.Is(err, ErrPrepared): // XA COMMIT
+				end = true
+			case tl.cfg.OnlyDDL && errors.Is(err, ErrUnknownSavepoint):
+			case err != nil:
 				return err
 			}
 		case *event.Unknown:

@@ -2,6 +2,7 @@ package stored
 
 import (
 	"slices"
+	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -20,10 +21,23 @@ func EventsWithDDLOn(objects []*Object, database, target string, tables []string
 		// The strings of dynamic SQL have no syntax tree, and a false match only delays a switch.
 		mentions := func(name string) bool { return move.Mentions(string(o.GetSql()), name) }
 		if database != target {
-			return mentions(target)
+			return namesDatabase(lexemes(o), target)
 		}
 		return hidesStatements(lexemes(o), database) || slices.ContainsFunc(tables, mentions)
 	})
+}
+
+// namesDatabase reports whether code has a name where a database can stand, or in a string.
+func namesDatabase(tokens parse.Cursor, name string) bool {
+	before := ""
+	for i, token := range tokens {
+		atDatabase := tokens.At(i+1).Word == "." || slices.Contains([]string{"DATABASE", "SCHEMA", "EXISTS"}, before)
+		if atDatabase && strings.EqualFold(token.Name, name) || move.Mentions(token.Value, name) {
+			return true
+		}
+		before = token.Word
+	}
+	return false
 }
 
 // eventsWithDDL is EventsWithDDL for the events that run some code for which matters is true.

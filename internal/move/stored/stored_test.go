@@ -164,7 +164,7 @@ func TestEventsWithDDLOn(t *testing.T) {
 	for body, want := range map[string][]string{
 		"TRUNCATE moved": {"d"}, "TRUNCATE log": nil, "DELETE FROM shop.moved": nil,
 		"EXECUTE s": {"d"}, "CALL run('TRUNCATE shop.x')": {"d", "shop"}, "CALL shop.p()": {"d", "shop"},
-		"DROP DATABASE `shop`": {"shop"}, "TRUNCATE workshop.log": nil,
+		"DROP DATABASE `shop`": {"shop"}, "TRUNCATE workshop.log": nil, "ALTER TABLE log DROP shop": nil,
 	} {
 		all := []*Object{
 			object(Event, "e", "ON SCHEDULE EVERY 1 DAY DO "+body),

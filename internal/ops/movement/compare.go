@@ -36,9 +36,9 @@ const (
 	// factEqual is the stream generation in which all rows were found equal. From then on, the
 	// conflict keys on the targets identify all rows that may differ.
 	factEqual = "equal_in_generation"
-	// factEqualAfter is the value of Movement.Recopies at that time. A later recopy voids
-	// factEqual.
-	factEqualAfter = "equal_after_recopy"
+	// factEqualCheckpoint is the checkpoint of that comparison, without its list of tables. Unlike
+	// factCheckpoint, it outlasts a later comparison that fails.
+	factEqualCheckpoint = "equal_checkpoint"
 )
 
 // ProblemRowsDiffer and ProblemNotAllCompared are the values of Evidence.Problem for a comparison
@@ -221,8 +221,15 @@ func (j *Job) verify(ctx context.Context, w *run.Work, recopy bool) error {
 		return err
 	}
 	// A later cutover of a merge relies on this record (see checkMergeVerified).
-	return errors.Join(w.Set(factEqual, workflow.Number(int64(m.GetGeneration()))),
-		w.Set(factEqualAfter, workflow.Number(int64(m.GetRecopies()))))
+	return errors.Join(w.Set(factEqual, workflow.Number(int64(m.GetGeneration()))), c.setEqualCheckpoint())
+}
+
+func (c *comparison) setEqualCheckpoint() error {
+	data, err := json.Marshal(checkpoint{Recopies: c.recopies, Through: c.through, Skipped: c.skipped})
+	if err != nil {
+		return err
+	}
+	return c.work.Set(factEqualCheckpoint, workflow.Data(data))
 }
 
 // differenceError returns a refusal if any rows differ.
@@ -250,7 +257,7 @@ func (c *comparison) rowsToRecopy(round int) []diff.Difference {
 // resume restores the checkpoint of an earlier attempt of the same operation. It reports whether
 // there was one.
 func (c *comparison) resume(facts workflow.Facts, attempt int) bool {
-	saved, isKnown := readCheckpoint(facts)
+	saved, isKnown := readCheckpoint(facts, factCheckpoint)
 	if attempt == 1 || !isKnown {
 		return false
 	}
@@ -265,8 +272,8 @@ func (c *comparison) resume(facts workflow.Facts, attempt int) bool {
 	return true
 }
 
-func readCheckpoint(facts workflow.Facts) (saved checkpoint, isKnown bool) {
-	data, _ := facts.Data(factCheckpoint)
+func readCheckpoint(facts workflow.Facts, name string) (saved checkpoint, isKnown bool) {
+	data, _ := facts.Data(name)
 	err := json.Unmarshal(data, &saved)
 	return saved, err == nil
 }

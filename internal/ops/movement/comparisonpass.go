@@ -78,7 +78,11 @@ func (j *Job) compareLateTables(ctx context.Context, w *run.Work, writesAreStopp
 	if !verifiesNow && !verifiedEarlier {
 		return nil
 	}
-	saved, isKnown := readCheckpoint(w.Facts())
+	saved, isKnown := readCheckpoint(w.Facts(), factCheckpoint)
+	if !verifiesNow {
+		saved, isKnown = readCheckpoint(w.Facts(), factEqualCheckpoint)
+		saved.Tables = TableNames(m)
+	}
 	if !isKnown {
 		return run.Permanent(errors.New("the result of the comparison was not recorded"))
 	}
@@ -104,7 +108,10 @@ func (j *Job) compareLateTables(ctx context.Context, w *run.Work, writesAreStopp
 		return err
 	}
 	w.Explain(c.result(j.ID))
-	return c.differenceError(j.ID)
+	if verifiesNow || c.Wrong > 0 {
+		return c.differenceError(j.ID)
+	}
+	return c.setEqualCheckpoint()
 }
 
 // compareAll compares the tables that are not done.

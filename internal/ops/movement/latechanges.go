@@ -32,6 +32,8 @@ import (
 const (
 	// factScanStart, followed by a shard name, is a place in its binlog before the final position.
 	factScanStart = "scan from "
+	// factSourceStopped is when writes were last stopped on the source of an import, in Unix time.
+	factSourceStopped = "source_stopped_at"
 	// factLate describes the late changes on the shards that the last cutover has left.
 	// factLateGeneration is the stream generation that this cutover began.
 	factLate, factLateGeneration = "late_changes", "late_changes_generation"
@@ -49,12 +51,17 @@ const (
 
 // RecordScanStart must precede the final position of a source that gets write blocks. The server
 // would otherwise search a whole binlog file for that position while writes are stopped.
-func RecordScanStart(ctx context.Context, w *run.Work, shard string, conn *client.Conn) error {
+func RecordScanStart(ctx context.Context, w *run.Work, e *reshardv1.MovementEnd, conn *client.Conn) error {
+	if IsExternal(e) {
+		if err := w.Set(factSourceStopped, workflow.Number(time.Now().Unix())); err != nil {
+			return err
+		}
+	}
 	end, err := dump.End(ctx, conn)
 	if err != nil {
 		return err
 	}
-	return w.Set(factScanStart+shard, workflow.Text(fmt.Sprintf("%q %d", end.File, end.Offset)))
+	return w.Set(factScanStart+e.GetShard(), workflow.Text(fmt.Sprintf("%q %d", end.File, end.Offset)))
 }
 
 // CheckNoLateDDL refuses the switch if a source has changed a table since its final position.
@@ -90,7 +97,7 @@ func (j *Job) tablesWithLateDDL(
 		Dial: func(ctx context.Context) (*client.Conn, error) { return shards.Dial(ctx, p.Tablet, j.Login) },
 		From: final, StartAt: start, ServerID: firstReaderID + rand.Uint32N(readerIDCount),
 		// No rows are needed, because a table takes writes only after it has lost its write block.
-		Wanted: func(tailer.ID) bool { return false },
+		OnlyDDL: true,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("look for DDL after the final position: %w", err)
@@ -142,7 +149,7 @@ func (j *Job) recordLateChanges(ctx context.Context, w *run.Work, m *reshardv1.M
 			tables, err := j.tablesWithLateDDL(ctx, w, m, m.GetTargets()[at], p, event.Coordinates{})
 			mu.Lock()
 			defer mu.Unlock()
-			unreadable := []error{dump.ErrPurged, dump.ErrDiverged, tailer.ErrPrepared, event.ErrFormat}
+			unreadable := []error{dump.ErrPurged, dump.ErrDiverged, event.ErrFormat}
 			if slices.ContainsFunc(unreadable, func(cause error) bool { return errors.Is(err, cause) }) {
 				changes = append(changes, "any DDL in the unreadable binlog of "+p.Path())
 				return nil
@@ -176,6 +183,9 @@ func knownLateChanges(
 		return changes, nil
 	}
 	direct, _, err := t.DirectWrites(ctx, m.GetWorkflow())
+	if stoppedAt, _ := facts.Number(factSourceStopped); direct.GetGapAt().GetSeconds() > stoppedAt {
+		changes = append(changes, "any in a part of the source's binlog that could not be read")
+	}
 	for _, writer := range direct.GetWriters() {
 		if writer.GetAfterSwitch() {
 			changes = append(changes, directwrites.Describe(writer))

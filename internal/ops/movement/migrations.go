@@ -95,8 +95,13 @@ func (j *Job) awaitMigrations(ctx context.Context, w *run.Work) error {
 		limit = d.AsDuration()
 	}
 	deadline := time.Now().Add(limit)
+	// A migration that has just swapped its table, also in an earlier attempt, leaves a recopy.
+	open, err := j.openMigrations(ctx, w)
+	if err != nil || len(open) == 0 && w.Attempt() == 1 {
+		return err
+	}
 	unfinished, err := j.runningMigrations(ctx, w)
-	if err != nil || len(unfinished) == 0 {
+	if err != nil {
 		return err
 	}
 	for _, c := range unfinished {

@@ -256,9 +256,11 @@ func (j *Job) checkMergeVerified(w *run.Work, m *reshardv1.Movement) error {
 	if !merges || verifiesNow || !hasCopied {
 		return nil
 	}
-	recopies, _ := w.Facts().Number(factEqualAfter)
-	if generation, _ := w.Facts().Number(factEqual); generation == int64(m.GetGeneration()) &&
-		recopies == int64(m.GetRecopies()) {
+	generation, _ := w.Facts().Number(factEqual)
+	equal, _ := readCheckpoint(w.Facts(), factEqualCheckpoint)
+	// A switch of writes compares the tables that were copied again; see compareLateTables.
+	coversRecopies := slices.Contains(j.types, primaryType) || equal.Recopies == m.GetRecopies()
+	if generation == int64(m.GetGeneration()) && coversRecopies {
 		return nil
 	}
 	return run.Permanent(errcode.New(errcode.RefusedByState,

@@ -61,9 +61,6 @@ func (j *job) removeRecord(ctx context.Context, w *run.Work) error {
 	if err != nil {
 		return err
 	}
-	if direct.GetGapAt() != nil && j.Completing != nil {
-		w.Warn("a part of the source's binlog could not be read, and may have direct writes")
-	}
 	for _, writer := range direct.GetWriters() {
 		if writer.GetAfterSwitch() {
 			w.Warn("only the source has these changes: " + directwrites.Describe(writer))

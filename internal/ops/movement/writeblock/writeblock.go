@@ -74,7 +74,7 @@ func (b Blocker) Block(ctx context.Context, w *run.Work, m *reshardv1.Movement) 
 	return b.Each(ctx, w, m.GetSources(), "block writes to these tables",
 		func(ctx context.Context, at int, p *shards.Primary, conn *client.Conn) error {
 			source := m.GetSources()[at]
-			if err := movement.RecordScanStart(ctx, w, p.Shard, conn); err != nil {
+			if err := movement.RecordScanStart(ctx, w, source, conn); err != nil {
 				return err
 			}
 			// An earlier attempt may have left a pass, even if this one has not granted any.
