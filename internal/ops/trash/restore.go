@@ -169,7 +169,11 @@ func (s Service) RestoreDropped(
 		if err != nil {
 			return nil, err
 		}
-		resp.Warnings = append(resp.Warnings, warnings...)
+		ended, err := s.endedWork(ctx, r)
+		if err != nil {
+			return nil, err
+		}
+		resp.Warnings = slices.Concat(resp.Warnings, warnings, ended)
 	}
 	if m.GetDryRun() {
 		return connect.NewResponse(resp), nil
@@ -183,6 +187,22 @@ func (s Service) RestoreDropped(
 		return nil, err
 	}
 	return connect.NewResponse(resp), s.await(ctx, e, resp)
+}
+
+// endedWork returns a warning for each workflow that keeps a shadow of a destination current. Its
+// stream cannot follow the rename.
+func (s Service) endedWork(ctx context.Context, r restore) (warnings []string, _ error) {
+	path := claim.Path{Keyspace: r.first().GetDatabase().GetKeyspace(), Database: r.into, Tables: r.destinations()}
+	conflicts, err := run.Conflicts(ctx, s.Topo, "", claim.Alters.On(path))
+	for _, c := range conflicts {
+		switch id := c.Holder.GetId(); claim.Mode(c.Held.GetMode()) {
+		case claim.Alters:
+			warnings = append(warnings, "workflow "+id+" fails after the restore; cancel it, and submit it again")
+		case claim.MayRevert:
+			warnings = append(warnings, "workflow "+id+" can no longer be reverted after the restore")
+		}
+	}
+	return warnings, err
 }
 
 func claimsOf(restores []restore) (claims []*claim.Claim) {

@@ -116,7 +116,9 @@ func (s Service) await(ctx context.Context, e entry, resp *controlv1.RestoreDrop
 	if err != nil {
 		return err
 	}
-	if err := apierr.From(w.GetOperation()); err != nil {
+	if err := apierr.From(w.GetOperation()); errcode.Has(err, errcode.NoSuchDropped) {
+		return err
+	} else if err != nil {
 		return fmt.Errorf("%w; the entry stays in the trash, and the same command continues", err)
 	}
 	if w.GetState() != workflowv1.State_STATE_DONE {

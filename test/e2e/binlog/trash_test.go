@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/changes/trash"
 	"github.com/pelorusdb/pelorus/internal/deploy/devcluster"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -44,6 +45,7 @@ func TestInterruptedTrashRestores(t *testing.T) {
 		}
 		step("half refused", ddlLog.refuseOnOneShard)
 		step("cancel", ddlLog.cancelRestore)
+		step("parallel", ddlLog.restoreInParallel)
 		step("purge", ddlLog.purgeDuringRestore)
 		step("killed processes", func(l ddlLog) {
 			l.restoreUnderWrites("killed", func() {
@@ -148,6 +150,7 @@ func (l ddlLog) restoreUnderWrites(table string, fault func()) {
 	for sql, want := range writes {
 		go func() { results <- write(l.t.Context(), sql, want) }()
 	}
+	l.Up() // it restarts the processes that the fault has ended
 	l.t.Log(finish())
 	for range writes {
 		l.must(<-results)
@@ -215,4 +218,29 @@ func (l ddlLog) enableDuringMigration() {
 		return nil
 	}))
 	l.wantOutput("changes binlog enable shop", "enabled the merged binlog")
+}
+
+// restoreInParallel has several restores write the vschema. One of them ends a revert window.
+func (l ddlLog) restoreInParallel() {
+	var ids []string
+	for _, table := range []string{"altered", "second", "third", "fourth"} {
+		l.exec("CREATE TABLE "+table+" (id INT PRIMARY KEY, n INT) SHARD BY (id)",
+			"INSERT INTO "+table+" VALUES (1, 0), (4, 0)")
+		if table == "altered" {
+			l.Pelorus("schema", "apply", keyspace, "--strategy", "online", "--wait",
+				"--sql", "ALTER TABLE altered MODIFY n BIGINT")
+			l.exec("TRUNCATE altered")
+		} else {
+			l.exec("DROP TABLE " + table)
+		}
+		ids = append(ids, l.entryOf(table))
+	}
+	out, err := l.Command(l.t.Context(), "undo", ids[0], "--dry-run").CombinedOutput()
+	if err != nil || !strings.Contains(string(out), "can no longer be reverted") {
+		l.t.Errorf("the dry run does not name the revert window: %v\n%s", err, out)
+	}
+	l.must(fanout.All(len(ids), ids, func(_ int, id string) error {
+		_, err := l.Try("undo", id)
+		return err
+	}))
 }
