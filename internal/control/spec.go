@@ -176,6 +176,9 @@ func (s *Server) reshardNotes(
 			Id: new(run.NewID(k.Name, "reshard", time.Now())), DryRun: new(true),
 			SourceShards: wanted.GetSourceShards(), TargetShards: wanted.GetTargetShards(),
 		})
+		if rpc, ok := errors.AsType[*connect.Error](err); ok {
+			err = cmp.Or(rpc.Unwrap(), err) // without the name of the RPC status
+		}
 		// The plan itself lists the operations that are in the way.
 		if err != nil && !errcode.Has(err, errcode.WorkflowConflict) {
 			add(specv1.NoteKind_NOTE_KIND_WAITING, "the reshard has not passed its checks: "+prose.OneLine(err.Error()))
