@@ -3,6 +3,7 @@ package reshard
 import (
 	"context"
 	"database/sql"
+	"errors"
 	"fmt"
 	"regexp"
 	"strings"
@@ -121,7 +122,24 @@ func (fx *fixture) verifiesRecopiedTable() {
 	fx.awaitSwapped("-40", "smallint")
 	_, err := fx.adminOf("shop/-40").Exec("UPDATE swapped SET n = 1")
 	must(fx.t, err)
-	fx.whileCalling(func() { fx.Pelorus("workflow", "switch-traffic", "shop.split", "--no-verify", "--wait") })
+	locker, err := fx.adminOf("shop/-40").Conn(fx.t.Context())
+	must(fx.t, err)
+	defer locker.Close()
+	_, err = locker.ExecContext(fx.t.Context(), "LOCK TABLES swapped WRITE")
+	must(fx.t, err)
+	fx.whileCalling(func() {
+		switched := make(chan error, 1)
+		go func() {
+			_, err := fx.Try("workflow", "switch-traffic", "shop.split", "--no-verify", "--wait")
+			switched <- err
+		}()
+		// Another table is replaced while the switch compares this one, which follows its precheck.
+		fx.awaitNumber(fx.adminOf("shop/-40"), "SELECT 1 FROM information_schema.processlist WHERE "+
+			"state LIKE 'Waiting for table%' AND info LIKE '%SELECT%swapped%'")
+		_, renameErr := fx.adminOf("shop/-80").Exec("RENAME TABLE indexed TO aside, aside TO indexed")
+		_, unlockErr := locker.ExecContext(fx.t.Context(), "UNLOCK TABLES")
+		must(fx.t, errors.Join(renameErr, unlockErr, <-switched))
+	})
 	if n := fx.count("SELECT SUM(n) FROM swapped"); n != 0 {
 		fx.t.Errorf("%d wrong rows are served", n)
 	}
