@@ -162,7 +162,8 @@ func (l ddlLog) reverseExchanges() {
 	l.awaitSame("SELECT * FROM club.member")
 	// This stands for streams that stop in the middle of an exchange of values.
 	l.must(l.onPrimaries(append(move.UnblockWritesSQL("club", "member"), "UPDATE club.member SET mail = 'a'")...))
-	complete := l.Command(l.t.Context(), "workflow", "complete", "shop.members", "--keep-data", "--wait")
+	complete := l.Command(l.t.Context(), "workflow", "complete", "shop.members", "--keep-data", "--wait",
+		"--discard-late-changes")
 	out, err := complete.CombinedOutput()
 	if err != nil || !strings.Contains(string(out), "its shards have duplicates") {
 		l.t.Errorf("the output lacks a warning:\n%s", out)
