@@ -277,7 +277,7 @@ func (b *builder) call(x *parse.CallStmt) (*plan.Plan, error) {
 // do plans DO like a query whose result is discarded.
 func (b *builder) do(x *parse.DoStmt) (*plan.Plan, error) {
 	// Without a subquery, DO reads no table and any server can evaluate it.
-	if slices.ContainsFunc(x.Exprs, containsQuery) {
+	if slices.ContainsFunc(x.Exprs, containsQuery) || b.usesForeignSequence(x) {
 		return b.read(x)
 	}
 	return b.anyShardPlan(plan.Other, "no table is named"), nil

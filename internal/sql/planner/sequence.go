@@ -88,3 +88,15 @@ func objectQualifier(call *parse.FuncCall, mode parse.Mode) (qualifier string, u
 	}
 	return call.Schema.Name, props.IsStored(call, mode)
 }
+
+// usesForeignSequence reports whether stmt uses a server's sequence outside the session's database.
+func (b *builder) usesForeignSequence(stmt parse.Statement) (found bool) {
+	b.walk(stmt, func(n parse.Node) bool {
+		if call, ok := n.(*parse.FuncCall); ok && props.UsesSequence(call, b.env.Mode) {
+			qualifier, _ := objectQualifier(call, b.env.Mode)
+			found = found || qualifier != "" && qualifier != b.env.Database
+		}
+		return !found
+	})
+	return found
+}
