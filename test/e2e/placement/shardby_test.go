@@ -32,7 +32,7 @@ func TestShardBy(t *testing.T) {
 			f.run("paused gateway", (*fixture).pausedGateway)
 			f.replaceControl()
 			f.run("control node dies", (*fixture).controlDies)
-			f.run("control node dies with two tables", (*fixture).controlDiesInGroup)
+			f.run("control node dies with several tables", (*fixture).controlDiesInGroup)
 			f.run("primary dies", (*fixture).primaryDies)
 		})
 	}
@@ -321,19 +321,22 @@ func (f *fixture) controlDies() {
 	l.check(true)
 }
 
-// controlDiesInGroup kills the control node in the cutover of a parent and its child.
+// controlDiesInGroup kills the control node in the cutover of a parent, its child, and an unrelated
+// table, which has a session of its own.
 func (f *fixture) controlDiesInGroup() {
+	f.create("apart")
 	f.create("m")
 	f.create("n")
 	f.exec("ALTER TABLE n ADD FOREIGN KEY (owner) REFERENCES m (id)")
-	parent, child := f.load("m", 0), f.load("n", 1)
+	parent, child, apart := f.load("m", 0), f.load("n", 1), f.load("apart", 0)
 	for _, step := range []struct{ point, clauses, want string }{
-		{"blocked", "SHARD BY (id), n SHARD BY (owner)", "sharded"},
-		{"swapped", "SHARD BY NONE, n SHARD BY NONE", "unsharded"},
+		{"blocked", "SHARD BY (id), n SHARD BY (owner), apart SHARD BY (id)", "sharded"},
+		{"swapped", "SHARD BY NONE, n SHARD BY NONE, apart SHARD BY NONE", "unsharded"},
 	} {
 		f.fire(inCutover(step.point), "m", step.clauses)
 		<-f.control.exited
-		if step.point == "blocked" { // the agents unblock both tables by themselves
+		if step.point == "blocked" { // the agents unblock all tables by themselves
+			apart.progress()
 			parent.progress()
 			child.progress()
 		}
@@ -341,10 +344,12 @@ func (f *fixture) controlDiesInGroup() {
 		f.awaitState("m", "switched")
 		f.wantPlacement("m", step.want)
 		f.wantPlacement("n", step.want)
+		f.wantPlacement("apart", step.want)
 		f.wantError("INSERT INTO n (owner) VALUES (-1)", "1452")
 	}
 	parent.check(true)
 	child.check(true)
+	apart.check(true)
 }
 
 // primaryDies kills the server of a primary after the decision.
