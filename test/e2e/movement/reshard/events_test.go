@@ -360,7 +360,7 @@ func TestMergeOutlivesEvents(t *testing.T) {
 			fx.losesBinlogs("f_")
 			fx.lateRowsBetweenDrops()
 			fx.waitsForAllSources()
-			fx.expect(3, "reshard switch-traffic shop.r --no-verify --wait", "must be verified")
+			fx.expect(3, "reshard switch-traffic shop.r --tablet-types=replica --wait", "must be verified")
 
 			fx.exec("CREATE TABLE unrouted " + plainColumns)
 			fx.WaitFor("the table to join as an unsharded one", func() error {
@@ -368,7 +368,7 @@ func TestMergeOutlivesEvents(t *testing.T) {
 			})
 			fx.exec("ALTER VSCHEMA ON unrouted ADD VINDEX hash(k)")
 			fx.addTable("late", plainColumns, 100)
-			fx.do("switch-traffic --wait")
+			fx.do("switch-traffic --no-verify --wait")
 			fx.swapSides()
 			must(t, fx.compareTables("", []sourceEvent{{name: "late"}, {name: "unrouted"}}))
 
