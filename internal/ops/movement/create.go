@@ -482,16 +482,12 @@ func (j *Job) dropCreatedTables(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	facts := w.Facts()
-	err = j.Cleanup(ctx, w, m.GetTargets(), "drop the created tables",
+	return j.Cleanup(ctx, w, m.GetTargets(), "drop the created tables",
 		func(ctx context.Context, at int, p *shards.Primary, conn *client.Conn) error {
 			created := createdTables(facts, m, p.Shard)
 			preexisting := tableList(facts, m, factPreexisting+p.Shard)
 			return applier.RemoveTables(ctx, conn, m.GetTargets()[at].GetDatabase(), created, preexisting)
 		})
-	if err != nil {
-		return err
-	}
-	return j.restoreKeysOfKept(ctx, w) // a table that existed before has only been emptied
 }
 
 // createStreams creates the streams on each target. They start at the sources' current positions,

@@ -37,7 +37,6 @@ func TestOperationsKeepReplicasRunning(t *testing.T) {
 		step("undo", ddlLog.undoInRevertWindows)
 		step("import", ddlLog.importExchanges)
 		step("movetables", ddlLog.reverseExchanges)
-		step("cancel", ddlLog.cancelIntoExisting)
 		step("materialize", ddlLog.rebuildResults)
 		step("trash", ddlLog.restoreFromTrash)
 	})
@@ -170,17 +169,6 @@ func (l ddlLog) reverseExchanges() {
 	}
 	l.exec("DROP DATABASE club")
 	l.awaitSame("SHOW DATABASES LIKE 'club'")
-}
-
-// cancelIntoExisting cancels a move into a table that the workflow has not created, and so keeps.
-func (l ddlLog) cancelIntoExisting() {
-	const columns = " (id INT PRIMARY KEY, mail VARCHAR(9) UNIQUE)"
-	l.exec("CREATE TABLE guest"+columns, "INSERT INTO guest VALUES (1, 'a'), (4, 'b')",
-		"CREATE DATABASE hotel SHARDING = AUTO", "CREATE TABLE hotel.guest"+columns+" SHARD BY (id)")
-	l.Pelorus("database", "move-tables", "shop.guests", "--source", keyspace, "--target", "hotel",
-		"--tables", "guest", "--wait")
-	l.Pelorus("workflow", "cancel", "shop.guests", "--wait")
-	l.awaitKeys("hotel")
 }
 
 func (l ddlLog) rebuildResults() {

@@ -39,10 +39,12 @@ func TestInterruptedTrashRestores(t *testing.T) {
 				fx.awaitReplica()
 			})
 		}
-		step("crashes", func(l ddlLog) { l.restoreUnderWrites("crashed", func() {}) })
-		if points, _ := os.ReadDir(filepath.Join(crashes, restores.KindRestore)); len(points) < 14 {
-			l.t.Errorf("the restore has crashed only at %v", points)
-		}
+		step("crashes", func(l ddlLog) {
+			l.restoreUnderWrites("crashed", func() {})
+			if points, _ := os.ReadDir(filepath.Join(crashes, restores.KindRestore)); len(points) < 14 {
+				l.t.Errorf("the restore has crashed only at %v", points)
+			}
+		})
 		step("half refused", ddlLog.refuseOnOneShard)
 		step("cancel", ddlLog.cancelRestore)
 		step("parallel", ddlLog.restoreInParallel)

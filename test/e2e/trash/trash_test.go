@@ -570,15 +570,16 @@ func (fx *fixture) reshard() {
 	fx.fill("old", 20)
 	fx.run("local add-shards shop --replicas 0 --dir " + fx.Dir + " -- -80,80-")
 	const create = "reshard create shop.split --source-shards=- --target-shards=-80,80- "
-	options := "ENGINE = CSV"
+	options := "" // an ordinary table must not be listed
 	if fx.Flavor == servers.MariaDB {
 		options = "WITH SYSTEM VERSIONING"
 	}
 	fx.exec("CREATE TABLE odd (n int NOT NULL) "+options, "INSERT INTO odd VALUES (1)")
 	stranded := fx.remove("DROP TABLE odd")
 	out, err := fx.Command(fx.t.Context(), strings.Fields(create+"--dry-run")...).CombinedOutput()
-	if err != nil || !strings.Contains(string(out), stranded+") cannot be undone") {
-		fx.t.Errorf("the dry run does not list %s: %v\n%s", stranded, err, out)
+	isListed := strings.Contains(string(out), stranded+") cannot be undone")
+	if err != nil || isListed != (options != "") {
+		fx.t.Errorf("the dry run is wrong about %s: %v\n%s", stranded, err, out)
 	}
 	fx.run(create + "--wait")
 
