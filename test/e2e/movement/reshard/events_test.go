@@ -287,7 +287,7 @@ func TestMoveTablesOutlivesEvents(t *testing.T) {
 			fx.runOn(fx.sources, "", "CREATE TABLE _plr_trial_0123456789ab (a INT)")
 			fx.runOn(fx.targets, "", "CREATE TABLE taken (a INT)", "INSERT INTO taken VALUES (1)")
 			load := startModel(t, fx.db, 5000)
-			fx.do("create --source=src --all-tables --no-throttle --wait")
+			fx.expect(0, "database move-tables dst.m --source=src --all-tables --no-throttle --wait")
 
 			fx.do("switch-traffic --tablet-types=replica --wait")
 			fx.runEvents("f_", false)
@@ -351,7 +351,7 @@ func TestMergeOutlivesEvents(t *testing.T) {
 			fx.targets = []*sql.DB{fx.adminOf("shop/-")}
 			fx.runOn(fx.sources, "", "CREATE TABLE _plr_trial_0123456789ab (a INT)")
 			load := startModel(t, fx.db, 5000)
-			fx.do("create --source-shards=-80,80- --target-shards=- --no-throttle --wait")
+			fx.expect(0, "reshard create shop.r --source-shards=-80,80- --target-shards=- --no-throttle --wait")
 			fx.do("verify --wait")
 			fx.do("switch-traffic --tablet-types=replica --wait")
 
@@ -482,7 +482,7 @@ func TestEventsDuringCopy(t *testing.T) {
 			defer locker.Close()
 			_, err = locker.ExecContext(t.Context(), "LOCK TABLES item WRITE") // sorts between f_ and r_
 			must(t, err)
-			fx.do("create --source-shards=- --target-shards=-80,80- --no-throttle")
+			fx.expect(0, "reshard create shop.r --source-shards=- --target-shards=-80,80- --no-throttle")
 			fx.WaitFor("the copy to reach the locked table", func() error {
 				if len(queryAll(fx.sources,
 					"SELECT 1 FROM information_schema.processlist WHERE state LIKE '%metadata lock'")) == 0 {
