@@ -24,7 +24,7 @@ const orders = new Map<string, (d: DatabaseSummary) => number>([
 function Layout({ database: d }: { database: DatabaseSummary }) {
   return (
     <span className="row">
-      <Tag tone={d.spread ? "info" : "plain"}>{d.spread ? "spread" : "compact"}</Tag>
+      <Tag tone={d.spread ? "info" : "plain"}>{d.spread ? "all shards" : "one shard"}</Tag>
       {d.move && <Tag tone="busy">moving</Tag>}
       {d.state !== "serving" && <Tag tone="warn">{d.state}</Tag>}
     </span>
