@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/changes/marker"
 	"github.com/pelorusdb/pelorus/internal/changes/trash"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/topo/dbstate"
 )
 
 // The trash removes the rows of a table before its DROP or TRUNCATE runs, so the archive has two
@@ -179,7 +180,7 @@ func (s statement) ends(first statement) bool {
 	case isInDatabase && s.dropsDatabase:
 		return true
 	case first.restoring != "":
-		return s.restored == first.restoring
+		return s.restored == first.restoring && s.restoreID == first.restoreID
 	case s.altersDatabase:
 		return isInDatabase && (first.dropsDatabase || !first.keeping)
 	case first.dropsDatabase:
@@ -194,8 +195,8 @@ func (s statement) ends(first statement) bool {
 }
 
 // stalledSince returns a time before the beginning of any move into or out of the trash that is
-// unfinished at target. Such a move keeps a redefinition for all writes open. Times are Unix
-// microseconds.
+// unfinished at target. Such a move keeps a redefinition for all writes open, or the operation that
+// drops its database. Times are Unix microseconds.
 func (p *planner) stalledSince(ctx context.Context, keyspace string, period int, target int64) (int64, error) {
 	stopsWrites := func(r *topov1.Redefinition) bool { return r.GetOpen() && r.GetAllWrites() }
 	since := target
@@ -207,7 +208,9 @@ func (p *planner) stalledSince(ctx context.Context, keyspace string, period int,
 		}
 		isStalled := false
 		for _, d := range t.Databases {
-			if d.Keyspace == keyspace && slices.ContainsFunc(d.Redefinitions.GetList(), stopsWrites) {
+			isDropping := d.Record.GetOperation().GetAction() == dbstate.ActionDrop
+			isMoving := isDropping || slices.ContainsFunc(d.Redefinitions.GetList(), stopsWrites)
+			if d.Keyspace == keyspace && isMoving {
 				isStalled = true
 			}
 		}

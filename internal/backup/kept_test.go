@@ -69,7 +69,10 @@ func TestCutsAvoidTrashWork(t *testing.T) {
 		"drop":           keptLog()[:4],
 		"copy":           slices.Delete(keptLog()[:4], 1, 2),
 		"return":         append(keptLog()[:2], marker.ChangeComment+marker.KeysChangeID+" */ "+exchange),
-		"restore":        {trash.RestoringComment + mark, exchange, trash.RestoredComment + mark},
+		"two restores": {
+			trash.RestoringComment + mark, trash.RestoredComment + mark + "2", trash.RestoredComment + mark,
+		},
+		"restore": {trash.RestoringComment + mark, exchange, trash.RestoredComment + mark},
 	} {
 		var k KeptStatements
 		var log []loggedStatement
@@ -92,8 +95,8 @@ func TestCutsAvoidTrashWork(t *testing.T) {
 		for end := range len(texts) + 1 {
 			check(log, end, later, name != "copy" && end > 0 && end < len(texts))
 		}
-		check(log[:1], 2, 2, name == "restore")     // the archive ends in the middle
-		check(log[:1], 2, later, name == "restore") // the work has stalled
+		check(log[:1], 2, 2, strings.Contains(name, "restore"))     // the archive ends in the middle
+		check(log[:1], 2, later, strings.Contains(name, "restore")) // the work has stalled
 		check(log[:len(log)-1], len(texts), later, name != "copy")
 
 		check(log[:2], 2, 2, name != "copy") // the archive ends right after the rename

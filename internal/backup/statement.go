@@ -44,6 +44,8 @@ type statement struct {
 	taken string
 	// restoring and restored have a database at the two marks of a restore from the trash.
 	restoring, restored string
+	// restoreID is the same for the two marks of one restore.
+	restoreID string
 }
 
 // schemaObjects lists the kinds of objects that all shards of a keyspace have alike.
@@ -108,6 +110,9 @@ func readStatement(text string) (s statement, ok bool) {
 	if strings.HasPrefix(text, marker.RelatedComment) {
 		s.restoring = commentValue(text, trash.RestoringComment)
 		s.restored = commentValue(text, trash.RestoredComment)
+		if s.restoring != "" || s.restored != "" {
+			_, s.restoreID, _ = cutComment(text, marker.RelatedComment)
+		}
 		s.takes = strings.HasPrefix(text, marker.RelatedComment+"trash */ RENAME ")
 		if s.takes {
 			if _, tables := objectNames(parseDDL([]byte(text))); len(tables) > 0 {

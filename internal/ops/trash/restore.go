@@ -22,6 +22,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/changes/trash"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/schema/databases"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
@@ -278,8 +279,9 @@ func (s Service) markArchive(ctx context.Context, r restore, comment string) err
 			return fmt.Errorf("connect to shard %s: %w", sh.path(), err)
 		}
 		defer conn.Close()
-		return execAll(ctx, conn,
-			fmt.Sprintf("%s%x */ DROP PROCEDURE IF EXISTS %s._pelorus_note", comment, r.into, flavor.Sidecar))
+		// The name of the procedure pairs the marks of restores that run in one database at once.
+		return execAll(ctx, conn, fmt.Sprintf("%s%x */ DROP PROCEDURE IF EXISTS %s.%s",
+			comment, r.into, flavor.Sidecar, value.Ident(r.holdingDatabase())))
 	})
 }
 

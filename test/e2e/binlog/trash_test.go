@@ -46,6 +46,7 @@ func TestInterruptedTrashRestores(t *testing.T) {
 			}
 		})
 		step("half refused", ddlLog.refuseOnOneShard)
+		step("event", ddlLog.refuseForEvent)
 		step("cancel", ddlLog.cancelRestore)
 		step("parallel", ddlLog.restoreInParallel)
 		step("purge", ddlLog.purgeDuringRestore)
@@ -177,6 +178,19 @@ func (l ddlLog) refuseOnOneShard() {
 	l.exec("DELETE FROM half WHERE id = 2", "UPDATE half SET n = 5")
 	l.Pelorus("undo", "trash", "restore", id)
 	l.wantChildren("half", "1:0,4:5")
+}
+
+func (l ddlLog) refuseForEvent() {
+	l.exec("CREATE TABLE tick (id INT PRIMARY KEY, n INT)", "INSERT INTO tick VALUES (1, 0)",
+		"CREATE PROCEDURE add_tick() INSERT INTO tick VALUES (1, 7)",
+		"CREATE EVENT ticker ON SCHEDULE EVERY 1 DAY STARTS '2037-01-01' DO CALL add_tick()", "TRUNCATE tick")
+	id := l.entryOf("tick")
+	if out := fmt.Sprint(l.Try("undo", "trash", "restore", id)); !strings.Contains(out, "event ticker may write") {
+		l.t.Fatalf("the restore was not refused: %s", out)
+	}
+	l.exec("ALTER EVENT ticker DISABLE")
+	l.Pelorus("undo", "trash", "restore", id)
+	l.wantChildren("tick", "1:0")
 }
 
 func (l ddlLog) cancelRestore() {
