@@ -55,6 +55,15 @@ func hasTrigger(objects []*reshardv1.MovedObject) bool {
 	return slices.ContainsFunc(objects, func(r *reshardv1.MovedObject) bool { return r.GetKind() == stored.Trigger })
 }
 
+// stopsStreamsEarly reports whether a cutover must stop the streams before it changes the routing.
+func stopsStreamsEarly(m *reshardv1.Movement) bool {
+	// Only a reshard makes its sources read-only. Any other source can still run a TRUNCATE, which
+	// a stream would repeat on a target that already takes the application's writes.
+	mayGetLateDDL := move.MovesObjects(m) && !move.Reshards(m)
+	// A stream would fire the triggers for rows that already include their effects.
+	return mayGetLateDDL || hasTriggers(m)
+}
+
 // mayHaveTargetTriggers reports whether a movement's targets may have the triggers of its tables.
 func mayHaveTargetTriggers(m *reshardv1.Movement) bool {
 	return hasTriggers(m) && m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_STOPPED
@@ -107,7 +116,7 @@ func (j *Job) installTriggers(
 		slices.EqualFunc(copied.Objects, plan.Objects, func(a, b *stored.Object) bool { return proto.Equal(a, b) })
 	unchanged := sameObjects && len(plan.Obstacles) == 0
 	changed = j.withUncopied(m, changed)
-	if unchanged && changed.isEmpty() && !hasTriggers(m) {
+	if unchanged && changed.isEmpty() && !stopsStreamsEarly(m) {
 		return nil
 	}
 	m = proto.CloneOf(m)
@@ -127,8 +136,7 @@ func (j *Job) installTriggers(
 	plans := objectPlans{}
 	maps.Copy(plans, j.copiedObjects)
 	maps.Copy(plans, reviewed)
-	if hasTriggers(m) {
-		// A stream would fire the triggers for rows that already include their effects.
+	if stopsStreamsEarly(m) {
 		m.State = reshardv1.MovementState_MOVEMENT_STATE_STOPPED.Enum()
 	}
 	stopped := j.stoppedWrites
@@ -154,7 +162,7 @@ func (j *Job) installTriggers(
 	err = j.Each(ctx, w, m.GetTargets(), "stop the streams and create triggers",
 		func(ctx context.Context, at int, p *shards.Primary, conn *client.Conn) error {
 			// The agents may not have seen the new state yet.
-			if hasTriggers(m) {
+			if stopsStreamsEarly(m) {
 				if err := forEachStream(ctx, conn, m, applier.StopStream); err != nil {
 					return err
 				}
@@ -204,7 +212,8 @@ func partsWithTriggers(m *reshardv1.Movement) []*reshardv1.Movement {
 // restartStreams undoes installTriggers, if it has stopped the streams.
 func (j *Job) restartStreams(ctx context.Context, w *run.Work) error {
 	m, _, err := j.Movement(ctx)
-	if !mayHaveTargetTriggers(m) || err != nil || w.Dry() {
+	wereStopped := m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_STOPPED && stopsStreamsEarly(m)
+	if !wereStopped || err != nil || w.Dry() {
 		return err
 	}
 	return j.startStreams(ctx, w)
