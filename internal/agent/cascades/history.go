@@ -50,6 +50,16 @@ func (s *Service) KnewAllKeys(limit time.Time) time.Time {
 	return time.Time{}
 }
 
+// FirstKnewAllKeys is like KnewAllKeys for the earliest such time from limit on.
+func (s *Service) FirstKnewAllKeys(limit time.Time) time.Time {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if i, _ := slices.BinarySearchFunc(s.readings, limit, time.Time.Compare); i < len(s.readings) {
+		return s.readings[i]
+	}
+	return time.Time{}
+}
+
 // rememberKeys brings keyTable up to date. keys has just been read with conn.
 func (s *Service) rememberKeys(ctx context.Context, conn *client.Conn, keys []foreignKey) error {
 	// Most servers never have a key, and should not pay for this after each DDL statement.

@@ -107,7 +107,7 @@ func (s *Service) ReadPart(
 	if err != nil {
 		return fmt.Errorf("read the rows that foreign keys changed: %w", err)
 	}
-	return out.Send(&undov1.ReadPartResponse{Unrecorded: unrecorded})
+	return out.Send(&undov1.ReadPartResponse{Unrecorded: append(unrecorded, r.suspects...)})
 }
 
 // partReader decodes the rows of one transaction.
@@ -119,6 +119,8 @@ type partReader struct {
 	triggers cascades.Triggers
 	// end is the position after the transaction, once that has been found.
 	end event.Coordinates
+	// suspects has the tables that may have had a cascading key of which no definition remains.
+	suspects []string
 	// successors has a session for each entry of ReadPartRequest.defined_on.
 	successors map[string]*client.Conn
 }

@@ -25,6 +25,9 @@ import (
 
 // TraceTables implements the API. A server has no ID that stays with a table through a migration or
 // a move, so it reads the rest of the binlog.
+//
+// A request with only a position continues an earlier one, which may have read further. The names
+// at that position are thus uncertain, so a change counts even if a later one reverses it.
 func (s *Service) TraceTables(
 	ctx context.Context, request *connect.Request[undov1.TraceTablesRequest],
 ) (*connect.Response[undov1.TraceTablesResponse], error) {
@@ -54,8 +57,9 @@ func (s *Service) TraceTables(
 
 	var traces []*trace
 	var isLater bool
+	continues := req.Since == nil && req.Gtid == nil
 	restart := func() error {
-		isLater = false
+		isLater = continues
 		traces = nil
 		for _, t := range req.GetTables() {
 			traces = append(traces, newTrace(t, names))
@@ -70,6 +74,9 @@ func (s *Service) TraceTables(
 		if isLater {
 			for _, statement := range txn.Statements {
 				follow(traces, statement)
+				if continues && slices.ContainsFunc(traces, func(t *trace) bool { return t.describe() != "" }) {
+					return errEnough
+				}
 			}
 		}
 		return nil
@@ -99,7 +106,12 @@ func startOfTrace(ctx context.Context, conn *client.Conn, req *undov1.TraceTable
 	for len(files) > 1 && files[0].last.Before(req.GetSince().AsTime()) {
 		files = files[1:]
 	}
-	from, _, err := files[0].start(conn.IsMariaDB())
+	from, created, err := files[0].start(conn.IsMariaDB())
+	lacksEarlier := files[0].first.IsZero() && from.String() != ""
+	if lacksEarlier && created.After(req.GetSince().AsTime()) {
+		return from, connect.NewError(connect.CodeFailedPrecondition,
+			fmt.Errorf("the binlog begins at %s, after the transaction", created.UTC().Format(time.RFC3339)))
+	}
 	return from, err
 }
 

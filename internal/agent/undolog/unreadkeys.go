@@ -12,6 +12,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/cascades"
 	"github.com/pelorusdb/pelorus/internal/changes/tailer"
+	"github.com/pelorusdb/pelorus/internal/changes/trash"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/dump"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -29,7 +30,7 @@ import (
 const visibilityDelay = time.Minute
 
 // unreadKeys returns the cascading keys that were created before the transaction, and after the
-// recorder had last read all keys. It may return older ones too.
+// recorder had last read all keys. It may return older ones too. It sets r.suspects.
 func (r *partReader) unreadKeys(conn *client.Conn, later func() (losses, error)) ([]cascades.Key, error) {
 	files, err := listFiles(r.ctx, conn)
 	if err != nil {
@@ -55,10 +56,74 @@ func (r *partReader) unreadKeys(conn *client.Conn, later func() (losses, error))
 		keys, err := r.keysDeclaredSince(conn, files[first])
 		// A restored server cannot send the files from before it got its position.
 		isGone := errors.Is(err, dump.ErrPurged) || errors.Is(err, os.ErrNotExist)
+		if err == nil {
+			return keys, r.findSuspects(conn, files[first], files[own])
+		}
 		if !isGone || first == own {
-			return keys, err
+			return nil, err
 		}
 	}
+}
+
+// findSuspects covers the keys whose DDL precedes first, the oldest file that was searched. The
+// recorder knows each that still existed when it next read all keys. Any other was removed before
+// that, by a statement after the transaction in the file own.
+func (r *partReader) findSuspects(conn *client.Conn, first, own file) error {
+	before, created, err := first.start(conn.IsMariaDB())
+	if isComplete := before.String() == ""; err != nil || isComplete {
+		return err
+	}
+	read := r.cfg.Cascades.FirstKnewAllKeys(created.Add(visibilityDelay))
+	isKnownAt := func(at time.Time) bool { return !read.IsZero() && at.After(read) }
+	if isKnownAt(own.first) {
+		return nil
+	}
+	from, _, err := own.start(conn.IsMariaDB())
+	if err != nil {
+		return err
+	}
+	end, err := dump.End(r.ctx, conn)
+	if err != nil {
+		return err
+	}
+	visit := func(txn *tailer.Txn[struct{}]) error {
+		isLater := txn.More || r.end.Before(txn.End())
+		if !isLater || isKnownAt(txn.Time) {
+			return nil
+		}
+		for _, s := range txn.Statements {
+			r.suspects = append(r.suspects, mayLoseKeys(s)...)
+		}
+		return nil
+	}
+	cfg := tailer.Config[struct{}]{From: from, Decode: skipRows}
+	return scan(r.ctx, r.Service, cfg, end, visit, func() error { return nil })
+}
+
+// mayLoseKeys returns the tables, as "database.table" or "database.*", whose foreign keys a
+// statement may have removed. Migrations and the trash remove a table by renaming it.
+func mayLoseKeys(s tailer.Statement) (tables []string) {
+	x := ddlOf(s)
+	if x == nil || x.Object != "TABLE" {
+		for _, database := range dropsKeysIn(s) {
+			tables = append(tables, database+".*")
+		}
+		return tables
+	}
+	dropsKey := slices.ContainsFunc(x.Clauses, func(clause parse.AlterClause) bool {
+		drop, ok := clause.(*parse.DropClause)
+		return ok && (drop.Part == parse.PartForeignKey || drop.Part == parse.PartConstraint)
+	})
+	if removesTable := x.OrReplace || x.Verb == "DROP" || x.Verb == "RENAME"; !dropsKey && !removesTable {
+		return nil
+	}
+	for _, t := range x.Tables {
+		database := cmp.Or(t.Schema.Name, s.Database)
+		if database != flavor.Sidecar && !trash.IsHoldingDatabase(database) && !reserved.IsHelperTable(t.Name.Name) {
+			tables = append(tables, database+"."+t.Name.Name)
+		}
+	}
+	return tables
 }
 
 // keysDeclaredSince returns the cascading keys from the DDL between the start of a file and the

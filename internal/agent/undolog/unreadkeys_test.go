@@ -34,3 +34,17 @@ func TestDeclaredKeys(t *testing.T) {
 		}
 	}
 }
+
+func TestMayLoseKeys(t *testing.T) {
+	for text, want := range map[string]string{
+		"ALTER TABLE c DROP CONSTRAINT k": "[db.c]",
+		"ALTER TABLE c DROP a, ADD b INT": "[]",
+		"CREATE TABLE c (a INT)":          "[]",
+		"DROP TABLE x.c, _pelorus.c":      "[x.c]",
+		"DROP DATABASE x":                 "[x.*]",
+	} {
+		if got := fmt.Sprint(mayLoseKeys(tailer.Statement{Database: "db", Text: text})); got != want {
+			t.Errorf("%s: got %s, want %s", text, got, want)
+		}
+	}
+}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/ddlv1"
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/admit"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
@@ -79,6 +80,12 @@ func (r *Runner) runJournaled(q Statement, fill func(workflow string) error) (Ou
 		MayHaveTemporary: r.back.Tx.HasCreatedTemporary(), Fill: fill, Progress: &state.progress,
 		HasBinlog:     func(keyspace string) bool { return q.Snapshot.Binlogs[keyspace] != nil },
 		AllowBlocking: r.vars.DDLStrategy().AllowBlocking,
+	}
+	st.Swaps = func(database string) []*topov1.TableSwap {
+		if db := r.meta.Targets.Current().Databases[database]; db != nil {
+			return db.Redefinitions.GetSwaps()
+		}
+		return nil
 	}
 	hidesRows := r.ChangesUnreadable(q.Plan)
 	st.MayNotRead = hidesRows || slices.ContainsFunc(q.Plan.Needs, func(n plan.Need) bool {

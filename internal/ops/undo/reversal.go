@@ -68,6 +68,8 @@ type reversal struct {
 	// keptChanges is UndoRequest.keep_trigger_changes.
 	keptChanges []string
 	catalogs    *catalogs
+	// checkNames is the result of guardNames.
+	checkNames func(context.Context) error
 
 	reports []*undov1.TableUndo
 	notes   []string
@@ -149,6 +151,9 @@ func (r *reversal) run(ctx context.Context) error {
 		if err := check.run(ctx, r.session); err != nil {
 			return fmt.Errorf("check foreign key %s of %s: %w", check.name, check.child, err)
 		}
+	}
+	if err := r.checkNames(ctx); err != nil {
+		return err
 	}
 	r.noteFiredTriggers()
 	return r.session.execAll(ctx, "COMMIT")

@@ -120,8 +120,9 @@ func (s *Service) reverse(
 	ctx context.Context, c *cluster, parts undo.Parts, req *undov1.UndoRequest, res *undov1.UndoResponse,
 ) error {
 	tables, unrecorded, err := c.readImages(ctx, parts)
+	checkNames := func(context.Context) error { return nil }
 	if err == nil && !req.GetByName() {
-		err = c.trace(ctx, parts, tables)
+		checkNames, err = s.guardNames(ctx, c, parts, tables)
 	}
 	if err != nil {
 		return err
@@ -151,7 +152,7 @@ func (s *Service) reverse(
 		r := &reversal{
 			tables: tables, onConflict: req.GetOnConflict(), dryRun: req.GetDryRun() || incomplete != nil,
 			shown:       min(cmp.Or(int(req.GetShownRows()), defaultShown), maxShownRows),
-			keptChanges: req.GetKeepTriggerChanges(), catalogs: c.newCatalogs(),
+			keptChanges: req.GetKeepTriggerChanges(), catalogs: c.newCatalogs(), checkNames: checkNames,
 		}
 		if r.session, err = openSession(ctx, s.Gateways, req.GetId()); err != nil {
 			return err

@@ -17,6 +17,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/ddlv1"
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/rowdata"
 	"github.com/pelorusdb/pelorus/internal/changes/marker"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -148,6 +149,8 @@ type Statement struct {
 	// HasBinlog, if set, reports whether a keyspace has a merged binlog. Direct then does not keep
 	// a statement on several shards out of the journal.
 	HasBinlog func(keyspace string) bool
+	// Swaps, if set, returns the swaps of a database, so that most renames need not read etcd.
+	Swaps func(database string) []*topov1.TableSwap
 	// AtHome is true for TRUNCATE of an unsharded table, which only the shard with its rows runs.
 	// It is left to the caller unless those go to the trash.
 	AtHome bool

@@ -97,6 +97,9 @@ func (x *execution) run(ctx context.Context) (*Result, error) {
 				return &Result{}, err
 			}
 		}
+		if err := d.carrySwaps(ctx); err != nil {
+			return nil, err
+		}
 		return &Result{Remaining: d.SQL, Redefined: redefinitionFences(d.redefined())}, nil
 	}
 	if x.NotUTF8 && !x.hasASCIINames() {
@@ -112,6 +115,9 @@ func (x *execution) run(ctx context.Context) (*Result, error) {
 	}
 	if done, err := x.delegate(ctx, d); done || err != nil {
 		return &Result{Notices: d.Warnings}, err
+	}
+	if err := d.carrySwaps(ctx); err != nil {
+		return nil, err
 	}
 	return x.journal(ctx, d)
 }

@@ -1,0 +1,82 @@
+package ddljournal
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+)
+
+// carrySwaps must precede a statement that can give the rows of a table another name. Gateways know
+// a migration's copy only by its name, so it records a swap for the new names if any of the
+// statement's tables has one. See docs/design/schema-changes.md.
+func (d *decision) carrySwaps(ctx context.Context) error {
+	x := d.x
+	var tables []name
+	for _, o := range x.objects {
+		if o.Kind == ddl.TableKind && o.IsTarget && d.before.VSchema.Database(o.Database) != nil {
+			tables = append(tables, d.nameOf(o))
+		}
+	}
+	if mayRename := x.ddl.Verb == "RENAME" || x.ddl.Verb == "ALTER"; !mayRename || len(tables) < 2 {
+		return nil
+	}
+	names := byDatabase(tables)
+	limited, cancel := x.runner.Topo.WithTimeout(ctx, topoTimeout, 5*len(names))
+	defer cancel()
+	hasCopy := false
+	for database, tables := range names {
+		swaps, err := x.swapsOf(limited, database)
+		if err != nil {
+			return x.withoutEtcd(err)
+		}
+		hasCopy = hasCopy || slices.ContainsFunc(swaps, func(swap *topov1.TableSwap) bool {
+			if swap.Table == nil { // it covers every name, but only in its own database
+				return len(names) > 1
+			}
+			return slices.ContainsFunc(tables, func(t string) bool { return strings.EqualFold(t, swap.GetTable()) })
+		})
+	}
+	if !hasCopy {
+		return nil
+	}
+	// The swap of a name that no table has counts for all tables, so it must not be renewed.
+	if x.ddl.Verb == "RENAME" {
+		tables = nil
+		for i, table := range x.ddl.Tables {
+			n := d.nameOf(ddl.Object{Database: cmp.Or(table.Schema.Name, x.Database), Name: table.Name.Name})
+			tables = slices.DeleteFunc(tables, func(other name) bool { return other == n })
+			if isNewName := i%2 == 1; isNewName && names[n.Database] != nil {
+				tables = append(tables, n)
+			}
+		}
+	} else if ddl.Renames(x.ddl) {
+		tables = tables[1:]
+	}
+	var changes []gatewayfence.Change
+	for database, tables := range byDatabase(tables) {
+		if err := x.runner.Topo.RecordSwap(limited, database, tables); err != nil {
+			return x.withoutEtcd(err)
+		}
+		// Without tables, the fence waits for no statement.
+		changes = append(changes, gatewayfence.Change{Database: database, Redefined: true})
+	}
+	fencing, stop := context.WithTimeout(x.Interrupt, gatewayfence.ApplyTimeout)
+	defer stop()
+	return x.client.Fence(fencing, changes...)
+}
+
+func (x *execution) swapsOf(ctx context.Context, database string) ([]*topov1.TableSwap, error) {
+	if x.Swaps != nil {
+		return x.Swaps(database), nil
+	}
+	db, err := x.runner.Topo.Database(ctx, database)
+	if err != nil {
+		return nil, err
+	}
+	return db.Redefinitions.GetSwaps(), nil
+}
