@@ -172,6 +172,9 @@ type Statement struct {
 type Progress struct {
 	began    time.Time
 	restarts int
+	// carried has each database's generation after carrySwaps. Its fence makes a gateway plan the
+	// statement again, which must not record the same swaps once more.
+	carried map[string]uint64
 	// lockWait is the session's lock_wait_timeout, or nil until a wait needs it.
 	lockWait *time.Duration
 	// keepFailures has the reason of each attempt that could not put the tables into the trash.

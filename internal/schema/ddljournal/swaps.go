@@ -35,6 +35,9 @@ func (d *decision) carrySwaps(ctx context.Context) error {
 			return x.withoutEtcd(err)
 		}
 		hasCopy = hasCopy || slices.ContainsFunc(swaps, func(swap *topov1.TableSwap) bool {
+			if swap.GetGeneration() <= x.Progress.carried[database] {
+				return false
+			}
 			if swap.Table == nil { // it covers every name, but only in its own database
 				return len(names) > 1
 			}
@@ -64,6 +67,14 @@ func (d *decision) carrySwaps(ctx context.Context) error {
 		}
 		// Without tables, the fence waits for no statement.
 		changes = append(changes, gatewayfence.Change{Database: database, Redefined: true})
+	}
+	x.Progress.carried = map[string]uint64{}
+	for database := range names {
+		db, err := x.runner.Topo.Database(limited, database)
+		if err != nil {
+			return x.withoutEtcd(err)
+		}
+		x.Progress.carried[database] = db.Generation
 	}
 	fencing, stop := context.WithTimeout(x.Interrupt, gatewayfence.ApplyTimeout)
 	defer stop()

@@ -44,7 +44,8 @@ func (fx fixture) renamedCopy() {
 			fx.t.Errorf("the old snapshot of %s has %d rows: %v", database, n, err)
 		}
 		fx.must(tx.Rollback())
-		fx.Pelorus("schema", "apply", database, "--wait", "--sql", "RENAME TABLE renamed TO final")
+		fx.Pelorus("schema", "apply", database, "--wait", "--sql", "RENAME TABLE renamed TO locked")
+		fx.exec(in("LOCK TABLES $.locked WRITE"), in("ALTER TABLE $.locked RENAME TO $.final"), "UNLOCK TABLES")
 		fx.wantRows(fx.rows("SELECT 20"), in("SELECT COUNT(*) FROM $.final"))
 	}
 }
