@@ -170,6 +170,9 @@ func (s Service) RestoreDropped(
 		if err != nil {
 			return nil, err
 		}
+		if err := s.checkEvents(ctx, r, r.destinations()); err != nil {
+			return nil, err
+		}
 		ended, err := s.endedWork(ctx, r)
 		if err != nil {
 			return nil, err

@@ -4,19 +4,12 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
-	"connectrpc.com/connect"
-
-	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
@@ -49,7 +42,7 @@ func (s Service) stopWrites(ctx context.Context, w *run.Work) error {
 			if err := s.addParents(ctx, l, unwritable); err != nil {
 				return err
 			}
-			return s.checkEvents(ctx, l, unwritable[r.into])
+			return l.awaitRunningEvents(ctx)
 		})
 	})(ctx, w)
 	if err == nil {
@@ -61,6 +54,9 @@ func (s Service) stopWrites(ctx context.Context, w *run.Work) error {
 			if err := s.prepare(ctx, r, true); err != nil {
 				return err
 			}
+			if err := s.checkEvents(ctx, r, unwritable[r.into]); err != nil {
+				return err
+			}
 			return s.withLogging(ctx, w, r, func(l logging) error { return l.checkReplaceable(ctx) })
 		})(ctx, w)
 	}
@@ -69,25 +65,6 @@ func (s Service) stopWrites(ctx context.Context, w *run.Work) error {
 		_ = s.resumeWrites(ctx, w) // otherwise a later step or the rollback does it
 	}
 	return permanentIfRefusal(err)
-}
-
-// checkEvents refuses to log the rows while a scheduled event may write one of the tables. Gateways
-// cannot hold its writes, which a replica would apply to rows that the server does not have yet.
-func (s Service) checkEvents(ctx context.Context, l logging, tables []string) error {
-	return fanout.All(fanout.Shards, l.shards, func(_ int, sh *shard) error {
-		code, err := s.Agents.Agent(sh.primary).ReadObjects(ctx,
-			connect.NewRequest(&tabletv1.ReadObjectsRequest{Database: &l.db.DBName}))
-		if err != nil {
-			return fmt.Errorf("read the events of %s on %s: %w", l.into, sh.path(), err)
-		}
-		names := stored.EventsUsing(code.Msg.GetObjects(), l.db.DBName, tables)
-		if len(names) == 0 {
-			return nil
-		}
-		return errcode.New(errcode.DroppedUnavailable, l.id(), "event "+strings.Join(names, ", ")+
-			" may write its tables or their parents meanwhile, which would stop the replicas of the merged binlog; "+
-			"run ALTER EVENT ... DISABLE, let a running execution end, restore, and enable the event again")
-	})
 }
 
 // hold stops the writes of unwritable, and all statements on logged. A TRUNCATE or CREATE TABLE in

@@ -185,7 +185,8 @@ func (l ddlLog) refuseForEvent() {
 		"CREATE PROCEDURE add_tick() INSERT INTO tick VALUES (1, 7)",
 		"CREATE EVENT ticker ON SCHEDULE EVERY 1 DAY STARTS '2037-01-01' DO CALL add_tick()", "TRUNCATE tick")
 	id := l.entryOf("tick")
-	if out := fmt.Sprint(l.Try("undo", "trash", "restore", id)); !strings.Contains(out, "event ticker may write") {
+	out := fmt.Sprint(l.Try("undo", "trash", "restore", id, "--dry-run"))
+	if !strings.Contains(out, "event ticker may write") {
 		l.t.Fatalf("the restore was not refused: %s", out)
 	}
 	l.exec("ALTER EVENT ticker DISABLE")
