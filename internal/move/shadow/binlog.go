@@ -31,6 +31,10 @@ type entry struct {
 	key            move.Key
 	updated        bool
 	cascadesUpdate bool
+	// route is set for a row of a route's parent, whose referenced values are in key. startsCascade
+	// is true for a delete that may have removed rows of another such table.
+	route         *route
+	startsCascade bool
 	// bookkeeping is true for a row of move.StreamTable. drain is its epoch if it was inserted.
 	bookkeeping bool
 	drain       uint64
@@ -44,6 +48,7 @@ type decoder struct {
 	source  *move.Table
 	key     []int
 	parents []*parent
+	routes  []*route
 	// hasOtherShards is true if a row with original values can move to another shard.
 	hasOtherShards bool
 	// hasDeleted is true once the current statement has deleted a row of the table. leaving counts
@@ -61,7 +66,7 @@ func (s *stream) openTailer(ctx context.Context, from gtid.Position, id uint32) 
 	}
 	if p := s.plan; p != nil {
 		*d = decoder{
-			source: p.scan, key: positions(p.scan, p.scan.KeyColumns()), parents: s.parents,
+			source: p.scan, key: positions(p.scan, p.scan.KeyColumns()), parents: s.parents, routes: s.ancestry.routes,
 			hasOtherShards: p.keep && len(s.GetShards()) > 1,
 		}
 	}
@@ -105,9 +110,8 @@ func (d *decoder) decode(decoded []entry, rows *event.Rows) (all []entry, size i
 				d.discardFalseMoves(all)
 			}
 		}
-	// A new parent row has no children yet, so an insert cannot cascade.
-	case rows.Change != event.Insert:
-		if all, err = decodeParentRows(all, d.parents, rows); err != nil {
+	default:
+		if all, err = d.decodeParentRows(all, rows); err != nil {
 			return nil, 0, err
 		}
 	}
@@ -207,6 +211,8 @@ type batch struct {
 	drains []uint64
 	// lineage tells which of the keys now belong to other rows.
 	lineage *lineage
+	// cascades is true if a delete may have cascaded through other tables.
+	cascades bool
 }
 
 func newBatch() *batch { return &batch{seen: map[string]bool{}, lineage: newLineage()} }
@@ -236,7 +242,7 @@ func (s *stream) collectNext(ctx context.Context, b *batch) ([]tailer.Txn[[]entr
 		// forever.
 		s.unsaved = s.unsaved || !slices.ContainsFunc(txn.Rows, func(e entry) bool { return e.bookkeeping })
 	}
-	return txns, nil
+	return txns, s.collectCascades(ctx, b, txns)
 }
 
 func (s *stream) collect(ctx context.Context, b *batch, e entry) error {
@@ -244,7 +250,7 @@ func (s *stream) collect(ctx context.Context, b *batch, e entry) error {
 	switch {
 	case e.drain != 0:
 		b.drains = append(b.drains, e.drain)
-	case e.bookkeeping:
+	case e.bookkeeping, e.route != nil:
 	case e.parent != nil:
 		children, err := s.queryKeys(ctx, s.conn, e.parent.childrenSQL(s.plan, e))
 		if err != nil {
@@ -263,6 +269,11 @@ func (s *stream) collect(ctx context.Context, b *batch, e entry) error {
 		// An update of the key removes one row from the target and adds another.
 		keys = []move.Key{e.row.before, e.row.after}
 	}
+	s.addKeys(b, keys)
+	return nil
+}
+
+func (s *stream) addKeys(b *batch, keys []move.Key) {
 	for _, k := range keys {
 		if k == nil {
 			continue
@@ -274,7 +285,6 @@ func (s *stream) collect(ctx context.Context, b *batch, e entry) error {
 			b.seen[id], b.keys = true, append(b.keys, k)
 		}
 	}
-	return nil
 }
 
 // rotates reports whether a statement adds or removes partitions or their rows.
@@ -303,14 +313,15 @@ func (s *stream) applyStatement(ctx context.Context, q tailer.Statement, b *batc
 			continue
 		}
 		// The cutover checks for such a key too, but it may have been dropped again by then.
-		_, hidesChanges := s.plan.hiddenCascade(addedKeys(q, x.ParentTable))
+		_, cannotFollow := s.plan.findRoutes(addedKeys(q, x.ParentTable))
 		// No server enforces a gained key yet, so its parent can be truncated or dropped.
 		breaksGainedKey := !x.cascades && !x.survives(q)
-		if hidesChanges || breaksGainedKey {
+		if cannotFollow != nil || breaksGainedKey {
 			return fmt.Errorf("%w: DDL has changed table %s, the parent of foreign key %s", ErrAltered,
 				x.ParentTable, x.Name)
 		}
 	}
+	s.noteAncestorDDL(q)
 	if !copier.Affects(q, s.GetDatabase(), s.GetTable()) {
 		return nil
 	}

@@ -124,6 +124,9 @@ func CheckCopy(
 	if err := p.checkFollow(all); err != nil {
 		return err
 	}
+	if _, err := loadRoutes(ctx, conn, p, all); err != nil {
+		return err
+	}
 	if err := checkNumbering(ctx, conn, c, p); err != nil {
 		return err
 	}
@@ -237,11 +240,8 @@ func (p *plan) checkFollow(all []catalog.Reference) error {
 	if err := p.follow(); err != nil {
 		return err
 	}
-	if x, hidden := p.hiddenCascade(all); hidden {
-		return needsBlock("cascades reach table " + x.ParentTable + ", the parent of foreign key " + x.Name +
-			", and the binlog does not show them")
-	}
-	return nil
+	_, err := p.findRoutes(all)
+	return err
 }
 
 // checkNumbering returns an error if the new AUTO_INCREMENT values need a table that does not

@@ -92,32 +92,6 @@ func (p *plan) findLinks() error {
 	return nil
 }
 
-// hiddenCascade returns a link whose parent can change without a trace in the binlog, because that
-// change is itself a cascade. all has the keys of the whole database.
-func (p *plan) hiddenCascade(all []catalog.Reference) (link, bool) {
-	for _, x := range p.links {
-		followsDeletes := !x.cascades || catalog.ChangesChildren(x.OnDelete)
-		followsUpdates := !x.cascades || catalog.ChangesChildren(x.OnUpdate)
-		isReferenced := func(name string) bool {
-			return slices.ContainsFunc(x.ParentColumns, func(c string) bool { return strings.EqualFold(c, name) })
-		}
-		for _, k := range all {
-			if k.ChildTable != x.ParentTable {
-				continue
-			}
-			deletes := k.OnDelete == catalog.Cascade
-			changesColumns := k.OnDelete == "SET NULL" || catalog.ChangesChildren(k.OnUpdate)
-			updates := changesColumns && slices.ContainsFunc(k.Columns, isReferenced)
-			hidesDelete := deletes && followsDeletes
-			hidesUpdate := updates && followsUpdates
-			if hidesDelete || hidesUpdate {
-				return x, true
-			}
-		}
-	}
-	return link{}, false
-}
-
 // parent is the other table of a link.
 type parent struct {
 	link
@@ -128,17 +102,23 @@ type parent struct {
 
 func loadParents(ctx context.Context, conn *client.Conn, p *plan) (out []*parent, _ error) {
 	for _, x := range p.links {
-		t, err := tabledef.LoadOne(ctx, conn, p.source.Database, x.ParentTable)
-		if err != nil {
+		loaded := &parent{link: x}
+		if err := loaded.load(ctx, conn, p.source.Database); err != nil {
 			return nil, err
 		}
-		referenced := positions(t, x.ParentColumns)
-		if slices.Contains(referenced, -1) {
-			return nil, fmt.Errorf("%w: its parent %s has lost a column of foreign key %s", ErrAltered, t.Name, x.Name)
-		}
-		out = append(out, &parent{link: x, table: t, referenced: referenced})
+		out = append(out, loaded)
 	}
 	return out, nil
+}
+
+func (x *parent) load(ctx context.Context, conn *client.Conn, database string) (err error) {
+	if x.table, err = tabledef.LoadOne(ctx, conn, database, x.ParentTable); err != nil {
+		return err
+	}
+	if x.referenced = positions(x.table, x.ParentColumns); slices.Contains(x.referenced, -1) {
+		return fmt.Errorf("%w: its parent %s has lost a column of foreign key %s", ErrAltered, x.ParentTable, x.Name)
+	}
+	return nil
 }
 
 // positionsIn defines the referenced columns of a table map, and returns their positions. The
@@ -206,20 +186,38 @@ func (x *parent) refersToPrimaryKey() bool {
 	})
 }
 
-// decodeParentRows adds entries for deleted parent rows and for changed referenced values.
-func decodeParentRows(all []entry, parents []*parent, rows *event.Rows) ([]entry, error) {
-	parents = slices.DeleteFunc(slices.Clone(parents), func(x *parent) bool { return !isTable(x.table, rows.Table) })
-	if len(parents) == 0 {
+// decodeParentRows adds entries for deleted parent rows and for changed referenced values, and
+// those of the routes.
+func (d *decoder) decodeParentRows(all []entry, rows *event.Rows) (_ []entry, err error) {
+	// A new parent row has no children yet, so an insert cannot cascade.
+	parents := slices.DeleteFunc(slices.Clone(d.parents), func(x *parent) bool {
+		return rows.Change == event.Insert || !isTable(x.table, rows.Table)
+	})
+	var routeDecoders []func([]entry) ([]entry, error)
+	for _, r := range d.routes {
+		if isTable(r.table, rows.Table) {
+			decode, err := r.rowDecoder(rows)
+			if err != nil {
+				return nil, err
+			}
+			routeDecoders = append(routeDecoders, decode)
+		}
+	}
+	if len(parents)+len(routeDecoders) == 0 {
 		return all, nil
 	}
 	referenced := make([][]int, len(parents))
 	for i, x := range parents {
-		var err error
 		if referenced[i], err = x.positionsIn(rows.Table); err != nil {
 			return nil, err
 		}
 	}
 	for rows.Next() {
+		for _, decode := range routeDecoders {
+			if all, err = decode(all); err != nil {
+				return nil, err
+			}
+		}
 		for i, x := range parents {
 			before, after, err := keysOf(rows, referenced[i])
 			if err != nil {

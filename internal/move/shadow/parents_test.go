@@ -51,8 +51,8 @@ func TestAlteredParent(t *testing.T) {
 		})
 		for _, sql := range []string{
 			"TRUNCATE p", "ALTER TABLE p DROP PRIMARY KEY", "ALTER TABLE p MODIFY id bigint",
-			"ALTER TABLE p ADD FOREIGN KEY (a) REFERENCES p (id) ON DELETE CASCADE",
-			"ALTER TABLE p ADD up int REFERENCES p (id) ON DELETE CASCADE",
+			"ALTER TABLE p ADD FOREIGN KEY (a) REFERENCES t (id) ON DELETE CASCADE",
+			"ALTER TABLE p ADD up int REFERENCES t (id) ON DELETE CASCADE",
 		} {
 			run(sql, dropsKey, func(f *fixture) {
 				f.in("online", sql)

@@ -3,6 +3,7 @@ package shadow
 import (
 	"context"
 	"slices"
+	"strings"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -177,12 +178,13 @@ func (s *stream) differing(ctx context.Context, conn *client.Conn, condition str
 	return s.queryKeys(ctx, conn, "SELECT "+p.sourceKey()+from+" WHERE "+condition+" AND NOT ("+equal+")")
 }
 
-// extra returns the keys of the selected target rows that the source lacks.
+// extra returns the keys of the selected target rows that the source lacks or that lost a parent.
 func (s *stream) extra(ctx context.Context, conn *client.Conn, condition string) ([]move.Key, error) {
 	p := s.plan
+	isStale := append(p.lostParentConditions(), p.key[0].from.in(sourceAlias)+" IS NULL")
 	return s.queryKeys(ctx, conn, "SELECT "+p.targetKey()+" FROM "+aliased(p.target, "t")+" LEFT JOIN "+
-		aliased(p.source, sourceAlias)+" ON "+p.findSource()+" WHERE "+condition+" AND "+
-		p.key[0].from.in(sourceAlias)+" IS NULL")
+		aliased(p.source, sourceAlias)+" ON "+p.findSource()+" WHERE "+condition+" AND ("+
+		strings.Join(isStale, " OR ")+")")
 }
 
 // verifyChunks compares the next chunks. Rows differ if their changes are still pending, or if a
@@ -193,6 +195,7 @@ func (s *stream) verifyChunks(ctx context.Context) error {
 	find := s.differing
 	inKeys := s.plan.inSource
 	next := VerifyExtra
+	searches := s.ancestry.searches
 	if s.progress.Phase == VerifyExtra {
 		t, alias, find, next = s.plan.scanTarget, "t", s.extra, Ready
 		inKeys = func(keys []move.Key) string { return s.plan.inTarget("t", keys) }
@@ -218,7 +221,8 @@ func (s *stream) verifyChunks(ctx context.Context) error {
 			return err
 		}
 	}
-	if phase := s.progress.Phase; phase != Copy { // a TRUNCATE restarts the copy
+	// A TRUNCATE restarts the copy, and a cascade can restart the pass.
+	if s.progress.Phase != Copy && s.ancestry.searches == searches {
 		for _, ch := range chunks {
 			s.progress.advance(ch.Upto, ch.rows, next)
 		}

@@ -189,8 +189,8 @@ func TestRefusals(t *testing.T) {
 			{table + "; CREATE TABLE c (p int, CONSTRAINT fk FOREIGN KEY (p) REFERENCES t (id))", "MODIFY id bigint",
 				"fk'"},
 			{"CREATE TABLE g (id int PRIMARY KEY); " +
-				"CREATE TABLE p (id int PRIMARY KEY, FOREIGN KEY (id) REFERENCES g (id) ON DELETE CASCADE); " +
-				"CREATE TABLE t (id int PRIMARY KEY, FOREIGN KEY (id) REFERENCES p (id) ON DELETE CASCADE)",
+				"CREATE TABLE p (id int PRIMARY KEY, FOREIGN KEY (id) REFERENCES g (id) ON UPDATE CASCADE); " +
+				"CREATE TABLE t (id int PRIMARY KEY, FOREIGN KEY (id) REFERENCES p (id) ON UPDATE CASCADE)",
 				"FORCE", "the binlog does not show them"},
 			{table + "; INSERT INTO t VALUES (0, 1)", "MODIFY id int AUTO_INCREMENT", "need new values"},
 			{"CREATE TABLE t (v int)", "ADD PRIMARY KEY (v)", "both definitions need a primary key"},

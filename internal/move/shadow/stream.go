@@ -89,11 +89,12 @@ type stream struct {
 	epoch    uint64
 	progress Progress
 	// plan is nil in standby.
-	plan    *plan
-	parents []*parent
-	tailer  *tailer.Tailer[[]entry]
-	tracker *tailer.Tracker
-	sizer   *chunk.Sizer
+	plan     *plan
+	parents  []*parent
+	ancestry ancestry
+	tailer   *tailer.Tailer[[]entry]
+	tracker  *tailer.Tracker
+	sizer    *chunk.Sizer
 	// scout is nil unless the target has values of its own.
 	scout *scout
 	// hasStagingTable is true once the generation's staging table exists.
@@ -109,6 +110,7 @@ type stream struct {
 // occurs. It resumes from the saved progress.
 func Run(ctx context.Context, cfg Config) error {
 	s := &stream{Config: cfg}
+	defer s.ancestry.close()
 	defer func() {
 		for _, conn := range s.allConns() {
 			_ = conn.Close() // uncommitted work is redone
@@ -194,6 +196,9 @@ func (s *stream) prepare(ctx context.Context) (err error) {
 	if s.parents, err = loadParents(ctx, s.conn, s.plan); err != nil {
 		return err
 	}
+	if err := s.prepareAncestry(ctx); err != nil {
+		return err
+	}
 	statements := s.plan.createKeptSQL()
 	if _, columns := s.plan.converted(); len(columns) > 0 {
 		statements = append(statements, s.plan.createTemporarySQL(convertedTable, "t", columns))
@@ -227,6 +232,9 @@ func (s *stream) follow(ctx context.Context, from gtid.Position) (err error) {
 		return err
 	}
 	defer s.tailer.Close()
+	if err := s.renewSnapshot(ctx, true); err != nil {
+		return err
+	}
 	if s.scout != nil {
 		if s.scout.tailer, err = s.openTailer(ctx, from, s.ScoutServerID); err != nil {
 			return err
@@ -328,6 +336,15 @@ func (s *stream) applyNext(ctx context.Context) (int, error) {
 		return 0, err
 	}
 	s.progress.PendingXA = advance(s.tracker, s.progress.PendingXA, txns)
+	if s.ancestry.isOutdated {
+		return 0, cmp.Or(s.save(ctx), errAncestorAltered)
+	}
+	// A later run would have no snapshot for these deletes, and would search the whole target.
+	if b.cascades {
+		if err := s.save(ctx); err != nil {
+			return 0, err
+		}
+	}
 	return len(txns), s.answerDrains(ctx, b.drains)
 }
 
