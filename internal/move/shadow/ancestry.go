@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
@@ -223,6 +224,10 @@ func (s *stream) descend(ctx context.Context, b *batch, r *route, values []move.
 		})
 		_, rows, err := s.ancestry.current.conn.QueryAll(ctx,
 			"SELECT "+referenced+from(&table{below.table}, func(i int) *column { return below.column(r.Columns[i]) }))
+		// The DDL that has changed these names is still ahead in the binlog.
+		if errno.Is(err, errno.BadField, errno.NoSuchTable) {
+			return nil, errAncestorAltered
+		}
 		if err != nil {
 			return nil, err
 		}

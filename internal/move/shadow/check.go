@@ -133,7 +133,7 @@ func CheckCopy(
 	if revertible {
 		reverse := Change{proto.CloneOf(c.SchemaChange)}
 		reverse.Generation = new(uint32(2))
-		if err := checkRevert(reverse, p, all); err != nil {
+		if err := checkRevert(ctx, conn, reverse, p, all); err != nil {
 			return err
 		}
 	}
@@ -267,7 +267,9 @@ func checkNumbering(ctx context.Context, conn *client.Conn, c Change, p *plan) e
 
 // checkRevert returns errcode.NotOnline unless a stream can keep the source of a plan current after
 // the swap. reverse is the change at that time.
-func checkRevert(reverse Change, forward *plan, all []catalog.Reference) error {
+func checkRevert(
+	ctx context.Context, conn *client.Conn, reverse Change, forward *plan, all []catalog.Reference,
+) error {
 	// A server computes the column in one definition and ignores what the other has stored, so one
 	// of the swaps would lose values.
 	for _, x := range forward.mapped {
@@ -277,10 +279,13 @@ func checkRevert(reverse Change, forward *plan, all []catalog.Reference) error {
 		}
 	}
 	// The self-references in the record name the table, which then has the other definition.
-	source := &table{forward.target.WithName("", reverse.GetTable())}
+	source := &table{forward.target.WithName(reverse.GetDatabase(), reverse.GetTable())}
 	p, err := newPlan(reverse, source, forward.source)
 	if err == nil {
 		err = p.checkFollow(all)
+	}
+	if err == nil {
+		_, err = loadRoutes(ctx, conn, p, all)
 	}
 	if errcode.Has(err, errcode.NotOnline) {
 		return ddl.Refuse("the change could not be reverted, because the old definition has no index for the new " +

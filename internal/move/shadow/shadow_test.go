@@ -192,6 +192,10 @@ func TestRefusals(t *testing.T) {
 				"CREATE TABLE p (id int PRIMARY KEY, FOREIGN KEY (id) REFERENCES g (id) ON UPDATE CASCADE); " +
 				"CREATE TABLE t (id int PRIMARY KEY, FOREIGN KEY (id) REFERENCES p (id) ON UPDATE CASCADE)",
 				"FORCE", "the binlog does not show them"},
+			{"CREATE TABLE g (id int PRIMARY KEY); CREATE TABLE p (id int PRIMARY KEY, code int UNIQUE, " +
+				"FOREIGN KEY (id) REFERENCES g (id) ON DELETE CASCADE); " +
+				"CREATE TABLE t (id int PRIMARY KEY, v int, CONSTRAINT k FOREIGN KEY (v) REFERENCES p (code))",
+				"DROP FOREIGN KEY k, MODIFY id bigint", "could not be reverted"},
 			{table + "; INSERT INTO t VALUES (0, 1)", "MODIFY id int AUTO_INCREMENT", "need new values"},
 			{"CREATE TABLE t (v int)", "ADD PRIMARY KEY (v)", "both definitions need a primary key"},
 			{table, "MODIFY id varchar(9)", "keep their values"},
