@@ -31,17 +31,21 @@ import (
 func (s *Service) TraceTables(
 	ctx context.Context, request *connect.Request[undov1.TraceTablesRequest],
 ) (*connect.Response[undov1.TraceTablesResponse], error) {
-	release, err := s.admit(ctx)
-	if err != nil {
-		return nil, err
+	req := request.Msg
+	continues := req.Since == nil && req.Gtid == nil
+	// A continuation is short, and its undo holds row locks. It must not queue behind searches.
+	if !continues {
+		release, err := s.admit(ctx)
+		if err != nil {
+			return nil, err
+		}
+		defer release()
 	}
-	defer release()
 	conn, err := s.cfg.Dial(ctx)
 	if err != nil {
 		return nil, err
 	}
 	defer conn.Close()
-	req := request.Msg
 	names, err := readNaming(ctx, conn)
 	if err != nil {
 		return nil, err
@@ -57,7 +61,6 @@ func (s *Service) TraceTables(
 
 	var traces []*trace
 	var isLater bool
-	continues := req.Since == nil && req.Gtid == nil
 	restart := func() error {
 		isLater = continues
 		traces = nil

@@ -37,6 +37,9 @@ func (s Service) stopWrites(ctx context.Context, w *run.Work) error {
 	unwritable, logged := map[string][]string{}, map[string][]string{}
 	err := s.eachPart(func(ctx context.Context, w *run.Work, r restore) error {
 		unwritable[r.into] = append(unwritable[r.into], r.destinations()...)
+		if err := s.carrySwaps(ctx, w, r); err != nil {
+			return err
+		}
 		return s.withLogging(ctx, w, r, func(l logging) error {
 			logged[r.into] = r.destinations()
 			if err := s.addParents(ctx, l, unwritable); err != nil {
@@ -65,6 +68,26 @@ func (s Service) stopWrites(ctx context.Context, w *run.Work) error {
 		_ = s.resumeWrites(ctx, w) // otherwise a later step or the rollback does it
 	}
 	return permanentIfRefusal(err)
+}
+
+// carrySwaps keeps older transactions away from a migration's copy that returns under a name for
+// which gateways know no swap. Their snapshots may lack its rows. The fence of hold must follow.
+func (s Service) carrySwaps(ctx context.Context, w *run.Work, r restore) error {
+	mayBeCopy := r.isWholeDatabase() // its swaps were dropped with it
+	if r.newName != "" || r.into != r.first().GetDatabase().GetName() {
+		origin, err := s.Topo.Database(ctx, r.first().GetDatabase().GetName())
+		if err != nil && !errors.Is(err, topo.ErrNotFound) {
+			return err
+		}
+		isOfRestore := func(swap *topov1.TableSwap) bool {
+			return swap.Table == nil || slices.Contains(r.tables(), swap.GetTable())
+		}
+		mayBeCopy = mayBeCopy || err != nil || slices.ContainsFunc(origin.Redefinitions.GetSwaps(), isOfRestore)
+	}
+	if !mayBeCopy {
+		return nil
+	}
+	return s.Topo.RecordSwap(ctx, r.into, r.destinations(), w.Fence()...)
 }
 
 // hold stops the writes of unwritable, and all statements on logged. A TRUNCATE or CREATE TABLE in
