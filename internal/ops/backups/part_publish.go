@@ -69,7 +69,8 @@ func withoutCutover(publish func(*partRestore, context.Context) error) func(*par
 			if err := r.beginPublishing(ctx); err != nil {
 				return err
 			}
-			return publish(r, ctx)
+			// The rename of a table is journaled DDL, which takes the same claim.
+			return publish(r, run.Inherit(ctx, claims))
 		})
 	}
 }

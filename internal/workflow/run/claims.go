@@ -30,7 +30,7 @@ const (
 // no claim.
 func Conflicts(ctx context.Context, t *topo.Topo, self string, wanted ...*claim.Claim) (claim.Conflicts, error) {
 	holders, _, err := t.Holders(ctx, wanted...)
-	return claim.Check(wanted, holders, self, time.Now()), err
+	return claim.Check(notInherited(ctx, wanted), holders, self, time.Now()), err
 }
 
 // CheckClaims is Conflicts, and returns them as a *claim.Error.
@@ -58,7 +58,8 @@ func withClaims(
 ) error {
 	for round := 1; ; round++ {
 		holders, unchanged, err := t.Holders(ctx, wanted...)
-		if err := cmp.Or(err, claim.Check(wanted, holders, self, time.Now()).Err()); err != nil {
+		conflicts := claim.Check(notInherited(ctx, wanted), holders, self, time.Now())
+		if err := cmp.Or(err, conflicts.Err()); err != nil {
 			return err
 		}
 		err = write(unchanged)
@@ -198,4 +199,18 @@ func Hold(
 	held, cancel := lock.Context(ctx)
 	defer cancel()
 	return work(held)
+}
+
+type inheritedKey struct{}
+
+// Inherit returns a context in which a claim that the caller holds is granted again without a
+// check. Work that is part of the caller's would otherwise queue behind an operation, such as a
+// cutover, that is itself waiting for the caller.
+func Inherit(ctx context.Context, held []*claim.Claim) context.Context {
+	return context.WithValue(ctx, inheritedKey{}, held)
+}
+
+func notInherited(ctx context.Context, wanted []*claim.Claim) []*claim.Claim {
+	held, _ := ctx.Value(inheritedKey{}).([]*claim.Claim)
+	return workflow.Missing(wanted, held)
 }

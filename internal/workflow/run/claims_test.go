@@ -109,6 +109,12 @@ func testClaimsFollowTheRecord(t *testing.T, store topo.Store) {
 func testHold(t *testing.T, store topo.Store) {
 	tp, moves := topo.New(store), []*claim.Claim{claim.MovesTables.On(table("t"))}
 	err := run.Hold(t.Context(), tp, "the first", moves, func(ctx context.Context) error {
+		inside := run.Inherit(ctx, moves)
+		must(t, run.CheckClaims(inside, tp, "", moves...))
+		must(t, run.Hold(inside, tp, "a part of the first", moves, func(context.Context) error { return nil }))
+		if err := run.CheckClaims(inside, tp, "", claim.Alters.On(table("t"))); err == nil {
+			t.Error("a claim that the first command does not hold was granted")
+		}
 		return run.Hold(ctx, tp, "the second", moves, func(context.Context) error { return nil })
 	})
 	if !errcode.Has(err, errcode.WorkflowConflict) {
