@@ -68,7 +68,7 @@ func (s *soak) insist(attempt func() error) {
 		}
 		if code, isRefused := refusalCode(err); isRefused && s.episode != nil {
 			if !s.episodes.predicts(s.episode, refusal{began, code, s.followsFault(began)}) {
-				s.t.Fatalf("the matrix of claims does not predict this refusal: %v", err)
+				s.episodes.addUnpredicted(fmt.Errorf("%s at %s: %w", s.episode.name, began.Format(time.TimeOnly), err))
 			}
 		}
 		if time.Now().After(giveUp) {

@@ -45,6 +45,23 @@ type episodes struct {
 	list []*episode
 	// pairs has the names of each two operations that have overlapped.
 	pairs map[string]bool
+	// unpredicted has the refusals that fail the soak at its end. They change no data, so the run
+	// goes on and can find more.
+	unpredicted []error
+}
+
+func (all *episodes) addUnpredicted(err error) {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	all.unpredicted = append(all.unpredicted, err)
+}
+
+func (all *episodes) reportUnpredicted(t testing.TB) {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	for _, err := range all.unpredicted {
+		t.Errorf("the matrix of claims does not predict this refusal: %v", err)
+	}
 }
 
 func (all *episodes) begin(name string, op operation) *episode {
@@ -112,6 +129,7 @@ var degradedCodes = []errcode.Code{
 	0, errcode.EvidenceMissing, errcode.RefusedByState, errcode.NoCandidate, errcode.RecordExists,
 	errcode.RecordMissing, errcode.RecordInUse, errcode.WorkflowRefused, errcode.NoControlNode, errcode.NotKept,
 	errcode.NotInArchive, errcode.RestoreTargetExists, errcode.CannotCopy, errcode.NoSuchDropped,
+	errcode.DroppedUnavailable,
 }
 
 // conflictCodes are the errors that report a cell of the matrix.

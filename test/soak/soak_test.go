@@ -160,6 +160,7 @@ func TestSoak(t *testing.T) {
 	}
 	s.logf("finished operations: %v", s.done)
 	s.logf("overlaps: %v", s.episodes.overlaps())
+	s.t.Cleanup(func() { s.episodes.reportUnpredicted(s.t) })
 }
 
 // chooseLanes returns those of one round. It prefers the lanes that have operations left to
