@@ -129,7 +129,7 @@ var degradedCodes = []errcode.Code{
 	0, errcode.EvidenceMissing, errcode.RefusedByState, errcode.NoCandidate, errcode.RecordExists,
 	errcode.RecordMissing, errcode.RecordInUse, errcode.WorkflowRefused, errcode.NoControlNode, errcode.NotKept,
 	errcode.NotInArchive, errcode.RestoreTargetExists, errcode.CannotCopy, errcode.NoSuchDropped,
-	errcode.DroppedUnavailable,
+	errcode.DroppedUnavailable, errcode.CannotUndo,
 }
 
 // conflictCodes are the errors that report a cell of the matrix.
@@ -175,7 +175,8 @@ func TestPredicts(t *testing.T) {
 		{wanted: modes{claim.Restores}, held: reshard, code: errcode.WorkflowConflict},
 		{wanted: reshard, code: errcode.EvidenceMissing, followsFault: true, want: true},
 		{wanted: reshard, code: errcode.WorkflowConflict, followsFault: true, want: true},
-		{wanted: ddl, held: reshard, code: errcode.CannotUndo, followsFault: true},
+		{wanted: ddl, held: reshard, code: errcode.CannotUndo},
+		{wanted: ddl, held: reshard, code: errcode.NotOnline, followsFault: true},
 		{wanted: modes{claim.BacksUp}, held: reshard, code: errcode.WorkflowConflict, followsFault: true},
 		{wanted: nil, held: reshard, code: errcode.WorkflowConflict},
 	} {
