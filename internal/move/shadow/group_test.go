@@ -57,8 +57,8 @@ func swapGroup(f *fixture, tables int, setup string, wantSessions int) (consecut
 	leaders, err := FindLeaders(ctx, f.conn, f.Change)
 	must(t, err)
 	g, err := first.LockGroup(ctx, longWait, leaders, first.DialAdmin)
-	defer g.Close()
 	must(t, err)
+	defer g.Close()
 	if got := len(g.sessions()); got != wantSessions {
 		t.Fatalf("got %d sessions, want %d", got, wantSessions)
 	}
