@@ -93,6 +93,8 @@ type unitCursor struct {
 	Before counts `json:"before"`
 	// Tables is a digest of the shard's table names, or "" if they are unknown.
 	Tables string `json:"tables"`
+	// Restarts counts how often the shard has been restarted.
+	Restarts int `json:"restarts,omitempty"`
 }
 
 // counts holds the numbers of compared, wrong and unverified rows, of findings and of skip reasons.
@@ -111,13 +113,18 @@ func (c *checkpoint) restoreCounts(saved counts) {
 	c.skipped = c.skipped[:saved[4]]
 }
 
+// maxRestartsForTables limits the restarts of a shard whose set of tables has changed. Otherwise a
+// verification might never finish where tables are created and dropped constantly.
+const maxRestartsForTables = 3
+
 // beginShard starts or resumes a shard. It restarts the shard if the primary has changed, because
-// the former primary has not been compared as a replica. A changed set of tables does not restart
-// it, or a verification would never finish where tables are created and dropped constantly.
+// the former primary has not been compared as a replica. It also restarts it if the set of tables
+// has changed, because a table may now have a name that the scan has passed.
 func (c *checkpoint) beginShard(shard, alias, tables string) {
 	key := shard + " " + alias
+	restartsForTables := c.cursor.Tables != tables && c.cursor.Restarts < maxRestartsForTables
 	switch {
-	case c.primary == key && c.cursor.Tables != "":
+	case c.primary == key && c.cursor.Tables != "" && !restartsForTables:
 		if c.cursor.Tables != tables {
 			c.skip(shard, errTablesChanged)
 		}
@@ -125,9 +132,11 @@ func (c *checkpoint) beginShard(shard, alias, tables string) {
 		return
 	case strings.HasPrefix(c.primary, shard+" "):
 		c.restoreCounts(c.beforeShard)
-		c.unit, c.cursor = shard, unitCursor{}
+		c.unit, c.cursor = shard, unitCursor{Restarts: c.cursor.Restarts + 1}
 	case c.passed(shard):
 		return // already finished
+	default:
+		c.cursor.Restarts = 0
 	}
 	c.primary, c.beforeShard, c.cursor.Tables = key, c.counts(), tables
 }
@@ -171,7 +180,8 @@ func (c *checkpoint) beginUnit(unit string, keyDigest uint64) (after move.Key, t
 		c.restoreCounts(c.cursor.Before)
 		c.skipped = reasons
 	}
-	c.unit, c.cursor = unit, unitCursor{KeyDigest: keyDigest, Before: c.counts(), Tables: c.cursor.Tables}
+	c.unit = unit
+	c.cursor.After, c.cursor.KeyDigest, c.cursor.Before = nil, keyDigest, c.counts()
 	return nil, true
 }
 

@@ -50,6 +50,10 @@ func (fakeStore) Explain(*workflowv1.Evidence)                 {}
 func TestResumeFromCheckpoint(t *testing.T) {
 	const shard, primary, unit = "shop/-80", "zone1-101", "shop/-80 zone1-102 b"
 	at := move.Key{"_latin1'M\xfcller'", "7"}
+	useUpRestarts := func(b *checkpoint) error {
+		b.cursor.Restarts = maxRestartsForTables
+		return b.setFacts()
+	}
 	for name, c := range map[string]struct {
 		then      func(*checkpoint) error
 		tables    string
@@ -57,10 +61,11 @@ func TestResumeFromCheckpoint(t *testing.T) {
 		after     move.Key
 		want      counts
 	}{
-		"unchanged":    {nil, "a b", 1, at, counts{105, 2, 0, 2, 0}},
-		"another key":  {nil, "a b", 2, nil, counts{5, 1, 0, 1, 0}},
-		"other tables": {nil, "b c", 1, at, counts{105, 2, 0, 2, 1}},
-		"both":         {nil, "b c", 2, nil, counts{5, 1, 0, 1, 1}},
+		"unchanged":               {nil, "a b", 1, at, counts{105, 2, 0, 2, 0}},
+		"another key":             {nil, "a b", 2, nil, counts{5, 1, 0, 1, 0}},
+		"other tables":            {nil, "b c", 1, nil, counts{}},
+		"other tables, too often": {useUpRestarts, "b c", 1, at, counts{105, 2, 0, 2, 1}},
+		"also another key":        {useUpRestarts, "b c", 2, nil, counts{5, 1, 0, 1, 1}},
 		"an unreadable cursor": {func(b *checkpoint) error { return b.work.Set(factCursor, workflow.Texts(at)) },
 			"a b", 1, nil, counts{}},
 		"the next round": {func(b *checkpoint) error { return b.finish("shop") }, "a b", 1, nil, counts{}},

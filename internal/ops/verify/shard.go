@@ -8,7 +8,6 @@ import (
 	"hash/fnv"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
@@ -28,19 +27,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
-const (
-	// catchUpTimeout limits how long a replica may take to reach the primary's position.
-	catchUpTimeout = 30 * time.Second
-	// placementChunkRows is the chunk size of the scan for misplaced rows. unseekableChunkRows
-	// applies if the server must scan the table for every chunk.
-	placementChunkRows, unseekableChunkRows = 20_000, 200_000
-	// indexTableAttempts is the attempt from which an unreadable index table on a replica is
-	// reported.
-	indexTableAttempts = 4
-)
-
-// errNotCaughtUp indicates that a replica did not reach the primary's position in time.
-var errNotCaughtUp = errors.New("the replica did not catch up with its primary")
+// placementChunkRows is the chunk size of the scan for misplaced rows. unseekableChunkRows applies
+// if the server must scan the table for every chunk.
+const placementChunkRows, unseekableChunkRows = 20_000, 200_000
 
 // shardCheck verifies one shard.
 type shardCheck struct {
@@ -158,75 +147,6 @@ func (v *shardCheck) lastingTables() (tables []*move.Table) {
 		}
 	}
 	return tables
-}
-
-// compareReplica compares the tables of a replica with those of the primary. It skips a replica
-// that is unreachable or does not catch up.
-func (v *shardCheck) compareReplica(ctx context.Context, t *topov1.Tablet) error {
-	scope := v.path() + " " + t.GetAlias()
-	if v.checkpoint.passed(scope + " \xff") { // sorts after all of its tables
-		return nil
-	}
-	conn, err := shards.Dial(ctx, t, v.Login)
-	if err != nil {
-		if ctx.Err() == nil {
-			v.checkpoint.skip(scope, err)
-		}
-		return ctx.Err()
-	}
-	defer conn.Close()
-	pair := diff.Pair{
-		Source: []diff.Session{v.primary}, Target: []diff.Session{conn}, WaitCaughtUp: func(ctx context.Context) error {
-			return v.waitCaughtUp(ctx, conn)
-		},
-	}
-	for _, table := range v.tables {
-		after, todo := v.checkpoint.beginUnit(scope+" "+table.ID(), table.KeyDigest())
-		if !todo {
-			continue
-		}
-		err := pair.Compare(ctx, table.Table, after, func(p diff.Progress) error {
-			var wrong []finding
-			for _, d := range p.Differences {
-				v.markDiverged(ctx, t, table.ID())
-				wrong = append(wrong, finding{v.path() + " " + table.ID(), v.checkpoint.describe(d), t.GetAlias()})
-			}
-			return v.record(ctx, table.Table, p, wrong)
-		})
-		switch {
-		case ctx.Err() != nil:
-			return ctx.Err()
-		case table.wasDropped(err):
-		case errors.Is(err, errNotCaughtUp), errors.Is(err, diff.ErrTarget) && conn.Broken():
-			v.checkpoint.skip(scope, err)
-			return nil
-		// A build may just have created, published or dropped the table.
-		case errors.Is(err, diff.ErrTarget) && reserved.IsIndexTable(table.Name) &&
-			v.work.Attempt() < indexTableAttempts:
-			return err
-		case errors.Is(err, diff.ErrTarget): // for example, a missing table
-			v.checkpoint.skip(scope+" "+table.ID(), err)
-		case err != nil:
-			return err
-		}
-	}
-	return nil
-}
-
-// waitCaughtUp waits until a replica reaches the primary's current position.
-func (v *shardCheck) waitCaughtUp(ctx context.Context, replica *client.Conn) error {
-	current, err := shards.ExecutedPosition(ctx, v.primary, true)
-	if err != nil {
-		return fmt.Errorf("read position of the primary of %s: %w", v.path(), err)
-	}
-	_, rows, err := replica.QueryAll(ctx, v.fl.WaitPosition(current.String(), catchUpTimeout))
-	if err != nil {
-		return fmt.Errorf("%w: %w", diff.ErrTarget, err)
-	}
-	if reached, err := v.fl.ParseWaitResult(rows[0][0].String()); err != nil || !reached {
-		return errors.Join(errNotCaughtUp, err)
-	}
-	return nil
 }
 
 // checkPlacement checks that the primary's rows belong to this shard, and that its reference tables

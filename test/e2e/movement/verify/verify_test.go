@@ -194,6 +194,23 @@ func TestVerify(t *testing.T) {
 	}
 }
 
+// TestVerifyWaitsForRestart checks that a replica whose server is restarting is compared once it is
+// back.
+func TestVerifyWaitsForRestart(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	for _, flavorKind := range servers.FlavorsOr(servers.MariaDB) {
+		t.Run(flavorKind, func(t *testing.T) {
+			fx := start(t, flavorKind)
+			fx.Kill("mysqld-zone1-102") // its agent restarts it
+			out := fx.Pelorus("verify", "commerce", "--wait")
+			// Each row is compared with one replica, and checked for its placement.
+			if want := fmt.Sprint(2*rows, " rows were compared, and all are correct"); !strings.Contains(out, want) {
+				t.Errorf("want %q in:\n%s", want, out)
+			}
+		})
+	}
+}
+
 // TestVerifyResumesAfterControlCrash checks that a verification survives a crash of its control
 // node and counts no row twice.
 func TestVerifyResumesAfterControlCrash(t *testing.T) {
