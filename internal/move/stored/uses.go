@@ -135,32 +135,3 @@ func (u uses) mentions(o *Object) bool {
 	callsPackage := o.GetKind() == "PACKAGE" && slices.Contains(u.qualifiers, o.GetName())
 	return callsPackage || slices.Contains(u.calls, strings.ToLower(o.GetName())) || u.mentionsDynamically(o.GetName())
 }
-
-// EventsUsing returns the names of those enabled events among the objects of a database that may
-// use one of its tables, by themselves or through routines, views and triggers.
-func EventsUsing(objects []*Object, database string, tables []string) (names []string) {
-	for _, event := range objects {
-		isDisabled := event.Enabled != nil && !event.GetEnabled()
-		if event.GetKind() == Event && !isDisabled && reachesTable(event, objects, database, tables) {
-			names = append(names, event.GetName())
-		}
-	}
-	return names
-}
-
-func reachesTable(start *Object, objects []*Object, database string, tables []string) bool {
-	reached := []*Object{start}
-	for i := 0; i < len(reached); i++ {
-		u := usesOf(reached[i], database)
-		if slices.ContainsFunc(tables, u.mentionsTable) || hidesStatements(lexemes(reached[i]), database) {
-			return true
-		}
-		for _, o := range objects {
-			mayFire := o.GetKind() == Trigger && u.mentionsTable(o.GetTable())
-			if (mayFire || u.mentions(o)) && !slices.Contains(reached, o) {
-				reached = append(reached, o)
-			}
-		}
-	}
-	return false
-}

@@ -170,7 +170,7 @@ func (s Service) RestoreDropped(
 		if err != nil {
 			return nil, err
 		}
-		if err := s.checkEvents(ctx, r, r.destinations()); err != nil {
+		if err := s.checkUnstoppedCode(ctx, r, map[string][]string{r.into: r.destinations()}); err != nil {
 			return nil, err
 		}
 		ended, err := s.endedWork(ctx, r)

@@ -42,10 +42,7 @@ func (s Service) stopWrites(ctx context.Context, w *run.Work) error {
 		}
 		return s.withLogging(ctx, w, r, func(l logging) error {
 			logged[r.into] = r.destinations()
-			if err := s.addParents(ctx, l, unwritable); err != nil {
-				return err
-			}
-			return l.awaitRunningEvents(ctx)
+			return s.addParents(ctx, l, unwritable)
 		})
 	})(ctx, w)
 	if err == nil {
@@ -57,7 +54,7 @@ func (s Service) stopWrites(ctx context.Context, w *run.Work) error {
 			if err := s.prepare(ctx, r, true); err != nil {
 				return err
 			}
-			if err := s.checkEvents(ctx, r, unwritable[r.into]); err != nil {
+			if err := s.checkUnstoppedCode(ctx, r, unwritable); err != nil {
 				return err
 			}
 			return s.withLogging(ctx, w, r, func(l logging) error { return l.checkReplaceable(ctx) })

@@ -47,6 +47,7 @@ func TestInterruptedTrashRestores(t *testing.T) {
 		})
 		step("half refused", ddlLog.refuseOnOneShard)
 		step("event", ddlLog.refuseForEvent)
+		step("other database", ddlLog.refuseForOtherDatabase)
 		step("cancel", ddlLog.cancelRestore)
 		step("parallel", ddlLog.restoreInParallel)
 		step("purge", ddlLog.purgeDuringRestore)
@@ -186,12 +187,38 @@ func (l ddlLog) refuseForEvent() {
 		"CREATE EVENT ticker ON SCHEDULE EVERY 1 DAY STARTS '2037-01-01' DO CALL add_tick()", "TRUNCATE tick")
 	id := l.entryOf("tick")
 	out := fmt.Sprint(l.Try("undo", "trash", "restore", id, "--dry-run"))
-	if !strings.Contains(out, "event ticker may write") {
+	if !strings.Contains(out, "event shop.ticker may write") {
 		l.t.Fatalf("the restore was not refused: %s", out)
 	}
 	l.exec("ALTER EVENT ticker DISABLE")
 	l.Pelorus("undo", "trash", "restore", id)
 	l.wantChildren("tick", "1:0")
+}
+
+func (l ddlLog) refuseForOtherDatabase() {
+	const later = " ON SCHEDULE EVERY 1 DAY STARTS '2037-01-01' DO "
+	l.exec("CREATE DATABASE jobs", "CREATE TABLE jobs.tock (id INT PRIMARY KEY)",
+		"CREATE EVENT jobs.harmless"+later+"DELETE FROM tock", "CREATE TABLE clock (id INT PRIMARY KEY)",
+		"CREATE TABLE tock (id INT PRIMARY KEY, n INT, FOREIGN KEY (id) REFERENCES clock (id))",
+		"INSERT INTO clock VALUES (1)", "INSERT INTO tock VALUES (1, 0)",
+		"CREATE PROCEDURE add_tock() INSERT INTO tock VALUES (1, 7)", "TRUNCATE tock")
+	id := l.entryOf("tock")
+	for _, c := range []struct{ object, definition, named string }{
+		{"EVENT jobs.e", later + "INSERT INTO shop.tock VALUES (1, 7)", "event jobs.e"},
+		{"EVENT jobs.e", later + "CALL shop.add_tock()", "event jobs.e"},
+		{"EVENT jobs.e", later + "DELETE FROM shop.clock", "event jobs.e"},
+		{"PROCEDURE jobs.p", "() DELETE FROM shop.tock", "code of jobs.p"},
+		{"TRIGGER jobs.t", " AFTER DELETE ON jobs.tock FOR EACH ROW DELETE FROM shop.tock", "code of jobs.tock"},
+	} {
+		l.exec("CREATE " + c.object + c.definition)
+		if out := fmt.Sprint(l.Try("undo", "trash", "restore", id)); !strings.Contains(out, c.named+" may write") {
+			l.t.Errorf("%s%s has not prevented the restore: %s", c.object, c.definition, out)
+		}
+		l.exec("DROP " + c.object)
+	}
+	l.exec("CREATE EVENT jobs.e"+later+"CALL shop.add_tock()", "ALTER EVENT jobs.e DISABLE")
+	l.Pelorus("undo", "trash", "restore", id)
+	l.wantChildren("tock", "1:0")
 }
 
 func (l ddlLog) cancelRestore() {

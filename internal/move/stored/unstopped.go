@@ -1,0 +1,167 @@
+package stored
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"unicode"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+)
+
+// When gateways stop the writes of a table, they cannot stop a scheduled event, and they do not
+// follow stored code from one database into another. This file finds such code on a server.
+
+// QualifiedName names a table or another object as its server does.
+type QualifiedName struct{ Database, Name string }
+
+// String returns "database.name", without quotes.
+func (n QualifiedName) String() string { return n.Database + "." + n.Name }
+
+// Code is an event, a routine, a view or a trigger, as information_schema shows it.
+type Code struct {
+	// QualifiedName is the name by which a statement runs the code. A trigger has its table's.
+	QualifiedName
+	IsEvent, IsDisabled bool
+	// needsCaller is true if the code can use the tables only with the privileges of its caller.
+	needsCaller bool
+	// words has the words of the body. It is empty if the body is unknown.
+	words []string
+}
+
+// RowReader runs a query on one server, as an account that sees all code and privileges.
+type RowReader func(ctx context.Context, sql string, row func([]string)) error
+
+// Access selects the code in the databases of some tables, and the code elsewhere whose definer has
+// a privilege on one of those databases. Another tenant thus cannot obstruct an operation by naming
+// a table.
+type Access struct {
+	eachRow RowReader
+	// These are lists of SQL strings. users has the definers without their hosts.
+	databases, definers, users string
+}
+
+// ReadAccess reads which accounts can use the databases of one or more tables.
+func ReadAccess(ctx context.Context, eachRow RowReader, tables []QualifiedName) (Access, error) {
+	var databases, matches []string
+	for _, t := range tables {
+		if name := value.String(t.Database); !slices.Contains(databases, name) {
+			databases = append(databases, name)
+			matches = append(matches, name+" LIKE TABLE_SCHEMA") // a grant on a database is a pattern
+		}
+	}
+	a := Access{eachRow: eachRow, databases: strings.Join(databases, ", ")}
+	definers, users := []string{"''"}, []string{"''"}
+	const grantees = "SELECT DISTINCT GRANTEE FROM information_schema."
+	for _, query := range []string{
+		grantees + "USER_PRIVILEGES WHERE PRIVILEGE_TYPE <> 'USAGE'",
+		grantees + "SCHEMA_PRIVILEGES WHERE " + strings.Join(matches, " OR "),
+		grantees + "TABLE_PRIVILEGES WHERE TABLE_SCHEMA IN (" + a.databases + ")",
+		grantees + "COLUMN_PRIVILEGES WHERE TABLE_SCHEMA IN (" + a.databases + ")",
+		"SELECT DISTINCT CONCAT(User, '@', Host) FROM mysql.procs_priv WHERE Db IN (" + a.databases + ")",
+	} {
+		if err := eachRow(ctx, query, func(row []string) {
+			account := strings.ReplaceAll(row[0], "'", "")
+			definers = append(definers, value.String(account))
+			users = append(users, value.String(account[:max(0, strings.LastIndex(account, "@"))]))
+		}); err != nil {
+			return Access{}, err
+		}
+	}
+	a.definers, a.users = strings.Join(definers, ", "), strings.Join(users, ", ")
+	return a, nil
+}
+
+// ReadCode returns the selected code, and all code that runs with the privileges of its caller.
+func (a Access) ReadCode(ctx context.Context) (code []Code, _ error) {
+	const invoker = "SECURITY_TYPE = 'INVOKER'"
+	for _, source := range []struct{ view, database, columns, runsAsCaller string }{
+		{"EVENTS", "EVENT_SCHEMA", "EVENT_NAME, EVENT_DEFINITION, STATUS", "FALSE"},
+		{"VIEWS", "TABLE_SCHEMA", "TABLE_NAME, VIEW_DEFINITION, ''", invoker},
+		{"ROUTINES", "ROUTINE_SCHEMA", "ROUTINE_NAME, ROUTINE_DEFINITION, ''", invoker},
+		{"TRIGGERS", "EVENT_OBJECT_SCHEMA", "EVENT_OBJECT_TABLE, ACTION_STATEMENT, ''", "FALSE"},
+	} {
+		selected := source.database + " IN (" + a.databases + ") OR DEFINER IN (" + a.definers + ")"
+		query := "SELECT " + source.database + ", " + source.columns + ", " + selected +
+			" FROM information_schema." + source.view + " WHERE " + selected + " OR " + source.runsAsCaller
+		if err := a.eachRow(ctx, query, func(row []string) {
+			code = append(code, Code{
+				QualifiedName: QualifiedName{row[0], row[1]}, words: wordsOf(row[2]),
+				IsEvent: source.view == "EVENTS", IsDisabled: row[3] == "DISABLED",
+				// The server's own code has the names of an application only by chance.
+				needsCaller: row[4] == "0" || row[0] == "sys",
+			})
+		}); err != nil {
+			return nil, err
+		}
+	}
+	return code, nil
+}
+
+// RunningEvents returns the thread IDs of the selected events that are running. An execution goes
+// on after its event has been disabled or dropped.
+func (a Access) RunningEvents(ctx context.Context) (ids []string, _ error) {
+	// The command of an event's thread stays Connect.
+	err := a.eachRow(ctx, "SELECT ID FROM information_schema.PROCESSLIST WHERE COMMAND = 'Connect' "+
+		"AND USER NOT IN ('system user', 'unauthenticated user') AND DB IS NOT NULL "+
+		"AND (DB IN ("+a.databases+") OR USER IN ("+a.users+"))", func(row []string) { ids = append(ids, row[0]) })
+	return ids, err
+}
+
+// FindUnstopped returns an event that may reach one of the tables, or code that reaches one from
+// another database. It returns nil if there is none.
+func FindUnstopped(code []Code, tables []QualifiedName) *Code {
+	if found := findUser(code, tables, func(c Code, used QualifiedName) bool {
+		isOutside := !slices.ContainsFunc(tables, func(t QualifiedName) bool { return t.Database == c.Database })
+		crossesDatabases := isOutside || c.Database != used.Database
+		return c.IsEvent || crossesDatabases && !c.needsCaller
+	}); found != nil {
+		return found
+	}
+	// Dynamic SQL can compute the name of the database too.
+	var opaque []QualifiedName
+	for _, c := range code {
+		if c.mayUseAnyName() {
+			opaque = append(opaque, c.QualifiedName)
+		}
+	}
+	return findUser(code, opaque, func(c Code, _ QualifiedName) bool { return c.IsEvent })
+}
+
+// findUser returns the first matching code that may use one of the objects, directly or through
+// other code.
+func findUser(code []Code, objects []QualifiedName, matches func(c Code, used QualifiedName) bool) *Code {
+	reached := slices.Clone(objects)
+	for i := 0; i < len(reached); i++ {
+		for _, c := range code {
+			if !c.mayUse(reached[i]) {
+				continue
+			}
+			if matches(c, reached[i]) {
+				return &c
+			}
+			if !slices.Contains(reached, c.QualifiedName) {
+				reached = append(reached, c.QualifiedName)
+			}
+		}
+	}
+	return nil
+}
+
+// mayUse reports whether the code has all words of an object's name. Servers show a body with its
+// strings unescaped, so it cannot be parsed, and dynamic SQL has names inside those strings.
+func (c Code) mayUse(object QualifiedName) bool {
+	hasName := func(name string) bool {
+		return !slices.ContainsFunc(wordsOf(name), func(word string) bool { return !slices.Contains(c.words, word) })
+	}
+	reachesDatabase := c.Database == object.Database || hasName(object.Database)
+	return reachesDatabase && (c.mayUseAnyName() || hasName(object.Name))
+}
+
+func (c Code) mayUseAnyName() bool { return len(c.words) == 0 || slices.Contains(c.words, "execute") }
+
+func wordsOf(text string) []string {
+	return strings.FieldsFunc(strings.ToLower(text), func(r rune) bool {
+		return !unicode.IsLetter(r) && !unicode.IsDigit(r) && r != '_'
+	})
+}
