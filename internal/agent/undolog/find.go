@@ -43,16 +43,11 @@ type note struct {
 func (s *Service) FindParts(
 	ctx context.Context, request *connect.Request[undov1.FindPartsRequest],
 ) (*connect.Response[undov1.FindPartsResponse], error) {
-	release, err := s.admit(ctx)
+	conn, release, err := s.connect(ctx, true)
 	if err != nil {
 		return nil, err
 	}
 	defer release()
-	conn, err := s.cfg.Dial(ctx)
-	if err != nil {
-		return nil, err
-	}
-	defer conn.Close()
 	files, err := listFiles(ctx, conn)
 	if err != nil {
 		return nil, err

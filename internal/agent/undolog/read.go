@@ -31,16 +31,11 @@ func (s *Service) ReadPart(
 	ctx context.Context, request *connect.Request[undov1.ReadPartRequest],
 	out *connect.ServerStream[undov1.ReadPartResponse],
 ) error {
-	release, err := s.admit(ctx)
+	conn, release, err := s.connect(ctx, true)
 	if err != nil {
 		return err
 	}
 	defer release()
-	conn, err := s.cfg.Dial(ctx)
-	if err != nil {
-		return err
-	}
-	defer conn.Close()
 	req := request.Msg
 	kind := gtid.MySQL
 	if conn.IsMariaDB() {

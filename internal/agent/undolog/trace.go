@@ -34,18 +34,11 @@ func (s *Service) TraceTables(
 	req := request.Msg
 	continues := req.Since == nil && req.Gtid == nil
 	// A continuation is short, and its undo holds row locks. It must not queue behind searches.
-	if !continues {
-		release, err := s.admit(ctx)
-		if err != nil {
-			return nil, err
-		}
-		defer release()
-	}
-	conn, err := s.cfg.Dial(ctx)
+	conn, release, err := s.connect(ctx, !continues)
 	if err != nil {
 		return nil, err
 	}
-	defer conn.Close()
+	defer release()
 	names, err := readNaming(ctx, conn)
 	if err != nil {
 		return nil, err

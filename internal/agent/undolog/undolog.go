@@ -61,13 +61,26 @@ type Service struct {
 // New creates a Service.
 func New(cfg Config) *Service { return &Service{cfg: cfg, readers: make(chan struct{}, maxReaders)} }
 
-func (s *Service) admit(ctx context.Context) (release func(), _ error) {
-	select {
-	case s.readers <- struct{}{}:
-		return func() { <-s.readers }, nil
-	case <-ctx.Done():
-		return nil, ctx.Err()
+// connect opens the connection of a request, which release closes. If queues is true, the request
+// first waits until it is one of at most maxReaders.
+func (s *Service) connect(ctx context.Context, queues bool) (conn *client.Conn, release func(), err error) {
+	leave := func() {}
+	if queues {
+		select {
+		case s.readers <- struct{}{}:
+			leave = func() { <-s.readers }
+		case <-ctx.Done():
+			return nil, nil, ctx.Err()
+		}
 	}
+	if conn, err = s.cfg.Dial(ctx); err != nil {
+		leave()
+		return nil, nil, err
+	}
+	return conn, func() {
+		conn.Close()
+		leave()
+	}, nil
 }
 
 // isUserTable reports whether clients write a table in one of the databases.

@@ -114,12 +114,14 @@ func mayLoseKeys(s tailer.Statement) (tables []string) {
 		drop, ok := clause.(*parse.DropClause)
 		return ok && (drop.Part == parse.PartForeignKey || drop.Part == parse.PartConstraint)
 	})
-	if removesTable := x.OrReplace || x.Verb == "DROP" || x.Verb == "RENAME"; !dropsKey && !removesTable {
+	removesTable := x.OrReplace || x.Verb == "DROP" || x.Verb == "RENAME"
+	if !dropsKey && !removesTable {
 		return nil
 	}
 	for _, t := range x.Tables {
 		database := cmp.Or(t.Schema.Name, s.Database)
-		if database != flavor.Sidecar && !trash.IsHoldingDatabase(database) && !reserved.IsHelperTable(t.Name.Name) {
+		isInternalDatabase := database == flavor.Sidecar || trash.IsHoldingDatabase(database)
+		if !isInternalDatabase && !reserved.IsHelperTable(t.Name.Name) {
 			tables = append(tables, database+"."+t.Name.Name)
 		}
 	}

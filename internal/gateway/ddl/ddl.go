@@ -147,7 +147,10 @@ func (r *Runner) Submit(q Statement, fill func(workflow string) error) (Outcome,
 	if r.usesJournal(q) {
 		return r.runJournaled(q, fill)
 	}
-	return Outcome{}, r.checkConstraints(q)
+	if err := r.checkConstraints(q); err != nil {
+		return Outcome{}, err
+	}
+	return Outcome{}, r.carrySwaps(q)
 }
 
 // ChangesUnreadable reports whether p is DDL on a table that the user may not read. A

@@ -80,12 +80,7 @@ func (r *Runner) runJournaled(q Statement, fill func(workflow string) error) (Ou
 		MayHaveTemporary: r.back.Tx.HasCreatedTemporary(), Fill: fill, Progress: &state.progress,
 		HasBinlog:     func(keyspace string) bool { return q.Snapshot.Binlogs[keyspace] != nil },
 		AllowBlocking: r.vars.DDLStrategy().AllowBlocking,
-	}
-	st.Swaps = func(database string) []*topov1.TableSwap {
-		if db := r.meta.Targets.Current().Databases[database]; db != nil {
-			return db.Redefinitions.GetSwaps()
-		}
-		return nil
+		Swaps:         r.swapsOf,
 	}
 	hidesRows := r.ChangesUnreadable(q.Plan)
 	st.MayNotRead = hidesRows || slices.ContainsFunc(q.Plan.Needs, func(n plan.Need) bool {
@@ -137,6 +132,28 @@ func (r *Runner) runJournaled(q Statement, fill func(workflow string) error) (Ou
 		res.Warn(backend.WarningOf(notice))
 	}
 	return Outcome{Result: res}, nil
+}
+
+func (r *Runner) swapsOf(database string) []*topov1.TableSwap {
+	if db := r.meta.Targets.Current().Databases[database]; db != nil {
+		return db.Redefinitions.GetSwaps()
+	}
+	return nil
+}
+
+// carrySwaps is ddljournal.Runner.CarrySwaps for any statement that the journal does not plan.
+func (r *Runner) carrySwaps(q Statement) error {
+	if r.cfg.Journal == nil || q.Plan.Temporary || !ddljournal.MayRename(q.Tree) {
+		return nil
+	}
+	err := r.cfg.Journal.CarrySwaps(r.ctx, journalClient{r, q}, &ddljournal.Statement{
+		SQL: q.SQL, Tree: q.Tree, Database: r.back.Route.Scope.Database,
+		Swaps: r.swapsOf, Interrupt: r.back.WaitContext(), Progress: &r.stmt.journal.progress,
+	})
+	if err != nil {
+		return r.journalError(err)
+	}
+	return nil
 }
 
 // Warn adds warnings of the gateway's own.

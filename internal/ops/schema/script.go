@@ -277,6 +277,9 @@ func (s *script) checkDatabase(x *parse.DDLStmt) error {
 func (s *script) runStatement(ctx context.Context) error {
 	b := s.batch
 	if !s.usesJournal {
+		if err := s.carrySwaps(ctx); err != nil {
+			return err
+		}
 		return s.runDirect(ctx, nil)
 	}
 	if err := s.substituteEngine(); err != nil {
@@ -341,6 +344,27 @@ func (s *script) runStatement(ctx context.Context) error {
 	}
 	b.skipTo(s.next + 1)
 	return nil
+}
+
+// carrySwaps is ddljournal.Runner.CarrySwaps for the running statement.
+func (s *script) carrySwaps(ctx context.Context) error {
+	sql, tree := s.parse(s.batch.statements[s.next])
+	if !ddljournal.MayRename(tree) {
+		return nil
+	}
+	// Swaps are stored under the clients' name of a database, so the servers' name would hide them.
+	if s.db.DBName != s.db.Name {
+		if err := s.checkDatabase(ddl.Of(tree)); err != nil {
+			return err
+		}
+	}
+	err := s.c.DDL.CarrySwaps(ctx, s, &ddljournal.Statement{
+		SQL: sql, Tree: tree, Database: s.db.Name, Interrupt: ctx, Progress: new(ddljournal.Progress),
+	})
+	if err == nil {
+		_, err = s.Schema(ctx, nil, nil) // a fence discards the vschemas
+	}
+	return err
 }
 
 // runJournaled is ddljournal.Runner.Run, repeated for as long as that asks for a new plan.

@@ -3,6 +3,7 @@ package undo
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -19,6 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/changes/undo"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
 // trace sets the field displacement of the tables.
@@ -62,12 +64,16 @@ func (c *cluster) witnessesOf(ctx context.Context, t *table, since time.Time) ([
 	if err != nil {
 		return nil, err
 	}
-	finished, err := c.Movement.Topo.FinishedWorkflows(ctx, db.Keyspace)
+	workflows, err := workflowsSince(ctx, c.Movement.Topo, db.Keyspace, earliest)
+	if errors.Is(err, errPruned) {
+		return nil, refusef("table %s may have been renamed on a shard that has been deleted, and %v; "+
+			"add --by-name to write to what has the names now", t, err)
+	}
 	if err != nil {
 		return nil, err
 	}
 	mayHaveHadDatabase := func(shard string) bool { return mayHaveLeft || db.BelongsOn(shard) }
-	removed := removedSince(since, existing, finished)
+	removed := removedSince(since, existing, workflows)
 	if i := slices.IndexFunc(removed, mayHaveHadDatabase); i >= 0 {
 		return nil, refusef("table %s may have been renamed on shard %s, whose binlog has been removed; "+
 			"add --by-name to write to what has the names now", t, removed[i])
@@ -75,20 +81,44 @@ func (c *cluster) witnessesOf(ctx context.Context, t *table, since time.Time) ([
 	return c.shardsOf(ctx, t.database, since)
 }
 
+var errPruned = errors.New("the records of workflows do not reach back far enough to rule that out")
+
+// workflowsSince returns the open and the finished workflows of a keyspace. It fails with errPruned
+// unless those are known to include all that have ended after a time.
+func workflowsSince(
+	ctx context.Context, tp *topo.Topo, keyspace string, since time.Time,
+) ([]topo.WorkflowEntry, error) {
+	// In this order, a workflow that ends between the readings is in both.
+	open, err := tp.OpenWorkflows(ctx, keyspace)
+	if err != nil {
+		return nil, err
+	}
+	finished, err := tp.FinishedWorkflows(ctx, "") // all keyspaces share the retention limits
+	if err != nil {
+		return nil, err
+	}
+	if run.MayHavePruned(finished, since, time.Now()) {
+		return nil, errPruned
+	}
+	isElsewhere := func(w topo.WorkflowEntry) bool { return !strings.HasPrefix(w.Record.GetId(), keyspace+".") }
+	return append(open, slices.DeleteFunc(finished, isElsewhere)...), nil
+}
+
 // removedSince returns the shards that may have served after a time, and have been deleted. Only
-// the record of the reshard that has replaced them still names them.
-func removedSince(since time.Time, existing []*topov1.Shard, finished []topo.WorkflowEntry) (removed []string) {
-	for _, w := range finished {
+// the records of reshards still name them.
+func removedSince(since time.Time, existing []*topov1.Shard, workflows []topo.WorkflowEntry) (removed []string) {
+	for _, w := range workflows {
 		spec := new(reshardv1.ReshardSpec)
 		isReshard := w.Record.GetSpec().UnmarshalTo(spec) == nil
 		if !isReshard || w.Record.GetUpdatedAt().AsTime().Before(since) {
 			continue
 		}
-		for _, name := range spec.GetSourceShards() {
-			isSource := func(s *topov1.Shard) bool { // a later shard can have the same name
+		// The targets of a canceled reshard may have served until its traffic was reversed.
+		for _, name := range slices.Concat(spec.GetSourceShards(), spec.GetTargetShards()) {
+			isSame := func(s *topov1.Shard) bool { // a later shard can have the same name
 				return s.GetName() == name && !s.GetCreatedAt().AsTime().After(w.Record.GetUpdatedAt().AsTime())
 			}
-			if !slices.ContainsFunc(existing, isSource) {
+			if !slices.ContainsFunc(existing, isSame) {
 				removed = append(removed, name)
 			}
 		}

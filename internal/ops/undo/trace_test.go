@@ -1,7 +1,10 @@
 package undo
 
 import (
+	"errors"
 	"fmt"
+	"log/slog"
+	"strings"
 	"testing"
 	"time"
 
@@ -11,11 +14,62 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/mem"
+	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
+// TestPrunedRecordsAreNoticed lets the workflows of another keyspace displace a record.
+func TestPrunedRecordsAreNoticed(t *testing.T) {
+	for name, later := range map[string]struct {
+		count, bytes int
+		wait         time.Duration
+		wantsPruned  bool
+	}{
+		"kept":     {count: 100, wait: time.Hour},
+		"by age":   {wait: run.KeepFinishedFor, wantsPruned: true},
+		"by count": {count: run.KeepFinished, wantsPruned: true},
+		"by size":  {count: run.KeepFinishedBytes >> 16, bytes: 1 << 16, wantsPruned: true},
+	} {
+		testenv.Bubble(t, func(t *testing.T) {
+			store := mem.New()
+			defer store.Close()
+			ctx, tp := t.Context(), topo.New(store)
+			journal := run.NewJournal(tp, slog.New(slog.DiscardHandler))
+			record := func(id string) {
+				evidence := &workflowv1.Evidence{Decision: new(strings.Repeat("x", later.bytes))}
+				plan := workflow.Plan{ID: id, Kind: "recovery", Evidence: evidence}
+				if err := journal.Decline(ctx, plan, 1); err != nil {
+					t.Fatal(err)
+				}
+				<-time.After(time.Second)
+			}
+			since := time.Now()
+			record("shop.first")
+			for i := range later.count {
+				record(fmt.Sprint("shops.r", i))
+			}
+			<-time.After(later.wait)
+			if err := journal.Prune(ctx); err != nil {
+				t.Fatal(err)
+			}
+			got, err := workflowsSince(ctx, tp, "shop", since)
+			if errors.Is(err, errPruned) != later.wantsPruned || !later.wantsPruned && len(got) != 1 {
+				t.Errorf("%s: got %d records, %v", name, len(got), err)
+			}
+			if _, err := workflowsSince(ctx, tp, "shop", time.Now().Add(-time.Minute)); err != nil {
+				t.Errorf("%s: the last minute is complete, but: %v", name, err)
+			}
+		})
+	}
+}
+
 func TestRemovedSince(t *testing.T) {
-	spec, err := anypb.New(&reshardv1.ReshardSpec{SourceShards: []string{"-40", "40-80", "80-"}})
+	spec, err := anypb.New(&reshardv1.ReshardSpec{
+		SourceShards: []string{"-40", "40-80", "80-"}, TargetShards: []string{"-"},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -24,7 +78,7 @@ func TestRemovedSince(t *testing.T) {
 		{Record: &workflowv1.Workflow{Spec: spec, UpdatedAt: ended}}, {Record: &workflowv1.Workflow{UpdatedAt: ended}},
 	}
 	existing := []*topov1.Shard{{Name: new("-40")}, {Name: new("80-"), CreatedAt: &timestamppb.Timestamp{Seconds: 30}}}
-	for since, want := range map[int64]string{10: "[40-80 80-]", 25: "[]"} {
+	for since, want := range map[int64]string{10: "[40-80 80- -]", 25: "[]"} {
 		if got := fmt.Sprint(removedSince(time.Unix(since, 0), existing, finished)); got != want {
 			t.Errorf("since %d: got %s, want %s", since, got, want)
 		}

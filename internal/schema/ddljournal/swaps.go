@@ -9,7 +9,31 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
+
+// MayRename reports whether a statement can give the rows of a table another name.
+func MayRename(stmt parse.Statement) bool {
+	x := ddl.Of(stmt)
+	if x == nil || x.Verb != "RENAME" && x.Verb != "ALTER" {
+		return false
+	}
+	isUnchanged := func(o ddl.Object) bool { return o.Kind != ddl.TableKind || !o.IsTarget }
+	return len(slices.DeleteFunc(ddl.Objects(x, ""), isUnchanged)) > 1
+}
+
+// CarrySwaps keeps older snapshots away from the migrated tables that a statement is about to
+// rename. It must precede a statement that satisfies MayRename and does not go through Run, as in
+// a repair of some shards. It uses only st.SQL, Tree, Database, Swaps, Interrupt and Progress.
+// After an error, which is errcode.DDLNeedsEtcd or that of a fence, the statement must not run.
+func (r *Runner) CarrySwaps(ctx context.Context, c Client, st *Statement) error {
+	schema, err := c.Schema(ctx, nil, nil)
+	if err != nil {
+		return err
+	}
+	d := decision{x: newExecution(r, c, st), before: schema}
+	return d.carrySwaps(ctx)
+}
 
 // carrySwaps must precede a statement that can give the rows of a table another name. Gateways know
 // a migration's copy only by its name, so it records a swap for the new names if any of the
@@ -22,7 +46,7 @@ func (d *decision) carrySwaps(ctx context.Context) error {
 			tables = append(tables, d.nameOf(o))
 		}
 	}
-	if mayRename := x.ddl.Verb == "RENAME" || x.ddl.Verb == "ALTER"; !mayRename || len(tables) < 2 {
+	if !MayRename(x.Tree) || len(tables) < 2 {
 		return nil
 	}
 	names := byDatabase(tables)

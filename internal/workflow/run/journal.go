@@ -9,15 +9,14 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/claim"
-
-	"google.golang.org/protobuf/proto"
-
-	"github.com/pelorusdb/pelorus/internal/base/retry"
 )
 
 // Retention limits for finished workflows. A recovery record takes about 5 KB, so a thousand take
@@ -393,6 +392,22 @@ func (j *Journal) Prune(ctx context.Context) error {
 	}
 	j.log.Info("pruning old workflows", "pruned", len(expired), "kept", len(ended)-len(expired))
 	return j.topo.DeleteFinishedWorkflows(ctx, expired)
+}
+
+// MayHavePruned reports whether Prune may have deleted a workflow that ended after since, other
+// than a DDL statement. ended has the finished workflows of all keyspaces at the time now.
+func MayHavePruned(ended []topo.WorkflowEntry, since, now time.Time) bool {
+	// Prune deletes the oldest records first, so only newer ones can have displaced such a record.
+	count, bytes := 0, 0
+	for _, e := range ended {
+		if e.Record.GetKind() != topo.DDLKind && !e.Record.GetUpdatedAt().AsTime().Before(since) {
+			count++
+			bytes += e.Bytes
+		}
+	}
+	// The deleted record counted too. Its size is unknown, but etcd accepts none of half the limit.
+	isFull := count >= KeepFinished || bytes > KeepFinishedBytes/2
+	return isFull || now.Sub(since) > KeepFinishedFor
 }
 
 // PruneDDL is Prune for the DDL statements of one keyspace. It reads no other record.

@@ -16,6 +16,7 @@ func TestHiddenDDL(t *testing.T) {
 		t.Run(flavor, func(t *testing.T) {
 			fx := start(t, flavor, 0)
 			fx.run("under a snapshot", fixture.renamedCopy)
+			fx.run("in a repair", fixture.renamedCopyInRepair)
 			fx.run("between moves", fixture.renamedBetweenMoves)
 			fx.run("during the undo", fixture.renamedDuringUndo)
 			fx.run("purged", fixture.purgedKey)
@@ -47,6 +48,38 @@ func (fx fixture) renamedCopy() {
 		fx.Pelorus("schema", "apply", database, "--wait", "--sql", "RENAME TABLE renamed TO locked")
 		fx.exec(in("LOCK TABLES $.locked WRITE"), in("ALTER TABLE $.locked RENAME TO $.final"), "UNLOCK TABLES")
 		fx.wantRows(fx.rows("SELECT 20"), in("SELECT COUNT(*) FROM $.final"))
+	}
+}
+
+// renamedCopyInRepair is like renamedCopy, but the renames go to selected shards.
+func (fx fixture) renamedCopyInRepair() {
+	for prefix, runOn := range map[string]func(shard, statement string){
+		"used": func(shard, statement string) { fx.exec("USE `shop:"+shard+"`", statement, "USE shop") },
+		"applied": func(shard, statement string) {
+			fx.Pelorus("schema", "apply", "shop", "--shards="+shard, "--sql", statement)
+		},
+	} {
+		in := func(text string) string { return strings.ReplaceAll(text, "$", prefix) }
+		for _, table := range []string{"$_copied", "$_spare", "$_other"} {
+			fx.create(in(table), "(id)")
+		}
+		tx, err := fx.db.BeginTx(fx.t.Context(), nil)
+		fx.must(err)
+		var n int
+		fx.must(tx.QueryRow(in("SELECT COUNT(*) FROM $_other")).Scan(&n))
+		fx.Pelorus("schema", "apply", "shop", "--strategy", "online", "--wait", "--sql",
+			in("ALTER TABLE $_copied MODIFY k BIGINT"))
+		fx.command("workflow complete --wait " + fx.mistakes(in("shop --table $_copied"))[0].GetId())
+		for _, server := range fx.PrimaryServers() {
+			runOn(server.Shard, in("RENAME TABLE $_copied TO $_tmp, $_spare TO $_copied, $_tmp TO $_spare"))
+		}
+		fx.must(tx.QueryRow(in("SELECT COUNT(*) FROM $_other")).Scan(&n))
+		err = tx.QueryRow(in("SELECT COUNT(*) FROM $_spare")).Scan(&n)
+		if !strings.Contains(fmt.Sprint(err), in("$_spare was altered after it began")) {
+			fx.t.Errorf("the old snapshot of %s_spare has %d rows: %v", prefix, n, err)
+		}
+		fx.must(tx.Rollback())
+		fx.wantRows(fx.rows("SELECT 20"), in("SELECT COUNT(*) FROM $_spare"))
 	}
 }
 
