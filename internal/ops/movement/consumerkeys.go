@@ -216,8 +216,39 @@ func (j *Job) restoreKeysAfterSwitch(ctx context.Context, m *reshardv1.Movement)
 	})
 }
 
+// keptKeysError returns the error of a step that cannot give consumers the keys of what, which
+// names kept tables. It returns nil if the step must go on without them.
+func keptKeysError(what string, cause error, isCancel, force bool) error {
+	_, isUnreachable := errors.AsType[*unreachableError](cause)
+	isAboutRows := errcode.Has(cause, errcode.CrossShardDuplicate) || errcode.Has(cause, errcode.Unsupported)
+	switch {
+	// A cancel can neither be refused nor delete kept rows, and no replica can have both those rows
+	// and a key that they violate.
+	case isCancel && isAboutRows:
+		return nil
+	case force && (isCancel || isUnreachable), errcode.Has(cause, errcode.RecordMissing):
+		return nil
+	case isAboutRows: // the rollback starts the streams again, which resolves duplicates
+		return run.Permanent(errcode.New(errcode.RefusedByState, describeLostKeys(what, cause)+
+			"; repeat the command when the streams have caught up, or do not keep the tables"))
+	case isCancel:
+		return fmt.Errorf("give replicas of the merged binlog the unique keys of %s: %w; the step will be retried, "+
+			"or repeat the command with --force-unreachable to leave them without", what, cause)
+	}
+	return cause
+}
+
+// describeLostKeys omits the value of a duplicate, since its result is stored in the workflow.
+func describeLostKeys(what string, cause error) string {
+	text := cause.Error()
+	if errcode.Has(cause, errcode.CrossShardDuplicate) {
+		text = "its shards have duplicates"
+	}
+	return "replicas of the merged binlog cannot get the unique keys of " + what + ": " + text
+}
+
 // restoreKeysOfKept gives consumers the keys of the targets' tables, which stay after their streams
-// have stopped. The workflow must be able to end, so a failure that lasts is only a warning.
+// have stopped. See keptKeysError for failures.
 func (j *Job) restoreKeysOfKept(ctx context.Context, w *run.Work) error {
 	m, revision, err := j.Movement(ctx)
 	if m == nil || err != nil || w.Dry() {
@@ -227,16 +258,12 @@ func (j *Job) restoreKeysOfKept(ctx context.Context, w *run.Work) error {
 	if err != nil {
 		return err
 	}
-	mayPass := func(err error) bool {
-		if _, isUnreachable := errors.AsType[*unreachableError](err); isUnreachable {
-			return !force
+	var stepErr error
+	giveUp := func(what string, cause error) error {
+		if stepErr = keptKeysError(what, cause, j.Completing == nil, force); stepErr == nil {
+			w.Warn(describeLostKeys(what, cause) + "; unless you drop the data, reload them from a dump")
 		}
-		_, isCoded := errcode.Of(err)
-		return !isCoded && w.Attempt() < maxStepAttempts
-	}
-	warn := func(what, cause string) {
-		w.Warn("replicas of the merged binlog lack the unique keys of " + what + ": " + cause +
-			"; unless you drop the data, reload them from a dump")
+		return stepErr
 	}
 	ctx = shards.WithProgress(ctx, w.Progress)
 	err = j.forFilledTables(ctx, m, func(t filledTables) error {
@@ -252,14 +279,9 @@ func (j *Job) restoreKeysOfKept(ctx context.Context, w *run.Work) error {
 			if err == nil {
 				continue
 			}
-			if mayPass(err) {
+			if err := giveUp("table "+name, err); err != nil {
 				return err
 			}
-			cause := err.Error()
-			if errcode.Has(err, errcode.CrossShardDuplicate) {
-				cause = "its shards have duplicates"
-			}
-			warn("table "+name, cause)
 			// The log must still forget the table, since a later dump has its keys.
 			t.restore[name] = ""
 		}
@@ -267,9 +289,8 @@ func (j *Job) restoreKeysOfKept(ctx context.Context, w *run.Work) error {
 		id := j.NoteID("kept", revision, t.ends[0].GetDatabase())
 		return j.LogNote(ctx, t.ends, "", ddlnote.Note{ID: id, Keys: &ddlnote.Keys{SQL: t.restore}})
 	})
-	if err != nil && ctx.Err() == nil && !mayPass(err) {
-		warn("the kept tables", err.Error())
-		return nil
+	if err != nil && ctx.Err() == nil && stepErr == nil {
+		return giveUp("the kept tables", err)
 	}
 	return err
 }

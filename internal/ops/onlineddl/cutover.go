@@ -260,9 +260,12 @@ type attempt struct {
 	rowChecks []func(context.Context) error
 	// targetCheck does the same with the tables that are about to serve. It may be nil.
 	targetCheck func(context.Context) error
-	// protectsCheck is true if the cutover has such a check. Only a control node may then let the
-	// writes go on.
-	protectsCheck bool
+	// isAwaitedByLog is true if a merged binlog needs the swaps of several shards. It has no
+	// position for a write that runs between them.
+	isAwaitedByLog bool
+	// awaitsAllShards is true in that case, or if the cutover checks rows. Only a control node may
+	// then let the writes go on.
+	awaitsAllShards bool
 }
 
 // phase returns the context for one phase of the attempt. Canceling a statement closes its

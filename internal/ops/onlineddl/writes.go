@@ -29,9 +29,14 @@ func (a *attempt) planWriteStop(ctx context.Context) error {
 	if !a.stopsWrites {
 		return nil
 	}
+	keyspace, _, err := a.Topo.Keyspace(ctx, a.c.GetKeyspace())
+	if err != nil {
+		return err
+	}
+	a.isAwaitedByLog = keyspace.GetBinlog() != nil && len(a.c.GetShards()) > 1
 	// After the decision, some shards may have swapped, and the only way is forward.
 	if a.decided {
-		a.protectsCheck, err = a.hasProtectedCheck(ctx)
+		a.awaitsAllShards, err = a.wasLeftOpen(ctx)
 		return err
 	}
 	statements := []string{a.spec.GetSql()}
@@ -40,7 +45,7 @@ func (a *attempt) planWriteStop(ctx context.Context) error {
 		statements = a.servers[0].RevertStatements()
 		if slices.ContainsFunc(statements, restoresColumns) {
 			a.targetCheck, err = a.deps.Schemas.PlanRevertCheck(ctx, a.c.SchemaChange, a.c.Target())
-			a.protectsCheck = a.targetCheck != nil
+			a.awaitsAllShards = a.isAwaitedByLog || a.targetCheck != nil
 			return err
 		}
 	}
@@ -53,12 +58,12 @@ func (a *attempt) planWriteStop(ctx context.Context) error {
 			a.rowChecks = append(a.rowChecks, check)
 		}
 	}
-	a.protectsCheck = len(a.rowChecks) > 0
+	a.awaitsAllShards = a.isAwaitedByLog || len(a.rowChecks) > 0
 	return nil
 }
 
-// hasProtectedCheck reports whether an earlier attempt has left its redefinition open for a check.
-func (a *attempt) hasProtectedCheck(ctx context.Context) (bool, error) {
+// wasLeftOpen reports whether an earlier attempt has left its redefinition open for the last shard.
+func (a *attempt) wasLeftOpen(ctx context.Context) (bool, error) {
 	d, err := a.Topo.Database(ctx, a.c.ClientDatabase())
 	if err != nil {
 		return false, err
@@ -92,9 +97,9 @@ func restoresColumns(sql string) bool {
 func (a *attempt) redefinition(open bool) *topov1.Redefinition {
 	// The plan for a parent depends on the foreign keys of its children.
 	tables := append(a.c.Tables(), a.c.GetParents()...)
-	r := &topov1.Redefinition{Workflow: &a.ID, Tables: tables, Open: &open}
+	r := &topov1.Redefinition{Workflow: &a.ID, Tables: tables, Open: &open, AllWrites: &a.isAwaitedByLog}
 	// With the ID, gateways resume their writes as soon as no server has the write block.
-	if !a.protectsCheck {
+	if !a.awaitsAllShards {
 		r.SchemaChange = new(a.c.GetId())
 	}
 	return r
@@ -115,7 +120,7 @@ func (a *attempt) stopWrites(ctx context.Context) error {
 	if err := a.Topo.Redefine(recording, database, r, a.w.Fence()...); err != nil {
 		return err
 	}
-	change := gatewayfence.Change{Database: database, Tables: r.Tables, Redefined: true}
+	change := gatewayfence.Change{Database: database, Tables: r.Tables, Redefined: true, AllWrites: a.isAwaitedByLog}
 	if err := a.deps.fence(ctx, change); err != nil {
 		return err
 	}
@@ -183,8 +188,9 @@ func (a *attempt) resumeWrites(ctx context.Context) error {
 		return nil
 	}
 	// Gateways enforce a unique key only once all shards have it, and no attempt checks the rows
-	// after the decision. So the writes wait for the last shard, however long it is down.
-	if a.protectsCheck && len(a.pending()) > 0 {
+	// after the decision. So the writes wait for the last shard, however long it is down. A merged
+	// binlog needs the same.
+	if a.awaitsAllShards && len(a.pending()) > 0 {
 		// The decision may have been stored although its request has failed.
 		if c, err := a.change(ctx); err != nil || c.GetDecided() {
 			return err

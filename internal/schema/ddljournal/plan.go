@@ -66,6 +66,9 @@ type plan struct {
 	Edits            []edit
 	// Redefined has the tables on whose old definitions no write may rely afterward.
 	Redefined []name `json:",omitempty"`
+	// IsAwaitedByLog is true if all writes to Redefined stop until the last shard has run the
+	// statement; see stopWritesForLog.
+	IsAwaitedByLog bool `json:",omitempty"`
 	// MayRename is true if all writes to Redefined stop, so that the trash may rename the tables.
 	// LocalParents then has the tables to which those have foreign keys on the servers.
 	MayRename    bool   `json:",omitempty"`
@@ -388,6 +391,9 @@ func (d *decision) describeRows(p *plan, x *parse.DDLStmt) {
 	main := p.main()
 	if i := slices.IndexFunc(main.Objects, func(o object) bool { return o.IsTarget && o.Home != "" }); i >= 0 {
 		p.Home = main.Objects[i].Home
+	}
+	if d.x.isLogged(d.keyspace) {
+		p.stopWritesForLog(x)
 	}
 	if ddl.AltersTable(x) && d.Moves == nil {
 		trial := ddl.TrialOf(parse.NewSource(d.SQL, p.Mode), x, p.ChecksKeys)

@@ -9,6 +9,8 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/base/fact"
+	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/statement"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -61,6 +63,23 @@ func (d *decision) redefined() (tables []name) {
 	return distinct(tables)
 }
 
+// stopWritesForLog makes p stop all writes to its tables, if a merged binlog must have x after the
+// old rows of all shards and before any new row. While the shards differ, one transaction could
+// write rows of both kinds, and no position of x would be right.
+func (p *plan) stopWritesForLog(x *parse.DDLStmt) {
+	main := p.main()
+	isOnOneServer := len(main.Shards) < 2 || p.isUnsharded()
+	if len(main.SQL) == 0 || isOnOneServer || statement.FitsOldRows(x) {
+		return
+	}
+	for _, o := range main.Objects {
+		if o.IsTarget && o.IsTable {
+			p.IsAwaitedByLog = true
+			p.Redefined = distinct(append(p.Redefined, name{o.Database, o.Name}))
+		}
+	}
+}
+
 // tableOfTrigger returns the table that has a trigger, or "". db may be nil.
 func tableOfTrigger(db *catalog.Database, trigger string) string {
 	isNamed := func(t catalog.Trigger) bool { return strings.EqualFold(t.Name, trigger) }
@@ -98,10 +117,11 @@ func (j *job) stopWrites(ctx context.Context, w *run.Work) error {
 		return nil
 	}
 	j.stopped = &writeStop{workflow: w.ID(), owns: w.Fence()}
+	stopsAll := j.plan.MayRename || j.plan.IsAwaitedByLog
 	for i, c := range changes {
-		changes[i].AllWrites = j.plan.MayRename
+		changes[i].AllWrites = stopsAll
 		r := &topov1.Redefinition{
-			Workflow: new(w.ID()), Tables: c.Tables, Open: new(true), AllWrites: &j.plan.MayRename,
+			Workflow: new(w.ID()), Tables: c.Tables, Open: new(true), AllWrites: &stopsAll,
 		}
 		if err := j.topo.Redefine(ctx, c.Database, r, w.Fence()...); err != nil {
 			return err
@@ -138,6 +158,10 @@ func (j *job) resumeWrites(ctx context.Context) {
 	// Rows that may return from the trash must find their parents and their keys as they were.
 	protectsKeptRows := j.plan != nil && j.plan.MayRename && j.isChecked
 	if j.stopped == nil || protectsCheck || protectsKeptRows {
+		return
+	}
+	// The shards may differ now; see stopWritesForLog.
+	if j.plan.IsAwaitedByLog && j.isChecked && j.hasRun() != fact.False {
 		return
 	}
 	ctx, cancel := j.topo.WithTimeout(context.WithoutCancel(ctx), topoTimeout, 3*len(j.plan.Redefined))

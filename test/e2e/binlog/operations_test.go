@@ -35,6 +35,7 @@ func TestOperationsKeepReplicasRunning(t *testing.T) {
 		}
 		step("restore", ddlLog.restoreAroundCutover)
 		step("undo", ddlLog.undoInRevertWindows)
+		step("unfinished", ddlLog.unfinishedStatement)
 		step("import", ddlLog.importExchanges)
 		step("movetables", ddlLog.reverseExchanges)
 		step("materialize", ddlLog.rebuildResults)
@@ -150,7 +151,7 @@ func (l ddlLog) importExchanges() {
 	l.awaitKeys("crm")
 }
 
-// reverseExchanges has reverse streams fill a sharded table, which is then kept with a duplicate.
+// reverseExchanges has reverse streams fill a sharded table, which cannot be kept with a duplicate.
 func (l ddlLog) reverseExchanges() {
 	l.exec("CREATE DATABASE club SHARDING = AUTO",
 		"CREATE TABLE club.member (id INT PRIMARY KEY, mail VARCHAR(9) UNIQUE) SHARD BY (id)",
@@ -161,14 +162,39 @@ func (l ddlLog) reverseExchanges() {
 	l.awaitSame("SELECT * FROM club.member")
 	// This stands for streams that stop in the middle of an exchange of values.
 	l.must(l.onPrimaries(append(move.UnblockWritesSQL("club", "member"), "UPDATE club.member SET mail = 'a'")...))
-	complete := l.Command(l.t.Context(), "workflow", "complete", "shop.members", "--keep-data", "--wait",
-		"--discard-late-changes")
-	out, err := complete.CombinedOutput()
-	if err != nil || !strings.Contains(string(out), "its shards have duplicates") {
-		l.t.Errorf("the output lacks a warning:\n%s", out)
+	complete := strings.Fields("workflow complete shop.members --keep-data --wait --discard-late-changes")
+	out, err := l.Command(l.t.Context(), complete...).CombinedOutput()
+	if err == nil || !strings.Contains(string(out), "its shards have duplicates") {
+		l.t.Fatalf("the command was not refused:\n%s", out)
 	}
+	l.must(l.onPrimaries("UPDATE club.member SET mail = 'b' WHERE id = 1"))
+	l.Pelorus(complete...)
+	l.awaitSame("SELECT INDEX_NAME, NON_UNIQUE FROM information_schema.STATISTICS WHERE TABLE_SCHEMA = 'club'")
 	l.exec("DROP DATABASE club")
 	l.awaitSame("SHOW DATABASES LIKE 'club'")
+}
+
+// unfinishedStatement has the second shard refuse a statement that the first has run.
+func (l ddlLog) unfinishedStatement() {
+	ctx := l.t.Context()
+	l.exec("CREATE TABLE halfway (id INT PRIMARY KEY, old INT, n INT, UNIQUE (old, id)) SHARD BY (id)",
+		"INSERT INTO halfway VALUES (1, 1, 1), (4, 4, 4)")
+	onSecond := func(statement string) {
+		l.must(l.admin(1).ExecAll(ctx, "SET sql_log_bin = 0", statement, "SET sql_log_bin = 1"))
+	}
+	onSecond("CREATE TABLE _pelorus.obstacle (a INT, b INT, FOREIGN KEY (a, b) REFERENCES shop.halfway (old, id))")
+	l.exec("ALTER TABLE halfway DROP KEY old, DROP COLUMN old")
+	const write = "UPDATE halfway SET n = n + 1"
+	impatient := l.session(l.db)
+	impatient.exec("SET lock_wait_timeout = 1")
+	impatient.wantError(write, "PLR1859")
+	impatient.exec("SET lock_wait_timeout = DEFAULT")
+	onSecond("DROP TABLE _pelorus.obstacle")
+	_, rows, _ := strings.Cut(l.Pelorus("workflow", "list", "--kind", "ddl"), "\n")
+	id, _, _ := strings.Cut(rows, " ")
+	l.Pelorus("workflow", "resume", id, "--wait")
+	l.exec(write)
+	l.awaitSame("SELECT * FROM shop.halfway")
 }
 
 func (l ddlLog) rebuildResults() {

@@ -93,7 +93,7 @@ func describe(state State, in Input) (*entry, ddlnote.Scope, error) {
 	e.Breaks = breaksOldRows(x)
 	e.EndsTables = endsTables(x)
 	// Statements that only the home runs may lie before the home's copy.
-	e.IsReady = scope != ddlnote.Copy && fitsOldRows(x)
+	e.IsReady = scope != ddlnote.Copy && FitsOldRows(x)
 	if scope == ddlnote.Unknown {
 		scope = l.guessScope(x, e)
 	}
@@ -131,7 +131,7 @@ func (l logged) describeNote(e *entry, scope ddlnote.Scope) (err error) {
 	e.IsReady = scope != ddlnote.Copy && len(e.Output) > 0
 	for _, out := range e.Output {
 		x := parseDDL(out.GetText(), l.mode)
-		e.IsReady = e.IsReady && x != nil && fitsOldRows(x)
+		e.IsReady = e.IsReady && x != nil && FitsOldRows(x)
 		e.Breaks = e.Breaks || x == nil || breaksOldRows(x)
 		e.EndsTables = e.EndsTables || x != nil && endsTables(x)
 	}

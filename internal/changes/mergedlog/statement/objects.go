@@ -106,10 +106,10 @@ func objectsOf(x *parse.DDLStmt, database string) (tables []Table, objects []obj
 	return tables, objects
 }
 
-// fitsOldRows reports whether a replica that has run a statement can still apply all rows that
+// FitsOldRows reports whether a replica that has run a statement can still apply all rows that
 // precede it, with the same result. Such a statement need not wait for the other shards, which can
 // take hours longer to build an index.
-func fitsOldRows(x *parse.DDLStmt) bool {
+func FitsOldRows(x *parse.DDLStmt) bool {
 	switch {
 	case x.Object == "DATABASE":
 		return x.Verb != "DROP"
@@ -152,7 +152,7 @@ func clauseFitsOldRows(clause parse.AlterClause) bool {
 // precede it without an error, but with another result. A column at the end gets its default in
 // either order.
 func breaksOldRows(x *parse.DDLStmt) bool {
-	if fitsOldRows(x) {
+	if FitsOldRows(x) {
 		return false
 	}
 	if !ddl.AltersTable(x) || len(x.Opaque) > 0 || ddl.Renames(x) {

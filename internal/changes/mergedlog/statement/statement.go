@@ -316,12 +316,15 @@ func (t *Tracker) forgetOld(now time.Time) {
 			unknown++
 		}
 	}
+	hasRoom := len(t.entries) < maxEntries/2
 	t.entries = slices.DeleteFunc(t.entries, func(e *entry) bool {
 		if e.IsWritten && e.IsUnknown && unknown > maxUnknown {
 			unknown--
 			return true
 		}
-		return e.IsWritten && now.Sub(e.Received) > maxAge
+		// A workflow can be resumed after days, and its statement must not appear again.
+		mayBeResumed := e.ID != "" && hasRoom
+		return e.IsWritten && !mayBeResumed && now.Sub(e.Received) > maxAge
 	})
 }
 

@@ -275,6 +275,14 @@ func TestTracker(t *testing.T) {
 			s.pass(right, alter)
 			s.wantEmpty()
 		},
+		"a workflow is resumed after days": func(s *script) {
+			s.pass(left, shared(alter, "1"))
+			s.idle(3*maxAge, alter)
+			s.marked(left, ddlnote.Alone, "DROP TABLE u", "DROP TABLE u")
+			s.pass(right, shared(alter, "1"))
+			s.rows(right, "t")
+			s.wantEmpty()
+		},
 		"a deadlock with a cross-shard transaction": func(s *script) {
 			const appends = "ALTER TABLE u ADD z INT"
 			s.pass(left, shared("ALTER TABLE innocent DROP a", "0"))
