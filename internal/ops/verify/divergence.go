@@ -51,6 +51,10 @@ func (v *shardCheck) setDivergence(ctx context.Context, t *topov1.Tablet, req *t
 	}
 	ctx, cancel := context.WithTimeout(ctx, agentTimeout)
 	defer cancel()
+	// The tablet may have restarted at another address during the comparison.
+	if current, _, err := v.Topo.Tablet(ctx, t.GetKeyspace(), t.GetShard(), t.GetAlias()); err == nil {
+		t = current
+	}
 	_, err := v.Agent(t).SetDivergence(ctx, connect.NewRequest(req))
 	if err != nil {
 		v.work.Note(t.GetAlias(), "its divergence record was not updated: "+err.Error())

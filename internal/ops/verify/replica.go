@@ -65,6 +65,7 @@ func (v *shardCheck) compareReplica(ctx context.Context, t *topov1.Tablet) error
 		// A restarted tablet can have another address.
 		t, _, err = v.Topo.Tablet(ctx, t.GetKeyspace(), t.GetShard(), t.GetAlias())
 		if errors.Is(err, topo.ErrNotFound) {
+			v.checkpoint.skips++ // not worth a report, but its divergence record must stay
 			return nil
 		}
 		if err != nil {
@@ -80,13 +81,17 @@ func (v *shardCheck) compareTables(ctx context.Context, t *topov1.Tablet, scope 
 		return fmt.Errorf("%w: %w", errUnavailable, err)
 	}
 	defer conn.Close()
+	pair := &diff.Pair{
+		Source: []diff.Session{v.primary}, Target: []diff.Session{conn},
+		WaitCaughtUp: func(ctx context.Context) error { return v.waitCaughtUp(ctx, conn) },
+	}
 	for _, table := range v.tables {
 		unit := scope + " " + table.ID()
-		err := v.compareTable(ctx, t, conn, table, unit)
+		err := v.compareTable(ctx, t, pair, table, unit)
 		// A replica that lags, or is being cloned, may not have the table or its new columns yet.
 		if errors.Is(err, diff.ErrTarget) && !conn.Broken() {
 			if err = v.waitCaughtUp(ctx, conn); err == nil {
-				err = v.compareTable(ctx, t, conn, table, unit)
+				err = v.compareTable(ctx, t, pair, table, unit)
 			}
 		}
 		switch {
@@ -109,15 +114,11 @@ func (v *shardCheck) compareTables(ctx context.Context, t *topov1.Tablet, scope 
 
 // compareTable compares the rows of one table that the checkpoint has not passed.
 func (v *shardCheck) compareTable(
-	ctx context.Context, t *topov1.Tablet, replica *client.Conn, table table, unit string,
+	ctx context.Context, t *topov1.Tablet, pair *diff.Pair, table table, unit string,
 ) error {
 	after, todo := v.checkpoint.beginUnit(unit, table.KeyDigest())
 	if !todo {
 		return nil
-	}
-	pair := diff.Pair{
-		Source: []diff.Session{v.primary}, Target: []diff.Session{replica},
-		WaitCaughtUp: func(ctx context.Context) error { return v.waitCaughtUp(ctx, replica) },
 	}
 	return pair.Compare(ctx, table.Table, after, func(p diff.Progress) error {
 		var wrong []finding
