@@ -94,6 +94,13 @@ func (s *script) prepare(ctx context.Context) (err error) {
 		if err := ddldriver.CheckPrefix(tree); err != nil {
 			return err
 		}
+		// Even a repair must not name another database here. It would use the servers' name, under
+		// which carrySwaps may find no swaps.
+		if ddljournal.MayRename(tree) {
+			if err := s.checkDatabase(ddl.Of(tree)); err != nil {
+				return err
+			}
+		}
 	}
 	if !s.usesJournal { // the agents skip what an earlier attempt has run
 		return nil
@@ -351,12 +358,6 @@ func (s *script) carrySwaps(ctx context.Context) error {
 	sql, tree := s.parse(s.batch.statements[s.next])
 	if !ddljournal.MayRename(tree) {
 		return nil
-	}
-	// Swaps are stored under the clients' name of a database, so the servers' name would hide them.
-	if s.db.DBName != s.db.Name {
-		if err := s.checkDatabase(ddl.Of(tree)); err != nil {
-			return err
-		}
 	}
 	err := s.c.DDL.CarrySwaps(ctx, s, &ddljournal.Statement{
 		SQL: sql, Tree: tree, Database: s.db.Name, Interrupt: ctx, Progress: new(ddljournal.Progress),

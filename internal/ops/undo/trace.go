@@ -16,8 +16,10 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/api/undov1"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/changes/tailer"
 	"github.com/pelorusdb/pelorus/internal/changes/undo"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -113,8 +115,12 @@ func removedSince(since time.Time, existing []*topov1.Shard, workflows []topo.Wo
 		if !isReshard || w.Record.GetUpdatedAt().AsTime().Before(since) {
 			continue
 		}
+		served := spec.GetSourceShards()
 		// The targets of a canceled reshard may have served until its traffic was reversed.
-		for _, name := range slices.Concat(spec.GetSourceShards(), spec.GetTargetShards()) {
+		if mayHaveSwitched(w.Record.GetHistory()) {
+			served = append(served, spec.GetTargetShards()...)
+		}
+		for _, name := range served {
 			isSame := func(s *topov1.Shard) bool { // a later shard can have the same name
 				return s.GetName() == name && !s.GetCreatedAt().AsTime().After(w.Record.GetUpdatedAt().AsTime())
 			}
@@ -124,6 +130,13 @@ func removedSince(since time.Time, existing []*topov1.Shard, workflows []topo.Wo
 		}
 	}
 	return removed
+}
+
+// mayHaveSwitched reports whether the finished operations of a reshard may include a cutover.
+func mayHaveSwitched(history []*workflowv1.Ended) bool {
+	isComplete := len(history) > 0 && history[0].GetName() == run.FirstOperation // a record drops the oldest
+	isSwitch := func(e *workflowv1.Ended) bool { return e.GetName() == movement.Switch }
+	return !isComplete || slices.ContainsFunc(history, isSwitch)
 }
 
 // traceOn is trace for one shard. req says where the search starts.

@@ -1,10 +1,11 @@
 package undo
 
 import (
+	"crypto/rand"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"log/slog"
-	"strings"
 	"testing"
 	"time"
 
@@ -15,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -31,15 +33,17 @@ func TestPrunedRecordsAreNoticed(t *testing.T) {
 		"kept":     {count: 100, wait: time.Hour},
 		"by age":   {wait: run.KeepFinishedFor, wantsPruned: true},
 		"by count": {count: run.KeepFinished, wantsPruned: true},
-		"by size":  {count: run.KeepFinishedBytes >> 16, bytes: 1 << 16, wantsPruned: true},
+		"by size":  {count: run.KeepFinishedBytes / 40_000, bytes: 40_000, wantsPruned: true},
 	} {
 		testenv.Bubble(t, func(t *testing.T) {
 			store := mem.New()
 			defer store.Close()
 			ctx, tp := t.Context(), topo.New(store)
 			journal := run.NewJournal(tp, slog.New(slog.DiscardHandler))
+			noise := make([]byte, later.bytes) // records are compressed
+			_, _ = rand.Read(noise)
 			record := func(id string) {
-				evidence := &workflowv1.Evidence{Decision: new(strings.Repeat("x", later.bytes))}
+				evidence := &workflowv1.Evidence{Decision: new(hex.EncodeToString(noise))}
 				plan := workflow.Plan{ID: id, Kind: "recovery", Evidence: evidence}
 				if err := journal.Decline(ctx, plan, 1); err != nil {
 					t.Fatal(err)
@@ -81,6 +85,12 @@ func TestRemovedSince(t *testing.T) {
 	for since, want := range map[int64]string{10: "[40-80 80- -]", 25: "[]"} {
 		if got := fmt.Sprint(removedSince(time.Unix(since, 0), existing, finished)); got != want {
 			t.Errorf("since %d: got %s, want %s", since, got, want)
+		}
+	}
+	for operation, want := range map[string]string{movement.Verify: "[40-80 80-]", movement.Switch: "[40-80 80- -]"} {
+		finished[0].Record.History = []*workflowv1.Ended{{Name: new(run.FirstOperation)}, {Name: &operation}}
+		if got := fmt.Sprint(removedSince(time.Unix(10, 0), existing, finished)); got != want {
+			t.Errorf("after %s: got %s, want %s", operation, got, want)
 		}
 	}
 }

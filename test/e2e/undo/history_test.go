@@ -53,6 +53,10 @@ func (fx fixture) renamedCopy() {
 
 // renamedCopyInRepair is like renamedCopy, but the renames go to selected shards.
 func (fx fixture) renamedCopyInRepair() {
+	got := fmt.Sprint(fx.Try("schema", "apply", "shop", "--shards=-80", "--sql", "RENAME TABLE far.a TO a"))
+	if !strings.Contains(got, "changes far") {
+		fx.t.Errorf("a rename from another database was not refused: %s", got)
+	}
 	for prefix, runOn := range map[string]func(shard, statement string){
 		"used": func(shard, statement string) { fx.exec("USE `shop:"+shard+"`", statement, "USE shop") },
 		"applied": func(shard, statement string) {
