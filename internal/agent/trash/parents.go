@@ -4,9 +4,10 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/move/stored"
+	"github.com/pelorusdb/pelorus/internal/schema/unstopped"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
@@ -22,11 +23,11 @@ func (c server) checkUnstoppedCode(ctx context.Context, live table) error {
 	if err != nil || len(ancestors) == 0 {
 		return err
 	}
-	var names []stored.QualifiedName
+	var names []unstopped.QualifiedName
 	for _, t := range ancestors {
-		names = append(names, stored.QualifiedName{Database: t.database, Name: t.name})
+		names = append(names, unstopped.QualifiedName{Database: t.database, Name: t.name})
 	}
-	access, err := stored.ReadAccess(ctx, c.EachRow, names)
+	access, err := unstopped.ReadAccess(ctx, c.EachRow, names)
 	if err != nil {
 		return err
 	}
@@ -35,11 +36,11 @@ func (c server) checkUnstoppedCode(ctx context.Context, live table) error {
 		return err
 	}
 	// Disabled events count too. A server disables an event when its last execution begins.
-	if found := stored.FindUnstopped(code, names); found != nil {
+	if found := unstopped.Find(code, names); found != nil {
 		return errcode.Refused("the stored code of %s may write a parent of table %s", found.QualifiedName, live)
 	}
-	running, err := access.RunningEvents(ctx)
-	if len(running) > 0 {
+	haveEnded, err := access.AwaitRunningEvents(ctx, time.Second) // the parents' writes wait meanwhile
+	if err == nil && !haveEnded {
 		return errcode.Refused("a running event may write a parent of table %s", live)
 	}
 	return err

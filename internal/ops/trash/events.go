@@ -8,10 +8,9 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/base/fanout"
-	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
+	"github.com/pelorusdb/pelorus/internal/schema/unstopped"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
@@ -19,7 +18,7 @@ import (
 // database. During a restore, a replica of the merged binlog would apply such a write to rows that
 // the server does not have yet.
 
-const eventTimeout, eventPollInterval = 30 * time.Second, 100 * time.Millisecond
+const eventTimeout = 30 * time.Second
 
 // checkUnstoppedCode refuses a logged restore while such code may use one of the tables, which are
 // listed by database.
@@ -41,9 +40,9 @@ func (s Service) checkUnstoppedCode(ctx context.Context, r restore, tablesOf map
 		if keyspace.GetBinlog() == nil {
 			continue
 		}
-		var names []stored.QualifiedName
+		var names []unstopped.QualifiedName
 		for _, table := range tables {
-			names = append(names, stored.QualifiedName{Database: d.DBName, Name: table})
+			names = append(names, unstopped.QualifiedName{Database: d.DBName, Name: table})
 		}
 		primaries, err := shards.Primaries(ctx, s.Topo, d.Name, nil)
 		if err != nil {
@@ -67,14 +66,14 @@ func (s Service) checkUnstoppedCode(ctx context.Context, r restore, tablesOf map
 
 // findUnstoppedCode describes the code on a primary that prevents a restore, or returns "".
 func (s Service) findUnstoppedCode(
-	ctx context.Context, p shards.Primary, tables []stored.QualifiedName,
+	ctx context.Context, p shards.Primary, tables []unstopped.QualifiedName,
 ) (obstacle string, _ error) {
 	conn, err := shards.Dial(ctx, p.Tablet, s.DBA)
 	if err != nil {
 		return "", err
 	}
 	defer conn.Close()
-	access, err := stored.ReadAccess(ctx, conn.EachRow, tables)
+	access, err := unstopped.ReadAccess(ctx, conn.EachRow, tables)
 	if err != nil {
 		return "", err
 	}
@@ -82,13 +81,16 @@ func (s Service) findUnstoppedCode(
 	if err != nil {
 		return "", err
 	}
-	code = slices.DeleteFunc(code, func(c stored.Code) bool { return c.IsDisabled })
+	code = slices.DeleteFunc(code, func(c unstopped.Code) bool { return c.IsDisabled })
 	const harm = " may write its tables or their parents meanwhile, " +
 		"which would stop the replicas of the merged binlog; "
-	switch found := stored.FindUnstopped(code, tables); {
+	switch found := unstopped.Find(code, tables); {
 	case found == nil:
 		// This comes last, because a server disables an event when its last execution begins.
-		return awaitRunningEvents(ctx, access)
+		if haveEnded, err := access.AwaitRunningEvents(ctx, eventTimeout); haveEnded || err != nil {
+			return "", err
+		}
+		return "an event is running and may write its tables; retry when it has ended", nil
 	case found.IsEvent:
 		return "event " + found.String() + harm +
 			"run ALTER EVENT ... DISABLE, restore, and enable the event again", nil
@@ -96,27 +98,4 @@ func (s Service) findUnstoppedCode(
 		return "the stored code of " + found.String() + harm +
 			"drop that view, routine or trigger, restore, and create it again", nil
 	}
-}
-
-// awaitRunningEvents waits for the executions that have begun, because disabling an event does not
-// end them. It ignores later ones, whose events have passed the check.
-func awaitRunningEvents(ctx context.Context, access stored.Access) (obstacle string, _ error) {
-	awaited, err := access.RunningEvents(ctx)
-	if err != nil {
-		return "", err
-	}
-	for giveUp := time.Now().Add(eventTimeout); len(awaited) > 0; {
-		if time.Now().After(giveUp) {
-			return "an event is running and may write its tables; retry when it has ended", nil
-		}
-		if err := retry.Sleep(ctx, eventPollInterval); err != nil {
-			return "", err
-		}
-		running, err := access.RunningEvents(ctx)
-		if err != nil {
-			return "", err
-		}
-		awaited = slices.DeleteFunc(awaited, func(id string) bool { return !slices.Contains(running, id) })
-	}
-	return "", nil
 }

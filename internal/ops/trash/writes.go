@@ -42,7 +42,11 @@ func (s Service) stopWrites(ctx context.Context, w *run.Work) error {
 		}
 		return s.withLogging(ctx, w, r, func(l logging) error {
 			logged[r.into] = r.destinations()
-			return s.addParents(ctx, l, unwritable)
+			if err := s.addParents(ctx, l, unwritable); err != nil {
+				return err
+			}
+			// Unlike the check after the hold, this one awaits events while clients can write.
+			return s.checkUnstoppedCode(ctx, r, unwritable)
 		})
 	})(ctx, w)
 	if err == nil {
@@ -51,10 +55,10 @@ func (s Service) stopWrites(ctx context.Context, w *run.Work) error {
 	// A client may have used a name since the first check.
 	if err == nil {
 		err = s.eachPart(func(ctx context.Context, w *run.Work, r restore) error {
-			if err := s.prepare(ctx, r, true); err != nil {
+			if err := s.checkUnstoppedCode(ctx, r, unwritable); err != nil {
 				return err
 			}
-			if err := s.checkUnstoppedCode(ctx, r, unwritable); err != nil {
+			if err := s.prepare(ctx, r, true); err != nil {
 				return err
 			}
 			return s.withLogging(ctx, w, r, func(l logging) error { return l.checkReplaceable(ctx) })

@@ -197,7 +197,9 @@ func (l ddlLog) refuseForEvent() {
 
 func (l ddlLog) refuseForOtherDatabase() {
 	const later = " ON SCHEDULE EVERY 1 DAY STARTS '2037-01-01' DO "
-	l.exec("CREATE DATABASE jobs", "CREATE TABLE jobs.tock (id INT PRIMARY KEY)",
+	l.exec("CREATE DATABASE jobs")
+	l.Pelorus("database", "move", "jobs", "--beside", keyspace, "--wait")
+	l.exec("CREATE TABLE jobs.tock (id INT PRIMARY KEY)",
 		"CREATE EVENT jobs.harmless"+later+"DELETE FROM tock", "CREATE TABLE clock (id INT PRIMARY KEY)",
 		"CREATE TABLE tock (id INT PRIMARY KEY, n INT, FOREIGN KEY (id) REFERENCES clock (id))",
 		"INSERT INTO clock VALUES (1)", "INSERT INTO tock VALUES (1, 0)",

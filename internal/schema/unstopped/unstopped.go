@@ -1,16 +1,18 @@
-package stored
+// Package unstopped finds the code on a server that may write a table while gateways stop its
+// writes. They cannot stop a scheduled event, and do not follow code into another database.
+package unstopped
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
+	"time"
 	"unicode"
 
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
-
-// When gateways stop the writes of a table, they cannot stop a scheduled event, and they do not
-// follow stored code from one database into another. This file finds such code on a server.
 
 // QualifiedName names a table or another object as its server does.
 type QualifiedName struct{ Database, Name string }
@@ -34,7 +36,7 @@ type RowReader func(ctx context.Context, sql string, row func([]string)) error
 
 // Access selects the code in the databases of some tables, and the code elsewhere whose definer has
 // a privilege on one of those databases. Another tenant thus cannot obstruct an operation by naming
-// a table.
+// a table. Even SELECT counts, because a view can call a function that writes.
 type Access struct {
 	eachRow RowReader
 	// These are lists of SQL strings. users has the definers without their hosts.
@@ -98,49 +100,99 @@ func (a Access) ReadCode(ctx context.Context) (code []Code, _ error) {
 	return code, nil
 }
 
-// RunningEvents returns the thread IDs of the selected events that are running. An execution goes
-// on after its event has been disabled or dropped.
-func (a Access) RunningEvents(ctx context.Context) (ids []string, _ error) {
+// AwaitRunningEvents waits for the executions of the selected events that have begun, because they
+// go on after an event has been disabled or dropped. It reports whether they have ended in time.
+func (a Access) AwaitRunningEvents(ctx context.Context, timeout time.Duration) (haveEnded bool, _ error) {
+	const pollInterval = 100 * time.Millisecond
 	// The command of an event's thread stays Connect.
-	err := a.eachRow(ctx, "SELECT ID FROM information_schema.PROCESSLIST WHERE COMMAND = 'Connect' "+
-		"AND USER NOT IN ('system user', 'unauthenticated user') AND DB IS NOT NULL "+
-		"AND (DB IN ("+a.databases+") OR USER IN ("+a.users+"))", func(row []string) { ids = append(ids, row[0]) })
-	return ids, err
-}
-
-// FindUnstopped returns an event that may reach one of the tables, or code that reaches one from
-// another database. It returns nil if there is none.
-func FindUnstopped(code []Code, tables []QualifiedName) *Code {
-	if found := findUser(code, tables, func(c Code, used QualifiedName) bool {
-		isOutside := !slices.ContainsFunc(tables, func(t QualifiedName) bool { return t.Database == c.Database })
-		crossesDatabases := isOutside || c.Database != used.Database
-		return c.IsEvent || crossesDatabases && !c.needsCaller
-	}); found != nil {
-		return found
-	}
-	// Dynamic SQL can compute the name of the database too.
-	var opaque []QualifiedName
-	for _, c := range code {
-		if c.mayUseAnyName() {
-			opaque = append(opaque, c.QualifiedName)
+	running := "SELECT ID FROM information_schema.PROCESSLIST WHERE COMMAND = 'Connect' " +
+		"AND USER NOT IN ('system user', 'unauthenticated user') AND DB IS NOT NULL " +
+		"AND (DB IN (" + a.databases + ") OR USER IN (" + a.users + "))"
+	for query, giveUp := running, time.Now().Add(timeout); ; {
+		var ids []string
+		if err := a.eachRow(ctx, query, func(row []string) { ids = append(ids, row[0]) }); err != nil {
+			return false, err
+		}
+		if len(ids) == 0 || time.Now().After(giveUp) {
+			return len(ids) == 0, nil
+		}
+		query = running + " AND ID IN (" + strings.Join(ids, ", ") + ")"
+		if err := retry.Sleep(ctx, pollInterval); err != nil {
+			return false, err
 		}
 	}
-	return findUser(code, opaque, func(c Code, _ QualifiedName) bool { return c.IsEvent })
 }
 
-// findUser returns the first matching code that may use one of the objects, directly or through
-// other code.
-func findUser(code []Code, objects []QualifiedName, matches func(c Code, used QualifiedName) bool) *Code {
-	reached := slices.Clone(objects)
+// Find returns an event that may reach one of the tables, or code that reaches one from
+// another database. It returns nil if there is none.
+func Find(code []Code, tables []QualifiedName) *Code {
+	// Any tenant can create code that needs a caller, so the search visits only what is called.
+	unvisited := codeIndex{}
+	for _, c := range code {
+		if !c.IsEvent {
+			unvisited[indexKey(c.Database)] = append(unvisited[indexKey(c.Database)], c)
+		}
+	}
+	var called []Code
+	for _, c := range code {
+		if !c.IsEvent || c.IsDisabled {
+			continue
+		}
+		used := unvisited.takeUsedBy(c)
+		// Dynamic SQL can compute the name of the database too.
+		if slices.ContainsFunc(used, Code.mayUseAnyName) {
+			return &c
+		}
+		called = append(called, used...)
+	}
+	for _, c := range code {
+		if !c.needsCaller {
+			called = append(called, unvisited.takeUsedBy(c)...)
+		}
+	}
+	return findByName(called, tables)
+}
+
+// codeIndex has code by the indexKey of its database.
+type codeIndex map[string][]Code
+
+// indexKey returns a word that all code has which names the database, or "" if there is none.
+func indexKey(database string) string { return cmp.Or(wordsOf(database)...) }
+
+// takeUsedBy returns start and the code that it may use, directly or through other code. It removes
+// the latter from the index.
+func (x codeIndex) takeUsedBy(start Code) []Code {
+	used := []Code{start}
+	for i := 0; i < len(used); i++ {
+		user := used[i]
+		for _, key := range append([]string{"", indexKey(user.Database)}, user.words...) {
+			x[key] = slices.DeleteFunc(x[key], func(c Code) bool {
+				isUsed := user.mayUse(c.QualifiedName)
+				if isUsed {
+					used = append(used, c)
+				}
+				return isUsed
+			})
+		}
+	}
+	return used
+}
+
+// findByName is Find for the code that names the databases that it uses.
+func findByName(code []Code, tables []QualifiedName) *Code {
+	reached, isReached := slices.Clone(tables), map[QualifiedName]bool{}
 	for i := 0; i < len(reached); i++ {
 		for _, c := range code {
 			if !c.mayUse(reached[i]) {
 				continue
 			}
-			if matches(c, reached[i]) {
+			isOutside := !slices.ContainsFunc(tables, func(t QualifiedName) bool { return t.Database == c.Database })
+			crossesDatabases := isOutside || c.Database != reached[i].Database
+			if c.IsEvent || crossesDatabases && !c.needsCaller {
 				return &c
 			}
-			if !slices.Contains(reached, c.QualifiedName) {
+			if !isReached[c.QualifiedName] {
+				isReached[c.QualifiedName] = true
 				reached = append(reached, c.QualifiedName)
 			}
 		}

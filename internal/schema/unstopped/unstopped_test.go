@@ -1,8 +1,8 @@
-package stored
+package unstopped
 
 import "testing"
 
-func TestFindUnstopped(t *testing.T) {
+func TestFind(t *testing.T) {
 	in := func(database, name, body string) Code {
 		return Code{
 			QualifiedName: QualifiedName{database, name}, words: wordsOf(body),
@@ -34,7 +34,7 @@ func TestFindUnstopped(t *testing.T) {
 		"a caller with privileges":      {[]Code{invoked, foreign("CALL invoked")}, true},
 		"a call from another database":  {[]Code{foreign("CALL shop.purge()"), purge}, true},
 	} {
-		if got := FindUnstopped(c.code, []QualifiedName{{"shop", "customer"}}); (got != nil) != c.want {
+		if got := Find(c.code, []QualifiedName{{"shop", "customer"}}); (got != nil) != c.want {
 			t.Errorf("%s: got %v", name, got)
 		}
 	}
