@@ -220,14 +220,18 @@ func (j *Job) restoreKeysAfterSwitch(ctx context.Context, m *reshardv1.Movement)
 // names kept tables. It returns nil if the step must go on without them.
 func keptKeysError(what string, cause error, isCancel, force bool) error {
 	_, isUnreachable := errors.AsType[*unreachableError](cause)
-	isAboutRows := errcode.Has(cause, errcode.CrossShardDuplicate) || errcode.Has(cause, errcode.Unsupported)
+	isTooLarge := errcode.Has(cause, errcode.Unsupported)
+	isAboutRows := errcode.Has(cause, errcode.CrossShardDuplicate) || isTooLarge
 	switch {
 	// A cancel can neither be refused nor delete kept rows, and no replica can have both those rows
 	// and a key that they violate.
-	case isCancel && isAboutRows:
+	case isCancel && isAboutRows, isTooLarge && force:
 		return nil
 	case force && (isCancel || isUnreachable), errcode.Has(cause, errcode.RecordMissing):
 		return nil
+	case isTooLarge:
+		return run.Permanent(errcode.New(errcode.RefusedByState, describeLostKeys(what, cause)+
+			"; do not keep the tables, or add --force-unreachable and reload the replicas from a dump"))
 	case isAboutRows: // the rollback starts the streams again, which resolves duplicates
 		return run.Permanent(errcode.New(errcode.RefusedByState, describeLostKeys(what, cause)+
 			"; repeat the command when the streams have caught up, or do not keep the tables"))
@@ -243,6 +247,8 @@ func describeLostKeys(what string, cause error) string {
 	text := cause.Error()
 	if errcode.Has(cause, errcode.CrossShardDuplicate) {
 		text = "its shards have duplicates"
+	} else if errcode.Has(cause, errcode.Unsupported) {
+		text = "it has too many rows for a search for duplicates"
 	}
 	return "replicas of the merged binlog cannot get the unique keys of " + what + ": " + text
 }

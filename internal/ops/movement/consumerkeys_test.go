@@ -18,6 +18,7 @@ func TestKeptKeysError(t *testing.T) {
 		"complete with duplicates":        {cause: duplicate, fails: true},
 		"forced complete with duplicates": {cause: duplicate, force: true, fails: true},
 		"complete without a scan":         {cause: tooLarge, fails: true},
+		"forced complete without a scan":  {cause: tooLarge, force: true},
 		"complete loses a connection":     {cause: io.EOF, fails: true},
 		"cancel with duplicates":          {cause: duplicate, isCancel: true},
 		"cancel loses a connection":       {cause: io.EOF, isCancel: true, fails: true},

@@ -185,8 +185,8 @@ func (x *execution) decideOn(ctx context.Context, schema constraint.Schema) (*de
 	changesVSchemas := len(change.Documents)+len(change.Conversions) > 0 || change.Moves != nil
 	// The journal has names in UTF-8, so it could not check what becomes of others. A merged binlog
 	// has no place for a statement while clients write rows of both definitions.
-	staysDirect := x.Direct && !x.isLogged(db.Keyspace)
-	isDirect := staysDirect || x.NotUTF8 && !x.hasASCIINames()
+	wantsDirect := x.Direct || x.NotUTF8 && !x.hasASCIINames()
+	isDirect := wantsDirect && !x.isLogged(db.Keyspace)
 	changesShards := len(db.Shards) > 1 && change.SQL != nil && !x.AtHome
 	stopsWrites := len(d.redefined()) > 0 && !x.AtHome
 	// Only the journal can keep writes away between a check of the rows and the last shard.
