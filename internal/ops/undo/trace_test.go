@@ -2,7 +2,6 @@ package undo
 
 import (
 	"crypto/rand"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -33,7 +32,7 @@ func TestPrunedRecordsAreNoticed(t *testing.T) {
 		"kept":     {count: 100, wait: time.Hour},
 		"by age":   {wait: run.KeepFinishedFor, wantsPruned: true},
 		"by count": {count: run.KeepFinished, wantsPruned: true},
-		"by size":  {count: run.KeepFinishedBytes / 40_000, bytes: 40_000, wantsPruned: true},
+		"by size":  {count: run.KeepFinishedBytes >> 17, bytes: 1 << 17, wantsPruned: true},
 	} {
 		testenv.Bubble(t, func(t *testing.T) {
 			store := mem.New()
@@ -43,8 +42,7 @@ func TestPrunedRecordsAreNoticed(t *testing.T) {
 			noise := make([]byte, later.bytes) // records are compressed
 			_, _ = rand.Read(noise)
 			record := func(id string) {
-				evidence := &workflowv1.Evidence{Decision: new(hex.EncodeToString(noise))}
-				plan := workflow.Plan{ID: id, Kind: "recovery", Evidence: evidence}
+				plan := workflow.Plan{ID: id, Kind: "recovery", Facts: workflow.Facts{"noise": workflow.Data(noise)}}
 				if err := journal.Decline(ctx, plan, 1); err != nil {
 					t.Fatal(err)
 				}
