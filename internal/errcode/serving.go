@@ -14,6 +14,7 @@ const (
 	NotReady           Code = 1312
 	ServerFull         Code = 1313 // address
 	ServerStalled      Code = 1314 // cause
+	Overloaded         Code = 1315 // tablet
 	AccountNotReady    Code = 1790 // tablet, account
 )
 
@@ -33,6 +34,11 @@ func servingErrors() []Info {
 			Cause: "All connections in the gateway's pool for the server were busy or reserved for other users, " +
 				"and the statement timed out waiting for one.",
 			Hint: "Look for slow statements and long transactions (SHOW PROCESSLIST), or raise the pool size."},
+		{Code: Overloaded, Errno: errno.OutOfResources, RPC: ResourceExhausted, Retry: true,
+			Text: "tablet %s is overloaded, and the statement was refused without any effect", Args: []string{"tablet"},
+			Cause: "Statements like this one arrive faster than the server can run them. The gateway sheds the " +
+				"excess, so that the rest finish in time.",
+			Hint: "Retry after a random pause. \"pelorus status\" names the statements that cause the overload."},
 		{Code: ServerUnreachable, Errno: errno.ServerUnavailable, RPC: Unavailable, Retry: true,
 			Text: "cannot connect to the server at %s", Args: []string{"address"},
 			Cause: "The server is down or unreachable over the network.",

@@ -51,7 +51,7 @@ var pure = []string{
 	"internal/sql/globalindex", "internal/sql/placement", "internal/sql/reserved", "internal/topo/dbstate",
 	"internal/api/presence", "internal/topo/durability", "internal/topo/leadership", "internal/topo/acl",
 	"internal/security/privilege", "internal/redo", "internal/workflow", "internal/move", "internal/backup/cut",
-	"internal/gateway/rewrite", "internal/agent/lease", "internal/agent/suspend",
+	"internal/gateway/rewrite", "internal/gateway/overload", "internal/agent/lease", "internal/agent/suspend",
 	"internal/control/doctor", "internal/deploy/spec", "internal/deploy/reconcile",
 	"internal/orch/evidence", "internal/orch/analysis", "internal/orch/recovery", "internal/orch/decision",
 	"internal/orch/policy", "internal/changes/undo", "internal/insight/rehearsal/compare",

@@ -25,6 +25,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/gather"
 	"github.com/pelorusdb/pelorus/internal/gateway/hotkeys"
+	"github.com/pelorusdb/pelorus/internal/gateway/overload"
 	"github.com/pelorusdb/pelorus/internal/gateway/planfence"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/readlock"
@@ -111,6 +112,7 @@ type Backend struct {
 
 	waiter deadlock.Session
 	holder pool.Holder
+	work   overload.Statement // see BeginWork
 
 	txMu      sync.Mutex // guards Tx.shardSessions during parallel execution
 	abortErr  error      // client error if a server aborted the transaction mid-statement
@@ -429,6 +431,10 @@ func (b *Backend) BufferIfUnreachable(
 	if errcode.Has(err, errcode.SourceDenied) { // the server is not at fault
 		return nil, false
 	}
+	// Sending a shed statement elsewhere would spread a flood from the replicas to the primary.
+	if errors.Is(err, pool.ErrShed) {
+		return nil, false
+	}
 	// A read on a replica need not wait if another server can answer it.
 	if next := b.Fallback(waitCtx, h, sh, ep); next != nil {
 		return next, true
@@ -492,6 +498,8 @@ func isRefusal(err error) bool {
 // spare, and nil otherwise.
 func BusyError(ep *discovery.Endpoint, err error) error {
 	switch {
+	case errors.Is(err, pool.ErrShed):
+		return errcode.New(errcode.Overloaded, ep.Alias)
 	case errors.Is(err, pool.ErrFull):
 		return errcode.Wrap(errcode.ServerFull, err, ep.String())
 	case errors.Is(err, pool.ErrExhausted):

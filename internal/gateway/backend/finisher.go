@@ -3,6 +3,7 @@ package backend
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"strconv"
 
@@ -187,6 +188,9 @@ func (r *Statement) scratchConn(ctx context.Context, to Target, connect connecto
 		if err == nil {
 			b.track(c, true)
 			return c, nil
+		}
+		if errors.Is(err, pool.ErrShed) {
+			return nil, b.ConnectError(ep, err)
 		}
 		// There is no failover buffering here, because the caller can use another shard.
 		next := b.Fallback(ctx, &tried, sh, ep)

@@ -2,6 +2,7 @@ package backend
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"time"
 
@@ -227,7 +228,7 @@ func (x *shardQuery) sendAutocommit(waitCtx context.Context) error {
 		}
 		c, err := b.connectWithin(waitCtx, briefWait, x.buffering.Shard(x.shard), x.endpoint,
 			pool.Session, b.identity, b.Settings, x.q.Write)
-		if waitsForView && pool.IsBusy(err) {
+		if waitsForView && pool.IsBusy(err) && !errors.Is(err, pool.ErrShed) {
 			x.notePoolBusy()
 			return b.ConnectError(x.endpoint, err)
 		}

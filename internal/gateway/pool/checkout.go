@@ -3,20 +3,33 @@ package pool
 import (
 	"sync"
 	"time"
+
+	"github.com/pelorusdb/pelorus/internal/gateway/overload"
 )
 
-// owner records which client has a connection. Its lock is contended only by Checkouts.
+// owner records which client has a connection. Its lock is contended only by observers.
 type owner struct {
 	mu     sync.Mutex
 	client uint32 // 0 for none
 	since  time.Time
+	ticket overload.Ticket
 }
 
-func (o *owner) set(client uint32, since time.Time) {
+// swap records a new owner, and returns the ticket of the previous one and when it began.
+func (o *owner) swap(client uint32, since time.Time, ticket overload.Ticket) (overload.Ticket, time.Time) {
 	o.mu.Lock()
+	defer o.mu.Unlock()
+	oldTicket, oldSince := o.ticket, o.since
 	o.client = client
 	o.since = since
-	o.mu.Unlock()
+	o.ticket = ticket
+	return oldTicket, oldSince
+}
+
+func (o *owner) currentTicket() overload.Ticket {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.ticket
 }
 
 // Checkout is a client's current use of a connection.

@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/gateway/overload"
 	"github.com/pelorusdb/pelorus/internal/mysql/capacity"
 )
 
@@ -36,7 +37,20 @@ func (u Use) String() string { return [...]string{"session", "held", "scratch", 
 type Holder struct {
 	// Client is the session's connection ID. It must be set before the first request.
 	Client uint32
-	conns  atomic.Int32
+	// Statement is the session's running statement, or nil if its requests need no admission.
+	Statement *overload.Statement
+
+	conns, waits atomic.Int32
+}
+
+// IsQueued reports whether the session is waiting for admission or for a connection. It is safe for
+// concurrent use.
+func (h *Holder) IsQueued() bool { return h.waits.Load() > 0 }
+
+func (h *Holder) addWaits(n int32) {
+	if h != nil {
+		h.waits.Add(n)
+	}
 }
 
 // Holds reports whether h, which may be nil, has a connection.
@@ -63,6 +77,11 @@ type claim struct {
 	share   *share
 	since   time.Time // when it first had to wait
 	refusal error     // why its last login was of no use
+	ticket  overload.Ticket
+}
+
+func (c *claim) needsTicket() bool {
+	return c.Holder != nil && c.Holder.Statement != nil && c.ticket == overload.Ticket{}
 }
 
 // share is one user's part of a lane.
@@ -115,6 +134,8 @@ const (
 	// continuationDelay is how long a session with connections waits before it may use the reserve.
 	// If it did so at once, the reserve would be as full under overload as the rest of the server.
 	continuationDelay = 100 * time.Millisecond
+	// maxOvertaking is how much later than another of its user a request may come and still pass it.
+	maxOvertaking = 2 * time.Second
 )
 
 // newLanes returns the lanes of a pool in which sessions may use size connections.
@@ -158,9 +179,20 @@ func (l *lane) admits(c *claim) bool {
 	if c.Holder.Holds() {
 		limit += l.limit / 20
 	}
-	// The last tenth is for users who hold less than a quarter of that.
+	// The last tenth is for those who hold less than a quarter of that. A user may have all of it, a
+	// database of a busy user two thirds, and a digest in a busy database one third.
 	reserve := l.limit / 10
-	if c.share.inUse >= max(1, reserve/4) {
+	few := max(1, reserve/4)
+	database, flow := c.ticket.Standing()
+	switch {
+	case c.ticket.IsBatch() && !c.Holder.Holds():
+		limit -= l.limit / 2
+	case c.share.inUse < few:
+	case database > 0 && database <= few:
+		limit -= reserve / 3
+	case flow > 0 && flow <= few, c.ticket.IsQuick():
+		limit -= reserve * 2 / 3
+	default:
 		limit -= reserve
 	}
 	return l.inUse() < limit
@@ -199,18 +231,31 @@ func (l *lane) next() (best *waiter) {
 
 func (w *waiter) precedes(other *waiter) bool {
 	holds := w.Holder.Holds()
+	database, flow := w.ticket.Standing()
+	otherDatabase, otherFlow := other.ticket.Standing()
 	switch {
 	case holds != other.Holder.Holds():
 		return holds
+	case w.ticket.IsBatch() != other.ticket.IsBatch():
+		return other.ticket.IsBatch()
 	case w.share.inUse != other.share.inUse:
 		return w.share.inUse < other.share.inUse
 	// With fewer connections than users, most hold none. They take turns, so that a user gains
 	// nothing from having many sessions in the queue.
 	case w.share.served != other.share.served:
 		return w.share.served < other.share.served
+	// A small database or digest passes a much larger one, but only for a while, so that a steady
+	// supply of small ones cannot starve it.
+	case w.since.Sub(other.since).Abs() > maxOvertaking:
+	case differsWidely(database, otherDatabase):
+		return database < otherDatabase
+	case differsWidely(flow, otherFlow):
+		return flow < otherFlow
 	}
 	return w.since.Before(other.since)
 }
+
+func differsWidely(a, b int) bool { return max(a, b) > 2*min(a, b) }
 
 func (l *lane) enqueue(w *waiter) {
 	l.queue = append(l.queue, w)

@@ -10,7 +10,9 @@
 // Two limits apply. The pool has one for each Use. The server's max_connections is shared with
 // other gateways by the rules of package capacity. See docs/design/connections.md.
 //
-// The pool itself sends statements only to apply settings, to count the server's connections, to
+// A client's statement must also pass the admission of package overload before it gets a connection.
+//
+// The pool itself sends statements only to apply settings, to sample the server's load, to
 // kill a statement, to check read_only and to detect a stalled server.
 package pool
 
@@ -25,6 +27,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/gateway/overload"
 	"github.com/pelorusdb/pelorus/internal/mysql/capacity"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
@@ -90,10 +93,14 @@ var (
 	// error is included only as text, because it concerns the gateway's login and must not be
 	// mistaken for a statement's response.
 	ErrFull = errors.New("the server has too many connections")
+	// ErrShed means that admission has refused the statement because the server is overloaded.
+	ErrShed = errors.New("the server is overloaded")
 )
 
-// IsBusy reports whether err means that no connection was free. The server itself is working.
-func IsBusy(err error) bool { return errors.Is(err, ErrExhausted) || errors.Is(err, ErrFull) }
+// IsBusy reports whether err means that the server, which is working, had no room for the request.
+func IsBusy(err error) bool {
+	return errors.Is(err, ErrExhausted) || errors.Is(err, ErrFull) || errors.Is(err, ErrShed)
+}
 
 // Config configures a Pool.
 type Config struct {
@@ -154,6 +161,11 @@ type Pool struct {
 	reaper      *time.Timer
 	reapAt      time.Time // zero while the reaper is stopped
 
+	// These are guarded by mu, except for cpus, which belongs to the sample in progress.
+	admission                *overload.Controller
+	isRegulating, isSampling bool
+	cpus                     int
+
 	logins  map[*usage]context.CancelFunc // logins in progress; guarded by mu
 	alive   bool                          // work has completed since the last watchdog tick; guarded by mu
 	closing chan struct{}                 // closed by Close
@@ -171,8 +183,8 @@ func New(cfg Config) *Pool {
 	p := &Pool{
 		cfg: cfg, lanes: newLanes(cfg.Max), all: map[*Conn]struct{}{},
 		killSlots: make(chan struct{}, maxKillConns), check: sharedCheck{turn: make(chan struct{}, 1)},
-		accountTurn: make(chan struct{}, 1),
-		logins:      map[*usage]context.CancelFunc{}, closing: make(chan struct{}),
+		accountTurn: make(chan struct{}, 1), admission: overload.New(),
+		logins: map[*usage]context.CancelFunc{}, closing: make(chan struct{}),
 	}
 	p.reaper = stoppedTimer(func() { p.reap(time.Now()) })
 	for use := range uses {
@@ -299,18 +311,19 @@ func (p *Pool) GetAs(ctx context.Context, id *Identity, class Class, settings *S
 
 // Acquire returns a connection, which the caller must release or discard. If a matching one is
 // idle, it needs no network round trip and allocates nothing. After waiting for Config.Wait, it
-// fails with an error that wraps ErrExhausted or ErrFull.
+// fails with an error that wraps ErrExhausted or ErrFull. It can fail sooner with ErrShed.
 func (p *Pool) Acquire(ctx context.Context, r Request) (*Conn, error) {
 	l := &p.lanes[r.Use]
 	r.Database = p.databaseFor(&r)
 	state := claim{Request: r}
 	for {
 		g, err := p.take(ctx, l, &state)
-		if err != nil {
-			return nil, err
+		var c *Conn
+		if err == nil {
+			c, err = p.prepare(ctx, l, &state, g)
 		}
-		c, err := p.prepare(ctx, l, &state, g)
 		if err != nil {
+			p.returnTicket(&state)
 			return nil, err
 		}
 		if c == nil {
@@ -319,7 +332,7 @@ func (p *Pool) Acquire(ctx context.Context, r Request) (*Conn, error) {
 		if r.Holder != nil {
 			r.Holder.conns.Add(1)
 			c.holder = r.Holder
-			c.owner.set(r.Holder.Client, time.Now())
+			c.owner.swap(r.Holder.Client, time.Now(), state.ticket)
 		}
 		return c, nil
 	}
@@ -473,7 +486,7 @@ func (p *Pool) keep(c *Conn) bool {
 		return false
 	}
 	l, now := c.lane, time.Now()
-	c.detach()
+	c.detach(now)
 	c.usage.ticks = 0
 	p.alive = true
 	l.releasedAt = now
@@ -500,7 +513,7 @@ func (p *Pool) keep(c *Conn) bool {
 }
 
 // detach ends the connection's use by a user and a session. The caller must hold Pool.mu.
-func (c *Conn) detach() {
+func (c *Conn) detach(now time.Time) {
 	if c.share != nil {
 		c.share.inUse--
 		c.share = nil
@@ -508,13 +521,14 @@ func (c *Conn) detach() {
 	if c.holder != nil {
 		c.holder.conns.Add(-1)
 		c.holder = nil
-		c.owner.set(0, time.Time{})
+		ticket, since := c.owner.swap(0, time.Time{}, overload.Ticket{})
+		c.pool.admission.Release(ticket, now.Sub(since), now)
 	}
 }
 
 // forget removes a connection that is not idle from all counts. The caller must hold p.mu.
 func (p *Pool) forget(c *Conn) {
-	c.detach()
+	c.detach(time.Now())
 	delete(p.all, c)
 	c.lane.open--
 }

@@ -17,11 +17,21 @@ import (
 // take waits until the claim has an idle connection or may log in.
 func (p *Pool) take(ctx context.Context, l *lane, c *claim) (grant, error) {
 	p.mu.Lock()
+	now := time.Now()
+	if l.forClients() && c.needsTicket() {
+		var isAdmitted bool
+		if c.ticket, isAdmitted = p.admission.TryAdmit(c.Holder.Statement, now); !isAdmitted {
+			if err := p.awaitAdmission(ctx, c, now); err != nil {
+				p.mu.Unlock()
+				return grant{}, err
+			}
+			now = time.Now()
+		}
+	}
 	if p.closed {
 		p.mu.Unlock()
 		return grant{}, ErrClosed
 	}
-	now := time.Now()
 	c.share = l.shareOf(c.Identity)
 	// A new request must not overtake the queue.
 	if len(l.queue) == 0 && l.admits(c) {
@@ -43,6 +53,8 @@ func (p *Pool) take(ctx context.Context, l *lane, c *claim) (grant, error) {
 	p.dispatch(l, now)
 	p.mu.Unlock()
 
+	c.Holder.addWaits(1)
+	defer c.Holder.addWaits(-1)
 	timeout := time.NewTimer(cmp.Or(min(c.BriefWait, p.cfg.Wait), p.cfg.Wait) - now.Sub(c.since))
 	defer timeout.Stop()
 	select {

@@ -82,6 +82,7 @@ func (s *Set) Load(records []*topov1.QueryRule, log *slog.Logger) {
 type Ticket struct {
 	Timeout  time.Duration // 0 if no rule sets one
 	Replicas bool          // a read may use a replica
+	Batch    bool          // the statement yields to others
 
 	matched, held []*rule
 }

@@ -5,6 +5,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/digests"
+	"github.com/pelorusdb/pelorus/internal/gateway/overload"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -53,6 +54,10 @@ func (s *Session) applyRules(shape *digests.Shape, sql []byte, slots []parse.Slo
 func (s *Session) beginPlan(p *plan.Plan) {
 	s.stmt.digest.Type = p.Type()
 	s.back.Route.SetDatabases(s.stmt.snap, p.Databases)
+	if d := &s.stmt.digest; d.Shape != nil {
+		flow := overload.Flow{User: s.user.login.User, Database: d.Database, Digest: d.Shape.ID, Batch: s.stmt.ticket.Batch}
+		s.back.BeginWork(flow, d.Shape.Text, p)
+	}
 	// The stricter limit applies. The gateway's own exempts locking reads; a rule's does not.
 	limit, global := s.stmt.ticket.Timeout, s.shared.Limits.QueryTimeout
 	globalIsStricter := global > 0 && (limit == 0 || global < limit)
@@ -86,6 +91,7 @@ func (s *Session) noteError(number uint16, err error) {
 // end records a statement. err is the result of its handler.
 func (s *Session) end(st *statement, err error) {
 	st.ticket.Release()
+	s.back.EndWork()
 	s.planning.release()
 	s.gate.EndStatement()
 	s.back.ReplicaReads.ByRule = false

@@ -69,7 +69,7 @@ func Read(ctx context.Context, c *client.Conn) (Sample, error) {
 	}); err != nil {
 		return Sample{}, fmt.Errorf("read the server state: %w", err)
 	}
-	if err := forEachRow(ctx, c, "SHOW PROCESSLIST", func(row map[string]string) { s.add(fl, row) }); err != nil {
+	if err := forEachRow(ctx, c, processList, func(row map[string]string) { s.add(fl, row) }); err != nil {
 		return Sample{}, fmt.Errorf("read the process list: %w", err)
 	}
 	return s, nil

@@ -1,0 +1,157 @@
+package overload
+
+import (
+	"slices"
+	"time"
+)
+
+const (
+	// A flow is cheap if its statements take less than cheapCost on a server with room. It is slow
+	// while they take more than slowCost.
+	cheapCost = 2 * time.Millisecond
+	slowCost  = 50 * time.Millisecond
+	// maxIdleFlows is the number of flows without statements whose costs are remembered.
+	maxIdleFlows = 4096
+)
+
+// group counts the statements of a user, or of a user in one database.
+type group struct {
+	running int
+	served  uint64 // Controller.admitted at its last admission
+}
+
+type groupKey struct {
+	user, database string
+	isDatabase     bool
+}
+
+type flow struct {
+	Flow
+	limit
+	text           string
+	mayLock        bool
+	user, database *group
+	served         uint64    // as in group
+	queue          []*Waiter // oldest first
+
+	// cost is the moving average of the time for which a statement holds its connection. baseline
+	// is the same for the statements that ran while the server had room. Each is 0 while unknown.
+	cost, baseline time.Duration
+	// progressAt is when a statement last ended, or the only running one began.
+	progressAt time.Time
+	// idleSamples counts the consecutive samples in which few of its statements were busy.
+	idleSamples int
+	// isQuick is false for a flow that is slow or unknown.
+	isQuick, isShared bool
+
+	shed     uint64
+	lastShed time.Time
+}
+
+func (c *Controller) flowOf(s *Statement, now time.Time) *flow {
+	if f := c.flows[s.Flow]; f != nil {
+		return f
+	}
+	if len(c.flows) >= c.forgetAt {
+		c.forgetIdleFlows()
+	}
+	f := &flow{
+		Flow: s.Flow, text: s.Text, mayLock: s.MayLock || s.InTransaction, isShared: true,
+		limit: limit{size: initialLimit, decayedAt: now},
+		user:  c.groupOf(s.userKey()), database: c.groupOf(s.databaseKey()),
+	}
+	c.flows[s.Flow] = f
+	return f
+}
+
+func (f Flow) userKey() groupKey     { return groupKey{user: f.User} }
+func (f Flow) databaseKey() groupKey { return groupKey{f.User, f.Database, true} }
+
+func (c *Controller) groupOf(key groupKey) *group {
+	if c.groups[key] == nil {
+		c.groups[key] = &group{}
+	}
+	return c.groups[key]
+}
+
+// forgetIdleFlows removes the idle flows among the half that was served least recently.
+func (c *Controller) forgetIdleFlows() {
+	served := make([]uint64, 0, len(c.flows))
+	for _, f := range c.flows {
+		served = append(served, f.served)
+	}
+	slices.Sort(served)
+	median := served[len(served)/2]
+	clear(c.groups)
+	for key, f := range c.flows {
+		if f.isIdle() && f.served <= median {
+			delete(c.flows, key)
+			continue
+		}
+		c.groups[key.userKey()] = f.user
+		c.groups[key.databaseKey()] = f.database
+	}
+	c.forgetAt = max(maxIdleFlows, len(c.flows)+maxIdleFlows/2)
+}
+
+func (f *flow) isIdle() bool  { return f.running == 0 && len(f.queue) == 0 }
+func (f *flow) isCheap() bool { return f.baseline > 0 && f.baseline < cheapCost && f.cost < slowCost }
+
+func (f *flow) initialLimit() int {
+	if f.isCheap() {
+		return initialCheapLimit
+	}
+	return initialLimit
+}
+
+// measure records the duration of a statement.
+func (f *flow) measure(held time.Duration, wasCalm bool, now time.Time) {
+	f.progressAt = now
+	f.cost = average(f.cost, held)
+	if wasCalm {
+		f.baseline = average(f.baseline, held)
+	}
+	// The baseline may be from a cold cache, or from before an index was added.
+	f.baseline = min(f.baseline, 2*f.cost)
+}
+
+// average updates a moving average, which is 0 before its first value. One value cannot raise it by
+// much, because a single lock wait would otherwise make a cheap flow slow for a long time.
+func average(mean, value time.Duration) time.Duration {
+	if mean == 0 {
+		return value
+	}
+	return mean + (min(value, 8*mean)-mean)/8
+}
+
+// currentCost is cost, or more if the running statements have already taken longer.
+func (f *flow) currentCost(now time.Time) time.Duration {
+	if f.running == 0 {
+		return f.cost
+	}
+	return max(f.cost, now.Sub(f.progressAt))
+}
+
+// isSlowedDown reports whether the flow's statements take twice their usual time. That is assumed
+// of a flow that has never run on a server with room.
+func (f *flow) isSlowedDown(now time.Time) bool {
+	return f.baseline == 0 || f.currentCost(now) > 2*f.baseline
+}
+
+// classify decides whether f counts against the shared limit.
+func (c *Controller) classify(f *flow, now time.Time) {
+	if f.isIdle() {
+		f.idleSamples = 0
+	}
+	f.isQuick = f.cost > 0 && f.currentCost(now) <= slowCost
+	// Statements that wait for locks or for their clients take long, but cost the server nothing.
+	mostlyWaits := f.idleSamples >= 2
+	isShared := (!f.isQuick || f.Batch) && !mostlyWaits
+	switch {
+	case isShared && !f.isShared:
+		c.shared.add(f.running)
+	case !isShared && f.isShared:
+		c.shared.add(-f.running)
+	}
+	f.isShared = isShared
+}

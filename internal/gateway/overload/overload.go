@@ -1,0 +1,179 @@
+// Package overload decides which statements may start on a server that has more work than it can
+// do, which must wait, and which are shed.
+//
+// Statements are grouped into flows. Each flow has a limit on its running statements, and the slow
+// flows also share one. The limits rise while the server has room. When it is congested, only the
+// limits of the flows that keep it busy fall, so the other flows never wait behind those. Every
+// gateway sees the same process list, so gateways converge without talking to each other.
+//
+// The package is pure: the caller supplies the time and the samples of the server, and does the
+// waiting. See docs/design/overload.md.
+package overload
+
+import (
+	"sync/atomic"
+	"time"
+)
+
+// Flow identifies statements that are expected to cost about the same.
+type Flow struct {
+	User, Database string
+	Digest         uint64
+	// Batch work yields to all other flows.
+	Batch bool
+	// InTransaction is true if the connection stays in use after the statement. The cost of the
+	// whole transaction is then attributed to the first statement that it runs on the server.
+	InTransaction bool
+}
+
+// Statement is a client's statement, which may need connections to several servers. Its fields must
+// not change while it has a ticket in a queue.
+type Statement struct {
+	Flow
+	// Text is the digest's text, without literals.
+	Text string
+	// MayLock is true unless the statement is a plain read.
+	MayLock bool
+	// IsProtected is true if the session has locks or a snapshot from earlier statements.
+	IsProtected bool
+
+	hasStarted atomic.Bool // a server has admitted it
+}
+
+// isExempt reports whether the statement must neither wait nor be shed. Others may be waiting for
+// its locks, and a write that has started may have had an effect.
+func (s *Statement) isExempt() bool { return s.IsProtected || s.MayLock && s.hasStarted.Load() }
+
+// Ticket is the permission to use one connection. The zero value stands for work that admission
+// does not count.
+type Ticket struct {
+	flow    *flow
+	wasCalm bool // the server had room when the ticket was issued
+}
+
+// Standing returns how many tickets the ticket's database and flow have, including this one. Both
+// are 0 for the zero Ticket.
+func (t Ticket) Standing() (database, flow int) {
+	if t.flow == nil {
+		return 0, 0
+	}
+	return t.flow.database.running, t.flow.running
+}
+
+// IsQuick reports whether the statements of the ticket's flow have lately ended quickly.
+func (t Ticket) IsQuick() bool { return t.flow != nil && t.flow.isQuick }
+
+// IsBatch reports whether the ticket is for batch work.
+func (t Ticket) IsBatch() bool { return t.flow != nil && t.flow.Batch }
+
+// Controller has the limits and the queues of one gateway for one server. It is not safe for
+// concurrent use.
+type Controller struct {
+	flows  map[Flow]*flow
+	groups map[groupKey]*group
+	// forgetAt is the number of flows at which idle ones are next removed.
+	forgetAt int
+
+	// shared is the limit of all slow flows together.
+	shared limit
+	// repeaters is how much of it the flows with several statements had at the last sample. After a
+	// cut, that can exceed the limit for as long as those statements run.
+	repeaters int
+
+	running int
+	// queues has the flows with waiters.
+	queues  []*flow
+	waiting int
+
+	server server
+
+	admitted, queued, shed uint64
+}
+
+// New returns a controller for a server about which nothing is known.
+func New() *Controller {
+	return &Controller{
+		flows: map[Flow]*flow{}, groups: map[groupKey]*group{}, forgetAt: maxIdleFlows,
+		shared: limit{size: initialSharedLimit}, server: server{cpus: assumedCPUs},
+	}
+}
+
+// TryAdmit returns a ticket if the statement may start at once. Otherwise the caller should call
+// Enqueue. It allocates only for a new flow.
+func (c *Controller) TryAdmit(s *Statement, now time.Time) (Ticket, bool) {
+	f := c.flowOf(s, now)
+	f.decay(f.initialLimit(), now)
+	if f.isShared {
+		c.shared.decay(initialSharedLimit, now)
+	}
+	// Waiters are served as soon as there is room, so a statement that finds room overtakes none.
+	if !s.isExempt() && !c.hasRoom(f, s.hasStarted.Load()) {
+		return Ticket{}, false
+	}
+	return c.issue(f, s, now), true
+}
+
+// overdraft is the number of statements by which each of the reasons in hasRoom extends a limit.
+const overdraft = 2
+
+// hasRoom reports whether the limits allow another statement of f.
+func (c *Controller) hasRoom(f *flow, hasStarted bool) bool {
+	own, shared := f.size, c.shared.size
+	switch {
+	// Other servers have worked for this statement already. It cannot be exempt, however, because
+	// an idle shard would then let a flood of scatters through to a busy one.
+	case hasStarted:
+		own = 2 * (own + overdraft)
+		shared = 2 * (shared + 3*overdraft)
+	// The shared limit can be taken by statements that run for minutes.
+	case f.running == 0 && !f.Batch:
+		shared = max(shared, c.repeaters) + overdraft
+		if f.cost == 0 { // it may well turn out to be cheap
+			shared += overdraft
+		}
+		if f.database.running == 0 {
+			shared += overdraft
+		}
+	}
+	return f.running < own && (!f.isShared || c.shared.running < shared)
+}
+
+func (c *Controller) issue(f *flow, s *Statement, now time.Time) Ticket {
+	s.hasStarted.Store(true)
+	if f.running == 0 {
+		f.progressAt = now
+	}
+	c.count(f, 1)
+	c.admitted++
+	f.served, f.database.served, f.user.served = c.admitted, c.admitted, c.admitted
+	return Ticket{flow: f, wasCalm: c.isCalm(now)}
+}
+
+// count adds n running statements to f and to everything that includes it.
+func (c *Controller) count(f *flow, n int) {
+	c.running += n
+	f.user.running += n
+	f.database.running += n
+	f.add(n)
+	if f.isShared {
+		c.shared.add(n)
+	}
+}
+
+// Release returns a ticket, and serves the waiters that it has kept out. held is how long the
+// connection was in use, or 0 if the ticket never got one.
+func (c *Controller) Release(t Ticket, held time.Duration, now time.Time) {
+	f := t.flow
+	if f == nil {
+		return
+	}
+	wasShared := f.isShared
+	if held > 0 {
+		f.measure(held, t.wasCalm && c.isCalm(now), now)
+	}
+	c.count(f, -1)
+	c.classify(f, now)
+	if wasShared || len(f.queue) > 0 {
+		c.dispatch(now)
+	}
+}

@@ -1,0 +1,239 @@
+package overload
+
+import (
+	"cmp"
+	"slices"
+	"time"
+)
+
+const (
+	// longWait is the wait after which a queue is no longer taken for a burst. Shedding then begins,
+	// and limits the wait to shortWait.
+	longWait  = 2 * time.Second
+	shortWait = 100 * time.Millisecond
+	// sheddingTime is how long a queue goes on shedding after it has last shed a statement.
+	sheddingTime = time.Second
+	// maxAbandoned is how many clients may give up within sheddingTime before shedding begins.
+	maxAbandoned = 8
+
+	// TickInterval is how often the caller must call Tick while statements wait.
+	TickInterval = 10 * time.Millisecond
+)
+
+// shedder is the state of a queue that may be too long to ever empty. While it sheds, the newest
+// statement is served first, because its client is the most likely to still want the answer.
+type shedder struct {
+	shedsUntil     time.Time
+	abandoned      int
+	abandonedSince time.Time
+}
+
+// noteAbandoned counts a client that has given up. If the clients' timeout is below longWait, that
+// is the only sign that the queue is too long.
+func (s *shedder) noteAbandoned(now time.Time) {
+	if now.Sub(s.abandonedSince) > sheddingTime {
+		s.abandoned = 0
+		s.abandonedSince = now
+	}
+	s.abandoned++
+	if s.abandoned > maxAbandoned {
+		s.shedsUntil = now.Add(sheddingTime)
+	}
+}
+
+// shedderOf returns the state of the queue in which the statements of f are waiting.
+func (c *Controller) shedderOf(f *flow) *shedder {
+	// In a flood of different statements, no single flow has a long queue.
+	if f.isShared && f.cost == 0 && f.running == 0 {
+		return &c.shared.shedder
+	}
+	return &f.shedder
+}
+
+func (c *Controller) isShedding(f *flow, now time.Time) bool {
+	return now.Before(c.shedderOf(f).shedsUntil)
+}
+
+// Waiter is a statement in a queue.
+type Waiter struct {
+	statement *Statement
+	flow      *flow
+	since     time.Time
+	done      func(t Ticket, isAdmitted bool)
+}
+
+// Enqueue queues a statement that TryAdmit has refused. A later call of a method of the controller
+// calls done, with a ticket or to shed the statement. done must not call the controller.
+func (c *Controller) Enqueue(s *Statement, now time.Time, done func(t Ticket, isAdmitted bool)) *Waiter {
+	f := c.flowOf(s, now)
+	w := &Waiter{statement: s, flow: f, since: now, done: done}
+	if len(f.queue) == 0 {
+		c.queues = append(c.queues, f)
+	}
+	f.queue = append(f.queue, w)
+	c.waiting++
+	c.queued++
+	return w
+}
+
+// Waiting returns the number of statements in the queues.
+func (c *Controller) Waiting() int { return c.waiting }
+
+// dequeue reports whether w was still waiting.
+func (c *Controller) dequeue(w *Waiter) bool {
+	f := w.flow
+	i := slices.Index(f.queue, w)
+	if i < 0 {
+		return false
+	}
+	f.queue = slices.Delete(f.queue, i, i+1)
+	c.waiting--
+	if len(f.queue) == 0 {
+		f.queue = nil
+		c.queues = slices.DeleteFunc(c.queues, func(other *flow) bool { return other == f })
+	}
+	return true
+}
+
+// Abandon removes a waiter whose client has given up. It returns false if done was already called.
+func (c *Controller) Abandon(w *Waiter, now time.Time) bool {
+	if !c.dequeue(w) {
+		return false
+	}
+	// A statement that has started may just have been shed by another server.
+	if !w.statement.hasStarted.Load() {
+		c.shedderOf(w.flow).noteAbandoned(now)
+	}
+	return true
+}
+
+// Expire ends the wait of w, unless it has ended. It sheds the statement only if the server is
+// known to be overloaded.
+func (c *Controller) Expire(w *Waiter, now time.Time) {
+	if c.isOverloaded(now) && !w.statement.isExempt() {
+		c.refuse(w, now)
+	} else {
+		c.serve(w, now)
+	}
+}
+
+func (c *Controller) serve(w *Waiter, now time.Time) {
+	if c.dequeue(w) {
+		w.done(c.issue(w.flow, w.statement, now), true)
+	}
+}
+
+func (c *Controller) refuse(w *Waiter, now time.Time) {
+	if !c.dequeue(w) {
+		return
+	}
+	c.shed++
+	w.flow.shed++
+	w.flow.lastShed = now
+	c.shedderOf(w.flow).shedsUntil = now.Add(sheddingTime)
+	w.done(Ticket{}, false)
+}
+
+func (c *Controller) isOverloaded(now time.Time) bool {
+	return c.server.wasCrowdedLately(now) && c.server.busy+c.waiting > c.server.tolerable()
+}
+
+// dispatch serves waiters for as long as the limits allow.
+func (c *Controller) dispatch(now time.Time) {
+	for {
+		var best *Waiter
+		for _, f := range c.queues {
+			if w := c.nextOf(f, now); w != nil && (best == nil || c.precedes(w, best, now)) {
+				best = w
+			}
+		}
+		if best == nil {
+			return
+		}
+		c.serve(best, now)
+	}
+}
+
+// nextOf returns the waiter of f that may start now, or nil.
+func (c *Controller) nextOf(f *flow, now time.Time) *Waiter {
+	if !c.hasRoom(f, false) {
+		return nil
+	}
+	if c.isShedding(f, now) {
+		return f.queue[len(f.queue)-1]
+	}
+	return f.queue[0]
+}
+
+// precedes orders the waiters of two flows. Users take turns, then the databases of a user, and then
+// the digests in a database.
+func (c *Controller) precedes(a, b *Waiter, now time.Time) bool {
+	f, g := a.flow, b.flow
+	if f.Batch != g.Batch {
+		return g.Batch
+	}
+	byAge := a.since.Compare(b.since)
+	if c.isShedding(f, now) {
+		byAge = -byAge
+	}
+	return cmp.Or(
+		f.user.compare(g.user),
+		f.database.compare(g.database),
+		cmp.Compare(f.running, g.running),
+		cmp.Compare(f.turn(c.admitted), g.turn(c.admitted)),
+		byAge,
+	) < 0
+}
+
+func (g *group) compare(other *group) int {
+	return cmp.Or(cmp.Compare(g.running, other.running), cmp.Compare(g.served, other.served))
+}
+
+// turn is lower for the flow that was served less recently. A new flow does not get the first turn,
+// or a flood of new digests would keep all known ones waiting.
+func (f *flow) turn(admitted uint64) uint64 { return cmp.Or(f.served, admitted-1) }
+
+// Tick serves the waiters that another server has admitted meanwhile, and sheds those that have
+// waited for too long.
+func (c *Controller) Tick(now time.Time) {
+	isOverloaded := c.isOverloaded(now)
+	var started, expired []*Waiter
+	for _, f := range c.queues {
+		for _, w := range f.queue {
+			hasStarted := w.statement.hasStarted.Load()
+			if hasStarted {
+				started = append(started, w)
+			}
+			waited := now.Sub(w.since)
+			switch {
+			case f.Batch: // it is meant to wait, until the caller expires it
+			case waited > longWait && isOverloaded,
+				waited > shortWait && !hasStarted && c.isShedding(f, now):
+				expired = append(expired, w)
+			}
+		}
+	}
+	for _, w := range started {
+		if w.statement.isExempt() || c.hasRoom(w.flow, true) {
+			c.serve(w, now)
+		}
+	}
+	c.dispatch(now)
+	for _, w := range expired {
+		c.refuse(w, now)
+	}
+}
+
+// admitOverdue lets one statement exceed the limits if it has waited for long although the demand is
+// tolerable. It is called once for each sample, so that many gateways do not overshoot together.
+func (c *Controller) admitOverdue(now time.Time) {
+	if c.isOverloaded(now) || c.server.poolIsFull {
+		return
+	}
+	for _, f := range c.queues {
+		if oldest := f.queue[0]; now.Sub(oldest.since) > longWait && !f.Batch {
+			c.serve(oldest, now)
+			return
+		}
+	}
+}

@@ -1,0 +1,69 @@
+package overload
+
+import (
+	"cmp"
+	"slices"
+	"time"
+)
+
+const (
+	// reportTime is how long a flow stays in the report after its last statement was shed.
+	reportTime = 5 * time.Minute
+	// maxReportedFlows bounds a report.
+	maxReportedFlows = 20
+)
+
+// Report describes a controller's work for the operator.
+type Report struct {
+	// Shed and Queued count statements since the controller was created.
+	Shed, Queued uint64
+	Waiting      int
+	// Flows lists up to 20 flows that have statements now, or were shed in the last five minutes.
+	// The one that asks for the most time of the server comes first.
+	Flows []FlowReport
+}
+
+// FlowReport is one flow of a Report.
+type FlowReport struct {
+	Flow
+	Text                    string
+	Running, Waiting, Limit int
+	// Shed counts statements for as long as the controller has known the flow. LastShed is zero if
+	// there were none.
+	Shed     uint64
+	LastShed time.Time
+	// Cost is how long a statement has lately held its connection, or 0 if none has run.
+	Cost time.Duration
+}
+
+// Report returns the current state.
+func (c *Controller) Report(now time.Time) Report {
+	r := Report{Shed: c.shed, Queued: c.queued, Waiting: c.waiting}
+	for _, f := range c.flows {
+		if f.isIdle() && now.Sub(f.lastShed) > reportTime {
+			continue
+		}
+		size := f.size
+		if f.isShared {
+			size = min(size, c.shared.size)
+		}
+		r.Flows = append(r.Flows, FlowReport{
+			Flow: f.Flow, Text: f.text, Running: f.running, Waiting: len(f.queue), Limit: size,
+			Shed: f.shed, LastShed: f.lastShed, Cost: f.currentCost(now),
+		})
+	}
+	slices.SortFunc(r.Flows, func(a, b FlowReport) int {
+		return cmp.Or(cmp.Compare(b.demand(), a.demand()), cmp.Compare(b.Shed, a.Shed), cmp.Compare(a.Digest, b.Digest))
+	})
+	r.Flows = r.Flows[:min(len(r.Flows), maxReportedFlows)]
+	return r
+}
+
+// demand is the time for which the flow's statements ask. A transaction that merely stays open has
+// none, or it would be named as the cause of every overload.
+func (f FlowReport) demand() time.Duration {
+	if f.InTransaction && f.Waiting == 0 && f.Shed == 0 {
+		return 0
+	}
+	return time.Duration(max(1, f.Running+f.Waiting)) * min(f.Cost, time.Second)
+}
