@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 )
@@ -20,7 +21,9 @@ func (t *Topo) QueryRules(ctx context.Context) ([]*topov1.QueryRule, int64, erro
 	if errors.Is(err, ErrNotFound) {
 		return nil, 0, nil
 	}
-	return rec.GetRules(), rev, err
+	rules := slices.Concat(rec.GetRules(), rec.GetQualifiedRules())
+	slices.SortFunc(rules, func(a, b *topov1.QueryRule) int { return strings.Compare(a.GetName(), b.GetName()) })
+	return rules, rev, err
 }
 
 // SetQueryRule creates a rule or replaces the one with the same name. The caller must validate it.
@@ -54,9 +57,33 @@ func (t *Topo) replaceQueryRule(ctx context.Context, name string, rule *topov1.Q
 		default:
 			rules = slices.Insert(rules, at, rule)
 		}
-		_, err = t.write(ctx, "query rules", queryRulesKey, &topov1.QueryRules{Rules: rules}, rev)
+		err = t.writeQueryRules(ctx, rules, rev)
 		if !errors.Is(err, ErrConflict) && !errors.Is(err, ErrExists) {
 			return err
 		}
 	}
+}
+
+// DeleteExpiredQueryRules deletes the rules that expired before the given time. It returns
+// ErrConflict if a rule changes meanwhile.
+func (t *Topo) DeleteExpiredQueryRules(ctx context.Context, before time.Time) error {
+	rules, rev, err := t.QueryRules(ctx)
+	isExpired := func(r *topov1.QueryRule) bool { return r.ExpiresAt != nil && r.ExpiresAt.AsTime().Before(before) }
+	if err != nil || !slices.ContainsFunc(rules, isExpired) {
+		return err
+	}
+	return t.writeQueryRules(ctx, slices.DeleteFunc(rules, isExpired), rev)
+}
+
+func (t *Topo) writeQueryRules(ctx context.Context, rules []*topov1.QueryRule, rev int64) error {
+	rec := new(topov1.QueryRules)
+	for _, r := range rules {
+		if r.GetWarnOnly() || r.ExpiresAt != nil {
+			rec.QualifiedRules = append(rec.QualifiedRules, r)
+		} else {
+			rec.Rules = append(rec.Rules, r)
+		}
+	}
+	_, err := t.write(ctx, "query rules", queryRulesKey, rec, rev)
+	return err
 }

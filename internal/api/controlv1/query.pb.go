@@ -2144,10 +2144,11 @@ func (x *ListQueryRulesResponse) GetGateways() *GatewayCoverage {
 type QueryRuleStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Rule  *topov1.QueryRule      `protobuf:"bytes,1,opt,name=rule" json:"rule,omitempty"`
-	// matched counts the statements that the rule matched. rejected counts those that it blocked or
-	// that found its concurrency limit reached. Both are absent if no gateway answered.
+	// matched counts the statements that the rule matched. rejected counts those that it made fail,
+	// and warned those that it would have, without warn_only. All are absent if no gateway answered.
 	Matched  *uint64 `protobuf:"varint,2,opt,name=matched" json:"matched,omitempty"`
 	Rejected *uint64 `protobuf:"varint,3,opt,name=rejected" json:"rejected,omitempty"`
+	Warned   *uint64 `protobuf:"varint,5,opt,name=warned" json:"warned,omitempty"`
 	// text is the normalized text of the rule's digest, if a gateway knows it.
 	Text          *string `protobuf:"bytes,4,opt,name=text" json:"text,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2201,6 +2202,13 @@ func (x *QueryRuleStatus) GetMatched() uint64 {
 func (x *QueryRuleStatus) GetRejected() uint64 {
 	if x != nil && x.Rejected != nil {
 		return *x.Rejected
+	}
+	return 0
+}
+
+func (x *QueryRuleStatus) GetWarned() uint64 {
+	if x != nil && x.Warned != nil {
+		return *x.Warned
 	}
 	return 0
 }
@@ -2572,11 +2580,12 @@ const file_pelorus_control_v1_query_proto_rawDesc = "" +
 	"\x15ListQueryRulesRequest\"\x94\x01\n" +
 	"\x16ListQueryRulesResponse\x129\n" +
 	"\x05rules\x18\x01 \x03(\v2#.pelorus.control.v1.QueryRuleStatusR\x05rules\x12?\n" +
-	"\bgateways\x18\x02 \x01(\v2#.pelorus.control.v1.GatewayCoverageR\bgateways\"\x8b\x01\n" +
+	"\bgateways\x18\x02 \x01(\v2#.pelorus.control.v1.GatewayCoverageR\bgateways\"\xa3\x01\n" +
 	"\x0fQueryRuleStatus\x12.\n" +
 	"\x04rule\x18\x01 \x01(\v2\x1a.pelorus.topo.v1.QueryRuleR\x04rule\x12\x18\n" +
 	"\amatched\x18\x02 \x01(\x04R\amatched\x12\x1a\n" +
-	"\brejected\x18\x03 \x01(\x04R\brejected\x12\x12\n" +
+	"\brejected\x18\x03 \x01(\x04R\brejected\x12\x16\n" +
+	"\x06warned\x18\x05 \x01(\x04R\x06warned\x12\x12\n" +
 	"\x04text\x18\x04 \x01(\tR\x04text\"U\n" +
 	"\x13SetQueryRuleRequest\x12.\n" +
 	"\x04rule\x18\x01 \x01(\v2\x1a.pelorus.topo.v1.QueryRuleR\x04rule\x12\x0e\n" +

@@ -27,10 +27,13 @@ const (
 
 // QueryRules is the record of all query rules of a cluster, sorted by name.
 type QueryRules struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Rules         []*QueryRule           `protobuf:"bytes,1,rep,name=rules" json:"rules,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Rules []*QueryRule           `protobuf:"bytes,1,rep,name=rules" json:"rules,omitempty"`
+	// qualified_rules has the rules with warn_only or expires_at. A gateway that does not know those
+	// fields must not see them, because it would enforce them, and for good.
+	QualifiedRules []*QueryRule `protobuf:"bytes,2,rep,name=qualified_rules,json=qualifiedRules" json:"qualified_rules,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *QueryRules) Reset() {
@@ -70,6 +73,13 @@ func (x *QueryRules) GetRules() []*QueryRule {
 	return nil
 }
 
+func (x *QueryRules) GetQualifiedRules() []*QueryRule {
+	if x != nil {
+		return x.QualifiedRules
+	}
+	return nil
+}
+
 // QueryRule changes how gateways run the statements that it matches. A statement must match every
 // condition that is set. A rule needs digest or user, and at least one action. All matching rules
 // apply; the shortest timeout wins. No rule applies to
@@ -93,6 +103,22 @@ type QueryRule struct {
 	// use_replicas sends matching reads to replicas, which may lag. Writes, locking reads and
 	// statements in a transaction stay on the primary.
 	UseReplicas *bool `protobuf:"varint,8,opt,name=use_replicas,json=useReplicas" json:"use_replicas,omitempty"`
+	// batch marks the statements as batch work. They yield to others on a busy server, and writes
+	// that hold no locks yet wait while replicas lag.
+	Batch *bool `protobuf:"varint,13,opt,name=batch" json:"batch,omitempty"`
+	// no_scatter rejects a statement that is about to search all shards of a table.
+	NoScatter *bool `protobuf:"varint,14,opt,name=no_scatter,json=noScatter" json:"no_scatter,omitempty"`
+	// scatter_override exempts statements with the directive ALLOW_SCATTER from no_scatter.
+	ScatterOverride *bool `protobuf:"varint,15,opt,name=scatter_override,json=scatterOverride" json:"scatter_override,omitempty"`
+	// max_transaction_age rolls back a transaction that has run a matching statement, and closes its
+	// connection, when it reaches this age. It is at least 1 s. A commit is never interrupted.
+	MaxTransactionAge *durationpb.Duration `protobuf:"bytes,16,opt,name=max_transaction_age,json=maxTransactionAge" json:"max_transaction_age,omitempty"`
+	// warn_only makes the rule count the statements that it would reject, and give them a warning.
+	// It excludes timeout, use_replicas and batch.
+	WarnOnly *bool `protobuf:"varint,17,opt,name=warn_only,json=warnOnly" json:"warn_only,omitempty"`
+	// expires_at is when gateways stop applying the rule, by their own clocks. A control node deletes
+	// the rule later. Without it, the rule is permanent.
+	ExpiresAt *timestamppb.Timestamp `protobuf:"bytes,12,opt,name=expires_at,json=expiresAt" json:"expires_at,omitempty"`
 	// comment says why the rule exists. It has at most 200 bytes and is not shown to SQL clients.
 	Comment *string `protobuf:"bytes,9,opt,name=comment" json:"comment,omitempty"`
 	// The control node sets these fields.
@@ -188,6 +214,48 @@ func (x *QueryRule) GetUseReplicas() bool {
 	return false
 }
 
+func (x *QueryRule) GetBatch() bool {
+	if x != nil && x.Batch != nil {
+		return *x.Batch
+	}
+	return false
+}
+
+func (x *QueryRule) GetNoScatter() bool {
+	if x != nil && x.NoScatter != nil {
+		return *x.NoScatter
+	}
+	return false
+}
+
+func (x *QueryRule) GetScatterOverride() bool {
+	if x != nil && x.ScatterOverride != nil {
+		return *x.ScatterOverride
+	}
+	return false
+}
+
+func (x *QueryRule) GetMaxTransactionAge() *durationpb.Duration {
+	if x != nil {
+		return x.MaxTransactionAge
+	}
+	return nil
+}
+
+func (x *QueryRule) GetWarnOnly() bool {
+	if x != nil && x.WarnOnly != nil {
+		return *x.WarnOnly
+	}
+	return false
+}
+
+func (x *QueryRule) GetExpiresAt() *timestamppb.Timestamp {
+	if x != nil {
+		return x.ExpiresAt
+	}
+	return nil
+}
+
 func (x *QueryRule) GetComment() string {
 	if x != nil && x.Comment != nil {
 		return *x.Comment
@@ -213,10 +281,11 @@ var File_pelorus_topo_v1_query_rules_proto protoreflect.FileDescriptor
 
 const file_pelorus_topo_v1_query_rules_proto_rawDesc = "" +
 	"\n" +
-	"!pelorus/topo/v1/query_rules.proto\x12\x0fpelorus.topo.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\">\n" +
+	"!pelorus/topo/v1/query_rules.proto\x12\x0fpelorus.topo.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x83\x01\n" +
 	"\n" +
 	"QueryRules\x120\n" +
-	"\x05rules\x18\x01 \x03(\v2\x1a.pelorus.topo.v1.QueryRuleR\x05rules\"\xf2\x02\n" +
+	"\x05rules\x18\x01 \x03(\v2\x1a.pelorus.topo.v1.QueryRuleR\x05rules\x12C\n" +
+	"\x0fqualified_rules\x18\x02 \x03(\v2\x1a.pelorus.topo.v1.QueryRuleR\x0equalifiedRules\"\xf5\x04\n" +
 	"\tQueryRule\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x12\n" +
@@ -225,7 +294,15 @@ const file_pelorus_topo_v1_query_rules_proto_rawDesc = "" +
 	"\x05block\x18\x05 \x01(\bR\x05block\x12'\n" +
 	"\x0fmax_concurrency\x18\x06 \x01(\rR\x0emaxConcurrency\x123\n" +
 	"\atimeout\x18\a \x01(\v2\x19.google.protobuf.DurationR\atimeout\x12!\n" +
-	"\fuse_replicas\x18\b \x01(\bR\vuseReplicas\x12\x18\n" +
+	"\fuse_replicas\x18\b \x01(\bR\vuseReplicas\x12\x14\n" +
+	"\x05batch\x18\r \x01(\bR\x05batch\x12\x1d\n" +
+	"\n" +
+	"no_scatter\x18\x0e \x01(\bR\tnoScatter\x12)\n" +
+	"\x10scatter_override\x18\x0f \x01(\bR\x0fscatterOverride\x12I\n" +
+	"\x13max_transaction_age\x18\x10 \x01(\v2\x19.google.protobuf.DurationR\x11maxTransactionAge\x12\x1b\n" +
+	"\twarn_only\x18\x11 \x01(\bR\bwarnOnly\x129\n" +
+	"\n" +
+	"expires_at\x18\f \x01(\v2\x1a.google.protobuf.TimestampR\texpiresAt\x12\x18\n" +
 	"\acomment\x18\t \x01(\tR\acomment\x12\x1d\n" +
 	"\n" +
 	"updated_by\x18\n" +
@@ -254,13 +331,16 @@ var file_pelorus_topo_v1_query_rules_proto_goTypes = []any{
 }
 var file_pelorus_topo_v1_query_rules_proto_depIdxs = []int32{
 	1, // 0: pelorus.topo.v1.QueryRules.rules:type_name -> pelorus.topo.v1.QueryRule
-	2, // 1: pelorus.topo.v1.QueryRule.timeout:type_name -> google.protobuf.Duration
-	3, // 2: pelorus.topo.v1.QueryRule.updated_at:type_name -> google.protobuf.Timestamp
-	3, // [3:3] is the sub-list for method output_type
-	3, // [3:3] is the sub-list for method input_type
-	3, // [3:3] is the sub-list for extension type_name
-	3, // [3:3] is the sub-list for extension extendee
-	0, // [0:3] is the sub-list for field type_name
+	1, // 1: pelorus.topo.v1.QueryRules.qualified_rules:type_name -> pelorus.topo.v1.QueryRule
+	2, // 2: pelorus.topo.v1.QueryRule.timeout:type_name -> google.protobuf.Duration
+	2, // 3: pelorus.topo.v1.QueryRule.max_transaction_age:type_name -> google.protobuf.Duration
+	3, // 4: pelorus.topo.v1.QueryRule.expires_at:type_name -> google.protobuf.Timestamp
+	3, // 5: pelorus.topo.v1.QueryRule.updated_at:type_name -> google.protobuf.Timestamp
+	6, // [6:6] is the sub-list for method output_type
+	6, // [6:6] is the sub-list for method input_type
+	6, // [6:6] is the sub-list for extension type_name
+	6, // [6:6] is the sub-list for extension extendee
+	0, // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_topo_v1_query_rules_proto_init() }
