@@ -31,6 +31,7 @@ declare -A areas=(
   [backup]="./internal/backup/... ./internal/storage
     ./internal/agent/backups ./internal/ops/backups ./test/e2e/backup"
   [rehearsal]="./internal/insight/rehearsal/... ./internal/gateway/mirror ./test/e2e/rehearsal"
+  [overload]="./internal/gateway/overload/... ./test/e2e/overload"
   [undo]="./internal/changes/undo/... ./internal/agent/cascades ./test/e2e/undo"
   [binlog]="./internal/changes/mergedlog/... ./internal/ops/binlogs/... ./internal/gateway/binlogdump ./test/e2e/binlog"
   [declared]="./internal/deploy/spec ./internal/deploy/provider/... ./test/sim/declared ./test/e2e/declared"

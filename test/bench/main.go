@@ -3,8 +3,8 @@
 // four and eight shards. The targets alternate within one run so that machine noise affects them
 // equally. The command starts its own cluster and Router on loopback and removes them on exit.
 //
-// Further benchmarks measure cross-shard joins, resharding, and the cost of a transaction as shards
-// are added. See docs/benchmarks.md.
+// Further benchmarks measure cross-shard joins, resharding, overload, and the cost of a transaction
+// as shards are added. See docs/benchmarks.md.
 //
 // No test depends on the results. The machine is not tuned, and results from different runs on a
 // shared machine are not comparable.
@@ -68,9 +68,10 @@ type config struct {
 	Rows      int      `json:"rows"`
 	// TLS encrypts the connections of clients and of both proxies.
 	TLS bool `json:"tls"`
-	// What selects the benchmarks: gateway overhead, scaling, cross-shard joins and data movement.
+	// What selects the benchmarks: gateway overhead, scaling, joins, overload and data movement.
 	What      []string `json:"-"`
 	scale     scaleConfig
+	overload  overloadConfig
 	moved     rows.Config
 	lineItems int
 	pagedRows int
@@ -103,13 +104,16 @@ func main() {
 
 // Benchmark names.
 const (
-	whatGateway = "gateway"
-	whatScale   = "scale"
-	whatRows    = "rows"
-	whatJoins   = "joins"
+	whatGateway  = "gateway"
+	whatScale    = "scale"
+	whatRows     = "rows"
+	whatJoins    = "joins"
+	whatOverload = "overload"
 )
 
-func benchmarks() []string { return []string{whatGateway, whatScale, whatJoins, whatRows} }
+func benchmarks() []string {
+	return []string{whatGateway, whatScale, whatJoins, whatOverload, whatRows}
+}
 
 // runAll runs the selected benchmarks in sequence.
 func runAll(ctx context.Context, cfg *config, w io.Writer) error {
@@ -125,6 +129,15 @@ func runAll(ctx context.Context, cfg *config, w io.Writer) error {
 	}
 	if slices.Contains(cfg.What, whatJoins) {
 		if err := runJoinBench(ctx, cfg, w); err != nil {
+			return err
+		}
+	}
+	if slices.Contains(cfg.What, whatOverload) {
+		announce := func(name string, measure func() error) error {
+			fmt.Fprintln(w, "measuring", name)
+			return measure()
+		}
+		if err := runOverloadBench(ctx, cfg, w, announce); err != nil {
 			return err
 		}
 	}
@@ -173,7 +186,7 @@ func parseFlags(args []string, w io.Writer) (*config, error) {
 		"repeat a measurement, up to 10 times, if other processes used more than this percentage of CPU")
 	fs.StringVar(&what, "what", strings.Join(benchmarks(), ","),
 		"comma-separated benchmarks: gateway (query overhead), scale (cost of a transaction by number of shards), "+
-			"joins (cross-shard queries), rows (resharding)")
+			"joins (cross-shard queries), overload (floods of scans), rows (resharding)")
 	fs.StringVar(&scaleLoads, "scale-workloads", workloadTPCC+","+workloadORM,
 		"comma-separated workloads of the scale benchmark: "+strings.Join(scaleWorkloads(), ", "))
 	fs.StringVar(&shards, "shards", "1,2,4,8", "comma-separated numbers of shards in the scale benchmark")
@@ -184,6 +197,9 @@ func parseFlags(args []string, w io.Writer) (*config, error) {
 	fs.IntVar(&c.scale.Users, "users", 10_000, "number of users in the ORM workload")
 	fs.IntVar(&c.lineItems, "line-items", 600_000, "number of line items in the joins benchmark")
 	fs.IntVar(&c.pagedRows, "paged-rows", 1_000_000, "number of rows behind the first page in the joins benchmark")
+	fs.IntVar(&c.overload.PhaseSeconds, "phase-seconds", 20, "duration of each phase of the overload benchmark")
+	fs.IntVar(&c.overload.ScanMillis, "scan-ms", 20,
+		"milliseconds of server CPU time for a scan in the overload benchmark, as far as its table allows")
 	fs.IntVar(&c.moved.Rows, "moved-rows", 2_000_000, "number of rows to reshard")
 	fs.IntVar(&c.moved.Changes, "backlog", 1_000_000, "number of row changes in the catch-up backlog")
 	fs.IntVar(&c.moved.Writes, "moved-writes", 200,
@@ -279,7 +295,8 @@ func (c *config) validate() error {
 		{"moved-rows", c.moved.Rows, 10 * maxRows}, {"backlog", c.moved.Changes, 10 * maxRows},
 		{"moved-rounds", c.moved.Rounds, maxRounds}, {"clients", c.scale.Clients, maxThreads},
 		{"warehouses", c.scale.Warehouses, maxWarehouses}, {"tpcc-divisor", c.scale.Divisor, oltp.MaxDivisor},
-		{"users", c.scale.Users, maxRows}} {
+		{"users", c.scale.Users, maxRows}, {"phase-seconds", c.overload.PhaseSeconds, maxSeconds},
+		{"scan-ms", c.overload.ScanMillis, int(surgeTimeout.Milliseconds())}} {
 		if n.v < 1 || n.v > n.top {
 			return fmt.Errorf("%s is %d, want 1 to %d", n.what, n.v, n.top)
 		}

@@ -12,10 +12,13 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
+// articles is the number of rows in the table of Pages.
+const articles = 500
+
 // Pages reads pages of a cross-shard join with a prepared statement, and sends every parameter as a
 // string. Article n costs n tenths, and refers to article n/2.
 func (clients) Pages(s *soak) client {
-	const articles, pageSize = 500, 10
+	const pageSize = 10
 	s.createSharded("article", "id bigint PRIMARY KEY, related bigint NOT NULL, price decimal(10,2) NOT NULL")
 	var rows []string
 	for id := range articles {
