@@ -6,9 +6,10 @@ import (
 )
 
 const (
-	// A flow is cheap if its statements take less than cheapCost on a server with room. It is slow
-	// while they take more than slowCost.
+	// A flow is cheap or light if its statements take less than cheapCost or lightCost on a server
+	// with room. It is slow while they take more than slowCost.
 	cheapCost = 2 * time.Millisecond
+	lightCost = 10 * time.Millisecond
 	slowCost  = 50 * time.Millisecond
 	// maxIdleFlows is the number of flows without statements whose costs are remembered.
 	maxIdleFlows = 4096
@@ -18,6 +19,8 @@ const (
 type group struct {
 	running int
 	served  uint64 // Controller.admitted at its last admission
+	// These are used only for a database; see flow.shedder.
+	newFlows, knownFlows shedder
 }
 
 type groupKey struct {
@@ -46,6 +49,7 @@ type flow struct {
 
 	shed     uint64
 	lastShed time.Time
+	lostAt   time.Time // when a statement was last shed or given up
 }
 
 func (c *Controller) flowOf(s *Statement, now time.Time) *flow {
@@ -95,7 +99,7 @@ func (c *Controller) forgetIdleFlows() {
 }
 
 func (f *flow) isIdle() bool  { return f.running == 0 && len(f.queue) == 0 }
-func (f *flow) isCheap() bool { return f.baseline > 0 && f.baseline < cheapCost && f.cost < slowCost }
+func (f *flow) isCheap() bool { return f.baseline > 0 && f.baseline < cheapCost && f.isQuick }
 
 func (f *flow) initialLimit() int {
 	if f.isCheap() {
@@ -143,7 +147,16 @@ func (c *Controller) classify(f *flow, now time.Time) {
 	if f.isIdle() {
 		f.idleSamples = 0
 	}
-	f.isQuick = f.cost > 0 && f.currentCost(now) <= slowCost
+	allowed := slowCost
+	// A flow that is usually light may be slow only because of others.
+	if f.baseline > 0 && f.baseline < lightCost {
+		allowed = max(allowed, 2*cheapCost*time.Duration(c.server.busy/c.server.cpus))
+		// While it is kept out, it cannot show that it has recovered.
+		if f.running == 0 && now.Sub(f.progressAt) > stallTime {
+			f.cost = f.baseline
+		}
+	}
+	f.isQuick = f.cost > 0 && f.currentCost(now) <= allowed
 	// Statements that wait for locks or for their clients take long, but cost the server nothing.
 	mostlyWaits := f.idleSamples >= 2
 	isShared := (!f.isQuick || f.Batch) && !mostlyWaits

@@ -7,7 +7,7 @@ const (
 	// cannot be taken back, whereas raising a limit takes only a sample.
 	initialLimit       = 8
 	initialCheapLimit  = 64
-	initialSharedLimit = 16
+	initialSharedLimit = 8
 	// cautionTime is how long after a cut a limit rises slowly.
 	cautionTime = 2 * time.Second
 	// decayInterval is how often a limit that is far from being reached is lowered.
@@ -16,11 +16,10 @@ const (
 
 // limit is an adaptive limit on running statements.
 type limit struct {
-	size, running int
-	peak          int // of running, since decayedAt
-	decayedAt     time.Time
-	cutAt         time.Time
-	shedder
+	size, running   int
+	peak            int // of running, since decayedAt
+	decayedAt       time.Time
+	raisedAt, cutAt time.Time
 }
 
 func (l *limit) add(n int) {
@@ -65,4 +64,5 @@ func (l *limit) raise(busy, room int, now time.Time) {
 		step = l.running / 8
 	}
 	l.size = l.running + max(1, step)
+	l.raisedAt = now
 }

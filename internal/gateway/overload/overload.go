@@ -49,6 +49,7 @@ func (s *Statement) isExempt() bool { return s.IsProtected || s.MayLock && s.has
 type Ticket struct {
 	flow    *flow
 	wasCalm bool // the server had room when the ticket was issued
+	isExtra bool
 }
 
 // Standing returns how many tickets the ticket's database and flow have, including this one. Both
@@ -76,9 +77,10 @@ type Controller struct {
 
 	// shared is the limit of all slow flows together.
 	shared limit
-	// repeaters is how much of it the flows with several statements had at the last sample. After a
-	// cut, that can exceed the limit for as long as those statements run.
-	repeaters int
+	// extras counts the tickets that were issued beyond it; see mayExceedShared. sharedAt is when a
+	// slow flow last got a ticket.
+	extras   int
+	sharedAt time.Time
 
 	running int
 	// queues has the flows with waiters.
@@ -107,38 +109,58 @@ func (c *Controller) TryAdmit(s *Statement, now time.Time) (Ticket, bool) {
 		c.shared.decay(initialSharedLimit, now)
 	}
 	// Waiters are served as soon as there is room, so a statement that finds room overtakes none.
-	if !s.isExempt() && !c.hasRoom(f, s.hasStarted.Load()) {
+	if !s.isExempt() && !c.hasRoom(f, s.hasStarted.Load(), now) {
 		return Ticket{}, false
 	}
 	return c.issue(f, s, now), true
 }
 
-// overdraft is the number of statements by which each of the reasons in hasRoom extends a limit.
-const overdraft = 2
-
 // hasRoom reports whether the limits allow another statement of f.
-func (c *Controller) hasRoom(f *flow, hasStarted bool) bool {
+func (c *Controller) hasRoom(f *flow, hasStarted bool, now time.Time) bool {
 	own, shared := f.size, c.shared.size
-	switch {
-	// Other servers have worked for this statement already. It cannot be exempt, however, because
-	// an idle shard would then let a flood of scatters through to a busy one.
-	case hasStarted:
-		own = 2 * (own + overdraft)
-		shared = 2 * (shared + 3*overdraft)
-	// The shared limit can be taken by statements that run for minutes.
-	case f.running == 0 && !f.Batch:
-		shared = max(shared, c.repeaters) + overdraft
-		if f.cost == 0 { // it may well turn out to be cheap
-			shared += overdraft
-		}
-		if f.database.running == 0 {
-			shared += overdraft
-		}
+	// Other servers have worked for this statement already. It cannot be exempt, however, because an
+	// idle shard would then let a flood of scatters through to a busy one.
+	if hasStarted {
+		own = 2*own + maxExtras
+		shared = 2*shared + maxExtras
 	}
-	return f.running < own && (!f.isShared || c.shared.running < shared)
+	return f.running < own && (!f.isShared || c.shared.running < shared || c.mayExceedShared(f, now))
+}
+
+const (
+	// maxExtras is the usual limit of Controller.extras.
+	maxExtras = 4
+	// stallTime is how long a flow has to wait for its turn under the shared limit.
+	stallTime = 500 * time.Millisecond
+)
+
+// mayExceedShared reports whether f may run a single statement although the shared limit is reached.
+// That limit can be taken by statements that run for minutes.
+func (c *Controller) mayExceedShared(f *flow, now time.Time) bool {
+	if f.running > 0 || f.Batch {
+		return false
+	}
+	allowed := maxExtras
+	if f.database.running == 0 {
+		allowed += maxExtras / 2
+	}
+	// A new flow may well turn out to be cheap, unless the flood consists of new flows.
+	if f.cost == 0 && !f.isShedding(now) {
+		return c.extras < allowed+maxExtras/2
+	}
+	isStalled := now.Sub(c.sharedAt) > stallTime && c.server.busy <= c.server.tolerable()
+	return c.extras < allowed && isStalled
 }
 
 func (c *Controller) issue(f *flow, s *Statement, now time.Time) Ticket {
+	t := Ticket{flow: f, wasCalm: c.isCalm(now)}
+	if f.isShared && !s.isExempt() {
+		c.sharedAt = now
+		t.isExtra = f.running == 0 && c.shared.running >= c.shared.size
+	}
+	if t.isExtra {
+		c.extras++
+	}
 	s.hasStarted.Store(true)
 	if f.running == 0 {
 		f.progressAt = now
@@ -146,7 +168,7 @@ func (c *Controller) issue(f *flow, s *Statement, now time.Time) Ticket {
 	c.count(f, 1)
 	c.admitted++
 	f.served, f.database.served, f.user.served = c.admitted, c.admitted, c.admitted
-	return Ticket{flow: f, wasCalm: c.isCalm(now)}
+	return t
 }
 
 // count adds n running statements to f and to everything that includes it.
@@ -166,6 +188,9 @@ func (c *Controller) Release(t Ticket, held time.Duration, now time.Time) {
 	f := t.flow
 	if f == nil {
 		return
+	}
+	if t.isExtra {
+		c.extras--
 	}
 	wasShared := f.isShared
 	if held > 0 {

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"pgregory.net/rapid"
+
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 )
 
 const (
@@ -26,14 +28,25 @@ func simulate(t *testing.T, s simulation, duration time.Duration, loads ...*load
 	}
 }
 
+// digestCounts returns the numbers of digests of which a flood consists.
+func digestCounts() []int {
+	if testenv.AtLeast(testenv.Full) {
+		return []int{1, 40, 1 << 30}
+	}
+	return []int{1}
+}
+
 // forFleets runs check for several servers and numbers of gateways. It must report that its property
 // holds with admission, and that it does not without.
 func forFleets(t *testing.T, check func(t *testing.T, s simulation) bool) {
 	for _, s := range []simulation{
 		{gateways: 1, cpus: 2}, {gateways: 10, cpus: 2}, {gateways: 20, cpus: 8},
-		{gateways: 1, cpus: 2, withoutAdmission: true},
+		{gateways: 10, cpus: 2, withoutAdmission: true},
 	} {
 		t.Run(fmt.Sprintf("gateways=%d,cpus=%d,off=%t", s.gateways, s.cpus, s.withoutAdmission), func(t *testing.T) {
+			if s.gateways != 10 {
+				testenv.Require(t, testenv.Full)
+			}
 			if holds := check(t, s); holds == s.withoutAdmission {
 				t.Errorf("the property holds: %t", holds)
 			}
@@ -44,7 +57,7 @@ func forFleets(t *testing.T, check func(t *testing.T, s simulation) bool) {
 // TestThreeTimesCapacity checks that useful throughput stays up while clients time out and retry,
 // and that the overload ends with its cause.
 func TestThreeTimesCapacity(t *testing.T) {
-	for _, digests := range []int{1, 40, 1 << 30} {
+	for _, digests := range digestCounts() {
 		t.Run(fmt.Sprint("digests=", digests), func(t *testing.T) {
 			forFleets(t, func(t *testing.T, s simulation) bool {
 				capacity := 50 * float64(s.cpus)
@@ -68,7 +81,7 @@ func TestThreeTimesCapacity(t *testing.T) {
 
 // TestCheapPassesExpensive checks requests by key beside 500 scanning clients of the same user.
 func TestCheapPassesExpensive(t *testing.T) {
-	for _, digests := range []int{1, 40, 1 << 30} {
+	for _, digests := range digestCounts() {
 		t.Run(fmt.Sprint("digests=", digests), func(t *testing.T) {
 			forFleets(t, func(t *testing.T, s simulation) bool {
 				scans := &load{flow: scan, digests: digests, work: 100 * ms, clients: 500, from: 2 * sec}

@@ -11,8 +11,15 @@ const (
 	// and limits the wait to shortWait.
 	longWait  = 2 * time.Second
 	shortWait = 100 * time.Millisecond
+	// See prefersNewest.
+	staleWait   = 300 * time.Millisecond
+	patientWait = 1500 * time.Millisecond
 	// sheddingTime is how long a queue goes on shedding after it has last shed a statement.
 	sheddingTime = time.Second
+	// lossMemory is how long a flow counts as part of a flood after it has lost a statement.
+	lossMemory = 5 * time.Second
+	// maxFlowsInTurn is the number of waiting flows up to which they take turns in a long queue.
+	maxFlowsInTurn = 6
 	// maxAbandoned is how many clients may give up within sheddingTime before shedding begins.
 	maxAbandoned = 8
 
@@ -20,8 +27,7 @@ const (
 	TickInterval = 10 * time.Millisecond
 )
 
-// shedder is the state of a queue that may be too long to ever empty. While it sheds, the newest
-// statement is served first, because its client is the most likely to still want the answer.
+// shedder is the state of a queue that may be too long to ever empty.
 type shedder struct {
 	shedsUntil     time.Time
 	abandoned      int
@@ -30,7 +36,9 @@ type shedder struct {
 
 // noteAbandoned counts a client that has given up. If the clients' timeout is below longWait, that
 // is the only sign that the queue is too long.
-func (s *shedder) noteAbandoned(now time.Time) {
+func (f *flow) noteAbandoned(now time.Time) {
+	f.lostAt = now
+	s := f.shedder()
 	if now.Sub(s.abandonedSince) > sheddingTime {
 		s.abandoned = 0
 		s.abandonedSince = now
@@ -41,17 +49,30 @@ func (s *shedder) noteAbandoned(now time.Time) {
 	}
 }
 
-// shedderOf returns the state of the queue in which the statements of f are waiting.
-func (c *Controller) shedderOf(f *flow) *shedder {
-	// In a flood of different statements, no single flow has a long queue.
-	if f.isShared && f.cost == 0 && f.running == 0 {
-		return &c.shared.shedder
+// isNew reports whether f has only ever had the statement that it has now.
+func (f *flow) isNew() bool { return f.cost == 0 && f.running+len(f.queue) <= 1 }
+
+// shedder returns the state that f shares with other flows of its database. In a flood of many
+// digests, no single one has a long queue.
+func (f *flow) shedder() *shedder {
+	if f.isNew() {
+		return &f.database.newFlows
 	}
-	return &f.shedder
+	return &f.database.knownFlows
 }
 
-func (c *Controller) isShedding(f *flow, now time.Time) bool {
-	return now.Before(c.shedderOf(f).shedsUntil)
+// isShedding reports whether the statements of f may wait only briefly. A flow that has been getting
+// its turns is no part of the flood.
+func (f *flow) isShedding(now time.Time) bool {
+	return now.Before(f.shedder().shedsUntil) && (f.isNew() || now.Sub(f.lostAt) < lossMemory)
+}
+
+// prefersNewest reports whether the newest waiter of f goes before one that has waited since the
+// given time. In a long queue, the oldest statement's client is about to give up, and the server's
+// work would be wasted. A client that is still there much later evidently does not give up.
+func (c *Controller) prefersNewest(f *flow, since, now time.Time) bool {
+	waited := now.Sub(since)
+	return f.isShedding(now) || waited > staleWait && waited < patientWait && c.server.wasCrowdedLately(now)
 }
 
 // Waiter is a statement in a queue.
@@ -102,9 +123,17 @@ func (c *Controller) Abandon(w *Waiter, now time.Time) bool {
 	}
 	// A statement that has started may just have been shed by another server.
 	if !w.statement.hasStarted.Load() {
-		c.shedderOf(w.flow).noteAbandoned(now)
+		w.flow.noteAbandoned(now)
 	}
 	return true
+}
+
+// NoteKilled records that the statement of a ticket was killed. While others wait, the usual reason
+// is that its client has given up just after the statement left the queue.
+func (c *Controller) NoteKilled(t Ticket, now time.Time) {
+	if t.flow != nil && c.waiting > 0 && c.server.wasCrowdedLately(now) {
+		t.flow.noteAbandoned(now)
+	}
 }
 
 // Expire ends the wait of w, unless it has ended. It sheds the statement only if the server is
@@ -124,13 +153,15 @@ func (c *Controller) serve(w *Waiter, now time.Time) {
 }
 
 func (c *Controller) refuse(w *Waiter, now time.Time) {
+	queue := w.flow.shedder()
 	if !c.dequeue(w) {
 		return
 	}
 	c.shed++
 	w.flow.shed++
 	w.flow.lastShed = now
-	c.shedderOf(w.flow).shedsUntil = now.Add(sheddingTime)
+	w.flow.lostAt = now
+	queue.shedsUntil = now.Add(sheddingTime)
 	w.done(Ticket{}, false)
 }
 
@@ -156,10 +187,10 @@ func (c *Controller) dispatch(now time.Time) {
 
 // nextOf returns the waiter of f that may start now, or nil.
 func (c *Controller) nextOf(f *flow, now time.Time) *Waiter {
-	if !c.hasRoom(f, false) {
+	if !c.hasRoom(f, false, now) {
 		return nil
 	}
-	if c.isShedding(f, now) {
+	if c.prefersNewest(f, f.queue[0].since, now) {
 		return f.queue[len(f.queue)-1]
 	}
 	return f.queue[0]
@@ -173,14 +204,19 @@ func (c *Controller) precedes(a, b *Waiter, now time.Time) bool {
 		return g.Batch
 	}
 	byAge := a.since.Compare(b.since)
-	if c.isShedding(f, now) {
+	byTurn := cmp.Compare(f.turn(c.admitted), g.turn(c.admitted))
+	if c.prefersNewest(f, c.queues[0].queue[0].since, now) {
 		byAge = -byAge
+		// With many digests, a turn comes too late for a client with a timeout.
+		if len(c.queues) > maxFlowsInTurn {
+			byTurn = 0
+		}
 	}
 	return cmp.Or(
 		f.user.compare(g.user),
 		f.database.compare(g.database),
 		cmp.Compare(f.running, g.running),
-		cmp.Compare(f.turn(c.admitted), g.turn(c.admitted)),
+		byTurn,
 		byAge,
 	) < 0
 }
@@ -208,13 +244,13 @@ func (c *Controller) Tick(now time.Time) {
 			switch {
 			case f.Batch: // it is meant to wait, until the caller expires it
 			case waited > longWait && isOverloaded,
-				waited > shortWait && !hasStarted && c.isShedding(f, now):
+				waited > shortWait && !hasStarted && f.isShedding(now):
 				expired = append(expired, w)
 			}
 		}
 	}
 	for _, w := range started {
-		if w.statement.isExempt() || c.hasRoom(w.flow, true) {
+		if w.statement.isExempt() || c.hasRoom(w.flow, true, now) {
 			c.serve(w, now)
 		}
 	}

@@ -77,6 +77,8 @@ type usage struct {
 	connecting int // have yet to reach the server
 	// guaranteed is the number of busy statements that the limit may always have.
 	guaranteed int
+	// cost is how long the slowest of the busy flows takes for a statement.
+	cost time.Duration
 }
 
 // Observe adjusts the limits to a sample, and serves the waiters that they now admit. If the server
@@ -97,7 +99,6 @@ func (c *Controller) Observe(sample Sample, now time.Time) {
 	flows := c.usageOfFlows(sample, now)
 	shared := usage{guaranteed: 1}
 	heaviest := 0
-	c.repeaters = 0
 	for f, u := range flows {
 		expected := u.connecting
 		if sample.PoolIsFull {
@@ -112,10 +113,8 @@ func (c *Controller) Observe(sample Sample, now time.Time) {
 		if f.isShared {
 			shared.busy += u.busy
 			shared.slowedDown += u.slowedDown
+			shared.cost = max(shared.cost, u.cost)
 			shared.connecting += expected
-		}
-		if f.isShared && f.running > 1 {
-			c.repeaters += f.running
 		}
 		heaviest = max(heaviest, u.busy, shared.busy)
 	}
@@ -153,6 +152,9 @@ func (c *Controller) usageOfFlows(sample Sample, now time.Time) map[*flow]usage 
 		if f.mayLock {
 			u.busy = max(0, u.busy-sample.RowLockWaits)
 		}
+		if u.busy > 0 {
+			u.cost = f.cost
+		}
 		if f.isSlowedDown(now) {
 			u.slowedDown = u.busy
 		}
@@ -177,7 +179,9 @@ func (s *server) adjust(l *limit, u usage, heaviest int, now time.Time) {
 	case isCause:
 		excess := -room
 		l.cut(max(1, u.busy*excess/(2*s.busy)), now)
-	// Otherwise the sample does not show the effect of the last raise yet.
+	// Whether the last raise has slowed the statements down shows only when they end.
+	case s.isCrowded() && 2*u.busy > l.running && now.Sub(l.raisedAt) < u.cost:
+	// Nor does the sample show the effect of statements that are still logging in.
 	case 4*u.connecting <= l.running:
 		l.raise(u.busy+u.connecting, room, now)
 	}

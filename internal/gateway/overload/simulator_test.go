@@ -137,14 +137,15 @@ func (s *simulation) arrive(l *load) {
 	if s.now == l.from {
 		n += l.clients
 	}
-	for range n {
-		s.send(l, 0)
+	first := s.rng.IntN(len(s.all))
+	for i := range n {
+		s.send(l, s.all[(first+i)%len(s.all)], 0)
 	}
 }
 
-func (s *simulation) send(l *load, attempt int) {
+func (s *simulation) send(l *load, g *gateway, attempt int) {
 	r := &request{
-		load: l, gateway: s.all[s.rng.IntN(len(s.all))], sentAt: s.now, admittedAt: s.now, attempt: attempt,
+		load: l, gateway: g, sentAt: s.now, admittedAt: s.now, attempt: attempt,
 		work: time.Duration(float64(l.work) * (0.5 + s.rng.Float64())), idle: l.idle,
 	}
 	s.requests = append(s.requests, r)
@@ -188,9 +189,9 @@ func (s *simulation) advance() {
 		hasEnded, hasFailed := s.settle(r)
 		switch {
 		case hasFailed && r.attempt < l.retries:
-			next = append(next, func() { s.send(l, r.attempt+1) })
+			next = append(next, func() { s.send(l, r.gateway, r.attempt+1) })
 		case hasEnded && l.clients > 0 && s.isActive(l):
-			next = append(next, func() { s.send(l, 0) })
+			next = append(next, func() { s.send(l, r.gateway, 0) })
 		}
 		return hasEnded
 	})
@@ -212,6 +213,7 @@ func (s *simulation) settle(r *request) (hasEnded, hasFailed bool) {
 		l.answers = append(l.answers, answer{s.now, took})
 	case l.timeout > 0 && took > l.timeout: // the gateway stops the statement
 		l.timedOut++
+		r.gateway.NoteKilled(r.ticket, s.clock())
 		hasFailed = true
 	default:
 		return false, false

@@ -522,6 +522,9 @@ func (c *Conn) detach(now time.Time) {
 		c.holder.conns.Add(-1)
 		c.holder = nil
 		ticket, since := c.owner.swap(0, time.Time{}, overload.Ticket{})
+		if c.KillPending {
+			c.pool.admission.NoteKilled(ticket, now)
+		}
 		c.pool.admission.Release(ticket, now.Sub(since), now)
 	}
 }
