@@ -7,8 +7,10 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
@@ -363,7 +365,7 @@ func (t *Topo) UpdateShard(ctx context.Context, keyspace, shard string, fn func(
 }
 
 // DeleteShard deletes a shard record if it is still at revision rev. It returns ErrNotEmpty if the
-// shard has tablets.
+// shard has tablets. The same transaction advances Keyspace.deleted_shards_served_until.
 func (t *Topo) DeleteShard(ctx context.Context, keyspace, shard string, rev int64) error {
 	kvs, _, err := t.List(ctx, shardPrefix(keyspace, shard)+"tablets/")
 	if err != nil {
@@ -373,7 +375,46 @@ func (t *Topo) DeleteShard(ctx context.Context, keyspace, shard string, rev int6
 		return fmt.Errorf("delete shard %s/%s: %s %s registered in it: %w",
 			keyspace, shard, prose.Count(len(kvs), "tablet"), prose.Pick(len(kvs), "is", "are"), ErrNotEmpty)
 	}
-	return t.remove(ctx, "shard "+keyspace+"/"+shard, shardKey(keyspace, shard), rev)
+	key := shardKey(keyspace, shard)
+	deletion := Change{If: []Cmp{{Key: key, Revision: rev}}, Do: []Op{{Key: key, Delete: true}}}
+	return retryOnConflict(ctx, "shard "+keyspace+"/"+shard, func() error {
+		served, err := t.servedUntilChange(ctx, keyspace, shard)
+		if err == nil {
+			err = t.Commit(ctx, deletion, served)
+		}
+		if err != nil {
+			return fmt.Errorf("delete shard %s/%s: %w", keyspace, shard, err)
+		}
+		return nil
+	})
+}
+
+// servedUntilChange returns the Change, possibly empty, that makes
+// Keyspace.deleted_shards_served_until cover a shard.
+func (t *Topo) servedUntilChange(ctx context.Context, keyspace, shard string) (Change, error) {
+	deleted, _, err := t.Shard(ctx, keyspace, shard)
+	if errors.Is(err, ErrNotFound) { // the deletion reports the conflict
+		return Change{}, nil
+	}
+	if err != nil {
+		return Change{}, err
+	}
+	until := deleted.GetServedUntil()
+	if takesWrites := deleted.GetServing() && deleted.GetTerm() > 0; takesWrites {
+		until = timestamppb.Now()
+	}
+	if until == nil {
+		return Change{}, nil
+	}
+	rec, rev, err := t.Keyspace(ctx, keyspace)
+	if err != nil || rec.GetDeletedShardsServedUntil().AsTime().After(until.AsTime()) {
+		return Change{}, err
+	}
+	// The shards of one cutover have slightly different times, and are deleted in parallel.
+	// Rounding lets one write cover them all, so that they do not keep conflicting.
+	rec.DeletedShardsServedUntil = timestamppb.New(until.AsTime().Truncate(time.Second).Add(time.Second))
+	op, err := encode(keyspaceKey(keyspace), rec)
+	return Change{If: []Cmp{{Key: op.Key, Revision: rev}}, Do: []Op{op}}, err
 }
 
 // RoutingRules returns the routing rules and their revision. If none are set, it returns an empty

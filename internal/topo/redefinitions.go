@@ -46,6 +46,22 @@ func (t *Topo) RecordSwap(ctx context.Context, database string, tables []string,
 	}, conds)
 }
 
+// WidenSwaps makes the recorded swaps of a database count for all of its tables. That affects only
+// the snapshots that precede the latest swap. The caller must run a fence before it relies on this.
+func (t *Topo) WidenSwaps(ctx context.Context, database string) error {
+	return t.editRedefinitions(ctx, database, func(old *topov1.Redefinitions, _ uint64) *topov1.Redefinitions {
+		swaps := old.GetSwaps()
+		isWide := func(s *topov1.TableSwap) bool { return s.Table == nil }
+		if len(swaps) == 0 || isWide(swaps[len(swaps)-1]) {
+			return nil
+		}
+		// The named swaps stay, because they tell a gateway which tables to lock on a replica.
+		next, wide := proto.CloneOf(old), &topov1.TableSwap{Generation: swaps[len(swaps)-1].Generation}
+		next.Swaps = append(slices.DeleteFunc(next.Swaps, isWide), wide)
+		return next
+	}, nil)
+}
+
 func withSwap(old *topov1.Redefinitions, table string, generation uint64) *topov1.Redefinitions {
 	isSame := func(s *topov1.TableSwap) bool { return s.GetTable() == table }
 	swaps := slices.DeleteFunc(slices.Clone(old.GetSwaps()), isSame)

@@ -35,7 +35,6 @@ var recordReaders = map[string]string{
 	"ops/backups/idle.go":              "chooses how often to archive",
 	"ops/changefeed/successor.go":      "finds the shard that continues a feed",
 	"ops/verify/verify.go":             "tells a movement's copies from misplaced rows",
-	"ops/undo/trace.go":                "finds the shards that a reshard has removed",
 
 	// These check a request against the contents of a record.
 	"ops/movement/create.go":              "an ended workflow's pending cleanup could drop the new tables",

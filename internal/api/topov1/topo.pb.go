@@ -559,8 +559,12 @@ type Keyspace struct {
 	// highest value, and among equals the oldest.
 	DefaultPriority *uint64 `protobuf:"varint,5,opt,name=default_priority,json=defaultPriority" json:"default_priority,omitempty"`
 	// trash_period is how long DROP and TRUNCATE can be undone. It defaults to a day. 0 keeps nothing.
-	TrashPeriod    *durationpb.Duration `protobuf:"bytes,6,opt,name=trash_period,json=trashPeriod" json:"trash_period,omitempty"`
-	BackupSchedule *BackupSchedule      `protobuf:"bytes,20,opt,name=backup_schedule,json=backupSchedule" json:"backup_schedule,omitempty"`
+	TrashPeriod *durationpb.Duration `protobuf:"bytes,6,opt,name=trash_period,json=trashPeriod" json:"trash_period,omitempty"`
+	// deleted_shards_served_until is the latest time at which a shard that has since been deleted took
+	// writes, rounded up to a second. The binlogs of the remaining shards can lack earlier statements.
+	// It is absent if no deleted shard has served.
+	DeletedShardsServedUntil *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=deleted_shards_served_until,json=deletedShardsServedUntil" json:"deleted_shards_served_until,omitempty"`
+	BackupSchedule           *BackupSchedule        `protobuf:"bytes,20,opt,name=backup_schedule,json=backupSchedule" json:"backup_schedule,omitempty"`
 	// imports lists the unfinished imports into the keyspace.
 	Imports *Imports `protobuf:"bytes,21,opt,name=imports" json:"imports,omitempty"`
 	// binlog is present while the keyspace has a merged binlog.
@@ -637,6 +641,13 @@ func (x *Keyspace) GetDefaultPriority() uint64 {
 func (x *Keyspace) GetTrashPeriod() *durationpb.Duration {
 	if x != nil {
 		return x.TrashPeriod
+	}
+	return nil
+}
+
+func (x *Keyspace) GetDeletedShardsServedUntil() *timestamppb.Timestamp {
+	if x != nil {
+		return x.DeletedShardsServedUntil
 	}
 	return nil
 }
@@ -3270,7 +3281,7 @@ var File_pelorus_topo_v1_topo_proto protoreflect.FileDescriptor
 
 const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\n" +
-	"\x1apelorus/topo/v1/topo.proto\x12\x0fpelorus.topo.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1cpelorus/error/v1/error.proto\"\xcd\x03\n" +
+	"\x1apelorus/topo/v1/topo.proto\x12\x0fpelorus.topo.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1cpelorus/error/v1/error.proto\"\xa8\x04\n" +
 	"\bKeyspace\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +
 	"\adb_name\x18\x02 \x01(\tR\x06dbName\x12;\n" +
@@ -3280,7 +3291,8 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\n" +
 	"created_at\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\tcreatedAt\x12)\n" +
 	"\x10default_priority\x18\x05 \x01(\x04R\x0fdefaultPriority\x12<\n" +
-	"\ftrash_period\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\vtrashPeriod\x12H\n" +
+	"\ftrash_period\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\vtrashPeriod\x12Y\n" +
+	"\x1bdeleted_shards_served_until\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\x18deletedShardsServedUntil\x12H\n" +
 	"\x0fbackup_schedule\x18\x14 \x01(\v2\x1f.pelorus.topo.v1.BackupScheduleR\x0ebackupSchedule\x122\n" +
 	"\aimports\x18\x15 \x01(\v2\x18.pelorus.topo.v1.ImportsR\aimports\x125\n" +
 	"\x06binlog\x18\x16 \x01(\v2\x1d.pelorus.topo.v1.MergedBinlogR\x06binlog\"\x8e\x02\n" +
@@ -3633,58 +3645,59 @@ var file_pelorus_topo_v1_topo_proto_depIdxs = []int32{
 	1,  // 0: pelorus.topo.v1.Keyspace.durability:type_name -> pelorus.topo.v1.Durability
 	43, // 1: pelorus.topo.v1.Keyspace.created_at:type_name -> google.protobuf.Timestamp
 	44, // 2: pelorus.topo.v1.Keyspace.trash_period:type_name -> google.protobuf.Duration
-	16, // 3: pelorus.topo.v1.Keyspace.backup_schedule:type_name -> pelorus.topo.v1.BackupSchedule
-	11, // 4: pelorus.topo.v1.Keyspace.imports:type_name -> pelorus.topo.v1.Imports
-	10, // 5: pelorus.topo.v1.Keyspace.binlog:type_name -> pelorus.topo.v1.MergedBinlog
-	44, // 6: pelorus.topo.v1.MergedBinlog.retention:type_name -> google.protobuf.Duration
-	43, // 7: pelorus.topo.v1.MergedBinlog.enabled_at:type_name -> google.protobuf.Timestamp
-	12, // 8: pelorus.topo.v1.Imports.list:type_name -> pelorus.topo.v1.Import
-	15, // 9: pelorus.topo.v1.Import.source:type_name -> pelorus.topo.v1.ExternalServer
-	13, // 10: pelorus.topo.v1.Import.databases:type_name -> pelorus.topo.v1.DatabaseNames
-	14, // 11: pelorus.topo.v1.ExternalServer.sealed_passwords:type_name -> pelorus.topo.v1.SealedPasswords
-	3,  // 12: pelorus.topo.v1.ExternalServer.tls:type_name -> pelorus.topo.v1.ExternalTls
-	44, // 13: pelorus.topo.v1.BackupSchedule.keep_for:type_name -> google.protobuf.Duration
-	43, // 14: pelorus.topo.v1.Shard.primary_since:type_name -> google.protobuf.Timestamp
-	43, // 15: pelorus.topo.v1.Shard.created_at:type_name -> google.protobuf.Timestamp
-	20, // 16: pelorus.topo.v1.Shard.switchover:type_name -> pelorus.topo.v1.Switchover
-	19, // 17: pelorus.topo.v1.Shard.reads:type_name -> pelorus.topo.v1.Reads
-	18, // 18: pelorus.topo.v1.Shard.promotion_position:type_name -> pelorus.topo.v1.PromotionPosition
-	43, // 19: pelorus.topo.v1.Shard.served_until:type_name -> google.protobuf.Timestamp
-	21, // 20: pelorus.topo.v1.Switchover.idle:type_name -> pelorus.topo.v1.IdleSessions
-	0,  // 21: pelorus.topo.v1.Tablet.type:type_name -> pelorus.topo.v1.TabletType
-	43, // 22: pelorus.topo.v1.Tablet.registered_at:type_name -> google.protobuf.Timestamp
-	2,  // 23: pelorus.topo.v1.Tablet.promotion:type_name -> pelorus.topo.v1.Promotion
-	42, // 24: pelorus.topo.v1.Tablet.restore:type_name -> pelorus.topo.v1.Restore
-	23, // 25: pelorus.topo.v1.Tablet.source_of:type_name -> pelorus.topo.v1.SourceOf
-	12, // 26: pelorus.topo.v1.SourceOf.import:type_name -> pelorus.topo.v1.Import
-	5,  // 27: pelorus.topo.v1.Database.sharding:type_name -> pelorus.topo.v1.Sharding
-	4,  // 28: pelorus.topo.v1.Database.state:type_name -> pelorus.topo.v1.DatabaseState
-	43, // 29: pelorus.topo.v1.Database.created_at:type_name -> google.protobuf.Timestamp
-	43, // 30: pelorus.topo.v1.Database.moved_at:type_name -> google.protobuf.Timestamp
-	28, // 31: pelorus.topo.v1.Database.operation:type_name -> pelorus.topo.v1.DatabaseOperation
-	26, // 32: pelorus.topo.v1.Database.move:type_name -> pelorus.topo.v1.DatabaseMove
-	6,  // 33: pelorus.topo.v1.DatabaseOperation.action:type_name -> pelorus.topo.v1.DatabaseAction
-	7,  // 34: pelorus.topo.v1.DatabaseOperation.phase:type_name -> pelorus.topo.v1.DatabasePhase
-	27, // 35: pelorus.topo.v1.DatabaseOperation.options:type_name -> pelorus.topo.v1.DatabaseOption
-	29, // 36: pelorus.topo.v1.DatabaseOperation.report:type_name -> pelorus.topo.v1.DatabaseReport
-	45, // 37: pelorus.topo.v1.DatabaseReport.error:type_name -> pelorus.error.v1.Error
-	45, // 38: pelorus.topo.v1.DatabaseReport.warnings:type_name -> pelorus.error.v1.Error
-	43, // 39: pelorus.topo.v1.VSchema.updated_at:type_name -> google.protobuf.Timestamp
-	32, // 40: pelorus.topo.v1.VSchema.redefinitions:type_name -> pelorus.topo.v1.Redefinitions
-	31, // 41: pelorus.topo.v1.VSchema.barriers:type_name -> pelorus.topo.v1.Barrier
-	8,  // 42: pelorus.topo.v1.Barrier.class:type_name -> pelorus.topo.v1.BarrierClass
-	34, // 43: pelorus.topo.v1.Redefinitions.list:type_name -> pelorus.topo.v1.Redefinition
-	33, // 44: pelorus.topo.v1.Redefinitions.swaps:type_name -> pelorus.topo.v1.TableSwap
-	37, // 45: pelorus.topo.v1.User.accounts:type_name -> pelorus.topo.v1.Account
-	38, // 46: pelorus.topo.v1.Account.password:type_name -> pelorus.topo.v1.Password
-	39, // 47: pelorus.topo.v1.Account.grants:type_name -> pelorus.topo.v1.Grant
-	43, // 48: pelorus.topo.v1.Lease.acquired_at:type_name -> google.protobuf.Timestamp
-	0,  // 49: pelorus.topo.v1.Restore.previous_type:type_name -> pelorus.topo.v1.TabletType
-	50, // [50:50] is the sub-list for method output_type
-	50, // [50:50] is the sub-list for method input_type
-	50, // [50:50] is the sub-list for extension type_name
-	50, // [50:50] is the sub-list for extension extendee
-	0,  // [0:50] is the sub-list for field type_name
+	43, // 3: pelorus.topo.v1.Keyspace.deleted_shards_served_until:type_name -> google.protobuf.Timestamp
+	16, // 4: pelorus.topo.v1.Keyspace.backup_schedule:type_name -> pelorus.topo.v1.BackupSchedule
+	11, // 5: pelorus.topo.v1.Keyspace.imports:type_name -> pelorus.topo.v1.Imports
+	10, // 6: pelorus.topo.v1.Keyspace.binlog:type_name -> pelorus.topo.v1.MergedBinlog
+	44, // 7: pelorus.topo.v1.MergedBinlog.retention:type_name -> google.protobuf.Duration
+	43, // 8: pelorus.topo.v1.MergedBinlog.enabled_at:type_name -> google.protobuf.Timestamp
+	12, // 9: pelorus.topo.v1.Imports.list:type_name -> pelorus.topo.v1.Import
+	15, // 10: pelorus.topo.v1.Import.source:type_name -> pelorus.topo.v1.ExternalServer
+	13, // 11: pelorus.topo.v1.Import.databases:type_name -> pelorus.topo.v1.DatabaseNames
+	14, // 12: pelorus.topo.v1.ExternalServer.sealed_passwords:type_name -> pelorus.topo.v1.SealedPasswords
+	3,  // 13: pelorus.topo.v1.ExternalServer.tls:type_name -> pelorus.topo.v1.ExternalTls
+	44, // 14: pelorus.topo.v1.BackupSchedule.keep_for:type_name -> google.protobuf.Duration
+	43, // 15: pelorus.topo.v1.Shard.primary_since:type_name -> google.protobuf.Timestamp
+	43, // 16: pelorus.topo.v1.Shard.created_at:type_name -> google.protobuf.Timestamp
+	20, // 17: pelorus.topo.v1.Shard.switchover:type_name -> pelorus.topo.v1.Switchover
+	19, // 18: pelorus.topo.v1.Shard.reads:type_name -> pelorus.topo.v1.Reads
+	18, // 19: pelorus.topo.v1.Shard.promotion_position:type_name -> pelorus.topo.v1.PromotionPosition
+	43, // 20: pelorus.topo.v1.Shard.served_until:type_name -> google.protobuf.Timestamp
+	21, // 21: pelorus.topo.v1.Switchover.idle:type_name -> pelorus.topo.v1.IdleSessions
+	0,  // 22: pelorus.topo.v1.Tablet.type:type_name -> pelorus.topo.v1.TabletType
+	43, // 23: pelorus.topo.v1.Tablet.registered_at:type_name -> google.protobuf.Timestamp
+	2,  // 24: pelorus.topo.v1.Tablet.promotion:type_name -> pelorus.topo.v1.Promotion
+	42, // 25: pelorus.topo.v1.Tablet.restore:type_name -> pelorus.topo.v1.Restore
+	23, // 26: pelorus.topo.v1.Tablet.source_of:type_name -> pelorus.topo.v1.SourceOf
+	12, // 27: pelorus.topo.v1.SourceOf.import:type_name -> pelorus.topo.v1.Import
+	5,  // 28: pelorus.topo.v1.Database.sharding:type_name -> pelorus.topo.v1.Sharding
+	4,  // 29: pelorus.topo.v1.Database.state:type_name -> pelorus.topo.v1.DatabaseState
+	43, // 30: pelorus.topo.v1.Database.created_at:type_name -> google.protobuf.Timestamp
+	43, // 31: pelorus.topo.v1.Database.moved_at:type_name -> google.protobuf.Timestamp
+	28, // 32: pelorus.topo.v1.Database.operation:type_name -> pelorus.topo.v1.DatabaseOperation
+	26, // 33: pelorus.topo.v1.Database.move:type_name -> pelorus.topo.v1.DatabaseMove
+	6,  // 34: pelorus.topo.v1.DatabaseOperation.action:type_name -> pelorus.topo.v1.DatabaseAction
+	7,  // 35: pelorus.topo.v1.DatabaseOperation.phase:type_name -> pelorus.topo.v1.DatabasePhase
+	27, // 36: pelorus.topo.v1.DatabaseOperation.options:type_name -> pelorus.topo.v1.DatabaseOption
+	29, // 37: pelorus.topo.v1.DatabaseOperation.report:type_name -> pelorus.topo.v1.DatabaseReport
+	45, // 38: pelorus.topo.v1.DatabaseReport.error:type_name -> pelorus.error.v1.Error
+	45, // 39: pelorus.topo.v1.DatabaseReport.warnings:type_name -> pelorus.error.v1.Error
+	43, // 40: pelorus.topo.v1.VSchema.updated_at:type_name -> google.protobuf.Timestamp
+	32, // 41: pelorus.topo.v1.VSchema.redefinitions:type_name -> pelorus.topo.v1.Redefinitions
+	31, // 42: pelorus.topo.v1.VSchema.barriers:type_name -> pelorus.topo.v1.Barrier
+	8,  // 43: pelorus.topo.v1.Barrier.class:type_name -> pelorus.topo.v1.BarrierClass
+	34, // 44: pelorus.topo.v1.Redefinitions.list:type_name -> pelorus.topo.v1.Redefinition
+	33, // 45: pelorus.topo.v1.Redefinitions.swaps:type_name -> pelorus.topo.v1.TableSwap
+	37, // 46: pelorus.topo.v1.User.accounts:type_name -> pelorus.topo.v1.Account
+	38, // 47: pelorus.topo.v1.Account.password:type_name -> pelorus.topo.v1.Password
+	39, // 48: pelorus.topo.v1.Account.grants:type_name -> pelorus.topo.v1.Grant
+	43, // 49: pelorus.topo.v1.Lease.acquired_at:type_name -> google.protobuf.Timestamp
+	0,  // 50: pelorus.topo.v1.Restore.previous_type:type_name -> pelorus.topo.v1.TabletType
+	51, // [51:51] is the sub-list for method output_type
+	51, // [51:51] is the sub-list for method input_type
+	51, // [51:51] is the sub-list for extension type_name
+	51, // [51:51] is the sub-list for extension extendee
+	0,  // [0:51] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_topo_v1_topo_proto_init() }

@@ -91,8 +91,7 @@ func (g *Gate) snapshotReads(st Statement) backend.SnapshotReads {
 	schemas := st.Snapshot.Catalog
 	return backend.SnapshotReads{Databases: st.Plan.Databases, Includes: func(database, table string) bool {
 		schema := schemas.Database(database)
-		// If no table has that name now, the copy may have been renamed to any other.
-		mayBeRenamed := schema != nil && schema.Table(table) == nil && !uses.IsPlainWrite
+		mayBeRenamed := !uses.IsPlainWrite && g.cfg.Moves.MayBeRenamed(database, schema, table)
 		return mayBeRenamed || g.cfg.Moves.ReadsInSnapshot(uses, database, schema, table)
 	}}
 }

@@ -39,8 +39,11 @@ func (b *Backend) AdmitEffects(sh *discovery.Shard, p *plan.Plan) error {
 		return RefuseXA()
 	}
 	if e != nil && e.Unavailable != "" {
-		return errcode.New(errcode.Unsupported, e.Unavailable+" in stored code",
-			"pass the value as an argument or in a user variable")
+		hint := "pass the value as an argument or in a user variable"
+		if e.Unavailable == props.RenameFeature {
+			hint = "send the rename as a statement of its own"
+		}
+		return errcode.New(errcode.Unsupported, e.Unavailable+" in stored code", hint)
 	}
 	if e == nil || !e.Locks && !e.TempTables {
 		return nil

@@ -39,7 +39,7 @@ func (s SnapshotReads) swapsAfter(db *discovery.Database, generation uint64) (fo
 
 func swapError(swap *topov1.TableSwap) error {
 	if swap.Table == nil {
-		return errcode.New(errcode.TxnRolledBack, "many tables were altered after it began")
+		return errcode.New(errcode.TxnRolledBack, "a table was altered after it began")
 	}
 	return errcode.New(errcode.TxnRolledBack, "table "+swap.GetTable()+" was altered after it began")
 }

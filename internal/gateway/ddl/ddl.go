@@ -144,6 +144,9 @@ func (r *Runner) Submit(q Statement, fill func(workflow string) error) (Outcome,
 			return Outcome{}, err
 		}
 	}
+	if err := r.widenSwaps(q); err != nil {
+		return Outcome{}, err
+	}
 	if r.usesJournal(q) {
 		return r.runJournaled(q, fill)
 	}

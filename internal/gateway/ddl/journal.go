@@ -156,6 +156,25 @@ func (r *Runner) carrySwaps(q Statement) error {
 	return nil
 }
 
+// widenSwaps is ddljournal.Runner.WidenSwaps for any statement.
+func (r *Runner) widenSwaps(q Statement) error {
+	if r.cfg.Journal == nil || !ddljournal.MayHideRenames(q.Tree) {
+		return nil
+	}
+	database := r.back.Route.Scope.Database
+	if x := sqlddl.Of(q.Tree); x != nil {
+		database = r.databaseOfDDL(x)
+	}
+	err := r.cfg.Journal.WidenSwaps(r.ctx, journalClient{r, q}, &ddljournal.Statement{
+		SQL: q.SQL, Tree: q.Tree, Mode: r.back.Mode, Database: database,
+		Swaps: r.swapsOf, Interrupt: r.back.WaitContext(), Progress: &r.stmt.journal.progress,
+	})
+	if err != nil {
+		return r.journalError(err)
+	}
+	return nil
+}
+
 // Warn adds warnings of the gateway's own.
 func (res *Result) Warn(warnings ...backend.Warning) {
 	res.Warnings = append(res.Warnings, warnings...)

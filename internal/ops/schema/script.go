@@ -283,10 +283,10 @@ func (s *script) checkDatabase(x *parse.DDLStmt) error {
 // runStatement returns an error if the statement has changed no shard, or if that is unknown.
 func (s *script) runStatement(ctx context.Context) error {
 	b := s.batch
+	if err := s.carrySwaps(ctx); err != nil {
+		return err
+	}
 	if !s.usesJournal {
-		if err := s.carrySwaps(ctx); err != nil {
-			return err
-		}
 		return s.runDirect(ctx, nil)
 	}
 	if err := s.substituteEngine(); err != nil {
@@ -353,14 +353,17 @@ func (s *script) runStatement(ctx context.Context) error {
 	return nil
 }
 
-// carrySwaps is ddljournal.Runner.CarrySwaps for the running statement.
+// carrySwaps is ddljournal.Runner.CarrySwaps or WidenSwaps, if the running statement needs either.
 func (s *script) carrySwaps(ctx context.Context) error {
 	sql, tree := s.parse(s.batch.statements[s.next])
-	if !ddljournal.MayRename(tree) {
+	carry := s.c.DDL.CarrySwaps
+	if ddljournal.MayHideRenames(tree) {
+		carry = s.c.DDL.WidenSwaps
+	} else if s.usesJournal || !ddljournal.MayRename(tree) {
 		return nil
 	}
-	err := s.c.DDL.CarrySwaps(ctx, s, &ddljournal.Statement{
-		SQL: sql, Tree: tree, Database: s.db.Name, Interrupt: ctx, Progress: new(ddljournal.Progress),
+	err := carry(ctx, s, &ddljournal.Statement{
+		SQL: sql, Tree: tree, Mode: s.mode, Database: s.db.Name, Interrupt: ctx, Progress: new(ddljournal.Progress),
 	})
 	if err == nil {
 		_, err = s.Schema(ctx, nil, nil) // a fence discards the vschemas

@@ -3,7 +3,6 @@ package undo
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -13,16 +12,12 @@ import (
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/api/undov1"
-	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/changes/tailer"
 	"github.com/pelorusdb/pelorus/internal/changes/undo"
-	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
 // trace sets the field displacement of the tables.
@@ -62,81 +57,20 @@ func (c *cluster) witnessesOf(ctx context.Context, t *table, since time.Time) ([
 	if hasAlwaysServed && !mayHaveLeft {
 		return []string{t.shard}, nil
 	}
-	existing, err := c.Movement.Topo.Shards(ctx, db.Keyspace)
+	witnesses, err := c.shardsOf(ctx, t.database, since)
 	if err != nil {
 		return nil, err
 	}
-	workflows, err := workflowsSince(ctx, c.Movement.Topo, db.Keyspace, earliest)
-	if errors.Is(err, errPruned) {
-		return nil, refusef("table %s may have been renamed on a shard that has been deleted, and %v; "+
-			"add --by-name to write to what has the names now", t, err)
-	}
+	// In this order, a shard that is deleted between the readings counts in both.
+	keyspace, _, err := c.Movement.Topo.Keyspace(ctx, db.Keyspace)
 	if err != nil {
 		return nil, err
 	}
-	mayHaveHadDatabase := func(shard string) bool { return mayHaveLeft || db.BelongsOn(shard) }
-	removed := removedSince(since, existing, workflows)
-	if i := slices.IndexFunc(removed, mayHaveHadDatabase); i >= 0 {
-		return nil, refusef("table %s may have been renamed on shard %s, whose binlog has been removed; "+
-			"add --by-name to write to what has the names now", t, removed[i])
+	if keyspace.GetDeletedShardsServedUntil().AsTime().After(earliest) {
+		return nil, refusef("table %s may have been renamed on a shard that has been deleted with its binlog; "+
+			"add --by-name to write to what has the names now", t)
 	}
-	return c.shardsOf(ctx, t.database, since)
-}
-
-var errPruned = errors.New("the records of workflows do not reach back far enough to rule that out")
-
-// workflowsSince returns the open and the finished workflows of a keyspace. It fails with errPruned
-// unless those are known to include all that have ended after a time.
-func workflowsSince(
-	ctx context.Context, tp *topo.Topo, keyspace string, since time.Time,
-) ([]topo.WorkflowEntry, error) {
-	// In this order, a workflow that ends between the readings is in both.
-	open, err := tp.OpenWorkflows(ctx, keyspace)
-	if err != nil {
-		return nil, err
-	}
-	finished, err := tp.FinishedWorkflows(ctx, "") // all keyspaces share the retention limits
-	if err != nil {
-		return nil, err
-	}
-	if run.MayHavePruned(finished, since, time.Now()) {
-		return nil, errPruned
-	}
-	isElsewhere := func(w topo.WorkflowEntry) bool { return !strings.HasPrefix(w.Record.GetId(), keyspace+".") }
-	return append(open, slices.DeleteFunc(finished, isElsewhere)...), nil
-}
-
-// removedSince returns the shards that may have served after a time, and have been deleted. Only
-// the records of reshards still name them.
-func removedSince(since time.Time, existing []*topov1.Shard, workflows []topo.WorkflowEntry) (removed []string) {
-	for _, w := range workflows {
-		spec := new(reshardv1.ReshardSpec)
-		isReshard := w.Record.GetSpec().UnmarshalTo(spec) == nil
-		if !isReshard || w.Record.GetUpdatedAt().AsTime().Before(since) {
-			continue
-		}
-		served := spec.GetSourceShards()
-		// The targets of a canceled reshard may have served until its traffic was reversed.
-		if mayHaveSwitched(w.Record.GetHistory()) {
-			served = append(served, spec.GetTargetShards()...)
-		}
-		for _, name := range served {
-			isSame := func(s *topov1.Shard) bool { // a later shard can have the same name
-				return s.GetName() == name && !s.GetCreatedAt().AsTime().After(w.Record.GetUpdatedAt().AsTime())
-			}
-			if !slices.ContainsFunc(existing, isSame) {
-				removed = append(removed, name)
-			}
-		}
-	}
-	return removed
-}
-
-// mayHaveSwitched reports whether the finished operations of a reshard may include a cutover.
-func mayHaveSwitched(history []*workflowv1.Ended) bool {
-	isComplete := len(history) > 0 && history[0].GetName() == run.FirstOperation // a record drops the oldest
-	isSwitch := func(e *workflowv1.Ended) bool { return e.GetName() == movement.Switch }
-	return !isComplete || slices.ContainsFunc(history, isSwitch)
+	return witnesses, nil
 }
 
 // traceOn is trace for one shard. req says where the search starts.

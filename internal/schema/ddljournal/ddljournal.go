@@ -175,6 +175,8 @@ type Progress struct {
 	// carried has each database's generation after carrySwaps. Its fence makes a gateway plan the
 	// statement again, which must not record the same swaps once more.
 	carried map[string]uint64
+	// hasWidened serves the same purpose for WidenSwaps.
+	hasWidened bool
 	// lockWait is the session's lock_wait_timeout, or nil until a wait needs it.
 	lockWait *time.Duration
 	// keepFailures has the reason of each attempt that could not put the tables into the trash.

@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
 // MayRename reports whether a statement can give the rows of a table another name.
@@ -103,6 +104,52 @@ func (d *decision) carrySwaps(ctx context.Context) error {
 	fencing, stop := context.WithTimeout(x.Interrupt, gatewayfence.ApplyTimeout)
 	defer stop()
 	return x.client.Fence(fencing, changes...)
+}
+
+// MayHideRenames reports whether a statement defines, drops or is a program that can contain DDL.
+func MayHideRenames(stmt parse.Statement) bool {
+	if x := ddl.Of(stmt); x != nil {
+		return x.Object == "PROCEDURE" || x.Object == "PACKAGE" || x.Object == "EVENT"
+	}
+	return props.IsCompound(props.Body(stmt))
+}
+
+// WidenSwaps is like CarrySwaps for a statement that satisfies MayHideRenames, and uses st.Mode.
+// st.Database must be that of the program. If the program may rename tables, the database's swaps
+// count for all tables from now on. Gateways infer that only while they have it in their catalogs.
+func (r *Runner) WidenSwaps(ctx context.Context, c Client, st *Statement) error {
+	x := &execution{Statement: st, runner: r, client: c, database: st.Database}
+	swaps, err := x.swapsOf(ctx, st.Database)
+	if err != nil {
+		return x.withoutEtcd(err)
+	}
+	if len(swaps) == 0 || st.Progress.hasWidened {
+		return nil
+	}
+	isNeeded := props.MayRenameTables(parse.Lexemes(st.SQL, st.Mode))
+	if isCompound := ddl.Of(st.Tree) == nil; isCompound {
+		// An application may send these all the time, so only the first after a swap runs a fence.
+		isNeeded = isNeeded && swaps[len(swaps)-1].Table != nil
+	} else if !isNeeded { // it may drop or replace a routine that has already renamed a table
+		schema, err := c.Schema(ctx, []string{st.Database}, nil)
+		if err != nil {
+			return err
+		}
+		isNeeded = props.HasRenamingRoutine(schema.Catalog.Database(st.Database))
+	}
+	if !isNeeded {
+		return nil
+	}
+	limited, cancel := r.Topo.WithTimeout(ctx, topoTimeout, 3)
+	defer cancel()
+	if err := r.Topo.WidenSwaps(limited, st.Database); err != nil {
+		return x.withoutEtcd(err)
+	}
+	fencing, stop := context.WithTimeout(st.Interrupt, gatewayfence.ApplyTimeout)
+	defer stop()
+	err = c.Fence(fencing, gatewayfence.Change{Database: st.Database, Redefined: true})
+	st.Progress.hasWidened = err == nil
+	return err
 }
 
 func (x *execution) swapsOf(ctx context.Context, database string) ([]*topov1.TableSwap, error) {

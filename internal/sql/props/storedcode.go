@@ -191,6 +191,9 @@ func (f *finder) scan(db *catalog.Database, code parse.Cursor, write, stored boo
 		}
 		if stored {
 			e.addResources(code, i)
+			if renamesElsewhere(db, code[i:]) {
+				e.Unavailable = RenameFeature
+			}
 			f.primary = f.primary || tokenNeedsPrimary(db, code, i)
 		}
 	}

@@ -394,22 +394,6 @@ func (j *Journal) Prune(ctx context.Context) error {
 	return j.topo.DeleteFinishedWorkflows(ctx, expired)
 }
 
-// MayHavePruned reports whether Prune may have deleted a workflow that ended after since, other
-// than a DDL statement. ended has the finished workflows of all keyspaces at the time now.
-func MayHavePruned(ended []topo.WorkflowEntry, since, now time.Time) bool {
-	// Prune deletes the oldest records first, so only newer ones can have displaced such a record.
-	count, bytes := 0, 0
-	for _, e := range ended {
-		if e.Record.GetKind() != topo.DDLKind && !e.Record.GetUpdatedAt().AsTime().Before(since) {
-			count++
-			bytes += e.Bytes
-		}
-	}
-	// The deleted record counted too. Its size is unknown, but etcd accepts none of half the limit.
-	isFull := count >= KeepFinished || bytes > KeepFinishedBytes/2
-	return isFull || now.Sub(since) > KeepFinishedFor
-}
-
 // PruneDDL is Prune for the DDL statements of one keyspace. It reads no other record.
 func (j *Journal) PruneDDL(ctx context.Context, keyspace string) error {
 	ended, err := j.topo.FinishedDDL(ctx, keyspace, "")

@@ -1,7 +1,10 @@
 package undo
 
 import (
+	"database/sql"
+	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -17,6 +20,7 @@ func TestHiddenDDL(t *testing.T) {
 			fx := start(t, flavor, 0)
 			fx.run("under a snapshot", fixture.renamedCopy)
 			fx.run("in a repair", fixture.renamedCopyInRepair)
+			fx.run("in stored code", func(fx fixture) { fx.renamedCopyInCode(flavor) })
 			fx.run("between moves", fixture.renamedBetweenMoves)
 			fx.run("during the undo", fixture.renamedDuringUndo)
 			fx.run("purged", fixture.purgedKey)
@@ -84,6 +88,63 @@ func (fx fixture) renamedCopyInRepair() {
 		}
 		fx.must(tx.Rollback())
 		fx.wantRows(fx.rows("SELECT 20"), in("SELECT COUNT(*) FROM $_spare"))
+	}
+}
+
+// renamedCopyInCode is like renamedCopy, but stored code does the renames.
+func (fx fixture) renamedCopyInCode(flavor string) {
+	const (
+		rename  = "RENAME TABLE copied TO tmp, spare TO copied, tmp TO spare"
+		static  = "CREATE PROCEDURE p() " + rename
+		dynamic = "CREATE PROCEDURE p() BEGIN PREPARE s FROM @q; EXECUTE s; END"
+		drop    = "DROP PROCEDURE p"
+	)
+	type steps struct{ before, after, applied []string }
+	cases := map[string]steps{
+		"lasting": {before: []string{dynamic}, after: []string{"SET @q = '" + rename + "'", "CALL p()"}},
+		"dropped": {before: []string{static}, after: []string{"CALL p()"}, applied: []string{drop}},
+		"passing": {after: []string{static, "CALL p()", drop}},
+	}
+	if flavor == "mariadb" {
+		cases["compound"] = steps{after: []string{"BEGIN NOT ATOMIC " + rename + "; END"}}
+	}
+	for database, steps := range cases {
+		fx.exec("CREATE DATABASE " + database)
+		for _, table := range []string{".copied", ".spare", ".other"} {
+			fx.create(database+table, "")
+		}
+		run := func(statements []string) {
+			fx.exec(slices.Concat([]string{"USE " + database}, statements, []string{"USE shop"})...)
+		}
+		var n int
+		begin := func() *sql.Tx {
+			tx, err := fx.db.BeginTx(fx.t.Context(), nil)
+			fx.must(err)
+			fx.must(tx.QueryRow("SELECT COUNT(*) FROM " + database + ".other").Scan(&n))
+			return tx
+		}
+		run(steps.before)
+		older := begin()
+		fx.Pelorus("schema", "apply", database, "--strategy", "online", "--wait", "--sql",
+			"ALTER TABLE copied MODIFY k BIGINT")
+		fx.command("workflow complete --wait " + fx.mistakes(database + " --table copied")[0].GetId())
+		newer := begin()
+		run(steps.after)
+		for _, statement := range steps.applied {
+			fx.Pelorus("schema", "apply", database, "--wait", "--sql", statement)
+		}
+		read := "SELECT COUNT(*) FROM " + database + ".spare"
+		if err := older.QueryRow(read).Scan(&n); !strings.Contains(fmt.Sprint(err), "was altered after it began") {
+			fx.t.Errorf("the older snapshot of %s has %d rows: %v", database, n, err)
+		}
+		if err := newer.QueryRow(read).Scan(&n); err != nil || n != 20 {
+			fx.t.Errorf("the newer snapshot of %s has %d rows: %v", database, n, err)
+		}
+		fx.must(errors.Join(older.Rollback(), newer.Rollback()))
+	}
+	fx.exec("CREATE PROCEDURE passing.far() RENAME TABLE spare TO lasting.taken")
+	if _, err := fx.db.Exec("CALL passing.far()"); !strings.Contains(fmt.Sprint(err), "involves another database") {
+		fx.t.Errorf("a rename into another database was not refused: %v", err)
 	}
 }
 
