@@ -16,6 +16,8 @@ const (
 	ServerStalled      Code = 1314 // cause
 	Overloaded         Code = 1315 // tablet
 	AccountNotReady    Code = 1790 // tablet, account
+	HotRowTimeout      Code = 1325 // table
+	HotRowFull         Code = 1326 // limit, table
 )
 
 func servingErrors() []Info {
@@ -71,5 +73,16 @@ func servingErrors() []Info {
 			Cause: "The server has not responded, or has completed no commit, for the gateway's --stall-timeout. " +
 				"While only commits are blocked, reads still work.",
 			Hint: "Retry later. \"pelorus status\" shows the cause and the state of the recovery."},
+		{Code: HotRowTimeout, Errno: errno.LockWaitTimeout, RPC: DeadlineExceeded,
+			Text: "Lock wait timeout exceeded; try restarting transaction (many statements wait for one row of %s)",
+			Args: []string{"table"},
+			Cause: "The statement waited in the gateway for innodb_lock_wait_timeout, behind others that lock the " +
+				"same row. It did not run.",
+			Hint: "Retry the statement. If the error persists, end the transaction that holds the row's lock."},
+		{Code: HotRowFull, Errno: errno.LockWaitTimeout, RPC: ResourceExhausted, Retry: true,
+			Text:  "%d statements already wait for the same row of %s; try restarting transaction",
+			Args:  []string{"limit", "table"},
+			Cause: "The gateway's queue for the row is full. The statement did not run.",
+			Hint:  "Retry later. If the error persists, end the transaction that holds the row's lock."},
 	}
 }

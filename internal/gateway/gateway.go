@@ -38,6 +38,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/gather"
 	"github.com/pelorusdb/pelorus/internal/gateway/hotkeys"
+	"github.com/pelorusdb/pelorus/internal/gateway/hotrows"
 	"github.com/pelorusdb/pelorus/internal/gateway/logins"
 	"github.com/pelorusdb/pelorus/internal/gateway/mirror"
 	"github.com/pelorusdb/pelorus/internal/gateway/plancache"
@@ -118,6 +119,7 @@ func newGateway(cfg Config, creds credentials.Credentials, t *topo.Topo, log *sl
 		id: rand.Text(), started: time.Now(), insightKey: rand.Text(),
 		digests:  digests.New(digests.Config{MaxDigests: cfg.MaxDigests, SlowTime: cfg.SlowQueryTime, Log: log}, reg),
 		hotKeys:  hotkeys.New(),
+		hotRows:  hotrows.New(),
 		accounts: logins.NewDirectory(cfg.MaxUserConnections),
 		memory:   budget.New(int64(cfg.memory()/2), memoryWaitTimeout),
 		buffer:   route.NewBufferLimiter(cfg.BufferStatements, cfg.BufferBytes),
@@ -155,6 +157,7 @@ type gateway struct {
 	rehearsals     mirror.Service
 	digests        *digests.Recorder
 	hotKeys        *hotkeys.Tracker
+	hotRows        *hotrows.Queues
 	rules          rules.Set
 	rulesMu        sync.Mutex // serializes reloadRules
 }
@@ -443,7 +446,7 @@ func (g *gateway) initShared(ctx context.Context) error {
 			Settings: variables.NewSettingsTable(), MaxUser: 10_000, IdleTimeout: g.cfg.IdleTimeout, MariaDB: mariaDB,
 			WriteTimeout: g.cfg.WriteTimeout,
 		},
-		Clients: reg, Server: server,
+		Clients: reg, Server: server, HotRows: g.hotRows,
 		Errors: g.registerSessionMetrics(reg, plans), Admin: g, Accounts: g.accounts, Audit: g.audit,
 		Topo: g.topo, TopoShares: toposhare.NewLedger(g.cfg.TopologyShare), Digests: g.digests, Rules: &g.rules,
 		FingerprintSeed: maphash.String(maphash.MakeSeed(), "fingerprint"),

@@ -354,6 +354,7 @@ func TestGateway(t *testing.T) {
 		t.Run("sharded", b.testSharded)
 		t.Run("atomic", b.testAtomic)
 		t.Run("session", b.testSession)
+		t.Run("hot row", b.testHotRow)
 		t.Run("replay safety", b.testReplaySafety)
 		t.Run("server privileges", b.testServerPrivileges)
 	})

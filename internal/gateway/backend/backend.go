@@ -110,6 +110,7 @@ type Backend struct {
 	account      atomic.Pointer[users.Account]
 	bound        atomic.Pointer[binding] // the last result of identity
 
+	hangUp hangUpState
 	waiter deadlock.Session
 	holder pool.Holder
 	work   overload.Statement // see BeginWork
@@ -303,8 +304,14 @@ func (b *Backend) Abandon() { b.abandoned.Store(true) }
 // outlasts the first attempts loses its connection.
 func (b *Backend) killOnServer(c *pool.Conn, hard bool, stillWaiting func() bool) {
 	const maxAttempts, timeout = 10, 5 * time.Second // covers the time the statement may be in transit
+	// Clients give up by the hundred when a server is slow, and their KILLs queue. Nobody waits for
+	// such a session, and it has no later statement that a late KILL could hit.
+	limit := timeout
+	if b.hangUp.load() == stopped {
+		limit = time.Minute
+	}
 	// The end of the session is one of the reasons for a kill.
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(b.ctx), timeout)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(b.ctx), limit)
 	defer cancel()
 	ticker := time.NewTicker(timeout / maxAttempts)
 	defer ticker.Stop()
@@ -312,7 +319,7 @@ func (b *Backend) killOnServer(c *pool.Conn, hard bool, stillWaiting func() bool
 	// Most writes that are killed wait for a lock and not for an ACK, so killing the query ends
 	// them.
 	const queryAttempts = 2
-	for attempt := 0; ; attempt++ {
+	for attempt := range maxAttempts {
 		err := c.KillOnServer(ctx, hard && attempt >= queryAttempts)
 		// The time ran out during a repetition. The server has had its KILL.
 		if err != nil && attempt > 0 && ctx.Err() != nil {

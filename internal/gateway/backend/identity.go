@@ -163,6 +163,12 @@ func (b *Backend) connectWithin(
 	if err == nil {
 		c, err = b.admit(ctx, ep, c)
 	}
+	if err == nil && use == pool.Session {
+		if err := b.noteConnected(); err != nil {
+			c.Release()
+			return nil, err
+		}
+	}
 	// Only a session's own connections write the rows of application tables.
 	if err != nil || !write || use != pool.Session {
 		return c, err

@@ -61,7 +61,9 @@ func markRowWait(err error) error {
 // a metadata lock, and never ends the transaction.
 func isOwnRowWait(err error) bool {
 	_, isMarked := errors.AsType[rowWaitError](err)
-	return isMarked || errcode.Has(err, errcode.KeyWaitTimeout) || errcode.Has(err, errcode.RowsKeepChanging)
+	wasQueued := errcode.Has(err, errcode.HotRowTimeout) || errcode.Has(err, errcode.HotRowFull)
+	awaitedKey := errcode.Has(err, errcode.KeyWaitTimeout) || errcode.Has(err, errcode.RowsKeepChanging)
+	return isMarked || wasQueued || awaitedKey
 }
 
 // abortForOwnTimeout returns the error with which the client's transaction must be rolled back

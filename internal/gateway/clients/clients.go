@@ -1,6 +1,7 @@
 // Package clients is the registry of a gateway's client connections and their current activity. It
 // looks up clients for KILL, lists them for SHOW PROCESSLIST, and enforces the idle and query
-// timeouts. The actual killing is done through the Session interface.
+// timeouts. It also has busy sessions check whether their clients have disconnected. The actual
+// killing is done through the Session interface.
 package clients
 
 import (
@@ -22,6 +23,9 @@ type Session interface {
 	Kill(queryOnly bool)
 	// TimeOut aborts the running statement because it has run for longer than limit.
 	TimeOut(limit time.Duration)
+	// CheckClient is called every 100 ms while a command is older than that. The session does not
+	// read from its socket then, and would not notice that the client has disconnected.
+	CheckClient()
 }
 
 // maxText is the number of bytes kept of a running statement's text. 5,000 idle clients use at most
@@ -272,13 +276,17 @@ func (r *Registry) Run(ctx context.Context) {
 			return
 		case <-t.C:
 		}
-		r.clock.Store(int64(time.Since(r.started)))
-		r.sweep()
+		previous := r.clock.Swap(int64(time.Since(r.started)))
+		// Each check is a system call, for which logins must not wait, so sweep does not make it.
+		for _, s := range r.sweep(previous) {
+			s.CheckClient()
+		}
 	}
 }
 
 // sweep checks the timeouts of every client. It takes about a millisecond for 10,000 clients.
-func (r *Registry) sweep() {
+// It returns the sessions whose commands began before the previous tick, whose time is given.
+func (r *Registry) sweep(previous int64) (slow []Session) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	now := r.clock.Load()
@@ -291,6 +299,9 @@ func (r *Registry) sweep() {
 			c.session.TimeOut(time.Duration(c.limit.Load()))
 		case idle > 0 && age > idle && !c.busy():
 			c.session.Kill(false)
+		case c.since.Load() < previous && c.busy():
+			slow = append(slow, c.session)
 		}
 	}
+	return slow
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -14,8 +15,9 @@ import (
 
 // fakeSession records the calls it receives.
 type fakeSession struct {
-	mu    sync.Mutex
-	calls []string
+	mu     sync.Mutex
+	calls  []string
+	checks atomic.Int32
 }
 
 func (v *fakeSession) record(s string) {
@@ -24,6 +26,7 @@ func (v *fakeSession) record(s string) {
 	v.calls = append(v.calls, s)
 }
 
+func (v *fakeSession) CheckClient()                { v.checks.Add(1) }
 func (v *fakeSession) Kill(queryOnly bool)         { v.record(fmt.Sprintf("kill %v", queryOnly)) }
 func (v *fakeSession) TimeOut(limit time.Duration) { v.record("timeout " + limit.String()) }
 
@@ -72,6 +75,24 @@ func TestIdleAndQueryTimeouts(t *testing.T) {
 		}
 		cancel()
 		synctest.Wait()
+	})
+}
+
+func TestOnlySlowCommandsCheckTheirClients(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
+		r := New()
+		go r.Run(t.Context())
+		var idle, quick, slow fakeSession
+		r.Add(r.NextID(), &idle)
+		r.Add(r.NextID(), &slow).Begin("Query", nil)
+		c := r.Add(r.NextID(), &quick)
+		for range 7 {
+			c.Begin("Query", nil)
+			<-time.After(tick * 9 / 10)
+		}
+		if got := [...]int32{idle.checks.Load(), quick.checks.Load(), slow.checks.Load()}; got != [...]int32{0, 0, 5} {
+			t.Errorf("checks of the idle, quick and slow clients in six ticks: %v", got)
+		}
 	})
 }
 

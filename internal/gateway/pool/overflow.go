@@ -3,6 +3,7 @@ package pool
 import (
 	"context"
 	"fmt"
+	"sync"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/base/retry"
@@ -123,11 +124,17 @@ func (c *Conn) KillOnServer(ctx context.Context, hard bool) error {
 }
 
 func (p *Pool) killAs(ctx context.Context, as *Identity, id uint32, hard bool) error {
+	p.killConns.enter()
+	defer p.killConns.leave()
 	select {
 	case p.killSlots <- struct{}{}:
 		defer func() { <-p.killSlots }()
 	case <-ctx.Done():
 		return fmt.Errorf("kill a statement on %s: %w", p.Addr(), ctx.Err())
+	}
+	// After a failure, a new connection shows whether the old one was at fault.
+	if cc := p.killConns.take(as); cc != nil && p.killConns.send(ctx, killConn{cc, as}, id, hard) == nil {
+		return nil
 	}
 	cfg, _, err := p.dialConfig(as)
 	if err != nil {
@@ -139,6 +146,66 @@ func (p *Pool) killAs(ctx context.Context, as *Identity, id uint32, hard bool) e
 	if err != nil {
 		return fmt.Errorf("connect to server %s to kill a statement: %w", p.Addr(), err)
 	}
-	defer cc.Close()
-	return cc.KillSession(ctx, uint64(id), hard)
+	return p.killConns.send(ctx, killConn{cc, as}, id, hard)
+}
+
+// killConns keeps the connections that send KILL open for as long as any KILL is pending. On an
+// overloaded server, a login for each of hundreds would take longer than their callers wait.
+type killConns struct {
+	mu      sync.Mutex
+	pending int
+	idle    []killConn
+}
+
+type killConn struct {
+	*client.Conn
+	as *Identity
+}
+
+func (k *killConns) enter() {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.pending++
+}
+
+func (k *killConns) leave() {
+	var unused []killConn
+	k.mu.Lock()
+	k.pending--
+	if k.pending == 0 {
+		unused, k.idle = k.idle, nil
+	}
+	k.mu.Unlock()
+	for _, c := range unused {
+		_ = c.Close() // the connection is being discarded
+	}
+}
+
+// take returns an idle connection of an identity, or nil if the caller must log in.
+func (k *killConns) take(as *Identity) *client.Conn {
+	k.mu.Lock()
+	if len(k.idle) == 0 {
+		k.mu.Unlock()
+		return nil
+	}
+	c := k.idle[0]
+	k.idle = k.idle[1:]
+	k.mu.Unlock()
+	if c.as != as {
+		_ = c.Close() // the caller's login takes its place among the maxKillConns
+		return nil
+	}
+	return c.Conn
+}
+
+// send kills on c, and then keeps c or closes it.
+func (k *killConns) send(ctx context.Context, c killConn, id uint32, hard bool) error {
+	if err := c.KillSession(ctx, uint64(id), hard); err != nil {
+		_ = c.Close() // the connection is being discarded
+		return err
+	}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.idle = append(k.idle, c)
+	return nil
 }

@@ -148,6 +148,7 @@ type Stats struct {
 type Pool struct {
 	cfg         Config
 	killSlots   chan struct{} // limits the additional connections used for KILL
+	killConns   killConns
 	accountTurn chan struct{} // held while an account is created on a source
 	check       sharedCheck
 

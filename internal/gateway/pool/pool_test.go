@@ -528,6 +528,30 @@ func TestKillWorksWhenAllAreBusy(t *testing.T) {
 	wantStats(t, p, 1, 1)
 }
 
+func TestManyKillsShareConnections(t *testing.T) {
+	const kills = 500
+	f := newFake(t)
+	p := newPool(f, 1, time.Minute)
+	defer p.Close()
+	p.killConns.enter() // a pending KILL makes the others overlap, however they are scheduled
+	var wg sync.WaitGroup
+	for range kills {
+		wg.Go(func() {
+			if err := p.Kill(t.Context(), 7, false); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	wg.Wait()
+	p.killConns.leave()
+	arrived := f.seen("KILL QUERY 7")
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if arrived != kills || f.logins > maxKillConns || len(p.killConns.idle) > 0 {
+		t.Errorf("%d KILLs arrived on %d connections, of which %d stay open", arrived, f.logins, len(p.killConns.idle))
+	}
+}
+
 // TestSlotAccounting checks that slots are neither leaked nor duplicated under random failures.
 func TestSlotAccounting(t *testing.T) {
 	f := newFake(t)

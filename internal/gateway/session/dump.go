@@ -60,7 +60,7 @@ func (s *Session) comBinlogDump(payload []byte) error {
 		time.AfterFunc(dumpGraceTime, func() { _ = s.conn.socket.Close() })
 	})
 	defer stopClosing()
-	defer s.killOnHangUp()()
+	defer services{s}.KillOnHangUp()()
 	consumer := &binlogdump.Consumer{
 		Keyspace: log.Keyspace, ServerID: command.ServerID, UUID: settings.UUID, Registration: s.registration, End: end,
 	}

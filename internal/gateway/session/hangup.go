@@ -1,33 +1,37 @@
 package session
 
-import (
-	"context"
-	"time"
+import "github.com/pelorusdb/pelorus/internal/gateway/backend"
 
-	"github.com/pelorusdb/pelorus/internal/base/retry"
-)
-
-// hangUpInterval is the time between checks of the client's socket during a multi-shard read.
-const hangUpInterval = time.Second
-
-// killOnHangUp ends the session if its client disconnects before stop is called. An abandoned query
-// would otherwise keep its temporary tables and connections until it produced a row.
-func (s *Session) killOnHangUp() (stop func()) { return s.onHangUp(func() { s.Kill(false) }) }
-
-// onHangUp calls f in another goroutine if the client disconnects before stop is called.
-func (s *Session) onHangUp(f func()) (stop func()) {
-	ctx, cancel := context.WithCancel(context.Background())
-	// The timer spares short statements a goroutine.
-	timer := time.AfterFunc(hangUpInterval, func() {
-		for !peerClosed(s.conn.socket) {
-			if retry.Sleep(ctx, hangUpInterval) != nil {
-				return
-			}
-		}
-		f()
-	})
-	return func() {
-		timer.Stop()
-		cancel()
+// CheckClient stops the running statement if the client has disconnected and the statement's
+// backend.HangUpPolicy allows it. It is safe for concurrent use.
+func (s *Session) CheckClient() {
+	if !peerClosed(s.conn.socket) {
+		return
 	}
+	// Closing a TLS connection writes to it, which must not delay the checks of other clients.
+	if f := s.conn.onHangUp.Swap(nil); f != nil {
+		go (*f)()
+	}
+	if s.back.StopForHangUp() {
+		go s.Kill(false)
+	}
+}
+
+// setHangUpPolicy applies the policy for the plan of st, which has sent nothing yet.
+func (st *statement) setHangUpPolicy(s *Session) error {
+	// To the client, the executions of a bulk are one write.
+	if s.resp.bulk != nil {
+		return s.back.SetHangUpPolicy(backend.Finish)
+	}
+	return s.back.SetHangUpPolicy(backend.HangUpPolicyOf(st.plan))
+}
+
+// KillOnHangUp ends the session if its client disconnects before stop is called.
+func (v services) KillOnHangUp() (stop func()) { return v.OnHangUp(func() { v.s.Kill(false) }) }
+
+// OnHangUp calls f in another goroutine if the client disconnects before stop is called. Of nested
+// calls, only the innermost is in effect.
+func (v services) OnHangUp(f func()) (stop func()) {
+	outer := v.s.conn.onHangUp.Swap(&f)
+	return func() { v.s.conn.onHangUp.Store(outer) }
 }

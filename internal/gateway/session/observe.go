@@ -4,6 +4,7 @@ import (
 	"errors"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/digests"
 	"github.com/pelorusdb/pelorus/internal/gateway/overload"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
@@ -19,6 +20,10 @@ func (s *Session) begin() *statement {
 	s.resp.returned, s.resp.affected = 0, 0
 	s.back.Visits.Reset()
 	s.back.ForgetEffects()
+	// This covers the waits before the run stage, whose setHangUpPolicy reports any error.
+	if s.resp.bulk == nil {
+		_ = s.back.SetHangUpPolicy(backend.StopIfUnsent)
+	}
 	return st
 }
 
@@ -94,6 +99,8 @@ func (s *Session) end(st *statement, err error) {
 	s.back.EndWork()
 	s.planning.release()
 	s.gate.EndStatement()
+	st.rowTurn.Release()
+	_ = s.back.SetHangUpPolicy(backend.Finish) // after an error, the session is being killed
 	s.back.ReplicaReads.ByRule = false
 	d := &st.digest
 	// COMMIT RELEASE ends the session with errQuit, but has succeeded.

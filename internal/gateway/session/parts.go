@@ -48,8 +48,6 @@ type services struct{ s *Session }
 func (v services) Env(snap *discovery.Snapshot) plan.Env  { return v.s.env(snap) }
 func (v services) MayBeTemporary(table grant.Object) bool { return v.s.mayBeTemporary(table) }
 func (v services) AddWarnings(list []backend.Warning)     { v.s.AddWarnings(list) }
-func (v services) OnHangUp(f func()) (stop func())        { return v.s.onHangUp(f) }
-func (v services) KillOnHangUp() (stop func())            { return v.s.killOnHangUp() }
 
 func (v services) Compile(snap *discovery.Snapshot, sql []byte) (ddl.Statement, error) {
 	q, err := v.s.compile(snap, sql)

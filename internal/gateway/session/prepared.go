@@ -48,6 +48,10 @@ func (s *Session) comPrepare(payload []byte) error {
 	if err := s.parse(t); err != nil {
 		return s.fail(err)
 	}
+	if err := s.back.SetHangUpPolicy(backend.Stop); err != nil {
+		return s.fail(err)
+	}
+	defer func() { _ = s.back.SetHangUpPolicy(backend.Finish) }() // as in end
 	// Describing the statement needs a shard, which a cutover can replace meanwhile.
 	for {
 		if err := s.prepareOnce(t); !startsAgain(err) {

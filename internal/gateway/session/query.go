@@ -131,9 +131,6 @@ func (s *Session) execute(st *statement) (result, error) {
 	// committed part of its work. Both are known now, and not after the rollback.
 	retryable := !s.back.Tx.Active() && !st.mayCommitPartly()
 	deadline := time.Now().Add(s.shared.Backend.WaitPrimary)
-	if p.Fast == nil && p.ReplicaSafe { // it has no side effects, so it can be killed at any point
-		defer s.killOnHangUp()()
-	}
 
 	insertID := s.last.insertID
 	res.run = s.back.Statement(st.snap)

@@ -33,6 +33,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/ddl"
 	"github.com/pelorusdb/pelorus/internal/gateway/digests"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/hotrows"
 	"github.com/pelorusdb/pelorus/internal/gateway/logins"
 	"github.com/pelorusdb/pelorus/internal/gateway/meta"
 	"github.com/pelorusdb/pelorus/internal/gateway/plancache"
@@ -77,6 +78,9 @@ type Shared struct {
 	Plans     *plancache.Cache
 	Scopes    *route.Scopes
 	Variables *variables.Config
+
+	// HotRows may be nil, in which case all statements wait for their rows on the servers.
+	HotRows *hotrows.Queues
 
 	// KeepsEngines is gateway.Config.KeepEngines.
 	KeepsEngines bool
@@ -186,6 +190,7 @@ type connection struct {
 	// Other goroutines use these.
 	longDataIdleSince atomic.Int64 // Unix ns since the client is idle with large long data; else 0
 	killed            atomic.Bool
+	onHangUp          atomic.Pointer[func()]
 	drain             drainer
 }
 
@@ -348,6 +353,7 @@ func (s *Session) reset() {
 
 func (s *Session) close() {
 	s.stmt.ticket.Release() // after a panic
+	s.stmt.rowTurn.Release()
 	s.planning.release()
 	s.user.auth.Close()
 	s.releaseReadLock()

@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/ddl"
 	"github.com/pelorusdb/pelorus/internal/gateway/digests"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/hotrows"
 	"github.com/pelorusdb/pelorus/internal/gateway/plancache"
 	"github.com/pelorusdb/pelorus/internal/gateway/prepared"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
@@ -53,6 +54,7 @@ type statement struct {
 	hasNewCatalog bool // this attempt began because the catalog had changed; see awaitSchemas
 
 	settings ownSettings
+	rowTurn  hotrows.Turn
 
 	ddl      ddl.State
 	newTable newTable
@@ -235,6 +237,9 @@ func (s *Session) runStages(st *statement) error {
 	}
 
 	// Run.
+	if err := st.setHangUpPolicy(s); err != nil {
+		return s.fail(err)
+	}
 	if st.local {
 		return s.runLocal(st)
 	}
@@ -242,6 +247,9 @@ func (s *Session) runStages(st *statement) error {
 		if rewrite.EndsTransaction(st.tree) { // a server commits before it opens the tables of DDL
 			err = cmp.Or(s.back.Commit(), err)
 		}
+		return s.fail(err)
+	}
+	if err := st.takeRowTurn(s); err != nil {
 		return s.fail(err)
 	}
 	if err := s.checkDDLForBinlog(q); err != nil {

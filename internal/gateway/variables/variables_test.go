@@ -26,6 +26,7 @@ func (s *fakeSession) Read(*discovery.Snapshot, []byte, exec.Sink) error {
 func (s *fakeSession) AddWarnings([]backend.Warning) {}
 func (s *fakeSession) SetWriteTimeout(time.Duration) {}
 func (s *fakeSession) SetLastInsertID(n uint64)      { s.lastID = n }
+func (s *fakeSession) CheckClient()                  {}
 func (s *fakeSession) Kill(bool)                     {}
 func (s *fakeSession) TimeOut(time.Duration)         {}
 

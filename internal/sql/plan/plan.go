@@ -60,6 +60,8 @@ type Plan struct {
 	// LocksCopies is true if the locking queries on reference tables, which run on the first shard,
 	// must be repeated on the others.
 	LocksCopies bool
+	// LockedRow is set if the statement locks one row by a unique key, and would wait for it.
+	LockedRow *LockedRow
 	// ReadsMetadata is true if SHOW or information_schema describes a database's objects.
 	ReadsMetadata bool
 	// NeedsSettings is true if the statement has props.Settings that its text alone would not apply

@@ -70,3 +70,24 @@ func Copies(t *vschema.Table) []*vschema.Table {
 	}
 	return slices.Concat([]*vschema.Table{t}, t.ReferencedBy)
 }
+
+// LockedRow is the one row for whose lock a statement may have to wait. The gateway uses it only to
+// queue statements, so no result depends on it.
+type LockedRow struct {
+	Database, Table string
+	Index           string     // the primary key or a unique key
+	Values          []ValueRef // one for each part of Index
+	Kind            LockKind
+	// ZeroGenerates is true if the statement inserts one of Values into an AUTO_INCREMENT column.
+	ZeroGenerates bool
+}
+
+// LockKind separates statements on one key value of which some can wait while others do not.
+type LockKind uint8
+
+// Kinds of locks.
+const (
+	ExclusiveLock LockKind = iota
+	SharedLock
+	InsertLock // if the row does not exist, only an insert waits for the lock on its gap
+)

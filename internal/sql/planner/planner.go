@@ -106,6 +106,7 @@ func (b *builder) build(stmt parse.Statement, env plan.Env) (*plan.Plan, error) 
 	if p.Fast == nil && !p.NoCache {
 		p.Guards = b.guards
 	}
+	p.LockedRow = b.lockedRow(p, stmt) // it needs no guards
 	return p, nil
 }
 
