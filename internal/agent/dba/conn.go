@@ -1,6 +1,7 @@
 package dba
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -44,7 +45,7 @@ func (d *DB) login(ctx context.Context, password string) (*Conn, error) {
 	dialed := time.Now()
 	c, err := client.DialReserved(ctx, client.Config{
 		Network: d.cfg.Network, Addr: d.cfg.Addr, User: d.cfg.User, Password: password,
-		ConnectTimeout: dialTimeout,
+		ConnectTimeout: cmp.Or(d.cfg.DialTimeout, dialTimeout),
 	})
 	if err != nil {
 		return nil, fmt.Errorf("connect to the server at %s as %s: %w", d.cfg.Addr, d.cfg.User, err)

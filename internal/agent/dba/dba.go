@@ -37,6 +37,8 @@ type Config struct {
 	User, Password string
 	// Passwords replaces Password if it is set. Each login tries its results in order.
 	Passwords func() []string
+	// DialTimeout bounds connect and login. The default is 5 s.
+	DialTimeout time.Duration
 	// Dial replaces all other fields if it is set.
 	Dial func(context.Context) (*client.Conn, error)
 }

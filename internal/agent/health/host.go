@@ -45,6 +45,8 @@ type HostMonitor struct {
 	pausedUntil time.Time
 	// disk and commit track the disk probe and the heartbeat commit.
 	disk, commit writeProbe
+	// committedAt is when a heartbeat last succeeded.
+	committedAt time.Time
 	// readOnly is true if the last disk probe failed with EROFS. Mount flags are not enough: on
 	// newer kernels, ext4 still reports itself writable after an error has made it read-only.
 	readOnly bool
@@ -84,6 +86,9 @@ func (m *HostMonitor) BeginCommit() (done func(error)) {
 	return func(err error) {
 		m.mu.Lock()
 		defer m.mu.Unlock()
+		if err == nil {
+			m.committedAt = time.Now()
+		}
 		if m.commit.failing = isStorageError(err); !m.commit.failing {
 			m.commit.since = time.Time{}
 		}
@@ -97,6 +102,8 @@ type Writes struct {
 	// Heartbeats is true while heartbeats are written. CommitFailing is true if the last one failed
 	// with a storage error.
 	Heartbeats, CommitFailing bool
+	// CommittedAt is when a heartbeat last succeeded, or zero.
+	CommittedAt time.Time
 }
 
 // Writes returns the state of the disk probe and the heartbeat at the time now.
@@ -105,7 +112,7 @@ func (m *HostMonitor) Writes(now time.Time) Writes {
 	defer m.mu.Unlock()
 	return Writes{
 		Disk: m.disk.blockedFor(now).AsDuration(), Commit: m.commit.blockedFor(now).AsDuration(),
-		Heartbeats: m.commit.tried, CommitFailing: m.commit.failing,
+		Heartbeats: m.commit.tried, CommitFailing: m.commit.failing, CommittedAt: m.committedAt,
 	}
 }
 

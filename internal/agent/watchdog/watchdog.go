@@ -99,7 +99,9 @@ func (w *Watchdog) probes(now time.Time) sample {
 	defer w.mu.Unlock()
 	s := sample{disk: writes.Disk, commit: writes.Commit, heartbeats: writes.Heartbeats, commitStuck: w.commitStuck}
 	if !w.askedAt.IsZero() {
-		s.query = now.Sub(w.askedAt)
+		// A server that commits is not hung. Under a flood of logins, the query may never get its
+		// connection, and the kernel says nothing about an adopted server.
+		s.query = max(min(now.Sub(w.askedAt), now.Sub(writes.CommittedAt)), 0)
 	}
 	return s
 }
@@ -107,7 +109,11 @@ func (w *Watchdog) probes(now time.Time) sample {
 // queryLoop queries the server until ctx is done. While the heartbeat is blocked, the query asks
 // for the cause.
 func (w *Watchdog) queryLoop(ctx context.Context) {
-	db := dba.Open(w.cfg.Server)
+	// A slow login must not start again at the end of the server's backlog, where it would never
+	// complete.
+	server := w.cfg.Server
+	server.DialTimeout = busyFactor * w.cfg.Timeout
+	db := dba.Open(server)
 	defer db.Close()
 	for primary := false; retry.Tick(ctx, queryInterval) == nil; {
 		writes := w.cfg.Host.Writes(time.Now())

@@ -6,7 +6,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/agent/health"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 )
 
 func TestDetector(t *testing.T) {
@@ -63,6 +65,27 @@ func TestDetector(t *testing.T) {
 			}
 			if got := d.step(c.latency, forever); got != none {
 				t.Errorf("got %v directly after a pause of the agent", got)
+			}
+		})
+	}
+}
+
+func TestServerThatCommitsIsNotHung(t *testing.T) {
+	for heartbeat, want := range map[error]tabletv1.Stall{
+		nil: tabletv1.Stall_STALL_NONE, os.ErrDeadlineExceeded: tabletv1.Stall_STALL_HUNG,
+	} {
+		testenv.Bubble(t, func(t *testing.T) {
+			w, d := New(Config{Host: health.NewHostMonitor()}), detector{timeout: 6 * time.Second}
+			w.askedAt = time.Now() // the query is never answered
+			var got tabletv1.Stall
+			for i := range 1000 {
+				if i%16 == 0 {
+					w.cfg.Host.BeginCommit()(heartbeat)
+				}
+				got = d.step(w.probes(<-time.After(sampleInterval)), sampleInterval)
+			}
+			if got != want {
+				t.Errorf("heartbeats that end with %v: got %v, want %v", heartbeat, got, want)
 			}
 		})
 	}
