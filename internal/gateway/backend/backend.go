@@ -304,7 +304,7 @@ func (b *Backend) Abandon() { b.abandoned.Store(true) }
 // outlasts the first attempts loses its connection.
 func (b *Backend) killOnServer(c *pool.Conn, hard bool, stillWaiting func() bool) {
 	const maxAttempts, timeout = 10, 5 * time.Second // covers the time the statement may be in transit
-	// Clients give up by the hundred when a server is slow, and their KILLs queue. Nobody waits for
+	// Clients give up by the hundred when a server is slow, and their KILLs queue. No client awaits
 	// such a session, and it has no later statement that a late KILL could hit.
 	limit := timeout
 	if b.hangUp.load() == stopped {

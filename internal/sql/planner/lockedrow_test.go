@@ -1,4 +1,4 @@
-package planner
+package planner_test
 
 import (
 	"strings"
@@ -6,6 +6,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/planner"
 )
 
 func TestLockedRow(t *testing.T) {
@@ -36,7 +37,7 @@ func TestLockedRow(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		p, err := Build(src, slots, stmt, env)
+		p, err := planner.Build(src, slots, stmt, env)
 		if err != nil {
 			t.Errorf("%s: %v", sql, err)
 			continue
