@@ -3,6 +3,7 @@ package gateway
 import (
 	"context"
 	"database/sql"
+	"errors"
 	"fmt"
 	"sync"
 	"testing"
@@ -10,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/gateway/hotrows"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/security/certs"
 )
 
 // hotFixture has a table whose row 1 is on the first server.
@@ -32,7 +34,16 @@ func (b *fixture) testHotRow(t *testing.T) { b.withHotTable(t, "main", "hot").cl
 func TestHotRows(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	forEachFlavor(t, func(t *testing.T, flavor string) {
-		cluster := newFixture(t, flavor)
+		ca, dir := certs.Authority(t.TempDir()), certs.Dir(t.TempDir())
+		request := certs.Request{
+			Identity: certs.Identity{Role: certs.Gateway, Name: "test"}, Hosts: []string{"127.0.0.1"},
+		}
+		if err := errors.Join(ca.Init(), ca.Issue(dir, request)); err != nil {
+			t.Fatal(err)
+		}
+		cluster := newFixtureWith(t, flavor, func(c *Config) {
+			c.TLSCert, c.TLSKey = dir.Cert(certs.Gateway), dir.Key(certs.Gateway)
+		})
 		for database, table := range map[string]string{"main": "hot", "shop": "sbtest1"} {
 			b := cluster.withHotTable(t, database, table)
 			t.Run(database+" crowd", b.crowd)
