@@ -653,6 +653,9 @@ func (a *Agent) execute(
 		if req.GetSkipForeignKeyChecks() {
 			before = append(before, "SET foreign_key_checks = 0")
 		}
+		if req.GetCurrentStatistics() {
+			before = append(before, "SET sql_big_selects = 1 /*!80003 , information_schema_stats_expiry = 0 */")
+		}
 		if req.GetNoBinlog() {
 			before = append(before, "SET SESSION sql_log_bin = 0")
 		}

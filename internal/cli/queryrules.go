@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
@@ -23,14 +24,15 @@ func (a *app) queryRuleCommand() *cobra.Command {
 
 func (a *app) queryRuleSet() *cobra.Command {
 	var digest, user, keyspace, comment string
-	var block, replicas bool
+	var block, replicas, batch, noScatter, scatterOverride, warnOnly bool
 	var concurrency uint32
-	var timeout time.Duration
+	var timeout, maxAge, lifetime time.Duration
 	cmd := &cobra.Command{
 		Use: "set NAME", Short: "Create or replace a query rule", Args: exactArgs("NAME"),
 		Long: "Create or replace a query rule.\n\nA rule needs --digest or --user, and at least one action. It " +
 			"applies to the next\nstatement of every session. It does not stop running statements.",
 		Example: "  pelorus queries rule set bad-report --digest 5f0c2a9e41b7d3c8 --block --comment 'incident 412'\n" +
+			"  pelorus queries rule set by-key --user web --no-scatter --warn-only --expires-in 24h\n" +
 			"  pelorus queries rule set analysts --user analyst --max-concurrency 4 --query-timeout 30s --use-replicas",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			rule := &topov1.QueryRule{
@@ -38,6 +40,18 @@ func (a *app) queryRuleSet() *cobra.Command {
 				Keyspace: flagIfSet(cmd, "keyspace", keyspace), Block: flagIfSet(cmd, "block", block),
 				MaxConcurrency: flagIfSet(cmd, "max-concurrency", concurrency),
 				UseReplicas:    flagIfSet(cmd, "use-replicas", replicas), Comment: flagIfSet(cmd, "comment", comment),
+				Batch: flagIfSet(cmd, "batch", batch), NoScatter: flagIfSet(cmd, "no-scatter", noScatter),
+				ScatterOverride: flagIfSet(cmd, "scatter-override", scatterOverride),
+				WarnOnly:        flagIfSet(cmd, "warn-only", warnOnly),
+			}
+			if maxAge != 0 {
+				rule.MaxTransactionAge = durationpb.New(maxAge)
+			}
+			if cmd.Flags().Changed("expires-in") {
+				if lifetime <= 0 {
+					return usagef("--expires-in must be positive; omit it for a permanent rule")
+				}
+				rule.ExpiresAt = timestamppb.New(time.Now().Add(lifetime))
 			}
 			if timeout != 0 {
 				rule.Timeout = durationpb.New(timeout)
@@ -52,7 +66,7 @@ func (a *app) queryRuleSet() *cobra.Command {
 			}
 			a.warn(res.GetWarnings()...)
 			return a.printOutcome(res, "query rule %s is set for %s: %s", args[0], ruleConditions(rule),
-				ruleActions(rule))
+				insight.RuleActions(rule, time.Now()))
 		},
 	}
 	a.jsonFlag(cmd)
@@ -66,6 +80,13 @@ func (a *app) queryRuleSet() *cobra.Command {
 	f.DurationVar(&timeout, "query-timeout", 0, "abort reads after this long; writes never time out")
 	f.BoolVar(&replicas, "use-replicas", false,
 		"send reads outside transactions to replicas, which may return stale rows")
+	f.BoolVar(&batch, "batch", false, "treat the statements as batch work, which yields to others and to replica lag")
+	f.BoolVar(&noScatter, "no-scatter", false, "reject statements that would search all shards of a table")
+	f.BoolVar(&scatterOverride, "scatter-override", false,
+		"with --no-scatter, exempt statements that have the comment directive ALLOW_SCATTER")
+	f.DurationVar(&maxAge, "max-transaction-age", 0, "roll back transactions of this age and close their connections")
+	f.BoolVar(&warnOnly, "warn-only", false, "count the statements that would fail and give them a warning instead")
+	f.DurationVar(&lifetime, "expires-in", 0, "stop applying the rule after this long")
 	f.StringVar(&comment, "comment", "", "reason for the rule")
 	return cmd
 }
@@ -80,21 +101,12 @@ func ruleConditions(r *topov1.QueryRule) string {
 	return strings.Join(parts, ", ")
 }
 
-func ruleActions(r *topov1.QueryRule) string {
-	var parts []string
-	if r.GetBlock() {
-		parts = append(parts, "block")
+// ruleCount formats a count that no gateway may have reported.
+func ruleCount(n *uint64) string {
+	if n == nil {
+		return "unknown"
 	}
-	if n := r.GetMaxConcurrency(); n > 0 {
-		parts = append(parts, fmt.Sprint(n, " at once"))
-	}
-	if r.GetTimeout() != nil {
-		parts = append(parts, "time out after "+r.GetTimeout().AsDuration().String())
-	}
-	if r.GetUseReplicas() {
-		parts = append(parts, "use replicas")
-	}
-	return strings.Join(parts, ", ")
+	return fmt.Sprint(*n)
 }
 
 func (a *app) queryRuleList() *cobra.Command {
@@ -112,16 +124,14 @@ func (a *app) queryRuleList() *cobra.Command {
 			}
 			var rows [][]string
 			for _, st := range res.GetRules() {
-				r, matched, rejected := st.GetRule(), "unknown", "unknown"
-				if st.Matched != nil {
-					matched, rejected = fmt.Sprint(st.GetMatched()), fmt.Sprint(st.GetRejected())
-				}
+				r := st.GetRule()
 				rows = append(rows, []string{
-					r.GetName(), ruleConditions(r), ruleActions(r), matched, rejected, inert(r.GetUpdatedBy()),
-					inert(r.GetComment()),
+					r.GetName(), ruleConditions(r), insight.RuleActions(r, time.Now()), ruleCount(st.Matched),
+					ruleCount(st.Rejected), ruleCount(st.Warned), inert(r.GetUpdatedBy()), inert(r.GetComment()),
 				})
 			}
-			return a.printTable([]string{"NAME", "MATCHES", "ACTION", "MATCHED", "REJECTED", "SET BY", "COMMENT"}, rows)
+			return a.printTable(
+				[]string{"NAME", "MATCHES", "ACTION", "MATCHED", "REJECTED", "WARNED", "SET BY", "COMMENT"}, rows)
 		},
 	}
 	a.jsonFlag(cmd)

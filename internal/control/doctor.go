@@ -201,13 +201,14 @@ func serverVersion(flavor, text string) string {
 	return text
 }
 
-// checkPrivileges reports where the servers do not confine users yet, or cannot. Other checks
-// report a primary that does not respond.
+// checkPrivileges reports where the servers do not confine users yet, or cannot, and the
+// objects on each primary that need attention. Other checks report a primary that does not respond.
 func (s *Server) checkPrivileges(ctx context.Context, f *doctor.Findings, keyspaces []*controlv1.KeyspaceStatus) {
 	ctx, cancel := context.WithTimeout(ctx, agentTimeout)
 	defer cancel()
 	primaries := f.CheckAccounts(keyspaces)
 	objects, prepared := make([][]string, len(primaries)), make([]int, len(primaries))
+	counters := make([][]string, len(primaries))
 	otherEngines := make([][]string, len(primaries))
 	functions, reserved := make([][]string, len(primaries)), make([][]string, len(primaries))
 	fanout.Do(maxParallelShards, primaries, func(i int, t *topov1.Tablet) {
@@ -222,7 +223,9 @@ func (s *Server) checkPrivileges(ctx context.Context, f *doctor.Findings, keyspa
 		}
 		listNames := func(query string) (names []string) {
 			list, err := s.Agents.Agent(t).ExecuteSql(ctx,
-				connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: new(query + " LIMIT 100")}))
+				connect.NewRequest(&tabletv1.ExecuteSqlRequest{
+					Sql: new(query + " LIMIT 100"), CurrentStatistics: new(true),
+				}))
 			if err != nil {
 				return nil
 			}
@@ -234,6 +237,7 @@ func (s *Server) checkPrivileges(ctx context.Context, f *doctor.Findings, keyspa
 		otherEngines[i] = listNames("SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME)" + ddl.OtherEnginesSQL)
 		functions[i] = listNames(doctor.InvokerFunctionsSQL)
 		reserved[i] = listNames(doctor.ReservedTablesSQL)
+		counters[i] = listNames(doctor.FullCountersSQL) // last, because it opens every table
 	})
 	for i, t := range primaries {
 		f.CheckDefiners(t, objects[i])
@@ -241,5 +245,6 @@ func (s *Server) checkPrivileges(ctx context.Context, f *doctor.Findings, keyspa
 		f.CheckEngines(t, otherEngines[i])
 		f.CheckInvokerFunctions(t, functions[i])
 		f.CheckReservedTables(t, reserved[i])
+		f.CheckCounters(t, counters[i])
 	}
 }

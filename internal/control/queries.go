@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -12,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/busv1"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/insight"
 	"github.com/pelorusdb/pelorus/internal/security/access"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -48,6 +50,24 @@ func (s *Server) KeepDigestHistory(ctx context.Context, isResponsible func() boo
 	gateways := insight.NewCluster(s.Topo, s.Security.Node, nil)
 	defer gateways.Close()
 	gateways.KeepHistory(ctx, isResponsible, s.Log)
+}
+
+// DeleteExpiredRules deletes expired query rules while isResponsible returns true, until ctx is
+// done. Gateways do not depend on it.
+func (s *Server) DeleteExpiredRules(ctx context.Context, isResponsible func() bool) {
+	// A rule stays for one more interval, in case this node's clock is ahead.
+	const interval = time.Minute
+	for retry.Sleep(ctx, interval) == nil {
+		if !isResponsible() {
+			continue
+		}
+		writeCtx, cancel := s.Topo.WithTimeout(ctx, topoTimeout, topoRequests)
+		err := s.Topo.DeleteExpiredQueryRules(writeCtx, time.Now().Add(-interval))
+		cancel()
+		if err != nil && ctx.Err() == nil {
+			s.Log.Info("cannot delete expired query rules; trying again in a minute", "error", err)
+		}
+	}
 }
 
 // GetHotSpots implements the API.
@@ -104,6 +124,9 @@ func (s queryService) SetQueryRule(
 	}
 	warnings, err := s.changeRules(ctx, func(ctx context.Context) error { return s.Topo.SetQueryRule(ctx, rule) })
 	warnings = append(warnings, s.unknownNames(ctx, rule)...)
+	if insight.IsExpired(rule, time.Now()) {
+		warnings = append(warnings, "the rule has already expired by the control node's clock")
+	}
 	return respond(&controlv1.SetQueryRuleResponse{Rule: rule, Warnings: warnings}, err)
 }
 

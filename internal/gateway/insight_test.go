@@ -61,6 +61,7 @@ func TestInsight(t *testing.T) {
 		t.Run("limits", b.limits)
 		t.Run("traces", b.traces)
 		t.Run("no literals", b.noLiterals)
+		t.Run("guard rails", b.guardRails)
 		t.Run("coverage", b.coverage)
 	})
 }

@@ -92,7 +92,7 @@ func (c *Cluster) Digests(
 	}
 	for key, d := range listed {
 		for _, r := range rules {
-			if Matches(r, d.GetDigest(), d.GetUser(), d.GetKeyspace()) {
+			if Matches(r, d.GetDigest(), d.GetUser(), d.GetKeyspace()) && !IsExpired(r, time.Now()) {
 				d.Rules = append(d.Rules, r.GetName())
 			}
 		}

@@ -75,6 +75,12 @@ func TestCheckRule(t *testing.T) {
 	for text, valid := range map[string]bool{
 		`name: "a" user: "u" block: true`:                                      true,
 		`name: "a" digest: "00000000000000ff" timeout {seconds: 1}`:            true,
+		`name: "a" user: "u" batch: true expires_at {seconds: 5}`:              true,
+		`name: "a" user: "u" no_scatter: true warn_only: true`:                 true,
+		`name: "a" user: "u" warn_only: true`:                                  false,
+		`name: "a" user: "u" batch: true warn_only: true`:                      false,
+		`name: "a" user: "u" batch: true scatter_override: true`:               false,
+		`name: "a" user: "u" max_transaction_age {}`:                           false,
 		`name: "a b" user: "u" block: true`:                                    false,
 		`name: "a" keyspace: "k" block: true`:                                  false,
 		`name: "a" user: "u" block: false`:                                     false,

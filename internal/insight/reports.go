@@ -161,6 +161,9 @@ func (c *Cluster) RuleStatus(
 		for _, in := range res.GetRules() {
 			if st := byName[in.GetRule().GetName()]; st != nil && proto.Equal(st.GetRule(), in.GetRule()) {
 				st.Matched, st.Rejected = new(st.GetMatched()+in.GetMatched()), new(st.GetRejected()+in.GetRejected())
+				if in.Warned != nil {
+					st.Warned = new(st.GetWarned() + in.GetWarned())
+				}
 				st.Text = cmp.Or(st.Text, in.Text)
 			}
 		}

@@ -4835,9 +4835,11 @@ type ExecuteSqlRequest struct {
 	AccountVersion       *string `protobuf:"bytes,62,opt,name=account_version,json=accountVersion" json:"account_version,omitempty"`
 	SkipForeignKeyChecks *bool   `protobuf:"varint,70,opt,name=skip_foreign_key_checks,json=skipForeignKeyChecks" json:"skip_foreign_key_checks,omitempty"`
 	// hidden keeps a DDL statement out of the keyspace's merged binlog. The response is then empty.
-	Hidden        *bool `protobuf:"varint,71,opt,name=hidden" json:"hidden,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Hidden *bool `protobuf:"varint,71,opt,name=hidden" json:"hidden,omitempty"`
+	// current_statistics bypasses MySQL's cache of the sizes and counters in information_schema.
+	CurrentStatistics *bool `protobuf:"varint,72,opt,name=current_statistics,json=currentStatistics" json:"current_statistics,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *ExecuteSqlRequest) Reset() {
@@ -4929,6 +4931,13 @@ func (x *ExecuteSqlRequest) GetSkipForeignKeyChecks() bool {
 func (x *ExecuteSqlRequest) GetHidden() bool {
 	if x != nil && x.Hidden != nil {
 		return *x.Hidden
+	}
+	return false
+}
+
+func (x *ExecuteSqlRequest) GetCurrentStatistics() bool {
+	if x != nil && x.CurrentStatistics != nil {
+		return *x.CurrentStatistics
 	}
 	return false
 }
@@ -6805,7 +6814,7 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\bdatabase\x18\x02 \x01(\tR\bdatabase\"R\n" +
 	"\x18ReassignDefinersResponse\x12\x18\n" +
 	"\aobjects\x18\x01 \x03(\tR\aobjects\x12\x1c\n" +
-	"\tdatabases\x18\x02 \x03(\tR\tdatabases\"\xa6\x02\n" +
+	"\tdatabases\x18\x02 \x03(\tR\tdatabases\"\xd5\x02\n" +
 	"\x11ExecuteSqlRequest\x12\x10\n" +
 	"\x03sql\x18\x01 \x01(\tR\x03sql\x12\x1a\n" +
 	"\bdatabase\x18\x02 \x01(\tR\bdatabase\x12\x1b\n" +
@@ -6815,7 +6824,8 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\aaccount\x18= \x01(\tR\aaccount\x12'\n" +
 	"\x0faccount_version\x18> \x01(\tR\x0eaccountVersion\x125\n" +
 	"\x17skip_foreign_key_checks\x18F \x01(\bR\x14skipForeignKeyChecks\x12\x16\n" +
-	"\x06hidden\x18G \x01(\bR\x06hidden\"\xd5\x01\n" +
+	"\x06hidden\x18G \x01(\bR\x06hidden\x12-\n" +
+	"\x12current_statistics\x18H \x01(\bR\x11currentStatistics\"\xd5\x01\n" +
 	"\x12ExecuteSqlResponse\x123\n" +
 	"\acolumns\x18\x01 \x03(\v2\x19.pelorus.tablet.v1.ColumnR\acolumns\x12*\n" +
 	"\x04rows\x18\x02 \x03(\v2\x16.pelorus.tablet.v1.RowR\x04rows\x12#\n" +

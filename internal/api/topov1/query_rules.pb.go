@@ -83,7 +83,7 @@ func (x *QueryRules) GetQualifiedRules() []*QueryRule {
 // QueryRule changes how gateways run the statements that it matches. A statement must match every
 // condition that is set. A rule needs digest or user, and at least one action. All matching rules
 // apply; the shortest timeout wins. No rule applies to
-// COMMIT, ROLLBACK, UNLOCK TABLES, KILL or SHOW PELORUS.
+// COMMIT, ROLLBACK, UNLOCK TABLES, KILL, SHOW PELORUS or the statements that read warnings.
 type QueryRule struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// name has 1 to 64 letters, digits, dots, hyphens and underscores.

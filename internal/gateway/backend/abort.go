@@ -7,6 +7,11 @@ func (t *Txn) OnServers() bool {
 	return t.locked || slices.ContainsFunc(t.shardSessions, (*ShardSession).mayBeInTxn)
 }
 
+// MayBeOpen is like Open, but is also true if a failed statement may have begun a transaction.
+func (t *Txn) MayBeOpen() bool {
+	return t.explicit || slices.ContainsFunc(t.shardSessions, (*ShardSession).mayBeInTxn)
+}
+
 // OnReplicas reports whether the session holds a connection to a server that is not a primary.
 func (t *Txn) OnReplicas() bool {
 	return slices.ContainsFunc(t.shardSessions, func(p *ShardSession) bool {

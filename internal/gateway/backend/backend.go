@@ -32,6 +32,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/replicaread"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
+	"github.com/pelorusdb/pelorus/internal/gateway/rules"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/gateway/visibility"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -98,6 +99,7 @@ type Backend struct {
 	Visits          Visits
 	Memory          budget.Account // the session's memory reservations
 	Fence           planfence.Session
+	Ticket          *rules.Ticket // of the running statement; may be nil
 
 	cfg          *Config
 	id           uint32

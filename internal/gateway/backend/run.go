@@ -89,3 +89,16 @@ func CopyResults(rows exec.Rows, sink exec.Sink) error {
 		}
 	}
 }
+
+// AdmitScatter implements exec.Session.
+func (r *Statement) AdmitScatter() error {
+	// ANALYZE TABLE and the like cannot have a key.
+	isDDL := r.plan != nil && r.plan.Class == plan.DDL
+	if r.b.Ticket == nil || isDDL {
+		return nil
+	}
+	// The routes of one statement can open concurrently.
+	r.b.txMu.Lock()
+	defer r.b.txMu.Unlock()
+	return r.b.Ticket.AdmitScatter()
+}

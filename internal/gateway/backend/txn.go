@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/planfence"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
+	"github.com/pelorusdb/pelorus/internal/gateway/rules"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -111,6 +112,8 @@ func (p *ShardSession) clearTxn() {
 type Txn struct {
 	// RollbackWarnings says that the last EndTxn could not undo changes to nontransactional tables.
 	RollbackWarnings []Warning
+	// Age is maintained by the session, and cleared when the transaction ends.
+	Age rules.TxnAge
 
 	Autocommit    bool
 	Mode          txn.Mode // how multi-shard writes are committed
@@ -635,6 +638,7 @@ func (b *Backend) Drop(p *ShardSession) {
 func (b *Backend) finishTxn() {
 	t := &b.Tx
 	t.explicit = false
+	t.Age = rules.TxnAge{}
 	t.forgetCharacteristics()
 	t.forgetWrites()
 	b.Fence.EndTransaction()

@@ -11,8 +11,8 @@ import (
 // Shape is the normalized form of all statements with one fingerprint. It is immutable.
 type Shape struct {
 	parse.Normalized
-	// Exempt is true for the statements that release locks or inspect the cluster. No query rule
-	// applies to them.
+	// Exempt is true for the statements that release locks or inspect the cluster, and for those
+	// that read the previous statement's warnings. No query rule applies to them.
 	Exempt bool
 
 	fingerprint parse.Digest
@@ -30,10 +30,12 @@ func NewShape(sql []byte, mode parse.Mode) *Shape {
 	}
 	s := &Shape{Normalized: n}
 	switch verb, rest, _ := strings.Cut(n.Text, " "); verb {
-	case "COMMIT", "ROLLBACK", "UNLOCK", "KILL":
+	case "COMMIT", "ROLLBACK", "UNLOCK", "KILL", "GET":
 		s.Exempt = true
 	case "SHOW":
-		s.Exempt = strings.HasPrefix(strings.ToUpper(rest), "PELORUS ")
+		for _, subject := range [...]string{"PELORUS ", "WARNINGS", "ERRORS", "COUNT"} {
+			s.Exempt = s.Exempt || strings.HasPrefix(strings.ToUpper(rest), subject)
+		}
 	}
 	return s
 }

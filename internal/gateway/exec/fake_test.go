@@ -113,12 +113,14 @@ func (f *fake) MarkWarnings() func() { return func() {} }
 func (f *fake) ReadInSnapshot(_ context.Context, read func() error, _ func()) error { return read() }
 func (f *fake) HasRead(exec.ShardRef) bool                                          { return false }
 
-func (f *fake) CanSend() bool             { return false }
-func (f *fake) Interrupted() error        { return nil }
-func (f *fake) SetFoundRows(uint64)       {}
-func (f *fake) SetInsertID(uint64)        {}
-func (f *fake) Note(uint16, string)       {}
-func (f *fake) Mode() parse.Mode          { return parse.Mode{} }
+func (f *fake) CanSend() bool       { return false }
+func (f *fake) Interrupted() error  { return nil }
+func (f *fake) SetFoundRows(uint64) {}
+func (f *fake) SetInsertID(uint64)  {}
+func (f *fake) Note(uint16, string) {}
+func (f *fake) Mode() parse.Mode    { return parse.Mode{} }
+func (f *fake) AdmitScatter() error { return nil }
+
 func (f *fake) HotKeys() *hotkeys.Tracker { return nil }
 
 func (f *fake) Limits() exec.Limits { return f.limits }

@@ -217,9 +217,11 @@ func (f *serverSession) IndexAccess(*globalindex.Index, bool) exec.IndexAccess {
 
 func (f *serverSession) MarkWarnings() func() { return func() {} }
 
-func (f *serverSession) SetInsertID(id uint64)     { f.insertID = id }
-func (f *serverSession) Note(uint16, string)       {}
-func (f *serverSession) Mode() parse.Mode          { return f.mode }
+func (f *serverSession) SetInsertID(id uint64) { f.insertID = id }
+func (f *serverSession) Note(uint16, string)   {}
+func (f *serverSession) Mode() parse.Mode      { return f.mode }
+func (f *serverSession) AdmitScatter() error   { return nil }
+
 func (f *serverSession) HotKeys() *hotkeys.Tracker { return nil }
 func (f *serverSession) Limits() exec.Limits       { return f.limits }
 func (f *serverSession) MariaDB() bool             { return f.mariadb }

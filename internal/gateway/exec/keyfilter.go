@@ -236,7 +236,13 @@ func (e *Executor) sources(ctx context.Context, route *plan.Route, filters []*ke
 
 	var sources []source
 	// Only the shards that get keys are queried, so the statement must depend on no others.
-	watchMoves := func(lead *keyList) error {
+	admit := func(lead *keyList) error {
+		isRoutedByKeys := lead != nil && lead.routes()
+		if route.Dest.Kind == plan.DestAll && !isRoutedByKeys {
+			if err := e.admitScatter(len(sources)); err != nil {
+				return err
+			}
+		}
 		if !route.Lock && !e.watchesReads {
 			return nil
 		}
@@ -252,7 +258,7 @@ func (e *Executor) sources(ctx context.Context, route *plan.Route, filters []*ke
 		for _, target := range targets {
 			sources = append(sources, source{target.Shard, [][]byte{target.filtered(route, condition)}})
 		}
-		return sources, watchMoves(nil)
+		return sources, admit(nil)
 	}
 
 	// Without an index each batch would scan the table, so all keys go in one.
@@ -288,7 +294,7 @@ func (e *Executor) sources(ctx context.Context, route *plan.Route, filters []*ke
 		}
 		sources = []source{{shard, [][]byte{targets[0].filtered(route, []byte("FALSE"))}}}
 	}
-	if err := watchMoves(lead); err != nil {
+	if err := admit(lead); err != nil {
 		return nil, err
 	}
 	// Keys that go to every shard take memory once for each.

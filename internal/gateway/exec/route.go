@@ -33,6 +33,10 @@ type Target struct {
 func (e *Executor) Targets(ctx context.Context, route *plan.Route, numericKeys uint64) ([]Target, error) {
 	earlierSearches := len(e.unconfirmed)
 	targets, err := e.unwatchedTargets(ctx, route, numericKeys)
+	// A write to a reference table goes to all copies, whatever its conditions.
+	if err == nil && route.Dest.Kind == plan.DestAll && !route.CountOnce {
+		err = e.admitScatter(len(targets))
+	}
 	takesSnapshots := len(targets) > 1 && !route.Lock && !route.Write
 	if err == nil && takesSnapshots && e.input.Watch != nil {
 		err = e.input.Watch.WillRead(targets, e.listedIDs(route))
@@ -46,6 +50,14 @@ func (e *Executor) Targets(ctx context.Context, route *plan.Route, numericKeys u
 		shards[i] = target.Shard
 	}
 	return targets, e.watchMoves(route, shards, e.unconfirmed[earlierSearches:], nil)
+}
+
+// admitScatter must be called before a route searches a number of shards without a usable key.
+func (e *Executor) admitScatter(shards int) error {
+	if shards < 2 {
+		return nil
+	}
+	return e.session.AdmitScatter()
 }
 
 // watchMoves calls Locker.WatchMoves if a locking route can miss a row that moves between its
@@ -211,7 +223,7 @@ func (e *Executor) shardsForValues(
 		// A server can choose one type for a whole list. In IN ('90071992547409921', 1.5), the
 		// first value then matches rows that it would not match alone, so the list stays whole.
 		if len(values) > 1 && !shardkey.Separable(values) {
-			return allShards(shards), nil, nil
+			return allShards(shards), nil, e.admitScatter(len(shards))
 		}
 		keys = slices.Collect(slices.Chunk(values, 1))
 	}
@@ -229,6 +241,11 @@ func (e *Executor) shardsForValues(
 	if dest.Kind == plan.DestValue && dest.Vindex.Unique() {
 		if len(dests[0]) == 1 && dests[0][0].Kind == vindex.DestRange {
 			return nil, nil, ErrNeedsScatter
+		}
+	}
+	if slices.ContainsFunc(dests, isEveryShard) {
+		if err := e.admitScatter(len(shards)); err != nil {
+			return nil, nil, err
 		}
 	}
 
@@ -296,6 +313,14 @@ func shardsForDest(shards []vschema.ShardInfo, dest vindex.Dest, database string
 
 // everyShard is the destination of a value that may match rows anywhere.
 func everyShard() []vindex.Dest { return []vindex.Dest{{Kind: vindex.DestRange}} }
+
+func isEveryShard(dests []vindex.Dest) bool {
+	if len(dests) != 1 || dests[0].Kind != vindex.DestRange {
+		return false
+	}
+	keys := dests[0].KeyRange()
+	return len(keys.Start) == 0 && len(keys.End) == 0
+}
 
 // MapValues returns the destinations of each key, which has one value per vindex column. A key has
 // none if no row can match, and an unbounded range if the vindex cannot tell. A lookup vindex reads

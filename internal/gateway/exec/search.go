@@ -147,6 +147,13 @@ func (e *Executor) locate(
 	// The weights of a string come from a primary too, for which a replica read must not wait.
 	hasher := e.hasher(AnyOf(database, shards), access.Optional)
 	hashes, hashable, err := hasher.Search(ctx, x, e.env.Conversion, tuples)
+	// The index is of no use for a value of another type. The other reasons for asking all shards
+	// are the gateway's own, and a rule must not fail a statement because of them.
+	if err == nil && !hashable {
+		if err := e.admitScatter(len(shards)); err != nil {
+			return nil, err
+		}
+	}
 	if err == nil && hashable {
 		l.hashes = hashes
 		err = e.readPlaces(ctx, l)

@@ -29,6 +29,9 @@ type Session interface {
 	Sequence(ctx context.Context, seq *vschema.Table, n int64) (first int64, err error)
 	// Interrupted returns the reason why the statement was killed, or nil.
 	Interrupted() error
+	// AdmitScatter precedes a search of several shards that no key has selected. An error fails the
+	// statement.
+	AdmitScatter() error
 	// SetFoundRows sets the value of FOUND_ROWS() after the statement.
 	SetFoundRows(n uint64)
 	// Note adds a note to the statement's warnings.

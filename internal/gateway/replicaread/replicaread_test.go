@@ -111,3 +111,34 @@ func FuzzParseMode(f *testing.F) {
 		}
 	})
 }
+
+func TestDelaysBatch(t *testing.T) {
+	const polls = 100 // one each second
+	for name, test := range map[string]struct {
+		position func(second int) gtid.Position
+		lag      int // in seconds; -1 if unknown
+		delayed  int // polls after which batch work waits
+	}{
+		"idle":    {func(int) gtid.Position { return position(1, 1) }, 0, 0},
+		"close":   {func(s int) gtid.Position { return position(1, s) }, 1, 0},
+		"lagging": {func(s int) gtid.Position { return position(1, 1+s/30) }, 5, polls},
+		"unknown": {func(s int) gtid.Position { return position(1, s) }, -1, polls},
+		"stopped": {func(int) gtid.Position { return position(1, 1) }, 5, 62},
+		"dead":    {func(int) gtid.Position { return gtid.Position{} }, -1, 11},
+	} {
+		r, delayed := &replica{endpoint: new(discovery.Endpoint)}, 0
+		for second := 1; second <= polls; second++ {
+			now := time.Unix(int64(second), 0)
+			r.progress.note(test.position(second), test.lag != 0, now)
+			if test.lag >= 0 {
+				r.applied.at = time.Unix(int64(second-test.lag), 0)
+			}
+			if r.delaysBatch(now) {
+				delayed++
+			}
+		}
+		if delayed != test.delayed {
+			t.Errorf("%s: delays batch work after %d polls, want %d", name, delayed, test.delayed)
+		}
+	}
+}

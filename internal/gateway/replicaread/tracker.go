@@ -42,12 +42,13 @@ type tracker struct {
 	changed chan struct{} // closed and replaced after each poll of a replica
 }
 
-// replica is the state of one replica. tracker.mu guards applied and slow.
+// replica is the state of one replica. tracker.mu guards applied, slow and progress.
 type replica struct {
 	endpoint *discovery.Endpoint
 	wake     chan struct{}
 	applied  sample // its time is the watermark
 	slow     bool   // it did not apply the last sample within catchUpTimeout
+	progress progress
 }
 
 func newTracker(key shardKey, sh *discovery.Shard, version uint64) *tracker {
@@ -243,6 +244,7 @@ func (t *tracker) poll(ctx context.Context, r *replica) {
 			r.applied = target
 		}
 		r.applied = t.history.applied(position, r.applied)
+		r.progress.note(position, r.slow, time.Now())
 		close(t.changed)
 		t.changed = make(chan struct{})
 		paused := t.paused

@@ -1,5 +1,6 @@
-// Package rules applies the cluster's query rules to a gateway's statements. It counts their
-// effects and enforces their concurrency limits. The session applies timeouts and selects replicas.
+// Package rules applies the cluster's query rules, and the directives in comments, to a gateway's
+// statements. It counts the rules' effects and enforces their concurrency limits. The session and
+// the executor apply the other actions, which they find in a Ticket.
 package rules
 
 import (
@@ -20,10 +21,13 @@ import (
 // maxWait is how long a statement waits for all its concurrency limits together.
 const maxWait = time.Second
 
+// maxWarnings limits the warnings that rules and directives give one statement.
+const maxWarnings = 32
+
 type rule struct {
 	*topov1.QueryRule
-	running           chan struct{} // one element per running statement; nil without a limit
-	matched, rejected atomic.Uint64
+	running                   chan struct{} // one element per running statement; nil without a limit
+	matched, rejected, warned atomic.Uint64
 }
 
 // index is an immutable set of rules. A rule with a digest is only in byDigest.
@@ -82,9 +86,49 @@ func (s *Set) Load(records []*topov1.QueryRule, log *slog.Logger) {
 type Ticket struct {
 	Timeout  time.Duration // 0 if no rule sets one
 	Replicas bool          // a read may use a replica
-	Batch    bool          // the statement yields to others
+	Batch    bool          // the statement yields to others and to replica lag
+	// Warnings are the gateway's own, which the session adds to a successful response.
+	Warnings []error
 
 	matched, held []*rule
+
+	hasTimeoutDirective, allowsScatter bool
+	// hasScattered is true once scatterErr is the result of AdmitScatter.
+	hasScattered bool
+	scatterErr   error
+}
+
+// Warn adds a warning for the client.
+func (t *Ticket) Warn(warning error) {
+	if len(t.Warnings) < maxWarnings {
+		t.Warnings = append(t.Warnings, warning)
+	}
+}
+
+// warnOf reports the effect that a rule would have if it did not only warn.
+func (t *Ticket) warnOf(r *rule, effect string) {
+	r.warned.Add(1)
+	t.Warn(errcode.New(errcode.RuleWarning, r.GetName(), effect))
+}
+
+// AdmitScatter returns errcode.ScatterForbidden if the statement may not search all shards. The
+// rules count a statement once, however many of its routes scatter.
+func (t *Ticket) AdmitScatter() error {
+	if t.hasScattered {
+		return t.scatterErr
+	}
+	t.hasScattered = true
+	for _, r := range t.matched {
+		switch {
+		case !r.GetNoScatter(), r.GetScatterOverride() && t.allowsScatter:
+		case r.GetWarnOnly():
+			t.warnOf(r, "reject this statement, because it searches all shards")
+		default:
+			r.rejected.Add(1)
+			t.scatterErr = errcode.New(errcode.ScatterForbidden, r.GetName())
+		}
+	}
+	return t.scatterErr
 }
 
 // Release ends the statement's share of the concurrency limits and clears the ticket.
@@ -92,7 +136,7 @@ func (t *Ticket) Release() {
 	for _, r := range t.held {
 		<-r.running
 	}
-	t.Timeout, t.Replicas, t.matched, t.held = 0, false, t.matched[:0], t.held[:0]
+	*t = Ticket{matched: t.matched[:0], held: t.held[:0]}
 }
 
 // Admit applies the rules to a statement and fills t, which must be clear. It returns an error if a
@@ -107,14 +151,18 @@ func (s *Set) Admit(ctx context.Context, t *Ticket, digest uint64, user, databas
 		for _, r := range candidates {
 			matchesUser := r.GetUser() == "" || r.GetUser() == user
 			matchesDatabase := r.GetKeyspace() == "" || r.GetKeyspace() == database
-			if matchesUser && matchesDatabase {
+			// A permanent rule does not need the clock.
+			isExpired := r.ExpiresAt != nil && insight.IsExpired(r.QueryRule, time.Now())
+			if matchesUser && matchesDatabase && !isExpired {
 				r.matched.Add(1)
 				t.matched = append(t.matched, r)
 			}
 		}
 	}
 	for _, r := range t.matched {
-		if r.GetBlock() {
+		if r.GetBlock() && r.GetWarnOnly() {
+			t.warnOf(r, "block this statement")
+		} else if r.GetBlock() {
 			r.rejected.Add(1)
 			return errcode.New(errcode.QueryBlocked, r.GetName())
 		}
@@ -122,6 +170,7 @@ func (s *Set) Admit(ctx context.Context, t *Ticket, digest uint64, user, databas
 			t.Timeout = d
 		}
 		t.Replicas = t.Replicas || r.GetUseReplicas()
+		t.Batch = t.Batch || r.GetBatch()
 	}
 	return t.acquire(ctx)
 }
@@ -136,6 +185,10 @@ func (t *Ticket) acquire(ctx context.Context) error {
 		select {
 		case r.running <- struct{}{}:
 		default:
+			if r.GetWarnOnly() {
+				t.warnOf(r, "delay or reject this statement, because of its concurrency limit")
+				continue
+			}
 			// A timer allocates, so only a statement that waits gets one. It covers all limits.
 			if expired == nil {
 				expired = time.After(maxWait)
@@ -167,6 +220,7 @@ func (s *Set) Status() (out []*controlv1.QueryRuleStatus) {
 	for _, r := range s.list() {
 		out = append(out, &controlv1.QueryRuleStatus{
 			Rule: r.QueryRule, Matched: new(r.matched.Load()), Rejected: new(r.rejected.Load()),
+			Warned: new(r.warned.Load()),
 		})
 	}
 	return out
@@ -176,13 +230,16 @@ var (
 	matchedDesc = prometheus.NewDesc("pelorus_gateway_rule_matches_total",
 		"Statements that a query rule matched.", []string{"rule"}, nil)
 	rejectedDesc = prometheus.NewDesc("pelorus_gateway_rule_rejections_total",
-		"Statements that a query rule blocked or throttled.", []string{"rule"}, nil)
+		"Statements that a query rule rejected, and transactions that it rolled back.", []string{"rule"}, nil)
+	warnedDesc = prometheus.NewDesc("pelorus_gateway_rule_warnings_total",
+		"Statements that a query rule would have rejected if it did not only warn.", []string{"rule"}, nil)
 )
 
 // Describe implements prometheus.Collector.
 func (s *Set) Describe(ch chan<- *prometheus.Desc) {
 	ch <- matchedDesc
 	ch <- rejectedDesc
+	ch <- warnedDesc
 }
 
 // Collect implements prometheus.Collector.
@@ -190,6 +247,7 @@ func (s *Set) Collect(ch chan<- prometheus.Metric) {
 	for _, r := range s.list() {
 		ch <- prometheus.MustNewConstMetric(matchedDesc, prometheus.CounterValue, float64(r.matched.Load()),
 			r.GetName())
+		ch <- prometheus.MustNewConstMetric(warnedDesc, prometheus.CounterValue, float64(r.warned.Load()), r.GetName())
 		ch <- prometheus.MustNewConstMetric(rejectedDesc, prometheus.CounterValue, float64(r.rejected.Load()),
 			r.GetName())
 	}

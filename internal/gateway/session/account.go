@@ -136,17 +136,22 @@ func (s *Session) applyAccount() {
 }
 
 // readInTransaction reads a command while the session may hold locks. It ends the session if none
-// arrives within the idle-transaction timeout. A ping does not restart the timeout.
+// arrives within the idle-transaction timeout, or before the transaction reaches its maximum age. A
+// ping does not restart the timeout.
 func (s *Session) readInTransaction() (payload, raw []byte, err error) {
 	limit, nc := s.shared.Limits.IdleTransaction, s.resp.Conn.NetConn()
-	if limit == 0 {
+	deadline, hasAgeLimit := s.back.Tx.Age.Deadline()
+	if limit == 0 && !hasAgeLimit {
 		return s.resp.Conn.ReadCommand()
 	}
 	// The deadline is kept from before a ping.
 	if s.conn.idleDeadline.IsZero() {
 		s.conn.idleDeadline = time.Now().Add(limit)
 	}
-	_ = nc.SetReadDeadline(s.conn.idleDeadline) // if this fails, the read fails too
+	if !hasAgeLimit || limit > 0 && s.conn.idleDeadline.Before(deadline) {
+		deadline = s.conn.idleDeadline
+	}
+	_ = nc.SetReadDeadline(deadline) // if this fails, the read fails too
 	payload, raw, err = s.resp.Conn.ReadCommand()
 	_ = nc.SetReadDeadline(time.Time{})
 	// Otherwise a connection pool's pings would keep an abandoned transaction's locks forever.
@@ -154,7 +159,9 @@ func (s *Session) readInTransaction() (payload, raw []byte, err error) {
 		s.conn.idleDeadline = time.Time{}
 	}
 	if errors.Is(err, os.ErrDeadlineExceeded) {
-		err = errcode.New(errcode.IdleTransaction, limit)
+		if err = s.back.Tx.Age.Check(); err == nil {
+			err = errcode.New(errcode.IdleTransaction, limit)
+		}
 		_ = s.flushErr(err) // the client may have disconnected
 	}
 	return payload, raw, err

@@ -1,6 +1,7 @@
 package session
 
 import (
+	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -28,6 +29,19 @@ type diagnostics struct {
 // setWarnings replaces the warnings, reusing their memory.
 func (d *diagnostics) setWarnings(list ...backend.Warning) {
 	d.warnings = append(d.warnings[:0], list...)
+}
+
+// addWarnings adds the gateway's warnings to those of a response that has count of its own, and
+// returns the new count.
+func (d *diagnostics) addWarnings(count uint16, added []error) uint16 {
+	if len(added) == 0 {
+		return count
+	}
+	if count == 0 { // the list may still be that of an earlier statement
+		d.setWarnings()
+	}
+	d.warnings = append(d.warnings, backend.Conditions("Warning", added...)...)
+	return uint16(min(int(count)+len(added), math.MaxUint16))
 }
 
 // setFailure records the error that the client has received. conditions is the list of the server

@@ -75,7 +75,8 @@ func (s *Session) setReadDeadline(t time.Time) {
 // the session.
 func (s *Session) nextCommand() (payload, raw []byte, err error) {
 	d := &s.conn.drain
-	inTransaction := s.back.Tx.Open() || s.back.Tx.Locked()
+	_, hasAgeLimit := s.back.Tx.Age.Deadline()
+	inTransaction := s.back.Tx.Open() || s.back.Tx.Locked() || hasAgeLimit
 	if d.corked {
 		if socket, ok := s.conn.socket.(*net.TCPConn); ok && !inTransaction {
 			_ = socket.CloseWrite() // the client may have disconnected

@@ -5,7 +5,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"math"
 	"slices"
 	"strconv"
 
@@ -411,8 +410,8 @@ func (s *Session) finishResponse(c *pool.Conn, n int, release bool) error {
 	} else {
 		s.recordCounts()
 	}
-	if s.stmt.addedWarning != nil && !s.buf.scan.IsErr {
-		s.addWarning(response)
+	if len(s.stmt.ticket.Warnings) > 0 && !s.buf.scan.IsErr {
+		s.addTicketWarnings(response)
 	}
 	// The state must be read before the connection returns to its pool.
 	if p := s.stmt.plan; p != nil && (p.Effects != nil || p.Offset != nil) {
@@ -438,22 +437,28 @@ func (s *Session) finishResponse(c *pool.Conn, n int, release bool) error {
 	return s.resp.Conn.WriteRaw(s.buf.padder.Pad(s.buf.header.patch(response)))
 }
 
-// addWarning records statement.addedWarning, and counts it in the OK packet that ends response.
-func (s *Session) addWarning(response []byte) {
-	s.last.warnings = append(s.last.warnings, backend.WarningOf(s.stmt.addedWarning))
+// addTicketWarnings records the warnings of the statement's ticket, and counts them in the OK or
+// EOF packet that ends response.
+func (s *Session) addTicketWarnings(response []byte) {
+	total := s.last.addWarnings(s.buf.scan.Warnings, s.stmt.ticket.Warnings)
 	start := len(response) - s.buf.scan.LastPacket
 	if start < 0 { // the client already has the start of the packet
 		return
 	}
-	// The count follows the header, the packet's type, the affected rows, the insert ID and the
-	// status. The scanner has checked that they are all there.
-	rest := response[start+4+1:]
-	for range 2 {
-		_, size := wire.LenencInt(rest)
-		rest = rest[size:]
+	// An EOF packet has only the count and the status after its header and type. In an OK packet,
+	// the count follows the affected rows, the insert ID and the status. The scanner has checked
+	// that they are all there.
+	const eofBytes = 4
+	count := response[start+4+1:]
+	if len(count) > eofBytes {
+		for range 2 {
+			_, size := wire.LenencInt(count)
+			count = count[size:]
+		}
+		count = count[2:]
 	}
-	if count := rest[2:]; len(count) >= 2 && binary.LittleEndian.Uint16(count) < math.MaxUint16 {
-		binary.LittleEndian.PutUint16(count, binary.LittleEndian.Uint16(count)+1)
+	if len(count) >= 2 {
+		binary.LittleEndian.PutUint16(count, total)
 	}
 }
 

@@ -108,7 +108,7 @@ func (s *Session) loadData(running *statement, st *parse.LoadDataStmt) error {
 		return s.loadSharded(st, sql, name)
 	}
 	if table != nil && len(env.GlobalIndexes(table)) > 0 {
-		running.addedWarning = errcode.New(errcode.GlobalIndexBypassed, table.String())
+		running.ticket.Warn(errcode.New(errcode.GlobalIndexBypassed, table.String()))
 	}
 	running.plan = &plan.Plan{
 		Class: plan.Write, Fast: fast, Databases: []string{db.Name},

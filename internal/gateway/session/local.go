@@ -31,7 +31,7 @@ func isLocal(stmt parse.Statement) bool {
 		return true
 	case *parse.ShowStmt:
 		return slices.Contains([]string{"VARIABLES", "PELORUS CONNECTIONS", "PELORUS DIGESTS"}, show.Kind(st)) ||
-			show.Kind(st) == "PELORUS MIGRATIONS" || show.IsLocal(st)
+			show.Kind(st) == "PELORUS MIGRATIONS" || show.Kind(st) == "PELORUS RULES" || show.IsLocal(st)
 	case *parse.ExplainStmt:
 		return st.Format == "PELORUS" && !st.Analyze
 	// These would affect one arbitrary server, or read a pooled connection's diagnostics.

@@ -1,6 +1,7 @@
 package session
 
 import (
+	"cmp"
 	"errors"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -37,21 +38,23 @@ func (s *Session) shapeOf(sql []byte, fingerprint parse.Digest, ok bool) *digest
 
 // applyRules identifies the running statement, starts its trace and applies the query rules. For
 // SQL EXECUTE it is called again with the prepared statement, which then replaces the EXECUTE.
-func (s *Session) applyRules(shape *digests.Shape, sql []byte, slots []parse.Slot) error {
+// traced are the slots that may have a trace context.
+func (s *Session) applyRules(shape *digests.Shape, sql []byte, slots, traced []parse.Slot) error {
 	st := &s.stmt.digest
 	st.Shape, st.Database, st.Type = shape, s.back.Route.Scope.Database, plan.NoPlan
 	if s.back.Visits.Span == nil {
-		s.back.Visits.Span = s.shared.Tracer.Start(sql, slots)
+		s.back.Visits.Span = s.shared.Tracer.Start(sql, traced)
 	}
 	// A nested statement must not wait for the share of a concurrency limit that its EXECUTE has.
 	s.stmt.ticket.Release()
 	// A rule must not keep a client from ending its transaction, or an operator from investigating.
-	if shape.Exempt {
-		return nil
+	var err error
+	if !shape.Exempt {
+		err = s.shared.Rules.Admit(s.back.WaitContext(), &s.stmt.ticket, shape.ID, s.user.login.User, st.Database)
 	}
-	err := s.shared.Rules.Admit(s.back.WaitContext(), &s.stmt.ticket, shape.ID, s.user.login.User, st.Database)
 	s.back.ReplicaReads.ByRule = s.stmt.ticket.Replicas
-	return err
+	s.stmt.ticket.ApplyDirectives(sql, slots)
+	return cmp.Or(s.age.admit(&s.stmt), err)
 }
 
 // beginPlan notes the plan that is about to run, and enables the timeouts. Writes never time out,
@@ -86,7 +89,8 @@ func (s *Session) noteError(number uint16, err error) {
 	unavailable := e.RPC() == errcode.Unavailable || e.Closes()
 	txnLost := e.Code() == errcode.OutcomeUnknown || e.Code() == errcode.TxnRolledBack
 	switch {
-	case e.Code() == errcode.QueryBlocked || e.Code() == errcode.QueryThrottled:
+	case e.Code() == errcode.QueryBlocked, e.Code() == errcode.QueryThrottled,
+		e.Code() == errcode.ScatterForbidden, e.Code() == errcode.TxnTooOld:
 		s.stmt.digest.Cause = digests.ByRule
 	case overloaded, unavailable, txnLost:
 		s.stmt.digest.Cause = digests.ByCluster
@@ -95,6 +99,7 @@ func (s *Session) noteError(number uint16, err error) {
 
 // end records a statement. err is the result of its handler.
 func (s *Session) end(st *statement, err error) {
+	s.age.end(st)
 	st.ticket.Release()
 	s.back.EndWork()
 	s.planning.release()

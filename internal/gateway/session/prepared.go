@@ -239,7 +239,7 @@ func (s *Session) bindParameters(ps *prepared.Statement, payload []byte) error {
 		comments = ps.Slots
 		ps.Executed = true
 	}
-	rejection := s.applyRules(ps.Shape, ps.SQL, comments)
+	rejection := s.applyRules(ps.Shape, ps.SQL, ps.Slots, comments)
 	if err := ps.LongDataErr(); err != nil {
 		return err
 	}

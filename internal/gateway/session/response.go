@@ -22,6 +22,8 @@ type responseWriter struct {
 	Status func(more bool) uint16
 	// OnDisconnect is called when a response cannot be written.
 	OnDisconnect func()
+	// AddWarnings, if it is set, gets the warning count of each result and returns the one to send.
+	AddWarnings func(count uint16) uint16
 
 	buf []byte
 	// bulk is nil except while the executions of COM_STMT_BULK_EXECUTE run.
@@ -41,6 +43,9 @@ func (c *responseWriter) Packet(payload []byte) error {
 // OK writes an OK packet, adding the session's status flags. It does not flush if more is set.
 func (c *responseWriter) OK(ok wire.OK, more bool) error {
 	ok.Status |= c.Status(more)
+	if c.AddWarnings != nil {
+		ok.Warnings = c.AddWarnings(ok.Warnings)
+	}
 	c.affected += ok.Affected
 	if c.bulk != nil {
 		c.bulk.latest = ok
@@ -271,6 +276,9 @@ func (r *rowWriter) write(packet []byte) error {
 // Finish ends the result set with the warning count of ok. It does not flush if more is set.
 func (r *rowWriter) Finish(ok wire.OK, more bool) error {
 	c := r.c
+	if c.AddWarnings != nil {
+		ok.Warnings = c.AddWarnings(ok.Warnings)
+	}
 	c.returned += r.n
 	if r.cursor != nil {
 		r.cursor.Finish()

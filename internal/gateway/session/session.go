@@ -177,6 +177,8 @@ type Session struct {
 
 	stmt     statement
 	planning planningAccount
+	age      ageLimit
+	batch    batchPacer
 	buf      buffers
 }
 
@@ -264,8 +266,12 @@ func Serve(ctx, acceptCtx context.Context, nc net.Conn, sh *Shared) {
 	}
 	s.stmt.reset()
 	s.planning.s = s
+	s.age.s = s
+	s.batch.s = s
+	s.back.Ticket = &s.stmt.ticket
 	s.gate = newGate(s)
 	s.resp = responseWriter{Conn: wc2, Caps: login.Caps, Status: s.status, OnDisconnect: s.back.Abandon}
+	s.resp.AddWarnings = func(count uint16) uint16 { return s.last.addWarnings(count, s.stmt.ticket.Warnings) }
 	s.client = sh.Clients.Add(id, s)
 	s.prepared = prepared.NewSet(sh.Prepared, &s.back.Memory)
 	s.cursors = prepared.NewCursors(s.back)
@@ -436,6 +442,9 @@ func (s *Session) loop() error {
 		// it.
 		if errors.Is(err, route.ErrMoved) {
 			err = s.flushErr(err)
+		}
+		if err == nil {
+			err = s.age.endCommand()
 		}
 		// Stored code may have changed system variables, which apply from the next command on.
 		if err == nil {

@@ -32,6 +32,8 @@ func (s *Session) runShow(snap *discovery.Snapshot, st *parse.ShowStmt, sql []by
 		return s.sendWithConditions(s.show.Connections())
 	case "PELORUS DIGESTS":
 		return s.sendWithConditions(s.show.Digests(st))
+	case "PELORUS RULES":
+		return s.sendShown(s.show.Rules(st, s.shared.Rules.Status()))
 	case "PELORUS MIGRATIONS":
 		return s.sendShown(s.show.Migrations(st))
 	case "WARNINGS", "ERRORS":

@@ -53,6 +53,8 @@ type statement struct {
 	local         bool // the session runs it without a plan
 	hasNewCatalog bool // this attempt began because the catalog had changed; see awaitSchemas
 
+	hasAwaitedReplicas bool // see batchPacer
+
 	settings ownSettings
 	rowTurn  hotrows.Turn
 
@@ -70,8 +72,6 @@ type statement struct {
 	detached   bool        // the response is from a connection outside the transaction
 	relayed    bool        // the client's file was relayed, so no retry is possible
 	explicitID bool        // the insert ID of the response was given by the client, not generated
-	// addedWarning is a warning of the gateway's own for the server's OK packet, or nil.
-	addedWarning error
 	// defersEnd makes finishResponse keep the last packet in deferredEnd instead of sending it.
 	// If the client has a part of that packet already, deferredEnd is the rest, and isEndPartial is
 	// true.
@@ -222,6 +222,13 @@ func (s *Session) runStages(st *statement) error {
 			return s.fail(err)
 		}
 	}
+	if st.local || q.plan.Class != plan.Read {
+		st.ticket.NoteUntimed()
+	}
+	if err := s.batch.await(st); err != nil {
+		return s.fail(err)
+	}
+	s.age.watch(st)
 	if err := s.awaitSchemas(st); err != nil {
 		return s.fail(err)
 	}
@@ -351,7 +358,11 @@ func (s *Session) admit(st *statement) error {
 	if st.digest.Shape != nil {
 		return nil
 	}
-	return s.applyRules(s.shapeOf(st.sql, fingerprint, ok), st.sql, slots)
+	// The slots of a large INSERT end before a final comment.
+	if !ok && bytes.Contains(st.sql, []byte(rules.DirectivePrefix)) {
+		slots, _ = parse.Slots(st.sql, s.back.Mode) // the parse stage reports an error
+	}
+	return s.applyRules(s.shapeOf(st.sql, fingerprint, ok), st.sql, slots, slots)
 }
 
 // reusePlan gives st the plan or the tree of an earlier execution, and reports whether there is one

@@ -105,6 +105,26 @@ func (h *Handler) Digests(st *parse.ShowStmt) (*Result, error) {
 	}, rows...), nil
 }
 
+// Rules runs SHOW PELORUS RULES, given the rules that this gateway applies. It does not need etcd.
+func (h *Handler) Rules(st *parse.ShowStmt, rules []*controlv1.QueryRuleStatus) (*Result, error) {
+	if !h.meta.Grants().Global().Has(grant.Process) { // rules name other users and databases
+		return nil, errcode.New(errcode.PrivilegeNeeded, "PROCESS")
+	}
+	if st.HasLike || st.Where != nil || st.Limit != nil {
+		return nil, errcode.New(errcode.BadQueryRequest, "SHOW PELORUS RULES takes no LIKE, WHERE or LIMIT")
+	}
+	var rows [][]string
+	for _, status := range rules {
+		r := status.GetRule()
+		rows = append(rows, []string{
+			r.GetName(), r.GetDigest(), r.GetUser(), r.GetKeyspace(), insight.RuleActions(r, time.Now()),
+			fmt.Sprint(status.GetMatched()), fmt.Sprint(status.GetRejected()), fmt.Sprint(status.GetWarned()),
+		})
+	}
+	columns := []string{"Name", "Digest", "User", "Keyspace", "Action", "Matched", "Rejected", "Warned"}
+	return NewResult(columns, rows...), nil
+}
+
 // Migrations runs SHOW PELORUS MIGRATIONS for the tables that the user may alter. Details can
 // quote rows, so they need the SELECT privilege.
 func (h *Handler) Migrations(st *parse.ShowStmt) (*Result, error) {

@@ -1,12 +1,12 @@
 import { type QueryDigest, QueryService } from "@api/control/v1/query_pb";
 import type { QueryRule } from "@api/topo/v1/query_rules_pb";
-import { durationFromMs } from "@bufbuild/protobuf/wkt";
+import { durationFromMs, timestampFromMs } from "@bufbuild/protobuf/wkt";
 import { Checkbox, NumberInput, TextInput } from "@mantine/core";
 import { useInputState } from "@mantine/hooks";
 import { Ban, Plus, ShieldCheck, SlidersHorizontal } from "lucide-react";
-import { useState } from "react";
+import { useMemo, useState } from "react";
 import { call, known, useRead } from "../api";
-import { compact, count, duration, plural } from "../format";
+import { compact, count, dateTime, duration, plural, seconds } from "../format";
 import { href } from "../route";
 import { Action, Confirm, showWarnings } from "../ui/Action";
 import { Card, Empty, Loaded, Notice, show, Sql, Table, Tag, When } from "../ui/basics";
@@ -71,6 +71,7 @@ export function Rules() {
                 { title: "Effect", cell: ({ rule }) => <Effects rule={rule} /> },
                 { title: "Matched", kind: "number", cell: ({ status }) => show(known(status, "matched"), count) },
                 { title: "Rejected", kind: "number", cell: ({ status }) => show(known(status, "rejected"), count) },
+                { title: "Warned", kind: "number", cell: ({ status }) => show(known(status, "warned"), count) },
                 {
                   title: "",
                   cell: ({ rule }) => (
@@ -103,12 +104,19 @@ export function Rules() {
 }
 
 function Effects({ rule }: { rule: QueryRule }) {
+  const expiry = seconds(rule.expiresAt);
+  if (expiry !== undefined && expiry * 1000 <= Date.now()) return <Tag>expired</Tag>;
   return (
     <span className="row">
-      {rule.block && <Tag tone="bad">blocked</Tag>}
+      {rule.warnOnly && <Tag tone="warn">only warns</Tag>}
+      {rule.block && (rule.warnOnly ? <Tag>block</Tag> : <Tag tone="bad">blocked</Tag>)}
       {rule.maxConcurrency > 0 && <Tag>{rule.maxConcurrency} at once</Tag>}
       {rule.timeout && <Tag>timeout {duration(rule.timeout)}</Tag>}
       {rule.useReplicas && <Tag>replicas</Tag>}
+      {rule.batch && <Tag>batch</Tag>}
+      {rule.noScatter && <Tag>no scatter{rule.scatterOverride && " by default"}</Tag>}
+      {rule.maxTransactionAge && <Tag>rollback after {duration(rule.maxTransactionAge)}</Tag>}
+      {expiry !== undefined && <Tag>until {dateTime(expiry)}</Tag>}
     </span>
   );
 }
@@ -170,12 +178,36 @@ function RuleForm(props: { digest?: QueryDigest; block?: boolean }) {
   const [useReplicas, setUseReplicas] = useInputState(false);
   const [concurrency, setConcurrency] = useState<string | number | bigint>("");
   const [timeout, setTimeoutMs] = useState<string | number | bigint>("");
+  const [batch, setBatch] = useInputState(false);
+  const [noScatter, setNoScatter] = useInputState(false);
+  const [scatterOverride, setScatterOverride] = useInputState(false);
+  const [warnOnly, setWarnOnly] = useInputState(false);
+  const [maxAge, setMaxAge] = useState<string | number | bigint>("");
+  const [minutes, setMinutes] = useState<string | number | bigint>("");
+  // The request must stay the same between its preview and its confirmation.
+  const expiresAt = useMemo(
+    () => (Number(minutes) ? timestampFromMs(Date.now() + Number(minutes) * 60_000) : undefined),
+    [minutes],
+  );
+  const rejects = block && !warnOnly;
   const limits = {
     maxConcurrency: Number(concurrency) || undefined,
-    timeout: Number(timeout) ? durationFromMs(Number(timeout)) : undefined,
-    useReplicas: useReplicas || undefined,
+    timeout: !warnOnly && Number(timeout) ? durationFromMs(Number(timeout)) : undefined,
+    useReplicas: (!warnOnly && useReplicas) || undefined,
+    batch: (!warnOnly && batch) || undefined,
+    noScatter: noScatter || undefined,
+    scatterOverride: (noScatter && scatterOverride) || undefined,
+    maxTransactionAge: Number(maxAge) ? durationFromMs(Number(maxAge) * 1000) : undefined,
   };
-  const rule = { name, digest: digest || undefined, user: user || undefined, comment, ...(block ? { block } : limits) };
+  const rule = {
+    name,
+    digest: digest || undefined,
+    user: user || undefined,
+    comment,
+    expiresAt,
+    warnOnly: warnOnly || undefined,
+    ...(block ? { block } : limits),
+  };
   return (
     <Confirm
       method={setQueryRule}
@@ -185,16 +217,19 @@ function RuleForm(props: { digest?: QueryDigest; block?: boolean }) {
         const { rules } = await call(listQueryRules, {});
         return (
           <div className="stack">
-            {await previewMatches(rule, block ? "The rule rejects" : "The rule limits")}
+            {await previewMatches(rule, warnOnly ? "The rule watches" : block ? "The rule rejects" : "The rule limits")}
             {rules.some((r) => r.rule?.name === name) && (
               <Notice tone="warn">It replaces the existing rule {name}.</Notice>
             )}
           </div>
         );
       }}
-      verb={block ? "Block" : "Save rule"}
+      verb={rejects ? "Block" : "Save rule"}
       danger={
-        block && { name, warning: "Clients get an error for every matching statement until the rule is deleted." }
+        rejects && {
+          name,
+          warning: "Clients get an error for every matching statement until the rule expires or is deleted.",
+        }
       }
       done={showWarnings}
     >
@@ -228,13 +263,52 @@ function RuleForm(props: { digest?: QueryDigest; block?: boolean }) {
               placeholder="None"
               min={100}
               allowDecimal={false}
+              disabled={warnOnly}
               value={timeout}
               onChange={setTimeoutMs}
             />
           </div>
-          <Checkbox label="Send reads to replicas, which may lag" checked={useReplicas} onChange={setUseReplicas} />
+          <NumberInput
+            label="Maximum transaction age, in seconds"
+            placeholder="Unlimited"
+            min={1}
+            max={86400}
+            allowDecimal={false}
+            value={maxAge}
+            onChange={setMaxAge}
+          />
+          <Checkbox
+            disabled={warnOnly}
+            label="Send reads to replicas, which may lag"
+            checked={useReplicas}
+            onChange={setUseReplicas}
+          />
+          <Checkbox
+            disabled={warnOnly}
+            label="Run as batch work, which yields to load and lag"
+            checked={batch}
+            onChange={setBatch}
+          />
+          <Checkbox label="Reject searches of all shards" checked={noScatter} onChange={setNoScatter} />
+          {noScatter && (
+            <Checkbox
+              label="Except with the directive ALLOW_SCATTER"
+              checked={scatterOverride}
+              onChange={setScatterOverride}
+            />
+          )}
         </>
       )}
+      <Checkbox label="Only warn, and count what would fail" checked={warnOnly} onChange={setWarnOnly} />
+      <NumberInput
+        label="Expires after, in minutes"
+        placeholder="Never"
+        min={1}
+        max={1e6}
+        allowDecimal={false}
+        value={minutes}
+        onChange={setMinutes}
+      />
     </Confirm>
   );
 }
