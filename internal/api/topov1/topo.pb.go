@@ -2591,7 +2591,10 @@ type Redefinition struct {
 	// schema_change is the ID of the online schema change, if the change is its cutover.
 	SchemaChange *string `protobuf:"bytes,5,opt,name=schema_change,json=schemaChange" json:"schema_change,omitempty"`
 	// all_writes is true if writes must wait even if their plans do not depend on the definitions.
-	AllWrites     *bool `protobuf:"varint,6,opt,name=all_writes,json=allWrites" json:"all_writes,omitempty"`
+	AllWrites *bool `protobuf:"varint,6,opt,name=all_writes,json=allWrites" json:"all_writes,omitempty"`
+	// unknown_code is true if the statements that may write any table must wait too, in all databases
+	// of the keyspace. It has an effect only in a keyspace with a merged binlog.
+	UnknownCode   *bool `protobuf:"varint,7,opt,name=unknown_code,json=unknownCode" json:"unknown_code,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2664,6 +2667,13 @@ func (x *Redefinition) GetSchemaChange() string {
 func (x *Redefinition) GetAllWrites() bool {
 	if x != nil && x.AllWrites != nil {
 		return *x.AllWrites
+	}
+	return false
+}
+
+func (x *Redefinition) GetUnknownCode() bool {
+	if x != nil && x.UnknownCode != nil {
+		return *x.UnknownCode
 	}
 	return false
 }
@@ -3460,7 +3470,7 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\x05table\x18\x01 \x01(\tR\x05table\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x02 \x01(\x04R\n" +
-	"generation\"\xba\x01\n" +
+	"generation\"\xdd\x01\n" +
 	"\fRedefinition\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x16\n" +
 	"\x06tables\x18\x02 \x03(\tR\x06tables\x12\x12\n" +
@@ -3470,7 +3480,8 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"generation\x12#\n" +
 	"\rschema_change\x18\x05 \x01(\tR\fschemaChange\x12\x1d\n" +
 	"\n" +
-	"all_writes\x18\x06 \x01(\bR\tallWrites\"\"\n" +
+	"all_writes\x18\x06 \x01(\bR\tallWrites\x12!\n" +
+	"\funknown_code\x18\a \x01(\bR\vunknownCode\"\"\n" +
 	"\fRoutingRules\x12\x12\n" +
 	"\x04json\x18\x01 \x01(\tR\x04json\"P\n" +
 	"\x04User\x12\x12\n" +

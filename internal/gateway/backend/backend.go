@@ -180,6 +180,7 @@ func (b *Backend) EndCommand() {
 	b.waiter.End()
 	b.settleWrites()
 	b.LeaveFence()
+	b.Fence.EndUnknownCode(b.Tx.Open())
 	b.Route.SetDatabases(nil, nil) // an idle session must not retain an old topology
 	// The next command is never a retry of this one, even if it has the same text.
 	b.effects = effectMemo{}

@@ -108,12 +108,18 @@ func (d *definitions) update(snap *discovery.Snapshot, database string, change f
 type RedefinitionError struct {
 	Database     string
 	Redefinition *topov1.Redefinition
+	// isForCode is true if BeginUnknownCode has failed. The tables may then be another tenant's.
+	isForCode bool
 }
 
 func (e *RedefinitionError) Error() string { return e.Timeout().Error() }
 
 // Timeout returns the error for a client that has waited for too long.
 func (e *RedefinitionError) Timeout() error {
+	if e.isForCode {
+		return errcode.New(errcode.HeldByWorkflow, "a table that this statement may reach",
+			e.Redefinition.GetWorkflow())
+	}
 	return errcode.New(errcode.HeldByWorkflow, "table "+e.Redefinition.GetTables()[0], e.Redefinition.GetWorkflow())
 }
 

@@ -2,6 +2,7 @@ package planfence
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -34,6 +35,8 @@ type record struct {
 type requirements struct {
 	vschemas    *vschema.Cluster
 	generations map[string]uint64
+	// mayHoldCode has the databases that hold unknown code, and those whose vschemas are outdated.
+	mayHoldCode []*discovery.Database
 }
 
 // require raises the required generations.
@@ -55,7 +58,8 @@ func (f *Fence) requirements() *requirements {
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	r := &requirements{vschemas: f.current().VSchema, generations: map[string]uint64{}}
+	snap := f.current()
+	r := &requirements{vschemas: snap.VSchema, generations: map[string]uint64{}}
 	// Another session may have done the work while this one waited.
 	if done := f.resolved.Load(); done != nil && done.vschemas == r.vschemas {
 		return done
@@ -65,6 +69,11 @@ func (f *Fence) requirements() *requirements {
 			if generation := f.records[gatewayfence.KeyOf(db.Name)]; generation > 0 {
 				r.generations[db.Name] = generation
 			}
+		}
+	}
+	for name, db := range snap.Databases {
+		if r.excludes(r.vschemas, name) || slices.ContainsFunc(db.Redefinitions.GetList(), holdsUnknownCode) {
+			r.mayHoldCode = append(r.mayHoldCode, db)
 		}
 	}
 	f.resolved.Store(r)

@@ -118,7 +118,7 @@ func (f *Fence) Confirm(ctx context.Context, request *busv1.Fence) (*busv1.Fence
 		}
 		x := newSelection(f.current(), gatewayfence.Change{
 			Database: d.GetName(), Tables: d.GetTables(), AllTables: d.GetAllTables(), DDL: d.GetDdl(),
-			Redefined: d.GetRedefined(), AllWrites: d.GetAllWrites(),
+			Redefined: d.GetRedefined(), AllWrites: d.GetAllWrites(), UnknownCode: d.GetUnknownCode(),
 		})
 		x.generation = d.GetGeneration()
 		x.indexedSince = indexedSince

@@ -38,6 +38,9 @@ type Session struct {
 	running *plan.Plan
 	planned *discovery.Snapshot
 	writes  []write
+	// These have the keyspaces in which the statement, and earlier ones of its transaction, have
+	// passed BeginUnknownCode.
+	runningCode, uncommittedCode []string
 }
 
 // write is the oldest statement of the transaction that may have changed a table.
@@ -100,12 +103,7 @@ func (s *Session) Begin(ctx context.Context, snap *discovery.Snapshot, p *plan.P
 	if f == nil {
 		return nil
 	}
-	if !s.registered {
-		s.registered = true
-		f.mu.Lock()
-		f.sessions[s] = struct{}{}
-		f.mu.Unlock()
-	}
+	s.register()
 	s.mu.Lock()
 	s.running = p
 	s.planned = snap
@@ -139,6 +137,15 @@ func (s *Session) Begin(ctx context.Context, snap *discovery.Snapshot, p *plan.P
 	return errcode.Wrap(errcode.VSchemaChanged, ErrStale, outdated)
 }
 
+func (s *Session) register() {
+	if !s.registered {
+		s.registered = true
+		s.Fence.mu.Lock()
+		defer s.Fence.mu.Unlock()
+		s.Fence.sessions[s] = struct{}{}
+	}
+}
+
 // record adds a table to the writes of the transaction. The caller must hold s.mu.
 func (s *Session) record(database, table string) {
 	for _, x := range s.writes {
@@ -161,6 +168,9 @@ func (s *Session) Admit(ctx context.Context, ep *discovery.Endpoint, c *pool.Con
 	}
 	// This is needed even without a plan, because the session may keep the connection.
 	if err := s.Fence.readRecords(ctx, ep, c); err != nil {
+		return err
+	}
+	if err := s.recheckUnknownCode(ctx); err != nil {
 		return err
 	}
 	return s.checkVSchemas(ctx)
@@ -225,6 +235,12 @@ func (s *Session) hasOld(x selection) bool {
 	if s.running != nil && generationIn(s.planned, x.Database) < x.generation && x.includesPlan(s.running) {
 		return true
 	}
+	if x.UnknownCode {
+		keyspace := keyspaceOf(x.snap.Databases[x.Database])
+		if mayInclude(s.runningCode, keyspace) || mayInclude(s.uncommittedCode, keyspace) {
+			return true
+		}
+	}
 	if x.Redefined {
 		return false
 	}
@@ -255,6 +271,9 @@ func (s *Session) EndTransaction() {
 	s.admitted.Store(false)
 	if s.running == nil {
 		s.EndStatement(false)
+	}
+	if len(s.runningCode) == 0 {
+		s.EndUnknownCode(false)
 	}
 }
 

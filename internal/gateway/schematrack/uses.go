@@ -158,12 +158,7 @@ func usesOfBody(database, body, sqlMode string) Uses {
 	if body == "" { // the server hides it
 		return Uses{DynamicIn: database}
 	}
-	// These two modes decide where a string ends, and whether it is one.
-	modes := strings.Split(sqlMode, ",")
-	return UsesOfCode(database, parse.Lexemes([]byte(body), parse.Mode{
-		ANSIQuotes:         slices.Contains(modes, "ANSI_QUOTES"),
-		NoBackslashEscapes: slices.Contains(modes, "NO_BACKSLASH_ESCAPES"),
-	}))
+	return UsesOfCode(database, tokensOfBody(body, sqlMode))
 }
 
 func (d *dependents) fold(table string) string {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/base/retry"
@@ -13,9 +14,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/meta"
 	"github.com/pelorusdb/pelorus/internal/gateway/planfence"
+	"github.com/pelorusdb/pelorus/internal/gateway/schematrack"
 	sqlddl "github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
 // lockHolderWait is how long a session that may hold metadata locks waits for the redefinition of a
@@ -28,6 +31,9 @@ const lockHolderWait = 3 * time.Second
 // planning. q.snap can have a later catalog, with an index that the plan lacks. A write first waits
 // for DDL that is changing its tables.
 func (s *Session) enterFence(q *query, planned *discovery.Snapshot) error {
+	if err := admitUnknownCode(s, q); err != nil {
+		return err
+	}
 	// The vschema does not route these statements, and an operator may need them for a repair.
 	if s.back.Route.Scope.Shard != "" {
 		return nil
@@ -106,11 +112,7 @@ func planIsStale(err error) bool {
 
 // databasesOfNewCode returns plan.Plan.CodeReaches.
 func databasesOfNewCode(t *text, env plan.Env) []string {
-	x := sqlddl.Of(t.tree)
-	if x == nil || x.Verb == "DROP" {
-		return nil
-	}
-	if !slices.Contains([]string{"EVENT", "PROCEDURE", "FUNCTION", "TRIGGER", "VIEW"}, x.Object) {
+	if !definesCode(t.tree) {
 		return nil
 	}
 	var reached dependencies
@@ -122,4 +124,68 @@ func databasesOfNewCode(t *text, env plan.Env) []string {
 		}
 	}
 	return reached.databases
+}
+
+// definesCode reports whether a statement creates or alters a view or stored code.
+func definesCode(stmt parse.Statement) bool {
+	x := sqlddl.Of(stmt)
+	kinds := []string{"EVENT", "PROCEDURE", "FUNCTION", "TRIGGER", "VIEW", "PACKAGE", "PACKAGE BODY"}
+	return x != nil && x.Verb != "DROP" && slices.Contains(kinds, x.Object)
+}
+
+// hasUnknownCode returns plan.Plan.UnknownCode. p must have its Databases.
+func hasUnknownCode(stmt parse.Statement, p *plan.Plan, needs []plan.Need, env plan.Env) bool {
+	if definesCode(stmt) || p.Class == plan.Other && hidesObjects(stmt) {
+		return true
+	}
+	// The catalog is up to date only for the databases of the plan.
+	reachIn := func(database string) (r schematrack.Reach) {
+		if slices.Contains(p.Databases, database) {
+			r.Database = env.Catalog.Database(database)
+		}
+		return r
+	}
+	isKnown := true
+	checkTable := func(database, table string) {
+		// Any other database is a system schema, or the statement only describes it.
+		if r := reachIn(database); slices.Contains(p.Databases, database) {
+			isKnown = isKnown && r.KnowsTable(table)
+		}
+	}
+	for _, n := range needs {
+		checkTable(n.Database, n.Table)
+	}
+	for _, qualified := range p.Tables {
+		database, table, _ := strings.Cut(qualified, ".")
+		checkTable(database, table)
+	}
+	parse.Walk(stmt, func(n parse.Node) bool {
+		switch x := n.(type) {
+		case *parse.CallStmt:
+			r := reachIn(cmp.Or(x.Name.Schema.Name, env.Database))
+			isKnown = isKnown && r.KnowsRoutine(r.Database.Procedure(x.Name.Name.Name))
+		case *parse.FuncCall:
+			if props.IsStored(x, env.Mode) {
+				r := reachIn(cmp.Or(x.Schema.Name, env.Database))
+				isKnown = isKnown && r.KnowsRoutine(r.Database.Function(x.Name))
+			}
+		}
+		return isKnown
+	})
+	return !isKnown
+}
+
+// admitUnknownCode makes q wait for a restore from the trash whose tables it may write although its
+// plan does not list them. After a wait, the error is planfence.ErrStale.
+func admitUnknownCode(s *Session, q *query) error {
+	// The plan for a selected shard lists no tables at all.
+	writesSelectedShard := s.back.Route.Scope.Shard != "" && q.plan.Writes()
+	if !q.plan.UnknownCode && !writesSelectedShard {
+		return nil
+	}
+	if err := s.back.Fence.BeginUnknownCode(s.back.WaitContext(), q.snap, q.plan); err != nil {
+		err = s.awaitDefinitions(err, q.snap, q.plan)
+		return cmp.Or(s.back.Interrupted(), err)
+	}
+	return nil
 }

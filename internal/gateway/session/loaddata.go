@@ -120,6 +120,7 @@ func (s *Session) loadData(running *statement, st *parse.LoadDataStmt) error {
 		running.plan.Uses |= props.UsesDatabaseCharset
 	}
 	running.plan.Effects = planner.EffectsOf(running.plan, sql, st, env)
+	running.plan.UnknownCode = hasUnknownCode(st, running.plan, planner.NeedsOf(st, env), env)
 	// With a stale vschema, the rows of a table that has been sharded would all go to the home.
 	if err := s.enterFence(&running.query, snap); err != nil {
 		return s.fail(err)

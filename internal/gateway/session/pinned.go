@@ -191,6 +191,9 @@ func (s *Session) pullFoundRows(c *pool.Conn) {
 // Read runs a query with the user's permissions and sends its rows to sink.
 func (s *Session) Read(snap *discovery.Snapshot, sql []byte, sink exec.Sink) error {
 	q, err := s.compile(snap, sql)
+	if err == nil {
+		err = admitUnknownCode(s, q)
+	}
 	if err != nil {
 		return err
 	}

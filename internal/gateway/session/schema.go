@@ -40,6 +40,7 @@ func (s *Session) planWithCatalog(t *text, needs []plan.Need, env plan.Env) (*pl
 			d = dependenciesOfPlan(p, needs, env)
 			p.Databases = d.databases
 			p.CodeReaches = databasesOfNewCode(t, env)
+			p.UnknownCode = hasUnknownCode(t.tree, p, needs, env)
 		}
 		if err := s.meta.LoadDatabases(d.databases, d.required); err != nil {
 			return nil, err

@@ -71,6 +71,9 @@ func (s *Session) showVariables(snap *discovery.Snapshot, st *parse.ShowStmt) er
 		Binlog: s.show.BinlogVariables(st),
 	}
 	q := &query{text: s.stmt.text, snap: snap, plan: p}
+	if err := admitUnknownCode(s, q); err != nil {
+		return s.fail(err)
+	}
 	if _, err := s.runPlan(s.back.Statement(snap), q, sink); err != nil {
 		return s.fail(s.back.HandleError(err))
 	}

@@ -329,6 +329,7 @@ func (s *Session) runStages(st *statement) error {
 // admit starts an attempt. On the first one, it also applies the query rules.
 func (s *Session) admit(st *statement) error {
 	s.back.LeaveFence() // that of the previous attempt, or of an earlier statement of the command
+	s.back.Fence.EndUnknownCode(s.back.Tx.Open())
 	s.gate.BeginAttempt()
 	st.query = query{text: &st.source, snap: s.back.Route.Snapshot(), replayable: st.wantsReplayable}
 	s.back.Route.SetDatabases(nil, nil)
@@ -497,7 +498,7 @@ func (s *Session) planUnparsed(st *statement, syntaxErr error) error {
 		}
 	}
 	s.audit.begin("UNPARSED STATEMENT", db.Name, "") // it may be DDL
-	p := &plan.Plan{Class: plan.Other, Fast: fast, NoCache: true}
+	p := &plan.Plan{Class: plan.Other, Fast: fast, NoCache: true, UnknownCode: true}
 	p.Databases = []string{db.Name}
 	p.Effects = planner.EffectsOf(p, st.sql, nil, s.env(st.snap))
 	p.KeepsTxn = planner.KeepsTxn(p, st.sql, nil, s.env(st.snap))

@@ -16,7 +16,8 @@ import (
 
 // Gateways cannot hold the writes of a scheduled event, or those of stored code in another
 // database. During a restore, a replica of the merged binlog would apply such a write to rows that
-// the server does not have yet.
+// the server does not have yet. Gateways do hold the calls of code whose text and definer do not
+// show what it writes; see schematrack.Reach.
 
 const eventTimeout = 30 * time.Second
 

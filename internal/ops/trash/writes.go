@@ -92,7 +92,8 @@ func (s Service) carrySwaps(ctx context.Context, w *run.Work, r restore) error {
 }
 
 // hold stops the writes of unwritable, and all statements on logged. A TRUNCATE or CREATE TABLE in
-// the middle of the logged rows would affect only the consumers.
+// the middle of the logged rows would affect only the consumers. With a log, it also holds the
+// code that checkUnstoppedCode cannot judge, and the DDL that would outdate that check.
 func (s Service) hold(ctx context.Context, w *run.Work, unwritable, logged map[string][]string) error {
 	databases, _ := w.Facts().Texts(factStopped)
 	databases = slices.AppendSeq(databases, maps.Keys(unwritable))
@@ -102,9 +103,18 @@ func (s Service) hold(ctx context.Context, w *run.Work, unwritable, logged map[s
 	}
 	var changes []gatewayfence.Change
 	for database, tables := range unwritable {
-		if d, err := s.Topo.Database(ctx, database); errors.Is(err, topo.ErrNotFound) || err == nil && d.IsDropped() {
+		d, err := s.Topo.Database(ctx, database)
+		if errors.Is(err, topo.ErrNotFound) || err == nil && d.IsDropped() {
 			continue // a foreign key can outlast the database of its parent
 		}
+		if err != nil {
+			return err
+		}
+		keyspace, _, err := s.Topo.Keyspace(ctx, d.Keyspace)
+		if err != nil {
+			return err
+		}
+		holdsCode := keyspace.GetBinlog() != nil && len(tables) > 0
 		var barriers vschema.Barriers
 		for _, table := range logged[database] {
 			barriers = append(barriers, vschema.Barrier{Workflow: w.ID(), Class: vschema.RowsBarrier, Table: table})
@@ -112,12 +122,14 @@ func (s Service) hold(ctx context.Context, w *run.Work, unwritable, logged map[s
 		if err := s.Topo.StoreBarriers(ctx, database, barriers, w.Fence()...); err != nil {
 			return err
 		}
-		stop := &topov1.Redefinition{Workflow: new(w.ID()), Tables: tables, Open: new(true), AllWrites: new(true)}
+		stop := &topov1.Redefinition{
+			Workflow: new(w.ID()), Tables: tables, Open: new(true), AllWrites: new(true), UnknownCode: &holdsCode,
+		}
 		if err := s.Topo.Redefine(ctx, database, stop, w.Fence()...); err != nil {
 			return err
 		}
 		// Unlike the fence of DDL, this one also waits for open transactions that have written.
-		changes = append(changes, gatewayfence.Change{Database: database, Tables: tables})
+		changes = append(changes, gatewayfence.Change{Database: database, Tables: tables, UnknownCode: holdsCode})
 	}
 	ctx, cancel := context.WithTimeout(ctx, fenceTimeout)
 	defer cancel()

@@ -77,6 +77,9 @@ type Change struct {
 	Redefined bool
 	// AllWrites extends Redefined to the running writes that go unchanged to a server.
 	AllWrites bool
+	// UnknownCode also selects what topov1.Redefinition.UnknownCode holds, in the whole keyspace.
+	// Such a redefinition must be open, because newer statements count too.
+	UnknownCode bool
 	// IndexTables are new tables of global indexes of Tables, which exist on all shards.
 	IndexTables []string
 	// OldShards are serving shards to which an older vschema sent statements, and which no longer
@@ -156,7 +159,7 @@ func (f Fence) require(ctx context.Context, changes []Change) error {
 		databases = append(databases, d)
 		request.Databases = append(request.Databases, &busv1.Fence_Database{
 			Name: &d.Name, Generation: &d.Generation, Tables: c.Tables, AllTables: &c.AllTables, Ddl: &c.DDL,
-			IndexTables: c.IndexTables, Redefined: &c.Redefined, AllWrites: &c.AllWrites,
+			IndexTables: c.IndexTables, Redefined: &c.Redefined, AllWrites: &c.AllWrites, UnknownCode: &c.UnknownCode,
 		})
 	}
 	servers, err := f.findServers(ctx, changes, databases)

@@ -11,6 +11,7 @@ import (
 	"unicode"
 
 	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
@@ -45,33 +46,60 @@ type Access struct {
 
 // ReadAccess reads which accounts can use the databases of one or more tables.
 func ReadAccess(ctx context.Context, eachRow RowReader, tables []QualifiedName) (Access, error) {
-	var databases, matches []string
+	var databases []string
 	for _, t := range tables {
 		if name := value.String(t.Database); !slices.Contains(databases, name) {
 			databases = append(databases, name)
-			matches = append(matches, name+" LIKE TABLE_SCHEMA") // a grant on a database is a pattern
 		}
 	}
 	a := Access{eachRow: eachRow, databases: strings.Join(databases, ", ")}
 	definers, users := []string{"''"}, []string{"''"}
-	const grantees = "SELECT DISTINCT GRANTEE FROM information_schema."
-	for _, query := range []string{
-		grantees + "USER_PRIVILEGES WHERE PRIVILEGE_TYPE <> 'USAGE'",
-		grantees + "SCHEMA_PRIVILEGES WHERE " + strings.Join(matches, " OR "),
-		grantees + "TABLE_PRIVILEGES WHERE TABLE_SCHEMA IN (" + a.databases + ")",
-		grantees + "COLUMN_PRIVILEGES WHERE TABLE_SCHEMA IN (" + a.databases + ")",
-		"SELECT DISTINCT CONCAT(User, '@', Host) FROM mysql.procs_priv WHERE Db IN (" + a.databases + ")",
-	} {
-		if err := eachRow(ctx, query, func(row []string) {
-			account := strings.ReplaceAll(row[0], "'", "")
-			definers = append(definers, value.String(account))
-			users = append(users, value.String(account[:max(0, strings.LastIndex(account, "@"))]))
-		}); err != nil {
-			return Access{}, err
+	queries := append(granteeQueries(databases, "TRUE"),
+		grantees+"USER_PRIVILEGES WHERE PRIVILEGE_TYPE <> 'USAGE'",
+		grantees+"TABLE_PRIVILEGES WHERE TABLE_SCHEMA IN ("+a.databases+")",
+		grantees+"COLUMN_PRIVILEGES WHERE TABLE_SCHEMA IN ("+a.databases+")")
+	for {
+		for _, query := range queries {
+			if err := eachRow(ctx, query, func(row []string) {
+				account := strings.ReplaceAll(row[0], "'", "")
+				definers = append(definers, value.String(account))
+				users = append(users, value.String(account[:max(0, strings.LastIndex(account, "@"))]))
+			}); err != nil {
+				return Access{}, err
+			}
 		}
+		a.definers, a.users = strings.Join(definers, ", "), strings.Join(users, ", ")
+
+		// A procedure that may lead to dynamic SQL lends its definer's privileges to its callers.
+		var lenders []string
+		err := eachRow(ctx, "SELECT DISTINCT ROUTINE_SCHEMA FROM information_schema.ROUTINES "+
+			"WHERE ROUTINE_TYPE <> 'FUNCTION' AND SECURITY_TYPE = 'DEFINER' AND DEFINER IN ("+a.definers+") "+
+			"AND (LOWER(ROUTINE_DEFINITION) REGEXP 'execute|call|alter' OR SQL_MODE LIKE '%ORACLE%')",
+			func(row []string) {
+				if name := value.String(row[0]); row[0] != flavor.Sidecar && !slices.Contains(databases, name) {
+					lenders = append(lenders, name)
+				}
+			})
+		if err != nil || len(lenders) == 0 {
+			return a, err
+		}
+		databases = append(databases, lenders...)
+		queries = granteeQueries(lenders, "PRIVILEGE_TYPE = 'EXECUTE'")
 	}
-	a.definers, a.users = strings.Join(definers, ", "), strings.Join(users, ", ")
-	return a, nil
+}
+
+const grantees = "SELECT DISTINCT GRANTEE FROM information_schema."
+
+// granteeQueries select the accounts that have a privilege on a routine of some databases, or one
+// that satisfies condition on such a database as a whole. The databases are SQL strings.
+func granteeQueries(databases []string, condition string) []string {
+	const matches = " LIKE TABLE_SCHEMA" // a grant on a database is a pattern
+	isOnDatabase := strings.Join(databases, matches+" OR ") + matches
+	return []string{
+		grantees + "SCHEMA_PRIVILEGES WHERE " + condition + " AND (" + isOnDatabase + ")",
+		"SELECT DISTINCT CONCAT(User, '@', Host) FROM mysql.procs_priv WHERE Db IN (" +
+			strings.Join(databases, ", ") + ")",
+	}
 }
 
 // ReadCode returns the selected code, and all code that runs with the privileges of its caller.
@@ -210,7 +238,10 @@ func (c Code) mayUse(object QualifiedName) bool {
 	return reachesDatabase && (c.mayUseAnyName() || hasName(object.Name))
 }
 
-func (c Code) mayUseAnyName() bool { return len(c.words) == 0 || slices.Contains(c.words, "execute") }
+func (c Code) mayUseAnyName() bool {
+	mayEnableEvent := slices.Contains(c.words, "alter") && slices.Contains(c.words, "event")
+	return len(c.words) == 0 || slices.Contains(c.words, "execute") || mayEnableEvent
+}
 
 func wordsOf(text string) []string {
 	return strings.FieldsFunc(strings.ToLower(text), func(r rune) bool {

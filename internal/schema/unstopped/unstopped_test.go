@@ -28,6 +28,7 @@ func TestFind(t *testing.T) {
 		"an event through a trigger":    {[]Code{event("DELETE FROM t"), own("t", "CALL purge()"), purge}, true},
 		"a foreign event":               {[]Code{foreignEvent("DELETE FROM shop.customer")}, true},
 		"an unrelated foreign event":    {[]Code{foreignEvent("DELETE FROM customer"), foreign("EXECUTE s")}, false},
+		"an event that enables another": {[]Code{foreignEvent("ALTER EVENT e ENABLE")}, true},
 		"a computed database":           {[]Code{foreignEvent("EXECUTE s")}, true},
 		"a call that computes it":       {[]Code{foreignEvent("CALL code"), foreign("EXECUTE s")}, true},
 		"code without privileges":       {[]Code{invoked}, false},

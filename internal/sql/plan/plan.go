@@ -43,6 +43,9 @@ type Plan struct {
 	// CodeReaches is set for DDL that defines a view or stored code. It has the databases that the
 	// code may use directly. The gateway sets it.
 	CodeReaches []string
+	// UnknownCode is true if the statement defines stored code, or runs some that may write any
+	// table of its server. The gateway sets it.
+	UnknownCode bool
 	// Related lists those of Tables that the plan uses only because of remote foreign keys. The
 	// user needs no privileges on them.
 	Related []string

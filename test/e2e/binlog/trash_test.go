@@ -2,6 +2,7 @@ package binlog
 
 import (
 	"context"
+	"database/sql/driver"
 	"errors"
 	"fmt"
 	"os"
@@ -48,6 +49,7 @@ func TestInterruptedTrashRestores(t *testing.T) {
 		step("half refused", ddlLog.refuseOnOneShard)
 		step("event", ddlLog.refuseForEvent)
 		step("other database", ddlLog.refuseForOtherDatabase)
+		step("unknown code", ddlLog.holdUnknownCode)
 		step("cancel", ddlLog.cancelRestore)
 		step("parallel", ddlLog.restoreInParallel)
 		step("purge", ddlLog.purgeDuringRestore)
@@ -93,12 +95,17 @@ func (l ddlLog) awaitLockWait(i int, text string) {
 // stallRestore starts a restore, and returns when the second shard is about to log the rows of a
 // table. finish lets it go on, and returns the command's output when the workflow has ended.
 func (l ddlLog) stallRestore(table string) (id string, finish func() string) {
+	return l.stallRestoreOn(1, table)
+}
+
+// stallRestoreOn is stallRestore for the ith shard.
+func (l ddlLog) stallRestoreOn(i int, table string) (id string, finish func() string) {
 	id = l.entryOf(table)
-	lock := l.admin(1)
+	lock := l.admin(i)
 	l.must(lock.ExecAll(l.t.Context(), "LOCK TABLES "+trash.HoldingDatabase(id, keyspace)+"."+table+" WRITE"))
 	output := make(chan string, 1)
 	go func() { output <- fmt.Sprint(l.Try("undo", "trash", "restore", id)) }()
-	l.awaitLockWait(1, "logged_rows")
+	l.awaitLockWait(i, "logged_rows")
 	return id, func() string {
 		lock.Close()
 		l.WaitFor("the end of the restore", func() error {
@@ -221,6 +228,79 @@ func (l ddlLog) refuseForOtherDatabase() {
 	l.exec("CREATE EVENT jobs.e"+later+"CALL shop.add_tock()", "ALTER EVENT jobs.e DISABLE")
 	l.Pelorus("undo", "trash", "restore", id)
 	l.wantChildren("tock", "1:0")
+}
+
+// holdUnknownCode tries to delete a parent of the restored rows in ways that no plan shows.
+func (l ddlLog) holdUnknownCode() {
+	const remove = "DELETE FROM shop.owner"
+	const removingBody = " BEGIN " + remove + "; RETURN 1; END"
+	l.exec("CREATE DATABASE tools")
+	l.Pelorus("database", "move", "tools", "--beside", keyspace, "--wait")
+	l.exec("CREATE TABLE owner (id INT PRIMARY KEY)", "CREATE TABLE tools.notes (id INT PRIMARY KEY)",
+		"CREATE TABLE pet (id INT PRIMARY KEY, n INT, FOREIGN KEY (id) REFERENCES owner (id))",
+		"INSERT INTO owner VALUES (1)", "INSERT INTO pet VALUES (1, 0)", "TRUNCATE pet",
+		"CREATE FUNCTION disown() RETURNS INT DETERMINISTIC"+removingBody,
+		"CREATE VIEW disowning AS SELECT disown() AS n",
+		"CREATE PROCEDURE tools.run(q TEXT) BEGIN SET @q = q; PREPARE s FROM @q; EXECUTE s; END",
+		"CREATE PROCEDURE tools.relay(q TEXT) CALL run(q)",
+		"CREATE PROCEDURE tools.note() INSERT INTO notes VALUES (1)",
+		"CREATE EVENT tools.e ON SCHEDULE EVERY 1 SECOND DISABLE DO "+remove,
+		"CREATE USER toolsmith IDENTIFIED BY 'Tool-smith-1'", "GRANT ALL ON tools.* TO toolsmith",
+		"CREATE DEFINER = toolsmith EVENT tools.borrower ON SCHEDULE EVERY 1 DAY STARTS '2037-01-01' "+
+			"DO CALL relay('DO 1')")
+	id := l.entryOf("pet")
+	if out := fmt.Sprint(l.Try("undo", "trash", "restore", id, "--dry-run")); !strings.Contains(out, "tools.borrower") {
+		l.t.Errorf("an event that borrows privileges has not prevented the restore: %s", out)
+	}
+	l.exec("DROP EVENT tools.borrower", "CREATE DATABASE guest")
+	l.Pelorus("database", "move", "guest", "--beside", keyspace, "--wait")
+	l.exec("CREATE USER visitor IDENTIFIED BY 'Visi-tor-1'", "GRANT ALL ON guest.* TO visitor",
+		"CREATE DEFINER = visitor PROCEDURE guest.invoked() SQL SECURITY INVOKER "+remove)
+
+	_, finish := l.stallRestoreOn(0, "pet")
+	try := func(database, sql string) error {
+		conn, err := l.db.Conn(l.t.Context())
+		if err != nil {
+			return err
+		}
+		defer conn.Raw(func(any) error { return driver.ErrBadConn }) // the pool must not reuse it
+		for _, step := range []string{"USE `" + database + "`", "SET lock_wait_timeout = 1", sql} {
+			if _, err := conn.ExecContext(l.t.Context(), step); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	held := [][2]string{
+		{"tools", "ALTER EVENT e ENABLE"},
+		{"tools", "CREATE EVENT soon ON SCHEDULE AT NOW() DO CALL run('" + remove + "')"},
+		{"tools", "CALL run('" + remove + "')"},
+		{"tools", "CALL relay('" + remove + "')"},
+		{"guest", "CALL invoked()"},
+		{"shop", "SET @n = disown()"},
+		{"shop", "SELECT n FROM disowning"},
+		{"shop:-80", remove},
+	}
+	fanout.Do(len(held), held, func(_ int, c [2]string) {
+		if err := try(c[0], c[1]); !strings.Contains(fmt.Sprint(err), "PLR1859") {
+			l.t.Errorf("%s in %s was not held: %v", c[1], c[0], err)
+		}
+	})
+	if err := try("tools", "CALL note()"); err != nil {
+		l.t.Errorf("a procedure whose reach is known got %v", err)
+	}
+	waiting := make(chan error, 1)
+	go func() {
+		_, err := l.db.ExecContext(l.t.Context(), "SET @n = disown()")
+		waiting <- err
+	}()
+	l.t.Log(finish())
+	for _, err := range []error{<-waiting, try("guest", "CALL invoked()"), try("tools", "CALL run('"+remove+"')")} {
+		if !strings.Contains(fmt.Sprint(err), "Error 1451") {
+			l.t.Errorf("after the restore, deleting the parent got %v", err)
+		}
+	}
+	l.wantChildren("pet", "1:0")
 }
 
 func (l ddlLog) cancelRestore() {
