@@ -142,6 +142,10 @@ func (f *flow) isSlowedDown(now time.Time) bool {
 	return f.baseline == 0 || f.currentCost(now) > 2*f.baseline
 }
 
+// mostlyWaits reports whether the flow's statements wait for locks or for their clients. They take
+// long, but cost the server nothing.
+func (f *flow) mostlyWaits() bool { return f.idleSamples >= 2 }
+
 // classify decides whether f counts against the shared limit.
 func (c *Controller) classify(f *flow, now time.Time) {
 	if f.isIdle() {
@@ -157,9 +161,7 @@ func (c *Controller) classify(f *flow, now time.Time) {
 		}
 	}
 	f.isQuick = f.cost > 0 && f.currentCost(now) <= allowed
-	// Statements that wait for locks or for their clients take long, but cost the server nothing.
-	mostlyWaits := f.idleSamples >= 2
-	isShared := (!f.isQuick || f.Batch) && !mostlyWaits
+	isShared := (!f.isQuick || f.Batch) && !f.mostlyWaits()
 	switch {
 	case isShared && !f.isShared:
 		c.shared.add(f.running)

@@ -4,7 +4,7 @@ import "time"
 
 const (
 	// These are the limits before any sample. They are low, because statements that have started
-	// cannot be taken back, whereas raising a limit takes only a sample.
+	// cannot be stopped, whereas raising a limit takes only a sample.
 	initialLimit       = 8
 	initialCheapLimit  = 64
 	initialSharedLimit = 8

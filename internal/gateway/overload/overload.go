@@ -118,13 +118,16 @@ func (c *Controller) TryAdmit(s *Statement, now time.Time) (Ticket, bool) {
 // hasRoom reports whether the limits allow another statement of f.
 func (c *Controller) hasRoom(f *flow, hasStarted bool, now time.Time) bool {
 	own, shared := f.size, c.shared.size
-	// Other servers have worked for this statement already. It cannot be exempt, however, because an
-	// idle shard would then let a flood of scatters through to a busy one.
+	// Other servers have worked for this statement already. It cannot be exempt, however, because
+	// an idle shard would then let a flood of scatters through to a busy one.
 	if hasStarted {
 		own = 2*own + maxExtras
 		shared = 2*shared + maxExtras
 	}
-	return f.running < own && (!f.isShared || c.shared.running < shared || c.mayExceedShared(f, now))
+	if f.running >= own {
+		return false
+	}
+	return !f.isShared || c.shared.running < shared || c.mayExceedShared(f, now)
 }
 
 const (
@@ -134,8 +137,8 @@ const (
 	stallTime = 500 * time.Millisecond
 )
 
-// mayExceedShared reports whether f may run a single statement although the shared limit is reached.
-// That limit can be taken by statements that run for minutes.
+// mayExceedShared reports whether f may run a single statement although the shared limit is
+// reached. That limit can be taken by statements that run for minutes.
 func (c *Controller) mayExceedShared(f *flow, now time.Time) bool {
 	if f.running > 0 || f.Batch {
 		return false

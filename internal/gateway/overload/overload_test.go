@@ -36,8 +36,8 @@ func digestCounts() []int {
 	return []int{1}
 }
 
-// forFleets runs check for several servers and numbers of gateways. It must report that its property
-// holds with admission, and that it does not without.
+// forFleets runs check for several servers and numbers of gateways. It must report that its
+// property holds with admission, and that it does not without.
 func forFleets(t *testing.T, check func(t *testing.T, s simulation) bool) {
 	for _, s := range []simulation{
 		{gateways: 1, cpus: 2}, {gateways: 10, cpus: 2}, {gateways: 20, cpus: 8},
@@ -88,15 +88,16 @@ func TestCheapPassesExpensive(t *testing.T) {
 				keys := &load{flow: byKey, work: ms, rate: 200}
 				simulate(t, s, 20*sec, scans, keys)
 				t.Logf("p99: %v, later %v; shed: %d", keys.p99(0), keys.p99(12*sec), keys.shed)
-				return keys.shed == 0 && keys.p99(12*sec) < 100*ms && scans.throughput(12*sec, 20*sec) > 7*float64(s.cpus)
+				scansGoOn := scans.throughput(12*sec, 20*sec) > 7*float64(s.cpus)
+				return keys.shed == 0 && keys.p99(12*sec) < 100*ms && scansGoOn
 			})
 		})
 	}
 }
 
-// TestNobodyOwnsTheServer checks that a few clients get their part beside many of another user,
+// TestNoFlowOwnsTheServer checks that a few clients get their part beside many of another user,
 // database or digest, and more than that beside batch work.
-func TestNobodyOwnsTheServer(t *testing.T) {
+func TestNoFlowOwnsTheServer(t *testing.T) {
 	for name, tt := range map[string]struct {
 		flood Flow
 		share float64
@@ -165,14 +166,19 @@ func TestNoNeedlessShedding(t *testing.T) {
 // that no statement is left waiting.
 func TestGeneratedLoads(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		s := simulation{seed: rapid.Uint64().Draw(t, "seed"), gateways: rapid.IntRange(1, 3).Draw(t, "gateways"), cpus: 2}
+		s := simulation{
+			seed: rapid.Uint64().Draw(t, "seed"), gateways: rapid.IntRange(1, 3).Draw(t, "gateways"), cpus: 2,
+		}
 		names := rapid.SampledFrom([]string{"a", "b"})
 		times := rapid.SampledFrom([]time.Duration{0, ms, 20 * ms, 300 * ms})
 		s.loads = rapid.SliceOfN(rapid.Custom(func(t *rapid.T) *load {
 			return &load{
-				flow:    Flow{User: names.Draw(t, "user"), Database: names.Draw(t, "db"), Batch: rapid.Bool().Draw(t, "batch")},
+				flow: Flow{
+					User: names.Draw(t, "user"), Database: names.Draw(t, "db"), Batch: rapid.Bool().Draw(t, "batch"),
+				},
 				digests: rapid.IntRange(1, 50).Draw(t, "digests"), isProtected: rapid.Bool().Draw(t, "protected"),
-				work: times.Draw(t, "work"), idle: times.Draw(t, "idle"), rate: rapid.Float64Range(1, 200).Draw(t, "rate"),
+				work: times.Draw(t, "work"), idle: times.Draw(t, "idle"),
+				rate:  rapid.Float64Range(1, 200).Draw(t, "rate"),
 				until: sec, timeout: 100*ms + times.Draw(t, "timeout"), retries: 1,
 			}
 		}), 1, 4).Draw(t, "loads")

@@ -7,8 +7,8 @@ import (
 )
 
 const (
-	// longWait is the wait after which a queue is no longer taken for a burst. Shedding then begins,
-	// and limits the wait to shortWait.
+	// longWait is the wait after which a queue is no longer taken for a burst. Shedding then
+	// begins, and limits the wait to shortWait.
 	longWait  = 2 * time.Second
 	shortWait = 100 * time.Millisecond
 	// See prefersNewest.
@@ -61,8 +61,8 @@ func (f *flow) shedder() *shedder {
 	return &f.database.knownFlows
 }
 
-// isShedding reports whether the statements of f may wait only briefly. A flow that has been getting
-// its turns is no part of the flood.
+// isShedding reports whether the statements of f may wait only briefly. A flow that has been
+// getting its turns is no part of the flood.
 func (f *flow) isShedding(now time.Time) bool {
 	return now.Before(f.shedder().shedsUntil) && (f.isNew() || now.Sub(f.lostAt) < lossMemory)
 }
@@ -72,7 +72,8 @@ func (f *flow) isShedding(now time.Time) bool {
 // work would be wasted. A client that is still there much later evidently does not give up.
 func (c *Controller) prefersNewest(f *flow, since, now time.Time) bool {
 	waited := now.Sub(since)
-	return f.isShedding(now) || waited > staleWait && waited < patientWait && c.server.wasCrowdedLately(now)
+	isAboutToGiveUp := waited > staleWait && waited < patientWait
+	return f.isShedding(now) || isAboutToGiveUp && c.server.wasCrowdedLately(now)
 }
 
 // Waiter is a statement in a queue.
@@ -196,8 +197,8 @@ func (c *Controller) nextOf(f *flow, now time.Time) *Waiter {
 	return f.queue[0]
 }
 
-// precedes orders the waiters of two flows. Users take turns, then the databases of a user, and then
-// the digests in a database.
+// precedes orders the waiters of two flows. Users take turns, then the databases of a user, and
+// then the digests in a database.
 func (c *Controller) precedes(a, b *Waiter, now time.Time) bool {
 	f, g := a.flow, b.flow
 	if f.Batch != g.Batch {
@@ -260,8 +261,8 @@ func (c *Controller) Tick(now time.Time) {
 	}
 }
 
-// admitOverdue lets one statement exceed the limits if it has waited for long although the demand is
-// tolerable. It is called once for each sample, so that many gateways do not overshoot together.
+// admitOverdue lets one statement exceed the limits if it has waited for long although the demand
+// is tolerable. It is called once for each sample, so that many gateways do not overshoot together.
 func (c *Controller) admitOverdue(now time.Time) {
 	if c.isOverloaded(now) || c.server.poolIsFull {
 		return

@@ -34,6 +34,8 @@ type FlowReport struct {
 	LastShed time.Time
 	// Cost is how long a statement has lately held its connection, or 0 if none has run.
 	Cost time.Duration
+
+	mostlyWaits bool
 }
 
 // Report returns the current state.
@@ -49,7 +51,7 @@ func (c *Controller) Report(now time.Time) Report {
 		}
 		r.Flows = append(r.Flows, FlowReport{
 			Flow: f.Flow, Text: f.text, Running: f.running, Waiting: len(f.queue), Limit: size,
-			Shed: f.shed, LastShed: f.lastShed, Cost: f.currentCost(now),
+			Shed: f.shed, LastShed: f.lastShed, Cost: f.currentCost(now), mostlyWaits: f.mostlyWaits(),
 		})
 	}
 	slices.SortFunc(r.Flows, func(a, b FlowReport) int {
@@ -59,10 +61,10 @@ func (c *Controller) Report(now time.Time) Report {
 	return r
 }
 
-// demand is the time for which the flow's statements ask. A transaction that merely stays open has
-// none, or it would be named as the cause of every overload.
+// demand is the time for which the flow's statements ask. Those that merely wait have
+// none, or an idle transaction would be named as the cause of every overload.
 func (f FlowReport) demand() time.Duration {
-	if f.InTransaction && f.Waiting == 0 && f.Shed == 0 {
+	if f.mostlyWaits && f.Shed == 0 {
 		return 0
 	}
 	return time.Duration(max(1, f.Running+f.Waiting)) * min(f.Cost, time.Second)

@@ -40,8 +40,8 @@ type server struct {
 	poolIsFull           bool
 }
 
-// comfortable is the number of busy statements up to which the server has room. Above it, the server
-// is crowded. That alone does no harm if the statements are reading from a fast disk.
+// comfortable is the number of busy statements up to which the server has room. Above it, the
+// server is crowded. That alone does no harm if the statements are reading from a fast disk.
 func (s *server) comfortable() int { return max(8, 2*s.cpus) }
 
 // tolerable is the demand, in statements, up to which none is shed for its wait. A parallel dump or

@@ -88,7 +88,8 @@ type simulation struct {
 	seed     uint64
 	gateways int
 	cpus     int
-	// capacity returns how many statements the server can work on at full speed. It defaults to cpus.
+	// capacity returns how many statements the server can work on at full speed. It defaults to
+	// cpus.
 	capacity func(now time.Duration) float64
 	// withoutAdmission turns the mechanism off, to show that a check can fail.
 	withoutAdmission bool
@@ -232,7 +233,8 @@ func (s *simulation) regulate(g *gateway, isTick bool) {
 		sample := Sample{CPUs: s.cpus, Executing: len(g.executing)}
 		for _, r := range s.requests {
 			if r.gateway == g && r.isRunning() {
-				// A real statement would have inherited the connection of one that the sample lists.
+				// A real statement would have inherited the connection of one that the sample
+				// lists.
 				isSuccessor := r.admittedAt > s.now-sampleDelay && r.isExecuting()
 				sample.Connections = append(sample.Connections, Connection{r.ticket, g.executing[r] || isSuccessor})
 			}

@@ -24,8 +24,8 @@ type verdict struct {
 	isAdmitted bool
 }
 
-// awaitAdmission gives the claim a ticket, or fails with ErrShed, ErrClosed or the error of ctx. The
-// caller must hold p.mu, which is released during the wait.
+// awaitAdmission gives the claim a ticket, or fails with ErrShed, ErrClosed or the error of ctx.
+// The caller must hold p.mu, which is released during the wait.
 func (p *Pool) awaitAdmission(ctx context.Context, c *claim, now time.Time) error {
 	decided := make(chan verdict, 1)
 	w := p.admission.Enqueue(c.Holder.Statement, now, func(t overload.Ticket, isAdmitted bool) {
@@ -126,7 +126,8 @@ func (p *Pool) sampleWorkload() {
 		// The server cannot have listed a connection that logged in after the sample.
 		isTooNew := !isExecuting && c.openedAt.After(began)
 		if ticket != (overload.Ticket{}) && !isTooNew {
-			sample.Connections = append(sample.Connections, overload.Connection{Ticket: ticket, IsExecuting: isExecuting})
+			sample.Connections = append(sample.Connections,
+				overload.Connection{Ticket: ticket, IsExecuting: isExecuting})
 		}
 	}
 	p.admission.Observe(sample, time.Now())

@@ -134,7 +134,8 @@ const (
 	// continuationDelay is how long a session with connections waits before it may use the reserve.
 	// If it did so at once, the reserve would be as full under overload as the rest of the server.
 	continuationDelay = 100 * time.Millisecond
-	// maxOvertaking is how much later than another of its user a request may come and still pass it.
+	// maxOvertaking is how much later than another of its user a request may come and still pass
+	// it.
 	maxOvertaking = 2 * time.Second
 )
 
@@ -179,8 +180,8 @@ func (l *lane) admits(c *claim) bool {
 	if c.Holder.Holds() {
 		limit += l.limit / 20
 	}
-	// The last tenth is for those who hold less than a quarter of that. A user may have all of it, a
-	// database of a busy user two thirds, and a digest in a busy database one third.
+	// The last tenth is for those who hold less than a quarter of that. A user may have all of it,
+	// a database of a busy user two thirds, and a digest in a busy database one third.
 	reserve := l.limit / 10
 	few := max(1, reserve/4)
 	database, flow := c.ticket.Standing()

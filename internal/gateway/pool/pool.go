@@ -10,7 +10,8 @@
 // Two limits apply. The pool has one for each Use. The server's max_connections is shared with
 // other gateways by the rules of package capacity. See docs/design/connections.md.
 //
-// A client's statement must also pass the admission of package overload before it gets a connection.
+// A client's statement must also pass the admission of package overload before it gets a
+// connection.
 //
 // The pool itself sends statements only to apply settings, to sample the server's load, to
 // kill a statement, to check read_only and to detect a stalled server.

@@ -63,7 +63,9 @@ func (s *Session) beginPlan(p *plan.Plan) {
 	s.stmt.digest.Type = p.Type()
 	s.back.Route.SetDatabases(s.stmt.snap, p.Databases)
 	if d := &s.stmt.digest; d.Shape != nil {
-		flow := overload.Flow{User: s.user.login.User, Database: d.Database, Digest: d.Shape.ID, Batch: s.stmt.ticket.Batch}
+		flow := overload.Flow{
+			User: s.user.login.User, Database: d.Database, Digest: d.Shape.ID, Batch: s.stmt.ticket.Batch,
+		}
 		s.back.BeginWork(flow, d.Shape.Text, p)
 	}
 	// The stricter limit applies. The gateway's own exempts locking reads; a rule's does not.

@@ -18,11 +18,11 @@ type Workload struct {
 	RowLockWaits int
 }
 
-// ReadWorkload takes a sample with two statements. The account needs the PROCESS privilege. After an
-// error, the workload is empty.
+// ReadWorkload takes a sample with two statements. The account needs the PROCESS privilege. After
+// an error, the workload is empty.
 //
 // INNODB_TRX would name the statements that wait for rows. But a server refreshes that table only
-// if nobody has read it for 100 ms, so frequent samples would blind the deadlock detector.
+// if no session has read it for 100 ms, so frequent samples would blind the deadlock detector.
 func ReadWorkload(ctx context.Context, c *client.Conn) (Workload, error) {
 	w := Workload{Executing: map[uint32]bool{}}
 	err := forEachRow(ctx, c, "SHOW GLOBAL STATUS LIKE 'Innodb_row_lock_current_waits'", func(row map[string]string) {
@@ -36,8 +36,8 @@ func ReadWorkload(ctx context.Context, c *client.Conn) (Workload, error) {
 	}
 	err = forEachRow(ctx, c, processList, func(row map[string]string) {
 		id, err := strconv.ParseUint(row["Id"], 10, 32)
-		isSample := row["Info"] == processList
-		if err == nil && !isSample && row["User"] != "system user" && isExecuting(row["Command"], row["State"]) {
+		isClient := row["Info"] != processList && row["User"] != "system user"
+		if err == nil && isClient && isExecuting(row["Command"], row["State"]) {
 			w.Executing[uint32(id)] = true
 		}
 	})
