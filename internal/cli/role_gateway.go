@@ -70,7 +70,7 @@ func (a *app) gatewayCommand() *cobra.Command {
 			"disconnect a client that stops reading its results for this long; sessions can override it with SET "+
 				"net_write_timeout (0 disables)")
 		f.DurationVar(&cfg.DrainTime, "drain-time", cfg.DrainTime,
-			"time allowed at shutdown for running statements and transactions to finish before clients are "+
+			"time allowed at shutdown for statements, transactions and named locks to end before clients are "+
 				"disconnected")
 		f.DurationVar(&cfg.DrainDelay, "drain-delay", cfg.DrainDelay,
 			"time to keep serving at shutdown while /healthz fails, so that a load balancer can remove the gateway")
@@ -100,6 +100,11 @@ func (a *app) gatewayCommand() *cobra.Command {
 }
 
 func gatewayLoginFlags(f *pflag.FlagSet, cfg *gateway.Config) {
+	f.StringSliceVar(&cfg.ProxyProtocolNetworks, "proxy-protocol-networks", cfg.ProxyProtocolNetworks,
+		"addresses or networks of load balancers, which must send each client's address in a PROXY protocol header")
+	f.DurationVar(&cfg.MaxConnectionAge, "max-connection-age", cfg.MaxConnectionAge,
+		"end a client's connection after 75% to 100% of this time, once it is idle or its pool checks it "+
+			"(0 means never)")
 	f.BoolVar(&cfg.RequireTLS, "require-tls", cfg.RequireTLS, "refuse clients that do not use TLS")
 	f.StringVar(&cfg.TLSClientCA, "tls-client-ca", cfg.TLSClientCA,
 		"PEM file with the CAs whose client certificates satisfy REQUIRE X509")

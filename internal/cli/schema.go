@@ -361,10 +361,12 @@ func (a *app) userList() *cobra.Command {
 					u.GetName(), fmt.Sprint(u.GetHasPassword()), keyspaces, fmt.Sprint(u.GetReadOnly()),
 					splittingText(u),
 					cmp.Or(u.GetHost(), "%"), u.GetRequire(), fmt.Sprint(u.GetLocked()), u.GetAuthPlugin(),
+					reportedBool(u.HasOldPassword),
 				})
 			}
 			return a.printTable([]string{
 				"USER", "PASSWORD", "KEYSPACES", "READ ONLY", "READ SPLITTING", "HOST", "REQUIRE", "LOCKED", "PLUGIN",
+				"OLD PASSWORD",
 			}, rows)
 		},
 	}

@@ -29,12 +29,17 @@ func accountFlags(cmd *cobra.Command) func() *controlv1.SetUserRequest {
 		"how to store the password: caching_sha2_password (salted, the default), mysql_native_password or ed25519")
 	admin := f.Bool("admin", false, "grant all privileges, including those to manage users and connections")
 	none := f.Bool("no-grants", false, "remove all privileges, or create the user without any")
+	retain := f.Bool("retain-current-password", false,
+		"keep the current password valid beside the new one, until --discard-old-password")
+	discard := f.Bool("discard-old-password", false, "stop accepting the password that was retained")
 	return func() *controlv1.SetUserRequest {
 		return &controlv1.SetUserRequest{
 			Host: host(), Require: flagIfSet(cmd, "require", *require), Locked: flagIfSet(cmd, "locked", *locked),
 			MaxConnections: flagIfSet(cmd, "max-connections", *limit),
 			AuthPlugin:     flagIfSet(cmd, "auth-plugin", *plugin),
 			Admin:          flagIfSet(cmd, "admin", *admin), NoGrants: flagIfSet(cmd, "no-grants", *none),
+			RetainCurrentPassword: flagIfSet(cmd, "retain-current-password", *retain),
+			DiscardOldPassword:    flagIfSet(cmd, "discard-old-password", *discard),
 		}
 	}
 }
@@ -54,6 +59,11 @@ func (a *app) setUser(cmd *cobra.Command, req, extra *controlv1.SetUserRequest) 
 	})
 	if !exists && req.Password == nil {
 		return usagef("user %s does not exist; to create it, pass --password-file or --no-password", req.GetName())
+	}
+	// A control node that does not know these fields would ignore them, and report success.
+	changesOld := req.GetRetainCurrentPassword() || req.GetDiscardOldPassword()
+	if changesOld && exists && list.GetUsers()[0].HasOldPassword == nil {
+		return fmt.Errorf("cannot change the old password of %s: upgrade the control node first", req.GetName())
 	}
 	res, err := call(cmd.Context(), a, a.control().Users.SetUser, req)
 	if err != nil {
@@ -155,13 +165,22 @@ func (a *app) userConnections() *cobra.Command {
 		for _, c := range res.GetConnections() {
 			rows = append(rows, []string{
 				fmt.Sprint(c.GetId()), c.GetGateway(), c.GetUser(), c.GetHost(), c.GetKeyspace(), c.GetCommand(),
-				fmt.Sprint(c.GetSeconds()),
+				fmt.Sprint(c.GetSeconds()), reportedBool(c.OldPassword),
 			})
 		}
-		return a.printTable([]string{"ID", "GATEWAY", "USER", "HOST", "KEYSPACE", "COMMAND", "SECONDS"}, rows)
+		return a.printTable([]string{
+			"ID", "GATEWAY", "USER", "HOST", "KEYSPACE", "COMMAND", "SECONDS", "OLD PASSWORD",
+		}, rows)
 	}
 	a.jsonFlag(cmd)
 	return cmd
+}
+
+func reportedBool(b *bool) string {
+	if b == nil {
+		return "unknown"
+	}
+	return strconv.FormatBool(*b)
 }
 
 func (a *app) userKill() *cobra.Command {

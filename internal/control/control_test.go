@@ -550,6 +550,19 @@ func TestUsers(t *testing.T) {
 	if strings.Contains(rec.String(), "secret") {
 		t.Error("the plaintext password was stored")
 	}
+	for range 2 { // a repeated request keeps the same old password
+		u = set(&controlv1.SetUserRequest{Name: new("root"), Password: new("next"), RetainCurrentPassword: new(true)})
+		if rec, _, err = a.topo.User(t.Context(), "root"); err != nil {
+			t.Fatal(err)
+		}
+		old := rec.GetAccounts()[0].GetPassword().GetOld()
+		if !u.GetHasOldPassword() || string(old.GetNativeHash()) != string(wire.HashNative("secret")) {
+			t.Errorf("after a rotation: %v", rec)
+		}
+	}
+	if u := set(&controlv1.SetUserRequest{Name: new("root"), DiscardOldPassword: new(true)}); u.GetHasOldPassword() {
+		t.Error("the old password was not discarded")
+	}
 	if u := set(&controlv1.SetUserRequest{Name: proto.String("root"), Password: proto.String("")}); u.GetHasPassword() {
 		t.Error("the password was not removed")
 	}

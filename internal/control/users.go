@@ -78,6 +78,9 @@ func (s userService) SetUser(
 			return errcode.New(errcode.BadAccountValue,
 				name.String()+" does not exist; to create it, pass --password-file or --no-password")
 		}
+		if m.GetRetainCurrentPassword() {
+			st.Targets[0].Credential.Retain = !isRotatedTo(e.Find(name), m)
+		}
 		if err := e.Apply(st); err != nil {
 			return err
 		}
@@ -97,15 +100,30 @@ func (s userService) SetUser(
 		warnings = append(warnings, fmt.Sprintf("user %s has %d accounts; this command applied only to %s",
 			name.User, n, name))
 	}
+	if m.Password != nil && edit.Find(name).Password.GetOld() != nil {
+		warnings = append(warnings, fmt.Sprintf("%s also accepts its old password until you run this command "+
+			"with --discard-old-password", name))
+	}
 	return connect.NewResponse(&controlv1.SetUserResponse{
 		User: userInfo(edit.Find(name)), Created: &created, Warnings: warnings,
 	}), nil
 }
 
+// isRotatedTo reports whether a, which may be nil, already has the requested password beside an old
+// one. A repeated request must not replace that old password, which clients still use.
+func isRotatedTo(a *users.Account, m *controlv1.SetUserRequest) bool {
+	if a == nil || a.Password.GetOld() == nil {
+		return false
+	}
+	current := a.Verifier()
+	samePlugin := m.GetAuthPlugin() == "" || m.GetAuthPlugin() == a.Plugin()
+	return samePlugin && current.Matches([]byte(m.GetPassword()))
+}
+
 // setUserStatement validates a request and converts everything but its grants.
 func setUserStatement(m *controlv1.SetUserRequest) (*grant.Statement, error) {
 	st := &grant.Statement{
-		Targets: []grant.Target{{Name: accountName(m.GetName(), m.Host)}},
+		Targets: []grant.Target{{Name: accountName(m.GetName(), m.Host), DiscardOld: m.GetDiscardOldPassword()}},
 		Options: grant.Options{Locked: m.Locked, MaxConnections: m.MaxConnections},
 	}
 	if m.Password != nil {
@@ -116,6 +134,8 @@ func setUserStatement(m *controlv1.SetUserRequest) (*grant.Statement, error) {
 	switch require := strings.ToUpper(m.GetRequire()); {
 	case m.AuthPlugin != nil && m.GetPassword() == "":
 		return nil, errors.New("an authentication plugin can be set only together with a password")
+	case m.GetRetainCurrentPassword() && (m.Password == nil || m.GetDiscardOldPassword()):
+		return nil, errors.New("--retain-current-password needs --password-file, and excludes --discard-old-password")
 	case m.GetAdmin() && m.GetNoGrants(), allOrNothing && restricted:
 		return nil, errors.New("--admin and --no-grants exclude each other, --keyspaces and --read-only")
 	case m.GetMaxConnections() > math.MaxInt32:
@@ -181,7 +201,8 @@ func userInfo(a *users.Account) *controlv1.UserInfo {
 	}
 	return &controlv1.UserInfo{
 		Name: &a.Name.User, Host: &a.Name.Host, HasPassword: new(a.Password != nil), AuthPlugin: new(a.Plugin()),
-		Keyspaces: keyspaces, ReadOnly: new(a.Grants.ReadOnly()), Grants: a.Grants.Statements(a.Name),
+		HasOldPassword: new(a.Password.GetOld() != nil),
+		Keyspaces:      keyspaces, ReadOnly: new(a.Grants.ReadOnly()), Grants: a.Grants.Statements(a.Name),
 		Require: new(cmp.Or(a.Require, "NONE")), Locked: &a.Locked, MaxConnections: &a.MaxConnections,
 		ReadSplitting: a.ReadSplitting, MaxReplicaLagSeconds: a.MaxReplicaLagSeconds,
 		ReadAtomicity: a.ReadAtomicity,

@@ -27,6 +27,9 @@ const (
 	DefinerReplaced     Code = 1470 // definer, account
 	DefinerRefused      Code = 1471 // definer, reason
 	DescribesServerConn Code = 1472 // function
+	NothingToRetain     Code = 1473 // account
+	RetainOtherPlugin   Code = 1474 // account
+	RetainBesideEmpty   Code = 1475 // account
 )
 
 func accountErrors() []Info {
@@ -143,5 +146,20 @@ func accountErrors() []Info {
 			Args:  []string{"function"},
 			Cause: "Clients share server connections, which log in to the user's server account. This is a warning.",
 			Hint:  "Run SET @client = USER() in the session, and read that variable in the stored code."},
+		{Code: NothingToRetain, Errno: errno.RetainedPasswordEmpty, RPC: FailedPrecondition,
+			Text:  "cannot retain the current password of %s, because it has none",
+			Args:  []string{"account"},
+			Cause: "An empty password cannot be an account's old password.",
+			Hint:  "Set the password without retaining the current one."},
+		{Code: RetainOtherPlugin, Errno: errno.RetainWithOtherPlugin, RPC: FailedPrecondition,
+			Text:  "cannot retain the current password of %s while its authentication plugin changes",
+			Args:  []string{"account"},
+			Cause: "Both passwords of an account use the same plugin.",
+			Hint:  "Change the plugin with the current password first, and then rotate the password."},
+		{Code: RetainBesideEmpty, Errno: errno.RetainWithoutPassword, RPC: InvalidArgument,
+			Text:  "cannot retain the current password of %s, because the new one is empty",
+			Args:  []string{"account"},
+			Cause: "An account without a password has no old password either.",
+			Hint:  "Give a new password, or do not retain the current one."},
 	}
 }

@@ -20,6 +20,8 @@ const (
 	TooManyStatements  Code = 1421 // limit
 	NoOpenCursor       Code = 1424 // id
 	GatewayShutdown    Code = 1425
+	ConnectionAge      Code = 1426
+	BadProxyHeader     Code = 1427 // address, cause
 )
 
 func clientErrors() []Info {
@@ -94,5 +96,14 @@ func clientErrors() []Info {
 			Cause: "The gateway is shutting down. It responded to the client's earlier statements, but did not run " +
 				"the statement that received this error.",
 			Hint: "Reconnect, to another gateway if one is available, and retry the statement."},
+		{Code: ConnectionAge, Errno: errno.ServerShutdown, RPC: Unavailable, Retry: true, Closes: true,
+			Text:  "the connection has reached its maximum age, and the command did not run; reconnect",
+			Cause: "The connection was older than the gateway's --max-connection-age, and was idle or sent a ping.",
+			Hint:  "Reconnect. Let the application's pool check idle connections before it uses them."},
+		{Code: BadProxyHeader, Errno: errno.BadHandshake, RPC: InvalidArgument, Closes: true,
+			Text:  "a connection from %s must begin with a PROXY protocol header: %s",
+			Args:  []string{"address", "cause"},
+			Cause: "The address is in the gateway's --proxy-protocol-networks, but sent no valid header.",
+			Hint:  "Turn on the PROXY protocol in the load balancer, and list only the balancer's addresses."},
 	}
 }

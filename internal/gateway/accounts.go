@@ -105,7 +105,7 @@ func (g *gateway) visitClients(
 		visit(c)
 		list = append(list, &topov1.ClientConnection{
 			Id: &info.ID, User: &info.User, Host: &info.Host, Keyspace: new(strings.ToValidUTF8(info.Database, "?")),
-			Command: &info.Command, Seconds: new(int64(info.Time.Seconds())),
+			Command: &info.Command, Seconds: new(int64(info.Time.Seconds())), OldPassword: &info.OldPassword,
 		})
 	}
 	return bus.ConnectionsReply(ctx, list)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/proxied"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd"
@@ -87,6 +88,12 @@ type Config struct {
 	// ReusePort lets a successor open Listen and HTTP while this gateway runs. Both are then opened
 	// only once the gateway is ready.
 	ReusePort bool
+	// ProxyProtocolNetworks lists the addresses and networks of load balancers. A connection from
+	// one must begin with a PROXY protocol header, and no other may.
+	ProxyProtocolNetworks []string
+	// MaxConnectionAge ends older client connections at their next safe point. It is at least 1 s,
+	// or 0 for no limit.
+	MaxConnectionAge time.Duration
 	// TLSCert and TLSKey are PEM files. They default to the gateway's own certificate.
 	TLSCert, TLSKey string
 	// RequireTLS refuses clients that do not use TLS.
@@ -190,7 +197,22 @@ func (c *Config) Validate() error {
 	if (c.TLSCert == "") != (c.TLSKey == "") {
 		return errcode.New(errcode.BadConfig, "tls-cert and tls-key must be set together")
 	}
+	if err := c.validateBalancing(); err != nil {
+		return err
+	}
 	return c.validateSecurity()
+}
+
+func (c *Config) validateBalancing() error {
+	// No pool checks a new connection before its first use.
+	if c.MaxConnectionAge != 0 && c.MaxConnectionAge < time.Second {
+		return errcode.New(errcode.BadConfig,
+			fmt.Sprintf("max-connection-age is %s, want 0 or at least 1s", c.MaxConnectionAge))
+	}
+	if _, err := proxied.ParseNetworks(c.ProxyProtocolNetworks); err != nil {
+		return errcode.New(errcode.BadConfig, "proxy-protocol-networks: "+err.Error())
+	}
+	return nil
 }
 
 // acceptDelay returns how long the listener stays open after the shutdown has begun.

@@ -45,6 +45,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/planfence"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/prepared"
+	"github.com/pelorusdb/pelorus/internal/gateway/proxied"
 	"github.com/pelorusdb/pelorus/internal/gateway/readlock"
 	"github.com/pelorusdb/pelorus/internal/gateway/replicaread"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
@@ -451,7 +452,7 @@ func (g *gateway) initShared(ctx context.Context) error {
 		Topo: g.topo, TopoShares: toposhare.NewLedger(g.cfg.TopologyShare), Digests: g.digests, Rules: &g.rules,
 		FingerprintSeed: maphash.String(maphash.MakeSeed(), "fingerprint"),
 		Limits: session.Limits{
-			MaxPacket: g.cfg.MaxPacket, WriteTimeout: g.cfg.WriteTimeout,
+			MaxPacket: g.cfg.MaxPacket, WriteTimeout: g.cfg.WriteTimeout, ConnectionAge: g.cfg.MaxConnectionAge,
 			QueryTimeout: g.cfg.QueryTimeout, IdleTransaction: g.cfg.IdleTransactionTimeout,
 		},
 		Fence:  gatewayfence.Fence{Topo: g.topo, Dial: g.dialPrimary},
@@ -518,6 +519,10 @@ func mysqlError(err error) *wire.MySQLError {
 // accept passes each new connection to serve. serve must not block, and must decrement g.conns when
 // the client disconnects.
 func (g *gateway) accept(ctx context.Context, lis net.Listener, serve func(net.Conn)) error {
+	balancers, err := proxied.ParseNetworks(g.cfg.ProxyProtocolNetworks)
+	if err != nil {
+		return fmt.Errorf("accept clients: %w", err)
+	}
 	for {
 		nc, err := lis.Accept()
 		if err != nil {
@@ -540,7 +545,7 @@ func (g *gateway) accept(ctx context.Context, lis net.Listener, serve func(net.C
 			rejectConn(nc, errcode.New(errcode.TooManyConnections, g.cfg.MaxConnections))
 			continue
 		}
-		serve(nc)
+		serve(balancers.Wrap(nc))
 	}
 }
 

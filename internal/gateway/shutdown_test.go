@@ -29,6 +29,8 @@ func TestShutdownDrainsClients(t *testing.T) {
 		d := b.open(t, "main", "")
 		run(t, d, "CREATE TABLE t (id INT PRIMARY KEY)")
 		idle, busy, inTxn := b.dial(t, "main"), b.dial(t, "main"), b.dial(t, "main")
+		locker := b.dial(t, "main")
+		mustExec(t, locker, "DO GET_LOCK('drain', 60)")
 		mustExec(t, inTxn, "BEGIN")
 		mustExec(t, inTxn, "INSERT INTO t VALUES (1)")
 		release := b.holdLock(t, "main", "INSERT INTO t VALUES (2)")
@@ -53,6 +55,8 @@ func TestShutdownDrainsClients(t *testing.T) {
 		mustExec(t, inTxn, "INSERT INTO t VALUES (3)")
 		mustExec(t, inTxn, "COMMIT")
 		expectShutdownNotice(t, inTxn)
+		expect(t, locker, "SELECT RELEASE_LOCK('drain')", "1")
+		expectShutdownError(t, locker)
 		b.waitStopped(t)
 		if got := rows(t, b.direct(t, 0, "main"), "SELECT id FROM t ORDER BY id"); got != "1\n2\n3\n" {
 			t.Errorf("the rows are %q", got)

@@ -29,7 +29,12 @@ func TestUsers(t *testing.T) {
 		t.Run("audit", b.auditLog)
 		t.Run("visibility", b.visibility)
 		t.Run("hidden SQL", b.hiddenSQL)
+		t.Run("rotation", b.rotation)
+		t.Run("PROXY protocol", b.proxyProtocol)
+		t.Run("connection age", b.connectionAge)
 		if testenv.AtLeast(testenv.Full) {
+			t.Run("HAProxy", b.behindHAProxy)
+			t.Run("wrong clients", b.wrongClients)
 			t.Run("like a server", b.accountsLikeServer)
 			t.Run("on behalf", b.workOnBehalf)
 			t.Run("logins", b.loginRules)

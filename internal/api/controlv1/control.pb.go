@@ -5038,9 +5038,13 @@ type SetUserRequest struct {
 	// admin replaces the grants with ALL PRIVILEGES ON *.* WITH GRANT OPTION.
 	Admin *bool `protobuf:"varint,25,opt,name=admin" json:"admin,omitempty"`
 	// no_grants removes all grants.
-	NoGrants      *bool `protobuf:"varint,26,opt,name=no_grants,json=noGrants" json:"no_grants,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	NoGrants *bool `protobuf:"varint,26,opt,name=no_grants,json=noGrants" json:"no_grants,omitempty"`
+	// retain_current_password keeps the password that password replaces valid, as the old password.
+	RetainCurrentPassword *bool `protobuf:"varint,30,opt,name=retain_current_password,json=retainCurrentPassword" json:"retain_current_password,omitempty"`
+	// discard_old_password removes the old password, if there is one.
+	DiscardOldPassword *bool `protobuf:"varint,31,opt,name=discard_old_password,json=discardOldPassword" json:"discard_old_password,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *SetUserRequest) Reset() {
@@ -5171,6 +5175,20 @@ func (x *SetUserRequest) GetNoGrants() bool {
 	return false
 }
 
+func (x *SetUserRequest) GetRetainCurrentPassword() bool {
+	if x != nil && x.RetainCurrentPassword != nil {
+		return *x.RetainCurrentPassword
+	}
+	return false
+}
+
+func (x *SetUserRequest) GetDiscardOldPassword() bool {
+	if x != nil && x.DiscardOldPassword != nil {
+		return *x.DiscardOldPassword
+	}
+	return false
+}
+
 type KeyspaceList struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Names         []string               `protobuf:"bytes,1,rep,name=names" json:"names,omitempty"`
@@ -5292,9 +5310,11 @@ type UserInfo struct {
 	AuthPlugin           *string                `protobuf:"bytes,24,opt,name=auth_plugin,json=authPlugin" json:"auth_plugin,omitempty"`
 	// grants are the rows of SHOW GRANTS. keyspaces and read_only summarize them; keyspaces is empty
 	// for all and ["-"] for none.
-	Grants        []string `protobuf:"bytes,25,rep,name=grants" json:"grants,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Grants []string `protobuf:"bytes,25,rep,name=grants" json:"grants,omitempty"`
+	// has_old_password says that a second, retained password also logs in.
+	HasOldPassword *bool `protobuf:"varint,30,opt,name=has_old_password,json=hasOldPassword" json:"has_old_password,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *UserInfo) Reset() {
@@ -5416,6 +5436,13 @@ func (x *UserInfo) GetGrants() []string {
 		return x.Grants
 	}
 	return nil
+}
+
+func (x *UserInfo) GetHasOldPassword() bool {
+	if x != nil && x.HasOldPassword != nil {
+		return *x.HasOldPassword
+	}
+	return false
 }
 
 type ListUsersRequest struct {
@@ -7512,7 +7539,7 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"\x13DeleteTabletRequest\x12\x14\n" +
 	"\x05alias\x18\x01 \x01(\tR\x05alias\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\"\x16\n" +
-	"\x14DeleteTabletResponse\"\xe5\x03\n" +
+	"\x14DeleteTabletResponse\"\xcf\x04\n" +
 	"\x0eSetUserRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bpassword\x18\x02 \x01(\tR\bpassword\x12>\n" +
@@ -7528,13 +7555,15 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"\vauth_plugin\x18\x18 \x01(\tR\n" +
 	"authPlugin\x12\x14\n" +
 	"\x05admin\x18\x19 \x01(\bR\x05admin\x12\x1b\n" +
-	"\tno_grants\x18\x1a \x01(\bR\bnoGrants\"$\n" +
+	"\tno_grants\x18\x1a \x01(\bR\bnoGrants\x126\n" +
+	"\x17retain_current_password\x18\x1e \x01(\bR\x15retainCurrentPassword\x120\n" +
+	"\x14discard_old_password\x18\x1f \x01(\bR\x12discardOldPassword\"$\n" +
 	"\fKeyspaceList\x12\x14\n" +
 	"\x05names\x18\x01 \x03(\tR\x05names\"y\n" +
 	"\x0fSetUserResponse\x120\n" +
 	"\x04user\x18\x01 \x01(\v2\x1c.pelorus.control.v1.UserInfoR\x04user\x12\x18\n" +
 	"\acreated\x18\x14 \x01(\bR\acreated\x12\x1a\n" +
-	"\bwarnings\x18\x15 \x03(\tR\bwarnings\"\xa9\x03\n" +
+	"\bwarnings\x18\x15 \x03(\tR\bwarnings\"\xd3\x03\n" +
 	"\bUserInfo\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12!\n" +
 	"\fhas_password\x18\x02 \x01(\bR\vhasPassword\x12\x1c\n" +
@@ -7549,7 +7578,8 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"\x0fmax_connections\x18\x17 \x01(\rR\x0emaxConnections\x12\x1f\n" +
 	"\vauth_plugin\x18\x18 \x01(\tR\n" +
 	"authPlugin\x12\x16\n" +
-	"\x06grants\x18\x19 \x03(\tR\x06grants\"\x12\n" +
+	"\x06grants\x18\x19 \x03(\tR\x06grants\x12(\n" +
+	"\x10has_old_password\x18\x1e \x01(\bR\x0ehasOldPassword\"\x12\n" +
 	"\x10ListUsersRequest\"G\n" +
 	"\x11ListUsersResponse\x122\n" +
 	"\x05users\x18\x01 \x03(\v2\x1c.pelorus.control.v1.UserInfoR\x05users\";\n" +

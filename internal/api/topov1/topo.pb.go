@@ -2923,7 +2923,10 @@ type Password struct {
 	// sha2_hash is SHA256(SHA256(password)), 32 bytes.
 	Sha2Hash []byte `protobuf:"bytes,3,opt,name=sha2_hash,json=sha2Hash" json:"sha2_hash,omitempty"`
 	// ed25519_key is the public key, 32 bytes.
-	Ed25519Key    []byte `protobuf:"bytes,4,opt,name=ed25519_key,json=ed25519Key" json:"ed25519_key,omitempty"`
+	Ed25519Key []byte `protobuf:"bytes,4,opt,name=ed25519_key,json=ed25519Key" json:"ed25519_key,omitempty"`
+	// old is the password that RETAIN CURRENT PASSWORD has kept, which also logs in. It has the same
+	// plugin, and no old password of its own.
+	Old           *Password `protobuf:"bytes,5,opt,name=old" json:"old,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2982,6 +2985,13 @@ func (x *Password) GetSha2Hash() []byte {
 func (x *Password) GetEd25519Key() []byte {
 	if x != nil {
 		return x.Ed25519Key
+	}
+	return nil
+}
+
+func (x *Password) GetOld() *Password {
+	if x != nil {
+		return x.Old
 	}
 	return nil
 }
@@ -3067,7 +3077,9 @@ type ClientConnection struct {
 	Keyspace *string                `protobuf:"bytes,5,opt,name=keyspace" json:"keyspace,omitempty"`
 	Command  *string                `protobuf:"bytes,6,opt,name=command" json:"command,omitempty"`
 	// seconds is the time since the command started or the connection became idle.
-	Seconds       *int64 `protobuf:"varint,7,opt,name=seconds" json:"seconds,omitempty"`
+	Seconds *int64 `protobuf:"varint,7,opt,name=seconds" json:"seconds,omitempty"`
+	// old_password says that the account's password has changed from the one that the client used.
+	OldPassword   *bool `protobuf:"varint,8,opt,name=old_password,json=oldPassword" json:"old_password,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3149,6 +3161,13 @@ func (x *ClientConnection) GetSeconds() int64 {
 		return *x.Seconds
 	}
 	return 0
+}
+
+func (x *ClientConnection) GetOldPassword() bool {
+	if x != nil && x.OldPassword != nil {
+		return *x.OldPassword
+	}
+	return false
 }
 
 // Lease shows that a primary's agent is alive. The record is attached to an etcd lease and is
@@ -3499,7 +3518,7 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	" \x01(\tR\rreadSplitting\x125\n" +
 	"\x17max_replica_lag_seconds\x18\v \x01(\rR\x14maxReplicaLagSeconds\x12\x1b\n" +
 	"\tgrants_id\x18\f \x01(\x06R\bgrantsId\x12%\n" +
-	"\x0eread_atomicity\x18\r \x01(\tR\rreadAtomicity\"\x8a\x01\n" +
+	"\x0eread_atomicity\x18\r \x01(\tR\rreadAtomicity\"\xb7\x01\n" +
 	"\bPassword\x12\x1f\n" +
 	"\vsalted_hash\x18\x01 \x01(\fR\n" +
 	"saltedHash\x12\x1f\n" +
@@ -3507,14 +3526,15 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"nativeHash\x12\x1b\n" +
 	"\tsha2_hash\x18\x03 \x01(\fR\bsha2Hash\x12\x1f\n" +
 	"\ved25519_key\x18\x04 \x01(\fR\n" +
-	"ed25519Key\"s\n" +
+	"ed25519Key\x12+\n" +
+	"\x03old\x18\x05 \x01(\v2\x19.pelorus.topo.v1.PasswordR\x03old\"s\n" +
 	"\x05Grant\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x1e\n" +
 	"\n" +
 	"privileges\x18\x03 \x03(\tR\n" +
 	"privileges\x12\x18\n" +
-	"\apattern\x18\x04 \x01(\bR\apattern\"\xb4\x01\n" +
+	"\apattern\x18\x04 \x01(\bR\apattern\"\xd7\x01\n" +
 	"\x10ClientConnection\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x18\n" +
 	"\agateway\x18\x02 \x01(\tR\agateway\x12\x12\n" +
@@ -3522,7 +3542,8 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\x04host\x18\x04 \x01(\tR\x04host\x12\x1a\n" +
 	"\bkeyspace\x18\x05 \x01(\tR\bkeyspace\x12\x18\n" +
 	"\acommand\x18\x06 \x01(\tR\acommand\x12\x18\n" +
-	"\aseconds\x18\a \x01(\x03R\aseconds\"\x90\x01\n" +
+	"\aseconds\x18\a \x01(\x03R\aseconds\x12!\n" +
+	"\fold_password\x18\b \x01(\bR\voldPassword\"\x90\x01\n" +
 	"\x05Lease\x12\x14\n" +
 	"\x05alias\x18\x01 \x01(\tR\x05alias\x12\x12\n" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12 \n" +
@@ -3702,13 +3723,14 @@ var file_pelorus_topo_v1_topo_proto_depIdxs = []int32{
 	37, // 46: pelorus.topo.v1.User.accounts:type_name -> pelorus.topo.v1.Account
 	38, // 47: pelorus.topo.v1.Account.password:type_name -> pelorus.topo.v1.Password
 	39, // 48: pelorus.topo.v1.Account.grants:type_name -> pelorus.topo.v1.Grant
-	43, // 49: pelorus.topo.v1.Lease.acquired_at:type_name -> google.protobuf.Timestamp
-	0,  // 50: pelorus.topo.v1.Restore.previous_type:type_name -> pelorus.topo.v1.TabletType
-	51, // [51:51] is the sub-list for method output_type
-	51, // [51:51] is the sub-list for method input_type
-	51, // [51:51] is the sub-list for extension type_name
-	51, // [51:51] is the sub-list for extension extendee
-	0,  // [0:51] is the sub-list for field type_name
+	38, // 49: pelorus.topo.v1.Password.old:type_name -> pelorus.topo.v1.Password
+	43, // 50: pelorus.topo.v1.Lease.acquired_at:type_name -> google.protobuf.Timestamp
+	0,  // 51: pelorus.topo.v1.Restore.previous_type:type_name -> pelorus.topo.v1.TabletType
+	52, // [52:52] is the sub-list for method output_type
+	52, // [52:52] is the sub-list for method input_type
+	52, // [52:52] is the sub-list for extension type_name
+	52, // [52:52] is the sub-list for extension extendee
+	0,  // [0:52] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_topo_v1_topo_proto_init() }

@@ -154,6 +154,16 @@ func isConstant(e parse.Expr) bool {
 // reserved reports whether the connection has session state that outlives transactions.
 func (p *ShardSession) reserved() bool { return p.keepsTables() || len(p.namedLocks) > 0 }
 
+// HoldsNamedLock reports whether the session may hold a lock of GET_LOCK.
+func (b *Backend) HoldsNamedLock() bool {
+	return slices.ContainsFunc(b.Tx.shardSessions, func(p *ShardSession) bool { return len(p.namedLocks) > 0 })
+}
+
+// HasServerState reports whether the session has state on a server that outlives transactions.
+func (b *Backend) HasServerState() bool {
+	return slices.ContainsFunc(b.Tx.shardSessions, (*ShardSession).reserved)
+}
+
 // keepsTables reports whether some of that state belongs to a database.
 func (p *ShardSession) keepsTables() bool { return p.tableLocks || p.tempTables }
 

@@ -53,6 +53,8 @@ type Client struct {
 	command  string // "" when idle
 	text     []byte // of the latest command that had one
 	hasText  bool   // the latest command had one
+
+	oldPassword *atomic.Bool // may be nil
 }
 
 type identity struct{ user, host, database string }
@@ -64,6 +66,7 @@ type Info struct {
 	Command              string        // Sleep, Query, Execute, ...
 	Text                 string        // first 1,024 bytes of the running statement; "" when idle
 	Time                 time.Duration // duration of the statement or idle period, to 100 ms
+	OldPassword          bool          // see WatchPassword
 }
 
 // CommandName returns the name that SHOW PROCESSLIST uses for a protocol command.
@@ -101,6 +104,13 @@ func (c *Client) Session() Session { return c.session }
 func (c *Client) SetIdentity(user, host, database string) {
 	c.mu.Lock()
 	c.identity = identity{user, host, database}
+	c.mu.Unlock()
+}
+
+// WatchPassword names the flag that is set while the client's password is not the current one.
+func (c *Client) WatchPassword(isOld *atomic.Bool) {
+	c.mu.Lock()
+	c.oldPassword = isOld
 	c.mu.Unlock()
 }
 
@@ -156,7 +166,8 @@ func (c *Client) Info() Info {
 	defer c.mu.Unlock()
 	i := Info{
 		ID: c.id, User: c.identity.user, Host: c.identity.host, Database: c.identity.database, Command: "Sleep",
-		Time: time.Duration(c.reg.clock.Load() - c.since.Load()),
+		Time:        time.Duration(c.reg.clock.Load() - c.since.Load()),
+		OldPassword: c.oldPassword != nil && c.oldPassword.Load(),
 	}
 	if c.command != "" {
 		i.Command = c.command

@@ -7,12 +7,12 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
-	"crypto/subtle"
 	"errors"
 	"net/netip"
 	"slices"
 	"sync/atomic"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
@@ -25,6 +25,9 @@ import (
 // Directory is a gateway's copy of the accounts. It is safe for concurrent use. The accounts that
 // it returns are immutable.
 type Directory struct {
+	// OldPasswordLogins is a metric for the caller to register.
+	OldPasswordLogins *prometheus.CounterVec
+
 	maxConnections int
 	decoy          *entry // stands in for unknown users, so that they look like known ones
 	throttle       throttle
@@ -40,49 +43,29 @@ type table struct {
 
 type entry struct {
 	users.Account
-	connections *atomic.Int64           // shared by all versions of the account
-	cached      *atomic.Pointer[[]byte] // wire.HashSHA2 of a salted password, after its first use
+	connections *atomic.Int64 // shared by all versions of the account
+	passwords   *passwords
 }
 
 // NewDirectory returns an empty directory. maxConnections limits the connections of each account
 // that has no limit of its own; 0 means no limit.
 func NewDirectory(maxConnections int) *Directory {
 	d := &Directory{maxConnections: maxConnections}
+	d.OldPasswordLogins = prometheus.NewCounterVec(prometheus.CounterOpts{
+		Name: "pelorus_gateway_old_password_logins_total", Help: "Logins with a retained password.",
+	}, []string{"user"})
 	d.decoy = newEntry(users.Account{Password: &topov1.Password{SaltedHash: wire.HashSalted(rand.Text())}}, nil)
 	d.current.Store(&table{replaced: make(chan struct{})})
 	return d
 }
 
 func newEntry(a users.Account, old *entry) *entry {
-	e := &entry{Account: a, connections: new(atomic.Int64), cached: new(atomic.Pointer[[]byte])}
+	e := &entry{Account: a, connections: new(atomic.Int64), passwords: new(passwords)}
 	if old != nil && old.ID == a.ID {
-		e.connections = old.connections
-		if proto.Equal(old.Password, a.Password) {
-			e.cached = old.cached
-		}
+		e.connections, e.passwords = old.connections, old.passwords
 	}
+	e.passwords = e.passwords.update(a.Passwords())
 	return e
-}
-
-// verifier adds the cache of caching_sha2_password to the account's verifier.
-func (e *entry) verifier() wire.Account {
-	v := e.Verifier()
-	slow := v.Verify
-	if slow == nil {
-		return v
-	}
-	if hash := e.cached.Load(); hash != nil {
-		v.SHA2Hash = *hash
-	}
-	v.Verify = func(password []byte) bool {
-		hash, cached := wire.HashSHA2(string(password)), e.cached.Load()
-		ok := cached != nil && subtle.ConstantTimeCompare(hash, *cached) == 1 || slow(password)
-		if ok {
-			e.cached.Store(&hash)
-		}
-		return ok
-	}
-	return v
 }
 
 // Load replaces the user records, which must not be nil or modified later. Calls must not overlap.
@@ -96,6 +79,9 @@ func (d *Directory) Load(records map[string]*topov1.User) {
 		} else if rec.GetName() == name {
 			for _, a := range users.Accounts(rec) {
 				next.entries[name] = append(next.entries[name], newEntry(a, old.find(a.Name)))
+				if a.Password.GetOld() != nil {
+					d.OldPasswordLogins.WithLabelValues(name) // a rate needs the zero before the first login
+				}
 			}
 		}
 	}

@@ -5,7 +5,11 @@ import (
 	"context"
 	"net"
 	"net/netip"
+	"slices"
+	"sync/atomic"
+	"time"
 
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
@@ -23,6 +27,10 @@ type Login struct {
 	wire    *wire.Login // set once the connection counts against the limit
 	// internal is set if the gateway itself has opened the connection.
 	internal *InternalAddr
+
+	// The results of the latest Check.
+	proved      *password
+	denialDelay time.Duration
 }
 
 // InternalAddr is the remote address of a session that a gateway opens within its own process. It
@@ -49,10 +57,15 @@ func (l *Login) match(user string) *entry {
 func (d *Directory) Begin(remote net.Addr) *Login {
 	l := &Login{dir: d}
 	l.internal, _ = remote.(*InternalAddr)
+	l.SetAddress(remote)
+	return l
+}
+
+// SetAddress replaces the client's address. It must precede Account.
+func (l *Login) SetAddress(remote net.Addr) {
 	if tcp, ok := remote.(*net.TCPAddr); ok {
 		l.addr = tcp.AddrPort().Addr().Unmap()
 	}
-	return l
 }
 
 // Account implements wire.Accounts.
@@ -62,7 +75,7 @@ func (l *Login) Account(user string) (wire.Account, bool) {
 	if l.IsInternal() {
 		return wire.Account{}, true
 	}
-	return cmp.Or(l.entry, l.dir.decoy).verifier(), true
+	return cmp.Or(l.entry, l.dir.decoy).passwords.offer(), true
 }
 
 // Claimed returns the user name that the client sent. ok is false if it sent none.
@@ -73,18 +86,35 @@ func (l *Login) Claimed() (user string, ok bool) {
 	return *l.claimed, true
 }
 
-// Throttle runs check, which compares the password, as soon as earlier failures allow it.
-func (l *Login) Throttle(ctx context.Context, check func() bool) (bool, error) {
+// Check implements wire.ServerConfig.Check. It compares the password as soon as earlier failures
+// allow it, and returns errcode.LoginThrottled if that takes too long.
+func (l *Login) Check(ctx context.Context, proof wire.Proof) (bool, error) {
+	passwords := cmp.Or(l.entry, l.dir.decoy).passwords
+	if l.IsInternal() {
+		l.proved = passwords.valid[0]
+		return l.entry != nil, nil
+	}
 	user, _ := l.Claimed()
-	return l.dir.throttle.run(ctx, l.addr, user, func() bool { return check() && l.entry != nil })
+	v, err := l.dir.throttle.check(ctx, l.addr, user, passwords, proof)
+	l.proved, l.denialDelay = v.proved, v.denialDelay
+	return v.proved != nil && l.entry != nil, err
 }
+
+// DelayDenial implements wire.ServerConfig.BeforeDenial.
+func (l *Login) DelayDenial(ctx context.Context) {
+	_ = retry.Sleep(ctx, l.denialDelay) // a shutdown ends the login anyway
+}
+
+// OldPassword returns the flag that is set while the password of an admitted client is not its
+// account's current one. Any goroutine may read it.
+func (l *Login) OldPassword() *atomic.Bool { return &l.proved.replaced }
 
 // Admit completes a login whose password was correct.
 func (l *Login) Admit(w *wire.Login) error {
 	// The client can delay its response, so the password that it proved may be outdated.
 	l.table = l.dir.current.Load()
 	e := l.match(w.User)
-	if e == nil || l.entry == nil || e.cached != l.entry.cached {
+	if e == nil || !slices.Contains(e.passwords.valid, l.proved) {
 		return errcode.New(errcode.AccountDenied, "'"+w.User+"'", "the account changed during the login")
 	}
 	if err := l.admits(e, w); err != nil {
@@ -96,6 +126,9 @@ func (l *Login) Admit(w *wire.Login) error {
 		return errcode.New(errcode.UserLimit, w.User, "max_user_connections", limit)
 	}
 	l.entry, l.wire = e, w
+	if l.OldPassword().Load() {
+		l.dir.OldPasswordLogins.WithLabelValues(e.Name.User).Inc()
+	}
 	return nil
 }
 

@@ -3,12 +3,14 @@ package logins
 import (
 	"context"
 	"net/netip"
+	"slices"
 	"strings"
 	"sync"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
 const (
@@ -17,13 +19,18 @@ const (
 	minDelay, maxDelay  = 100 * time.Millisecond, time.Second
 	maxWait             = 5 * time.Second // half of the handshake timeout
 	forgetAfter         = 5 * time.Minute
-	maxSources          = 20_000 // about 8 MB
+	maxSources          = 20_000 // at most about 30 MB
+	maxWrongPasswords   = 16     // per address and user
+	maxDenialDelay      = 20 * time.Second
 	maxUserBytes        = 128
 )
 
 // throttle slows down password guessing. It counts failures for each address and user, never for a
 // user alone, so that a client elsewhere cannot lock a user out. The delay precedes the check.
 // Neither parallel connections nor an early disconnect therefore reveal a result sooner.
+//
+// Only a new guess counts as a failure. A client that repeats a wrong password learns nothing, and
+// must not delay the others at its address. See docs/design/users.md.
 type throttle struct {
 	mu      sync.Mutex
 	sources map[sourceKey]*source
@@ -45,9 +52,22 @@ type source struct {
 	lastFailure time.Time
 	notBefore   time.Time
 	succeeded   bool
+	denials     int // failures and repetitions
+	// wrong has the wire.HashSHA2 of passwords that wrongFor has refused, the oldest first.
+	wrong    [][]byte
+	wrongFor *passwords
+	delayed  []time.Time // when the denials of spaceRetries are due
 }
 
-func (t *throttle) run(ctx context.Context, addr netip.Addr, user string, check func() bool) (bool, error) {
+// verdict is the result of a check.
+type verdict struct {
+	proved      *password     // nil if the password is wrong
+	denialDelay time.Duration // how long the client should wait to hear that
+}
+
+func (t *throttle) check(
+	ctx context.Context, addr netip.Addr, user string, ps *passwords, proof wire.Proof,
+) (verdict, error) {
 	ctx, cancel := context.WithTimeout(ctx, maxWait)
 	defer cancel()
 	network := addr
@@ -58,19 +78,22 @@ func (t *throttle) run(ctx context.Context, addr netip.Addr, user string, check 
 	defer t.release(address)
 	pair := t.acquire(sourceKey{addr: network, user: strings.Clone(user[:min(len(user), maxUserBytes)])})
 	defer t.release(pair)
+	if proof.Continues { // the guess has had its turn, and has been counted
+		return t.judge(address, pair, ps, proof), nil
+	}
 	// Attempts of one user from one address take turns, so concurrency does not speed up guessing.
 	select {
 	case pair.turn <- struct{}{}:
 		defer func() { <-pair.turn }()
 	case <-ctx.Done():
-		return false, errcode.New(errcode.LoginThrottled, addr)
+		return verdict{}, errcode.New(errcode.LoginThrottled, addr)
 	}
 	if wait := t.reserve(address, pair); wait >= maxWait || wait > 0 && retry.Sleep(ctx, wait) != nil {
-		return false, errcode.New(errcode.LoginThrottled, addr)
+		return verdict{}, errcode.New(errcode.LoginThrottled, addr)
 	}
-	ok := check()
-	t.record(address, pair, ok)
-	return ok, nil
+	// A repetition waits like a guess. Otherwise an attacker could search at full speed for the
+	// wrong passwords of other clients, which may be right elsewhere.
+	return t.judge(address, pair, ps, proof), nil
 }
 
 // reserve returns how long a check must wait. An address with many failures gets ten checks per
@@ -87,13 +110,81 @@ func (t *throttle) reserve(address, pair *source) time.Duration {
 	return max(wait, time.Until(pair.notBefore))
 }
 
-func (t *throttle) record(address, pair *source, ok bool) {
+// judge compares the password and records the result.
+func (t *throttle) judge(address, pair *source, ps *passwords, proof wire.Proof) (v verdict) {
+	isRepeated := t.isKnownWrong(pair, ps, proof)
+	if !isRepeated {
+		v.proved = ps.find(proof)
+	}
+	isGuess := v.proved == nil && !isRepeated && !ps.isNoGuess(proof)
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if ok {
+	if v.proved != nil {
 		pair.succeeded = true
-		return
+		return v
 	}
+	if proof.IsCleartext() && !isRepeated {
+		pair.rememberWrong(ps, proof.Password)
+	}
+	if !proof.Continues {
+		if pair.denials == 0 {
+			pair.lastFailure = time.Now() // see forgetAfter
+		}
+		pair.denials++
+		if isGuess {
+			countFailure(address, pair)
+		}
+	}
+	// An attacker need not wait for the denial. Its delay only slows the retries of honest clients.
+	switch {
+	case pair.denials <= freeUserFailures:
+	case isGuess && !proof.IsCleartext():
+		// The answer to a challenge differs each time, so every retry will use up a turn.
+		v.denialDelay = pair.spaceRetries()
+	default:
+		v.denialDelay = maxDelay
+	}
+	return v
+}
+
+// spaceRetries returns a denial's delay with which the failing clients together use half of the
+// turns, so that the queue stays short for the others.
+func (s *source) spaceRetries() time.Duration {
+	now := time.Now()
+	s.delayed = slices.DeleteFunc(s.delayed, func(due time.Time) bool { return !due.After(now) })
+	delay := min(time.Duration(len(s.delayed)+1)*2*maxDelay, maxDenialDelay)
+	s.delayed = append(s.delayed, now.Add(delay))
+	return delay
+}
+
+func (t *throttle) isKnownWrong(pair *source, ps *passwords, proof wire.Proof) bool {
+	t.mu.Lock()
+	wrong, wrongFor := pair.wrong, pair.wrongFor
+	t.mu.Unlock()
+	// A password that was wrong may have become the right one.
+	return wrongFor == ps && slices.ContainsFunc(wrong, func(hash []byte) bool {
+		known := wire.Account{SHA2Hash: hash}
+		if proof.IsCleartext() { // unlike Proof.Matches, this also compares an empty password
+			return known.Matches(proof.Password)
+		}
+		return proof.Matches(known)
+	})
+}
+
+// rememberWrong overwrites no element of s.wrong, which isKnownWrong reads without the lock.
+func (s *source) rememberWrong(ps *passwords, password []byte) {
+	if s.wrongFor != ps {
+		s.wrong, s.wrongFor = nil, ps
+	}
+	hash := wire.HashSHA2(string(password))
+	// Several clients can fail with the same password at once.
+	if !slices.ContainsFunc(s.wrong, func(h []byte) bool { return slices.Equal(h, hash) }) {
+		s.wrong = append(s.wrong[max(0, len(s.wrong)+1-maxWrongPasswords):], hash)
+	}
+}
+
+func countFailure(address, pair *source) {
 	now := time.Now()
 	address.failures++
 	address.lastFailure = now
@@ -117,7 +208,7 @@ func (t *throttle) acquire(key sourceKey) *source {
 	}
 	s.refs++
 	if time.Since(s.lastFailure) > forgetAfter {
-		s.failures = 0
+		s.failures, s.denials, s.wrong = 0, 0, nil
 	}
 	return s
 }
@@ -128,7 +219,8 @@ func (t *throttle) release(s *source) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	s.refs--
-	if s.refs == 0 && s.failures == 0 && !s.succeeded {
+	hasHistory := s.failures > 0 || s.denials > 0 || s.succeeded
+	if s.refs == 0 && !hasHistory {
 		delete(t.sources, s.key)
 		return
 	}

@@ -38,6 +38,9 @@ func NewCursors(back *backend.Backend) Cursors { return Cursors{back: back} }
 // Full reports whether the session has reached its cursor limit.
 func (cs *Cursors) Full() bool { return len(cs.open) >= maxCursors }
 
+// AnyOpen reports whether the session has an open cursor.
+func (cs *Cursors) AnyOpen() bool { return len(cs.open) > 0 }
+
 // BeginOpen removes a handle from the connection's cache and assigns it to the cursor that the next
 // execution may open.
 func (cs *Cursors) BeginOpen(c *pool.Conn, st *Statement, id uint32) {

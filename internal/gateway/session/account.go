@@ -3,14 +3,17 @@ package session
 import (
 	"context"
 	"errors"
+	"io"
 	"net"
 	"os"
+	"syscall"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/base/audit"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/logins"
+	"github.com/pelorusdb/pelorus/internal/gateway/proxied"
 	"github.com/pelorusdb/pelorus/internal/gateway/variables"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -23,12 +26,38 @@ func (sh *Shared) loginConfig(ctx context.Context, auth *logins.Login) *wire.Ser
 	cfg := *sh.Server
 	cfg.Auth = auth
 	cfg.RequireTLS = cfg.RequireTLS && !auth.IsInternal()
-	cfg.Throttle = func(check func() bool) (bool, error) {
-		ok, err := auth.Throttle(ctx, check)
+	cfg.Check = func(proof wire.Proof) (bool, error) {
+		ok, err := auth.Check(ctx, proof)
 		return ok, sh.accountError(err)
 	}
+	cfg.BeforeDenial = func() { auth.DelayDenial(ctx) }
 	cfg.Admit = func(l *wire.Login) error { return sh.accountError(sh.admit(auth, l)) }
 	return &cfg
+}
+
+// handshakeConfig is loginConfig for the first login on nc.
+func (sh *Shared) handshakeConfig(ctx context.Context, auth *logins.Login, nc net.Conn) *wire.ServerConfig {
+	cfg := sh.loginConfig(ctx, auth)
+	balanced, ok := nc.(*proxied.Conn)
+	if !ok {
+		return cfg
+	}
+	// The greeting comes first, because some balancers send the header only with the client's first
+	// bytes. A client without a header then also gets an error at once, instead of waiting.
+	cfg.AfterGreeting = func() error {
+		err := balanced.ReadHeader()
+		if err != nil && !isHangUp(err) {
+			return sh.accountError(errcode.New(errcode.BadProxyHeader, nc.RemoteAddr().String(), err.Error()))
+		}
+		auth.SetAddress(nc.RemoteAddr())
+		return err
+	}
+	return cfg
+}
+
+// isHangUp reports whether err means that the peer has closed or reset the connection.
+func isHangUp(err error) bool {
+	return errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
 }
 
 // admit checks everything about a login but the password.
@@ -80,6 +109,9 @@ func (sh *Shared) auditLogin(auth *logins.Login, remote net.Addr, login *wire.Lo
 		e.Result, e.Detail = audit.Denied, err.Error()
 	} else {
 		e.Actor, e.Object = actorName(auth.Admitted().Name), login.Database
+		if auth.OldPassword().Load() {
+			e.Detail = "old password"
+		}
 	}
 	sh.Audit.Record(e)
 }

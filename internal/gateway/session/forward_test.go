@@ -131,7 +131,7 @@ func fakeServer(t testing.TB) string {
 func greet(nc net.Conn, id uint32) (*wire.Conn, *wire.Login, error) {
 	cfg := fakeConfig("9.7.4")
 	// The gateway logs in with the derived passwords of its users' server accounts.
-	cfg.Throttle = func(func() bool) (bool, error) { return true, nil }
+	cfg.Check = func(wire.Proof) (bool, error) { return true, nil }
 	login, c, err := wire.ServerHandshake(wire.NewConn(nc, 0), id, cfg)
 	return c, login, err
 }

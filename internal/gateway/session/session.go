@@ -66,6 +66,7 @@ type Limits struct {
 	WriteTimeout time.Duration // disconnects a client that does not read
 
 	IdleTransaction time.Duration // disconnects a client that is idle in a transaction; 0 disables it
+	ConnectionAge   time.Duration // ends an older connection at a safe point; 0 disables it
 }
 
 // Shared is the state shared by all sessions of a gateway. All fields are safe for concurrent use.
@@ -240,11 +241,11 @@ func Serve(ctx, acceptCtx context.Context, nc net.Conn, sh *Shared) {
 	log := sh.Log.With("conn", id)
 	auth := sh.Accounts.Begin(nc.RemoteAddr())
 	defer auth.Close()
-	login, wc2, err := wire.ServerHandshake(wc, id, sh.loginConfig(acceptCtx, auth))
+	login, wc2, err := wire.ServerHandshake(wc, id, sh.handshakeConfig(acceptCtx, auth, nc))
 	sh.auditLogin(auth, nc.RemoteAddr(), login, err)
 	if err != nil {
 		// A load balancer's health check connects and leaves without a word.
-		if !errors.Is(err, io.EOF) {
+		if !isHangUp(err) {
 			log.Info("login failed", "remote", nc.RemoteAddr(), "error", err)
 		}
 		_ = nc.Close()
@@ -260,7 +261,7 @@ func Serve(ctx, acceptCtx context.Context, nc net.Conn, sh *Shared) {
 	ctx, payer := sh.chargeWrites(ctx)
 	s := &Session{
 		shared: sh, id: id, log: log, ctx: ctx,
-		conn: connection{socket: nc},
+		conn: connection{socket: nc, drain: drainer{expires: expiryAfter(sh.Limits.ConnectionAge)}},
 		user: user{login: login, auth: auth, host: host, payer: payer},
 		back: backend.New(ctx, sh.Backend, id, sh.Scopes.Intern(route.Scope{})),
 	}
@@ -325,6 +326,7 @@ func (s *Session) applyLogin(login *wire.Login) error {
 	s.conn.multiStatements = s.resp.Caps&wire.ClientMultiStatements != 0
 	s.conn.queryAttributes = s.resp.Caps&wire.ClientQueryAttributes != 0
 	s.user.account = s.user.auth.Admitted()
+	s.client.WatchPassword(s.user.auth.OldPassword())
 	s.applyAccount()
 	s.reset()
 	defer s.publishIdentity()

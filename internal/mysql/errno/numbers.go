@@ -240,7 +240,10 @@ const (
 	IndexValueOutOfRange    = 3752  // ER_WARN_DATA_OUT_OF_RANGE_FUNCTIONAL_INDEX
 	CheckViolated           = 3819  // ER_CHECK_CONSTRAINT_VIOLATED
 	CannotConvertString     = 3854  // ER_CANNOT_CONVERT_STRING
+	RetainedPasswordEmpty   = 3878  // ER_SECOND_PASSWORD_CANNOT_BE_EMPTY
 	WrongCurrentPassword    = 3891  // ER_INCORRECT_CURRENT_PASSWORD
+	RetainWithOtherPlugin   = 3894  // ER_PASSWORD_CANNOT_BE_RETAINED_ON_PLUGIN_CHANGE
+	RetainWithoutPassword   = 3895  // ER_CURRENT_PASSWORD_CANNOT_BE_RETAINED
 	IndexInvalidJSON        = 3903  // ER_INVALID_JSON_VALUE_FOR_FUNC_INDEX
 	IndexTooManyValues      = 3905  // ER_EXCEEDED_MV_KEYS_NUM
 	IndexValuesTooLarge     = 3906  // ER_EXCEEDED_MV_KEYS_SPACE

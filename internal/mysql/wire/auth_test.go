@@ -29,3 +29,21 @@ func TestSHA2TerminatedNonce(t *testing.T) {
 		t.Error("a scramble for another nonce was accepted")
 	}
 }
+
+// TestOneGuessPerExchange checks that the password of a full authentication counts only if the
+// scramble was computed from it.
+func TestOneGuessPerExchange(t *testing.T) {
+	account := &Account{Verify: func(password []byte) bool { return string(password) == "right" }}
+	nonce := newNonce(scrambleLen)
+	for _, scrambled := range []string{"right", "other"} {
+		for _, wasCached := range []bool{false, true} {
+			x := authExchange{
+				cfg: new(ServerConfig), hasChecked: wasCached,
+				scramble: &Proof{Plugin: PluginSHA2, Nonce: nonce, Response: ScrambleSHA2(scrambled, nonce)},
+			}
+			if ok, err := x.checkPassword(account, []byte("right")); err != nil || ok != (scrambled == "right") {
+				t.Errorf("after a scramble of %q, cached %v: %v, %v", scrambled, wasCached, ok, err)
+			}
+		}
+	}
+}

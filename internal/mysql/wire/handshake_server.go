@@ -41,9 +41,15 @@ type ServerConfig struct {
 	// can reject the login, for example for an unknown database or too many connections. A
 	// *MySQLError is sent to the client unchanged.
 	Admit func(*Login) error
-	// Throttle, if set, runs the one check of the password that decides a login. It may delay the
-	// check, or reject the login as Admit does.
-	Throttle func(check func() bool) (bool, error)
+	// Check, if set, judges each proof of a password, and the account from Auth only selects the
+	// plugin. It may wait, or reject the login as Admit does. One exchange tests only one password.
+	Check func(Proof) (bool, error)
+	// BeforeDenial, if set, runs before a client learns that its password is wrong. It may wait
+	// beyond HandshakeTimeout.
+	BeforeDenial func()
+	// AfterGreeting, if set, can consume bytes from the socket that precede the client's first
+	// packet. It may reject the client as Admit does.
+	AfterGreeting func() error
 	// HandshakeTimeout limits the whole handshake; 0 means 10 s.
 	HandshakeTimeout time.Duration
 }
@@ -154,6 +160,13 @@ func handshake(c *Conn, connID uint32, cfg *ServerConfig) (*Login, *Conn, error)
 	if err := c.send(greeting); err != nil {
 		return nil, c, err
 	}
+	if cfg.AfterGreeting != nil {
+		if err := cfg.AfterGreeting(); err != nil {
+			c.SetSeq(2)                     // the client takes the error for the answer to its first packet
+			_ = c.refuse(asMySQLError(err)) // the client may have disconnected
+			return nil, c, err
+		}
+	}
 	payload, err := c.ReadPacket()
 	if err != nil {
 		return nil, c, badHandshake(c, err)
@@ -234,7 +247,10 @@ type authExchange struct {
 	response []byte
 	offered  string // the client plugin that produced response
 	stale    bool   // response was computed from a previously used nonce
-	failed   bool   // a check of the password has failed
+
+	// scramble precedes the full authentication of a salted password.
+	scramble   *Proof
+	hasChecked bool // a proof has been judged
 }
 
 // run verifies the client and sends the last packet.
@@ -264,6 +280,11 @@ func (x *authExchange) run() error {
 	}
 	// An unknown user gets the same error as a wrong password.
 	if !ok || !known {
+		if x.cfg.BeforeDenial != nil {
+			x.cfg.BeforeDenial()
+			// If this fails, the write fails too.
+			_ = x.c.NetConn().SetWriteDeadline(time.Now().Add(defaultHandshakeTimeout))
+		}
 		return x.c.refuse(x.denied())
 	}
 	if x.cfg.Admit != nil {
@@ -348,39 +369,56 @@ func (x *authExchange) emptyResponse() bool {
 
 // verify reports whether the response proves that the client knows the password.
 func (x *authExchange) verify(a *Account, plugin string) (bool, error) {
-	if x.emptyResponse() || a.empty() {
-		return x.check(func() bool { return x.emptyResponse() && a.empty() })
+	if x.emptyResponse() {
+		return x.check(a, Proof{})
 	}
-	switch plugin {
-	case PluginNative:
-		return x.check(func() bool { return checkNative(x.response, x.nonce, a.NativeHash) })
-	case PluginEd25519:
-		return x.check(func() bool { return checkEd25519(x.response, x.nonce, a.Ed25519Key) })
-	case PluginSHA2:
-		// Without this hash, the scramble cannot be checked, but the password itself can.
-		if len(a.SHA2Hash) == 0 {
-			return x.fullAuth(a)
-		}
-		ok, err := x.check(func() bool { return checkSHA2(x.response, x.nonce, a.SHA2Hash) })
-		if !ok && err == nil && a.Verify != nil {
-			return x.fullAuth(a) // it fails too, but does not reveal that the password was cached
-		}
-		if !ok {
-			return false, err
-		}
+	proof := Proof{Plugin: plugin, Nonce: x.nonce, Response: x.response}
+	if plugin != PluginSHA2 || a.empty() {
+		return x.check(a, proof)
+	}
+	if a.Verify != nil {
+		x.scramble = &proof
+	}
+	// Without this hash, the scramble cannot be checked, but the password itself can.
+	if len(a.SHA2Hash) == 0 {
+		return x.fullAuth(a)
+	}
+	switch ok, err := x.check(a, proof); {
+	case err != nil:
+		return false, err
+	case ok:
 		return true, x.c.send([]byte{packetMore, sha2FastAuthOK})
+	case a.Verify == nil:
+		return false, nil
 	}
-	return false, nil
+	// The account may have a second password that is not cached yet. Going on also hides whether
+	// any password was cached.
+	return x.fullAuth(a)
 }
 
-// check runs a comparison of the password. Only the first one of an exchange can succeed.
-func (x *authExchange) check(compare func() bool) (ok bool, err error) {
-	if x.failed || x.cfg.Throttle == nil {
-		ok = compare() && !x.failed
-	} else if ok, err = x.cfg.Throttle(compare); err != nil {
+// checkPassword judges the password of a full authentication.
+func (x *authExchange) checkPassword(a *Account, password []byte) (bool, error) {
+	if x.scramble == nil || x.scramble.Matches(Account{SHA2Hash: HashSHA2(string(password))}) {
+		return x.check(a, Proof{Password: password, Continues: x.hasChecked})
+	}
+	// Another password than that of the scramble would be a second guess for the price of one.
+	if x.hasChecked {
+		return false, nil
+	}
+	_, err := x.check(a, *x.scramble) // it counts the same whether or not a password was cached
+	return false, err
+}
+
+// check judges one proof.
+func (x *authExchange) check(a *Account, p Proof) (bool, error) {
+	x.hasChecked = true
+	if x.cfg.Check == nil {
+		return p.Matches(*a), nil
+	}
+	ok, err := x.cfg.Check(p)
+	if err != nil {
 		return false, x.c.refuse(asMySQLError(err))
 	}
-	x.failed = !ok
 	return ok, nil
 }
 
@@ -398,7 +436,7 @@ func (x *authExchange) fullAuth(a *Account) (bool, error) {
 		if n == 0 || x.response[n-1] != 0 {
 			return false, nil
 		}
-		return x.check(func() bool { return a.Matches(x.response[:n-1]) })
+		return x.checkPassword(a, x.response[:n-1])
 	}
 	if x.cfg.RSAKey == nil {
 		return false, nil
@@ -419,7 +457,7 @@ func (x *authExchange) fullAuth(a *Account) (bool, error) {
 	if err != nil || len(plain) == 0 || plain[len(plain)-1] != 0 {
 		return false, nil // treat a decryption failure as a wrong password
 	}
-	return x.check(func() bool { return a.Matches(plain[:len(plain)-1]) })
+	return x.checkPassword(a, plain[:len(plain)-1])
 }
 
 func (x *authExchange) denied() *MySQLError {

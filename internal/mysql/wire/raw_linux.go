@@ -40,6 +40,8 @@ func (s *rawSocket) init(c *Conn, nc net.Conn) {
 	switch t := nc.(type) {
 	case *net.TCPConn:
 		sc = t
+	case interface{ Socket() *net.TCPConn }: // a wrapper that leaves the bytes alone
+		sc = t.Socket()
 	case *net.UnixConn:
 		sc = t
 	default:

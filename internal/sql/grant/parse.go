@@ -57,9 +57,8 @@ func (p *parser) unsupported(what string) { p.stop(errcode.New(errcode.AccountMa
 // unsupportedClauses are valid on a server.
 var unsupportedClauses = []string{
 	"DEFAULT ROLE", "PASSWORD EXPIRE", "PASSWORD HISTORY", "PASSWORD REUSE", "PASSWORD REQUIRE",
-	"FAILED_LOGIN_ATTEMPTS", "PASSWORD_LOCK_TIME", "COMMENT", "ATTRIBUTE", "RETAIN CURRENT PASSWORD",
-	"DISCARD OLD PASSWORD", "RANDOM PASSWORD", "TO RANDOM", "AND IDENTIFIED", "CIPHER", "ISSUER", "SUBJECT", "USING",
-	"AS", "OR",
+	"FAILED_LOGIN_ATTEMPTS", "PASSWORD_LOCK_TIME", "COMMENT", "ATTRIBUTE", "RANDOM PASSWORD", "TO RANDOM",
+	"AND IDENTIFIED", "CIPHER", "ISSUER", "SUBJECT", "USING", "AS", "OR",
 }
 
 func (p *parser) fail(want string) {
@@ -182,7 +181,7 @@ func (p *parser) statement() {
 	case p.accept("ALTER USER"):
 		st.Verb = VerbAlter
 		st.Lenient = p.accept("IF EXISTS")
-		p.targets(p.identified)
+		p.targets(p.passwordChange)
 		p.options()
 	case p.accept("DROP USER"):
 		st.Verb = VerbDrop
@@ -246,6 +245,17 @@ func (p *parser) setPassword() {
 		}
 	}
 	p.replace(c)
+	c.Retain = p.accept("RETAIN CURRENT PASSWORD")
+}
+
+// passwordChange parses what follows an account's name in ALTER USER.
+func (p *parser) passwordChange(t *Target) {
+	p.identified(t)
+	if t.Credential != nil {
+		t.Credential.Retain = p.accept("RETAIN CURRENT PASSWORD")
+	} else {
+		t.DiscardOld = p.accept("DISCARD OLD PASSWORD")
+	}
 }
 
 // passwordCall parses MariaDB's PASSWORD('text') if it comes next.

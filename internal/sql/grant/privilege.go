@@ -37,6 +37,7 @@ const (
 	ReplicationSlave  // read a keyspace's merged binlog
 	ReplicationClient // see its position and files
 	Reload            // run FLUSH TABLES WITH READ LOCK on a keyspace with a merged binlog
+	PasswordAdmin     // retain and discard the old password of one's own account
 	GrantOption       // pass on the other privileges that the account holds on the object
 )
 
@@ -54,7 +55,8 @@ const (
 	// covers all databases of that keyspace, so ALL PRIVILEGES on the database does not include it.
 	KeyspaceLevel = Replication | Reload
 	// GlobalLevel is ALL PRIVILEGES on *.*.
-	GlobalLevel = DatabaseLevel | Process | CreateUser | ConnectionAdmin | VSchemaAdmin | ShardAdmin | KeyspaceLevel
+	GlobalLevel = DatabaseLevel | Process | CreateUser | ConnectionAdmin | VSchemaAdmin | ShardAdmin | KeyspaceLevel |
+		PasswordAdmin
 	// Reading is what a read-only user holds. It lacks Execute because a routine can write.
 	Reading = Select | ShowView
 )
@@ -63,7 +65,7 @@ var privilegeNames = []string{
 	"SELECT", "INSERT", "UPDATE", "DELETE", "CREATE", "DROP", "PROCESS", "REFERENCES", "INDEX", "ALTER",
 	"CREATE TEMPORARY TABLES", "LOCK TABLES", "EXECUTE", "CREATE VIEW", "SHOW VIEW", "CREATE ROUTINE",
 	"ALTER ROUTINE", "CREATE USER", "EVENT", "TRIGGER", "CONNECTION_ADMIN", "VSCHEMA_ADMIN", "SHARD_ADMIN",
-	"REPLICATION SLAVE", "REPLICATION CLIENT", "RELOAD", "GRANT OPTION",
+	"REPLICATION SLAVE", "REPLICATION CLIENT", "RELOAD", "APPLICATION_PASSWORD_ADMIN", "GRANT OPTION",
 }
 
 // Named returns the privilege with an upper-case SQL name, or 0 if there is none.

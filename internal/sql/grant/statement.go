@@ -45,6 +45,7 @@ type Target struct {
 	Name       Name
 	NewName    Name        // for RENAME USER
 	Credential *Credential // nil if the password stays
+	DiscardOld bool        // DISCARD OLD PASSWORD
 }
 
 // Credential is an IDENTIFIED clause.
@@ -53,6 +54,7 @@ type Credential struct {
 	Secret  string // the password, or its hash if Hashed is set
 	Hashed  bool
 	Current *string // the REPLACE clause
+	Retain  bool    // RETAIN CURRENT PASSWORD
 }
 
 // Options are the account properties that a statement sets. A nil field is unchanged.
@@ -133,6 +135,10 @@ func (st *Statement) Summary(t Target) string {
 		return "TO " + t.NewName.String()
 	case t.Credential != nil && t.Credential.Secret == "":
 		return strings.TrimSpace("IDENTIFIED BY '' " + st.Options.String())
+	case t.DiscardOld:
+		return strings.TrimSpace("DISCARD OLD PASSWORD " + st.Options.String())
+	case t.Credential != nil && t.Credential.Retain:
+		return strings.TrimSpace("IDENTIFIED BY <secret> RETAIN CURRENT PASSWORD " + st.Options.String())
 	case t.Credential != nil:
 		return strings.TrimSpace("IDENTIFIED BY <secret> " + st.Options.String())
 	}

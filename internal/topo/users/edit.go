@@ -62,8 +62,14 @@ func (e *Edit) Authorize(actor *Account, st *grant.Statement) error {
 	onlySelf := len(st.Targets) == 1 && t.Name == actor.Name
 	// Options and the plugin are restrictions that an administrator has set.
 	altersPassword := st.Verb == grant.VerbAlter && t.Credential != nil && t.Credential.Plugin == ""
-	onlyPassword := st.Options == (grant.Options{}) && (st.Verb == grant.VerbSetPassword || altersPassword)
+	changesPassword := st.Verb == grant.VerbSetPassword || altersPassword || t.DiscardOld
+	onlyPassword := changesPassword && st.Options == (grant.Options{})
 	if onlySelf && onlyPassword {
+		// With a second password, an intruder could keep an account without its owner noticing.
+		changesOld := t.DiscardOld || t.Credential.Retain
+		if changesOld && actor.Grants.Global()&(grant.CreateUser|grant.PasswordAdmin) == 0 {
+			return errcode.New(errcode.PrivilegeNeeded, "CREATE USER or APPLICATION_PASSWORD_ADMIN")
+		}
 		return nil
 	}
 	if !actor.Grants.Global().Has(grant.CreateUser) {
@@ -102,7 +108,7 @@ func (e *Edit) Apply(st *grant.Statement) error {
 		case st.Verb == grant.VerbRevokeAll:
 			a.Grants = nil
 		default:
-			err = a.alter(t.Credential, st.Options)
+			err = a.alter(t, st.Options)
 		}
 		if err != nil {
 			return err
@@ -137,7 +143,7 @@ func (e *Edit) create(st *grant.Statement, t grant.Target) error {
 		e.remove(t.Name)
 	}
 	a := Account{Name: t.Name}
-	if err := a.alter(t.Credential, st.Options); err != nil {
+	if err := a.alter(t, st.Options); err != nil {
 		return err
 	}
 	err := e.add(st.Verb, a)
@@ -177,7 +183,7 @@ func (e *Edit) remove(name grant.Name) {
 	e.Accounts[name.User] = slices.DeleteFunc(e.Accounts[name.User], func(a Account) bool { return a.Name == name })
 }
 
-func (a *Account) alter(c *grant.Credential, o grant.Options) error {
+func (a *Account) alter(t grant.Target, o grant.Options) error {
 	if o.Require != nil {
 		a.Require = *o.Require
 	}
@@ -187,8 +193,11 @@ func (a *Account) alter(c *grant.Credential, o grant.Options) error {
 	if o.MaxConnections != nil {
 		a.MaxConnections = *o.MaxConnections
 	}
-	if c != nil {
-		return a.setPassword(c)
+	if t.DiscardOld {
+		a.Password = withoutOld(a.Password)
+	}
+	if t.Credential != nil {
+		return a.changePassword(t.Credential)
 	}
 	return nil
 }

@@ -8,6 +8,8 @@ import (
 	"fmt"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -28,8 +30,8 @@ func (a *Account) Plugin() string {
 	return wire.PluginSHA2
 }
 
-// Verifier returns what checks the account's password. A password in an unknown format matches
-// nothing.
+// Verifier returns what checks the account's current password. A password in an unknown format
+// matches nothing.
 func (a *Account) Verifier() wire.Account {
 	p := a.Password
 	if p == nil || a.Unsalted() {
@@ -39,6 +41,47 @@ func (a *Account) Verifier() wire.Account {
 		Plugin: wire.PluginSHA2,
 		Verify: func(password []byte) bool { return wire.CheckSalted(p.GetSaltedHash(), password) },
 	}
+}
+
+// Passwords returns the current password, which is nil if it is empty, and then any old one.
+func (a *Account) Passwords() []*topov1.Password {
+	if old := a.Password.GetOld(); old != nil {
+		return []*topov1.Password{withoutOld(a.Password), old}
+	}
+	return []*topov1.Password{a.Password}
+}
+
+func withoutOld(p *topov1.Password) *topov1.Password {
+	if p.GetOld() == nil {
+		return p
+	}
+	p = proto.CloneOf(p)
+	p.Old = nil
+	return p
+}
+
+// changePassword sets the password, and decides by MySQL's rules which old one stays valid.
+func (a *Account) changePassword(c *grant.Credential) error {
+	before := *a
+	if err := a.setPassword(c); err != nil {
+		return err
+	}
+	samePlugin := c.Plugin == "" || c.Plugin == before.Plugin()
+	switch {
+	case !c.Retain:
+		if samePlugin && a.Password != nil {
+			a.Password.Old = before.Password.GetOld()
+		}
+	case before.Password == nil:
+		return errcode.New(errcode.NothingToRetain, a.Name)
+	case !samePlugin:
+		return errcode.New(errcode.RetainOtherPlugin, a.Name)
+	case a.Password == nil:
+		return errcode.New(errcode.RetainBesideEmpty, a.Name)
+	default:
+		a.Password.Old = withoutOld(before.Password)
+	}
+	return nil
 }
 
 func (a *Account) setPassword(c *grant.Credential) error {

@@ -43,6 +43,10 @@ func Accounts(rec *topov1.User) []Account {
 				}
 			}
 		}
+		// CREATE USER allows all that this privilege does, so administrators always have it.
+		if grants.Global().Has(grant.GlobalLevel &^ grant.PasswordAdmin) {
+			grants[grant.Object{}] |= grant.PasswordAdmin
+		}
 		accounts = append(accounts, Account{
 			Name: grant.Name{User: rec.GetName(), Host: a.GetHost()}, ID: a.GetId(),
 			Password: a.GetPassword(), Grants: grants, GrantsID: a.GetGrantsId(),

@@ -150,7 +150,7 @@ func (s *simulator) acceptSessions(l net.Listener, tab *tablet) {
 		Caps: wire.ClientMySQL | wire.ClientLongFlag | wire.ClientTransactions | wire.ClientMultiResults |
 			wire.ClientConnectWithDB | wire.ClientFoundRows | wire.ClientDeprecateEOF | wire.ClientSessionTrack,
 		// This accepts a login without checking its password.
-		Throttle: func(func() bool) (bool, error) { return true, nil },
+		Check: func(wire.Proof) (bool, error) { return true, nil },
 	}
 	for id := uint32(1); ; id++ {
 		socket, err := l.Accept()
