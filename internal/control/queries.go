@@ -30,7 +30,11 @@ func (s queryService) rules(ctx context.Context) ([]*topov1.QueryRule, error) {
 	ctx, cancel := s.Topo.WithTimeout(ctx, topoTimeout, topoRequests)
 	defer cancel()
 	rules, _, err := s.Topo.QueryRules(ctx)
-	return rules, err
+	if err != nil {
+		return nil, err
+	}
+	blocks, err := insight.CrashRules(ctx, s.Topo)
+	return append(rules, blocks...), err
 }
 
 // ListDigests implements the API.
@@ -116,6 +120,7 @@ func (s queryService) SetQueryRule(
 ) (*connect.Response[controlv1.SetQueryRuleResponse], error) {
 	rule := req.Msg.GetRule()
 	if rule != nil {
+		rule.Crash = nil // an operator's copy of a block is an ordinary rule
 		rule.UpdatedBy = req.Msg.By
 		rule.UpdatedAt = timestamppb.Now()
 	}
@@ -154,7 +159,7 @@ func (s queryService) DeleteQueryRule(
 	ctx context.Context, req *connect.Request[controlv1.DeleteQueryRuleRequest],
 ) (*connect.Response[controlv1.DeleteQueryRuleResponse], error) {
 	warnings, err := s.changeRules(ctx, func(ctx context.Context) error {
-		return s.Topo.DeleteQueryRule(ctx, req.Msg.GetName())
+		return insight.DeleteRule(ctx, s.Topo, req.Msg.GetName())
 	})
 	return respond(&controlv1.DeleteQueryRuleResponse{Warnings: warnings}, err)
 }

@@ -4,6 +4,8 @@ import "github.com/pelorusdb/pelorus/internal/mysql/errno"
 
 // Query statistics and query rules.
 const (
+	CrashSuspected    Code = 1320 // address, digest
+	CrashBlocked      Code = 1321 // rule, digest, time, crashes
 	QueryBlocked      Code = 1540 // rule
 	QueryThrottled    Code = 1541 // rule, limit
 	BadQueryRequest   Code = 1542 // detail
@@ -19,6 +21,20 @@ const (
 
 func queryErrors() []Info {
 	return []Info{
+		{Code: CrashSuspected, Errno: errno.ServerUnavailable, RPC: Unavailable,
+			Text: "the server at %s failed while it ran this statement (digest %s), which may be the cause and " +
+				"was not sent to another server",
+			Args: []string{"address", "digest"},
+			Cause: "The statement's digest has succeeded fewer than three times on this gateway, or the statement " +
+				"was running when two servers failed in a row.",
+			Hint: "Check the server's error log for the statement. If it was not the cause, retry it."},
+		{Code: CrashBlocked, Errno: errno.CommandNotAllowed, RPC: FailedPrecondition,
+			Text: "query rule %s blocks this statement (digest %s) until %s, because it was running at %d " +
+				"server crashes",
+			Args:  []string{"rule", "digest", "time", "crashes"},
+			Cause: "Gateways block a statement that keeps crashing servers, for its user and database.",
+			Hint: "Find the crash in the servers' error logs, and change the statement or upgrade the servers. " +
+				"`pelorus queries rule delete` lifts the block."},
 		{Code: QueryBlocked, Errno: errno.CommandNotAllowed, RPC: FailedPrecondition,
 			Text: "query rule %s blocks this statement", Args: []string{"rule"},
 			Cause: "An operator has blocked the statement's digest or its user.",

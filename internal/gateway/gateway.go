@@ -32,6 +32,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/budget"
 	"github.com/pelorusdb/pelorus/internal/gateway/clients"
 	"github.com/pelorusdb/pelorus/internal/gateway/clock"
+	"github.com/pelorusdb/pelorus/internal/gateway/crashguard"
 	"github.com/pelorusdb/pelorus/internal/gateway/deadlock"
 	"github.com/pelorusdb/pelorus/internal/gateway/digests"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
@@ -121,6 +122,7 @@ func newGateway(cfg Config, creds credentials.Credentials, t *topo.Topo, log *sl
 		digests:  digests.New(digests.Config{MaxDigests: cfg.MaxDigests, SlowTime: cfg.SlowQueryTime, Log: log}, reg),
 		hotKeys:  hotkeys.New(),
 		hotRows:  hotrows.New(),
+		crashes:  crashguard.New(crashguard.Config{Topo: t, Secret: creds.App.Secret, Log: log}),
 		accounts: logins.NewDirectory(cfg.MaxUserConnections),
 		memory:   budget.New(int64(cfg.memory()/2), memoryWaitTimeout),
 		buffer:   route.NewBufferLimiter(cfg.BufferStatements, cfg.BufferBytes),
@@ -156,6 +158,7 @@ type gateway struct {
 	insightKey     string // see package insight
 	undoSessions   undoSessions
 	rehearsals     mirror.Service
+	crashes        *crashguard.Guard
 	digests        *digests.Recorder
 	hotKeys        *hotkeys.Tracker
 	hotRows        *hotrows.Queues
@@ -218,6 +221,7 @@ func (g *gateway) run(ctx context.Context) error {
 		g.log.Warn("cannot read the query rules; serving without them until etcd responds", "error", err)
 	}
 	wg.Go(func() { g.watchRules(workCtx) })
+	wg.Go(func() { g.crashes.Run(workCtx) })
 	wg.Go(func() { g.rehearsals.Run(workCtx, g.mirrorConfig()) })
 	wg.Go(func() { g.digests.Run(workCtx) })
 	wg.Go(func() { g.hotKeys.Run(workCtx) })
@@ -427,6 +431,7 @@ func (g *gateway) initShared(ctx context.Context) error {
 			MaxRedoBytes: 24 << 20, FindAccount: g.accounts.Find, AccountWait: g.cfg.PoolWait,
 			MarkerKey:     marker.Following(g.creds.App.Secret),
 			ReloadCatalog: g.schemas.Reload,
+			Crashes:       g.crashes,
 			Replicas:      replicaread.NewMonitor(g.targets, g.reg),
 			Fence: planfence.New(planfence.Config{
 				Targets: g.targets, Reload: g.schemas.Reload, ReloadTables: g.schemas.ReloadTables,

@@ -49,10 +49,11 @@ func (g *gateway) reloadRules(ctx context.Context) error {
 	ctx, cancel := g.topo.WithTimeout(ctx, rulesTimeout, 2)
 	defer cancel()
 	records, _, err := g.topo.QueryRules(ctx)
-	if err == nil {
-		g.rules.Load(records, g.log)
+	if err != nil {
+		return err
 	}
-	return err
+	g.rules.Load(records, g.log)
+	return g.crashes.Sync(ctx)
 }
 
 // httpAddress returns the address at which peers reach the HTTP port. If the port listens on all
@@ -167,7 +168,7 @@ func (s insightService) GetSlowQueries(
 func (s insightService) GetRuleCounts(
 	context.Context, *rpc.Request[gatewayv1.GetRuleCountsRequest],
 ) (*rpc.Response[gatewayv1.GetRuleCountsResponse], error) {
-	list := s.g.rules.Status()
+	list := append(s.g.rules.Status(), s.g.crashes.Status()...)
 	for _, st := range list {
 		if id, err := insight.ParseDigest(st.GetRule().GetDigest()); err == nil {
 			if sample, ok := s.g.digests.Sample(id, ""); ok {

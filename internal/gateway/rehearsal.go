@@ -7,6 +7,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/clients"
+	"github.com/pelorusdb/pelorus/internal/gateway/crashguard"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/gather"
 	"github.com/pelorusdb/pelorus/internal/gateway/mirror"
@@ -55,6 +56,8 @@ func (g *gateway) newRehearsalShared(targets *discovery.Watcher, shadow *rewrite
 			}, prometheus.NewRegistry()),
 			Memory: back.Memory, MariaDB: back.MariaDB, Log: g.log, FindAccount: back.FindAccount,
 			AccountWait: back.AccountWait, ReloadCatalog: back.ReloadCatalog, MarkerKey: back.MarkerKey,
+			// A crash in a rehearsal must not block the clients' statement.
+			Crashes: crashguard.New(crashguard.Config{Secret: g.creds.App.Secret, Log: g.log}),
 		},
 		Targets: targets, Plans: plancache.New(), Scopes: real.Scopes, Variables: real.Variables,
 		Clients: clients.New(), Accounts: real.Accounts, Limits: real.Limits,

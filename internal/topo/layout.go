@@ -28,6 +28,10 @@ const DigestHistoryRange = "digest_history/"
 // of the bus, where gateways may write keys that expire.
 const DigestBacklogsRange = BusPrefix + "digests/"
 
+// StrikesRange holds the statements that were running when servers crashed; see package blame. It
+// is part of the bus for the same reason.
+const StrikesRange = BusPrefix + "crashes/"
+
 // RehearsalsRange holds the records and reports of package rehearsal. They describe copies that a
 // restored cluster would not have, so nothing copies them.
 const RehearsalsRange = "rehearsals/"

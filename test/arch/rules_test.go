@@ -54,7 +54,7 @@ var pure = []string{
 	"internal/gateway/rewrite", "internal/gateway/overload", "internal/agent/lease", "internal/agent/suspend",
 	"internal/control/doctor", "internal/deploy/spec", "internal/deploy/reconcile",
 	"internal/orch/evidence", "internal/orch/analysis", "internal/orch/recovery", "internal/orch/decision",
-	"internal/orch/policy", "internal/changes/undo", "internal/insight/rehearsal/compare",
+	"internal/orch/policy", "internal/changes/undo", "internal/insight/blame", "internal/insight/rehearsal/compare",
 }
 
 // impureBelow lists packages below a pure one that are not pure themselves.

@@ -122,8 +122,11 @@ type QueryRule struct {
 	// comment says why the rule exists. It has at most 200 bytes and is not shown to SQL clients.
 	Comment *string `protobuf:"bytes,9,opt,name=comment" json:"comment,omitempty"`
 	// The control node sets these fields.
-	UpdatedBy     *string                `protobuf:"bytes,10,opt,name=updated_by,json=updatedBy" json:"updated_by,omitempty"`
-	UpdatedAt     *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=updated_at,json=updatedAt" json:"updated_at,omitempty"`
+	UpdatedBy *string                `protobuf:"bytes,10,opt,name=updated_by,json=updatedBy" json:"updated_by,omitempty"`
+	UpdatedAt *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=updated_at,json=updatedAt" json:"updated_at,omitempty"`
+	// crash is set in the blocks that gateways derive from crashes of servers. Those are listed and
+	// deleted like other rules, but are no part of the stored QueryRules.
+	Crash         *CrashEvidence `protobuf:"bytes,20,opt,name=crash" json:"crash,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -277,6 +280,86 @@ func (x *QueryRule) GetUpdatedAt() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *QueryRule) GetCrash() *CrashEvidence {
+	if x != nil {
+		return x.Crash
+	}
+	return nil
+}
+
+// CrashEvidence says why a statement is blocked.
+type CrashEvidence struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// text is the beginning of the normalized statement, which has no values.
+	Text *string `protobuf:"bytes,1,opt,name=text" json:"text,omitempty"`
+	// crashes counts the successive crashes at which it was running.
+	Crashes *uint32 `protobuf:"varint,2,opt,name=crashes" json:"crashes,omitempty"`
+	// servers has the addresses of the servers that crashed.
+	Servers []string `protobuf:"bytes,3,rep,name=servers" json:"servers,omitempty"`
+	// one_statement is true if only one set of values is blocked, and not the whole digest.
+	OneStatement  *bool `protobuf:"varint,4,opt,name=one_statement,json=oneStatement" json:"one_statement,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CrashEvidence) Reset() {
+	*x = CrashEvidence{}
+	mi := &file_pelorus_topo_v1_query_rules_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CrashEvidence) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CrashEvidence) ProtoMessage() {}
+
+func (x *CrashEvidence) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_topo_v1_query_rules_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CrashEvidence.ProtoReflect.Descriptor instead.
+func (*CrashEvidence) Descriptor() ([]byte, []int) {
+	return file_pelorus_topo_v1_query_rules_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *CrashEvidence) GetText() string {
+	if x != nil && x.Text != nil {
+		return *x.Text
+	}
+	return ""
+}
+
+func (x *CrashEvidence) GetCrashes() uint32 {
+	if x != nil && x.Crashes != nil {
+		return *x.Crashes
+	}
+	return 0
+}
+
+func (x *CrashEvidence) GetServers() []string {
+	if x != nil {
+		return x.Servers
+	}
+	return nil
+}
+
+func (x *CrashEvidence) GetOneStatement() bool {
+	if x != nil && x.OneStatement != nil {
+		return *x.OneStatement
+	}
+	return false
+}
+
 var File_pelorus_topo_v1_query_rules_proto protoreflect.FileDescriptor
 
 const file_pelorus_topo_v1_query_rules_proto_rawDesc = "" +
@@ -285,7 +368,7 @@ const file_pelorus_topo_v1_query_rules_proto_rawDesc = "" +
 	"\n" +
 	"QueryRules\x120\n" +
 	"\x05rules\x18\x01 \x03(\v2\x1a.pelorus.topo.v1.QueryRuleR\x05rules\x12C\n" +
-	"\x0fqualified_rules\x18\x02 \x03(\v2\x1a.pelorus.topo.v1.QueryRuleR\x0equalifiedRules\"\xf5\x04\n" +
+	"\x0fqualified_rules\x18\x02 \x03(\v2\x1a.pelorus.topo.v1.QueryRuleR\x0equalifiedRules\"\xab\x05\n" +
 	"\tQueryRule\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x12\n" +
@@ -308,7 +391,13 @@ const file_pelorus_topo_v1_query_rules_proto_rawDesc = "" +
 	"updated_by\x18\n" +
 	" \x01(\tR\tupdatedBy\x129\n" +
 	"\n" +
-	"updated_at\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\tupdatedAtB9Z7github.com/pelorusdb/pelorus/internal/api/topov1;topov1b\beditionsp\xe8\a"
+	"updated_at\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\tupdatedAt\x124\n" +
+	"\x05crash\x18\x14 \x01(\v2\x1e.pelorus.topo.v1.CrashEvidenceR\x05crash\"|\n" +
+	"\rCrashEvidence\x12\x12\n" +
+	"\x04text\x18\x01 \x01(\tR\x04text\x12\x18\n" +
+	"\acrashes\x18\x02 \x01(\rR\acrashes\x12\x18\n" +
+	"\aservers\x18\x03 \x03(\tR\aservers\x12#\n" +
+	"\rone_statement\x18\x04 \x01(\bR\foneStatementB9Z7github.com/pelorusdb/pelorus/internal/api/topov1;topov1b\beditionsp\xe8\a"
 
 var (
 	file_pelorus_topo_v1_query_rules_proto_rawDescOnce sync.Once
@@ -322,25 +411,27 @@ func file_pelorus_topo_v1_query_rules_proto_rawDescGZIP() []byte {
 	return file_pelorus_topo_v1_query_rules_proto_rawDescData
 }
 
-var file_pelorus_topo_v1_query_rules_proto_msgTypes = make([]protoimpl.MessageInfo, 2)
+var file_pelorus_topo_v1_query_rules_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
 var file_pelorus_topo_v1_query_rules_proto_goTypes = []any{
 	(*QueryRules)(nil),            // 0: pelorus.topo.v1.QueryRules
 	(*QueryRule)(nil),             // 1: pelorus.topo.v1.QueryRule
-	(*durationpb.Duration)(nil),   // 2: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil), // 3: google.protobuf.Timestamp
+	(*CrashEvidence)(nil),         // 2: pelorus.topo.v1.CrashEvidence
+	(*durationpb.Duration)(nil),   // 3: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil), // 4: google.protobuf.Timestamp
 }
 var file_pelorus_topo_v1_query_rules_proto_depIdxs = []int32{
 	1, // 0: pelorus.topo.v1.QueryRules.rules:type_name -> pelorus.topo.v1.QueryRule
 	1, // 1: pelorus.topo.v1.QueryRules.qualified_rules:type_name -> pelorus.topo.v1.QueryRule
-	2, // 2: pelorus.topo.v1.QueryRule.timeout:type_name -> google.protobuf.Duration
-	2, // 3: pelorus.topo.v1.QueryRule.max_transaction_age:type_name -> google.protobuf.Duration
-	3, // 4: pelorus.topo.v1.QueryRule.expires_at:type_name -> google.protobuf.Timestamp
-	3, // 5: pelorus.topo.v1.QueryRule.updated_at:type_name -> google.protobuf.Timestamp
-	6, // [6:6] is the sub-list for method output_type
-	6, // [6:6] is the sub-list for method input_type
-	6, // [6:6] is the sub-list for extension type_name
-	6, // [6:6] is the sub-list for extension extendee
-	0, // [0:6] is the sub-list for field type_name
+	3, // 2: pelorus.topo.v1.QueryRule.timeout:type_name -> google.protobuf.Duration
+	3, // 3: pelorus.topo.v1.QueryRule.max_transaction_age:type_name -> google.protobuf.Duration
+	4, // 4: pelorus.topo.v1.QueryRule.expires_at:type_name -> google.protobuf.Timestamp
+	4, // 5: pelorus.topo.v1.QueryRule.updated_at:type_name -> google.protobuf.Timestamp
+	2, // 6: pelorus.topo.v1.QueryRule.crash:type_name -> pelorus.topo.v1.CrashEvidence
+	7, // [7:7] is the sub-list for method output_type
+	7, // [7:7] is the sub-list for method input_type
+	7, // [7:7] is the sub-list for extension type_name
+	7, // [7:7] is the sub-list for extension extendee
+	0, // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_topo_v1_query_rules_proto_init() }
@@ -354,7 +445,7 @@ func file_pelorus_topo_v1_query_rules_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_topo_v1_query_rules_proto_rawDesc), len(file_pelorus_topo_v1_query_rules_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   2,
+			NumMessages:   3,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -176,7 +176,6 @@ func (b *Backend) SubstituteAfterLoss(
 	if ctx.Err() != nil {
 		return nil
 	}
-	h.NoteLoss()
 	return b.Route.Substitute(h, sh)
 }
 
@@ -229,6 +228,9 @@ func (b *Backend) withPooledConn(choice plan.Choice, f func(context.Context, *po
 		b.release(c)
 		if !lost {
 			return err
+		}
+		if refusal := b.Crashes.Check(); refusal != nil {
+			return refusal
 		}
 		ep = b.SubstituteAfterLoss(b.WaitContext(), &buffering, to.Shard)
 		if ep == nil {

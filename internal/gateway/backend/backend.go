@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/budget"
 	"github.com/pelorusdb/pelorus/internal/gateway/clock"
+	"github.com/pelorusdb/pelorus/internal/gateway/crashguard"
 	"github.com/pelorusdb/pelorus/internal/gateway/deadlock"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/dml"
@@ -66,6 +67,7 @@ type Config struct {
 	AccountWait time.Duration
 	Fence       *planfence.Fence   // may be nil
 	ReadLocks   *readlock.Registry // may be nil
+	Crashes     *crashguard.Guard  // may be nil
 	// MarkerKey returns the key that signs labels, savepoints and notes for the binlog.
 	MarkerKey func() *marker.Key
 	// Shadow is set only for the other side of the rehearsal of a SHARD BY.
@@ -100,6 +102,8 @@ type Backend struct {
 	Memory          budget.Account // the session's memory reservations
 	Fence           planfence.Session
 	Ticket          *rules.Ticket // of the running statement; may be nil
+	// Crashes decides whether the running statement may be sent again after it has lost a server.
+	Crashes crashguard.Watch
 
 	cfg          *Config
 	id           uint32
@@ -151,6 +155,8 @@ func New(ctx context.Context, cfg *Config, id uint32, scope *route.Scope) *Backe
 	b.waiter.Running = b.awaitedConns
 	b.holder.Client = id
 	b.Fence.Fence = cfg.Fence
+	b.Crashes.Guard = cfg.Crashes
+	b.holder.OnLoss = b.noteLoss
 	b.Route.FreshReplica = b.freshReplica
 	b.resetWaitContext()
 	return b
@@ -438,7 +444,7 @@ func (b *Backend) Get(
 func (b *Backend) BufferIfUnreachable(
 	waitCtx context.Context, h *route.BufferState, sh *discovery.Shard, ep *discovery.Endpoint, err error,
 ) (*discovery.Endpoint, bool) {
-	if errcode.Has(err, errcode.SourceDenied) { // the server is not at fault
+	if errcode.Has(err, errcode.SourceDenied) || crashguard.IsRefusal(err) { // the server is not at fault
 		return nil, false
 	}
 	// Sending a shed statement elsewhere would spread a flood from the replicas to the primary.
@@ -501,7 +507,8 @@ func (b *Backend) ConnectError(ep *discovery.Endpoint, err error) error {
 func isRefusal(err error) bool {
 	isSources := errcode.Has(err, errcode.SourceLoginFailed) || errcode.Has(err, errcode.SourceDenied)
 	isBehind := errcode.Has(err, errcode.AccountNotReady) || errcode.Has(err, errcode.ReplicaLacksDDL)
-	return isSources || isBehind || planfence.IsRefusal(err)
+	isForbidden := planfence.IsRefusal(err) || crashguard.IsRefusal(err)
+	return isSources || isBehind || isForbidden
 }
 
 // BusyError returns the client's error if err means that a working server had no connection to

@@ -30,7 +30,7 @@ func (b *Backend) Describe(to Target, text *pool.Statement) (params, cols []wire
 	if err != nil {
 		return nil, nil, err
 	}
-	// Preparing has no effect, so it can always be repeated.
+	// Preparing has no effect, so it can be repeated unless it crashes servers.
 	buffering := route.BufferState{Choice: to.Choice}
 	for attempt := 0; ; attempt++ {
 		c, err := b.Get(&buffering, sh, ep, false)
@@ -48,6 +48,9 @@ func (b *Backend) Describe(to Target, text *pool.Statement) (params, cols []wire
 			return params, cols, err
 		}
 		c.Discard()
+		if refusal := b.Crashes.Check(); refusal != nil {
+			return nil, nil, refusal
+		}
 		if next := b.SubstituteAfterLoss(b.WaitContext(), &buffering, sh); next != nil {
 			ep = next
 			continue

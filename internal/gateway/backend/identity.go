@@ -163,7 +163,13 @@ func (b *Backend) connectWithin(
 	if err == nil {
 		c, err = b.admit(ctx, ep, c)
 	}
+	// Every new attempt passes here. So does a statement that was blocked while it waited for the
+	// next primary.
 	if err == nil && use == pool.Session {
+		if refusal := b.Crashes.Check(); refusal != nil {
+			c.Release()
+			return nil, refusal
+		}
 		if err := b.noteConnected(); err != nil {
 			c.Release()
 			return nil, err

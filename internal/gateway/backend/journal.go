@@ -17,6 +17,8 @@ var journalSettings = &pool.Settings{SQL: ddljournal.SetupSQL(), Key: "journaled
 func (b *Backend) ConnectForDDL(
 	ctx context.Context, as ddljournal.Account, database, shard string, p *plan.Plan,
 ) (*ddljournal.Conn, error) {
+	// DDL that some shards have must reach the others, so its journal decides about repeating it.
+	b.Crashes.End(false)
 	var sh *discovery.Shard
 	if db := b.cfg.Targets.Current().Databases[database]; db != nil {
 		sh = db.Shard(shard)

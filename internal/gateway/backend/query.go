@@ -303,6 +303,9 @@ func (x *shardQuery) resend(err error) error {
 	if x.q.Write && !b.Route.WriteNotApplied(waitCtx, x.shard, c, err) {
 		return errcode.Wrap(errcode.OutcomeUnknownClose, pool.StallCause(err))
 	}
+	if refusal := b.Crashes.Check(); refusal != nil {
+		return refusal
+	}
 	next := b.Fallback(waitCtx, &x.buffering, x.shard, ep)
 	if next == nil && !x.q.Write {
 		next = b.SubstituteAfterLoss(waitCtx, &x.buffering, x.shard)

@@ -184,6 +184,9 @@ func (r *Statement) attemptView(
 	if reason := r.b.Interrupted(); reason != nil || !canRepeat {
 		return false, cmp.Or(err, reason, r.b.abortErr, ctx.Err())
 	}
+	if refusal := r.b.Crashes.Check(); refusal != nil && isViewFailure(err) {
+		return false, refusal
+	}
 	return v.poolBusy || v.spoiled && isViewFailure(err), err
 }
 

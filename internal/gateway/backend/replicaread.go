@@ -121,7 +121,8 @@ func (r *Statement) endpoint(ctx context.Context, sh *discovery.Shard, write boo
 }
 
 // RetryOnPrimary reports whether a replica may have caused err. If so, it prepares the statement to
-// run again without replicas.
+// run again without replicas. That attempt gets no connection if the statement may have crashed the
+// replica.
 func (r *Statement) RetryOnPrimary(err error) bool {
 	if err == nil {
 		return false

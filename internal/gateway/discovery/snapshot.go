@@ -31,7 +31,7 @@ type Endpoint struct {
 	Pool   *pool.Pool
 	Unfit  bool // the replica's agent reports that its data may differ
 	Local  bool // the replica is in the gateway's cell
-	// Restarting is true from shortly before the replica's server stops until it is back.
+	// Restarting is true from shortly before the server stops until it is back.
 	Restarting bool
 	// Keyspace selects a user's account on the server.
 	Keyspace string

@@ -523,7 +523,7 @@ func (w *Watcher) attachTablets(
 		if primary {
 			sh.Primary = &Endpoint{
 				Alias: a, Addr: e.Addr, socket: e.socket, Type: "primary", Pool: e.Pool, Keyspace: keyspace,
-				Shard: sh.Name, health: e.health,
+				Shard: sh.Name, health: e.health, Restarting: t.GetRestarting(),
 			}
 			// The gateway announces the newest version, but prefers a managed server to an external
 			// one.

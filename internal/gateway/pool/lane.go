@@ -35,6 +35,8 @@ func (u Use) String() string { return [...]string{"session", "held", "scratch", 
 // Holder counts the connections that a session has checked out, from all pools. The zero value is
 // ready for use.
 type Holder struct {
+	// OnLoss, unless it is nil, is called from within the read that has failed.
+	OnLoss func(Loss)
 	// Client is the session's connection ID. It must be set before the first request.
 	Client uint32
 	// Statement is the session's running statement, or nil if its requests need no admission.

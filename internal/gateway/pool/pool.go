@@ -152,6 +152,7 @@ type Pool struct {
 	killConns   killConns
 	accountTurn chan struct{} // held while an account is created on a source
 	check       sharedCheck
+	life        lifeCheck
 
 	mu          sync.Mutex
 	lanes       [uses]lane
@@ -402,6 +403,7 @@ func (p *Pool) dial(ctx context.Context, l *lane, state *claim, priority capacit
 	var err error
 	c.Conn, err = p.loginAs(ctx, c.identity, c.class, c.database)
 	if err == nil {
+		c.Wire().OnReadError(c.noteReadError)
 		// From here on the watchdog supervises it.
 		p.mu.Lock()
 		p.all[c] = struct{}{}

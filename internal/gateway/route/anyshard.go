@@ -131,9 +131,6 @@ func (h *BufferState) Shard(sh *discovery.Shard) *discovery.Shard {
 	return sh
 }
 
-// NoteLoss records that a server has closed the connection while it ran the statement.
-func (h *BufferState) NoteLoss() { h.losses++ }
-
 // A statement with a choice waits only briefWait for a connection to each of its first
 // maxFullServers servers. If those are all full, the cluster probably is, and it joins a queue.
 const (
@@ -165,8 +162,7 @@ func (r *Router) AvoidFull(h *BufferState, sh *discovery.Shard, ep *discovery.En
 // returns that shard's server. It returns nil if there is none, or if h.Choice allows none. The
 // earlier attempts must have had no effect.
 func (r *Router) Substitute(h *BufferState, sh *discovery.Shard) *discovery.Endpoint {
-	// A query that crashes its server must not go on to crash every shard.
-	if h.Choice == plan.NoChoice || h.losses > 1 {
+	if h.Choice == plan.NoChoice {
 		return nil
 	}
 	if r.moved(sh) { // the statement needs another plan, which Buffer reports

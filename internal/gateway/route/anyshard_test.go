@@ -114,10 +114,4 @@ func TestNoSubstitute(t *testing.T) {
 	if r.Substitute(&BufferState{}, first) != nil {
 		t.Error("a statement without a choice has moved")
 	}
-	h := &BufferState{Choice: plan.HealthyShard}
-	h.NoteLoss()
-	h.NoteLoss()
-	if r.Substitute(h, first) != nil {
-		t.Error("a statement has moved on after it lost two connections")
-	}
 }

@@ -69,7 +69,6 @@ type BufferState struct {
 
 	substitute   *discovery.Shard   // the shard that has replaced the first, or nil
 	failedShards []*discovery.Shard // those that were replaced
-	losses       int                // see NoteLoss
 	fullServers  int                // see AvoidFull
 
 	deadline  time.Time
@@ -203,7 +202,7 @@ func (r *Router) currentPrimary(sh *discovery.Shard) *discovery.Endpoint {
 // retry. The failed attempt must not have sent anything to the client or left changes on a server.
 // It waits until deadline at most.
 func (r *Router) BufferPlan(ctx context.Context, deadline time.Time, err error) bool {
-	if !isTransient(err) || pool.StallCause(err) != nil || !r.Limiter.acquire(r.Bytes) {
+	if !IsTransient(err) || pool.StallCause(err) != nil || !r.Limiter.acquire(r.Bytes) {
 		return false
 	}
 	defer r.Limiter.release(r.Bytes)
@@ -212,8 +211,8 @@ func (r *Router) BufferPlan(ctx context.Context, deadline time.Time, err error) 
 	return r.WaitBeforeRetry(ctx)
 }
 
-// isTransient reports whether err was caused by a reparent or cutover rather than by the statement.
-func isTransient(err error) bool {
+// IsTransient reports whether err was caused by a reparent or cutover rather than by the statement.
+func IsTransient(err error) bool {
 	my, fromServer := errors.AsType[*wire.MySQLError](err)
 	unavailable := fromServer && (IsReadOnly(my) || IsUnreachable(my))
 	e, coded := errcode.Of(err)

@@ -184,6 +184,11 @@ func (s *Session) retryTarget(
 		return nil, err // the client's connection failed, or it has a part of the response
 	}
 	c.Discard()
+	mayBeApplied := write && lost.Sent
+	// The client of a write must learn above all that its outcome is unknown.
+	if refusal := s.back.Crashes.Check(); refusal != nil && !mayBeApplied {
+		return nil, s.fail(refusal)
+	}
 	if next := s.back.Fallback(s.back.WaitContext(), h, sh, ep); next != nil {
 		return next, nil
 	}
@@ -192,7 +197,6 @@ func (s *Session) retryTarget(
 			return next, nil
 		}
 	}
-	mayBeApplied := write && lost.Sent
 	if mayBeApplied && !lost.NoRetry {
 		mayBeApplied = !s.back.WriteNotApplied(sh, c, lost.Err)
 	}

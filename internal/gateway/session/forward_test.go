@@ -20,6 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/changes/marker"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/clients"
+	"github.com/pelorusdb/pelorus/internal/gateway/crashguard"
 	"github.com/pelorusdb/pelorus/internal/gateway/digests"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
@@ -281,6 +282,7 @@ func startGateway(t testing.TB, server func(testing.TB) string) (string, *topo.T
 			Merge:        exec.Limits{MaxRows: 1000, MaxBytes: 1 << 20},
 			MaxRedoBytes: 1 << 20, WaitPrimary: testTimeout, Log: log,
 			HotKeys: hotkeys.New(), MarkerKey: marker.Following(func() string { return "secret" }),
+			Crashes: crashguard.New(crashguard.Config{Secret: t.Name, Log: log}),
 		},
 		Errors:   prometheus.NewCounter(prometheus.CounterOpts{Name: "errors"}),
 		Accounts: logins.NewDirectory(0), Rules: new(rules.Set),

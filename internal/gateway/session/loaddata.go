@@ -44,6 +44,7 @@ func (s *Session) relayInfile(c *pool.Conn, request []byte) error {
 // loadData runs LOAD DATA. For a single shard the file is relayed unchanged. For several shards it
 // is parsed and converted to INSERT statements.
 func (s *Session) loadData(running *statement, st *parse.LoadDataStmt) error {
+	s.back.Crashes.Detach() // the file will take the statement's place in the read buffer
 	snap, sql := running.snap, running.sql
 	// The file exchange needs the packet numbers of a command that has only this statement.
 	if running.more || running.continuation || running.binary {

@@ -197,6 +197,11 @@ func (m *Mirror) Try(sample *Sample, sink exec.Sink, limit time.Duration) (t Tri
 		return t, nil
 	}
 
+	// A statement that has succeeded for its client can still crash a server with another plan.
+	defer func() { s.back.Crashes.End(err == nil) }()
+	if err := s.back.WatchForCrashes(sample.Shape, sample.SQL, nil); err != nil {
+		return t, err
+	}
 	s.back.Visits.Reset()
 	s.back.Route.SetDatabases(st.snap, p.Databases)
 	began := time.Now()

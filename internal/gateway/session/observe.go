@@ -94,6 +94,8 @@ func (s *Session) noteError(number uint16, err error) {
 	case e.Code() == errcode.QueryBlocked, e.Code() == errcode.QueryThrottled,
 		e.Code() == errcode.ScatterForbidden, e.Code() == errcode.TxnTooOld:
 		s.stmt.digest.Cause = digests.ByRule
+	case e.Code() == errcode.CrashBlocked:
+		s.stmt.digest.Cause = digests.ByRule
 	case overloaded, unavailable, txnLost:
 		s.stmt.digest.Cause = digests.ByCluster
 	}
@@ -114,6 +116,7 @@ func (s *Session) end(st *statement, err error) {
 	if err != nil && d.Errno == 0 && !errors.Is(err, errQuit) {
 		d.Errno = errno.ConnectionLost // the session ended before the statement had a response
 	}
+	s.back.Crashes.End(d.Errno == 0)
 	d.User, d.Host, d.Connection = s.user.login.User, s.user.host, s.id
 	d.Returned, d.Affected = s.resp.returned, s.resp.affected
 	d.Mode = s.back.Mode

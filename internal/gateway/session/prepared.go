@@ -66,6 +66,12 @@ func (s *Session) prepareOnce(t *text) error {
 	st := prepared.New(t.sql, t.slots, s.back.Route.Scope, mode)
 	fingerprint, _, ok := parse.Fingerprint(t.sql, mode, s.buf.slots[:0])
 	st.Shape = s.shapeOf(t.sql, fingerprint, ok)
+	// Preparing can crash a server too. Its success says nothing about the executions, and the
+	// invented parameter keeps it apart from those of a statement that has none.
+	defer s.back.Crashes.End(false)
+	if err := s.back.WatchForCrashes(st.Shape, t.sql, []wire.Param{{Raw: []byte("\x00prepare")}}); err != nil {
+		return s.fail(err)
+	}
 	if st.Params > math.MaxUint16 { // the response counts them in two bytes
 		return s.fail(wire.Errorf(errno.TooManyPlaceholders, "Prepared statement contains too many placeholders"))
 	}
@@ -156,6 +162,7 @@ func (s *Session) registerPrepared(st *prepared.Statement, params, cols []wire.C
 	if err := s.prepared.Add(st); err != nil {
 		return s.fail(err)
 	}
+	s.back.Crashes.Acquit()
 	// A statement that no server has described still needs a definition for each parameter.
 	if params == nil {
 		params = st.UntypedParams()
@@ -247,7 +254,10 @@ func (s *Session) bindParameters(ps *prepared.Statement, payload []byte) error {
 	if err := ps.Parse(&s.buf.execute, payload, s.resp.Caps); err != nil {
 		return errcode.New(errcode.MalformedPacket, err.Error())
 	}
-	return rejection
+	if rejection != nil {
+		return rejection
+	}
+	return s.back.WatchForCrashes(ps.Shape, ps.SQL, s.buf.execute.Params)
 }
 
 // preparedPlan returns the plan with which a server can execute a prepared statement, or nil.

@@ -142,6 +142,10 @@ func (s *Session) execute(st *statement) (result, error) {
 		res.ok, err = s.runClientPlan(res.run, &st.query, res.rows)
 	}
 	for err != nil && retryable && !res.rows.Started() {
+		if refusal := s.back.Crashes.Check(); refusal != nil && route.IsTransient(err) {
+			err = refusal
+			break
+		}
 		if !s.back.Route.BufferPlan(s.back.WaitContext(), deadline, err) {
 			break
 		}

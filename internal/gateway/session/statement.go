@@ -363,7 +363,10 @@ func (s *Session) admit(st *statement) error {
 	if !ok && bytes.Contains(st.sql, []byte(rules.DirectivePrefix)) {
 		slots, _ = parse.Slots(st.sql, s.back.Mode) // the parse stage reports an error
 	}
-	return s.applyRules(s.shapeOf(st.sql, fingerprint, ok), st.sql, slots, slots)
+	if err := s.applyRules(s.shapeOf(st.sql, fingerprint, ok), st.sql, slots, slots); err != nil {
+		return err
+	}
+	return s.back.WatchForCrashes(st.digest.Shape, st.sql, nil)
 }
 
 // reusePlan gives st the plan or the tree of an earlier execution, and reports whether there is one

@@ -142,6 +142,8 @@ func (s *Session) handleTxnConnLost(p *backend.ShardSession, pl *plan.Plan, err 
 
 // txnStmt runs BEGIN, COMMIT, ROLLBACK and savepoints.
 func (s *Session) txnStmt(st *parse.TxnStmt) error {
+	// Every transaction has the same BEGIN or SAVEPOINT, so a block would stop the application.
+	s.back.Crashes.End(false)
 	var err error
 	var chain, release bool
 	switch st.Kind {

@@ -41,6 +41,8 @@ type Conn struct {
 	aborted   atomic.Pointer[error] // the cause passed to Abort
 	transfers atomic.Int32          // reads and writes in progress
 
+	onReadError func(error) // see OnReadError
+
 	first [64]byte // read buffer of an idle connection without raw I/O
 }
 
@@ -132,6 +134,19 @@ func (c *Conn) ioError(err error) error {
 	return err
 }
 
+// OnReadError makes the first read that fails call f before it returns. CheckIdle is not a read.
+func (c *Conn) OnReadError(f func(error)) { c.onReadError = f }
+
+// readError is ioError for the result of a read.
+func (c *Conn) readError(err error) error {
+	err = c.ioError(err)
+	if f := c.onReadError; err != nil && f != nil {
+		c.onReadError = nil
+		f(err)
+	}
+	return err
+}
+
 // CloseWrite shuts down the sending side of the connection. An in-flight response can still be
 // read. It may be called while another goroutine reads or writes. A connection that does not
 // support half-close is closed completely.
@@ -217,7 +232,7 @@ func (c *Conn) Fill() ([]byte, error) {
 
 func (c *Conn) fill() error {
 	if c.in == nil {
-		return c.ioError(c.fillFirst())
+		return c.readError(c.fillFirst())
 	}
 	switch {
 	case c.r == c.w:
@@ -284,7 +299,7 @@ func (c *Conn) read(dst []byte) (int, error) {
 	defer c.transfers.Add(-1)
 	if c.raw.usable() {
 		n, err := c.raw.read(dst)
-		return n, c.ioError(err)
+		return n, c.readError(err)
 	}
 	for {
 		n, err := c.nc.Read(dst)
@@ -292,7 +307,7 @@ func (c *Conn) read(dst []byte) (int, error) {
 			return n, nil
 		}
 		if err != nil {
-			return 0, c.ioError(err)
+			return 0, c.readError(err)
 		}
 	}
 }

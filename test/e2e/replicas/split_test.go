@@ -297,6 +297,12 @@ func testReplicaFailure(fx fixture) {
 			{"app@replica", "SELECT # FROM item WHERE id = 1", nil},
 			{"app@replica", "SELECT # FROM item", nil},
 		} {
+			// Only a digest that has been succeeding is sent again after a crash.
+			quick := strings.Replace(test.query, "#", "7 + SLEEP(IF(@@port = 0, 600, 0))", 1)
+			c := fx.connect("reader", test.target)
+			for range 3 {
+				c.expect("7", quick, test.args...)
+			}
 			q := strings.Replace(test.query, "#", slow, 1)
 			results = append(results, fx.runOn(victim, test.target, q, test.args...))
 		}
