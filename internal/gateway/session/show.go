@@ -33,7 +33,7 @@ func (s *Session) runShow(snap *discovery.Snapshot, st *parse.ShowStmt, sql []by
 	case "PELORUS DIGESTS":
 		return s.sendWithConditions(s.show.Digests(st))
 	case "PELORUS RULES":
-		return s.sendShown(s.show.Rules(st, s.shared.Rules.Status()))
+		return s.sendShown(s.show.Rules(st, append(s.shared.Rules.Status(), s.back.Crashes.Guard.Status()...)))
 	case "PELORUS MIGRATIONS":
 		return s.sendShown(s.show.Migrations(st))
 	case "WARNINGS", "ERRORS":
