@@ -268,6 +268,9 @@ func (a *app) statusCommand() *cobra.Command {
 			for _, k := range res.GetKeyspaces() {
 				a.printOutages(k.GetShards())
 			}
+			if err := a.printOverload(res); err != nil {
+				return err
+			}
 			if err := a.printWorkflowConditions(res); err != nil || res.GetSpec() == nil {
 				return err
 			}

@@ -15,11 +15,15 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/version"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/insight"
 )
 
 // clusterService implements ClusterService. See vschema.go for routing rules and doctor.go for
 // RunDoctor.
-type clusterService struct{ *Server }
+type clusterService struct {
+	*Server
+	insight *insight.Cluster
+}
 
 // GetStatus implements the API. It responds from the watch cache, so it works while etcd is
 // unavailable.
@@ -32,6 +36,7 @@ func (s clusterService) GetStatus(
 	}
 	var wg sync.WaitGroup // all wait for a timeout while etcd is down
 	wg.Go(func() { resp.Gateways, resp.GatewaysUnknown = s.gateways(ctx) })
+	wg.Go(func() { resp.Overload, _ = s.insight.Overload(ctx, req.Msg.GetKeyspace()) }) // absent means unknown
 	wg.Go(func() { resp.Spec = s.specStatus(ctx) })
 	wg.Go(func() { s.addBinlogStatus(ctx, resp.GetKeyspaces()) })
 	s.addWorkflowStatus(ctx, req.Msg.GetKeyspace(), resp)

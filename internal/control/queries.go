@@ -81,6 +81,13 @@ func (s queryService) GetHotSpots(
 	return respond(s.cluster.HotSpots(ctx, req.Msg, access.MayReadRows(ctx)))
 }
 
+// GetOverload implements the API.
+func (s queryService) GetOverload(
+	ctx context.Context, req *connect.Request[controlv1.GetOverloadRequest],
+) (*connect.Response[controlv1.GetOverloadResponse], error) {
+	return respond(s.cluster.Overload(ctx, req.Msg.GetKeyspace()))
+}
+
 // GetTraffic implements the API.
 func (s queryService) GetTraffic(
 	ctx context.Context, req *connect.Request[controlv1.GetTrafficRequest],

@@ -195,13 +195,13 @@ func (s *Server) Handler() http.Handler {
 			s.suspensionInterceptor(), s.repeatInterceptor()), connect.WithReadMaxBytes(maxRequestBytes),
 	}
 	mount := mux.Handle
-	mount(controlv1connect.NewClusterServiceHandler(clusterService{s}, opts...))
+	gateways := insight.NewCluster(s.Topo, s.Security.Node, nil)
+	mount(controlv1connect.NewClusterServiceHandler(clusterService{s, gateways}, opts...))
 	mount(controlv1connect.NewKeyspaceServiceHandler(keyspaceService{s}, opts...))
 	mount(controlv1connect.NewShardServiceHandler(shardService{s}, opts...))
 	mount(controlv1connect.NewFleetServiceHandler(fleetService{s}, opts...))
 	mount(controlv1connect.NewUpgradeServiceHandler(upgradeService{s}, opts...))
 	mount(controlv1connect.NewUserServiceHandler(userService{s}, opts...))
-	gateways := insight.NewCluster(s.Topo, s.Security.Node, nil)
 	mount(controlv1connect.NewQueryServiceHandler(queryService{s, gateways}, opts...))
 	mount(activityv1connect.NewActivityServiceHandler(newActivityService(s, gateways), opts...))
 	mount(undov1connect.NewUndoServiceHandler(undo.NewService(undo.Deps{

@@ -108,7 +108,7 @@ func addResponse[Req, Res any](
 
 // addState calls only handlers that a viewer may call. Others return statements, rows or hashes.
 func (b *bundle) addState(ctx context.Context) {
-	cluster := clusterService{b.Server}
+	cluster := clusterService{b.Server, b.insight}
 	queries := queryService{b.Server, b.insight}
 	orchestrator := b.orchestratorService()
 	versions := &controlv1.GetVersionRequest{Cluster: new(true)}

@@ -45,7 +45,7 @@ func (g *gateway) serveHTTP() (stop func(), err error) {
 	if err != nil {
 		return nil, fmt.Errorf("listen for metrics: %w", err)
 	}
-	g.reg.MustRegister(&g.rules, poolCollector{g}, memoryCollector{g.memory, g.buffer, &g.evictions})
+	g.reg.MustRegister(&g.rules, poolCollector{g}, queueCollector{g}, memoryCollector{g.memory, g.buffer, &g.evictions})
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", promhttp.HandlerFor(g.reg, promhttp.HandlerOpts{}))
 	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) {

@@ -63,6 +63,7 @@ func TestInsight(t *testing.T) {
 		t.Run("no literals", b.noLiterals)
 		t.Run("guard rails", b.guardRails)
 		t.Run("coverage", b.coverage)
+		t.Run("queues", b.queues)
 	})
 }
 

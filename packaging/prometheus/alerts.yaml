@@ -120,6 +120,37 @@ groups:
         annotations:
           summary: The p99 latency of single-shard statements in keyspace {{ $labels.keyspace }} exceeds a second.
           runbook_url: https://github.com/pelorusdb/pelorus/blob/main/docs/runbooks/slow-queries.md
+      # A digest in the labels would restart these two alerts whenever the cause changed.
+      - alert: PelorusServerOverloaded
+        expr: sum by (keyspace, shard, tablet) (rate(pelorus_gateway_admission_events_total{event="shed"}[2m])) > 0
+        for: 3m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            Gateways shed {{ humanize $value }} statements per second for tablet {{ $labels.tablet }}.
+            {{- with printf "topk(1, sum by (digest) (pelorus_gateway_overload_cause{tablet=%q}))" $labels.tablet | query }}
+            Most of the load comes from digest {{ first . | label "digest" }}.{{ end }}
+            Run "pelorus status" for the statement, its user and a remedy.
+          runbook_url: https://github.com/pelorusdb/pelorus/blob/main/docs/runbooks/overload.md
+      - alert: PelorusHotRow
+        expr: max(pelorus_gateway_hot_row_wait_seconds) > 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            Statements wait {{ humanizeDuration $value }} for a hot row.
+            {{- with query "topk(1, pelorus_gateway_hot_row_wait_seconds)" }}
+            The oldest has digest {{ first . | label "digest" }}.{{ end }}
+            Run "pelorus queries activity locks" to find the transaction that holds it.
+          runbook_url: https://github.com/pelorusdb/pelorus/blob/main/docs/runbooks/overload.md
+      - alert: PelorusStatementCrashesServers
+        expr: max by (rule, digest) (pelorus_gateway_crash_block) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            Digest {{ $labels.digest }} is blocked for a while, because servers crashed as they ran it.
+            Run "pelorus status" for the statement, its user and a remedy.
+          runbook_url: https://github.com/pelorusdb/pelorus/blob/main/docs/runbooks/overload.md
       - alert: PelorusPoolExhausted
         expr: sum by (server) (rate(pelorus_gateway_pool_events_total{event=~"timeout|refused"}[5m])) > 0
         for: 5m

@@ -243,6 +243,31 @@ const scenarios = {
     await page.getByText("No queries in this period").waitFor();
   },
 
+  async overload() {
+    const problem = (text) => page.locator(".problem", { hasText: text });
+    const shows = async (name) => {
+      await problem(/overloaded.* of user reports in database shop/)
+        .getByRole("link", { name: "SHA2" })
+        .waitFor();
+      await problem("overloaded").getByText("pelorus queries rule set").waitFor();
+      await problem(/hot row.* of user web/)
+        .getByRole("link", { name: "UPDATE" })
+        .waitFor();
+      await settled(page);
+      assert.doesNotMatch(await page.locator("body").innerText(), /secret/);
+      await screenshot(name);
+    };
+    await visit("/queries/overload");
+    await page.getByText("Nothing is shed or blocked").waitFor();
+    await ask("flood");
+    await card("Statements on busy servers").getByRole("row", { name: "reports" }).waitFor();
+    await card("Waiting for hot rows").getByRole("row", { name: "shop.customer" }).waitFor();
+    await shows("page");
+    await section("Overview");
+    await heading(/need attention/);
+    await shows("overview");
+  },
+
   async hotSpots() {
     const shard = await ask("hot-shard");
     await section("Queries");

@@ -6,7 +6,7 @@ import { launch, openPage, settled } from "./browser.mjs";
 
 const [link, directory] = process.argv.slice(2);
 const paths =
-  "/ /topology /topology/binlogs /topology/versions /cluster-file /activity /activity/servers /queries /queries/hot /queries/slow /queries/rules /queries/explain /recoveries /workflows /rehearsals /databases /schema /undo /backups /users /audit";
+  "/ /topology /topology/binlogs /topology/versions /cluster-file /activity /activity/servers /queries /queries/hot /queries/overload /queries/slow /queries/rules /queries/explain /recoveries /workflows /rehearsals /databases /schema /undo /backups /users /audit";
 const problems = [];
 const browser = await launch();
 const page = await openPage(browser, link, problems);

@@ -209,7 +209,9 @@ type GetStatusResponse struct {
 	// gateways_unknown explains why the gateways could not be listed.
 	GatewaysUnknown *string `protobuf:"bytes,21,opt,name=gateways_unknown,json=gatewaysUnknown" json:"gateways_unknown,omitempty"`
 	// spec is the reconciler's status. It is absent if the cluster has no spec, or etcd does not answer.
-	Spec          *specv1.Status `protobuf:"bytes,22,opt,name=spec" json:"spec,omitempty"`
+	Spec *specv1.Status `protobuf:"bytes,22,opt,name=spec" json:"spec,omitempty"`
+	// overload is the result of QueryService.GetOverload. It is absent if that is unknown.
+	Overload      *GetOverloadResponse `protobuf:"bytes,23,opt,name=overload" json:"overload,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -303,6 +305,13 @@ func (x *GetStatusResponse) GetGatewaysUnknown() string {
 func (x *GetStatusResponse) GetSpec() *specv1.Status {
 	if x != nil {
 		return x.Spec
+	}
+	return nil
+}
+
+func (x *GetStatusResponse) GetOverload() *GetOverloadResponse {
+	if x != nil {
+		return x.Overload
 	}
 	return nil
 }
@@ -7207,9 +7216,9 @@ var File_pelorus_control_v1_control_proto protoreflect.FileDescriptor
 
 const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"\n" +
-	" pelorus/control/v1/control.proto\x12\x12pelorus.control.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1fpelorus/control/v1/binlog.proto\x1a\x1cpelorus/error/v1/error.proto\x1a\x1apelorus/spec/v1/spec.proto\x1a\x1epelorus/tablet/v1/tablet.proto\x1a\x1apelorus/topo/v1/topo.proto\x1a\"pelorus/workflow/v1/workflow.proto\".\n" +
+	" pelorus/control/v1/control.proto\x12\x12pelorus.control.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1fpelorus/control/v1/binlog.proto\x1a\x1epelorus/control/v1/query.proto\x1a\x1cpelorus/error/v1/error.proto\x1a\x1apelorus/spec/v1/spec.proto\x1a\x1epelorus/tablet/v1/tablet.proto\x1a\x1apelorus/topo/v1/topo.proto\x1a\"pelorus/workflow/v1/workflow.proto\".\n" +
 	"\x10GetStatusRequest\x12\x1a\n" +
-	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\"\xef\x03\n" +
+	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\"\xb4\x04\n" +
 	"\x11GetStatusResponse\x12'\n" +
 	"\x0fcontrol_version\x18\x01 \x01(\tR\x0econtrolVersion\x125\n" +
 	"\btaken_at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\atakenAt\x12@\n" +
@@ -7220,7 +7229,8 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"\x11workflows_unknown\x18\f \x01(\tR\x10workflowsUnknown\x12=\n" +
 	"\bgateways\x18\x14 \x03(\v2!.pelorus.control.v1.GatewayStatusR\bgateways\x12)\n" +
 	"\x10gateways_unknown\x18\x15 \x01(\tR\x0fgatewaysUnknown\x12+\n" +
-	"\x04spec\x18\x16 \x01(\v2\x17.pelorus.spec.v1.StatusR\x04spec\"\xc3\x01\n" +
+	"\x04spec\x18\x16 \x01(\v2\x17.pelorus.spec.v1.StatusR\x04spec\x12C\n" +
+	"\boverload\x18\x17 \x01(\v2'.pelorus.control.v1.GetOverloadResponseR\boverload\"\xc3\x01\n" +
 	"\rGatewayStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\arelease\x18\x02 \x01(\tR\arelease\x12\x12\n" +
@@ -7901,20 +7911,21 @@ var file_pelorus_control_v1_control_proto_goTypes = []any{
 	(*timestamppb.Timestamp)(nil),      // 121: google.protobuf.Timestamp
 	(*workflowv1.Workflow)(nil),        // 122: pelorus.workflow.v1.Workflow
 	(*specv1.Status)(nil),              // 123: pelorus.spec.v1.Status
-	(*topov1.Keyspace)(nil),            // 124: pelorus.topo.v1.Keyspace
-	(*BinlogStatus)(nil),               // 125: pelorus.control.v1.BinlogStatus
-	(*topov1.Shard)(nil),               // 126: pelorus.topo.v1.Shard
-	(*topov1.Tablet)(nil),              // 127: pelorus.topo.v1.Tablet
-	(*tabletv1.FullStatus)(nil),        // 128: pelorus.tablet.v1.FullStatus
-	(topov1.Durability)(0),             // 129: pelorus.topo.v1.Durability
-	(*durationpb.Duration)(nil),        // 130: google.protobuf.Duration
-	(*tabletv1.TableSchema)(nil),       // 131: pelorus.tablet.v1.TableSchema
-	(*errorv1.Error)(nil),              // 132: pelorus.error.v1.Error
-	(*tabletv1.Transaction)(nil),       // 133: pelorus.tablet.v1.Transaction
-	(topov1.TabletType)(0),             // 134: pelorus.topo.v1.TabletType
-	(topov1.Promotion)(0),              // 135: pelorus.topo.v1.Promotion
-	(*topov1.ClientConnection)(nil),    // 136: pelorus.topo.v1.ClientConnection
-	(*tabletv1.ErrantFile)(nil),        // 137: pelorus.tablet.v1.ErrantFile
+	(*GetOverloadResponse)(nil),        // 124: pelorus.control.v1.GetOverloadResponse
+	(*topov1.Keyspace)(nil),            // 125: pelorus.topo.v1.Keyspace
+	(*BinlogStatus)(nil),               // 126: pelorus.control.v1.BinlogStatus
+	(*topov1.Shard)(nil),               // 127: pelorus.topo.v1.Shard
+	(*topov1.Tablet)(nil),              // 128: pelorus.topo.v1.Tablet
+	(*tabletv1.FullStatus)(nil),        // 129: pelorus.tablet.v1.FullStatus
+	(topov1.Durability)(0),             // 130: pelorus.topo.v1.Durability
+	(*durationpb.Duration)(nil),        // 131: google.protobuf.Duration
+	(*tabletv1.TableSchema)(nil),       // 132: pelorus.tablet.v1.TableSchema
+	(*errorv1.Error)(nil),              // 133: pelorus.error.v1.Error
+	(*tabletv1.Transaction)(nil),       // 134: pelorus.tablet.v1.Transaction
+	(topov1.TabletType)(0),             // 135: pelorus.topo.v1.TabletType
+	(topov1.Promotion)(0),              // 136: pelorus.topo.v1.Promotion
+	(*topov1.ClientConnection)(nil),    // 137: pelorus.topo.v1.ClientConnection
+	(*tabletv1.ErrantFile)(nil),        // 138: pelorus.tablet.v1.ErrantFile
 }
 var file_pelorus_control_v1_control_proto_depIdxs = []int32{
 	121, // 0: pelorus.control.v1.GetStatusResponse.taken_at:type_name -> google.protobuf.Timestamp
@@ -7923,192 +7934,193 @@ var file_pelorus_control_v1_control_proto_depIdxs = []int32{
 	122, // 3: pelorus.control.v1.GetStatusResponse.workflows:type_name -> pelorus.workflow.v1.Workflow
 	4,   // 4: pelorus.control.v1.GetStatusResponse.gateways:type_name -> pelorus.control.v1.GatewayStatus
 	123, // 5: pelorus.control.v1.GetStatusResponse.spec:type_name -> pelorus.spec.v1.Status
-	124, // 6: pelorus.control.v1.KeyspaceStatus.keyspace:type_name -> pelorus.topo.v1.Keyspace
-	6,   // 7: pelorus.control.v1.KeyspaceStatus.shards:type_name -> pelorus.control.v1.ShardStatus
-	125, // 8: pelorus.control.v1.KeyspaceStatus.binlog:type_name -> pelorus.control.v1.BinlogStatus
-	126, // 9: pelorus.control.v1.ShardStatus.shard:type_name -> pelorus.topo.v1.Shard
-	7,   // 10: pelorus.control.v1.ShardStatus.tablets:type_name -> pelorus.control.v1.TabletStatus
-	0,   // 11: pelorus.control.v1.ShardStatus.health:type_name -> pelorus.control.v1.Health
-	127, // 12: pelorus.control.v1.TabletStatus.tablet:type_name -> pelorus.topo.v1.Tablet
-	128, // 13: pelorus.control.v1.TabletStatus.status:type_name -> pelorus.tablet.v1.FullStatus
-	121, // 14: pelorus.control.v1.TabletStatus.received_at:type_name -> google.protobuf.Timestamp
-	0,   // 15: pelorus.control.v1.TabletStatus.health:type_name -> pelorus.control.v1.Health
-	10,  // 16: pelorus.control.v1.RunDoctorResponse.findings:type_name -> pelorus.control.v1.Finding
-	109, // 17: pelorus.control.v1.RunDoctorResponse.upgrade:type_name -> pelorus.control.v1.Upgrade
-	1,   // 18: pelorus.control.v1.Finding.severity:type_name -> pelorus.control.v1.Severity
-	13,  // 19: pelorus.control.v1.GetVersionResponse.components:type_name -> pelorus.control.v1.ComponentVersion
-	4,   // 20: pelorus.control.v1.GetVersionResponse.gateways:type_name -> pelorus.control.v1.GatewayStatus
-	129, // 21: pelorus.control.v1.CreateKeyspaceRequest.durability:type_name -> pelorus.topo.v1.Durability
-	124, // 22: pelorus.control.v1.CreateKeyspaceResponse.keyspace:type_name -> pelorus.topo.v1.Keyspace
-	126, // 23: pelorus.control.v1.CreateKeyspaceResponse.shards:type_name -> pelorus.topo.v1.Shard
-	124, // 24: pelorus.control.v1.ListKeyspacesResponse.keyspaces:type_name -> pelorus.topo.v1.Keyspace
-	120, // 25: pelorus.control.v1.ListKeyspacesResponse.databases:type_name -> pelorus.control.v1.ListKeyspacesResponse.DatabasesEntry
-	124, // 26: pelorus.control.v1.GetKeyspaceResponse.keyspace:type_name -> pelorus.topo.v1.Keyspace
-	126, // 27: pelorus.control.v1.GetKeyspaceResponse.shards:type_name -> pelorus.topo.v1.Shard
-	129, // 28: pelorus.control.v1.UpdateKeyspaceRequest.durability:type_name -> pelorus.topo.v1.Durability
-	130, // 29: pelorus.control.v1.UpdateKeyspaceRequest.trash_period:type_name -> google.protobuf.Duration
-	124, // 30: pelorus.control.v1.UpdateKeyspaceResponse.keyspace:type_name -> pelorus.topo.v1.Keyspace
-	121, // 31: pelorus.control.v1.GetVSchemaResponse.updated_at:type_name -> google.protobuf.Timestamp
-	131, // 32: pelorus.control.v1.GetSchemaResponse.tables:type_name -> pelorus.tablet.v1.TableSchema
-	36,  // 33: pelorus.control.v1.ApplySchemaResponse.results:type_name -> pelorus.control.v1.ShardSchemaResult
-	132, // 34: pelorus.control.v1.ShardSchemaResult.error_detail:type_name -> pelorus.error.v1.Error
-	130, // 35: pelorus.control.v1.ShardSchemaResult.duration:type_name -> google.protobuf.Duration
-	126, // 36: pelorus.control.v1.CreateShardResponse.shard:type_name -> pelorus.topo.v1.Shard
-	126, // 37: pelorus.control.v1.ListShardsResponse.shards:type_name -> pelorus.topo.v1.Shard
-	6,   // 38: pelorus.control.v1.ListShardsResponse.statuses:type_name -> pelorus.control.v1.ShardStatus
-	126, // 39: pelorus.control.v1.GetShardResponse.shard:type_name -> pelorus.topo.v1.Shard
-	127, // 40: pelorus.control.v1.GetShardResponse.tablets:type_name -> pelorus.topo.v1.Tablet
-	0,   // 41: pelorus.control.v1.GetShardResponse.health:type_name -> pelorus.control.v1.Health
-	126, // 42: pelorus.control.v1.UpdateShardResponse.shard:type_name -> pelorus.topo.v1.Shard
-	121, // 43: pelorus.control.v1.Step.started_at:type_name -> google.protobuf.Timestamp
-	130, // 44: pelorus.control.v1.Step.duration:type_name -> google.protobuf.Duration
-	130, // 45: pelorus.control.v1.InitShardRequest.timeout:type_name -> google.protobuf.Duration
-	126, // 46: pelorus.control.v1.InitShardResponse.shard:type_name -> pelorus.topo.v1.Shard
-	47,  // 47: pelorus.control.v1.InitShardResponse.steps:type_name -> pelorus.control.v1.Step
-	130, // 48: pelorus.control.v1.VerifyRequest.every:type_name -> google.protobuf.Duration
-	122, // 49: pelorus.control.v1.VerifyResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	54,  // 50: pelorus.control.v1.ListIndexesResponse.indexes:type_name -> pelorus.control.v1.GlobalIndex
-	122, // 51: pelorus.control.v1.RebuildIndexesResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	130, // 52: pelorus.control.v1.ReparentPlannedRequest.timeout:type_name -> google.protobuf.Duration
-	126, // 53: pelorus.control.v1.ReparentPlannedResponse.shard:type_name -> pelorus.topo.v1.Shard
-	47,  // 54: pelorus.control.v1.ReparentPlannedResponse.steps:type_name -> pelorus.control.v1.Step
-	130, // 55: pelorus.control.v1.ReparentEmergencyRequest.timeout:type_name -> google.protobuf.Duration
-	126, // 56: pelorus.control.v1.ReparentEmergencyResponse.shard:type_name -> pelorus.topo.v1.Shard
-	47,  // 57: pelorus.control.v1.ReparentEmergencyResponse.steps:type_name -> pelorus.control.v1.Step
-	133, // 58: pelorus.control.v1.ListTransactionsResponse.transactions:type_name -> pelorus.tablet.v1.Transaction
-	7,   // 59: pelorus.control.v1.ListTabletsResponse.tablets:type_name -> pelorus.control.v1.TabletStatus
-	7,   // 60: pelorus.control.v1.GetTabletResponse.tablet:type_name -> pelorus.control.v1.TabletStatus
-	128, // 61: pelorus.control.v1.GetTabletStatusResponse.status:type_name -> pelorus.tablet.v1.FullStatus
-	134, // 62: pelorus.control.v1.SetTabletTypeRequest.type:type_name -> pelorus.topo.v1.TabletType
-	127, // 63: pelorus.control.v1.SetTabletTypeResponse.tablet:type_name -> pelorus.topo.v1.Tablet
-	135, // 64: pelorus.control.v1.UpdateTabletRequest.promotion:type_name -> pelorus.topo.v1.Promotion
-	127, // 65: pelorus.control.v1.UpdateTabletResponse.tablet:type_name -> pelorus.topo.v1.Tablet
-	84,  // 66: pelorus.control.v1.SetUserRequest.keyspaces:type_name -> pelorus.control.v1.KeyspaceList
-	86,  // 67: pelorus.control.v1.SetUserResponse.user:type_name -> pelorus.control.v1.UserInfo
-	86,  // 68: pelorus.control.v1.ListUsersResponse.users:type_name -> pelorus.control.v1.UserInfo
-	86,  // 69: pelorus.control.v1.ChangeGrantsResponse.user:type_name -> pelorus.control.v1.UserInfo
-	136, // 70: pelorus.control.v1.ListConnectionsResponse.connections:type_name -> pelorus.topo.v1.ClientConnection
-	136, // 71: pelorus.control.v1.KillConnectionsResponse.connections:type_name -> pelorus.topo.v1.ClientConnection
-	122, // 72: pelorus.control.v1.ListWorkflowsResponse.workflows:type_name -> pelorus.workflow.v1.Workflow
-	121, // 73: pelorus.control.v1.GetWorkflowRequest.changed_since:type_name -> google.protobuf.Timestamp
-	130, // 74: pelorus.control.v1.GetWorkflowRequest.wait:type_name -> google.protobuf.Duration
-	122, // 75: pelorus.control.v1.GetWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	122, // 76: pelorus.control.v1.PauseWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	122, // 77: pelorus.control.v1.ResumeWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	122, // 78: pelorus.control.v1.CancelWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	110, // 79: pelorus.control.v1.Upgrade.components:type_name -> pelorus.control.v1.UpgradeComponent
-	112, // 80: pelorus.control.v1.Upgrade.next:type_name -> pelorus.control.v1.UpgradeStep
-	113, // 81: pelorus.control.v1.Upgrade.incomplete_analyses:type_name -> pelorus.control.v1.IncompleteAnalysis
-	111, // 82: pelorus.control.v1.UpgradeComponent.capabilities:type_name -> pelorus.control.v1.Capabilities
-	122, // 83: pelorus.control.v1.CloneTabletResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	137, // 84: pelorus.control.v1.ListErrantResponse.files:type_name -> pelorus.tablet.v1.ErrantFile
-	2,   // 85: pelorus.control.v1.ClusterService.GetStatus:input_type -> pelorus.control.v1.GetStatusRequest
-	8,   // 86: pelorus.control.v1.ClusterService.RunDoctor:input_type -> pelorus.control.v1.RunDoctorRequest
-	11,  // 87: pelorus.control.v1.ClusterService.GetVersion:input_type -> pelorus.control.v1.GetVersionRequest
-	14,  // 88: pelorus.control.v1.ClusterService.GetRoutingRules:input_type -> pelorus.control.v1.GetRoutingRulesRequest
-	16,  // 89: pelorus.control.v1.ClusterService.ApplyRoutingRules:input_type -> pelorus.control.v1.ApplyRoutingRulesRequest
-	18,  // 90: pelorus.control.v1.KeyspaceService.CreateKeyspace:input_type -> pelorus.control.v1.CreateKeyspaceRequest
-	20,  // 91: pelorus.control.v1.KeyspaceService.ListKeyspaces:input_type -> pelorus.control.v1.ListKeyspacesRequest
-	22,  // 92: pelorus.control.v1.KeyspaceService.GetKeyspace:input_type -> pelorus.control.v1.GetKeyspaceRequest
-	24,  // 93: pelorus.control.v1.KeyspaceService.UpdateKeyspace:input_type -> pelorus.control.v1.UpdateKeyspaceRequest
-	26,  // 94: pelorus.control.v1.KeyspaceService.DeleteKeyspace:input_type -> pelorus.control.v1.DeleteKeyspaceRequest
-	28,  // 95: pelorus.control.v1.KeyspaceService.GetVSchema:input_type -> pelorus.control.v1.GetVSchemaRequest
-	30,  // 96: pelorus.control.v1.KeyspaceService.ApplyVSchema:input_type -> pelorus.control.v1.ApplyVSchemaRequest
-	32,  // 97: pelorus.control.v1.KeyspaceService.GetSchema:input_type -> pelorus.control.v1.GetSchemaRequest
-	34,  // 98: pelorus.control.v1.KeyspaceService.ApplySchema:input_type -> pelorus.control.v1.ApplySchemaRequest
-	50,  // 99: pelorus.control.v1.KeyspaceService.Verify:input_type -> pelorus.control.v1.VerifyRequest
-	52,  // 100: pelorus.control.v1.KeyspaceService.ListIndexes:input_type -> pelorus.control.v1.ListIndexesRequest
-	55,  // 101: pelorus.control.v1.KeyspaceService.RebuildIndexes:input_type -> pelorus.control.v1.RebuildIndexesRequest
-	37,  // 102: pelorus.control.v1.ShardService.CreateShard:input_type -> pelorus.control.v1.CreateShardRequest
-	39,  // 103: pelorus.control.v1.ShardService.ListShards:input_type -> pelorus.control.v1.ListShardsRequest
-	41,  // 104: pelorus.control.v1.ShardService.GetShard:input_type -> pelorus.control.v1.GetShardRequest
-	43,  // 105: pelorus.control.v1.ShardService.UpdateShard:input_type -> pelorus.control.v1.UpdateShardRequest
-	45,  // 106: pelorus.control.v1.ShardService.DeleteShard:input_type -> pelorus.control.v1.DeleteShardRequest
-	48,  // 107: pelorus.control.v1.ShardService.InitShard:input_type -> pelorus.control.v1.InitShardRequest
-	57,  // 108: pelorus.control.v1.ShardService.ReparentPlanned:input_type -> pelorus.control.v1.ReparentPlannedRequest
-	59,  // 109: pelorus.control.v1.ShardService.ReparentEmergency:input_type -> pelorus.control.v1.ReparentEmergencyRequest
-	61,  // 110: pelorus.control.v1.ShardService.ListTransactions:input_type -> pelorus.control.v1.ListTransactionsRequest
-	63,  // 111: pelorus.control.v1.ShardService.RetryTransaction:input_type -> pelorus.control.v1.RetryTransactionRequest
-	65,  // 112: pelorus.control.v1.ShardService.DiscardTransaction:input_type -> pelorus.control.v1.DiscardTransactionRequest
-	67,  // 113: pelorus.control.v1.FleetService.ListTablets:input_type -> pelorus.control.v1.ListTabletsRequest
-	69,  // 114: pelorus.control.v1.FleetService.GetTablet:input_type -> pelorus.control.v1.GetTabletRequest
-	71,  // 115: pelorus.control.v1.FleetService.GetTabletStatus:input_type -> pelorus.control.v1.GetTabletStatusRequest
-	73,  // 116: pelorus.control.v1.FleetService.SetTabletType:input_type -> pelorus.control.v1.SetTabletTypeRequest
-	75,  // 117: pelorus.control.v1.FleetService.UpdateTablet:input_type -> pelorus.control.v1.UpdateTabletRequest
-	77,  // 118: pelorus.control.v1.FleetService.StartTablet:input_type -> pelorus.control.v1.StartTabletRequest
-	79,  // 119: pelorus.control.v1.FleetService.StopTablet:input_type -> pelorus.control.v1.StopTabletRequest
-	81,  // 120: pelorus.control.v1.FleetService.DeleteTablet:input_type -> pelorus.control.v1.DeleteTabletRequest
-	114, // 121: pelorus.control.v1.FleetService.CloneTablet:input_type -> pelorus.control.v1.CloneTabletRequest
-	116, // 122: pelorus.control.v1.FleetService.ListErrant:input_type -> pelorus.control.v1.ListErrantRequest
-	118, // 123: pelorus.control.v1.FleetService.ReadErrant:input_type -> pelorus.control.v1.ReadErrantRequest
-	83,  // 124: pelorus.control.v1.UserService.SetUser:input_type -> pelorus.control.v1.SetUserRequest
-	87,  // 125: pelorus.control.v1.UserService.ListUsers:input_type -> pelorus.control.v1.ListUsersRequest
-	89,  // 126: pelorus.control.v1.UserService.DeleteUser:input_type -> pelorus.control.v1.DeleteUserRequest
-	91,  // 127: pelorus.control.v1.UserService.RenameUser:input_type -> pelorus.control.v1.RenameUserRequest
-	93,  // 128: pelorus.control.v1.UserService.ChangeGrants:input_type -> pelorus.control.v1.ChangeGrantsRequest
-	95,  // 129: pelorus.control.v1.UserService.ListConnections:input_type -> pelorus.control.v1.ListConnectionsRequest
-	97,  // 130: pelorus.control.v1.UserService.KillConnections:input_type -> pelorus.control.v1.KillConnectionsRequest
-	99,  // 131: pelorus.control.v1.WorkflowService.ListWorkflows:input_type -> pelorus.control.v1.ListWorkflowsRequest
-	101, // 132: pelorus.control.v1.WorkflowService.GetWorkflow:input_type -> pelorus.control.v1.GetWorkflowRequest
-	103, // 133: pelorus.control.v1.WorkflowService.PauseWorkflow:input_type -> pelorus.control.v1.PauseWorkflowRequest
-	105, // 134: pelorus.control.v1.WorkflowService.ResumeWorkflow:input_type -> pelorus.control.v1.ResumeWorkflowRequest
-	107, // 135: pelorus.control.v1.WorkflowService.CancelWorkflow:input_type -> pelorus.control.v1.CancelWorkflowRequest
-	3,   // 136: pelorus.control.v1.ClusterService.GetStatus:output_type -> pelorus.control.v1.GetStatusResponse
-	9,   // 137: pelorus.control.v1.ClusterService.RunDoctor:output_type -> pelorus.control.v1.RunDoctorResponse
-	12,  // 138: pelorus.control.v1.ClusterService.GetVersion:output_type -> pelorus.control.v1.GetVersionResponse
-	15,  // 139: pelorus.control.v1.ClusterService.GetRoutingRules:output_type -> pelorus.control.v1.GetRoutingRulesResponse
-	17,  // 140: pelorus.control.v1.ClusterService.ApplyRoutingRules:output_type -> pelorus.control.v1.ApplyRoutingRulesResponse
-	19,  // 141: pelorus.control.v1.KeyspaceService.CreateKeyspace:output_type -> pelorus.control.v1.CreateKeyspaceResponse
-	21,  // 142: pelorus.control.v1.KeyspaceService.ListKeyspaces:output_type -> pelorus.control.v1.ListKeyspacesResponse
-	23,  // 143: pelorus.control.v1.KeyspaceService.GetKeyspace:output_type -> pelorus.control.v1.GetKeyspaceResponse
-	25,  // 144: pelorus.control.v1.KeyspaceService.UpdateKeyspace:output_type -> pelorus.control.v1.UpdateKeyspaceResponse
-	27,  // 145: pelorus.control.v1.KeyspaceService.DeleteKeyspace:output_type -> pelorus.control.v1.DeleteKeyspaceResponse
-	29,  // 146: pelorus.control.v1.KeyspaceService.GetVSchema:output_type -> pelorus.control.v1.GetVSchemaResponse
-	31,  // 147: pelorus.control.v1.KeyspaceService.ApplyVSchema:output_type -> pelorus.control.v1.ApplyVSchemaResponse
-	33,  // 148: pelorus.control.v1.KeyspaceService.GetSchema:output_type -> pelorus.control.v1.GetSchemaResponse
-	35,  // 149: pelorus.control.v1.KeyspaceService.ApplySchema:output_type -> pelorus.control.v1.ApplySchemaResponse
-	51,  // 150: pelorus.control.v1.KeyspaceService.Verify:output_type -> pelorus.control.v1.VerifyResponse
-	53,  // 151: pelorus.control.v1.KeyspaceService.ListIndexes:output_type -> pelorus.control.v1.ListIndexesResponse
-	56,  // 152: pelorus.control.v1.KeyspaceService.RebuildIndexes:output_type -> pelorus.control.v1.RebuildIndexesResponse
-	38,  // 153: pelorus.control.v1.ShardService.CreateShard:output_type -> pelorus.control.v1.CreateShardResponse
-	40,  // 154: pelorus.control.v1.ShardService.ListShards:output_type -> pelorus.control.v1.ListShardsResponse
-	42,  // 155: pelorus.control.v1.ShardService.GetShard:output_type -> pelorus.control.v1.GetShardResponse
-	44,  // 156: pelorus.control.v1.ShardService.UpdateShard:output_type -> pelorus.control.v1.UpdateShardResponse
-	46,  // 157: pelorus.control.v1.ShardService.DeleteShard:output_type -> pelorus.control.v1.DeleteShardResponse
-	49,  // 158: pelorus.control.v1.ShardService.InitShard:output_type -> pelorus.control.v1.InitShardResponse
-	58,  // 159: pelorus.control.v1.ShardService.ReparentPlanned:output_type -> pelorus.control.v1.ReparentPlannedResponse
-	60,  // 160: pelorus.control.v1.ShardService.ReparentEmergency:output_type -> pelorus.control.v1.ReparentEmergencyResponse
-	62,  // 161: pelorus.control.v1.ShardService.ListTransactions:output_type -> pelorus.control.v1.ListTransactionsResponse
-	64,  // 162: pelorus.control.v1.ShardService.RetryTransaction:output_type -> pelorus.control.v1.RetryTransactionResponse
-	66,  // 163: pelorus.control.v1.ShardService.DiscardTransaction:output_type -> pelorus.control.v1.DiscardTransactionResponse
-	68,  // 164: pelorus.control.v1.FleetService.ListTablets:output_type -> pelorus.control.v1.ListTabletsResponse
-	70,  // 165: pelorus.control.v1.FleetService.GetTablet:output_type -> pelorus.control.v1.GetTabletResponse
-	72,  // 166: pelorus.control.v1.FleetService.GetTabletStatus:output_type -> pelorus.control.v1.GetTabletStatusResponse
-	74,  // 167: pelorus.control.v1.FleetService.SetTabletType:output_type -> pelorus.control.v1.SetTabletTypeResponse
-	76,  // 168: pelorus.control.v1.FleetService.UpdateTablet:output_type -> pelorus.control.v1.UpdateTabletResponse
-	78,  // 169: pelorus.control.v1.FleetService.StartTablet:output_type -> pelorus.control.v1.StartTabletResponse
-	80,  // 170: pelorus.control.v1.FleetService.StopTablet:output_type -> pelorus.control.v1.StopTabletResponse
-	82,  // 171: pelorus.control.v1.FleetService.DeleteTablet:output_type -> pelorus.control.v1.DeleteTabletResponse
-	115, // 172: pelorus.control.v1.FleetService.CloneTablet:output_type -> pelorus.control.v1.CloneTabletResponse
-	117, // 173: pelorus.control.v1.FleetService.ListErrant:output_type -> pelorus.control.v1.ListErrantResponse
-	119, // 174: pelorus.control.v1.FleetService.ReadErrant:output_type -> pelorus.control.v1.ReadErrantResponse
-	85,  // 175: pelorus.control.v1.UserService.SetUser:output_type -> pelorus.control.v1.SetUserResponse
-	88,  // 176: pelorus.control.v1.UserService.ListUsers:output_type -> pelorus.control.v1.ListUsersResponse
-	90,  // 177: pelorus.control.v1.UserService.DeleteUser:output_type -> pelorus.control.v1.DeleteUserResponse
-	92,  // 178: pelorus.control.v1.UserService.RenameUser:output_type -> pelorus.control.v1.RenameUserResponse
-	94,  // 179: pelorus.control.v1.UserService.ChangeGrants:output_type -> pelorus.control.v1.ChangeGrantsResponse
-	96,  // 180: pelorus.control.v1.UserService.ListConnections:output_type -> pelorus.control.v1.ListConnectionsResponse
-	98,  // 181: pelorus.control.v1.UserService.KillConnections:output_type -> pelorus.control.v1.KillConnectionsResponse
-	100, // 182: pelorus.control.v1.WorkflowService.ListWorkflows:output_type -> pelorus.control.v1.ListWorkflowsResponse
-	102, // 183: pelorus.control.v1.WorkflowService.GetWorkflow:output_type -> pelorus.control.v1.GetWorkflowResponse
-	104, // 184: pelorus.control.v1.WorkflowService.PauseWorkflow:output_type -> pelorus.control.v1.PauseWorkflowResponse
-	106, // 185: pelorus.control.v1.WorkflowService.ResumeWorkflow:output_type -> pelorus.control.v1.ResumeWorkflowResponse
-	108, // 186: pelorus.control.v1.WorkflowService.CancelWorkflow:output_type -> pelorus.control.v1.CancelWorkflowResponse
-	136, // [136:187] is the sub-list for method output_type
-	85,  // [85:136] is the sub-list for method input_type
-	85,  // [85:85] is the sub-list for extension type_name
-	85,  // [85:85] is the sub-list for extension extendee
-	0,   // [0:85] is the sub-list for field type_name
+	124, // 6: pelorus.control.v1.GetStatusResponse.overload:type_name -> pelorus.control.v1.GetOverloadResponse
+	125, // 7: pelorus.control.v1.KeyspaceStatus.keyspace:type_name -> pelorus.topo.v1.Keyspace
+	6,   // 8: pelorus.control.v1.KeyspaceStatus.shards:type_name -> pelorus.control.v1.ShardStatus
+	126, // 9: pelorus.control.v1.KeyspaceStatus.binlog:type_name -> pelorus.control.v1.BinlogStatus
+	127, // 10: pelorus.control.v1.ShardStatus.shard:type_name -> pelorus.topo.v1.Shard
+	7,   // 11: pelorus.control.v1.ShardStatus.tablets:type_name -> pelorus.control.v1.TabletStatus
+	0,   // 12: pelorus.control.v1.ShardStatus.health:type_name -> pelorus.control.v1.Health
+	128, // 13: pelorus.control.v1.TabletStatus.tablet:type_name -> pelorus.topo.v1.Tablet
+	129, // 14: pelorus.control.v1.TabletStatus.status:type_name -> pelorus.tablet.v1.FullStatus
+	121, // 15: pelorus.control.v1.TabletStatus.received_at:type_name -> google.protobuf.Timestamp
+	0,   // 16: pelorus.control.v1.TabletStatus.health:type_name -> pelorus.control.v1.Health
+	10,  // 17: pelorus.control.v1.RunDoctorResponse.findings:type_name -> pelorus.control.v1.Finding
+	109, // 18: pelorus.control.v1.RunDoctorResponse.upgrade:type_name -> pelorus.control.v1.Upgrade
+	1,   // 19: pelorus.control.v1.Finding.severity:type_name -> pelorus.control.v1.Severity
+	13,  // 20: pelorus.control.v1.GetVersionResponse.components:type_name -> pelorus.control.v1.ComponentVersion
+	4,   // 21: pelorus.control.v1.GetVersionResponse.gateways:type_name -> pelorus.control.v1.GatewayStatus
+	130, // 22: pelorus.control.v1.CreateKeyspaceRequest.durability:type_name -> pelorus.topo.v1.Durability
+	125, // 23: pelorus.control.v1.CreateKeyspaceResponse.keyspace:type_name -> pelorus.topo.v1.Keyspace
+	127, // 24: pelorus.control.v1.CreateKeyspaceResponse.shards:type_name -> pelorus.topo.v1.Shard
+	125, // 25: pelorus.control.v1.ListKeyspacesResponse.keyspaces:type_name -> pelorus.topo.v1.Keyspace
+	120, // 26: pelorus.control.v1.ListKeyspacesResponse.databases:type_name -> pelorus.control.v1.ListKeyspacesResponse.DatabasesEntry
+	125, // 27: pelorus.control.v1.GetKeyspaceResponse.keyspace:type_name -> pelorus.topo.v1.Keyspace
+	127, // 28: pelorus.control.v1.GetKeyspaceResponse.shards:type_name -> pelorus.topo.v1.Shard
+	130, // 29: pelorus.control.v1.UpdateKeyspaceRequest.durability:type_name -> pelorus.topo.v1.Durability
+	131, // 30: pelorus.control.v1.UpdateKeyspaceRequest.trash_period:type_name -> google.protobuf.Duration
+	125, // 31: pelorus.control.v1.UpdateKeyspaceResponse.keyspace:type_name -> pelorus.topo.v1.Keyspace
+	121, // 32: pelorus.control.v1.GetVSchemaResponse.updated_at:type_name -> google.protobuf.Timestamp
+	132, // 33: pelorus.control.v1.GetSchemaResponse.tables:type_name -> pelorus.tablet.v1.TableSchema
+	36,  // 34: pelorus.control.v1.ApplySchemaResponse.results:type_name -> pelorus.control.v1.ShardSchemaResult
+	133, // 35: pelorus.control.v1.ShardSchemaResult.error_detail:type_name -> pelorus.error.v1.Error
+	131, // 36: pelorus.control.v1.ShardSchemaResult.duration:type_name -> google.protobuf.Duration
+	127, // 37: pelorus.control.v1.CreateShardResponse.shard:type_name -> pelorus.topo.v1.Shard
+	127, // 38: pelorus.control.v1.ListShardsResponse.shards:type_name -> pelorus.topo.v1.Shard
+	6,   // 39: pelorus.control.v1.ListShardsResponse.statuses:type_name -> pelorus.control.v1.ShardStatus
+	127, // 40: pelorus.control.v1.GetShardResponse.shard:type_name -> pelorus.topo.v1.Shard
+	128, // 41: pelorus.control.v1.GetShardResponse.tablets:type_name -> pelorus.topo.v1.Tablet
+	0,   // 42: pelorus.control.v1.GetShardResponse.health:type_name -> pelorus.control.v1.Health
+	127, // 43: pelorus.control.v1.UpdateShardResponse.shard:type_name -> pelorus.topo.v1.Shard
+	121, // 44: pelorus.control.v1.Step.started_at:type_name -> google.protobuf.Timestamp
+	131, // 45: pelorus.control.v1.Step.duration:type_name -> google.protobuf.Duration
+	131, // 46: pelorus.control.v1.InitShardRequest.timeout:type_name -> google.protobuf.Duration
+	127, // 47: pelorus.control.v1.InitShardResponse.shard:type_name -> pelorus.topo.v1.Shard
+	47,  // 48: pelorus.control.v1.InitShardResponse.steps:type_name -> pelorus.control.v1.Step
+	131, // 49: pelorus.control.v1.VerifyRequest.every:type_name -> google.protobuf.Duration
+	122, // 50: pelorus.control.v1.VerifyResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	54,  // 51: pelorus.control.v1.ListIndexesResponse.indexes:type_name -> pelorus.control.v1.GlobalIndex
+	122, // 52: pelorus.control.v1.RebuildIndexesResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	131, // 53: pelorus.control.v1.ReparentPlannedRequest.timeout:type_name -> google.protobuf.Duration
+	127, // 54: pelorus.control.v1.ReparentPlannedResponse.shard:type_name -> pelorus.topo.v1.Shard
+	47,  // 55: pelorus.control.v1.ReparentPlannedResponse.steps:type_name -> pelorus.control.v1.Step
+	131, // 56: pelorus.control.v1.ReparentEmergencyRequest.timeout:type_name -> google.protobuf.Duration
+	127, // 57: pelorus.control.v1.ReparentEmergencyResponse.shard:type_name -> pelorus.topo.v1.Shard
+	47,  // 58: pelorus.control.v1.ReparentEmergencyResponse.steps:type_name -> pelorus.control.v1.Step
+	134, // 59: pelorus.control.v1.ListTransactionsResponse.transactions:type_name -> pelorus.tablet.v1.Transaction
+	7,   // 60: pelorus.control.v1.ListTabletsResponse.tablets:type_name -> pelorus.control.v1.TabletStatus
+	7,   // 61: pelorus.control.v1.GetTabletResponse.tablet:type_name -> pelorus.control.v1.TabletStatus
+	129, // 62: pelorus.control.v1.GetTabletStatusResponse.status:type_name -> pelorus.tablet.v1.FullStatus
+	135, // 63: pelorus.control.v1.SetTabletTypeRequest.type:type_name -> pelorus.topo.v1.TabletType
+	128, // 64: pelorus.control.v1.SetTabletTypeResponse.tablet:type_name -> pelorus.topo.v1.Tablet
+	136, // 65: pelorus.control.v1.UpdateTabletRequest.promotion:type_name -> pelorus.topo.v1.Promotion
+	128, // 66: pelorus.control.v1.UpdateTabletResponse.tablet:type_name -> pelorus.topo.v1.Tablet
+	84,  // 67: pelorus.control.v1.SetUserRequest.keyspaces:type_name -> pelorus.control.v1.KeyspaceList
+	86,  // 68: pelorus.control.v1.SetUserResponse.user:type_name -> pelorus.control.v1.UserInfo
+	86,  // 69: pelorus.control.v1.ListUsersResponse.users:type_name -> pelorus.control.v1.UserInfo
+	86,  // 70: pelorus.control.v1.ChangeGrantsResponse.user:type_name -> pelorus.control.v1.UserInfo
+	137, // 71: pelorus.control.v1.ListConnectionsResponse.connections:type_name -> pelorus.topo.v1.ClientConnection
+	137, // 72: pelorus.control.v1.KillConnectionsResponse.connections:type_name -> pelorus.topo.v1.ClientConnection
+	122, // 73: pelorus.control.v1.ListWorkflowsResponse.workflows:type_name -> pelorus.workflow.v1.Workflow
+	121, // 74: pelorus.control.v1.GetWorkflowRequest.changed_since:type_name -> google.protobuf.Timestamp
+	131, // 75: pelorus.control.v1.GetWorkflowRequest.wait:type_name -> google.protobuf.Duration
+	122, // 76: pelorus.control.v1.GetWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	122, // 77: pelorus.control.v1.PauseWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	122, // 78: pelorus.control.v1.ResumeWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	122, // 79: pelorus.control.v1.CancelWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	110, // 80: pelorus.control.v1.Upgrade.components:type_name -> pelorus.control.v1.UpgradeComponent
+	112, // 81: pelorus.control.v1.Upgrade.next:type_name -> pelorus.control.v1.UpgradeStep
+	113, // 82: pelorus.control.v1.Upgrade.incomplete_analyses:type_name -> pelorus.control.v1.IncompleteAnalysis
+	111, // 83: pelorus.control.v1.UpgradeComponent.capabilities:type_name -> pelorus.control.v1.Capabilities
+	122, // 84: pelorus.control.v1.CloneTabletResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	138, // 85: pelorus.control.v1.ListErrantResponse.files:type_name -> pelorus.tablet.v1.ErrantFile
+	2,   // 86: pelorus.control.v1.ClusterService.GetStatus:input_type -> pelorus.control.v1.GetStatusRequest
+	8,   // 87: pelorus.control.v1.ClusterService.RunDoctor:input_type -> pelorus.control.v1.RunDoctorRequest
+	11,  // 88: pelorus.control.v1.ClusterService.GetVersion:input_type -> pelorus.control.v1.GetVersionRequest
+	14,  // 89: pelorus.control.v1.ClusterService.GetRoutingRules:input_type -> pelorus.control.v1.GetRoutingRulesRequest
+	16,  // 90: pelorus.control.v1.ClusterService.ApplyRoutingRules:input_type -> pelorus.control.v1.ApplyRoutingRulesRequest
+	18,  // 91: pelorus.control.v1.KeyspaceService.CreateKeyspace:input_type -> pelorus.control.v1.CreateKeyspaceRequest
+	20,  // 92: pelorus.control.v1.KeyspaceService.ListKeyspaces:input_type -> pelorus.control.v1.ListKeyspacesRequest
+	22,  // 93: pelorus.control.v1.KeyspaceService.GetKeyspace:input_type -> pelorus.control.v1.GetKeyspaceRequest
+	24,  // 94: pelorus.control.v1.KeyspaceService.UpdateKeyspace:input_type -> pelorus.control.v1.UpdateKeyspaceRequest
+	26,  // 95: pelorus.control.v1.KeyspaceService.DeleteKeyspace:input_type -> pelorus.control.v1.DeleteKeyspaceRequest
+	28,  // 96: pelorus.control.v1.KeyspaceService.GetVSchema:input_type -> pelorus.control.v1.GetVSchemaRequest
+	30,  // 97: pelorus.control.v1.KeyspaceService.ApplyVSchema:input_type -> pelorus.control.v1.ApplyVSchemaRequest
+	32,  // 98: pelorus.control.v1.KeyspaceService.GetSchema:input_type -> pelorus.control.v1.GetSchemaRequest
+	34,  // 99: pelorus.control.v1.KeyspaceService.ApplySchema:input_type -> pelorus.control.v1.ApplySchemaRequest
+	50,  // 100: pelorus.control.v1.KeyspaceService.Verify:input_type -> pelorus.control.v1.VerifyRequest
+	52,  // 101: pelorus.control.v1.KeyspaceService.ListIndexes:input_type -> pelorus.control.v1.ListIndexesRequest
+	55,  // 102: pelorus.control.v1.KeyspaceService.RebuildIndexes:input_type -> pelorus.control.v1.RebuildIndexesRequest
+	37,  // 103: pelorus.control.v1.ShardService.CreateShard:input_type -> pelorus.control.v1.CreateShardRequest
+	39,  // 104: pelorus.control.v1.ShardService.ListShards:input_type -> pelorus.control.v1.ListShardsRequest
+	41,  // 105: pelorus.control.v1.ShardService.GetShard:input_type -> pelorus.control.v1.GetShardRequest
+	43,  // 106: pelorus.control.v1.ShardService.UpdateShard:input_type -> pelorus.control.v1.UpdateShardRequest
+	45,  // 107: pelorus.control.v1.ShardService.DeleteShard:input_type -> pelorus.control.v1.DeleteShardRequest
+	48,  // 108: pelorus.control.v1.ShardService.InitShard:input_type -> pelorus.control.v1.InitShardRequest
+	57,  // 109: pelorus.control.v1.ShardService.ReparentPlanned:input_type -> pelorus.control.v1.ReparentPlannedRequest
+	59,  // 110: pelorus.control.v1.ShardService.ReparentEmergency:input_type -> pelorus.control.v1.ReparentEmergencyRequest
+	61,  // 111: pelorus.control.v1.ShardService.ListTransactions:input_type -> pelorus.control.v1.ListTransactionsRequest
+	63,  // 112: pelorus.control.v1.ShardService.RetryTransaction:input_type -> pelorus.control.v1.RetryTransactionRequest
+	65,  // 113: pelorus.control.v1.ShardService.DiscardTransaction:input_type -> pelorus.control.v1.DiscardTransactionRequest
+	67,  // 114: pelorus.control.v1.FleetService.ListTablets:input_type -> pelorus.control.v1.ListTabletsRequest
+	69,  // 115: pelorus.control.v1.FleetService.GetTablet:input_type -> pelorus.control.v1.GetTabletRequest
+	71,  // 116: pelorus.control.v1.FleetService.GetTabletStatus:input_type -> pelorus.control.v1.GetTabletStatusRequest
+	73,  // 117: pelorus.control.v1.FleetService.SetTabletType:input_type -> pelorus.control.v1.SetTabletTypeRequest
+	75,  // 118: pelorus.control.v1.FleetService.UpdateTablet:input_type -> pelorus.control.v1.UpdateTabletRequest
+	77,  // 119: pelorus.control.v1.FleetService.StartTablet:input_type -> pelorus.control.v1.StartTabletRequest
+	79,  // 120: pelorus.control.v1.FleetService.StopTablet:input_type -> pelorus.control.v1.StopTabletRequest
+	81,  // 121: pelorus.control.v1.FleetService.DeleteTablet:input_type -> pelorus.control.v1.DeleteTabletRequest
+	114, // 122: pelorus.control.v1.FleetService.CloneTablet:input_type -> pelorus.control.v1.CloneTabletRequest
+	116, // 123: pelorus.control.v1.FleetService.ListErrant:input_type -> pelorus.control.v1.ListErrantRequest
+	118, // 124: pelorus.control.v1.FleetService.ReadErrant:input_type -> pelorus.control.v1.ReadErrantRequest
+	83,  // 125: pelorus.control.v1.UserService.SetUser:input_type -> pelorus.control.v1.SetUserRequest
+	87,  // 126: pelorus.control.v1.UserService.ListUsers:input_type -> pelorus.control.v1.ListUsersRequest
+	89,  // 127: pelorus.control.v1.UserService.DeleteUser:input_type -> pelorus.control.v1.DeleteUserRequest
+	91,  // 128: pelorus.control.v1.UserService.RenameUser:input_type -> pelorus.control.v1.RenameUserRequest
+	93,  // 129: pelorus.control.v1.UserService.ChangeGrants:input_type -> pelorus.control.v1.ChangeGrantsRequest
+	95,  // 130: pelorus.control.v1.UserService.ListConnections:input_type -> pelorus.control.v1.ListConnectionsRequest
+	97,  // 131: pelorus.control.v1.UserService.KillConnections:input_type -> pelorus.control.v1.KillConnectionsRequest
+	99,  // 132: pelorus.control.v1.WorkflowService.ListWorkflows:input_type -> pelorus.control.v1.ListWorkflowsRequest
+	101, // 133: pelorus.control.v1.WorkflowService.GetWorkflow:input_type -> pelorus.control.v1.GetWorkflowRequest
+	103, // 134: pelorus.control.v1.WorkflowService.PauseWorkflow:input_type -> pelorus.control.v1.PauseWorkflowRequest
+	105, // 135: pelorus.control.v1.WorkflowService.ResumeWorkflow:input_type -> pelorus.control.v1.ResumeWorkflowRequest
+	107, // 136: pelorus.control.v1.WorkflowService.CancelWorkflow:input_type -> pelorus.control.v1.CancelWorkflowRequest
+	3,   // 137: pelorus.control.v1.ClusterService.GetStatus:output_type -> pelorus.control.v1.GetStatusResponse
+	9,   // 138: pelorus.control.v1.ClusterService.RunDoctor:output_type -> pelorus.control.v1.RunDoctorResponse
+	12,  // 139: pelorus.control.v1.ClusterService.GetVersion:output_type -> pelorus.control.v1.GetVersionResponse
+	15,  // 140: pelorus.control.v1.ClusterService.GetRoutingRules:output_type -> pelorus.control.v1.GetRoutingRulesResponse
+	17,  // 141: pelorus.control.v1.ClusterService.ApplyRoutingRules:output_type -> pelorus.control.v1.ApplyRoutingRulesResponse
+	19,  // 142: pelorus.control.v1.KeyspaceService.CreateKeyspace:output_type -> pelorus.control.v1.CreateKeyspaceResponse
+	21,  // 143: pelorus.control.v1.KeyspaceService.ListKeyspaces:output_type -> pelorus.control.v1.ListKeyspacesResponse
+	23,  // 144: pelorus.control.v1.KeyspaceService.GetKeyspace:output_type -> pelorus.control.v1.GetKeyspaceResponse
+	25,  // 145: pelorus.control.v1.KeyspaceService.UpdateKeyspace:output_type -> pelorus.control.v1.UpdateKeyspaceResponse
+	27,  // 146: pelorus.control.v1.KeyspaceService.DeleteKeyspace:output_type -> pelorus.control.v1.DeleteKeyspaceResponse
+	29,  // 147: pelorus.control.v1.KeyspaceService.GetVSchema:output_type -> pelorus.control.v1.GetVSchemaResponse
+	31,  // 148: pelorus.control.v1.KeyspaceService.ApplyVSchema:output_type -> pelorus.control.v1.ApplyVSchemaResponse
+	33,  // 149: pelorus.control.v1.KeyspaceService.GetSchema:output_type -> pelorus.control.v1.GetSchemaResponse
+	35,  // 150: pelorus.control.v1.KeyspaceService.ApplySchema:output_type -> pelorus.control.v1.ApplySchemaResponse
+	51,  // 151: pelorus.control.v1.KeyspaceService.Verify:output_type -> pelorus.control.v1.VerifyResponse
+	53,  // 152: pelorus.control.v1.KeyspaceService.ListIndexes:output_type -> pelorus.control.v1.ListIndexesResponse
+	56,  // 153: pelorus.control.v1.KeyspaceService.RebuildIndexes:output_type -> pelorus.control.v1.RebuildIndexesResponse
+	38,  // 154: pelorus.control.v1.ShardService.CreateShard:output_type -> pelorus.control.v1.CreateShardResponse
+	40,  // 155: pelorus.control.v1.ShardService.ListShards:output_type -> pelorus.control.v1.ListShardsResponse
+	42,  // 156: pelorus.control.v1.ShardService.GetShard:output_type -> pelorus.control.v1.GetShardResponse
+	44,  // 157: pelorus.control.v1.ShardService.UpdateShard:output_type -> pelorus.control.v1.UpdateShardResponse
+	46,  // 158: pelorus.control.v1.ShardService.DeleteShard:output_type -> pelorus.control.v1.DeleteShardResponse
+	49,  // 159: pelorus.control.v1.ShardService.InitShard:output_type -> pelorus.control.v1.InitShardResponse
+	58,  // 160: pelorus.control.v1.ShardService.ReparentPlanned:output_type -> pelorus.control.v1.ReparentPlannedResponse
+	60,  // 161: pelorus.control.v1.ShardService.ReparentEmergency:output_type -> pelorus.control.v1.ReparentEmergencyResponse
+	62,  // 162: pelorus.control.v1.ShardService.ListTransactions:output_type -> pelorus.control.v1.ListTransactionsResponse
+	64,  // 163: pelorus.control.v1.ShardService.RetryTransaction:output_type -> pelorus.control.v1.RetryTransactionResponse
+	66,  // 164: pelorus.control.v1.ShardService.DiscardTransaction:output_type -> pelorus.control.v1.DiscardTransactionResponse
+	68,  // 165: pelorus.control.v1.FleetService.ListTablets:output_type -> pelorus.control.v1.ListTabletsResponse
+	70,  // 166: pelorus.control.v1.FleetService.GetTablet:output_type -> pelorus.control.v1.GetTabletResponse
+	72,  // 167: pelorus.control.v1.FleetService.GetTabletStatus:output_type -> pelorus.control.v1.GetTabletStatusResponse
+	74,  // 168: pelorus.control.v1.FleetService.SetTabletType:output_type -> pelorus.control.v1.SetTabletTypeResponse
+	76,  // 169: pelorus.control.v1.FleetService.UpdateTablet:output_type -> pelorus.control.v1.UpdateTabletResponse
+	78,  // 170: pelorus.control.v1.FleetService.StartTablet:output_type -> pelorus.control.v1.StartTabletResponse
+	80,  // 171: pelorus.control.v1.FleetService.StopTablet:output_type -> pelorus.control.v1.StopTabletResponse
+	82,  // 172: pelorus.control.v1.FleetService.DeleteTablet:output_type -> pelorus.control.v1.DeleteTabletResponse
+	115, // 173: pelorus.control.v1.FleetService.CloneTablet:output_type -> pelorus.control.v1.CloneTabletResponse
+	117, // 174: pelorus.control.v1.FleetService.ListErrant:output_type -> pelorus.control.v1.ListErrantResponse
+	119, // 175: pelorus.control.v1.FleetService.ReadErrant:output_type -> pelorus.control.v1.ReadErrantResponse
+	85,  // 176: pelorus.control.v1.UserService.SetUser:output_type -> pelorus.control.v1.SetUserResponse
+	88,  // 177: pelorus.control.v1.UserService.ListUsers:output_type -> pelorus.control.v1.ListUsersResponse
+	90,  // 178: pelorus.control.v1.UserService.DeleteUser:output_type -> pelorus.control.v1.DeleteUserResponse
+	92,  // 179: pelorus.control.v1.UserService.RenameUser:output_type -> pelorus.control.v1.RenameUserResponse
+	94,  // 180: pelorus.control.v1.UserService.ChangeGrants:output_type -> pelorus.control.v1.ChangeGrantsResponse
+	96,  // 181: pelorus.control.v1.UserService.ListConnections:output_type -> pelorus.control.v1.ListConnectionsResponse
+	98,  // 182: pelorus.control.v1.UserService.KillConnections:output_type -> pelorus.control.v1.KillConnectionsResponse
+	100, // 183: pelorus.control.v1.WorkflowService.ListWorkflows:output_type -> pelorus.control.v1.ListWorkflowsResponse
+	102, // 184: pelorus.control.v1.WorkflowService.GetWorkflow:output_type -> pelorus.control.v1.GetWorkflowResponse
+	104, // 185: pelorus.control.v1.WorkflowService.PauseWorkflow:output_type -> pelorus.control.v1.PauseWorkflowResponse
+	106, // 186: pelorus.control.v1.WorkflowService.ResumeWorkflow:output_type -> pelorus.control.v1.ResumeWorkflowResponse
+	108, // 187: pelorus.control.v1.WorkflowService.CancelWorkflow:output_type -> pelorus.control.v1.CancelWorkflowResponse
+	137, // [137:188] is the sub-list for method output_type
+	86,  // [86:137] is the sub-list for method input_type
+	86,  // [86:86] is the sub-list for extension type_name
+	86,  // [86:86] is the sub-list for extension extendee
+	0,   // [0:86] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_control_v1_control_proto_init() }
@@ -8117,6 +8129,7 @@ func file_pelorus_control_v1_control_proto_init() {
 		return
 	}
 	file_pelorus_control_v1_binlog_proto_init()
+	file_pelorus_control_v1_query_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -867,6 +867,122 @@ func (x *VindexAdvice) GetText() string {
 	return ""
 }
 
+type GetOverloadRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// keyspace, if set, selects the servers and rows of one keyspace. Blocks apply to all keyspaces.
+	Keyspace      *string `protobuf:"bytes,1,opt,name=keyspace" json:"keyspace,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetOverloadRequest) Reset() {
+	*x = GetOverloadRequest{}
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetOverloadRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetOverloadRequest) ProtoMessage() {}
+
+func (x *GetOverloadRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetOverloadRequest.ProtoReflect.Descriptor instead.
+func (*GetOverloadRequest) Descriptor() ([]byte, []int) {
+	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *GetOverloadRequest) GetKeyspace() string {
+	if x != nil && x.Keyspace != nil {
+		return *x.Keyspace
+	}
+	return ""
+}
+
+type GetOverloadResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// problems has the current ones first. Nothing is known about the gateways that are missing.
+	Problems []*OverloadProblem `protobuf:"bytes,1,rep,name=problems" json:"problems,omitempty"`
+	// servers has those for which statements wait, or were shed in the last five minutes.
+	Servers []*ServerQueue `protobuf:"bytes,2,rep,name=servers" json:"servers,omitempty"`
+	// hot_rows has the longest queue first.
+	HotRows       []*HotRowQueue   `protobuf:"bytes,3,rep,name=hot_rows,json=hotRows" json:"hot_rows,omitempty"`
+	Gateways      *GatewayCoverage `protobuf:"bytes,4,opt,name=gateways" json:"gateways,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetOverloadResponse) Reset() {
+	*x = GetOverloadResponse{}
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetOverloadResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetOverloadResponse) ProtoMessage() {}
+
+func (x *GetOverloadResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetOverloadResponse.ProtoReflect.Descriptor instead.
+func (*GetOverloadResponse) Descriptor() ([]byte, []int) {
+	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *GetOverloadResponse) GetProblems() []*OverloadProblem {
+	if x != nil {
+		return x.Problems
+	}
+	return nil
+}
+
+func (x *GetOverloadResponse) GetServers() []*ServerQueue {
+	if x != nil {
+		return x.Servers
+	}
+	return nil
+}
+
+func (x *GetOverloadResponse) GetHotRows() []*HotRowQueue {
+	if x != nil {
+		return x.HotRows
+	}
+	return nil
+}
+
+func (x *GetOverloadResponse) GetGateways() *GatewayCoverage {
+	if x != nil {
+		return x.Gateways
+	}
+	return nil
+}
+
 type GetHotSpotsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// window is five minutes by default and at most one hour.
@@ -881,7 +997,7 @@ type GetHotSpotsRequest struct {
 
 func (x *GetHotSpotsRequest) Reset() {
 	*x = GetHotSpotsRequest{}
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[8]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -893,7 +1009,7 @@ func (x *GetHotSpotsRequest) String() string {
 func (*GetHotSpotsRequest) ProtoMessage() {}
 
 func (x *GetHotSpotsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[8]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -906,7 +1022,7 @@ func (x *GetHotSpotsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHotSpotsRequest.ProtoReflect.Descriptor instead.
 func (*GetHotSpotsRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{8}
+	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *GetHotSpotsRequest) GetWindow() *durationpb.Duration {
@@ -944,7 +1060,7 @@ type GetHotSpotsResponse struct {
 
 func (x *GetHotSpotsResponse) Reset() {
 	*x = GetHotSpotsResponse{}
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[9]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -956,7 +1072,7 @@ func (x *GetHotSpotsResponse) String() string {
 func (*GetHotSpotsResponse) ProtoMessage() {}
 
 func (x *GetHotSpotsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[9]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -969,7 +1085,7 @@ func (x *GetHotSpotsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHotSpotsResponse.ProtoReflect.Descriptor instead.
 func (*GetHotSpotsResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{9}
+	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *GetHotSpotsResponse) GetSince() *timestamppb.Timestamp {
@@ -1022,7 +1138,7 @@ type HotKey struct {
 
 func (x *HotKey) Reset() {
 	*x = HotKey{}
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[10]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1034,7 +1150,7 @@ func (x *HotKey) String() string {
 func (*HotKey) ProtoMessage() {}
 
 func (x *HotKey) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[10]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1047,7 +1163,7 @@ func (x *HotKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HotKey.ProtoReflect.Descriptor instead.
 func (*HotKey) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{10}
+	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *HotKey) GetDatabase() string {
@@ -1121,7 +1237,7 @@ type HotDatabase struct {
 
 func (x *HotDatabase) Reset() {
 	*x = HotDatabase{}
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[11]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1133,7 +1249,7 @@ func (x *HotDatabase) String() string {
 func (*HotDatabase) ProtoMessage() {}
 
 func (x *HotDatabase) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[11]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1146,7 +1262,7 @@ func (x *HotDatabase) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HotDatabase.ProtoReflect.Descriptor instead.
 func (*HotDatabase) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{11}
+	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *HotDatabase) GetDatabase() string {
@@ -1187,7 +1303,7 @@ type GetTrafficRequest struct {
 
 func (x *GetTrafficRequest) Reset() {
 	*x = GetTrafficRequest{}
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[12]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1199,7 +1315,7 @@ func (x *GetTrafficRequest) String() string {
 func (*GetTrafficRequest) ProtoMessage() {}
 
 func (x *GetTrafficRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[12]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1212,7 +1328,7 @@ func (x *GetTrafficRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTrafficRequest.ProtoReflect.Descriptor instead.
 func (*GetTrafficRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{12}
+	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *GetTrafficRequest) GetWindow() *durationpb.Duration {
@@ -1238,7 +1354,7 @@ type GetTrafficResponse struct {
 
 func (x *GetTrafficResponse) Reset() {
 	*x = GetTrafficResponse{}
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[13]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1250,7 +1366,7 @@ func (x *GetTrafficResponse) String() string {
 func (*GetTrafficResponse) ProtoMessage() {}
 
 func (x *GetTrafficResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[13]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1263,7 +1379,7 @@ func (x *GetTrafficResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTrafficResponse.ProtoReflect.Descriptor instead.
 func (*GetTrafficResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{13}
+	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *GetTrafficResponse) GetStep() *durationpb.Duration {
@@ -1310,7 +1426,7 @@ type TrafficPoint struct {
 
 func (x *TrafficPoint) Reset() {
 	*x = TrafficPoint{}
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[14]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1322,7 +1438,7 @@ func (x *TrafficPoint) String() string {
 func (*TrafficPoint) ProtoMessage() {}
 
 func (x *TrafficPoint) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[14]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1335,7 +1451,7 @@ func (x *TrafficPoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TrafficPoint.ProtoReflect.Descriptor instead.
 func (*TrafficPoint) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{14}
+	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *TrafficPoint) GetTime() *timestamppb.Timestamp {
@@ -1387,7 +1503,7 @@ type DatabaseLoad struct {
 
 func (x *DatabaseLoad) Reset() {
 	*x = DatabaseLoad{}
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[15]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1399,7 +1515,7 @@ func (x *DatabaseLoad) String() string {
 func (*DatabaseLoad) ProtoMessage() {}
 
 func (x *DatabaseLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[15]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1412,7 +1528,7 @@ func (x *DatabaseLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DatabaseLoad.ProtoReflect.Descriptor instead.
 func (*DatabaseLoad) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{15}
+	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *DatabaseLoad) GetDatabase() string {
@@ -1448,7 +1564,7 @@ type ShardLoad struct {
 
 func (x *ShardLoad) Reset() {
 	*x = ShardLoad{}
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[16]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1460,7 +1576,7 @@ func (x *ShardLoad) String() string {
 func (*ShardLoad) ProtoMessage() {}
 
 func (x *ShardLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[16]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1473,7 +1589,7 @@ func (x *ShardLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardLoad.ProtoReflect.Descriptor instead.
 func (*ShardLoad) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{16}
+	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ShardLoad) GetKeyspace() string {
@@ -1511,7 +1627,7 @@ type ListSlowQueriesRequest struct {
 
 func (x *ListSlowQueriesRequest) Reset() {
 	*x = ListSlowQueriesRequest{}
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[17]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1523,7 +1639,7 @@ func (x *ListSlowQueriesRequest) String() string {
 func (*ListSlowQueriesRequest) ProtoMessage() {}
 
 func (x *ListSlowQueriesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[17]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1536,7 +1652,7 @@ func (x *ListSlowQueriesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSlowQueriesRequest.ProtoReflect.Descriptor instead.
 func (*ListSlowQueriesRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{17}
+	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ListSlowQueriesRequest) GetDigest() string {
@@ -1578,7 +1694,7 @@ type ListSlowQueriesResponse struct {
 
 func (x *ListSlowQueriesResponse) Reset() {
 	*x = ListSlowQueriesResponse{}
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[18]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1590,7 +1706,7 @@ func (x *ListSlowQueriesResponse) String() string {
 func (*ListSlowQueriesResponse) ProtoMessage() {}
 
 func (x *ListSlowQueriesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[18]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1603,7 +1719,7 @@ func (x *ListSlowQueriesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSlowQueriesResponse.ProtoReflect.Descriptor instead.
 func (*ListSlowQueriesResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{18}
+	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ListSlowQueriesResponse) GetQueries() []*SlowQuery {
@@ -1647,7 +1763,7 @@ type SlowQuery struct {
 
 func (x *SlowQuery) Reset() {
 	*x = SlowQuery{}
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[19]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1659,7 +1775,7 @@ func (x *SlowQuery) String() string {
 func (*SlowQuery) ProtoMessage() {}
 
 func (x *SlowQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[19]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1672,7 +1788,7 @@ func (x *SlowQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlowQuery.ProtoReflect.Descriptor instead.
 func (*SlowQuery) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{19}
+	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *SlowQuery) GetTime() *timestamppb.Timestamp {
@@ -1794,7 +1910,7 @@ type ExplainQueryRequest struct {
 
 func (x *ExplainQueryRequest) Reset() {
 	*x = ExplainQueryRequest{}
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[20]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1806,7 +1922,7 @@ func (x *ExplainQueryRequest) String() string {
 func (*ExplainQueryRequest) ProtoMessage() {}
 
 func (x *ExplainQueryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[20]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1819,7 +1935,7 @@ func (x *ExplainQueryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainQueryRequest.ProtoReflect.Descriptor instead.
 func (*ExplainQueryRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{20}
+	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ExplainQueryRequest) GetDigest() string {
@@ -1852,7 +1968,7 @@ type ExplainQueryResponse struct {
 
 func (x *ExplainQueryResponse) Reset() {
 	*x = ExplainQueryResponse{}
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[21]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1864,7 +1980,7 @@ func (x *ExplainQueryResponse) String() string {
 func (*ExplainQueryResponse) ProtoMessage() {}
 
 func (x *ExplainQueryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[21]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1877,7 +1993,7 @@ func (x *ExplainQueryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainQueryResponse.ProtoReflect.Descriptor instead.
 func (*ExplainQueryResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{21}
+	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ExplainQueryResponse) GetPlan() *QueryPlan {
@@ -1904,7 +2020,7 @@ type QueryPlan struct {
 
 func (x *QueryPlan) Reset() {
 	*x = QueryPlan{}
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[22]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1916,7 +2032,7 @@ func (x *QueryPlan) String() string {
 func (*QueryPlan) ProtoMessage() {}
 
 func (x *QueryPlan) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[22]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1929,7 +2045,7 @@ func (x *QueryPlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryPlan.ProtoReflect.Descriptor instead.
 func (*QueryPlan) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{22}
+	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *QueryPlan) GetPlanType() string {
@@ -1987,7 +2103,7 @@ type PlanNode struct {
 
 func (x *PlanNode) Reset() {
 	*x = PlanNode{}
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[23]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1999,7 +2115,7 @@ func (x *PlanNode) String() string {
 func (*PlanNode) ProtoMessage() {}
 
 func (x *PlanNode) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[23]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2012,7 +2128,7 @@ func (x *PlanNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanNode.ProtoReflect.Descriptor instead.
 func (*PlanNode) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{23}
+	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *PlanNode) GetOperator() string {
@@ -2058,7 +2174,7 @@ type ListQueryRulesRequest struct {
 
 func (x *ListQueryRulesRequest) Reset() {
 	*x = ListQueryRulesRequest{}
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[24]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2070,7 +2186,7 @@ func (x *ListQueryRulesRequest) String() string {
 func (*ListQueryRulesRequest) ProtoMessage() {}
 
 func (x *ListQueryRulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[24]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2083,7 +2199,7 @@ func (x *ListQueryRulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueryRulesRequest.ProtoReflect.Descriptor instead.
 func (*ListQueryRulesRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{24}
+	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{26}
 }
 
 type ListQueryRulesResponse struct {
@@ -2097,7 +2213,7 @@ type ListQueryRulesResponse struct {
 
 func (x *ListQueryRulesResponse) Reset() {
 	*x = ListQueryRulesResponse{}
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[25]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2109,7 +2225,7 @@ func (x *ListQueryRulesResponse) String() string {
 func (*ListQueryRulesResponse) ProtoMessage() {}
 
 func (x *ListQueryRulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[25]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2122,7 +2238,7 @@ func (x *ListQueryRulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueryRulesResponse.ProtoReflect.Descriptor instead.
 func (*ListQueryRulesResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{25}
+	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ListQueryRulesResponse) GetRules() []*QueryRuleStatus {
@@ -2157,7 +2273,7 @@ type QueryRuleStatus struct {
 
 func (x *QueryRuleStatus) Reset() {
 	*x = QueryRuleStatus{}
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[26]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2169,7 +2285,7 @@ func (x *QueryRuleStatus) String() string {
 func (*QueryRuleStatus) ProtoMessage() {}
 
 func (x *QueryRuleStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[26]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2182,7 +2298,7 @@ func (x *QueryRuleStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryRuleStatus.ProtoReflect.Descriptor instead.
 func (*QueryRuleStatus) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{26}
+	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *QueryRuleStatus) GetRule() *topov1.QueryRule {
@@ -2231,7 +2347,7 @@ type SetQueryRuleRequest struct {
 
 func (x *SetQueryRuleRequest) Reset() {
 	*x = SetQueryRuleRequest{}
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[27]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2243,7 +2359,7 @@ func (x *SetQueryRuleRequest) String() string {
 func (*SetQueryRuleRequest) ProtoMessage() {}
 
 func (x *SetQueryRuleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[27]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2256,7 +2372,7 @@ func (x *SetQueryRuleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQueryRuleRequest.ProtoReflect.Descriptor instead.
 func (*SetQueryRuleRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{27}
+	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *SetQueryRuleRequest) GetRule() *topov1.QueryRule {
@@ -2284,7 +2400,7 @@ type SetQueryRuleResponse struct {
 
 func (x *SetQueryRuleResponse) Reset() {
 	*x = SetQueryRuleResponse{}
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[28]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2296,7 +2412,7 @@ func (x *SetQueryRuleResponse) String() string {
 func (*SetQueryRuleResponse) ProtoMessage() {}
 
 func (x *SetQueryRuleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[28]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2309,7 +2425,7 @@ func (x *SetQueryRuleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQueryRuleResponse.ProtoReflect.Descriptor instead.
 func (*SetQueryRuleResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{28}
+	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *SetQueryRuleResponse) GetRule() *topov1.QueryRule {
@@ -2335,7 +2451,7 @@ type DeleteQueryRuleRequest struct {
 
 func (x *DeleteQueryRuleRequest) Reset() {
 	*x = DeleteQueryRuleRequest{}
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[29]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2347,7 +2463,7 @@ func (x *DeleteQueryRuleRequest) String() string {
 func (*DeleteQueryRuleRequest) ProtoMessage() {}
 
 func (x *DeleteQueryRuleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[29]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2360,7 +2476,7 @@ func (x *DeleteQueryRuleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteQueryRuleRequest.ProtoReflect.Descriptor instead.
 func (*DeleteQueryRuleRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{29}
+	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DeleteQueryRuleRequest) GetName() string {
@@ -2380,7 +2496,7 @@ type DeleteQueryRuleResponse struct {
 
 func (x *DeleteQueryRuleResponse) Reset() {
 	*x = DeleteQueryRuleResponse{}
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[30]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2392,7 +2508,7 @@ func (x *DeleteQueryRuleResponse) String() string {
 func (*DeleteQueryRuleResponse) ProtoMessage() {}
 
 func (x *DeleteQueryRuleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[30]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2405,7 +2521,7 @@ func (x *DeleteQueryRuleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteQueryRuleResponse.ProtoReflect.Descriptor instead.
 func (*DeleteQueryRuleResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{30}
+	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *DeleteQueryRuleResponse) GetWarnings() []string {
@@ -2419,7 +2535,7 @@ var File_pelorus_control_v1_query_proto protoreflect.FileDescriptor
 
 const file_pelorus_control_v1_query_proto_rawDesc = "" +
 	"\n" +
-	"\x1epelorus/control/v1/query.proto\x12\x12pelorus.control.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a!pelorus/topo/v1/query_rules.proto\"k\n" +
+	"\x1epelorus/control/v1/query.proto\x12\x12pelorus.control.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a!pelorus/control/v1/overload.proto\x1a!pelorus/topo/v1/query_rules.proto\"k\n" +
 	"\x0fGatewayCoverage\x12\x1a\n" +
 	"\banswered\x18\x01 \x03(\tR\banswered\x12<\n" +
 	"\amissing\x18\x02 \x03(\v2\".pelorus.control.v1.MissingGatewayR\amissing\"<\n" +
@@ -2487,7 +2603,14 @@ const file_pelorus_control_v1_query_proto_rawDesc = "" +
 	"\fVindexAdvice\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\tR\x05table\x12\x16\n" +
 	"\x06column\x18\x02 \x01(\tR\x06column\x12\x12\n" +
-	"\x04text\x18\x03 \x01(\tR\x04text\"y\n" +
+	"\x04text\x18\x03 \x01(\tR\x04text\"0\n" +
+	"\x12GetOverloadRequest\x12\x1a\n" +
+	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\"\x8e\x02\n" +
+	"\x13GetOverloadResponse\x12?\n" +
+	"\bproblems\x18\x01 \x03(\v2#.pelorus.control.v1.OverloadProblemR\bproblems\x129\n" +
+	"\aservers\x18\x02 \x03(\v2\x1f.pelorus.control.v1.ServerQueueR\aservers\x12:\n" +
+	"\bhot_rows\x18\x03 \x03(\v2\x1f.pelorus.control.v1.HotRowQueueR\ahotRows\x12?\n" +
+	"\bgateways\x18\x04 \x01(\v2#.pelorus.control.v1.GatewayCoverageR\bgateways\"y\n" +
 	"\x12GetHotSpotsRequest\x121\n" +
 	"\x06window\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x06window\x12\x1a\n" +
 	"\bdatabase\x18\x02 \x01(\tR\bdatabase\x12\x14\n" +
@@ -2605,10 +2728,11 @@ const file_pelorus_control_v1_query_proto_rawDesc = "" +
 	"\x10DIGEST_ORDER_P99\x10\x04\x12\x15\n" +
 	"\x11DIGEST_ORDER_ROWS\x10\x05\x12\x17\n" +
 	"\x13DIGEST_ORDER_SHARDS\x10\x06\x12\x1a\n" +
-	"\x16DIGEST_ORDER_LAST_SEEN\x10\a2\xb2\x06\n" +
+	"\x16DIGEST_ORDER_LAST_SEEN\x10\a2\x92\a\n" +
 	"\fQueryService\x12^\n" +
 	"\vListDigests\x12&.pelorus.control.v1.ListDigestsRequest\x1a'.pelorus.control.v1.ListDigestsResponse\x12^\n" +
-	"\vGetHotSpots\x12&.pelorus.control.v1.GetHotSpotsRequest\x1a'.pelorus.control.v1.GetHotSpotsResponse\x12[\n" +
+	"\vGetHotSpots\x12&.pelorus.control.v1.GetHotSpotsRequest\x1a'.pelorus.control.v1.GetHotSpotsResponse\x12^\n" +
+	"\vGetOverload\x12&.pelorus.control.v1.GetOverloadRequest\x1a'.pelorus.control.v1.GetOverloadResponse\x12[\n" +
 	"\n" +
 	"GetTraffic\x12%.pelorus.control.v1.GetTrafficRequest\x1a&.pelorus.control.v1.GetTrafficResponse\x12j\n" +
 	"\x0fListSlowQueries\x12*.pelorus.control.v1.ListSlowQueriesRequest\x1a+.pelorus.control.v1.ListSlowQueriesResponse\x12a\n" +
@@ -2630,7 +2754,7 @@ func file_pelorus_control_v1_query_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_control_v1_query_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_pelorus_control_v1_query_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
+var file_pelorus_control_v1_query_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
 var file_pelorus_control_v1_query_proto_goTypes = []any{
 	(DigestOrder)(0),                // 0: pelorus.control.v1.DigestOrder
 	(*GatewayCoverage)(nil),         // 1: pelorus.control.v1.GatewayCoverage
@@ -2641,106 +2765,117 @@ var file_pelorus_control_v1_query_proto_goTypes = []any{
 	(*QueryDigest)(nil),             // 6: pelorus.control.v1.QueryDigest
 	(*DigestPoint)(nil),             // 7: pelorus.control.v1.DigestPoint
 	(*VindexAdvice)(nil),            // 8: pelorus.control.v1.VindexAdvice
-	(*GetHotSpotsRequest)(nil),      // 9: pelorus.control.v1.GetHotSpotsRequest
-	(*GetHotSpotsResponse)(nil),     // 10: pelorus.control.v1.GetHotSpotsResponse
-	(*HotKey)(nil),                  // 11: pelorus.control.v1.HotKey
-	(*HotDatabase)(nil),             // 12: pelorus.control.v1.HotDatabase
-	(*GetTrafficRequest)(nil),       // 13: pelorus.control.v1.GetTrafficRequest
-	(*GetTrafficResponse)(nil),      // 14: pelorus.control.v1.GetTrafficResponse
-	(*TrafficPoint)(nil),            // 15: pelorus.control.v1.TrafficPoint
-	(*DatabaseLoad)(nil),            // 16: pelorus.control.v1.DatabaseLoad
-	(*ShardLoad)(nil),               // 17: pelorus.control.v1.ShardLoad
-	(*ListSlowQueriesRequest)(nil),  // 18: pelorus.control.v1.ListSlowQueriesRequest
-	(*ListSlowQueriesResponse)(nil), // 19: pelorus.control.v1.ListSlowQueriesResponse
-	(*SlowQuery)(nil),               // 20: pelorus.control.v1.SlowQuery
-	(*ExplainQueryRequest)(nil),     // 21: pelorus.control.v1.ExplainQueryRequest
-	(*ExplainQueryResponse)(nil),    // 22: pelorus.control.v1.ExplainQueryResponse
-	(*QueryPlan)(nil),               // 23: pelorus.control.v1.QueryPlan
-	(*PlanNode)(nil),                // 24: pelorus.control.v1.PlanNode
-	(*ListQueryRulesRequest)(nil),   // 25: pelorus.control.v1.ListQueryRulesRequest
-	(*ListQueryRulesResponse)(nil),  // 26: pelorus.control.v1.ListQueryRulesResponse
-	(*QueryRuleStatus)(nil),         // 27: pelorus.control.v1.QueryRuleStatus
-	(*SetQueryRuleRequest)(nil),     // 28: pelorus.control.v1.SetQueryRuleRequest
-	(*SetQueryRuleResponse)(nil),    // 29: pelorus.control.v1.SetQueryRuleResponse
-	(*DeleteQueryRuleRequest)(nil),  // 30: pelorus.control.v1.DeleteQueryRuleRequest
-	(*DeleteQueryRuleResponse)(nil), // 31: pelorus.control.v1.DeleteQueryRuleResponse
-	(*timestamppb.Timestamp)(nil),   // 32: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),     // 33: google.protobuf.Duration
-	(*topov1.QueryRule)(nil),        // 34: pelorus.topo.v1.QueryRule
+	(*GetOverloadRequest)(nil),      // 9: pelorus.control.v1.GetOverloadRequest
+	(*GetOverloadResponse)(nil),     // 10: pelorus.control.v1.GetOverloadResponse
+	(*GetHotSpotsRequest)(nil),      // 11: pelorus.control.v1.GetHotSpotsRequest
+	(*GetHotSpotsResponse)(nil),     // 12: pelorus.control.v1.GetHotSpotsResponse
+	(*HotKey)(nil),                  // 13: pelorus.control.v1.HotKey
+	(*HotDatabase)(nil),             // 14: pelorus.control.v1.HotDatabase
+	(*GetTrafficRequest)(nil),       // 15: pelorus.control.v1.GetTrafficRequest
+	(*GetTrafficResponse)(nil),      // 16: pelorus.control.v1.GetTrafficResponse
+	(*TrafficPoint)(nil),            // 17: pelorus.control.v1.TrafficPoint
+	(*DatabaseLoad)(nil),            // 18: pelorus.control.v1.DatabaseLoad
+	(*ShardLoad)(nil),               // 19: pelorus.control.v1.ShardLoad
+	(*ListSlowQueriesRequest)(nil),  // 20: pelorus.control.v1.ListSlowQueriesRequest
+	(*ListSlowQueriesResponse)(nil), // 21: pelorus.control.v1.ListSlowQueriesResponse
+	(*SlowQuery)(nil),               // 22: pelorus.control.v1.SlowQuery
+	(*ExplainQueryRequest)(nil),     // 23: pelorus.control.v1.ExplainQueryRequest
+	(*ExplainQueryResponse)(nil),    // 24: pelorus.control.v1.ExplainQueryResponse
+	(*QueryPlan)(nil),               // 25: pelorus.control.v1.QueryPlan
+	(*PlanNode)(nil),                // 26: pelorus.control.v1.PlanNode
+	(*ListQueryRulesRequest)(nil),   // 27: pelorus.control.v1.ListQueryRulesRequest
+	(*ListQueryRulesResponse)(nil),  // 28: pelorus.control.v1.ListQueryRulesResponse
+	(*QueryRuleStatus)(nil),         // 29: pelorus.control.v1.QueryRuleStatus
+	(*SetQueryRuleRequest)(nil),     // 30: pelorus.control.v1.SetQueryRuleRequest
+	(*SetQueryRuleResponse)(nil),    // 31: pelorus.control.v1.SetQueryRuleResponse
+	(*DeleteQueryRuleRequest)(nil),  // 32: pelorus.control.v1.DeleteQueryRuleRequest
+	(*DeleteQueryRuleResponse)(nil), // 33: pelorus.control.v1.DeleteQueryRuleResponse
+	(*timestamppb.Timestamp)(nil),   // 34: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),     // 35: google.protobuf.Duration
+	(*OverloadProblem)(nil),         // 36: pelorus.control.v1.OverloadProblem
+	(*ServerQueue)(nil),             // 37: pelorus.control.v1.ServerQueue
+	(*HotRowQueue)(nil),             // 38: pelorus.control.v1.HotRowQueue
+	(*topov1.QueryRule)(nil),        // 39: pelorus.topo.v1.QueryRule
 }
 var file_pelorus_control_v1_query_proto_depIdxs = []int32{
 	2,  // 0: pelorus.control.v1.GatewayCoverage.missing:type_name -> pelorus.control.v1.MissingGateway
 	0,  // 1: pelorus.control.v1.ListDigestsRequest.order:type_name -> pelorus.control.v1.DigestOrder
-	32, // 2: pelorus.control.v1.ListDigestsRequest.since:type_name -> google.protobuf.Timestamp
-	32, // 3: pelorus.control.v1.ListDigestsRequest.until:type_name -> google.protobuf.Timestamp
-	33, // 4: pelorus.control.v1.ListDigestsRequest.window:type_name -> google.protobuf.Duration
+	34, // 2: pelorus.control.v1.ListDigestsRequest.since:type_name -> google.protobuf.Timestamp
+	34, // 3: pelorus.control.v1.ListDigestsRequest.until:type_name -> google.protobuf.Timestamp
+	35, // 4: pelorus.control.v1.ListDigestsRequest.window:type_name -> google.protobuf.Duration
 	6,  // 5: pelorus.control.v1.ListDigestsResponse.digests:type_name -> pelorus.control.v1.QueryDigest
-	33, // 6: pelorus.control.v1.ListDigestsResponse.total_time:type_name -> google.protobuf.Duration
+	35, // 6: pelorus.control.v1.ListDigestsResponse.total_time:type_name -> google.protobuf.Duration
 	1,  // 7: pelorus.control.v1.ListDigestsResponse.gateways:type_name -> pelorus.control.v1.GatewayCoverage
 	5,  // 8: pelorus.control.v1.ListDigestsResponse.period:type_name -> pelorus.control.v1.DigestPeriod
-	32, // 9: pelorus.control.v1.DigestPeriod.since:type_name -> google.protobuf.Timestamp
-	32, // 10: pelorus.control.v1.DigestPeriod.until:type_name -> google.protobuf.Timestamp
-	33, // 11: pelorus.control.v1.DigestPeriod.step:type_name -> google.protobuf.Duration
-	33, // 12: pelorus.control.v1.DigestPeriod.omitted_time:type_name -> google.protobuf.Duration
-	33, // 13: pelorus.control.v1.QueryDigest.total_time:type_name -> google.protobuf.Duration
-	33, // 14: pelorus.control.v1.QueryDigest.p50:type_name -> google.protobuf.Duration
-	33, // 15: pelorus.control.v1.QueryDigest.p99:type_name -> google.protobuf.Duration
-	33, // 16: pelorus.control.v1.QueryDigest.max:type_name -> google.protobuf.Duration
-	32, // 17: pelorus.control.v1.QueryDigest.first_seen:type_name -> google.protobuf.Timestamp
-	32, // 18: pelorus.control.v1.QueryDigest.last_seen:type_name -> google.protobuf.Timestamp
+	34, // 9: pelorus.control.v1.DigestPeriod.since:type_name -> google.protobuf.Timestamp
+	34, // 10: pelorus.control.v1.DigestPeriod.until:type_name -> google.protobuf.Timestamp
+	35, // 11: pelorus.control.v1.DigestPeriod.step:type_name -> google.protobuf.Duration
+	35, // 12: pelorus.control.v1.DigestPeriod.omitted_time:type_name -> google.protobuf.Duration
+	35, // 13: pelorus.control.v1.QueryDigest.total_time:type_name -> google.protobuf.Duration
+	35, // 14: pelorus.control.v1.QueryDigest.p50:type_name -> google.protobuf.Duration
+	35, // 15: pelorus.control.v1.QueryDigest.p99:type_name -> google.protobuf.Duration
+	35, // 16: pelorus.control.v1.QueryDigest.max:type_name -> google.protobuf.Duration
+	34, // 17: pelorus.control.v1.QueryDigest.first_seen:type_name -> google.protobuf.Timestamp
+	34, // 18: pelorus.control.v1.QueryDigest.last_seen:type_name -> google.protobuf.Timestamp
 	8,  // 19: pelorus.control.v1.QueryDigest.advice:type_name -> pelorus.control.v1.VindexAdvice
 	7,  // 20: pelorus.control.v1.QueryDigest.history:type_name -> pelorus.control.v1.DigestPoint
-	32, // 21: pelorus.control.v1.DigestPoint.time:type_name -> google.protobuf.Timestamp
-	33, // 22: pelorus.control.v1.DigestPoint.mean:type_name -> google.protobuf.Duration
-	33, // 23: pelorus.control.v1.DigestPoint.max:type_name -> google.protobuf.Duration
-	33, // 24: pelorus.control.v1.GetHotSpotsRequest.window:type_name -> google.protobuf.Duration
-	32, // 25: pelorus.control.v1.GetHotSpotsResponse.since:type_name -> google.protobuf.Timestamp
-	11, // 26: pelorus.control.v1.GetHotSpotsResponse.keys:type_name -> pelorus.control.v1.HotKey
-	12, // 27: pelorus.control.v1.GetHotSpotsResponse.databases:type_name -> pelorus.control.v1.HotDatabase
-	1,  // 28: pelorus.control.v1.GetHotSpotsResponse.gateways:type_name -> pelorus.control.v1.GatewayCoverage
-	33, // 29: pelorus.control.v1.HotDatabase.total_time:type_name -> google.protobuf.Duration
-	33, // 30: pelorus.control.v1.GetTrafficRequest.window:type_name -> google.protobuf.Duration
-	33, // 31: pelorus.control.v1.GetTrafficResponse.step:type_name -> google.protobuf.Duration
-	15, // 32: pelorus.control.v1.GetTrafficResponse.points:type_name -> pelorus.control.v1.TrafficPoint
-	17, // 33: pelorus.control.v1.GetTrafficResponse.shards:type_name -> pelorus.control.v1.ShardLoad
-	1,  // 34: pelorus.control.v1.GetTrafficResponse.gateways:type_name -> pelorus.control.v1.GatewayCoverage
-	32, // 35: pelorus.control.v1.TrafficPoint.time:type_name -> google.protobuf.Timestamp
-	33, // 36: pelorus.control.v1.TrafficPoint.p50:type_name -> google.protobuf.Duration
-	33, // 37: pelorus.control.v1.TrafficPoint.p99:type_name -> google.protobuf.Duration
-	20, // 38: pelorus.control.v1.ListSlowQueriesResponse.queries:type_name -> pelorus.control.v1.SlowQuery
-	1,  // 39: pelorus.control.v1.ListSlowQueriesResponse.gateways:type_name -> pelorus.control.v1.GatewayCoverage
-	32, // 40: pelorus.control.v1.SlowQuery.time:type_name -> google.protobuf.Timestamp
-	33, // 41: pelorus.control.v1.SlowQuery.duration:type_name -> google.protobuf.Duration
-	23, // 42: pelorus.control.v1.ExplainQueryResponse.plan:type_name -> pelorus.control.v1.QueryPlan
-	24, // 43: pelorus.control.v1.QueryPlan.root:type_name -> pelorus.control.v1.PlanNode
-	8,  // 44: pelorus.control.v1.QueryPlan.advice:type_name -> pelorus.control.v1.VindexAdvice
-	24, // 45: pelorus.control.v1.PlanNode.inputs:type_name -> pelorus.control.v1.PlanNode
-	27, // 46: pelorus.control.v1.ListQueryRulesResponse.rules:type_name -> pelorus.control.v1.QueryRuleStatus
-	1,  // 47: pelorus.control.v1.ListQueryRulesResponse.gateways:type_name -> pelorus.control.v1.GatewayCoverage
-	34, // 48: pelorus.control.v1.QueryRuleStatus.rule:type_name -> pelorus.topo.v1.QueryRule
-	34, // 49: pelorus.control.v1.SetQueryRuleRequest.rule:type_name -> pelorus.topo.v1.QueryRule
-	34, // 50: pelorus.control.v1.SetQueryRuleResponse.rule:type_name -> pelorus.topo.v1.QueryRule
-	3,  // 51: pelorus.control.v1.QueryService.ListDigests:input_type -> pelorus.control.v1.ListDigestsRequest
-	9,  // 52: pelorus.control.v1.QueryService.GetHotSpots:input_type -> pelorus.control.v1.GetHotSpotsRequest
-	13, // 53: pelorus.control.v1.QueryService.GetTraffic:input_type -> pelorus.control.v1.GetTrafficRequest
-	18, // 54: pelorus.control.v1.QueryService.ListSlowQueries:input_type -> pelorus.control.v1.ListSlowQueriesRequest
-	21, // 55: pelorus.control.v1.QueryService.ExplainQuery:input_type -> pelorus.control.v1.ExplainQueryRequest
-	25, // 56: pelorus.control.v1.QueryService.ListQueryRules:input_type -> pelorus.control.v1.ListQueryRulesRequest
-	28, // 57: pelorus.control.v1.QueryService.SetQueryRule:input_type -> pelorus.control.v1.SetQueryRuleRequest
-	30, // 58: pelorus.control.v1.QueryService.DeleteQueryRule:input_type -> pelorus.control.v1.DeleteQueryRuleRequest
-	4,  // 59: pelorus.control.v1.QueryService.ListDigests:output_type -> pelorus.control.v1.ListDigestsResponse
-	10, // 60: pelorus.control.v1.QueryService.GetHotSpots:output_type -> pelorus.control.v1.GetHotSpotsResponse
-	14, // 61: pelorus.control.v1.QueryService.GetTraffic:output_type -> pelorus.control.v1.GetTrafficResponse
-	19, // 62: pelorus.control.v1.QueryService.ListSlowQueries:output_type -> pelorus.control.v1.ListSlowQueriesResponse
-	22, // 63: pelorus.control.v1.QueryService.ExplainQuery:output_type -> pelorus.control.v1.ExplainQueryResponse
-	26, // 64: pelorus.control.v1.QueryService.ListQueryRules:output_type -> pelorus.control.v1.ListQueryRulesResponse
-	29, // 65: pelorus.control.v1.QueryService.SetQueryRule:output_type -> pelorus.control.v1.SetQueryRuleResponse
-	31, // 66: pelorus.control.v1.QueryService.DeleteQueryRule:output_type -> pelorus.control.v1.DeleteQueryRuleResponse
-	59, // [59:67] is the sub-list for method output_type
-	51, // [51:59] is the sub-list for method input_type
-	51, // [51:51] is the sub-list for extension type_name
-	51, // [51:51] is the sub-list for extension extendee
-	0,  // [0:51] is the sub-list for field type_name
+	34, // 21: pelorus.control.v1.DigestPoint.time:type_name -> google.protobuf.Timestamp
+	35, // 22: pelorus.control.v1.DigestPoint.mean:type_name -> google.protobuf.Duration
+	35, // 23: pelorus.control.v1.DigestPoint.max:type_name -> google.protobuf.Duration
+	36, // 24: pelorus.control.v1.GetOverloadResponse.problems:type_name -> pelorus.control.v1.OverloadProblem
+	37, // 25: pelorus.control.v1.GetOverloadResponse.servers:type_name -> pelorus.control.v1.ServerQueue
+	38, // 26: pelorus.control.v1.GetOverloadResponse.hot_rows:type_name -> pelorus.control.v1.HotRowQueue
+	1,  // 27: pelorus.control.v1.GetOverloadResponse.gateways:type_name -> pelorus.control.v1.GatewayCoverage
+	35, // 28: pelorus.control.v1.GetHotSpotsRequest.window:type_name -> google.protobuf.Duration
+	34, // 29: pelorus.control.v1.GetHotSpotsResponse.since:type_name -> google.protobuf.Timestamp
+	13, // 30: pelorus.control.v1.GetHotSpotsResponse.keys:type_name -> pelorus.control.v1.HotKey
+	14, // 31: pelorus.control.v1.GetHotSpotsResponse.databases:type_name -> pelorus.control.v1.HotDatabase
+	1,  // 32: pelorus.control.v1.GetHotSpotsResponse.gateways:type_name -> pelorus.control.v1.GatewayCoverage
+	35, // 33: pelorus.control.v1.HotDatabase.total_time:type_name -> google.protobuf.Duration
+	35, // 34: pelorus.control.v1.GetTrafficRequest.window:type_name -> google.protobuf.Duration
+	35, // 35: pelorus.control.v1.GetTrafficResponse.step:type_name -> google.protobuf.Duration
+	17, // 36: pelorus.control.v1.GetTrafficResponse.points:type_name -> pelorus.control.v1.TrafficPoint
+	19, // 37: pelorus.control.v1.GetTrafficResponse.shards:type_name -> pelorus.control.v1.ShardLoad
+	1,  // 38: pelorus.control.v1.GetTrafficResponse.gateways:type_name -> pelorus.control.v1.GatewayCoverage
+	34, // 39: pelorus.control.v1.TrafficPoint.time:type_name -> google.protobuf.Timestamp
+	35, // 40: pelorus.control.v1.TrafficPoint.p50:type_name -> google.protobuf.Duration
+	35, // 41: pelorus.control.v1.TrafficPoint.p99:type_name -> google.protobuf.Duration
+	22, // 42: pelorus.control.v1.ListSlowQueriesResponse.queries:type_name -> pelorus.control.v1.SlowQuery
+	1,  // 43: pelorus.control.v1.ListSlowQueriesResponse.gateways:type_name -> pelorus.control.v1.GatewayCoverage
+	34, // 44: pelorus.control.v1.SlowQuery.time:type_name -> google.protobuf.Timestamp
+	35, // 45: pelorus.control.v1.SlowQuery.duration:type_name -> google.protobuf.Duration
+	25, // 46: pelorus.control.v1.ExplainQueryResponse.plan:type_name -> pelorus.control.v1.QueryPlan
+	26, // 47: pelorus.control.v1.QueryPlan.root:type_name -> pelorus.control.v1.PlanNode
+	8,  // 48: pelorus.control.v1.QueryPlan.advice:type_name -> pelorus.control.v1.VindexAdvice
+	26, // 49: pelorus.control.v1.PlanNode.inputs:type_name -> pelorus.control.v1.PlanNode
+	29, // 50: pelorus.control.v1.ListQueryRulesResponse.rules:type_name -> pelorus.control.v1.QueryRuleStatus
+	1,  // 51: pelorus.control.v1.ListQueryRulesResponse.gateways:type_name -> pelorus.control.v1.GatewayCoverage
+	39, // 52: pelorus.control.v1.QueryRuleStatus.rule:type_name -> pelorus.topo.v1.QueryRule
+	39, // 53: pelorus.control.v1.SetQueryRuleRequest.rule:type_name -> pelorus.topo.v1.QueryRule
+	39, // 54: pelorus.control.v1.SetQueryRuleResponse.rule:type_name -> pelorus.topo.v1.QueryRule
+	3,  // 55: pelorus.control.v1.QueryService.ListDigests:input_type -> pelorus.control.v1.ListDigestsRequest
+	11, // 56: pelorus.control.v1.QueryService.GetHotSpots:input_type -> pelorus.control.v1.GetHotSpotsRequest
+	9,  // 57: pelorus.control.v1.QueryService.GetOverload:input_type -> pelorus.control.v1.GetOverloadRequest
+	15, // 58: pelorus.control.v1.QueryService.GetTraffic:input_type -> pelorus.control.v1.GetTrafficRequest
+	20, // 59: pelorus.control.v1.QueryService.ListSlowQueries:input_type -> pelorus.control.v1.ListSlowQueriesRequest
+	23, // 60: pelorus.control.v1.QueryService.ExplainQuery:input_type -> pelorus.control.v1.ExplainQueryRequest
+	27, // 61: pelorus.control.v1.QueryService.ListQueryRules:input_type -> pelorus.control.v1.ListQueryRulesRequest
+	30, // 62: pelorus.control.v1.QueryService.SetQueryRule:input_type -> pelorus.control.v1.SetQueryRuleRequest
+	32, // 63: pelorus.control.v1.QueryService.DeleteQueryRule:input_type -> pelorus.control.v1.DeleteQueryRuleRequest
+	4,  // 64: pelorus.control.v1.QueryService.ListDigests:output_type -> pelorus.control.v1.ListDigestsResponse
+	12, // 65: pelorus.control.v1.QueryService.GetHotSpots:output_type -> pelorus.control.v1.GetHotSpotsResponse
+	10, // 66: pelorus.control.v1.QueryService.GetOverload:output_type -> pelorus.control.v1.GetOverloadResponse
+	16, // 67: pelorus.control.v1.QueryService.GetTraffic:output_type -> pelorus.control.v1.GetTrafficResponse
+	21, // 68: pelorus.control.v1.QueryService.ListSlowQueries:output_type -> pelorus.control.v1.ListSlowQueriesResponse
+	24, // 69: pelorus.control.v1.QueryService.ExplainQuery:output_type -> pelorus.control.v1.ExplainQueryResponse
+	28, // 70: pelorus.control.v1.QueryService.ListQueryRules:output_type -> pelorus.control.v1.ListQueryRulesResponse
+	31, // 71: pelorus.control.v1.QueryService.SetQueryRule:output_type -> pelorus.control.v1.SetQueryRuleResponse
+	33, // 72: pelorus.control.v1.QueryService.DeleteQueryRule:output_type -> pelorus.control.v1.DeleteQueryRuleResponse
+	64, // [64:73] is the sub-list for method output_type
+	55, // [55:64] is the sub-list for method input_type
+	55, // [55:55] is the sub-list for extension type_name
+	55, // [55:55] is the sub-list for extension extendee
+	0,  // [0:55] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_control_v1_query_proto_init() }
@@ -2748,13 +2883,14 @@ func file_pelorus_control_v1_query_proto_init() {
 	if File_pelorus_control_v1_query_proto != nil {
 		return
 	}
+	file_pelorus_control_v1_overload_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_control_v1_query_proto_rawDesc), len(file_pelorus_control_v1_query_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   31,
+			NumMessages:   33,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -952,6 +952,104 @@ func (x *GetRuleCountsResponse) GetRules() []*controlv1.QueryRuleStatus {
 	return nil
 }
 
+type GetQueuesRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetQueuesRequest) Reset() {
+	*x = GetQueuesRequest{}
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetQueuesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetQueuesRequest) ProtoMessage() {}
+
+func (x *GetQueuesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetQueuesRequest.ProtoReflect.Descriptor instead.
+func (*GetQueuesRequest) Descriptor() ([]byte, []int) {
+	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{18}
+}
+
+type GetQueuesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// servers has those with statements that run, wait or were lately shed.
+	Servers []*controlv1.ServerQueue `protobuf:"bytes,1,rep,name=servers" json:"servers,omitempty"`
+	HotRows []*controlv1.HotRowQueue `protobuf:"bytes,2,rep,name=hot_rows,json=hotRows" json:"hot_rows,omitempty"`
+	// crash_blocks has the rules in force that block statements for crashing servers.
+	CrashBlocks   []*controlv1.QueryRuleStatus `protobuf:"bytes,3,rep,name=crash_blocks,json=crashBlocks" json:"crash_blocks,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetQueuesResponse) Reset() {
+	*x = GetQueuesResponse{}
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetQueuesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetQueuesResponse) ProtoMessage() {}
+
+func (x *GetQueuesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetQueuesResponse.ProtoReflect.Descriptor instead.
+func (*GetQueuesResponse) Descriptor() ([]byte, []int) {
+	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *GetQueuesResponse) GetServers() []*controlv1.ServerQueue {
+	if x != nil {
+		return x.Servers
+	}
+	return nil
+}
+
+func (x *GetQueuesResponse) GetHotRows() []*controlv1.HotRowQueue {
+	if x != nil {
+		return x.HotRows
+	}
+	return nil
+}
+
+func (x *GetQueuesResponse) GetCrashBlocks() []*controlv1.QueryRuleStatus {
+	if x != nil {
+		return x.CrashBlocks
+	}
+	return nil
+}
+
 type ExplainRequest struct {
 	state         protoimpl.MessageState         `protogen:"open.v1"`
 	Query         *controlv1.ExplainQueryRequest `protobuf:"bytes,1,opt,name=query" json:"query,omitempty"`
@@ -961,7 +1059,7 @@ type ExplainRequest struct {
 
 func (x *ExplainRequest) Reset() {
 	*x = ExplainRequest{}
-	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[18]
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -973,7 +1071,7 @@ func (x *ExplainRequest) String() string {
 func (*ExplainRequest) ProtoMessage() {}
 
 func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[18]
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -986,7 +1084,7 @@ func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainRequest.ProtoReflect.Descriptor instead.
 func (*ExplainRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{18}
+	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ExplainRequest) GetQuery() *controlv1.ExplainQueryRequest {
@@ -1008,7 +1106,7 @@ type ExplainResponse struct {
 
 func (x *ExplainResponse) Reset() {
 	*x = ExplainResponse{}
-	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[19]
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1020,7 +1118,7 @@ func (x *ExplainResponse) String() string {
 func (*ExplainResponse) ProtoMessage() {}
 
 func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[19]
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1033,7 +1131,7 @@ func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainResponse.ProtoReflect.Descriptor instead.
 func (*ExplainResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{19}
+	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ExplainResponse) GetPlan() *controlv1.QueryPlan {
@@ -1054,7 +1152,7 @@ var File_pelorus_gateway_v1_gateway_proto protoreflect.FileDescriptor
 
 const file_pelorus_gateway_v1_gateway_proto_rawDesc = "" +
 	"\n" +
-	" pelorus/gateway/v1/gateway.proto\x12\x12pelorus.gateway.v1\x1a\x1epelorus/control/v1/query.proto\x1a pelorus/gateway/v1/history.proto\"m\n" +
+	" pelorus/gateway/v1/gateway.proto\x12\x12pelorus.gateway.v1\x1a!pelorus/control/v1/overload.proto\x1a\x1epelorus/control/v1/query.proto\x1a pelorus/gateway/v1/history.proto\"m\n" +
 	"\x11GetDigestsRequest\x12>\n" +
 	"\x06filter\x18\x01 \x01(\v2&.pelorus.control.v1.ListDigestsRequestR\x06filter\x12\x18\n" +
 	"\adetails\x18\x02 \x03(\tR\adetails\"d\n" +
@@ -1107,12 +1205,17 @@ const file_pelorus_gateway_v1_gateway_proto_rawDesc = "" +
 	"\aqueries\x18\x01 \x03(\v2\x1d.pelorus.control.v1.SlowQueryR\aqueries\"\x16\n" +
 	"\x14GetRuleCountsRequest\"R\n" +
 	"\x15GetRuleCountsResponse\x129\n" +
-	"\x05rules\x18\x01 \x03(\v2#.pelorus.control.v1.QueryRuleStatusR\x05rules\"O\n" +
+	"\x05rules\x18\x01 \x03(\v2#.pelorus.control.v1.QueryRuleStatusR\x05rules\"\x12\n" +
+	"\x10GetQueuesRequest\"\xd2\x01\n" +
+	"\x11GetQueuesResponse\x129\n" +
+	"\aservers\x18\x01 \x03(\v2\x1f.pelorus.control.v1.ServerQueueR\aservers\x12:\n" +
+	"\bhot_rows\x18\x02 \x03(\v2\x1f.pelorus.control.v1.HotRowQueueR\ahotRows\x12F\n" +
+	"\fcrash_blocks\x18\x03 \x03(\v2#.pelorus.control.v1.QueryRuleStatusR\vcrashBlocks\"O\n" +
 	"\x0eExplainRequest\x12=\n" +
 	"\x05query\x18\x01 \x01(\v2'.pelorus.control.v1.ExplainQueryRequestR\x05query\"^\n" +
 	"\x0fExplainResponse\x121\n" +
 	"\x04plan\x18\x01 \x01(\v2\x1d.pelorus.control.v1.QueryPlanR\x04plan\x12\x18\n" +
-	"\aproblem\x18\x02 \x01(\tR\aproblem2\x9c\x06\n" +
+	"\aproblem\x18\x02 \x01(\tR\aproblem2\xf6\x06\n" +
 	"\x0eInsightService\x12[\n" +
 	"\n" +
 	"GetDigests\x12%.pelorus.gateway.v1.GetDigestsRequest\x1a&.pelorus.gateway.v1.GetDigestsResponse\x12[\n" +
@@ -1123,7 +1226,8 @@ const file_pelorus_gateway_v1_gateway_proto_rawDesc = "" +
 	"GetTraffic\x12%.pelorus.gateway.v1.GetTrafficRequest\x1a&.pelorus.gateway.v1.GetTrafficResponse\x12m\n" +
 	"\x10GetDatabaseLoads\x12+.pelorus.gateway.v1.GetDatabaseLoadsRequest\x1a,.pelorus.gateway.v1.GetDatabaseLoadsResponse\x12g\n" +
 	"\x0eGetSlowQueries\x12).pelorus.gateway.v1.GetSlowQueriesRequest\x1a*.pelorus.gateway.v1.GetSlowQueriesResponse\x12d\n" +
-	"\rGetRuleCounts\x12(.pelorus.gateway.v1.GetRuleCountsRequest\x1a).pelorus.gateway.v1.GetRuleCountsResponse\x12R\n" +
+	"\rGetRuleCounts\x12(.pelorus.gateway.v1.GetRuleCountsRequest\x1a).pelorus.gateway.v1.GetRuleCountsResponse\x12X\n" +
+	"\tGetQueues\x12$.pelorus.gateway.v1.GetQueuesRequest\x1a%.pelorus.gateway.v1.GetQueuesResponse\x12R\n" +
 	"\aExplain\x12\".pelorus.gateway.v1.ExplainRequest\x1a#.pelorus.gateway.v1.ExplainResponseB?Z=github.com/pelorusdb/pelorus/internal/api/gatewayv1;gatewayv1b\beditionsp\xe8\a"
 
 var (
@@ -1138,7 +1242,7 @@ func file_pelorus_gateway_v1_gateway_proto_rawDescGZIP() []byte {
 	return file_pelorus_gateway_v1_gateway_proto_rawDescData
 }
 
-var file_pelorus_gateway_v1_gateway_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
+var file_pelorus_gateway_v1_gateway_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
 var file_pelorus_gateway_v1_gateway_proto_goTypes = []any{
 	(*GetDigestsRequest)(nil),             // 0: pelorus.gateway.v1.GetDigestsRequest
 	(*GetDigestsResponse)(nil),            // 1: pelorus.gateway.v1.GetDigestsResponse
@@ -1158,58 +1262,67 @@ var file_pelorus_gateway_v1_gateway_proto_goTypes = []any{
 	(*GetSlowQueriesResponse)(nil),        // 15: pelorus.gateway.v1.GetSlowQueriesResponse
 	(*GetRuleCountsRequest)(nil),          // 16: pelorus.gateway.v1.GetRuleCountsRequest
 	(*GetRuleCountsResponse)(nil),         // 17: pelorus.gateway.v1.GetRuleCountsResponse
-	(*ExplainRequest)(nil),                // 18: pelorus.gateway.v1.ExplainRequest
-	(*ExplainResponse)(nil),               // 19: pelorus.gateway.v1.ExplainResponse
-	(*controlv1.ListDigestsRequest)(nil),  // 20: pelorus.control.v1.ListDigestsRequest
-	(*controlv1.QueryDigest)(nil),         // 21: pelorus.control.v1.QueryDigest
-	(*Backlog)(nil),                       // 22: pelorus.gateway.v1.Backlog
-	(*controlv1.HotDatabase)(nil),         // 23: pelorus.control.v1.HotDatabase
-	(*controlv1.HotKey)(nil),              // 24: pelorus.control.v1.HotKey
-	(*controlv1.ShardLoad)(nil),           // 25: pelorus.control.v1.ShardLoad
-	(*controlv1.DatabaseLoad)(nil),        // 26: pelorus.control.v1.DatabaseLoad
-	(*controlv1.SlowQuery)(nil),           // 27: pelorus.control.v1.SlowQuery
-	(*controlv1.QueryRuleStatus)(nil),     // 28: pelorus.control.v1.QueryRuleStatus
-	(*controlv1.ExplainQueryRequest)(nil), // 29: pelorus.control.v1.ExplainQueryRequest
-	(*controlv1.QueryPlan)(nil),           // 30: pelorus.control.v1.QueryPlan
+	(*GetQueuesRequest)(nil),              // 18: pelorus.gateway.v1.GetQueuesRequest
+	(*GetQueuesResponse)(nil),             // 19: pelorus.gateway.v1.GetQueuesResponse
+	(*ExplainRequest)(nil),                // 20: pelorus.gateway.v1.ExplainRequest
+	(*ExplainResponse)(nil),               // 21: pelorus.gateway.v1.ExplainResponse
+	(*controlv1.ListDigestsRequest)(nil),  // 22: pelorus.control.v1.ListDigestsRequest
+	(*controlv1.QueryDigest)(nil),         // 23: pelorus.control.v1.QueryDigest
+	(*Backlog)(nil),                       // 24: pelorus.gateway.v1.Backlog
+	(*controlv1.HotDatabase)(nil),         // 25: pelorus.control.v1.HotDatabase
+	(*controlv1.HotKey)(nil),              // 26: pelorus.control.v1.HotKey
+	(*controlv1.ShardLoad)(nil),           // 27: pelorus.control.v1.ShardLoad
+	(*controlv1.DatabaseLoad)(nil),        // 28: pelorus.control.v1.DatabaseLoad
+	(*controlv1.SlowQuery)(nil),           // 29: pelorus.control.v1.SlowQuery
+	(*controlv1.QueryRuleStatus)(nil),     // 30: pelorus.control.v1.QueryRuleStatus
+	(*controlv1.ServerQueue)(nil),         // 31: pelorus.control.v1.ServerQueue
+	(*controlv1.HotRowQueue)(nil),         // 32: pelorus.control.v1.HotRowQueue
+	(*controlv1.ExplainQueryRequest)(nil), // 33: pelorus.control.v1.ExplainQueryRequest
+	(*controlv1.QueryPlan)(nil),           // 34: pelorus.control.v1.QueryPlan
 }
 var file_pelorus_gateway_v1_gateway_proto_depIdxs = []int32{
-	20, // 0: pelorus.gateway.v1.GetDigestsRequest.filter:type_name -> pelorus.control.v1.ListDigestsRequest
+	22, // 0: pelorus.gateway.v1.GetDigestsRequest.filter:type_name -> pelorus.control.v1.ListDigestsRequest
 	2,  // 1: pelorus.gateway.v1.GetDigestsResponse.digests:type_name -> pelorus.gateway.v1.Digest
-	21, // 2: pelorus.gateway.v1.Digest.totals:type_name -> pelorus.control.v1.QueryDigest
+	23, // 2: pelorus.gateway.v1.Digest.totals:type_name -> pelorus.control.v1.QueryDigest
 	3,  // 3: pelorus.gateway.v1.Digest.minutes:type_name -> pelorus.gateway.v1.Minute
-	20, // 4: pelorus.gateway.v1.GetBacklogRequest.filter:type_name -> pelorus.control.v1.ListDigestsRequest
-	22, // 5: pelorus.gateway.v1.GetBacklogResponse.backlog:type_name -> pelorus.gateway.v1.Backlog
+	22, // 4: pelorus.gateway.v1.GetBacklogRequest.filter:type_name -> pelorus.control.v1.ListDigestsRequest
+	24, // 5: pelorus.gateway.v1.GetBacklogResponse.backlog:type_name -> pelorus.gateway.v1.Backlog
 	8,  // 6: pelorus.gateway.v1.GetKeyCountsResponse.keys:type_name -> pelorus.gateway.v1.KeyCount
-	23, // 7: pelorus.gateway.v1.GetKeyCountsResponse.databases:type_name -> pelorus.control.v1.HotDatabase
-	24, // 8: pelorus.gateway.v1.KeyCount.key:type_name -> pelorus.control.v1.HotKey
+	25, // 7: pelorus.gateway.v1.GetKeyCountsResponse.databases:type_name -> pelorus.control.v1.HotDatabase
+	26, // 8: pelorus.gateway.v1.KeyCount.key:type_name -> pelorus.control.v1.HotKey
 	11, // 9: pelorus.gateway.v1.GetTrafficResponse.intervals:type_name -> pelorus.gateway.v1.Interval
-	25, // 10: pelorus.gateway.v1.GetTrafficResponse.shards:type_name -> pelorus.control.v1.ShardLoad
-	26, // 11: pelorus.gateway.v1.GetDatabaseLoadsResponse.databases:type_name -> pelorus.control.v1.DatabaseLoad
-	27, // 12: pelorus.gateway.v1.GetSlowQueriesResponse.queries:type_name -> pelorus.control.v1.SlowQuery
-	28, // 13: pelorus.gateway.v1.GetRuleCountsResponse.rules:type_name -> pelorus.control.v1.QueryRuleStatus
-	29, // 14: pelorus.gateway.v1.ExplainRequest.query:type_name -> pelorus.control.v1.ExplainQueryRequest
-	30, // 15: pelorus.gateway.v1.ExplainResponse.plan:type_name -> pelorus.control.v1.QueryPlan
-	0,  // 16: pelorus.gateway.v1.InsightService.GetDigests:input_type -> pelorus.gateway.v1.GetDigestsRequest
-	4,  // 17: pelorus.gateway.v1.InsightService.GetBacklog:input_type -> pelorus.gateway.v1.GetBacklogRequest
-	6,  // 18: pelorus.gateway.v1.InsightService.GetKeyCounts:input_type -> pelorus.gateway.v1.GetKeyCountsRequest
-	9,  // 19: pelorus.gateway.v1.InsightService.GetTraffic:input_type -> pelorus.gateway.v1.GetTrafficRequest
-	12, // 20: pelorus.gateway.v1.InsightService.GetDatabaseLoads:input_type -> pelorus.gateway.v1.GetDatabaseLoadsRequest
-	14, // 21: pelorus.gateway.v1.InsightService.GetSlowQueries:input_type -> pelorus.gateway.v1.GetSlowQueriesRequest
-	16, // 22: pelorus.gateway.v1.InsightService.GetRuleCounts:input_type -> pelorus.gateway.v1.GetRuleCountsRequest
-	18, // 23: pelorus.gateway.v1.InsightService.Explain:input_type -> pelorus.gateway.v1.ExplainRequest
-	1,  // 24: pelorus.gateway.v1.InsightService.GetDigests:output_type -> pelorus.gateway.v1.GetDigestsResponse
-	5,  // 25: pelorus.gateway.v1.InsightService.GetBacklog:output_type -> pelorus.gateway.v1.GetBacklogResponse
-	7,  // 26: pelorus.gateway.v1.InsightService.GetKeyCounts:output_type -> pelorus.gateway.v1.GetKeyCountsResponse
-	10, // 27: pelorus.gateway.v1.InsightService.GetTraffic:output_type -> pelorus.gateway.v1.GetTrafficResponse
-	13, // 28: pelorus.gateway.v1.InsightService.GetDatabaseLoads:output_type -> pelorus.gateway.v1.GetDatabaseLoadsResponse
-	15, // 29: pelorus.gateway.v1.InsightService.GetSlowQueries:output_type -> pelorus.gateway.v1.GetSlowQueriesResponse
-	17, // 30: pelorus.gateway.v1.InsightService.GetRuleCounts:output_type -> pelorus.gateway.v1.GetRuleCountsResponse
-	19, // 31: pelorus.gateway.v1.InsightService.Explain:output_type -> pelorus.gateway.v1.ExplainResponse
-	24, // [24:32] is the sub-list for method output_type
-	16, // [16:24] is the sub-list for method input_type
-	16, // [16:16] is the sub-list for extension type_name
-	16, // [16:16] is the sub-list for extension extendee
-	0,  // [0:16] is the sub-list for field type_name
+	27, // 10: pelorus.gateway.v1.GetTrafficResponse.shards:type_name -> pelorus.control.v1.ShardLoad
+	28, // 11: pelorus.gateway.v1.GetDatabaseLoadsResponse.databases:type_name -> pelorus.control.v1.DatabaseLoad
+	29, // 12: pelorus.gateway.v1.GetSlowQueriesResponse.queries:type_name -> pelorus.control.v1.SlowQuery
+	30, // 13: pelorus.gateway.v1.GetRuleCountsResponse.rules:type_name -> pelorus.control.v1.QueryRuleStatus
+	31, // 14: pelorus.gateway.v1.GetQueuesResponse.servers:type_name -> pelorus.control.v1.ServerQueue
+	32, // 15: pelorus.gateway.v1.GetQueuesResponse.hot_rows:type_name -> pelorus.control.v1.HotRowQueue
+	30, // 16: pelorus.gateway.v1.GetQueuesResponse.crash_blocks:type_name -> pelorus.control.v1.QueryRuleStatus
+	33, // 17: pelorus.gateway.v1.ExplainRequest.query:type_name -> pelorus.control.v1.ExplainQueryRequest
+	34, // 18: pelorus.gateway.v1.ExplainResponse.plan:type_name -> pelorus.control.v1.QueryPlan
+	0,  // 19: pelorus.gateway.v1.InsightService.GetDigests:input_type -> pelorus.gateway.v1.GetDigestsRequest
+	4,  // 20: pelorus.gateway.v1.InsightService.GetBacklog:input_type -> pelorus.gateway.v1.GetBacklogRequest
+	6,  // 21: pelorus.gateway.v1.InsightService.GetKeyCounts:input_type -> pelorus.gateway.v1.GetKeyCountsRequest
+	9,  // 22: pelorus.gateway.v1.InsightService.GetTraffic:input_type -> pelorus.gateway.v1.GetTrafficRequest
+	12, // 23: pelorus.gateway.v1.InsightService.GetDatabaseLoads:input_type -> pelorus.gateway.v1.GetDatabaseLoadsRequest
+	14, // 24: pelorus.gateway.v1.InsightService.GetSlowQueries:input_type -> pelorus.gateway.v1.GetSlowQueriesRequest
+	16, // 25: pelorus.gateway.v1.InsightService.GetRuleCounts:input_type -> pelorus.gateway.v1.GetRuleCountsRequest
+	18, // 26: pelorus.gateway.v1.InsightService.GetQueues:input_type -> pelorus.gateway.v1.GetQueuesRequest
+	20, // 27: pelorus.gateway.v1.InsightService.Explain:input_type -> pelorus.gateway.v1.ExplainRequest
+	1,  // 28: pelorus.gateway.v1.InsightService.GetDigests:output_type -> pelorus.gateway.v1.GetDigestsResponse
+	5,  // 29: pelorus.gateway.v1.InsightService.GetBacklog:output_type -> pelorus.gateway.v1.GetBacklogResponse
+	7,  // 30: pelorus.gateway.v1.InsightService.GetKeyCounts:output_type -> pelorus.gateway.v1.GetKeyCountsResponse
+	10, // 31: pelorus.gateway.v1.InsightService.GetTraffic:output_type -> pelorus.gateway.v1.GetTrafficResponse
+	13, // 32: pelorus.gateway.v1.InsightService.GetDatabaseLoads:output_type -> pelorus.gateway.v1.GetDatabaseLoadsResponse
+	15, // 33: pelorus.gateway.v1.InsightService.GetSlowQueries:output_type -> pelorus.gateway.v1.GetSlowQueriesResponse
+	17, // 34: pelorus.gateway.v1.InsightService.GetRuleCounts:output_type -> pelorus.gateway.v1.GetRuleCountsResponse
+	19, // 35: pelorus.gateway.v1.InsightService.GetQueues:output_type -> pelorus.gateway.v1.GetQueuesResponse
+	21, // 36: pelorus.gateway.v1.InsightService.Explain:output_type -> pelorus.gateway.v1.ExplainResponse
+	28, // [28:37] is the sub-list for method output_type
+	19, // [19:28] is the sub-list for method input_type
+	19, // [19:19] is the sub-list for extension type_name
+	19, // [19:19] is the sub-list for extension extendee
+	0,  // [0:19] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_gateway_v1_gateway_proto_init() }
@@ -1224,7 +1337,7 @@ func file_pelorus_gateway_v1_gateway_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_gateway_v1_gateway_proto_rawDesc), len(file_pelorus_gateway_v1_gateway_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   20,
+			NumMessages:   22,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

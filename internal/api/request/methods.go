@@ -57,7 +57,7 @@ func ClassOf(method string) Class {
 		return AwaitsWorkflow
 	case "ApplySchema", "StartMaintenance":
 		return RunsOnce
-	case "GetHotSpots":
+	case "GetHotSpots", "GetOverload":
 		return Reads
 	// ActivityService.
 	case "ExplainOnServers", "GetActivity", "ListAudit":

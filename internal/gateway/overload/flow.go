@@ -47,9 +47,8 @@ type flow struct {
 	// isQuick is false for a flow that is slow or unknown.
 	isQuick, isShared bool
 
-	shed     uint64
-	lastShed time.Time
-	lostAt   time.Time // when a statement was last shed or given up
+	lostAt time.Time // when a statement was last shed or given up
+	recent shedCount
 }
 
 func (c *Controller) flowOf(s *Statement, now time.Time) *flow {

@@ -90,6 +90,7 @@ type Controller struct {
 	server server
 
 	admitted, queued, shed uint64
+	recent                 shedCount
 }
 
 // New returns a controller for a server about which nothing is known.

@@ -159,10 +159,10 @@ func (c *Controller) refuse(w *Waiter, now time.Time) {
 		return
 	}
 	c.shed++
-	w.flow.shed++
-	w.flow.lastShed = now
 	w.flow.lostAt = now
 	queue.shedsUntil = now.Add(sheddingTime)
+	c.recent.add(now)
+	w.flow.recent.add(now)
 	w.done(Ticket{}, false)
 }
 

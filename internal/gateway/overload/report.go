@@ -13,11 +13,31 @@ const (
 	maxReportedFlows = 20
 )
 
+// shedCount counts the statements that were shed in one overload, which a pause of reportTime ends.
+type shedCount struct {
+	count uint64
+	last  time.Time
+}
+
+func (s *shedCount) add(now time.Time) { *s = shedCount{s.at(now).count + 1, now} }
+
+// at returns s, or the zero value if its overload has ended.
+func (s *shedCount) at(now time.Time) shedCount {
+	if now.Sub(s.last) > reportTime {
+		return shedCount{}
+	}
+	return *s
+}
+
 // Report describes a controller's work for the operator.
 type Report struct {
 	// Shed and Queued count statements since the controller was created.
 	Shed, Queued uint64
 	Waiting      int
+	// RecentlyShed counts statements since the last five minutes without shedding. LastShed is zero
+	// if there were none.
+	RecentlyShed uint64
+	LastShed     time.Time
 	// Flows lists up to 20 flows that have statements now, or were shed in the last five minutes.
 	// The one that asks for the most time of the server comes first.
 	Flows []FlowReport
@@ -28,8 +48,7 @@ type FlowReport struct {
 	Flow
 	Text                    string
 	Running, Waiting, Limit int
-	// Shed counts statements for as long as the controller has known the flow. LastShed is zero if
-	// there were none.
+	// Shed and LastShed are like RecentlyShed and LastShed of a Report.
 	Shed     uint64
 	LastShed time.Time
 	// Cost is how long a statement has lately held its connection, or 0 if none has run.
@@ -40,9 +59,11 @@ type FlowReport struct {
 
 // Report returns the current state.
 func (c *Controller) Report(now time.Time) Report {
-	r := Report{Shed: c.shed, Queued: c.queued, Waiting: c.waiting}
+	total := c.recent.at(now)
+	r := Report{Shed: c.shed, Queued: c.queued, Waiting: c.waiting, RecentlyShed: total.count, LastShed: total.last}
 	for _, f := range c.flows {
-		if f.isIdle() && now.Sub(f.lastShed) > reportTime {
+		shed := f.recent.at(now)
+		if f.isIdle() && shed.count == 0 {
 			continue
 		}
 		size := f.size
@@ -51,7 +72,7 @@ func (c *Controller) Report(now time.Time) Report {
 		}
 		r.Flows = append(r.Flows, FlowReport{
 			Flow: f.Flow, Text: f.text, Running: f.running, Waiting: len(f.queue), Limit: size,
-			Shed: f.shed, LastShed: f.lastShed, Cost: f.currentCost(now), mostlyWaits: f.mostlyWaits(),
+			Shed: shed.count, LastShed: shed.last, Cost: f.currentCost(now), mostlyWaits: f.mostlyWaits(),
 		})
 	}
 	slices.SortFunc(r.Flows, func(a, b FlowReport) int {
@@ -61,10 +82,13 @@ func (c *Controller) Report(now time.Time) Report {
 	return r
 }
 
+// OnlyWaits reports whether the flow neither keeps the server busy nor is shed.
+func (f FlowReport) OnlyWaits() bool { return f.mostlyWaits && f.Shed == 0 }
+
 // demand is the time for which the flow's statements ask. Those that merely wait have
 // none, or an idle transaction would be named as the cause of every overload.
 func (f FlowReport) demand() time.Duration {
-	if f.mostlyWaits && f.Shed == 0 {
+	if f.OnlyWaits() {
 		return 0
 	}
 	return time.Duration(max(1, f.Running+f.Waiting)) * min(f.Cost, time.Second)

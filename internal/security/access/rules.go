@@ -128,7 +128,7 @@ func ControlRules() Rules {
 		admin:   "PlanCancel",
 	}, {
 		service:  "Query",
-		viewer:   "ListDigests GetHotSpots GetTraffic ListSlowQueries ExplainQuery ListQueryRules",
+		viewer:   "ListDigests GetHotSpots GetOverload GetTraffic ListSlowQueries ExplainQuery ListQueryRules",
 		operator: "SetQueryRule DeleteQueryRule",
 	}, {
 		service:  "Spec",
@@ -228,7 +228,7 @@ func GatewayRules() Rules {
 	r := common()
 	r.add("/pelorus.gateway.v1.InsightService/", quiet(certs.Control, certs.Gateway),
 		"GetDigests GetTraffic GetDatabaseLoads GetSlowQueries GetRuleCounts Explain")
-	r.add("/pelorus.gateway.v1.InsightService/", quiet(certs.Control), "GetBacklog GetKeyCounts")
+	r.add("/pelorus.gateway.v1.InsightService/", quiet(certs.Control), "GetBacklog GetKeyCounts GetQueues")
 	const activity = "/pelorus.activity.v1.GatewayActivityService/"
 	r.add(activity, quiet(certs.Control), "ReadClients ReadGatewayAudit")
 	r.add(activity, allow(certs.Control), "EndClient ExplainRoutes")

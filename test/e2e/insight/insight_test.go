@@ -127,6 +127,7 @@ func (f fixture) checkMetrics(afterFailover bool) {
 	// TestOperating in test/e2e/binlog checks these. This cluster has no merged binlog.
 	delete(want, "pelorus_binlog_running")
 	delete(want, "pelorus_binlog_lag_seconds")
+	delete(want, "pelorus_gateway_crash_block") // TestInsight of the gateway has a block
 	if !afterFailover {
 		delete(want, "pelorus_orchestrator_findings")
 		delete(want, "pelorus_orchestrator_recoveries_ended_total")

@@ -1,6 +1,7 @@
 import type { GetClusterMapResponse } from "@api/control/v1/console_pb";
 import { ClusterService, Health, Severity, WorkflowService } from "@api/control/v1/control_pb";
 import { OrchestratorService, RecoveryOutcome } from "@api/control/v1/orchestrator_pb";
+import type { OverloadProblem } from "@api/control/v1/overload_pb";
 import { DigestOrder, type GetTrafficResponse, QueryService, type TrafficPoint } from "@api/control/v1/query_pb";
 import { Activity, LifeBuoy } from "lucide-react";
 import { useEffect } from "react";
@@ -27,6 +28,7 @@ import { Chart, WindowPicker } from "../ui/Chart";
 import { LagChart } from "../ui/LagChart";
 import { LockWaitNotice } from "./Activity";
 import { ClusterFileNotice } from "./ClusterFile";
+import { Diagnosis, overloadTone, useOverload } from "./Overload";
 import { Coverage, digestLink, digestLinkIn, PlanTag } from "./Queries";
 import { RecoveryTimeline } from "./Recoveries";
 import { WorkflowTable } from "./Workflows";
@@ -135,17 +137,23 @@ interface Problem {
   scope: string;
   message: string;
   hint?: string;
+  overload?: OverloadProblem;
 }
+
+/** The doctor's findings that the overload report has too. That is more recent, and has the statements. */
+const overloadCodes = ["overload", "hot_row", "statement_blocked"];
 
 /** Combines the live health of the shards with the doctor's slower checks and the recovery policy. */
 function useProblems(map: GetClusterMapResponse) {
   const doctor = useRead(ClusterService.method.runDoctor, {}, { every: 15_000 });
   const policy = useRead(OrchestratorService.method.getPolicy, {}, { every: 10_000 }).data;
+  const overload = useOverload();
   const health = map.keyspaces.flatMap((k) => k.shards.map((s) => s.health + s.primary)).join();
   useEffect(() => void doctor.refetch({ cancelRefetch: false }), [health]);
 
   const problems: Problem[] = [];
   for (const f of doctor.data?.findings ?? (map.topology ? [map.topology] : [])) {
+    if (overloadCodes.includes(f.code)) continue;
     const tone = f.severity === Severity.ERROR ? "bad" : f.severity === Severity.WARNING ? "warn" : "info";
     problems.push({ tone, scope: f.scope, message: f.message, hint: f.hint });
   }
@@ -166,6 +174,20 @@ function useProblems(map: GetClusterMapResponse) {
       }
     }
   }
+  // These come before other warnings, because clients are getting errors.
+  problems.unshift(
+    ...(overload.data?.problems ?? []).flatMap((p) =>
+      p.scopes.map((scope) => ({ tone: overloadTone(p), scope, message: p.message, overload: p })),
+    ),
+  );
+  for (const { name, reason } of overload.data?.gateways?.missing ?? []) {
+    const message = "it is unknown whether this gateway sheds statements";
+    problems.push({ tone: "unknown", scope: name, message, hint: reason });
+  }
+  if (overload.error) {
+    const message = "it is unknown whether the gateways shed statements";
+    problems.push({ tone: "unknown", scope: "cluster", message, hint: messageOf(overload.error) });
+  }
   const scopeOf = (s?: { keyspace: string; shard: string }) =>
     [s?.keyspace, s?.shard].filter(Boolean).join("/") || "cluster";
   for (const mode of policy?.modes.filter((m) => m.observe) ?? []) {
@@ -183,11 +205,12 @@ function useProblems(map: GetClusterMapResponse) {
     problems.push({ tone: "info", scope: scopeOf(w.scope), message });
   }
   const order: Tone[] = ["bad", "warn", "unknown", "info"];
-  return { doctor, links, problems: problems.sort((a, b) => order.indexOf(a.tone) - order.indexOf(b.tone)) };
+  problems.sort((a, b) => order.indexOf(a.tone) - order.indexOf(b.tone));
+  return { doctor, links, problems, isChecked: !!doctor.data && !!overload.data };
 }
 
 function Problems({ map }: { map: GetClusterMapResponse }) {
-  const { doctor, links, problems } = useProblems(map);
+  const { doctor, links, problems, isChecked } = useProblems(map);
   // A message that begins with a name, such as a keyspace or zone1-101, keeps its spelling.
   const names = ["etcd", "pelorus", "mysqld", ...map.keyspaces.map((k) => k.name)];
   const sentence = (text: string) =>
@@ -206,7 +229,7 @@ function Problems({ map }: { map: GetClusterMapResponse }) {
     ? [problems[0].tone, `${plural(faults, "problem needs", "problems need")} attention`]
     : failed || problems[0]?.tone === "unknown"
       ? ["unknown", "The state of the cluster is partly unknown"]
-      : doctor.data
+      : isChecked
         ? ["ok", "Everything is healthy"]
         : ["busy", "Checking the cluster"];
   return (
@@ -230,12 +253,18 @@ function Problems({ map }: { map: GetClusterMapResponse }) {
           <ToneIcon tone={p.tone} />
           <div className="scopes">
             {p.scopes.slice(0, 3).map((scope) => (
-              <b key={scope}>{links.has(scope) ? <a href={links.get(scope)}>{scope}</a> : scope}</b>
+              <b key={scope}>
+                {p.overload || links.has(scope) ? (
+                  <a href={p.overload ? href("queries", "overload") : links.get(scope)}>{scope}</a>
+                ) : (
+                  scope
+                )}
+              </b>
             ))}
             {p.scopes.length > 3 && <span className="dim">and {count(p.scopes.length - 3)} more</span>}
           </div>
           <div>
-            <Prose text={sentence(p.message)} />
+            {p.overload ? <Diagnosis problem={p.overload} /> : <Prose text={sentence(p.message)} />}
             {p.hint && (
               <div className="dim">
                 <Prose text={capitalize(p.hint)} />

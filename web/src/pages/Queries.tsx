@@ -37,6 +37,7 @@ import {
 import { Chart } from "../ui/Chart";
 import { usePeriod } from "../ui/Period";
 import { HotSpots } from "./HotSpots";
+import { Overload } from "./Overload";
 import { RuleActions, Rules } from "./QueryRules";
 import { ServerPlans } from "./ServerPlans";
 
@@ -45,6 +46,7 @@ const { listDigests, listSlowQueries, explainQuery } = QueryService.method;
 const tabs = [
   { path: "", label: "Digests", page: Digests },
   { path: "hot", label: "Hot spots", page: HotSpots },
+  { path: "overload", label: "Overload", page: Overload },
   { path: "slow", label: "Slow log", page: SlowLog },
   { path: "rules", label: "Rules", page: Rules },
   { path: "explain", label: "Explain", page: Explain },

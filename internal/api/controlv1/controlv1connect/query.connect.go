@@ -45,6 +45,9 @@ const (
 	// QueryServiceGetHotSpotsProcedure is the fully-qualified name of the QueryService's GetHotSpots
 	// RPC.
 	QueryServiceGetHotSpotsProcedure = "/pelorus.control.v1.QueryService/GetHotSpots"
+	// QueryServiceGetOverloadProcedure is the fully-qualified name of the QueryService's GetOverload
+	// RPC.
+	QueryServiceGetOverloadProcedure = "/pelorus.control.v1.QueryService/GetOverload"
 	// QueryServiceGetTrafficProcedure is the fully-qualified name of the QueryService's GetTraffic RPC.
 	QueryServiceGetTrafficProcedure = "/pelorus.control.v1.QueryService/GetTraffic"
 	// QueryServiceListSlowQueriesProcedure is the fully-qualified name of the QueryService's
@@ -71,6 +74,9 @@ type QueryServiceClient interface {
 	// GetHotSpots returns the most used sharding keys and databases of a recent period. Only an admin
 	// gets the values of the keys.
 	GetHotSpots(context.Context, *connect.Request[controlv1.GetHotSpotsRequest]) (*connect.Response[controlv1.GetHotSpotsResponse], error)
+	// GetOverload returns what the gateways queue, shed and block, with causes and remedies. It waits
+	// at most two seconds for them.
+	GetOverload(context.Context, *connect.Request[controlv1.GetOverloadRequest]) (*connect.Response[controlv1.GetOverloadResponse], error)
 	// GetTraffic returns the recent traffic of the whole cluster as a time series.
 	GetTraffic(context.Context, *connect.Request[controlv1.GetTrafficRequest]) (*connect.Response[controlv1.GetTrafficResponse], error)
 	// ListSlowQueries returns the latest statements that exceeded a gateway's --slow-query-time.
@@ -107,6 +113,12 @@ func NewQueryServiceClient(httpClient connect.HTTPClient, baseURL string, opts .
 			httpClient,
 			baseURL+QueryServiceGetHotSpotsProcedure,
 			connect.WithSchema(queryServiceMethods.ByName("GetHotSpots")),
+			connect.WithClientOptions(opts...),
+		),
+		getOverload: connect.NewClient[controlv1.GetOverloadRequest, controlv1.GetOverloadResponse](
+			httpClient,
+			baseURL+QueryServiceGetOverloadProcedure,
+			connect.WithSchema(queryServiceMethods.ByName("GetOverload")),
 			connect.WithClientOptions(opts...),
 		),
 		getTraffic: connect.NewClient[controlv1.GetTrafficRequest, controlv1.GetTrafficResponse](
@@ -152,6 +164,7 @@ func NewQueryServiceClient(httpClient connect.HTTPClient, baseURL string, opts .
 type queryServiceClient struct {
 	listDigests     *connect.Client[controlv1.ListDigestsRequest, controlv1.ListDigestsResponse]
 	getHotSpots     *connect.Client[controlv1.GetHotSpotsRequest, controlv1.GetHotSpotsResponse]
+	getOverload     *connect.Client[controlv1.GetOverloadRequest, controlv1.GetOverloadResponse]
 	getTraffic      *connect.Client[controlv1.GetTrafficRequest, controlv1.GetTrafficResponse]
 	listSlowQueries *connect.Client[controlv1.ListSlowQueriesRequest, controlv1.ListSlowQueriesResponse]
 	explainQuery    *connect.Client[controlv1.ExplainQueryRequest, controlv1.ExplainQueryResponse]
@@ -168,6 +181,11 @@ func (c *queryServiceClient) ListDigests(ctx context.Context, req *connect.Reque
 // GetHotSpots calls pelorus.control.v1.QueryService.GetHotSpots.
 func (c *queryServiceClient) GetHotSpots(ctx context.Context, req *connect.Request[controlv1.GetHotSpotsRequest]) (*connect.Response[controlv1.GetHotSpotsResponse], error) {
 	return c.getHotSpots.CallUnary(ctx, req)
+}
+
+// GetOverload calls pelorus.control.v1.QueryService.GetOverload.
+func (c *queryServiceClient) GetOverload(ctx context.Context, req *connect.Request[controlv1.GetOverloadRequest]) (*connect.Response[controlv1.GetOverloadResponse], error) {
+	return c.getOverload.CallUnary(ctx, req)
 }
 
 // GetTraffic calls pelorus.control.v1.QueryService.GetTraffic.
@@ -207,6 +225,9 @@ type QueryServiceHandler interface {
 	// GetHotSpots returns the most used sharding keys and databases of a recent period. Only an admin
 	// gets the values of the keys.
 	GetHotSpots(context.Context, *connect.Request[controlv1.GetHotSpotsRequest]) (*connect.Response[controlv1.GetHotSpotsResponse], error)
+	// GetOverload returns what the gateways queue, shed and block, with causes and remedies. It waits
+	// at most two seconds for them.
+	GetOverload(context.Context, *connect.Request[controlv1.GetOverloadRequest]) (*connect.Response[controlv1.GetOverloadResponse], error)
 	// GetTraffic returns the recent traffic of the whole cluster as a time series.
 	GetTraffic(context.Context, *connect.Request[controlv1.GetTrafficRequest]) (*connect.Response[controlv1.GetTrafficResponse], error)
 	// ListSlowQueries returns the latest statements that exceeded a gateway's --slow-query-time.
@@ -239,6 +260,12 @@ func NewQueryServiceHandler(svc QueryServiceHandler, opts ...connect.HandlerOpti
 		QueryServiceGetHotSpotsProcedure,
 		svc.GetHotSpots,
 		connect.WithSchema(queryServiceMethods.ByName("GetHotSpots")),
+		connect.WithHandlerOptions(opts...),
+	)
+	queryServiceGetOverloadHandler := connect.NewUnaryHandler(
+		QueryServiceGetOverloadProcedure,
+		svc.GetOverload,
+		connect.WithSchema(queryServiceMethods.ByName("GetOverload")),
 		connect.WithHandlerOptions(opts...),
 	)
 	queryServiceGetTrafficHandler := connect.NewUnaryHandler(
@@ -283,6 +310,8 @@ func NewQueryServiceHandler(svc QueryServiceHandler, opts ...connect.HandlerOpti
 			queryServiceListDigestsHandler.ServeHTTP(w, r)
 		case QueryServiceGetHotSpotsProcedure:
 			queryServiceGetHotSpotsHandler.ServeHTTP(w, r)
+		case QueryServiceGetOverloadProcedure:
+			queryServiceGetOverloadHandler.ServeHTTP(w, r)
 		case QueryServiceGetTrafficProcedure:
 			queryServiceGetTrafficHandler.ServeHTTP(w, r)
 		case QueryServiceListSlowQueriesProcedure:
@@ -310,6 +339,10 @@ func (UnimplementedQueryServiceHandler) ListDigests(context.Context, *connect.Re
 
 func (UnimplementedQueryServiceHandler) GetHotSpots(context.Context, *connect.Request[controlv1.GetHotSpotsRequest]) (*connect.Response[controlv1.GetHotSpotsResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.control.v1.QueryService.GetHotSpots is not implemented"))
+}
+
+func (UnimplementedQueryServiceHandler) GetOverload(context.Context, *connect.Request[controlv1.GetOverloadRequest]) (*connect.Response[controlv1.GetOverloadResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.control.v1.QueryService.GetOverload is not implemented"))
 }
 
 func (UnimplementedQueryServiceHandler) GetTraffic(context.Context, *connect.Request[controlv1.GetTrafficRequest]) (*connect.Response[controlv1.GetTrafficResponse], error) {

@@ -57,6 +57,9 @@ const (
 	// InsightServiceGetRuleCountsProcedure is the fully-qualified name of the InsightService's
 	// GetRuleCounts RPC.
 	InsightServiceGetRuleCountsProcedure = "/pelorus.gateway.v1.InsightService/GetRuleCounts"
+	// InsightServiceGetQueuesProcedure is the fully-qualified name of the InsightService's GetQueues
+	// RPC.
+	InsightServiceGetQueuesProcedure = "/pelorus.gateway.v1.InsightService/GetQueues"
 	// InsightServiceExplainProcedure is the fully-qualified name of the InsightService's Explain RPC.
 	InsightServiceExplainProcedure = "/pelorus.gateway.v1.InsightService/Explain"
 )
@@ -70,6 +73,7 @@ type InsightServiceClient interface {
 	GetDatabaseLoads(context.Context, *connect.Request[gatewayv1.GetDatabaseLoadsRequest]) (*connect.Response[gatewayv1.GetDatabaseLoadsResponse], error)
 	GetSlowQueries(context.Context, *connect.Request[gatewayv1.GetSlowQueriesRequest]) (*connect.Response[gatewayv1.GetSlowQueriesResponse], error)
 	GetRuleCounts(context.Context, *connect.Request[gatewayv1.GetRuleCountsRequest]) (*connect.Response[gatewayv1.GetRuleCountsResponse], error)
+	GetQueues(context.Context, *connect.Request[gatewayv1.GetQueuesRequest]) (*connect.Response[gatewayv1.GetQueuesResponse], error)
 	Explain(context.Context, *connect.Request[gatewayv1.ExplainRequest]) (*connect.Response[gatewayv1.ExplainResponse], error)
 }
 
@@ -126,6 +130,12 @@ func NewInsightServiceClient(httpClient connect.HTTPClient, baseURL string, opts
 			connect.WithSchema(insightServiceMethods.ByName("GetRuleCounts")),
 			connect.WithClientOptions(opts...),
 		),
+		getQueues: connect.NewClient[gatewayv1.GetQueuesRequest, gatewayv1.GetQueuesResponse](
+			httpClient,
+			baseURL+InsightServiceGetQueuesProcedure,
+			connect.WithSchema(insightServiceMethods.ByName("GetQueues")),
+			connect.WithClientOptions(opts...),
+		),
 		explain: connect.NewClient[gatewayv1.ExplainRequest, gatewayv1.ExplainResponse](
 			httpClient,
 			baseURL+InsightServiceExplainProcedure,
@@ -144,6 +154,7 @@ type insightServiceClient struct {
 	getDatabaseLoads *connect.Client[gatewayv1.GetDatabaseLoadsRequest, gatewayv1.GetDatabaseLoadsResponse]
 	getSlowQueries   *connect.Client[gatewayv1.GetSlowQueriesRequest, gatewayv1.GetSlowQueriesResponse]
 	getRuleCounts    *connect.Client[gatewayv1.GetRuleCountsRequest, gatewayv1.GetRuleCountsResponse]
+	getQueues        *connect.Client[gatewayv1.GetQueuesRequest, gatewayv1.GetQueuesResponse]
 	explain          *connect.Client[gatewayv1.ExplainRequest, gatewayv1.ExplainResponse]
 }
 
@@ -182,6 +193,11 @@ func (c *insightServiceClient) GetRuleCounts(ctx context.Context, req *connect.R
 	return c.getRuleCounts.CallUnary(ctx, req)
 }
 
+// GetQueues calls pelorus.gateway.v1.InsightService.GetQueues.
+func (c *insightServiceClient) GetQueues(ctx context.Context, req *connect.Request[gatewayv1.GetQueuesRequest]) (*connect.Response[gatewayv1.GetQueuesResponse], error) {
+	return c.getQueues.CallUnary(ctx, req)
+}
+
 // Explain calls pelorus.gateway.v1.InsightService.Explain.
 func (c *insightServiceClient) Explain(ctx context.Context, req *connect.Request[gatewayv1.ExplainRequest]) (*connect.Response[gatewayv1.ExplainResponse], error) {
 	return c.explain.CallUnary(ctx, req)
@@ -196,6 +212,7 @@ type InsightServiceHandler interface {
 	GetDatabaseLoads(context.Context, *connect.Request[gatewayv1.GetDatabaseLoadsRequest]) (*connect.Response[gatewayv1.GetDatabaseLoadsResponse], error)
 	GetSlowQueries(context.Context, *connect.Request[gatewayv1.GetSlowQueriesRequest]) (*connect.Response[gatewayv1.GetSlowQueriesResponse], error)
 	GetRuleCounts(context.Context, *connect.Request[gatewayv1.GetRuleCountsRequest]) (*connect.Response[gatewayv1.GetRuleCountsResponse], error)
+	GetQueues(context.Context, *connect.Request[gatewayv1.GetQueuesRequest]) (*connect.Response[gatewayv1.GetQueuesResponse], error)
 	Explain(context.Context, *connect.Request[gatewayv1.ExplainRequest]) (*connect.Response[gatewayv1.ExplainResponse], error)
 }
 
@@ -248,6 +265,12 @@ func NewInsightServiceHandler(svc InsightServiceHandler, opts ...connect.Handler
 		connect.WithSchema(insightServiceMethods.ByName("GetRuleCounts")),
 		connect.WithHandlerOptions(opts...),
 	)
+	insightServiceGetQueuesHandler := connect.NewUnaryHandler(
+		InsightServiceGetQueuesProcedure,
+		svc.GetQueues,
+		connect.WithSchema(insightServiceMethods.ByName("GetQueues")),
+		connect.WithHandlerOptions(opts...),
+	)
 	insightServiceExplainHandler := connect.NewUnaryHandler(
 		InsightServiceExplainProcedure,
 		svc.Explain,
@@ -270,6 +293,8 @@ func NewInsightServiceHandler(svc InsightServiceHandler, opts ...connect.Handler
 			insightServiceGetSlowQueriesHandler.ServeHTTP(w, r)
 		case InsightServiceGetRuleCountsProcedure:
 			insightServiceGetRuleCountsHandler.ServeHTTP(w, r)
+		case InsightServiceGetQueuesProcedure:
+			insightServiceGetQueuesHandler.ServeHTTP(w, r)
 		case InsightServiceExplainProcedure:
 			insightServiceExplainHandler.ServeHTTP(w, r)
 		default:
@@ -307,6 +332,10 @@ func (UnimplementedInsightServiceHandler) GetSlowQueries(context.Context, *conne
 
 func (UnimplementedInsightServiceHandler) GetRuleCounts(context.Context, *connect.Request[gatewayv1.GetRuleCountsRequest]) (*connect.Response[gatewayv1.GetRuleCountsResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.gateway.v1.InsightService.GetRuleCounts is not implemented"))
+}
+
+func (UnimplementedInsightServiceHandler) GetQueues(context.Context, *connect.Request[gatewayv1.GetQueuesRequest]) (*connect.Response[gatewayv1.GetQueuesResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.gateway.v1.InsightService.GetQueues is not implemented"))
 }
 
 func (UnimplementedInsightServiceHandler) Explain(context.Context, *connect.Request[gatewayv1.ExplainRequest]) (*connect.Response[gatewayv1.ExplainResponse], error) {

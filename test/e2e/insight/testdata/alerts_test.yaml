@@ -377,3 +377,63 @@ tests:
             exp_annotations:
               summary: The merged binlog of a is more than a minute behind.
               runbook_url: https://github.com/pelorusdb/pelorus/blob/main/docs/guides/binlog.md
+  - interval: 1m
+    input_series:
+      - series: 'pelorus_gateway_admission_events_total{keyspace="a",shard="-",tablet="one",event="shed",instance="1"}'
+        values: 0+600x10
+      - series: 'pelorus_gateway_admission_events_total{keyspace="a",shard="-",tablet="one",event="shed",instance="2"}'
+        values: 0+60x10
+      - series: 'pelorus_gateway_overload_cause{tablet="one",digest="00000000000000ab",instance="1"}'
+        values: 1x10
+      - series: 'pelorus_gateway_admission_events_total{keyspace="a",shard="-",tablet="many",event="shed"}'
+        values: 0+120x10
+      - series: 'pelorus_gateway_admission_events_total{keyspace="a",shard="-",tablet="burst",event="shed"}'
+        values: 0 0 0 0 500x6
+      - series: 'pelorus_gateway_admission_events_total{keyspace="a",shard="-",tablet="burst",event="queued"}'
+        values: 0+600x10
+    alert_rule_test:
+      - {eval_time: 1m, alertname: PelorusServerOverloaded}
+      - eval_time: 5m
+        alertname: PelorusServerOverloaded
+        exp_alerts:
+          - exp_labels: {severity: "warning", keyspace: "a", shard: "-", tablet: "one"}
+            exp_annotations:
+              summary: >-
+                Gateways shed 11 statements per second for tablet one. Most of the load comes from digest
+                00000000000000ab. Run "pelorus status" for the statement, its user and a remedy.
+              runbook_url: https://github.com/pelorusdb/pelorus/blob/main/docs/runbooks/overload.md
+          - exp_labels: {severity: "warning", keyspace: "a", shard: "-", tablet: "many"}
+            exp_annotations:
+              summary: >-
+                Gateways shed 2 statements per second for tablet many. Run "pelorus status" for the statement, its
+                user and a remedy.
+              runbook_url: https://github.com/pelorusdb/pelorus/blob/main/docs/runbooks/overload.md
+  - interval: 1m
+    input_series:
+      - series: 'pelorus_gateway_hot_row_wait_seconds{instance="1",digest="00000000000000ab"}'
+        values: 0.2x4 30x5
+      - series: 'pelorus_gateway_hot_row_wait_seconds{instance="2"}'
+        values: 0x10
+      - series: 'pelorus_gateway_crash_block{rule="crash-1",digest="00000000000000cd"}'
+        values: _x5 1x5
+    alert_rule_test:
+      - {eval_time: 4m, alertname: PelorusHotRow}
+      - {eval_time: 4m, alertname: PelorusStatementCrashesServers}
+      - eval_time: 8m
+        alertname: PelorusHotRow
+        exp_alerts:
+          - exp_labels: {severity: "warning"}
+            exp_annotations:
+              summary: >-
+                Statements wait 30s for a hot row. The oldest has digest 00000000000000ab. Run
+                "pelorus queries activity locks" to find the transaction that holds it.
+              runbook_url: https://github.com/pelorusdb/pelorus/blob/main/docs/runbooks/overload.md
+      - eval_time: 5m
+        alertname: PelorusStatementCrashesServers
+        exp_alerts:
+          - exp_labels: {severity: "critical", rule: "crash-1", digest: "00000000000000cd"}
+            exp_annotations:
+              summary: >-
+                Digest 00000000000000cd is blocked for a while, because servers crashed as they ran it. Run
+                "pelorus status" for the statement, its user and a remedy.
+              runbook_url: https://github.com/pelorusdb/pelorus/blob/main/docs/runbooks/overload.md
