@@ -57,6 +57,7 @@ type floodCase struct {
 func (c floodCase) holdsConnection() bool { return len(c.begin) > 1 }
 
 func floodCases() []floodCase {
+	// The cases have different digests, so that each flood is new to the gateway.
 	const scan = "SELECT COUNT(*) FROM item WHERE tenant = $left AND $slowRows"
 	return []floodCase{
 		{name: "one-shard", statement: scan, answer: floodRows},
@@ -70,7 +71,7 @@ func floodCases() []floodCase {
 			statement: "SELECT COUNT(*) FROM item a JOIN item b ON a.id = b.id " +
 				"WHERE LENGTH(SHA2(REPEAT(a.n + b.n, $width), 512)) > 0",
 		},
-		{name: "transactions", statement: scan + " AND n = 0", answer: floodRows, begin: []string{"BEGIN"}},
+		{name: "transactions", statement: scan + " AND id >= 0", answer: floodRows, begin: []string{"BEGIN"}},
 		{
 			name: "digests", answer: floodRows,
 			statement: "SELECT COUNT(*) FROM item AS i$unique WHERE tenant = $left AND $slowRows",
@@ -84,7 +85,7 @@ func floodCases() []floodCase {
 			statement: "UPDATE counter SET n = n + 1 WHERE tenant IN ($left, $right) AND id = $client AND $slowRow",
 		},
 		{
-			name: "late-in-transactions", statement: scan + " AND n < 1", answer: floodRows,
+			name: "late-in-transactions", statement: scan + " AND id <> -1", answer: floodRows,
 			begin: []string{"BEGIN", "SELECT id FROM item WHERE tenant = $left AND id = $client"},
 		},
 	}
@@ -162,7 +163,7 @@ func (fx floodFixture) testFlood(c floodCase) {
 		t.Errorf("the flood got errors other than shedding: %s", counts)
 	}
 	if keys.Errors() > 0 {
-		t.Errorf("requests by key have failed: %s", keys)
+		t.Errorf("requests by key have failed: %s; first shed: %q", keys, keys.FirstShed)
 	}
 	// Without any command, a moderate load of the same statement is served in full again.
 	fx.await(func() error {

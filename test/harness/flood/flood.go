@@ -53,9 +53,10 @@ func (l Load) attempt(ctx context.Context, conn *client.Conn, n int) (_ *client.
 // Counts has the outcomes of attempts.
 type Counts struct {
 	Served int `json:"served"`
-	// Shed counts the answers with errcode.Overloaded.
-	Shed     int `json:"shed"`
-	TimedOut int `json:"timed_out"`
+	// Shed counts the answers with errcode.Overloaded, and FirstShed is the message of the first.
+	Shed      int    `json:"shed"`
+	FirstShed string `json:"-"`
+	TimedOut  int    `json:"timed_out"`
 	// Failed counts all other errors, and FirstFailure is the message of the first.
 	Failed       int    `json:"failed"`
 	FirstFailure string `json:"first_failure,omitempty"`
@@ -80,6 +81,9 @@ func (c *Counts) add(err error) {
 		c.Served++
 	// The protocol has no field for a PLR code, so a client finds it at the start of the message.
 	case answered && strings.HasPrefix(answer.Message, errcode.Overloaded.String()):
+		if c.Shed == 0 {
+			c.FirstShed = err.Error()
+		}
 		c.Shed++
 	case errors.Is(err, context.DeadlineExceeded):
 		c.TimedOut++
