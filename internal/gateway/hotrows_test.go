@@ -6,7 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/gateway/hotrows"
@@ -47,6 +49,7 @@ func TestHotRows(t *testing.T) {
 		for database, table := range map[string]string{"main": "hot", "shop": "sbtest1"} {
 			b := cluster.withHotTable(t, database, table)
 			t.Run(database+" crowd", b.crowd)
+			t.Run(database+" crowd that has read", b.crowdThatHasRead)
 			t.Run(database+" forms", b.forms)
 			t.Run(database+" ends of waits", b.endsOfWaits)
 			t.Run(database+" remainder", b.remainder)
@@ -102,11 +105,43 @@ func (b hotFixture) crowd(t *testing.T) {
 	}
 	read := "SELECT n FROM " + b.table + " WHERE id = "
 	expectAll(t, b.dial(t, b.database), read+"1 => 0", "UPDATE "+b.table+" SET n = 5 WHERE id = 2", read+"2 => 5",
-		read+"1 FOR UPDATE SKIP LOCKED", read+"1 FOR UPDATE NOWAIT => "+lockFixture{b.fixture}.lockedError())
+		read+"1 FOR UPDATE SKIP LOCKED")
+	expect(t, b.dial(t, b.database), read+"1 FOR UPDATE NOWAIT", lockFixture{b.fixture}.lockedError())
 	expectAll(t, holder, b.update, "COMMIT") // it must not queue behind those who wait for it
 	alone()
 	inTxn()
 	expect(t, holder, read+"1", "481")
+}
+
+// crowdThatHasRead has transactions that cannot queue for the row, because they have connections.
+// The pool's reserve must then serve other statements.
+func (b hotFixture) crowdThatHasRead(t *testing.T) {
+	const clients = 320
+	holder := b.hold(t)
+	read := "SELECT u FROM " + b.table + " WHERE id = "
+	var refused atomic.Int64
+	var wg sync.WaitGroup
+	t.Cleanup(wg.Wait)
+	for range clients {
+		c := b.dial(t, b.database)
+		wg.Go(func() {
+			expectAll(t, c, "BEGIN")
+			if _, _, err := c.QueryAll(t.Context(), read+"1"); err != nil {
+				refused.Add(1)
+				return
+			}
+			expectAll(t, c, b.update, "COMMIT")
+		})
+	}
+	server := b.gw.targets.Current().Databases[b.database].Shards[0].Primary.Pool
+	b.await(t, "all wait for the row or a connection", func() bool {
+		return int(refused.Load())+b.running(t, "UPDATE%")+server.Stats().Waiting == clients
+	})
+	t.Logf("%d wait for the row, and %d were refused", b.running(t, "UPDATE%"), refused.Load())
+	expectAll(t, b.dial(t, b.database), read+"2 => 12", "UPDATE "+b.table+" SET n = n + 1 WHERE id = 2")
+	mustExec(t, holder, "COMMIT")
+	wg.Wait()
+	expect(t, holder, "SELECT n FROM "+b.table+" WHERE id = 1", fmt.Sprint(clients-refused.Load()))
 }
 
 func (b hotFixture) forms(t *testing.T) {
@@ -150,7 +185,7 @@ func (b hotFixture) endsOfWaits(t *testing.T) {
 	b.awaitQueued(t, 1)
 	mustExec(t, holder, fmt.Sprint("KILL QUERY ", c.ConnectionID()))
 	killed.Wait()
-	expectAll(t, c, "SET innodb_lock_wait_timeout = 1", b.update+" => error 1205", "BEGIN", b.update+" => error 1205",
+	expectAll(t, c, "SET innodb_lock_wait_timeout = 1", "1205 "+b.update, "BEGIN", "1205 "+b.update,
 		"DELETE FROM "+b.table+" WHERE id = 2", "ROLLBACK", "SELECT u FROM "+b.table+" WHERE id = 2 => 12")
 	if got := b.gw.hotRows.Report().TimedOut - before; got != 2 {
 		t.Errorf("%d statements timed out in the queue, want 2", got)
@@ -205,6 +240,25 @@ func (b hotFixture) clientsLeave(t *testing.T) {
 
 func (b hotFixture) readersLeave(t *testing.T) {
 	read := "SELECT SLEEP(600) FROM " + b.table
+	// Admission does not limit open transactions, so all of these reach the server.
+	crowd := make([]*client.Conn, 200)
+	for i := range crowd {
+		crowd[i] = b.dial(t, b.database)
+		expectAll(t, crowd[i], "BEGIN", "SELECT n FROM "+b.table+" WHERE id = 1")
+	}
+	var wg sync.WaitGroup
+	for _, c := range crowd {
+		wg.Go(func() { runLine(c, read+" WHERE id = 1") })
+	}
+	b.await(t, "all reads run", func() bool { return b.running(t, "%SLEEP(%") == len(crowd) })
+	for _, c := range crowd {
+		_ = c.Kill()
+	}
+	wg.Wait()
+	left := time.Now()
+	b.await(t, "all reads are killed", func() bool { return b.running(t, "%SLEEP(%") == 0 })
+	t.Log("the kills took", time.Since(left))
+
 	for _, start := range []func() func(){
 		func() func() { return b.startLeaving(t, 300, "", read+" WHERE id = 1") },
 		func() func() { return b.startLeaving(t, 5, "tls=skip-verify", read+" WHERE id = ?", 1) },

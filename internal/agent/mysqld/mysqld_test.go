@@ -56,10 +56,6 @@ func TestLifecycle(t *testing.T) {
 			}
 			t.Logf("initialize %v, start %v", initialized.Sub(begin), time.Since(initialized))
 			p, err := s.Find()
-			own, _ := syscall.Getpriority(syscall.PRIO_PROCESS, 0)
-			if highest, _ := syscall.Getpriority(syscall.PRIO_PGRP, p.Pid); highest != max(own-5, 1) {
-				t.Errorf("a thread of the server has the nice value %d, and its starter %d", 20-highest, 20-own)
-			}
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -101,7 +101,6 @@ func (s *Server) launch(o StartOptions) (Process, error) {
 		return Process{}, fmt.Errorf("start %s: %w", s.Binary().Path, err)
 	}
 	pid := cmd.Process.Pid
-	lowerPriority(pid)
 	// The start time is read before the process can be reaped and its PID reused.
 	p, err := ProcessOf(pid)
 	s.child.Store(c)
@@ -115,19 +114,6 @@ func (s *Server) launch(o StartOptions) (Process, error) {
 		return Process{}, fmt.Errorf("%s exited immediately: %s", s.Binary().Path, s.LogTail(800))
 	}
 	return p, nil
-}
-
-// lowerPriority gives each thread of a new server a third of the CPU weight of an agent's thread.
-// In a container or a service, the kernel divides the processors by threads. Hundreds of busy
-// ones could then delay the renewal of the lease, and the primary would fence itself. Raising the
-// agent's priority instead would need a privilege.
-func lowerPriority(pid int) {
-	const increment = 5
-	inverted, err := syscall.Getpriority(syscall.PRIO_PROCESS, pid) // 20 minus the nice value
-	if err == nil {
-		// The group includes threads that have already started. The server also works without this.
-		_ = syscall.Setpriority(syscall.PRIO_PGRP, pid, 20-inverted+increment)
-	}
 }
 
 // startArgs returns the options that vary per start and are therefore not in the option file.
