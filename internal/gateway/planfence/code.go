@@ -51,7 +51,7 @@ func holdsUnknownCode(r *topov1.Redefinition) bool { return r.GetOpen() && r.Get
 
 // BeginUnknownCode must precede a plan that may write tables which it does not list. A fence with
 // gatewayfence.Change.UnknownCode then waits until EndUnknownCode and the end of the transaction.
-// It fails with a *RedefinitionError, or as Begin does.
+// It fails with a *RedefinitionError, or with errcode.VSchemaOutdated.
 func (s *Session) BeginUnknownCode(ctx context.Context, snap *discovery.Snapshot, p *plan.Plan) error {
 	keyspace := keyspaceOfPlan(snap, p)
 	// A later step of a statement must not wait for a fence that is waiting for the statement.
@@ -96,14 +96,15 @@ func (f *Fence) checkUnknownCode(ctx context.Context, keyspaces []string) error 
 	return nil
 }
 
-// recheckUnknownCode is checkVSchemas for the statement of BeginUnknownCode.
+// recheckUnknownCode refuses another connection to the statement of BeginUnknownCode if a fence may
+// have ended without this gateway. The error is not ErrStale, because some code may have run.
 func (s *Session) recheckUnknownCode(ctx context.Context) error {
-	if len(s.runningCode) == 0 {
+	if len(s.runningCode) == 0 || s.Fence.isRegistered() {
 		return nil
 	}
 	err := s.Fence.checkUnknownCode(ctx, s.runningCode)
 	if held, isHeld := errors.AsType[*RedefinitionError](err); isHeld {
-		return errcode.Wrap(errcode.VSchemaChanged, ErrStale, held.Database)
+		return errcode.New(errcode.VSchemaOutdated, held.Database)
 	}
 	return err
 }

@@ -129,7 +129,7 @@ func databasesOfNewCode(t *text, env plan.Env) []string {
 // definesCode reports whether a statement creates or alters a view or stored code.
 func definesCode(stmt parse.Statement) bool {
 	x := sqlddl.Of(stmt)
-	kinds := []string{"EVENT", "PROCEDURE", "FUNCTION", "TRIGGER", "VIEW", "PACKAGE", "PACKAGE BODY"}
+	kinds := []string{"EVENT", "PROCEDURE", "FUNCTION", "TRIGGER", "VIEW", "PACKAGE"}
 	return x != nil && x.Verb != "DROP" && slices.Contains(kinds, x.Object)
 }
 

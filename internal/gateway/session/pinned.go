@@ -192,7 +192,10 @@ func (s *Session) pullFoundRows(c *pool.Conn) {
 func (s *Session) Read(snap *discovery.Snapshot, sql []byte, sink exec.Sink) error {
 	q, err := s.compile(snap, sql)
 	if err == nil {
-		err = admitUnknownCode(s, q)
+		// A restart of SET or DO would evaluate their earlier expressions twice.
+		if err = admitUnknownCode(s, q); planIsStale(err) {
+			return s.Read(s.back.Route.Snapshot(), sql, sink)
+		}
 	}
 	if err != nil {
 		return err
