@@ -91,6 +91,7 @@ func (b insightFixture) scatters(t *testing.T) {
 }
 
 func (b insightFixture) warnAndExpire(t *testing.T) {
+	app := b.login(t, "app", "shop")
 	b.setRule(t, &topov1.QueryRule{Name: new("a"), User: new("app"), Block: new(true), WarnOnly: new(true)})
 	b.setRule(t, &topov1.QueryRule{Name: new("b"), User: new("app"), NoScatter: new(true), WarnOnly: new(true)})
 	past := &topov1.QueryRule{Name: new("c"), User: new("app"), Block: new(true), ExpiresAt: timestamppb.Now()}
@@ -98,7 +99,6 @@ func (b insightFixture) warnAndExpire(t *testing.T) {
 		t.Fatal(err)
 	}
 	awaitCatalog(t, "the expired rule", func() bool { return len(b.gw.rules.Records()) == 3 })
-	app := b.login(t, "app", "shop")
 	expectRuleWarnings(t, app, "SELECT v FROM rail WHERE id = 1", "PLR1332", 1)
 	expectRuleWarnings(t, app, "SELECT v FROM rail", "PLR1332", 2)
 	expect(t, app, "SHOW PELORUS RULES", "error 1227")
