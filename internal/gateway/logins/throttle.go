@@ -138,11 +138,11 @@ func (t *throttle) judge(address, pair *source, ps *passwords, proof wire.Proof)
 	}
 	// An attacker need not wait for the denial. Its delay only slows the retries of honest clients.
 	switch {
-	case pair.denials <= freeUserFailures:
-	case isGuess && !proof.IsCleartext():
-		// The answer to a challenge differs each time, so every retry will use up a turn.
+	case isGuess && !proof.IsCleartext() && pair.failures > 1:
+		// The answer to a challenge differs each time, so every retry will use up a turn. Quick
+		// retries would spend the free failures before the other failing clients have had theirs.
 		v.denialDelay = pair.spaceRetries()
-	default:
+	case pair.denials > freeUserFailures:
 		v.denialDelay = maxDelay
 	}
 	return v

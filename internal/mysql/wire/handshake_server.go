@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"bytes"
 	"crypto/rsa"
 	"crypto/tls"
 	"errors"
@@ -372,7 +373,8 @@ func (x *authExchange) verify(a *Account, plugin string) (bool, error) {
 	if x.emptyResponse() {
 		return x.check(a, Proof{})
 	}
-	proof := Proof{Plugin: plugin, Nonce: x.nonce, Response: x.response}
+	// The first response lies in the read buffer, which full authentication overwrites.
+	proof := Proof{Plugin: plugin, Nonce: x.nonce, Response: bytes.Clone(x.response)}
 	if plugin != PluginSHA2 || a.empty() {
 		return x.check(a, proof)
 	}
