@@ -17,6 +17,7 @@ func (b *Backend) BeginWork(flow overload.Flow, text string, p *plan.Plan) {
 	isAdministration := p.Class == plan.DDL || p.Class == plan.Show
 	b.work = overload.Statement{
 		Flow: flow, Text: text, MayLock: p.Class != plan.Read || p.Locks || p.Writes(),
+		IsByKey:     p.LockedRow != nil && !flow.InTransaction,
 		IsProtected: b.holder.Holds() || isAdministration,
 	}
 	b.holder.Statement = &b.work

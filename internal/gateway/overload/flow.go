@@ -31,11 +31,11 @@ type groupKey struct {
 type flow struct {
 	Flow
 	limit
-	text           string
-	mayLock        bool
-	user, database *group
-	served         uint64    // as in group
-	queue          []*Waiter // oldest first
+	text             string
+	mayLock, isByKey bool
+	user, database   *group
+	served           uint64    // as in group
+	queue            []*Waiter // oldest first
 
 	// cost is the moving average of the time for which a statement holds its connection. baseline
 	// is the same for the statements that ran while the server had room. Each is 0 while unknown.
@@ -59,7 +59,7 @@ func (c *Controller) flowOf(s *Statement, now time.Time) *flow {
 		c.forgetIdleFlows()
 	}
 	f := &flow{
-		Flow: s.Flow, text: s.Text, mayLock: s.MayLock || s.InTransaction, isShared: true,
+		Flow: s.Flow, text: s.Text, mayLock: s.MayLock || s.InTransaction, isByKey: s.IsByKey, isShared: true,
 		limit: limit{size: initialLimit, decayedAt: now},
 		user:  c.groupOf(s.userKey()), database: c.groupOf(s.databaseKey()),
 	}
@@ -99,6 +99,8 @@ func (c *Controller) forgetIdleFlows() {
 
 func (f *flow) isIdle() bool  { return f.running == 0 && len(f.queue) == 0 }
 func (f *flow) isCheap() bool { return f.baseline > 0 && f.baseline < cheapCost && f.isQuick }
+
+func (f *flow) isLight() bool { return f.isByKey || f.baseline > 0 && f.baseline < lightCost }
 
 func (f *flow) initialLimit() int {
 	if f.isCheap() {
@@ -147,15 +149,12 @@ func (f *flow) mostlyWaits() bool { return f.idleSamples >= 2 }
 
 // classify decides whether f counts against the shared limit.
 func (c *Controller) classify(f *flow, now time.Time) {
-	if f.isIdle() {
-		f.idleSamples = 0
-	}
 	allowed := slowCost
 	// A flow that is usually light may be slow only because of others.
-	if f.baseline > 0 && f.baseline < lightCost {
+	if f.isLight() {
 		allowed = max(allowed, 2*cheapCost*time.Duration(c.server.busy/c.server.cpus))
 		// While it is kept out, it cannot show that it has recovered.
-		if f.running == 0 && now.Sub(f.progressAt) > stallTime {
+		if f.baseline > 0 && f.running == 0 && now.Sub(f.progressAt) > stallTime {
 			f.cost = f.baseline
 		}
 	}

@@ -34,6 +34,9 @@ type Statement struct {
 	Text string
 	// MayLock is true unless the statement is a plain read.
 	MayLock bool
+	// IsByKey is true if the statement is known to use one row. However long its commit takes, it
+	// then needs little of the server.
+	IsByKey bool
 	// IsProtected is true if the session has locks or a snapshot from earlier statements.
 	IsProtected bool
 
@@ -81,6 +84,11 @@ type Controller struct {
 	// slow flow last got a ticket.
 	extras   int
 	sharedAt time.Time
+	// sharedCost is the moving average of the cost of the statements within the shared limit.
+	sharedCost time.Duration
+	// overdrawnBy is the flow that last exceeded it with a statement that had started elsewhere.
+	overdrawnBy *flow
+	overdrawnAt time.Time
 
 	running int
 	// queues has the flows with waiters.
@@ -138,9 +146,12 @@ const (
 	stallTime = 500 * time.Millisecond
 )
 
-// mayExceedShared reports whether f may run a single statement although the shared limit is
+// mayExceedShared reports whether f may start a statement although the shared limit is
 // reached. That limit can be taken by statements that run for minutes.
 func (c *Controller) mayExceedShared(f *flow, now time.Time) bool {
+	if c.isMinor(f) {
+		return c.extras < 6*maxExtras
+	}
 	if f.running > 0 || f.Batch {
 		return false
 	}
@@ -153,17 +164,32 @@ func (c *Controller) mayExceedShared(f *flow, now time.Time) bool {
 		return c.extras < allowed+maxExtras/2
 	}
 	isStalled := now.Sub(c.sharedAt) > stallTime && c.server.busy <= c.server.tolerable()
-	return c.extras < allowed && isStalled
+	// A flood that other shards admit keeps the shared limit exceeded, so no turn ever comes.
+	isOverdrawn := now.Sub(c.overdrawnAt) < stallTime && c.overdrawnBy != f
+	return c.extras < allowed && (isStalled || isOverdrawn)
+}
+
+// isMinor reports whether the statements of f cost much less than those that fill the shared limit.
+func (c *Controller) isMinor(f *flow) bool {
+	// On a swamped server, a low cost is usually just one from before the flood.
+	isCheaper := f.cost > 0 && 4*f.cost < c.sharedCost && c.server.busy <= c.server.tolerable()
+	return !f.Batch && (f.isLight() || isCheaper)
 }
 
 func (c *Controller) issue(f *flow, s *Statement, now time.Time) Ticket {
 	t := Ticket{flow: f, wasCalm: c.isCalm(now)}
-	if f.isShared && !s.isExempt() {
+	switch {
+	case !f.isShared:
+	case c.shared.running < c.shared.size:
 		c.sharedAt = now
-		t.isExtra = f.running == 0 && c.shared.running >= c.shared.size
-	}
-	if t.isExtra {
+	case s.IsProtected || s.hasStarted.Load():
+		c.overdrawnBy, c.overdrawnAt = f, now
+	default:
+		t.isExtra = true
 		c.extras++
+		if !c.isMinor(f) {
+			c.sharedAt = now
+		}
 	}
 	s.hasStarted.Store(true)
 	if f.running == 0 {
@@ -199,6 +225,9 @@ func (c *Controller) Release(t Ticket, held time.Duration, now time.Time) {
 	wasShared := f.isShared
 	if held > 0 {
 		f.measure(held, t.wasCalm && c.isCalm(now), now)
+	}
+	if held > 0 && wasShared && !t.isExtra {
+		c.sharedCost = average(c.sharedCost, held)
 	}
 	c.count(f, -1)
 	c.classify(f, now)

@@ -95,6 +95,18 @@ func TestCheapPassesExpensive(t *testing.T) {
 	}
 }
 
+// TestSlowCommitsPass checks cheap writes that take long only because of their commits.
+func TestSlowCommitsPass(t *testing.T) {
+	for _, digests := range digestCounts() {
+		scans := &load{flow: scan, digests: digests, work: 100 * ms, clients: 320, from: sec}
+		writes := &load{flow: byKey, work: ms, idle: 60 * ms, clients: 4}
+		simulate(t, simulation{gateways: 1, cpus: 2}, 10*sec, scans, writes)
+		if writes.shed > 0 || writes.p99(3*sec) > 250*ms {
+			t.Errorf("beside %d digests, %d were shed, and p99 is %v", digests, writes.shed, writes.p99(3*sec))
+		}
+	}
+}
+
 // TestNoFlowOwnsTheServer checks that a few clients get their part beside many of another user,
 // database or digest, and more than that beside batch work.
 func TestNoFlowOwnsTheServer(t *testing.T) {

@@ -64,6 +64,9 @@ func (f *flow) shedder() *shedder {
 // isShedding reports whether the statements of f may wait only briefly. A flow that has been
 // getting its turns is no part of the flood.
 func (f *flow) isShedding(now time.Time) bool {
+	if f.isLight() && len(f.queue) <= initialLimit {
+		return false
+	}
 	return now.Before(f.shedder().shedsUntil) && (f.isNew() || now.Sub(f.lostAt) < lossMemory)
 }
 

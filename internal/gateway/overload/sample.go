@@ -104,9 +104,9 @@ func (c *Controller) Observe(sample Sample, now time.Time) {
 		if sample.PoolIsFull {
 			expected = 0
 		}
-		if 4*(u.busy+expected) < f.running {
+		if 3*(u.busy+expected) < f.running {
 			f.idleSamples++
-		} else {
+		} else if f.running > 0 {
 			f.idleSamples = 0
 		}
 		c.classify(f, now)
@@ -159,7 +159,7 @@ func (c *Controller) usageOfFlows(sample Sample, now time.Time) map[*flow]usage 
 			u.slowedDown = u.busy
 		}
 		// The load may be that of another gateway, and cheap statements are not what causes it.
-		if f.isCheap() {
+		if f.isCheap() || f.isByKey {
 			u.guaranteed = c.server.comfortable()
 		}
 		flows[f] = u
