@@ -151,7 +151,7 @@ func (s Service) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (r
 		Do:   s.stopWrites, Undo: s.resumeWrites, Timeout: restoreTimeout,
 	}, {
 		Step: urgent("log rows", "writes the tables into the merged binlog, if there is one"),
-		Do:   s.eachLog(logging.logKept), Undo: s.eachLog(logging.logLive), ProgressTimeout: restoreTimeout,
+		Do:   s.logRows, Undo: s.eachLog(logging.logLive), ProgressTimeout: restoreTimeout,
 	}, {
 		Step: rename, Do: s.renameTables, Done: hasRenamed, Timeout: restoreTimeout,
 	}, {

@@ -71,6 +71,22 @@ func (s Service) stopWrites(ctx context.Context, w *run.Work) error {
 	return permanentIfRefusal(err)
 }
 
+// logRows logs the kept rows, and then searches for stored code once more. Gateways cannot hold
+// what a control node defines or grants in the meantime. After a refusal, the rollback gives the
+// consumers the tables as the servers have them.
+func (s Service) logRows(ctx context.Context, w *run.Work) error {
+	if err := s.eachLog(logging.logKept)(ctx, w); err != nil {
+		return err
+	}
+	return s.eachLog(func(l logging, ctx context.Context) error {
+		tables := map[string][]string{l.into: l.destinations()}
+		if err := s.addParents(ctx, l, tables); err != nil {
+			return err
+		}
+		return permanentIfRefusal(s.checkUnstoppedCode(ctx, l.restore, tables))
+	})(ctx, w)
+}
+
 // carrySwaps keeps older transactions away from a migration's copy that returns under a name for
 // which gateways know no swap. Their snapshots may lack its rows. The fence of hold must follow.
 func (s Service) carrySwaps(ctx context.Context, w *run.Work, r restore) error {
