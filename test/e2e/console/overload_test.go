@@ -78,6 +78,9 @@ func testOverload(t *testing.T, flavor string) {
 		repeat(300, "reports", scan)
 		return "ok"
 	})
+	if t.Failed() { // the flood may not have begun
+		return
+	}
 
 	// await polls, because the queue of the row is briefly empty whenever its waiters time out.
 	await := func(read func() string, patterns ...string) (out string) {
