@@ -94,7 +94,7 @@ func (b *fixture) behindHAProxy(t *testing.T) {
 		c.ProxyProtocolNetworks, c.MaxConnectionAge = []string{"127.0.0.2"}, time.Second
 	})
 	mustExec(t, b.dial(t, ""), "CREATE USER near@'127.0.0.9' IDENTIFIED BY 'pw-near'; "+
-		"GRANT SELECT ON shop.* TO near@'127.0.0.9'; CREATE USER checker@'127.0.0.2'")
+		"GRANT SELECT, UPDATE ON *.* TO near@'127.0.0.9'; CREATE USER checker@'127.0.0.2'")
 	slow, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)}}).Dial("tcp", peer.addr)
 	if err != nil {
 		t.Fatal(err)
@@ -117,6 +117,7 @@ func (b *fixture) behindHAProxy(t *testing.T) {
 		}
 		db := poolFrom(t, "127.0.0.9", addr, "near", "")
 		b.awaitNewConnection(t, db)
+		b.writeWhileExpiring(t, db)
 
 		ctx, hangUp := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
@@ -136,6 +137,32 @@ func (b *fixture) behindHAProxy(t *testing.T) {
 	if _, err := io.ReadAll(slow); errors.Join(err, deadlineErr) != nil {
 		t.Errorf("a connection with half a header was not closed: %v", err)
 	}
+}
+
+// writeWhileExpiring checks that no write fails after it has run. A proxy can separate a response
+// from the close, so a write may fail without running.
+func (b *fixture) writeWhileExpiring(t *testing.T, db *sql.DB) {
+	const writers = 8
+	run(t, db, "UPDATE main.t SET v = 0 WHERE id = 1")
+	db.SetMaxIdleConns(writers)
+	var written, failed atomic.Int64
+	var wg sync.WaitGroup
+	for range writers {
+		wg.Go(func() {
+			for start := time.Now(); time.Since(start) < 3*time.Second; {
+				if _, err := db.Exec("UPDATE main.t SET v = v + 1 WHERE id = 1"); err != nil {
+					failed.Add(1)
+				} else {
+					written.Add(1)
+				}
+			}
+		})
+	}
+	wg.Wait()
+	t.Logf("%d writes succeeded and %d failed", written.Load(), failed.Load())
+	root := b.dial(t, "main")
+	expect(t, root, "SELECT v FROM t WHERE id = 1 AND v > 0", fmt.Sprint(written.Load()))
+	mustExec(t, root, "UPDATE t SET v = 1 WHERE id = 1")
 }
 
 // startHAProxy runs a proxy with the given lines until the test ends, and returns its address.
@@ -196,6 +223,12 @@ func (b *fixture) connectionAge(t *testing.T) {
 	holders["DO 1"] = busy
 	for release, c := range holders {
 		mustExec(t, c, release)
+		// Only a reset tells the gateway that no temporary table is left.
+		if strings.Contains(release, "TEMPORARY") {
+			if err := c.ResetConnection(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+		}
 		if err := c.Ping(t.Context()); !errno.Is(err, errno.ServerShutdown) {
 			t.Errorf("the ping after %s: got %v, want a refusal", release, err)
 		}
@@ -275,4 +308,25 @@ func (b *fixture) wrongClients(t *testing.T) {
 		}
 		return denials.Load() >= 60
 	})
+}
+
+// rotationWithTools logs in with the command-line clients of both flavors, before and after each
+// password is cached.
+func (b *fixture) rotationWithTools(t *testing.T) {
+	host, port, _ := net.SplitHostPort(b.addr)
+	mysqlTool := filepath.Join(filepath.Dir(servers.Binary(t, servers.MySQL)), "mysql")
+	for i, tool := range [][]string{
+		{mysqlTool, "--get-server-public-key"}, {"mariadb", "--skip-ssl"},
+	} {
+		user := fmt.Sprint("tool", i)
+		mustExec(t, b.dial(t, ""), "CREATE USER "+user+" IDENTIFIED BY 'old'; "+
+			"ALTER USER "+user+" IDENTIFIED BY 'new' RETAIN CURRENT PASSWORD")
+		for _, password := range []string{"wrong", "old", "new", "wrong", "old", "new"} {
+			out, err := exec.CommandContext(t.Context(), tool[0], "--no-defaults", tool[1], "-h"+host, "-P"+port,
+				"-u"+user, "-p"+password, "-eDO 1").CombinedOutput()
+			if (err != nil) != (password == "wrong") {
+				t.Errorf("%s with the %s password: %v: %s", tool[0], password, err, out)
+			}
+		}
+	}
 }

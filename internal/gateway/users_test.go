@@ -35,6 +35,7 @@ func TestUsers(t *testing.T) {
 		if testenv.AtLeast(testenv.Full) {
 			t.Run("HAProxy", b.behindHAProxy)
 			t.Run("wrong clients", b.wrongClients)
+			t.Run("rotation with other clients", b.rotationWithTools)
 			t.Run("like a server", b.accountsLikeServer)
 			t.Run("on behalf", b.workOnBehalf)
 			t.Run("logins", b.loginRules)
