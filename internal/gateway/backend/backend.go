@@ -120,6 +120,8 @@ type Backend struct {
 	waiter deadlock.Session
 	holder pool.Holder
 	work   overload.Statement // see BeginWork
+	// commandMayHaveWritten is true from the first write of a command until its end.
+	commandMayHaveWritten bool
 
 	txMu      sync.Mutex // guards Tx.shardSessions during parallel execution
 	abortErr  error      // client error if a server aborted the transaction mid-statement
@@ -184,6 +186,7 @@ func (b *Backend) BeginCommand(bytes int) {
 // discards its memoized side effects.
 func (b *Backend) EndCommand() {
 	b.waiter.End()
+	b.commandMayHaveWritten = false
 	b.settleWrites()
 	b.LeaveFence()
 	b.Fence.EndUnknownCode(b.Tx.Open())
@@ -449,6 +452,9 @@ func (b *Backend) BufferIfUnreachable(
 	}
 	// Sending a shed statement elsewhere would spread a flood from the replicas to the primary.
 	if errors.Is(err, pool.ErrShed) {
+		if h.BriefWait(sh) > 0 { // any shard can run it, and the others may be idle
+			return b.Route.AvoidFull(h, sh, ep), true
+		}
 		return nil, false
 	}
 	// A read on a replica need not wait if another server can answer it.

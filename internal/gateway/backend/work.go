@@ -15,12 +15,16 @@ func (b *Backend) BeginWork(flow overload.Flow, text string, p *plan.Plan) {
 	flow.InTransaction = b.Tx.Active()
 	// An operator needs DDL and SHOW to find and end an overload.
 	isAdministration := p.Class == plan.DDL || p.Class == plan.Show
+	mayWrite := p.Class != plan.Read || p.CallsWriter
+	locksReads := p.Locks || flow.InTransaction && b.isSerializable()
 	b.work = overload.Statement{
-		Flow: flow, Text: text, MayLock: p.Class != plan.Read || p.Locks || p.Writes(),
+		Flow: flow, Text: text, MayLock: mayWrite || locksReads,
 		IsByKey:     p.LockedRow != nil && !flow.InTransaction,
-		IsProtected: b.holder.Holds() || isAdministration,
+		IsProtected: b.holder.Holds() || isAdministration || b.commandMayHaveWritten,
 	}
 	b.holder.Statement = &b.work
+	// A client repeats a shed command as a whole, such as all executions of a bulk.
+	b.commandMayHaveWritten = b.commandMayHaveWritten || mayWrite
 }
 
 // EndWork ends the statement of BeginWork, if there is one. No query may be running.

@@ -35,6 +35,7 @@ type flow struct {
 	mayLock, isByKey bool
 	user, database   *group
 	served           uint64    // as in group
+	extras           int       // its tickets with isExtra
 	queue            []*Waiter // oldest first
 
 	// cost is the moving average of the time for which a statement holds its connection. baseline
@@ -163,8 +164,10 @@ func (c *Controller) classify(f *flow, now time.Time) {
 	switch {
 	case isShared && !f.isShared:
 		c.shared.add(f.running)
+		c.extras += f.extras
 	case !isShared && f.isShared:
 		c.shared.add(-f.running)
+		c.extras -= f.extras
 	}
 	f.isShared = isShared
 }

@@ -41,11 +41,18 @@ type Statement struct {
 	IsProtected bool
 
 	hasStarted atomic.Bool // a server has admitted it
+	hasLocks   atomic.Bool
 }
+
+// NoteLocks protects a read for which the gateway locks rows. It is safe for concurrent use.
+func (s *Statement) NoteLocks() { s.hasLocks.Store(true) }
 
 // isExempt reports whether the statement must neither wait nor be shed. Others may be waiting for
 // its locks, and a write that has started may have had an effect.
-func (s *Statement) isExempt() bool { return s.IsProtected || s.MayLock && s.hasStarted.Load() }
+func (s *Statement) isExempt() bool {
+	mayHaveLocks := s.MayLock && s.hasStarted.Load()
+	return s.IsProtected || mayHaveLocks || s.hasLocks.Load()
+}
 
 // Ticket is the permission to use one connection. The zero value stands for work that admission
 // does not count.
@@ -80,7 +87,7 @@ type Controller struct {
 
 	// shared is the limit of all slow flows together.
 	shared limit
-	// extras counts the tickets that were issued beyond it; see mayExceedShared. sharedAt is when a
+	// extras counts their tickets that were issued beyond it; see mayExceedShared. sharedAt is when a
 	// slow flow last got a ticket.
 	extras   int
 	sharedAt time.Time
@@ -187,6 +194,7 @@ func (c *Controller) issue(f *flow, s *Statement, now time.Time) Ticket {
 	default:
 		t.isExtra = true
 		c.extras++
+		f.extras++
 		if !c.isMinor(f) {
 			c.sharedAt = now
 		}
@@ -220,6 +228,9 @@ func (c *Controller) Release(t Ticket, held time.Duration, now time.Time) {
 		return
 	}
 	if t.isExtra {
+		f.extras--
+	}
+	if t.isExtra && f.isShared {
 		c.extras--
 	}
 	wasShared := f.isShared

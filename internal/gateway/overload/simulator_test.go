@@ -258,7 +258,7 @@ func (s *simulation) regulate(g *gateway, isTick bool) {
 
 // checkCounts compares the controllers' counts with the requests that exist.
 func (s *simulation) checkCounts() error {
-	type counts struct{ running, shared, waiting, inFlows, inGroups int }
+	type counts struct{ running, shared, extras, waiting, inFlows, inGroups int }
 	for _, g := range s.all {
 		var want counts
 		for _, r := range s.requests {
@@ -267,6 +267,9 @@ func (s *simulation) checkCounts() error {
 			case r.waiter != nil:
 				want.waiting++
 			case r.ticket.flow.isShared:
+				if r.ticket.isExtra {
+					want.extras++
+				}
 				want.shared++
 				want.running++
 			default:
@@ -274,7 +277,7 @@ func (s *simulation) checkCounts() error {
 			}
 		}
 		want.inFlows, want.inGroups = want.running, 2*want.running
-		got := counts{running: g.running, shared: g.shared.running, waiting: g.waiting}
+		got := counts{running: g.running, shared: g.shared.running, extras: g.extras, waiting: g.waiting}
 		for _, f := range g.flows {
 			got.inFlows += f.running
 		}

@@ -1,0 +1,25 @@
+package backend
+
+import (
+	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/gateway/overload"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+)
+
+// TestCommandIsNotShedAfterAWrite checks the statements of one command, whose client would repeat
+// them all.
+func TestCommandIsNotShedAfterAWrite(t *testing.T) {
+	read, callsWriter := &plan.Plan{Class: plan.Read}, &plan.Plan{Class: plan.Read}
+	callsWriter.CallsWriter = true
+	for _, write := range []*plan.Plan{{Class: plan.Write}, {Class: plan.Other}, callsWriter} {
+		b := &Backend{Tx: Txn{Autocommit: true}}
+		for i, p := range []*plan.Plan{read, write, write, read} {
+			b.BeginWork(overload.Flow{}, "", p)
+			if b.work.IsProtected != (i >= 2) || b.work.MayLock != (p == write) {
+				t.Errorf("statement %d: protected: %t; may lock: %t", i, b.work.IsProtected, b.work.MayLock)
+			}
+			b.EndWork()
+		}
+	}
+}
