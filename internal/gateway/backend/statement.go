@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"slices"
 	"sync/atomic"
@@ -169,9 +170,12 @@ func (r *Statement) finishAutocommit(sh *discovery.Shard, c *pool.Conn, ok wire.
 	if err != nil {
 		if isConnBroken(err) {
 			c.Discard()
-			// The server may have committed the write before the connection broke.
-			if _, coded := errcode.Of(err); write && !coded {
+			switch _, coded := errcode.Of(err); {
+			case coded:
+			case write: // the server may have committed it before the connection broke
 				err = errcode.Wrap(errcode.OutcomeUnknownClose, pool.StallCause(err))
+			case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
+				err = cmp.Or(b.Crashes.Check(), error(errcode.Wrap(errcode.ServerLost, err, c.Pool().Addr())))
 			}
 		}
 		b.releaseFailed(sh, c, r.plan)

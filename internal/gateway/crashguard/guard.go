@@ -99,6 +99,7 @@ func (g *Guard) Status() (list []*controlv1.QueryRuleStatus) {
 			count := b.rejected.Load()
 			list = append(list, &controlv1.QueryRuleStatus{
 				Rule: insight.CrashRule(b.Block), Text: new(b.Latest().Text), Matched: &count, Rejected: &count,
+				Warned: new(uint64(0)),
 			})
 		}
 	}

@@ -9,6 +9,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -55,6 +57,7 @@ func TestCrashDoesNotSpread(t *testing.T) {
 			run("living server", crashFixture.livingServer)
 			run("plans on a replica", crashFixture.plansOnReplica)
 			run("plans on the primary", crashFixture.plansOnPrimary)
+			run("ordinary failures", crashFixture.ordinaryFailures)
 			run("retry", crashFixture.retry)
 			run("one value", crashFixture.oneValue)
 		})
@@ -253,6 +256,54 @@ func (fx crashFixture) crashOnce(s devcluster.Process, user string, calls []cras
 	fx.check(bystander, bystanderDone, "ok")
 	if names := fx.blocks(); names != nil {
 		fx.t.Errorf("one crash has caused the blocks %v", names)
+	}
+}
+
+// ordinaryFailures kills three primaries under readers and writers that are always running.
+func (fx crashFixture) ordinaryFailures() {
+	fx.roles()
+	ctx, stop := context.WithCancel(fx.t.Context())
+	var clients sync.WaitGroup
+	defer clients.Wait()
+	defer stop()
+	statements := []string{
+		"SELECT SLEEP(0.2) steady FROM item WHERE id = 1", "SELECT MAX(SLEEP(0.05)) FROM item",
+		"UPDATE item SET n = SLEEP(0.1) WHERE id = 1",
+	}
+	successes := make([]atomic.Int32, 2*len(statements))
+	for i := range successes {
+		call := crashCall{gateway: i % 2, sql: statements[i/2]}
+		clients.Go(func() {
+			for ctx.Err() == nil {
+				switch got := <-fx.start(call); {
+				case got == "ok":
+					successes[i].Add(1)
+				case strings.HasPrefix(call.sql, "SELECT"), strings.Contains(got, "PLR1321"):
+					fx.t.Errorf("%s: %s", call.sql, got)
+				}
+			}
+		})
+	}
+	for kills := 0; ; kills++ {
+		primary, _ := fx.roles()
+		for i := range successes {
+			successes[i].Store(0)
+		}
+		fx.WaitFor("all clients to succeed", func() error {
+			for i := range successes {
+				if successes[i].Load() <= 3 {
+					return errors.New(statements[i/2])
+				}
+			}
+			return nil
+		})
+		if kills == 3 {
+			break
+		}
+		fx.Kill(primary.Name)
+	}
+	if names := fx.blocks(); names != nil {
+		fx.t.Errorf("the failures have caused the blocks %v", names)
 	}
 }
 
