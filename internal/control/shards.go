@@ -178,6 +178,10 @@ func (s shardService) UpdateShard(
 				return errcode.New(errcode.ShardsOverlap, m.GetKeyspace(),
 					"no shard would serve "+m.GetName()+"; use --force to proceed anyway")
 			}
+			// Undo must go on reading the binlog of a shard that has taken writes.
+			if rec.GetServing() && !m.GetServing() && rec.GetTerm() > 0 {
+				rec.ServedUntil = timestamppb.Now()
+			}
 			rec.Serving, rec.Reads, out = m.Serving, nil, rec
 			return nil
 		})
