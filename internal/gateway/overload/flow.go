@@ -43,7 +43,8 @@ type flow struct {
 	cost, baseline time.Duration
 	// progressAt is when a statement last ended, or the only running one began.
 	progressAt time.Time
-	// idleSamples counts the consecutive samples in which few of its statements were busy.
+	// idleSamples counts the samples in which few of its statements were busy. Any other sample
+	// halves it.
 	idleSamples int
 	// isQuick is false for a flow that is slow or unknown.
 	isQuick, isShared bool

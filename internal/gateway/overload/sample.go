@@ -5,6 +5,8 @@ import "time"
 const (
 	// assumedCPUs applies to a server that does not report its processors.
 	assumedCPUs = 8
+	// maxIdleSamples lets three busy samples outweigh any number of idle ones.
+	maxIdleSamples = 8
 	// sampleLifetime is how long a sample is taken for the state of the server.
 	sampleLifetime = 2 * time.Second
 	// A server is sampled every quickInterval while the limits rise freely, and otherwise every
@@ -105,9 +107,9 @@ func (c *Controller) Observe(sample Sample, now time.Time) {
 			expected = 0
 		}
 		if 3*(u.busy+expected) < f.running {
-			f.idleSamples++
+			f.idleSamples = min(f.idleSamples+1, maxIdleSamples)
 		} else if f.running > 0 {
-			f.idleSamples = 0
+			f.idleSamples /= 2
 		}
 		c.classify(f, now)
 		if f.isShared {
