@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/gather"
+	"github.com/pelorusdb/pelorus/internal/gateway/overload"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -59,7 +60,15 @@ func (r *Statement) Finisher(ctx context.Context, op *plan.Gather) (_ exec.Finis
 	// A session with connections does not wait for its turn, because running gathers may wait for
 	// it.
 	holdsConns := len(b.Tx.shardSessions) > 0 || r.view.holdsConns()
-	if f.quota, err = b.cfg.Gather.Admit(waitCtx, b.User, holdsConns); err != nil {
+	work := b.holder.Statement
+	if work == nil { // it is not subject to admission
+		work = &overload.Statement{Flow: overload.Flow{User: b.User}, IsProtected: true}
+	}
+	f.quota, err = b.cfg.Gather.Admit(waitCtx, work, holdsConns)
+	if errors.Is(err, gather.ErrShed) {
+		err = f.shed(waitCtx, op, work)
+	}
+	if err != nil {
 		return nil, b.orInterrupted(err)
 	}
 	if err := f.connect(waitCtx, op); err != nil {
@@ -74,6 +83,21 @@ func (r *Statement) Finisher(ctx context.Context, op *plan.Gather) (_ exec.Finis
 		return nil, f.Close(err)
 	}
 	return f, nil
+}
+
+// shed returns the error for a statement that was shed while it waited for its turn. It counts the
+// statement on the server that would have finished it, where the operator will look for the cause.
+func (f *finisher) shed(ctx context.Context, op *plan.Gather, work *overload.Statement) error {
+	shards, _, err := f.r.shardsFor(op)
+	if err != nil {
+		return err
+	}
+	ep, err := f.r.endpoint(ctx, shards[0], false)
+	if err != nil {
+		return err
+	}
+	ep.Pool.NoteShed(work)
+	return errcode.Wrap(errcode.Overloaded, gather.ErrShed, ep.Alias)
 }
 
 func (f *finisher) enter(ctx context.Context) error { return f.conn.Select(ctx, f.database) }

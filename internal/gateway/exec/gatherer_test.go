@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/dml"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/gather"
+	"github.com/pelorusdb/pelorus/internal/gateway/overload"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/schema/autoinc"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
@@ -54,7 +55,7 @@ func (f *serverSession) ColumnTypes(ctx context.Context, sh exec.ShardRef, query
 
 func (f *serverSession) Finisher(ctx context.Context, _ *plan.Gather) (exec.Finisher, error) {
 	quota, err := gather.NewManager(gather.Limits{Rows: 1 << 20, Bytes: 1 << 30}, prometheus.NewRegistry()).Admit(ctx,
-		"app", true)
+		&overload.Statement{}, true)
 	return &finisher{f.scratch, gather.NewWorkspace(f.scratch, "SET NAMES utf8mb4", false), quota}, err
 }
 

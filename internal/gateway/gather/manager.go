@@ -11,6 +11,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/overload"
 )
 
 // Limits bounds the work of gathering.
@@ -24,7 +25,7 @@ type Limits struct {
 // the metrics. It is safe for concurrent use.
 type Manager struct {
 	limits Limits
-	slots  slots
+	slots  *slots
 	turn   atomic.Uint32
 
 	running              prometheus.Gauge
@@ -39,7 +40,7 @@ type Manager struct {
 // NewManager creates a Manager and registers its metrics.
 func NewManager(limits Limits, reg prometheus.Registerer) *Manager {
 	m := &Manager{
-		limits: limits, slots: slots{limit: limits.Concurrency, held: map[string]int{}},
+		limits: limits, slots: newSlots(limits.Concurrency),
 		types: map[[sha256.Size]byte][]Column{},
 		running: prometheus.NewGauge(prometheus.GaugeOpts{
 			Name: "pelorus_gateway_gather_running", Help: "Statements that are gathering rows now.",
@@ -72,24 +73,25 @@ func (m *Manager) Waiting() int { return m.slots.waiting() }
 type Quota struct {
 	m           *Manager
 	began       time.Time
-	user        string
+	flow        overload.Flow
 	hasSlot     bool
 	rows, bytes atomic.Int64
 }
 
-// Admit waits for the turn of a user's statement, or fails with errcode.GatherBusy. A statement
+// Admit waits for a statement's turn, or fails with errcode.GatherBusy or ErrShed. A statement
 // whose session holds connections does not wait, because running statements may need those
 // connections or wait for their locks. The user's share of the pools bounds such sessions.
-func (m *Manager) Admit(ctx context.Context, user string, holdsConns bool) (*Quota, error) {
-	if !holdsConns && !m.slots.acquire(ctx, user, m.limits.Wait) {
-		if ctx.Err() != nil {
-			return nil, context.Cause(ctx)
+func (m *Manager) Admit(ctx context.Context, statement *overload.Statement, holdsConns bool) (*Quota, error) {
+	if !holdsConns {
+		if err := m.slots.acquire(ctx, statement, m.limits.Wait); err != nil {
+			if ctx.Err() == nil {
+				m.refused.Inc()
+			}
+			return nil, err
 		}
-		m.refused.Inc()
-		return nil, errcode.New(errcode.GatherBusy, m.limits.Concurrency)
 	}
 	m.running.Inc()
-	return &Quota{m: m, began: time.Now(), user: user, hasSlot: !holdsConns}, nil
+	return &Quota{m: m, began: time.Now(), flow: statement.Flow, hasSlot: !holdsConns}, nil
 }
 
 // Add counts rows and their bytes. It fails with errcode.GatherLimit.
@@ -110,7 +112,7 @@ func (q *Quota) Add(rows, bytes int64) error {
 func (q *Quota) Release() {
 	m := q.m
 	if q.hasSlot {
-		m.slots.release(q.user)
+		m.slots.release(q.flow)
 	}
 	// The refusal is counted here and not in Add, which fails once for each source.
 	exceeded := q.Add(0, 0) != nil

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -11,25 +13,30 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/overload"
 )
+
+func statementOf(user string, digest uint64) *overload.Statement {
+	return &overload.Statement{Flow: overload.Flow{User: user, Digest: digest}}
+}
 
 func TestAdmission(t *testing.T) {
 	m := NewManager(Limits{Concurrency: 1}, prometheus.NewRegistry())
-	running, err := m.Admit(t.Context(), "app", false)
+	running, err := m.Admit(t.Context(), statementOf("app", 0), false)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := m.Admit(t.Context(), "app", false); !errcode.Has(err, errcode.GatherBusy) {
+	if _, err := m.Admit(t.Context(), statementOf("app", 0), false); !errcode.Has(err, errcode.GatherBusy) {
 		t.Errorf("a second statement gets %v, want GatherBusy", err)
 	}
 
 	// The running statement may be waiting for this session's locks.
-	inTransaction, err := m.Admit(t.Context(), "app", true)
+	inTransaction, err := m.Admit(t.Context(), statementOf("app", 0), true)
 	if err != nil {
 		t.Fatalf("a session with connections gets %v", err)
 	}
 	inTransaction.Release()
-	if _, err := m.Admit(t.Context(), "app", false); err == nil {
+	if _, err := m.Admit(t.Context(), statementOf("app", 0), false); err == nil {
 		t.Error("a statement without a slot has released one")
 	}
 
@@ -37,12 +44,12 @@ func TestAdmission(t *testing.T) {
 	killed := errors.New("killed")
 	ctx, cancel := context.WithCancelCause(t.Context())
 	cancel(killed)
-	if _, err := m.Admit(ctx, "app", false); !errors.Is(err, killed) {
+	if _, err := m.Admit(ctx, statementOf("app", 0), false); !errors.Is(err, killed) {
 		t.Errorf("a killed statement gets %v", err)
 	}
 
 	go running.Release()
-	if _, err := m.Admit(t.Context(), "app", false); err != nil || m.Waiting() != 0 {
+	if _, err := m.Admit(t.Context(), statementOf("app", 0), false); err != nil || m.Waiting() != 0 {
 		t.Errorf("after a release: %v, with %d waiting", err, m.Waiting())
 	}
 }
@@ -53,7 +60,7 @@ func TestUsersShareTheSlots(t *testing.T) {
 		m := NewManager(Limits{Concurrency: limit}, prometheus.NewRegistry())
 		takeAll := func(user string) (held []*Quota) {
 			for {
-				quota, err := m.Admit(t.Context(), user, false)
+				quota, err := m.Admit(t.Context(), statementOf(user, 0), false)
 				if err != nil {
 					return held
 				}
@@ -67,29 +74,106 @@ func TestUsersShareTheSlots(t *testing.T) {
 		for _, quota := range append(first, second...) {
 			quota.Release()
 		}
-		if m.slots.inUse != 0 || len(m.slots.held) != 0 {
-			t.Errorf("after all releases, the users hold %v", m.slots.held)
+		if m.slots.inUse != 0 || len(m.slots.byUser)+len(m.slots.byFlow) != 0 {
+			t.Errorf("after all releases, the flows hold %v", m.slots.byFlow)
 		}
 	}
 }
 
 func TestFreeSlotGoesToTheUserWithTheFewest(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
-		s := &slots{limit: 2, held: map[string]int{}}
-		s.take("eve")
-		s.take("bob")
+		s := newSlots(2)
+		s.take(overload.Flow{User: "eve"})
+		s.take(overload.Flow{User: "bob"})
 		served := make(chan string, 4)
 		for _, user := range []string{"eve", "eve", "eve", "alice"} {
 			go func() {
-				if s.acquire(t.Context(), user, time.Hour) {
+				if s.acquire(t.Context(), statementOf(user, 0), time.Hour) == nil {
 					served <- user
 				}
 			}()
 			<-time.After(time.Second) // it has joined the queue
 		}
-		s.release("bob")
+		s.release(overload.Flow{User: "bob"})
 		if user := <-served; user != "alice" || s.waiting() != 3 {
 			t.Errorf("%s is served, and %d wait", user, s.waiting())
+		}
+	})
+}
+
+// TestOnlyFloodsAreShed starts many statements of one flow, and then a few of the same user's
+// other flow, which must all run.
+func TestOnlyFloodsAreShed(t *testing.T) {
+	for name, tt := range map[string]struct {
+		statements  int
+		duration    time.Duration
+		isProtected bool
+		shed, busy  int64
+	}{
+		"a flood":               {statements: 300, duration: time.Minute, shed: 300 - 48},
+		"protected statements":  {statements: 300, duration: time.Minute, isProtected: true, busy: 300 - 48},
+		"a burst":               {statements: 300, duration: 100 * time.Millisecond},
+		"a few dozen long ones": {statements: 48, duration: time.Minute},
+		"a short queue":         {statements: 90, duration: 7 * time.Second},
+	} {
+		testenv.Bubble(t, func(t *testing.T) {
+			m := NewManager(Limits{Concurrency: 64, Wait: 10 * time.Second}, prometheus.NewRegistry())
+			var shed, busy atomic.Int64
+			var running sync.WaitGroup
+			start := func(s *overload.Statement, duration time.Duration) {
+				running.Go(func() {
+					quota, err := m.Admit(t.Context(), s, false)
+					switch {
+					case err == nil:
+						<-time.After(duration)
+						quota.Release()
+					case errors.Is(err, ErrShed):
+						shed.Add(1)
+					default:
+						busy.Add(1)
+					}
+				})
+				<-time.After(time.Microsecond) // it has a slot or has joined the queue
+			}
+			for i := range tt.statements {
+				s := statementOf("app", 1)
+				s.IsProtected = tt.isProtected
+				start(s, tt.duration)
+				// The other flow arrives while the queue is still growing.
+				if i >= tt.statements-5 {
+					start(statementOf("app", 2), time.Second)
+				}
+			}
+			running.Wait()
+			if shed.Load() != tt.shed || busy.Load() != tt.busy {
+				t.Errorf("%s: %d were shed and %d timed out, want %d and %d",
+					name, shed.Load(), busy.Load(), tt.shed, tt.busy)
+			}
+		})
+	}
+}
+
+func TestImpatientClientsRevealAFlood(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
+		for _, waiters := range []int{floodWaiters, floodWaiters + 1} {
+			s := newSlots(1)
+			s.take(overload.Flow{})
+			var wasShed atomic.Bool
+			var running sync.WaitGroup
+			for range waiters {
+				running.Go(func() {
+					ctx, cancel := context.WithTimeout(t.Context(), overload.UpstreamWait/2)
+					defer cancel()
+					if errors.Is(s.acquire(ctx, statementOf("app", 1), time.Hour), ErrShed) {
+						wasShed.Store(true)
+					}
+				})
+				<-time.After(time.Millisecond)
+			}
+			running.Wait()
+			if wasShed.Load() != (waiters > floodWaiters) || s.waiting() > 0 {
+				t.Errorf("of %d waiters, %d remain; any shed: %t", waiters, s.waiting(), wasShed.Load())
+			}
 		}
 	})
 }
@@ -97,7 +181,7 @@ func TestFreeSlotGoesToTheUserWithTheFewest(t *testing.T) {
 func TestQuota(t *testing.T) {
 	m := NewManager(Limits{Rows: 10, Bytes: 100}, prometheus.NewRegistry())
 	for flag, excess := range map[string][2]int64{"--gather-rows": {1, 0}, "--gather-bytes": {0, 1}} {
-		quota, err := m.Admit(t.Context(), "app", true)
+		quota, err := m.Admit(t.Context(), statementOf("app", 0), true)
 		if err != nil {
 			t.Fatal(err)
 		}

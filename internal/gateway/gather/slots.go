@@ -1,96 +1,178 @@
 package gather
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/overload"
 )
 
-// slots limits the statements that gather at once, and divides the limit among users by the rules
-// of the connection pools. It is safe for concurrent use.
+// floodWaiters is the number of a flow's waiters above which they count as a flood. A few dozen
+// reports stay below it, however long they take.
+const floodWaiters = 64
+
+// ErrShed means that a statement has waited for too long among a flood of statements like it.
+var ErrShed = errors.New("too many statements like this one are waiting to gather rows")
+
+// slots limits the statements that gather at once, and divides the limit among users and their
+// flows by the rules of the connection pools. It is safe for concurrent use.
 type slots struct {
 	limit int
 
 	mu    sync.Mutex
 	inUse int
-	// held has the users who hold slots, and their numbers.
-	held map[string]int
+	// byUser and byFlow count the slots of those that hold any.
+	byUser map[string]int
+	byFlow map[overload.Flow]int
 	// queue is in the order of arrival. It has only waiters that admits refuses.
 	queue []*waiter
 }
 
-// waiter is a statement that waits for a slot.
-type waiter struct {
-	user string
-	// granted is closed once the waiter holds a slot.
-	granted chan struct{}
+func newSlots(limit int) *slots {
+	return &slots{limit: limit, byUser: map[string]int{}, byFlow: map[overload.Flow]int{}}
 }
 
-// admits reports whether a user may take another slot. The last quarter of the slots is for users
-// who hold less than a quarter of that, so no user's statements can keep out those of another.
-func (s *slots) admits(user string) bool {
+// waiter is a statement that waits for a slot.
+type waiter struct {
+	flow overload.Flow
+	// inFlood is true if the flow has had more than floodWaiters during this wait.
+	inFlood bool
+	// woken has room for one signal, after which the waiter holds a slot or may be shed.
+	woken chan struct{}
+}
+
+func (w *waiter) wake() {
+	select {
+	case w.woken <- struct{}{}:
+	default:
+	}
+}
+
+// admits reports whether a flow may take another slot. The last quarter of the slots is for users
+// who hold less than a quarter of that, so no user's statements can keep out those of another. A
+// busy user gets a quarter of that reserve for the flows that have no slot.
+func (s *slots) admits(f overload.Flow) bool {
 	limit, reserve := s.limit, (s.limit+2)/4
-	if s.held[user] >= max(1, reserve/4) {
+	switch {
+	case s.byUser[f.User] < max(1, reserve/4):
+	case s.byFlow[f] == 0 && !f.Batch:
+		limit -= reserve - reserve/4
+	default:
 		limit -= reserve
 	}
 	return s.inUse < limit
 }
 
-func (s *slots) take(user string) {
+func (s *slots) take(f overload.Flow) {
 	s.inUse++
-	s.held[user]++
+	s.byUser[f.User]++
+	s.byFlow[f]++
 }
 
-// acquire reports whether the user has got a slot before the timeout or the end of ctx.
-func (s *slots) acquire(ctx context.Context, user string, timeout time.Duration) bool {
+// acquire takes a slot. It fails with ErrShed, with errcode.GatherBusy after the timeout, or with
+// the cause of ctx.
+func (s *slots) acquire(ctx context.Context, statement *overload.Statement, timeout time.Duration) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.admits(user) {
-		s.take(user)
-		return true
+	if s.admits(statement.Flow) {
+		s.take(statement.Flow)
+		return nil
 	}
-	w := &waiter{user: user, granted: make(chan struct{})}
-	s.queue = append(s.queue, w)
-	s.mu.Unlock()
-	select {
-	case <-w.granted:
-	case <-ctx.Done():
-	case <-time.After(timeout):
-	}
-	s.mu.Lock()
-	// Only the queue shows whether a release has granted the slot since the wait ended.
-	at := slices.Index(s.queue, w)
-	if at >= 0 {
+	w := s.enqueue(statement.Flow)
+	expired := time.After(timeout)
+	for {
+		var err error
+		s.mu.Unlock()
+		select {
+		case <-w.woken:
+		case <-time.After(overload.UpstreamWait):
+		case <-ctx.Done():
+			err = context.Cause(ctx)
+		case <-expired:
+			err = errcode.New(errcode.GatherBusy, s.limit)
+		}
+		s.mu.Lock()
+		// Only the queue shows whether a release has granted the slot since the wait ended.
+		at := slices.Index(s.queue, w)
+		if at < 0 {
+			return nil
+		}
+		if err == nil && w.inFlood && statement.MayShedUpstream() {
+			err = ErrShed
+		}
+		if err == nil {
+			continue
+		}
 		s.queue = slices.Delete(s.queue, at, at+1)
+		// Clients with a short timeout never wait long enough to be shed. When one gives up, the
+		// next is about to, and shedding that one tells admission of the flood.
+		if w.inFlood && ctx.Err() != nil {
+			if next := slices.IndexFunc(s.queue, func(other *waiter) bool { return other.flow == w.flow }); next >= 0 {
+				s.queue[next].wake()
+			}
+		}
+		return err
 	}
-	return at < 0
 }
 
-// release frees a slot. Among the waiters that are admitted then, it serves first the one whose
-// user holds the fewest slots.
-func (s *slots) release(user string) {
+func (s *slots) enqueue(f overload.Flow) *waiter {
+	w := &waiter{flow: f, woken: make(chan struct{}, 1)}
+	s.queue = append(s.queue, w)
+	alike := 0
+	for _, other := range s.queue {
+		if other.flow == f {
+			alike++
+		}
+	}
+	if alike > floodWaiters {
+		for _, other := range s.queue {
+			other.inFlood = other.inFlood || other.flow == f
+		}
+	}
+	return w
+}
+
+// release frees a slot, and serves the waiters that are admitted then.
+func (s *slots) release(f overload.Flow) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.inUse--
-	s.held[user]--
-	if s.held[user] == 0 {
-		delete(s.held, user)
-	}
+	decrement(s.byUser, f.User)
+	decrement(s.byFlow, f)
 	for {
 		next := -1
 		for i, w := range s.queue {
-			holdsFewer := next < 0 || s.held[w.user] < s.held[s.queue[next].user]
-			if holdsFewer && s.admits(w.user) {
+			isBetter := next < 0 || s.precedes(w.flow, s.queue[next].flow)
+			if isBetter && s.admits(w.flow) {
 				next = i
 			}
 		}
 		if next < 0 {
 			return
 		}
-		s.take(s.queue[next].user)
-		close(s.queue[next].granted)
+		s.take(s.queue[next].flow)
+		s.queue[next].wake()
 		s.queue = slices.Delete(s.queue, next, next+1)
+	}
+}
+
+// precedes puts batch work last, and otherwise prefers the user and then the flow with fewer slots.
+func (s *slots) precedes(f, g overload.Flow) bool {
+	if f.Batch != g.Batch {
+		return g.Batch
+	}
+	return cmp.Or(s.byUser[f.User]-s.byUser[g.User], s.byFlow[f]-s.byFlow[g]) < 0
+}
+
+func decrement[K comparable](counts map[K]int, key K) {
+	counts[key]--
+	if counts[key] == 0 {
+		delete(counts, key)
 	}
 }
 

@@ -161,12 +161,16 @@ func (c *Controller) refuse(w *Waiter, now time.Time) {
 	if !c.dequeue(w) {
 		return
 	}
+	c.countShed(w.flow, queue, now)
+	w.done(Ticket{}, false)
+}
+
+func (c *Controller) countShed(f *flow, queue *shedder, now time.Time) {
 	c.shed++
-	w.flow.lostAt = now
+	f.lostAt = now
 	queue.shedsUntil = now.Add(sheddingTime)
 	c.recent.add(now)
-	w.flow.recent.add(now)
-	w.done(Ticket{}, false)
+	f.recent.add(now)
 }
 
 func (c *Controller) isOverloaded(now time.Time) bool {

@@ -18,6 +18,13 @@ func (p *Pool) Overload() overload.Report {
 	return p.admission.Report(time.Now())
 }
 
+// NoteShed tells admission of a statement that was shed before it asked for a connection.
+func (p *Pool) NoteShed(s *overload.Statement) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.admission.NoteShed(s, time.Now())
+}
+
 // verdict ends a wait for admission.
 type verdict struct {
 	ticket     overload.Ticket

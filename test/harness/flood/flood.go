@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"strings"
 	"sync"
 	"time"
@@ -85,7 +86,7 @@ func (c *Counts) add(err error) {
 			c.FirstShed = err.Error()
 		}
 		c.Shed++
-	case errors.Is(err, context.DeadlineExceeded):
+	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, os.ErrDeadlineExceeded):
 		c.TimedOut++
 	default:
 		if c.Failed == 0 {
