@@ -227,37 +227,44 @@ func (b hotFixture) clientsLeave(t *testing.T) {
 	leaveWrites := b.startLeaving(t, hotrows.Turns+6, "", b.update)
 	b.awaitQueued(t, 6)
 	b.awaitTurnsTaken(t)
+	// This command has had an effect, so its queued write stays.
+	leaveBoth := b.startLeaving(t, 1, "multiStatements=true", "UPDATE "+b.table+" SET n = 1 WHERE id = 2; "+b.update)
+	b.awaitQueued(t, 7)
+	leaveBoth()
 	leaveRead := b.startLeaving(t, 1, "", "SELECT SLEEP(600) FROM "+b.table+" WHERE id = 1")
 	b.await(t, "the read runs", func() bool { return b.running(t, "%SLEEP(%") == 1 })
 	leaveWrites()
-	b.awaitQueued(t, 0)
+	b.awaitQueued(t, 1)
 	leaveRead()
 	b.await(t, "the read is killed", func() bool { return b.running(t, "%SLEEP(%") == 0 })
 	mustExec(t, holder, "COMMIT")
-	b.await(t, "the writes have ended", func() bool { return b.running(t, "UPDATE%") == 0 })
-	expect(t, holder, "SELECT n FROM "+b.table+" WHERE id = 1", fmt.Sprint(hotrows.Turns))
+	b.await(t, "the remaining writes have committed", func() bool {
+		return rows(t, b.server, "SELECT n FROM "+b.table+" WHERE id = 1") == fmt.Sprintln(hotrows.Turns+1)
+	})
 }
 
 func (b hotFixture) readersLeave(t *testing.T) {
 	read := "SELECT SLEEP(600) FROM " + b.table
 	// Admission does not limit open transactions, so all of these reach the server.
+	holder := b.hold(t)
 	crowd := make([]*client.Conn, 200)
 	for i := range crowd {
 		crowd[i] = b.dial(t, b.database)
-		expectAll(t, crowd[i], "BEGIN", "SELECT n FROM "+b.table+" WHERE id = 1")
+		expectAll(t, crowd[i], "SET innodb_lock_wait_timeout = 600", "BEGIN", "SELECT n FROM "+b.table+" WHERE id = 1")
 	}
 	var wg sync.WaitGroup
 	for _, c := range crowd {
-		wg.Go(func() { runLine(c, read+" WHERE id = 1") })
+		wg.Go(func() { runLine(c, "SELECT n FROM "+b.table+" WHERE id = 1 FOR UPDATE") })
 	}
-	b.await(t, "all reads run", func() bool { return b.running(t, "%SLEEP(%") == len(crowd) })
+	b.await(t, "all reads run", func() bool { return b.running(t, "%FOR UPDATE%") == len(crowd) })
 	for _, c := range crowd {
 		_ = c.Kill()
 	}
 	wg.Wait()
 	left := time.Now()
-	b.await(t, "all reads are killed", func() bool { return b.running(t, "%SLEEP(%") == 0 })
+	b.await(t, "all reads are killed", func() bool { return b.running(t, "%FOR UPDATE%") == 0 })
 	t.Log("the kills took", time.Since(left))
+	mustExec(t, holder, "COMMIT")
 
 	for _, start := range []func() func(){
 		func() func() { return b.startLeaving(t, 300, "", read+" WHERE id = 1") },

@@ -319,8 +319,10 @@ func (b *Backend) killOnServer(c *pool.Conn, hard bool, stillWaiting func() bool
 	// Clients give up by the hundred when a server is slow, and their KILLs queue. No client awaits
 	// such a session, and it has no later statement that a late KILL could hit.
 	limit := timeout
+	kill := c.KillOnServer
 	if b.hangUp.load() == stopped {
 		limit = time.Minute
+		kill = c.KillAbandoned
 	}
 	// The end of the session is one of the reasons for a kill.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(b.ctx), limit)
@@ -332,7 +334,7 @@ func (b *Backend) killOnServer(c *pool.Conn, hard bool, stillWaiting func() bool
 	// them.
 	const queryAttempts = 2
 	for attempt := range maxAttempts {
-		err := c.KillOnServer(ctx, hard && attempt >= queryAttempts)
+		err := kill(ctx, hard && attempt >= queryAttempts)
 		// The time ran out during a repetition. The server has had its KILL.
 		if err != nil && attempt > 0 && ctx.Err() != nil {
 			return

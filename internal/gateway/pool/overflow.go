@@ -123,6 +123,18 @@ func (c *Conn) KillOnServer(ctx context.Context, hard bool) error {
 	return c.pool.Kill(ctx, c.ConnectionID(), hard)
 }
 
+// KillAbandoned is KillOnServer for a statement whose client has gone. Such calls leave one
+// connection to the others, so that a time limit or a deadlock does not wait for hundreds of them.
+func (c *Conn) KillAbandoned(ctx context.Context, hard bool) error {
+	select {
+	case c.pool.abandonedKills <- struct{}{}:
+		defer func() { <-c.pool.abandonedKills }()
+		return c.KillOnServer(ctx, hard)
+	case <-ctx.Done():
+		return fmt.Errorf("kill a statement on %s: %w", c.pool.Addr(), ctx.Err())
+	}
+}
+
 func (p *Pool) killAs(ctx context.Context, as *Identity, id uint32, hard bool) error {
 	p.killConns.enter()
 	defer p.killConns.leave()

@@ -147,12 +147,13 @@ type Stats struct {
 
 // Pool is the set of connections to one server. Safe for concurrent use.
 type Pool struct {
-	cfg         Config
-	killSlots   chan struct{} // limits the additional connections used for KILL
-	killConns   killConns
-	accountTurn chan struct{} // held while an account is created on a source
-	check       sharedCheck
-	life        lifeCheck
+	cfg            Config
+	killSlots      chan struct{} // limits the additional connections used for KILL
+	abandonedKills chan struct{} // limits the killSlots that KillAbandoned uses
+	killConns      killConns
+	accountTurn    chan struct{} // held while an account is created on a source
+	check          sharedCheck
+	life           lifeCheck
 
 	mu          sync.Mutex
 	lanes       [uses]lane
@@ -186,7 +187,7 @@ func New(cfg Config) *Pool {
 	p := &Pool{
 		cfg: cfg, lanes: newLanes(cfg.Max), all: map[*Conn]struct{}{},
 		killSlots: make(chan struct{}, maxKillConns), check: sharedCheck{turn: make(chan struct{}, 1)},
-		accountTurn: make(chan struct{}, 1), admission: overload.New(),
+		accountTurn: make(chan struct{}, 1), abandonedKills: make(chan struct{}, maxKillConns-1), admission: overload.New(),
 		logins: map[*usage]context.CancelFunc{}, closing: make(chan struct{}),
 	}
 	p.reaper = stoppedTimer(func() { p.reap(time.Now()) })

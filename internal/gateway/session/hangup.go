@@ -19,8 +19,8 @@ func (s *Session) CheckClient() {
 
 // setHangUpPolicy applies the policy for the plan of st, which has sent nothing yet.
 func (st *statement) setHangUpPolicy(s *Session) error {
-	// To the client, the executions of a bulk are one write.
-	if s.resp.bulk != nil {
+	// To the client, the statements of one command, or the executions of a bulk, are one write.
+	if s.conn.commandHasWritten {
 		return s.back.SetHangUpPolicy(backend.Finish)
 	}
 	return s.back.SetHangUpPolicy(backend.HangUpPolicyOf(st.plan))

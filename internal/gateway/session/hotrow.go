@@ -7,7 +7,6 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/gateway/hotrows"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
-	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
@@ -82,8 +81,7 @@ func (st *statement) awaitRowTurn(s *Session, key hotrows.Key) error {
 	}
 	// The server would otherwise wait for the whole timeout again.
 	if left > 0 {
-		remainder := props.Setting{Name: rowLockTimeout, Value: strconv.Itoa(int(left / time.Second))}
-		err = s.vars.Override(props.Settings{Variables: []props.Setting{remainder}})
+		err = s.vars.OverrideTimeout(rowLockTimeout, left)
 	}
 	return cmp.Or(err, errRestart)
 }

@@ -189,6 +189,8 @@ type connection struct {
 	multiStatements bool      // the client may send several statements at once
 	queryAttributes bool      // COM_QUERY carries query attributes
 	idleDeadline    time.Time // see readInTransaction
+	// commandHasWritten is true if an earlier statement of the running command was a write.
+	commandHasWritten bool
 
 	// Other goroutines use these.
 	longDataIdleSince atomic.Int64 // Unix ns since the client is idle with large long data; else 0
@@ -421,6 +423,7 @@ func (s *Session) loop() error {
 		}
 
 		s.back.BeginCommand(len(payload))
+		s.conn.commandHasWritten = false
 		// A client whose account was dropped may still leave, or log in as another user.
 		endsLogin := payload[0] == wire.ComQuit || payload[0] == wire.ComChangeUser
 		if !endsLogin {

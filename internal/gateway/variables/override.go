@@ -3,6 +3,7 @@ package variables
 import (
 	"errors"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -73,11 +74,7 @@ func (v *Variables) override(list []props.Setting) error {
 		}
 	}
 
-	o := &v.overridden
-	if o.names == nil { // the text of an EXECUTE can add settings to those of the EXECUTE itself
-		o.system = v.system
-		o.mode = v.back.Mode
-	}
+	o := v.beginOverride()
 	for _, s := range list {
 		o.names = append(o.names, s.Name)
 		if s.Name == "max_join_size" { // see SystemVars.Set
@@ -95,6 +92,26 @@ func (v *Variables) override(list []props.Setting) error {
 		return refuseOverride("an sql_mode with another syntax than the session's")
 	}
 	return nil
+}
+
+// beginOverride saves the session's own variables. The caller adds the names that it changes.
+func (v *Variables) beginOverride() *overridden {
+	o := &v.overridden
+	if o.names == nil { // the text of an EXECUTE can add settings to those of the EXECUTE itself
+		o.system = v.system
+		o.mode = v.back.Mode
+	}
+	return o
+}
+
+// OverrideTimeout is Override for a variable in whole seconds. Every server must accept the value,
+// because none is asked.
+func (v *Variables) OverrideTimeout(name string, timeout time.Duration) error {
+	o := v.beginOverride()
+	o.names = append(o.names, name)
+	next := v.system
+	next.Set(name, strconv.Itoa(int(timeout/time.Second)))
+	return v.restore(next)
 }
 
 func refuseOverride(what string) error {
