@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
@@ -27,7 +28,7 @@ func (a *app) printOverload(status *controlv1.GetStatusResponse) error {
 		}
 	}
 	for _, p := range overload.GetProblems() {
-		fmt.Fprintf(a.Out, "\n%s: %s.\n", prose.List(p.GetScopes(), 8), p.GetMessage())
+		fmt.Fprintf(a.Out, "\n%s: %s\n", prose.List(p.GetScopes(), 8), strings.ReplaceAll(p.GetMessage(), "\n", "\n  "))
 		if text := p.GetCause().GetText(); text != "" {
 			fmt.Fprintf(a.Out, "    %s\n", inert(text))
 		}

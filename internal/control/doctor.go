@@ -92,7 +92,7 @@ func (s clusterService) RunDoctor(
 	s.checkUsers(topoCtx, f, status)
 	// Another finding reports a topology from which the gateways cannot be listed.
 	if overload, err := s.insight.Overload(ctx, req.Msg.GetKeyspace()); err == nil {
-		f.CheckOverload(overload.GetProblems())
+		f.CheckOverload(overload)
 	}
 	s.checkSchemas(ctx, f, status)
 	s.checkDatabases(ctx, f, status)

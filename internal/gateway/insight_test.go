@@ -357,6 +357,12 @@ func (b insightFixture) noLiterals(t *testing.T) {
 	mustExec(t, root, "CREATE USER x IDENTIFIED BY 'secret'; ALTER USER x IDENTIFIED BY 'secret'")
 	expect(t, root, "SELECT * FROM sbtest1 WHERE email = 'it's secret o'clock'", "error 1064")
 	expect(t, root, "SELECT 'secret", "error 1064")
+	const misquoted = "SELECT v FROM sbtest1 WHERE email = 'it's secret o'clock'"
+	b.setRule(t, &topov1.QueryRule{Name: new("typo"), Digest: new(digestOf(misquoted)), Block: new(true)})
+	// The session records a statement before it reads the next.
+	blocked := b.dial(t, "")
+	expect(t, blocked, misquoted, "error 1148")
+	mustExec(t, blocked, "DO 0")
 	mustExec(t, root, "SELECT SLEEP(0.1), 'secret'; DO 0")
 	list, _ := b.cluster.Digests(t.Context(), &controlv1.ListDigestsRequest{Limit: new(uint32(1000))}, nil)
 	slow, _ := b.cluster.SlowQueries(t.Context(), new(controlv1.ListSlowQueriesRequest))

@@ -73,9 +73,11 @@ func mergeQueues(
 	rows = rows[:min(len(rows), maxQueues)]
 
 	blocks = mergeBy(blocks, blockKey, addBlock)
+	// An overload makes transactions slow, so it can be the reason for a hot row, and comes first.
+	overloads, ended := sheddingProblems(servers)
 	return &controlv1.GetOverloadResponse{
 		Servers: servers, HotRows: rows,
-		Problems: slices.Concat(blockProblems(blocks, now), hotRowProblems(rows), sheddingProblems(servers)),
+		Problems: slices.Concat(blockProblems(blocks, now), overloads, hotRowProblems(rows), ended),
 	}
 }
 

@@ -94,8 +94,8 @@ type incident struct {
 	sinceShed             time.Duration
 }
 
-// sheddingProblems returns a problem for each incident, with those that have ended last.
-func sheddingProblems(servers []*controlv1.ServerQueue) (problems []*controlv1.OverloadProblem) {
+// sheddingProblems returns a problem for each incident, divided by whether it has ended.
+func sheddingProblems(servers []*controlv1.ServerQueue) (current, ended []*controlv1.OverloadProblem) {
 	var incidents []*incident
 	for _, s := range servers {
 		if s.SinceShed == nil { // a queue alone is how a burst is absorbed
@@ -108,12 +108,17 @@ func sheddingProblems(servers []*controlv1.ServerQueue) (problems []*controlv1.O
 		})
 	}
 	for _, in := range mergeBy(incidents, (*incident).key, (*incident).add) {
-		problems = append(problems, &controlv1.OverloadProblem{
+		p := &controlv1.OverloadProblem{
 			Code: new("overload"), Scopes: in.tablets, Message: new(in.message()), Cause: in.cause,
 			Remedies: in.remedies(), Ended: &in.hasEnded,
-		})
+		}
+		if in.hasEnded {
+			ended = append(ended, p)
+		} else {
+			current = append(current, p)
+		}
 	}
-	return problems
+	return current, ended
 }
 
 func (in *incident) key() mergeKey { return workloadKey(in.cause, strconv.FormatBool(in.hasEnded)) }
@@ -133,13 +138,12 @@ func (in *incident) message() string {
 	}
 	shed := prose.Count(in.shed, "statement")
 	if in.hasEnded {
-		return fmt.Sprintf("an overload ended %v ago, after the gateways had shed %s; most of the load came from %s",
+		return fmt.Sprintf("an overload ended %v ago, after the gateways had shed %s.\nMost of the load came from %s.",
 			in.sinceShed.Round(time.Second), shed, source)
 	}
-	return fmt.Sprintf("the %s overloaded: the gateways have shed %s, and %d %s waiting; "+
-		"most of the load comes from %s",
-		prose.Pick(len(in.tablets), "server is", "servers are"), shed, in.waiting, prose.Pick(in.waiting, "is", "are"),
-		source)
+	return fmt.Sprintf("the %s overloaded.\nThe gateways have shed %s with error PLR1315, and %d %s waiting.\n"+
+		"Most of the load comes from %s.", prose.Pick(len(in.tablets), "server is", "servers are"),
+		shed, in.waiting, prose.Pick(in.waiting, "is", "are"), source)
 }
 
 func (in *incident) remedies() []*controlv1.Remedy {
@@ -174,8 +178,8 @@ func hotRowProblems(rows []*controlv1.HotRowQueue) (problems []*controlv1.Overlo
 		if n := r.GetFailed(); n > 0 {
 			message += fmt.Sprintf(", and %d %s failed", n, prose.Pick(n, "has", "have"))
 		}
-		message += fmt.Sprintf("; the oldest has waited %v, and is %s",
-			wait.Round(time.Second/10), describe(r.Workload))
+		message += fmt.Sprintf(".\nThe oldest is %s, which has waited %v.",
+			describe(r.Workload), wait.Round(time.Second/10))
 		problems = append(problems, &controlv1.OverloadProblem{
 			Code: new("hot_row"), Scopes: []string{displayName(r.GetTable())}, Message: &message,
 			Cause: r.Workload, Ended: new(false),
@@ -202,9 +206,9 @@ func blockProblems(blocks []*controlv1.QueryRuleStatus, now time.Time) (problems
 		}
 		remedies = append(remedies, remedy("allow it again", "queries rule delete "+rule.GetName()))
 		left := max(rule.GetExpiresAt().AsTime().Sub(now), time.Second).Round(time.Second)
-		message := fmt.Sprintf("%s is blocked for another %v, because it was running at %d server crashes (%s); "+
-			"the gateways have rejected it %s", subject, left, crash.GetCrashes(), prose.List(crash.GetServers(), 4),
-			prose.Count(b.GetRejected(), "time"))
+		message := fmt.Sprintf("a statement is blocked for another %v, because it was running at %d server crashes.\n"+
+			"The crashes were on %s, and the gateways have since rejected it %s.\nThe block covers %s.",
+			left, crash.GetCrashes(), prose.List(crash.GetServers(), 4), prose.Count(b.GetRejected(), "time"), subject)
 		problems = append(problems, &controlv1.OverloadProblem{
 			Code: new("statement_blocked"), Scopes: []string{"cluster"}, Message: &message,
 			Cause: cause, Remedies: remedies, Ended: new(false),

@@ -51,7 +51,7 @@ func TestOverloadProblems(t *testing.T) {
 		"a scatter through two gateways": {[]string{
 			sheddingText("a", 0, slow("scan web shop")) + sheddingText("b", 0, slow("scan web shop")),
 			sheddingText("a", 60, slow("scan web shop")),
-		}, "[a b] the servers are overloaded: the gateways have shed 300 statements, and 9 are waiting", true},
+		}, "[a b] the servers are overloaded.\nThe gateways have shed 300 statements with error PLR1315, and 9 ", true},
 		"the victim is shed more often": {
 			[]string{sheddingText("a", 0, quick, slow("scan web shop"))},
 			"from statement scan of user web in database shop.", true,
@@ -85,14 +85,17 @@ func TestOverloadProblems(t *testing.T) {
 		"an overload that has ended": {[]string{sheddingText("a", 40,
 			flowText("scan bi shop", time.Second, "shed: 5 since_shed {seconds: 40}"),
 			flowText("later web shop", time.Second, "running: 50"),
-		)}, "40s ago, after the gateways had shed 100 statements; most of the load came from statement scan", false},
+		)}, "40s ago, after the gateways had shed 100 statements.\nMost of the load came from statement scan", false},
 		"a hot row": {[]string{
-			`hot_rows {table: "d.t" waiting: 3 longest_wait {seconds: 4}} hot_rows {table: "d.burst" waiting: 9}`,
-			`hot_rows {table: "d.t" waiting: 2 failed: 1} servers {tablet: "queue" waiting: 7}`,
-		}, "5 statements are waiting in the gateways for a hot row, and 1 has failed; the oldest has waited 4s", false},
+			`hot_rows {table: "d.t" waiting: 3 longest_wait {seconds: 4} workload {digest: "u"}}`,
+			`hot_rows {table: "d.burst" waiting: 9}`,
+			`hot_rows {table: "d.t" waiting: 2 failed: 1 workload {digest: "u"}} servers {tablet: "queue" waiting: 7}`,
+		}, "5 statements are waiting in the gateways for a hot row, and 1 has failed.\n" +
+			"The oldest is statement u, which has waited 4s", false},
 		"a blocked digest": {
 			[]string{block(""), block("")},
-			"another 1m30s, because it was running at 2 server crashes (db:1); the gateways have rejected it 4", true,
+			"another 1m30s, because it was running at 2 server crashes.\n" +
+				"The crashes were on db:1, and the gateways have since rejected it 4 times", true,
 		},
 		"blocked values": {[]string{block("one_statement: true")}, "one set of values for statement bad", false},
 	} {
@@ -102,7 +105,7 @@ func TestOverloadProblems(t *testing.T) {
 			continue
 		}
 		p := problems[0]
-		got := fmt.Sprintf("%v %s. %v", p.GetScopes(), p.GetMessage(), p.GetRemedies())
+		got := fmt.Sprintf("%v %s %v", p.GetScopes(), p.GetMessage(), p.GetRemedies())
 		if !strings.Contains(got, c.want) || strings.Contains(got, "rule set") != c.setsARule {
 			t.Errorf("%s: %s", name, got)
 		}

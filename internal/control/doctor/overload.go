@@ -8,8 +8,13 @@ import (
 
 // CheckOverload reports the overloaded servers, hot rows and blocked statements of the moment. They
 // are warnings, because the gateways contain them.
-func (f *Findings) CheckOverload(problems []*controlv1.OverloadProblem) {
-	for _, p := range problems {
+func (f *Findings) CheckOverload(overload *controlv1.GetOverloadResponse) {
+	for _, g := range overload.GetGateways().GetMissing() {
+		f.Add(Info, "overload_unknown", g.GetName(),
+			"it is unknown whether the gateway sheds statements: "+g.GetReason(),
+			"check that it runs this release, and that control nodes can reach its --http address")
+	}
+	for _, p := range overload.GetProblems() {
 		if p.GetEnded() {
 			continue
 		}
@@ -18,7 +23,8 @@ func (f *Findings) CheckOverload(problems []*controlv1.OverloadProblem) {
 			hints = append(hints, r.GetPurpose()+": "+r.GetCommand())
 		}
 		for _, scope := range p.GetScopes() {
-			f.Add(Warning, p.GetCode(), scope, p.GetMessage(), strings.Join(hints, "; "))
+			f.Add(Warning, p.GetCode(), scope, strings.ReplaceAll(p.GetMessage(), "\n", " "),
+				strings.Join(hints, "; "))
 		}
 	}
 }

@@ -56,6 +56,13 @@ func (w *Watch) Begin(s Statement) error {
 	return w.check()
 }
 
+// SetText replaces the text under which strikes and logs show the running statement.
+func (w *Watch) SetText(text string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.statement.Text = text
+}
+
 // Detach must be called before the buffer that has the statement's text is reused.
 func (w *Watch) Detach() {
 	w.mu.Lock()

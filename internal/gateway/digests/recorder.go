@@ -61,11 +61,22 @@ type Statement struct {
 	Errno              uint16             // 0 for success
 	Cause              Cause
 	TraceID            string
+	// IsUnparsed is true if the gateway's parser has not accepted the statement. Until it succeeds,
+	// it may have a misplaced quote, and its normalized text the content of a string.
+	IsUnparsed bool
+}
+
+// RunningText returns the text under which operators see the statement before it has ended.
+func (s *Statement) RunningText() string {
+	if s.IsUnparsed {
+		return "(statement that the gateway cannot parse)"
+	}
+	return s.Shape.Text
 }
 
 // Recorded returns the shape under which the statement is recorded.
 func (s *Statement) Recorded() *Shape {
-	if s.Errno == errno.Syntax {
+	if s.Errno == errno.Syntax || s.IsUnparsed && s.Errno != 0 {
 		return invalid
 	}
 	return s.Shape

@@ -66,7 +66,7 @@ func (s *Session) beginPlan(p *plan.Plan) {
 		flow := overload.Flow{
 			User: s.user.login.User, Database: d.Database, Digest: d.Shape.ID, Batch: s.stmt.ticket.Batch,
 		}
-		s.back.BeginWork(flow, d.Shape.Text, p)
+		s.back.BeginWork(flow, d.RunningText(), p)
 	}
 	// The stricter limit applies. The gateway's own exempts locking reads; a rule's does not.
 	limit, global := s.stmt.ticket.Timeout, s.shared.Limits.QueryTimeout

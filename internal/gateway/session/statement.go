@@ -363,10 +363,15 @@ func (s *Session) admit(st *statement) error {
 	if !ok && bytes.Contains(st.sql, []byte(rules.DirectivePrefix)) {
 		slots, _ = parse.Slots(st.sql, s.back.Mode) // the parse stage reports an error
 	}
-	if err := s.applyRules(s.shapeOf(st.sql, fingerprint, ok), st.sql, slots, slots); err != nil {
-		return err
+	rejection := s.applyRules(s.shapeOf(st.sql, fingerprint, ok), st.sql, slots, slots)
+	if rejection == nil {
+		rejection = s.back.WatchForCrashes(st.digest.Shape, st.sql, nil)
 	}
-	return s.back.WatchForCrashes(st.digest.Shape, st.sql, nil)
+	// Only the parser can tell whether the statistics may keep the text.
+	if rejection != nil {
+		st.digest.IsUnparsed = s.reserveForParse(st.text) != nil || s.parse(st.text) != nil
+	}
+	return rejection
 }
 
 // reusePlan gives st the plan or the tree of an earlier execution, and reports whether there is one
@@ -479,6 +484,8 @@ func (s *Session) planUnparsed(st *statement, syntaxErr error) error {
 	if rewrite.Blank(bytes.TrimSuffix(st.sql, []byte{0})) { // servers ignore a final zero byte
 		return errcode.New(errcode.EmptyQuery)
 	}
+	st.digest.IsUnparsed = true
+	s.back.Crashes.SetText(st.digest.RunningText())
 	scope := s.back.Route.Scope
 	db := st.snap.Databases[scope.Database]
 	// The gateway cannot tell which objects the statement uses, so the user must be allowed all.

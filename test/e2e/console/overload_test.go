@@ -99,7 +99,7 @@ func testOverload(t *testing.T, flavor string) {
 		return out
 	}
 	output := func(args ...string) func() string { return func() string { return c.Pelorus(args...) } }
-	const overloaded = "is overloaded.* of user reports in database shop"
+	const overloaded = "is overloaded(?s:.*) comes from statement .* of user reports in database shop"
 	status := await(output("status"), overloaded+`.\n.*SHA2`, "shop.customer: .* hot row", `SHED.*\n.* reports +shop`,
 		"queries rule set")
 	t.Log(status)
@@ -119,7 +119,7 @@ func testOverload(t *testing.T, flavor string) {
 		}
 	}
 	// The flood goes on, but the rule now keeps it from the server.
-	await(output("status"), "an overload ended .* came from statement "+digest)
+	await(output("status"), "an overload ended .*\n.* came from statement "+digest)
 }
 
 func gatewayMetrics(t *testing.T, c *cluster.Cluster) (text string) {

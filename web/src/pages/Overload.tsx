@@ -61,9 +61,15 @@ function Report({ data: { problems, servers, hotRows, gateways } }: { data: GetO
 
 /** Shows a problem with its statement and commands. It avoids Prose, in which a name could pose as a command. */
 export function Diagnosis({ problem: { message, cause, remedies } }: { problem: OverloadProblem }) {
+  const [headline, ...details] = message.split("\n");
   return (
     <div className="diagnosis">
-      <div>{capitalize(message)}.</div>
+      <div>
+        <b>{capitalize(headline)}</b>
+        {details.map((line, i) => (
+          <div key={i}>{line}</div>
+        ))}
+      </div>
       {cause?.digest && <Statement workload={cause} />}
       <dl>
         {remedies.map((r) => (

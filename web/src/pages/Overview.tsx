@@ -141,7 +141,7 @@ interface Problem {
 }
 
 /** The doctor's findings that the overload report has too. That is more recent, and has the statements. */
-const overloadCodes = ["overload", "hot_row", "statement_blocked"];
+const overloadCodes = ["overload", "overload_unknown", "hot_row", "statement_blocked"];
 
 /** Combines the live health of the shards with the doctor's slower checks and the recovery policy. */
 function useProblems(map: GetClusterMapResponse) {
