@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/base/version"
 	"github.com/pelorusdb/pelorus/internal/insight"
 	"github.com/pelorusdb/pelorus/internal/security/access"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -136,10 +137,25 @@ func (s queryService) SetQueryRule(
 	}
 	warnings, err := s.changeRules(ctx, func(ctx context.Context) error { return s.Topo.SetQueryRule(ctx, rule) })
 	warnings = append(warnings, s.unknownNames(ctx, rule)...)
+	warnings = append(warnings, s.otherReleases(ctx)...)
 	if insight.IsExpired(rule, time.Now()) {
 		warnings = append(warnings, "the rule has already expired by the control node's clock")
 	}
 	return respond(&controlv1.SetQueryRuleResponse{Rule: rule, Warnings: warnings}, err)
+}
+
+// otherReleases returns a warning for each gateway that may confirm a rule without applying it.
+func (s queryService) otherReleases(ctx context.Context) (warnings []string) {
+	ctx, cancel := s.Topo.WithTimeout(ctx, topoTimeout, topoRequests)
+	defer cancel()
+	gateways, _ := bus.Gateways(ctx, s.Topo) // changeRules warns if they cannot be listed
+	for _, g := range gateways {
+		if g.Release != version.Version {
+			warnings = append(warnings, fmt.Sprintf("gateway %s runs release %s, and may ignore a rule "+
+				"with options of a later release", g.Name, g.Release))
+		}
+	}
+	return warnings
 }
 
 // unknownNames returns a warning for each condition of a rule that names nothing.

@@ -46,10 +46,12 @@ func (b insightFixture) directives(t *testing.T) {
 			expectRuleWarnings(t, app, form+fmt.Sprintf(sql, "/* PLANNER=gen4 */"), "PLR1333", 0)
 		}
 	}
+	mustExec(t, b.dial(t, "shop"), "CREATE FUNCTION touch(k INT) RETURNS INT MODIFIES SQL DATA "+
+		"BEGIN UPDATE rail SET v = 0 WHERE id = k; RETURN 1; END")
 	mustExec(t, app, "PREPARE p FROM 'SELECT /*vt+ X */ 1'")
 	for _, line := range []string{
 		"EXECUTE p", "SELECT /*vt+ X */ 1", "SET /*vt+ X */ @a = 1", "/*vt+ X */ DO 1; SHOW WARNINGS",
-		"UPDATE /*vt+ QUERY_TIMEOUT_MS=9000 */ rail SET v = 0",
+		"UPDATE /*vt+ QUERY_TIMEOUT_MS=9000 */ rail SET v = 0", "SELECT /*vt+ QUERY_TIMEOUT_MS=1 */ touch(1)",
 		"SELECT v FROM rail WHERE v IN (" + strings.Repeat("1,", 5000) + "1) /*vt+ X */",
 	} {
 		expectRuleWarnings(t, app, line, "PLR1333", 1)
@@ -119,8 +121,7 @@ func (b insightFixture) transactionAge(t *testing.T) {
 	})
 	root, outside := b.dial(t, "shop"), b.login(t, "app", "shop")
 	mustExec(t, outside, marker)
-	release := b.holdLock(t, "shop", "SELECT * FROM rail WHERE id = 7 FOR UPDATE")
-	defer release()
+	expectAll(t, b.dial(t, "shop"), "BEGIN", "SELECT id FROM rail WHERE id = 7 FOR UPDATE => 7")
 	const some = " WHERE id IN (1, 2, 3, 4, 5, 6)"
 	for _, test := range []struct{ begin, rest string }{
 		{"BEGIN", ""}, {"SET autocommit = 0", ""},
@@ -143,8 +144,15 @@ func (b insightFixture) transactionAge(t *testing.T) {
 		}
 		expect(t, root, "SELECT SUM(v) FROM rail"+some, "0")
 	}
+	// This client stops reading in the middle of a result.
+	stuck := b.login(t, "app", "shop")
+	expectAll(t, stuck, "BEGIN", "UPDATE rail SET v = 1 WHERE id = 1")
+	const large = "; SELECT REPEAT('x', 8000000) FROM rail WHERE id = 1"
+	_, _ = stuck.Query(t.Context(), marker+strings.Repeat(large, 10)) // the limit may have passed already
+	expect(t, root, "SELECT v FROM rail WHERE id = 1 FOR UPDATE", "0")
+
 	expectAll(t, outside, "BEGIN", "SELECT v FROM rail", "COMMIT")
-	if st := b.gw.rules.Status()[0]; st.GetRejected() != 4 {
+	if st := b.gw.rules.Status()[0]; st.GetRejected() != 5 {
 		t.Errorf("status: %v", st)
 	}
 }

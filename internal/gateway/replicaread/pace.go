@@ -14,8 +14,8 @@ const (
 	batchMaxLag = 2 * time.Second
 	// Waiting does not help a replica that has not answered for maxSilence, or has applied nothing
 	// for maxStall. The latter is longer, because a large transaction shows no progress either.
-	maxSilence    = 10 * time.Second
-	maxStall = time.Minute
+	maxSilence = 10 * time.Second
+	maxStall   = time.Minute
 )
 
 // progress tells a replica that is catching up from one that is dead or stopped. Its times are

@@ -93,6 +93,6 @@ func (t *Ticket) ignoreDirective(name []byte, problem string) {
 func (t *Ticket) NoteUntimed() {
 	if t.hasTimeoutDirective {
 		t.hasTimeoutDirective = false
-		t.ignoreDirective([]byte(timeoutDirective), "only queries time out")
+		t.ignoreDirective([]byte(timeoutDirective), "only queries that change nothing time out")
 	}
 }

@@ -8,6 +8,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
+// ageGrace is how long an interrupted statement has to send its error.
+const ageGrace = 3 * time.Second
+
 // ageLimit enforces the query rules' limits on the age of a transaction. It ends the whole session,
 // whose end rolls the transaction back. If the session went on, a client that overlooks the error
 // could commit the remaining statements without the earlier ones.
@@ -50,6 +53,9 @@ func (l *ageLimit) watch(st *statement) {
 	l.timer = time.AfterFunc(time.Until(deadline), func() {
 		reason := age.Check()
 		l.s.back.Kill(reason)
+		// The kill does not end a wait for the client, which may have stopped reading its result or
+		// sending its file. The session ends in any case, so this timer is never stopped.
+		time.AfterFunc(ageGrace, func() { _ = l.s.conn.socket.Close() })
 		l.fired <- reason
 	})
 }

@@ -74,10 +74,12 @@ func (s *Session) beginPlan(p *plan.Plan) {
 	if globalIsStricter && !p.Locks {
 		limit = global
 	}
-	if limit > 0 && p.Class == plan.Read {
+	if limit > 0 && mayTimeOut(p) {
 		s.client.SetQueryTimeout(limit)
 	}
 }
+
+func mayTimeOut(p *plan.Plan) bool { return p.Class == plan.Read && !p.CallsWriter }
 
 // noteError records the error that the client receives.
 func (s *Session) noteError(number uint16, err error) {

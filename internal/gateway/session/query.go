@@ -164,7 +164,8 @@ func (s *Session) execute(st *statement) (result, error) {
 
 	// A killed read may be incomplete even though no server failed. A completed write is not
 	// undone, so the client must see its success.
-	if err == nil && !p.Writes() {
+	mayHaveCommitted := p.Writes() || p.CallsWriter && p.Fast != nil
+	if err == nil && !mayHaveCommitted {
 		err = s.back.Interrupted()
 	}
 	if err != nil {

@@ -222,7 +222,7 @@ func (s *Session) runStages(st *statement) error {
 			return s.fail(err)
 		}
 	}
-	if st.local || q.plan.Class != plan.Read {
+	if st.local || !mayTimeOut(q.plan) {
 		st.ticket.NoteUntimed()
 	}
 	if err := s.batch.await(st); err != nil {
