@@ -26,16 +26,9 @@ const sampleTimeout = 10 * time.Second
 func (p *Pool) admit(ctx context.Context, c *client.Conn, priority capacity.Priority) (capacity.Rank, error) {
 	var load capacity.Load
 	if p.cfg.Shared {
-		limit, err := readCount(ctx, c, selectMaxConnections)
-		if err != nil {
+		var err error
+		if load, err = p.loadAtLogin(ctx, c); err != nil {
 			return 0, err
-		}
-		connected, err := readCount(ctx, c, showConnected)
-		if err != nil {
-			return 0, err
-		}
-		if limit > 0 && connected > 0 {
-			load = capacity.Load{Connected: connected, Max: limit}
 		}
 	}
 	p.mu.Lock()
@@ -45,6 +38,63 @@ func (p *Pool) admit(ctx context.Context, c *client.Conn, priority capacity.Prio
 		return 0, fmt.Errorf("%d of its %d connections are open, and %w", load.Connected-1, load.Max, errReserved)
 	}
 	return capacity.Rank(load.Connected), nil
+}
+
+// loginCount is the sample that a new connection has taken.
+type loginCount struct {
+	load capacity.Load
+	id   uint32    // of that connection
+	at   time.Time // when the server had answered
+}
+
+// bound returns the highest load that the server can have had when it gave out a connection ID, at
+// a login that ended at the given time. A server numbers its connections consecutively. bound
+// returns false unless that load proves that there is plenty of room.
+func (l loginCount) bound(id uint32, loggedInAt time.Time) (capacity.Load, bool) {
+	mayHaveRestarted := id <= l.id && l.at.Before(loggedInAt)
+	load := l.load
+	load.Connected += int(max(id, l.id) - l.id)
+	return load, load.Known() && !load.Short() && !mayHaveRestarted
+}
+
+// loadAtLogin returns the server's load for a new connection, or an upper bound of it.
+//
+// MySQL runs one SHOW GLOBAL STATUS at a time. On a server whose processors are overloaded, the
+// logins of ten gateways have waited 20 s for each other there. So while statements wait for
+// admission, only one login counts at a time, and only if an earlier count proves too little.
+func (p *Pool) loadAtLogin(ctx context.Context, c *client.Conn) (capacity.Load, error) {
+	loggedInAt := time.Now()
+	// An operator may have changed the limit since the last count.
+	limit, err := readCount(ctx, c, selectMaxConnections)
+	if err != nil {
+		return capacity.Load{}, err
+	}
+	p.mu.Lock()
+	avoidsCount := p.admission.Waiting() > 0 && !p.load.Short()
+	p.mu.Unlock()
+	if avoidsCount {
+		select {
+		case p.counting <- struct{}{}:
+			defer func() { <-p.counting }()
+		case <-ctx.Done():
+			return capacity.Load{}, ctx.Err()
+		}
+		p.mu.Lock()
+		load, hasRoom := p.counted.bound(c.ConnectionID(), loggedInAt)
+		p.mu.Unlock()
+		if hasRoom && load.Max == limit {
+			return load, nil
+		}
+	}
+	connected, err := readCount(ctx, c, showConnected)
+	if err != nil || limit == 0 || connected == 0 {
+		return capacity.Load{}, err
+	}
+	load := capacity.Load{Connected: connected, Max: limit}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.counted = loginCount{load, c.ConnectionID(), time.Now()}
+	return load, nil
 }
 
 // readCount returns the number in the last column of a result, or 0 if the server reports none. It
@@ -88,7 +138,7 @@ func (p *Pool) noteRefusal(err error) {
 // needsSample reports whether a released connection should first take a new sample. Samples thus
 // stop when the gateway stops using the server. The caller must hold p.mu.
 func (p *Pool) needsSample(c *Conn, now time.Time) bool {
-	if !p.cfg.Shared || now.Sub(p.sampledAt) < p.load.SampleInterval() {
+	if !p.cfg.Shared || p.isResampling || now.Sub(p.sampledAt) < p.load.SampleInterval() {
 		return false
 	}
 	// A shortage would not affect an exempt connection, but the pool must learn that one has ended.
@@ -105,6 +155,7 @@ func (p *Pool) resample(c *Conn) {
 	if connected > 0 {
 		load = capacity.Load{Connected: connected, Max: load.Max}
 	}
+	p.isResampling = false
 	// This also follows a failure, or Put would start the next sample at once.
 	p.observe(load)
 	p.mu.Unlock()

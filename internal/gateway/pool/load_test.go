@@ -109,3 +109,24 @@ func TestBusyGatewayYields(t *testing.T) {
 		t.Error("the second gateway got connections that the first did not yield")
 	}
 }
+
+func TestBoundFromConnectionIDs(t *testing.T) {
+	count := loginCount{capacity.Load{Connected: 40, Max: 1000}, 500, time.Unix(10, 0)}
+	for name, tt := range map[string]struct {
+		count      loginCount
+		id         uint32
+		loggedInAt int64
+		want       int // 0 if the server must be asked
+	}{
+		"a later login":            {count, 530, 11, 70},
+		"one that was counted":     {count, 499, 9, 40},
+		"many logins in between":   {count, 1200, 11, 0},
+		"the server has restarted": {count, 499, 11, 0},
+		"no count yet":             {loginCount{}, 5, 11, 0},
+	} {
+		load, hasRoom := tt.count.bound(tt.id, time.Unix(tt.loggedInAt, 0))
+		if hasRoom != (tt.want > 0) || hasRoom && load.Connected != tt.want {
+			t.Errorf("%s: got %+v and %t, want %d", name, load, hasRoom, tt.want)
+		}
+	}
+}

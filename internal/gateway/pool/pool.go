@@ -155,15 +155,18 @@ type Pool struct {
 	check          sharedCheck
 	life           lifeCheck
 
-	mu          sync.Mutex
-	lanes       [uses]lane
-	all         map[*Conn]struct{}
-	closed      bool
-	load        capacity.Load
-	sampledAt   time.Time
-	lastRefusal error
-	reaper      *time.Timer
-	reapAt      time.Time // zero while the reaper is stopped
+	mu           sync.Mutex
+	lanes        [uses]lane
+	all          map[*Conn]struct{}
+	closed       bool
+	load         capacity.Load
+	sampledAt    time.Time
+	isResampling bool
+	counted      loginCount
+	counting     chan struct{} // holds a token during a count; see loadAtLogin
+	lastRefusal  error
+	reaper       *time.Timer
+	reapAt       time.Time // zero while the reaper is stopped
 
 	// These are guarded by mu, except for cpus, which belongs to the sample in progress.
 	admission                *overload.Controller
@@ -189,6 +192,7 @@ func New(cfg Config) *Pool {
 		killSlots: make(chan struct{}, maxKillConns), check: sharedCheck{turn: make(chan struct{}, 1)},
 		accountTurn: make(chan struct{}, 1), abandonedKills: make(chan struct{}, maxKillConns-1), admission: overload.New(),
 		logins: map[*usage]context.CancelFunc{}, closing: make(chan struct{}),
+		counting: make(chan struct{}, 1),
 	}
 	p.reaper = stoppedTimer(func() { p.reap(time.Now()) })
 	for use := range uses {
@@ -497,7 +501,7 @@ func (p *Pool) keep(c *Conn) bool {
 	l.releasedAt = now
 	switch {
 	case p.needsSample(c, now):
-		p.sampledAt = now // one sample at a time is enough
+		p.isResampling = true // one sample at a time is enough
 		go p.resample(c)
 	case l.mustYield(c, p.load, now):
 		p.yields.Add(1)
