@@ -40,12 +40,13 @@ func (c *Conn) noteReadError(err error) {
 	loss := Loss{Pool: c.pool, Opened: c.openedAt, Acquired: c.owner.since, Lost: time.Now()}
 	switch {
 	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
-		if c.pool.hasDied(loss) {
-			loss.Condition = Dead
+		loss.Condition = c.pool.conditionAfter(loss)
+		if loss.Condition == Dead && c.wasSentTooLate() {
+			loss.Condition = Silent
 		}
 	// The kernel sends a reset if the server has died without reading the statement.
 	case errors.Is(err, syscall.ECONNRESET):
-		if c.pool.hasDied(loss) {
+		if c.pool.conditionAfter(loss) != Alive {
 			loss.Condition = Silent
 		}
 	// An old primary that still works closes its connections before Invalidate does.
@@ -57,6 +58,19 @@ func (c *Conn) noteReadError(err error) {
 	}
 }
 
+// wasSentTooLate reports whether the server had closed the connection before the statement arrived,
+// as happens to an idle transaction. The read shows only that close. But the host has answered the
+// statement with a reset, which has arrived during the life check and makes another write fail.
+func (c *Conn) wasSentTooLate() bool {
+	nc := c.Wire().NetConn()
+	// On a Unix socket, sending the statement would have failed.
+	if nc.LocalAddr().Network() != "tcp" {
+		return false
+	}
+	_, err := nc.Write([]byte{0})
+	return errors.Is(err, syscall.EPIPE) && !c.invalidated.Load() // Invalidate causes that error too
+}
+
 // lifeCheckTimeout limits checkLife. The host of a dead server refuses a login at once.
 const lifeCheckTimeout = time.Second
 
@@ -64,32 +78,35 @@ const lifeCheckTimeout = time.Second
 type lifeCheck struct {
 	mu           sync.Mutex // held during a check
 	began        time.Time
-	isGone       bool
+	condition    Condition
 	startedAfter time.Time
 }
 
-// hasDied reports whether the server process that had the lost connection is known to have ended.
+// conditionAfter returns the condition of the server process that had the lost connection.
 // Connections that are lost together share the checks, so a caller waits for two at most.
-func (p *Pool) hasDied(l Loss) bool {
+func (p *Pool) conditionAfter(l Loss) Condition {
 	check := &p.life
 	check.mu.Lock()
 	defer check.mu.Unlock()
 	if !check.began.After(l.Lost) {
 		check.began = time.Now()
-		check.isGone, check.startedAfter = p.checkLife()
+		check.condition, check.startedAfter = p.checkLife()
 	}
 	// A scatter that was waiting for another shard may find the server restarted already.
-	return check.isGone || check.startedAfter.After(l.Opened)
+	if check.startedAfter.After(l.Opened) {
+		return Dead
+	}
+	return check.condition
 }
 
 // checkLife logs in to the server. startedAfter is zero if the server's uptime is unknown.
-func (p *Pool) checkLife() (isGone bool, startedAfter time.Time) {
+func (p *Pool) checkLife() (_ Condition, startedAfter time.Time) {
 	began := time.Now()
 	ctx, cancel := context.WithTimeout(context.Background(), lifeCheckTimeout)
 	defer cancel()
 	cfg, err := p.ownConfig()
 	if err != nil {
-		return false, time.Time{}
+		return Silent, time.Time{}
 	}
 	c, err := client.Dial(ctx, cfg)
 	isUnanswered := func() bool {
@@ -101,18 +118,23 @@ func (p *Pool) checkLife() (isGone bool, startedAfter time.Time) {
 	if isUnanswered() {
 		c, err = client.Dial(ctx, cfg)
 	}
-	if err != nil {
-		// The dialer's deadline can pass just before ctx reports it.
-		return isUnanswered() && time.Since(began) < lifeCheckTimeout, time.Time{}
+	switch {
+	case err == nil:
+	case time.Since(began) >= lifeCheckTimeout: // the dialer can notice that before ctx does
+		return Silent, time.Time{}
+	case isUnanswered():
+		return Dead, time.Time{}
+	default:
+		return Alive, time.Time{}
 	}
 	defer c.Close()
 	_, rows, err := c.QueryAll(ctx, "SHOW GLOBAL STATUS LIKE 'Uptime'")
 	if err != nil || len(rows) != 1 || len(rows[0]) != 2 {
-		return false, time.Time{}
+		return Alive, time.Time{}
 	}
 	uptime, err := time.ParseDuration(rows[0][1].String() + "s")
 	if err != nil {
-		return false, time.Time{}
+		return Alive, time.Time{}
 	}
-	return false, began.Add(-uptime - time.Second) // the server counts whole seconds
+	return Alive, began.Add(-uptime - time.Second) // the server counts whole seconds
 }

@@ -14,7 +14,7 @@ import (
 )
 
 // crashingServer is a fake. It closes the connection of each statement with the word "poison", and
-// always claims to have just restarted.
+// after it has answered one with "farewell". It always claims to have just restarted.
 func crashingServer(t testing.TB, crashes *atomic.Int32) string {
 	return listen(t, func(nc net.Conn) {
 		defer nc.Close()
@@ -28,6 +28,9 @@ func crashingServer(t testing.TB, crashes *atomic.Int32) string {
 			switch {
 			case bytes.Contains(payload, []byte("poison")):
 				crashes.Add(1)
+				return
+			case bytes.Contains(payload, []byte("farewell")):
+				_ = c.WriteRaw(frame(1, wire.AppendOK(nil, wire.OK{Status: wire.StatusInTrans}, login.Caps, false)))
 				return
 			case isProbe(payload):
 				reply = idleProbeResult(login.Caps)
@@ -86,5 +89,25 @@ func TestCrashingStatementIsBlocked(t *testing.T) {
 				t.Errorf("%d crashes:\n%s", crashes.Load(), strings.Join(results, "\n"))
 			}
 		})
+	}
+}
+
+func TestStatementAfterCrashIsNotBlamed(t *testing.T) {
+	addr := gatewayOver(t, func(t testing.TB) string { return crashingServer(t, new(atomic.Int32)) })
+	c, err := client.Dial(t.Context(), client.Config{Addr: addr, User: "root", Database: "plain"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	for range 10 {
+		for _, sql := range []string{"BEGIN", "UPDATE t SET c = 'farewell'"} {
+			if _, err := c.Exec(t.Context(), sql); err != nil {
+				t.Fatal(err)
+			}
+		}
+		_, err := c.Exec(t.Context(), "SELECT c FROM t")
+		if got := fmt.Sprint(err); !strings.Contains(got, errcode.TxnRolledBack.String()) {
+			t.Fatal(got)
+		}
 	}
 }

@@ -66,6 +66,7 @@ func TestBlocks(t *testing.T) {
 		{"a wrong choice is corrected", "a11 b21o | a11 b21o | b21o", "b20"},
 		{"two culprits", "a11 b21o | a11 b21o | b21o | a11", "a10 b20"},
 		{"another tenant varies its digest", "a11 b21o | a31 b21o", ""},
+		{"that excuse ends", "a11 b21f | a31 b21f | a41 b21f | a51 b21f", "b21"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			strikes, now := history(tt.history), minute(strings.Count(tt.history, "|"))

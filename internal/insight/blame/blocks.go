@@ -117,6 +117,12 @@ func (b Block) yieldsTo(other Block) bool {
 // isFramed reports whether one other tenant had a likelier cause at every crash of b. That tenant
 // may use a new digest each time, and so never become a suspect.
 func (b Block) isFramed(strikes []Strike) bool {
+	// That tenant may instead be a bystander that always has some new query running. No block would
+	// then ever end the crashes.
+	const maxExcused = 3
+	if b.Crashes() > maxExcused {
+		return false
+	}
 	isFamiliar, age := b.isFamiliar(), b.meanAge()
 	byTenant := map[Subject][]Strike{}
 	for _, s := range strikes {
