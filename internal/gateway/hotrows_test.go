@@ -55,6 +55,8 @@ func TestHotRows(t *testing.T) {
 			t.Run(database+" remainder", b.remainder)
 			t.Run(database+" clients leave", b.clientsLeave)
 			t.Run(database+" readers leave", b.readersLeave)
+			t.Run(database+" lockers leave", func(t *testing.T) { b.crowdLeaves(t, "FOR UPDATE") })
+			t.Run(database+" sleepers leave", func(t *testing.T) { b.crowdLeaves(t, "AND SLEEP(600)") })
 		}
 	})
 }
@@ -243,8 +245,8 @@ func (b hotFixture) clientsLeave(t *testing.T) {
 	})
 }
 
-func (b hotFixture) readersLeave(t *testing.T) {
-	read := "SELECT SLEEP(600) FROM " + b.table
+// crowdLeaves disconnects 200 clients at once, whose reads wait because of a clause.
+func (b hotFixture) crowdLeaves(t *testing.T, clause string) {
 	// Admission does not limit open transactions, so all of these reach the server.
 	holder := b.hold(t)
 	crowd := make([]*client.Conn, 200)
@@ -254,18 +256,21 @@ func (b hotFixture) readersLeave(t *testing.T) {
 	}
 	var wg sync.WaitGroup
 	for _, c := range crowd {
-		wg.Go(func() { runLine(c, "SELECT n FROM "+b.table+" WHERE id = 1 FOR UPDATE") })
+		wg.Go(func() { runLine(c, "SELECT n FROM "+b.table+" WHERE id = 1 "+clause) })
 	}
-	b.await(t, "all reads run", func() bool { return b.running(t, "%FOR UPDATE%") == len(crowd) })
+	b.await(t, "all reads run", func() bool { return b.running(t, "%"+clause) == len(crowd) })
 	for _, c := range crowd {
 		_ = c.Kill()
 	}
 	wg.Wait()
 	left := time.Now()
-	b.await(t, "all reads are killed", func() bool { return b.running(t, "%FOR UPDATE%") == 0 })
+	b.await(t, "all reads are killed", func() bool { return b.running(t, "%"+clause) == 0 })
 	t.Log("the kills took", time.Since(left))
 	mustExec(t, holder, "COMMIT")
+}
 
+func (b hotFixture) readersLeave(t *testing.T) {
+	read := "SELECT SLEEP(600) FROM " + b.table
 	for _, start := range []func() func(){
 		func() func() { return b.startLeaving(t, 300, "", read+" WHERE id = 1") },
 		func() func() { return b.startLeaving(t, 5, "tls=skip-verify", read+" WHERE id = ?", 1) },

@@ -126,6 +126,10 @@ func (c *Conn) KillOnServer(ctx context.Context, hard bool) error {
 // KillAbandoned is KillOnServer for a statement whose client has gone. Such calls leave one
 // connection to the others, so that a time limit or a deadlock does not wait for hundreds of them.
 func (c *Conn) KillAbandoned(ctx context.Context, hard bool) error {
+	// Among many that run SLEEP, MariaDB can take two seconds for one KILL. Such waits also end
+	// when the server sees the end of its input. The response can still arrive.
+	hangUp := time.AfterFunc(time.Second, func() { _ = c.CloseWrite() }) // it may be closed already
+	defer hangUp.Stop()
 	select {
 	case c.pool.abandonedKills <- struct{}{}:
 		defer func() { <-c.pool.abandonedKills }()
