@@ -108,6 +108,9 @@ func (f *flow) initialLimit() int {
 	if f.isCheap() {
 		return initialCheapLimit
 	}
+	if f.baseline >= lightCost && !f.InTransaction && !f.isByKey {
+		return initialLimit / 2
+	}
 	return initialLimit
 }
 

@@ -27,6 +27,8 @@ type Sample struct {
 	Connections []Connection
 	// PoolIsFull is true if the other tickets are not about to get one.
 	PoolIsFull bool
+	// TimedOut is true if the server has not answered in time.
+	TimedOut bool
 }
 
 // Connection is a ticket's part of a Sample.
@@ -52,7 +54,12 @@ func (s *server) tolerable() int { return 6 * s.comfortable() }
 
 func (s *server) isCrowded() bool { return s.busy > s.comfortable() }
 
-func (s *server) wasCrowdedLately(now time.Time) bool { return now.Sub(s.crowdedAt) < sampleLifetime }
+func (s *server) wasCrowdedLately(now time.Time) bool {
+	if s.isCrowded() { // the next sample may be slow for that very reason
+		return now.Sub(s.crowdedAt) < 4*sampleLifetime
+	}
+	return now.Sub(s.crowdedAt) < sampleLifetime
+}
 
 // isCalm reports whether statements can be assumed to run at their usual speed.
 func (c *Controller) isCalm(now time.Time) bool {
@@ -68,6 +75,10 @@ func (c *Controller) WantsSample(now time.Time) bool {
 	interval := quickInterval
 	if c.server.wasCrowdedLately(now) || c.server.poolIsFull {
 		interval = steadyInterval
+	}
+	// Many gateways share this server, and their samples add up.
+	if c.server.busy > 4*c.running && c.server.busy < c.server.tolerable()/2 {
+		interval *= 3
 	}
 	return c.waiting > 0 && now.Sub(c.server.sampledAt) >= interval
 }
@@ -88,6 +99,11 @@ type usage struct {
 // what keeps statements from a server.
 func (c *Controller) Observe(sample Sample, now time.Time) {
 	s := &c.server
+	// A crowded server that falls silent has not become idle.
+	if sample.TimedOut && s.wasCrowdedLately(now) {
+		s.sampledAt, s.crowdedAt = now, now
+		return
+	}
 	if sample.CPUs > 0 {
 		s.cpus = sample.CPUs
 	}
@@ -172,11 +188,14 @@ func (c *Controller) usageOfFlows(sample Sample, now time.Time) map[*flow]usage 
 // adjust cuts or raises one limit. heaviest is the highest usage.busy of any limit.
 func (s *server) adjust(l *limit, u usage, heaviest int, now time.Time) {
 	room := s.comfortable() - s.busy
-	isCongested := s.isCrowded() && (2*u.slowedDown > u.busy || s.busy > s.tolerable())
+	isSlowedDown := 2*u.slowedDown > u.busy
+	isCongested := s.isCrowded() && (isSlowedDown || s.busy > s.tolerable())
 	isCause := isCongested && 2*u.busy >= heaviest && u.busy >= u.guaranteed
 	switch {
 	case isCause && u.busy == u.guaranteed:
 		l.cut(0, now)
+	case isCause && isSlowedDown && s.busy > s.tolerable():
+		l.cut(u.busy*3/4, now)
 	// Every gateway gives up the same fraction, and together they remove half of the excess.
 	case isCause:
 		excess := -room

@@ -9,7 +9,7 @@ import (
 )
 
 // workloadTimeout limits one sample of the server's statements, including the login for it.
-const workloadTimeout = 2 * time.Second
+const workloadTimeout = 5 * time.Second
 
 // Overload reports what admission has queued and shed.
 func (p *Pool) Overload() overload.Report {
@@ -118,13 +118,16 @@ func (p *Pool) tickAdmission() bool {
 // sampleWorkload tells the admission controller what the server is doing.
 func (p *Pool) sampleWorkload() {
 	began := time.Now()
-	workload := p.readWorkload()
+	ctx, cancel := context.WithTimeout(context.Background(), workloadTimeout)
+	defer cancel()
+	workload := p.readWorkload(ctx)
 
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	sessions := &p.lanes[Session]
 	sample := overload.Sample{
 		CPUs: p.cpus, Executing: len(workload.Executing), RowLockWaits: workload.RowLockWaits,
+		TimedOut:   time.Since(began) >= workloadTimeout,
 		PoolIsFull: len(sessions.queue) > 0 && (sessions.logins == 0 || sessions.refusals > 0),
 	}
 	for c := range p.all {
@@ -143,9 +146,7 @@ func (p *Pool) sampleWorkload() {
 
 // readWorkload returns an empty workload if the server cannot be sampled. The limits then rise, and
 // the statements that were waiting find out for themselves what is wrong with the server.
-func (p *Pool) readWorkload() activity.Workload {
-	ctx, cancel := context.WithTimeout(context.Background(), workloadTimeout)
-	defer cancel()
+func (p *Pool) readWorkload(ctx context.Context) activity.Workload {
 	// Clients cannot fill this lane, and its connections have the account that sees all threads.
 	c, err := p.Acquire(ctx, Request{Use: Overflow})
 	if err != nil {

@@ -18,23 +18,11 @@ type Workload struct {
 	RowLockWaits int
 }
 
-// ReadWorkload takes a sample with two statements. The account needs the PROCESS privilege. After
-// an error, the workload is empty.
-//
-// INNODB_TRX would name the statements that wait for rows. But a server refreshes that table only
-// if no session has read it for 100 ms, so frequent samples would blind the deadlock detector.
+// ReadWorkload takes a sample, usually with two statements. The account needs the PROCESS
+// privilege. After an error, the workload is empty.
 func ReadWorkload(ctx context.Context, c *client.Conn) (Workload, error) {
 	w := Workload{Executing: map[uint32]bool{}}
-	err := forEachRow(ctx, c, "SHOW GLOBAL STATUS LIKE 'Innodb_row_lock_current_waits'", func(row map[string]string) {
-		// MySQL updates the counter without a lock, so it can wrap below zero.
-		if n, err := strconv.ParseUint(row["Value"], 10, 24); err == nil {
-			w.RowLockWaits = int(n)
-		}
-	})
-	if err != nil {
-		return Workload{}, fmt.Errorf("count the waits for row locks: %w", err)
-	}
-	err = forEachRow(ctx, c, processList, func(row map[string]string) {
+	err := forEachRow(ctx, c, processList, func(row map[string]string) {
 		id, err := strconv.ParseUint(row["Id"], 10, 32)
 		isClient := row["Info"] != processList && row["User"] != "system user"
 		if err == nil && isClient && isExecuting(row["Command"], row["State"]) {
@@ -44,7 +32,38 @@ func ReadWorkload(ctx context.Context, c *client.Conn) (Workload, error) {
 	if err != nil {
 		return Workload{}, fmt.Errorf("read the process list: %w", err)
 	}
+	if len(w.Executing) == 0 {
+		return w, nil
+	}
+	if w.RowLockWaits, err = countRowLockWaits(ctx, c); err != nil {
+		return Workload{}, fmt.Errorf("count the waits for row locks: %w", err)
+	}
 	return w, nil
+}
+
+// countRowLockWaits reads InnoDB's counter. INNODB_TRX would also name the statements, but a server
+// refreshes that table only if no session has read it for 100 ms. Frequent samples would thus blind
+// the deadlock detector.
+func countRowLockWaits(ctx context.Context, c *client.Conn) (int, error) {
+	var count string
+	const metric = "SELECT * FROM information_schema.INNODB_METRICS WHERE NAME = 'lock_row_lock_current_waits'"
+	err := forEachRow(ctx, c, metric, func(row map[string]string) {
+		if row["STATUS"] == "enabled" || row["ENABLED"] == "1" { // in MySQL, and in MariaDB
+			count = row["COUNT"]
+		}
+	})
+	// This is the second choice, because MySQL runs one such statement at a time. On an overloaded
+	// server, they wait for each other for many seconds.
+	if err == nil && count == "" {
+		const status = "SHOW GLOBAL STATUS LIKE 'Innodb_row_lock_current_waits'"
+		err = forEachRow(ctx, c, status, func(row map[string]string) { count = row["Value"] })
+	}
+	// MySQL updates the counter without a lock, so it can fall below zero.
+	n, outOfRange := strconv.ParseUint(count, 10, 24)
+	if outOfRange != nil {
+		n = 0
+	}
+	return int(n), err
 }
 
 const processList = "SHOW PROCESSLIST"
