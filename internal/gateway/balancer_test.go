@@ -200,6 +200,14 @@ func (b *fixture) awaitNewConnection(t *testing.T, db *sql.DB) {
 
 func (b *fixture) connectionAge(t *testing.T) {
 	peer := b.peerWith(t, func(c *Config) { c.MaxConnectionAge = time.Second })
+	const command = "\x05\x00\x00\x00\x03DO 1"
+	slow := peer.dial(t, "main").Wire()
+	send := func(part string) {
+		if _, err := io.WriteString(slow.NetConn(), part); err != nil {
+			t.Fatal(err)
+		}
+	}
+	send(command[:6])
 	idle, busy := peer.dial(t, "main"), peer.dial(t, "main")
 	holders := map[string]*client.Conn{}
 	for acquire, release := range map[string]string{
@@ -235,6 +243,11 @@ func (b *fixture) connectionAge(t *testing.T) {
 	}
 	if testenv.AtLeast(testenv.Full) {
 		b.waitFor(t, "the idle connection to end", func() bool { return idle.Wire().CheckIdle() != nil })
+		send(command[6:])
+		slow.SetSeq(1)
+		if reply, err := slow.ReadPacket(); err != nil || reply[0] != 0 {
+			t.Errorf("a command that arrived slowly got %q, %v", reply, err)
+		}
 	}
 }
 

@@ -153,11 +153,20 @@ func (s *Session) readUnlessDrained() (payload, raw []byte, err error) {
 	if !active {
 		s.setDrainDeadline()
 	}
-	payload, raw, err = s.resp.Conn.ReadCommand()
+	payload, raw, err = s.resp.Conn.ReadCommandNotifying(func() {
+		if !hasMaxAge {
+			return
+		}
+		// The connection is no longer idle, and a large command may take long to arrive.
+		d.deadline.Lock()
+		defer d.deadline.Unlock()
+		if !d.begun.Load() {
+			s.setReadDeadline(time.Time{})
+		}
+	})
 	// MarkBusy fails if the shutdown began during the read.
 	if active && d.state.MarkBusy() {
 		if hasMaxAge {
-			s.setReadDeadline(time.Time{})
 			isCheck := len(payload) > 0 && payload[0] == wire.ComPing && !s.clientChecksSocket()
 			if errors.Is(err, os.ErrDeadlineExceeded) || (isCheck && d.isExpired()) {
 				return nil, nil, s.resp.dismiss(errcode.New(errcode.ConnectionAge))

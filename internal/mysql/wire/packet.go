@@ -11,11 +11,21 @@ import (
 // it is compressed. payload is the command without packet headers. raw includes the header, for
 // forwarding, and is nil if the command spans several chunks (16 MiB or more). Both are valid until
 // the next read or Release. The connection holds no buffer while it waits for the first byte.
-func (c *Conn) ReadCommand() (payload, raw []byte, err error) {
+func (c *Conn) ReadCommand() (payload, raw []byte, err error) { return c.ReadCommandNotifying(nil) }
+
+// ReadCommandNotifying is like ReadCommand, and calls begun, unless it is nil, as soon as the
+// command's header has arrived.
+func (c *Conn) ReadCommandNotifying(begun func()) (payload, raw []byte, err error) {
 	c.Release()
 	c.SetSeq(0)
 	if c.frames != nil {
 		c.frames.startsCommand = true
+	}
+	if begun != nil {
+		if err := c.need(headerLen); err != nil {
+			return nil, nil, err
+		}
+		begun()
 	}
 	payload, raw, err = c.readPacket()
 	// Only inside a compressed frame can the number be another, and servers ignore it there. Some

@@ -209,6 +209,10 @@ func (a *Account) revoke(o grant.Object, p grant.Privilege) error {
 	case a.Grants[o] == 0 && o.Database != "":
 		return errcode.New(errcode.NoSuchGrant, a.Name)
 	}
+	// An administrator has PasswordAdmin through CREATE USER, even after it was revoked.
+	if p.Has(grant.CreateUser) && a.Grants[o].Has(grant.GlobalLevel) {
+		p |= grant.PasswordAdmin
+	}
 	a.Grants = a.Grants.Without(o, p)
 	return nil
 }

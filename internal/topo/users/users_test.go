@@ -190,3 +190,11 @@ func TestReplicationPrivileges(t *testing.T) {
 		}
 	}
 }
+
+func TestFormerAdministratorCannotRetain(t *testing.T) {
+	top := setUp(t, "CREATE USER u IDENTIFIED BY 'a'; GRANT ALL ON *.* TO u; "+
+		"REVOKE APPLICATION_PASSWORD_ADMIN ON *.* FROM u; REVOKE CREATE USER ON *.* FROM u")
+	if err := run(t, top, "u", "SET PASSWORD = 'b' RETAIN CURRENT PASSWORD"); err == nil {
+		t.Error("the password was retained without either privilege")
+	}
+}
