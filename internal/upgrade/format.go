@@ -10,11 +10,11 @@ import (
 // Format numbers the stored formats that all releases in the file RELEASES share. It grows with
 // each new oldest release. The version cannot serve for this, because the builds before and after
 // a change of format can have the same one.
-const Format = 3
+const Format = 4
 
 const formatSeparator = " format "
 
-// Record returns the stored form of a cluster version, such as "0.5 format 3".
+// Record returns the stored form of a cluster version, such as "0.5 format 4".
 func (v Version) Record() string { return v.String() + formatSeparator + strconv.Itoa(Format) }
 
 // CheckFormat returns errcode.OtherFormat unless this binary can read an object, such as "the
