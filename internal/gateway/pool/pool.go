@@ -190,8 +190,9 @@ func New(cfg Config) *Pool {
 	p := &Pool{
 		cfg: cfg, lanes: newLanes(cfg.Max), all: map[*Conn]struct{}{},
 		killSlots: make(chan struct{}, maxKillConns), check: sharedCheck{turn: make(chan struct{}, 1)},
-		accountTurn: make(chan struct{}, 1), abandonedKills: make(chan struct{}, maxKillConns-1), admission: overload.New(),
-		logins: map[*usage]context.CancelFunc{}, closing: make(chan struct{}),
+		accountTurn: make(chan struct{}, 1), abandonedKills: make(chan struct{}, maxKillConns-1),
+		admission: overload.New(),
+		logins:    map[*usage]context.CancelFunc{}, closing: make(chan struct{}),
 		counting: make(chan struct{}, 1),
 	}
 	p.reaper = stoppedTimer(func() { p.reap(time.Now()) })
