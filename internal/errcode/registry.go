@@ -20,7 +20,7 @@ func areas() []area {
 		{1000, "Statements that cannot run as written", statementErrors()},
 		{1100, "Names and vschemas", nameErrors()},
 		{1200, "Transactions and outcomes", txnErrors()},
-		{1300, "Shards, servers and backend connections", servingErrors()},
+		{1300, "Shards, servers and backend connections", append(servingErrors(), overloadErrors()...)},
 		{1400, "Clients, accounts and the protocol", append(clientErrors(), accountErrors()...)},
 		{1500, "Limits", append(limitErrors(), queryErrors()...)},
 		{1600, "Sharding keys, vindexes and sequences",

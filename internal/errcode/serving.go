@@ -14,10 +14,7 @@ const (
 	NotReady           Code = 1312
 	ServerFull         Code = 1313 // address
 	ServerStalled      Code = 1314 // cause
-	Overloaded         Code = 1315 // tablet
 	AccountNotReady    Code = 1790 // tablet, account
-	HotRowTimeout      Code = 1325 // table
-	HotRowFull         Code = 1326 // limit, table
 )
 
 func servingErrors() []Info {
@@ -36,11 +33,6 @@ func servingErrors() []Info {
 			Cause: "All connections in the gateway's pool for the server were busy or reserved for other users, " +
 				"and the statement timed out waiting for one.",
 			Hint: "Look for slow statements and long transactions (SHOW PROCESSLIST), or raise the pool size."},
-		{Code: Overloaded, Errno: errno.OutOfResources, RPC: ResourceExhausted, Retry: true,
-			Text: "tablet %s is overloaded, and the statement was refused without any effect", Args: []string{"tablet"},
-			Cause: "Statements like this one arrive faster than the server can run them. The gateway sheds the " +
-				"excess, so that the rest finish in time.",
-			Hint: "Retry after a random pause. \"pelorus status\" names the statements that cause the overload."},
 		{Code: ServerUnreachable, Errno: errno.ServerUnavailable, RPC: Unavailable, Retry: true,
 			Text: "cannot connect to the server at %s", Args: []string{"address"},
 			Cause: "The server is down or unreachable over the network.",
@@ -73,16 +65,5 @@ func servingErrors() []Info {
 			Cause: "The server has not responded, or has completed no commit, for the gateway's --stall-timeout. " +
 				"While only commits are blocked, reads still work.",
 			Hint: "Retry later. \"pelorus status\" shows the cause and the state of the recovery."},
-		{Code: HotRowTimeout, Errno: errno.LockWaitTimeout, RPC: DeadlineExceeded,
-			Text: "Lock wait timeout exceeded; try restarting transaction (many statements wait for one row of %s)",
-			Args: []string{"table"},
-			Cause: "The statement waited in the gateway for innodb_lock_wait_timeout, behind others that lock the " +
-				"same row. It did not run.",
-			Hint: "Retry the statement. If the error persists, end the transaction that holds the row's lock."},
-		{Code: HotRowFull, Errno: errno.LockWaitTimeout, RPC: ResourceExhausted, Retry: true,
-			Text:  "%d statements already wait for the same row of %s; try restarting transaction",
-			Args:  []string{"limit", "table"},
-			Cause: "The gateway's queue for the row is full. The statement did not run.",
-			Hint:  "Retry later. If the error persists, end the transaction that holds the row's lock."},
 	}
 }

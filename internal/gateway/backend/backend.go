@@ -120,6 +120,8 @@ type Backend struct {
 	waiter deadlock.Session
 	holder pool.Holder
 	work   overload.Statement // see BeginWork
+
+	workHasStarted, workHasLocks atomic.Bool
 	// commandMayHaveWritten is true from the first write of a command until its end.
 	commandMayHaveWritten bool
 

@@ -60,7 +60,7 @@ func (r *Statement) freezeShard(ctx context.Context, v *readView, records []*rea
 		defer cancel()
 		var err error
 		// Transactions like this one may hold all of the sessions' connections.
-		b.work.NoteLocks()
+		b.workHasLocks.Store(true)
 		if c, err = b.connectHeld(waitCtx, sh, sh.Primary, b.identity, b.Class, b.Settings); err != nil {
 			return
 		}

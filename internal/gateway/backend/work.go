@@ -17,7 +17,10 @@ func (b *Backend) BeginWork(flow overload.Flow, text string, p *plan.Plan) {
 	isAdministration := p.Class == plan.DDL || p.Class == plan.Show
 	mayWrite := p.Class != plan.Read || p.CallsWriter
 	locksReads := p.Locks || flow.InTransaction && b.isSerializable()
+	b.workHasStarted.Store(false)
+	b.workHasLocks.Store(false)
 	b.work = overload.Statement{
+		HasStarted: &b.workHasStarted, HasLocks: &b.workHasLocks,
 		Flow: flow, Text: text, MayLock: mayWrite || locksReads,
 		IsByKey:     p.LockedRow != nil && !flow.InTransaction,
 		IsProtected: b.holder.Holds() || isAdministration || b.commandMayHaveWritten,

@@ -17,7 +17,9 @@ import (
 )
 
 func statementOf(user string, digest uint64) *overload.Statement {
-	return &overload.Statement{Flow: overload.Flow{User: user, Digest: digest}}
+	return &overload.Statement{
+		Flow: overload.Flow{User: user, Digest: digest}, HasStarted: new(atomic.Bool), HasLocks: new(atomic.Bool),
+	}
 }
 
 func TestAdmission(t *testing.T) {

@@ -10,10 +10,7 @@
 // waiting. See docs/design/overload.md.
 package overload
 
-import (
-	"sync/atomic"
-	"time"
-)
+import "time"
 
 // Flow identifies statements that are expected to cost about the same.
 type Flow struct {
@@ -40,18 +37,22 @@ type Statement struct {
 	// IsProtected is true if the session has locks or a snapshot from earlier statements.
 	IsProtected bool
 
-	hasStarted atomic.Bool // a server has admitted it
-	hasLocks   atomic.Bool
+	// HasStarted is set by the first controller that admits the statement. The caller sets HasLocks
+	// if it locks rows for a read. Both are required by a controller.
+	HasStarted, HasLocks Flag
 }
 
-// NoteLocks protects a read for which the gateway locks rows. It is safe for concurrent use.
-func (s *Statement) NoteLocks() { s.hasLocks.Store(true) }
+// Flag is a value that the controllers of several servers share, such as an *atomic.Bool.
+type Flag interface {
+	Load() bool
+	Store(bool)
+}
 
 // isExempt reports whether the statement must neither wait nor be shed. Others may be waiting for
 // its locks, and a write that has started may have had an effect.
 func (s *Statement) isExempt() bool {
-	mayHaveLocks := s.MayLock && s.hasStarted.Load()
-	return s.IsProtected || mayHaveLocks || s.hasLocks.Load()
+	mayHaveLocks := s.MayLock && s.HasStarted.Load()
+	return s.IsProtected || mayHaveLocks || s.HasLocks.Load()
 }
 
 // Ticket is the permission to use one connection. The zero value stands for work that admission
@@ -87,8 +88,8 @@ type Controller struct {
 
 	// shared is the limit of all slow flows together.
 	shared limit
-	// extras counts their tickets that were issued beyond it; see mayExceedShared. sharedAt is when a
-	// slow flow last got a ticket.
+	// extras counts their tickets that were issued beyond it; see mayExceedShared. sharedAt is when
+	// a slow flow last got a ticket.
 	extras   int
 	sharedAt time.Time
 	// sharedCost is the moving average of the cost of the statements within the shared limit.
@@ -125,7 +126,7 @@ func (c *Controller) TryAdmit(s *Statement, now time.Time) (Ticket, bool) {
 		c.shared.decay(initialSharedLimit, now)
 	}
 	// Waiters are served as soon as there is room, so a statement that finds room overtakes none.
-	if !s.isExempt() && !c.hasRoom(f, s.hasStarted.Load(), now) {
+	if !s.isExempt() && !c.hasRoom(f, s.HasStarted.Load(), now) {
 		return Ticket{}, false
 	}
 	return c.issue(f, s, now), true
@@ -189,7 +190,7 @@ func (c *Controller) issue(f *flow, s *Statement, now time.Time) Ticket {
 	case !f.isShared:
 	case c.shared.running < c.shared.size:
 		c.sharedAt = now
-	case s.IsProtected || s.hasStarted.Load():
+	case s.IsProtected || s.HasStarted.Load():
 		c.overdrawnBy, c.overdrawnAt = f, now
 	default:
 		t.isExtra = true
@@ -199,7 +200,7 @@ func (c *Controller) issue(f *flow, s *Statement, now time.Time) Ticket {
 			c.sharedAt = now
 		}
 	}
-	s.hasStarted.Store(true)
+	s.HasStarted.Store(true)
 	if f.running == 0 {
 		f.progressAt = now
 	}

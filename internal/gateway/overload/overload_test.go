@@ -215,9 +215,9 @@ func TestStartedWriteIsNotShed(t *testing.T) {
 	now := time.Unix(1e9, 0)
 	busy, idle := New(), New()
 	for range 100 {
-		busy.TryAdmit(&Statement{Flow: scan, IsProtected: true}, now)
+		busy.TryAdmit(withFlags(Statement{Flow: scan, IsProtected: true}), now)
 	}
-	write, read := &Statement{Flow: scan, MayLock: true}, &Statement{Flow: scan}
+	write, read := withFlags(Statement{Flow: scan, MayLock: true}), withFlags(Statement{Flow: scan})
 	verdicts := map[*Statement]bool{}
 	for _, s := range []*Statement{write, read} {
 		busy.Enqueue(s, now, func(_ Ticket, isAdmitted bool) { verdicts[s] = isAdmitted })
@@ -237,7 +237,7 @@ func TestStartedWriteIsNotShed(t *testing.T) {
 func TestFlowsAreBounded(t *testing.T) {
 	c, now := New(), time.Unix(1e9, 0)
 	for i := range 5 * maxIdleFlows {
-		ticket, _ := c.TryAdmit(&Statement{Flow: Flow{Database: fmt.Sprint(i)}}, now)
+		ticket, _ := c.TryAdmit(withFlags(Statement{Flow: Flow{Database: fmt.Sprint(i)}}), now)
 		c.Release(ticket, ms, now)
 	}
 	if len(c.flows) > maxIdleFlows || len(c.groups) > maxIdleFlows+1 {

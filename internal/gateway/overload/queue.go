@@ -126,7 +126,7 @@ func (c *Controller) Abandon(w *Waiter, now time.Time) bool {
 		return false
 	}
 	// A statement that has started may just have been shed by another server.
-	if !w.statement.hasStarted.Load() {
+	if !w.statement.HasStarted.Load() {
 		w.flow.noteAbandoned(now)
 	}
 	return true
@@ -244,7 +244,7 @@ func (c *Controller) Tick(now time.Time) {
 	var started, expired []*Waiter
 	for _, f := range c.queues {
 		for _, w := range f.queue {
-			hasStarted := w.statement.hasStarted.Load()
+			hasStarted := w.statement.HasStarted.Load()
 			if hasStarted {
 				started = append(started, w)
 			}

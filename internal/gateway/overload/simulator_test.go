@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"sync/atomic"
 	"time"
 )
 
@@ -64,6 +65,11 @@ func (l *load) p99(from time.Duration) time.Duration {
 	}
 	slices.Sort(all)
 	return all[len(all)*99/100]
+}
+
+func withFlags(s Statement) *Statement {
+	s.HasStarted, s.HasLocks = new(atomic.Bool), new(atomic.Bool)
+	return &s
 }
 
 type request struct {
@@ -150,7 +156,7 @@ func (s *simulation) send(l *load, g *gateway, attempt int) {
 		work: time.Duration(float64(l.work) * (0.5 + s.rng.Float64())), idle: l.idle,
 	}
 	s.requests = append(s.requests, r)
-	statement := &Statement{Flow: l.flow, IsProtected: l.isProtected || s.withoutAdmission}
+	statement := withFlags(Statement{Flow: l.flow, IsProtected: l.isProtected || s.withoutAdmission})
 	statement.Digest += uint64(s.rng.IntN(max(1, l.digests))) << 8
 	var isAdmitted bool
 	if r.ticket, isAdmitted = r.gateway.TryAdmit(statement, s.clock()); isAdmitted {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"runtime"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -14,7 +15,9 @@ import (
 )
 
 func requestOf(flow overload.Flow) Request {
-	return Request{Holder: &Holder{Statement: &overload.Statement{Flow: flow, MayLock: true}}}
+	return Request{Holder: &Holder{Statement: &overload.Statement{
+		Flow: flow, MayLock: true, HasStarted: new(atomic.Bool), HasLocks: new(atomic.Bool),
+	}}}
 }
 
 func TestNoFlowOwnsThePool(t *testing.T) {

@@ -5,12 +5,12 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"google.golang.org/protobuf/encoding/prototext"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
@@ -111,7 +111,7 @@ func TestWarnOnly(t *testing.T) {
 }
 
 func TestExpiryAndAge(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		expiry := fmt.Sprintf(" expires_at {seconds: %d}", time.Now().Unix()+2)
 		s := setOf(t, "batch: true max_transaction_age {seconds: 3}"+expiry, "max_transaction_age {seconds: 9}",
 			"max_transaction_age {seconds: 5}", "max_transaction_age {seconds: 1} warn_only: true")

@@ -147,8 +147,9 @@ func hasUnknownCode(stmt parse.Statement, p *plan.Plan, needs []plan.Need, env p
 	}
 	isKnown := true
 	checkTable := func(database, table string) {
+		r := reachIn(database)
 		// Any other database is a system schema, or the statement only describes it.
-		if r := reachIn(database); slices.Contains(p.Databases, database) {
+		if slices.Contains(p.Databases, database) {
 			isKnown = isKnown && r.KnowsTable(table)
 		}
 	}

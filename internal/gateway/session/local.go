@@ -30,8 +30,8 @@ func isLocal(stmt parse.Statement) bool {
 		*parse.ExecuteStmt, *parse.DeallocateStmt, *parse.VSchemaStmt, *parse.LoadDataStmt, *parse.DoStmt:
 		return true
 	case *parse.ShowStmt:
-		return slices.Contains([]string{"VARIABLES", "PELORUS CONNECTIONS", "PELORUS DIGESTS"}, show.Kind(st)) ||
-			show.Kind(st) == "PELORUS MIGRATIONS" || show.Kind(st) == "PELORUS RULES" || show.IsLocal(st)
+		own := []string{"VARIABLES", "PELORUS CONNECTIONS", "PELORUS DIGESTS", "PELORUS MIGRATIONS", "PELORUS RULES"}
+		return slices.Contains(own, show.Kind(st)) || show.IsLocal(st)
 	case *parse.ExplainStmt:
 		return st.Format == "PELORUS" && !st.Analyze
 	// These would affect one arbitrary server, or read a pooled connection's diagnostics.
