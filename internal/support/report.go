@@ -48,12 +48,15 @@ type Reporter struct {
 	Extra func(ctx context.Context, logBytes int) []Entry
 }
 
-// Report returns the goroutines, the metrics, and about the last logBytes of each log.
+// Report returns the goroutines, metrics and heap profile, and about the last logBytes of each log.
 func (r Reporter) Report(ctx context.Context, logBytes int) []Entry {
 	var stacks strings.Builder
 	// Level 2 would print the arguments of functions, which can be row values.
 	err := pprof.Lookup("goroutine").WriteTo(&stacks, 1)
-	entries := []Entry{recentLog(r.Log, logBytes), NewEntry("goroutines.txt", stacks.String(), err), r.metrics()}
+	entries := []Entry{
+		recentLog(r.Log, logBytes), NewEntry("goroutines.txt", stacks.String(), err), r.metrics(),
+		{Name: "heap.txt", Text: heapProfile()},
+	}
 	if r.Extra != nil {
 		entries = append(entries, r.Extra(ctx, logBytes)...)
 	}

@@ -352,6 +352,10 @@ func (s *soak) fail() {
 	if err := os.CopyFS(filepath.Join(dir, "storage"), os.DirFS(filepath.Dir(s.backupDir))); err != nil {
 		s.t.Logf("copy the backup storage: %v", err)
 	}
+	// The bundle has the heap profile and the goroutines of each process, which explain a leak.
+	if _, err := s.Try("cluster", "support-bundle", "--file", filepath.Join(dir, "support.tar.gz")); err != nil {
+		s.t.Logf("collect a support bundle: %v", err)
+	}
 	s.t.Logf("the evidence is in %s; start with report.txt", dir)
 	_ = retry.Sleep(s.t.Context(), *linger)
 }
