@@ -32,6 +32,8 @@ type cache struct {
 	// recent has the objects that have been read, with the last used at the front.
 	recent list.List
 	bytes  int
+	// isExpiring is true while a timer is set to call expire.
+	isExpiring bool
 }
 
 // object is a segment that is in memory or is being read. A chunk takes the form of a segment with
@@ -87,14 +89,31 @@ func (c *cache) finish(o *object) {
 	o.element = c.recent.PushFront(o)
 	c.bytes += o.bytes
 	o.used = time.Now()
+	c.evict()
+}
+
+// expire empties the cache of a log that gets no new objects.
+func (c *cache) expire() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.isExpiring = false
+	c.evict()
+}
+
+// evict removes the objects that exceed the cache's size or age. The caller must hold c.mu.
+func (c *cache) evict() {
 	for c.recent.Len() > 0 {
 		oldest := c.recent.Back().Value.(*object)
-		if c.bytes <= cacheBytes && o.used.Sub(oldest.used) < cacheTime {
-			return
+		if c.bytes <= cacheBytes && time.Since(oldest.used) < cacheTime {
+			break
 		}
 		c.recent.Remove(oldest.element)
 		delete(c.objects, oldest.key)
 		c.bytes -= oldest.bytes
+	}
+	if c.recent.Len() > 0 && !c.isExpiring {
+		c.isExpiring = true
+		time.AfterFunc(cacheTime, c.expire)
 	}
 }
 

@@ -22,3 +22,16 @@ func TestCacheDropsUnusedObjects(t *testing.T) {
 		}
 	})
 }
+
+func TestIdleCacheEmpties(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
+		c := newCache(t.Context())
+		c.add("first", &binlogv1.Segment{})
+		_ = retry.Sleep(t.Context(), 3*cacheTime) // the context does not end
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		if len(c.objects) > 0 || c.bytes > 0 {
+			t.Errorf("%d objects of %d bytes remain", len(c.objects), c.bytes)
+		}
+	})
+}
