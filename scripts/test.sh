@@ -106,14 +106,19 @@ mariadb-*) PELORUS_MARIADBD=$(scripts/server.sh "$PELORUS_SERVER"); export PELOR
 *) PELORUS_MYSQLD=$(scripts/server.sh "$PELORUS_SERVER"); export PELORUS_MYSQLD ;;
 esac
 
-# TEST_P is the number of packages that run at once. The default suits two cores.
+# TEST_P is the number of packages that run at once. The default suits two cores. The gate's
+# clusters are small and often wait for a timer, which leaves room for a third package.
 parallel=${TEST_P:-2}
+if [ "$tier" = gate ]; then parallel=${TEST_P:-3}; fi
 none='^$'
 # These packages are CPU-bound and start no goroutines (test/arch checks that), so the race detector
 # would only slow them down.
 pure='^./internal/(orch/(analysis|decision)|sql/.*)$'
 # These packages saturate the machine or need short leases, so they run one at a time.
 exclusive='^./test/(chaos|fault|sim|e2e/deploy|e2e/manyshards|e2e/matrix|e2e/slow|e2e/upgrade|e2e/txn)$'
+# These tests send thousands of statements to real servers and compare the results. The gate runs
+# them without the race detector, and the higher tiers with it.
+comparisons='Test(Alterations|Catalog|Constraints|Differential|Edits|Modify|OneRowCosts|RandomTransactions|Types)'
 case $tier in
 unit) exclusive=$none packages=$(grep -vE '^./(examples|test/(chaos|e2e|fault|conformance))' <<<"$packages") ||
   fail "the selected packages have no unit tests" ;;
@@ -172,11 +177,21 @@ run() {
     -- -vet=off -count=1 -timeout "$timeout" "$@" $selected || status=1
 }
 
+# defining NAMES: prints a regular expression for the packages in internal/ that have such a test.
+defining() {
+  echo "^($(grep -rlE --include='*_test.go' "^func ($1)\(" ./internal | xargs dirname | sort -u | paste -sd '|'))\$"
+}
+
 run_by_package() {
-  run internal . "^./(test|examples)/|$pure" -p "$parallel" -race
-  run pure "$pure" "$none" -p "$parallel"
   # The race detector distorts allocations, so tests that measure memory run again without it.
-  run memory '^./internal/(gateway/session|changes/mergedlog/store|mysql/wire|orch)$' "$none" -run '^TestFootprint'
+  local plain='TestFootprint[A-Za-z0-9_]*' skipped=
+  if [ "$tier" = gate ]; then
+    plain+="|$comparisons"
+    skipped="^$comparisons\$"
+  fi
+  run internal . "^./(test|examples)/|$pure" -p "$parallel" -race -skip="$skipped"
+  run pure "$pure" "$none" -p "$parallel"
+  run plain "$(defining "$plain")" "$pure" -p "$parallel" -run "^($plain)\$"
   run clusters '^./(test|examples)/' "$exclusive" -p "$parallel"
   run exclusive "$exclusive" "$none" -p 1
   if $kubernetes; then

@@ -26,7 +26,7 @@ import (
 
 // TestShardLifecycle takes a shard of three real servers through its lifecycle, on both flavors.
 func TestShardLifecycle(t *testing.T) {
-	for _, flavor := range servers.Flavors() {
+	for _, flavor := range servers.FlavorsOr(servers.MariaDB) {
 		t.Run(flavor, func(t *testing.T) {
 			begin := time.Now()
 			s := startShard(t, flavor, 3)

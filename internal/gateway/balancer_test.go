@@ -66,8 +66,9 @@ func (b *fixture) loginError(user, password string) error {
 
 func (b *fixture) proxyProtocol(t *testing.T) {
 	const balancer, header = "127.0.0.2", "PROXY TCP4 192.0.2.7 192.0.2.1 4711 3306\r\n"
-	peer := b.peerWith(t, func(c *Config) { c.ProxyProtocolNetworks = []string{balancer} })
+	// A gateway that is already running would learn of the user only a moment later.
 	mustExec(t, b.dial(t, ""), "CREATE USER far@'192.0.2.%' IDENTIFIED BY 'pw-far'")
+	peer := b.peerWith(t, func(c *Config) { c.ProxyProtocolNetworks = []string{balancer} })
 	db := poolFrom(t, balancer, peer.addr, "far", header)
 	for _, q := range []string{"SELECT USER()", "SHOW PROCESSLIST"} {
 		if got := rows(t, db, q); !strings.Contains(got, "192.0.2.7") {

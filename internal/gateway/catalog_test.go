@@ -23,6 +23,7 @@ import (
 )
 
 func TestCatalog(t *testing.T) {
+	t.Parallel()
 	forFlavorsOfTier(t, func(t *testing.T, flavor string) {
 		b := newFixture(t, flavor)
 		b.keepPlacements(t)

@@ -24,6 +24,7 @@ const constraintsVSchema = `{"sharded": true, "vindexes": {"hash": {"type": "has
 	"kind": {"type": "reference"}}}`
 
 func TestConstraints(t *testing.T) {
+	t.Parallel()
 	forFlavorsOfTier(t, func(t *testing.T, flavor string) {
 		b, single := newFixture(t, flavor), borrowServer(t, flavor)
 		mustExec(t, connect(t, single.Addr, ""), "CREATE DATABASE shop")

@@ -275,6 +275,7 @@ func (b *fixture) open(t *testing.T, keyspace, params string) *sql.DB {
 func (b *fixture) waitReady(t *testing.T) {
 	t.Helper()
 	d := b.open(t, "shop", "tls=preferred")
+	defer d.Close() // a shutdown would wait for its idle connection
 	deadline := time.Now().Add(time.Minute)
 	for {
 		err := d.Ping()

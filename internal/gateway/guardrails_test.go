@@ -152,6 +152,8 @@ func (b insightFixture) transactionAge(t *testing.T) {
 	expect(t, root, "SELECT v FROM rail WHERE id = 1 FOR UPDATE", "0")
 
 	expectAll(t, outside, "BEGIN", "SELECT v FROM rail", "COMMIT")
+	// The server can release the locks before the session has counted its end.
+	awaitCatalog(t, "five rejections", func() bool { return b.gw.rules.Status()[0].GetRejected() >= 5 })
 	if st := b.gw.rules.Status()[0]; st.GetRejected() != 5 {
 		t.Errorf("status: %v", st)
 	}

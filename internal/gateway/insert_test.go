@@ -68,6 +68,7 @@ func newInsertPair(t *testing.T, b *fixture) *insertPair {
 // TestInsert compares inserts and unique keys on two shards, through two gateways, with a single
 // server. It checks the entries of the global indexes after each write.
 func TestInsert(t *testing.T) {
+	t.Parallel()
 	forFlavorsOfTier(t, func(t *testing.T, flavor string) {
 		b := newFixture(t, flavor)
 		p := newInsertPair(t, b)

@@ -67,6 +67,8 @@ func (b insightFixture) queues(t *testing.T) {
 		return hasAllWaiters && len(res.GetProblems()) == 2 &&
 			slices.ContainsFunc(res.GetGateways().GetMissing(), isHung)
 	})
+	// The report has the block as soon as either gateway has it.
+	awaitCatalog(t, "the block on this gateway", func() bool { return len(b.gw.crashes.Status()) > 0 })
 	scrape, err := http.Get("http://" + b.gw.cfg.HTTP + "/metrics")
 	if err != nil {
 		t.Fatal(err)

@@ -41,6 +41,7 @@ type insightFixture struct {
 }
 
 func TestInsight(t *testing.T) {
+	t.Parallel()
 	forFlavorsOfTier(t, func(t *testing.T, flavor string) {
 		receiver, url := startTraceReceiver(t)
 		b := insightFixture{receiver: receiver, fixture: newFixtureWith(t, flavor, func(c *Config) {

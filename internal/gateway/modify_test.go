@@ -60,6 +60,7 @@ var routedColumns = map[string][]string{
 // TestModify compares UPDATE and DELETE on two shards with a single server. It checks the entries
 // of the global indexes after each write of the script.
 func TestModify(t *testing.T) {
+	t.Parallel()
 	forFlavorsOfTier(t, func(t *testing.T, flavor string) {
 		b, single, gw := newModifyFixture(t, flavor)
 		audit := newEntryAudit(t, b)

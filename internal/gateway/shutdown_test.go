@@ -24,7 +24,8 @@ const testTimeout = time.Minute
 // TestShutdownDrainsClients checks that a gateway that is shutting down rejects new clients and
 // lets existing clients finish their statements and transactions.
 func TestShutdownDrainsClients(t *testing.T) {
-	forEachFlavor(t, func(t *testing.T, flavor string) {
+	t.Parallel()
+	forFlavorsOfTier(t, func(t *testing.T, flavor string) {
 		b := newFixtureWith(t, flavor, func(c *Config) { c.DrainTime = time.Hour })
 		d := b.open(t, "main", "")
 		run(t, d, "CREATE TABLE t (id INT PRIMARY KEY)")
@@ -93,7 +94,11 @@ func TestShutdownDisconnectsAfterDrainTime(t *testing.T) {
 // all of its connections busy. The second round shows that a successor can be replaced too.
 func TestReplacementIsInvisibleToAPool(t *testing.T) {
 	b := newFixtureWith(t, servers.MariaDB, func(c *Config) { c.ReusePort, c.DrainTime = true, time.Hour })
-	run(t, b.open(t, "main", ""), "CREATE TABLE t (id INT PRIMARY KEY)")
+	idle := b.open(t, "main", "")
+	run(t, idle, "CREATE TABLE t (id INT PRIMARY KEY)")
+	if !testenv.AtLeast(testenv.Full) {
+		_ = idle.Close() // the gateway takes ten seconds to end an idle connection
+	}
 	var inserted atomic.Int64
 	var finished atomic.Bool
 	var clients sync.WaitGroup

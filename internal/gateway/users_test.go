@@ -20,7 +20,8 @@ import (
 )
 
 func TestUsers(t *testing.T) {
-	forEachFlavor(t, func(t *testing.T, flavor string) {
+	t.Parallel()
+	forFlavorsOfTier(t, func(t *testing.T, flavor string) {
 		b := newFixtureWith(t, flavor, func(c *Config) { c.AuditLog = filepath.Join(t.TempDir(), "audit.log") })
 		mustExec(t, b.dial(t, "main"), "CREATE TABLE t (id int PRIMARY KEY, v int); CREATE TABLE other (k int); "+
 			"INSERT INTO t VALUES (1, 1); CREATE TABLE shop.sbtest1 (id int PRIMARY KEY, v int); "+

@@ -74,6 +74,8 @@ func Read(r io.Reader) (Results, error) {
 		switch line := strings.TrimSpace(e.Output); {
 		case line == "testing: warning: no tests to run":
 			results[e.testID] = result{Failed, line}
+		case e.Action == "output" && strings.Contains(lastLine[e.testID], testenv.DeferredPrefix):
+			// go test attributes the log lines of a parallel test to the test that printed last.
 		case e.Action == "output" && !strings.HasPrefix(line, "--- "):
 			lastLine[e.testID] = line
 		case e.Action == "fail" && (e.Test != "" || !failedPackages[e.Package]):

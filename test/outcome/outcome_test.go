@@ -18,6 +18,10 @@ func TestReport(t *testing.T) {
 			"higher tier", "output|A/x|runs with PELORUS_TIER=full,skip|A/x,pass|A,pass|B",
 			"1 more tests belong to a higher tier\n1 passed, 0 failed, 0 skipped", true,
 		},
+		{
+			"another test's output", "output|A|runs with PELORUS_TIER=full,output|A|level=WARN,skip|A,pass|B",
+			"1 passed, 0 failed, 0 skipped", true,
+		},
 		{"skipped in one of two runs", "pass|A,skip|A", "1 passed, 0 failed, 0 skipped", true},
 		{"parent failed in one of two runs", "fail|A,pass|A/x,pass|A", "0 passed, 1 failed, 0 skipped", false},
 		{"failed in one of two runs", "fail|A,fail,pass|A,pass", "0 passed, 1 failed, 0 skipped", false},

@@ -38,8 +38,11 @@ func TestSQL(t *testing.T) {
 			t.Parallel()
 			f := &fleet{t: t, flavor: flavor}
 			t.Run("replay", f.replay)
-			t.Run("planted", f.planted)
 			t.Run("random", f.random)
+			if flavor == servers.MariaDB && !testenv.AtLeast(testenv.Full) {
+				return
+			}
+			t.Run("planted", f.planted)
 			t.Run("set-operations", f.comparedSetOperations)
 			t.Run("random-keys", f.randomKeys)
 			t.Run("random-application", f.randomApplication)

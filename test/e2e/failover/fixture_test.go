@@ -61,7 +61,11 @@ type fixture struct {
 
 // forEachFlavor runs test as a subtest for each flavor, with a new cluster.
 func forEachFlavor(t *testing.T, o options, test func(*fixture)) {
-	for _, flavor := range servers.Flavors() {
+	forFlavors(t, servers.Flavors(), o, test)
+}
+
+func forFlavors(t *testing.T, flavors []string, o options, test func(*fixture)) {
+	for _, flavor := range flavors {
 		t.Run(flavor, func(t *testing.T) { test(newFixture(t, flavor, o)) })
 	}
 }

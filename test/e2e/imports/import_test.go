@@ -21,8 +21,8 @@ import (
 
 // TestImport follows the guide under load: two databases move in, back, and in for good.
 func TestImport(t *testing.T) {
-	testenv.Require(t, testenv.Gate)
-	for _, flavor := range servers.FlavorsOr(servers.MariaDB) {
+	testenv.Require(t, testenv.Full) // the gate imports a database in TestEveryKind
+	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			s := startSource(t, servers.Binary(t, flavor))
 			fx := startCluster(t, servers.Binary(t, flavor), withoutReplicas+"gateways: 2\n")

@@ -91,6 +91,7 @@ func testLifecycle(t *testing.T, flavor string) {
 
 // TestAddTabletsAndShards extends a running cluster and checks that invalid changes are rejected.
 func TestAddTabletsAndShards(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	c := cluster.Start(t, cluster.Options{
 		Args: []string{"--keyspace", "k", "--shards=-", "--replicas", "1", "--cells", "a,b"},
 	})
@@ -132,7 +133,7 @@ func TestAddTabletsAndShards(t *testing.T) {
 // TestForeground runs `up` in the foreground. Other commands must work meanwhile, and Ctrl-C must
 // stop all processes.
 func TestForeground(t *testing.T) {
-	testenv.Require(t, testenv.Gate)
+	testenv.Require(t, testenv.Full)
 	dir := servers.TempDir(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()

@@ -34,11 +34,8 @@ type healthFixture struct {
 // TestFailuresAreReported breaks streams and cutovers, checks what the commands report, and follows
 // their advice.
 func TestFailuresAreReported(t *testing.T) {
-	flavors := servers.Flavors()
-	if !testenv.AtLeast(testenv.Full) {
-		flavors = sampleFlavors(t)
-	}
-	for _, flavor := range flavors {
+	testenv.Require(t, testenv.Full)
+	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			fx := &healthFixture{fixture: &fixture{
 				t: t, Cluster: cluster.Start(t, cluster.Options{Flavor: flavor, Config: sourceAndTarget}),
