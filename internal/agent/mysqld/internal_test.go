@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -383,5 +384,12 @@ func TestLogExcerpt(t *testing.T) {
 		if len(got) > 90 || !strings.Contains(got, tt.want) {
 			t.Errorf("%s: %q", name, got)
 		}
+	}
+}
+
+func TestMariaDBGetsTheCPUQuota(t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(3))
+	if lines := server(t, "10.11.19-MariaDB").optionLines(0); !slices.Contains(lines, "loose-thread-pool-size = 3") {
+		t.Errorf("the options are %q", lines)
 	}
 }

@@ -122,6 +122,9 @@ func (s *Server) optionLines(uid int) []string {
 			"plugin-load-add = metadata_lock_info",
 			"symbolic-links = OFF", // DATA DIRECTORY needs no privilege
 			"loose-rpl-semi-sync-slave-kill-conn-timeout = 1", "loose-slave-connections-needed-for-purge = 0")
+		// Gateways take this for the number of processors. Unlike the server's default, GOMAXPROCS
+		// follows the quota of a container.
+		l = append(l, fmt.Sprintf("loose-thread-pool-size = %d", runtime.GOMAXPROCS(0)))
 		if c.OnlyInnoDB {
 			// This is the default sql_mode without NO_ENGINE_SUBSTITUTION. With that, a routine
 			// could not name MEMORY even for a temporary table.

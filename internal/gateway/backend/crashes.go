@@ -30,7 +30,7 @@ func (b *Backend) noteLoss(l pool.Loss) {
 	case l.Condition == pool.Silent:
 		b.Crashes.NoteSilence(loss)
 	case !isRestarting(b.cfg.Targets.Current(), l.Pool):
-		b.Crashes.NoteCrash(loss)
+		b.Crashes.NoteCrash(loss, b.cfg.Targets.Current().Catalog)
 	}
 }
 

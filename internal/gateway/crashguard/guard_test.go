@@ -51,7 +51,7 @@ func run(t *testing.T, w *Watch, value, crashes int, want errcode.Code) {
 	err := w.Begin(Statement{Subject: blame.Subject{User: "app", Digest: 1}, SQL: sql})
 	for ; crashes > 0 && err == nil; crashes-- {
 		now := <-time.After(time.Millisecond)
-		w.NoteCrash(blame.Loss{Server: "s", Opened: now, Sent: now, Lost: now})
+		w.NoteCrash(blame.Loss{Server: "s", Opened: now, Sent: now, Lost: now}, nil)
 		err = w.Check()
 	}
 	w.End(err == nil)

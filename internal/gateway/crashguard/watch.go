@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/insight"
 	"github.com/pelorusdb/pelorus/internal/insight/blame"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
@@ -69,6 +70,7 @@ func (w *Watch) Detach() {
 	defer w.mu.Unlock()
 	if w.isActive {
 		w.hashValues()
+		w.statement.SQL = nil
 	}
 }
 
@@ -147,15 +149,15 @@ func (w *Watch) NoteSilence(l blame.Loss) {
 }
 
 // NoteCrash records that a server has died under the statement. If that ends the statement, it
-// waits for up to two seconds until the other gateways know.
-func (w *Watch) NoteCrash(l blame.Loss) {
-	if shared := w.strike(l); shared != nil {
+// waits for up to two seconds until the other gateways know. tables may be nil.
+func (w *Watch) NoteCrash(l blame.Loss, tables *catalog.Catalog) {
+	if shared := w.strike(l, tables); shared != nil {
 		w.Guard.awaitShared(shared)
 	}
 }
 
 // strike returns nil if the statement may go on.
-func (w *Watch) strike(l blame.Loss) (shared <-chan struct{}) {
+func (w *Watch) strike(l blame.Loss, tables *catalog.Catalog) (shared <-chan struct{}) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if !w.isActive {
@@ -163,6 +165,7 @@ func (w *Watch) strike(l blame.Loss) (shared <-chan struct{}) {
 	}
 	g, s := w.Guard, w.statement
 	w.history.Familiar = g.successes.isFamiliar(s.Subject)
+	w.history.Simple = !w.history.Familiar && s.isSimpleRead(tables)
 	crashes, shared := g.add(blame.Strike{
 		ID: rand.Text(), Subject: s.Subject, Loss: w.ownLoss(l), Values: w.hashValues(),
 		Text: fmt.Sprintf("%.200s", s.Text), Familiar: w.history.Familiar, Resent: len(w.history.Crashes) > 0,

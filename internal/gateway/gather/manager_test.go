@@ -3,6 +3,7 @@ package gather
 import (
 	"context"
 	"errors"
+	"fmt"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -222,5 +223,45 @@ func TestTypeCache(t *testing.T) {
 	get("a", 1, nil)
 	if described != 4 {
 		t.Errorf("described %d times; a full cache must be cleared", described)
+	}
+}
+
+// TestFloodsOfManyFlows queues a bystander, and then statements that each have their own digest.
+func TestFloodsOfManyFlows(t *testing.T) {
+	for _, tt := range []struct {
+		statements, users int
+		isBatch           bool
+		shed              int64
+	}{
+		{statements: 96, users: 1},
+		{statements: 300, users: 1, shed: 300},
+		{statements: 300, users: 1, isBatch: true},
+		{statements: 127, users: 127},
+		{statements: 300, users: 300, shed: 301}, // the bystander is like any other
+	} {
+		testenv.Bubble(t, func(t *testing.T) {
+			s := newSlots(1)
+			s.take(overload.Flow{})
+			var shed atomic.Int64
+			var running sync.WaitGroup
+			start := func(statement *overload.Statement) {
+				running.Go(func() {
+					if errors.Is(s.acquire(t.Context(), statement, overload.UpstreamWait*3/2), ErrShed) {
+						shed.Add(1)
+					}
+				})
+				<-time.After(time.Microsecond) // it has joined the queue
+			}
+			start(statementOf("bystander", 0))
+			for i := range tt.statements {
+				statement := statementOf(fmt.Sprint(i%tt.users), uint64(i))
+				statement.Batch = tt.isBatch
+				start(statement)
+			}
+			running.Wait()
+			if shed.Load() != tt.shed {
+				t.Errorf("%+v: %d were shed", tt, shed.Load())
+			}
+		})
 	}
 }

@@ -16,6 +16,31 @@ import (
 // reports stay below it, however long they take.
 const floodWaiters = 64
 
+// extent says which waiters form a flood. A greater value is narrower.
+type extent int
+
+const (
+	noFlood extent = iota
+	allUsers
+	oneUser
+	oneFlow
+)
+
+// joins reports whether a flood of this extent that includes f also includes g.
+func (e extent) joins(f, g overload.Flow) bool {
+	switch {
+	case e == noFlood, g.Batch: // batch work is meant to wait
+		return false
+	case e == oneFlow:
+		return f == g
+	}
+	return e == allUsers || f.User == g.User
+}
+
+// maxWaiters is higher for a wider extent. A growing flood of one flow or user is thus recognized
+// as that before its bystanders are counted with it.
+func (e extent) maxWaiters() int { return floodWaiters + int(oneFlow-e)*floodWaiters/2 }
+
 // ErrShed means that a statement has waited for too long among a flood of statements like it.
 var ErrShed = errors.New("too many statements like this one are waiting to gather rows")
 
@@ -40,8 +65,8 @@ func newSlots(limit int) *slots {
 // waiter is a statement that waits for a slot.
 type waiter struct {
 	flow overload.Flow
-	// inFlood is true if the flow has had more than floodWaiters during this wait.
-	inFlood bool
+	// flood is the narrowest one of which the statement has been a part during this wait.
+	flood extent
 	// woken has room for one signal, after which the waiter holds a slot or may be shed.
 	woken chan struct{}
 }
@@ -102,7 +127,7 @@ func (s *slots) acquire(ctx context.Context, statement *overload.Statement, time
 		if at < 0 {
 			return nil
 		}
-		if err == nil && w.inFlood && statement.MayShedUpstream() {
+		if err == nil && w.flood != noFlood && statement.MayShedUpstream() {
 			err = ErrShed
 		}
 		if err == nil {
@@ -111,8 +136,9 @@ func (s *slots) acquire(ctx context.Context, statement *overload.Statement, time
 		s.queue = slices.Delete(s.queue, at, at+1)
 		// Clients with a short timeout never wait long enough to be shed. When one gives up, the
 		// next is about to, and shedding that one tells admission of the flood.
-		if w.inFlood && ctx.Err() != nil {
-			if next := slices.IndexFunc(s.queue, func(other *waiter) bool { return other.flow == w.flow }); next >= 0 {
+		if ctx.Err() != nil {
+			isAlike := func(other *waiter) bool { return other.flood == w.flood && w.flood.joins(w.flow, other.flow) }
+			if next := slices.IndexFunc(s.queue, isAlike); next >= 0 {
 				s.queue[next].wake()
 			}
 		}
@@ -123,18 +149,26 @@ func (s *slots) acquire(ctx context.Context, statement *overload.Statement, time
 func (s *slots) enqueue(f overload.Flow) *waiter {
 	w := &waiter{flow: f, woken: make(chan struct{}, 1)}
 	s.queue = append(s.queue, w)
-	alike := 0
-	for _, other := range s.queue {
-		if other.flow == f {
-			alike++
-		}
-	}
-	if alike > floodWaiters {
-		for _, other := range s.queue {
-			other.inFlood = other.inFlood || other.flow == f
-		}
+	for e := oneFlow; e > noFlood && w.flood == noFlood; e-- {
+		s.markFlood(f, e)
 	}
 	return w
+}
+
+// markFlood marks the waiters that e joins with f, if they are too many. Those of a narrower flood
+// do not count, or it would get all others shed too.
+func (s *slots) markFlood(f overload.Flow, e extent) {
+	var members []*waiter
+	for _, w := range s.queue {
+		if w.flood <= e && e.joins(f, w.flow) {
+			members = append(members, w)
+		}
+	}
+	if len(members) > e.maxWaiters() {
+		for _, w := range members {
+			w.flood = e
+		}
+	}
 }
 
 // release frees a slot, and serves the waiters that are admitted then.

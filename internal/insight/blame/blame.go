@@ -87,6 +87,8 @@ func rounds(strikes []Strike) int {
 // as in a planned reparent, are no part of it.
 type History struct {
 	Familiar bool // see Strike
+	// Simple is true for an unfamiliar read that uses only the most common features of a server.
+	Simple bool
 	// Crashes is empty if no server has crashed under this execution. Otherwise it also has the
 	// strikes of earlier executions with the same values.
 	Crashes []Loss
@@ -96,10 +98,10 @@ type History struct {
 
 // MayResend reports whether the statement may go to another server.
 func (h History) MayResend() bool {
-	if len(h.Crashes) > 0 && !h.Familiar {
+	if len(h.Crashes) > 0 && !h.Familiar && !h.Simple {
 		return false
 	}
-	// A familiar statement is almost always a bystander. So is any statement on a silent server,
+	// A familiar or simple statement is almost always a bystander. So is any on a silent server,
 	// because all that are sent until the failover get stuck there. Each gets one more server.
 	return Rounds(slices.Concat(h.Crashes, h.Silences)) < 2
 }

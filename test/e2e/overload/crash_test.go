@@ -6,6 +6,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -17,6 +18,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/deploy/devcluster"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
@@ -57,6 +60,7 @@ func TestCrashDoesNotSpread(t *testing.T) {
 			run("living server", crashFixture.livingServer)
 			run("plans on a replica", crashFixture.plansOnReplica)
 			run("plans on the primary", crashFixture.plansOnPrimary)
+			run("simple reads", crashFixture.simpleReads)
 			run("ordinary failures", crashFixture.ordinaryFailures)
 			run("retry", crashFixture.retry)
 			run("one value", crashFixture.oneValue)
@@ -256,6 +260,47 @@ func (fx crashFixture) crashOnce(s devcluster.Process, user string, calls []cras
 	fx.check(bystander, bystanderDone, "ok")
 	if names := fx.blocks(); names != nil {
 		fx.t.Errorf("one crash has caused the blocks %v", names)
+	}
+}
+
+// simpleReads kills a primary under new digests that wait for a table lock there.
+func (fx crashFixture) simpleReads() {
+	primary, _ := fx.roles()
+	fx.expect(crashCall{sql: "SELECT * FROM item"}, "ok") // the gateway knows that primary
+	creds, err := credentials.Load(filepath.Join(fx.Dir, "credentials.yaml"))
+	if err != nil {
+		fx.t.Fatal(err)
+	}
+	locker, err := client.Dial(fx.t.Context(), client.Config{
+		Addr: fmt.Sprint("127.0.0.1:", primary.Port), User: creds.DBA.User, Password: creds.DBA.Password,
+	})
+	if err != nil {
+		fx.t.Fatal(err)
+	}
+	defer locker.Close()
+	if _, err := locker.Exec(fx.t.Context(), "LOCK TABLES app.item WRITE"); err != nil {
+		fx.t.Fatal(err)
+	}
+	wants := map[string]string{
+		"SELECT n AS unseen FROM item WHERE id = 1":        "ok",
+		"SELECT n AS unseen FROM item ORDER BY id LIMIT 3": "ok",
+		"SELECT HEX(n) AS unseen FROM item WHERE id = 1":   errcode.CrashSuspected.String(),
+	}
+	results := map[string]<-chan string{}
+	for text := range wants {
+		results[text] = fx.start(crashCall{sql: text})
+	}
+	fx.WaitFor("the reads to reach the primary", func() error {
+		count, err := fx.QueryServer(primary,
+			"SELECT COUNT(*) FROM information_schema.processlist WHERE state LIKE 'Waiting%' AND info LIKE '%unseen%'")
+		if err == nil && count != fmt.Sprint(len(wants)) {
+			return fmt.Errorf("%s are waiting", count)
+		}
+		return err
+	})
+	fx.Kill(primary.Name)
+	for text, want := range wants {
+		fx.check(crashCall{sql: text}, results[text], want)
 	}
 }
 
