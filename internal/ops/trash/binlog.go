@@ -75,6 +75,11 @@ func (s Service) withLogging(ctx context.Context, w *run.Work, r restore, f func
 	if err != nil || keyspace.GetBinlog() == nil {
 		return err
 	}
+	return s.withSessions(ctx, w, r, f)
+}
+
+// withSessions calls f when the sessions of all earlier attempts have ended.
+func (s Service) withSessions(ctx context.Context, w *run.Work, r restore, f func(logging) error) (err error) {
 	l := logging{restore: r, work: w, conns: make([]*client.Conn, len(r.shards))}
 	l.dial = func(sh *shard) (*client.Conn, error) { return shards.Dial(ctx, sh.primary, s.DBA) }
 	if l.db, err = s.Topo.Database(ctx, r.into); err != nil {
@@ -147,6 +152,11 @@ func (t loggedTable) isSettled() bool {
 	return !slices.ContainsFunc(t.copies, func(kept *tabletv1.KeptTable) bool { return !isRestored(kept) })
 }
 
+// hasKeptRows reports whether a shard has rows of the table in the trash.
+func (t loggedTable) hasKeptRows(shard int) bool {
+	return t.copies[shard].GetHasRows() && !isRestored(t.copies[shard])
+}
+
 func isRestored(t *tabletv1.KeptTable) bool { return t.GetDestination().GetDone() }
 
 // readTables returns the selected tables that are not settled, even if their records are gone.
@@ -207,20 +217,17 @@ func (l logging) logKept(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	err = l.guardParents(ctx, tables)
 	for _, t := range tables {
-		if t.KeptTable == nil {
-			continue
-		}
-		err := l.logTable(ctx, t)
-		// Each attempt logs all rows again, so only an outage is worth many.
-		if errno.Of(err) != 0 && l.work.Attempt() >= stepTries && !errno.IsTransient(err) {
-			return run.Permanent(err)
-		}
-		if err != nil {
-			return permanentIfRefusal(err)
+		if err == nil && t.KeptTable != nil {
+			err = l.logTable(ctx, t)
 		}
 	}
-	return nil
+	// Each attempt logs all rows again, so only an outage is worth many.
+	if errno.Of(err) != 0 && l.work.Attempt() >= stepTries && !errno.IsTransient(err) {
+		return run.Permanent(err)
+	}
+	return permanentIfRefusal(err)
 }
 
 // logLive reverses logKept, however far the restore has got: it gives the consumers the tables as
@@ -257,6 +264,9 @@ func (l logging) logLive(ctx context.Context) error {
 	})
 }
 
+// lockInEngine makes LOCK TABLES take InnoDB's table lock too, which conflicts with every cascade.
+const lockInEngine = "SET autocommit = 0, innodb_table_locks = 1, innodb_lock_wait_timeout = 10"
+
 // logTable empties the consumers' table and fills it again. A shard logs its kept rows if it still
 // has them, and otherwise those of the destination.
 func (l logging) logTable(ctx context.Context, t loggedTable) error {
@@ -272,8 +282,11 @@ func (l logging) logTable(ctx context.Context, t loggedTable) error {
 			return err
 		}
 		live := value.Ident(l.db.DBName) + "." + value.Ident(t.into)
-		err = locks[i].ExecAll(ctx, "SET lock_wait_timeout = 10", "LOCK TABLES "+live+" READ")
-		if err != nil || !isKept(i) {
+		lock := []string{"SET lock_wait_timeout = 10", "LOCK TABLES " + live + " READ"}
+		if !isKept(i) { // its own rows are logged, and a write of a parent must not change them
+			return locks[i].ExecAll(ctx, slices.Insert(lock, 0, lockInEngine)...)
+		}
+		if err := locks[i].ExecAll(ctx, lock...); err != nil {
 			return err
 		}
 		_, rows, err := locks[i].QueryAll(ctx, "SELECT 1 FROM "+live+move.NoView+" LIMIT 1")
@@ -294,8 +307,12 @@ func (l logging) logTable(ctx context.Context, t loggedTable) error {
 		switch {
 		case isReference && i > 0, sequence && !l.db.IsHome(l.shards[i].GetName()): // only a copy
 		case locks[i] != nil && !isKept(i):
-			return l.logRows(ctx, conn, rowSource{l.db.DBName, t.into, sequence}, t.into)
-		case isKept(i) && t.copies[i].GetHasRows():
+			if err := l.logRows(ctx, conn, rowSource{l.db.DBName, t.into, sequence}, t.into); err != nil {
+				return err
+			}
+			// This fails if the lock was lost with its session, and the rows are then logged again.
+			return locks[i].ExecAll(ctx, "DO 0")
+		case t.hasKeptRows(i):
 			return l.logRows(ctx, conn, rowSource{l.holdingDatabase(), t.name, sequence}, t.into)
 		}
 		return nil
@@ -459,13 +476,15 @@ type rowSource struct {
 	isSequence     bool
 }
 
+// rowSettings lets a session copy every value unchanged.
+const rowSettings = "SET NAMES utf8mb4, character_set_results = NULL, foreign_key_checks = 0, " +
+	"time_zone = '+00:00', sql_mode = 'ALLOW_INVALID_DATES,NO_AUTO_VALUE_ON_ZERO'"
+
 // logRows logs the rows of a table as inserts into another.
 func (l logging) logRows(ctx context.Context, conn *client.Conn, from rowSource, into string) error {
 	kept := value.Ident(from.database) + "." + value.Ident(from.name)
 	scratch := value.Ident(l.holdingDatabase()) + "." + scratchTable
-	const settings = "SET NAMES utf8mb4, character_set_results = NULL, foreign_key_checks = 0, " +
-		"sql_mode = 'ALLOW_INVALID_DATES,NO_AUTO_VALUE_ON_ZERO'"
-	if err := execAll(ctx, conn, settings, "DROP TABLE IF EXISTS "+scratch); err != nil {
+	if err := execAll(ctx, conn, rowSettings, "DROP TABLE IF EXISTS "+scratch); err != nil {
 		return err
 	}
 	subject := &ddlnote.Subject{Database: l.db.DBName, Table: into}
@@ -498,6 +517,18 @@ func (l logging) logRows(ctx context.Context, conn *client.Conn, from rowSource,
 		return logWhole(fmt.Sprintf("(%s) SELECT %[1]s FROM %s FOR SYSTEM_TIME ALL", list, kept))
 	}
 
+	if err := l.eachChunk(ctx, conn, table, func(condition string) error {
+		insert := fmt.Sprintf("INSERT INTO %s (%s) SELECT %[2]s FROM %s AS kept WHERE %s",
+			scratch, list, kept, condition)
+		return execAll(ctx, conn, "BEGIN", ddlnote.Note{Subject: subject}.On(insert), "DELETE FROM "+scratch, "COMMIT")
+	}); err != nil {
+		return err
+	}
+	return execAll(ctx, conn, "DROP TABLE "+scratch)
+}
+
+// eachChunk calls do with the condition for each range of a table, whose alias must be "kept".
+func (l logging) eachChunk(ctx context.Context, conn *client.Conn, table *move.Table, do func(string) error) error {
 	limits := chunk.Limits{
 		FirstRows: 200, MinRows: 10, MaxRows: 10_000, UnseekableRows: 10_000, Growth: 2,
 		Duration: 200 * time.Millisecond,
@@ -508,16 +539,13 @@ func (l logging) logRows(ctx context.Context, conn *client.Conn, from rowSource,
 			return err
 		}
 		began := time.Now()
-		insert := fmt.Sprintf("INSERT INTO %s (%s) SELECT %[2]s FROM %s AS kept WHERE %s", scratch, list, kept,
-			table.RangeCondition("kept", next.Range))
-		insert = ddlnote.Note{Subject: subject}.On(insert)
-		if err := execAll(ctx, conn, "BEGIN", insert, "DELETE FROM "+scratch, "COMMIT"); err != nil {
+		if err := do(table.RangeCondition("kept", next.Range)); err != nil {
 			return err
 		}
 		l.work.Progress()
 		scan.Observe(next, chunk.Result{Rows: next.Rows, Elapsed: time.Since(began)})
 	}
-	return execAll(ctx, conn, "DROP TABLE "+scratch)
+	return nil
 }
 
 // periodColumns returns the two columns that have the lifetime of a system-versioned row.

@@ -143,6 +143,7 @@ func (s Service) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (r
 	}
 	rename := urgent("rename tables", "moves the tables out of the trash")
 	rename.NoReturn = "the agents finish the tables that they have begun to move"
+	dropGuards := s.eachPart(s.dropGuards)
 	return run.Operation{CancelHint: "let it finish, and then drop the tables again", Steps: []run.Step{{
 		Step: workflow.Step{Name: "prepare", Changes: "creates the database and the vschema entries", Tries: stepTries},
 		Do:   s.eachPart(s.addEntries), Undo: s.removeEntries, Timeout: restoreTimeout,
@@ -151,11 +152,12 @@ func (s Service) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (r
 		Do:   s.stopWrites, Undo: s.resumeWrites, Timeout: restoreTimeout,
 	}, {
 		Step: urgent("log rows", "writes the tables into the merged binlog, if there is one"),
-		Do:   s.logRows, Undo: s.eachLog(logging.logLive), ProgressTimeout: restoreTimeout,
+		Do:   s.logRows, Undo: inOrder(s.eachLog(logging.logLive), dropGuards), ProgressTimeout: restoreTimeout,
 	}, {
 		Step: rename, Do: s.renameTables, Done: hasRenamed, Timeout: restoreTimeout,
 	}, {
-		Step: urgent("resume writes", "lets gateways write the tables"), Do: s.resumeWrites, Timeout: time.Minute,
+		Step: urgent("resume writes", "lets gateways write the tables"),
+		Do:   inOrder(dropGuards, s.resumeWrites), Timeout: restoreTimeout,
 	}, {
 		Step: workflow.Step{Name: "finish", Changes: "waits for the global indexes, and removes the entry"},
 		Do: s.eachPart(func(ctx context.Context, w *run.Work, r restore) error {
@@ -169,6 +171,16 @@ func (s Service) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (r
 		}),
 		Timeout: restoreTimeout,
 	}}}, nil
+}
+
+// inOrder returns a step that calls second if first has succeeded.
+func inOrder(first, second func(context.Context, *run.Work) error) func(context.Context, *run.Work) error {
+	return func(ctx context.Context, w *run.Work) error {
+		if err := first(ctx, w); err != nil {
+			return err
+		}
+		return second(ctx, w)
+	}
 }
 
 // eachPart returns a step that calls do for one part after the other, with the present primaries.

@@ -79,10 +79,7 @@ func (s Service) logRows(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	return s.eachLog(func(l logging, ctx context.Context) error {
-		tables := map[string][]string{l.into: l.destinations()}
-		if err := s.addParents(ctx, l, tables); err != nil {
-			return err
-		}
+		tables := map[string][]string{l.into: l.destinations()} // the parents have guard tables
 		return permanentIfRefusal(s.checkUnstoppedCode(ctx, l.restore, tables))
 	})(ctx, w)
 }
@@ -170,8 +167,8 @@ func (s Service) resumeWrites(ctx context.Context, w *run.Work) error {
 }
 
 // addParents adds the parents of the tables to a map by database, and each table from which a
-// cascade leads to a parent. Until the rename, a server would let a client delete a parent whose
-// children a replica has already, and the replica would stop or delete them.
+// cascade leads to a parent. Their writes then wait, and do not fail on a guard table. For a remote
+// foreign key, which only gateways enforce, this takes the place of the guard table.
 func (s Service) addParents(ctx context.Context, l logging, tablesOf map[string][]string) error {
 	if l.newName != "" { // a copy has no foreign keys
 		return nil

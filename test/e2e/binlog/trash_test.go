@@ -38,6 +38,7 @@ func TestInterruptedTrashRestores(t *testing.T) {
 			l.run(name, func(fx fixture) {
 				test(ddlLog{fixture: fx})
 				fx.awaitReplica()
+				ddlLog{fixture: fx}.wantNoGuards()
 			})
 		}
 		step("crashes", func(l ddlLog) {
@@ -101,11 +102,17 @@ func (l ddlLog) stallRestore(table string) (id string, finish func() string) {
 // stallRestoreOn is stallRestore for the ith shard.
 func (l ddlLog) stallRestoreOn(i int, table string) (id string, finish func() string) {
 	id = l.entryOf(table)
-	lock := l.admin(i)
-	l.must(lock.ExecAll(l.t.Context(), "LOCK TABLES "+trash.HoldingDatabase(id, keyspace)+"."+table+" WRITE"))
+	holding, gate, lock := trash.HoldingDatabase(id, keyspace), l.admin(i), l.admin(i)
+	// The guard tables are filled from the kept table, so that can be locked only afterward.
+	scratch := holding + "._pelorus_logged_rows"
+	l.must(gate.ExecAll(l.t.Context(), "SET sql_log_bin = 0",
+		"CREATE TABLE IF NOT EXISTS "+scratch+" (id INT PRIMARY KEY)", "LOCK TABLES "+scratch+" WRITE"))
 	output := make(chan string, 1)
 	go func() { output <- fmt.Sprint(l.Try("undo", "trash", "restore", id)) }()
 	l.awaitLockWait(i, "logged_rows")
+	l.must(lock.ExecAll(l.t.Context(), "LOCK TABLES "+holding+"."+table+" WRITE"))
+	gate.Close()
+	l.awaitLockWait(i, "logged_rows LIKE")
 	return id, func() string {
 		lock.Close()
 		l.WaitFor("the end of the restore", func() error {
@@ -309,6 +316,7 @@ func (l ddlLog) cancelRestore() {
 	id, finish := l.stallRestore("unwanted")
 	l.Pelorus("workflow", "cancel", "shop.restore-"+id)
 	l.t.Log(finish())
+	l.wantNoGuards()
 	l.awaitSame("SHOW TABLES FROM shop LIKE '%unwanted'")
 	if doc := l.Pelorus("vschema", "show", keyspace); strings.Contains(doc, "unwanted") {
 		l.t.Errorf("the cancel has left entries: %s", doc)
