@@ -50,6 +50,8 @@ func dialPair(t testing.TB, network, addr string) (net.Conn, net.Conn) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	// This also keeps the garbage collector from closing an end that the test no longer mentions.
+	t.Cleanup(func() { a.Close(); b.Close() })
 	return a, b
 }
 
