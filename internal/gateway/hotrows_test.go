@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -116,34 +115,18 @@ func (b hotFixture) crowd(t *testing.T) {
 }
 
 // crowdThatHasRead has transactions that cannot queue for the row, because they have connections.
-// The pool's reserve must then serve other statements.
+// Others must still be served, even if they begin with the same statement.
 func (b hotFixture) crowdThatHasRead(t *testing.T) {
 	const clients = 320
 	holder := b.hold(t)
 	read := "SELECT u FROM " + b.table + " WHERE id = "
-	var refused atomic.Int64
-	var wg sync.WaitGroup
-	t.Cleanup(wg.Wait)
-	for range clients {
-		c := b.dial(t, b.database)
-		wg.Go(func() {
-			expectAll(t, c, "BEGIN")
-			if _, _, err := c.QueryAll(t.Context(), read+"1"); err != nil {
-				refused.Add(1)
-				return
-			}
-			expectAll(t, c, b.update, "COMMIT")
-		})
-	}
-	server := b.gw.targets.Current().Databases[b.database].Shards[0].Primary.Pool
-	b.await(t, "all wait for the row or a connection", func() bool {
-		return int(refused.Load())+b.running(t, "UPDATE%")+server.Stats().Waiting == clients
-	})
-	t.Logf("%d wait for the row, and %d were refused", b.running(t, "UPDATE%"), refused.Load())
-	expectAll(t, b.dial(t, b.database), read+"2 => 12", "UPDATE "+b.table+" SET n = n + 1 WHERE id = 2")
+	wait := b.start(t, clients, "BEGIN", read+"1", b.update, "COMMIT")
+	b.await(t, "all wait for the row", func() bool { return b.running(t, "UPDATE%") == clients })
+	other := "UPDATE " + b.table + " SET n = n + 1 WHERE id = 2"
+	expectAll(t, b.dial(t, b.database), read+"2 => 12", other, "BEGIN", read+"2 => 12", other, "COMMIT")
 	mustExec(t, holder, "COMMIT")
-	wg.Wait()
-	expect(t, holder, "SELECT n FROM "+b.table+" WHERE id = 1", fmt.Sprint(clients-refused.Load()))
+	wait()
+	expect(t, holder, "SELECT n FROM "+b.table+" WHERE id = 1", fmt.Sprint(clients))
 }
 
 func (b hotFixture) forms(t *testing.T) {
@@ -247,7 +230,7 @@ func (b hotFixture) clientsLeave(t *testing.T) {
 
 // crowdLeaves disconnects 200 clients at once, whose reads wait because of a clause.
 func (b hotFixture) crowdLeaves(t *testing.T, clause string) {
-	// Admission does not limit open transactions, so all of these reach the server.
+	// Admission does not shed open transactions, so all of these reach the server.
 	holder := b.hold(t)
 	crowd := make([]*client.Conn, 200)
 	for i := range crowd {

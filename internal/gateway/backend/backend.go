@@ -120,6 +120,10 @@ type Backend struct {
 	waiter deadlock.Session
 	holder pool.Holder
 	work   overload.Statement // see BeginWork
+	// firstConn is the oldest connection from before the running statement, or nil. With one, the
+	// statement is also admitted as followUp.
+	firstConn *pool.Conn
+	followUp  overload.Statement
 
 	workHasStarted, workHasLocks atomic.Bool
 	// commandMayHaveWritten is true from the first write of a command until its end.

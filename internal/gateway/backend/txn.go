@@ -383,11 +383,17 @@ func (b *Backend) join(
 		c.Release()
 		return b.rejoin(ctx, old, sh, write)
 	}
-	return p, b.admitToReplicaTxn(ctx, p, sh)
+	if err := b.admitToReplicaTxn(ctx, p, sh); err != nil {
+		return p, err
+	}
+	return p, b.admitFollowUp(ctx, p)
 }
 
 // rejoin prepares a shard session that already exists for a statement on sh, and returns it.
 func (b *Backend) rejoin(ctx context.Context, p *ShardSession, sh *discovery.Shard, write bool) (*ShardSession, error) {
+	if err := b.admitFollowUp(ctx, p); err != nil {
+		return nil, err
+	}
 	// A stalled server would block the write, and the transaction's locks on other shards with it.
 	if write {
 		if err := p.server.AdmitWrite(ctx); err != nil {

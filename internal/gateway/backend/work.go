@@ -1,6 +1,8 @@
 package backend
 
 import (
+	"context"
+
 	"github.com/pelorusdb/pelorus/internal/gateway/overload"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
@@ -13,6 +15,7 @@ func (b *Backend) BeginWork(flow overload.Flow, text string, p *plan.Plan) {
 		return
 	}
 	flow.InTransaction = b.Tx.Active()
+	flow.WasLight = flow.InTransaction && b.holder.WasLight()
 	// An operator needs DDL and SHOW to find and end an overload.
 	isAdministration := p.Class == plan.DDL || p.Class == plan.Show
 	mayWrite := p.Class != plan.Read || p.CallsWriter
@@ -26,9 +29,39 @@ func (b *Backend) BeginWork(flow overload.Flow, text string, p *plan.Plan) {
 		IsProtected: b.holder.Holds() || isAdministration || b.commandMayHaveWritten,
 	}
 	b.holder.Statement = &b.work
+	if len(b.Tx.shardSessions) > 0 && !isAdministration {
+		b.firstConn = b.Tx.shardSessions[0].Conn
+		b.followUp = b.work
+		b.followUp.Flow = flow.AsFollowUp()
+		b.followUp.IsByKey = p.LockedRow != nil
+		// No deadlock detector sees the queue, so only a plain read without locks may wait there.
+		hasLocks := b.mayHaveRowLocks() || b.Tx.locked || b.HoldsNamedLock()
+		b.followUp.IsProtected = b.work.MayLock || hasLocks
+	}
 	// A client repeats a shed command as a whole, such as all executions of a bulk.
 	b.commandMayHaveWritten = b.commandMayHaveWritten || mayWrite
 }
 
 // EndWork ends the statement of BeginWork, if there is one. No query may be running.
-func (b *Backend) EndWork() { b.holder.Statement = nil }
+func (b *Backend) EndWork() {
+	b.holder.Statement = nil
+	if b.firstConn == nil {
+		return
+	}
+	b.firstConn = nil
+	for _, p := range b.Tx.shardSessions {
+		p.Conn.EndFollowUp()
+	}
+}
+
+// admitFollowUp waits until p's server has room for the running statement, if that is not the first
+// of its transaction. It fails only if the statement is killed.
+func (b *Backend) admitFollowUp(ctx context.Context, p *ShardSession) error {
+	if b.firstConn == nil {
+		return nil
+	}
+	if err := p.Conn.BeginFollowUp(ctx, &b.followUp, b.firstConn); err != nil {
+		return b.orInterrupted(err)
+	}
+	return nil
+}

@@ -49,6 +49,12 @@ type flow struct {
 	// isQuick is false for a flow that is slow or unknown.
 	isQuick, isShared bool
 
+	// heldUp counts its transactions that wait with a follow-up. backedUpAt is when a sample last
+	// found too many of them.
+	heldUp     int
+	backedUpAt time.Time
+	culprit    culprit
+
 	lostAt time.Time // when a statement was last shed or given up
 	recent shedCount
 }
@@ -61,9 +67,9 @@ func (c *Controller) flowOf(s *Statement, now time.Time) *flow {
 		c.forgetIdleFlows()
 	}
 	f := &flow{
-		Flow: s.Flow, text: s.Text, mayLock: s.MayLock || s.InTransaction, isByKey: s.IsByKey, isShared: true,
-		limit: limit{size: initialLimit, decayedAt: now},
-		user:  c.groupOf(s.userKey()), database: c.groupOf(s.databaseKey()),
+		Flow: s.Flow, text: s.Text, mayLock: s.MayLock || s.InTransaction, isByKey: s.IsByKey,
+		isShared: !s.IsFollowUp, limit: limit{size: initialLimit, decayedAt: now},
+		user: c.groupOf(s.userKey()), database: c.groupOf(s.databaseKey()),
 	}
 	c.flows[s.Flow] = f
 	return f
@@ -164,7 +170,8 @@ func (c *Controller) classify(f *flow, now time.Time) {
 		}
 	}
 	f.isQuick = f.cost > 0 && f.currentCost(now) <= allowed
-	isShared := (!f.isQuick || f.Batch) && !f.mostlyWaits()
+	isHeavy := (!f.isQuick || f.Batch) && !f.mostlyWaits()
+	isShared := isHeavy && !f.IsFollowUp
 	switch {
 	case isShared && !f.isShared:
 		c.shared.add(f.running)

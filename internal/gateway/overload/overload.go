@@ -21,6 +21,11 @@ type Flow struct {
 	// InTransaction is true if the connection stays in use after the statement. The cost of the
 	// whole transaction is then attributed to the first statement that it runs on the server.
 	InTransaction bool
+	// WasLight is true if the session's previous transaction had no expensive follow-up. All
+	// transactions of an application may begin alike, and this sets the harmless ones apart.
+	WasLight bool
+	// IsFollowUp is true for a later statement on a connection that has a ticket already.
+	IsFollowUp bool
 }
 
 // Statement is a client's statement, which may need connections to several servers. Its fields must
@@ -78,6 +83,9 @@ func (t Ticket) IsQuick() bool { return t.flow != nil && t.flow.isQuick }
 // IsBatch reports whether the ticket is for batch work.
 func (t Ticket) IsBatch() bool { return t.flow != nil && t.flow.Batch }
 
+// IsForTransaction reports whether the ticket's flow has InTransaction.
+func (t Ticket) IsForTransaction() bool { return t.flow != nil && t.flow.InTransaction }
+
 // Controller has the limits and the queues of one gateway for one server. It is not safe for
 // concurrent use.
 type Controller struct {
@@ -122,6 +130,10 @@ func New() *Controller {
 func (c *Controller) TryAdmit(s *Statement, now time.Time) (Ticket, bool) {
 	f := c.flowOf(s, now)
 	f.decay(f.initialLimit(), now)
+	// A digest that used to be trivial can stop ending, and no sample is taken until one waits.
+	if f.IsFollowUp {
+		c.classify(f, now)
+	}
 	if f.isShared {
 		c.shared.decay(initialSharedLimit, now)
 	}
@@ -134,6 +146,9 @@ func (c *Controller) TryAdmit(s *Statement, now time.Time) (Ticket, bool) {
 
 // hasRoom reports whether the limits allow another statement of f.
 func (c *Controller) hasRoom(f *flow, hasStarted bool, now time.Time) bool {
+	if f.IsFollowUp {
+		return f.running < f.size || !f.isExpensive()
+	}
 	own, shared := f.size, c.shared.size
 	// Other servers have worked for this statement already. It cannot be exempt, however, because
 	// an idle shard would then let a flood of scatters through to a busy one.
@@ -141,7 +156,7 @@ func (c *Controller) hasRoom(f *flow, hasStarted bool, now time.Time) bool {
 		own = 2*own + maxExtras
 		shared = 2*shared + maxExtras
 	}
-	if f.running >= own {
+	if f.running >= own || f.isBackedUp() {
 		return false
 	}
 	return !f.isShared || c.shared.running < shared || c.mayExceedShared(f, now)
@@ -212,10 +227,13 @@ func (c *Controller) issue(f *flow, s *Statement, now time.Time) Ticket {
 
 // count adds n running statements to f and to everything that includes it.
 func (c *Controller) count(f *flow, n int) {
+	f.add(n)
+	if f.IsFollowUp { // its connection is counted already
+		return
+	}
 	c.running += n
 	f.user.running += n
 	f.database.running += n
-	f.add(n)
 	if f.isShared {
 		c.shared.add(n)
 	}

@@ -74,6 +74,9 @@ func (f *flow) isShedding(now time.Time) bool {
 // given time. In a long queue, the oldest statement's client is about to give up, and the server's
 // work would be wasted. A client that is still there much later evidently does not give up.
 func (c *Controller) prefersNewest(f *flow, since, now time.Time) bool {
+	if f.IsFollowUp { // the oldest is not shed, and keeps a connection
+		return false
+	}
 	waited := now.Sub(since)
 	isAboutToGiveUp := waited > staleWait && waited < patientWait
 	return f.isShedding(now) || isAboutToGiveUp && c.server.wasCrowdedLately(now)
@@ -143,7 +146,7 @@ func (c *Controller) NoteKilled(t Ticket, now time.Time) {
 // Expire ends the wait of w, unless it has ended. It sheds the statement only if the server is
 // known to be overloaded.
 func (c *Controller) Expire(w *Waiter, now time.Time) {
-	if c.isOverloaded(now) && !w.statement.isExempt() {
+	if c.mayShed(w.flow, now) && !w.statement.isExempt() {
 		c.refuse(w, now)
 	} else {
 		c.serve(w, now)
@@ -240,7 +243,6 @@ func (f *flow) turn(admitted uint64) uint64 { return cmp.Or(f.served, admitted-1
 // Tick serves the waiters that another server has admitted meanwhile, and sheds those that have
 // waited for too long.
 func (c *Controller) Tick(now time.Time) {
-	isOverloaded := c.isOverloaded(now)
 	var started, expired []*Waiter
 	for _, f := range c.queues {
 		for _, w := range f.queue {
@@ -250,8 +252,8 @@ func (c *Controller) Tick(now time.Time) {
 			}
 			waited := now.Sub(w.since)
 			switch {
-			case f.Batch: // it is meant to wait, until the caller expires it
-			case waited > longWait && isOverloaded,
+			case f.Batch, f.IsFollowUp: // it is meant to wait, until the caller expires it
+			case waited > longWait && c.mayShed(f, now),
 				waited > shortWait && !hasStarted && f.isShedding(now):
 				expired = append(expired, w)
 			}
@@ -271,11 +273,13 @@ func (c *Controller) Tick(now time.Time) {
 // admitOverdue lets one statement exceed the limits if it has waited for long although the demand
 // is tolerable. It is called once for each sample, so that many gateways do not overshoot together.
 func (c *Controller) admitOverdue(now time.Time) {
-	if c.isOverloaded(now) || c.server.poolIsFull {
+	if c.server.poolIsFull {
 		return
 	}
 	for _, f := range c.queues {
-		if oldest := f.queue[0]; now.Sub(oldest.since) > longWait && !f.Batch {
+		oldest := f.queue[0]
+		isOverdue := now.Sub(oldest.since) > longWait && !f.Batch
+		if isOverdue && !c.isOverloadedFor(f, now) {
 			c.serve(oldest, now)
 			return
 		}

@@ -43,7 +43,8 @@ type Report struct {
 	Flows []FlowReport
 }
 
-// FlowReport is one flow of a Report.
+// FlowReport is one flow of a Report. For transactions whose cost is mostly that of a follow-up, it
+// has the digest and the text of the follow-up.
 type FlowReport struct {
 	Flow
 	Text                    string
@@ -63,16 +64,22 @@ func (c *Controller) Report(now time.Time) Report {
 	r := Report{Shed: c.shed, Queued: c.queued, Waiting: c.waiting, RecentlyShed: total.count, LastShed: total.last}
 	for _, f := range c.flows {
 		shed := f.recent.at(now)
-		if f.isIdle() && shed.count == 0 {
+		// A follow-up is reported in the flow of its transaction.
+		if f.IsFollowUp || f.isIdle() && shed.count == 0 {
 			continue
+		}
+		name, text := f.Flow, f.text
+		if cmp.Or(shed.last, now).Sub(f.culprit.at) < lossMemory || f.heldUp > 0 {
+			name.Digest, text = f.culprit.digest, f.culprit.text
 		}
 		size := f.size
 		if f.isShared {
 			size = min(size, c.shared.size)
 		}
 		r.Flows = append(r.Flows, FlowReport{
-			Flow: f.Flow, Text: f.text, Running: f.running, Waiting: len(f.queue), Limit: size,
-			Shed: shed.count, LastShed: shed.last, Cost: f.currentCost(now), mostlyWaits: f.mostlyWaits(),
+			Flow: name, Text: text, Running: max(0, f.running-f.heldUp), Waiting: len(f.queue) + f.heldUp,
+			Limit: size, Shed: shed.count, LastShed: shed.last, Cost: f.currentCost(now),
+			mostlyWaits: f.mostlyWaits() && f.heldUp == 0,
 		})
 	}
 	slices.SortFunc(r.Flows, func(a, b FlowReport) int {

@@ -141,6 +141,12 @@ func (c *Controller) Observe(sample Sample, now time.Time) {
 			f.cut(f.running/2, now)
 			continue
 		}
+		// Transactions that wait with a follow-up look idle, which must not raise their limit.
+		if f.isBackedUp() {
+			f.backedUpAt = now
+			f.cut(f.heldUp-maxHeldUp, now)
+			continue
+		}
 		s.adjust(&f.limit, u, heaviest, now)
 	}
 	s.adjust(&c.shared, shared, heaviest, now)

@@ -34,23 +34,33 @@ type verdict struct {
 // awaitAdmission gives the claim a ticket, or fails with ErrShed, ErrClosed or the error of ctx.
 // The caller must hold p.mu, which is released during the wait.
 func (p *Pool) awaitAdmission(ctx context.Context, c *claim, now time.Time) error {
+	// The wait for a connection that may follow must not double the client's wait.
+	if c.BriefWait == 0 {
+		c.since = now
+		p.waits.Add(1)
+	}
+	var err error
+	c.ticket, err = p.awaitTicket(ctx, c.Holder, c.Holder.Statement, p.cfg.Wait)
+	return err
+}
+
+// awaitTicket queues s for at most the given time, with the errors and the locking of
+// awaitAdmission. The caller must release the ticket even after an error.
+func (p *Pool) awaitTicket(
+	ctx context.Context, h *Holder, s *overload.Statement, limit time.Duration,
+) (overload.Ticket, error) {
 	decided := make(chan verdict, 1)
-	w := p.admission.Enqueue(c.Holder.Statement, now, func(t overload.Ticket, isAdmitted bool) {
+	w := p.admission.Enqueue(s, time.Now(), func(t overload.Ticket, isAdmitted bool) {
 		decided <- verdict{t, isAdmitted}
 	})
 	if !p.isRegulating {
 		p.isRegulating = true
 		go p.regulate()
 	}
-	// The wait for a connection that may follow must not double the client's wait.
-	if c.BriefWait == 0 {
-		c.since = now
-		p.waits.Add(1)
-	}
 
 	p.mu.Unlock()
-	c.Holder.addWaits(1)
-	timeout := time.NewTimer(p.cfg.Wait)
+	h.addWaits(1)
+	timeout := time.NewTimer(limit)
 	var v verdict
 	var isDecided bool
 	var err error
@@ -64,21 +74,20 @@ func (p *Pool) awaitAdmission(ctx context.Context, c *claim, now time.Time) erro
 		err = ctx.Err()
 	}
 	timeout.Stop()
-	c.Holder.addWaits(-1)
+	h.addWaits(-1)
 	p.mu.Lock()
 
 	if !isDecided {
 		if err != nil && p.admission.Abandon(w, time.Now()) {
-			return err
+			return overload.Ticket{}, err
 		}
 		p.admission.Expire(w, time.Now())
 		v = <-decided
 	}
-	c.ticket = v.ticket
 	if !v.isAdmitted {
-		return ErrShed
+		err = ErrShed
 	}
-	return err
+	return v.ticket, err
 }
 
 // returnTicket releases the ticket of a claim that has not got a connection.
@@ -131,13 +140,14 @@ func (p *Pool) sampleWorkload() {
 		PoolIsFull: len(sessions.queue) > 0 && (sessions.logins == 0 || sessions.refusals > 0),
 	}
 	for c := range p.all {
-		ticket := c.owner.currentTicket()
 		isExecuting := workload.Executing[c.ConnectionID()]
 		// The server cannot have listed a connection that logged in after the sample.
 		isTooNew := !isExecuting && c.openedAt.After(began)
-		if ticket != (overload.Ticket{}) && !isTooNew {
-			sample.Connections = append(sample.Connections,
-				overload.Connection{Ticket: ticket, IsExecuting: isExecuting})
+		for _, ticket := range [...]overload.Ticket{c.owner.currentTicket(), c.followUp.ticket} {
+			if ticket != (overload.Ticket{}) && !isTooNew {
+				sample.Connections = append(sample.Connections,
+					overload.Connection{Ticket: ticket, IsExecuting: isExecuting})
+			}
 		}
 	}
 	p.admission.Observe(sample, time.Now())

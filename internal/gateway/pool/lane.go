@@ -43,6 +43,8 @@ type Holder struct {
 	Statement *overload.Statement
 
 	conns, waits atomic.Int32
+	// hasExpensiveFollowUp is about the open transaction, and wasLight about the previous one.
+	hasExpensiveFollowUp, wasLight atomic.Bool
 }
 
 // IsQueued reports whether the session is waiting for admission or for a connection. It is safe for
@@ -121,6 +123,8 @@ type lane struct {
 	queue  []*waiter
 	shares map[string]*share
 	grants uint64
+	// rowLockers counts the connections whose follow-up locks one row by its key.
+	rowLockers int
 
 	refusals   int       // logins in a row that found the server full
 	retryAt    time.Time // no login starts before this time
@@ -198,7 +202,7 @@ func (l *lane) admits(c *claim) bool {
 	default:
 		limit -= reserve
 	}
-	return l.inUse() < limit
+	return l.inUse()-l.uncounted() < limit
 }
 
 // lowestPriority returns the priority below which no login of the lane is made.

@@ -238,6 +238,7 @@ type Conn struct {
 	share    *share  // set while a user has the connection
 	holder   *Holder // likewise, if the request had one
 	owner    owner
+	followUp followUp
 	openedAt time.Time
 	idleAt   time.Time
 	handles  handles
@@ -529,9 +530,12 @@ func (c *Conn) detach(now time.Time) {
 		c.share = nil
 	}
 	if c.holder != nil {
-		c.holder.conns.Add(-1)
-		c.holder = nil
+		if c.followUp.isActive {
+			c.endFollowUp(now)
+		}
 		ticket, since := c.owner.swap(0, time.Time{}, overload.Ticket{})
+		c.holder.noteRelease(ticket)
+		c.holder = nil
 		if c.KillPending {
 			c.pool.admission.NoteKilled(ticket, now)
 		}

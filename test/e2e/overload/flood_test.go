@@ -88,6 +88,10 @@ func floodCases() []floodCase {
 			name: "late-in-transactions", statement: scan + " AND id <> -1", answer: floodRows,
 			begin: []string{"BEGIN", "SELECT id FROM item WHERE tenant = $left AND id = $client"},
 		},
+		{
+			name: "late-on-another-shard", statement: scan + " AND id > -1", answer: floodRows,
+			begin: []string{"BEGIN", "SELECT id, n FROM item WHERE tenant = $right AND id = $client"},
+		},
 	}
 }
 
@@ -99,6 +103,7 @@ func TestFlood(t *testing.T) {
 		t.Run(flavor, func(t *testing.T) {
 			fx := startFloodFixture(t, flavor)
 			fx.run("sleepers", floodFixture.testSleepers)
+			fx.run("idle-transactions", floodFixture.testIdleTransactions)
 			for _, c := range floodCases() {
 				fx.run(c.name, func(fx floodFixture) { fx.testFlood(c) })
 			}
@@ -132,11 +137,19 @@ func (fx floodFixture) testFlood(c floodCase) {
 		load = fx.load(fx.inTransaction(c, expensive))
 	}
 	finishTransactions := fx.openTransactions(expensive)
-	byKey := fx.load(fx.statements(
+	cheap := []string{
 		"SELECT n FROM account WHERE tenant = $left AND id = $client",
 		"SELECT n FROM account WHERE tenant = $right AND id = $client",
 		"UPDATE account SET n = n + 1 WHERE tenant = $left AND id = $client",
-	)).Start(t.Context(), 4, 20*time.Millisecond)
+	}
+	// An application's cheap transactions begin just as its expensive ones do.
+	if c.holdsConnection() {
+		cheap = slices.Concat(c.begin, cheap, []string{"COMMIT"})
+	}
+	byKey := fx.load(fx.statements(cheap...)).Start(t.Context(), 4, 20*time.Millisecond)
+	if c.holdsConnection() {
+		fx.awaitAttempts(byKey, 40)
+	}
 	flooders := load.Start(t.Context(), floodClients, 0)
 
 	// The flood must get some service too: refusing all of it would pass every other check.
@@ -144,7 +157,7 @@ func (fx floodFixture) testFlood(c floodCase) {
 		floodBefore, keysBefore := flooders.Counts(), byKey.Counts()
 		fx.await(func() error {
 			now, keys := flooders.Counts(), byKey.Counts()
-			isShedding := now.Shed >= floodBefore.Shed+50 || c.holdsConnection()
+			isShedding := now.Shed >= floodBefore.Shed+50
 			isServing := now.Served >= floodBefore.Served+20 && keys.Served >= keysBefore.Served+12
 			hasFailed := now.Failed+keys.Errors() > 0 // reported below
 			if hasFailed || isShedding && isServing {
@@ -245,6 +258,37 @@ func (fx floodFixture) testSleepers() {
 		fx.t.Errorf("sleeping statements have failed: %s", counts)
 	}
 	fx.t.Logf("the slowest took %s", clients.Slowest())
+}
+
+// testIdleTransactions has clients that never commit, and begin to scan once all have a connection.
+// None may be shed, and the server must get only a few scans at a time.
+func (fx floodFixture) testIdleTransactions() {
+	ctx := fx.t.Context()
+	conns := make([]*client.Conn, 100)
+	for i := range conns {
+		conns[i] = fx.dial()
+		fx.must(fx.statements("SET autocommit = 0", "SELECT 1 FROM item WHERE tenant = $left")(ctx, conns[i], i))
+	}
+	// Each scan reports when the server began and ended it.
+	scan := fx.expand("SELECT NOW(6), MAX(SYSDATE(6)) FROM item WHERE tenant = $left AND $slowRows", 0)
+	times := make([][]string, len(conns))
+	fx.must(fanout.All(len(conns), conns, func(i int, conn *client.Conn) error {
+		return conn.EachRow(ctx, scan, func(row []string) { times[i] = slices.Clone(row) })
+	}))
+	peak := 0
+	for _, scan := range times {
+		running := 0
+		for _, other := range times {
+			if other[0] <= scan[1] && scan[1] <= other[1] {
+				running++
+			}
+		}
+		peak = max(peak, running)
+	}
+	fx.t.Logf("up to %d scans ran at once", peak)
+	if allowed := max(48, 12*runtime.NumCPU()); peak > allowed {
+		fx.t.Errorf("%d of %d scans ran at once, want at most %d", peak, len(conns), allowed)
+	}
 }
 
 // testLockWaiters lets each client wait for a row of its own. All must reach the server.

@@ -1,0 +1,74 @@
+package overload
+
+import "time"
+
+// A follow-up is a statement of a session that already has a connection. The connection's ticket
+// belongs to the transaction's first statement, which says little about the later ones, so a
+// follow-up takes a second ticket in a flow of its own. It is never shed. When follow-ups have to
+// wait, the controller instead holds back the new transactions that would add to them.
+
+// maxHeldUp is the number of a flow's transactions with a waiting follow-up from which the flow
+// starts no more.
+const maxHeldUp = 4
+
+// culprit is the follow-up that has lately made a flow's transactions expensive.
+type culprit struct {
+	digest uint64
+	text   string
+	at     time.Time
+}
+
+// AsFollowUp returns the flow that f's statements have as follow-ups.
+func (f Flow) AsFollowUp() Flow {
+	return Flow{User: f.User, Database: f.Database, Digest: f.Digest, Batch: f.Batch, IsFollowUp: true}
+}
+
+// IsExpensive reports whether the statements of the ticket's flow are worth limiting.
+func (t Ticket) IsExpensive() bool { return t.flow != nil && t.flow.isExpensive() }
+
+func (f *flow) isExpensive() bool {
+	isTrivial := f.isQuick && (f.isLight() || f.cost < lightCost)
+	return !isTrivial && !f.isByKey
+}
+
+// HoldUp records that the transaction with the ticket waits with a follow-up, for this server or
+// for another. Resume must follow.
+func (c *Controller) HoldUp(transaction Ticket, followUp *Statement, now time.Time) {
+	if f := transaction.flow; f != nil {
+		f.heldUp++
+		f.culprit = culprit{followUp.Digest, followUp.Text, now}
+	}
+}
+
+// Resume undoes HoldUp.
+func (c *Controller) Resume(transaction Ticket, now time.Time) {
+	if f := transaction.flow; f != nil {
+		f.heldUp--
+		c.dispatch(now)
+	}
+}
+
+// ReleaseFollowUp is Release for the ticket of a follow-up. transaction is that of its connection.
+func (c *Controller) ReleaseFollowUp(t, transaction Ticket, held time.Duration, now time.Time) {
+	c.Release(t, held, now)
+	f := transaction.flow
+	isMostOfTheCost := f != nil && t.IsExpensive() && 2*held > f.cost
+	if isMostOfTheCost {
+		f.culprit = culprit{t.flow.Digest, t.flow.text, now}
+	}
+}
+
+func (f *flow) isBackedUp() bool { return f.heldUp >= maxHeldUp }
+
+// mayShed reports whether a long wait of f's statements should end in shedding.
+func (c *Controller) mayShed(f *flow, now time.Time) bool {
+	return !f.IsFollowUp && c.isOverloadedFor(f, now)
+}
+
+// isOverloadedFor is like isOverloaded, but also considers the servers for which the follow-ups of
+// f's transactions wait.
+func (c *Controller) isOverloadedFor(f *flow, now time.Time) bool {
+	wasHeldUpLately := now.Sub(f.backedUpAt) < sampleLifetime
+	floodsOthers := wasHeldUpLately && f.running+len(f.queue) > c.server.tolerable()
+	return floodsOthers || c.isOverloaded(now)
+}
