@@ -187,7 +187,7 @@ func (a *app) shardSet() *cobra.Command {
 	return cmd
 }
 
-const discardUndoHelp = "remove an old shard although it is still needed to undo mistakes from before the cutover"
+const discardUndoHelp = "give up undoing the mistakes from before the cutover that need the old shards"
 
 func (a *app) shardDelete() *cobra.Command {
 	var recursive, force, discard bool

@@ -370,7 +370,7 @@ func cancelFlags(cmd *cobra.Command) func() *reshardv1.CancelArgs {
 	force := f.Bool("force-unreachable", false, forceUnreachableHelp)
 	rules := f.Bool("keep-routing-rules", false, "keep the rules that route moved tables to the source database")
 	limitFlags(cmd, []string{reshard.Kind, imports.Kind, movetables.Kind, materialize.Kind}, "force-unreachable")
-	limitFlags(cmd, append(switchingMovements(), materialize.Kind), "keep-data")
+	limitFlags(cmd, copyingKinds(), "keep-data")
 	limitFlags(cmd, []string{reshard.Kind, movetables.Kind}, "keep-routing-rules")
 	return func() *reshardv1.CancelArgs {
 		return &reshardv1.CancelArgs{
@@ -400,8 +400,9 @@ func (a *app) cancelVerb() verb {
 			res, err = call(ctx, a, a.control().Reshards.CancelReshard,
 				&controlv1.CancelReshardRequest{Id: &w.id, Args: args(), DryRun: &opts.dryRun, By: new(currentUser())})
 		case w.isMigration():
-			res, err = call(ctx, a, a.control().Migrations.CancelMigration,
-				&controlv1.CancelMigrationRequest{Id: &w.id, DryRun: &opts.dryRun, By: new(currentUser())})
+			res, err = call(ctx, a, a.control().Migrations.CancelMigration, &controlv1.CancelMigrationRequest{
+				Id: &w.id, KeepData: args().KeepData, DryRun: &opts.dryRun, By: new(currentUser()),
+			})
 		default:
 			res, err = call(ctx, a, a.control().Workflows.CancelWorkflow,
 				&controlv1.CancelWorkflowRequest{Id: &w.id, By: new(currentUser())})

@@ -394,12 +394,8 @@ func (s ReshardService) CancelReshard(
 	if err != nil {
 		return nil, err
 	}
-	before := w.GetCancelling().GetArgs()
-	if w.GetOperation().GetCancels() {
-		before = w.GetOperation().GetArgs()
-	}
-	args := new(reshardv1.CancelArgs)
-	if err := mergeArgs(args, before, m.GetArgs()); err != nil {
+	args, err := movement.MergeCancelArgs(w, m.GetArgs())
+	if err != nil {
 		return nil, err
 	}
 	if m.GetDryRun() {

@@ -37,11 +37,11 @@ func (s *Server) undoLosses(
 		if err != nil {
 			return nil, err
 		}
-		stranded, err := s.trash().Stranded(ctx, k.Name, shards)
+		stranded, unread, err := s.trash().Stranded(ctx, k.Name, shards, false)
 		if err != nil {
 			return nil, err
 		}
-		for _, warning := range stranded {
+		for _, warning := range append(stranded, unread...) {
 			notes = append(notes, &specv1.Note{
 				Kind: specv1.NoteKind_NOTE_KIND_SCHEDULED.Enum(), Scope: &k.Name, Message: &warning,
 			})

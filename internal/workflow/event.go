@@ -8,14 +8,14 @@ import (
 	"strings"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/anypb"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
 	"github.com/pelorusdb/pelorus/internal/api/errorv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/base/fact"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-
-	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/anypb"
-	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
 // ErrSuperseded rejects a stale event from an owner: another node has taken over, or an operator
@@ -352,7 +352,9 @@ func (e Cancel) apply(m *machine) error {
 				step, why), cancelHint(m.op))
 		}
 		m.w.Cancelling = &workflowv1.Cancelling{
-			By: proto.String(clip(e.By, maxName)), At: timestamppb.New(m.now), Args: e.Args,
+			By: proto.String(clip(e.By, maxName)), At: timestamppb.New(m.now),
+			// A request without arguments must not drop the data that an earlier one keeps.
+			Args: cmp.Or(e.Args, m.w.GetCancelling().GetArgs()),
 		}
 	}
 	if state == workflowv1.State_STATE_PAUSED || state == workflowv1.State_STATE_WAITING {

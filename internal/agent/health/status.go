@@ -53,6 +53,7 @@ type Reader struct {
 	heartbeats      uint64
 	lastHeartbeatAt time.Time
 	idle            idleTracker
+	failure         failureTracker
 	// adminCounts holds the values of adminCounters at the last read.
 	adminCounts string
 	// ddlCounts is the result of DDLCounters.
@@ -223,6 +224,7 @@ func (r *Reader) replication(ctx context.Context, g *statusBuilder, st flavor.St
 	if p.Received == nil {
 		g.out.Unknowns["replication.received"] = "the server has received nothing since it started"
 	}
+	r.failure.apply(p, time.Now())
 	g.out.Replication = p
 	g.lag().SecondsBehind = rs.SecondsBehind
 	if rs.SecondsBehind == nil {

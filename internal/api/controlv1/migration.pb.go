@@ -1103,10 +1103,12 @@ func (x *CompleteMigrationResponse) GetSteps() []*Step {
 }
 
 type CancelMigrationRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            *string                `protobuf:"bytes,1,opt,name=id" json:"id,omitempty"`
-	By            *string                `protobuf:"bytes,2,opt,name=by" json:"by,omitempty"`
-	DryRun        *bool                  `protobuf:"varint,3,opt,name=dry_run,json=dryRun" json:"dry_run,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Id     *string                `protobuf:"bytes,1,opt,name=id" json:"id,omitempty"`
+	By     *string                `protobuf:"bytes,2,opt,name=by" json:"by,omitempty"`
+	DryRun *bool                  `protobuf:"varint,3,opt,name=dry_run,json=dryRun" json:"dry_run,omitempty"`
+	// keep_data leaves the copied rows on the servers. If it is absent, an earlier request decides.
+	KeepData      *bool `protobuf:"varint,4,opt,name=keep_data,json=keepData" json:"keep_data,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1158,6 +1160,13 @@ func (x *CancelMigrationRequest) GetBy() string {
 func (x *CancelMigrationRequest) GetDryRun() bool {
 	if x != nil && x.DryRun != nil {
 		return *x.DryRun
+	}
+	return false
+}
+
+func (x *CancelMigrationRequest) GetKeepData() bool {
+	if x != nil && x.KeepData != nil {
+		return *x.KeepData
 	}
 	return false
 }
@@ -1293,11 +1302,12 @@ const file_pelorus_control_v1_migration_proto_rawDesc = "" +
 	"\adry_run\x18\x03 \x01(\bR\x06dryRun\"\x86\x01\n" +
 	"\x19CompleteMigrationResponse\x129\n" +
 	"\bworkflow\x18\x01 \x01(\v2\x1d.pelorus.workflow.v1.WorkflowR\bworkflow\x12.\n" +
-	"\x05steps\x18\x02 \x03(\v2\x18.pelorus.control.v1.StepR\x05steps\"Q\n" +
+	"\x05steps\x18\x02 \x03(\v2\x18.pelorus.control.v1.StepR\x05steps\"n\n" +
 	"\x16CancelMigrationRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x0e\n" +
 	"\x02by\x18\x02 \x01(\tR\x02by\x12\x17\n" +
-	"\adry_run\x18\x03 \x01(\bR\x06dryRun\"\x84\x01\n" +
+	"\adry_run\x18\x03 \x01(\bR\x06dryRun\x12\x1b\n" +
+	"\tkeep_data\x18\x04 \x01(\bR\bkeepData\"\x84\x01\n" +
 	"\x17CancelMigrationResponse\x129\n" +
 	"\bworkflow\x18\x01 \x01(\v2\x1d.pelorus.workflow.v1.WorkflowR\bworkflow\x12.\n" +
 	"\x05steps\x18\x02 \x03(\v2\x18.pelorus.control.v1.StepR\x05steps2\xd8\a\n" +

@@ -514,6 +514,16 @@ func (c *Cutover) Unblock(ctx context.Context) error {
 
 // Remove deletes the change's streams, triggers and helper tables. The caller must hold the lock.
 func (c *Cutover) Remove(ctx context.Context) error {
+	if err := c.detach(ctx); err != nil {
+		return err
+	}
+	tables := []string{c.helper(oldSide), c.helper(newSide)}
+	return c.execLocking(ctx, "DROP TABLE IF EXISTS "+c.qualified(tables[0])+", "+c.qualified(tables[1]), false,
+		tables...)
+}
+
+// detach removes all of the change but the helper tables of its two definitions.
+func (c *Cutover) detach(ctx context.Context) error {
 	// Deleting the streams first fences them, so that none writes to the tables that are dropped.
 	// Unblock still needs the dependents.
 	if err := c.Conn.ExecAll(ctx, "SET TRANSACTION ISOLATION LEVEL READ COMMITTED",
@@ -528,12 +538,7 @@ func (c *Cutover) Remove(ctx context.Context) error {
 	if err := c.dropReplaceTriggers(ctx); err != nil {
 		return err
 	}
-	if err := c.dropStagingTables(ctx, c.Conn, ""); err != nil {
-		return err
-	}
-	tables := []string{c.helper(oldSide), c.helper(newSide)}
-	return c.execLocking(ctx, "DROP TABLE IF EXISTS "+c.qualified(tables[0])+", "+c.qualified(tables[1]), false,
-		tables...)
+	return c.dropStagingTables(ctx, c.Conn, "")
 }
 
 // Trace is evidence on a server that a schema change has existed.

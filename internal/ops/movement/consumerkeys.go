@@ -15,7 +15,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/changes/marker"
 	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/ddlnote"
-	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -23,7 +22,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
-	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/reserved"
@@ -35,22 +33,34 @@ import (
 // on another can therefore be on both for a while, and a replica of the merged binlog would stop.
 // This file gives consumers plain indexes in place of such keys while streams fill the tables.
 
-// primaryStandIn is the name of the plain index that replaces a primary key.
-const primaryStandIn = reserved.HelperTablePrefix + "primary"
+// primaryStandIn returns the name of the plain index that replaces a table's primary key.
+func primaryStandIn(d *ddl.Definition) string {
+	name := reserved.HelperTablePrefix + "primary"
+	// A table can still have the index that an earlier cancel has left.
+	hasName := func(key *parse.IndexDef) bool { return strings.EqualFold(key.Name.Name, name) }
+	for slices.ContainsFunc(parse.ElementsOf[*parse.IndexDef](d.Elements), hasName) {
+		name += "_"
+	}
+	return name
+}
 
-// keysSQL returns the statements that take away and bring back those unique keys of a table whose
-// values can be on several shards. Both are "" if it has none. The plain indexes have the names of
-// the keys, so that DDL from the source can still drop or rename them.
-func keysSQL(d *ddl.Definition, sharding []string, mariaDB bool) (relax, restore string) {
+// spanningKeys returns those unique keys of a table whose values can be on several shards.
+func spanningKeys(d *ddl.Definition, sharding []string) []*parse.IndexDef {
+	return slices.DeleteFunc(parse.ElementsOf[*parse.IndexDef](d.Elements), func(key *parse.IndexDef) bool {
+		return !key.Unique() || decidesShard(d, key, sharding) || isNeededByServer(d, key)
+	})
+}
+
+// keysSQL returns the statements that take away and bring back some unique keys of a table. Both
+// are "" if there are none. The plain indexes have the names of the keys, so that DDL from the
+// source can still drop or rename them.
+func keysSQL(d *ddl.Definition, keys []*parse.IndexDef, mariaDB bool) (relax, restore string) {
 	var relaxing, restoring []string
-	for _, key := range parse.ElementsOf[*parse.IndexDef](d.Elements) {
-		if !key.Unique() || decidesShard(d, key, sharding) || isNeededByServer(d, key) {
-			continue
-		}
+	for _, key := range keys {
 		name := value.Ident(key.Name.Name)
 		drop := "DROP KEY " + name
 		if key.Kind == "PRIMARY" {
-			name = value.Ident(primaryStandIn)
+			name = value.Ident(primaryStandIn(d))
 			drop = "DROP PRIMARY KEY"
 		}
 		parts := d.Text[key.PartsSpan.Start:key.PartsSpan.End]
@@ -128,7 +138,8 @@ func (j *Job) LogNote(ctx context.Context, ends []*reshardv1.MovementEnd, table 
 
 // filledTables are the sharded tables of one database that streams fill.
 type filledTables struct {
-	ends []*reshardv1.MovementEnd
+	ends  []*reshardv1.MovementEnd
+	moved []*reshardv1.MovedTable
 	// relax and restore have the results of keysSQL by table name.
 	relax, restore map[string]string
 }
@@ -150,9 +161,11 @@ func (j *Job) forFilledTables(ctx context.Context, m *reshardv1.Movement, f func
 		if len(part.GetTargets()) < 2 {
 			continue
 		}
-		tables := filledTables{ends: part.GetTargets(), relax: map[string]string{}, restore: map[string]string{}}
+		tables := filledTables{
+			ends: part.GetTargets(), moved: part.GetTables(), relax: map[string]string{}, restore: map[string]string{},
+		}
 		err := j.OnPrimary(ctx, tables.ends[0], func(_ *shards.Primary, conn *client.Conn) error {
-			return tables.read(ctx, conn, part.GetTables())
+			return tables.read(ctx, conn, tables.moved...)
 		})
 		if err == nil && len(tables.relax) > 0 {
 			err = f(tables)
@@ -164,27 +177,31 @@ func (j *Job) forFilledTables(ctx context.Context, m *reshardv1.Movement, f func
 	return nil
 }
 
-func (t filledTables) read(ctx context.Context, conn *client.Conn, moved []*reshardv1.MovedTable) error {
+func (t filledTables) read(ctx context.Context, conn *client.Conn, moved ...*reshardv1.MovedTable) error {
 	for _, spec := range moved {
 		name, sharding := spec.GetName(), spec.GetOnTargets().GetColumns()
 		if len(sharding) == 0 {
 			continue
 		}
 		shards.ReportProgress(ctx)
-		text, err := tabledef.ReadDefinition(ctx, conn, t.ends[0].GetDatabase(), name)
+		d, err := readParsed(ctx, conn, t.ends[0].GetDatabase(), name)
 		if errno.IsMissingTable(err) { // the adapter has yet to create it, or has dropped it
 			continue
 		}
 		if err != nil {
 			return err
 		}
-		d, err := ddl.ParseDefinition(text)
-		if err != nil {
-			return err
-		}
-		t.relax[name], t.restore[name] = keysSQL(d, sharding, conn.IsMariaDB())
+		t.relax[name], t.restore[name] = keysSQL(d, spanningKeys(d, sharding), conn.IsMariaDB())
 	}
 	return nil
+}
+
+func readParsed(ctx context.Context, conn *client.Conn, database, table string) (*ddl.Definition, error) {
+	text, err := tabledef.ReadDefinition(ctx, conn, database, table)
+	if err != nil {
+		return nil, err
+	}
+	return ddl.ParseDefinition(text)
 }
 
 // relaxKeys must precede the first row that a stream of m writes into a table. It can be repeated.
@@ -213,122 +230,5 @@ func (j *Job) restoreKeysAfterSwitch(ctx context.Context, m *reshardv1.Movement)
 	return j.forFilledTables(ctx, before, func(t filledTables) error {
 		id := j.NoteID("switched", m.GetGeneration(), t.ends[0].GetDatabase())
 		return j.LogNote(ctx, t.ends, "", ddlnote.Note{ID: id, Keys: &ddlnote.Keys{SQL: t.restore}})
-	})
-}
-
-// keptKeysError returns the error of a step that cannot give consumers the keys of what, which
-// names kept tables. It returns nil if the step must go on without them.
-func keptKeysError(what string, cause error, isCancel, force bool) error {
-	_, isUnreachable := errors.AsType[*unreachableError](cause)
-	isTooLarge := errcode.Has(cause, errcode.Unsupported)
-	isAboutRows := errcode.Has(cause, errcode.CrossShardDuplicate) || isTooLarge
-	switch {
-	// A cancel can neither be refused nor delete kept rows, and no replica can have both those rows
-	// and a key that they violate.
-	case isCancel && isAboutRows, isTooLarge && force:
-		return nil
-	case force && (isCancel || isUnreachable), errcode.Has(cause, errcode.RecordMissing):
-		return nil
-	case isTooLarge:
-		return run.Permanent(errcode.New(errcode.RefusedByState, describeLostKeys(what, cause)+
-			"; do not keep the tables, or add --force-unreachable and reload the replicas from a dump"))
-	case isAboutRows: // the rollback starts the streams again, which resolves duplicates
-		return run.Permanent(errcode.New(errcode.RefusedByState, describeLostKeys(what, cause)+
-			"; repeat the command when the streams have caught up, or do not keep the tables"))
-	case isCancel:
-		return fmt.Errorf("give replicas of the merged binlog the unique keys of %s: %w; the step will be retried, "+
-			"or repeat the command with --force-unreachable to leave them without", what, cause)
-	}
-	return cause
-}
-
-// describeLostKeys omits the value of a duplicate, since its result is stored in the workflow.
-func describeLostKeys(what string, cause error) string {
-	text := cause.Error()
-	if errcode.Has(cause, errcode.CrossShardDuplicate) {
-		text = "its shards have duplicates"
-	} else if errcode.Has(cause, errcode.Unsupported) {
-		text = "it has too many rows for a search for duplicates"
-	}
-	return "replicas of the merged binlog cannot get the unique keys of " + what + ": " + text
-}
-
-// restoreKeysOfKept gives consumers the keys of the targets' tables, which stay after their streams
-// have stopped. See keptKeysError for failures.
-func (j *Job) restoreKeysOfKept(ctx context.Context, w *run.Work) error {
-	m, revision, err := j.Movement(ctx)
-	if m == nil || err != nil || w.Dry() {
-		return err
-	}
-	force, err := j.Force(w)
-	if err != nil {
-		return err
-	}
-	var stepErr error
-	giveUp := func(what string, cause error) error {
-		if stepErr = keptKeysError(what, cause, j.Completing == nil, force); stepErr == nil {
-			w.Warn(describeLostKeys(what, cause) + "; unless you drop the data, reload them from a dump")
-		}
-		return stepErr
-	}
-	ctx = shards.WithProgress(ctx, w.Progress)
-	err = j.forFilledTables(ctx, m, func(t filledTables) error {
-		for name, sql := range t.restore {
-			if sql == "" {
-				continue
-			}
-			// Each target has stopped at its own position, perhaps with a value on two shards.
-			err := j.checkUnique(ctx, t.ends, name)
-			if ctx.Err() != nil {
-				return context.Cause(ctx)
-			}
-			if err == nil {
-				continue
-			}
-			if err := giveUp("table "+name, err); err != nil {
-				return err
-			}
-			// The log must still forget the table, since a later dump has its keys.
-			t.restore[name] = ""
-		}
-		// Stopping the streams has changed the revision, so a second operation has another.
-		id := j.NoteID("kept", revision, t.ends[0].GetDatabase())
-		return j.LogNote(ctx, t.ends, "", ddlnote.Note{ID: id, Keys: &ddlnote.Keys{SQL: t.restore}})
-	})
-	if err != nil && ctx.Err() == nil && stepErr == nil {
-		return giveUp("the kept tables", err)
-	}
-	return err
-}
-
-// checkUnique is constraint.CheckUnique for a table on some shards.
-func (j *Job) checkUnique(ctx context.Context, ends []*reshardv1.MovementEnd, table string) error {
-	query := func(database, sql string) (map[string][]string, error) {
-		values := make([][]string, len(ends))
-		errs := shards.ForEach(ctx, len(ends), func(at int) error {
-			return j.OnPrimary(ctx, ends[at], func(_ *shards.Primary, conn *client.Conn) error {
-				if err := conn.InitDB(ctx, database); err != nil {
-					return err
-				}
-				// A view that took the table's place would run its code with this account.
-				hold := move.HoldTablesSQL(value.Ident(table))
-				if err := conn.ExecAll(ctx, "BEGIN", hold); err != nil {
-					return err
-				}
-				return conn.EachRow(ctx, sql, func(row []string) { values[at] = append(values[at], row[0]) })
-			})
-		})
-		byShard := map[string][]string{}
-		for at, e := range ends {
-			byShard[e.GetShard()] = values[at]
-		}
-		return byShard, cmp.Or(errs...)
-	}
-	return j.OnPrimary(ctx, ends[0], func(_ *shards.Primary, conn *client.Conn) error {
-		t, err := tabledef.LoadOne(ctx, conn, ends[0].GetDatabase(), table)
-		if err != nil {
-			return err
-		}
-		return constraint.CheckUnique(t.Database, t.Definition, ddl.ModeOf("", conn.ServerVersion()), query)
 	})
 }

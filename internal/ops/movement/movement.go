@@ -72,7 +72,7 @@ type Deps struct {
 	// CheckDeletion, if it is not nil, is the method of trash.Service.
 	CheckDeletion func(ctx context.Context, keyspace string, shards []string, discards bool) ([]string, error)
 	// Stranded, if it is not nil, is the method of trash.Service.
-	Stranded func(ctx context.Context, keyspace string, shards []string) ([]string, error)
+	Stranded func(ctx context.Context, keyspace string, shards []string, isSwitched bool) (_, _ []string, _ error)
 }
 
 // TrafficSwitcher is the part of a workflow that is specific to its kind. Its methods run inside

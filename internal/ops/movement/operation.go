@@ -251,3 +251,20 @@ func (j *Job) switchReadsStep(types []topov1.TabletType, toTargets bool) run.Ste
 		Do:   to(toTargets), Undo: undo,
 	}
 }
+
+// MergeCancelArgs returns the arguments for a cancel of w. A field that update lacks keeps its
+// value from an earlier request, so that repeating the command does not drop the data to keep.
+func MergeCancelArgs(w *workflowv1.Workflow, update *reshardv1.CancelArgs) (*reshardv1.CancelArgs, error) {
+	before := w.GetCancelling().GetArgs()
+	if w.GetOperation().GetCancels() {
+		before = w.GetOperation().GetArgs()
+	}
+	args := new(reshardv1.CancelArgs)
+	if before != nil {
+		if err := before.UnmarshalTo(args); err != nil {
+			return nil, fmt.Errorf("decode the cancel's previous arguments: %w", err)
+		}
+	}
+	proto.Merge(args, update)
+	return args, nil
+}

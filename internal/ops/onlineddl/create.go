@@ -437,6 +437,11 @@ func (j *job) removeWith(ctx context.Context, w *run.Work, first func(context.Co
 	if err != nil && !dropped {
 		return err
 	}
+	if !dropped {
+		if err := j.keepCopies(ctx, w); err != nil {
+			return err
+		}
+	}
 	if err := w.Act(ctx, j.ID, "stop the streams", func(ctx context.Context) error {
 		if err := j.rememberStaging(ctx, w); err != nil {
 			return err

@@ -323,9 +323,9 @@ func (m *mover) records(ctx context.Context) (c shadow.Change, _ *reshardv1.Move
 }
 
 // eachLocked calls fn for all shards concurrently, each with the locks of the change.
-func (m *mover) eachLocked(ctx context.Context, c shadow.Change, fn func(shadow.Group) error) error {
+func (j *job) eachLocked(ctx context.Context, c shadow.Change, fn func(shadow.Group) error) error {
 	return forEach(c.GetShards(), func(_ int, shard string) error {
-		server, _, err := m.lock(ctx, c, shard)
+		server, _, err := j.lock(ctx, c, shard)
 		if err != nil {
 			return onShard(shard, err)
 		}

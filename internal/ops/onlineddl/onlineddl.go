@@ -113,8 +113,9 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, args *anypb.Any) (r
 		Job: &movement.Job{Deps: k.Deps.Deps, ID: w.GetId(), HidesDDL: true}, deps: k.Deps, spec: new(migrationv1.Spec),
 		args: new(migrationv1.CutoverArgs),
 	}
+	j.CreatedAt = w.GetCreatedAt().AsTime()
 	err := w.GetSpec().UnmarshalTo(j.spec)
-	if err == nil && args != nil {
+	if err == nil && args != nil && name != run.CancelOperation {
 		err = args.UnmarshalTo(j.args)
 	}
 	if err != nil {

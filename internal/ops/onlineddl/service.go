@@ -21,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	apirequest "github.com/pelorusdb/pelorus/internal/api/request"
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
@@ -442,11 +443,16 @@ func (s *Service) CancelMigration(
 	ctx context.Context, req *connect.Request[controlv1.CancelMigrationRequest],
 ) (*connect.Response[controlv1.CancelMigrationResponse], error) {
 	id := req.Msg.GetId()
-	if _, err := s.get(ctx, id); err != nil {
+	w, err := s.get(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	args, err := movement.MergeCancelArgs(w, &reshardv1.CancelArgs{KeepData: req.Msg.KeepData})
+	if err != nil {
 		return nil, err
 	}
 	if req.Msg.GetDryRun() {
-		steps, err := s.Workflows.DryCancel(ctx, id, nil)
+		steps, err := s.Workflows.DryCancel(ctx, id, args)
 		return respond(&controlv1.CancelMigrationResponse{Steps: s.Steps(steps)}, err)
 	}
 	settle, cancel := s.Topo.WithTimeout(ctx, settleTimeout, 20)
@@ -463,7 +469,7 @@ func (s *Service) CancelMigration(
 		_, _, past := workflow.PastPointOfNoReturn(w)
 		return !past || w.GetState() == workflowv1.State_STATE_IDLE
 	})
-	w, err := s.Workflows.Cancel(ctx, id, nil, req.Msg.GetBy())
+	w, err = s.Workflows.Cancel(ctx, id, args, req.Msg.GetBy())
 	return respond(&controlv1.CancelMigrationResponse{Workflow: w}, err)
 }
 

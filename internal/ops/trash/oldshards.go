@@ -3,6 +3,7 @@ package trash
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -85,34 +86,56 @@ func (s Service) CheckDeletion(
 	return warnings, err
 }
 
-// Stranded returns a warning for each entry that cannot be restored once a reshard has replaced
-// some serving shards of a keyspace, and for each of those whose trash cannot be read.
-func (s Service) Stranded(ctx context.Context, keyspace string, names []string) (warnings []string, _ error) {
+// Stranded returns a warning for each entry that cannot be restored while a reshard has replaced
+// some shards of a keyspace. Of those shards, it looks at the ones that serve or, if isSwitched, at
+// the others. unread has a warning if the trash of any shard could not be read.
+func (s Service) Stranded(
+	ctx context.Context, keyspace string, names []string, isSwitched bool,
+) (warnings, unread []string, _ error) {
 	views, err := s.Topo.ReadShards(ctx, keyspace)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	var serving []*shard
-	for _, name := range names {
-		if view := views[name]; view != nil && view.Shard.GetServing() {
-			serving = append(serving, &shard{Shard: view.Shard, primary: view.Tablets[view.Shard.GetPrimary()]})
+	var replaced, others []*shard
+	for _, name := range slices.Sorted(maps.Keys(views)) {
+		view := views[name]
+		sh := &shard{Shard: view.Shard, primary: view.Tablets[view.Shard.GetPrimary()]}
+		if slices.Contains(names, name) && sh.GetServing() != isSwitched {
+			replaced = append(replaced, sh)
+		} else {
+			others = append(others, sh)
 		}
 	}
-	if err := s.readRecords(ctx, serving, ""); err != nil {
-		return nil, err
+	if err := s.readRecords(ctx, replaced, ""); err != nil {
+		return nil, nil, err
 	}
-	found := make([][]string, len(serving))
-	_ = fanout.All(fanout.Shards, serving, func(i int, sh *shard) error { // each keeps its error
+	// A restore copies a whole entry, so its rows on the shards that stay count too.
+	entries, hasPart := join(replaced), map[string]bool{}
+	for _, e := range entries {
+		for _, p := range e {
+			for _, name := range p.first().GetShards() {
+				hasPart[name] = true
+			}
+		}
+	}
+	others = slices.DeleteFunc(others, func(sh *shard) bool { return !hasPart[sh.GetName()] })
+	if err := s.readRecords(ctx, others, ""); err != nil {
+		return nil, nil, err
+	}
+	all := slices.Concat(replaced, others)
+	found := make([][]string, len(all))
+	fanout.Do(fanout.Shards, all, func(i int, sh *shard) {
+		sh.records = slices.DeleteFunc(sh.records, func(r *tabletv1.TrashRecord) bool {
+			return entries[trash.EntryID(r.GetId())] == nil
+		})
 		if len(sh.records) > 0 {
 			found[i], sh.err = s.strandedOn(ctx, sh)
 		}
-		return nil
 	})
-	warnings = slices.Compact(slices.Sorted(slices.Values(slices.Concat(found...))))
-	if message := unanswered(serving); message != "" {
-		warnings = append(warnings, message)
+	if message := unanswered(all); message != "" {
+		unread = []string{message}
 	}
-	return warnings, nil
+	return slices.Compact(slices.Sorted(slices.Values(slices.Concat(found...)))), unread, nil
 }
 
 func (s Service) strandedOn(ctx context.Context, sh *shard) (warnings []string, _ error) {
@@ -139,7 +162,7 @@ func (s Service) strandedOn(ctx context.Context, sh *shard) (warnings []string, 
 		for _, t := range record.GetTables() {
 			if reason := whyUncopyable(doc, t); reason != "" {
 				warnings = append(warnings, fmt.Sprintf("%s in %s (%s) cannot be undone after the cutover, because "+
-					"%s; restore it first", record.GetKind(), p.database(), p.id(), reason))
+					"%s; restore it while the old shards serve", record.GetKind(), p.database(), p.id(), reason))
 			}
 		}
 	}

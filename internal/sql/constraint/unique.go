@@ -47,19 +47,19 @@ func (r *rowCheck) uniqueKeys(def *catalog.Table) {
 	}
 }
 
-// CheckUnique returns errcode.CrossShardDuplicate if rows of a table on different shards have the
-// same value in one of its unique keys. It scans the table for each key.
-func CheckUnique(database string, def *catalog.Table, mode parse.Mode, query Query) error {
-	r := rowCheck{
-		change: &change{before: Schema{Mode: mode}, query: query}, origin: &ddl.Origin{},
-		table: &vschema.Table{Name: def.Name}, old: def, database: database,
+// KeyDigest returns an expression over a table for 64 hexadecimal digits, which are equal for rows
+// with equal values in an index. It is NULL if a part of the index is.
+func KeyDigest(def *catalog.Table, index catalog.Index) string {
+	r := rowCheck{change: new(change), origin: &ddl.Origin{}, old: def}
+	return digestOf(r.keyParts(def, index))
+}
+
+func digestOf(parts []keyPart) string {
+	var weights []string
+	for _, p := range parts {
+		weights = append(weights, "SHA2("+p.weight+", 256)")
 	}
-	for _, index := range def.Indexes {
-		if parts := r.keyParts(def, index); index.Unique && len(parts) > 0 {
-			r.findDuplicate(index.Name, parts)
-		}
-	}
-	return r.err
+	return "SHA2(CONCAT(" + strings.Join(weights, ", ") + "), 256)"
 }
 
 // keyPart has expressions over the old table for the new value of a part of a key, and for bytes
@@ -145,12 +145,11 @@ func (r *rowCheck) newValue(c *catalog.Column) string {
 }
 
 func (r *rowCheck) findDuplicate(name string, parts []keyPart) {
-	var values, weights []string
+	var values []string
 	for _, p := range parts {
 		values = append(values, "CONVERT("+p.value+" USING utf8mb4)")
-		weights = append(weights, "SHA2("+p.weight+", 256)")
 	}
-	digest := "SHA2(CONCAT(" + strings.Join(weights, ", ") + "), 256)" // NULL if a part is
+	digest := digestOf(parts)
 	counts := r.rows("COUNT(*)", "TRUE", 1)
 	total := 0
 	for _, rows := range counts {

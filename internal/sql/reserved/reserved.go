@@ -26,6 +26,9 @@ const RevertTablePrefix = HelperTablePrefix + "revert_"
 // results.
 const ResultTablePrefix = HelperTablePrefix + "result_"
 
+// KeptTablePrefix starts the names of the shadow tables that the cancel of a migration has kept.
+const KeptTablePrefix = HelperTablePrefix + "kept_"
+
 // IsHelperTable reports whether a table belongs to a workflow and not to the application. Such a
 // table is never moved.
 func IsHelperTable(name string) bool {
@@ -57,7 +60,7 @@ const WriteBlockPrefix = "pelorus_block_"
 // materializations have none, and are known from their movements instead.
 const GeneratedTablePattern = "^(" + HelperTablePrefix + "[0-9a-f]{8}_(old|new|dropped)|" +
 	RevertTablePrefix + "[0-9a-f]{8}_[0-9]+|" +
-	HelperTablePrefix + "(restore|trial|result|stale)_[0-9a-f]{12}(_.*)?|" +
+	HelperTablePrefix + "(restore|trial|result|stale|kept)_[0-9a-f]{12}(_.*)?|" +
 	IndexTablePrefix + "[0-9a-f]{16})$"
 
 var generatedTable = regexp.MustCompile(GeneratedTablePattern)

@@ -38,6 +38,8 @@ func TestOperationsKeepReplicasRunning(t *testing.T) {
 		step("unfinished", ddlLog.unfinishedStatement)
 		step("import", ddlLog.importExchanges)
 		step("movetables", ddlLog.reverseExchanges)
+		step("duplicates", ddlLog.keepDuplicates)
+		step("shadows", ddlLog.keepShadows)
 		step("materialize", ddlLog.rebuildResults)
 		step("trash", ddlLog.restoreFromTrash)
 	})

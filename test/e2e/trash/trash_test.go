@@ -597,12 +597,18 @@ func (fx *fixture) reshard() {
 	fx.run("reshard reverse-traffic shop.split --wait")
 	fx.want("SELECT COUNT(*) FROM item", "20")
 	fx.want("SELECT COUNT(*) FROM log", "0")
+	fx.run("undo trash restore --dry-run " + stranded)
 	fx.run("undo trash restore " + left)
 	fx.want("SELECT COUNT(*) FROM old", "20")
 
 	left = fx.remove("TRUNCATE old")
 	fx.run("reshard switch-traffic shop.split --wait")
-	fx.run("reshard complete shop.split --wait")
+	complete := "reshard complete shop.split --wait"
+	if options != "" {
+		fx.refused(complete, stranded)
+		complete += " --discard-undo"
+	}
+	fx.run(complete)
 	fx.refused("shard delete shop/- --recursive", left)
 	fx.run("undo trash restore " + left)
 	fx.want("SELECT COUNT(*) FROM old", "20")

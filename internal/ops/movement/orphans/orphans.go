@@ -233,7 +233,7 @@ func (f *finder) checkShard(ctx context.Context, keyspace, shard string) error {
 	}
 	defer conn.Close()
 	return errors.Join(f.checkStreams(ctx, p, conn), f.checkWriteBlocks(ctx, p, conn), f.checkKeptTables(ctx, p, conn),
-		f.checkAccountLock(ctx, p))
+		f.checkKeptCopies(ctx, p, conn), f.checkAccountLock(ctx, p))
 }
 
 // checkStreams finds streams that belong to no movement. It reads the movements after the streams,
@@ -342,6 +342,22 @@ func (f *finder) checkKeptTables(ctx context.Context, p *shards.Primary, conn *c
 			"shard with `pelorus shard delete`",
 	})
 	return nil
+}
+
+// checkKeptCopies reports the shadow tables that canceled migrations have kept.
+func (f *finder) checkKeptCopies(ctx context.Context, p *shards.Primary, conn *client.Conn) error {
+	// With LIKE, MariaDB answers from the names of the files.
+	query := "SELECT table_schema, table_name FROM information_schema.tables WHERE table_name LIKE " +
+		"'" + reserved.KeptTablePrefix + "%'"
+	return conn.EachRow(ctx, query, func(row []string) {
+		if reserved.IsGeneratedTable(row[1]) {
+			f.add(Orphan{
+				Kind: KeptTables, Kept: true, Where: p.Path(),
+				What: "table " + row[0] + "." + row[1] + " is the incomplete copy of a canceled migration",
+				Hint: "it was kept by --keep-data; if it is not needed, drop it on the shard's primary",
+			})
+		}
+	})
 }
 
 // checkRoutingRules finds routing rules that point to missing tables, tables that a rule hides, and

@@ -14,6 +14,7 @@ import (
 
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -85,6 +86,15 @@ func (j *job) Extend(operation string, steps []run.Step) []run.Step {
 			return j.warnOfTrash(ctx, w)
 		}
 	}
+	if operation == movement.Complete && j.Stranded != nil {
+		steps = slices.Insert(steps, 0, run.Step{
+			Step: workflow.Step{
+				Name: "check trash", Changes: "checks that the trash can be restored on the new shards",
+				ReadOnly: true, Tries: trashAttempts,
+			},
+			Do: j.checkTrash,
+		})
+	}
 	if operation != movement.Complete || !j.Completing.GetRemoveShards() {
 		return steps
 	}
@@ -125,6 +135,34 @@ func (j *job) checkUndo(ctx context.Context, w *run.Work) error {
 	return err
 }
 
+// trashAttempts lets checkTrash outlast a reparent or the restart of an agent.
+const trashAttempts = 8
+
+// checkTrash refuses to complete while an entry of the trash can be restored only on the old
+// shards. Until now, reversing the traffic brings it back. Those shards no longer serve, so no
+// entry can appear after the check, as it could after one before the cutover.
+func (j *job) checkTrash(ctx context.Context, w *run.Work) error {
+	stranded, unread, err := j.Stranded(ctx, j.spec.GetKeyspace(), j.spec.GetSourceShards(), true)
+	if err != nil {
+		return err
+	}
+	force, err := j.Force(w)
+	switch {
+	case err != nil:
+		return err
+	case j.Completing.GetDiscardUndo():
+	case len(stranded) > 0:
+		return run.Refused("cannot complete %s: %s (`reverse-traffic`), wait until it has expired, or give it up "+
+			"with `pelorus undo trash purge` or --discard-undo", j.ID, prose.List(stranded, 3))
+	case len(unread) > 0 && !force:
+		return fmt.Errorf("%s; repair the shard, or repeat the command with --force-unreachable", unread[0])
+	}
+	for _, warning := range append(stranded, unread...) {
+		w.Warn(warning)
+	}
+	return nil
+}
+
 // warnOfTrash names the entries of the trash that cannot be restored on the new shards.
 func (j *job) warnOfTrash(ctx context.Context, w *run.Work) error {
 	if j.Stranded == nil {
@@ -132,8 +170,8 @@ func (j *job) warnOfTrash(ctx context.Context, w *run.Work) error {
 	}
 	// Only the side that serves counts, which is that of the targets before a reversal.
 	both := slices.Concat(j.spec.GetSourceShards(), j.spec.GetTargetShards())
-	warnings, err := j.Stranded(ctx, j.spec.GetKeyspace(), both)
-	for _, warning := range warnings {
+	warnings, unread, err := j.Stranded(ctx, j.spec.GetKeyspace(), both, false)
+	for _, warning := range append(warnings, unread...) {
 		w.Warn(warning)
 	}
 	return err

@@ -1,0 +1,77 @@
+package binlog
+
+import (
+	"regexp"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/move"
+)
+
+// keepDuplicates cancels a move whose targets violate a primary key and one of two unique keys.
+func (l ddlLog) keepDuplicates() {
+	l.exec("CREATE DATABASE guild SHARDING = AUTO",
+		"CREATE TABLE fellow (id INT AUTO_INCREMENT PRIMARY KEY, org INT, mail VARCHAR(9) UNIQUE, tag INT UNIQUE)",
+		"INSERT INTO fellow VALUES (1, 1, 'a', NULL), (2, 4, 'b', NULL), (3, 1, 'c', 1), (4, 4, 'd', 2)")
+	l.Pelorus("vschema", "apply", "guild", "--file", l.vschemaFile(`"fellow": @org`))
+	l.Pelorus("database", "move-tables", "shop.fellows", "--source", keyspace, "--target", "guild",
+		"--tables", "fellow", "--wait")
+	// This stands for streams that stop while values pass from one shard to the other.
+	l.must(l.onPrimaries(append(move.UnblockWritesSQL("guild", "fellow"),
+		"UPDATE guild.fellow SET id = 1, mail = 'A' WHERE id = 2")...))
+	out, err := l.Command(l.t.Context(), "workflow", "cancel", "shop.fellows", "--keep-data", "--wait").CombinedOutput()
+	if err != nil || !strings.Contains(string(out), "duplicates in the keys PRIMARY, mail, which") {
+		l.t.Fatalf("the cancel gives %v:\n%s", err, out)
+	}
+	for _, statement := range []string{
+		"UPDATE guild.fellow SET tag = 7 WHERE id = 1 AND org = 4",
+		"DELETE FROM guild.fellow WHERE id = 1 AND org = 1",
+		"ALTER TABLE guild.fellow ADD PRIMARY KEY (id), DROP KEY _plr_primary, DROP KEY mail, ADD UNIQUE (mail)",
+	} {
+		l.awaitKeys("guild")
+		l.exec(statement)
+	}
+	l.awaitKeys("guild")
+}
+
+// keepShadows cancels migrations of one table with --keep-data, and then lets one finish.
+func (l ddlLog) keepShadows() {
+	l.exec("CREATE TABLE draft (id INT PRIMARY KEY, n INT NOT NULL, CONSTRAINT positive CHECK (n > 0)) SHARD BY (id)",
+		"INSERT INTO draft VALUES (1, 4), (4, 1)")
+	submit := func(clause string) (id string) {
+		db := l.DB(keyspace)
+		defer db.Close()
+		db.SetMaxOpenConns(1)
+		_, err := db.ExecContext(l.t.Context(), "SET ddl_strategy = 'online --postpone'")
+		l.must(err)
+		l.must(db.QueryRowContext(l.t.Context(), "ALTER TABLE draft "+clause).Scan(&id))
+		l.WaitFor("the copy", func() error {
+			_, err := l.Try("workflow", "switch-traffic", id, "--dry-run")
+			return err
+		})
+		return id
+	}
+	for _, clause := range []string{"MODIFY n BIGINT", "SHARD BY (n)"} {
+		l.Pelorus("workflow", "cancel", submit(clause), "--keep-data", "--wait")
+	}
+	id := submit("MODIFY n BIGINT")
+	l.Pelorus("workflow", "switch-traffic", id, "--wait")
+	l.Pelorus("workflow", "complete", id, "--wait")
+
+	report := l.Pelorus("workflow", "doctor")
+	kept := regexp.MustCompile(`shop\._plr_kept_\w+`).FindAllString(report, -1)
+	if len(kept) != 4 {
+		l.t.Fatalf("want two copies on each shard:\n%s", report)
+	}
+	for i, table := range kept {
+		_, rows, err := l.admin(i/2).QueryAll(l.t.Context(), "SELECT id FROM "+table)
+		if err != nil || len(rows) != 1 {
+			l.t.Errorf("%s has %d rows: %v", table, len(rows), err)
+		}
+		if _, err := l.db.ExecContext(l.t.Context(), "RENAME TABLE "+table+" TO whole"); err == nil {
+			l.t.Errorf("a gateway has put %s in service", table)
+		}
+		l.must(l.admin(i/2).ExecAll(l.t.Context(), "DROP TABLE "+table))
+	}
+	l.exec("INSERT INTO draft VALUES (2, 2)")
+	l.awaitReplica()
+}
