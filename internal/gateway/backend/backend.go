@@ -122,8 +122,9 @@ type Backend struct {
 	work   overload.Statement // see BeginWork
 	// firstConn is the oldest connection from before the running statement, or nil. With one, the
 	// statement is also admitted as followUp.
-	firstConn *pool.Conn
-	followUp  overload.Statement
+	firstConn     *pool.Conn
+	followUp      overload.Statement
+	followUpBegan time.Time
 
 	workHasStarted, workHasLocks atomic.Bool
 	// commandMayHaveWritten is true from the first write of a command until its end.

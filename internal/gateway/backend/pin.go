@@ -36,5 +36,7 @@ func (b *Backend) ShardSessionOf(c *pool.Conn) *ShardSession {
 func (b *Backend) releaseUnlessPinned(c *pool.Conn) {
 	if !slices.Contains(b.pinned, c) {
 		c.Release()
+	} else if b.firstConn != nil {
+		c.EndFollowUp() // EndWork sees only the connections of the transaction
 	}
 }

@@ -2,6 +2,7 @@ package backend
 
 import (
 	"context"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/overload"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -32,6 +33,7 @@ func (b *Backend) BeginWork(flow overload.Flow, text string, p *plan.Plan) {
 	if len(b.Tx.shardSessions) > 0 && !isAdministration {
 		b.firstConn = b.Tx.shardSessions[0].Conn
 		b.followUp = b.work
+		b.followUpBegan = time.Now()
 		b.followUp.Flow = flow.AsFollowUp()
 		b.followUp.IsByKey = p.LockedRow != nil
 		// No deadlock detector sees the queue, so only a plain read without locks may wait there.
@@ -60,7 +62,7 @@ func (b *Backend) admitFollowUp(ctx context.Context, p *ShardSession) error {
 	if b.firstConn == nil {
 		return nil
 	}
-	if err := p.Conn.BeginFollowUp(ctx, &b.followUp, b.firstConn); err != nil {
+	if err := p.Conn.BeginFollowUp(ctx, &b.followUp, b.firstConn, b.followUpBegan); err != nil {
 		return b.orInterrupted(err)
 	}
 	return nil

@@ -7,9 +7,16 @@ import "time"
 // follow-up takes a second ticket in a flow of its own. It is never shed. When follow-ups have to
 // wait, the controller instead holds back the new transactions that would add to them.
 
-// maxHeldUp is the number of a flow's transactions with a waiting follow-up from which the flow
+// These are the numbers of a flow's transactions with a waiting follow-up from which the flow
 // starts no more.
-const maxHeldUp = 4
+const (
+	// usualHeldUp lets a few dozen reports wait without delaying anybody else.
+	usualHeldUp = 48
+	// lightHeldUp is higher, because most transactions of a flow with WasLight are harmless.
+	lightHeldUp = 128
+	// floodHeldUp keeps the wait short during a flood, whose clients are about to give up.
+	floodHeldUp = 4
+)
 
 // culprit is the follow-up that has lately made a flow's transactions expensive.
 type culprit struct {
@@ -58,7 +65,17 @@ func (c *Controller) ReleaseFollowUp(t, transaction Ticket, held time.Duration, 
 	}
 }
 
-func (f *flow) isBackedUp() bool { return f.heldUp >= maxHeldUp }
+func (f *flow) isBackedUp(now time.Time) bool { return f.heldUp > 0 && f.heldUp >= f.maxHeldUp(now) }
+
+func (f *flow) maxHeldUp(now time.Time) int {
+	switch {
+	case f.WasLight:
+		return lightHeldUp
+	case f.isShedding(now):
+		return floodHeldUp
+	}
+	return usualHeldUp
+}
 
 // mayShed reports whether a long wait of f's statements should end in shedding.
 func (c *Controller) mayShed(f *flow, now time.Time) bool {

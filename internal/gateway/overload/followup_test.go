@@ -42,7 +42,7 @@ func TestFollowUpsHoldBackNewTransactions(t *testing.T) {
 		crowded.Tick(now)
 	}
 	report := idle.Report(now)
-	if len(begun) > 4*initialLimit || int(report.Shed) != 200-len(begun) {
+	if len(begun) > 2*usualHeldUp || int(report.Shed) != 200-len(begun) {
 		t.Errorf("%d transactions have begun, and %d were shed", len(begun), report.Shed)
 	}
 	if named := report.Flows[0].Digest; named != scan.Digest {

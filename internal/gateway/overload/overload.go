@@ -156,7 +156,7 @@ func (c *Controller) hasRoom(f *flow, hasStarted bool, now time.Time) bool {
 		own = 2*own + maxExtras
 		shared = 2*shared + maxExtras
 	}
-	if f.running >= own || f.isBackedUp() {
+	if f.running >= own || f.isBackedUp(now) {
 		return false
 	}
 	return !f.isShared || c.shared.running < shared || c.mayExceedShared(f, now)

@@ -142,9 +142,9 @@ func (c *Controller) Observe(sample Sample, now time.Time) {
 			continue
 		}
 		// Transactions that wait with a follow-up look idle, which must not raise their limit.
-		if f.isBackedUp() {
+		if f.isBackedUp(now) {
 			f.backedUpAt = now
-			f.cut(f.heldUp-maxHeldUp, now)
+			f.cut(f.heldUp-f.maxHeldUp(now), now)
 			continue
 		}
 		s.adjust(&f.limit, u, heaviest, now)

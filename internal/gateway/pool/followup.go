@@ -19,9 +19,9 @@ type followUp struct {
 }
 
 // BeginFollowUp waits until the server has room for s, a statement of a session that has kept
-// connections from earlier statements. first is the oldest of those, and may be c. Further calls
-// before EndFollowUp do nothing. The only error is that of ctx.
-func (c *Conn) BeginFollowUp(ctx context.Context, s *overload.Statement, first *Conn) error {
+// connections from earlier statements. first is the oldest of those, and may be c. began is when s
+// began. Further calls before EndFollowUp do nothing. The only error is that of ctx.
+func (c *Conn) BeginFollowUp(ctx context.Context, s *overload.Statement, first *Conn, began time.Time) error {
 	if c.tryFollowUp(s) {
 		return nil
 	}
@@ -29,8 +29,10 @@ func (c *Conn) BeginFollowUp(ctx context.Context, s *overload.Statement, first *
 	p := c.pool
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	// A statement can wait for several shards in turn, and the limit is for all of them together.
+	limit := followUpWaits*p.cfg.Wait - time.Since(began)
 	// A closed pool ends the wait too, but its connections still work.
-	ticket, _ := p.awaitTicket(ctx, c.holder, s, followUpWaits*p.cfg.Wait)
+	ticket, _ := p.awaitTicket(ctx, c.holder, s, limit)
 	c.followUp.ticket, c.followUp.since = ticket, time.Now()
 	// A concurrent query of the statement can have discarded the connection.
 	if !c.followUp.isActive {
