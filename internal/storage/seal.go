@@ -40,7 +40,9 @@ type codec struct {
 func newCodec(keyFile string) (*codec, error) {
 	c := new(codec)
 	var err error
+	// Each worker keeps its history buffer for the life of the process, even an idle one.
 	if c.encoder, err = zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderCRC(false),
+		zstd.WithLowerEncoderMem(true),
 		zstd.WithEncoderConcurrency(streamWorkers), zstd.WithWindowSize(1<<20), zstd.WithZeroFrames(true)); err != nil {
 		return nil, err
 	}
