@@ -23,6 +23,7 @@ func (a *Agent) manageDatabases(ctx context.Context) {
 	wg.Go(func() { a.accountsLoop(ctx, forAccounts) })
 	wg.Go(func() { databases.Run(ctx, a.databasesConfig(), forOperations) })
 	for view := range a.topo.WatchDatabases(ctx, a.cfg.Keyspace) {
+		a.events.NoteDatabases(view)
 		for _, latest := range []chan map[string]*topo.Database{forAccounts, forOperations} {
 			// A receiver that is busy needs only the newest view.
 			select {

@@ -18,7 +18,14 @@ const eventWriteTimeout = 2 * time.Second
 // newEvents creates the manager of scheduled events.
 func (a *Agent) newEvents() *events.Manager {
 	admin := cmp.Or(a.rootDB(), a.db) // only root may name root as a definer or kill its events
-	return events.New(events.Config{DB: a.db, Admin: admin, Mode: a.eventsMode, Changes: a.reader.Changes, Log: a.log})
+	return events.New(events.Config{
+		DB: a.db, Admin: admin, Mode: a.eventsMode, HasBinlog: a.hasMergedBinlog, Changes: a.reader.Changes, Log: a.log,
+	})
+}
+
+func (a *Agent) hasMergedBinlog(ctx context.Context) (bool, error) {
+	keyspace, _, err := a.topo.Keyspace(ctx, a.cfg.Keyspace)
+	return keyspace.GetBinlog() != nil, err
 }
 
 // eventsMode derives the mode of the event scheduler from the tablet's role.

@@ -46,20 +46,36 @@ func (t *Topo) RecordSwap(ctx context.Context, database string, tables []string,
 	}, conds)
 }
 
-// WidenSwaps makes the recorded swaps of a database count for all of its tables. That affects only
-// the snapshots that precede the latest swap. The caller must run a fence before it relies on this.
-func (t *Topo) WidenSwaps(ctx context.Context, database string) error {
+// MarkRenamingCode records, for as long as a database exists, that code which may rename tables has
+// been on its servers. Every swap in the keyspace then counts for all of the keyspace's tables. The
+// caller must run a fence before it relies on this. See docs/design/schema-changes.md.
+func (t *Topo) MarkRenamingCode(ctx context.Context, database string) error {
 	return t.editRedefinitions(ctx, database, func(old *topov1.Redefinitions, _ uint64) *topov1.Redefinitions {
-		swaps := old.GetSwaps()
-		isWide := func(s *topov1.TableSwap) bool { return s.Table == nil }
-		if len(swaps) == 0 || isWide(swaps[len(swaps)-1]) {
+		if HasRenamingCode(old.GetSwaps()) {
 			return nil
 		}
-		// The named swaps stay, because they tell a gateway which tables to lock on a replica.
-		next, wide := proto.CloneOf(old), &topov1.TableSwap{Generation: swaps[len(swaps)-1].Generation}
-		next.Swaps = append(slices.DeleteFunc(next.Swaps, isWide), wide)
-		return next
+		swaps := append([]*topov1.TableSwap{{}}, old.GetSwaps()...)
+		return &topov1.Redefinitions{List: old.GetList(), Forgotten: new(old.GetForgotten()), Swaps: swaps}
 	}, nil)
+}
+
+// HasRenamingCode reports whether the swaps of a database start with the mark of MarkRenamingCode.
+// That is a swap without a generation, which no snapshot precedes.
+func HasRenamingCode(swaps []*topov1.TableSwap) bool {
+	return len(swaps) > 0 && swaps[0].GetGeneration() == 0
+}
+
+// HasRenamingCode reports whether clients can use d, and it has the mark of MarkRenamingCode.
+func (d *Database) HasRenamingCode() bool {
+	return d.IsVisible() && HasRenamingCode(d.Redefinitions.GetSwaps())
+}
+
+// LastSwap returns the generation of a database's latest swap, or 0 if it has none. r may be nil.
+func LastSwap(r *topov1.Redefinitions) uint64 {
+	if swaps := r.GetSwaps(); len(swaps) > 0 {
+		return swaps[len(swaps)-1].GetGeneration()
+	}
+	return 0
 }
 
 func withSwap(old *topov1.Redefinitions, table string, generation uint64) *topov1.Redefinitions {
@@ -67,8 +83,11 @@ func withSwap(old *topov1.Redefinitions, table string, generation uint64) *topov
 	swaps := slices.DeleteFunc(slices.Clone(old.GetSwaps()), isSame)
 	swaps = append(swaps, &topov1.TableSwap{Table: &table, Generation: &generation})
 	if len(swaps) > maxSwaps {
-		swaps = swaps[1:]
-		swaps[0] = &topov1.TableSwap{Generation: swaps[0].Generation}
+		oldest := 0
+		if HasRenamingCode(swaps) {
+			oldest = 1
+		}
+		swaps = slices.Replace(swaps, oldest, oldest+2, &topov1.TableSwap{Generation: swaps[oldest+1].Generation})
 	}
 	return &topov1.Redefinitions{List: old.GetList(), Forgotten: new(old.GetForgotten()), Swaps: swaps}
 }

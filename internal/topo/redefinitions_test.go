@@ -49,3 +49,13 @@ func TestNoSwapIsForgotten(t *testing.T) {
 		}
 	}
 }
+
+func TestMarkOutlastsSwaps(t *testing.T) {
+	all := &topov1.Redefinitions{Swaps: []*topov1.TableSwap{{}}}
+	for generation := uint64(1); generation < 3*maxSwaps; generation++ {
+		all = withSwap(all, fmt.Sprint("t", generation), generation)
+		if !HasRenamingCode(all.Swaps) || LastSwap(all) != generation || len(all.Swaps) > maxSwaps {
+			t.Fatalf("in generation %d, the record has %v", generation, all.Swaps)
+		}
+	}
+}

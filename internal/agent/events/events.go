@@ -19,11 +19,14 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/mysql/fence"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
+	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
 const (
@@ -57,6 +60,8 @@ type Config struct {
 	Admin *dba.DB
 	// Mode returns the current mode. The flavor may be nil for Ignore.
 	Mode func() (Mode, *flavor.Flavor)
+	// HasBinlog reports whether the keyspace has a merged binlog.
+	HasBinlog func(context.Context) (bool, error)
 	// Changes returns a number that grows when an event may have been created.
 	Changes func() uint64
 	Log     *slog.Logger
@@ -68,6 +73,8 @@ type Manager struct {
 	// writing is held from the check of the mode to the end of the change that depends on it.
 	writing chan struct{}
 	problem atomic.Pointer[string]
+	// stopped has the databases in which gateways stop all writes to a table.
+	stopped atomic.Pointer[[]*topo.Database]
 	// ran is true once the scheduler has been seen running. mayRun is true while events may be.
 	ran, mayRun atomic.Bool
 	// traced caches the results of binlog searches. Only Run uses it.
@@ -175,6 +182,14 @@ func (m *Manager) reconcile(ctx context.Context, fl *flavor.Flavor, mode Mode) e
 	if scheduler == "DISABLED" || nothingToInherit {
 		return nil
 	}
+	if mustPause, err := m.mustPause(read); mustPause || err != nil {
+		// Running events go on, because one that is killed would leave its work half done.
+		if mustPause && scheduler == "ON" {
+			m.cfg.Log.Info("events_paused", "reason", "a schema change has yet to reach all shards")
+			err = m.cfg.DB.Exec(read, fence.SetScheduler(fl, false))
+		}
+		return err
+	}
 	if time.Now().Before(m.nextReadAt) && scheduler == "ON" {
 		return nil
 	}
@@ -216,6 +231,37 @@ func (m *Manager) reconcile(ctx context.Context, fl *flavor.Flavor, mode Mode) e
 		err = errors.Join(err, m.exec(ctx, sql))
 	}
 	return err
+}
+
+// NoteDatabases gives the manager the current databases of the keyspace.
+func (m *Manager) NoteDatabases(view map[string]*topo.Database) {
+	stopsAll := func(r *topov1.Redefinition) bool { return r.GetOpen() && r.GetAllWrites() }
+	var stopped []*topo.Database
+	for _, d := range view {
+		if slices.ContainsFunc(d.Redefinitions.GetList(), stopsAll) {
+			stopped = append(stopped, d)
+		}
+	}
+	m.stopped.Store(&stopped)
+}
+
+// mustPause reports whether an event could write a table whose definition may differ between the
+// shards. A merged binlog would have no position for those rows.
+func (m *Manager) mustPause(ctx context.Context) (bool, error) {
+	stopped := m.stopped.Load()
+	if stopped == nil {
+		return false, nil
+	}
+	for _, d := range *stopped {
+		res, err := m.cfg.DB.Query(ctx, "SELECT EXISTS ("+gatewayfence.EventsSQL(d.DBName)+")")
+		if err != nil {
+			return false, fmt.Errorf("read the events of database %s: %w", d.Name, err)
+		}
+		if res.Text(0, 0) == "1" {
+			return m.cfg.HasBinlog(ctx)
+		}
+	}
+	return false, nil
 }
 
 // restoreFromBinlog restores events that have no current record.

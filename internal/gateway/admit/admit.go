@@ -56,6 +56,8 @@ type Gate struct {
 	back     *backend.Backend
 	session  Session
 	cutovers schematrack.Observer
+	// running is the statement that was last admitted with a plan, until it ends.
+	running Statement
 	// A statement waits only once for each of these, so that a series of locks cannot starve it.
 	hasAwaitedPause, hasAwaitedTables bool
 }
@@ -105,6 +107,7 @@ func (g *Gate) EndTxn() { g.cutovers.EndTxn() }
 // EndStatement must follow the last attempt of each statement.
 func (g *Gate) EndStatement() {
 	g.back.ReadsOnReplicas = backend.SnapshotReads{}
+	g.running = Statement{}
 	g.hasAwaitedPause, g.hasAwaitedTables = false, false
 	if !g.back.Tx.OnServers() {
 		g.EndTxn()

@@ -64,6 +64,7 @@ func (g *Gate) awaitCutovers(st Statement) error {
 // awaitCutovers, it relies on no announcement.
 func (g *Gate) guardSnapshots(st Statement) error {
 	tx := &g.back.Tx
+	g.running = st
 	// DDL ends the transaction, and no cutover can swap a table that the session has locked.
 	if st.Plan.Class == plan.DDL || tx.Locked() {
 		return nil
@@ -73,7 +74,7 @@ func (g *Gate) guardSnapshots(st Statement) error {
 	}
 	hasSwaps := func(name string) bool {
 		db := st.Snapshot.Databases[name]
-		return db != nil && len(db.Redefinitions.GetSwaps()) > 0
+		return db != nil && (len(db.Redefinitions.GetSwaps()) > 0 || db.Keyspace.HasExposedSwaps())
 	}
 	// snapshotReads may have to parse the statement.
 	if !tx.BeganBefore(st.Snapshot) || !slices.ContainsFunc(st.Plan.Databases, hasSwaps) {
@@ -91,7 +92,8 @@ func (g *Gate) snapshotReads(st Statement) backend.SnapshotReads {
 	schemas := st.Snapshot.Catalog
 	return backend.SnapshotReads{Databases: st.Plan.Databases, Includes: func(database, table string) bool {
 		schema := schemas.Database(database)
-		mayBeRenamed := !uses.IsPlainWrite && g.cfg.Moves.MayBeRenamed(database, schema, table)
+		// If no table has that name now, the copy may have been renamed to any other.
+		mayBeRenamed := schema != nil && schema.Table(table) == nil && !uses.IsPlainWrite
 		return mayBeRenamed || g.cfg.Moves.ReadsInSnapshot(uses, database, schema, table)
 	}}
 }
@@ -110,6 +112,14 @@ func (g *Gate) isLoneCall(st Statement) bool {
 func (g *Gate) CheckSwaps() error {
 	if c := g.cfg.Cutovers; c != nil && c.SwappedSince(&g.cutovers, g.session.Uses) {
 		return ErrRestart // awaitCutovers then buffers it until the swap has ended
+	}
+	if st := g.running; st.Plan != nil {
+		now := g.cfg.Targets.Current()
+		for _, database := range st.Plan.Databases {
+			if now.KeyspaceOf(database).ExposesSwapTo(st.Snapshot) {
+				return ErrRestart
+			}
+		}
 	}
 	return nil
 }

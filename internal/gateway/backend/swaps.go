@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
@@ -14,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
 // This file keeps a snapshot from reading a table that a migration has since replaced with a copy.
@@ -30,7 +32,8 @@ type SnapshotReads struct {
 // swapsAfter returns the swaps in db that are newer than a generation and concern the statement.
 func (s SnapshotReads) swapsAfter(db *discovery.Database, generation uint64) (found []*topov1.TableSwap) {
 	for _, swap := range db.Redefinitions.GetSwaps() {
-		if swap.GetGeneration() > generation && (swap.Table == nil || s.Includes(db.Name, swap.GetTable())) {
+		isForAll := swap.Table == nil || db.Keyspace.HasRenamingCode
+		if swap.GetGeneration() > generation && (isForAll || s.Includes(db.Name, swap.GetTable())) {
 			found = append(found, swap)
 		}
 	}
@@ -68,6 +71,9 @@ func (t *Txn) CheckSwaps(snap *discovery.Snapshot, reads SnapshotReads) error {
 			}
 			if swaps := reads.swapsAfter(db, known); len(swaps) > 0 {
 				return swapError(swaps[0])
+			}
+			if db.Keyspace.ExposesSwapTo(p.topology) {
+				return swapError(new(topov1.TableSwap))
 			}
 		}
 	}
@@ -182,6 +188,15 @@ func (b *Backend) lackedSwaps(sh *discovery.Shard, applied planfence.Applied) (l
 			}
 		}
 	}
+	if !sh.Keyspace.HasRenamingCode {
+		return lacked
+	}
+	// Such a swap has no name, because its table may be another tenant's.
+	for name, db := range b.Route.Snapshot().Databases {
+		if topo.LastSwap(db.Redefinitions) > applied.Of(name) && db.On(sh) != nil {
+			lacked = append(lacked, lackedSwap{new(topov1.TableSwap), db})
+		}
+	}
 	return lacked
 }
 
@@ -211,7 +226,11 @@ func (b *Backend) findMissedSwap(
 	// A replica without a new record has not swapped any table either.
 	hasAdvanced := func(database string) bool { return now.Of(database) != before.Of(database) }
 	// No fence waits for a gateway that is cut off from etcd and uses only replicas.
-	for _, name := range b.ReadsOnReplicas.Databases {
+	databases := b.ReadsOnReplicas.Databases
+	if sh.Keyspace.HasRenamingCode {
+		databases = slices.Collect(maps.Keys(b.Route.Snapshot().Databases))
+	}
+	for _, name := range databases {
 		if !hasAdvanced(name) {
 			continue
 		}

@@ -26,6 +26,12 @@ type Keyspace struct {
 	Import *topov1.Import
 	// Binlog is nil unless the keyspace has a merged binlog.
 	Binlog *topov1.MergedBinlog
+	// HasRenamingCode is true if one of its databases satisfies topo.HasRenamingCode.
+	HasRenamingCode bool
+
+	// swaps grows with each swap that this gateway sees in the keyspace. exposedSwaps is its value
+	// when HasRenamingCode was last true.
+	swaps, exposedSwaps uint64
 
 	index        map[string]int // positions in Shards by name; nil if there are few
 	nonServing   []*Shard       // all other shards

@@ -81,6 +81,7 @@ func (w *Watcher) populate(
 			ks.addPlaceholder()
 		}
 	}
+	countSwaps(w.Current(), snap)
 	return inputs
 }
 

@@ -4,7 +4,6 @@ import (
 	"sync"
 
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
-	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
 // maxMovedTables limits the entries of Moves. It holds more only in passing.
@@ -21,22 +20,11 @@ type Moves struct {
 type movedTable struct {
 	catalog *catalog.Database
 	*dependents
-	hasRenamingRoutine bool
 }
 
 // Reaches reports whether a statement that uses some objects reaches a table of a database, whose
 // catalog may be nil.
 func (m *Moves) Reaches(uses Uses, database string, db *catalog.Database, table string) bool {
-	return m.lookUp(database, db, table).reachedBy(uses, database)
-}
-
-// MayBeRenamed reports whether the rows of a table may have got another name without a gateway's
-// knowledge, because the table is gone or a routine can rename tables. db may be nil.
-func (m *Moves) MayBeRenamed(database string, db *catalog.Database, table string) bool {
-	return db != nil && (db.Table(table) == nil || m.lookUp(database, db, table).hasRenamingRoutine)
-}
-
-func (m *Moves) lookUp(database string, db *catalog.Database, table string) movedTable {
 	key := Name{database, table}
 	m.mu.Lock()
 	t, known := m.users[key]
@@ -44,11 +32,11 @@ func (m *Moves) lookUp(database string, db *catalog.Database, table string) move
 		if m.users == nil || len(m.users) >= maxMovedTables {
 			m.users = map[Name]movedTable{}
 		}
-		t = movedTable{db, dependentsOf(db, table), props.HasRenamingRoutine(db)}
+		t = movedTable{db, dependentsOf(db, table)}
 		m.users[key] = t
 	}
 	m.mu.Unlock()
-	return t
+	return t.reachedBy(uses, database)
 }
 
 // ReadsInSnapshot is like Reaches, but is false for a write that uses only the latest rows.

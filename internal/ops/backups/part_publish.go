@@ -287,6 +287,11 @@ func (r *partRestore) publishDatabase(ctx context.Context) error {
 	if err := r.createObjects(ctx, o, contents); err != nil {
 		return err
 	}
+	if r.table == "" {
+		if err := r.Schemas.Fence().GuardSwaps(ctx, r.keyspace); err != nil {
+			return err
+		}
+	}
 	if err := bus.Announce(ctx, r.Topo, bus.SchemaChange{Database: r.into}); err != nil {
 		r.work.Note(r.into, "some gateways will learn of the tables with a delay: "+err.Error())
 	}

@@ -380,10 +380,7 @@ func (m *mover) finishCutover(ctx context.Context, w *run.Work) error {
 	stopBuffering := a.buffer(ctx, bus.Swap)
 	defer stopBuffering()
 	// A transaction on a replica can outlast the mark that keeps reads on the primaries.
-	if err := m.Topo.RecordSwap(ctx, m.database, c.Tables(), w.Fence()...); err != nil {
-		return err
-	}
-	if err := m.deps.fence(ctx, gatewayfence.Raised(m.database, barriersOf(c)...)); err != nil {
+	if err := a.recordSwap(ctx, gatewayfence.Raised(m.database, barriersOf(c)...)); err != nil {
 		return err
 	}
 	stopBuffering() // its announcements read the servers

@@ -12,6 +12,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/bus"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -121,6 +123,7 @@ func (a *attempt) stopWrites(ctx context.Context) error {
 		return err
 	}
 	change := gatewayfence.Change{Database: database, Tables: r.Tables, Redefined: true, AllWrites: a.isAwaitedByLog}
+	change.Events = a.isAwaitedByLog // a shard that cannot swap is unblocked, as are the others
 	if err := a.deps.fence(ctx, change); err != nil {
 		return err
 	}
@@ -151,14 +154,59 @@ func (a *attempt) fenceSnapshots(ctx context.Context) error {
 		return nil
 	}
 	defer a.keepSessions(ctx)()
-	database := a.c.ClientDatabase()
+	// Without tables, the fence waits for no statement.
+	return a.recordSwap(ctx, gatewayfence.Change{Database: a.c.ClientDatabase(), Redefined: true})
+}
+
+// recordSwap records the swap of the tables, and runs the fence of a change of their database.
+func (a *attempt) recordSwap(ctx context.Context, change gatewayfence.Change) error {
 	recording, cancel := a.phase(ctx)
 	defer cancel()
-	if err := a.Topo.RecordSwap(recording, database, a.c.Tables(), a.w.Fence()...); err != nil {
+	databases, err := a.Topo.Databases(recording, a.c.GetKeyspace())
+	if err != nil {
 		return err
 	}
-	// Without tables, the fence waits for no statement.
-	return a.deps.fence(ctx, gatewayfence.Change{Database: database, Redefined: true})
+	isMarked := slices.ContainsFunc(databases, (*topo.Database).HasRenamingCode)
+	if isMarked {
+		defer a.pauseTxns(ctx, databases)()
+	}
+	recording, cancel = a.phase(ctx)
+	defer cancel()
+	if err := a.Topo.RecordSwap(recording, change.Database, a.c.Tables(), a.w.Fence()...); err != nil {
+		return err
+	}
+	if isMarked {
+		return a.deps.fence(ctx, change)
+	}
+	// Code that no gateway has defined, such as that of an import, has left no mark. The search
+	// follows the record, so that either it or gatewayfence.Fence.GuardSwaps finds new code.
+	own := slices.DeleteFunc(slices.Clone(databases), func(d *topo.Database) bool { return d.Name != change.Database })
+	isFound, err := a.deps.Schemas.Fence().FindsRenamingCode(recording, own...)
+	if isFound {
+		defer a.pauseTxns(ctx, databases)()
+		err = a.Topo.MarkRenamingCode(recording, change.Database)
+	}
+	if err != nil {
+		return err
+	}
+	return a.deps.fence(ctx, change)
+}
+
+// pauseTxns is like drain for several databases. Their new transactions wait until resume.
+func (a *attempt) pauseTxns(ctx context.Context, databases []*topo.Database) (resume func()) {
+	change := bus.SchemaChange{Database: a.c.ClientDatabase()}
+	for _, d := range databases {
+		change.OtherDatabases = append(change.OtherDatabases, d.Name)
+	}
+	announce := func(phase bus.Phase) {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), announceTimeout+bus.ShortTxnTime+a.replyTime)
+		defer cancel()
+		change.Phase = phase
+		// A gateway that misses the pause rolls its transactions back, and a pause expires.
+		_ = bus.Announce(ctx, a.Topo, change)
+	}
+	announce(bus.PauseTxns)
+	return func() { announce(bus.ResumeTxns) }
 }
 
 // keepSessions keeps the servers from closing the idle sessions of the attempt, and with them its

@@ -7,10 +7,12 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
+	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
 // MayRename reports whether a statement can give the rows of a table another name.
@@ -115,34 +117,32 @@ func MayHideRenames(stmt parse.Statement) bool {
 }
 
 // WidenSwaps is like CarrySwaps for a statement that satisfies MayHideRenames, and uses st.Mode.
-// st.Database must be that of the program. If the program may rename tables, the database's swaps
-// count for all tables from now on. Gateways infer that only while they have it in their catalogs.
+// st.Database must be that of the program. If the program may rename tables, the keyspace's past
+// and future swaps count for all tables; see topo.Topo.MarkRenamingCode.
 func (r *Runner) WidenSwaps(ctx context.Context, c Client, st *Statement) error {
-	x := &execution{Statement: st, runner: r, client: c, database: st.Database}
-	swaps, err := x.swapsOf(ctx, st.Database)
-	if err != nil {
-		return x.withoutEtcd(err)
-	}
-	if len(swaps) == 0 || st.Progress.hasWidened {
+	if st.Progress.hasWidened || !props.MayRenameTables(parse.Lexemes(st.SQL, st.Mode)) {
 		return nil
 	}
-	isNeeded := props.MayRenameTables(parse.Lexemes(st.SQL, st.Mode))
-	if isCompound := ddl.Of(st.Tree) == nil; isCompound {
-		// An application may send these all the time, so only the first after a swap runs a fence.
-		isNeeded = isNeeded && swaps[len(swaps)-1].Table != nil
-	} else if !isNeeded { // it may drop or replace a routine that has already renamed a table
-		schema, err := c.Schema(ctx, []string{st.Database}, nil)
-		if err != nil {
-			return err
-		}
-		isNeeded = props.HasRenamingRoutine(schema.Catalog.Database(st.Database))
+	x := &execution{Statement: st, runner: r, client: c, database: st.Database}
+	isCompound := ddl.Of(st.Tree) == nil
+	// An application may send these all the time, so only the first runs a fence.
+	if isCompound && st.Swaps != nil && topo.HasRenamingCode(st.Swaps(st.Database)) {
+		return nil
 	}
-	if !isNeeded {
+	schema, err := c.Schema(ctx, nil, nil)
+	if err != nil {
+		return err
+	}
+	switch exists := schema.VSchema.Database(st.Database) != nil; {
+	case !exists && isCompound:
+		return errcode.New(errcode.Unsupported, "a compound statement that may rename tables outside a database",
+			"select a database with USE")
+	case !exists: // the statement fails by itself
 		return nil
 	}
 	limited, cancel := r.Topo.WithTimeout(ctx, topoTimeout, 3)
 	defer cancel()
-	if err := r.Topo.WidenSwaps(limited, st.Database); err != nil {
+	if err := r.Topo.MarkRenamingCode(limited, st.Database); err != nil {
 		return x.withoutEtcd(err)
 	}
 	fencing, stop := context.WithTimeout(st.Interrupt, gatewayfence.ApplyTimeout)

@@ -120,6 +120,7 @@ func (j *job) stopWrites(ctx context.Context, w *run.Work) error {
 	stopsAll := j.plan.MayRename || j.plan.IsAwaitedByLog
 	for i, c := range changes {
 		changes[i].AllWrites = stopsAll
+		changes[i].Events = j.plan.IsAwaitedByLog
 		r := &topov1.Redefinition{
 			Workflow: new(w.ID()), Tables: c.Tables, Open: new(true), AllWrites: &stopsAll,
 		}

@@ -82,6 +82,9 @@ type Change struct {
 	UnknownCode bool
 	// IndexTables are new tables of global indexes of Tables, which exist on all shards.
 	IndexTables []string
+	// Events also waits until the database's scheduled events have stopped. Agents stop them while
+	// a redefinition with AllWrites is open, if the keyspace has a merged binlog.
+	Events bool
 	// OldShards are serving shards to which an older vschema sent statements, and which no longer
 	// have the database, such as the previous home of a compact one.
 	OldShards []string
@@ -220,6 +223,9 @@ func (f Fence) require(ctx context.Context, changes []Change) error {
 		}
 	}
 
+	if slices.ContainsFunc(changes, func(c Change) bool { return c.Events }) {
+		each(ctx, servers, func(ctx context.Context, s *server) error { return s.awaitEvents(ctx) })
+	}
 	// An agent can still replay a transaction whose connection is gone.
 	each(ctx, servers, func(ctx context.Context, s *server) error { return s.awaitRedoRecords(ctx) })
 	for _, s := range servers {

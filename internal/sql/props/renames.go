@@ -26,14 +26,6 @@ func MayRenameTables(code parse.Cursor) bool {
 	return false
 }
 
-// HasRenamingRoutine reports whether a routine of db, which may be nil, satisfies MayRenameTables
-// or has a hidden body.
-func HasRenamingRoutine(db *catalog.Database) bool {
-	return db != nil && slices.ContainsFunc(db.Routines(), func(r *catalog.Routine) bool {
-		return r.Body == "" || MayRenameTables(tokensOf(r.Body, r.SQLMode, parse.Mode{}))
-	})
-}
-
 // renameAt returns the statement at the start of code if it can rename a table, and otherwise nil.
 func renameAt(code parse.Cursor) parse.Cursor {
 	isRename := code.Starts("RENAME", "TABLE") || code.Starts("RENAME", "TABLES")

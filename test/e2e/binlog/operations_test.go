@@ -185,17 +185,41 @@ func (l ddlLog) unfinishedStatement() {
 		l.must(l.admin(1).ExecAll(ctx, "SET sql_log_bin = 0", statement, "SET sql_log_bin = 1"))
 	}
 	onSecond("CREATE TABLE _pelorus.obstacle (a INT, b INT, FOREIGN KEY (a, b) REFERENCES shop.halfway (old, id))")
+	l.exec("CREATE TABLE beside (id INT PRIMARY KEY, n INT) SHARD BY (id)", "INSERT INTO beside VALUES (1, 1), (4, 4)",
+		"CREATE EVENT counting ON SCHEDULE EVERY 1 SECOND DO UPDATE halfway SET n = n + 1")
+	awaitEvent := func() {
+		lowest := func() (n int) {
+			l.must(l.db.QueryRow("SELECT MIN(n) FROM halfway").Scan(&n))
+			return n
+		}
+		before := lowest()
+		l.WaitFor("the event", func() error {
+			if lowest() == before {
+				return errors.New("it has not run on both shards")
+			}
+			return nil
+		})
+	}
+	awaitEvent()
 	l.exec("ALTER TABLE halfway DROP KEY old, DROP COLUMN old")
 	const write = "UPDATE halfway SET n = n + 1"
 	impatient := l.session(l.db)
 	impatient.exec("SET lock_wait_timeout = 1")
-	impatient.wantError(write, "PLR1859")
+	// If the event wrote new rows before a cross-shard transaction and old rows after it, no
+	// position of the statement would be right.
+	for range 3 {
+		impatient.wantError(write, "PLR1859")
+		l.exec("UPDATE beside SET n = n + 1")
+		l.must(l.admin(1).ExecAll(ctx, "UPDATE shop.halfway SET old = old + 1, n = n + 1"))
+	}
+	l.awaitSame("SELECT * FROM shop.beside")
 	impatient.exec("SET lock_wait_timeout = DEFAULT")
 	onSecond("DROP TABLE _pelorus.obstacle")
 	_, rows, _ := strings.Cut(l.Pelorus("workflow", "list", "--kind", "ddl"), "\n")
 	id, _, _ := strings.Cut(rows, " ")
 	l.Pelorus("workflow", "resume", id, "--wait")
-	l.exec(write)
+	awaitEvent()
+	l.exec("DROP EVENT counting", write)
 	l.awaitSame("SELECT * FROM shop.halfway")
 }
 

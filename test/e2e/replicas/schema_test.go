@@ -1,8 +1,10 @@
 package replicas
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 
@@ -22,6 +24,7 @@ func TestReadsAroundChanges(t *testing.T) {
 			run("swap", testLaggingSwap)
 			run("database move", testSplitAfterMove)
 			run("paused gateway", testSwapWithoutGateway)
+			run("renaming code", testRenamingCode)
 		})
 	}
 }
@@ -172,4 +175,65 @@ func testSwapWithoutGateway(fx fixture) {
 		}
 	}()
 	c.expectError("PLR1204", "SELECT COUNT(*) FROM t")
+}
+
+// testRenamingCode migrates a table of a database whose event could move the copy into another.
+func testRenamingCode(fx fixture) {
+	const read = "SELECT SUM(n) FROM item"
+	root := fx.connect("root", "app")
+	for _, defined := range []string{"before", "directly", "after", "never"} {
+		fx.t.Logf("the event is defined %s", defined)
+		db := "origin_" + defined
+		create := "CREATE EVENT " + db + ".e ON SCHEDULE AT '2037-01-01' DO BEGIN PREPARE s FROM @q; EXECUTE s; END"
+		root.exec("CREATE DATABASE "+db, "USE "+db, "CREATE TABLE t (id INT PRIMARY KEY, n INT)",
+			"INSERT INTO t VALUES (1, 1)")
+		switch defined {
+		case "before": // an execution would go on after the drop
+			root.exec(create, "DROP EVENT e")
+		case "directly":
+			fx.await(root, false, "SELECT @@port FROM t").exec(create)
+		}
+		fx.catchUp()
+		onPrimary, onReplica := fx.connect("root", "app"), fx.connect("reader", "app@replica")
+		onPrimary.exec("BEGIN", read)
+		onReplica.exec("BEGIN", read)
+
+		stop := fx.connect("root", "app").repeat("BEGIN", read, "DO SLEEP(0.05)", read, "COMMIT")
+		fx.migrate(db, "ALTER TABLE t MODIFY n BIGINT")
+		if err := stop(); err != nil {
+			fx.t.Errorf("a short transaction has failed: %v", err)
+		}
+		if defined == "after" {
+			root.exec(create)
+		}
+		fx.catchUp()
+		if defined == "never" {
+			onPrimary.exec(read, "COMMIT")
+			onReplica.exec(read, "COMMIT")
+			continue
+		}
+		onReplica.expectError("was altered after it began", read)
+		root.exec("DROP DATABASE " + db)
+		onPrimary.expectError("was altered after it began", read)
+	}
+}
+
+// repeat runs statements in a loop. stop ends it, and returns the first error.
+func (c conn) repeat(statements ...string) (stop func() error) {
+	var isStopped atomic.Bool
+	done := make(chan error, 1)
+	go func() {
+		var err error
+		for err == nil && !isStopped.Load() {
+			for _, q := range statements {
+				_, failure := c.ExecContext(c.t.Context(), q)
+				err = cmp.Or(err, failure)
+			}
+		}
+		done <- err
+	}()
+	return func() error {
+		isStopped.Store(true)
+		return <-done
+	}
 }

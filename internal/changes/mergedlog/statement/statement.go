@@ -23,8 +23,8 @@ const (
 	// unknownWait is how long other shards have to run a statement of unknown scope. Stored code
 	// runs DDL on one shard, and its next write must not wait for long.
 	unknownWait = time.Second
-	// maxWait is how long they have to run any other. A shard that has refused it needs an
-	// operator.
+	// maxWait is how long they have to run any other, if transactions wait for it. A shard that has
+	// refused it needs an operator.
 	maxWait = 10 * time.Minute
 	// maxAge is how long a written statement is remembered for the shards that have not passed it.
 	maxAge = 24 * time.Hour
@@ -364,7 +364,12 @@ func (t *Tracker) Holds(shard string, tables []Table) bool {
 // Due returns the statements that must wait no longer, like Pass. Call it while nothing can be
 // merged.
 func (t *Tracker) Due(state State) []Output {
+	isHolding := slices.ContainsFunc(t.entries, func(e *entry) bool { return e.isHolding && !e.IsWritten })
 	for _, e := range t.entries {
+		// A client of a server can log old rows until that server has run the statement.
+		if e.Breaks && !e.IsUnknown && !isHolding {
+			continue
+		}
 		wait := maxWait
 		if e.IsUnknown {
 			wait = unknownWait

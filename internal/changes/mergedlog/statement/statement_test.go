@@ -271,11 +271,20 @@ func TestTracker(t *testing.T) {
 		},
 		"an operator completes a statement": func(s *script) {
 			s.pass(left, shared(alter, "1"))
-			s.idle(2*maxWait, alter)
-			s.pass(right, alter)
+			s.idle(3 * maxAge)
+			s.rows(right, "t")
+			s.pass(right, alter, alter)
 			s.wantEmpty()
 		},
+		"new rows do not wait for ever": func(s *script) {
+			s.pass(left, shared(alter, "1"))
+			s.wantHeld(left, "t", true)
+			s.state.CompleteUntil = map[string]time.Time{right: s.now.Add(2 * maxWait)}
+			s.want(s.tracker.Due(s.state), []string{alter})
+			s.rows(right, "t", "STOP")
+		},
 		"a workflow is resumed after days": func(s *script) {
+			const alter = "ALTER TABLE t ADD z INT"
 			s.pass(left, shared(alter, "1"))
 			s.idle(3*maxAge, alter)
 			s.marked(left, ddlnote.Alone, "DROP TABLE u", "DROP TABLE u")

@@ -85,6 +85,11 @@ func (j *job) Precheck(ctx context.Context, w *run.Work, m *reshardv1.Movement) 
 	if err := preflight.Report(ofServer, j.checkForeignKeys(ctx, m, "")); err != nil {
 		return err
 	}
+	if !w.Dry() {
+		if err := j.deps.Fence.GuardSwaps(ctx, m.GetTargets()[0].GetKeyspace()); err != nil {
+			return err
+		}
+	}
 	return j.checkNoDirectWrites(ctx, w)
 }
 
