@@ -9,12 +9,14 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/reconcilev1"
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/deploy/spec"
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -28,6 +30,8 @@ const (
 	// writes.
 	operationRetryDelay  = 30 * time.Second
 	maxOperationFailures = 3
+	// trashRetryDelay is the pause after a completion that an entry of the trash has prevented.
+	trashRetryDelay = 10 * time.Minute
 	// verificationMaxAge is how long a comparison of all rows counts for a cutover in a window.
 	verificationMaxAge = 24 * time.Hour
 )
@@ -331,6 +335,14 @@ func (k *keyspace) mayOperate(r *reconcilev1.Reshard, w *workflowv1.Workflow) bo
 	for _, e := range slices.Backward(w.GetHistory()) {
 		if e.GetEnd() == workflowv1.End_END_DONE || e.GetEndedAt().AsTime().Before(r.GetApprovedAt().AsTime()) {
 			break
+		}
+		// That refusal costs nothing, and ends without an operator when the entry expires.
+		if errcode.Has(apierr.From(e), errcode.DroppedUnavailable) {
+			if k.elapsed(e.GetEndedAt(), trashRetryDelay) {
+				break
+			}
+			k.note(waiting, k.name, "%q will be repeated: %s", e.GetName(), e.GetError()).Workflow = w.Id
+			return false
 		}
 		failures = append(failures, e)
 	}

@@ -125,10 +125,14 @@ func (j *Job) settleKeys(ctx context.Context, w *run.Work, t filledTables, table
 		})
 	}
 	// The first shard goes last, because another attempt looks only at the keys that it has.
-	if err := cmp.Or(shards.ForEach(ctx, len(t.ends)-1, func(i int) error { return replace(i + 1) })...); err != nil {
-		return err
+	err = cmp.Or(shards.ForEach(ctx, len(t.ends)-1, func(i int) error { return replace(i + 1) })...)
+	if err == nil {
+		err = replace(0)
 	}
-	return replace(0)
+	if err != nil {
+		return fmt.Errorf("replace the violated keys, in which the shards may now differ: %w", err)
+	}
+	return nil
 }
 
 func keyName(key *parse.IndexDef) string {
@@ -148,6 +152,10 @@ func replaceKeys(ctx context.Context, conn *client.Conn, database, table string,
 		return !key.Unique() || !slices.Contains(names, keyName(key))
 	})
 	if err := prepareForDDL(ctx, conn, database); err != nil || len(keys) == 0 {
+		return err
+	}
+	// MariaDB lacks the variable.
+	if _, err := conn.Exec(ctx, "SET SESSION sql_require_primary_key = OFF"); err != nil && !IsRejected(err) {
 		return err
 	}
 	ddlnote.Hide(conn) // consumers have the plain indexes already

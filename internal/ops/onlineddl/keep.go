@@ -27,7 +27,7 @@ func (j *job) keepCopies(ctx context.Context, w *run.Work) error {
 	}
 	c, unique := shadow.Change{SchemaChange: record}, j.NoteID()
 	for _, member := range c.Members() {
-		w.Warn(fmt.Sprintf("any rows copied from %s stay on the servers in %s.%s, which no gateway serves; drop it "+
+		w.Warn(fmt.Sprintf("any rows copied from %s stay on the servers in %s.%s, an incomplete copy; drop it "+
 			"on the primaries if it is not needed", member.GetTable(), c.GetDatabase(), member.KeptName(unique)))
 	}
 	if w.Dry() {

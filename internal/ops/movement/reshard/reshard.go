@@ -152,8 +152,9 @@ func (j *job) checkTrash(ctx context.Context, w *run.Work) error {
 		return err
 	case j.Completing.GetDiscardUndo():
 	case len(stranded) > 0:
-		return run.Refused("cannot complete %s: %s (`reverse-traffic`), wait until it has expired, or give it up "+
-			"with `pelorus undo trash purge` or --discard-undo", j.ID, prose.List(stranded, 3))
+		return run.Permanent(errcode.New(errcode.DroppedUnavailable, "all of the trash if "+j.ID+" completes now",
+			prose.List(stranded, 3)+" (`reverse-traffic`), wait until it has expired, or give it up with "+
+				"`pelorus undo trash purge` or --discard-undo"))
 	case len(unread) > 0 && !force:
 		return fmt.Errorf("%s; repair the shard, or repeat the command with --force-unreachable", unread[0])
 	}
