@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/loader"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
@@ -66,7 +67,10 @@ func (j *Job) restoreKeysOfKept(ctx context.Context, w *run.Work) error {
 	}
 	var stepErr error
 	giveUp := func(what string, cause error) error {
-		if stepErr = keptKeysError(what, cause, j.Completing == nil, force); stepErr == nil {
+		// A cancel must finish even if a server keeps refusing, as with sql_require_primary_key.
+		isRefused := IsRejected(cause) && !errno.IsTransient(cause)
+		isHopeless := isRefused && j.Completing == nil && w.Attempt() >= maxStepAttempts
+		if stepErr = keptKeysError(what, cause, j.Completing == nil, force || isHopeless); stepErr == nil {
 			w.Warn(describeLostKeys(what, cause) + "; unless you drop the data, reload them from a dump")
 		}
 		return stepErr
@@ -152,10 +156,6 @@ func replaceKeys(ctx context.Context, conn *client.Conn, database, table string,
 		return !key.Unique() || !slices.Contains(names, keyName(key))
 	})
 	if err := prepareForDDL(ctx, conn, database); err != nil || len(keys) == 0 {
-		return err
-	}
-	// MariaDB lacks the variable.
-	if _, err := conn.Exec(ctx, "SET SESSION sql_require_primary_key = OFF"); err != nil && !IsRejected(err) {
 		return err
 	}
 	ddlnote.Hide(conn) // consumers have the plain indexes already

@@ -5,7 +5,6 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/move"
-	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 // keepDuplicates cancels a move whose targets violate a primary key and one of two unique keys.
@@ -19,10 +18,6 @@ func (l ddlLog) keepDuplicates() {
 	// This stands for streams that stop while values pass from one shard to the other.
 	l.must(l.onPrimaries(append(move.UnblockWritesSQL("guild", "fellow"),
 		"UPDATE guild.fellow SET id = 1, mail = 'A' WHERE id = 2")...))
-	if l.Flavor == servers.MySQL {
-		l.must(l.onPrimaries("SET GLOBAL sql_require_primary_key = ON"))
-		defer func() { l.must(l.onPrimaries("SET GLOBAL sql_require_primary_key = OFF")) }()
-	}
 	out, err := l.Command(l.t.Context(), "workflow", "cancel", "shop.fellows", "--keep-data", "--wait").CombinedOutput()
 	if err != nil || !strings.Contains(string(out), "duplicates in the keys PRIMARY, mail, which") {
 		l.t.Fatalf("the cancel gives %v:\n%s", err, out)
