@@ -84,6 +84,15 @@ func HoldingDatabase(id, database string) string {
 // IsHoldingDatabase reports whether a database on a server belongs to the trash.
 func IsHoldingDatabase(name string) bool { return strings.HasPrefix(name, databasePrefix) }
 
+// GuardSuffix follows the name of a holding database in that of the database with its guard tables.
+// Their foreign keys refer to live tables, but only while a restore writes into a merged binlog.
+const GuardSuffix = "_guards"
+
+// IsGuardDatabase reports whether a database on a server has guard tables; see GuardSuffix.
+func IsGuardDatabase(name string) bool {
+	return IsHoldingDatabase(name) && strings.HasSuffix(name, GuardSuffix)
+}
+
 // Marker returns the comment that starts a shard's first statement for an entry. From there on the
 // tables may be empty, so a point-in-time restore must take it for the user's statement. dbName is
 // the database on the servers.

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
+	"github.com/pelorusdb/pelorus/internal/changes/trash"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move/blockers"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
@@ -71,7 +72,9 @@ func checkTable(ctx context.Context, conn *client.Conn, admin blockers.Query, c 
 		return nil, err
 	}
 	for _, r := range outside {
-		reasons = append(reasons, "foreign key "+r[0]+" refers to it from another database")
+		if !isGuardKey(r) { // only the cutover has to wait for that
+			reasons = append(reasons, "foreign key "+r[0]+" refers to it from another database")
+		}
 	}
 	if len(reasons) > 0 {
 		return nil, c.obstacle(strings.Join(reasons, "; "))
@@ -83,20 +86,40 @@ func (c Change) obstacle(reason string) error {
 	return ddl.Refuse("a copy cannot replace table " + c.GetTable() + ": " + reason)
 }
 
+// isGuardKey reports whether a row of outsideKeysSQL is the key of one of the trash's guard tables.
+func isGuardKey(row []string) bool {
+	database, _, _ := strings.Cut(row[0], "/")
+	return trash.IsGuardDatabase(database)
+}
+
+// checkUnguarded fails while a guard table refers to the table, because its key would follow the
+// rename. A restore looks for the write block after it has created the key, so at least one notices
+// the other. After the decision, that can only be the restore.
+func (c *Cutover) checkUnguarded(ctx context.Context) error {
+	if c.GetDecided() {
+		return nil
+	}
+	outside, err := c.Admin(ctx, outsideKeysSQL(c.Change, c.Conn.IsMariaDB()))
+	if slices.ContainsFunc(outside, isGuardKey) {
+		return errors.New("a child of table " + c.GetTable() + " is being restored from the trash")
+	}
+	return err
+}
+
 // outsideKeysSQL returns a query for the foreign keys by which other databases refer to the table.
 func outsideKeysSQL(c Change, mariaDB bool) string {
 	database, table := value.String(c.GetDatabase()), value.String(c.GetTable())
 	if !mariaDB {
 		return "SELECT CONCAT(constraint_schema, '/', constraint_name) FROM " +
 			"information_schema.referential_constraints WHERE unique_constraint_schema = " + database +
-			" AND referenced_table_name = " + table + " AND constraint_schema <> " + database + " LIMIT 10"
+			" AND referenced_table_name = " + table + " AND constraint_schema <> " + database + " LIMIT 1000"
 	}
 	// For that query MariaDB would open every table of the server. InnoDB's own list has the names
 	// of the files.
 	file := func(name string) string { return "CAST(CONVERT(" + name + " USING filename) AS BINARY)" }
 	return "SELECT id FROM information_schema.innodb_sys_foreign WHERE CAST(ref_name AS BINARY) = CONCAT(" +
 		file(database) + ", '/', " + file(table) + ") AND CAST(SUBSTRING_INDEX(for_name, '/', 1) AS BINARY) <> " +
-		file(database) + " LIMIT 10"
+		file(database) + " LIMIT 1000"
 }
 
 // CheckCopy returns errcode.NotOnline unless rows can be copied between the table and the result of

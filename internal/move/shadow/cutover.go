@@ -174,6 +174,9 @@ func (c *Cutover) Swapped(ctx context.Context) (swapped, instant bool, _ error) 
 // which replicas also compute. It blocks the target's writes, so that the table stays blocked after
 // the swap. It returns errcode.NotOnline if other DDL has made the swap impossible.
 func (c *Cutover) Prepare(ctx context.Context) (err error) {
+	if err := c.checkUnguarded(ctx); err != nil {
+		return err
+	}
 	check := c.check
 	if c.Moves() {
 		check = c.checkMove
@@ -234,6 +237,9 @@ func (c *Cutover) Block(ctx context.Context) error {
 		return err
 	}
 	if c.renames {
+		if err := c.checkUnguarded(ctx); err != nil {
+			return err
+		}
 		d, err := c.findDependents(ctx)
 		if err != nil {
 			return err

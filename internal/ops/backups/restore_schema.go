@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/backup"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
+	"github.com/pelorusdb/pelorus/internal/changes/trash"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
@@ -109,6 +110,7 @@ func (r *restore) removeOnShard(
 	if err != nil {
 		return err
 	}
+	guards := map[string]bool{}
 	helpers := map[string][]string{} // by name of the database on the server
 	// Agents also drop the helper tables of schema changes, but only after the shard has begun to
 	// serve.
@@ -117,6 +119,9 @@ func (r *restore) removeOnShard(
 		"SELECT table_schema, table_name FROM information_schema.tables WHERE table_type = 'BASE TABLE' AND "+
 			flavor.HasPrefixSQL("table_name", "_")+" ORDER BY BINARY table_schema, 2",
 		func(row []string) {
+			if trash.IsGuardDatabase(row[0]) {
+				guards[row[0]] = true
+			}
 			// The entries of a global index are committed apart from their rows, so the cut can
 			// have a row and lack its entry. A control node builds the indexes again.
 			if reserved.IsGeneratedTable(row[1]) || strings.HasPrefix(row[1], reserved.StagingTablePrefix) {
@@ -124,6 +129,13 @@ func (r *restore) removeOnShard(
 			}
 		}); err != nil {
 		return fmt.Errorf("list the helper tables: %w", err)
+	}
+	// The cut lies in a restore from the trash, which nothing continues on these servers.
+	for database := range guards {
+		drop := &tabletv1.ExecuteSqlRequest{Sql: new("DROP DATABASE IF EXISTS " + value.Ident(database))}
+		if _, err := r.Agents.Agent(t).ExecuteSql(ctx, connect.NewRequest(drop)); err != nil {
+			return fmt.Errorf("drop the guard tables in %s: %w", database, err)
+		}
 	}
 	for _, d := range k.stored {
 		if !d.BelongsOn(shard) {

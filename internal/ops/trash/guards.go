@@ -3,11 +3,13 @@ package trash
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"fmt"
 	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/base/fanout"
+	"github.com/pelorusdb/pelorus/internal/changes/trash"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -25,26 +27,29 @@ import (
 // the same parent without any action. Unlike a lock, it lasts through a crash or a failover.
 
 const (
-	// completeTable is an empty table that a shard gets when all its guard tables are in force.
-	completeTable = "complete"
+	// factGuards is set once a shard may have guard tables. It has the name of an empty table that a
+	// shard gets when all of them are in force. The name is random, because a workflow that was
+	// lost with the topology may have left the guards of other tables.
+	factGuards = "guards"
 	// guardSettings has a short timeout because MySQL locks a parent exclusively to create or drop
 	// its child, and the parent's readers wait behind that request.
 	guardSettings = rowSettings + ", lock_wait_timeout = 3 /*!80400 , restrict_fk_on_non_standard_key = OFF */"
 )
 
 // guardDatabase has the guard tables. The holding database could be purged while they are needed.
-func (r restore) guardDatabase() string { return r.holdingDatabase() + "_guards" }
-
-// guardFact names the fact that is true once a shard may have the guardDatabase.
-func (r restore) guardFact() string { return "guards " + r.holdingDatabase() }
+func (r restore) guardDatabase() string { return r.holdingDatabase() + trash.GuardSuffix }
 
 // guard describes a guard table on one shard.
 type guard struct {
 	// child is the kept table that has key.
 	child string
 	key   *parse.ForeignKeyDef
-	// parent is the qualified and quoted name of the table that has the parent rows now.
-	parent string
+	// parentDatabase is where the parent's rows are now.
+	parentDatabase string
+}
+
+func (g guard) parent() string {
+	return value.Ident(g.parentDatabase) + "." + value.Ident(g.key.Parent.Name.Name)
 }
 
 // guardParents makes the servers refuse to delete the parents of the kept rows, or to change their
@@ -61,11 +66,15 @@ func (l logging) guardParents(ctx context.Context, tables []loggedTable) error {
 	if err != nil || len(slices.Concat(guards...)) == 0 {
 		return err
 	}
-	if err := cmp.Or(l.work.Set(l.guardFact(), workflow.Flag(true)), l.work.Save(ctx)); err != nil {
+	complete, isSet := l.work.Facts().Text(factGuards)
+	if !isSet {
+		complete = "_complete_" + strings.ToLower(rand.Text())
+	}
+	if err := cmp.Or(l.work.Set(factGuards, workflow.Text(complete)), l.work.Save(ctx)); err != nil {
 		return err
 	}
 	return fanout.All(fanout.Shards, guards, func(shard int, own []guard) error {
-		return l.createGuards(ctx, l.conns[shard], own)
+		return l.createGuards(ctx, l.conns[shard], own, complete)
 	})
 }
 
@@ -94,14 +103,14 @@ func (l logging) planGuards(ctx context.Context, shard int, tables []loggedTable
 			if database == l.db.DBName && slices.ContainsFunc(tables, isKeptParent) {
 				database = l.holdingDatabase()
 			}
-			guards = append(guards, guard{t.name, key, value.Ident(database) + "." + value.Ident(parent)})
+			guards = append(guards, guard{t.name, key, database})
 		}
 	}
 	return guards, nil
 }
 
 // createGuards gives a shard its guard tables, unless an earlier attempt has completed them.
-func (l logging) createGuards(ctx context.Context, conn *client.Conn, guards []guard) error {
+func (l logging) createGuards(ctx context.Context, conn *client.Conn, guards []guard, completeTable string) error {
 	database := value.Ident(l.guardDatabase())
 	complete := database + "." + value.Ident(completeTable)
 	if _, _, err := conn.QueryAll(ctx, "SELECT 1 FROM "+complete); !errno.IsMissingTable(err) {
@@ -114,7 +123,12 @@ func (l logging) createGuards(ctx context.Context, conn *client.Conn, guards []g
 		return err
 	}
 	for i, g := range guards {
-		if err := l.createGuard(ctx, conn, fmt.Sprintf("%s.guard_%d", database, i), g); err != nil {
+		table := fmt.Sprint("_guard_", i) // a restore from a backup finds helpers by the underscore
+		err := l.createGuard(ctx, conn, database+"."+table, g)
+		if err == nil {
+			err = l.checkParentStays(ctx, conn, table, g)
+		}
+		if err != nil {
 			return fmt.Errorf("protect the parent rows of foreign key %s of table %s: %w",
 				g.key.Name.Name, g.child, err)
 		}
@@ -157,7 +171,7 @@ func (l logging) createGuard(ctx context.Context, conn *client.Conn, name string
 	}
 	create := fmt.Sprintf("CREATE TABLE %s (%s, PRIMARY KEY (%s), FOREIGN KEY (%[3]s) REFERENCES %s (%s)) "+
 		"ENGINE=InnoDB ROW_FORMAT=DYNAMIC",
-		name, strings.Join(definitions, ", "), columnList(g.key.Columns), g.parent, columnList(g.key.ParentColumns))
+		name, strings.Join(definitions, ", "), columnList(g.key.Columns), g.parent(), columnList(g.key.ParentColumns))
 	if err := execAll(ctx, conn, unseen+create); err != nil {
 		return err
 	}
@@ -177,11 +191,31 @@ func (l logging) createGuard(ctx context.Context, conn *client.Conn, name string
 	}
 	// A transaction that deleted a parent before its value was here must commit before the rows are
 	// logged. A foreign key can outlast its parent table.
-	err = conn.ExecAll(ctx, lockInEngine, "LOCK TABLES "+g.parent+" READ")
+	err = conn.ExecAll(ctx, lockInEngine, "LOCK TABLES "+g.parent()+" READ")
 	if err != nil && !errno.IsMissingTable(err) {
 		return err
 	}
 	return conn.ExecAll(ctx, "UNLOCK TABLES", "SET autocommit = 1")
+}
+
+// checkParentStays fails if a migration may take the key of a new guard table away with the old
+// parent, or has just done so. A cutover that blocks the parent later finds the key, and waits.
+func (l logging) checkParentStays(ctx context.Context, conn *client.Conn, table string, g guard) error {
+	parent := value.String(g.key.Parent.Name.Name)
+	var isSwapping bool
+	err := cmp.Or(
+		conn.EachRow(ctx, "SELECT TRIGGER_NAME FROM information_schema.TRIGGERS WHERE EVENT_OBJECT_SCHEMA = "+
+			value.String(g.parentDatabase)+" AND EVENT_OBJECT_TABLE = "+parent, func(row []string) {
+			isBlock := strings.HasPrefix(row[0], move.SchemaChangeBlockPrefix) && !move.IsReplaceTrigger(row[0])
+			isSwapping = isSwapping || isBlock
+		}),
+		conn.EachRow(ctx, "SELECT 1 FROM information_schema.REFERENTIAL_CONSTRAINTS WHERE CONSTRAINT_SCHEMA = "+
+			value.String(l.guardDatabase())+" AND TABLE_NAME = "+value.String(table)+
+			" AND REFERENCED_TABLE_NAME <> "+parent, func([]string) { isSwapping = true }))
+	if isSwapping {
+		return fmt.Errorf("a migration is cutting over table %s", g.parent())
+	}
+	return err
 }
 
 func columnList(columns []parse.Ident) string {
@@ -194,10 +228,30 @@ func columnList(columns []parse.Ident) string {
 
 // dropGuards may run once the servers and the consumers have the same rows. It does not ask for a
 // merged binlog, which may have been disabled since guardParents.
-func (s Service) dropGuards(ctx context.Context, w *run.Work, r restore) error {
-	if mayExist, _ := w.Facts().Flag(r.guardFact()); !mayExist {
+func (s Service) dropGuards(ctx context.Context, w *run.Work) error {
+	if _, mayExist := w.Facts().Text(factGuards); !mayExist {
 		return nil
 	}
+	if err := s.eachPart(s.dropGuardsOf)(ctx, w); err != nil {
+		return err
+	}
+	return w.Set(factGuards, nil)
+}
+
+// tryDropGuards is dropGuards while writes wait. A shard without a primary or a long reader of a
+// parent must not hold them all, so it leaves the work to the last step after a few attempts.
+func (s Service) tryDropGuards(ctx context.Context, w *run.Work) error {
+	ctx, cancel := context.WithTimeout(ctx, fenceTimeout)
+	defer cancel()
+	err := s.dropGuards(ctx, w)
+	if err != nil && w.Attempt() >= stepTries {
+		w.Warn("the parents of the restored rows cannot be deleted until the restore has ended: " + err.Error())
+		return nil
+	}
+	return err
+}
+
+func (s Service) dropGuardsOf(ctx context.Context, w *run.Work, r restore) error {
 	return s.withSessions(ctx, w, r, func(l logging) error {
 		return fanout.All(fanout.Shards, l.conns, func(_ int, conn *client.Conn) error {
 			return execAll(ctx, conn, guardSettings, unseen+"DROP DATABASE IF EXISTS "+value.Ident(r.guardDatabase()))

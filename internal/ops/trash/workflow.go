@@ -143,7 +143,6 @@ func (s Service) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (r
 	}
 	rename := urgent("rename tables", "moves the tables out of the trash")
 	rename.NoReturn = "the agents finish the tables that they have begun to move"
-	dropGuards := s.eachPart(s.dropGuards)
 	return run.Operation{CancelHint: "let it finish, and then drop the tables again", Steps: []run.Step{{
 		Step: workflow.Step{Name: "prepare", Changes: "creates the database and the vschema entries", Tries: stepTries},
 		Do:   s.eachPart(s.addEntries), Undo: s.removeEntries, Timeout: restoreTimeout,
@@ -152,15 +151,15 @@ func (s Service) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (r
 		Do:   s.stopWrites, Undo: s.resumeWrites, Timeout: restoreTimeout,
 	}, {
 		Step: urgent("log rows", "writes the tables into the merged binlog, if there is one"),
-		Do:   s.logRows, Undo: inOrder(s.eachLog(logging.logLive), dropGuards), ProgressTimeout: restoreTimeout,
+		Do:   s.logRows, Undo: inOrder(s.eachLog(logging.logLive), s.dropGuards), ProgressTimeout: restoreTimeout,
 	}, {
 		Step: rename, Do: s.renameTables, Done: hasRenamed, Timeout: restoreTimeout,
 	}, {
 		Step: urgent("resume writes", "lets gateways write the tables"),
-		Do:   inOrder(dropGuards, s.resumeWrites), Timeout: restoreTimeout,
+		Do:   inOrder(s.tryDropGuards, s.resumeWrites), Timeout: time.Minute,
 	}, {
 		Step: workflow.Step{Name: "finish", Changes: "waits for the global indexes, and removes the entry"},
-		Do: s.eachPart(func(ctx context.Context, w *run.Work, r restore) error {
+		Do: inOrder(s.dropGuards, s.eachPart(func(ctx context.Context, w *run.Work, r restore) error {
 			for _, warning := range s.AwaitReplacedIndexes(ctx, r.into, r.destinations()) {
 				w.Warn(warning)
 			}
@@ -168,7 +167,7 @@ func (s Service) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (r
 			ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
 			defer cancel()
 			return s.discard(ctx, entry{r.part}, true)
-		}),
+		})),
 		Timeout: restoreTimeout,
 	}}}, nil
 }

@@ -2,6 +2,7 @@ package binlog
 
 import (
 	"errors"
+	"strings"
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
@@ -21,6 +22,7 @@ func TestParentsOfRestoredRows(t *testing.T) {
 		}
 		step("key types", ddlLog.guardKeyTypes)
 		step("earlier transaction", ddlLog.deleteBeforeRestore)
+		step("migration", ddlLog.migrateGuardedParent)
 		step("failover", ddlLog.deleteAfterFailover)
 		step("crash", ddlLog.deleteAfterCrash)
 	})
@@ -94,6 +96,31 @@ func (l ddlLog) deleteBeforeRestore() {
 	l.must(direct.ExecAll(l.t.Context(), "COMMIT"))
 	l.must(<-restored)
 	l.wantChildren("early", "1:0,2:0,4:0")
+}
+
+func (l ddlLog) migrateGuardedParent() {
+	l.createChild("ward")
+	l.exec("DROP TABLE ward")
+	_, finish := l.stallRestore("ward")
+	migrated := make(chan error, 1)
+	go func() {
+		_, err := l.Try("schema", "apply", keyspace, "--strategy", "online", "--wait",
+			"--sql", "ALTER TABLE a_ward ADD COLUMN twice INT AS (2 * id) STORED")
+		migrated <- err
+	}()
+	l.WaitFor("the cutover to wait", func() error {
+		if len(migrated) > 0 {
+			l.t.Fatalf("the migration has not waited: %v", <-migrated)
+		}
+		if out := l.Pelorus("workflow", "list", "--json"); !strings.Contains(out, "is being restored from the trash") {
+			return errors.New(out)
+		}
+		return nil
+	})
+	l.wantGuarded("DELETE FROM a_ward WHERE id = 1")
+	l.t.Log(finish())
+	l.must(<-migrated)
+	l.wantChildren("ward", "1:0,4:0")
 }
 
 func (l ddlLog) deleteAfterFailover() {

@@ -7,6 +7,7 @@ import (
 	"errors"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/changes/trash"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
@@ -75,7 +76,7 @@ func (j *job) checkKeys(ctx context.Context, db *movement.Database, p *shards.Pr
 	for _, k := range keys {
 		childMoves := k.ChildDatabase == "" && moves(db, k.ChildTable)
 		parentMoves := k.ParentDatabase == "" && moves(db, k.ParentTable)
-		if childMoves == parentMoves {
+		if childMoves == parentMoves || trash.IsGuardDatabase(k.ChildDatabase) {
 			continue
 		}
 		// A stream does not see a cascade whose parent it does not copy.

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/changes/trash"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
@@ -33,6 +34,8 @@ func CheckForeignKeysOf(
 	if err != nil {
 		return err
 	}
+	// The cutover waits for the restore that has a guard table.
+	keys = slices.DeleteFunc(keys, func(k catalog.Reference) bool { return trash.IsGuardDatabase(k.ChildDatabase) })
 	return CheckKeys(keys, table, schema.DBName, moved, target)
 }
 

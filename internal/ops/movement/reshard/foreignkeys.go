@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/changes/trash"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -78,7 +79,8 @@ func (j *job) checkKeysAcrossDatabases(ctx context.Context, m *reshardv1.Movemen
 // checkKeyAcrossDatabases checks one key, which names its databases as the servers do.
 func checkKeyAcrossDatabases(m *reshardv1.Movement, k catalog.Reference) error {
 	child, parent := movement.FindOnServers(m, k.ChildDatabase), movement.FindOnServers(m, k.ParentDatabase)
-	if child == nil && parent == nil {
+	// The cutover waits for the restore that has a guard table.
+	if child == nil && parent == nil || trash.IsGuardDatabase(k.ChildDatabase) {
 		return nil
 	}
 	if child == nil || parent == nil {
