@@ -16,6 +16,7 @@ const (
 	NotReplayable       Code = 1215 // shard, reason
 	SessionLost         Code = 1216
 	LockedCommit        Code = 1217 // shard, other shard
+	PartialCommand      Code = 1218 // parts, cause
 	Deadlock            Code = 1230
 	NoSnapshot          Code = 1231 // reason
 	NoReadLock          Code = 1232 // keyspace, reason
@@ -98,6 +99,13 @@ func txnErrors() []Info {
 			Cause: "Under LOCK TABLES, a server does not let the connection write the records of an atomic commit. " +
 				"A crash could therefore leave the writes on only some shards.",
 			Hint: "Lock the rows with SELECT ... FOR UPDATE in a transaction. A default dump is not affected."},
+		{Code: PartialCommand, Errno: errno.Unknown, RPC: Aborted,
+			Text: "do not repeat this command, because %d of its parts may have changed data before another failed: %s",
+			Args: []string{"parts", "cause"},
+			Cause: "A multi-statement query, a bulk execution, SET, DO or a query whose function writes on several " +
+				"shards met a temporary failure after it had written. The appended error describes only the part " +
+				"that failed.",
+			Hint: "Roll back any open transaction, check which changes are present, and send only the rest."},
 		{Code: Deadlock, Errno: errno.Deadlock, RPC: Aborted, Retry: true,
 			Text: "Deadlock found when trying to get lock across shards; try restarting transaction",
 			Cause: "Transactions waited for each other's row locks on different shards. The gateway rolled back " +

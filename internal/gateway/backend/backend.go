@@ -127,8 +127,8 @@ type Backend struct {
 	followUpBegan time.Time
 
 	workHasStarted, workHasLocks atomic.Bool
-	// commandMayHaveWritten is true from the first write of a command until its end.
-	commandMayHaveWritten bool
+
+	command commandWrites // see EndPart
 
 	txMu      sync.Mutex // guards Tx.shardSessions during parallel execution
 	abortErr  error      // client error if a server aborted the transaction mid-statement
@@ -193,7 +193,7 @@ func (b *Backend) BeginCommand(bytes int) {
 // discards its memoized side effects.
 func (b *Backend) EndCommand() {
 	b.waiter.End()
-	b.commandMayHaveWritten = false
+	b.command = commandWrites{commits: b.commits}
 	b.settleWrites()
 	b.LeaveFence()
 	b.Fence.EndUnknownCode(b.Tx.Open())

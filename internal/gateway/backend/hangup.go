@@ -27,7 +27,7 @@ func HangUpPolicyOf(p *plan.Plan) HangUpPolicy {
 	switch {
 	case p == nil:
 		return Finish
-	case !p.Writes() && !p.CallsWriter:
+	case !p.MayWrite():
 		return Stop
 	case p.Class == plan.Write, p.CallsWriter, p.IsCall:
 		return StopIfUnsent

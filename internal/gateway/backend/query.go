@@ -213,6 +213,8 @@ func (x *shardQuery) send() (err error) {
 	return nil
 }
 
+func (x *shardQuery) mayWrite() bool { return x.r.mayWrite(x.q) }
+
 // runsCode reports whether the query is the client's statement, and MayOpenTxn is true for it.
 func (x *shardQuery) runsCode() bool { return x.q.Write && MayOpenTxn(x.r.plan) }
 
@@ -227,7 +229,7 @@ func (x *shardQuery) sendAutocommit(waitCtx context.Context) error {
 			briefWait = unorderedWait
 		}
 		c, err := b.connectWithin(waitCtx, briefWait, x.buffering.Shard(x.shard), x.endpoint,
-			pool.Session, b.identity, b.Settings, x.q.Write)
+			pool.Session, b.identity, b.Settings, x.mayWrite())
 		if waitsForView && pool.IsBusy(err) && !errors.Is(err, pool.ErrShed) {
 			x.notePoolBusy()
 			return b.ConnectError(x.endpoint, err)
@@ -244,7 +246,7 @@ func (x *shardQuery) sendAutocommit(waitCtx context.Context) error {
 		}
 		if err == nil {
 			// In MariaDB, KILL QUERY does not stop a write that waits for its semi-sync ACK.
-			c.KillHard.Store(x.q.Write && b.cfg.MariaDB)
+			c.KillHard.Store(x.mayWrite() && b.cfg.MariaDB)
 			c.Dirty = c.Dirty || DirtiesConn(r.plan)
 			b.track(c, true)
 			x.conn = c
@@ -274,7 +276,7 @@ func (x *shardQuery) receive() (exec.Rows, error) {
 			}}, nil)
 		case x.session != nil: // a transaction cannot move to another connection
 			x.r.b.track(x.conn, false)
-			x.err = x.r.handleTxnError(x.session, err, x.q.Write)
+			x.err = x.r.handleTxnError(x.session, err, x.mayWrite())
 		case x.held != nil && x.beganHeld && isConnBroken(err):
 			x.forgetHeld()
 			x.err = x.resend(err)
@@ -300,14 +302,14 @@ func (x *shardQuery) resend(err error) error {
 	waitCtx, end := b.waitContextWithin(x.ctx)
 	defer end()
 	// Repeating a write that may have committed could apply it twice.
-	if x.q.Write && !b.Route.WriteNotApplied(waitCtx, x.shard, c, err) {
+	if x.mayWrite() && !b.Route.WriteNotApplied(waitCtx, x.shard, c, err) {
 		return errcode.Wrap(errcode.OutcomeUnknownClose, pool.StallCause(err))
 	}
 	if refusal := b.Crashes.Check(); refusal != nil {
 		return refusal
 	}
 	next := b.Fallback(waitCtx, &x.buffering, x.shard, ep)
-	if next == nil && !x.q.Write {
+	if next == nil && !x.mayWrite() {
 		next = b.SubstituteAfterLoss(waitCtx, &x.buffering, x.shard)
 	}
 	switch {
@@ -342,10 +344,10 @@ func (x *shardQuery) finish(rows *client.Rows, err error) error {
 		return x.finishHeld(err)
 	}
 	if p == nil {
-		return r.finishAutocommit(x.shard, x.conn, ok, err, x.q.Write)
+		return r.finishAutocommit(x.shard, x.conn, ok, err, x.mayWrite())
 	}
 	if err != nil {
-		return r.handleTxnError(p, err, x.q.Write)
+		return r.handleTxnError(p, err, x.mayWrite())
 	}
 	x.recordSuccess(rows)
 	if x.runsCode() {

@@ -25,7 +25,12 @@ func (r *Statement) Run(p *plan.Plan, sql []byte, slots []parse.Slot, sink exec.
 		if err := r.b.AdmitEffects(nil, p); err != nil {
 			return wire.OK{}, err
 		}
-		return r.runRestartable(ctx, p, exec.Input{Src: sql, Slots: slots}, sink)
+		ok, err := r.runRestartable(ctx, p, exec.Input{Src: sql, Slots: slots}, sink)
+		// A query is not atomic, so the other shards keep what its function has written.
+		if err != nil && p.CallsWriter && !errors.Is(err, exec.ErrNeedsScatter) {
+			r.b.EndPart(r.b.ChangeOf(p))
+		}
+		return ok, err
 	}
 	to, err := r.b.Find(r.snap, p.Fast, sql, slots, nil)
 	// These values do not select a single shard, although the plan's usually do. The executor
@@ -51,6 +56,7 @@ func (r *Statement) Run(p *plan.Plan, sql []byte, slots []parse.Slot, sink exec.
 	}
 	defer rows.Close()
 	if err := CopyResults(rows, sink); err != nil {
+		r.b.EndPart(r.b.ChangeOf(p)) // only the delivery of the result has failed
 		return wire.OK{}, err
 	}
 	// An error in the middle of the rows appears only here.

@@ -219,16 +219,16 @@ func (r *Statement) WithConn(
 			return wire.OK{}, b.orInterrupted(err)
 		}
 		buffering := route.BufferState{Choice: to.Choice}
-		c, _, err := b.getBuffered(b.WaitContext(), &buffering, sh, ep, q.Write)
+		c, _, err := b.getBuffered(b.WaitContext(), &buffering, sh, ep, r.mayWrite(q))
 		if err != nil {
 			return wire.OK{}, err
 		}
 		// In MariaDB, KILL QUERY does not stop a write that waits for its semi-sync ACK.
-		c.KillHard.Store(q.Write && b.cfg.MariaDB)
+		c.KillHard.Store(r.mayWrite(q) && b.cfg.MariaDB)
 		c.Dirty = c.Dirty || DirtiesConn(pl)
 		b.track(c, true)
 		ok, err := f(b.ctx, c)
-		return ok, r.finishAutocommit(buffering.Shard(sh), c, wire.OK{Status: ok.Status}, err, q.Write)
+		return ok, r.finishAutocommit(buffering.Shard(sh), c, wire.OK{Status: ok.Status}, err, r.mayWrite(q))
 	}
 	p, err := b.Join(b.WaitContext(), to, q.Write || q.Lock)
 	if err != nil {
@@ -260,7 +260,7 @@ func (r *Statement) WithConn(
 	b.track(p.Conn, false)
 	if err != nil {
 		p.Conn.ResetClock() // after a success, AfterStatement does it
-		return ok, r.handleTxnError(p, err, q.Write)
+		return ok, r.handleTxnError(p, err, r.mayWrite(q))
 	}
 	if q.Write {
 		last := len(replay) - 1

@@ -19,15 +19,14 @@ func (b *Backend) BeginWork(flow overload.Flow, text string, p *plan.Plan) {
 	flow.WasLight = flow.InTransaction && b.holder.WasLight()
 	// An operator needs DDL and SHOW to find and end an overload.
 	isAdministration := p.Class == plan.DDL || p.Class == plan.Show
-	mayWrite := p.Class != plan.Read || p.CallsWriter
 	locksReads := p.Locks || flow.InTransaction && b.isSerializable()
 	b.workHasStarted.Store(false)
 	b.workHasLocks.Store(false)
 	b.work = overload.Statement{
 		HasStarted: &b.workHasStarted, HasLocks: &b.workHasLocks,
-		Flow: flow, Text: text, MayLock: mayWrite || locksReads,
+		Flow: flow, Text: text, MayLock: p.MayWrite() || locksReads,
 		IsByKey:     p.LockedRow != nil && !flow.InTransaction,
-		IsProtected: b.holder.Holds() || isAdministration || b.commandMayHaveWritten,
+		IsProtected: b.holder.Holds() || isAdministration || b.PartsWritten() > 0,
 	}
 	b.holder.Statement = &b.work
 	if len(b.Tx.shardSessions) > 0 && !isAdministration {
@@ -40,8 +39,6 @@ func (b *Backend) BeginWork(flow overload.Flow, text string, p *plan.Plan) {
 		hasLocks := b.mayHaveRowLocks() || b.Tx.locked || b.HoldsNamedLock()
 		b.followUp.IsProtected = b.work.MayLock || hasLocks
 	}
-	// A client repeats a shed command as a whole, such as all executions of a bulk.
-	b.commandMayHaveWritten = b.commandMayHaveWritten || mayWrite
 }
 
 // EndWork ends the statement of BeginWork, if there is one. No query may be running.

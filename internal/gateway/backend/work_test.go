@@ -20,6 +20,7 @@ func TestCommandIsNotShedAfterAWrite(t *testing.T) {
 				t.Errorf("statement %d: protected: %t; may lock: %t", i, b.work.IsProtected, b.work.MayLock)
 			}
 			b.EndWork()
+			b.EndPart(b.ChangeOf(p))
 		}
 	}
 }

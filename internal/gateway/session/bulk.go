@@ -17,6 +17,7 @@ import (
 // bulkResponse collects the responses to the executions of COM_STMT_BULK_EXECUTE, for which the
 // client expects a single one. Only the rows of RETURNING are sent as they come.
 type bulkResponse struct {
+	isAtomic   bool             // a failure undoes the earlier executions
 	hasColumns bool             // the result set has begun
 	latest     wire.OK          // of the last execution that succeeded
 	failure    *wire.MySQLError // of the execution that failed, for the client
@@ -59,7 +60,7 @@ func (s *Session) comBulkExecute(payload []byte) error {
 	var fatal error
 	status := s.status(false)
 	run := func() error {
-		*out = bulkResponse{hasColumns: out.hasColumns}
+		*out = bulkResponse{isAtomic: isAtomic, hasColumns: out.hasColumns}
 		s.resp.bulk = out
 		// The columns of RETURNING end with status flags, which must not show the gateway's own
 		// transaction.

@@ -135,7 +135,7 @@ func (s *Session) forwardToShard(st *statement) (err error) {
 // during a reparent. A write whose connection was lost is known to have had no effect only after a
 // planned reparent.
 func (s *Session) runAutocommit(st *statement, ep *discovery.Endpoint, f func(*pool.Conn) error) error {
-	write := st.plan.Writes()
+	write := st.plan.MayWrite()
 	buffering := route.BufferState{Choice: st.choice}
 	for attempt := 0; ; attempt++ {
 		c, err := s.back.Get(&buffering, st.shard, ep, write)

@@ -20,7 +20,7 @@ func (s *Session) CheckClient() {
 // setHangUpPolicy applies the policy for the plan of st, which has sent nothing yet.
 func (st *statement) setHangUpPolicy(s *Session) error {
 	// To the client, the statements of one command, or the executions of a bulk, are one write.
-	if s.conn.commandHasWritten {
+	if s.back.PartsWritten() > 0 {
 		return s.back.SetHangUpPolicy(backend.Finish)
 	}
 	return s.back.SetHangUpPolicy(backend.HangUpPolicyOf(st.plan))

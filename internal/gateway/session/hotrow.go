@@ -23,7 +23,9 @@ func (st *statement) takeRowTurn(s *Session) error {
 	// The statements that have the turns may be waiting for this session. Even a transaction that
 	// has only read has metadata locks, and it would keep its connection in the queue anyway.
 	mayHaveLocks := s.back.HoldsConns() || s.readLock != nil
-	if mayHaveLocks || !s.back.Route.Scope.Primary() {
+	// The queue can refuse a statement, which would leave its command partly applied.
+	followsWrite := s.back.PartsWritten() > 0
+	if mayHaveLocks || followsWrite || !s.back.Route.Scope.Primary() {
 		return nil
 	}
 	var params []vindex.Value

@@ -22,7 +22,7 @@ func (s *Session) begin() *statement {
 	s.back.Visits.Reset()
 	s.back.ForgetEffects()
 	// This covers the waits before the run stage, whose setHangUpPolicy reports any error.
-	if !s.conn.commandHasWritten {
+	if s.back.PartsWritten() == 0 {
 		_ = s.back.SetHangUpPolicy(backend.StopIfUnsent)
 	}
 	return st
@@ -111,8 +111,8 @@ func (s *Session) end(st *statement, err error) {
 	s.planning.release()
 	s.gate.EndStatement()
 	st.rowTurn.Release()
-	if st.plan != nil && (st.plan.Writes() || st.plan.CallsWriter) {
-		s.conn.commandHasWritten = true
+	if !st.failed {
+		s.back.EndPart(st.change(s))
 	}
 	_ = s.back.SetHangUpPolicy(backend.Finish) // after an error, the session is being killed
 	s.back.ReplicaReads.ByRule = false

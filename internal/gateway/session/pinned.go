@@ -201,7 +201,9 @@ func (s *Session) Read(snap *discovery.Snapshot, sql []byte, sink exec.Sink) err
 		return err
 	}
 	if needsPinnedConn(q.uses, q.plan) {
-		_, err := s.readPinned(q, sink)
+		if _, err = s.readPinned(q, sink); err == nil {
+			s.back.EndPart(s.back.ChangeOf(q.plan))
+		}
 		return err
 	}
 	r := s.back.Statement(q.snap)
@@ -209,6 +211,7 @@ func (s *Session) Read(snap *discovery.Snapshot, sql []byte, sink exec.Sink) err
 		return s.back.HandleError(err)
 	}
 	s.back.AfterPlan(q.plan)
+	s.back.EndPart(s.back.ChangeOf(q.plan))
 	// MariaDB clears the previous warnings only if a statement uses a table. For MySQL, sendOK
 	// does.
 	if len(q.plan.Tables) > 0 {

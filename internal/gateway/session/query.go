@@ -132,7 +132,7 @@ func (s *Session) execute(st *statement) (result, error) {
 	retryable := !s.back.Tx.Active() && !st.mayCommitPartly()
 	deadline := time.Now().Add(s.shared.Backend.WaitPrimary)
 
-	insertID := s.last.insertID
+	insertID, written := s.last.insertID, s.back.PartsWritten()
 	res.run = s.back.Statement(st.snap)
 	res.run.AllowReplicas(p)
 	var err error
@@ -142,6 +142,9 @@ func (s *Session) execute(st *statement) (result, error) {
 		res.ok, err = s.runClientPlan(res.run, &st.query, res.rows)
 	}
 	for err != nil && retryable && !res.rows.Started() {
+		if s.back.PartsWritten() > written { // the failed attempt has left changes
+			break
+		}
 		if refusal := s.back.Crashes.Check(); refusal != nil && route.IsTransient(err) {
 			err = refusal
 			break

@@ -189,8 +189,6 @@ type connection struct {
 	multiStatements bool      // the client may send several statements at once
 	queryAttributes bool      // COM_QUERY carries query attributes
 	idleDeadline    time.Time // see readInTransaction
-	// commandHasWritten is true if an earlier statement of the running command was a write.
-	commandHasWritten bool
 
 	// Other goroutines use these.
 	longDataIdleSince atomic.Int64 // Unix ns since the client is idle with large long data; else 0
@@ -423,7 +421,6 @@ func (s *Session) loop() error {
 		}
 
 		s.back.BeginCommand(len(payload))
-		s.conn.commandHasWritten = false
 		// A client whose account was dropped may still leave, or log in as another user.
 		endsLogin := payload[0] == wire.ComQuit || payload[0] == wire.ComChangeUser
 		if !endsLogin {
@@ -640,6 +637,10 @@ func (s *Session) sendErr(err error) error {
 	}
 	// A deadlock error tells the client that its transaction was rolled back.
 	s.back.RollbackIfVictim(my)
+	isUndone := s.resp.bulk != nil && s.resp.bulk.isAtomic
+	if s.back.IsPartlyApplied() && !isUndone && invitesRetry(err) {
+		my = backend.ToMySQLError(errcode.New(errcode.PartialCommand, s.back.PartsWritten(), my.Message))
+	}
 	var conditions []wire.Condition
 	if server, ok := errors.AsType[*wire.MySQLError](err); ok {
 		conditions = server.Conditions

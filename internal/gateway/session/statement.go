@@ -147,7 +147,14 @@ func (s *Session) noteReadVariables(st *statement) {
 // runAttempts repeats runStages until the client has a response or the session must end.
 func (s *Session) runAttempts(st *statement) error {
 	for {
+		written, wasNested := s.back.PartsWritten(), st.nested
 		err := s.runStages(st)
+		// In DO f(), g(), a cutover can stop g after f has written. EXECUTE starts again with
+		// another text, and so does not repeat its arguments.
+		wouldWriteTwice := s.back.PartsWritten() > written && st.nested == wasNested
+		if wouldWriteTwice && startsAgain(err) {
+			err = s.flushErr(err)
+		}
 		// DDL that ended without a response may still have changed some shards.
 		s.ddl.Publish(false)
 		s.ddl.LeaveDefiner()

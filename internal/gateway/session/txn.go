@@ -133,7 +133,7 @@ func (s *Session) handleTxnConnLost(p *backend.ShardSession, pl *plan.Plan, err 
 	s.back.Rollback()
 	// A rollback undoes every write but one that committed by itself.
 	sentWrite := isLost && lost.Sent && pl != nil
-	mayBeCommitted := sentWrite && pl.Writes() && autocommit
+	mayBeCommitted := sentWrite && pl.MayWrite() && autocommit
 	if mayBeCommitted && !s.back.WriteNotAppliedOn(p, lost.Err) {
 		return s.reportConnLost(addr, lost, true)
 	}

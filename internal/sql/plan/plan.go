@@ -104,7 +104,11 @@ func (p *Plan) OwnTables() []string {
 	return slices.DeleteFunc(slices.Clone(p.Tables), func(name string) bool { return slices.Contains(p.Related, name) })
 }
 
-// Writes reports whether the statement may modify anything.
+// MayWrite reports whether the statement, or a stored function that it calls, may modify anything.
+// Such a statement must not be repeated unless it is known to have had no effect.
+func (p *Plan) MayWrite() bool { return p.Writes() || p.CallsWriter }
+
+// Writes reports whether the statement is of a kind that modifies something. See also MayWrite.
 func (p *Plan) Writes() bool { return p.Class != Read && p.Class != Show }
 
 // StaysOnPinnedShard reports whether one shard of a spread database runs the statement, because its

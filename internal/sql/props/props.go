@@ -54,7 +54,8 @@ type Properties struct {
 	RepeatableCall bool
 	// Nontransactional describes the writes that no rollback undoes.
 	Nontransactional Nontransactional
-	// CallsWriter is true for a query that calls a stored function which may change rows.
+	// CallsWriter is true for a query that calls a stored function which may change rows, either
+	// itself or through a view.
 	CallsWriter bool
 	// Volatility describes the values that a write stores through triggers and column defaults.
 	Volatility Volatility
@@ -139,7 +140,7 @@ func (e Env) Derive(s Statement) Properties {
 		p.Volatility = e.volatility(s, p.ReadsServerFilled)
 	}
 	p.HasInnerQuery = s.Locks && e.hasInnerQuery(s)
-	p.CallsWriter = s.Class == Read && uses&CallsStored != 0 && e.callsWriter(s)
+	p.CallsWriter = s.Class == Read && code.writes
 	p.RepeatableCall = e.isRepeatableCall(s, effects)
 	if s.Class == Write || p.RepeatableCall {
 		p.Nontransactional = e.nontransactional(s, uses)

@@ -108,22 +108,6 @@ func (e Env) namesOtherDatabase(db *catalog.Database, code parse.Cursor, i int) 
 	return isCall || slices.Contains(beforeObject, code.At(i-1).Word) || e.Catalog.Database(code[i].Name) != nil
 }
 
-// callsWriter returns Properties.CallsWriter.
-func (e Env) callsWriter(s Statement) bool {
-	return contains(s.Tree, func(n parse.Node) bool {
-		call, ok := n.(*parse.FuncCall)
-		if !ok || !IsStored(call, e.Mode) {
-			return false
-		}
-		db, routine := e.function(call)
-		if routine == nil {
-			return false
-		}
-		summary := newVolatilityFinder(db, e.Mode).summarize(tokensOf(routine.Body, routine.SQLMode, e.Mode))
-		return len(summary.writes) > 0
-	})
-}
-
 // isRepeatableCall returns Properties.RepeatableCall. effects are those of the statement.
 func (e Env) isRepeatableCall(s Statement, effects *Effects) bool {
 	call, ok := s.Tree.(*parse.CallStmt)

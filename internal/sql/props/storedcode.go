@@ -15,6 +15,7 @@ type finder struct {
 
 	effects  Effects
 	primary  bool // see needsPrimary
+	writes   bool // a routine or trigger may change rows
 	depth    int  // of nested stored code
 	seen     visited
 	literals []literal
@@ -134,10 +135,12 @@ func (f *finder) setsInsertID() {
 
 func (f *finder) addBody(db *catalog.Database, text, sqlMode string, params []catalog.Param) {
 	if text == "" { // the server hides the body, so it may do anything
+		f.writes = true
 		f.effects.Dynamic = true
 		f.effects.InsertID = true
 	}
 	code := tokensOf(text, sqlMode, f.mode)
+	f.writes = f.writes || hasWriteStatement(code)
 	if f.depth == 0 { // in nested code, the previous statement is the caller's and ran on the server
 		f.effects.Unavailable = cmp.Or(f.effects.Unavailable, readsCallerCount(code))
 	}
@@ -300,6 +303,17 @@ func readsCallerCount(code parse.Cursor) string {
 
 func isWrite(x parse.Lexeme) bool {
 	return slices.Contains([]string{"INSERT", "UPDATE", "DELETE", "REPLACE"}, x.Word)
+}
+
+// hasWriteStatement ignores FOR UPDATE, and the string functions INSERT and REPLACE.
+func hasWriteStatement(code parse.Cursor) bool {
+	for i, x := range code {
+		isFunction := x.Word != "UPDATE" && code.At(i+1).Word == "("
+		if isWrite(x) && !isFunction && code.At(i-1).Word != "FOR" {
+			return true
+		}
+	}
+	return false
 }
 
 // assignedSettings returns the targets of SET statements that are not local variables or
