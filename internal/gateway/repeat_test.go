@@ -96,7 +96,7 @@ func (b hotFixture) hotRowFollowsWrite(t *testing.T) {
 		c := b.dial(t, "main")
 		running.Go(func() {
 			got := executeBulk(t, c, "UPDATE hot SET n = n + 1 WHERE id = ?", [][]int64{{2}, {1}})
-			if strings.Contains(got, "error") {
+			if !strings.HasPrefix(got, "0002") { // OK, with two rows
 				t.Error(got)
 			}
 		})
