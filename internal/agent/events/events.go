@@ -184,7 +184,9 @@ func (m *Manager) reconcile(ctx context.Context, fl *flavor.Flavor, mode Mode) e
 	}
 	if mustPause, err := m.mustPause(read); mustPause || err != nil {
 		// Running events go on, because one that is killed would leave its work half done.
-		if mustPause && scheduler == "ON" {
+		// After a restart, Inherit would take the pause for the operator's choice. On such a server,
+		// the DDL fails until the events are disabled.
+		if mustPause && scheduler == "ON" && mode == Run {
 			m.cfg.Log.Info("events_paused", "reason", "a schema change has yet to reach all shards")
 			err = m.cfg.DB.Exec(read, fence.SetScheduler(fl, false))
 		}
@@ -224,13 +226,26 @@ func (m *Manager) reconcile(ctx context.Context, fl *flavor.Flavor, mode Mode) e
 	}
 	// Start the scheduler first, because a search of the binlog can be slow.
 	if scheduler == "OFF" {
-		err = errors.Join(err, m.exec(ctx, fence.SetScheduler(fl, true)))
+		err = errors.Join(err, m.startScheduler(ctx, fl))
 	}
 	err = errors.Join(err, m.restoreFromBinlog(ctx, unrecorded, records))
 	for _, sql := range recordUpdates(events, records) {
 		err = errors.Join(err, m.exec(ctx, sql))
 	}
 	return err
+}
+
+// startScheduler asks mustPause again, because a fence may since have seen the scheduler off.
+func (m *Manager) startScheduler(ctx context.Context, fl *flavor.Flavor) error {
+	if m.stopped.Load() == nil { // the databases are not known yet
+		return nil
+	}
+	read, cancel := context.WithTimeout(ctx, queryTimeout)
+	defer cancel()
+	if mustPause, err := m.mustPause(read); mustPause || err != nil {
+		return err
+	}
+	return m.exec(ctx, fence.SetScheduler(fl, true))
 }
 
 // NoteDatabases gives the manager the current databases of the keyspace.

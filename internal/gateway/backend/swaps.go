@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
@@ -236,6 +237,18 @@ func (b *Backend) findMissedSwap(
 		}
 		if err := b.cfg.Fence.AwaitRequired(ctx, name); err != nil {
 			return nil, err
+		}
+	}
+	// The swaps of a dropped database are unknown, and its copies may be in other databases.
+	if sh.Keyspace.HasExposedSwaps() && !maps.Equal(before, now) {
+		dropped := maps.Clone(now)
+		for name := range b.Route.Snapshot().Databases {
+			delete(dropped, gatewayfence.KeyOf(name))
+		}
+		for key, generation := range dropped {
+			if generation != before[key] {
+				return new(topov1.TableSwap), nil
+			}
 		}
 	}
 	for _, swap := range b.lackedSwaps(sh, before) {

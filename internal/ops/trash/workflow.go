@@ -156,7 +156,7 @@ func (s Service) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (r
 		Step: rename, Do: s.renameTables, Done: hasRenamed, Timeout: restoreTimeout,
 	}, {
 		Step: urgent("resume writes", "lets gateways write the tables"),
-		Do:   inOrder(s.tryDropGuards, s.resumeWrites), Timeout: time.Minute,
+		Do:   inOrder(s.tryDropGuards, inOrder(s.resumeWrites, s.eachPart(s.guardSwaps))), Timeout: time.Minute,
 	}, {
 		Step: workflow.Step{Name: "finish", Changes: "waits for the global indexes, and removes the entry"},
 		Do: inOrder(s.dropGuards, s.eachPart(func(ctx context.Context, w *run.Work, r restore) error {

@@ -104,6 +104,18 @@ func (s Service) carrySwaps(ctx context.Context, w *run.Work, r restore) error {
 	return s.Topo.RecordSwap(ctx, r.into, r.destinations(), w.Fence()...)
 }
 
+// guardSwaps is gatewayfence.Fence.GuardSwaps for the stored code that returns with a database.
+func (s Service) guardSwaps(ctx context.Context, _ *run.Work, r restore) error {
+	if !r.isWholeDatabase() {
+		return nil
+	}
+	d, err := s.Topo.Database(ctx, r.into)
+	if err != nil {
+		return err
+	}
+	return s.Fence().GuardSwaps(ctx, d.Keyspace)
+}
+
 // hold stops the writes of unwritable, and all statements on logged. A TRUNCATE or CREATE TABLE in
 // the middle of the logged rows would affect only the consumers. With a log, it also holds the
 // code that checkUnstoppedCode cannot judge, and the DDL that would outdate that check.

@@ -12,6 +12,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -219,4 +220,6 @@ type Runner struct {
 	Log    *slog.Logger
 
 	finished atomic.Uint64
+	// fencedMarks has the names of the databases that WidenSwaps has fenced for compound statements.
+	fencedMarks sync.Map
 }

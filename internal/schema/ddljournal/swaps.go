@@ -74,6 +74,16 @@ func (d *decision) carrySwaps(ctx context.Context) error {
 	if !hasCopy {
 		return nil
 	}
+	// With renaming code, names do not matter, and another swap would roll back the transactions of
+	// the whole keyspace.
+	db := d.before.VSchema.Database(tables[0].Database)
+	all, err := x.runner.Topo.Databases(limited, cmp.Or(db.Keyspace, db.Name))
+	if err != nil {
+		return x.withoutEtcd(err)
+	}
+	if slices.ContainsFunc(all, (*topo.Database).HasRenamingCode) {
+		return nil
+	}
 	// The swap of a name that no table has counts for all tables, so it must not be renewed.
 	if x.ddl.Verb == "RENAME" {
 		tables = nil
@@ -126,7 +136,9 @@ func (r *Runner) WidenSwaps(ctx context.Context, c Client, st *Statement) error 
 	x := &execution{Statement: st, runner: r, client: c, database: st.Database}
 	isCompound := ddl.Of(st.Tree) == nil
 	// An application may send these all the time, so only the first runs a fence.
-	if isCompound && st.Swaps != nil && topo.HasRenamingCode(st.Swaps(st.Database)) {
+	_, isFenced := r.fencedMarks.Load(st.Database)
+	isMarked := st.Swaps != nil && topo.HasRenamingCode(st.Swaps(st.Database))
+	if isCompound && isMarked && isFenced {
 		return nil
 	}
 	schema, err := c.Schema(ctx, nil, nil)
@@ -142,6 +154,7 @@ func (r *Runner) WidenSwaps(ctx context.Context, c Client, st *Statement) error 
 	}
 	limited, cancel := r.Topo.WithTimeout(ctx, topoTimeout, 3)
 	defer cancel()
+	r.fencedMarks.Delete(st.Database)
 	if err := r.Topo.MarkRenamingCode(limited, st.Database); err != nil {
 		return x.withoutEtcd(err)
 	}
@@ -149,6 +162,9 @@ func (r *Runner) WidenSwaps(ctx context.Context, c Client, st *Statement) error 
 	defer stop()
 	err = c.Fence(fencing, gatewayfence.Change{Database: st.Database, Redefined: true})
 	st.Progress.hasWidened = err == nil
+	if err == nil && isCompound {
+		r.fencedMarks.Store(st.Database, nil)
+	}
 	return err
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -22,13 +23,20 @@ import (
 // eventPollInterval is how often a fence asks whether the events have stopped.
 const eventPollInterval = 20 * time.Millisecond
 
-// EventsSQL selects the enabled events that are in a database or mention it. dbName is its
-// name on the server. Fences and agents must agree on these; see Change.Events.
+// EventsSQL selects the enabled events that may use a database. dbName is its name on the server.
+// Fences and agents must agree on these; see Change.Events.
 func EventsSQL(dbName string) string {
-	name := value.String(dbName)
 	// A new primary is about to enable the events that have the status of a replica.
-	return "SELECT 1 FROM information_schema.EVENTS WHERE STATUS <> 'DISABLED' AND (EVENT_SCHEMA = " + name +
-		" OR LOCATE(LOWER(" + name + "), LOWER(EVENT_DEFINITION)) > 0)"
+	return allEventsSQL(dbName) + " AND STATUS <> 'DISABLED'"
+}
+
+// allEventsSQL selects the database of each event that is in dbName, or that uses it as a qualifier
+// in its own text or in a routine beside it.
+func allEventsSQL(dbName string) string {
+	qualifier := value.String("(?i)(^|[^a-z0-9_$])" + regexp.QuoteMeta(dbName) + "[`\"]?[[:space:]]*[.]")
+	return "SELECT EVENT_SCHEMA FROM information_schema.EVENTS WHERE (EVENT_SCHEMA = " + value.String(dbName) +
+		" OR EVENT_DEFINITION REGEXP " + qualifier + " OR EVENT_SCHEMA IN " +
+		"(SELECT ROUTINE_SCHEMA FROM information_schema.ROUTINES WHERE ROUTINE_DEFINITION REGEXP " + qualifier + "))"
 }
 
 // awaitEvents returns when no event of the server's databases is running or can start.
@@ -38,7 +46,8 @@ func (s *server) awaitEvents(ctx context.Context) error {
 			EventsSQL(d.DBName) + " AND @@GLOBAL.event_scheduler = 'ON' LIMIT 1",
 			// The command of an event's thread stays Connect.
 			"SELECT 1 FROM information_schema.PROCESSLIST WHERE COMMAND = 'Connect' AND " +
-				"USER NOT IN ('system user', 'unauthenticated user') AND DB = " + value.String(d.DBName),
+				"USER NOT IN ('system user', 'unauthenticated user') AND (DB = " + value.String(d.DBName) +
+				" OR DB IN (" + allEventsSQL(d.DBName) + "))",
 		} {
 			if err := retry.Poll(ctx, eventPollInterval, func() (bool, error) {
 				_, rows, err := s.conn.QueryAll(ctx, query)
@@ -93,11 +102,13 @@ func (f Fence) FindsRenamingCode(ctx context.Context, databases ...*topo.Databas
 // cutover finds the code by itself.
 func (f Fence) GuardSwaps(ctx context.Context, keyspace string) error {
 	databases, err := f.Topo.Databases(ctx, keyspace)
-	if err != nil || slices.ContainsFunc(databases, (*topo.Database).HasRenamingCode) {
+	if err != nil {
 		return err
 	}
+	// The attempt that has stored a mark may have failed in its fence.
+	isMarked := slices.ContainsFunc(databases, (*topo.Database).HasRenamingCode)
 	databases = slices.DeleteFunc(databases, func(d *topo.Database) bool {
-		return !d.IsVisible() || topo.LastSwap(d.Redefinitions) == 0
+		return !d.IsVisible() || topo.LastSwap(d.Redefinitions) == 0 || isMarked && !d.HasRenamingCode()
 	})
 	if isFound, err := f.FindsRenamingCode(ctx, databases...); !isFound {
 		return err

@@ -364,8 +364,13 @@ func (t *Tracker) Holds(shard string, tables []Table) bool {
 // Due returns the statements that must wait no longer, like Pass. Call it while nothing can be
 // merged.
 func (t *Tracker) Due(state State) []Output {
-	isHolding := slices.ContainsFunc(t.entries, func(e *entry) bool { return e.isHolding && !e.IsWritten })
-	for _, e := range t.entries {
+	// needed has the objects of the statements that must be written before a held transaction.
+	var needed objectSet
+	for _, e := range slices.Backward(t.entries) {
+		isHolding := !e.IsWritten && (e.isHolding || needed.overlaps(e.Objects))
+		if isHolding {
+			needed.add(e.Objects)
+		}
 		// A client of a server can log old rows until that server has run the statement.
 		if e.Breaks && !e.IsUnknown && !isHolding {
 			continue

@@ -277,6 +277,7 @@ func TestTracker(t *testing.T) {
 			s.wantEmpty()
 		},
 		"new rows do not wait for ever": func(s *script) {
+			s.pass(left, shared("ALTER TABLE unrelated DROP a", "0"))
 			s.pass(left, shared(alter, "1"))
 			s.wantHeld(left, "t", true)
 			s.state.CompleteUntil = map[string]time.Time{right: s.now.Add(2 * maxWait)}
