@@ -23,7 +23,9 @@ func TestWritesAreNotRepeated(t *testing.T) {
 		b := newFixture(t, flavor).withHotTable(t, "main", "hot")
 		expectAll(t, b.dial(t, "main"), "CREATE TABLE log (n int)",
 			"CREATE FUNCTION adds_row() RETURNS int DETERMINISTIC BEGIN INSERT INTO log VALUES (1); RETURN 1; END",
-			"CREATE FUNCTION pure() RETURNS int DETERMINISTIC RETURN REPLACE('1', '1', '2')")
+			"CREATE TABLE audited (n int)",
+			"CREATE TRIGGER audit AFTER INSERT ON audited FOR EACH ROW INSERT INTO log VALUES (1)",
+			"CREATE FUNCTION pure() RETURNS int DETERMINISTIC RETURN (SELECT REPLACE(n, '1', '2') FROM audited)")
 		t.Run("lost connection", b.writerLosesConnection)
 		t.Run("hot row", b.hotRowFollowsWrite)
 		t.Run("refusal", b.refusalFollowsWrite)
@@ -113,8 +115,8 @@ func (b hotFixture) refusalFollowsWrite(t *testing.T) {
 	insightFixture{fixture: b.fixture, peer: b.fixture}.setRule(t,
 		&topov1.QueryRule{Name: new("one"), Digest: new(digestOf(b.update)), MaxConcurrency: new(uint32(1))})
 	holder := b.hold(t)
+	defer b.start(t, 1, b.update)()
 	defer holder.Close()
-	b.start(t, 1, b.update)
 	b.await(t, "an update has the rule's only share", func() bool { return b.running(t, "UPDATE%") == 1 })
 
 	const insert = "INSERT INTO log VALUES (1)"
@@ -125,6 +127,9 @@ func (b hotFixture) refusalFollowsWrite(t *testing.T) {
 	} {
 		expectCode(t, c, write+"; "+b.update, errcode.PartialCommand)
 	}
+	expectAll(t, c, "CREATE TABLE lasting (n int) ENGINE = MyISAM",
+		"CREATE FUNCTION lasts() RETURNS int DETERMINISTIC BEGIN INSERT INTO lasting VALUES (1); RETURN 1; END")
+	expectCode(t, c, "BEGIN; DO lasts(); ROLLBACK; "+b.update, errcode.PartialCommand)
 	for _, harmless := range []string{"DO pure()", "SHOW GRANTS", "COMMIT", "BEGIN; " + insert + "; ROLLBACK"} {
 		expectCode(t, c, harmless+"; "+b.update, errcode.QueryThrottled)
 	}
@@ -149,6 +154,9 @@ func (b hotFixture) outageFollowsWrite(t *testing.T) {
 
 	expectCode(t, c, "DO adds_row(), ("+lost+")", errcode.PartialCommand)
 	expect(t, c, "SELECT COUNT(*) FROM log", "1")
+	// This statement commits the transaction before it fails.
+	expectCode(t, c, "BEGIN; INSERT INTO log VALUES (1); LOCK TABLES shop.sbtest1 READ", errcode.PartialCommand)
+	expect(t, b.dial(t, "main"), "SELECT COUNT(*) FROM log", "2")
 	if b.flavor != servers.MariaDB {
 		return
 	}

@@ -29,7 +29,12 @@ func (b *Backend) Commit() error {
 			}
 		}
 	}
+	commits := b.commits
 	err := b.commit()
+	// DDL can still fail after its implicit commit, and then does not reach EndPart.
+	if err == nil && b.commits != commits && b.command.change == Uncommitted {
+		b.command.change = Permanent
+	}
 	for _, span := range spans {
 		span.End(err != nil)
 	}

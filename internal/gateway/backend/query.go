@@ -55,6 +55,9 @@ func (x *shardQuery) start() func() (exec.Rows, error) {
 	if x.err == nil {
 		x.err = x.send()
 	}
+	if x.err == nil {
+		x.r.hasSent.Store(true)
+	}
 	return x.receive
 }
 

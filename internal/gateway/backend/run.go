@@ -27,7 +27,7 @@ func (r *Statement) Run(p *plan.Plan, sql []byte, slots []parse.Slot, sink exec.
 		}
 		ok, err := r.runRestartable(ctx, p, exec.Input{Src: sql, Slots: slots}, sink)
 		// A query is not atomic, so the other shards keep what its function has written.
-		if err != nil && p.CallsWriter && !errors.Is(err, exec.ErrNeedsScatter) {
+		if err != nil && p.CallsWriter && r.hasSent.Load() {
 			r.b.EndPart(r.b.ChangeOf(p))
 		}
 		return ok, err

@@ -50,6 +50,8 @@ type Statement struct {
 	onReplicas  bool
 	request     replicaread.Request
 	usedReplica atomic.Bool
+	// hasSent is true once a query has gone to a shard.
+	hasSent atomic.Bool
 	// earlierEffects counts the memoized effects of the statements that this one continues.
 	earlierEffects int
 	// regenerations is the result of Regenerations.

@@ -5,20 +5,18 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/ddl"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
-	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
 // change returns what st, which has succeeded, may have done to the data. The expressions of a
-// local statement are parts of their own, and LOAD DATA is always alone in its command.
+// local statement and changes of accounts are parts of their own. LOAD DATA is always alone in its
+// command.
 func (st *statement) change(s *Session) backend.Change {
 	if !st.local {
 		return s.back.ChangeOf(st.plan)
 	}
 	_, altersVSchema := st.tree.(*parse.VSchemaStmt)
-	_, isShow := st.tree.(*parse.ShowStmt)
-	altersAccounts := !isShow && grant.IsStatement(st.tree)
-	if altersVSchema || altersAccounts || ddl.DatabaseStatement(st.tree) != nil {
+	if altersVSchema || ddl.DatabaseStatement(st.tree) != nil {
 		return backend.Permanent
 	}
 	return backend.Unchanged

@@ -142,7 +142,7 @@ func (e Env) Derive(s Statement) Properties {
 	p.HasInnerQuery = s.Locks && e.hasInnerQuery(s)
 	p.CallsWriter = s.Class == Read && code.writes
 	p.RepeatableCall = e.isRepeatableCall(s, effects)
-	if s.Class == Write || p.RepeatableCall {
+	if s.Class == Write || p.RepeatableCall || p.CallsWriter {
 		p.Nontransactional = e.nontransactional(s, uses)
 	}
 	return p

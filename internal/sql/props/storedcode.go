@@ -140,13 +140,14 @@ func (f *finder) addBody(db *catalog.Database, text, sqlMode string, params []ca
 		f.effects.InsertID = true
 	}
 	code := tokensOf(text, sqlMode, f.mode)
-	f.writes = f.writes || hasWriteStatement(code)
+	writes := hasWriteStatement(code)
+	f.writes = f.writes || writes
 	if f.depth == 0 { // in nested code, the previous statement is the caller's and ran on the server
 		f.effects.Unavailable = cmp.Or(f.effects.Unavailable, readsCallerCount(code))
 	}
 	// The scan does not match tables with statements. One write makes all of them targets.
 	f.depth++
-	f.scan(db, code, slices.ContainsFunc(code, isWrite), true)
+	f.scan(db, code, writes, true)
 	f.depth--
 	f.effects.Settings = append(f.effects.Settings, assignedSettings(code, params)...)
 }
