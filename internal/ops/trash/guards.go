@@ -176,26 +176,23 @@ func (l logging) createGuard(ctx context.Context, conn *client.Conn, name string
 		return err
 	}
 
+	kept := value.Ident(l.holdingDatabase()) + "." + value.Ident(g.child) + " AS kept"
 	fill := func(condition string) error {
-		return execAll(ctx, conn, fmt.Sprintf("INSERT IGNORE INTO %s SELECT %s FROM %s.%s AS kept WHERE %s AND (%s)",
-			name, strings.Join(values, ", "), value.Ident(l.holdingDatabase()), value.Ident(g.child),
-			strings.Join(conditions, " AND "), condition))
+		// A transaction that has deleted a parent must commit before the value arrives. Otherwise
+		// the shard's own replicas would apply the delete after the insert, and refuse it.
+		lock := "LOCK TABLES " + g.parent() + " AS parent READ, " + kept + " READ, " + name + " WRITE"
+		err := conn.ExecAll(ctx, lockInEngine, lock)
+		if err != nil && !errno.IsMissingTable(err) { // a foreign key can outlast its parent table
+			return err
+		}
+		insert := fmt.Sprintf("INSERT IGNORE INTO %s SELECT %s FROM %s WHERE %s AND (%s)",
+			name, strings.Join(values, ", "), kept, strings.Join(conditions, " AND "), condition)
+		return execAll(ctx, conn, insert, "COMMIT", "UNLOCK TABLES", "SET autocommit = 1")
 	}
 	if child.Definition.Versioned { // as in logRows, it is not scanned by key
-		err = fill("TRUE")
-	} else {
-		err = l.eachChunk(ctx, conn, child, fill)
+		return fill("TRUE")
 	}
-	if err != nil {
-		return err
-	}
-	// A transaction that deleted a parent before its value was here must commit before the rows are
-	// logged. A foreign key can outlast its parent table.
-	err = conn.ExecAll(ctx, lockInEngine, "LOCK TABLES "+g.parent()+" READ")
-	if err != nil && !errno.IsMissingTable(err) {
-		return err
-	}
-	return conn.ExecAll(ctx, "UNLOCK TABLES", "SET autocommit = 1")
+	return l.eachChunk(ctx, conn, child, fill)
 }
 
 // checkParentStays fails if a migration may take the key of a new guard table away with the old

@@ -71,10 +71,17 @@ func (l ddlLog) guardKeyTypes() {
 	l.t.Log(finish())
 	l.exec("DELETE FROM kind")
 	l.wantChildren("thing", "2:1,3:1")
+
+	// The child returns while its parent is still in the trash.
+	l.exec("DROP TABLE thing", "INSERT INTO kind (id) VALUES (1)", "DROP TABLE kind")
+	l.Pelorus("undo", "trash", "restore", l.entryOf("thing"))
+	l.Pelorus("undo", "trash", "restore", l.entryOf("kind"))
+	l.wantChildren("thing", "2:1,3:1")
 }
 
 // deleteBeforeRestore has a cascade that no guard table has seen. If it committed after the rows
-// were logged, only the replica would lose a child.
+// were logged, only the replica would lose a child. If it committed after the guard table was
+// filled, the shard's own replica would stop, and deleteAfterFailover could not promote it.
 func (l ddlLog) deleteBeforeRestore() {
 	l.createCascade("early")
 	l.exec("DROP TABLE early")
