@@ -30,9 +30,7 @@ func (f Flow) AsFollowUp() Flow {
 	return Flow{User: f.User, Database: f.Database, Digest: f.Digest, Batch: f.Batch, IsFollowUp: true}
 }
 
-// IsExpensive reports whether the statements of the ticket's flow are worth limiting.
-func (t Ticket) IsExpensive() bool { return t.flow != nil && t.flow.isExpensive() }
-
+// isExpensive reports whether a flow of follow-ups is worth limiting.
 func (f *flow) isExpensive() bool {
 	isTrivial := f.isQuick && (f.isLight() || f.cost < lightCost)
 	return !isTrivial && !f.isByKey
@@ -56,13 +54,22 @@ func (c *Controller) Resume(transaction Ticket, now time.Time) {
 }
 
 // ReleaseFollowUp is Release for the ticket of a follow-up. transaction is that of its connection.
-func (c *Controller) ReleaseFollowUp(t, transaction Ticket, held time.Duration, now time.Time) {
+// It reports whether the follow-up is among the server's heaviest.
+func (c *Controller) ReleaseFollowUp(t, transaction Ticket, held time.Duration, now time.Time) (isHeavy bool) {
 	c.Release(t, held, now)
-	f := transaction.flow
-	isMostOfTheCost := f != nil && t.IsExpensive() && 2*held > f.cost
-	if isMostOfTheCost {
-		f.culprit = culprit{t.flow.Digest, t.flow.text, now}
+	f := t.flow
+	if f == nil || !f.isExpensive() {
+		return false
 	}
+	if f.cost >= c.followUpCost || now.Sub(c.followUpCostAt) > lossMemory {
+		c.followUpCost, c.followUpCostAt = f.cost, now
+	}
+	// A flood slows the cheap statements down too, but they remain much cheaper than its own.
+	isHeavy = 4*f.cost > c.followUpCost && held > slowCost || len(f.queue) > initialLimit
+	if whole := transaction.flow; isHeavy && whole != nil && 2*held > whole.cost {
+		whole.culprit = culprit{f.Digest, f.text, now}
+	}
+	return isHeavy
 }
 
 func (f *flow) isBackedUp(now time.Time) bool { return f.heldUp > 0 && f.heldUp >= f.maxHeldUp(now) }

@@ -21,7 +21,7 @@ type Flow struct {
 	// InTransaction is true if the connection stays in use after the statement. The cost of the
 	// whole transaction is then attributed to the first statement that it runs on the server.
 	InTransaction bool
-	// WasLight is true if the session's previous transaction had no expensive follow-up. All
+	// WasLight is true if the session's recent transactions had no heavy follow-up. All
 	// transactions of an application may begin alike, and this sets the harmless ones apart.
 	WasLight bool
 	// IsFollowUp is true for a later statement on a connection that has a ticket already.
@@ -105,6 +105,10 @@ type Controller struct {
 	// overdrawnBy is the flow that last exceeded it with a statement that had started elsewhere.
 	overdrawnBy *flow
 	overdrawnAt time.Time
+
+	// followUpCost is the highest cost of a flow of follow-ups in the last few seconds.
+	followUpCost   time.Duration
+	followUpCostAt time.Time
 
 	running int
 	// queues has the flows with waiters.

@@ -88,21 +88,29 @@ func (c *Conn) endFollowUp(now time.Time) {
 	if f.locksOneRow {
 		c.lane.rowLockers--
 	}
-	c.pool.admission.ReleaseFollowUp(f.ticket, c.owner.currentTicket(), now.Sub(f.since), now)
-	if f.ticket.IsExpensive() && c.holder != nil {
-		c.holder.hasExpensiveFollowUp.Store(true)
+	isHeavy := c.pool.admission.ReleaseFollowUp(f.ticket, c.owner.currentTicket(), now.Sub(f.since), now)
+	if isHeavy && c.holder != nil {
+		c.holder.hasHeavyFollowUp.Store(true)
 	}
 }
 
-// WasLight reports whether the session has completed a transaction, and the last one had no
-// expensive follow-up.
-func (h *Holder) WasLight() bool { return h.wasLight.Load() }
+// lightMemory is the number of transactions that WasLight considers. With one, a single delay would
+// put a harmless session among the flood, where it gets no chance to prove otherwise.
+const lightMemory = 4
+
+// WasLight reports whether most of the session's recent transactions had no heavy follow-up.
+func (h *Holder) WasLight() bool { return h.lightCredit.Load() > 0 }
 
 // noteRelease counts a connection less, which had the ticket.
 func (h *Holder) noteRelease(ticket overload.Ticket) {
-	if h.conns.Add(-1) == 0 && ticket.IsForTransaction() {
-		h.wasLight.Store(!h.hasExpensiveFollowUp.Swap(false))
+	if h.conns.Add(-1) > 0 || !ticket.IsForTransaction() {
+		return
 	}
+	change := int32(1)
+	if h.hasHeavyFollowUp.Swap(false) {
+		change = -1
+	}
+	h.lightCredit.Store(min(max(h.lightCredit.Load()+change, 0), lightMemory))
 }
 
 // minCountedRowLockers lets the limit of a very small pool mean what it says.

@@ -43,8 +43,10 @@ type Holder struct {
 	Statement *overload.Statement
 
 	conns, waits atomic.Int32
-	// hasExpensiveFollowUp is about the open transaction, and wasLight about the previous one.
-	hasExpensiveFollowUp, wasLight atomic.Bool
+	// hasHeavyFollowUp is about the open transaction. Each that ends without one adds to
+	// lightCredit, and each other takes from it.
+	hasHeavyFollowUp atomic.Bool
+	lightCredit      atomic.Int32
 }
 
 // IsQueued reports whether the session is waiting for admission or for a connection. It is safe for
