@@ -88,12 +88,12 @@ func (s *Session) changeAccounts(ctx context.Context, st *grant.Statement) error
 		return err
 	}
 	// The change is stored now, even if waiting for the gateways fails.
+	s.back.EndPart(backend.Permanent)
 	s.audit.end(nil)
 	s.addConditions("Note", edit.Notes...)
 	// A gateway that does not confirm applies the change later, so that is only a warning.
 	s.addConditions("Warning", bus.Notify(ctx, t, &busv1.ReloadUsers{Names: names})...)
 	// The client's next statement must already see the change on this gateway.
-	s.back.EndPart(backend.Permanent)
 	return s.shared.Accounts.Await(ctx, t, names...)
 }
 
