@@ -35,9 +35,10 @@ func (b *Backend) BeginWork(flow overload.Flow, text string, p *plan.Plan) {
 		b.followUpBegan = time.Now()
 		b.followUp.Flow = flow.AsFollowUp()
 		b.followUp.IsByKey = p.LockedRow != nil
-		// No deadlock detector sees the queue, so only a plain read without locks may wait there.
-		hasLocks := b.mayHaveRowLocks() || b.Tx.locked || b.HoldsNamedLock()
-		b.followUp.IsProtected = b.work.MayLock || hasLocks
+		// No deadlock detector sees the queue, so a session must not wait there for statements that
+		// its own locks block. Plain reads never wait for a row.
+		mayBlockOthers := b.work.MayLock && b.mayHaveRowLocks()
+		b.followUp.IsProtected = mayBlockOthers || b.Tx.locked || b.HoldsNamedLock()
 	}
 }
 

@@ -110,6 +110,10 @@ type Controller struct {
 	followUpCost   time.Duration
 	followUpCostAt time.Time
 
+	// flood is the flow that last had most of the waiting or of the shed statements, and many.
+	flood   *flow
+	floodAt time.Time
+
 	running int
 	// queues has the flows with waiters.
 	queues  []*flow
@@ -179,6 +183,9 @@ func (c *Controller) mayExceedShared(f *flow, now time.Time) bool {
 	if c.isMinor(f) {
 		return c.extras < 6*maxExtras
 	}
+	if c.isBystander(f, now) && c.extras < 3*maxExtras {
+		return true
+	}
 	if f.running > 0 || f.Batch {
 		return false
 	}
@@ -194,6 +201,13 @@ func (c *Controller) mayExceedShared(f *flow, now time.Time) bool {
 	// A flood that other shards admit keeps the shared limit exceeded, so no turn ever comes.
 	isOverdrawn := now.Sub(c.overdrawnAt) < stallTime && c.overdrawnBy != f
 	return c.extras < allowed && (isStalled || isOverdrawn)
+}
+
+// isBystander reports whether f asks for little beside a flood that is clearly another flow's. Its
+// cost may say otherwise, if it has only ever run on the flooded server.
+func (c *Controller) isBystander(f *flow, now time.Time) bool {
+	isOthersFlood := c.flood != f && now.Sub(c.floodAt) < lossMemory
+	return isOthersFlood && !f.Batch && f.running < 2 && len(f.queue) <= initialLimit
 }
 
 // isMinor reports whether the statements of f cost much less than those that fill the shared limit.

@@ -101,6 +101,7 @@ func (c *Controller) Enqueue(s *Statement, now time.Time, done func(t Ticket, is
 	f.queue = append(f.queue, w)
 	c.waiting++
 	c.queued++
+	c.noteShare(f, len(f.queue), c.waiting, now)
 	return w
 }
 
@@ -174,6 +175,16 @@ func (c *Controller) countShed(f *flow, queue *shedder, now time.Time) {
 	queue.shedsUntil = now.Add(sheddingTime)
 	c.recent.add(now)
 	f.recent.add(now)
+	c.noteShare(f, int(f.recent.count), int(c.recent.count), now)
+}
+
+// noteShare updates Controller.flood, given that f has a part of some total of statements.
+func (c *Controller) noteShare(f *flow, part, total int, now time.Time) {
+	isLarge := part > c.server.tolerable() && 2*part > total
+	goesOn := f == c.flood && now.Sub(c.floodAt) < lossMemory && f.isShedding(now)
+	if isLarge || goesOn {
+		c.flood, c.floodAt = f, now
+	}
 }
 
 func (c *Controller) isOverloaded(now time.Time) bool {

@@ -89,6 +89,10 @@ func floodCases() []floodCase {
 			begin: []string{"BEGIN", "SELECT id FROM item WHERE tenant = $left AND id = $client"},
 		},
 		{
+			name: "late-after-a-write", statement: scan + " AND id > -1 AND n = 0", answer: floodRows,
+			begin: []string{"BEGIN", "INSERT INTO visit VALUES ($left, $unique + 1000, 0)"},
+		},
+		{
 			name: "late-on-another-shard", statement: scan + " AND id > -1", answer: floodRows,
 			begin: []string{"BEGIN", "SELECT id, n FROM item WHERE tenant = $right AND id = $client"},
 		},
@@ -350,7 +354,7 @@ func startFloodFixture(t *testing.T, flavor string) floodFixture {
 	for n := range floodRows {
 		rows = append(rows, fx.expand("($left, $client, 0), ($right, $client, 0)", n))
 	}
-	for _, table := range []string{"item", "account", "counter", "ledger"} {
+	for _, table := range []string{"item", "account", "counter", "ledger", "visit"} {
 		fx.must(conn.ExecAll(t.Context(),
 			"CREATE TABLE "+table+" (tenant int, id int, n int NOT NULL, PRIMARY KEY (tenant, id)) SHARD BY (tenant)",
 			"INSERT INTO "+table+" VALUES "+strings.Join(rows, ", ")))
