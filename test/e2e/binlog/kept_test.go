@@ -1,6 +1,7 @@
 package binlog
 
 import (
+	"errors"
 	"regexp"
 	"strings"
 
@@ -37,13 +38,17 @@ func (l ddlLog) keepDuplicates() {
 func (l ddlLog) keepShadows() {
 	l.exec("CREATE TABLE draft (id INT PRIMARY KEY, n INT NOT NULL, CONSTRAINT positive CHECK (n > 0)) SHARD BY (id)",
 		"INSERT INTO draft VALUES (1, 4), (4, 1)")
-	submit := func(clause string) (id string) {
+	start := func(strategy, clause string) (id string) {
 		db := l.DB(keyspace)
 		defer db.Close()
 		db.SetMaxOpenConns(1)
-		_, err := db.ExecContext(l.t.Context(), "SET ddl_strategy = 'online --postpone'")
+		_, err := db.ExecContext(l.t.Context(), "SET ddl_strategy = '"+strategy+"'")
 		l.must(err)
 		l.must(db.QueryRowContext(l.t.Context(), "ALTER TABLE draft "+clause).Scan(&id))
+		return id
+	}
+	submit := func(clause string) string {
+		id := start("online --postpone", clause)
 		l.WaitFor("the copy", func() error {
 			_, err := l.Try("workflow", "switch-traffic", id, "--dry-run")
 			return err
@@ -53,6 +58,19 @@ func (l ddlLog) keepShadows() {
 	for _, clause := range []string{"MODIFY n BIGINT", "SHARD BY (n)"} {
 		l.Pelorus("workflow", "cancel", submit(clause), "--keep-data", "--wait")
 	}
+	// An open transaction holds up this cutover, so the cancel rolls back a running operation.
+	reader := l.admin(0)
+	l.must(reader.ExecAll(l.t.Context(), "BEGIN", "DO (SELECT COUNT(*) FROM shop.draft)"))
+	running := start("online", "MODIFY n BIGINT")
+	l.WaitFor("the cutover", func() error {
+		if out := l.Pelorus("workflow", "list", "--kind", "migration"); !strings.Contains(out, "cutting_over") {
+			return errors.New(out)
+		}
+		return nil
+	})
+	l.Pelorus("workflow", "cancel", running, "--keep-data", "--wait")
+	l.must(reader.ExecAll(l.t.Context(), "COMMIT"))
+
 	id := submit("MODIFY n BIGINT")
 	l.Pelorus("workflow", "switch-traffic", id, "--wait")
 	l.Pelorus("workflow", "complete", id, "--wait")
@@ -60,18 +78,18 @@ func (l ddlLog) keepShadows() {
 	l.awaitSame("SHOW TABLES FROM shop")
 	report := l.Pelorus("workflow", "doctor")
 	kept := regexp.MustCompile(`shop\._plr_kept_\w+`).FindAllString(report, -1)
-	if len(kept) != 4 {
-		l.t.Fatalf("want two copies on each shard:\n%s", report)
+	if len(kept) != 6 {
+		l.t.Fatalf("want three copies on each shard:\n%s", report)
 	}
 	for i, table := range kept {
-		_, rows, err := l.admin(i/2).QueryAll(l.t.Context(), "SELECT id FROM "+table)
+		_, rows, err := l.admin(i/3).QueryAll(l.t.Context(), "SELECT id FROM "+table)
 		if err != nil || len(rows) != 1 {
 			l.t.Errorf("%s has %d rows: %v", table, len(rows), err)
 		}
 		if _, err := l.db.ExecContext(l.t.Context(), "RENAME TABLE "+table+" TO whole"); err == nil {
 			l.t.Errorf("a gateway has put %s in service", table)
 		}
-		l.must(l.admin(i/2).ExecAll(l.t.Context(), "DROP TABLE "+table))
+		l.must(l.admin(i/3).ExecAll(l.t.Context(), "DROP TABLE "+table))
 	}
 	l.exec("INSERT INTO draft VALUES (2, 2)")
 	l.awaitReplica()
