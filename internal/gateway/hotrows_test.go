@@ -212,16 +212,21 @@ func (b hotFixture) clientsLeave(t *testing.T) {
 	leaveWrites := b.startLeaving(t, hotrows.Turns+6, "", b.update)
 	b.awaitQueued(t, 6)
 	b.awaitTurnsTaken(t)
-	// This command has had an effect, so its queued write stays.
-	leaveBoth := b.startLeaving(t, 1, "multiStatements=true", "UPDATE "+b.table+" SET n = 1 WHERE id = 2; "+b.update)
-	b.awaitQueued(t, 7)
-	leaveBoth()
+	// These commands have had an effect, so the rest of them bypasses the queue and stays.
+	for i, rest := range []string{b.update, "SELECT n FROM " + b.table + " WHERE id = 1 FOR UPDATE"} {
+		leave := b.startLeaving(t, 1, "multiStatements=true", "UPDATE "+b.table+" SET n = 1 WHERE id = 2; "+rest)
+		b.await(t, rest+" runs", func() bool { return b.running(t, "%WHERE id = 1%") == hotrows.Turns+i+1 })
+		leave()
+	}
 	leaveRead := b.startLeaving(t, 1, "", "SELECT SLEEP(600) FROM "+b.table+" WHERE id = 1")
 	b.await(t, "the read runs", func() bool { return b.running(t, "%SLEEP(%") == 1 })
 	leaveWrites()
-	b.awaitQueued(t, 1)
+	b.awaitQueued(t, 0)
 	leaveRead()
 	b.await(t, "the read is killed", func() bool { return b.running(t, "%SLEEP(%") == 0 })
+	if b.running(t, "%FOR UPDATE%") != 1 {
+		t.Error("the read that follows a write in its command was killed")
+	}
 	mustExec(t, holder, "COMMIT")
 	b.await(t, "the remaining writes have committed", func() bool {
 		return rows(t, b.server, "SELECT n FROM "+b.table+" WHERE id = 1") == fmt.Sprintln(hotrows.Turns+1)
