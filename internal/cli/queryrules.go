@@ -23,10 +23,10 @@ func (a *app) queryRuleCommand() *cobra.Command {
 }
 
 func (a *app) queryRuleSet() *cobra.Command {
-	var digest, user, keyspace, comment string
+	var digest, user, keyspace, comment, expiresIn string
 	var block, replicas, batch, noScatter, scatterOverride, warnOnly bool
 	var concurrency uint32
-	var timeout, maxAge, lifetime time.Duration
+	var timeout, maxAge time.Duration
 	cmd := &cobra.Command{
 		Use: "set NAME", Short: "Create or replace a query rule", Args: exactArgs("NAME"),
 		Long: "Create or replace a query rule.\n\nA rule needs --digest or --user, and at least one action. It " +
@@ -48,8 +48,9 @@ func (a *app) queryRuleSet() *cobra.Command {
 				rule.MaxTransactionAge = durationpb.New(maxAge)
 			}
 			if cmd.Flags().Changed("expires-in") {
-				if lifetime <= 0 {
-					return usagef("--expires-in must be positive; omit it for a permanent rule")
+				lifetime, err := parseDays("expires-in", expiresIn)
+				if err != nil {
+					return err
 				}
 				rule.ExpiresAt = timestamppb.New(time.Now().Add(lifetime))
 			}
@@ -76,7 +77,7 @@ func (a *app) queryRuleSet() *cobra.Command {
 	f.StringVar(&keyspace, "keyspace", "", "match only in sessions with this default database")
 	f.BoolVar(&block, "block", false, "reject the statements")
 	f.Uint32Var(&concurrency, "max-concurrency", 0,
-		"run at most this many at once on each gateway; others wait for a second and then fail")
+		"run at most this many at once on each gateway; others wait for a second and fail, unless they hold locks")
 	f.DurationVar(&timeout, "query-timeout", 0, "abort reads after this long; writes never time out")
 	f.BoolVar(&replicas, "use-replicas", false,
 		"send reads outside transactions to replicas, which may return stale rows")
@@ -86,7 +87,7 @@ func (a *app) queryRuleSet() *cobra.Command {
 		"with --no-scatter, exempt statements that have the comment directive ALLOW_SCATTER")
 	f.DurationVar(&maxAge, "max-transaction-age", 0, "roll back transactions of this age and close their connections")
 	f.BoolVar(&warnOnly, "warn-only", false, "count the statements that would fail and give them a warning instead")
-	f.DurationVar(&lifetime, "expires-in", 0, "stop applying the rule after this long")
+	f.StringVar(&expiresIn, "expires-in", "", "stop applying the rule after this long, such as 1h or 7d")
 	f.StringVar(&comment, "comment", "", "reason for the rule")
 	return cmd
 }

@@ -206,7 +206,8 @@ func (a *app) userKill() *cobra.Command {
 			return err
 		}
 		a.warn(res.GetWarnings()...)
-		return a.printOutcome(res, "connections killed: %d", len(res.GetConnections()))
+		return a.printOutcome(res, "connections killed: %d\nA busy server can take longer to stop a statement; "+
+			"`pelorus queries activity list` shows what still runs.", len(res.GetConnections()))
 	}
 	a.jsonFlag(cmd)
 	return cmd

@@ -78,6 +78,10 @@ func (s userService) SetUser(
 			return errcode.New(errcode.BadAccountValue,
 				name.String()+" does not exist; to create it, pass --password-file or --no-password")
 		}
+		if created && m.GetRetainCurrentPassword() {
+			return errcode.New(errcode.BadAccountValue,
+				name.String()+" does not exist; to create it, omit --retain-current-password")
+		}
 		if m.GetRetainCurrentPassword() {
 			st.Targets[0].Credential.Retain = !isRotatedTo(e.Find(name), m)
 		}

@@ -77,6 +77,8 @@ func (b insightFixture) scatters(t *testing.T) {
 		"SELECT v FROM rail WHERE id = 'x'", "SELECT v FROM rail WHERE id IN ('1', 'x')",
 		"SELECT b.v FROM rail a JOIN rail b ON b.other = a.other WHERE a.id = 1",
 		"INSERT INTO rail (id) SELECT id + 100 FROM rail", "SET @n = (SELECT MAX(v) FROM rail)",
+		"CHECKSUM TABLE rail", "SELECT * FROM rail WHERE 1 = 1", "SELECT * FROM rail LIMIT 1",
+		"SELECT * FROM rail WHERE 1 = 0 OR v = 1", "SELECT SQL_CALC_FOUND_ROWS * FROM rail LIMIT 0",
 	} {
 		expect(t, app, sql, "error 1148")
 		expect(t, app, "@exec "+sql, "error 1148")
@@ -88,6 +90,7 @@ func (b insightFixture) scatters(t *testing.T) {
 		"INSERT INTO rail VALUES (40, 0, 0, 9) ON DUPLICATE KEY UPDATE v = 1", "REPLACE INTO rail VALUES (41, 0, 0, 9)",
 		"SELECT v FROM rail WHERE code = 99 FOR UPDATE", "DELETE FROM rail WHERE id"+all+" ORDER BY v LIMIT 2",
 		"SELECT v FROM rail WHERE code IN (21, 22, 23, 24, 25) ORDER BY id LIMIT 2 FOR UPDATE",
+		"SELECT * FROM rail WHERE 1 = 0", "SELECT * FROM rail LIMIT 0", "SELECT v FROM rail WHERE v = 1 AND (1 != 1)",
 		"ROLLBACK", "ANALYZE TABLE rail", "SHOW TABLE STATUS", "SELECT COUNT(*) FROM information_schema.tables",
 		"SELECT /*vt+ ALLOW_SCATTER */ SUM(v + 1) FROM rail => 7", "1148 SELECT /* */ SUM(v + 1) FROM rail")
 }

@@ -122,11 +122,15 @@ func (b hotFixture) crowdThatHasRead(t *testing.T) {
 	read := "SELECT u FROM " + b.table + " WHERE id = "
 	wait := b.start(t, clients, "BEGIN", read+"1", b.update, "COMMIT")
 	b.await(t, "all wait for the row", func() bool { return b.running(t, "UPDATE%") == clients })
+	if hot := b.gw.hotRows.Report().Rows; len(hot) != 1 || hot[0].Waiting != clients || hot[0].Table != b.table {
+		t.Errorf("hot rows: %+v", hot)
+	}
 	other := "UPDATE " + b.table + " SET n = n + 1 WHERE id = 2"
 	expectAll(t, b.dial(t, b.database), read+"2 => 12", other, "BEGIN", read+"2 => 12", other, "COMMIT")
 	mustExec(t, holder, "COMMIT")
 	wait()
 	expect(t, holder, "SELECT n FROM "+b.table+" WHERE id = 1", fmt.Sprint(clients))
+	b.await(t, "no row is hot", func() bool { return len(b.gw.hotRows.Report().Rows) == 0 })
 }
 
 func (b hotFixture) forms(t *testing.T) {

@@ -122,17 +122,22 @@ func (b hotFixture) refusalFollowsWrite(t *testing.T) {
 	const insert = "INSERT INTO log VALUES (1)"
 	c := b.dial(t, "main")
 	for _, write := range []string{
-		insert, "SELECT adds_row()", "DO adds_row()", "SET @x = adds_row()", "CREATE USER someone", "BEGIN; " + insert,
-		"COMMIT", // of the previous command's insert
+		insert, "SELECT adds_row()", "DO adds_row()", "SET @x = adds_row()", "CREATE USER someone",
 	} {
 		expectCode(t, c, write+"; "+b.update, errcode.PartialCommand)
 	}
+	expectAll(t, c, "BEGIN", insert)
+	expectCode(t, c, "COMMIT; "+b.update, errcode.PartialCommand)
 	expectAll(t, c, "CREATE TABLE lasting (n int) ENGINE = MyISAM",
 		"CREATE FUNCTION lasts() RETURNS int DETERMINISTIC BEGIN INSERT INTO lasting VALUES (1); RETURN 1; END")
 	expectCode(t, c, "BEGIN; DO lasts(); ROLLBACK; "+b.update, errcode.PartialCommand)
 	for _, harmless := range []string{"DO pure()", "SHOW GRANTS", "COMMIT", "BEGIN; " + insert + "; ROLLBACK"} {
 		expectCode(t, c, harmless+"; "+b.update, errcode.QueryThrottled)
 	}
+	// The share belongs to a statement that waits for the holder, which the limit must not fail.
+	mustExec(t, holder, b.update)
+	expectCode(t, c, "BEGIN; SELECT n FROM hot; "+b.update, errcode.QueryThrottled)
+	mustExec(t, c, "ROLLBACK")
 }
 
 // outageFollowsWrite has commands with a single response, whose second part needs a lost shard.

@@ -137,6 +137,9 @@ func (in *incident) message() string {
 		source = describe(in.cause)
 	}
 	shed := prose.Count(in.shed, "statement")
+	if len(in.tablets) > 1 {
+		shed += " (a scatter counts on each server)"
+	}
 	if in.hasEnded {
 		return fmt.Sprintf("an overload ended %v ago, after the gateways had shed %s.\nMost of the load came from %s.",
 			in.sinceShed.Round(time.Second), shed, source)
@@ -173,7 +176,7 @@ func hotRowProblems(rows []*controlv1.HotRowQueue) (problems []*controlv1.Overlo
 		if wait < hotRowWait && r.GetFailed() == 0 {
 			continue
 		}
-		message := fmt.Sprintf("%s waiting in the gateways for a hot row",
+		message := fmt.Sprintf("%s waiting for a hot row",
 			prose.Count(r.GetWaiting(), "statement")+prose.Pick(r.GetWaiting(), " is", " are"))
 		if n := r.GetFailed(); n > 0 {
 			message += fmt.Sprintf(", and %d %s failed", n, prose.Pick(n, "has", "have"))

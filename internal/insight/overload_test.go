@@ -51,7 +51,8 @@ func TestOverloadProblems(t *testing.T) {
 		"a scatter through two gateways": {[]string{
 			sheddingText("a", 0, slow("scan web shop")) + sheddingText("b", 0, slow("scan web shop")),
 			sheddingText("a", 60, slow("scan web shop")),
-		}, "[a b] the servers are overloaded.\nThe gateways have shed 300 statements with error PLR1315, and 9 ", true},
+		}, "[a b] the servers are overloaded.\nThe gateways have shed 300 statements " +
+			"(a scatter counts on each server) with error PLR1315, and 9 ", true},
 		"the victim is shed more often": {
 			[]string{sheddingText("a", 0, quick, slow("scan web shop"))},
 			"from statement scan of user web in database shop.", true,
@@ -90,7 +91,7 @@ func TestOverloadProblems(t *testing.T) {
 			`hot_rows {table: "d.t" waiting: 3 longest_wait {seconds: 4} workload {digest: "u"}}`,
 			`hot_rows {table: "d.burst" waiting: 9}`,
 			`hot_rows {table: "d.t" waiting: 2 failed: 1 workload {digest: "u"}} servers {tablet: "queue" waiting: 7}`,
-		}, "5 statements are waiting in the gateways for a hot row, and 1 has failed.\n" +
+		}, "5 statements are waiting for a hot row, and 1 has failed.\n" +
 			"The oldest is statement u, which has waited 4s", false},
 		"a blocked digest": {
 			[]string{block(""), block("")},

@@ -146,7 +146,7 @@ func (s *Service) protection(t blockers.Thread) string {
 		return "it is a thread of replication or of the server itself"
 	case derived || slices.Contains(s.cfg.Accounts, t.User):
 		return "it uses an account of Pelorus and may hold a prepared transaction; see `pelorus queries transaction " +
-			"list`"
+			"list`. It can also be a client's transaction that has just ended; list the sessions again"
 	}
 	return ""
 }

@@ -100,6 +100,10 @@ func Join(servers []Server, gateways []Gateway) []*activityv1.Session {
 				continue
 			}
 			s := owners[thread{server.Addr, t.GetSession().GetConnectionId()}]
+			// The gateway was read after the server, so the wait of its idle client is over.
+			if s.Gateway != nil && s.GetIdle() {
+				continue
+			}
 			wait := &activityv1.Wait{Shard: &server.Shard, Tablet: &server.Tablet, Lock: t.Lock, Inferred: t.Inferred}
 			for _, id := range t.GetBlockers() {
 				if blocker := owners[thread{server.Addr, id}]; blocker != nil && blocker != s {

@@ -81,6 +81,9 @@ type Config struct {
 	collations  sync.Map // see Statement.Collations
 	rivals      exec.Rivals
 	lockHolders sync.Map // client ID to server connection ID
+
+	failedKills  atomic.Int64
+	killWarnedAt atomic.Int64 // in Unix seconds
 }
 
 // Backend is the server side of one session. Only the session's goroutine may call its methods,
@@ -328,7 +331,7 @@ func (b *Backend) killOnServer(c *pool.Conn, hard bool, stillWaiting func() bool
 	limit := timeout
 	kill := c.KillOnServer
 	if b.hangUp.load() == stopped {
-		limit = time.Minute
+		limit = abandonedKillTimeout
 		kill = c.KillAbandoned
 	}
 	// The end of the session is one of the reasons for a kill.
@@ -347,10 +350,17 @@ func (b *Backend) killOnServer(c *pool.Conn, hard bool, stillWaiting func() bool
 			return
 		}
 		if err != nil {
-			b.cfg.Log.Warn("cannot kill statement on server", "server", c.Pool().Addr(), "error", err)
 			// If the server has refused the KILL, it is alive and will answer the statement too.
 			if _, responded := errors.AsType[*wire.MySQLError](err); !responded && stillWaiting() {
 				_ = c.Conn.Kill() // it may be closed already
+				// The session can go on now, but a server does not stop a scan for a closed
+				// connection.
+				if deadline, _ := ctx.Deadline(); limit < abandonedKillTimeout && time.Now().After(deadline) {
+					err = killClosed(ctx, c)
+				}
+			}
+			if err != nil {
+				b.cfg.warnOfFailedKill(c, err)
 			}
 			return
 		}
@@ -362,6 +372,25 @@ func (b *Backend) killOnServer(c *pool.Conn, hard bool, stillWaiting func() bool
 		if !stillWaiting() {
 			return
 		}
+	}
+}
+
+// abandonedKillTimeout limits a KILL for which no client waits.
+const abandonedKillTimeout = time.Minute
+
+// killClosed kills the statement of a connection that the gateway has closed, even if ctx has
+// ended.
+func killClosed(ctx context.Context, c *pool.Conn) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abandonedKillTimeout)
+	defer cancel()
+	return c.KillAbandoned(ctx, false)
+}
+
+// warnOfFailedKill logs at most one line per second, because KILLs fail by the hundred.
+func (cfg *Config) warnOfFailedKill(c *pool.Conn, err error) {
+	total := cfg.failedKills.Add(1)
+	if now := time.Now().Unix(); cfg.killWarnedAt.Swap(now) != now {
+		cfg.Log.Warn("cannot kill statement on server", "server", c.Pool().Addr(), "error", err, "total", total)
 	}
 }
 

@@ -78,3 +78,6 @@ func (b *Backend) noteConnected() error {
 	b.Kill(reason)
 	return reason
 }
+
+// MayBlockOthers reports whether the session's earlier statements may have locked rows or tables.
+func (b *Backend) MayBlockOthers() bool { return b.mayHaveRowLocks() || b.Tx.locked }

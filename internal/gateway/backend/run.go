@@ -5,6 +5,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
+	"github.com/pelorusdb/pelorus/internal/gateway/rules"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -16,6 +17,8 @@ import (
 func (r *Statement) Run(p *plan.Plan, sql []byte, slots []parse.Slot, sink exec.Sink) (wire.OK, error) {
 	ctx := r.b.ctx
 	r.plan = p
+	r.source = sql
+	defer func() { r.source = nil }()
 	defer r.resetClocks()
 	// Binary rows need FLOAT values with all their digits; see readsBinary.
 	if s, ok := sink.(interface{ Binary() bool }); ok {
@@ -99,12 +102,20 @@ func CopyResults(rows exec.Rows, sink exec.Sink) error {
 // AdmitScatter implements exec.Session.
 func (r *Statement) AdmitScatter() error {
 	// ANALYZE TABLE and the like cannot have a key.
-	isDDL := r.plan != nil && r.plan.Class == plan.DDL
-	if r.b.Ticket == nil || isDDL {
+	isExempt := r.plan != nil && r.plan.Class == plan.DDL
+	if isExempt {
+		_, readsAllRows := r.plan.Root.(*plan.Checksum)
+		isExempt = !readsAllRows
+	}
+	if r.b.Ticket == nil || isExempt {
 		return nil
 	}
 	// The routes of one statement can open concurrently.
 	r.b.txMu.Lock()
 	defer r.b.txMu.Unlock()
+	// This depends on the literals, so the plan cannot tell.
+	if r.b.Ticket.AwaitsScatter() && rules.IsProbe(r.source, r.b.Mode) {
+		return nil
+	}
 	return r.b.Ticket.AdmitScatter()
 }

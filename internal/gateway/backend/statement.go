@@ -34,9 +34,10 @@ import (
 type Statement struct {
 	described *plan.Plan // see DescribingStatement
 
-	b    *Backend
-	snap *discovery.Snapshot
-	plan *plan.Plan
+	b      *Backend
+	snap   *discovery.Snapshot
+	plan   *plan.Plan
+	source []byte // the text of plan, during Run
 	// Original is the client's text, for the labels of derived writes. It may be nil.
 	Original []byte
 	// binary is true if the client gets the rows in the binary protocol.

@@ -47,6 +47,16 @@ type stripe struct {
 	mu      sync.Mutex
 	turns   map[Key]int    // has no zeros
 	waiting map[Key]*queue // has no empty queues
+
+	bypasses     map[uint64]bypass // by Turn.bypassID
+	lastBypassID uint64
+}
+
+// bypass is a running statement that was not allowed to queue.
+type bypass struct {
+	Statement
+	key   Key
+	since time.Time
 }
 
 // queue has the waiters for one row. The mutex of its stripe guards it.
@@ -69,6 +79,7 @@ func New() *Queues {
 	for i := range q.stripes {
 		q.stripes[i].turns = map[Key]int{}
 		q.stripes[i].waiting = map[Key]*queue{}
+		q.stripes[i].bypasses = map[uint64]bypass{}
 	}
 	return q
 }
@@ -115,8 +126,9 @@ func (q *Queues) KeyOf(
 
 // Turn lets one statement go to the server. The zero value is no turn.
 type Turn struct {
-	stripe *stripe
-	key    Key
+	stripe   *stripe
+	key      Key
+	bypassID uint64 // 0 unless the turn is from Bypass
 }
 
 // IsHeld reports whether t has yet to be released.
@@ -132,6 +144,8 @@ func (t *Turn) Release() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch row := s.waiting[t.key]; {
+	case t.bypassID != 0:
+		delete(s.bypasses, t.bypassID)
 	case row != nil:
 		close(s.remove(t.key, row.waiters.Front()).granted)
 	case s.turns[t.key] == 1:
@@ -150,7 +164,7 @@ func (s *stripe) take(key Key) Turn {
 		return Turn{}
 	}
 	s.turns[key]++
-	return Turn{s, key}
+	return Turn{stripe: s, key: key}
 }
 
 // remove takes a waiter out of its queue. The caller must hold s.mu.
@@ -168,6 +182,17 @@ func (q *Queues) Try(key Key) Turn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.take(key)
+}
+
+// Bypass returns an extra turn for a statement that must not wait here. Its only effect is that
+// Report knows of the statement. It does not allocate in the steady state.
+func (q *Queues) Bypass(key Key, st Statement) Turn {
+	s := q.stripeOf(key)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.lastBypassID++
+	s.bypasses[s.lastBypassID] = bypass{st, key, time.Now()}
+	return Turn{s, key, s.lastBypassID}
 }
 
 // Request describes a statement that is about to wait.
@@ -221,7 +246,7 @@ func (q *Queues) Wait(ctx context.Context, key Key, r Request) (_ Turn, left tim
 	defer s.mu.Unlock()
 	select {
 	case <-w.granted:
-		return Turn{s, key}, remainder(timeout, time.Since(w.since)), nil
+		return Turn{stripe: s, key: key}, remainder(timeout, time.Since(w.since)), nil
 	default:
 	}
 	s.remove(key, place)

@@ -23,7 +23,8 @@ type Report struct {
 	Queued, TimedOut, Refused uint64
 	// Waiting is the number of statements in all queues.
 	Waiting int
-	// Rows has up to 20 rows with waiters, the longest queue first.
+	// Rows has up to 20 rows with waiters, the longest queue first. The statements that have
+	// bypassed the queue of a row have an entry of their own.
 	Rows []RowReport
 }
 
@@ -34,6 +35,28 @@ type RowReport struct {
 	LongestWait time.Duration
 	// TimedOut and Refused count from when the queue was last empty.
 	TimedOut, Refused uint64
+}
+
+// crowdsOnServers returns the rows that would have a queue if their statements had not bypassed it.
+// The caller must hold s.mu.
+func (s *stripe) crowdsOnServers() (crowds []RowReport) {
+	rows := map[Key]RowReport{}
+	now := time.Now()
+	for _, b := range s.bypasses {
+		row := rows[b.key]
+		row.Waiting++
+		if wait := now.Sub(b.since); wait >= row.LongestWait {
+			row.Statement = b.Statement
+			row.LongestWait = wait
+		}
+		rows[b.key] = row
+	}
+	for key, row := range rows {
+		if row.Waiting > key.turns {
+			crowds = append(crowds, row)
+		}
+	}
+	return crowds
 }
 
 // Report returns the current state.
@@ -50,6 +73,7 @@ func (q *Queues) Report() Report {
 				TimedOut: row.timedOut, Refused: row.refused,
 			})
 		}
+		r.Rows = append(r.Rows, s.crowdsOnServers()...)
 		s.mu.Unlock()
 	}
 	slices.SortFunc(r.Rows, func(a, b RowReport) int { return cmp.Compare(b.Waiting, a.Waiting) })

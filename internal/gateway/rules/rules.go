@@ -6,6 +6,7 @@ package rules
 import (
 	"context"
 	"log/slog"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -89,6 +90,9 @@ type Ticket struct {
 	Batch    bool          // the statement yields to others and to replica lag
 	// Warnings are the gateway's own, which the session adds to a successful response.
 	Warnings []error
+	// HoldsLocks is an input of Set.Admit. It lets the statement exceed a concurrency limit, whose
+	// running statements may all be waiting for this session.
+	HoldsLocks bool
 
 	matched, held []*rule
 
@@ -109,6 +113,11 @@ func (t *Ticket) Warn(warning error) {
 func (t *Ticket) warnOf(r *rule, effect string) {
 	r.warned.Add(1)
 	t.Warn(errcode.New(errcode.RuleWarning, r.GetName(), effect))
+}
+
+// AwaitsScatter reports whether a rule against scatters has yet to judge the statement.
+func (t *Ticket) AwaitsScatter() bool {
+	return !t.hasScattered && slices.ContainsFunc(t.matched, (*rule).GetNoScatter)
 }
 
 // AdmitScatter returns errcode.ScatterForbidden if the statement may not search all shards. The
@@ -185,6 +194,9 @@ func (t *Ticket) acquire(ctx context.Context) error {
 		select {
 		case r.running <- struct{}{}:
 		default:
+			if t.HoldsLocks {
+				continue
+			}
 			if r.GetWarnOnly() {
 				t.warnOf(r, "delay or reject this statement, because of its concurrency limit")
 				continue

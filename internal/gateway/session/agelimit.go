@@ -89,7 +89,9 @@ func (l *ageLimit) end(st *statement) {
 
 // endCommand returns an error if the session must end.
 func (l *ageLimit) endCommand() error {
-	if l.exceeded != nil && !l.isReported {
+	if l.exceeded != nil && !l.isReported && l.s.resp.Conn.Flush() == nil {
+		// The response is complete, so the client reads this as the answer to its next command.
+		l.s.resp.Conn.SetSeq(1)
 		_ = l.s.flushErr(l.exceeded) // the client may have disconnected
 	}
 	return l.exceeded

@@ -20,12 +20,7 @@ func (st *statement) takeRowTurn(s *Session) error {
 	if row == nil || queues == nil || st.rowTurn.IsHeld() {
 		return nil
 	}
-	// The statements that have the turns may be waiting for this session. Even a transaction that
-	// has only read has metadata locks, and it would keep its connection in the queue anyway.
-	mayHaveLocks := s.back.HoldsConns() || s.readLock != nil
-	// The queue can refuse a statement, which would leave its command partly applied.
-	followsWrite := s.back.PartsWritten() > 0
-	if mayHaveLocks || followsWrite || !s.back.Route.Scope.Primary() {
+	if !s.back.Route.Scope.Primary() {
 		return nil
 	}
 	var params []vindex.Value
@@ -37,6 +32,15 @@ func (st *statement) takeRowTurn(s *Session) error {
 	if !ok {
 		return nil
 	}
+	// The statements that have the turns may be waiting for this session. Even a transaction that
+	// has only read has metadata locks, and it would keep its connection in the queue anyway.
+	mayHaveLocks := s.back.HoldsConns() || s.readLock != nil
+	// The queue can refuse a statement, which would leave its command partly applied.
+	followsWrite := s.back.PartsWritten() > 0
+	if mayHaveLocks || followsWrite {
+		st.rowTurn = queues.Bypass(key, st.asRowWaiter(owner.User))
+		return nil
+	}
 	st.rowTurn = queues.Try(key)
 	if st.rowTurn.IsHeld() {
 		return nil
@@ -44,14 +48,16 @@ func (st *statement) takeRowTurn(s *Session) error {
 	return st.awaitRowTurn(s, key)
 }
 
+func (st *statement) asRowWaiter(user string) hotrows.Statement {
+	row, shape := st.plan.LockedRow, st.digest.Shape
+	return hotrows.Statement{Database: row.Database, Table: row.Table, User: user, Digest: shape.ID, Text: shape.Text}
+}
+
 // awaitRowTurn is the part of takeRowTurn for a row whose turns are all taken.
 func (st *statement) awaitRowTurn(s *Session, key hotrows.Key) error {
-	p, shape := st.plan, st.digest.Shape
+	p := st.plan
 	request := hotrows.Request{
-		Statement: hotrows.Statement{
-			Database: p.LockedRow.Database, Table: p.LockedRow.Table, User: s.user.login.User,
-			Digest: shape.ID, Text: shape.Text,
-		},
+		Statement: st.asRowWaiter(s.user.login.User),
 		ServerTimeout: func() (time.Duration, error) {
 			timeout, err := s.back.ReadTimeout(rowLockTimeout)
 			// That query has had a connection, but the client's statement is still unsent.

@@ -50,6 +50,7 @@ func (s *Session) applyRules(shape *digests.Shape, sql []byte, slots, traced []p
 	// A rule must not keep a client from ending its transaction, or an operator from investigating.
 	var err error
 	if !shape.Exempt {
+		s.stmt.ticket.HoldsLocks = s.back.MayBlockOthers()
 		err = s.shared.Rules.Admit(s.back.WaitContext(), &s.stmt.ticket, shape.ID, s.user.login.User, st.Database)
 	}
 	s.back.ReplicaReads.ByRule = s.stmt.ticket.Replicas
