@@ -184,7 +184,7 @@ func (m *Manager) reconcile(ctx context.Context, fl *flavor.Flavor, mode Mode) e
 	}
 	if mustPause, err := m.mustPause(read); mustPause || err != nil {
 		// Running events go on, because one that is killed would leave its work half done.
-		// After a restart, Inherit would take the pause for the operator's choice. On such a server,
+		// After a restart, Inherit would take the pause for the operator's choice. In that mode,
 		// the DDL fails until the events are disabled.
 		if mustPause && scheduler == "ON" && mode == Run {
 			m.cfg.Log.Info("events_paused", "reason", "a schema change has yet to reach all shards")

@@ -220,6 +220,6 @@ type Runner struct {
 	Log    *slog.Logger
 
 	finished atomic.Uint64
-	// fencedMarks has the names of the databases that WidenSwaps has fenced for compound statements.
+	// fencedMarks has the databases that WidenSwaps has fenced for compound statements.
 	fencedMarks sync.Map
 }
