@@ -120,15 +120,22 @@ func (b hotFixture) crowdThatHasRead(t *testing.T) {
 	const clients = 320
 	holder := b.hold(t)
 	read := "SELECT u FROM " + b.table + " WHERE id = "
-	wait := b.start(t, clients, "BEGIN", read+"1", b.update, "COMMIT")
-	b.await(t, "all wait for the row", func() bool { return b.running(t, "UPDATE%") == clients })
+	// All clients at once would be a real overload of a slow machine, and some would be shed.
+	const group = 20
+	var waits []func()
+	for started := group; started <= clients; started += group {
+		waits = append(waits, b.start(t, group, "BEGIN", read+"1", b.update, "COMMIT"))
+		b.await(t, "all wait for the row", func() bool { return b.running(t, "UPDATE%") == started })
+	}
 	if hot := b.gw.hotRows.Report().Rows; len(hot) != 1 || hot[0].Waiting != clients || hot[0].Table != b.table {
 		t.Errorf("hot rows: %+v", hot)
 	}
 	other := "UPDATE " + b.table + " SET n = n + 1 WHERE id = 2"
 	expectAll(t, b.dial(t, b.database), read+"2 => 12", other, "BEGIN", read+"2 => 12", other, "COMMIT")
 	mustExec(t, holder, "COMMIT")
-	wait()
+	for _, wait := range waits {
+		wait()
+	}
 	expect(t, holder, "SELECT n FROM "+b.table+" WHERE id = 1", fmt.Sprint(clients))
 	b.await(t, "no row is hot", func() bool { return len(b.gw.hotRows.Report().Rows) == 0 })
 }

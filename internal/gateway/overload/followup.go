@@ -10,7 +10,7 @@ import "time"
 // These are the numbers of a flow's transactions with a waiting follow-up from which the flow
 // starts no more.
 const (
-	// usualHeldUp lets a few dozen reports wait without delaying anybody else.
+	// usualHeldUp lets a few dozen reports wait without delaying other transactions.
 	usualHeldUp = 48
 	// lightHeldUp is higher, because most transactions of a flow with WasLight are harmless.
 	lightHeldUp = 128

@@ -207,7 +207,8 @@ func (c *Controller) mayExceedShared(f *flow, now time.Time) bool {
 // cost may say otherwise, if it has only ever run on the flooded server.
 func (c *Controller) isBystander(f *flow, now time.Time) bool {
 	isOthersFlood := c.flood != f && now.Sub(c.floodAt) < lossMemory
-	return isOthersFlood && !f.Batch && f.running < 2 && len(f.queue) <= initialLimit
+	asksForLittle := f.running < 2 && len(f.queue) <= initialLimit
+	return isOthersFlood && asksForLittle && !f.Batch
 }
 
 // isMinor reports whether the statements of f cost much less than those that fill the shared limit.

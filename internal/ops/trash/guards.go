@@ -27,8 +27,8 @@ import (
 // the same parent without any action. Unlike a lock, it lasts through a crash or a failover.
 
 const (
-	// factGuards is set once a shard may have guard tables. It has the name of an empty table that a
-	// shard gets when all of them are in force. The name is random, because a workflow that was
+	// factGuards is set once a shard may have guard tables. It has the name of an empty table that
+	// a shard gets when all of them are in force. The name is random, because a workflow that was
 	// lost with the topology may have left the guards of other tables.
 	factGuards = "guards"
 	// guardSettings has a short timeout because MySQL locks a parent exclusively to create or drop
