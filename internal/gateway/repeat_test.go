@@ -131,6 +131,8 @@ func (b hotFixture) refusalFollowsWrite(t *testing.T) {
 	expectAll(t, c, "CREATE TABLE lasting (n int) ENGINE = MyISAM",
 		"CREATE FUNCTION lasts() RETURNS int DETERMINISTIC BEGIN INSERT INTO lasting VALUES (1); RETURN 1; END")
 	expectCode(t, c, "BEGIN; DO lasts(); ROLLBACK; "+b.update, errcode.PartialCommand)
+	mustExec(t, c, "CREATE VIEW lasting_view AS SELECT lasts() AS n")
+	expectCode(t, c, "BEGIN; SELECT n FROM lasting_view; ROLLBACK; "+b.update, errcode.PartialCommand)
 	for _, harmless := range []string{"DO pure()", "SHOW GRANTS", "COMMIT", "BEGIN; " + insert + "; ROLLBACK"} {
 		expectCode(t, c, harmless+"; "+b.update, errcode.QueryThrottled)
 	}

@@ -185,9 +185,10 @@ func (m *Manager) reconcile(ctx context.Context, fl *flavor.Flavor, mode Mode) e
 	if mustPause, err := m.mustPause(read); mustPause || err != nil {
 		// Running events go on, because one that is killed would leave its work half done.
 		// After a restart, Inherit would take the pause for the operator's choice. In that mode,
-		// the DDL fails until the events are disabled.
-		if mustPause && scheduler == "ON" && mode == Run {
-			m.cfg.Log.Info("events_paused", "reason", "a schema change has yet to reach all shards")
+		// the DDL fails until the events are disabled. A restore has no such alternative.
+		mayPause := mode == Run || m.isRestoring()
+		if mustPause && scheduler == "ON" && mayPause {
+			m.cfg.Log.Info("events_paused", "reason", "a schema change or a restore has yet to reach all shards")
 			err = m.cfg.DB.Exec(read, fence.SetScheduler(fl, false))
 		}
 		return err
@@ -260,9 +261,21 @@ func (m *Manager) NoteDatabases(view map[string]*topo.Database) {
 	m.stopped.Store(&stopped)
 }
 
+// isRestoring reports whether a restore from the trash is writing to the merged binlog. It stops
+// all events, because what they may write can change meanwhile, as with a grant to their definer.
+func (m *Manager) isRestoring() bool {
+	stopped := m.stopped.Load()
+	return stopped != nil && slices.ContainsFunc(*stopped, func(d *topo.Database) bool {
+		return slices.ContainsFunc(d.Redefinitions.GetList(), gatewayfence.HoldsUnknownCode)
+	})
+}
+
 // mustPause reports whether an event could write a table whose definition may differ between the
 // shards. A merged binlog would have no position for those rows.
 func (m *Manager) mustPause(ctx context.Context) (bool, error) {
+	if m.isRestoring() {
+		return true, nil
+	}
 	stopped := m.stopped.Load()
 	if stopped == nil {
 		return false, nil

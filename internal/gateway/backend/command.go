@@ -32,7 +32,10 @@ func (b *Backend) ChangeOf(p *plan.Plan) Change {
 		return Unchanged
 	}
 	mayCommit := p.Class == plan.DDL || MayOpenTxn(p) && !p.KeepsTxn
-	if mayCommit || p.Nontransactional.Table != "" || !b.Tx.clientControlled() {
+	// Nontransactional does not follow a query through its views, so nothing proves that a rollback
+	// undoes the writes of its functions.
+	mayOutlastRollback := p.Nontransactional.Table != "" || p.CallsWriter
+	if mayCommit || mayOutlastRollback || !b.Tx.clientControlled() {
 		return Permanent
 	}
 	return Uncommitted

@@ -24,3 +24,16 @@ func TestCommandIsNotShedAfterAWrite(t *testing.T) {
 		}
 	}
 }
+
+func TestChangeInTransaction(t *testing.T) {
+	callsWriter := &plan.Plan{Class: plan.Read}
+	callsWriter.CallsWriter = true
+	b := &Backend{Tx: Txn{Autocommit: false}}
+	for p, want := range map[*plan.Plan]Change{
+		{Class: plan.Read}: Unchanged, {Class: plan.Write}: Uncommitted, callsWriter: Permanent,
+	} {
+		if got := b.ChangeOf(p); got != want {
+			t.Errorf("a %v that calls a writer (%t): got %v, want %v", p.Class, p.CallsWriter, got, want)
+		}
+	}
+}

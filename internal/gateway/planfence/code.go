@@ -3,11 +3,14 @@ package planfence
 import (
 	"context"
 	"errors"
+	"fmt"
+	"maps"
 	"slices"
 
-	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
@@ -47,7 +50,93 @@ func mayInclude(keyspaces []string, keyspace string) bool {
 	})
 }
 
-func holdsUnknownCode(r *topov1.Redefinition) bool { return r.GetOpen() && r.GetUnknownCode() }
+// BeginKnownCode must precede every plan that BeginUnknownCode does not. While a keyspace holds
+// unknown code, only a catalog that was read after the gateway had learned of the hold shows which
+// code a statement runs. snap must be no newer than the snapshot with which p was planned.
+//
+// It fails with ErrStale or errcode.SchemaUnavailable. Without a hold, it does not allocate.
+func (s *Session) BeginKnownCode(ctx context.Context, snap *discovery.Snapshot, p *plan.Plan) error {
+	if s.Fence == nil {
+		return nil
+	}
+	s.judged = judgment{catalog: snap.Catalog, databases: p.Databases}
+	_, err := s.Fence.checkJudgment(ctx, s.judged)
+	return err
+}
+
+// judgment has the parts of a catalog by which a statement was found to run no unknown code.
+type judgment struct {
+	catalog   *catalog.Catalog
+	databases []string
+}
+
+// checkJudgment returns the error of BeginKnownCode, and the database that it concerns.
+func (f *Fence) checkJudgment(ctx context.Context, j judgment) (database string, _ error) {
+	required := f.requirements()
+	for _, holder := range required.mayHoldCode {
+		keyspace := keyspaceOf(holder)
+		if f.current().Binlogs[keyspace] == nil {
+			continue
+		}
+		generation := required.generationOfHold(holder)
+		for _, database := range j.databases {
+			if keyspaceOf(f.current().Databases[database]) != keyspace {
+				continue
+			}
+			if err := f.reloadForHold(ctx, database, holder.Name, generation); err != nil {
+				return database, err
+			}
+			precedesReload := j.catalog.Version() < f.definitions.of(database).codeVersion
+			if precedesReload && j.catalog.Database(database) != f.current().Catalog.Database(database) {
+				return database, errcode.Wrap(errcode.VSchemaChanged, ErrStale, database)
+			}
+		}
+	}
+	return "", nil
+}
+
+// generationOfHold returns the latest generation in which db may have begun to hold unknown code.
+func (r *requirements) generationOfHold(db *discovery.Database) (generation uint64) {
+	if r.excludes(r.vschemas, db.Name) {
+		return r.generations[db.Name]
+	}
+	for _, redefinition := range db.Redefinitions.GetList() {
+		if gatewayfence.HoldsUnknownCode(redefinition) {
+			generation = max(generation, redefinition.GetGeneration())
+		}
+	}
+	return generation
+}
+
+// reloadForHold reads the schema of a database once for each generation of a hold in holder.
+func (f *Fence) reloadForHold(ctx context.Context, database, holder string, generation uint64) error {
+	if f.definitions.of(database).holds[holder] >= generation {
+		return nil
+	}
+	// Other sessions wait for the result, so a KILL must not end the read. It has its own timeout.
+	shared := context.WithoutCancel(ctx)
+	done := f.definitions.reloading.DoChan(fmt.Sprintf("%q %q %d", database, holder, generation), func() (any, error) {
+		if err := f.cfg.Reload(shared, database); err != nil {
+			// The cause is kept as text, because a server's error is no response to the statement.
+			return nil, errcode.Wrap(errcode.SchemaUnavailable, errors.New(err.Error()), database)
+		}
+		current := f.current()
+		f.definitions.update(current, database, func(state *loadedDefinitions) {
+			holds := map[string]uint64{}
+			maps.Copy(holds, state.holds)
+			holds[holder] = max(holds[holder], generation)
+			state.holds = holds
+			state.codeVersion = max(state.codeVersion, current.Catalog.Version())
+		})
+		return nil, nil
+	})
+	select {
+	case result := <-done:
+		return result.Err
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
 
 // BeginUnknownCode must precede a plan that may write tables which it does not list. A fence with
 // gatewayfence.Change.UnknownCode then waits until EndUnknownCode and the end of the transaction.
@@ -88,7 +177,8 @@ func (f *Fence) checkUnknownCode(ctx context.Context, keyspaces []string) error 
 			return f.checkUnknownCode(ctx, keyspaces)
 		}
 		for _, r := range db.Redefinitions.GetList() {
-			if holdsUnknownCode(r) && !slices.Contains(f.definitions.of(db.Name).abandoned, r.GetGeneration()) {
+			isAbandoned := slices.Contains(f.definitions.of(db.Name).abandoned, r.GetGeneration())
+			if gatewayfence.HoldsUnknownCode(r) && !isAbandoned {
 				return &RedefinitionError{Database: db.Name, Redefinition: r, isForCode: true}
 			}
 		}
@@ -96,11 +186,14 @@ func (f *Fence) checkUnknownCode(ctx context.Context, keyspaces []string) error 
 	return nil
 }
 
-// recheckUnknownCode refuses another connection to the statement of BeginUnknownCode if a fence may
+// recheckUnknownCode repeats the checks of the running statement for a connection, if a fence may
 // have ended without this gateway. The error is not ErrStale, because some code may have run.
 func (s *Session) recheckUnknownCode(ctx context.Context) error {
-	if len(s.runningCode) == 0 || s.Fence.isRegistered() {
+	if len(s.Fence.requirements().mayHoldCode) == 0 || s.Fence.isRegistered() {
 		return nil
+	}
+	if database, err := s.Fence.checkJudgment(ctx, s.judged); err != nil {
+		return errcode.New(errcode.VSchemaOutdated, database)
 	}
 	err := s.Fence.checkUnknownCode(ctx, s.runningCode)
 	if held, isHeld := errors.AsType[*RedefinitionError](err); isHeld {
@@ -112,6 +205,11 @@ func (s *Session) recheckUnknownCode(ctx context.Context) error {
 // EndUnknownCode records that an attempt to run a statement has ended. EndStatement does not imply
 // that, because DDL calls it before the journal runs the statement.
 func (s *Session) EndUnknownCode(inTransaction bool) {
+	s.judged = judgment{}
+	s.endCode(inTransaction)
+}
+
+func (s *Session) endCode(inTransaction bool) {
 	if len(s.runningCode)+len(s.uncommittedCode) == 0 {
 		return
 	}

@@ -1,12 +1,14 @@
 package planfence
 
 import (
+	"context"
 	"errors"
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
@@ -39,5 +41,44 @@ func TestUnknownCode(t *testing.T) {
 			s.EndTransaction()
 			wantAwaited("after its commit", false)
 		}
+	}
+}
+
+// TestCodeOfOldCatalog has a gateway that has missed DDL in jobs, and then a hold in shop.
+func TestCodeOfOldCatalog(t *testing.T) {
+	g := newRedefining(t, false)
+	old, main := g.Current(), &discovery.Keyspace{Name: "main"}
+	old.Binlogs = map[string]*topov1.MergedBinlog{"main": {}}
+	old.Databases["shop"].Keyspace = main
+	old.Databases["jobs"] = &discovery.Database{Name: "jobs", Keyspace: main}
+	g.cfg.Reload = func(_ context.Context, database string) error { // a fake that always finds a change
+		g.reloads = append(g.reloads, database)
+		g.snap.Store(&discovery.Snapshot{
+			VSchema: old.VSchema, Databases: old.Databases, Binlogs: old.Binlogs,
+			Catalog: catalog.New(g.Current().Catalog.Version()+1, &catalog.Database{Name: database}),
+		})
+		return nil
+	}
+	call := &plan.Plan{Class: plan.Other, Databases: []string{"jobs"}}
+	call.IsCall = true
+	s := begin(t, g.Fence, old, call)
+	if err := s.BeginKnownCode(t.Context(), old, call); err != nil || len(g.reloads) > 0 {
+		t.Fatalf("without a hold, the call got %v and has read %v", err, g.reloads)
+	}
+
+	fence := newSelection(old, gatewayfence.Change{Database: "shop", UnknownCode: true})
+	fence.generation = 9
+	if !s.hasOld(fence) {
+		t.Error("the fence does not wait for a call from before the hold")
+	}
+	g.require(map[gatewayfence.Key]uint64{gatewayfence.KeyOf("shop"): fence.generation})
+	if err := s.recheckUnknownCode(t.Context()); !IsRefusal(err) {
+		t.Errorf("the running call got %v for a new connection", err)
+	}
+	if err := s.BeginKnownCode(t.Context(), old, call); !errors.Is(err, ErrStale) {
+		t.Errorf("a plan from the old catalog got %v", err)
+	}
+	if err := s.BeginKnownCode(t.Context(), g.Current(), call); err != nil || len(g.reloads) != 1 {
+		t.Errorf("a plan from the new catalog got %v, after reads of %v", err, g.reloads)
 	}
 }

@@ -62,12 +62,17 @@ type definitions struct {
 	byDatabase map[string]loadedDefinitions
 }
 
-// loadedDefinitions is the part of definitions for one database. Its slices are immutable.
+// loadedDefinitions is the part of definitions for one database. Slices and maps are immutable.
 type loadedDefinitions struct {
 	// From version catalogVersion on, the catalog includes all closed redefinitions up to
 	// generation, and the open ones whose generations are in abandoned.
 	catalogVersion, generation uint64
 	abandoned                  []uint64
+
+	// From version codeVersion on, the catalog was read after the gateway had learned of holds,
+	// which has a generation for each database that has held unknown code.
+	codeVersion uint64
+	holds       map[string]uint64
 
 	// open caches the selections of the open redefinitions in source, for the tables in schema.
 	// Finding the views and triggers that reach a table takes too long for every write.

@@ -2,7 +2,6 @@ package planfence
 
 import (
 	"context"
-	"slices"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -71,8 +70,8 @@ func (f *Fence) requirements() *requirements {
 			}
 		}
 	}
-	for name, db := range snap.Databases {
-		if r.excludes(r.vschemas, name) || slices.ContainsFunc(db.Redefinitions.GetList(), holdsUnknownCode) {
+	for _, db := range snap.Databases {
+		if r.generationOfHold(db) > 0 {
 			r.mayHoldCode = append(r.mayHoldCode, db)
 		}
 	}

@@ -41,6 +41,9 @@ type Session struct {
 	// These have the keyspaces in which the statement, and earlier ones of its transaction, have
 	// passed BeginUnknownCode.
 	runningCode, uncommittedCode []string
+
+	// judged is what BeginKnownCode has checked for the running statement. No fence reads it.
+	judged judgment
 }
 
 // write is the oldest statement of the transaction that may have changed a table.
@@ -240,6 +243,12 @@ func (s *Session) hasOld(x selection) bool {
 		if mayInclude(s.runningCode, keyspace) || mayInclude(s.uncommittedCode, keyspace) {
 			return true
 		}
+		// An old catalog may have judged a CALL. Other statements lock all their tables at once, so
+		// the server makes the restore wait for them.
+		isOldCall := s.running != nil && s.running.IsCall && generationIn(s.planned, x.Database) < x.generation
+		if isOldCall && mayInclude([]string{keyspaceOfPlan(s.planned, s.running)}, keyspace) {
+			return true
+		}
 	}
 	if x.Redefined {
 		return false
@@ -273,7 +282,7 @@ func (s *Session) EndTransaction() {
 		s.EndStatement(false)
 	}
 	if len(s.runningCode) == 0 {
-		s.EndUnknownCode(false)
+		s.endCode(false)
 	}
 }
 

@@ -31,7 +31,7 @@ const lockHolderWait = 3 * time.Second
 // planning. q.snap can have a later catalog, with an index that the plan lacks. A write first waits
 // for DDL that is changing its tables.
 func (s *Session) enterFence(q *query, planned *discovery.Snapshot) error {
-	if err := admitUnknownCode(s, q); err != nil {
+	if err := admitUnknownCode(s, q, planned); err != nil {
 		return err
 	}
 	// The vschema does not route these statements, and an operator may need them for a repair.
@@ -177,11 +177,15 @@ func hasUnknownCode(stmt parse.Statement, p *plan.Plan, needs []plan.Need, env p
 }
 
 // admitUnknownCode makes q wait for a restore from the trash whose tables it may write although its
-// plan does not list them. After a wait, the error is planfence.ErrStale.
-func admitUnknownCode(s *Session, q *query) error {
+// plan does not list them. After a wait, the error is planfence.ErrStale. So it is if planned, the
+// snapshot from before planning, is too old to tell.
+func admitUnknownCode(s *Session, q *query, planned *discovery.Snapshot) error {
 	// The plan for a selected shard lists no tables at all.
 	writesSelectedShard := s.back.Route.Scope.Shard != "" && q.plan.Writes()
 	if !q.plan.UnknownCode && !writesSelectedShard {
+		if err := s.back.Fence.BeginKnownCode(s.back.WaitContext(), planned, q.plan); err != nil {
+			return cmp.Or(s.back.Interrupted(), err)
+		}
 		return nil
 	}
 	if err := s.back.Fence.BeginUnknownCode(s.back.WaitContext(), q.snap, q.plan); err != nil {

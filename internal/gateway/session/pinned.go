@@ -193,7 +193,7 @@ func (s *Session) Read(snap *discovery.Snapshot, sql []byte, sink exec.Sink) err
 	q, err := s.compile(snap, sql)
 	if err == nil {
 		// A restart of SET or DO would evaluate their earlier expressions twice.
-		if err = admitUnknownCode(s, q); planIsStale(err) {
+		if err = admitUnknownCode(s, q, snap); planIsStale(err) {
 			return s.Read(s.back.Route.Snapshot(), sql, sink)
 		}
 	}

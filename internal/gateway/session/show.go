@@ -71,7 +71,7 @@ func (s *Session) showVariables(snap *discovery.Snapshot, st *parse.ShowStmt) er
 		Binlog: s.show.BinlogVariables(st),
 	}
 	q := &query{text: s.stmt.text, snap: snap, plan: p}
-	if err := admitUnknownCode(s, q); err != nil {
+	if err := admitUnknownCode(s, q, snap); err != nil {
 		return s.fail(err)
 	}
 	if _, err := s.runPlan(s.back.Statement(snap), q, sink); err != nil {

@@ -52,6 +52,11 @@ func (s Service) stopWrites(ctx context.Context, w *run.Work) error {
 	if err == nil {
 		err = s.hold(ctx, w, unwritable, logged)
 	}
+	// Gateways read the stored code once for each generation of the hold. The DDL for which the
+	// first fence has waited may have ended after that.
+	if err == nil && len(logged) > 0 {
+		err = s.hold(ctx, w, unwritable, logged)
+	}
 	// A client may have used a name since the first check.
 	if err == nil {
 		err = s.eachPart(func(ctx context.Context, w *run.Work, r restore) error {

@@ -78,7 +78,8 @@ type Change struct {
 	// AllWrites extends Redefined to the running writes that go unchanged to a server.
 	AllWrites bool
 	// UnknownCode also selects what topov1.Redefinition.UnknownCode holds, in the whole keyspace.
-	// Such a redefinition must be open, because newer statements count too.
+	// Such a redefinition must be open, because newer statements count too. The fence also waits
+	// until the servers run no events at all.
 	UnknownCode bool
 	// IndexTables are new tables of global indexes of Tables, which exist on all shards.
 	IndexTables []string
@@ -226,6 +227,12 @@ func (f Fence) require(ctx context.Context, changes []Change) error {
 	if slices.ContainsFunc(changes, func(c Change) bool { return c.Events }) {
 		each(ctx, servers, func(ctx context.Context, s *server) error { return s.awaitEvents(ctx) })
 	}
+	each(ctx, servers, func(ctx context.Context, s *server) error {
+		if !s.holdsCode {
+			return nil
+		}
+		return s.awaitAllEvents(ctx)
+	})
 	// An agent can still replay a transaction whose connection is gone.
 	each(ctx, servers, func(ctx context.Context, s *server) error { return s.awaitRedoRecords(ctx) })
 	for _, s := range servers {
@@ -268,6 +275,7 @@ func (f Fence) findServers(ctx context.Context, changes []Change, databases []*t
 			s = cmp.Or(byPath[s.path()], s)
 			byPath[s.path()] = s
 			s.databases = append(s.databases, d)
+			s.holdsCode = s.holdsCode || changes[i].UnknownCode
 			s.changed = append(s.changed, footprint.Named(changes[i].Tables...)...)
 			if changes[i].AllTables {
 				s.changed = footprint.Everything()

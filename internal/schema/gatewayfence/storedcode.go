@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -39,23 +40,47 @@ func allEventsSQL(dbName string) string {
 		"(SELECT ROUTINE_SCHEMA FROM information_schema.ROUTINES WHERE ROUTINE_DEFINITION REGEXP " + qualifier + "))"
 }
 
+// runningEventsSQL relies on the command of an event's thread, which stays Connect.
+const runningEventsSQL = "SELECT 1 FROM information_schema.PROCESSLIST WHERE COMMAND = 'Connect' AND " +
+	"USER NOT IN ('system user', 'unauthenticated user') AND DB IS NOT NULL"
+
+// HoldsUnknownCode reports whether a redefinition stops, in its whole keyspace, the scheduled
+// events and the statements that may write any table.
+func HoldsUnknownCode(r *topov1.Redefinition) bool { return r.GetOpen() && r.GetUnknownCode() }
+
 // awaitEvents returns when no event of the server's databases is running or can start.
 func (s *server) awaitEvents(ctx context.Context) error {
 	for _, d := range s.databases {
-		for _, query := range []string{
-			EventsSQL(d.DBName) + " AND @@GLOBAL.event_scheduler = 'ON' LIMIT 1",
-			// The command of an event's thread stays Connect.
-			"SELECT 1 FROM information_schema.PROCESSLIST WHERE COMMAND = 'Connect' AND " +
-				"USER NOT IN ('system user', 'unauthenticated user') AND (DB = " + value.String(d.DBName) +
-				" OR DB IN (" + allEventsSQL(d.DBName) + "))",
-		} {
-			if err := retry.Poll(ctx, eventPollInterval, func() (bool, error) {
-				_, rows, err := s.conn.QueryAll(ctx, query)
-				return err == nil && len(rows) == 0, err
-			}); err != nil {
-				return fmt.Errorf("wait for the events of database %s to stop "+
-					"(disable them, or try again when none is running): %w", d.Name, err)
-			}
+		mayStart := EventsSQL(d.DBName) + " AND @@GLOBAL.event_scheduler = 'ON' LIMIT 1"
+		running := runningEventsSQL + " AND (DB = " + value.String(d.DBName) +
+			" OR DB IN (" + allEventsSQL(d.DBName) + "))"
+		if err := s.awaitNoRows(ctx, mayStart, running); err != nil {
+			return fmt.Errorf("wait for the events of database %s to stop "+
+				"(disable them, or try again when none is running): %w", d.Name, err)
+		}
+	}
+	return nil
+}
+
+// awaitAllEvents returns when the server's scheduler is off and no event is running.
+func (s *server) awaitAllEvents(ctx context.Context) error {
+	if err := s.awaitNoRows(ctx, "SELECT 1 FROM DUAL WHERE @@GLOBAL.event_scheduler = 'ON'"); err != nil {
+		return fmt.Errorf("wait for the agent to stop the event scheduler (check that the agent is up): %w", err)
+	}
+	if err := s.awaitNoRows(ctx, runningEventsSQL); err != nil {
+		return fmt.Errorf("wait for the running events to end (try again when none is running): %w", err)
+	}
+	return nil
+}
+
+// awaitNoRows repeats each query in turn until its result is empty.
+func (s *server) awaitNoRows(ctx context.Context, queries ...string) error {
+	for _, query := range queries {
+		if err := retry.Poll(ctx, eventPollInterval, func() (bool, error) {
+			_, rows, err := s.conn.QueryAll(ctx, query)
+			return err == nil && len(rows) == 0, err
+		}); err != nil {
+			return err
 		}
 	}
 	return nil

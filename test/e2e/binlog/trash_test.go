@@ -264,7 +264,22 @@ func (l ddlLog) holdUnknownCode() {
 	l.exec("CREATE USER visitor IDENTIFIED BY 'Visi-tor-1'", "GRANT ALL ON guest.* TO visitor",
 		"CREATE DEFINER = visitor PROCEDURE guest.invoked() SQL SECURITY INVOKER "+remove)
 
+	direct := l.admin(0)
+	checkScheduler := func(want string) error {
+		_, rows, err := direct.QueryAll(l.t.Context(), "SELECT 1 FROM DUAL WHERE @@event_scheduler = '"+want+"'")
+		if err == nil && len(rows) == 0 {
+			return errors.New("the event scheduler is not " + want)
+		}
+		return err
+	}
+	l.WaitFor("events to run", func() error { return checkScheduler("ON") })
 	_, finish := l.stallRestoreOn(0, "pet")
+	l.must(checkScheduler("OFF"))
+	for _, sql := range []string{"CREATE EVENT late ON SCHEDULE AT NOW() DO DELETE FROM pet", "DELETE FROM pet"} {
+		if out := fmt.Sprint(l.Try("schema", "apply", keyspace, "--sql", sql)); !strings.Contains(out, "may reach") {
+			l.t.Errorf("schema apply has not refused %s: %s", sql, out)
+		}
+	}
 	try := func(database, sql string) error {
 		conn, err := l.db.Conn(l.t.Context())
 		if err != nil {
@@ -308,6 +323,7 @@ func (l ddlLog) holdUnknownCode() {
 		}
 	}
 	l.wantChildren("pet", "1:0")
+	l.WaitFor("events to run again", func() error { return checkScheduler("ON") })
 }
 
 func (l ddlLog) cancelRestore() {
