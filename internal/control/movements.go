@@ -398,6 +398,9 @@ func (s ReshardService) CancelReshard(
 	if err != nil {
 		return nil, err
 	}
+	if err := s.checkTrashBeforeCancel(ctx, w, args.GetForceUnreachable()); err != nil {
+		return nil, err
+	}
 	if m.GetDryRun() {
 		steps, err := s.Workflows.DryCancel(ctx, m.GetId(), args)
 		return respond(&controlv1.CancelReshardResponse{Steps: s.Steps(steps)}, err)

@@ -258,7 +258,7 @@ func (s *Server) reshards() ReshardService {
 }
 
 func (s *Server) movementDeps() movement.Deps {
-	return movement.Deps{Topo: s.Topo, Agents: s.Agents, Login: s.Streams}
+	return movement.Deps{Topo: s.Topo, Agents: s.Agents, Login: s.Streams, Stranded: s.trash().Stranded}
 }
 
 func (s *Server) health() health.Reporter {

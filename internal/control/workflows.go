@@ -103,7 +103,14 @@ func (s workflowService) ResumeWorkflow(
 func (s workflowService) CancelWorkflow(
 	ctx context.Context, req *connect.Request[controlv1.CancelWorkflowRequest],
 ) (*connect.Response[controlv1.CancelWorkflowResponse], error) {
-	w, err := s.Workflows.Cancel(ctx, req.Msg.GetId(), nil, req.Msg.GetBy())
+	w, err := s.Workflows.Journal().Get(ctx, req.Msg.GetId())
+	if err != nil {
+		return nil, err
+	}
+	if err := s.reshards().checkTrashBeforeCancel(ctx, w, false); err != nil {
+		return nil, err
+	}
+	w, err = s.Workflows.Cancel(ctx, req.Msg.GetId(), nil, req.Msg.GetBy())
 	if err != nil {
 		return nil, err
 	}

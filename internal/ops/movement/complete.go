@@ -201,6 +201,9 @@ func (j *Job) movementRemoved(ctx context.Context, _ *run.Work) fact.Truth {
 // single statement.
 const indexBuildTimeout = 6 * time.Hour
 
+// keepStep is the name of the step that runs keepTables.
+const keepStep = "build indexes"
+
 // cancelSteps returns the steps that undo createSteps. The movement record goes last, so that
 // everything else can still be found.
 func (j *Job) cancelSteps(keepData bool) []run.Step {
@@ -212,9 +215,9 @@ func (j *Job) cancelSteps(keepData bool) []run.Step {
 	if keepData {
 		steps = append(steps, run.Step{
 			Step: workflow.Step{
-				Name: "build indexes", Changes: "builds the missing indexes of the tables kept on the targets",
+				Name: keepStep, Changes: "builds the missing indexes of the tables on the targets, if they are kept",
 			},
-			Do: j.buildDeferredIndexes, ProgressTimeout: indexBuildTimeout,
+			Do: j.keepTables, ProgressTimeout: indexBuildTimeout,
 		})
 	} else {
 		steps = append(steps, run.Step{
@@ -246,12 +249,30 @@ func (j *Job) stopAndDropStreams(ctx context.Context, w *run.Work) error {
 		})
 }
 
-// buildDeferredIndexes builds the indexes that the streams deferred. A cancel must finish, so it
-// skips an index that the server keeps rejecting.
-func (j *Job) buildDeferredIndexes(ctx context.Context, w *run.Work) error {
+// keepTables prepares the tables of a cancel for clients, or drops them if the operator has given
+// them up since (see hasKeepingSteps).
+func (j *Job) keepTables(ctx context.Context, w *run.Work) error {
+	m, _, err := j.Movement(ctx)
+	if m == nil || err != nil {
+		return err
+	}
+	args := new(reshardv1.CancelArgs)
+	if _, err := w.CancelArgs(args); err != nil {
+		return err
+	}
+	// Only these kinds wait because of their keys. Others may remove their copies in another way.
+	if !args.GetKeepData() && move.FillsLoggedTables(m) {
+		return j.dropCreatedTables(ctx, w)
+	}
 	if err := j.restoreKeysOfKept(ctx, w); err != nil {
 		return err
 	}
+	return j.buildDeferredIndexes(ctx, w)
+}
+
+// buildDeferredIndexes builds the indexes that the streams deferred. A cancel must finish, so it
+// skips an index that the server keeps rejecting.
+func (j *Job) buildDeferredIndexes(ctx context.Context, w *run.Work) error {
 	m, _, err := j.Movement(ctx)
 	if m == nil || err != nil {
 		return err

@@ -47,7 +47,7 @@ func primaryStandIn(d *ddl.Definition) string {
 // spanningKeys returns those unique keys of a table whose values can be on several shards.
 func spanningKeys(d *ddl.Definition, sharding []string) []*parse.IndexDef {
 	return slices.DeleteFunc(parse.ElementsOf[*parse.IndexDef](d.Elements), func(key *parse.IndexDef) bool {
-		return !key.Unique() || decidesShard(d, key, sharding) || isNeededByServer(d, key)
+		return !key.Unique() || decidesShard(d, key, sharding)
 	})
 }
 
@@ -142,11 +142,26 @@ type filledTables struct {
 	moved []*reshardv1.MovedTable
 	// relax and restore have the results of keysSQL by table name.
 	relax, restore map[string]string
+	// hasSpanningKeys is true for the names of the tables that have spanningKeys.
+	hasSpanningKeys map[string]bool
+	// isLogged is true if a merged binlog has the rows that streams write.
+	isLogged bool
 }
 
-// forFilledTables calls f for each database with sharded tables on the targets of m, if a merged
-// binlog has the rows that streams write there.
-func (j *Job) forFilledTables(ctx context.Context, m *reshardv1.Movement, f func(filledTables) error) error {
+// filledScope selects the databases that forFilledTables visits.
+type filledScope int
+
+const (
+	onlyLogged filledScope = iota // those with a merged binlog
+	loggedOrNot
+)
+
+// forFilledTables calls f for each database with sharded tables on the targets of m, if m is a move
+// of tables or an import. Clients do not see the copies that other movements leave, except for a
+// materialized result, whose key includes its sharding columns.
+func (j *Job) forFilledTables(
+	ctx context.Context, m *reshardv1.Movement, scope filledScope, f func(filledTables) error,
+) error {
 	if !move.FillsLoggedTables(m) || len(m.GetTargets()) < 2 {
 		return nil
 	}
@@ -154,7 +169,8 @@ func (j *Job) forFilledTables(ctx context.Context, m *reshardv1.Movement, f func
 	if errors.Is(err, topo.ErrNotFound) { // a cancel must finish without it
 		return nil
 	}
-	if err != nil || keyspace.GetBinlog() == nil {
+	isLogged := keyspace.GetBinlog() != nil
+	if err != nil || scope == onlyLogged && !isLogged {
 		return err
 	}
 	for _, part := range move.Parts(m) {
@@ -163,6 +179,7 @@ func (j *Job) forFilledTables(ctx context.Context, m *reshardv1.Movement, f func
 		}
 		tables := filledTables{
 			ends: part.GetTargets(), moved: part.GetTables(), relax: map[string]string{}, restore: map[string]string{},
+			hasSpanningKeys: map[string]bool{}, isLogged: isLogged,
 		}
 		err := j.OnPrimary(ctx, tables.ends[0], func(_ *shards.Primary, conn *client.Conn) error {
 			return tables.read(ctx, conn, tables.moved...)
@@ -191,7 +208,10 @@ func (t filledTables) read(ctx context.Context, conn *client.Conn, moved ...*res
 		if err != nil {
 			return err
 		}
-		t.relax[name], t.restore[name] = keysSQL(d, spanningKeys(d, sharding), conn.IsMariaDB())
+		keys := spanningKeys(d, sharding)
+		t.hasSpanningKeys[name] = len(keys) > 0
+		keys = slices.DeleteFunc(keys, func(key *parse.IndexDef) bool { return isNeededByServer(d, key) })
+		t.relax[name], t.restore[name] = keysSQL(d, keys, conn.IsMariaDB())
 	}
 	return nil
 }
@@ -206,7 +226,7 @@ func readParsed(ctx context.Context, conn *client.Conn, database, table string) 
 
 // relaxKeys must precede the first row that a stream of m writes into a table. It can be repeated.
 func (j *Job) relaxKeys(ctx context.Context, m *reshardv1.Movement) error {
-	return j.forFilledTables(ctx, m, func(t filledTables) error {
+	return j.forFilledTables(ctx, m, onlyLogged, func(t filledTables) error {
 		// The log does not wait for the other shards, so an attempt may end halfway.
 		note := ddlnote.Note{ID: rand.Text(), Keys: &ddlnote.Keys{Relaxed: true, SQL: t.relax}}
 		return j.LogNote(ctx, t.ends, "", note)
@@ -227,7 +247,7 @@ func (j *Job) relaxKeysBeforeStart(ctx context.Context, w *run.Work) error {
 func (j *Job) restoreKeysAfterSwitch(ctx context.Context, m *reshardv1.Movement) error {
 	before := proto.CloneOf(m)
 	move.Reverse(before)
-	return j.forFilledTables(ctx, before, func(t filledTables) error {
+	return j.forFilledTables(ctx, before, onlyLogged, func(t filledTables) error {
 		id := j.NoteID("switched", m.GetGeneration(), t.ends[0].GetDatabase())
 		return j.LogNote(ctx, t.ends, "", ddlnote.Note{ID: id, Keys: &ddlnote.Keys{SQL: t.restore}})
 	})

@@ -20,12 +20,14 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
-// This file ends what consumerkeys.go begins, for tables that --keep-data keeps. Each target has
-// stopped at its own position, perhaps with a unique value on two shards.
+// This file checks the unique keys of the tables that --keep-data keeps, before clients see them.
+// Each target has stopped at its own position, perhaps with a unique value on two shards. With a
+// merged binlog, it also ends what consumerkeys.go begins.
 
 // errDuplicates is why a completion cannot keep a table.
 var errDuplicates = errors.New("its shards have duplicates")
@@ -33,29 +35,32 @@ var errDuplicates = errors.New("its shards have duplicates")
 // progressRows is the number of rows after which a search for duplicates reports progress.
 const progressRows = 100_000
 
-// keptKeysError returns the error of a step that cannot give consumers the keys of what, which
-// names kept tables. It returns nil if the step must go on without them.
-func keptKeysError(what string, cause error, isCancel, force bool) error {
+// keptKeysError returns the error of a step that cannot make sure of the keys of what, which names
+// kept tables. It returns nil if the step must go on without that. isLastAttempt ends the retries
+// of a cancel, which then waits for an operator.
+func keptKeysError(what string, cause error, isCancel, force, isLastAttempt bool) error {
 	_, isUnreachable := errors.AsType[*unreachableError](cause)
+	isDeleted := errcode.Has(cause, errcode.RecordMissing)
+	isRefused := isDeleted || IsRejected(cause) && !errno.IsTransient(cause)
 	switch {
-	case force && (isCancel || isUnreachable), errcode.Has(cause, errcode.RecordMissing):
+	case force && (isCancel || isUnreachable), isDeleted && !isCancel:
 		return nil
 	case errors.Is(cause, errDuplicates): // the rollback starts the streams again, which resolves them
-		return run.Permanent(errcode.New(errcode.RefusedByState, describeLostKeys(what, cause)+
+		return run.Permanent(errcode.New(errcode.RefusedByState, "cannot keep "+what+": "+cause.Error()+
 			"; repeat the command when the streams have caught up, or do not keep the tables"))
+	case isCancel && isRefused && isLastAttempt:
+		// The record keeps only the two ends of a long error, so the advice must be short.
+		return run.Refused("%s: %v; remove any duplicates on the primaries and cancel again, "+
+			"or drop the copy with --keep-data=false", what, cause)
 	case isCancel:
-		return fmt.Errorf("give replicas of the merged binlog the unique keys of %s: %w; the step will be retried, "+
-			"or repeat the command with --force-unreachable to leave them without", what, cause)
+		return fmt.Errorf("check the unique keys of %s: %w; the step will be retried, "+
+			"or repeat the command with --force-unreachable to keep rows that may violate them", what, cause)
 	}
 	return cause
 }
 
-func describeLostKeys(what string, cause error) string {
-	return "replicas of the merged binlog cannot get the unique keys of " + what + ": " + cause.Error()
-}
-
-// restoreKeysOfKept gives consumers the keys of the targets' tables, which stay after their streams
-// have stopped. See keptKeysError for failures.
+// restoreKeysOfKept checks the keys of the targets' tables, which stay after their streams have
+// stopped, and gives them to any consumers. See keptKeysError for failures.
 func (j *Job) restoreKeysOfKept(ctx context.Context, w *run.Work) error {
 	m, revision, err := j.Movement(ctx)
 	if m == nil || err != nil || w.Dry() {
@@ -67,18 +72,17 @@ func (j *Job) restoreKeysOfKept(ctx context.Context, w *run.Work) error {
 	}
 	var stepErr error
 	giveUp := func(what string, cause error) error {
-		// A cancel must finish even if a server keeps refusing, as with sql_require_primary_key.
-		isRefused := IsRejected(cause) && !errno.IsTransient(cause)
-		isHopeless := isRefused && j.Completing == nil && w.Attempt() >= maxStepAttempts
-		if stepErr = keptKeysError(what, cause, j.Completing == nil, force || isHopeless); stepErr == nil {
-			w.Warn(describeLostKeys(what, cause) + "; unless you drop the data, reload them from a dump")
+		stepErr = keptKeysError(what, cause, j.Completing == nil, force, w.Attempt() >= maxStepAttempts)
+		if stepErr == nil {
+			w.Warn(what + " may violate unique keys, and stop replicas of a merged binlog; drop the data, or " +
+				"remove any duplicates and reload such replicas from a dump: " + cause.Error())
 		}
 		return stepErr
 	}
 	ctx = shards.WithProgress(ctx, w.Progress)
-	err = j.forFilledTables(ctx, m, func(t filledTables) error {
+	err = j.forFilledTables(ctx, m, loggedOrNot, func(t filledTables) error {
 		for _, table := range t.moved {
-			if t.restore[table.GetName()] == "" {
+			if !t.hasSpanningKeys[table.GetName()] {
 				continue
 			}
 			err := j.settleKeys(ctx, w, t, table)
@@ -94,6 +98,9 @@ func (j *Job) restoreKeysOfKept(ctx context.Context, w *run.Work) error {
 			// The log must still forget the table, since a later dump has its keys.
 			t.restore[table.GetName()] = ""
 		}
+		if !t.isLogged {
+			return nil
+		}
 		// Stopping the streams has changed the revision, so a second operation has another.
 		id := j.NoteID("kept", revision, t.ends[0].GetDatabase())
 		return j.LogNote(ctx, t.ends, "", ddlnote.Note{ID: id, Keys: &ddlnote.Keys{SQL: t.restore}})
@@ -104,21 +111,22 @@ func (j *Job) restoreKeysOfKept(ctx context.Context, w *run.Work) error {
 	return err
 }
 
-// settleKeys makes sure that the rows of a table satisfy the keys that t.restore has for it.
+// settleKeys makes sure that the rows of a table satisfy the unique keys that it declares.
 //
-// A cancel can neither be refused nor delete kept rows, and no replica can have both those rows and
-// a key that they violate. The shards therefore get the consumers' plain index in place of such a
-// key. Later statements and dumps then find the same definition everywhere.
+// A cancel can neither roll back nor delete kept rows. The shards therefore get a plain index in
+// place of a violated key, the same one that consumers have. Later statements and dumps then find
+// the same definition everywhere.
 func (j *Job) settleKeys(ctx context.Context, w *run.Work, t filledTables, table *reshardv1.MovedTable) error {
 	violated, err := j.violatedKeys(ctx, t.ends, table)
+	if err == nil && j.Completing == nil && w.Attempt() > 1 {
+		err = j.undoReplacements(ctx, t.ends, table, violated)
+	}
 	if err != nil || len(violated) == 0 {
 		return err
 	}
 	if j.Completing != nil {
 		return errDuplicates
 	}
-	w.Warn(fmt.Sprintf("table %s has duplicates in the keys %s, which become plain indexes; remove the duplicates, "+
-		"and add the keys again with ALTER TABLE", table.GetName(), strings.Join(violated, ", ")))
 	replace := func(at int) error {
 		return j.OnPrimary(ctx, t.ends[at], func(_ *shards.Primary, conn *client.Conn) error {
 			err := replaceKeys(ctx, conn, t.ends[at].GetDatabase(), table.GetName(), violated)
@@ -133,10 +141,52 @@ func (j *Job) settleKeys(ctx context.Context, w *run.Work, t filledTables, table
 	if err == nil {
 		err = replace(0)
 	}
+	names := strings.Join(violated, ", ")
+	// After another error the keys may be gone, and the next attempt would have nothing to report.
+	if !IsRejected(err) {
+		w.Warn(fmt.Sprintf("table %s has duplicates in the keys %s, which become plain indexes; remove the "+
+			"duplicates, and add the keys again with ALTER TABLE", table.GetName(), names))
+	}
 	if err != nil {
-		return fmt.Errorf("replace the violated keys, in which the shards may now differ: %w", err)
+		return fmt.Errorf("replace the violated keys %s on all shards: %w", names, err)
 	}
 	return nil
+}
+
+// undoReplacements brings back the keys that an earlier attempt has replaced on only some shards,
+// and that are no longer violated because an operator has removed the duplicates.
+func (j *Job) undoReplacements(
+	ctx context.Context, ends []*reshardv1.MovementEnd, table *reshardv1.MovedTable, violated []string,
+) error {
+	var first *ddl.Definition
+	if err := j.OnPrimary(ctx, ends[0], func(_ *shards.Primary, conn *client.Conn) (err error) {
+		first, err = readParsed(ctx, conn, ends[0].GetDatabase(), table.GetName())
+		return err
+	}); err != nil {
+		return err
+	}
+	others, sharding := ends[1:], table.GetOnTargets().GetColumns()
+	return cmp.Or(shards.ForEach(ctx, len(others), func(at int) error {
+		return j.OnPrimary(ctx, others[at], func(_ *shards.Primary, conn *client.Conn) error {
+			d, err := readParsed(ctx, conn, others[at].GetDatabase(), table.GetName())
+			if err != nil {
+				return err
+			}
+			skipped := slices.Clone(violated)
+			for _, key := range spanningKeys(d, sharding) {
+				skipped = append(skipped, keyName(key))
+			}
+			missing := slices.DeleteFunc(spanningKeys(first, sharding), func(key *parse.IndexDef) bool {
+				return slices.Contains(skipped, keyName(key))
+			})
+			if err := prepareForDDL(ctx, conn, others[at].GetDatabase()); err != nil || len(missing) == 0 {
+				return err
+			}
+			ddlnote.Hide(conn) // consumers get the keys from a note
+			_, restore := keysSQL(first, missing, conn.IsMariaDB())
+			return conn.ExecAll(ctx, restore)
+		})
+	})...)
 }
 
 func keyName(key *parse.IndexDef) string {

@@ -140,7 +140,11 @@ func (j *Job) buildOperation(w *workflowv1.Workflow, name string, args *anypb.An
 		if err := unmarshalArgs(args, cancel); err != nil {
 			return run.Operation{}, err
 		}
-		return run.Operation{Steps: j.Switcher.Extend(name, j.cancelSteps(cancel.GetKeepData())), Cancels: true}, nil
+		keeps, err := hasKeepingSteps(w, cancel.GetKeepData())
+		if err != nil {
+			return run.Operation{}, err
+		}
+		return run.Operation{Steps: j.Switcher.Extend(name, j.cancelSteps(keeps)), Cancels: true}, nil
 	}
 	return refuse("it has no operation " + name)
 }
@@ -267,4 +271,24 @@ func MergeCancelArgs(w *workflowv1.Workflow, update *reshardv1.CancelArgs) (*res
 	}
 	proto.Merge(args, update)
 	return args, nil
+}
+
+// hasKeepingSteps reports whether a cancel of w has the steps of --keep-data. A running cancel
+// retains its steps. It refuses a change of keepData, except that an operator may give up the
+// tables for which keepStep waits. No client has seen them then, and no attempt is running.
+func hasKeepingSteps(w *workflowv1.Workflow, keepData bool) (bool, error) {
+	if !w.GetOperation().GetCancels() {
+		return keepData, nil
+	}
+	before := new(reshardv1.CancelArgs)
+	if err := unmarshalArgs(w.GetOperation().GetArgs(), before); err != nil {
+		return false, err
+	}
+	isKeepStep := func(s *workflowv1.Step) bool { return s.GetName() == keepStep }
+	givesUp := !keepData && w.GetState() == workflowv1.State_STATE_WAITING && isKeepStep(workflow.CurrentStep(w))
+	if keepData != before.GetKeepData() && !givesUp {
+		return false, errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateName(w.GetState()),
+			"its cancel has begun, and another value of --keep-data would change its steps")
+	}
+	return slices.ContainsFunc(w.GetOperation().GetSteps(), isKeepStep), nil
 }

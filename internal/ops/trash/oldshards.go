@@ -161,8 +161,8 @@ func (s Service) strandedOn(ctx context.Context, sh *shard) (warnings []string, 
 		}
 		for _, t := range record.GetTables() {
 			if reason := whyUncopyable(doc, t); reason != "" {
-				warnings = append(warnings, fmt.Sprintf("%s in %s (%s) cannot be undone after the cutover, because "+
-					"%s; restore it while the old shards serve", record.GetKind(), p.database(), p.id(), reason))
+				warnings = append(warnings, fmt.Sprintf("%s in %s (%s) cannot be undone on other shards, because "+
+					"%s; restore it while its own shards serve", record.GetKind(), p.database(), p.id(), reason))
 			}
 		}
 	}

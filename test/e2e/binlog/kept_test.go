@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 // keepDuplicates cancels a move whose targets violate a primary key and one of two unique keys.
@@ -32,6 +33,66 @@ func (l ddlLog) keepDuplicates() {
 		l.exec(statement)
 	}
 	l.awaitKeys("guild")
+}
+
+// moveDuplicates starts to move a table into a new database, and gives both targets a row with the
+// ID 1. The table, the database and the workflow have the same name. It returns a function that
+// cancels the move and checks the outcome.
+func (l ddlLog) moveDuplicates(name string) (cancel func(flag string, succeeds bool, want string)) {
+	l.exec("CREATE DATABASE "+name+" SHARDING = AUTO", "CREATE TABLE "+name+" (id INT PRIMARY KEY, org INT)",
+		"INSERT INTO "+name+" VALUES (1, 1), (2, 4)")
+	l.Pelorus("vschema", "apply", name, "--file", l.vschemaFile(`"`+name+`": @org`))
+	l.Pelorus("database", "move-tables", "shop."+name, "--source", keyspace, "--target", name,
+		"--tables", name, "--wait")
+	l.must(l.onPrimaries(append(move.UnblockWritesSQL(name, name), "UPDATE "+name+"."+name+" SET id = 1")...))
+	return func(flag string, succeeds bool, want string) {
+		l.t.Helper()
+		out, err := l.Command(l.t.Context(), "workflow", "cancel", "shop."+name, flag, "--wait").CombinedOutput()
+		if (err == nil) != succeeds || !strings.Contains(string(out), want) {
+			l.t.Fatalf("the cancel with %s gives %v, want %q:\n%s", flag, err, want, out)
+		}
+	}
+}
+
+// wantIndexes checks the names of a database's indexes on each primary.
+func (l ddlLog) wantIndexes(database, want string) {
+	l.t.Helper()
+	for i := range l.PrimaryServers() {
+		_, rows, err := l.admin(i).QueryAll(l.t.Context(), "SELECT GROUP_CONCAT(INDEX_NAME) "+
+			"FROM information_schema.STATISTICS WHERE TABLE_SCHEMA = '"+database+"'")
+		l.must(err)
+		if got := string(rows[0][0]); got != want {
+			l.t.Errorf("shard %d has the indexes %q in %s, want %q", i, got, database, want)
+		}
+	}
+}
+
+// keepRefusedKeys ends a cancel in both ways, after only the second shard has replaced a key.
+func (l ddlLog) keepRefusedKeys() {
+	if l.Flavor != servers.MySQL {
+		l.t.Skip("MariaDB lacks sql_require_primary_key")
+	}
+	mended, dropped := l.moveDuplicates("mended"), l.moveDuplicates("dropped")
+	l.must(l.admin(0).ExecAll(l.t.Context(), "SET GLOBAL sql_require_primary_key = ON"))
+	defer func() { l.must(l.onPrimaries("SET GLOBAL sql_require_primary_key = OFF")) }()
+
+	mended("--keep-data", false, "remove any duplicates")
+	l.must(l.onPrimaries("DELETE FROM mended.mended WHERE org = 4"))
+	mended("--keep-data", true, "")
+	l.wantIndexes("mended", "PRIMARY")
+	l.awaitKeys("mended")
+
+	dropped("--keep-data", false, "--keep-data=false")
+	dropped("--keep-data=false", true, "")
+	l.wantIndexes("dropped", "")
+	l.awaitSame("SHOW TABLES FROM dropped")
+}
+
+// keepWithoutLog ends the log, and so must come last.
+func (l ddlLog) keepWithoutLog() {
+	l.Pelorus("changes", "binlog", "disable", keyspace)
+	l.moveDuplicates("unlogged")("--keep-data", true, "duplicates in the keys PRIMARY, which")
+	l.wantIndexes("unlogged", "_plr_primary")
 }
 
 // keepShadows cancels migrations of one table with --keep-data, and then lets one finish.

@@ -39,9 +39,11 @@ func TestOperationsKeepReplicasRunning(t *testing.T) {
 		step("import", ddlLog.importExchanges)
 		step("movetables", ddlLog.reverseExchanges)
 		step("duplicates", ddlLog.keepDuplicates)
+		step("refused keys", ddlLog.keepRefusedKeys)
 		step("shadows", ddlLog.keepShadows)
 		step("materialize", ddlLog.rebuildResults)
 		step("trash", ddlLog.restoreFromTrash)
+		step("unlogged duplicates", ddlLog.keepWithoutLog)
 	})
 }
 

@@ -594,7 +594,14 @@ func (fx *fixture) reshard() {
 
 	fx.run("undo trash restore " + fx.remove("DROP TABLE item"))
 	fx.remove("TRUNCATE log")
+	fx.exec("CREATE TABLE late (n int NOT NULL) "+options, "INSERT INTO late VALUES (1)")
+	late := fx.remove("DROP TABLE late")
 	fx.run("reshard reverse-traffic shop.split --wait")
+	if options != "" {
+		fx.refused("reshard cancel shop.split --wait", late)
+		fx.run("undo trash purge " + late)
+	}
+	fx.run("reshard cancel shop.split --dry-run")
 	fx.want("SELECT COUNT(*) FROM item", "20")
 	fx.want("SELECT COUNT(*) FROM log", "0")
 	fx.run("undo trash restore --dry-run " + stranded)
