@@ -281,7 +281,11 @@ func (m *Manager) mustPause(ctx context.Context) (bool, error) {
 		return false, nil
 	}
 	for _, d := range *stopped {
-		res, err := m.cfg.DB.Query(ctx, "SELECT EXISTS ("+gatewayfence.EventsSQL(d.DBName)+")")
+		events, err := gatewayfence.FindEvents(ctx, m.cfg.DB.EachRow, d.DBName)
+		if err != nil {
+			return false, fmt.Errorf("find the events that may use database %s: %w", d.Name, err)
+		}
+		res, err := m.cfg.DB.Query(ctx, "SELECT EXISTS ("+events.Enabled+")")
 		if err != nil {
 			return false, fmt.Errorf("read the events of database %s: %w", d.Name, err)
 		}

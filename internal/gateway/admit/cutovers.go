@@ -8,6 +8,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/planfence"
 	"github.com/pelorusdb/pelorus/internal/gateway/schematrack"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -72,18 +73,42 @@ func (g *Gate) guardSnapshots(st Statement) error {
 	if !g.back.Route.Scope.Primary() && (tx.OnServers() || st.Plan.Fast == nil) {
 		g.back.ReadsOnReplicas = g.snapshotReads(st)
 	}
-	hasSwaps := func(name string) bool {
-		db := st.Snapshot.Databases[name]
-		return db != nil && (len(db.Redefinitions.GetSwaps()) > 0 || db.Keyspace.HasExposedSwaps())
-	}
-	// snapshotReads may have to parse the statement.
-	if !tx.BeganBefore(st.Snapshot) || !slices.ContainsFunc(st.Plan.Databases, hasSwaps) {
-		return nil
-	}
-	if err := tx.CheckSwaps(st.Snapshot, g.snapshotReads(st)); err != nil {
+	if err := g.checkTxn(st.Snapshot); err != nil {
 		return g.back.Abort(err)
 	}
 	return nil
+}
+
+// checkTxn is backend.Txn.CheckSwaps for the running statement.
+func (g *Gate) checkTxn(snap *discovery.Snapshot) error {
+	hasSwaps := func(name string) bool {
+		db := snap.Databases[name]
+		return db != nil && (len(db.Redefinitions.GetSwaps()) > 0 || db.Keyspace.HasExposedSwaps())
+	}
+	// snapshotReads may have to parse the statement.
+	if !g.back.Tx.BeganBefore(snap) || !slices.ContainsFunc(g.running.Plan.Databases, hasSwaps) {
+		return nil
+	}
+	return g.back.Tx.CheckSwaps(snap, g.snapshotReads(g.running))
+}
+
+// RecheckSnapshots must be called after the servers have opened the running statement's tables, and
+// before the client learns of its success. The statement may have waited through a whole cutover,
+// as for a lock on another table. After an error, which is errcode.TxnRolledBack, the caller must
+// roll back. It does not allocate while the transaction is on primaries and no vschema has changed.
+func (g *Gate) RecheckSnapshots() error {
+	p, tx := g.running.Plan, &g.back.Tx
+	if p == nil || !tx.OnServers() || tx.Locked() {
+		return nil
+	}
+	// These may have committed. A cutover waits for programs instead.
+	if p.Class == plan.DDL || planfence.IsProgram(p) {
+		return nil
+	}
+	if err := g.checkTxn(g.cfg.Targets.Current()); err != nil {
+		return err
+	}
+	return g.back.RecheckReplicas()
 }
 
 func (g *Gate) snapshotReads(st Statement) backend.SnapshotReads {

@@ -206,6 +206,11 @@ func (s *Session) recheckUnknownCode(ctx context.Context) error {
 // that, because DDL calls it before the journal runs the statement.
 func (s *Session) EndUnknownCode(inTransaction bool) {
 	s.judged = judgment{}
+	if s.program.plan != nil {
+		s.mu.Lock()
+		s.program = program{}
+		s.mu.Unlock()
+	}
 	s.endCode(inTransaction)
 }
 
@@ -224,4 +229,39 @@ func (s *Session) endCode(inTransaction bool) {
 	if !inTransaction {
 		s.uncommittedCode = s.uncommittedCode[:0]
 	}
+}
+
+// IsProgram reports whether a plan may run several statements on its server, as CALL does. It can
+// then take a snapshot, open a table much later, and commit before the gateway sees a response.
+func IsProgram(p *plan.Plan) bool { return p.IsCall || p.Class == plan.Other && p.UnknownCode }
+
+// program is a running plan that satisfies IsProgram, or the zero value.
+type program struct {
+	plan    *plan.Plan
+	planned *discovery.Snapshot
+}
+
+// NoteProgram must precede Begin. If p satisfies IsProgram, the fence of gatewayfence.Swapping
+// waits until EndUnknownCode.
+func (s *Session) NoteProgram(snap *discovery.Snapshot, p *plan.Plan) {
+	if s.Fence == nil || !IsProgram(p) {
+		return
+	}
+	s.register()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.program = program{p, snap}
+}
+
+// Program returns the running plan if it satisfies IsProgram, and otherwise nil.
+func (s *Session) Program() *plan.Plan { return s.program.plan }
+
+// isOld reports whether the program precedes x and may use its database. It does not consult the
+// catalog, because an execution goes on after its code or its database has been dropped.
+func (p program) isOld(x selection) bool {
+	if p.plan == nil || generationIn(p.planned, x.Database) >= x.generation {
+		return false
+	}
+	sharesServers := mayInclude([]string{keyspaceOfPlan(p.planned, p.plan)}, keyspaceOf(x.snap.Databases[x.Database]))
+	return slices.Contains(p.plan.Databases, x.Database) || p.plan.UnknownCode && sharesServers
 }

@@ -41,6 +41,8 @@ type Session struct {
 	// These have the keyspaces in which the statement, and earlier ones of its transaction, have
 	// passed BeginUnknownCode.
 	runningCode, uncommittedCode []string
+	// program outlasts running if the statement runs a fence of its own.
+	program program
 
 	// judged is what BeginKnownCode has checked for the running statement. No fence reads it.
 	judged judgment
@@ -237,6 +239,9 @@ func (s *Session) hasOld(x selection) bool {
 	defer s.mu.Unlock()
 	if s.running != nil && generationIn(s.planned, x.Database) < x.generation && x.includesPlan(s.running) {
 		return true
+	}
+	if x.UnknownCode && x.Redefined {
+		return s.program.isOld(x)
 	}
 	if x.UnknownCode {
 		keyspace := keyspaceOf(x.snap.Databases[x.Database])

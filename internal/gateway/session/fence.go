@@ -36,12 +36,14 @@ func (s *Session) enterFence(q *query, planned *discovery.Snapshot) error {
 	}
 	// The vschema does not route these statements, and an operator may need them for a repair.
 	if s.back.Route.Scope.Shard != "" {
+		s.back.Fence.NoteProgram(planned, q.plan)
 		return nil
 	}
 	err := s.back.Fence.Fence.CheckDefinitions(s.back.WaitContext(), planned, q.plan)
 	if err != nil {
 		err = s.awaitDefinitions(err, planned, q.plan)
 	} else {
+		s.back.Fence.NoteProgram(planned, q.plan)
 		err = s.back.Fence.Begin(s.back.WaitContext(), planned, q.plan)
 	}
 	// The stop gives the vschema a new generation, so Begin would refuse the plan after it.

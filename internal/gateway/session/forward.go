@@ -28,6 +28,10 @@ type fencedError struct{ my *wire.MySQLError }
 func (e *fencedError) Error() string { return e.my.Error() }
 func (e *fencedError) Unwrap() error { return e.my }
 
+// withheldError means that the response to a statement of a transaction may lack rows. The client
+// has received nothing, and the connection has unread bytes.
+type withheldError struct{ error }
+
 // runForwarded sends a statement to the one shard of its plan, and forwards the response. It
 // returns route.ErrNotFast, without a response, if the values select no single shard.
 func (s *Session) runForwarded(st *statement) error {
@@ -259,7 +263,7 @@ func (s *Session) send(c *pool.Conn, req request) error {
 // forward copies one complete response from the server to the client without decoding it. If
 // release is set, the connection returns to its pool as soon as the last byte is read, unless a
 // transaction needs it. A *backend.ConnLostError means that the server connection broke before the
-// client received anything. Any other error ends the session.
+// client received anything. Any other error but a *withheldError ends the session.
 func (s *Session) forward(c *pool.Conn, kind wire.ResponseKind, release bool) error {
 	w := c.Wire()
 	// From here on, KILL must reach this connection.
@@ -285,6 +289,13 @@ func (s *Session) forward(c *pool.Conn, kind wire.ResponseKind, release bool) er
 			}
 			c.Discard()
 			return fmt.Errorf("server connection broke in the middle of a result: %w", err)
+		}
+		// A server opens all tables of a statement before it responds.
+		if isFirstInTxn := !sent && !release && !s.stmt.detached; isFirstInTxn && !s.stmt.relayed {
+			if err := s.gate.RecheckSnapshots(); err != nil {
+				s.back.Unwatch(c)
+				return &withheldError{err}
+			}
 		}
 		n, done, err := s.buf.scan.Feed(chunk)
 		// Bytes after the end would be taken for the response to another session's statement.

@@ -165,6 +165,11 @@ func (s *Session) execute(st *statement) (result, error) {
 	// Once the client has the response, it may use the new schema through any gateway.
 	s.ddl.Publish(err == nil)
 
+	if err == nil {
+		if err := s.gate.RecheckSnapshots(); err != nil {
+			return res, s.back.Abort(err)
+		}
+	}
 	// A killed read may be incomplete even though no server failed. A completed write is not
 	// undone, so the client must see its success.
 	mayHaveCommitted := p.Writes() || p.CallsWriter && p.Fast != nil

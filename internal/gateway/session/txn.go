@@ -53,6 +53,10 @@ func (s *Session) forwardInTxn(st *statement, req request) error {
 		}
 	}
 	if err != nil {
+		if withheld, ok := errors.AsType[*withheldError](err); ok {
+			s.back.Drop(ss)
+			return s.fail(s.back.Abort(withheld.error))
+		}
 		// After these two, the client has received nothing. Any other error ends the session.
 		_, refused := errors.AsType[*wire.MySQLError](err)
 		_, lost := errors.AsType[*backend.ConnLostError](err)

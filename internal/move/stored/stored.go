@@ -8,12 +8,13 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/security/privilege"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
-
-	"google.golang.org/protobuf/proto"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
 // Object is a view, routine, trigger, event or MariaDB sequence.
@@ -65,6 +66,12 @@ func Index[T Named](list []T) map[ID]T {
 func modeOf(o *Object) parse.Mode { return parse.Mode{}.WithSQLMode(o.GetSqlMode()) }
 
 func lexemes(o *Object) parse.Cursor { return parse.Lexemes(o.GetSql(), modeOf(o)) }
+
+// MayRenameTables reports whether o is a procedure or an event with dynamic SQL or a rename.
+func MayRenameTables(o *Object) bool {
+	canRunDDL := o.GetKind() == Procedure || o.GetKind() == Event
+	return canRunDDL && props.MayRenameTables(lexemes(o))
+}
 
 // Destination describes how the objects of a database change when they move.
 type Destination struct {

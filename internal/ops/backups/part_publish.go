@@ -287,11 +287,6 @@ func (r *partRestore) publishDatabase(ctx context.Context) error {
 	if err := r.createObjects(ctx, o, contents); err != nil {
 		return err
 	}
-	if r.table == "" {
-		if err := r.Schemas.Fence().GuardSwaps(ctx, r.keyspace); err != nil {
-			return err
-		}
-	}
 	if err := bus.Announce(ctx, r.Topo, bus.SchemaChange{Database: r.into}); err != nil {
 		r.work.Note(r.into, "some gateways will learn of the tables with a delay: "+err.Error())
 	}
@@ -348,6 +343,9 @@ func (r *partRestore) createObjects(ctx context.Context, o *original, contents *
 	}
 	definers, err := users.OwnerOfCopy(ctx, r.Topo, o.Keyspace, o.Name, d)
 	if err != nil {
+		return err
+	}
+	if err := r.Schemas.Fence().ExpectCode(ctx, d.Name, contents.GetObjects().GetObjects()); err != nil {
 		return err
 	}
 	to := stored.Destination{From: o.DBName, To: d.DBName, Names: stored.Names(contents.GetObjects())}

@@ -136,6 +136,10 @@ func (m *mover) tryCutover(ctx context.Context, w *run.Work) error {
 	if err == nil {
 		err = a.complete(ctx)
 	}
+	// After the decision, the cutover could not give way to stored code that is still running.
+	if err == nil && a.c.GetMove().GetStreaming() {
+		err = a.fenceSnapshots(ctx)
+	}
 	if err == nil {
 		err = w.Point("blocked")
 	}

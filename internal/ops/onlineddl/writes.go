@@ -2,13 +2,17 @@ package onlineddl
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/move/shadow"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
+	"github.com/pelorusdb/pelorus/internal/schema/unstopped"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -154,8 +158,43 @@ func (a *attempt) fenceSnapshots(ctx context.Context) error {
 		return nil
 	}
 	defer a.keepSessions(ctx)()
-	// Without tables, the fence waits for no statement.
-	return a.recordSwap(ctx, gatewayfence.Change{Database: a.c.ClientDatabase(), Redefined: true})
+	if err := a.eachPending(func(s *server) error { return a.awaitEvents(ctx, s) }); err != nil {
+		return err
+	}
+	err := a.recordSwap(ctx, gatewayfence.Swapping(a.c.ClientDatabase()))
+	if errors.Is(err, gatewayfence.ErrBusy) {
+		return errRunningCode("a procedure or a compound statement")
+	}
+	return err
+}
+
+func errRunningCode(what string) error {
+	return fmt.Errorf("%s is still running, and could read the new table in a snapshot that lacks its rows; "+
+		"let it end, or kill it", what)
+}
+
+// awaitEvents waits for the running events that may use the database. No gateway sees their reads.
+func (a *attempt) awaitEvents(ctx context.Context, s *server) error {
+	const timeout = time.Second // as for a transaction that has locked the table
+	ctx, cancel := a.phase(ctx)
+	defer cancel()
+	conn, err := s.DialAdmin(ctx)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	// Writes are waiting, so the privileges are read only if they matter.
+	if _, rows, err := conn.QueryAll(ctx, unstopped.RunningEventsSQL); err != nil || len(rows) == 0 {
+		return err
+	}
+	access, err := unstopped.ReadAccess(ctx, conn.EachRow, []unstopped.QualifiedName{{Database: a.c.GetDatabase()}})
+	if err != nil {
+		return err
+	}
+	if haveEnded, err := access.AwaitRunningEvents(ctx, timeout); haveEnded || err != nil {
+		return err
+	}
+	return errRunningCode("an event")
 }
 
 // recordSwap records the swap of the tables, and runs the fence of a change of their database.

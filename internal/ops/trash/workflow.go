@@ -145,7 +145,8 @@ func (s Service) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (r
 	rename.NoReturn = "the agents finish the tables that they have begun to move"
 	return run.Operation{CancelHint: "let it finish, and then drop the tables again", Steps: []run.Step{{
 		Step: workflow.Step{Name: "prepare", Changes: "creates the database and the vschema entries", Tries: stepTries},
-		Do:   s.eachPart(s.addEntries), Undo: s.removeEntries, Timeout: restoreTimeout,
+		Do:   inOrder(s.eachPart(s.addEntries), s.eachPart(s.expectCode)),
+		Undo: s.removeEntries, Timeout: restoreTimeout,
 	}, {
 		Step: urgent("stop writes", "makes gateways hold the writes of the tables"),
 		Do:   s.stopWrites, Undo: s.resumeWrites, Timeout: restoreTimeout,
@@ -156,7 +157,7 @@ func (s Service) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (r
 		Step: rename, Do: s.renameTables, Done: hasRenamed, Timeout: restoreTimeout,
 	}, {
 		Step: urgent("resume writes", "lets gateways write the tables"),
-		Do:   inOrder(s.tryDropGuards, inOrder(s.resumeWrites, s.eachPart(s.guardSwaps))), Timeout: time.Minute,
+		Do:   inOrder(s.tryDropGuards, s.resumeWrites), Timeout: time.Minute,
 	}, {
 		Step: workflow.Step{Name: "finish", Changes: "waits for the global indexes, and removes the entry"},
 		Do: inOrder(s.dropGuards, s.eachPart(func(ctx context.Context, w *run.Work, r restore) error {

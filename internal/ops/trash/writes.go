@@ -4,12 +4,15 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
@@ -109,16 +112,29 @@ func (s Service) carrySwaps(ctx context.Context, w *run.Work, r restore) error {
 	return s.Topo.RecordSwap(ctx, r.into, r.destinations(), w.Fence()...)
 }
 
-// guardSwaps is gatewayfence.Fence.GuardSwaps for the stored code that returns with a database.
-func (s Service) guardSwaps(ctx context.Context, _ *run.Work, r restore) error {
+// expectCode is gatewayfence.Fence.ExpectCode for the stored code that returns with a database. An
+// event can fire as soon as an agent has created it.
+func (s Service) expectCode(ctx context.Context, _ *run.Work, r restore) error {
 	if !r.isWholeDatabase() {
 		return nil
 	}
-	d, err := s.Topo.Database(ctx, r.into)
-	if err != nil {
+	objects := make([][]*stored.Object, len(r.shards))
+	if err := fanout.All(fanout.Shards, r.shards, func(i int, sh *shard) error {
+		conn, err := shards.Dial(ctx, sh.primary, s.DBA)
+		if err != nil {
+			return fmt.Errorf("connect to shard %s: %w", sh.path(), err)
+		}
+		defer conn.Close()
+		record, err := r.readWholeRecord(ctx, conn)
+		if errcode.Has(err, errcode.NoSuchDropped) { // this shard creates nothing
+			return nil
+		}
+		objects[i] = record.GetObjects()
+		return err
+	}); err != nil {
 		return err
 	}
-	return s.Fence().GuardSwaps(ctx, d.Keyspace)
+	return s.Fence().ExpectCode(ctx, r.into, slices.Concat(objects...))
 }
 
 // hold stops the writes of unwritable, and all statements on logged. A TRUNCATE or CREATE TABLE in

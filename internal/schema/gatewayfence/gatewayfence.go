@@ -79,7 +79,7 @@ type Change struct {
 	AllWrites bool
 	// UnknownCode also selects what topov1.Redefinition.UnknownCode holds, in the whole keyspace.
 	// Such a redefinition must be open, because newer statements count too. The fence also waits
-	// until the servers run no events at all.
+	// until the servers run no events at all. With Redefined, it means only what Swapping says.
 	UnknownCode bool
 	// IndexTables are new tables of global indexes of Tables, which exist on all shards.
 	IndexTables []string
@@ -89,6 +89,12 @@ type Change struct {
 	// OldShards are serving shards to which an older vschema sent statements, and which no longer
 	// have the database, such as the previous home of a compact one.
 	OldShards []string
+}
+
+// Swapping returns the Change that follows topo.Topo.RecordSwap in a cutover. It selects the older
+// calls and compound statements that may use the database, and can cause ErrBusy.
+func Swapping(database string) Change {
+	return Change{Database: database, Redefined: true, UnknownCode: true}
 }
 
 // Between returns the Change of a database from one set of vschemas to another.
@@ -275,7 +281,7 @@ func (f Fence) findServers(ctx context.Context, changes []Change, databases []*t
 			s = cmp.Or(byPath[s.path()], s)
 			byPath[s.path()] = s
 			s.databases = append(s.databases, d)
-			s.holdsCode = s.holdsCode || changes[i].UnknownCode
+			s.holdsCode = s.holdsCode || changes[i].UnknownCode && !changes[i].Redefined
 			s.changed = append(s.changed, footprint.Named(changes[i].Tables...)...)
 			if changes[i].AllTables {
 				s.changed = footprint.Everything()

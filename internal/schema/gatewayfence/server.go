@@ -92,7 +92,7 @@ type server struct {
 	indexed []string
 	// changed has the tables of the changes.
 	changed footprint.Set
-	// holdsCode is true if one of the changes has UnknownCode.
+	// holdsCode is true if one of the changes has UnknownCode without Redefined.
 	holdsCode bool
 	// err is why the server takes no further part.
 	err error

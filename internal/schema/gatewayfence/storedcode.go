@@ -11,8 +11,10 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/schema/unstopped"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
@@ -24,38 +26,67 @@ import (
 // eventPollInterval is how often a fence asks whether the events have stopped.
 const eventPollInterval = 20 * time.Millisecond
 
-// EventsSQL selects the enabled events that may use a database. dbName is its name on the server.
-// Fences and agents must agree on these; see Change.Events.
-func EventsSQL(dbName string) string {
-	// A new primary is about to enable the events that have the status of a replica.
-	return allEventsSQL(dbName) + " AND STATUS <> 'DISABLED'"
-}
+// isOfClients is a condition on a database's name.
+const isOfClients = " NOT IN ('sys', 'mysql', '" + flavor.Sidecar + "')"
 
-// allEventsSQL selects the database of each event that is in dbName, or that uses it as a qualifier
-// in its own text or in a routine beside it.
-func allEventsSQL(dbName string) string {
-	qualifier := value.String("(?i)(^|[^a-z0-9_$])" + regexp.QuoteMeta(dbName) + "[`\"]?[[:space:]]*[.]")
-	return "SELECT EVENT_SCHEMA FROM information_schema.EVENTS WHERE (EVENT_SCHEMA = " + value.String(dbName) +
-		" OR EVENT_DEFINITION REGEXP " + qualifier + " OR EVENT_SCHEMA IN " +
-		"(SELECT ROUTINE_SCHEMA FROM information_schema.ROUTINES WHERE ROUTINE_DEFINITION REGEXP " + qualifier + "))"
-}
+// enabledEventsSQL includes the events with the status of a replica, which a new primary is about
+// to enable.
+const enabledEventsSQL = "SELECT 1 FROM information_schema.EVENTS WHERE STATUS <> 'DISABLED'"
 
-// runningEventsSQL relies on the command of an event's thread, which stays Connect.
-const runningEventsSQL = "SELECT 1 FROM information_schema.PROCESSLIST WHERE COMMAND = 'Connect' AND " +
-	"USER NOT IN ('system user', 'unauthenticated user') AND DB IS NOT NULL"
+// EventQueries select the events of a server that may use a database. Fences and agents must agree
+// on these; see Change.Events.
+type EventQueries struct{ Enabled, Running string }
+
+// FindEvents returns the queries for the database that a server calls dbName. An event elsewhere
+// reaches it only through code outside it that has its name as a qualifier, or dynamic SQL. If the
+// server has such code, all events count, so that no chain of calls has to be followed.
+func FindEvents(ctx context.Context, eachRow unstopped.RowReader, dbName string) (EventQueries, error) {
+	name := value.String(dbName)
+	all := EventQueries{enabledEventsSQL, unstopped.RunningEventsSQL}
+	own := EventQueries{all.Enabled + " AND EVENT_SCHEMA = " + name, all.Running + " AND DB = " + name}
+	hasRows := func(query string) (isFound bool, err error) {
+		err = eachRow(ctx, query+" LIMIT 1", func([]string) { isFound = true })
+		return isFound, err
+	}
+	// The views and triggers of many databases take long to read.
+	hasOthers, err := hasRows(all.Enabled + " AND EVENT_SCHEMA <> " + name + " UNION ALL " +
+		all.Running + " AND DB <> " + name)
+	if !hasOthers || err != nil {
+		return own, err
+	}
+	// A comment can stand between a qualifier and its dot.
+	qualifier := regexp.QuoteMeta(dbName) + "[`\"]?[[:space:]]*([.#]|/[*]|--)"
+	pattern := value.String("(?i)(^|[^a-z0-9_$])(" + qualifier + "|execute[^a-z0-9_$])")
+	for _, source := range []struct{ view, database, body string }{
+		{"EVENTS", "EVENT_SCHEMA", "EVENT_DEFINITION"},
+		{"ROUTINES", "ROUTINE_SCHEMA", "ROUTINE_DEFINITION"},
+		{"VIEWS", "TABLE_SCHEMA", "VIEW_DEFINITION"},
+		{"TRIGGERS", "TRIGGER_SCHEMA", "ACTION_STATEMENT"},
+	} {
+		isFound, err := hasRows(fmt.Sprintf(
+			"SELECT 1 FROM information_schema.%s WHERE %s AND %s <> %s AND %s REGEXP %s",
+			source.view, source.database+isOfClients, source.database, name, source.body, pattern))
+		if isFound || err != nil {
+			return all, err
+		}
+	}
+	return own, nil
+}
 
 // HoldsUnknownCode reports whether a redefinition stops, in its whole keyspace, the scheduled
 // events and the statements that may write any table.
 func HoldsUnknownCode(r *topov1.Redefinition) bool { return r.GetOpen() && r.GetUnknownCode() }
 
-// awaitEvents returns when no event of the server's databases is running or can start.
+// awaitEvents returns when no event that may use the server's databases is running or can start.
 func (s *server) awaitEvents(ctx context.Context) error {
 	for _, d := range s.databases {
-		mayStart := EventsSQL(d.DBName) + " AND @@GLOBAL.event_scheduler = 'ON' LIMIT 1"
-		running := runningEventsSQL + " AND (DB = " + value.String(d.DBName) +
-			" OR DB IN (" + allEventsSQL(d.DBName) + "))"
-		if err := s.awaitNoRows(ctx, mayStart, running); err != nil {
-			return fmt.Errorf("wait for the events of database %s to stop "+
+		events, err := FindEvents(ctx, s.conn.EachRow, d.DBName)
+		if err != nil {
+			return fmt.Errorf("find the events that may use database %s: %w", d.Name, err)
+		}
+		mayStart := events.Enabled + " AND @@GLOBAL.event_scheduler = 'ON' LIMIT 1"
+		if err := s.awaitNoRows(ctx, mayStart, events.Running); err != nil {
+			return fmt.Errorf("wait for the events that may use database %s to stop "+
 				"(disable them, or try again when none is running): %w", d.Name, err)
 		}
 	}
@@ -67,7 +98,7 @@ func (s *server) awaitAllEvents(ctx context.Context) error {
 	if err := s.awaitNoRows(ctx, "SELECT 1 FROM DUAL WHERE @@GLOBAL.event_scheduler = 'ON'"); err != nil {
 		return fmt.Errorf("wait for the agent to stop the event scheduler (check that the agent is up): %w", err)
 	}
-	if err := s.awaitNoRows(ctx, runningEventsSQL); err != nil {
+	if err := s.awaitNoRows(ctx, unstopped.RunningEventsSQL); err != nil {
 		return fmt.Errorf("wait for the running events to end (try again when none is running): %w", err)
 	}
 	return nil
@@ -93,7 +124,6 @@ func (f Fence) FindsRenamingCode(ctx context.Context, databases ...*topo.Databas
 	if err != nil {
 		return false, err
 	}
-	const isOfClients = " NOT IN ('sys', 'mysql', '" + flavor.Sidecar + "')"
 	var isFound atomic.Bool
 	each(ctx, servers, func(ctx context.Context, s *server) (err error) {
 		if s.conn, err = f.Dial(ctx, s.primary); err != nil {
@@ -122,9 +152,22 @@ func (f Fence) FindsRenamingCode(ctx context.Context, databases ...*topo.Databas
 	return isFound.Load(), nil
 }
 
-// GuardSwaps must follow when a workflow has brought stored code into a keyspace. If that code may
-// rename tables, it marks the databases that have swaps; see topo.Topo.MarkRenamingCode. A later
-// cutover finds the code by itself.
+// ExpectCode must precede the creation of stored objects in a database that clients can use. If one
+// may rename tables, it marks the database; see topo.Topo.MarkRenamingCode.
+func (f Fence) ExpectCode(ctx context.Context, database string, objects []*stored.Object) error {
+	if !slices.ContainsFunc(objects, stored.MayRenameTables) {
+		return nil
+	}
+	if err := f.Topo.MarkRenamingCode(ctx, database); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, ApplyTimeout)
+	defer cancel()
+	return f.Require(ctx, Change{Database: database, Redefined: true})
+}
+
+// GuardSwaps is like ExpectCode for code that is on a keyspace's servers but cannot run yet. It
+// marks the databases that have swaps. A later cutover finds the code by itself.
 func (f Fence) GuardSwaps(ctx context.Context, keyspace string) error {
 	databases, err := f.Topo.Databases(ctx, keyspace)
 	if err != nil {
@@ -133,7 +176,9 @@ func (f Fence) GuardSwaps(ctx context.Context, keyspace string) error {
 	// The attempt that has stored a mark may have failed in its fence.
 	isMarked := slices.ContainsFunc(databases, (*topo.Database).HasRenamingCode)
 	databases = slices.DeleteFunc(databases, func(d *topo.Database) bool {
-		return !d.IsVisible() || topo.LastSwap(d.Redefinitions) == 0 || isMarked && !d.HasRenamingCode()
+		hasSwaps := d.IsVisible() && topo.LastSwap(d.Redefinitions) > 0
+		isCoveredByOther := isMarked && !d.HasRenamingCode()
+		return !hasSwaps || isCoveredByOther
 	})
 	if isFound, err := f.FindsRenamingCode(ctx, databases...); !isFound {
 		return err

@@ -128,14 +128,15 @@ func (a Access) ReadCode(ctx context.Context) (code []Code, _ error) {
 	return code, nil
 }
 
+// RunningEventsSQL selects the IDs of the threads that run events. Their command stays Connect.
+const RunningEventsSQL = "SELECT ID FROM information_schema.PROCESSLIST WHERE COMMAND = 'Connect' " +
+	"AND USER NOT IN ('system user', 'unauthenticated user') AND DB IS NOT NULL"
+
 // AwaitRunningEvents waits for the executions of the selected events that have begun, because they
 // go on after an event has been disabled or dropped. It reports whether they have ended in time.
 func (a Access) AwaitRunningEvents(ctx context.Context, timeout time.Duration) (haveEnded bool, _ error) {
 	const pollInterval = 100 * time.Millisecond
-	// The command of an event's thread stays Connect.
-	running := "SELECT ID FROM information_schema.PROCESSLIST WHERE COMMAND = 'Connect' " +
-		"AND USER NOT IN ('system user', 'unauthenticated user') AND DB IS NOT NULL " +
-		"AND (DB IN (" + a.databases + ") OR USER IN (" + a.users + "))"
+	running := RunningEventsSQL + " AND (DB IN (" + a.databases + ") OR USER IN (" + a.users + "))"
 	for query, giveUp := running, time.Now().Add(timeout); ; {
 		var ids []string
 		if err := a.eachRow(ctx, query, func(row []string) { ids = append(ids, row[0]) }); err != nil {

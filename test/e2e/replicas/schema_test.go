@@ -2,13 +2,16 @@ package replicas
 
 import (
 	"cmp"
+	"context"
 	"fmt"
+	"regexp"
 	"strings"
 	"sync/atomic"
 	"syscall"
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
+	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -24,7 +27,10 @@ func TestReadsAroundChanges(t *testing.T) {
 			run("swap", testLaggingSwap)
 			run("database move", testSplitAfterMove)
 			run("paused gateway", testSwapWithoutGateway)
+			run("running statements", testRunningStatements)
 			run("renaming code", testRenamingCode)
+			run("indirect events", testIndirectEvents)
+			run("restored code", testRestoredCode)
 		})
 	}
 }
@@ -96,6 +102,7 @@ func testLaggingSwap(fx fixture) {
 	fx.connect("root", "app").exec("CREATE TABLE copied (id BIGINT PRIMARY KEY, n INT) SHARD BY (id)",
 		"INSERT INTO copied VALUES (1, 7), (4, 7)",
 		"CREATE TABLE moved (id BIGINT PRIMARY KEY) SHARD BY NONE", "INSERT INTO moved VALUES (1), (4)")
+	fx.connect("root", "app").exec("CREATE PROCEDURE report() BEGIN START TRANSACTION; SELECT 5; COMMIT; END")
 	fx.catchUp()
 	resume := fx.stall()
 	defer resume()
@@ -111,6 +118,8 @@ func testLaggingSwap(fx fixture) {
 		c.exec("COMMIT")
 	}
 	expectWorking()
+	caller := fx.connect("root", "app@replica")
+	caller.expectError("retry when it has caught up", "CALL report()")
 
 	// These transactions are younger than the cutover, but older than the swap on their servers.
 	older := map[string]conn{}
@@ -126,6 +135,7 @@ func testLaggingSwap(fx fixture) {
 		c.expectError("was altered after it began", q)
 	}
 	expectWorking()
+	caller.expect("5", "CALL report()")
 }
 
 func testSplitAfterMove(fx fixture) {
@@ -177,6 +187,65 @@ func testSwapWithoutGateway(fx fixture) {
 	c.expectError("PLR1204", "SELECT COUNT(*) FROM t")
 }
 
+// testRunningStatements migrates a table that statements with old snapshots will open later.
+func testRunningStatements(fx fixture) {
+	root := fx.connect("root", "app")
+	root.exec("CREATE DATABASE late", "USE late", "CREATE TABLE t (id INT PRIMARY KEY, n INT)",
+		"INSERT INTO t VALUES (1, 1)", "CREATE TABLE seen (id INT PRIMARY KEY, n INT)")
+	direct := fx.await(root, false, "SELECT @@port FROM t")
+	lock := func(table string) conn {
+		root.exec("CREATE TABLE " + table + " (id INT PRIMARY KEY)")
+		c := fx.await(root, false, "SELECT @@port FROM t").conn
+		c.exec("LOCK TABLES late." + table + " WRITE")
+		return c
+	}
+	program := func(id, table string) string {
+		return "BEGIN DECLARE x INT; START TRANSACTION; SELECT COUNT(*) INTO x FROM seen; " +
+			"SELECT COUNT(*) INTO x FROM " + table + "; SELECT COUNT(*) INTO x FROM t; " +
+			"INSERT INTO seen VALUES (" + id + ", x); COMMIT; END"
+	}
+	await := func(want string, read func() string) {
+		fx.WaitFor(want, func() error {
+			if got := read(); !strings.Contains(got, want) {
+				return fmt.Errorf("got %s", got)
+			}
+			return nil
+		})
+	}
+	ofEvent, ofCall, ofQuery := lock("a"), lock("b"), lock("c")
+	root.exec("CREATE PROCEDURE p() "+program("1", "b"), "CREATE EVENT e ON SCHEDULE AT NOW() DO "+program("2", "a"))
+	called := fx.connect("root", "late").background(fx.t.Context(), "CALL p()")
+	reader := fx.connect("root", "late")
+	reader.exec("BEGIN", "SELECT * FROM seen")
+	read := reader.background(fx.t.Context(), "SELECT COUNT(*) FROM c UNION ALL SELECT n FROM t")
+	await("3", func() string {
+		return direct.value("SELECT COUNT(*) FROM information_schema.processlist " +
+			"WHERE db = 'late' AND state = 'Waiting for table metadata lock'")
+	})
+
+	out := fx.Pelorus("schema", "apply", "late", "--strategy", "online", "--no-throttle",
+		"--sql", "ALTER TABLE t MODIFY n BIGINT")
+	id := regexp.MustCompile(`app\.t-\w+`).FindString(out)
+	show := func() string {
+		out, _ := fx.Try("workflow", "show", id)
+		return strings.Join(strings.Fields(out), " ")
+	}
+	await("an event is still running", show)
+	ofEvent.exec("UNLOCK TABLES")
+	await("a compound statement is still running", show)
+	ofCall.exec("UNLOCK TABLES")
+	<-called
+	await("bigint", func() string {
+		return direct.outcome("SELECT data_type FROM information_schema.columns " +
+			"WHERE table_schema = 'late' AND table_name = 't' AND column_name = 'n'")
+	})
+	ofQuery.exec("UNLOCK TABLES")
+	if got := <-read; !strings.Contains(got, "was altered after it began") {
+		fx.t.Errorf("the waiting query has returned %s, want a rollback", got)
+	}
+	reader.expect("2", "SELECT SUM(n) FROM seen")
+}
+
 // testRenamingCode migrates a table of a database whose event could move the copy into another.
 func testRenamingCode(fx fixture) {
 	const read = "SELECT SUM(n) FROM item"
@@ -215,6 +284,53 @@ func testRenamingCode(fx fixture) {
 		onReplica.expectError("was altered after it began", read)
 		root.exec("DROP DATABASE " + db)
 		onPrimary.expectError("was altered after it began", read)
+	}
+}
+
+// testRestoredCode restores an event that could rename the copy of an earlier migration.
+func testRestoredCode(fx fixture) {
+	const read = "SELECT SUM(n) FROM item"
+	root, old := fx.connect("root", "app"), fx.connect("root", "app")
+	root.exec("CREATE DATABASE returning_code", "CREATE TABLE returning_code.t (id INT PRIMARY KEY)",
+		"INSERT INTO returning_code.t VALUES (1)",
+		"CREATE EVENT returning_code.e ON SCHEDULE AT '2037-01-01' DO RENAME TABLE t TO u",
+		"DROP DATABASE returning_code")
+	old.exec("BEGIN", read)
+	for line := range strings.Lines(fx.Pelorus("undo", "trash", "list", "returning_code")) {
+		if strings.Contains(line, "returning_code") {
+			fx.Pelorus("undo", "trash", "restore", strings.Fields(line)[0])
+			break
+		}
+	}
+	old.expectError("was altered after it began", read)
+}
+
+// testIndirectEvents checks which code makes the events of other databases count for a fence.
+func testIndirectEvents(fx fixture) {
+	s := fx.await(fx.connect("root", "app"), false, point)
+	s.exec("CREATE DATABASE jobs", "CREATE DATABASE third", "CREATE TABLE third.t (id INT PRIMARY KEY)",
+		"CREATE EVENT jobs.e ON SCHEDULE AT '2037-01-01' DO DELETE FROM third.t")
+	defer s.exec("DROP DATABASE jobs", "DROP DATABASE third")
+	eachRow := func(_ context.Context, query string, row func([]string)) error {
+		if s.value("SELECT EXISTS ("+query+")") == "1" {
+			row(nil)
+		}
+		return nil
+	}
+	for _, code := range []struct{ kind, definition, want string }{
+		{"PROCEDURE", "() DELETE FROM myapp.item", "0"},
+		{"PROCEDURE", "() DELETE FROM app.item", "1"},
+		{"PROCEDURE", "() BEGIN PREPARE s FROM @q; EXECUTE s; END", "1"},
+		{"VIEW", "AS SELECT n FROM app.item", "1"},
+		{"TRIGGER", "AFTER DELETE ON third.t FOR EACH ROW DELETE FROM `app`.item", "1"},
+	} {
+		s.exec("CREATE " + code.kind + " third.x " + code.definition)
+		events, err := gatewayfence.FindEvents(fx.t.Context(), eachRow, "app")
+		if err != nil {
+			fx.t.Fatal(err)
+		}
+		s.expect(code.want, "SELECT EXISTS ("+events.Enabled+")")
+		s.exec(events.Running, "DROP "+code.kind+" third.x")
 	}
 }
 
