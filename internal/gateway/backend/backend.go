@@ -550,8 +550,7 @@ func (b *Backend) ConnectError(ep *discovery.Endpoint, err error) error {
 // waited for a user's account.
 func isRefusal(err error) bool {
 	isSources := errcode.Has(err, errcode.SourceLoginFailed) || errcode.Has(err, errcode.SourceDenied)
-	isBehind := errcode.Has(err, errcode.AccountNotReady) || errcode.Has(err, errcode.ReplicaLacksDDL) ||
-		errors.Is(err, errLacksCopy)
+	isBehind := errcode.Has(err, errcode.AccountNotReady) || errcode.Has(err, errcode.ReplicaLacksDDL)
 	isForbidden := planfence.IsRefusal(err) || crashguard.IsRefusal(err)
 	return isSources || isBehind || isForbidden
 }

@@ -189,13 +189,10 @@ func (b *Backend) connectWithin(
 // admit passes a connection from a pool through the fence. It returns c, or gives it up.
 func (b *Backend) admit(ctx context.Context, ep *discovery.Endpoint, c *pool.Conn) (*pool.Conn, error) {
 	err := b.Fence.Admit(ctx, ep, c)
-	if err == nil {
-		err = b.admitProgram(ctx, ep, c)
-	}
 	switch {
 	case err == nil:
 		return c, nil
-	case planfence.IsRefusal(err), errors.Is(err, errLacksCopy):
+	case planfence.IsRefusal(err):
 		c.Release()
 	default:
 		c.Discard()

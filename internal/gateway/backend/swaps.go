@@ -122,53 +122,14 @@ func (b *Backend) readApplied(
 	return applied, err
 }
 
-var errLacksCopy = errors.New("the replica has yet to apply a migration")
-
-// admitProgram keeps a program away from a replica that lacks rows of a migration's copy. Unlike a
-// cutover, the replica would not wait for the program. c is a connection to ep from its pool.
-func (b *Backend) admitProgram(ctx context.Context, ep *discovery.Endpoint, c *pool.Conn) error {
-	p := b.Fence.Program()
-	if p == nil || !b.mayLackDDL(ep) || !c.Identity().IsUser() {
-		return nil
-	}
-	if p.KeepsTxn && !b.Tx.Active() { // each of its statements takes a new snapshot
-		return nil
-	}
-	applied, err := b.cfg.Fence.ReadApplied(ctx, ep, c)
-	if err != nil {
-		return err
-	}
-	for name, db := range b.cfg.Targets.Current().Databases {
-		mayBeUsed := p.UnknownCode || db.Keyspace.HasRenamingCode || slices.Contains(p.Databases, name)
-		swap, sh := topo.LastSwap(db.Redefinitions), db.Shard(ep.Shard)
-		isOnReplica := sh != nil && db.Keyspace.Name == ep.Keyspace
-		if !mayBeUsed || !isOnReplica || applied.Of(name) >= swap {
-			continue
-		}
-		// A shard that has received the database after the swap never gets that record.
-		if sh.Primary != nil {
-			if ofPrimary, err := b.readApplied(ctx, sh, sh.Primary); err == nil && ofPrimary.Of(name) < swap {
-				continue
-			}
-		}
-		return errcode.Wrap(errcode.Unsupported, errLacksCopy, "stored code with a transaction on replica "+ep.Alias,
-			"retry when it has caught up, or use the primary")
-	}
-	return nil
-}
-
 // admitToReplicaTxn must precede each query on p. It costs a round trip if mayLackDDL is true.
 func (b *Backend) admitToReplicaTxn(ctx context.Context, p *ShardSession, sh *discovery.Shard) error {
 	if !b.mayLackDDL(p.endpoint) {
 		return nil
 	}
 	if !p.mayBeInTxn() {
-		var err error
-		p.applied, err = b.readApplied(ctx, sh, p.endpoint)
-		if errors.Is(err, errLacksCopy) {
-			return err
-		}
-		return nil // older records can only cause a needless rollback
+		p.applied, _ = b.readApplied(ctx, sh, p.endpoint) // older records can only cause a needless rollback
+		return nil
 	}
 	if len(b.ReadsOnReplicas.Databases) == 0 {
 		return nil

@@ -253,9 +253,6 @@ func (s *Session) NoteProgram(snap *discovery.Snapshot, p *plan.Plan) {
 	s.program = program{p, snap}
 }
 
-// Program returns the running plan if it satisfies IsProgram, and otherwise nil.
-func (s *Session) Program() *plan.Plan { return s.program.plan }
-
 // isOld reports whether the program precedes x and may use its database. It does not consult the
 // catalog, because an execution goes on after its code or its database has been dropped.
 func (p program) isOld(x selection) bool {

@@ -118,8 +118,8 @@ func testLaggingSwap(fx fixture) {
 		c.exec("COMMIT")
 	}
 	expectWorking()
-	caller := fx.connect("root", "app@replica")
-	caller.expectError("retry when it has caught up", "CALL report()")
+	// Unlike a cutover, a replica would not wait for a procedure.
+	fx.connect("root", "app@replica").expectError("PLR1009", "CALL report()")
 
 	// These transactions are younger than the cutover, but older than the swap on their servers.
 	older := map[string]conn{}
@@ -135,7 +135,6 @@ func testLaggingSwap(fx fixture) {
 		c.expectError("was altered after it began", q)
 	}
 	expectWorking()
-	caller.expect("5", "CALL report()")
 }
 
 func testSplitAfterMove(fx fixture) {
