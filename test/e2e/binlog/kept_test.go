@@ -72,7 +72,7 @@ func (l ddlLog) keepRefusedKeys() {
 	if l.Flavor != servers.MySQL {
 		l.t.Skip("MariaDB lacks sql_require_primary_key")
 	}
-	mended, dropped := l.moveDuplicates("mended"), l.moveDuplicates("dropped")
+	mended := l.moveDuplicates("mended")
 	l.must(l.admin(0).ExecAll(l.t.Context(), "SET GLOBAL sql_require_primary_key = ON"))
 	defer func() { l.must(l.onPrimaries("SET GLOBAL sql_require_primary_key = OFF")) }()
 
@@ -82,6 +82,7 @@ func (l ddlLog) keepRefusedKeys() {
 	l.wantIndexes("mended", "PRIMARY")
 	l.awaitKeys("mended")
 
+	dropped := l.moveDuplicates("dropped")
 	dropped("--keep-data", false, "--keep-data=false")
 	dropped("--keep-data=false", true, "")
 	l.wantIndexes("dropped", "")
