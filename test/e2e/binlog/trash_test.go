@@ -246,7 +246,7 @@ func (l ddlLog) holdUnknownCode() {
 	l.exec("CREATE TABLE owner (id INT PRIMARY KEY)", "CREATE TABLE tools.notes (id INT PRIMARY KEY)",
 		"CREATE TABLE pet (id INT PRIMARY KEY, n INT, FOREIGN KEY (id) REFERENCES owner (id))",
 		"INSERT INTO owner VALUES (1)", "INSERT INTO pet VALUES (1, 0)", "TRUNCATE pet",
-		"CREATE FUNCTION disown() RETURNS INT DETERMINISTIC"+removingBody,
+		"CREATE FUNCTION disown() RETURNS INT READS SQL DATA"+removingBody,
 		"CREATE VIEW disowning AS SELECT disown() AS n",
 		"CREATE PROCEDURE tools.run(q TEXT) BEGIN SET @q = q; PREPARE s FROM @q; EXECUTE s; END",
 		"CREATE PROCEDURE tools.relay(q TEXT) CALL run(q)",
