@@ -210,6 +210,7 @@ func (b hotFixture) remainder(t *testing.T) {
 // startLeaving runs a statement in n sessions, which disconnect when leave is called.
 func (b hotFixture) startLeaving(t *testing.T, n int, options, statement string, args ...any) (leave func()) {
 	db := b.open(t, b.database, options)
+	db.SetMaxIdleConns(0) // a client that has logged in but sent nothing must leave too
 	ctx, cancel := context.WithCancel(t.Context())
 	for range n {
 		go func() { _, _ = db.ExecContext(ctx, statement, args...) }()

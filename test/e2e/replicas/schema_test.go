@@ -24,6 +24,7 @@ func TestReadsAroundChanges(t *testing.T) {
 				t.Run(name, func(t *testing.T) { f(fixture{fx.For(t), t}) })
 			}
 			run("types", testLaggingTypes)
+			run("other databases", testCodeOfOtherDatabases)
 			run("swap", testLaggingSwap)
 			run("database move", testSplitAfterMove)
 			run("paused gateway", testSwapWithoutGateway)
@@ -351,4 +352,27 @@ func (c conn) repeat(statements ...string) (stop func() error) {
 		isStopped.Store(true)
 		return <-done
 	}
+}
+
+// testCodeOfOtherDatabases reads a migrated table through code that is not in its database.
+func testCodeOfOtherDatabases(fx fixture) {
+	root := fx.connect("root", "app")
+	root.exec("CREATE DATABASE far", "USE far", "CREATE TABLE t (id INT PRIMARY KEY, n INT)",
+		"INSERT INTO t VALUES (1, 7)", "CREATE TABLE still (id INT PRIMARY KEY)",
+		"CREATE FUNCTION total() RETURNS INT READS SQL DATA RETURN (SELECT SUM(n) FROM t)",
+		"CREATE DATABASE near", "USE near", "CREATE TABLE own (id INT PRIMARY KEY)",
+		"CREATE VIEW v AS SELECT SUM(n) AS n FROM far.t", "CREATE VIEW unaffected AS SELECT id FROM far.still",
+		"CREATE FUNCTION direct() RETURNS INT READS SQL DATA RETURN (SELECT SUM(n) FROM far.t)",
+		"CREATE FUNCTION nested_call() RETURNS INT READS SQL DATA RETURN far.total()")
+	old := map[string]conn{}
+	for _, query := range []string{"SELECT n FROM v", "SELECT direct()", "SELECT nested_call()"} {
+		old[query] = fx.connect("root", "near")
+		old[query].exec("BEGIN", "SELECT COUNT(*) FROM own")
+	}
+	root.exec("BEGIN", "SELECT COUNT(*) FROM own")
+	fx.migrate("far", "ALTER TABLE t MODIFY n BIGINT")
+	for query, c := range old {
+		c.expectError("was altered after it began", query)
+	}
+	root.exec("SELECT COUNT(*) FROM unaffected", "COMMIT")
 }
