@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
@@ -14,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
@@ -86,7 +88,7 @@ func (g *Gate) checkTxn(snap *discovery.Snapshot) error {
 		return db != nil && (len(db.Redefinitions.GetSwaps()) > 0 || db.Keyspace.HasExposedSwaps())
 	}
 	// snapshotReads may have to parse the statement.
-	if !g.back.Tx.BeganBefore(snap) || !slices.ContainsFunc(g.running.Plan.Databases, hasSwaps) {
+	if !g.back.Tx.BeganBefore(snap) || !slices.ContainsFunc(g.running.Plan.AllDatabases(), hasSwaps) {
 		return nil
 	}
 	return g.back.Tx.CheckSwaps(snap, g.snapshotReads(g.running))
@@ -115,12 +117,17 @@ func (g *Gate) snapshotReads(st Statement) backend.SnapshotReads {
 	uses := g.session.Uses()
 	uses.IsPlainWrite = len(uses.Written) > 0 && isPlainWrite(g.session.Tree())
 	schemas := st.Snapshot.Catalog
-	return backend.SnapshotReads{Databases: st.Plan.Databases, Includes: func(database, table string) bool {
+	includes := func(database, table string) bool {
 		schema := schemas.Database(database)
+		isUnexplored := schema == nil && !slices.Contains(st.Plan.Databases, database)
+		if isUnexplored || st.Plan.Elsewhere[props.CodeName{Database: database, Name: strings.ToLower(table)}] {
+			return true
+		}
 		// If no table has that name now, the copy may have been renamed to any other.
 		mayBeRenamed := schema != nil && schema.Table(table) == nil && !uses.IsPlainWrite
 		return mayBeRenamed || g.cfg.Moves.ReadsInSnapshot(uses, database, schema, table)
-	}}
+	}
+	return backend.SnapshotReads{Databases: st.Plan.AllDatabases(), Own: st.Plan.Databases, Includes: includes}
 }
 
 // isLoneCall reports whether st calls a procedure outside a transaction. Cutovers treat that like a

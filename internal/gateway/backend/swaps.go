@@ -25,7 +25,8 @@ import (
 
 // SnapshotReads describes what the running statement reads from snapshots.
 type SnapshotReads struct {
-	Databases []string
+	// Own omits those of Databases that only views and stored code name.
+	Databases, Own []string
 	// Includes is safe for concurrent use.
 	Includes func(database, table string) bool
 }
@@ -35,6 +36,9 @@ func (s SnapshotReads) swapsAfter(db *discovery.Database, generation uint64) (fo
 	for _, swap := range db.Redefinitions.GetSwaps() {
 		isForAll := swap.Table == nil || db.Keyspace.HasRenamingCode
 		if swap.GetGeneration() > generation && (isForAll || s.Includes(db.Name, swap.GetTable())) {
+			if !slices.Contains(s.Own, db.Name) { // an error must not name another tenant's table
+				swap = new(topov1.TableSwap)
+			}
 			found = append(found, swap)
 		}
 	}

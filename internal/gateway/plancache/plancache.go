@@ -59,7 +59,7 @@ func IsCurrent(p *plan.Plan, version uint64, database string, snap *discovery.Sn
 	if !MayOutlive(p) || !snap.Keeps(database, version) || !snap.Keeps(p.Fast.Database, version) {
 		return false
 	}
-	for _, name := range p.Databases {
+	for _, name := range p.AllDatabases() {
 		if !snap.Keeps(name, version) {
 			return false
 		}

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/show"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
@@ -38,9 +39,10 @@ func (s *Session) planWithCatalog(t *text, needs []plan.Need, env plan.Env) (*pl
 			d = dependenciesOfFailure(err, needs, env)
 		} else {
 			d = dependenciesOfPlan(p, needs, env)
-			p.Databases = d.databases
+			p.Databases = slices.Clip(d.databases)
 			p.CodeReaches = databasesOfNewCode(t, env)
 			p.UnknownCode = hasUnknownCode(t.tree, p, needs, env)
+			d.addIndirect(p, s.shared.Targets.Current(), env)
 		}
 		if err := s.meta.LoadDatabases(d.databases, d.required); err != nil {
 			return nil, err
@@ -120,6 +122,27 @@ func (d *dependencies) addTable(database, table string, withLinked bool, env pla
 		for _, linked := range plan.Linked(db.Table(table)) {
 			d.addDatabase(linked.Database.Name, env)
 		}
+	}
+}
+
+// addIndirect adds the databases that only the views and stored code of p name, and records them in
+// p. Such code can reach only the databases on its own server.
+func (d *dependencies) addIndirect(p *plan.Plan, snap *discovery.Snapshot, env plan.Env) {
+	for name := range p.Elsewhere {
+		for _, direct := range p.Databases {
+			switch ks := snap.KeyspaceOf(direct); {
+			case ks == nil:
+			case ks == snap.KeyspaceOf(name.Database):
+				d.addDatabase(name.Database, env)
+			case ks.First != nil && ks.First.DBName == name.Database:
+				d.addDatabase(ks.First.Name, env)
+			}
+		}
+	}
+	if len(d.databases) > len(p.Databases) {
+		p.WithIndirect = d.databases
+		// What it may write there depends on its definers' grants, which can change at any time.
+		p.UnknownCode = p.UnknownCode || p.MayWrite()
 	}
 }
 
@@ -261,7 +284,7 @@ func (s *Session) awaitSchemas(st *statement) error {
 	var databases []string
 	joins := false
 	if p := st.plan; p != nil {
-		databases = p.Databases
+		databases = p.AllDatabases()
 		joins = p.Fast == nil && len(p.Tables) > 1
 	} else {
 		databases = s.databasesOfLocal(st)

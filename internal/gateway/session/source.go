@@ -91,6 +91,9 @@ func (s *Session) guardSource(t *text, needs []plan.Need, p *plan.Plan, snap *di
 		if !slices.Contains(p.Databases, name) {
 			p.Databases = append(p.Databases, strings.Clone(name))
 		}
+		if !slices.Contains(p.AllDatabases(), name) {
+			p.WithIndirect = append(p.WithIndirect, strings.Clone(name))
+		}
 	}
 	return verdict.Needs, nil
 }

@@ -167,24 +167,21 @@ func isWrite(tree parse.Statement) bool {
 	return false
 }
 
-// checkRestores refuses the script's next statement if it may write rows or define stored code
-// while a restore from the trash holds such statements in the gateways.
-func (s *script) checkRestores(ctx context.Context) error {
+// runBesideRestores runs the script's next statement. It refuses one that may write rows or define
+// stored code while a restore from the trash holds such statements in the gateways.
+func (s *script) runBesideRestores(ctx context.Context) error {
 	_, tree := s.parse(s.batch.statements[s.next])
-	if x := ddl.Of(tree); x != nil && (x.Verb == "DROP" || x.Object == "TABLE" || x.Object == "INDEX") {
-		return nil
-	}
-	keyspace, _, err := s.c.Topo.Keyspace(ctx, s.db.Keyspace)
-	if err != nil || keyspace.GetBinlog() == nil {
-		return err
-	}
-	databases, err := s.c.Topo.Databases(ctx, s.db.Keyspace)
-	for _, d := range databases {
-		for _, r := range d.Redefinitions.GetList() {
-			if gatewayfence.HoldsUnknownCode(r) {
-				return errcode.New(errcode.HeldByWorkflow, "a table that this statement may reach", r.GetWorkflow())
-			}
+	if x := ddl.Of(tree); x != nil {
+		if x.Verb == "DROP" || x.Object == "TABLE" || x.Object == "INDEX" {
+			return s.runStatement(ctx)
 		}
 	}
-	return err
+	keyspace, _, err := s.c.Topo.Keyspace(ctx, s.db.Keyspace)
+	if err != nil {
+		return err
+	}
+	if keyspace.GetBinlog() == nil {
+		return s.runStatement(ctx)
+	}
+	return gatewayfence.RunUnknownCode(ctx, s.c.Topo, s.db.Keyspace, s.runStatement)
 }

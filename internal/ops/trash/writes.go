@@ -148,6 +148,7 @@ func (s Service) hold(ctx context.Context, w *run.Work, unwritable, logged map[s
 		return err
 	}
 	var changes []gatewayfence.Change
+	var heldKeyspaces []string
 	for database, tables := range unwritable {
 		d, err := s.Topo.Database(ctx, database)
 		if errors.Is(err, topo.ErrNotFound) || err == nil && d.IsDropped() {
@@ -161,6 +162,9 @@ func (s Service) hold(ctx context.Context, w *run.Work, unwritable, logged map[s
 			return err
 		}
 		holdsCode := keyspace.GetBinlog() != nil && len(tables) > 0
+		if holdsCode {
+			heldKeyspaces = append(heldKeyspaces, d.Keyspace)
+		}
 		var barriers vschema.Barriers
 		for _, table := range logged[database] {
 			barriers = append(barriers, vschema.Barrier{Workflow: w.ID(), Class: vschema.RowsBarrier, Table: table})
@@ -180,6 +184,9 @@ func (s Service) hold(ctx context.Context, w *run.Work, unwritable, logged map[s
 	ctx, cancel := context.WithTimeout(ctx, fenceTimeout)
 	defer cancel()
 	err := s.Fence().Require(ctx, changes...)
+	for _, keyspace := range heldKeyspaces {
+		err = cmp.Or(err, gatewayfence.AwaitUnknownCode(ctx, s.Topo, keyspace))
+	}
 	if err != nil && ctx.Err() != nil { // each further attempt would hold the writes for as long
 		return run.Permanent(err)
 	}

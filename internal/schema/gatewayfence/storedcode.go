@@ -2,15 +2,18 @@ package gatewayfence
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"regexp"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -76,6 +79,54 @@ func FindEvents(ctx context.Context, eachRow unstopped.RowReader, dbName string)
 // HoldsUnknownCode reports whether a redefinition stops, in its whole keyspace, the scheduled
 // events and the statements that may write any table.
 func HoldsUnknownCode(r *topov1.Redefinition) bool { return r.GetOpen() && r.GetUnknownCode() }
+
+// unknownCodeTTL is how long after its control node has died a statement counts as running.
+const unknownCodeTTL = 15 * time.Second
+
+func unknownCodeLocks(keyspace string) string { return "script/" + keyspace + "/" }
+
+// RunUnknownCode calls run, which sends a statement to a keyspace's servers without a gateway. It
+// fails with errcode.HeldByWorkflow if HoldsUnknownCode is true of a redefinition there.
+func RunUnknownCode(ctx context.Context, t *topo.Topo, keyspace string, run func(context.Context) error) error {
+	// The lock precedes the check, and a hold precedes AwaitUnknownCode, so one sees the other.
+	name := unknownCodeLocks(keyspace) + strings.ToLower(rand.Text())
+	lock, err := t.Lock(ctx, name, "schema apply", unknownCodeTTL)
+	if err != nil {
+		return err
+	}
+	defer lock.Unlock()
+	databases, err := t.Databases(ctx, keyspace)
+	if err != nil {
+		return err
+	}
+	for _, d := range databases {
+		for _, r := range d.Redefinitions.GetList() {
+			if HoldsUnknownCode(r) {
+				return errcode.New(errcode.HeldByWorkflow, "a table that this statement may reach", r.GetWorkflow())
+			}
+		}
+	}
+	ctx, release := lock.Context(ctx)
+	defer release()
+	return run(ctx)
+}
+
+// AwaitUnknownCode returns when no call of RunUnknownCode is in progress for the keyspace.
+func AwaitUnknownCode(ctx context.Context, t *topo.Topo, keyspace string) error {
+	err := retry.Poll(ctx, eventPollInterval, func() (bool, error) {
+		held, err := t.HeldLocks(ctx)
+		for name := range held {
+			if strings.HasPrefix(name, unknownCodeLocks(keyspace)) {
+				return false, nil
+			}
+		}
+		return err == nil, err
+	})
+	if err != nil {
+		return fmt.Errorf("wait for `schema apply` in keyspace %s (try again when it has ended): %w", keyspace, err)
+	}
+	return nil
+}
 
 // awaitEvents returns when no event that may use the server's databases is running or can start.
 func (s *server) awaitEvents(ctx context.Context) error {

@@ -40,6 +40,10 @@ type Plan struct {
 	Needs   []Need    // set by planner.Require
 	// Databases are those whose schemas the plan depends on. The gateway sets it.
 	Databases []string
+	// WithIndirect is nil, or has Databases and those that only its views and stored code name. A
+	// tenant can name any database there, so no operation on those waits for the plan. The gateway
+	// sets it.
+	WithIndirect []string
 	// CodeReaches is set for DDL that defines a view or stored code. It has the databases that the
 	// code may use directly. The gateway sets it.
 	CodeReaches []string
@@ -179,4 +183,12 @@ func (f *Fast) Refs() []ValueRef {
 		return []ValueRef{f.Value}
 	}
 	return f.Values
+}
+
+// AllDatabases returns the databases that the plan uses, even through views and stored code.
+func (p *Plan) AllDatabases() []string {
+	if p.WithIndirect != nil {
+		return p.WithIndirect
+	}
+	return p.Databases
 }

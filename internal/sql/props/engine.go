@@ -25,7 +25,7 @@ func IsNontransactional(t *catalog.Table) bool {
 }
 
 // nontransactional returns Properties.Nontransactional.
-func (e Env) nontransactional(s Statement, uses Uses) (n Nontransactional) {
+func (e Env) nontransactional(s Statement, uses Uses, indirect []routineIn) (n Nontransactional) {
 	finders := map[*catalog.Database]*volatilityFinder{}
 	finderOf := func(db *catalog.Database) *volatilityFinder {
 		if finders[db] == nil {
@@ -42,7 +42,10 @@ func (e Env) nontransactional(s Statement, uses Uses) (n Nontransactional) {
 		}
 	}
 
-	mayWriteOthers := uses&CallsStored != 0 || s.Class != Write
+	for _, r := range indirect {
+		addRoutine(r.database, r.routine)
+	}
+	mayWriteOthers := uses&CallsStored != 0 || s.Class != Write || len(indirect) > 0
 	if s.Class == Write {
 		write, target := writeOf(s.Tree, s.Form), onlyTarget(s.Tree)
 		for _, name := range s.Tables {

@@ -57,6 +57,8 @@ type Properties struct {
 	// CallsWriter is true for a query that calls a stored function which may change rows, either
 	// itself or through a view.
 	CallsWriter bool
+	// Elsewhere has what the statement's views and stored code may use in other databases.
+	Elsewhere map[CodeName]bool
 	// Volatility describes the values that a write stores through triggers and column defaults.
 	Volatility Volatility
 	// ReadsServerFilled is true if the statement may read a column with an expression as its
@@ -123,6 +125,7 @@ func (e Env) Derive(s Statement) Properties {
 	p := Properties{
 		Uses:        uses,
 		Effects:     effects,
+		Elsewhere:   code.elsewhere,
 		ReplicaSafe: e.replicaSafe(s, uses, effects),
 		SameServer:  sameServer(s, uses, code),
 	}
@@ -143,7 +146,7 @@ func (e Env) Derive(s Statement) Properties {
 	p.CallsWriter = s.Class == Read && code.writes
 	p.RepeatableCall = e.isRepeatableCall(s, effects)
 	if s.Class == Write || p.RepeatableCall || p.CallsWriter {
-		p.Nontransactional = e.nontransactional(s, uses)
+		p.Nontransactional = e.nontransactional(s, uses, code.indirect)
 	}
 	return p
 }

@@ -12,6 +12,8 @@ import (
 // finder accumulates the effects of the stored code that one statement reaches.
 type finder struct {
 	mode parse.Mode // of the session
+	// catalog is nil if the code is not to be followed into other databases.
+	catalog *catalog.Catalog
 
 	effects  Effects
 	primary  bool // see needsPrimary
@@ -19,6 +21,12 @@ type finder struct {
 	depth    int  // of nested stored code
 	seen     visited
 	literals []literal
+
+	// crossings and views count the references to another database and the views through which the
+	// current code was reached. indirect has the routines that were reached through either.
+	crossings, views int
+	indirect         []routineIn
+	elsewhere        map[CodeName]bool
 }
 
 // literal is a string in stored code, which dynamic SQL may execute.
@@ -81,7 +89,9 @@ func (f *finder) addTable(db *catalog.Database, t *catalog.Table, write bool) {
 		return
 	}
 	if t.View != nil {
+		f.views++
 		f.scan(db, tokensOf(t.View.Definition, "", f.mode), write, true)
+		f.views--
 		return
 	}
 	// The kind of write is not known here, so every trigger counts.
@@ -98,6 +108,9 @@ func (f *finder) addTable(db *catalog.Database, t *catalog.Table, write bool) {
 // addRoutine adds a function or procedure of k. r may be nil.
 func (f *finder) addRoutine(db *catalog.Database, r *catalog.Routine) {
 	if r != nil && f.seen.add(r) {
+		if f.crossings+f.views > 0 {
+			f.indirect = append(f.indirect, routineIn{db, r})
+		}
 		f.addBody(db, r.Body, r.SQLMode, r.Params)
 	}
 }
@@ -172,13 +185,9 @@ func (f *finder) scan(db *catalog.Database, code parse.Cursor, write, stored boo
 		case x.Value != "":
 			f.literals = append(f.literals, literal{db, x.Value})
 		case x.Name != "":
-			// Any name may be a table. A column of the same name only adds unused effects.
-			f.addTable(db, db.Table(x.Name), write)
-			if next == "(" {
-				f.addRoutine(db, db.Function(x.Name))
-			}
-			if follows(code, i, "CALL") {
-				f.addRoutine(db, db.Procedure(x.Name))
+			f.addName(db, code, i, write)
+			if stored {
+				f.addQualified(db, code, i, write)
 			}
 		}
 		switch x.Word {
