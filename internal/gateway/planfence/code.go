@@ -260,5 +260,5 @@ func (p program) isOld(x selection) bool {
 		return false
 	}
 	sharesServers := mayInclude([]string{keyspaceOfPlan(p.planned, p.plan)}, keyspaceOf(x.snap.Databases[x.Database]))
-	return slices.Contains(p.plan.Databases, x.Database) || p.plan.UnknownCode && sharesServers
+	return slices.Contains(p.plan.AllDatabases(), x.Database) || p.plan.UnknownCode && sharesServers
 }

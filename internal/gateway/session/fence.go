@@ -15,6 +15,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/meta"
 	"github.com/pelorusdb/pelorus/internal/gateway/planfence"
 	"github.com/pelorusdb/pelorus/internal/gateway/schematrack"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	sqlddl "github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -128,6 +130,24 @@ func databasesOfNewCode(t *text, env plan.Env) []string {
 	return reached.databases
 }
 
+// checkCalledDatabases refuses new stored code that calls a routine in a database on which the user
+// has no privileges. The gateway follows such calls, and its decisions would reveal what the
+// routine does. The answer is the same whether or not the database exists.
+// sees is nil for a user with global privileges.
+func checkCalledDatabases(t *text, env plan.Env, user string, sees func(database string) bool) error {
+	if !definesCode(t.tree) || sees == nil {
+		return nil
+	}
+	for _, name := range props.CalledDatabases(parse.Lexemes(t.sql, env.Mode)) {
+		own := env.Catalog.Database(env.Database)
+		isOwn := own != nil && name == own.DBName
+		if !isOwn && name != "sys" && !sees(name) {
+			return wire.Errorf(errno.DatabaseAccessDenied, "Access denied for user '%s' to database '%s'", user, name)
+		}
+	}
+	return nil
+}
+
 // definesCode reports whether a statement creates or alters a view or stored code.
 func definesCode(stmt parse.Statement) bool {
 	x := sqlddl.Of(stmt)
@@ -184,7 +204,9 @@ func hasUnknownCode(stmt parse.Statement, p *plan.Plan, needs []plan.Need, env p
 func admitUnknownCode(s *Session, q *query, planned *discovery.Snapshot) error {
 	// The plan for a selected shard lists no tables at all.
 	writesSelectedShard := s.back.Route.Scope.Shard != "" && q.plan.Writes()
-	if !q.plan.UnknownCode && !writesSelectedShard {
+	// What code may write in another database depends on its definer's grants, which can change.
+	mayWriteElsewhere := q.plan.WithIndirect != nil && q.plan.MayWrite()
+	if !q.plan.UnknownCode && !writesSelectedShard && !mayWriteElsewhere {
 		if err := s.back.Fence.BeginKnownCode(s.back.WaitContext(), planned, q.plan); err != nil {
 			return cmp.Or(s.back.Interrupted(), err)
 		}

@@ -32,6 +32,9 @@ func (s *Session) planWithCatalog(t *text, needs []plan.Need, env plan.Env) (*pl
 	if s.shared.Schemas == nil {
 		return s.planOnce(t, env)
 	}
+	if err := checkCalledDatabases(t, env, s.user.login.User, s.back.Route.Visible); err != nil {
+		return nil, err
+	}
 	for attempt, checked := 1, false; ; attempt++ {
 		p, err := s.planOnce(t, env)
 		var d dependencies
@@ -141,8 +144,6 @@ func (d *dependencies) addIndirect(p *plan.Plan, snap *discovery.Snapshot, env p
 	}
 	if len(d.databases) > len(p.Databases) {
 		p.WithIndirect = d.databases
-		// What it may write there depends on its definers' grants, which can change at any time.
-		p.UnknownCode = p.UnknownCode || p.MayWrite()
 	}
 }
 

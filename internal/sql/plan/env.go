@@ -98,7 +98,16 @@ func (e Env) Schema() constraint.Schema {
 
 // Props returns the inputs of package props.
 func (e Env) Props() props.Env {
-	return props.Env{Catalog: e.Catalog, Database: e.Database, Mode: e.Mode, BoundToShard: e.ForcedShard != ""}
+	vschemas := e.VSchema
+	return props.Env{
+		Catalog: e.Catalog, Database: e.Database, Mode: e.Mode, BoundToShard: e.ForcedShard != "",
+		KeyspaceOf: func(database string) string {
+			if db := vschemas.Database(database); db != nil {
+				return db.Keyspace
+			}
+			return ""
+		},
+	}
 }
 
 // Keyed returns the inputs of package keyed.

@@ -41,7 +41,7 @@ type Plan struct {
 	// Databases are those whose schemas the plan depends on. The gateway sets it.
 	Databases []string
 	// WithIndirect is nil, or has Databases and those that only its views and stored code name. A
-	// tenant can name any database there, so no operation on those waits for the plan. The gateway
+	// tenant can name any database there, so barriers and fences ignore those. The gateway
 	// sets it.
 	WithIndirect []string
 	// CodeReaches is set for DDL that defines a view or stored code. It has the databases that the

@@ -41,7 +41,7 @@ func (e Env) EffectsOf(s Statement, uses Uses) *Effects { return e.findCode(s, u
 
 // findCode examines the statement and the stored code that it reaches.
 func (e Env) findCode(s Statement, uses Uses) *finder {
-	f := &finder{mode: e.Mode, catalog: e.Catalog}
+	f := &finder{mode: e.Mode, env: e}
 	// A definition does not run its body. Only CREATE TABLE ... SELECT runs a query.
 	if x, ok := s.Tree.(*parse.DDLStmt); ok && (x.Object != "TABLE" || x.Query == nil) {
 		return f
@@ -107,7 +107,7 @@ func IsCompound(stmt parse.Statement) bool {
 
 // ChangesState reports whether a call of a stored function may change connection state.
 func (e Env) ChangesState(call *parse.FuncCall) bool {
-	f := finder{mode: e.Mode, catalog: e.Catalog}
+	f := finder{mode: e.Mode, env: e}
 	f.addRoutine(e.function(call))
 	return f.result().Changes()
 }

@@ -42,9 +42,6 @@ func (e Env) nontransactional(s Statement, uses Uses, indirect []routineIn) (n N
 		}
 	}
 
-	for _, r := range indirect {
-		addRoutine(r.database, r.routine)
-	}
 	mayWriteOthers := uses&CallsStored != 0 || s.Class != Write || len(indirect) > 0
 	if s.Class == Write {
 		write, target := writeOf(s.Tree, s.Form), onlyTarget(s.Tree)
@@ -74,7 +71,24 @@ func (e Env) nontransactional(s Statement, uses Uses, indirect []routineIn) (n N
 		})
 	}
 
-	var found []string
+	if found := e.nontransactionalIn(finders, routines); len(found) > 0 {
+		return Nontransactional{Table: slices.Min(found), Only: !mayWriteOthers}
+	}
+	for _, r := range indirect {
+		addRoutine(r.database, r.routine)
+	}
+	// The user may have no right to know this table's name.
+	if len(indirect) > 0 && len(e.nontransactionalIn(finders, routines)) > 0 {
+		return Nontransactional{Table: "of a stored routine"}
+	}
+	return Nontransactional{}
+}
+
+// nontransactionalIn returns the nontransactional tables that the finders' writes and the routines
+// may change.
+func (e Env) nontransactionalIn(
+	finders map[*catalog.Database]*volatilityFinder, routines []*catalog.Routine,
+) (found []string) {
 	for db, f := range finders {
 		for name := range maps.Keys(f.written) {
 			t := db.Table(name)
@@ -89,10 +103,7 @@ func (e Env) nontransactional(s Statement, uses Uses, indirect []routineIn) (n N
 	for _, routine := range routines {
 		found = append(found, e.nontransactionalElsewhere(nil, routine.Body, routine.SQLMode)...)
 	}
-	if len(found) == 0 {
-		return Nontransactional{}
-	}
-	return Nontransactional{Table: slices.Min(found), Only: !mayWriteOthers}
+	return found
 }
 
 // nontransactionalElsewhere returns the nontransactional tables that stored code names together

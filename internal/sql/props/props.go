@@ -74,6 +74,8 @@ type Env struct {
 	Database     string           // the session's default database; may be ""
 	Mode         parse.Mode
 	BoundToShard bool // the session selected one shard, so Statement.Tables is empty
+	// KeyspaceOf, which may be nil, returns the keyspace of a database, or "".
+	KeyspaceOf func(database string) string
 }
 
 // Class is a category of statements that a session handles in the same way.

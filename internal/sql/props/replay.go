@@ -78,7 +78,7 @@ func hasLiteralArgs(f *parse.FuncCall) bool {
 func (e Env) VariesByServer(db *catalog.Database, body string) bool {
 	// Code that keeps state, such as a counter in a user variable, depends on what its connection
 	// has run before.
-	f := finder{mode: e.Mode, catalog: e.Catalog}
+	f := finder{mode: e.Mode, env: e}
 	f.addRoutine(db, &catalog.Routine{Body: body})
 	if f.result().Changes() {
 		return true

@@ -16,7 +16,7 @@ func (e Env) replicaSafe(s Statement, uses Uses, effects *Effects) bool {
 	if s.Class != Read || takesLocks || effects.Changes() {
 		return false
 	}
-	f := finder{mode: e.Mode, catalog: e.Catalog}
+	f := finder{mode: e.Mode, env: e}
 	for _, name := range s.Tables {
 		db, t := e.table(name)
 		// "database.*" stands for a stored function, which the walk below examines.

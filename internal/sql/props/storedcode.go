@@ -12,8 +12,9 @@ import (
 // finder accumulates the effects of the stored code that one statement reaches.
 type finder struct {
 	mode parse.Mode // of the session
-	// catalog is nil if the code is not to be followed into other databases.
-	catalog *catalog.Catalog
+	// env is the zero value if the code is not to be followed into other databases.
+	env         Env
+	isForTables bool // see addQualified
 
 	effects  Effects
 	primary  bool // see needsPrimary
@@ -85,7 +86,7 @@ func (f *finder) addTable(db *catalog.Database, t *catalog.Table, write bool) {
 		return
 	}
 	// A view that was first read may be written later, which reaches the triggers of its tables.
-	if !f.seen.add([2]any{t, write}) {
+	if !f.seen.add([3]any{t, write, f.crossings > 0}) {
 		return
 	}
 	if t.View != nil {
@@ -107,7 +108,7 @@ func (f *finder) addTable(db *catalog.Database, t *catalog.Table, write bool) {
 
 // addRoutine adds a function or procedure of k. r may be nil.
 func (f *finder) addRoutine(db *catalog.Database, r *catalog.Routine) {
-	if r != nil && f.seen.add(r) {
+	if r != nil && f.seen.add([2]any{r, f.crossings > 0}) {
 		if f.crossings+f.views > 0 {
 			f.indirect = append(f.indirect, routineIn{db, r})
 		}

@@ -360,8 +360,9 @@ func testCodeOfOtherDatabases(fx fixture) {
 	root.exec("CREATE DATABASE far", "USE far", "CREATE TABLE t (id INT PRIMARY KEY, n INT)",
 		"INSERT INTO t VALUES (1, 7)", "CREATE TABLE still (id INT PRIMARY KEY)",
 		"CREATE FUNCTION total() RETURNS INT READS SQL DATA RETURN (SELECT SUM(n) FROM t)",
-		"CREATE DATABASE near", "USE near", "CREATE TABLE own (id INT PRIMARY KEY)",
-		"CREATE VIEW v AS SELECT SUM(n) AS n FROM far.t", "CREATE VIEW unaffected AS SELECT id FROM far.still",
+		"CREATE DATABASE near", "USE near", "CREATE TABLE own (id INT PRIMARY KEY)")
+	fx.Pelorus("database", "move", "near", "--beside", "far", "--wait")
+	root.exec("CREATE VIEW v AS SELECT SUM(n) AS n FROM far.t", "CREATE VIEW unaffected AS SELECT id FROM far.still",
 		"CREATE FUNCTION direct() RETURNS INT READS SQL DATA RETURN (SELECT SUM(n) FROM far.t)",
 		"CREATE FUNCTION nested_call() RETURNS INT READS SQL DATA RETURN far.total()")
 	old := map[string]conn{}
@@ -375,4 +376,10 @@ func testCodeOfOtherDatabases(fx fixture) {
 		c.expectError("was altered after it began", query)
 	}
 	root.exec("SELECT COUNT(*) FROM unaffected", "COMMIT")
+
+	fx.Pelorus("user", "set", "neighbor", "--no-password")
+	root.exec("GRANT ALL ON near.* TO neighbor")
+	for _, database := range []string{"far", "absent"} {
+		fx.connect("neighbor", "near").expectError("1044", "CREATE PROCEDURE probe() DO "+database+".total()")
+	}
 }
