@@ -78,6 +78,7 @@ func (s *soak) restore(choose func() span) {
 			client.checkRestored(restored, point, target.Add(clockMargin))
 		}
 	}
+	restored.checkCopyOfAccounts(point)
 	checks{}.Schema(restored)
 	restored.checkDatabases(true)
 	checks{}.StoredRows(restored)
@@ -126,6 +127,7 @@ func (operations) RestoreTable() operation {
 		const drop = "DROP TABLE IF EXISTS account_old"
 		s.bankVSchema.Lock()
 		defer s.bankVSchema.Unlock()
+		defer s.noteCopyOfAccounts()()
 		s.insist(func() error {
 			// The command of an earlier attempt may have failed while its workflow went on.
 			res := new(controlv1.ListWorkflowsResponse)
@@ -144,4 +146,38 @@ func (operations) RestoreTable() operation {
 		}
 		s.execute(bank.Keyspace, drop)
 	}}
+}
+
+// noteCopyOfAccounts records that the table of RestoreTable may exist from now until end is called.
+func (s *soak) noteCopyOfAccounts() (end func()) {
+	period := &span{time.Now(), time.Now().Add(24 * time.Hour)}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.copiesOfAccounts = append(s.copiesOfAccounts, period)
+	return func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		period.to = time.Now()
+	}
+}
+
+// checkCopyOfAccounts checks a cluster that was restored to a point at which the table of
+// RestoreTable may have existed. The table must be absent or whole, and is then dropped.
+func (s *soak) checkCopyOfAccounts(point time.Time) {
+	s.mu.Lock()
+	mayExist := slices.ContainsFunc(s.copiesOfAccounts, func(p *span) bool {
+		return point.After(p.from) && point.Before(p.to)
+	})
+	s.mu.Unlock()
+	db := s.DB(bank.Keyspace)
+	if !mayExist || !slices.Contains(s.rows(db, "SHOW TABLES"), "account_old") {
+		return
+	}
+	want := []string{fmt.Sprint(bank.TotalBalance)}
+	if got := s.rows(db, "SELECT SUM(balance) FROM account_old"); !slices.Equal(got, want) {
+		s.t.Fatalf("the copy of the accounts has the sum %v, want %v", got, want)
+	}
+	if _, err := db.ExecContext(s.t.Context(), "DROP TABLE account_old"); err != nil {
+		s.t.Fatal(err)
+	}
 }

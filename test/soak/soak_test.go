@@ -123,6 +123,8 @@ type shared struct {
 	// avoided are the periods in which the operator left the cluster in a state that the checks of
 	// a restore would reject.
 	avoided []*span
+	// copiesOfAccounts has the periods of RestoreTable.
+	copiesOfAccounts []*span
 }
 
 // span is a period of time.

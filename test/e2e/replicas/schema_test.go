@@ -377,7 +377,7 @@ func testCodeOfOtherDatabases(fx fixture) {
 	}
 	root.exec("SELECT COUNT(*) FROM unaffected", "COMMIT")
 
-	fx.Pelorus("user", "set", "neighbor", "--no-password")
+	fx.Pelorus("user", "set", "neighbor", "--no-password", "--no-grants")
 	root.exec("GRANT ALL ON near.* TO neighbor")
 	for _, database := range []string{"far", "absent"} {
 		fx.connect("neighbor", "near").expectError("1044", "CREATE PROCEDURE probe() DO "+database+".total()")
