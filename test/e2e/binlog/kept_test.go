@@ -72,15 +72,15 @@ func (l ddlLog) keepRefusedKeys() {
 	if l.Flavor != servers.MySQL {
 		l.t.Skip("MariaDB lacks sql_require_primary_key")
 	}
-	mended := l.moveDuplicates("mended")
+	fixed := l.moveDuplicates("fixed")
 	l.must(l.admin(0).ExecAll(l.t.Context(), "SET GLOBAL sql_require_primary_key = ON"))
 	defer func() { l.must(l.onPrimaries("SET GLOBAL sql_require_primary_key = OFF")) }()
 
-	mended("--keep-data", false, "remove any duplicates")
-	l.must(l.onPrimaries("DELETE FROM mended.mended WHERE org = 4"))
-	mended("--keep-data", true, "")
-	l.wantIndexes("mended", "PRIMARY")
-	l.awaitKeys("mended")
+	fixed("--keep-data", false, "remove any duplicates")
+	l.must(l.onPrimaries("DELETE FROM fixed.fixed WHERE org = 4"))
+	fixed("--keep-data", true, "")
+	l.wantIndexes("fixed", "PRIMARY")
+	l.awaitKeys("fixed")
 
 	dropped := l.moveDuplicates("dropped")
 	dropped("--keep-data", false, "--keep-data=false")
