@@ -129,7 +129,7 @@ func (b hotFixture) refusalFollowsWrite(t *testing.T) {
 	expectAll(t, c, "BEGIN", insert)
 	expectCode(t, c, "COMMIT; "+b.update, errcode.PartialCommand)
 	expectAll(t, c, "CREATE TABLE lasting (n int) ENGINE = MyISAM",
-		"CREATE FUNCTION lasts() RETURNS int DETERMINISTIC BEGIN INSERT INTO lasting VALUES (1); RETURN 1; END")
+		"CREATE FUNCTION lasts() RETURNS int READS SQL DATA BEGIN INSERT INTO lasting VALUES (1); RETURN 1; END")
 	expectCode(t, c, "BEGIN; DO lasts(); ROLLBACK; "+b.update, errcode.PartialCommand)
 	mustExec(t, c, "CREATE VIEW lasting_view AS SELECT lasts() AS n")
 	expectCode(t, c, "BEGIN; SELECT n FROM lasting_view; ROLLBACK; "+b.update, errcode.PartialCommand)
