@@ -418,7 +418,11 @@ func setupWindowID() string { return fmt.Sprintf("m%.3x", sha256.Sum256([]byte(s
 
 // begin starts the workflow shop.w.
 func (r *rig) begin(kind, operation string) {
-	_, err := r.runner.Begin(r.t.Context(), run.Request{ID: "shop.w", Kind: kind, Operation: operation})
+	start := run.Request{ID: "shop.w", Kind: kind, Operation: operation}
+	if kind == "reshard" { // its cancel reads the spec
+		start.Spec = &reshardv1.ReshardSpec{Keyspace: new("shop")}
+	}
+	_, err := r.runner.Begin(r.t.Context(), start)
 	r.check(err)
 	r.settle()
 }
