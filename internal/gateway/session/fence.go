@@ -21,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
 
 // lockHolderWait is how long a session that may hold metadata locks waits for the redefinition of a
@@ -130,18 +131,19 @@ func databasesOfNewCode(t *text, env plan.Env) []string {
 	return reached.databases
 }
 
-// checkCalledDatabases refuses new stored code that calls a routine in a database on which the user
-// has no privileges. The gateway follows such calls, and its decisions would reveal what the
-// routine does. The answer is the same whether or not the database exists.
+// checkNamedDatabases refuses new stored code that uses a table or routine in a database on which
+// the user has no privileges. The gateway follows such names, and its decisions would reveal what
+// the code behind them does. The answer is the same whether or not the database exists.
 // sees is nil for a user with global privileges.
-func checkCalledDatabases(t *text, env plan.Env, user string, sees func(database string) bool) error {
-	if !definesCode(t.tree) || sees == nil {
+func checkNamedDatabases(t *text, env plan.Env, user string, sees func(database string) bool) error {
+	hasCode := t.tree == nil || definesCode(t.tree) || props.IsCompound(props.Body(t.tree))
+	if !hasCode || sees == nil {
 		return nil
 	}
-	for _, name := range props.CalledDatabases(parse.Lexemes(t.sql, env.Mode)) {
+	for _, name := range props.NamedDatabases(parse.Lexemes(t.sql, env.Mode)) {
 		own := env.Catalog.Database(env.Database)
 		isOwn := own != nil && name == own.DBName
-		if !isOwn && name != "sys" && !sees(name) {
+		if !isOwn && !semantics.IsSystemSchema(name) && !sees(name) {
 			return wire.Errorf(errno.DatabaseAccessDenied, "Access denied for user '%s' to database '%s'", user, name)
 		}
 	}

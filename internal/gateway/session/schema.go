@@ -32,7 +32,7 @@ func (s *Session) planWithCatalog(t *text, needs []plan.Need, env plan.Env) (*pl
 	if s.shared.Schemas == nil {
 		return s.planOnce(t, env)
 	}
-	if err := checkCalledDatabases(t, env, s.user.login.User, s.back.Route.Visible); err != nil {
+	if err := checkNamedDatabases(t, env, s.user.login.User, s.back.Route.Visible); err != nil {
 		return nil, err
 	}
 	for attempt, checked := 1, false; ; attempt++ {

@@ -12,7 +12,7 @@ import (
 
 // CodeName is a name that a view or stored code uses in another database.
 type CodeName struct {
-	// Database is the qualifier as written if the catalog lacks it. It may then be only an alias.
+	// Database is the qualifier as written if the catalog lacks it.
 	Database string
 	// Name is that of a table or view that may be read, in lower case. It is "" for any other use.
 	Name string
@@ -46,69 +46,27 @@ func isTarget(code parse.Cursor, i int) bool {
 	return follows(code, i, "INTO") || follows(code, i, "UPDATE")
 }
 
-// qualifierAt returns the qualifier of the name at i, or "".
-func qualifierAt(code parse.Cursor, i int) string {
-	if code[i].Name == "" || code.At(i-1).Word != "." {
-		return ""
+// addQualified follows the objects that code names in other databases than own. What it finds can
+// show in a refusal, so the gateway lets a user name only the databases that the user can see.
+func (f *finder) addQualified(own *catalog.Database, code parse.Cursor, write bool) {
+	if own == nil || f.env.KeyspaceOf == nil {
+		return
 	}
-	return code.At(i - 2).Name
-}
-
-// CalledDatabases returns the qualifiers of the routines that code calls.
-func CalledDatabases(code parse.Cursor) (databases []string) {
-	for i := range code {
-		if qualifier := qualifierAt(code, i); qualifier != "" && isRoutineCall(code, i) {
-			databases = append(databases, qualifier)
+	for _, i := range qualifiedObjects(code) {
+		qualifier := code[i-2].Name
+		if isCalled(own, qualifier) {
+			continue
 		}
-	}
-	return databases
-}
-
-func isRoutineCall(code parse.Cursor, i int) bool {
-	return follows(code, i, "CALL") || code.At(i+1).Word == "(" && !isTarget(code, i)
-}
-
-// addQualified is like addName if the name has a qualifier that can be a database other than own.
-func (f *finder) addQualified(own *catalog.Database, code parse.Cursor, i int, write bool) {
-	qualifier := qualifierAt(code, i)
-	isForeign := qualifier != "" && own != nil && !isCalled(own, qualifier)
-	if !isForeign || f.env.KeyspaceOf == nil {
-		return
-	}
-	other := f.env.databaseBeside(own, qualifier)
-	if other == nil {
-		f.noteElsewhere(qualifier, "")
-		return
-	}
-	f.noteElsewhere(other.Name, "")
-	if isRoutineCall(code, i) || f.isForTables {
+		other := f.env.databaseBeside(own, qualifier)
+		if other == nil {
+			f.noteElsewhere(qualifier, "")
+			continue
+		}
+		f.noteElsewhere(other.Name, "")
 		f.crossings++
 		f.addName(other, code, i, write)
 		f.crossings--
-		return
 	}
-	// A tenant can name any table, and need not even mean one. The code behind that table must
-	// therefore cause no refusal, so a second finder keeps most of its effects apart.
-	tables := finder{mode: f.mode, env: f.env, elsewhere: f.elsewhere, crossings: 1, isForTables: true}
-	tables.addName(other, code, i, write)
-	isTable := isTarget(code, i) || follows(code, i, "FROM") || follows(code, i, "JOIN")
-	if isTable || !mayBeAlias(code, qualifier) {
-		f.writes = f.writes || tables.writes
-		f.indirect = append(f.indirect, tables.indirect...)
-		f.effects.Variables = append(f.effects.Variables, tables.effects.Variables...)
-		f.effects.Assigned = append(f.effects.Assigned, tables.effects.Assigned...)
-		f.effects.InsertID = f.effects.InsertID || tables.effects.InsertID
-	}
-}
-
-// mayBeAlias reports whether a qualifier can stand for a row or a table in the code.
-func mayBeAlias(code parse.Cursor, qualifier string) bool {
-	for i, x := range code {
-		if x.Name == qualifier && code.At(i+1).Word != "." {
-			return true
-		}
-	}
-	return strings.EqualFold(qualifier, "NEW") || strings.EqualFold(qualifier, "OLD")
 }
 
 func (f *finder) noteElsewhere(database, name string) {

@@ -110,11 +110,8 @@ func (e Env) nontransactionalIn(
 // with a database other than own, which may be nil. The code may only read them.
 func (e Env) nontransactionalElsewhere(own *catalog.Database, body, sqlMode string) (tables []string) {
 	code := tokensOf(body, sqlMode, e.Mode)
-	for i, x := range code {
-		if code.At(i+1).Word != "." {
-			continue
-		}
-		db, name := e.Catalog.Database(x.Name), code.At(i+2).Name
+	for _, i := range qualifiedObjects(code) {
+		db, name := e.Catalog.Database(code[i-2].Name), code[i].Name
 		if db != own && IsNontransactional(db.Table(name)) {
 			tables = append(tables, name)
 		}

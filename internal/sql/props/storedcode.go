@@ -13,8 +13,9 @@ import (
 type finder struct {
 	mode parse.Mode // of the session
 	// env is the zero value if the code is not to be followed into other databases.
-	env         Env
-	isForTables bool // see addQualified
+	env Env
+	// scansLiterals is true once the outermost code is a string, which dynamic SQL may execute.
+	scansLiterals bool
 
 	effects  Effects
 	primary  bool // see needsPrimary
@@ -60,6 +61,7 @@ func tokensOf(text, sqlMode string, session parse.Mode) parse.Cursor {
 // result returns the effects, or nil if there are none.
 func (f *finder) result() *Effects {
 	if f.effects.Dynamic {
+		f.scansLiterals = true
 		// EXECUTE may run any string that the code contains. Scanning one can append more.
 		for i := 0; i < len(f.literals); i++ {
 			f.addBody(f.literals[i].database, f.literals[i].text, "", nil)
@@ -169,6 +171,11 @@ func (f *finder) addBody(db *catalog.Database, text, sqlMode string, params []ca
 // scan adds the variables that code uses, and follows the tables and routines that it names. stored
 // is false for the client's own statement, whose locks and temporary tables the session tracks.
 func (f *finder) scan(db *catalog.Database, code parse.Cursor, write, stored bool) {
+	// Any user can put any database into a string. Dynamic SQL is assumed to do anything there.
+	isLiteral := f.scansLiterals && f.depth == 1
+	if stored && !isLiteral {
+		f.addQualified(db, code, write)
+	}
 	e := &f.effects
 	inTargets := false // in an INTO list, or in arguments that may be OUT parameters
 	for i, x := range code {
@@ -187,9 +194,6 @@ func (f *finder) scan(db *catalog.Database, code parse.Cursor, write, stored boo
 			f.literals = append(f.literals, literal{db, x.Value})
 		case x.Name != "":
 			f.addName(db, code, i, write)
-			if stored {
-				f.addQualified(db, code, i, write)
-			}
 		}
 		switch x.Word {
 		case ";", "FROM":

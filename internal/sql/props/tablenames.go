@@ -1,0 +1,86 @@
+package props
+
+import (
+	"slices"
+
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+)
+
+// nesting describes the code between a pair of parentheses, or outside all of them.
+type nesting struct {
+	// listsTables is true in a clause in which a table follows each comma.
+	listsTables bool
+	// hasOperandFrom is true in the arguments of a function such as EXTRACT(YEAR FROM t.c).
+	hasOperandFrom bool
+}
+
+// qualifiedObjects returns the sorted positions of the names of tables, views and routines that
+// code qualifies with a database. The database is two positions earlier. Stored code has no syntax
+// tree, so the preceding keywords tell db.t from the column t.c.
+func qualifiedObjects(code parse.Cursor) (positions []int) {
+	open := []nesting{{}}
+	expectsTable := false
+	for i, x := range code {
+		previous, next := code.At(i-1).Word, code.At(i+1).Word
+		if isQualifier := x.Name != "" && next == "."; isQualifier && code.At(i+2).Name != "" {
+			isCall := previous == "CALL" || code.At(i+3).Word == "("
+			if expectsTable || isCall {
+				positions = append(positions, i+2)
+			}
+		}
+		if previous == "." || next == "." { // even a reserved word is a name here
+			expectsTable = false
+			continue
+		}
+		switch x.Word {
+		case "(":
+			hasFrom := slices.Contains([]string{"EXTRACT", "MID", "SUBSTR", "SUBSTRING", "TRIM"}, previous)
+			open = append(open, nesting{listsTables: expectsTable, hasOperandFrom: hasFrom})
+		case ")":
+			open = open[:max(1, len(open)-1)]
+			expectsTable = false
+		default:
+			expectsTable = open[len(open)-1].advance(code, i, expectsTable)
+		}
+	}
+	return positions
+}
+
+// advance reads the token at i, and reports whether a table follows it. expectsTable is the result
+// for the previous token.
+func (n *nesting) advance(code parse.Cursor, i int, expectsTable bool) bool {
+	switch code[i].Word {
+	case "FROM", "JOIN":
+		n.listsTables = !n.hasOperandFrom
+		return n.listsTables
+	case "UPDATE":
+		// Neither ON DUPLICATE KEY UPDATE nor the head of a trigger starts a list of tables.
+		n.listsTables = code.At(i-1).Word != "KEY" && code.At(i+1).Word != "ON"
+		return n.listsTables
+	case ",", "STRAIGHT_JOIN", "USING":
+		return n.listsTables
+	case "INSERT", "REPLACE", "TRUNCATE": // these are also functions
+		return code.At(i+1).Word != "("
+	case "TABLE", "HANDLER":
+		return true
+	case "INTO":
+		n.listsTables = false
+		return expectsTable
+	case "IGNORE", "LOW_PRIORITY", "HIGH_PRIORITY", "DELAYED", "{", "OJ":
+		return expectsTable
+	case "BY":
+		isIndexHint := code.At(i-2).Word == "FOR"
+		n.listsTables = n.listsTables && isIndexHint
+	case ";", "SELECT", "SET", "WHERE", "HAVING", "LIMIT", "RETURNING":
+		n.listsTables = false
+	}
+	return false
+}
+
+// NamedDatabases returns the qualifiers of the tables, views and routines that code uses.
+func NamedDatabases(code parse.Cursor) (databases []string) {
+	for _, i := range qualifiedObjects(code) {
+		databases = append(databases, code[i-2].Name)
+	}
+	return databases
+}

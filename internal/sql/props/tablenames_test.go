@@ -1,0 +1,30 @@
+package props
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+)
+
+func TestNamedDatabases(t *testing.T) {
+	for code, want := range map[string]string{
+		"RETURN (SELECT MAX(x) AS a FROM t, a.v)":                            "a",
+		"SELECT t.c, t.d FROM ((a.t JOIN b.u ON f(t.c, u.c)), c.v)":          "a b c",
+		"SELECT STRAIGHT_JOIN t.c FROM t STRAIGHT_JOIN a.u ON t.set, b.v":    "a b",
+		"SELECT 1 FROM (SELECT t.c, t.d FROM a.t) x, b.u ORDER BY x.c, x.d":  "a b",
+		"SELECT 1 FROM t USE INDEX FOR ORDER BY (i), a.u INTO NEW.c, NEW.d":  "a",
+		"UPDATE LOW_PRIORITY IGNORE a.t, b.u SET t.c = 1, u.c = 2":           "a b",
+		"INSERT a.t SELECT * FROM u ON DUPLICATE KEY UPDATE t.c = 1, t.d=2":  "a",
+		"REPLACE INTO `a`.`t` SET c = REPLACE(NEW.c, OLD.c, '')":             "a",
+		"DELETE FROM t USING a.t, b.u; DO @@session.x, NEW.c":                "a b",
+		"SELECT EXTRACT(YEAR FROM t.c), TRIM((SELECT 1 FROM a.u) FROM t.c)":  "a",
+		"SELECT victim.secret INTO x FROM t victim":                          "",
+		"CREATE TRIGGER x AFTER UPDATE ON t FOR EACH ROW DO NEW.c, NEW.d":    "",
+		"BEGIN NOT ATOMIC IF a.f() THEN CALL b.p; TRUNCATE c.t; END IF; END": "a b c",
+	} {
+		if got := strings.Join(NamedDatabases(parse.Lexemes([]byte(code), parse.Mode{})), " "); got != want {
+			t.Errorf("%s: got %q, want %q", code, got, want)
+		}
+	}
+}
