@@ -203,6 +203,9 @@ func (r *Statement) runContended(ctx context.Context, p *plan.Plan, in exec.Inpu
 		if r.b.abortErr != nil {
 			return wire.OK{}, r.b.abortErr
 		}
+		if p.CallsWriter { // nothing has undone the writes of a query
+			return wire.OK{}, errcode.New(errcode.KeyWaitTimeout, contended.Key)
+		}
 		// The timeouts cover all attempts together.
 		if attempt == 1 {
 			began = time.Now()

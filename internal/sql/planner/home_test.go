@@ -38,6 +38,7 @@ func homeEnv(t *testing.T, options string) plan.Env {
 		function("factor", "RETURN (SELECT factor FROM rate WHERE id = p)"),
 		function("bump", "BEGIN UPDATE rate SET factor = factor + 1; RETURN 1; END"),
 		function("paid", "RETURN (SELECT SUM(amount) FROM fee WHERE member_id = p)"),
+		function("waive", "BEGIN UPDATE fee SET amount = amount - 1; RETURN 1; END"),
 		function("total", "RETURN (SELECT SUM(amount) FROM fee)"),
 		procedure("report", "BEGIN CREATE TEMPORARY TABLE r SELECT * FROM post; SELECT * FROM r, member; END"),
 		procedure("statement", "BEGIN CREATE TEMPORARY TABLE r (a INT); "+
@@ -130,6 +131,16 @@ func TestOptOutOfRoutines(t *testing.T) {
 		select id, paid(id) from member => PLR1001
 		call everything(0) => PLR1660`)
 	checkPlans(t, homeEnv(t, ""), `call statement(4) => PLR1660.*"PROCEDURE statement"`)
+}
+
+func TestWritingFunctionRunsOnce(t *testing.T) {
+	env := homeEnv(t, `"shard_local_routines": ["FUNCTION total", "FUNCTION waive"],`)
+	for function, want := range map[string]bool{"total": true, "waive": false} {
+		p := planIn(t, env, "select distinct amount from fee where "+function+"(id)")
+		if _, mayRunAgain := p.Root.(*plan.Spill); mayRunAgain != want {
+			t.Errorf("%s has the plan\n%s", function, p.Explain())
+		}
+	}
 }
 
 func TestTemporaryTables(t *testing.T) {

@@ -102,12 +102,29 @@ func (b *builder) build(stmt parse.Statement, env plan.Env) (*plan.Plan, error) 
 	p.TextBytes = b.output.bytes
 	p.LiteralCopies = slices.Max(append(b.output.copies, 0))
 	p.NoCache = p.NoCache || b.needsParamValues || b.private
+	if p.CallsWriter {
+		p.Root = withoutSecondAttempt(p.Root)
+	}
 	// A Fast plan has taken the guards that it needs.
 	if p.Fast == nil && !p.NoCache {
 		p.Guards = b.guards
 	}
 	p.LockedRow = b.lockedRow(p, stmt) // it needs no guards
 	return p, nil
+}
+
+// withoutSecondAttempt returns an operator that does not start again if it runs out of memory. The
+// shards would keep what a stored function has written in the first attempt.
+func withoutSecondAttempt(root plan.Op) plan.Op {
+	switch op := root.(type) {
+	case *plan.Spill:
+		return op.Input
+	case *plan.Join:
+		if op.Fallback != nil {
+			return op.Fallback
+		}
+	}
+	return root
 }
 
 // EffectsOf returns the connection state that a statement may use, or nil. It is for plans that do
