@@ -1089,6 +1089,7 @@ type Fence_Database struct {
 	Redefined     *bool    `protobuf:"varint,7,opt,name=redefined" json:"redefined,omitempty"`
 	AllWrites     *bool    `protobuf:"varint,8,opt,name=all_writes,json=allWrites" json:"all_writes,omitempty"`
 	UnknownCode   *bool    `protobuf:"varint,9,opt,name=unknown_code,json=unknownCode" json:"unknown_code,omitempty"`
+	KillsPrograms *bool    `protobuf:"varint,10,opt,name=kills_programs,json=killsPrograms" json:"kills_programs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1182,6 +1183,13 @@ func (x *Fence_Database) GetAllWrites() bool {
 func (x *Fence_Database) GetUnknownCode() bool {
 	if x != nil && x.UnknownCode != nil {
 		return *x.UnknownCode
+	}
+	return false
+}
+
+func (x *Fence_Database) GetKillsPrograms() bool {
+	if x != nil && x.KillsPrograms != nil {
+		return *x.KillsPrograms
 	}
 	return false
 }
@@ -1477,10 +1485,10 @@ const file_pelorus_bus_v1_bus_proto_rawDesc = "" +
 	"\n" +
 	"IndexBuild\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x16\n" +
-	"\x06tables\x18\x02 \x03(\tR\x06tables\"\xe7\x03\n" +
+	"\x06tables\x18\x02 \x03(\tR\x06tables\"\x8e\x04\n" +
 	"\x05Fence\x12<\n" +
 	"\tdatabases\x18\x01 \x03(\v2\x1e.pelorus.bus.v1.Fence.DatabaseR\tdatabases\x12<\n" +
-	"\auptimes\x18\x02 \x03(\v2\".pelorus.bus.v1.Fence.UptimesEntryR\auptimes\x1a\x8a\x02\n" +
+	"\auptimes\x18\x02 \x03(\v2\".pelorus.bus.v1.Fence.UptimesEntryR\auptimes\x1a\xb1\x02\n" +
 	"\bDatabase\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1e\n" +
 	"\n" +
@@ -1494,7 +1502,9 @@ const file_pelorus_bus_v1_bus_proto_rawDesc = "" +
 	"\tredefined\x18\a \x01(\bR\tredefined\x12\x1d\n" +
 	"\n" +
 	"all_writes\x18\b \x01(\bR\tallWrites\x12!\n" +
-	"\funknown_code\x18\t \x01(\bR\vunknownCode\x1aU\n" +
+	"\funknown_code\x18\t \x01(\bR\vunknownCode\x12%\n" +
+	"\x0ekills_programs\x18\n" +
+	" \x01(\bR\rkillsPrograms\x1aU\n" +
 	"\fUptimesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12/\n" +
 	"\x05value\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x05value:\x028\x01\"\x8b\x02\n" +

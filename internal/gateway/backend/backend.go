@@ -167,6 +167,7 @@ func New(ctx context.Context, cfg *Config, id uint32, scope *route.Scope) *Backe
 	b.waiter.Running = b.awaitedConns
 	b.holder.Client = id
 	b.Fence.Fence = cfg.Fence
+	b.Fence.Kill = b.Kill
 	b.Crashes.Guard = cfg.Crashes
 	b.holder.OnLoss = b.noteLoss
 	b.Route.FreshReplica = b.freshReplica

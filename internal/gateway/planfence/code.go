@@ -262,3 +262,13 @@ func (p program) isOld(x selection) bool {
 	sharesServers := mayInclude([]string{keyspaceOfPlan(p.planned, p.plan)}, keyspaceOf(x.snap.Databases[x.Database]))
 	return slices.Contains(p.plan.AllDatabases(), x.Database) || p.plan.UnknownCode && sharesServers
 }
+
+// killProgram kills the running program if it delays a forced cutover.
+func (s *Session) killProgram(selections []selection) {
+	// The lock keeps the session from going on to a statement that the kill is not meant for.
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if slices.ContainsFunc(selections, func(x selection) bool { return x.KillsPrograms && s.program.isOld(x) }) {
+		s.Kill(errcode.New(errcode.Killed))
+	}
+}

@@ -119,6 +119,7 @@ func (f *Fence) Confirm(ctx context.Context, request *busv1.Fence) (*busv1.Fence
 		x := newSelection(f.current(), gatewayfence.Change{
 			Database: d.GetName(), Tables: d.GetTables(), AllTables: d.GetAllTables(), DDL: d.GetDdl(),
 			Redefined: d.GetRedefined(), AllWrites: d.GetAllWrites(), UnknownCode: d.GetUnknownCode(),
+			KillsPrograms: d.GetKillsPrograms(),
 		})
 		x.generation = d.GetGeneration()
 		x.indexedSince = indexedSince
@@ -163,7 +164,7 @@ func (f *Fence) connections(request *busv1.Fence) map[string]*busv1.FenceReply_C
 }
 
 // countOld returns the number of sessions that may still run or commit a plan that is too old for
-// one of the selections.
+// one of the selections. It kills their programs if a selection asks for that.
 func (f *Fence) countOld(selections []selection) (n uint32) {
 	f.mu.Lock()
 	sessions := slices.Collect(maps.Keys(f.sessions))
@@ -171,6 +172,7 @@ func (f *Fence) countOld(selections []selection) (n uint32) {
 	for _, s := range sessions {
 		if slices.ContainsFunc(selections, s.hasOld) {
 			n++
+			s.killProgram(selections)
 		}
 	}
 	return n

@@ -25,6 +25,8 @@ const anyRoutine = ""
 type Session struct {
 	// Fence may be nil, in which case every statement is admitted.
 	Fence *Fence
+	// Kill aborts the running statement without waiting for it. Another goroutine calls it.
+	Kill func(reason error)
 
 	registered bool
 	// admitted is true once AdmitWrite has let the running write use a connection.

@@ -291,7 +291,9 @@ func (s *Session) forward(c *pool.Conn, kind wire.ResponseKind, release bool) er
 			return fmt.Errorf("server connection broke in the middle of a result: %w", err)
 		}
 		// A server opens all tables of a statement before it responds.
-		if isFirstInTxn := !sent && !release && !s.stmt.detached; isFirstInTxn && !s.stmt.relayed {
+		startsResponse := !sent && !s.stmt.relayed
+		mayHaveSnapshot := !release && !s.stmt.detached
+		if startsResponse && mayHaveSnapshot {
 			if err := s.gate.RecheckSnapshots(); err != nil {
 				s.back.Unwatch(c)
 				return &withheldError{err}

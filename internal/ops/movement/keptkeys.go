@@ -42,8 +42,10 @@ func keptKeysError(what string, cause error, isCancel, force, isLastAttempt bool
 	_, isUnreachable := errors.AsType[*unreachableError](cause)
 	isDeleted := errcode.Has(cause, errcode.RecordMissing)
 	isRefused := isDeleted || IsRejected(cause) && !errno.IsTransient(cause)
+	isOverridden := force && (isCancel || isUnreachable)
+	completesWithoutTables := isDeleted && !isCancel
 	switch {
-	case force && (isCancel || isUnreachable), isDeleted && !isCancel:
+	case isOverridden, completesWithoutTables:
 		return nil
 	case errors.Is(cause, errDuplicates): // the rollback starts the streams again, which resolves them
 		return run.Permanent(errcode.New(errcode.RefusedByState, "cannot keep "+what+": "+cause.Error()+

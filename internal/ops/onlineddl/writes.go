@@ -161,7 +161,9 @@ func (a *attempt) fenceSnapshots(ctx context.Context) error {
 	if err := a.eachPending(func(s *server) error { return a.awaitEvents(ctx, s) }); err != nil {
 		return err
 	}
-	err := a.recordSwap(ctx, gatewayfence.Swapping(a.c.ClientDatabase()))
+	change := gatewayfence.Swapping(a.c.ClientDatabase())
+	change.KillsPrograms = a.args.GetForce()
+	err := a.recordSwap(ctx, change)
 	if errors.Is(err, gatewayfence.ErrBusy) {
 		return errRunningCode("a procedure or a compound statement")
 	}
@@ -170,7 +172,7 @@ func (a *attempt) fenceSnapshots(ctx context.Context) error {
 
 func errRunningCode(what string) error {
 	return fmt.Errorf("%s is still running, and could read the new table in a snapshot that lacks its rows; "+
-		"let it end, or kill it", what)
+		"let it end, or kill it with `pelorus workflow switch-traffic --force`", what)
 }
 
 // awaitEvents waits for the running events that may use the database. No gateway sees their reads.
@@ -190,6 +192,11 @@ func (a *attempt) awaitEvents(ctx context.Context, s *server) error {
 	access, err := unstopped.ReadAccess(ctx, conn.EachRow, []unstopped.QualifiedName{{Database: a.c.GetDatabase()}})
 	if err != nil {
 		return err
+	}
+	if a.args.GetForce() {
+		if err := access.KillRunningEvents(ctx); err != nil {
+			return err
+		}
 	}
 	if haveEnded, err := access.AwaitRunningEvents(ctx, timeout); haveEnded || err != nil {
 		return err

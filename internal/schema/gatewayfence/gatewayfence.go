@@ -81,6 +81,9 @@ type Change struct {
 	// Such a redefinition must be open, because newer statements count too. The fence also waits
 	// until the servers run no events at all. With Redefined, it means only what Swapping says.
 	UnknownCode bool
+	// KillsPrograms has the gateways kill the statements that Swapping selects. The fence still
+	// waits until they have ended.
+	KillsPrograms bool
 	// IndexTables are new tables of global indexes of Tables, which exist on all shards.
 	IndexTables []string
 	// Events also waits until the database's scheduled events have stopped. Agents stop them while
@@ -170,6 +173,7 @@ func (f Fence) require(ctx context.Context, changes []Change) error {
 		request.Databases = append(request.Databases, &busv1.Fence_Database{
 			Name: &d.Name, Generation: &d.Generation, Tables: c.Tables, AllTables: &c.AllTables, Ddl: &c.DDL,
 			IndexTables: c.IndexTables, Redefined: &c.Redefined, AllWrites: &c.AllWrites, UnknownCode: &c.UnknownCode,
+			KillsPrograms: &c.KillsPrograms,
 		})
 	}
 	servers, err := f.findServers(ctx, changes, databases)

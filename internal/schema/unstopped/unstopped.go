@@ -11,6 +11,7 @@ import (
 	"unicode"
 
 	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
@@ -132,11 +133,29 @@ func (a Access) ReadCode(ctx context.Context) (code []Code, _ error) {
 const RunningEventsSQL = "SELECT ID FROM information_schema.PROCESSLIST WHERE COMMAND = 'Connect' " +
 	"AND USER NOT IN ('system user', 'unauthenticated user') AND DB IS NOT NULL"
 
+func (a Access) runningEventsSQL() string {
+	return RunningEventsSQL + " AND (DB IN (" + a.databases + ") OR USER IN (" + a.users + "))"
+}
+
+// KillRunningEvents kills the executions for which AwaitRunningEvents would wait.
+func (a Access) KillRunningEvents(ctx context.Context) error {
+	var ids []string
+	if err := a.eachRow(ctx, a.runningEventsSQL(), func(row []string) { ids = append(ids, row[0]) }); err != nil {
+		return err
+	}
+	for _, id := range ids {
+		if err := a.eachRow(ctx, "KILL "+id, func([]string) {}); err != nil && !errno.Is(err, errno.NoSuchThread) {
+			return err
+		}
+	}
+	return nil
+}
+
 // AwaitRunningEvents waits for the executions of the selected events that have begun, because they
 // go on after an event has been disabled or dropped. It reports whether they have ended in time.
 func (a Access) AwaitRunningEvents(ctx context.Context, timeout time.Duration) (haveEnded bool, _ error) {
 	const pollInterval = 100 * time.Millisecond
-	running := RunningEventsSQL + " AND (DB IN (" + a.databases + ") OR USER IN (" + a.users + "))"
+	running := a.runningEventsSQL()
 	for query, giveUp := running, time.Now().Add(timeout); ; {
 		var ids []string
 		if err := a.eachRow(ctx, query, func(row []string) { ids = append(ids, row[0]) }); err != nil {

@@ -218,14 +218,17 @@ func testRunningStatements(fx fixture) {
 	reader := fx.connect("root", "late")
 	reader.exec("BEGIN", "SELECT * FROM seen")
 	read := reader.background(fx.t.Context(), "SELECT COUNT(*) FROM c UNION ALL SELECT n FROM t")
-	await("3", func() string {
+	countWaiting := func() string {
 		return direct.value("SELECT COUNT(*) FROM information_schema.processlist " +
 			"WHERE db = 'late' AND state = 'Waiting for table metadata lock'")
-	})
+	}
+	await("3", countWaiting)
 
-	out := fx.Pelorus("schema", "apply", "late", "--strategy", "online", "--no-throttle",
-		"--sql", "ALTER TABLE t MODIFY n BIGINT")
-	id := regexp.MustCompile(`app\.t-\w+`).FindString(out)
+	migrate := func(alter string) (id string) {
+		out := fx.Pelorus("schema", "apply", "late", "--strategy", "online", "--no-throttle", "--sql", alter)
+		return regexp.MustCompile(`app\.t-\w+`).FindString(out)
+	}
+	id := migrate("ALTER TABLE t MODIFY n BIGINT")
 	show := func() string {
 		out, _ := fx.Try("workflow", "show", id)
 		return strings.Join(strings.Fields(out), " ")
@@ -235,15 +238,30 @@ func testRunningStatements(fx fixture) {
 	await("a compound statement is still running", show)
 	ofCall.exec("UNLOCK TABLES")
 	<-called
-	await("bigint", func() string {
+	columnType := func() string {
 		return direct.outcome("SELECT data_type FROM information_schema.columns " +
 			"WHERE table_schema = 'late' AND table_name = 't' AND column_name = 'n'")
-	})
+	}
+	await("bigint", columnType)
 	ofQuery.exec("UNLOCK TABLES")
 	if got := <-read; !strings.Contains(got, "was altered after it began") {
 		fx.t.Errorf("the waiting query has returned %s, want a rollback", got)
 	}
 	reader.expect("2", "SELECT SUM(n) FROM seen")
+
+	// Only --force ends code that would wait forever.
+	defer lock("d").exec("UNLOCK TABLES")
+	root.exec("CREATE PROCEDURE q() "+program("3", "d"), "CREATE EVENT f ON SCHEDULE AT NOW() DO "+program("4", "d"))
+	called = fx.connect("root", "late").background(fx.t.Context(), "CALL q()")
+	await("2", countWaiting)
+	id = migrate("ALTER TABLE t MODIFY n DECIMAL(20)")
+	await("an event is still running", show)
+	fx.Pelorus("workflow", "switch-traffic", id, "--force")
+	if got := <-called; !strings.Contains(got, "1317") {
+		fx.t.Errorf("the call has returned %s, want an interruption", got)
+	}
+	await("decimal", columnType)
+	await("0", countWaiting)
 }
 
 // testRenamingCode migrates a table of a database whose event could move the copy into another.
@@ -381,5 +399,6 @@ func testCodeOfOtherDatabases(fx fixture) {
 	root.exec("GRANT ALL ON near.* TO neighbor")
 	for _, database := range []string{"far", "absent"} {
 		fx.connect("neighbor", "near").expectError("1044", "CREATE PROCEDURE probe() DO "+database+".total()")
+		fx.connect("neighbor", "near").expectError("1044", "CREATE PROCEDURE probe() SELECT 1 FROM own, "+database+".t")
 	}
 }
