@@ -113,7 +113,7 @@ if [ "$tier" = gate ]; then parallel=${TEST_P:-3}; fi
 none='^$'
 # These packages are CPU-bound and start no goroutines (test/arch checks that), so the race detector
 # would only slow them down.
-pure='^./internal/(orch/(analysis|decision)|sql/.*)$'
+pure='^./internal/(gateway/overload|orch/(analysis|decision)|sql/.*)$'
 # These packages saturate the machine or need short leases, so they run one at a time.
 exclusive='^./test/(chaos|fault|sim|e2e/deploy|e2e/manyshards|e2e/matrix|e2e/slow|e2e/upgrade|e2e/txn)$'
 # These tests send thousands of statements to real servers and compare the results. The gate runs

@@ -268,7 +268,16 @@ func (s *Session) killProgram(selections []selection) {
 	// The lock keeps the session from going on to a statement that the kill is not meant for.
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if slices.ContainsFunc(selections, func(x selection) bool { return x.KillsPrograms && s.program.isOld(x) }) {
+	if slices.ContainsFunc(selections, s.program.mustBeKilled) {
 		s.Kill(errcode.New(errcode.Killed))
 	}
+}
+
+// mustBeKilled spares another tenant's program that is waited for only because its reach is unknown.
+func (p program) mustBeKilled(x selection) bool {
+	if !x.KillsPrograms || !p.isOld(x) {
+		return false
+	}
+	hasDynamicSQL := p.plan.Effects != nil && p.plan.Effects.Dynamic
+	return hasDynamicSQL || slices.Contains(p.plan.AllDatabases(), x.Database)
 }

@@ -171,10 +171,13 @@ func (f *finder) addBody(db *catalog.Database, text, sqlMode string, params []ca
 // scan adds the variables that code uses, and follows the tables and routines that it names. stored
 // is false for the client's own statement, whose locks and temporary tables the session tracks.
 func (f *finder) scan(db *catalog.Database, code parse.Cursor, write, stored bool) {
-	// Any user can put any database into a string. Dynamic SQL is assumed to do anything there.
-	isLiteral := f.scansLiterals && f.depth == 1
-	if stored && !isLiteral {
+	if stored {
+		refusal := f.effects.Unavailable
 		f.addQualified(db, code, write)
+		// Any user can put any database into a string, so a refusal must not describe its code.
+		if isLiteral := f.scansLiterals && f.depth == 1; isLiteral {
+			f.effects.Unavailable = refusal
+		}
 	}
 	e := &f.effects
 	inTargets := false // in an INTO list, or in arguments that may be OUT parameters

@@ -51,6 +51,10 @@ func qualifiedObjects(code parse.Cursor) (positions []int) {
 func (n *nesting) advance(code parse.Cursor, i int, expectsTable bool) bool {
 	switch code[i].Word {
 	case "FROM", "JOIN":
+		startsPeriod := code[max(0, i-2):].Starts("FOR", "SYSTEM_TIME") || code[max(0, i-3):].Starts("PORTION", "OF")
+		if startsPeriod && code[i].Word == "FROM" {
+			return false
+		}
 		n.listsTables = !n.hasOperandFrom
 		return n.listsTables
 	case "UPDATE":
@@ -71,7 +75,7 @@ func (n *nesting) advance(code parse.Cursor, i int, expectsTable bool) bool {
 	case "BY":
 		isIndexHint := code.At(i-2).Word == "FOR"
 		n.listsTables = n.listsTables && isIndexHint
-	case ";", "SELECT", "SET", "WHERE", "HAVING", "LIMIT", "RETURNING":
+	case ";", "SELECT", "VALUES", "SET", "WHERE", "HAVING", "LIMIT", "RETURNING":
 		n.listsTables = false
 	}
 	return false
