@@ -115,7 +115,7 @@ none='^$'
 # would only slow them down.
 pure='^./internal/(gateway/overload|orch/(analysis|decision)|sql/.*)$'
 # These packages saturate the machine or need short leases, so they run one at a time.
-exclusive='^./test/(chaos|fault|sim|e2e/deploy|e2e/manyshards|e2e/matrix|e2e/slow|e2e/upgrade|e2e/txn)$'
+exclusive='^./test/(chaos|fault|sim|e2e/deploy|e2e/manyshards|e2e/matrix|e2e/overload|e2e/slow|e2e/upgrade|e2e/txn)$'
 # These tests send thousands of statements to real servers and compare the results. The gate runs
 # them without the race detector, and the higher tiers with it.
 comparisons='Test(Alterations|Catalog|Constraints|Differential|Edits|Modify|OneRowCosts|RandomTransactions|Types)'
