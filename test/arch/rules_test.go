@@ -59,6 +59,7 @@ var pure = []string{
 
 // impureBelow lists packages below a pure one that are not pure themselves.
 var impureBelow = []string{
+	"internal/move/pause",
 	"internal/workflow/run", "internal/workflow/workflowtest", "internal/move/copier", "internal/move/loader",
 	"internal/move/tabledef", "internal/move/chunk", "internal/move/keycheck", "internal/move/external",
 	"internal/move/applier", "internal/move/diff", "internal/move/blockers", "internal/move/shadow",

@@ -211,8 +211,8 @@ func (r *Reader) replication(ctx context.Context, g *statusBuilder, st flavor.St
 		Configured: proto.Bool(true), SourceHost: rs.SourceHost, SourcePort: rs.SourcePort, SourceUuid: rs.SourceUUID,
 		SourceServerId: rs.SourceServerID, Receiver: rs.Receiver, Applier: rs.Applier,
 		LastIoErrno: rs.LastIOErrno, LastIoError: rs.LastIOError, LastSqlErrno: rs.LastSQLErrno,
-		LastSqlError: rs.LastSQLError,
-		Received:     repl.Received(g.fl, rs, st), Applied: st.Executed, AutoPosition: rs.AutoPosition,
+		LastSqlError: rs.LastSQLError, RelayLogBytes: rs.RelayLogBytes,
+		Received: repl.Received(g.fl, rs, st), Applied: st.Executed, AutoPosition: rs.AutoPosition,
 	}
 	if rs.Delay != nil {
 		p.Delay = durationpb.New(time.Duration(*rs.Delay) * time.Second)

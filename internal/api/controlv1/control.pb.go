@@ -1591,9 +1591,11 @@ type UpdateKeyspaceRequest struct {
 	// make_default makes this the keyspace of a CREATE DATABASE that names none.
 	MakeDefault *bool `protobuf:"varint,3,opt,name=make_default,json=makeDefault" json:"make_default,omitempty"`
 	// trash_period is described in pelorus.topo.v1.Keyspace. Existing entries keep their expiry.
-	TrashPeriod   *durationpb.Duration `protobuf:"bytes,4,opt,name=trash_period,json=trashPeriod" json:"trash_period,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	TrashPeriod *durationpb.Duration `protobuf:"bytes,4,opt,name=trash_period,json=trashPeriod" json:"trash_period,omitempty"`
+	// skips_disk_check is described in pelorus.topo.v1.Keyspace.
+	SkipsDiskCheck *bool `protobuf:"varint,110,opt,name=skips_disk_check,json=skipsDiskCheck" json:"skips_disk_check,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *UpdateKeyspaceRequest) Reset() {
@@ -1652,6 +1654,13 @@ func (x *UpdateKeyspaceRequest) GetTrashPeriod() *durationpb.Duration {
 		return x.TrashPeriod
 	}
 	return nil
+}
+
+func (x *UpdateKeyspaceRequest) GetSkipsDiskCheck() bool {
+	if x != nil && x.SkipsDiskCheck != nil {
+		return *x.SkipsDiskCheck
+	}
+	return false
 }
 
 type UpdateKeyspaceResponse struct {
@@ -3562,6 +3571,7 @@ type RebuildIndexesRequest struct {
 	Table    *string                `protobuf:"bytes,2,opt,name=table" json:"table,omitempty"`
 	// by identifies the requester.
 	By            *string `protobuf:"bytes,3,opt,name=by" json:"by,omitempty"`
+	DryRun        *bool   `protobuf:"varint,110,opt,name=dry_run,json=dryRun" json:"dry_run,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3617,9 +3627,18 @@ func (x *RebuildIndexesRequest) GetBy() string {
 	return ""
 }
 
+func (x *RebuildIndexesRequest) GetDryRun() bool {
+	if x != nil && x.DryRun != nil {
+		return *x.DryRun
+	}
+	return false
+}
+
 type RebuildIndexesResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Workflow      *workflowv1.Workflow   `protobuf:"bytes,1,opt,name=workflow" json:"workflow,omitempty"`
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Workflow *workflowv1.Workflow   `protobuf:"bytes,1,opt,name=workflow" json:"workflow,omitempty"`
+	// steps is set for a dry run.
+	Steps         []*Step `protobuf:"bytes,110,rep,name=steps" json:"steps,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3657,6 +3676,13 @@ func (*RebuildIndexesResponse) Descriptor() ([]byte, []int) {
 func (x *RebuildIndexesResponse) GetWorkflow() *workflowv1.Workflow {
 	if x != nil {
 		return x.Workflow
+	}
+	return nil
+}
+
+func (x *RebuildIndexesResponse) GetSteps() []*Step {
+	if x != nil {
+		return x.Steps
 	}
 	return nil
 }
@@ -7324,14 +7350,15 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"\x13GetKeyspaceResponse\x125\n" +
 	"\bkeyspace\x18\x01 \x01(\v2\x19.pelorus.topo.v1.KeyspaceR\bkeyspace\x12.\n" +
 	"\x06shards\x18\x02 \x03(\v2\x16.pelorus.topo.v1.ShardR\x06shards\x12\x1c\n" +
-	"\tdatabases\x18\x03 \x01(\rR\tdatabases\"\xc9\x01\n" +
+	"\tdatabases\x18\x03 \x01(\rR\tdatabases\"\xf3\x01\n" +
 	"\x15UpdateKeyspaceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12;\n" +
 	"\n" +
 	"durability\x18\x02 \x01(\x0e2\x1b.pelorus.topo.v1.DurabilityR\n" +
 	"durability\x12!\n" +
 	"\fmake_default\x18\x03 \x01(\bR\vmakeDefault\x12<\n" +
-	"\ftrash_period\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\vtrashPeriod\"O\n" +
+	"\ftrash_period\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\vtrashPeriod\x12(\n" +
+	"\x10skips_disk_check\x18n \x01(\bR\x0eskipsDiskCheck\"O\n" +
 	"\x16UpdateKeyspaceResponse\x125\n" +
 	"\bkeyspace\x18\x01 \x01(\v2\x19.pelorus.topo.v1.KeyspaceR\bkeyspace\"_\n" +
 	"\x15DeleteKeyspaceRequest\x12\x12\n" +
@@ -7463,13 +7490,15 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"indexTable\x12\x1a\n" +
 	"\bworkflow\x18\x06 \x01(\tR\bworkflow\x12!\n" +
 	"\frows_scanned\x18\a \x01(\x03R\vrowsScanned\x12\x16\n" +
-	"\x06detail\x18\b \x01(\tR\x06detail\"Y\n" +
+	"\x06detail\x18\b \x01(\tR\x06detail\"r\n" +
 	"\x15RebuildIndexesRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x0e\n" +
-	"\x02by\x18\x03 \x01(\tR\x02by\"S\n" +
+	"\x02by\x18\x03 \x01(\tR\x02by\x12\x17\n" +
+	"\adry_run\x18n \x01(\bR\x06dryRun\"\x83\x01\n" +
 	"\x16RebuildIndexesResponse\x129\n" +
-	"\bworkflow\x18\x01 \x01(\v2\x1d.pelorus.workflow.v1.WorkflowR\bworkflow\"\xee\x01\n" +
+	"\bworkflow\x18\x01 \x01(\v2\x1d.pelorus.workflow.v1.WorkflowR\bworkflow\x12.\n" +
+	"\x05steps\x18n \x03(\v2\x18.pelorus.control.v1.StepR\x05steps\"\xee\x01\n" +
 	"\x16ReparentPlannedRequest\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1f\n" +
@@ -7981,146 +8010,147 @@ var file_pelorus_control_v1_control_proto_depIdxs = []int32{
 	122, // 50: pelorus.control.v1.VerifyResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
 	54,  // 51: pelorus.control.v1.ListIndexesResponse.indexes:type_name -> pelorus.control.v1.GlobalIndex
 	122, // 52: pelorus.control.v1.RebuildIndexesResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	131, // 53: pelorus.control.v1.ReparentPlannedRequest.timeout:type_name -> google.protobuf.Duration
-	127, // 54: pelorus.control.v1.ReparentPlannedResponse.shard:type_name -> pelorus.topo.v1.Shard
-	47,  // 55: pelorus.control.v1.ReparentPlannedResponse.steps:type_name -> pelorus.control.v1.Step
-	131, // 56: pelorus.control.v1.ReparentEmergencyRequest.timeout:type_name -> google.protobuf.Duration
-	127, // 57: pelorus.control.v1.ReparentEmergencyResponse.shard:type_name -> pelorus.topo.v1.Shard
-	47,  // 58: pelorus.control.v1.ReparentEmergencyResponse.steps:type_name -> pelorus.control.v1.Step
-	134, // 59: pelorus.control.v1.ListTransactionsResponse.transactions:type_name -> pelorus.tablet.v1.Transaction
-	7,   // 60: pelorus.control.v1.ListTabletsResponse.tablets:type_name -> pelorus.control.v1.TabletStatus
-	7,   // 61: pelorus.control.v1.GetTabletResponse.tablet:type_name -> pelorus.control.v1.TabletStatus
-	129, // 62: pelorus.control.v1.GetTabletStatusResponse.status:type_name -> pelorus.tablet.v1.FullStatus
-	135, // 63: pelorus.control.v1.SetTabletTypeRequest.type:type_name -> pelorus.topo.v1.TabletType
-	128, // 64: pelorus.control.v1.SetTabletTypeResponse.tablet:type_name -> pelorus.topo.v1.Tablet
-	136, // 65: pelorus.control.v1.UpdateTabletRequest.promotion:type_name -> pelorus.topo.v1.Promotion
-	128, // 66: pelorus.control.v1.UpdateTabletResponse.tablet:type_name -> pelorus.topo.v1.Tablet
-	84,  // 67: pelorus.control.v1.SetUserRequest.keyspaces:type_name -> pelorus.control.v1.KeyspaceList
-	86,  // 68: pelorus.control.v1.SetUserResponse.user:type_name -> pelorus.control.v1.UserInfo
-	86,  // 69: pelorus.control.v1.ListUsersResponse.users:type_name -> pelorus.control.v1.UserInfo
-	86,  // 70: pelorus.control.v1.ChangeGrantsResponse.user:type_name -> pelorus.control.v1.UserInfo
-	137, // 71: pelorus.control.v1.ListConnectionsResponse.connections:type_name -> pelorus.topo.v1.ClientConnection
-	137, // 72: pelorus.control.v1.KillConnectionsResponse.connections:type_name -> pelorus.topo.v1.ClientConnection
-	122, // 73: pelorus.control.v1.ListWorkflowsResponse.workflows:type_name -> pelorus.workflow.v1.Workflow
-	121, // 74: pelorus.control.v1.GetWorkflowRequest.changed_since:type_name -> google.protobuf.Timestamp
-	131, // 75: pelorus.control.v1.GetWorkflowRequest.wait:type_name -> google.protobuf.Duration
-	122, // 76: pelorus.control.v1.GetWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	122, // 77: pelorus.control.v1.PauseWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	122, // 78: pelorus.control.v1.ResumeWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	122, // 79: pelorus.control.v1.CancelWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	110, // 80: pelorus.control.v1.Upgrade.components:type_name -> pelorus.control.v1.UpgradeComponent
-	112, // 81: pelorus.control.v1.Upgrade.next:type_name -> pelorus.control.v1.UpgradeStep
-	113, // 82: pelorus.control.v1.Upgrade.incomplete_analyses:type_name -> pelorus.control.v1.IncompleteAnalysis
-	111, // 83: pelorus.control.v1.UpgradeComponent.capabilities:type_name -> pelorus.control.v1.Capabilities
-	122, // 84: pelorus.control.v1.CloneTabletResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	138, // 85: pelorus.control.v1.ListErrantResponse.files:type_name -> pelorus.tablet.v1.ErrantFile
-	2,   // 86: pelorus.control.v1.ClusterService.GetStatus:input_type -> pelorus.control.v1.GetStatusRequest
-	8,   // 87: pelorus.control.v1.ClusterService.RunDoctor:input_type -> pelorus.control.v1.RunDoctorRequest
-	11,  // 88: pelorus.control.v1.ClusterService.GetVersion:input_type -> pelorus.control.v1.GetVersionRequest
-	14,  // 89: pelorus.control.v1.ClusterService.GetRoutingRules:input_type -> pelorus.control.v1.GetRoutingRulesRequest
-	16,  // 90: pelorus.control.v1.ClusterService.ApplyRoutingRules:input_type -> pelorus.control.v1.ApplyRoutingRulesRequest
-	18,  // 91: pelorus.control.v1.KeyspaceService.CreateKeyspace:input_type -> pelorus.control.v1.CreateKeyspaceRequest
-	20,  // 92: pelorus.control.v1.KeyspaceService.ListKeyspaces:input_type -> pelorus.control.v1.ListKeyspacesRequest
-	22,  // 93: pelorus.control.v1.KeyspaceService.GetKeyspace:input_type -> pelorus.control.v1.GetKeyspaceRequest
-	24,  // 94: pelorus.control.v1.KeyspaceService.UpdateKeyspace:input_type -> pelorus.control.v1.UpdateKeyspaceRequest
-	26,  // 95: pelorus.control.v1.KeyspaceService.DeleteKeyspace:input_type -> pelorus.control.v1.DeleteKeyspaceRequest
-	28,  // 96: pelorus.control.v1.KeyspaceService.GetVSchema:input_type -> pelorus.control.v1.GetVSchemaRequest
-	30,  // 97: pelorus.control.v1.KeyspaceService.ApplyVSchema:input_type -> pelorus.control.v1.ApplyVSchemaRequest
-	32,  // 98: pelorus.control.v1.KeyspaceService.GetSchema:input_type -> pelorus.control.v1.GetSchemaRequest
-	34,  // 99: pelorus.control.v1.KeyspaceService.ApplySchema:input_type -> pelorus.control.v1.ApplySchemaRequest
-	50,  // 100: pelorus.control.v1.KeyspaceService.Verify:input_type -> pelorus.control.v1.VerifyRequest
-	52,  // 101: pelorus.control.v1.KeyspaceService.ListIndexes:input_type -> pelorus.control.v1.ListIndexesRequest
-	55,  // 102: pelorus.control.v1.KeyspaceService.RebuildIndexes:input_type -> pelorus.control.v1.RebuildIndexesRequest
-	37,  // 103: pelorus.control.v1.ShardService.CreateShard:input_type -> pelorus.control.v1.CreateShardRequest
-	39,  // 104: pelorus.control.v1.ShardService.ListShards:input_type -> pelorus.control.v1.ListShardsRequest
-	41,  // 105: pelorus.control.v1.ShardService.GetShard:input_type -> pelorus.control.v1.GetShardRequest
-	43,  // 106: pelorus.control.v1.ShardService.UpdateShard:input_type -> pelorus.control.v1.UpdateShardRequest
-	45,  // 107: pelorus.control.v1.ShardService.DeleteShard:input_type -> pelorus.control.v1.DeleteShardRequest
-	48,  // 108: pelorus.control.v1.ShardService.InitShard:input_type -> pelorus.control.v1.InitShardRequest
-	57,  // 109: pelorus.control.v1.ShardService.ReparentPlanned:input_type -> pelorus.control.v1.ReparentPlannedRequest
-	59,  // 110: pelorus.control.v1.ShardService.ReparentEmergency:input_type -> pelorus.control.v1.ReparentEmergencyRequest
-	61,  // 111: pelorus.control.v1.ShardService.ListTransactions:input_type -> pelorus.control.v1.ListTransactionsRequest
-	63,  // 112: pelorus.control.v1.ShardService.RetryTransaction:input_type -> pelorus.control.v1.RetryTransactionRequest
-	65,  // 113: pelorus.control.v1.ShardService.DiscardTransaction:input_type -> pelorus.control.v1.DiscardTransactionRequest
-	67,  // 114: pelorus.control.v1.FleetService.ListTablets:input_type -> pelorus.control.v1.ListTabletsRequest
-	69,  // 115: pelorus.control.v1.FleetService.GetTablet:input_type -> pelorus.control.v1.GetTabletRequest
-	71,  // 116: pelorus.control.v1.FleetService.GetTabletStatus:input_type -> pelorus.control.v1.GetTabletStatusRequest
-	73,  // 117: pelorus.control.v1.FleetService.SetTabletType:input_type -> pelorus.control.v1.SetTabletTypeRequest
-	75,  // 118: pelorus.control.v1.FleetService.UpdateTablet:input_type -> pelorus.control.v1.UpdateTabletRequest
-	77,  // 119: pelorus.control.v1.FleetService.StartTablet:input_type -> pelorus.control.v1.StartTabletRequest
-	79,  // 120: pelorus.control.v1.FleetService.StopTablet:input_type -> pelorus.control.v1.StopTabletRequest
-	81,  // 121: pelorus.control.v1.FleetService.DeleteTablet:input_type -> pelorus.control.v1.DeleteTabletRequest
-	114, // 122: pelorus.control.v1.FleetService.CloneTablet:input_type -> pelorus.control.v1.CloneTabletRequest
-	116, // 123: pelorus.control.v1.FleetService.ListErrant:input_type -> pelorus.control.v1.ListErrantRequest
-	118, // 124: pelorus.control.v1.FleetService.ReadErrant:input_type -> pelorus.control.v1.ReadErrantRequest
-	83,  // 125: pelorus.control.v1.UserService.SetUser:input_type -> pelorus.control.v1.SetUserRequest
-	87,  // 126: pelorus.control.v1.UserService.ListUsers:input_type -> pelorus.control.v1.ListUsersRequest
-	89,  // 127: pelorus.control.v1.UserService.DeleteUser:input_type -> pelorus.control.v1.DeleteUserRequest
-	91,  // 128: pelorus.control.v1.UserService.RenameUser:input_type -> pelorus.control.v1.RenameUserRequest
-	93,  // 129: pelorus.control.v1.UserService.ChangeGrants:input_type -> pelorus.control.v1.ChangeGrantsRequest
-	95,  // 130: pelorus.control.v1.UserService.ListConnections:input_type -> pelorus.control.v1.ListConnectionsRequest
-	97,  // 131: pelorus.control.v1.UserService.KillConnections:input_type -> pelorus.control.v1.KillConnectionsRequest
-	99,  // 132: pelorus.control.v1.WorkflowService.ListWorkflows:input_type -> pelorus.control.v1.ListWorkflowsRequest
-	101, // 133: pelorus.control.v1.WorkflowService.GetWorkflow:input_type -> pelorus.control.v1.GetWorkflowRequest
-	103, // 134: pelorus.control.v1.WorkflowService.PauseWorkflow:input_type -> pelorus.control.v1.PauseWorkflowRequest
-	105, // 135: pelorus.control.v1.WorkflowService.ResumeWorkflow:input_type -> pelorus.control.v1.ResumeWorkflowRequest
-	107, // 136: pelorus.control.v1.WorkflowService.CancelWorkflow:input_type -> pelorus.control.v1.CancelWorkflowRequest
-	3,   // 137: pelorus.control.v1.ClusterService.GetStatus:output_type -> pelorus.control.v1.GetStatusResponse
-	9,   // 138: pelorus.control.v1.ClusterService.RunDoctor:output_type -> pelorus.control.v1.RunDoctorResponse
-	12,  // 139: pelorus.control.v1.ClusterService.GetVersion:output_type -> pelorus.control.v1.GetVersionResponse
-	15,  // 140: pelorus.control.v1.ClusterService.GetRoutingRules:output_type -> pelorus.control.v1.GetRoutingRulesResponse
-	17,  // 141: pelorus.control.v1.ClusterService.ApplyRoutingRules:output_type -> pelorus.control.v1.ApplyRoutingRulesResponse
-	19,  // 142: pelorus.control.v1.KeyspaceService.CreateKeyspace:output_type -> pelorus.control.v1.CreateKeyspaceResponse
-	21,  // 143: pelorus.control.v1.KeyspaceService.ListKeyspaces:output_type -> pelorus.control.v1.ListKeyspacesResponse
-	23,  // 144: pelorus.control.v1.KeyspaceService.GetKeyspace:output_type -> pelorus.control.v1.GetKeyspaceResponse
-	25,  // 145: pelorus.control.v1.KeyspaceService.UpdateKeyspace:output_type -> pelorus.control.v1.UpdateKeyspaceResponse
-	27,  // 146: pelorus.control.v1.KeyspaceService.DeleteKeyspace:output_type -> pelorus.control.v1.DeleteKeyspaceResponse
-	29,  // 147: pelorus.control.v1.KeyspaceService.GetVSchema:output_type -> pelorus.control.v1.GetVSchemaResponse
-	31,  // 148: pelorus.control.v1.KeyspaceService.ApplyVSchema:output_type -> pelorus.control.v1.ApplyVSchemaResponse
-	33,  // 149: pelorus.control.v1.KeyspaceService.GetSchema:output_type -> pelorus.control.v1.GetSchemaResponse
-	35,  // 150: pelorus.control.v1.KeyspaceService.ApplySchema:output_type -> pelorus.control.v1.ApplySchemaResponse
-	51,  // 151: pelorus.control.v1.KeyspaceService.Verify:output_type -> pelorus.control.v1.VerifyResponse
-	53,  // 152: pelorus.control.v1.KeyspaceService.ListIndexes:output_type -> pelorus.control.v1.ListIndexesResponse
-	56,  // 153: pelorus.control.v1.KeyspaceService.RebuildIndexes:output_type -> pelorus.control.v1.RebuildIndexesResponse
-	38,  // 154: pelorus.control.v1.ShardService.CreateShard:output_type -> pelorus.control.v1.CreateShardResponse
-	40,  // 155: pelorus.control.v1.ShardService.ListShards:output_type -> pelorus.control.v1.ListShardsResponse
-	42,  // 156: pelorus.control.v1.ShardService.GetShard:output_type -> pelorus.control.v1.GetShardResponse
-	44,  // 157: pelorus.control.v1.ShardService.UpdateShard:output_type -> pelorus.control.v1.UpdateShardResponse
-	46,  // 158: pelorus.control.v1.ShardService.DeleteShard:output_type -> pelorus.control.v1.DeleteShardResponse
-	49,  // 159: pelorus.control.v1.ShardService.InitShard:output_type -> pelorus.control.v1.InitShardResponse
-	58,  // 160: pelorus.control.v1.ShardService.ReparentPlanned:output_type -> pelorus.control.v1.ReparentPlannedResponse
-	60,  // 161: pelorus.control.v1.ShardService.ReparentEmergency:output_type -> pelorus.control.v1.ReparentEmergencyResponse
-	62,  // 162: pelorus.control.v1.ShardService.ListTransactions:output_type -> pelorus.control.v1.ListTransactionsResponse
-	64,  // 163: pelorus.control.v1.ShardService.RetryTransaction:output_type -> pelorus.control.v1.RetryTransactionResponse
-	66,  // 164: pelorus.control.v1.ShardService.DiscardTransaction:output_type -> pelorus.control.v1.DiscardTransactionResponse
-	68,  // 165: pelorus.control.v1.FleetService.ListTablets:output_type -> pelorus.control.v1.ListTabletsResponse
-	70,  // 166: pelorus.control.v1.FleetService.GetTablet:output_type -> pelorus.control.v1.GetTabletResponse
-	72,  // 167: pelorus.control.v1.FleetService.GetTabletStatus:output_type -> pelorus.control.v1.GetTabletStatusResponse
-	74,  // 168: pelorus.control.v1.FleetService.SetTabletType:output_type -> pelorus.control.v1.SetTabletTypeResponse
-	76,  // 169: pelorus.control.v1.FleetService.UpdateTablet:output_type -> pelorus.control.v1.UpdateTabletResponse
-	78,  // 170: pelorus.control.v1.FleetService.StartTablet:output_type -> pelorus.control.v1.StartTabletResponse
-	80,  // 171: pelorus.control.v1.FleetService.StopTablet:output_type -> pelorus.control.v1.StopTabletResponse
-	82,  // 172: pelorus.control.v1.FleetService.DeleteTablet:output_type -> pelorus.control.v1.DeleteTabletResponse
-	115, // 173: pelorus.control.v1.FleetService.CloneTablet:output_type -> pelorus.control.v1.CloneTabletResponse
-	117, // 174: pelorus.control.v1.FleetService.ListErrant:output_type -> pelorus.control.v1.ListErrantResponse
-	119, // 175: pelorus.control.v1.FleetService.ReadErrant:output_type -> pelorus.control.v1.ReadErrantResponse
-	85,  // 176: pelorus.control.v1.UserService.SetUser:output_type -> pelorus.control.v1.SetUserResponse
-	88,  // 177: pelorus.control.v1.UserService.ListUsers:output_type -> pelorus.control.v1.ListUsersResponse
-	90,  // 178: pelorus.control.v1.UserService.DeleteUser:output_type -> pelorus.control.v1.DeleteUserResponse
-	92,  // 179: pelorus.control.v1.UserService.RenameUser:output_type -> pelorus.control.v1.RenameUserResponse
-	94,  // 180: pelorus.control.v1.UserService.ChangeGrants:output_type -> pelorus.control.v1.ChangeGrantsResponse
-	96,  // 181: pelorus.control.v1.UserService.ListConnections:output_type -> pelorus.control.v1.ListConnectionsResponse
-	98,  // 182: pelorus.control.v1.UserService.KillConnections:output_type -> pelorus.control.v1.KillConnectionsResponse
-	100, // 183: pelorus.control.v1.WorkflowService.ListWorkflows:output_type -> pelorus.control.v1.ListWorkflowsResponse
-	102, // 184: pelorus.control.v1.WorkflowService.GetWorkflow:output_type -> pelorus.control.v1.GetWorkflowResponse
-	104, // 185: pelorus.control.v1.WorkflowService.PauseWorkflow:output_type -> pelorus.control.v1.PauseWorkflowResponse
-	106, // 186: pelorus.control.v1.WorkflowService.ResumeWorkflow:output_type -> pelorus.control.v1.ResumeWorkflowResponse
-	108, // 187: pelorus.control.v1.WorkflowService.CancelWorkflow:output_type -> pelorus.control.v1.CancelWorkflowResponse
-	137, // [137:188] is the sub-list for method output_type
-	86,  // [86:137] is the sub-list for method input_type
-	86,  // [86:86] is the sub-list for extension type_name
-	86,  // [86:86] is the sub-list for extension extendee
-	0,   // [0:86] is the sub-list for field type_name
+	47,  // 53: pelorus.control.v1.RebuildIndexesResponse.steps:type_name -> pelorus.control.v1.Step
+	131, // 54: pelorus.control.v1.ReparentPlannedRequest.timeout:type_name -> google.protobuf.Duration
+	127, // 55: pelorus.control.v1.ReparentPlannedResponse.shard:type_name -> pelorus.topo.v1.Shard
+	47,  // 56: pelorus.control.v1.ReparentPlannedResponse.steps:type_name -> pelorus.control.v1.Step
+	131, // 57: pelorus.control.v1.ReparentEmergencyRequest.timeout:type_name -> google.protobuf.Duration
+	127, // 58: pelorus.control.v1.ReparentEmergencyResponse.shard:type_name -> pelorus.topo.v1.Shard
+	47,  // 59: pelorus.control.v1.ReparentEmergencyResponse.steps:type_name -> pelorus.control.v1.Step
+	134, // 60: pelorus.control.v1.ListTransactionsResponse.transactions:type_name -> pelorus.tablet.v1.Transaction
+	7,   // 61: pelorus.control.v1.ListTabletsResponse.tablets:type_name -> pelorus.control.v1.TabletStatus
+	7,   // 62: pelorus.control.v1.GetTabletResponse.tablet:type_name -> pelorus.control.v1.TabletStatus
+	129, // 63: pelorus.control.v1.GetTabletStatusResponse.status:type_name -> pelorus.tablet.v1.FullStatus
+	135, // 64: pelorus.control.v1.SetTabletTypeRequest.type:type_name -> pelorus.topo.v1.TabletType
+	128, // 65: pelorus.control.v1.SetTabletTypeResponse.tablet:type_name -> pelorus.topo.v1.Tablet
+	136, // 66: pelorus.control.v1.UpdateTabletRequest.promotion:type_name -> pelorus.topo.v1.Promotion
+	128, // 67: pelorus.control.v1.UpdateTabletResponse.tablet:type_name -> pelorus.topo.v1.Tablet
+	84,  // 68: pelorus.control.v1.SetUserRequest.keyspaces:type_name -> pelorus.control.v1.KeyspaceList
+	86,  // 69: pelorus.control.v1.SetUserResponse.user:type_name -> pelorus.control.v1.UserInfo
+	86,  // 70: pelorus.control.v1.ListUsersResponse.users:type_name -> pelorus.control.v1.UserInfo
+	86,  // 71: pelorus.control.v1.ChangeGrantsResponse.user:type_name -> pelorus.control.v1.UserInfo
+	137, // 72: pelorus.control.v1.ListConnectionsResponse.connections:type_name -> pelorus.topo.v1.ClientConnection
+	137, // 73: pelorus.control.v1.KillConnectionsResponse.connections:type_name -> pelorus.topo.v1.ClientConnection
+	122, // 74: pelorus.control.v1.ListWorkflowsResponse.workflows:type_name -> pelorus.workflow.v1.Workflow
+	121, // 75: pelorus.control.v1.GetWorkflowRequest.changed_since:type_name -> google.protobuf.Timestamp
+	131, // 76: pelorus.control.v1.GetWorkflowRequest.wait:type_name -> google.protobuf.Duration
+	122, // 77: pelorus.control.v1.GetWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	122, // 78: pelorus.control.v1.PauseWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	122, // 79: pelorus.control.v1.ResumeWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	122, // 80: pelorus.control.v1.CancelWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	110, // 81: pelorus.control.v1.Upgrade.components:type_name -> pelorus.control.v1.UpgradeComponent
+	112, // 82: pelorus.control.v1.Upgrade.next:type_name -> pelorus.control.v1.UpgradeStep
+	113, // 83: pelorus.control.v1.Upgrade.incomplete_analyses:type_name -> pelorus.control.v1.IncompleteAnalysis
+	111, // 84: pelorus.control.v1.UpgradeComponent.capabilities:type_name -> pelorus.control.v1.Capabilities
+	122, // 85: pelorus.control.v1.CloneTabletResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	138, // 86: pelorus.control.v1.ListErrantResponse.files:type_name -> pelorus.tablet.v1.ErrantFile
+	2,   // 87: pelorus.control.v1.ClusterService.GetStatus:input_type -> pelorus.control.v1.GetStatusRequest
+	8,   // 88: pelorus.control.v1.ClusterService.RunDoctor:input_type -> pelorus.control.v1.RunDoctorRequest
+	11,  // 89: pelorus.control.v1.ClusterService.GetVersion:input_type -> pelorus.control.v1.GetVersionRequest
+	14,  // 90: pelorus.control.v1.ClusterService.GetRoutingRules:input_type -> pelorus.control.v1.GetRoutingRulesRequest
+	16,  // 91: pelorus.control.v1.ClusterService.ApplyRoutingRules:input_type -> pelorus.control.v1.ApplyRoutingRulesRequest
+	18,  // 92: pelorus.control.v1.KeyspaceService.CreateKeyspace:input_type -> pelorus.control.v1.CreateKeyspaceRequest
+	20,  // 93: pelorus.control.v1.KeyspaceService.ListKeyspaces:input_type -> pelorus.control.v1.ListKeyspacesRequest
+	22,  // 94: pelorus.control.v1.KeyspaceService.GetKeyspace:input_type -> pelorus.control.v1.GetKeyspaceRequest
+	24,  // 95: pelorus.control.v1.KeyspaceService.UpdateKeyspace:input_type -> pelorus.control.v1.UpdateKeyspaceRequest
+	26,  // 96: pelorus.control.v1.KeyspaceService.DeleteKeyspace:input_type -> pelorus.control.v1.DeleteKeyspaceRequest
+	28,  // 97: pelorus.control.v1.KeyspaceService.GetVSchema:input_type -> pelorus.control.v1.GetVSchemaRequest
+	30,  // 98: pelorus.control.v1.KeyspaceService.ApplyVSchema:input_type -> pelorus.control.v1.ApplyVSchemaRequest
+	32,  // 99: pelorus.control.v1.KeyspaceService.GetSchema:input_type -> pelorus.control.v1.GetSchemaRequest
+	34,  // 100: pelorus.control.v1.KeyspaceService.ApplySchema:input_type -> pelorus.control.v1.ApplySchemaRequest
+	50,  // 101: pelorus.control.v1.KeyspaceService.Verify:input_type -> pelorus.control.v1.VerifyRequest
+	52,  // 102: pelorus.control.v1.KeyspaceService.ListIndexes:input_type -> pelorus.control.v1.ListIndexesRequest
+	55,  // 103: pelorus.control.v1.KeyspaceService.RebuildIndexes:input_type -> pelorus.control.v1.RebuildIndexesRequest
+	37,  // 104: pelorus.control.v1.ShardService.CreateShard:input_type -> pelorus.control.v1.CreateShardRequest
+	39,  // 105: pelorus.control.v1.ShardService.ListShards:input_type -> pelorus.control.v1.ListShardsRequest
+	41,  // 106: pelorus.control.v1.ShardService.GetShard:input_type -> pelorus.control.v1.GetShardRequest
+	43,  // 107: pelorus.control.v1.ShardService.UpdateShard:input_type -> pelorus.control.v1.UpdateShardRequest
+	45,  // 108: pelorus.control.v1.ShardService.DeleteShard:input_type -> pelorus.control.v1.DeleteShardRequest
+	48,  // 109: pelorus.control.v1.ShardService.InitShard:input_type -> pelorus.control.v1.InitShardRequest
+	57,  // 110: pelorus.control.v1.ShardService.ReparentPlanned:input_type -> pelorus.control.v1.ReparentPlannedRequest
+	59,  // 111: pelorus.control.v1.ShardService.ReparentEmergency:input_type -> pelorus.control.v1.ReparentEmergencyRequest
+	61,  // 112: pelorus.control.v1.ShardService.ListTransactions:input_type -> pelorus.control.v1.ListTransactionsRequest
+	63,  // 113: pelorus.control.v1.ShardService.RetryTransaction:input_type -> pelorus.control.v1.RetryTransactionRequest
+	65,  // 114: pelorus.control.v1.ShardService.DiscardTransaction:input_type -> pelorus.control.v1.DiscardTransactionRequest
+	67,  // 115: pelorus.control.v1.FleetService.ListTablets:input_type -> pelorus.control.v1.ListTabletsRequest
+	69,  // 116: pelorus.control.v1.FleetService.GetTablet:input_type -> pelorus.control.v1.GetTabletRequest
+	71,  // 117: pelorus.control.v1.FleetService.GetTabletStatus:input_type -> pelorus.control.v1.GetTabletStatusRequest
+	73,  // 118: pelorus.control.v1.FleetService.SetTabletType:input_type -> pelorus.control.v1.SetTabletTypeRequest
+	75,  // 119: pelorus.control.v1.FleetService.UpdateTablet:input_type -> pelorus.control.v1.UpdateTabletRequest
+	77,  // 120: pelorus.control.v1.FleetService.StartTablet:input_type -> pelorus.control.v1.StartTabletRequest
+	79,  // 121: pelorus.control.v1.FleetService.StopTablet:input_type -> pelorus.control.v1.StopTabletRequest
+	81,  // 122: pelorus.control.v1.FleetService.DeleteTablet:input_type -> pelorus.control.v1.DeleteTabletRequest
+	114, // 123: pelorus.control.v1.FleetService.CloneTablet:input_type -> pelorus.control.v1.CloneTabletRequest
+	116, // 124: pelorus.control.v1.FleetService.ListErrant:input_type -> pelorus.control.v1.ListErrantRequest
+	118, // 125: pelorus.control.v1.FleetService.ReadErrant:input_type -> pelorus.control.v1.ReadErrantRequest
+	83,  // 126: pelorus.control.v1.UserService.SetUser:input_type -> pelorus.control.v1.SetUserRequest
+	87,  // 127: pelorus.control.v1.UserService.ListUsers:input_type -> pelorus.control.v1.ListUsersRequest
+	89,  // 128: pelorus.control.v1.UserService.DeleteUser:input_type -> pelorus.control.v1.DeleteUserRequest
+	91,  // 129: pelorus.control.v1.UserService.RenameUser:input_type -> pelorus.control.v1.RenameUserRequest
+	93,  // 130: pelorus.control.v1.UserService.ChangeGrants:input_type -> pelorus.control.v1.ChangeGrantsRequest
+	95,  // 131: pelorus.control.v1.UserService.ListConnections:input_type -> pelorus.control.v1.ListConnectionsRequest
+	97,  // 132: pelorus.control.v1.UserService.KillConnections:input_type -> pelorus.control.v1.KillConnectionsRequest
+	99,  // 133: pelorus.control.v1.WorkflowService.ListWorkflows:input_type -> pelorus.control.v1.ListWorkflowsRequest
+	101, // 134: pelorus.control.v1.WorkflowService.GetWorkflow:input_type -> pelorus.control.v1.GetWorkflowRequest
+	103, // 135: pelorus.control.v1.WorkflowService.PauseWorkflow:input_type -> pelorus.control.v1.PauseWorkflowRequest
+	105, // 136: pelorus.control.v1.WorkflowService.ResumeWorkflow:input_type -> pelorus.control.v1.ResumeWorkflowRequest
+	107, // 137: pelorus.control.v1.WorkflowService.CancelWorkflow:input_type -> pelorus.control.v1.CancelWorkflowRequest
+	3,   // 138: pelorus.control.v1.ClusterService.GetStatus:output_type -> pelorus.control.v1.GetStatusResponse
+	9,   // 139: pelorus.control.v1.ClusterService.RunDoctor:output_type -> pelorus.control.v1.RunDoctorResponse
+	12,  // 140: pelorus.control.v1.ClusterService.GetVersion:output_type -> pelorus.control.v1.GetVersionResponse
+	15,  // 141: pelorus.control.v1.ClusterService.GetRoutingRules:output_type -> pelorus.control.v1.GetRoutingRulesResponse
+	17,  // 142: pelorus.control.v1.ClusterService.ApplyRoutingRules:output_type -> pelorus.control.v1.ApplyRoutingRulesResponse
+	19,  // 143: pelorus.control.v1.KeyspaceService.CreateKeyspace:output_type -> pelorus.control.v1.CreateKeyspaceResponse
+	21,  // 144: pelorus.control.v1.KeyspaceService.ListKeyspaces:output_type -> pelorus.control.v1.ListKeyspacesResponse
+	23,  // 145: pelorus.control.v1.KeyspaceService.GetKeyspace:output_type -> pelorus.control.v1.GetKeyspaceResponse
+	25,  // 146: pelorus.control.v1.KeyspaceService.UpdateKeyspace:output_type -> pelorus.control.v1.UpdateKeyspaceResponse
+	27,  // 147: pelorus.control.v1.KeyspaceService.DeleteKeyspace:output_type -> pelorus.control.v1.DeleteKeyspaceResponse
+	29,  // 148: pelorus.control.v1.KeyspaceService.GetVSchema:output_type -> pelorus.control.v1.GetVSchemaResponse
+	31,  // 149: pelorus.control.v1.KeyspaceService.ApplyVSchema:output_type -> pelorus.control.v1.ApplyVSchemaResponse
+	33,  // 150: pelorus.control.v1.KeyspaceService.GetSchema:output_type -> pelorus.control.v1.GetSchemaResponse
+	35,  // 151: pelorus.control.v1.KeyspaceService.ApplySchema:output_type -> pelorus.control.v1.ApplySchemaResponse
+	51,  // 152: pelorus.control.v1.KeyspaceService.Verify:output_type -> pelorus.control.v1.VerifyResponse
+	53,  // 153: pelorus.control.v1.KeyspaceService.ListIndexes:output_type -> pelorus.control.v1.ListIndexesResponse
+	56,  // 154: pelorus.control.v1.KeyspaceService.RebuildIndexes:output_type -> pelorus.control.v1.RebuildIndexesResponse
+	38,  // 155: pelorus.control.v1.ShardService.CreateShard:output_type -> pelorus.control.v1.CreateShardResponse
+	40,  // 156: pelorus.control.v1.ShardService.ListShards:output_type -> pelorus.control.v1.ListShardsResponse
+	42,  // 157: pelorus.control.v1.ShardService.GetShard:output_type -> pelorus.control.v1.GetShardResponse
+	44,  // 158: pelorus.control.v1.ShardService.UpdateShard:output_type -> pelorus.control.v1.UpdateShardResponse
+	46,  // 159: pelorus.control.v1.ShardService.DeleteShard:output_type -> pelorus.control.v1.DeleteShardResponse
+	49,  // 160: pelorus.control.v1.ShardService.InitShard:output_type -> pelorus.control.v1.InitShardResponse
+	58,  // 161: pelorus.control.v1.ShardService.ReparentPlanned:output_type -> pelorus.control.v1.ReparentPlannedResponse
+	60,  // 162: pelorus.control.v1.ShardService.ReparentEmergency:output_type -> pelorus.control.v1.ReparentEmergencyResponse
+	62,  // 163: pelorus.control.v1.ShardService.ListTransactions:output_type -> pelorus.control.v1.ListTransactionsResponse
+	64,  // 164: pelorus.control.v1.ShardService.RetryTransaction:output_type -> pelorus.control.v1.RetryTransactionResponse
+	66,  // 165: pelorus.control.v1.ShardService.DiscardTransaction:output_type -> pelorus.control.v1.DiscardTransactionResponse
+	68,  // 166: pelorus.control.v1.FleetService.ListTablets:output_type -> pelorus.control.v1.ListTabletsResponse
+	70,  // 167: pelorus.control.v1.FleetService.GetTablet:output_type -> pelorus.control.v1.GetTabletResponse
+	72,  // 168: pelorus.control.v1.FleetService.GetTabletStatus:output_type -> pelorus.control.v1.GetTabletStatusResponse
+	74,  // 169: pelorus.control.v1.FleetService.SetTabletType:output_type -> pelorus.control.v1.SetTabletTypeResponse
+	76,  // 170: pelorus.control.v1.FleetService.UpdateTablet:output_type -> pelorus.control.v1.UpdateTabletResponse
+	78,  // 171: pelorus.control.v1.FleetService.StartTablet:output_type -> pelorus.control.v1.StartTabletResponse
+	80,  // 172: pelorus.control.v1.FleetService.StopTablet:output_type -> pelorus.control.v1.StopTabletResponse
+	82,  // 173: pelorus.control.v1.FleetService.DeleteTablet:output_type -> pelorus.control.v1.DeleteTabletResponse
+	115, // 174: pelorus.control.v1.FleetService.CloneTablet:output_type -> pelorus.control.v1.CloneTabletResponse
+	117, // 175: pelorus.control.v1.FleetService.ListErrant:output_type -> pelorus.control.v1.ListErrantResponse
+	119, // 176: pelorus.control.v1.FleetService.ReadErrant:output_type -> pelorus.control.v1.ReadErrantResponse
+	85,  // 177: pelorus.control.v1.UserService.SetUser:output_type -> pelorus.control.v1.SetUserResponse
+	88,  // 178: pelorus.control.v1.UserService.ListUsers:output_type -> pelorus.control.v1.ListUsersResponse
+	90,  // 179: pelorus.control.v1.UserService.DeleteUser:output_type -> pelorus.control.v1.DeleteUserResponse
+	92,  // 180: pelorus.control.v1.UserService.RenameUser:output_type -> pelorus.control.v1.RenameUserResponse
+	94,  // 181: pelorus.control.v1.UserService.ChangeGrants:output_type -> pelorus.control.v1.ChangeGrantsResponse
+	96,  // 182: pelorus.control.v1.UserService.ListConnections:output_type -> pelorus.control.v1.ListConnectionsResponse
+	98,  // 183: pelorus.control.v1.UserService.KillConnections:output_type -> pelorus.control.v1.KillConnectionsResponse
+	100, // 184: pelorus.control.v1.WorkflowService.ListWorkflows:output_type -> pelorus.control.v1.ListWorkflowsResponse
+	102, // 185: pelorus.control.v1.WorkflowService.GetWorkflow:output_type -> pelorus.control.v1.GetWorkflowResponse
+	104, // 186: pelorus.control.v1.WorkflowService.PauseWorkflow:output_type -> pelorus.control.v1.PauseWorkflowResponse
+	106, // 187: pelorus.control.v1.WorkflowService.ResumeWorkflow:output_type -> pelorus.control.v1.ResumeWorkflowResponse
+	108, // 188: pelorus.control.v1.WorkflowService.CancelWorkflow:output_type -> pelorus.control.v1.CancelWorkflowResponse
+	138, // [138:189] is the sub-list for method output_type
+	87,  // [87:138] is the sub-list for method input_type
+	87,  // [87:87] is the sub-list for extension type_name
+	87,  // [87:87] is the sub-list for extension extendee
+	0,   // [0:87] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_control_v1_control_proto_init() }

@@ -1483,8 +1483,11 @@ func (*SetDivergenceResponse) Descriptor() ([]byte, []int) {
 // StreamsStatus lists the row streams that this agent runs to other shards. Only a primary runs
 // streams.
 type StreamsStatus struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	List          []*StreamStatus        `protobuf:"bytes,1,rep,name=list" json:"list,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	List  []*StreamStatus        `protobuf:"bytes,1,rep,name=list" json:"list,omitempty"`
+	// copy_rate is the speed of the last large copy that this agent has made since it started, with
+	// throttling and index builds. It counts bytes per second, plus a fixed number for each row.
+	CopyRate      *float64 `protobuf:"fixed64,110,opt,name=copy_rate,json=copyRate" json:"copy_rate,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1524,6 +1527,13 @@ func (x *StreamsStatus) GetList() []*StreamStatus {
 		return x.List
 	}
 	return nil
+}
+
+func (x *StreamsStatus) GetCopyRate() float64 {
+	if x != nil && x.CopyRate != nil {
+		return *x.CopyRate
+	}
+	return 0
 }
 
 // StreamStatus describes a row stream from this tablet's shard to other shards.
@@ -2610,8 +2620,15 @@ type ServerStatus struct {
 	// old_system_tables is the release series of the system tables, such as "10.11", if it is older
 	// than the server's. It is empty otherwise.
 	OldSystemTables *string `protobuf:"bytes,74,opt,name=old_system_tables,json=oldSystemTables" json:"old_system_tables,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// disk_id is equal for servers that share a file system. It changes when the host restarts.
+	DiskId *string `protobuf:"bytes,110,opt,name=disk_id,json=diskId" json:"disk_id,omitempty"`
+	// disk_growth_per_hour is the number of bytes by which the free space has steadily shrunk in the
+	// last hour. It is absent until the agent has run for that long.
+	DiskGrowthPerHour *uint64 `protobuf:"varint,111,opt,name=disk_growth_per_hour,json=diskGrowthPerHour" json:"disk_growth_per_hour,omitempty"`
+	// purge_lag is InnoDB's history list length: the transactions whose old row versions remain.
+	PurgeLag      *uint64 `protobuf:"varint,112,opt,name=purge_lag,json=purgeLag" json:"purge_lag,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ServerStatus) Reset() {
@@ -2875,6 +2892,27 @@ func (x *ServerStatus) GetOldSystemTables() string {
 	return ""
 }
 
+func (x *ServerStatus) GetDiskId() string {
+	if x != nil && x.DiskId != nil {
+		return *x.DiskId
+	}
+	return ""
+}
+
+func (x *ServerStatus) GetDiskGrowthPerHour() uint64 {
+	if x != nil && x.DiskGrowthPerHour != nil {
+		return *x.DiskGrowthPerHour
+	}
+	return 0
+}
+
+func (x *ServerStatus) GetPurgeLag() uint64 {
+	if x != nil && x.PurgeLag != nil {
+		return *x.PurgeLag
+	}
+	return 0
+}
+
 type ReplicationStatus struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	Configured     *bool                  `protobuf:"varint,1,opt,name=configured" json:"configured,omitempty"`
@@ -2919,8 +2957,10 @@ type ReplicationStatus struct {
 	BlockedBy *string `protobuf:"bytes,30,opt,name=blocked_by,json=blockedBy" json:"blocked_by,omitempty"`
 	// last_ended describes the sessions that the agent last ended for blocking an applier or a
 	// reparent, and last_ended_at is when it did. Both are absent if it has ended none.
-	LastEnded     *string                `protobuf:"bytes,31,opt,name=last_ended,json=lastEnded" json:"last_ended,omitempty"`
-	LastEndedAt   *timestamppb.Timestamp `protobuf:"bytes,32,opt,name=last_ended_at,json=lastEndedAt" json:"last_ended_at,omitempty"`
+	LastEnded   *string                `protobuf:"bytes,31,opt,name=last_ended,json=lastEnded" json:"last_ended,omitempty"`
+	LastEndedAt *timestamppb.Timestamp `protobuf:"bytes,32,opt,name=last_ended_at,json=lastEndedAt" json:"last_ended_at,omitempty"`
+	// relay_log_bytes is the size of the relay logs, of which a part may have been applied.
+	RelayLogBytes *uint64 `protobuf:"varint,110,opt,name=relay_log_bytes,json=relayLogBytes" json:"relay_log_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3135,6 +3175,13 @@ func (x *ReplicationStatus) GetLastEndedAt() *timestamppb.Timestamp {
 		return x.LastEndedAt
 	}
 	return nil
+}
+
+func (x *ReplicationStatus) GetRelayLogBytes() uint64 {
+	if x != nil && x.RelayLogBytes != nil {
+		return *x.RelayLogBytes
+	}
+	return 0
 }
 
 type SemiSyncStatus struct {
@@ -5387,8 +5434,10 @@ type TableSchema struct {
 	PrimaryKey      []string               `protobuf:"bytes,4,rep,name=primary_key,json=primaryKey" json:"primary_key,omitempty"`
 	DataBytes       *uint64                `protobuf:"varint,5,opt,name=data_bytes,json=dataBytes" json:"data_bytes,omitempty"`
 	RowsEstimate    *uint64                `protobuf:"varint,6,opt,name=rows_estimate,json=rowsEstimate" json:"rows_estimate,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// index_bytes is the part of data_bytes that the secondary indexes take.
+	IndexBytes    *uint64 `protobuf:"varint,110,opt,name=index_bytes,json=indexBytes" json:"index_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *TableSchema) Reset() {
@@ -5459,6 +5508,13 @@ func (x *TableSchema) GetDataBytes() uint64 {
 func (x *TableSchema) GetRowsEstimate() uint64 {
 	if x != nil && x.RowsEstimate != nil {
 		return *x.RowsEstimate
+	}
+	return 0
+}
+
+func (x *TableSchema) GetIndexBytes() uint64 {
+	if x != nil && x.IndexBytes != nil {
+		return *x.IndexBytes
 	}
 	return 0
 }
@@ -6532,9 +6588,10 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\x06reason\x18\x01 \x01(\tR\x06reason\x128\n" +
 	"\n" +
 	"older_than\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\tolderThan\"\x17\n" +
-	"\x15SetDivergenceResponse\"D\n" +
+	"\x15SetDivergenceResponse\"a\n" +
 	"\rStreamsStatus\x123\n" +
-	"\x04list\x18\x01 \x03(\v2\x1f.pelorus.tablet.v1.StreamStatusR\x04list\"\xe9\x06\n" +
+	"\x04list\x18\x01 \x03(\v2\x1f.pelorus.tablet.v1.StreamStatusR\x04list\x12\x1b\n" +
+	"\tcopy_rate\x18n \x01(\x01R\bcopyRate\"\xe9\x06\n" +
 	"\fStreamStatus\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x1e\n" +
 	"\n" +
@@ -6624,7 +6681,8 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\fserver_since\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\vserverSince\x12\x12\n" +
 	"\x04term\x18\x06 \x01(\x04R\x04term\"$\n" +
 	"\fCapabilities\x12\x14\n" +
-	"\x05names\x18\x01 \x03(\tR\x05names\"\xe0\t\n" +
+	"\x05names\x18\x01 \x03(\tR\x05names\"\xc7\n" +
+	"\n" +
 	"\fServerStatus\x12\x18\n" +
 	"\arunning\x18\x01 \x01(\bR\arunning\x12\x10\n" +
 	"\x03pid\x18\x02 \x01(\rR\x03pid\x12\x1e\n" +
@@ -6664,7 +6722,10 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\fdata_damaged\x18F \x01(\bR\vdataDamaged\x12$\n" +
 	"\x0eerror_log_tail\x18G \x01(\tR\ferrorLogTail\x12\x1a\n" +
 	"\bstopping\x18I \x01(\bR\bstopping\x12*\n" +
-	"\x11old_system_tables\x18J \x01(\tR\x0foldSystemTables\"\x92\b\n" +
+	"\x11old_system_tables\x18J \x01(\tR\x0foldSystemTables\x12\x17\n" +
+	"\adisk_id\x18n \x01(\tR\x06diskId\x12/\n" +
+	"\x14disk_growth_per_hour\x18o \x01(\x04R\x11diskGrowthPerHour\x12\x1b\n" +
+	"\tpurge_lag\x18p \x01(\x04R\bpurgeLag\"\xba\b\n" +
 	"\x11ReplicationStatus\x12\x1e\n" +
 	"\n" +
 	"configured\x18\x01 \x01(\bR\n" +
@@ -6702,7 +6763,8 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"blocked_by\x18\x1e \x01(\tR\tblockedBy\x12\x1d\n" +
 	"\n" +
 	"last_ended\x18\x1f \x01(\tR\tlastEnded\x12>\n" +
-	"\rlast_ended_at\x18  \x01(\v2\x1a.google.protobuf.TimestampR\vlastEndedAt\"\x96\x03\n" +
+	"\rlast_ended_at\x18  \x01(\v2\x1a.google.protobuf.TimestampR\vlastEndedAt\x12&\n" +
+	"\x0frelay_log_bytes\x18n \x01(\x04R\rrelayLogBytes\"\x96\x03\n" +
 	"\x0eSemiSyncStatus\x12\x1c\n" +
 	"\tavailable\x18\x01 \x01(\bR\tavailable\x12%\n" +
 	"\x0esource_enabled\x18\x02 \x01(\bR\rsourceEnabled\x12'\n" +
@@ -6859,7 +6921,7 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\n" +
 	"data_bytes\x18\x02 \x01(\x04R\tdataBytes\x12#\n" +
 	"\rrows_estimate\x18\x03 \x01(\x04R\frowsEstimate\x12\x16\n" +
-	"\x06tables\x18\x04 \x01(\rR\x06tables\"\xec\x01\n" +
+	"\x06tables\x18\x04 \x01(\rR\x06tables\"\x8d\x02\n" +
 	"\vTableSchema\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12)\n" +
 	"\x10create_statement\x18\x02 \x01(\tR\x0fcreateStatement\x129\n" +
@@ -6868,7 +6930,9 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"primaryKey\x12\x1d\n" +
 	"\n" +
 	"data_bytes\x18\x05 \x01(\x04R\tdataBytes\x12#\n" +
-	"\rrows_estimate\x18\x06 \x01(\x04R\frowsEstimate\"\xf3\x01\n" +
+	"\rrows_estimate\x18\x06 \x01(\x04R\frowsEstimate\x12\x1f\n" +
+	"\vindex_bytes\x18n \x01(\x04R\n" +
+	"indexBytes\"\xf3\x01\n" +
 	"\fColumnSchema\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1f\n" +
 	"\vcolumn_type\x18\x02 \x01(\tR\n" +

@@ -568,9 +568,11 @@ type Keyspace struct {
 	// imports lists the unfinished imports into the keyspace.
 	Imports *Imports `protobuf:"bytes,21,opt,name=imports" json:"imports,omitempty"`
 	// binlog is present while the keyspace has a merged binlog.
-	Binlog        *MergedBinlog `protobuf:"bytes,22,opt,name=binlog" json:"binlog,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Binlog *MergedBinlog `protobuf:"bytes,22,opt,name=binlog" json:"binlog,omitempty"`
+	// skips_disk_check lets bulk work start although it is not expected to fit on the disks.
+	SkipsDiskCheck *bool `protobuf:"varint,110,opt,name=skips_disk_check,json=skipsDiskCheck" json:"skips_disk_check,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Keyspace) Reset() {
@@ -671,6 +673,13 @@ func (x *Keyspace) GetBinlog() *MergedBinlog {
 		return x.Binlog
 	}
 	return nil
+}
+
+func (x *Keyspace) GetSkipsDiskCheck() bool {
+	if x != nil && x.SkipsDiskCheck != nil {
+		return *x.SkipsDiskCheck
+	}
+	return false
 }
 
 // MergedBinlog has the identity and the settings of a keyspace's merged binlog. Enabling the log again
@@ -3310,7 +3319,7 @@ var File_pelorus_topo_v1_topo_proto protoreflect.FileDescriptor
 
 const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\n" +
-	"\x1apelorus/topo/v1/topo.proto\x12\x0fpelorus.topo.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1cpelorus/error/v1/error.proto\"\xa8\x04\n" +
+	"\x1apelorus/topo/v1/topo.proto\x12\x0fpelorus.topo.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1cpelorus/error/v1/error.proto\"\xd2\x04\n" +
 	"\bKeyspace\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +
 	"\adb_name\x18\x02 \x01(\tR\x06dbName\x12;\n" +
@@ -3324,7 +3333,8 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\x1bdeleted_shards_served_until\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\x18deletedShardsServedUntil\x12H\n" +
 	"\x0fbackup_schedule\x18\x14 \x01(\v2\x1f.pelorus.topo.v1.BackupScheduleR\x0ebackupSchedule\x122\n" +
 	"\aimports\x18\x15 \x01(\v2\x18.pelorus.topo.v1.ImportsR\aimports\x125\n" +
-	"\x06binlog\x18\x16 \x01(\v2\x1d.pelorus.topo.v1.MergedBinlogR\x06binlog\"\x8e\x02\n" +
+	"\x06binlog\x18\x16 \x01(\v2\x1d.pelorus.topo.v1.MergedBinlogR\x06binlog\x12(\n" +
+	"\x10skips_disk_check\x18n \x01(\bR\x0eskipsDiskCheck\"\x8e\x02\n" +
 	"\fMergedBinlog\x12\x12\n" +
 	"\x04uuid\x18\x01 \x01(\tR\x04uuid\x12\x1b\n" +
 	"\tserver_id\x18\x02 \x01(\rR\bserverId\x12\x1b\n" +

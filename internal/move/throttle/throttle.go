@@ -1,6 +1,7 @@
 // Package throttle decides how long a copy pauses so that the server's other workload keeps most of
 // its throughput. It measures the baseline throughput during pauses, and occasionally pauses only
-// to measure. It also limits how long a backlog of changes may be delayed.
+// to measure. It also limits how long a backlog of changes may be delayed, and says how much of a
+// disk bulk work may use.
 //
 // The caller supplies all measurements and times.
 package throttle

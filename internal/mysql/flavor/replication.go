@@ -241,6 +241,7 @@ type ReplicaStatus struct {
 	ReadPosition   string // FILE:POSITION in the source's binlog, or ""; advances mid-transaction
 	AutoPosition   *bool
 	SecondsBehind  *uint64 // nil for NULL
+	RelayLogBytes  *uint64
 	Heartbeats     *uint64 // MariaDB: heartbeats received
 	HeartbeatMS    *uint64 // MariaDB: heartbeat period
 	Delay          *uint32 // configured replication delay in seconds
@@ -263,6 +264,7 @@ func (f *Flavor) ParseReplicaStatus(row map[string]string) ReplicaStatus {
 		LastIOErrno: r.uint32("Last_IO_Errno"), LastIOError: r.text("Last_IO_Error"),
 		LastSQLErrno: r.uint32("Last_SQL_Errno"), LastSQLError: r.text("Last_SQL_Error"),
 		SecondsBehind: r.uint64("Seconds_Behind_" + src), Delay: r.uint32("SQL_Delay"),
+		RelayLogBytes: r.uint64("Relay_Log_Space"),
 	}
 	if s.LastSQLError != nil {
 		s.LastSQLError = new(ApplierError(row))
