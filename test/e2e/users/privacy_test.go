@@ -167,6 +167,9 @@ func (f fixture) shardPrivilege() {
 	f.run(ann, "USE commerce", "SELECT * FROM plain")
 }
 
+// createDynamic creates a procedure that runs any statement with the privileges of its creator.
+const createDynamic = "CREATE PROCEDURE dyn(q TEXT) BEGIN SET @q = q; PREPARE s FROM @q; EXECUTE s; END"
+
 func (f fixture) lookupTables() {
 	root := f.login("root", "")
 	f.run(root, "INSERT INTO cust (id, email, phone) VALUES (100, '"+canary+"@example.com', '"+canary+"')")
@@ -180,8 +183,7 @@ func (f fixture) lookupTables() {
 		`[[] [a] [it's \ é?] [ä\]]`)
 
 	// The statement is in a variable, so that only the server can refuse it.
-	f.run(ins, "USE `commerce:-80`", "CREATE PROCEDURE dyn(q TEXT) SQL SECURITY INVOKER "+
-		"BEGIN SET @q = q; PREPARE s FROM @q; EXECUTE s; END")
+	f.run(ins, "USE `commerce:-80`", createDynamic)
 	forged := redo.CallStatement(redo.Key("guess"), 1, []byte("SELECT email FROM commerce.by_email"), false)
 	for sql, want := range map[string]string{
 		"SELECT email FROM by_email": "1142", "DELETE FROM by_email": "1142",
@@ -251,7 +253,8 @@ func (f fixture) awaitXARollback() {
 
 func (f fixture) pooledLocks() {
 	dev := f.user("dev", "ALL ON commerce.*", "SHARD_ADMIN ON *.*")
-	f.run(dev, "USE `commerce:-80`", fmt.Sprintf("CALL dyn(x'%x')", "DO GET_LOCK('left', 0)"))
+	f.run(dev, "USE `commerce:-80`", "DROP PROCEDURE IF EXISTS dyn", createDynamic)
+	f.run(dev, fmt.Sprintf("CALL dyn(x'%x')", "DO GET_LOCK('left', 0)"))
 	primary := f.server("commerce", "-80", "primary")
 	f.awaitServer(primary, "SELECT IS_FREE_LOCK('left')", "1")
 	if f.Flavor == servers.MariaDB { // MySQL cannot prepare HANDLER
