@@ -19,6 +19,13 @@ func (clients) Parcels(s *soak) client {
 	const workers, keptPerWorker = 2, 10
 	s.createSharded("parcel", "number bigint AUTO_INCREMENT PRIMARY KEY, id bigint NOT NULL, "+
 		"code varchar(20) NOT NULL, label varchar(20) NOT NULL, UNIQUE (code), KEY by_label (label)")
+	// The tickets never change. They are enough for a fill to store sorted runs on the shards.
+	s.createSharded("ticket", "id bigint PRIMARY KEY, label varchar(20) NOT NULL, KEY by_label (label)")
+	tickets := make([]string, 12_000)
+	for i := range tickets {
+		tickets[i] = fmt.Sprintf("(%d, 't%[1]d')", i)
+	}
+	s.setUp(s.gateways[0], "INSERT INTO ticket VALUES "+strings.Join(tickets, ", "))
 
 	told := newLedger()
 	var kept [workers][]string
@@ -67,12 +74,13 @@ func (clients) Parcels(s *soak) client {
 	}}
 }
 
-// GlobalIndex drops the global index of the parcels' labels, and creates it again.
+// GlobalIndex drops the global index of the parcels' or tickets' labels, and creates it again.
 func (operations) GlobalIndex() operation {
 	return operation{lane: "schema", claims: ddl, run: func(s *soak) {
-		s.alterDirectly("parcel", "DROP INDEX by_label", "ADD INDEX by_label (label)")
+		table := pick(s.rng, "parcel", "ticket")
+		s.alterDirectly(table, "DROP INDEX by_label", "ADD INDEX by_label (label)")
 		s.sleep(between(s.rng, 0, 5*time.Second))
-		s.alterDirectly("parcel", "DROP INDEX by_label", "ADD GLOBAL INDEX by_label (label)")
+		s.alterDirectly(table, "DROP INDEX by_label", "ADD GLOBAL INDEX by_label (label)")
 	}}
 }
 
@@ -92,7 +100,7 @@ func (checks) GlobalIndexes(s *soak) {
 	})
 	s.insist(func() error {
 		// A later rebuild would hide the gap from a repeated command.
-		out, err := s.try("verify --wait --tables parcel,member " + bank.Keyspace)
+		out, err := s.try("verify --wait --tables parcel,ticket,member " + bank.Keyspace)
 		if strings.Contains(fmt.Sprint(out, err), "has no entry") {
 			s.t.Fatalf("%s\n%v", out, err)
 		}

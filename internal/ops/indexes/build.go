@@ -29,6 +29,11 @@ const (
 	factRows = "rows "
 	// factCheckpoint is the checkpoint of the table that is being scanned.
 	factCheckpoint = "checkpoint"
+	// factRunShards lists the shards that may have the table of sorted runs.
+	factRunShards = "run_shards"
+	// factPause says what the fill has paused for. Unlike indexbuild.FactWaiting, it does not end
+	// the wait of a client's DDL.
+	factPause = "pause"
 )
 
 // yieldInterval is how often a waiting build looks at the other workflows.
@@ -38,6 +43,8 @@ const yieldInterval = time.Second
 type build struct {
 	Deps
 	spec *reshardv1.IndexSpec
+	// runTable is the helper table in which the fill sorts entries.
+	runTable string
 }
 
 // yieldError interrupts work that must wait for another workflow.
@@ -54,7 +61,7 @@ func (b *build) yielding(ctx context.Context, w *run.Work, automatic bool, attem
 			return err
 		}
 		reason := o.keyspaceObstacle()
-		if err := recordWaiting(ctx, w, reason); err != nil {
+		if err := recordWaiting(ctx, w, indexbuild.FactWaiting, reason); err != nil {
 			return err
 		}
 		if reason == "" {
@@ -70,15 +77,15 @@ func (b *build) yielding(ctx context.Context, w *run.Work, automatic bool, attem
 	}
 }
 
-func recordWaiting(ctx context.Context, w *run.Work, reason string) error {
-	if recorded, _ := w.Facts().Text(indexbuild.FactWaiting); recorded == reason {
+func recordWaiting(ctx context.Context, w *run.Work, key, reason string) error {
+	if recorded, _ := w.Facts().Text(key); recorded == reason {
 		return nil
 	}
 	var fact *workflowv1.Value
 	if reason != "" {
 		fact = workflow.Text(reason)
 	}
-	return errors.Join(w.Set(indexbuild.FactWaiting, fact), w.Save(ctx))
+	return errors.Join(w.Set(key, fact), w.Save(ctx))
 }
 
 // changeTables calls change with a new survey, at a time when it may run DDL on index tables.

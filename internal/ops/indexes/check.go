@@ -2,19 +2,18 @@ package indexes
 
 import (
 	"context"
-	"fmt"
+	"errors"
 	"maps"
 	"slices"
-	"strconv"
+	"sync/atomic"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/move"
-	"github.com/pelorusdb/pelorus/internal/move/chunk"
-	"github.com/pelorusdb/pelorus/internal/move/tabledef"
-	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
@@ -24,8 +23,6 @@ const (
 	confirmations, commitSkew = 3, 100 * time.Millisecond
 	// maxEntriesPerHash bounds the average number of entries that are read for a unique value.
 	maxEntriesPerHash = 64
-	// countRows is the number of entries that one query counts.
-	countRows = 100_000
 )
 
 // confirm returns the rows for which isFaulty keeps returning true.
@@ -105,32 +102,21 @@ func (s *servers) duplicates(ctx context.Context, t target, shard int, rows []ro
 	})
 }
 
-// missing returns those rows of a shard that have no entry, and counts the entries of the others.
-func (s *servers) missing(ctx context.Context, t target, shard int, rows []row) (_ []row, used int64, _ error) {
+// missing returns those rows of a shard that have no entry.
+func (s *servers) missing(ctx context.Context, t target, shard int, rows []row) ([]row, error) {
 	found, err := s.read(ctx, entriesOf(rows), func(b globalindex.Batch) string {
 		return globalindex.FindSQL(t.table, b)
 	})
 	if err != nil {
-		return nil, 0, err
+		return nil, err
 	}
 	type place struct{ hash, keyspaceID string }
-	type entry struct {
-		place
-		digest string
-	}
-	needed := map[entry]bool{}
-	for _, r := range rows {
-		needed[entry{place{string(r.entry.Hash), string(r.entry.KeyspaceID)}, string(r.entry.Digest)}] = true
-	}
 	// Readers ignore the digest, so any entry with the row's hash and keyspace ID leads to it.
 	isCurrent := map[place]bool{}
 	for hash, entries := range found {
 		for _, e := range entries {
 			at := place{hash, string(e.KeyspaceID)}
 			isCurrent[at] = isCurrent[at] || e.Released == 0
-			if needed[entry{at, string(e.Digest)}] {
-				used++
-			}
 		}
 	}
 	var absent, released []row
@@ -152,7 +138,7 @@ func (s *servers) missing(ctx context.Context, t target, shard int, rows []row) 
 		named, err := s.shardsOf(ctx, t, []row{r})
 		return !slices.Contains(named[string(r.entry.Hash)], shard), err
 	})
-	return append(absent, released...), used, err
+	return append(absent, released...), err
 }
 
 // Fault is a row that a global index lacks, or whose unique value another shard has too.
@@ -172,10 +158,8 @@ type Checker struct {
 
 	servers *servers
 	targets map[string][]target // by table
-	// used counts, by index table, the entries that Check has found a row for. scanned counts, by
-	// table, the shards that it has read from their first row.
-	used    map[string]int64
-	scanned map[string]int
+	// suspected is the result of the last call of Compare.
+	suspected *suspects
 }
 
 // NewChecker returns a Checker for the given tables, or for all if there are none. It returns nil
@@ -189,7 +173,7 @@ func (d Deps) NewChecker(ctx context.Context, database string, tables []string) 
 	if err != nil {
 		return nil, err
 	}
-	c := &Checker{targets: map[string][]target{}, used: map[string]int64{}, scanned: map[string]int{}}
+	c := &Checker{targets: map[string][]target{}}
 	for _, x := range s.Wanted {
 		if t := x.Readable(); t != nil && selects(x.Table.Name) {
 			c.targets[x.Table.Name] = append(c.targets[x.Table.Name], target{Index: x, table: t.Name})
@@ -216,39 +200,131 @@ func (c *Checker) Shards() (names []string) {
 	return names
 }
 
-// Check checks the rows of one of Tables on one of Shards. start is called first with the table's
+func (c *Checker) positionOf(shard string) int {
+	return slices.IndexFunc(c.servers.shards, func(s vschema.ShardInfo) bool { return s.Name == shard })
+}
+
+// errNoRoom stops a sort for which a disk is too full.
+var errNoRoom = errors.New("a disk is nearly full")
+
+// Compare sorts the entries that the rows of one of Tables need on some of Shards, and compares
+// them with the indexes. Check then looks up only those that seem wrong, or all if there is no disk
+// space for the sort. progress is called concurrently.
+//
+// The result estimates the entries that no row needs. It is exact for a table that does not
+// change, and 0 unless all shards were compared.
+func (c *Checker) Compare(ctx context.Context, table string, shards []string, progress func()) (int64, error) {
+	c.suspected = nil
+	var positions []int
+	for _, shard := range shards {
+		positions = append(positions, c.positionOf(shard))
+	}
+	// A verification leaves nothing behind and writes no binlog. MySQL frees the space of a
+	// temporary table only when its session ends.
+	defer c.servers.close()
+	disks := c.servers.watch()
+	disks.IgnoresLag = true
+	s := &sorter{
+		servers: c.servers, targets: c.targets[table], runTable: reserved.HelperTablePrefix + "sort", isTemporary: true,
+		progress: func(int) { progress() },
+		beforeWrite: func(ctx context.Context, _ int) error {
+			if disks.Reason(ctx) != "" {
+				return errNoRoom
+			}
+			return nil
+		},
+	}
+	records, err := s.sort(ctx, positions)
+	if errors.Is(err, errNoRoom) {
+		return 0, nil
+	}
+	if err != nil {
+		return 0, err
+	}
+
+	suspected := &suspects{shards: s.shards}
+	isPartial := len(shards) < len(s.shards)
+	var orphans atomic.Int64
+	cursors := make([][]cursor, len(s.targets))
+	for i, t := range s.targets {
+		cursors[i] = s.newCursors(t.table, progress)
+		// Only the stored entries show the values of the shards that were not scanned.
+		for shard := 0; isPartial && t.Unique && shard < len(s.shards); shard++ {
+			cursors[i][shard].suspected = suspected
+		}
+	}
+	// finish reads the rest of the targets before end, and frees their pages.
+	finished := 0
+	finish := func(end int) (err error) {
+		for ; finished < end && err == nil; finished++ {
+			err = fanout.All(maxParallelBatches, cursors[finished], func(_ int, stored cursor) error {
+				err := stored.advance(ctx, nil)
+				orphans.Add(stored.passed - stored.used)
+				return err
+			})
+			cursors[finished] = nil
+		}
+		return err
+	}
+	err = s.eachRound(ctx, records, nil, suspected, func(r round) error {
+		if err := finish(r.target); err != nil {
+			return err
+		}
+		return fanout.All(maxParallelBatches, r.byShard, func(shard int, needed []globalindex.Entry) error {
+			missing, err := cursors[r.target][shard].uncovered(ctx, needed)
+			for i := range missing {
+				suspected.add(&missing[i])
+			}
+			if err != nil || !r.isFull {
+				return err
+			}
+			return s.pace(ctx, shard)
+		})
+	})
+	if err == nil {
+		err = finish(len(s.targets))
+	}
+	if err != nil {
+		return 0, err
+	}
+	c.suspected = suspected
+	if isPartial {
+		return 0, nil
+	}
+	return orphans.Load(), nil
+}
+
+// Check reports the faults on one shard of the last Compare. start is called first with the table's
 // move.Table.KeyDigest, and returns the key after which to begin, or false to skip the shard.
 // record is called after each chunk with its last key, which is nil at the end.
 func (c *Checker) Check(
 	ctx context.Context, table, shard string, start func(keyDigest uint64) (move.Key, bool),
 	record func(upto move.Key, faults []Fault) error,
 ) error {
-	at := slices.IndexFunc(c.servers.shards, func(s vschema.ShardInfo) bool { return s.Name == shard })
-	var faults []Fault
-	s := &scan{servers: c.servers, shard: at, targets: c.targets[table]}
-	s.start = func(keyDigest uint64) (move.Key, bool) {
-		after, todo := start(keyDigest)
-		if todo && after == nil {
-			c.scanned[table]++
+	at := c.positionOf(shard)
+	if !c.suspected.includesShard(at) {
+		if _, todo := start(0); !todo {
+			return nil
 		}
-		return after, todo
+		return record(nil, nil)
 	}
+	var faults []Fault
+	s := &scan{servers: c.servers, shard: at, targets: c.targets[table], start: start}
 	s.visit = func(t target, rows []row) error {
-		missing, used, err := c.servers.missing(ctx, t, at, rows)
+		rows = c.suspected.filter(rows)
+		missing, err := c.servers.missing(ctx, t, at, rows)
 		if err == nil && c.Repair {
 			err = c.servers.claim(ctx, t.table, entriesOf(missing))
-			used += int64(len(missing))
 		}
 		if err != nil {
 			return err
 		}
-		c.used[t.table] += used
 		duplicates, err := c.servers.duplicates(ctx, t, at, rows)
 		for _, r := range missing {
-			faults = append(faults, Fault{Index: t.Names[0], Key: r.key})
+			faults = append(faults, Fault{Index: t.Names[0], Key: s.table.KeyOf(r.scanned)})
 		}
 		for _, r := range duplicates {
-			faults = append(faults, Fault{Index: t.Names[0], Key: r.key, Duplicate: true})
+			faults = append(faults, Fault{Index: t.Names[0], Key: s.table.KeyOf(r.scanned), Duplicate: true})
 		}
 		return err
 	}
@@ -264,51 +340,4 @@ func (c *Checker) Check(
 		return record(upto, found)
 	}
 	return s.run(ctx)
-}
-
-// Orphans estimates the entries of a table's indexes that no row needs. The result is exact for a
-// unique index of a table that does not change. It is 0 unless Check has read the whole table.
-// progress is called after each query.
-func (c *Checker) Orphans(ctx context.Context, table string, progress func()) (orphans int64, _ error) {
-	if c.scanned[table] < len(c.servers.shards) {
-		return 0, nil
-	}
-	for _, t := range c.targets[table] {
-		var entries int64
-		for shard := range c.servers.shards {
-			if err := c.servers.use(ctx, shard, func(conn *client.Conn) error {
-				n, err := countEntries(ctx, conn, c.servers.dbName, t.table, progress)
-				entries += n
-				return err
-			}); err != nil {
-				return 0, fmt.Errorf("count the entries of %s: %w", t.Index, err)
-			}
-		}
-		orphans += max(0, entries-c.used[t.table])
-	}
-	return orphans, nil
-}
-
-func countEntries(ctx context.Context, conn *client.Conn, database, name string, progress func()) (n int64, _ error) {
-	t, err := tabledef.LoadOne(ctx, conn, database, name)
-	if err != nil {
-		return 0, err
-	}
-	var r move.Range
-	for {
-		if r, err = chunk.Find(ctx, conn, t, r.Upto, countRows); err != nil {
-			return 0, err
-		}
-		progress()
-		if r.Upto == nil {
-			break
-		}
-		n += countRows
-	}
-	_, rows, err := conn.QueryAll(ctx, "SELECT COUNT(*) FROM ("+t.ScanSQL(r, nil)+") AS rest")
-	if err != nil {
-		return 0, err
-	}
-	rest, err := strconv.ParseInt(rows[0][0].String(), 10, 64)
-	return n + rest, err
 }

@@ -4,63 +4,59 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"connectrpc.com/connect"
-
-	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
-	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/move"
-	"github.com/pelorusdb/pelorus/internal/move/throttle"
+	"github.com/pelorusdb/pelorus/internal/move/extsort"
+	"github.com/pelorusdb/pelorus/internal/move/pause"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/schema/indexbuild"
+	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
+	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
 const (
-	// maxParallelScans limits the shards that a build reads at once.
-	maxParallelScans = 8
 	// checkInterval is how often a fill looks for a cutover or a failover. It is shorter than a
 	// cutover, so that no entry is written to a shard that has stopped serving.
 	checkInterval = 500 * time.Millisecond
 	// saveInterval is how often it saves its checkpoint.
 	saveInterval = 3 * time.Second
-	// lagInterval is how often it asks the replicas for their lag, and lagTimeout limits the wait
-	// for one of them.
-	lagInterval, lagTimeout = 2 * time.Second, 500 * time.Millisecond
 )
 
 // checkpoint is the progress of the fill of one table. A shard keeps its position when a reshard
 // replaces it and is reversed, because the entries move with the rows.
 type checkpoint struct {
 	// IndexTables are those for which the checkpoint is valid.
-	IndexTables []string            `json:"index_tables"`
-	Shards      map[string]position `json:"shards"`
-	Rows        int64               `json:"rows"`
-	Duplicates  int64               `json:"duplicates"`
+	IndexTables []string `json:"index_tables"`
+	// Shards has the positions of the sort.
+	Shards map[string]position `json:"shards"`
+	// Written is the record up to which the indexes are complete. That stays true if shards are
+	// scanned again, because gateways claim the entries of all rows that have changed since.
+	Written []byte `json:"written,omitempty"`
+	// Checked has the positions of the search for duplicates. Their Rows count the duplicates.
+	Checked map[string]position `json:"checked"`
 }
 
-// position is the progress on one shard.
-type position struct {
-	After move.Key `json:"after,omitempty"`
-	Done  bool     `json:"done,omitempty"`
-	// KeyDigest is the move.Table.KeyDigest for which After is valid.
-	KeyDigest uint64 `json:"key_digest,omitempty"`
-}
-
-// fill claims the entries of all existing rows, table by table.
+// fill writes the entries of all existing rows, table by table.
 func (b *build) fill(ctx context.Context, w *run.Work) error {
 	created, _ := w.Facts().Texts(factCreated)
 	if len(created) == 0 {
 		return nil
+	}
+	if err := w.Set(factPause, nil); err != nil { // of an earlier attempt
+		return err
 	}
 	// To an idle movement or a backup, the entries are writes like any other.
 	return b.yielding(ctx, w, false, func() error {
@@ -75,7 +71,7 @@ func (b *build) fill(ctx context.Context, w *run.Work) error {
 		defer all.close()
 		for at, table := range b.spec.GetTables() {
 			filled, _ := w.Facts().Texts(factFilled)
-			f := &filler{build: b, work: w, servers: all, rowsFact: factRows + strconv.Itoa(at)}
+			f := &filler{build: b, work: w, servers: all, watch: all.watch(), rowsFact: factRows + strconv.Itoa(at)}
 			// An index that DDL has removed since the build began is no longer among these.
 			for _, x := range s.wantedOf(table) {
 				t := unfinished(x)
@@ -89,9 +85,57 @@ func (b *build) fill(ctx context.Context, w *run.Work) error {
 			if err := f.run(ctx); err != nil {
 				return err
 			}
+			if err := b.dropRuns(ctx, w); err != nil {
+				return err
+			}
+		}
+		return b.dropRuns(ctx, w) // of an earlier attempt
+	})
+}
+
+// dropRuns drops the table of sorted runs wherever the build has created it.
+func (b *build) dropRuns(ctx context.Context, w *run.Work) error {
+	names, _ := w.Facts().Texts(factRunShards)
+	if len(names) == 0 {
+		return nil
+	}
+	db, err := b.Topo.Database(ctx, b.spec.GetKeyspace())
+	if errors.Is(err, topo.ErrNotFound) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	all, err := b.Topo.Shards(ctx, db.Keyspace)
+	if err != nil {
+		return err
+	}
+	all = slices.DeleteFunc(all, func(s *topov1.Shard) bool { return !slices.Contains(names, s.GetName()) })
+	find := shards.NewPrimaryFinder(b.Topo, len(all))
+	drop := func(shard string) error {
+		p, err := find(ctx, db.Keyspace, shard)
+		if err != nil {
+			return err
+		}
+		conn, err := shards.Dial(ctx, p.Tablet, b.Login)
+		if err != nil {
+			return onShard(p, err)
+		}
+		defer conn.Close()
+		_, err = conn.Exec(ctx, "DROP TABLE IF EXISTS "+value.Ident(db.DBName)+"."+value.Ident(b.runTable))
+		return onShard(p, err)
+	}
+	if err := fanout.All(fanout.Shards, all, func(_ int, s *topov1.Shard) error {
+		defer w.Progress()
+		// A shard that a reshard has replaced may have been stopped for good.
+		if err := drop(s.GetName()); err != nil && s.GetServing() {
+			return fmt.Errorf("drop the sorted entries: %w", err)
 		}
 		return nil
-	})
+	}); err != nil {
+		return err
+	}
+	return w.Set(factRunShards, nil)
 }
 
 // filler fills the index tables of one table.
@@ -101,26 +145,36 @@ type filler struct {
 	servers  *servers
 	targets  []target
 	rowsFact string
+	watch    *pause.Watch
+	rows     atomic.Int64 // scanned
 
 	mu                 sync.Mutex
 	checkpoint         checkpoint
 	checkedAt, savedAt time.Time
-
-	// lagMu is held while a scan waits for the replicas, so that the other scans wait too.
-	lagMu        sync.Mutex
-	lagCheckedAt time.Time
 }
 
 func (f *filler) run(ctx context.Context) error {
 	f.load()
-	var todo []int
+	var all []int
 	for shard, info := range f.servers.shards {
-		if !f.checkpoint.Shards[info.Name].Done {
-			todo = append(todo, shard)
-		}
+		all = append(all, shard)
+		f.rows.Add(f.checkpoint.Shards[info.Name].Rows)
 	}
-	if err := fanout.UntilError(ctx, maxParallelScans, todo, func(ctx context.Context, _, shard int) error {
-		return f.scanShard(ctx, shard)
+	suspected := &suspects{shards: f.servers.shards}
+	err := f.writeSorted(ctx, all, suspected)
+	// A failover has lost commits, or another shard has taken the name of an earlier one.
+	if errors.Is(err, extsort.ErrLost) {
+		clear(f.checkpoint.Shards)
+		return errors.Join(err, f.save(ctx))
+	}
+	if err != nil {
+		return err
+	}
+	var found atomic.Int64
+	if err := fanout.UntilError(ctx, maxParallelScans, all, func(ctx context.Context, _, shard int) error {
+		n, err := f.countDuplicates(ctx, shard, suspected)
+		found.Add(n)
+		return err
 	}); err != nil {
 		return err
 	}
@@ -131,29 +185,28 @@ func (f *filler) run(ctx context.Context) error {
 	facts := f.work.Facts()
 	filled, _ := facts.Texts(factFilled)
 	duplicates, _ := facts.Number(indexbuild.FactDuplicates)
-	if n := f.checkpoint.Duplicates; n > 0 {
+	if n := found.Load(); n > 0 {
 		table := f.targets[0].Table
-		f.work.Warn(table.Name + ": duplicates across shards: " + prose.Count(n,
-			"row") + "; list them with `pelorus verify " +
-			table.Database.Name + "`")
+		f.work.Warn(table.Name + ": duplicates across shards: " + prose.Count(n, "row") +
+			"; list them with `pelorus verify " + table.Database.Name + "`")
 	}
 	return errors.Join(
 		f.work.Set(factFilled, workflow.Texts(append(filled, f.checkpoint.IndexTables...))),
-		f.work.Set(indexbuild.FactDuplicates, workflow.Number(duplicates+f.checkpoint.Duplicates)),
-		f.work.Set(f.rowsFact, workflow.Number(f.checkpoint.Rows)),
+		f.work.Set(indexbuild.FactDuplicates, workflow.Number(duplicates+found.Load())),
+		f.work.Set(f.rowsFact, workflow.Number(f.rows.Load())),
 		f.work.Set(factCheckpoint, nil),
 		f.work.Save(ctx))
 }
 
 // load reads the saved checkpoint. Without a usable one, the fill starts again, which only repeats
-// claims.
+// reads.
 func (f *filler) load() {
 	var names []string
 	for _, t := range f.targets {
 		names = append(names, t.table)
 	}
 	f.savedAt = time.Now()
-	f.checkpoint = checkpoint{IndexTables: names, Shards: map[string]position{}}
+	f.checkpoint = checkpoint{IndexTables: names, Shards: map[string]position{}, Checked: map[string]position{}}
 	sealed, exists := f.work.Facts().Data(factCheckpoint)
 	if !exists {
 		return
@@ -165,87 +218,126 @@ func (f *filler) load() {
 	}
 }
 
-func (f *filler) scanShard(ctx context.Context, shard int) error {
-	name := f.servers.shards[shard].Name
-	var keyDigest uint64
-	var duplicates int64 // in the current chunk
-	s := &scan{servers: f.servers, shard: shard, targets: f.targets}
-	s.start = func(digest uint64) (move.Key, bool) {
-		f.mu.Lock()
-		defer f.mu.Unlock()
-		keyDigest = digest
-		if saved := f.checkpoint.Shards[name]; saved.KeyDigest == digest {
-			return saved.After, true
-		}
-		return nil, true
+// writeSorted scans the shards, and writes the entries that the index tables lack in key order.
+func (f *filler) writeSorted(ctx context.Context, all []int, suspected *suspects) error {
+	s := &sorter{
+		servers: f.servers, targets: f.targets, runTable: f.build.runTable, from: maps.Clone(f.checkpoint.Shards),
+		beforeWrite: f.beforeRun,
+		progress: func(rows int) {
+			f.rows.Add(int64(rows))
+			f.work.Progress()
+		},
+		stored: func(ctx context.Context, shard int, p position) error {
+			return f.advance(ctx, p.Done, func() { f.checkpoint.Shards[f.servers.shards[shard].Name] = p })
+		},
 	}
-	s.visit = func(t target, rows []row) error {
-		if err := f.checkIfDue(ctx); err != nil {
-			return err
-		}
-		if err := f.servers.claim(ctx, t.table, entriesOf(rows)); err != nil {
-			return err
-		}
-		f.work.Progress()
-		// Of two scans that meet the same value, at least the later one sees the other's entry.
-		found, err := f.servers.duplicates(ctx, t, shard, rows)
-		duplicates += int64(len(found))
+	records, err := s.sort(ctx, all)
+	if err != nil {
 		return err
 	}
-	s.advance = func(upto move.Key, rows int) error {
-		if upto != nil {
-			if err := f.waitForReplicas(ctx); err != nil {
+	// The cursors start at the beginning even in a resumed fill. Reading is cheap beside writing.
+	var cursors []cursor
+	current := -1
+	return s.eachRound(ctx, records, f.checkpoint.Written, suspected, func(r round) error {
+		table := f.targets[r.target].table
+		if r.target != current {
+			current, cursors = r.target, s.newCursors(table, f.work.Progress)
+		}
+		if r.isFull {
+			if err := f.wait(ctx); err != nil {
 				return err
 			}
 		}
+		if err := fanout.All(maxParallelBatches, r.byShard, func(shard int, needed []globalindex.Entry) error {
+			missing, err := cursors[shard].uncovered(ctx, needed)
+			if err != nil {
+				return err
+			}
+			if err := f.checkIfDue(ctx); err != nil {
+				return err
+			}
+			if err := s.load(ctx, shard, table, missing); err != nil || !r.isFull {
+				return err
+			}
+			return s.pace(ctx, shard)
+		}); err != nil {
+			return err
+		}
+		return f.advance(ctx, false, func() { f.checkpoint.Written = r.last })
+	})
+}
+
+// beforeRun returns when sorted entries may be written to a shard.
+func (f *filler) beforeRun(ctx context.Context, shard int) error {
+	if err := f.wait(ctx); err != nil {
+		return err
+	}
+	// DDL that has dropped an index table may be waiting for this build to end.
+	for _, t := range f.targets {
+		if _, err := f.servers.query(ctx, shard, globalindex.PageSQL(t.table, globalindex.Entry{}, 0)); err != nil {
+			return err
+		}
+	}
+	if err := f.checkIfDue(ctx); err != nil {
+		return err
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	names, _ := f.work.Facts().Texts(factRunShards)
+	name := f.servers.shards[shard].Name
+	if slices.Contains(names, name) {
+		return nil
+	}
+	return errors.Join(f.work.Set(factRunShards, workflow.Texts(append(names, name))), f.work.Save(ctx))
+}
+
+// countDuplicates returns the number of rows on a shard whose unique value another shard has too.
+func (f *filler) countDuplicates(ctx context.Context, shard int, suspected *suspects) (int64, error) {
+	if !suspected.includesShard(shard) {
+		return 0, nil
+	}
+	name := f.servers.shards[shard].Name
+	f.mu.Lock()
+	at := f.checkpoint.Checked[name]
+	f.mu.Unlock()
+	s := &scan{servers: f.servers, shard: shard, targets: f.targets, start: at.start}
+	s.visit = func(t target, rows []row) error {
+		f.work.Progress()
+		found, err := f.servers.duplicates(ctx, t, shard, suspected.filter(rows))
+		at.Rows += int64(len(found))
+		return err
+	}
+	s.advance = func(upto move.Key, _ int) error {
+		at.After, at.Done = upto, upto == nil
+		return f.advance(ctx, false, func() { f.checkpoint.Checked[name] = at })
+	}
+	err := s.run(ctx)
+	return at.Rows, err
+}
+
+// advance changes the checkpoint, and saves it if that is due or mustSave is true.
+func (f *filler) advance(ctx context.Context, mustSave bool, change func()) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.work.Progress()
+	change()
+	if !mustSave && time.Since(f.savedAt) < saveInterval {
+		return nil
+	}
+	return f.save(ctx)
+}
+
+// wait waits while a tablet of the keyspace is too far behind, or nearly out of disk space.
+func (f *filler) wait(ctx context.Context) error {
+	return f.watch.Wait(ctx, func(reason string) error {
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		f.work.Progress()
-		f.checkpoint.Shards[name] = position{After: upto, Done: upto == nil, KeyDigest: keyDigest}
-		f.checkpoint.Rows += int64(rows)
-		f.checkpoint.Duplicates += duplicates
-		duplicates = 0
-		if time.Since(f.savedAt) < saveInterval {
-			return nil
+		if reason != "" {
+			reason = "waits for " + reason
 		}
-		return f.save(ctx)
-	}
-	return s.run(ctx)
-}
-
-// waitForReplicas waits while a replica of the keyspace is known to be too far behind. Every scan
-// writes entries to all shards.
-func (f *filler) waitForReplicas(ctx context.Context) error {
-	f.lagMu.Lock()
-	defer f.lagMu.Unlock()
-	interval := lagInterval + shards.FanOutTime(len(f.servers.shards))
-	for time.Since(f.lagCheckedAt) >= interval {
-		tablets, err := f.build.Topo.Tablets(ctx, f.servers.keyspace, "")
-		if err != nil {
-			return err
-		}
-		var isBehind atomic.Bool
-		// A replica that does not answer must not stop the build.
-		_ = fanout.Errors(fanout.Shards, tablets, func(i int, _ *topov1.Tablet) error {
-			ctx, cancel := context.WithTimeout(ctx, lagTimeout)
-			defer cancel()
-			request := connect.NewRequest(&tabletv1.GetFullStatusRequest{})
-			resp, err := f.build.Agents.Agent(tablets[i]).GetFullStatus(ctx, request)
-			if err == nil && throttle.ReplicaLag(resp.Msg.GetStatus()) > throttle.MaxReplicaLag {
-				isBehind.Store(true)
-			}
-			return err
-		})
-		if !isBehind.Load() {
-			f.lagCheckedAt = time.Now()
-			break
-		}
-		f.work.Progress()
-		if err := retry.Sleep(ctx, interval); err != nil {
-			return err
-		}
-	}
-	return nil
+		return recordWaiting(ctx, f.work, factPause, reason)
+	})
 }
 
 func (f *filler) checkIfDue(ctx context.Context) error {
@@ -287,6 +379,6 @@ func (f *filler) save(ctx context.Context) error {
 	f.savedAt = time.Now()
 	return errors.Join(
 		f.work.Set(factCheckpoint, workflow.Data(f.work.SealCheckpoint(data))),
-		f.work.Set(f.rowsFact, workflow.Number(f.checkpoint.Rows)),
+		f.work.Set(f.rowsFact, workflow.Number(f.rows.Load())),
 		f.work.Save(ctx))
 }

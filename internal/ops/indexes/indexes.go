@@ -1,7 +1,7 @@
 // Package indexes builds, checks and drops the global indexes that package globalindex defines.
 //
 // A workflow builds the indexes of some tables: it creates their index tables, fences the gateways,
-// claims the entry of every row, and makes the tables readable. DDL requests it through package
+// writes the entry of every row, and makes the tables readable. DDL requests it through package
 // indexbuild, and a Supervisor starts it for whatever else is missing. Statements are correct
 // without an index, so a build yields to the workflows of operators. See
 // docs/design/global-indexes.md.
@@ -121,15 +121,15 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (run.
 		return run.Operation{}, errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateName(w.GetState()),
 			"it has no operation "+name)
 	}
-	b := &build{Deps: k.Deps, spec: new(reshardv1.IndexSpec)}
+	b := &build{Deps: k.Deps, spec: new(reshardv1.IndexSpec), runTable: movement.HelperName("sort", w.GetId())}
 	if err := w.GetSpec().UnmarshalTo(b.spec); err != nil {
 		return run.Operation{}, errcode.Wrap(errcode.WorkflowInvalid, err, "the spec of "+w.GetId()+" cannot be read")
 	}
 	if len(b.spec.GetTables()) == 0 {
 		return run.Operation{}, errcode.New(errcode.WorkflowInvalid, "the spec of "+w.GetId()+" names no table")
 	}
-	// No step has anything to undo. Gateways do not read an unfinished index, and the next build or
-	// the Supervisor takes it over.
+	// A rollback leaves the index tables. Gateways do not read an unfinished one, and the next
+	// build or the Supervisor takes it over.
 	step := func(name, changes string, do func(context.Context, *run.Work) error) run.Step {
 		return run.Step{
 			Step: workflow.Step{Name: name, Changes: changes, ReadOnly: true, Tries: maxAttempts},
@@ -141,10 +141,12 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (run.
 			},
 		}
 	}
+	fill := step("fill", "adds the entries of the existing rows", b.fill)
+	fill.ReadOnly, fill.Undo = false, b.dropRuns
 	return run.Operation{Steps: movement.WithProgressTimeouts([]run.Step{
 		step("create", "creates empty index tables, in which gateways start to write entries", b.create),
 		step("fence", "waits for the writes that gateways have planned without these tables", b.fence),
-		step("fill", "adds the entries of the existing rows", b.fill),
+		fill,
 		step("publish", "lets gateways read the indexes, and drops those that they replace", b.publish),
 	})}, nil
 }

@@ -84,7 +84,8 @@ func describeBuild(item *controlv1.GlobalIndex, w *workflowv1.Workflow) {
 		}
 	}
 	waiting, _ := facts.Text(indexbuild.FactWaiting)
-	item.Detail = new(cmp.Or(waiting, "step "+workflow.CurrentStep(w).GetName()))
+	paused, _ := facts.Text(factPause)
+	item.Detail = new(cmp.Or(waiting, paused, "step "+workflow.CurrentStep(w).GetName()))
 }
 
 // NeedsBuild reports whether a table lacks an index that a build would give it. It reads the schema

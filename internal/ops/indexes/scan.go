@@ -18,9 +18,10 @@ import (
 )
 
 const (
-	// A batch of rows costs a commit on every shard. It has rowsPerShard rows for each, and at
-	// least minBatchRows. maxBatchBytes ends it earlier.
-	minBatchRows, rowsPerShard, maxBatchBytes = 2000, 50, 16 << 20
+	// batchRows is the size of a chunk, and of a batch unless maxBatchBytes ends that earlier.
+	batchRows, maxBatchBytes = 5000, 16 << 20
+	// worstCaseRows limits a chunk of dense integer keys, whose end needs no query.
+	worstCaseRows = 10 * batchRows
 	// unseekableRows is the size of a chunk if the server must scan the table for each.
 	unseekableRows = 200_000
 )
@@ -33,8 +34,9 @@ type target struct {
 
 // row is what one index needs of a scanned row. Rows with NULL in the index are left out.
 type row struct {
-	key   move.Key // empty if the table has no key
-	entry globalindex.Entry
+	// scanned is the whole result row, for move.Table.KeyOf.
+	scanned [][]byte
+	entry   globalindex.Entry
 	// values starts with the items of globalindex.Index.SelectList.
 	values [][]byte
 }
@@ -91,14 +93,15 @@ func (s *scan) run(ctx context.Context) (err error) {
 		items = append(items, s.placement.Select())
 	}
 
-	batchRows := max(minBatchRows, rowsPerShard*len(s.shards))
-	chunks := chunk.NewScan(s.table, after, chunk.NewSizer(chunk.Fixed(batchRows, unseekableRows)))
+	limits := chunk.Fixed(batchRows, unseekableRows)
+	limits.WorstCaseRows = worstCaseRows
+	chunks := chunk.NewScan(s.table, after, chunk.NewSizer(limits))
 	for !chunks.Done() {
 		c, err := chunks.Next(ctx, s.conn)
 		if err != nil {
 			return onShard(s.primaries[s.shard], err)
 		}
-		n, err := s.readChunk(ctx, s.table.ScanSQL(c.Range, items), batchRows)
+		n, err := s.readChunk(ctx, s.table.ScanSQL(c.Range, items))
 		if err != nil {
 			return err
 		}
@@ -133,7 +136,7 @@ func (s *scan) checkKey(ctx context.Context) error {
 
 // readChunk visits the result of a query in batches, and returns the number of rows. It streams
 // them, because a table without a key is a single chunk.
-func (s *scan) readChunk(ctx context.Context, sql string, batchRows int) (n int, _ error) {
+func (s *scan) readChunk(ctx context.Context, sql string) (n int, _ error) {
 	s.sessions[s.shard].statements.Add(2) // with the query for the chunk's end
 	rows, err := s.conn.Query(ctx, sql)
 	if err != nil {
@@ -187,11 +190,11 @@ func (s *scan) visitBatch(ctx context.Context, batch [][][]byte) error {
 		if err != nil {
 			return err
 		}
-		var rows []row
+		rows := make([]row, 0, len(batch))
 		for i, v := range hashes {
 			if v.Hash != nil {
 				entry := globalindex.Entry{Value: v, KeyspaceID: t.Place(ids[i], s.shards[s.shard].Range)}
-				rows = append(rows, row{key: s.table.KeyOf(batch[i]), entry: entry, values: results[i]})
+				rows = append(rows, row{scanned: batch[i], entry: entry, values: results[i]})
 			}
 		}
 		if err := s.visit(t, rows); err != nil {

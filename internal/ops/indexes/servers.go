@@ -1,6 +1,7 @@
 package indexes
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -11,8 +12,10 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/fanout"
+	"github.com/pelorusdb/pelorus/internal/move/pause"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -28,6 +31,8 @@ const (
 // errPrimaryChanged means that work must be repeated, because its reads may have been out of date
 // or its writes lost.
 var errPrimaryChanged = errors.New("a shard has a new primary or no longer serves")
+
+var errUncovered = errors.New("the serving shards do not cover all keyspace IDs")
 
 // servers reaches the primaries of a spread database. Shards are identified by their position in
 // shards. It is safe for concurrent use.
@@ -45,6 +50,9 @@ type servers struct {
 type session struct {
 	mu   sync.Mutex
 	conn *client.Conn // nil until it is needed
+	// canLoad is true if the server accepts LOAD DATA LOCAL.
+	canLoad bool
+	pacer   pacer
 	// statements counts those that this package has sent to the server, on any connection.
 	statements atomic.Uint64
 }
@@ -84,10 +92,12 @@ func (d Deps) openServers(ctx context.Context, db *vschema.Database) (_ *servers
 	return s, nil
 }
 
+// close ends the shared sessions. A later call of use opens a new one.
 func (s *servers) close() {
 	for i := range s.sessions {
 		if conn := s.sessions[i].conn; conn != nil {
 			_ = conn.Close() // it has no transaction
+			s.sessions[i].conn, s.sessions[i].pacer = nil, pacer{}
 		}
 	}
 }
@@ -122,6 +132,11 @@ func (s *servers) use(ctx context.Context, shard int, fn func(*client.Conn) erro
 		if x.conn, err = s.dial(ctx, shard); err != nil {
 			return onShard(s.primaries[shard], err)
 		}
+		_, rows, err := x.conn.QueryAll(ctx, "SELECT @@GLOBAL.local_infile + 0")
+		if err != nil {
+			return onShard(s.primaries[shard], err)
+		}
+		x.canLoad = rows[0][0].String() == "1"
 	}
 	for range maxDeadlocks {
 		x.statements.Add(1)
@@ -130,6 +145,14 @@ func (s *servers) use(ctx context.Context, shard int, fn func(*client.Conn) erro
 		}
 	}
 	return onShard(s.primaries[shard], err)
+}
+
+// exec runs a statement on a shard.
+func (s *servers) exec(ctx context.Context, shard int, sql string) error {
+	return s.use(ctx, shard, func(conn *client.Conn) error {
+		_, err := conn.Exec(ctx, sql)
+		return err
+	})
 }
 
 // query returns the rows of a query on a shard.
@@ -150,7 +173,7 @@ func (s *servers) eachBatch(entries []globalindex.Entry, fn func(globalindex.Bat
 	return fanout.All(maxParallelBatches, globalindex.Batches(s.shards, entries),
 		func(_ int, batch globalindex.Batch) error {
 			if batch.Shard < 0 {
-				return errors.New("the serving shards do not cover all keyspace IDs")
+				return errUncovered
 			}
 			return fn(batch)
 		})
@@ -159,11 +182,50 @@ func (s *servers) eachBatch(entries []globalindex.Entry, fn func(globalindex.Bat
 // claim creates or renews entries in an index table.
 func (s *servers) claim(ctx context.Context, table string, entries []globalindex.Entry) error {
 	return s.eachBatch(entries, func(batch globalindex.Batch) error {
-		return s.use(ctx, batch.Shard, func(conn *client.Conn) error {
-			_, err := conn.Exec(ctx, globalindex.ClaimSQL(table, batch))
+		return s.exec(ctx, batch.Shard, globalindex.ClaimSQL(table, batch))
+	})
+}
+
+// load is like claim for sorted entries that one shard lacks, but stores them in their smallest
+// form. It modifies entries.
+func (s *servers) load(ctx context.Context, shard int, table string, entries []globalindex.Entry) error {
+	// A digest only permits a release. Without one, an orphan stays until the next sweep.
+	for i := range entries {
+		entries[i].Digest = nil
+	}
+	entries = slices.CompactFunc(entries, func(a, b globalindex.Entry) bool { return a.Compare(&b) == 0 })
+	// All entries of a round can be for one shard, if they have one hash.
+	for part := range slices.Chunk(entries, 2*roundEntriesPerShard) {
+		sql, input := globalindex.LoadSQL(table, part)
+		var result wire.OK
+		err := s.use(ctx, shard, func(conn *client.Conn) (err error) {
+			if s.sessions[shard].canLoad {
+				result, err = conn.Load(ctx, sql, bytes.NewReader(input))
+			}
 			return err
 		})
-	})
+		// An entry that exists after all may be a released one, which only a claim renews.
+		if err == nil && result.Affected != uint64(len(part)) {
+			err = s.exec(ctx, shard, globalindex.ClaimSQL(table, globalindex.Batch{Shard: shard, Entries: part}))
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// pace pauses between two pieces of work on the shared connection to a shard.
+func (s *servers) pace(ctx context.Context, shard int) error {
+	x := &s.sessions[shard]
+	return s.use(ctx, shard, func(conn *client.Conn) error { return x.pacer.pause(ctx, conn, x) })
+}
+
+// watch returns the pause for work that writes to all shards.
+func (s *servers) watch() *pause.Watch {
+	return &pause.Watch{Agent: s.Agents.Agent, Tablets: func(ctx context.Context) ([]*topov1.Tablet, error) {
+		return s.Topo.Tablets(ctx, s.keyspace, "")
+	}}
 }
 
 // read runs a query for each batch of entries, and returns the stored entries by their hashes.

@@ -24,7 +24,7 @@ func Dial(ctx context.Context, t *topov1.Tablet, login credentials.Login) (*clie
 	}
 	conn, err := client.DialReserved(ctx, client.Config{
 		Addr: topo.ServerAddr(t), User: login.User,
-		Password: login.Secret(), InitSQL: move.SessionSQL(),
+		Password: login.Secret(), InitSQL: move.SessionSQL(), LocalFiles: true,
 	})
 	if err == nil {
 		ddlnote.Sign(conn)

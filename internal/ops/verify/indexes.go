@@ -55,16 +55,21 @@ func (j *job) checkIndexesOf(ctx context.Context, w *run.Work, b *checkpoint, db
 		return w.Set(fact, workflow.Number(before+n))
 	}
 	for _, table := range checker.Tables() {
-		for _, shard := range checker.Shards() {
-			if only := j.spec.GetShards(); len(only) > 0 && !slices.Contains(only, shard) {
-				continue
-			}
-			// No name has a zero byte, so the units are in the order of the tables.
-			unit := prefix + table + "\x00" + shard
-			if b.passed(unit) {
-				continue
-			}
-			start := func(keyDigest uint64) (move.Key, bool) { return b.beginUnit(unit, keyDigest) }
+		// No name has a zero byte, so the units are in the order of the tables.
+		unitOf := func(shard string) string { return prefix + table + "\x00" + shard }
+		todo := slices.DeleteFunc(checker.Shards(), func(shard string) bool {
+			only := j.spec.GetShards()
+			return len(only) > 0 && !slices.Contains(only, shard) || b.passed(unitOf(shard))
+		})
+		if len(todo) == 0 {
+			continue
+		}
+		orphans, err := checker.Compare(ctx, table, todo, w.Progress)
+		if err != nil {
+			return fmt.Errorf("compare %s with its global indexes: %w", table, err)
+		}
+		for _, shard := range todo {
+			start := func(keyDigest uint64) (move.Key, bool) { return b.beginUnit(unitOf(shard), keyDigest) }
 			record := func(upto move.Key, faults []indexes.Fault) error {
 				var wrong []finding
 				var repaired int64
@@ -92,8 +97,7 @@ func (j *job) checkIndexesOf(ctx context.Context, w *run.Work, b *checkpoint, db
 				return fmt.Errorf("check the global indexes of %s: %w", table, err)
 			}
 		}
-		orphans, err := checker.Orphans(ctx, table, w.Progress)
-		if err == nil && orphans > 0 {
+		if orphans > 0 {
 			err = add(FactOrphans, orphans)
 		}
 		if err != nil {

@@ -2,7 +2,6 @@ package globalindex
 
 import (
 	"bytes"
-	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -37,7 +36,8 @@ type Entry struct {
 	KeyspaceID []byte // see Index.Place
 	// Claimed and Released are microseconds since the epoch on the clock of the entry's server, and
 	// are set only by ParseEntry. Claimed grows with every claim, so it is also the entry's
-	// version. Released is 0 unless a writer has found the row to be gone since the last claim.
+	// version. It is 0 in an entry of a fill. Released is 0 unless a writer has found the row to be
+	// gone since the last claim.
 	Claimed, Released int64
 }
 
@@ -82,10 +82,7 @@ func (b Batch) Hashes() (hashes [][]byte) {
 
 // ordered returns the distinct entries that have a hash, in the order of the primary key.
 func ordered(entries []Entry) []Entry {
-	compare := func(a, b Entry) int {
-		return cmp.Or(bytes.Compare(a.Hash, b.Hash), bytes.Compare(a.KeyspaceID, b.KeyspaceID),
-			bytes.Compare(a.Digest, b.Digest))
-	}
+	compare := func(a, b Entry) int { return a.Compare(&b) }
 	entries = slices.DeleteFunc(slices.Clone(entries), func(e Entry) bool { return e.Hash == nil })
 	slices.SortFunc(entries, compare)
 	return slices.CompactFunc(entries, func(a, b Entry) bool { return compare(a, b) == 0 })
@@ -93,6 +90,12 @@ func ordered(entries []Entry) []Entry {
 
 // now is the start of the statement in microseconds. Unlike NOW(), it involves no time zone.
 const now = "FLOOR(@@timestamp * 1000000)"
+
+const (
+	selectEntries = "SELECT `hash`, keyspace_id, digest, claimed, released FROM "
+	// A time of 0 is stored as NULL, which takes no space.
+	claimed, isCurrent = "IFNULL(claimed, 0)", "IFNULL(released, 0) = 0"
+)
 
 // ClaimSQL creates the entries of a batch, or renews those that exist. The rows must have been
 // written before, so that a writer that sees an entry also sees its row or the lock on it.
@@ -105,7 +108,8 @@ func ClaimSQL(table string, b Batch) string {
 		sql = fmt.Appendf(sql, "(x'%x', x'%x', x'%x', %s)", e.Hash, e.KeyspaceID, e.Digest, now)
 	}
 	// A counter would start again after the entry is deleted, and an old release could match it.
-	return string(sql) + " ON DUPLICATE KEY UPDATE claimed = GREATEST(claimed + 1, " + now + "), released = 0"
+	return string(sql) + " ON DUPLICATE KEY UPDATE claimed = GREATEST(" + claimed + " + 1, " + now +
+		"), released = NULL"
 }
 
 // Read selects the entries that ReadSQL returns.
@@ -125,10 +129,9 @@ const (
 // ReadSQL returns a query for the entries of one or more hashes. Decode its rows with ParseEntry.
 // If it returns limit rows, there may be more, and the caller must ask all shards instead.
 func ReadSQL(table string, hashes [][]byte, read Read, limit int) string {
-	sql := "SELECT `hash`, keyspace_id, digest, claimed, released FROM " + value.Ident(table) + " WHERE " +
-		hashIn(hashes)
+	sql := selectEntries + value.Ident(table) + " WHERE " + hashIn(hashes)
 	if read != Recent {
-		sql += " AND released = 0"
+		sql += " AND " + isCurrent
 	}
 	// The column is always NULL. Naming it makes the server check the state.
 	if read != Unfinished {
@@ -140,7 +143,7 @@ func ReadSQL(table string, hashes [][]byte, read Read, limit int) string {
 // FindSQL returns a query for the stored entries, released or not, that have the hash and the
 // keyspace ID of one in the batch. Decode its rows with ParseEntry.
 func FindSQL(table string, b Batch) string {
-	sql := []byte("SELECT `hash`, keyspace_id, digest, claimed, released FROM " + value.Ident(table) + " WHERE ")
+	sql := []byte(selectEntries + value.Ident(table) + " WHERE ")
 	for i, e := range b.Entries {
 		if i > 0 {
 			sql = append(sql, " OR "...)
@@ -168,6 +171,9 @@ func ParseEntry(row [][]byte) (Entry, error) {
 	}
 	var times [2]int64
 	for i, field := range row[3:] {
+		if field == nil {
+			continue
+		}
 		text, err := exact.Scalar(field)
 		if err == nil {
 			times[i], err = strconv.ParseInt(string(text), 10, 64)
@@ -190,13 +196,13 @@ func IsStale(err error) bool { return errno.Is(err, errno.NoSuchTable, errno.Bad
 // on their shard. Only an entry with the Digest of that value qualifies, because other values can
 // have the same hash.
 func ReleaseSQL(table string, b Batch) string {
-	sql := []byte("UPDATE " + value.Ident(table) + " SET released = " + now + " WHERE released = 0 AND (")
+	sql := []byte("UPDATE " + value.Ident(table) + " SET released = " + now + " WHERE " + isCurrent + " AND (")
 	for i, e := range b.Entries {
 		if i > 0 {
 			sql = append(sql, " OR "...)
 		}
-		sql = fmt.Appendf(sql, "`hash` = x'%x' AND keyspace_id = x'%x' AND digest = x'%x' AND claimed = %d",
-			e.Hash, e.KeyspaceID, e.Digest, e.Claimed)
+		sql = fmt.Appendf(sql, "`hash` = x'%x' AND keyspace_id = x'%x' AND digest = x'%x' AND %s = %d",
+			e.Hash, e.KeyspaceID, e.Digest, claimed, e.Claimed)
 	}
 	return string(sql) + ")"
 }

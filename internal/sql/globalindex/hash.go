@@ -30,6 +30,7 @@ type Value struct {
 	// Such a row has no entry.
 	Hash []byte
 	// Digest differs between values that the key tells apart. It is empty if Hash already does.
+	// A fill stores none, so that its entry stands for all values with the hash.
 	Digest []byte
 }
 
@@ -190,7 +191,10 @@ func (x *Index) hashKey(key []cell, collations []*collation) (Value, error) {
 	// With the number itself as the hash, ascending IDs append to each shard's index table.
 	if len(x.Parts) == 1 && x.Parts[0].class == classInteger {
 		hash, err := encodeInteger(key[0].value)
-		return Value{Hash: hash, Digest: []byte{}}, err
+		if err != nil {
+			return Value{}, err
+		}
+		return Value{Hash: shortenInteger(hash), Digest: []byte{}}, nil
 	}
 	var folded, identical []byte
 	for n := range x.Parts {
@@ -215,6 +219,11 @@ func (x *Index) hashKey(key []cell, collations []*collation) (Value, error) {
 		folded = appendCounted(folded, canonical)
 	}
 	hash := sha256.Sum256(folded)
+	// The hash then is the first half of the digest already. The shorter digest equals none of a
+	// value that folding has changed.
+	if bytes.Equal(folded, identical) {
+		return Value{Hash: hash[:hashBytes:hashBytes], Digest: hash[hashBytes:digestBytes]}, nil
+	}
 	digest := sha256.Sum256(identical)
 	return Value{Hash: hash[:hashBytes], Digest: digest[:digestBytes]}, nil
 }
@@ -282,6 +291,20 @@ func encodeInteger(text []byte) ([]byte, error) {
 		out[0] = 1
 	}
 	return binary.BigEndian.AppendUint64(out, n), nil
+}
+
+// shortenInteger removes, in place, the leading bytes that only repeat the sign from a result of
+// encodeInteger. The first byte then has the sign and the length, which keeps the order.
+func shortenInteger(full []byte) []byte {
+	padding, direction := byte(0), 1
+	if full[0] == 0 {
+		padding, direction = 0xff, -1
+	}
+	for len(full) > 2 && full[1] == padding {
+		full = full[1:]
+	}
+	full[0] = byte(0x80 + direction*(len(full)-1))
+	return full
 }
 
 // trimFraction removes the zeros at the end of a fraction, and then a point without digits.

@@ -1,9 +1,12 @@
 package globalindex
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
+	"math"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -24,24 +27,24 @@ func offline() Hasher {
 func TestVectors(t *testing.T) {
 	// The values of a case have the same hash. The digest is that of the first.
 	for _, c := range []struct{ elements, values, want string }{
-		{"a BIGINT UNIQUE", "7|007", "010000000000000007 "},
-		{"a BIGINT UNIQUE", "-1", "00ffffffffffffffff "},
-		{"a BIGINT UNIQUE", "0|-0", "010000000000000000 "},
-		{"a BIGINT UNSIGNED UNIQUE", "18446744073709551615", "01ffffffffffffffff "},
-		{"a INT, b INT, UNIQUE (a, b)", "1,2", "7f97e827a22ead2c 7f97e827a22ead2c330c3b183eb95f70"},
-		{"a DECIMAL(9,3) UNIQUE", "-10.500|-10.5|-0010.50", "61da4d43df0eca04 61da4d43df0eca04969610b752d0f8be"},
-		{"a DECIMAL(9,3) UNIQUE", "0.000|0|-0.0", "6e340b9cffb37a98 6e340b9cffb37a989ca544e6bb780a2c"},
-		{"a DOUBLE UNIQUE", "0|-0", "92c0a3cd8b571ac5 92c0a3cd8b571ac5634aa066fcc63d7b"},
-		{"a DOUBLE UNIQUE", "1e20|100000000000000000000", "75784becea0c6526 75784becea0c6526617a1576eaa81117"},
-		{"a DATE UNIQUE", "2020-10-10", "e69e5cda4891f542 e69e5cda4891f542404d2b07f715fd54"},
+		{"a BIGINT UNIQUE", "7|007", "8107 "},
+		{"a BIGINT UNIQUE", "-1", "7fff "},
+		{"a BIGINT UNIQUE", "0|-0", "8100 "},
+		{"a BIGINT UNSIGNED UNIQUE", "18446744073709551615", "88ffffffffffffffff "},
+		{"a INT, b INT, UNIQUE (a, b)", "1,2", "7f97e827a22ead2c 330c3b183eb95f70"},
+		{"a DECIMAL(9,3) UNIQUE", "-10.500|-10.5|-0010.50", "61da4d43df0eca04 969610b752d0f8be"},
+		{"a DECIMAL(9,3) UNIQUE", "0.000|0|-0.0", "6e340b9cffb37a98 9ca544e6bb780a2c"},
+		{"a DOUBLE UNIQUE", "0|-0", "92c0a3cd8b571ac5 634aa066fcc63d7b"},
+		{"a DOUBLE UNIQUE", "1e20|100000000000000000000", "75784becea0c6526 617a1576eaa81117"},
+		{"a DATE UNIQUE", "2020-10-10", "e69e5cda4891f542 404d2b07f715fd54"},
 		{"a DATETIME(3) UNIQUE", "2020-10-10 00:00:00.000|2020-10-10 00:00:00",
-			"2f20ca46909b392f 2f20ca46909b392f3c768eac131881cd"},
-		{"a TIMESTAMP(3) UNIQUE", "1600000000.500|1600000000.5", "40354e655a8687d3 40354e655a8687d3dc57f6e5ba831701"},
-		{"a TIME(1) UNIQUE", "-01:00:00.0|-01:00:00", "12ca7c24f93e17bc 12ca7c24f93e17bc669a4b80f9c31022"},
-		{"a ENUM('x', 'y') UNIQUE", "2|\x002", "b3aee76d8457705d b3aee76d8457705d6be446d114b5e62c"},
-		{"a VARBINARY(9), UNIQUE (a(3))", "abc|abcd", "1a60c38bbdf04315 1a60c38bbdf04315e5d12747a45f7e02"},
+			"2f20ca46909b392f 3c768eac131881cd"},
+		{"a TIMESTAMP(3) UNIQUE", "1600000000.500|1600000000.5", "40354e655a8687d3 dc57f6e5ba831701"},
+		{"a TIME(1) UNIQUE", "-01:00:00.0|-01:00:00", "12ca7c24f93e17bc 669a4b80f9c31022"},
+		{"a ENUM('x', 'y') UNIQUE", "2|\x002", "b3aee76d8457705d 6be446d114b5e62c"},
+		{"a VARBINARY(9), UNIQUE (a(3))", "abc|abcd", "1a60c38bbdf04315 e5d12747a45f7e02"},
 		{"a VARCHAR(9) COLLATE utf8mb4_bin, UNIQUE (a(2))", "é|é |é x",
-			"31ac70a75edaad47 31ac70a75edaad47d7776692194b55b9"},
+			"31ac70a75edaad47 d7776692194b55b9"},
 	} {
 		x := indexOn(t, c.elements)
 		var rows [][][]byte
@@ -64,6 +67,25 @@ func TestVectors(t *testing.T) {
 				t.Errorf("%s: %q: got %q, want %q", c.elements, rows[i], got, c.want)
 			}
 		}
+	}
+}
+
+// The hash of an integer has no digest, so it must differ between all values.
+func TestIntegerOrder(t *testing.T) {
+	numbers := []int64{math.MinInt64, math.MaxInt64}
+	for shift := range 63 {
+		n := int64(1) << shift
+		numbers = append(numbers, n-1, n, n+1, -n-1, -n, -n+1)
+	}
+	slices.Sort(numbers)
+	x := indexOn(t, "a BIGINT UNIQUE")
+	var previous []byte
+	for _, n := range slices.Compact(numbers) {
+		values, err := offline().Rows(t.Context(), x, [][][]byte{{fmt.Append(nil, n)}})
+		if err != nil || bytes.Compare(previous, values[0].Hash) >= 0 {
+			t.Fatalf("%d: got %x after %x (%v)", n, values, previous, err)
+		}
+		previous = values[0].Hash
 	}
 }
 
@@ -132,6 +154,7 @@ func FuzzHash(f *testing.F) {
 			_, _ = offline().Rows(t.Context(), x, [][][]byte{{raw}})
 			_, _, _ = offline().Search(t.Context(), x, shardkey.Session{}, [][]vindex.Value{{v}})
 		}
+		_, _ = ParseSortKey(raw)
 		_, _ = ParseEntry([][]byte{raw, raw, raw, raw, raw})
 	})
 }

@@ -53,8 +53,8 @@ func CreateStep(table string, id catalog.IndexIdentity) Step {
 	// A secondary index would lock entries in a second order, and so allow deadlocks. The character
 	// set is given only to make the definition the same in every database.
 	return Step{SQL: fmt.Sprintf("CREATE TABLE IF NOT EXISTS %s (`hash` VARBINARY(16) NOT NULL, "+
-		"keyspace_id VARBINARY(%d) NOT NULL, digest VARBINARY(%d) NOT NULL, claimed BIGINT NOT NULL, "+
-		"released BIGINT NOT NULL DEFAULT 0, %s TINYINT NULL, PRIMARY KEY (`hash`, keyspace_id, digest)) "+
+		"keyspace_id VARBINARY(%d) NOT NULL, digest VARBINARY(%d) NOT NULL, claimed BIGINT NULL, "+
+		"released BIGINT NULL, %s TINYINT NULL, PRIMARY KEY (`hash`, keyspace_id, digest)) "+
 		"ENGINE = InnoDB DEFAULT CHARSET = ascii COMMENT = '%s'",
 		value.Ident(table), maxPlaceBytes, digestBytes, catalog.Building, catalog.IndexComment(id))}
 }

@@ -60,7 +60,7 @@ const WriteBlockPrefix = "pelorus_block_"
 // materializations have none, and are known from their movements instead.
 const GeneratedTablePattern = "^(" + HelperTablePrefix + "[0-9a-f]{8}_(old|new|dropped)|" +
 	RevertTablePrefix + "[0-9a-f]{8}_[0-9]+|" +
-	HelperTablePrefix + "(restore|trial|result|stale|kept)_[0-9a-f]{12}(_.*)?|" +
+	HelperTablePrefix + "(restore|trial|result|stale|kept|sort)_[0-9a-f]{12}(_.*)?|" +
 	IndexTablePrefix + "[0-9a-f]{16})$"
 
 var generatedTable = regexp.MustCompile(GeneratedTablePattern)
