@@ -99,8 +99,8 @@ func currentSizes(ctx context.Context, c *dba.Conn, database string, only []stri
 }
 
 func listTables(ctx context.Context, c *dba.Conn, database string, only []string) ([]*tabletv1.TableSchema, error) {
-	query := "SELECT table_name, data_length + index_length, table_rows FROM information_schema.tables WHERE " +
-		"table_schema = " + value.String(database)
+	query := "SELECT table_name, data_length + index_length, table_rows, index_length " +
+		"FROM information_schema.tables WHERE table_schema = " + value.String(database)
 	if len(only) > 0 {
 		names := make([]string, len(only))
 		for i, n := range only {
@@ -121,7 +121,7 @@ func listTables(ctx context.Context, c *dba.Conn, database string, only []string
 	for i := range r.Rows {
 		out[i] = &tabletv1.TableSchema{
 			Name: proto.String(r.Text(i, 0)), DataBytes: parseOptionalUint(r.Rows[i][1]),
-			RowsEstimate: parseOptionalUint(r.Rows[i][2]),
+			RowsEstimate: parseOptionalUint(r.Rows[i][2]), IndexBytes: parseOptionalUint(r.Rows[i][3]),
 		}
 	}
 	return out, nil

@@ -162,13 +162,14 @@ func (a Archive) readBackups(
 		func(ctx context.Context, i int, _ string) (err error) {
 			list[i] = Backup{summary.GetManifests()[ids[i]], summary.GetVerifications()[ids[i]]}
 			if list[i].Manifest == nil {
-				list[i], err = a.readBackup(ctx, keyspace, ids[i])
+				list[i], err = a.ReadBackup(ctx, keyspace, ids[i])
 			}
 			return err
 		})
 }
 
-func (a Archive) readBackup(ctx context.Context, keyspace, id string) (Backup, error) {
+// ReadBackup reads the manifest and the verification of one backup.
+func (a Archive) ReadBackup(ctx context.Context, keyspace, id string) (Backup, error) {
 	m, err := a.Manifest(ctx, keyspace, id)
 	switch {
 	case storage.IsUnavailable(err), errors.Is(err, storage.ErrNotFound):

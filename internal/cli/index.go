@@ -49,7 +49,7 @@ func (a *app) indexList() *cobra.Command {
 }
 
 func (a *app) indexRebuild() *cobra.Command {
-	var wait bool
+	var opts operationFlags
 	cmd := &cobra.Command{
 		Use: "rebuild DATABASE.TABLE", Short: "Replace the global indexes of a table with new ones, online",
 		Args: exactArgs("DATABASE.TABLE"), Example: "  pelorus schema index rebuild commerce.customer --wait",
@@ -62,18 +62,19 @@ func (a *app) indexRebuild() *cobra.Command {
 				return usagef("specify the table as DATABASE.TABLE")
 			}
 			res, err := call(cmd.Context(), a, a.control().Keyspaces.RebuildIndexes,
-				&controlv1.RebuildIndexesRequest{Database: &keyspace, Table: &table, By: new(currentUser())})
+				&controlv1.RebuildIndexesRequest{
+					Database: &keyspace, Table: &table, By: new(currentUser()), DryRun: &opts.dryRun,
+				})
 			if err != nil {
 				return err
 			}
-			if !wait {
+			if !opts.wait && !opts.dryRun {
 				return a.reportStarted(cmd, res, res.GetWorkflow(), "index")
 			}
-			return a.reportOperation(cmd, operationFlags{wait: true}, res, res.GetWorkflow(), nil,
-				"is building the indexes")
+			return a.reportOperation(cmd, opts, res, res.GetWorkflow(), res.GetSteps(), "is building the indexes")
 		},
 	}
 	a.jsonFlag(cmd)
-	cmd.Flags().BoolVar(&wait, "wait", false, "wait until the new indexes are readable")
+	opts.register(cmd, "wait until the new indexes are readable")
 	return cmd
 }

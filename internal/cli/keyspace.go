@@ -6,7 +6,6 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
-
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
@@ -164,9 +163,9 @@ func (a *app) keyspaceShow() *cobra.Command {
 
 func (a *app) keyspaceSet() *cobra.Command {
 	var durability, trashPeriod string
-	var makeDefault bool
+	var makeDefault, diskCheck bool
 	cmd := &cobra.Command{
-		Use: "set KEYSPACE", Short: "Change a keyspace's durability policy or trash period, or make it the default",
+		Use: "set KEYSPACE", Short: "Change a keyspace's settings, or make it the default",
 		Example: "  pelorus keyspace set commerce --durability cross_cell\n  pelorus keyspace set tenants --default",
 		Args:    exactArgs("KEYSPACE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -174,10 +173,15 @@ func (a *app) keyspaceSet() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if d == nil && !makeDefault && trashPeriod == "" {
-				return usagef("nothing to change: specify --durability, --trash-period or --default")
+			setsDiskCheck := cmd.Flags().Changed("disk-check")
+			hasSetting := d != nil || trashPeriod != "" || setsDiskCheck
+			if !hasSetting && !makeDefault {
+				return usagef("nothing to change: specify --durability, --trash-period, --disk-check or --default")
 			}
 			req := &controlv1.UpdateKeyspaceRequest{Name: &args[0], Durability: d, MakeDefault: &makeDefault}
+			if setsDiskCheck {
+				req.SkipsDiskCheck = new(!diskCheck)
+			}
 			if trashPeriod != "" {
 				period, err := spec.Duration(trashPeriod).Parse()
 				if err != nil {
@@ -196,6 +200,8 @@ func (a *app) keyspaceSet() *cobra.Command {
 	cmd.Flags().StringVar(&durability, "durability", "", durabilityHelp)
 	cmd.Flags().StringVar(&trashPeriod, "trash-period", "",
 		"how long DROP and TRUNCATE can be undone, such as 12h or 7d; 0 keeps nothing (initially 1d)")
+	cmd.Flags().BoolVar(&diskCheck, "disk-check", true,
+		"refuse bulk work that is not expected to fit; if false, it starts, and still pauses on a nearly full disk")
 	cmd.Flags().BoolVar(&makeDefault, "default", false,
 		"use this keyspace for CREATE DATABASE in a session without a database (default: the oldest keyspace)")
 	return cmd

@@ -220,7 +220,7 @@ func (a *app) schemaApply() *cobra.Command {
 	cmd.Flags().StringVar(&file, "file", "", "file of SQL statements to run, or - for standard input")
 	cmd.Flags().StringSliceVar(&shards, "shards", nil,
 		"comma-separated shards to change (default: all except those that a reshard is replicating to)")
-	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "print the statements without running them")
+	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "print the statements and the size of their copies, and run nothing")
 	cmd.Flags().BoolVar(&allowBlocking, "allow-blocking", false,
 		"let an ALTER TABLE that cannot run online block the writes of a large table")
 	cmd.Flags().BoolVar(&reassign, "reassign-definers", false,
@@ -262,6 +262,9 @@ func (a *app) readStatements(sql, file string) (string, error) {
 func (a *app) printSchemaResults(res *controlv1.ApplySchemaResponse) error {
 	for _, s := range res.GetStatements() {
 		fmt.Fprintf(a.Out, "%s;\n", s)
+	}
+	for _, line := range res.GetEstimates() {
+		fmt.Fprintln(a.Out, "--", line)
 	}
 	var rows [][]string
 	for _, r := range res.GetResults() {

@@ -3,6 +3,7 @@ package control
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -15,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/base/version"
+	"github.com/pelorusdb/pelorus/internal/control/counters"
 	"github.com/pelorusdb/pelorus/internal/control/doctor"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
@@ -212,7 +214,6 @@ func (s *Server) checkPrivileges(ctx context.Context, f *doctor.Findings, keyspa
 	defer cancel()
 	primaries := f.CheckAccounts(keyspaces)
 	objects, prepared := make([][]string, len(primaries)), make([]int, len(primaries))
-	counters := make([][]string, len(primaries))
 	otherEngines := make([][]string, len(primaries))
 	functions, reserved := make([][]string, len(primaries)), make([][]string, len(primaries))
 	fanout.Do(maxParallelShards, primaries, func(i int, t *topov1.Tablet) {
@@ -227,9 +228,7 @@ func (s *Server) checkPrivileges(ctx context.Context, f *doctor.Findings, keyspa
 		}
 		listNames := func(query string) (names []string) {
 			list, err := s.Agents.Agent(t).ExecuteSql(ctx,
-				connect.NewRequest(&tabletv1.ExecuteSqlRequest{
-					Sql: new(query + " LIMIT 100"), CurrentStatistics: new(true),
-				}))
+				connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: new(query + " LIMIT 100")}))
 			if err != nil {
 				return nil
 			}
@@ -241,7 +240,6 @@ func (s *Server) checkPrivileges(ctx context.Context, f *doctor.Findings, keyspa
 		otherEngines[i] = listNames("SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME)" + ddl.OtherEnginesSQL)
 		functions[i] = listNames(doctor.InvokerFunctionsSQL)
 		reserved[i] = listNames(doctor.ReservedTablesSQL)
-		counters[i] = listNames(doctor.FullCountersSQL) // last, because it opens every table
 	})
 	for i, t := range primaries {
 		f.CheckDefiners(t, objects[i])
@@ -249,6 +247,10 @@ func (s *Server) checkPrivileges(ctx context.Context, f *doctor.Findings, keyspa
 		f.CheckEngines(t, otherEngines[i])
 		f.CheckInvokerFunctions(t, functions[i])
 		f.CheckReservedTables(t, reserved[i])
-		f.CheckCounters(t, counters[i])
+	}
+	// This comes last, because it opens every table.
+	usage := s.Counters.Read(ctx, primaries)
+	for _, keyspace := range slices.Sorted(maps.Keys(usage)) {
+		f.CheckCounters(keyspace, counters.NearLimit(usage[keyspace]))
 	}
 }

@@ -45,6 +45,11 @@ func (s keyspaceService) RebuildIndexes(
 		return nil, errcode.New(errcode.WorkflowInvalid, "the request names no table")
 	}
 	spec := &reshardv1.IndexSpec{Keyspace: m.Database, Tables: []string{m.GetTable()}, Rebuild: new(true)}
-	w, err := s.Workflows.Begin(ctx, indexes.Request(d.Keyspace, spec, m.GetBy()))
+	request := indexes.Request(d.Keyspace, spec, m.GetBy())
+	if m.GetDryRun() {
+		steps, err := s.Workflows.DryRun(ctx, request)
+		return respond(&controlv1.RebuildIndexesResponse{Steps: apiSteps(steps)}, err)
+	}
+	w, err := s.Workflows.Begin(ctx, request)
 	return respond(&controlv1.RebuildIndexesResponse{Workflow: w}, err)
 }

@@ -217,9 +217,10 @@ func (s keyspaceService) UpdateKeyspace(
 		return nil, err
 	}
 	setsDurability := m.Durability != nil && topov1.Durability_name[int32(m.GetDurability())] != ""
-	if !setsDurability && !m.GetMakeDefault() && m.TrashPeriod == nil {
+	hasSetting := setsDurability || m.TrashPeriod != nil || m.SkipsDiskCheck != nil
+	if !hasSetting && !m.GetMakeDefault() {
 		return nil, connect.NewError(connect.CodeInvalidArgument,
-			errors.New("nothing to change: specify a durability policy, a trash period or make_default"))
+			errors.New("nothing to change: specify durability, trash_period, skips_disk_check or make_default"))
 	}
 	if m.TrashPeriod != nil && m.TrashPeriod.AsDuration() < 0 {
 		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("the trash period is negative"))
@@ -238,6 +239,9 @@ func (s keyspaceService) UpdateKeyspace(
 		}
 		if m.TrashPeriod != nil {
 			rec.TrashPeriod = m.TrashPeriod
+		}
+		if m.SkipsDiskCheck != nil {
+			rec.SkipsDiskCheck = m.SkipsDiskCheck
 		}
 		if previous != nil && previous.GetName() != rec.GetName() {
 			rec.DefaultPriority = new(previous.GetDefaultPriority() + 1)

@@ -65,7 +65,13 @@ func (s keyspaceService) ApplySchema(
 	if m.GetReassignDefiners() {
 		return respond(s.schemas().ReassignDefiners(ctx, m))
 	}
-	return respond(s.schemas().Apply(ctx, d, m))
+	res, err := s.schemas().Apply(ctx, d, m)
+	if err == nil && m.GetDryRun() && len(m.GetShards()) == 0 {
+		estimates, warnings := s.Migrations().Preview(ctx, m.GetDatabase(), res.GetStatements())
+		res.Estimates = estimates
+		res.Warnings = append(res.Warnings, warnings...)
+	}
+	return respond(res, err)
 }
 
 func (s *Server) schemas() schema.Client {

@@ -25,6 +25,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/base/obs"
 	"github.com/pelorusdb/pelorus/internal/base/rowdata"
+	"github.com/pelorusdb/pelorus/internal/control/counters"
 	"github.com/pelorusdb/pelorus/internal/control/health"
 	"github.com/pelorusdb/pelorus/internal/control/laghistory"
 	"github.com/pelorusdb/pelorus/internal/control/sizes"
@@ -118,6 +119,9 @@ type Parts struct {
 
 // Server implements the control API.
 type Server struct {
+	// Counters compares counters with the limits of their columns.
+	Counters *counters.Monitor
+
 	Parts
 	// Lags is the history that the console charts. The owner of the Server runs its Sample.
 	Lags laghistory.History
@@ -148,6 +152,8 @@ func New(parts Parts) *Server {
 		Feed: changefeed.Deps{Movement: s.movementDeps(), Agent: s.Agents.Changes}, Keyspaces: s.Fleet.Keyspaces,
 		Storage: s.BinlogStorage, App: s.App, Name: s.Name, Node: s.Security.Node, Log: s.Log,
 	})
+	s.Counters = counters.New(s.schemas())
+	s.registry.MustRegister(s.Counters.Collector())
 	// A scrape has no context of its own, but needs the TLS policy to reach servers.
 	scrape := s.Security.Node.WithServerPolicy(context.Background())
 	openWorkflows := func() ([]*workflowv1.Workflow, error) { return s.openWorkflows(scrape, "") }

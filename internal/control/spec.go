@@ -83,11 +83,12 @@ func (s specService) ApplySpec(
 	if !req.Msg.GetDryRun() {
 		return respond(res, l.Update(ctx, apply))
 	}
+	estimates := s.estimateReshards(ctx, stored, next, cluster)
 	if err := apply(stored); err != nil {
 		return nil, err
 	}
 	res.Plan, res.Notes = reconcile.Forecast(stored, cluster, time.Now())
-	res.Notes = append(res.Notes, notes...)
+	res.Notes = slices.Concat(res.Notes, notes, estimates)
 	return connect.NewResponse(res), nil
 }
 
@@ -182,6 +183,33 @@ func (s *Server) reshardNotes(
 		// The plan itself lists the operations that are in the way.
 		if err != nil && !errcode.Has(err, errcode.WorkflowConflict) {
 			add(specv1.NoteKind_NOTE_KIND_WAITING, "the reshard has not passed its checks: "+prose.OneLine(err.Error()))
+		}
+	}
+	return notes
+}
+
+// estimateReshards states the rows, the disk space and the time of the new reshards of a spec.
+func (s *Server) estimateReshards(
+	ctx context.Context, stored *reconcilev1.Record, next *spec.Spec, cluster *reconcile.Cluster,
+) (notes []*specv1.Note) {
+	ctx, cancel := context.WithTimeout(ctx, reshardTrialTimeout)
+	defer cancel()
+	for _, k := range next.Keyspaces {
+		wanted := reconcile.NewReshard(stored, cluster, &k)
+		if wanted == nil {
+			continue
+		}
+		add := func(message string) {
+			notes = append(notes,
+				&specv1.Note{Kind: specv1.NoteKind_NOTE_KIND_SCHEDULED.Enum(), Scope: &k.Name, Message: &message})
+		}
+		e, err := reshard.Estimate(ctx, s.movementDeps(), wanted)
+		if err != nil {
+			add("the size of the reshard is unknown: " + prose.OneLine(err.Error()))
+			continue
+		}
+		for _, line := range e.Lines() {
+			add(line.Topic + " of the reshard: " + line.Text)
 		}
 	}
 	return notes

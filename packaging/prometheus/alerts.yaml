@@ -52,11 +52,28 @@ groups:
         expr: |
           min by (tablet) (pelorus_tablet_disk_free_bytes) < 2^30
           or min by (tablet) (predict_linear(pelorus_tablet_disk_free_bytes[1h], 4 * 3600)) < 0
+          or min by (tablet) (
+            predict_linear(pelorus_tablet_disk_free_bytes[6h], 48 * 3600)
+            and pelorus_tablet_disk_free_bytes offset 6h
+          ) < 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: The disk of tablet {{ $labels.tablet }} is almost full, or will be within four hours.
+          summary: The disk of tablet {{ $labels.tablet }} is almost full, or will be within two days.
           runbook_url: https://github.com/pelorusdb/pelorus/blob/main/docs/runbooks/disk-full.md
+      - alert: PelorusPurgeLag
+        expr: max by (tablet) (pelorus_tablet_purge_lag) > 100000
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: InnoDB on tablet {{ $labels.tablet }} is far behind in purging old row versions.
+          runbook_url: https://github.com/pelorusdb/pelorus/blob/main/docs/runbooks/purge-lag.md
+      - alert: PelorusCounterNearLimit
+        expr: max by (keyspace) (pelorus_control_counter_used_ratio) >= 0.8
+        labels: {severity: warning}
+        annotations:
+          summary: A counter in keyspace {{ $labels.keyspace }} is near the limit of its column.
+          runbook_url: https://github.com/pelorusdb/pelorus/blob/main/docs/runbooks/counter-limit.md
       - alert: PelorusTransactionUnresolved
         expr: max by (keyspace, shard) (pelorus_tablet_redo_undecided) > 0
         for: 2m

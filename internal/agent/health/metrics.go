@@ -23,6 +23,7 @@ func gaugeHelp() map[string]string {
 		"threads_running":       "Connections that are running a statement.",
 		"stuck_commits":         "Commits that have waited at least one second for a semi-sync ACK.",
 		"disk_free_bytes":       "Free space on the server's data file system.",
+		"purge_lag":             "Transactions whose old row versions InnoDB has not purged yet.",
 		"probe_seconds":         "Duration of the last server state query.",
 		"heartbeat_lag_seconds": "Age of the newest heartbeat of the primary.",
 		"seconds_behind":        "Replication lag reported by the server (Seconds_Behind_Source).",
@@ -64,6 +65,7 @@ func (m *Metrics) Update(s *tabletv1.FullStatus) {
 	set("threads_running", srv != nil && srv.ThreadsRunning != nil, float64(srv.GetThreadsRunning()))
 	set("stuck_commits", srv != nil && srv.StuckCommits != nil, float64(srv.GetStuckCommits()))
 	set("disk_free_bytes", srv != nil && srv.DiskFreeBytes != nil, float64(srv.GetDiskFreeBytes()))
+	set("purge_lag", srv != nil && srv.PurgeLag != nil, float64(srv.GetPurgeLag()))
 	set("probe_seconds", srv != nil && srv.ProbeDuration != nil, srv.GetProbeDuration().AsDuration().Seconds())
 	set("heartbeat_lag_seconds", lag != nil && lag.HeartbeatLag != nil, lag.GetHeartbeatLag().AsDuration().Seconds())
 	set("seconds_behind", lag != nil && lag.SecondsBehind != nil, float64(lag.GetSecondsBehind()))

@@ -46,6 +46,7 @@ type Reader struct {
 	diskFull atomic.Bool
 	// changes is the result of Changes.
 	changes atomic.Uint64
+	purge   atomic.Pointer[purgeReading]
 
 	mu sync.Mutex
 	fl *flavor.Flavor
@@ -54,6 +55,7 @@ type Reader struct {
 	lastHeartbeatAt time.Time
 	idle            idleTracker
 	failure         failureTracker
+	trend           diskTrend
 	// adminCounts holds the values of adminCounters at the last read.
 	adminCounts string
 	// ddlCounts is the result of DDLCounters.
@@ -123,6 +125,7 @@ func (r *Reader) Read(ctx context.Context, out *tabletv1.FullStatus) fitness.Row
 	r.semiSync(ctx, g)
 	r.processes(ctx, g)
 	r.sidecar(ctx, g)
+	r.purgeLag(ctx, g)
 	return g.rows
 }
 
@@ -136,6 +139,8 @@ func (r *Reader) disk(g *statusBuilder) {
 		g.unknown("server.disk_free_bytes", err)
 		g.unknown("server.disk_total_bytes", err)
 		g.unknown("server.disk_read_only", err)
+		g.unknown("server.disk_id", err)
+		g.unknown("server.disk_growth_per_hour", err)
 		return
 	}
 	g.out.Server.DiskFreeBytes = proto.Uint64(fs.Bavail * uint64(fs.Bsize))
@@ -143,6 +148,7 @@ func (r *Reader) disk(g *statusBuilder) {
 	g.out.Server.DiskTotalBytes = proto.Uint64(fs.Blocks * uint64(fs.Bsize))
 	// The disk probe may have detected it.
 	g.out.Server.DiskReadOnly = proto.Bool(fs.Flags&unix.ST_RDONLY != 0 || g.out.Server.GetDiskReadOnly())
+	r.describeDisk(g)
 }
 
 // variables runs the state query, extended by all other variables that a status needs. A round trip

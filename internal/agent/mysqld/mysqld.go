@@ -58,7 +58,7 @@ type Config struct {
 	ReportHost string
 	// BufferPoolBytes is the InnoDB buffer pool; 0 means 128 MiB.
 	BufferPoolBytes int64
-	// RedoLogBytes is the InnoDB redo log; 0 means 100 MiB.
+	// RedoLogBytes is the InnoDB redo log; 0 derives it from the buffer pool and the disk.
 	RedoLogBytes int64
 	// MaxBinlogBytes is the size at which the server starts a new binlog file; 0 means its default.
 	MaxBinlogBytes int64

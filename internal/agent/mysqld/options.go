@@ -107,7 +107,7 @@ func (s *Server) optionLines(uid int) []string {
 	if c.RelaxedSync {
 		l = append(l, "sync-binlog = 0", "innodb-flush-log-at-trx-commit = 0", "innodb-doublewrite = OFF")
 	}
-	redo := orDefault(c.RedoLogBytes, defaultRedoLog)
+	redo := orDefault(c.RedoLogBytes, redoLogFor(c.bufferPool(), disk.Blocks*uint64(disk.Bsize)))
 	if s.Binary().FlavorName == FlavorMariaDB {
 		// With relay-log-recovery the server ignores its old relay log files but keeps them. The
 		// agent scans them after a restart, and small files hold less that was already applied.

@@ -188,7 +188,11 @@ func (s *shadowStream) copyTable(ctx context.Context) error {
 		return err
 	}
 	s.status.start(map[string]uint64{s.change.GetTable(): sizes[s.change.GetTable()]})
-	throttler := &throttler{stream: s.stream, conn: conn}
+	rowBytes, err := averageRowBytes(ctx, conn, s.change.GetDatabase(), s.change.GetTable())
+	if err != nil {
+		return err
+	}
+	throttler := newThrottler(s.stream, conn, s.change.GetNoThrottle())
 	return shadow.Run(ctx, shadow.Config{
 		Change: s.change, Shard: s.cfg.Shard, Sessions: sessionCount(), CheckAllowed: s.checkAllowed,
 		Dial: func(ctx context.Context) (*client.Conn, error) {
@@ -197,12 +201,10 @@ func (s *shadowStream) copyTable(ctx context.Context) error {
 		DialBinlog: s.dialSource, ServerID: s.serverID, Hub: s.hub, RolledBack: s.rolledBack,
 		ScoutServerID: s.nextReaderID(),
 		Throttle: func(ctx context.Context) error {
-			if s.change.GetNoThrottle() {
-				return nil
-			}
 			return throttler.throttleCopy(ctx, func() {})
 		},
 		OnProgress: func(p shadow.Progress) {
+			s.status.meter.observe(p.Rows, p.Rows*rowBytes, p.Phase == shadow.Ready, time.Now())
 			// Any advance clears the error of an earlier run.
 			s.status.setCaughtUp(copier.Progress{Rows: p.Rows, Done: p.Phase == shadow.Ready})
 		},

@@ -25,6 +25,8 @@ const slowWrite = 5 * time.Second
 
 // streamStatus holds the status that a stream reports.
 type streamStatus struct {
+	meter copyMeter
+
 	mu       sync.Mutex
 	progress copier.Progress
 	// reported is true once progress is set. established and resumes are described in
@@ -89,6 +91,7 @@ func (t *streamStatus) setCaughtUp(p copier.Progress) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.progress, t.err, t.reported, t.established = p, nil, true, true
+	t.meter.observe(p.Rows, p.Bytes, p.Done, time.Now())
 }
 
 // acceptResume records the movement's resume count. It returns false if the count is new and the
@@ -152,6 +155,7 @@ func (t *streamStatus) setProgress(p copier.Progress) error {
 	t.established = t.established || t.reported && p.Rows > t.progress.Rows
 	t.progress, t.reported = p, true
 	now := time.Now()
+	t.meter.observe(p.Rows, p.Bytes, p.Done, now)
 	elapsed := now.Sub(t.windowStart)
 	switch {
 	case t.windowStart.IsZero() || p.Rows < t.windowRows:

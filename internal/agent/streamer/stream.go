@@ -64,11 +64,10 @@ func (s *stream) runOnce(ctx context.Context) error {
 		cfg.HasConsumers = func() bool { return s.mayHaveConsumers(ctx) }
 	}
 	s.configureReplicas(&cfg)
-	throttler := &throttler{stream: s, conn: source}
+	throttler := newThrottler(s, source, s.movement.GetNoThrottle())
 	cfg.Throttle = throttler.throttleCopy
 	cfg.ThrottleBacklog = throttler.throttleBacklog
 	if s.movement.GetNoThrottle() {
-		cfg.Throttle = throttler.waitForHigherPriority
 		cfg.ThrottleBacklog = nil
 	}
 	defer func() {

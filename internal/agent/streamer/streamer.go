@@ -84,6 +84,9 @@ type Config struct {
 
 // Streamer runs the outgoing streams of a shard. Create it with New and start it with Run.
 type Streamer struct {
+	// copyRate is StreamsStatus.copy_rate.
+	copyRate atomic.Pointer[float64]
+
 	cfg Config
 
 	// mayHaveWriteBlocks is true while this shard takes part in a cross-keyspace movement, which
@@ -253,7 +256,7 @@ func (m *Streamer) canStream() bool { return m.cfg.IsPrimary() || m.cfg.InPlanne
 func (m *Streamer) Report() *tabletv1.StreamsStatus {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	out := &tabletv1.StreamsStatus{}
+	out := &tabletv1.StreamsStatus{CopyRate: m.copyRate.Load()}
 	for _, s := range m.streams {
 		out.List = append(out.List, s.status.report(s.movement, m.cfg.Sealer))
 	}

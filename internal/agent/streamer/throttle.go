@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
-	"sync"
 	"time"
 
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
@@ -16,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/copier"
+	"github.com/pelorusdb/pelorus/internal/move/pause"
 	"github.com/pelorusdb/pelorus/internal/move/throttle"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 )
@@ -24,9 +24,9 @@ const (
 	// drainDelay is how long statements that were delayed by the copy can keep arriving after it
 	// pauses.
 	drainDelay = 50 * time.Millisecond
-	// lagCheckInterval is how often replica lag is checked, and lagCheckTimeout limits one check.
+	// priorityInterval is how often priorities are checked, and checkTimeout limits one check.
 	// throttleDelay is the pause between checks while the copy is throttled.
-	lagCheckInterval, lagCheckTimeout, throttleDelay = 2 * time.Second, 500 * time.Millisecond, 500 * time.Millisecond
+	priorityInterval, checkTimeout, throttleDelay = 2 * time.Second, 500 * time.Millisecond, 500 * time.Millisecond
 )
 
 // throttler slows a stream down to protect the other workload of the servers.
@@ -39,9 +39,19 @@ type throttler struct {
 	// source.
 	lastCount  uint64
 	lastSample time.Time
-	// lagCheckedAt is when replica lag was last within the limit. priorityCheckedAt is when a check
-	// last found no higher-priority copy.
-	lagCheckedAt, priorityCheckedAt time.Time
+	// priorityCheckedAt is when a check last found no higher-priority copy.
+	priorityCheckedAt time.Time
+	targets           *pause.Watch
+	// isFullSpeed ignores load and lag. The copy still yields to priorities and to full disks.
+	isFullSpeed bool
+}
+
+// newThrottler returns a throttler that measures the load of the source on conn.
+func newThrottler(s *stream, conn *client.Conn, isFullSpeed bool) *throttler {
+	s.status.meter.start(&s.copyRate)
+	return &throttler{stream: s, conn: conn, isFullSpeed: isFullSpeed, targets: &pause.Watch{
+		Tablets: s.targetTablets, Agent: s.cfg.Agent, IgnoresLag: isFullSpeed, IsTiny: s.status.meter.isTiny,
+	}}
 }
 
 // statementCount returns the number of statements that the source server has executed.
@@ -72,8 +82,8 @@ func (p *throttler) sample(ctx context.Context) (elapsed time.Duration, statemen
 
 // throttleCopy implements copier.Config.Throttle.
 func (p *throttler) throttleCopy(ctx context.Context, waitIdle func()) error {
-	if err := cmp.Or(p.waitForHigherPriority(ctx, waitIdle),
-		p.waitForReplicas(ctx, func() bool { return true })); err != nil {
+	if err := cmp.Or(p.waitForHigherPriority(ctx),
+		p.waitForTargets(ctx, func() bool { return true })); err != nil || p.isFullSpeed {
 		return err
 	}
 	first := p.lastSample.IsZero()
@@ -112,9 +122,9 @@ func (p *throttler) throttleCopy(ctx context.Context, waitIdle func()) error {
 }
 
 // waitForHigherPriority waits while a workflow with a higher priority copies from or to one of this
-// workflow's shards. It can be used as copier.Config.Throttle.
-func (p *throttler) waitForHigherPriority(ctx context.Context, _ func()) error {
-	for time.Since(p.priorityCheckedAt) >= lagCheckInterval {
+// workflow's shards.
+func (p *throttler) waitForHigherPriority(ctx context.Context) error {
+	for time.Since(p.priorityCheckedAt) >= priorityInterval {
 		other := p.higherPriorityWorkflow(ctx)
 		if other == "" {
 			p.priorityCheckedAt = time.Now()
@@ -132,7 +142,7 @@ func (p *throttler) waitForHigherPriority(ctx context.Context, _ func()) error {
 // higherPriorityWorkflow returns the name of a higher-priority workflow that is copying, or "". It
 // ignores workflows that are stalled or whose status is unknown.
 func (p *throttler) higherPriorityWorkflow(ctx context.Context) string {
-	ctx, cancel := context.WithTimeout(ctx, lagCheckTimeout)
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 	// If etcd does not respond, the copy continues rather than waits.
 	all, _ := p.cfg.Topo.Movements(ctx)
@@ -167,35 +177,34 @@ func (p *throttler) throttleBacklog(ctx context.Context, before copier.Progress,
 	}
 	p.status.setResumePoint(before)
 	until := p.backlogLimit.Until(time.Now(), logged)
-	return p.waitForReplicas(ctx, func() bool { return time.Now().Before(until) && p.workflowIdle(ctx) })
+	// Current changes must not wait even for the poll, since a cutover may be waiting for them.
+	if !time.Now().Before(until) {
+		return nil
+	}
+	return p.waitForTargets(ctx, func() bool { return time.Now().Before(until) && p.workflowIdle(ctx) })
 }
 
 // workflowIdle reports whether the workflow is known to be idle. Otherwise a cutover or a diff may
 // be waiting for the stream, which in turn can block applications.
 func (p *throttler) workflowIdle(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, lagCheckTimeout)
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 	w, _, err := p.cfg.Topo.Workflow(ctx, p.movement.GetWorkflow())
 	return err == nil && w.GetState() == workflowv1.State_STATE_IDLE
 }
 
-// waitForReplicas waits while a replica of a target exceeds throttle.MaxReplicaLag and mayWait
-// returns true.
-func (p *throttler) waitForReplicas(ctx context.Context, mayWait func() bool) error {
-	waited := false
-	defer func() {
-		if waited {
-			p.status.setWaitingFor("")
-		}
-	}()
-	for time.Since(p.lagCheckedAt) >= lagCheckInterval && mayWait() {
-		alias, lag := p.mostLaggedReplica(ctx)
-		if lag <= throttle.MaxReplicaLag {
-			p.lagCheckedAt = time.Now()
-			return ctx.Err()
-		}
-		waited = true
-		p.status.setWaitingFor(fmt.Sprintf("the replica %s, which is %s behind", alias, lag.Round(time.Second)))
+// waitForTargets waits while a tablet of a target lags or lacks disk space, and mayWait returns
+// true.
+func (p *throttler) waitForTargets(ctx context.Context, mayWait func() bool) error {
+	reason := p.targets.Reason(ctx)
+	if reason == "" {
+		return ctx.Err()
+	}
+	defer p.status.setWaitingFor("")
+	began := time.Now()
+	defer func() { p.status.meter.excludePause(time.Since(began)) }()
+	for ; reason != "" && mayWait(); reason = p.targets.Reason(ctx) {
+		p.status.setWaitingFor(reason)
 		if err := retry.Sleep(ctx, throttleDelay); err != nil {
 			return err
 		}
@@ -203,38 +212,16 @@ func (p *throttler) waitForReplicas(ctx context.Context, mayWait func() bool) er
 	return nil
 }
 
-// mostLaggedReplica returns the target replica with the highest lag. It ignores replicas that are
-// unreachable or not replicating.
-func (p *throttler) mostLaggedReplica(ctx context.Context) (alias string, lag time.Duration) {
-	ctx, cancel := context.WithTimeout(ctx, lagCheckTimeout)
-	defer cancel()
-	var mu sync.Mutex
-	var wg sync.WaitGroup
-	for _, e := range p.movement.GetTargets() {
-		tablets, err := p.cfg.Topo.Tablets(ctx, e.GetKeyspace(), e.GetShard())
-		if err != nil {
-			continue
-		}
-		for _, t := range tablets {
-			wg.Go(func() {
-				if behind := p.fetchLag(ctx, t); behind > 0 {
-					mu.Lock()
-					defer mu.Unlock()
-					if behind > lag {
-						alias, lag = t.GetAlias(), behind
-					}
-				}
-			})
-		}
+// targetTablets lists the tablets of the movement's targets.
+func (s *stream) targetTablets(ctx context.Context) ([]*topov1.Tablet, error) {
+	targets := s.movement.GetTargets()
+	if len(targets) == 1 {
+		return s.cfg.Topo.Tablets(ctx, targets[0].GetKeyspace(), targets[0].GetShard())
 	}
-	wg.Wait()
-	return alias, lag
-}
-
-func (p *throttler) fetchLag(ctx context.Context, t *topov1.Tablet) time.Duration {
-	status, err := p.statusOf(ctx, t)
-	if err != nil {
-		return 0
+	isTarget := map[string]bool{}
+	for _, e := range targets {
+		isTarget[e.GetShard()] = true
 	}
-	return throttle.ReplicaLag(status)
+	all, err := s.cfg.Topo.Tablets(ctx, targets[0].GetKeyspace(), "")
+	return slices.DeleteFunc(all, func(t *topov1.Tablet) bool { return !isTarget[t.GetShard()] }), err
 }

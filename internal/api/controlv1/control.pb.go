@@ -2286,7 +2286,10 @@ type ApplySchemaResponse struct {
 	// complete is true if every statement succeeded on every shard.
 	Complete *bool `protobuf:"varint,3,opt,name=complete" json:"complete,omitempty"`
 	// warnings name the global indexes that are not readable yet.
-	Warnings      []string `protobuf:"bytes,4,rep,name=warnings" json:"warnings,omitempty"`
+	Warnings []string `protobuf:"bytes,4,rep,name=warnings" json:"warnings,omitempty"`
+	// estimates is set for a dry run. It states the rows, the disk space and the time of the
+	// statements that may copy a table.
+	Estimates     []string `protobuf:"bytes,110,rep,name=estimates" json:"estimates,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2345,6 +2348,13 @@ func (x *ApplySchemaResponse) GetComplete() bool {
 func (x *ApplySchemaResponse) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *ApplySchemaResponse) GetEstimates() []string {
+	if x != nil {
+		return x.Estimates
 	}
 	return nil
 }
@@ -7399,14 +7409,15 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12+\n" +
 	"\x11reassign_definers\x18< \x01(\bR\x10reassignDefiners\x12\x16\n" +
 	"\x06direct\x18\x05 \x01(\bR\x06direct\x12%\n" +
-	"\x0eallow_blocking\x18\x06 \x01(\bR\rallowBlocking\"\xae\x01\n" +
+	"\x0eallow_blocking\x18\x06 \x01(\bR\rallowBlocking\"\xcc\x01\n" +
 	"\x13ApplySchemaResponse\x12\x1e\n" +
 	"\n" +
 	"statements\x18\x01 \x03(\tR\n" +
 	"statements\x12?\n" +
 	"\aresults\x18\x02 \x03(\v2%.pelorus.control.v1.ShardSchemaResultR\aresults\x12\x1a\n" +
 	"\bcomplete\x18\x03 \x01(\bR\bcomplete\x12\x1a\n" +
-	"\bwarnings\x18\x04 \x03(\tR\bwarnings\"\xf3\x01\n" +
+	"\bwarnings\x18\x04 \x03(\tR\bwarnings\x12\x1c\n" +
+	"\testimates\x18n \x03(\tR\testimates\"\xf3\x01\n" +
 	"\x11ShardSchemaResult\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\tR\x05shard\x12\x16\n" +
 	"\x06tablet\x18\x02 \x01(\tR\x06tablet\x12'\n" +

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/dustin/go-humanize"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
@@ -20,8 +21,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/decision"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
 	"github.com/pelorusdb/pelorus/internal/topo"
-
-	"google.golang.org/protobuf/proto"
 )
 
 // Findings collects the results of the checks.
@@ -190,6 +189,7 @@ func (f *Findings) CheckTablet(t *controlv1.TabletStatus) {
 		return
 	}
 	server := st.GetServer()
+	f.checkGrowth(alias, server)
 	diskKnown := server != nil && server.DiskFreeBytes != nil && server.DiskTotalBytes != nil
 	if diskKnown && analysis.LowOnDisk(server.GetDiskFreeBytes(), server.GetDiskTotalBytes()) {
 		free := float64(server.GetDiskFreeBytes())

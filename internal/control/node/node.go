@@ -213,6 +213,7 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 	wg.Go(func() { srv.KeepDigestHistory(ctx, func() bool { return o.member.Owns(topo.DigestHistoryRange) }) })
 	wg.Go(func() { srv.DriveRehearsals(ctx, o.member.Owns) })
 	wg.Go(func() { srv.Binlogs.Run(ctx, o.member.Owns) })
+	wg.Go(func() { srv.Counters.Run(ctx, srv.Fleet.Keyspaces, o.member.Owns) })
 	wg.Go(func() { srv.ServeCalls(ctx) })
 	if hostManager != nil {
 		wg.Go(func() { hostManager.Run(ctx) })

@@ -9,12 +9,15 @@ import (
 // minBacklogLag is the lag from which a replica's relay log counts as unapplied.
 const minBacklogLag = 2 * time.Second
 
-// DiskReserve returns the bytes that bulk work leaves free on a disk of total bytes: 2 GiB, but at
-// most a sixteenth of a small disk, and half a percent of a very large one.
+// TinyBytes is how much a copy may write to any disk, so that small tables never wait for space.
+const TinyBytes = 1 << 20
+
+// DiskReserve returns the bytes that bulk work leaves free on a disk of total bytes: a sixteenth,
+// between 64 MiB and 2 GiB, or half a percent of a very large disk.
 //
-// That is more than the level at which agents purge binlogs and empty the trash early, so bulk work
-// pauses before it costs anyone their history.
-func DiskReserve(total uint64) uint64 { return min(total/16, max(2<<30, total/200)) }
+// That is more than the levels at which the orchestrator replaces a primary, and at which agents
+// purge binlogs early. So bulk work pauses before it causes either.
+func DiskReserve(total uint64) uint64 { return max(64<<20, min(total/16, 2<<30), total/200) }
 
 // HasRoom reports whether a disk keeps its reserve if that many bytes are added.
 func HasRoom(free, total, bytes uint64) bool { return free >= bytes+DiskReserve(total) }

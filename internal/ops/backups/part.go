@@ -372,5 +372,8 @@ func (r *partRestore) check(ctx context.Context) error {
 	if r.work.Dry() {
 		r.work.Note(r.original(), "whether it existed at the restore point is known once a shard is rebuilt")
 	}
+	if err := r.checkSize(ctx, cuts, hosts); err != nil {
+		return err
+	}
 	return r.work.Set(factCreated, workflow.Time(time.Now()))
 }

@@ -232,8 +232,8 @@ func (p *pass) poll(
 	host := p.hosts[shard]
 	id := jobID(p.work, p.jobKey(shard))
 	err := pollAgent(ctx, func(call context.Context) (bool, error) {
-		lagging := p.laggingReplica()
-		req.Hold = new(lagging != "")
+		reason := p.reasonToPause()
+		req.Hold = new(reason != "")
 		resp, err := p.Agents.Backups(host).RunJob(call,
 			connect.NewRequest(&tabletv1.RunJobRequest{Id: id, Extract: req}))
 		if err != nil {
@@ -245,7 +245,7 @@ func (p *pass) poll(
 		// Both can be long, and the agent has them now.
 		req.Source = nil
 		req.Load = nil
-		p.progress.waitFor(lagging)
+		p.progress.waitFor(reason)
 		p.progress.update(ctx, *id, res.GetBytes(), res.GetTotalBytes())
 		return done(res), nil
 	})
@@ -255,13 +255,16 @@ func (p *pass) poll(
 	return res, nil
 }
 
-// laggingReplica describes a replica for which the copy must wait, or returns "".
-func (p *pass) laggingReplica() string {
+// reasonToPause describes a tablet for which the copy must wait, or returns "".
+func (p *pass) reasonToPause() string {
 	if !isClosed(p.staged) {
 		return ""
 	}
 	for _, c := range p.candidates(p.keyspace, "") {
 		isTarget := slices.Contains(p.destination.shards, c.GetShard())
+		if isTarget && throttle.LacksRoom(c.status, 0) {
+			return throttle.DiskReason(c.GetAlias())
+		}
 		if isTarget && throttle.ReplicaLag(c.status) > throttle.MaxReplicaLag {
 			return "the lagging replica " + c.GetAlias()
 		}

@@ -196,6 +196,9 @@ func (r *restore) check(ctx context.Context) error {
 		r.work.Note(path, fmt.Sprintf("start from %s and replay to position %s",
 			cmp.Or(c.GetBackup(), "an empty server"), c.GetPosition()))
 	}
+	if err := r.checkSize(ctx); err != nil {
+		return err
+	}
 	return r.work.Set(factCreated, workflow.Time(time.Now()))
 }
 

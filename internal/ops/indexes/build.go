@@ -116,10 +116,6 @@ func (b *build) changeTables(
 // create gives each index that needs a build an index table on all shards.
 func (b *build) create(ctx context.Context, w *run.Work) error {
 	return b.changeTables(ctx, w, func(ctx context.Context, s *survey, o *others) error {
-		if table := b.spec.GetTables()[0]; b.spec.GetRebuild() && len(s.wantedOf(table)) == 0 {
-			return run.Refused("table %s has no global index; see `pelorus schema index list %s`", table,
-				s.database.Name)
-		}
 		if !s.allowsBuilds() {
 			return w.Set(factCreated, nil)
 		}

@@ -143,8 +143,15 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (run.
 	}
 	fill := step("fill", "adds the entries of the existing rows", b.fill)
 	fill.ReadOnly, fill.Undo = false, b.dropRuns
+	create := step("create", "creates empty index tables, in which gateways start to write entries", nil)
+	create.Do = func(ctx context.Context, w *run.Work) error {
+		if err := b.checkSize(ctx, w); err != nil || w.Dry() {
+			return err
+		}
+		return b.create(ctx, w)
+	}
 	return run.Operation{Steps: movement.WithProgressTimeouts([]run.Step{
-		step("create", "creates empty index tables, in which gateways start to write entries", b.create),
+		create,
 		step("fence", "waits for the writes that gateways have planned without these tables", b.fence),
 		fill,
 		step("publish", "lets gateways read the indexes, and drops those that they replace", b.publish),

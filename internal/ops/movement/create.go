@@ -68,7 +68,7 @@ func (j *Job) createSteps() []run.Step {
 	}
 }
 
-// check validates the plan and the DDL policy.
+// check validates the plan, the DDL policy and the disk space.
 func (j *Job) check(ctx context.Context, w *run.Work) error {
 	if err := j.awaitIndexDDL(ctx, w); err != nil {
 		return err
@@ -78,6 +78,9 @@ func (j *Job) check(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	if err := j.checkDDLPolicy(ctx, m, m.GetOnDdl()); err != nil {
+		return err
+	}
+	if err := preflight.Report(j.CheckSize(ctx, w, m)); err != nil {
 		return err
 	}
 	return w.WarnOfBlockedReverts(ctx, j.Topo, move.Claims(m)...)

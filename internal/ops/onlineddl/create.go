@@ -5,10 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strconv"
 	"time"
 
-	"github.com/dustin/go-humanize"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
@@ -23,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
+	"github.com/pelorusdb/pelorus/internal/ops/sizing"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -257,7 +256,7 @@ func (j *job) register(ctx context.Context, w *run.Work) error {
 func (j *job) createShadows(ctx context.Context, w *run.Work) error {
 	if w.Dry() {
 		w.Note(j.ID, "alter an empty copy of the table on each shard, and choose the method")
-		return nil
+		return j.previewCopy(ctx, w)
 	}
 	c, err := j.change(ctx)
 	if err != nil {
@@ -297,12 +296,12 @@ func (j *job) startStreams(ctx context.Context, w *run.Work, c shadow.Change) (s
 	instant := result.InstantAlgorithm != nil
 	result.Generation = new(uint32(1))
 	proto.Merge(c.SchemaChange, result)
-	if err := j.deps.each(ctx, c, func(ctx context.Context, _ int, p *shards.Primary, conn *client.Conn) error {
-		if !instant {
-			if err := j.checkDiskSpace(ctx, c, p, conn); err != nil {
-				return err
-			}
+	if !instant {
+		if err := j.checkCopySize(ctx, w, c); err != nil {
+			return c, sizing.Refused(err)
 		}
+	}
+	if err := j.deps.each(ctx, c, func(ctx context.Context, _ int, _ *shards.Primary, conn *client.Conn) error {
 		return shadow.Start(ctx, conn, c, instant)
 	}); err != nil {
 		return c, err
@@ -382,31 +381,6 @@ func (j *job) runTrial(
 		return out, err
 	}
 	return out, nil
-}
-
-// checkDiskSpace requires room for a second copy of the table, and for the same rows in the binlog.
-// It passes if the free space is unknown.
-func (j *job) checkDiskSpace(ctx context.Context, c shadow.Change, p *shards.Primary, conn *client.Conn) error {
-	status, err := j.deps.status(ctx, p.Tablet)
-	if err != nil || status.GetServer() == nil || status.Server.DiskFreeBytes == nil {
-		return err
-	}
-	if !conn.IsMariaDB() { // MariaDB does not cache the size
-		if _, err := conn.Exec(ctx, "SET SESSION information_schema_stats_expiry = 0"); err != nil {
-			return err
-		}
-	}
-	_, rows, err := conn.QueryAll(ctx, "SELECT data_length + index_length FROM information_schema.tables WHERE "+
-		"table_schema = "+value.String(c.GetDatabase())+" AND table_name = "+value.String(c.GetTable()))
-	if err != nil || len(rows) == 0 {
-		return err
-	}
-	size, _ := strconv.ParseUint(rows[0][0].String(), 10, 64) // NULL counts as 0
-	if free := status.GetServer().GetDiskFreeBytes(); free < 2*size {
-		return run.Refused("not enough disk space: the copy and its binlog need %s, but %s has %s free",
-			humanize.IBytes(2*size), p.Tablet.GetAlias(), humanize.IBytes(free))
-	}
-	return nil
 }
 
 func (j *job) removeStep(completes bool) run.Step {

@@ -5,17 +5,11 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
-	"sync/atomic"
-
-	"connectrpc.com/connect"
-	"github.com/dustin/go-humanize"
 
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
-	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/shadow"
@@ -83,7 +77,7 @@ func (m *mover) check(ctx context.Context, w *run.Work) error {
 	var found error
 	lacksEntry := func(moved *placement.Move) bool { return moved.To == nil || moved.To.Err() != nil }
 	if !slices.ContainsFunc(change.Moves, lacksEntry) {
-		found = m.checkRows(ctx, all, change)
+		found = m.checkRows(ctx, w, all, change)
 		for _, moved := range change.Moves {
 			found = errors.Join(found, checkCascades(s, moved))
 		}
@@ -206,7 +200,7 @@ func checkCascades(s constraint.Schema, planned *placement.Move) error {
 }
 
 // checkRows returns the obstacles to copying the rows.
-func (m *mover) checkRows(ctx context.Context, all routes, change *placement.Change) error {
+func (m *mover) checkRows(ctx context.Context, w *run.Work, all routes, change *placement.Change) error {
 	c, planned, found := m.planRecords(ctx, all, change)
 	if planned == nil {
 		return found
@@ -218,7 +212,7 @@ func (m *mover) checkRows(ctx context.Context, all routes, change *placement.Cha
 		}
 		found = errors.Join(found, m.checkTable(ctx, member, onlyShard))
 	}
-	return errors.Join(found, m.checkSpace(ctx, planned))
+	return errors.Join(found, m.CheckSize(ctx, w, planned))
 }
 
 // checkTable is checkRows for one table. onlyShard has its rows if it is unsharded, and is
@@ -337,66 +331,4 @@ func holders(all []*reshardv1.MovementEnd, p *reshardv1.Placement) []*reshardv1.
 		return all[i : i+1]
 	}
 	return all
-}
-
-// sizeOf returns the bytes of a table's rows.
-func (m *mover) sizeOf(ctx context.Context, planned *reshardv1.Movement, table *reshardv1.MovedTable) (uint64, error) {
-	sources := planned.GetSources()
-	if isReference := table.GetOnSources() == nil; isReference {
-		sources = sources[:1]
-	}
-	var size atomic.Uint64
-	err := forEach(sources, func(_ int, e *reshardv1.MovementEnd) error {
-		p, err := m.Primary(ctx, e.GetKeyspace(), e.GetShard())
-		if err != nil {
-			return err
-		}
-		resp, err := m.Agents.Agent(p.Tablet).GetSchema(ctx, connect.NewRequest(&tabletv1.GetSchemaRequest{
-			Database: e.Database, Tables: []string{table.GetName()}, SizesOnly: new(true),
-		}))
-		if err != nil {
-			return onShard(e.GetShard(), err)
-		}
-		for _, t := range resp.Msg.GetTables() {
-			size.Add(t.GetDataBytes())
-		}
-		return nil
-	})
-	return size.Load(), err
-}
-
-// checkSpace requires room on each target for its share of the rows, and for the same in the
-// binlog. It passes if the free space is unknown.
-func (m *mover) checkSpace(ctx context.Context, planned *reshardv1.Movement) error {
-	shares := map[string]uint64{} // bytes by shard
-	for _, table := range planned.GetTables() {
-		size, err := m.sizeOf(ctx, planned, table)
-		if err != nil {
-			return err
-		}
-		targets := holders(planned.GetTargets(), table.GetOnTargets())
-		if isReference := table.GetOnTargets() == nil; !isReference {
-			size /= uint64(len(targets))
-		}
-		for _, e := range targets {
-			shares[e.GetShard()] += size
-		}
-	}
-	return forEach(planned.GetTargets(), func(_ int, e *reshardv1.MovementEnd) error {
-		p, err := m.Primary(ctx, e.GetKeyspace(), e.GetShard())
-		if err != nil {
-			return err
-		}
-		status, err := m.deps.status(ctx, p.Tablet)
-		if err != nil || status.GetServer() == nil || status.Server.DiskFreeBytes == nil {
-			return err
-		}
-		needed := 2 * shares[e.GetShard()]
-		if free := status.GetServer().GetDiskFreeBytes(); free < needed {
-			return preflight.Obstacle("shard "+e.GetShard(),
-				fmt.Sprintf("the copy and its binlog need %s, but %s is free",
-					humanize.IBytes(needed), humanize.IBytes(free)), "free or add disk space")
-		}
-		return nil
-	})
 }

@@ -5,11 +5,11 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
-	"time"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
@@ -24,6 +24,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/loader"
+	"github.com/pelorusdb/pelorus/internal/move/pause"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/move/throttle"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -38,9 +39,6 @@ import (
 
 // This file copies a part into the trash of the shards that own its rows today. The restore that
 // follows is an ordinary one. See docs/design/trash.md.
-
-// lagInterval is how often a copy looks at the lag of its targets' replicas.
-const lagInterval = time.Second
 
 // planRelocation reads where the tables of r belong.
 func (s Service) planRelocation(ctx context.Context, r restore) (none relocation, _ error) {
@@ -124,11 +122,10 @@ type copying struct {
 	readers []*client.Conn
 	sources []*tabletv1.TrashRecord
 	// result is the copy. writers has a session for each of its shards, once it is being filled.
-	result   *part
-	writers  []*client.Conn
-	replicas []*topov1.Tablet
-	// caughtUpAt is when none of the replicas was last seen to lag.
-	caughtUpAt time.Time
+	result  *part
+	writers []*client.Conn
+	// tablets has the primaries and replicas of the targets.
+	tablets []*topov1.Tablet
 }
 
 // withCopying plans the copy, and calls f unless something prevents it. It changes nothing itself.
@@ -170,11 +167,7 @@ func (s Service) withCopying(ctx context.Context, r relocation, f func(*copying)
 		}
 		target := &shard{Shard: view.Shard, primary: view.Tablets[view.Shard.GetPrimary()]}
 		c.result.shards = append(c.result.shards, target)
-		for _, t := range view.Tablets {
-			if t != target.primary {
-				c.replicas = append(c.replicas, t)
-			}
-		}
+		c.tablets = slices.AppendSeq(c.tablets, maps.Values(view.Tablets))
 	}
 	// A lost control node may still be writing an earlier copy, and cannot reach one of a new name.
 	c.result.records = r.planRecords(trash.CopyID(r.id(), rand.Text()[:8]), c.sources)
@@ -359,10 +352,15 @@ func (c *copying) fill(ctx context.Context) error {
 			}
 		}
 	}
-	var written atomic.Uint64
+	var written, bytes atomic.Uint64
+	watch := &pause.Watch{
+		Tablets: func(context.Context) ([]*topov1.Tablet, error) { return c.tablets, nil },
+		Agent:   c.service.Agents.Agent, IsTiny: func() bool { return bytes.Load() < throttle.TinyBytes },
+	}
 	l, err := loader.New(loader.Config{
-		Keyspace: c.first().GetDatabase().GetKeyspace(), Shards: c.targets, Hold: c.isLagging,
-		Rows: new(atomic.Uint64), Bytes: new(atomic.Uint64), Copies: &written,
+		Keyspace: c.first().GetDatabase().GetKeyspace(), Shards: c.targets,
+		Hold: func(ctx context.Context) bool { return watch.Reason(ctx) != "" },
+		Rows: new(atomic.Uint64), Bytes: &bytes, Copies: &written,
 		// A failover ends the attempt, because the new primary may lack some of the rows.
 		Primary: func(_ context.Context, _, name string) (client.Config, error) {
 			primary, login := c.result.shards[slices.Index(c.targets, name)].primary, c.service.DBA
@@ -480,26 +478,4 @@ func (c *copying) checkCount(ctx context.Context, written uint64) error {
 		return fmt.Errorf("%d rows were written, but the shards have %d", written, found.Load())
 	}
 	return err
-}
-
-// isLagging reports whether the copy must wait for a replica. One that does not answer cannot hold
-// it up.
-func (c *copying) isLagging(ctx context.Context) bool {
-	if time.Since(c.caughtUpAt) < lagInterval {
-		return false
-	}
-	ctx, cancel := context.WithTimeout(ctx, lagInterval)
-	defer cancel()
-	var lags atomic.Bool
-	_ = fanout.All(fanout.Shards, c.replicas, func(_ int, t *topov1.Tablet) error {
-		res, err := c.service.Agents.Agent(t).GetFullStatus(ctx, connect.NewRequest(new(tabletv1.GetFullStatusRequest)))
-		if err == nil && throttle.ReplicaLag(res.Msg.GetStatus()) > throttle.MaxReplicaLag {
-			lags.Store(true)
-		}
-		return nil
-	})
-	if !lags.Load() {
-		c.caughtUpAt = time.Now()
-	}
-	return lags.Load()
 }

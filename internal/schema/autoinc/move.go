@@ -28,7 +28,7 @@ type Exported struct {
 
 // Export reads the counters of a primary, which must be fenced.
 func Export(ctx context.Context, conn *client.Conn) ([]Exported, error) {
-	records, err := readPairs(ctx, conn, "SELECT name, value FROM "+store+" WHERE "+isCounter)
+	records, err := readPairs(ctx, conn, RecordsSQL)
 	if err != nil || len(records) == 0 {
 		return nil, err
 	}

@@ -251,3 +251,13 @@ func DeleteSQL(tables []*Table) string {
 	}
 	return "DELETE FROM " + View + " WHERE name IN (" + strings.Join(names, ", ") + ")"
 }
+
+// RecordsSQL selects the name and the text of each record on a server.
+const RecordsSQL = "SELECT name, value FROM " + store + " WHERE " + isCounter + " ORDER BY name"
+
+// MarkOf returns the high-water mark of a table's counter from the rows of RecordsSQL, by name. It
+// returns 0 if they have no valid record for the table.
+func MarkOf(records map[string]string, dbName, table string) uint64 {
+	r, _ := parseRecord(records[recordName(dbName, table)])
+	return r.mark
+}

@@ -77,6 +77,9 @@ func (j *job) checkAll(ctx context.Context, w *run.Work) error {
 	}
 	ofServer = errors.Join(ofServer, early.checkDefaults(ctx, w))
 	m, ofTables := early.Planned(ctx, w)
+	if ofTables == nil {
+		ofTables = early.CheckSize(ctx, w, m)
+	}
 	err = preflight.Report(ofServer, ofTables)
 	// A missing privilege also keeps the tables from being read.
 	if _, isReport := errors.AsType[*preflight.ReportError](err); !isReport && ofServer != nil {
@@ -139,7 +142,7 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 		move.AddDatabase(m, movement.NewMovedDatabase(&topo.ResolvedDatabase{Database: db.Database, Spread: db.Spread}))
 	}
 
-	found := []error{j.CheckPartTablets(ctx, m, []*shards.Primary{source}, targets)}
+	found := []error{j.CheckTablets(ctx, []*shards.Primary{source}, targets)}
 	parts := move.Parts(m)
 	found = append(found, movement.ForEachPart(ctx, parts, func(i int) error {
 		part := parts[i]

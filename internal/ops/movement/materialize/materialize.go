@@ -94,7 +94,7 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := j.CheckTablets(ctx, sources, targets, from.DBName, []string{j.view.table}); err != nil {
+	if err := j.CheckTablets(ctx, sources, targets); err != nil {
 		return nil, err
 	}
 	m := &reshardv1.Movement{

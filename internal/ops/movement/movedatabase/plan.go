@@ -69,9 +69,7 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 			fmt.Sprintf("it has %d tables to move, and the limit is %d", len(names), MaxTables),
 			"move some of them to another database with `pelorus database move-tables`"))
 	}
-	if len(names) > 0 { // an empty list would mean all tables
-		found = append(found, j.CheckTablets(ctx, primaries[:1], primaries[1:], db.DBName, names))
-	}
+	found = append(found, j.CheckTablets(ctx, primaries[:1], primaries[1:]))
 	found = append(found, j.checkTarget(ctx, db, m), j.PlanSchema(ctx, m), j.checkTies(ctx, db, m))
 	return m, preflight.Report(found...)
 }

@@ -41,7 +41,7 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 	if err != nil {
 		return nil, err
 	}
-	found := []error{j.CheckTablets(ctx, sources, targets, from.DBName, j.spec.GetTables())}
+	found := []error{j.CheckTablets(ctx, sources, targets)}
 	m := &reshardv1.Movement{
 		Workflow: &j.ID, Generation: proto.Uint32(1), State: reshardv1.MovementState_MOVEMENT_STATE_STOPPED.Enum(),
 		NoThrottle: j.spec.NoThrottle, CopyFrom: j.spec.GetCopyFrom(), OnDdl: j.spec.OnDdl, Priority: j.spec.Priority,

@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/estimate"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
@@ -69,7 +70,7 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 	for _, name := range slices.Sorted(maps.Keys(obstacles)) {
 		found = append(found, obstacles[name])
 	}
-	found = append(found, j.CheckPartTablets(ctx, m, sources, targets))
+	found = append(found, j.CheckTablets(ctx, sources, targets))
 
 	byShard := map[string]*shards.Primary{}
 	for _, p := range sources {
@@ -107,23 +108,9 @@ func CheckSources(ctx context.Context, d movement.Deps, spec *reshardv1.ReshardS
 	if err != nil {
 		return err
 	}
-	first, err := j.ResolveForReshard(ctx, spec.GetKeyspace())
+	databases, err := j.movedDatabases(ctx)
 	if err != nil {
 		return err
-	}
-	further, err := j.FurtherDatabases(ctx, &reshardv1.Movement{
-		Sources: first.Ends(spec.GetSourceShards()), Targets: first.Ends(spec.GetTargetShards()),
-	})
-	if err != nil {
-		return err
-	}
-	databases := []*movement.Database{first}
-	for _, name := range slices.Sorted(maps.Keys(further)) {
-		db, err := movement.NewDatabase(further[name])
-		if err != nil {
-			return err
-		}
-		databases = append(databases, db)
 	}
 	var found []error
 	for _, db := range databases {
@@ -137,6 +124,61 @@ func CheckSources(ctx context.Context, d movement.Deps, spec *reshardv1.ReshardS
 		}
 	}
 	return preflight.Report(found...)
+}
+
+// movedDatabases returns the keyspace's first database, and the others that the sources have.
+func (j *job) movedDatabases(ctx context.Context) ([]*movement.Database, error) {
+	first, err := j.ResolveForReshard(ctx, j.spec.GetKeyspace())
+	if err != nil {
+		return nil, err
+	}
+	further, err := j.FurtherDatabases(ctx, &reshardv1.Movement{
+		Sources: first.Ends(j.spec.GetSourceShards()), Targets: first.Ends(j.spec.GetTargetShards()),
+	})
+	if err != nil {
+		return nil, err
+	}
+	databases := []*movement.Database{first}
+	for _, name := range slices.Sorted(maps.Keys(further)) {
+		db, err := movement.NewDatabase(further[name])
+		if err != nil {
+			return nil, err
+		}
+		databases = append(databases, db)
+	}
+	return databases, nil
+}
+
+// Estimate predicts a reshard whose targets need not exist yet.
+func Estimate(ctx context.Context, d movement.Deps, spec *reshardv1.ReshardSpec) (*estimate.Estimate, error) {
+	j := kind{d}.newJob(nil, spec)
+	databases, err := j.movedDatabases(ctx)
+	if err != nil {
+		return nil, err
+	}
+	first := databases[0]
+	m := &reshardv1.Movement{Sources: first.Ends(spec.GetSourceShards()), Targets: first.Ends(spec.GetTargetShards())}
+	var parts []*reshardv1.Movement
+	for _, db := range databases {
+		part := move.PartOf(m,
+			&reshardv1.MovedDatabase{Name: &db.Name, DbName: &db.DBName, Home: db.Home(), Spread: &db.Spread})
+		if len(part.GetSources()) == 0 {
+			continue
+		}
+		p, err := j.Primary(ctx, spec.GetKeyspace(), part.GetSources()[0].GetShard())
+		if err != nil {
+			return nil, err
+		}
+		if part.Tables, err = j.tables(ctx, p, db); err != nil {
+			return nil, err
+		}
+		parts = append(parts, part)
+	}
+	work, err := j.WorkOf(ctx, parts, true)
+	if err != nil {
+		return nil, err
+	}
+	return d.Sizer().Estimate(ctx, work)
 }
 
 // Check verifies that the source and target shards cover the same key range without gaps or

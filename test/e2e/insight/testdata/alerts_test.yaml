@@ -109,7 +109,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: "warning", tablet: "a"}
             exp_annotations:
-              summary: The disk of tablet a is almost full, or will be within four hours.
+              summary: The disk of tablet a is almost full, or will be within two days.
               runbook_url: https://github.com/pelorusdb/pelorus/blob/main/docs/runbooks/disk-full.md
   - interval: 1m
     input_series:
@@ -437,3 +437,45 @@ tests:
                 Digest 00000000000000cd is blocked for a while, because servers crashed as they ran it. Run
                 "pelorus status" for the statement, its user and a remedy.
               runbook_url: https://github.com/pelorusdb/pelorus/blob/main/docs/runbooks/overload.md
+  - interval: 1m
+    input_series:
+      - series: 'pelorus_tablet_purge_lag{tablet="a"}'
+        values: 200000x20
+      - series: 'pelorus_tablet_purge_lag{tablet="b"}'
+        values: 500x18 200000 200000
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: PelorusPurgeLag
+        exp_alerts:
+          - exp_labels: {severity: "warning", tablet: "a"}
+            exp_annotations:
+              summary: InnoDB on tablet a is far behind in purging old row versions.
+              runbook_url: https://github.com/pelorusdb/pelorus/blob/main/docs/runbooks/purge-lag.md
+  - interval: 1m
+    input_series:
+      - series: 'pelorus_control_counter_used_ratio{keyspace="a"}'
+        values: 0.85x20
+      - series: 'pelorus_control_counter_used_ratio{keyspace="b"}'
+        values: 0.5x20
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: PelorusCounterNearLimit
+        exp_alerts:
+          - exp_labels: {severity: "warning", keyspace: "a"}
+            exp_annotations:
+              summary: A counter in keyspace a is near the limit of its column.
+              runbook_url: https://github.com/pelorusdb/pelorus/blob/main/docs/runbooks/counter-limit.md
+  - interval: 1m
+    input_series:
+      - series: 'pelorus_tablet_disk_free_bytes{tablet="a"}'
+        values: 100000000000-50000000x400
+      - series: 'pelorus_tablet_disk_free_bytes{tablet="b"}'
+        values: 100000000000-1000000x400
+    alert_rule_test:
+      - eval_time: 400m
+        alertname: PelorusDiskFilling
+        exp_alerts:
+          - exp_labels: {severity: "warning", tablet: "a"}
+            exp_annotations:
+              summary: The disk of tablet a is almost full, or will be within two days.
+              runbook_url: https://github.com/pelorusdb/pelorus/blob/main/docs/runbooks/disk-full.md
