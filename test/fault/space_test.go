@@ -109,7 +109,7 @@ func (s spaceFixture) checkCopy(statement, alias string, inEstimate ...string) {
 	s.exec("ANALYZE TABLE big")
 	s.Pelorus("keyspace", "set", site.Keyspace, "--disk-check=true")
 	s.expect(s.Pelorus("schema", "apply", site.Keyspace, "--sql", statement, "--dry-run"),
-		append(inEstimate, "rows: about", "sort files", "binlogs", "the disk of "+alias+", which has", "time: about")...)
+		append(inEstimate, "rows: about", "sort files", "binlogs", alias+", which has", "time: about")...)
 	online := func(statement string, flags ...string) []string {
 		return append([]string{
 			"schema", "apply", site.Keyspace, "--strategy=online", "--no-throttle", "--revert-window=0s",
@@ -129,7 +129,7 @@ func (s spaceFixture) checkCopy(statement, alias string, inEstimate ...string) {
 	s.await("waiting for disk space on "+alias, "workflow", "show", id)
 	s.exec("UPDATE big SET pad = '" + alias + "' WHERE id IN (1, 30000)")
 	release()
-	s.await(`State:? +(done|complete)`, "workflow", "show", id)
+	s.await(`State:? +complete`, "workflow", "show", id)
 
 	var rows, updated int
 	err := s.db.QueryRow("SELECT COUNT(*), SUM(pad = '"+alias+"') FROM big").Scan(&rows, &updated)
@@ -148,7 +148,7 @@ func (s spaceFixture) checkIndexRebuild() {
 	id := regexp.MustCompile(site.Keyspace + `\.index[\w-]+`).FindString(started)
 	s.await("disk space on "+alias, "workflow", "show", id)
 	release()
-	s.await("STATE_DONE|STATE_COMPLETE|STATE_SUCCEEDED", "workflow", "show", id, "--json")
+	s.await("\\bSTATE_DONE", "workflow", "show", id, "--json")
 }
 
 func (s spaceFixture) checkWarnings() {

@@ -21,7 +21,7 @@ const maxOrdinaryPause = time.Minute
 // concurrent use.
 type copyMeter struct {
 	mu sync.Mutex
-	// firstCost and began describe the first observation, which for a resumed copy is not its start.
+	// firstCost and began describe the first observation. A resumed copy has rows by then.
 	firstCost, cost float64
 	began           time.Time
 	isDone          bool

@@ -1,6 +1,6 @@
 package doctor
 
-// CheckCounters reports the columns of a keyspace whose counter has used most of their type's range.
+// CheckCounters reports the columns of a keyspace whose counter has used most of their range.
 func (f *Findings) CheckCounters(keyspace string, columns []string) {
 	if len(columns) > 0 {
 		f.Add(Warning, "auto_increment_limit", keyspace,
