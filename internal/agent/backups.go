@@ -60,10 +60,12 @@ func (a *Agent) setUpBackups() (err error) {
 		}
 		return view.Shard, view.Shard.GetPrimary() == a.cfg.Alias && a.isWritablePrimary()
 	}
+	dial := func(ctx context.Context) (*client.Conn, error) { return a.dialLocal(a.creds.DBA)(ctx, nil) }
 	clones, donor := a.rejoin.Clones()
 	a.backups = backups.New(backups.Config{
 		Alias: a.cfg.Alias, Keyspace: a.cfg.Keyspace, ShardName: a.cfg.Shard, Storage: a.cfg.Backup, Archive: archive,
 		Shard: shard, Server: a.srv, Clones: clones, Donor: donor, DB: a.db, Reconcile: a.triggerReconcile, Log: a.log,
+Dial: dial,
 		CommitRestored: func(ctx context.Context) (int, error) { return a.redo.CommitRestored(ctx, a.db) },
 		Primary: func(ctx context.Context, keyspace, shard string) (client.Config, error) {
 			addr, err := txresolver.Primaries{Topo: a.topo}.Primary(ctx, keyspace+"/"+shard)
@@ -89,7 +91,7 @@ func (a *Agent) setUpBackups() (err error) {
 	a.archiver = archiver.New(archiver.Config{
 		Archive: archive, Shard: shard, DB: a.db, Acks: a.acks, Log: a.log,
 		Retention: mysqld.BinlogRetention(a.cfg.ServerOptions),
-		Dial:      func(ctx context.Context) (*client.Conn, error) { return a.dialLocal(a.creds.DBA)(ctx, nil) },
+Dial: dial,
 	})
 	a.registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "pelorus_tablet_archive_lag_seconds", Help: "Age of the newest archived commit; 0 on a replica.",

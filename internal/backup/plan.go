@@ -473,6 +473,9 @@ func (p *planner) finish(ctx context.Context, windows map[string]*window, plan *
 		c.Position = new(position.String())
 		c.Backup = &w.start.Backup
 		c.Flavor = s.Flavor
+		if c.IndexRepairSeq, err = p.indexRepairSeq(ctx, windows, w, plan); err != nil {
+			return nil, err
+		}
 		if lack := DescribeIncomplete(w.start.Base); lack != "" {
 			plan.Notes = append(plan.Notes, "backup "+w.start.Backup+" "+lack)
 		}

@@ -41,6 +41,10 @@ type scenario struct {
 	running map[string]int64
 	// vschemas has those of the databases other than k.
 	vschemas map[string]string
+	// failovers counts those before the archive begins. commitsLost is the flag of the shard
+	// records.
+	failovers   uint64
+	commitsLost bool
 }
 
 const scenarioEnd = 99
@@ -67,10 +71,11 @@ func (s scenario) archive(t *testing.T) Archive {
 	}
 	for i, name := range []string{"-80", "80-"} {
 		shard := shardAt(name)
-		shard.Term = new(uint64(1))
+		shard.Term = new(1 + s.failovers)
+		shard.CommitsLost = &s.commitsLost
 		fixed = append(fixed, record(topo.ShardKey("k", name), shard))
 		for first := 0; first < scenarioEnd; first += 5 {
-			ref := SegmentRef{Run: Run{Term: 1, ID: 1, Chain: 1}, Seq: uint64(first / 5), Origin: first == 0}
+			ref := SegmentRef{Run: Run{Term: *shard.Term, ID: 1, Chain: 1}, Seq: uint64(first / 5), Origin: first == 0}
 			segment := &backupv1.Segment{
 				Flavor: new("mariadb"), From: new(fmt.Sprint("0-1-", first+1)), To: new(fmt.Sprint("0-1-", first+6)),
 			}
@@ -420,4 +425,30 @@ func packSmall(t *testing.T, l Log) {
 	}
 	_, err := l.Compact(t.Context(), time.Unix(0, 0)) // it only deletes what is packed
 	must(t, err)
+}
+
+func TestIndexRepairSeq(t *testing.T) {
+	const none = -1
+	for name, c := range map[string]struct {
+		scenario
+		at, want int64
+	}{
+		"the clock skew before the cut": {scenario{}, 52, 8},
+		"a young shard":                 {scenario{}, 7, 0},
+		"an old failover":               {scenario{failovers: 1}, 52, 8},
+		"a recent failover":             {scenario{failovers: 1}, 7, none},
+		"lost commits":                  {scenario{failovers: 1, commitsLost: true}, 52, none},
+	} {
+		plan, err := c.archive(t).Plan(t.Context(), &backupv1.RestoreSpec{ToTime: timestamppb.New(time.Unix(c.at, 0))})
+		must(t, err)
+		for _, cut := range plan.GetCuts() {
+			got := int64(none)
+			if cut.IndexRepairSeq != nil {
+				got = int64(cut.GetIndexRepairSeq())
+			}
+			if got != c.want {
+				t.Errorf("%s: the repair starts in segment %d, want %d", name, got, c.want)
+			}
+		}
+	}
 }

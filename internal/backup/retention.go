@@ -146,14 +146,8 @@ func (a Archive) Trim(ctx context.Context, t Trim) error {
 	return nil
 }
 
-// DeleteAttempts deletes the streams that failed attempts have left next to a shard's base.
+// DeleteAttempts deletes what interrupted attempts have left next to a shard's base, unless the
+// base needs it.
 func (a Archive) DeleteAttempts(ctx context.Context, id string, b *backupv1.Base) error {
-	dir := a.BaseDir(id, b.GetShard())
-	names, err := a.Repo.List(ctx, dir, false)
-	for _, name := range names {
-		if err == nil && name != baseName && name != b.GetStream().GetId() {
-			err = a.Repo.DeleteDir(ctx, dir+"/"+name)
-		}
-	}
-	return err
+	return a.Repo.DeleteUnused(ctx, a.BaseDir(id, b.GetShard()), b.GetStream(), baseName)
 }

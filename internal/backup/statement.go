@@ -63,6 +63,17 @@ func ChangedObjects(text string) []string {
 	return s.names
 }
 
+// DefinedTables returns the tables that a whole CREATE, ALTER or RENAME TABLE names. Unlike
+// ChangedObjects, it makes no exception for the statements of Pelorus.
+func DefinedTables(text string) []string {
+	x := parseDDL([]byte(text))
+	if x == nil || x.Object != "TABLE" || !slices.Contains([]string{"CREATE", "ALTER", "RENAME"}, x.Verb) {
+		return nil
+	}
+	_, tables := objectNames(x)
+	return tables
+}
+
 // ChangedDatabase returns the name on the server of the database that a logged statement changes.
 // session is the default database of the session that has run it.
 func ChangedDatabase(text, session string) string {

@@ -82,7 +82,8 @@ func (a *app) backupCreate() *cobra.Command {
 		Use: "create KEYSPACE", Short: "Back up all shards of a keyspace", Args: exactArgs("KEYSPACE"),
 		Example: "  pelorus backup create commerce --wait",
 		Long: "Back up all shards of a keyspace, without stopping writes.\n\nEach shard is copied from " +
-			"a replica if it has a healthy one. MySQL needs free disk\nspace on that host for a temporary second copy.",
+			"a replica if it has a healthy one. MySQL makes a temporary\ncopy on that host if the disk has room, " +
+			"and otherwise streams to the storage. An\ninterrupted upload resumes.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req.Keyspace, req.By = &args[0], new(currentUser())
 			res, err := call(cmd.Context(), a, a.control().Backups.CreateBackup, req)
@@ -99,6 +100,8 @@ func (a *app) backupCreate() *cobra.Command {
 		"bytes per second to copy from each shard, such as 100MiB (default: the control node's --backup-bandwidth)")
 	cmd.Flags().Uint32Var(req.Limits.ParallelShards, "parallel-shards", 0,
 		"number of shards to copy at once (default: the control node's --backup-parallel-shards)")
+	req.Limits.NoLocalCopy = cmd.Flags().Bool("no-local-copy", false,
+		"stream MySQL servers to the storage even if their disks have room for a temporary copy")
 	return cmd
 }
 

@@ -169,6 +169,7 @@ func New(parts Parts) *Server {
 	if s.Backups != nil {
 		s.Backups.Control = backups.Control{
 			Workflows: s.Workflows, InitShard: s.initShard, Schemas: s.schemas(), Steps: apiSteps,
+			Indexes: s.indexes(),
 		}
 		s.registry.MustRegister(s.Backups)
 	}

@@ -18,6 +18,8 @@ import (
 // unfinished writes.
 type directory string
 
+const unfinishedPrefix = ".new-"
+
 func (d directory) path(key string) string { return filepath.Join(string(d), filepath.FromSlash(key)) }
 
 // checkMounted fails if the directory has lost its marker. An unmounted file system would otherwise
@@ -40,7 +42,7 @@ func (d directory) Put(_ context.Context, key string, data []byte, replace bool)
 	if err := makeDirs(filepath.Dir(path)); err != nil {
 		return err
 	}
-	f, err := os.CreateTemp(filepath.Dir(path), ".new-")
+	f, err := os.CreateTemp(filepath.Dir(path), unfinishedPrefix)
 	if err != nil {
 		return err
 	}
@@ -146,4 +148,13 @@ func (d directory) deleteAll(dir string) error {
 		return err
 	}
 	return os.RemoveAll(d.path(dir))
+}
+
+// deleteUnfinished removes the files that killed writers have left directly in a directory.
+func (d directory) deleteUnfinished(dir string) error {
+	names, err := fs.Glob(os.DirFS(d.path(dir)), unfinishedPrefix+"*")
+	for _, name := range names {
+		err = errors.Join(err, os.RemoveAll(d.path(dir+"/"+name)))
+	}
+	return err
 }

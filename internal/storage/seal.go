@@ -33,6 +33,8 @@ type codec struct {
 	identities []age.Identity
 	// recipient is nil without encryption.
 	recipient age.Recipient
+	// nameKey hides the names of tables in the keys of objects. It is empty without encryption.
+	nameKey []byte
 }
 
 // newCodec reads an age identity file, unless keyFile is empty. The first identity encrypts, and
@@ -43,11 +45,12 @@ func newCodec(keyFile string) (*codec, error) {
 	// Each worker keeps its history buffer for the life of the process, even an idle one.
 	if c.encoder, err = zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderCRC(false),
 		zstd.WithLowerEncoderMem(true),
-		zstd.WithEncoderConcurrency(streamWorkers), zstd.WithWindowSize(1<<20), zstd.WithZeroFrames(true)); err != nil {
+		zstd.WithEncoderConcurrency(streamWorkers()),
+zstd.WithWindowSize(1<<20), zstd.WithZeroFrames(true)); err != nil {
 		return nil, err
 	}
 	if c.decoder, err = zstd.NewReader(nil, zstd.WithDecoderMaxMemory(maxObjectBytes),
-		zstd.WithDecoderConcurrency(streamWorkers)); err != nil || keyFile == "" {
+		zstd.WithDecoderConcurrency(streamWorkers())); err != nil || keyFile == "" {
 		return c, err
 	}
 	text, err := os.ReadFile(keyFile)
@@ -57,6 +60,8 @@ func newCodec(keyFile string) (*codec, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read the backup key %s, which \"pelorus backup keygen\" creates: %w", keyFile, err)
 	}
+	sum := sha256.Sum256(append([]byte("object names\x00"), text...))
+	c.nameKey = sum[:]
 	switch id := c.identities[0].(type) {
 	case *age.X25519Identity:
 		c.recipient = id.Recipient()

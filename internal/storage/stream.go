@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"fmt"
 	"io"
+	"runtime"
 	"sync/atomic"
 
 	"golang.org/x/sync/errgroup"
@@ -16,16 +17,22 @@ import (
 const (
 	// ChunkBytes is the uncompressed size of a stream's objects.
 	ChunkBytes = 8 << 20
-	// streamWorkers is the number of chunks in flight, which bounds the memory of a stream.
-	streamWorkers = 4
+	// minWorkers hides the latency of requests on a small host. maxWorkers bounds the memory of a
+	// stream, which is up to three times ChunkBytes for each.
+	minWorkers, maxWorkers = 4, 16
 )
+
+// streamWorkers returns the number of chunks in flight. Each keeps about one processor busy.
+// GOMAXPROCS follows the quota of a container.
+func streamWorkers() int { return min(max(runtime.GOMAXPROCS(0), minWorkers), maxWorkers) }
 
 // StreamDir returns the directory of a stream's chunks.
 func StreamDir(dir string, s *backupv1.Stream) string { return dir + "/" + s.GetId() }
 
-func chunkKey(dir string, s *backupv1.Stream, n uint64) string {
-	return fmt.Sprintf("%s/%08d", StreamDir(dir, s), n)
-}
+// chunkName returns the key of a chunk, relative to the directory of all streams.
+func chunkName(id string, n uint64) string { return fmt.Sprintf("%s/%08d", id, n) }
+
+func chunkKey(dir string, s *backupv1.Stream, n uint64) string { return dir + "/" + chunkName(s.GetId(), n) }
 
 // chunk is the memory of one object in flight.
 type chunk struct {
@@ -43,16 +50,18 @@ type Writer struct {
 	current *chunk
 	stream  *backupv1.Stream
 	stored  atomic.Uint64
+	// resume is nil unless the writer comes from ResumeWriter.
+	resume *resumption
 }
 
 // NewWriter starts a stream below dir. The caller must call Close, also after an error.
 func (r *Repository) NewWriter(ctx context.Context, dir string) *Writer {
 	w := &Writer{
-		repo: r, dir: dir, free: make(chan *chunk, streamWorkers),
+		repo: r, dir: dir, free: make(chan *chunk, streamWorkers()),
 		stream: &backupv1.Stream{Id: new(rand.Text()), Chunks: new(uint64), Bytes: new(uint64)},
 	}
 	w.uploads, w.ctx = errgroup.WithContext(ctx)
-	for range streamWorkers {
+	for range cap(w.free) {
 		w.free <- new(chunk)
 	}
 	return w
@@ -84,16 +93,20 @@ func (w *Writer) Write(p []byte) (int, error) {
 
 func (w *Writer) upload() {
 	c := w.current
-	key := chunkKey(w.dir, w.stream, w.stream.GetChunks())
+	n := w.stream.GetChunks()
+	store := func() error {
+		_, err := w.put(n, c.data, &c.buffers)
+		return err
+	}
+	if w.resume != nil {
+		slot := w.nextSlot()
+		store = func() error { return w.putResumable(n, slot, c) }
+	}
 	*w.stream.Chunks++
 	*w.stream.Bytes += uint64(len(c.data))
 	w.current = nil
 	w.uploads.Go(func() error {
-		err := Retry(w.ctx, func() error {
-			n, err := w.repo.put(w.ctx, key, c.data, false, &c.buffers)
-			w.stored.Add(uint64(n))
-			return err
-		})
+		err := store()
 		c.data = c.data[:0]
 		// After a failure the chunk is not reused, so Write runs out of chunks and sees the error.
 		if err == nil {
@@ -101,6 +114,16 @@ func (w *Writer) upload() {
 		}
 		return err
 	})
+}
+
+// put stores the object of chunk n, and returns its stored size.
+func (w *Writer) put(n uint64, data []byte, buf *buffers) (size int, _ error) {
+	err := Retry(w.ctx, func() (err error) {
+		size, err = w.repo.put(w.ctx, chunkKey(w.dir, w.stream, n), data, false, buf)
+		return err
+	})
+	w.stored.Add(uint64(size))
+	return size, err
 }
 
 // Close waits for all uploads. It describes the stream only if the storage confirmed every chunk.
@@ -123,26 +146,27 @@ func (r *Repository) Copy(ctx context.Context, w io.Writer, dir string, s *backu
 		data []byte
 		err  error
 	}
-	var window [streamWorkers]chan result
+	workers := uint64(streamWorkers())
+	window := make([]chan result, workers)
 	fetch := func(n uint64, buf []byte) {
 		// The buffer lets the goroutine end even if Copy has already returned.
 		done := make(chan result, 1)
-		window[n%streamWorkers] = done
+		window[n%workers] = done
 		go func() {
 			var res result
 			res.err = Retry(ctx, func() (err error) {
-				res.data, err = r.get(ctx, chunkKey(dir, s, n), buf[:0])
+				res.data, err = r.getChunk(ctx, dir, s, n, buf[:0])
 				return err
 			})
 			done <- res
 		}()
 	}
-	for n := range min(s.GetChunks(), streamWorkers) {
+	for n := range min(s.GetChunks(), workers) {
 		fetch(n, nil)
 	}
 	total := uint64(0)
 	for n := range s.GetChunks() {
-		res := <-window[n%streamWorkers]
+		res := <-window[n%workers]
 		if res.err != nil {
 			return res.err
 		}
@@ -150,8 +174,8 @@ func (r *Repository) Copy(ctx context.Context, w io.Writer, dir string, s *backu
 			return err
 		}
 		total += uint64(len(res.data))
-		if n+streamWorkers < s.GetChunks() {
-			fetch(n+streamWorkers, res.data)
+		if n+workers < s.GetChunks() {
+			fetch(n+workers, res.data)
 		}
 		if ctx.Err() != nil {
 			return context.Cause(ctx)

@@ -9,7 +9,9 @@ import (
 func (operations) Backup() operation {
 	return operation{lane: "backups", claims: modes{claim.BacksUp}, run: func(s *soak) {
 		keyspace := pick(s.rng, bank.Keyspace, bank.Keyspace, sideKeyspace)
-		s.moment(func() { s.run("backup create --wait " + keyspace) })
+		// The second form is that of a MySQL shard that fills most of its disk.
+		create := pick(s.rng, "backup create --wait ", "backup create --wait --no-local-copy ")
+		s.moment(func() { s.run(create + keyspace) })
 		if s.rng.IntN(3) == 0 {
 			s.run("backup verify --wait " + keyspace)
 		}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -21,7 +22,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/move/throttle"
+	"github.com/pelorusdb/pelorus/internal/mysql/clonestream"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/storage"
+
 )
 
 const (
@@ -34,6 +39,8 @@ const (
 	cleanupTimeout = time.Minute
 	// minFreeBytes is the disk space that a copy must leave.
 	minFreeBytes = 256 << 20
+	// lastFreeBytes is the disk space at which a running copy gives up.
+	lastFreeBytes = 32 << 20
 	// userTables restricts a query of information_schema.TABLES to the tables with user data.
 	userTables = " FROM information_schema.TABLES WHERE TABLE_TYPE IN ('BASE TABLE', 'SYSTEM VERSIONED') AND " +
 		"TABLE_SCHEMA NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema', '_pelorus')"
@@ -71,7 +78,18 @@ func (s *Service) copyServer(ctx context.Context, j *job, archive backup.Archive
 		Shard: shard, Tablet: &s.cfg.Alias, Flavor: &binary.FlavorName, ServerVersion: &binary.Version,
 		BinlogState: &state,
 	}
-	if base.Stream, err = s.upload(ctx, j, archive.Repo, archive.BaseDir(id, shard), base); err != nil {
+	// The files of an interrupted attempt must not count against the room for this one.
+	if err := s.removeStaging(ctx); err != nil {
+		return err
+	}
+	base.Recorded = new(!binary.Flavor.IsMariaDB() && (j.noLocalCopy || !s.hasRoomForClone(total)))
+	base.Stream, err = s.upload(ctx, j, archive.Repo, archive.BaseDir(id, shard), base)
+	// The control node waits for the end of an outage. A full storage needs its space back instead,
+	// because the archive cannot continue either.
+	if storage.IsUnavailable(err) && (errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT)) {
+		return errcode.New(errcode.BackupRefused, "the storage is full: "+err.Error())
+	}
+	if err != nil {
 		return err
 	}
 	j.total.Store(j.bytes.Load())
@@ -162,25 +180,27 @@ func (s *Service) upload(
 ) (*backupv1.Stream, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	w := repo.NewWriter(ctx, dir)
+	w, err := repo.ResumeWriter(ctx, dir)
+	if err != nil {
+		return nil, err
+	}
 	mariaDB := s.cfg.Server.Binary().Flavor.IsMariaDB()
-	counted := &countingWriter{to: limitRate(ctx, w, j.bandwidth)}
+	counted := &countingWriter{to: limitRate(ctx, w, j.bandwidth, w.Reused)}
+	recorded := base.GetRecorded()
 	go s.watchProgress(ctx, cancel, func() (uint64, int64) {
+		staged, modified := clone.Measure(s.stagingDir())
 		done := counted.bytes.Load()
-		modified := int64(0)
-		if !mariaDB { // each byte is copied twice
-			var staged uint64
-			staged, modified = clone.Measure(s.stagingDir())
+		if !mariaDB && !recorded { // each byte is copied twice
 			done = (done + staged) / 2
 		}
 		j.bytes.Store(max(j.bytes.Load(), done))
 		return done, modified
 	})
-	var err error
+	to := fileWriter{counted, w}
 	if mariaDB {
-		err = s.cfg.Donor.Send(ctx, counted)
+		err = pipe(ctx, s.cfg.Donor.Send, func(from io.Reader) error { return copyXbstream(to, from, to.StartFile) })
 	} else {
-		err = s.sendMySQL(ctx, counted, j.total.Load(), base)
+		err = s.sendMySQL(ctx, to, base)
 	}
 	if err != nil && ctx.Err() != nil {
 		err = context.Cause(ctx)
@@ -193,7 +213,16 @@ func (s *Service) upload(
 	return stream, errors.Join(err, storageErr)
 }
 
-// watchProgress cancels a copy whose measurements stop changing.
+// fileWriter writes a copy to a stream, and tells that where each file begins.
+type fileWriter struct {
+	io.Writer
+	stream *storage.Writer
+}
+
+// StartFile implements clonestream.Recorder.
+func (w fileWriter) StartFile(name string, size uint64) { w.stream.StartFile(name, size) }
+
+// watchProgress cancels a copy whose measurements stop changing, or that is about to fill the disk.
 func (s *Service) watchProgress(ctx context.Context, cancel context.CancelCauseFunc, measure func() (uint64, int64)) {
 	var bytes uint64
 	var modified int64
@@ -203,7 +232,13 @@ func (s *Service) watchProgress(ctx context.Context, cancel context.CancelCauseF
 		if b != bytes || m != modified {
 			bytes, modified, idle = b, m, 0
 		}
+		// Even without a local copy, MySQL keeps the redo log of a clone's last stage on its disk.
+		free, _, err := s.diskSpace()
+		usesDisk := !s.cfg.Server.Binary().Flavor.IsMariaDB()
 		switch {
+		case usesDisk && err == nil && free < lastFreeBytes:
+			cancel(fmt.Errorf("only %d bytes are free in %s, which the server needs; free some space there",
+				free, s.cfg.Server.Dir()))
 		case idle >= ackTimeout && s.cfg.WaitingForAck():
 			cancel(errors.New("the backup lock waits behind a commit that no replica has acknowledged; " +
 				"repair the shard's semi-sync replicas"))
@@ -215,39 +250,103 @@ func (s *Service) watchProgress(ctx context.Context, cancel context.CancelCauseF
 
 func (s *Service) stagingDir() string { return filepath.Join(s.cfg.Server.Dir(), "backup-staging") }
 
-// sendMySQL clones the server to a local directory and writes that as a tar file.
-func (s *Service) sendMySQL(ctx context.Context, to io.Writer, size uint64, base *backupv1.Base) (err error) {
+// sendMySQL writes a tar file of the staging directory. The server's clone is in that directory,
+// or precedes the tar file if base.Recorded is set.
+func (s *Service) sendMySQL(ctx context.Context, to fileWriter, base *backupv1.Base) (err error) {
 	fileTables, err := s.listFileTables(ctx)
 	if err != nil {
 		return err
 	}
-	if err := s.removeStaging(ctx); err != nil {
-		return err
-	}
-	if err := s.checkDiskSpace(size); err != nil {
-		return err
-	}
 	defer func() { err = errors.Join(err, s.removeStaging(context.WithoutCancel(ctx))) }()
-	if err := s.cfg.DB.Exec(ctx, "CLONE LOCAL DATA DIRECTORY = "+value.String(s.stagingDir())); err != nil {
-		return fmt.Errorf("clone the server to %s: %w", s.stagingDir(), err)
+	// The server runs one clone at a time, and needs a moment to notice that one was interrupted.
+	began := time.Now()
+	if err := retry.Poll(ctx, time.Second, func() (bool, error) {
+		err := s.cloneServer(ctx, to, base.GetRecorded())
+		if errno.Is(err, errno.TooManyClones) && time.Since(began) < cleanupTimeout {
+			return false, nil
+		}
+		return true, err
+	}); err != nil {
+		return fmt.Errorf("clone the server: %w", err)
 	}
 	if err := s.copyFileTables(ctx, fileTables, base); err != nil {
 		return err
 	}
+	return writeTar(to, os.DirFS(s.stagingDir()))
+}
+
+// cloneServer creates the staging directory, and clones the server into that or to the stream.
+func (s *Service) cloneServer(ctx context.Context, to fileWriter, recorded bool) error {
+	if !recorded {
+		return s.cfg.DB.Exec(ctx, "CLONE LOCAL DATA DIRECTORY = "+value.String(s.stagingDir()))
+	}
+	// The server would wait five minutes for a killed agent. Before 8.0.24 it lacks the variable.
+	_ = s.cfg.DB.Exec(ctx, "SET GLOBAL clone_donor_timeout_after_network_failure = 0")
+	if err := clonestream.Record(ctx, s.cfg.Dial, to); err != nil {
+		return err
+	}
+	return os.Mkdir(s.stagingDir(), 0o750)
+}
+
+// writeTar writes the files without their times, which would differ in each attempt.
+func writeTar(to fileWriter, dir fs.FS) error {
 	w := tar.NewWriter(to)
-	if err := w.AddFS(os.DirFS(s.stagingDir())); err != nil {
+	if err := fs.WalkDir(dir, ".", func(name string, e fs.DirEntry, err error) error {
+		if err != nil || name == "." {
+			return err
+		}
+		if e.IsDir() {
+			return w.WriteHeader(&tar.Header{Typeflag: tar.TypeDir, Name: name + "/", Mode: 0o750})
+		}
+		f, err := dir.Open(name)
+		if err != nil {
+			return err
+		}
+		defer f.Close()
+		info, err := f.Stat()
+		if err != nil {
+			return err
+		}
+		to.StartFile(name, uint64(info.Size()))
+		if err := w.WriteHeader(&tar.Header{Name: name, Size: info.Size(), Mode: 0o640}); err != nil {
+			return err
+		}
+		if _, err := io.Copy(w, f); err != nil {
+			return err
+		}
+		return w.Flush() // its padding must not shift the next file
+	}); err != nil {
 		return err
 	}
 	return w.Close()
 }
 
-// checkDiskSpace fails if the server's disk cannot hold size more bytes.
-func (s *Service) checkDiskSpace(size uint64) error {
+// diskSpace returns the free and the total bytes of the server's disk.
+func (s *Service) diskSpace() (free, total uint64, _ error) {
 	var disk unix.Statfs_t
 	if err := unix.Statfs(s.cfg.Server.Dir(), &disk); err != nil {
-		return fmt.Errorf("check free disk space: %w", err)
+		return 0, 0, fmt.Errorf("check free disk space: %w", err)
 	}
-	if free, need := disk.Bavail*uint64(disk.Bsize), size+size/10+minFreeBytes; free < need {
+	return disk.Bavail * uint64(disk.Bsize), disk.Blocks * uint64(disk.Bsize), nil
+}
+
+// spaceFor returns the free bytes that a copy of size bytes needs.
+func spaceFor(size uint64) uint64 { return size + size/10 + minFreeBytes }
+
+// hasRoomForClone reports whether a local clone of size bytes is known to leave so much space that
+// no other work pauses.
+func (s *Service) hasRoomForClone(size uint64) bool {
+	free, total, err := s.diskSpace()
+	return err == nil && throttle.HasRoom(free, total, spaceFor(size))
+}
+
+// checkDiskSpace fails if the server's disk cannot hold size more bytes.
+func (s *Service) checkDiskSpace(size uint64) error {
+	free, _, err := s.diskSpace()
+	if err != nil {
+		return err
+	}
+	if need := spaceFor(size); free < need {
 		return errcode.New(errcode.BackupRefused, fmt.Sprintf(
 			"a temporary copy of the data needs %d bytes in %s, but only %d are free", need, s.cfg.Server.Dir(), free))
 	}

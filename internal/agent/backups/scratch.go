@@ -25,6 +25,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/mysql/clonestream"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
@@ -144,9 +146,6 @@ func (s *Service) withScratch(
 	if err := os.MkdirAll(server.Dir(), 0o700); err != nil {
 		return err
 	}
-	if err := server.unpack(ctx, r, report); err != nil {
-		return err
-	}
 	password := rand.Text()
 	server.root = credentials.Login{User: "root", Password: password}
 	if err := os.WriteFile(s.initFile(), fmt.Appendf(nil, "CREATE USER IF NOT EXISTS %[1]s;\n%[2]s;\n"+
@@ -154,12 +153,12 @@ func (s *Service) withScratch(
 		0o600); err != nil {
 		return err
 	}
-	starting, cancel := server.WhileWorking(ctx, serverStallLimit)
-	defer cancel()
-	if _, err := server.Start(starting, mysqld.StartOptions{Open: true}); err != nil {
+	if err := server.unpack(ctx, r, report); err != nil {
+		return err
+	}
+	if err := server.start(ctx); err != nil {
 		return fmt.Errorf("start a server on the restored data: %w", err)
 	}
-	server.db = dba.Open(dba.Config{Network: "unix", Addr: server.Socket(), User: "root", Password: password})
 	defer server.db.Close()
 	// Agents change the sidecar tables outside the binlog.
 	have, err := bootstrap.ReadSidecar(ctx, server.db)
@@ -173,6 +172,45 @@ func (s *Service) withScratch(
 		return err
 	}
 	return use(server)
+}
+
+// start starts the server and opens db, which the caller must close.
+func (s *scratchServer) start(ctx context.Context) error {
+	ctx, cancel := s.WhileWorking(ctx, serverStallLimit)
+	defer cancel()
+	if _, err := s.Start(ctx, mysqld.StartOptions{Open: true}); err != nil {
+		return err
+	}
+	s.db = dba.Open(dba.Config{Network: "unix", Addr: s.Socket(), User: s.root.User, Password: s.root.Secret()})
+	return nil
+}
+
+// receiveClone creates the data directory from a recording. The server first runs on an empty
+// directory, as the recipient.
+func (s *scratchServer) receiveClone(ctx context.Context, recording io.Reader) error {
+	err := s.Initialize(ctx)
+	if err == nil {
+		err = s.start(ctx)
+	}
+	if err != nil {
+		return fmt.Errorf("start an empty server to unpack the backup: %w", err)
+	}
+	defer s.db.Close()
+	install, installed := s.flavor.ClonePlugin()
+	if err := s.db.Exec(ctx, install); err != nil && !errno.Is(err, installed) {
+		return fmt.Errorf("install the clone plugin: %w", err)
+	}
+	received := filepath.Join(s.Dir(), "received")
+	if err := clonestream.Play(ctx, recording, s.db.Exec, received); err != nil {
+		return fmt.Errorf("unpack the backup: %w", err)
+	}
+	if err := s.Kill(); err != nil {
+		return err
+	}
+	if err := os.RemoveAll(s.DataDir()); err != nil {
+		return err
+	}
+	return os.Rename(received, s.DataDir())
 }
 
 // checkVersion fails if the server binary cannot open a recipe's data.
@@ -251,7 +289,7 @@ func (s *scratchServer) unpack(ctx context.Context, r *recipe, report func(uint6
 	}
 	if s.flavor.IsMariaDB() {
 		err = clone.Unpack(ctx, s.Binary(), s.DataDir(), func(ctx context.Context, to io.Writer) error {
-			return pipe(ctx, download, func(from io.Reader) error { return copyXbstream(to, from) })
+			return pipe(ctx, download, func(from io.Reader) error { return copyXbstream(to, from, nil) })
 		})
 		if err == nil {
 			err = restrictOptions(s.DataDir())
@@ -261,12 +299,19 @@ func (s *scratchServer) unpack(ctx context.Context, r *recipe, report func(uint6
 		}
 		s.state = base.GetBinlogState()
 	} else {
-		err = pipe(ctx, download, func(from io.Reader) error { return untar(from, s.DataDir()) })
+		err = pipe(ctx, download, func(from io.Reader) error {
+			if base.GetRecorded() {
+				if err := s.receiveClone(ctx, from); err != nil {
+					return err
+				}
+			}
+			return untar(from, s.DataDir())
+		})
 		if err == nil {
 			err = s.setFilesAside()
 		}
 	}
-	if errors.Is(err, errUnsafe) {
+	if errors.Is(err, errUnsafe) || errors.Is(err, clonestream.ErrMalformed) {
 		return errcode.Wrap(errcode.BackupDamaged, err, dir)
 	}
 	return err

@@ -54,6 +54,8 @@ type Config struct {
 	Clones *clone.Cloner
 	Donor  *clone.Donor
 	DB     *dba.DB
+	// Dial opens a session with the account of DB.
+	Dial func(context.Context) (*client.Conn, error)
 	// WaitingForAck reports whether a commit on the server waits for a semi-sync ACK.
 	WaitingForAck func() bool
 	// PollIdle is archiver.Archiver.PollIdle.
@@ -82,6 +84,7 @@ type job struct {
 	cancel context.CancelFunc
 	// bandwidth limits a copy, in bytes per second. 0 is unlimited.
 	bandwidth uint64
+	noLocalCopy bool
 	// abandon cancels and forgets the job unless a poll resets it.
 	abandon *time.Timer
 	done    chan struct{}
@@ -160,6 +163,10 @@ func (s *Service) RunJob(
 	if err := s.checkManaged(); err != nil {
 		return nil, err
 	}
+	// A restarted agent is polled at once. A failure would move its upload to another tablet.
+	if rec, _ := s.cfg.Shard(); rec == nil && req.Msg.Verify == nil && req.Msg.Extract == nil {
+		return nil, connect.NewError(connect.CodeUnavailable, errors.New("the agent has not read its shard's record"))
+	}
 	archive, err := s.cfg.Archive()
 	if err != nil {
 		return nil, refused(err)
@@ -206,7 +213,10 @@ func (s *Service) RunJob(
 // start registers and starts a job. The caller must hold mu.
 func (s *Service) start(ctx context.Context, archive backup.Archive, req *tabletv1.RunJobRequest) *job {
 	ctx, cancel := context.WithCancel(ctx)
-	j := &job{cancel: cancel, bandwidth: req.GetBytesPerSecond(), done: make(chan struct{})}
+	j := &job{
+cancel: cancel, bandwidth: req.GetBytesPerSecond(), noLocalCopy: req.GetNoLocalCopy(),
+done: make(chan struct{}),
+}
 	j.abandon = time.AfterFunc(abandonTimeout, func() { s.forget(req.GetId()) })
 	if req.Extract != nil {
 		j.extraction = newExtraction()

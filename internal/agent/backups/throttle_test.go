@@ -11,7 +11,10 @@ import (
 func TestThrottle(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		began := time.Now()
-		n, err := limitRate(t.Context(), io.Discard, 1<<20).Write(make([]byte, 3<<20+throttleBurst))
+		const saved = 5 << 20
+		w := limitRate(t.Context(), io.Discard, 1<<20, func() uint64 { return saved })
+		n, err := w.Write(make([]byte, saved+3<<20+throttleBurst))
+		n -= saved
 		if took := time.Since(began); err != nil || took != 3*time.Second {
 			t.Errorf("%d bytes took %v of simulated time: %v", n, took, err)
 		}

@@ -67,10 +67,10 @@ func checkName(name string) error {
 	return nil
 }
 
-// untar extracts regular files and directories into the new directory dir. It omits option files,
+// untar extracts regular files and directories into the directory dir. It omits option files,
 // because they could make the server load or run something.
 func untar(from io.Reader, dir string) error {
-	if err := os.Mkdir(dir, 0o750); err != nil {
+	if err := os.MkdirAll(dir, 0o750); err != nil {
 		return err
 	}
 	root, err := os.OpenRoot(dir)
@@ -105,13 +105,14 @@ func untar(from io.Reader, dir string) error {
 }
 
 // copyXbstream copies the output of mariadb-backup and checks each path before it passes on the
-// chunk, because mbstream extracts any path.
+// chunk, because mbstream extracts any path. It calls startFile, unless that is nil, before each
+// payload. Those of the redo log arrive between the others, so each counts as a file.
 //
 // A chunk is "XBSTCK01", a flags byte, a type byte and a path with a 4-byte length. A payload (P)
 // continues with its length (8), offset (8), checksum (4) and data, a rename (R) with another path,
 // and a seek (S) with an offset (8). A removal (D) and an end of file (E) have nothing more.
 // Numbers are little-endian. See extra/mariabackup/xbstream.h in MariaDB.
-func copyXbstream(to io.Writer, from io.Reader) error {
+func copyXbstream(to io.Writer, from io.Reader, startFile func(name string, size uint64)) error {
 	const magic, maxPath = "XBSTCK01", 512
 	r := bufio.NewReader(from)
 	buf := make([]byte, copyBufferBytes)
@@ -145,7 +146,12 @@ func copyXbstream(to io.Writer, from io.Reader) error {
 		case !strings.HasPrefix(start, magic) || !strings.ContainsRune("PRSDE", rune(kind)):
 			err = errors.New("it has an unknown chunk")
 		case kind == 'P':
-			payload = binary.LittleEndian.Uint64(next(8 + 8 + 4))
+			name := string(header)
+			fields := next(8 + 8 + 4)
+			payload = binary.LittleEndian.Uint64(fields)
+			if startFile != nil {
+				startFile(name+string(fields[8:16]), payload)
+			}
 		case kind == 'R':
 			path()
 		case kind == 'S':

@@ -56,7 +56,7 @@ func TestForgedBackup(t *testing.T) {
 		xbChunk("?", "outside"), xbFile("a")[:20],
 	} {
 		var out bytes.Buffer
-		err := copyXbstream(&out, bytes.NewReader(slices.Concat(good, forged)))
+		err := copyXbstream(&out, bytes.NewReader(slices.Concat(good, forged)), nil)
 		if !errors.Is(err, errUnsafe) || !bytes.Equal(out.Bytes(), good) {
 			t.Errorf("chunk %q: %v; passed on %q", forged, err, out.Bytes())
 		}
@@ -76,7 +76,7 @@ func FuzzUnpack(f *testing.F) {
 	f.Add(xbFile("db/t.ibd"))
 	f.Add(tarOf(tar.Header{Name: "ibdata1"}))
 	f.Fuzz(func(t *testing.T, data []byte) {
-		_ = copyXbstream(io.Discard, bytes.NewReader(data))
+		_ = copyXbstream(io.Discard, bytes.NewReader(data), nil)
 		parent := t.TempDir()
 		_ = untar(bytes.NewReader(data), parent+"/data")
 		if entries, _ := os.ReadDir(parent); len(entries) != 1 {

@@ -159,8 +159,15 @@ type Stream struct {
 	Id     *string `protobuf:"bytes,1,opt,name=id" json:"id,omitempty"`
 	Chunks *uint64 `protobuf:"varint,2,opt,name=chunks" json:"chunks,omitempty"`
 	// bytes is the length of the stream, and stored_bytes the total size of the objects.
-	Bytes         *uint64 `protobuf:"varint,3,opt,name=bytes" json:"bytes,omitempty"`
-	StoredBytes   *uint64 `protobuf:"varint,4,opt,name=stored_bytes,json=storedBytes" json:"stored_bytes,omitempty"`
+	Bytes       *uint64 `protobuf:"varint,3,opt,name=bytes" json:"bytes,omitempty"`
+	StoredBytes *uint64 `protobuf:"varint,4,opt,name=stored_bytes,json=storedBytes" json:"stored_bytes,omitempty"`
+	// patched has a bit for each chunk that is stored as a Patch. In all such sets, number n is the bit
+	// with the value 1 << (n % 8) in byte n / 8.
+	Patched []byte `protobuf:"bytes,5,opt,name=patched" json:"patched,omitempty"`
+	// reused maps the IDs of interrupted streams to the set of their chunks that the patches need.
+	Reused map[string][]byte `protobuf:"bytes,6,rep,name=reused" json:"reused,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// reused_bytes is the part of bytes that was not uploaded again.
+	ReusedBytes   *uint64 `protobuf:"varint,7,opt,name=reused_bytes,json=reusedBytes" json:"reused_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -223,6 +230,184 @@ func (x *Stream) GetStoredBytes() uint64 {
 	return 0
 }
 
+func (x *Stream) GetPatched() []byte {
+	if x != nil {
+		return x.Patched
+	}
+	return nil
+}
+
+func (x *Stream) GetReused() map[string][]byte {
+	if x != nil {
+		return x.Reused
+	}
+	return nil
+}
+
+func (x *Stream) GetReusedBytes() uint64 {
+	if x != nil && x.ReusedBytes != nil {
+		return *x.ReusedBytes
+	}
+	return 0
+}
+
+// ChunkDigests describes a stored chunk to a later attempt at the same upload.
+type ChunkDigests struct {
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Stream      *string                `protobuf:"bytes,1,opt,name=stream" json:"stream,omitempty"`
+	Chunk       *uint64                `protobuf:"varint,2,opt,name=chunk" json:"chunk,omitempty"`
+	StoredBytes *uint64                `protobuf:"varint,3,opt,name=stored_bytes,json=storedBytes" json:"stored_bytes,omitempty"`
+	// digests has the SHA-256 of each piece of 16 KiB.
+	Digests       []byte `protobuf:"bytes,4,opt,name=digests" json:"digests,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ChunkDigests) Reset() {
+	*x = ChunkDigests{}
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChunkDigests) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChunkDigests) ProtoMessage() {}
+
+func (x *ChunkDigests) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChunkDigests.ProtoReflect.Descriptor instead.
+func (*ChunkDigests) Descriptor() ([]byte, []int) {
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *ChunkDigests) GetStream() string {
+	if x != nil && x.Stream != nil {
+		return *x.Stream
+	}
+	return ""
+}
+
+func (x *ChunkDigests) GetChunk() uint64 {
+	if x != nil && x.Chunk != nil {
+		return *x.Chunk
+	}
+	return 0
+}
+
+func (x *ChunkDigests) GetStoredBytes() uint64 {
+	if x != nil && x.StoredBytes != nil {
+		return *x.StoredBytes
+	}
+	return 0
+}
+
+func (x *ChunkDigests) GetDigests() []byte {
+	if x != nil {
+		return x.Digests
+	}
+	return nil
+}
+
+// Patch is a chunk that takes most of its pieces from a chunk of an interrupted stream.
+type Patch struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Stream *string                `protobuf:"bytes,1,opt,name=stream" json:"stream,omitempty"`
+	Chunk  *uint64                `protobuf:"varint,2,opt,name=chunk" json:"chunk,omitempty"`
+	// size is the length of the result, and digest the SHA-256 of its ChunkDigests.digests.
+	Size   *uint32 `protobuf:"varint,3,opt,name=size" json:"size,omitempty"`
+	Digest []byte  `protobuf:"bytes,4,opt,name=digest" json:"digest,omitempty"`
+	// changed is the set of the pieces that differ, and data their concatenation.
+	Changed       []byte `protobuf:"bytes,5,opt,name=changed" json:"changed,omitempty"`
+	Data          []byte `protobuf:"bytes,6,opt,name=data" json:"data,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Patch) Reset() {
+	*x = Patch{}
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Patch) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Patch) ProtoMessage() {}
+
+func (x *Patch) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Patch.ProtoReflect.Descriptor instead.
+func (*Patch) Descriptor() ([]byte, []int) {
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Patch) GetStream() string {
+	if x != nil && x.Stream != nil {
+		return *x.Stream
+	}
+	return ""
+}
+
+func (x *Patch) GetChunk() uint64 {
+	if x != nil && x.Chunk != nil {
+		return *x.Chunk
+	}
+	return 0
+}
+
+func (x *Patch) GetSize() uint32 {
+	if x != nil && x.Size != nil {
+		return *x.Size
+	}
+	return 0
+}
+
+func (x *Patch) GetDigest() []byte {
+	if x != nil {
+		return x.Digest
+	}
+	return nil
+}
+
+func (x *Patch) GetChanged() []byte {
+	if x != nil {
+		return x.Changed
+	}
+	return nil
+}
+
+func (x *Patch) GetData() []byte {
+	if x != nil {
+		return x.Data
+	}
+	return nil
+}
+
 // Segment holds consecutive, complete transactions from one binlog file.
 type Segment struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -249,7 +434,7 @@ type Segment struct {
 
 func (x *Segment) Reset() {
 	*x = Segment{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[2]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -261,7 +446,7 @@ func (x *Segment) String() string {
 func (*Segment) ProtoMessage() {}
 
 func (x *Segment) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[2]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -274,7 +459,7 @@ func (x *Segment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Segment.ProtoReflect.Descriptor instead.
 func (*Segment) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{2}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Segment) GetFlavor() string {
@@ -366,7 +551,7 @@ type Pack struct {
 
 func (x *Pack) Reset() {
 	*x = Pack{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[3]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -378,7 +563,7 @@ func (x *Pack) String() string {
 func (*Pack) ProtoMessage() {}
 
 func (x *Pack) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[3]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -391,7 +576,7 @@ func (x *Pack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pack.ProtoReflect.Descriptor instead.
 func (*Pack) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{3}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Pack) GetEntries() []string {
@@ -419,7 +604,7 @@ type Block struct {
 
 func (x *Block) Reset() {
 	*x = Block{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[4]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -431,7 +616,7 @@ func (x *Block) String() string {
 func (*Block) ProtoMessage() {}
 
 func (x *Block) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[4]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -444,7 +629,7 @@ func (x *Block) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Block.ProtoReflect.Descriptor instead.
 func (*Block) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{4}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Block) GetFirstSeq() uint64 {
@@ -471,7 +656,7 @@ type Floors struct {
 
 func (x *Floors) Reset() {
 	*x = Floors{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[5]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -483,7 +668,7 @@ func (x *Floors) String() string {
 func (*Floors) ProtoMessage() {}
 
 func (x *Floors) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[5]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -496,7 +681,7 @@ func (x *Floors) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Floors.ProtoReflect.Descriptor instead.
 func (*Floors) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{5}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Floors) GetFirstSeq() map[int64]uint64 {
@@ -518,7 +703,7 @@ type Idle struct {
 
 func (x *Idle) Reset() {
 	*x = Idle{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[6]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -530,7 +715,7 @@ func (x *Idle) String() string {
 func (*Idle) ProtoMessage() {}
 
 func (x *Idle) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[6]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -543,7 +728,7 @@ func (x *Idle) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Idle.ProtoReflect.Descriptor instead.
 func (*Idle) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{6}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Idle) GetSegment() string {
@@ -570,7 +755,7 @@ type IdleShards struct {
 
 func (x *IdleShards) Reset() {
 	*x = IdleShards{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[7]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -582,7 +767,7 @@ func (x *IdleShards) String() string {
 func (*IdleShards) ProtoMessage() {}
 
 func (x *IdleShards) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[7]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -595,7 +780,7 @@ func (x *IdleShards) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdleShards.ProtoReflect.Descriptor instead.
 func (*IdleShards) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{7}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *IdleShards) GetShards() map[string]*Idle {
@@ -619,7 +804,7 @@ type Summary struct {
 
 func (x *Summary) Reset() {
 	*x = Summary{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[8]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -631,7 +816,7 @@ func (x *Summary) String() string {
 func (*Summary) ProtoMessage() {}
 
 func (x *Summary) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[8]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -644,7 +829,7 @@ func (x *Summary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Summary.ProtoReflect.Descriptor instead.
 func (*Summary) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{8}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Summary) GetManifests() map[string]*Manifest {
@@ -683,7 +868,7 @@ type Layout struct {
 
 func (x *Layout) Reset() {
 	*x = Layout{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[9]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -695,7 +880,7 @@ func (x *Layout) String() string {
 func (*Layout) ProtoMessage() {}
 
 func (x *Layout) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[9]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -708,7 +893,7 @@ func (x *Layout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Layout.ProtoReflect.Descriptor instead.
 func (*Layout) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{9}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Layout) GetServing() []*ShardRef {
@@ -750,7 +935,7 @@ type RunningDdl struct {
 
 func (x *RunningDdl) Reset() {
 	*x = RunningDdl{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[10]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -762,7 +947,7 @@ func (x *RunningDdl) String() string {
 func (*RunningDdl) ProtoMessage() {}
 
 func (x *RunningDdl) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[10]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -775,7 +960,7 @@ func (x *RunningDdl) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunningDdl.ProtoReflect.Descriptor instead.
 func (*RunningDdl) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{10}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *RunningDdl) GetSince() map[string]int64 {
@@ -800,7 +985,7 @@ type Transaction struct {
 
 func (x *Transaction) Reset() {
 	*x = Transaction{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[11]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -812,7 +997,7 @@ func (x *Transaction) String() string {
 func (*Transaction) ProtoMessage() {}
 
 func (x *Transaction) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[11]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -825,7 +1010,7 @@ func (x *Transaction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Transaction.ProtoReflect.Descriptor instead.
 func (*Transaction) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{11}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Transaction) GetGtid() string {
@@ -879,7 +1064,7 @@ type Mark struct {
 
 func (x *Mark) Reset() {
 	*x = Mark{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[12]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -891,7 +1076,7 @@ func (x *Mark) String() string {
 func (*Mark) ProtoMessage() {}
 
 func (x *Mark) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[12]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -904,7 +1089,7 @@ func (x *Mark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mark.ProtoReflect.Descriptor instead.
 func (*Mark) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{12}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Mark) GetIndex() uint32 {
@@ -970,7 +1155,7 @@ type Location struct {
 
 func (x *Location) Reset() {
 	*x = Location{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[13]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -982,7 +1167,7 @@ func (x *Location) String() string {
 func (*Location) ProtoMessage() {}
 
 func (x *Location) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[13]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -995,7 +1180,7 @@ func (x *Location) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Location.ProtoReflect.Descriptor instead.
 func (*Location) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{13}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Location) GetSeq() uint64 {
@@ -1040,13 +1225,16 @@ type Base struct {
 	FilesPosition *string `protobuf:"bytes,10,opt,name=files_position,json=filesPosition" json:"files_position,omitempty"`
 	// incomplete_tables names up to 100 tables whose rows the backup lacks, as DATABASE.TABLE.
 	IncompleteTables []string `protobuf:"bytes,11,rep,name=incomplete_tables,json=incompleteTables" json:"incomplete_tables,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// recorded is true if stream starts with a recording of MySQL's clone protocol. The tar file follows
+	// that, and has only the files that the clone plugin does not copy.
+	Recorded      *bool `protobuf:"varint,12,opt,name=recorded" json:"recorded,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Base) Reset() {
 	*x = Base{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[14]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1058,7 +1246,7 @@ func (x *Base) String() string {
 func (*Base) ProtoMessage() {}
 
 func (x *Base) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[14]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1071,7 +1259,7 @@ func (x *Base) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Base.ProtoReflect.Descriptor instead.
 func (*Base) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{14}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Base) GetShard() *ShardRef {
@@ -1151,6 +1339,13 @@ func (x *Base) GetIncompleteTables() []string {
 	return nil
 }
 
+func (x *Base) GetRecorded() bool {
+	if x != nil && x.Recorded != nil {
+		return *x.Recorded
+	}
+	return false
+}
+
 // Manifest describes a backup of a keyspace. A backup exists only once its manifest does.
 type Manifest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1165,7 +1360,7 @@ type Manifest struct {
 
 func (x *Manifest) Reset() {
 	*x = Manifest{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[15]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1177,7 +1372,7 @@ func (x *Manifest) String() string {
 func (*Manifest) ProtoMessage() {}
 
 func (x *Manifest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[15]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1190,7 +1385,7 @@ func (x *Manifest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Manifest.ProtoReflect.Descriptor instead.
 func (*Manifest) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{15}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Manifest) GetId() string {
@@ -1243,7 +1438,7 @@ type Verification struct {
 
 func (x *Verification) Reset() {
 	*x = Verification{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[16]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1255,7 +1450,7 @@ func (x *Verification) String() string {
 func (*Verification) ProtoMessage() {}
 
 func (x *Verification) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[16]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1268,7 +1463,7 @@ func (x *Verification) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Verification.ProtoReflect.Descriptor instead.
 func (*Verification) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{16}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Verification) GetAt() *timestamppb.Timestamp {
@@ -1319,7 +1514,7 @@ type Snapshot struct {
 
 func (x *Snapshot) Reset() {
 	*x = Snapshot{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[17]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1331,7 +1526,7 @@ func (x *Snapshot) String() string {
 func (*Snapshot) ProtoMessage() {}
 
 func (x *Snapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[17]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1344,7 +1539,7 @@ func (x *Snapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Snapshot.ProtoReflect.Descriptor instead.
 func (*Snapshot) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{17}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Snapshot) GetArchive() []byte {
@@ -1371,15 +1566,18 @@ type Cut struct {
 	// restored is false for a shard that only shares transactions with the restored ones.
 	Restored *bool `protobuf:"varint,4,opt,name=restored" json:"restored,omitempty"`
 	// backup is the ID of the backup to start from. If it is empty, replay starts on an empty server.
-	Backup        *string `protobuf:"bytes,5,opt,name=backup" json:"backup,omitempty"`
-	Flavor        *string `protobuf:"bytes,6,opt,name=flavor" json:"flavor,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Backup *string `protobuf:"bytes,5,opt,name=backup" json:"backup,omitempty"`
+	Flavor *string `protobuf:"bytes,6,opt,name=flavor" json:"flavor,omitempty"`
+	// index_repair_seq is the first segment whose rows may lack their entries in a global index. If it is
+	// absent, the archive cannot show which rows those are, and the indexes must be built again.
+	IndexRepairSeq *uint64 `protobuf:"varint,7,opt,name=index_repair_seq,json=indexRepairSeq" json:"index_repair_seq,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Cut) Reset() {
 	*x = Cut{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[18]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1391,7 +1589,7 @@ func (x *Cut) String() string {
 func (*Cut) ProtoMessage() {}
 
 func (x *Cut) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[18]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1404,7 +1602,7 @@ func (x *Cut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cut.ProtoReflect.Descriptor instead.
 func (*Cut) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{18}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Cut) GetShard() *ShardRef {
@@ -1449,6 +1647,13 @@ func (x *Cut) GetFlavor() string {
 	return ""
 }
 
+func (x *Cut) GetIndexRepairSeq() uint64 {
+	if x != nil && x.IndexRepairSeq != nil {
+		return *x.IndexRepairSeq
+	}
+	return 0
+}
+
 // Plan defines a restore.
 type Plan struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -1476,7 +1681,7 @@ type Plan struct {
 
 func (x *Plan) Reset() {
 	*x = Plan{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[19]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1488,7 +1693,7 @@ func (x *Plan) String() string {
 func (*Plan) ProtoMessage() {}
 
 func (x *Plan) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[19]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1501,7 +1706,7 @@ func (x *Plan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Plan.ProtoReflect.Descriptor instead.
 func (*Plan) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{19}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Plan) GetCluster() string {
@@ -1590,7 +1795,7 @@ type Orphan struct {
 
 func (x *Orphan) Reset() {
 	*x = Orphan{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[20]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1602,7 +1807,7 @@ func (x *Orphan) String() string {
 func (*Orphan) ProtoMessage() {}
 
 func (x *Orphan) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[20]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1615,7 +1820,7 @@ func (x *Orphan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Orphan.ProtoReflect.Descriptor instead.
 func (*Orphan) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{20}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Orphan) GetWorkflow() string {
@@ -1692,7 +1897,7 @@ type OrphanObject struct {
 
 func (x *OrphanObject) Reset() {
 	*x = OrphanObject{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[21]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1704,7 +1909,7 @@ func (x *OrphanObject) String() string {
 func (*OrphanObject) ProtoMessage() {}
 
 func (x *OrphanObject) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[21]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1717,7 +1922,7 @@ func (x *OrphanObject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OrphanObject.ProtoReflect.Descriptor instead.
 func (*OrphanObject) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{21}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *OrphanObject) GetKind() string {
@@ -1745,7 +1950,7 @@ type Source struct {
 
 func (x *Source) Reset() {
 	*x = Source{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[22]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1757,7 +1962,7 @@ func (x *Source) String() string {
 func (*Source) ProtoMessage() {}
 
 func (x *Source) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[22]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1770,7 +1975,7 @@ func (x *Source) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Source.ProtoReflect.Descriptor instead.
 func (*Source) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{22}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Source) GetUrl() string {
@@ -1801,7 +2006,7 @@ type BackupSpec struct {
 
 func (x *BackupSpec) Reset() {
 	*x = BackupSpec{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[23]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1813,7 +2018,7 @@ func (x *BackupSpec) String() string {
 func (*BackupSpec) ProtoMessage() {}
 
 func (x *BackupSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[23]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1826,7 +2031,7 @@ func (x *BackupSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupSpec.ProtoReflect.Descriptor instead.
 func (*BackupSpec) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{23}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *BackupSpec) GetKeyspace() string {
@@ -1860,16 +2065,18 @@ func (x *BackupSpec) GetLimits() *Limits {
 // Limits bounds the load of a backup. A field that is absent or 0 has the control node's default.
 type Limits struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// bytes_per_second limits how fast each server's files are read.
+	// bytes_per_second limits how fast each server's files are uploaded.
 	BytesPerSecond *uint64 `protobuf:"varint,1,opt,name=bytes_per_second,json=bytesPerSecond" json:"bytes_per_second,omitempty"`
 	ParallelShards *uint32 `protobuf:"varint,2,opt,name=parallel_shards,json=parallelShards" json:"parallel_shards,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// no_local_copy streams a MySQL server to the storage even if its disk has room for a clone.
+	NoLocalCopy   *bool `protobuf:"varint,3,opt,name=no_local_copy,json=noLocalCopy" json:"no_local_copy,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Limits) Reset() {
 	*x = Limits{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[24]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1881,7 +2088,7 @@ func (x *Limits) String() string {
 func (*Limits) ProtoMessage() {}
 
 func (x *Limits) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[24]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1894,7 +2101,7 @@ func (x *Limits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limits.ProtoReflect.Descriptor instead.
 func (*Limits) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{24}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Limits) GetBytesPerSecond() uint64 {
@@ -1909,6 +2116,13 @@ func (x *Limits) GetParallelShards() uint32 {
 		return *x.ParallelShards
 	}
 	return 0
+}
+
+func (x *Limits) GetNoLocalCopy() bool {
+	if x != nil && x.NoLocalCopy != nil {
+		return *x.NoLocalCopy
+	}
+	return false
 }
 
 // RestoreSpec is the spec of a workflow that restores keyspaces.
@@ -1935,7 +2149,7 @@ type RestoreSpec struct {
 
 func (x *RestoreSpec) Reset() {
 	*x = RestoreSpec{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[25]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1947,7 +2161,7 @@ func (x *RestoreSpec) String() string {
 func (*RestoreSpec) ProtoMessage() {}
 
 func (x *RestoreSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[25]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1960,7 +2174,7 @@ func (x *RestoreSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSpec.ProtoReflect.Descriptor instead.
 func (*RestoreSpec) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{25}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *RestoreSpec) GetSource() *Source {
@@ -2036,7 +2250,7 @@ type Part struct {
 
 func (x *Part) Reset() {
 	*x = Part{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[26]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2048,7 +2262,7 @@ func (x *Part) String() string {
 func (*Part) ProtoMessage() {}
 
 func (x *Part) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[26]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2061,7 +2275,7 @@ func (x *Part) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Part.ProtoReflect.Descriptor instead.
 func (*Part) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{26}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Part) GetDatabase() string {
@@ -2105,7 +2319,7 @@ type VerifySpec struct {
 
 func (x *VerifySpec) Reset() {
 	*x = VerifySpec{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[27]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2117,7 +2331,7 @@ func (x *VerifySpec) String() string {
 func (*VerifySpec) ProtoMessage() {}
 
 func (x *VerifySpec) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[27]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2130,7 +2344,7 @@ func (x *VerifySpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifySpec.ProtoReflect.Descriptor instead.
 func (*VerifySpec) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{27}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *VerifySpec) GetKeyspace() string {
@@ -2171,7 +2385,7 @@ type PruneSpec struct {
 
 func (x *PruneSpec) Reset() {
 	*x = PruneSpec{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[28]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2183,7 +2397,7 @@ func (x *PruneSpec) String() string {
 func (*PruneSpec) ProtoMessage() {}
 
 func (x *PruneSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[28]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2196,7 +2410,7 @@ func (x *PruneSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PruneSpec.ProtoReflect.Descriptor instead.
 func (*PruneSpec) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{28}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *PruneSpec) GetKeyspace() string {
@@ -2242,12 +2456,30 @@ const file_pelorus_backup_v1_backup_proto_rawDesc = "" +
 	"\bShardRef\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x0e\n" +
-	"\x02id\x18\x03 \x01(\x03R\x02id\"i\n" +
+	"\x02id\x18\x03 \x01(\x03R\x02id\"\xa0\x02\n" +
 	"\x06Stream\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06chunks\x18\x02 \x01(\x04R\x06chunks\x12\x14\n" +
 	"\x05bytes\x18\x03 \x01(\x04R\x05bytes\x12!\n" +
-	"\fstored_bytes\x18\x04 \x01(\x04R\vstoredBytes\"\x80\x03\n" +
+	"\fstored_bytes\x18\x04 \x01(\x04R\vstoredBytes\x12\x18\n" +
+	"\apatched\x18\x05 \x01(\fR\apatched\x12=\n" +
+	"\x06reused\x18\x06 \x03(\v2%.pelorus.backup.v1.Stream.ReusedEntryR\x06reused\x12!\n" +
+	"\freused_bytes\x18\a \x01(\x04R\vreusedBytes\x1a9\n" +
+	"\vReusedEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\"y\n" +
+	"\fChunkDigests\x12\x16\n" +
+	"\x06stream\x18\x01 \x01(\tR\x06stream\x12\x14\n" +
+	"\x05chunk\x18\x02 \x01(\x04R\x05chunk\x12!\n" +
+	"\fstored_bytes\x18\x03 \x01(\x04R\vstoredBytes\x12\x18\n" +
+	"\adigests\x18\x04 \x01(\fR\adigests\"\x8f\x01\n" +
+	"\x05Patch\x12\x16\n" +
+	"\x06stream\x18\x01 \x01(\tR\x06stream\x12\x14\n" +
+	"\x05chunk\x18\x02 \x01(\x04R\x05chunk\x12\x12\n" +
+	"\x04size\x18\x03 \x01(\rR\x04size\x12\x16\n" +
+	"\x06digest\x18\x04 \x01(\fR\x06digest\x12\x18\n" +
+	"\achanged\x18\x05 \x01(\fR\achanged\x12\x12\n" +
+	"\x04data\x18\x06 \x01(\fR\x04data\"\x80\x03\n" +
 	"\aSegment\x12\x16\n" +
 	"\x06flavor\x18\x01 \x01(\tR\x06flavor\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\tR\x04from\x12\x0e\n" +
@@ -2323,7 +2555,7 @@ const file_pelorus_backup_v1_backup_proto_rawDesc = "" +
 	"\bLocation\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\rR\x05index\x12\x10\n" +
-	"\x03run\x18\x03 \x01(\x03R\x03run\"\xbd\x03\n" +
+	"\x03run\x18\x03 \x01(\x03R\x03run\"\xd9\x03\n" +
 	"\x04Base\x121\n" +
 	"\x05shard\x18\x01 \x01(\v2\x1b.pelorus.backup.v1.ShardRefR\x05shard\x12\x16\n" +
 	"\x06tablet\x18\x02 \x01(\tR\x06tablet\x12\x16\n" +
@@ -2336,7 +2568,8 @@ const file_pelorus_backup_v1_backup_proto_rawDesc = "" +
 	"\bready_at\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\areadyAt\x12%\n" +
 	"\x0efiles_position\x18\n" +
 	" \x01(\tR\rfilesPosition\x12+\n" +
-	"\x11incomplete_tables\x18\v \x03(\tR\x10incompleteTables\"\xdd\x01\n" +
+	"\x11incomplete_tables\x18\v \x03(\tR\x10incompleteTables\x12\x1a\n" +
+	"\brecorded\x18\f \x01(\bR\brecorded\"\xdd\x01\n" +
 	"\bManifest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\bkeyspace\x18\x02 \x01(\tR\bkeyspace\x129\n" +
@@ -2353,14 +2586,15 @@ const file_pelorus_backup_v1_backup_proto_rawDesc = "" +
 	"\x04rows\x18\x05 \x01(\x04R\x04rows\"g\n" +
 	"\bSnapshot\x12\x18\n" +
 	"\aarchive\x18\x01 \x01(\fR\aarchive\x12A\n" +
-	"\x0eprevious_until\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\rpreviousUntil\"\xcf\x01\n" +
+	"\x0eprevious_until\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\rpreviousUntil\"\xf9\x01\n" +
 	"\x03Cut\x121\n" +
 	"\x05shard\x18\x01 \x01(\v2\x1b.pelorus.backup.v1.ShardRefR\x05shard\x12-\n" +
 	"\x03end\x18\x02 \x01(\v2\x1b.pelorus.backup.v1.LocationR\x03end\x12\x1a\n" +
 	"\bposition\x18\x03 \x01(\tR\bposition\x12\x1a\n" +
 	"\brestored\x18\x04 \x01(\bR\brestored\x12\x16\n" +
 	"\x06backup\x18\x05 \x01(\tR\x06backup\x12\x16\n" +
-	"\x06flavor\x18\x06 \x01(\tR\x06flavor\"\xd3\x03\n" +
+	"\x06flavor\x18\x06 \x01(\tR\x06flavor\x12(\n" +
+	"\x10index_repair_seq\x18\a \x01(\x04R\x0eindexRepairSeq\"\xd3\x03\n" +
 	"\x04Plan\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x122\n" +
 	"\x06target\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x06target\x120\n" +
@@ -2397,10 +2631,11 @@ const file_pelorus_backup_v1_backup_proto_rawDesc = "" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x18\n" +
 	"\atablets\x18\x03 \x03(\tR\atablets\x121\n" +
-	"\x06limits\x18\x04 \x01(\v2\x19.pelorus.backup.v1.LimitsR\x06limits\"[\n" +
+	"\x06limits\x18\x04 \x01(\v2\x19.pelorus.backup.v1.LimitsR\x06limits\"\x7f\n" +
 	"\x06Limits\x12(\n" +
 	"\x10bytes_per_second\x18\x01 \x01(\x04R\x0ebytesPerSecond\x12'\n" +
-	"\x0fparallel_shards\x18\x02 \x01(\rR\x0eparallelShards\"\xa5\x02\n" +
+	"\x0fparallel_shards\x18\x02 \x01(\rR\x0eparallelShards\x12\"\n" +
+	"\rno_local_copy\x18\x03 \x01(\bR\vnoLocalCopy\"\xa5\x02\n" +
 	"\vRestoreSpec\x121\n" +
 	"\x06source\x18\x01 \x01(\v2\x19.pelorus.backup.v1.SourceR\x06source\x12\x1c\n" +
 	"\tkeyspaces\x18\x02 \x03(\tR\tkeyspaces\x12\x12\n" +
@@ -2449,94 +2684,98 @@ func file_pelorus_backup_v1_backup_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_backup_v1_backup_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_pelorus_backup_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
+var file_pelorus_backup_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 39)
 var file_pelorus_backup_v1_backup_proto_goTypes = []any{
 	(MarkKind)(0),                 // 0: pelorus.backup.v1.MarkKind
 	(*ShardRef)(nil),              // 1: pelorus.backup.v1.ShardRef
 	(*Stream)(nil),                // 2: pelorus.backup.v1.Stream
-	(*Segment)(nil),               // 3: pelorus.backup.v1.Segment
-	(*Pack)(nil),                  // 4: pelorus.backup.v1.Pack
-	(*Block)(nil),                 // 5: pelorus.backup.v1.Block
-	(*Floors)(nil),                // 6: pelorus.backup.v1.Floors
-	(*Idle)(nil),                  // 7: pelorus.backup.v1.Idle
-	(*IdleShards)(nil),            // 8: pelorus.backup.v1.IdleShards
-	(*Summary)(nil),               // 9: pelorus.backup.v1.Summary
-	(*Layout)(nil),                // 10: pelorus.backup.v1.Layout
-	(*RunningDdl)(nil),            // 11: pelorus.backup.v1.RunningDdl
-	(*Transaction)(nil),           // 12: pelorus.backup.v1.Transaction
-	(*Mark)(nil),                  // 13: pelorus.backup.v1.Mark
-	(*Location)(nil),              // 14: pelorus.backup.v1.Location
-	(*Base)(nil),                  // 15: pelorus.backup.v1.Base
-	(*Manifest)(nil),              // 16: pelorus.backup.v1.Manifest
-	(*Verification)(nil),          // 17: pelorus.backup.v1.Verification
-	(*Snapshot)(nil),              // 18: pelorus.backup.v1.Snapshot
-	(*Cut)(nil),                   // 19: pelorus.backup.v1.Cut
-	(*Plan)(nil),                  // 20: pelorus.backup.v1.Plan
-	(*Orphan)(nil),                // 21: pelorus.backup.v1.Orphan
-	(*OrphanObject)(nil),          // 22: pelorus.backup.v1.OrphanObject
-	(*Source)(nil),                // 23: pelorus.backup.v1.Source
-	(*BackupSpec)(nil),            // 24: pelorus.backup.v1.BackupSpec
-	(*Limits)(nil),                // 25: pelorus.backup.v1.Limits
-	(*RestoreSpec)(nil),           // 26: pelorus.backup.v1.RestoreSpec
-	(*Part)(nil),                  // 27: pelorus.backup.v1.Part
-	(*VerifySpec)(nil),            // 28: pelorus.backup.v1.VerifySpec
-	(*PruneSpec)(nil),             // 29: pelorus.backup.v1.PruneSpec
-	nil,                           // 30: pelorus.backup.v1.Floors.FirstSeqEntry
-	nil,                           // 31: pelorus.backup.v1.IdleShards.ShardsEntry
-	nil,                           // 32: pelorus.backup.v1.Summary.ManifestsEntry
-	nil,                           // 33: pelorus.backup.v1.Summary.VerificationsEntry
-	nil,                           // 34: pelorus.backup.v1.Summary.LayoutsEntry
-	nil,                           // 35: pelorus.backup.v1.RunningDdl.SinceEntry
-	nil,                           // 36: pelorus.backup.v1.Plan.PartialDdlEntry
-	(*timestamppb.Timestamp)(nil), // 37: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 38: google.protobuf.Duration
+	(*ChunkDigests)(nil),          // 3: pelorus.backup.v1.ChunkDigests
+	(*Patch)(nil),                 // 4: pelorus.backup.v1.Patch
+	(*Segment)(nil),               // 5: pelorus.backup.v1.Segment
+	(*Pack)(nil),                  // 6: pelorus.backup.v1.Pack
+	(*Block)(nil),                 // 7: pelorus.backup.v1.Block
+	(*Floors)(nil),                // 8: pelorus.backup.v1.Floors
+	(*Idle)(nil),                  // 9: pelorus.backup.v1.Idle
+	(*IdleShards)(nil),            // 10: pelorus.backup.v1.IdleShards
+	(*Summary)(nil),               // 11: pelorus.backup.v1.Summary
+	(*Layout)(nil),                // 12: pelorus.backup.v1.Layout
+	(*RunningDdl)(nil),            // 13: pelorus.backup.v1.RunningDdl
+	(*Transaction)(nil),           // 14: pelorus.backup.v1.Transaction
+	(*Mark)(nil),                  // 15: pelorus.backup.v1.Mark
+	(*Location)(nil),              // 16: pelorus.backup.v1.Location
+	(*Base)(nil),                  // 17: pelorus.backup.v1.Base
+	(*Manifest)(nil),              // 18: pelorus.backup.v1.Manifest
+	(*Verification)(nil),          // 19: pelorus.backup.v1.Verification
+	(*Snapshot)(nil),              // 20: pelorus.backup.v1.Snapshot
+	(*Cut)(nil),                   // 21: pelorus.backup.v1.Cut
+	(*Plan)(nil),                  // 22: pelorus.backup.v1.Plan
+	(*Orphan)(nil),                // 23: pelorus.backup.v1.Orphan
+	(*OrphanObject)(nil),          // 24: pelorus.backup.v1.OrphanObject
+	(*Source)(nil),                // 25: pelorus.backup.v1.Source
+	(*BackupSpec)(nil),            // 26: pelorus.backup.v1.BackupSpec
+	(*Limits)(nil),                // 27: pelorus.backup.v1.Limits
+	(*RestoreSpec)(nil),           // 28: pelorus.backup.v1.RestoreSpec
+	(*Part)(nil),                  // 29: pelorus.backup.v1.Part
+	(*VerifySpec)(nil),            // 30: pelorus.backup.v1.VerifySpec
+	(*PruneSpec)(nil),             // 31: pelorus.backup.v1.PruneSpec
+	nil,                           // 32: pelorus.backup.v1.Stream.ReusedEntry
+	nil,                           // 33: pelorus.backup.v1.Floors.FirstSeqEntry
+	nil,                           // 34: pelorus.backup.v1.IdleShards.ShardsEntry
+	nil,                           // 35: pelorus.backup.v1.Summary.ManifestsEntry
+	nil,                           // 36: pelorus.backup.v1.Summary.VerificationsEntry
+	nil,                           // 37: pelorus.backup.v1.Summary.LayoutsEntry
+	nil,                           // 38: pelorus.backup.v1.RunningDdl.SinceEntry
+	nil,                           // 39: pelorus.backup.v1.Plan.PartialDdlEntry
+	(*timestamppb.Timestamp)(nil), // 40: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 41: google.protobuf.Duration
 }
 var file_pelorus_backup_v1_backup_proto_depIdxs = []int32{
-	12, // 0: pelorus.backup.v1.Segment.transactions:type_name -> pelorus.backup.v1.Transaction
-	13, // 1: pelorus.backup.v1.Segment.marks:type_name -> pelorus.backup.v1.Mark
-	2,  // 2: pelorus.backup.v1.Segment.stream:type_name -> pelorus.backup.v1.Stream
-	11, // 3: pelorus.backup.v1.Segment.running:type_name -> pelorus.backup.v1.RunningDdl
-	3,  // 4: pelorus.backup.v1.Block.segments:type_name -> pelorus.backup.v1.Segment
-	30, // 5: pelorus.backup.v1.Floors.first_seq:type_name -> pelorus.backup.v1.Floors.FirstSeqEntry
-	31, // 6: pelorus.backup.v1.IdleShards.shards:type_name -> pelorus.backup.v1.IdleShards.ShardsEntry
-	32, // 7: pelorus.backup.v1.Summary.manifests:type_name -> pelorus.backup.v1.Summary.ManifestsEntry
-	33, // 8: pelorus.backup.v1.Summary.verifications:type_name -> pelorus.backup.v1.Summary.VerificationsEntry
-	34, // 9: pelorus.backup.v1.Summary.layouts:type_name -> pelorus.backup.v1.Summary.LayoutsEntry
-	1,  // 10: pelorus.backup.v1.Layout.serving:type_name -> pelorus.backup.v1.ShardRef
-	35, // 11: pelorus.backup.v1.RunningDdl.since:type_name -> pelorus.backup.v1.RunningDdl.SinceEntry
-	0,  // 12: pelorus.backup.v1.Mark.kind:type_name -> pelorus.backup.v1.MarkKind
-	1,  // 13: pelorus.backup.v1.Base.shard:type_name -> pelorus.backup.v1.ShardRef
-	2,  // 14: pelorus.backup.v1.Base.stream:type_name -> pelorus.backup.v1.Stream
-	14, // 15: pelorus.backup.v1.Base.end:type_name -> pelorus.backup.v1.Location
-	37, // 16: pelorus.backup.v1.Base.ready_at:type_name -> google.protobuf.Timestamp
-	37, // 17: pelorus.backup.v1.Manifest.started_at:type_name -> google.protobuf.Timestamp
-	37, // 18: pelorus.backup.v1.Manifest.finished_at:type_name -> google.protobuf.Timestamp
-	15, // 19: pelorus.backup.v1.Manifest.bases:type_name -> pelorus.backup.v1.Base
-	37, // 20: pelorus.backup.v1.Verification.at:type_name -> google.protobuf.Timestamp
-	37, // 21: pelorus.backup.v1.Snapshot.previous_until:type_name -> google.protobuf.Timestamp
-	1,  // 22: pelorus.backup.v1.Cut.shard:type_name -> pelorus.backup.v1.ShardRef
-	14, // 23: pelorus.backup.v1.Cut.end:type_name -> pelorus.backup.v1.Location
-	37, // 24: pelorus.backup.v1.Plan.target:type_name -> google.protobuf.Timestamp
-	37, // 25: pelorus.backup.v1.Plan.point:type_name -> google.protobuf.Timestamp
-	19, // 26: pelorus.backup.v1.Plan.cuts:type_name -> pelorus.backup.v1.Cut
-	21, // 27: pelorus.backup.v1.Plan.orphans:type_name -> pelorus.backup.v1.Orphan
-	36, // 28: pelorus.backup.v1.Plan.partial_ddl:type_name -> pelorus.backup.v1.Plan.PartialDdlEntry
-	37, // 29: pelorus.backup.v1.Orphan.since:type_name -> google.protobuf.Timestamp
-	22, // 30: pelorus.backup.v1.Orphan.objects:type_name -> pelorus.backup.v1.OrphanObject
-	25, // 31: pelorus.backup.v1.BackupSpec.limits:type_name -> pelorus.backup.v1.Limits
-	23, // 32: pelorus.backup.v1.RestoreSpec.source:type_name -> pelorus.backup.v1.Source
-	37, // 33: pelorus.backup.v1.RestoreSpec.to_time:type_name -> google.protobuf.Timestamp
-	27, // 34: pelorus.backup.v1.RestoreSpec.part:type_name -> pelorus.backup.v1.Part
-	38, // 35: pelorus.backup.v1.PruneSpec.keep_for:type_name -> google.protobuf.Duration
-	7,  // 36: pelorus.backup.v1.IdleShards.ShardsEntry.value:type_name -> pelorus.backup.v1.Idle
-	16, // 37: pelorus.backup.v1.Summary.ManifestsEntry.value:type_name -> pelorus.backup.v1.Manifest
-	17, // 38: pelorus.backup.v1.Summary.VerificationsEntry.value:type_name -> pelorus.backup.v1.Verification
-	10, // 39: pelorus.backup.v1.Summary.LayoutsEntry.value:type_name -> pelorus.backup.v1.Layout
-	40, // [40:40] is the sub-list for method output_type
-	40, // [40:40] is the sub-list for method input_type
-	40, // [40:40] is the sub-list for extension type_name
-	40, // [40:40] is the sub-list for extension extendee
-	0,  // [0:40] is the sub-list for field type_name
+	32, // 0: pelorus.backup.v1.Stream.reused:type_name -> pelorus.backup.v1.Stream.ReusedEntry
+	14, // 1: pelorus.backup.v1.Segment.transactions:type_name -> pelorus.backup.v1.Transaction
+	15, // 2: pelorus.backup.v1.Segment.marks:type_name -> pelorus.backup.v1.Mark
+	2,  // 3: pelorus.backup.v1.Segment.stream:type_name -> pelorus.backup.v1.Stream
+	13, // 4: pelorus.backup.v1.Segment.running:type_name -> pelorus.backup.v1.RunningDdl
+	5,  // 5: pelorus.backup.v1.Block.segments:type_name -> pelorus.backup.v1.Segment
+	33, // 6: pelorus.backup.v1.Floors.first_seq:type_name -> pelorus.backup.v1.Floors.FirstSeqEntry
+	34, // 7: pelorus.backup.v1.IdleShards.shards:type_name -> pelorus.backup.v1.IdleShards.ShardsEntry
+	35, // 8: pelorus.backup.v1.Summary.manifests:type_name -> pelorus.backup.v1.Summary.ManifestsEntry
+	36, // 9: pelorus.backup.v1.Summary.verifications:type_name -> pelorus.backup.v1.Summary.VerificationsEntry
+	37, // 10: pelorus.backup.v1.Summary.layouts:type_name -> pelorus.backup.v1.Summary.LayoutsEntry
+	1,  // 11: pelorus.backup.v1.Layout.serving:type_name -> pelorus.backup.v1.ShardRef
+	38, // 12: pelorus.backup.v1.RunningDdl.since:type_name -> pelorus.backup.v1.RunningDdl.SinceEntry
+	0,  // 13: pelorus.backup.v1.Mark.kind:type_name -> pelorus.backup.v1.MarkKind
+	1,  // 14: pelorus.backup.v1.Base.shard:type_name -> pelorus.backup.v1.ShardRef
+	2,  // 15: pelorus.backup.v1.Base.stream:type_name -> pelorus.backup.v1.Stream
+	16, // 16: pelorus.backup.v1.Base.end:type_name -> pelorus.backup.v1.Location
+	40, // 17: pelorus.backup.v1.Base.ready_at:type_name -> google.protobuf.Timestamp
+	40, // 18: pelorus.backup.v1.Manifest.started_at:type_name -> google.protobuf.Timestamp
+	40, // 19: pelorus.backup.v1.Manifest.finished_at:type_name -> google.protobuf.Timestamp
+	17, // 20: pelorus.backup.v1.Manifest.bases:type_name -> pelorus.backup.v1.Base
+	40, // 21: pelorus.backup.v1.Verification.at:type_name -> google.protobuf.Timestamp
+	40, // 22: pelorus.backup.v1.Snapshot.previous_until:type_name -> google.protobuf.Timestamp
+	1,  // 23: pelorus.backup.v1.Cut.shard:type_name -> pelorus.backup.v1.ShardRef
+	16, // 24: pelorus.backup.v1.Cut.end:type_name -> pelorus.backup.v1.Location
+	40, // 25: pelorus.backup.v1.Plan.target:type_name -> google.protobuf.Timestamp
+	40, // 26: pelorus.backup.v1.Plan.point:type_name -> google.protobuf.Timestamp
+	21, // 27: pelorus.backup.v1.Plan.cuts:type_name -> pelorus.backup.v1.Cut
+	23, // 28: pelorus.backup.v1.Plan.orphans:type_name -> pelorus.backup.v1.Orphan
+	39, // 29: pelorus.backup.v1.Plan.partial_ddl:type_name -> pelorus.backup.v1.Plan.PartialDdlEntry
+	40, // 30: pelorus.backup.v1.Orphan.since:type_name -> google.protobuf.Timestamp
+	24, // 31: pelorus.backup.v1.Orphan.objects:type_name -> pelorus.backup.v1.OrphanObject
+	27, // 32: pelorus.backup.v1.BackupSpec.limits:type_name -> pelorus.backup.v1.Limits
+	25, // 33: pelorus.backup.v1.RestoreSpec.source:type_name -> pelorus.backup.v1.Source
+	40, // 34: pelorus.backup.v1.RestoreSpec.to_time:type_name -> google.protobuf.Timestamp
+	29, // 35: pelorus.backup.v1.RestoreSpec.part:type_name -> pelorus.backup.v1.Part
+	41, // 36: pelorus.backup.v1.PruneSpec.keep_for:type_name -> google.protobuf.Duration
+	9,  // 37: pelorus.backup.v1.IdleShards.ShardsEntry.value:type_name -> pelorus.backup.v1.Idle
+	18, // 38: pelorus.backup.v1.Summary.ManifestsEntry.value:type_name -> pelorus.backup.v1.Manifest
+	19, // 39: pelorus.backup.v1.Summary.VerificationsEntry.value:type_name -> pelorus.backup.v1.Verification
+	12, // 40: pelorus.backup.v1.Summary.LayoutsEntry.value:type_name -> pelorus.backup.v1.Layout
+	41, // [41:41] is the sub-list for method output_type
+	41, // [41:41] is the sub-list for method input_type
+	41, // [41:41] is the sub-list for extension type_name
+	41, // [41:41] is the sub-list for extension extendee
+	0,  // [0:41] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_backup_v1_backup_proto_init() }
@@ -2550,7 +2789,7 @@ func file_pelorus_backup_v1_backup_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_backup_v1_backup_proto_rawDesc), len(file_pelorus_backup_v1_backup_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   36,
+			NumMessages:   39,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

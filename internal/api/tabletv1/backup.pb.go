@@ -127,8 +127,10 @@ type RunJobRequest struct {
 	// bytes_per_second limits the copy of a backup. 0 is unlimited.
 	BytesPerSecond *uint64  `protobuf:"varint,4,opt,name=bytes_per_second,json=bytesPerSecond" json:"bytes_per_second,omitempty"`
 	Extract        *Extract `protobuf:"bytes,5,opt,name=extract" json:"extract,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// no_local_copy is described at pelorus.backup.v1.Limits.
+	NoLocalCopy   *bool `protobuf:"varint,20,opt,name=no_local_copy,json=noLocalCopy" json:"no_local_copy,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RunJobRequest) Reset() {
@@ -194,6 +196,13 @@ func (x *RunJobRequest) GetExtract() *Extract {
 		return x.Extract
 	}
 	return nil
+}
+
+func (x *RunJobRequest) GetNoLocalCopy() bool {
+	if x != nil && x.NoLocalCopy != nil {
+		return *x.NoLocalCopy
+	}
+	return false
 }
 
 type RunJobResponse struct {
@@ -664,13 +673,14 @@ const file_pelorus_tablet_v1_backup_proto_rawDesc = "" +
 	"\x0fPollIdleRequest\x12\x19\n" +
 	"\bmay_idle\x18\x01 \x01(\bR\amayIdle\"?\n" +
 	"\x10PollIdleResponse\x12+\n" +
-	"\x04idle\x18\x01 \x01(\v2\x17.pelorus.backup.v1.IdleR\x04idle\"\xcc\x01\n" +
+	"\x04idle\x18\x01 \x01(\v2\x17.pelorus.backup.v1.IdleR\x04idle\"\xf0\x01\n" +
 	"\rRunJobRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06backup\x18\x02 \x01(\tR\x06backup\x123\n" +
 	"\x06verify\x18\x03 \x01(\v2\x1b.pelorus.backup.v1.ShardRefR\x06verify\x12(\n" +
 	"\x10bytes_per_second\x18\x04 \x01(\x04R\x0ebytesPerSecond\x124\n" +
-	"\aextract\x18\x05 \x01(\v2\x1a.pelorus.tablet.v1.ExtractR\aextract\"\xb1\x02\n" +
+	"\aextract\x18\x05 \x01(\v2\x1a.pelorus.tablet.v1.ExtractR\aextract\x12\"\n" +
+	"\rno_local_copy\x18\x14 \x01(\bR\vnoLocalCopy\"\xb1\x02\n" +
 	"\x0eRunJobResponse\x12\x12\n" +
 	"\x04done\x18\x01 \x01(\bR\x04done\x12-\n" +
 	"\x05error\x18\x02 \x01(\v2\x17.pelorus.error.v1.ErrorR\x05error\x12%\n" +

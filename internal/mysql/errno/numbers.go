@@ -235,6 +235,7 @@ const (
 	ServerUnavailable       = 3168  // ER_SERVER_ISNT_AVAILABLE
 	SessionKilled           = 3169  // ER_SESSION_WAS_KILLED
 	LockNoWait              = 3572  // ER_LOCK_NOWAIT
+	TooManyClones           = 3634  // ER_CLONE_TOO_MANY_CONCURRENT_CLONES
 	WrongSRID               = 3643  // ER_WRONG_SRID_FOR_COLUMN
 	IndexValueTruncated     = 3751  // ER_WARN_DATA_TRUNCATED_FUNCTIONAL_INDEX
 	IndexValueOutOfRange    = 3752  // ER_WARN_DATA_OUT_OF_RANGE_FUNCTIONAL_INDEX

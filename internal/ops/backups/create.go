@@ -5,8 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
-	"slices"
 	"strings"
 	"time"
 
@@ -15,10 +13,10 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
-	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/backup"
 	"github.com/pelorusdb/pelorus/internal/base/fact"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/storage"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/claim"
@@ -61,7 +59,7 @@ func (m *Manager) backupSteps() []run.Step {
 			Name: "publish", Changes: "writes the manifest, which makes the backup usable",
 			NoReturn: "the backup is complete", Tries: maxAttempts,
 		},
-		Do: withSpec(m.publish), Done: m.published, Timeout: stepTimeout,
+		Do: withSpec(m.publishAfterOutage), Done: m.published, Timeout: stepTimeout + outageTimeout,
 	}}
 }
 
@@ -103,54 +101,6 @@ func (m *Manager) checkArchiving(s *topov1.Shard) error {
 	return errors.New("it has no primary")
 }
 
-func (m *Manager) copyShards(ctx context.Context, w *run.Work, spec *backupv1.BackupSpec) error {
-	a, err := m.archive()
-	manifest := new(backupv1.Manifest)
-	if err := errors.Join(err, getMessage(w, factManifest, manifest)); err != nil {
-		return err
-	}
-	failed, _ := w.Facts().Texts(factFailed)
-	failures, sources := map[string]int{}, map[string]*topov1.Tablet{}
-	for _, alias := range failed {
-		failures[alias]++
-	}
-	for _, b := range manifest.GetBases() {
-		shard := b.GetShard().GetName()
-		if done, err := a.Base(ctx, spec.GetId(), b.GetShard()); storage.IsUnavailable(err) {
-			return err
-		} else if done != nil {
-			continue
-		}
-		c, err := choose(m.candidates(spec.GetKeyspace(), shard), spec.GetTablets(), failures, candidate.checkSource)
-		if err != nil {
-			return fmt.Errorf("shard %s: %w", shard, err)
-		}
-		sources[shard] = c.Tablet
-		if w.Dry() {
-			w.Note(shard, "copy "+c.GetAlias()+" to "+a.Repo.URL())
-		}
-	}
-	if err := recordJobs(ctx, w, sources); err != nil || w.Dry() {
-		return err
-	}
-	p := newProgress(w)
-	limits := m.Limits.with(spec.GetLimits())
-	failedNow := make(chan string, len(sources))
-	err = w.Each(ctx, slices.Sorted(maps.Keys(sources)), run.Quorum{}, "copy to the storage",
-		limits.bound(func(ctx context.Context, shard string) error {
-			job := &tabletv1.RunJobRequest{Id: jobID(w, shard), Backup: spec.Id, BytesPerSecond: &limits.Bandwidth}
-			_, err := m.runJob(ctx, sources[shard], job, p)
-			if err != nil && ctx.Err() == nil && codeOf(err) == 0 {
-				failedNow <- sources[shard].GetAlias()
-			}
-			return err
-		}))
-	for len(failedNow) > 0 {
-		failed = append(failed, <-failedNow)
-	}
-	return errors.Join(err, w.Set(factFailed, workflow.Texts(failed)), w.Set(FactProgress, nil))
-}
-
 // discardBackup stops the copies and deletes their objects. If the storage is unavailable, the
 // objects are left for the next prune. They are never used without a manifest.
 func (m *Manager) discardBackup(ctx context.Context, w *run.Work, spec *backupv1.BackupSpec) error {
@@ -166,11 +116,33 @@ func (m *Manager) discardBackup(ctx context.Context, w *run.Work, spec *backupv1
 	return err
 }
 
+// publishAfterOutage waits for the storage, because a failure would discard all uploads.
+func (m *Manager) publishAfterOutage(ctx context.Context, w *run.Work, spec *backupv1.BackupSpec) error {
+	began := time.Now()
+	return retry.Poll(ctx, resumeInterval, func() (bool, error) {
+		err := m.publish(ctx, w, spec)
+		if storage.IsUnavailable(err) && time.Since(began) < outageTimeout {
+			return false, nil
+		}
+		return true, err
+	})
+}
+
 func (m *Manager) publish(ctx context.Context, w *run.Work, spec *backupv1.BackupSpec) error {
 	a, err := m.archive()
 	manifest := new(backupv1.Manifest)
 	if err := errors.Join(err, getMessage(w, factManifest, manifest)); err != nil || w.Dry() {
 		return err
+	}
+	// An existing manifest may name other streams than the bases do now.
+	_, err = a.Manifest(ctx, spec.GetKeyspace(), spec.GetId())
+	if storage.IsUnavailable(err) {
+		return err
+	}
+	isNew := errors.Is(err, storage.ErrNotFound)
+	// An agent that was given up may have returned, and must not upload behind the cleanup.
+	if jobs, _ := w.Facts().Texts(factJobs); len(jobs) > len(manifest.GetBases()) {
+		m.cancelJobs(ctx, w)
 	}
 	for i, b := range manifest.GetBases() {
 		base, err := a.Base(ctx, spec.GetId(), b.GetShard())
@@ -182,7 +154,7 @@ func (m *Manager) publish(ctx context.Context, w *run.Work, spec *backupv1.Backu
 				b.GetShard().GetName(), a.Repo.URL())
 		}
 		manifest.Bases[i] = base
-		if w.Attempt() == 1 {
+		if isNew {
 			if err := a.DeleteAttempts(ctx, spec.GetId(), base); err != nil {
 				return err
 			}

@@ -26,8 +26,10 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/backup"
+	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/ops/indexes"
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
 	"github.com/pelorusdb/pelorus/internal/storage"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -104,6 +106,8 @@ type Control struct {
 	InitShard func(ctx context.Context, keyspace, shard, primary string) error
 	// Schemas creates the copy of a restored table or database.
 	Schemas schema.Client
+	// Indexes repairs the global indexes of a restored keyspace.
+	Indexes indexes.Deps
 	// Steps converts the result of a dry run for the API.
 	Steps func([]*workflowv1.Step) []*controlv1.Step
 }
@@ -270,6 +274,17 @@ func (p *progress) waitFor(obstacle string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.obstacle = obstacle
+}
+
+// stall reports what the work is waiting for, until its next update.
+func (p *progress) stall(ctx context.Context, obstacle string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	text := "waiting for " + prose.Clip(obstacle, maxReportBytes)
+	shown, _ := p.work.Facts().Text(FactProgress)
+	if text != shown && p.work.Set(FactProgress, workflow.Text(text)) == nil {
+		_ = p.work.Save(ctx) // only for display
+	}
 }
 
 // update records one target's progress. A failure to save it does not matter to the work.

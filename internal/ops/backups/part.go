@@ -342,7 +342,7 @@ func (r *partRestore) scratchHosts(cuts []*backupv1.Cut) (map[string]*topov1.Tab
 	for _, c := range cuts {
 		flavors[c.GetShard().GetName()] = c.GetFlavor()
 	}
-	return r.chooseHosts(r.spec.GetKeyspaces()[0], flavors, nil)
+	return r.chooseHosts(r.spec.GetKeyspaces()[0], flavors, nil, nil)
 }
 
 func (r *partRestore) check(ctx context.Context) error {

@@ -76,8 +76,9 @@ func (m *Manager) restoreSteps() []run.Step {
 		step(workflow.Step{Name: "elect primaries", Changes: "elects the first primary of each shard"},
 			stepTimeout, (*restore).elect),
 		step(workflow.Step{
-			Name:    "finish transactions",
-			Changes: "commits decided cross-shard transactions, drops orphaned tables and advances sequences",
+			Name: "finish transactions",
+			Changes: "commits decided cross-shard transactions, completes the global indexes, " +
+				"drops orphaned tables and advances sequences",
 		}, copyTimeout, (*restore).finishTransactions),
 		step(workflow.Step{
 			Name:    "serve",

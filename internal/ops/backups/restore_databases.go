@@ -38,6 +38,8 @@ type restoredKeyspace struct {
 	names    map[string]string
 	// stored has the databases that the keyspace has now, by new name.
 	stored map[string]*topo.Database
+	// keptIndexes is indexes.Restored.Complete, after repairIndexes.
+	keptIndexes map[string][]string
 }
 
 // readKeyspace reads the archived and the present databases of a keyspace, by its new name.

@@ -148,6 +148,9 @@ func (r *restore) finishTransactions(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+		if err := r.repairIndexes(ctx, k); err != nil {
+			return err
+		}
 		if err := r.removeOrphans(ctx, k); err != nil {
 			return err
 		}
@@ -233,6 +236,11 @@ func (r *restore) execute(ctx context.Context, keyspace, shard, database, statem
 func (r *restore) serve(ctx context.Context) error {
 	if err := r.eachShard(ctx, "start serving", func(ctx context.Context, keyspace, shard string) error {
 		if err := r.Topo.UpdateShard(ctx, keyspace, shard, func(s *topov1.Shard) error {
+			// A failover may have lost repaired entries, and sets this flag only on a serving
+			// shard.
+			if s.GetTerm() > 1 && !s.GetServing() {
+				s.CommitsLost = new(true)
+			}
 			s.Serving = new(true)
 			return nil
 		}); err != nil {

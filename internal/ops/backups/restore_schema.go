@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"connectrpc.com/connect"
 
@@ -15,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/backup"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/changes/trash"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
@@ -52,8 +54,38 @@ func (r *restore) shardsOf(keyspace string) (names []string) {
 	return names
 }
 
-// removeOrphans drops the helper tables, the index tables and the plan's orphans from a keyspace.
-// It can be repeated.
+// repairIndexes completes the global indexes of a keyspace, and sets k.keptIndexes. A failure does
+// not stop the restore: the indexes are then dropped, and a control node builds them again.
+func (r *restore) repairIndexes(ctx context.Context, k *restoredKeyspace) error {
+	archive, err := r.sourceArchive()
+	if err != nil {
+		return err
+	}
+	cuts := map[string]*backupv1.Cut{}
+	for _, shard := range r.shardsOf(k.name) {
+		cuts[shard] = r.cuts[k.name+"/"+shard]
+	}
+	repaired, err := r.Indexes.RepairRestored(ctx, k.name, archive, cuts)
+	// A build can take hours, which a lost connection should not cost.
+	for attempt := 1; err != nil && attempt < maxAttempts; attempt++ {
+		if err := retry.Sleep(ctx, time.Second); err != nil {
+			return err
+		}
+		repaired, err = r.Indexes.RepairRestored(ctx, k.name, archive, cuts)
+	}
+	if err != nil {
+		r.work.Note(k.name, "its global indexes will be built again: "+err.Error())
+	}
+	unproven := slices.Sorted(maps.Keys(repaired.Unproven))
+	for _, name := range unproven[:min(len(unproven), maxDatabaseNotes)] {
+		r.work.Note(name, "this global index will be built again: "+repaired.Unproven[name].Error())
+	}
+	k.keptIndexes = repaired.Complete
+	return ctx.Err()
+}
+
+// removeOrphans drops the helper tables, the index tables other than k.keptIndexes and the plan's
+// orphans from a keyspace. It can be repeated.
 func (r *restore) removeOrphans(ctx context.Context, k *restoredKeyspace) error {
 	orphans := map[*topo.Database][]*backupv1.Orphan{}
 	for _, o := range r.plan.GetOrphans() {
@@ -122,8 +154,9 @@ func (r *restore) removeOnShard(
 			if trash.IsGuardDatabase(row[0]) {
 				guards[row[0]] = true
 			}
-			// The entries of a global index are committed apart from their rows, so the cut can
-			// have a row and lack its entry. A control node builds the indexes again.
+			if slices.Contains(k.keptIndexes[row[0]], row[1]) {
+				return
+			}
 			if reserved.IsGeneratedTable(row[1]) || strings.HasPrefix(row[1], reserved.StagingTablePrefix) {
 				helpers[row[0]] = append(helpers[row[0]], row[1])
 			}

@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/backup"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/move/throttle"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/claim"
@@ -45,18 +46,19 @@ func (m *Manager) verifySteps() []run.Step {
 
 // verifiers chooses a tablet for each shard of a backup.
 func (m *Manager) verifiers(manifest *backupv1.Manifest, wanted []string) (map[string]*topov1.Tablet, error) {
-	flavors := map[string]string{}
+	flavors, bytes := map[string]string{}, map[string]uint64{}
 	for _, b := range manifest.GetBases() {
 		flavors[b.GetShard().GetName()] = b.GetFlavor()
+		bytes[b.GetShard().GetName()] = b.GetStream().GetBytes()
 	}
-	return m.chooseHosts(manifest.GetKeyspace(), flavors, wanted)
+	return m.chooseHosts(manifest.GetKeyspace(), flavors, bytes, wanted)
 }
 
 // chooseHosts chooses the tablet whose agent runs the scratch server of each shard. flavors maps
-// the shards to their flavors. It prefers a shard's own tablets, which have the right server
-// version and enough disk.
+// the shards to their flavors, and bytes to their sizes if those are known. It prefers tablets with
+// enough disk, and then a shard's own, which have the right server version.
 func (m *Manager) chooseHosts(
-	keyspace string, flavors map[string]string, wanted []string,
+	keyspace string, flavors map[string]string, bytes map[string]uint64, wanted []string,
 ) (map[string]*topov1.Tablet, error) {
 	var everywhere []candidate
 	for _, name := range slices.Sorted(maps.Keys(m.Fleet.Keyspaces())) {
@@ -67,6 +69,13 @@ func (m *Manager) chooseHosts(
 		groups := [][]candidate{m.candidates(keyspace, shard), m.candidates(keyspace, ""), everywhere}
 		if len(wanted) > 0 {
 			groups = groups[2:]
+		} else if size, isKnown := bytes[shard]; isKnown {
+			lacksRoom := func(c candidate) bool { return throttle.LacksRoom(c.status, size) }
+			var roomy [][]candidate
+			for _, group := range groups {
+				roomy = append(roomy, slices.DeleteFunc(slices.Clone(group), lacksRoom))
+			}
+			groups = append(roomy, groups...)
 		}
 		var c candidate
 		var err error

@@ -82,15 +82,9 @@ func (s *scan) run(ctx context.Context) (err error) {
 	if !todo {
 		return nil
 	}
-	var items []string
-	for _, t := range s.targets {
-		items = append(items, t.SelectList()...)
-	}
-	if primary := owner.Primary(); !primary.Vindex.NeedsLookup() {
-		if s.placement, err = s.table.Placement(primary.Vindex, primary.Columns); err != nil {
-			return err
-		}
-		items = append(items, s.placement.Select())
+	items, err := s.selectItems()
+	if err != nil {
+		return err
 	}
 
 	limits := chunk.Fixed(batchRows, unseekableRows)
@@ -122,6 +116,20 @@ func (s *scan) run(ctx context.Context) (err error) {
 		}
 	}
 	return nil
+}
+
+// selectItems returns what readChunk needs of each row after its key. It sets placement.
+func (s *scan) selectItems() (items []string, err error) {
+	for _, t := range s.targets {
+		items = append(items, t.SelectList()...)
+	}
+	if primary := s.targets[0].Table.Primary(); !primary.Vindex.NeedsLookup() {
+		if s.placement, err = s.table.Placement(primary.Vindex, primary.Columns); err != nil {
+			return nil, err
+		}
+		items = append(items, s.placement.Select())
+	}
+	return items, nil
 }
 
 // checkKey fails if DDL has changed the scan order. Rows may then have moved behind the scan, and

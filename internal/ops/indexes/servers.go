@@ -58,7 +58,16 @@ type session struct {
 }
 
 // openServers finds the primaries of a spread database. The caller must call close.
-func (d Deps) openServers(ctx context.Context, db *vschema.Database) (_ *servers, err error) {
+func (d Deps) openServers(ctx context.Context, db *vschema.Database) (*servers, error) {
+	serving, err := d.ServingPrimaries(ctx, db.Name)
+	if err != nil {
+		return nil, err
+	}
+	return d.serversOn(ctx, db, serving)
+}
+
+// serversOn is like openServers, for given primaries.
+func (d Deps) serversOn(ctx context.Context, db *vschema.Database, serving []*shards.Primary) (_ *servers, err error) {
 	s := &servers{Deps: d, keyspace: db.Keyspace, shards: db.Shards, sessions: make([]session, len(db.Shards))}
 	if s.dbName, err = d.Database(ctx, db.Name); err != nil {
 		return nil, err
@@ -66,10 +75,6 @@ func (d Deps) openServers(ctx context.Context, db *vschema.Database) (_ *servers
 	var names []string
 	for _, shard := range db.Shards {
 		names = append(names, shard.Name)
-	}
-	serving, err := d.ServingPrimaries(ctx, db.Name)
-	if err != nil {
-		return nil, err
 	}
 	s.primaries = make([]*shards.Primary, len(names))
 	for _, p := range serving {

@@ -34,6 +34,13 @@ func (d Deps) survey(ctx context.Context, database string, shards ...string) (*s
 	if err != nil {
 		return nil, err
 	}
+	return d.surveyUnder(ctx, vschemas, database, shards)
+}
+
+// surveyUnder is like survey, for given vschemas.
+func (d Deps) surveyUnder(
+	ctx context.Context, vschemas *vschema.Cluster, database string, shards []string,
+) (*survey, error) {
 	db := vschemas.Database(database)
 	if db == nil {
 		return nil, run.Refused("database %s does not exist", database)
