@@ -189,7 +189,9 @@ func TestUnfinishedTransactions(t *testing.T) {
 		r, _ := restoreCluster(t, flavor, "file://"+dir, "--backup-url", "file://"+dir)
 		// The commit by the restore must not hold back the cuts of the new archive.
 		r.awaitRestorable(bank.Keyspace)
-		r.run("backup restore bank --into again --dry-run")
+		if out := r.run("backup restore bank --into again --dry-run"); !strings.Contains(out, "peak disk") {
+			t.Errorf("the dry run has no estimate:\n%s", out)
+		}
 		r.expect(bank.Keyspace, state, "2 1005")
 		for _, shard := range bank.Shards() {
 			if out := r.run("queries transaction list bank/" + shard); strings.Count(out, "\n") != 1 {

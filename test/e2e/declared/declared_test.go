@@ -25,7 +25,8 @@ func TestSplit(t *testing.T) {
 		_, err := f.Try("apply", "--file", f.write(file("shards: 2", "server_version: 5.7")))
 		f.wantText(fmt.Sprint(err), "line 4: server_version", "cannot be downgraded")
 		split := file("shards: 2, replicas: 0")
-		f.wantText(f.apply(split, "--dry-run"), "add replica zone1-301", "switch the traffic", "delete its files")
+		f.wantText(f.apply(split, "--dry-run"), "add replica zone1-301", "switch the traffic", "delete its files",
+			"rows of the reshard: about", "on the disk of each tablet of", "time of the reshard: about")
 		if f.Pelorus("cluster", "spec", "show", "--document") != stored {
 			t.Fatal("an invalid spec or a dry run has changed the stored one")
 		}

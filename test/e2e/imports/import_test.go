@@ -27,7 +27,9 @@ func TestImport(t *testing.T) {
 			s := startSource(t, servers.Binary(t, flavor))
 			fx := startCluster(t, servers.Binary(t, flavor), withoutReplicas+"gateways: 2\n")
 			untouched := s.writes()
-			fx.Pelorus(createArgs(s, "--dry-run")...)
+			if out := fx.Pelorus(createArgs(s, "--dry-run")...); !strings.Contains(out, "on the disk of zone1-") {
+				t.Errorf("the dry run has no estimate:\n%s", out)
+			}
 			fx.create(s)
 			fx.wantRefused(createArgs(s), "main.legacy")
 			fx.do("verify")
@@ -171,7 +173,7 @@ func TestSafety(t *testing.T) {
 					"GRANT PROCESS ON *.* TO "+adminUser, "SET GLOBAL sql_mode = NO_ENGINE_SUBSTITUTION")
 				out := fx.Pelorus(createArgs(s, "--dry-run")...)
 				namesMode := strings.Contains(out, `sql_mode is "NO_ENGINE_SUBSTITUTION" on the source`)
-				if !namesMode || strings.Contains(out, "zone") {
+				if !namesMode || strings.Contains(strings.ReplaceAll(out, "zone1-", ""), "zone") {
 					t.Errorf("the report does not name the one default that differs:\n%s", out)
 				}
 				exec(t, s.root, "SET GLOBAL sql_mode = DEFAULT")

@@ -221,7 +221,7 @@ func (fx *databasesFixture) keepsLinkedDatabasesTogether() {
 	fx.expect(3, createSplit+" --dry-run", "theirs", fix)
 	fx.expect(0, fix+" --wait")
 	fx.remember("SELECT * FROM `" + user + "`.theirs")
-	fx.expect(0, createSplit+" --dry-run")
+	fx.expect(0, createSplit+" --dry-run", "more on 1 disk")
 }
 
 func (fx *databasesFixture) cancels() {
