@@ -32,7 +32,7 @@ declare -A areas=(
     ./internal/agent/backups ./internal/ops/backups ./test/e2e/backup"
   [rehearsal]="./internal/insight/rehearsal/... ./internal/gateway/mirror ./test/e2e/rehearsal"
   [overload]="./internal/gateway/overload/... ./test/e2e/overload"
-  [undo]="./internal/changes/undo/... ./internal/agent/cascades ./test/e2e/undo"
+  [undo]="./internal/changes/undo/... ./internal/agent/cascades ./test/e2e/undo ./test/e2e/batches"
   [binlog]="./internal/changes/mergedlog/... ./internal/ops/binlogs/... ./internal/gateway/binlogdump ./test/e2e/binlog"
   [declared]="./internal/deploy/spec ./internal/deploy/provider/... ./test/sim/declared ./test/e2e/declared"
   [matrix]="./test/e2e/matrix"

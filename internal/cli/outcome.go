@@ -103,7 +103,8 @@ func pastChecks(w *workflowv1.Workflow) bool {
 		return false
 	}
 	switch step := workflow.CurrentStep(w); step.GetName() {
-	case "verify", "compare", "wait", "fence", "fill", "clone", "copy", "restore", "cut over", movement.MigrationsStep:
+	case "verify", "compare", "wait", "fence", "fill", "clone", "copy", "restore", "cut over", "run batches",
+		movement.MigrationsStep:
 		return true
 	case "create shadow tables":
 		// A server can still reject the statement here. Only a step that is being retried may take

@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/base/progress"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/ops/batches"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/imports"
 	"github.com/pelorusdb/pelorus/internal/ops/onlineddl"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -190,6 +191,9 @@ func (a *app) printWorkflow(w *workflowv1.Workflow) error {
 	a.printField("stage", w.GetStage())
 	a.printField("operation", op.GetName())
 	a.printField("reason", workflowReason(w))
+	if progress, ok := workflow.Facts(w.GetFacts()).Text(batches.FactProgress); ok && w.GetKind() == batches.Kind {
+		a.printField("progress", progress)
+	}
 	var claims []string
 	if !workflow.Final(w.GetState()) {
 		for _, c := range topo.HeldClaims(w) {

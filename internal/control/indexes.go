@@ -8,6 +8,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/ops/batches"
 	"github.com/pelorusdb/pelorus/internal/ops/indexes"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 )
@@ -16,6 +17,7 @@ import (
 func (s *Server) ServeCalls(ctx context.Context) {
 	starter := indexes.Starter{Deps: s.indexes(), Workflows: s.Workflows}
 	handlers := append(s.Migrations().Handlers(), bus.Handle(starter.Start))
+	handlers = append(handlers, bus.Handle(batches.Starter{Workflows: s.Workflows}.Start))
 	bus.Serve(ctx, s.Topo, append(handlers, s.trash().Handlers()...)...)
 }
 

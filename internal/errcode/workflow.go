@@ -13,6 +13,9 @@ const (
 	RowDoesNotFit        Code = 2021 // key, table, cause
 	NoControlNode        Code = 2022
 	WouldBlock           Code = 2023 // table, cause
+	NotBatchable         Code = 2040 // reason
+	BatchUnfinished      Code = 2041 // id, state, rows, detail
+	BatchWarnings        Code = 2042 // count
 )
 
 func workflowErrors() []Info {
@@ -54,6 +57,21 @@ func workflowErrors() []Info {
 			Text:  "no control node has accepted the request; nothing was changed",
 			Cause: "Control nodes run online schema changes, and none is running or can reach etcd.",
 			Hint:  "Start a control node, and repeat the statement."},
+		{Code: NotBatchable, Errno: errno.NotSupportedYet, RPC: FailedPrecondition,
+			Text: "the statement cannot run in batches: %s", Args: []string{"reason"},
+			Cause: "BATCH accepts only a statement whose result does not depend on how its rows are divided.",
+			Hint:  "Change the statement, or run it without BATCH as one transaction. See docs/guides/batches.md."},
+		{Code: BatchUnfinished, Errno: errno.Unknown, RPC: FailedPrecondition,
+			Text: "the batched statement %s %s, and the %d rows that it has affected stay changed: %s",
+			Args: []string{"id", "state", "rows", "detail"},
+			Cause: "A batch has failed, an operator has canceled the workflow, or the client has stopped " +
+				"waiting. After a failure, the error has the number of the batch's error.",
+			Hint: "Run `pelorus workflow show ID`. Sending the statement again starts at the first row."},
+		{Code: BatchWarnings, Errno: errno.Unknown, RPC: FailedPrecondition,
+			Text: "the batches had %d warnings", Args: []string{"count"},
+			Cause: "This is a warning. The servers have altered values or skipped rows, as IGNORE and a lenient " +
+				"sql_mode allow. The single warnings are not kept.",
+			Hint: "Check the rows. In strict mode and without IGNORE, such a row stops the statement instead."},
 		{Code: WouldBlock, Errno: errno.AlterNotSupported, RPC: FailedPrecondition,
 			Text: "altering the large table %s would block its writes (to accept that, SET ddl_strategy = " +
 				"'atomic --allow-blocking', or pass --allow-blocking to schema apply): %s",

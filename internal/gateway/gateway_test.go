@@ -121,6 +121,7 @@ func newFixtureOn(t *testing.T, flavor string, l layout, change func(*Config)) *
 		for _, q := range []string{
 			"CREATE DATABASE main", "CREATE DATABASE shop", "CREATE DATABASE _pelorus",
 			"CREATE TABLE _pelorus.meta (name varbinary(64) PRIMARY KEY, value varbinary(1024) NOT NULL)",
+			"CREATE TABLE _pelorus.batch (job varbinary(32) PRIMARY KEY)",
 			"CREATE TABLE _pelorus.arrival (slot int unsigned PRIMARY KEY, n bigint unsigned NOT NULL)",
 			"CREATE TABLE _pelorus.term_marker (term bigint unsigned PRIMARY KEY)",
 			"CREATE TABLE _pelorus.redo (txn_id varbinary(64) NOT NULL, seq int unsigned NOT NULL, term bigint " +

@@ -6,24 +6,30 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"strings"
 	"sync"
 	"time"
 
 	rpc "connectrpc.com/connect"
 
+	"github.com/pelorusdb/pelorus/internal/api/errorv1"
 	"github.com/pelorusdb/pelorus/internal/api/undov1"
 	"github.com/pelorusdb/pelorus/internal/changes/undo"
 	"github.com/pelorusdb/pelorus/internal/changes/undo/rowimage"
+	"github.com/pelorusdb/pelorus/internal/gateway/backend"
+	"github.com/pelorusdb/pelorus/internal/gateway/batched"
 	"github.com/pelorusdb/pelorus/internal/gateway/logins"
 	"github.com/pelorusdb/pelorus/internal/gateway/session"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/topo/users"
 )
 
 const (
-	maxUndoSessions = 8
+	// The limits are separate, so that long purges cannot prevent an undo.
+	maxUndoSessions, maxBatchSessions = 8, 64
 	// undoIdleTimeout releases the locks of a control node that has died.
 	undoIdleTimeout = time.Minute
 )
@@ -42,6 +48,7 @@ type undoSessions struct {
 type undoSession struct {
 	pipe   net.Conn
 	expiry *time.Timer
+	worker *batched.Worker // nil unless the session runs a batched statement
 
 	mu   sync.Mutex // held while a statement runs
 	conn *client.Conn
@@ -72,57 +79,131 @@ func superuser(all []*users.Account) (chosen *users.Account, _ error) {
 
 // OpenSession implements the API.
 func (u *undoSessions) OpenSession(
-	ctx context.Context, _ *rpc.Request[undov1.OpenSessionRequest],
+	ctx context.Context, req *rpc.Request[undov1.OpenSessionRequest],
 ) (*rpc.Response[undov1.OpenSessionResponse], error) {
 	if reason := u.g.notReadyReason(); reason != "" {
 		return nil, rpc.NewError(rpc.CodeUnavailable, errors.New(reason))
 	}
-	account, err := superuser(u.g.accounts.All())
-	if err != nil {
-		return nil, err
+	batch := req.Msg.GetBatch()
+	addr := &logins.InternalAddr{
+		Account: grant.Name{User: batch.GetUser(), Host: batch.GetHost()}, ID: batch.GetAccountId(),
+	}
+	limit, purpose := maxBatchSessions, "batched statements"
+	if batch == nil {
+		account, err := superuser(u.g.accounts.All())
+		if err != nil {
+			return nil, err
+		}
+		addr.Account = account.Name
+		limit, purpose = maxUndoSessions, "undos"
 	}
 	near, far := net.Pipe()
+	far = internalConn{far, addr}
 	id := rand.Text()
 	s := &undoSession{pipe: near, expiry: time.AfterFunc(undoIdleTimeout, func() { u.close(id) })}
+	if batch != nil {
+		s.worker = &batched.Worker{Link: new(batched.Link), Statement: batch}
+		far = session.WorkerConn{Conn: far, Link: s.worker.Link}
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	u.mu.Lock()
-	u.open[id] = s
-	count := len(u.open)
-	u.mu.Unlock()
-	if count > maxUndoSessions {
+	if u.add(id, s) > limit {
 		u.close(id)
 		return nil, rpc.NewError(rpc.CodeResourceExhausted,
-			fmt.Errorf("the gateway already runs %d undos; wait for one to end", maxUndoSessions))
+			fmt.Errorf("the gateway already runs %d %s; wait for one to end", limit, purpose))
 	}
 	go func() {
 		defer u.g.recoverPanic(far)
-		session.Serve(u.ctx, u.ctx, internalConn{far, &logins.InternalAddr{Account: account.Name}}, u.g.shared)
+		session.Serve(u.ctx, u.ctx, far, u.g.shared)
 	}()
-	if s.conn, err = client.NewConn(ctx, near, client.Config{User: account.Name.User, DeprecateEOF: true}); err != nil {
+	var err error
+	s.conn, err = client.NewConn(ctx, near, client.Config{
+		User: addr.Account.User, DeprecateEOF: true,
+		Database: batch.GetDefaultDatabase(), FoundRows: batch.GetFoundRows(),
+	})
+	if err != nil {
 		u.close(id)
-		return nil, fmt.Errorf("log in as %s: %w", account.Name.User, err)
+		err = fmt.Errorf("log in as %s: %w", addr.Account.User, err)
+		if errno.Of(err) != 0 && !errno.IsTransient(err) {
+			err = rpc.NewError(rpc.CodeFailedPrecondition, err)
+		}
+		return nil, err
 	}
-	return rpc.NewResponse(&undov1.OpenSessionResponse{Session: &id, User: &account.Name.User}), nil
+	if s.worker != nil {
+		s.worker.Conn = s.conn
+	}
+	return rpc.NewResponse(&undov1.OpenSessionResponse{Session: &id, User: &addr.Account.User}), nil
+}
+
+// add registers a session, and returns the number of those with the same purpose.
+func (u *undoSessions) add(id string, s *undoSession) (count int) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.open[id] = s
+	for _, other := range u.open {
+		if (other.worker == nil) == (s.worker == nil) {
+			count++
+		}
+	}
+	return count
+}
+
+// acquire reserves a session for one call, which must end with undoSession.release.
+func (u *undoSessions) acquire(id string, forBatch bool) (*undoSession, error) {
+	u.mu.Lock()
+	s := u.open[id]
+	u.mu.Unlock()
+	if s == nil || forBatch != (s.worker != nil) {
+		return nil, rpc.NewError(rpc.CodeNotFound, errors.New("the gateway has ended the session"))
+	}
+	s.mu.Lock()
+	s.expiry.Stop()
+	return s, nil
+}
+
+func (s *undoSession) release() {
+	s.expiry.Reset(undoIdleTimeout)
+	s.mu.Unlock()
+}
+
+// RunBatch implements the API.
+func (u *undoSessions) RunBatch(
+	ctx context.Context, req *rpc.Request[undov1.RunBatchRequest],
+) (*rpc.Response[undov1.RunBatchResponse], error) {
+	if req.Msg.GetPosition() == nil || req.Msg.GetEpoch() == 0 {
+		return nil, rpc.NewError(rpc.CodeInvalidArgument, errors.New("a batch needs a position and an epoch"))
+	}
+	s, err := u.acquire(req.Msg.GetSession(), true)
+	if err != nil {
+		return nil, err
+	}
+	defer s.release()
+	next, err := s.worker.Run(ctx, req.Msg.GetWorkflow(), req.Msg.GetEpoch(), req.Msg.GetPosition())
+	if err == nil {
+		return rpc.NewResponse(&undov1.RunBatchResponse{Position: next}), nil
+	}
+	u.close(req.Msg.GetSession())
+	if !batched.IsRejection(err) {
+		return nil, err
+	}
+	my := backend.QuoteError(err, u.g.shared.Sealer.Style)
+	return rpc.NewResponse(&undov1.RunBatchResponse{Rejection: &errorv1.Error{
+		Message: new(strings.ToValidUTF8(my.Message, "?")), ServerErrno: new(uint32(my.Errno)), SqlState: &my.State,
+	}}), nil
 }
 
 // RunStatement implements the API.
 func (u *undoSessions) RunStatement(
 	ctx context.Context, req *rpc.Request[undov1.RunStatementRequest],
 ) (*rpc.Response[undov1.RunStatementResponse], error) {
-	u.mu.Lock()
-	s := u.open[req.Msg.GetSession()]
-	u.mu.Unlock()
-	if s == nil {
-		return nil, rpc.NewError(rpc.CodeNotFound, errors.New("the gateway has ended the session"))
+	s, err := u.acquire(req.Msg.GetSession(), false)
+	if err != nil {
+		return nil, err
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.expiry.Stop()
-	defer s.expiry.Reset(undoIdleTimeout)
+	defer s.release()
 
 	res := new(undov1.RunStatementResponse)
-	err := collectResult(ctx, s.conn, req.Msg.GetSql(), res)
+	err = collectResult(ctx, s.conn, req.Msg.GetSql(), res)
 	if my, ok := errors.AsType[*wire.MySQLError](err); ok {
 		res = &undov1.RunStatementResponse{ErrorNumber: new(uint32(my.Errno)), ErrorMessage: []byte(my.Message)}
 	} else if err != nil {

@@ -103,6 +103,8 @@ func StepDefinition() string {
 		holdBody() + " ELSE SET n = 0; END IF; " +
 		"WHEN 'commit' THEN " + decide + "COMMIT" + plainEnd + "; LEAVE steps; " +
 		"WHEN 'delete' THEN " + insertReceipt + "DELETE" + record + "; SET n = ROW_COUNT(); " +
+		"WHEN 'batch' THEN " + advanceBatch + "IF ROW_COUNT() <> 1 THEN " +
+		signal(NoRecord, "this attempt does not own the position") + " END IF; " +
 		"WHEN 'lock' THEN SELECT COUNT(*) INTO n" + record +
 		" LIMIT 1 FOR UPDATE /*!80001 NOWAIT */; " +
 		"END CASE; IF n <> 1 THEN " + signal(NoRecord, "the redo record does not exist") + " END IF; END"

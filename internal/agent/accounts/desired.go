@@ -191,6 +191,7 @@ func systemAccounts(fl *flavor.Flavor, c credentials.Credentials, d *Desired, ad
 	commit.grants.on(flavor.Sidecar, redo.Table, grant.Select|grant.Delete)
 	commit.grants.on(flavor.Sidecar, "decision", grant.Insert)
 	commit.grants.on(flavor.Sidecar, redo.ReceiptTable, grant.Insert)
+	commit.grants.on(flavor.Sidecar, redo.BatchTable, grant.Select|grant.Update)
 	commit.grants.execute(redo.CommitProcedure)
 	commit.grants.execute(redo.ProofProcedure)
 	commit.grants.execute(gatewayfence.ReadProcedure)

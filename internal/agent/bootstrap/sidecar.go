@@ -19,7 +19,7 @@ import (
 const SidecarDatabase = "_pelorus"
 
 // SidecarVersion is incremented with each change to the sidecar tables.
-const SidecarVersion = 5
+const SidecarVersion = 6
 
 // Table is the desired definition of a sidecar table.
 type Table struct {
@@ -94,6 +94,13 @@ func SidecarTables() []Table {
 		{ // counts of the rows that have moved to this shard; package redo defines the slots
 			Name: "arrival", Primary: []string{"slot"},
 			Columns: []Column{{"slot", "int unsigned NOT NULL"}, {"n", "bigint unsigned NOT NULL"}},
+		},
+		{ // positions of batched statements; package redo defines the contents
+			Name: "batch", Primary: []string{"job"},
+			Columns: []Column{
+				{"job", "varbinary(32) NOT NULL"}, {"epoch", "bigint unsigned NOT NULL"},
+				{"progress", "mediumblob NOT NULL"}, {"fenced_at", "bigint unsigned NOT NULL"},
+			},
 		},
 		{ // progress of the streams into this shard; package move defines the contents
 			Name: "stream", Primary: []string{"id"},

@@ -9,8 +9,10 @@
 package undov1
 
 import (
+	batchv1 "github.com/pelorusdb/pelorus/internal/api/batchv1"
 	changev1 "github.com/pelorusdb/pelorus/internal/api/changev1"
 	controlv1 "github.com/pelorusdb/pelorus/internal/api/controlv1"
+	errorv1 "github.com/pelorusdb/pelorus/internal/api/errorv1"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
@@ -1469,7 +1471,10 @@ func (x *ImagePair) GetKey() []byte {
 }
 
 type OpenSessionRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// batch makes the session one of that statement's user, for RunBatch. If that account is gone or
+	// locked, or may not use the database, the call fails with FailedPrecondition.
+	Batch         *batchv1.Statement `protobuf:"bytes,1,opt,name=batch" json:"batch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1502,6 +1507,13 @@ func (x *OpenSessionRequest) ProtoReflect() protoreflect.Message {
 // Deprecated: Use OpenSessionRequest.ProtoReflect.Descriptor instead.
 func (*OpenSessionRequest) Descriptor() ([]byte, []int) {
 	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *OpenSessionRequest) GetBatch() *batchv1.Statement {
+	if x != nil {
+		return x.Batch
+	}
+	return nil
 }
 
 type OpenSessionResponse struct {
@@ -1679,6 +1691,129 @@ func (x *RunStatementResponse) GetErrorMessage() []byte {
 	return nil
 }
 
+type RunBatchRequest struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Session  *string                `protobuf:"bytes,1,opt,name=session" json:"session,omitempty"`
+	Workflow *string                `protobuf:"bytes,2,opt,name=workflow" json:"workflow,omitempty"`
+	// epoch is that of the attempt. The batch commits only on a shard that has the same one.
+	Epoch         *uint64           `protobuf:"varint,3,opt,name=epoch" json:"epoch,omitempty"`
+	Position      *batchv1.Position `protobuf:"bytes,4,opt,name=position" json:"position,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RunBatchRequest) Reset() {
+	*x = RunBatchRequest{}
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RunBatchRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RunBatchRequest) ProtoMessage() {}
+
+func (x *RunBatchRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RunBatchRequest.ProtoReflect.Descriptor instead.
+func (*RunBatchRequest) Descriptor() ([]byte, []int) {
+	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *RunBatchRequest) GetSession() string {
+	if x != nil && x.Session != nil {
+		return *x.Session
+	}
+	return ""
+}
+
+func (x *RunBatchRequest) GetWorkflow() string {
+	if x != nil && x.Workflow != nil {
+		return *x.Workflow
+	}
+	return ""
+}
+
+func (x *RunBatchRequest) GetEpoch() uint64 {
+	if x != nil && x.Epoch != nil {
+		return *x.Epoch
+	}
+	return 0
+}
+
+func (x *RunBatchRequest) GetPosition() *batchv1.Position {
+	if x != nil {
+		return x.Position
+	}
+	return nil
+}
+
+type RunBatchResponse struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Position *batchv1.Position      `protobuf:"bytes,1,opt,name=position" json:"position,omitempty"`
+	// rejection replaces position after an error that another attempt would meet again. Its row values
+	// are sealed. Any other error fails the call, and the batch may then have been committed.
+	Rejection     *errorv1.Error `protobuf:"bytes,2,opt,name=rejection" json:"rejection,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RunBatchResponse) Reset() {
+	*x = RunBatchResponse{}
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RunBatchResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RunBatchResponse) ProtoMessage() {}
+
+func (x *RunBatchResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RunBatchResponse.ProtoReflect.Descriptor instead.
+func (*RunBatchResponse) Descriptor() ([]byte, []int) {
+	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *RunBatchResponse) GetPosition() *batchv1.Position {
+	if x != nil {
+		return x.Position
+	}
+	return nil
+}
+
+func (x *RunBatchResponse) GetRejection() *errorv1.Error {
+	if x != nil {
+		return x.Rejection
+	}
+	return nil
+}
+
 type CloseSessionRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Session       *string                `protobuf:"bytes,1,opt,name=session" json:"session,omitempty"`
@@ -1688,7 +1823,7 @@ type CloseSessionRequest struct {
 
 func (x *CloseSessionRequest) Reset() {
 	*x = CloseSessionRequest{}
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[21]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1700,7 +1835,7 @@ func (x *CloseSessionRequest) String() string {
 func (*CloseSessionRequest) ProtoMessage() {}
 
 func (x *CloseSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[21]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1713,7 +1848,7 @@ func (x *CloseSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseSessionRequest.ProtoReflect.Descriptor instead.
 func (*CloseSessionRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{21}
+	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *CloseSessionRequest) GetSession() string {
@@ -1731,7 +1866,7 @@ type CloseSessionResponse struct {
 
 func (x *CloseSessionResponse) Reset() {
 	*x = CloseSessionResponse{}
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[22]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1743,7 +1878,7 @@ func (x *CloseSessionResponse) String() string {
 func (*CloseSessionResponse) ProtoMessage() {}
 
 func (x *CloseSessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[22]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1756,7 +1891,7 @@ func (x *CloseSessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseSessionResponse.ProtoReflect.Descriptor instead.
 func (*CloseSessionResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{22}
+	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{24}
 }
 
 type TraceTablesRequest struct {
@@ -1772,7 +1907,7 @@ type TraceTablesRequest struct {
 
 func (x *TraceTablesRequest) Reset() {
 	*x = TraceTablesRequest{}
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[23]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1784,7 +1919,7 @@ func (x *TraceTablesRequest) String() string {
 func (*TraceTablesRequest) ProtoMessage() {}
 
 func (x *TraceTablesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[23]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1797,7 +1932,7 @@ func (x *TraceTablesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TraceTablesRequest.ProtoReflect.Descriptor instead.
 func (*TraceTablesRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{23}
+	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *TraceTablesRequest) GetGtid() string {
@@ -1839,7 +1974,7 @@ type TraceTablesResponse struct {
 
 func (x *TraceTablesResponse) Reset() {
 	*x = TraceTablesResponse{}
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[24]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1851,7 +1986,7 @@ func (x *TraceTablesResponse) String() string {
 func (*TraceTablesResponse) ProtoMessage() {}
 
 func (x *TraceTablesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[24]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1864,7 +1999,7 @@ func (x *TraceTablesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TraceTablesResponse.ProtoReflect.Descriptor instead.
 func (*TraceTablesResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{24}
+	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *TraceTablesResponse) GetChanges() []string {
@@ -1886,7 +2021,7 @@ type TracedTable struct {
 
 func (x *TracedTable) Reset() {
 	*x = TracedTable{}
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[25]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1898,7 +2033,7 @@ func (x *TracedTable) String() string {
 func (*TracedTable) ProtoMessage() {}
 
 func (x *TracedTable) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[25]
+	mi := &file_pelorus_undo_v1_undo_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1911,7 +2046,7 @@ func (x *TracedTable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TracedTable.ProtoReflect.Descriptor instead.
 func (*TracedTable) Descriptor() ([]byte, []int) {
-	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{25}
+	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *TracedTable) GetDatabase() string {
@@ -1939,7 +2074,7 @@ var File_pelorus_undo_v1_undo_proto protoreflect.FileDescriptor
 
 const file_pelorus_undo_v1_undo_proto_rawDesc = "" +
 	"\n" +
-	"\x1apelorus/undo/v1/undo.proto\x12\x0fpelorus.undo.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1epelorus/change/v1/change.proto\x1a\"pelorus/control/v1/migration.proto\x1a\x1epelorus/control/v1/trash.proto\"\xad\x02\n" +
+	"\x1apelorus/undo/v1/undo.proto\x12\x0fpelorus.undo.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1cpelorus/batch/v1/batch.proto\x1a\x1epelorus/change/v1/change.proto\x1a\"pelorus/control/v1/migration.proto\x1a\x1epelorus/control/v1/trash.proto\x1a\x1cpelorus/error/v1/error.proto\"\xad\x02\n" +
 	"\x13ListUndoableRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\tR\bdatabase\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x12\n" +
@@ -2064,8 +2199,9 @@ const file_pelorus_undo_v1_undo_proto_rawDesc = "" +
 	"\tImagePair\x12\x16\n" +
 	"\x06before\x18\x01 \x01(\fR\x06before\x12\x14\n" +
 	"\x05after\x18\x02 \x01(\fR\x05after\x12\x10\n" +
-	"\x03key\x18\x03 \x01(\fR\x03key\"\x14\n" +
-	"\x12OpenSessionRequest\"C\n" +
+	"\x03key\x18\x03 \x01(\fR\x03key\"G\n" +
+	"\x12OpenSessionRequest\x121\n" +
+	"\x05batch\x18\x01 \x01(\v2\x1b.pelorus.batch.v1.StatementR\x05batch\"C\n" +
 	"\x13OpenSessionResponse\x12\x18\n" +
 	"\asession\x18\x01 \x01(\tR\asession\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\"A\n" +
@@ -2076,7 +2212,15 @@ const file_pelorus_undo_v1_undo_proto_rawDesc = "" +
 	"\x04rows\x18\x01 \x03(\fR\x04rows\x12\x1a\n" +
 	"\bwarnings\x18\x02 \x01(\rR\bwarnings\x12!\n" +
 	"\ferror_number\x18\x03 \x01(\rR\verrorNumber\x12#\n" +
-	"\rerror_message\x18\x04 \x01(\fR\ferrorMessage\"/\n" +
+	"\rerror_message\x18\x04 \x01(\fR\ferrorMessage\"\x95\x01\n" +
+	"\x0fRunBatchRequest\x12\x18\n" +
+	"\asession\x18\x01 \x01(\tR\asession\x12\x1a\n" +
+	"\bworkflow\x18\x02 \x01(\tR\bworkflow\x12\x14\n" +
+	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x126\n" +
+	"\bposition\x18\x04 \x01(\v2\x1a.pelorus.batch.v1.PositionR\bposition\"\x81\x01\n" +
+	"\x10RunBatchResponse\x126\n" +
+	"\bposition\x18\x01 \x01(\v2\x1a.pelorus.batch.v1.PositionR\bposition\x125\n" +
+	"\trejection\x18\x02 \x01(\v2\x17.pelorus.error.v1.ErrorR\trejection\"/\n" +
 	"\x13CloseSessionRequest\x12\x18\n" +
 	"\asession\x18\x01 \x01(\tR\asession\"\x16\n" +
 	"\x14CloseSessionResponse\"\xac\x01\n" +
@@ -2102,10 +2246,11 @@ const file_pelorus_undo_v1_undo_proto_rawDesc = "" +
 	"\x10AgentUndoService\x12R\n" +
 	"\tFindParts\x12!.pelorus.undo.v1.FindPartsRequest\x1a\".pelorus.undo.v1.FindPartsResponse\x12Q\n" +
 	"\bReadPart\x12 .pelorus.undo.v1.ReadPartRequest\x1a!.pelorus.undo.v1.ReadPartResponse0\x01\x12X\n" +
-	"\vTraceTables\x12#.pelorus.undo.v1.TraceTablesRequest\x1a$.pelorus.undo.v1.TraceTablesResponse2\xa8\x02\n" +
+	"\vTraceTables\x12#.pelorus.undo.v1.TraceTablesRequest\x1a$.pelorus.undo.v1.TraceTablesResponse2\xf9\x02\n" +
 	"\x12GatewayUndoService\x12X\n" +
 	"\vOpenSession\x12#.pelorus.undo.v1.OpenSessionRequest\x1a$.pelorus.undo.v1.OpenSessionResponse\x12[\n" +
-	"\fRunStatement\x12$.pelorus.undo.v1.RunStatementRequest\x1a%.pelorus.undo.v1.RunStatementResponse\x12[\n" +
+	"\fRunStatement\x12$.pelorus.undo.v1.RunStatementRequest\x1a%.pelorus.undo.v1.RunStatementResponse\x12O\n" +
+	"\bRunBatch\x12 .pelorus.undo.v1.RunBatchRequest\x1a!.pelorus.undo.v1.RunBatchResponse\x12[\n" +
 	"\fCloseSession\x12$.pelorus.undo.v1.CloseSessionRequest\x1a%.pelorus.undo.v1.CloseSessionResponseB9Z7github.com/pelorusdb/pelorus/internal/api/undov1;undov1b\beditionsp\xe8\a"
 
 var (
@@ -2121,7 +2266,7 @@ func file_pelorus_undo_v1_undo_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_undo_v1_undo_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_pelorus_undo_v1_undo_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
+var file_pelorus_undo_v1_undo_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
 var file_pelorus_undo_v1_undo_proto_goTypes = []any{
 	(OnConflict)(0),                           // 0: pelorus.undo.v1.OnConflict
 	(*ListUndoableRequest)(nil),               // 1: pelorus.undo.v1.ListUndoableRequest
@@ -2145,74 +2290,85 @@ var file_pelorus_undo_v1_undo_proto_goTypes = []any{
 	(*OpenSessionResponse)(nil),               // 19: pelorus.undo.v1.OpenSessionResponse
 	(*RunStatementRequest)(nil),               // 20: pelorus.undo.v1.RunStatementRequest
 	(*RunStatementResponse)(nil),              // 21: pelorus.undo.v1.RunStatementResponse
-	(*CloseSessionRequest)(nil),               // 22: pelorus.undo.v1.CloseSessionRequest
-	(*CloseSessionResponse)(nil),              // 23: pelorus.undo.v1.CloseSessionResponse
-	(*TraceTablesRequest)(nil),                // 24: pelorus.undo.v1.TraceTablesRequest
-	(*TraceTablesResponse)(nil),               // 25: pelorus.undo.v1.TraceTablesResponse
-	(*TracedTable)(nil),                       // 26: pelorus.undo.v1.TracedTable
-	nil,                                       // 27: pelorus.undo.v1.FindPartsRequest.DatabasesEntry
-	nil,                                       // 28: pelorus.undo.v1.ReadPartRequest.DatabasesEntry
-	nil,                                       // 29: pelorus.undo.v1.ReadPartRequest.DefinedOnEntry
-	(*timestamppb.Timestamp)(nil),             // 30: google.protobuf.Timestamp
-	(*controlv1.Dropped)(nil),                 // 31: pelorus.control.v1.Dropped
-	(*controlv1.RestoreDroppedResponse)(nil),  // 32: pelorus.control.v1.RestoreDroppedResponse
-	(*controlv1.RevertMigrationResponse)(nil), // 33: pelorus.control.v1.RevertMigrationResponse
-	(*changev1.Column)(nil),                   // 34: pelorus.change.v1.Column
+	(*RunBatchRequest)(nil),                   // 22: pelorus.undo.v1.RunBatchRequest
+	(*RunBatchResponse)(nil),                  // 23: pelorus.undo.v1.RunBatchResponse
+	(*CloseSessionRequest)(nil),               // 24: pelorus.undo.v1.CloseSessionRequest
+	(*CloseSessionResponse)(nil),              // 25: pelorus.undo.v1.CloseSessionResponse
+	(*TraceTablesRequest)(nil),                // 26: pelorus.undo.v1.TraceTablesRequest
+	(*TraceTablesResponse)(nil),               // 27: pelorus.undo.v1.TraceTablesResponse
+	(*TracedTable)(nil),                       // 28: pelorus.undo.v1.TracedTable
+	nil,                                       // 29: pelorus.undo.v1.FindPartsRequest.DatabasesEntry
+	nil,                                       // 30: pelorus.undo.v1.ReadPartRequest.DatabasesEntry
+	nil,                                       // 31: pelorus.undo.v1.ReadPartRequest.DefinedOnEntry
+	(*timestamppb.Timestamp)(nil),             // 32: google.protobuf.Timestamp
+	(*controlv1.Dropped)(nil),                 // 33: pelorus.control.v1.Dropped
+	(*controlv1.RestoreDroppedResponse)(nil),  // 34: pelorus.control.v1.RestoreDroppedResponse
+	(*controlv1.RevertMigrationResponse)(nil), // 35: pelorus.control.v1.RevertMigrationResponse
+	(*changev1.Column)(nil),                   // 36: pelorus.change.v1.Column
+	(*batchv1.Statement)(nil),                 // 37: pelorus.batch.v1.Statement
+	(*batchv1.Position)(nil),                  // 38: pelorus.batch.v1.Position
+	(*errorv1.Error)(nil),                     // 39: pelorus.error.v1.Error
 }
 var file_pelorus_undo_v1_undo_proto_depIdxs = []int32{
-	30, // 0: pelorus.undo.v1.ListUndoableRequest.since:type_name -> google.protobuf.Timestamp
-	30, // 1: pelorus.undo.v1.ListUndoableRequest.until:type_name -> google.protobuf.Timestamp
+	32, // 0: pelorus.undo.v1.ListUndoableRequest.since:type_name -> google.protobuf.Timestamp
+	32, // 1: pelorus.undo.v1.ListUndoableRequest.until:type_name -> google.protobuf.Timestamp
 	3,  // 2: pelorus.undo.v1.ListUndoableResponse.mistakes:type_name -> pelorus.undo.v1.Mistake
 	4,  // 3: pelorus.undo.v1.ListUndoableResponse.transactions:type_name -> pelorus.undo.v1.Transaction
-	31, // 4: pelorus.undo.v1.ListUndoableResponse.dropped:type_name -> pelorus.control.v1.Dropped
-	30, // 5: pelorus.undo.v1.Mistake.time:type_name -> google.protobuf.Timestamp
-	30, // 6: pelorus.undo.v1.Mistake.expires:type_name -> google.protobuf.Timestamp
-	30, // 7: pelorus.undo.v1.Transaction.committed:type_name -> google.protobuf.Timestamp
+	33, // 4: pelorus.undo.v1.ListUndoableResponse.dropped:type_name -> pelorus.control.v1.Dropped
+	32, // 5: pelorus.undo.v1.Mistake.time:type_name -> google.protobuf.Timestamp
+	32, // 6: pelorus.undo.v1.Mistake.expires:type_name -> google.protobuf.Timestamp
+	32, // 7: pelorus.undo.v1.Transaction.committed:type_name -> google.protobuf.Timestamp
 	5,  // 8: pelorus.undo.v1.Transaction.tables:type_name -> pelorus.undo.v1.TableCount
 	0,  // 9: pelorus.undo.v1.UndoRequest.on_conflict:type_name -> pelorus.undo.v1.OnConflict
 	4,  // 10: pelorus.undo.v1.UndoResponse.transaction:type_name -> pelorus.undo.v1.Transaction
 	8,  // 11: pelorus.undo.v1.UndoResponse.tables:type_name -> pelorus.undo.v1.TableUndo
-	32, // 12: pelorus.undo.v1.UndoResponse.restore:type_name -> pelorus.control.v1.RestoreDroppedResponse
-	33, // 13: pelorus.undo.v1.UndoResponse.revert:type_name -> pelorus.control.v1.RevertMigrationResponse
+	34, // 12: pelorus.undo.v1.UndoResponse.restore:type_name -> pelorus.control.v1.RestoreDroppedResponse
+	35, // 13: pelorus.undo.v1.UndoResponse.revert:type_name -> pelorus.control.v1.RevertMigrationResponse
 	5,  // 14: pelorus.undo.v1.TableUndo.count:type_name -> pelorus.undo.v1.TableCount
 	9,  // 15: pelorus.undo.v1.TableUndo.examples:type_name -> pelorus.undo.v1.Example
-	27, // 16: pelorus.undo.v1.FindPartsRequest.databases:type_name -> pelorus.undo.v1.FindPartsRequest.DatabasesEntry
-	30, // 17: pelorus.undo.v1.FindPartsRequest.since:type_name -> google.protobuf.Timestamp
-	30, // 18: pelorus.undo.v1.FindPartsRequest.until:type_name -> google.protobuf.Timestamp
+	29, // 16: pelorus.undo.v1.FindPartsRequest.databases:type_name -> pelorus.undo.v1.FindPartsRequest.DatabasesEntry
+	32, // 17: pelorus.undo.v1.FindPartsRequest.since:type_name -> google.protobuf.Timestamp
+	32, // 18: pelorus.undo.v1.FindPartsRequest.until:type_name -> google.protobuf.Timestamp
 	1,  // 19: pelorus.undo.v1.FindPartsRequest.filter:type_name -> pelorus.undo.v1.ListUndoableRequest
 	12, // 20: pelorus.undo.v1.FindPartsResponse.parts:type_name -> pelorus.undo.v1.Part
-	30, // 21: pelorus.undo.v1.FindPartsResponse.oldest:type_name -> google.protobuf.Timestamp
-	30, // 22: pelorus.undo.v1.Part.committed:type_name -> google.protobuf.Timestamp
+	32, // 21: pelorus.undo.v1.FindPartsResponse.oldest:type_name -> google.protobuf.Timestamp
+	32, // 22: pelorus.undo.v1.Part.committed:type_name -> google.protobuf.Timestamp
 	13, // 23: pelorus.undo.v1.Part.statements:type_name -> pelorus.undo.v1.Statement
 	5,  // 24: pelorus.undo.v1.Part.tables:type_name -> pelorus.undo.v1.TableCount
-	28, // 25: pelorus.undo.v1.ReadPartRequest.databases:type_name -> pelorus.undo.v1.ReadPartRequest.DatabasesEntry
-	29, // 26: pelorus.undo.v1.ReadPartRequest.defined_on:type_name -> pelorus.undo.v1.ReadPartRequest.DefinedOnEntry
+	30, // 25: pelorus.undo.v1.ReadPartRequest.databases:type_name -> pelorus.undo.v1.ReadPartRequest.DatabasesEntry
+	31, // 26: pelorus.undo.v1.ReadPartRequest.defined_on:type_name -> pelorus.undo.v1.ReadPartRequest.DefinedOnEntry
 	16, // 27: pelorus.undo.v1.ReadPartResponse.images:type_name -> pelorus.undo.v1.Images
-	34, // 28: pelorus.undo.v1.Images.columns:type_name -> pelorus.change.v1.Column
+	36, // 28: pelorus.undo.v1.Images.columns:type_name -> pelorus.change.v1.Column
 	17, // 29: pelorus.undo.v1.Images.rows:type_name -> pelorus.undo.v1.ImagePair
-	30, // 30: pelorus.undo.v1.TraceTablesRequest.since:type_name -> google.protobuf.Timestamp
-	26, // 31: pelorus.undo.v1.TraceTablesRequest.tables:type_name -> pelorus.undo.v1.TracedTable
-	1,  // 32: pelorus.undo.v1.UndoService.ListUndoable:input_type -> pelorus.undo.v1.ListUndoableRequest
-	6,  // 33: pelorus.undo.v1.UndoService.Undo:input_type -> pelorus.undo.v1.UndoRequest
-	10, // 34: pelorus.undo.v1.AgentUndoService.FindParts:input_type -> pelorus.undo.v1.FindPartsRequest
-	14, // 35: pelorus.undo.v1.AgentUndoService.ReadPart:input_type -> pelorus.undo.v1.ReadPartRequest
-	24, // 36: pelorus.undo.v1.AgentUndoService.TraceTables:input_type -> pelorus.undo.v1.TraceTablesRequest
-	18, // 37: pelorus.undo.v1.GatewayUndoService.OpenSession:input_type -> pelorus.undo.v1.OpenSessionRequest
-	20, // 38: pelorus.undo.v1.GatewayUndoService.RunStatement:input_type -> pelorus.undo.v1.RunStatementRequest
-	22, // 39: pelorus.undo.v1.GatewayUndoService.CloseSession:input_type -> pelorus.undo.v1.CloseSessionRequest
-	2,  // 40: pelorus.undo.v1.UndoService.ListUndoable:output_type -> pelorus.undo.v1.ListUndoableResponse
-	7,  // 41: pelorus.undo.v1.UndoService.Undo:output_type -> pelorus.undo.v1.UndoResponse
-	11, // 42: pelorus.undo.v1.AgentUndoService.FindParts:output_type -> pelorus.undo.v1.FindPartsResponse
-	15, // 43: pelorus.undo.v1.AgentUndoService.ReadPart:output_type -> pelorus.undo.v1.ReadPartResponse
-	25, // 44: pelorus.undo.v1.AgentUndoService.TraceTables:output_type -> pelorus.undo.v1.TraceTablesResponse
-	19, // 45: pelorus.undo.v1.GatewayUndoService.OpenSession:output_type -> pelorus.undo.v1.OpenSessionResponse
-	21, // 46: pelorus.undo.v1.GatewayUndoService.RunStatement:output_type -> pelorus.undo.v1.RunStatementResponse
-	23, // 47: pelorus.undo.v1.GatewayUndoService.CloseSession:output_type -> pelorus.undo.v1.CloseSessionResponse
-	40, // [40:48] is the sub-list for method output_type
-	32, // [32:40] is the sub-list for method input_type
-	32, // [32:32] is the sub-list for extension type_name
-	32, // [32:32] is the sub-list for extension extendee
-	0,  // [0:32] is the sub-list for field type_name
+	37, // 30: pelorus.undo.v1.OpenSessionRequest.batch:type_name -> pelorus.batch.v1.Statement
+	38, // 31: pelorus.undo.v1.RunBatchRequest.position:type_name -> pelorus.batch.v1.Position
+	38, // 32: pelorus.undo.v1.RunBatchResponse.position:type_name -> pelorus.batch.v1.Position
+	39, // 33: pelorus.undo.v1.RunBatchResponse.rejection:type_name -> pelorus.error.v1.Error
+	32, // 34: pelorus.undo.v1.TraceTablesRequest.since:type_name -> google.protobuf.Timestamp
+	28, // 35: pelorus.undo.v1.TraceTablesRequest.tables:type_name -> pelorus.undo.v1.TracedTable
+	1,  // 36: pelorus.undo.v1.UndoService.ListUndoable:input_type -> pelorus.undo.v1.ListUndoableRequest
+	6,  // 37: pelorus.undo.v1.UndoService.Undo:input_type -> pelorus.undo.v1.UndoRequest
+	10, // 38: pelorus.undo.v1.AgentUndoService.FindParts:input_type -> pelorus.undo.v1.FindPartsRequest
+	14, // 39: pelorus.undo.v1.AgentUndoService.ReadPart:input_type -> pelorus.undo.v1.ReadPartRequest
+	26, // 40: pelorus.undo.v1.AgentUndoService.TraceTables:input_type -> pelorus.undo.v1.TraceTablesRequest
+	18, // 41: pelorus.undo.v1.GatewayUndoService.OpenSession:input_type -> pelorus.undo.v1.OpenSessionRequest
+	20, // 42: pelorus.undo.v1.GatewayUndoService.RunStatement:input_type -> pelorus.undo.v1.RunStatementRequest
+	22, // 43: pelorus.undo.v1.GatewayUndoService.RunBatch:input_type -> pelorus.undo.v1.RunBatchRequest
+	24, // 44: pelorus.undo.v1.GatewayUndoService.CloseSession:input_type -> pelorus.undo.v1.CloseSessionRequest
+	2,  // 45: pelorus.undo.v1.UndoService.ListUndoable:output_type -> pelorus.undo.v1.ListUndoableResponse
+	7,  // 46: pelorus.undo.v1.UndoService.Undo:output_type -> pelorus.undo.v1.UndoResponse
+	11, // 47: pelorus.undo.v1.AgentUndoService.FindParts:output_type -> pelorus.undo.v1.FindPartsResponse
+	15, // 48: pelorus.undo.v1.AgentUndoService.ReadPart:output_type -> pelorus.undo.v1.ReadPartResponse
+	27, // 49: pelorus.undo.v1.AgentUndoService.TraceTables:output_type -> pelorus.undo.v1.TraceTablesResponse
+	19, // 50: pelorus.undo.v1.GatewayUndoService.OpenSession:output_type -> pelorus.undo.v1.OpenSessionResponse
+	21, // 51: pelorus.undo.v1.GatewayUndoService.RunStatement:output_type -> pelorus.undo.v1.RunStatementResponse
+	23, // 52: pelorus.undo.v1.GatewayUndoService.RunBatch:output_type -> pelorus.undo.v1.RunBatchResponse
+	25, // 53: pelorus.undo.v1.GatewayUndoService.CloseSession:output_type -> pelorus.undo.v1.CloseSessionResponse
+	45, // [45:54] is the sub-list for method output_type
+	36, // [36:45] is the sub-list for method input_type
+	36, // [36:36] is the sub-list for extension type_name
+	36, // [36:36] is the sub-list for extension extendee
+	0,  // [0:36] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_undo_v1_undo_proto_init() }
@@ -2226,7 +2382,7 @@ func file_pelorus_undo_v1_undo_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_undo_v1_undo_proto_rawDesc), len(file_pelorus_undo_v1_undo_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   29,
+			NumMessages:   31,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

@@ -15,9 +15,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/base/version"
+	"github.com/pelorusdb/pelorus/internal/insight"
 	"github.com/pelorusdb/pelorus/internal/mysql/fence"
 	"github.com/pelorusdb/pelorus/internal/ops/advisor"
 	"github.com/pelorusdb/pelorus/internal/ops/backups"
+	"github.com/pelorusdb/pelorus/internal/ops/batches"
 	"github.com/pelorusdb/pelorus/internal/ops/binlogs"
 	"github.com/pelorusdb/pelorus/internal/ops/indexes"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
@@ -176,6 +178,7 @@ func workflowKinds(
 			DropIndexes:   schemas.DropIndexesForCutover, Schemas: schemas,
 		}),
 		[]run.Kind{schemas.DDLKind(log)},
+		[]run.Kind{batches.Deps{Deps: movementDeps, Gateways: insight.NewCluster(tp, n.transport, nil)}},
 		indexes.Kinds(indexDeps),
 		verify.Kinds(verify.Deps{
 			Topo: tp, Agent: dialer.Agent, Login: n.accounts.Stream, VSchema: compiled, Indexes: &indexDeps,

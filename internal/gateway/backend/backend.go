@@ -37,6 +37,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/gateway/visibility"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/schema/autoinc"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -90,6 +91,9 @@ type Config struct {
 // except for Kill and Abandon. The session owns the exported fields and changes them between
 // statements.
 type Backend struct {
+	// BatchPosition is nil unless the session runs a batched statement. Each commit stores it.
+	BatchPosition *redo.BatchPosition
+
 	User         string // the name with which the client logged in
 	Route        route.Router
 	Class        pool.Class

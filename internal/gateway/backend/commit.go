@@ -80,6 +80,12 @@ func (b *Backend) commit() error {
 		}
 		p.Conn.SetWriting(true)
 	}
+	if b.BatchPosition != nil && len(writers) > 0 {
+		if err := b.storeBatchPosition(writers); err != nil {
+			b.Rollback()
+			return err
+		}
+	}
 	// Without writes, nothing depends on the locks.
 	if len(writers) > 0 {
 		if err := b.checkRowLocks(); err != nil {
@@ -114,6 +120,26 @@ func (b *Backend) commit() error {
 	// Only now may the locks go that the writes depended on.
 	b.commitReaders(true)
 	b.finishTxn()
+	return nil
+}
+
+// storeBatchPosition writes b.BatchPosition on one of the writers, and makes that the coordinator.
+// The position is then committed together with the decision, and needs no replay.
+func (b *Backend) storeBatchPosition(writers []*ShardSession) error {
+	canStore := func(p *ShardSession) bool { return b.BatchPosition.IsIn(p.shard.Keyspace.Name) }
+	i := slices.IndexFunc(writers, func(p *ShardSession) bool { return p.unsafeReason != "" })
+	if i < 0 {
+		i = slices.IndexFunc(writers, canStore)
+	}
+	if i < 0 || !canStore(writers[i]) {
+		return errcode.New(errcode.NotBatchable, "a shard of another keyspace would have to decide its commits")
+	}
+	p := writers[i]
+	p.markReplayUnsafe("the position of a batch")
+	if err := b.cfg.Committer.Advance(b.ctx, p.Conn, *b.BatchPosition); err != nil {
+		b.Drop(p)
+		return errcode.Wrap(errcode.TxnRolledBack, err, "cannot store the position of the batch on "+p.name())
+	}
 	return nil
 }
 

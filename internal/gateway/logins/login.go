@@ -35,7 +35,11 @@ type Login struct {
 
 // InternalAddr is the remote address of a session that a gateway opens within its own process. It
 // logs in as Account without a password. No socket has an address of this type.
-type InternalAddr struct{ Account grant.Name }
+type InternalAddr struct {
+	Account grant.Name
+	// ID, unless it is 0, is the users.Account.ID that the account must have.
+	ID uint64
+}
 
 // Network implements net.Addr.
 func (*InternalAddr) Network() string { return "internal" }
@@ -48,7 +52,11 @@ func (l *Login) IsInternal() bool { return l.internal != nil }
 
 func (l *Login) match(user string) *entry {
 	if l.IsInternal() {
-		return l.table.find(l.internal.Account)
+		e := l.table.find(l.internal.Account)
+		if e != nil && l.internal.ID != 0 && e.ID != l.internal.ID {
+			return nil
+		}
+		return e
 	}
 	return l.table.match(user, l.addr)
 }
@@ -121,7 +129,9 @@ func (l *Login) Admit(w *wire.Login) error {
 		return err
 	}
 	limit := cmp.Or(int(e.MaxConnections), l.dir.maxConnections)
-	if n := e.connections.Add(1); limit > 0 && n > int64(limit) {
+	// The client that waits for a batched statement may have its account's last connection.
+	isLimited := limit > 0 && !l.IsInternal()
+	if n := e.connections.Add(1); isLimited && n > int64(limit) {
 		e.connections.Add(-1)
 		return errcode.New(errcode.UserLimit, w.User, "max_user_connections", limit)
 	}

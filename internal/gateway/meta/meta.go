@@ -145,7 +145,7 @@ func (c *Client) CallControl(request, response proto.Message, forClient func(err
 		return nil
 	})
 	if errors.Is(failure, bus.ErrNoReply) {
-		failure = fmt.Errorf("%w; check `pelorus workflow list --kind migration --all`", failure)
+		failure = fmt.Errorf("%w; check `pelorus workflow list --all`", failure)
 	}
 	if failure != nil && !errcode.Has(failure, errcode.NoControlNode) {
 		failure = forClient(failure)

@@ -27,7 +27,8 @@ func isLocal(stmt parse.Statement) bool {
 		return st.Special != "STATEMENT" || isLocal(st.Body) // MariaDB's SET STATEMENT ... FOR runs another statement
 	// These change the session's state, or have a way of their own to the shards.
 	case *parse.UseStmt, *parse.TxnStmt, *parse.KillStmt, *parse.LockTablesStmt, *parse.PrepareStmt,
-		*parse.ExecuteStmt, *parse.DeallocateStmt, *parse.VSchemaStmt, *parse.LoadDataStmt, *parse.DoStmt:
+		*parse.ExecuteStmt, *parse.DeallocateStmt, *parse.VSchemaStmt, *parse.LoadDataStmt, *parse.DoStmt,
+		*parse.BatchStmt:
 		return true
 	case *parse.ShowStmt:
 		own := []string{"VARIABLES", "PELORUS CONNECTIONS", "PELORUS DIGESTS", "PELORUS MIGRATIONS", "PELORUS RULES"}
@@ -85,6 +86,8 @@ func (s *Session) runLocal(local *statement) error {
 	case *parse.DeallocateStmt:
 		s.counts.close++
 		return s.sendOutcome(s.prepared.DropNamed(st.Name.Name))
+	case *parse.BatchStmt:
+		return batchStatement{s, local, st}.run()
 	case *parse.VSchemaStmt:
 		return s.alterVSchema(sql)
 	case *parse.LoadDataStmt:

@@ -270,6 +270,9 @@ func Serve(ctx, acceptCtx context.Context, nc net.Conn, sh *Shared) {
 	s.age.s = s
 	s.batch.s = s
 	s.back.Ticket = &s.stmt.ticket
+	if worker, ok := nc.(WorkerConn); ok {
+		s.back.BatchPosition = &worker.Link.Position
+	}
 	s.gate = newGate(s)
 	s.resp = responseWriter{Conn: wc2, Caps: login.Caps, Status: s.status, OnDisconnect: s.back.Abandon}
 	s.resp.AddWarnings = func(count uint16) uint16 { return s.last.addWarnings(count, s.stmt.ticket.Warnings) }
@@ -623,6 +626,9 @@ func (s *Session) flushErr(err error) error {
 // command do not run.
 func (s *Session) sendErr(err error) error {
 	s.stmt.failed = true
+	if worker, ok := s.conn.socket.(WorkerConn); ok {
+		worker.Link.Fail(err)
+	}
 	style := rowdata.Show
 	// A syntax error quotes only the client's own statement.
 	if s.stmt.hidesRows && !errno.Is(err, errno.Syntax) {

@@ -101,6 +101,7 @@ const (
 	NoHold           Fault = "no-hold"           // participants wait for the decision on idle connections
 	NoWait           Fault = "no-wait"           // COMMIT does not wait for failed participants
 	NoGate           Fault = "no-gate"           // snapshots ignore the commits in progress
+	NoPosition       Fault = "no-position"       // a batch commits without its position
 	LoseParticipants Fault = "lose-participants" // their connections break after the decision
 )
 
@@ -245,6 +246,18 @@ func (c *Committer) Commit(
 		}
 	}
 	return broken, nil
+}
+
+// Advance stores the position of a batched statement in the open transaction on conn, which must
+// then be the only writer or the coordinator.
+func (c *Committer) Advance(ctx context.Context, conn *pool.Conn, position redo.BatchPosition) error {
+	if c.hooks.has(NoPosition) {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, decisionTimeout)
+	defer cancel()
+	_, err := conn.Exec(ctx, steps(conn).Advance(position))
+	return err
 }
 
 func newID(now int64) (string, error) {

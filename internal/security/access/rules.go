@@ -235,7 +235,7 @@ func GatewayRules() Rules {
 	r.add("/pelorus.rehearsal.v1.GatewayRehearsalService/", quiet(certs.Control), "SyncRehearsal MirrorStatements")
 	const undo = "/pelorus.undo.v1.GatewayUndoService/"
 	r.add(undo, allow(certs.Control), "OpenSession")
-	r.add(undo, quiet(certs.Control), "RunStatement CloseSession") // they need an audited session
+	r.add(undo, quiet(certs.Control), "RunStatement RunBatch CloseSession") // they need an audited session
 	r["/debug/pprof/"] = allow(certs.Admin)
 	r.add("/debug/pprof/", allow(certs.Admin), "profile trace heap allocs goroutine block mutex threadcreate")
 	return r

@@ -498,6 +498,15 @@ type DeleteStmt struct {
 	Returning   []SelectItem
 }
 
+// BatchStmt is BATCH [ON column] [LIMIT n] [DRY RUN] with the statement that it divides.
+type BatchStmt struct {
+	Span
+	On     Ident  // without its qualifiers
+	Limit  uint64 // 0 when absent
+	DryRun bool
+	Stmt   Statement
+}
+
 // LoadDataStmt is LOAD DATA.
 type LoadDataStmt struct {
 	Span
@@ -684,6 +693,7 @@ func (*PrepareStmt) statement()    {}
 func (*ExecuteStmt) statement()    {}
 func (*DeallocateStmt) statement() {}
 func (*CallStmt) statement()       {}
+func (*BatchStmt) statement()      {}
 func (*DoStmt) statement()         {}
 func (*VSchemaStmt) statement()    {}
 func (*OtherStmt) statement()      {}

@@ -407,6 +407,10 @@ func (p *parser) statement() Statement {
 	case "LOAD":
 		return p.load()
 	}
+	// No server knows this statement, so it cannot be part of another one.
+	if p.depth == 1 && p.wordIs(t, "BATCH") {
+		return p.batch()
+	}
 	if s := p.sessionStatement(t); s != nil {
 		return s
 	}

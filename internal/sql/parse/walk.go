@@ -235,6 +235,10 @@ func (w walker) statementChildren(s Statement) {
 	case *ShowStmt:
 		w.expr(s.Where)
 		w.limit(s.Limit)
+	case *BatchStmt:
+		if s.Stmt != nil {
+			Walk(s.Stmt, w.f)
+		}
 	case *ExplainStmt:
 		if s.Stmt != nil {
 			Walk(s.Stmt, w.f)

@@ -312,7 +312,7 @@ func (c *Capture) queryUpdated(x *parse.UpdateStmt, w *ExecutedWrite) CaptureQue
 	conditions := []string{"TRUE"}
 	var listed []string // the columns for which a condition lists the values
 	isWider := x.Limit != nil
-	for _, term := range conjuncts(x.Where) {
+	for _, term := range Conjuncts(x.Where) {
 		if contains(term, mayDiffer) { // as in SET version = 8 WHERE id = 1 AND version = 7
 			isWider = true
 			continue
@@ -353,16 +353,16 @@ func (c *Capture) changedColumns(x *parse.UpdateStmt, mode parse.Mode) (names []
 	return names
 }
 
-// conjuncts returns the operands of the ANDs at the top of a condition, which may be nil.
-func conjuncts(e parse.Expr) []parse.Expr {
+// Conjuncts returns the operands of the ANDs at the top of a condition, which may be nil.
+func Conjuncts(e parse.Expr) []parse.Expr {
 	switch x := e.(type) {
 	case nil:
 		return nil
 	case *parse.Paren:
-		return conjuncts(x.Expr)
+		return Conjuncts(x.Expr)
 	case *parse.Binary:
 		if x.Op == "AND" {
-			return append(conjuncts(x.Left), conjuncts(x.Right)...)
+			return append(Conjuncts(x.Left), Conjuncts(x.Right)...)
 		}
 	}
 	return []parse.Expr{e}

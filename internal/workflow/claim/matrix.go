@@ -54,6 +54,8 @@ const (
 	BacksUp Mode = "backs up"
 	// VerifiesBackup restores a backup into scratch servers, which the agents run.
 	VerifiesBackup Mode = "verifies backup"
+	// Batches deletes or updates the rows of a table in many transactions.
+	Batches Mode = "batches"
 	// Uses only needs a database to exist.
 	Uses Mode = "uses"
 )
@@ -137,45 +139,47 @@ var columns = []column{
 	{Uses, "is using"},                                 // Us
 	{SwitchesShards, "is switching the traffic of"},    // Sw
 	{VerifiesBackup, "is verifying a backup of"},       // Vb
+	{Batches, "is running a batched statement on"},     // Ba
 }
 
 // matrix has a row for the wanted mode, and a column for the held one. docs/design/claims.md gives
 // the reasons. After a change, run the tests of this package with -rewrite to update the
 // manual.
 var matrix = map[Mode]string{
-	//               Rs Pn MD Im MT Pl PW Al AW Fe Fi Sp Df DD CO Re Un Bk Us Sw Vb
-	Reshards:       "R  R  R  R  R  R  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
-	PinsShards:     "R  R  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
-	MovesDatabase:  "R  .  R  R  R  R  .  .  .  R  R  W  .  .  .  .  W  .  .  .  .",
-	Imports:        "R  .  R  R  R  R  .  R  R  R  R  W  .  .  .  .  .  .  .  .  .",
-	MovesTables:    "R  .  R  R  R  R  .  R  R  R  R  W  .  .  .  .  .  .  .  .  .",
-	Places:         "R  .  R  R  R  R  Y  R  Y  R  R  .  W  .  .  .  .  .  .  .  .",
-	MayMoveBack:    ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
-	Alters:         ".  .  .  R  R  R  Y  R  Y  .  R  W  W  .  .  .  W  .  .  W  .",
-	MayRevert:      ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
-	Feeds:          ".  .  R  R  R  R  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
-	Fills:          ".  .  R  R  R  R  .  R  R  .  R  .  .  .  .  .  .  .  .  .  .",
-	Spreads:        ".  .  R  R  R  .  .  R  .  .  .  .  .  .  .  .  .  .  .  .  .",
-	Defines:        ".  .  .  .  .  B  .  .  .  .  .  .  W  .  .  .  W  .  .  .  .",
-	RunsDDL:        ".  .  .  .  .  .  .  .  .  .  .  .  .  .  W  .  .  .  .  .  .",
-	CutsOver:       ".  .  .  .  .  .  .  .  .  .  .  .  .  W  .  .  W  .  .  .  .",
-	Restores:       ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  R  .  .  .  .  .",
-	Untrashes:      ".  .  .  .  .  .  .  B  .  .  .  .  W  .  W  .  W  .  .  .  .",
-	BacksUp:        ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
-	Uses:           ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
-	SwitchesShards: ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
-	VerifiesBackup: ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
-	Drops:          ".  .  R  R  R  R  Y  R  Y  R  R  W  W  W  .  R  W  .  W  .  .",
-	DefinesAtHome:  ".  .  R  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
-	StartsLog:      ".  .  .  .  .  .  .  B  .  .  .  .  .  .  .  .  W  .  .  .  .",
-	EditsShard:     "R  R  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
-	Restarts:       ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  W  .  .  W",
-	RetiresShards:  ".  .  .  .  .  .  .  W  Y  .  .  .  .  .  .  .  .  .  .  .  .",
-	CopiesSchema:   ".  .  .  .  .  .  .  .  .  .  .  .  .  W  .  .  .  .  .  .  .",
-	AddsIndex:      ".  .  .  B  B  B  B  B  B  .  B  .  W  .  .  .  .  .  .  .  .",
-	RepairsIndex:   "W  .  .  Q  Q  Q  B  B  B  .  Q  .  W  .  .  .  .  .  .  .  .",
-	WritesIndexes:  "B  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
-	TidiesIndexes:  "Q  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  W  .  .  .",
+	//               Rs Pn MD Im MT Pl PW Al AW Fe Fi Sp Df DD CO Re Un Bk Us Sw Vb Ba
+	Reshards:       "R  R  R  R  R  R  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
+	PinsShards:     "R  R  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
+	MovesDatabase:  "R  .  R  R  R  R  .  .  .  R  R  W  .  .  .  .  W  .  .  .  .  .",
+	Imports:        "R  .  R  R  R  R  .  R  R  R  R  W  .  .  .  .  .  .  .  .  .  R",
+	MovesTables:    "R  .  R  R  R  R  .  R  R  R  R  W  .  .  .  .  .  .  .  .  .  R",
+	Places:         "R  .  R  R  R  R  Y  R  Y  R  R  .  W  .  .  .  .  .  .  .  .  .",
+	MayMoveBack:    ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
+	Alters:         ".  .  .  R  R  R  Y  R  Y  .  R  W  W  .  .  .  W  .  .  W  .  .",
+	MayRevert:      ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
+	Feeds:          ".  .  R  R  R  R  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
+	Fills:          ".  .  R  R  R  R  .  R  R  .  R  .  .  .  .  .  .  .  .  .  .  .",
+	Spreads:        ".  .  R  R  R  .  .  R  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
+	Defines:        ".  .  .  .  .  B  .  .  .  .  .  .  W  .  .  .  W  .  .  .  .  .",
+	RunsDDL:        ".  .  .  .  .  .  .  .  .  .  .  .  .  .  W  .  .  .  .  .  .  .",
+	CutsOver:       ".  .  .  .  .  .  .  .  .  .  .  .  .  W  .  .  W  .  .  .  .  .",
+	Restores:       ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  R  .  .  .  .  .  R",
+	Untrashes:      ".  .  .  .  .  .  .  B  .  .  .  .  W  .  W  .  W  .  .  .  .  R",
+	BacksUp:        ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
+	Uses:           ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
+	SwitchesShards: ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
+	VerifiesBackup: ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
+	Batches:        ".  .  .  R  R  .  .  .  .  .  .  .  .  .  .  R  W  .  .  .  .  .",
+	Drops:          ".  .  R  R  R  R  Y  R  Y  R  R  W  W  W  .  R  W  .  W  .  .  R",
+	DefinesAtHome:  ".  .  R  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
+	StartsLog:      ".  .  .  .  .  .  .  B  .  .  .  .  .  .  .  .  W  .  .  .  .  .",
+	EditsShard:     "R  R  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
+	Restarts:       ".  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  W  .  .  W  .",
+	RetiresShards:  ".  .  .  .  .  .  .  W  Y  .  .  .  .  .  .  .  .  .  .  .  .  .",
+	CopiesSchema:   ".  .  .  .  .  .  .  .  .  .  .  .  .  W  .  .  .  .  .  .  .  .",
+	AddsIndex:      ".  .  .  B  B  B  B  B  B  .  B  .  W  .  .  .  .  .  .  .  .  .",
+	RepairsIndex:   "W  .  .  Q  Q  Q  B  B  B  .  Q  .  W  .  .  .  .  .  .  .  .  .",
+	WritesIndexes:  "B  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .",
+	TidiesIndexes:  "Q  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  .  W  .  .  .  .",
 }
 
 const cellWidth = 3

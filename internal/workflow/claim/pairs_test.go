@@ -41,6 +41,7 @@ const (
 	restore, untrash, index               = "Table restore", "Trash restore", "Index build"
 	switchShards                          = "Reshard's traffic switch"
 	startLog                              = "Enabling the binlog"
+	batch                                 = "Batched statement"
 	backup, drop                          = "Backup", "DROP DATABASE"
 )
 
@@ -59,7 +60,7 @@ func operations() []operation {
 	these := func(names ...string) []string { return names }
 	movesAnd := func(names ...string) []string { return append(names, moveDatabase, moveTables, imports) }
 	duringReshard := movesAnd(reshard, shardBy)
-	duringMove := slices.Clip(movesAnd(reshard, migration, shardBy, spread, viewOf, viewInto, drop))
+	duringMove := slices.Clip(movesAnd(reshard, migration, shardBy, spread, viewOf, viewInto, drop, batch))
 	return []operation{
 		{name: statement, claims: claim.Statement, delays: these(statement, migration, shardBy, untrash, index, drop)},
 		{
@@ -111,10 +112,11 @@ func operations() []operation {
 			name: viewInto, claims: onTable(claim.Fills), delays: these(index),
 			refuses: movesAnd(migration, shardBy, viewInto, drop),
 		},
-		{name: restore, claims: onTable(claim.Restores), refuses: these(restore, drop)},
+		{name: restore, claims: onTable(claim.Restores), refuses: these(restore, drop, batch)},
+		{name: batch, claims: onTable(claim.Batches), refuses: movesAnd(restore, untrash, drop)},
 		{
 			name: untrash, claims: onTable(claim.Untrashes),
-			delays: these(statement, migration, moveDatabase, untrash, drop, startLog),
+			delays: these(statement, migration, moveDatabase, untrash, drop, startLog, batch),
 		},
 		{name: startLog, onlyChecks: true, claims: func(p claim.Path) []*claim.Claim {
 			return onTable(claim.StartsLog)(claim.Path{Keyspace: p.Keyspace})

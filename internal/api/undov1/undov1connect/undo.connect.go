@@ -59,6 +59,9 @@ const (
 	// GatewayUndoServiceRunStatementProcedure is the fully-qualified name of the GatewayUndoService's
 	// RunStatement RPC.
 	GatewayUndoServiceRunStatementProcedure = "/pelorus.undo.v1.GatewayUndoService/RunStatement"
+	// GatewayUndoServiceRunBatchProcedure is the fully-qualified name of the GatewayUndoService's
+	// RunBatch RPC.
+	GatewayUndoServiceRunBatchProcedure = "/pelorus.undo.v1.GatewayUndoService/RunBatch"
 	// GatewayUndoServiceCloseSessionProcedure is the fully-qualified name of the GatewayUndoService's
 	// CloseSession RPC.
 	GatewayUndoServiceCloseSessionProcedure = "/pelorus.undo.v1.GatewayUndoService/CloseSession"
@@ -299,6 +302,8 @@ type GatewayUndoServiceClient interface {
 	// OpenSession starts a session that ends, and rolls back, when it has been idle for a minute.
 	OpenSession(context.Context, *connect.Request[undov1.OpenSessionRequest]) (*connect.Response[undov1.OpenSessionResponse], error)
 	RunStatement(context.Context, *connect.Request[undov1.RunStatementRequest]) (*connect.Response[undov1.RunStatementResponse], error)
+	// RunBatch commits the next batch of a session that was opened for a batched statement.
+	RunBatch(context.Context, *connect.Request[undov1.RunBatchRequest]) (*connect.Response[undov1.RunBatchResponse], error)
 	CloseSession(context.Context, *connect.Request[undov1.CloseSessionRequest]) (*connect.Response[undov1.CloseSessionResponse], error)
 }
 
@@ -325,6 +330,12 @@ func NewGatewayUndoServiceClient(httpClient connect.HTTPClient, baseURL string, 
 			connect.WithSchema(gatewayUndoServiceMethods.ByName("RunStatement")),
 			connect.WithClientOptions(opts...),
 		),
+		runBatch: connect.NewClient[undov1.RunBatchRequest, undov1.RunBatchResponse](
+			httpClient,
+			baseURL+GatewayUndoServiceRunBatchProcedure,
+			connect.WithSchema(gatewayUndoServiceMethods.ByName("RunBatch")),
+			connect.WithClientOptions(opts...),
+		),
 		closeSession: connect.NewClient[undov1.CloseSessionRequest, undov1.CloseSessionResponse](
 			httpClient,
 			baseURL+GatewayUndoServiceCloseSessionProcedure,
@@ -338,6 +349,7 @@ func NewGatewayUndoServiceClient(httpClient connect.HTTPClient, baseURL string, 
 type gatewayUndoServiceClient struct {
 	openSession  *connect.Client[undov1.OpenSessionRequest, undov1.OpenSessionResponse]
 	runStatement *connect.Client[undov1.RunStatementRequest, undov1.RunStatementResponse]
+	runBatch     *connect.Client[undov1.RunBatchRequest, undov1.RunBatchResponse]
 	closeSession *connect.Client[undov1.CloseSessionRequest, undov1.CloseSessionResponse]
 }
 
@@ -351,6 +363,11 @@ func (c *gatewayUndoServiceClient) RunStatement(ctx context.Context, req *connec
 	return c.runStatement.CallUnary(ctx, req)
 }
 
+// RunBatch calls pelorus.undo.v1.GatewayUndoService.RunBatch.
+func (c *gatewayUndoServiceClient) RunBatch(ctx context.Context, req *connect.Request[undov1.RunBatchRequest]) (*connect.Response[undov1.RunBatchResponse], error) {
+	return c.runBatch.CallUnary(ctx, req)
+}
+
 // CloseSession calls pelorus.undo.v1.GatewayUndoService.CloseSession.
 func (c *gatewayUndoServiceClient) CloseSession(ctx context.Context, req *connect.Request[undov1.CloseSessionRequest]) (*connect.Response[undov1.CloseSessionResponse], error) {
 	return c.closeSession.CallUnary(ctx, req)
@@ -361,6 +378,8 @@ type GatewayUndoServiceHandler interface {
 	// OpenSession starts a session that ends, and rolls back, when it has been idle for a minute.
 	OpenSession(context.Context, *connect.Request[undov1.OpenSessionRequest]) (*connect.Response[undov1.OpenSessionResponse], error)
 	RunStatement(context.Context, *connect.Request[undov1.RunStatementRequest]) (*connect.Response[undov1.RunStatementResponse], error)
+	// RunBatch commits the next batch of a session that was opened for a batched statement.
+	RunBatch(context.Context, *connect.Request[undov1.RunBatchRequest]) (*connect.Response[undov1.RunBatchResponse], error)
 	CloseSession(context.Context, *connect.Request[undov1.CloseSessionRequest]) (*connect.Response[undov1.CloseSessionResponse], error)
 }
 
@@ -383,6 +402,12 @@ func NewGatewayUndoServiceHandler(svc GatewayUndoServiceHandler, opts ...connect
 		connect.WithSchema(gatewayUndoServiceMethods.ByName("RunStatement")),
 		connect.WithHandlerOptions(opts...),
 	)
+	gatewayUndoServiceRunBatchHandler := connect.NewUnaryHandler(
+		GatewayUndoServiceRunBatchProcedure,
+		svc.RunBatch,
+		connect.WithSchema(gatewayUndoServiceMethods.ByName("RunBatch")),
+		connect.WithHandlerOptions(opts...),
+	)
 	gatewayUndoServiceCloseSessionHandler := connect.NewUnaryHandler(
 		GatewayUndoServiceCloseSessionProcedure,
 		svc.CloseSession,
@@ -395,6 +420,8 @@ func NewGatewayUndoServiceHandler(svc GatewayUndoServiceHandler, opts ...connect
 			gatewayUndoServiceOpenSessionHandler.ServeHTTP(w, r)
 		case GatewayUndoServiceRunStatementProcedure:
 			gatewayUndoServiceRunStatementHandler.ServeHTTP(w, r)
+		case GatewayUndoServiceRunBatchProcedure:
+			gatewayUndoServiceRunBatchHandler.ServeHTTP(w, r)
 		case GatewayUndoServiceCloseSessionProcedure:
 			gatewayUndoServiceCloseSessionHandler.ServeHTTP(w, r)
 		default:
@@ -412,6 +439,10 @@ func (UnimplementedGatewayUndoServiceHandler) OpenSession(context.Context, *conn
 
 func (UnimplementedGatewayUndoServiceHandler) RunStatement(context.Context, *connect.Request[undov1.RunStatementRequest]) (*connect.Response[undov1.RunStatementResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.undo.v1.GatewayUndoService.RunStatement is not implemented"))
+}
+
+func (UnimplementedGatewayUndoServiceHandler) RunBatch(context.Context, *connect.Request[undov1.RunBatchRequest]) (*connect.Response[undov1.RunBatchResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.undo.v1.GatewayUndoService.RunBatch is not implemented"))
 }
 
 func (UnimplementedGatewayUndoServiceHandler) CloseSession(context.Context, *connect.Request[undov1.CloseSessionRequest]) (*connect.Response[undov1.CloseSessionResponse], error) {

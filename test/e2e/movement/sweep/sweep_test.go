@@ -42,6 +42,7 @@ func TestEveryKind(t *testing.T) {
 			f.sub("alter", func(f *fixture) { f.migrate("altered", "MODIFY n bigint") })
 			f.sub("shard by", func(f *fixture) { f.migrate("placed", "SHARD BY (n)") })
 			f.sub("suggestion and index", (*fixture).suggestAndIndex)
+			f.sub("batch", (*fixture).runBatches)
 			f.sub("trash", (*fixture).restoreFromTrash)
 			f.sub("backups", (*fixture).backUpAndRestore)
 			f.sub("reshard", (*fixture).reshard)
@@ -130,6 +131,15 @@ func (f *fixture) suggestAndIndex() {
 	f.exec("CREATE GLOBAL INDEX by_n ON advised.item (n)")
 	f.writeAndCheck(item)
 	f.run("verify --wait advised")
+}
+
+func (f *fixture) runBatches() {
+	item := f.newTable("purged", "SHARD BY (id)")
+	f.exec("UPDATE purged.item SET n = n - 1")
+	f.exec("BATCH LIMIT 3 UPDATE purged.item SET n = n + 1")
+	f.exec("BATCH LIMIT 2 DELETE FROM purged.item WHERE n > 50")
+	item.rows = 5
+	f.check(item)
 }
 
 func (f *fixture) restoreFromTrash() {

@@ -1,0 +1,169 @@
+package session
+
+import (
+	"bytes"
+	"cmp"
+	"net"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/api/batchv1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/backend"
+	"github.com/pelorusdb/pelorus/internal/gateway/batched"
+	"github.com/pelorusdb/pelorus/internal/gateway/digests"
+	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
+	"github.com/pelorusdb/pelorus/internal/gateway/sourceguard"
+	"github.com/pelorusdb/pelorus/internal/move/batchdml"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
+)
+
+// WorkerConn is the connection of a batched.Worker, for Serve.
+type WorkerConn struct {
+	net.Conn
+	Link *batched.Link
+}
+
+// batchStatement is one attempt to run BATCH.
+type batchStatement struct {
+	s    *Session
+	st   *statement
+	tree *parse.BatchStmt
+}
+
+// run checks the statement, waits for its workflow, and responds.
+func (b batchStatement) run() error {
+	s := b.s
+	q, checked, err := b.check()
+	if worker, ok := s.conn.socket.(WorkerConn); ok {
+		worker.Link.Checked = checked
+		return s.sendOutcome(err)
+	}
+	if err == nil {
+		err = b.admit(q)
+	}
+	if err != nil {
+		return s.fail(err)
+	}
+	if b.tree.DryRun {
+		return s.sendTextResult(batched.Describe(checked))
+	}
+	id, err := b.submit(checked)
+	// The entry is written now, because the workflow outlives this gateway.
+	s.audit.begin("BATCH "+checked.Verb, checked.Target.String(), id)
+	if err != nil {
+		return s.fail(err)
+	}
+	s.audit.end(nil)
+
+	// The wait can take hours. Neither the batches nor a cutover may have to wait for this session.
+	b.st.ticket.Release()
+	s.planning.release()
+	s.back.LeaveFence()
+	s.gate.EndTxn()
+	s.back.Crashes.End(false)
+	defer services{s}.KillOnHangUp()()
+	affected, warnings, err := batched.Await(s.back.WaitContext(), s.meta, s.shared.Sealer, s.log, id)
+	if err != nil {
+		return s.flushErr(err)
+	}
+	ok := wire.OK{Affected: uint64(affected)}
+	s.last.setWarnings()
+	if warnings > 0 {
+		ok.Warnings = 1
+		s.last.setWarnings(backend.WarningOf(errcode.New(errcode.BatchWarnings, warnings)))
+	}
+	s.last.rowCount = affected
+	return s.sendServerOK(ok)
+}
+
+// check authorizes and analyzes the DELETE or UPDATE.
+func (b batchStatement) check() (*query, *batchdml.Statement, error) {
+	s := b.s
+	// Such a comment can start inside a clause and end outside it, where no edit is safe.
+	if sourceguard.HasConditionalComment(b.st.sql) {
+		return nil, nil, batchdml.Refuse("it has an executable comment")
+	}
+	if isLocal(b.tree.Stmt) {
+		return nil, nil, batchdml.Refuse("it is neither a DELETE nor an UPDATE")
+	}
+	// A worker keeps the result after the command's buffer has been reused.
+	q, err := s.compile(b.st.snap, bytes.Clone(b.tree.Stmt.Range().Text(b.st.sql)))
+	if err != nil {
+		return nil, nil, err
+	}
+	if err := s.meta.LoadDatabases(q.plan.Databases, q.plan.Databases); err != nil {
+		return nil, nil, err
+	}
+	system := s.vars.System()
+	padsChars := strings.Contains(strings.ToUpper(system.Value("sql_mode")), "PAD_CHAR_TO_FULL_LENGTH")
+	env := s.env(s.meta.WithLoadedCatalog(q.snap))
+	checked, err := batchdml.Check(env, q.original.sql, q.original.tree, padsChars, q.plan.Databases)
+	if err != nil {
+		return nil, nil, err
+	}
+	first := checked.Table.KeyColumns()[0]
+	if !strings.EqualFold(cmp.Or(b.tree.On.Name, first), first) {
+		return nil, nil, batchdml.Refuse("the batches follow the key that starts with %s; leave ON out", first)
+	}
+	// The scan reads the keys.
+	table := grant.Object{Database: checked.Target.Database.Name, Table: checked.Target.Name}
+	return q, checked, s.checkNeeds([]plan.Need{{Object: table, AnyOf: grant.Select}})
+}
+
+// admit refuses a session whose state the batches would not share.
+func (b batchStatement) admit(q *query) error {
+	s := b.s
+	env := s.env(q.snap)
+	switch {
+	case !s.autocommits():
+		return batchdml.Refuse("no ROLLBACK could undo it; end the transaction and SET autocommit = 1")
+	case s.back.Tx.Locked(), s.readLock != nil, s.back.Tx.HasCreatedTemporary():
+		return batchdml.Refuse("the session has table locks or temporary tables")
+	case s.vars.IsReadOnly(), env.Replica, env.ForcedShard != "":
+		return batchdml.Refuse("the session is read-only, or has selected a shard or replicas")
+	// The keys would be read with other settings than those under which the write compares them.
+	case len(props.SettingsOf(q.original.tree, q.original.sql, env.Mode).Variables) > 0:
+		return batchdml.Refuse("it has a SET_VAR hint; set the variable in the session")
+	}
+	// The batches have other digests, so BATCH would evade the rules for the plain statement.
+	ticket := &b.st.ticket
+	ticket.Release()
+	digest := digests.NewShape(q.original.sql, env.Mode).ID
+	err := s.shared.Rules.Admit(s.back.WaitContext(), ticket, digest, s.user.login.User, env.Database)
+	if err != nil || !q.plan.Scatters() {
+		return err
+	}
+	ticket.ApplyDirectives(q.original.sql, q.original.slots)
+	return ticket.AdmitScatter()
+}
+
+func (b batchStatement) submit(checked *batchdml.Statement) (id string, _ error) {
+	s := b.s
+	now := ""
+	if expr := checked.ClockExpr(); expr != "" {
+		t, err := s.parseDerived([]byte("DO " + expr))
+		if err != nil {
+			return "", err
+		}
+		literal, err := s.vars.Evaluate(b.st.snap, t.tree.(*parse.DoStmt).Exprs[0], t.sql)
+		if err != nil {
+			return "", err
+		}
+		now, _ = rewrite.LiteralText(literal, s.back.Mode) // WithClock checks it
+	}
+	sql, err := checked.WithClock(now)
+	if err != nil {
+		return "", err
+	}
+	account, system := s.user.account, s.vars.System()
+	return batched.Submit(s.meta, s.shared.Sealer, checked, &batchv1.Statement{
+		Sql: sql, Settings: []byte(system.SQL()), DefaultDatabase: new(s.back.Route.Scope.Database),
+		FoundRows: new(s.resp.Caps&wire.ClientFoundRows != 0),
+		User:      &account.Name.User, Host: &account.Name.Host, AccountId: &account.ID,
+		Scan: new(checked.ScanID()), Limit: &b.tree.Limit,
+	})
+}

@@ -1,0 +1,184 @@
+package batches
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/api/batchv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/move/batchdml"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
+	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+	"github.com/pelorusdb/pelorus/internal/topo"
+)
+
+// primaries has the sessions of one attempt on the serving shards of the keyspace.
+type primaries struct {
+	conns        []*client.Conn
+	row          redo.BatchPosition
+	highestEpoch uint64
+	// worked is how long batches have run since the last pause.
+	worked time.Duration
+}
+
+// fence ends all attempts with a lower epoch, and then sets j.position. The caller must close the
+// result, even after an error.
+//
+// It covers the whole keyspace, because a cascade or a change of placement can make any shard the
+// coordinator of a batch.
+func (j *job) fence(ctx context.Context, epoch uint64) (*primaries, error) {
+	p := &primaries{row: redo.BatchPosition{Workflow: j.work.ID(), Epoch: epoch}}
+	serving, err := j.Topo.Shards(ctx, j.spec.GetKeyspace())
+	if err != nil {
+		return p, err
+	}
+	serving = slices.DeleteFunc(serving, func(s *topov1.Shard) bool { return !s.GetServing() })
+	// A shard that is missing here could have the newest position.
+	if err := checkCoverage(serving); err != nil && epoch != redo.ClosedEpoch {
+		return p, err
+	}
+	find := shards.NewPrimaryFinder(j.Topo, len(serving))
+	p.conns = make([]*client.Conn, len(serving))
+	var mu sync.Mutex
+	var newest []byte
+	err = fanout.Earliest(fanout.Shards, serving, func(i int, s *topov1.Shard) error {
+		ctx, cancel := context.WithTimeout(ctx, callTimeout)
+		defer cancel()
+		primary, err := find(ctx, j.spec.GetKeyspace(), s.GetName())
+		if err != nil {
+			return err
+		}
+		if p.conns[i], err = shards.Dial(ctx, primary.Tablet, j.Login); err != nil {
+			return err
+		}
+		found, progress, err := p.writeAndRead(ctx, p.conns[i], p.row.Fence())
+		if err != nil {
+			return fmt.Errorf("read the position on %s: %w", primary.Path(), err)
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		p.highestEpoch = max(p.highestEpoch, found)
+		if bytes.Compare(progress, newest) > 0 {
+			newest = progress
+		}
+		return nil
+	})
+	if err == nil {
+		j.position, err = batchdml.Decode(newest)
+	}
+	return p, err
+}
+
+// checkCoverage returns an error unless the shards have all keyspace IDs.
+func checkCoverage(serving []*topov1.Shard) error {
+	slices.SortFunc(serving, func(a, b *topov1.Shard) int { return topo.CompareShards(a.GetName(), b.GetName()) })
+	var end []byte
+	for _, s := range serving {
+		keys, err := vindex.ParseShardName(s.GetName())
+		if err != nil || !keys.Contains(end) {
+			break
+		}
+		end = keys.End
+		if len(end) == 0 {
+			return nil
+		}
+	}
+	return errors.New("a part of the keyspace has no serving shard")
+}
+
+func (p *primaries) writeAndRead(
+	ctx context.Context, conn *client.Conn, write string,
+) (epoch uint64, progress []byte, _ error) {
+	if _, err := conn.Exec(ctx, write); err != nil {
+		return 0, nil, err
+	}
+	_, rows, err := conn.QueryAll(ctx, p.row.Select())
+	if err != nil || len(rows) == 0 {
+		return 0, nil, cmp.Or(err, errors.New("its row has been deleted"))
+	}
+	epoch, err = strconv.ParseUint(rows[0][0].String(), 10, 64)
+	return epoch, []byte(rows[0][1].String()), err
+}
+
+// store records a position outside any batch.
+func (p *primaries) store(ctx context.Context, position *batchv1.Position) error {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	p.row.Progress = batchdml.Encode(position)
+	epoch, _, err := p.writeAndRead(ctx, p.conns[0], p.row.Store())
+	if err == nil && epoch != p.row.Epoch {
+		err = errors.New("this attempt no longer owns the position")
+	}
+	return err
+}
+
+// purge deletes the rows of old statements. If that fails, the next statement does it.
+func (p *primaries) purge(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	fanout.Do(fanout.Shards, p.conns, func(_ int, conn *client.Conn) {
+		// This level leaves the rows of running statements unlocked.
+		_ = conn.ExecAll(ctx, "SET TRANSACTION ISOLATION LEVEL READ COMMITTED", redo.DeleteOldBatches())
+	})
+}
+
+// yield follows a batch. After each second of work it pauses briefly, and if a primary has other
+// clients then, it leaves them as much time as the batches have taken. throttle.Throttler would
+// need their rate during the batches, but a server cannot tell their statements from the gateway's.
+func (p *primaries) yield(ctx context.Context, took time.Duration) error {
+	const period, sample, maxPause = time.Second, 100 * time.Millisecond, 10 * time.Second
+	// Agents and gateways send fewer statements than this to an idle server during a sample.
+	const idleStatements = 20
+	p.worked += took
+	if p.worked < period {
+		return nil
+	}
+	rest := min(p.worked, maxPause) - sample
+	p.worked = 0
+	before, err := p.countStatements(ctx)
+	if err := cmp.Or(err, retry.Sleep(ctx, sample)); err != nil {
+		return err
+	}
+	after, err := p.countStatements(ctx)
+	if err != nil {
+		return err
+	}
+	for i := range after {
+		if after[i] > before[i]+idleStatements {
+			return retry.Sleep(ctx, rest)
+		}
+	}
+	return nil
+}
+
+func (p *primaries) countStatements(ctx context.Context) ([]uint64, error) {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	counts := make([]uint64, len(p.conns))
+	return counts, fanout.Earliest(fanout.Shards, p.conns, func(i int, conn *client.Conn) error {
+		_, rows, err := conn.QueryAll(ctx, "SHOW GLOBAL STATUS LIKE 'Questions'")
+		if err == nil && len(rows) == 1 {
+			counts[i], err = strconv.ParseUint(rows[0][1].String(), 10, 64)
+		}
+		return err
+	})
+}
+
+func (p *primaries) close() {
+	for _, conn := range p.conns {
+		if conn != nil {
+			_ = conn.Close() // it has no open transaction
+		}
+	}
+}

@@ -1,0 +1,118 @@
+package batches
+
+import (
+	"errors"
+	"strings"
+	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
+	"github.com/pelorusdb/pelorus/internal/gateway/txn"
+	"github.com/pelorusdb/pelorus/test/harness/cluster"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
+)
+
+func TestCrashes(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	for _, flavor := range servers.FlavorsOr(servers.MySQL) {
+		t.Run(flavor, func(t *testing.T) {
+			const config = "keyspaces: [{name: shop, shards: 2, replicas: 1}]\n"
+			c := cluster.Start(t, cluster.Options{Flavor: flavor, Config: config, Failpoints: true})
+			f := fixture{Cluster: c, t: t}
+			f.as("root", "shop").counters("c")
+			run := func(name string, test func(fixture)) {
+				f.run(name, func(f fixture) {
+					f.exec("UPDATE c SET n = 0")
+					test(f)
+				})
+			}
+			for _, step := range []string{"prepared", "decided", "committed"} {
+				run("gateway "+step, func(f fixture) {
+					release, _ := f.halfway("root", "c")
+					crashed := f.Failpoint("kill-" + step)
+					release()
+					crashed()
+					f.restartGateway()
+					f.want(histogram("c"), eachOnce)
+				})
+			}
+			// This shows that the other cases would notice a position which is stored separately.
+			run("without the atomic position", func(f fixture) {
+				f.Failpoint(string(txn.NoPosition))
+				f.Failpoint("kill-committed")
+				f.fails(increment("c"), "invalid connection")
+				f.restartGateway()
+				f.want(histogram("c"), "1 90; 2 10")
+			})
+			run("former owner", testFormerOwner)
+			for name, fault := range map[string]func(fixture){
+				"replays": func(f fixture) { f.Failpoint(string(txn.LoseParticipants)) },
+				"control": func(f fixture) {
+					f.Kill(f.process("control"))
+					f.Up()
+				},
+				"reparent": func(f fixture) { f.command("reparent planned --wait shop/-80") },
+				"primaries": func(f fixture) {
+					for _, p := range f.PrimaryServers() {
+						f.Kill(p.Name)
+					}
+					f.Up()
+				},
+			} {
+				run(name, func(f fixture) {
+					release, result := f.halfway("root", "c")
+					fault(f)
+					release()
+					f.must(<-result)
+					f.want(histogram("c"), eachOnce)
+				})
+			}
+		})
+	}
+}
+
+// testFormerOwner plays a successor that has fenced the shards, while the owner has a batch open.
+func testFormerOwner(f fixture) {
+	release, result := f.halfway("root", "c")
+	shiftEpoch := func(sign string) {
+		for _, p := range f.PrimaryServers() {
+			_, err := f.QueryServer(p,
+				"UPDATE _pelorus.batch SET epoch = epoch "+sign+" (1 << 48) WHERE epoch < 1 << 62")
+			f.must(err)
+		}
+	}
+	shiftEpoch("+")
+	release()
+	f.WaitFor("the owner's retreat", func() error {
+		if len(result) > 0 {
+			f.t.Fatalf("the former owner has finished: %v", <-result)
+		}
+		if out := f.command("workflow show", f.open()...); !strings.Contains(out, "a later attempt") {
+			return errors.New(out)
+		}
+		return nil
+	})
+	f.want(histogram("c"), "0 50; 1 50")
+	shiftEpoch("-")
+	f.must(<-result)
+	f.want(histogram("c"), eachOnce)
+}
+
+func (f fixture) process(role string) (name string) {
+	for _, p := range f.Processes() {
+		if p.Role == role && p.Pid != nil {
+			name = p.Name
+		}
+	}
+	return name
+}
+
+func (f fixture) restartGateway() {
+	f.WaitFor("the gateway's crash", func() error {
+		if f.process("gateway") != "" {
+			return errors.New("it is running")
+		}
+		return nil
+	})
+	f.Up()
+	f.awaitEnd()
+}

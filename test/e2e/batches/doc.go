@@ -1,0 +1,2 @@
+// Package batches tests batched DELETE and UPDATE statements on real clusters.
+package batches

@@ -1,0 +1,219 @@
+package batches
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
+	"github.com/pelorusdb/pelorus/internal/gateway/digests"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/test/harness/cluster"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
+)
+
+func TestStatements(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	for _, flavor := range servers.FlavorsOr(servers.MySQL) {
+		t.Run(flavor, func(t *testing.T) {
+			const config = "keyspaces: [{name: shop, shards: 2, replicas: 0}]\n"
+			f := fixture{Cluster: cluster.Start(t, cluster.Options{Flavor: flavor, Config: config}), t: t}
+			// This database stays on one server, which gets its statements unchanged.
+			f.as("root", "").exec("CREATE DATABASE single")
+			f.run("session", testSession)
+			f.run("keys", testGeneratedKeys)
+			f.run("constraints", testConstraints)
+			f.run("rejected", testRejectedBatch)
+			f.run("privileges", testPrivileges)
+			f.run("verbs", testVerbs)
+			f.run("reshard", testReshard)
+		})
+	}
+}
+
+// keyTypes has values that are hard to order or to write as literals, separated by bars.
+var keyTypes = []struct{ sql, values string }{
+	{"bigint", "-9223372036854775808|-1|0|9007199254740992|9007199254740993|9223372036854775807"},
+	{"bigint unsigned", "0|7|9223372036854775808|18446744073709551614|18446744073709551615"},
+	{"decimal(30,10)", "-1.5|0|0.0000000001|12345678901234567890.1|12345678901234567890.2"},
+	{"varchar(9)", `""|'a'|'B'|'é'|'f '|"it's"|'\\'|'😀'|'z'`},
+	{"char(4) CHARSET latin1", `""|'a'|'B'|'ä'|'ÿ'|'€'`},
+	{"varbinary(4)", `""|0x00|0x0000|0x27|0x5c|0xff|0x20`},
+	{"datetime(6)", "0|'1000-01-01'|'2020-00-00'|'2020-01-01 00:00:00.000001'|'2020-01-01'|'9999-12-31'"},
+	{"timestamp(3) NOT NULL DEFAULT '2001-01-01'", "0|'1971-01-01'|'2020-10-25 01:30:00.5'|'2037-01-01'"},
+	{"time(1)", "'-838:00:00'|'-00:00:00.5'|0|'09:00:00'|'100:00:00'"},
+	{"year", "0|1901|2000|2155"},
+	{"enum('z','10','a','2')", "1|2|3|4"},
+	{"set('z','a','m')", "0|1|2|5|7"},
+	{"bit(10)", "0|1|48|256|1023"},
+}
+
+// testGeneratedKeys compares batches on shards with the plain statement on one server.
+func testGeneratedKeys(f fixture) {
+	for i, first := range keyTypes {
+		f.run(strings.Fields(first.sql)[0], func(f fixture) {
+			rng := testenv.Rand(f.t)
+			pick := func(choices string) string {
+				list := strings.Split(choices, "|")
+				return list[rng.IntN(len(list))]
+			}
+			single, second := f.as("root", "single"), keyTypes[(i+rng.IntN(len(keyTypes)))%len(keyTypes)]
+			table := fmt.Sprint("k", i)
+			create := fmt.Sprintf("CREATE TABLE %s (a %s, b %s, id int, n int, PRIMARY KEY (a%s, b%s, id))",
+				table, first.sql, second.sql, pick("|| DESC"), pick("|| DESC"))
+			var rows []string
+			for id := range 30 {
+				rows = append(rows, fmt.Sprintf("(%s, %s, %d, 0)", pick(first.values), pick(second.values), id))
+			}
+			placement := pick(" SHARD BY (id)| SHARD BY (id)|")
+			settings := fmt.Sprintf("SET NAMES %s, time_zone = '%s', sql_mode = %s, div_precision_increment = 0",
+				pick("utf8mb4|latin1"), pick("+00:00|-07:30"), pick("DEFAULT|'ANSI,NO_BACKSLASH_ESCAPES'"))
+			f.t.Log(create, placement, settings)
+			insert := "INSERT INTO " + table + " VALUES " + strings.Join(rows, ", ")
+			f.exec(`SET sql_mode = ""`, create+placement, insert, settings)
+			single.exec(`SET sql_mode = ""`, create, insert, settings)
+			for _, statement := range []string{
+				"UPDATE " + table + " x SET n = n + 1",
+				"UPDATE " + table + " SET n = n + LENGTH(id / 3) + ('1' || '2') WHERE id % 3 = 0 OR id > 20 -- end",
+				"DELETE FROM " + table + " WHERE id % 4 > 0",
+			} {
+				got, want := f.exec("BATCH "+pick("LIMIT 1 |LIMIT 4 |LIMIT 7 ")+statement), single.exec(statement)
+				if got != want {
+					f.t.Errorf("%s has affected %d rows, want %d", statement, got, want)
+				}
+				f.want("SELECT id, n FROM "+table, single.rows("SELECT id, n FROM "+table))
+			}
+		})
+	}
+}
+
+func testSession(f fixture) {
+	f.exec("CREATE TABLE s (id int PRIMARY KEY, at datetime(6), v varchar(3)) SHARD BY (id)",
+		"BATCH DELETE FROM s", "INSERT INTO s (id) VALUES "+tuples(1000, "(%d)"),
+		"SET NAMES latin1, time_zone = '+09:00'", "BATCH UPDATE s SET at = NOW(6), v = '\xe9'")
+	f.want("SELECT ROW_COUNT()", "1000")
+	f.want("SELECT COUNT(*), HEX(v), at > UTC_TIMESTAMP() + INTERVAL 8 HOUR FROM s GROUP BY at, v", "1000 C3A9 1")
+	f.exec("BATCH ON s.id LIMIT 2 UPDATE IGNORE s SET v = 'long' WHERE id <= 3")
+	if got := f.rows("SHOW WARNINGS"); !strings.Contains(got, "3 warnings") {
+		f.t.Errorf("got the warnings %q", got)
+	}
+	if n, err := f.try("BATCH LIMIT 50 DELETE FROM s WHERE id > ?", 900); n != 100 {
+		f.t.Errorf("a prepared statement has deleted %d rows: %v", n, err)
+	}
+	if got := f.rows("BATCH DRY RUN DELETE FROM s"); !strings.Contains(got, "`id` > ?") {
+		f.t.Errorf("the dry run says %q", got)
+	}
+	f.fails("BATCH DELETE FROM s WHERE missing = 1", "1054")
+	f.fails("BATCH UPDATE s SET id = id + 1000", "PLR2040")
+	f.fails("BATCH DELETE FROM s /*! WHERE id = 1 */", "PLR2040")
+	f.fails("BATCH DROP TABLE s", "PLR2040")
+	f.fails("BATCH LIMIT 0 DELETE FROM s", "1064")
+	f.exec("BEGIN")
+	f.fails("BATCH DELETE FROM s", "PLR2040")
+	f.want("SELECT COUNT(*) FROM s", "900")
+}
+
+func testConstraints(f fixture) {
+	single := f.as("root", "single")
+	for _, table := range [][2]string{
+		{"parent (id int PRIMARY KEY, code int UNIQUE)", "id"},
+		{"child (id int PRIMARY KEY, p int, o int, FOREIGN KEY (p) REFERENCES parent (id) ON DELETE CASCADE)", "o"},
+		{"log (id int, code int, PRIMARY KEY (id, code))", "id"},
+	} {
+		f.exec("CREATE TABLE " + table[0] + " SHARD BY (" + table[1] + ")")
+		single.exec("CREATE TABLE " + table[0])
+	}
+	for prefix, side := range map[string]fixture{"BATCH LIMIT 7 ": f, "": single} {
+		side.exec("CREATE TRIGGER logs AFTER UPDATE ON parent FOR EACH ROW INSERT INTO log VALUES (NEW.id, NEW.code)",
+			"INSERT INTO parent VALUES "+tuples(30, "(%d, %[1]d)"),
+			"INSERT INTO child VALUES "+tuples(30, "(%d, 31 - %[1]d, %[1]d)"),
+			prefix+"UPDATE parent SET code = code + 100",
+			prefix+"UPDATE child SET o = o + (SELECT code FROM parent WHERE parent.id = child.p) * id",
+			prefix+"DELETE FROM parent WHERE id % 3 = 0")
+	}
+	for _, rest := range []string{"parent", "child", "log", "parent WHERE code = 104", "child WHERE id = 5"} {
+		f.want("SELECT * FROM "+rest, single.rows("SELECT * FROM "+rest))
+	}
+	f.fails("BATCH DELETE FROM parent WHERE id < (SELECT COUNT(*) FROM child)", "PLR2040")
+	f.command("verify --wait shop")
+}
+
+func testRejectedBatch(f fixture) {
+	f.counters("r")
+	f.exec("CREATE TABLE holder (id int PRIMARY KEY, FOREIGN KEY (id) REFERENCES r (id)) SHARD BY (id)",
+		"INSERT INTO holder VALUES (25)", "UPDATE r SET n = 2147483647 WHERE id = 35")
+	f.fails(increment("r"), "1264", "PLR2041", "30 rows", "resume")
+	f.exec("UPDATE r SET n = 0 WHERE id = 35")
+	f.command("workflow resume", f.open()...)
+	f.awaitEnd()
+	f.want(histogram("r"), eachOnce)
+	f.fails("BATCH LIMIT 10 DELETE FROM r", "1451", "has failed", "20 rows")
+	f.want(histogram("r"), "1 80")
+}
+
+func testPrivileges(f fixture) {
+	f.counters("p")
+	f.exec("CREATE USER ann", "GRANT SELECT, UPDATE ON shop.p TO ann", "CREATE USER bob",
+		"GRANT SELECT ON shop.* TO bob")
+	f.as("bob", "shop").fails(increment("p"), "1142")
+	f.as("ann", "shop").fails("BATCH DELETE FROM p", "1142")
+	f.as("ann", "shop").fails("BATCH UPDATE p SET n = (SELECT 1 FROM secret)", "1142")
+	release, result := f.halfway("ann", "p")
+	f.exec("REVOKE UPDATE ON shop.p FROM ann")
+	release()
+	f.wantError(<-result, "1142", "50 rows")
+	f.exec("DROP USER ann", "CREATE USER ann", "GRANT ALL ON shop.* TO ann")
+	id := f.open()[0]
+	f.command("workflow resume", id)
+	f.WaitFor("the refusal of the namesake", func() error {
+		if out, _ := f.Try("workflow", "show", id); !strings.Contains(out, "log in as ann") {
+			return fmt.Errorf("got %s", out)
+		}
+		return nil
+	})
+	f.command("workflow cancel --wait", id)
+	f.want(histogram("p"), "0 50; 1 50")
+	if out := f.command("security audit list"); !strings.Contains(out, "BATCH UPDATE") {
+		f.t.Errorf("the audit log has only %s", out)
+	}
+	digest := digests.NewShape([]byte("DELETE FROM p"), parse.Mode{}).ID
+	f.command(fmt.Sprintf("queries rule set keep --block --digest %016x", digest))
+	f.fails("BATCH DELETE FROM p", "PLR1540")
+}
+
+func testVerbs(f fixture) {
+	f.counters("v")
+	release, result := f.halfway("root", "v")
+	f.fails(increment("v"), "already running")
+	f.command("workflow cancel --wait", f.open()...)
+	release()
+	f.wantError(<-result, "canceled", "50 rows")
+	f.want(histogram("v"), "0 50; 1 50")
+
+	f.exec("UPDATE v SET n = 0")
+	release, result = f.halfway("root", "v")
+	f.command("workflow pause --wait", f.open()...)
+	release()
+	f.exec("ALTER TABLE v DROP PRIMARY KEY, ADD PRIMARY KEY (owner, id)")
+	f.command("workflow resume", f.open()...)
+	f.wantError(<-result, "key has changed")
+	f.command("workflow cancel --wait", f.open()...)
+	f.want(histogram("v"), "0 50; 1 50")
+}
+
+// testReshard moves rows and replaces all shards while the statement cannot notice.
+func testReshard(f fixture) {
+	f.counters("m")
+	release, result := f.halfway("root", "m")
+	f.command("workflow pause --wait", f.open()...)
+	release()
+	f.exec("UPDATE m SET owner = owner + 1000")
+	f.command("local add-shards shop - --replicas=0 --dir", f.Dir)
+	f.command("reshard create --wait --source-shards=-80,80- --target-shards=- shop.merge")
+	for _, verb := range []string{"switch-traffic", "reverse-traffic", "switch-traffic", "complete"} {
+		f.command("workflow " + verb + " --wait shop.merge")
+	}
+	f.command("workflow resume", f.open()...)
+	f.must(<-result)
+	f.want(histogram("m"), eachOnce)
+}
