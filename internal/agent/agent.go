@@ -375,6 +375,7 @@ func newAgent(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) (*Ag
 	a.reader = health.NewReader(a.db, dir, creds.App.User)
 	a.watchdog = a.newWatchdog(dbConfig)
 	a.unblocker = a.newUnblocker()
+	a.sorter = a.newSorter()
 	a.fitness = a.newFitness()
 	a.events = a.newEvents()
 	a.binlogs = a.newBinlogs()

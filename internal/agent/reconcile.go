@@ -383,6 +383,7 @@ func (a *Agent) ensureSetup(ctx context.Context) error {
 	a.role.repl, a.role.grantedDB = rp, database
 	a.role.mu.Unlock()
 	a.reader.SetFlavor(fl)
+	rp.EndUnloggedDDL(ctx) // no request could stop the sorts of an earlier agent
 	return rp.KeepSettings(ctx)
 }
 

@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/rejoin"
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
 	"github.com/pelorusdb/pelorus/internal/agent/sizes"
+	"github.com/pelorusdb/pelorus/internal/agent/sorter"
 	"github.com/pelorusdb/pelorus/internal/agent/streamer"
 	"github.com/pelorusdb/pelorus/internal/agent/trash"
 	"github.com/pelorusdb/pelorus/internal/agent/txresolver"
@@ -49,6 +50,7 @@ type services struct {
 	binlogs     *binlogs.Manager
 	trash       *trash.Service
 	watchdog    *watchdog.Watchdog
+	sorter      *sorter.Sorter
 	unblocker   *unblock.Unblocker
 }
 
@@ -65,7 +67,7 @@ func (a *Agent) backgroundTasks() []func(context.Context) {
 		// These work on the server's data.
 		a.manageDatabases, a.events.Run, a.redo.Run, a.streamer.Run, a.definitions.Run, a.backups.Run,
 		a.binlogs.Run, a.userLocksLoop, a.countersLoop, a.sizes.Run, a.cascades.Run, a.trash.Run,
-		a.followImports,
+		a.followImports, a.sorter.Run,
 	}
 	if a.archiver != nil {
 		tasks = append(tasks, a.archiver.Run)

@@ -23,15 +23,22 @@ const replicaStatusTimeout = 2 * time.Second
 // dialLocal returns a function that connects to the local server and runs initial statements.
 func (a *Agent) dialLocal(as credentials.Login) func(context.Context, []string) (*client.Conn, error) {
 	return func(ctx context.Context, initial []string) (*client.Conn, error) {
-		c := a.db.As(as.User, as.Secret())
-		conn, err := client.DialReserved(ctx, client.Config{
-			Network: c.Network, Addr: c.Addr, User: c.User, Password: c.Password, InitSQL: initial,
-			TLSPolicy: a.node.ServerPolicy,
-		})
+		conn, err := a.dialUnsigned(as)(ctx, initial)
 		if err == nil {
 			ddlnote.Sign(conn)
 		}
 		return conn, err
+	}
+}
+
+// dialUnsigned is like dialLocal for sessions that send their DDL exactly as it is given.
+func (a *Agent) dialUnsigned(as credentials.Login) func(context.Context, []string) (*client.Conn, error) {
+	return func(ctx context.Context, initial []string) (*client.Conn, error) {
+		c := a.db.As(as.User, as.Secret())
+		return client.DialReserved(ctx, client.Config{
+			Network: c.Network, Addr: c.Addr, User: c.User, Password: c.Password, InitSQL: initial,
+			TLSPolicy: a.node.ServerPolicy,
+		})
 	}
 }
 

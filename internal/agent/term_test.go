@@ -114,6 +114,7 @@ var termRules = map[string]termRule{
 	"DiscardTransaction": termIndependent, // likewise, at the operator's request
 	"AbandonClone":       termIndependent, // affects only a clone that is not installed
 	"SetDivergence":      termIndependent, // describes the data, whichever tablet is primary
+	"SortIndexes":        termIndependent, // changes no row and logs nothing
 	"ReadObjects":        termIndependent,
 	"ApplyObjects":       termIndependent, // acts only on the writable primary
 	"ReassignDefiners":   termIndependent, // acts only on the writable primary

@@ -50,6 +50,8 @@ func (s *Server) optionLines(uid int) []string {
 		"[mysqld]",
 		"datadir = " + s.DataDir(),
 		"tmpdir = " + s.tmpDir(),
+		// An index build keeps the concurrent writes in a file there, by default only 128 MiB.
+		"innodb-online-alter-log-max-size = 4G",
 		"socket = " + s.Socket(),
 		"pid-file = " + s.pidFile(),
 		"log-error = " + s.ErrorLog(),

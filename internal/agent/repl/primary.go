@@ -117,6 +117,7 @@ func (r *Repl) Promote(ctx context.Context, promotion Promotion) (position strin
 	if err != nil {
 		return "", err
 	}
+	r.admitsDBA.Store(false) // the DBA account is about to write, so only a fence makes a replica again
 	// If the marker exists, this is a retry or a restart within the term.
 	if last < promotion.Term {
 		if semiSync, err = r.disableSemiSyncForMarker(ctx, semiSync); err != nil {
@@ -151,7 +152,7 @@ func (r *Repl) disableSemiSyncForMarker(ctx context.Context, semiSync semiSyncSt
 		return semiSync, nil
 	}
 	st, err := r.state(ctx)
-	if err != nil || !isReadOnly(st) {
+	if err != nil || !r.isReadOnlyReplica(st) {
 		return semiSync, err
 	}
 	if _, err := r.applySemiSync(ctx, semiSync, false, false); err != nil {
@@ -173,7 +174,7 @@ func (r *Repl) TryQuiesce(ctx context.Context) error {
 
 func (r *Repl) quiesceIfReadOnly(ctx context.Context, timeout <-chan time.Time) error {
 	st, err := r.state(ctx)
-	if err != nil || !isReadOnly(st) {
+	if err != nil || !r.isReadOnlyReplica(st) {
 		return err
 	}
 	_, err = r.quiesce(ctx, timeout)
@@ -373,8 +374,12 @@ func (r *Repl) Demote(ctx context.Context, drain time.Duration) (DemoteResult, e
 	if err != nil {
 		return out, err
 	}
-	open := !isReadOnly(st)
-	if open {
+	wasWritable := !isTrue(st.ReadOnly)
+	if !isReadOnly(st) {
+		// Applications would otherwise wait for the rollback, behind read_only.
+		if r.unloggedDDL.Load() > 0 {
+			r.EndUnloggedDDL(ctx)
+		}
 		wait := writeGracePeriod
 		if drain > 0 {
 			wait = plannedWriteGracePeriod
@@ -409,7 +414,7 @@ func (r *Repl) Demote(ctx context.Context, drain time.Duration) (DemoteResult, e
 	}
 	out.Position = r.withRequiredPosition(*st.Executed)
 	out.PreparedXA = len(xa.Rows)
-	if !open { // a writable server has applied everything, and buffered writes are waiting
+	if !wasWritable { // a writable server has applied everything, and buffered writes are waiting
 		out.Position, err = r.withReceived(ctx, out.Position)
 	}
 	return out, err

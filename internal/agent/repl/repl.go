@@ -124,6 +124,10 @@ type Repl struct {
 	// from the correction of a setting until nothing has the earlier value.
 	wrongSettings                     atomic.Pointer[string]
 	hasStaleSessions, hasStaleApplier atomic.Bool
+	// unloggedDDL counts the statements that AdmitUnloggedDDL has admitted. admitsDBA is true while
+	// super_read_only may be off for them.
+	unloggedDDL atomic.Int32
+	admitsDBA   atomic.Bool
 
 	mu              sync.Mutex
 	sourcePassword  string    // the replication password that the server is assumed to have stored
@@ -214,11 +218,14 @@ func (r *Repl) ReplicateFrom(ctx context.Context, src Source) (changed bool, err
 		return false, err
 	}
 	// A former primary is fenced first, so that no client commits once semi-sync is off.
-	if !isReadOnly(st) {
+	if !r.isReadOnlyReplica(st) {
 		if err := r.fence(ctx, true); err != nil {
 			return false, err
 		}
 		changed = true
+	}
+	if err := r.restoreSuperReadOnly(ctx); err != nil {
+		return changed, err
 	}
 	toggled, err := r.setSemiSync(ctx, false, src.Acks)
 	if err != nil {

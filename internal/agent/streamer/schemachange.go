@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/changes/tailer"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/copier"
+	"github.com/pelorusdb/pelorus/internal/move/deferred"
 	"github.com/pelorusdb/pelorus/internal/move/shadow"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -200,6 +201,7 @@ func (s *shadowStream) copyTable(ctx context.Context) error {
 		},
 		DialBinlog: s.dialSource, ServerID: s.serverID, Hub: s.hub, RolledBack: s.rolledBack,
 		ScoutServerID: s.nextReaderID(),
+		Servers:       deferred.Shard{Topo: s.cfg.Topo, Keyspace: s.cfg.Keyspace, Name: s.cfg.Shard, Agent: s.cfg.Agent},
 		Throttle: func(ctx context.Context) error {
 			return throttler.throttleCopy(ctx, func() {})
 		},

@@ -262,7 +262,7 @@ func damagesChildKey(s *ddl.Alter, children []childKey) bool {
 
 // Start creates the first stream. For an instant change, it replaces the shadow table with an empty
 // table that has the old definition, which a revert fills. The stream of a blocking change copies
-// nothing either.
+// nothing either. Each call needs a new table from CreateShadow.
 func Start(ctx context.Context, conn *client.Conn, c Change, instant bool) error {
 	// The position is read first, so that DDL after the digest is ahead of the stream in the
 	// binlog.
@@ -281,6 +281,8 @@ func Start(ctx context.Context, conn *client.Conn, c Change, instant bool) error
 	}
 	if instant || c.GetBlocking() {
 		p.Phase = Standby
+	} else if p.Deferred, err = deferIndexes(ctx, conn, c); err != nil {
+		return err
 	}
 	// An earlier attempt may have started a stream, which must not overwrite the new position.
 	if err := applier.StopStream(ctx, conn, c.StreamID()); err != nil {

@@ -199,6 +199,9 @@ func (c *Cutover) Prepare(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
+	if err := c.checkIndexed(ctx); err != nil {
+		return err
+	}
 	if _, _, err := c.Conn.QueryAll(ctx, "ANALYZE TABLE "+c.qualified(c.Target())); err != nil {
 		return err
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/deferred"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/reserved"
@@ -33,6 +34,16 @@ func (c *Cutover) Keep(ctx context.Context, unique string) error {
 		return err
 	}
 	alter := c.tag() + "ALTER TABLE " + c.qualified(table)
+	// A partial copy may violate its deferred keys, and their placeholders would only mislead.
+	definition, err := showCreate(ctx, c.Conn, c.Change, table)
+	if err != nil {
+		return err
+	}
+	if drop := deferred.FinalClauses("", definition); drop != "" {
+		if err := c.execLocking(ctx, alter+" "+drop, false, table); err != nil {
+			return err
+		}
+	}
 	// On MySQL, the shadow table of the next migration needs the names of the CHECK constraints.
 	if !c.Conn.IsMariaDB() {
 		checks, _, err := loadConstraints(ctx, c.Conn, c.Change, table)

@@ -109,6 +109,10 @@ func (s *stream) copyChunks(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	next := Verify
+	if s.progress.Deferred != "" {
+		next = Index
+	}
 	byKey := false
 	for _, ch := range chunks {
 		if byKey = byKey || ch.err != nil; byKey {
@@ -122,7 +126,7 @@ func (s *stream) copyChunks(ctx context.Context) error {
 				return err
 			}
 		}
-		s.progress.advance(ch.Upto, ch.rows, Verify)
+		s.progress.advance(ch.Upto, ch.rows, next)
 	}
 	return nil
 }

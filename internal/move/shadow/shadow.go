@@ -126,6 +126,8 @@ const (
 	// Standby only watches for conflicting DDL. It belongs to instant and blocking changes.
 	Standby Phase = "standby"
 	Copy    Phase = "copy"
+	// Index builds the indexes that the copy of a large table has deferred.
+	Index Phase = "index"
 	// Verify looks for missing and different rows, and VerifyExtra for rows that the source lacks.
 	Verify      Phase = "verify"
 	VerifyExtra Phase = "verify_extra"
@@ -148,6 +150,8 @@ type Progress struct {
 	Staged bool `json:"staged,omitempty"`
 	// Digest identifies the table's definition before the first cutover.
 	Digest string `json:"digest,omitempty"`
+	// Deferred is the result of deferred.Indexes for the target, until the phase Index has ended.
+	Deferred string `json:"deferred,omitempty"`
 	// PendingXA is passed to tailer.Config.
 	PendingXA tailer.PendingXA `json:"pending_xa,omitempty"`
 }
@@ -172,7 +176,7 @@ func (p *Progress) advance(key move.Key, rows uint64, next Phase) {
 
 func (p *Progress) enter(phase Phase) {
 	p.Phase, p.LastKey = phase, nil
-	if phase != Ready {
+	if phase != Ready && phase != Index { // these show the rows of the phase before
 		p.Rows = 0
 	}
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/chunk"
+	"github.com/pelorusdb/pelorus/internal/move/deferred"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/dump"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
@@ -62,6 +63,8 @@ type Config struct {
 	Change
 	// Shard is the name of the server's shard.
 	Shard string
+	// Servers builds the deferred indexes.
+	Servers deferred.Shard
 	// Dial opens a session that is subject to read_only and initialized with move.SessionSQL.
 	// Sessions is the number to use, at least 1.
 	Dial     func(ctx context.Context) (*client.Conn, error)
@@ -80,7 +83,7 @@ type Config struct {
 	OnProgress func(Progress)
 }
 
-// stream holds the state of one call to Run.
+// stream holds the state of one call to runOnce.
 type stream struct {
 	Config
 	// conn is the first of conns. The others only process chunks.
@@ -109,6 +112,14 @@ type stream struct {
 // Run copies the table, verifies the copy and keeps it current until ctx is done or an error
 // occurs. It resumes from the saved progress.
 func Run(ctx context.Context, cfg Config) error {
+	for {
+		if err := runOnce(ctx, cfg); !errors.Is(err, errPhaseEnded) {
+			return err
+		}
+	}
+}
+
+func runOnce(ctx context.Context, cfg Config) error {
 	s := &stream{Config: cfg}
 	defer s.ancestry.close()
 	defer func() {
@@ -123,6 +134,9 @@ func Run(ctx context.Context, cfg Config) error {
 	s.tracker = tailer.NewTracker(from)
 	if err := s.prepare(ctx); err != nil {
 		return err
+	}
+	if s.progress.Phase == Index {
+		return s.buildIndexes(ctx)
 	}
 	err = s.follow(ctx, from)
 	switch {
@@ -178,7 +192,8 @@ func (s *stream) prepare(ctx context.Context) (err error) {
 	// An instant change keeps no copy of the table, so a revert must first fill one.
 	case p.Phase == Standby && s.GetGeneration() > 1 && s.GetRequest() > p.Request:
 		p.enter(Copy)
-	case p.Phase != Standby && p.Phase != Copy && s.GetVerifyRequest() > p.Request:
+	case p.Phase == Copy, p.Phase == Index: // these lead to a verification
+	case p.Phase != Standby && s.GetVerifyRequest() > p.Request:
 		p.enter(Verify)
 	}
 	if s.progress.Phase == Standby {
@@ -252,9 +267,12 @@ func (s *stream) follow(ctx context.Context, from gtid.Position) (err error) {
 	}
 	s.progress.Request = s.GetRequest()
 	for err = s.save(ctx); err == nil; {
-		if s.progress.Phase == Ready || s.progress.Phase == Standby {
+		switch s.progress.Phase {
+		case Ready, Standby:
 			err = s.awaitChanges(ctx)
-		} else {
+		case Index:
+			err = errPhaseEnded
+		default:
 			err = s.step(ctx)
 		}
 	}

@@ -266,6 +266,7 @@ func (s Server) waitAndUnblock(ctx context.Context, setReadOnly *AsyncStatement,
 		case err := <-setReadOnly.Done():
 			return true, wrapReadOnlyError(err)
 		case <-poll.C:
+			_, _ = KillExpendable(ctx, free, s.Flavor) // on failure, read_only keeps waiting
 			if s.Flavor.Has(flavor.OfflineMode) {
 				continue // clients cannot reconnect
 			}

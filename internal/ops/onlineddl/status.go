@@ -234,7 +234,9 @@ func (d Deps) Describe(ctx context.Context, w *workflowv1.Workflow) (*controlv1.
 			details = append(details, "shard "+c.GetShards()[i]+": "+s.detail)
 		}
 	}
-	copying := slices.ContainsFunc(states, func(s shardState) bool { return s.progress.Phase == shadow.Copy })
+	copying := slices.ContainsFunc(states, func(s shardState) bool {
+		return s.progress.Phase == shadow.Copy || s.progress.Phase == shadow.Index
+	})
 	if c.GetMove().GetStreaming() && !c.GetDecided() {
 		m.Shards, condition = d.describeStreams(ctx, c)
 		copying = true // its copy step verifies nothing

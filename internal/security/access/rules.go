@@ -194,14 +194,15 @@ func ControlRules() Rules {
 	return r
 }
 
-// AgentRules returns the rules of an agent. Other agents may read its status, request lease grants
-// and clone its data. A gateway may call nothing.
+// AgentRules returns the rules of an agent. Other agents may read its status, request lease grants,
+// clone its data and have it build deferred indexes. A gateway may call nothing.
 func AgentRules() Rules {
 	const service = "/pelorus.tablet.v1.TabletService/"
 	r := common()
 	r.add(service, quiet(certs.Control, certs.Admin, certs.Tablet), "GetFullStatus WatchStatus")
 	r.add(service, quiet(certs.Tablet), "ConfirmLeadership")
 	r.add(service, allow(certs.Tablet), "SendData")
+	r.add(service, quiet(certs.Control, certs.Tablet), "SortIndexes") // it is also the poll of a sort
 	r.add(service, quiet(certs.Control, certs.Admin), "WaitPosition GetSchema ListErrant")
 	r.add(service, allow(certs.Control, certs.Admin), `StartServer StopServer Promote Demote UndoDemote SetSource
 		StopReceiver StartReceiver FenceServer SetSemiSync ExecuteSql ListTransactions RetryTransaction

@@ -75,6 +75,9 @@ const (
 	// TabletServiceWaitPositionProcedure is the fully-qualified name of the TabletService's
 	// WaitPosition RPC.
 	TabletServiceWaitPositionProcedure = "/pelorus.tablet.v1.TabletService/WaitPosition"
+	// TabletServiceSortIndexesProcedure is the fully-qualified name of the TabletService's SortIndexes
+	// RPC.
+	TabletServiceSortIndexesProcedure = "/pelorus.tablet.v1.TabletService/SortIndexes"
 	// TabletServiceExecuteSqlProcedure is the fully-qualified name of the TabletService's ExecuteSql
 	// RPC.
 	TabletServiceExecuteSqlProcedure = "/pelorus.tablet.v1.TabletService/ExecuteSql"
@@ -159,6 +162,11 @@ type TabletServiceClient interface {
 	SetSemiSync(context.Context, *connect.Request[tabletv1.SetSemiSyncRequest]) (*connect.Response[tabletv1.SetSemiSyncResponse], error)
 	// WaitPosition waits until the server has applied the position.
 	WaitPosition(context.Context, *connect.Request[tabletv1.WaitPositionRequest]) (*connect.Response[tabletv1.WaitPositionResponse], error)
+	// SortIndexes builds a table's deferred indexes on this server alone, outside the binlog. The
+	// caller repeats the request until done is true; a sort that nobody polls for a minute is stopped.
+	// Errors: UNAVAILABLE if the server cannot take part now, ABORTED if the sort was interrupted, and
+	// FAILED_PRECONDITION if the server has rejected it.
+	SortIndexes(context.Context, *connect.Request[tabletv1.SortIndexesRequest]) (*connect.Response[tabletv1.SortIndexesResponse], error)
 	// ExecuteSql runs one statement as the dba (or app) account.
 	ExecuteSql(context.Context, *connect.Request[tabletv1.ExecuteSqlRequest]) (*connect.Response[tabletv1.ExecuteSqlResponse], error)
 	// ReassignDefiners gives each stored object whose definer is not a user to the owner of its
@@ -298,6 +306,12 @@ func NewTabletServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 			connect.WithSchema(tabletServiceMethods.ByName("WaitPosition")),
 			connect.WithClientOptions(opts...),
 		),
+		sortIndexes: connect.NewClient[tabletv1.SortIndexesRequest, tabletv1.SortIndexesResponse](
+			httpClient,
+			baseURL+TabletServiceSortIndexesProcedure,
+			connect.WithSchema(tabletServiceMethods.ByName("SortIndexes")),
+			connect.WithClientOptions(opts...),
+		),
 		executeSql: connect.NewClient[tabletv1.ExecuteSqlRequest, tabletv1.ExecuteSqlResponse](
 			httpClient,
 			baseURL+TabletServiceExecuteSqlProcedure,
@@ -413,6 +427,7 @@ type tabletServiceClient struct {
 	fenceServer        *connect.Client[tabletv1.FenceServerRequest, tabletv1.FenceServerResponse]
 	setSemiSync        *connect.Client[tabletv1.SetSemiSyncRequest, tabletv1.SetSemiSyncResponse]
 	waitPosition       *connect.Client[tabletv1.WaitPositionRequest, tabletv1.WaitPositionResponse]
+	sortIndexes        *connect.Client[tabletv1.SortIndexesRequest, tabletv1.SortIndexesResponse]
 	executeSql         *connect.Client[tabletv1.ExecuteSqlRequest, tabletv1.ExecuteSqlResponse]
 	reassignDefiners   *connect.Client[tabletv1.ReassignDefinersRequest, tabletv1.ReassignDefinersResponse]
 	readObjects        *connect.Client[tabletv1.ReadObjectsRequest, tabletv1.ReadObjectsResponse]
@@ -499,6 +514,11 @@ func (c *tabletServiceClient) SetSemiSync(ctx context.Context, req *connect.Requ
 // WaitPosition calls pelorus.tablet.v1.TabletService.WaitPosition.
 func (c *tabletServiceClient) WaitPosition(ctx context.Context, req *connect.Request[tabletv1.WaitPositionRequest]) (*connect.Response[tabletv1.WaitPositionResponse], error) {
 	return c.waitPosition.CallUnary(ctx, req)
+}
+
+// SortIndexes calls pelorus.tablet.v1.TabletService.SortIndexes.
+func (c *tabletServiceClient) SortIndexes(ctx context.Context, req *connect.Request[tabletv1.SortIndexesRequest]) (*connect.Response[tabletv1.SortIndexesResponse], error) {
+	return c.sortIndexes.CallUnary(ctx, req)
 }
 
 // ExecuteSql calls pelorus.tablet.v1.TabletService.ExecuteSql.
@@ -618,6 +638,11 @@ type TabletServiceHandler interface {
 	SetSemiSync(context.Context, *connect.Request[tabletv1.SetSemiSyncRequest]) (*connect.Response[tabletv1.SetSemiSyncResponse], error)
 	// WaitPosition waits until the server has applied the position.
 	WaitPosition(context.Context, *connect.Request[tabletv1.WaitPositionRequest]) (*connect.Response[tabletv1.WaitPositionResponse], error)
+	// SortIndexes builds a table's deferred indexes on this server alone, outside the binlog. The
+	// caller repeats the request until done is true; a sort that nobody polls for a minute is stopped.
+	// Errors: UNAVAILABLE if the server cannot take part now, ABORTED if the sort was interrupted, and
+	// FAILED_PRECONDITION if the server has rejected it.
+	SortIndexes(context.Context, *connect.Request[tabletv1.SortIndexesRequest]) (*connect.Response[tabletv1.SortIndexesResponse], error)
 	// ExecuteSql runs one statement as the dba (or app) account.
 	ExecuteSql(context.Context, *connect.Request[tabletv1.ExecuteSqlRequest]) (*connect.Response[tabletv1.ExecuteSqlResponse], error)
 	// ReassignDefiners gives each stored object whose definer is not a user to the owner of its
@@ -753,6 +778,12 @@ func NewTabletServiceHandler(svc TabletServiceHandler, opts ...connect.HandlerOp
 		connect.WithSchema(tabletServiceMethods.ByName("WaitPosition")),
 		connect.WithHandlerOptions(opts...),
 	)
+	tabletServiceSortIndexesHandler := connect.NewUnaryHandler(
+		TabletServiceSortIndexesProcedure,
+		svc.SortIndexes,
+		connect.WithSchema(tabletServiceMethods.ByName("SortIndexes")),
+		connect.WithHandlerOptions(opts...),
+	)
 	tabletServiceExecuteSqlHandler := connect.NewUnaryHandler(
 		TabletServiceExecuteSqlProcedure,
 		svc.ExecuteSql,
@@ -879,6 +910,8 @@ func NewTabletServiceHandler(svc TabletServiceHandler, opts ...connect.HandlerOp
 			tabletServiceSetSemiSyncHandler.ServeHTTP(w, r)
 		case TabletServiceWaitPositionProcedure:
 			tabletServiceWaitPositionHandler.ServeHTTP(w, r)
+		case TabletServiceSortIndexesProcedure:
+			tabletServiceSortIndexesHandler.ServeHTTP(w, r)
 		case TabletServiceExecuteSqlProcedure:
 			tabletServiceExecuteSqlHandler.ServeHTTP(w, r)
 		case TabletServiceReassignDefinersProcedure:
@@ -974,6 +1007,10 @@ func (UnimplementedTabletServiceHandler) SetSemiSync(context.Context, *connect.R
 
 func (UnimplementedTabletServiceHandler) WaitPosition(context.Context, *connect.Request[tabletv1.WaitPositionRequest]) (*connect.Response[tabletv1.WaitPositionResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.tablet.v1.TabletService.WaitPosition is not implemented"))
+}
+
+func (UnimplementedTabletServiceHandler) SortIndexes(context.Context, *connect.Request[tabletv1.SortIndexesRequest]) (*connect.Response[tabletv1.SortIndexesResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.tablet.v1.TabletService.SortIndexes is not implemented"))
 }
 
 func (UnimplementedTabletServiceHandler) ExecuteSql(context.Context, *connect.Request[tabletv1.ExecuteSqlRequest]) (*connect.Response[tabletv1.ExecuteSqlResponse], error) {
