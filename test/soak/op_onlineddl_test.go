@@ -3,6 +3,7 @@ package soak
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
@@ -40,6 +41,36 @@ func (operations) RevertConversion() operation {
 		if s.revertMigration(id) {
 			s.wantRows(depot+"."+table, []string{"1\t007", "4\t0042"})
 		}
+		s.drive(id, isDone, "workflow complete --wait "+id)
+		s.moment(func() { s.execute(depot, "DROP TABLE IF EXISTS "+table) })
+		s.wantNoTable(depot + "." + table)
+	}}
+}
+
+// AlterLargeTable alters a table of over a quarter of the buffer pool, whose indexes all servers
+// build after the copy.
+func (operations) AlterLargeTable() operation {
+	return operation{lane: "scratch", claims: ddl.and(migration...), run: func(s *soak) {
+		table := s.uniqueName(scratch)
+		s.moment(func() {
+			s.execute(depot, "CREATE TABLE IF NOT EXISTS "+table+
+				" (id int PRIMARY KEY, n int, pad blob, UNIQUE KEY u (n), KEY k (n, id)) SHARD BY NONE")
+		})
+		// Each row takes a page.
+		const rows, batch = 1200, 200
+		var values, want []string
+		for i := range rows {
+			values = append(values, fmt.Sprintf("(%d,%d,SPACE(8200))", i, -i))
+			want = append(want, fmt.Sprintf("%d\t%d", i, -i))
+		}
+		for part := range slices.Chunk(values, batch) {
+			s.execute(depot, "REPLACE INTO "+table+" VALUES "+strings.Join(part, ","))
+		}
+		s.execute(depot, "ANALYZE TABLE "+table)
+		id := s.submitMigration(depot, "ALTER TABLE "+table+" MODIFY n bigint, DROP pad")
+		s.moment(func() { s.drive(id, hasRun(onlineddl.CutOver), "workflow switch-traffic --wait "+id) })
+		s.execute(depot, "INSERT IGNORE INTO "+table+" VALUES (-1, 0)") // the unique key must reject it
+		s.wantRows(depot+"."+table, want)
 		s.drive(id, isDone, "workflow complete --wait "+id)
 		s.moment(func() { s.execute(depot, "DROP TABLE IF EXISTS "+table) })
 		s.wantNoTable(depot + "." + table)

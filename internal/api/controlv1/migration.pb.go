@@ -155,7 +155,7 @@ func (x *Migration) GetFurtherTables() []string {
 type MigrationShard struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Shard *string                `protobuf:"bytes,1,opt,name=shard" json:"shard,omitempty"`
-	// phase is standby, copy, verify or ready. It is absent if the primary did not answer.
+	// phase is standby, copy, index, verify or ready. It is absent if the primary did not answer.
 	Phase *string `protobuf:"bytes,2,opt,name=phase" json:"phase,omitempty"`
 	// rows counts the rows that the phase has processed. total_rows is the server's estimate.
 	Rows          *uint64 `protobuf:"varint,3,opt,name=rows" json:"rows,omitempty"`

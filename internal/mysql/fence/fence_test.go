@@ -34,6 +34,8 @@ type server struct {
 	hangs []string
 	// stuck blocks the read_only statement for a reason unrelated to semi-sync.
 	stuck bool
+	// sorting is true if session 98 runs an expendable statement.
+	sorting bool
 	// heartbeatWaiting is true if an administrator's commit (session 99) is waiting for an ACK.
 	heartbeatWaiting bool
 	// settingReadOnly holds the sessions with a pending read_only statement, and killed the
@@ -99,6 +101,12 @@ func (c session) States(_ context.Context, query string) (map[string]string, err
 	c.s.mu.Lock()
 	defer c.s.mu.Unlock()
 	out := map[string]string{}
+	if strings.Contains(query, fence.Expendable) {
+		if c.s.sorting {
+			out["98"] = "altering table"
+		}
+		return out, nil
+	}
 	if !strings.Contains(query, "INNODB_TRX") {
 		out[strconv.FormatUint(uint64(c.id), 10)] = "starting"
 		for id, waits := range c.s.settingReadOnly {
