@@ -27,7 +27,7 @@ import (
 const (
 	// pollWait is how long a request waits for its sort.
 	pollWait = 2 * time.Second
-	// abandonAfter ends a sort that nobody polls. It outlasts a failover of the caller.
+	// abandonAfter ends a sort that is not polled. It outlasts a failover of the caller.
 	abandonAfter = time.Minute
 	// killTimeout is how long a stopped sort gets to roll back.
 	killTimeout = 30 * time.Second
@@ -46,7 +46,7 @@ type Config struct {
 	// Dial opens a session with the DBA account and runs initial statements. Kill ends a session.
 	Dial func(ctx context.Context, initial []string) (*client.Conn, error)
 	Kill func(ctx context.Context, connection uint64) error
-	// HasApplied waits briefly for a position. It fails if the server is not going to reach it soon.
+	// HasApplied waits briefly for a position. It fails if the server will not reach it soon.
 	HasApplied func(ctx context.Context, position string) (bool, error)
 	// Admit lets the DBA account alter tables until release is called. It fails unless the server
 	// has its role.
@@ -60,7 +60,7 @@ type Sorter struct {
 	wg  sync.WaitGroup
 
 	mu sync.Mutex
-	// sorts has the running sorts and the results that nobody has fetched, by table. It is nil after
+	// sorts has the running sorts and the unfetched results, by table. It is nil after
 	// Run has returned.
 	sorts map[string]*sort
 }

@@ -201,7 +201,9 @@ func (s *shadowStream) copyTable(ctx context.Context) error {
 		},
 		DialBinlog: s.dialSource, ServerID: s.serverID, Hub: s.hub, RolledBack: s.rolledBack,
 		ScoutServerID: s.nextReaderID(),
-		Servers:       deferred.Shard{Topo: s.cfg.Topo, Keyspace: s.cfg.Keyspace, Name: s.cfg.Shard, Agent: s.cfg.Agent},
+		Servers: deferred.Shard{
+			Topo: s.cfg.Topo, Keyspace: s.cfg.Keyspace, Name: s.cfg.Shard, Agent: s.cfg.Agent,
+		},
 		Throttle: func(ctx context.Context) error {
 			return throttler.throttleCopy(ctx, func() {})
 		},

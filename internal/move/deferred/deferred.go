@@ -1,7 +1,7 @@
 // Package deferred builds the secondary indexes of a copied table by sorting, on all servers of a
 // shard at once, so that no replica falls behind.
 //
-// During the copy, a cheap placeholder has the name of each deferred index. Each server's agent then
+// During the copy, a cheap placeholder has the name of each deferred index. Each agent then
 // replaces the placeholders without writing to the binlog. Finally the primary logs the same
 // replacement, which takes no time on a server that has made it already. The binlog therefore still
 // describes the table completely. See docs/design/deferred-indexes.md.
@@ -64,7 +64,7 @@ type Table struct {
 	Want string
 	// Owner is passed to tabledef.Exec with the logged statement.
 	Owner string
-	// IsWanted, unless it is nil, is called every few seconds while the servers sort, and may use the
+	// IsWanted, unless it is nil, is called every few seconds during the sorts, and may use the
 	// session on the primary. If it returns false, Build stops the sorts and returns ErrUnwanted.
 	IsWanted func(context.Context) (bool, error)
 }
@@ -118,7 +118,8 @@ func (s Shard) Build(ctx context.Context, primary *client.Conn, t Table) error {
 			return err
 		}
 	}
-	if err := tabledef.Exec(ctx, t.Owner, primary, "ALTER TABLE "+t.String()+" "+FinalClauses(t.Want, have)); err != nil {
+	logged := "ALTER TABLE " + t.String() + " " + FinalClauses(t.Want, have)
+	if err := tabledef.Exec(ctx, t.Owner, primary, logged); err != nil {
 		return fmt.Errorf("build the indexes of table %s: %w", t.Name, err)
 	}
 	return nil
@@ -191,7 +192,7 @@ func (s Shard) sort(ctx context.Context, t Table, position string, ping func(con
 	if failure != nil || ctx.Err() != nil {
 		stop := &tabletv1.SortIndexesRequest{Database: &t.Database, Table: &t.Name, Stop: new(true)}
 		fanout.Do(len(members), members, func(_ int, m *member) {
-			_, _ = s.call(context.WithoutCancel(ctx), m.tablet, stop) // a sort also ends when nobody polls it
+			_, _ = s.call(context.WithoutCancel(ctx), m.tablet, stop) // a sort also ends without polls
 		})
 	}
 	return err

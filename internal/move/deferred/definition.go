@@ -21,7 +21,7 @@ const (
 type Options struct {
 	// Unique also defers UNIQUE keys. Shard.Build states what the table's writers must then ensure.
 	Unique bool
-	// Lookups has the lists of columns by which rows are found during the copy. Each keeps an index.
+	// Lookups has the column lists by which rows are found during the copy. Each keeps an index.
 	// The table's own foreign keys and its AUTO_INCREMENT column need not be listed.
 	Lookups [][]string
 }

@@ -171,7 +171,8 @@ func (s *stream) removeDuplicates(ctx context.Context, conn *client.Conn, t defe
 		return conn.ExecAll(ctx, s.tag()+"TRUNCATE TABLE "+t.String())
 	}
 	for batch := range slices.Chunk(keys, maxKeys) {
-		if err := s.transact(ctx, conn, func() error { return conn.ExecAll(ctx, s.plan.deleteSQL(batch)) }); err != nil {
+		remove := func() error { return conn.ExecAll(ctx, s.plan.deleteSQL(batch)) }
+		if err := s.transact(ctx, conn, remove); err != nil {
 			return err
 		}
 	}

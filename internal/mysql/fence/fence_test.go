@@ -173,7 +173,7 @@ func (s *server) wait(ctx context.Context, id uint32) error {
 			s.mu.Unlock()
 			return errKilled
 		}
-		waits = s.waiting+s.orphaned > 0 || s.stuck || s.heartbeatWaiting
+		waits = s.waiting+s.orphaned > 0 || s.stuck || s.heartbeatWaiting || s.sorting && !s.killed[98]
 		s.readOnly = s.readOnly || !waits
 		s.settingReadOnly[id] = waits
 		if !waits {
@@ -219,6 +219,18 @@ func TestFenceNeverReturnsOKForUnacknowledgedCommit(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestFenceKillsExpendableStatement(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		s := &server{sorting: true}
+		err := fence.Server{Flavor: mariaDB(t), Apps: []string{"app"}, Session: s.session}.Fence(ctx)
+		if err != nil || !s.readOnly {
+			t.Errorf("read-only: %v, %v, after %v", s.readOnly, err, s.executed)
+		}
+	})
 }
 
 // TestFailedFenceCancelsPendingStatement checks that a failed fence leaves no statement that could

@@ -163,7 +163,7 @@ type TabletServiceClient interface {
 	// WaitPosition waits until the server has applied the position.
 	WaitPosition(context.Context, *connect.Request[tabletv1.WaitPositionRequest]) (*connect.Response[tabletv1.WaitPositionResponse], error)
 	// SortIndexes builds a table's deferred indexes on this server alone, outside the binlog. The
-	// caller repeats the request until done is true; a sort that nobody polls for a minute is stopped.
+	// caller repeats the request until done is true; a sort that is not polled for a minute ends.
 	// Errors: UNAVAILABLE if the server cannot take part now, ABORTED if the sort was interrupted, and
 	// FAILED_PRECONDITION if the server has rejected it.
 	SortIndexes(context.Context, *connect.Request[tabletv1.SortIndexesRequest]) (*connect.Response[tabletv1.SortIndexesResponse], error)
@@ -639,7 +639,7 @@ type TabletServiceHandler interface {
 	// WaitPosition waits until the server has applied the position.
 	WaitPosition(context.Context, *connect.Request[tabletv1.WaitPositionRequest]) (*connect.Response[tabletv1.WaitPositionResponse], error)
 	// SortIndexes builds a table's deferred indexes on this server alone, outside the binlog. The
-	// caller repeats the request until done is true; a sort that nobody polls for a minute is stopped.
+	// caller repeats the request until done is true; a sort that is not polled for a minute ends.
 	// Errors: UNAVAILABLE if the server cannot take part now, ABORTED if the sort was interrupted, and
 	// FAILED_PRECONDITION if the server has rejected it.
 	SortIndexes(context.Context, *connect.Request[tabletv1.SortIndexesRequest]) (*connect.Response[tabletv1.SortIndexesResponse], error)
