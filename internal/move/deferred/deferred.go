@@ -150,6 +150,24 @@ func (m *member) observe(isDone bool, err error, now time.Time) error {
 	return nil
 }
 
+// mayLog reports whether a build has waited long enough for all its members.
+func mayLog(members []*member, began, now time.Time) bool {
+	var done []*member
+	for _, m := range members {
+		if m.isDone {
+			done = append(done, m)
+		} else if now.Sub(m.seenAt) < absenceLimit {
+			return false
+		}
+	}
+	// If only the primary is done, no replica will be current for as long as a sort takes. They get
+	// that much time to return.
+	if len(done) == 1 && len(members) > 1 {
+		return now.Sub(done[0].seenAt) >= done[0].seenAt.Sub(began)
+	}
+	return true
+}
+
 // sort returns once each server has built the indexes or has been absent for too long.
 func (s Shard) sort(ctx context.Context, t Table, position string, ping func(context.Context) error) error {
 	request := &tabletv1.SortIndexesRequest{
@@ -157,6 +175,7 @@ func (s Shard) sort(ctx context.Context, t Table, position string, ping func(con
 	}
 	var members []*member
 	var failure error
+	began := time.Now()
 	err := retry.Poll(ctx, pollInterval, func() (bool, error) {
 		// A tablet may join at any time. Hours of work must not depend on etcd, though.
 		if current, err := s.listMembers(ctx, members); err == nil {
@@ -185,8 +204,7 @@ func (s Shard) sort(ctx context.Context, t Table, position string, ping func(con
 				return false, failure
 			}
 		}
-		isAwaited := func(m *member) bool { return !m.isDone && time.Since(m.seenAt) < absenceLimit }
-		return !slices.ContainsFunc(members, isAwaited), ping(ctx)
+		return mayLog(members, began, time.Now()), ping(ctx)
 	})
 	// If only the primary is lost, the sorts go on for the caller that follows the failover.
 	if failure != nil || ctx.Err() != nil {

@@ -66,6 +66,26 @@ func TestMemberOutcomes(t *testing.T) {
 	}
 }
 
+func TestAbsentReplicas(t *testing.T) {
+	minute := func(n int64) time.Time { return time.Unix(60*n, 0) }
+	done, absent := &member{isDone: true, seenAt: minute(10)}, &member{seenAt: minute(1)}
+	for name, c := range map[string]struct {
+		members []*member
+		now     int64
+		want    bool
+	}{
+		"no replica":      {[]*member{done}, 10, true},
+		"one still sorts": {[]*member{done, done, {seenAt: minute(99)}}, 99, false},
+		"one of two":      {[]*member{done, done, absent}, 10, true},
+		"the only one":    {[]*member{done, absent}, 19, false},
+		"it stays away":   {[]*member{done, absent}, 20, true},
+	} {
+		if got := mayLog(c.members, minute(0), minute(c.now)); got != c.want {
+			t.Errorf("%s: got %t", name, got)
+		}
+	}
+}
+
 // randomTable returns a CREATE TABLE statement for table t.
 func randomTable(r *rand.Rand) string {
 	pick := func(from ...string) string { return from[r.IntN(len(from))] }

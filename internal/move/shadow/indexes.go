@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/deferred"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
@@ -120,10 +121,7 @@ func (s *stream) buildIndexes(ctx context.Context) error {
 		Database: s.GetDatabase(), Name: s.Target(), Want: s.progress.Deferred,
 		Owner: strings.Trim(s.tag(), "/* "),
 		// A cancel with --keep-data deletes the stream's row, and then waits to rename the table.
-		IsWanted: func(ctx context.Context) (bool, error) {
-			_, owner, err := conn.QueryAll(ctx, move.CheckStreamOwnerSQL(s.StreamID(), s.epoch))
-			return len(owner) > 0, err
-		},
+		IsWanted: func(ctx context.Context) (bool, error) { return s.isOwner(ctx, conn) },
 	}
 	if err := cmp.Or(s.save(ctx), s.Throttle(ctx)); err != nil {
 		return err
@@ -164,9 +162,13 @@ func (s *stream) removeDuplicates(ctx context.Context, conn *client.Conn, t defe
 		keys = append(keys, found...)
 	}
 	if len(keys) == 0 || len(keys) >= maxDuplicates {
-		// Another run may have taken over during the search, and have completed the table.
-		if err := s.save(ctx); err != nil {
+		// Another run could take over and complete the table. TRUNCATE ends a transaction, so a
+		// second session locks the stream's row, until this run ends.
+		if _, err := s.conn.Exec(ctx, "BEGIN"); err != nil {
 			return err
+		}
+		if isOwner, err := s.isOwner(ctx, s.conn); err != nil || !isOwner {
+			return cmp.Or(err, applier.ErrSuperseded)
 		}
 		return conn.ExecAll(ctx, s.tag()+"TRUNCATE TABLE "+t.String())
 	}

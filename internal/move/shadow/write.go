@@ -23,15 +23,21 @@ func isDataError(err error) bool {
 			errno.IndexValuesTooLarge, errno.IndexValueTooLong)
 }
 
+// isOwner reports whether this run owns the stream. In a transaction, it then stays the owner.
+func (s *stream) isOwner(ctx context.Context, conn *client.Conn) (bool, error) {
+	_, owner, err := conn.QueryAll(ctx, move.CheckStreamOwnerSQL(s.StreamID(), s.epoch))
+	return len(owner) > 0, err
+}
+
 // transact runs fn in a transaction that commits only while this run owns the stream.
 func (s *stream) transact(ctx context.Context, conn *client.Conn, fn func() error) error {
 	if _, err := conn.Exec(ctx, "BEGIN"); err != nil {
 		return err
 	}
-	_, owner, err := conn.QueryAll(ctx, move.CheckStreamOwnerSQL(s.StreamID(), s.epoch))
+	isOwner, err := s.isOwner(ctx, conn)
 	switch {
 	case err != nil:
-	case len(owner) == 0:
+	case !isOwner:
 		err = applier.ErrSuperseded
 	default:
 		if _, err = conn.Exec(ctx, s.holdTablesSQL()); err == nil {
