@@ -227,19 +227,20 @@ func (f *upFlags) applySpec(changed func(string) bool, o *devcluster.Options) (e
 			return err
 		}
 	}
+	shards := spec.Shards{Ranges: f.shards}
 	// -80 is a key range, and 0 is a name of the only shard.
 	if n, err := strconv.Atoi(strings.Join(f.shards, ",")); err == nil && n > 0 {
 		if n > spec.MaxShards {
 			return fmt.Errorf("--shards %d: the limit is %d", n, spec.MaxShards)
 		}
-		f.shards = spec.EvenShards(n)
+		shards = spec.ShardCount(n)
 	}
 	o.EditKeyspace = func(k *spec.Keyspace) {
 		if changed("keyspace") {
 			k.Name = f.keyspace
 		}
 		if changed("shards") {
-			k.Shards = f.shards
+			k.Shards = shards
 		}
 		if changed("replicas") {
 			k.Replicas = &f.replicas

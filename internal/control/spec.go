@@ -60,6 +60,7 @@ func (s specService) ApplySpec(
 	if err != nil {
 		return nil, err
 	}
+	choices := s.chooseShards(ctx, stored, next, cluster, req.Msg.GetDryRun())
 	if err := s.checkNewKeyspaces(ctx, stored, next, cluster); err != nil {
 		return nil, connect.NewError(connect.CodeInvalidArgument, err)
 	}
@@ -70,7 +71,7 @@ func (s specService) ApplySpec(
 	if err != nil {
 		return nil, err
 	}
-	notes := slices.Concat(losses, s.reshardNotes(ctx, stored, next, cluster, req.Msg.GetDryRun()))
+	notes := slices.Concat(choices, losses, s.reshardNotes(ctx, stored, next, cluster, req.Msg.GetDryRun()))
 	res := &controlv1.ApplySpecResponse{Notes: notes}
 	apply := func(rec *reconcilev1.Record) error {
 		err := reconcile.Apply(rec, cluster, next, req.Msg)

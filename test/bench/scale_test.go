@@ -63,7 +63,7 @@ func TestScaleConfigIsValid(t *testing.T) {
 	}
 	var shards []int
 	for _, k := range loaded.Keyspaces {
-		shards = append(shards, len(k.Shards))
+		shards = append(shards, len(k.Shards.Ranges))
 	}
 	if !slices.Equal(shards, []int{1, 1, 8}) {
 		t.Errorf("keyspaces of %v shards, want the direct one, 1 and 8", shards)

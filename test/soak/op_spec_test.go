@@ -21,10 +21,10 @@ func (operations) DeclaredReshard() operation {
 	return operation{lane: "shards", claims: reshard, run: func(s *soak) {
 		declared := s.currentSpec()
 		k := declared.Keyspace(bank.Keyspace)
-		before := k.Shards
-		k.Shards = spec.Shards{stableShard, "80-"}
-		if len(before) == len(k.Shards) {
-			k.Shards = spec.Shards{stableShard, "80-c0", "c0-"}
+		before := k.Shards.Ranges
+		k.Shards.Ranges = []string{stableShard, "80-"}
+		if len(before) == len(k.Shards.Ranges) {
+			k.Shards.Ranges = []string{stableShard, "80-c0", "c0-"}
 		}
 		if s.rng.IntN(3) == 0 {
 			// After a cutover, the reconciler would delete the targets before the feed has left
@@ -32,7 +32,8 @@ func (operations) DeclaredReshard() operation {
 			declared.Cutover = spec.CutoverApproval
 			s.apply(declared)
 			s.sleep(between(s.rng, 0, time.Minute))
-			k.Shards = before
+			// The number alone must lead back to the same ranges.
+			k.Shards = spec.Shards{Ranges: before, IsCount: true}
 		}
 		s.apply(declared)
 		s.moment(s.awaitSpec)
@@ -40,8 +41,8 @@ func (operations) DeclaredReshard() operation {
 		declared.RevertWithin = "0s"
 		s.apply(declared)
 		s.awaitSpec()
-		if got := s.shardNames(); !slices.Equal(got, k.Shards) {
-			s.t.Fatalf("the spec has the shards %v, and the keyspace %v", k.Shards, got)
+		if got := s.shardNames(); !slices.Equal(got, k.Shards.Ranges) {
+			s.t.Fatalf("the spec has the shards %v, and the keyspace %v", k.Shards.Ranges, got)
 		}
 	}}
 }
@@ -67,7 +68,7 @@ func (operations) RollOutOptions() operation {
 	}}
 }
 
-func (s *soak) shardNames() (names spec.Shards) {
+func (s *soak) shardNames() (names []string) {
 	for _, shard := range s.shards(bank.Keyspace) {
 		names = append(names, shard.GetName())
 	}
@@ -79,8 +80,8 @@ func (s *soak) currentSpec() *spec.Spec {
 	declared := &spec.Spec{
 		RevertWithin: "1h", RetireAfter: "0s", ParallelRestarts: 4,
 		Keyspaces: []spec.Keyspace{
-			{Name: bank.Keyspace, Shards: s.shardNames()},
-			{Name: sideKeyspace, Shards: spec.EvenShards(1), Replicas: new(0)},
+			{Name: bank.Keyspace, Shards: spec.Shards{Ranges: s.shardNames()}},
+			{Name: sideKeyspace, Shards: spec.ShardCount(1), Replicas: new(0)},
 		},
 	}
 	s.insist(func() error {
@@ -100,7 +101,7 @@ func (s *soak) apply(declared *spec.Spec) {
 	if err := os.WriteFile(path, []byte(declared.Document()), 0o600); err != nil {
 		s.t.Fatal(err)
 	}
-	s.logf("apply shards %v, options %v", declared.Keyspaces[0].Shards, declared.ServerOptions)
+	s.logf("apply shards %v, options %v", declared.Keyspaces[0].Shards.Ranges, declared.ServerOptions)
 	s.run("apply --file", path)
 }
 

@@ -178,9 +178,12 @@ type Record struct {
 	Keyspaces     map[string]*Keyspace           `protobuf:"bytes,5,rep,name=keyspaces" json:"keyspaces,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	ProviderModes map[string]specv1.ProviderMode `protobuf:"bytes,6,rep,name=provider_modes,json=providerModes" json:"provider_modes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value,enum=pelorus.spec.v1.ProviderMode"`
 	// last_uids maps each block of 100 tablet UIDs to the highest that was used, so that none is reused.
-	LastUids      map[uint32]uint32 `protobuf:"bytes,7,rep,name=last_uids,json=lastUids" json:"last_uids,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
-	Status        *specv1.Status    `protobuf:"bytes,8,opt,name=status" json:"status,omitempty"`
-	Events        []*specv1.Event   `protobuf:"bytes,9,rep,name=events" json:"events,omitempty"`
+	LastUids map[uint32]uint32 `protobuf:"bytes,7,rep,name=last_uids,json=lastUids" json:"last_uids,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	Status   *specv1.Status    `protobuf:"bytes,8,opt,name=status" json:"status,omitempty"`
+	Events   []*specv1.Event   `protobuf:"bytes,9,rep,name=events" json:"events,omitempty"`
+	// known_hosts lists the hosts that have offered room for tablets and have not been evacuated since.
+	KnownHosts    []string   `protobuf:"bytes,10,rep,name=known_hosts,json=knownHosts" json:"known_hosts,omitempty"`
+	Rebalance     *Rebalance `protobuf:"bytes,11,opt,name=rebalance" json:"rebalance,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -278,6 +281,92 @@ func (x *Record) GetEvents() []*specv1.Event {
 	return nil
 }
 
+func (x *Record) GetKnownHosts() []string {
+	if x != nil {
+		return x.KnownHosts
+	}
+	return nil
+}
+
+func (x *Record) GetRebalance() *Rebalance {
+	if x != nil {
+		return x.Rebalance
+	}
+	return nil
+}
+
+// Rebalance is the work of giving new hosts their share of the tablets and primaries.
+type Rebalance struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	NewHosts []string               `protobuf:"bytes,1,rep,name=new_hosts,json=newHosts" json:"new_hosts,omitempty"`
+	// terms has the primary term of each shard, by KEYSPACE/SHARD, when the last host joined. The
+	// primary of any other term stays where it is.
+	Terms map[string]uint64 `protobuf:"bytes,2,rep,name=terms" json:"terms,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	// moving is the alias of the tablet that is being replaced by successor.
+	Moving        *string `protobuf:"bytes,3,opt,name=moving" json:"moving,omitempty"`
+	Successor     *string `protobuf:"bytes,4,opt,name=successor" json:"successor,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Rebalance) Reset() {
+	*x = Rebalance{}
+	mi := &file_pelorus_reconcile_v1_reconcile_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Rebalance) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Rebalance) ProtoMessage() {}
+
+func (x *Rebalance) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_reconcile_v1_reconcile_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Rebalance.ProtoReflect.Descriptor instead.
+func (*Rebalance) Descriptor() ([]byte, []int) {
+	return file_pelorus_reconcile_v1_reconcile_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Rebalance) GetNewHosts() []string {
+	if x != nil {
+		return x.NewHosts
+	}
+	return nil
+}
+
+func (x *Rebalance) GetTerms() map[string]uint64 {
+	if x != nil {
+		return x.Terms
+	}
+	return nil
+}
+
+func (x *Rebalance) GetMoving() string {
+	if x != nil && x.Moving != nil {
+		return *x.Moving
+	}
+	return ""
+}
+
+func (x *Rebalance) GetSuccessor() string {
+	if x != nil && x.Successor != nil {
+		return *x.Successor
+	}
+	return ""
+}
+
 // Member is an instance that the reconciler manages.
 type Member struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -303,7 +392,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_pelorus_reconcile_v1_reconcile_proto_msgTypes[1]
+	mi := &file_pelorus_reconcile_v1_reconcile_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -315,7 +404,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reconcile_v1_reconcile_proto_msgTypes[1]
+	mi := &file_pelorus_reconcile_v1_reconcile_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -328,7 +417,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_pelorus_reconcile_v1_reconcile_proto_rawDescGZIP(), []int{1}
+	return file_pelorus_reconcile_v1_reconcile_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Member) GetInstance() *specv1.Instance {
@@ -420,14 +509,18 @@ type Keyspace struct {
 	RestoreStarted   *bool `protobuf:"varint,5,opt,name=restore_started,json=restoreStarted" json:"restore_started,omitempty"`
 	// kept has the old shards of completed reshards, each with the time of its cutover. They keep
 	// running for undo and the trash, and then join retiring.
-	Kept          map[string]*timestamppb.Timestamp `protobuf:"bytes,6,rep,name=kept" json:"kept,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Kept map[string]*timestamppb.Timestamp `protobuf:"bytes,6,rep,name=kept" json:"kept,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// shards has the key ranges that the spec lists, or that were chosen for its number.
+	Shards []string `protobuf:"bytes,7,rep,name=shards" json:"shards,omitempty"`
+	// earlier has the layouts that edits of the spec have replaced, the oldest first.
+	Earlier       []*Layout `protobuf:"bytes,8,rep,name=earlier" json:"earlier,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Keyspace) Reset() {
 	*x = Keyspace{}
-	mi := &file_pelorus_reconcile_v1_reconcile_proto_msgTypes[2]
+	mi := &file_pelorus_reconcile_v1_reconcile_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -439,7 +532,7 @@ func (x *Keyspace) String() string {
 func (*Keyspace) ProtoMessage() {}
 
 func (x *Keyspace) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reconcile_v1_reconcile_proto_msgTypes[2]
+	mi := &file_pelorus_reconcile_v1_reconcile_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -452,7 +545,7 @@ func (x *Keyspace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Keyspace.ProtoReflect.Descriptor instead.
 func (*Keyspace) Descriptor() ([]byte, []int) {
-	return file_pelorus_reconcile_v1_reconcile_proto_rawDescGZIP(), []int{2}
+	return file_pelorus_reconcile_v1_reconcile_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Keyspace) GetTasks() []Task {
@@ -497,6 +590,65 @@ func (x *Keyspace) GetKept() map[string]*timestamppb.Timestamp {
 	return nil
 }
 
+func (x *Keyspace) GetShards() []string {
+	if x != nil {
+		return x.Shards
+	}
+	return nil
+}
+
+func (x *Keyspace) GetEarlier() []*Layout {
+	if x != nil {
+		return x.Earlier
+	}
+	return nil
+}
+
+// Layout lists shards that cover every keyspace ID once.
+type Layout struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Shards        []string               `protobuf:"bytes,1,rep,name=shards" json:"shards,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Layout) Reset() {
+	*x = Layout{}
+	mi := &file_pelorus_reconcile_v1_reconcile_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Layout) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Layout) ProtoMessage() {}
+
+func (x *Layout) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_reconcile_v1_reconcile_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Layout.ProtoReflect.Descriptor instead.
+func (*Layout) Descriptor() ([]byte, []int) {
+	return file_pelorus_reconcile_v1_reconcile_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *Layout) GetShards() []string {
+	if x != nil {
+		return x.Shards
+	}
+	return nil
+}
+
 // Reshard is recorded before anything is created for it.
 type Reshard struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -519,7 +671,7 @@ type Reshard struct {
 
 func (x *Reshard) Reset() {
 	*x = Reshard{}
-	mi := &file_pelorus_reconcile_v1_reconcile_proto_msgTypes[3]
+	mi := &file_pelorus_reconcile_v1_reconcile_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -531,7 +683,7 @@ func (x *Reshard) String() string {
 func (*Reshard) ProtoMessage() {}
 
 func (x *Reshard) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reconcile_v1_reconcile_proto_msgTypes[3]
+	mi := &file_pelorus_reconcile_v1_reconcile_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -544,7 +696,7 @@ func (x *Reshard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reshard.ProtoReflect.Descriptor instead.
 func (*Reshard) Descriptor() ([]byte, []int) {
-	return file_pelorus_reconcile_v1_reconcile_proto_rawDescGZIP(), []int{3}
+	return file_pelorus_reconcile_v1_reconcile_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Reshard) GetWorkflow() string {
@@ -614,7 +766,7 @@ var File_pelorus_reconcile_v1_reconcile_proto protoreflect.FileDescriptor
 
 const file_pelorus_reconcile_v1_reconcile_proto_rawDesc = "" +
 	"\n" +
-	"$pelorus/reconcile/v1/reconcile.proto\x12\x14pelorus.reconcile.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1apelorus/spec/v1/spec.proto\x1a\x1apelorus/topo/v1/topo.proto\"\xdb\x05\n" +
+	"$pelorus/reconcile/v1/reconcile.proto\x12\x14pelorus.reconcile.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1apelorus/spec/v1/spec.proto\x1a\x1apelorus/topo/v1/topo.proto\"\xbb\x06\n" +
 	"\x06Record\x12\x1a\n" +
 	"\bdocument\x18\x01 \x01(\tR\bdocument\x12\x1e\n" +
 	"\n" +
@@ -626,7 +778,11 @@ const file_pelorus_reconcile_v1_reconcile_proto_rawDesc = "" +
 	"\x0eprovider_modes\x18\x06 \x03(\v2/.pelorus.reconcile.v1.Record.ProviderModesEntryR\rproviderModes\x12G\n" +
 	"\tlast_uids\x18\a \x03(\v2*.pelorus.reconcile.v1.Record.LastUidsEntryR\blastUids\x12/\n" +
 	"\x06status\x18\b \x01(\v2\x17.pelorus.spec.v1.StatusR\x06status\x12.\n" +
-	"\x06events\x18\t \x03(\v2\x16.pelorus.spec.v1.EventR\x06events\x1a\\\n" +
+	"\x06events\x18\t \x03(\v2\x16.pelorus.spec.v1.EventR\x06events\x12\x1f\n" +
+	"\vknown_hosts\x18\n" +
+	" \x03(\tR\n" +
+	"knownHosts\x12=\n" +
+	"\trebalance\x18\v \x01(\v2\x1f.pelorus.reconcile.v1.RebalanceR\trebalance\x1a\\\n" +
 	"\x0eKeyspacesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x124\n" +
 	"\x05value\x18\x02 \x01(\v2\x1e.pelorus.reconcile.v1.KeyspaceR\x05value:\x028\x01\x1a_\n" +
@@ -635,7 +791,16 @@ const file_pelorus_reconcile_v1_reconcile_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\x0e2\x1d.pelorus.spec.v1.ProviderModeR\x05value:\x028\x01\x1a;\n" +
 	"\rLastUidsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\rR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\"\x87\x04\n" +
+	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\"\xda\x01\n" +
+	"\tRebalance\x12\x1b\n" +
+	"\tnew_hosts\x18\x01 \x03(\tR\bnewHosts\x12@\n" +
+	"\x05terms\x18\x02 \x03(\v2*.pelorus.reconcile.v1.Rebalance.TermsEntryR\x05terms\x12\x16\n" +
+	"\x06moving\x18\x03 \x01(\tR\x06moving\x12\x1c\n" +
+	"\tsuccessor\x18\x04 \x01(\tR\tsuccessor\x1a8\n" +
+	"\n" +
+	"TermsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"\x87\x04\n" +
 	"\x06Member\x125\n" +
 	"\binstance\x18\x01 \x01(\v2\x19.pelorus.spec.v1.InstanceR\binstance\x12\x1a\n" +
 	"\bprovider\x18\x02 \x01(\tR\bprovider\x121\n" +
@@ -650,17 +815,21 @@ const file_pelorus_reconcile_v1_reconcile_proto_rawDesc = "" +
 	"\funregistered\x18\n" +
 	" \x01(\bR\funregistered\x129\n" +
 	"\n" +
-	"dead_since\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\tdeadSince\"\xfa\x02\n" +
+	"dead_since\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\tdeadSince\"\xca\x03\n" +
 	"\bKeyspace\x120\n" +
 	"\x05tasks\x18\x01 \x03(\x0e2\x1a.pelorus.reconcile.v1.TaskR\x05tasks\x127\n" +
 	"\areshard\x18\x02 \x01(\v2\x1d.pelorus.reconcile.v1.ReshardR\areshard\x12\x1a\n" +
 	"\bretiring\x18\x03 \x03(\tR\bretiring\x12+\n" +
 	"\x11pinned_durability\x18\x04 \x01(\bR\x10pinnedDurability\x12'\n" +
 	"\x0frestore_started\x18\x05 \x01(\bR\x0erestoreStarted\x12<\n" +
-	"\x04kept\x18\x06 \x03(\v2(.pelorus.reconcile.v1.Keyspace.KeptEntryR\x04kept\x1aS\n" +
+	"\x04kept\x18\x06 \x03(\v2(.pelorus.reconcile.v1.Keyspace.KeptEntryR\x04kept\x12\x16\n" +
+	"\x06shards\x18\a \x03(\tR\x06shards\x126\n" +
+	"\aearlier\x18\b \x03(\v2\x1c.pelorus.reconcile.v1.LayoutR\aearlier\x1aS\n" +
 	"\tKeptEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x120\n" +
-	"\x05value\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05value:\x028\x01\"\xc5\x02\n" +
+	"\x05value\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05value:\x028\x01\" \n" +
+	"\x06Layout\x12\x16\n" +
+	"\x06shards\x18\x01 \x03(\tR\x06shards\"\xc5\x02\n" +
 	"\aReshard\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x18\n" +
 	"\asources\x18\x02 \x03(\tR\asources\x12\x18\n" +
@@ -707,52 +876,58 @@ func file_pelorus_reconcile_v1_reconcile_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_reconcile_v1_reconcile_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_pelorus_reconcile_v1_reconcile_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
+var file_pelorus_reconcile_v1_reconcile_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_pelorus_reconcile_v1_reconcile_proto_goTypes = []any{
 	(Phase)(0),                    // 0: pelorus.reconcile.v1.Phase
 	(Task)(0),                     // 1: pelorus.reconcile.v1.Task
 	(*Record)(nil),                // 2: pelorus.reconcile.v1.Record
-	(*Member)(nil),                // 3: pelorus.reconcile.v1.Member
-	(*Keyspace)(nil),              // 4: pelorus.reconcile.v1.Keyspace
-	(*Reshard)(nil),               // 5: pelorus.reconcile.v1.Reshard
-	nil,                           // 6: pelorus.reconcile.v1.Record.KeyspacesEntry
-	nil,                           // 7: pelorus.reconcile.v1.Record.ProviderModesEntry
-	nil,                           // 8: pelorus.reconcile.v1.Record.LastUidsEntry
-	nil,                           // 9: pelorus.reconcile.v1.Keyspace.KeptEntry
-	(*specv1.Status)(nil),         // 10: pelorus.spec.v1.Status
-	(*specv1.Event)(nil),          // 11: pelorus.spec.v1.Event
-	(*specv1.Instance)(nil),       // 12: pelorus.spec.v1.Instance
-	(*timestamppb.Timestamp)(nil), // 13: google.protobuf.Timestamp
-	(topov1.TabletType)(0),        // 14: pelorus.topo.v1.TabletType
-	(specv1.ProviderMode)(0),      // 15: pelorus.spec.v1.ProviderMode
+	(*Rebalance)(nil),             // 3: pelorus.reconcile.v1.Rebalance
+	(*Member)(nil),                // 4: pelorus.reconcile.v1.Member
+	(*Keyspace)(nil),              // 5: pelorus.reconcile.v1.Keyspace
+	(*Layout)(nil),                // 6: pelorus.reconcile.v1.Layout
+	(*Reshard)(nil),               // 7: pelorus.reconcile.v1.Reshard
+	nil,                           // 8: pelorus.reconcile.v1.Record.KeyspacesEntry
+	nil,                           // 9: pelorus.reconcile.v1.Record.ProviderModesEntry
+	nil,                           // 10: pelorus.reconcile.v1.Record.LastUidsEntry
+	nil,                           // 11: pelorus.reconcile.v1.Rebalance.TermsEntry
+	nil,                           // 12: pelorus.reconcile.v1.Keyspace.KeptEntry
+	(*specv1.Status)(nil),         // 13: pelorus.spec.v1.Status
+	(*specv1.Event)(nil),          // 14: pelorus.spec.v1.Event
+	(*specv1.Instance)(nil),       // 15: pelorus.spec.v1.Instance
+	(*timestamppb.Timestamp)(nil), // 16: google.protobuf.Timestamp
+	(topov1.TabletType)(0),        // 17: pelorus.topo.v1.TabletType
+	(specv1.ProviderMode)(0),      // 18: pelorus.spec.v1.ProviderMode
 }
 var file_pelorus_reconcile_v1_reconcile_proto_depIdxs = []int32{
-	3,  // 0: pelorus.reconcile.v1.Record.members:type_name -> pelorus.reconcile.v1.Member
-	6,  // 1: pelorus.reconcile.v1.Record.keyspaces:type_name -> pelorus.reconcile.v1.Record.KeyspacesEntry
-	7,  // 2: pelorus.reconcile.v1.Record.provider_modes:type_name -> pelorus.reconcile.v1.Record.ProviderModesEntry
-	8,  // 3: pelorus.reconcile.v1.Record.last_uids:type_name -> pelorus.reconcile.v1.Record.LastUidsEntry
-	10, // 4: pelorus.reconcile.v1.Record.status:type_name -> pelorus.spec.v1.Status
-	11, // 5: pelorus.reconcile.v1.Record.events:type_name -> pelorus.spec.v1.Event
-	12, // 6: pelorus.reconcile.v1.Member.instance:type_name -> pelorus.spec.v1.Instance
-	0,  // 7: pelorus.reconcile.v1.Member.phase:type_name -> pelorus.reconcile.v1.Phase
-	13, // 8: pelorus.reconcile.v1.Member.since:type_name -> google.protobuf.Timestamp
-	13, // 9: pelorus.reconcile.v1.Member.confirmed_at:type_name -> google.protobuf.Timestamp
-	14, // 10: pelorus.reconcile.v1.Member.type:type_name -> pelorus.topo.v1.TabletType
-	14, // 11: pelorus.reconcile.v1.Member.return_type:type_name -> pelorus.topo.v1.TabletType
-	13, // 12: pelorus.reconcile.v1.Member.dead_since:type_name -> google.protobuf.Timestamp
-	1,  // 13: pelorus.reconcile.v1.Keyspace.tasks:type_name -> pelorus.reconcile.v1.Task
-	5,  // 14: pelorus.reconcile.v1.Keyspace.reshard:type_name -> pelorus.reconcile.v1.Reshard
-	9,  // 15: pelorus.reconcile.v1.Keyspace.kept:type_name -> pelorus.reconcile.v1.Keyspace.KeptEntry
-	13, // 16: pelorus.reconcile.v1.Reshard.approved_at:type_name -> google.protobuf.Timestamp
-	13, // 17: pelorus.reconcile.v1.Reshard.switched_at:type_name -> google.protobuf.Timestamp
-	4,  // 18: pelorus.reconcile.v1.Record.KeyspacesEntry.value:type_name -> pelorus.reconcile.v1.Keyspace
-	15, // 19: pelorus.reconcile.v1.Record.ProviderModesEntry.value:type_name -> pelorus.spec.v1.ProviderMode
-	13, // 20: pelorus.reconcile.v1.Keyspace.KeptEntry.value:type_name -> google.protobuf.Timestamp
-	21, // [21:21] is the sub-list for method output_type
-	21, // [21:21] is the sub-list for method input_type
-	21, // [21:21] is the sub-list for extension type_name
-	21, // [21:21] is the sub-list for extension extendee
-	0,  // [0:21] is the sub-list for field type_name
+	4,  // 0: pelorus.reconcile.v1.Record.members:type_name -> pelorus.reconcile.v1.Member
+	8,  // 1: pelorus.reconcile.v1.Record.keyspaces:type_name -> pelorus.reconcile.v1.Record.KeyspacesEntry
+	9,  // 2: pelorus.reconcile.v1.Record.provider_modes:type_name -> pelorus.reconcile.v1.Record.ProviderModesEntry
+	10, // 3: pelorus.reconcile.v1.Record.last_uids:type_name -> pelorus.reconcile.v1.Record.LastUidsEntry
+	13, // 4: pelorus.reconcile.v1.Record.status:type_name -> pelorus.spec.v1.Status
+	14, // 5: pelorus.reconcile.v1.Record.events:type_name -> pelorus.spec.v1.Event
+	3,  // 6: pelorus.reconcile.v1.Record.rebalance:type_name -> pelorus.reconcile.v1.Rebalance
+	11, // 7: pelorus.reconcile.v1.Rebalance.terms:type_name -> pelorus.reconcile.v1.Rebalance.TermsEntry
+	15, // 8: pelorus.reconcile.v1.Member.instance:type_name -> pelorus.spec.v1.Instance
+	0,  // 9: pelorus.reconcile.v1.Member.phase:type_name -> pelorus.reconcile.v1.Phase
+	16, // 10: pelorus.reconcile.v1.Member.since:type_name -> google.protobuf.Timestamp
+	16, // 11: pelorus.reconcile.v1.Member.confirmed_at:type_name -> google.protobuf.Timestamp
+	17, // 12: pelorus.reconcile.v1.Member.type:type_name -> pelorus.topo.v1.TabletType
+	17, // 13: pelorus.reconcile.v1.Member.return_type:type_name -> pelorus.topo.v1.TabletType
+	16, // 14: pelorus.reconcile.v1.Member.dead_since:type_name -> google.protobuf.Timestamp
+	1,  // 15: pelorus.reconcile.v1.Keyspace.tasks:type_name -> pelorus.reconcile.v1.Task
+	7,  // 16: pelorus.reconcile.v1.Keyspace.reshard:type_name -> pelorus.reconcile.v1.Reshard
+	12, // 17: pelorus.reconcile.v1.Keyspace.kept:type_name -> pelorus.reconcile.v1.Keyspace.KeptEntry
+	6,  // 18: pelorus.reconcile.v1.Keyspace.earlier:type_name -> pelorus.reconcile.v1.Layout
+	16, // 19: pelorus.reconcile.v1.Reshard.approved_at:type_name -> google.protobuf.Timestamp
+	16, // 20: pelorus.reconcile.v1.Reshard.switched_at:type_name -> google.protobuf.Timestamp
+	5,  // 21: pelorus.reconcile.v1.Record.KeyspacesEntry.value:type_name -> pelorus.reconcile.v1.Keyspace
+	18, // 22: pelorus.reconcile.v1.Record.ProviderModesEntry.value:type_name -> pelorus.spec.v1.ProviderMode
+	16, // 23: pelorus.reconcile.v1.Keyspace.KeptEntry.value:type_name -> google.protobuf.Timestamp
+	24, // [24:24] is the sub-list for method output_type
+	24, // [24:24] is the sub-list for method input_type
+	24, // [24:24] is the sub-list for extension type_name
+	24, // [24:24] is the sub-list for extension extendee
+	0,  // [0:24] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_reconcile_v1_reconcile_proto_init() }
@@ -766,7 +941,7 @@ func file_pelorus_reconcile_v1_reconcile_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_reconcile_v1_reconcile_proto_rawDesc), len(file_pelorus_reconcile_v1_reconcile_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   8,
+			NumMessages:   11,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

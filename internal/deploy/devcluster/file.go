@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"math/bits"
 	"os"
 	"path/filepath"
 	"slices"
@@ -89,6 +90,10 @@ func (f *File) sameAs(other *File) bool {
 		for i := range s.Keyspaces {
 			k := &s.Keyspaces[i]
 			k.Replicas = new(k.ReplicaCount())
+			// Other numbers usually stand for uneven ranges, so a list of even ones is an edit.
+			if isPowerOfTwo := bits.OnesCount(uint(len(k.Shards.Ranges))) == 1; isPowerOfTwo {
+				k.Shards.IsCount = false
+			}
 			k.Schema, k.VSchema = "", ""
 		}
 		return s.Document()
@@ -105,7 +110,7 @@ func cellsOf(s *spec.Spec) []string {
 
 func tabletCount(s *spec.Spec) (n int) {
 	for _, k := range s.Keyspaces {
-		n += len(k.Shards) * (1 + k.ReplicaCount() + k.Rdonly)
+		n += len(k.Shards.Ranges) * (1 + k.ReplicaCount() + k.Rdonly)
 	}
 	return n
 }

@@ -122,7 +122,7 @@ func AddShards(ctx context.Context, dir, keyspace string, shards []string, repli
 				return fmt.Errorf("create shard %s/%s: %w", keyspace, name, err)
 			}
 		}
-		k := spec.Keyspace{Name: keyspace, Shards: shards, Replicas: &replicas}
+		k := spec.Keyspace{Name: keyspace, Shards: spec.Shards{Ranges: shards}, Replicas: &replicas}
 		if err := st.startShards(ctx, st.d.currentSpec(ctx), k); err != nil {
 			return err
 		}
@@ -220,7 +220,7 @@ func (s *state) addTablet(current *spec.Spec, p *member, alloc *allocator) error
 // addShards adds tablets to those of k's shards that have none.
 func (s *state) addShards(current *spec.Spec, k spec.Keyspace, alloc *allocator) error {
 	cells := cellsOf(current)
-	for _, shard := range k.Shards {
+	for _, shard := range k.Shards.Ranges {
 		if s.firstTablet(k.Name, shard) != "" {
 			continue
 		}
@@ -245,7 +245,7 @@ func (st *starter) startShards(ctx context.Context, current *spec.Spec, k spec.K
 		return err
 	}
 	return st.startTablets(ctx, slices.DeleteFunc(st.d.state.byRole(RoleTablet), func(p *member) bool {
-		return p.Keyspace != k.Name || !slices.Contains(k.Shards, p.Shard)
+		return p.Keyspace != k.Name || !slices.Contains(k.Shards.Ranges, p.Shard)
 	}))
 }
 

@@ -85,8 +85,8 @@ func planRestore(ctx context.Context, o Options, cluster *spec.Spec) (*pendingRe
 				rdonly++
 			}
 		}
-		k.Shards = append(k.Shards, c.GetShard().GetName())
-		slices.Sort(k.Shards)
+		k.Shards.Ranges = append(k.Shards.Ranges, c.GetShard().GetName())
+		slices.Sort(k.Shards.Ranges)
 		// A local keyspace has one layout for all its shards, so the largest shard decides. One of
 		// its tablets is the primary.
 		if k.Replicas, k.Rdonly = new(max(*k.Replicas, tablets-rdonly-1)), max(k.Rdonly, rdonly); o.Replicas != nil {
@@ -227,7 +227,8 @@ func AddRestoreTablets(
 		if replicas >= spec.MaxTabletsPerShard {
 			return errors.New("too many replicas for a local cluster")
 		}
-		return st.startShards(ctx, current, spec.Keyspace{Name: keyspace, Shards: shards, Replicas: &replicas})
+		k := spec.Keyspace{Name: keyspace, Shards: spec.Shards{Ranges: shards}, Replicas: &replicas}
+		return st.startShards(ctx, current, k)
 	}
 	// The workflow already waits for the tablets, so wait for another command instead of failing.
 	// That command ends by itself if its processes stall.

@@ -19,8 +19,8 @@ import (
 )
 
 // Apply stores the request's spec in rec, with a task for each part that has changed. next is the
-// parsed document. The error is a *spec.Error if the cluster cannot be changed to the spec, and
-// otherwise a refusal. The caller must discard rec after an error.
+// parsed document after ChooseShards. The error is a *spec.Error if the cluster cannot be changed
+// to the spec, and otherwise a refusal. The caller must discard rec after an error.
 func Apply(rec *reconcilev1.Record, c *Cluster, next *spec.Spec, req *controlv1.ApplySpecRequest) error {
 	if len(next.Keyspaces) == 0 && len(req.GetDeleteKeyspaces()) == 0 {
 		return next.Errorf("keyspaces", "the spec needs at least one keyspace")
@@ -34,8 +34,9 @@ func Apply(rec *reconcilev1.Record, c *Cluster, next *spec.Spec, req *controlv1.
 		rec.Members = nil
 		rec.Keyspaces = nil
 		rec.Document = nil
+		rec.Rebalance = nil
 	}
-	previous, _ := spec.Parse(rec.GetDocument()) // without one, everything has changed
+	previous, _ := storedSpec(rec) // without one, everything has changed
 	// MariaDB would start with another value, and no longer find the tables with capital letters.
 	nameCase := func(s *spec.Spec) string { return cmp.Or(s.ServerOption("lower_case_table_names"), "off") }
 	if previous != nil && nameCase(previous) != nameCase(next) && c.hasPrimaries() {
@@ -59,10 +60,14 @@ func Apply(rec *reconcilev1.Record, c *Cluster, next *spec.Spec, req *controlv1.
 			}
 		}
 		hasNewCells := !slices.Equal(previous.Cells, next.Cells)
-		hasNewShards := len(without(k.Shards, old.Shards)) > 0
+		hasNewShards := len(without(k.Shards.Ranges, old.Shards.Ranges)) > 0
 		if hasNewShards && state.Reshard != nil {
 			state.Reshard.ApprovedAt = nil // it was given for the other direction
 		}
+		if hasNewShards {
+			rememberLayout(state, c.Keyspaces[k.Name].Serving(), k.Shards.Ranges)
+		}
+		state.Shards = k.Shards.Ranges
 		addIf(taskShards, hasNewShards)
 		addIf(taskTablets, k.ReplicaCount() != old.ReplicaCount() || k.Rdonly != old.Rdonly || hasNewCells)
 		addIf(taskDurability, k.Durability != old.Durability)
@@ -129,19 +134,20 @@ func checkServers(next *spec.Spec, c *Cluster) error {
 // NewReshard returns the shards that an edit of a keyspace would replace, and their successors. It
 // returns nil if the edit starts no reshard, as when it reverts one.
 func NewReshard(rec *reconcilev1.Record, c *Cluster, k *spec.Keyspace) *reshardv1.ReshardSpec {
-	previous, _ := spec.Parse(rec.GetDocument())
+	previous, _ := storedSpec(rec)
 	old := cmp.Or(previous, &spec.Spec{}).Keyspace(k.Name)
-	isUnchanged := old != nil && len(without(k.Shards, old.Shards)) == 0
+	isUnchanged := old != nil && len(without(k.Shards.Ranges, old.Shards.Ranges)) == 0
 	if isUnchanged || c.Keyspaces[k.Name] == nil || rec.GetKeyspaces()[k.Name].GetReshard() != nil {
 		return nil
 	}
-	shards := c.Keyspaces[k.Name].Shards
-	current := filter(sortedKeys(shards), func(name string) bool { return shards[name].Record.GetServing() })
-	sources := without(current, k.Shards)
+	current := c.Keyspaces[k.Name].Serving()
+	sources := without(current, k.Shards.Ranges)
 	if len(sources) == 0 {
 		return nil
 	}
-	return &reshardv1.ReshardSpec{Keyspace: &k.Name, SourceShards: sources, TargetShards: without(k.Shards, current)}
+	return &reshardv1.ReshardSpec{
+		Keyspace: &k.Name, SourceShards: sources, TargetShards: without(k.Shards.Ranges, current),
+	}
 }
 
 // Approve permits the next cutover of a keyspace's reshard, and returns its workflow's ID.

@@ -111,6 +111,16 @@ func (k *Keyspace) Shard(name string) *Shard {
 	return k.Shards[name]
 }
 
+// Serving returns the names of the serving shards in key range order. k may be nil.
+func (k *Keyspace) Serving() []string {
+	if k == nil {
+		return nil
+	}
+	return inRangeOrder(filter(sortedKeys(k.Shards), func(name string) bool {
+		return k.Shards[name].Record.GetServing()
+	}))
+}
+
 // hasPrimaries reports whether any shard has ever taken writes.
 func (c *Cluster) hasPrimaries() bool {
 	for _, k := range c.Keyspaces {

@@ -27,7 +27,7 @@ const forecastBudget = 300_000
 // Forecast returns the whole plan for a record: it repeats Step on the assumption that every call
 // and every start succeeds. The notes say what would remain. It modifies rec and c.
 func Forecast(rec *reconcilev1.Record, c *Cluster, now time.Time) (plan []*specv1.Event, notes []*specv1.Note) {
-	declared, err := spec.Parse(rec.GetDocument())
+	declared, err := storedSpec(rec)
 	if err != nil {
 		return nil, Step(rec, c, now).Record.GetStatus().GetNotes()
 	}
@@ -87,7 +87,7 @@ func Forecast(rec *reconcilev1.Record, c *Cluster, now time.Time) (plan []*specv
 				pause = max(pause, period)
 				add(name, "keep the old shards running for undo until %v after the cutover (retire_after)", period)
 			case !r.GetStarted() || want == nil:
-			case r.SwitchedAt != nil && len(without(r.GetSources(), want.Shards)) > 0:
+			case r.SwitchedAt != nil && len(without(r.GetSources(), want.Shards.Ranges)) > 0:
 				pause = declared.RevertPeriod()
 				add(name, "wait until %v after the cutover (revert_within)", pause)
 			case r.ApprovedAt == nil && (declared.Cutover == spec.CutoverApproval || declared.CutoverWindow != ""):

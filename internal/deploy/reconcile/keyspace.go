@@ -158,6 +158,7 @@ func (k *keyspace) reconcile() {
 			k.primariesIn[primary.Record.GetCell()]++
 		}
 		s.advanceMembers()
+		s.reviewMove()
 		if !s.addTablets() {
 			allPlaced = false
 		}
@@ -196,17 +197,17 @@ func (k *keyspace) create() {
 		k.note(drift, k.name, "the keyspace was deleted by hand")
 		return
 	}
-	if !k.mayCreate(k.want.Shards) {
+	if !k.mayCreate(k.want.Shards.Ranges) {
 		return
 	}
 	addTask(k.state, taskTablets)
 	from := k.want.Restore
 	if from.Keyspace == "" || k.seen.Record != nil {
-		req := &controlv1.CreateKeyspaceRequest{Name: &k.name, Shards: k.want.Shards, IfNotExists: new(true)}
+		req := &controlv1.CreateKeyspaceRequest{Name: &k.name, Shards: k.want.Shards.Ranges, IfNotExists: new(true)}
 		if k.want.Durability != "" {
 			req.Durability = k.want.DurabilityPolicy().Enum()
 		}
-		k.call(k.name, req, "create the keyspace with %s", describeShards(k.want.Shards))
+		k.call(k.name, req, "create the keyspace with %s", describeShards(k.want.Shards.Ranges))
 		return
 	}
 
@@ -261,6 +262,10 @@ func (k *keyspace) followRestore() {
 	}
 	k.state.RestoreStarted = new(true)
 	k.noteWorkflow(k.seen.Restore)
+	// The ranges of the backup were unknown when the spec was applied.
+	if restored := inRangeOrder(k.seen.RestoredShards); k.want.IsIncremental() && isLayout(restored) {
+		k.state.Shards = resize(restored, len(k.want.Shards.Ranges), nil)
+	}
 	for _, name := range k.seen.RestoredShards {
 		s := k.shard(name)
 		s.advanceMembers()

@@ -56,6 +56,11 @@ func (m *member) isEvacuated() bool {
 // isDrained reports whether the member should not be a primary.
 func (m *member) isDrained() bool { return !isActive(m.mode) || m.report.GetDraining() }
 
+// promotion returns the tablet's promotion rule. A lower value is a better candidate.
+func (m *member) promotion() topov1.Promotion {
+	return cmp.Or(m.tablet.Record.GetPromotion(), topov1.Promotion_PROMOTION_NEUTRAL)
+}
+
 func isActive(mode specv1.ProviderMode) bool {
 	return mode == specv1.ProviderMode_PROVIDER_MODE_UNSPECIFIED || mode == specv1.ProviderMode_PROVIDER_MODE_ACTIVE
 }

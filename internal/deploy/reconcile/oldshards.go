@@ -68,7 +68,7 @@ func OldShards(
 	rec *reconcilev1.Record, c *Cluster, declared *spec.Spec, keyspace string, now time.Time,
 ) (shards []string, at time.Time) {
 	seen, state := cmp.Or(c.Keyspaces[keyspace], &Keyspace{}), rec.GetKeyspaces()[keyspace]
-	unwanted := without(sortedKeys(seen.Shards), declared.Keyspace(keyspace).Shards)
+	unwanted := without(sortedKeys(seen.Shards), declared.Keyspace(keyspace).Shards.Ranges)
 	cutover := now
 	for _, name := range sortedKeys(seen.Shards) {
 		record, since := seen.Shards[name].Record, state.GetKept()[name]

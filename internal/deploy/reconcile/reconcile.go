@@ -94,7 +94,7 @@ func Step(rec *reconcilev1.Record, c *Cluster, now time.Time) Decision {
 		tabletsOn: map[string]int{}, primariesOn: map[string]int{}, restarts: map[string]bool{},
 	}
 	var err error
-	p.spec, err = spec.Parse(rec.GetDocument())
+	p.spec, err = storedSpec(rec)
 	switch {
 	case err != nil:
 		p.note(failed, "cluster", "this control node cannot read the stored spec: %v; apply it again", err)
@@ -103,9 +103,12 @@ func Step(rec *reconcilev1.Record, c *Cluster, now time.Time) Decision {
 			"run `pelorus apply` with the current file")
 	default:
 		p.loadMembers()
-		for _, k := range p.keyspaces() {
+		p.noticeHosts()
+		keyspaces := p.keyspaces()
+		for _, k := range keyspaces {
 			k.reconcile()
 		}
+		p.rebalance(keyspaces)
 		p.reconcileServices()
 		p.cleanUp()
 	}

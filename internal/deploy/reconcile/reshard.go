@@ -61,7 +61,9 @@ func without(names, others []string) []string {
 	return out
 }
 
-func (k *keyspace) wantsAll(shards []string) bool { return len(without(shards, k.want.Shards)) == 0 }
+func (k *keyspace) wantsAll(shards []string) bool {
+	return len(without(shards, k.want.Shards.Ranges)) == 0
+}
 
 // hasData reports whether a serving shard may have rows. Until then, the reconciler changes the
 // keyspace's layout by deleting and creating shards, without a reshard.
@@ -80,8 +82,8 @@ func (k *keyspace) reconcileLayout() {
 		isElecting = isElecting || k.isCalling(s.path) || s.seen.Recovery != ""
 	}
 	hasData := k.hasData()
-	old := without(current, k.want.Shards)
-	missing := without(k.want.Shards, current)
+	old := without(current, k.want.Shards.Ranges)
+	missing := without(k.want.Shards.Ranges, current)
 	// A cutover that is already running can still take the traffic away from the declared shards.
 	r := k.state.GetReshard()
 	isIdle := k.cluster.Workflows[r.GetWorkflow()].GetState() == workflowv1.State_STATE_IDLE && !k.isCalling(k.name)
@@ -101,7 +103,7 @@ func (k *keyspace) reconcileLayout() {
 	if !k.has(taskShards) {
 		if len(old)+len(missing) > 0 {
 			k.note(drift, k.name, "it is served by %s, and the spec has %s", describeShards(current),
-				describeShards(k.want.Shards))
+				describeShards(k.want.Shards.Ranges))
 		}
 		for _, s := range k.selectShards(func(s *shard) bool { return s.seen.Record != nil && !s.serves() }) {
 			if k.state.GetKept()[s.name] == nil {

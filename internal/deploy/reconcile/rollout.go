@@ -365,7 +365,11 @@ func (s *shard) remove(m *member) (obstacle string) {
 		if len(to) == 0 {
 			return "no healthy replica can take over"
 		}
-		s.handOver(to[0], "in order to remove it")
+		if moving, successor := s.currentMove(); moving == m && slices.Contains(to, successor) {
+			s.reparent(successor, shareReason)
+		} else {
+			s.handOver(to[0], "in order to remove it")
+		}
 		return ""
 	}
 	if s.isOnlyACKSource(m) {

@@ -110,6 +110,10 @@ func (p *pass) emptiestFirst(counts map[string]int) []string {
 	return slices.SortedStableFunc(slices.Values(p.cells()), func(a, b string) int { return counts[a] - counts[b] })
 }
 
+func (p *pass) isFull(r *specv1.Report) bool {
+	return r.MaxTablets != nil && p.tabletsOn[r.GetProvider()] >= int(r.GetMaxTablets())
+}
+
 // site is a place for a new instance.
 type site struct {
 	provider *specv1.Report
@@ -133,8 +137,7 @@ func (p *pass) findSite(
 			if !isOffered || !isActive(p.Record.GetProviderModes()[name]) {
 				continue
 			}
-			isLimited := role == specv1.Role_ROLE_TABLET && r.MaxTablets != nil
-			isFull := isLimited && p.tabletsOn[name] >= int(r.GetMaxTablets())
+			isFull := role == specv1.Role_ROLE_TABLET && p.isFull(r)
 			sharesHost := r.GetSingleHost() &&
 				slices.ContainsFunc(siblings, func(m *member) bool { return m.GetProvider() == name })
 			if isFull || sharesHost {

@@ -255,6 +255,10 @@ func (s *shard) addTablet(typ topov1.TabletType, cells []string, purpose string)
 	if at == nil {
 		return nil, obstacle
 	}
+	return s.addTabletAt(at, typ, purpose), ""
+}
+
+func (s *shard) addTabletAt(at *site, typ topov1.TabletType, purpose string) *member {
 	// An empty replica must get no reads, be no candidate and count for no ACKs.
 	initialType := typ
 	if s.seen.Record.GetTerm() > 0 {
@@ -268,7 +272,7 @@ func (s *shard) addTablet(typ topov1.TabletType, cells []string, purpose string)
 	s.members = append(s.members, m)
 	s.tabletsOn[m.GetProvider()]++
 	s.event(s.path, "add %s %s on %s%s", typeName(typ), m.name(), m.GetProvider(), purpose)
-	return m, ""
+	return m
 }
 
 // initialSettings returns the settings of a new tablet. A clone needs its donor's series, so during
@@ -353,9 +357,6 @@ func (s *shard) candidates(server *specv1.Server) []*member {
 
 func (s *shard) sortCandidates(list []*member) {
 	home := s.primary().Record.GetCell()
-	rule := func(m *member) topov1.Promotion {
-		return cmp.Or(m.tablet.Record.GetPromotion(), topov1.Promotion_PROMOTION_NEUTRAL)
-	}
 	slices.SortStableFunc(list, func(a, b *member) int {
 		byCell := trueFirst(a.cell() == home, b.cell() == home)
 		if s.spec.SpreadPrimaries {
@@ -363,7 +364,7 @@ func (s *shard) sortCandidates(list []*member) {
 		}
 		return cmp.Or(
 			trueFirst(!a.GetTemporary(), !b.GetTemporary()),
-			cmp.Compare(rule(a), rule(b)),
+			cmp.Compare(a.promotion(), b.promotion()),
 			byCell,
 			s.primariesOn[a.GetProvider()]-s.primariesOn[b.GetProvider()],
 		)
@@ -374,6 +375,10 @@ func (s *shard) handOver(to *member, reason string) {
 	if s.spec.SpreadPrimaries {
 		addTask(s.keyspace.state, taskPrimaries)
 	}
+	s.reparent(to, reason)
+}
+
+func (s *shard) reparent(to *member, reason string) {
 	s.primariesOn[to.GetProvider()]++
 	req := &controlv1.ReparentPlannedRequest{
 		Keyspace: &s.keyspace.name, Name: &s.name, NewPrimary: to.Instance.Name,

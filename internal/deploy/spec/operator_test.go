@@ -66,7 +66,7 @@ func TestOperatorHasEveryKey(t *testing.T) {
 			if inner.Kind() == reflect.Slice {
 				inner = inner.Elem()
 			}
-			if inner.Kind() == reflect.Struct {
+			if inner.Kind() == reflect.Struct && inner != reflect.TypeFor[Shards]() {
 				check(path+".", inner, property)
 			}
 		}

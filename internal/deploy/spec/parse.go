@@ -88,15 +88,17 @@ func (s *Spec) decode(node *yaml.Node, path string, out reflect.Value) error {
 		return nil
 	case node.Tag == "!!null":
 		return s.Errorf(path, "the value is missing")
-	case out.Kind() == reflect.Struct:
-		return s.decodeKeys(node, path, out)
-	case isShards && node.Kind != yaml.SequenceNode:
+	case isShards && node.Kind == yaml.SequenceNode:
+		return s.decode(node, path, out.FieldByName("Ranges"))
+	case isShards:
 		var n int
 		isNumber := node.Tag == "!!int" && node.Decode(&n) == nil
 		if !isNumber || n < 1 || n > MaxShards {
 			return s.Errorf(path, `must be a number from 1 to %d, or a list such as ["-80", "80-"]`, MaxShards)
 		}
-		out.Set(reflect.ValueOf(EvenShards(n)))
+		out.Set(reflect.ValueOf(ShardCount(n)))
+	case out.Kind() == reflect.Struct:
+		return s.decodeKeys(node, path, out)
 	case out.Kind() == reflect.Slice:
 		if node.Kind != yaml.SequenceNode {
 			return s.Errorf(path, "must be a list")

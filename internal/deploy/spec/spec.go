@@ -27,6 +27,14 @@ const (
 	CutoverApproval  = "approval"
 )
 
+// Values of Keyspace.Layout.
+const (
+	// LayoutIncremental splits the largest shards, or merges the smallest neighbors.
+	LayoutIncremental = "incremental"
+	// LayoutEven gives all shards the same width, which usually copies every row.
+	LayoutEven = "even"
+)
+
 // Limits and defaults. Larger values are most likely typos.
 const (
 	MaxBytes           = 256 << 10
@@ -95,6 +103,8 @@ type Backups struct {
 type Keyspace struct {
 	Name   string `yaml:"name"`
 	Shards Shards `yaml:"shards"`
+	// Layout says how a number of shards becomes key ranges. The default is LayoutIncremental.
+	Layout string `yaml:"layout,omitempty"`
 	// Replicas and Rdonly count the tablets of each shard besides its primary.
 	Replicas *int `yaml:"replicas,omitempty"`
 	Rdonly   int  `yaml:"rdonly,omitempty"`
@@ -121,13 +131,30 @@ type Restore struct {
 	ServerVersion string `yaml:"server_version,omitempty"`
 }
 
-// Shards lists key ranges such as "-80". In a file it can also be a number; see EvenShards.
-type Shards []string
+// Shards is a list of key ranges, or a number of them.
+type Shards struct {
+	// Ranges has names such as "-80". For a number, they are those of a new keyspace until the
+	// reconciler replaces them with its choice.
+	Ranges []string
+	// IsCount is true if the file gives only the number.
+	IsCount bool
+}
+
+// ShardCount returns the value of "shards: n".
+func ShardCount(n int) Shards { return Shards{Ranges: EvenShards(n), IsCount: true} }
+
+// MarshalYAML implements yaml.Marshaler.
+func (s Shards) MarshalYAML() (any, error) {
+	if s.IsCount {
+		return len(s.Ranges), nil
+	}
+	return s.Ranges, nil
+}
 
 // EvenShards returns the names of n ranges of nearly equal width, or none if n is out of range.
-func EvenShards(n int) Shards {
+func EvenShards(n int) []string {
 	ranges, _ := vindex.SplitEven(n) // Validate rejects an empty list
-	var shards Shards
+	var shards []string
 	for _, r := range ranges {
 		shards = append(shards, r.Name())
 	}
@@ -156,6 +183,9 @@ func (s *Spec) Keyspace(name string) *Keyspace {
 	}
 	return &s.Keyspaces[i]
 }
+
+// IsIncremental reports whether the key ranges depend on the shards that the keyspace has.
+func (k *Keyspace) IsIncremental() bool { return k.Shards.IsCount && k.Layout != LayoutEven }
 
 // ReplicaCount returns the number of replicas in each shard.
 func (k *Keyspace) ReplicaCount() int {

@@ -28,8 +28,11 @@ func TestParse(t *testing.T) {
 		t.Fatal(err)
 	}
 	shop, logs := s.Keyspace("shop"), s.Keyspace("logs")
-	if !slices.Equal(shop.Shards, spec.Shards{"-40", "40-80", "80-c0", "c0-"}) || logs.Shards[0] != "-08" {
+	if !slices.Equal(shop.Shards.Ranges, []string{"-40", "40-80", "80-c0", "c0-"}) || logs.Shards.Ranges[0] != "-08" {
 		t.Errorf("shards %v and %v", shop.Shards, logs.Shards)
+	}
+	if !strings.Contains(s.Document(), "shards: 4\n") || logs.IsIncremental() {
+		t.Errorf("a number and a list are confused in\n%s", s.Document())
 	}
 	if shop.ReplicaCount() != 0 || logs.ReplicaCount() != 2 {
 		t.Errorf("%d and %d replicas", shop.ReplicaCount(), logs.ReplicaCount())
@@ -48,6 +51,8 @@ func TestErrorsNameTheLine(t *testing.T) {
 		{"replicas: 0", "replicas:", "line 9: keyspaces[0].replicas: the value is missing"},
 		{"replicas: 0", "shards: 2", "line 9: keyspaces[0].shards: the key is already on line 8"},
 		{"replicas: 0", "durability: full", "line 9: keyspaces[0].durability"},
+		{"replicas: 0", "layout: odd", "line 9: keyspaces[0].layout: must be"},
+		{"08-]", "08-]\n    layout: even", "line 12: keyspaces[1].layout: has no effect"},
 		{"08-]", "10-]", "line 11: keyspaces[1].shards"},
 		{"logs", "shop", "line 10: keyspaces[1].name: keyspace shop is defined twice"},
 		{"8.0", "8.0.33", "line 1: server_version"},

@@ -152,11 +152,11 @@ func (s *Spec) checkKeyspace(i int) error {
 	}
 
 	// There is no default, so that a lost line cannot merge the shards.
-	if len(k.Shards) == 0 || len(k.Shards) > MaxShards {
+	if len(k.Shards.Ranges) == 0 || len(k.Shards.Ranges) > MaxShards {
 		return s.Errorf(path+"shards", "keyspace %s needs from 1 to %d shards, as in \"shards: 2\"", k.Name, MaxShards)
 	}
-	ranges := make([]vindex.KeyRange, len(k.Shards))
-	for j, name := range k.Shards {
+	ranges := make([]vindex.KeyRange, len(k.Shards.Ranges))
+	for j, name := range k.Shards.Ranges {
 		var err error
 		ranges[j], err = vindex.ParseShardName(name)
 		if err := cmp.Or(err, topo.ValidateShardName(name)); err != nil {
@@ -165,6 +165,12 @@ func (s *Spec) checkKeyspace(i int) error {
 	}
 	if err := vindex.CheckPartition(ranges); err != nil {
 		return s.Errorf(path+"shards", "%v", err)
+	}
+	if !slices.Contains([]string{"", LayoutIncremental, LayoutEven}, k.Layout) {
+		return s.Errorf(path+"layout", "must be incremental or even")
+	}
+	if k.Layout != "" && !k.Shards.IsCount {
+		return s.Errorf(path+"layout", "has no effect on a list of key ranges; remove it, or give a number of shards")
 	}
 
 	if k.ReplicaCount() < 0 || k.ReplicaCount() >= MaxTabletsPerShard {

@@ -156,10 +156,14 @@ type Keyspace struct {
 	// +kubebuilder:validation:MinLength=1
 	// +kubebuilder:validation:MaxLength=64
 	Name string `json:"name"`
-	// Shards is a number of equal shards. Changing it starts a reshard.
+	// Shards is the number of shards. Changing it starts a reshard.
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=1024
 	Shards int32 `json:"shards,omitempty"`
+	// Layout says how a number of shards becomes key ranges.
+	// The default, incremental, splits the largest shards or merges the smallest neighbors.
+	// +kubebuilder:validation:Enum=incremental;even
+	Layout string `json:"layout,omitempty"`
 	// Ranges lists the shards by key range instead, such as ["-40", "40-"].
 	Ranges []string `json:"ranges,omitempty"`
 	// Replicas is the number of replicas in each shard, besides its primary. The default is 2.

@@ -207,6 +207,14 @@ spec:
                       - semi_sync
                       - cross_cell
                       type: string
+                    layout:
+                      description: |-
+                        Layout says how a number of shards becomes key ranges.
+                        The default, incremental, splits the largest shards or merges the smallest neighbors.
+                      enum:
+                      - incremental
+                      - even
+                      type: string
                     name:
                       maxLength: 64
                       minLength: 1
@@ -252,8 +260,8 @@ spec:
                       - keyspace
                       type: object
                     shards:
-                      description: Shards is a number of equal shards. Changing it
-                        starts a reshard.
+                      description: Shards is the number of shards. Changing it starts
+                        a reshard.
                       format: int32
                       maximum: 1024
                       minimum: 1

@@ -142,14 +142,14 @@ func (c Cluster) ClusterFile() *spec.Spec {
 	}
 	for _, k := range in.Keyspaces {
 		keyspace := spec.Keyspace{
-			Name: k.Name, Shards: k.Ranges, Rdonly: int(k.Rdonly), Durability: k.Durability,
-			TrashPeriod: spec.Duration(k.TrashPeriod),
+			Name: k.Name, Shards: spec.Shards{Ranges: k.Ranges}, Layout: k.Layout,
+			Rdonly: int(k.Rdonly), Durability: k.Durability, TrashPeriod: spec.Duration(k.TrashPeriod),
 			Restore: spec.Restore{
 				Keyspace: k.Restore.Keyspace, ToTime: k.Restore.ToTime, URL: k.Restore.URL, Cluster: k.Restore.Cluster,
 			},
 		}
 		if k.Shards > 0 {
-			keyspace.Shards = spec.EvenShards(int(k.Shards))
+			keyspace.Shards = spec.ShardCount(int(k.Shards))
 		}
 		if k.Replicas != nil {
 			keyspace.Replicas = new(int(*k.Replicas))

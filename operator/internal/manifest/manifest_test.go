@@ -22,7 +22,7 @@ func example(t *testing.T) Cluster {
   cells: [{name: a, zone: east}, {name: b, zone: west}, {name: c}], spreadPrimaries: true, parallelRestarts: 2,
   cutover: window, cutoverWindow: "01:00-02:00", retireAfter: 2d, revertWithin: 2h, replaceAfter: 1h,
   backups: {volumeClaim: nfs, schedule: "0 3 * * *", keep: 2, keepFor: 3d, verify: true},
-  keyspaces: [{name: k, shards: 2, replicas: 1, rdonly: 1, durability: none, trashPeriod: 2h,
+  keyspaces: [{name: k, shards: 2, layout: even, replicas: 1, rdonly: 1, durability: none, trashPeriod: 2h,
     restore: {keyspace: old}}]}`), &c.Spec)
 	if err != nil {
 		t.Fatal(err)

@@ -15,15 +15,17 @@ import (
 
 // TestSeeds edits the spec at random moments while calls fail and processes crash. The cluster must
 // then reach the last spec by itself.
-func TestSeeds(t *testing.T) {
+func TestSeeds(t *testing.T) { forSeeds(t, 40, runSeed) }
+
+// forSeeds runs a test with count seeds, and with many more in the full tier.
+func forSeeds(t *testing.T, count uint64, test func(*testing.T, uint64)) {
 	testenv.Require(t, testenv.Gate)
-	count := uint64(40)
 	if testenv.AtLeast(testenv.Full) {
-		count = 600
+		count *= 15
 	}
 	for i := range count {
 		seed := testenv.Seed() + i
-		t.Run(fmt.Sprint(seed), func(t *testing.T) { runSeed(t, seed) })
+		t.Run(fmt.Sprint(seed), func(t *testing.T) { test(t, seed) })
 	}
 }
 
@@ -51,7 +53,7 @@ func runSeed(t *testing.T, seed uint64) {
 	}
 	w.apply((&spec.Spec{
 		RetireAfter: "1m", ReplaceAfter: "1m", ParallelRestarts: pick(w, 1, 4), Cells: []string{"zone1", "zone2"},
-		Keyspaces: []spec.Keyspace{{Name: "shop", Shards: spec.EvenShards(pick(w, 1, 2)), Durability: durability}},
+		Keyspaces: []spec.Keyspace{{Name: "shop", Shards: spec.ShardCount(pick(w, 1, 2)), Durability: durability}},
 	}).Document())
 	previous := w.rec.GetDocument()
 	edit := func(change func(s *spec.Spec, k *spec.Keyspace)) func() {
@@ -66,7 +68,12 @@ func runSeed(t *testing.T, seed uint64) {
 			}
 		}
 	}
-	reshard := edit(func(_ *spec.Spec, k *spec.Keyspace) { k.Shards = spec.EvenShards(pick(w, 1, 2, 3)) })
+	reshard := edit(func(_ *spec.Spec, k *spec.Keyspace) {
+		k.Shards = spec.ShardCount(pick(w, 1, 2, 3))
+		if seed%5 > 1 {
+			k.Layout = spec.LayoutEven
+		}
+	})
 	actions := []func(){
 		reshard, reshard,
 		edit(func(_ *spec.Spec, k *spec.Keyspace) { k.Replicas = new(minReplicas + w.rand.IntN(3)) }),

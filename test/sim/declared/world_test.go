@@ -50,6 +50,8 @@ type world struct {
 	timers    []timer
 	log       []string
 
+	// sizes are what the primaries report.
+	sizes reconcile.Sizes
 	// silent providers neither report nor act, and lost ones have no processes either.
 	silent, lost map[string]bool
 	// distort changes what the reconciler sees.
@@ -86,21 +88,26 @@ func newWorld(t *testing.T, seed uint64, hosts int) *world {
 		silent: map[string]bool{}, lost: map[string]bool{},
 	}
 	for i := range max(hosts, 1) {
-		r := &specv1.Report{
-			Provider: new(fmt.Sprint("db", i+1)), Releases: []string{"0.4.0", "0.4.1"},
-			Roles: []specv1.Role{specv1.Role_ROLE_TABLET, specv1.Role_ROLE_GATEWAY, specv1.Role_ROLE_CONTROL},
-			Servers: []*specv1.Server{
-				{Flavor: new("mysql"), Series: new("8.0")}, {Flavor: new("mysql"), Series: new("8.4")},
-			},
-			ReceivedAt: timestamppb.New(w.now),
+		r := w.addHost(fmt.Sprint("zone", i%3+1))
+		if hosts == 0 {
+			r.Cell = nil
+			r.SingleHost = nil
 		}
-		if hosts > 0 {
-			r.Cell = new(fmt.Sprint("zone", i%3+1))
-			r.SingleHost = new(true)
-		}
-		w.truth.Reports[r.GetProvider()] = r
 	}
 	return w
+}
+
+func (w *world) addHost(cell string) *specv1.Report {
+	r := &specv1.Report{
+		Provider: new(fmt.Sprint("db", len(w.truth.Reports)+1)), Releases: []string{"0.4.0", "0.4.1"},
+		Roles: []specv1.Role{specv1.Role_ROLE_TABLET, specv1.Role_ROLE_GATEWAY, specv1.Role_ROLE_CONTROL},
+		Servers: []*specv1.Server{
+			{Flavor: new("mysql"), Series: new("8.0")}, {Flavor: new("mysql"), Series: new("8.4")},
+		},
+		ReceivedAt: timestamppb.New(w.now), Cell: &cell, SingleHost: new(true),
+	}
+	w.truth.Reports[r.GetProvider()] = r
+	return r
 }
 
 func sorted[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }
@@ -136,6 +143,7 @@ func (w *world) tryApply(req *controlv1.ApplySpecRequest) error {
 		return err
 	}
 	rec := proto.CloneOf(w.rec)
+	reconcile.ChooseShards(rec, w.observe(), next, func(string) reconcile.Sizes { return w.sizes })
 	if err := reconcile.Apply(rec, w.observe(), next, req); err != nil {
 		return err
 	}
@@ -270,6 +278,7 @@ func (w *world) updateHealth(s *reconcile.Shard) {
 			w.logf("FAILOVER to %s", alias)
 			w.lastFault = w.now
 			s.Record.Primary = &alias
+			s.Record.Term = new(s.Record.GetTerm() + 1)
 			primary = t
 		}
 	}
@@ -402,6 +411,9 @@ func (w *world) serve(request proto.Message) error {
 			s.Tablets[r.GetNewPrimary()].Record.GetType() != replica {
 			return refused
 		}
+		if r.GetOldPrimary() != s.Record.GetPrimary() {
+			return refused
+		}
 		for alias, t := range s.Tablets {
 			isStranded := t.Healthy && t.Server.GetSeries() < s.Tablets[r.GetNewPrimary()].Server.GetSeries()
 			w.require(!isStranded || alias == s.Record.GetPrimary() || w.flaky, "%s loses its source", alias)
@@ -479,7 +491,8 @@ func (w *world) settle() {
 		maps.DeleteFunc(shards, func(_ string, s *reconcile.Shard) bool {
 			return s.Record == nil && len(s.Tablets) == 0
 		})
-		w.require(slices.Equal(sorted(shards), slices.Sorted(slices.Values(k.Shards))), "shards %v", sorted(shards))
+		w.require(slices.Equal(sorted(shards), slices.Sorted(slices.Values(k.Shards.Ranges))),
+			"shards %v", sorted(shards))
 		for name, s := range shards {
 			types := map[topov1.TabletType]int{}
 			hosts := map[string]bool{}
