@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/move/throttle"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/durability"
 )
@@ -94,6 +95,7 @@ func (a *Agent) publishFitnessLoop(ctx context.Context) {
 			continue
 		}
 		a.clearRestarting(ctx, view)
+		a.publishSpareDisk(ctx, own, view.Tablets[a.cfg.Alias])
 		unfit := own.GetFitness().GetSettings() != "" || own.GetFitness().GetDivergence() != ""
 		if rec := view.Tablets[a.cfg.Alias]; rec == nil || rec.GetUnfit() == unfit {
 			continue
@@ -107,6 +109,29 @@ func (a *Agent) publishFitnessLoop(ctx context.Context) {
 		if err != nil && ctx.Err() == nil {
 			a.log.Warn("failed to update the fitness in the tablet record", "error", err)
 		}
+	}
+}
+
+// publishSpareDisk copies the disk's spare space into the tablet record, which may be nil.
+func (a *Agent) publishSpareDisk(ctx context.Context, own *tabletv1.FullStatus, rec *topov1.Tablet) {
+	room, known := throttle.Room(own)
+	if !known || rec == nil {
+		return
+	}
+	// Each write wakes all gateways. So the record gets three quarters of the room, and stays as it
+	// is for as long as it promises neither too much nor less than about half.
+	const noise = 64 << 20
+	if spare := rec.GetSpareBytes(); rec.SpareBytes != nil && spare <= room && room <= 2*spare+noise {
+		return
+	}
+	attempt, cancel := a.topo.WithTimeout(ctx, topoTimeout, topoRequests)
+	defer cancel()
+	err := a.topo.UpdateTablet(attempt, a.cfg.Alias, func(rec *topov1.Tablet) error {
+		rec.SpareBytes = new(room / 4 * 3)
+		return nil
+	})
+	if err != nil && ctx.Err() == nil {
+		a.log.Warn("failed to update the spare disk space in the tablet record", "error", err)
 	}
 }
 

@@ -43,9 +43,11 @@ func (a *app) gatewayCommand() *cobra.Command {
 		f.Var(newSizeValue(&cfg.MergeBytes), "merge-bytes",
 			"maximum size of the row data that a cross-shard statement may hold in memory")
 		f.IntVar(&cfg.GatherRows, "gather-rows", cfg.GatherRows,
-			"maximum number of rows that a cross-shard statement may copy into temporary tables")
+			"maximum number of rows that a cross-shard statement may copy into temporary tables "+
+				"(0 for as much as the server's disk can spare)")
 		f.Var(newSizeValue(&cfg.GatherBytes), "gather-bytes",
-			"maximum size of the row data that a cross-shard statement may copy into temporary tables")
+			"maximum size of the row data that a cross-shard statement may copy into temporary tables "+
+				"(0 for as much as the server's disk can spare)")
 		f.IntVar(&cfg.GatherConcurrency, "gather-concurrency", cfg.GatherConcurrency,
 			"maximum number of statements outside transactions that use such temporary tables at once")
 		f.Var(newSizeValue(&cfg.TopologyShare), "topology-share",

@@ -57,9 +57,9 @@ func limitErrors() []Info {
 		{Code: GatherLimit, Errno: errno.SelectTooBig, RPC: ResourceExhausted,
 			Text: "the statement gathers more than %d %s from the shards (%s)", Args: []string{"limit", "unit", "flag"},
 			Cause: "No shard can answer the query alone, so the gateway copies the rows that it needs to one " +
-				"server, up to a limit.",
-			Hint: "Add filters, join on the sharding key, or raise the limit. EXPLAIN FORMAT=PELORUS shows what " +
-				"is copied."},
+				"server. They must fit on its disk, and within any limit that the gateway's flags set.",
+			Hint: "Add filters, join on the sharding key, free disk space, or raise the limit. " +
+				"EXPLAIN FORMAT=PELORUS shows what is copied."},
 		{Code: GatherBusy, Errno: errno.OutOfResources, RPC: ResourceExhausted, Retry: true,
 			Text: "too many statements are gathering rows from the shards; the limit is %d", Args: []string{"limit"},
 			Cause: "The statement waited longer than --pool-wait for its turn.",

@@ -51,7 +51,8 @@ type Config struct {
 	MaxPacket int
 	// MergeRows and MergeBytes limit the results that a multi-shard statement may keep in memory.
 	MergeRows, MergeBytes int
-	// GatherRows and GatherBytes limit what one statement may copy into temporary tables.
+	// GatherRows and GatherBytes limit what one statement may copy into temporary tables. With
+	// 0, only the disk of the server limits that.
 	// GatherConcurrency limits the statements outside transactions that do so at once.
 	GatherRows, GatherBytes, GatherConcurrency int
 	// TopologyShare is each user's share of etcd in bytes; see package toposhare.
@@ -131,7 +132,7 @@ func DefaultConfig() Config {
 		Etcd: []string{"http://127.0.0.1:15379"}, Prefix: "/pelorus",
 		MaxConnections: 10_000, PoolSize: 300, PoolWait: 10 * time.Second, PoolIdle: time.Minute,
 		MaxPacket: 64 << 20, MergeRows: 1_000_000, MergeBytes: 256 << 20,
-		GatherRows: 5_000_000, GatherBytes: 1 << 30, GatherConcurrency: 64, TopologyShare: 64 << 20,
+		GatherConcurrency: 64, TopologyShare: 64 << 20,
 		WaitPrimary: 10 * time.Second, BufferStatements: 5000, BufferBytes: 64 << 20, WriteTimeout: time.Minute,
 		IdleTimeout: 8 * time.Hour, DrainTime: 5 * time.Second, StallTimeout: 10 * time.Second,
 		IdleTransactionTimeout: 5 * time.Minute, MaxDigests: 5000, SlowQueryTime: time.Second,
@@ -156,8 +157,8 @@ func (c *Config) Validate() error {
 		{"max-packet", c.MaxPacket, 64 << 10, 1 << 30},
 		{"merge-rows", c.MergeRows, 1, 1 << 30},
 		{"merge-bytes", c.MergeBytes, 1 << 20, 1 << 40},
-		{"gather-rows", c.GatherRows, 1, 1 << 36},
-		{"gather-bytes", c.GatherBytes, 1 << 10, 1 << 44},
+		{"gather-rows", c.GatherRows, 0, 1 << 36},
+		{"gather-bytes", c.GatherBytes, 0, 1 << 44},
 		{"gather-concurrency", c.GatherConcurrency, 1, 10_000},
 		{"topology-share", c.TopologyShare, 16 << 10, 1 << 40},
 		{"buffer-statements", c.BufferStatements, 1, 100_000},

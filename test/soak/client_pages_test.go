@@ -16,7 +16,8 @@ import (
 const articles = 500
 
 // Pages reads pages of a cross-shard join with a prepared statement, and sends every parameter as a
-// string. Article n costs n tenths, and refers to article n/2.
+// string. Article n costs n tenths, and refers to article n/2. It also runs a report with the
+// plan for large tables.
 func (clients) Pages(s *soak) client {
 	const pageSize = 10
 	s.createSharded("article", "id bigint PRIMARY KEY, related bigint NOT NULL, price decimal(10,2) NOT NULL")
@@ -57,6 +58,16 @@ func (clients) Pages(s *soak) client {
 		}
 		if !slices.Equal(got, want) {
 			return fmt.Errorf("%w: the page at offset %d is %q, want %q", errWrong, offset, got, want)
+		}
+
+		const report = "SELECT SQL_BIG_RESULT COUNT(DISTINCT a.id), SUM(a.id - 2 * b.id) " +
+			"FROM article a JOIN article b ON b.id = a.related"
+		totals, err := queryRows(ctx, s.gateways[n%len(s.gateways)], report)
+		if err != nil {
+			return err
+		}
+		if !slices.Equal(totals, []string{fmt.Sprintf("%d\t%d", articles, articles/2)}) {
+			return fmt.Errorf("%w: the report on the articles is %q", errWrong, totals)
 		}
 		return nil
 	})

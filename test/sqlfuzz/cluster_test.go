@@ -45,8 +45,8 @@ type fleet struct {
 	flavor  string
 	servers []server
 	creds   credentials.Credentials
-	// explains makes generate count the operators of the queries' plans.
-	explains bool
+	// explains has the operators that generate counts in the queries' plans.
+	explains []string
 	// replays, unless it is nil, has every participant of a commit replayed.
 	replays *replayer
 }

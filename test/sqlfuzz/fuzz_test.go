@@ -46,6 +46,7 @@ func TestSQL(t *testing.T) {
 			t.Run("set-operations", f.comparedSetOperations)
 			t.Run("random-keys", f.randomKeys)
 			t.Run("random-application", f.randomApplication)
+			t.Run("random-reports", f.randomReports)
 			t.Run("planted-concurrent", f.plantedConcurrent)
 			t.Run("random-concurrent", f.randomConcurrent)
 			t.Run("overlapping-ddl", f.overlappingDDL)
@@ -93,8 +94,8 @@ func (f *fleet) randomApplication(t *testing.T) {
 		testenv.Require(t, testenv.Full)
 	}
 	const share, scripts = 3, 8
-	f.explains = true
-	defer func() { f.explains = false }()
+	f.explains = rareOperators
+	defer func() { f.explains = nil }()
 	total := f.generate(t, statementCount(12_000)/share, scripts, gen.NewApplication)
 	t.Log("operators in the plans of text queries:", total.operators)
 	// A short run may have no suitable schema.
@@ -102,6 +103,24 @@ func (f *fleet) randomApplication(t *testing.T) {
 		t.Errorf("the queries did not reach all of %q", rareOperators)
 	}
 	if total.refusals.total() > total.statements/50 || total.errors.total() > total.statements/5 {
+		t.Error("too many statements were refused or failed")
+	}
+}
+
+// randomReports is random with the plans for large tables.
+func (f *fleet) randomReports(t *testing.T) {
+	if *statementsFlag == 0 {
+		testenv.Require(t, testenv.Full)
+	}
+	const share, scripts = 3, 6
+	f.explains = largeOperators
+	defer func() { f.explains = nil }()
+	total := f.generate(t, statementCount(12_000)/share, scripts, gen.NewReports)
+	t.Log("operators in the plans of text queries:", total.operators)
+	if total.statements >= 2000 && len(total.operators) < len(largeOperators) {
+		t.Errorf("the queries did not reach all of %q", largeOperators)
+	}
+	if total.refusals.total() > total.statements/50 || total.errors.total() > total.statements/6 {
 		t.Error("too many statements were refused or failed")
 	}
 }
@@ -125,8 +144,8 @@ func (f *fleet) generate(
 					total.differences++
 					s, d = c.shrink(s, d, *shrinkFlag)
 					c.report(f.flavor, d, s)
-				} else if f.explains {
-					c.countOperators(s.Statements)
+				} else if f.explains != nil {
+					c.countOperators(s.Statements, f.explains)
 				}
 			}
 		})

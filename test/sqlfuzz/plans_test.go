@@ -99,8 +99,11 @@ func widened(c wire.Column) wire.Column {
 // rareOperators are the words by which EXPLAIN shows the operators that only some queries reach.
 var rareOperators = []string{"Page of", "Seek the page", "level by level", "by key, in the order of"}
 
-// countOperators counts the rareOperators in the gateway's plans for the text queries of a script.
-func (c *cluster) countOperators(statements []string) {
+// largeOperators are the same for the plans for large tables.
+var largeOperators = []string{" to the shards", "AS counted", ": SELECT SQL_BIG_RESULT", "::keys ORDER BY"}
+
+// countOperators counts operators in the gateway's plans for the text queries of a script.
+func (c *cluster) countOperators(statements, operators []string) {
 	for _, line := range statements {
 		st := script.Decode(line)
 		if !st.Query || st.Prepared {
@@ -109,7 +112,7 @@ func (c *cluster) countOperators(statements []string) {
 		// An invalid query has no plan, and so no rows.
 		plan := c.got.run(c.t.Context(), script.Statement{SQL: "EXPLAIN FORMAT=PELORUS " + st.SQL})
 		text := strings.Join(plan.rows, "\n")
-		for _, operator := range rareOperators {
+		for _, operator := range operators {
 			if strings.Contains(text, operator) {
 				c.stats.operators[operator]++
 			}

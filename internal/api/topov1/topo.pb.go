@@ -1586,6 +1586,9 @@ type Tablet struct {
 	// restarting is set by an agent before it stops its server and exits, and cleared by the next one
 	// once the server has its role. Meanwhile, gateways read from the tablet only as a last resort.
 	Restarting *bool `protobuf:"varint,42,opt,name=restarting" json:"restarting,omitempty"`
+	// spare_bytes is roughly the disk space that the temporary tables of gateways may use. The agent
+	// updates it after large changes. It is absent if the agent cannot measure the disk.
+	SpareBytes *uint64 `protobuf:"varint,131,opt,name=spare_bytes,json=spareBytes" json:"spare_bytes,omitempty"`
 	// source_of is never stored. It is set in the record that stands for the source of an import.
 	SourceOf      *SourceOf `protobuf:"bytes,43,opt,name=source_of,json=sourceOf" json:"source_of,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1753,6 +1756,13 @@ func (x *Tablet) GetRestarting() bool {
 		return *x.Restarting
 	}
 	return false
+}
+
+func (x *Tablet) GetSpareBytes() uint64 {
+	if x != nil && x.SpareBytes != nil {
+		return *x.SpareBytes
+	}
+	return 0
 }
 
 func (x *Tablet) GetSourceOf() *SourceOf {
@@ -3403,7 +3413,7 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\x04term\x18\x01 \x01(\x04R\x04term\x121\n" +
 	"\x04idle\x18\x02 \x01(\v2\x1d.pelorus.topo.v1.IdleSessionsR\x04idle\" \n" +
 	"\fIdleSessions\x12\x10\n" +
-	"\x03ids\x18\x01 \x03(\rR\x03ids\"\xb7\x05\n" +
+	"\x03ids\x18\x01 \x03(\rR\x03ids\"\xd9\x05\n" +
 	"\x06Tablet\x12\x14\n" +
 	"\x05alias\x18\x01 \x01(\tR\x05alias\x12\x12\n" +
 	"\x04cell\x18\x02 \x01(\tR\x04cell\x12\x10\n" +
@@ -3428,7 +3438,9 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\arelease\x18\x10 \x01(\tR\arelease\x12\x1e\n" +
 	"\n" +
 	"restarting\x18* \x01(\bR\n" +
-	"restarting\x126\n" +
+	"restarting\x12 \n" +
+	"\vspare_bytes\x18\x83\x01 \x01(\x04R\n" +
+	"spareBytes\x126\n" +
 	"\tsource_of\x18+ \x01(\v2\x19.pelorus.topo.v1.SourceOfR\bsourceOf\"Z\n" +
 	"\bSourceOf\x12/\n" +
 	"\x06import\x18\x01 \x01(\v2\x17.pelorus.topo.v1.ImportR\x06import\x12\x1d\n" +

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -75,6 +76,7 @@ func (r *Statement) Finisher(ctx context.Context, op *plan.Gather) (_ exec.Finis
 		f.quota.Release()
 		return nil, err
 	}
+	f.quota.SpareDisk = f.spareDisk
 	f.space = gather.NewWorkspace(f.conn.Conn, f.conn.SettingsSQL(), f.owner != nil)
 	// The tables are in the default database, which an input on the same connection can change.
 	f.database = f.conn.Database()
@@ -98,6 +100,23 @@ func (f *finisher) shed(ctx context.Context, op *plan.Gather, work *overload.Sta
 	}
 	ep.Pool.NoteShed(work)
 	return errcode.Wrap(errcode.Overloaded, gather.ErrShed, ep.Alias)
+}
+
+// spareDisk returns what the agent of the finisher's server has last reported.
+func (f *finisher) spareDisk() (bytes uint64, known bool) {
+	// The statement's own snapshot would not show the space that it and others have used since.
+	shards := []*discovery.Shard{f.shard}
+	if keyspace := f.r.b.cfg.Targets.Current().Keyspaces[f.shard.Keyspace.Name]; keyspace != nil {
+		shards = slices.Concat(keyspace.Shards, shards)
+	}
+	for _, sh := range shards {
+		for _, ep := range append([]*discovery.Endpoint{sh.Primary}, sh.Replicas...) {
+			if ep != nil && ep.Pool == f.conn.Pool() && ep.SpareBytes != nil {
+				return *ep.SpareBytes, true
+			}
+		}
+	}
+	return 0, false
 }
 
 func (f *finisher) enter(ctx context.Context) error { return f.conn.Select(ctx, f.database) }

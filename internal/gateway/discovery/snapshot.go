@@ -33,6 +33,8 @@ type Endpoint struct {
 	Local  bool // the replica is in the gateway's cell
 	// Restarting is true from shortly before the server stops until it is back.
 	Restarting bool
+	// SpareBytes is the disk space that temporary tables may use, or nil if that is unknown.
+	SpareBytes *uint64
 	// Keyspace selects a user's account on the server.
 	Keyspace string
 	Shard    string

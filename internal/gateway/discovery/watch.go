@@ -523,7 +523,7 @@ func (w *Watcher) attachTablets(
 		if primary {
 			sh.Primary = &Endpoint{
 				Alias: a, Addr: e.Addr, socket: e.socket, Type: "primary", Pool: e.Pool, Keyspace: keyspace,
-				Shard: sh.Name, health: e.health, Restarting: t.GetRestarting(),
+				Shard: sh.Name, health: e.health, Restarting: t.GetRestarting(), SpareBytes: t.SpareBytes,
 			}
 			// The gateway announces the newest version, but prefers a managed server to an external
 			// one.
@@ -541,7 +541,7 @@ func (w *Watcher) attachTablets(
 		sh.Replicas = append(sh.Replicas, &Endpoint{
 			Alias: a, Addr: e.Addr, socket: e.socket, Type: kind, Pool: e.Pool, Unfit: t.GetUnfit(), Keyspace: keyspace,
 			Local: w.cfg.Cell != "" && t.GetCell() == w.cfg.Cell, Shard: sh.Name, health: e.health,
-			Restarting: t.GetRestarting(),
+			Restarting: t.GetRestarting(), SpareBytes: t.SpareBytes,
 		})
 	}
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/gateway/spill"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -28,7 +29,7 @@ type modification struct {
 	// selectedRows and selectedBytes are the share of selected in run.memory. overflow replaces it
 	// if that is exhausted.
 	selectedRows, selectedBytes int
-	overflow                    overflow
+	overflow                    spill.Rows
 	totals
 	home exec.ShardRef // a shard that the statement uses, for questions about the session
 }
@@ -158,7 +159,7 @@ func (m *modification) selectAndWrite(ctx context.Context) error {
 		return err
 	}
 
-	if m.overflow.rows > 0 {
+	if m.overflow.Count() > 0 {
 		return m.writeOverflow(ctx)
 	}
 	// All rows are identified before any changes, because two targets can be the same table.

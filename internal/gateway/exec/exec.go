@@ -144,6 +144,7 @@ type Executor struct {
 	rowLimit    int64                    // plan.Bindings.Limit for the routes that are opened now
 	copyLocks   *copyLocks               // nil without plan.Plan.LocksCopies
 	located     []byte                   // likewise, plan.Bindings.Located
+	sent        [][]byte                 // likewise, plan.Bindings.Sent
 
 	// watchesReads is true during LoadTablesForWrite.
 	watchesReads bool

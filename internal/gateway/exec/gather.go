@@ -4,17 +4,20 @@ import (
 	"cmp"
 	"context"
 	"crypto/sha256"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/gather"
+	"github.com/pelorusdb/pelorus/internal/gateway/spill"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
@@ -69,6 +72,12 @@ const maxKeptBytes = 32 << 10
 
 // openGather loads the tables and starts the final query. Closing the stream drops the tables.
 func (e *Executor) openGather(ctx context.Context, op *plan.Gather) (Stream, error) {
+	if op.Preferred != nil {
+		rows, err := e.tryGather(ctx, op.Preferred, (*Gathering).loadOrHost)
+		if !errors.Is(err, errNotSent) && !isOutOfMemory(err) {
+			return rows, err
+		}
+	}
 	g, err := e.LoadTables(ctx, op)
 	if err != nil {
 		return nil, err
@@ -261,7 +270,7 @@ func inputDigest(table *gather.Table, sources []source) [sha256.Size]byte {
 // define returns the definition of table i. It asks shard for the types that the plan lacks.
 func (g *Gathering) define(ctx context.Context, i int, shard ShardRef) (_ *gather.Table, err error) {
 	op := g.op.Tables[i]
-	table := &gather.Table{Name: tableName(i), Indexes: op.Indexes, Clone: op.Clone}
+	table := &gather.Table{Name: tableName(i), Indexes: op.Indexes, Clone: op.Clone, AlwaysIndexed: op.AlwaysIndexed}
 	// Only a server can derive the type of an expression.
 	if op.Like != "" {
 		table.Columns, err = g.session.ColumnTypes(ctx, shard, []byte(op.Like))
@@ -308,16 +317,37 @@ func (g *Gathering) copyRows(
 			return g.executor.fetch(ctx, route, sources, add)
 		}
 		// The connection may be one of the sources, and cannot load rows while it is sending them.
-		summary, rows, err := g.executor.fetchAll(ctx, route, sources, &g.executor.memory)
-		if err != nil {
-			return fetched{}, err
+		return g.fetchThenAdd(ctx, route, sources, add)
+	})
+}
+
+// fetchThenAdd is Executor.fetch, but calls add only after all sources have been read. Rows beyond
+// the first megabyte wait in a temporary file.
+func (g *Gathering) fetchThenAdd(
+	ctx context.Context, route *plan.Route, sources []source, add func(source int, row [][]byte) error,
+) (fetched, error) {
+	var mu sync.Mutex // guards waiting
+	var waiting spill.Rows
+	defer waiting.Reset()
+	summary, err := g.executor.fetch(ctx, route, sources, func(source int, row [][]byte) error {
+		mu.Lock()
+		defer mu.Unlock()
+		// The file must not grow beyond what the server may store.
+		if err := g.finisher.Quota().Check(int64(waiting.Count()), waiting.Size()); err != nil {
+			return err
 		}
+		return waiting.Add(append([][]byte{binary.BigEndian.AppendUint32(nil, uint32(source))}, row...))
+	})
+	if err != nil {
+		return fetched{}, err
+	}
+	return summary, waiting.ForEachChunk(1+len(summary.cols), func(rows [][][]byte) error {
 		for _, row := range rows {
-			if err := add(0, row); err != nil {
-				return fetched{}, err
+			if err := add(int(binary.BigEndian.Uint32(row[0])), row[1:]); err != nil {
+				return err
 			}
 		}
-		return summary, nil
+		return g.session.Interrupted()
 	})
 }
 

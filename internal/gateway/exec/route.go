@@ -100,6 +100,7 @@ func (e *Executor) unwatchedTargets(ctx context.Context, route *plan.Route, nume
 	bindings := plan.Bindings{Src: e.input.Src, Slots: e.input.Slots, NumericKeys: numericKeys}
 	bindings.Limit = e.rowLimit
 	bindings.Located = e.located
+	bindings.Sent = e.sent
 	if route.Dest.Kind == plan.DestEachDatabase {
 		return e.databaseTargets(route, bindings), nil
 	}

@@ -16,7 +16,7 @@ import (
 
 // Limits bounds the work of gathering.
 type Limits struct {
-	Rows, Bytes int           // loaded by one statement, over all its tables
+	Rows, Bytes int           // loaded by one statement, over all its tables; 0 means no limit
 	Concurrency int           // statements that gather at once
 	Wait        time.Duration // how long a statement waits for its turn
 }
@@ -71,11 +71,17 @@ func (m *Manager) Waiting() int { return m.slots.waiting() }
 
 // Quota counts what one statement has gathered. It is safe for concurrent use.
 type Quota struct {
-	m           *Manager
-	began       time.Time
-	flow        overload.Flow
-	hasSlot     bool
-	rows, bytes atomic.Int64
+	// SpareDisk, unless it is nil, returns the bytes that the server's disk can still take. It must
+	// be set before the first call of Add.
+	SpareDisk func() (bytes uint64, known bool)
+
+	exceeded      atomic.Bool
+	nextDiskCheck atomic.Int64 // the size on disk at which SpareDisk is due again
+	m             *Manager
+	began         time.Time
+	flow          overload.Flow
+	hasSlot       bool
+	rows, bytes   atomic.Int64
 }
 
 // Admit waits for a statement's turn, or fails with errcode.GatherBusy or ErrShed. A statement
@@ -94,17 +100,59 @@ func (m *Manager) Admit(ctx context.Context, statement *overload.Statement, hold
 	return &Quota{m: m, began: time.Now(), flow: statement.Flow, hasSlot: !holdsConns}, nil
 }
 
+const (
+	// rowOverhead estimates what InnoDB adds to a row, with its number and an index entry.
+	rowOverhead = 64
+	// A statement may always store uncheckedBytes, so that a nearly full disk fails no ordinary
+	// query. Beyond that, the disk is checked after each diskCheckBytes.
+	uncheckedBytes = 64 << 20
+	diskCheckBytes = 1 << 20
+	// unknownDiskBytes is the limit on a server whose disk no agent can measure.
+	unknownDiskBytes = 2 << 30
+)
+
 // Add counts rows and their bytes. It fails with errcode.GatherLimit.
 func (q *Quota) Add(rows, bytes int64) error {
-	totalRows := q.rows.Add(rows)
-	totalBytes := q.bytes.Add(bytes)
-	limits := &q.m.limits
-	switch {
-	case totalRows > int64(limits.Rows):
-		return errcode.New(errcode.GatherLimit, limits.Rows, "rows", "--gather-rows")
-	case totalBytes > int64(limits.Bytes):
-		return errcode.New(errcode.GatherLimit, limits.Bytes, "bytes", "--gather-bytes")
+	q.rows.Add(rows)
+	q.bytes.Add(bytes)
+	return q.Check(0, 0)
+}
+
+// Check is like Add, but counts nothing.
+func (q *Quota) Check(rows, bytes int64) error {
+	err := q.checkTotals(q.rows.Load()+rows, q.bytes.Load()+bytes)
+	if err != nil {
+		q.exceeded.Store(true)
 	}
+	return err
+}
+
+func (q *Quota) checkTotals(rows, bytes int64) error {
+	limits := &q.m.limits
+	stored := bytes + rows*rowOverhead
+	switch {
+	case limits.Rows > 0 && rows > int64(limits.Rows):
+		return errcode.New(errcode.GatherLimit, limits.Rows, "rows", "--gather-rows")
+	case limits.Bytes > 0 && bytes > int64(limits.Bytes):
+		return errcode.New(errcode.GatherLimit, limits.Bytes, "bytes", "--gather-bytes")
+	case stored <= max(uncheckedBytes, q.nextDiskCheck.Load()):
+		return nil
+	}
+	var spare uint64
+	known := false
+	if q.SpareDisk != nil {
+		spare, known = q.SpareDisk()
+	}
+	// The tables must not outgrow the space that is still spare. That leaves the final query as
+	// much again for sorting, and protects the disk even if its agent has stopped reporting.
+	if known && uint64(stored) > spare {
+		return errcode.New(errcode.GatherLimit, max(spare, uncheckedBytes), "bytes", "the server's spare disk space")
+	}
+	if !known && limits.Bytes == 0 && stored > unknownDiskBytes {
+		return errcode.New(errcode.GatherLimit, unknownDiskBytes, "bytes",
+			"the server's disk space is unknown; set --gather-bytes")
+	}
+	q.nextDiskCheck.Store(stored + diskCheckBytes)
 	return nil
 }
 
@@ -115,8 +163,7 @@ func (q *Quota) Release() {
 		m.slots.release(q.flow)
 	}
 	// The refusal is counted here and not in Add, which fails once for each source.
-	exceeded := q.Add(0, 0) != nil
-	if exceeded {
+	if q.exceeded.Load() {
 		m.refused.Inc()
 	}
 	m.running.Dec()

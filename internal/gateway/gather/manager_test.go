@@ -199,6 +199,43 @@ func TestQuota(t *testing.T) {
 	}
 }
 
+func TestQuotaFollowsTheDisk(t *testing.T) {
+	const gib = 1 << 30
+	for _, c := range []struct {
+		name string
+		flag int
+		// spare returns the agent's report after that many GiB were stored, or is nil.
+		spare   func(stored uint64) uint64
+		wantGiB uint64
+	}{
+		{"a filling disk", 0, func(stored uint64) uint64 { return (100 - stored) * gib }, 50},
+		{"a silent agent", 0, func(uint64) uint64 { return 100 * gib }, 100},
+		{"a full disk", 0, func(uint64) uint64 { return 0 }, 0},
+		{"an unknown disk", 0, nil, 2},
+		{"an unknown disk with a flag", 7 * gib, nil, 7},
+	} {
+		m := NewManager(Limits{Bytes: c.flag}, prometheus.NewRegistry())
+		quota, err := m.Admit(t.Context(), statementOf("app", 0), true)
+		if err != nil {
+			t.Fatal(err)
+		}
+		var stored uint64
+		if c.spare != nil {
+			quota.SpareDisk = func() (uint64, bool) { return c.spare(stored), true }
+		}
+		if err := quota.Check(1000, 1<<20); err != nil {
+			t.Errorf("%s: a small query: %v", c.name, err)
+		}
+		for stored < 1000 && quota.Add(0, gib) == nil {
+			stored++
+		}
+		if stored != c.wantGiB {
+			t.Errorf("%s: stored %d GiB, want %d", c.name, stored, c.wantGiB)
+		}
+		quota.Release()
+	}
+}
+
 func TestTypeCache(t *testing.T) {
 	m := NewManager(Limits{}, prometheus.NewRegistry())
 	described := 0

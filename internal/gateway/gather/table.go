@@ -37,6 +37,8 @@ type Table struct {
 	// Growing marks a table that gets further rows after it has been queried. Its rows are ordered
 	// by the creation of their Writers.
 	Growing bool
+	// AlwaysIndexed gives the table all of Indexes, however few rows it has.
+	AlwaysIndexed bool
 
 	created bool // guarded by Workspace.mu
 	writers int  // created so far, if Growing
@@ -77,6 +79,7 @@ func (t *Table) createSQL(indexed bool) []byte {
 	if t.numbered() {
 		parts = append(parts, rowDefinition)
 	}
+	indexed = indexed || t.AlwaysIndexed
 	for _, index := range t.Indexes {
 		// A unique key affects the answer, because ONLY_FULL_GROUP_BY derives dependencies from it.
 		// The final size of a growing table is not known.

@@ -45,9 +45,9 @@ type database struct {
 	watch   *versionWatch
 	servers servers
 
-	// used is set by each statement and cleared by each tick. joined is the same for statements
-	// whose plans depend on row estimates.
-	used, joined atomic.Bool
+	// used is set by each statement and cleared by each tick. needsEstimates is the same for
+	// statements that depend on row estimates or outdate them.
+	used, needsEstimates atomic.Bool
 	// current is true while the database is active and has been brought up to date.
 	current atomic.Bool
 	// fullReads has an element for each read of a whole schema.
@@ -317,7 +317,7 @@ func (db *database) tick(now time.Time, sample int) {
 		}
 	}
 
-	if now.After(db.estimates.next) && db.joined.Swap(false) {
+	if now.After(db.estimates.next) && db.needsEstimates.Swap(false) {
 		// Always the same shard is asked, or the estimates of a skewed table would jump about.
 		for i := range db.shards {
 			if s := db.shards[(sample%len(db.shards)+i)%len(db.shards)]; s.err == nil {

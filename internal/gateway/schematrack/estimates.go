@@ -8,8 +8,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/shardschema"
 )
 
-// While a gateway runs joins, it reads all estimates again. The interval doubles from the minimum
-// to the maximum for as long as they stay about the same.
+// While a gateway runs joins or inserts, it reads all estimates again. The interval doubles from
+// the minimum to the maximum for as long as they stay about the same.
 const (
 	minEstimateInterval = 5 * time.Second
 	maxEstimateInterval = 5 * time.Minute
@@ -30,6 +30,7 @@ type estimates struct {
 	due      shardschema.Changes
 	interval time.Duration
 	next     time.Time
+	took     time.Duration // the last read of all estimates
 }
 
 // take returns the tables whose estimates a read is to take along, and which are then no longer
@@ -71,7 +72,16 @@ func (e *estimates) recordAll(sample map[string]int64, n int, took time.Duration
 	if changed := e.record(sample, n, false); changed {
 		e.interval = minEstimateInterval
 	}
+	e.took = took
 	e.next = now.Add(max(e.interval, estimateCostFactor*took))
+}
+
+// expectChanges returns to the shortest interval after DDL, which often precedes a load.
+func (e *estimates) expectChanges(now time.Time) {
+	e.interval = 0
+	if soon := now.Add(max(minEstimateInterval, estimateCostFactor*e.took)); soon.Before(e.next) {
+		e.next = soon
+	}
 }
 
 // applyTo returns a copy of tables with the estimates.

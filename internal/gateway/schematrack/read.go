@@ -235,5 +235,6 @@ func (db *database) storeEstimates(out outcome, now time.Time) {
 		db.estimates.recordAll(out.rows, len(db.shards), out.estimateTime, now)
 	default:
 		db.estimates.record(out.rows, len(db.shards), true)
+		db.estimates.expectChanges(now)
 	}
 }

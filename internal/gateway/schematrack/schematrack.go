@@ -265,9 +265,9 @@ func (t *Tracker) watchVersions(ctx context.Context, wg *sync.WaitGroup, w *vers
 }
 
 // Use records that a statement is about to use the databases. If it returns false, the catalog may
-// be outdated, and the caller must call Load for each. joins says that the statement's plan depends
-// on row estimates. Use takes no lock and does not allocate.
-func (t *Tracker) Use(databases []string, joins bool) (current bool) {
+// be outdated, and the caller must call Load for each. needsEstimates says that the statement
+// depends on row estimates or outdates them. Use takes no lock and does not allocate.
+func (t *Tracker) Use(databases []string, needsEstimates bool) (current bool) {
 	all := *t.databases.Load()
 	current = true
 	for _, name := range databases {
@@ -280,8 +280,8 @@ func (t *Tracker) Use(databases []string, joins bool) (current bool) {
 		if !db.used.Load() {
 			db.used.Store(true)
 		}
-		if joins && !db.joined.Load() {
-			db.joined.Store(true)
+		if needsEstimates && !db.needsEstimates.Load() {
+			db.needsEstimates.Store(true)
 		}
 		current = current && db.current.Load()
 	}

@@ -283,17 +283,21 @@ func (s *Session) awaitSchemas(st *statement) error {
 		return nil
 	}
 	var databases []string
-	joins := false
+	needsEstimates := false
 	if p := st.plan; p != nil {
 		databases = p.AllDatabases()
-		joins = p.Fast == nil && len(p.Tables) > 1
+		// Inserts count too, or the first report after a load would be planned for empty tables.
+		_, inserts := p.Root.(*plan.Insert)
+		gathers := plan.AsGather(p.Root) != nil
+		joins := p.Fast == nil && len(p.Tables) > 1
+		needsEstimates = joins || gathers || inserts
 	} else {
 		databases = s.databasesOfLocal(st)
 	}
 	if len(databases) == 0 {
 		return nil
 	}
-	if !schemas.Use(databases, joins) {
+	if !schemas.Use(databases, needsEstimates) {
 		if err := s.meta.LoadDatabases(databases, nil); err != nil {
 			return err
 		}

@@ -269,6 +269,7 @@ const (
 	MariaDBCannotConvert    = 1977 // ER_CANNOT_CONVERT_CHARACTER
 	MariaDBCheckViolated    = 4025 // ER_CONSTRAINT_FAILED
 	MariaDBInvalidDefault   = 4032 // ER_INVALID_DEFAULT_PARAM
+	MariaDBJSONPath         = 4042 // ER_JSON_PATH_SYNTAX
 	MariaDBAccountBlocked   = 4150 // ER_USER_IS_BLOCKED
 	MariaDBAccountLocked    = 4151 // ER_ACCOUNT_HAS_BEEN_LOCKED
 )

@@ -43,6 +43,7 @@ type Route struct {
 	Limit      int64 // rows needed from each shard; 0 means all
 	KeyFilters []KeyFilter
 	Recursion  *Recursion // set if the route is one of its steps
+	Sent       []*Route   // one for each of its sources that is in Tree.Sent
 
 	within *Join
 	head   *semantics.Source // the route has at most one row per row of this table; may be nil
@@ -85,7 +86,7 @@ func (t *Tree) Decompose(fetch func(*semantics.Source) bool, dependencies bool) 
 				continue
 			}
 			d.pushFilters(r)
-			r.Target = t.target(r.Inputs)
+			r.Target = t.target(t.resident(r.Inputs))
 		}
 		d.Routes = append(d.Routes, routes...)
 	}
@@ -119,7 +120,7 @@ type boundNode struct {
 // routesOf returns the routes for the tables of j and of its outer joins.
 func (d *Decomposition) routesOf(s *Select, j *Join, fetch func(*semantics.Source) bool) (routes []*Route) {
 	for _, source := range j.Inputs {
-		if fetch(source) {
+		if fetch(source) && !d.IsSent(source) {
 			routes = append(routes, &Route{
 				Join: Join{Inputs: []*semantics.Source{source}}, Select: s, within: j, head: source,
 			})
@@ -130,6 +131,9 @@ func (d *Decomposition) routesOf(s *Select, j *Join, fetch func(*semantics.Sourc
 	for before := 0; mergeable && before != len(routes); {
 		before = len(routes)
 		routes = d.mergeOnce(routes)
+	}
+	if len(routes) == 1 && j == s.Join {
+		d.mergeSent(routes[0])
 	}
 	// An outer join either moves into a route or stays in the final query with routes of its own.
 	var remaining []*Join
@@ -185,9 +189,7 @@ func (d *Decomposition) mergeOnce(routes []*Route) []*Route {
 			if len(pairs) == 0 { // a cross product is larger than its inputs
 				continue
 			}
-			byUniqueKey := hasUniqueKey(other.head, func(c *semantics.Column) bool {
-				return slices.ContainsFunc(pairs, func(cond *Cond) bool { return cond.Pair[1] == c })
-			})
+			byUniqueKey := isJoinedByUniqueKey(other.head, pairs)
 			// A reference table is co-located with anything, but may multiply the rows to transfer.
 			bothPlaced := slices.ContainsFunc(r.Inputs, distributed) && slices.ContainsFunc(other.Inputs, distributed)
 			if !byUniqueKey && !bothPlaced {
@@ -222,6 +224,14 @@ func (d *Decomposition) equalities(r, other *Route) (out []*Cond) {
 		}
 	}
 	return out
+}
+
+// isJoinedByUniqueKey reports whether the second columns of pairs include a unique key of s, which
+// may be nil.
+func isJoinedByUniqueKey(s *semantics.Source, pairs []*Cond) bool {
+	return hasUniqueKey(s, func(c *semantics.Column) bool {
+		return slices.ContainsFunc(pairs, func(cond *Cond) bool { return cond.Pair[1] == c })
+	})
 }
 
 // hasUniqueKey reports whether s, which may be nil, has a unique key whose columns all satisfy ok.
@@ -316,7 +326,7 @@ func (d *Decomposition) pushFilters(r *Route) {
 		for _, cond := range j.Conds {
 			d.Meter.Scan(len(r.Conds))
 			if !slices.Contains(r.Conds, cond) {
-				d.pushComparison(r, cond)
+				d.pushComparison(r, d.resident(r.Inputs), cond)
 			}
 		}
 	}
@@ -377,9 +387,9 @@ func (t *Tree) comparison(cond *Cond) (column *semantics.Column, constants []par
 	return column, constants
 }
 
-// pushComparison applies a comparison with constants to an equal column of r, so that
-// a.x = b.y AND a.x > 5 also filters b.
-func (d *Decomposition) pushComparison(r *Route, cond *Cond) {
+// pushComparison applies a comparison with constants to an equal column of one of inputs, which
+// belong to r. Thus a.x = b.y AND a.x > 5 also filters b.
+func (d *Decomposition) pushComparison(r *Route, inputs []*semantics.Source, cond *Cond) {
 	column, constants := d.comparison(cond)
 	if column == nil {
 		return
@@ -403,8 +413,8 @@ func (d *Decomposition) pushComparison(r *Route, cond *Cond) {
 		return false
 	}
 	for _, other := range d.facts(r.within).class(column) {
-		d.Meter.Scan(len(r.Inputs))
-		if slices.Contains(r.Inputs, other.Source) && (other == column || comparesAlike(other)) {
+		d.Meter.Scan(len(inputs))
+		if slices.Contains(inputs, other.Source) && (other == column || comparesAlike(other)) {
 			d.Meter.Allocate(2 * factBytes)
 			r.Implied = append(r.Implied, Filter{Unit: cond.Unit, Any: [][]parse.Expr{{cond.Node}}, Column: other})
 			return

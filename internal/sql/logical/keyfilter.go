@@ -186,8 +186,11 @@ func filterable(c *semantics.Column) bool {
 }
 
 // acceptsKeys reports whether r can have key filters. They would change which rows are within a
-// limit, or the word counts of a ranking.
-func (d *Decomposition) acceptsKeys(r *Route) bool { return r.Limit == 0 && !d.isWhole(r.Inputs[0]) }
+// limit, or the word counts of a ranking. Each batch of keys would repeat the sent tables.
+func (d *Decomposition) acceptsKeys(r *Route) bool {
+	isHost := len(d.Sent) > 0 && d.RouteOf[d.Sent[0]] == r
+	return r.Limit == 0 && !d.isWhole(r.Inputs[0]) && !isHost
+}
 
 // keyFilters returns the key filters that would be valid for r if their routes were fetched first.
 func (d *Decomposition) keyFilters(r *Route) (out []KeyFilter) {

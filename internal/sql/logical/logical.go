@@ -58,6 +58,9 @@ type Tree struct {
 	// Located is set for the second step of a Seek. The executor restricts this table to the rows
 	// within the statement's LIMIT, so the OFFSET no longer applies.
 	Located *semantics.Source
+	// Sent lists the tables of which the shards of another get copies; see FindSending. The caller
+	// sets it before Decompose, and then calls CompleteHost.
+	Sent []*semantics.Source
 
 	ctx  Context
 	home map[*semantics.Source]*Join
@@ -171,6 +174,8 @@ type Cond struct {
 	semantics.Expr
 	Pair   [2]*semantics.Column // if Node is nil
 	Pushed bool                 // a route applies it, so the final query need not
+	// BeforeSending is true if all rows of a sent table satisfy it. The host then omits it.
+	BeforeSending bool
 }
 
 // Sources returns the sources of j and of its outer joins.

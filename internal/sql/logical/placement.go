@@ -152,6 +152,8 @@ type locality struct {
 // colocate tries to prove that all sources are local to the drivers. It returns nil if it cannot.
 func (t *Tree) colocate(drivers, sources []*semantics.Source) *locality {
 	t.Meter.Work(len(drivers) + len(sources))
+	// Every shard has all rows of a sent table.
+	drivers, sources = t.resident(drivers), t.resident(sources)
 	together := slices.Concat(drivers, sources)
 	databases, ok := databasesOf(together)
 	if !ok || len(sources) > 0 && t.needsFirstCopy(together) {
@@ -264,7 +266,29 @@ func (l *locality) covers(s *Select, columns []*semantics.Column) bool {
 }
 
 // Stages says which stages of a block each shard can complete. A stage that is absent counts.
-type Stages struct{ Groups, Windows, Distinct bool }
+type Stages struct {
+	Groups, Windows, Distinct bool
+	// DistinctCounts is true if no two shards can count the same value in a COUNT(DISTINCT).
+	DistinctCounts bool
+}
+
+// countsApart reports whether the arguments of each COUNT(DISTINCT) of s determine the shard.
+func (l *locality) countsApart(s *Select) bool {
+	return all(s.Calls, func(call semantics.Expr) bool {
+		f, _ := call.Node.(*parse.FuncCall)
+		if !isDistinctCount(f) {
+			return true
+		}
+		var columns []*semantics.Column
+		for _, arg := range f.Args {
+			columns = append(columns, call.ColumnOf(arg))
+		}
+		// Without a column's collation, nothing proves that equal values are on one shard.
+		return l.covers(s, columns) && !slices.ContainsFunc(columns, Uncataloged)
+	})
+}
+
+func isDistinctCount(f *parse.FuncCall) bool { return f.Name == "COUNT" && f.Distinct }
 
 // stages determines which stages of s combine only rows of one shard.
 func (l *locality) stages(s *Select) Stages {
@@ -275,10 +299,12 @@ func (l *locality) stages(s *Select) Stages {
 	for _, o := range s.Outputs {
 		selected = append(selected, o.Column)
 	}
+	groups := !s.Grouped() || !s.Rollup() && l.covers(s, grouped) // the total of ROLLUP needs all shards
 	return Stages{
-		Groups:   !s.Grouped() || !s.Rollup() && l.covers(s, grouped), // the total of ROLLUP needs all shards
-		Windows:  all(s.Windows, func(w *parse.Over) bool { return l.covers(s, s.partition(w)) }),
-		Distinct: !s.Distinct() || l.covers(s, selected),
+		Groups:         groups,
+		DistinctCounts: groups || l.countsApart(s),
+		Windows:        all(s.Windows, func(w *parse.Over) bool { return l.covers(s, s.partition(w)) }),
+		Distinct:       !s.Distinct() || l.covers(s, selected),
 	}
 }
 
@@ -299,7 +325,7 @@ type division struct {
 // block's grouping. It does not consider the statement's own ORDER BY and LIMIT.
 func (t *Tree) Scatter() *Scatter {
 	root := t.Root.Unparen()
-	complete := Stages{Groups: true, Windows: true, Distinct: true}
+	complete := Stages{Groups: true, Windows: true, Distinct: true, DistinctCounts: true}
 	for _, d := range t.divisions(root) {
 		l := t.colocate(d.drivers, t.Sources)
 		if l == nil {

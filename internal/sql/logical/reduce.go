@@ -85,9 +85,11 @@ func (d *Decomposition) pushGrouping(s *Select) {
 func (d *Decomposition) group(r *Route) bool {
 	s := r.Select
 	grouped := *r
+	addsDistinctCounts := d.addsDistinctCounts(r)
 	for _, call := range s.Calls {
 		f, _ := call.Node.(*parse.FuncCall)
-		if call.Unit == s.Unit && d.decomposes(r, f) {
+		addsUp := !f.Distinct || addsDistinctCounts
+		if call.Unit == s.Unit && addsUp && d.decomposes(r, f) {
 			grouped.Partials = append(grouped.Partials, f)
 		} else if !ignoresDuplicates(f) { // it would miss the rows that were combined
 			return false
@@ -113,6 +115,40 @@ func (d *Decomposition) group(r *Route) bool {
 	return true
 }
 
+// addsDistinctCounts reports whether r can compute each COUNT(DISTINCT) of its block, so that the
+// final query adds the results. No value may be counted in two rows that end up in one group.
+func (d *Decomposition) addsDistinctCounts(r *Route) bool {
+	s := r.Select
+	grouped := *r
+	for _, call := range s.Calls {
+		f, _ := call.Node.(*parse.FuncCall)
+		if call.Unit != s.Unit {
+			return false
+		}
+		grouped.Partials = append(grouped.Partials, f)
+	}
+	if !grouped.CountsDistinct() {
+		return false
+	}
+	// A join in the final query could repeat a row, and ROLLUP combines the rows of one shard.
+	if !r.drives() || len(s.Join.Outer) > 0 || s.Rollup() {
+		return false
+	}
+	if l := d.colocate(r.Sources(), nil); l == nil || !l.countsApart(s) {
+		return false
+	}
+	if !all(grouped.Partials, func(f *parse.FuncCall) bool { return d.decomposes(r, f) }) {
+		return false
+	}
+	// Each shard must return one row for each group.
+	d.project(&grouped)
+	return all(grouped.Columns, s.groupsBy) && all(s.Group, func(key semantics.Term) bool { return key.Column != nil })
+}
+
+// CountsDistinct reports whether r computes a COUNT(DISTINCT). Its groups must then be exactly
+// those of its block, and must not separate 'a' from 'A'.
+func (r *Route) CountsDistinct() bool { return slices.ContainsFunc(r.Partials, isDistinctCount) }
+
 // groupable reports whether GROUP BY can distinguish all values of c. Servers may compare only a
 // prefix of a long string.
 func groupable(c *semantics.Column) bool {
@@ -126,7 +162,8 @@ func groupable(c *semantics.Column) bool {
 	return c.Type != nil && (c.Type.Kind == value.KindEnum || c.Type.Kind == value.KindYear)
 }
 
-// decomposes reports whether the final query can compute f from partial results of r.
+// decomposes reports whether the final query can compute f from partial results of r. For
+// COUNT(DISTINCT), that also depends on addsDistinctCounts.
 func (d *Decomposition) decomposes(r *Route, f *parse.FuncCall) bool {
 	s := r.Select
 	// A block also owns the aggregates in its subqueries that use only its columns.
@@ -139,7 +176,8 @@ func (d *Decomposition) decomposes(r *Route, f *parse.FuncCall) bool {
 			return !isSubquery
 		})
 	}
-	hasModifier := f.Distinct || f.ReservedArg || len(f.OrderBy) > 0
+	otherDistinct := f.Distinct && !isDistinctCount(f)
+	hasModifier := otherDistinct || f.ReservedArg || len(f.OrderBy) > 0
 	if !inOwnClause || hasModifier {
 		return false
 	}
@@ -221,12 +259,7 @@ func (d *Decomposition) completesGroups(r *Route) bool {
 }
 
 // CalcFound reports whether the statement has SQL_CALC_FOUND_ROWS.
-func (t *Tree) CalcFound() bool {
-	return slices.ContainsFunc(t.Blocks, func(b *semantics.Block) bool {
-		return b.Select != nil && slices.ContainsFunc(b.Select.Options,
-			func(o parse.SelectOption) bool { return o.Name == "SQL_CALC_FOUND_ROWS" })
-	})
-}
+func (t *Tree) CalcFound() bool { return t.hasOption("SQL_CALC_FOUND_ROWS") }
 
 // Bounds returns the values of q's LIMIT clause. ok is false unless they are plain numbers.
 func (t *Tree) Bounds(q *semantics.Query) (count, offset int64, ok bool) {

@@ -40,6 +40,9 @@ func (p *Plan) Explain() string {
 }
 
 func explainOp(s *strings.Builder, o Op, depth int) {
+	if g, ok := o.(*Gather); ok && g.Preferred != nil {
+		o = g.Preferred
+	}
 	s.WriteString(strings.Repeat("  ", depth) + o.line() + "\n")
 	for _, in := range o.Inputs() {
 		explainOp(s, in, depth+1)

@@ -21,6 +21,9 @@ type Gather struct {
 	CalcFound bool     // Final has SQL_CALC_FOUND_ROWS
 	HasOffset bool     // Final may skip rows with OFFSET
 	Origins   []Origin // one per result column; nil if the columns are not known
+	// Preferred, unless it is nil, returns the same rows but has a table with Sent. This Gather
+	// then runs only if sending proves impossible or useless.
+	Preferred *Gather
 }
 
 // Origin holds the names that a single server reports for a result column that comes straight from
@@ -43,7 +46,29 @@ type GatherTable struct {
 	// Each has one key filter, whose keys depend on the rows of these tables themselves. The
 	// executor fetches the rows for new keys until there are none.
 	Recursion int
+	// AlwaysIndexed asks for Indexes even if there are few rows, because a large table is joined.
+	AlwaysIndexed bool
+
+	// Sent has the tables whose rows become Bindings.Sent for Input.
+	Sent []*SentTable
+	// Probe, unless it is nil, counts rows on each shard. Sending is useless if their sum is below
+	// MinRows.
+	Probe   *Route
+	MinRows int64
 }
+
+// SentTable is a table whose rows the shards of another get as a part of their query.
+type SentTable struct {
+	Label   string         // its alias, for EXPLAIN
+	Input   *Route         // returns one value for each of Types, as written by transferText
+	Types   []catalog.Type // accepted by exact.InlineType
+	MaxRows int64          // with more rows, the result of Input may be incomplete
+}
+
+// Inputs implements Op.
+func (t *SentTable) Inputs() []Op { return []Op{t.Input} }
+
+func (t *SentTable) line() string { return "Send " + t.Label + " to the shards" }
 
 // GatherColumn is a column of a GatherTable.
 type GatherColumn struct {
@@ -109,7 +134,15 @@ func (g *Gather) Inputs() []Op {
 }
 
 // Inputs implements Op.
-func (t *GatherTable) Inputs() []Op { return []Op{t.Input} }
+func (t *GatherTable) Inputs() (out []Op) {
+	if t.Probe != nil {
+		out = append(out, t.Probe)
+	}
+	for _, sent := range t.Sent {
+		out = append(out, sent)
+	}
+	return append(out, t.Input)
+}
 
 // Inputs implements Op.
 func (j *Join) Inputs() []Op { return []Op{j.Left, j.Right} }

@@ -20,6 +20,9 @@ func Annotate(root Op, measured func(Op) string) []string {
 	var lines []string
 	var visit func(o Op, depth int)
 	visit = func(o Op, depth int) {
+		if g, ok := o.(*Gather); ok && g.Preferred != nil && measured(g.Preferred) != "" {
+			o = g.Preferred
+		}
 		note := measured(o)
 		if note == "" {
 			note = "not completed"

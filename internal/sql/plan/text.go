@@ -21,15 +21,17 @@ type Text struct {
 type pieceKind uint8
 
 const (
-	pieceFixed   pieceKind = iota // constant text
-	pieceSlot                     // the text of a slot
-	pieceList                     // the members of the IN list that belong to the shard
-	pieceSchemas                  // the databases that the shard reports in information_schema
-	pieceWeight                   // hidden sort key: WEIGHT_STRING(expr), or expr+0 for a MariaDB ENUM
-	pieceTable                    // the name of a temporary table of a Gather
-	pieceFilter                   // the condition of a KeyFilter
-	pieceLocated                  // the condition that selects the rows of a Seek
-	pieceLimit                    // the LIMIT clause of an attempt of a Page, or else constant text
+	pieceFixed     pieceKind = iota // constant text
+	pieceSlot                       // the text of a slot
+	pieceList                       // the members of the IN list that belong to the shard
+	pieceSchemas                    // the databases that the shard reports in information_schema
+	pieceWeight                     // hidden sort key: WEIGHT_STRING(expr), or expr+0 for a MariaDB ENUM
+	pieceTable                      // the name of a temporary table of a Gather
+	pieceFilter                     // the condition of a KeyFilter
+	pieceLocated                    // the condition that selects the rows of a Seek
+	pieceLimit                      // the LIMIT clause of an attempt of a Page, or else constant text
+	pieceUnlimited                  // constant text that an attempt of a Page omits
+	pieceSent                       // the rows of a SentTable
 )
 
 type piece struct {
@@ -52,6 +54,7 @@ type Bindings struct {
 	Filter        []byte   // condition built from KeyFilters; empty means TRUE
 	Located       []byte   // condition built from the keys of a Seek
 	Limit         int64    // the rows that an attempt of a Page reads; 0 means all
+	Sent          [][]byte // the literal for each of GatherTable.Sent
 }
 
 // Append renders the template for a statement with the plan's fingerprint and appends it to dst.
@@ -84,6 +87,12 @@ func (t *Text) Fill(dst []byte, f Bindings) []byte {
 			} else {
 				dst = append(dst, p.fixed...)
 			}
+		case pieceUnlimited:
+			if f.Limit == 0 {
+				dst = append(dst, p.fixed...)
+			}
+		case pieceSent:
+			dst = append(dst, f.Sent[p.slot]...)
 		case pieceList:
 			dst = p.appendList(dst, f)
 		case pieceSchemas:
@@ -151,7 +160,9 @@ func (t *Text) String() string {
 	for i := range t.pieces {
 		p := &t.pieces[i]
 		switch p.kind {
-		case pieceFixed, pieceLimit:
+		case pieceSent:
+			out = append(out, "::rows"...)
+		case pieceFixed, pieceLimit, pieceUnlimited:
 			out = append(out, p.fixed...)
 		case pieceLocated:
 			out = append(out, "::page"...)
@@ -294,6 +305,12 @@ func LocatedText() *Text { return &Text{[]piece{{kind: pieceLocated}}} }
 
 // LimitText returns a LIMIT clause with Bindings.Limit. If that is 0, the text is otherwise.
 func LimitText(otherwise string) *Text { return &Text{[]piece{{kind: pieceLimit, fixed: otherwise}}} }
+
+// UnlimitedText returns a text that is empty unless Bindings.Limit is 0.
+func UnlimitedText(s string) *Text { return &Text{[]piece{{kind: pieceUnlimited, fixed: s}}} }
+
+// SentText returns a placeholder for Bindings.Sent[n].
+func SentText(n int) *Text { return &Text{[]piece{{kind: pieceSent, slot: n}}} }
 
 // WeightText returns the hidden sort key of the string e. number is the key's bit in
 // Bindings.NumericKeys. noPad is true if e is known to have a NO PAD collation.

@@ -115,6 +115,9 @@ func (p *Plan) Tree() Node {
 }
 
 func (p *Plan) node(o Op) Node {
+	if g, ok := o.(*Gather); ok && g.Preferred != nil {
+		o = g.Preferred
+	}
 	n := Node{Scatter: p.usesAllShards(o)}
 	n.Operator, n.Detail, _ = strings.Cut(o.line(), " ")
 	switch o.(type) {

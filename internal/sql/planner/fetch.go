@@ -18,18 +18,27 @@ type joinWriter struct {
 	column func(*semantics.Column) string
 	expr   func(*semantics.Unit, parse.Node) *plan.Text
 	pushed bool // include the conditions that routes apply
+	// follows, unless it is nil, selects the sources that must be joined after those before them.
+	follows func(*semantics.Source) bool
 }
 
 // from returns the tables of j as a FROM clause, without the keyword.
 func (w joinWriter) from(j *logical.Join) *plan.Text {
-	var inputs []*plan.Text
+	out := new(plan.Text)
 	for _, s := range j.Inputs {
-		if text := w.source(s); text != nil {
-			inputs = append(inputs, text)
+		text := w.source(s)
+		switch {
+		case text == nil:
+			continue
+		case out.Empty():
+		case w.follows != nil && w.follows(s):
+			out.AddFixed(" STRAIGHT_JOIN ")
+		default:
+			// A comma binds more weakly than LEFT JOIN, and would hide these tables from its ON.
+			out.AddFixed(" JOIN ")
 		}
+		out.Add(text)
 	}
-	// A comma binds more weakly than LEFT JOIN, and would hide the earlier tables from its ON.
-	out := plan.JoinTexts(inputs, " JOIN ")
 	for _, outer := range j.Outer {
 		inner := w.from(outer)
 		if len(outer.Sources()) > 1 {
@@ -48,7 +57,7 @@ func (w joinWriter) from(j *logical.Join) *plan.Text {
 func (w joinWriter) conditions(j *logical.Join) (out []*plan.Text) {
 	for _, cond := range j.Conds {
 		switch {
-		case cond.Pushed && !w.pushed:
+		case cond.Pushed && !w.pushed, cond.BeforeSending:
 		case cond.Node == nil: // from USING, or implied by other equalities
 			out = append(out, plan.FixedText(w.column(cond.Pair[0])+" = "+w.column(cond.Pair[1])))
 		default:
@@ -61,6 +70,11 @@ func (w joinWriter) conditions(j *logical.Join) (out []*plan.Text) {
 // fetch returns the physical route that selects items from r. If filtered is set, its query has a
 // place for the condition of key filters.
 func (g *gatherer) fetch(r *logical.Route, items []*plan.Text, filtered bool) *plan.Route {
+	return g.fetchFor(layout{}, r, items, filtered)
+}
+
+// fetchFor is fetch for a temporary table with the given layout.
+func (g *gatherer) fetchFor(stored layout, r *logical.Route, items []*plan.Text, filtered bool) *plan.Route {
 	shards := g.routeTo(&r.Target)
 	if r.Inputs[0].Kind == semantics.System {
 		// information_schema is divided by database, and not by shard.
@@ -76,7 +90,8 @@ func (g *gatherer) fetch(r *logical.Route, items []*plan.Text, filtered bool) *p
 
 	expr := func(u *semantics.Unit, n parse.Node) *plan.Text { return g.shardText(r, u, n) }
 	source := func(s *semantics.Source) *plan.Text { return g.shardTable(r, s) }
-	w := joinWriter{source: source, column: columnName, expr: expr, pushed: true}
+	// A server takes a sent table for tiny, and would look the large one up for each of its rows.
+	w := joinWriter{source: source, column: columnName, expr: expr, pushed: true, follows: g.IsSent}
 	where := w.conditions(&r.Join)
 	// The final query still evaluates the conditions from which these follow.
 	for _, filter := range r.Implied {
@@ -92,11 +107,23 @@ func (g *gatherer) fetch(r *logical.Route, items []*plan.Text, filtered bool) *p
 		// The keys are known only when the earlier routes have run.
 		where = append(where, plan.FilterText())
 	}
-	query := new(plan.Text).AddClause("SELECT "+g.routeHints(r), ", ", items)
+	query := plan.FixedText("SELECT " + g.routeHints(r))
+	// With a sort, an attempt of a Page would read all rows to return its first few.
+	if stored.sortsGroups {
+		query.Add(plan.UnlimitedText("SQL_BIG_RESULT "))
+	}
+	query.AddClause("", ", ", items)
 	query.Add(plan.Wrap(" FROM ", w.from(&r.Join), ""))
 	query.AddClause(" WHERE ", " AND ", where)
 	if r.Grouped {
-		query.Add(g.grouping(r))
+		query.Add(g.grouping(r, stored.order))
+	}
+	if len(stored.order) > 0 {
+		var names []string
+		for _, c := range stored.order {
+			names = append(names, columnName(c))
+		}
+		query.Add(plan.UnlimitedText(" ORDER BY " + strings.Join(names, ", ")))
 	}
 
 	// The order only decides which rows are within the limit. The final query sorts again.
@@ -127,18 +154,22 @@ func (g *gatherer) fetch(r *logical.Route, items []*plan.Text, filtered bool) *p
 	}
 }
 
-// grouping returns the GROUP BY and HAVING clauses of a grouped route.
-func (g *gatherer) grouping(r *logical.Route) *plan.Text {
+// grouping returns the GROUP BY and HAVING clauses of a grouped route. The columns of its ORDER BY
+// come first, so that one sort serves both.
+func (g *gatherer) grouping(r *logical.Route, order []*semantics.Column) *plan.Text {
 	// An aggregate without GROUP BY returns a row even on a shard that has none, and the final
 	// query would join that row.
 	if len(r.Columns) == 0 {
 		return plan.FixedText(" HAVING COUNT(*) > 0")
 	}
 	var keys []*plan.Text
-	for _, c := range r.Columns {
+	others := slices.DeleteFunc(slices.Clone(r.Columns), func(c *semantics.Column) bool {
+		return slices.Contains(order, c)
+	})
+	for _, c := range slices.Concat(order, others) {
 		keys = append(keys, plan.FixedText(columnName(c)))
 		// The final query may distinguish 'a' from 'A'. An ENUM has only one spelling.
-		if c.Type.Collation != "" && c.Type.Values == nil {
+		if c.Type.Collation != "" && c.Type.Values == nil && !r.CountsDistinct() {
 			keys = append(keys, plan.FixedText("CAST("+columnName(c)+" AS BINARY)"))
 		}
 	}
@@ -151,6 +182,9 @@ func (g *gatherer) grouping(r *logical.Route) *plan.Text {
 
 // shardTable returns a table for the FROM clause of a route, with its alias and index hints.
 func (g *gatherer) shardTable(r *logical.Route, s *semantics.Source) *plan.Text {
+	if n := sentPosition(r, s); n >= 0 {
+		return g.sentText(r, n)
+	}
 	// TABLE t cannot have an alias, but the route's columns need one after a routing rule.
 	if _, ok := s.Node.(*parse.TableStmt); ok && s.Table != nil {
 		name := value.Ident(s.Table.Name)

@@ -54,6 +54,7 @@ func shopShard(version, driftedType string) *catalog.Shard {
 		"ticket (id bigint primary key auto_increment, seat int)",
 		"event (id bigint primary key, kind int, label varchar(20), hidden int invisible default 7)",
 		"reading (id bigint primary key, sensor int, level double, key (sensor))",
+		"meter (id bigint primary key, event_id bigint)",
 		"visit (customer_id bigint, url varchar(99))",
 		"page (path varbinary(99) primary key, hits int)",
 		"tag (name varchar(20) primary key, uses int)",
@@ -76,6 +77,7 @@ func shopShard(version, driftedType string) *catalog.Shard {
 		"event_names (number, name) as select id as number, label as name from event",
 		"drifted_view (id, b) as select id, b from drifted")
 	s.Tables["reading"].Rows = 1_000_000
+	s.Tables["meter"].Rows = 1_000_000
 	s.Tables["memo"].Engine = "MyISAM"
 	s.Tables["lottery"].Triggers = []catalog.Trigger{
 		{Name: "draw", Timing: "BEFORE", Event: "INSERT", Body: "SET NEW.n = RAND()"},

@@ -31,9 +31,8 @@ type gatherer struct {
 	err       error
 }
 
-// gather plans any query or DO. Routes copy the rows that it needs into temporary tables on one
-// server, which runs the rest of the statement.
-func (a *analysis) gather() (*plan.Plan, error) {
+// decompose divides the statement into routes, and chooses the server for the final query.
+func (a *analysis) decompose() (*gatherer, error) {
 	g := &gatherer{
 		analysis: a, op: &plan.Gather{CalcFound: a.CalcFound()}, names: map[*semantics.Column]string{},
 		computed: map[semantics.Expr]string{}, joined: map[*semantics.Column]bool{},
@@ -49,7 +48,16 @@ func (a *analysis) gather() (*plan.Plan, error) {
 	needsRoute := func(s *semantics.Source) bool { return s.Stored() && !s.Open || databaseColumn(s) != "" }
 	knowsDependencies := !a.b.env.Mode.MariaDB
 	g.parts = a.Decompose(needsRoute, knowsDependencies)
+	return g, nil
+}
 
+// gather plans any query or DO. Routes copy the rows that it needs into temporary tables on one
+// server, which runs the rest of the statement.
+func (a *analysis) gather() (*plan.Plan, error) {
+	g, err := a.decompose()
+	if err != nil {
+		return nil, err
+	}
 	g.findJoinColumns()
 	g.writeQueries()
 	if g.err != nil {
@@ -66,6 +74,9 @@ func (a *analysis) gather() (*plan.Plan, error) {
 	}
 	if page := g.page(); page != nil {
 		return &plan.Plan{Root: page, Reason: "the first rows of one table can fill the LIMIT"}, nil
+	}
+	if g.op.Preferred, err = g.sending(); err != nil {
+		return nil, err
 	}
 	return &plan.Plan{Root: g.op, Reason: "one server combines the rows of several shards"}, nil
 }
@@ -245,11 +256,11 @@ func (g *gatherer) table(r *logical.Route) *plan.GatherTable {
 	}
 
 	// The columns keep the order of their tables, so that a star in the final query can stay.
-	primary := primaryKey(r)
+	stored := g.layoutOf(r)
 	for _, s := range r.Sources() {
 		for _, c := range s.Columns {
 			g.Meter.Scan(len(r.Columns))
-			if slices.Contains(r.Columns, c) || slices.Contains(primary, c) {
+			if slices.Contains(r.Columns, c) || slices.Contains(stored.primary, c) {
 				t.add(g.define(r, c, len(t.Columns)), plan.FixedText(columnName(c)))
 			}
 		}
@@ -285,9 +296,10 @@ func (g *gatherer) table(r *logical.Route) *plan.GatherTable {
 	if r.Recursion != nil {
 		t.Recursion = slices.Index(g.parts.Recursions, r.Recursion) + 1
 	}
-	tieBreaker := t.addTieBreaker(r, primary)
-	t.Indexes = g.indexes(r, primary, tieBreaker)
-	t.Input = g.fetch(r, t.items, len(t.KeyFilters) > 0)
+	tieBreaker := t.addTieBreaker(r, stored.primary)
+	t.Indexes = g.indexes(r, stored, tieBreaker)
+	t.AlwaysIndexed = g.joinsLarge(r)
+	t.Input = g.fetchFor(stored, r, t.items, len(t.KeyFilters) > 0)
 	return t.GatherTable
 }
 
@@ -324,6 +336,9 @@ func (g *gatherer) partial(t *tableBuilder, r *logical.Route, f *parse.FuncCall)
 	arg := plan.FixedText("*")
 	if !f.Star {
 		arg = g.shardText(r, unit, f.Args[0])
+	}
+	if f.Distinct {
+		arg = plan.Wrap("DISTINCT ", arg, "")
 	}
 	addColumn := func(function string, typ catalog.Type) string {
 		return t.compute(function, typ, plan.Wrap(function+"(", arg, ")"))

@@ -129,7 +129,8 @@ func (g *gatherer) findJoinColumns() {
 }
 
 // indexes returns the index definitions of r's temporary table.
-func (g *gatherer) indexes(r *logical.Route, primary []*semantics.Column, tieBreaker string) (out []catalog.Index) {
+func (g *gatherer) indexes(r *logical.Route, stored layout, tieBreaker string) (out []catalog.Index) {
+	primary := stored.primary
 	startsIndex := map[*semantics.Column]bool{}
 	add := func(index catalog.Index, columns ...*semantics.Column) {
 		for _, c := range columns {
@@ -162,7 +163,8 @@ func (g *gatherer) indexes(r *logical.Route, primary []*semantics.Column, tieBre
 	}
 	// Without these, a join would scan the table once for each row of the other side.
 	for _, c := range r.Columns {
-		if !g.joined[c] || startsIndex[c] || len(out) >= maxIndexes {
+		isLookedUp := g.joined[c] && !slices.Contains(stored.unindexed, c)
+		if !isLookedUp || startsIndex[c] || len(out) >= maxIndexes {
 			continue
 		}
 		// Servers reject an index on a type such as JSON, or on CHAR(0).

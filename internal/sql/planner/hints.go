@@ -33,9 +33,11 @@ func (g *gatherer) routeHints(r *logical.Route) string {
 	}
 	src := r.Select.Src
 	c, _ := parse.HintCommentOf(block.Select, src, g.b.env.Mode)
-	var hints []string
+	hints := g.sentHints(r)
 	for _, h := range c.Hints {
-		isHinted := func(s *semantics.Source) bool { return s.Block == block && s.Name == h.Table() }
+		isHinted := func(s *semantics.Source) bool {
+			return s.Block == block && s.Name == h.Table() && sentPosition(r, s) < 0
+		}
 		if slices.ContainsFunc(r.Sources(), isHinted) {
 			hints = append(hints, string(h.Text(src)))
 		}

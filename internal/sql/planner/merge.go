@@ -77,7 +77,7 @@ func (m *merger) operators(route *plan.Route, stages logical.Stages) plan.Op {
 	block := m.block
 	var root plan.Op = route
 	if m.partial {
-		root = m.group(route)
+		root = m.group(route, stages)
 	}
 	order := m.order()
 	switch {
@@ -323,7 +323,7 @@ var mergeKinds = map[string]plan.AggKind{
 }
 
 // group combines partial groups. Each select item must be an aggregate, a key or a constant.
-func (m *merger) group(route *plan.Route) plan.Op {
+func (m *merger) group(route *plan.Route, stages logical.Stages) plan.Op {
 	block := m.block
 	// These clauses work on complete groups, and the gateway evaluates no expressions.
 	m.require(block.Having() == nil && !block.Distinct())
@@ -342,6 +342,8 @@ func (m *merger) group(route *plan.Route) plan.Op {
 	}
 	for i, o := range block.Outputs {
 		if f, ok := semantics.Unparen(o.Expr).(*parse.FuncCall); ok && semantics.IsAggregate(f) {
+			// A value that is on two shards would count twice in COUNT(DISTINCT x).
+			m.require(!f.Distinct || f.Name == "COUNT" && stages.DistinctCounts)
 			group.Aggs = append(group.Aggs, m.aggregate(f, i))
 			continue
 		}
@@ -359,8 +361,7 @@ func (m *merger) aggregate(f *parse.FuncCall, output int) plan.Agg {
 		Weight: plan.NoColumn, Sum: plan.NoColumn, Count: plan.NoColumn,
 	}
 	switch {
-	case agg.Kind == 0 || f.Distinct:
-		// A value that is on two shards would count twice in COUNT(DISTINCT x).
+	case agg.Kind == 0:
 		m.inexact = true
 	case agg.Kind == plan.AggCount: // counts add up, whatever the argument is
 	case len(f.Args) != 1:

@@ -36,6 +36,7 @@ type Generator struct {
 	keys          []*foreignKey // only NewRelated creates any
 	moves         bool          // scripts change the placement of tables
 	application   bool          // see NewApplication
+	reports       bool          // see NewReports
 
 	variants bool            // the data has strings that are equal but spelled differently
 	large    bool            // tables can have too many rows for the grammar's joins; see fillLarge
@@ -117,6 +118,9 @@ func (g *Generator) statement(writes int) string {
 		return prefix + g.invalid()
 	}
 	g.reading = true
+	if g.reports && g.chance(55) {
+		return prefix + g.report()
+	}
 	if g.chance(20) {
 		return prefix + g.fromTemplate(templates)
 	}

@@ -181,6 +181,9 @@ func (g *Generator) block(r request) query {
 			r.noOffset = g.mariaDB // it skips rows before it removes duplicates of constants
 		}
 	}
+	if g.reports && r.final {
+		q.sql += script.Optional("SQL_BIG_RESULT ")
+	}
 	var items []string
 	var total []expr
 	for i, e := range sel.items {

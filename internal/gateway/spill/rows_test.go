@@ -1,4 +1,4 @@
-package dml
+package spill
 
 import (
 	"bytes"
@@ -6,19 +6,19 @@ import (
 	"testing"
 )
 
-func TestOverflowKeepsRows(t *testing.T) {
-	var o overflow
+func TestRowsKeepsRows(t *testing.T) {
+	var o Rows
 	defer o.Reset()
 	var want, got [][][]byte
-	for i := range 2*overflowRows + 1 {
+	for i := range 2*maxChunkRows + 1 {
 		row := [][]byte{nil, {}, bytes.Repeat([]byte{byte(i)}, i%200)}
 		want = append(want, row)
-		if err := o.add(row); err != nil {
+		if err := o.Add(row); err != nil {
 			t.Fatal(err)
 		}
 	}
 	chunks := 0
-	err := o.forEachChunk(3, func(rows [][][]byte) error {
+	err := o.ForEachChunk(3, func(rows [][][]byte) error {
 		got = append(got, rows...)
 		chunks++
 		return nil
