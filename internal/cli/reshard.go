@@ -233,7 +233,7 @@ func (c *copyFlags) register(cmd *cobra.Command) {
 		"maintain secondary indexes on the targets during the copy instead of building them afterward")
 	cmd.Flags().Var(&c.onDDL, "on-ddl",
 		"action when a source table is altered: apply the DDL to the targets or else copy the table again (default; "+
-			"naming it implies --early-indexes), stop the stream, or ignore the DDL")
+			"naming it implies --early-indexes), stop the stream, or ignore the DDL (also implies it)")
 }
 
 // copyFrom implements pflag.Value for --copy-from.

@@ -30,29 +30,39 @@ func InitialTables(m *reshardv1.Movement, except []string) []string {
 	return out
 }
 
-// CreatedTables returns the tables of a target that get their indexes after the copy.
-func CreatedTables(m *reshardv1.Movement, target *reshardv1.MovementEnd) []string {
-	if target.GetCreatedAll() {
-		return InitialTables(m, target.GetNotCreatedTables())
-	}
-	return target.GetCreatedTables()
-}
-
-// MayHaveCreatedTables reports whether CreatedTables can have a result, without computing it.
-func MayHaveCreatedTables(target *reshardv1.MovementEnd) bool {
-	return target.GetCreatedAll() || len(target.GetCreatedTables()) > 0
-}
-
-// ForgetCreatedTable removes a table from the CreatedTables of a target.
-func ForgetCreatedTable(m *reshardv1.Movement, target *reshardv1.MovementEnd, table string) {
-	target.CreatedTables = slices.DeleteFunc(target.CreatedTables, func(name string) bool { return name == table })
-	excluded := slices.Contains(target.GetNotCreatedTables(), table) || slices.Contains(m.GetJoinedTables(), table)
-	if target.GetCreatedAll() && !excluded {
-		target.NotCreatedTables = append(target.NotCreatedTables, table)
-	}
-}
-
 // BuildsIndexes reports whether a pending cleanup keeps the tables, and builds their indexes.
 func BuildsIndexes(d *reshardv1.PendingCleanup) bool {
-	return len(d.GetIndex()) > 0 || d.GetIndexDatabases()
+	return len(d.GetIndex()) > 0
+}
+
+// DeferredTable is a table that a target may have without its secondary indexes, whose definitions
+// are in Spec.Keys.
+type DeferredTable struct {
+	// Part is the result of Parts that has Spec.
+	Part *reshardv1.Movement
+	Spec *reshardv1.MovedTable
+	// Database and Name locate the table on the target.
+	Database, Name string
+}
+
+// ID returns the table's TableID.
+func (t DeferredTable) ID() string { return TableID(t.Part, t.Spec.GetName()) }
+
+// DeferredTables returns the tables that get their indexes after the copy on a target. parts is
+// the result of Parts.
+func DeferredTables(parts []*reshardv1.Movement, target *reshardv1.MovementEnd) (out []DeferredTable) {
+	for _, part := range parts {
+		end := EndOn(part.GetTargets(), target)
+		for _, t := range part.GetTables() {
+			if end != nil && t.GetKeys() != "" {
+				out = append(out, DeferredTable{part, t, end.GetDatabase(), cmp.Or(t.GetInto(), t.GetName())})
+			}
+		}
+	}
+	return out
+}
+
+// DefersIndexes reports whether a table of one part gets its indexes after the copy.
+func DefersIndexes(part *reshardv1.Movement) bool {
+	return slices.ContainsFunc(part.GetTables(), func(t *reshardv1.MovedTable) bool { return t.GetKeys() != "" })
 }

@@ -1,7 +1,6 @@
 package move
 
 import (
-	"cmp"
 	"encoding/hex"
 	"slices"
 	"strconv"
@@ -159,6 +158,7 @@ func Reverse(m *reshardv1.Movement) {
 		for _, t := range tables {
 			t.OnSources, t.OnTargets = t.GetOnTargets(), t.GetOnSources()
 			t.Recopy = nil
+			t.Keys = nil
 		}
 	}
 	reverse(m.GetTables())
@@ -166,23 +166,6 @@ func Reverse(m *reshardv1.Movement) {
 		reverse(d.GetTables())
 	}
 	m.Recopies, m.Obstacles, m.ReadsRestored = nil, nil, nil
-}
-
-// RecordedIndexes returns the index definitions that the movement record stores for the given
-// target tables, by table name. unknown lists the tables for which it stores none.
-func RecordedIndexes(m *reshardv1.Movement, tables []string) (keys map[string]string, unknown []string) {
-	keys = map[string]string{}
-	wanted := NameSet(tables)
-	for _, t := range m.GetTables() {
-		switch name := cmp.Or(t.GetInto(), t.GetName()); {
-		case !wanted[name]:
-		case t.Keys == nil:
-			unknown = append(unknown, name)
-		default:
-			keys[name] = t.GetKeys()
-		}
-	}
-	return keys, unknown
 }
 
 // pinnedVindex is the type, and the name of the only parameter, of a Pinned placement.

@@ -52,18 +52,11 @@ func newEndRanges(m *reshardv1.Movement) endRanges {
 }
 
 func (m endRanges) part(d *reshardv1.MovedDatabase) *reshardv1.Movement {
-	var deferred []string
-	for _, t := range d.GetTables() {
-		if t.GetKeys() != "" {
-			deferred = append(deferred, t.GetName())
-		}
-	}
 	holders := func(all []*reshardv1.MovementEnd, ranges []vindex.KeyRange) (ends []*reshardv1.MovementEnd) {
 		for i, keys := range ranges {
 			if d.GetSpread() || keys.Contains(d.GetHome()) {
 				ends = append(ends, &reshardv1.MovementEnd{
 					Keyspace: all[i].Keyspace, Shard: all[i].Shard, Database: d.DbName, LogicalDatabase: d.Name,
-					CreatedTables: slices.Clone(deferred),
 				})
 			}
 		}

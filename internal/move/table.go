@@ -198,6 +198,9 @@ func (t *Table) usableKey(x catalog.Index) (columns []int, ok bool) {
 // be copied and compared as a whole.
 func (t *Table) HasKey() bool { return t.key != nil }
 
+// ScansPrimaryKey reports whether that key is the primary key.
+func (t *Table) ScansPrimaryKey() bool { return t.index == "PRIMARY" }
+
 // Copyable reports whether the table has a key without generated columns, so that the written
 // values identify a row.
 func (t *Table) Copyable() bool {

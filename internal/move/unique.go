@@ -186,3 +186,13 @@ func (t *Table) upserts(rows []*Row, maxBytes int, yield func(string, *Condition
 			return yield(sql+end, &ConditionalWrite{table: t, attempted: rows[from:to]})
 		})
 }
+
+// DuplicatesSQL returns a query for the keys of the rows that must go before a unique key can be
+// added: of each set of rows with equal values, all but the first. parts has an expression for each
+// part of that key. Decode the result with KeyOf.
+func (t *Table) DuplicatesSQL(parts []string) string {
+	key := strings.Join(t.quotedKey(), ", ")
+	return "SELECT " + t.keySelect() + " FROM (SELECT " + key + ", ROW_NUMBER() OVER (PARTITION BY " +
+		strings.Join(parts, ", ") + " ORDER BY " + key + ") AS _pelorus_n" + t.from() + " WHERE " +
+		strings.Join(parts, " IS NOT NULL AND ") + " IS NOT NULL) numbered WHERE _pelorus_n > 1"
+}

@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
+	"github.com/pelorusdb/pelorus/internal/move/deferred"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -439,19 +440,7 @@ func (m *Streamer) runPendingCleanup(
 		return fmt.Errorf("tables %v were created or changed after the workflow ended; drop them, or keep them and "+
 			"run `pelorus workflow doctor --fix`", newer)
 	}
-	keys, _ := move.RecordedIndexes(mv, d.GetIndex())
-	plan, err := tabledef.PlanIndexes(ctx, conn, d.GetDatabase(), keys)
-	if err != nil {
-		return err
-	}
-	if d.GetIndexDatabases() {
-		more, err := tabledef.PlanFurtherIndexes(ctx, conn, mv, m.localEnd())
-		if err != nil {
-			return err
-		}
-		plan = append(plan, more...)
-	}
-	if err := tabledef.BuildIndexes(ctx, mv.GetWorkflow(), conn, plan); err != nil {
+	if err := m.buildKeptIndexes(ctx, conn, mv, d); err != nil {
 		// The server keeps building the index after this session has closed.
 		if ctx.Err() != nil {
 			err = errors.Join(err, m.killIndexBuilds(ctx, mv.GetWorkflow()))
@@ -463,6 +452,31 @@ func (m *Streamer) runPendingCleanup(
 	}
 	m.cfg.Log.Info("pending_cleanup_done", "workflow", mv.GetWorkflow(), "dropped", drop, "emptied", empty,
 		"indexed", d.GetIndex(), "kept_reason", reason)
+	return nil
+}
+
+// buildKeptIndexes builds the deferred indexes of the tables that a cancel has kept. It fails if a
+// unique key has duplicates, because clients may have written those rows since.
+func (m *Streamer) buildKeptIndexes(
+	ctx context.Context, conn *client.Conn, mv *reshardv1.Movement, d *reshardv1.PendingCleanup,
+) error {
+	if !move.BuildsIndexes(d) {
+		return nil
+	}
+	for _, t := range move.DeferredTables(move.Parts(mv), m.localEnd()) {
+		state, err := deferred.TableOf(t).State(ctx, conn)
+		if err != nil {
+			return err
+		}
+		servers := m.serversOf(m.localEnd())
+		// A client's duplicate would stop a replica that has the key before its primary.
+		if state == deferred.LacksUniqueKeys && move.FillsLoggedTables(mv) {
+			servers = deferred.Shard{}
+		}
+		if err := servers.Build(ctx, conn, deferred.TableOf(t)); err != nil {
+			return err
+		}
+	}
 	return nil
 }
 

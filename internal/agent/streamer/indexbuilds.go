@@ -6,8 +6,9 @@ import (
 	"sync"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/copier"
-	"github.com/pelorusdb/pelorus/internal/move/tabledef"
+	"github.com/pelorusdb/pelorus/internal/move/deferred"
 )
 
 // indexBuilds holds the deferred index builds of a stream from one run to the next. A build can
@@ -27,9 +28,8 @@ type indexBuilds struct {
 // indexBuild adds the deferred indexes of one table on one target.
 type indexBuild struct {
 	target *reshardv1.MovementEnd
-	// table is the table's ID, and plan the argument for tabledef.BuildIndexes.
+	// table is the table's ID.
 	table string
-	plan  []string
 
 	// primary is the target's entry in stream.dialed when the build started.
 	primary any
@@ -94,8 +94,8 @@ func (b *indexBuilds) abort(matches func(*indexBuild) bool) {
 }
 
 // runBuild starts a build and waits for it. If ctx ends first, the build goes on.
-func (s *stream) runBuild(ctx context.Context, build *indexBuild) error {
-	to := build.target
+func (s *stream) runBuild(ctx context.Context, to *reshardv1.MovementEnd, t move.DeferredTable) error {
+	build := &indexBuild{target: to, table: t.ID()}
 	build.primary, _ = s.dialed.Load(to.GetShard())
 	err := s.builds.start(ctx, build, func(ctx context.Context) error {
 		conn, err := s.dial(ctx, to)
@@ -103,7 +103,7 @@ func (s *stream) runBuild(ctx context.Context, build *indexBuild) error {
 			return fmt.Errorf("connect to target %s/%s: %w", to.GetKeyspace(), to.GetShard(), err)
 		}
 		defer conn.Close()
-		err = tabledef.BuildIndexes(ctx, s.movement.GetWorkflow(), conn, build.plan)
+		err = s.serversOf(to).Build(ctx, conn, deferred.TableOf(t))
 		if ctx.Err() != nil {
 			s.killIndexBuilds(ctx, to)
 		}
@@ -129,4 +129,9 @@ func (s *stream) abortObsoleteBuilds(r *copier.Recovery) {
 		isReplaced := !isMoved || request.Preparing || r.Suspend[build.table] != ""
 		return isReplaced || primary != build.primary
 	})
+}
+
+// serversOf returns the servers that build the indexes of a target.
+func (m *Streamer) serversOf(to *reshardv1.MovementEnd) deferred.Shard {
+	return deferred.Shard{Topo: m.cfg.Topo, Keyspace: to.GetKeyspace(), Name: to.GetShard(), Agent: m.cfg.Agent}
 }

@@ -57,7 +57,6 @@ func (s *stream) configureRecovery(ctx context.Context, cfg *copier.Config, sour
 	}
 	cfg.Recovery, s.suspend, s.skipBinlog = r, nil, "" // if this run fails first, the cause recurs
 	for _, p := range parts {
-		defersAny := slices.ContainsFunc(p.GetTargets(), move.MayHaveCreatedTables)
 		for _, t := range p.GetTables() {
 			if !p.moves(t) {
 				continue
@@ -66,7 +65,7 @@ func (s *stream) configureRecovery(ctx context.Context, cfg *copier.Config, sour
 			r.Requests[p.id(t.GetName())] = copier.Request{
 				Database: p.database, Table: t.GetName(), Order: len(r.Requests), Number: c.GetNumber(),
 				Preparing: c.GetPreparing(), Definition: c.GetDefinitions()[s.cfg.Shard],
-				DefersIndexes: defersAny && (p.further == nil || t.GetKeys() != ""),
+				DefersIndexes: t.GetKeys() != "",
 			}
 		}
 	}

@@ -7,20 +7,17 @@ import (
 	"log/slog"
 	"runtime"
 	"slices"
-	"sync"
 	"time"
-
-	"golang.org/x/sync/errgroup"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/obs"
-	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/copier"
+	"github.com/pelorusdb/pelorus/internal/move/deferred"
 	"github.com/pelorusdb/pelorus/internal/move/external"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -31,8 +28,6 @@ import (
 const (
 	// minSessions and maxSessions bound the result of sessionCount.
 	minSessions, maxSessions = 2, 8
-	// otherSourcesPollInterval is how often the copy progress of other sources is polled.
-	otherSourcesPollInterval = 100 * time.Millisecond
 )
 
 // sessionCount returns the number of sessions that read rows during a copy: one per two CPUs. The
@@ -55,7 +50,6 @@ func (s *stream) runOnce(ctx context.Context) error {
 		OnAlter:        func(t copier.Table) { s.cache.parts.Delete(t.Database) },
 		OnProgress:     s.status.setProgress, OnCaughtUp: s.status.setCaughtUp,
 		OnDDL: ddlPolicies[s.movement.GetOnDdl()], Owner: s.movement.GetWorkflow(), OnWait: s.status.setWaitingFor,
-		PostCopy: func(ctx context.Context) error { return s.buildDeferredIndexes(ctx, source) },
 	}
 	if !movesManyDatabases { // those keep their names
 		cfg.TargetDatabase = s.movement.GetTargets()[0].GetDatabase()
@@ -99,6 +93,10 @@ func (s *stream) runOnce(ctx context.Context) error {
 		to := s.movement.GetTargets()[targetIndexes[i]]
 		return s.status.beginWrite(to.GetKeyspace() + "/" + to.GetShard())
 	}
+	s.configureIndexBuilds(&cfg, targetIndexes, into)
+	if cfg.MaxLeadBytes, err = maxLeadBytes(ctx, cfg.Targets); err != nil {
+		return err
+	}
 	parts := s.parts(targetIndexes)
 	if err := s.configureRecovery(ctx, &cfg, source, parts); err != nil {
 		return err
@@ -121,6 +119,19 @@ func (s *stream) runOnce(ctx context.Context) error {
 		}
 	}
 	return err
+}
+
+// maxLeadBytes returns the copier.Config.MaxLeadBytes with which the pages between the fastest and
+// the slowest source stay in a target's buffer pool.
+func maxLeadBytes(ctx context.Context, targets []copier.Target) (uint64, error) {
+	busiest := slices.MaxFunc(targets,
+		func(a, b copier.Target) int { return len(a.OtherStreams) - len(b.OtherStreams) })
+	if len(busiest.OtherStreams) == 0 {
+		return 0, nil
+	}
+	cached, err := deferred.Threshold(ctx, busiest.Conn)
+	// A copy can be up to two marks ahead.
+	return cached / 2 * uint64(len(targets)) / uint64(1+len(busiest.OtherStreams)), err
 }
 
 // fillsLoggedShards reports whether a merged binlog would get a table's rows from several targets.
@@ -187,106 +198,6 @@ func (s *stream) connectTarget(
 		t.ExtraConns = append(t.ExtraConns, extraConn)
 	}
 	return localInfile[0][0].String() == "1", nil
-}
-
-// buildDeferredIndexes builds the deferred indexes on all targets concurrently. If a target has
-// several sources, the first source builds its indexes.
-func (s *stream) buildDeferredIndexes(ctx context.Context, source *client.Conn) error {
-	into, err := move.StreamsInto(s.movement)
-	if err != nil {
-		return err
-	}
-	g, ctx := errgroup.WithContext(ctx)
-	var sourceMu sync.Mutex
-	parts := move.Parts(s.movement)
-	for i, to := range s.movement.GetTargets() {
-		isLocalSource := func(source int) bool { return source == s.source }
-		if !slices.ContainsFunc(into[i], isLocalSource) {
-			continue
-		}
-		// The source that builds the indexes of a database must have it.
-		var own []*reshardv1.Movement
-		for _, p := range parts {
-			end := move.EndOn(p.GetTargets(), to)
-			builder := s.movement.GetSources()[into[i][0]]
-			if len(p.GetSources()) == 1 {
-				builder = p.GetSources()[0]
-			}
-			if end != nil && move.MayHaveCreatedTables(end) && s.isLocalShard(builder) {
-				own = append(own, p)
-			}
-		}
-		if len(own) == 0 {
-			continue
-		}
-		g.Go(func() error {
-			// If the build of an earlier run fails, the plan below has it again.
-			if err := s.builds.awaitIdle(ctx, to.GetShard()); err != nil {
-				return err
-			}
-			conn, err := s.dial(ctx, to)
-			if err != nil {
-				return fmt.Errorf("connect to target %s/%s: %w", to.GetKeyspace(), to.GetShard(), err)
-			}
-			defer conn.Close()
-			// An index that exists during a copy must be maintained for every row.
-			if err := s.waitForOtherSources(ctx, conn,
-				slices.DeleteFunc(slices.Clone(into[i]), isLocalSource)); err != nil {
-				return err
-			}
-			// The goroutines of all targets share the session on the source.
-			sourceMu.Lock()
-			builds, err := planBuilds(ctx, source, conn, own, to)
-			sourceMu.Unlock()
-			for i := 0; err == nil && i < len(builds); i++ {
-				err = s.runBuild(ctx, builds[i])
-			}
-			return err
-		})
-	}
-	return g.Wait()
-}
-
-// planBuilds returns a build for each table of the parts that lacks indexes on a target.
-func planBuilds(
-	ctx context.Context, source, target *client.Conn, parts []*reshardv1.Movement, to *reshardv1.MovementEnd,
-) (builds []*indexBuild, _ error) {
-	for _, p := range parts {
-		end := move.EndOn(p.GetTargets(), to)
-		for _, table := range move.CreatedTables(p, end) {
-			plan, err := tabledef.PlanIndexesFromSource(ctx, source, p.GetSources()[0].GetDatabase(),
-				target, end.GetDatabase(), []string{table})
-			if err != nil {
-				return nil, err
-			}
-			if len(plan) > 0 {
-				builds = append(builds, &indexBuild{target: to, table: move.TableID(p, table), plan: plan})
-			}
-		}
-	}
-	return builds, nil
-}
-
-// waitForOtherSources waits until the given sources have also copied all their rows to target.
-func (s *stream) waitForOtherSources(ctx context.Context, target *client.Conn, sources []int) error {
-	for _, source := range sources {
-		id := move.StreamID(s.movement, source)
-		for {
-			p, err := copier.ReadProgress(ctx, target, id)
-			if err != nil {
-				return err
-			}
-			if p.Copied {
-				break
-			}
-			s.status.setWaitingFor("the copy from shard " + s.movement.GetSources()[source].GetShard())
-			if err := retry.Sleep(ctx, otherSourcesPollInterval); err != nil {
-				return err
-			}
-		}
-	}
-	s.status.setWaitingFor("")
-	return nil
 }
 
 // killIndexBuilds kills the workflow's DDL statements on a target. The server keeps running them
@@ -357,7 +268,7 @@ func (s *stream) dial(ctx context.Context, to *reshardv1.MovementEnd) (*client.C
 		ddlnote.Sign(conn)
 	}
 	// The targets of a reshard are not in a merged binlog while streams write to them.
-	if err == nil && move.KindOf(s.movement) == move.KindDatabase {
+	if err == nil && move.KeepsSchema(s.movement) && !move.Reshards(s.movement) {
 		ddlnote.Hide(conn)
 	}
 	return conn, err

@@ -1675,13 +1675,6 @@ type MovementEnd struct {
 	Keyspace *string                `protobuf:"bytes,1,opt,name=keyspace" json:"keyspace,omitempty"`
 	Shard    *string                `protobuf:"bytes,2,opt,name=shard" json:"shard,omitempty"`
 	Database *string                `protobuf:"bytes,3,opt,name=database" json:"database,omitempty"`
-	// created_tables lists the tables that the workflow created on this shard. They get the source's indexes
-	// after the copy.
-	CreatedTables []string `protobuf:"bytes,4,rep,name=created_tables,json=createdTables" json:"created_tables,omitempty"`
-	// created_all replaces a long created_tables. The workflow has then created all tables of the
-	// movement on this shard, except for those in not_created_tables and Movement.joined_tables.
-	CreatedAll       *bool    `protobuf:"varint,5,opt,name=created_all,json=createdAll" json:"created_all,omitempty"`
-	NotCreatedTables []string `protobuf:"bytes,6,rep,name=not_created_tables,json=notCreatedTables" json:"not_created_tables,omitempty"`
 	// logical_database is the name by which clients know the database. It is absent for the keyspace's
 	// first database.
 	LogicalDatabase *string `protobuf:"bytes,7,opt,name=logical_database,json=logicalDatabase" json:"logical_database,omitempty"`
@@ -1740,27 +1733,6 @@ func (x *MovementEnd) GetDatabase() string {
 	return ""
 }
 
-func (x *MovementEnd) GetCreatedTables() []string {
-	if x != nil {
-		return x.CreatedTables
-	}
-	return nil
-}
-
-func (x *MovementEnd) GetCreatedAll() bool {
-	if x != nil && x.CreatedAll != nil {
-		return *x.CreatedAll
-	}
-	return false
-}
-
-func (x *MovementEnd) GetNotCreatedTables() []string {
-	if x != nil {
-		return x.NotCreatedTables
-	}
-	return nil
-}
-
 func (x *MovementEnd) GetLogicalDatabase() string {
 	if x != nil && x.LogicalDatabase != nil {
 		return *x.LogicalDatabase
@@ -1780,8 +1752,8 @@ type MovedTable struct {
 	// into is the table's name on the targets, if it differs.
 	Into *string `protobuf:"bytes,4,opt,name=into" json:"into,omitempty"`
 	// keys holds the definitions of the indexes to build on the targets after the copy. They are
-	// taken from the first source when the target tables are created. If absent, the indexes are
-	// unknown.
+	// taken from the first source when the target tables are created. If it is empty, the targets
+	// have had all indexes from the start.
 	Keys *string `protobuf:"bytes,5,opt,name=keys" json:"keys,omitempty"`
 	// recopy is the latest request to copy the table again, if there was one.
 	Recopy        *Recopy `protobuf:"bytes,20,opt,name=recopy" json:"recopy,omitempty"`
@@ -2039,12 +2011,10 @@ type PendingCleanup struct {
 	Since *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=since" json:"since,omitempty"`
 	// index lists tables that are kept and still need the indexes in MovedTable.keys.
 	Index []string `protobuf:"bytes,7,rep,name=index" json:"index,omitempty"`
-	// drop_databases is true if the shard must drop its copies of Movement.databases. index_databases
-	// is true if it keeps them, and their tables still need the indexes in MovedTable.keys.
-	DropDatabases  *bool `protobuf:"varint,8,opt,name=drop_databases,json=dropDatabases" json:"drop_databases,omitempty"`
-	IndexDatabases *bool `protobuf:"varint,9,opt,name=index_databases,json=indexDatabases" json:"index_databases,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// drop_databases is true if the shard must drop its copies of Movement.databases.
+	DropDatabases *bool `protobuf:"varint,8,opt,name=drop_databases,json=dropDatabases" json:"drop_databases,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PendingCleanup) Reset() {
@@ -2129,13 +2099,6 @@ func (x *PendingCleanup) GetIndex() []string {
 func (x *PendingCleanup) GetDropDatabases() bool {
 	if x != nil && x.DropDatabases != nil {
 		return *x.DropDatabases
-	}
-	return false
-}
-
-func (x *PendingCleanup) GetIndexDatabases() bool {
-	if x != nil && x.IndexDatabases != nil {
-		return *x.IndexDatabases
 	}
 	return false
 }
@@ -2286,16 +2249,12 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"\x04gone\x18\x05 \x01(\bR\x04gone\x12)\n" +
 	"\x10original_definer\x18\x06 \x01(\tR\x0foriginalDefiner\x12\x18\n" +
 	"\aenabled\x18\a \x01(\bR\aenabled\x12\x1b\n" +
-	"\thome_only\x18\b \x01(\bR\bhomeOnly\"\xfc\x01\n" +
+	"\thome_only\x18\b \x01(\bR\bhomeOnly\"\xc9\x01\n" +
 	"\vMovementEnd\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\tR\x05shard\x12\x1a\n" +
-	"\bdatabase\x18\x03 \x01(\tR\bdatabase\x12%\n" +
-	"\x0ecreated_tables\x18\x04 \x03(\tR\rcreatedTables\x12\x1f\n" +
-	"\vcreated_all\x18\x05 \x01(\bR\n" +
-	"createdAll\x12,\n" +
-	"\x12not_created_tables\x18\x06 \x03(\tR\x10notCreatedTables\x12)\n" +
-	"\x10logical_database\x18\a \x01(\tR\x0flogicalDatabase\"\xf8\x01\n" +
+	"\bdatabase\x18\x03 \x01(\tR\bdatabase\x12)\n" +
+	"\x10logical_database\x18\a \x01(\tR\x0flogicalDatabaseJ\x04\b\x04\x10\x05J\x04\b\x05\x10\x06J\x04\b\x06\x10\aR\x0ecreated_tablesR\vcreated_allR\x12not_created_tables\"\xf8\x01\n" +
 	"\n" +
 	"MovedTable\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12<\n" +
@@ -2323,7 +2282,7 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"\acolumns\x18\x03 \x03(\tR\acolumns\x1a9\n" +
 	"\vParamsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa0\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x8e\x02\n" +
 	"\x0ePendingCleanup\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\tR\x05shard\x12\x1a\n" +
@@ -2332,8 +2291,8 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"\x05empty\x18\x05 \x03(\tR\x05empty\x120\n" +
 	"\x05since\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x14\n" +
 	"\x05index\x18\a \x03(\tR\x05index\x12%\n" +
-	"\x0edrop_databases\x18\b \x01(\bR\rdropDatabases\x12'\n" +
-	"\x0findex_databases\x18\t \x01(\bR\x0eindexDatabases*U\n" +
+	"\x0edrop_databases\x18\b \x01(\bR\rdropDatabasesJ\x04\b\t\x10\n" +
+	"R\x0findex_databases*U\n" +
 	"\x05OnDdl\x12\x16\n" +
 	"\x12ON_DDL_UNSPECIFIED\x10\x00\x12\x0f\n" +
 	"\vON_DDL_STOP\x10\x01\x12\x10\n" +

@@ -42,8 +42,9 @@ const (
 	IgnoreDDL
 )
 
-// ErrRestart indicates that a DDL statement was applied to the targets, or that a table is no
-// longer suspended. The caller must call Run again with the new table definitions.
+// ErrRestart indicates that a DDL statement was applied to the targets, that a table is no longer
+// suspended, or that Progress.Frozen has changed. The caller must call Run again with the new table
+// definitions.
 var ErrRestart = errors.New("the tables have changed")
 
 // DDLError is an ErrAltered that another DDL policy can resolve. IgnoreDDL resolves it after the
@@ -355,8 +356,8 @@ func (c *copier) waitAtBarrier(
 			continue
 		}
 		// The other source may never run the statement. With a Recovery, the error suspends only
-		// this table.
-		if c.Recovery != nil && time.Since(began) > maxBarrierWait {
+		// this table. A frozen stream may be waiting for this one.
+		if c.Recovery != nil && (other.Frozen || time.Since(began) > maxBarrierWait) {
 			return false, &DDLError{error: fmt.Errorf("%w: stream %s has not reached it", ErrAltered, others[0])}
 		}
 		if c.OnWait != nil {

@@ -74,6 +74,12 @@ func InitialProgress(definedAt gtid.Position) (string, error) {
 // one target must agree on the statements that they have applied there.
 func BranchProgress(own, peer Progress) (string, error) {
 	own.DDLState = DDLState{Applied: peer.Applied}
+	// The stream must take part in the index builds of the new target. It resumes with the progress
+	// that has the fewest batches.
+	if own.Done && !peer.Done {
+		own.Done = false
+		own.Batches--
+	}
 	return own.encode()
 }
 
@@ -137,8 +143,14 @@ type Config struct {
 	// error stops the copier.
 	CheckAllowed func(ctx context.Context) error
 	// PostCopy, if set, is called after all rows are copied, concurrently with replication. The
-	// copy phase is complete when it returns.
+	// copy phase is complete when it returns nil. It may return ErrMustFreeze.
 	PostCopy func(ctx context.Context) error
+	// WhileFrozen is all that a run does if Progress.Frozen is true. The stream writes rows again
+	// only after it has returned nil.
+	WhileFrozen func(ctx context.Context, p Progress, write WriteFunc) error
+	// MaxLeadBytes, if not 0, is about how far the copy of a table may get ahead of the other
+	// streams into its targets. It requires Target.Dial. See pacer.
+	MaxLeadBytes uint64
 	// Throttle, if set, is called before the first chunk batch and after each one, and may block.
 	// waitIdle returns when the copier has no reads or writes in flight.
 	Throttle func(ctx context.Context, waitIdle func()) error
@@ -182,6 +194,8 @@ type Progress struct {
 	LastKey move.Key `json:"last_key,omitempty"`
 	Copied  bool     `json:"copied,omitempty"`
 	Done    bool     `json:"done,omitempty"`
+	// Frozen promises that the stream writes no rows until Config.WhileFrozen has succeeded.
+	Frozen bool `json:"frozen,omitempty"`
 	// Descending is the scan order to which LastKey refers. See move.Table.Descending.
 	Descending uint64 `json:"descending,omitempty"`
 	// Rows counts all copied rows, and TableRows those of the current table. Bytes counts the bytes
@@ -318,6 +332,9 @@ func Run(ctx context.Context, cfg Config) error {
 	_ = source.Close() // read-only session
 	if err := c.alignProgress(ctx); err != nil {
 		return err
+	}
+	if c.progress.Frozen {
+		return c.runFrozen(ctx, from)
 	}
 	var ranges []vindex.KeyRange
 	for _, t := range cfg.Targets {
@@ -483,10 +500,13 @@ func (c *copier) acquireStreams(ctx context.Context, source *client.Conn) (from 
 		if err != nil {
 			return from, err
 		}
+		// Another stream may already rely on the promise that only one target has saved.
+		isFrozen := c.progress.Frozen || p.Frozen
 		// Copying rows twice is harmless, so all targets resume where the slowest one stopped.
 		if i == 0 || p.Batches < c.progress.Batches {
 			c.progress = p
 		}
+		c.progress.Frozen = isFrozen
 		c.startPendingXA = c.startPendingXA.Union(p.PendingXA)
 		c.progress.PendingXA = c.startPendingXA
 		// All targets replicate the same history, so their positions are totally ordered.

@@ -41,6 +41,7 @@ func (c *copier) copyAll(ctx context.Context, table int) error {
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	c.sizer = newBatchSizer(c.Tables[table])
+	pace := &pacer{copier: c, peers: map[string]peerProgress{}}
 	r := c.newReader(len(c.Tables))
 	next := r.startBatch(ctx, table, c.progress.LastKey, c.sizer.Rows())
 	defer func() {
@@ -97,6 +98,9 @@ func (c *copier) copyAll(ctx context.Context, table int) error {
 		}
 		pausedAt := time.Now()
 		if err := c.Throttle(ctx, func() { c.waitIdle(ctx, next) }); err != nil {
+			return err
+		}
+		if err := pace.wait(ctx, table, next); err != nil {
 			return err
 		}
 		// A pause must not make the batch seem slow.

@@ -25,10 +25,10 @@ func (c *copier) finishCopy(ctx context.Context) error {
 		return nil
 	}
 	if c.PostCopy != nil {
-		ctx, cancel := context.WithCancel(ctx)
+		postCopy, cancel := context.WithCancel(ctx)
 		done := make(chan error, 1)
 		go func() {
-			done <- c.PostCopy(ctx)
+			done <- c.PostCopy(postCopy)
 			c.tailer.Wake() // replicate would otherwise wait for the next transaction
 		}()
 		var err error
@@ -45,12 +45,17 @@ func (c *copier) finishCopy(ctx context.Context) error {
 			}
 		}
 		cancel()
+		if errors.Is(err, ErrMustFreeze) {
+			return c.freeze(ctx)
+		}
 		if err != nil {
 			return err
 		}
 	}
 	next := c.progress
 	next.Done = true
+	// A target that loses its indexes in a failover must not take Done from another target.
+	next.Batches++
 	return c.send(ctx, c.newBatches(), next)
 }
 

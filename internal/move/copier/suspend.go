@@ -400,11 +400,12 @@ func (c *copier) handleStatement(txn *tailer.Txn[[]Change], q tailer.Statement, 
 	_, applies := errors.AsType[*ddlEvent](err)
 	_, isAlter := errors.AsType[*DDLError](err)
 	_, recopying := c.progress.Stale[affected[0].ID()]
-	// The statement could name an index that the targets do not have yet.
+	// The statement could name an index that the targets do not have yet. Even if it is ignored,
+	// the recorded indexes may no longer fit the table.
 	lacksIndexes := c.Recovery.Requests[affected[0].ID()].DefersIndexes && !c.progress.Done
 	switch {
 	// A table that is being copied again is suspended instead, which gets it the new definition.
-	case err == nil, applies && !recopying && !lacksIndexes:
+	case err == nil && !lacksIndexes, applies && !recopying && !lacksIndexes:
 		return err
 	case isAlter && c.Recovery.StopAtAlter:
 		return &DDLError{error: stopErr, CanApply: true}
@@ -444,6 +445,10 @@ func isMismatch(err error) bool {
 	}
 	// Whether a statement can be instant depends on the earlier changes of each server's table.
 	if errno.Is(err, errno.MethodNotSupported, errno.AlterNotSupported, errno.TooManyRowVersions) {
+		return true
+	}
+	// A new foreign key can need an index that its parent gets only after the copy.
+	if errno.Is(err, errno.NoParentIndex, errno.NoUniqueParentKey, errno.CannotCreateTable) {
 		return true
 	}
 	return errno.Is(err, errno.BadField, errno.DuplicateColumn, errno.DuplicateIndex, errno.Syntax,

@@ -3,12 +3,8 @@ package tabledef
 import (
 	"context"
 	"fmt"
-	"maps"
-	"slices"
 	"strings"
 
-	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
-	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
@@ -24,41 +20,14 @@ type Conn interface {
 	QueryAll(ctx context.Context, sql string) ([]wire.Column, [][]client.Value, error)
 }
 
-// StripDeferredIndexes removes the non-unique secondary indexes from a table definition, unless the
-// table needs them while its rows are copied.
-func StripDeferredIndexes(definition string) string {
+// StripPlainIndexes removes the PlainIndexes from a table definition.
+func StripPlainIndexes(definition string) string {
 	return edit(definition, func(d *ddl.Definition) string {
-		if needsAllIndexes(d) {
-			return definition
-		}
-		return d.Filter(func(e parse.TableElement) bool { return !isDeferrable(e) })
+		return d.Filter(func(e parse.TableElement) bool { return !isPlainIndex(e) })
 	})
 }
 
-func needsAllIndexes(d *ddl.Definition) bool {
-	var uniqueStarts []string // the first column of each primary or unique key
-	autoIncrement := ""
-	for _, e := range d.Elements {
-		switch e := e.(type) {
-		case *parse.ForeignKeyDef, *parse.Opaque:
-			// A server would replace the index of a foreign key with one of its own.
-			return true
-		case *parse.ColumnDef:
-			if e.AutoIncrement {
-				autoIncrement = e.Name.Name
-			}
-		case *parse.IndexDef:
-			if e.Unique() {
-				uniqueStarts = append(uniqueStarts, e.Parts[0].Column.Name)
-			}
-		}
-	}
-	// Without a unique key, streams use the other indexes to find rows. And a server requires an
-	// index that starts with the AUTO_INCREMENT column.
-	return len(uniqueStarts) == 0 || autoIncrement != "" && !slices.Contains(uniqueStarts, autoIncrement)
-}
-
-func isDeferrable(e parse.TableElement) bool {
+func isPlainIndex(e parse.TableElement) bool {
 	index, ok := e.(*parse.IndexDef)
 	return ok && index.Kind == ""
 }
@@ -79,114 +48,18 @@ func StripConstraints(definition string) string {
 	})
 }
 
-// deferrableIndexes returns the text of each non-unique secondary index.
-func deferrableIndexes(definition string) (indexes []string) {
+// PlainIndexes returns the text of each non-unique secondary index.
+func PlainIndexes(definition string) (indexes []string) {
 	d, err := ddl.ParseDefinition(definition)
 	if err != nil {
 		return nil
 	}
 	for _, e := range d.Elements {
-		if isDeferrable(e) {
+		if isPlainIndex(e) {
 			indexes = append(indexes, d.Through(e))
 		}
 	}
 	return indexes
-}
-
-// DeferredIndexes reduces a definition to the indexes that StripDeferredIndexes may remove, for a
-// later call of MissingIndexes. It returns "" if there are none.
-func DeferredIndexes(definition string) string {
-	indexes := deferrableIndexes(definition)
-	if len(indexes) == 0 {
-		return ""
-	}
-	return "CREATE TABLE t (" + strings.Join(indexes, ", ") + ")"
-}
-
-// MissingIndexes returns ALTER TABLE clauses that add the deferrable indexes of want that have
-// lacks. Either definition may be "".
-func MissingIndexes(want, have string) (clauses []string) {
-	existing := deferrableIndexes(have)
-	for _, index := range deferrableIndexes(want) {
-		if !slices.Contains(existing, index) {
-			clauses = append(clauses, "ADD "+index)
-		}
-	}
-	return clauses
-}
-
-// PlanIndexesFromSource returns the statements that add the indexes of the source tables to the
-// same tables on a target.
-func PlanIndexesFromSource(
-	ctx context.Context, from Conn, database string, to Conn, targetDB string, tables []string,
-) ([]string, error) {
-	keys := make(map[string]string, len(tables))
-	for _, name := range tables {
-		want, err := rawDefinition(ctx, from, database, name)
-		// The source has dropped or renamed the table since it was copied. The stream finds that
-		// statement in the binlog and suspends only this table, so the others must go on.
-		if errno.IsMissingTable(err) {
-			continue
-		}
-		if err != nil {
-			return nil, err
-		}
-		keys[name] = DeferredIndexes(want)
-	}
-	return PlanIndexes(ctx, to, targetDB, keys)
-}
-
-// PlanIndexes returns the statements that add missing indexes on a target. keys maps table names to
-// results of DeferredIndexes. Tables that no longer exist are skipped.
-func PlanIndexes(ctx context.Context, to Conn, targetDB string, keys map[string]string) ([]string, error) {
-	var out []string
-	for _, name := range slices.Sorted(maps.Keys(keys)) {
-		have, err := rawDefinition(ctx, to, targetDB, name)
-		if errno.IsMissingTable(err) {
-			continue
-		}
-		if err != nil {
-			return nil, err
-		}
-		if list := MissingIndexes(keys[name], have); len(list) > 0 {
-			out = append(out, "ALTER TABLE "+value.Ident(targetDB)+"."+value.Ident(name)+" "+strings.Join(list, ", "))
-		}
-	}
-	return out, nil
-}
-
-// PlanFurtherIndexes is PlanIndexes for the recorded indexes of a reshard's further databases. to
-// is a session on the given target.
-func PlanFurtherIndexes(
-	ctx context.Context, to Conn, m *reshardv1.Movement, target *reshardv1.MovementEnd,
-) (out []string, _ error) {
-	for _, part := range move.Parts(m)[1:] {
-		e := move.EndOn(part.GetTargets(), target)
-		if e == nil {
-			continue
-		}
-		keys, _ := move.RecordedIndexes(part, e.GetCreatedTables())
-		plan, err := PlanIndexes(ctx, to, e.GetDatabase(), keys)
-		if err != nil {
-			return nil, err
-		}
-		out = append(out, plan...)
-	}
-	return out, nil
-}
-
-// BuildIndexes runs the statements of a plan, which can take hours. Kill finds them by owner.
-func BuildIndexes(ctx context.Context, owner string, to Conn, plan []string) error {
-	for _, alter := range plan {
-		err := Exec(ctx, owner, to, alter)
-		if errno.Is(err, errno.OnlineLogTooBig) {
-			err = Exec(ctx, owner, to, alter+", LOCK = SHARED")
-		}
-		if err != nil && !errno.Is(err, errno.DuplicateIndex) { // a crashed earlier attempt may have built the index
-			return fmt.Errorf("build indexes (%.100s): %w", alter, err)
-		}
-	}
-	return nil
 }
 
 // Exec runs a DDL statement, tagged with owner so that Kill can find it.

@@ -7,9 +7,6 @@
 // binary defaults as raw bytes. Both flavors print only six digits of a FLOAT, and both convert to
 // Unicode, which is ambiguous for character sets with two codes for one character. ReadDefinition
 // queries such values individually, without changing anything outside its session.
-//
-// The package also defers non-unique secondary indexes until the rows are copied. Building an index
-// once is cheaper than maintaining it for every row.
 package tabledef
 
 import (
@@ -18,10 +15,12 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 )
@@ -132,12 +131,8 @@ func CascadingKeysInto(ctx context.Context, conn *client.Conn, database string) 
 
 // EstimateRows returns the estimated row count of each table in a database.
 func EstimateRows(ctx context.Context, conn *client.Conn, database string) (map[string]uint64, error) {
-	if !conn.IsMariaDB() { // MariaDB does not cache these statistics
-		// The first assignment changes nothing. It keeps the statement valid on MySQL 5.7.
-		if _, err := conn.Exec(ctx, "SET SESSION group_concat_max_len = @@SESSION.group_concat_max_len "+
-			"/*!80003 , information_schema_stats_expiry = 0 */"); err != nil {
-			return nil, err
-		}
+	if err := bypassCachedStatistics(ctx, conn); err != nil {
+		return nil, err
 	}
 	estimates, err := Reader(ctx, conn, database).RowEstimates(nil)
 	out := make(map[string]uint64, len(estimates))
@@ -145,4 +140,57 @@ func EstimateRows(ctx context.Context, conn *client.Conn, database string) (map[
 		out[table] = uint64(rows)
 	}
 	return out, err
+}
+
+func bypassCachedStatistics(ctx context.Context, conn *client.Conn) error {
+	if conn.IsMariaDB() { // MariaDB does not cache them
+		return nil
+	}
+	// The first assignment changes nothing. It keeps the statement valid on MySQL 5.7.
+	return conn.ExecAll(ctx, "SET SESSION group_concat_max_len = @@SESSION.group_concat_max_len "+
+		"/*!80003 , information_schema_stats_expiry = 0 */")
+}
+
+// EstimateBytes returns the estimated size of the data and indexes of some tables, by name. It
+// omits those that do not exist. names must not be empty.
+func EstimateBytes(ctx context.Context, conn *client.Conn, database string, names []string) (map[string]uint64, error) {
+	if err := bypassCachedStatistics(ctx, conn); err != nil {
+		return nil, err
+	}
+	literals := make([]string, len(names))
+	for i, name := range names {
+		literals[i] = value.String(name)
+	}
+	_, rows, err := conn.QueryAll(ctx, "SELECT table_name, COALESCE(data_length + index_length, 0) FROM "+
+		"information_schema.tables WHERE table_schema = "+value.String(database)+
+		" AND table_name IN ("+strings.Join(literals, ", ")+")")
+	sizes := make(map[string]uint64, len(rows))
+	for i := 0; err == nil && i < len(rows); i++ {
+		sizes[rows[i][0].String()], err = strconv.ParseUint(rows[i][1].String(), 10, 64)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("read the sizes of the tables in database %s: %w", database, err)
+	}
+	return sizes, nil
+}
+
+// ReferencedColumns returns, by table, the lists of columns in a database to which the foreign keys
+// of any database refer.
+func ReferencedColumns(ctx context.Context, conn *client.Conn, database string) (map[string][][]string, error) {
+	_, rows, err := conn.QueryAll(ctx, "SELECT referenced_table_name, referenced_column_name, ordinal_position "+
+		"FROM information_schema.key_column_usage WHERE referenced_table_schema = "+value.String(database)+
+		" ORDER BY HEX(table_schema), HEX(table_name), constraint_name, ordinal_position")
+	if err != nil {
+		return nil, fmt.Errorf("read the foreign keys that refer to database %s: %w", database, err)
+	}
+	byTable := map[string][][]string{}
+	for _, row := range rows {
+		lists := byTable[row[0].String()]
+		if len(lists) == 0 || row[2].String() == "1" {
+			lists = append(lists, nil)
+		}
+		lists[len(lists)-1] = append(lists[len(lists)-1], row[1].String())
+		byTable[row[0].String()] = lists
+	}
+	return byTable, nil
 }

@@ -227,7 +227,7 @@ func (a TableAdapter) adapt(ctx context.Context, fence []topo.Cmp, scope adaptSc
 	}
 	for i := range work {
 		p := &work[i]
-		if err := a.plan(ctx, s.forPart(p.part), p, stale.Copying, pass.obstacles); err != nil {
+		if err := a.plan(ctx, s.forPart(p.part), p, pass.obstacles); err != nil {
 			return pass, err
 		}
 		for _, c := range p.tables {
@@ -334,7 +334,7 @@ var errDroppedWhileJoining = errors.New("it was dropped while it was being added
 // plan decides what to do with each table of p. It removes those that must wait, and adds the
 // reasons to obstacles. s has the sessions of the part.
 func (a TableAdapter) plan(
-	ctx context.Context, s *Sessions, p *partChanges, copying bool, obstacles map[string]string,
+	ctx context.Context, s *Sessions, p *partChanges, obstacles map[string]string,
 ) error {
 	if len(p.tables) == 0 {
 		return nil
@@ -349,7 +349,7 @@ func (a TableAdapter) plan(
 	// A foreign key can be checked only when both of its tables have their placements.
 	for _, stage := range []func(*tableChange) error{
 		func(c *tableChange) error { return a.describe(ctx, s, p, c) },
-		func(c *tableChange) error { return a.admit(ctx, s, future, c, copying) },
+		func(c *tableChange) error { return a.admit(ctx, s, future, c) },
 	} {
 		var remaining []*tableChange
 		for _, c := range p.tables {
@@ -405,7 +405,7 @@ func (a TableAdapter) describe(ctx context.Context, s *Sessions, p *partChanges,
 // admit checks that a table can be moved as part of future, and finds the targets that need its
 // current definition.
 func (a TableAdapter) admit(
-	ctx context.Context, s *Sessions, future *reshardv1.Movement, c *tableChange, copying bool,
+	ctx context.Context, s *Sessions, future *reshardv1.Movement, c *tableChange,
 ) (err error) {
 	name, from := c.spec.GetName(), future.GetSources()[0]
 	var everyTarget []int
@@ -428,7 +428,7 @@ func (a TableAdapter) admit(
 	if err := a.Rules.Admit(ctx, future, s.Sources[0], c.spec, c.joins); err != nil {
 		return err
 	}
-	c.outdated, err = s.OutdatedTargets(ctx, c.spec, c.Definition, copying)
+	c.outdated, err = s.OutdatedTargets(ctx, c.spec, c.Definition)
 	// A stream prunes only the rows that the present placement gives to its source. And a call that
 	// was interrupted after it had recorded a new placement may not have dropped the table yet.
 	if c.replaced || c.spec.GetRecopy().GetEmpties() {
@@ -487,10 +487,6 @@ func (c *tableChange) begin(m *reshardv1.Movement) {
 		t.OnTargets = c.spec.GetOnTargets()
 		t.Recopy.Empties = new(true)
 	}
-	for _, at := range c.outdated { // the table gets its indexes at once
-		move.ForgetCreatedTable(m, m.Targets[at], name)
-		t.Keys = new("")
-	}
 }
 
 // finish requests the recopy, or removes a dropped table from the movement.
@@ -499,6 +495,10 @@ func (c *tableChange) finish(m *reshardv1.Movement) {
 	at := slices.Index(TableNames(m), name)
 	if c.Table != nil {
 		RequestRecopy(m, m.GetTables()[at], c.Definition)
+		// An outdated table has been created again, with all its indexes.
+		if len(c.outdated) == len(m.GetTargets()) {
+			m.GetTables()[at].Keys = nil
+		}
 		return
 	}
 	m.Tables = slices.Delete(m.Tables, at, at+1)

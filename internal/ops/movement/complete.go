@@ -3,7 +3,6 @@ package movement
 import (
 	"context"
 	"errors"
-	"fmt"
 	"iter"
 	"slices"
 	"time"
@@ -18,7 +17,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -264,78 +262,11 @@ func (j *Job) keepTables(ctx context.Context, w *run.Work) error {
 	if !args.GetKeepData() && move.FillsLoggedTables(m) {
 		return j.dropCreatedTables(ctx, w)
 	}
-	if err := j.restoreKeysOfKept(ctx, w); err != nil {
+	// The check across the shards sees only the unique keys that they have.
+	if err := j.buildDeferredIndexes(ctx, w, m); err != nil {
 		return err
 	}
-	return j.buildDeferredIndexes(ctx, w)
-}
-
-// buildDeferredIndexes builds the indexes that the streams deferred. A cancel must finish, so it
-// skips an index that the server keeps rejecting.
-func (j *Job) buildDeferredIndexes(ctx context.Context, w *run.Work) error {
-	m, _, err := j.Movement(ctx)
-	if m == nil || err != nil {
-		return err
-	}
-	if w.Dry() || j.EarlyIndexes {
-		return nil
-	}
-	return j.Cleanup(ctx, w, m.GetTargets(),
-		"build indexes", func(ctx context.Context, at int, p *shards.Primary, conn *client.Conn) error {
-			// A table that joined later was created with all its indexes.
-			created := without(createdTables(w.Facts(), m, p.Shard), m.GetJoinedTables()...)
-			targetDB := m.GetTargets()[at].GetDatabase()
-			keys, unknown := move.RecordedIndexes(m, created)
-			plan, err := tabledef.PlanIndexes(ctx, conn, targetDB, keys)
-			if err != nil {
-				return err
-			}
-			if len(unknown) > 0 {
-				more, err := j.planIndexesFromSource(ctx, m, conn, targetDB, unknown)
-				if err != nil {
-					w.Warn(p.Shard + ": " + fmt.Sprintf("indexes may be missing: %v", err))
-				}
-				plan = append(plan, more...)
-			}
-			more, err := tabledef.PlanFurtherIndexes(ctx, conn, m, m.GetTargets()[at])
-			if err != nil {
-				return err
-			}
-			for _, alter := range append(plan, more...) {
-				w.Progress()
-				err := tabledef.BuildIndexes(ctx, j.ID, conn, []string{alter})
-				_, refused := errors.AsType[*wire.MySQLError](err)
-				if refused && w.Attempt() >= maxStepAttempts {
-					if _, writableErr := shards.ExecutedPosition(ctx, conn, true); writableErr == nil {
-						// A read-only server rejects everything, so keep retrying there.
-						w.Warn(p.Shard + ": " + fmt.Sprintf("indexes are missing: %v", err))
-						continue
-					}
-				}
-				if err != nil {
-					return err
-				}
-			}
-			return nil
-		})
-}
-
-// planIndexesFromSource plans indexes from the current definitions on the first source. It is used
-// for tables whose indexes are not in the movement record.
-func (j *Job) planIndexesFromSource(
-	ctx context.Context, m *reshardv1.Movement, conn *client.Conn, targetDB string, tables []string,
-) ([]string, error) {
-	e := m.GetSources()[0]
-	source, err := shards.FindPrimary(ctx, j.Topo, e.GetKeyspace(), e.GetShard())
-	if err != nil {
-		return nil, err
-	}
-	from, err := shards.Dial(ctx, source.Tablet, j.Login)
-	if err != nil {
-		return nil, fmt.Errorf("read index definitions from %s: %w", source.Path(), err)
-	}
-	defer from.Close()
-	return tabledef.PlanIndexesFromSource(ctx, from, e.GetDatabase(), conn, targetDB, tables)
+	return j.restoreKeysOfKept(ctx, w)
 }
 
 // finishMovement deletes the movement. If some targets were unreachable, it instead records a
@@ -375,9 +306,10 @@ func (j *Job) finishMovement(ctx context.Context, w *run.Work) error {
 			d.Drop = createdTables(facts, m, e.GetShard())
 			d.Empty = tableList(facts, m, factPreexisting+e.GetShard())
 			d.DropDatabases = ifFurther
-		case j.Completing == nil && !j.EarlyIndexes:
-			d.Index = tableList(facts, m, factCreated+e.GetShard())
-			d.IndexDatabases = ifFurther
+		case j.Completing == nil:
+			for _, t := range move.DeferredTables(move.Parts(m), e) {
+				d.Index = append(d.Index, t.ID())
+			}
 		}
 		if j.ExtraCleanupTables != nil {
 			d.Drop = append(d.Drop, j.ExtraCleanupTables(w, m, e.GetShard(), cancel.GetKeepData())...)

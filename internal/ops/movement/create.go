@@ -163,7 +163,7 @@ func (j *Job) deleteMovement(ctx context.Context, w *run.Work) error {
 	})
 }
 
-// start marks the movement as running and records which tables have deferred indexes.
+// start marks the movement as running.
 func (j *Job) start(ctx context.Context, w *run.Work) error {
 	if err := j.dropTargetIndexes(ctx, w); err != nil {
 		return err
@@ -171,14 +171,8 @@ func (j *Job) start(ctx context.Context, w *run.Work) error {
 	if err := j.relaxKeysBeforeStart(ctx, w); err != nil {
 		return err
 	}
-	facts := w.Facts()
 	return w.Act(ctx, j.ID, "start the streams", func(ctx context.Context) error {
 		return j.Topo.UpdateMovement(ctx, j.ID, func(m *reshardv1.Movement) (bool, error) {
-			for _, e := range m.GetTargets() {
-				if !j.EarlyIndexes {
-					recordCreatedTables(facts, e)
-				}
-			}
 			m.State = reshardv1.MovementState_MOVEMENT_STATE_RUNNING.Enum()
 			return true, nil
 		}, w.Fence()...)
@@ -217,7 +211,7 @@ func (j *Job) setState(ctx context.Context, w *run.Work, state reshardv1.Movemen
 
 // createTables creates the missing tables on each target. It saves their names first, so that a
 // rollback or cancel can find them.
-func (j *Job) createTables(ctx context.Context, w *run.Work) error {
+func (j *Job) createTables(ctx context.Context, w *run.Work, large deferrals) error {
 	m, err := j.movementOrPlan(ctx, w)
 	if err != nil || len(m.GetTables()) == 0 {
 		return err
@@ -257,12 +251,13 @@ func (j *Job) createTables(ctx context.Context, w *run.Work) error {
 	if err := w.Point("tables recorded"); err != nil {
 		return err
 	}
-	definitions, keys, err := j.definitions(shards.WithProgress(ctx, w.Progress), from, tables, onTarget)
+	definitions, err := readDefinitions(shards.WithProgress(ctx, w.Progress), from, tables, onTarget)
 	if err != nil {
 		return err
 	}
-	if err := j.recordIndexes(ctx, w, keys); err != nil {
-		return err
+	for i, t := range tables {
+		name := onTarget[i].Name
+		definitions[name] = large.apply(t.Name, definitions[name])
 	}
 	return j.Each(ctx, w, m.GetTargets(),
 		"create tables", func(ctx context.Context, at int, _ *shards.Primary, conn *client.Conn) error {
@@ -287,16 +282,15 @@ func (j *Job) createTables(ctx context.Context, w *run.Work) error {
 		})
 }
 
-// definitions returns the CREATE TABLE statements by target table name, and the deferred indexes by
-// source table name.
-func (j *Job) definitions(
+// readDefinitions returns the CREATE TABLE statements by target table name.
+func readDefinitions(
 	ctx context.Context, from *client.Conn, tables, onTarget []*move.Table,
-) (definitions, keys map[string]string, err error) {
-	definitions, keys = map[string]string{}, map[string]string{}
+) (map[string]string, error) {
+	definitions := map[string]string{}
 	for i, t := range tables {
 		text, err := readSettledDefinition(ctx, from, t.Database, t.Name)
 		if err != nil {
-			return nil, nil, err
+			return nil, err
 		}
 		shards.ReportProgress(ctx)
 		// The target may have other default collations than the source.
@@ -304,13 +298,9 @@ func (j *Job) definitions(
 		if onTarget[i].Name != t.Name { // a staging table needs no constraints
 			text = tabledef.StripConstraints(text)
 		}
-		if !j.EarlyIndexes {
-			keys[t.Name] = tabledef.DeferredIndexes(text)
-			text = tabledef.StripDeferredIndexes(text)
-		}
 		definitions[onTarget[i].Name] = text
 	}
-	return definitions, keys, nil
+	return definitions, nil
 }
 
 // TableNames returns the names of the moved tables.
@@ -444,31 +434,6 @@ func checkReusableTable(ctx context.Context, conn *client.Conn, where string, on
 			"table %s on %s already has rows; a target must be empty", want.Name, where)
 	}
 	return nil
-}
-
-// maxRecordedIndexBytes limits the index definitions in a movement record. Tables that do not fit
-// get the indexes that the source has at build time.
-const maxRecordedIndexBytes = 256 << 10
-
-// recordIndexes stores the deferred indexes in the movement, because the source tables may be
-// altered or dropped before the indexes are built.
-func (j *Job) recordIndexes(ctx context.Context, w *run.Work, keys map[string]string) error {
-	if len(keys) == 0 {
-		return nil
-	}
-	return w.Act(ctx, j.ID, "record the deferred indexes", func(ctx context.Context) error {
-		return j.Topo.UpdateMovement(ctx, j.ID, func(m *reshardv1.Movement) (bool, error) {
-			remaining := maxRecordedIndexBytes
-			for _, t := range m.GetTables() {
-				t.Keys = nil
-				if text, ok := keys[t.GetName()]; ok && len(text) <= remaining {
-					t.Keys = &text
-					remaining -= len(text)
-				}
-			}
-			return true, nil
-		}, w.Fence()...)
-	})
 }
 
 // dropCreatedTables drops the tables that this workflow created and truncates those that it found

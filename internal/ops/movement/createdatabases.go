@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync"
 
 	"google.golang.org/protobuf/proto"
 
@@ -21,21 +20,14 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
-const (
-	// factBegin, followed by the name of a source, is its position before the first table was
-	// created.
-	factBegin = "begin "
-	// minDeferredRows is the estimated size from which a table of a further database gets its
-	// indexes after the copy. For a small table, the second DDL statement would cost more than it
-	// saves.
-	minDeferredRows = 10_000
-)
+// factBegin, followed by the name of a source, is its position before the first table was created.
+const factBegin = "begin "
 
-// recordFirstPositions records where the streams of a reshard, or of a movement with further
-// databases, start. They must see the DDL of the time in which the tables are created. That takes
-// minutes for thousands of tables, and during a reshard a migration can swap a table at any moment.
+// recordFirstPositions records where the streams start, if they must see the DDL of the time in
+// which the tables are created. That takes minutes for thousands of tables, and a client can add an
+// index or a migration swap a table at any moment.
 func (j *Job) recordFirstPositions(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
-	startsEarly := move.Reshards(m) || len(m.GetDatabases()) > 0
+	startsEarly := move.Reshards(m) || move.FillsLoggedTables(m) || len(m.GetDatabases()) > 0
 	if !startsEarly || w.Dry() {
 		return nil
 	}
@@ -54,28 +46,18 @@ func (j *Job) recordFirstPositions(ctx context.Context, w *run.Work, m *reshardv
 }
 
 // createFurtherDatabases creates the further databases and their tables on the targets.
-func (j *Job) createFurtherDatabases(ctx context.Context, w *run.Work) error {
-	m, _, err := j.Movement(ctx)
+func (j *Job) createFurtherDatabases(ctx context.Context, w *run.Work, large deferrals) error {
+	m, revision, err := j.Movement(ctx)
 	if len(m.GetDatabases()) == 0 || err != nil || w.Dry() {
 		return err
 	}
 	ctx = shards.WithProgress(ctx, w.Progress)
-	// The indexes are recorded first, because a table without them would look complete.
-	if !j.EarlyIndexes {
-		if err := j.deferLargeIndexes(ctx, w, m); err != nil {
-			return err
-		}
-	}
-	m, revision, err := j.Movement(ctx)
-	if err != nil {
-		return err
-	}
 	parts := move.Parts(m)[1:]
 	if err := j.syncDatabases(ctx, m, revision, parts); err != nil {
 		return err
 	}
 	before := proto.CloneOf(m)
-	create := func(i int) error { return j.createPart(ctx, m, parts[i]) }
+	create := func(i int) error { return j.createPart(ctx, m, parts[i], large) }
 	if err := cmp.Or(ForEachPart(ctx, parts, create)...); err != nil {
 		return err
 	}
@@ -85,54 +67,10 @@ func (j *Job) createFurtherDatabases(ctx context.Context, w *run.Work) error {
 	return err
 }
 
-// deferLargeIndexes stores the MovedTable.keys of the large tables of further databases. It keeps
-// those of an earlier attempt.
-func (j *Job) deferLargeIndexes(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
-	parts := move.Parts(m)[1:]
-	var mu sync.Mutex
-	keys := map[string]string{}
-	if err := cmp.Or(ForEachPart(ctx, parts, func(i int) error {
-		source := parts[i].GetSources()[0]
-		return j.OnPrimary(ctx, source, func(_ *shards.Primary, conn *client.Conn) error {
-			rows, err := tabledef.EstimateRows(ctx, conn, source.GetDatabase())
-			if err != nil {
-				return err
-			}
-			for _, name := range TableNames(parts[i]) {
-				if rows[name] < minDeferredRows {
-					continue
-				}
-				// A table that has just been dropped keeps its indexes.
-				text, err := tabledef.ReadDefinition(ctx, conn, source.GetDatabase(), name)
-				if err != nil && !IsRejected(err) {
-					return err
-				}
-				mu.Lock()
-				keys[move.TableID(parts[i], name)] = tabledef.DeferredIndexes(text)
-				mu.Unlock()
-			}
-			return nil
-		})
-	})...); err != nil {
-		return err
-	}
-	return j.Topo.UpdateMovement(ctx, j.ID, func(m *reshardv1.Movement) (changed bool, _ error) {
-		remaining := maxRecordedIndexBytes
-		for id, t := range move.AllTables(m) {
-			if text := keys[id]; t.GetKeys() == "" && text != "" && len(text) <= remaining {
-				t.Keys = &text
-				changed = true
-			}
-			remaining -= len(t.GetKeys())
-		}
-		return changed, nil
-	}, w.Fence()...)
-}
-
 // createPart creates the missing tables of a further database on its targets. It leaves those that
 // a client has just dropped to the adapter, by marking them as preparing.
-func (j *Job) createPart(ctx context.Context, m, part *reshardv1.Movement) error {
-	createErr := j.createTablesOf(ctx, part)
+func (j *Job) createPart(ctx context.Context, m, part *reshardv1.Movement, large deferrals) error {
+	createErr := j.createTablesOf(ctx, part, large)
 	if !IsRejected(createErr) {
 		return createErr
 	}
@@ -148,7 +86,7 @@ func (j *Job) createPart(ctx context.Context, m, part *reshardv1.Movement) error
 }
 
 // createTablesOf is createPart for a database that still exists.
-func (j *Job) createTablesOf(ctx context.Context, part *reshardv1.Movement) error {
+func (j *Job) createTablesOf(ctx context.Context, part *reshardv1.Movement, large deferrals) error {
 	if len(part.GetTables()) == 0 {
 		return nil
 	}
@@ -166,10 +104,7 @@ func (j *Job) createTablesOf(ctx context.Context, part *reshardv1.Movement) erro
 			}
 			// The target may have other default collations than the source.
 			text = tabledef.WithExplicitCollations(text)
-			if t.GetKeys() != "" {
-				text = tabledef.StripDeferredIndexes(text)
-			}
-			definitions[t.GetName()] = text
+			definitions[t.GetName()] = large.apply(move.TableID(part, t.GetName()), text)
 		}
 		return nil
 	}); err != nil || len(definitions) == 0 {

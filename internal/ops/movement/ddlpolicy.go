@@ -11,13 +11,14 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
-// EarlyIndexes returns the Job.EarlyIndexes setting for a spec. DDL that is applied to the targets
-// needs the same indexes there as on the sources.
+// EarlyIndexes returns the Job.EarlyIndexes setting for a spec. DDL that the streams or an operator
+// repeat on the targets needs the same indexes there as on the sources.
 func EarlyIndexes(spec interface {
 	GetEarlyIndexes() bool
 	GetOnDdl() reshardv1.OnDdl
 }) bool {
-	return spec.GetEarlyIndexes() || spec.GetOnDdl() == reshardv1.OnDdl_ON_DDL_APPLY
+	policy := spec.GetOnDdl()
+	return spec.GetEarlyIndexes() || policy == reshardv1.OnDdl_ON_DDL_APPLY || policy == reshardv1.OnDdl_ON_DDL_IGNORE
 }
 
 // checkDDLPolicy rejects a policy that the movement's streams cannot support.

@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
+	"github.com/pelorusdb/pelorus/internal/move/deferred"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -77,24 +78,26 @@ func (j *Job) ReadDefinition(ctx context.Context, s *Sessions, spec *reshardv1.M
 	if d.Table == nil {
 		return d, nil
 	}
-	withIndexes, onTarget := *j, d.Table.WithName("", spec.GetInto())
-	withIndexes.EarlyIndexes = true
-	statements, _, err := withIndexes.definitions(ctx, s.Sources[0], []*move.Table{d.Table}, []*move.Table{onTarget})
+	onTarget := d.Table.WithName("", spec.GetInto())
+	statements, err := readDefinitions(ctx, s.Sources[0], []*move.Table{d.Table}, []*move.Table{onTarget})
 	d.CreateSQL = statements[onTarget.Name]
 	return d, err
 }
 
 // OutdatedTargets returns the indexes of the targets on which a table is missing or does not match
-// d. It ignores non-unique indexes if the stream has yet to build them or if the table is a staging
-// table. It returns a permanent error if the table could not be created there.
+// d. It counts deferred indexes as built, and ignores the non-unique indexes of a staging table. It
+// returns a permanent error if the table could not be created there.
 func (s *Sessions) OutdatedTargets(
-	ctx context.Context, spec *reshardv1.MovedTable, d *Definition, copying bool,
+	ctx context.Context, spec *reshardv1.MovedTable, d *Definition,
 ) (outdated []int, err error) {
 	name := cmp.Or(spec.GetInto(), spec.GetName())
 	for at, e := range s.Movement.GetTargets() {
 		have, err := tabledef.Normalized(ctx, s.Targets[at], e.GetDatabase(), name)
 		if err != nil {
 			return nil, err
+		}
+		if spec.GetKeys() != "" {
+			have = deferred.Completed(spec.GetKeys(), have)
 		}
 		want := d.normalized
 		if s.Targets[at].ServerVersion() != s.Sources[0].ServerVersion() {
@@ -110,12 +113,8 @@ func (s *Sessions) OutdatedTargets(
 			}
 		}
 		if !slices.ContainsFunc(want, func(text string) bool {
-			switch {
-			case spec.GetInto() != "":
-				return tabledef.StripDeferredIndexes(tabledef.StripConstraints(text)) ==
-					tabledef.StripDeferredIndexes(have)
-			case copying && slices.Contains(move.CreatedTables(s.Movement, e), name):
-				return text == have || tabledef.StripDeferredIndexes(text) == have
+			if spec.GetInto() != "" {
+				return tabledef.StripPlainIndexes(tabledef.StripConstraints(text)) == tabledef.StripPlainIndexes(have)
 			}
 			return text == have
 		}) {

@@ -7,7 +7,6 @@ import (
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
-	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
@@ -56,15 +55,6 @@ func TestTableLists(t *testing.T) {
 	} {
 		if got := tableList(facts, m, factCreated+"-"); !slices.Equal(got, want) {
 			t.Errorf("%s: the fact has %v, want %v", name, got, want)
-		}
-		target := endsOf("-")[0]
-		recordCreatedTables(facts, target)
-		if got := move.CreatedTables(m, target); !slices.Equal(got, want) {
-			t.Errorf("%s: the movement has %v, want %v", name, got, want)
-		}
-		move.ForgetCreatedTable(m, target, "t0")
-		if got := move.CreatedTables(m, target); !slices.Equal(got, []string{"t2"}) {
-			t.Errorf("%s: %v remain, want t2", name, got)
 		}
 	}
 	all := workflow.Facts{factExcept + factCreated + "-": workflow.Texts(nil)}

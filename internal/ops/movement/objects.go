@@ -612,10 +612,14 @@ func (j *Job) createSchema(ctx context.Context, w *run.Work) error {
 			}
 		}
 	}
-	if err := j.createTables(ctx, w); err != nil {
+	large, err := j.deferIndexes(ctx, w, m)
+	if err != nil {
 		return err
 	}
-	if err := j.createFurtherDatabases(ctx, w); err != nil {
+	if err := j.createTables(ctx, w, large); err != nil {
+		return err
+	}
+	if err := j.createFurtherDatabases(ctx, w, large); err != nil {
 		return err
 	}
 	if !w.Dry() {

@@ -1,15 +1,18 @@
 package movement
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 
 	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/changes/tailer"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
+	"github.com/pelorusdb/pelorus/internal/move/deferred"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
@@ -20,6 +23,54 @@ import (
 
 // This file serves a workflow that fills a shadow table and has its own cutover. Its Job has no
 // Switcher, and a ShadowAdapter.
+
+// DeferShadowIndexes takes the secondary indexes away from the empty shadow tables of large tables.
+// Only the streams give them back, so StartCopy must follow. It can be repeated until then.
+func (j *Job) DeferShadowIndexes(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
+	large, err := j.deferIndexes(ctx, w, m)
+	if err != nil || len(large) == 0 {
+		return err
+	}
+	specs := tablesByName(m)
+	return cmp.Or(shards.ForEach(ctx, len(m.GetTargets()), func(at int) error {
+		return j.AlterTarget(ctx, m, at, w.Fence(), func(conn *client.Conn) error {
+			ddlnote.Hide(conn)
+			for name, d := range large {
+				t := deferred.Table{Database: m.GetTargets()[at].GetDatabase(), Name: specs[name].GetInto()}
+				have, err := t.Have(ctx, conn)
+				if err != nil {
+					return err
+				}
+				// A shard whose table has other indexes than the recorded ones keeps them.
+				clauses := deferred.PlaceholderClauses(have, d.Options)
+				if clauses == "" || deferred.Indexes(have) != d.keys {
+					continue
+				}
+				if err := ExecAll(ctx, conn, "ALTER TABLE "+t.String()+" "+clauses); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
+	})...)
+}
+
+// CompleteKeptShadows ends the streams and builds the deferred indexes of the shadow tables, if a
+// cancel has --keep-data. It must precede the deletion of the movement.
+func (j *Job) CompleteKeptShadows(ctx context.Context, w *run.Work) error {
+	args := new(reshardv1.CancelArgs)
+	if _, err := w.CancelArgs(args); err != nil || !args.GetKeepData() {
+		return err
+	}
+	m, _, err := j.Movement(ctx)
+	if err != nil || !move.DefersIndexes(m) {
+		return err
+	}
+	if err := j.stopAndDropStreams(ctx, w); err != nil {
+		return err
+	}
+	return j.buildDeferredIndexes(ctx, w, m)
+}
 
 // StartCopy creates the streams of the registered movement, at the sources' current positions.
 // They run once the movement is set to running.

@@ -43,13 +43,3 @@ func tableList(facts workflow.Facts, m *reshardv1.Movement, name string) []strin
 	tables, _ := facts.Texts(name)
 	return tables
 }
-
-// recordCreatedTables copies a target's list of created tables into the movement, in the same form.
-func recordCreatedTables(facts workflow.Facts, target *reshardv1.MovementEnd) {
-	if others, known := facts.Texts(factExcept + factCreated + target.GetShard()); known {
-		target.CreatedAll = new(true)
-		target.NotCreatedTables = others
-		return
-	}
-	target.CreatedTables, _ = facts.Texts(factCreated + target.GetShard())
-}

@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/shadow"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
@@ -72,7 +73,6 @@ func movesTable(spec *migrationv1.Spec) *ddl.Alter {
 
 func newMover(j *job, statement *ddl.Alter, operation string) *mover {
 	m := &mover{job: j, statement: statement, database: j.spec.GetKeyspace(), reverts: operation == Revert}
-	j.EarlyIndexes = true // the shadow table has them from the start
 	j.Adapter = movement.ShadowAdapter{Job: j.Job, CheckDefinition: m.checkDefinition}
 	return m
 }
@@ -412,13 +412,18 @@ func (m *mover) copyRows(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	if !c.GetMove().GetStreaming() {
-		var hasRows atomic.Bool
+		// The tables may have been emptied since an earlier attempt has deferred their indexes.
+		var needsStreams atomic.Bool
+		needsStreams.Store(move.DefersIndexes(stored))
 		if err := m.Each(ctx, w, stored.GetSources(), "look for rows",
 			func(ctx context.Context, _ int, _ *shards.Primary, conn *client.Conn) error {
 				found, err := shadow.HasRows(ctx, conn, c)
-				hasRows.CompareAndSwap(false, found)
+				needsStreams.CompareAndSwap(false, found)
 				return err
-			}); err != nil || !hasRows.Load() {
+			}); err != nil || !needsStreams.Load() {
+			return err
+		}
+		if err := m.DeferShadowIndexes(ctx, w, stored); err != nil {
 			return err
 		}
 		if err := m.startStreams(ctx, w); err != nil {
@@ -532,6 +537,9 @@ func (m *mover) explainRows(err error) error {
 // remove deletes the records, which stops the streams, and then all that the move has left on the
 // servers.
 func (m *mover) remove(ctx context.Context, w *run.Work) error {
+	if err := m.CompleteKeptShadows(ctx, w); err != nil {
+		return err
+	}
 	stored, revision, err := m.Movement(ctx)
 	if err == nil && stored != nil {
 		err = m.Topo.DeleteMovement(ctx, m.ID, revision, w.Fence()...)

@@ -230,7 +230,7 @@ func (j *job) requestRecopy(ctx context.Context, s *movement.Sessions, fence []t
 	if err != nil {
 		return err
 	}
-	outdated, err := s.OutdatedTargets(ctx, old, d, false)
+	outdated, err := s.OutdatedTargets(ctx, old, d)
 	if err != nil {
 		return err
 	}
@@ -300,8 +300,8 @@ func (j *job) createEmptyResult(
 	if err != nil {
 		return err
 	}
-	for _, clause := range tabledef.MissingIndexes(current, "") {
-		err := movement.ExecAll(ctx, conn, "ALTER TABLE "+value.Ident(name)+" "+clause)
+	for _, index := range tabledef.PlainIndexes(current) {
+		err := movement.ExecAll(ctx, conn, "ALTER TABLE "+value.Ident(name)+" ADD "+index)
 		if err != nil && !movement.IsRejected(err) {
 			return err
 		}

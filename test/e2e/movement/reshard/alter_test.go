@@ -8,14 +8,14 @@ import (
 	"sync"
 	"testing"
 
+	"google.golang.org/protobuf/proto"
+
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/orphans"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
-
-	"google.golang.org/protobuf/proto"
 )
 
 // checkIndexes returns an error unless a shard's copied tables have exactly the secondary indexes
@@ -23,7 +23,7 @@ import (
 func (w *workflowEnv) checkIndexes(shard string) error {
 	got, err := w.rows(shard,
 		"SELECT DISTINCT CONCAT(table_name, '.', index_name) FROM information_schema.statistics WHERE table_schema = "+
-			"'shop' AND index_name <> 'PRIMARY' ORDER BY 1")
+			"'shop' AND index_name <> 'PRIMARY' AND index_comment = '' ORDER BY 1")
 	if list := strings.Join(got, " "); err == nil && list != "country.both item.name" {
 		err = fmt.Errorf("the indexes of %s are %q", shard, list)
 	}
@@ -38,8 +38,9 @@ func TestCancelAfterConcurrentDDL(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			w := newWorkflowEnv(t, flavor, "shop")
-			must(t, w.sql(sourceShard, "ALTER TABLE item ADD KEY name (name)",
-				"ALTER TABLE country ADD name VARCHAR(9), ADD KEY `both` (name, code)"))
+			must(t, w.sql(sourceShard, "ALTER TABLE item ADD KEY name (name), STATS_AUTO_RECALC = 0",
+				"ALTER TABLE country ADD name VARCHAR(9), ADD KEY `both` (name, code), STATS_AUTO_RECALC = 0"))
+			must(t, w.sql(sourceShard, append(fakeLargeSQL("item"), fakeLargeSQL("country")...)...))
 			alter := sync.OnceFunc(func() { // the step may be retried
 				if err := w.sql(sourceShard, "ALTER TABLE item ADD note INT, ADD KEY note (note)",
 					"DROP TABLE country"); err != nil {

@@ -26,7 +26,8 @@ func TestReshardWhileDeploying(t *testing.T) {
 			})
 			fx := &fixture{t: t, Cluster: c, db: c.DB("shop")}
 			for _, table := range []string{"indexed", "swapped", "tally"} {
-				fx.exec("CREATE TABLE "+table+" (id int PRIMARY KEY, n int, KEY (n)) SHARD BY (id)",
+				fx.exec("CREATE TABLE "+table+" (id int PRIMARY KEY, n int, KEY (n)) "+
+					"STATS_AUTO_RECALC = 0 SHARD BY (id)",
 					"INSERT INTO "+table+" VALUES (1, 0), (2, 0), (3, 0), (4, 0), (5, 0), (6, 0), (7, 0), (8, 0)")
 			}
 			fx.exec("CREATE TABLE parent (id int PRIMARY KEY) SHARD BY (id)",
@@ -82,6 +83,7 @@ func (fx *fixture) awaitSwapped(shard, columnType string) {
 }
 
 func (fx *fixture) keepsIndexBuild() {
+	execOn(fx.t, fx.adminOf("shop/-80"), fakeLargeSQL("indexed")...)
 	// The streams cannot be created until a transaction on the target is in the way of the build.
 	startStreams := fx.hold("-40", "SELECT 1 FROM _pelorus.stream FOR UPDATE")
 	created := make(chan error, 1)
@@ -104,7 +106,7 @@ func (fx *fixture) keepsIndexBuild() {
 	}
 	finishBuild()
 	fx.awaitNumber(target, "SELECT 1 FROM information_schema.statistics WHERE table_schema = 'shop' AND "+
-		"index_name = 'n' HAVING COUNT(*) = 3")
+		"index_name = 'n' AND index_comment = '' HAVING COUNT(*) = 3")
 }
 
 func (fx *fixture) followsKeylessChild() {

@@ -202,10 +202,11 @@ func (w *workflowEnv) cancelKeepsExistingTables() {
 // cancelDuringCopy blocks the copy at the last rows of a table and cancels there. One run keeps the
 // copied rows, and the other creates the indexes before copying.
 func (w *workflowEnv) cancelDuringCopy() {
-	must(w.t, w.sql(sourceShard, "ALTER TABLE item ADD KEY name (name)",
+	must(w.t, w.sql(sourceShard, "ALTER TABLE item ADD KEY name (name), STATS_AUTO_RECALC = 0",
 		"INSERT INTO item SELECT a.id * 1000 + b.id, 'more' FROM item a, item b WHERE b.id <= 200"))
+	must(w.t, w.sql(sourceShard, fakeLargeSQL("item")...))
 	const indexes = "SELECT COUNT(*) FROM information_schema.statistics WHERE table_schema = 'shop' AND " +
-		"index_name = 'name'"
+		"index_name = 'name' AND column_name = 'name'"
 	for _, keep := range []bool{true, false} {
 		lockConn, err := w.dial(lowShard, w.creds.DBA)
 		must(w.t, err)
@@ -241,7 +242,8 @@ func (w *workflowEnv) cancelDuringCopy() {
 				errors.Join(w.sql(lowShard, "DROP TABLE item, country"), w.sql(highShard, "DROP TABLE item, country")))
 		}
 	}
-	must(w.t, w.sql(sourceShard, "DELETE FROM item WHERE id > 500", "ALTER TABLE item DROP KEY name"))
+	must(w.t, w.sql(sourceShard, "DELETE FROM item WHERE id > 500",
+		"ALTER TABLE item DROP KEY name, STATS_AUTO_RECALC = DEFAULT"))
 	if now, report := w.state(w.t), w.orphanReport(); now != w.initialState || report != "" {
 		w.t.Errorf("state is\n%s\nwant\n%s\norphans: %q", now, w.initialState, report)
 	}
