@@ -251,6 +251,9 @@ func (j *Job) buildKept(
 		return err
 	}
 	w.Warn(fmt.Sprintf("%s: the copy of table %s keeps only one row for each unique value", to.GetShard(), t.ID()))
+	if err := w.Save(ctx); err != nil { // after the deletes, another attempt would not warn
+		return err
+	}
 	if err := table.Duplicates(ctx, conn, func(loaded *move.Table, keys []move.Key) error {
 		w.Progress()
 		return j.OnPrimary(ctx, to, func(_ *shards.Primary, writer *client.Conn) error {

@@ -34,7 +34,9 @@ func fakeLargeSQL(table string) []string {
 		"ANALYZE LOCAL TABLE " + table,
 		"UPDATE mysql.innodb_table_stats SET clustered_index_size = 3072 WHERE database_name = 'shop' AND " +
 			"table_name = '" + table + "'",
+		// MySQL reads them again after the flush, and MariaDB after the rename.
 		"FLUSH LOCAL TABLES " + table,
+		"RENAME TABLE " + table + " TO reloaded, reloaded TO " + table,
 	}
 }
 
