@@ -127,7 +127,7 @@ func formatStream(s *controlv1.ShardStream) string {
 		return "stalled: waiting for " + st.GetWaitsFor()
 	case st == nil || st.Copied == nil:
 		return "starting"
-	case st.GetCopied() && st.GetWaitsFor() != "":
+	case (st.GetCopied() || st.GetIndexing()) && st.GetWaitsFor() != "":
 		return "waiting for " + st.GetWaitsFor()
 	case st.GetCopied() && st.Lag == nil:
 		return fmt.Sprintf("replicating, %s so far", prose.Count(st.GetChanges(), "change"))

@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/progress"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/ops/batches"
+	"github.com/pelorusdb/pelorus/internal/ops/indexes"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/imports"
 	"github.com/pelorusdb/pelorus/internal/ops/onlineddl"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -106,6 +107,10 @@ func workflowReason(w *workflowv1.Workflow) string {
 		return w.GetWaitingFor()
 	case w.GetState() == workflowv1.State_STATE_DECLINED:
 		return w.GetEvidence().GetDecision()
+	}
+	pause, isPaused := workflow.Facts(w.GetFacts()).Text(indexes.FactPause)
+	if isPaused && w.GetKind() == indexes.Kind && w.GetState() == workflowv1.State_STATE_RUNNING {
+		return pause
 	}
 	s := workflow.CurrentStep(w)
 	if why := workflow.RetryReason(s); why != "" && w.GetState() == workflowv1.State_STATE_RUNNING {

@@ -204,7 +204,7 @@ func (s *Server) estimateReshards(
 			notes = append(notes,
 				&specv1.Note{Kind: specv1.NoteKind_NOTE_KIND_SCHEDULED.Enum(), Scope: &k.Name, Message: &message})
 		}
-		e, err := reshard.Estimate(ctx, s.movementDeps(), wanted)
+		e, err := reshard.Estimate(ctx, s.movementDeps(), wanted, 1+k.ReplicaCount()+k.Rdonly)
 		if err != nil {
 			add("the size of the reshard is unknown: " + prose.OneLine(err.Error()))
 			continue

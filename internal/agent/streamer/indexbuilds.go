@@ -103,7 +103,9 @@ func (s *stream) runBuild(ctx context.Context, to *reshardv1.MovementEnd, t move
 			return fmt.Errorf("connect to target %s/%s: %w", to.GetKeyspace(), to.GetShard(), err)
 		}
 		defer conn.Close()
-		err = s.serversOf(to).Build(ctx, conn, deferred.TableOf(t))
+		servers := s.serversOf(to)
+		servers.OnWait = s.status.setWaitingFor
+		err = servers.Build(ctx, conn, deferred.TableOf(t))
 		if ctx.Err() != nil {
 			s.killIndexBuilds(ctx, to)
 		}

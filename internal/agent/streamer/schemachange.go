@@ -203,6 +203,7 @@ func (s *shadowStream) copyTable(ctx context.Context) error {
 		ScoutServerID: s.nextReaderID(),
 		Servers: deferred.Shard{
 			Topo: s.cfg.Topo, Keyspace: s.cfg.Keyspace, Name: s.cfg.Shard, Agent: s.cfg.Agent,
+			OnWait: s.status.setWaitingFor,
 		},
 		Throttle: func(ctx context.Context) error {
 			return throttler.throttleCopy(ctx, func() {})

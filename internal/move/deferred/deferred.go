@@ -90,6 +90,8 @@ type Shard struct {
 	Topo           *topo.Topo
 	Keyspace, Name string
 	Agent          func(*topov1.Tablet) tabletv1connect.TabletServiceClient
+	// OnWait, unless it is nil, is told while a sort waits for disk space, and gets "" afterwards.
+	OnWait func(reason string)
 }
 
 // Build builds the deferred indexes of a table, which can take hours. It does nothing if the table
@@ -110,7 +112,7 @@ func (s Shard) Build(ctx context.Context, primary *client.Conn, t Table) error {
 		if err != nil {
 			return err
 		}
-		if err := s.sort(ctx, t, position.String(), primary.Ping); err != nil {
+		if err := s.sort(ctx, t, position.String(), primary); err != nil {
 			return err
 		}
 		// Another caller may have finished meanwhile.
@@ -132,6 +134,7 @@ type member struct {
 	// seenAt is when the tablet was found, or was last known to take part.
 	seenAt        time.Time
 	interruptions int
+	room          roomGate
 }
 
 // observe records the outcome of a call. It returns an error if the build must fail.
@@ -169,14 +172,20 @@ func mayLog(members []*member, began, now time.Time) bool {
 }
 
 // sort returns once each server has built the indexes or has been absent for too long.
-func (s Shard) sort(ctx context.Context, t Table, position string, ping func(context.Context) error) error {
+func (s Shard) sort(ctx context.Context, t Table, position string, primary *client.Conn) error {
+	bytes, err := t.sortBytes(ctx, primary)
+	if err != nil {
+		return err
+	}
+	isWaiting := false
+	defer func() { s.reportWait(nil, isWaiting) }()
 	request := &tabletv1.SortIndexesRequest{
 		Database: &t.Database, Table: &t.Name, Definition: []byte(t.Want), Position: &position,
 	}
 	var members []*member
 	var failure error
 	began := time.Now()
-	err := retry.Poll(ctx, pollInterval, func() (bool, error) {
+	err = retry.Poll(ctx, pollInterval, func() (bool, error) {
 		// A tablet may join at any time. Hours of work must not depend on etcd, though.
 		if current, err := s.listMembers(ctx, members); err == nil {
 			members = current
@@ -185,6 +194,10 @@ func (s Shard) sort(ctx context.Context, t Table, position string, ping func(con
 		}
 		failure = fanout.All(len(members), members, func(_ int, m *member) error {
 			if m.isDone {
+				return nil
+			}
+			if s.waitsForRoom(ctx, m, t, bytes) {
+				m.seenAt = time.Now() // the logged statement would fill its disk too
 				return nil
 			}
 			isDone, err := s.call(ctx, m.tablet, request)
@@ -196,6 +209,7 @@ func (s Shard) sort(ctx context.Context, t Table, position string, ping func(con
 		if failure != nil {
 			return false, failure
 		}
+		isWaiting = s.reportWait(members, isWaiting)
 		if t.IsWanted != nil {
 			if isWanted, err := t.IsWanted(ctx); err != nil {
 				return false, err
@@ -204,7 +218,7 @@ func (s Shard) sort(ctx context.Context, t Table, position string, ping func(con
 				return false, failure
 			}
 		}
-		return mayLog(members, began, time.Now()), ping(ctx)
+		return mayLog(members, began, time.Now()), primary.Ping(ctx)
 	})
 	// If only the primary is lost, the sorts go on for the caller that follows the failover.
 	if failure != nil || ctx.Err() != nil {

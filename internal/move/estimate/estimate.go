@@ -74,13 +74,13 @@ func (w *Work) On(tablets map[Shard][]Tablet) *Estimate {
 		}
 		members := tablets[shard]
 		if len(members) == 0 {
-			members = []Tablet{{Alias: "each tablet of " + shard.String()}}
+			members = slices.Repeat([]Tablet{{Alias: "each tablet of " + shard.String()}}, max(1, w.NewTablets))
 		}
 		for _, t := range members {
 			server := t.Status.GetServer()
-			key := identity{cmp.Or(server.GetDiskId(), t.Alias), server.GetDiskTotalBytes()}
+			key := identity{server.GetDiskId(), server.GetDiskTotalBytes()}
 			d := disks[key]
-			if d == nil {
+			if d == nil || key.id == "" {
 				d = new(Disk)
 				disks[key] = d
 				e.Disks = append(e.Disks, d)
@@ -211,7 +211,9 @@ func (e *Estimate) Lines() []Line {
 	}
 
 	lines := []Line{{TopicRows, rows}, {TopicDisk, disk}}
-	for _, d := range e.Disks[:min(len(e.Disks), maxListedDisks)] {
+	// The future tablets of a shard are alike.
+	listed := slices.CompactFunc(slices.Clone(e.Disks), func(a, b *Disk) bool { return a.Users[0] == b.Users[0] })
+	for _, d := range listed[:min(len(listed), maxListedDisks)] {
 		lines = append(lines, Line{TopicDisk, d.String()})
 	}
 	duration := max(e.Duration.Round(time.Second), time.Second).String()

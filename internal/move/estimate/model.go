@@ -38,3 +38,6 @@ const (
 
 // Cost returns the amount of work in copying rows that have that many bytes together.
 func Cost(rows, bytes uint64) float64 { return float64(bytes + rows*rowCost) }
+
+// SortBytes returns the peak disk space for building secondary indexes of that many bytes.
+func SortBytes(indexes uint64) uint64 { return indexes + scale(indexes, sortGrowth) }

@@ -69,6 +69,8 @@ type Work struct {
 	// Rows is the number of rows that it reads. LacksRows is true if that is unknown.
 	Rows      uint64
 	LacksRows bool
+	// NewTablets is the number of tablets that a shard without any will get, or 0 if it is unknown.
+	NewTablets int
 
 	loads   map[Shard]*load
 	entries uint64

@@ -31,9 +31,9 @@ const (
 	factCheckpoint = "checkpoint"
 	// factRunShards lists the shards that may have the table of sorted runs.
 	factRunShards = "run_shards"
-	// factPause says what the fill has paused for. Unlike indexbuild.FactWaiting, it does not end
+	// FactPause says what the fill has paused for. Unlike indexbuild.FactWaiting, it does not end
 	// the wait of a client's DDL.
-	factPause = "pause"
+	FactPause = "pause"
 )
 
 // yieldInterval is how often a waiting build looks at the other workflows.

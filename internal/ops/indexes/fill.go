@@ -55,7 +55,7 @@ func (b *build) fill(ctx context.Context, w *run.Work) error {
 	if len(created) == 0 {
 		return nil
 	}
-	if err := w.Set(factPause, nil); err != nil { // of an earlier attempt
+	if err := w.Set(FactPause, nil); err != nil { // of an earlier attempt
 		return err
 	}
 	// To an idle movement or a backup, the entries are writes like any other.
@@ -336,7 +336,7 @@ func (f *filler) wait(ctx context.Context) error {
 		if reason != "" {
 			reason = "waits for " + reason
 		}
-		return recordWaiting(ctx, f.work, factPause, reason)
+		return recordWaiting(ctx, f.work, FactPause, reason)
 	})
 }
 

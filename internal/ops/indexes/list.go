@@ -84,7 +84,7 @@ func describeBuild(item *controlv1.GlobalIndex, w *workflowv1.Workflow) {
 		}
 	}
 	waiting, _ := facts.Text(indexbuild.FactWaiting)
-	paused, _ := facts.Text(factPause)
+	paused, _ := facts.Text(FactPause)
 	item.Detail = new(cmp.Or(waiting, paused, "step "+workflow.CurrentStep(w).GetName()))
 }
 

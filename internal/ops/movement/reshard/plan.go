@@ -149,8 +149,10 @@ func (j *job) movedDatabases(ctx context.Context) ([]*movement.Database, error) 
 	return databases, nil
 }
 
-// Estimate predicts a reshard whose targets need not exist yet.
-func Estimate(ctx context.Context, d movement.Deps, spec *reshardv1.ReshardSpec) (*estimate.Estimate, error) {
+// Estimate predicts a reshard whose targets need not exist yet. Each will have that many tablets.
+func Estimate(
+	ctx context.Context, d movement.Deps, spec *reshardv1.ReshardSpec, tablets int,
+) (*estimate.Estimate, error) {
 	j := kind{d}.newJob(nil, spec)
 	databases, err := j.movedDatabases(ctx)
 	if err != nil {
@@ -178,6 +180,7 @@ func Estimate(ctx context.Context, d movement.Deps, spec *reshardv1.ReshardSpec)
 	if err != nil {
 		return nil, err
 	}
+	work.NewTablets = tablets
 	return d.Sizer().Estimate(ctx, work)
 }
 
