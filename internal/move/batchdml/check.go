@@ -209,8 +209,13 @@ func (s *Statement) changedTables(
 			if !slices.ContainsFunc(rules, catalog.ChangesChildren) {
 				return
 			}
+			// A trigger that renumbers a parent could move rows ahead of the scan.
+			comesBack := env.Catalog.Table(childDatabase, child) == own
+			if comesBack && parent != own && catalog.ChangesChildren(key.OnUpdate) {
+				refusal = Refuse("it may change table %s, whose updates cascade back through %s", parent.Name, key.Name)
+			}
 			// With ON DELETE SET NULL, "WHERE parent IS NULL" would go on to delete the children.
-			if env.Catalog.Table(childDatabase, child) == own && slices.Contains(rules, "SET NULL") {
+			if comesBack && slices.Contains(rules, "SET NULL") {
 				if slices.ContainsFunc(key.Columns, func(column string) bool { return s.mayRead(own, column) }) {
 					refusal = Refuse("it reads a column that the foreign key %s changes in other rows", key.Name)
 				}

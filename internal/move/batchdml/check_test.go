@@ -30,10 +30,12 @@ func check(t *testing.T, sql string) (*Statement, error) {
 		}
 	}
 	shard.Tables["child"].ForeignKeys = refers("t", "CASCADE")
+	shard.Tables["child"].ForeignKeys[0].OnUpdate = "CASCADE"
 	shard.Tables["t"].ForeignKeys = refers("boss", "SET NULL")
 	for table, trigger := range map[string]catalog.Trigger{
 		"t":          {Timing: "AFTER", Event: "UPDATE", Body: "INSERT INTO log VALUES (NEW.id)"},
 		"renumbered": {Timing: "BEFORE", Event: "UPDATE", Body: "SET NEW.id = NEW.id + 9"},
+		"child":      {Timing: "AFTER", Event: "UPDATE", Body: "UPDATE t SET id = id + 9"},
 		"counting":   {Timing: "AFTER", Event: "DELETE", Body: "SET @n = @n + 1"},
 	} {
 		shard.Tables[table].Triggers = []catalog.Trigger{trigger}
@@ -65,6 +67,7 @@ func TestCheck(t *testing.T) {
 		{"UPDATE renumbered SET n = 1", "key column"},
 		{"UPDATE derived SET a = a + 9", "key column"},
 		{"UPDATE stamped SET n = 1", "key column"},
+		{"UPDATE child SET t = 1", "cascade back"},
 		{"DELETE FROM counting", "variables"},
 		{"DELETE FROM t WHERE n = @n", "variable"},
 		{"DELETE FROM t WHERE n = @@server_id", "variable"},
