@@ -247,11 +247,13 @@ func (j *Job) buildKept(
 		w.Progress()
 		return true, nil
 	}
-	if err := servers.Build(ctx, conn, table); !errno.Is(err, errno.DuplicateEntry) {
-		return err
+	err := servers.Build(ctx, conn, table)
+	hasDuplicates := errno.Is(err, errno.DuplicateEntry)
+	// An earlier attempt may have crashed after its deletes.
+	if hasDuplicates || w.Attempt() > 1 {
+		w.Warn(fmt.Sprintf("%s: the copy of table %s keeps only one row for each unique value", to.GetShard(), t.ID()))
 	}
-	w.Warn(fmt.Sprintf("%s: the copy of table %s keeps only one row for each unique value", to.GetShard(), t.ID()))
-	if err := w.Save(ctx); err != nil { // after the deletes, another attempt would not warn
+	if !hasDuplicates {
 		return err
 	}
 	if err := table.Duplicates(ctx, conn, func(loaded *move.Table, keys []move.Key) error {
