@@ -245,7 +245,8 @@ func (o operator) compactMove() {
 		"CREATE USER ops_user", "GRANT SELECT ON ops_compact.item TO ops_user")
 	home, other := o.shards("ops_compact")
 	o.run("database move ops_compact --to-shard="+home, "is there already")
-	o.run("database move ops_compact --dry-run --to-shard="+other, "create 3 tables", "peak disk", "nothing was changed")
+	o.run("database move ops_compact --dry-run --to-shard="+other, "create 3 tables", "peak disk",
+		"nothing was changed")
 	o.wantNoCopy(other, "ops_compact")
 
 	// An open transaction of another tenant on each shard neither delays the move nor is ended by
