@@ -266,7 +266,7 @@ func (c *Checker) Compare(ctx context.Context, table string, shards []string, pr
 		}
 		return err
 	}
-	err = s.eachRound(ctx, records, nil, suspected, func(r round) error {
+	err = s.eachRound(ctx, records, suspected, func(r round) error {
 		if err := finish(r.target); err != nil {
 			return err
 		}

@@ -42,9 +42,6 @@ type checkpoint struct {
 	IndexTables []string `json:"index_tables"`
 	// Shards has the positions of the sort.
 	Shards map[string]position `json:"shards"`
-	// Written is the record up to which the indexes are complete. That stays true if shards are
-	// scanned again, because gateways claim the entries of all rows that have changed since.
-	Written []byte `json:"written,omitempty"`
 	// Checked has the positions of the search for duplicates. Their Rows count the duplicates.
 	Checked map[string]position `json:"checked"`
 }
@@ -235,10 +232,10 @@ func (f *filler) writeSorted(ctx context.Context, all []int, suspected *suspects
 	if err != nil {
 		return err
 	}
-	// The cursors start at the beginning even in a resumed fill. Reading is cheap beside writing.
+	// The writes need no checkpoint: a resumed fill reads which entries exist, which is cheap.
 	var cursors []cursor
 	current := -1
-	return s.eachRound(ctx, records, f.checkpoint.Written, suspected, func(r round) error {
+	return s.eachRound(ctx, records, suspected, func(r round) error {
 		table := f.targets[r.target].table
 		if r.target != current {
 			current, cursors = r.target, s.newCursors(table, f.work.Progress)
@@ -248,7 +245,8 @@ func (f *filler) writeSorted(ctx context.Context, all []int, suspected *suspects
 				return err
 			}
 		}
-		if err := fanout.All(maxParallelBatches, r.byShard, func(shard int, needed []globalindex.Entry) error {
+		f.work.Progress()
+		return fanout.All(maxParallelBatches, r.byShard, func(shard int, needed []globalindex.Entry) error {
 			missing, err := cursors[shard].uncovered(ctx, needed)
 			if err != nil {
 				return err
@@ -260,10 +258,7 @@ func (f *filler) writeSorted(ctx context.Context, all []int, suspected *suspects
 				return err
 			}
 			return s.pace(ctx, shard)
-		}); err != nil {
-			return err
-		}
-		return f.advance(ctx, false, func() { f.checkpoint.Written = r.last })
+		})
 	})
 }
 

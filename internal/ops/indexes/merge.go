@@ -29,17 +29,15 @@ func (s *servers) roundEntries() int { return min(maxRoundEntries, roundEntriesP
 // round is a part of the sorted entries of one target.
 type round struct {
 	target int
-	// byShard has the entries by the shard that stores them, and last is the record of the last.
+	// byShard has the entries by the shard that stores them.
 	byShard [][]globalindex.Entry
-	last    []byte
 	// isFull is false for the short round that ends a target. Small tables thus never pause.
 	isFull bool
 }
 
-// eachRound calls visit for the records that follow after, in order. It adds the possible
-// duplicates among all records to suspected.
+// eachRound calls visit for the records in order, and adds the possible duplicates to suspected.
 func (s *sorter) eachRound(
-	ctx context.Context, records extsort.Source, after []byte, suspected *suspects, visit func(round) error,
+	ctx context.Context, records extsort.Source, suspected *suspects, visit func(round) error,
 ) error {
 	r := round{byShard: make([][]globalindex.Entry, len(s.shards))}
 	size := 0
@@ -73,15 +71,11 @@ func (s *sorter) eachRound(
 			suspected.addIfDuplicate(&previous, &entry)
 			previous = entry
 		}
-		if bytes.Compare(record, after) <= 0 {
-			continue
-		}
 		shard := globalindex.ShardOf(s.shards, entry.Hash)
 		if shard < 0 {
 			return errUncovered
 		}
 		r.byShard[shard] = append(r.byShard[shard], entry)
-		r.last = record
 		size++
 	}
 }

@@ -129,7 +129,7 @@ func (fx fixture) stallFill() (finish func()) {
 func (fx fixture) resumedFill() {
 	fx.run("keyspace set bank --durability semi_sync")
 	finish := fx.stallFill()
-	// Only another scan could give this row an entry. It belongs in the last index to be written.
+	// Only another scan could give this row an entry.
 	fx.onPrimaries("UPDATE bank.parcel SET label = 1000000000 WHERE number = 7")
 	fx.Kill("control-1")
 	fx.Up()
