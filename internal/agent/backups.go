@@ -65,7 +65,7 @@ func (a *Agent) setUpBackups() (err error) {
 	a.backups = backups.New(backups.Config{
 		Alias: a.cfg.Alias, Keyspace: a.cfg.Keyspace, ShardName: a.cfg.Shard, Storage: a.cfg.Backup, Archive: archive,
 		Shard: shard, Server: a.srv, Clones: clones, Donor: donor, DB: a.db, Reconcile: a.triggerReconcile, Log: a.log,
-Dial: dial,
+		Dial:           dial,
 		CommitRestored: func(ctx context.Context) (int, error) { return a.redo.CommitRestored(ctx, a.db) },
 		Primary: func(ctx context.Context, keyspace, shard string) (client.Config, error) {
 			addr, err := txresolver.Primaries{Topo: a.topo}.Primary(ctx, keyspace+"/"+shard)
@@ -91,7 +91,7 @@ Dial: dial,
 	a.archiver = archiver.New(archiver.Config{
 		Archive: archive, Shard: shard, DB: a.db, Acks: a.acks, Log: a.log,
 		Retention: mysqld.BinlogRetention(a.cfg.ServerOptions),
-Dial: dial,
+		Dial:      dial,
 	})
 	a.registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "pelorus_tablet_archive_lag_seconds", Help: "Age of the newest archived commit; 0 on a replica.",

@@ -46,7 +46,7 @@ func newCodec(keyFile string) (*codec, error) {
 	if c.encoder, err = zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderCRC(false),
 		zstd.WithLowerEncoderMem(true),
 		zstd.WithEncoderConcurrency(streamWorkers()),
-zstd.WithWindowSize(1<<20), zstd.WithZeroFrames(true)); err != nil {
+		zstd.WithWindowSize(1<<20), zstd.WithZeroFrames(true)); err != nil {
 		return nil, err
 	}
 	if c.decoder, err = zstd.NewReader(nil, zstd.WithDecoderMaxMemory(maxObjectBytes),

@@ -32,7 +32,9 @@ func StreamDir(dir string, s *backupv1.Stream) string { return dir + "/" + s.Get
 // chunkName returns the key of a chunk, relative to the directory of all streams.
 func chunkName(id string, n uint64) string { return fmt.Sprintf("%s/%08d", id, n) }
 
-func chunkKey(dir string, s *backupv1.Stream, n uint64) string { return dir + "/" + chunkName(s.GetId(), n) }
+func chunkKey(dir string, s *backupv1.Stream, n uint64) string {
+	return dir + "/" + chunkName(s.GetId(), n)
+}
 
 // chunk is the memory of one object in flight.
 type chunk struct {

@@ -83,7 +83,7 @@ type Service struct {
 type job struct {
 	cancel context.CancelFunc
 	// bandwidth limits a copy, in bytes per second. 0 is unlimited.
-	bandwidth uint64
+	bandwidth   uint64
 	noLocalCopy bool
 	// abandon cancels and forgets the job unless a poll resets it.
 	abandon *time.Timer
@@ -214,9 +214,9 @@ func (s *Service) RunJob(
 func (s *Service) start(ctx context.Context, archive backup.Archive, req *tabletv1.RunJobRequest) *job {
 	ctx, cancel := context.WithCancel(ctx)
 	j := &job{
-cancel: cancel, bandwidth: req.GetBytesPerSecond(), noLocalCopy: req.GetNoLocalCopy(),
-done: make(chan struct{}),
-}
+		cancel: cancel, bandwidth: req.GetBytesPerSecond(), noLocalCopy: req.GetNoLocalCopy(),
+		done: make(chan struct{}),
+	}
 	j.abandon = time.AfterFunc(abandonTimeout, func() { s.forget(req.GetId()) })
 	if req.Extract != nil {
 		j.extraction = newExtraction()

@@ -17,7 +17,7 @@ type throttledWriter struct {
 	to      io.Writer
 	limiter *rate.Limiter
 	// refunded is the part of the result of saved that later bytes have used up.
-	saved func() uint64
+	saved    func() uint64
 	refunded uint64
 }
 
@@ -28,7 +28,7 @@ func limitRate(ctx context.Context, to io.Writer, bytesPerSecond uint64, saved f
 		return to
 	}
 	limiter := rate.NewLimiter(rate.Limit(bytesPerSecond), throttleBurst)
-return &throttledWriter{ctx: ctx, to: to, limiter: limiter, saved: saved}
+	return &throttledWriter{ctx: ctx, to: to, limiter: limiter, saved: saved}
 }
 
 func (w *throttledWriter) Write(p []byte) (written int, _ error) {
