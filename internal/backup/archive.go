@@ -134,6 +134,12 @@ func BaseOf(m *backupv1.Manifest, s *backupv1.ShardRef) *backupv1.Base {
 	return nil
 }
 
+// DiskBytes estimates the size of an unpacked base. b may be nil.
+func DiskBytes(b *backupv1.Base) uint64 {
+	size := b.GetStream().GetBytes()
+	return size - min(b.GetRewrittenBytes(), size)
+}
+
 // Backups returns a keyspace's backups, oldest first, and the IDs of unfinished ones.
 func (a Archive) Backups(ctx context.Context, keyspace string) (list []Backup, unfinished []string, _ error) {
 	ids, err := a.Repo.List(ctx, a.backupsDir(keyspace), false) // an ID ends with its start time

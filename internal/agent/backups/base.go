@@ -67,11 +67,10 @@ func (s *Service) copyServer(ctx context.Context, j *job, archive backup.Archive
 	if _, err := awaitArchived(ctx, log, gtid.Position{}, 0); err != nil {
 		return err
 	}
-	size, err := s.cfg.DB.Query(ctx, binary.Flavor.TablespacesQuery())
+	total, err := s.dataBytes(ctx)
 	if err != nil {
-		return fmt.Errorf("read the size of the tablespaces: %w", err)
+		return err
 	}
-	total, _ := strconv.ParseUint(size.Text(0, 0), 10, 64) // only an estimate
 	j.total.Store(total)
 	base := &backupv1.Base{
 		Shard: shard, Tablet: &s.cfg.Alias, Flavor: &binary.FlavorName, ServerVersion: &binary.Version,
@@ -107,6 +106,16 @@ func (s *Service) copyServer(ctx context.Context, j *job, archive backup.Archive
 		return err
 	}
 	return storage.Retry(ctx, func() error { return archive.PutBase(ctx, id, base) })
+}
+
+// dataBytes estimates the size of the server's tablespaces.
+func (s *Service) dataBytes(ctx context.Context) (uint64, error) {
+	res, err := s.cfg.DB.Query(ctx, s.cfg.Server.Binary().Flavor.TablespacesQuery())
+	if err != nil {
+		return 0, fmt.Errorf("read the size of the tablespaces: %w", err)
+	}
+	size, _ := strconv.ParseUint(res.Text(0, 0), 10, 64) // only an estimate
+	return size, nil
 }
 
 // locateBase records where in the log a copy lies that was taken between two positions. It waits
@@ -260,7 +269,7 @@ func (s *Service) sendMySQL(ctx context.Context, to fileWriter, base *backupv1.B
 	// The server runs one clone at a time, and needs a moment to notice that one was interrupted.
 	began := time.Now()
 	if err := retry.Poll(ctx, time.Second, func() (bool, error) {
-		err := s.cloneServer(ctx, to, base.GetRecorded())
+		err := s.cloneServer(ctx, to, base)
 		if errno.Is(err, errno.TooManyClones) && time.Since(began) < cleanupTimeout {
 			return false, nil
 		}
@@ -275,15 +284,28 @@ func (s *Service) sendMySQL(ctx context.Context, to fileWriter, base *backupv1.B
 }
 
 // cloneServer creates the staging directory, and clones the server into that or to the stream.
-func (s *Service) cloneServer(ctx context.Context, to fileWriter, recorded bool) error {
-	if !recorded {
+func (s *Service) cloneServer(ctx context.Context, to fileWriter, base *backupv1.Base) error {
+	if !base.GetRecorded() {
 		return s.cfg.DB.Exec(ctx, "CLONE LOCAL DATA DIRECTORY = "+value.String(s.stagingDir()))
 	}
 	// The server would wait five minutes for a killed agent. Before 8.0.24 it lacks the variable.
 	_ = s.cfg.DB.Exec(ctx, "SET GLOBAL clone_donor_timeout_after_network_failure = 0")
-	if err := clonestream.Record(ctx, s.cfg.Dial, to); err != nil {
+	before, err := s.dataBytes(ctx)
+	if err != nil {
 		return err
 	}
+	changed, err := clonestream.Record(ctx, s.cfg.Dial, to)
+	if err != nil {
+		return err
+	}
+	after, err := s.dataBytes(ctx)
+	if err != nil {
+		return err
+	}
+	// During a long upload most pages may change, but only those that extend a file take more
+	// space.
+	growth := after - min(before, after)
+	base.RewrittenBytes = new(changed - min(growth, changed))
 	return os.Mkdir(s.stagingDir(), 0o750)
 }
 

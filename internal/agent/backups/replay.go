@@ -94,7 +94,7 @@ func (s *scratchServer) replay(ctx context.Context, r *recipe, report func(uint6
 			} else if err != nil {
 				return fmt.Errorf("replay the binlog of %s: %w", backup.Path(r.shard), err)
 			}
-			report(r.start.Base.GetStream().GetBytes() + uint64(f.segments)*segmentWeight)
+			report(backup.DiskBytes(r.start.Base) + uint64(f.segments)*segmentWeight)
 		}
 		return nil
 	})

@@ -54,7 +54,7 @@ type recipe struct {
 }
 
 func (r *recipe) size() uint64 {
-	return r.start.Base.GetStream().GetBytes() + uint64(r.start.Segments.Count())*segmentWeight
+	return backup.DiskBytes(r.start.Base) + uint64(r.start.Segments.Count())*segmentWeight
 }
 
 // startsOf returns the starts of a shard from one backup, or from an empty server if id is "".
@@ -285,7 +285,9 @@ func (s *scratchServer) unpack(ctx context.Context, r *recipe, report func(uint6
 	}
 	dir := r.archive.BaseDir(r.start.Backup, r.shard)
 	download := func(ctx context.Context, to io.Writer) error {
-		return r.archive.Repo.Copy(ctx, &countingWriter{to: to, report: report}, dir, base.GetStream())
+		share := float64(backup.DiskBytes(base)) / float64(max(base.GetStream().GetBytes(), 1))
+		counted := &countingWriter{to: to, report: func(n uint64) { report(uint64(float64(n) * share)) }}
+		return r.archive.Repo.Copy(ctx, counted, dir, base.GetStream())
 	}
 	if s.flavor.IsMariaDB() {
 		err = clone.Unpack(ctx, s.Binary(), s.DataDir(), func(ctx context.Context, to io.Writer) error {

@@ -1227,9 +1227,11 @@ type Base struct {
 	IncompleteTables []string `protobuf:"bytes,11,rep,name=incomplete_tables,json=incompleteTables" json:"incomplete_tables,omitempty"`
 	// recorded is true if stream starts with a recording of MySQL's clone protocol. The tar file follows
 	// that, and has only the files that the clone plugin does not copy.
-	Recorded      *bool `protobuf:"varint,12,opt,name=recorded" json:"recorded,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Recorded *bool `protobuf:"varint,12,opt,name=recorded" json:"recorded,omitempty"`
+	// rewritten_bytes is the part of a recording that replaces earlier pages, and so needs no disk space.
+	RewrittenBytes *uint64 `protobuf:"varint,13,opt,name=rewritten_bytes,json=rewrittenBytes" json:"rewritten_bytes,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Base) Reset() {
@@ -1344,6 +1346,13 @@ func (x *Base) GetRecorded() bool {
 		return *x.Recorded
 	}
 	return false
+}
+
+func (x *Base) GetRewrittenBytes() uint64 {
+	if x != nil && x.RewrittenBytes != nil {
+		return *x.RewrittenBytes
+	}
+	return 0
 }
 
 // Manifest describes a backup of a keyspace. A backup exists only once its manifest does.
@@ -2555,7 +2564,7 @@ const file_pelorus_backup_v1_backup_proto_rawDesc = "" +
 	"\bLocation\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\rR\x05index\x12\x10\n" +
-	"\x03run\x18\x03 \x01(\x03R\x03run\"\xd9\x03\n" +
+	"\x03run\x18\x03 \x01(\x03R\x03run\"\x82\x04\n" +
 	"\x04Base\x121\n" +
 	"\x05shard\x18\x01 \x01(\v2\x1b.pelorus.backup.v1.ShardRefR\x05shard\x12\x16\n" +
 	"\x06tablet\x18\x02 \x01(\tR\x06tablet\x12\x16\n" +
@@ -2569,7 +2578,8 @@ const file_pelorus_backup_v1_backup_proto_rawDesc = "" +
 	"\x0efiles_position\x18\n" +
 	" \x01(\tR\rfilesPosition\x12+\n" +
 	"\x11incomplete_tables\x18\v \x03(\tR\x10incompleteTables\x12\x1a\n" +
-	"\brecorded\x18\f \x01(\bR\brecorded\"\xdd\x01\n" +
+	"\brecorded\x18\f \x01(\bR\brecorded\x12'\n" +
+	"\x0frewritten_bytes\x18\r \x01(\x04R\x0erewrittenBytes\"\xdd\x01\n" +
 	"\bManifest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\bkeyspace\x18\x02 \x01(\tR\bkeyspace\x129\n" +

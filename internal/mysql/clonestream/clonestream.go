@@ -53,7 +53,7 @@ const (
 	locatorBytes, taskBytes, stageBytes, dataBytes = 34, 24, 46, 52
 
 	// The donor sends all files, then the pages that have changed meanwhile, and then its redo log.
-	stageFiles, stageDone = 2, 5
+	stageFiles, stagePages, stageDone = 2, 3, 5
 	// The last byte of a stage's descriptor has these flags.
 	flagStart, flagAck = 1, 2
 )

@@ -35,8 +35,11 @@ type Recorder interface {
 // Record writes a copy of a server that is consistent as of a moment shortly before it returns. The
 // server must have the clone plugin, and allows one clone at a time. After an error, the server
 // refuses clones for clone_donor_timeout_after_network_failure.
-func Record(ctx context.Context, dial Dial, to Recorder) error {
-	return withPlugin(ctx, dial, func(c *wire.Conn) error {
+//
+// changedBytes is the size of the pages that followed the files, because they had changed
+// meanwhile.
+func Record(ctx context.Context, dial Dial, to Recorder) (changedBytes uint64, _ error) {
+	err := withPlugin(ctx, dial, func(c *wire.Conn) error {
 		var first []byte
 		// The other responses list the donor's plugins and settings, which a copy does not depend
 		// on.
@@ -63,8 +66,10 @@ func Record(ctx context.Context, dial Dial, to Recorder) error {
 		if r.stage != stageDone {
 			return fmt.Errorf("%w: it ends in stage %d", ErrMalformed, r.stage)
 		}
+		changedBytes = r.changedBytes
 		return r.write([]byte{responseComplete})
 	})
+	return changedBytes, err
 }
 
 // initRequest asks for a new copy, with a locator that has only a version.
@@ -80,11 +85,12 @@ func initRequest() []byte {
 
 // recording is the state of one call of Record.
 type recording struct {
-	to      Recorder
-	dial    Dial
-	locator []byte
-	stage   uint32
-	files   map[uint32]descriptor
+	to           Recorder
+	dial         Dial
+	locator      []byte
+	stage        uint32
+	files        map[uint32]descriptor
+	changedBytes uint64
 }
 
 func (r *recording) write(response []byte) error {
@@ -108,13 +114,16 @@ func (r *recording) add(ctx context.Context, response []byte) error {
 	case d.kind == kindStage && d.starts:
 		r.stage = d.stage
 		// The changed pages differ in each recording, so they are kept apart from the last file.
-		if d.stage == stageFiles+1 {
+		if d.stage == stagePages {
 			r.to.StartFile("#changes", math.MaxUint64)
 		}
 	case d.kind == kindStage:
 		if err := r.acknowledge(ctx, response[descriptorAt:]); err != nil {
 			return fmt.Errorf("acknowledge stage %d of the clone: %w", d.stage, err)
 		}
+	}
+	if r.stage == stagePages {
+		r.changedBytes += uint64(len(response))
 	}
 	return r.write(response)
 }

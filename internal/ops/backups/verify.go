@@ -49,7 +49,7 @@ func (m *Manager) verifiers(manifest *backupv1.Manifest, wanted []string) (map[s
 	flavors, bytes := map[string]string{}, map[string]uint64{}
 	for _, b := range manifest.GetBases() {
 		flavors[b.GetShard().GetName()] = b.GetFlavor()
-		bytes[b.GetShard().GetName()] = b.GetStream().GetBytes()
+		bytes[b.GetShard().GetName()] = backup.DiskBytes(b)
 	}
 	return m.chooseHosts(manifest.GetKeyspace(), flavors, bytes, wanted)
 }
