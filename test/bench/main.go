@@ -3,8 +3,8 @@
 // four and eight shards. The targets alternate within one run so that machine noise affects them
 // equally. The command starts its own cluster and Router on loopback and removes them on exit.
 //
-// Further benchmarks measure cross-shard joins, resharding, overload, and the cost of a transaction
-// as shards are added. See docs/benchmarks.md.
+// Further benchmarks measure cross-shard joins, resharding, overload, large tables, and the cost of
+// a transaction as shards are added. See docs/benchmarks.md.
 //
 // No test depends on the results. The machine is not tuned, and results from different runs on a
 // shared machine are not comparable.
@@ -72,6 +72,7 @@ type config struct {
 	What      []string `json:"-"`
 	scale     scaleConfig
 	overload  overloadConfig
+	large     largeConfig
 	moved     rows.Config
 	lineItems int
 	pagedRows int
@@ -109,10 +110,11 @@ const (
 	whatRows     = "rows"
 	whatJoins    = "joins"
 	whatOverload = "overload"
+	whatLarge    = "large"
 )
 
 func benchmarks() []string {
-	return []string{whatGateway, whatScale, whatJoins, whatOverload, whatRows}
+	return []string{whatGateway, whatScale, whatJoins, whatOverload, whatLarge, whatRows}
 }
 
 // runAll runs the selected benchmarks in sequence.
@@ -138,6 +140,11 @@ func runAll(ctx context.Context, cfg *config, w io.Writer) error {
 			return measure()
 		}
 		if err := runOverloadBench(ctx, cfg, w, announce); err != nil {
+			return err
+		}
+	}
+	if slices.Contains(cfg.What, whatLarge) {
+		if err := runLargeBench(ctx, cfg, w); err != nil {
 			return err
 		}
 	}
@@ -167,7 +174,7 @@ func runAll(ctx context.Context, cfg *config, w io.Writer) error {
 // parseFlags reads and checks the command line.
 func parseFlags(args []string, w io.Writer) (*config, error) {
 	c := &config{}
-	var threads, loads, ms, targets, what, shards, scaleLoads string
+	var threads, loads, ms, targets, what, shards, scaleLoads, largeRows, largeParts string
 	var quick bool
 	fs := flag.NewFlagSet("bench", flag.ContinueOnError)
 	fs.SetOutput(w)
@@ -186,7 +193,13 @@ func parseFlags(args []string, w io.Writer) (*config, error) {
 		"repeat a measurement, up to 10 times, if other processes used more than this percentage of CPU")
 	fs.StringVar(&what, "what", strings.Join(benchmarks(), ","),
 		"comma-separated benchmarks: gateway (query overhead), scale (cost of a transaction by number of shards), "+
-			"joins (cross-shard queries), overload (floods of scans), rows (resharding)")
+			"joins (cross-shard queries), overload (floods of scans), large (tables larger than memory), "+
+			"rows (resharding)")
+	fs.StringVar(&largeRows, "large-rows", "2000000,8000000",
+		"comma-separated numbers of rows in the large benchmark; a buffer pool holds a tenth of the smallest")
+	fs.StringVar(&largeParts, "large-parts", partTable+","+partQueries, "comma-separated parts of the large benchmark")
+	fs.IntVar(&c.large.Replicas, "large-replicas", 1, "number of replicas of each shard in the large benchmark")
+	fs.StringVar(&c.large.dir, "large-dir", "/var/tmp", "directory on a disk for the cluster of the large benchmark")
 	fs.StringVar(&scaleLoads, "scale-workloads", workloadTPCC+","+workloadORM,
 		"comma-separated workloads of the scale benchmark: "+strings.Join(scaleWorkloads(), ", "))
 	fs.StringVar(&shards, "shards", "1,2,4,8", "comma-separated numbers of shards in the scale benchmark")
@@ -232,6 +245,11 @@ func parseFlags(args []string, w io.Writer) (*config, error) {
 	if c.scale.Shards, err = parseNumbers("shards", shards, maxShards); err != nil {
 		return nil, err
 	}
+	if c.large.Rows, err = parseNumbers("large-rows", largeRows, 100*maxRows); err != nil {
+		return nil, err
+	}
+	slices.Sort(c.large.Rows)
+	c.large.Parts = strings.Split(largeParts, ",")
 	// Each entry becomes a keyspace or a set of tables, which can exist only once.
 	c.scale.Shards = slices.Compact(slices.Sorted(slices.Values(c.scale.Shards)))
 	c.scale.Workloads = slices.Compact(slices.Sorted(strings.SplitSeq(scaleLoads, ",")))
@@ -280,6 +298,7 @@ func (c *config) validate() error {
 		{"flavor", []string{c.Flavor}, []string{flavorMySQL, flavorMariaDB}},
 		{"what", c.What, benchmarks()}, {"workload", c.Workloads, workloads()},
 		{"scale workload", c.scale.Workloads, scaleWorkloads()},
+		{"large part", c.large.Parts, []string{partTable, partQueries}},
 		{"mode", c.Modes, modes()}, {"target", c.Targets, targetNames()},
 	} {
 		for _, g := range l.given {
@@ -303,6 +322,9 @@ func (c *config) validate() error {
 	}
 	if c.lineItems < minLineItems || c.lineItems > maxRows {
 		return fmt.Errorf("line-items is %d, want %d to %d", c.lineItems, minLineItems, maxRows)
+	}
+	if c.large.Rows[0] < minLargeRows {
+		return fmt.Errorf("large-rows has %d, want at least %d", c.large.Rows[0], minLargeRows)
 	}
 	if c.moved.Writes < 0 || c.moved.Writes > maxWrites {
 		return fmt.Errorf("moved-writes is %d, want 0 to %d", c.moved.Writes, maxWrites)
