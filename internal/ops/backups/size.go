@@ -40,9 +40,9 @@ func restoreWork(
 		took := b.GetFinishedAt().AsTime().Sub(b.GetStartedAt().AsTime())
 		var bytes, largest uint64
 		for _, base := range b.GetBases() {
-			largest = max(largest, base.GetStream().GetBytes())
+			largest = max(largest, backup.DiskBytes(base))
 			if base.GetShard().GetName() == c.GetShard().GetName() {
-				bytes = base.GetStream().GetBytes()
+				bytes = backup.DiskBytes(base)
 			}
 		}
 		var rate float64
