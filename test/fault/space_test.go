@@ -32,6 +32,7 @@ func TestBulkWorkOnSmallDisks(t *testing.T) {
 		t.Run(flavor, func(t *testing.T) {
 			c := site.Start(t, site.Options{
 				Flavor: flavor, Shards: []string{"-80", "80-"}, Replicas: 1, SharedNetwork: true, DiskBytes: diskBytes,
+				MovesData: true,
 			})
 			db := c.DB(0, site.Keyspace)
 			step := func(name string, run func(spaceFixture)) {
@@ -160,8 +161,17 @@ func (s spaceFixture) checkWarnings() {
 	for range 110 {
 		s.exec("INSERT IGNORE INTO burnt (k) VALUES (1)")
 	}
-	findings := s.output("doctor", "--json")
-	s.expect(findings, "auto_increment_limit", "child.wide_id (", "plain.id (", "burnt.id (")
+	s.exec("CREATE DATABASE fed", "CREATE TABLE fed.item (n INT PRIMARY KEY)",
+		"CREATE TABLE fed.seq (id INT PRIMARY KEY, next_id BIGINT, cache BIGINT)",
+		"INSERT INTO fed.seq VALUES (0, 2000000000, 10)")
+	file := filepath.Join(s.Dir, "vschema.json")
+	if err := os.WriteFile(file, []byte(`{"tables": {"seq": {"type": "sequence"},
+		"item": {"auto_increment": {"column": "n", "sequence": "seq"}}}}`), 0o600); err != nil {
+		s.t.Fatal(err)
+	}
+	s.Pelorus("vschema", "apply", "fed", "--file", file)
+	findings := s.output("doctor")
+	s.expect(findings, "auto_increment_limit", "child.wide_id (", "plain.id (", "burnt.id (", "item.n (")
 	if strings.Contains(findings, "wide.id (") || strings.Contains(findings, "child.id (") {
 		s.t.Error("doctor reports a column that is far from its limit")
 	}

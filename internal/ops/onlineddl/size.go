@@ -8,6 +8,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
+	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/move/estimate"
 	"github.com/pelorusdb/pelorus/internal/move/shadow"
 	"github.com/pelorusdb/pelorus/internal/ops/sizing"
@@ -118,6 +119,8 @@ func (s *Service) Preview(ctx context.Context, database string, statements []str
 		}
 		if wasMeasured := len(estimates) > before; wasMeasured && err != nil {
 			warnings = append(warnings, label+": "+err.Error())
+		} else if err != nil {
+			estimates = append(estimates, label+": no estimate: "+prose.OneLine(err.Error()))
 		}
 	}
 	return estimates, warnings

@@ -93,6 +93,8 @@ type Options struct {
 	DiskBytes int64
 	// ServerOptions are additional lines for each server's option file.
 	ServerOptions []string
+	// MovesData gives the control nodes the servers' credentials, which copies need.
+	MovesData bool
 	// KeepBlockers keeps agents from ending sessions, so that a lock can hold an applier back.
 	KeepBlockers bool
 	// ProductionTimeouts keeps the default primary lease and gateway buffer timeout. Otherwise both
@@ -293,7 +295,11 @@ func (c *Cluster) args(name string) []string {
 			fmt.Sprintf("--client-port=%d", topoPort), fmt.Sprintf("--peer-port=%d", topoPeerPort),
 		}
 	case "control":
-		return []string{"run", "control", etcd, "--listen=" + at(controlPort), "--name=" + name}
+		args := []string{"run", "control", etcd, "--listen=" + at(controlPort), "--name=" + name}
+		if c.options.MovesData {
+			args = append(args, "--credentials="+c.credentialsFile())
+		}
+		return args
 	case "gateway":
 		return []string{
 			"run", "gateway", etcd, "--listen=" + at(gatewayPort), "--http=" + at(gatewayHTTP), "--cell=" + cell,
