@@ -170,7 +170,7 @@ func (s spaceFixture) checkWarnings() {
 		s.t.Fatal(err)
 	}
 	s.Pelorus("vschema", "apply", "fed", "--file", file)
-	findings := s.output("doctor")
+	findings := s.output("doctor", "--json")
 	s.expect(findings, "auto_increment_limit", "child.wide_id (", "plain.id (", "burnt.id (", "item.n (")
 	if strings.Contains(findings, "wide.id (") || strings.Contains(findings, "child.id (") {
 		s.t.Error("doctor reports a column that is far from its limit")

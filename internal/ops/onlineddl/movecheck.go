@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
+	"github.com/pelorusdb/pelorus/internal/ops/sizing"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/placement"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -199,7 +200,7 @@ func checkCascades(s constraint.Schema, planned *placement.Move) error {
 	return errors.Join(errs...)
 }
 
-// checkRows returns the obstacles to copying the rows.
+// checkRows returns the obstacles to copying the rows, or else the refusal for a lack of space.
 func (m *mover) checkRows(ctx context.Context, w *run.Work, all routes, change *placement.Change) error {
 	c, planned, found := m.planRecords(ctx, all, change)
 	if planned == nil {
@@ -212,7 +213,14 @@ func (m *mover) checkRows(ctx context.Context, w *run.Work, all routes, change *
 		}
 		found = errors.Join(found, m.checkTable(ctx, member, onlyShard))
 	}
-	return errors.Join(found, m.CheckSize(ctx, w, planned))
+	if found != nil {
+		return found
+	}
+	work, err := m.WorkOf(ctx, move.Parts(planned), false)
+	if err != nil {
+		return err
+	}
+	return sizing.Refused(m.Sizer().Check(ctx, w, c.GetKeyspace(), work))
 }
 
 // checkTable is checkRows for one table. onlyShard has its rows if it is unsharded, and is
