@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"iter"
 	"strconv"
+	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/base/rowdata"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -40,18 +41,42 @@ type storedConflict struct {
 	Key   Key    `json:"key"`
 }
 
+// literals returns the values of the columns id and what.
+func (d ConflictKey) literals() (id, what string, _ error) {
+	encoded, err := json.Marshal(storedConflict{d.Table, d.Key})
+	if err != nil {
+		return "", "", fmt.Errorf("encode conflict key: %w", err)
+	}
+	sum := sha256.Sum256(encoded)
+	return string(value.AppendBinary(nil, sum[:])), value.String(string(encoded)), nil
+}
+
+// FindNewConflictsSQL returns a query for those of the conflict keys that one of the streams has
+// without the mark old. Neither list may be empty. Decode the rows with ParseConflictKey.
+func FindNewConflictsSQL(streams []string, conflicts []ConflictKey) (_ string, err error) {
+	names, ids := make([]string, len(streams)), make([]string, len(conflicts))
+	for i, stream := range streams {
+		names[i] = value.String(stream)
+	}
+	for i, d := range conflicts {
+		if ids[i], _, err = d.literals(); err != nil {
+			return "", err
+		}
+	}
+	return "SELECT id, what FROM " + ConflictTable + " WHERE stream IN (" + strings.Join(names, ", ") +
+		") AND id IN (" + strings.Join(ids, ", ") + ") AND old = 0", nil
+}
+
 // AddConflictsSQL returns statements of up to about maxBytes that record conflict keys for a
 // stream. Run them in the transaction that hit the conflicts.
 func AddConflictsSQL(stream string, conflicts []ConflictKey, maxBytes int) (iter.Seq[string], error) {
 	rows := make([]string, len(conflicts))
 	for i, d := range conflicts {
-		encoded, err := json.Marshal(storedConflict{d.Table, d.Key})
+		id, what, err := d.literals()
 		if err != nil {
-			return nil, fmt.Errorf("encode conflict key: %w", err)
+			return nil, err
 		}
-		id := sha256.Sum256(encoded)
-		rows[i] = "(" + value.String(stream) + ", " + string(value.AppendBinary(nil, id[:])) + ", " +
-			value.String(string(encoded)) + ")"
+		rows[i] = "(" + value.String(stream) + ", " + id + ", " + what + ")"
 	}
 	return func(yield func(string) bool) {
 		// REPLACE clears the old mark, so a key that conflicts again outlasts the running diff.

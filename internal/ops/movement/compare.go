@@ -169,6 +169,14 @@ func (j *Job) verify(ctx context.Context, w *run.Work, recopy bool) error {
 		return err
 	}
 	if len(c.done) == 0 && c.through == "" { // otherwise an earlier attempt has already marked them
+		// After an index build, each stream has applied a long backlog at its own speed. That can
+		// cause more conflicts than a comparison recopies.
+		hadBacklogs := len(m.GetSources()) > 1 && slices.ContainsFunc(move.Parts(m), move.DefersIndexes)
+		if hadBacklogs && !standalone {
+			if err := j.withSessions(shards.WithProgress(ctx, w.Progress), w, (*Sessions).recopyConflicts); err != nil {
+				return err
+			}
+		}
 		if err := pass.sessions.MarkConflicts(ctx); err != nil {
 			return err
 		}

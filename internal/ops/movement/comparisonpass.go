@@ -275,6 +275,25 @@ func (c *comparison) compareAndRecopy(
 		if err == nil {
 			err = c.compareTable(ctx, groups, t, spec)
 		}
+		if err == nil {
+			err = c.excuseNewConflicts(ctx, s, spec)
+		}
+	}
+	return err
+}
+
+// excuseNewConflicts forgets the differences of the current table if the cutover will recopy all of
+// them. No comparison could otherwise succeed while rows of two sources exchange unique values.
+func (c *comparison) excuseNewConflicts(ctx context.Context, s *Sessions, spec *reshardv1.MovedTable) error {
+	hasAllDifferences := len(c.differences) > 0 && len(c.differences) <= maxRecopyRows
+	if !hasAllDifferences || len(s.Sources) < 2 {
+		return nil
+	}
+	areExcused, err := s.haveNewConflicts(ctx, spec, c.differences)
+	if areExcused {
+		c.differences = nil
+		c.Wrong = c.final.Wrong
+		c.Found = c.final.Found
 	}
 	return err
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
+	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
@@ -129,17 +130,8 @@ func (s *Sessions) ReduceConflicts(ctx context.Context) error {
 		}
 		remaining := 0
 		for pass := 0; pass == 0 || remaining > targetCutoverConflicts && pass < maxConflictPasses; pass++ {
-			// A stream that records a key again clears its mark, which keeps this pass from
-			// deleting it.
-			if err := s.updateTargetConflicts(ctx, at, move.ConflictRange.MarkOldSQL); err != nil {
-				return err
-			}
-			remaining = 0
-			if err := s.forEachConflictPage(ctx, at, func(stream string, page []move.ConflictKey) error {
-				unresolved, err := s.resolvePage(ctx, at, stream, page)
-				remaining += unresolved
-				return err
-			}); err != nil {
+			var err error
+			if remaining, err = s.reduceOnce(ctx, at); err != nil {
 				return err
 			}
 		}
@@ -151,6 +143,70 @@ func (s *Sessions) ReduceConflicts(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// reduceOnce makes one pass over the conflict keys of a target. It returns the number of rows that
+// it has recopied.
+func (s *Sessions) reduceOnce(ctx context.Context, at int) (recopied int, _ error) {
+	// A stream that records a key again clears its mark, which keeps this pass from deleting it.
+	if err := s.updateTargetConflicts(ctx, at, move.ConflictRange.MarkOldSQL); err != nil {
+		return 0, err
+	}
+	err := s.forEachConflictPage(ctx, at, func(stream string, page []move.ConflictKey) error {
+		shards.ReportProgress(ctx)
+		unresolved, err := s.resolvePage(ctx, at, stream, page)
+		recopied += unresolved
+		return err
+	})
+	return recopied, err
+}
+
+// recopyConflicts recopies the rows with conflict keys once. It also marks those keys.
+func (s *Sessions) recopyConflicts(ctx context.Context) error {
+	for at := range s.Targets {
+		if _, err := s.reduceOnce(ctx, at); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// haveNewConflicts reports whether all differences of a table are missing rows that have had a
+// conflict since MarkConflicts. The cutover recopies those, as if they had been compared earlier.
+func (s *Sessions) haveNewConflicts(
+	ctx context.Context, spec *reshardv1.MovedTable, differences []diff.Difference,
+) (bool, error) {
+	unexplained := map[string]bool{}
+	var conflicts []move.ConflictKey
+	for _, d := range differences {
+		if d.Kind != diff.Missing || len(d.Row) == 0 {
+			return false, nil
+		}
+		unexplained[d.Row.String()] = true
+		conflicts = append(conflicts, move.ConflictKey{Table: conflictID(s.Movement, spec), Key: d.Row})
+	}
+	var streams []string
+	for source := range s.Movement.GetSources() {
+		streams = append(streams, move.StreamID(s.Movement, source))
+	}
+	query, err := move.FindNewConflictsSQL(streams, conflicts)
+	if err != nil {
+		return false, err
+	}
+	for _, target := range s.Targets {
+		_, rows, err := target.QueryAll(ctx, query)
+		if err != nil {
+			return false, err
+		}
+		for _, row := range rows {
+			found, err := move.ParseConflictKey(client.Raw(row))
+			if err != nil {
+				return false, err
+			}
+			delete(unexplained, found.Key.String())
+		}
+	}
+	return len(unexplained) == 0, nil
 }
 
 // resolvePage deletes the conflict keys whose rows match the sources. It recopies the other rows

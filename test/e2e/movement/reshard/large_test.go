@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/deploy/devcluster"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
@@ -166,7 +167,7 @@ func (fx *fixture) shardsOrders(by string) {
 			switch {
 			case kind == "Query" && strings.Contains(info, "LIKE `shop`.`orders`"):
 				writesWithoutKeys, writes = 0, 0
-			case kind == "Table_map" && strings.Contains(info, "(shop._pelorus_") && !strings.Contains(info, "index"):
+			case kind == "Table_map" && strings.Contains(info, "(shop."+reserved.HelperTablePrefix):
 				writes++
 			case kind == "Query" && strings.Contains(info, "ADD UNIQUE KEY `token`"):
 				writesWithoutKeys = writes
