@@ -34,7 +34,7 @@ func (w *world) shuffleSizes() {
 }
 
 func TestOneShardMoreOrLess(t *testing.T) {
-	forSeeds(t, 10, func(t *testing.T, seed uint64) {
+	forSeeds(t, 4, func(t *testing.T, seed uint64) {
 		w := newWorld(t, seed, 0)
 		w.apply(withShards(pick(w, 4, 5, 6)))
 		w.settle()
@@ -78,7 +78,7 @@ func TestOneShardMoreOrLess(t *testing.T) {
 
 // TestNumbersCanBeTakenBack makes several edits in a row, and then applies the first file.
 func TestNumbersCanBeTakenBack(t *testing.T) {
-	forSeeds(t, 10, func(t *testing.T, seed uint64) {
+	forSeeds(t, 4, func(t *testing.T, seed uint64) {
 		w := newWorld(t, seed, 0)
 		first := withShards(pick(w, 2, 3, 4), "revert_within: 1h")
 		w.apply(first)

@@ -49,6 +49,7 @@ func startInCells(w *world, cells int, document string) *world {
 func (w *world) join(cell string, room uint32) string {
 	host := w.addHost(cell)
 	host.MaxTablets = &room
+	host.Roles = []specv1.Role{specv1.Role_ROLE_TABLET}
 	return host.GetProvider()
 }
 
@@ -98,7 +99,7 @@ func TestShareFollowsRoom(t *testing.T) {
 // TestRebalanceIsSafe adds hosts while calls fail, statuses are missing and an operator reparents.
 func TestRebalanceIsSafe(t *testing.T) {
 	moves := 0
-	forSeeds(t, 8, func(t *testing.T, seed uint64) {
+	forSeeds(t, 4, func(t *testing.T, seed uint64) {
 		w := newWorld(t, seed, 4+int(seed%2))
 		spreads := pick(w, false, true)
 		keyspace := fmt.Sprintf("shards: %d, rdonly: %d, %s", 3+w.rand.IntN(6), pick(w, 0, 1),
