@@ -132,7 +132,7 @@ func (b *fixture) largeSessions(t *testing.T) {
 	for _, steps := range [][]string{
 		{"BEGIN", "UPDATE item SET name = 'new' WHERE k < 500"}, {"START TRANSACTION READ ONLY"},
 		{"SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED", "BEGIN", "DELETE FROM item WHERE k < 500"},
-		{"SET NAMES latin1"}, {"SET NAMES sjis"},
+		{"SET NAMES latin1"}, {"SET NAMES koi8r"},
 		{"SET sql_mode = 'TRADITIONAL,ANSI,NO_BACKSLASH_ESCAPES'"}, {"LOCK TABLES orders o READ, item i READ"},
 	} {
 		t.Run(steps[0], func(t *testing.T) {

@@ -100,7 +100,7 @@ func widened(c wire.Column) wire.Column {
 var rareOperators = []string{"Page of", "Seek the page", "level by level", "by key, in the order of"}
 
 // largeOperators are the same for the plans for large tables.
-var largeOperators = []string{" to the shards", "AS counted", ": SELECT SQL_BIG_RESULT", "::keys ORDER BY"}
+var largeOperators = []string{" to the shards", "AS counted", "::keys ORDER BY"}
 
 // countOperators counts operators in the gateway's plans for the text queries of a script.
 func (c *cluster) countOperators(statements, operators []string) {

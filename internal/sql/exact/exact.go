@@ -20,7 +20,8 @@ import (
 )
 
 // StoreSettings is the list of assignments for SET that the output of AppendStored requires.
-const StoreSettings = "NAMES utf8mb4, sql_mode = 'ALLOW_INVALID_DATES', time_zone = '+00:00'"
+// Without the introducers, MySQL rejects the values if character_set_connection is a wide one.
+const StoreSettings = "NAMES utf8mb4, sql_mode = _ascii'ALLOW_INVALID_DATES', time_zone = _ascii'+00:00'"
 
 // Select returns the expression that encodes a column of type t. The result is NULL if and only if
 // the column is NULL. The expression may name the column more than once.
