@@ -1,6 +1,7 @@
 package exec
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -441,7 +442,8 @@ func appendUpperBound(dst []byte, columns []plan.LockColumn, values [][]byte) ([
 func appendLockValue(dst []byte, column *plan.LockColumn, v []byte) ([]byte, error) {
 	typ := column.Type
 	// The session's sql_mode can reject a zero date. A TIMESTAMP arrives as a number of seconds.
-	if typ.Base != "timestamp" && !exact.Comparable(v, &typ) {
+	isValidTimestamp := typ.Base == "timestamp" && bytes.ContainsAny(v, "123456789")
+	if !isValidTimestamp && !exact.Comparable(v, &typ) {
 		return nil, errUnclaimed
 	}
 	// MySQL would give the client a deprecation warning for each literal in utf8mb3.

@@ -21,7 +21,7 @@ func check(t *testing.T, sql string) (*Statement, error) {
 	shard := catalogtest.Shard(catalogtest.MySQL, "d",
 		"t (id bigint primary key, n, boss)", "child (id bigint primary key, t)", "log (id bigint primary key)",
 		"other (id bigint primary key)", "keyless (n)", "renumbered (id bigint primary key, n)",
-		"derived (a, n, id bigint as (a + 1) stored, primary key (id))", "counting (id bigint primary key)",
+		"derived (a, n, id bigint as (`a` + 1) stored, primary key (id))", "counting (id bigint primary key)",
 		"stamped (at datetime not null on update current_timestamp, n, primary key (at))",
 		"local (at timestamp primary key)", "late (id, at timestamp, primary key (id, at))")
 	refers := func(column, rule string) []catalog.ForeignKey {

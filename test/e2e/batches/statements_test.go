@@ -23,6 +23,7 @@ func TestStatements(t *testing.T) {
 			f.run("session", testSession)
 			f.run("keys", testGeneratedKeys)
 			f.run("constraints", testConstraints)
+			f.run("moving rows", testMovingRows)
 			f.run("rejected", testRejectedBatch)
 			f.run("privileges", testPrivileges)
 			f.run("verbs", testVerbs)
@@ -106,6 +107,8 @@ func testSession(f fixture) {
 	f.fails("BATCH DELETE FROM s WHERE missing = 1", "1054")
 	f.fails("BATCH UPDATE s SET id = id + 1000", "PLR2040")
 	f.fails("BATCH DELETE FROM s /*! WHERE id = 1 */", "PLR2040")
+	f.exec("CREATE TABLE g (a int, id int AS (a + 1) STORED /*!80000 NOT NULL */ UNIQUE)")
+	f.fails("BATCH UPDATE g SET a = a + 9", "PLR2040")
 	f.fails("BATCH DROP TABLE s", "PLR2040")
 	f.fails("BATCH LIMIT 0 DELETE FROM s", "1064")
 	f.exec("BEGIN")
@@ -138,6 +141,34 @@ func testConstraints(f fixture) {
 	f.command("verify --wait shop")
 }
 
+// testMovingRows has a client move rows between the shards throughout.
+func testMovingRows(f fixture) {
+	const rows = 3000
+	f.exec("CREATE TABLE w (id int PRIMARY KEY, owner int NOT NULL, n int) SHARD BY (owner)",
+		"INSERT INTO w VALUES "+tuples(rows, "(%d, %[1]d, 0)"))
+	mover, rng := f.as("root", "shop"), testenv.Rand(f.t)
+	for i, level := range []string{"REPEATABLE READ", "READ COMMITTED"} {
+		f.exec("SET SESSION TRANSACTION ISOLATION LEVEL " + level)
+		done := make(chan error, 1)
+		go func() {
+			_, err := f.try("BATCH LIMIT 100 UPDATE w SET n = n + 1")
+			done <- err
+		}()
+		for moves := 0; len(done) == 0 || moves == 0; {
+			// A move can be the victim of a deadlock.
+			_, err := mover.try(fmt.Sprint("UPDATE w SET owner = owner + 1 WHERE id = ", rng.IntN(rows)))
+			if err == nil {
+				moves++
+			} else if len(done) > 0 {
+				f.wantError(err, "1213")
+				break
+			}
+		}
+		f.must(<-done)
+		f.want(histogram("w"), fmt.Sprint(i+1, rows))
+	}
+}
+
 func testRejectedBatch(f fixture) {
 	f.counters("r")
 	f.exec("CREATE TABLE holder (id int PRIMARY KEY, FOREIGN KEY (id) REFERENCES r (id)) SHARD BY (id)",
@@ -164,7 +195,7 @@ func testPrivileges(f fixture) {
 	f.wantError(<-result, "1142", "50 rows")
 	f.exec("DROP USER ann", "CREATE USER ann", "GRANT ALL ON shop.* TO ann")
 	id := f.open()[0]
-	f.command("workflow resume", id)
+	_, _ = f.Try("workflow", "resume", id) // it fails if it sees the refusal
 	f.WaitFor("the refusal of the namesake", func() error {
 		if out, _ := f.Try("workflow", "show", id); !strings.Contains(out, "log in as ann") {
 			return fmt.Errorf("got %s", out)
@@ -195,7 +226,7 @@ func testVerbs(f fixture) {
 	f.command("workflow pause --wait", f.open()...)
 	release()
 	f.exec("ALTER TABLE v DROP PRIMARY KEY, ADD PRIMARY KEY (owner, id)")
-	f.command("workflow resume", f.open()...)
+	_, _ = f.Try("workflow", "resume", f.open()[0]) // it fails if it sees the refusal
 	f.wantError(<-result, "key has changed")
 	f.command("workflow cancel --wait", f.open()...)
 	f.want(histogram("v"), "0 50; 1 50")
