@@ -48,6 +48,10 @@ func (c *copier) finishCopy(ctx context.Context) error {
 		if errors.Is(err, ErrMustFreeze) {
 			return c.freeze(ctx)
 		}
+		// A frozen stream leaves a backlog, on which a verification or a cutover would time out.
+		if err == nil {
+			err = c.tailer.CatchUp(ctx, c.replicate)
+		}
 		if err != nil {
 			return err
 		}
