@@ -86,7 +86,7 @@ func Await(
 	switch {
 	case err != nil:
 		state = "continues"
-		cause = errors.New("the client has stopped waiting; `pelorus workflow cancel` ends the statement")
+		cause = errors.New("the wait has ended, and that count is not final; `pelorus workflow cancel` stops it")
 	case w.GetState() == workflowv1.State_STATE_DONE:
 		return affected, warnings, nil
 	case isWaiting(w):

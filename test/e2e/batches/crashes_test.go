@@ -50,7 +50,7 @@ func TestCrashes(t *testing.T) {
 					f.Kill(f.process("control"))
 					f.Up()
 				},
-				"reparent": func(f fixture) { f.command("reparent planned --wait shop/-80") },
+				"reparent": func(f fixture) { f.command("reparent planned shop/-80") },
 				"primaries": func(f fixture) {
 					for _, p := range f.PrimaryServers() {
 						f.Kill(p.Name)
