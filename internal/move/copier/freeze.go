@@ -26,11 +26,7 @@ type WriteFunc func(ctx context.Context, target int, b *move.Batch) error
 func (c *copier) freeze(ctx context.Context) error {
 	// Copied rows can be newer than the position. And the closer in time the sources of a target
 	// stop, the fewer unique values are in rows of two of them.
-	err := c.tailer.CatchUp(ctx, c.replicate)
-	for err == nil && c.inTxn {
-		err = c.replicate(ctx)
-	}
-	if err != nil {
+	if err := c.tailer.CatchUp(ctx, c.replicate); err != nil {
 		return err
 	}
 	// The promise on one target binds all, so none may be left behind by a crash.
