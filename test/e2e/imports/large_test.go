@@ -16,7 +16,7 @@ func TestLargeTable(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	const count = 100_000
 	binary := servers.Binary(t, servers.MariaDB)
-	s := startEmptySource(t, binary)
+	s := startSource(t, binary)
 	exec(t, s.root, "CREATE DATABASE annex", "CREATE TABLE annex.t (id int PRIMARY KEY)",
 		"CREATE DATABASE bulk", "USE bulk",
 		"CREATE TABLE t (id int PRIMARY KEY, n int NOT NULL UNIQUE, token varbinary(900))",
