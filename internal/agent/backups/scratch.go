@@ -200,8 +200,12 @@ func (s *scratchServer) receiveClone(ctx context.Context, recording io.Reader) e
 	if err := s.db.Exec(ctx, install); err != nil && !errno.Is(err, installed) {
 		return fmt.Errorf("install the clone plugin: %w", err)
 	}
+	version, err := s.db.Query(ctx, "SELECT @@version")
+	if err != nil {
+		return err
+	}
 	received := filepath.Join(s.Dir(), "received")
-	if err := clonestream.Play(ctx, recording, s.db.Exec, received); err != nil {
+	if err := clonestream.Play(ctx, recording, s.db.Exec, version.Text(0, 0), received); err != nil {
 		return fmt.Errorf("unpack the backup: %w", err)
 	}
 	if err := s.Kill(); err != nil {

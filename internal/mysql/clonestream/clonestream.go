@@ -29,7 +29,7 @@ const (
 	commandInit, commandExecute, commandAck, commandExit = 1, 4, 5, 6
 
 	responseLocator, responseDescriptor, responseData = 1, 2, 3
-	responseComplete, responseError                   = 99, 100
+	responseSetting, responseComplete, responseError  = 5, 99, 100
 
 	// maxResponseBytes is far above the few megabytes that a donor sends at once.
 	maxResponseBytes = 128 << 20

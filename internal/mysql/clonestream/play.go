@@ -25,15 +25,16 @@ type Exec func(ctx context.Context, statements ...string) error
 
 // Play makes a server with the clone plugin build the data directory dir from a recording. It reads
 // nothing beyond the recording's end. The server must be of the donor's release series, and should
-// be disposable: its settings change, and after an error it keeps trying to connect.
-func Play(ctx context.Context, from io.Reader, exec Exec, dir string) error {
+// be disposable: its settings change, and after an error it keeps trying to connect. version is its
+// @@version.
+func Play(ctx context.Context, from io.Reader, exec Exec, version, dir string) error {
 	// The plugin connects only over TCP, so a password keeps the host's other users from the data.
 	listener, err := new(net.ListenConfig).Listen(ctx, "tcp", "127.0.0.1:0")
 	if err != nil {
 		return fmt.Errorf("listen for the recipient of the clone: %w", err)
 	}
 	password := rand.Text()
-	p := &player{from: from, account: wire.NewAccount(password)}
+	p := &player{from: from, version: version, account: wire.NewAccount(password)}
 	ctx, cancel := context.WithCancelCause(ctx)
 	var serving sync.WaitGroup
 	defer serving.Wait()
@@ -56,6 +57,7 @@ func Play(ctx context.Context, from io.Reader, exec Exec, dir string) error {
 // player takes the place of the donor.
 type player struct {
 	account wire.Account
+	version string
 	// mu guards the recording and the memory of its current response.
 	mu       sync.Mutex
 	from     io.Reader
@@ -126,6 +128,15 @@ func (p *player) answer(c *wire.Conn, command byte) error {
 	send := func(response []byte) bool {
 		c.SetSeq(0)
 		return c.WritePacket(response) == nil
+	}
+	// MySQL 9.7 crashes unless the donor names a version. It gets its own, because early releases
+	// of 8.0 would refuse another patch release, whose files they can open.
+	if command == commandInit {
+		setting := []byte{responseSetting}
+		for _, text := range []string{"version", p.version} {
+			setting = append(binary.LittleEndian.AppendUint32(setting, uint32(len(text))), text...)
+		}
+		send(setting)
 	}
 	switch command {
 	case commandAck, commandExit:

@@ -18,7 +18,8 @@ import (
 // backUp runs first, so that the restore replays the failover and the schema change.
 func backUp(f *fixture) {
 	f.load.WaitProgress(f.Cluster)
-	f.run("backup create --wait bank")
+	// This form depends on the clone protocol of each MySQL release.
+	f.run("backup create --wait --no-local-copy bank")
 }
 
 // failOverAndRewind kills a primary that has commits which no replica has received. It must save
