@@ -17,7 +17,8 @@ import (
 func (s *Server) ServeCalls(ctx context.Context) {
 	starter := indexes.Starter{Deps: s.indexes(), Workflows: s.Workflows}
 	handlers := append(s.Migrations().Handlers(), bus.Handle(starter.Start))
-	handlers = append(handlers, bus.Handle(batches.Starter{Workflows: s.Workflows}.Start))
+	batched := batches.Starter{Workflows: s.Workflows}
+	handlers = append(handlers, bus.Handle(batched.Start), bus.Handle(batched.Interrupt))
 	bus.Serve(ctx, s.Topo, append(handlers, s.trash().Handlers()...)...)
 }
 

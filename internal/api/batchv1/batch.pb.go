@@ -172,6 +172,51 @@ func (x *Started) GetWorkflow() string {
 	return ""
 }
 
+// Interrupt cancels a DELETE or pauses an UPDATE whose query was killed. It is answered with Done.
+type Interrupt struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Workflow      *string                `protobuf:"bytes,1,opt,name=workflow" json:"workflow,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Interrupt) Reset() {
+	*x = Interrupt{}
+	mi := &file_pelorus_batch_v1_batch_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Interrupt) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Interrupt) ProtoMessage() {}
+
+func (x *Interrupt) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_batch_v1_batch_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Interrupt.ProtoReflect.Descriptor instead.
+func (*Interrupt) Descriptor() ([]byte, []int) {
+	return file_pelorus_batch_v1_batch_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Interrupt) GetWorkflow() string {
+	if x != nil && x.Workflow != nil {
+		return *x.Workflow
+	}
+	return ""
+}
+
 // Statement is a client's DELETE or UPDATE, with the session state that gives it its meaning.
 type Statement struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -195,7 +240,7 @@ type Statement struct {
 
 func (x *Statement) Reset() {
 	*x = Statement{}
-	mi := &file_pelorus_batch_v1_batch_proto_msgTypes[2]
+	mi := &file_pelorus_batch_v1_batch_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -207,7 +252,7 @@ func (x *Statement) String() string {
 func (*Statement) ProtoMessage() {}
 
 func (x *Statement) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_batch_v1_batch_proto_msgTypes[2]
+	mi := &file_pelorus_batch_v1_batch_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -220,7 +265,7 @@ func (x *Statement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Statement.ProtoReflect.Descriptor instead.
 func (*Statement) Descriptor() ([]byte, []int) {
-	return file_pelorus_batch_v1_batch_proto_rawDescGZIP(), []int{2}
+	return file_pelorus_batch_v1_batch_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Statement) GetSql() []byte {
@@ -305,7 +350,7 @@ type Position struct {
 
 func (x *Position) Reset() {
 	*x = Position{}
-	mi := &file_pelorus_batch_v1_batch_proto_msgTypes[3]
+	mi := &file_pelorus_batch_v1_batch_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -317,7 +362,7 @@ func (x *Position) String() string {
 func (*Position) ProtoMessage() {}
 
 func (x *Position) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_batch_v1_batch_proto_msgTypes[3]
+	mi := &file_pelorus_batch_v1_batch_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -330,7 +375,7 @@ func (x *Position) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Position.ProtoReflect.Descriptor instead.
 func (*Position) Descriptor() ([]byte, []int) {
-	return file_pelorus_batch_v1_batch_proto_rawDescGZIP(), []int{3}
+	return file_pelorus_batch_v1_batch_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Position) GetBatches() uint64 {
@@ -397,6 +442,8 @@ const file_pelorus_batch_v1_batch_proto_rawDesc = "" +
 	"\x06digest\x18\a \x01(\tR\x06digest\x12%\n" +
 	"\x0eestimated_rows\x18\b \x01(\x04R\restimatedRows\"%\n" +
 	"\aStarted\x12\x1a\n" +
+	"\bworkflow\x18\x01 \x01(\tR\bworkflow\"'\n" +
+	"\tInterrupt\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\"\xf4\x01\n" +
 	"\tStatement\x12\x10\n" +
 	"\x03sql\x18\x01 \x01(\fR\x03sql\x12\x1a\n" +
@@ -431,12 +478,13 @@ func file_pelorus_batch_v1_batch_proto_rawDescGZIP() []byte {
 	return file_pelorus_batch_v1_batch_proto_rawDescData
 }
 
-var file_pelorus_batch_v1_batch_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
+var file_pelorus_batch_v1_batch_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
 var file_pelorus_batch_v1_batch_proto_goTypes = []any{
 	(*Spec)(nil),      // 0: pelorus.batch.v1.Spec
 	(*Started)(nil),   // 1: pelorus.batch.v1.Started
-	(*Statement)(nil), // 2: pelorus.batch.v1.Statement
-	(*Position)(nil),  // 3: pelorus.batch.v1.Position
+	(*Interrupt)(nil), // 2: pelorus.batch.v1.Interrupt
+	(*Statement)(nil), // 3: pelorus.batch.v1.Statement
+	(*Position)(nil),  // 4: pelorus.batch.v1.Position
 }
 var file_pelorus_batch_v1_batch_proto_depIdxs = []int32{
 	0, // [0:0] is the sub-list for method output_type
@@ -457,7 +505,7 @@ func file_pelorus_batch_v1_batch_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_batch_v1_batch_proto_rawDesc), len(file_pelorus_batch_v1_batch_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   4,
+			NumMessages:   5,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

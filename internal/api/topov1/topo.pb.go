@@ -502,6 +502,8 @@ const (
 	BarrierClass_BARRIER_CLASS_DDL         BarrierClass = 1
 	BarrierClass_BARRIER_CLASS_NAME        BarrierClass = 2
 	BarrierClass_BARRIER_CLASS_ROWS        BarrierClass = 3
+	BarrierClass_BARRIER_CLASS_TABLE       BarrierClass = 4
+	BarrierClass_BARRIER_CLASS_KEY         BarrierClass = 5
 )
 
 // Enum value maps for BarrierClass.
@@ -511,12 +513,16 @@ var (
 		1: "BARRIER_CLASS_DDL",
 		2: "BARRIER_CLASS_NAME",
 		3: "BARRIER_CLASS_ROWS",
+		4: "BARRIER_CLASS_TABLE",
+		5: "BARRIER_CLASS_KEY",
 	}
 	BarrierClass_value = map[string]int32{
 		"BARRIER_CLASS_UNSPECIFIED": 0,
 		"BARRIER_CLASS_DDL":         1,
 		"BARRIER_CLASS_NAME":        2,
 		"BARRIER_CLASS_ROWS":        3,
+		"BARRIER_CLASS_TABLE":       4,
+		"BARRIER_CLASS_KEY":         5,
 	}
 )
 
@@ -3626,12 +3632,14 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\x1aDATABASE_PHASE_UNSPECIFIED\x10\x00\x12\x1b\n" +
 	"\x17DATABASE_PHASE_CHECKING\x10\x01\x12\x1a\n" +
 	"\x16DATABASE_PHASE_CHECKED\x10\x02\x12\x1b\n" +
-	"\x17DATABASE_PHASE_APPLYING\x10\x03*t\n" +
+	"\x17DATABASE_PHASE_APPLYING\x10\x03*\xa4\x01\n" +
 	"\fBarrierClass\x12\x1d\n" +
 	"\x19BARRIER_CLASS_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11BARRIER_CLASS_DDL\x10\x01\x12\x16\n" +
 	"\x12BARRIER_CLASS_NAME\x10\x02\x12\x16\n" +
-	"\x12BARRIER_CLASS_ROWS\x10\x03B9Z7github.com/pelorusdb/pelorus/internal/api/topov1;topov1b\beditionsp\xe8\a"
+	"\x12BARRIER_CLASS_ROWS\x10\x03\x12\x17\n" +
+	"\x13BARRIER_CLASS_TABLE\x10\x04\x12\x15\n" +
+	"\x11BARRIER_CLASS_KEY\x10\x05B9Z7github.com/pelorusdb/pelorus/internal/api/topov1;topov1b\beditionsp\xe8\a"
 
 var (
 	file_pelorus_topo_v1_topo_proto_rawDescOnce sync.Once

@@ -178,7 +178,9 @@ func workflowKinds(
 			DropIndexes:   schemas.DropIndexesForCutover, Schemas: schemas,
 		}),
 		[]run.Kind{schemas.DDLKind(log)},
-		[]run.Kind{batches.Deps{Deps: movementDeps, Gateways: insight.NewCluster(tp, n.transport, nil)}},
+		[]run.Kind{batches.Deps{
+			Deps: movementDeps, Gateways: insight.NewCluster(tp, n.transport, nil), Fence: schemas.Fence(),
+		}},
 		indexes.Kinds(indexDeps),
 		verify.Kinds(verify.Deps{
 			Topo: tp, Agent: dialer.Agent, Login: n.accounts.Stream, VSchema: compiled, Indexes: &indexDeps,

@@ -44,6 +44,8 @@ type Statement struct {
 	Snapshot *discovery.Snapshot
 	// Plan is nil if the statement is Local, or if planning has failed.
 	Plan *plan.Plan
+	// SQL is the text of Session.Tree.
+	SQL []byte
 	// Local is true if the session runs it without a plan.
 	Local bool
 	// HoldsReadLock is true if the session has a read lock of its own.

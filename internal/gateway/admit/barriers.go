@@ -9,6 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/planfence"
+	"github.com/pelorusdb/pelorus/internal/move/batchdml"
 	"github.com/pelorusdb/pelorus/internal/schema/databases"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
@@ -26,6 +27,9 @@ func (g *Gate) awaitBarriers(st Statement) error {
 	for _, name := range st.Plan.Databases {
 		db := st.Snapshot.VSchema.Database(name)
 		for _, b := range db.Barriers() {
+			if b.Class == vschema.KeyBarrier && g.mayChangeKey(b, name, st) {
+				return batchdml.Held(b, "change the key of a row of")
+			}
 			if !g.isHeldBy(b, name, st) {
 				continue
 			}
@@ -44,6 +48,28 @@ func (g *Gate) awaitBarriers(st Statement) error {
 		}
 	}
 	return nil
+}
+
+// mayChangeKey reports whether st could move a row to another range of a batched UPDATE.
+func (g *Gate) mayChangeKey(b vschema.Barrier, database string, st Statement) bool {
+	if st.Plan.Class != plan.Write && st.Plan.Class != plan.Other {
+		return false
+	}
+	env := plan.Env{VSchema: st.Snapshot.VSchema, Catalog: st.Snapshot.Catalog}
+	if env.Catalog.Database(database) == nil { // planning has just loaded it
+		env.Catalog = g.cfg.Targets.Current().Catalog
+	}
+	if env.Catalog.Database(database) == nil { // nothing is known to be safe
+		return true
+	}
+	guard := batchdml.NewGuard(env, database, b.Table)
+	for _, written := range g.session.Uses().Written {
+		isCovered := written.Database == database && guard.Covers(written.Name)
+		if isCovered && guard.MayChange(written.Name, st.SQL, g.session.Tree()) {
+			return true
+		}
+	}
+	return false
 }
 
 // selectsShard reports whether the vschema does not route the session's statements. An operator may
@@ -66,6 +92,9 @@ func (g *Gate) isHeldBy(b vschema.Barrier, database string, st Statement) bool {
 // follow at any time.
 func (g *Gate) admitDDL(st Statement) error {
 	x := ddl.Of(g.session.Tree())
+	if err := batchdml.CheckDDL(st.Snapshot.VSchema, g.back.Route.Scope.Database, x); err != nil {
+		return err
+	}
 	changed := databases.ChangedBy(x, g.back.Route.Scope.Database)
 	for _, name := range changed {
 		db := st.Snapshot.Databases[name]

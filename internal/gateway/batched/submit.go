@@ -73,11 +73,15 @@ func Submit(
 }
 
 // Await waits until a workflow has ended or needs an operator, and returns its counts. Any error is
-// errcode.BatchUnfinished, as the submitter may see it.
+// errcode.BatchUnfinished, as the submitter may see it. A pause ends the wait only if
+// untilPaused is true.
 func Await(
-	ctx context.Context, c *meta.Client, sealer rowdata.Sealer, log *slog.Logger, id string,
+	ctx context.Context, c *meta.Client, sealer rowdata.Sealer, log *slog.Logger, id string, untilPaused bool,
 ) (affected, warnings int64, _ error) {
-	isWaiting := func(w *workflowv1.Workflow) bool { return w.GetState() == workflowv1.State_STATE_WAITING }
+	isWaiting := func(w *workflowv1.Workflow) bool {
+		isPaused := untilPaused && w.GetState() == workflowv1.State_STATE_PAUSED
+		return isPaused || w.GetState() == workflowv1.State_STATE_WAITING
+	}
 	w, err := run.NewJournal(c.Topo, log).Follow(ctx, id, isWaiting)
 	affected, _ = workflow.Facts(w.GetFacts()).Number(batchdml.FactAffected)
 	warnings, _ = workflow.Facts(w.GetFacts()).Number(batchdml.FactWarnings)
@@ -89,6 +93,9 @@ func Await(
 		cause = errors.New("the wait has ended, and that count is not final; `pelorus workflow cancel` stops it")
 	case w.GetState() == workflowv1.State_STATE_DONE:
 		return affected, warnings, nil
+	case w.GetState() == workflowv1.State_STATE_PAUSED:
+		state = "is paused"
+		cause = errors.New("its query was killed; run `pelorus workflow resume` or `cancel`")
 	case isWaiting(w):
 		state = "waits for `pelorus workflow resume` or `cancel`"
 		cause = cmp.Or(batchdml.Rejection(w.GetFacts()), errors.New(workflow.CurrentStep(w).GetLastError()))
@@ -97,7 +104,7 @@ func Await(
 		cause = cmp.Or(batchdml.Rejection(w.GetFacts()), apierr.From(w.GetHistory()[0])) // a long fact is dropped
 	default:
 		state = "has ended"
-		cause = errors.New("an operator has canceled it")
+		cause = errors.New("it was canceled")
 	}
 	unfinished := errcode.New(errcode.BatchUnfinished, id, state, affected, sealer.Open(fmt.Sprint(cause)))
 	my := wire.Errorf(errno.Unknown, "%s", unfinished)

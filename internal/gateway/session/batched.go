@@ -3,14 +3,19 @@ package session
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"net"
+	"slices"
 	"strings"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/batchv1"
+	"github.com/pelorusdb/pelorus/internal/api/busv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/batched"
 	"github.com/pelorusdb/pelorus/internal/gateway/digests"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/sourceguard"
 	"github.com/pelorusdb/pelorus/internal/move/batchdml"
@@ -19,6 +24,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/topo/bus"
 )
 
 // WorkerConn is the connection of a batched.Worker, for Serve.
@@ -66,7 +73,7 @@ func (b batchStatement) run() error {
 	s.gate.EndTxn()
 	s.back.Crashes.End(false)
 	defer services{s}.KillOnHangUp()()
-	affected, warnings, err := batched.Await(s.back.WaitContext(), s.meta, s.shared.Sealer, s.log, id)
+	affected, warnings, err := b.await(id, checked.Target.Database.Name)
 	if err != nil {
 		return s.flushErr(err)
 	}
@@ -78,6 +85,31 @@ func (b batchStatement) run() error {
 	}
 	s.last.rowCount = affected
 	return s.sendServerOK(ok)
+}
+
+// await is batched.Await, and stops the workflow after KILL QUERY.
+func (b batchStatement) await(id, database string) (affected, warnings int64, err error) {
+	const stopTimeout, watchTimeout = 30 * time.Second, 3 * time.Second
+	s := b.s
+	affected, warnings, err = batched.Await(s.back.WaitContext(), s.meta, s.shared.Sealer, s.log, id, false)
+	reason := s.back.Interrupted()
+	if err != nil && errcode.Has(reason, errcode.Killed) && !s.conn.killed.Load() {
+		// A client may disconnect as soon as it has sent the KILL.
+		ctx, cancel := context.WithTimeout(s.ctx, stopTimeout)
+		defer cancel()
+		if bus.Call(ctx, s.shared.Topo, &batchv1.Interrupt{Workflow: &id}, new(busv1.Done)) == nil {
+			affected, warnings, err = batched.Await(ctx, s.meta, s.shared.Sealer, s.log, id, true)
+		}
+	}
+	if err == nil { // the client's next statement must not meet the barrier
+		ctx, cancel := context.WithTimeout(s.ctx, watchTimeout)
+		defer cancel()
+		s.shared.Targets.Await(ctx, func(snap *discovery.Snapshot) bool {
+			isOwn := func(b vschema.Barrier) bool { return b.Workflow == id }
+			return !slices.ContainsFunc(snap.VSchema.Database(database).Barriers(), isOwn)
+		})
+	}
+	return affected, warnings, err
 }
 
 // check authorizes and analyzes the DELETE or UPDATE.

@@ -240,7 +240,12 @@ func (s *Session) runStages(st *statement) error {
 		return s.fail(err)
 	}
 	attempt := admit.Statement{Snapshot: st.snap, Plan: st.plan, Local: st.local, HoldsReadLock: s.readLock != nil}
+	attempt.SQL = st.sql
 	if err := s.gate.Await(attempt); err != nil {
+		// Only the values show that SET id = ? WHERE id = ? passes a vschema.KeyBarrier.
+		if st.prepared != nil && errcode.Has(err, errcode.RefusedByState) {
+			return s.restartAsText(st)
+		}
 		return s.fail(err)
 	}
 	isDDL := !st.local && q.plan.Class == plan.DDL

@@ -68,7 +68,10 @@ func Check(env plan.Env, sql []byte, tree parse.Statement, padsChars bool, datab
 	if err != nil {
 		return nil, err
 	}
-	return s, s.checkExpressions(env, changed)
+	if err := s.checkExpressions(env, changed); err != nil || s.Verb == "DELETE" {
+		return s, err
+	}
+	return s, NewGuard(env, target.Database.Name, target.Name).checkCode(env)
 }
 
 // usesSession allows LAST_INSERT_ID(), with which a trigger refers to a row that it has added.

@@ -35,7 +35,7 @@ func check(t *testing.T, sql string) (*Statement, error) {
 	for table, trigger := range map[string]catalog.Trigger{
 		"t":          {Timing: "AFTER", Event: "UPDATE", Body: "INSERT INTO log VALUES (NEW.id)"},
 		"renumbered": {Timing: "BEFORE", Event: "UPDATE", Body: "SET NEW.id = NEW.id + 9"},
-		"child":      {Timing: "AFTER", Event: "UPDATE", Body: "UPDATE t SET id = id + 9"},
+		"child":      {Timing: "AFTER", Event: "UPDATE", Body: "UPDATE t SET n = 9"},
 		"counting":   {Timing: "AFTER", Event: "DELETE", Body: "SET @n = @n + 1"},
 	} {
 		shard.Tables[table].Triggers = []catalog.Trigger{trigger}

@@ -10,11 +10,13 @@ import (
 	"google.golang.org/protobuf/types/known/anypb"
 
 	"github.com/pelorusdb/pelorus/internal/api/batchv1"
+	"github.com/pelorusdb/pelorus/internal/api/busv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/insight"
 	"github.com/pelorusdb/pelorus/internal/move/batchdml"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -33,6 +35,7 @@ const maxPerUser = 8
 type Deps struct {
 	movement.Deps
 	Gateways *insight.Cluster
+	Fence    gatewayfence.Fence
 }
 
 // Name implements run.Kind.
@@ -95,4 +98,23 @@ func (s Starter) Start(ctx context.Context, spec *batchv1.Spec) (*batchv1.Starte
 			return &batchv1.Started{Workflow: &request.ID}, err
 		}
 	}
+}
+
+// Interrupt cancels a DELETE, which a client can send again, or pauses an UPDATE.
+func (s Starter) Interrupt(ctx context.Context, req *batchv1.Interrupt) (*busv1.Done, error) {
+	w, err := s.Workflows.Journal().Get(ctx, req.GetWorkflow())
+	if err != nil || workflow.Final(w.GetState()) {
+		return new(busv1.Done), err
+	}
+	// This fails for any other kind of workflow, which a gateway must not stop.
+	spec := new(batchv1.Spec)
+	if err := w.GetSpec().UnmarshalTo(spec); err != nil {
+		return nil, err
+	}
+	if spec.GetVerb() == "DELETE" {
+		_, err = s.Workflows.Cancel(ctx, w.GetId(), nil, "KILL QUERY")
+	} else {
+		_, err = s.Workflows.Pause(ctx, w.GetId())
+	}
+	return new(busv1.Done), err
 }

@@ -23,6 +23,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/batchdml"
 	"github.com/pelorusdb/pelorus/internal/move/pause"
 	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -162,6 +164,14 @@ func (j *job) attempt(ctx context.Context) error {
 		return run.Refused("the shards have lost committed batches, so it is unknown which rows are done")
 	}
 
+	// No batch runs before the fence has succeeded, so a later attempt need not repeat it.
+	if j.position.GetBatches() == 0 {
+		limited, cancel := context.WithTimeout(ctx, gatewayfence.BarrierTimeout)
+		defer cancel()
+		if err := j.Fence.Raise(limited, j.barrier(), []string{j.spec.GetDatabase()}, w.Fence()...); err != nil {
+			return err
+		}
+	}
 	gateway, session, err := j.openSession(ctx)
 	if err != nil {
 		return err
@@ -208,6 +218,15 @@ func (j *job) attempt(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// barrier leaves the keys free during a DELETE, which cannot change a row twice.
+func (j *job) barrier() vschema.Barrier {
+	b := vschema.Barrier{Workflow: j.work.ID(), Class: vschema.KeyBarrier, Table: j.spec.GetTable()}
+	if j.spec.GetVerb() == "DELETE" {
+		b.Class = vschema.TableBarrier
+	}
+	return b
 }
 
 // tablets returns those of the shards that have the database.
@@ -288,9 +307,10 @@ func (j *job) close(ctx context.Context) error {
 	return j.persist(ctx, func(ctx context.Context) error {
 		servers, err := j.fence(ctx, redo.ClosedEpoch)
 		defer servers.close()
-		if err == nil {
-			servers.purge(ctx)
+		if err != nil {
+			return err
 		}
-		return err
+		servers.purge(ctx)
+		return j.Topo.LowerBarriers(ctx, j.spec.GetDatabase(), j.work.ID(), j.barrier().Class, j.work.Fence()...)
 	})
 }

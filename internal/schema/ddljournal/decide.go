@@ -11,6 +11,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/move/batchdml"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
@@ -173,6 +174,9 @@ func (x *execution) decideOn(ctx context.Context, schema constraint.Schema) (*de
 	db := schema.VSchema.Database(x.database)
 	if db == nil {
 		return nil, errcode.New(errcode.NoSuchDatabase, x.database)
+	}
+	if err := batchdml.CheckDDL(schema.VSchema, statement.Database, statement.Tree); err != nil {
+		return nil, err
 	}
 	// A workflow raises its barrier before it looks for open statements.
 	if b, isHeld := db.Barriers().Find(vschema.DDLBarrier, ""); isHeld {

@@ -70,8 +70,8 @@ func CheckEntries(
 }
 
 // LowerOrphans lowers each vschema.DDLBarrier whose workflow is gone, as after a loss of the
-// topology, until ctx is done. It leaves the barrier of a table to an operator, because the table's
-// rows may not match its vschema entry.
+// topology, until ctx is done, and likewise the barriers of batched statements. It leaves any other
+// to an operator, because the table's rows may not match its vschema entry.
 func LowerOrphans(ctx context.Context, t *topo.Topo, log *slog.Logger) {
 	updates := t.WatchVSchemas(ctx)
 	tick := time.NewTicker(orphanInterval)
@@ -85,7 +85,7 @@ func LowerOrphans(ctx context.Context, t *topo.Topo, log *slog.Logger) {
 		}
 		for database, in := range inputs {
 			for _, b := range in.Barriers {
-				if b.Class != vschema.DDLBarrier {
+				if b.Class != vschema.DDLBarrier && !b.Class.GuardsScan() {
 					continue
 				}
 				limited, cancel := context.WithTimeout(ctx, serverTimeout)

@@ -20,7 +20,14 @@ const (
 	// RowsBarrier holds the statements that reach the rows of a table, also through views and
 	// stored code, while the shards replace those rows. An open transaction is rolled back instead.
 	RowsBarrier BarrierClass = 3
+	// TableBarrier refuses DDL that would give the name of a table to other rows, while a batched
+	// statement scans it. KeyBarrier also refuses the writes that may change its scan key.
+	TableBarrier BarrierClass = 4
+	KeyBarrier   BarrierClass = 5
 )
+
+// GuardsScan reports whether the class is TableBarrier or KeyBarrier.
+func (c BarrierClass) GuardsScan() bool { return c == TableBarrier || c == KeyBarrier }
 
 // Barrier makes gateways hold a class of statements until a workflow lowers it. It is stored beside
 // the Document of a database, and is no part of it. See docs/design/barriers.md.

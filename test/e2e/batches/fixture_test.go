@@ -172,8 +172,11 @@ func increment(table string) string { return "BATCH LIMIT 10 UPDATE " + table + 
 // row lock keeps it there until release is called. The channel gets the client's result.
 func (f fixture) halfway(user, table string) (release func(), result <-chan error) {
 	f.t.Helper()
-	blocker, client := f.as("root", "shop"), f.as(user, "shop")
-	blocker.exec("BEGIN", "SELECT n FROM "+table+" WHERE id = 60 AND owner = 60 FOR UPDATE")
+	// The statement's fence does not wait for sessions that have selected a shard.
+	left, right, client := f.as("root", "shop:-80"), f.as("root", "shop:80-"), f.as(user, "shop")
+	for _, blocker := range []fixture{left, right} {
+		blocker.exec("BEGIN", "SELECT n FROM "+table+" WHERE id = 60 FOR UPDATE")
+	}
 	done := make(chan error, 1)
 	go func() {
 		affected, err := client.try(increment(table))
@@ -191,5 +194,8 @@ func (f fixture) halfway(user, table string) (release func(), result <-chan erro
 		}
 		return nil
 	})
-	return func() { blocker.db.Close() }, done
+	return func() {
+		left.db.Close()
+		right.db.Close()
+	}, done
 }

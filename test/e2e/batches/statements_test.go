@@ -27,6 +27,7 @@ func TestStatements(t *testing.T) {
 			f.run("rejected", testRejectedBatch)
 			f.run("privileges", testPrivileges)
 			f.run("verbs", testVerbs)
+			f.run("guards", testGuards)
 			f.run("reshard", testReshard)
 		})
 	}
@@ -109,6 +110,7 @@ func testSession(f fixture) {
 	f.fails("BATCH DELETE FROM s /*! WHERE id = 1 */", "PLR2040")
 	f.exec("CREATE TABLE g (a int, id int AS (a + 1) STORED /*!80000 NOT NULL */ UNIQUE)")
 	f.fails("BATCH UPDATE g SET a = a + 9", "PLR2040")
+	f.exec("DROP TABLE g")
 	f.fails("BATCH DROP TABLE s", "PLR2040")
 	f.fails("BATCH LIMIT 0 DELETE FROM s", "1064")
 	f.exec("BEGIN")
@@ -204,7 +206,7 @@ func testPrivileges(f fixture) {
 	})
 	f.command("workflow cancel --wait", id)
 	f.want(histogram("p"), "0 50; 1 50")
-	if out := f.command("security audit list"); !strings.Contains(out, "BATCH UPDATE") {
+	if out := f.command("security audit list --cluster"); !strings.Contains(out, "BATCH UPDATE") {
 		f.t.Errorf("the audit log has only %s", out)
 	}
 	digest := digests.NewShape([]byte("DELETE FROM p"), parse.Mode{}).ID
@@ -230,6 +232,39 @@ func testVerbs(f fixture) {
 	f.wantError(<-result, "key has changed")
 	f.command("workflow cancel --wait", f.open()...)
 	f.want(histogram("v"), "0 50; 1 50")
+}
+
+func testGuards(f fixture) {
+	f.counters("u")
+	f.exec("CREATE VIEW renamed AS SELECT id AS k FROM u")
+	release, result := f.halfway("root", "u")
+	f.exec("KILL QUERY " + f.rows("SELECT id FROM information_schema.processlist WHERE info LIKE 'BATCH LIMIT%'"))
+	f.wantError(<-result, "is paused", "50 rows")
+	release()
+	for _, statement := range []string{
+		"UPDATE u SET id = 99 WHERE id = 1", "INSERT INTO u VALUES (1, 1, 0) ON DUPLICATE KEY UPDATE id = 200",
+		"UPDATE renamed SET k = 200 WHERE k = 1",
+		"DROP TABLE u", "RENAME TABLE u TO old", "ALTER TABLE u RENAME old", "TRUNCATE u",
+	} {
+		f.fails(statement, "batched statement")
+	}
+	_, err := f.Try("schema", "apply", "shop", "--sql", "RENAME TABLE u TO old")
+	f.wantError(err, "batched statement")
+	const save = "UPDATE u SET id = ?, n = 1 WHERE id = ? AND owner = 1"
+	_, err = f.try(save, 200, 1)
+	f.wantError(err, "batched statement")
+	_, err = f.try(save, 1, 1)
+	f.must(err)
+	f.exec("INSERT INTO u VALUES (1, 1, 0) ON DUPLICATE KEY UPDATE id = VALUES(id)")
+	f.want(histogram("u"), "0 50; 1 50")
+	f.command("workflow resume", f.open()...)
+	f.awaitEnd()
+	f.want(histogram("u"), eachOnce)
+	f.exec("BATCH UPDATE u SET n = 0", "UPDATE u SET id = 200 WHERE id = 1", "DROP VIEW renamed", "DROP TABLE u")
+
+	single := f.as("root", "single")
+	single.exec("CREATE TABLE u (id int PRIMARY KEY, n int)", "CREATE PROCEDURE shift() UPDATE u SET n = 1, u.id = 5")
+	single.fails("BATCH UPDATE u SET n = n + 1", "PLR2040", "shift")
 }
 
 // testReshard moves rows and replaces all shards while the statement cannot notice.
