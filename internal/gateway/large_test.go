@@ -55,6 +55,7 @@ func TestLargeQueries(t *testing.T) {
 		t.Run("privileges", b.largePrivileges)
 		t.Run("kill", b.largeKill)
 		t.Run("finisher", b.largeFinisher)
+		t.Run("documents", b.largeDocuments)
 		t.Run("disk", b.largeDisk)
 		t.Run("orders", func(t *testing.T) {
 			w := b.twin(t)
@@ -211,9 +212,23 @@ func (b *fixture) largeFinisher(t *testing.T) {
 		t.Errorf("the servers followed indexes to %d rows", followed)
 	}
 
+	w.same("SELECT SQL_BIG_RESULT SUM(a._rowid) FROM item a JOIN item b ON b.k = a.region")
+
 	// On the session's own connection, the input exceeds the gateway's memory limit.
 	w.exec("CREATE TEMPORARY TABLE main.factor (n int)", "INSERT INTO main.factor VALUES (3)")
 	w.same("SELECT BIT_XOR(o.id * f.n) FROM orders o, main.factor f")
+}
+
+// largeDocuments reads a value that exceeds the sort buffer, but that no shard returns.
+func (b *fixture) largeDocuments(t *testing.T) {
+	w := b.twin(t)
+	w.exec("CREATE TABLE sbtest1 (id int PRIMARY KEY, k int, doc json)",
+		"INSERT INTO sbtest1 VALUES (1, 2, JSON_ARRAY(REPEAT('a', 3000000))), (2, 1, '[1]'), (3, 1, '[]')")
+	defer w.exec("DROP TABLE sbtest1")
+	const join = " FROM sbtest1 a JOIN sbtest1 b ON b.k = a.k "
+	w.same("SELECT SQL_BIG_RESULT BIT_XOR(a.id * b.id)" + join + "WHERE JSON_LENGTH(a.doc) > 0")
+	// The derived table keeps the planner from sending a table.
+	w.same("SELECT SQL_BIG_RESULT COUNT(a.doc)" + join + "JOIN (SELECT 1) one")
 }
 
 func (b *fixture) largeDisk(t *testing.T) {

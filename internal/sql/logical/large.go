@@ -34,6 +34,34 @@ func (d *Decomposition) IsLarge(r *Route) bool {
 	return r.expectedRows() >= largeTable || d.declaredLarge()
 }
 
+// ReadColumns returns r.Columns and the other columns of r's tables that its block uses.
+func (r *Route) ReadColumns() (out []*semantics.Column) {
+	used := map[*semantics.Column]bool{}
+	for _, c := range r.Columns {
+		used[c] = true
+	}
+	r.Select.Walk(r.Select.Node, func(u *semantics.Unit, n parse.Node) bool {
+		if ref, ok := n.(*parse.ColumnRef); ok {
+			used[u.Refs[ref].Column] = true
+		}
+		return true
+	})
+	r.Each(func(j *Join) {
+		for _, cond := range j.Conds { // USING has no node for its columns
+			used[cond.Pair[0]] = true
+			used[cond.Pair[1]] = true
+		}
+	})
+	for _, source := range r.Sources() {
+		for _, c := range source.Columns {
+			if used[c] {
+				out = append(out, c)
+			}
+		}
+	}
+	return out
+}
+
 // Partner returns another route of r's block that has a column which the final query equates with
 // c, such that either side can be looked up by the other. It returns nil if there is none.
 func (d *Decomposition) Partner(r *Route, c *semantics.Column) (partner *Route) {

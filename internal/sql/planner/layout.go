@@ -53,16 +53,18 @@ func (g *gatherer) layoutOf(r *logical.Route) layout {
 			keys = append(keys, c)
 		}
 	}
-	// A sort compares only a prefix of a string.
-	isText := func(c *semantics.Column) bool { return semantics.Classify(c.Type).Class == semantics.Text }
-	out.sortsGroups = r.Grouped && g.parts.HasManyGroups(r) && !slices.ContainsFunc(r.Columns, isText)
 	if !fitsSort(r) {
 		return out
 	}
+	// A sort compares only a prefix of a string.
+	isText := func(c *semantics.Column) bool { return semantics.Classify(c.Type).Class == semantics.Text }
+	out.sortsGroups = r.Grouped && g.parts.HasManyGroups(r) && !slices.ContainsFunc(r.Columns, isText)
 
 	// Even the primary key needs ORDER BY, because a shard may scan a secondary index.
 	out.order = out.primary
-	needsPrimary := out.primary != nil && (g.parts.Dependencies || slices.Contains(keys, out.primary[0]))
+	// _rowid names the primary key, and would otherwise read the numbers of the rows.
+	dependsOnPrimary := g.parts.Dependencies || g.Unresolved["_rowid"]
+	needsPrimary := out.primary != nil && (dependsOnPrimary || slices.Contains(keys, out.primary[0]))
 	if len(keys) > 0 && !needsPrimary {
 		out.order = slices.Concat(keys[:1], out.primary)
 		out.primary = nil
@@ -73,7 +75,8 @@ func (g *gatherer) layoutOf(r *logical.Route) layout {
 // fitsSort reports whether a server can sort the rows of r with its default sort buffer.
 func fitsSort(r *logical.Route) bool {
 	length := 0
-	for _, c := range r.Columns {
+	// MySQL also copies the columns that only a filter or an aggregate reads into that buffer.
+	for _, c := range r.ReadColumns() {
 		class := semantics.Classify(c.Type).Class
 		isBlob := class == semantics.Text && c.Type.Length == 0
 		mayBeDocument := class == semantics.Unknown && c.Type.Values == nil && c.Type.Length == 0
