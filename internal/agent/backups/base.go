@@ -38,7 +38,7 @@ const (
 	cleanupTimeout = time.Minute
 	// minFreeBytes is the disk space that a copy must leave.
 	minFreeBytes = 256 << 20
-	// lastFreeBytes is the disk space at which a running copy gives up.
+	// lastFreeBytes is the least disk space at which a running copy gives up.
 	lastFreeBytes = 32 << 20
 	// userTables restricts a query of information_schema.TABLES to the tables with user data.
 	userTables = " FROM information_schema.TABLES WHERE TABLE_TYPE IN ('BASE TABLE', 'SYSTEM VERSIONED') AND " +
@@ -234,6 +234,12 @@ func (w fileWriter) StartFile(name string, size uint64) { w.stream.StartFile(nam
 func (s *Service) watchProgress(ctx context.Context, cancel context.CancelCauseFunc, measure func() (uint64, int64)) {
 	var bytes uint64
 	var modified int64
+	// The reserve must outlast the server's writes between two polls. A disk that is already short
+	// of it still needs backups, so a copy may use half of what is free there.
+	reserve := uint64(lastFreeBytes)
+	if free, total, err := s.diskSpace(); err == nil {
+		reserve = max(reserve, min(throttle.DiskReserve(total), free/2))
+	}
 	for idle := time.Duration(0); retry.Sleep(ctx, time.Second) == nil; {
 		b, m := measure()
 		idle += time.Second
@@ -244,7 +250,7 @@ func (s *Service) watchProgress(ctx context.Context, cancel context.CancelCauseF
 		free, _, err := s.diskSpace()
 		usesDisk := !s.cfg.Server.Binary().Flavor.IsMariaDB()
 		switch {
-		case usesDisk && err == nil && free < lastFreeBytes:
+		case usesDisk && err == nil && free < reserve:
 			cancel(fmt.Errorf("only %d bytes are free in %s, which the server needs; free some space there",
 				free, s.cfg.Server.Dir()))
 		case idle >= ackTimeout && s.cfg.WaitingForAck():

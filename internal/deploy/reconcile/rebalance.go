@@ -299,6 +299,13 @@ func (s *shard) reviewMove() {
 		delete(b.Terms, s.path)
 	case moving.promotion() != topov1.Promotion_PROMOTION_NEUTRAL:
 		s.event(s.path, "keep %s, because it has been given a promotion rule", moving.name())
+	case s.mayBeLastCopy(successor):
+		return
+	case successor.GetPhase() == joining && successor.tablet.Failing && s.isDead(successor):
+		host := successor.GetProvider()
+		s.event(s.path, "keep %s and move nothing more to %s, because %s keeps failing: %s",
+			moving.name(), host, successor.name(), successor.tablet.Problem)
+		b.NewHosts = slices.DeleteFunc(b.NewHosts, func(name string) bool { return name == host })
 	case isLost || !isActive(successor.mode) || s.whyReplace(successor) != "":
 		s.event(s.path, "keep %s, because %s cannot take its place", moving.name(), successor.name())
 	default:

@@ -192,7 +192,7 @@ func (s *shard) nextDisruption() (hasWork bool) {
 	}
 
 	removal := s.nextRemoval()
-	if removal != nil && !removal.isInService() && s.seen.obstacle() == "" {
+	if removal != nil && !removal.isInService() && !s.mayBeLastCopy(removal) && s.seen.obstacle() == "" {
 		s.enter(removal, leaving)
 		return true
 	}
@@ -229,6 +229,11 @@ func (s *shard) nextDisruption() (hasWork bool) {
 		s.note(waiting, s.path, "cannot restart %s: %s", outdated[0].name(), obstacle)
 	}
 	return true
+}
+
+// mayBeLastCopy reports whether m's server runs while the shard's primary may be lost.
+func (s *shard) mayBeLastCopy(m *member) bool {
+	return s.seen.Record.GetTerm() > 0 && m.tablet.Responding && !s.primary().Responding
 }
 
 // claimRestart reports whether the shard may be one of those that restart tablets now.

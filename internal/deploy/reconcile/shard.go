@@ -101,8 +101,10 @@ func typeName(t topov1.TabletType) string {
 func (s *shard) trackDeath(m *member) {
 	isDead := m.tablet.Unreachable || m.tablet.Failing
 	if m.GetPhase() != serving {
-		// Its new settings are the likely cause, and a replacement would get the same.
-		isDead = m.tablet.Unreachable && m.offer == nil
+		// Its new settings are the likely cause, and a replacement would get the same. The
+		// successor in a rebalance needs no replacement, because the old tablet can stay.
+		isSuccessor := m.GetPhase() == joining && m.name() == s.Record.GetRebalance().GetSuccessor()
+		isDead = m.tablet.Unreachable && m.offer == nil || isSuccessor && m.tablet.Failing
 	}
 	switch {
 	case !isDead || m.isPrimary || s.seen.Maintenance != "":
@@ -112,13 +114,18 @@ func (s *shard) trackDeath(m *member) {
 	}
 }
 
+// isDead reports whether m has been down for replace_after.
+func (s *shard) isDead(m *member) bool {
+	return s.elapsed(m.GetDeadSince(), s.spec.ReplaceAfter.Or(spec.DefaultReplaceAfter))
+}
+
 // whyReplace returns why a member must be replaced, or "".
 func (s *shard) whyReplace(m *member) string {
 	hasWrongCell := len(s.spec.Cells) > 0 && !slices.Contains(s.spec.Cells, m.cell())
 	switch {
 	case m.isEvacuated():
 		return "its host is leaving"
-	case s.elapsed(m.GetDeadSince(), s.spec.ReplaceAfter.Or(spec.DefaultReplaceAfter)):
+	case s.isDead(m):
 		return "it is dead"
 	case isNewer(m.settings().GetServer(), s.settingsFor(m).GetServer()):
 		return "its server cannot be downgraded"

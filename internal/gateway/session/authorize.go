@@ -35,7 +35,7 @@ func (s *Session) authorize(p *plan.Plan) error {
 		return err
 	}
 	if !s.user.global.Has(grant.ShardAdmin) {
-		if err := checkWritesNoHelper(p.Needs); err != nil {
+		if err := checkHelperAccess(p.Needs); err != nil {
 			return err
 		}
 	}

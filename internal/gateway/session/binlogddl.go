@@ -2,6 +2,7 @@ package session
 
 import (
 	"slices"
+	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	sqlddl "github.com/pelorusdb/pelorus/internal/sql/ddl"
@@ -78,13 +79,17 @@ func (s *Session) checkCodeForBinlog(q *query) error {
 	return errcode.New(errcode.ForbiddenObject, name)
 }
 
-// checkWritesNoHelper refuses a write to a helper table. A row in a shadow table would reach the
-// application's table at the cutover, but no replica of the merged binlog. It does not allocate.
-func checkWritesNoHelper(needs []plan.Need) error {
+// checkHelperAccess refuses a write to a helper table. A row in a shadow table would reach the
+// application's table at the cutover, but no replica of the merged binlog. It also refuses a read
+// of an index build's sorted runs, whose metadata lock would hold up the build. It does not
+// allocate.
+func checkHelperAccess(needs []plan.Need) error {
+	const sortPrefix = reserved.HelperTablePrefix + "sort_"
 	const changesRows = grant.Insert | grant.Update | grant.Delete
 	for _, n := range needs {
 		onlyWrites := n.AnyOf&changesRows != 0 && n.AnyOf&grant.Select == 0
-		if onlyWrites && reserved.HasPrefix(n.Table) {
+		isSortTable := strings.EqualFold(n.Table[:min(len(n.Table), len(sortPrefix))], sortPrefix)
+		if isSortTable || onlyWrites && reserved.HasPrefix(n.Table) {
 			return errcode.New(errcode.ForbiddenObject, n.Table)
 		}
 	}

@@ -124,9 +124,12 @@ func (b *build) dropRuns(ctx context.Context, w *run.Work) error {
 	}
 	if err := fanout.All(fanout.Shards, all, func(_ int, s *topov1.Shard) error {
 		defer w.Progress()
-		// A shard that a reshard has replaced may have been stopped for good.
-		if err := drop(s.GetName()); err != nil && s.GetServing() {
+		switch err := drop(s.GetName()); {
+		case err != nil && s.GetServing():
 			return fmt.Errorf("drop the sorted entries: %w", err)
+		case err != nil: // a shard that a reshard has replaced may have been stopped for good
+			w.Warn(fmt.Sprintf("cannot drop helper table %s.%s: %v; if you keep shard %s, drop the table there",
+				db.DBName, b.runTable, err, s.GetName()))
 		}
 		return nil
 	}); err != nil {

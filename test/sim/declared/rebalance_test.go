@@ -227,3 +227,36 @@ func TestRebalanceWaitsAndHappensOnce(t *testing.T) {
 	w.settle()
 	w.require(w.count("reparent from") == 1 && w.rec.Rebalance == nil, "want one move")
 }
+
+// startStuckMove begins a move whose successor never gets healthy, and distorts its shard further.
+func startStuckMove(t *testing.T, distort func(primary, successor *reconcile.Tablet)) (_ *world, successor string) {
+	w := startInCells(newWorld(t, testenv.Seed(), 3), 1, file("shards: 4"))
+	w.join("zone1", 20)
+	w.untilEvent("its share")
+	successor = w.rec.GetRebalance().GetSuccessor()
+	w.distort = func(c *reconcile.Cluster) {
+		for _, s := range c.Keyspace("shop").Shards {
+			if tablet := s.Tablets[successor]; tablet != nil {
+				tablet.Healthy = false
+				distort(s.Tablets[s.Record.GetPrimary()], tablet)
+			}
+		}
+	}
+	return w, successor
+}
+
+func TestFailingSuccessorIsGivenUp(t *testing.T) {
+	w, _ := startStuckMove(t, func(_, successor *reconcile.Tablet) { successor.Failing = true })
+	w.untilEvent("move nothing more to db4")
+	w.converge()
+	tablets, _ := w.load()
+	w.require(tablets["db4"] == 0, "tablets: %v", tablets)
+}
+
+func TestSuccessorStaysWithoutPrimary(t *testing.T) {
+	w, successor := startStuckMove(t, func(primary, _ *reconcile.Tablet) { primary.Responding = false })
+	w.run(2 * time.Minute)
+	w.setMode("db4", specv1.ProviderMode_PROVIDER_MODE_DRAINED)
+	w.run(time.Minute)
+	w.require(w.truth.ShardOf(successor) != nil && !w.isLeaving(successor), "%s may be the last copy", successor)
+}
