@@ -117,7 +117,8 @@ func (r *Repl) Promote(ctx context.Context, promotion Promotion) (position strin
 	if err != nil {
 		return "", err
 	}
-	r.admitsDBA.Store(false) // the DBA account is about to write, so only a fence makes a replica again
+	// The DBA account is about to write, so afterward only a fence makes a replica again.
+	defer r.admitsDBA.Store(false)
 	// If the marker exists, this is a retry or a restart within the term.
 	if last < promotion.Term {
 		if semiSync, err = r.disableSemiSyncForMarker(ctx, semiSync); err != nil {

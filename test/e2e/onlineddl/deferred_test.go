@@ -116,7 +116,7 @@ func TestDeferredIndexes(t *testing.T) {
 			}
 		}
 
-		t.Log("a replica stays current during its sort, which survives its promotion")
+		t.Log("a replica stays current during its sort, and can be promoted")
 		id, replica, reader := f.holdSort("MODIFY n bigint")
 		primary := f.PrimaryServers()[0]
 		f.awaitResult("SELECT column_name"+markedKey, "token", primary)
