@@ -84,8 +84,9 @@ func (m *monitor) runClient(ctx, active context.Context, rows int) error {
 		return err
 	}
 	defer conn.Close()
+	random := rand.New(rand.NewPCG(2, 0))
 	for retry.Sleep(active, clientPause) == nil {
-		where, began := fmt.Sprint(" WHERE id = ", 1+rand.IntN(rows)), time.Now()
+		where, began := fmt.Sprint(" WHERE id = ", 1+random.IntN(rows)), time.Now()
 		_, found, readErr := conn.QueryAll(ctx, "SELECT n FROM orders"+where)
 		_, updateErr := conn.Exec(ctx, "UPDATE orders SET n = n + 1"+where)
 		if err := errors.Join(readErr, updateErr); err != nil {

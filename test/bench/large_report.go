@@ -93,7 +93,8 @@ func (r *largeResult) print(w io.Writer) {
 	}
 	printRatio(w, stepShardBy+" against the rebuild", r.seconds(stepShardBy)/r.seconds(stepRebuild), 4)
 	printRatio(w, stepThirdShard+" against the rebuild", r.seconds(stepThirdShard)/r.seconds(stepRebuild), 2)
-	if rows := int64(r.Rows); r.TableBytes > 0 {
+	if r.TableBytes > 0 {
+		rows := int64(r.Rows)
 		fmt.Fprintf(w, "  bytes for each row: %d in the table, %d in its two global indexes\n",
 			r.TableBytes/rows, r.IndexBytes/rows)
 	}

@@ -34,7 +34,8 @@ func TestLargeBench(t *testing.T) {
 func TestLargeReport(t *testing.T) {
 	size := func(rows int, rebuild, shardBy float64) *largeResult {
 		return &largeResult{
-			Rows: rows, Steps: []largeStep{{Name: stepRebuild, Seconds: rebuild}, {Name: stepShardBy, Seconds: shardBy}},
+			Rows:    rows,
+			Steps:   []largeStep{{Name: stepRebuild, Seconds: rebuild}, {Name: stepShardBy, Seconds: shardBy}},
 			Queries: []*largeQuery{{SingleSeconds: 1, ShardedSeconds: 8}, {SingleSeconds: 8, ShardedSeconds: 1}},
 		}
 	}

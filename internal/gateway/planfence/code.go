@@ -273,7 +273,7 @@ func (s *Session) killProgram(selections []selection) {
 	}
 }
 
-// mustBeKilled spares another tenant's program that is waited for only because its reach is unknown.
+// mustBeKilled spares another tenant's program that is old only because its reach is unknown.
 func (p program) mustBeKilled(x selection) bool {
 	if !x.KillsPrograms || !p.isOld(x) {
 		return false
