@@ -57,6 +57,13 @@ func workflowErrors() []Info {
 			Text:  "no control node has accepted the request; nothing was changed",
 			Cause: "Control nodes run online schema changes, and none is running or can reach etcd.",
 			Hint:  "Start a control node, and repeat the statement."},
+		{Code: WouldBlock, Errno: errno.AlterNotSupported, RPC: FailedPrecondition,
+			Text: "altering the large table %s would block its writes (to accept that, SET ddl_strategy = " +
+				"'atomic --allow-blocking', or pass --allow-blocking to schema apply): %s",
+			Args:  []string{"table", "cause"},
+			Cause: "The servers would have to read or rebuild the table, and a migration cannot do that online.",
+			Hint: "Remove the cause, or allow the statement to block writes. LOCK = SHARED in the statement " +
+				"allows that too. The table is unchanged. See docs/guides/schema-changes.md."},
 		{Code: NotBatchable, Errno: errno.NotSupportedYet, RPC: FailedPrecondition,
 			Text: "the statement cannot run in batches: %s", Args: []string{"reason"},
 			Cause: "BATCH accepts only a statement whose result does not depend on how its rows are divided.",
@@ -72,12 +79,5 @@ func workflowErrors() []Info {
 			Cause: "This is a warning. The servers have altered values or skipped rows, as IGNORE and a lenient " +
 				"sql_mode allow. The single warnings are not kept.",
 			Hint: "Check the rows. In strict mode and without IGNORE, such a row stops the statement instead."},
-		{Code: WouldBlock, Errno: errno.AlterNotSupported, RPC: FailedPrecondition,
-			Text: "altering the large table %s would block its writes (to accept that, SET ddl_strategy = " +
-				"'atomic --allow-blocking', or pass --allow-blocking to schema apply): %s",
-			Args:  []string{"table", "cause"},
-			Cause: "The servers would have to read or rebuild the table, and a migration cannot do that online.",
-			Hint: "Remove the cause, or allow the statement to block writes. LOCK = SHARED in the statement " +
-				"allows that too. The table is unchanged. See docs/guides/schema-changes.md."},
 	}
 }
