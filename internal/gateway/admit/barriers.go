@@ -110,6 +110,9 @@ func (g *Gate) admitDDL(st Statement) error {
 		}
 	}
 	for _, name := range slices.Concat(changed, st.Plan.Databases) {
+		if err := g.guardScanKeys(st, x, name); err != nil {
+			return err
+		}
 		b, isHeld := st.Snapshot.VSchema.Database(name).Barriers().Find(vschema.DDLBarrier, "")
 		if !isHeld {
 			continue

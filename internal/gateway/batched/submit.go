@@ -95,7 +95,7 @@ func Await(
 		return affected, warnings, nil
 	case w.GetState() == workflowv1.State_STATE_PAUSED:
 		state = "is paused"
-		cause = errors.New("its query was killed; run `pelorus workflow resume` or `cancel`")
+		cause = errors.New("its query was killed, and that count may be low; run `pelorus workflow resume` or `cancel`")
 	case isWaiting(w):
 		state = "waits for `pelorus workflow resume` or `cancel`"
 		cause = cmp.Or(batchdml.Rejection(w.GetFacts()), errors.New(workflow.CurrentStep(w).GetLastError()))

@@ -31,6 +31,8 @@ import (
 
 const (
 	factEpoch = "epoch"
+	// factStored is the count of affected rows that each of the shards in factStoredOn has stored.
+	factStored, factStoredOn = "stored_rows", "stored_on"
 	// factDone is needed if the last position was stored on a shard that had just been retired.
 	factDone = "done"
 	// factStatement replaces the statement of the spec once the passwords have been rotated.
@@ -154,14 +156,14 @@ func (j *job) attempt(ctx context.Context) error {
 	recorded, _ := w.Facts().Number(batchdml.FactAffected)
 	hasFinished, _ := w.Facts().Flag(factDone)
 	switch {
+	case j.position.GetAffectedRows() < uint64(recorded), servers.hasLost(w.Facts()):
+		return run.Refused("the shards have lost committed batches, so it is unknown which rows are done")
 	case j.position.GetDone(), hasFinished:
 		return nil
 	case servers.highestEpoch == redo.ClosedEpoch:
 		return run.Refused("the shards show that the statement has been ended before")
 	case servers.highestEpoch != uint64(epoch):
 		return errors.New("the shards belong to a later attempt")
-	case j.position.GetAffectedRows() < uint64(recorded):
-		return run.Refused("the shards have lost committed batches, so it is unknown which rows are done")
 	}
 
 	// No batch runs before the fence has succeeded, so a later attempt need not repeat it.
@@ -262,15 +264,22 @@ func (j *job) openSession(ctx context.Context) (undov1connect.GatewayUndoService
 }
 
 func (j *job) saveIfDue(ctx context.Context, servers *primaries, remark string) error {
-	if time.Since(j.savedAt) < saveInterval && !j.position.GetDone() {
+	w := j.work
+	isDue := time.Since(j.savedAt) >= saveInterval || j.position.GetDone()
+	stored, _ := w.Facts().Number(factStored)
+	affected := int64(j.position.GetAffectedRows())
+	// Storing a batch that has changed no row only saves repeated work.
+	if !isDue && stored == affected {
 		return nil
 	}
-	j.savedAt = time.Now()
-	// A batch that has changed no row has not stored its position. This only saves time.
 	if err := servers.store(ctx, j.position); err != nil {
 		return err
 	}
-	w := j.work
+	err := errors.Join(w.Set(factStored, workflow.Number(affected)), w.Set(factStoredOn, workflow.Texts(servers.names)))
+	if err != nil || !isDue {
+		return err
+	}
+	j.savedAt = time.Now()
 	if sealed := w.SealCheckpoint(j.statement); !bytes.Equal(sealed, j.sealedStatement()) {
 		if err := w.Set(factStatement, workflow.Data(sealed)); err != nil {
 			return err

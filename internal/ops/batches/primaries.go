@@ -21,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
 // primaries has the sessions of one attempt on the serving shards of the keyspace.
@@ -28,6 +29,9 @@ type primaries struct {
 	conns        []*client.Conn
 	row          redo.BatchPosition
 	highestEpoch uint64
+	// names has the shards in the order of conns, and affected their counts at the fence.
+	names    []string
+	affected []uint64
 	// worked is how long batches have run since the last pause.
 	worked time.Duration
 }
@@ -50,6 +54,7 @@ func (j *job) fence(ctx context.Context, epoch uint64) (*primaries, error) {
 	}
 	find := shards.NewPrimaryFinder(j.Topo, len(serving))
 	p.conns = make([]*client.Conn, len(serving))
+	p.names, p.affected = make([]string, len(serving)), make([]uint64, len(serving))
 	var mu sync.Mutex
 	var newest []byte
 	err = fanout.Earliest(fanout.Shards, serving, func(i int, s *topov1.Shard) error {
@@ -66,6 +71,11 @@ func (j *job) fence(ctx context.Context, epoch uint64) (*primaries, error) {
 		if err != nil {
 			return fmt.Errorf("read the position on %s: %w", primary.Path(), err)
 		}
+		own, err := batchdml.Decode(progress)
+		if err != nil {
+			return err
+		}
+		p.names[i], p.affected[i] = s.GetName(), own.GetAffectedRows()
 		mu.Lock()
 		defer mu.Unlock()
 		p.highestEpoch = max(p.highestEpoch, found)
@@ -111,16 +121,31 @@ func (p *primaries) writeAndRead(
 	return epoch, []byte(rows[0][1].String()), err
 }
 
-// store records a position outside any batch.
+// store records a position on all shards, outside any batch. A shard that loses its part of a batch
+// in a failover then loses this record too.
 func (p *primaries) store(ctx context.Context, position *batchv1.Position) error {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
 	p.row.Progress = batchdml.Encode(position)
-	epoch, _, err := p.writeAndRead(ctx, p.conns[0], p.row.Store())
-	if err == nil && epoch != p.row.Epoch {
-		err = errors.New("this attempt no longer owns the position")
+	return fanout.Earliest(fanout.Shards, p.conns, func(_ int, conn *client.Conn) error {
+		ctx, cancel := context.WithTimeout(ctx, callTimeout)
+		defer cancel()
+		epoch, _, err := p.writeAndRead(ctx, conn, p.row.Store())
+		if err == nil && epoch != p.row.Epoch {
+			err = errors.New("this attempt no longer owns the position")
+		}
+		return err
+	})
+}
+
+// hasLost reports whether a shard lacks the position that it is known to have stored.
+func (p *primaries) hasLost(facts workflow.Facts) bool {
+	stored, _ := facts.Number(factStored)
+	on, _ := facts.Texts(factStoredOn)
+	for i, name := range p.names {
+		if p.affected[i] < uint64(stored) && slices.Contains(on, name) {
+			return true
+		}
 	}
-	return err
+	return false
 }
 
 // purge deletes the rows of old statements. If that fails, the next statement does it.

@@ -227,9 +227,18 @@ func testVerbs(f fixture) {
 	release, result = f.halfway("root", "v")
 	f.command("workflow pause --wait", f.open()...)
 	release()
-	f.exec("ALTER TABLE v DROP PRIMARY KEY, ADD PRIMARY KEY (owner, id)")
+	for _, statement := range []string{
+		"ALTER TABLE v DROP PRIMARY KEY, ADD PRIMARY KEY (owner, id)", "ALTER TABLE v MODIFY id bigint",
+		"CREATE TRIGGER shifts BEFORE UPDATE ON v FOR EACH ROW SET NEW.id = 1",
+	} {
+		f.fails(statement, "batched statement")
+	}
+	f.exec("ALTER TABLE v ADD note int")
+	// This fakes a failover that loses commits.
+	_, err := f.QueryServer(f.PrimaryServers()[1], "UPDATE _pelorus.batch SET progress = ''")
+	f.must(err)
 	_, _ = f.Try("workflow", "resume", f.open()[0]) // it fails if it sees the refusal
-	f.wantError(<-result, "key has changed")
+	f.wantError(<-result, "lost committed batches")
 	f.command("workflow cancel --wait", f.open()...)
 	f.want(histogram("v"), "0 50; 1 50")
 }
@@ -239,7 +248,7 @@ func testGuards(f fixture) {
 	f.exec("CREATE VIEW renamed AS SELECT id AS k FROM u")
 	release, result := f.halfway("root", "u")
 	f.exec("KILL QUERY " + f.rows("SELECT id FROM information_schema.processlist WHERE info LIKE 'BATCH LIMIT%'"))
-	f.wantError(<-result, "is paused", "50 rows")
+	f.wantError(<-result, "is paused", "may be low")
 	release()
 	for _, statement := range []string{
 		"UPDATE u SET id = 99 WHERE id = 1", "INSERT INTO u VALUES (1, 1, 0) ON DUPLICATE KEY UPDATE id = 200",
@@ -248,8 +257,8 @@ func testGuards(f fixture) {
 	} {
 		f.fails(statement, "batched statement")
 	}
-	_, err := f.Try("schema", "apply", "shop", "--sql", "RENAME TABLE u TO old")
-	f.wantError(err, "batched statement")
+	out, err := f.Try("schema", "apply", "shop", "--sql", "RENAME TABLE u TO old")
+	f.wantError(fmt.Errorf("%s: %w", out, err), "exit status", "batched statement")
 	const save = "UPDATE u SET id = ?, n = 1 WHERE id = ? AND owner = 1"
 	_, err = f.try(save, 200, 1)
 	f.wantError(err, "batched statement")
