@@ -472,6 +472,9 @@ func (m *Streamer) buildKeptIndexes(
 		// A client's duplicate would stop a replica that has the key before its primary.
 		if state == deferred.LacksUniqueKeys && move.FillsLoggedTables(mv) {
 			servers = deferred.Shard{}
+			if err := deferred.TableOf(t).Reset(ctx, conn); err != nil {
+				return err
+			}
 		}
 		if err := servers.Build(ctx, conn, deferred.TableOf(t)); err != nil {
 			return err

@@ -149,8 +149,12 @@ func names(identifiers []parse.Ident) (out []string) {
 type replacement struct{ drop, add []index }
 
 // placeholders returns the change that defers indexes.
-func placeholders(d *ddl.Definition, all []index, o Options) (r replacement) {
-	r.drop = choose(d, all, o)
+func placeholders(d *ddl.Definition, all []index, o Options) replacement {
+	return placeholdersFor(d, all, choose(d, all, o))
+}
+
+func placeholdersFor(d *ddl.Definition, all, chosen []index) (r replacement) {
+	r.drop = chosen
 	for _, x := range r.drop {
 		// Each entry ends with the primary key, so this index grows in the order of the rows.
 		part := all[0].Parts[0]

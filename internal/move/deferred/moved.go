@@ -3,6 +3,7 @@ package deferred
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/loader"
@@ -46,6 +47,18 @@ func (t Table) State(ctx context.Context, conn tabledef.Conn) (State, error) {
 		return LacksPlainIndexes, nil
 	}
 	return Complete, nil
+}
+
+// Reset logs a statement that gives all servers the placeholders again. It must precede the writes
+// of clients after an unfinished Build, which may have left a unique key on only some servers.
+func (t Table) Reset(ctx context.Context, primary tabledef.Conn) error {
+	have, err := t.Have(ctx, primary)
+	if err != nil || !HasPendingUnique(t.Want, have) {
+		return err
+	}
+	d, all := parseIndexes(have)
+	marked := slices.DeleteFunc(slices.Clone(all), func(x index) bool { return !x.isMarked() })
+	return tabledef.Exec(ctx, t.Owner, primary, "ALTER TABLE "+t.String()+" "+placeholdersFor(d, all, marked).clauses())
 }
 
 // Duplicates calls remove with the keys of the rows that violate the deferred unique keys, in

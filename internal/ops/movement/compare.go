@@ -172,7 +172,7 @@ func (j *Job) verify(ctx context.Context, w *run.Work, recopy bool) error {
 		// After an index build, each stream has applied a long backlog at its own speed. That can
 		// cause more conflicts than a comparison recopies.
 		hadBacklogs := len(m.GetSources()) > 1 && slices.ContainsFunc(move.Parts(m), move.DefersIndexes)
-		if hadBacklogs && !standalone {
+		if hadBacklogs && incomplete == nil {
 			if err := j.withSessions(shards.WithProgress(ctx, w.Progress), w, (*Sessions).recopyConflicts); err != nil {
 				return err
 			}

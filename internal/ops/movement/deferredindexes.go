@@ -227,7 +227,9 @@ func (j *Job) buildDeferredIndexes(ctx context.Context, w *run.Work, m *reshardv
 				err := j.buildKept(ctx, w, m.GetTargets()[at], conn, t)
 				if force && IsRejected(err) && w.Attempt() >= maxStepAttempts {
 					w.Warn(fmt.Sprintf("%s: table %s lacks indexes and unique keys: %v", p.Shard, t.ID(), err))
-				} else if err != nil {
+					err = deferred.TableOf(t).Reset(ctx, conn)
+				}
+				if err != nil {
 					return fmt.Errorf("%w; the step will be retried, or repeat the command with "+
 						"--force-unreachable to keep table %s without its indexes", err, t.ID())
 				}
