@@ -29,6 +29,7 @@ func TestLargeQueries(t *testing.T) {
 		b := newFixtureWith(t, flavor, func(c *Config) { c.MergeRows = largeRows / 2 })
 		w := b.twin(t)
 		w.exec("CREATE TABLE item (k int PRIMARY KEY, region int, name varchar(9) COLLATE utf8mb4_bin, day date)",
+			"CREATE TABLE sbtest1 (id int PRIMARY KEY, k int, doc json, big longblob)",
 			"CREATE TABLE orders (customer_id bigint, id int, product int, PRIMARY KEY (customer_id, id))")
 		const items = 2000
 		insert := func(table string, row func(i int) string) {
@@ -222,9 +223,8 @@ func (b *fixture) largeFinisher(t *testing.T) {
 // largeDocuments reads a value that exceeds the sort buffer, but that no shard returns.
 func (b *fixture) largeDocuments(t *testing.T) {
 	w := b.twin(t)
-	w.exec("CREATE TABLE sbtest1 (id int PRIMARY KEY, k int, doc json)",
-		"INSERT INTO sbtest1 VALUES (1, 2, JSON_ARRAY(REPEAT('a', 3000000))), (2, 1, '[1]'), (3, 1, '[]')")
-	defer w.exec("DROP TABLE sbtest1")
+	w.exec("INSERT INTO sbtest1 (id, k, doc) VALUES " +
+		"(1, 2, JSON_ARRAY(REPEAT('a', 3000000))), (2, 1, '[1]'), (3, 1, '[]')")
 	const join = " FROM sbtest1 a JOIN sbtest1 b ON b.k = a.k "
 	w.same("SELECT SQL_BIG_RESULT BIT_XOR(a.id * b.id)" + join + "WHERE JSON_LENGTH(a.doc) > 0")
 	// The derived table keeps the planner from sending a table.
@@ -233,8 +233,7 @@ func (b *fixture) largeDocuments(t *testing.T) {
 
 func (b *fixture) largeDisk(t *testing.T) {
 	c := b.dial(t, "shop")
-	mustExec(t, c, "CREATE TABLE sbtest1 (id int PRIMARY KEY, big longblob)")
-	mustExec(t, c, "INSERT INTO sbtest1 VALUES (1, REPEAT('a', 9000000))")
+	mustExec(t, c, "INSERT INTO sbtest1 (id, big) VALUES (9, REPEAT('a', 9000000))")
 	// Each alias gets its own copy of the table.
 	sql := "SELECT 0" + strings.Repeat(" + (SELECT BIT_XOR(LENGTH(big)) FROM sbtest1)", 8)
 	for _, step := range []struct {
