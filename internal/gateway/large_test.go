@@ -213,8 +213,6 @@ func (b *fixture) largeFinisher(t *testing.T) {
 		t.Errorf("the servers followed indexes to %d rows", followed)
 	}
 
-	w.same("SELECT SQL_BIG_RESULT SUM(a._rowid) FROM item a JOIN item b ON b.k = a.region")
-
 	// On the session's own connection, the input exceeds the gateway's memory limit.
 	w.exec("CREATE TEMPORARY TABLE main.factor (n int)", "INSERT INTO main.factor VALUES (3)")
 	w.same("SELECT BIT_XOR(o.id * f.n) FROM orders o, main.factor f")

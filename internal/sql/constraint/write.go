@@ -3,6 +3,7 @@ package constraint
 import (
 	"cmp"
 	"slices"
+	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -81,11 +82,30 @@ func writesOf(s *semantics.Statement) (out []Write) {
 		}
 		for i := range assignments {
 			if c := s.ColumnOf(&assignments[i].Column); c == nil || c.Source == source {
-				add(source, Update, assignments[i].Column.Name.Name)
+				for _, name := range columnsCalled(source.Def, assignments[i].Column.Name.Name) {
+					add(source, Update, name)
+				}
 			}
 		}
 	}
 	return out
+}
+
+// RowID is the servers' other name for the column of a primary or unique key of one integer.
+const RowID = "_rowid"
+
+// columnsCalled returns the columns for which a name may stand in def, which may be nil.
+func columnsCalled(def *catalog.Table, name string) []string {
+	names := []string{name}
+	if def == nil || !strings.EqualFold(name, RowID) || def.Column(name) != nil {
+		return names
+	}
+	for _, index := range def.Indexes {
+		if index.Unique && len(index.Parts) == 1 {
+			names = append(names, index.Parts[0].Column)
+		}
+	}
+	return names
 }
 
 // Reacts reports whether a write to a table can involve a trigger or a foreign key.

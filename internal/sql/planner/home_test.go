@@ -143,6 +143,16 @@ func TestWritingFunctionRunsOnce(t *testing.T) {
 	}
 }
 
+func TestRowID(t *testing.T) {
+	const refused = " => PLR1001: _rowid"
+	checkPlans(t, homeEnv(t, ""), `select _rowid from post
+		select _rowid from fee => all shards
+		select post._rowid, rank() over (order by amount) from fee join post using (id)`+refused+`
+		insert into fee values (1, 1, 1) on duplicate key update _RowID = 2`+refused+`
+		insert into fee (member_id, _rowid) values (1, 1)`+refused+`
+		update post set _rowid = 2`+refused)
+}
+
 func TestTemporaryTables(t *testing.T) {
 	env := homeEnv(t, "")
 	checkPlans(t, env, `create temporary table t (a int)

@@ -62,9 +62,7 @@ func (g *gatherer) layoutOf(r *logical.Route) layout {
 
 	// Even the primary key needs ORDER BY, because a shard may scan a secondary index.
 	out.order = out.primary
-	// _rowid names the primary key, and would otherwise read the numbers of the rows.
-	dependsOnPrimary := g.parts.Dependencies || g.Unresolved["_rowid"]
-	needsPrimary := out.primary != nil && (dependsOnPrimary || slices.Contains(keys, out.primary[0]))
+	needsPrimary := out.primary != nil && (g.parts.Dependencies || slices.Contains(keys, out.primary[0]))
 	if len(keys) > 0 && !needsPrimary {
 		out.order = slices.Concat(keys[:1], out.primary)
 		out.primary = nil

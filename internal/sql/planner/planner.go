@@ -60,6 +60,9 @@ func (b *builder) build(stmt parse.Statement, env plan.Env) (*plan.Plan, error) 
 		p.Sizes = b.sizes
 		p.NoCache = true // a cached plan would keep the numbers, and the name of the table
 	}
+	if err := b.checkRowID(p, stmt); err != nil {
+		return nil, err
+	}
 	if err := checkDrift(p, stmt, b.env); err != nil {
 		return nil, err
 	}
