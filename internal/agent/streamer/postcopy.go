@@ -30,6 +30,8 @@ type indexTarget struct {
 	at      int
 	sources []int
 	tables  []move.DeferredTable
+	// isWriting is true if this stream replicates during the builds.
+	isWriting bool
 }
 
 // configureIndexBuilds sets PostCopy and WhileFrozen. targets is the result of move.TargetsOf, and
@@ -67,18 +69,36 @@ func (s *stream) configureIndexBuilds(cfg *copier.Config, targets []int, into []
 		if mustFreeze.Load() {
 			return copier.ErrMustFreeze
 		}
-		err := each(ctx, indexTarget.addPlainIndexes)
+		err := each(ctx, func(t indexTarget, ctx context.Context) error {
+			t.isWriting = true
+			return t.addPlainIndexes(ctx)
+		})
 		if errno.Is(err, errno.OnlineLogTooBig) {
-			s.outrunsBuilds = true
-			return copier.ErrMustFreeze
+			return copier.ErrOutrunsBuilds
 		}
 		return err
+	}
+	// undoBuilds reports whether the stream may write again. It takes a table's unique keys from
+	// one target, so all must lack the same ones.
+	undoBuilds := func(ctx context.Context) bool {
+		s.builds.abort(func(*indexBuild) bool { return true })
+		lacking := make([][]string, len(targets))
+		err := each(ctx, func(t indexTarget, ctx context.Context) (err error) {
+			lacking[t.at], err = t.resetUniqueKeys(ctx)
+			return err
+		})
+		return err == nil && len(slices.CompactFunc(lacking, slices.Equal)) == 1
 	}
 	cfg.WhileFrozen = func(ctx context.Context, p copier.Progress, write copier.WriteFunc) error {
 		// The next run must see the unique keys, which decide how it writes rows.
 		defer s.cache.parts.Clear()
 		err := each(ctx, func(t indexTarget, ctx context.Context) error { return t.addUniqueKeys(ctx, p, write) })
-		if err == nil && s.outrunsBuilds {
+		// The builds of other sources would rely on this stream to stay frozen.
+		isOnlySource := !slices.ContainsFunc(targets, func(i int) bool { return len(into[i]) > 1 })
+		if errno.Is(err, errno.DuplicateEntry) && isOnlySource && undoBuilds(ctx) {
+			return fmt.Errorf("%w; correct the row on the source; %w", err, copier.ErrBuildUndone)
+		}
+		if err == nil && p.OutrunsBuilds {
 			err = each(ctx, indexTarget.addPlainIndexes)
 		}
 		return err
@@ -117,6 +137,26 @@ func (t indexTarget) addUniqueKeys(ctx context.Context, p copier.Progress, write
 		}
 		return t.runBuild(ctx, t.end, table)
 	})
+}
+
+// resetUniqueKeys removes the unique keys that only some of the target's servers have built. It
+// returns the IDs of the tables that lack one.
+func (t indexTarget) resetUniqueKeys(ctx context.Context) (lacking []string, _ error) {
+	conn, err := t.dial(ctx, t.end)
+	if err != nil {
+		return nil, err
+	}
+	defer conn.Close()
+	for _, table := range t.tables {
+		if err := deferred.TableOf(table).Reset(ctx, conn); err != nil {
+			return nil, err
+		}
+	}
+	tables, err := t.tablesIn(ctx, deferred.LacksUniqueKeys)
+	for _, table := range tables {
+		lacking = append(lacking, table.ID())
+	}
+	return lacking, err
 }
 
 // merges reports whether the target gets rows of a table from several sources.
@@ -178,8 +218,26 @@ func (t indexTarget) complete(ctx context.Context, state deferred.State, build f
 	}
 	return t.awaitAll(ctx, len(tables), func(conn *client.Conn, i int) (bool, error) {
 		current, err := deferred.TableOf(tables[i]).State(ctx, conn)
+		if err == nil && current == state && t.isWriting {
+			err = t.checkBuildersKeepUp(ctx, conn)
+		}
 		return current != state, err
 	})
+}
+
+// checkBuildersKeepUp returns copier.ErrOutrunsBuilds if a stream into the target has frozen for
+// that reason. Only the builder sees its build fail, but all streams fill the server's online log.
+func (t indexTarget) checkBuildersKeepUp(ctx context.Context, conn *client.Conn) error {
+	for _, source := range t.sources {
+		p, err := copier.ReadProgress(ctx, conn, move.StreamID(t.movement, source))
+		if err != nil {
+			return err
+		}
+		if p.OutrunsBuilds {
+			return copier.ErrOutrunsBuilds
+		}
+	}
+	return nil
 }
 
 // isBuilder reports whether this is the first of the target's sources that has a table's database.

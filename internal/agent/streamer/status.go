@@ -1,6 +1,7 @@
 package streamer
 
 import (
+	"errors"
 	"maps"
 	"sync"
 	"time"
@@ -90,8 +91,17 @@ func (t *streamStatus) setError(err error, remedy string) (changed, permanent bo
 func (t *streamStatus) setCaughtUp(p copier.Progress) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.progress, t.err, t.reported, t.established = p, nil, true, true
+	t.clearError(p)
+	t.progress, t.reported, t.established = p, true, true
 	t.meter.observe(p.Rows, p.Bytes, p.Done, time.Now())
+}
+
+// clearError forgets the error of a stream that has advanced to p. The caller must hold mu.
+func (t *streamStatus) clearError(p copier.Progress) {
+	// Such a stream advances before each attempt, even if the duplicate is still there.
+	if p.Done || !errors.Is(t.err, copier.ErrBuildUndone) {
+		t.err = nil
+	}
 }
 
 // acceptResume records the movement's resume count. It returns false if the count is new and the
@@ -150,7 +160,7 @@ func (t *streamStatus) setProgress(p copier.Progress) error {
 	defer t.mu.Unlock()
 	// A run that is about to fail at the same statement again first saves its unchanged position.
 	if t.err != nil && (p.Batches != t.progress.Batches || p.Position.String() != t.progress.Position.String()) {
-		t.err = nil
+		t.clearError(p)
 	}
 	t.established = t.established || t.reported && p.Rows > t.progress.Rows
 	t.progress, t.reported = p, true

@@ -285,8 +285,6 @@ type stream struct {
 	rolledBack []tailer.RolledBackRange
 	// mixedFlavors is true if the source and the targets run different flavors.
 	mixedFlavors bool
-	// outrunsBuilds is true if an index build has failed because too many rows changed meanwhile.
-	outrunsBuilds bool
 	// dialed maps each target shard to the alias of the tablet that the current run connected to.
 	dialed sync.Map
 	// suspend and skipBinlog are passed to the copier.Recovery of the next run.

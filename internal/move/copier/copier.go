@@ -146,7 +146,7 @@ type Config struct {
 	// copy phase is complete when it returns nil. It may return ErrMustFreeze.
 	PostCopy func(ctx context.Context) error
 	// WhileFrozen is all that a run does if Progress.Frozen is true. The stream writes rows again
-	// only after it has returned nil.
+	// only after it has returned nil or ErrBuildUndone.
 	WhileFrozen func(ctx context.Context, p Progress, write WriteFunc) error
 	// MaxLeadBytes, if not 0, is about how far the copy of a table may get ahead of the other
 	// streams into its targets. It requires Target.Dial. See pacer.
@@ -194,8 +194,10 @@ type Progress struct {
 	LastKey move.Key `json:"last_key,omitempty"`
 	Copied  bool     `json:"copied,omitempty"`
 	Done    bool     `json:"done,omitempty"`
-	// Frozen promises that the stream writes no rows until Config.WhileFrozen has succeeded.
+	// Frozen promises that the stream writes no rows until Config.WhileFrozen allows it.
 	Frozen bool `json:"frozen,omitempty"`
+	// OutrunsBuilds is true while the stream is frozen because of ErrOutrunsBuilds.
+	OutrunsBuilds bool `json:"outruns_builds,omitempty"`
 	// Descending is the scan order to which LastKey refers. See move.Table.Descending.
 	Descending uint64 `json:"descending,omitempty"`
 	// Rows counts all copied rows, and TableRows those of the current table. Bytes counts the bytes

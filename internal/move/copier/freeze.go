@@ -1,6 +1,7 @@
 package copier
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -18,12 +19,18 @@ import (
 // or stop a replica that has the key before its primary.
 var ErrMustFreeze = errors.New("the stream must stop writing rows")
 
+// ErrOutrunsBuilds is an ErrMustFreeze that also sets Progress.OutrunsBuilds for the other streams.
+var ErrOutrunsBuilds = fmt.Errorf("%w: too many change during an index build", ErrMustFreeze)
+
+// ErrBuildUndone marks a failure of Config.WhileFrozen after which the stream may write rows again.
+var ErrBuildUndone = errors.New("the build will be repeated after the stream has caught up")
+
 // WriteFunc commits a batch on one of Config.Targets, unless the stream has a new owner. Calls for
 // different targets may be concurrent.
 type WriteFunc func(ctx context.Context, target int, b *move.Batch) error
 
 // freeze saves Progress.Frozen and returns ErrRestart.
-func (c *copier) freeze(ctx context.Context) error {
+func (c *copier) freeze(ctx context.Context, cause error) error {
 	// Copied rows can be newer than the position. And the closer in time the sources of a target
 	// stop, the fewer unique values are in rows of two of them.
 	if err := c.tailer.CatchUp(ctx, c.replicate); err != nil {
@@ -36,6 +43,7 @@ func (c *copier) freeze(ctx context.Context) error {
 	next := c.progress
 	next.Batches++
 	next.Frozen = true
+	next.OutrunsBuilds = errors.Is(cause, ErrOutrunsBuilds)
 	if err := c.send(ctx, c.newBatches(), next); err != nil {
 		return err
 	}
@@ -64,16 +72,18 @@ func (c *copier) runFrozen(ctx context.Context, at gtid.Position) error {
 		g.Go(func() error { return keepAlive(ctx, w) })
 	}
 	g.Go(func() error {
-		if err := c.WhileFrozen(ctx, c.progress, write); err != nil {
-			return err
+		failure := c.WhileFrozen(ctx, c.progress, write)
+		if failure != nil && !errors.Is(failure, ErrBuildUndone) {
+			return failure
 		}
 		next := c.progress
 		next.Batches++
 		next.Frozen = false
+		next.OutrunsBuilds = false
 		if err := c.saveAtStart(ctx, next); err != nil {
 			return err
 		}
-		return fmt.Errorf("%w: they have their unique keys", ErrRestart)
+		return cmp.Or(failure, fmt.Errorf("%w: they have their unique keys", ErrRestart))
 	})
 	return g.Wait()
 }

@@ -46,7 +46,7 @@ func (c *copier) finishCopy(ctx context.Context) error {
 		}
 		cancel()
 		if errors.Is(err, ErrMustFreeze) {
-			return c.freeze(ctx)
+			return c.freeze(ctx, err)
 		}
 		// A frozen stream leaves a backlog, on which a verification or a cutover would time out.
 		if err == nil {

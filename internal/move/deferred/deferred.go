@@ -184,6 +184,7 @@ func (s Shard) sort(ctx context.Context, t Table, position string, primary *clie
 	}
 	var members []*member
 	var failure error
+	isObsolete := false
 	began := time.Now()
 	err = retry.Poll(ctx, pollInterval, func() (bool, error) {
 		// A tablet may join at any time. Hours of work must not depend on etcd, though.
@@ -218,10 +219,13 @@ func (s Shard) sort(ctx context.Context, t Table, position string, primary *clie
 				return false, failure
 			}
 		}
-		return mayLog(members, began, time.Now()), primary.Ping(ctx)
+		// A sort that waits behind another caller's logged statement would put the marks back.
+		have, err := t.Have(ctx, primary)
+		isObsolete = err == nil && !IsPending(have)
+		return isObsolete || mayLog(members, began, time.Now()), err
 	})
 	// If only the primary is lost, the sorts go on for the caller that follows the failover.
-	if failure != nil || ctx.Err() != nil {
+	if failure != nil || isObsolete || ctx.Err() != nil {
 		stop := &tabletv1.SortIndexesRequest{Database: &t.Database, Table: &t.Name, Stop: new(true)}
 		fanout.Do(len(members), members, func(_ int, m *member) {
 			_, _ = s.call(context.WithoutCancel(ctx), m.tablet, stop) // a sort also ends without polls

@@ -266,6 +266,12 @@ func PendingUnique(want, have string) (keys []*parse.IndexDef) {
 // HasPendingUnique reports whether PendingUnique finds a key.
 func HasPendingUnique(want, have string) bool { return len(PendingUnique(want, have)) > 0 }
 
+// HasUnique reports whether a wanted definition has a UNIQUE key, which may have been deferred.
+func HasUnique(want string) bool {
+	_, all := parseIndexes(want)
+	return slices.ContainsFunc(all, func(x index) bool { return x.Kind == "UNIQUE" })
+}
+
 // Completed returns the definition have as it will be after Shard.Build.
 func Completed(want, have string) string {
 	d, all := parseIndexes(have)
@@ -277,9 +283,18 @@ func Completed(want, have string) string {
 }
 
 // SortClauses returns the clauses of ALTER TABLE with which one server builds the deferred indexes,
-// or "" if there are none. The table stays pending. Repeating them changes nothing.
+// or "" if there are none or it has built them. The table stays pending.
 func SortClauses(want, have string) string {
 	_, all := parseIndexes(have)
+	isBuilt := func(x index) bool {
+		mayBePlaceholder := !x.Unique() && len(x.Parts) == 1 && x.Parts[0].Column.Name == all[0].Parts[0].Column.Name
+		return x.isMarked() && !mayBePlaceholder
+	}
+	// One statement builds them all. If it were repeated just after the logged statement of another
+	// coordinator, it would put the marks back.
+	if slices.ContainsFunc(all, isBuilt) {
+		return ""
+	}
 	r := completion(want, all, markClause)
 	// The logged statement would fail if a placeholder that it drops were gone already.
 	r.drop = slices.DeleteFunc(r.drop, func(x index) bool { return !slices.ContainsFunc(r.add, x.hasNameOf) })

@@ -49,6 +49,19 @@ func TestDeferredIndexes(t *testing.T) {
 	}
 }
 
+func TestSortIsNotRepeated(t *testing.T) {
+	for _, key := range []string{"UNIQUE KEY k (id)", "KEY k (a)", "KEY k (id, a)"} {
+		const table = "CREATE TABLE t (id int, a int, PRIMARY KEY (id), %s) ENGINE=InnoDB"
+		want := fmt.Sprintf(table, key)
+		if SortClauses(want, WithPlaceholders(want, Options{Unique: true})) == "" {
+			t.Errorf("%s is not built", key)
+		}
+		if again := SortClauses(want, fmt.Sprintf(table, key+markClause)); again != "" {
+			t.Errorf("%s is built again: %s", key, again)
+		}
+	}
+}
+
 func TestMemberOutcomes(t *testing.T) {
 	failure := func(code connect.Code) error { return connect.NewError(code, errors.New("injected")) }
 	now := time.Unix(1, 0)

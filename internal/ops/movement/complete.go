@@ -241,10 +241,13 @@ func (j *Job) stopAndDropStreams(ctx context.Context, w *run.Work) error {
 	}
 	return j.Cleanup(ctx, w, m.GetTargets(),
 		"remove streams", func(ctx context.Context, _ int, _ *shards.Primary, conn *client.Conn) error {
-			// An index build keeps running on the server after its stream is gone, and locks the
-			// table.
-			return errors.Join(forEachStream(ctx, conn, m, applier.DropStream), tabledef.Kill(ctx, j.ID, conn))
+			return j.dropStreamsAndBuilds(ctx, conn, m)
 		})
+}
+
+func (j *Job) dropStreamsAndBuilds(ctx context.Context, conn *client.Conn, m *reshardv1.Movement) error {
+	// An index build keeps running on the server after its stream is gone, and locks the table.
+	return errors.Join(forEachStream(ctx, conn, m, applier.DropStream), tabledef.Kill(ctx, j.ID, conn))
 }
 
 // keepTables prepares the tables of a cancel for clients, or drops them if the operator has given
@@ -263,6 +266,9 @@ func (j *Job) keepTables(ctx context.Context, w *run.Work) error {
 		return j.dropCreatedTables(ctx, w)
 	}
 	// The check across the shards sees only the unique keys that they have.
+	if err := j.requireUniqueKeys(ctx, w, m); err != nil {
+		return err
+	}
 	if err := j.buildDeferredIndexes(ctx, w, m); err != nil {
 		return err
 	}

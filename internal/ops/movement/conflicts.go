@@ -193,7 +193,8 @@ func (s *Sessions) haveNewConflicts(
 	if err != nil {
 		return false, err
 	}
-	for _, target := range s.Targets {
+	for at, target := range s.Targets {
+		recorded := map[string]bool{}
 		_, rows, err := target.QueryAll(ctx, query)
 		if err != nil {
 			return false, err
@@ -204,6 +205,21 @@ func (s *Sessions) haveNewConflicts(
 				return false, err
 			}
 			delete(unexplained, found.Key.String())
+			recorded[found.Key.String()] = true
+		}
+		// The cutover recopies a row only to the targets that have its conflict key.
+		var unrecorded []move.Key
+		for _, d := range differences {
+			if !recorded[d.Row.String()] {
+				unrecorded = append(unrecorded, d.Row)
+			}
+		}
+		t, err := s.loadTablePair(ctx, s.Movement, spec, at)
+		if err != nil {
+			return false, err
+		}
+		if belonging, err := t.readSources(ctx, s.Sources, unrecorded); err != nil || len(belonging) > 0 {
+			return false, err
 		}
 	}
 	return len(unexplained) == 0, nil

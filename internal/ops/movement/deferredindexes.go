@@ -9,6 +9,7 @@ import (
 	"sync"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/deferred"
@@ -210,6 +211,47 @@ func keyLookups(ctx context.Context, source *client.Conn, part *reshardv1.Moveme
 	return lookups, err
 }
 
+// requireUniqueKeys builds the deferred unique keys of the kept tables that clients can write after
+// a cancel. It ignores --force-unreachable, because a primary without such a key would store
+// duplicates, and those would stop a replica that has it.
+func (j *Job) requireUniqueKeys(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
+	if w.Dry() || !move.FillsLoggedTables(m) {
+		return nil
+	}
+	parts := move.Parts(m)
+	return cmp.Or(shards.ForEach(ctx, len(m.GetTargets()), func(at int) error {
+		to := m.GetTargets()[at]
+		tables := slices.DeleteFunc(move.DeferredTables(parts, to), func(t move.DeferredTable) bool {
+			return !deferred.HasUnique(t.Spec.GetKeys())
+		})
+		if len(tables) == 0 {
+			return nil
+		}
+		err := j.OnPrimary(ctx, to, func(_ *shards.Primary, conn *client.Conn) error {
+			// An earlier step may have skipped this shard.
+			if err := j.dropStreamsAndBuilds(ctx, conn, m); err != nil {
+				return err
+			}
+			for _, t := range tables {
+				w.Progress()
+				state, err := deferred.TableOf(t).State(ctx, conn)
+				if err == nil && state == deferred.LacksUniqueKeys {
+					err = j.buildKept(ctx, w, to, conn, t)
+				}
+				if err != nil {
+					return err
+				}
+			}
+			return nil
+		})
+		if err == nil || errcode.Has(err, errcode.RecordMissing) { // a deleted shard serves nothing
+			return nil
+		}
+		return fmt.Errorf("build the unique keys of the kept tables on shard %s: %w; the step will be retried, "+
+			"or repeat the command with --keep-data=false to drop the tables", to.GetShard(), err)
+	})...)
+}
+
 // buildDeferredIndexes completes the tables of a cancel, whose streams are gone.
 func (j *Job) buildDeferredIndexes(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
 	if w.Dry() {
@@ -226,7 +268,7 @@ func (j *Job) buildDeferredIndexes(ctx context.Context, w *run.Work, m *reshardv
 				w.Progress()
 				err := j.buildKept(ctx, w, m.GetTargets()[at], conn, t)
 				if force && IsRejected(err) && w.Attempt() >= maxStepAttempts {
-					w.Warn(fmt.Sprintf("%s: table %s lacks indexes and unique keys: %v", p.Shard, t.ID(), err))
+					w.Warn(fmt.Sprintf("%s: table %s lacks its deferred indexes: %v", p.Shard, t.ID(), err))
 					err = deferred.TableOf(t).Reset(ctx, conn)
 				}
 				if err != nil {
