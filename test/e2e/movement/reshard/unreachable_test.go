@@ -15,6 +15,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/control"
@@ -270,5 +271,49 @@ func TestWritesResumeAfterControlDies(t *testing.T) {
 				t.Logf("writes were blocked for %.1f s", time.Since(began).Seconds())
 			})
 		}
+	}
+}
+
+// TestUnbuiltUniqueKey fakes duplicates on the targets of a table move. The stream must go on
+// applying changes, and a forced cancel must not leave the table to clients without its key.
+func TestUnbuiltUniqueKey(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			w := newWorkflowEnv(t, flavor, mainKeyspace)
+			must(t, w.sql(sourceShard, "ALTER TABLE item ADD UNIQUE KEY name (name), STATS_AUTO_RECALC = 0"))
+			for _, sql := range fakeLargeSQL("item") {
+				must(t, w.sql(sourceShard, strings.ReplaceAll(sql, "shop", mainKeyspace)))
+			}
+			w.withHookedRunner(func(p run.Point) error {
+				if p.Step != "start" || p.At != run.BeforeDo {
+					return nil
+				}
+				return errors.Join(w.sql(lowShard, "REPLACE INTO item VALUES (-1, 'low'), (-2, 'low')"),
+					w.sql(highShard, "REPLACE INTO item VALUES (-3, 'high'), (-4, 'high')"))
+			}, func(ctx context.Context, r *run.Runner) {
+				_, err := r.Begin(ctx, w.request(workflowID, []string{sourceShard}, []string{lowShard, highShard}))
+				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_IDLE, err)
+				w.waitStream("the build fails", (*tabletv1.StreamStatus).GetErrorPermanent)
+				must(t, w.sql(sourceShard, "DELETE FROM item WHERE id > 400"))
+				w.await("the stream applies changes", func() error {
+					return w.checkTargetRowCount("SELECT id FROM item WHERE id > 0", 400)
+				})
+				w.stopAgent(highShard)
+				w.killServer(highShard)
+				_, err = r.Cancel(ctx, workflowID,
+					&reshardv1.CancelArgs{KeepData: new(true), ForceUnreachable: new(true)}, "a test")
+				must(t, err)
+				_, err = r.Journal().Follow(ctx, workflowID, func(rec *workflowv1.Workflow) bool {
+					return strings.Contains(rec.String(), "build the unique keys of the kept tables")
+				})
+				w.startAgent(highShard)
+				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_CANCELLED, err)
+			})
+			for _, shard := range []string{lowShard, highShard} {
+				w.wantRows(shard, "SELECT non_unique FROM information_schema.statistics WHERE "+
+					"table_schema = 'shop' AND index_name = 'name'", "0")
+			}
+		})
 	}
 }
