@@ -109,8 +109,12 @@ func (g *Gate) admitDDL(st Statement) error {
 			return err
 		}
 	}
+	env := plan.Env{
+		VSchema: st.Snapshot.VSchema, Catalog: g.cfg.Targets.Current().Catalog,
+		Database: g.back.Route.Scope.Database, Mode: g.back.Mode,
+	}
 	for _, name := range slices.Concat(changed, st.Plan.Databases) {
-		if err := g.guardScanKeys(st, x, name); err != nil {
+		if err := batchdml.CheckKeyDDL(env, st.SQL, x, name); err != nil {
 			return err
 		}
 		b, isHeld := st.Snapshot.VSchema.Database(name).Barriers().Find(vschema.DDLBarrier, "")

@@ -199,3 +199,26 @@ func (b batchStatement) submit(checked *batchdml.Statement) (id string, _ error)
 		Scan: new(checked.ScanID()), Limit: &b.tree.Limit,
 	})
 }
+
+// guardScans refuses a program or a definition of stored code that may disturb a batched statement.
+func guardScans(s *Session, q *query) error {
+	canHaveProgram := q.plan.IsCall || q.plan.Class == plan.Other || q.plan.Class == plan.DDL
+	if !q.plan.UnknownCode || !canHaveProgram || q.text == nil {
+		return nil
+	}
+	for _, scan := range batchdml.Scans(s.env(q.snap)) {
+		scanned := []string{scan.Database.Name}
+		if err := s.meta.LoadDatabases(scanned, scanned); err != nil {
+			return err
+		}
+		env := s.env(s.meta.WithLoadedCatalog(q.snap))
+		databases := q.plan.Databases
+		if len(databases) == 0 {
+			databases = []string{env.Database}
+		}
+		if err := scan.CheckProgram(env, q.sql, databases); err != nil {
+			return err
+		}
+	}
+	return nil
+}

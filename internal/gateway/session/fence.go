@@ -204,6 +204,9 @@ func hasUnknownCode(stmt parse.Statement, p *plan.Plan, needs []plan.Need, env p
 // plan does not list them. After a wait, the error is planfence.ErrStale. So it is if planned, the
 // snapshot from before planning, is too old to tell.
 func admitUnknownCode(s *Session, q *query, planned *discovery.Snapshot) error {
+	if err := guardScans(s, q); err != nil {
+		return err
+	}
 	// The plan for a selected shard lists no tables at all.
 	writesSelectedShard := s.back.Route.Scope.Shard != "" && q.plan.Writes()
 	// What code may write in another database depends on its definer's grants, which can change.

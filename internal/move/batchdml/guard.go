@@ -63,7 +63,11 @@ type Guard struct {
 // NewGuard follows the key through generated columns and cascades. It needs only the vschema and
 // the catalog of env.
 func NewGuard(env plan.Env, database, table string) *Guard {
-	g := &Guard{db: env.Catalog.Database(database), columns: map[*catalog.Table][]*catalog.Column{}}
+	return newGuard(env.VSchema.Database(database), env.Catalog.Database(database), table)
+}
+
+func newGuard(db *vschema.Database, schema *catalog.Database, table string) *Guard {
+	g := &Guard{db: schema, columns: map[*catalog.Table][]*catalog.Column{}}
 	var add func(t *catalog.Table, name string)
 	add = func(t *catalog.Table, name string) {
 		c := t.Column(name)
@@ -75,7 +79,7 @@ func NewGuard(env plan.Env, database, table string) *Guard {
 			add(t, t.Columns[at].Name)
 		}
 		keys := slices.Clone(t.ForeignKeys)
-		if entry := env.VSchema.Database(database).Table(t.Name); entry != nil {
+		if entry := db.Table(t.Name); entry != nil {
 			for _, remote := range entry.ForeignKeys {
 				keys = append(keys, remote.ForeignKey)
 			}
@@ -92,7 +96,7 @@ func NewGuard(env plan.Env, database, table string) *Guard {
 		}
 	}
 	if def := g.db.Table(table); def != nil {
-		if t, err := move.NewTable(database, def); err == nil {
+		if t, err := move.NewTable(schema.Name, def); err == nil {
 			for _, name := range t.KeyColumns() {
 				add(def, name)
 			}

@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/batchdml"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -36,6 +37,8 @@ type Deps struct {
 	movement.Deps
 	Gateways *insight.Cluster
 	Fence    gatewayfence.Fence
+	// ReadCatalog reads a database from the named shards, or from all.
+	ReadCatalog func(ctx context.Context, database string, only ...string) (*catalog.Database, error)
 }
 
 // Name implements run.Kind.

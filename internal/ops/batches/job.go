@@ -76,7 +76,11 @@ func (j *job) run(ctx context.Context) error {
 	}
 	err := j.persist(ctx, j.attempt)
 	if err == nil {
-		return j.close(ctx)
+		if err := j.close(ctx); err != nil {
+			return err
+		}
+		// A failover may have followed the last batch.
+		return j.persist(ctx, j.checkTerms)
 	}
 	if _, isRejected := errors.AsType[rejection](err); !isRejected {
 		return err
@@ -153,6 +157,9 @@ func (j *job) attempt(ctx context.Context) error {
 	if err := j.Topo.CheckLocksHeld(ctx, w.Fence()); err != nil {
 		return err
 	}
+	if err := j.checkTerms(ctx); err != nil {
+		return err
+	}
 	recorded, _ := w.Facts().Number(batchdml.FactAffected)
 	hasFinished, _ := w.Facts().Flag(factDone)
 	switch {
@@ -171,6 +178,9 @@ func (j *job) attempt(ctx context.Context) error {
 		limited, cancel := context.WithTimeout(ctx, gatewayfence.BarrierTimeout)
 		defer cancel()
 		if err := j.Fence.Raise(limited, j.barrier(), []string{j.spec.GetDatabase()}, w.Fence()...); err != nil {
+			return err
+		}
+		if err := j.checkStoredCode(limited); err != nil {
 			return err
 		}
 	}

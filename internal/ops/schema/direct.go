@@ -1,10 +1,12 @@
 package schema
 
 import (
+	"cmp"
 	"context"
 	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/move/batchdml"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/schema/ddldriver"
@@ -12,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/shardschema"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -184,4 +187,34 @@ func (s *script) runBesideRestores(ctx context.Context) error {
 		return s.runStatement(ctx)
 	}
 	return gatewayfence.RunUnknownCode(ctx, s.c.Topo, s.db.Keyspace, s.runStatement)
+}
+
+// guardScans refuses the script's next statement if it may disturb a batched statement.
+func (s *script) guardScans(ctx context.Context) error {
+	// The script's own copy may be older than a barrier.
+	vschemas, err := s.c.Topo.CompileVSchemas(ctx)
+	if err != nil {
+		return err
+	}
+	sql, tree := s.parse(s.batch.statements[s.next])
+	x, env := ddl.Of(tree), plan.Env{VSchema: vschemas, Database: s.db.Name, Mode: s.mode}
+	for _, scan := range batchdml.Scans(env) {
+		if scan.Database.Keyspace != s.db.Keyspace {
+			continue
+		}
+		schema, err := s.Schema(ctx, slices.Compact([]string{s.db.Name, scan.Database.Name}), nil)
+		if err != nil {
+			return err
+		}
+		env.Catalog = schema.Catalog
+		err = cmp.Or(batchdml.CheckDDL(vschemas, s.db.Name, x), batchdml.CheckKeyDDL(env, sql, x, scan.Database.Name))
+		hasNoCode := x != nil && (x.Verb == "DROP" || slices.Contains([]string{"TABLE", "INDEX"}, x.Object))
+		if err == nil && !hasNoCode {
+			err = scan.CheckProgram(env, sql, []string{s.db.Name})
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }

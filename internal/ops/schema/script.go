@@ -283,6 +283,9 @@ func (s *script) checkDatabase(x *parse.DDLStmt) error {
 // runStatement returns an error if the statement has changed no shard, or if that is unknown.
 func (s *script) runStatement(ctx context.Context) error {
 	b := s.batch
+	if err := s.guardScans(ctx); err != nil {
+		return err
+	}
 	if err := s.carrySwaps(ctx); err != nil {
 		return err
 	}

@@ -20,6 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/fact"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/move/batchdml"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
@@ -127,6 +128,13 @@ func (j *job) nextRecord(ctx context.Context, w *run.Work) (*topov1.Shard, int64
 		shard.Record.GetPrimary())
 	if j.isEmergency && mayLoseCommits && record.GetServing() {
 		record.CommitsLost = new(true)
+	}
+	if !j.isEmergency || !mayLoseCommits {
+		from, to := shard.Record.GetPrimarySince().AsTime(), record.GetPrimarySince().AsTime()
+		if err := errors.Join(w.Set(batchdml.FactIntactFrom, workflow.Number(from.UnixNano())),
+			w.Set(batchdml.FactIntactTo, workflow.Number(to.UnixNano()))); err != nil {
+			return nil, 0, err
+		}
 	}
 	cached := &cachedShard{shard: *shard, at: time.Now()}
 	cached.shard.Record = record

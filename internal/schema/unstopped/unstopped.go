@@ -27,6 +27,10 @@ type Code struct {
 	// QualifiedName is the name by which a statement runs the code. A trigger has its table's.
 	QualifiedName
 	IsEvent, IsDisabled bool
+	// IsUpdatableView is false for a view through which no row can be changed.
+	IsUpdatableView bool
+	Body            string
+	isProcedure     bool
 	// needsCaller is true if the code can use the tables only with the privileges of its caller.
 	needsCaller bool
 	// words has the words of the body. It is empty if the body is unknown.
@@ -108,8 +112,8 @@ func (a Access) ReadCode(ctx context.Context) (code []Code, _ error) {
 	const invoker = "SECURITY_TYPE = 'INVOKER'"
 	for _, source := range []struct{ view, database, columns, runsAsCaller string }{
 		{"EVENTS", "EVENT_SCHEMA", "EVENT_NAME, EVENT_DEFINITION, STATUS", "FALSE"},
-		{"VIEWS", "TABLE_SCHEMA", "TABLE_NAME, VIEW_DEFINITION, ''", invoker},
-		{"ROUTINES", "ROUTINE_SCHEMA", "ROUTINE_NAME, ROUTINE_DEFINITION, ''", invoker},
+		{"VIEWS", "TABLE_SCHEMA", "TABLE_NAME, VIEW_DEFINITION, IS_UPDATABLE", invoker},
+		{"ROUTINES", "ROUTINE_SCHEMA", "ROUTINE_NAME, ROUTINE_DEFINITION, ROUTINE_TYPE", invoker},
 		{"TRIGGERS", "EVENT_OBJECT_SCHEMA", "EVENT_OBJECT_TABLE, ACTION_STATEMENT, ''", "FALSE"},
 	} {
 		selected := source.database + " IN (" + a.databases + ") OR DEFINER IN (" + a.definers + ")"
@@ -119,6 +123,7 @@ func (a Access) ReadCode(ctx context.Context) (code []Code, _ error) {
 			code = append(code, Code{
 				QualifiedName: QualifiedName{row[0], row[1]}, words: wordsOf(row[2]),
 				IsEvent: source.view == "EVENTS", IsDisabled: row[3] == "DISABLED",
+				IsUpdatableView: row[3] == "YES", isProcedure: row[3] == "PROCEDURE", Body: row[2],
 				// The server's own code has the names of an application only by chance.
 				needsCaller: row[4] == "0" || row[0] == "sys",
 			})
@@ -199,6 +204,28 @@ func Find(code []Code, tables []QualifiedName) *Code {
 		}
 	}
 	return findByName(called, tables)
+}
+
+// FindHarmful returns code with access to a database for which isHarmful is true, or else an event
+// or a procedure of another database that may lead to dynamic SQL. Disabled events count, because
+// they can be enabled. It returns nil if there is none.
+func FindHarmful(code []Code, database string, isHarmful func(Code) bool) *Code {
+	unvisited := codeIndex{}
+	for _, c := range code {
+		if c.isProcedure {
+			unvisited[indexKey(c.Database)] = append(unvisited[indexKey(c.Database)], c)
+		}
+	}
+	for _, c := range code {
+		if c.needsCaller || c.Database == flavor.Sidecar || c.Database == "mysql" {
+			continue
+		}
+		isUnseen := c.IsEvent || c.isProcedure && c.Database != database
+		if isHarmful(c) || isUnseen && slices.ContainsFunc(unvisited.takeUsedBy(c), Code.mayUseAnyName) {
+			return &c
+		}
+	}
+	return nil
 }
 
 // codeIndex has code by the indexKey of its database.

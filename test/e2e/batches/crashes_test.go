@@ -15,7 +15,7 @@ func TestCrashes(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.FlavorsOr(servers.MySQL) {
 		t.Run(flavor, func(t *testing.T) {
-			const config = "keyspaces: [{name: shop, shards: 2, replicas: 1}]\n"
+			const config = "keyspaces: [{name: shop, shards: 2, replicas: 1, durability: semi_sync}]\n"
 			c := cluster.Start(t, cluster.Options{Flavor: flavor, Config: config, Failpoints: true})
 			f := fixture{Cluster: c, t: t}
 			f.as("root", "shop").counters("c")
@@ -51,6 +51,7 @@ func TestCrashes(t *testing.T) {
 					f.Up()
 				},
 				"reparent": func(f fixture) { f.command("reparent planned shop/-80") },
+				"failover": func(f fixture) { f.command("reparent emergency shop/-80") },
 				"primaries": func(f fixture) {
 					for _, p := range f.PrimaryServers() {
 						f.Kill(p.Name)
@@ -66,6 +67,14 @@ func TestCrashes(t *testing.T) {
 					f.want(histogram("c"), eachOnce)
 				})
 			}
+			run("failover without semi-sync", func(f fixture) {
+				f.command("keyspace set shop --durability none")
+				release, result := f.halfway("root", "c")
+				f.command("reparent emergency shop/80- --force")
+				release()
+				f.wantError(<-result, "PLR2041", "a failover of shard 80-")
+				f.command("workflow cancel --wait", f.open()...)
+			})
 		})
 	}
 }

@@ -28,6 +28,7 @@ func TestStatements(t *testing.T) {
 			f.run("privileges", testPrivileges)
 			f.run("verbs", testVerbs)
 			f.run("guards", testGuards)
+			f.run("stored code", testStoredCode)
 			f.run("reshard", testReshard)
 		})
 	}
@@ -291,4 +292,46 @@ func testReshard(f fixture) {
 	f.command("workflow resume", f.open()...)
 	f.must(<-result)
 	f.want(histogram("m"), eachOnce)
+}
+
+func testStoredCode(f fixture) {
+	const daily = " ON SCHEDULE EVERY 1 DAY STARTS '2037-01-01' DO "
+	const dynamic = "CREATE PROCEDURE dyn() BEGIN PREPARE s FROM 'DO 1'; EXECUTE s; END"
+	f.exec("CREATE DATABASE own", "CREATE DATABASE other")
+	own := f.as("root", "own")
+	own.exec("CREATE TABLE e (id int PRIMARY KEY, n int)", "CREATE TABLE log (id int PRIMARY KEY)",
+		"INSERT INTO e VALUES "+tuples(100, "(%d, 0)"), dynamic, "CREATE PROCEDURE cleanup() TRUNCATE log",
+		"CREATE EVENT unrelated"+daily+"CALL cleanup()",
+		"CREATE EVENT harmless"+daily+"UPDATE e SET n = 0 WHERE id = 0")
+	for _, c := range [][2]string{
+		{"EVENT own.bad", daily + "UPDATE e SET id = id + 100"},
+		{"EVENT own.bad", daily + "CALL dyn()"},
+		{"PROCEDURE own.bad", "() TRUNCATE e"},
+		{"PROCEDURE other.bad", "() UPDATE own.e SET id = id + 100"},
+		{"VIEW other.bad", " AS SELECT id AS k FROM own.e"},
+	} {
+		own.exec("CREATE " + c[0] + c[1])
+		own.fails(increment("e"), "PLR2040", ".bad")
+		own.exec("DROP " + c[0])
+	}
+
+	// The overflow stops the statement with its barrier raised.
+	own.exec("UPDATE e SET n = 2147483647 WHERE id = 35")
+	own.fails(increment("e"), "1264", "30 rows")
+	for _, statement := range []string{
+		"CALL dyn()", "CREATE EVENT bad" + daily + "CALL dyn()", "CREATE PROCEDURE bad() TRUNCATE e",
+		"ALTER TABLE e MODIFY id bigint", "CREATE TRIGGER bad BEFORE UPDATE ON e FOR EACH ROW SET NEW.id = 1",
+	} {
+		own.fails(statement, "batched statement")
+		out, err := f.Try("schema", "apply", "own", "--sql", statement)
+		f.wantError(fmt.Errorf("%s: %w", out, err), "exit status", "batched statement")
+	}
+	f.as("root", "other").fails("CREATE PROCEDURE bad() UPDATE own.e SET id = 0", "batched statement")
+	f.command("schema apply own --sql", "ALTER TABLE e ADD note int")
+	own.exec("CALL cleanup()", "UPDATE e SET n = 0 WHERE id = 35")
+	f.command("workflow resume", f.open()...)
+	f.awaitEnd()
+	own.want(histogram("e"), eachOnce)
+	own.exec("CALL dyn()", "DROP PROCEDURE dyn")
+	f.exec("DROP DATABASE own", "DROP DATABASE other")
 }
