@@ -124,7 +124,7 @@ fuzz-sql: setup ## compare 200,000 random statements and concurrent sessions wit
 	  go test -count=1 -timeout 12h -v -run TestSQL//random ./test/sqlfuzz -statements $(STATEMENTS)
 
 .PHONY: bench
-bench: build ## measure the gateway, scaling, overload and resharding (BENCH=-quick takes two minutes)
+bench: build ## measure the gateway, scaling, overload, large tables and resharding (BENCH=-quick takes two minutes)
 	@scripts/setup.sh bench
 	@go run ./test/bench -pelorus $(BIN) $(BENCH)
 
