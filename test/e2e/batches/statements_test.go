@@ -298,6 +298,7 @@ func testStoredCode(f fixture) {
 	const daily = " ON SCHEDULE EVERY 1 DAY STARTS '2037-01-01' DO "
 	const dynamic = "CREATE PROCEDURE dyn() BEGIN PREPARE s FROM 'DO 1'; EXECUTE s; END"
 	f.exec("CREATE DATABASE own", "CREATE DATABASE other")
+	f.command("database move other --beside own --wait")
 	own := f.as("root", "own")
 	own.exec("CREATE TABLE e (id int PRIMARY KEY, n int)", "CREATE TABLE log (id int PRIMARY KEY)",
 		"INSERT INTO e VALUES "+tuples(100, "(%d, 0)"), dynamic, "CREATE PROCEDURE cleanup() TRUNCATE log",
@@ -333,5 +334,5 @@ func testStoredCode(f fixture) {
 	f.awaitEnd()
 	own.want(histogram("e"), eachOnce)
 	own.exec("CALL dyn()", "DROP PROCEDURE dyn")
-	f.exec("DROP DATABASE own", "DROP DATABASE other")
+	f.exec("DROP DATABASE other", "DROP DATABASE own")
 }
