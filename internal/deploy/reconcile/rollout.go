@@ -192,7 +192,8 @@ func (s *shard) nextDisruption() (hasWork bool) {
 	}
 
 	removal := s.nextRemoval()
-	if removal != nil && !removal.isInService() && !s.mayBeLastCopy(removal) && s.seen.obstacle() == "" {
+	isUnneeded := removal != nil && !removal.isInService() && !s.mayBeLastCopy(removal)
+	if isUnneeded && s.seen.obstacle() == "" {
 		s.enter(removal, leaving)
 		return true
 	}

@@ -104,7 +104,8 @@ func (s *shard) trackDeath(m *member) {
 		// Its new settings are the likely cause, and a replacement would get the same. The
 		// successor in a rebalance needs no replacement, because the old tablet can stay.
 		isSuccessor := m.GetPhase() == joining && m.name() == s.Record.GetRebalance().GetSuccessor()
-		isDead = m.tablet.Unreachable && m.offer == nil || isSuccessor && m.tablet.Failing
+		hasLostHost := m.tablet.Unreachable && m.offer == nil
+		isDead = hasLostHost || isSuccessor && m.tablet.Failing
 	}
 	switch {
 	case !isDead || m.isPrimary || s.seen.Maintenance != "":

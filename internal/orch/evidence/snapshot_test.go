@@ -104,7 +104,7 @@ func TestEveryFieldIsAFact(t *testing.T) {
 		case p.String() == "13.31" || p.String() == "13.32" || strings.HasPrefix(p.String(), "110"):
 			// These describe the past, which no rule acts on.
 		case slices.Contains([]string{"12.110", "12.111", "12.112", "13.110"}, p.String()):
-			// Only bulk work and doctor predict disk usage. Recoveries depend on the free space itself.
+			// Only bulk work and doctor predict disk usage. Recoveries use the free space.
 		case lost == 0:
 			t.Errorf("field %s maps to no fact", p)
 		case lost == 1:
