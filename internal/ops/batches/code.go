@@ -7,6 +7,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/move/batchdml"
+	"github.com/pelorusdb/pelorus/internal/ops/schema"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/schema/unstopped"
@@ -16,6 +17,9 @@ import (
 // gateway sees it. It must follow the barrier, which keeps new code of that kind away.
 func (j *job) checkStoredCode(ctx context.Context) error {
 	name := j.spec.GetDatabase()
+	if err := schema.AwaitStatements(ctx, j.Topo, j.spec.GetKeyspace()); err != nil {
+		return err
+	}
 	// A call that began before the barrier may still be running.
 	if err := j.Fence.Require(ctx, gatewayfence.Swapping(name)); err != nil {
 		return err
@@ -28,7 +32,7 @@ func (j *job) checkStoredCode(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	schema, err := j.ReadCatalog(ctx, name)
+	definitions, err := j.ReadCatalog(ctx, name)
 	if err != nil {
 		return err
 	}
@@ -44,7 +48,7 @@ func (j *job) checkStoredCode(ctx context.Context) error {
 		if c.IsUpdatableView {
 			c.Body = "CREATE VIEW AS " + c.Body
 		}
-		return scan.IsDisturbedByBody(schema, c.Database == db.DBName, c.Body)
+		return scan.IsDisturbedByBody(definitions, c.Database == db.DBName, c.Body)
 	}
 	return fanout.Earliest(fanout.Shards, servers, func(_ int, p shards.Primary) error {
 		conn, err := j.Fence.Dial(ctx, p.Tablet)

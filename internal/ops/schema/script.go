@@ -120,7 +120,7 @@ func (s *script) apply(ctx context.Context, resp *controlv1.ApplySchemaResponse)
 	b, began := s.batch, time.Now()
 	b.skipTo(s.next)
 	for ; s.next < len(b.statements) && b.isRunning(); s.next++ {
-		if err := s.runBesideRestores(ctx); err != nil {
+		if err := s.runRegistered(ctx); err != nil {
 			b.stop(err)
 		}
 		// The journal plans for shards that are alike. In a repair, the other shards go on.
