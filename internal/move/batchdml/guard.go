@@ -8,6 +8,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/exact"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -122,7 +123,8 @@ func (g *Guard) covers(t *catalog.Table, seen map[*catalog.Table]bool) bool {
 
 // has is for a table that is covered. A view can give a column any name.
 func (g *Guard) has(t *catalog.Table, column string) bool {
-	return t.View != nil || slices.Contains(g.columns[t], t.Column(column))
+	isKeyAlias := t.Column(column) == nil && strings.EqualFold(column, constraint.RowID)
+	return t.View != nil || isKeyAlias || slices.Contains(g.columns[t], t.Column(column))
 }
 
 // MayChange reports whether a statement that writes a covered table may change one of the columns.

@@ -31,8 +31,7 @@ func (s *script) runRegistered(ctx context.Context) error {
 		return err
 	}
 	defer lock.Unlock()
-	ctx, release := lock.Context(ctx)
-	defer release()
+	// The loss of the lock does not end the wait, because the servers would go on anyway.
 	return s.runBesideRestores(ctx)
 }
 
