@@ -123,7 +123,8 @@ func (a *Agent) reportStreams(s *tabletv1.FullStatus) {
 		s.Unknowns["app_account_locked"] = "the agent has not checked whether the application account is locked"
 	}
 	s.Streams = a.streamer.Report()
-	if s.Streams.CopyRate == nil {
-		s.Unknowns["streams.copy_rate"] = "the agent has made no large copy since it started"
+	s.CopyRate = a.streamer.CopyRate()
+	if s.CopyRate == nil {
+		s.Unknowns["copy_rate"] = "the agent has made no large copy since it started"
 	}
 }

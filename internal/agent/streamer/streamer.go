@@ -84,7 +84,7 @@ type Config struct {
 
 // Streamer runs the outgoing streams of a shard. Create it with New and start it with Run.
 type Streamer struct {
-	// copyRate is StreamsStatus.copy_rate.
+	// copyRate is FullStatus.copy_rate.
 	copyRate atomic.Pointer[float64]
 
 	cfg Config
@@ -252,11 +252,14 @@ func sameMovement(a, b *reshardv1.Movement) bool {
 // canStream reports whether streams should read from this tablet's server.
 func (m *Streamer) canStream() bool { return m.cfg.IsPrimary() || m.cfg.InPlannedReparent() }
 
+// CopyRate returns FullStatus.copy_rate, or nil if it is unknown.
+func (m *Streamer) CopyRate() *float64 { return m.copyRate.Load() }
+
 // Report returns the status of all streams.
 func (m *Streamer) Report() *tabletv1.StreamsStatus {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	out := &tabletv1.StreamsStatus{CopyRate: m.copyRate.Load()}
+	out := &tabletv1.StreamsStatus{}
 	for _, s := range m.streams {
 		out.List = append(out.List, s.status.report(s.movement, m.cfg.Sealer))
 	}

@@ -873,8 +873,11 @@ type FullStatus struct {
 	WrongSettings      *string             `protobuf:"bytes,83,opt,name=wrong_settings,json=wrongSettings" json:"wrong_settings,omitempty"`
 	Archive            *ArchiveStatus      `protobuf:"bytes,100,opt,name=archive" json:"archive,omitempty"`
 	AcknowledgedWrites *AcknowledgedWrites `protobuf:"bytes,110,opt,name=acknowledged_writes,json=acknowledgedWrites" json:"acknowledged_writes,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// copy_rate is the speed of the last large copy that this agent has made since it started, with
+	// throttling and index builds. It counts bytes per second, plus a fixed number for each row.
+	CopyRate      *float64 `protobuf:"fixed64,121,opt,name=copy_rate,json=copyRate" json:"copy_rate,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *FullStatus) Reset() {
@@ -1187,6 +1190,13 @@ func (x *FullStatus) GetAcknowledgedWrites() *AcknowledgedWrites {
 	return nil
 }
 
+func (x *FullStatus) GetCopyRate() float64 {
+	if x != nil && x.CopyRate != nil {
+		return *x.CopyRate
+	}
+	return 0
+}
+
 // AcknowledgedWrites describes the heartbeats that committed, with the ACK that the durability
 // policy requires, in the last term in which the agent wrote one. It is empty if the agent has
 // written none since it started. The times are ages, so that readers need not trust its clock.
@@ -1483,11 +1493,8 @@ func (*SetDivergenceResponse) Descriptor() ([]byte, []int) {
 // StreamsStatus lists the row streams that this agent runs to other shards. Only a primary runs
 // streams.
 type StreamsStatus struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	List  []*StreamStatus        `protobuf:"bytes,1,rep,name=list" json:"list,omitempty"`
-	// copy_rate is the speed of the last large copy that this agent has made since it started, with
-	// throttling and index builds. It counts bytes per second, plus a fixed number for each row.
-	CopyRate      *float64 `protobuf:"fixed64,110,opt,name=copy_rate,json=copyRate" json:"copy_rate,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	List          []*StreamStatus        `protobuf:"bytes,1,rep,name=list" json:"list,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1527,13 +1534,6 @@ func (x *StreamsStatus) GetList() []*StreamStatus {
 		return x.List
 	}
 	return nil
-}
-
-func (x *StreamsStatus) GetCopyRate() float64 {
-	if x != nil && x.CopyRate != nil {
-		return *x.CopyRate
-	}
-	return 0
 }
 
 // StreamStatus describes a row stream from this tablet's shard to other shards.
@@ -6646,7 +6646,7 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\x06status\x18\x01 \x01(\v2\x1d.pelorus.tablet.v1.FullStatusR\x06status\"\x14\n" +
 	"\x12WatchStatusRequest\"L\n" +
 	"\x13WatchStatusResponse\x125\n" +
-	"\x06status\x18\x01 \x01(\v2\x1d.pelorus.tablet.v1.FullStatusR\x06status\"\xbd\x0f\n" +
+	"\x06status\x18\x01 \x01(\v2\x1d.pelorus.tablet.v1.FullStatusR\x06status\"\xda\x0f\n" +
 	"\n" +
 	"FullStatus\x12\x14\n" +
 	"\x05alias\x18\x01 \x01(\tR\x05alias\x12\x1a\n" +
@@ -6689,7 +6689,8 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\finitializing\x18R \x01(\bR\finitializing\x12%\n" +
 	"\x0ewrong_settings\x18S \x01(\tR\rwrongSettings\x12:\n" +
 	"\aarchive\x18d \x01(\v2 .pelorus.tablet.v1.ArchiveStatusR\aarchive\x12V\n" +
-	"\x13acknowledged_writes\x18n \x01(\v2%.pelorus.tablet.v1.AcknowledgedWritesR\x12acknowledgedWrites\x1a;\n" +
+	"\x13acknowledged_writes\x18n \x01(\v2%.pelorus.tablet.v1.AcknowledgedWritesR\x12acknowledgedWrites\x12\x1b\n" +
+	"\tcopy_rate\x18y \x01(\x01R\bcopyRate\x1a;\n" +
 	"\rUnknownsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x96\x01\n" +
@@ -6712,10 +6713,9 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\x06reason\x18\x01 \x01(\tR\x06reason\x128\n" +
 	"\n" +
 	"older_than\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\tolderThan\"\x17\n" +
-	"\x15SetDivergenceResponse\"a\n" +
+	"\x15SetDivergenceResponse\"D\n" +
 	"\rStreamsStatus\x123\n" +
-	"\x04list\x18\x01 \x03(\v2\x1f.pelorus.tablet.v1.StreamStatusR\x04list\x12\x1b\n" +
-	"\tcopy_rate\x18n \x01(\x01R\bcopyRate\"\xe9\x06\n" +
+	"\x04list\x18\x01 \x03(\v2\x1f.pelorus.tablet.v1.StreamStatusR\x04list\"\xe9\x06\n" +
 	"\fStreamStatus\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x1e\n" +
 	"\n" +

@@ -129,7 +129,7 @@ func (e *Estimate) addCopyTime(tablets map[Shard][]Tablet) {
 	for _, shard := range e.work.Shards() {
 		cost = max(cost, e.work.loads[shard].read)
 		for _, t := range tablets[shard] {
-			if rate := t.Status.GetStreams().GetCopyRate(); rate > 0 && (slowest == 0 || rate < slowest) {
+			if rate := t.Status.GetCopyRate(); rate > 0 && (slowest == 0 || rate < slowest) {
 				slowest, measuredBy = rate, t.Alias
 			}
 		}

@@ -105,7 +105,7 @@ func TestMeasuredRateReplacesAssumption(t *testing.T) {
 	if text := fmt.Sprint(w.On(tablets).Lines()); !strings.Contains(text, "assuming") {
 		t.Errorf("without a measurement: %s", text)
 	}
-	tablets[shard][0].Status.Streams = &tabletv1.StreamsStatus{CopyRate: new(float64(1 << 20))}
+	tablets[shard][0].Status.CopyRate = new(float64(1 << 20))
 	if e := w.On(tablets); e.Duration != time.Minute || !strings.Contains(fmt.Sprint(e.Lines()), "measured") {
 		t.Errorf("with a measurement: %s", e.Lines())
 	}

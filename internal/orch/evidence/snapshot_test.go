@@ -103,7 +103,7 @@ func TestEveryFieldIsAFact(t *testing.T) {
 			// system tables are a finding of doctor.
 		case p.String() == "13.31" || p.String() == "13.32" || strings.HasPrefix(p.String(), "110"):
 			// These describe the past, which no rule acts on.
-		case slices.Contains([]string{"12.110", "12.111", "12.112", "13.110"}, p.String()):
+		case slices.Contains([]string{"12.110", "12.111", "12.112", "13.110", "121"}, p.String()):
 			// Only bulk work and doctor predict disk usage. Recoveries use the free space.
 		case lost == 0:
 			t.Errorf("field %s maps to no fact", p)
