@@ -9,6 +9,8 @@ export GOFLAGS += -mod=readonly -trimpath
 export GOTOOLCHAIN ?= local
 # Tests need no debugging information, which takes time to compile and link.
 lint test test-unit test-full test-status test-long soak: GOFLAGS += -gcflags=all=-dwarf=false
+# The compiler and the analyzers then spend less time collecting garbage, as in scripts/test.sh.
+lint: export GOGC ?= 300
 
 ifdef PELORUS_MYSQL_PREFIX
 export PELORUS_MYSQLD ?= $(PELORUS_MYSQL_PREFIX)/bin/mysqld

@@ -118,13 +118,28 @@ pure='^./internal/(gateway/overload|orch/(analysis|decision)|sql/.*)$'
 exclusive='^./test/(chaos|fault|sim|e2e/deploy|e2e/manyshards|e2e/matrix|e2e/overload|e2e/slow|e2e/upgrade|e2e/txn)$'
 # These tests send thousands of statements to real servers and compare the results. The gate runs
 # them without the race detector, and the higher tiers with it.
-comparisons='Test(Alterations|Catalog|Constraints|Differential|Edits|Modify|OneRowCosts|RandomTransactions|Types)'
+comparisons='Test(Catalog|Constraints|Differential|IndexDDL|Insert|Modify|OneRowCosts|RandomTransactions)'
 case $tier in
 unit) exclusive=$none packages=$(grep -vE '^./(examples|test/(chaos|e2e|fault|conformance))' <<<"$packages") ||
   fail "the selected packages have no unit tests" ;;
 gate) exclusive='^./test/fault$' ;;
 long) exclusive='^./(test|examples)/' pure=$none ;;
 esac
+
+# is_above_gate PACKAGE: succeeds if the first statement of every test requires a higher tier.
+is_above_gate() {
+  awk 'first && !/^\ttestenv\.Require\(t, testenv\.(Full|Long)\)/ { found = 1 }
+    { first = /^func (Test|Fuzz|Example)/ && !/^func TestMain\(/ }
+    END { exit (found || first) }' "$1"/*_test.go
+}
+
+# The whole gate leaves out the packages that it would link only to skip their tests. It also leaves
+# out test/arch, which "make test" has just run as a part of lint.
+if [[ $tier = gate && $# = 0 ]]; then
+  packages=$(for package in $packages; do
+    if [ "$package" != ./test/arch ] && ! is_above_gate "$package"; then echo "$package"; fi
+  done)
+fi
 
 # series FLAVOR BINARY: prints a name such as mysql-8.4.
 series() { echo "$1-$("$2" --no-defaults --version | sed -E 's/.* Ver ([0-9]+\.[0-9]+).*/\1/')"; }

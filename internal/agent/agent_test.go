@@ -119,7 +119,7 @@ func unexplainedFields(st *tabletv1.FullStatus) []string {
 // must not see that commit succeed, and no acknowledged commit may be lost. The former primary must
 // roll the transaction back, save it to a file and rejoin without a clone.
 func TestFailover(t *testing.T) {
-	for _, flavor := range servers.Flavors() {
+	for _, flavor := range servers.FlavorsOr(servers.MariaDB) {
 		t.Run(flavor, func(t *testing.T) {
 			s, a := startShardWithPrimary(t, flavor, "CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1)")
 			commitErr, b, c := failOver(s, a, s.tablets[1], s.tablets[2])

@@ -24,7 +24,7 @@ import (
 // the others rolled back. No other session may write their rows in between. The
 // second recovery runs a trigger that writes and ignores errors.
 func TestRedoRecovery(t *testing.T) {
-	for _, flavorKind := range servers.Flavors() {
+	for _, flavorKind := range servers.FlavorsOr(servers.MariaDB) {
 		t.Run(flavorKind, func(t *testing.T) {
 			s, a := startShardWithPrimary(t, flavorKind, "CREATE TABLE t (id INT PRIMARY KEY)")
 			b := s.tablets[1]

@@ -119,7 +119,8 @@ func (s *shard) waitSameRows(tablets ...*member) {
 // until the row is saved. It also interrupts clones by killing the donor, restarting the agent and
 // requesting other clones.
 func TestErrantReplica(t *testing.T) {
-	for _, flavor := range servers.FlavorsOr(servers.MariaDB) {
+	testenv.Require(t, testenv.Full)
+	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			s, a := startShardWithPrimary(t, flavor, "CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1)")
 			b, c := s.tablets[1], s.tablets[2]

@@ -388,7 +388,7 @@ func checkSchemaAndExecute(s *shard, m *member) {
 
 // TestAdopt runs an agent for a server that was started externally.
 func TestAdopt(t *testing.T) {
-	for _, flavor := range servers.Flavors() {
+	for _, flavor := range servers.FlavorsOr(servers.MariaDB) {
 		t.Run(flavor, func(t *testing.T) {
 			own := servers.Start(t, flavor)
 			s := startShard(t, flavor, 0)

@@ -53,7 +53,8 @@ func reports(problem string) func(*tabletv1.FullStatus) bool {
 }
 
 func TestStopServerWithoutRoleOrProcess(t *testing.T) {
-	for _, flavor := range servers.FlavorsOr(servers.MariaDB) {
+	testenv.Require(t, testenv.Full)
+	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			s := startStoppingShard(t, servers.Binary(t, flavor), 1)
 			m := s.tablets[0]

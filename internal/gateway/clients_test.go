@@ -16,7 +16,7 @@ import (
 // TestClients covers SHOW PROCESSLIST, KILL and client timeouts. The pool size is 1, so it is easy
 // to make a statement wait for a connection.
 func TestClients(t *testing.T) {
-	forEachFlavor(t, func(t *testing.T, flavor string) {
+	forFlavorsOfTier(t, func(t *testing.T, flavor string) {
 		b := newFixtureWith(t, flavor, func(c *Config) {
 			c.PoolSize, c.PoolWait, c.WaitPrimary = 1, time.Hour, time.Hour
 		})

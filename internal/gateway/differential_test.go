@@ -35,7 +35,7 @@ import (
 // testdata/differential/sharded use shop, which has two shards. TestUnshardedTables runs those in
 // testdata/differential/home.
 func TestDifferential(t *testing.T) {
-	forEachFlavor(t, func(t *testing.T, flavor string) {
+	forFlavorsOfTier(t, func(t *testing.T, flavor string) {
 		b := newFixture(t, flavor)
 		b.keepPlacements(t)
 		// Database main on the second server is unused and can be the reference. shop needs a

@@ -47,6 +47,9 @@ func TestIndexDDL(t *testing.T) {
 				{"half done", x.halfDone},
 			} {
 				t.Run(step.name, func(t *testing.T) {
+					if step.name != "create" && step.name != "hidden" {
+						testenv.Require(t, testenv.Full)
+					}
 					step.run(t)
 					mustExec(t, x.c, "DROP TABLE IF EXISTS t, u, ref, late, filled")
 					x.expectIndexes(t, "")

@@ -18,7 +18,7 @@ import (
 // TestProtocol sends the same packets directly to a server and through the gateway, and compares
 // the responses byte by byte.
 func TestProtocol(t *testing.T) {
-	forEachFlavor(t, func(t *testing.T, flavor string) {
+	forFlavorsOfTier(t, func(t *testing.T, flavor string) {
 		b := newFixture(t, flavor)
 		for _, deprecate := range []bool{false, true} {
 			name := map[bool]string{false: "eof", true: "deprecated eof"}[deprecate]

@@ -24,7 +24,7 @@ import (
 // TestSharded tests sessions on a keyspace with two shards. Rows 1, 2 and 3 of sbtest1 are on the
 // first shard, and rows 4, 6 and 7 on the second.
 func TestSharded(t *testing.T) {
-	forEachFlavor(t, func(t *testing.T, flavor string) {
+	forFlavorsOfTier(t, func(t *testing.T, flavor string) {
 		b := newFixture(t, flavor)
 		b.keepPlacements(t)
 		c := b.dial(t, "shop")

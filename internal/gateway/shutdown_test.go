@@ -93,12 +93,10 @@ func TestShutdownDisconnectsAfterDrainTime(t *testing.T) {
 // TestReplacementIsInvisibleToAPool replaces a gateway on its own port while database/sql keeps
 // all of its connections busy. The second round shows that a successor can be replaced too.
 func TestReplacementIsInvisibleToAPool(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	b := newFixtureWith(t, servers.MariaDB, func(c *Config) { c.ReusePort, c.DrainTime = true, time.Hour })
 	idle := b.open(t, "main", "")
 	run(t, idle, "CREATE TABLE t (id INT PRIMARY KEY)")
-	if !testenv.AtLeast(testenv.Full) {
-		_ = idle.Close() // the gateway takes ten seconds to end an idle connection
-	}
 	var inserted atomic.Int64
 	var finished atomic.Bool
 	var clients sync.WaitGroup
@@ -157,6 +155,7 @@ func TestReplacementIsInvisibleToAPool(t *testing.T) {
 // TestLinger checks that a client that does not watch its socket can finish its request during a
 // shutdown, and loses the connection only at its pool's check.
 func TestLinger(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	b := newFixtureWith(t, servers.MariaDB, func(c *Config) { c.DrainLinger = time.Hour })
 	busy, pooled := b.dial(t, "main"), b.dial(t, "main")
 	b.stop()

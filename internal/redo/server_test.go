@@ -96,7 +96,7 @@ func (s *session) rows(sql string) [][]client.Value {
 }
 
 func TestOnServers(t *testing.T) {
-	servers.ForEach(t, func(t *testing.T, srv *servers.Server) {
+	servers.ForEachOr(t, servers.MySQL, func(t *testing.T, srv *servers.Server) {
 		a := connect(t, srv)
 		for _, sql := range tables() {
 			a.exec(sql)

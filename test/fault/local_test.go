@@ -180,6 +180,7 @@ func TestParentKilled(t *testing.T) {
 // TestWrongInput passes invalid input to every command and expects exit code 2 or 3 with a short
 // error message.
 func TestWrongInput(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	c := startMinimalCluster(t)
 	dir := []string{"--dir", c.Dir}
 	for _, args := range [][]string{

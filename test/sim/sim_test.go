@@ -38,7 +38,7 @@ var (
 )
 
 // Number of seeds in each tier.
-const gateSeeds, fullSeeds, longSeeds = 300, 2_000, 100_000
+const gateSeeds, fullSeeds, longSeeds = 100, 2_000, 100_000
 
 // gcPercent is the GOGC value while seeds run. The live heap is small, so the default of 100 would
 // spend a third of the time on garbage collection.
@@ -191,7 +191,11 @@ func TestScript(t *testing.T) {
 // text form.
 func TestRunIsDeterministic(t *testing.T) {
 	testenv.Require(t, testenv.Gate)
-	for i := range uint64(20) {
+	scripts := uint64(5)
+	if testenv.AtLeast(testenv.Full) {
+		scripts = 20
+	}
+	for i := range scripts {
 		s := sim.Generate(testenv.Seed()+i, "")
 		s.Verbose = true
 		again, err := sim.Parse(s.String())
@@ -311,7 +315,7 @@ func TestRegressions(t *testing.T) {
 // TestAllReplicasNeedClone checks that a shard whose commits wait for the recipients of its clones
 // recovers, and that it does so only because the primary suspends writes.
 func TestAllReplicasNeedClone(t *testing.T) {
-	testenv.Require(t, testenv.Gate)
+	testenv.Require(t, testenv.Full)
 	for _, path := range []string{"bugs/never-suspends.txt", "two-failovers.txt"} {
 		for _, flavor := range []string{"mysql", "mariadb"} {
 			s := load(t, "testdata/"+path)

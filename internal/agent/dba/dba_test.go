@@ -13,7 +13,7 @@ import (
 )
 
 func TestDB(t *testing.T) {
-	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
+	servers.ForEachOr(t, servers.MariaDB, func(t *testing.T, s *servers.Server) {
 		db := dba.Open(dba.Config{Network: "unix", Addr: s.Socket, User: "root"})
 		defer db.Close()
 		ctx := t.Context()

@@ -137,7 +137,7 @@ func (fx fixture) roundTrip(from, to string) (sql []string, destructive string) 
 }
 
 func TestOnServers(t *testing.T) {
-	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
+	servers.ForEachOr(t, servers.MariaDB, func(t *testing.T, s *servers.Server) {
 		db := dba.Open(dba.Config{Network: "unix", Addr: s.Socket, User: "root"})
 		defer db.Close()
 		fl, _, err := flavor.Detect(s.Version)

@@ -286,6 +286,7 @@ func send(t *testing.T, c *client.Conn, sql string) {
 // TestDemoteEndsDrainEarly verifies that a demotion proceeds as soon as the open transactions have
 // ended.
 func TestDemoteEndsDrainEarly(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	forEachFlavor(t, func(t *testing.T, flavorKind string) {
 		s := newPrimary(t, flavorKind, false)
 		busy := s.app(t)

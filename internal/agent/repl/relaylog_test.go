@@ -92,6 +92,7 @@ func (b *backlog) checkRecovered(position, rows string) {
 }
 
 func TestRelayLogReplayWithTornTail(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	b := newBacklog(t)
 	b.must(errors.Join(b.p.Kill(), b.r.Kill()))
 	files, err := b.r.RelayLogs()

@@ -299,6 +299,7 @@ func TestErrant(t *testing.T) {
 // at the primary's next transaction. The applier must not be restarted, because it might skip that
 // transaction.
 func TestApplierStaysStoppedAfterLocalWrite(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	p := newPrimary(t, servers.MariaDB, false)
 	r := newTestServer(t, servers.MariaDB, 2, p.creds)
 	ctx := t.Context()
@@ -330,6 +331,7 @@ func TestApplierStaysStoppedAfterLocalWrite(t *testing.T) {
 // TestAdjustSemiSync verifies that semi-sync is enabled once a replica can send ACKs, and stays
 // enabled when the replica is lost.
 func TestAdjustSemiSync(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	forEachFlavor(t, func(t *testing.T, flavorKind string) {
 		p := newPrimary(t, flavorKind, false)
 		ctx := t.Context()

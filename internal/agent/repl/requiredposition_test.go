@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
@@ -172,6 +173,7 @@ func TestRequiredPositionLifecycle(t *testing.T) {
 // promoted only without semi-sync, where no other server need have them. An empty server is never
 // promoted.
 func TestPromoteWithUnmetPosition(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	s := newTestServer(t, servers.MariaDB, 1, credentials.Generate())
 	s.rp.WithPositionStore(&fakePositionStore{required: "?0-9-99"})
 	promotion := repl.Promotion{Term: 2, Alias: "zone1-1", Database: "shop"}
@@ -194,6 +196,7 @@ func TestPromoteWithUnmetPosition(t *testing.T) {
 // TestDisableAcksWithStoppedApplier verifies that a MariaDB replica with a stopped applier stops
 // sending ACKs on request and then resumes receiving.
 func TestDisableAcksWithStoppedApplier(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	p := newPrimary(t, servers.MariaDB, true)
 	r := newTestServer(t, servers.MariaDB, 2, p.creds)
 	ctx, src, store := t.Context(), p.source(), new(fakePositionStore)

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
@@ -12,6 +13,7 @@ import (
 // TestSemiSyncReader verifies that cached variable names yield the same settings as discovery, and
 // that removing the plugin is detected.
 func TestSemiSyncReader(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			s := newTestServer(t, flavor, 1, credentials.Generate())

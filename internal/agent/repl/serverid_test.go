@@ -54,6 +54,7 @@ func TestSourceWithoutTermMarker(t *testing.T) {
 // TestNewAgentKeepsReceived verifies that a restarted agent preserves the relay log of a MariaDB
 // replica whose source is down.
 func TestNewAgentKeepsReceived(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	p, r := newPrimaryAndReplica(t, servers.MariaDB)
 	ctx, ids := t.Context(), new(fakeIdentity)
 	if err := r.db.Exec(ctx, "STOP SLAVE", "CHANGE MASTER TO MASTER_DELAY=3600", "START SLAVE"); err != nil {

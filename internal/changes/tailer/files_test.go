@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/changes/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/dump"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
@@ -159,6 +160,7 @@ func (s *fileSource) write(sessions int) (stop func()) {
 }
 
 func TestFilePositions(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	servers.ForEachSource(t, func(t *testing.T, binary string) {
 		if servers.FlavorOf(binary) == servers.MariaDB {
 			return // it always has GTIDs

@@ -17,6 +17,7 @@ import (
 // TestSnapshotsAcrossRotations checks the positions of snapshots on a MariaDB server whose binlog
 // rotates every few transactions.
 func TestSnapshotsAcrossRotations(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	s := start(t, servers.StartWith(t, servers.MariaDB, servers.Options{Extra: []string{"max_binlog_size = 4096"}}))
 	s.run("CREATE TABLE shop.note (id BIGINT AUTO_INCREMENT PRIMARY KEY, body TEXT)")
 	before := s.lastSequenceNumber(s.conn, "@@GLOBAL.gtid_binlog_pos")

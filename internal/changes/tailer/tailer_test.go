@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/changes/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -187,7 +188,7 @@ func TestOrder(t *testing.T) {
 // TestWaitsForSemiSyncAck checks that a transaction in the binlog is not delivered while it waits
 // for a semi-sync ACK.
 func TestWaitsForSemiSyncAck(t *testing.T) {
-	servers.ForEach(t, func(t *testing.T, server *servers.Server) {
+	servers.ForEachOr(t, servers.MySQL, func(t *testing.T, server *servers.Server) {
 		s := start(t, server)
 		for _, i := range s.fl.InstallSemiSync(nil) {
 			s.run(i.SQL)
@@ -237,6 +238,7 @@ func TestWaitsForSemiSyncAck(t *testing.T) {
 // TestHoldsBackReleasedCommit checks that a commit that a server completes without its ACK is
 // delivered only when a replica has it, also by a tailer that is opened afterward.
 func TestHoldsBackReleasedCommit(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	servers.ForEach(t, func(t *testing.T, server *servers.Server) {
 		s := start(t, server)
 		var replicated, wasOn atomic.Bool
@@ -347,7 +349,7 @@ func (s *source) await(what string, done func() bool) {
 // TestStatements checks that DDL is delivered as text with the rows it writes, and that a prepared
 // XA transaction stops the tailer.
 func TestStatements(t *testing.T) {
-	servers.ForEach(t, func(t *testing.T, server *servers.Server) {
+	servers.ForEachOr(t, servers.MariaDB, func(t *testing.T, server *servers.Server) {
 		s := start(t, server)
 		f := s.open(s.position())
 		s.run("USE shop", "CREATE TABLE other (id INT PRIMARY KEY)",
@@ -385,7 +387,7 @@ func TestStatements(t *testing.T) {
 // TestRolledBack checks that rolled-back changes are not delivered even if they are logged, as
 // MariaDB does after CREATE TEMPORARY TABLE. Changes that persist must be delivered.
 func TestRolledBack(t *testing.T) {
-	servers.ForEach(t, func(t *testing.T, server *servers.Server) {
+	servers.ForEachOr(t, servers.MariaDB, func(t *testing.T, server *servers.Server) {
 		s := start(t, server)
 		engine, want := "MyISAM", []string{"3", "5", "6", "10", "11"}
 		if s.Flavor == servers.MySQL { // GTID consistency forbids nontransactional tables here
@@ -421,6 +423,7 @@ func TestRolledBack(t *testing.T) {
 // TestPreparedBefore checks that the commit of an XA transaction prepared before the start position
 // stops the tailer, because its rows are unavailable.
 func TestPreparedBefore(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	servers.ForEach(t, func(t *testing.T, server *servers.Server) {
 		s := start(t, server)
 		s.run("XA START 'a'", "INSERT INTO shop.item VALUES (5, 1)", "XA END 'a'", "XA PREPARE 'a'")
@@ -443,6 +446,7 @@ func TestPreparedBefore(t *testing.T) {
 // TestIrrelevantXA checks that XA transactions without relevant changes are delivered without rows,
 // even if the tailer restarts between prepare and commit or they are split into parts.
 func TestIrrelevantXA(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	servers.ForEach(t, func(t *testing.T, server *servers.Server) {
 		s := start(t, server)
 		s.run("CREATE TABLE shop.elsewhere (id INT PRIMARY KEY, pad TEXT)")
@@ -518,7 +522,7 @@ func TestIrrelevantXA(t *testing.T) {
 // TestLargeTransaction checks that a transaction larger than the read-ahead limit is delivered in
 // parts, in order and only after it commits.
 func TestLargeTransaction(t *testing.T) {
-	servers.ForEach(t, func(t *testing.T, server *servers.Server) {
+	servers.ForEachOr(t, servers.MariaDB, func(t *testing.T, server *servers.Server) {
 		const readAhead, rows = 100_000, 30_000
 		s := start(t, server)
 		all := make([]string, rows)
@@ -571,6 +575,7 @@ func TestLargeTransaction(t *testing.T) {
 // TestLargeTransactionRolledBack checks that the tailer stops if the binlog rolls back parts that
 // were already delivered, and skips them after a restart. MySQL does not log such changes.
 func TestLargeTransactionRolledBack(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	const readAhead, rows = 100_000, 30_000
 	s := start(t, servers.Start(t, servers.MariaDB))
 	s.run("USE shop", "CREATE TABLE large (id BIGINT PRIMARY KEY, n INT)",

@@ -14,7 +14,7 @@ import (
 // TestReadOnlyPrimaryIsRejected checks that Get returns a primary's connection only while the
 // server is writable, and always returns a replica's.
 func TestReadOnlyPrimaryIsRejected(t *testing.T) {
-	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
+	servers.ForEachOr(t, servers.MariaDB, func(t *testing.T, s *servers.Server) {
 		admin, err := client.Dial(t.Context(), client.Config{Addr: s.Addr, User: "root"})
 		if err != nil {
 			t.Fatal(err)

@@ -216,7 +216,7 @@ var queries = []string{
 }
 
 func TestResultsMatchSingleServer(t *testing.T) {
-	servers.ForEach(t, func(t *testing.T, srv *servers.Server) {
+	servers.ForEachOr(t, servers.MySQL, func(t *testing.T, srv *servers.Server) {
 		f := newServerSession(t, srv)
 		oracleConn := f.open(t, "shop")
 		load(t, f, oracleConn)

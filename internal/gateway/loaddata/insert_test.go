@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-func TestInsert(t *testing.T) {
+func TestInsertStatements(t *testing.T) {
 	reader := func(file string) *Reader {
 		r, err := NewReader(strings.NewReader(file),
 			Format{FieldsTerminated: ",", FieldsEscaped: `\`, LinesTerminated: "\n"})

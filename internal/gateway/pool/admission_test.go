@@ -57,7 +57,7 @@ func TestNoFlowOwnsThePool(t *testing.T) {
 
 // TestAdmission checks that a real server's samples tell statements that wait from those that work.
 func TestAdmission(t *testing.T) {
-	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
+	servers.ForEachOr(t, servers.MariaDB, func(t *testing.T, s *servers.Server) {
 		p := New(Config{
 			Dial: client.Config{Network: "unix", Addr: s.Socket, User: "root", ConnectTimeout: time.Minute},
 			Max:  10_000, Wait: time.Minute, IdleTimeout: time.Minute,

@@ -252,7 +252,7 @@ func (b *fixture) checkEqual() {
 
 // TestSuperseded checks that a writer cannot write after its stream gets a new owner or is removed.
 func TestSuperseded(t *testing.T) {
-	for _, flavorKind := range servers.Flavors() {
+	for _, flavorKind := range servers.FlavorsOr(servers.MariaDB) {
 		t.Run(flavorKind, func(t *testing.T) {
 			b := newFixture(t, flavorKind)
 			old, _, _, err := applier.Acquire(t.Context(), dial(t, b.target), "s", 1)

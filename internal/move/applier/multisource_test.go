@@ -94,6 +94,7 @@ func (s *sources) randomChange(r *rand.Rand) {
 // each other's unique values and change the case of their keys. Only rows with a conflict key may
 // be wrong afterward, and recopying them must fix all differences.
 func TestSeveralSources(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			to := dial(t, servers.Start(t, flavor))

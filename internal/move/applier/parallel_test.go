@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
@@ -17,7 +18,7 @@ import (
 // TestWriteAll checks that independent groups are applied concurrently, that dependent ones are
 // applied in order, and that all commit in order.
 func TestWriteAll(t *testing.T) {
-	for _, flavor := range servers.Flavors() {
+	for _, flavor := range servers.FlavorsOr(servers.MariaDB) {
 		t.Run(flavor, func(t *testing.T) {
 			b := newFixture(t, flavor)
 			run(t, b.to, "CREATE TABLE shop.pair (id INT PRIMARY KEY, n INT)", "INSERT INTO shop.pair VALUES (1, 0)")
@@ -138,6 +139,7 @@ func TestWriteAll(t *testing.T) {
 // TestAdjacentRowsDoNotBlock checks that groups without a common value do not wait for each other,
 // even if their rows are adjacent in a secondary unique index or have string keys.
 func TestAdjacentRowsDoNotBlock(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	const rows = 400
 	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
 		to, dirty, other := dial(t, s), dial(t, s), dial(t, s)

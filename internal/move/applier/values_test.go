@@ -12,7 +12,7 @@ import (
 // TestEdgeCaseValues checks that JSON decimals, negative zero and invalid dates are copied
 // unchanged.
 func TestEdgeCaseValues(t *testing.T) {
-	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
+	servers.ForEachOr(t, servers.MySQL, func(t *testing.T, s *servers.Server) {
 		c := dial(t, s)
 		const columns = " (d DATE, id INT, x DOUBLE, f FLOAT, at DATETIME(3), doc JSON, PRIMARY KEY (d, id))"
 		run(t, c, "CREATE DATABASE shop", "CREATE TABLE shop.item"+columns, "CREATE TABLE shop.copy"+columns,

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/copier"
@@ -89,7 +90,8 @@ func reached(end gtid.Position) func(copier.Progress) bool {
 // exactly once, with its original session settings, even if the copier crashes. The test then
 // covers the stop and ignore policies.
 func TestOnDDL(t *testing.T) {
-	for _, flavor := range servers.FlavorsOr(servers.MariaDB) {
+	testenv.Require(t, testenv.Full)
+	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			b := newFixture(t, flavor)
 			load, stop := context.WithCancel(t.Context())

@@ -63,7 +63,8 @@ func (b *fixture) catchUp(epoch uint64) (updates int, tables []*move.Table) {
 // the same result as full rows. It covers all types, keys that exceed the precision of a double,
 // and targets that differ from the source.
 func TestEdits(t *testing.T) {
-	for _, flavor := range servers.FlavorsOr(servers.MySQL) {
+	testenv.Require(t, testenv.Full)
+	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			rnd, b, epoch := testenv.Rand(t), newFixture(t, flavor), uint64(1)
 			var columns []string
@@ -157,6 +158,7 @@ func TestEdits(t *testing.T) {
 // TestEditsFallBackToFullRows checks that backlog updates can move rows to another target. It also
 // checks that a table with a different target name receives full rows, which its triggers rely on.
 func TestEditsFallBackToFullRows(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	b := newFixture(t, servers.MariaDB)
 	definitions := []string{
 		"CREATE DATABASE wide", "USE wide", "CREATE TABLE ballast (id INT PRIMARY KEY, v LONGBLOB)",

@@ -195,6 +195,7 @@ func TestBacklog(t *testing.T) {
 // TestChunkBoundaries checks that chunks are contiguous for every key type, even if a chunk
 // receives more rows than planned.
 func TestChunkBoundaries(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	keys := [][2]string{
 		{"k VARCHAR(30) CHARACTER SET utf8mb4 PRIMARY KEY", "CONCAT(ELT(1 + id % 4, 'ß', 'A', 'ä', '😀'), id)"},
 		{"k VARCHAR(30) CHARACTER SET latin1 PRIMARY KEY", "CONCAT(ELT(1 + id % 3, 'ÿ', 'B', 'é'), id)"},

@@ -84,6 +84,7 @@ func TestUniqueBacklog(t *testing.T) {
 // TestUnknownHashedKey checks that replication continues if the source has a hashed unique key that
 // the table description lacks.
 func TestUnknownHashedKey(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	b := newFixture(t, servers.MariaDB)
 	b.runOnBoth("CREATE DATABASE wide", "CREATE TABLE wide.a (id INT PRIMARY KEY, u INT)")
 	b.copyWide(1, func(p copier.Progress) bool { return p.Done })

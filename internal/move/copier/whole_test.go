@@ -90,11 +90,9 @@ func relatedWrite(r *rand.Rand) []string {
 // TestWholeSchema splits tables with cascades, without a key and with typed JSON under write load,
 // and interrupts the copy several times.
 func TestWholeSchema(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	for _, name := range servers.Flavors() {
 		t.Run(name, func(t *testing.T) {
-			if name != servers.MariaDB {
-				testenv.Require(t, testenv.Full)
-			}
 			b, cascades := newRelatedFixture(t, name)
 			ctx, stop := context.WithCancel(t.Context())
 			var wg sync.WaitGroup

@@ -20,6 +20,7 @@ import (
 // TestFolds checks all 64 bits of each checksum against a value computed in Go. Two servers could
 // agree on a wrong checksum.
 func TestFolds(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	want := map[move.Fold]uint64{}
 	for n := 1; n <= 1000; n++ {
 		hash := sha256.Sum256(fmt.Appendf(nil, "%d\x1f%d", n, 7*n))
@@ -30,7 +31,7 @@ func TestFolds(t *testing.T) {
 	}
 	want[move.FoldBytes] = want[move.FoldNumber]
 	own := map[string]move.Fold{servers.MySQL: move.FoldBytes, servers.MariaDB: move.FoldCRC}
-	for _, flavor := range servers.FlavorsOr(servers.MariaDB) {
+	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			w := newFixture(t, flavor)
 			w.run(w.source, "CREATE TABLE a (id INT PRIMARY KEY, v INT NOT NULL)",
@@ -52,7 +53,7 @@ func TestFolds(t *testing.T) {
 func TestColumnBoundaries(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	const left, right = "'x\x1fy', 'z'", "'x', 'y\x1fz'"
-	for _, flavor := range servers.FlavorsOr(servers.MariaDB) {
+	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			w := newFixture(t, flavor)
 			for _, column := range []string{
@@ -76,6 +77,7 @@ func TestColumnBoundaries(t *testing.T) {
 // TestMembershipBitmaps checks the bitmap form of the key range check for dense sharding keys, at
 // both ends of a chunk and of the integer range.
 func TestMembershipBitmaps(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	const width = 12
 	halves, err := vindex.SplitEven(2)
 	if err != nil {
@@ -85,7 +87,7 @@ func TestMembershipBitmaps(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, flavor := range servers.FlavorsOr(servers.MariaDB) {
+	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			w := newFixture(t, flavor)
 			for _, c := range []struct {

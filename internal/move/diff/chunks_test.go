@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -115,6 +116,7 @@ func TestParallelChunks(t *testing.T) {
 // TestSkew checks that chunks stay small if one source server has many rows between two rows of
 // another.
 func TestSkew(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	w := newFixture(t, servers.MariaDB)
 	w.runOnBoth("CREATE TABLE a (tenant INT, id INT, PRIMARY KEY (tenant, id))")
 	w.run(w.source, "INSERT INTO a SELECT 2, seq FROM seq_1_to_300")

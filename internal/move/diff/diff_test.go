@@ -170,7 +170,8 @@ var columns = []column{
 // TestTypes checks that each value of each type equals itself on another server and differs from
 // all other values, including NULL.
 func TestTypes(t *testing.T) {
-	for _, flavorKind := range servers.FlavorsOr(servers.MariaDB) {
+	testenv.Require(t, testenv.Full)
+	for _, flavorKind := range servers.Flavors() {
 		t.Run(flavorKind, func(t *testing.T) {
 			w := newFixture(t, flavorKind)
 			for i, c := range columns {
@@ -257,7 +258,7 @@ var keys = []struct {
 func TestKeys(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	const n = 300
-	for _, flavorKind := range servers.FlavorsOr(servers.MariaDB) {
+	for _, flavorKind := range servers.Flavors() {
 		t.Run(flavorKind, func(t *testing.T) {
 			w := newFixture(t, flavorKind)
 			for i, k := range keys {
@@ -292,7 +293,8 @@ func TestKeys(t *testing.T) {
 // TestKeysMatchBinlog checks that a row has the same Key in a query result and in the binlog. The
 // copier relies on this to detect which copied rows have changed.
 func TestKeysMatchBinlog(t *testing.T) {
-	for _, flavorKind := range servers.FlavorsOr(servers.MariaDB) {
+	testenv.Require(t, testenv.Full)
+	for _, flavorKind := range servers.Flavors() {
 		t.Run(flavorKind, func(t *testing.T) {
 			w := newFixture(t, flavorKind)
 			stream := w.stream()
@@ -359,7 +361,7 @@ func TestKeysMatchBinlog(t *testing.T) {
 // indexes are not used, and that a missing table is an error.
 func TestUnusualTables(t *testing.T) {
 	testenv.Require(t, testenv.Full)
-	for _, flavorKind := range servers.FlavorsOr(servers.MariaDB) {
+	for _, flavorKind := range servers.Flavors() {
 		t.Run(flavorKind, func(t *testing.T) {
 			w := newFixture(t, flavorKind)
 			w.runOnBoth("CREATE TABLE `it``s` (a INT, `b c` VARCHAR(20))",

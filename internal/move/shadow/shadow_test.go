@@ -120,6 +120,7 @@ var alterations = []alteration{
 }
 
 func TestAlterations(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	forServers(t, func(t *testing.T, s *servers.Server) {
 		for _, a := range alterations {
 			if a.only == "" || a.only == s.Flavor {
@@ -242,6 +243,7 @@ func TestRevertKeepsLaterWritesAndDroppedValues(t *testing.T) {
 }
 
 func TestForeignKeysAndCascades(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	forServers(t, func(t *testing.T, s *servers.Server) {
 		f := newFixture(t, s, "CREATE TABLE p (id int PRIMARY KEY); CREATE TABLE q (id int PRIMARY KEY); "+
 			"CREATE TABLE t (id int, p int, q int, r int, PRIMARY KEY (p, id), "+
@@ -264,6 +266,7 @@ func TestForeignKeysAndCascades(t *testing.T) {
 }
 
 func TestEventsDuringTheCopy(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	forServers(t, func(t *testing.T, s *servers.Server) {
 		const clauses = "MODIFY v bigint"
 		start := func(t *testing.T, options string) *fixture {

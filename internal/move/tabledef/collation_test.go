@@ -3,6 +3,7 @@ package tabledef_test
 import (
 	"testing"
 
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -28,6 +29,7 @@ func TestWithExplicitCollations(t *testing.T) {
 // TestMySQL57CollationsPreserved checks that current servers accept MySQL 5.7 definitions and give
 // each column its original collation.
 func TestMySQL57CollationsPreserved(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	const old = "CREATE TABLE `a` (\n  `a` varchar(20) DEFAULT 'CHARSET=utf8',\n  `b` varchar(9) CHARACTER SET ucs2 " +
 		"DEFAULT NULL,\n  `c` varchar(9) CHARACTER SET utf16 DEFAULT NULL,\n" +
 		"  `d` varchar(9) CHARACTER SET utf32 DEFAULT NULL,\n  `e` varchar(9) CHARACTER SET utf8 COLLATE utf8_bin " +
@@ -63,6 +65,7 @@ func TestMySQL57CollationsPreserved(t *testing.T) {
 
 // TestCurrentServersPrintCollations checks that current servers always print the collation.
 func TestCurrentServersPrintCollations(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
 		c, err := client.Dial(t.Context(), client.Config{
 			Network: "unix", Addr: servers.Start(t, flavor).Socket, User: "root",

@@ -173,7 +173,7 @@ func (f *fixture) scenarios() {
 }
 
 func TestCounters(t *testing.T) {
-	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
+	servers.ForEachOr(t, servers.MariaDB, func(t *testing.T, s *servers.Server) {
 		f := newFixture(t, client.Config{Addr: s.Addr})
 		f.scenarios()
 

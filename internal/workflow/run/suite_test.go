@@ -63,7 +63,7 @@ func TestMem(t *testing.T) {
 }
 
 func TestEtcd(t *testing.T) {
-	testenv.Require(t, testenv.Gate)
+	testenv.Require(t, testenv.Full)
 	cfg := embed.DefaultConfig()
 	cfg.DataDir = filepath.Join(t.TempDir(), "topo")
 	cfg.ClientPort, cfg.PeerPort = servers.FreePort(t), servers.FreePort(t)

@@ -11,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -42,7 +43,13 @@ func runAll(t *testing.T, flavor string) {
 	c := cluster.Start(t, cluster.Options{Flavor: flavor, Args: []string{"--config", config}})
 	t.Run("placement", func(t *testing.T) { testRowPlacement(t, c) })
 	for _, s := range scripts {
-		t.Run(s.name, func(t *testing.T) { clearTables(t, c); s.run(t, c) })
+		t.Run(s.name, func(t *testing.T) {
+			if !slices.Contains(gateScripts, s.name) {
+				testenv.Require(t, testenv.Full)
+			}
+			clearTables(t, c)
+			s.run(t, c)
+		})
 	}
 	t.Run("go", func(t *testing.T) { clearTables(t, c); goDriver(t, c) })
 	t.Run("cli", func(t *testing.T) { clearTables(t, c); testCLIClients(t, c) })
@@ -72,6 +79,9 @@ type script struct {
 	requiredFile string // must exist in addition to the interpreter
 	checks       int    // expected number of ok lines
 }
+
+// gateScripts has one script for each implementation of the protocol. Django uses the C library.
+var gateScripts = []string{"pymysql", "django", "php-pdo", "node-mysql2"}
 
 var scripts = []script{
 	{name: "pymysql", program: "/usr/bin/python3", args: []string{"python/checks.py", "pymysql"}, checks: 7},

@@ -56,6 +56,7 @@ func sysbench(t *testing.T, c *cluster.Cluster) {
 	}
 	bench(t, "oltp_read_write", "disable", "cleanup", 2)
 	t.Run("bulk_insert", func(t *testing.T) {
+		testenv.Require(t, testenv.Full)
 		bench(t, "bulk_insert", "disable", "prepare", 2)
 		checkQueriesRan(t, bench(t, "bulk_insert", "disable", "run", 2))
 		bench(t, "bulk_insert", "disable", "cleanup", 2)

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
@@ -74,6 +75,7 @@ func TestDisconnectNeverConfirmsUnackedCommit(t *testing.T) {
 // TestKillGroupCommitLeader kills the session that waits for the semi-sync ACK on behalf of a
 // commit group. The other clients must receive no response before the ACK arrives.
 func TestKillGroupCommitLeader(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	servers.ForEach(t, func(t *testing.T, srv *servers.Server) {
 		dba, f, _ := setUpWithoutAckers(t, srv)
 		results := map[uint64]<-chan error{}
@@ -121,6 +123,7 @@ func TestKillGroupCommitLeader(t *testing.T) {
 // TestKillInterruptsStatement checks that the flavor's kill statements interrupt both running
 // statements and lock waits.
 func TestKillInterruptsStatement(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	servers.ForEach(t, func(t *testing.T, srv *servers.Server) {
 		_, f := createAccounts(t, srv)
 		dba := root(t, srv)

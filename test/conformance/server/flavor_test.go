@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/base/fact"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -85,6 +86,7 @@ func replicateFrom(s *session, f *flavor.Flavor, source *servers.Server) {
 // in the opposite direction. It uses only the Pelorus DBA account and statements from package
 // flavor.
 func TestReparent(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	for _, flavorKind := range servers.Flavors() {
 		t.Run(flavorKind, func(t *testing.T) {
 			first := servers.StartWith(t, flavorKind, servers.Options{ServerID: 11})
@@ -247,6 +249,7 @@ func TestGrants(t *testing.T) {
 
 // TestOptions starts a server with the flavor's options to detect invalid option names.
 func TestOptions(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	for _, flavorKind := range servers.Flavors() {
 		t.Run(flavorKind, func(t *testing.T) {
 			probe, _, err := flavor.Detect(versionText(flavorKind, servers.Start(t, flavorKind).Version))

@@ -50,8 +50,10 @@ func TestRestoreBeforeDrop(t *testing.T) {
 		f.restore(bank.Keyspace, "old", "--before", found[1].GetGtid()) // the later of the two
 		load.AuditRestored(t, f.Cluster, "old", dropped, dropped)
 
-		f.run("backup restore bank --table account --into-table account_old --wait --before", found[1].GetGtid())
-		f.expect(bank.Keyspace, "SELECT SUM(balance) FROM account_old", fmt.Sprint(bank.TotalBalance))
+		if testenv.AtLeast(testenv.Full) {
+			f.run("backup restore bank --table account --into-table account_old --wait --before", found[1].GetGtid())
+			f.expect(bank.Keyspace, "SELECT SUM(balance) FROM account_old", fmt.Sprint(bank.TotalBalance))
+		}
 
 		f.exec(f.DB("old"), "UPDATE account SET balance = 7")
 		f.expect(bank.Keyspace, "SELECT SUM(balance) FROM account", "0")

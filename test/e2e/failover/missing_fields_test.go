@@ -32,6 +32,7 @@ const (
 // fields. No omission may trigger a repair in a healthy cluster. Findings that depend on a missing
 // field must be unknown and name the field.
 func missingStatusFields(fx *fixture) {
+	testenv.Require(fx.t, testenv.Full) // TestUpgrade hides fields in the gate
 	o := newObserver(fx)
 	o.checkHiddenInAnalysis(o.waitNoFindings())
 	before := o.recoveryIDs()

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/deploy/devcluster"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -108,6 +109,9 @@ func TestOperator(t *testing.T) {
 		t.Run(flavor, func(t *testing.T) {
 			o := newOperator(t, flavor, options{})
 			o.step("healthy", checkHealthyOutput)
+			if !testenv.AtLeast(testenv.Full) {
+				return // each of the other steps needs the one before it
+			}
 			o.step("policy survives restart", checkPolicySurvivesRestart)
 			o.step("observe mode", checkObserveMode)
 			o.step("repaired", checkRecoveryAfterObserveMode)

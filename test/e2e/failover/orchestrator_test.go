@@ -15,13 +15,14 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/deploy/devcluster"
 	"github.com/pelorusdb/pelorus/internal/orch"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
 	"github.com/pelorusdb/pelorus/test/harness/workload"
 )
 
 // TestRecovery covers the recoveries that do not wait for a lease to expire, on one cluster per
 // flavor. No acknowledged write may be lost.
 func TestRecovery(t *testing.T) {
-	forEachFlavor(t, options{controls: 2}, func(fx *fixture) {
+	forFlavors(t, servers.FlavorsOr(servers.MySQL), options{controls: 2}, func(fx *fixture) {
 		fx.step("missing status fields", missingStatusFields)
 		fx.startWorkload()
 		fx.step("healthy", healthy)

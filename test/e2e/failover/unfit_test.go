@@ -75,7 +75,8 @@ func (fx *fixture) waitAcksWithheld(alias string) {
 
 // TestFailoverSkipsFilteredReplica sets a filter and creates an event just before the primary dies.
 func TestFailoverSkipsFilteredReplica(t *testing.T) {
-	forFlavors(t, servers.FlavorsOr(servers.MySQL), options{}, func(fx *fixture) {
+	testenv.Require(t, testenv.Full)
+	forFlavors(t, servers.Flavors(), options{}, func(fx *fixture) {
 		old, bad := fx.primary(), fx.replica()
 		good := fx.otherReplica(bad)
 		fx.exec(old, "USE "+keyspace, ticksTable)

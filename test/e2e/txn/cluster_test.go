@@ -12,12 +12,18 @@ import (
 	"github.com/pelorusdb/pelorus/internal/deploy/devcluster"
 	"github.com/pelorusdb/pelorus/test/harness/bank"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 // TestTransfersInFullCluster is like TestTransfersUnderRandomFaults but uses a complete cluster and
 // a standard driver. It sends SIGKILL to gateway processes and, in the full tier, to servers.
 func TestTransfersInFullCluster(t *testing.T) {
-	forEachFlavor(t, runClusterBank)
+	forEachFlavor(t, func(t *testing.T, flavor string) {
+		if flavor == servers.MySQL {
+			testenv.Require(t, testenv.Full)
+		}
+		runClusterBank(t, flavor)
+	})
 }
 
 func runClusterBank(t *testing.T, flavor string) {

@@ -25,6 +25,7 @@ func clusterFile(t *testing.T, lines string) string {
 
 // TestUpAndApply changes one cluster with `up --config`, with `apply` and by hand.
 func TestUpAndApply(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	first := clusterFile(t, "")
 	c := cluster.Start(t, cluster.Options{Args: []string{"--config", first}})
 	up := []string{"up", "--detach", "--dir", c.Dir, "--config"}

@@ -80,6 +80,14 @@ func ForEach(t *testing.T, f func(t *testing.T, s *Server)) {
 	}
 }
 
+// ForEachOr is ForEach for the flavors of FlavorsOr.
+func ForEachOr(t *testing.T, gateFlavor string, f func(t *testing.T, s *Server)) {
+	t.Helper()
+	for _, flavor := range FlavorsOr(gateFlavor) {
+		t.Run(flavor, func(t *testing.T) { f(t, Start(t, flavor)) })
+	}
+}
+
 // Binary returns the path of a flavor's server binary. For MySQL that is DefaultMySQL if it is
 // installed, unless PELORUS_MYSQLD names another. It fails the test if no server is installed.
 func Binary(t testing.TB, flavor string) string {

@@ -45,7 +45,7 @@ func open(t *testing.T, s *servers.Server) *sql.DB {
 // TestDetectsAnomalies checks that the workload detects injected anomalies, including a lost row
 // and a row whose write was reported as failed.
 func TestDetectsAnomalies(t *testing.T) {
-	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
+	servers.ForEachOr(t, servers.MariaDB, func(t *testing.T, s *servers.Server) {
 		db := open(t, s)
 		w := Start(t, db, 2)
 		w.AddTransactions()

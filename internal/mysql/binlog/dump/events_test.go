@@ -167,6 +167,7 @@ func checkPositions(t *testing.T, s *source, from gtid.Position, gtids []string)
 // TestMetadata interleaves columns of all types to check that per-type metadata is assigned to the
 // right columns.
 func TestMetadata(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	t.Parallel()
 	servers.ForEach(t, func(t *testing.T, srv *servers.Server) {
 		s := &source{Server: srv, t: t}
@@ -255,6 +256,7 @@ func testCharsets(t *testing.T, s *source) {
 
 // TestChecksums streams files with and without checksums from a server that has checksums disabled.
 func TestChecksums(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	t.Parallel()
 	servers.ForEach(t, func(t *testing.T, srv *servers.Server) {
 		s := &source{Server: srv, t: t}
@@ -284,6 +286,7 @@ func TestChecksums(t *testing.T) {
 
 // TestPartialAndLargeRowImages streams minimal row images and a row larger than one packet.
 func TestPartialAndLargeRowImages(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	t.Parallel()
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
@@ -329,6 +332,7 @@ func TestPartialAndLargeRowImages(t *testing.T) {
 // TestLegacyTemporalFormats decodes the temporal formats that MariaDB uses with
 // mysql56_temporal_format=OFF.
 func TestLegacyTemporalFormats(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	t.Parallel()
 	s := start(t, servers.MariaDB)
 	s.exec("SET GLOBAL mysql56_temporal_format=OFF")
@@ -383,6 +387,7 @@ func TestLegacyTemporalFormats(t *testing.T) {
 
 // TestErrors triggers the package's sentinel errors.
 func TestErrors(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	t.Parallel()
 	servers.ForEach(t, func(t *testing.T, srv *servers.Server) {
 		s := &source{Server: srv, t: t}

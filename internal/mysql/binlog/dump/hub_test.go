@@ -78,7 +78,7 @@ func await(t *testing.T, what string, ok func() bool) {
 // starts late and far behind. Once caught up, they must share a single dump connection.
 func TestHub(t *testing.T) {
 	const heartbeat = 20 * time.Millisecond
-	for _, flavor := range servers.Flavors() {
+	for _, flavor := range servers.FlavorsOr(servers.MariaDB) {
 		t.Run(flavor, func(t *testing.T) {
 			s := start(t, flavor)
 			s.exec("CREATE DATABASE d")

@@ -45,7 +45,7 @@ func (a fakeAgent) ExecuteSql(
 // TestCheckDependents checks that dependent objects are found in any database, even beyond the
 // first page of results.
 func TestCheckDependents(t *testing.T) {
-	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
+	servers.ForEachOr(t, servers.MariaDB, func(t *testing.T, s *servers.Server) {
 		conn, err := client.Dial(t.Context(), client.Config{Network: "unix", Addr: s.Socket, User: "root"})
 		if err != nil {
 			t.Fatal(err)

@@ -23,7 +23,7 @@ func TestCheckForeignKeys(t *testing.T) {
 		}
 		return &reshardv1.MovedTable{Name: &table, OnTargets: p}
 	}
-	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
+	servers.ForEachOr(t, servers.MariaDB, func(t *testing.T, s *servers.Server) {
 		c, err := client.Dial(t.Context(), client.Config{Network: "unix", Addr: s.Socket, User: "root"})
 		if err != nil {
 			t.Fatal(err)

@@ -13,7 +13,7 @@ import (
 // TestCheckTables checks that tables are rejected if they would lose their history or depend on
 // a time zone, and that all tables are rejected while an XA transaction is prepared.
 func TestCheckTables(t *testing.T) {
-	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
+	servers.ForEachOr(t, servers.MariaDB, func(t *testing.T, s *servers.Server) {
 		dial := func(user string) *client.Conn {
 			t.Helper()
 			c, err := client.Dial(t.Context(), client.Config{

@@ -196,7 +196,7 @@ func (s *shard) runRepair(
 
 // TestRepairs injects and repairs each fault in turn, and writes rows in between.
 func TestRepairs(t *testing.T) {
-	for _, flavorKind := range servers.Flavors() {
+	for _, flavorKind := range servers.FlavorsOr(servers.MariaDB) {
 		t.Run(flavorKind, func(t *testing.T) {
 			s := newShard(t, flavorKind)
 			s.sql(a, "CREATE TABLE shop.t (id INT AUTO_INCREMENT PRIMARY KEY)")

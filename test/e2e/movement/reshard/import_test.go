@@ -26,6 +26,7 @@ import (
 // TestImport adopts an externally managed server under write load as a keyspace, without stopping
 // it. It then moves the tables to a sharded keyspace.
 func TestImport(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	flavors := servers.Flavors()
 	for i, flavor := range append(flavors, flavors...) {
 		from, name := flavor, flavor
@@ -34,9 +35,6 @@ func TestImport(t *testing.T) {
 			name = from + "_to_" + flavor
 		}
 		t.Run(name, func(t *testing.T) {
-			if name != servers.MariaDB {
-				testenv.Require(t, testenv.Full)
-			}
 			runImport(t, servers.Start(t, from).Addr, flavor, nil)
 		})
 	}

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 	"github.com/pelorusdb/pelorus/test/harness/workload"
 )
@@ -32,7 +33,11 @@ func TestReshardLifecycle(t *testing.T) {
 			}
 			shards := []string{"--source-shards=" + sourceShard, "--target-shards=" + strings.Join(targets, ",")}
 
-			for _, keep := range []bool{false, true} {
+			keepData := []bool{false}
+			if testenv.AtLeast(testenv.Full) {
+				keepData = append(keepData, true)
+			}
+			for _, keep := range keepData {
 				reshard("create", shards...)
 				reshard("cancel", "--keep-data="+strconv.FormatBool(keep))
 				fx.checkCanceled(targets, keep, initialTopology)

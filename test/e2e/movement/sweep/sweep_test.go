@@ -40,20 +40,23 @@ func TestEveryKind(t *testing.T) {
 			f.sub("move tables", (*fixture).moveTables)
 			f.sub("materialize", (*fixture).materialize)
 			f.sub("alter", func(f *fixture) { f.migrate("altered", "MODIFY n bigint") })
-			f.sub("shard by", func(f *fixture) { f.migrate("placed", "SHARD BY (n)") })
+			if injectsCrashes() { // TestLifecycle of the harness shards a table in the gate
+				f.sub("shard by", func(f *fixture) { f.migrate("placed", "SHARD BY (n)") })
+			}
 			f.sub("suggestion and index", (*fixture).suggestAndIndex)
 			f.sub("batch", (*fixture).runBatches)
 			f.sub("trash", (*fixture).restoreFromTrash)
-			f.sub("backups", (*fixture).backUpAndRestore)
-			f.sub("reshard", (*fixture).reshard)
-			if injectsCrashes() {
+			if injectsCrashes() { // other tests of the gate run these kinds
+				f.sub("backups", (*fixture).backUpAndRestore)
+				f.sub("reshard", (*fixture).reshard)
 				f.wantEveryKind()
 			}
 		})
 	}
 }
 
-// injectsCrashes is false in the gate, which runs each kind once and saves the second build.
+// injectsCrashes is false in the gate, which saves the second build. It also cancels and reverses
+// no workflow here, and leaves that to TestReshardLifecycle.
 func injectsCrashes() bool { return testenv.AtLeast(testenv.Full) }
 
 func (f *fixture) importDatabase() {
@@ -73,7 +76,7 @@ func (f *fixture) importDatabase() {
 			"--source", "mysql://admin@"+external.Addr+"/imported", "imported")
 		return id
 	}
-	f.workflow("cancel", create())
+	f.createAndCancel(create)
 	outside.writeAndCheck(item)
 	f.switchTwice(create(), item)
 }
@@ -87,7 +90,7 @@ func (f *fixture) moveDatabase() {
 		f.run("database move tenant --wait --no-switch --to-shard=" + target)
 		return f.openWorkflow("movedatabase")
 	}
-	f.workflow("cancel", create())
+	f.createAndCancel(create)
 	f.switchTwice(create(), item)
 }
 
@@ -98,7 +101,7 @@ func (f *fixture) moveTables() {
 		f.run("database move-tables --wait --source giver --target taker --tables item", id)
 		return id
 	}
-	f.workflow("cancel", create("commerce.abandoned"))
+	f.createAndCancel(func() string { return create("commerce.abandoned") })
 	id := create("commerce.moved")
 	item.name = "taker.item"
 	f.switchTwice(id, item)
@@ -121,7 +124,7 @@ func (f *fixture) migrate(database, change string) {
 		f.run("schema apply --strategy online --postpone --wait", database, "--sql", "ALTER TABLE item "+change)
 		return f.openWorkflow("migration")
 	}
-	f.workflow("cancel", create())
+	f.createAndCancel(create)
 	f.advance(create(), item, "switch-traffic", "reverse-traffic", "complete")
 }
 
@@ -173,7 +176,7 @@ func (f *fixture) reshard() {
 		f.run("reshard create --wait --source-shards=-80,80- --target-shards=-", id)
 		return id
 	}
-	f.workflow("cancel", create("commerce.given-up"))
+	f.createAndCancel(func() string { return create("commerce.given-up") })
 	f.switchTwice(create("commerce.merge"), item)
 }
 
@@ -267,14 +270,26 @@ func (f *fixture) openWorkflow(kind string) string {
 	return ""
 }
 
+// createAndCancel cancels the workflow whose ID create returns. It does nothing in the gate.
+func (f *fixture) createAndCancel(create func() string) {
+	f.t.Helper()
+	if injectsCrashes() {
+		f.workflow("cancel", create())
+	}
+}
+
 func (f *fixture) switchTwice(id string, item *table) {
 	f.t.Helper()
 	f.advance(id, item, "switch-traffic", "reverse-traffic", "switch-traffic", "complete")
 }
 
-// advance runs commands on a workflow, and writes to its table before and after each.
+// advance runs commands on a workflow, and writes to its table before and after each. The gate only
+// switches traffic and completes the workflow.
 func (f *fixture) advance(id string, item *table, verbs ...string) {
 	f.t.Helper()
+	if !injectsCrashes() {
+		verbs = []string{"switch-traffic", "complete"}
+	}
 	f.writeAndCheck(item)
 	for _, verb := range verbs {
 		f.workflow(verb, id)
