@@ -325,17 +325,13 @@ func writeTar(to fileWriter, dir fs.FS) error {
 		if e.IsDir() {
 			return w.WriteHeader(&tar.Header{Typeflag: tar.TypeDir, Name: name + "/", Mode: 0o750})
 		}
-		f, err := dir.Open(name)
+		f, size, err := openWithSize(dir, name)
 		if err != nil {
 			return err
 		}
 		defer f.Close()
-		info, err := f.Stat()
-		if err != nil {
-			return err
-		}
-		to.StartFile(name, uint64(info.Size()))
-		if err := w.WriteHeader(&tar.Header{Name: name, Size: info.Size(), Mode: 0o640}); err != nil {
+		to.StartFile(name, uint64(size))
+		if err := w.WriteHeader(&tar.Header{Name: name, Size: size, Mode: 0o640}); err != nil {
 			return err
 		}
 		if _, err := io.Copy(w, f); err != nil {
@@ -346,6 +342,19 @@ func writeTar(to fileWriter, dir fs.FS) error {
 		return err
 	}
 	return w.Close()
+}
+
+// openWithSize opens a file for reading, and returns its size in bytes. The caller must close it.
+func openWithSize(dir fs.FS, name string) (fs.File, int64, error) {
+	f, err := dir.Open(name)
+	if err != nil {
+		return nil, 0, err
+	}
+	info, err := f.Stat()
+	if err != nil {
+		return nil, 0, errors.Join(err, f.Close())
+	}
+	return f, info.Size(), nil
 }
 
 // diskSpace returns the free and the total bytes of the server's disk.

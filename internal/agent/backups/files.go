@@ -262,17 +262,13 @@ func (s *Service) copyFiles(ctx context.Context, wanted map[fileKey]bool) (map[f
 
 // stageFile copies a file of the data directory into filesDir.
 func (s *Service) stageFile(name string) error {
-	from, err := os.Open(filepath.Join(s.cfg.Server.DataDir(), name))
+	from, size, err := openWithSize(os.DirFS(s.cfg.Server.DataDir()), name)
 	if err != nil {
 		return err
 	}
 	defer from.Close()
-	info, err := from.Stat()
-	if err != nil {
-		return err
-	}
 	target := filepath.Join(s.stagingDir(), filesDir, name)
-	if err := errors.Join(s.checkDiskSpace(uint64(info.Size())), os.MkdirAll(filepath.Dir(target), 0o750)); err != nil {
+	if err := errors.Join(s.checkDiskSpace(uint64(size)), os.MkdirAll(filepath.Dir(target), 0o750)); err != nil {
 		return err
 	}
 	to, err := os.OpenFile(target, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o640)

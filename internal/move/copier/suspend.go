@@ -403,9 +403,12 @@ func (c *copier) handleStatement(txn *tailer.Txn[[]Change], q tailer.Statement, 
 	// The statement could name an index that the targets do not have yet. Even if it is ignored,
 	// the recorded indexes may no longer fit the table.
 	lacksIndexes := c.Recovery.Requests[affected[0].ID()].DefersIndexes && !c.progress.Done
-	switch {
+	isIgnored := err == nil
 	// A table that is being copied again is suspended instead, which gets it the new definition.
-	case err == nil && !lacksIndexes, applies && !recopying && !lacksIndexes:
+	runsOnTargets := applies && !recopying
+	followsPolicy := (isIgnored || runsOnTargets) && !lacksIndexes
+	switch {
+	case followsPolicy:
 		return err
 	case isAlter && c.Recovery.StopAtAlter:
 		return &DDLError{error: stopErr, CanApply: true}
