@@ -187,13 +187,27 @@ func (s *Sorter) alter(ctx context.Context, t deferred.Table) error {
 	}
 	defer conn.Close()
 	have, err := t.Have(ctx, conn)
-	if err != nil {
+	if err != nil || deferred.SortClauses(t.Want, have) == "" {
+		return err
+	}
+	// The server may be running another coordinator's logged statement, and shows the placeholders
+	// until that ends. A sort that was queued behind it would put the marks back. An ALTER TABLE
+	// without clauses waits for the same lock, and changes nothing.
+	if err := s.execAlter(ctx, conn, t, ""); err != nil {
+		return err
+	}
+	if have, err = t.Have(ctx, conn); err != nil {
 		return err
 	}
 	clauses := deferred.SortClauses(t.Want, have)
 	if clauses == "" {
 		return nil
 	}
+	return s.execAlter(ctx, conn, t, clauses)
+}
+
+// execAlter runs ALTER TABLE. If ctx ends first, it kills the statement and returns errStopped.
+func (s *Sorter) execAlter(ctx context.Context, conn *client.Conn, t deferred.Table, clauses string) error {
 	// A server goes on with DDL after its client has left.
 	running, abandon := context.WithCancel(context.WithoutCancel(ctx))
 	defer abandon()
@@ -206,7 +220,7 @@ func (s *Sorter) alter(ctx context.Context, t deferred.Table) error {
 			<-ctx.Done()
 		}
 	})()
-	_, err = conn.Exec(running, fence.Expendable+"ALTER TABLE "+t.String()+" "+clauses)
+	_, err := conn.Exec(running, fence.Expendable+"ALTER TABLE "+t.String()+" "+clauses)
 	if err != nil && ctx.Err() != nil {
 		return errStopped
 	}
