@@ -95,11 +95,15 @@ func (s *stream) configureIndexBuilds(cfg *copier.Config, targets []int, into []
 		err := each(ctx, func(t indexTarget, ctx context.Context) error { return t.addUniqueKeys(ctx, p, write) })
 		// The builds of other sources would rely on this stream to stay frozen.
 		isOnlySource := !slices.ContainsFunc(targets, func(i int) bool { return len(into[i]) > 1 })
-		if errno.Is(err, errno.DuplicateEntry) && isOnlySource && undoBuilds(ctx) {
+		hasDuplicate := errno.Is(err, errno.DuplicateEntry)
+		switch {
+		case hasDuplicate && isOnlySource && undoBuilds(ctx):
 			return fmt.Errorf("%w; correct the row on the source; %w", err, copier.ErrBuildUndone)
-		}
-		if err == nil && p.OutrunsBuilds {
-			err = each(ctx, indexTarget.addPlainIndexes)
+		case hasDuplicate:
+			return fmt.Errorf("%w; the stream applies no changes until the key is built, "+
+				"so correct the row both on the source and on this target's primary", err)
+		case err == nil && p.OutrunsBuilds:
+			return each(ctx, indexTarget.addPlainIndexes)
 		}
 		return err
 	}

@@ -274,17 +274,55 @@ func TestWritesResumeAfterControlDies(t *testing.T) {
 	}
 }
 
+// newDeferredKeyEnv prepares a move of table item, whose unique key is built after the copy.
+func newDeferredKeyEnv(t *testing.T, flavor string) *workflowEnv {
+	w := newWorkflowEnv(t, flavor, mainKeyspace)
+	must(t, w.sql(sourceShard, "ALTER TABLE item ADD UNIQUE KEY name (name), STATS_AUTO_RECALC = 0"))
+	for _, sql := range fakeLargeSQL("item") {
+		must(t, w.sql(sourceShard, strings.ReplaceAll(sql, "shop", mainKeyspace)))
+	}
+	return w
+}
+
+// TestDuplicateOnLastTarget fakes a duplicate on one target while the other has its unique key. The
+// frozen stream must fail with advice, and continue once the operator has followed it.
+func TestDuplicateOnLastTarget(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			w := newDeferredKeyEnv(t, flavor)
+			w.withHookedRunner(func(p run.Point) error {
+				if p.Step != "start" || p.At != run.BeforeDo {
+					return nil
+				}
+				return errors.Join(w.sql(lowShard, "REPLACE INTO item VALUES (-1, 'low'), (-2, 'low')"),
+					w.sql(highShard, "ALTER TABLE item DROP KEY name, ADD UNIQUE KEY name (name)"))
+			}, func(ctx context.Context, r *run.Runner) {
+				_, err := r.Begin(ctx, w.request(workflowID, []string{sourceShard}, []string{lowShard, highShard}))
+				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_IDLE, err)
+				w.waitStream("the build fails", func(s *tabletv1.StreamStatus) bool {
+					return s.GetErrorPermanent() && strings.Contains(s.GetError(), "on this target's primary")
+				})
+				must(t, w.sql(sourceShard, "DELETE FROM item WHERE id > 400"))
+				must(t, w.sql(lowShard, "DELETE FROM item WHERE id < 0"))
+				w.await("the stream applies changes", func() error {
+					return w.checkTargetRowCount("SELECT id FROM item", 400)
+				})
+				w.waitStream("the error ends", func(s *tabletv1.StreamStatus) bool { return s.GetError() == "" })
+			})
+			w.wantRows(lowShard, "SELECT non_unique FROM information_schema.statistics WHERE "+
+				"table_schema = 'shop' AND index_name = 'name'", "0")
+		})
+	}
+}
+
 // TestUnbuiltUniqueKey fakes duplicates on the targets of a table move. The stream must go on
 // applying changes, and a forced cancel must not leave the table to clients without its key.
 func TestUnbuiltUniqueKey(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
-			w := newWorkflowEnv(t, flavor, mainKeyspace)
-			must(t, w.sql(sourceShard, "ALTER TABLE item ADD UNIQUE KEY name (name), STATS_AUTO_RECALC = 0"))
-			for _, sql := range fakeLargeSQL("item") {
-				must(t, w.sql(sourceShard, strings.ReplaceAll(sql, "shop", mainKeyspace)))
-			}
+			w := newDeferredKeyEnv(t, flavor)
 			w.withHookedRunner(func(p run.Point) error {
 				if p.Step != "start" || p.At != run.BeforeDo {
 					return nil
