@@ -272,6 +272,13 @@ func (s fleetService) StartTablet(
 	if err != nil {
 		return nil, err
 	}
+	// A replica counts too, because a failover may rely on what it has acknowledged.
+	if req.Msg.GetAcceptDataLoss() {
+		loss := topo.LossChange(rec.GetKeyspace(), "the start of "+rec.GetAlias()+" with --accept-data-loss")
+		if err := s.Topo.Commit(ctx, loss); err != nil {
+			return nil, fmt.Errorf("record the loss of data on %s: %w", rec.GetAlias(), err)
+		}
+	}
 	ctx, cancel := s.whileServerRuns(ctx, rec)
 	defer cancel()
 	if _, err := s.Agents.Agent(rec).StartServer(ctx,

@@ -297,7 +297,10 @@ func (t *Topo) deleteWithDatabases(ctx context.Context, keyspace string, conds [
 	}
 	var deletions []Change
 	// An interrupted deletion must not leave the keyspace without its first database.
-	last := Change{Do: []Op{{Key: keyspaceKey(keyspace), Delete: true}, {Key: nameKey(keyspace), Delete: true}}}
+	last := Change{Do: []Op{
+		{Key: keyspaceKey(keyspace), Delete: true}, {Key: nameKey(keyspace), Delete: true},
+		{Key: lossKey(keyspace), Delete: true},
+	}}
 	for _, d := range databases {
 		if d.IsFirst() {
 			last.Do = append(last.Do, d.deletions()...)

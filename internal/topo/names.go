@@ -258,6 +258,7 @@ const (
 	locksPrefix       = "locks/"
 	leasesPrefix      = "leases/"
 	leaseBlocksPrefix = "lease_blocks/"
+	lossesPrefix      = "losses/"
 	movementsPrefix   = "movements/"
 	nodesPrefix       = "nodes/"
 	policyKey         = "orchestrator_policy"

@@ -322,6 +322,8 @@ func (t *Topo) Commit(ctx context.Context, changes ...Change) error {
 }
 
 // ShardChange returns a Change that writes a shard record if it is still at revision rev.
+// A caller that replaces the primary must add a LossChange, unless it has proven that the new one
+// has all acknowledged commits.
 func ShardChange(rec *topov1.Shard, rev int64) (Change, error) {
 	if rev == 0 {
 		return Change{}, fmt.Errorf("update shard %s/%s: a nonzero revision is required: %w",
@@ -336,10 +338,19 @@ func ShardChange(rec *topov1.Shard, rev int64) (Change, error) {
 }
 
 // PutShard writes a shard record if it is still at revision rev and conds, such as Lock.Cmp, hold.
+// If the record ends a term, the same transaction makes a LossChange.
 func (t *Topo) PutShard(ctx context.Context, rec *topov1.Shard, rev int64, conds ...Cmp) (int64, error) {
 	change, err := ShardChange(rec, rev)
 	if err != nil {
 		return 0, err
+	}
+	old, _, err := t.Shard(ctx, rec.GetKeyspace(), rec.GetName())
+	if err != nil && !errors.Is(err, ErrNotFound) { // the transaction reports a deletion as a conflict
+		return 0, err
+	}
+	keepsTerm := old.GetTerm() == rec.GetTerm() && old.GetPrimary() == rec.GetPrimary()
+	if old.GetTerm() > 0 && !keepsTerm {
+		change = Combine(change, LossChange(rec.GetKeyspace(), "a change of the primary of shard "+rec.GetName()))
 	}
 	newRev, err := t.Txn(ctx, append(change.If, conds...), change.Do)
 	if err != nil {

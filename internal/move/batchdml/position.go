@@ -40,8 +40,3 @@ func Decode(progress []byte) (*batchv1.Position, error) {
 	p := new(batchv1.Position)
 	return p, proto.Unmarshal(progress[min(len(progress), 8):], p)
 }
-
-// A reparent that keeps all acknowledged commits records the shard's old and new PrimarySince in
-// these facts, in Unix nanoseconds. The shard's flag for lost commits would not do, because it is
-// soon cleared. Neither would terms, because a reshard's cutover also advances them.
-const FactIntactFrom, FactIntactTo = "intact_from", "intact_to"

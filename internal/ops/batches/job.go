@@ -37,6 +37,8 @@ const (
 	factDone = "done"
 	// factStatement replaces the statement of the spec once the passwords have been rotated.
 	factStatement = "statement"
+	// factLastLoss is the result of topo.Topo.LastLoss before the first batch.
+	factLastLoss = "last_loss"
 
 	saveInterval = 2 * time.Second
 	// callTimeout limits each request other than a batch.
@@ -80,7 +82,7 @@ func (j *job) run(ctx context.Context) error {
 			return err
 		}
 		// A failover may have followed the last batch.
-		return j.persist(ctx, j.checkTerms)
+		return j.persist(ctx, j.checkLosses)
 	}
 	if _, isRejected := errors.AsType[rejection](err); !isRejected {
 		return err
@@ -157,7 +159,7 @@ func (j *job) attempt(ctx context.Context) error {
 	if err := j.Topo.CheckLocksHeld(ctx, w.Fence()); err != nil {
 		return err
 	}
-	if err := j.checkTerms(ctx); err != nil {
+	if err := j.checkLosses(ctx); err != nil {
 		return err
 	}
 	recorded, _ := w.Facts().Number(batchdml.FactAffected)
@@ -228,6 +230,25 @@ func (j *job) attempt(ctx context.Context) error {
 		if err := servers.yield(ctx, time.Since(began)); err != nil {
 			return err
 		}
+	}
+	return nil
+}
+
+// checkLosses stops the workflow if the keyspace may have lost commits since the first call. The
+// positions cannot show that for the latest batch, of which the other shards may have kept their
+// parts. It must follow the fence.
+func (j *job) checkLosses(ctx context.Context) error {
+	latest, err := j.Topo.LastLoss(ctx, j.spec.GetKeyspace())
+	if err != nil {
+		return err
+	}
+	recorded, isRecorded := j.work.Facts().Text(factLastLoss)
+	if !isRecorded {
+		return errors.Join(j.work.Set(factLastLoss, workflow.Text(latest)), j.work.Save(ctx))
+	}
+	if latest != recorded {
+		return run.Refused("%s may have lost committed batches, so it is unknown which rows are done; "+
+			"cancel the workflow and check the rows", latest)
 	}
 	return nil
 }

@@ -431,3 +431,39 @@ func TestEmergencyCandidateLosesRelayLog(t *testing.T) {
 		f.wantPrimary(a, 1, a, c)
 	})
 }
+
+func TestLossesAreRecorded(t *testing.T) {
+	perform := func(kind string, change func(*orchv1.RecoverySpec)) func(*fixture) error {
+		return func(f *fixture) error {
+			_, err := f.perform(kind, change)
+			return err
+		}
+	}
+	edit := func(change func(*topov1.Shard)) func(*fixture) error {
+		return func(f *fixture) error {
+			return f.topo.UpdateShard(f.t.Context(), "shop", "0", func(s *topov1.Shard) error {
+				change(s)
+				return nil
+			})
+		}
+	}
+	for name, tt := range map[string]struct {
+		event   func(*fixture) error
+		isLossy bool
+	}{
+		"planned":      {perform(reparent.Planned, nil), false},
+		"semi-sync":    {perform(reparent.Emergency, nil), false},
+		"forced":       {perform(reparent.Emergency, force), true},
+		"same term":    {edit(func(s *topov1.Shard) { s.Serving = new(false) }), false},
+		"unknown term": {edit(func(s *topov1.Shard) { *s.Term += 2 }), true},
+	} {
+		testenv.Bubble(t, func(t *testing.T) {
+			f := newFixture(t, false)
+			must(t, tt.event(f))
+			loss, err := f.topo.LastLoss(t.Context(), "shop")
+			if err != nil || (loss != topo.NoLoss) != tt.isLossy {
+				t.Errorf("%s: the last loss is %q: %v", name, loss, err)
+			}
+		})
+	}
+}

@@ -20,7 +20,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/fact"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
-	"github.com/pelorusdb/pelorus/internal/move/batchdml"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
@@ -67,7 +66,7 @@ func (j *job) swapStep(verify func(context.Context, *run.Work) error) run.Step {
 // that the locks are held and that the old lease was not reacquired after the old term was proven
 // over.
 func (j *job) swap(ctx context.Context, w *run.Work) error {
-	record, revision, err := j.nextRecord(ctx, w)
+	record, change, err := j.nextRecord(ctx, w)
 	if err != nil {
 		return err
 	}
@@ -76,41 +75,43 @@ func (j *job) swap(ctx context.Context, w *run.Work) error {
 		conds = append(conds, topo.LeaseAt(j.spec.GetKeyspace(), j.spec.GetShard(), lease))
 	}
 	return w.Act(ctx, j.path(), describeTerm(record), func(ctx context.Context) error {
-		_, err := j.Topo.PutShard(ctx, record, revision, conds...)
-		return err
+		if err := j.Topo.Commit(ctx, change, topo.Change{If: conds}); err != nil {
+			return fmt.Errorf("write shard %s: %w", j.path(), err)
+		}
+		return nil
 	})
 }
 
 // swapChange returns the swap as a single topology change. It is for callers that fenced the old
 // primary through its agent, and so need no condition on the lease.
 func (j *job) swapChange(ctx context.Context, w *run.Work) (topo.Change, error) {
-	record, revision, err := j.nextRecord(ctx, w)
+	record, change, err := j.nextRecord(ctx, w)
 	if err != nil {
 		return topo.Change{}, err
 	}
 	w.Note(j.path(), describeTerm(record))
-	return topo.ShardChange(record, revision)
+	return change, nil
 }
 
-// nextRecord returns the shard record for the new term and the revision at which the old one was
-// read. It caches the records for the next step, during which client writes are buffered.
-func (j *job) nextRecord(ctx context.Context, w *run.Work) (*topov1.Shard, int64, error) {
+// nextRecord returns the shard record for the new term and the change that stores it. It caches
+// the records for the next step, during which client writes are buffered.
+func (j *job) nextRecord(ctx context.Context, w *run.Work) (*topov1.Shard, topo.Change, error) {
 	// A failed attempt must not leave the records of an earlier one for the next step.
 	j.swapCache.Store(nil)
 	next, err := successor(w)
 	if err != nil {
-		return nil, 0, err
+		return nil, topo.Change{}, err
 	}
 	shard, err := j.records(ctx)
 	if err != nil {
-		return nil, 0, err
+		return nil, topo.Change{}, err
 	}
 	if _, ok := shard.Tablets[next]; !ok {
-		return nil, 0, run.Permanent(fmt.Errorf("tablet %s is no longer registered", next))
+		return nil, topo.Change{}, run.Permanent(fmt.Errorf("tablet %s is no longer registered", next))
 	}
 	sessions, err := loadIdleSessions(w.Facts())
 	if err != nil {
-		return nil, 0, err
+		return nil, topo.Change{}, err
 	}
 	record := proto.Clone(shard.Record).(*topov1.Shard)
 	record.Term = proto.Uint64(j.newTerm(w))
@@ -129,17 +130,19 @@ func (j *job) nextRecord(ctx context.Context, w *run.Work) (*topov1.Shard, int64
 	if j.isEmergency && mayLoseCommits && record.GetServing() {
 		record.CommitsLost = new(true)
 	}
-	if !j.isEmergency || !mayLoseCommits {
-		from, to := shard.Record.GetPrimarySince().AsTime(), record.GetPrimarySince().AsTime()
-		if err := errors.Join(w.Set(batchdml.FactIntactFrom, workflow.Number(from.UnixNano())),
-			w.Set(batchdml.FactIntactTo, workflow.Number(to.UnixNano()))); err != nil {
-			return nil, 0, err
-		}
+	change, err := topo.ShardChange(record, shard.Revision)
+	if err != nil {
+		return nil, topo.Change{}, err
+	}
+	// A planned reparent has waited for the old primary's final position, and an initial one has no
+	// old primary. A shard that does not serve counts, because a cutover may be about to use it.
+	if j.isEmergency && mayLoseCommits {
+		change = topo.Combine(change, topo.LossChange(record.GetKeyspace(), "a failover of shard "+record.GetName()))
 	}
 	cached := &cachedShard{shard: *shard, at: time.Now()}
 	cached.shard.Record = record
 	j.swapCache.Store(cached)
-	return record, shard.Revision, nil
+	return record, change, nil
 }
 
 // newTerm returns the number of the new term. It is the previous term plus one, unless an initial

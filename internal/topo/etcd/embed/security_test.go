@@ -133,6 +133,7 @@ func TestWritesAreAuthorized(t *testing.T) {
 		topo.ShardKey("k", "0"), topo.KeyspaceKey("k"), "routing_rules", "orchestrator_policy", "workflows/open/k.w",
 		topo.QueryRulesRange, topo.ClusterVersionKey, "_meta/finalizing",
 		"bus/without-a-lease", "locks/x", "nodes/x", "lease_blocks/k/0/1", "tablets/z-1", "_meta/copies/z-1", "new",
+		"losses/k",
 	} {
 		denied["agent "+key], denied["gateway "+key] = put(owner, key, "x"), put(gateway, key, "x")
 	}
