@@ -25,6 +25,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/schema/routineddl"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
@@ -607,8 +608,9 @@ func (s *service) ExecuteSql(
 	if end, ok := ctx.Deadline(); ok {
 		lockWait = max(time.Second, time.Until(end))
 	}
+	senderLock := req.Header().Get(gatewayfence.LockHeader)
 	if call.ID == "" {
-		r, _, err := s.agent.execute(ctx, req.Msg, lockWait)
+		r, _, err := s.agent.execute(ctx, req.Msg, senderLock, lockWait)
 		if err != nil {
 			return nil, executeError(err)
 		}
@@ -620,7 +622,7 @@ func (s *service) ExecuteSql(
 		since = view.Shard.GetPrimarySince().AsTime()
 	}
 	err = s.agent.statements.Do(ctx, call, since, func(ctx context.Context) (mayHaveRun bool, _ error) {
-		_, sent, err := s.agent.execute(ctx, req.Msg, cmp.Or(lockWait, defaultLockWait))
+		_, sent, err := s.agent.execute(ctx, req.Msg, senderLock, cmp.Or(lockWait, defaultLockWait))
 		rejected := errno.Of(err) != 0
 		return sent && !rejected, err
 	})
@@ -636,9 +638,10 @@ func (s *service) ExecuteSql(
 const defaultLockWait = 30 * time.Minute
 
 // execute runs the statement of an ExecuteSql request. sent is false if it cannot have reached the
-// server. A lockWait of zero keeps the server's limit.
+// server. A lockWait of zero keeps the server's limit. senderLock is gatewayfence.LockHeader, or
+// "" if the request has none.
 func (a *Agent) execute(
-	ctx context.Context, req *tabletv1.ExecuteSqlRequest, lockWait time.Duration,
+	ctx context.Context, req *tabletv1.ExecuteSqlRequest, senderLock string, lockWait time.Duration,
 ) (r *dba.Result, sent bool, err error) {
 	limit := cmp.Or(int(req.GetMaxRows()), defaultMaxRows)
 	account, err := a.executor(ctx, req)
@@ -664,6 +667,11 @@ func (a *Agent) execute(
 		}
 		if err := c.Exec(ctx, before...); err != nil {
 			return err
+		}
+		if senderLock != "" {
+			if err := gatewayfence.BeginStatement(ctx, a.topo, c.Client(), senderLock); err != nil {
+				return err
+			}
 		}
 		sql := req.GetSql()
 		statement, end := context.WithCancel(context.WithoutCancel(ctx))

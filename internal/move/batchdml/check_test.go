@@ -16,14 +16,15 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-func check(t *testing.T, sql string) (*Statement, error) {
+func prepare(t *testing.T, sql string) (plan.Env, parse.Statement) {
 	t.Helper()
 	shard := catalogtest.Shard(catalogtest.MySQL, "d",
 		"t (id bigint primary key, n, boss)", "child (id bigint primary key, t)", "log (id bigint primary key)",
 		"other (id bigint primary key)", "keyless (n)", "renumbered (id bigint primary key, n)",
 		"derived (a, n, id bigint as (`a` + 1) stored, primary key (id))", "counting (id bigint primary key)",
 		"stamped (at datetime not null on update current_timestamp, n, primary key (at))",
-		"local (at timestamp primary key)", "late (id, at timestamp, primary key (id, at))")
+		"local (at timestamp primary key)", "named (id bigint primary key, _rowid)",
+		"late (id, at timestamp, primary key (id, at))")
 	refers := func(column, rule string) []catalog.ForeignKey {
 		return []catalog.ForeignKey{
 			{Name: "k", Columns: []string{column}, ParentTable: "t", ParentColumns: []string{"id"}, OnDelete: rule},
@@ -46,6 +47,12 @@ func check(t *testing.T, sql string) (*Statement, error) {
 		t.Fatal(sql, err, problems)
 	}
 	env := plan.Env{VSchema: cluster, Catalog: catalog.New(1, catalog.Merge("d", shard)), Database: "d"}
+	return env, tree
+}
+
+func check(t *testing.T, sql string) (*Statement, error) {
+	t.Helper()
+	env, tree := prepare(t, sql)
 	return Check(env, []byte(sql), tree, false, []string{"d"})
 }
 
@@ -64,6 +71,8 @@ func TestCheck(t *testing.T) {
 		{"DELETE FROM keyless", "unique key"},
 		{"DELETE FROM local", "time_zone"},
 		{"UPDATE t x SET x.ID = 1", "key column"},
+		{"UPDATE other SET _rowid = _rowid + 9", "no column _rowid"},
+		{"UPDATE named SET _rowid = 9", ""},
 		{"UPDATE renumbered SET n = 1", "key column"},
 		{"UPDATE derived SET a = a + 9", "key column"},
 		{"UPDATE stamped SET n = 1", "key column"},
@@ -85,6 +94,27 @@ func TestCheck(t *testing.T) {
 		reason := errcode.Arg(err, errcode.NotBatchable, "reason")
 		if (err == nil) != (tt.refusal == "") || !strings.Contains(reason, tt.refusal) {
 			t.Errorf("%s: got %v, want %q", tt.sql, err, tt.refusal)
+		}
+	}
+}
+
+// Servers take _rowid for an integer primary key, unless a column has that name.
+func TestGuardKnowsRowID(t *testing.T) {
+	for _, tt := range []struct {
+		table, sql string
+		changesKey bool
+	}{
+		{"t", "UPDATE t SET _rowid = 9", true},
+		{"t", "UPDATE t x SET n = 1, x.`_ROWID` = 9", true},
+		{"t", "INSERT INTO t (id) VALUES (1) ON DUPLICATE KEY UPDATE _rowid = 9", true},
+		{"t", "UPDATE t SET n = _rowid WHERE _rowid = 9", false},
+		{"named", "UPDATE named SET _rowid = 9", false},
+	} {
+		env, tree := prepare(t, tt.sql)
+		guard, sql := NewGuard(env, "d", tt.table), []byte(tt.sql)
+		asStatement, asCode := guard.MayChange(tt.table, sql, tree), guard.assigns(parse.Lexemes(sql, env.Mode))
+		if asStatement != tt.changesKey || asCode != tt.changesKey {
+			t.Errorf("%s: got %v, and %v in stored code; want %v", tt.sql, asStatement, asCode, tt.changesKey)
 		}
 	}
 }

@@ -17,11 +17,13 @@ import (
 // gateway sees it. It must follow the barrier, which keeps new code of that kind away.
 func (j *job) checkStoredCode(ctx context.Context) error {
 	name := j.spec.GetDatabase()
-	if err := schema.AwaitStatements(ctx, j.Topo, j.spec.GetKeyspace()); err != nil {
+	if err := schema.AwaitStatements(ctx, j.Topo, j.spec.GetKeyspace(), j.spec.GetTable()); err != nil {
 		return err
 	}
-	// A call that began before the barrier may still be running.
-	if err := j.Fence.Require(ctx, gatewayfence.Swapping(name)); err != nil {
+	// A call that began before the barrier may still be running, even if its sender is gone.
+	calls := gatewayfence.Swapping(name)
+	calls.Orphans = true
+	if err := j.Fence.Require(ctx, calls); err != nil {
 		return err
 	}
 	db, err := j.Topo.Database(ctx, name)

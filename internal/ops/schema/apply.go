@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
+	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -153,6 +154,9 @@ type batch struct {
 	results    []*controlv1.ShardSchemaResult // in the order of primaries
 	// authors says which statements run as a user.
 	authors authors
+	// lockName and lock are those of the running statement; see runRegistered.
+	lockName string
+	lock     *topo.Lock
 }
 
 // setPrimaries starts new results.
@@ -197,6 +201,7 @@ func (b *batch) run(ctx context.Context, index int, onlyOn string) {
 			req.Msg = &tabletv1.ExecuteSqlRequest{Sql: new("DO 0")}
 		}
 		b.call.Part(index).SetHeaders(req.Header())
+		req.Header().Set(gatewayfence.LockHeader, b.lockName)
 		_, err := b.Agents.Agent(p.Tablet).ExecuteSql(ctx, req)
 		// An earlier attempt may have needed this shard for the statement.
 		isRemembered := skips && b.call.Retry && connect.CodeOf(err) == connect.CodeFailedPrecondition

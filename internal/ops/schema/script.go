@@ -322,6 +322,7 @@ func (s *script) runStatement(ctx context.Context) error {
 		Direct: s.isDirect || fillsEachShard || onlyOn != "",
 		Name:   s.namePrefix() + strconv.Itoa(s.next), RequestDigest: b.call.Digest,
 		Interrupt: ctx, Progress: new(ddljournal.Progress), AllowBlocking: s.allowsBlocking,
+		Locks: []topo.Cmp{b.lock.Cmp()},
 	}
 	if statement.Session.User, err = s.c.authorOf(ctx, b.authors, s.next); err != nil {
 		return err

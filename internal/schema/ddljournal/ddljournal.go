@@ -164,6 +164,9 @@ type Statement struct {
 	// Until it returns, the table has the mark of the workflow whose ID it gets.
 	Fill func(workflow string) error
 
+	// Locks are the caller's locks in etcd. The statement fails unless they outlast the creation of
+	// its workflow.
+	Locks []topo.Cmp
 	// Interrupt ends when the client gives the statement up. That has no effect after the decision.
 	Interrupt context.Context
 	Progress  *Progress

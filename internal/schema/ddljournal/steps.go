@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"strings"
 	"time"
 
 	"google.golang.org/protobuf/types/known/anypb"
@@ -271,6 +272,9 @@ func (j *job) check(ctx context.Context, w *run.Work) (err error) {
 	}()
 	if j.first != nil {
 		j.isChecked = false
+		if err := j.topo.CheckLocksHeld(ctx, j.first.Locks); err != nil {
+			return err
+		}
 		p, err := j.first.makePlan(ctx)
 		if err != nil {
 			return err
@@ -576,4 +580,18 @@ func (j *job) runFirst(ctx context.Context, w *run.Work, t *target) error {
 		return fmt.Errorf("%w: shard %s: %s", errStale, t.shard, err.Error())
 	}
 	return err
+}
+
+// MayAffect reports whether a DDL workflow may define stored code or a view, or change a table of
+// this name in any database. It is true until the statement has been planned.
+func MayAffect(w *workflowv1.Workflow, table string) bool {
+	var p plan
+	data, isPlanned := workflow.Facts(w.GetFacts()).Data(factPlan)
+	if !isPlanned || json.Unmarshal(data, &p) != nil {
+		return true
+	}
+	isTable := func(o object) bool { return strings.EqualFold(o.Name, table) }
+	return slices.ContainsFunc(p.Statements, func(s shardStatement) bool {
+		return s.Object != "TABLE" && s.Object != "INDEX" || slices.ContainsFunc(s.Objects, isTable)
+	})
 }

@@ -84,6 +84,9 @@ type Change struct {
 	// KillsPrograms has the gateways kill the statements that Swapping selects. The fence still
 	// waits until they have ended.
 	KillsPrograms bool
+	// Orphans also waits for the connections that isOrphanSQL selects. Fence.Dial must use the
+	// account of administrators.
+	Orphans bool `json:",omitempty"`
 	// IndexTables are new tables of global indexes of Tables, which exist on all shards.
 	IndexTables []string
 	// Events also waits until the database's scheduled events have stopped. Agents stop them while
@@ -286,6 +289,7 @@ func (f Fence) findServers(ctx context.Context, changes []Change, databases []*t
 			byPath[s.path()] = s
 			s.databases = append(s.databases, d)
 			s.holdsCode = s.holdsCode || changes[i].UnknownCode && !changes[i].Redefined
+			s.awaitsOrphans = s.awaitsOrphans || changes[i].Orphans
 			s.changed = append(s.changed, footprint.Named(changes[i].Tables...)...)
 			if changes[i].AllTables {
 				s.changed = footprint.Everything()

@@ -21,13 +21,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
-const (
-	processListSQL = "SELECT id, user, command, LEFT(info, 4096) FROM information_schema.processlist"
-)
-
 // process is a row of the process list.
 type process struct {
 	user, command, statement string
+	// isOrphan is the result of isOrphanSQL, if the fence has asked for it.
+	isOrphan bool
 }
 
 // oldConnections tracks the connections that a server had when the fence began. A
@@ -67,6 +65,8 @@ func (old oldConnections) review(
 		// The command of a scheduled event is Connect.
 		runsForUser := strings.HasPrefix(p.user, flavor.AccountPrefix) && p.command != "Connect"
 		switch {
+		case p.isOrphan:
+			remaining++
 		case !exists, isIdle && !isUser:
 			delete(old, id)
 		case isIdle:
@@ -94,6 +94,8 @@ type server struct {
 	changed footprint.Set
 	// holdsCode is true if one of the changes has UnknownCode without Redefined.
 	holdsCode bool
+	// awaitsOrphans is true if one of the changes has Orphans.
+	awaitsOrphans bool
 	// err is why the server takes no further part.
 	err error
 
@@ -158,7 +160,12 @@ func (s *server) close() {
 
 // list returns the process list by connection ID.
 func (s *server) list(ctx context.Context) (map[uint32]process, error) {
-	_, rows, err := s.conn.QueryAll(ctx, processListSQL)
+	isOrphan := "0"
+	if s.awaitsOrphans {
+		isOrphan = isOrphanSQL
+	}
+	_, rows, err := s.conn.QueryAll(ctx,
+		"SELECT id, user, command, LEFT(info, 4096), "+isOrphan+" FROM information_schema.processlist")
 	if err != nil {
 		return nil, fmt.Errorf("read the process list: %w", err)
 	}
@@ -169,7 +176,10 @@ func (s *server) list(ctx context.Context) (map[uint32]process, error) {
 			return nil, fmt.Errorf("read the process list: %w", err)
 		}
 		// Clients know only 32 bits of their connection ID.
-		list[uint32(id)] = process{user: row[1].String(), command: row[2].String(), statement: row[3].String()}
+		list[uint32(id)] = process{
+			user: row[1].String(), command: row[2].String(), statement: row[3].String(),
+			isOrphan: row[4].String() == "1",
+		}
 	}
 	return list, nil
 }

@@ -29,7 +29,9 @@ func TestStatements(t *testing.T) {
 			f.run("verbs", testVerbs)
 			f.run("guards", testGuards)
 			f.run("stored code", testStoredCode)
+			f.run("orphans", testOrphans)
 			f.run("reshard", testReshard)
+			f.run("passing shard", testPassingShard)
 		})
 	}
 }
@@ -292,6 +294,29 @@ func testReshard(f fixture) {
 	f.command("workflow resume", f.open()...)
 	f.must(<-result)
 	f.want(histogram("m"), eachOnce)
+}
+
+// testPassingShard has a shard come, fail over and go within one pause.
+func testPassingShard(f fixture) {
+	f.counters("l")
+	f.exec("UPDATE l SET n = 2147483647 WHERE id = 35")
+	f.fails(increment("l"), "1264", "30 rows")
+	f.exec("UPDATE l SET n = 0 WHERE id = 35")
+	f.command("local add-shards shop c0- --replicas=1 --dir", f.Dir)
+	f.command("reparent emergency shop/c0- --force")
+	f.command("shard delete shop/c0- --recursive --force")
+	id := f.open()[0]
+	_, _ = f.Try("workflow", "resume", id) // it fails if it sees the refusal
+	f.WaitFor("the refusal", func() error {
+		if out, _ := f.Try("workflow", "show", id); !strings.Contains(out, "a failover of shard c0-") {
+			return fmt.Errorf("got %s", out)
+		}
+		return nil
+	})
+	f.command("workflow cancel --wait", id)
+	// The loss does not concern a later statement.
+	f.exec(increment("l"))
+	f.want(histogram("l"), "1 70; 2 30")
 }
 
 func testStoredCode(f fixture) {
