@@ -355,12 +355,8 @@ func TestDamagedServerIsRebuilt(t *testing.T) {
 // TestFailoverWithPartitionedOwner checks that a primary that is down for minutes is replaced, even
 // though the shard's owner cannot reach any tablet.
 func TestFailoverWithPartitionedOwner(t *testing.T) {
-	testenv.Require(t, testenv.Gate)
-	sizes := []int{2}
-	if testenv.AtLeast(testenv.Full) {
-		sizes = append(sizes, 3)
-	}
-	for _, nodes := range sizes {
+	testenv.Require(t, testenv.Full)
+	for _, nodes := range []int{2, 3} {
 		s := load(t, "testdata/partitioned-owner.txt")
 		s.Nodes, s.Verbose = nodes, true
 		if r := sim.Run(s); r.Err != nil || r.Recoveries[analysis.EmergencyReparent] != 1 {
