@@ -6,7 +6,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 	"github.com/pelorusdb/pelorus/test/harness/workload"
 )
@@ -33,11 +32,7 @@ func TestReshardLifecycle(t *testing.T) {
 			}
 			shards := []string{"--source-shards=" + sourceShard, "--target-shards=" + strings.Join(targets, ",")}
 
-			keepData := []bool{false}
-			if testenv.AtLeast(testenv.Full) {
-				keepData = append(keepData, true)
-			}
-			for _, keep := range keepData {
+			for _, keep := range []bool{false, true} {
 				reshard("create", shards...)
 				reshard("cancel", "--keep-data="+strconv.FormatBool(keep))
 				fx.checkCanceled(targets, keep, initialTopology)
