@@ -20,6 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/batched"
 	"github.com/pelorusdb/pelorus/internal/gateway/logins"
 	"github.com/pelorusdb/pelorus/internal/gateway/session"
+	"github.com/pelorusdb/pelorus/internal/move/batchdml"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -102,7 +103,7 @@ func (u *undoSessions) OpenSession(
 	id := rand.Text()
 	s := &undoSession{pipe: near, expiry: time.AfterFunc(undoIdleTimeout, func() { u.close(id) })}
 	if batch != nil {
-		s.worker = &batched.Worker{Link: new(batched.Link), Statement: batch}
+		s.worker = &batched.Worker{Link: new(batched.Link), Statement: batch, Topo: u.g.shared.Topo}
 		far = session.WorkerConn{Conn: far, Link: s.worker.Link}
 	}
 	s.mu.Lock()
@@ -178,7 +179,8 @@ func (u *undoSessions) RunBatch(
 		return nil, err
 	}
 	defer s.release()
-	next, err := s.worker.Run(ctx, req.Msg.GetWorkflow(), req.Msg.GetEpoch(), req.Msg.GetPosition())
+	next, err := s.worker.Run(ctx, req.Msg.GetWorkflow(), req.Msg.GetEpoch(), req.Msg.GetPosition(),
+		req.Header().Get(batchdml.LossHeader))
 	if err == nil {
 		return rpc.NewResponse(&undov1.RunBatchResponse{Position: next}), nil
 	}

@@ -180,7 +180,7 @@ func workflowKinds(
 		[]run.Kind{schemas.DDLKind(log)},
 		[]run.Kind{batches.Deps{
 			Deps: movementDeps, Gateways: insight.NewCluster(tp, n.transport, nil), Fence: schemas.Fence(),
-			ReadCatalog: schemas.ReadCatalog,
+			ReadCatalog: schemas.ReadCatalog, Sealer: n.accounts.Sealer(),
 		}},
 		indexes.Kinds(indexDeps),
 		verify.Kinds(verify.Deps{

@@ -68,6 +68,31 @@ func (b *Backend) ReadSizes(snap *discovery.Snapshot, request *plan.SizeRequest)
 	return sizes, nil
 }
 
+// EstimateRows returns the servers' current estimate of a table's rows, without the shards that do
+// not answer. It fails only if the statement is interrupted. The catalog's estimate multiplies that
+// of one shard, which is wrong for a table that is not sharded.
+func (b *Backend) EstimateRows(snap *discovery.Snapshot, t *vschema.Table) (total uint64, _ error) {
+	db := snap.Databases[t.Database.Name]
+	if db == nil {
+		return 0, nil
+	}
+	ctx, byShard := b.WaitContext(), make([]uint64, len(db.Shards))
+	fanout.Do(sizeReaders, db.Shards, func(i int, sh *discovery.Shard) {
+		if sh.Primary != nil && sh.Primary.Healthy() {
+			sizes, _ := b.readShardSizes(ctx, sh, t.Name) // nil after an error
+			byShard[i] = sizes[t.Name].Rows
+		}
+	})
+	for _, rows := range byShard {
+		if t.Placement() == vschema.Sharded {
+			total += rows
+		} else { // a shard has all rows or none
+			total = max(total, rows)
+		}
+	}
+	return total, b.Interrupted()
+}
+
 // readShardSizes returns the statistics of a shard's tables. The map is nil only with an error.
 func (b *Backend) readShardSizes(
 	ctx context.Context, sh *discovery.Shard, pattern string,

@@ -31,23 +31,23 @@ import (
 // maxStatementBytes keeps a sealed statement within the limit of a workflow's spec.
 const maxStatementBytes = 40 << 10
 
-// Describe returns the result of a dry run.
-func Describe(s *batchdml.Statement) *show.Result {
+// Describe returns the result of a dry run. rows is the estimated size of the table.
+func Describe(s *batchdml.Statement, rows uint64, warning string) *show.Result {
 	key := s.Table.KeyColumns()
 	bound := slices.Repeat(move.Key{"?"}, len(key))
 	return &show.Result{
-		Names: []string{"table", "scan_key", "estimated_table_rows", "statement"}, Big: []int{2},
+		Names: []string{"table", "scan_key", "estimated_table_rows", "statement", "warning"}, Big: []int{2},
 		Rows: [][]show.Value{{
 			{Text: s.Target.String()}, {Text: strings.Join(key, ", ")},
-			{Text: strconv.FormatInt(s.Table.Definition.Rows, 10)},
-			{Text: s.WriteSQL(move.Range{After: bound, Upto: bound})},
+			{Text: strconv.FormatUint(rows, 10)},
+			{Text: s.WriteSQL(move.Range{After: bound, Upto: bound})}, {Text: warning},
 		}},
 	}
 }
 
-// Submit has a control node start a workflow, and returns its ID.
+// Submit has a control node start a workflow, and returns its ID. rows is as for Describe.
 func Submit(
-	c *meta.Client, sealer rowdata.Sealer, checked *batchdml.Statement, statement *batchv1.Statement,
+	c *meta.Client, sealer rowdata.Sealer, checked *batchdml.Statement, rows uint64, statement *batchv1.Statement,
 ) (string, error) {
 	plain, err := proto.Marshal(statement)
 	if err != nil {
@@ -67,7 +67,7 @@ func Submit(
 	err = c.AskControl(&batchv1.Spec{
 		Keyspace: &t.Database.Keyspace, Database: &t.Database.Name, Table: &t.Name, Verb: &checked.Verb,
 		User: statement.User, SealedStatement: sealed, Digest: new(fmt.Sprintf("%.8x", sha256.Sum256(identity))),
-		EstimatedRows: new(uint64(checked.Table.Definition.Rows)),
+		EstimatedRows: &rows,
 	}, started)
 	return started.GetWorkflow(), err
 }

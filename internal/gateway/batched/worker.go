@@ -23,6 +23,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
 // lowPriority makes a statement yield to others on a busy server.
@@ -49,24 +50,26 @@ type Worker struct {
 	Conn      *client.Conn
 	Link      *Link
 	Statement *batchv1.Statement
+	Topo      *topo.Topo
 
 	sizer *chunk.Sizer // nil before the first batch
 }
 
 // Run commits the batch that follows a position, and returns the new one. After an error, the
-// session must be closed, and only the shards know whether the batch was committed.
+// session must be closed, and only the shards know whether the batch was committed. loss is
+// batchdml.LossHeader, or "" if the request has none.
 func (w *Worker) Run(
-	ctx context.Context, workflow string, epoch uint64, from *batchv1.Position,
+	ctx context.Context, workflow string, epoch uint64, from *batchv1.Position, loss string,
 ) (*batchv1.Position, error) {
 	w.Link.Position = redo.BatchPosition{Workflow: workflow, Epoch: epoch}
-	next, err := w.run(ctx, from)
+	next, err := w.run(ctx, from, loss)
 	if cause := w.Link.failure.Load(); err != nil && cause != nil {
 		err = *cause
 	}
 	return next, err
 }
 
-func (w *Worker) run(ctx context.Context, from *batchv1.Position) (*batchv1.Position, error) {
+func (w *Worker) run(ctx context.Context, from *batchv1.Position, loss string) (*batchv1.Position, error) {
 	if w.sizer == nil {
 		if err := w.begin(ctx); err != nil {
 			return nil, err
@@ -90,11 +93,33 @@ func (w *Worker) run(ctx context.Context, from *batchv1.Position) (*batchv1.Posi
 	if err := w.check(ctx); err != nil {
 		return nil, err
 	}
+	if err := w.checkLosses(ctx, loss); err != nil {
+		return nil, err
+	}
 	next.Batches = new(from.GetBatches() + 1)
 	next.AffectedRows = new(from.GetAffectedRows() + ok.Affected)
 	next.Warnings = new(from.GetWarnings() + uint64(ok.Warnings))
 	w.Link.Position.Progress = batchdml.Encode(next)
 	return next, w.Conn.ExecAll(ctx, "COMMIT")
+}
+
+// checkLosses keeps a batch from committing on a new primary that may lack earlier batches, where
+// its position would hide the gap. It must follow the write, which selects the servers.
+func (w *Worker) checkLosses(ctx context.Context, known string) error {
+	const timeout = 2 * time.Second // the batch holds its row locks meanwhile
+	if known == "" {
+		return nil
+	}
+	ctx, cancel := w.Topo.WithTimeout(ctx, timeout, 1)
+	defer cancel()
+	latest, err := w.Topo.LastLoss(ctx, w.Link.Checked.Target.Database.Keyspace)
+	if err != nil {
+		return errors.New(err.Error()) // without a code, it cannot count as a rejection
+	}
+	if latest != known {
+		return errors.New("the batch was rolled back after " + latest)
+	}
+	return nil
 }
 
 func (w *Worker) begin(ctx context.Context) error {

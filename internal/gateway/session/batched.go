@@ -55,10 +55,14 @@ func (b batchStatement) run() error {
 	if err != nil {
 		return s.fail(err)
 	}
-	if b.tree.DryRun {
-		return s.sendTextResult(batched.Describe(checked))
+	rows, err := s.back.EstimateRows(q.snap, checked.Target)
+	if err != nil {
+		return s.fail(err)
 	}
-	id, err := b.submit(checked)
+	if b.tree.DryRun {
+		return b.describe(checked, rows)
+	}
+	id, err := b.submit(checked, rows)
 	// The entry is written now, because the workflow outlives this gateway.
 	s.audit.begin("BATCH "+checked.Verb, checked.Target.String(), id)
 	if err != nil {
@@ -85,6 +89,19 @@ func (b batchStatement) run() error {
 	}
 	s.last.rowCount = affected
 	return s.sendServerOK(ok)
+}
+
+// describe responds to a dry run.
+func (b batchStatement) describe(checked *batchdml.Statement, rows uint64) error {
+	const timeout = 10 * time.Second
+	s := b.s
+	ctx, cancel := context.WithTimeout(s.back.WaitContext(), timeout)
+	defer cancel()
+	warning, err := batchdml.FailoverWarning(ctx, s.shared.Topo, checked.Target.Database.Keyspace, checked.Verb)
+	if err != nil {
+		return s.fail(err)
+	}
+	return s.sendTextResult(batched.Describe(checked, rows, warning))
 }
 
 // await is batched.Await, and stops the workflow after KILL QUERY.
@@ -173,7 +190,7 @@ func (b batchStatement) admit(q *query) error {
 	return ticket.AdmitScatter()
 }
 
-func (b batchStatement) submit(checked *batchdml.Statement) (id string, _ error) {
+func (b batchStatement) submit(checked *batchdml.Statement, rows uint64) (id string, _ error) {
 	s := b.s
 	now := ""
 	if expr := checked.ClockExpr(); expr != "" {
@@ -192,7 +209,7 @@ func (b batchStatement) submit(checked *batchdml.Statement) (id string, _ error)
 		return "", err
 	}
 	account, system := s.user.account, s.vars.System()
-	return batched.Submit(s.meta, s.shared.Sealer, checked, &batchv1.Statement{
+	return batched.Submit(s.meta, s.shared.Sealer, checked, rows, &batchv1.Statement{
 		Sql: sql, Settings: []byte(system.SQL()), DefaultDatabase: new(s.back.Route.Scope.Database),
 		FoundRows: new(s.resp.Caps&wire.ClientFoundRows != 0),
 		User:      &account.Name.User, Host: &account.Name.Host, AccountId: &account.ID,

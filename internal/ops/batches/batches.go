@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/batchv1"
 	"github.com/pelorusdb/pelorus/internal/api/busv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/base/rowdata"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/insight"
 	"github.com/pelorusdb/pelorus/internal/move/batchdml"
@@ -37,6 +38,7 @@ type Deps struct {
 	movement.Deps
 	Gateways *insight.Cluster
 	Fence    gatewayfence.Fence
+	Sealer   rowdata.Sealer
 	// ReadCatalog reads a database from the named shards, or from all.
 	ReadCatalog func(ctx context.Context, database string, only ...string) (*catalog.Database, error)
 }

@@ -37,7 +37,7 @@ const (
 	factDone = "done"
 	// factStatement replaces the statement of the spec once the passwords have been rotated.
 	factStatement = "statement"
-	// factLastLoss is the result of topo.Topo.LastLoss before the first batch.
+	// factLastLoss is the result of topo.Topo.LastLoss before the first batch of the scan.
 	factLastLoss = "last_loss"
 
 	saveInterval = 2 * time.Second
@@ -63,6 +63,11 @@ type job struct {
 	// position is nil until the shards have been read.
 	position *batchv1.Position
 	savedAt  time.Time
+	// least is the earliest position that the last fence has found on the shards named in fenced.
+	least  *batchv1.Position
+	fenced []string
+	// warning is the result of batchdml.FailoverWarning.
+	warning string
 	// failures counts the attempts since the last batch, of which the first failed at failingSince.
 	failures     int
 	failingSince time.Time
@@ -74,7 +79,7 @@ func (j *job) run(ctx context.Context) error {
 	}
 	var ok bool
 	if j.statement, ok = j.work.OpenCheckpoint(j.sealedStatement()); !ok {
-		return run.Refused("the statement cannot be decrypted, because the passwords were rotated while it was stopped")
+		return j.abandon(ctx, "the statement cannot be decrypted after a rotation of the passwords")
 	}
 	err := j.persist(ctx, j.attempt)
 	if err == nil {
@@ -82,13 +87,15 @@ func (j *job) run(ctx context.Context) error {
 			return err
 		}
 		// A failover may have followed the last batch.
-		return j.persist(ctx, j.checkLosses)
+		err = j.persist(ctx, j.checkLosses)
+	}
+	if cause, ok := errors.AsType[unresumable](err); ok {
+		return j.abandon(ctx, cause)
 	}
 	if _, isRejected := errors.AsType[rejection](err); !isRejected {
 		return err
 	}
-	encoded, _ := proto.Marshal(apierr.ToProto(err)) // its strings are valid
-	if err := j.work.Set(batchdml.FactRejection, workflow.Data(encoded)); err != nil {
+	if err := j.recordRejection(err); err != nil {
 		return err
 	}
 	// A client can simply send a DELETE again. An UPDATE that has changed rows must keep its
@@ -97,6 +104,11 @@ func (j *job) run(ctx context.Context) error {
 		return nil
 	}
 	return err
+}
+
+func (j *job) recordRejection(cause error) error {
+	encoded, _ := proto.Marshal(apierr.ToProto(cause)) // its strings are valid
+	return j.work.Set(batchdml.FactRejection, workflow.Data(encoded))
 }
 
 // failIfRejected is a step of its own, because any error of the first one waits for an operator.
@@ -120,7 +132,9 @@ func (j *job) persist(ctx context.Context, attempt func(context.Context) error) 
 	for {
 		err := attempt(ctx)
 		_, isRejected := errors.AsType[rejection](err)
-		isFinal := err == nil || isRejected || run.IsPermanent(err)
+		_, isUnresumable := errors.AsType[unresumable](err)
+		wouldRecur := isRejected || isUnresumable || run.IsPermanent(err)
+		isFinal := err == nil || wouldRecur
 		if isFinal || errors.Is(err, run.ErrCrashed) || ctx.Err() != nil {
 			return errors.Join(err, j.report(""))
 		}
@@ -150,6 +164,13 @@ func (j *job) attempt(ctx context.Context) error {
 	if err := errors.Join(w.Set(factEpoch, workflow.Number(epoch)), w.Save(ctx)); err != nil {
 		return err
 	}
+	loss, err := j.Topo.LastLoss(ctx, j.spec.GetKeyspace())
+	if err != nil {
+		return err
+	}
+	if j.warning, err = batchdml.FailoverWarning(ctx, j.Topo, j.spec.GetKeyspace(), j.spec.GetVerb()); err != nil {
+		return err
+	}
 	servers, err := j.fence(ctx, uint64(epoch))
 	defer servers.close()
 	if err != nil {
@@ -160,17 +181,22 @@ func (j *job) attempt(ctx context.Context) error {
 		return err
 	}
 	if err := j.checkLosses(ctx); err != nil {
+		cause, isLoss := errors.AsType[unresumable](err)
+		canRescan := j.spec.GetVerb() == "DELETE" && servers.highestEpoch != redo.ClosedEpoch
+		if isLoss && canRescan { // the next attempt finds the new position
+			return cmp.Or(j.rescan(ctx, servers, loss), errors.New(string(cause)+", so the scan starts again"))
+		}
 		return err
 	}
 	recorded, _ := w.Facts().Number(batchdml.FactAffected)
 	hasFinished, _ := w.Facts().Flag(factDone)
 	switch {
 	case j.position.GetAffectedRows() < uint64(recorded), servers.hasLost(w.Facts()):
-		return run.Refused("the shards have lost committed batches, so it is unknown which rows are done")
+		return unresumable("the shards have lost committed batches")
 	case j.position.GetDone(), hasFinished:
 		return nil
 	case servers.highestEpoch == redo.ClosedEpoch:
-		return run.Refused("the shards show that the statement has been ended before")
+		return unresumable("the shards show that the statement has been ended before")
 	case servers.highestEpoch != uint64(epoch):
 		return errors.New("the shards belong to a later attempt")
 	}
@@ -209,9 +235,11 @@ func (j *job) attempt(ctx context.Context) error {
 		}
 		began := time.Now()
 		limited, cancel := context.WithTimeout(ctx, batchTimeout)
-		res, err := gateway.RunBatch(limited, connect.NewRequest(&undov1.RunBatchRequest{
+		req := connect.NewRequest(&undov1.RunBatchRequest{
 			Session: &session, Workflow: new(w.ID()), Epoch: new(uint64(epoch)), Position: j.position,
-		}))
+		})
+		req.Header().Set(batchdml.LossHeader, loss)
+		res, err := gateway.RunBatch(limited, req)
 		cancel()
 		if err != nil {
 			return err
@@ -230,25 +258,6 @@ func (j *job) attempt(ctx context.Context) error {
 		if err := servers.yield(ctx, time.Since(began)); err != nil {
 			return err
 		}
-	}
-	return nil
-}
-
-// checkLosses stops the workflow if the keyspace may have lost commits since the first call. The
-// positions cannot show that for the latest batch, of which the other shards may have kept their
-// parts. It must follow the fence.
-func (j *job) checkLosses(ctx context.Context) error {
-	latest, err := j.Topo.LastLoss(ctx, j.spec.GetKeyspace())
-	if err != nil {
-		return err
-	}
-	recorded, isRecorded := j.work.Facts().Text(factLastLoss)
-	if !isRecorded {
-		return errors.Join(j.work.Set(factLastLoss, workflow.Text(latest)), j.work.Save(ctx))
-	}
-	if latest != recorded {
-		return run.Refused("%s may have lost committed batches, so it is unknown which rows are done; "+
-			"cancel the workflow and check the rows", latest)
 	}
 	return nil
 }
@@ -334,6 +343,9 @@ func (j *job) report(remark string) error {
 	}
 	if remark != "" {
 		text += "; " + remark
+	}
+	if j.warning != "" && !p.GetDone() {
+		text += "; warning: " + j.warning
 	}
 	// The count never falls, so that an attempt notices if the shards have lost a commit.
 	affected, _ := w.Facts().Number(batchdml.FactAffected)

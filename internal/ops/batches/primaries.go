@@ -36,8 +36,8 @@ type primaries struct {
 	worked time.Duration
 }
 
-// fence ends all attempts with a lower epoch, and then sets j.position. The caller must close the
-// result, even after an error.
+// fence ends all attempts with a lower epoch, and then sets j.position, j.least and j.fenced. The
+// caller must close the result, even after an error.
 //
 // It covers the whole keyspace, because a cascade or a change of placement can make any shard the
 // coordinator of a batch.
@@ -57,6 +57,7 @@ func (j *job) fence(ctx context.Context, epoch uint64) (*primaries, error) {
 	p.names, p.affected = make([]string, len(serving)), make([]uint64, len(serving))
 	var mu sync.Mutex
 	var newest []byte
+	var least *batchv1.Position
 	err = fanout.Earliest(fanout.Shards, serving, func(i int, s *topov1.Shard) error {
 		ctx, cancel := context.WithTimeout(ctx, callTimeout)
 		defer cancel()
@@ -79,12 +80,16 @@ func (j *job) fence(ctx context.Context, epoch uint64) (*primaries, error) {
 		mu.Lock()
 		defer mu.Unlock()
 		p.highestEpoch = max(p.highestEpoch, found)
+		if least == nil || own.GetBatches() < least.GetBatches() {
+			least = own
+		}
 		if bytes.Compare(progress, newest) > 0 {
 			newest = progress
 		}
 		return nil
 	})
 	if err == nil {
+		j.least, j.fenced = least, p.names
 		j.position, err = batchdml.Decode(newest)
 	}
 	return p, err

@@ -2,6 +2,7 @@ package batches
 
 import (
 	"errors"
+	"fmt"
 	"strings"
 	"testing"
 
@@ -69,14 +70,46 @@ func TestCrashes(t *testing.T) {
 			}
 			run("failover without semi-sync", func(f fixture) {
 				f.command("keyspace set shop --durability none")
+				if got := f.rows("BATCH DRY RUN UPDATE c SET n = 1"); !strings.Contains(got, "no semi-sync") {
+					f.t.Errorf("the dry run says %q", got)
+				}
 				release, result := f.halfway("root", "c")
 				f.command("reparent emergency shop/80- --force")
 				release()
-				f.wantError(<-result, "PLR2041", "a failover of shard 80-")
-				f.command("workflow cancel --wait", f.open()...)
+				f.wantError(<-result, "PLR2041", "has failed", "a failover of shard 80-", "after key (50)")
+				f.want("SELECT COUNT(*) FROM c WHERE id > 50 AND n > 0", "0")
 			})
+			run("rescan", testRescan)
 		})
 	}
+}
+
+// testRescan has a row come back behind the position of a DELETE, as if a failover had lost it.
+func testRescan(f fixture) {
+	f.counters("d")
+	left, right, client := f.as("root", "shop:-80"), f.as("root", "shop:80-"), f.as("root", "shop")
+	for _, blocker := range []fixture{left, right} {
+		blocker.exec("BEGIN", "SELECT n FROM d WHERE id = 60 FOR UPDATE")
+	}
+	result := make(chan error, 1)
+	go func() {
+		_, err := client.try("BATCH LIMIT 10 DELETE FROM d")
+		result <- err
+	}()
+	f.WaitFor("five batches", func() error {
+		if got := f.rows(histogram("d")); got != "0 50" {
+			return fmt.Errorf("the counts are %s", got)
+		}
+		return nil
+	})
+	f.command("workflow pause --wait", f.open()...)
+	left.db.Close()
+	right.db.Close()
+	f.command("reparent emergency shop/-80 --force")
+	f.exec("INSERT INTO d VALUES (0, 0, 0)")
+	f.command("workflow resume", f.open()...)
+	f.must(<-result)
+	f.want("SELECT COUNT(*) FROM d", "0")
 }
 
 // testFormerOwner plays a successor that has fenced the shards, while the owner has a batch open.

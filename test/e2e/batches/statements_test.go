@@ -108,6 +108,11 @@ func testSession(f fixture) {
 	if got := f.rows("BATCH DRY RUN DELETE FROM s"); !strings.Contains(got, "`id` > ?") {
 		f.t.Errorf("the dry run says %q", got)
 	}
+	f.exec("CREATE TABLE whole (id int PRIMARY KEY)", "INSERT INTO whole VALUES "+tuples(110, "(%d)"),
+		"ANALYZE TABLE whole")
+	if got := f.rows("BATCH DRY RUN DELETE FROM whole"); !strings.Contains(got, " 110 ") {
+		f.t.Errorf("the dry run for 110 rows says %q", got)
+	}
 	f.fails("BATCH DELETE FROM s WHERE missing = 1", "1054")
 	f.fails("BATCH UPDATE s SET id = id + 1000", "PLR2040")
 	f.fails("BATCH DELETE FROM s /*! WHERE id = 1 */", "PLR2040")
@@ -241,8 +246,7 @@ func testVerbs(f fixture) {
 	_, err := f.QueryServer(f.PrimaryServers()[1], "UPDATE _pelorus.batch SET progress = ''")
 	f.must(err)
 	_, _ = f.Try("workflow", "resume", f.open()[0]) // it fails if it sees the refusal
-	f.wantError(<-result, "lost committed batches")
-	f.command("workflow cancel --wait", f.open()...)
+	f.wantError(<-result, "has failed", "lost committed batches", "up to the start", "after key (50)")
 	f.want(histogram("v"), "0 50; 1 50")
 }
 
@@ -313,7 +317,7 @@ func testPassingShard(f fixture) {
 		}
 		return nil
 	})
-	f.command("workflow cancel --wait", id)
+	f.awaitEnd()
 	// The loss does not concern a later statement.
 	f.exec(increment("l"))
 	f.want(histogram("l"), "1 70; 2 30")

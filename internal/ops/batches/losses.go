@@ -1,0 +1,93 @@
+package batches
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/pelorusdb/pelorus/internal/api/batchv1"
+	"github.com/pelorusdb/pelorus/internal/base/rowdata"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/batchdml"
+	"github.com/pelorusdb/pelorus/internal/workflow"
+)
+
+// unresumable is a cause that no operator can remove, so the workflow fails instead of waiting.
+type unresumable string
+
+func (u unresumable) Error() string { return string(u) }
+
+// checkLosses returns an unresumable error if the keyspace may have lost commits since the scan
+// began. The positions cannot show that for the latest batch, of which the other shards may have
+// kept their parts. It must follow the fence.
+func (j *job) checkLosses(ctx context.Context) error {
+	latest, err := j.Topo.LastLoss(ctx, j.spec.GetKeyspace())
+	if err != nil {
+		return err
+	}
+	recorded, isRecorded := j.work.Facts().Text(factLastLoss)
+	if !isRecorded {
+		return errors.Join(j.work.Set(factLastLoss, workflow.Text(latest)), j.work.Save(ctx))
+	}
+	if latest != recorded {
+		return unresumable(latest + " may have lost committed batches")
+	}
+	return nil
+}
+
+// rescan returns a DELETE to its first row after a loss, as if the client had sent it again. loss
+// is the result of topo.Topo.LastLoss before the fence, so that a later loss causes another rescan.
+func (j *job) rescan(ctx context.Context, servers *primaries, loss string) error {
+	w := j.work
+	reported, _ := w.Facts().Number(batchdml.FactAffected)
+	stored, _ := w.Facts().Number(factStored)
+	start := &batchv1.Position{
+		Last: j.position.GetLast(), Warnings: j.position.Warnings,
+		// A lower count would look like another loss.
+		AffectedRows: new(max(j.position.GetAffectedRows(), uint64(reported), uint64(stored))),
+	}
+	// The shards keep only a greater position. Zero must stay, because the barrier may be missing.
+	if n := j.position.GetBatches(); n > 0 {
+		start.Batches = new(n + 1)
+	}
+	if err := servers.store(ctx, start); err != nil {
+		return err
+	}
+	return errors.Join(w.Set(factDone, nil), w.Set(factLastLoss, workflow.Text(loss)), w.Save(ctx))
+}
+
+// abandon ends the statement, and records an error that says which rows are done.
+func (j *job) abandon(ctx context.Context, cause unresumable) error {
+	// This also reads the positions again, because the loss may have followed the last fence.
+	if err := j.close(ctx); err != nil {
+		return err
+	}
+	if j.spec.GetVerb() == "DELETE" {
+		return j.recordRejection(errcode.Refused("%s; send the DELETE again", cause))
+	}
+	// A reshard gives every new shard the greatest position, whatever its rows lack.
+	storedOn, isStored := j.work.Facts().Texts(factStoredOn)
+	done := j.least
+	if isStored && !slices.Equal(storedOn, j.fenced) {
+		done = nil
+	}
+	return j.recordRejection(errcode.Refused("%s; all rows are done up to %s, and none after %s except from "+
+		"one batch; check the rows in doubt, and send an UPDATE for the rest",
+		cause, j.describe(done), j.describe(j.position)))
+}
+
+// describe names a place in the scan, with its key sealed. nil stands for the start.
+func (j *job) describe(p *batchv1.Position) string {
+	switch {
+	case p.GetDone():
+		return "the end"
+	case len(p.GetAfter()) == 0:
+		return "the start"
+	}
+	var key move.Key
+	for _, literal := range p.GetAfter() {
+		key = append(key, string(literal))
+	}
+	return rowdata.Sprintf("key (%s)", key.Printable()).Quote(j.Sealer.Style)
+}
