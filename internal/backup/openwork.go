@@ -147,7 +147,26 @@ func (p *planner) openWork(ctx context.Context, period int, point, end int64) (*
 	if p.spec.GetPart() != nil { // a copy of a table or a database leaves the workflows running
 		w.notes = nil
 	}
+	w.notes = append(w.notes, describeBatches(p.keyspaces, earlier, current)...)
 	return w, nil
+}
+
+// describeBatches returns a note for each batched statement in the keyspaces. A snapshot has no
+// workflows, but it has the barrier that such a statement raises before its first batch.
+func describeBatches(keyspaces []string, snapshots ...*Topology) (notes []string) {
+	for _, t := range snapshots {
+		for _, d := range t.Databases {
+			for _, b := range d.Barriers {
+				if b.Class.GuardsScan() && slices.Contains(keyspaces, d.Keyspace) {
+					notes = append(notes, fmt.Sprintf("batched statement %s was unfinished, so a restored table %s.%s "+
+						"has its changes only up to some key; check the rows before you send it again",
+						b.Workflow, d.Name, b.Table))
+				}
+			}
+		}
+	}
+	slices.Sort(notes)
+	return slices.Compact(notes)
 }
 
 // hasStarted reports whether the streams of a movement had run by the snapshot at an index, or by
