@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 // These patterns match the reads of the process list by any fence, and by one that awaits orphans.
@@ -43,7 +44,9 @@ func testOrphans(f fixture) {
 			o.server = p
 		}
 	}
-	o.direct("SET GLOBAL log_output = 'TABLE', GLOBAL general_log = 1")
+	if o.hasLog() {
+		o.direct("SET GLOBAL log_output = 'TABLE', GLOBAL general_log = 1")
+	}
 	// As on an adopted server, the definer is not an account of a user.
 	o.direct("CREATE PROCEDURE lone.adopted() BEGIN " + pass + " END")
 	f.WaitFor("the procedure", func() error { return <-o.start("CALL adopted()") })
@@ -74,7 +77,9 @@ func testOrphans(f fixture) {
 		o.wantWait(orphanFence, o.openGate)
 	})
 	run("delayed agent", testDelayedAgent)
-	o.direct("SET GLOBAL general_log = 0")
+	if o.hasLog() {
+		o.direct("SET GLOBAL general_log = 0")
+	}
 	run("online ALTER", testOtherTable)
 	f.exec("DROP DATABASE lone")
 }
@@ -126,6 +131,9 @@ func testOtherTable(o orphans) {
 	o.must(apply.Wait())
 }
 
+// hasLog is false on MariaDB, where no account may turn the general log on.
+func (o orphans) hasLog() bool { return o.Flavor == servers.MySQL }
+
 func (o orphans) direct(query string) string {
 	o.t.Helper()
 	out, err := o.QueryServer(o.server, query)
@@ -162,11 +170,23 @@ func (o orphans) wantWait(fence string, release func()) {
 		o.must(err)
 		return n
 	}
-	before := countReads()
+	before := 0
+	if o.hasLog() {
+		before = countReads()
+	}
 	result := o.start(increment("e"))
 	o.WaitFor("the rounds of the fence", func() error {
 		if len(result) > 0 {
 			o.t.Fatalf("the statement has not waited: %v", <-result)
+		}
+		// The workflow reports the wait too, but only when its first attempt has timed out.
+		if !o.hasLog() {
+			for _, id := range o.open() {
+				if strings.Contains(o.command("workflow show", id), "retrying after") {
+					return nil
+				}
+			}
+			return errors.New("its first attempt has not ended")
 		}
 		if n := countReads() - before; n < reads {
 			return fmt.Errorf("it has read the process list %d times", n)
