@@ -35,7 +35,7 @@ func Forecast(rec *reconcilev1.Record, c *Cluster, now time.Time) (plan []*specv
 		plan = append(plan, &specv1.Event{Scope: &scope, Message: new(fmt.Sprintf(format, args...))})
 	}
 	providers := filter(sortedKeys(c.Reports), func(name string) bool { return IsCurrent(c.Reports[name], now) })
-	c.assumeWorkflowsEnd(rec, now)
+	c.assumeWorkflowsEnd(rec, declared, now)
 	hasWaited := false
 	for spent := 0; spent < forecastBudget; spent += 10 + len(rec.GetMembers()) {
 		now = now.Add(typeDelay)
@@ -85,7 +85,12 @@ func Forecast(rec *reconcilev1.Record, c *Cluster, now time.Time) (plan []*specv
 			case !r.GetStarted() && len(rec.GetKeyspaces()[name].GetKept()) > 0:
 				period := keepPeriod(declared, c.Keyspaces[name])
 				pause = max(pause, period)
-				add(name, "keep the old shards running for undo until %v after the cutover (retire_after)", period)
+				kept, remedy := sortedKeys(rec.GetKeyspaces()[name].GetKept()), ""
+				if want != nil && len(without(kept, want.Shards.Ranges)) < len(kept) {
+					remedy = "; the reshard needs their names, and `retire_after: 0s` gives them up now"
+				}
+				add(name, "keep the old shards running for undo until %v after the cutover (retire_after)%s",
+					period, remedy)
 			case !r.GetStarted() || want == nil:
 			case r.SwitchedAt != nil && len(without(r.GetSources(), want.Shards.Ranges)) > 0:
 				pause = declared.RevertPeriod()
@@ -110,19 +115,21 @@ func Forecast(rec *reconcilev1.Record, c *Cluster, now time.Time) (plan []*specv
 	return plan, nil
 }
 
-// assumeWorkflowsEnd lets the running workflows succeed.
-func (c *Cluster) assumeWorkflowsEnd(rec *reconcilev1.Record, now time.Time) {
+// assumeWorkflowsEnd lets the running workflows succeed, unless the spec cancels them.
+func (c *Cluster) assumeWorkflowsEnd(rec *reconcilev1.Record, declared *spec.Spec, now time.Time) {
 	clear(c.Calls)
 	clear(c.Backlogs)
 	for _, k := range c.Keyspaces {
 		k.RestartBlocker = ""
 	}
-	for _, k := range rec.GetKeyspaces() {
+	for name, k := range rec.GetKeyspaces() {
 		w := c.Workflows[k.GetReshard().GetWorkflow()]
-		if w.GetState() != workflowv1.State_STATE_RUNNING {
-			continue
+		want := declared.Keyspace(name)
+		awaitsCancel := want != nil && mustCancel(k.GetReshard(), w, want.Shards.Ranges) &&
+			!w.GetOperation().GetCancels()
+		if w.GetState() == workflowv1.State_STATE_RUNNING && !awaitsCancel {
+			c.assumeOperation(w.GetId(), w.GetOperation().GetName(), now)
 		}
-		c.assumeOperation(w.GetId(), w.GetOperation().GetName(), now)
 	}
 }
 

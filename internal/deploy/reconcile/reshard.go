@@ -200,24 +200,22 @@ func (k *keyspace) advanceReshard(r *reconcilev1.Reshard) {
 		r.SwitchedAt = nil
 		if isSwitched {
 			r.SwitchedAt = timestamppb.New(k.now)
+			r.Abandoned = nil // any cancel came too late, and the spec may yet keep the targets
 		}
 	}
 
 	isIdle := w.GetState() == workflowv1.State_STATE_IDLE
 	isCanceling := w.GetCancelling() != nil || w.GetOperation().GetCancels()
-	// A cutover may be past its point of no return. It is reversed once it has ended.
-	isCuttingOver := !isIdle && w.GetOperation().GetName() == movement.Switch
-	mustCancel := !isSwitched && (r.GetAbandoned() || !k.wantsAll(r.GetTargets()))
 	// While migrations follow each other, there may always be a table to copy again.
 	backlog := k.cluster.Backlogs[w.GetId()]
 	if backlog == RecopyBacklog && len(k.openMigrations(r).With(claim.Wait)) > 0 {
 		backlog = ""
 	}
 	switch {
-	case mustCancel && !isCanceling && !isCuttingOver:
+	case mustCancel(r, w, k.want.Shards.Ranges) && !isCanceling:
 		r.Abandoned = new(true)
 		k.call(k.name, &controlv1.CancelReshardRequest{Id: r.Workflow, By: new(Requester)}, "cancel the reshard")
-	case !isIdle:
+	case !isIdle || isCanceling:
 		k.noteWorkflow(w)
 	case isSwitched && !k.wantsAll(r.GetSources()):
 		k.completeReshard(r, w)
@@ -231,6 +229,18 @@ func (k *keyspace) advanceReshard(r *reconcilev1.Reshard) {
 	default:
 		k.cutOver(r, w)
 	}
+}
+
+// mustCancel reports whether a reshard is no longer wanted and has not begun to switch writes.
+//
+// A running switch may reach that step before the cancel arrives. Both are recorded by a
+// compare-and-swap on the workflow, so the cancel is then refused. A later pass reverses the
+// traffic instead.
+func mustCancel(r *reconcilev1.Reshard, w *workflowv1.Workflow, declaredShards []string) bool {
+	isUnwanted := r.GetAbandoned() || len(without(r.GetTargets(), declaredShards)) > 0
+	_, _, isIrreversible := workflow.PastPointOfNoReturn(w)
+	isSwitchingWrites := isIrreversible && w.GetOperation().GetName() == movement.Switch
+	return isUnwanted && !isSwitchingWrites && w.GetStage() != movement.Switched
 }
 
 // prepareReshard creates the targets, and starts the workflow when they are ready.

@@ -65,14 +65,53 @@ func (w *world) approve() {
 }
 
 func TestRevertedReshardKeepsTheOldShards(t *testing.T) {
-	for ticks := range 45 { // from before the first shard is created until after the cutover
+	for ticks := range 55 { // from before the first shard is created until after the cutover
 		w := start(t, 0, file("shards: 1, replicas: 1"))
 		w.apply(file("shards: 2, replicas: 1"))
 		w.run(time.Duration(ticks) * tick)
 		w.apply(file("shards: 1, replicas: 1"))
 		w.settle()
 		w.require(w.shard("-").Record.GetPrimary() == "zone1-101", "the shard was replaced")
-		w.require(ticks < 44 || w.count("traffic back") == 1, "the last round did not reach the cutover")
+		w.require(ticks < 54 || w.count("traffic back") == 1, "the last round did not reach the cutover")
+	}
+}
+
+// plans reports whether a step of the dry run contains text.
+func (w *world) plans(text string) bool {
+	plan, _ := reconcile.Forecast(proto.CloneOf(w.rec), w.observe(), w.now)
+	return slices.ContainsFunc(plan, func(e *specv1.Event) bool { return strings.Contains(e.GetMessage(), text) })
+}
+
+// revertDuringSwitch applies the previous file while a switch verifies, and returns that operation.
+func revertDuringSwitch(t *testing.T) (w *world, op *workflowv1.Operation) {
+	w = start(t, 0, file("shards: 1"))
+	w.holdsCutovers = true
+	w.apply(file("shards: 2"))
+	w.until("the switch", func() bool {
+		op = w.truth.Workflows[w.rec.GetKeyspaces()["shop"].GetReshard().GetWorkflow()].GetOperation()
+		return op.GetName() == movement.Switch
+	})
+	w.apply(file("shards: 1"))
+	return w, op
+}
+
+func TestRevertCancelsARunningSwitch(t *testing.T) {
+	w, _ := revertDuringSwitch(t)
+	w.require(w.plans("cancel the reshard") && !w.plans("traffic back"), "the dry run lets the switch finish")
+	w.settle()
+	w.require(w.count("cancel the reshard") == 1 && w.count("traffic back") == 0, "the switch was not canceled")
+}
+
+func TestCancelLosesTheRaceWithTheSwitch(t *testing.T) {
+	for reversals, shards := range []string{"shards: 2", "shards: 1"} {
+		w, op := revertDuringSwitch(t)
+		w.untilEvent("cancel the reshard") // the request is on its way
+		passPointOfNoReturn(op)
+		w.apply(file(shards))
+		w.until("the cutover", func() bool { return w.rec.GetKeyspaces()["shop"].GetReshard().GetSwitchedAt() != nil })
+		w.require(!w.rec.GetKeyspaces()["shop"].GetReshard().GetAbandoned(), "serving shards count as abandoned")
+		w.settle()
+		w.require(w.count("traffic back") == reversals, "want %d reversals for %s", reversals, shards)
 	}
 }
 
@@ -90,6 +129,7 @@ func TestOldShardsRunForUndo(t *testing.T) {
 	w.apply(keeping("shards: 1"))
 	w.untilNote("which is kept for undo")
 	w.staysIdle("which is kept for undo")
+	w.require(w.plans("`retire_after: 0s`"), "the dry run does not say how to end the wait")
 	w.require(w.count("delete the shard") == 0 && w.isUp("zone1-101"), "an old shard was given up")
 	w.apply(file("shards: 1"))
 	w.settle()

@@ -58,6 +58,8 @@ type world struct {
 	distort func(*reconcile.Cluster)
 	// flaky makes calls and cutovers fail at random, and failCutovers every cutover.
 	flaky, failCutovers bool
+	// holdsCutovers keeps cutovers before their point of no return, as a long verification does.
+	holdsCutovers bool
 	// lastFault is when a process last crashed. The reconciler cannot foresee that.
 	lastFault time.Time
 	// incarnation counts the crashes of the control node.
@@ -335,6 +337,9 @@ func (w *world) ensure(provider string, want *specv1.Instance) {
 
 func (w *world) start(call reconcile.Call) {
 	w.require(!w.truth.Calls[call.Scope].Running, "%s has two calls", call.Scope)
+	if r, ok := call.Request.(*controlv1.CancelReshardRequest); ok {
+		w.require(!w.targetsMayServe(r.GetId()), "canceled while the targets serve")
+	}
 	w.truth.Calls[call.Scope] = reconcile.CallState{Description: call.Description, Running: true}
 	incarnation := w.incarnation
 	w.soon(2, func() {
@@ -447,10 +452,21 @@ func (w *world) serve(request proto.Message) error {
 		w.require(w.truth.Workflows[r.GetId()].GetStage() == movement.Switched, "completed before the cutover")
 		return w.operate(r.GetId(), movement.Complete, r)
 	case *controlv1.CancelReshardRequest:
-		w.require(w.truth.Workflows[r.GetId()].GetStage() != movement.Switched, "canceled while the targets serve")
+		if w.targetsMayServe(r.GetId()) { // start has checked that this is a race
+			return refused
+		}
 	}
 	w.truth.AssumeCalled(request, w.now)
 	return nil
+}
+
+func (w *world) targetsMayServe(id string) bool {
+	_, _, isIrreversible := workflow.PastPointOfNoReturn(w.truth.Workflows[id])
+	return isIrreversible || w.truth.Workflows[id].GetStage() == movement.Switched
+}
+
+func passPointOfNoReturn(op *workflowv1.Operation) {
+	op.Steps = []*workflowv1.Step{{NoReturn: new("it serves"), State: workflowv1.StepState_STEP_STATE_BEGUN.Enum()}}
 }
 
 // operate runs an operation of a reshard for a while. It outlasts a crash of the control node.
@@ -460,8 +476,17 @@ func (w *world) operate(id, name string, effect proto.Message) error {
 	wf.State = workflowv1.State_STATE_RUNNING.Enum()
 	wf.Operation = &workflowv1.Operation{Name: &name}
 	fails := name == movement.Switch && (w.failCutovers || w.flaky && len(wf.GetHistory()) == 1 && w.rand.IntN(3) == 0)
-	w.soon(8, func() {
+	var advance func()
+	advance = func() {
 		if workflow.Final(wf.GetState()) {
+			return
+		}
+		isVerifying := name == movement.Switch && !fails && !w.targetsMayServe(id)
+		if isVerifying {
+			if !w.holdsCutovers {
+				passPointOfNoReturn(wf.GetOperation())
+			}
+			w.soon(2, advance)
 			return
 		}
 		wf.State = workflowv1.State_STATE_IDLE.Enum()
@@ -472,7 +497,8 @@ func (w *world) operate(id, name string, effect proto.Message) error {
 			return
 		}
 		w.truth.AssumeCalled(effect, w.now)
-	})
+	}
+	w.soon(8, advance)
 	return nil
 }
 
