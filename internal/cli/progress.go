@@ -211,7 +211,7 @@ func stepSummary(w *workflowv1.Workflow) (text, problem string) {
 	if w.GetState() != workflowv1.State_STATE_RUNNING {
 		text = workflow.StateName(w.GetState()) + ": " + text
 	}
-	return text, workflow.RetryReason(s)
+	return text, workflow.CurrentRetryReason(w, time.Now())
 }
 
 // workflowProgress shows the successive records of a workflow on a progressLine.

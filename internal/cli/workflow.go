@@ -113,7 +113,7 @@ func workflowReason(w *workflowv1.Workflow) string {
 		return pause
 	}
 	s := workflow.CurrentStep(w)
-	if why := workflow.RetryReason(s); why != "" && w.GetState() == workflowv1.State_STATE_RUNNING {
+	if why := workflow.CurrentRetryReason(w, time.Now()); why != "" && w.GetState() == workflowv1.State_STATE_RUNNING {
 		return fmt.Sprintf("step %q is being repeated (attempts: %d): %s", s.GetName(), s.GetAttempts(), why)
 	}
 	return w.GetOperation().GetError()

@@ -62,13 +62,29 @@ func CurrentStep(w *workflowv1.Workflow) *workflowv1.Step {
 // the current direction. s may be nil.
 func RetryReason(s *workflowv1.Step) string {
 	switch {
-	case s.GetInterruptions() > 0 && s.GetLastInterruption() != "":
+	case wasInterrupted(s):
 		return "interrupted: " + s.GetLastInterruption()
 	// A resume or a rollback resets the failures and leaves the last error in the record.
 	case s.GetFailures() > 0:
 		return s.GetLastError()
 	}
 	return ""
+}
+
+// CurrentRetryReason is the RetryReason of the current step, for a status line. It omits an
+// interruption once the new owner has run for StalledAfter, because the step may go on for hours.
+// StepCondition reports one that keeps restarting.
+func CurrentRetryReason(w *workflowv1.Workflow, now time.Time) string {
+	s := CurrentStep(w)
+	if wasInterrupted(s) && now.Sub(w.GetOwner().GetSince().AsTime()) >= StalledAfter {
+		return ""
+	}
+	return RetryReason(s)
+}
+
+// wasInterrupted reports whether a takeover, and no failure since, has ended an attempt of a step.
+func wasInterrupted(s *workflowv1.Step) bool {
+	return s.GetInterruptions() > 0 && s.GetLastInterruption() != ""
 }
 
 // StepCondition explains why the current operation makes no progress. It returns nil if the

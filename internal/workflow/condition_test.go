@@ -47,3 +47,19 @@ func TestStepCondition(t *testing.T) {
 		}
 	}
 }
+
+func TestInterruptionLeavesTheStatus(t *testing.T) {
+	steps := []workflow.Step{{Name: "a", Changes: "something", Tries: 9}}
+	w := apply(t, created(t, workflow.Operation{Name: "run", Steps: steps}), take(1), take(2))
+	takeover := w.GetOwner().GetSince().AsTime()
+	if workflow.CurrentRetryReason(w, takeover) == "" {
+		t.Error("a new interruption is not reported")
+	}
+	later := takeover.Add(time.Minute)
+	if got := workflow.CurrentRetryReason(w, later); got != "" {
+		t.Errorf("a minute after the takeover: got %q", got)
+	}
+	if got := workflow.CurrentRetryReason(apply(t, w, outcome(w, "no server")), later); got != "no server" {
+		t.Errorf("after a failure: got %q", got)
+	}
+}

@@ -223,7 +223,7 @@ func (d Deps) Describe(ctx context.Context, w *workflowv1.Workflow) (*controlv1.
 	step := workflow.CurrentStep(w)
 	struggling := step.GetFailures() > 1 || (step.GetFailures() == 1 && step.GetName() == "cut over")
 	if (struggling || step.GetInterruptions() > 0) && !workflow.Final(w.GetState()) {
-		details = append(details, workflow.RetryReason(step))
+		details = append(details, workflow.CurrentRetryReason(w, time.Now()))
 	}
 	for i, s := range states {
 		m.Shards = append(m.Shards, s.describe(c.GetShards()[i]))
