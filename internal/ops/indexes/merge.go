@@ -86,7 +86,7 @@ type cursor struct {
 	read func(ctx context.Context, after globalindex.Entry) (_ []globalindex.Entry, hasMore bool, _ error)
 	// suspected, if it is not nil, receives the possible duplicates among the stored entries.
 	suspected *suspects
-	// passed counts the entries up to the cursor, and used those that a row needs.
+	// passed counts the entries up to the cursor, and used those that lead to a row.
 	passed, used int64
 
 	page  []globalindex.Entry
@@ -146,15 +146,18 @@ func (c *cursor) uncovered(ctx context.Context, needed []globalindex.Entry) (out
 		if err := c.advance(ctx, e); err != nil {
 			return nil, err
 		}
-		switch {
-		case c.general.Covers(e):
-			if !c.isGeneralUsed {
-				c.used++
-			}
-			c.isGeneralUsed = true
-		case c.last.Covers(e):
+		// A row can have both entries, and neither is an orphan: a fill stores no digest, and a
+		// later claim does. A restore claims for every row that was written in the last seconds.
+		hasGeneral := c.general.Covers(e)
+		hasExact := len(c.last.Digest) > 0 && c.last.Covers(e)
+		if hasGeneral && !c.isGeneralUsed {
 			c.used++
-		default:
+			c.isGeneralUsed = true
+		}
+		if hasExact {
+			c.used++
+		}
+		if !hasGeneral && !hasExact {
 			out = append(out, *e)
 		}
 	}

@@ -54,5 +54,11 @@ func TestCursor(t *testing.T) {
 		if err := c.advance(t.Context(), nil); err != nil || c.passed != int64(len(stored)) {
 			t.Fatalf("passed %d of %d entries (%v)", c.passed, len(stored), err)
 		}
+		orphans := slices.DeleteFunc(slices.Clone(stored), func(s globalindex.Entry) bool {
+			return slices.ContainsFunc(needed, func(e globalindex.Entry) bool { return s.Covers(&e) })
+		})
+		if got := c.passed - c.used; got != int64(len(orphans)) {
+			t.Fatalf("counted %d orphans, want %v", got, orphans)
+		}
 	}
 }
