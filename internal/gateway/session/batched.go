@@ -34,6 +34,16 @@ type WorkerConn struct {
 	Link *batched.Link
 }
 
+// ticketWarnings returns the warnings about the admission of the running statement, such as a wait
+// for a lagging replica. A batched.Worker gets none, because it reports its count of warnings as
+// altered values or skipped rows.
+func (s *Session) ticketWarnings() []error {
+	if isWorker := s.back.BatchPosition != nil; isWorker {
+		return nil
+	}
+	return s.stmt.ticket.Warnings
+}
+
 // batchStatement is one attempt to run BATCH.
 type batchStatement struct {
 	s    *Session

@@ -427,7 +427,7 @@ func (s *Session) finishResponse(c *pool.Conn, n int, release bool) error {
 	} else {
 		s.recordCounts()
 	}
-	if len(s.stmt.ticket.Warnings) > 0 && !s.buf.scan.IsErr {
+	if len(s.ticketWarnings()) > 0 && !s.buf.scan.IsErr {
 		s.addTicketWarnings(response)
 	}
 	// The state must be read before the connection returns to its pool.
@@ -457,7 +457,7 @@ func (s *Session) finishResponse(c *pool.Conn, n int, release bool) error {
 // addTicketWarnings records the warnings of the statement's ticket, and counts them in the OK or
 // EOF packet that ends response.
 func (s *Session) addTicketWarnings(response []byte) {
-	total := s.last.addWarnings(s.buf.scan.Warnings, s.stmt.ticket.Warnings)
+	total := s.last.addWarnings(s.buf.scan.Warnings, s.ticketWarnings())
 	start := len(response) - s.buf.scan.LastPacket
 	if start < 0 { // the client already has the start of the packet
 		return

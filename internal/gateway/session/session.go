@@ -275,7 +275,7 @@ func Serve(ctx, acceptCtx context.Context, nc net.Conn, sh *Shared) {
 	}
 	s.gate = newGate(s)
 	s.resp = responseWriter{Conn: wc2, Caps: login.Caps, Status: s.status, OnDisconnect: s.back.Abandon}
-	s.resp.AddWarnings = func(count uint16) uint16 { return s.last.addWarnings(count, s.stmt.ticket.Warnings) }
+	s.resp.AddWarnings = func(count uint16) uint16 { return s.last.addWarnings(count, s.ticketWarnings()) }
 	s.client = sh.Clients.Add(id, s)
 	s.prepared = prepared.NewSet(sh.Prepared, &s.back.Memory)
 	s.cursors = prepared.NewCursors(s.back)

@@ -98,10 +98,13 @@ func testSession(f fixture) {
 		"SET NAMES latin1, time_zone = '+09:00'", "BATCH UPDATE s SET at = NOW(6), v = '\xe9'")
 	f.want("SELECT ROW_COUNT()", "1000")
 	f.want("SELECT COUNT(*), HEX(v), at > UTC_TIMESTAMP() + INTERVAL 8 HOUR FROM s GROUP BY at, v", "1000 C3A9 1")
+	// The gateway's own warning about each batch must not be counted.
+	f.command("queries rule set notice --user root --no-scatter --warn-only")
 	f.exec("BATCH ON s.id LIMIT 2 UPDATE IGNORE s SET v = 'long' WHERE id <= 3")
-	if got := f.rows("SHOW WARNINGS"); !strings.Contains(got, "3 warnings") {
+	if got := f.rows("SHOW WARNINGS"); !strings.Contains(got, "had 3 warnings") {
 		f.t.Errorf("got the warnings %q", got)
 	}
+	f.command("queries rule delete notice")
 	if n, err := f.try("BATCH LIMIT 50 DELETE FROM s WHERE id > ?", 900); n != 100 {
 		f.t.Errorf("a prepared statement has deleted %d rows: %v", n, err)
 	}
