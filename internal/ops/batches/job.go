@@ -39,6 +39,9 @@ const (
 	factStatement = "statement"
 	// factLastLoss is the result of topo.Topo.LastLoss before the first batch of the scan.
 	factLastLoss = "last_loss"
+	// factLayout is job.layout in the last attempt that has found no loss, and factLayoutSince the
+	// number of batches with which that layout began.
+	factLayout, factLayoutSince = "layout", "layout_since"
 
 	saveInterval = 2 * time.Second
 	// callTimeout limits each request other than a batch.
@@ -63,9 +66,10 @@ type job struct {
 	// position is nil until the shards have been read.
 	position *batchv1.Position
 	savedAt  time.Time
-	// least is the earliest position that the last fence has found on the shards named in fenced.
+	// least is the earliest position that the last fence has found. layout has an entry for each of
+	// its shards, and changes with every cutover.
 	least  *batchv1.Position
-	fenced []string
+	layout []string
 	// warning is the result of batchdml.FailoverWarning.
 	warning string
 	// failures counts the attempts since the last batch, of which the first failed at failingSince.
@@ -190,9 +194,13 @@ func (j *job) attempt(ctx context.Context) error {
 	}
 	recorded, _ := w.Facts().Number(batchdml.FactAffected)
 	hasFinished, _ := w.Facts().Flag(factDone)
-	switch {
-	case j.position.GetAffectedRows() < uint64(recorded), servers.hasLost(w.Facts()):
+	if j.position.GetAffectedRows() < uint64(recorded) || servers.hasLost(w.Facts()) {
 		return unresumable("the shards have lost committed batches")
+	}
+	if err := errors.Join(j.recordLayout(), servers.awaitReplays(ctx, j.spec.GetTable())); err != nil {
+		return err
+	}
+	switch {
 	case j.position.GetDone(), hasFinished:
 		return nil
 	case servers.highestEpoch == redo.ClosedEpoch:

@@ -66,18 +66,41 @@ func (j *job) abandon(ctx context.Context, cause unresumable) error {
 	if j.spec.GetVerb() == "DELETE" {
 		return j.recordRejection(errcode.Refused("%s; send the DELETE again", cause))
 	}
-	// A reshard gives every new shard the greatest position, whatever its rows lack.
-	storedOn, isStored := j.work.Facts().Texts(factStoredOn)
-	done := j.least
-	if isStored && !slices.Equal(storedOn, j.fenced) {
-		done = nil
-	}
-	return j.recordRejection(errcode.Refused("%s; all rows are done up to %s, and none after %s except from "+
-		"one batch; check the rows in doubt, and send an UPDATE for the rest",
-		cause, j.describe(done), j.describe(j.position)))
+	return j.recordRejection(errcode.Refused("%s; %s", cause, j.describeDone(j.work.Facts())))
 }
 
-// describe names a place in the scan, with its key sealed. nil stands for the start.
+// recordLayout notes that the fenced shards have had all rows up to their positions.
+func (j *job) recordLayout() error {
+	w := j.work
+	if known, _ := w.Facts().Texts(factLayout); slices.Equal(known, j.layout) {
+		return nil
+	}
+	return errors.Join(w.Set(factLayout, workflow.Texts(j.layout)),
+		w.Set(factLayoutSince, workflow.Number(int64(j.position.GetBatches()))))
+}
+
+// describeDone says what the last fence proves about the rows of an UPDATE, and the next step.
+func (j *job) describeDone(facts workflow.Facts) string {
+	layout, _ := facts.Texts(factLayout)
+	since, _ := facts.Number(factLayoutSince)
+	// A cutover gives every new shard the greatest position, whatever its rows lack.
+	if !slices.Equal(layout, j.layout) {
+		return "it is unknown which rows are done; check them before you send the UPDATE again"
+	}
+	done := "all rows are done up to " + j.describe(j.least)
+	// One of several shards may keep its part of a batch whose only position is lost. A single
+	// shard commits both together, except for the rows that a reshard has copied to it.
+	isExact := len(layout) == 1 && j.least.GetBatches() >= uint64(since)
+	switch {
+	case j.least.GetDone():
+		return done
+	case isExact:
+		return done + ", and none after it; send an UPDATE for the rest"
+	}
+	return done + "; some later rows may be done too, so check them before you send an UPDATE for the rest"
+}
+
+// describe names a place in the scan, with its key sealed.
 func (j *job) describe(p *batchv1.Position) string {
 	switch {
 	case p.GetDone():

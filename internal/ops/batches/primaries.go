@@ -15,10 +15,12 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/batchdml"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/redo/footprint"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -36,7 +38,7 @@ type primaries struct {
 	worked time.Duration
 }
 
-// fence ends all attempts with a lower epoch, and then sets j.position, j.least and j.fenced. The
+// fence ends all attempts with a lower epoch, and then sets j.position, j.least and j.layout. The
 // caller must close the result, even after an error.
 //
 // It covers the whole keyspace, because a cascade or a change of placement can make any shard the
@@ -89,10 +91,19 @@ func (j *job) fence(ctx context.Context, epoch uint64) (*primaries, error) {
 		return nil
 	})
 	if err == nil {
-		j.least, j.fenced = least, p.names
+		j.least, j.layout = least, layoutOf(serving)
 		j.position, err = batchdml.Decode(newest)
 	}
 	return p, err
+}
+
+// layoutOf includes the times, because a reversed or second reshard brings the same names back.
+func layoutOf(serving []*topov1.Shard) (layout []string) {
+	for _, s := range serving {
+		layout = append(layout, fmt.Sprintf("%s %d %d", s.GetName(), s.GetCreatedAt().AsTime().UnixMicro(),
+			s.GetServedUntil().AsTime().UnixMicro()))
+	}
+	return layout
 }
 
 // checkCoverage returns an error unless the shards have all keyspace IDs.
@@ -124,6 +135,17 @@ func (p *primaries) writeAndRead(
 	}
 	epoch, err = strconv.ParseUint(rows[0][0].String(), 10, 64)
 	return epoch, []byte(rows[0][1].String()), err
+}
+
+// awaitReplays waits until each shard has its part of the last batch, which a failed COMMIT may
+// have left to a replay. A position that came before that part in a binlog could outlast it.
+func (p *primaries) awaitReplays(ctx context.Context, table string) error {
+	return fanout.Earliest(fanout.Shards, p.conns, func(_ int, conn *client.Conn) error {
+		ctx, cancel := context.WithTimeout(ctx, callTimeout)
+		defer cancel()
+		// The shorter limit yields the error that names the transaction.
+		return applier.WaitForCrossShardCommits(ctx, conn, footprint.Named(table), callTimeout/2)
+	})
 }
 
 // store records a position on all shards, outside any batch. A shard that loses its part of a batch

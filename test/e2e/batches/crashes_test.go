@@ -44,6 +44,18 @@ func TestCrashes(t *testing.T) {
 				f.restartGateway()
 				f.want(histogram("c"), "1 90; 2 10")
 			})
+			run("last batch replayed", func(f fixture) {
+				f.Failpoint("kill-decided")
+				f.fails("BATCH LIMIT 1000 UPDATE c SET n = n + 1", "invalid connection")
+				f.awaitEnd()
+				for _, p := range f.PrimaryServers() {
+					got, err := f.QueryServer(p, "SELECT COUNT(*) FROM shop.c WHERE n <> 1")
+					if err != nil || strings.TrimSpace(got) != "0" {
+						f.t.Errorf("%s has %s unchanged rows after the end: %v", p.Name, got, err)
+					}
+				}
+				f.restartGateway()
+			})
 			run("former owner", testFormerOwner)
 			for name, fault := range map[string]func(fixture){
 				"replays": func(f fixture) { f.Failpoint(string(txn.LoseParticipants)) },
@@ -76,7 +88,7 @@ func TestCrashes(t *testing.T) {
 				release, result := f.halfway("root", "c")
 				f.command("reparent emergency shop/80- --force")
 				release()
-				f.wantError(<-result, "PLR2041", "has failed", "a failover of shard 80-", "after key (50)")
+				f.wantError(<-result, "PLR2041", "has failed", "a failover of shard 80-", "up to key (50)")
 				f.want("SELECT COUNT(*) FROM c WHERE id > 50 AND n > 0", "0")
 			})
 			run("rescan", testRescan)

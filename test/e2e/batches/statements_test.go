@@ -249,7 +249,7 @@ func testVerbs(f fixture) {
 	_, err := f.QueryServer(f.PrimaryServers()[1], "UPDATE _pelorus.batch SET progress = ''")
 	f.must(err)
 	_, _ = f.Try("workflow", "resume", f.open()[0]) // it fails if it sees the refusal
-	f.wantError(<-result, "has failed", "lost committed batches", "up to the start", "after key (50)")
+	f.wantError(<-result, "has failed", "lost committed batches", "up to the start", "may be done too")
 	f.want(histogram("v"), "0 50; 1 50")
 }
 
