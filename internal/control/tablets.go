@@ -274,8 +274,8 @@ func (s fleetService) StartTablet(
 	}
 	// A replica counts too, because a failover may rely on what it has acknowledged.
 	if req.Msg.GetAcceptDataLoss() {
-		loss := topo.LossChange(rec.GetKeyspace(), "the start of "+rec.GetAlias()+" with --accept-data-loss")
-		if err := s.Topo.Commit(ctx, loss); err != nil {
+		event := "the start of " + rec.GetAlias() + " with --accept-data-loss"
+		if err := s.Topo.RecordLoss(ctx, rec.GetKeyspace(), rec.GetShard(), event); err != nil {
 			return nil, fmt.Errorf("record the loss of data on %s: %w", rec.GetAlias(), err)
 		}
 	}

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"time"
+
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 )
 
 // NoLoss is the result of LastLoss for a keyspace without a recorded loss.
@@ -13,13 +15,42 @@ const NoLoss = "none"
 // lossKey belongs to the keyspace, so that it outlasts the shard. Only control nodes write it.
 func lossKey(keyspace string) string { return lossesPrefix + keyspace }
 
-// LossChange returns the Change that records an event in which a keyspace may lose acknowledged
-// commits. It must be committed with the event or before it. event is a phrase such as "a failover
-// of shard -80".
-func LossChange(keyspace, event string) Change {
+// LossChange is ShardChange for an event in which the shard may lose acknowledged commits. It must
+// be committed with the event or before it. event is a phrase such as "a failover of shard -80".
+//
+// If the shard serves, it sets rec.CommitsLost, which stays until the global indexes have been
+// dropped. LastLoss changes for any shard, because a cutover may be about to use it.
+func LossChange(rec *topov1.Shard, rev int64, event string) (Change, error) {
+	if rec.GetServing() {
+		rec.CommitsLost = new(true)
+	}
+	change, err := ShardChange(rec, rev)
+	if err != nil {
+		return Change{}, err
+	}
 	// The time makes the value unique. A revision would not survive a copy of the topology.
 	value := event + " at " + time.Now().UTC().Format(time.RFC3339Nano)
-	return Change{Do: []Op{{Key: lossKey(keyspace), Value: []byte(value)}}}
+	change.Do = append(change.Do, Op{Key: lossKey(rec.GetKeyspace()), Value: []byte(value)})
+	return change, nil
+}
+
+// RecordLoss commits a LossChange for an event that keeps the shard's term. It does nothing if the
+// shard has no record.
+func (t *Topo) RecordLoss(ctx context.Context, keyspace, shard, event string) error {
+	return retryOnConflict(ctx, "shard "+keyspace+"/"+shard, func() error {
+		rec, rev, err := t.Shard(ctx, keyspace, shard)
+		if errors.Is(err, ErrNotFound) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		change, err := LossChange(rec, rev, event)
+		if err != nil {
+			return err
+		}
+		return t.Commit(ctx, change)
+	})
 }
 
 // LastLoss describes a keyspace's latest LossChange, or returns NoLoss. If two calls have the same

@@ -322,7 +322,7 @@ func (t *Topo) Commit(ctx context.Context, changes ...Change) error {
 }
 
 // ShardChange returns a Change that writes a shard record if it is still at revision rev.
-// A caller that replaces the primary must add a LossChange, unless it has proven that the new one
+// A caller that replaces the primary must use LossChange, unless it has proven that the new one
 // has all acknowledged commits.
 func ShardChange(rec *topov1.Shard, rev int64) (Change, error) {
 	if rev == 0 {
@@ -350,7 +350,9 @@ func (t *Topo) PutShard(ctx context.Context, rec *topov1.Shard, rev int64, conds
 	}
 	keepsTerm := old.GetTerm() == rec.GetTerm() && old.GetPrimary() == rec.GetPrimary()
 	if old.GetTerm() > 0 && !keepsTerm {
-		change = Combine(change, LossChange(rec.GetKeyspace(), "a change of the primary of shard "+rec.GetName()))
+		if change, err = LossChange(rec, rev, "a change of the primary of shard "+rec.GetName()); err != nil {
+			return 0, err
+		}
 	}
 	newRev, err := t.Txn(ctx, append(change.If, conds...), change.Do)
 	if err != nil {

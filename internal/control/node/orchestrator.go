@@ -159,7 +159,7 @@ func workflowKinds(
 		}),
 		reparent.Kinds(reparent.Deps{
 			Topo: tp, Agents: dialer, Fence: n.fence(), Unfence: n.reopen(), SettledPosition: fleet.SettledPosition,
-			LastWrite: fleet.LastWrite,
+			LastWrite: fleet.LastWrite, SemiSyncSince: fleet.SemiSyncSince,
 		}),
 		rejoin.Kinds(rejoin.Deps{Topo: tp, Agents: dialer, Name: n.name, Release: version.Version}),
 		reshard.Kinds(movementDeps),

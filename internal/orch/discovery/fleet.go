@@ -170,6 +170,7 @@ type report struct {
 	since, triedAt    time.Time
 	positions         positionHistory
 	lastWrite         lastWrite
+	semiSync          semiSyncStart
 }
 
 // NewFleet creates an empty Fleet.
@@ -214,6 +215,8 @@ func (f *Fleet) watchKeyspace(ctx context.Context, name string) {
 	watched := make(map[string]*topov1.Tablet)
 	for view := range f.topo.WatchKeyspace(ctx, name) {
 		f.mu.Lock()
+		f.forgetSemiSync(f.keyspaces[name]) // the old policy has applied until now
+		f.forgetSemiSync(view)
 		f.keyspaces[name] = view
 		f.checkListed()
 		f.mu.Unlock()
@@ -291,7 +294,7 @@ func (f *Fleet) recordStatus(t *topov1.Tablet, status *tabletv1.FullStatus) {
 	before := f.reports[t.GetAlias()]
 	f.reports[t.GetAlias()] = report{
 		status: status, at: time.Now(), positions: before.positions.with(status, time.Now()),
-		lastWrite: before.lastWrite.with(status, time.Now()),
+		lastWrite: before.lastWrite.with(status, time.Now()), semiSync: before.semiSync.with(status),
 	}
 	f.mu.Unlock()
 	if before.unreachable != "" || evidence.SignificantChange(before.status, status) {

@@ -42,6 +42,9 @@ type Evidence struct {
 	// Settled is a position that the old primary had at least evidence.MaxLag before its last known
 	// write, or nil if unknown.
 	Settled *string
+	// SemiSyncSince is a position after which every commit of the old primary has waited for an
+	// ACK, or nil if unknown.
+	SemiSyncSince *string
 }
 
 // Responded reports whether a replica has confirmed that its receiver is stopped.
@@ -94,6 +97,18 @@ func PlanEmergency(s Shard, ev Evidence, requested string, force bool) (Plan, er
 	p := s.plan(next, append(c.notes, c.unfit(next).forcedNotes(next)...))
 	p.CatchUp, p.PromotionPosition = from, c.all[cmp.Or(from, next)]
 	return p, nil
+}
+
+// KeepsCommits reports whether an unforced emergency plan is proven to keep every acknowledged
+// commit. The policy alone proves nothing, because the primary may not have applied it yet, and
+// its earlier commits may not have reached a replica.
+func KeepsCommits(s Shard, ev Evidence, p Plan) bool {
+	old := s.Tablets[p.Old]
+	final := old.position(ev.Demoted)
+	// A primary with an empty position may have lost its data.
+	hasFinal := covers(p.PromotionPosition, final).IsTrue() && !final.Empty()
+	hasAsyncCommits := covers(p.PromotionPosition, old.position(ev.SemiSyncSince)).IsTrue()
+	return durability.SemiSync(s.Keyspace, s.records(), p.Old) && (hasFinal || hasAsyncCommits)
 }
 
 // selection compares the candidates for promotion.

@@ -122,7 +122,12 @@ func (j *job) revoke(ctx context.Context, w *run.Work) error {
 	if fenced, ok := w.Facts().Time(factFencedAt); ok && j.spec.GetCause() == string(analysis.PrimaryAgentDead) {
 		lastWrite = fenced
 	}
+	// This is read last, because the old primary could change its settings until its term ended.
+	if j.SemiSyncSince != nil {
+		r.ev.SemiSyncSince = j.SemiSyncSince(r.old, j.spec.GetTerm())
+	}
 	return errors.Join(err, recordPlan(w, plan), r.recordReceived(plan), recordOutage(w, lastWrite),
+		w.Set(factKeepsCommits, workflow.Flag(recovery.KeepsCommits(r.known, r.ev, plan))),
 		w.Set(factPromotionPosition, workflow.Text(plan.PromotionPosition.String())))
 }
 

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	orchv1 "github.com/pelorusdb/pelorus/internal/api/orchv1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
@@ -447,19 +448,53 @@ func TestLossesAreRecorded(t *testing.T) {
 			})
 		}
 	}
+	// The primary dies with a commit that no replica has.
+	var since *string
+	crash := func(semiSyncBegins string) func(*fixture) error {
+		return func(f *fixture) error {
+			position := func() *string {
+				rec, _, err := f.topo.Tablet(f.t.Context(), "shop", "0", a)
+				must(f.t, err)
+				res, err := f.deps.Agents.Agent(rec).GetFullStatus(f.t.Context(),
+					connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
+				must(f.t, err)
+				return res.Msg.GetStatus().GetServer().Executed
+			}
+			before := position()
+			f.Do(b, (*orchtest.Server).StopReceiving)
+			f.Do(c, (*orchtest.Server).StopReceiving)
+			f.Do(a, (*orchtest.Server).Write)
+			since = map[string]*string{"before": before, "after": position()}[semiSyncBegins]
+			f.Do(a, (*orchtest.Server).Kill)
+			return perform(reparent.Emergency, nil)(f)
+		}
+	}
+	accept := func(f *fixture) error { return f.topo.RecordLoss(f.t.Context(), "shop", "0", "a start") }
 	for name, tt := range map[string]struct {
 		event   func(*fixture) error
 		isLossy bool
 	}{
-		"planned":      {perform(reparent.Planned, nil), false},
-		"semi-sync":    {perform(reparent.Emergency, nil), false},
-		"forced":       {perform(reparent.Emergency, force), true},
-		"same term":    {edit(func(s *topov1.Shard) { s.Serving = new(false) }), false},
-		"unknown term": {edit(func(s *topov1.Shard) { *s.Term += 2 }), true},
+		"planned":       {perform(reparent.Planned, nil), false},
+		"semi-sync":     {perform(reparent.Emergency, nil), false},
+		"forced":        {perform(reparent.Emergency, force), true},
+		"commit waited": {crash("before"), false},
+		"enabled late":  {crash("after"), true},
+		"not applied":   {crash("never"), true},
+		"accepted":      {accept, true},
+		"same term":     {edit(func(s *topov1.Shard) { s.Serving = new(false) }), false},
+		"unknown term":  {edit(func(s *topov1.Shard) { *s.Term += 2 }), true},
 	} {
 		testenv.Bubble(t, func(t *testing.T) {
-			f := newFixture(t, false)
+			since = nil
+			f := newIdleFixture(t, false)
+			f.deps.SemiSyncSince = func(string, uint64) *string { return since }
+			f.startRunner(t)
+			must(t, edit(func(s *topov1.Shard) { s.Serving = new(true) })(f))
+			f.Do(a, (*orchtest.Server).Write)
 			must(t, tt.event(f))
+			if got := f.record().GetCommitsLost(); got != tt.isLossy {
+				t.Errorf("%s: commits_lost is %v", name, got)
+			}
 			loss, err := f.topo.LastLoss(t.Context(), "shop")
 			if err != nil || (loss != topo.NoLoss) != tt.isLossy {
 				t.Errorf("%s: the last loss is %q: %v", name, loss, err)

@@ -123,21 +123,17 @@ func (j *job) nextRecord(ctx context.Context, w *run.Work) (*topov1.Shard, topo.
 	if position, ok := w.Facts().Text(factPromotionPosition); ok {
 		record.PromotionPosition = &topov1.PromotionPosition{Term: record.Term, Position: &position}
 	}
-	// Without semi-sync the old primary has acknowledged commits that no replica may have. The flag
-	// outlasts later terms, until the global indexes have been dropped.
-	mayLoseCommits := j.spec.GetForce() || !durability.SemiSync(shard.Keyspace, records(shard),
-		shard.Record.GetPrimary())
-	if j.isEmergency && mayLoseCommits && record.GetServing() {
-		record.CommitsLost = new(true)
+	// A planned reparent has waited for the old primary's final position, and an initial one has no
+	// old primary.
+	keepsCommits, _ := w.Facts().Flag(factKeepsCommits)
+	var change topo.Change
+	if mayLoseCommits := j.isEmergency && (j.spec.GetForce() || !keepsCommits); mayLoseCommits {
+		change, err = topo.LossChange(record, shard.Revision, "a failover of shard "+record.GetName())
+	} else {
+		change, err = topo.ShardChange(record, shard.Revision)
 	}
-	change, err := topo.ShardChange(record, shard.Revision)
 	if err != nil {
 		return nil, topo.Change{}, err
-	}
-	// A planned reparent has waited for the old primary's final position, and an initial one has no
-	// old primary. A shard that does not serve counts, because a cutover may be about to use it.
-	if j.isEmergency && mayLoseCommits {
-		change = topo.Combine(change, topo.LossChange(record.GetKeyspace(), "a failover of shard "+record.GetName()))
 	}
 	cached := &cachedShard{shard: *shard, at: time.Now()}
 	cached.shard.Record = record

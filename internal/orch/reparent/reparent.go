@@ -97,6 +97,8 @@ type Deps struct {
 	RepointTimeout time.Duration
 	// SettledPosition, if not nil, supplies recovery.Evidence.Settled for the primary of a term.
 	SettledPosition func(alias string, term uint64) *string
+	// SemiSyncSince, if not nil, supplies recovery.Evidence.SemiSyncSince in the same way.
+	SemiSyncSince func(alias string, term uint64) *string
 	// LastWrite, if not nil, returns when the primary of a term last acknowledged a write, or zero
 	// if that is unknown.
 	LastWrite func(alias string, term uint64) time.Time
@@ -227,6 +229,8 @@ const (
 	// factPromotionPosition is the position at which the new term starts. It is absent for an
 	// initial reparent.
 	factPromotionPosition = "promotion_position"
+	// factKeepsCommits is the result of recovery.KeepsCommits.
+	factKeepsCommits = "keeps_commits"
 	// factLease is the revision of the old lease that the record swap requires. It is absent if the
 	// swap does not depend on the lease.
 	factLease = "lease_revision"
