@@ -23,10 +23,11 @@ const (
 	// rowCost is the number of bytes that take as long to copy as the overhead of one row.
 	rowCost = 100
 	// assumedCopyRate is the Cost per second that one source reads, or that one disk's servers
-	// write together.
-	assumedCopyRate = 25 << 20
+	// write together. It and assumedEntryRate are those of two slow cores, because an estimate
+	// that is too short is the worse surprise.
+	assumedCopyRate = 10 << 20
 	// assumedEntryRate is the number of global index entries that a build adds per second.
-	assumedEntryRate = 100_000
+	assumedEntryRate = 35_000
 	// assumedRestoreRate is the number of bytes per second that a restore writes to one disk.
 	assumedRestoreRate = 100 << 20
 
