@@ -23,8 +23,9 @@ type semiSyncStart struct {
 func (h semiSyncStart) with(s *tabletv1.FullStatus) semiSyncStart {
 	sv, ss := s.GetServer(), s.GetSemiSync()
 	isWritable := sv != nil && sv.ReadOnly != nil && !sv.GetReadOnly()
-	// A fence turns semi-sync off only after it has disconnected the clients.
-	servesClients := isWritable && s.GetFenceReason() == ""
+	// A fence turns semi-sync off only after it has disconnected the clients. The agent reads its
+	// reason before the server's state, so a report can show a new fence only as offline_mode.
+	servesClients := isWritable && !sv.GetOfflineMode() && s.GetFenceReason() == ""
 	if !servesClients || ss == nil || s.PrimaryTerm == nil {
 		return h
 	}

@@ -15,23 +15,26 @@ import (
 func TestSemiSyncSince(t *testing.T) {
 	f := NewFleet(nil, nil, nil)
 	for i, step := range []struct {
-		term            uint64
-		waits, readOnly bool
-		want            string
+		term                     uint64
+		waits, readOnly, offline bool
+		want                     string
 	}{
 		{term: 1},
 		{term: 1, waits: true},
 		{term: 1, waits: true, want: "0-1-2"},
 		{term: 1, waits: true, want: "0-1-2"},
+		{term: 1, offline: true, want: "0-1-2"},
 		{term: 1, readOnly: true, want: "0-1-2"},
 		{term: 1},
 		{term: 1, waits: true},
 		{term: 3, waits: true},
-		{term: 3, waits: true, want: "0-1-8"},
+		{term: 3, waits: true, want: "0-1-9"},
 	} {
 		f.recordStatus(&topov1.Tablet{Alias: new("a")}, &tabletv1.FullStatus{
 			PrimaryTerm: &step.term, TakenAt: &timestamppb.Timestamp{Seconds: int64(i)},
-			Server: &tabletv1.ServerStatus{ReadOnly: &step.readOnly, Executed: new(fmt.Sprint("0-1-", i))},
+			Server: &tabletv1.ServerStatus{
+				ReadOnly: &step.readOnly, OfflineMode: &step.offline, Executed: new(fmt.Sprint("0-1-", i)),
+			},
 			SemiSync: &tabletv1.SemiSyncStatus{
 				SourceEnabled: &step.waits, WaitPoint: new("AFTER_SYNC"), TimeoutMs: new(uint64(1 << 62)),
 				WaitNoReplica: new(true),

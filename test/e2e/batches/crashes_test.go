@@ -57,7 +57,7 @@ func TestCrashes(t *testing.T) {
 				f.restartGateway()
 			})
 			run("former owner", testFormerOwner)
-			for name, fault := range map[string]func(fixture){
+			faults := map[string]func(fixture){
 				"replays": func(f fixture) { f.Failpoint(string(txn.LoseParticipants)) },
 				"control": func(f fixture) {
 					f.Kill(f.process("control"))
@@ -71,10 +71,12 @@ func TestCrashes(t *testing.T) {
 					}
 					f.Up()
 				},
-			} {
+			}
+			// A primary's death is a loss just after its promotion or a control node's start.
+			for _, name := range []string{"primaries", "replays", "failover", "reparent", "control"} {
 				run(name, func(f fixture) {
 					release, result := f.halfway("root", "c")
-					fault(f)
+					faults[name](f)
 					release()
 					f.must(<-result)
 					f.want(histogram("c"), eachOnce)

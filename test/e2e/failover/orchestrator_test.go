@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/deploy/devcluster"
 	"github.com/pelorusdb/pelorus/internal/orch"
+	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 	"github.com/pelorusdb/pelorus/test/harness/workload"
 )
@@ -136,6 +137,7 @@ func serverKilled(fx *fixture) {
 // shard. The other control node must take over.
 func processesKilled(fx *fixture) {
 	fx.waitHealthy()
+	fx.waitWrites(3 * workload.Rate) // the control nodes need two reports with semi-sync
 	before, old := fx.recoveryIDs(), fx.primary()
 	owner := orch.Owner([]string{"control-1", "control-2"}, keyspace+"/"+shard)
 	fx.Kill(owner)
@@ -145,6 +147,9 @@ func processesKilled(fx *fixture) {
 		fx.Control = fx.otherControlAddr(owner)
 	}
 	fx.waitFailover(old, before, "primary_processes_dead", "primary_server_dead", "primary_host_dead")
+	if loss, err := fx.topo.LastLoss(fx.t.Context(), keyspace); loss != topo.NoLoss {
+		fx.t.Errorf("a failover under semi-sync has recorded the loss %q: %v", loss, err)
+	}
 	fx.Up()
 }
 
