@@ -517,3 +517,22 @@ func clearVolatile(m protoreflect.Message) {
 		return true
 	})
 }
+
+func TestIncompleteTransactionIsALoss(t *testing.T) {
+	for _, c := range []struct {
+		method, option string
+		isLoss         bool
+	}{
+		{"RetryTransaction", "", false},
+		{"RetryTransaction", `,"accept_difference":true`, true},
+		{"DiscardTransaction", "", true},
+	} {
+		t.Run(c.method, func(t *testing.T) {
+			r := newRig(t, withPrimary, withTransaction)
+			r.must(c.method, `{"keyspace":"shop","shard":"0","txn_id":"t1"`+c.option+"}")
+			if loss, err := r.topo.LastLoss(t.Context(), "shop"); err != nil || (loss != topo.NoLoss) != c.isLoss {
+				t.Errorf("the last loss is %q: %v", loss, err)
+			}
+		})
+	}
+}

@@ -28,10 +28,20 @@ func LossChange(rec *topov1.Shard, rev int64, event string) (Change, error) {
 	if err != nil {
 		return Change{}, err
 	}
+	change.Do = append(change.Do, lossOp(rec.GetKeyspace(), event))
+	return change, nil
+}
+
+func lossOp(keyspace, event string) Op {
 	// The time makes the value unique. A revision would not survive a copy of the topology.
 	value := event + " at " + time.Now().UTC().Format(time.RFC3339Nano)
-	change.Do = append(change.Do, Op{Key: lossKey(rec.GetKeyspace()), Value: []byte(value)})
-	return change, nil
+	return Op{Key: lossKey(keyspace), Value: []byte(value)}
+}
+
+// RecordLostPart must precede an event in which an operator gives up a shard's part of one
+// transaction. It changes LastLoss, but keeps the global indexes.
+func (t *Topo) RecordLostPart(ctx context.Context, keyspace, event string) error {
+	return t.Commit(ctx, Change{Do: []Op{lossOp(keyspace, event)}})
 }
 
 // RecordLoss commits a LossChange for an event that keeps the shard's term. It does nothing if the
@@ -53,7 +63,7 @@ func (t *Topo) RecordLoss(ctx context.Context, keyspace, shard, event string) er
 	})
 }
 
-// LastLoss describes a keyspace's latest LossChange, or returns NoLoss. If two calls have the same
+// LastLoss describes a keyspace's latest loss, or returns NoLoss. If two calls have the same
 // result, none was committed between them.
 func (t *Topo) LastLoss(ctx context.Context, keyspace string) (string, error) {
 	kv, err := t.Get(ctx, lossKey(keyspace))

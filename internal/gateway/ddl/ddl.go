@@ -71,6 +71,8 @@ type Statement struct {
 	Tree     parse.Statement // nil if the parser does not support the statement
 	Snapshot *discovery.Snapshot
 	Plan     *plan.Plan // nil before planning
+	// DefinesCode is true if the statement creates or alters a view or stored code.
+	DefinesCode bool
 }
 
 // State is what the attempts and steps of one client statement share. The session sets it to the

@@ -82,6 +82,9 @@ func (r *Runner) runJournaled(q Statement, fill func(workflow string) error) (Ou
 		AllowBlocking: r.vars.DDLStrategy().AllowBlocking,
 		Swaps:         r.swapsOf,
 	}
+	if q.DefinesCode {
+		st.Guarded = q.Snapshot.VSchema
+	}
 	hidesRows := r.ChangesUnreadable(q.Plan)
 	st.MayNotRead = hidesRows || slices.ContainsFunc(q.Plan.Needs, func(n plan.Need) bool {
 		return n.AnyOf&grant.References != 0 && !r.mayRead(n.Database, n.Table)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/move/batchdml"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -235,7 +236,7 @@ func (s *Session) endCode(inTransaction bool) {
 // then take a snapshot, open a table much later, and commit before the gateway sees a response.
 func IsProgram(p *plan.Plan) bool { return p.IsCall || p.Class == plan.Other && p.UnknownCode }
 
-// program is a running plan that satisfies IsProgram, or the zero value.
+// program is a running plan that satisfies IsProgram, that of BeginDefinition, or the zero value.
 type program struct {
 	plan    *plan.Plan
 	planned *discovery.Snapshot
@@ -251,6 +252,59 @@ func (s *Session) NoteProgram(snap *discovery.Snapshot, p *plan.Plan) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.program = program{p, snap}
+}
+
+// BeginDefinition is NoteProgram for a definition of stored code that runs without the journal. It
+// fails with ErrStale if a batched statement has begun since snap, because that may already have
+// examined the servers' code. It can also fail with errcode.VSchemaOutdated.
+func (s *Session) BeginDefinition(ctx context.Context, snap *discovery.Snapshot, p *plan.Plan) error {
+	if s.Fence == nil {
+		return nil
+	}
+	s.register()
+	// As in Begin, either Confirm counts this statement, or the check sees the requirement.
+	s.mu.Lock()
+	s.program = program{p, snap}
+	s.mu.Unlock()
+	database, err := s.Fence.findNewScan(ctx, s.program)
+	if database != "" {
+		return errcode.Wrap(errcode.VSchemaChanged, ErrStale, database)
+	}
+	return err
+}
+
+// recheckDefinition is like recheckUnknownCode for the check of BeginDefinition.
+func (s *Session) recheckDefinition(ctx context.Context) error {
+	isDefinition := s.program.plan != nil && s.program.plan.Class == plan.DDL
+	if !isDefinition || s.Fence.isRegistered() {
+		return nil
+	}
+	database, err := s.Fence.findNewScan(ctx, s.program)
+	if database != "" {
+		return errcode.New(errcode.VSchemaOutdated, database)
+	}
+	return err
+}
+
+// findNewScan returns a database on p's servers in which a batched statement has begun since p was
+// planned, or "".
+func (f *Fence) findNewScan(ctx context.Context, p program) (database string, _ error) {
+	keyspaces, required := []string{keyspaceOfPlan(p.planned, p.plan)}, f.requirements()
+	for name, db := range f.current().Databases {
+		if !mayInclude(keyspaces, keyspaceOf(db)) {
+			continue
+		}
+		if required.excludes(required.vschemas, name) {
+			if err := f.await(ctx, name); err != nil {
+				return "", err
+			}
+		}
+		known := p.planned.VSchema.Database(name).Barriers()
+		if batchdml.HasNewScan(known, f.current().VSchema.Database(name).Barriers()) {
+			return name, nil
+		}
+	}
+	return "", nil
 }
 
 // isOld reports whether the program precedes x and may use its database. It does not consult the

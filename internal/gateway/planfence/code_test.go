@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
 func TestUnknownCode(t *testing.T) {
@@ -80,5 +81,40 @@ func TestCodeOfOldCatalog(t *testing.T) {
 	}
 	if err := s.BeginKnownCode(t.Context(), g.Current(), call); err != nil || len(g.reloads) != 1 {
 		t.Errorf("a plan from the new catalog got %v, after reads of %v", err, g.reloads)
+	}
+}
+
+func TestDefinitionBeforeScan(t *testing.T) {
+	snapshot := func(generation uint64, barriers ...vschema.Barrier) *discovery.Snapshot {
+		inputs := map[string]vschema.Input{"shop": {JSON: "{}", Generation: generation, Barriers: barriers}}
+		v, problems := vschema.NewCluster(inputs, "", 0)
+		if problems != nil {
+			t.Fatal(problems)
+		}
+		return &discovery.Snapshot{VSchema: v, Databases: map[string]*discovery.Database{"shop": {Name: "shop"}}}
+	}
+	before, after := snapshot(1), snapshot(2, vschema.Barrier{Workflow: "w", Class: vschema.KeyBarrier, Table: "t"})
+	current := new(targets)
+	current.snap.Store(before)
+	s := &Session{Fence: New(Config{Targets: current})}
+	create := &plan.Plan{Class: plan.DDL, Databases: []string{"jobs"}, UnknownCode: true}
+	if err := s.BeginDefinition(t.Context(), before, create); err != nil {
+		t.Fatal(err)
+	}
+
+	current.snap.Store(after)
+	fence := newSelection(after, gatewayfence.Swapping("shop"))
+	fence.generation = 2
+	if !s.hasOld(fence) {
+		t.Error("the fence does not wait for the definition")
+	}
+	if err := s.recheckDefinition(t.Context()); !IsRefusal(err) {
+		t.Errorf("a gateway that has missed the fence got %v for a new connection", err)
+	}
+	if err := s.BeginDefinition(t.Context(), before, create); !errors.Is(err, ErrStale) {
+		t.Errorf("a plan from before the barrier got %v", err)
+	}
+	if err := s.BeginDefinition(t.Context(), after, create); err != nil {
+		t.Errorf("a plan from after the barrier got %v", err)
 	}
 }

@@ -177,6 +177,9 @@ func (s *Session) Admit(ctx context.Context, ep *discovery.Endpoint, c *pool.Con
 	if err := s.Fence.readRecords(ctx, ep, c); err != nil {
 		return err
 	}
+	if err := s.recheckDefinition(ctx); err != nil {
+		return err
+	}
 	if err := s.recheckUnknownCode(ctx); err != nil {
 		return err
 	}

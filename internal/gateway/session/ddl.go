@@ -21,7 +21,9 @@ import (
 
 // forDDL returns q as package gateway/ddl takes it.
 func (q *query) forDDL() ddl.Statement {
-	return ddl.Statement{SQL: q.sql, Slots: q.slots, Tree: q.tree, Snapshot: q.snap, Plan: q.plan}
+	return ddl.Statement{
+		SQL: q.sql, Slots: q.slots, Tree: q.tree, Snapshot: q.snap, Plan: q.plan, DefinesCode: definesCode(q.tree),
+	}
 }
 
 // beginDDL checks q, and returns the result if the journal has run it. Otherwise the caller must
@@ -31,6 +33,11 @@ func (s *Session) beginDDL(q *query) (*ddl.Result, error) {
 	if err != nil || outcome.Result != nil {
 		s.stmt.hidesRows = s.stmt.hidesRows || outcome.HidesRows
 		return outcome.Result, err
+	}
+	if definesCode(q.tree) {
+		if err := s.back.Fence.BeginDefinition(s.back.WaitContext(), q.snap, q.plan); err != nil {
+			return nil, err
+		}
 	}
 	if outcome.Replacement != nil {
 		next, err := s.compile(q.snap, outcome.Replacement)

@@ -86,6 +86,13 @@ func Scans(env plan.Env) (scans []Scan) {
 	return scans
 }
 
+// HasNewScan reports whether a database's current barriers have a scan that the known ones lack.
+func HasNewScan(known, current vschema.Barriers) bool {
+	return slices.ContainsFunc(current, func(b vschema.Barrier) bool {
+		return b.Class.GuardsScan() && !slices.Contains(known, b)
+	})
+}
+
 // CheckProgram refuses a call, a compound statement or a definition of stored code that may disturb
 // the scan. databases are those in which it runs. The static SQL of existing code needs no check,
 // because the workflow has examined it.

@@ -200,6 +200,10 @@ func (j *job) attempt(ctx context.Context) error {
 	if err := errors.Join(j.recordLayout(), servers.awaitReplays(ctx, j.spec.GetTable())); err != nil {
 		return err
 	}
+	// An operator may have ended that wait by discarding a part. Its shard must keep its position.
+	if latest, err := j.Topo.LastLoss(ctx, j.spec.GetKeyspace()); err != nil || latest != loss {
+		return cmp.Or(err, errors.New(latest+" has interrupted the attempt"))
+	}
 	switch {
 	case j.position.GetDone(), hasFinished:
 		return nil

@@ -27,6 +27,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/schema/indexddl"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 )
@@ -167,6 +168,9 @@ type Statement struct {
 	// Locks are the caller's locks in etcd. The statement fails unless they outlast the creation of
 	// its workflow.
 	Locks []topo.Cmp
+	// Guarded, if set, has the barriers against which the caller has checked the statement's stored
+	// code. If a batched statement has begun since, the statement is planned again.
+	Guarded *vschema.Cluster
 	// Interrupt ends when the client gives the statement up. That has no effect after the decision.
 	Interrupt context.Context
 	Progress  *Progress

@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/fact"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/batchdml"
 	"github.com/pelorusdb/pelorus/internal/schema/databases"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
@@ -234,6 +235,24 @@ func (o *firstOwner) checkMoves(ctx context.Context) error {
 		}
 		if err != nil {
 			return err
+		}
+	}
+	return nil
+}
+
+// checkScans must follow the creation of the workflow. A batched statement stores its barrier
+// before it lists the workflows, so one sees the other.
+func (o *firstOwner) checkScans(ctx context.Context) error {
+	if o.Guarded == nil {
+		return nil
+	}
+	stored, err := o.runner.Topo.Databases(ctx, o.planned.keyspace)
+	if err != nil {
+		return o.withoutEtcd(err)
+	}
+	for _, d := range stored {
+		if batchdml.HasNewScan(o.Guarded.Database(d.Name).Barriers(), d.Barriers) {
+			return fmt.Errorf("%w: a batched statement has begun", errStale)
 		}
 	}
 	return nil

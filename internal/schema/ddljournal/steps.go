@@ -275,6 +275,9 @@ func (j *job) check(ctx context.Context, w *run.Work) (err error) {
 		if err := j.topo.CheckLocksHeld(ctx, j.first.Locks); err != nil {
 			return err
 		}
+		if err := j.first.checkScans(ctx); err != nil {
+			return err
+		}
 		p, err := j.first.makePlan(ctx)
 		if err != nil {
 			return err

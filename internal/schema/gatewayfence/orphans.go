@@ -24,8 +24,12 @@ const markPrefix = "'pelorus_statement_'"
 const isOrphanSQL = "IS_USED_LOCK(CONCAT(" + markPrefix + ", id)) IS NOT NULL " +
 	"OR command IN ('Query', 'Execute') AND id <> CONNECTION_ID() " +
 	"AND INSTR(user, '" + flavor.AccountPrefix + "') <> 1 " +
-	"AND user IN (SELECT SUBSTRING_INDEX(DEFINER, '@', 1) FROM information_schema.ROUTINES " +
-	"WHERE ROUTINE_SCHEMA" + isOfClients + ")"
+	"AND (user IN (" + selectDefiners + "ROUTINES WHERE ROUTINE_SCHEMA" + isOfClients + ") " +
+	"OR user IN (" + selectDefiners + "TRIGGERS WHERE TRIGGER_SCHEMA" + isOfClients + ") " +
+	// A view calls a function with SQL SECURITY INVOKER as its own definer.
+	"OR user IN (" + selectDefiners + "VIEWS WHERE TABLE_SCHEMA" + isOfClients + "))"
+
+const selectDefiners = "SELECT SUBSTRING_INDEX(DEFINER, '@', 1) FROM information_schema."
 
 // BeginStatement marks conn until it is closed, and then fails unless the lock of LockHeader is
 // still held. A fence with Change.Orphans after the end of that lock thus finds the statement, or

@@ -76,12 +76,30 @@ func testOrphans(f fixture) {
 		o.restartGateway()
 		o.wantWait(orphanFence, o.openGate)
 	})
+	run("trigger", testOrphanInTrigger)
 	run("delayed agent", testDelayedAgent)
 	if o.hasLog() {
 		o.direct("SET GLOBAL general_log = 0")
 	}
 	run("online ALTER", testOtherTable)
 	f.exec("DROP DATABASE lone")
+}
+
+func testOrphanInTrigger(o orphans) {
+	o.direct("DROP PROCEDURE lone.adopted") // it has the same definer
+	o.exec("CREATE TABLE fired (id int PRIMARY KEY)")
+	o.direct("CREATE TRIGGER lone.endless BEFORE INSERT ON lone.fired FOR EACH ROW LOOP DO SLEEP(0.1); END LOOP")
+	insert := o.start("INSERT INTO fired VALUES (1)")
+	var id string
+	o.WaitFor("the trigger", func() error {
+		id = o.direct("SELECT id FROM information_schema.processlist WHERE db = 'lone' AND state = 'User sleep'")
+		_, err := strconv.Atoi(id)
+		return err
+	})
+	o.Kill(o.process("gateway"))
+	o.wantError(<-insert, "invalid connection")
+	o.restartGateway()
+	o.wantWait(orphanFence, func() { o.direct("KILL " + id) })
 }
 
 func testDelayedAgent(o orphans) {
