@@ -30,12 +30,15 @@ func (operations) RestoreIntoChange() operation {
 	return operation{lane: "backups", run: func(s *soak) {
 		s.restore(func() span {
 			s.mu.Lock()
-			defer s.mu.Unlock()
-			if len(s.moments) == 0 {
+			moments := slices.Clone(s.moments)
+			s.mu.Unlock()
+			// In a first round, all may follow a fault, and no more come until this operation ends.
+			moments = slices.DeleteFunc(moments, func(m span) bool { return s.isAvoided(m.to) })
+			if len(moments) == 0 {
 				return span{s.firstRestoreTime, time.Now()}
 			}
 			// A command verifies and waits first, and changes the cluster last.
-			end := pick(s.rng, s.moments...).to
+			end := pick(s.rng, moments...).to
 			return span{end.Add(-3 * time.Second), end}
 		})
 	}}
