@@ -176,7 +176,8 @@ func (b *build) fence(ctx context.Context, w *run.Work) error {
 		return w.Set(factCreated, nil)
 	}
 	f := gatewayfence.Fence{Topo: b.Topo, Dial: gatewayfence.DialAs(b.DBA), Act: w.Act}
-	return f.Require(ctx, gatewayfence.Change{Database: database, Tables: tables, IndexTables: names})
+	// The scan takes no locks, so it would miss a late commit of a dead gateway's statement.
+	return f.Require(ctx, gatewayfence.Change{Database: database, Tables: tables, IndexTables: names, Orphans: true})
 }
 
 // publish makes the filled index tables readable.
