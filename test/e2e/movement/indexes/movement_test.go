@@ -22,15 +22,17 @@ func TestOperatorWorkflows(t *testing.T) {
 	}
 }
 
-// restore checks that restored entries are never used. A row and its entry are on different shards,
-// which are restored to different points.
+// restore checks that a restore keeps the index tables, and that they lack no entry. A row and its
+// entry are on different shards, which are restored to different points.
 func (fx fixture) restore() {
 	backedUp := fx.awaitReadable(bank.Keyspace, "parcel")
 	stop := fx.startWriters()
 	fx.run("backup create --wait bank")
 	fx.run("backup restore --wait --replicas 0 bank --into old")
 	stop()
-	fx.awaitReadable("old", "parcel", backedUp...)
+	if restored := fx.awaitReadable("old", "parcel"); !slices.Equal(restored, backedUp) {
+		fx.t.Errorf("the restored index tables are %v, want %v", restored, backedUp)
+	}
 	fx.verify("old", "parcel")
 }
 
