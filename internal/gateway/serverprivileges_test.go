@@ -120,6 +120,17 @@ func (b *fixture) testServerPrivileges(t *testing.T) {
 			b.attackServer(t, u, reader.server.ConnectionID())
 		}
 	})
+	// A failover relies on the semi-sync setting that the primary last reported, so no client may
+	// change it. MySQL checks the same privilege for every global variable.
+	t.Run("durability", func(t *testing.T) {
+		weaken := "SET GLOBAL sync_binlog = 0"
+		if admin.server.IsMariaDB() {
+			weaken = "SET GLOBAL rpl_semi_sync_master_enabled = OFF"
+		}
+		expectAll(t, root, "1227 "+weaken, "CREATE PROCEDURE weaken() "+weaken, "1227 CALL weaken()")
+		expectAll(t, admin.server, "1227 "+weaken, "1227 CALL weaken()",
+			"1142 UNINSTALL PLUGIN rpl_semi_sync_source")
+	})
 	t.Run("state", func(t *testing.T) {
 		expectAll(t, writer.gateway, "CREATE PROCEDURE dyn(q TEXT) BEGIN SET @q = q; PREPARE s FROM @q; EXECUTE s; END",
 			"1142 CALL dyn(CONCAT('DELETE FROM _pel', 'orus.redo'))",
