@@ -91,15 +91,6 @@ func repeatCases() []repeatCase {
 	other := after("CreateKeyspace", `{"name":"other","shards":["-80","80-"]}`)
 	idle := func(kind string) func(*rig) { return func(r *rig) { r.begin(kind, run.FirstOperation) } }
 	running := func(r *rig) { r.begin("reshard", blockingOperation) }
-	failing := func(alias, call string) func(*rig, bool) {
-		return func(r *rig, on bool) {
-			var err error
-			if on {
-				err = connect.NewError(connect.CodeUnavailable, errors.New("injected"))
-			}
-			r.model.Do(alias, func(s *orchtest.Server) { s.Fail(call, err) })
-		}
-	}
 	return []repeatCase{
 		{method: "CreateKeyspace", body: `{"name":"k","shards":["-80","80-"]}`, withoutID: exists},
 		{method: "CreateKeyspace", body: keyspaceWithShards(2*topo.ShardsPerTxn + 1), withoutID: exists},
@@ -298,4 +289,14 @@ func withBackup(r *rig) {
 	logs := filepath.Join(r.storage, rigCluster, "logs", "shop")
 	r.check(os.MkdirAll(logs, 0o700))
 	r.check(os.WriteFile(filepath.Join(logs, "segment"), nil, 0o600))
+}
+
+func failing(alias, call string) func(*rig, bool) {
+	return func(r *rig, on bool) {
+		var err error
+		if on {
+			err = connect.NewError(connect.CodeUnavailable, errors.New("injected"))
+		}
+		r.model.Do(alias, func(s *orchtest.Server) { s.Fail(call, err) })
+	}
 }

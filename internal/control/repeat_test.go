@@ -536,3 +536,22 @@ func TestIncompleteTransactionIsALoss(t *testing.T) {
 		})
 	}
 }
+
+// TestAcceptedDataLossIsRecorded lets the agent fail, because the record must precede its action.
+func TestAcceptedDataLossIsRecorded(t *testing.T) {
+	r := newRig(t, withTablets)
+	failing("zone1-103", "StartServer")(r, true)
+	for _, accepts := range []bool{false, true} {
+		body := fmt.Sprintf(`{"alias":"zone1-103","accept_data_loss":%t}`, accepts)
+		if r.send(t.Context(), "StartTablet", body, request.Call{}) == nil {
+			t.Fatal("the agent has not failed")
+		}
+		loss, err := r.topo.LastLoss(t.Context(), "shop")
+		r.check(err)
+		shard, _, err := r.topo.Shard(t.Context(), "shop", "0")
+		r.check(err)
+		if (loss != topo.NoLoss) != accepts || shard.GetCommitsLost() != accepts {
+			t.Errorf("%s: the last loss is %q, and the shard is %v", body, loss, shard)
+		}
+	}
+}

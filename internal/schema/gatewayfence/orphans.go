@@ -24,10 +24,15 @@ const markPrefix = "'pelorus_statement_'"
 const isOrphanSQL = "IS_USED_LOCK(CONCAT(" + markPrefix + ", id)) IS NOT NULL " +
 	"OR command IN ('Query', 'Execute') AND id <> CONNECTION_ID() " +
 	"AND INSTR(user, '" + flavor.AccountPrefix + "') <> 1 " +
-	"AND (user IN (" + selectDefiners + "ROUTINES WHERE ROUTINE_SCHEMA" + isOfClients + ") " +
+	"AND (" + isForeignSQL + " OR user IN (" + selectDefiners + "ROUTINES WHERE ROUTINE_SCHEMA" + isOfClients + ") " +
 	"OR user IN (" + selectDefiners + "TRIGGERS WHERE TRIGGER_SCHEMA" + isOfClients + ") " +
 	// A view calls a function with SQL SECURITY INVOKER as its own definer.
 	"OR user IN (" + selectDefiners + "VIEWS WHERE TABLE_SCHEMA" + isOfClients + "))"
+
+// isForeignSQL selects the accounts that Pelorus does not use. Each may be a definer that the server
+// no longer lists, because a call goes on after its procedure has been dropped.
+const isForeignSQL = "db IS NOT NULL AND user <> 'system user' AND INSTR(user, 'pelorus_') <> 1 " +
+	"AND user <> SUBSTRING_INDEX(CURRENT_USER(), '@', 1)"
 
 const selectDefiners = "SELECT SUBSTRING_INDEX(DEFINER, '@', 1) FROM information_schema."
 

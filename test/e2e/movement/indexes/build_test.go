@@ -2,6 +2,7 @@ package indexes
 
 import (
 	"fmt"
+	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
@@ -9,8 +10,10 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/deploy/devcluster"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
+	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/test/harness/bank"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
@@ -26,6 +29,9 @@ func TestBuilds(t *testing.T) {
 			fx.scenario("duplicates", fixture.duplicates)
 			fx.scenario("killed control node", fixture.killedControlNode)
 			fx.scenario("killed gateway", fixture.killedGateway)
+			if flavor == servers.MySQL { // on MariaDB, no account may turn the general log on
+				fx.scenario("orphaned statement", fixture.orphanedStatement)
+			}
 			fx.scenario("paused gateway", fixture.pausedGateway)
 			fx.scenario("failover", fixture.failover)
 			fx.scenario("failover without semi-sync", fixture.lossyFailover)
@@ -130,6 +136,53 @@ func (fx fixture) killedGateway() {
 		fx.Kill("gateway-2")
 		fx.Up()
 	})
+}
+
+// orphanedStatement has the fence meet an adopted server's code for which no gateway answers. The
+// code changes a row late and without entries, so the fill must follow it.
+func (fx fixture) orphanedStatement() {
+	old := fx.awaitReadable(bank.Keyspace, "parcel")
+	server := fx.primary(bank.Shards()[0])
+	await := func(what, condition string) {
+		fx.WaitFor(what, func() error {
+			if out, err := fx.QueryServer(server, "SELECT "+condition); out != "1" {
+				return fmt.Errorf("%s is %q (%v)", condition, out, err)
+			}
+			return nil
+		})
+	}
+	creds, err := credentials.Load(filepath.Join(fx.Dir, "credentials.yaml"))
+	if err != nil {
+		fx.t.Fatal(err)
+	}
+	conn, err := client.Dial(fx.t.Context(), client.Config{
+		Addr: fmt.Sprint("127.0.0.1:", server.Port), User: creds.DBA.User, Password: creds.DBA.Secret(),
+	})
+	if err != nil {
+		fx.t.Fatal(err)
+	}
+	defer conn.Close()
+	fx.onPrimaries("SET GLOBAL log_output = 'TABLE', GLOBAL general_log = 1")
+	fx.onPrimaries("CREATE USER legacy ACCOUNT LOCK")
+	fx.onPrimaries("GRANT SELECT, UPDATE, EXECUTE ON bank.* TO legacy")
+	fx.onPrimaries("CREATE DEFINER = legacy PROCEDURE bank.adopted() BEGIN DO GET_LOCK('called', 0); " +
+		"WHILE @@general_log DO DO SLEEP(0.1); END WHILE; UPDATE parcel SET code = 'late' LIMIT 1; END")
+	called := make(chan error, 1)
+	go func() { called <- conn.ExecAll(fx.t.Context(), "CALL bank.adopted()") }()
+	await("the call", "IS_USED_LOCK('called') IS NOT NULL")
+	fx.onPrimaries("DROP PROCEDURE bank.adopted") // the call goes on
+
+	fx.startRebuild()
+	// A fence that does not wait reads the process list twice.
+	await("the rounds of the fence",
+		"COUNT(*) >= 8 FROM mysql.general_log WHERE argument LIKE 'SELECT id, user, command%IS_USED_LOCK%'")
+	fx.onPrimaries("SET GLOBAL general_log = 0") // this ends the loop
+	if err := <-called; err != nil {
+		fx.t.Fatal(err)
+	}
+	fx.onPrimaries("DROP USER legacy")
+	fx.awaitReadable(bank.Keyspace, "parcel", old...)
+	fx.verify(bank.Keyspace, "parcel")
 }
 
 // pausedGateway keeps a gateway from learning of an index until that is readable.
