@@ -29,7 +29,7 @@ const isOrphanSQL = "IS_USED_LOCK(CONCAT(" + markPrefix + ", id)) IS NOT NULL " 
 	// A view calls a function with SQL SECURITY INVOKER as its own definer.
 	"OR user IN (" + selectDefiners + "VIEWS WHERE TABLE_SCHEMA" + isOfClients + "))"
 
-// isForeignSQL selects the accounts that Pelorus does not use. Each may be a definer that the server
+// isForeignSQL selects accounts that Pelorus does not use. Each may be a definer that the server
 // no longer lists, because a call goes on after its procedure has been dropped.
 const isForeignSQL = "db IS NOT NULL AND user <> 'system user' AND INSTR(user, 'pelorus_') <> 1 " +
 	"AND user <> SUBSTRING_INDEX(CURRENT_USER(), '@', 1)"
