@@ -114,6 +114,8 @@ type Config struct {
 	Profiling bool
 	// MaxDigests limits the combinations of digest, user and database that have statistics.
 	MaxDigests int
+	// KeyLocations is the number of values of unique global keys whose shard the gateway remembers.
+	KeyLocations int
 	// SlowQueryTime is the duration from which a statement is logged as slow. 0 disables the log.
 	SlowQueryTime time.Duration
 	// OTLPEndpoint is the URL of an OTLP/gRPC receiver for traces. If it is empty, tracing is off.
@@ -132,7 +134,7 @@ func DefaultConfig() Config {
 		Etcd: []string{"http://127.0.0.1:15379"}, Prefix: "/pelorus",
 		MaxConnections: 10_000, PoolSize: 300, PoolWait: 10 * time.Second, PoolIdle: time.Minute,
 		MaxPacket: 64 << 20, MergeRows: 1_000_000, MergeBytes: 256 << 20,
-		GatherConcurrency: 64, TopologyShare: 64 << 20,
+		GatherConcurrency: 64, TopologyShare: 64 << 20, KeyLocations: 2_000_000,
 		WaitPrimary: 10 * time.Second, BufferStatements: 5000, BufferBytes: 64 << 20, WriteTimeout: time.Minute,
 		IdleTimeout: 8 * time.Hour, DrainTime: 5 * time.Second, StallTimeout: 10 * time.Second,
 		IdleTransactionTimeout: 5 * time.Minute, MaxDigests: 5000, SlowQueryTime: time.Second,
@@ -164,6 +166,7 @@ func (c *Config) Validate() error {
 		{"buffer-statements", c.BufferStatements, 1, 100_000},
 		{"buffer-bytes", c.BufferBytes, 64 << 10, 1 << 40},
 		{"memory", c.memory(), max(minMemory, minMemoryPackets*c.MaxPacket), 1 << 50},
+		{"key-locations", c.KeyLocations, 0, c.memory() / 32}, // up to a quarter of the memory
 	} {
 		if n.v < n.lo || n.v > n.hi {
 			return errcode.New(errcode.BadConfig, fmt.Sprintf("%s is %d, want %d to %d", n.name, n.v, n.lo, n.hi))

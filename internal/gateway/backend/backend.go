@@ -26,6 +26,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/gather"
 	"github.com/pelorusdb/pelorus/internal/gateway/hotkeys"
+	"github.com/pelorusdb/pelorus/internal/gateway/locations"
 	"github.com/pelorusdb/pelorus/internal/gateway/overload"
 	"github.com/pelorusdb/pelorus/internal/gateway/planfence"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
@@ -59,6 +60,7 @@ type Config struct {
 	Memory        *budget.Budget
 	BufferLimiter *route.BufferLimiter // failover buffer; nil means unlimited
 	HotKeys       *hotkeys.Tracker     // may be nil
+	Locations     *locations.Cache     // may be nil
 	WaitPrimary   time.Duration        // how long a statement is buffered without a primary
 	MariaDB       bool                 // the servers' flavor
 	Log           *slog.Logger

@@ -10,6 +10,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/gateway/locations"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
@@ -24,6 +25,9 @@ const indexLockTimeout = 30 * time.Second
 
 // Collations implements exec.Indexer.
 func (r *Statement) Collations() *sync.Map { return &r.b.cfg.collations }
+
+// Locations implements exec.Indexer.
+func (r *Statement) Locations() *locations.Cache { return r.b.cfg.Locations }
 
 // QueryIndex implements exec.Indexer.
 func (r *Statement) QueryIndex(ctx context.Context, ref exec.ShardRef, q exec.IndexQuery) ([][][]byte, error) {

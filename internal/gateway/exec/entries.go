@@ -238,6 +238,7 @@ func (e *Executor) runIndexRequests(ctx context.Context, requests []*indexReques
 			failure = cmp.Or(failure, request.err)
 		case request.found != nil:
 			failure = cmp.Or(failure, request.record())
+			e.learnLocations(request)
 		}
 	}
 	return failure

@@ -10,7 +10,7 @@
 //
 //	routing        Targets, MapValues, LookupShards
 //	reading        Open, LoadTables, InSnapshot
-//	global indexes Hasher, ReadEntries, ClaimEntries, ReleaseEntries
+//	global indexes Hasher, ReadEntries, ClaimEntries, ReleaseEntries, GuessShard
 //	transactions   Atomic, Write, LockInOrder, Parallelism
 //	accounting     Memory
 package exec

@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/dml"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/hotkeys"
+	"github.com/pelorusdb/pelorus/internal/gateway/locations"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -120,6 +121,8 @@ func (f *fake) SetInsertID(uint64)  {}
 func (f *fake) Note(uint16, string) {}
 func (f *fake) Mode() parse.Mode    { return parse.Mode{} }
 func (f *fake) AdmitScatter() error { return nil }
+
+func (f *fake) Locations() *locations.Cache { return nil }
 
 func (f *fake) HotKeys() *hotkeys.Tracker { return nil }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/dml"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/hotkeys"
+	"github.com/pelorusdb/pelorus/internal/gateway/locations"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
@@ -221,6 +222,8 @@ func (f *serverSession) SetInsertID(id uint64) { f.insertID = id }
 func (f *serverSession) Note(uint16, string)   {}
 func (f *serverSession) Mode() parse.Mode      { return f.mode }
 func (f *serverSession) AdmitScatter() error   { return nil }
+
+func (f *serverSession) Locations() *locations.Cache { return nil }
 
 func (f *serverSession) HotKeys() *hotkeys.Tracker { return nil }
 func (f *serverSession) Limits() exec.Limits       { return f.limits }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/gateway/gather"
 	"github.com/pelorusdb/pelorus/internal/gateway/hotkeys"
+	"github.com/pelorusdb/pelorus/internal/gateway/locations"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -116,6 +117,8 @@ type Indexer interface {
 	QueryIndex(ctx context.Context, sh ShardRef, q IndexQuery) ([][][]byte, error)
 	// Collations returns the gateway's globalindex.Hasher.Cache.
 	Collations() *sync.Map
+	// Locations returns the cache behind Executor.GuessShard. It may be nil.
+	Locations() *locations.Cache
 	// IndexAccess says how the statement may search a readable index. lock is true if it writes or
 	// has a locking clause. Unlike the other methods, it must not be called while a query runs.
 	IndexAccess(x *globalindex.Index, lock bool) IndexAccess
