@@ -155,7 +155,9 @@ type SuggestVSchemaResponse struct {
 	// statements must run in order. Without in_place, they are for the other keyspace after the move.
 	Statements []*SuggestedStatement `protobuf:"bytes,13,rep,name=statements" json:"statements,omitempty"`
 	// workflow is set only in the output of `pelorus schema suggest --apply`.
-	Workflow      *workflowv1.Workflow `protobuf:"bytes,14,opt,name=workflow" json:"workflow,omitempty"`
+	Workflow *workflowv1.Workflow `protobuf:"bytes,14,opt,name=workflow" json:"workflow,omitempty"`
+	// assumed_shards is the number of shards for which the costs are estimated.
+	AssumedShards *uint32 `protobuf:"varint,15,opt,name=assumed_shards,json=assumedShards" json:"assumed_shards,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -267,6 +269,13 @@ func (x *SuggestVSchemaResponse) GetWorkflow() *workflowv1.Workflow {
 	return nil
 }
 
+func (x *SuggestVSchemaResponse) GetAssumedShards() uint32 {
+	if x != nil && x.AssumedShards != nil {
+		return *x.AssumedShards
+	}
+	return 0
+}
+
 // SuggestedTable is the proposal for one table.
 type SuggestedTable struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -282,7 +291,16 @@ type SuggestedTable struct {
 	// reasons says why the table changes, or why it cannot although it should.
 	Reasons []string `protobuf:"bytes,7,rep,name=reasons" json:"reasons,omitempty"`
 	// changes is true if the table has another placement at present.
-	Changes       *bool `protobuf:"varint,8,opt,name=changes" json:"changes,omitempty"`
+	Changes *bool `protobuf:"varint,8,opt,name=changes" json:"changes,omitempty"`
+	// calls counts the observed calls that use the table. worse_calls counts those that the table's
+	// new placement makes worse, as docs/guides/vschema-suggest.md defines it.
+	Calls      *uint64 `protobuf:"varint,9,opt,name=calls" json:"calls,omitempty"`
+	WorseCalls *uint64 `protobuf:"varint,10,opt,name=worse_calls,json=worseCalls" json:"worse_calls,omitempty"`
+	// before and after are the averages of those calls. They are absent if there are none.
+	Before *CallCost `protobuf:"bytes,11,opt,name=before" json:"before,omitempty"`
+	After  *CallCost `protobuf:"bytes,12,opt,name=after" json:"after,omitempty"`
+	// harmful is true if most calls become worse. `pelorus schema suggest --apply` then refuses.
+	Harmful       *bool `protobuf:"varint,13,opt,name=harmful" json:"harmful,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -373,6 +391,103 @@ func (x *SuggestedTable) GetChanges() bool {
 	return false
 }
 
+func (x *SuggestedTable) GetCalls() uint64 {
+	if x != nil && x.Calls != nil {
+		return *x.Calls
+	}
+	return 0
+}
+
+func (x *SuggestedTable) GetWorseCalls() uint64 {
+	if x != nil && x.WorseCalls != nil {
+		return *x.WorseCalls
+	}
+	return 0
+}
+
+func (x *SuggestedTable) GetBefore() *CallCost {
+	if x != nil {
+		return x.Before
+	}
+	return nil
+}
+
+func (x *SuggestedTable) GetAfter() *CallCost {
+	if x != nil {
+		return x.After
+	}
+	return nil
+}
+
+func (x *SuggestedTable) GetHarmful() bool {
+	if x != nil && x.Harmful != nil {
+		return *x.Harmful
+	}
+	return false
+}
+
+// CallCost estimates the work of the servers for one call in autocommit mode.
+type CallCost struct {
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Statements *float64               `protobuf:"fixed64,1,opt,name=statements" json:"statements,omitempty"`
+	Commits    *float64               `protobuf:"fixed64,2,opt,name=commits" json:"commits,omitempty"`
+	// round_trips counts those between gateway and servers that follow one another.
+	RoundTrips    *float64 `protobuf:"fixed64,3,opt,name=round_trips,json=roundTrips" json:"round_trips,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CallCost) Reset() {
+	*x = CallCost{}
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CallCost) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CallCost) ProtoMessage() {}
+
+func (x *CallCost) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CallCost.ProtoReflect.Descriptor instead.
+func (*CallCost) Descriptor() ([]byte, []int) {
+	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *CallCost) GetStatements() float64 {
+	if x != nil && x.Statements != nil {
+		return *x.Statements
+	}
+	return 0
+}
+
+func (x *CallCost) GetCommits() float64 {
+	if x != nil && x.Commits != nil {
+		return *x.Commits
+	}
+	return 0
+}
+
+func (x *CallCost) GetRoundTrips() float64 {
+	if x != nil && x.RoundTrips != nil {
+		return *x.RoundTrips
+	}
+	return 0
+}
+
 // SuggestedStatement is ALTER TABLE ... SHARD BY or CREATE GLOBAL INDEX.
 type SuggestedStatement struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -388,7 +503,7 @@ type SuggestedStatement struct {
 
 func (x *SuggestedStatement) Reset() {
 	*x = SuggestedStatement{}
-	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[3]
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -400,7 +515,7 @@ func (x *SuggestedStatement) String() string {
 func (*SuggestedStatement) ProtoMessage() {}
 
 func (x *SuggestedStatement) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[3]
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -413,7 +528,7 @@ func (x *SuggestedStatement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SuggestedStatement.ProtoReflect.Descriptor instead.
 func (*SuggestedStatement) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{3}
+	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *SuggestedStatement) GetSql() string {
@@ -457,7 +572,7 @@ type ApplySuggestionRequest struct {
 
 func (x *ApplySuggestionRequest) Reset() {
 	*x = ApplySuggestionRequest{}
-	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[4]
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -469,7 +584,7 @@ func (x *ApplySuggestionRequest) String() string {
 func (*ApplySuggestionRequest) ProtoMessage() {}
 
 func (x *ApplySuggestionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[4]
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -482,7 +597,7 @@ func (x *ApplySuggestionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplySuggestionRequest.ProtoReflect.Descriptor instead.
 func (*ApplySuggestionRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{4}
+	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ApplySuggestionRequest) GetDatabase() string {
@@ -515,7 +630,7 @@ type ApplySuggestionResponse struct {
 
 func (x *ApplySuggestionResponse) Reset() {
 	*x = ApplySuggestionResponse{}
-	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[5]
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -527,7 +642,7 @@ func (x *ApplySuggestionResponse) String() string {
 func (*ApplySuggestionResponse) ProtoMessage() {}
 
 func (x *ApplySuggestionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[5]
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -540,7 +655,7 @@ func (x *ApplySuggestionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplySuggestionResponse.ProtoReflect.Descriptor instead.
 func (*ApplySuggestionResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{5}
+	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ApplySuggestionResponse) GetWorkflow() *workflowv1.Workflow {
@@ -558,14 +673,17 @@ type QueryReach struct {
 	Calls *uint64 `protobuf:"varint,2,opt,name=calls" json:"calls,omitempty"`
 	// reach is "one-shard", "pinned-shard", "lookup", "some-shards", "unique-check", "all-shards",
 	// "cross-shard-join", "all-copies" or "refused". See docs/guides/vschema-suggest.md.
-	Reach         *string `protobuf:"bytes,3,opt,name=reach" json:"reach,omitempty"`
+	Reach *string `protobuf:"bytes,3,opt,name=reach" json:"reach,omitempty"`
+	// before and after are absent in a sum, and where gateways refuse the statement.
+	Before        *CallCost `protobuf:"bytes,4,opt,name=before" json:"before,omitempty"`
+	After         *CallCost `protobuf:"bytes,5,opt,name=after" json:"after,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *QueryReach) Reset() {
 	*x = QueryReach{}
-	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[6]
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -577,7 +695,7 @@ func (x *QueryReach) String() string {
 func (*QueryReach) ProtoMessage() {}
 
 func (x *QueryReach) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[6]
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -590,7 +708,7 @@ func (x *QueryReach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryReach.ProtoReflect.Descriptor instead.
 func (*QueryReach) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{6}
+	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *QueryReach) GetText() string {
@@ -614,6 +732,20 @@ func (x *QueryReach) GetReach() string {
 	return ""
 }
 
+func (x *QueryReach) GetBefore() *CallCost {
+	if x != nil {
+		return x.Before
+	}
+	return nil
+}
+
+func (x *QueryReach) GetAfter() *CallCost {
+	if x != nil {
+		return x.After
+	}
+	return nil
+}
+
 type DiffSchemaRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Database *string                `protobuf:"bytes,1,opt,name=database,json=keyspace" json:"database,omitempty"`
@@ -628,7 +760,7 @@ type DiffSchemaRequest struct {
 
 func (x *DiffSchemaRequest) Reset() {
 	*x = DiffSchemaRequest{}
-	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[7]
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -640,7 +772,7 @@ func (x *DiffSchemaRequest) String() string {
 func (*DiffSchemaRequest) ProtoMessage() {}
 
 func (x *DiffSchemaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[7]
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -653,7 +785,7 @@ func (x *DiffSchemaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffSchemaRequest.ProtoReflect.Descriptor instead.
 func (*DiffSchemaRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{7}
+	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *DiffSchemaRequest) GetDatabase() string {
@@ -692,7 +824,7 @@ type DiffSchemaResponse struct {
 
 func (x *DiffSchemaResponse) Reset() {
 	*x = DiffSchemaResponse{}
-	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[8]
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -704,7 +836,7 @@ func (x *DiffSchemaResponse) String() string {
 func (*DiffSchemaResponse) ProtoMessage() {}
 
 func (x *DiffSchemaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[8]
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -717,7 +849,7 @@ func (x *DiffSchemaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffSchemaResponse.ProtoReflect.Descriptor instead.
 func (*DiffSchemaResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{8}
+	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *DiffSchemaResponse) GetShards() []string {
@@ -763,7 +895,7 @@ type SchemaChange struct {
 
 func (x *SchemaChange) Reset() {
 	*x = SchemaChange{}
-	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[9]
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -775,7 +907,7 @@ func (x *SchemaChange) String() string {
 func (*SchemaChange) ProtoMessage() {}
 
 func (x *SchemaChange) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[9]
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -788,7 +920,7 @@ func (x *SchemaChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchemaChange.ProtoReflect.Descriptor instead.
 func (*SchemaChange) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{9}
+	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *SchemaChange) GetSql() string {
@@ -831,7 +963,7 @@ type SchemaDrift struct {
 
 func (x *SchemaDrift) Reset() {
 	*x = SchemaDrift{}
-	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[10]
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -843,7 +975,7 @@ func (x *SchemaDrift) String() string {
 func (*SchemaDrift) ProtoMessage() {}
 
 func (x *SchemaDrift) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[10]
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -856,7 +988,7 @@ func (x *SchemaDrift) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchemaDrift.ProtoReflect.Descriptor instead.
 func (*SchemaDrift) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{10}
+	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *SchemaDrift) GetShards() []string {
@@ -892,7 +1024,7 @@ const file_pelorus_control_v1_advisor_proto_rawDesc = "" +
 	"\x06tables\x18\b \x03(\tR\x06tables\x1a=\n" +
 	"\x0fPlacementsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x8e\x04\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb5\x04\n" +
 	"\x16SuggestVSchemaResponse\x12\x18\n" +
 	"\avschema\x18\x01 \x01(\tR\avschema\x12:\n" +
 	"\x06tables\x18\x02 \x03(\v2\".pelorus.control.v1.SuggestedTableR\x06tables\x12\x16\n" +
@@ -907,7 +1039,8 @@ const file_pelorus_control_v1_advisor_proto_rawDesc = "" +
 	"\n" +
 	"statements\x18\r \x03(\v2&.pelorus.control.v1.SuggestedStatementR\n" +
 	"statements\x129\n" +
-	"\bworkflow\x18\x0e \x01(\v2\x1d.pelorus.workflow.v1.WorkflowR\bworkflowJ\x04\b\x03\x10\x04J\x04\b\v\x10\fJ\x04\b\f\x10\r\"\xd0\x01\n" +
+	"\bworkflow\x18\x0e \x01(\v2\x1d.pelorus.workflow.v1.WorkflowR\bworkflow\x12%\n" +
+	"\x0eassumed_shards\x18\x0f \x01(\rR\rassumedShardsJ\x04\b\x03\x10\x04J\x04\b\v\x10\fJ\x04\b\f\x10\r\"\x8b\x03\n" +
 	"\x0eSuggestedTable\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
 	"\tplacement\x18\x02 \x01(\tR\tplacement\x12\x16\n" +
@@ -916,7 +1049,21 @@ const file_pelorus_control_v1_advisor_proto_rawDesc = "" +
 	"\x04rows\x18\x05 \x01(\x03R\x04rows\x12\x14\n" +
 	"\x05bytes\x18\x06 \x01(\x03R\x05bytes\x12\x18\n" +
 	"\areasons\x18\a \x03(\tR\areasons\x12\x18\n" +
-	"\achanges\x18\b \x01(\bR\achanges\"l\n" +
+	"\achanges\x18\b \x01(\bR\achanges\x12\x14\n" +
+	"\x05calls\x18\t \x01(\x04R\x05calls\x12\x1f\n" +
+	"\vworse_calls\x18\n" +
+	" \x01(\x04R\n" +
+	"worseCalls\x124\n" +
+	"\x06before\x18\v \x01(\v2\x1c.pelorus.control.v1.CallCostR\x06before\x122\n" +
+	"\x05after\x18\f \x01(\v2\x1c.pelorus.control.v1.CallCostR\x05after\x12\x18\n" +
+	"\aharmful\x18\r \x01(\bR\aharmful\"e\n" +
+	"\bCallCost\x12\x1e\n" +
+	"\n" +
+	"statements\x18\x01 \x01(\x01R\n" +
+	"statements\x12\x18\n" +
+	"\acommits\x18\x02 \x01(\x01R\acommits\x12\x1f\n" +
+	"\vround_trips\x18\x03 \x01(\x01R\n" +
+	"roundTrips\"l\n" +
 	"\x12SuggestedStatement\x12\x10\n" +
 	"\x03sql\x18\x01 \x01(\tR\x03sql\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x14\n" +
@@ -929,12 +1076,14 @@ const file_pelorus_control_v1_advisor_proto_rawDesc = "" +
 	"statements\x12\x0e\n" +
 	"\x02by\x18\x03 \x01(\tR\x02by\"T\n" +
 	"\x17ApplySuggestionResponse\x129\n" +
-	"\bworkflow\x18\x01 \x01(\v2\x1d.pelorus.workflow.v1.WorkflowR\bworkflow\"L\n" +
+	"\bworkflow\x18\x01 \x01(\v2\x1d.pelorus.workflow.v1.WorkflowR\bworkflow\"\xb6\x01\n" +
 	"\n" +
 	"QueryReach\x12\x12\n" +
 	"\x04text\x18\x01 \x01(\tR\x04text\x12\x14\n" +
 	"\x05calls\x18\x02 \x01(\x04R\x05calls\x12\x14\n" +
-	"\x05reach\x18\x03 \x01(\tR\x05reach\"_\n" +
+	"\x05reach\x18\x03 \x01(\tR\x05reach\x124\n" +
+	"\x06before\x18\x04 \x01(\v2\x1c.pelorus.control.v1.CallCostR\x06before\x122\n" +
+	"\x05after\x18\x05 \x01(\v2\x1c.pelorus.control.v1.CallCostR\x05after\"_\n" +
 	"\x11DiffSchemaRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\tR\bkeyspace\x12\x18\n" +
 	"\adesired\x18\x02 \x01(\tR\adesired\x12\x14\n" +
@@ -974,45 +1123,50 @@ func file_pelorus_control_v1_advisor_proto_rawDescGZIP() []byte {
 	return file_pelorus_control_v1_advisor_proto_rawDescData
 }
 
-var file_pelorus_control_v1_advisor_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
+var file_pelorus_control_v1_advisor_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
 var file_pelorus_control_v1_advisor_proto_goTypes = []any{
 	(*SuggestVSchemaRequest)(nil),   // 0: pelorus.control.v1.SuggestVSchemaRequest
 	(*SuggestVSchemaResponse)(nil),  // 1: pelorus.control.v1.SuggestVSchemaResponse
 	(*SuggestedTable)(nil),          // 2: pelorus.control.v1.SuggestedTable
-	(*SuggestedStatement)(nil),      // 3: pelorus.control.v1.SuggestedStatement
-	(*ApplySuggestionRequest)(nil),  // 4: pelorus.control.v1.ApplySuggestionRequest
-	(*ApplySuggestionResponse)(nil), // 5: pelorus.control.v1.ApplySuggestionResponse
-	(*QueryReach)(nil),              // 6: pelorus.control.v1.QueryReach
-	(*DiffSchemaRequest)(nil),       // 7: pelorus.control.v1.DiffSchemaRequest
-	(*DiffSchemaResponse)(nil),      // 8: pelorus.control.v1.DiffSchemaResponse
-	(*SchemaChange)(nil),            // 9: pelorus.control.v1.SchemaChange
-	(*SchemaDrift)(nil),             // 10: pelorus.control.v1.SchemaDrift
-	nil,                             // 11: pelorus.control.v1.SuggestVSchemaRequest.PlacementsEntry
-	(*workflowv1.Workflow)(nil),     // 12: pelorus.workflow.v1.Workflow
+	(*CallCost)(nil),                // 3: pelorus.control.v1.CallCost
+	(*SuggestedStatement)(nil),      // 4: pelorus.control.v1.SuggestedStatement
+	(*ApplySuggestionRequest)(nil),  // 5: pelorus.control.v1.ApplySuggestionRequest
+	(*ApplySuggestionResponse)(nil), // 6: pelorus.control.v1.ApplySuggestionResponse
+	(*QueryReach)(nil),              // 7: pelorus.control.v1.QueryReach
+	(*DiffSchemaRequest)(nil),       // 8: pelorus.control.v1.DiffSchemaRequest
+	(*DiffSchemaResponse)(nil),      // 9: pelorus.control.v1.DiffSchemaResponse
+	(*SchemaChange)(nil),            // 10: pelorus.control.v1.SchemaChange
+	(*SchemaDrift)(nil),             // 11: pelorus.control.v1.SchemaDrift
+	nil,                             // 12: pelorus.control.v1.SuggestVSchemaRequest.PlacementsEntry
+	(*workflowv1.Workflow)(nil),     // 13: pelorus.workflow.v1.Workflow
 }
 var file_pelorus_control_v1_advisor_proto_depIdxs = []int32{
-	11, // 0: pelorus.control.v1.SuggestVSchemaRequest.placements:type_name -> pelorus.control.v1.SuggestVSchemaRequest.PlacementsEntry
+	12, // 0: pelorus.control.v1.SuggestVSchemaRequest.placements:type_name -> pelorus.control.v1.SuggestVSchemaRequest.PlacementsEntry
 	2,  // 1: pelorus.control.v1.SuggestVSchemaResponse.tables:type_name -> pelorus.control.v1.SuggestedTable
-	6,  // 2: pelorus.control.v1.SuggestVSchemaResponse.reaches:type_name -> pelorus.control.v1.QueryReach
-	6,  // 3: pelorus.control.v1.SuggestVSchemaResponse.queries:type_name -> pelorus.control.v1.QueryReach
-	3,  // 4: pelorus.control.v1.SuggestVSchemaResponse.statements:type_name -> pelorus.control.v1.SuggestedStatement
-	12, // 5: pelorus.control.v1.SuggestVSchemaResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	3,  // 6: pelorus.control.v1.ApplySuggestionRequest.statements:type_name -> pelorus.control.v1.SuggestedStatement
-	12, // 7: pelorus.control.v1.ApplySuggestionResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	9,  // 8: pelorus.control.v1.DiffSchemaResponse.statements:type_name -> pelorus.control.v1.SchemaChange
-	10, // 9: pelorus.control.v1.DiffSchemaResponse.drift:type_name -> pelorus.control.v1.SchemaDrift
-	9,  // 10: pelorus.control.v1.SchemaDrift.statements:type_name -> pelorus.control.v1.SchemaChange
-	0,  // 11: pelorus.control.v1.AdvisorService.SuggestVSchema:input_type -> pelorus.control.v1.SuggestVSchemaRequest
-	4,  // 12: pelorus.control.v1.AdvisorService.ApplySuggestion:input_type -> pelorus.control.v1.ApplySuggestionRequest
-	7,  // 13: pelorus.control.v1.AdvisorService.DiffSchema:input_type -> pelorus.control.v1.DiffSchemaRequest
-	1,  // 14: pelorus.control.v1.AdvisorService.SuggestVSchema:output_type -> pelorus.control.v1.SuggestVSchemaResponse
-	5,  // 15: pelorus.control.v1.AdvisorService.ApplySuggestion:output_type -> pelorus.control.v1.ApplySuggestionResponse
-	8,  // 16: pelorus.control.v1.AdvisorService.DiffSchema:output_type -> pelorus.control.v1.DiffSchemaResponse
-	14, // [14:17] is the sub-list for method output_type
-	11, // [11:14] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	7,  // 2: pelorus.control.v1.SuggestVSchemaResponse.reaches:type_name -> pelorus.control.v1.QueryReach
+	7,  // 3: pelorus.control.v1.SuggestVSchemaResponse.queries:type_name -> pelorus.control.v1.QueryReach
+	4,  // 4: pelorus.control.v1.SuggestVSchemaResponse.statements:type_name -> pelorus.control.v1.SuggestedStatement
+	13, // 5: pelorus.control.v1.SuggestVSchemaResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	3,  // 6: pelorus.control.v1.SuggestedTable.before:type_name -> pelorus.control.v1.CallCost
+	3,  // 7: pelorus.control.v1.SuggestedTable.after:type_name -> pelorus.control.v1.CallCost
+	4,  // 8: pelorus.control.v1.ApplySuggestionRequest.statements:type_name -> pelorus.control.v1.SuggestedStatement
+	13, // 9: pelorus.control.v1.ApplySuggestionResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	3,  // 10: pelorus.control.v1.QueryReach.before:type_name -> pelorus.control.v1.CallCost
+	3,  // 11: pelorus.control.v1.QueryReach.after:type_name -> pelorus.control.v1.CallCost
+	10, // 12: pelorus.control.v1.DiffSchemaResponse.statements:type_name -> pelorus.control.v1.SchemaChange
+	11, // 13: pelorus.control.v1.DiffSchemaResponse.drift:type_name -> pelorus.control.v1.SchemaDrift
+	10, // 14: pelorus.control.v1.SchemaDrift.statements:type_name -> pelorus.control.v1.SchemaChange
+	0,  // 15: pelorus.control.v1.AdvisorService.SuggestVSchema:input_type -> pelorus.control.v1.SuggestVSchemaRequest
+	5,  // 16: pelorus.control.v1.AdvisorService.ApplySuggestion:input_type -> pelorus.control.v1.ApplySuggestionRequest
+	8,  // 17: pelorus.control.v1.AdvisorService.DiffSchema:input_type -> pelorus.control.v1.DiffSchemaRequest
+	1,  // 18: pelorus.control.v1.AdvisorService.SuggestVSchema:output_type -> pelorus.control.v1.SuggestVSchemaResponse
+	6,  // 19: pelorus.control.v1.AdvisorService.ApplySuggestion:output_type -> pelorus.control.v1.ApplySuggestionResponse
+	9,  // 20: pelorus.control.v1.AdvisorService.DiffSchema:output_type -> pelorus.control.v1.DiffSchemaResponse
+	18, // [18:21] is the sub-list for method output_type
+	15, // [15:18] is the sub-list for method input_type
+	15, // [15:15] is the sub-list for extension type_name
+	15, // [15:15] is the sub-list for extension extendee
+	0,  // [0:15] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_control_v1_advisor_proto_init() }
@@ -1026,7 +1180,7 @@ func file_pelorus_control_v1_advisor_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_control_v1_advisor_proto_rawDesc), len(file_pelorus_control_v1_advisor_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   12,
+			NumMessages:   13,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -48,8 +48,8 @@ const (
 
 // AdvisorServiceClient is a client for the pelorus.control.v1.AdvisorService service.
 type AdvisorServiceClient interface {
-	// SuggestVSchema proposes which tables of a database to shard. It counts the values in up to
-	// 10,000 rows of each table on the primaries, and needs the operator role.
+	// SuggestVSchema proposes which tables of a database to shard. It counts the values in a
+	// sample of each table on the primaries, and needs the operator role.
 	SuggestVSchema(context.Context, *connect.Request[controlv1.SuggestVSchemaRequest]) (*connect.Response[controlv1.SuggestVSchemaResponse], error)
 	// ApplySuggestion starts a workflow that runs the statements of a proposal one after another. It
 	// needs the admin role.
@@ -115,8 +115,8 @@ func (c *advisorServiceClient) DiffSchema(ctx context.Context, req *connect.Requ
 
 // AdvisorServiceHandler is an implementation of the pelorus.control.v1.AdvisorService service.
 type AdvisorServiceHandler interface {
-	// SuggestVSchema proposes which tables of a database to shard. It counts the values in up to
-	// 10,000 rows of each table on the primaries, and needs the operator role.
+	// SuggestVSchema proposes which tables of a database to shard. It counts the values in a
+	// sample of each table on the primaries, and needs the operator role.
 	SuggestVSchema(context.Context, *connect.Request[controlv1.SuggestVSchemaRequest]) (*connect.Response[controlv1.SuggestVSchemaResponse], error)
 	// ApplySuggestion starts a workflow that runs the statements of a proposal one after another. It
 	// needs the admin role.
