@@ -121,7 +121,7 @@ func (s *Service) followUntilDDL(ctx context.Context, known schema, from gtid.Po
 	// fate of their transactions, so it does not matter whether a replica has those.
 	r.tail, err = tailer.Open(ctx, tailer.Config[[]change]{
 		Dial: s.dialReader, From: from, ServerID: s.cfg.ReaderID(), Decode: decoder.decode, ReadAhead: readAhead,
-		Heartbeat: time.Second,
+		Heartbeat: time.Second, Linger: 20 * time.Millisecond,
 	})
 	if err != nil {
 		return gtid.Position{}, err

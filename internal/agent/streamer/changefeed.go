@@ -102,6 +102,11 @@ func (m *Streamer) readChanges(
 		cfg.Savepoint = cdc.Savepoint
 		cfg.NextPart = cdc.NextPart
 		cfg.NeedsKeys = true
+		// The hub serves cutovers, so it wakes for every commit and a hundred times in an idle
+		// second. This feed runs all the time and sends only batches.
+		cfg.Hub = nil
+		cfg.Heartbeat = feedHeartbeatInterval
+		cfg.Linger = loggedBatchDelay / 2
 	}
 	f, err := tailer.Open(ctx, cfg)
 	if err != nil {

@@ -175,6 +175,8 @@ type Config[T any] struct {
 	// Heartbeat, if not zero, replaces the default of 10 ms for a tailer without a Hub. A longer
 	// one lets an idle server rest, but can delay More by as much.
 	Heartbeat time.Duration
+	// Linger is described at dump.Config.
+	Linger time.Duration
 	// Acks holds back visible commits that a failover would lose. It is nil for a consumer that
 	// writes to the same server, and so shares their fate.
 	Acks *AckCheck
@@ -270,7 +272,7 @@ func Open[T any](ctx context.Context, cfg Config[T]) (*Tailer[T], error) {
 	ctx, cancel := context.WithCancel(ctx)
 	stream, err := dump.Open(ctx, conn, dump.Config{
 		From: cfg.From, ServerID: cfg.ServerID, Heartbeat: cmp.Or(cfg.Heartbeat, heartbeatInterval), Hub: cfg.Hub,
-		StartAt: cfg.StartAt,
+		StartAt: cfg.StartAt, Linger: cfg.Linger,
 	})
 	if err != nil {
 		cancel()

@@ -29,6 +29,7 @@ type dumpConn struct {
 	idleTimer   *time.Timer
 	idleTimeout time.Duration
 	timedOut    atomic.Bool
+	linger      linger
 	// end is where the binlog ended when the connection was opened. The server skips no events
 	// after that point. It is queried only if the stream has a hub.
 	end event.Coordinates
@@ -103,6 +104,7 @@ func startDump(
 	}
 	l = &dumpConn{
 		conn: conn, locator: event.NewLocator(), idleTimeout: max(maxMissedHeartbeats*cfg.Heartbeat, minIdleTimeout),
+		linger: linger{period: cfg.Linger},
 	}
 	if cfg.Hub != nil {
 		if l.end, err = End(ctx, conn); err != nil {
@@ -188,8 +190,12 @@ func (l *dumpConn) next() ([]byte, event.Origin, error) {
 		if l.searching {
 			timeout = max(timeout, searchTimeout)
 		}
+		if l.linger.period > 0 && l.conn.Wire().CheckIdle() == nil {
+			time.Sleep(l.linger.pause(time.Now()))
+		}
 		l.idleTimer.Reset(timeout)
 		p, err := l.packets.Next()
+		l.linger.bytes += len(p)
 		l.idleTimer.Stop()
 		switch {
 		case err != nil && l.timedOut.Load():

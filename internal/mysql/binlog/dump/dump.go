@@ -63,6 +63,9 @@ type Config struct {
 	ServerID uint32
 	// Heartbeat is the idle period after which the server sends a heartbeat. The default is 5s.
 	Heartbeat time.Duration
+	// Linger is how long a stream without a Hub may delay an event, or Close, in order to read
+	// several commits at once. It does not limit the rate at which the stream catches up.
+	Linger time.Duration
 	// Hub is the server's hub. If it is nil, the stream always uses a dedicated connection.
 	Hub *Hub
 	// KeepPartial is described at event.Decoder.
