@@ -29,10 +29,11 @@ const isOrphanSQL = "IS_USED_LOCK(CONCAT(" + markPrefix + ", id)) IS NOT NULL " 
 	// A view calls a function with SQL SECURITY INVOKER as its own definer.
 	"OR user IN (" + selectDefiners + "VIEWS WHERE TABLE_SCHEMA" + isOfClients + "))"
 
-// isForeignSQL selects accounts that Pelorus does not use. Each may be a definer that the server
-// no longer lists, because a call goes on after its procedure has been dropped.
-const isForeignSQL = "db IS NOT NULL AND user <> 'system user' AND INSTR(user, 'pelorus_') <> 1 " +
-	"AND user <> SUBSTRING_INDEX(CURRENT_USER(), '@', 1)"
+// isForeignSQL selects accounts that Pelorus has not created. Each may be a definer that the server
+// no longer lists, because a call goes on after its procedure has been dropped. That includes an
+// adopted server's own administrator, even if the agent logs in with that account.
+const isForeignSQL = "db" + isOfClients + " AND user NOT IN ('system user', " +
+	"'pelorus_app', 'pelorus_dba', 'pelorus_repl', 'pelorus_stream')"
 
 const selectDefiners = "SELECT SUBSTRING_INDEX(DEFINER, '@', 1) FROM information_schema."
 
