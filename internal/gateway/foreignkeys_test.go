@@ -47,6 +47,7 @@ func TestRemoteForeignKeys(t *testing.T) {
 			{"hot parent", b.hotParent},
 			{"killed connection", b.killedParentLock},
 			{"killed hold step", b.killedHoldStep},
+			{"killed START TRANSACTION", b.killedBegin},
 			{"fenced parent", b.fencedParent},
 			{"deadlock", b.parentDeadlock},
 			{"concurrent writes", b.concurrentChildren},

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -188,6 +189,48 @@ func (b *Backend) markBegun(p *ShardSession) {
 		return
 	}
 	p.begun = true
+}
+
+// keepsTxnOpen reports whether the query is part of a write that cannot commit, so that its status
+// shows whether a transaction was open before it.
+func (x *shardQuery) keepsTxnOpen() bool {
+	pl := x.r.plan
+	return pl != nil && pl.Class == plan.Write && !MayOpenTxn(pl)
+}
+
+// confirmBegin aborts the transaction if a write has succeeded although the START TRANSACTION in
+// its round trip had no effect. The write has then committed by itself.
+//
+// Without options, that statement needs no privilege and no lock, and a read-only server accepts
+// it. KILL QUERY does not stop it either, so no cause of this is known but a fault of the server.
+func (x *shardQuery) confirmBegin(ok wire.OK) error {
+	if !x.followsBegin || ok.Status&wire.StatusInTrans != 0 {
+		return nil
+	}
+	b := x.r.b
+	b.txMu.Lock()
+	defer b.txMu.Unlock()
+	b.cfg.Log.Error("a server refused START TRANSACTION and committed the next write; run pelorus verify",
+		"server", x.session.Addr(), "tables", x.r.plan.Tables)
+	b.Drop(x.session)
+	b.abortErr = errcode.New(errcode.OutcomeUnknownClose)
+	return b.abortErr
+}
+
+// confirmBeginAfter is like confirmBegin for a write that has failed, and so has committed nothing.
+// If no transaction is open, the next statement on the shard begins one.
+func (x *shardQuery) confirmBeginAfter(failure error) {
+	if !x.followsBegin || isConnBroken(failure) {
+		return
+	}
+	// An ERR packet has no status.
+	if err := x.conn.Ping(x.ctx); err != nil {
+		_ = x.conn.Kill() // it may be closed already; its next use ends the transaction
+		return
+	}
+	x.r.b.txMu.Lock()
+	defer x.r.b.txMu.Unlock()
+	x.session.begun = x.conn.Status()&wire.StatusInTrans != 0
 }
 
 // PipelineBegin writes the statements that begin the transaction without flushing, so that they

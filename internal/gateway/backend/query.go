@@ -79,6 +79,8 @@ type shardQuery struct {
 	buffering route.BufferState
 	attempts  int
 	watchedAs string // see atomicRead.beforeQuery
+	// followsBegin is true for a write that was sent with START TRANSACTION; see confirmBegin.
+	followsBegin bool
 
 	// These are set for a query of a read view.
 	view      *readView
@@ -185,11 +187,13 @@ func (x *shardQuery) send() (err error) {
 	begunByView := x.view != nil && x.joinView(p)
 	switch {
 	case begunByView:
-	// A read shares a round trip with START TRANSACTION. A write cannot, because it would
-	// autocommit if that statement failed.
 	case !q.Write && slices.Equal(b.beginStatements(p), plainBegin):
 		p.Conn.Prepend(beginText)
 		b.markBegun(p)
+	case x.keepsTxnOpen() && slices.Equal(b.beginStatements(p), plainBegin):
+		p.Conn.PrependOptional(beginText)
+		b.markBegun(p)
+		x.followsBegin = true
 	default:
 		if err := b.BeginOn(x.ctx, p); err != nil {
 			return r.handleTxnError(p, err, false)
@@ -279,6 +283,7 @@ func (x *shardQuery) receive() (exec.Rows, error) {
 			}}, nil)
 		case x.session != nil: // a transaction cannot move to another connection
 			x.r.b.track(x.conn, false)
+			x.confirmBeginAfter(err)
 			x.err = x.r.handleTxnError(x.session, err, x.mayWrite())
 		case x.held != nil && x.beganHeld && isConnBroken(err):
 			x.forgetHeld()
@@ -350,7 +355,11 @@ func (x *shardQuery) finish(rows *client.Rows, err error) error {
 		return r.finishAutocommit(x.shard, x.conn, ok, err, x.mayWrite())
 	}
 	if err != nil {
+		x.confirmBeginAfter(err)
 		return r.handleTxnError(p, err, x.mayWrite())
+	}
+	if err := x.confirmBegin(ok); err != nil {
+		return err
 	}
 	x.recordSuccess(rows)
 	if x.runsCode() {
