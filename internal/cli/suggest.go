@@ -6,12 +6,14 @@ import (
 	"io"
 	"os"
 	"strings"
+	"text/tabwriter"
 
 	"github.com/spf13/cobra"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
+	"github.com/pelorusdb/pelorus/internal/errcode"
 )
 
 // The report of `schema suggest` lists this many expensive statements, and tables that stay.
@@ -26,7 +28,8 @@ func (a *app) schemaSuggest() *cobra.Command {
 		Long: "Propose which tables to shard, from their sizes, keys and observed queries.\n\n" +
 			"The command prints ALTER TABLE ... SHARD BY and CREATE GLOBAL INDEX statements, with its\n" +
 			"reasons as SQL comments. It changes nothing without --apply. With --apply, a workflow runs\n" +
-			"the statements online, one after another, and goes on if the command ends.\n\n" +
+			"the statements online, one after another, and goes on if the command ends. --apply changes\n" +
+			"nothing if most calls of a table would begin to need all shards, or to fail.\n\n" +
 			"With --output, it proposes a vschema for another keyspace instead, to which\n" +
 			"`pelorus database move-tables` can move the database.",
 		Example: "  pelorus schema suggest shop\n" +
@@ -61,7 +64,12 @@ func (a *app) schemaSuggest() *cobra.Command {
 				printSuggestion(a.Out, res)
 			}
 			a.warn(res.GetWarnings()...)
-			if apply && len(res.GetStatements()) > 0 {
+			switch harm := describeHarm(res); {
+			case harm != "" && apply:
+				err = errcode.Refused("--apply has changed nothing in %s, because %s", args[0], harm)
+			case harm != "":
+				a.warn(harm)
+			case apply && len(res.GetStatements()) > 0:
 				res.Workflow, err = a.applySuggestion(cmd, args[0], res.GetStatements(), wait)
 			}
 			if a.JSON {
@@ -88,6 +96,24 @@ func (a *app) schemaSuggest() *cobra.Command {
 		"fix a table's placement, as TABLE=COLUMN, TABLE=reference or TABLE=unsharded (repeatable)")
 	f.BoolVar(req.NoLookups, "no-indexes", false, "propose no non-unique global indexes")
 	return cmd
+}
+
+// describeHarm names the placements that make most calls of their tables worse, and says what to
+// do. It returns "" if there are none.
+func describeHarm(res *controlv1.SuggestVSchemaResponse) string {
+	var harmed []string
+	for _, t := range res.GetTables() {
+		if t.GetHarmful() {
+			harmed = append(harmed, fmt.Sprintf("%d of the %s of table %s (%s)", t.GetWorseCalls(),
+				prose.Count(t.GetCalls(), "call"), t.GetName(), placementText(t)))
+		}
+	}
+	if harmed == nil {
+		return ""
+	}
+	return strings.Join(harmed, " and ") + " would need all shards or fail; add the key to those statements, " +
+		"pass --place TABLE=COLUMN or --place TABLE=unsharded, or accept the cost and run " +
+		"ALTER TABLE ... SHARD BY yourself"
 }
 
 // writeSuggestion writes the vschema and the statements for indexes to those files that are named.
@@ -189,7 +215,38 @@ func printSuggestion(w io.Writer, res *controlv1.SuggestVSchemaResponse) {
 		comment(w, "%s no sharding: %s.", prose.Count(len(small), "table")+prose.Pick(len(small), " needs", " need"),
 			prose.List(small, listedTables))
 	}
+	printCosts(w, res)
 	printReaches(w, res)
+}
+
+// printCosts prints what the average call of each used table costs now, and would cost.
+func printCosts(w io.Writer, res *controlv1.SuggestVSchemaResponse) {
+	var rows string
+	for _, t := range res.GetTables() {
+		if t.GetCalls() == 0 {
+			continue
+		}
+		change := func(count func(*controlv1.CallCost) float64) string {
+			text := func(c *controlv1.CallCost) string {
+				if c == nil {
+					return "refused"
+				}
+				return fmt.Sprintf("%.1f", count(c))
+			}
+			return text(t.GetBefore()) + " -> " + text(t.GetAfter())
+		}
+		rows += fmt.Sprintf("  %s\t%d\t%s\t%s\t%s\t%d\n", t.GetName(), t.GetCalls(),
+			change((*controlv1.CallCost).GetStatements), change((*controlv1.CallCost).GetCommits),
+			change((*controlv1.CallCost).GetRoundTrips), t.GetWorseCalls())
+	}
+	if rows == "" {
+		return
+	}
+	var aligned strings.Builder
+	table := tabwriter.NewWriter(&aligned, 0, 0, 2, ' ', 0)
+	fmt.Fprint(table, "  TABLE\tCALLS\tSTATEMENTS\tCOMMITS\tROUND TRIPS\tWORSE CALLS\n", rows)
+	table.Flush()
+	comment(w, "Estimated cost of a call on %d shards, before and after:\n%s", res.GetAssumedShards(), aligned.String())
 }
 
 func placementText(t *controlv1.SuggestedTable) string {

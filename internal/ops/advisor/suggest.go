@@ -261,6 +261,9 @@ func (a Advisor) addSizes(
 		func(row []string) { indexed[[2]string{row[0], row[1]}] = number(row[2]) }); err != nil {
 		return err
 	}
+	read := func(ctx context.Context, sql string) ([]string, error) {
+		return a.ReadColumn(ctx, p, db.DBName, sql, true)
+	}
 	for _, t := range tables.Msg.GetTables() {
 		def := db.Table(t.GetName())
 		ordinary := def != nil && def.View == nil && !def.Sequence
@@ -284,7 +287,7 @@ func (a Advisor) addSizes(
 		// The prefix of the alias keeps this statement out of later proposals.
 		sql := fmt.Sprintf("SELECT CONCAT_WS(' ', %s) FROM (SELECT %s FROM %s LIMIT %d) _plr_sample", counts, items,
 			value.Ident(def.Name)+move.NoView, sampledRows)
-		row, err := a.ReadColumn(ctx, p, db.DBName, sql, true)
+		row, err := read(ctx, sql)
 		fields := strings.Fields(strings.Join(row, ""))
 		if err != nil || len(fields) != len(columns)+1 {
 			return fmt.Errorf("table %s: %w", def.Name, cmp.Or(err, errors.New("the server returned no counts")))
@@ -312,6 +315,13 @@ func (a Advisor) addSizes(
 			if rows == sampledRows {
 				distinct = max(distinct, indexed[[2]string{def.Name, column}])
 			}
+			if rows == sampledRows && distinct < suggest.ManyValues {
+				counted, err := countInIndex(ctx, read, def, def.Column(column))
+				if err != nil {
+					return fmt.Errorf("count the values of %s.%s: %w", def.Name, column, err)
+				}
+				distinct = max(distinct, counted)
+			}
 			size.Distinct[column] = max(size.Distinct[column], distinct, 1)
 		}
 		size.Rows += estimate
@@ -321,11 +331,20 @@ func (a Advisor) addSizes(
 	return nil
 }
 
+// describeCost returns nil for the zero value, which stands for no call that can run.
+func describeCost(c suggest.Cost) *controlv1.CallCost {
+	if c == (suggest.Cost{}) {
+		return nil
+	}
+	return &controlv1.CallCost{Statements: &c.Statements, Commits: &c.Commits, RoundTrips: &c.RoundTrips}
+}
+
 func describeSuggestion(r *suggest.Result, out *controlv1.SuggestVSchemaResponse) {
 	for _, t := range r.Tables {
 		entry := &controlv1.SuggestedTable{
 			Name: &t.Name, Placement: &t.Placement, Rows: &t.Size.Rows, Bytes: &t.Size.Bytes, Reasons: t.Reasons,
-			Changes: &t.Changes,
+			Changes: &t.Changes, Calls: &t.Calls, WorseCalls: &t.WorseCalls, Harmful: new(t.Harmful()),
+			Before: describeCost(t.Before), After: describeCost(t.After),
 		}
 		if t.Placement == suggest.Sharded {
 			entry.Column = &t.Column
@@ -348,13 +367,16 @@ func describeSuggestion(r *suggest.Result, out *controlv1.SuggestVSchemaResponse
 	byReach := map[suggest.Reach]uint64{}
 	for _, q := range r.Queries {
 		calls, byReach[q.Reach] = calls+q.Calls, byReach[q.Reach]+q.Calls
-		out.Queries = append(out.Queries,
-			&controlv1.QueryReach{Text: &q.Text, Calls: &q.Calls, Reach: new(q.Reach.String())})
+		out.Queries = append(out.Queries, &controlv1.QueryReach{
+			Text: &q.Text, Calls: &q.Calls, Reach: new(q.Reach.String()),
+			Before: describeCost(q.Before), After: describeCost(q.After),
+		})
 	}
 	for _, reach := range slices.Sorted(maps.Keys(byReach)) {
 		out.Reaches = append(out.Reaches, &controlv1.QueryReach{Calls: new(byReach[reach]), Reach: new(reach.String())})
 	}
 	out.Calls = &calls
+	out.AssumedShards = new(uint32(r.Shards))
 	out.SkippedCalls = &r.Skipped
 	if calls > 0 {
 		out.OneShardShare = new(float64(byReach[suggest.OneShard]+byReach[suggest.PinnedShard]) / float64(calls))

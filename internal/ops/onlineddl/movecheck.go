@@ -20,7 +20,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/sizing"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/placement"
-	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -80,7 +79,9 @@ func (m *mover) check(ctx context.Context, w *run.Work) error {
 	if !slices.ContainsFunc(change.Moves, lacksEntry) {
 		found = m.checkRows(ctx, w, all, change)
 		for _, moved := range change.Moves {
-			found = errors.Join(found, checkCascades(s, moved))
+			for _, f := range moved.CascadeObstacles(s) {
+				found = errors.Join(found, preflight.Obstacle(f.Object, f.Reason, f.Fix))
+			}
 		}
 	}
 	if len(change.Spread) > 0 {
@@ -179,25 +180,6 @@ func (m *mover) planHold(s constraint.Schema, all routes) (*placement.Change, er
 		return nil, run.Refused("database %s is no longer on all shards", m.database)
 	}
 	return change, cmp.Or(checkRoutes(all, change), reportObstacles(change, nil))
-}
-
-// checkCascades returns the obstacles that concern the way of moving, and not the result.
-func checkCascades(s constraint.Schema, planned *placement.Move) error {
-	var errs []error
-	table := planned.From.Name
-	db := planned.From.Database
-	if def := s.Catalog.Table(db.Name, table); def != nil {
-		for _, key := range def.ForeignKeys {
-			isRemote := func(remote *vschema.ForeignKey) bool { return remote.Name == key.Name }
-			isFollowed := slices.Contains(planned.Followed, key.Name)
-			if key.Cascades() && !isFollowed && !slices.ContainsFunc(planned.To.ForeignKeys, isRemote) {
-				errs = append(errs, preflight.Obstacle("foreign key "+key.Name,
-					"only the servers can enforce it, and the binlog does not show what its cascades change",
-					"drop it for the move, or remove it from shard_local"))
-			}
-		}
-	}
-	return errors.Join(errs...)
 }
 
 // checkRows returns the obstacles to copying the rows, or else the refusal for a lack of space.

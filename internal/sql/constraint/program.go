@@ -24,6 +24,9 @@ func parseProgram(body string, mode parse.Mode) *program {
 	return p
 }
 
+// Statements returns the statements in the body of stored code, with each expression as DO.
+func Statements(body string, mode parse.Mode) []string { return parseProgram(body, mode).statements }
+
 // step consumes one statement, or one piece of the control flow around statements.
 func (p *program) step(t *parse.Cursor) {
 	switch {

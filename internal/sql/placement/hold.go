@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
@@ -66,6 +67,34 @@ func PlanHold(s constraint.Schema, database, workflow string, goals ...Goal) (*C
 	}
 	p.change.Moves = whole.Moves
 	return p.change, nil
+}
+
+// CascadeObstacles returns the keys whose cascades a copy would miss. m must be from PlanHold for
+// s, and m.To must be valid.
+func (m *Move) CascadeObstacles(s constraint.Schema) (obstacles []*constraint.Fault) {
+	for _, key := range s.Catalog.Table(m.From.Database.Name, m.From.Name).ForeignKeys {
+		isRemote := func(remote *vschema.ForeignKey) bool { return remote.Name == key.Name }
+		isFollowed := slices.Contains(m.Followed, key.Name)
+		if key.Cascades() && !isFollowed && !slices.ContainsFunc(m.To.ForeignKeys, isRemote) {
+			obstacles = append(obstacles, &constraint.Fault{
+				Object: "foreign key " + key.Name,
+				Reason: "only the servers can enforce it, and the binlog does not show what its cascades change",
+				Fix:    "drop it for the move, or remove it from shard_local",
+			})
+		}
+	}
+	return obstacles
+}
+
+// HistoryObstacle returns why no workflow can copy a system-versioned table, or nil for another.
+func HistoryObstacle(t *catalog.Table) *constraint.Fault {
+	if !t.Versioned {
+		return nil
+	}
+	return &constraint.Fault{
+		Object: "table " + t.Name, Reason: "it is system-versioned, and its row history would be lost",
+		Fix: "save the history if you need it, then run ALTER TABLE " + value.Ident(t.Name) + " DROP SYSTEM VERSIONING",
+	}
 }
 
 // PlanRelease returns the Change that ends PlanHold, whether or not the tables have moved. They

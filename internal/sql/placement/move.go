@@ -76,6 +76,24 @@ func PlanMove(s constraint.Schema, database string, goals ...Goal) (*Change, err
 	return p.change, nil
 }
 
+// PlanRemoteKey returns the Conversions and Obstacles that follow from any move after which a key
+// of a table spans shards. The Change moves no table, and must not be applied.
+func PlanRemoteKey(s constraint.Schema, database, table, name string) (*Change, error) {
+	p, err := plannerFor(s, database)
+	if err != nil {
+		return nil, err
+	}
+	if k := p.keyNamed(p.named(database, table), name); k != nil && !p.optsOut(k) {
+		k.remote = true
+		k.isFixed = true
+	}
+	if err := p.finish(); err != nil {
+		return nil, err
+	}
+	p.addFaults()
+	return p.change, nil
+}
+
 // plannerFor returns a planner for a database and those that are related to it.
 func plannerFor(s constraint.Schema, database string) (*planner, error) {
 	if s.VSchema.Database(database) == nil {

@@ -2,8 +2,11 @@ package suggest
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 )
 
 const readings = `
@@ -71,4 +74,95 @@ func TestCascadesAboveARemoteKey(t *testing.T) {
 		t.Errorf("got %v", r.Tables)
 	}
 	apply(t, in, r)
+}
+
+// tangledSchema has n small tables with cascades, cycles and stored code.
+func tangledSchema(random func(int) int, n int) string {
+	pick := func(list ...string) string { return list[random(len(list))] }
+	var b strings.Builder
+	for i := range n {
+		fmt.Fprintf(&b, "100 t%d (id bigint primary key, a bigint, b bigint)\n", i)
+	}
+	for i := range n {
+		for _, column := range []string{"a", "b"}[:random(3)] {
+			fmt.Fprintf(&b, "fk t%d.%s t%d.id %s\n", i, column, random(n), pick("CASCADE", "CASCADE", "RESTRICT"))
+		}
+		body := fmt.Sprintf(pick("DO %d", "DELETE FROM t%d WHERE id = k", "INSERT INTO t%d VALUES (k, k, 1)",
+			"UPDATE t%d SET b = 1 WHERE a = k"), random(n))
+		switch random(12) {
+		case 0, 1, 2:
+			fmt.Fprintf(&b, "trigger t%d:%s %s\n", i, pick("DELETE", "UPDATE"), strings.ReplaceAll(body, "k", "OLD.id"))
+		case 3, 4:
+			fmt.Fprintf(&b, "procedure p%d %s\n", i, body)
+		case 5:
+			fmt.Fprintf(&b, "event e%d %s\n", i, strings.ReplaceAll(body, "k", "1"))
+		}
+	}
+	return b.String()
+}
+
+// TestObstaclesAreThoseOfShardBy moves one table after another, while the others must stay.
+func TestObstaclesAreThoseOfShardBy(t *testing.T) {
+	const tables = 5
+	random := testenv.Rand(t)
+	outcomes := map[bool]int{}
+	for range 60 {
+		script := tangledSchema(random.IntN, tables)
+		in := input(script)
+		in.NoIndexes = true
+		in.Fixed = map[string]string{}
+		for i := range tables {
+			in.Fixed[fmt.Sprint("t", i)] = Unsharded
+		}
+		for _, i := range random.Perm(tables) {
+			name := fmt.Sprint("t", i)
+			key := []string{"id", "id", "a", Reference}[random.IntN(4)]
+			sql := strings.Replace("ALTER TABLE "+name+" SHARD BY ("+key+")", "(reference)", "REFERENCE", 1)
+			script += sql + "\n"
+			in.Fixed[name] = key
+			r, _ := suggest(t, in)
+			got := r.Tables[i]
+			after, err := runDDL(in.Schema, sql)
+			if got.Changes != (err == nil) || len(got.Reasons) == 0 {
+				t.Fatalf("%sreturns %v, but the proposal is %+v", script, err, got)
+			}
+			outcomes[got.Changes]++
+			if got.Changes {
+				in.Schema = after
+				continue
+			}
+			in.Fixed[name] = Unsharded
+			for _, reason := range got.Reasons {
+				if obstacle, _, _ := strings.Cut(reason, ". Fix: "); !strings.Contains(err.Error(), obstacle) {
+					t.Fatalf("%sreturns %v, but the proposal names %s", script, err, obstacle)
+				}
+			}
+		}
+	}
+	if outcomes[true] < 20 || outcomes[false] < 20 {
+		t.Errorf("%d moves were accepted and %d refused, want many of each", outcomes[true], outcomes[false])
+	}
+}
+
+// TestTablesStayOnlyIfRefused leaves the keys, and the tables that follow, to the search.
+func TestTablesStayOnlyIfRefused(t *testing.T) {
+	random := testenv.Rand(t).IntN
+	for range 30 {
+		script := tangledSchema(random, 5)
+		in := input(script)
+		in.NoIndexes = true
+		in.Tables = []string{"t0", "t1", "t2"}
+		r, _ := suggest(t, in)
+		after := apply(t, in, r).Schema
+		for _, table := range r.Tables {
+			if table.Changes || !slices.Contains(in.Tables, table.Name) {
+				continue
+			}
+			for _, key := range []string{"id", "a", "b"} {
+				if _, err := runDDL(after, "ALTER TABLE "+table.Name+" SHARD BY ("+key+")"); err == nil {
+					t.Fatalf("%s%s can be sharded by %s, but stays for %q", script, table.Name, key, table.Reasons)
+				}
+			}
+		}
+	}
 }

@@ -11,10 +11,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-func (p *problem) percent(calls uint64) string {
-	return fmt.Sprintf("%.1f%%", 100*float64(calls)/float64(max(p.calls, 1)))
-}
-
 // explain returns the proposal for table i. env has the result of all moves.
 func (p *problem) explain(env plan.Env, a assignment, i int) Table {
 	t := p.tables[i]
@@ -26,10 +22,30 @@ func (p *problem) explain(env plan.Env, a assignment, i int) Table {
 	switch {
 	case out.Changes:
 		out.Reasons = slices.Concat(p.whyMoves(a, i), keyNotes(env, t.def))
-	case o.cost >= largeCost:
-		out.Reasons = p.whyStays(a, i)
+	case o.penalty > 0:
+		out.Reasons = p.whyStays(t)
+	}
+	for _, s := range t.queries {
+		out.Calls += s.Calls
+		share := float64(s.Calls) / float64(t.calls)
+		out.Before.add(share, s.before.cost)
+		out.After.add(share, s.after.cost)
+		// A join is never the worse for reading a reference table, which every shard has.
+		isConcerned := out.Placement == Sharded || s.written == t
+		if out.Changes && isConcerned && s.becomesWorse() {
+			out.WorseCalls += s.Calls
+		}
 	}
 	return out
+}
+
+// becomesWorse reports whether the proposal makes a statement fail, or need all shards. Other
+// costs, such as a counter or an index entry, come with almost any key, and more shards divide them.
+func (s *statement) becomesWorse() bool {
+	if s.before.reach == Refused {
+		return false
+	}
+	return s.after.reach == Refused || s.after.scatters && !s.before.scatters
 }
 
 func (p *problem) whyMoves(a assignment, i int) (reasons []string) {
@@ -49,7 +65,6 @@ func (p *problem) whyMoves(a assignment, i int) (reasons []string) {
 	unmoved := slices.Clone(a)
 	unmoved[i] = 0
 	var neighbors, objects []string
-	var all, one uint64
 	for _, x := range t.terms {
 		v := p.judge(x, a)
 		isTogether := v.fault == nil && !v.remote && v.reach <= AfterLookup
@@ -62,11 +77,11 @@ func (p *problem) whyMoves(a assignment, i int) (reasons []string) {
 		if f := p.judge(x, unmoved).fault; f != nil && v.fault == nil {
 			objects = append(objects, f.Object)
 		}
-		if x.query != nil {
-			all += x.query.Calls
-			if v.reach <= PinnedShard {
-				one += x.query.Calls
-			}
+	}
+	var one uint64
+	for _, s := range t.queries {
+		if s.after.reach <= PinnedShard {
+			one += s.Calls
 		}
 	}
 	if neighbors != nil {
@@ -75,7 +90,7 @@ func (p *problem) whyMoves(a assignment, i int) (reasons []string) {
 	if objects != nil {
 		reasons = append(reasons, "The placement suits "+list(objects)+".")
 	}
-	if all > 0 {
+	if all := t.calls; all > 0 {
 		reasons = append(reasons, fmt.Sprintf("%d of the %s that %s it %s one shard without a global index.", one,
 			prose.Count(all, "call"), prose.Pick(all, "uses", "use"), prose.Pick(one, "reaches", "reach")))
 	}
@@ -99,43 +114,16 @@ func (t *table) spreads(o option) string {
 }
 
 // whyStays says what keeps a table that should move in its place.
-func (p *problem) whyStays(a assignment, i int) (reasons []string) {
-	t := p.tables[i]
-	if t.obstacles != nil {
-		return t.obstacles
-	}
+func (p *problem) whyStays(t *table) []string {
 	if len(t.options) == 1 {
 		return []string{"No column has a suitable type and enough different values for a sharding key."}
 	}
-	var best assignment
-	for o := 1; o < len(t.options); o++ {
-		if next := p.propagate(a, i, byte(o)); best == nil || p.total(next) < p.total(best) {
-			best = next
-		}
+	hasKeys := slices.ContainsFunc(t.terms, func(x *term) bool { return x.key != nil })
+	if p.forImport && hasKeys {
+		return append(t.obstacles,
+			"No foreign key may span shards during move-tables. If that is the obstacle, shard the table afterward.")
 	}
-	for _, x := range p.terms {
-		if !p.breaks(x, best) {
-			continue
-		}
-		var reason string
-		if x.query != nil {
-			reason = fmt.Sprintf("Gateways would refuse %.200s. Fix: change that statement.", x.query.Text)
-		} else {
-			reason = describe(p.judge(x, best).fault)
-		}
-		if !slices.Contains(reasons, reason) {
-			reasons = append(reasons, reason)
-		}
-	}
-	for j, other := range p.tables {
-		if best[j] != a[j] && other.options[best[j]].cost >= faultCost {
-			reasons = append(reasons, other.obstacles...)
-		}
-	}
-	if reasons == nil {
-		return []string{"The search has ended without a placement for it. Run it again for this table alone."}
-	}
-	return reasons
+	return t.obstacles
 }
 
 // list joins a few distinct items, and counts the others.

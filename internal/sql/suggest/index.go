@@ -12,8 +12,6 @@ import (
 )
 
 const (
-	// minIndexGain is the saving that justifies another index, as a fraction of all calls.
-	minIndexGain = 0.01
 	// maxRowsPerValue limits a non-unique global index. With more rows, it selects most shards.
 	maxRowsPerValue = 4
 	// maxChildren is that limit for a foreign key. It is higher, because a delete without the index
@@ -30,7 +28,7 @@ func (p *problem) indexQueries(d *design, a assignment) (out []Statement) {
 		}
 		for _, c := range t.keys {
 			isSelective := t.size.Rows <= maxRowsPerValue*t.size.Distinct[c.Name]
-			if own.key() == c.Name || !isSelective || p.calls == 0 {
+			if own.key() == c.Name || !isSelective || t.calls == 0 {
 				continue
 			}
 			// An index that gateways could not keep complete is not built, and so gains nothing.
@@ -40,7 +38,8 @@ func (p *problem) indexQueries(d *design, a assignment) (out []Statement) {
 				continue
 			}
 			create.Reasons = []string{fmt.Sprintf(
-				"%s of the calls find rows by %s, and would otherwise need all shards.", p.percent(routed), c.Name)}
+				"%.1f%% of its calls find rows by %s, and would otherwise need all shards.",
+				100*float64(routed)/float64(t.calls), c.Name)}
 			out = append(out, create)
 			*d = *next
 		}
@@ -67,9 +66,9 @@ func (p *problem) indexForeignKeys(d *design) (out []Statement) {
 				}
 			}
 			// Without observed queries, a cascade is the only sign that parents are ever deleted.
-			isDeleted := p.calls == 0 && key.OnDelete == catalog.Cascade
-			if parent, ok := p.index[key.ParentTable]; ok && key.Parent.Database == db {
-				isDeleted = isDeleted || p.losesRows(p.tables[parent], map[*table]bool{})
+			isDeleted := t.calls == 0 && key.OnDelete == catalog.Cascade
+			if x := p.keys[keyName{def.Name, key.Name}]; x != nil {
+				isDeleted = isDeleted || x.key.removals > 0
 			}
 			isSelective := values > 0 && t.size.Rows <= maxChildren*values
 			if !isDeleted || !isSelective || globalindex.Obstacle(d.schema(), child, index) != "" {
@@ -101,29 +100,18 @@ func routesChildren(def *catalog.Table, key *vschema.ForeignKey) bool {
 	return !slices.ContainsFunc(key.Child.Primary().Columns, isOutside) || slices.ContainsFunc(def.Indexes, finds)
 }
 
-// losesRows reports whether an observed statement deletes rows of t, directly or by cascades.
-func (p *problem) losesRows(t *table, seen map[*table]bool) bool {
-	if seen[t] {
-		return false
-	}
-	seen[t] = true
-	return t.deletes > 0 || slices.ContainsFunc(t.terms, func(x *term) bool {
-		cascades := x.key != nil && x.key.child == t && x.key.OnDelete == catalog.Cascade
-		return cascades && p.losesRows(x.key.parent, seen)
-	})
-}
-
-// compare returns the cost that next saves on the queries of t, and the calls that it improves.
+// compare returns the weight that next saves for each call of t, and the calls that it improves.
 func (p *problem) compare(t *table, d, next *design) (gain float64, improved uint64) {
 	before, after := d.env(p.mode), next.env(p.mode)
-	for _, x := range t.terms {
-		if x.query == nil {
+	for _, s := range t.queries {
+		with := p.estimate(s, after)
+		if with.reach == Refused {
 			continue
 		}
-		saved := x.query.reach(before).cost() - x.query.reach(after).cost()
-		gain += saved * float64(x.query.Calls) / float64(p.calls)
+		saved := p.estimate(s, before).cost.weight() - with.cost.weight()
+		gain += saved * float64(s.Calls) / float64(t.calls)
 		if saved > 0 {
-			improved += x.query.Calls
+			improved += s.Calls
 		}
 	}
 	return gain, improved

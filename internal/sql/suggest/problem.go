@@ -2,7 +2,6 @@ package suggest
 
 import (
 	"slices"
-	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
@@ -12,18 +11,20 @@ import (
 
 // problem is the input as a sum of terms over the tables' options.
 type problem struct {
+	actual    constraint.Schema // as SHARD BY would find it
 	present   constraint.Schema // the result of spread
 	source    *catalog.Database
 	current   *vschema.Document
 	forImport bool
 	mode      parse.Mode
+	shards    int // for which costs are estimated
 
 	defs    map[string]*catalog.Table // the tables and views, without drift
 	tables  []*table
 	index   map[string]int // of tables, by name
 	terms   []*term
 	queries []*statement
-	calls   uint64 // of all queries
+	keys    map[keyName]*term
 	skipped uint64
 	work    int // done by the current search, in units of one cached evaluation
 }
@@ -37,20 +38,11 @@ type term struct {
 	tables []int
 	// objects has the tables, without their foreign keys and triggers, and the views and routines
 	// that the term uses. It also has the term's own trigger.
-	objects design
-	query   *statement
-	key     *foreignKey
-	known   map[string]verdict
-}
-
-// foreignKey is a local or remote key between two tables of the database.
-type foreignKey struct {
-	catalog.ForeignKey
-	child, parent *table
-	isRemote      bool // at present
-	// ifRemote is why gateways could not enforce the key, or nil. It is valid once checked is set.
-	ifRemote *constraint.Fault
-	checked  bool
+	objects  design
+	query    *statement
+	key      *foreignKey
+	compared []string // see names
+	known    map[string]verdict
 }
 
 // verdict is the value of a term under some options.
@@ -58,6 +50,8 @@ type verdict struct {
 	reach  Reach
 	remote bool // a foreign key spans shards
 	fault  *constraint.Fault
+	// work is the weight of all calls of a query, or of what a key adds to calls if it is remote.
+	work float64
 }
 
 func newProblem(in Input) (*problem, error) {
@@ -68,78 +62,52 @@ func newProblem(in Input) (*problem, error) {
 	source := present.Catalog.Database(in.Database)
 	p := &problem{
 		present: present, source: source, current: present.VSchema.Database(in.Database).Document(),
-		forImport: in.ForImport, mode: constraint.ModeOf(source), index: map[string]int{}, defs: definitions(source),
+		forImport: in.ForImport, mode: digestMode(source), index: map[string]int{}, defs: definitions(source),
+		actual: in.Schema, keys: map[keyName]*term{},
+		shards: max(minShards, len(present.VSchema.Database(in.Database).Shards)),
 	}
-	p.mode.IgnoreSpace = true // the servers' digests have a space after each function name
 	defs, err := applicationTables(in, source, p.current)
 	if err != nil {
 		return nil, err
 	}
 	for i, def := range defs {
-		p.tables = append(p.tables, &table{def: p.defs[def.Name], size: in.Sizes[def.Name]})
+		p.tables = append(p.tables,
+			&table{def: p.defs[def.Name], size: in.Sizes[def.Name], compared: map[string]float64{}})
 		p.index[def.Name] = i
 	}
-	uses := map[string]float64{}
-	p.addObjects(uses)
-	p.addQueries(in.Queries, uses)
+	p.addObjects()
+	p.addQueries(in.Queries)
+	p.countKeyWork()
 	p.findLarge(in)
 	for _, t := range p.tables {
-		if err := p.setOptions(t, in.Fixed[t.def.Name], uses); err != nil {
+		if err := p.setOptions(t, in.Fixed[t.def.Name]); err != nil {
 			return nil, err
 		}
 	}
 	return p, nil
 }
 
-// addKey adds a term for a foreign key. It leaves one into another database to package placement.
-func (p *problem) addKey(child *table, key catalog.ForeignKey, isRemote bool, uses map[string]float64) {
-	parent, exists := p.index[key.ParentTable]
-	if key.ParentDatabase != "" || !exists {
-		return
-	}
-	x := p.newTerm()
-	x.key = &foreignKey{ForeignKey: key, child: child, parent: p.tables[parent], isRemote: isRemote}
-	p.include(x, child.def.Name)
-	p.include(x, key.ParentTable)
-	p.add(x)
-	for _, column := range slices.Concat(key.Columns, key.ParentColumns) {
-		uses[strings.ToLower(column)] = 2
-	}
-}
-
 // addObjects adds a term for each foreign key, trigger, routine and event.
-func (p *problem) addObjects(uses map[string]float64) {
+func (p *problem) addObjects() {
 	for _, t := range p.tables {
-		for _, key := range t.def.ForeignKeys {
-			p.addKey(t, key, false, uses)
-		}
 		for _, key := range p.current.Tables[t.def.Name].ForeignKeys {
-			p.addKey(t, key.Definition(), true, uses)
+			p.addKey(t, key.Definition(), true)
+		}
+		for _, key := range t.def.ForeignKeys {
+			p.addKey(t, key, false)
 		}
 		for _, trigger := range t.def.Triggers {
 			x := p.newTerm()
 			p.include(x, t.def.Name)
-			p.includeText(x, trigger.Body)
+			p.includeCode(x, trigger.Body, trigger.SQLMode)
 			x.objects.tables[t.def.Name].Triggers = []catalog.Trigger{trigger}
 			p.add(x)
-			p.countUses(trigger.Body, 0.01, uses)
 		}
 	}
 	for _, r := range p.source.Routines() {
 		x := p.newTerm()
 		p.includeRoutine(x, r)
 		p.add(x)
-		p.countUses(r.Body, 0.01, uses)
-	}
-}
-
-// countUses adds weight to the names that a text compares with = or IN.
-func (p *problem) countUses(text string, weight float64, uses map[string]float64) {
-	words := parse.Lexemes([]byte(text), p.mode)
-	for i := 1; i < len(words); i++ {
-		if words[i].Word == "=" || words[i].Word == "IN" {
-			uses[strings.ToLower(words[i-1].Name)] += weight
-		}
 	}
 }
 
@@ -153,7 +121,17 @@ func (p *problem) newTerm() *term {
 func (p *problem) add(x *term) {
 	p.terms = append(p.terms, x)
 	for _, i := range x.tables {
-		p.tables[i].terms = append(p.tables[i].terms, x)
+		t := p.tables[i]
+		t.terms = append(t.terms, x)
+		uses := 1.0
+		if x.query != nil {
+			t.queries = append(t.queries, x.query)
+			t.calls += x.query.Calls
+			uses = float64(x.query.Calls)
+		}
+		for _, column := range x.compared {
+			t.compared[column] += uses
+		}
 	}
 }
 
@@ -169,30 +147,35 @@ func (p *problem) include(x *term, name string) {
 	if i, placed := p.index[name]; placed {
 		x.tables = append(x.tables, i)
 	} else if def.View != nil {
-		p.includeText(x, def.View.Definition)
+		p.includeCode(x, def.View.Definition, "")
 	}
 }
 
 func (p *problem) includeRoutine(x *term, r *catalog.Routine) {
-	if r != nil && !slices.Contains(x.objects.routines, r) {
+	if !slices.Contains(x.objects.routines, r) {
 		x.objects.routines = append(x.objects.routines, r)
-		p.includeText(x, r.Body)
+		p.includeCode(x, r.Body, r.SQLMode)
 	}
 }
 
-// includeText includes every object that a text may name. A column that is named like a table only
-// makes the cache of the term less effective.
-func (p *problem) includeText(x *term, text string) {
-	mode := p.mode
-	mode.ANSIQuotes = true // a body may have been written in that mode
-	for _, word := range parse.Lexemes([]byte(text), mode) {
-		if word.Name == "" {
-			continue
+// includeCode includes the objects that a view or stored code uses. Package constraint decides what
+// follows from a statement that cannot be parsed.
+func (p *problem) includeCode(x *term, body, sqlMode string) {
+	mode := constraint.ModeOf(p.source).WithSQLMode(sqlMode)
+	for _, sql := range constraint.Statements(body, mode) {
+		if tree, err := parse.Parse([]byte(sql), mode); err == nil {
+			p.includeStatement(x, tree)
 		}
-		if t := p.source.Table(word.Name); t != nil {
-			p.include(x, t.Name)
-		}
-		p.includeRoutine(x, p.source.Function(word.Name))
-		p.includeRoutine(x, p.source.Procedure(word.Name))
+	}
+}
+
+func (p *problem) includeStatement(x *term, tree parse.Statement) {
+	used := namesIn(p.source, tree)
+	x.compared = append(x.compared, used.compared...)
+	for _, t := range used.tables {
+		p.include(x, t.Name)
+	}
+	for _, r := range used.routines {
+		p.includeRoutine(x, r)
 	}
 }

@@ -16,8 +16,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
 
-// maxQueries limits the different statements that are planned. The rarest are skipped.
-const maxQueries = 1000
+// The maxQueries most frequent statements are planned. A rarer one is planned if one of its tables
+// has fewer than tableQueries, so that busy tables do not crowd out the others.
+const maxQueries, tableQueries = 1000, 50
 
 // Query is a statement and the number of its calls. Text is SQL, or the text of a digest from a
 // gateway or from performance_schema. In a Result, it has no literals.
@@ -31,10 +32,13 @@ type Query struct {
 // statement is a Query that can be planned.
 type statement struct {
 	Query
-	sql   []byte
-	slots []parse.Slot
-	tree  parse.Statement
-	term  *term
+	sql     []byte
+	slots   []parse.Slot
+	tree    parse.Statement
+	term    *term
+	written *table // nil unless it is an INSERT, REPLACE, UPDATE or DELETE
+	// before and after are for the present and the proposed placement.
+	before, after estimate
 }
 
 var callsComment = regexp.MustCompile(`/\*\s*calls\s*=\s*(\d{1,12})\s*\*/`)
@@ -65,15 +69,23 @@ func ParseQueries(text string, mode parse.Mode) (out []Query, _ error) {
 // Calls returns the calls of the queries that read or write tables of a database.
 func Calls(db *catalog.Database, queries []Query) (sum uint64) {
 	for _, q := range queries {
-		if usesTables(db, parse.Lexemes([]byte(expandLists(q.Text)), constraint.ModeOf(db))) {
+		if usesTables(db, expandLists(q.Text)) {
 			sum += q.Calls
 		}
 	}
 	return sum
 }
 
+// digestMode returns the mode in which observed queries are parsed.
+func digestMode(db *catalog.Database) parse.Mode {
+	mode := constraint.ModeOf(db)
+	mode.IgnoreSpace = true // the servers' digests have a space after each function name
+	return mode
+}
+
 // usesTables reports whether a statement is an application's query or write on the database.
-func usesTables(db *catalog.Database, words []parse.Lexeme) (uses bool) {
+func usesTables(db *catalog.Database, text string) (uses bool) {
+	words := parse.Lexemes([]byte(text), digestMode(db))
 	if len(words) == 0 || !slices.Contains(
 		[]string{"SELECT", "WITH", "(", "INSERT", "REPLACE", "UPDATE", "DELETE", "CALL"}, words[0].Word) {
 		return false
@@ -88,17 +100,22 @@ func usesTables(db *catalog.Database, words []parse.Lexeme) (uses bool) {
 			uses = db.Table(w.Name) != nil || db.Procedure(w.Name) != nil || db.Function(w.Name) != nil
 		}
 	}
-	return uses
+	tree, err := parse.Parse([]byte(text), digestMode(db))
+	if err != nil { // as for a digest that was cut off; its words decide whether it counts as skipped
+		return uses
+	}
+	used := namesIn(db, tree)
+	return len(used.tables)+len(used.routines) > 0
 }
 
 // addQueries adds a term for each different statement that uses the tables.
-func (p *problem) addQueries(queries []Query, uses map[string]float64) {
+func (p *problem) addQueries(queries []Query) {
 	bySample := map[string]*statement{}
 	var all []*statement
 	for _, q := range queries {
 		text := expandLists(q.Text)
 		words := parse.Lexemes([]byte(text), p.mode)
-		if q.Calls == 0 || !usesTables(p.source, words) {
+		if q.Calls == 0 || !usesTables(p.source, text) {
 			continue
 		}
 		normal, _ := parse.Normalize([]byte(p.expandRows(p.requalify(text, words))), p.mode)
@@ -113,17 +130,13 @@ func (p *problem) addQueries(queries []Query, uses map[string]float64) {
 	}
 	slices.SortStableFunc(all, func(a, b *statement) int { return cmp.Compare(b.Calls, a.Calls) })
 	for _, s := range all {
-		if len(p.queries) == maxQueries || !p.prepare(s) {
+		if !p.prepare(s) {
 			p.skipped += s.Calls
 			continue
 		}
 		p.queries = append(p.queries, s)
-		p.calls = p.calls + s.Calls
 		p.add(s.term)
 		p.countWrite(s)
-	}
-	for _, s := range p.queries {
-		p.countUses(string(s.sql), float64(s.Calls)/float64(p.calls), uses)
 	}
 }
 
@@ -136,16 +149,15 @@ func (p *problem) countWrite(s *statement) {
 	t := p.tables[s.term.tables[0]]
 	switch stmt := s.tree.(type) {
 	case *parse.InsertStmt:
-		t.writes += s.Calls
+		s.written = t
 		// An upsert affects rows without adding any.
 		if !stmt.Replace && len(stmt.OnDuplicate) == 0 {
 			t.rowsPerDay += s.RowsPerDay
 		}
 	case *parse.UpdateStmt:
-		t.writes += s.Calls
+		s.written = t
 	case *parse.DeleteStmt:
-		t.writes += s.Calls
-		t.deletes += s.Calls
+		s.written = t
 		t.rowsPerDay -= s.RowsPerDay
 	}
 }
@@ -171,7 +183,8 @@ func (p *problem) bindParameters(sql string) string {
 }
 
 // prepare parses a statement and builds its term. It returns false if the statement has no plan
-// even when all tables are on one shard, for example because it uses another database.
+// even when all tables are on one shard, for example because it uses another database, or if it
+// is too rare.
 func (p *problem) prepare(s *statement) (ok bool) {
 	var err error
 	if s.tree, err = parse.Parse(s.sql, p.mode); err != nil || len(s.sql) == 0 {
@@ -182,10 +195,14 @@ func (p *problem) prepare(s *statement) (ok bool) {
 	}
 	s.term = p.newTerm()
 	s.term.query = s
-	p.includeText(s.term, string(s.sql))
+	p.includeStatement(s.term, s.tree)
+	hasRoom := func(i int) bool { return len(p.tables[i].queries) < tableQueries }
+	if len(p.queries) >= maxQueries && !slices.ContainsFunc(s.term.tables, hasRoom) {
+		return false
+	}
 	together := s.term.objects
 	together.doc = p.document(nil, nil)
-	return s.reach(together.env(p.mode)) != Refused
+	return p.estimate(s, together.env(p.mode)).reach != Refused
 }
 
 // requalify replaces the database's name on the servers with that for clients.

@@ -5,7 +5,6 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
-	"github.com/pelorusdb/pelorus/internal/sql/planner"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
@@ -31,18 +30,6 @@ func (r Reach) String() string {
 		"one-shard", "pinned-shard", "lookup", "some-shards", "unique-check", "all-shards", "cross-shard-join",
 		"all-copies", "refused",
 	}[r]
-}
-
-// cost weighs a call, relative to one that all shards run. A call on the home shard is free, so
-// that no small table is sharded merely because it is used.
-func (r Reach) cost() float64 { return [...]float64{0, 0, 0.25, 0.3, 0.7, 1, 1.5, 2, 5}[r] }
-
-func (s *statement) reach(env plan.Env) Reach {
-	p, err := planner.Build(s.sql, s.slots, s.tree, env)
-	if err != nil {
-		return Refused
-	}
-	return reachOf(p, env)
 }
 
 func reachOf(p *plan.Plan, env plan.Env) Reach {

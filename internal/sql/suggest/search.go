@@ -1,38 +1,37 @@
 package suggest
 
 import (
-	"maps"
+	"cmp"
+	"math"
 	"slices"
-
-	"github.com/pelorusdb/pelorus/internal/sql/constraint"
-	"github.com/pelorusdb/pelorus/internal/sql/vschema"
-)
-
-// Costs. A cost of 1 equals that of sending every query to all shards. Each of the first four
-// outweighs all that follow.
-const (
-	// faultCost is for an object that would not work, and for a move that would be refused.
-	faultCost = 1e6
-	// unmetCost is for a table that the user has named, and that stays as it is.
-	unmetCost = 1e4
-	// refusalCost is for an observed query that would fail, however rare it is.
-	refusalCost = 1e3
-	// largeCost is for a large table that stays unsharded.
-	largeCost = 10
-	// remoteCost multiplies the child's share of the data if a key between large tables spans
-	// shards. It exceeds the usual differences between the costs of sharding keys.
-	remoteCost = 0.3
-	// A small table moves only if that saves this much. Sharding is the cheaper way, because it
-	// stays right when the table grows or is written more often.
-	followCost, referenceCost = 0.02, 0.03
 )
 
 const (
 	// maxWork ends a search after a few seconds. A term that must be computed counts as missWork.
 	maxWork, missWork = 60_000_000, 2_000
 	// minGain is the smallest difference between costs that is not a rounding error.
-	minGain = 1e-7
+	minGain = 1e-9
 )
+
+// score is what the search minimizes: first the penalty, and then the work, in statements. Work is
+// never divided by the calls of the database, so a table's key does not depend on unrelated calls.
+type score struct{ penalty, work float64 }
+
+func (s score) plus(other score) score { return score{s.penalty + other.penalty, s.work + other.work} }
+
+// compareScores compares the sums of two lists. It adds their differences, because the work of a
+// rarely used table could vanish in the rounding of the sums.
+func compareScores(a, b []score) int {
+	var excess score
+	for i := range a {
+		excess.penalty += a[i].penalty - b[i].penalty
+		excess.work += a[i].work - b[i].work
+	}
+	if math.Abs(excess.work) < minGain {
+		excess.work = 0
+	}
+	return cmp.Or(cmp.Compare(excess.penalty, 0), cmp.Compare(excess.work, 0))
+}
 
 // judge returns the value of a term. It asks the planner or the constraint checker only once for
 // each combination of options.
@@ -50,13 +49,11 @@ func (p *problem) judge(x *term, a assignment) verdict {
 	d.doc = p.document(a, x.tables)
 	switch {
 	case x.query != nil:
-		v.reach = x.query.reach(d.env(p.mode))
+		e := p.estimate(x.query, d.env(p.mode))
+		v.reach = e.reach
+		v.work = float64(x.query.Calls) * e.cost.weight()
 	case x.key != nil:
-		s := d.schema()
-		v.remote = !s.FitsServers(s.VSchema.Database(p.source.Name).Resolve(x.key.child.def.Name), &x.key.ForeignKey)
-		if v.remote {
-			v.fault = p.faultIfRemote(x.key)
-		}
+		v = p.judgeKey(x, d.schema())
 	default:
 		v.fault = d.fault()
 	}
@@ -65,65 +62,57 @@ func (p *problem) judge(x *term, a assignment) verdict {
 	return v
 }
 
-// faultIfRemote returns what breaks if gateways must enforce a key, such as a trigger that inserts
-// its children. That does not depend on where the tables are.
-func (p *problem) faultIfRemote(k *foreignKey) *constraint.Fault {
-	if k.checked || k.isRemote {
-		return k.ifRemote
-	}
-	k.checked = true
-	child := k.child.def.Name
-	if p.forImport {
-		k.ifRemote = &constraint.Fault{
-			Object: "foreign key " + k.Name + " of table " + child,
-			Reason: "it would span shards, which movetables does not allow", Fix: "shard the table after the move",
-		}
-		return k.ifRemote
-	}
-	doc := *p.current
-	doc.Tables = map[string]vschema.TableDoc{}
-	maps.Copy(doc.Tables, p.current.Tables)
-	entry := doc.Tables[child]
-	entry.ForeignKeys = append(slices.Clip(entry.ForeignKeys), vschema.ForeignKeyDoc{
-		Name: k.Name, Columns: k.Columns, ParentTable: k.ParentTable, ParentColumns: k.ParentColumns,
-		OnDelete: k.OnDelete, OnUpdate: k.OnUpdate,
-	})
-	doc.Tables[child] = entry
-	if faults := p.present.NewFaults(p.with(&doc), p.source.Name); len(faults) > 0 {
-		k.ifRemote = faults[0]
-	}
-	return k.ifRemote
-}
-
 // breaks reports whether a term works at present, and would not under a.
 func (p *problem) breaks(x *term, a assignment) bool {
 	fails := func(v verdict) bool { return v.fault != nil || v.reach == Refused }
 	return fails(p.judge(x, a)) && !fails(p.judge(x, make(assignment, len(a))))
 }
 
-func (p *problem) cost(x *term, a assignment) float64 {
+func (p *problem) termScore(x *term, a assignment) score {
 	switch v := p.judge(x, a); {
 	case v.reach == Refused && p.breaks(x, a):
-		return refusalCost
+		return score{penalty: refusalPenalty}
 	case v.fault != nil && p.breaks(x, a):
-		return faultCost
-	case x.query != nil:
-		return v.reach.cost() * float64(x.query.Calls) / float64(p.calls)
-	// A foreign key alone is no reason to move a small table.
+		return score{penalty: faultPenalty}
+	// A foreign key that no call uses is no reason to move a small table.
 	case v.remote && x.key.child.belongsOnShards() && x.key.parent.belongsOnShards():
-		return remoteCost * x.key.child.share
+		return score{work: v.work + remoteCost*x.key.child.usage(remoteRiskWeight)}
+	case v.remote, x.query != nil:
+		return score{work: v.work}
 	}
-	return 0
+	return score{}
 }
 
-func (p *problem) total(a assignment) (sum float64) {
+func (t *table) optionScore(o byte) score {
+	if t.options[o].isRefused {
+		return t.options[o].plus(score{penalty: faultPenalty})
+	}
+	return t.options[o].score
+}
+
+// scores returns one score for each table, and then one for each term.
+func (p *problem) scores(a assignment) []score {
+	all := make([]score, 0, len(p.tables)+len(p.terms))
 	for i, t := range p.tables {
-		sum += t.options[a[i]].cost
+		all = append(all, t.optionScore(a[i]))
+	}
+	// A key that fits the servers still becomes remote if its cascades reach a remote key.
+	isConverted := map[*term]bool{}
+	for _, x := range p.terms {
+		if x.key != nil && p.judge(x, a).remote {
+			for _, y := range x.key.ifRemote.keys {
+				isConverted[y] = true
+			}
+		}
 	}
 	for _, x := range p.terms {
-		sum += p.cost(x, a)
+		s := p.termScore(x, a)
+		if isConverted[x] {
+			s.work = max(s.work, p.judge(x, a).work)
+		}
+		all = append(all, s)
 	}
-	return sum
+	return all
 }
 
 // solve returns the cheapest assignment that it finds. From the present placement, it applies the
@@ -131,7 +120,7 @@ func (p *problem) total(a assignment) (sum float64) {
 func (p *problem) solve() assignment {
 	p.work = 0
 	a := make(assignment, len(p.tables))
-	cost := p.total(a)
+	cost := p.scores(a)
 	for improved := true; improved; {
 		improved = false
 		for i, t := range p.tables {
@@ -146,7 +135,7 @@ func (p *problem) solve() assignment {
 				alone := slices.Clone(from)
 				alone[i] = byte(o)
 				for _, next := range []assignment{alone, p.propagate(from, i, byte(o))} {
-					if c := p.total(next); c < cost-minGain {
+					if c := p.scores(next); compareScores(c, cost) < 0 {
 						a = next
 						cost = c
 						improved = true
@@ -163,7 +152,7 @@ func (p *problem) solve() assignment {
 func (p *problem) mayGain(a assignment, i int) bool {
 	t := p.tables[i]
 	hasLeft := func(j int) bool { return p.tables[j].options[a[j]].placement() != Unsharded }
-	return t.options[a[i]].cost > 0 ||
+	return t.options[a[i]].score != score{} ||
 		slices.ContainsFunc(t.terms, func(x *term) bool { return slices.ContainsFunc(x.tables, hasLeft) })
 }
 
@@ -199,18 +188,18 @@ func (p *problem) follow(a assignment, i int, settled []bool) {
 		return slices.ContainsFunc(x.tables, func(j int) bool { return j != i && !settled[j] })
 	})
 	p.work += len(t.terms)
-	costOf := func(o byte) float64 {
+	costOf := func(o byte) []score {
 		a[i] = o
-		sum := t.options[o].cost
+		all := []score{t.optionScore(o)}
 		for _, x := range terms {
-			sum += p.cost(x, a)
+			all = append(all, p.termScore(x, a))
 		}
-		return sum
+		return all
 	}
 	best := a[i]
 	least := costOf(best)
 	for o := range byte(len(t.options)) {
-		if c := costOf(o); c < least-minGain {
+		if c := costOf(o); compareScores(c, least) < 0 {
 			best, least = o, c
 		}
 	}

@@ -1,10 +1,10 @@
 // Package suggest proposes which tables of a database to shard, and by which columns.
 //
 // Large tables are sharded. Small ones stay as they are, unless joins or stored code need them
-// beside a sharded one. A local search from the present placement minimizes a sum of costs for the
-// tables, the observed queries and the stored objects. The package has no rules of its own for
-// them: package planner judges each query, package constraint each foreign key, trigger and
-// routine, and package placement each statement. See docs/guides/vschema-suggest.md.
+// beside a sharded one. A local search from the present placement minimizes the statements, commits
+// and round trips of the observed calls, with the weights in weights.go. The package has no rules
+// of its own for what works: package planner judges each query, package constraint each trigger and
+// routine, and package placement each foreign key and move. See docs/guides/vschema-suggest.md.
 package suggest
 
 import (
@@ -65,6 +65,7 @@ type Result struct {
 	// Skipped counts the calls that mention a table but cannot be planned for any vschema.
 	Skipped  uint64
 	Warnings []string
+	Shards   int // for which the costs are estimated
 }
 
 // Table is the proposal for one table.
@@ -75,7 +76,15 @@ type Table struct {
 	Changes         bool // the table has another placement now
 	// Reasons is empty for a table that stays as it is, unless it is large and unsharded.
 	Reasons []string
+
+	// Calls counts the observed calls that use the table. WorseCalls counts those that would begin
+	// to fail or to need all shards, and is zero unless the table changes.
+	Calls, WorseCalls uint64
+	Before, After     Cost // the averages of the Calls
 }
+
+// Harmful reports whether the table's new placement makes most of its calls worse.
+func (t Table) Harmful() bool { return t.WorseCalls > t.Calls/2 }
 
 // Statement is ALTER TABLE ... SHARD BY or CREATE GLOBAL INDEX. A unique key needs no statement,
 // because it gets a global index by itself.
@@ -86,10 +95,11 @@ type Statement struct {
 	Reasons []string
 }
 
-// Outcome says where a statement would run.
+// Outcome says where a statement would run, and what a call costs.
 type Outcome struct {
 	Query
-	Reach Reach
+	Reach         Reach
+	Before, After Cost // zero where gateways refuse it
 }
 
 // Suggest computes a proposal. The result depends only on the input. It fails if the database has
@@ -100,9 +110,26 @@ func Suggest(in Input) (*Result, error) {
 		return nil, err
 	}
 	r := p.findRoute()
-	d := p.whole(r.after)
-	out := &Result{Skipped: p.skipped}
+	after, err := spread(r.after, in.Database)
+	if err != nil {
+		return nil, err
+	}
+	d := p.whole(after)
+	var indexes []Statement
+	if !in.NoIndexes {
+		indexes = slices.Concat(p.indexQueries(d, r.reached), p.indexForeignKeys(d))
+	}
+	out := &Result{Skipped: p.skipped, Shards: p.shards}
+	present := p.whole(p.present).env(p.mode)
 	env := d.env(p.mode)
+	for _, q := range p.queries {
+		q.before = p.estimate(q, present)
+		q.after = p.estimate(q, env)
+		out.Queries = append(out.Queries, Outcome{q.Query, q.after.reach, q.before.cost, q.after.cost})
+		if q.after.reach == Refused {
+			out.Warnings = append(out.Warnings, fmt.Sprintf("gateways would refuse %.200s", q.Text))
+		}
+	}
 	for i := range p.tables {
 		out.Tables = append(out.Tables, p.explain(env, r.reached, i))
 		out.Warnings = append(out.Warnings, p.tables[i].warnings(r.reached[i])...)
@@ -124,18 +151,7 @@ func Suggest(in Input) (*Result, error) {
 		s.SQL = "ALTER TABLE " + strings.Join(moves, ", ")
 		out.Statements = append(out.Statements, s)
 	}
-	if !in.NoIndexes {
-		out.Statements = append(out.Statements, p.indexQueries(d, r.reached)...)
-		out.Statements = append(out.Statements, p.indexForeignKeys(d)...)
-	}
-	env = d.env(p.mode)
-	for _, q := range p.queries {
-		outcome := Outcome{q.Query, q.reach(env)}
-		out.Queries = append(out.Queries, outcome)
-		if outcome.Reach == Refused {
-			out.Warnings = append(out.Warnings, fmt.Sprintf("gateways would refuse %.200s", q.Text))
-		}
-	}
+	out.Statements = append(out.Statements, indexes...)
 	return out, nil
 }
 

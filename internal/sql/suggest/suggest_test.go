@@ -1,6 +1,8 @@
 package suggest
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -17,7 +19,7 @@ import (
 )
 
 // input builds a database from lines: "ROWS definition", "fk child.column parent.column [RULE]",
-// "trigger table body", "procedure name body" with the parameter k, "myisam table",
+// "trigger table[:EVENT] body", "procedure name body" with the parameter k, "myisam table",
 // "event name body", and "CALLS: query".
 func input(text string) Input {
 	shard := catalogtest.Shard(catalogtest.MySQL, "shop")
@@ -35,8 +37,11 @@ func input(text string) Input {
 			})
 			in.Sizes[f[0]].Distinct[f[1]] = min(in.Sizes[f[0]].Rows, in.Sizes[f[2]].Rows)
 		case first == "trigger":
+			name, event, _ := strings.Cut(name, ":")
 			shard.Tables[name].Triggers = append(shard.Tables[name].Triggers,
-				catalog.Trigger{Name: name + "_trigger", Timing: "AFTER", Event: "UPDATE", Body: body})
+				catalog.Trigger{
+					Name: name + "_trigger" + event, Timing: "AFTER", Event: cmp.Or(event, "UPDATE"), Body: body,
+				})
 		case first == "event":
 			shard.Routines = append(shard.Routines, &catalog.Routine{Name: name, Kind: catalog.Event, Body: body})
 		case first == "myisam":
@@ -157,7 +162,7 @@ func TestPlacements(t *testing.T) {
 		{name: "also in an import", in: logged, forImport: true, want: "account=id log=account_id"},
 		{name: "an import keeps foreign keys on the servers", in: shopKeys, forImport: true,
 			want: "country=reference customer=id orders=customer_id product=reference"},
-		{name: "or leaves their tables", in: chain, forImport: true, stays: "movetables"},
+		{name: "or leaves their tables", in: chain, forImport: true, stays: "move-tables"},
 		{name: "stored code writes a child", stays: "procedure shop.add", in: `
 			90 member (id bigint primary key)
 			9000 t (id bigint primary key, m bigint not null)
@@ -209,21 +214,51 @@ func apply(t *testing.T, in Input, r *Result) Input {
 		}
 	}
 	for _, s := range r.Statements {
-		sql := []byte(ddl.RewriteGlobal(s.SQL, in.Schema.Mode))
-		tree, err := parse.Parse(sql, in.Schema.Mode)
-		if err != nil {
-			t.Fatalf("%s: %v", sql, err)
+		var err error
+		if in.Schema, err = runDDL(in.Schema, s.SQL); err != nil {
+			t.Fatalf("%s: %v", s.SQL, err)
 		}
-		change, err := placement.Plan(in.Schema, placement.Statement{SQL: sql, Tree: ddl.Of(tree), Database: "shop"})
-		if err == nil {
-			err = change.Check(func(string, string) (map[string][]string, error) { return nil, nil })
-		}
-		if err != nil {
-			t.Fatalf("%s: %v", sql, err)
-		}
-		in.Schema = change.After
 	}
 	return in
+}
+
+// runDDL takes a statement through the check of a gateway, and then through each stage of the
+// workflow that moves its tables.
+func runDDL(s constraint.Schema, text string) (constraint.Schema, error) {
+	sql := []byte(ddl.RewriteGlobal(text, s.Mode))
+	tree, err := parse.Parse(sql, s.Mode)
+	if err != nil {
+		return s, err
+	}
+	change, err := placement.Plan(s, placement.Statement{SQL: sql, Tree: ddl.Of(tree), Database: "shop"})
+	if err != nil {
+		return s, err
+	}
+	err = change.Check(func(string, string) (map[string][]string, error) { return nil, nil })
+	if change.Moves == nil {
+		return change.After, err
+	}
+	var goals []placement.Goal
+	for _, m := range change.Moves {
+		goals = append(goals, placement.Goal{Table: m.From.Name, Target: m.Target})
+	}
+	s, spreadErr := spread(s, "shop")
+	err = errors.Join(err, spreadErr)
+	for _, stage := range []func() (*placement.Change, error){
+		func() (*placement.Change, error) { return placement.PlanHold(s, "shop", "w", goals...) },
+		func() (*placement.Change, error) { return placement.PlanMove(s, "shop", goals...) },
+		func() (*placement.Change, error) { return placement.PlanRelease(s, "shop", change.MovedTables()...) },
+	} {
+		next, stageErr := stage()
+		if stageErr == nil {
+			stageErr = next.Check(nil)
+		}
+		if err = errors.Join(err, stageErr); err != nil {
+			return s, err
+		}
+		s = next.After
+	}
+	return s, nil
 }
 
 func TestLargeTables(t *testing.T) {
@@ -291,7 +326,9 @@ func TestReachOfRemoteKeys(t *testing.T) {
 		"INSERT INTO purchase VALUES (?, ?)": AfterLookup,
 		"DELETE FROM member WHERE id = ?":    AllShards,
 	} {
-		if r, _ := suggest(t, input(chain+"1: "+query)); r.Queries[0].Reach != want {
+		in := input(chain + "1: " + query)
+		in.Fixed = map[string]string{"purchase": "id", "member": Unsharded}
+		if r, _ := suggest(t, in); r.Queries[0].Reach != want {
 			t.Errorf("%s: got %v, want %v", query, r.Queries[0].Reach, want)
 		}
 	}
@@ -301,6 +338,7 @@ func TestIndexProposal(t *testing.T) {
 	in := input(`9000 t (id bigint primary key, code int not null)
 		50: SELECT * FROM t WHERE id = 1
 		9: SELECT * FROM t WHERE code = 1`)
+	in.Fixed = map[string]string{"t": "id"}
 	for distinct, want := range map[int64]string{
 		3000: "+t.by_code t=id",
 		100:  "t=id", // each value is on most shards
@@ -333,7 +371,8 @@ func TestQueriesThatDoNotCount(t *testing.T) {
 		t.Fatal(err)
 	}
 	r, _ := suggest(t, in)
-	want := []Outcome{{Query{Text: "SELECT * FROM orders WHERE id = ?", Calls: 8}, OneShard}}
+	read := Cost{Statements: 1, RoundTrips: 1}
+	want := []Outcome{{Query{Text: "SELECT * FROM orders WHERE id = ?", Calls: 8}, OneShard, read, read}}
 	if !slices.Equal(r.Queries, want) || r.Skipped != 2 {
 		t.Errorf("got %v and %d skipped", r.Queries, r.Skipped)
 	}
@@ -377,17 +416,23 @@ func TestSearchIsNearTheOptimum(t *testing.T) {
 	for range rounds {
 		in := randomSchema(random, 5)
 		p, _ := newProblem(in)
-		found := p.total(p.solve())
+		total := func(a assignment) (sum float64) {
+			for _, s := range p.scores(a) {
+				sum += 1e6*s.penalty + s.work
+			}
+			return sum
+		}
+		found := total(p.solve())
 		least, a := found, make(assignment, len(p.tables))
 		for i := 0; i < len(a); {
-			least = min(least, p.total(a))
+			least = min(least, total(a))
 			for i = 0; i < len(a); i++ {
 				if a[i] = (a[i] + 1) % byte(len(p.tables[i].options)); a[i] > 0 {
 					break
 				}
 			}
 		}
-		if found > least+0.1 {
+		if found > 1.1*least {
 			missed++
 		}
 		r, _ := suggest(t, in)

@@ -13,17 +13,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/placement"
 )
 
-// Costs of a sharding key, as multiples of the table's share of the data.
-const (
-	// A key with n different values costs skewCost/n, because the shards get unequal parts.
-	skewCost, maxSkewCost = 4.0, 0.5
-	// All rows whose key is NULL are on one shard.
-	nullableCost = 0.1
-	// A unique key without the sharding column needs a global index, which each insert writes.
-	indexCost = 0.02
-	// tieCost orders the columns that are otherwise equal.
-	tieCost = 0.001
-)
+// ManyValues is the number of different values from which a key is taken to spread rows evenly.
+const ManyValues = 1000
 
 const (
 	// maxKeys limits the columns that are tried as the sharding key of one table.
@@ -40,7 +31,9 @@ const (
 // option is one way to place a table.
 type option struct {
 	target placement.Target
-	cost   float64
+	score
+	// isRefused is true if the move was refused, so that the next search must avoid it.
+	isRefused bool
 }
 
 func (o option) placement() string {
@@ -75,14 +68,34 @@ type table struct {
 	isNamed bool // by Input.Tables
 	isFixed bool // by Input.Fixed
 
-	writes, deletes uint64  // observed calls
-	rowsPerDay      float64 // inserted minus deleted
+	queries []*statement // those that use it
+	calls   uint64       // of those queries
+	// compared counts the calls, foreign keys and stored code that search by a lower-case column.
+	compared   map[string]float64
+	rowsPerDay float64 // inserted minus deleted
 
 	keys    []*catalog.Column // those that could be the sharding key, best first
 	options []option          // the first is the present placement
 	terms   []*term
-	// obstacles says why the first move that the search has chosen would be refused.
+	// obstacles says why the table stays although it should move.
 	obstacles []string
+}
+
+// usage returns the factor for a risk of the table. Its share of the data ranks the tables when no
+// calls were observed.
+func (t *table) usage(perCall float64) float64 {
+	return perCall*float64(t.calls) + max(t.share, minUsage)
+}
+
+// busiestNeighbor returns the most calls of t and of the tables that it is used with, or else 1.
+func (p *problem) busiestNeighbor(t *table) float64 {
+	calls := uint64(1)
+	for _, x := range t.terms {
+		for _, i := range x.tables {
+			calls = max(calls, p.tables[i].calls)
+		}
+	}
+	return float64(calls)
 }
 
 // belongsOnShards reports whether the table is sharded already, or should be.
@@ -158,9 +171,8 @@ func (t *table) keyCost(c *catalog.Column) (cost float64, ok bool) {
 	return cost + float64(rank)*tieCost, true
 }
 
-// setKeys lists the columns that could be the sharding key. uses weighs each lower-case column name
-// by its use in foreign keys, stored code and queries.
-func (t *table) setKeys(uses map[string]float64) {
+// setKeys lists the columns that could be the sharding key.
+func (t *table) setKeys() {
 	costs := map[*catalog.Column]float64{}
 	for i := range t.def.Columns {
 		c := &t.def.Columns[i]
@@ -170,15 +182,15 @@ func (t *table) setKeys(uses map[string]float64) {
 		}
 	}
 	slices.SortStableFunc(t.keys, func(a, b *catalog.Column) int {
-		return cmp.Or(cmp.Compare(uses[strings.ToLower(b.Name)], uses[strings.ToLower(a.Name)]),
+		return cmp.Or(cmp.Compare(t.compared[strings.ToLower(b.Name)], t.compared[strings.ToLower(a.Name)]),
 			cmp.Compare(costs[a], costs[b]))
 	})
 	t.keys = t.keys[:min(len(t.keys), maxKeys)]
 }
 
 // setOptions lists the placements that the search may choose. fixed is the user's choice, or "".
-func (p *problem) setOptions(t *table, fixed string, uses map[string]float64) error {
-	t.setKeys(uses)
+func (p *problem) setOptions(t *table, fixed string) error {
+	t.setKeys()
 	present := option{target: placement.TargetOf(p.present.VSchema.Database(p.source.Name).Resolve(t.def.Name))}
 	t.options = []option{present}
 	// resolve adds the vindex that SHARD BY would choose.
@@ -197,7 +209,7 @@ func (p *problem) setOptions(t *table, fixed string, uses map[string]float64) er
 			return fmt.Errorf("table %s: %w", t.def.Name, err)
 		}
 		if wanted.placement() != present.placement() || wanted.key() != present.key() {
-			t.options[0].cost = unmetCost
+			t.options[0].penalty = unmetPenalty
 			t.options = append(t.options, wanted)
 		}
 		return nil
@@ -212,24 +224,27 @@ func (p *problem) setOptions(t *table, fixed string, uses map[string]float64) er
 	isRelated := slices.ContainsFunc(t.terms, func(x *term) bool { return len(x.tables) > 1 })
 	switch {
 	case t.isNamed:
-		t.options[0].cost = unmetCost
+		t.options[0].penalty = unmetPenalty
 	case t.large != "":
-		t.options[0].cost = largeCost
+		t.options[0].penalty = largePenalty
 	case !isRelated:
 		return nil
 	default:
-		moveCost = followCost
+		moveCost = followCost * p.busiestNeighbor(t)
 	}
 	for _, c := range t.keys {
 		cost, _ := t.keyCost(c)
-		o, err := resolve(option{target: placement.Target{Columns: []string{c.Name}}, cost: moveCost + cost*t.share})
+		o, err := resolve(option{target: placement.Target{Columns: []string{c.Name}}})
 		if err != nil {
 			return fmt.Errorf("table %s: %w", t.def.Name, err)
 		}
+		o.work = moveCost + cost*t.usage(keyRiskWeight)
 		t.options = append(t.options, o)
 	}
 	if t.suitsReference() {
-		t.options = append(t.options, option{target: placement.Target{Reference: true}, cost: referenceCost})
+		t.options = append(t.options, option{
+			target: placement.Target{Reference: true}, score: score{work: referenceCost * p.busiestNeighbor(t)},
+		})
 	}
 	return nil
 }
@@ -253,23 +268,23 @@ func (t *table) suitsReference() bool {
 	if hasAccounts || accountTable.MatchString(t.def.Name) {
 		return false
 	}
-	var calls uint64
-	for _, x := range t.terms {
-		if x.query != nil {
-			calls += x.query.Calls
+	var writes uint64
+	for _, s := range t.queries {
+		if s.written == t {
+			writes += s.Calls
 		}
 	}
-	return float64(t.writes) <= maxReferenceWrites*float64(calls)
+	return float64(writes) <= maxReferenceWrites*float64(t.calls)
 }
 
 // warnings returns the risks of giving the table one of its options.
 func (t *table) warnings(option byte) []string {
 	o := t.options[option]
-	if o.cost == unmetCost {
+	if o.penalty == unmetPenalty {
 		return []string{"table " + t.def.Name + " cannot be placed as you asked"}
 	}
 	distinct := t.size.Distinct[o.key()]
-	hasFewValues := distinct > 0 && distinct < 1000 && !isUnique(t.def, o.key())
+	hasFewValues := distinct > 0 && distinct < ManyValues && !isUnique(t.def, o.key())
 	if option == 0 || t.size.Rows < skewedRows || !hasFewValues {
 		return nil
 	}

@@ -88,6 +88,8 @@ func TestSuggest(t *testing.T) {
   - {name: shop, shards: ["-80", "80-"], replicas: 0}`})
 			t.Run("tutorial", func(t *testing.T) { followTutorial(t, c.For(t)) })
 			t.Run("in place", func(t *testing.T) { applyInPlace(t, c.For(t)) })
+			t.Run("costs", func(t *testing.T) { judgeCosts(t, c.For(t)) })
+			t.Run("obstacles", func(t *testing.T) { compareObstacles(t, c.For(t)) })
 			t.Run("import", func(t *testing.T) { importLegacy(t, c.For(t)) })
 			t.Run("gateway down", func(t *testing.T) {
 				c := c.For(t)
@@ -164,7 +166,8 @@ func applyInPlace(t *testing.T, c *cluster.Cluster) {
 		}
 	}
 	var first, second controlv1.SuggestVSchemaResponse
-	ask(t, c, &first, "schema", "suggest", "tenant", "--apply")
+	// Sharding parcel by its code would be cheaper, and would leave no index to create.
+	ask(t, c, &first, "schema", "suggest", "tenant", "--place", "parcel=id", "--apply")
 	const want = "ALTER TABLE product SHARD BY REFERENCE; ALTER TABLE orders SHARD BY (customer_id); " +
 		"ALTER TABLE customer SHARD BY (id); ALTER TABLE parcel SHARD BY (id); " +
 		"CREATE GLOBAL INDEX by_code ON parcel (code); "
@@ -182,6 +185,69 @@ func applyInPlace(t *testing.T, c *cluster.Cluster) {
 	if orders != 12_100 {
 		t.Errorf("%d orders are left", orders)
 	}
+}
+
+// judgeCosts uses a table whose first 10,000 rows have one sensor, and whose statistics are stale.
+func judgeCosts(t *testing.T, c *cluster.Cluster) {
+	run(t, c.DB("shop"), "CREATE DATABASE meters")
+	db := c.DB("meters")
+	var rows []string
+	for n := range 14_000 {
+		sensor := max(0, n-10_000) / 20
+		rows = append(rows, fmt.Sprintf("(%d, %d, 'é''%03[1]d')", sensor, n))
+	}
+	run(t, db, "CREATE TABLE login (id INT PRIMARY KEY, reading INT)",
+		"CREATE TABLE reading (sensor INT, micros INT, site VARCHAR(9) CHARSET latin1 NOT NULL, "+
+			"PRIMARY KEY (sensor, micros), KEY (site)) STATS_PERSISTENT = 1 STATS_AUTO_RECALC = 0",
+		"INSERT INTO reading VALUES "+strings.Join(rows, ","))
+	for _, column := range []string{"sensor", "site"} {
+		file := writeFile(t, "SELECT /* calls=100000 */ reading FROM login WHERE id = ?;"+
+			"SELECT /* calls=1000 */ * FROM reading WHERE "+column+" = ?")
+		args := []string{"schema", "suggest", "meters", "--queries", file}
+		out := c.Pelorus(args...)
+		for _, want := range []string{"SHARD BY (`" + column + "`)", "about 200 values", " 1000    1.0 -> 1.0"} {
+			if !strings.Contains(out, want) {
+				t.Errorf("the report lacks %q:\n%s", want, out)
+			}
+		}
+
+		args = append(args, "--place", "reading=micros", "--no-indexes")
+		var res controlv1.SuggestVSchemaResponse
+		ask(t, c, &res, args...)
+		if r := res.GetTables()[0]; r.GetBefore().GetStatements() != 1 || r.GetAfter().GetStatements() != 8 {
+			t.Errorf("got %v", r)
+		}
+		out, err := c.Try(append(args, "--apply", "--wait")...)
+		t.Log(out, err)
+		if err == nil || !strings.Contains(err.Error(), "1000 of the 1000 calls of table reading") {
+			t.Errorf("--apply returned %v", err)
+		}
+	}
+	if out := c.Pelorus("workflow", "list", "--all", "--json"); strings.Contains(out, "statement in meters") {
+		t.Errorf("a workflow has started: %s", out)
+	}
+}
+
+// compareObstacles compares the proposal with SHARD BY itself, below a chain of cascades.
+func compareObstacles(t *testing.T, c *cluster.Cluster) {
+	run(t, c.DB("shop"), "CREATE DATABASE tracker")
+	db := c.DB("tracker")
+	const child = "CREATE TABLE %s (id INT PRIMARY KEY, up INT, FOREIGN KEY (up) REFERENCES %s (id) ON DELETE CASCADE)"
+	run(t, db, "CREATE TABLE project (id INT PRIMARY KEY)", fmt.Sprintf(child, "task", "project"),
+		fmt.Sprintf(child, "note", "task"), "CREATE TRIGGER gone BEFORE DELETE ON task FOR EACH ROW DO 1")
+	args := []string{"schema", "suggest", "tracker", "--source", "none", "--place", "note=up,task=unsharded"}
+	const alter = "ALTER TABLE `note` SHARD BY (`up`)"
+	_, err := db.ExecContext(t.Context(), alter)
+	for _, out := range []string{c.Pelorus(args...), fmt.Sprint(err)} {
+		if !strings.Contains(out, "would fire trigger gone") {
+			t.Errorf("the trigger is no obstacle in: %s", out)
+		}
+	}
+	run(t, db, "DROP TRIGGER gone")
+	if out := c.Pelorus(args...); !strings.Contains(out, alter) {
+		t.Errorf("got %s", out)
+	}
+	run(t, db, alter)
 }
 
 // importLegacy moves a keyspace with the suggested vschema, and compares the predicted share with

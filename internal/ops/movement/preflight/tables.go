@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/placement"
 	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 )
 
@@ -75,9 +76,8 @@ func CheckWithoutParents(ctx context.Context, conn *client.Conn, database, table
 func checkVersioning(tables []*catalog.Table) error {
 	var errs []error
 	for _, t := range tables {
-		if t.Versioned {
-			errs = append(errs, Obstacle("table "+t.Name, "it is system-versioned, and its row history would be lost",
-				"save the history if you need it, then run ALTER TABLE "+value.Ident(t.Name)+" DROP SYSTEM VERSIONING"))
+		if f := placement.HistoryObstacle(t); f != nil {
+			errs = append(errs, Obstacle(f.Object, f.Reason, f.Fix))
 		}
 	}
 	return errors.Join(errs...)
