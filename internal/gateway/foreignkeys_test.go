@@ -51,6 +51,7 @@ func TestRemoteForeignKeys(t *testing.T) {
 			{"fenced parent", b.fencedParent},
 			{"deadlock", b.parentDeadlock},
 			{"concurrent writes", b.concurrentChildren},
+			{"several parents", b.severalParents},
 			{"privileges", b.foreignKeyPrivileges},
 			{"load data", b.loadChildren},
 			{"large cascade", b.largeCascade},

@@ -36,13 +36,51 @@ const proofTimeout = 10 * time.Second
 // arrived, and a failover of which the gateway has not heard. A loss after this proof is harmless:
 // all rows are written by now, and a delete of a parent waits for their locks or their replay.
 func (b *Backend) proveKeyChecks(inTurn bool) error {
+	hasChecked := func(p *ShardSession) bool { return p.checkedKeys }
+	if !slices.ContainsFunc(b.Tx.shardSessions, hasChecked) || b.earlyProofHolds() {
+		return nil
+	}
+	err := b.askForProof(inTurn, recordWait)
+	if err != nil {
+		b.Rollback()
+	}
+	return err
+}
+
+// ProveKeyChecks implements dml.Session.
+func (r *Statement) ProveKeyChecks() (wait func()) {
+	outcome := make(chan error, 1)
+	// Only the commit waits for the records of other transactions.
+	go func() { outcome <- r.b.askForProof(false, 0) }()
+	return func() { r.b.Tx.keysProven = <-outcome == nil }
+}
+
+// earlyProofHolds reports whether the commit can rely on Statement.ProveKeyChecks.
+//
+// With one writer, the child's row stays locked until it is committed or gone. A participant of an
+// atomic commit can lose that lock and still commit, so it needs its parents' locks to the end.
+func (b *Backend) earlyProofHolds() bool {
+	if !b.Tx.keysProven || b.Tx.removedParents {
+		return false
+	}
+	writers := 0
+	for _, p := range b.Tx.shardSessions {
+		if p.checkedKeys && b.shardReplaced(p.shard) {
+			return false
+		}
+		if p.wrote {
+			writers++
+		}
+	}
+	return writers == 1
+}
+
+// askForProof runs the queries of proveKeyChecks, and changes no state of the transaction. patience
+// is as for awaitRecords.
+func (b *Backend) askForProof(inTurn bool, patience time.Duration) error {
 	needsProof := func(p *ShardSession) bool {
 		provenByCommit := p.wrote && !inTurn
 		return p.checkedKeys && p.mayBeInTxn() && !provenByCommit
-	}
-	hasChecked := func(p *ShardSession) bool { return p.checkedKeys }
-	if !slices.ContainsFunc(b.Tx.shardSessions, hasChecked) {
-		return nil
 	}
 	ctx, cancel := context.WithTimeout(b.ctx, proofTimeout)
 	defer cancel()
@@ -53,7 +91,7 @@ func (b *Backend) proveKeyChecks(inTurn bool) error {
 			requests = append(requests, request{p, p.Conn.Send(ctx, []byte(primaryProof))})
 		}
 	}
-	failure := b.awaitRemovedParents(ctx) // during that round trip
+	failure := b.awaitRemovedParents(ctx, patience) // during that round trip
 	for _, sent := range requests {
 		err := readProof(sent.Pending)
 		if err == nil && b.shardReplaced(sent.to.shard) {
@@ -62,9 +100,6 @@ func (b *Backend) proveKeyChecks(inTurn bool) error {
 		if err != nil && failure == nil {
 			failure = errcode.Wrap(errcode.TxnRolledBack, err, "its row locks on "+sent.to.Addr()+" were lost")
 		}
-	}
-	if failure != nil {
-		b.Rollback()
 	}
 	return failure
 }
@@ -97,9 +132,9 @@ var errRecordRemains = errors.New(
 	"the commit of another transaction is unfinished; see pelorus queries transaction list")
 
 // awaitRecords waits until query no longer lists any of the redo records that it lists at first.
-// Later ones do not count, because a busy server always has some.
-func awaitRecords(ctx context.Context, server *pool.Pool, query string) error {
-	deadline := time.Now().Add(recordWait)
+// Later ones do not count, because a busy server always has some. patience limits the wait.
+func awaitRecords(ctx context.Context, server *pool.Pool, query string, patience time.Duration) error {
+	deadline := time.Now().Add(patience)
 	pending, err := listRecords(ctx, server, query)
 	for attempt := 1; err == nil && len(pending) > 0; attempt++ {
 		if time.Now().After(deadline) {
@@ -134,7 +169,7 @@ func listRecords(ctx context.Context, server *pool.Pool, query string) (ids []st
 // transaction has deleted before it lost its locks. The replay of that deletion waits for the
 // shared lock, so its record is still there. It also waits for a pause of commits; see
 // redo.TakePause.
-func (b *Backend) awaitRemovedParents(ctx context.Context) error {
+func (b *Backend) awaitRemovedParents(ctx context.Context, patience time.Duration) error {
 	var group errgroup.Group
 	for _, p := range b.Tx.shardSessions {
 		query := redo.SelectPause(p.name(), p.server.RecordKey())
@@ -145,7 +180,7 @@ func (b *Backend) awaitRemovedParents(ctx context.Context) error {
 			continue
 		}
 		group.Go(func() error {
-			if err := awaitRecords(ctx, p.server, query); err != nil {
+			if err := awaitRecords(ctx, p.server, query, patience); err != nil {
 				return errcode.Wrap(errcode.TxnRolledBack, err, "its parent rows on "+p.name()+" cannot be confirmed")
 			}
 			return nil
@@ -158,7 +193,7 @@ func (b *Backend) awaitRemovedParents(ctx context.Context) error {
 // lock on its parent. A child that has lost its own lock is invisible until its replay.
 func (r *Statement) awaitAddedChildren(ctx context.Context, p *ShardSession) error {
 	// A hold step is not enough here: it could be killed while the search waits for its row.
-	err := awaitRecords(ctx, p.server, redo.SelectMarked(redo.AddsChildren, r.b.rowsReadBy(r.plan, nil)))
+	err := awaitRecords(ctx, p.server, redo.SelectMarked(redo.AddsChildren, r.b.rowsReadBy(r.plan, nil)), recordWait)
 	switch {
 	case err == nil:
 		return nil

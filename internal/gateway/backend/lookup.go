@@ -1,6 +1,8 @@
 package backend
 
 import (
+	"slices"
+
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
@@ -31,7 +33,8 @@ func needsProcedure(c *pool.Conn, sh *discovery.Shard, q exec.Query) bool {
 	if table == "" || c.Identity() == nil {
 		return false
 	}
-	return c.Identity().Guarded.Has(sh.Keyspace.Name, sh.Database.Name, table)
+	isGuarded := func(name string) bool { return c.Identity().Guarded.Has(sh.Keyspace.Name, sh.Database.Name, name) }
+	return isGuarded(table) || slices.ContainsFunc(q.AlsoLinked, isGuarded)
 }
 
 // HasPrivilegeOn implements dml.Session.

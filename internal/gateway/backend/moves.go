@@ -373,7 +373,7 @@ func (w *watchedRun) readArrivals(ctx context.Context, servers map[string]*pool.
 // scans a table skips a row whose insert is not committed yet, instead of waiting for it.
 func (w *watchedRun) awaitCountedMoves(ctx context.Context, servers map[string]*pool.Pool) error {
 	return w.onEachServer(ctx, servers, func(ctx context.Context, _ string, server *pool.Pool) error {
-		return awaitRecords(ctx, server, redo.SelectMarked(redo.MovesRows, w.b.rowsReadBy(w.p, nil)))
+		return awaitRecords(ctx, server, redo.SelectMarked(redo.MovesRows, w.b.rowsReadBy(w.p, nil)), recordWait)
 	})
 }
 

@@ -135,6 +135,7 @@ type Txn struct {
 	view          txnView
 
 	removedParents bool // see redo.RemovesParents
+	keysProven     bool // Statement.ProveKeyChecks has succeeded, and no key was checked since
 	// arrivals has the redo.ArrivalSlot of each row that has moved, by the shardName of its new
 	// shard.
 	arrivals map[string]map[int]bool
@@ -664,6 +665,7 @@ func (t *Txn) forgetWrites() {
 	t.firstWriter = nil
 	t.lastWriter = nil
 	t.removedParents = false
+	t.keysProven = false
 	t.arrivals = nil
 }
 

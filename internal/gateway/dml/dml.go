@@ -50,6 +50,10 @@ type Session interface {
 	// cross-shard commit that it had begun before the call. It waits only briefly, and returns
 	// false if it cannot tell.
 	HasAllCommits(ctx context.Context, sh exec.ShardRef) bool
+	// ProveKeyChecks begins the proof of exec.Query.ChecksKey ahead of the commit, which repeats it
+	// if it fails. The deletion of a locked parent must already be able to find all its children.
+	// Until wait has returned, the caller may run only index queries.
+	ProveKeyChecks() (wait func())
 	// NoteRemovedParent records that the transaction has deleted a parent of a remote foreign key,
 	// or changed its key.
 	NoteRemovedParent()

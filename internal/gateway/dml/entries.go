@@ -43,9 +43,14 @@ func (t *storedTable) claimAndCheck(
 		}
 		claims[i].Read = slices.ContainsFunc(searches, func(k *keySearch) bool { return k.index == x })
 	}
+	awaitProof := func() {}
+	if t.provesWithClaims {
+		awaitProof = t.session.ProveKeyChecks()
+	}
 	// Even a check of all shards must follow the claims. A racing writer whose gateway already
 	// reads the index could otherwise write and read in between, and neither would see the other.
 	entries, err := t.executor.ClaimEntries(ctx, claims)
+	awaitProof()
 	if err != nil {
 		return err
 	}

@@ -32,6 +32,8 @@ type inserter struct {
 	// columns are those of the current batch: listed, and the ones that the gateway fills.
 	columns   []string
 	singleRow bool // the statement has one row and no query
+	// lockedKeys are the foreign keys whose parents writeChild has locked for that row.
+	lockedKeys []*vschema.ForeignKey
 	insertTotals
 }
 
@@ -237,6 +239,9 @@ func (ins *inserter) write(ctx context.Context, rows []*insertRow) error {
 	}
 	if err := ins.checkKeyColumns(rows); err != nil {
 		return err
+	}
+	if ins.canLockAhead(rows) {
+		return ins.writeChild(ctx, rows)
 	}
 	start := ins.auto.mark()
 	covered, err := ins.coveredRows(ctx, rows)
@@ -565,6 +570,7 @@ func (ins *inserter) writePlaced(ctx context.Context, rows []*insertRow) error {
 
 // complete does what remains after the shards have inserted the rows and deleted replaced.
 func (ins *inserter) complete(ctx context.Context, rows []*insertRow, replaced []*storedRow) error {
+	ins.provesWithClaims = ins.canProveEarly(rows)
 	if err := ins.claimAndCheck(ctx, ins.op.Keys, storedRows(rows), allChanged); err != nil {
 		return err
 	}

@@ -29,6 +29,7 @@ type keyLookup struct {
 	hint    string // selects the key's index; empty if it is unknown
 
 	seeksChildren bool // the searched table is the key's child
+	parentGuess
 }
 
 // maxLookupValues limits the values of a key in one query.
@@ -268,6 +269,9 @@ func (l *keyLookup) placesByIndex(ctx context.Context, rows []*storedRow) (place
 	hashes := make([][]byte, len(rows))
 	for i := range hashed {
 		hashes[i] = hashed[i].Hash
+	}
+	if at, ok := l.guess(x, hashes); ok {
+		return [][]int{{at}}, nil
 	}
 	entries, err := l.executor.ReadEntries(ctx, x, hashes, globalindex.Current, false)
 	if err != nil {

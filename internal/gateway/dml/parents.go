@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/exact"
+	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
@@ -38,6 +39,7 @@ func (t *storedTable) lockParents(
 			return err
 		}
 		if l != nil {
+			l.mayGuess = true
 			found, err := l.lockAll(ctx, l.distinct(rows), lock)
 			if found || err != nil {
 				return err
@@ -54,6 +56,9 @@ func (l *keyLookup) lockAll(ctx context.Context, rows []*storedRow, lock string)
 		return false, err
 	}
 	missing, err := l.lockMatches(ctx, rows, parts, lock)
+	if err == nil && l.reportOutcome(len(missing) == 0) {
+		return l.lockAll(ctx, missing, lock)
+	}
 	// A parent that was moving can have been missed on both shards. Its move has ended by now,
 	// because the query on its old shard has waited for that.
 	if err == nil && len(missing) > 0 && !fixed {
@@ -103,22 +108,66 @@ func (l *keyLookup) lockBatch(
 		}
 		selects[i] = l.probeSQL(i, where, lock)
 	}
-	sql := selects[0]
-	if len(selects) > 1 {
-		sql = slices.Concat([]byte("("), bytes.Join(selects, []byte(") UNION ALL (")), []byte(")"+exec.NoLimit))
-	}
-	err = l.probe(ctx, shard, sql, func(values [][]byte) error {
-		label, err := exact.Scalar(values[0])
-		if err != nil {
-			return err
-		}
-		i, err := strconv.Atoi(string(label))
+	err = l.probe(ctx, shard, unionAll(selects), func(values [][]byte) error {
+		i, err := labelOf(values)
 		if err == nil {
 			found = append(found, rows[i])
 		}
 		return err
 	})
 	return found, err
+}
+
+// unionAll combines one or more queries of probeSQL.
+func unionAll(selects [][]byte) []byte {
+	if len(selects) == 1 {
+		return selects[0]
+	}
+	return slices.Concat([]byte("("), bytes.Join(selects, []byte(") UNION ALL (")), []byte(")"+exec.NoLimit))
+}
+
+// labelOf decodes a row of probeSQL.
+func labelOf(values [][]byte) (int, error) {
+	label, err := exact.Scalar(values[0])
+	if err != nil {
+		return 0, err
+	}
+	return strconv.Atoi(string(label))
+}
+
+// parentGuess is the state of a search that may go to the remembered shard of a single value.
+type parentGuess struct {
+	mayGuess, hasGuessed bool
+	// These are set once placesByIndex has asked for a guess.
+	guessIndex *globalindex.Index
+	guessHash  []byte
+}
+
+// guess returns the position of the shard that probably has the only one of hashes. For several
+// values, one read of the index is cheaper than the risk that a guess is wrong.
+func (l *keyLookup) guess(x *globalindex.Index, hashes [][]byte) (at int, ok bool) {
+	if !l.mayGuess || len(hashes) != 1 {
+		return 0, false
+	}
+	l.guessIndex = x
+	l.guessHash = hashes[0]
+	at, l.hasGuessed = l.executor.GuessShard(x, hashes[0], l.shards)
+	return at, l.hasGuessed
+}
+
+// reportOutcome records whether the shards from route had the parent. It returns true after a wrong
+// guess, and the next call of route then reads the index.
+func (l *keyLookup) reportOutcome(found bool) (guessedWrong bool) {
+	switch {
+	case l.hasGuessed && !found:
+		l.executor.GuessedWrong(l.guessIndex, l.guessHash)
+		l.mayGuess = false
+		l.hasGuessed = false
+		return true
+	case !l.hasGuessed && found:
+		l.executor.FoundRow(l.guessIndex, l.guessHash)
+	}
+	return false
 }
 
 // gaveWay is the key under which a statement memoizes that it has been undone for a locked parent.
@@ -256,6 +305,9 @@ func (ins *inserter) checkKeyColumns(rows []*insertRow) error {
 // and each would wait for the other.
 func (ins *inserter) lockNewParents(ctx context.Context, rows []*insertRow) (*vschema.ForeignKey, error) {
 	for _, key := range ins.inServerOrder(ins.op.KeyWork.Parents, childColumns) {
+		if slices.Contains(ins.lockedKeys, key) {
+			continue
+		}
 		err := ins.lockParents(ctx, key, ins.referring(key, rows), ins.shareMode())
 		if errno.Is(err, errno.NoParentRow) {
 			return key, err

@@ -37,6 +37,8 @@ type storedTable struct {
 	// keysOnly makes lockRows skip the columns outside rowKey and keyColumns. Such rows cannot be
 	// moved.
 	keysOnly bool
+	// provesWithClaims makes claimAndCheck call Session.ProveKeyChecks.
+	provesWithClaims bool
 	// linked is true if a remote foreign key has led to the table. See exec.Query.Linked.
 	linked bool
 }

@@ -70,6 +70,8 @@ type Query struct {
 	// even if the user has no privileges on that table. It must qualify the table, and contain
 	// nothing that a user wrote except values in the form of package exact.
 	Linked string
+	// AlsoLinked names the other tables of such a statement.
+	AlsoLinked []string
 	// ChecksKey is true if a remote foreign key depends on the result of a locking read. The commit
 	// then proves that the server is still the primary and still has the locks.
 	ChecksKey bool

@@ -145,6 +145,8 @@ func (f *serverSession) ReadInSnapshot(_ context.Context, read func() error, _ f
 
 func (f *serverSession) HasRead(exec.ShardRef) bool { return false }
 
+func (*serverSession) ProveKeyChecks() (wait func()) { return func() {} }
+
 func (f *serverSession) NoteRemovedParent() {}
 
 func (f *serverSession) HasColumns(context.Context, exec.ShardRef, *catalog.Table) (bool, error) {

@@ -1,0 +1,155 @@
+package gateway
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
+	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/schema/autoinc"
+	"github.com/pelorusdb/pelorus/test/harness/tally"
+)
+
+// severalParents checks inserts whose counter call, parents' locks, claim and proof overlap. A
+// server locks the topic of a reply before its writer.
+func (b *fixture) severalParents(t *testing.T) {
+	pair := &keyPair{single: connect(t, borrowServer(t, b.flavor).Addr, ""), gateway: b.dial(t, "fk")}
+	expectAll(t, pair.single, "CREATE DATABASE fk", "USE fk")
+	for _, sql := range []string{
+		"CREATE TABLE writer (id int PRIMARY KEY) SHARD BY (id)",
+		"CREATE TABLE topic (id int PRIMARY KEY, forum int) SHARD BY (forum)",
+		"CREATE TABLE reply (id int AUTO_INCREMENT PRIMARY KEY, place int, topic int, writer int, " +
+			"CONSTRAINT a FOREIGN KEY (topic) REFERENCES topic (id) ON DELETE CASCADE, " +
+			"CONSTRAINT b FOREIGN KEY (writer) REFERENCES writer (id) ON DELETE CASCADE) SHARD BY (place)",
+		"INSERT INTO writer VALUES (1), (2), (4), (6)", "INSERT INTO topic VALUES (1, 1), (2, 2), (4, 4), (6, 6)",
+	} {
+		unsharded, _, _ := strings.Cut(sql, " SHARD BY")
+		mustExec(t, pair.single, unsharded)
+		mustExec(t, pair.gateway, sql)
+	}
+	t.Run("random", func(t *testing.T) { b.randomReplies(t, pair) })
+	expectAll(t, pair.gateway, "DELETE FROM topic", "INSERT INTO topic VALUES (11, 1), (14, 4)")
+	t.Run("order of locks", b.parentsLockInOrder)
+	t.Run("slow counter", b.slowCounterFreesParents)
+	t.Run("early proof", b.earlyProof)
+	t.Run("privilege on one parent", func(t *testing.T) {
+		expectAll(t, pair.gateway, "CREATE USER replier", "GRANT INSERT ON fk.reply TO replier",
+			"GRANT ALL ON fk.topic TO replier")
+		c, err := b.dialAs("fk", "replier", "")
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+		expectAll(t, c, "INSERT INTO reply VALUES (NULL, 4, 11, 1)", "1142 SELECT * FROM writer")
+	})
+}
+
+// randomReplies compares errors and generated IDs with a single server. Another gateway moves and
+// deletes the topics, so that this one remembers wrong shards.
+func (b *fixture) randomReplies(t *testing.T, pair *keyPair) {
+	random := testenv.Rand(t)
+	pair.t = t
+	peer := &keyPair{t: t, single: pair.single, gateway: b.peerGateway(t).dial(t, "fk")}
+	key := func() string { return []string{"1", "2", "4", "6", "1", "4", "7", "NULL"}[random.IntN(8)] }
+	changes := []string{
+		"UPDATE topic SET forum = %[2]d WHERE id = %[1]d", "DELETE FROM topic WHERE id = %[1]d",
+		"INSERT IGNORE INTO topic VALUES (%d, %d)", "REPLACE INTO topic VALUES (%d, %d)",
+	}
+	for range 80 {
+		peer.both(fmt.Sprintf(changes[random.IntN(len(changes))], 1<<random.IntN(3), 1+random.IntN(8)))
+		pair.both(fmt.Sprint("SET autocommit = ", random.IntN(2)))
+		for range 1 + random.IntN(3) {
+			pair.write(fmt.Sprintf("%s INTO reply VALUES (NULL, %d, %s, %s)",
+				[]string{"INSERT", "INSERT", "INSERT IGNORE"}[random.IntN(3)], 1+random.IntN(8), key(), key()),
+				random.IntN(2) == 0)
+		}
+		pair.both("COMMIT")
+		pair.both("SET autocommit = 1")
+		pair.runLine("SELECT * FROM reply ORDER BY id")
+	}
+}
+
+// parentsLockInOrder checks that an insert has no lock on its second parent while it waits for the
+// first, and does not wait for the second if the first is missing.
+func (b *fixture) parentsLockInOrder(t *testing.T) {
+	c := b.dial(t, "fk")
+	expectAll(t, c, "BEGIN", "SELECT id FROM topic WHERE id = 11 AND forum = 1 FOR UPDATE")
+	finish := b.startBlocked(t, "INSERT INTO reply VALUES (NULL, 1, 11, 4)", 0, "SHARE")
+	server := connect(t, b.servers[0].Addr, "")
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	if err := retry.Poll(ctx, 10*time.Millisecond, func() (bool, error) {
+		_, waiting, err := server.QueryAll(ctx,
+			"SELECT 1 FROM information_schema.processlist WHERE info LIKE '%SHARE%' AND info NOT LIKE '%NOWAIT%'")
+		return len(waiting) > 0, err
+	}); err != nil {
+		t.Fatalf("the insert does not wait: %v", err)
+	}
+	expectAll(t, c, "SELECT id FROM writer WHERE id = 4 FOR UPDATE NOWAIT")
+	expectAll(t, b.dial(t, "fk"), "1452 INSERT INTO reply VALUES (NULL, 1, 99, 4)")
+	mustExec(t, c, "COMMIT")
+	finish("ok rows 0 affected 1 ")
+}
+
+// slowCounterFreesParents checks that an insert gives up its locks but not its ID.
+func (b *fixture) slowCounterFreesParents(t *testing.T) {
+	const insert = "INSERT INTO reply VALUES (NULL, 1, 11, 4)"
+	c := b.dial(t, "fk")
+	previous, err := c.Exec(t.Context(), insert)
+	if err != nil {
+		t.Fatal(err)
+	}
+	db := b.gw.targets.Current().Databases["fk"]
+	server := int(autoinc.KeyspaceID(db.DBName, "reply")[0] >> 7)
+	blocker := connect(t, b.servers[server].Addr, "_pelorus")
+	mustExec(t, blocker, "LOCK TABLES "+autoinc.Cache+" WRITE")
+	finish := b.startBlocked(t, insert, server, autoinc.Cache)
+	expectAll(t, c, "SELECT id FROM writer WHERE id = 4 FOR UPDATE => 4")
+	mustExec(t, blocker, "UNLOCK TABLES")
+	finish("ok rows 0 affected 1 ")
+	expectAll(t, c, fmt.Sprint("SELECT MAX(id) FROM reply => ", previous.InsertID+1))
+}
+
+// earlyProof checks when a commit may rely on the proof that has run with the claim.
+func (b *fixture) earlyProof(t *testing.T) {
+	const insert = "INSERT INTO reply VALUES (NULL, 4, 11, 1)" // its parents are on server 0
+	c := b.dial(t, "fk")
+	expectAll(t, c, "CREATE TABLE vote (id int PRIMARY KEY, writer int, GLOBAL INDEX (writer), "+
+		"FOREIGN KEY (writer) REFERENCES writer (id)) SHARD BY (id)")
+	meter := tally.New(t, tally.Of(b.servers...)...)
+	for name, test := range map[string]struct {
+		statements  []string
+		provesAgain bool
+	}{
+		"one insert":                  {[]string{insert}, false},
+		"another parent":              {[]string{insert, "INSERT INTO restricting VALUES (4, 1)"}, true},
+		"atomic commit":               {[]string{insert, "INSERT INTO p VALUES (3)"}, true},
+		"an entry leads to the child": {[]string{"INSERT INTO vote VALUES (4, 1)"}, true},
+	} {
+		// An insert whose counter is slow starts again, and then leaves the proof to the commit.
+		provesAgain := true
+		for attempt := 0; attempt == 0 || attempt < 5 && provesAgain && !test.provesAgain; attempt++ {
+			mustExec(t, c, "BEGIN")
+			expectAll(t, c, test.statements...)
+			got := meter.Count(t, func() { mustExec(t, c, "COMMIT") })
+			provesAgain = false
+			for _, s := range got.Statements(tally.Foreground) {
+				provesAgain = provesAgain || strings.Contains(s.SQL, "SELECT 'pause'")
+			}
+		}
+		if provesAgain != test.provesAgain {
+			t.Errorf("%s: the commit has run the proof: %t, want %t", name, provesAgain, test.provesAgain)
+		}
+	}
+
+	// A deletion that has lost its locks makes the early proof fail.
+	server := connect(t, b.servers[0].Addr, "")
+	record := &redo.Record{TxnID: "0" + string(redo.RemovesParents)}
+	mustExec(t, server, string(redo.InsertRecord(record)))
+	defer mustExec(t, server, redo.DeleteRecord(record.TxnID))
+	expectAll(t, c, "BEGIN", insert, "1213 COMMIT")
+}
