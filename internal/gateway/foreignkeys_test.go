@@ -437,6 +437,14 @@ func (b *fixture) foreignKeyCosts(t *testing.T) {
 		t.Errorf("%d lookups of parents, want one for each shard\n%v", lookups, got)
 	}
 
+	// Only the shard that a statement uses gets its savepoint, the parent's lock and the row.
+	expectAll(t, c, "BEGIN", "INSERT INTO cascading VALUES (1, 1), (4, 4)")
+	meter.Count(t, func() { mustExec(t, c, "INSERT INTO cascading VALUES (2, 1)") }).
+		Expect(t, tally.Counts{Statements: 3, Servers: 1})
+	expectAll(t, c, "1062 INSERT INTO cascading VALUES (6, 4), (4, 4)",
+		"1452 INSERT INTO cascading VALUES (3, 1), (7, 4), (5, 999)",
+		"SELECT GROUP_CONCAT(id ORDER BY id) FROM cascading => 1,2,4", "ROLLBACK")
+
 	mustExec(t, c, "SET foreign_key_checks = 0")
 	for _, sql := range []string{"INSERT INTO cascading VALUES (4, 1)", "DELETE FROM p WHERE id = 2"} {
 		meter.Count(t, func() { mustExec(t, c, sql) }).Expect(t, tally.Counts{Statements: 1, Commits: 1, Servers: 1})

@@ -174,6 +174,11 @@ func (b *Backend) beginStatements(p *ShardSession) []string {
 
 // BeginOn starts the transaction on p.
 func (b *Backend) BeginOn(ctx context.Context, p *ShardSession) error {
+	// The caller may use the wire directly, and would then overtake a prepended savepoint.
+	if err := p.Conn.ExecAll(ctx, p.takeSavepoints()...); err != nil {
+		_ = p.Conn.Kill() // a rollback must not reach an earlier statement's savepoint of that name
+		return err
+	}
 	if err := p.Conn.ExecAll(ctx, b.beginStatements(p)...); err != nil {
 		return err
 	}
@@ -245,6 +250,7 @@ func (b *Backend) PipelineBegin(p *ShardSession, sh *discovery.Shard, pl *plan.P
 			statements = append(first, statements...)
 		}
 	}
+	statements = append(slices.Clip(statements), p.takeSavepoints()...)
 	if b.pinsClock(p, pl) {
 		// Clip keeps append from writing into plainBegin.
 		statements = append(slices.Clip(statements), p.Conn.MarkClock(time.Now().UnixMicro()))

@@ -184,6 +184,7 @@ func (x *shardQuery) send() (err error) {
 			return err
 		}
 	}
+	p.prependSavepoints()
 	begunByView := x.view != nil && x.joinView(p)
 	switch {
 	case begunByView:

@@ -404,11 +404,17 @@ func (r *Statement) setSavepoint(ctx context.Context, name string) (func(error) 
 	// All shards get the statement before any response is read, so they share one round trip.
 	var requests []request
 	for _, p := range b.Tx.shardSessions {
-		if p.mayBeInTxn() {
+		switch {
+		case !p.mayBeInTxn():
+			continue
+		case r.canDeferSavepoint(p):
+			p.dueSavepoints = append(p.dueSavepoints, name)
+		default:
+			p.prependSavepoints()
 			b.beforeSavepoint(p)
 			requests = append(requests, request{p, p.Conn.Send(ctx, []byte("SAVEPOINT "+name))})
-			saved[p] = replayState{p.redo.position(), p.unsafeReason, maps.Clone(p.volatile), p.rewritten}
 		}
+		saved[p] = replayState{p.redo.position(), p.unsafeReason, maps.Clone(p.volatile), p.rewritten}
 	}
 	var failure error
 	for _, sent := range requests {
@@ -417,9 +423,11 @@ func (r *Statement) setSavepoint(ctx context.Context, name string) (func(error) 
 		}
 	}
 	if failure != nil {
+		b.Tx.cancelSavepoint(name)
 		return nil, failure
 	}
 	return func(err error) error {
+		defer b.Tx.cancelSavepoint(name)
 		// An aborted transaction is rolled back as a whole.
 		if err == nil || b.abortErr != nil {
 			return err
@@ -438,7 +446,11 @@ func (r *Statement) setSavepoint(ctx context.Context, name string) (func(error) 
 			if hasSavepoint {
 				q = "ROLLBACK TO " + name
 			}
-			if _, rerr := p.Conn.Exec(ctx, q); rerr != nil {
+			var rerr error
+			if isUsed := !slices.Contains(p.dueSavepoints, name); isUsed {
+				_, rerr = p.Conn.Exec(ctx, q)
+			}
+			if rerr != nil {
 				// Otherwise the client could commit a part of the failed statement.
 				b.abortErr = errcode.Wrap(errcode.TxnRolledBack, rerr,
 					rowdata.Sprintf("cannot roll back only the failed statement: %s", rowdata.Message(err)))

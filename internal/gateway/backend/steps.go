@@ -2,6 +2,7 @@ package backend
 
 import (
 	"context"
+	"slices"
 	"strconv"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
@@ -28,6 +29,40 @@ func (r *Statement) savepointName() string {
 		return "pelorus_stmt"
 	}
 	return "pelorus_step" + strconv.Itoa(r.depth)
+}
+
+// canDeferSavepoint reports whether a savepoint of the statement can wait for its next query on p,
+// and share that round trip. Most shards of a transaction get no such query.
+func (r *Statement) canDeferSavepoint(p *ShardSession) bool {
+	// MariaDB refuses a savepoint after a write to an Aria table. That must fail only the
+	// statement, whereas the failure of a prepended statement closes the connection.
+	mayBeRefused := r.b.cfg.MariaDB && (p.written.unknown || slices.ContainsFunc(p.written.named, r.cannotRollBack))
+	// A finisher that is already open uses the connection directly.
+	return !mayBeRefused && p.unstamped == 0 && !p.finishedGather
+}
+
+// prependSavepoints makes the deferred savepoints precede the next command on p.
+func (p *ShardSession) prependSavepoints() {
+	for _, sql := range p.takeSavepoints() {
+		p.Conn.Prepend(sql)
+	}
+}
+
+// takeSavepoints returns the statements for the deferred savepoints. The caller must send them, and
+// close the connection if one fails.
+func (p *ShardSession) takeSavepoints() (statements []string) {
+	for _, name := range p.dueSavepoints {
+		statements = append(statements, "SAVEPOINT "+name)
+	}
+	p.dueSavepoints = p.dueSavepoints[:0]
+	return statements
+}
+
+// cancelSavepoint withdraws a deferred savepoint from the shards that have not needed it.
+func (t *Txn) cancelSavepoint(name string) {
+	for _, p := range t.shardSessions {
+		p.dueSavepoints = slices.DeleteFunc(p.dueSavepoints, func(due string) bool { return due == name })
+	}
 }
 
 // Validate implements dml.Session.

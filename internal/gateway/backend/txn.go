@@ -67,6 +67,9 @@ type ShardSession struct {
 	// after that savepoint was set.
 	hasCodeSavepoint bool
 	beforeCode       sessionCounters
+	// dueSavepoints names the savepoints of the running statement that were not sent yet, oldest
+	// first. Every write passes through shardQuery.send, BeginOn or PipelineBegin, which send them.
+	dueSavepoints []string
 	// lockOwners has the databases with own_named_locks in which namedLocks may have been taken.
 	lockOwners []*discovery.Database
 
@@ -91,6 +94,7 @@ func (p *ShardSession) clearTxn() {
 	p.mayHaveSnapshot = false
 	p.written = writtenTables{}
 	p.footprint = nil
+	p.dueSavepoints = nil
 	p.lastWrite = 0
 	p.unstamped = 0
 	p.checkedKeys = false
