@@ -118,7 +118,7 @@ func (b *fixture) slowCounterFreesParents(t *testing.T) {
 func (b *fixture) earlyProof(t *testing.T) {
 	const insert = "INSERT INTO reply VALUES (NULL, 4, 11, 1)" // its parents are on server 0
 	c := b.dial(t, "fk")
-	expectAll(t, c, "CREATE TABLE vote (id int PRIMARY KEY, writer int, GLOBAL INDEX (writer), "+
+	expectAll(t, c, "CREATE TABLE ballot (id int PRIMARY KEY, writer int, GLOBAL INDEX (writer), "+
 		"FOREIGN KEY (writer) REFERENCES writer (id)) SHARD BY (id)")
 	meter := tally.New(t, tally.Of(b.servers...)...)
 	for name, test := range map[string]struct {
@@ -128,7 +128,7 @@ func (b *fixture) earlyProof(t *testing.T) {
 		"one insert":                  {[]string{insert}, false},
 		"another parent":              {[]string{insert, "INSERT INTO restricting VALUES (4, 1)"}, true},
 		"atomic commit":               {[]string{insert, "INSERT INTO p VALUES (3)"}, true},
-		"an entry leads to the child": {[]string{"INSERT INTO vote VALUES (4, 1)"}, true},
+		"an entry leads to the child": {[]string{"INSERT INTO ballot VALUES (4, 1)"}, true},
 	} {
 		// An insert whose counter is slow starts again, and then leaves the proof to the commit.
 		provesAgain := true

@@ -167,7 +167,8 @@ func (b *Backend) NeedsGuard(sh *discovery.Shard, pl *plan.Plan) bool {
 // error, and returns the one for the client. It undoes a write that has made a second shard unsafe.
 func (r *Statement) GuardReplay(ctx context.Context) (func(error) error, error) {
 	b := r.b
-	undo, err := r.setSavepoint(ctx, "pelorus_replay")
+	const name = "pelorus_replay"
+	undo, err := r.setSavepoint(ctx, name)
 	if err != nil {
 		return nil, err
 	}
@@ -176,6 +177,7 @@ func (r *Statement) GuardReplay(ctx context.Context) (func(error) error, error) 
 		b.Tx.guarded = false
 		conflict := coordinatorFirst(slices.Clone(b.Tx.shardSessions))
 		if conflict == nil {
+			b.Tx.cancelSavepoint(name)
 			return err
 		}
 		// A failed write can have marked shards too, by reading.
