@@ -75,9 +75,9 @@ func (b *Backend) earlyProofHolds() bool {
 	return writers == 1
 }
 
-// askForProof runs the queries of proveKeyChecks, and changes no state of the transaction. patience
+// askForProof runs the queries of proveKeyChecks, and changes no state of the transaction. timeout
 // is as for awaitRecords.
-func (b *Backend) askForProof(inTurn bool, patience time.Duration) error {
+func (b *Backend) askForProof(inTurn bool, timeout time.Duration) error {
 	needsProof := func(p *ShardSession) bool {
 		provenByCommit := p.wrote && !inTurn
 		return p.checkedKeys && p.mayBeInTxn() && !provenByCommit
@@ -91,7 +91,7 @@ func (b *Backend) askForProof(inTurn bool, patience time.Duration) error {
 			requests = append(requests, request{p, p.Conn.Send(ctx, []byte(primaryProof))})
 		}
 	}
-	failure := b.awaitRemovedParents(ctx, patience) // during that round trip
+	failure := b.awaitRemovedParents(ctx, timeout) // during that round trip
 	for _, sent := range requests {
 		err := readProof(sent.Pending)
 		if err == nil && b.shardReplaced(sent.to.shard) {
@@ -132,9 +132,9 @@ var errRecordRemains = errors.New(
 	"the commit of another transaction is unfinished; see pelorus queries transaction list")
 
 // awaitRecords waits until query no longer lists any of the redo records that it lists at first.
-// Later ones do not count, because a busy server always has some. patience limits the wait.
-func awaitRecords(ctx context.Context, server *pool.Pool, query string, patience time.Duration) error {
-	deadline := time.Now().Add(patience)
+// Later ones do not count, because a busy server always has some. timeout limits the wait.
+func awaitRecords(ctx context.Context, server *pool.Pool, query string, timeout time.Duration) error {
+	deadline := time.Now().Add(timeout)
 	pending, err := listRecords(ctx, server, query)
 	for attempt := 1; err == nil && len(pending) > 0; attempt++ {
 		if time.Now().After(deadline) {
@@ -169,7 +169,7 @@ func listRecords(ctx context.Context, server *pool.Pool, query string) (ids []st
 // transaction has deleted before it lost its locks. The replay of that deletion waits for the
 // shared lock, so its record is still there. It also waits for a pause of commits; see
 // redo.TakePause.
-func (b *Backend) awaitRemovedParents(ctx context.Context, patience time.Duration) error {
+func (b *Backend) awaitRemovedParents(ctx context.Context, timeout time.Duration) error {
 	var group errgroup.Group
 	for _, p := range b.Tx.shardSessions {
 		query := redo.SelectPause(p.name(), p.server.RecordKey())
@@ -180,7 +180,7 @@ func (b *Backend) awaitRemovedParents(ctx context.Context, patience time.Duratio
 			continue
 		}
 		group.Go(func() error {
-			if err := awaitRecords(ctx, p.server, query, patience); err != nil {
+			if err := awaitRecords(ctx, p.server, query, timeout); err != nil {
 				return errcode.Wrap(errcode.TxnRolledBack, err, "its parent rows on "+p.name()+" cannot be confirmed")
 			}
 			return nil

@@ -16,9 +16,9 @@ import (
 // This file lets the independent steps of an insert of one child row share their round trips. See
 // "Sharing round trips" in docs/design/insert.md.
 
-// counterPatience is how long a statement that can start again keeps the locks on its parents while
+// counterTimeout is how long a statement that can start again keeps the locks on its parents while
 // it waits for the counter.
-const counterPatience = 250 * time.Millisecond
+const counterTimeout = 250 * time.Millisecond
 
 // canLockAhead reports whether the statement's rows suit writeChild.
 func (ins *inserter) canLockAhead(rows []*insertRow) bool {
@@ -62,7 +62,7 @@ func (ins *inserter) writeChild(ctx context.Context, rows []*insertRow) (err err
 		}
 		var tooLate <-chan time.Time
 		if ins.input.TriesNoWait {
-			tooLate = time.After(counterPatience)
+			tooLate = time.After(counterTimeout)
 		}
 		select {
 		case <-tooLate: // the outage of the counter's shard must not spread to those of the parents
