@@ -19,6 +19,8 @@ type Config struct {
 	// CommitHooks lets a test that runs a gateway in its own process inject faults. It is usually
 	// nil.
 	CommitHooks *txn.Hooks
+	// SmallInputRows is exec.Limits.SmallInputRows. Tests lower it to reorder small joins.
+	SmallInputRows int
 
 	// Listen is the host:port for MySQL clients. HTTP is the host:port for metrics and health
 	// checks.

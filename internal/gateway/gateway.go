@@ -428,6 +428,7 @@ func (g *gateway) initShared(ctx context.Context) error {
 			Deadlocks: deadlock.New(deadlock.Config{Primary: g.primaryPool, Log: g.log, Registerer: g.reg}),
 			Merge: exec.Limits{
 				MaxRows: g.cfg.MergeRows, MaxBytes: g.cfg.MergeBytes, Spill: budget.New(exec.SpillBytes, 0),
+				SmallInputRows: g.cfg.SmallInputRows,
 			},
 			MaxRedoBytes: 24 << 20, FindAccount: g.accounts.Find, AccountWait: g.cfg.PoolWait,
 			MarkerKey:     marker.Following(g.creds.App.Secret),

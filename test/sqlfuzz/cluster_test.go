@@ -179,6 +179,7 @@ func (f *fleet) startGatewayWith(t *testing.T, top *topo.Topo, cfg gateway.Confi
 	cfg.DrainTime = 0
 	cfg.CommitHooks = f.replays.hooks()
 	cfg.StallTimeout = 0
+	cfg.SmallInputRows = 8 // some inputs stay below it, and the others change the order of their joins
 	log := slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError}))
 	done := make(chan error, 1)
 	go func() {

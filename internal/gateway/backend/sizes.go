@@ -69,8 +69,8 @@ func (b *Backend) ReadSizes(snap *discovery.Snapshot, request *plan.SizeRequest)
 }
 
 // EstimateRows returns the servers' current estimate of a table's rows, without the shards that do
-// not answer. It fails only if the statement is interrupted. The catalog's estimate multiplies that
-// of one shard, which is wrong for a table that is not sharded.
+// not answer. It fails only if the statement is interrupted. The catalog's estimate comes from
+// one shard, and may be minutes old.
 func (b *Backend) EstimateRows(snap *discovery.Snapshot, t *vschema.Table) (total uint64, _ error) {
 	db := snap.Databases[t.Database.Name]
 	if db == nil {

@@ -96,6 +96,9 @@ type Limits struct {
 	Reserve func(bytes int) error
 	// Spill is the memory that all plan.Spill operators share; nil means unlimited.
 	Spill *budget.Budget
+	// SmallInputRows is the size of a join's input from which the executor tries other orders.
+	// 0 selects the default.
+	SmallInputRows int
 }
 
 // Rows is the result from one shard. It must be closed; Close drains any remaining rows.

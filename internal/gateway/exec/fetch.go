@@ -23,6 +23,8 @@ type fetched struct {
 	cols []wire.Column
 	rows int64
 	ok   wire.OK
+	// longest is the greatest number of rows that one query has returned.
+	longest int64
 }
 
 // fetcher is the state of one call to fetch.
@@ -166,6 +168,7 @@ func (f *fetcher) read(rows Rows, add func([][]byte) error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.rows += count
+	f.longest = max(f.longest, count)
 	f.ok = f.ok.Add(rows.OK())
 }
 

@@ -104,12 +104,16 @@ func (g *Gathering) openFinal(ctx context.Context) (Stream, error) {
 
 // LoadTables creates and fills all tables of op. On success, the caller must close the result.
 func (e *Executor) LoadTables(ctx context.Context, op *plan.Gather) (*Gathering, error) {
+	build := (*Gathering).loadTable
+	if op.Reorders && !e.watchesReads {
+		build = loadInBestOrder(0, 0)
+	}
 	if !needsSnapshot(op) {
-		return e.buildTables(ctx, op, (*Gathering).loadTable)
+		return e.buildTables(ctx, op, build)
 	}
 	var g *Gathering
 	load := func() (err error) {
-		g, err = e.buildTables(ctx, op, (*Gathering).loadTable)
+		g, err = e.buildTables(ctx, op, build)
 		return err
 	}
 	// If the tables cannot be dropped, Close has discarded their connection or aborted the
@@ -189,7 +193,6 @@ func (g *Gathering) Close(err error) error {
 
 // loadTable creates table i and streams its rows into it.
 func (g *Gathering) loadTable(ctx context.Context, i int) error {
-	began := time.Now()
 	op := g.op.Tables[i]
 	if op.Recursion != 0 {
 		if i < len(g.tables) { // it was loaded with the first table of its recursion
@@ -197,11 +200,19 @@ func (g *Gathering) loadTable(ctx context.Context, i int) error {
 		}
 		return g.loadRecursion(ctx, i)
 	}
-	filters, err := g.readKeyFilters(ctx, op)
+	filters, err := g.readKeyFilters(ctx, op.KeyFilters, 0)
 	if err != nil {
 		return err
 	}
-	sources, err := g.executor.sources(ctx, op.Input, filters)
+	return g.loadFiltered(ctx, i, filters, 0)
+}
+
+// loadFiltered is loadTable with the given key filters. Unless rowCap is 0, it returns errCapped
+// and leaves no table behind if a shard has so many rows.
+func (g *Gathering) loadFiltered(ctx context.Context, i int, filters []*keyList, rowCap int64) error {
+	began := time.Now()
+	op := g.op.Tables[i]
+	sources, err := g.executor.cappedSources(ctx, op.Input, filters, rowCap)
 	if err != nil {
 		return err
 	}
@@ -236,7 +247,7 @@ func (g *Gathering) loadTable(ctx context.Context, i int) error {
 		}
 		loaded.table = table
 	} else {
-		loaded, err = g.copyRows(ctx, op.Input, sources, table)
+		loaded, err = g.copyRows(ctx, op.Input, sources, table, rowCap)
 		if err != nil {
 			return err
 		}
@@ -248,7 +259,10 @@ func (g *Gathering) loadTable(ctx context.Context, i int) error {
 			return err
 		}
 	}
-	g.tables = append(g.tables, loaded)
+	for len(g.tables) <= i { // a reordering can skip tables
+		g.tables = append(g.tables, loadedTable{})
+	}
+	g.tables[i] = loaded
 	g.executor.measure(op, measurement{rows: loaded.rows, bytes: loaded.bytes, time: time.Since(began)})
 	return nil
 }
@@ -308,27 +322,29 @@ func (g *Gathering) define(ctx context.Context, i int, shard ShardRef) (_ *gathe
 	return table, nil
 }
 
-// copyRows copies the rows of all sources into table.
+// copyRows copies the rows of all sources into table. See loadFiltered for rowCap.
 func (g *Gathering) copyRows(
-	ctx context.Context, route *plan.Route, sources []source, table *gather.Table,
+	ctx context.Context, route *plan.Route, sources []source, table *gather.Table, rowCap int64,
 ) (loadedTable, error) {
 	return g.storeRows(ctx, table, len(sources), func(add func(int, [][]byte) error) (fetched, error) {
-		if !g.finisher.Workspace().Shared() {
+		if !g.finisher.Workspace().Shared() && rowCap == 0 {
 			return g.executor.fetch(ctx, route, sources, add)
 		}
 		// The connection may be one of the sources, and cannot load rows while it is sending them.
-		return g.fetchThenAdd(ctx, route, sources, add)
+		// Rows under a cap may prove useless.
+		return g.fetchThenAdd(ctx, route, sources, rowCap, add)
 	})
 }
 
 // fetchThenAdd is Executor.fetch, but calls add only after all sources have been read. Rows beyond
 // the first megabyte wait in a temporary file.
 func (g *Gathering) fetchThenAdd(
-	ctx context.Context, route *plan.Route, sources []source, add func(source int, row [][]byte) error,
+	ctx context.Context, route *plan.Route, sources []source, rowCap int64, add func(source int, row [][]byte) error,
 ) (fetched, error) {
 	var mu sync.Mutex // guards waiting
 	var waiting spill.Rows
 	defer waiting.Reset()
+	dropWarnings := g.session.MarkWarnings()
 	summary, err := g.executor.fetch(ctx, route, sources, func(source int, row [][]byte) error {
 		mu.Lock()
 		defer mu.Unlock()
@@ -340,6 +356,10 @@ func (g *Gathering) fetchThenAdd(
 	})
 	if err != nil {
 		return fetched{}, err
+	}
+	if rowCap > 0 && summary.longest >= rowCap {
+		dropWarnings()
+		return fetched{}, errCapped
 	}
 	return summary, waiting.ForEachChunk(1+len(summary.cols), func(rows [][][]byte) error {
 		for _, row := range rows {

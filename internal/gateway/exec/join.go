@@ -2,6 +2,7 @@ package exec
 
 import (
 	"context"
+	"errors"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -23,6 +24,9 @@ func (e *Executor) openJoin(ctx context.Context, op *plan.Join) (Stream, error) 
 	}
 	err := e.InSnapshot(ctx, read, func() {}) // the rows are in memory
 	// The fallback uses none of the rows read so far, so it can take snapshots of its own.
+	if errors.Is(err, errRightFirst) {
+		return e.tryGather(ctx, op.Fallback, loadInBestOrder(1, 0))
+	}
 	if isOutOfMemory(err) {
 		return e.Open(ctx, op.Fallback)
 	}
@@ -35,7 +39,7 @@ func (e *Executor) openJoin(ctx context.Context, op *plan.Join) (Stream, error) 
 // hashJoin reads the left input, fetches the right rows that can match it, and pairs them.
 func (e *Executor) hashJoin(ctx context.Context, op *plan.Join) (Stream, error) {
 	memory := e.joinMemory()
-	left, err := e.readAll(ctx, op.Left, memory)
+	left, err := e.readLeft(ctx, op, memory)
 	if err != nil {
 		return nil, err
 	}

@@ -34,7 +34,11 @@ type keyList struct {
 	*plan.KeyFilter
 	data []byte
 	ends []int32 // of each key in data
+	// condition is set for a filter with Any, which cannot be divided by its keys.
+	condition []byte
 }
+
+func (k *keyList) matchesNothing() bool { return k.count() == 0 && k.condition == nil }
 
 func (k *keyList) count() int { return len(k.ends) }
 
@@ -69,6 +73,9 @@ func (k *keyList) all() []int32 {
 // appendCondition appends the filter's condition for some of its keys. ranges is the number of
 // index ranges that the server would derive from it and the other conditions.
 func (k *keyList) appendCondition(dst []byte, keys []int32, ranges int) (_ []byte, err error) {
+	if k.condition != nil {
+		return append(dst, k.condition...), nil
+	}
 	if len(keys) == 0 { // IN () is a syntax error
 		return append(dst, "FALSE"...), nil
 	}
@@ -132,41 +139,69 @@ func (k *keyList) vindexValue(i int32) (_ vindex.Value, ok bool) {
 	return vindex.Value{}, false
 }
 
-// readKeyFilters reads the keys of a table's key filters from the tables loaded so far.
-func (g *Gathering) readKeyFilters(ctx context.Context, table *plan.GatherTable) ([]*keyList, error) {
+// keyRoom is what remains of the limits on the key filters of one table.
+type keyRoom struct {
+	keys, bytes int
+	sampled     int64 // limits the rows of each plan.KeyFilter.Sample
+}
+
+func (r *keyRoom) take(k *keyList) {
+	r.keys -= k.count()
+	r.bytes -= len(k.data)
+}
+
+// readKeyFilters reads the keys of a table's key filters from the tables loaded so far. sampled is
+// for keyRoom, and matters only for spare filters.
+func (g *Gathering) readKeyFilters(ctx context.Context, planned []plan.KeyFilter, sampled int64) ([]*keyList, error) {
 	var filters []*keyList
-	keysLeft := maxFilterKeys
-	bytesLeft := maxFilterBytes
-	for i := range table.KeyFilters {
-		// A filter only saves work, because the final query repeats the join condition. It may be
-		// left out, but never cut short: that would lose rows.
-		filter := &keyList{KeyFilter: &table.KeyFilters[i]}
-		usable := true
-		// One key more than fits is enough to show that there are too many.
-		err := g.scanKeys(ctx, filter.KeyFilter, keysLeft+1, func(v []byte) {
-			fits := filter.count() < keysLeft && len(filter.data)+len(v) <= bytesLeft
-			// The session's sql_mode can reject a zero date as a literal.
-			if !fits || !exact.Comparable(v, &filter.Type) {
-				usable = false
-			}
-			if usable && v != nil {
-				filter.add(v)
-			}
-		})
+	room := keyRoom{keys: maxFilterKeys, bytes: maxFilterBytes, sampled: sampled}
+	for i := range planned {
+		filter, err := g.readKeys(ctx, &planned[i], room)
 		if err != nil {
 			return nil, err
 		}
-		if !usable {
+		// A filter only saves work, because the final query repeats the join condition. It may be
+		// left out, but never cut short: that would lose rows.
+		if filter == nil {
 			continue
 		}
-		if filter.count() == 0 { // no row can match, whatever the other filters say
+		if filter.matchesNothing() { // whatever the other filters say
 			return []*keyList{filter}, nil
 		}
 		filters = append(filters, filter)
-		keysLeft -= filter.count()
-		bytesLeft -= len(filter.data)
+		room.take(filter)
 	}
 	return filters, nil
+}
+
+// readKeys returns all keys of a filter, or nil if they do not fit or one has no literal.
+func (g *Gathering) readKeys(ctx context.Context, planned *plan.KeyFilter, room keyRoom) (_ *keyList, err error) {
+	if len(planned.Any) > 0 {
+		return g.readOrFilter(ctx, planned, room)
+	}
+	filter := &keyList{KeyFilter: planned}
+	usable := true
+	add := func(v []byte) {
+		fits := filter.count() < room.keys && len(filter.data)+len(v) <= room.bytes
+		// The session's sql_mode can reject a zero date as a literal.
+		if !fits || !exact.Comparable(v, &filter.Type) {
+			usable = false
+		}
+		if usable && v != nil {
+			filter.add(v)
+		}
+	}
+	isComplete := true
+	if planned.Sample != nil {
+		isComplete, err = g.executor.sampleKeys(ctx, planned.Sample, room.sampled, add)
+	} else {
+		// One key more than fits is enough to show that there are too many.
+		err = g.scanKeys(ctx, planned, room.keys+1, add)
+	}
+	if err != nil || !isComplete || !usable {
+		return nil, err
+	}
+	return filter, nil
 }
 
 // scanKeys calls f for the keys of a filter. It may stop after limit keys.
@@ -207,7 +242,7 @@ func (e *Executor) sources(ctx context.Context, route *plan.Route, filters []*ke
 	// less, through an index or by going to fewer shards.
 	leadAt := slices.IndexFunc(filters, func(k *keyList) bool {
 		divisible := k.Operator == "IN" && (k.Indexed || k.routes())
-		return divisible || k.count() == 0
+		return divisible || k.matchesNothing()
 	})
 	ranges := 1
 	if leadAt >= 0 {
@@ -221,7 +256,7 @@ func (e *Executor) sources(ctx context.Context, route *plan.Route, filters []*ke
 			continue
 		}
 		// Lists on the columns of one index multiply. The cap prevents an overflow.
-		ranges = min(ranges*filter.count(), filterBatch+1)
+		ranges = min(ranges*max(filter.count(), 1), filterBatch+1)
 		condition, err := filter.appendCondition(others, filter.all(), ranges)
 		if err != nil {
 			return nil, err

@@ -123,6 +123,9 @@ func (e *Executor) tryGather(
 
 // tryWhole runs op if each of its tables has fewer than limit rows.
 func (e *Executor) tryWhole(ctx context.Context, op *plan.Gather, limit int64) (Stream, error) {
+	if op.Reorders {
+		return e.tryGather(ctx, op, loadInBestOrder(0, limit))
+	}
 	// The shards stop by themselves, because a query in a transaction cannot be abandoned.
 	e.rowLimit = limit
 	defer func() { e.rowLimit = 0 }()

@@ -230,7 +230,7 @@ func (r *recursion) fetchRows(ctx context.Context, step *recursionStep, filters 
 	if err != nil {
 		return err
 	}
-	added, err := r.copyRows(ctx, step.op.Input, sources, step.loaded.table)
+	added, err := r.copyRows(ctx, step.op.Input, sources, step.loaded.table, 0)
 	if err != nil {
 		return err
 	}

@@ -3,7 +3,6 @@ package exec
 import (
 	"context"
 	"errors"
-	"strconv"
 	"sync"
 	"time"
 
@@ -71,17 +70,9 @@ func (e *Executor) probeHost(ctx context.Context, op *plan.GatherTable) error {
 	if err != nil {
 		return err
 	}
-	var total int64
-	for _, row := range counts.rows {
-		digits, err := exact.Scalar(row[0])
-		if err != nil {
-			return err
-		}
-		count, err := strconv.ParseInt(string(digits), 10, 64)
-		if err != nil {
-			return err
-		}
-		total += count
+	total, err := addCounts(counts.rows)
+	if err != nil {
+		return err
 	}
 	if total < op.MinRows {
 		return errNotSent

@@ -285,7 +285,7 @@ func (db *database) knownSchemas() map[uint64]*shardschema.Schema {
 }
 
 // tick makes the periodic requests of an active database, or finds that it has become idle.
-func (db *database) tick(now time.Time, sample int) {
+func (db *database) tick(now time.Time) {
 	db.unusedTicks++
 	if wasUsed := db.used.Swap(false); wasUsed || db.waiters > 0 {
 		db.unusedTicks = 0
@@ -318,9 +318,10 @@ func (db *database) tick(now time.Time, sample int) {
 	}
 
 	if now.After(db.estimates.next) && db.needsEstimates.Swap(false) {
-		// Always the same shard is asked, or the estimates of a skewed table would jump about.
+		// Only the home has the rows of the unsharded tables.
+		first := max(slices.Index(db.shards, db.home), 0)
 		for i := range db.shards {
-			if s := db.shards[(sample%len(db.shards)+i)%len(db.shards)]; s.err == nil {
+			if s := db.shards[(first+i)%len(db.shards)]; s.err == nil {
 				s.request(request{ticket: ticket, estimates: true, alone: true})
 				db.estimates.next = now.Add(maxEstimateInterval) // until the read says otherwise
 				break

@@ -128,7 +128,7 @@ func (m *model) expect(what string, reads int, columns ...string) {
 func (m *model) wait(d time.Duration) {
 	m.now = m.now.Add(d)
 	m.k.used.Store(true)
-	m.k.tick(m.now, 0)
+	m.k.tick(m.now)
 }
 
 func TestReadsDoNotGrowWithShards(t *testing.T) {
@@ -213,7 +213,7 @@ func TestShardWithoutVersionIsPolled(t *testing.T) {
 	m.expect("a poll that finds DDL", 1, "b", "a")
 
 	for range idlePolls {
-		m.k.tick(m.now, 0)
+		m.k.tick(m.now)
 	}
 	if m.k.active {
 		t.Error("a keyspace without statements is still followed")

@@ -232,9 +232,9 @@ func (db *database) storeEstimates(out outcome, now time.Time) {
 	switch {
 	case out.rows == nil:
 	case out.estimated.All:
-		db.estimates.recordAll(out.rows, len(db.shards), out.estimateTime, now)
+		db.estimates.recordAll(out.rows, out.estimateTime, now)
 	default:
-		db.estimates.record(out.rows, len(db.shards), true)
+		db.estimates.record(out.rows, true)
 		db.estimates.expectChanges(now)
 	}
 }

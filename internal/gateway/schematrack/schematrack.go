@@ -14,7 +14,6 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
-	"math/rand/v2"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -61,8 +60,6 @@ type Tracker struct {
 	store   *topo.Topo
 	log     *slog.Logger
 	id      string
-	// sample selects the shard from which this gateway takes row estimates.
-	sample int
 	// wake makes Run start the reads that are due.
 	wake chan struct{}
 	// databases has those that were used or announced. It is replaced as a whole, under mu, so that
@@ -94,7 +91,7 @@ type versionWatch struct {
 // announcements of other processes to Receive, and call EtcdResponded regularly.
 func New(targets *discovery.Watcher, store *topo.Topo, id string, log *slog.Logger) *Tracker {
 	t := &Tracker{
-		targets: targets, store: store, log: log, id: id, sample: rand.Int(),
+		targets: targets, store: store, log: log, id: id,
 		wake: make(chan struct{}, 1), progress: make(chan struct{}),
 		woken: map[*database]bool{}, watches: map[string]*versionWatch{}, servers: servers{},
 	}
@@ -170,7 +167,7 @@ func (t *Tracker) step(ctx context.Context, wg *sync.WaitGroup, all, ticked bool
 		}
 		db.review(now, t.hasEtcd(now))
 		if ticked {
-			db.tick(now, t.sample)
+			db.tick(now)
 		}
 		for _, r := range db.startReads(ctx, now) {
 			wg.Go(func() { t.run(db, r) })

@@ -39,7 +39,7 @@ type outcome struct {
 	baseline shardschema.Baseline
 	// estimated names the tables whose row estimates were due. rows is nil if they were not read.
 	estimated    shardschema.Changes
-	rows         map[string]int64
+	rows         map[string]estimate
 	estimateTime time.Duration
 }
 
@@ -63,6 +63,7 @@ func (t *Tracker) readServer(db *database, r *read) (out outcome) {
 	r.source = out.from.shard
 	out.baseline = r.source.baseline
 	out.estimated = db.estimates.take(r.estimates)
+	sampled := sampledShard{shards: len(db.shards), isHome: r.source == db.home}
 	t.mu.Unlock()
 
 	query := func(timeout time.Duration) shardschema.Query {
@@ -108,7 +109,8 @@ func (t *Tracker) readServer(db *database, r *read) (out outcome) {
 		names = slices.Collect(maps.Keys(out.schema.Tables))
 	}
 	began := time.Now()
-	out.rows, _ = reader.RowEstimates(names) // plans are correct without them
+	sampled.placements = t.targets.Current().VSchema.Database(db.name)
+	out.rows = sampled.read(reader, names)
 	out.estimateTime = time.Since(began)
 	return out
 }

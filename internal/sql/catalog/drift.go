@@ -141,6 +141,7 @@ func describe(what string, differing []string, base string) string {
 func (t *Table) SameDefinition(o *Table) bool {
 	a, b := *t, *o
 	a.Rows, a.Drift = b.Rows, b.Drift
+	a.Cardinalities = b.Cardinalities
 	return reflect.DeepEqual(&a, &b)
 }
 

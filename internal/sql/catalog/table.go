@@ -25,6 +25,26 @@ type Table struct {
 	Versioned   bool      // MariaDB system-versioned table
 	Rows        int64     // rough estimate, summed over the shards; 0 may mean unknown
 	Drift       *Drift    // nil if all shards agree
+	// Cardinalities has the servers' statistics on the indexes. It is empty for a small table.
+	Cardinalities []Cardinality
+}
+
+// Cardinality is the estimated number of distinct values in the first parts of an index, on one
+// shard.
+type Cardinality struct {
+	Index  string
+	Parts  int
+	Values int64
+}
+
+// Cardinality returns Cardinality.Values for the first parts of an index, or 0 if it is unknown.
+func (t *Table) Cardinality(index string, parts int) int64 {
+	for _, c := range t.Cardinalities {
+		if c.Index == index && c.Parts == parts {
+			return c.Values
+		}
+	}
+	return 0
 }
 
 // Column is a column of a table or view. Expressions are SQL text in UTF-8 for the default

@@ -45,6 +45,12 @@ type Route struct {
 	Recursion  *Recursion // set if the route is one of its steps
 	Sent       []*Route   // one for each of its sources that is in Tree.Sent
 
+	// SpareFilters are valid too, but the schedule does not use them. Capped is true if they, or
+	// those of another route, may help when this one turns out large. See AllowReordering.
+	SpareFilters []KeyFilter
+	Capped       bool
+	candidates   []KeyFilter // all valid key filters
+
 	within *Join
 	head   *semantics.Source // the route has at most one row per row of this table; may be nil
 	share  float64           // the fraction of its rows that schedule expects it to return

@@ -22,12 +22,17 @@ type KeyFilter struct {
 	// rows that satisfy Conds, and After may be empty.
 	Recursion *Recursion
 	Conds     []*Cond
+	// Or, if set, replaces all fields but After.
+	Or *OrFilter
+	// Where can be set in OrFilter.Keys. The values are then read from the shards, from those rows
+	// of the route of From that satisfy it, and After is empty.
+	Where *Filter
 }
 
 // Guesses for ordering routes. They affect only speed.
 const (
 	minRows          = 1000 // statistics of small tables are often stale
-	rowsPerKey       = 20   // rows with one value of a non-unique index
+	rowsPerKey       = 20   // rows with one value of a non-unique index that has no statistics
 	equalSelectivity = 0.05
 	otherSelectivity = 0.3
 	maxKeyFilters    = 3
@@ -69,11 +74,16 @@ func (d *Decomposition) selectivity(r *Route) float64 {
 	}
 	// A list of constants allows a better estimate for its condition.
 	for _, s := range r.Inputs {
+		listed, hasStatistics := d.listedRows(r, s)
+		if hasStatistics {
+			share = min(share, listed/tableSize(s))
+		}
 		for _, c := range s.Columns {
 			switch values := float64(len(d.facts(r.within).list(c).values)); {
 			case values == 0:
 			case hasUniqueKey(s, func(x *semantics.Column) bool { return x == c }):
 				share = min(share, values/tableSize(s))
+			case Indexed(c) && hasStatistics:
 			case Indexed(c):
 				share = min(share, values*rowsPerKey/tableSize(s))
 			default: // replaces the factor that was applied above
@@ -104,10 +114,9 @@ func (d *Decomposition) schedule() {
 	pending := slices.DeleteFunc(d.Routes, func(r *Route) bool { return r.Recursion != nil })
 	d.Routes = nil
 	ownShare := map[*Route]float64{}
-	candidates := map[*Route][]KeyFilter{}
 	for _, r := range pending {
 		ownShare[r] = d.selectivity(r)
-		candidates[r] = d.keyFilters(r)
+		r.candidates = append(d.keyFilters(r), d.orFilters(r)...)
 	}
 
 	// If an earlier route returns a tenth of its rows, its keys are assumed to match a tenth here.
@@ -115,13 +124,20 @@ func (d *Decomposition) schedule() {
 		if f.Query != nil || f.Recursion != nil {
 			return equalSelectivity
 		}
-		return f.After[0].share
+		share := 0.0
+		for _, input := range f.After { // one for each branch of an OR
+			share += input.share
+		}
+		return share
 	}
 	const sortComparisons = 64 // for each filter, including the copying
 	// usable returns the filters whose inputs are scheduled, the most selective first.
 	usable := func(r *Route) (out []KeyFilter) {
 		d.Meter.Work(1)
-		for _, f := range candidates[r] {
+		for _, f := range r.candidates {
+			if f.readsShards() { // a small join must not pay for that query
+				continue
+			}
 			d.Meter.Scan(len(f.After) * (sortComparisons + len(d.Routes)))
 			if all(f.After, func(input *Route) bool { return slices.Contains(d.Routes, input) }) {
 				out = append(out, f)
@@ -199,7 +215,7 @@ func (d *Decomposition) keyFilters(r *Route) (out []KeyFilter) {
 	}
 	// Facts do not leave a subquery in general. But a row passes IN or EXISTS only if the subquery
 	// has a match, so that subquery's equalities restrict the row as well.
-	joins := []*Join{r.within}
+	joins := append([]*Join{r.within}, d.matchedJoins(r.within, r.within.Conds)...)
 	for _, cond := range r.within.Conds {
 		if cond.Pushed {
 			continue

@@ -28,7 +28,7 @@ type Page struct {
 
 	FirstRows int64 // the rows of the route to try first
 	Indexed   bool  // a shard can probably return its first rows without reading the others
-	// Competes is true if the ordinary schedule gives the route a key filter, and so may need fewer
+	// Competes is true if the ordinary plan can give the route a key filter, and so may need fewer
 	// rows. WholeFirst is true if that is likely.
 	Competes, WholeFirst bool
 
@@ -364,6 +364,12 @@ func (d *Decomposition) estimate(p *Page) {
 	keptByFilter := r.share / d.selectivity(r)
 	filteredIsSmaller := r.share*r.size() < needed/keptByFilter
 	p.WholeFirst = p.Competes && (filteredIsSmaller || !p.Indexed)
+	// The executor can also give the route a key filter that the schedule lacks.
+	mayBeSelective := func(other *Route) bool { return other != r && d.selectivity(other) < 1 }
+	hasOrFilter := slices.ContainsFunc(r.SpareFilters, KeyFilter.readsShards)
+	if r.Capped && (hasOrFilter || slices.ContainsFunc(p.routes, mayBeSelective)) {
+		p.Competes = true
+	}
 }
 
 // onlyLooksUp reports whether each driving row probably yields one row of the result, as a post
@@ -406,6 +412,7 @@ func (d *Decomposition) SchedulePages(pages []*Page) {
 	d.Pages = pages
 	for _, r := range d.Routes {
 		r.KeyFilters = nil
+		r.SpareFilters = nil
 	}
 	for _, p := range pages {
 		p.Route.Order = p.Order

@@ -64,12 +64,7 @@ func (d *Decomposition) sendingIn(s *Select) *Sending {
 	sentRows := 1.0
 	if !d.declaredLarge() {
 		for _, table := range out.Tables {
-			rows := tableSize(table)
-			// An estimate is that of one shard times their number, even if that one has all rows.
-			if table.Kind != semantics.Sharded {
-				rows /= float64(max(len(table.Table.Database.Shards), 1))
-			}
-			sentRows += rows * d.selectivity(d.routeOfSent(table))
+			sentRows += tableSize(table) * d.selectivity(d.routeOfSent(table))
 		}
 		if !d.paysToSend(host, sentRows) {
 			return nil

@@ -218,12 +218,26 @@ func (t *GatherTable) line() string {
 	}
 	out := fmt.Sprintf("Table %s for %s (%s)", tableLabel(t.Number), t.Label, cmp.Or(strings.Join(names, ", "), "*"))
 	for _, p := range t.KeyFilters {
-		out += "; key filter " + readable(p.Column+" "+p.Operator+" "+p.Source) + p.routing()
+		out += "; key filter " + p.condition() + p.routing()
 	}
 	if t.Recursion != 0 {
 		out += ", level by level"
 	}
 	return out
+}
+
+func (p *KeyFilter) condition() string {
+	if len(p.Any) == 0 {
+		return readable(p.Column + " " + p.Operator + " " + p.Source)
+	}
+	var branches []string
+	for i := range p.Any {
+		branches = append(branches, p.Any[i].condition())
+	}
+	if p.Otherwise != nil {
+		branches = append(branches, p.Otherwise.String())
+	}
+	return strings.Join(branches, " OR ")
 }
 
 func (p *KeyFilter) routing() string {

@@ -24,6 +24,9 @@ type Gather struct {
 	// Preferred, unless it is nil, returns the same rows but has a table with Sent. This Gather
 	// then runs only if sending proves impossible or useless.
 	Preferred *Gather
+	// Reorders is true if the executor may load Tables in any order, with those key filters whose
+	// sources it has loaded. See docs/design/join-order.md.
+	Reorders bool
 }
 
 // Origin holds the names that a single server reports for a result column that comes straight from
@@ -55,6 +58,19 @@ type GatherTable struct {
 	// MinRows.
 	Probe   *Route
 	MinRows int64
+
+	// The remaining fields are set only with Gather.Reorders.
+
+	Capped       bool        // another order may be better if Input turns out large
+	SpareFilters []KeyFilter // those that the planned order does not use
+	Count        *Sample     // counts the rows of Input on each shard, before any grouping
+}
+
+// Sample is a query that helps the executor to fetch fewer rows, and that it may leave out. It
+// takes Bindings.Filter and Bindings.Limit.
+type Sample struct {
+	*Route
+	ScannedRows int64 // estimate of the rows that it reads without a key filter, however low the limit
 }
 
 // SentTable is a table whose rows the shards of another get as a part of their query.
@@ -100,6 +116,16 @@ type KeyFilter struct {
 	Vindex   vindex.Vindex  // maps a value to its shard, unless one has routed Dest; may be nil
 	Lookup   *vschema.Table // the table behind a lookup vindex
 	Search   *IndexSearch   // replaces Vindex; may be nil
+
+	// Matches is the filter as a condition on the temporary table that it belongs to, or nil.
+	// Text.WithFilter can add it to the Values of a filter that is Copied from that table.
+	Matches *Text
+	// Any, unless it is empty, replaces all fields above except After and Indexed. A row passes if
+	// it passes one of these filters or satisfies Otherwise, which may be nil.
+	Any       []KeyFilter
+	Otherwise *Text
+	// Sample can replace Values in a member of Any. Its rows may repeat or be NULL.
+	Sample *Sample
 }
 
 // Join is an equijoin on integer columns in the gateway. It reads Left, fetches the matching rows

@@ -28,6 +28,9 @@ func Annotate(root Op, measured func(Op) string) []string {
 			note = "not completed"
 		}
 		lines = append(lines, strings.Repeat("  ", depth)+o.line()+" ("+note+")")
+		if t, ok := o.(*GatherTable); ok && t.Count != nil && measured(t.Count.Route) != "" {
+			visit(t.Count.Route, depth+1)
+		}
 		for _, in := range o.Inputs() {
 			visit(in, depth+1)
 		}

@@ -28,6 +28,7 @@ const (
 	pieceWeight                     // hidden sort key: WEIGHT_STRING(expr), or expr+0 for a MariaDB ENUM
 	pieceTable                      // the name of a temporary table of a Gather
 	pieceFilter                     // the condition of a KeyFilter
+	pieceOptional                   // constant text and that condition, or nothing if there is none
 	pieceLocated                    // the condition that selects the rows of a Seek
 	pieceLimit                      // the LIMIT clause of an attempt of a Page, or else constant text
 	pieceUnlimited                  // constant text that an attempt of a Page omits
@@ -53,7 +54,7 @@ type Bindings struct {
 	Tables        []string // quoted names of the temporary tables of a Gather
 	Filter        []byte   // condition built from KeyFilters; empty means TRUE
 	Located       []byte   // condition built from the keys of a Seek
-	Limit         int64    // the rows that an attempt of a Page reads; 0 means all
+	Limit         int64    // the rows that a capped query reads; 0 means all
 	Sent          [][]byte // the literal for each of GatherTable.Sent
 }
 
@@ -78,6 +79,10 @@ func (t *Text) Fill(dst []byte, f Bindings) []byte {
 			// The executor may decide to apply none of the key filters.
 			if len(f.Filter) == 0 {
 				dst = append(dst, "TRUE"...)
+			}
+		case pieceOptional:
+			if len(f.Filter) > 0 {
+				dst = append(append(dst, p.fixed...), f.Filter...)
 			}
 		case pieceLocated:
 			dst = append(dst, f.Located...)
@@ -299,6 +304,25 @@ func TableText(n int) *Text { return &Text{[]piece{{kind: pieceTable, slot: n}}}
 
 // FilterText returns a placeholder for Bindings.Filter.
 func FilterText() *Text { return &Text{[]piece{{kind: pieceFilter}}} }
+
+// OptionalFilterText returns a placeholder for keyword and Bindings.Filter. It is empty without a
+// filter.
+func OptionalFilterText(keyword string) *Text {
+	return &Text{[]piece{{kind: pieceOptional, fixed: keyword}}}
+}
+
+// WithFilter returns t with a condition in its OptionalFilterText.
+func (t *Text) WithFilter(condition *Text) *Text {
+	out := new(Text)
+	for _, p := range t.pieces {
+		if p.kind == pieceOptional {
+			out.Add(Wrap(p.fixed, condition, ""))
+		} else {
+			out.add(p)
+		}
+	}
+	return out
+}
 
 // LocatedText returns a placeholder for Bindings.Located.
 func LocatedText() *Text { return &Text{[]piece{{kind: pieceLocated}}} }

@@ -115,6 +115,13 @@ func (g *gatherer) fetchFor(stored layout, r *logical.Route, items []*plan.Text,
 	query.AddClause("", ", ", items)
 	query.Add(plan.Wrap(" FROM ", w.from(&r.Join), ""))
 	query.AddClause(" WHERE ", " AND ", where)
+	if !filtered && len(r.SpareFilters) > 0 {
+		keyword := " AND "
+		if len(where) == 0 {
+			keyword = " WHERE "
+		}
+		query.Add(plan.OptionalFilterText(keyword))
+	}
 	if r.Grouped {
 		query.Add(g.grouping(r, stored.order))
 	}

@@ -59,6 +59,7 @@ func (a *analysis) gather() (*plan.Plan, error) {
 		return nil, err
 	}
 	g.findJoinColumns()
+	g.allowReordering()
 	g.writeQueries()
 	if g.err != nil {
 		return nil, g.err
@@ -86,6 +87,9 @@ func (g *gatherer) writeQueries() {
 	// The tables come first, because they decide the names that the final query uses.
 	for _, r := range g.parts.Routes {
 		g.op.Tables = append(g.op.Tables, g.table(r))
+	}
+	if g.op.Reorders {
+		g.writeReordering()
 	}
 	g.op.Final = g.finalEdits(g.Unit, g.Root.Node).compile(g.b.statementSpan())
 }
@@ -291,7 +295,7 @@ func (g *gatherer) table(r *logical.Route) *plan.GatherTable {
 		t.compute("row"+strconv.Itoa(t.Number)+"_", catalog.ParseType("tinyint", ""), plan.FixedText("1"))
 	}
 	for _, filter := range r.KeyFilters {
-		t.KeyFilters = append(t.KeyFilters, g.keyFilter(filter))
+		t.KeyFilters = append(t.KeyFilters, g.keyFilterOf(r, filter))
 	}
 	if r.Recursion != nil {
 		t.Recursion = slices.Index(g.parts.Recursions, r.Recursion) + 1
@@ -396,6 +400,11 @@ func (g *gatherer) keyFilter(filter logical.KeyFilter) plan.KeyFilter {
 		out.Source = columnName(filter.From)
 		out.Copied = g.names[filter.From]
 		values = plan.Wrap("SELECT DISTINCT "+value.Ident(out.Copied)+" AS v FROM ", g.tableName(filter.After[0]), "")
+		values.Add(plan.OptionalFilterText(" WHERE "))
+		if column := g.names[filter.Column]; column != "" && g.op.Reorders {
+			out.Matches = plan.Wrap(value.Ident(column)+" IN (SELECT "+value.Ident(out.Copied)+" FROM ",
+				g.tableName(filter.After[0]), ")")
+		}
 	default:
 		out.Source = "a subquery"
 		values = plan.Wrap("(", g.finalText(filter.Query.Unit, filter.Query.Node), ")")

@@ -41,6 +41,7 @@ func (g *gatherer) page() *plan.Page {
 	ordered := *g
 	ordered.op = new(*g.op)
 	ordered.op.Tables = nil
+	ordered.op.Reorders = false
 	ordered.sortItems = sortItems
 	ordered.names = map[*semantics.Column]string{}
 	ordered.computed = map[semantics.Expr]string{}

@@ -244,3 +244,16 @@ func (r Reader) RowEstimates(names []string) (map[string]int64, error) {
 	}
 	return out, nil
 }
+
+// Cardinalities returns the statistics on the indexes of the named tables.
+func (r Reader) Cardinalities(names []string) (map[string][]catalog.Cardinality, error) {
+	out := map[string][]catalog.Cardinality{}
+	for batch := range slices.Chunk(names, batchSize) {
+		found, err := r.infoschema().Cardinalities(batch)
+		if err != nil {
+			return nil, err
+		}
+		maps.Copy(out, found)
+	}
+	return out, nil
+}

@@ -125,6 +125,16 @@ func (r Reader) RowEstimates(names []string) (map[string]int64, error) {
 	return r.numbers("TABLE_ROWS", names)
 }
 
+// Cardinalities returns the statistics on the indexes of the named tables. See RowEstimates.
+func (r Reader) Cardinalities(names []string) (map[string][]catalog.Cardinality, error) {
+	out := map[string][]catalog.Cardinality{}
+	where := r.where("TABLE_SCHEMA", "TABLE_NAME", names) + " ORDER BY 2, 3"
+	return out, r.scan("TABLE_NAME, INDEX_NAME, SEQ_IN_INDEX, CARDINALITY", "STATISTICS", where, func(f []string) {
+		c := catalog.Cardinality{Index: f[1], Parts: number(f[2]), Values: int64(number(f[3]))}
+		out[f[0]] = append(out[f[0]], c)
+	})
+}
+
 func (r Reader) numbers(column string, names []string) (map[string]int64, error) {
 	out := map[string]int64{}
 	return out, r.scan("TABLE_NAME, "+column, "TABLES", r.where("TABLE_SCHEMA", "TABLE_NAME", names),

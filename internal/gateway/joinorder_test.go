@@ -1,0 +1,228 @@
+package gateway
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
+)
+
+// ticketShapes have a small answer at any size of the tables. {t}, {m} and {o} stand for conditions
+// on ticket, team and org. One of them selects few rows, and the others nearly all.
+var ticketShapes = []string{
+	"SELECT t.id, t.title FROM ticket t JOIN team m ON m.id = t.team WHERE {m} AND {t} ORDER BY t.id",
+	"SELECT t.id, t.title, m.name FROM ticket t JOIN team m ON m.id = t.team WHERE {m} AND {t}",
+	"SELECT t.id, m.name FROM ticket t JOIN team m ON m.id = t.team WHERE {m} AND {t} ORDER BY t.id DESC LIMIT 70",
+	"SELECT m.name, COUNT(*), MAX(t.title) FROM ticket t JOIN team m ON m.id = t.team WHERE {m} AND {t} GROUP BY 1",
+	"SELECT t.title, m.name FROM ticket t LEFT JOIN team m ON m.id = t.team WHERE {m} AND {t} AND m.org > 0",
+	"SELECT t.title FROM ticket t WHERE {t} AND t.team IN (SELECT m.id FROM team m WHERE {m})",
+	"SELECT m.name FROM team m WHERE {m} AND EXISTS (SELECT 1 FROM ticket t WHERE t.team = m.id AND {t})",
+	"SELECT t.title, m.name FROM ticket t JOIN team m ON m.id = t.team OR m.id = t.helper WHERE {m} AND {t}",
+	"SELECT t.title, m.name, o.name FROM ticket t JOIN team m ON m.id = t.team JOIN org o ON o.id = m.org " +
+		"WHERE {t} AND {m} AND {o}",
+}
+
+// ticketQueries have a small answer only with these literals.
+var ticketQueries = []string{
+	"SELECT t.id, t.title FROM ticket t JOIN team m ON m.id = t.team WHERE m.org = 7 AND t.flag = 0 ORDER BY t.id",
+	"SELECT m.name, t.title FROM team m LEFT JOIN ticket t ON t.team = m.id AND t.flag = 0 WHERE m.id < 4",
+	"SELECT m.name FROM team m WHERE m.id < 9 AND NOT EXISTS " +
+		"(SELECT 1 FROM ticket t WHERE t.team = m.id AND t.flag = 0 AND t.id < m.id * 90)",
+	"SELECT m.name, (SELECT MAX(t.title) FROM ticket t WHERE t.team = m.id AND t.flag = 0) FROM team m WHERE m.id < 9",
+	"SELECT t.id, (SELECT m.name FROM team m WHERE m.id = t.team AND m.flag = 0) FROM ticket t WHERE t.id < 9",
+	"SELECT t.title, m.name FROM ticket t JOIN team m ON m.id = t.team WHERE m.org = 7 OR t.flag = 1",
+	"SELECT t.title, m.name FROM ticket t LEFT JOIN team m ON m.id = t.team WHERE m.org = 7 OR t.id < 30",
+	"SELECT t.title FROM ticket t WHERE t.flag = 1 OR t.team IN (SELECT id FROM team WHERE org = 7)",
+	"SELECT t.title FROM ticket t WHERE t.id = 1 OR EXISTS (SELECT 1 FROM team m WHERE m.id = t.team AND m.org = 7)",
+	// The first table is small enough to be fetched whole, but few of its rows have a partner.
+	"SELECT t.title FROM queue q JOIN ticket t ON t.queue = q.id JOIN org o ON o.id = q.org " +
+		"WHERE q.flag = 0 AND o.name LIKE '7-%'",
+}
+
+// unselectiveTicketQueries resemble the others, but a key filter or a cut input would lose rows.
+var unselectiveTicketQueries = []string{
+	"SELECT t.id, m.id FROM ticket t JOIN team m ON m.id = t.team WHERE m.flag = 0 AND t.flag = 0",
+	"SELECT m.id, t.id FROM team m JOIN ticket t ON m.id = t.team WHERE m.flag = 0",
+	"SELECT t.id, m.id FROM ticket t LEFT JOIN team m ON m.id = t.team AND m.org = 7 WHERE t.flag = 0",
+	"SELECT t.id FROM ticket t LEFT JOIN team m ON m.id = t.team WHERE m.org IS NULL OR t.id = 1",
+	"SELECT t.id FROM ticket t LEFT JOIN team m ON m.id = t.team AND m.org = 7 WHERE m.flag <=> NULL",
+	"SELECT t.id FROM ticket t JOIN team m ON m.id = t.team WHERE m.flag = 0 OR t.id = 1",
+	"SELECT t.id FROM ticket t WHERE t.id = 1 OR t.team NOT IN (SELECT id FROM team WHERE org = 7)",
+	"SELECT t.id FROM ticket t JOIN team m ON m.id = t.team OR m.id > t.helper WHERE m.org = 7",
+}
+
+// selectiveTicketQueries returns ticketQueries, and each shape with each of its tables as the
+// selective one. The variants of a shape differ only in literals, and so share a plan.
+func selectiveTicketQueries(random *rand.Rand) []string {
+	conditions := []string{"#.flag = ?", "#.flag IN (?, 5)", "(#.flag = ? OR #.id = 3)", "#.flag BETWEEN ? AND ?"}
+	queries := slices.Clone(ticketQueries)
+	for _, shape := range ticketShapes {
+		forms := map[string]string{}
+		var aliases []string
+		for _, alias := range []string{"t", "m", "o"} {
+			if strings.Contains(shape, "{"+alias+"}") {
+				aliases = append(aliases, alias)
+				forms[alias] = conditions[random.IntN(len(conditions))]
+			}
+		}
+		for _, rare := range aliases {
+			sql := shape
+			for _, alias := range aliases {
+				literal := "0"
+				if alias == rare {
+					literal = "1"
+				}
+				condition := strings.NewReplacer("#", alias, "?", literal).Replace(forms[alias])
+				sql = strings.Replace(sql, "{"+alias+"}", condition, 1)
+			}
+			queries = append(queries, sql)
+		}
+	}
+	return queries
+}
+
+// maxTicketBytes limits what the servers send for a selective query. It is about 500 rows.
+const maxTicketBytes = 20_000
+
+func (w twin) createTickets() {
+	for _, table := range [][2]string{
+		{"org (id int PRIMARY KEY, flag int, name char(30)", ""},
+		{"queue (id int PRIMARY KEY, flag int, name char(30), org int", " SHARD BY (id)"},
+		{"team (id int PRIMARY KEY, flag int, name char(30), org int, KEY (org)", " SHARD BY (id)"},
+		{"ticket (id int PRIMARY KEY, flag int, title char(30), team int, helper int, queue int, " +
+			"KEY (team), KEY (helper), KEY (queue)", " SHARD BY (id)"},
+	} {
+		// The cardinalities remain those of the empty tables until ANALYZE TABLE.
+		create := "CREATE TABLE " + table[0] + ", KEY (flag)) STATS_AUTO_RECALC = 0"
+		mustExec(w.t, w.single, create)
+		mustExec(w.t, w.sharded, create+table[1])
+	}
+}
+
+// addTickets adds the teams with IDs in (from, to], with an org for two and two tickets for each.
+// Only three rows of each table have the flag.
+func (w twin) addTickets(random *rand.Rand, from, to int) {
+	insert := func(table string, from, to int, references func(id int) string) {
+		var rows []string
+		for id := from + 1; id <= to; id++ {
+			isFlagged := id == 11 || id == 105 || id == 290
+			rows = append(rows, fmt.Sprintf("(%d, %t, '%[1]d-%[1]020d'%[3]s)", id, isFlagged, references(id)))
+		}
+		for batch := range slices.Chunk(rows, 4000) {
+			w.exec("INSERT INTO " + table + " VALUES " + strings.Join(batch, ","))
+		}
+	}
+	team := func() string {
+		if random.IntN(20) == 0 {
+			return "NULL"
+		}
+		return fmt.Sprint(from + 1 + random.IntN(to-from))
+	}
+	const queues = 30
+	if from == 0 {
+		insert("queue", 0, queues, func(id int) string { return fmt.Sprint(", ", id) })
+	}
+	insert("org", from/2, to/2, func(int) string { return "" })
+	insert("team", from, to, func(id int) string { return fmt.Sprint(", ", (id+1)/2) })
+	insert("ticket", 2*from, 2*to, func(id int) string {
+		queue := 8 + id%(queues-7)
+		if id < 10 {
+			queue = 7
+		}
+		return fmt.Sprintf(", %s, %s, %d", team(), team(), queue)
+	})
+}
+
+// sameRows compares the rows of a query in any order.
+func (w twin) sameRows(sql string) {
+	w.t.Helper()
+	_, want, err := w.single.QueryAll(w.t.Context(), sql)
+	if err != nil {
+		w.t.Fatalf("%s: %v", sql, err)
+	}
+	_, got, err := w.sharded.QueryAll(w.t.Context(), sql)
+	if err != nil || !slices.Equal(sortedTexts(got), sortedTexts(want)) {
+		w.t.Errorf("%s: %d rows differ from the %d of one server; error %v", sql, len(got), len(want), err)
+	}
+}
+
+func sortedTexts[T any](rows []T) (texts []string) {
+	for _, row := range rows {
+		texts = append(texts, fmt.Sprint(row))
+	}
+	slices.Sort(texts)
+	return texts
+}
+
+// TestJoinOrder tests that the rows which a join fetches follow its answer, and not the sizes of
+// its tables. See docs/design/join-order.md.
+func TestJoinOrder(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	forEachFlavor(t, func(t *testing.T, flavor string) {
+		b := newFixtureWith(t, flavor, func(c *Config) { c.SmallInputRows = 100 })
+		w := b.twin(t)
+		w.createTickets()
+		random := testenv.Rand(t)
+		queries := selectiveTicketQueries(random)
+		check := func(stage string) {
+			for _, sql := range queries {
+				w.sameRows(sql)
+				sent := b.statusCost(t, w.sharded, "Bytes_sent", sql)
+				t.Logf("%s: %d bytes: %s", stage, sent, sql)
+				if sent > maxTicketBytes {
+					t.Errorf("%s: the servers sent %d bytes for %s", stage, sent, sql)
+				}
+			}
+		}
+
+		const teams = 1000
+		w.addTickets(random, 0, teams)
+		check("small")
+		w.exec("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED", "BEGIN",
+			"UPDATE ticket SET team = 13 WHERE id BETWEEN 500 AND 510")
+		for _, sql := range slices.Concat(queries, unselectiveTicketQueries) {
+			w.sameRows(sql)
+		}
+		w.sameRows(queries[0] + " FOR UPDATE")
+		w.exec("ROLLBACK")
+
+		w.addTickets(random, teams, 10*teams)
+		check("tenfold")
+		w.exec("ANALYZE TABLE org, team, ticket")
+		eventually(t, "the gateway has the statistics", func() bool {
+			mustExec(t, w.sharded, queries[0]) // it reads them only while it runs joins
+			isNear := func(table string, want int64) bool {
+				rows := b.gw.targets.Current().Catalog.Table("shop", table).Rows
+				return rows > want*2/3 && rows < want*3/2
+			}
+			_, lines, err := w.sharded.QueryAll(t.Context(), "EXPLAIN FORMAT=PELORUS "+queries[0])
+			startsWithTeam := err == nil && strings.Contains(fmt.Sprint(lines), "Table $1 for m")
+			return startsWithTeam && isNear("org", 5*teams) && isNear("ticket", 20*teams)
+		})
+		check("analyzed")
+	})
+}
+
+// TestPlannedJoinOrder shows that the limit of TestJoinOrder is exceeded without caps.
+func TestPlannedJoinOrder(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	b := newFixtureWith(t, "mysql", func(c *Config) { c.SmallInputRows = 1 << 30 })
+	w := b.twin(t)
+	w.createTickets()
+	random := testenv.Rand(t)
+	w.addTickets(random, 0, 10_000)
+	// Whichever table the shared plan starts with, it is the wrong one for one pair of literals.
+	worst := 0
+	for _, flags := range [][2]string{{"0", "1"}, {"1", "0"}} {
+		sql := strings.NewReplacer("{m}", "m.flag = "+flags[0], "{t}", "t.flag = "+flags[1]).Replace(ticketShapes[0])
+		w.sameRows(sql)
+		worst = max(worst, b.statusCost(t, w.sharded, "Bytes_sent", sql))
+	}
+	t.Logf("the servers sent up to %d bytes", worst)
+	if worst <= maxTicketBytes {
+		t.Errorf("that is within the limit of %d", maxTicketBytes)
+	}
+}
