@@ -88,7 +88,7 @@ func TestSuggest(t *testing.T) {
   - {name: shop, shards: ["-80", "80-"], replicas: 0}`})
 			t.Run("tutorial", func(t *testing.T) { followTutorial(t, c.For(t)) })
 			t.Run("in place", func(t *testing.T) { applyInPlace(t, c.For(t)) })
-			t.Run("costs", func(t *testing.T) { judgeCosts(t, c.For(t)) })
+			t.Run("costs", func(t *testing.T) { judgeCosts(t, c.For(t), flavor) })
 			t.Run("obstacles", func(t *testing.T) { compareObstacles(t, c.For(t)) })
 			t.Run("import", func(t *testing.T) { importLegacy(t, c.For(t)) })
 			t.Run("gateway down", func(t *testing.T) {
@@ -188,19 +188,24 @@ func applyInPlace(t *testing.T, c *cluster.Cluster) {
 }
 
 // judgeCosts uses a table whose first 10,000 rows have one sensor, and whose statistics are stale.
-func judgeCosts(t *testing.T, c *cluster.Cluster) {
+func judgeCosts(t *testing.T, c *cluster.Cluster, flavor string) {
+	uuid := "BINARY(36)"
+	if flavor == servers.MariaDB {
+		uuid = "UUID"
+	}
 	run(t, c.DB("shop"), "CREATE DATABASE meters")
 	db := c.DB("meters")
 	var rows []string
 	for n := range 14_000 {
 		sensor := max(0, n-10_000) / 20
-		rows = append(rows, fmt.Sprintf("(%d, %d, 'é''%03[1]d')", sensor, n))
+		rows = append(rows, fmt.Sprintf("(%d, %d, 'é''%03[1]d', '%08[1]d-0000-1000-8000-000000000001')", sensor, n))
 	}
 	run(t, db, "CREATE TABLE login (id INT PRIMARY KEY, reading INT)",
 		"CREATE TABLE reading (sensor INT, micros INT, site VARCHAR(9) CHARSET latin1 NOT NULL, "+
-			"PRIMARY KEY (sensor, micros), KEY (site)) STATS_PERSISTENT = 1 STATS_AUTO_RECALC = 0",
+			"device "+uuid+" NOT NULL, PRIMARY KEY (sensor, micros), KEY (site), KEY (device)) "+
+			"STATS_PERSISTENT = 1 STATS_AUTO_RECALC = 0",
 		"INSERT INTO reading VALUES "+strings.Join(rows, ","))
-	for _, column := range []string{"sensor", "site"} {
+	for _, column := range []string{"sensor", "site", "device"} {
 		file := writeFile(t, "SELECT /* calls=100000 */ reading FROM login WHERE id = ?;"+
 			"SELECT /* calls=1000 */ * FROM reading WHERE "+column+" = ?")
 		args := []string{"schema", "suggest", "meters", "--queries", file}
@@ -217,8 +222,7 @@ func judgeCosts(t *testing.T, c *cluster.Cluster) {
 		if r := res.GetTables()[0]; r.GetBefore().GetStatements() != 1 || r.GetAfter().GetStatements() != 8 {
 			t.Errorf("got %v", r)
 		}
-		out, err := c.Try(append(args, "--apply", "--wait")...)
-		t.Log(out, err)
+		_, err := c.Try(append(args, "--apply", "--wait")...)
 		if err == nil || !strings.Contains(err.Error(), "1000 of the 1000 calls of table reading") {
 			t.Errorf("--apply returned %v", err)
 		}
