@@ -166,3 +166,20 @@ func TestTablesStayOnlyIfRefused(t *testing.T) {
 		}
 	}
 }
+
+// Gateways run a chain of cascades while its tables are copied, even if it then fits the servers
+// again. The generated schemas rarely have such an obstacle alone.
+func TestObstacleDuringTheCopy(t *testing.T) {
+	in := input(`9 a (id bigint primary key)
+		9 b (id bigint primary key)
+		9 c (id bigint primary key)
+		fk b.id a.id CASCADE
+		fk c.id b.id CASCADE
+		trigger b:DELETE DO 1`)
+	in.Tables = []string{"a", "b", "c"}
+	r, got := suggest(t, in)
+	_, err := runDDL(in.Schema, "ALTER TABLE a SHARD BY (id), b SHARD BY (id), c SHARD BY (id)")
+	if err == nil || got != "" || !strings.Contains(fmt.Sprint(r.Tables[1].Reasons), "would fire trigger") {
+		t.Errorf("SHARD BY returns %v, and the proposal is %v", err, r.Tables)
+	}
+}
