@@ -40,7 +40,7 @@ func (p *problem) explain(env plan.Env, a assignment, i int) Table {
 }
 
 // becomesWorse reports whether the proposal makes a statement fail, or need all shards. Other
-// costs, such as a counter or an index entry, come with almost any key, and more shards divide them.
+// costs, such as a counter or an index entry, come with most keys, and more shards divide them.
 func (s *statement) becomesWorse() bool {
 	if s.before.reach == Refused {
 		return false
