@@ -203,12 +203,12 @@ func (b *fixture) startBlocked(t *testing.T, sql string, server int, text string
 func (b *fixture) childBlocksParent(t *testing.T) {
 	c := b.dial(t, "fk")
 	expectAll(t, c, "BEGIN", "INSERT INTO restricting VALUES (4, 1)")
-	finish := b.startBlocked(t, "DELETE FROM p WHERE id = 1", 0, "FOR UPDATE")
+	finish := b.startBlocked(t, "DELETE FROM p WHERE id = 1", 0, "DELETE FROM")
 	mustExec(t, c, "COMMIT")
 	finish("error 1451")
 
 	expectAll(t, c, "BEGIN", "INSERT INTO cascading VALUES (4, 2)")
-	finish = b.startBlocked(t, "DELETE FROM p WHERE id = 2", 0, "FOR UPDATE")
+	finish = b.startBlocked(t, "DELETE FROM p WHERE id = 2", 0, "DELETE FROM")
 	mustExec(t, c, "COMMIT")
 	finish("ok rows 0 affected 1 ")
 	expectAll(t, c, "SELECT COUNT(*) FROM cascading => 0")
@@ -309,7 +309,7 @@ func (b *fixture) parentDeadlock(t *testing.T) {
 	expectAll(t, younger, "BEGIN", "INSERT INTO cascading VALUES (2, 4)")
 	response := make(chan string, 1)
 	go func() { response <- runLine(older, "DELETE FROM p WHERE id = 4") }()
-	b.awaitStatement(t, 1, "FOR UPDATE")
+	b.awaitStatement(t, 1, "DELETE FROM")
 	got := runLine(younger, "DELETE FROM p WHERE id = 1") + <-response
 	if strings.Count(got, "error 1213") != 1 || strings.Count(got, "ok ") != 1 {
 		t.Errorf("want one victim and one deletion, got\n%s", got)

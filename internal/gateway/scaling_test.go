@@ -50,6 +50,9 @@ var scalingSchema = []string{
 	"CREATE TABLE docs (id bigint PRIMARY KEY, member_id bigint, v int, " +
 		"FOREIGN KEY (member_id) REFERENCES members (id)) SHARD BY (id)",
 	"INSERT INTO members VALUES (1)",
+	"CREATE TABLE threads (id bigint PRIMARY KEY) SHARD BY NONE",
+	"CREATE TABLE answers (thread_id bigint PRIMARY KEY, " +
+		"FOREIGN KEY (thread_id) REFERENCES threads (id) ON DELETE CASCADE) SHARD BY (thread_id)",
 }
 
 // oneRowOperation is a client's operation and its highest cost, which it has when its rows, index
@@ -57,7 +60,7 @@ var scalingSchema = []string{
 // bindParameters, and each must return or change one row.
 type oneRowOperation struct {
 	name       string
-	given      string // inserts the row that the operation needs, and is not counted
+	given      string // has the inserts that precede it, separated by "; ", and is not counted
 	statements []string
 	// readCommitted selects that isolation level for the transaction.
 	readCommitted bool
@@ -149,6 +152,10 @@ func oneRowOperations(shards int) []oneRowOperation {
 		"INSERT INTO docs VALUES (:id, :other, 0)", cost(8, 1, 2), cost(8, 1, 2))
 	add("update that keeps the parent", "INSERT INTO docs VALUES (:id, 1, 0)",
 		"UPDATE docs SET member_id = 1, v = 1 WHERE id = :id", cost(1, 1, 1), cost(3, 1, 1))
+
+	// The children's shard also gets a look at its redo records, and a locking read of their keys.
+	add("delete that cascades to another shard", "INSERT INTO threads VALUES (:id); INSERT INTO answers VALUES (:id)",
+		"DELETE FROM threads WHERE id = :id", atomic(6, 2), atomic(6, 2))
 
 	// Each shard of an atomic commit gets BEGIN and its write. A lookup row needs no digest.
 	add("insert with a lookup vindex", "", "INSERT INTO badges VALUES (:id, :other)", cost(8, 3, 2), cost(8, 3, 2))
@@ -307,7 +314,9 @@ func (r *costRun) expectHighestCost(
 	prepare := func(c *sql.Conn) (operation func()) {
 		r.rows++
 		if op.given != "" {
-			runOnRow(t, c, op.given, r.rows)
+			for insert := range strings.SplitSeq(op.given, "; ") {
+				runOnRow(t, c, insert, r.rows)
+			}
 		}
 		return func() { op.run(t, c, form, r.rows) }
 	}

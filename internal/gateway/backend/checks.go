@@ -13,9 +13,11 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 	"unicode"
 
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/spill"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
@@ -160,7 +162,10 @@ func (b *Backend) saveChecks(p *ShardSession) (err error) {
 	if err == nil {
 		err = pending.trace.Finish(r)
 	}
-	if r.hasLostTxn {
+	if err == nil {
+		err = r.runQueued()
+	}
+	if r.hasLostTxn.Load() {
 		return errcode.Wrap(errcode.PrepareFailed, err, p.name())
 	}
 	if err != nil {
@@ -186,8 +191,13 @@ type rowReader struct {
 	b *Backend
 	p *ShardSession
 	// hasLostTxn is true if a query may have ended that transaction.
-	hasLostTxn bool
+	hasLostTxn atomic.Bool
+	// queued has checks that lack their digests.
+	queued []redo.Statement
 }
+
+// maxParallelChecks limits the connections on which a commit reads the rows of one shard.
+const maxParallelChecks = 4
 
 // maxValueBytes limits the result of rowReader.Values.
 const maxValueBytes = 32 << 20
@@ -236,17 +246,33 @@ func (r *rowReader) Compare(rows keyed.Rows) error {
 	return r.save(kind, rows.Query())
 }
 
-// save runs a check, and adds it to the redo log.
+// save queues a check for runQueued.
 func (r *rowReader) save(kind redo.Kind, query string) error {
-	check := redo.Statement{Kind: kind, SQL: []byte(query)}
-	err := r.unlessBlocked(query, func(read rowcheck.Read) (err error) {
-		check.Digest, err = rowcheck.Digest(kind, read)
-		return err
+	r.queued = append(r.queued, redo.Statement{Kind: kind, SQL: []byte(query)})
+	// The other kinds also use the transaction's connection, so no two of them can run together.
+	canWait := kind == redo.CheckBefore || kind == redo.CheckAfter
+	if canWait && len(r.queued) < maxParallelChecks {
+		return nil
+	}
+	return r.runQueued()
+}
+
+// runQueued runs the queued checks in one round trip, and adds them to the redo log.
+func (r *rowReader) runQueued() error {
+	checks := r.queued
+	r.queued = nil
+	err := fanout.Earliest(maxParallelChecks, checks, func(i int, check redo.Statement) error {
+		return r.unlessBlocked(string(check.SQL), func(read rowcheck.Read) (err error) {
+			checks[i].Digest, err = rowcheck.Digest(check.Kind, read)
+			return err
+		})
 	})
 	if err != nil {
 		return err
 	}
-	r.p.appendRedo(check)
+	for _, check := range checks {
+		r.p.appendRedo(check)
+	}
 	if log := &r.p.redo; log.Spilled() && len(log.Tail) > redo.PartBytes {
 		return log.Spill()
 	}
@@ -272,7 +298,7 @@ func (r *rowReader) unlessBlocked(query string, f func(rowcheck.Read) error) err
 	// MySQL's shortest wait for a table is a second, after which a cutover would have given up.
 	hint := fmt.Sprintf("SELECT /*+ MAX_EXECUTION_TIME(%d) */", firstCheckTimeout.Milliseconds())
 	err := run(hint + strings.TrimPrefix(query, "SELECT"))
-	if !errno.Is(err, errno.QueryTimeout) || r.hasLostTxn {
+	if !errno.Is(err, errno.QueryTimeout) || r.hasLostTxn.Load() {
 		return err
 	}
 	const selectWaiter = "SELECT ID FROM information_schema.PROCESSLIST WHERE STATE LIKE 'Waiting for table%' LIMIT 1"
@@ -322,7 +348,7 @@ func (r *rowReader) readInTxn(query string, row func([][]byte)) error {
 	// An error does not say whether the server has rolled the whole transaction back.
 	_, statusErr := c.Exec(r.b.ctx, "DO 0")
 	if statusErr != nil || c.Status()&wire.StatusInTrans == 0 {
-		r.hasLostTxn = true
+		r.hasLostTxn.Store(true)
 		return err
 	}
 	return rowcheck.ErrNoOwnView

@@ -123,6 +123,17 @@ func (b *Backend) commit() error {
 	return nil
 }
 
+// needsDecision reports whether a commit would now use commitAtomic.
+func (t *Txn) needsDecision() bool {
+	writers := 0
+	for _, p := range t.shardSessions {
+		if p.mayBeInTxn() && p.wrote {
+			writers++
+		}
+	}
+	return writers > 1 && t.Mode == txn.Atomic && !t.locked
+}
+
 // storeBatchPosition writes b.BatchPosition on one of the writers, and makes that the coordinator.
 // The position is then committed together with the decision, and needs no replay.
 func (b *Backend) storeBatchPosition(writers []*ShardSession) error {

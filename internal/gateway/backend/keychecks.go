@@ -176,7 +176,8 @@ func (b *Backend) awaitRemovedParents(ctx context.Context, timeout time.Duration
 		switch {
 		case p.lockedParents:
 			query = redo.SelectUnheld(redo.RemovesParents, b.Tx.writtenRows()) + " UNION ALL " + query
-		case !p.wrote || !b.Tx.removedParents:
+		// A pause blocks the decision of an atomic commit anyway.
+		case !p.wrote || !b.Tx.removedParents || b.Tx.needsDecision():
 			continue
 		}
 		group.Go(func() error {

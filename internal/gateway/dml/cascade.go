@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/stamp"
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -45,6 +46,8 @@ type cascade struct {
 	ordered bool     // see plan.KeyWork.Ordered
 	// unchecked is true if the changes had the role stamp.Unchecked.
 	unchecked bool
+	// isSurveyed is true if a survey has shown that none of the rows restricts another.
+	isSurveyed bool
 }
 
 func (c *cascade) deletes() bool { return c.changes[0].after == nil }
@@ -152,10 +155,12 @@ func (a *action) restricted() error {
 	return a.from.keyError(errno.RowIsReferenced, a.key, a.key.Child)
 }
 
-// childShard is a shard that has children.
+// childShard is a shard that can have children.
 type childShard struct {
 	shard exec.ShardRef
 	where []byte // selects them
+	// isSearched is true after the first page, which has waited for the commits of new children.
+	isSearched bool
 }
 
 // apply fails if there is a child that restricts its parent, and otherwise changes all children.
@@ -168,23 +173,24 @@ func (a *action) apply(ctx context.Context) error {
 		if err := a.session.Interrupted(); err != nil {
 			return err
 		}
-		shards, err := a.findChildren(ctx)
-		switch {
-		case err != nil || len(shards) == 0:
+		shards, err := a.childShards(ctx, a.parents, a.childrenOf)
+		if err != nil {
 			return err
-		case a.rule == vschema.Restrict:
-			return a.restricted()
-		case a.cascade.depth+1 >= maxCascadeDepth:
-			return a.tooDeep()
-		case slices.Contains(a.positions(a.columns), -1): // the servers are ahead of the catalog
-			return errcode.New(errcode.MissingTable, a.table.Database.Name, a.table.Name)
 		}
 		moves := a.cascadeMoves
 		switch {
+		case a.rule == vschema.Restrict:
+			return a.failIfAny(ctx, shards, a.restricted)
+		case a.cascade.depth+1 >= maxCascadeDepth:
+			return a.failIfAny(ctx, shards, a.tooDeep)
+		case !a.hasColumns(): // the servers may be ahead of the catalog
+			return a.failIfAny(ctx, shards, func() error {
+				return errcode.New(errcode.MissingTable, a.table.Database.Name, a.table.Name)
+			})
 		case !a.needsRows():
 			err = a.writeAll(ctx, shards)
 		case a.deletesChildren() && !a.cascade.ordered:
-			err = a.deleteInPages(ctx, shards)
+			err = a.forEachPage(ctx, shards, func(page []*storedRow) error { return a.delete(ctx, page) })
 		default:
 			err = a.writeInOrder(ctx, shards)
 		}
@@ -200,7 +206,7 @@ func (a *action) apply(ctx context.Context) error {
 func (a *action) hasChangedChild() bool {
 	for level := a.cascade; level != nil; level = level.cause {
 		columns := level.table.positions(a.columns)
-		if level.table.table != a.table || slices.Contains(columns, -1) {
+		if level.isSurveyed || level.table.table != a.table || slices.Contains(columns, -1) {
 			continue
 		}
 		for _, change := range level.changes {
@@ -216,29 +222,49 @@ func (a *action) hasChangedChild() bool {
 	return false
 }
 
-// findChildren returns the shards that have children, of which it locks the first on each.
-func (a *action) findChildren(ctx context.Context) ([]childShard, error) {
+// hasColumns reports whether the catalog has the key's columns in the searched table.
+func (l *keyLookup) hasColumns() bool { return !slices.Contains(l.positions(l.columns), -1) }
+
+// childShards returns the shards that can have children of parents. condition selects the children
+// of some of them.
+func (l *keyLookup) childShards(
+	ctx context.Context, parents []*storedRow, condition func([]*storedRow) ([]byte, error),
+) (shards []childShard, _ error) {
 	// No child can move meanwhile, because it would have to lock its parent.
-	parts, _, err := a.route(ctx, a.parents)
+	parts, _, err := l.route(ctx, parents)
 	if err != nil {
 		return nil, err
 	}
-	lock := "FOR UPDATE"
-	if a.rule == vschema.Restrict {
-		lock = a.shareMode()
-	}
-	found := make([]childShard, len(parts)) // one element for each goroutine
-	err = a.onParts(len(parts), func(i int) error {
-		where, err := a.childrenOf(parts[i].rows)
+	for _, part := range parts {
+		where, err := condition(part.rows)
 		if err != nil {
-			return err
+			return nil, err
 		}
-		return a.probe(ctx, parts[i].shard, a.probeSQL(1, where, lock), func([][]byte) error {
-			found[i] = childShard{parts[i].shard, where}
-			return nil
-		})
+		shards = append(shards, childShard{shard: part.shard, where: where})
+	}
+	return shards, nil
+}
+
+// hasChild reports whether a shard has a child, and takes a shared lock on the first.
+func (l *keyLookup) hasChild(ctx context.Context, s childShard) (found bool, err error) {
+	err = l.probe(ctx, s.shard, l.probeSQL(1, s.where, l.shareMode()), func([][]byte) error {
+		found = true
+		return nil
 	})
-	return slices.DeleteFunc(found, func(s childShard) bool { return s.where == nil }), err
+	return found, err
+}
+
+// failIfAny returns the result of failure if one of the shards has a child.
+func (l *keyLookup) failIfAny(ctx context.Context, shards []childShard, failure func() error) error {
+	found := make([]bool, len(shards)) // one element for each goroutine
+	err := l.onParts(len(shards), func(i int) (err error) {
+		found[i], err = l.hasChild(ctx, shards[i])
+		return err
+	})
+	if err == nil && slices.Contains(found, true) {
+		return failure()
+	}
+	return err
 }
 
 // childrenOf returns the condition for the children of parents that the action has yet to change.
@@ -304,8 +330,12 @@ func (a *action) otherKeys() []*vschema.ForeignKey {
 
 // writeAll changes the children in place, one page at a time.
 func (a *action) writeAll(ctx context.Context, shards []childShard) error {
+	statement := a.updateSQL
+	if a.deletesChildren() {
+		statement = a.deleteSQL
+	}
 	return a.forEachPage(ctx, shards, func(page []*storedRow) error {
-		if err := a.writeByKey(ctx, page); err != nil {
+		if err := a.writeByKey(ctx, page, statement, a.role()); err != nil {
 			return a.asParentError(err)
 		}
 		return nil
@@ -349,73 +379,104 @@ func (a *action) updateSQL(where []byte) ([]byte, error) {
 		a.verbWith("UPDATE", settings...), qualifiedName(a.table), strings.Join(set, ", "), where), nil
 }
 
-// lockPage locks up to limit children on a shard, and returns their keys.
-func (a *action) lockPage(ctx context.Context, s childShard, limit int) ([]*storedRow, error) {
-	if err := a.session.Interrupted(); err != nil {
-		return nil, err
+// lockPage locks about size children on all shards together, and returns their keys. unfinished has
+// the shards that may have more.
+func (l *keyLookup) lockPage(
+	ctx context.Context, shards []childShard, size int,
+) (rows []*storedRow, unfinished []childShard, _ error) {
+	if err := l.session.Interrupted(); err != nil || len(shards) == 0 {
+		return nil, nil, err
 	}
-	a.keysOnly = true
-	defer func() { a.keysOnly = false }()
-	return a.lockRowsBy(ctx, s.shard, a.hint, s.where, fmt.Sprint(" LIMIT ", limit))
-}
-
-// deleteInPages deletes the children and their descendants, one page at a time.
-func (a *action) deleteInPages(ctx context.Context, shards []childShard) error {
-	return a.forEachPage(ctx, shards, func(page []*storedRow) error { return a.delete(ctx, page) })
+	l.keysOnly = true
+	defer func() { l.keysOnly = false }()
+	limit := max(size/len(shards), minChildPageRows)
+	pages := make([][]*storedRow, len(shards)) // one element for each goroutine
+	var mu sync.Mutex                          // guards the memory account
+	err := l.onParts(len(shards), func(i int) error {
+		s := shards[i]
+		query, inputColumns := l.lockQuery(l.hint, s.where, fmt.Sprint(" LIMIT ", limit))
+		query.ChecksKey = !s.isSearched
+		query.SeeksChildren = !s.isSearched
+		result, err := l.session.Query(ctx, s.shard, query)
+		// DDL may be about to create the table or the key's column, which then has no values.
+		if errno.Is(err, errno.NoSuchTable, errno.BadField) {
+			if found, probeErr := l.hasChild(ctx, s); !found {
+				return probeErr
+			}
+		}
+		if err != nil {
+			return err
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		pages[i], err = l.readRows(s.shard, result, inputColumns)
+		return err
+	})
+	for i, s := range shards {
+		if len(pages[i]) == limit {
+			s.isSearched = true
+			unfinished = append(unfinished, s)
+		}
+	}
+	return slices.Concat(pages...), unfinished, err
 }
 
 // forEachPage locks the children and passes them to write, after which they must no longer match.
 func (a *action) forEachPage(ctx context.Context, shards []childShard, write func([]*storedRow) error) error {
-	for _, s := range shards {
-		for more := true; more; {
-			page, err := a.lockPage(ctx, s, childPageRows)
-			if err == nil && len(page) > 0 {
-				err = write(page)
-			}
-			if err != nil {
-				return err
-			}
-			more = len(page) == childPageRows
+	for len(shards) > 0 {
+		page, unfinished, err := a.lockPage(ctx, shards, childPageRows)
+		if err == nil && len(page) > 0 {
+			err = write(page)
 		}
-	}
-	return nil
-}
-
-// writeByKey deletes or updates locked children of one shard.
-func (a *action) writeByKey(ctx context.Context, rows []*storedRow) error {
-	for batch := range slices.Chunk(rows, maxBatchRows) {
-		var keys [][][]byte
-		for _, row := range batch {
-			keys = append(keys, pick(row.values, a.rowKey))
-		}
-		where, err := a.match(a.rowKey, keys...)
 		if err != nil {
 			return err
 		}
-		sql := fmt.Appendf(nil, "DELETE FROM %s WHERE %s", qualifiedName(a.table), where)
-		if !a.deletesChildren() {
-			if sql, err = a.updateSQL(where); err != nil {
-				return err
-			}
+		shards = unfinished
+	}
+	return nil
+}
+
+// deleteSQL is like action.updateSQL for a deletion. It never fails.
+func (t *storedTable) deleteSQL(where []byte) ([]byte, error) {
+	return fmt.Appendf(nil, "DELETE FROM %s WHERE %s", qualifiedName(t.table), where), nil
+}
+
+// writeByKey deletes or updates locked rows. statement returns the write for a condition.
+func (t *storedTable) writeByKey(
+	ctx context.Context, rows []*storedRow, statement func(where []byte) ([]byte, error), role stamp.Role,
+) error {
+	for _, batch := range t.batchesOfRows(rows) {
+		where, err := t.match(t.rowKey, batch.keys...)
+		if err != nil {
+			return err
+		}
+		sql, err := statement(where)
+		if err != nil {
+			return err
 		}
 		// Without a unique key, the condition also matches identical rows of a later batch.
-		sql = fmt.Appendf(sql, " LIMIT %d", len(batch))
-		if err := a.writeCopies(ctx, rows[0].shard, ownWrite{sql, where}, a.role()); err != nil {
+		sql = append(sql, batch.limit()...)
+		if err := t.writeCopies(ctx, batch.shard, ownWrite{sql, where}, role); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// delete deletes locked children of one shard, and continues the cascade with them.
-func (a *action) delete(ctx context.Context, rows []*storedRow) error {
-	if err := a.writeByKey(ctx, rows); err != nil {
-		return err
-	}
+func deletionsOf(rows []*storedRow) []rowChange {
 	changes := make([]rowChange, len(rows))
 	for i, row := range rows {
 		changes[i].before = row
 	}
+	return changes
+}
+
+// delete deletes locked children, and continues the cascade with them.
+func (a *action) delete(ctx context.Context, rows []*storedRow) error {
+	if err := a.writeByKey(ctx, rows, a.deleteSQL, a.role()); err != nil {
+		return err
+	}
+	changes := deletionsOf(rows)
 	if err := a.followChanges(ctx, changes); err != nil {
 		return err
 	}
@@ -425,21 +486,14 @@ func (a *action) delete(ctx context.Context, rows []*storedRow) error {
 // writeInOrder changes the children one at a time. Like a server it follows their primary key, as
 // far as one page from each shard reaches.
 func (a *action) writeInOrder(ctx context.Context, shards []childShard) error {
-	limit := max(childPageRows/len(shards), minChildPageRows)
 	conditions := map[exec.ShardRef][]byte{}
+	for _, s := range shards {
+		conditions[s.shard] = s.where
+	}
 	for len(shards) > 0 {
-		var rows []*storedRow
-		var unfinished []childShard
-		for _, s := range shards {
-			page, err := a.lockPage(ctx, s, limit)
-			if err != nil {
-				return err
-			}
-			rows = append(rows, page...)
-			conditions[s.shard] = s.where
-			if len(page) == limit {
-				unfinished = append(unfinished, s)
-			}
+		rows, unfinished, err := a.lockPage(ctx, shards, childPageRows)
+		if err != nil {
+			return err
 		}
 		slices.SortStableFunc(rows, a.compareKeys)
 		progressed := false

@@ -135,13 +135,13 @@ func (m *modification) selectAndWrite(ctx context.Context) error {
 		}
 	}
 
-	err = m.selectRows(ctx, original)
+	isDeleted, err := m.selectOrDelete(ctx, original)
 	// IGNORE would make this error a warning, but a SELECT has no IGNORE.
 	if m.op.Ignore && errno.Is(err, errno.SubqueryRows) {
 		return errcode.New(errcode.Unsupported, "IGNORE for a scalar subquery that returns several rows",
 			"make the subquery return one row")
 	}
-	if err != nil {
+	if err != nil || isDeleted {
 		return err
 	}
 	// Without rows there is no write that could report an error in the assignments.
@@ -255,11 +255,11 @@ func (m *modification) explainInvalid(ctx context.Context, sql []byte) error {
 	return errcode.New(errcode.Unsupported, "changing this view or column", "write to its table")
 }
 
-// selectRows runs op.Select and keeps its rows. It fails with errTooManyRows if they do not fit.
+// selectRows runs a query and keeps its rows. It fails with errTooManyRows if they do not fit.
 // original is the argument of validate.
-func (m *modification) selectRows(ctx context.Context, original []byte) error {
+func (m *modification) selectRows(ctx context.Context, query plan.Op, original []byte) error {
 	earlier := len(*m.session.Diagnostics())
-	result, err := m.executor.OpenConfirmed(ctx, m.op.Select.Root)
+	result, err := m.executor.OpenConfirmed(ctx, query)
 	if err != nil {
 		return err
 	}

@@ -37,6 +37,8 @@ type rowWriter struct {
 	located []exec.ShardRef
 	// mayBeRekeyed is true if the write of an earlier target can change the keys of the rows.
 	mayBeRekeyed bool
+	// keyWork is that of target, except that a survey can set Ordered.
+	keyWork plan.KeyWork
 }
 
 // tableCopy is a reference table on one shard.
@@ -56,6 +58,24 @@ type keyBatch struct {
 // rows, of which the client's own LIMIT may have selected only some.
 func (b *keyBatch) limit() string { return " LIMIT " + strconv.Itoa(len(b.keys)) }
 
+// batchesOf divides the row keys of each shard into batches without assignments.
+func batchesOf(keys map[exec.ShardRef][][][]byte) (batches []*keyBatch) {
+	for _, shard := range exec.SortedShards(keys) {
+		for part := range slices.Chunk(keys[shard], maxBatchRows) {
+			batches = append(batches, &keyBatch{shard: shard, keys: part})
+		}
+	}
+	return batches
+}
+
+func (t *storedTable) batchesOfRows(rows []*storedRow) []*keyBatch {
+	keys := map[exec.ShardRef][][][]byte{}
+	for _, row := range rows {
+		keys[row.shard] = append(keys[row.shard], pick(row.values, t.rowKey))
+	}
+	return batchesOf(keys)
+}
+
 // rowDigest identifies a list of values on one shard.
 type rowDigest [sha256.Size]byte
 
@@ -70,7 +90,7 @@ func digest(shard exec.ShardRef, values [][]byte) rowDigest {
 
 // newRowWriter returns a writer that has the batches of all selected rows.
 func (m *modification) newRowWriter(ctx context.Context, target *plan.ModifyTarget) (_ *rowWriter, err error) {
-	w := &rowWriter{modify: m, target: target}
+	w := &rowWriter{modify: m, target: target, keyWork: target.KeyWork}
 	for _, table := range plan.Copies(target.Table) {
 		shards, err := m.session.Shards(table.Database.Name)
 		if err != nil {
@@ -234,7 +254,19 @@ func (w *rowWriter) writeAll(ctx context.Context) error {
 	if len(w.batches) == 0 && !w.target.Returning.Empty() {
 		return w.describeReturning(ctx)
 	}
-	for _, batch := range w.batches {
+	if w.target.Survey == nil {
+		return w.writeBatches(ctx, w.batches)
+	}
+	for roots := range slices.Chunk(w.batches, maxSurveyRoots) {
+		if err := w.deleteSurveyed(ctx, roots); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (w *rowWriter) writeBatches(ctx context.Context, batches []*keyBatch) error {
+	for _, batch := range batches {
 		// KILL QUERY can arrive between two queries, when there is none to kill.
 		if err := w.session.Interrupted(); err != nil {
 			return err
@@ -355,7 +387,7 @@ func (w *rowWriter) track(ctx context.Context, batch *keyBatch) error {
 			return err
 		}
 	}
-	if err := w.followChildren(ctx, w.target.KeyWork, changes); err != nil || w.modify.op.Delete {
+	if err := w.followChildren(ctx, w.keyWork, changes); err != nil || w.modify.op.Delete {
 		return err
 	}
 	return w.checkNewParents(ctx, w.target.KeyWork.Parents, changes)

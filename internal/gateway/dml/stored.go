@@ -187,17 +187,21 @@ func (t *storedTable) positionOf(shard exec.ShardRef) int {
 func (t *storedTable) lockRows(
 	ctx context.Context, shard exec.ShardRef, where []byte, limit string,
 ) ([]*storedRow, error) {
-	return t.lockRowsBy(ctx, shard, "", where, limit)
+	query, inputColumns := t.lockQuery("", where, limit)
+	result, err := t.session.Query(ctx, shard, query)
+	if err != nil {
+		return nil, err
+	}
+	return t.readRows(shard, result, inputColumns)
 }
 
-// lockRowsBy is lockRows with an index hint.
-func (t *storedTable) lockRowsBy(
-	ctx context.Context, shard exec.ShardRef, hint string, where []byte, limit string,
-) (out []*storedRow, err error) {
+// lockQuery returns the query of lockRows with an index hint. It selects one item for each column,
+// and then the plan.VindexItem of each of inputColumns.
+func (t *storedTable) lockQuery(hint string, where []byte, limit string) (_ exec.Query, inputColumns []int) {
 	// A skipped column is selected as NULL, so that the others keep their positions.
 	columns := t.def.Columns
 	items := slices.Repeat([]string{"NULL"}, len(columns))
-	inputColumns := slices.Clone(t.vindexColumns)
+	inputColumns = slices.Clone(t.vindexColumns)
 	for at := range columns {
 		// While ADD COLUMN runs, some shards lack the column. No key that is in effect has it, and
 		// rows do not move.
@@ -220,11 +224,12 @@ func (t *storedTable) lockRowsBy(
 	query := t.ownQuery(fmt.Appendf(nil, "SELECT %s FROM %s%s WHERE %s%s FOR UPDATE",
 		strings.Join(items, ", "), t.sqlName(), hint, where, limit))
 	query.Lock = true
-	result, err := t.session.Query(ctx, shard, query)
-	if err != nil {
-		return nil, err
-	}
+	return query, inputColumns
+}
 
+// readRows reads and closes the result of lockQuery.
+func (t *storedTable) readRows(shard exec.ShardRef, result exec.Rows, inputColumns []int) (out []*storedRow, _ error) {
+	columns := t.def.Columns
 	// Callers drop the rows before they read more, so the results do not add up. Nor do the rows
 	// count a second time, after they were counted when they were selected.
 	rowsBefore, bytesBefore := t.memory.Rows, t.memory.Bytes

@@ -178,6 +178,15 @@ DELETE FROM chain WHERE id < 6 ORDER BY id DESC
 INSERT INTO twig VALUES (4, NULL), (6, 4), (7, 6), (8, 7)
 DELETE FROM twig WHERE id < 8 ORDER BY id
 
+@section a local key that restricts within a cascade
+CREATE TABLE board (id int PRIMARY KEY)
+CREATE TABLE card (id int PRIMARY KEY, board int, up int, FOREIGN KEY (board) REFERENCES board (id) ON DELETE CASCADE, FOREIGN KEY (up) REFERENCES card (id))
+CREATE TABLE sticker (id int PRIMARY KEY, card int, FOREIGN KEY (card) REFERENCES card (id) ON DELETE CASCADE) /*!999999 SHARD BY (id) */
+INSERT INTO board VALUES (1), (2), (3), (4)
+INSERT INTO card VALUES (2, 1, NULL), (1, 2, 2), (3, 4, NULL), (4, 3, 3)
+DELETE FROM board WHERE id <= 2
+DELETE FROM board WHERE id >= 3
+
 @section a cycle of two tables
 CREATE TABLE dept (id int PRIMARY KEY, head int) /*!999999 SHARD BY (id) */
 CREATE TABLE staff (id int PRIMARY KEY, dept_id int, FOREIGN KEY (dept_id) REFERENCES dept (id) ON DELETE CASCADE) /*!999999 SHARD BY (id) */

@@ -36,6 +36,11 @@ type KeyWork struct {
 	Ordered bool
 }
 
+// Survey has, by their parents, the keys through which one row of a DELETE or its cascades can
+// affect what happens to another. They cascade or restrict, and those that restrict can be local.
+// All their tables have a unique RowKey. A Survey can be empty without being nil.
+type Survey map[*vschema.Table][]*vschema.ForeignKey
+
 // Empty reports whether there is nothing to do.
 func (w *KeyWork) Empty() bool { return len(w.Parents) == 0 && len(w.Children) == 0 }
 

@@ -21,6 +21,9 @@ type Modify struct {
 	// Unchanged is tried first if it is set. It is the original UPDATE of one row, with the further
 	// condition that the columns of remote foreign keys already have the values that it assigns.
 	Unchanged *Route
+	// DeletedKey is the value in DELETE FROM t WHERE id = 7, if that integer column is all that the
+	// gateway needs of the row. Select then runs only if a write by that key finds no row.
+	DeletedKey *ValueRef
 
 	Delete, Ignore bool
 	Joined         bool // Select can return a row repeatedly, or NULLs in its place
@@ -50,6 +53,8 @@ type ModifyTarget struct {
 	// Indexes has the global indexes in which a changed row can need a new entry.
 	Indexes []*globalindex.Index
 	KeyWork KeyWork
+	// Survey, unless it is nil, lets a Stepwise DELETE reach the same outcome with batches.
+	Survey Survey
 	// Early is true if the cascade of another target can change the rows. They are written before
 	// that, while their keys and shards are still those that Select has returned.
 	Early bool
@@ -87,6 +92,9 @@ func (m *Modify) line() string {
 	if m.Unchanged != nil {
 		return "Update the row if its foreign keys keep their values; otherwise lock it, then change it by key"
 	}
+	if m.DeletedKey != nil {
+		return "Delete the row by its key; if that finds none, lock it, then change it by key"
+	}
 	return "Lock rows, then change them by key"
 }
 
@@ -105,7 +113,8 @@ func (t *ModifyTarget) line() string {
 		applies bool
 		text    string
 	}{
-		{t.Stepwise, "row by row"},
+		{t.Stepwise && t.Survey == nil, "row by row"},
+		{t.Survey != nil, "level by level"},
 		{Copies(t.Table) != nil, "on every copy"},
 		{t.Moves, "move rows between shards"},
 		{t.Tracked && len(t.Table.Owned()) > 0, "maintain lookup vindexes"},

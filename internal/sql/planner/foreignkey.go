@@ -256,6 +256,9 @@ func (m *modifier) planKeys() {
 		if out.KeyWork.Ordered || returnsToTable || passesValues {
 			out.Stepwise = true
 		}
+		if out.Survey = m.survey(t, out); out.Survey != nil {
+			out.Stepwise = true
+		}
 		for n, other := range m.targets {
 			if other.Table != t.Table && reached.updated[other.Table] {
 				m.op.Targets[n].Early = true
@@ -268,6 +271,45 @@ func (m *modifier) planKeys() {
 			}
 		}
 	}
+}
+
+// deletedKey returns plan.Modify.DeletedKey. The work for remote keys must have been planned.
+func (m *modifier) deletedKey() *plan.ValueRef {
+	t, out := m.targets[0], m.op.Targets[0]
+	deletesParent := m.op.Delete && len(out.KeyWork.Children) > 0
+	if !deletesParent || !m.op.Simple || out.Stepwise {
+		return nil
+	}
+	needsLookup := func(cv vschema.ColumnVindex) bool { return cv.Vindex.NeedsLookup() }
+	hasOtherRows := hasCopies(t.Source) || slices.ContainsFunc(t.Table.ColumnVindexes, needsLookup)
+	// PARTITION (p0) is a further condition, and an index hint can be an error.
+	hasClauses := t.Ref.Extra.End > t.Ref.Extra.Start || t.Ref.Hints.End > t.Ref.Hints.Start
+	key, _ := plan.RowKey(t.Def)
+	if hasOtherRows || hasClauses || len(key) != 1 {
+		return nil
+	}
+	column := t.Columns[key[0]]
+	refersToKey := func(child *vschema.ForeignKey) bool {
+		return len(child.ParentColumns) == 1 && strings.EqualFold(child.ParentColumns[0], column.Name)
+	}
+	if !strings.HasSuffix(column.Type.Base, "int") || !all(out.KeyWork.Children, refersToKey) {
+		return nil
+	}
+	var operand parse.Expr
+	switch x := semantics.Unparen(m.Root.Block.Where).(type) {
+	case *parse.Binary:
+		if x.Op == "=" && m.ColumnOf(x.Left) == column {
+			operand = x.Right
+		}
+	case *parse.InExpr: // some ORMs delete even one row by a list
+		if !x.Not && len(x.List) == 1 && m.ColumnOf(x.Expr) == column {
+			operand = x.List[0]
+		}
+	}
+	if ref, ok := m.b.valueOf(operand); ok && m.b.client == nil {
+		return &ref
+	}
+	return nil
 }
 
 // unchangedRoute returns plan.Modify.Unchanged for an UPDATE that the gateway must see only because

@@ -82,6 +82,8 @@ func keyWork(t *testing.T, env plan.Env, sql string) string {
 	case *plan.Modify:
 		work = op.Targets[0].KeyWork
 		add(op.Targets[0].Stepwise, "stepwise")
+		add(op.Targets[0].Survey != nil, "surveyed")
+		add(op.DeletedKey != nil, "unread")
 		if op.Unchanged != nil {
 			return strings.Join(strings.Fields(string(op.Unchanged.Text.Append(nil, []byte(sql), slots))), " ")
 		}
@@ -118,7 +120,14 @@ func TestRemoteForeignKeys(t *testing.T) {
 		{"UPDATE member SET id = 2 WHERE id = 1", "stepwise children shop.doc tenant.note"},
 		{"DELETE FROM line WHERE id = 1", "fast"},
 		{"DELETE FROM member WHERE v = 1", memberChildren},
-		{"DELETE FROM node WHERE v = 1", "stepwise children"},
+		{"DELETE FROM member WHERE id = 1", "unread " + memberChildren},
+		{"DELETE FROM member WHERE member.id IN (1)", "unread " + memberChildren},
+		{"DELETE FROM member WHERE id = 1 AND v = 2", memberChildren},
+		{"DELETE FROM member WHERE id = 1 LIMIT 0", memberChildren},
+		{"DELETE FROM member PARTITION (p0) WHERE id = 1", memberChildren},
+		{"DELETE FROM member", memberChildren},
+		{"DELETE FROM node WHERE id = 1", "stepwise surveyed children"},
+		{"DELETE IGNORE FROM node WHERE v = 1", "stepwise children"},
 	} {
 		if got := keyWork(t, env, c[0]); got != c[1] {
 			t.Errorf("%s:\n got %s\nwant %s", c[0], got, c[1])

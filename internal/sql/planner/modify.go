@@ -70,6 +70,7 @@ func (d *dmlPlanner) modify(reason string) (_ *plan.Plan, err error) {
 		m.op.Targets = append(m.op.Targets, m.lower(t))
 	}
 	m.planKeys()
+	m.op.DeletedKey = m.deletedKey()
 	m.op.Describe = m.describeReturning()
 	if d.b.env.Replayable && oneTable {
 		m.avoidCoveringIndex()
@@ -286,6 +287,13 @@ func (m *modifier) lower(t *dmlTarget) *plan.ModifyTarget {
 // needsRowOrder reports whether the rows of a target must change one at a time, in order, because
 // the client could tell the difference from a batch.
 func (m *modifier) needsRowOrder(t *dmlTarget, op *plan.ModifyTarget) bool {
+	// Through a foreign key to the same table, one row can affect the next.
+	refersToItself := func(k catalog.ForeignKey) bool { return k.ParentTable == t.Def.Name }
+	return m.observesRows(t, op) || slices.ContainsFunc(t.Def.ForeignKeys, refersToItself)
+}
+
+// observesRows is needsRowOrder for all reasons but foreign keys.
+func (m *modifier) observesRows(t *dmlTarget, op *plan.ModifyTarget) bool {
 	if op.Moves || len(m.returns) > 0 || m.changesState() {
 		return true
 	}
@@ -297,10 +305,8 @@ func (m *modifier) needsRowOrder(t *dmlTarget, op *plan.ModifyTarget) bool {
 	if len(t.changedKeys(m.b.env.UniqueKeys(t.Table))) > 0 {
 		return true
 	}
-	// Through a trigger, or a foreign key to the same table, one row can affect the next.
-	firesTrigger := slices.ContainsFunc(t.Def.Triggers, func(x catalog.Trigger) bool { return x.Event == m.verb })
-	refersToItself := func(k catalog.ForeignKey) bool { return k.ParentTable == t.Def.Name }
-	return firesTrigger || slices.ContainsFunc(t.Def.ForeignKeys, refersToItself)
+	// Through a trigger, one row can affect the next.
+	return slices.ContainsFunc(t.Def.Triggers, func(x catalog.Trigger) bool { return x.Event == m.verb })
 }
 
 // query returns the text of Modify.Select.

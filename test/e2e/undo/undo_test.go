@@ -187,6 +187,14 @@ func mistakes(mariaDB bool) []mistake {
 			},
 			statements: []string{"DELETE FROM customer"},
 			queries:    []string{"SELECT * FROM customer", "SELECT * FROM visit", "SELECT * FROM review"}},
+		{name: "cascades in a sharded tree", table: "twig",
+			setup: []string{
+				"CREATE TABLE twig (id INT PRIMARY KEY, up INT, link INT, " +
+					"FOREIGN KEY (up) REFERENCES twig (id) ON DELETE CASCADE, " +
+					"FOREIGN KEY (link) REFERENCES twig (id) ON DELETE SET NULL) SHARD BY (id)",
+				"INSERT INTO twig VALUES (1,NULL,NULL), (4,1,NULL), (2,4,1), (3,NULL,4), (6,3,2), (7,NULL,6)",
+			},
+			statements: []string{"DELETE FROM twig WHERE id < 6"}},
 		{name: "cascades in an unsharded tree", table: "node", probe: "(101, NULL)",
 			setup: []string{
 				"CREATE TABLE node (id INT PRIMARY KEY, parent INT, " +

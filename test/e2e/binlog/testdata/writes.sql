@@ -211,6 +211,18 @@ UPDATE node SET n = n + 1 ORDER BY n DESC
 DELETE node, tag FROM node JOIN tag ON tag.node = node.id WHERE node.id = 5
 DELETE FROM node WHERE id IN (6, 2, 3)
 
+## batches of a tree
+CREATE TABLE node (id INT PRIMARY KEY, up INT, guard INT, link INT, FOREIGN KEY (up) REFERENCES node (id) ON DELETE CASCADE, FOREIGN KEY (guard) REFERENCES node (id), FOREIGN KEY (link) REFERENCES node (id) ON DELETE SET NULL) SHARD BY (id)
+INSERT INTO node (id, up) VALUES (1, NULL), (2, 1), (4, 2), (5, 4), (8, NULL), (7, 8), (3, 7)
+DELETE FROM node
+INSERT INTO node (id, up) VALUES (1, NULL), (2, 1), (4, 2), (5, 4), (8, NULL), (7, 8), (3, 7)
+DELETE FROM node ORDER BY id DESC
+INSERT INTO node (id, guard) VALUES (1, NULL), (2, 1), (4, 2), (5, 4), (6, 1)
+@fails DELETE FROM node
+DELETE FROM node ORDER BY id DESC
+INSERT INTO node (id, link) VALUES (1, NULL), (2, 1), (4, 2), (3, 4), (6, 1)
+DELETE FROM node WHERE id < 6
+
 ## duplicates on another shard
 CREATE TABLE account (id INT PRIMARY KEY, email VARCHAR(9) UNIQUE, n INT) SHARD BY (id)
 CREATE TABLE visit (id INT PRIMARY KEY, account INT, FOREIGN KEY (account) REFERENCES account (id) ON DELETE CASCADE) SHARD BY (id)

@@ -1,0 +1,253 @@
+package gateway
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"strings"
+	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/test/harness/tally"
+)
+
+// TestCascadeBatches checks that a deletion follows remote foreign keys level by level, and that a
+// client cannot tell that from a server's order.
+func TestCascadeBatches(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	forEachFlavor(t, func(t *testing.T, flavor string) {
+		keyspace := keyspaceLayout{name: "fk", vschema: `{"sharded": true}`, shards: []string{"-80", "80-"}}
+		b := newFixtureOn(t, flavor, layout{servers: 2, keyspaces: []keyspaceLayout{keyspace}}, func(*Config) {})
+		t.Run("costs", b.cascadeCosts)
+		t.Run("forests", b.cascadeForests)
+		t.Run("by key", b.deleteParentByKey)
+	})
+}
+
+// taskRows returns rows (id, project, up) of one project. up(id) is 0 for a root.
+func taskRows(count int, up func(id int) int) string {
+	list := make([]string, count)
+	for i := range list {
+		list[i] = fmt.Sprintf("(%d, 1, %s)", i+1, nullIfZero(up(i+1)))
+	}
+	return strings.Join(list, ", ")
+}
+
+func nullIfZero(id int) string {
+	if id == 0 {
+		return "NULL"
+	}
+	return fmt.Sprint(id)
+}
+
+// cascadeCosts writes 200 rows of a table that refers to itself, with far fewer statements.
+func (b *fixture) cascadeCosts(t *testing.T) {
+	const rows, maxStatements = 200, 40
+	roots := func(int) int { return 0 }
+	threeLevels := func(id int) int { return id / 10 }
+	c := b.dial(t, "fk")
+	meter := tally.New(t, tally.Of(b.servers...)...)
+	expectBatches := func(t *testing.T, sql string) {
+		got := meter.Count(t, func() { mustExec(t, c, sql) }).Counts().Statements
+		if got > maxStatements {
+			t.Errorf("%.60s took %d statements, want at most %d", sql, got, maxStatements)
+		}
+	}
+	const ofProject, project = "DELETE FROM task WHERE project = 1", "DELETE FROM project WHERE id = 1"
+	type deletion struct {
+		up  func(int) int
+		sql string
+	}
+	all := []deletion{{roots, ofProject}, {threeLevels, ofProject}, {threeLevels, project}}
+	for _, test := range []struct {
+		rule, placement string
+		deletions       []deletion
+	}{
+		{"CASCADE", "", all},
+		{"CASCADE", "SHARD BY (id)", all},
+		{"SET NULL", "SHARD BY (id)", all},
+		{"RESTRICT", "SHARD BY (id)", []deletion{
+			{roots, ofProject}, {roots, project}, {threeLevels, ofProject + " ORDER BY id DESC"}}},
+		{"RESTRICT", "", []deletion{{roots, ofProject}, {roots, project}}},
+	} {
+		t.Run(test.rule+" "+test.placement, func(t *testing.T) {
+			expectAll(t, c, "CREATE TABLE project (id int PRIMARY KEY)",
+				"CREATE TABLE task (id int PRIMARY KEY, project int, up int, "+
+					"FOREIGN KEY (project) REFERENCES project (id) ON DELETE CASCADE, "+
+					"FOREIGN KEY (up) REFERENCES task (id) ON DELETE "+test.rule+") "+test.placement,
+				"CREATE TABLE note (id int PRIMARY KEY, task int, "+
+					"FOREIGN KEY (task) REFERENCES task (id) ON DELETE CASCADE) SHARD BY (task)")
+			defer mustExec(t, c, "DROP TABLE note, task, project")
+			for _, d := range test.deletions {
+				mustExec(t, c, "INSERT IGNORE INTO project VALUES (1)")
+				expectBatches(t, "INSERT INTO task VALUES "+taskRows(rows, d.up))
+				mustExec(t, c, "INSERT INTO note VALUES "+numberedRows(rows, func(id int) int { return id }))
+				expectBatches(t, d.sql)
+				expectAll(t, c, "SELECT COUNT(*) FROM task => 0", "SELECT COUNT(*) FROM note => 0")
+			}
+		})
+	}
+}
+
+// forest is a schema in which a and b refer to themselves and to each other, a refers to top, and
+// leaf to both a and b.
+type forest struct {
+	name string
+	// rules has ON DELETE for a.up, a.other, b.up and b.other.
+	rules     [4]string
+	placement string // of a and b
+	// parentColumn is id, or the unique string code.
+	parentColumn string
+}
+
+func (f forest) statements() []string {
+	typ := map[string]string{"id": "int", "code": "varchar(8)"}[f.parentColumn]
+	key := func(table, column, parent, rule string) string {
+		return fmt.Sprintf("CONSTRAINT %[1]s_%[2]s FOREIGN KEY (%[2]s) REFERENCES %[3]s (%[4]s) ON DELETE %[5]s",
+			table, column, parent, f.parentColumn, rule)
+	}
+	create := func(table, placement string, keys ...string) string {
+		return fmt.Sprintf("CREATE TABLE %[1]s (id int PRIMARY KEY, code varchar(8) UNIQUE, top %[2]s, up %[2]s, "+
+			"other %[2]s, %[3]s) %[4]s", table, typ, strings.Join(keys, ", "), placement)
+	}
+	return []string{
+		create("top", "", "KEY (up)"),
+		create("a", f.placement, key("a", "top", "top", "CASCADE"), key("a", "up", "a", f.rules[0])),
+		create("b", f.placement, key("b", "up", "b", f.rules[2]), key("b", "other", "a", f.rules[3])),
+		"ALTER TABLE a ADD " + key("a", "other", "b", f.rules[1]),
+		create("leaf", "SHARD BY (id)", key("leaf", "up", "a", "CASCADE"), key("leaf", "other", "b", "SET NULL")),
+	}
+}
+
+const forestRows = 20
+
+// rows returns the values of a table: a chain in either direction, a forest, or any graph.
+func (f forest) rows(random *rand.Rand) string {
+	anyRow := func(int) int { return 1 + random.IntN(forestRows) }
+	up := []func(id int) int{
+		func(id int) int { return id - 1 },
+		func(id int) int { return (id + 1) % (forestRows + 1) },
+		random.IntN,
+		func(id int) int { return (id + 1 + random.IntN(forestRows+1-id)) % (forestRows + 1) },
+		anyRow,
+	}[random.IntN(5)]
+	// A child can spell the value of its parent differently.
+	letters := []string{"k", "k", "kkkkkkkK"}[random.IntN(3)]
+	reference := func(percent, id int) string {
+		switch {
+		case id == 0 || random.IntN(100) >= percent:
+			return "NULL"
+		case f.parentColumn == "id":
+			return fmt.Sprint(id)
+		}
+		return fmt.Sprintf("'%c%d'", letters[random.IntN(len(letters))], id)
+	}
+	upPercent := []int{10, 60, 100}[random.IntN(3)]
+	otherPercent := []int{0, 10, 40}[random.IntN(3)]
+	list := make([]string, forestRows)
+	for i := range list {
+		id := i + 1
+		list[i] = fmt.Sprintf("(%d, 'k%[1]d', %s, %s, %s)", id, reference(90, 1+random.IntN(2)),
+			reference(upPercent, up(id)), reference(otherPercent, anyRow(id)))
+	}
+	return strings.Join(list, ", ")
+}
+
+// cascadeForests compares random deletions with a single server.
+func (b *fixture) cascadeForests(t *testing.T) {
+	const rounds, deletions = 8, 5
+	const cascade, setNull, restrict, sharded = "CASCADE", "SET NULL", "RESTRICT", "SHARD BY (id)"
+	random := testenv.Rand(t)
+	anyRule := func() string { return []string{cascade, setNull, restrict}[random.IntN(3)] }
+	addr := borrowServer(t, b.flavor).Addr
+	mustExec(t, connect(t, addr, ""), "CREATE DATABASE fk")
+	for _, f := range []forest{
+		{"cycles", [4]string{cascade, cascade, cascade, cascade}, sharded, "id"},
+		{"restricted", [4]string{restrict, restrict, cascade, cascade}, sharded, "id"},
+		{"strings", [4]string{cascade, setNull, restrict, cascade}, sharded, "code"},
+		{"local keys", [4]string{restrict, setNull, setNull, cascade}, "", "id"},
+		{"random", [4]string{anyRule(), anyRule(), anyRule(), anyRule()}, sharded, "id"},
+	} {
+		t.Run(f.name, func(t *testing.T) {
+			p := &keyPair{t: t, single: connect(t, addr, "fk"), gateway: connect(t, b.addr, "fk")}
+			p.tables = []string{"top", "a", "b", "leaf"}
+			for _, sql := range f.statements() {
+				mustExec(t, p.single, strings.TrimSuffix(sql, sharded))
+				mustExec(t, p.gateway, sql)
+			}
+			defer func() {
+				p.both("SET foreign_key_checks = 0") // MariaDB drops no cycle otherwise
+				p.both("DROP TABLE top, a, b, leaf")
+			}()
+			for range rounds {
+				p.both("SET foreign_key_checks = 0")
+				var inserts []string
+				for _, table := range p.tables {
+					inserts = append(inserts, "INSERT INTO "+table+" VALUES "+f.rows(random))
+					p.both("DELETE FROM " + table)
+					p.both(inserts[len(inserts)-1])
+				}
+				p.both("SET foreign_key_checks = 1")
+				for range deletions {
+					p.both("BEGIN")
+					p.write(f.deletion(random), false)
+					p.both("ROLLBACK")
+				}
+				p.write(f.deletion(random), false)
+				if t.Failed() {
+					t.Fatalf("rules %q after:\n%s", f.rules, strings.Join(inserts, "\n"))
+				}
+			}
+		})
+	}
+}
+
+func (f forest) deletion(random *rand.Rand) string {
+	oneOf := func(list ...string) string { return list[random.IntN(len(list))] }
+	table, id := oneOf("top", "a", "a", "b"), fmt.Sprint(1+random.IntN(forestRows))
+	sql := "DELETE FROM " + table + " WHERE " + oneOf("id > 0", "id = 1", "id >= "+id, "id <= "+id, "id % 3 = 1")
+	cascades := func(rule int) bool { return f.rules[rule] == "CASCADE" }
+	hasCycle := cascades(1) && cascades(3)
+	returnsTo := map[string]bool{"a": hasCycle || cascades(0), "b": hasCycle || cascades(2)}
+	// After a sort, MySQL silently stops at the first row that a cascade has deleted.
+	if returnsTo[table] {
+		return sql
+	}
+	return sql + " ORDER BY " + oneOf("id", "id DESC", "id * 7 % 23")
+}
+
+// deleteParentByKey checks the statements that go to a row's likely shard without a search. Users 1
+// and 4 are on different shards.
+func (b *fixture) deleteParentByKey(t *testing.T) {
+	c, other := b.dial(t, "fk"), b.peerGateway(t).dial(t, "fk")
+	expectAll(t, c, "CREATE TABLE post (id int unsigned PRIMARY KEY, user int, v int) SHARD BY (user)",
+		"CREATE TABLE reply (id int PRIMARY KEY, post int unsigned, "+
+			"FOREIGN KEY (post) REFERENCES post (id) ON DELETE CASCADE) SHARD BY (post)")
+	expectAffected := func(c *client.Conn, sql string, want uint64) {
+		t.Helper()
+		if ok, err := c.Exec(t.Context(), sql); err != nil || ok.Affected != want {
+			t.Errorf("%s: got %+v, %v; want %d rows", sql, ok, err, want)
+		}
+	}
+	id := 0
+	for _, condition := range []string{"id = %d", "id IN (00%d)", "id = %d.0", "id = '%d'", "id = %d AND v = 0"} {
+		for _, hasMoved := range []bool{false, true} {
+			id++
+			expectAll(t, c, fmt.Sprintf("INSERT INTO post VALUES (%d, 1, 0)", id),
+				fmt.Sprintf("INSERT INTO reply VALUES (1, %d), (2, %[1]d)", id))
+			for _, miss := range []string{"id = -%d", "id = %d.4", "id = %d + 100", "id NOT IN (%d)", "v = %d"} {
+				expectAffected(c, "DELETE FROM post WHERE "+fmt.Sprintf(miss, id), 0)
+			}
+			if hasMoved { // the first gateway still remembers the old shard
+				expectAffected(other, "UPDATE post SET user = 4", 1)
+			}
+			sql := "DELETE FROM post WHERE " + fmt.Sprintf(condition, id)
+			expectAffected(c, sql, 1)
+			expectAffected(c, sql, 0)
+			expectAll(t, c, "SELECT COUNT(*) FROM post => 0", "SELECT COUNT(*) FROM reply => 0")
+		}
+	}
+	// This must not get the plan for a list of one.
+	mustExec(t, c, "INSERT INTO post VALUES (1, 1, 0), (2, 1, 0)")
+	expectAffected(c, "DELETE FROM post WHERE id IN (1, 2)", 2)
+}
