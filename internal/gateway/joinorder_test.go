@@ -213,16 +213,17 @@ func TestPlannedJoinOrder(t *testing.T) {
 	w := b.twin(t)
 	w.createTickets()
 	random := testenv.Rand(t)
-	w.addTickets(random, 0, 10_000)
-	// Whichever table the shared plan starts with, it is the wrong one for one pair of literals.
-	worst := 0
-	for _, flags := range [][2]string{{"0", "1"}, {"1", "0"}} {
-		sql := strings.NewReplacer("{m}", "m.flag = "+flags[0], "{t}", "t.flag = "+flags[1]).Replace(ticketShapes[0])
+	w.addTickets(random, 0, 1000)
+	// New statistics can change the plans at any time, but no planned order suits all queries.
+	exceeding := 0
+	for _, sql := range selectiveTicketQueries(random) {
 		w.sameRows(sql)
-		worst = max(worst, b.statusCost(t, w.sharded, "Bytes_sent", sql))
+		if sent := b.statusCost(t, w.sharded, "Bytes_sent", sql); sent > maxTicketBytes {
+			t.Logf("the servers sent %d bytes for %s", sent, sql)
+			exceeding++
+		}
 	}
-	t.Logf("the servers sent up to %d bytes", worst)
-	if worst <= maxTicketBytes {
-		t.Errorf("that is within the limit of %d", maxTicketBytes)
+	if exceeding == 0 {
+		t.Errorf("all queries stay within %d bytes", maxTicketBytes)
 	}
 }

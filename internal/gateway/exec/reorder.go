@@ -121,7 +121,13 @@ func (e *Executor) capOf(route *plan.Route) (int64, error) {
 // that can restrict it. The limit of the counts grows, so that they cost a constant factor of that.
 func (r *reordering) chooseInsteadOf(ctx context.Context, large int, knownRows int64) (choice, error) {
 	r.departed = true
-	candidates := append(r.restrictors(large), large)
+	candidates := r.restrictors(large)
+	// A table that has reached the ceiling can get below it only through a new filter.
+	needsNoTable := func(f plan.KeyFilter) bool { return len(f.After) == 0 }
+	mayGetFilter := len(r.order) > 0 || slices.ContainsFunc(r.op.Tables[large].SpareFilters, needsNoTable)
+	if r.ceiling == 0 || mayGetFilter {
+		candidates = append(candidates, large)
+	}
 	limit := cmp.Or(r.ceiling, r.executor.smallInputRows()*countGrowth)
 	for {
 		var best *choice
