@@ -10,14 +10,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-const (
-	// maxDrivingRows is the number of rows from which an ordered scan is given up. It must exceed
-	// every plan.PageBlock.FirstRows.
-	maxDrivingRows = 1 << 22
-	// minWholeRows is the first limit for a plan.Page.Whole that is expected to be small. Loading
-	// so many rows costs about as much as another attempt.
-	minWholeRows = 500
-)
+// maxDrivingRows is the number of rows from which an ordered scan is given up. It must exceed every
+// plan.PageBlock.FirstRows.
+const maxDrivingRows = 1 << 22
 
 // errNextAttempt ends an attempt of a plan.Page that has not found the result within its limit.
 var errNextAttempt = errors.New("the page needs more rows")
@@ -31,7 +26,8 @@ func (e *Executor) openPage(ctx context.Context, op *plan.Page) (Stream, error) 
 	}
 	var wholeRows int64
 	if op.WholeFirst {
-		wholeRows = max(minWholeRows, 2*slices.Max(drivingRows))
+		// Loading half of a small input costs about as much as another attempt.
+		wholeRows = max(e.smallInputRows()/2, 2*slices.Max(drivingRows))
 	}
 	competes := op.Competes
 	inGateway := op.Join != nil
