@@ -37,6 +37,8 @@ var ticketQueries = []string{
 	"SELECT t.title, m.name FROM ticket t LEFT JOIN team m ON m.id = t.team WHERE m.org = 7 OR t.id < 30",
 	"SELECT t.title FROM ticket t WHERE t.flag = 1 OR t.team IN (SELECT id FROM team WHERE org = 7)",
 	"SELECT t.title FROM ticket t WHERE t.id = 1 OR EXISTS (SELECT 1 FROM team m WHERE m.id = t.team AND m.org = 7)",
+	"SELECT t.title FROM ticket t LEFT JOIN team m ON m.id = t.team " +
+		"WHERE (m.flag = 0 OR m.id = 3) AND t.flag IN (1, 5) AND m.org > 0",
 	// The first table is small enough to be fetched whole, but few of its rows have a partner.
 	"SELECT t.title FROM queue q JOIN ticket t ON t.queue = q.id JOIN org o ON o.id = q.org " +
 		"WHERE q.flag = 0 AND o.name LIKE '7-%'",

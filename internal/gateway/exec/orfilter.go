@@ -44,6 +44,13 @@ func (e *Executor) sampleKeys(
 	if !isAffordable(sample, limit) {
 		return false, nil
 	}
+	// A branch that selects most rows would send the whole limit in vain.
+	if limit > e.smallInputRows() {
+		count, err := e.countSample(ctx, sample.Counted(NoLimit), nil, limit)
+		if err != nil || count >= limit {
+			return false, err
+		}
+	}
 	rows, ok, err := e.readSample(ctx, sample, nil, limit)
 	if !ok || int64(len(rows)) >= limit {
 		return false, err

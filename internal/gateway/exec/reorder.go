@@ -188,12 +188,19 @@ func (r *reordering) count(ctx context.Context, table int, limit, budget int64) 
 	if !usesIndex && !isAffordable(sample, budget) {
 		return c, limit, nil
 	}
-	counts, ok, err := r.executor.readSample(ctx, sample, c.filters, limit)
-	if !ok {
-		return c, limit, err
-	}
-	rows, err = addCounts(counts)
+	rows, err = r.executor.countSample(ctx, sample, c.filters, limit)
 	return c, rows, err
+}
+
+// countSample adds up the counts that a sample returns. The result is limit if it cannot run.
+func (e *Executor) countSample(
+	ctx context.Context, sample *plan.Sample, filters []*keyList, limit int64,
+) (int64, error) {
+	counts, ok, err := e.readSample(ctx, sample, filters, limit)
+	if !ok {
+		return limit, err
+	}
+	return addCounts(counts)
 }
 
 // isAffordable reports whether a sample probably costs no more than gathering budget rows. LIMIT

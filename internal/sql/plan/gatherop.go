@@ -73,6 +73,14 @@ type Sample struct {
 	ScannedRows int64 // estimate of the rows that it reads without a key filter, however low the limit
 }
 
+// Counted returns a sample on which each shard counts the rows of s. limit is a LIMIT clause that
+// overrides sql_select_limit, or empty.
+func (s *Sample) Counted(limit string) *Sample {
+	route := *s.Route
+	route.Text = Wrap("SELECT COUNT(*) FROM (", s.Text, ") AS counted"+limit)
+	return &Sample{Route: &route, ScannedRows: s.ScannedRows}
+}
+
 // SentTable is a table whose rows the shards of another get as a part of their query.
 type SentTable struct {
 	Label   string         // its alias, for EXPLAIN

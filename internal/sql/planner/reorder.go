@@ -25,8 +25,7 @@ func (g *gatherer) writeReordering() {
 		for _, filter := range r.SpareFilters {
 			table.SpareFilters = append(table.SpareFilters, g.keyFilterOf(r, filter))
 		}
-		table.Count = g.sample(r, plan.FixedText("1"))
-		table.Count.Text = plan.Wrap("SELECT COUNT(*) FROM (", table.Count.Text, ") AS counted"+g.b.noLimit())
+		table.Count = g.sample(r, plan.FixedText("1")).Counted(g.b.noLimit())
 	}
 }
 
@@ -51,7 +50,7 @@ func (g *gatherer) keyFilterOf(r *logical.Route, filter logical.KeyFilter) plan.
 	if filter.Where != nil {
 		out := g.keyFilterOn(filter.Column, filter.Operator, filter.Type)
 		out.Source = columnName(filter.From)
-		item := transferText(plan.FixedText(out.Source), filter.Type)
+		item := plan.Wrap("", transferText(plan.FixedText(out.Source), filter.Type), " AS v")
 		out.Sample = g.sample(g.parts.RouteOf[filter.From.Source], item, *filter.Where)
 		return out
 	}
