@@ -27,6 +27,7 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/orders"
 	"github.com/pelorusdb/pelorus/test/harness/provision"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
+	"github.com/pelorusdb/pelorus/test/harness/tally"
 )
 
 // fixture is a gateway in front of two real servers, with an unsharded keyspace "main" and a
@@ -34,6 +35,7 @@ import (
 type fixture struct {
 	flavor  string
 	servers []*servers.Server
+	network *tally.Network // nil without layout.hasProxies
 	gw      *gateway
 	topo    *topo.Topo
 	addr    string
@@ -98,6 +100,8 @@ type layout struct {
 	servers int // at least 2
 	// keyspaces are created in addition to "main" and "shop".
 	keyspaces []keyspaceLayout
+	// hasProxies makes gateways reach the servers through a tally.Network.
+	hasProxies bool
 }
 
 // keyspaceLayout describes a keyspace whose shard i is on server i.
@@ -112,6 +116,9 @@ func newFixtureOn(t *testing.T, flavor string, l layout, change func(*Config)) *
 	b := &fixture{flavor: flavor}
 	for range l.servers {
 		b.servers = append(b.servers, borrowServer(t, flavor))
+	}
+	if l.hasProxies {
+		b.network = tally.NewNetwork(t, b.servers...)
 	}
 	for i, s := range b.servers {
 		db := b.direct(t, i, "")
@@ -196,7 +203,11 @@ func (b *fixture) populateTopo(t *testing.T, ctx context.Context, top *topo.Topo
 		for i, sh := range ks.shards {
 			uid++
 			alias := topo.Alias("zone1", uid)
-			host, port, _ := net.SplitHostPort(b.servers[i].Addr)
+			addr := b.servers[i].Addr
+			if l.hasProxies {
+				addr = b.network.Addrs[i]
+			}
+			host, port, _ := net.SplitHostPort(addr)
 			n, _ := strconv.Atoi(port)
 			must(top.CreateShard(ctx, &topov1.Shard{
 				Keyspace: ptr(ks.name), Name: ptr(sh), Term: ptr(uint64(1)), Primary: ptr(alias), Serving: ptr(true),

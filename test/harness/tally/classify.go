@@ -37,38 +37,52 @@ func (e entry) isLogin() bool { return e.command == "Connect" || e.command == "C
 
 // gatewayWork selects and classifies the entries of gateways.
 func gatewayWork(entries []entry, mariaDB bool) (w Work) {
-	awaitsSettings := map[uint64]bool{}
+	connections := map[uint64]*classifier{}
 	for _, e := range entries {
 		account := e.account()
 		if account != GatewayAccount && !strings.HasPrefix(account, flavor.AccountPrefix) {
 			continue
 		}
+		c := connections[e.connection]
+		if c == nil {
+			c = &classifier{mariaDB: mariaDB}
+			connections[e.connection] = c
+		}
 		if e.isLogin() {
 			w.Logins++
-			awaitsSettings[e.connection] = true
+			c.awaitsSettings = true
 		}
 		if e.command != "Query" && e.command != "Execute" {
 			continue
 		}
-		s := Statement{Connection: e.connection, Account: account, SQL: e.text}
-		words := parse.Lexemes([]byte(e.text), parse.Mode{MariaDB: mariaDB, Version: parse.AnyVersion})
-		switch {
-		case checksConnection(e.text, words):
-			s.Kind = Setup
-		// The pool applies the settings after a login or a reset. Servers do not log a reset, but
-		// the settings of a pooled connection start with its character set.
-		case awaitsSettings[e.connection] && words.Is("SET"), words.Starts("SET", "NAMES"):
-			s.Kind = Setup
-			delete(awaitsSettings, e.connection)
-		case account == GatewayAccount:
-			s.Kind = ownKind(e.text, words)
-			delete(awaitsSettings, e.connection)
-		default:
-			delete(awaitsSettings, e.connection)
-		}
+		s := Statement{Kind: c.kind(account, e.text), Connection: e.connection, Account: account, SQL: e.text}
 		w.Statements = append(w.Statements, s)
 	}
 	return w
+}
+
+// classifier finds the kinds of one connection's statements, which it must get in order.
+type classifier struct {
+	mariaDB        bool
+	awaitsSettings bool // the connection has just logged in
+}
+
+func (c *classifier) kind(account, text string) Kind {
+	words := parse.Lexemes([]byte(text), parse.Mode{MariaDB: c.mariaDB, Version: parse.AnyVersion})
+	if checksConnection(text, words) {
+		return Setup
+	}
+	// The pool applies the settings after a login or a reset. Servers do not log a reset, but the
+	// settings of a pooled connection start with its character set.
+	appliesSettings := c.awaitsSettings && words.Is("SET") || words.Starts("SET", "NAMES")
+	c.awaitsSettings = false
+	switch {
+	case appliesSettings:
+		return Setup
+	case account == GatewayAccount:
+		return ownKind(text, words)
+	}
+	return Foreground
 }
 
 // checksConnection recognizes the queries that a pool sends once on each connection: whether the
@@ -98,6 +112,8 @@ func ownKind(text string, words parse.Cursor) Kind {
 	// The catalog's reader prepares a new connection, whose login can precede the measurement.
 	case words.Is("SET") && names("sql_quote_show_create"):
 		return Background
+	case words.Is("SELECT") && names(flavor.Sidecar) && words.Has("UUID_SHORT"):
+		return Probe
 	// The stall detector and the tracker of replicas read GTID positions.
 	case words.Is("SELECT") && words.Has("READ_ONLY", "WAIT_FOR_EXECUTED_GTID_SET", "MASTER_GTID_WAIT"):
 		return Background

@@ -8,6 +8,9 @@
 //
 // Statements come from the general query log, and commits from the binlog. Both flavors work, with
 // or without agents. Only one Meter can measure a server at a time.
+//
+// If the gateways connect through a Network, Meter.Trace also counts the round trips and the
+// commits that follow one another.
 package tally
 
 import (
@@ -20,6 +23,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
@@ -117,24 +121,32 @@ func (m *Meter) Close() error {
 
 // Measure runs f and returns what the servers did meanwhile. An error of f is returned as it is.
 func (m *Meter) Measure(ctx context.Context, f func() error) (Result, error) {
-	for _, log := range m.logs {
+	err := fanout.All(len(m.logs), m.logs, func(_ int, log *serverLog) error {
 		if err := log.start(ctx); err != nil {
-			return nil, fmt.Errorf("start counting on %s: %w", log.name, err)
+			return fmt.Errorf("start counting on %s: %w", log.name, err)
 		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
 	}
 	failure := f()
-	var result Result
-	for _, log := range m.logs {
-		work, err := log.stop(ctx)
-		if err != nil {
-			return nil, errors.Join(failure, fmt.Errorf("read the logs of %s: %w", log.name, err))
+	result := make(Result, len(m.logs))
+	err = fanout.All(len(m.logs), m.logs, func(i int, log *serverLog) (err error) {
+		if result[i], err = log.stop(ctx); err != nil {
+			return fmt.Errorf("read the logs of %s: %w", log.name, err)
 		}
+		return nil
+	})
+	if err != nil {
+		return nil, errors.Join(failure, err)
+	}
+	for _, work := range result {
 		if m.Classify != nil {
 			for i, s := range work.Statements {
 				work.Statements[i].Kind = m.Classify(s)
 			}
 		}
-		result = append(result, work)
 	}
 	return result, failure
 }
@@ -164,9 +176,12 @@ const (
 	// Background does not belong to one operation: polls of the schema, probes of the stall and
 	// deadlock detectors, and the batched deletion of commit decisions.
 	Background
+	// Probe asks a server for the cross-shard commits in progress. Statements share and reuse
+	// probes, so their number varies. A statement waits for them, so they are in its Path.
+	Probe
 )
 
-func (k Kind) String() string { return [...]string{"foreground", "setup", "background"}[k] }
+func (k Kind) String() string { return [...]string{"foreground", "setup", "background", "probe"}[k] }
 
 // Statement is a text statement or an execution of a prepared one, from a gateway's account.
 type Statement struct {
