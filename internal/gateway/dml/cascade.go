@@ -168,6 +168,13 @@ func (a *action) apply(ctx context.Context) error {
 	if a.rule == vschema.Restrict && a.hasChangedChild() {
 		return a.restricted()
 	}
+	// InnoDB checks the depth before it sees that it is already deleting the child. In a page, the
+	// other rows need not be ancestors.
+	isLastLevel := a.cascade.depth+1 >= maxCascadeDepth
+	deletesInOrder := a.cascade.ordered && a.cascade.deletes()
+	if isLastLevel && deletesInOrder && a.hasChangedChild() {
+		return a.tooDeep()
+	}
 	for {
 		// KILL QUERY can arrive between two queries, when there is none to kill.
 		if err := a.session.Interrupted(); err != nil {
@@ -181,7 +188,7 @@ func (a *action) apply(ctx context.Context) error {
 		switch {
 		case a.rule == vschema.Restrict:
 			return a.failIfAny(ctx, shards, a.restricted)
-		case a.cascade.depth+1 >= maxCascadeDepth:
+		case isLastLevel:
 			return a.failIfAny(ctx, shards, a.tooDeep)
 		case !a.hasColumns(): // the servers may be ahead of the catalog
 			return a.failIfAny(ctx, shards, func() error {

@@ -187,6 +187,15 @@ INSERT INTO card VALUES (2, 1, NULL), (1, 2, 2), (3, 4, NULL), (4, 3, 3)
 DELETE FROM board WHERE id <= 2
 DELETE FROM board WHERE id >= 3
 
+@section rings of 14 and 15 rows
+CREATE TABLE ring (id int PRIMARY KEY, up int, FOREIGN KEY (up) REFERENCES ring (id) ON DELETE CASCADE) /*!999999 SHARD BY (id) */
+INSERT INTO ring VALUES (1, NULL), (2, 1), (3, 2), (4, 3), (5, 4), (6, 5), (7, 6), (8, 7), (9, 8), (10, 9), (11, 10), (12, 11), (13, 12), (14, 13)
+UPDATE ring SET up = 14 WHERE id = 1
+DELETE FROM ring WHERE id = 1
+INSERT INTO ring VALUES (21, NULL), (22, 21), (23, 22), (24, 23), (25, 24), (26, 25), (27, 26), (28, 27), (29, 28), (30, 29), (31, 30), (32, 31), (33, 32), (34, 33), (35, 34)
+UPDATE ring SET up = 35 WHERE id = 21
+DELETE FROM ring WHERE id = 21
+
 @section a cycle of two tables
 CREATE TABLE dept (id int PRIMARY KEY, head int) /*!999999 SHARD BY (id) */
 CREATE TABLE staff (id int PRIMARY KEY, dept_id int, FOREIGN KEY (dept_id) REFERENCES dept (id) ON DELETE CASCADE) /*!999999 SHARD BY (id) */
