@@ -117,6 +117,7 @@ type target struct {
 	port           int
 	proxy          int // PID of the proxy, or 0 for none
 	servers        []int
+	managers       []int  // agents, control nodes and etcd, if their CPU time counts
 	certs          string // directory with sysbench's certificates, or empty without TLS
 }
 
@@ -158,12 +159,21 @@ func startCluster(ctx context.Context, cfg *config, bin, dir string, files map[s
 	if _, err := b.pelorus(ctx, args...); err != nil {
 		return b, err
 	}
+	return b, b.listProcesses(ctx)
+}
+
+func (b *fixture) listProcesses(ctx context.Context) error {
 	out, err := b.pelorus(ctx, "local", "ps", "--dir", b.dir, "--json")
 	if err != nil {
-		return b, err
+		return err
 	}
 	b.processes, err = parseProcesses(out)
-	return b, err
+	return err
+}
+
+func (b *fixture) gatewayProcess() devcluster.Process {
+	isGateway := func(p devcluster.Process) bool { return p.Role == devcluster.RoleGateway }
+	return b.processes[slices.IndexFunc(b.processes, isGateway)]
 }
 
 // newFixture starts all processes. The caller must close a non-nil fixture even if there is an
@@ -299,7 +309,7 @@ func (b *fixture) createUser(ctx context.Context) error {
 	defer db.Close()
 	for _, q := range []string{
 		"CREATE USER IF NOT EXISTS " + benchUser + "@'%' IDENTIFIED BY ''",
-		"GRANT SELECT, INSERT, UPDATE, DELETE, CREATE, DROP, INDEX, ALTER ON *.* TO " + benchUser + "@'%'",
+		"GRANT SELECT, INSERT, UPDATE, DELETE, CREATE, DROP, INDEX, ALTER, REFERENCES ON *.* TO " + benchUser + "@'%'",
 	} {
 		if _, err := db.ExecContext(ctx, q); err != nil {
 			return fmt.Errorf("create the benchmark account: %w", err)
@@ -482,12 +492,7 @@ func (b *fixture) startProfile(ctx context.Context, cfg *config) func() error {
 		return func() error { return nil }
 	}
 	seconds := cfg.count() * (cfg.Seconds + 1)
-	port := 0
-	for _, p := range b.processes {
-		if p.Role == devcluster.RoleGateway {
-			port = p.HTTPPort
-		}
-	}
+	port := b.gatewayProcess().HTTPPort
 	done := make(chan error, 1)
 	go func() { done <- b.saveProfile(ctx, port, seconds, cfg.profile) }()
 	return func() error { return <-done }

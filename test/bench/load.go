@@ -112,9 +112,9 @@ func othersPercent(before, after usage, own time.Duration) float64 {
 	return max(0, 100*others.Seconds()/(after.all-before.all).Seconds())
 }
 
-// usage holds cumulative CPU times: of the proxy, the target's servers, all benchmark processes,
-// and the machine (busy and total).
-type usage struct{ proxy, servers, fixture, busy, all time.Duration }
+// usage holds cumulative CPU times: of the proxy, the target's servers and managers, all benchmark
+// processes, and the machine (busy and total).
+type usage struct{ proxy, servers, managers, fixture, busy, all time.Duration }
 
 func (b *fixture) usage(t *target) (u usage, err error) {
 	if u.proxy, u.servers, err = t.cpu(); err != nil {
@@ -127,12 +127,11 @@ func (b *fixture) usage(t *target) (u usage, err error) {
 	if b.router != nil {
 		pids = append(pids, b.router.Process.Pid)
 	}
-	for _, pid := range pids {
-		d, err := cpuTime(pid)
-		if err != nil {
-			return u, err
-		}
-		u.fixture += d
+	if u.fixture, err = totalCPUTime(pids); err != nil {
+		return u, err
+	}
+	if u.managers, err = totalCPUTime(t.managers); err != nil {
+		return u, err
 	}
 	stat, err := os.ReadFile("/proc/stat")
 	if err != nil {
@@ -246,14 +245,19 @@ func (t *target) cpu() (proxy, servers time.Duration, err error) {
 			return 0, 0, err
 		}
 	}
-	for _, pid := range t.servers {
+	servers, err = totalCPUTime(t.servers)
+	return proxy, servers, err
+}
+
+func totalCPUTime(pids []int) (total time.Duration, _ error) {
+	for _, pid := range pids {
 		d, err := cpuTime(pid)
 		if err != nil {
-			return 0, 0, err
+			return 0, err
 		}
-		servers += d
+		total += d
 	}
-	return proxy, servers, nil
+	return total, nil
 }
 
 func cpuTime(pid int) (time.Duration, error) {

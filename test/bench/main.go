@@ -3,8 +3,8 @@
 // four and eight shards. The targets alternate within one run so that machine noise affects them
 // equally. The command starts its own cluster and Router on loopback and removes them on exit.
 //
-// Further benchmarks measure cross-shard joins, resharding, overload, large tables, and the cost of
-// a transaction as shards are added. See docs/benchmarks.md.
+// Further benchmarks measure cross-shard joins, resharding, overload, large tables, the operations
+// of a web application, and the cost of a transaction as shards are added. See docs/benchmarks.md.
 //
 // No test depends on the results. The machine is not tuned, and results from different runs on a
 // shared machine are not comparable.
@@ -69,13 +69,14 @@ type config struct {
 	// TLS encrypts the connections of clients and of both proxies.
 	TLS bool `json:"tls"`
 	// What selects the benchmarks: gateway overhead, scaling, joins, overload and data movement.
-	What      []string `json:"-"`
-	scale     scaleConfig
-	overload  overloadConfig
-	large     largeConfig
-	moved     rows.Config
-	lineItems int
-	pagedRows int
+	What       []string `json:"-"`
+	scale      scaleConfig
+	overload   overloadConfig
+	large      largeConfig
+	operations operationsConfig
+	moved      rows.Config
+	lineItems  int
+	pagedRows  int
 	// MaxOtherCPU is the percentage of CPU that unrelated processes may use before a measurement is
 	// repeated.
 	MaxOtherCPU float64 `json:"max_other_cpu_percent"`
@@ -105,22 +106,28 @@ func main() {
 
 // Benchmark names.
 const (
-	whatGateway  = "gateway"
-	whatScale    = "scale"
-	whatRows     = "rows"
-	whatJoins    = "joins"
-	whatOverload = "overload"
-	whatLarge    = "large"
+	whatGateway    = "gateway"
+	whatScale      = "scale"
+	whatRows       = "rows"
+	whatJoins      = "joins"
+	whatOverload   = "overload"
+	whatLarge      = "large"
+	whatOperations = "operations"
 )
 
 func benchmarks() []string {
-	return []string{whatGateway, whatScale, whatJoins, whatOverload, whatLarge, whatRows}
+	return []string{whatGateway, whatOperations, whatScale, whatJoins, whatOverload, whatLarge, whatRows}
 }
 
 // runAll runs the selected benchmarks in sequence.
 func runAll(ctx context.Context, cfg *config, w io.Writer) error {
 	if slices.Contains(cfg.What, whatGateway) {
 		if err := runGatewayBench(ctx, cfg, w); err != nil {
+			return err
+		}
+	}
+	if slices.Contains(cfg.What, whatOperations) {
+		if err := runOperationsBench(ctx, cfg, w); err != nil {
 			return err
 		}
 	}
@@ -194,7 +201,8 @@ func parseFlags(args []string, w io.Writer) (*config, error) {
 	fs.StringVar(&what, "what", strings.Join(benchmarks(), ","),
 		"comma-separated benchmarks: gateway (query overhead), scale (cost of a transaction by number of shards), "+
 			"joins (cross-shard queries), overload (floods of scans), large (tables larger than memory), "+
-			"rows (resharding)")
+			"rows (resharding), operations (CPU and latency of a web application against one server)")
+	c.operations.addFlags(fs)
 	fs.StringVar(&largeRows, "large-rows", "2000000,8000000",
 		"comma-separated numbers of rows in the large benchmark; a buffer pool holds a tenth of the smallest")
 	fs.StringVar(&largeParts, "large-parts", partTable+","+partQueries, "comma-separated parts of the large benchmark")
@@ -203,7 +211,7 @@ func parseFlags(args []string, w io.Writer) (*config, error) {
 	fs.StringVar(&scaleLoads, "scale-workloads", workloadTPCC+","+workloadORM,
 		"comma-separated workloads of the scale benchmark: "+strings.Join(scaleWorkloads(), ", "))
 	fs.StringVar(&shards, "shards", "1,2,4,8", "comma-separated numbers of shards in the scale benchmark")
-	fs.IntVar(&c.scale.Clients, "clients", 8, "number of clients in the scale benchmark")
+	fs.IntVar(&c.scale.Clients, "clients", 8, "number of clients in the scale and operations benchmarks")
 	fs.IntVar(&c.scale.Warehouses, "warehouses", 8, "number of TPC-C warehouses")
 	fs.IntVar(&c.scale.Divisor, "tpcc-divisor", 10,
 		"divide TPC-C's numbers of items, customers and orders by this; 1 gives the specified size")
@@ -226,7 +234,8 @@ func parseFlags(args []string, w io.Writer) (*config, error) {
 	fs.StringVar(&c.pelorus, "pelorus", "bin/pelorus", "pelorus binary to measure")
 	fs.StringVar(&c.router, "router", "", "path to mysqlrouter (default: next to mysqld, or in PATH)")
 	fs.StringVar(&c.out, "out", "bench-results", "directory for the JSON results")
-	fs.StringVar(&c.profile, "profile", "", "also write a CPU profile of the gateway over the whole run to this file")
+	fs.StringVar(&c.profile, "profile", "",
+		"also write a CPU profile of the gateway to this file, or with -what operations to FILE.OPERATION")
 	if err := fs.Parse(args); err != nil {
 		return nil, err
 	}
@@ -299,6 +308,7 @@ func (c *config) validate() error {
 		{"what", c.What, benchmarks()}, {"workload", c.Workloads, workloads()},
 		{"scale workload", c.scale.Workloads, scaleWorkloads()},
 		{"large part", c.large.Parts, []string{partTable, partQueries}},
+		{"operation part", c.operations.Parts, operationParts()}, {"operation", c.operations.Names, operationNames()},
 		{"mode", c.Modes, modes()}, {"target", c.Targets, targetNames()},
 	} {
 		for _, g := range l.given {
@@ -315,6 +325,7 @@ func (c *config) validate() error {
 		{"moved-rounds", c.moved.Rounds, maxRounds}, {"clients", c.scale.Clients, maxThreads},
 		{"warehouses", c.scale.Warehouses, maxWarehouses}, {"tpcc-divisor", c.scale.Divisor, oltp.MaxDivisor},
 		{"users", c.scale.Users, maxRows}, {"phase-seconds", c.overload.PhaseSeconds, maxSeconds},
+		{"operation-rounds", c.operations.Rounds, maxRounds}, {"operation-shards", c.operations.Shards, maxShards},
 		{"scan-ms", c.overload.ScanMillis, int(surgeTimeout.Milliseconds())}} {
 		if n.v < 1 || n.v > n.top {
 			return fmt.Errorf("%s is %d, want 1 to %d", n.what, n.v, n.top)
@@ -322,6 +333,9 @@ func (c *config) validate() error {
 	}
 	if c.lineItems < minLineItems || c.lineItems > maxRows {
 		return fmt.Errorf("line-items is %d, want %d to %d", c.lineItems, minLineItems, maxRows)
+	}
+	if c.operations.Users < minBlogUsers || c.operations.Users > maxRows {
+		return fmt.Errorf("operation-users is %d, want %d to %d", c.operations.Users, minBlogUsers, maxRows)
 	}
 	if c.large.Rows[0] < minLargeRows {
 		return fmt.Errorf("large-rows has %d, want at least %d", c.large.Rows[0], minLargeRows)

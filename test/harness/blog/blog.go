@@ -97,18 +97,18 @@ func (d Data) RandomKeys(r *rand.Rand) Keys {
 // Operation is a read in autocommit mode, or writes between BEGIN and COMMIT.
 type Operation struct {
 	Name string
+	Rows int // of a read's result; 0 for writes
 	// DeletesPost means that the caller must restore Keys.Post with InsertPosts.
 	DeletesPost bool
 	// GeneratesID means that Keys does not determine all the shards that the operation uses.
 	GeneratesID bool
 
-	rows       int // of a read's result; 0 for writes
 	statements func(Keys) []string
 }
 
 // UserByEmail returns the read of Keys.User by a unique global key.
 func UserByEmail() Operation {
-	return Operation{Name: "user_by_email", rows: 1, statements: func(k Keys) []string {
+	return Operation{Name: "user_by_email", Rows: 1, statements: func(k Keys) []string {
 		return one("SELECT * FROM users WHERE email = 'user%d@example.com'", k.User)
 	}}
 }
@@ -117,7 +117,7 @@ func UserByEmail() Operation {
 func PostByID() Operation { return readOfPost("post_by_id", 1, "SELECT * FROM posts WHERE id = %d") }
 
 func readOfPost(name string, rows int, format string) Operation {
-	return Operation{Name: name, rows: rows, statements: func(k Keys) []string { return one(format, k.Post) }}
+	return Operation{Name: name, Rows: rows, statements: func(k Keys) []string { return one(format, k.Post) }}
 }
 
 func one(format string, args ...any) []string { return []string{fmt.Sprintf(format, args...)} }
@@ -127,7 +127,7 @@ func one(format string, args ...any) []string { return []string{fmt.Sprintf(form
 func Operations() []Operation {
 	const comments = " FROM comments c JOIN users u ON u.id = c.user_id WHERE c.post_id = %d "
 	return []Operation{
-		{Name: "user_by_id", rows: 1, statements: func(k Keys) []string {
+		{Name: "user_by_id", Rows: 1, statements: func(k Keys) []string {
 			return one("SELECT * FROM users WHERE id = %d", k.User)
 		}},
 		UserByEmail(),
@@ -164,9 +164,9 @@ func Operations() []Operation {
 // that is an error. After an error, a transaction can still be open.
 func (op Operation) Run(ctx context.Context, c *client.Conn, k Keys) error {
 	statements := op.statements(k)
-	if op.rows > 0 {
+	if op.Rows > 0 {
 		_, rows, err := c.QueryAll(ctx, statements[0])
-		return checkRows(statements[0], len(rows), op.rows, err)
+		return checkRows(statements[0], len(rows), op.Rows, err)
 	}
 	if err := c.ExecAll(ctx, "BEGIN"); err != nil {
 		return err

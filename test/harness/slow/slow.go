@@ -1,9 +1,10 @@
-// Package slow makes a cluster slow without breaking it: it delays the responses of etcd, and takes
-// CPU time from processes.
+// Package slow makes a cluster slow without breaking it: it delays the responses of etcd or of a
+// server, and takes CPU time from processes.
 package slow
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"net"
 	"path/filepath"
@@ -30,8 +31,8 @@ const (
 // Etcd is an etcd member behind a TCP proxy with an adjustable delay.
 type Etcd struct {
 	// URL is the proxy's endpoint, for `pelorus up --etcd`.
-	URL   string
-	delay atomic.Int64
+	URL string
+	*Proxy
 }
 
 // StartEtcd starts a member in this process, with no delay. It is stopped when the test ends.
@@ -49,33 +50,54 @@ func StartEtcd(t testing.TB) *Etcd {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { member.Stop() })
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	proxy, err := StartProxy(strings.TrimPrefix(cfg.Endpoint(), "http://"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	e := &Etcd{URL: "http://" + listener.Addr().String()}
-	var wg sync.WaitGroup
-	wg.Go(func() {
+	t.Cleanup(proxy.Close)
+	return &Etcd{URL: fmt.Sprint("http://127.0.0.1:", proxy.Port), Proxy: proxy}
+}
+
+// Proxy forwards TCP connections with an adjustable delay.
+type Proxy struct {
+	Port int // on 127.0.0.1
+
+	delay  atomic.Int64
+	cancel context.CancelFunc
+	wg     sync.WaitGroup
+}
+
+// StartProxy starts a proxy for addr, with no delay. The caller must close it.
+func StartProxy(addr string) (*Proxy, error) {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		return nil, fmt.Errorf("start a proxy for %s: %w", addr, err)
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	context.AfterFunc(ctx, func() { _ = listener.Close() }) // ends the loop below
+	p := &Proxy{Port: listener.Addr().(*net.TCPAddr).Port, cancel: cancel}
+	p.wg.Go(func() {
 		for {
 			client, err := listener.Accept()
 			if err != nil {
 				return
 			}
-			wg.Go(func() { e.serve(ctx, client, strings.TrimPrefix(cfg.Endpoint(), "http://")) })
+			p.wg.Go(func() { p.serve(ctx, client, addr) })
 		}
 	})
-	t.Cleanup(func() {
-		cancel()
-		_ = listener.Close() // ends the loop above
-		wg.Wait()
-	})
-	return e
+	return p, nil
+}
+
+// Close stops the proxy and closes its connections.
+func (p *Proxy) Close() {
+	p.cancel()
+	p.wg.Wait()
 }
 
 // SetDelay sets the time that the proxy adds to each request, half of it in each direction.
-func (e *Etcd) SetDelay(d time.Duration) { e.delay.Store(int64(d)) }
+func (p *Proxy) SetDelay(d time.Duration) { p.delay.Store(int64(d)) }
 
-func (e *Etcd) serve(ctx context.Context, client net.Conn, addr string) {
+func (p *Proxy) serve(ctx context.Context, client net.Conn, addr string) {
 	defer client.Close()
 	server, err := net.Dial("tcp", addr)
 	if err != nil {
@@ -83,8 +105,8 @@ func (e *Etcd) serve(ctx context.Context, client net.Conn, addr string) {
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
-	wg.Go(func() { e.forward(ctx, cancel, client, server) })
-	wg.Go(func() { e.forward(ctx, cancel, server, client) })
+	wg.Go(func() { p.forward(ctx, cancel, client, server) })
+	wg.Go(func() { p.forward(ctx, cancel, server, client) })
 	<-ctx.Done()
 	_ = client.Close() // both calls end a blocked read
 	_ = server.Close()
@@ -93,7 +115,7 @@ func (e *Etcd) serve(ctx context.Context, client net.Conn, addr string) {
 
 // forward copies one direction of a connection, and calls end when that is over. It keeps reading
 // while data is in transit, so that concurrent requests do not add up their delays.
-func (e *Etcd) forward(ctx context.Context, end func(), from, to net.Conn) {
+func (p *Proxy) forward(ctx context.Context, end func(), from, to net.Conn) {
 	type chunk struct {
 		data []byte
 		due  time.Time
@@ -107,19 +129,32 @@ func (e *Etcd) forward(ctx context.Context, end func(), from, to net.Conn) {
 			if err != nil {
 				return
 			}
-			due := time.Now().Add(time.Duration(e.delay.Load()) / 2)
+			due := time.Now().Add(time.Duration(p.delay.Load()) / 2)
 			transit <- chunk{data: append([]byte(nil), buf[:n]...), due: due}
 		}
 	}()
 	defer end()
 	for c := range transit {
-		if retry.Sleep(ctx, time.Until(c.due)) != nil {
+		if sleepUntil(ctx, c.due) != nil {
 			continue // the reader must not block
 		}
 		if _, err := to.Write(c.data); err != nil {
 			end()
 		}
 	}
+}
+
+// sleepUntil leaves a short wait to the kernel, because an idle Go process rounds its timers up to
+// a millisecond.
+func sleepUntil(ctx context.Context, due time.Time) error {
+	for rest := time.Until(due); rest > 0; rest = time.Until(due) {
+		if rest > time.Millisecond {
+			return retry.Sleep(ctx, rest)
+		}
+		timeout := syscall.NsecToTimespec(int64(rest))
+		_ = syscall.Nanosleep(&timeout, nil) // after a signal, the loop sleeps again
+	}
+	return ctx.Err()
 }
 
 // Starve lets processes run for only the given share of the time, between 0 and 1, until stop is
