@@ -40,7 +40,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/gather"
 	"github.com/pelorusdb/pelorus/internal/gateway/hotkeys"
 	"github.com/pelorusdb/pelorus/internal/gateway/hotrows"
-	"github.com/pelorusdb/pelorus/internal/gateway/locations"
 	"github.com/pelorusdb/pelorus/internal/gateway/logins"
 	"github.com/pelorusdb/pelorus/internal/gateway/mirror"
 	"github.com/pelorusdb/pelorus/internal/gateway/plancache"
@@ -443,7 +442,7 @@ func (g *gateway) initShared(ctx context.Context) error {
 				Rows: g.cfg.GatherRows, Bytes: g.cfg.GatherBytes, Concurrency: g.cfg.GatherConcurrency,
 				Wait: g.cfg.PoolWait,
 			}, g.reg),
-			HotKeys: g.hotKeys, ReadLocks: new(readlock.Registry), Locations: locations.New(g.cfg.KeyLocations),
+			HotKeys: g.hotKeys, ReadLocks: new(readlock.Registry), Locations: g.newLocations(),
 			Memory: g.memory, BufferLimiter: g.buffer, WaitPrimary: g.cfg.WaitPrimary, MariaDB: mariaDB, Log: g.log,
 		},
 		Targets: g.targets, Schemas: g.schemas, Cutovers: &g.schemas.Cutovers, Plans: plans, Scopes: route.NewScopes(),

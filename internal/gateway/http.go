@@ -24,6 +24,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/clients"
 	"github.com/pelorusdb/pelorus/internal/gateway/ddl"
+	"github.com/pelorusdb/pelorus/internal/gateway/locations"
 	"github.com/pelorusdb/pelorus/internal/gateway/plancache"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/insight"
@@ -126,6 +127,22 @@ func (g *gateway) registerSessionMetrics(registry *clients.Registry, plans *plan
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "pelorus_gateway_plans", Help: "Plans in the cache."},
 			func() float64 { return float64(plans.Len()) }))
 	return errs
+}
+
+// newLocations returns the gateway's cache of locations, and registers its metrics.
+func (g *gateway) newLocations() *locations.Cache {
+	cache := locations.New(g.cfg.KeyLocations)
+	for result, count := range map[string]func() float64{
+		"hit":   func() float64 { return float64(cache.Stats().Hits) },
+		"miss":  func() float64 { return float64(cache.Stats().Misses) },
+		"wrong": func() float64 { return float64(cache.Stats().Wrong) },
+	} {
+		g.reg.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts{
+			Name: "pelorus_gateway_key_locations_total", ConstLabels: prometheus.Labels{"result": result},
+			Help: "Lookups of the remembered shard of a unique global key. A hit that finds no row is also wrong.",
+		}, count))
+	}
+	return cache
 }
 
 // poolCollector exports the metrics of all connection pools.

@@ -29,12 +29,13 @@ type indexReadFixture struct {
 }
 
 // TestRoutingByGlobalIndex checks which shards a statement asks, and that it still finds its rows.
+// The gateway remembers no locations, so every statement reads the index.
 func TestRoutingByGlobalIndex(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	forEachFlavor(t, func(t *testing.T, flavor string) {
 		ks := keyspaceLayout{name: "post", vschema: indexReadVSchema, shards: []string{"-40", "40-80", "80-c0", "c0-"}}
 		l := layout{servers: 4, keyspaces: []keyspaceLayout{ks}}
-		b := indexReadFixture{fixture: newFixtureOn(t, flavor, l, func(*Config) {})}
+		b := indexReadFixture{fixture: newFixtureOn(t, flavor, l, func(c *Config) { c.KeyLocations = 0 })}
 		b.meter = tally.New(t, tally.Of(b.servers...)...)
 		c := b.dial(t, "post")
 		mustExec(t, c, "CREATE TABLE scan (id bigint PRIMARY KEY, parcel_id bigint)")

@@ -3,6 +3,7 @@ package gateway
 import (
 	"database/sql"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -62,6 +63,8 @@ type oneRowOperation struct {
 	name       string
 	given      string // has the inserts that precede it, separated by "; ", and is not counted
 	statements []string
+	// cold makes the other gateway run given, so that this one has not seen the row.
+	cold bool
 	// readCommitted selects that isolation level for the transaction.
 	readCommitted bool
 	// A zero cost leaves the form out.
@@ -115,14 +118,27 @@ func oneRowOperations(shards int) []oneRowOperation {
 	add("insert with AUTO_INCREMENT and two unique keys", "", "INSERT INTO users (email, login) VALUES (:email, :uuid)",
 		cost(8, 3, 4), cost(8, 3, 4))
 
-	// One read of the index precedes the ordinary statement. A delete leaves the entry.
+	// One read of the index precedes the ordinary statement, unless the gateway remembers the
+	// shard. A delete leaves the entry.
 	for _, key := range []struct{ name, given, table, condition string }{
 		{"primary key", orderRow, "orders", "id = :id"}, {"unique email", accountRow, "accounts", "email = :email"},
 	} {
 		where := " WHERE " + key.condition
-		add("read by "+key.name, key.given, "SELECT v FROM "+key.table+where, cost(2, 0, 2), cost(4, 0, 2))
-		add("update by "+key.name, key.given, "UPDATE "+key.table+" SET v = 1"+where, cost(2, 1, 2), cost(4, 1, 2))
-		add("delete by "+key.name, key.given, "DELETE FROM "+key.table+where, cost(2, 1, 2), cost(4, 1, 2))
+		for _, kind := range []struct {
+			name, statement string
+			commits         int
+		}{
+			{"read", "SELECT v FROM %s", 0}, {"update", "UPDATE %s SET v = 1", 1}, {"delete", "DELETE FROM %s", 1},
+		} {
+			name, statement := kind.name+" by "+key.name, fmt.Sprintf(kind.statement, key.table)+where
+			if kind.commits > 0 {
+				add(name, key.given, statement, cost(1, 1, 1), cost(3, 1, 1))
+			} else { // it reads the index meanwhile
+				add(name, key.given, statement, cost(2, 0, 2), cost(4, 0, 2))
+			}
+			add("cold "+name, key.given, statement, cost(2, kind.commits, 2), cost(4, kind.commits, 2))
+			list[len(list)-1].cold = true
+		}
 	}
 	// A statement by a non-unique index reads the entries again, because a row may have moved.
 	add("read by global index", ticketRow, "SELECT v FROM tickets WHERE tag = :other", cost(3, 0, 2), cost(5, 0, 2))
@@ -172,7 +188,7 @@ func oneRowOperations(shards int) []oneRowOperation {
 			name: "update by primary key after locking the row", given: orderRow,
 			statements: []string{"SELECT v FROM orders WHERE id = :id FOR UPDATE",
 				"UPDATE orders SET v = 1 WHERE id = :id"},
-			transaction: cost(6, 1, 2),
+			transaction: cost(4, 1, 1),
 		})
 }
 
@@ -313,9 +329,13 @@ func (r *costRun) expectHighestCost(
 	const maxAttempts = 150
 	prepare := func(c *sql.Conn) (operation func()) {
 		r.rows++
+		writer := c
+		if op.cold {
+			writer = clients[1-slices.Index(clients, c)]
+		}
 		if op.given != "" {
 			for insert := range strings.SplitSeq(op.given, "; ") {
-				runOnRow(t, c, insert, r.rows)
+				runOnRow(t, writer, insert, r.rows)
 			}
 		}
 		return func() { op.run(t, c, form, r.rows) }

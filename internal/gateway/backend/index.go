@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/locations"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
@@ -43,7 +44,19 @@ func (r *Statement) QueryIndex(ctx context.Context, ref exec.ShardRef, q exec.In
 	if q.Table != nil && globalindex.IsStale(err) {
 		return nil, r.b.staleIndexError(waitCtx, ref.Database, q)
 	}
+	// This follows the query, which may have waited for that very failover.
+	hasReadEntries := err == nil && q.Table != nil && q.Read != ""
+	if hasReadEntries && r.b.mayLackEntries(to.Shard) {
+		return nil, exec.ErrIndexUnusable
+	}
 	return rows, err
+}
+
+// mayLackEntries reports whether a failover in the keyspace of sh may have lost entries. They
+// commit by themselves, so their rows on other shards can have survived.
+func (b *Backend) mayLackEntries(sh *discovery.Shard) bool {
+	current := b.cfg.Targets.CurrentKeyspace(sh)
+	return sh.Keyspace.CommitsLost || current != nil && current.CommitsLost
 }
 
 // staleIndexError reloads the catalog after a shard has contradicted it about an index table, and

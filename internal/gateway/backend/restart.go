@@ -22,7 +22,7 @@ const (
 	maxHeldBytes = 128 << 10
 )
 
-// runRestartable is runAtomic. If the statement is all that its transaction has done, a deadlock
+// runRestartable is runGuessed. If the statement is all that its transaction has done, a deadlock
 // makes it start again, because one server would not have had that deadlock and the client has seen
 // nothing. See docs/design/locking.md.
 func (r *Statement) runRestartable(ctx context.Context, p *plan.Plan, in exec.Input, sink exec.Sink) (wire.OK, error) {
@@ -32,7 +32,7 @@ func (r *Statement) runRestartable(ctx context.Context, p *plan.Plan, in exec.In
 	}
 	if !r.canRestart(p) {
 		in.FollowsOthers = b.Tx.OnServers()
-		return r.runAtomic(ctx, p, in, sink)
+		return r.runGuessed(ctx, p, in, sink)
 	}
 	defer b.waiter.SetRestartable(false)
 	next := b.Tx.next // the rollback of an autocommit statement consumes it
@@ -42,7 +42,7 @@ func (r *Statement) runRestartable(ctx context.Context, p *plan.Plan, in exec.In
 		in.TriesNoWait = attempt == 0
 		held := &heldSink{sink: sink, release: func() { b.waiter.SetRestartable(false) }}
 		b.waiter.SetRestartable(true)
-		ok, err := r.runAtomic(ctx, p, in, held)
+		ok, err := r.runGuessed(ctx, p, in, held)
 		// A killed read may be incomplete even though no server has failed.
 		if err == nil && p.Class == plan.Read {
 			err = b.deadlockError()
@@ -78,7 +78,7 @@ func (r *Statement) runRestartable(ctx context.Context, p *plan.Plan, in exec.In
 	}
 	// The last attempt takes its chances with the others, in the order of their ages.
 	b.waiter.SetRestartable(false)
-	return r.runAtomic(ctx, p, in, sink)
+	return r.runGuessed(ctx, p, in, sink)
 }
 
 // canRestart reports whether p takes row locks, and a rollback would undo p and nothing else.

@@ -66,6 +66,9 @@ func (r *Statement) IndexAccess(x *globalindex.Index, lock bool) exec.IndexAcces
 	if schema == nil || db == nil || db.IsReadView() {
 		return exec.IndexAccess{}
 	}
+	if db.Keyspace.CommitsLost { // see mayLackEntries
+		return exec.IndexAccess{}
+	}
 	table := x.Readable().Name
 	reader := indexReader{
 		lock:          lock,

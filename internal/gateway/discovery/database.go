@@ -28,6 +28,9 @@ type Keyspace struct {
 	Binlog *topov1.MergedBinlog
 	// HasRenamingCode is true if one of its databases satisfies topo.HasRenamingCode.
 	HasRenamingCode bool
+	// CommitsLost is true from a failover that may have lost commits of a serving shard, until the
+	// keyspace's global indexes have been dropped.
+	CommitsLost bool
 
 	// swaps grows with each swap that this gateway sees in the keyspace. exposedSwaps is its value
 	// when HasRenamingCode was last true.
@@ -73,6 +76,7 @@ func newKeyspace(name string, shards []*Shard, serves func(*Shard) bool) *Keyspa
 		sh.Serving = serves(original)
 		if sh.Serving {
 			ks.Shards = append(ks.Shards, &sh)
+			ks.CommitsLost = ks.CommitsLost || sh.record.GetCommitsLost()
 		} else {
 			ks.nonServing = append(ks.nonServing, &sh)
 		}

@@ -31,7 +31,8 @@ type IndexQuery struct {
 // Errors of Indexer.QueryIndex. The gateway has reloaded its catalog when it returns one.
 var (
 	// ErrIndexUnusable means that the index table is being created or dropped, so that no gateway
-	// can read the shard's entries. The statement must ask all shards instead.
+	// can read the shard's entries, or that a failover may have lost some. The statement must ask
+	// all shards instead.
 	ErrIndexUnusable = errors.New("the index table is not in use on this shard")
 	// ErrIndexDropped means that a write has failed because its index table is gone. Another may
 	// have replaced it, so the statement must be undone and planned again.
@@ -107,6 +108,7 @@ func (e *Executor) ReadEntries(
 		query := IndexQuery{Table: table, NoWait: noWait}
 		request := &indexRequest{index: x, shards: found.shards, batch: batch, query: query}
 		request.readInto(found, read)
+		e.readAhead(request, read)
 		requests = append(requests, request)
 	}
 	return found, e.runIndexRequests(ctx, requests)
@@ -192,6 +194,9 @@ type indexRequest struct {
 	// found receives the rows of the query's read, which returns at most limit.
 	found *Entries
 	limit int
+	// With readsBlock, block receives all entries of the neighboring hashes; see readAhead.
+	readsBlock bool
+	block      map[string][]globalindex.Entry
 
 	rows [][][]byte
 	err  error
@@ -261,6 +266,9 @@ func (r *indexRequest) record() error {
 			return errcode.Wrap(errcode.InternalFault, err)
 		}
 		lists[string(entry.Hash)] = append(lists[string(entry.Hash)], entry)
+	}
+	if r.readsBlock && len(r.rows) < r.limit {
+		r.block = lists
 	}
 	for _, hash := range r.batch.Hashes() {
 		// The claims of one hash can be divided between two batches. Either read has all entries

@@ -122,6 +122,8 @@ type Input struct {
 	Params []vindex.Value
 	// Located is a search that has already run, or nil. The first route that needs it uses it.
 	Located *Located
+	// Guess is one that has not found the row, or nil.
+	Guess *Guess
 	// LockInOrder has the effect of Executor.LockInOrder.
 	LockInOrder bool
 	// TriesNoWait is true if the caller accepts ErrWouldWait.

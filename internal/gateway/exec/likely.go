@@ -15,7 +15,7 @@ func (e *Executor) OnLikelyShard(
 ) (found bool, _ error) {
 	dest := &route.Dest
 	if search := dest.Search; dest.Kind == plan.DestIndex && len(dest.Or) == 0 && search != nil {
-		if isProvenByRow := search.Counted && search.FindsOneRow() && search.Repeatable; isProvenByRow {
+		if search.IsProvenByRow() {
 			return e.onIndexedShard(ctx, search, try)
 		}
 	}

@@ -81,8 +81,7 @@ func (l *Located) Shards() []int {
 func (l *Located) OneShard() (_ ShardRef, ok bool) {
 	// A locking statement that has missed a row must run again, which is harmless only if it has
 	// found none.
-	canRunAgain := l.search.Counted && l.search.FindsOneRow() && l.search.Repeatable
-	if l.places == nil || l.access.Locks && !canRunAgain {
+	if l.places == nil || l.access.Locks && !l.search.IsProvenByRow() {
 		return ShardRef{}, false
 	}
 	positions := l.Shards()
@@ -124,9 +123,7 @@ func (e *Executor) resolveTuples(search *plan.IndexSearch) (tuples [][]vindex.Va
 func (e *Executor) locate(
 	ctx context.Context, search *plan.IndexSearch, tuples [][]vindex.Value, access IndexAccess,
 ) (*Located, error) {
-	x := search.Index
-	database := x.Table.Database.Name
-	shards, err := e.session.Shards(database)
+	shards, err := e.session.Shards(search.Index.Table.Database.Name)
 	if err != nil {
 		return nil, err
 	}
@@ -144,9 +141,7 @@ func (e *Executor) locate(
 		return l, nil
 	}
 
-	// The weights of a string come from a primary too, for which a replica read must not wait.
-	hasher := e.hasher(AnyOf(database, shards), access.Optional)
-	hashes, hashable, err := hasher.Search(ctx, x, e.env.Conversion, tuples)
+	hashes, hashable, err := e.hashTuples(ctx, l)
 	// The index is of no use for a value of another type. The other reasons for asking all shards
 	// are the gateway's own, and a rule must not fail a statement because of them.
 	if err == nil && !hashable {
@@ -168,6 +163,17 @@ func (e *Executor) locate(
 	}
 	e.watchSearch(l)
 	return l, err
+}
+
+// hashTuples is globalindex.Hasher.Search for l.tuples.
+func (e *Executor) hashTuples(ctx context.Context, l *Located) (hashes [][]byte, ok bool, err error) {
+	if g := e.input.Guess; g != nil && g.shortcut.Search == l.search { // a hash can cost a query
+		return [][]byte{g.hash}, true, nil
+	}
+	x := l.search.Index
+	// The weights of a string come from a primary too, for which a replica read must not wait.
+	hasher := e.hasher(AnyOf(x.Table.Database.Name, l.shards), l.access.Optional)
+	return hasher.Search(ctx, x, e.env.Conversion, l.tuples)
 }
 
 // readPlaces sets l.places for l.hashes.
@@ -282,32 +288,52 @@ func (e *Executor) reread(ctx context.Context, l *Located) (*Entries, error) {
 func (e *Executor) RunShortcut(
 	ctx context.Context, shortcut *plan.Shortcut, l *Located, shard ShardRef, sink Sink,
 ) (ok wire.OK, done bool, err error) {
-	p := shortcut.Plan
+	rows, err := e.session.Query(ctx, shard, e.shortcutQuery(shortcut.Plan))
+	if err != nil {
+		return wire.OK{}, false, err
+	}
+	result, err := sendIfFound(rows, sink)
+	if result.found && l.search.IsProvenByRow() {
+		e.FoundRow(l.search.Index, l.hashes[0])
+	}
+	if result.found || err != nil {
+		return result.ok, result.found, err
+	}
+	if confirmed, err := e.confirmEmpty(ctx, l, shard, shortcut.Witness); !confirmed {
+		return wire.OK{}, false, err
+	}
+	ok, err = SendBuffered(result.columns, nil, result.ok, sink)
+	return ok, true, err
+}
+
+// shortcutResult is a shard's response to the plan of a plan.Shortcut.
+type shortcutResult struct {
+	ok      wire.OK
+	found   bool          // it has returned or matched a row
+	columns []wire.Column // of an empty result set
+}
+
+// shortcutQuery returns the query for the plan of a plan.Shortcut.
+func (e *Executor) shortcutQuery(p *plan.Plan) Query {
 	sql := e.input.Src
 	if edits := p.Fast.Rewrite; edits != nil {
 		sql = edits.Append(nil, sql, e.input.Slots)
 	}
-	rows, err := e.session.Query(ctx, shard, Query{SQL: sql, Write: p.Writes(), Lock: p.Locks})
-	if err != nil {
-		return wire.OK{}, false, err
-	}
-	// The client gets nothing until the first row shows that the result is final.
-	cols := slices.Clone(rows.Columns())
+	return Query{SQL: sql, Write: p.Writes(), Lock: p.Locks}
+}
+
+// sendIfFound reads and closes the response to a shortcutQuery. Without a row, sink gets nothing.
+func sendIfFound(rows Rows, sink Sink) (shortcutResult, error) {
+	columns := slices.Clone(rows.Columns())
 	if rows.Next() {
-		ok, err = sendRows(&peekedStream{Stream: rows}, sink)
-		return ok, true, err
+		ok, err := sendRows(&peekedStream{Stream: rows}, sink)
+		return shortcutResult{ok: ok, found: true}, err
 	}
 	if err := CloseWithError(rows, rows.Err()); err != nil {
-		return wire.OK{}, false, err
+		return shortcutResult{}, err
 	}
-	ok = rows.OK()
-	if matched, _ := UpdateCounts(ok); matched == 0 || len(cols) > 0 {
-		if confirmed, err := e.confirmEmpty(ctx, l, shard, shortcut.Witness); !confirmed {
-			return wire.OK{}, false, err
-		}
-	}
-	ok, err = SendBuffered(cols, nil, ok, sink)
-	return ok, true, err
+	matched, _ := UpdateCounts(rows.OK())
+	return shortcutResult{ok: rows.OK(), found: matched > 0 && len(columns) == 0, columns: columns}, nil
 }
 
 // peekedStream is a stream whose first row has already been read.

@@ -1,6 +1,6 @@
 // Package locations remembers where the rows with the values of unique global keys were.
 //
-// A location is only a guess. A statement that finds its row there has found the only one, and any
+// A location is only a guess. A statement that locks its row there has found the only one, and any
 // other statement must read the global index. So nothing invalidates a location, and a race between
 // two writers of the cache may lose one. See docs/design/global-indexes.md.
 package locations
@@ -39,6 +39,7 @@ type Cache struct {
 	// sets allocates at its first call, so a gateway without global indexes pays nothing.
 	sets func() []set
 
+	used                atomic.Int64 // slots
 	hits, misses, wrong atomic.Uint64
 }
 
@@ -112,6 +113,7 @@ func (c *Cache) Learn(k Key, p Prefix) {
 	}
 	for i := range k.set {
 		if k.set[i].CompareAndSwap(0, learned) {
+			c.used.Add(1)
 			return
 		}
 	}
@@ -119,11 +121,25 @@ func (c *Cache) Learn(k Key, p Prefix) {
 	k.set[rand.IntN(len(k.set))].Store(learned)
 }
 
+// BeginReadAhead reports whether to read the locations of the group of values that k stands for. It
+// does so once for each group, and only while half of the cache is free. Later they would displace
+// values that clients have asked for.
+func (c *Cache) BeginReadAhead(k Key) bool {
+	if c == nil || int(c.used.Load()) >= len(c.sets())*len(set{})/2 {
+		return false
+	}
+	slot, _ := k.find()
+	c.Learn(k, Prefix{})
+	return slot == nil
+}
+
 // Forget removes the location of k.
 func (c *Cache) Forget(k Key) {
 	// Two concurrent calls of Learn can each have taken a slot.
 	for slot, content := k.find(); slot != nil; slot, content = k.find() {
-		slot.CompareAndSwap(content, 0)
+		if slot.CompareAndSwap(content, 0) {
+			c.used.Add(-1)
+		}
 	}
 }
 

@@ -50,3 +50,13 @@ func TestFullCache(t *testing.T) {
 		}
 	}
 }
+
+func TestReadAheadEnds(t *testing.T) {
+	c := New(8)
+	for n := range byte(8) {
+		k := c.Key("shop", "index", []byte{n})
+		if first, second := c.BeginReadAhead(k), c.BeginReadAhead(k); first != (n < 4) || second {
+			t.Errorf("group %d is read ahead at first: %t, and again: %t", n, first, second)
+		}
+	}
+}

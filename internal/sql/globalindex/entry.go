@@ -129,7 +129,25 @@ const (
 // ReadSQL returns a query for the entries of one or more hashes. Decode its rows with ParseEntry.
 // If it returns limit rows, there may be more, and the caller must ask all shards instead.
 func ReadSQL(table string, hashes [][]byte, read Read, limit int) string {
-	sql := selectEntries + value.Ident(table) + " WHERE " + hashIn(hashes)
+	return readWhere(table, hashIn(hashes), read, limit)
+}
+
+// BlockOf returns the prefix that a hash shares with those of 255 neighboring values. It returns
+// nil unless the key is one integer.
+func (x *Index) BlockOf(hash []byte) []byte {
+	if !x.isOneInteger() {
+		return nil
+	}
+	return hash[:len(hash)-1]
+}
+
+// ReadBlockSQL is ReadSQL for all hashes with a result of Index.BlockOf.
+func ReadBlockSQL(table string, block []byte, read Read, limit int) string {
+	return readWhere(table, fmt.Sprintf("`hash` BETWEEN x'%x00' AND x'%[1]xff'", block), read, limit)
+}
+
+func readWhere(table, condition string, read Read, limit int) string {
+	sql := selectEntries + value.Ident(table) + " WHERE " + condition
 	if read != Recent {
 		sql += " AND " + isCurrent
 	}

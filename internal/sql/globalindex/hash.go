@@ -187,9 +187,11 @@ func hasNull(key []cell) bool {
 	return false
 }
 
+func (x *Index) isOneInteger() bool { return len(x.Parts) == 1 && x.Parts[0].class == classInteger }
+
 func (x *Index) hashKey(key []cell, collations []*collation) (Value, error) {
 	// With the number itself as the hash, ascending IDs append to each shard's index table.
-	if len(x.Parts) == 1 && x.Parts[0].class == classInteger {
+	if x.isOneInteger() {
 		hash, err := encodeInteger(key[0].value)
 		if err != nil {
 			return Value{}, err

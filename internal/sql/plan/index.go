@@ -22,6 +22,10 @@ type IndexSearch struct {
 // FindsOneRow reports whether at most one row has the values.
 func (s *IndexSearch) FindsOneRow() bool { return s.Index.Unique && len(s.Tuples) == 1 }
 
+// IsProvenByRow reports whether a shard that returns or matches a row has given the whole result,
+// and the statement can otherwise run again.
+func (s *IndexSearch) IsProvenByRow() bool { return s.Counted && s.FindsOneRow() && s.Repeatable }
+
 func (s *IndexSearch) String() string {
 	out := "global index " + s.Index.Table.Name + "." + s.Index.Names[0]
 	var tuples []string
@@ -43,3 +47,7 @@ type Shortcut struct {
 	// is the statement's error if the shortcut does not apply.
 	Otherwise error
 }
+
+// LocksItsRow reports whether the statement is known to lock the row with the searched value. In a
+// join or beside a subquery, the locks may be on other rows only.
+func (s *Shortcut) LocksItsRow() bool { return s.Witness != nil && !s.Plan.HasInnerQuery }
