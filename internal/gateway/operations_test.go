@@ -20,14 +20,14 @@ type blogCost struct{ statements, commits, sequentialRoundTrips, sequentialCommi
 func blogLimits() map[string]blogCost {
 	return map[string]blogCost{
 		"user_by_id":       {1, 0, 1, 0},
-		"user_by_email":    {2, 0, 2, 0},
-		"post_by_id":       {2, 0, 2, 0},
-		"post_with_author": {2, 0, 2, 0},
+		"user_by_email":    {2, 0, 1, 0},
+		"post_by_id":       {2, 0, 1, 0},
+		"post_with_author": {2, 0, 1, 0},
 
 		"comments_sorted":  {23, 0, 8, 0},
 		"comments_grouped": {23, 0, 8, 0},
 
-		"update_post": {4, 1, 4, 1},
+		"update_post": {3, 1, 2, 1},
 
 		"update_two_users": {9, 3, 7, 3},
 		"delete_post":      {17, 3, 14, 3},
