@@ -30,11 +30,11 @@ func blogLimits() map[string]blogCost {
 		"update_post": {3, 1, 2, 1},
 
 		"update_two_users": {9, 3, 7, 3},
-		"delete_post":      {17, 3, 14, 3},
+		"delete_post":      {11, 3, 9, 3},
 
-		"insert_user":    {6, 2, 5, 2},
-		"insert_post":    {6, 2, 5, 2},
-		"insert_comment": {17, 2, 10, 2},
+		"insert_user":    {6, 2, 4, 2},
+		"insert_post":    {6, 2, 4, 2},
+		"insert_comment": {16, 2, 5, 2},
 	}
 }
 

@@ -219,6 +219,7 @@ type clientForm struct {
 
 // TestOneRowCosts asserts that an operation on one row costs the same statements, commits and
 // servers on 4 shards as on 8. Two gateways take turns, so that neither can rely on being alone.
+// The full tier also limits the round trips and the commits that follow one another.
 func TestOneRowCosts(t *testing.T) {
 	testenv.Require(t, testenv.Gate)
 	forms := []clientForm{{"text", false, false}, {"prepared in a transaction", true, true}}
@@ -229,7 +230,8 @@ func TestOneRowCosts(t *testing.T) {
 		t.Run(flavor, func(t *testing.T) {
 			// The two keyspaces share their servers, and are measured one after the other.
 			keyspaces := []keyspaceLayout{evenKeyspace(t, "four", 4), evenKeyspace(t, "eight", 8)}
-			b := newFixtureOn(t, flavor, layout{servers: 8, keyspaces: keyspaces}, func(*Config) {})
+			cluster := layout{servers: 8, keyspaces: keyspaces, hasProxies: testenv.AtLeast(testenv.Full)}
+			b := newFixtureOn(t, flavor, cluster, func(*Config) {})
 			main := b.dial(t, "main")
 			mustExec(t, main, "CREATE TABLE customer_seq (id bigint PRIMARY KEY, next_id bigint, cache bigint)")
 			mustExec(t, main, "INSERT INTO customer_seq VALUES (0, 1, 1000)")
@@ -344,12 +346,22 @@ func (r *costRun) expectHighestCost(
 	for _, c := range clients {
 		prepare(c)()
 	}
-	var got tally.Result
-	for attempt := range maxAttempts {
-		got = r.meter.Count(t, prepare(clients[attempt%len(clients)]))
+	var got tally.Trace
+	limit, tooLong := op.pathLimit(form), 0
+	for attempt := 0; attempt < maxAttempts*(1+tooLong); attempt++ {
+		got = r.meter.Trace(t, r.gateways[0].network, tooLong, prepare(clients[attempt%len(clients)]))
 		got.ExpectAtMost(t, want)
-		if t.Failed() || got.Counts() == want {
+		switch {
+		case t.Failed():
 			return
+		case got.Counts() != want:
+		case !got.Path.Exceeds(limit):
+			t.Log(got.Path)
+			return
+		case tooLong == tally.MaxRepeats:
+			t.Fatalf("pathLimit allows %v; got %v", limit, got)
+		default:
+			tooLong++
 		}
 	}
 	t.Errorf("no attempt cost %v; lower that here and in docs/guides/capacity.md. The last cost %v\n%v",

@@ -94,12 +94,16 @@ func (t Trace) String() string {
 }
 
 // Trace is like Count, and also finds the Path of f. The Meter's servers must be the first of the
-// Network, in the same order. Responses must be small enough for a socket's buffer.
+// Network, in the same order. Responses must be small enough for a socket's buffer. If n is nil,
+// the Path is zero.
 //
 // The Path can be too high, so the caller must repeat the operation before it fails a test. attempt
 // counts those repetitions from 0; later ones are slower and more exact.
 func (m *Meter) Trace(t testing.TB, n *Network, attempt int, f func()) Trace {
 	t.Helper()
+	if n == nil {
+		return Trace{Result: m.Count(t, f)}
+	}
 	tr := &tracing{
 		network: n, logs: m.logs, links: map[*link]*linkState{},
 		latest: map[int]*visit{}, seenCommits: map[int]int{},
