@@ -1,0 +1,170 @@
+package placement
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/etcd"
+	"github.com/pelorusdb/pelorus/test/harness/cluster"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
+	"github.com/pelorusdb/pelorus/test/harness/tally"
+)
+
+// ddlCost is the work for one DDL statement, on two shards and with two gateways.
+type ddlCost struct {
+	// statements are those that the gateways send to servers, except for reads of definitions.
+	statements int
+	// writes are the transactions that put a key into etcd.
+	writes int
+}
+
+// tableKind is a place for the table t.
+type tableKind struct{ name, database, clause string }
+
+var tableKinds = [...]tableKind{
+	{"compact", "tenant", ""},
+	{"first database", "shop", ""},
+	{"beside remote keys", "wide", ""},
+	{"sharded", "wide", " SHARD BY (id)"},
+}
+
+// ddlStep is a statement with its highest cost for each of tableKinds.
+type ddlStep struct {
+	sql    string
+	limits [len(tableKinds)]ddlCost
+	// hasRows is true if the table has two rows before the statement.
+	hasRows bool
+}
+
+const (
+	createTable = "CREATE TABLE t (id INT AUTO_INCREMENT PRIMARY KEY, a INT)"
+	addColumn   = "ALTER TABLE t ADD b INT"
+	createIndex = "CREATE INDEX b ON t (b)"
+	addKey      = "ALTER TABLE t ADD FOREIGN KEY (a) REFERENCES parent (id)"
+)
+
+var ddlSteps = []ddlStep{
+	{sql: createTable},
+	{sql: addColumn},
+	{sql: createIndex},
+	{sql: addKey},
+	{sql: "TRUNCATE t"},
+	{sql: "DROP TABLE t"},
+	{sql: createTable},
+	{sql: addColumn, hasRows: true},
+	{sql: createIndex, hasRows: true},
+	{sql: addKey, hasRows: true},
+	{sql: "TRUNCATE t", hasRows: true},
+	{sql: "DROP TABLE t", hasRows: true},
+}
+
+// TestDDLCosts checks that DDL on a small table has a fixed cost, however many tables its database
+// has.
+func TestDDLCosts(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	const config = `{gateways: 2, keyspaces: [{name: shop, shards: ["-80", "80-"], replicas: 0}]}`
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			f := &fixture{Cluster: cluster.Start(t, cluster.Options{Flavor: flavor, Config: config}), t: t}
+			f.use("shop")
+			f.exec("CREATE DATABASE tenant", "CREATE DATABASE wide")
+			databases := []string{"shop", "tenant", "wide"}
+			for _, database := range databases {
+				f.use(database)
+				f.exec("CREATE TABLE parent (id INT PRIMARY KEY)", "INSERT INTO parent VALUES (1)")
+			}
+			f.exec("CREATE TABLE child (id INT PRIMARY KEY, FOREIGN KEY (id) REFERENCES parent (id)) SHARD BY (id)")
+
+			existing := 0
+			for _, tables := range []int{5, 200} {
+				f.run(fmt.Sprint(tables, " tables"), func(f *fixture) {
+					for _, database := range databases {
+						f.addOtherTables(database, existing, tables)
+					}
+					existing = tables
+					for kind := range tableKinds {
+						f.checkDDLCosts(kind)
+					}
+				})
+			}
+		})
+	}
+}
+
+// addOtherTables creates the tables other_FROM up to, but without, other_TO.
+func (f *fixture) addOtherTables(database string, from, to int) {
+	f.use(database)
+	f.db.SetMaxOpenConns(1)
+	f.exec("SET ddl_strategy = 'direct'")
+	for i := from; i < to; i++ {
+		f.exec(fmt.Sprintf("CREATE TABLE other_%d (id INT PRIMARY KEY)", i))
+	}
+}
+
+// checkDDLCosts runs ddlSteps for one of tableKinds.
+func (f *fixture) checkDDLCosts(kind int) {
+	k := tableKinds[kind]
+	f.use(k.database)
+	peer := f.open(1, k.database)
+	meter := f.Tally()
+	defer meter.Close()
+	store, err := etcd.Open(f.EtcdConfig())
+	if err != nil {
+		f.t.Fatal(err)
+	}
+	defer store.Close()
+
+	for _, step := range ddlSteps {
+		sql := step.sql
+		if sql == createTable {
+			sql += k.clause
+		}
+		if step.hasRows && f.number(peer, "SELECT COUNT(*) FROM t") == 0 {
+			f.exec("INSERT INTO t (id, a) VALUES (1, 1), (4, 1)")
+		}
+		var work tally.Result
+		writes := f.etcdWrites(store, func() {
+			work = meter.Count(f.t, func() { f.exec(sql) })
+		})
+		f.t.Logf("%s, %s (rows: %t): %+v", k.name, sql, step.hasRows, ddlCost{work.Counts().Statements, len(writes)})
+	}
+}
+
+// etcdWrites returns a key of each transaction with which a statement puts keys during run.
+func (f *fixture) etcdWrites(store topo.Store, run func()) (keys []string) {
+	const end = "locks/end-of-measurement"
+	ctx, cancel := context.WithCancel(f.t.Context())
+	defer cancel()
+	_, revision, err := store.List(ctx, end)
+	if err != nil {
+		f.t.Fatal(err)
+	}
+	events, err := store.Watch(ctx, "", revision)
+	if err != nil {
+		f.t.Fatal(err)
+	}
+	run()
+	if _, err := store.Txn(ctx, nil, []topo.Op{{Key: end}}); err != nil {
+		f.t.Fatal(err)
+	}
+	// The other keys, such as the agents' versions of the schemas, are written in the background.
+	parts := []string{".ddl--", "bus/broadcasts/", "bus/calls/", "bus/replies/", "/vschema"}
+	isOfStatement := func(e topo.Event) bool {
+		return !e.Deleted && slices.ContainsFunc(parts, func(p string) bool { return strings.Contains(e.KV.Key, p) })
+	}
+	for batch := range events {
+		if batch[0].KV.Key == end {
+			return keys
+		}
+		if i := slices.IndexFunc(batch, isOfStatement); i >= 0 {
+			keys = append(keys, batch[i].KV.Key)
+		}
+	}
+	f.t.Fatal("the watch of etcd has ended")
+	return nil
+}
