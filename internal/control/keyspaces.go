@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
+	"github.com/pelorusdb/pelorus/internal/deploy/spec"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/schema/databases"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -225,6 +226,9 @@ func (s keyspaceService) UpdateKeyspace(
 	if m.TrashPeriod != nil && m.TrashPeriod.AsDuration() < 0 {
 		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("the trash period is negative"))
 	}
+	if err := s.checkDeclaredTrashPeriod(ctx, m); err != nil {
+		return nil, err
+	}
 	var previous *topov1.Keyspace // the default keyspace
 	var err error
 	if m.GetMakeDefault() {
@@ -253,6 +257,27 @@ func (s keyspaceService) UpdateKeyspace(
 		return nil, err
 	}
 	return connect.NewResponse(&controlv1.UpdateKeyspaceResponse{Keyspace: out}), nil
+}
+
+// checkDeclaredTrashPeriod refuses a trash period that the reconciler would revert within seconds.
+func (s keyspaceService) checkDeclaredTrashPeriod(ctx context.Context, m *controlv1.UpdateKeyspaceRequest) error {
+	if m.TrashPeriod == nil {
+		return nil
+	}
+	stored, _, err := s.Reconciler().Store.Record(ctx)
+	if err != nil {
+		return err
+	}
+	declared, invalid := spec.Parse(stored.GetDocument())
+	if invalid != nil { // the reconciler does not act without a valid file either
+		return nil
+	}
+	wanted := m.TrashPeriod.AsDuration()
+	if k := declared.Keyspace(m.GetName()); k != nil && k.TrashPeriod.Or(wanted) != wanted {
+		return errcode.Refused("cannot set the trash period of keyspace %s: the cluster file sets it to %s; "+
+			"change or remove trash_period there, and run `pelorus apply`", m.GetName(), k.TrashPeriod)
+	}
+	return nil
 }
 
 // DeleteKeyspace implements the API.

@@ -65,6 +65,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/bus"
 	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd"
@@ -461,12 +462,13 @@ func (g *gateway) initShared(ctx context.Context) error {
 			MaxPacket: g.cfg.MaxPacket, WriteTimeout: g.cfg.WriteTimeout, ConnectionAge: g.cfg.MaxConnectionAge,
 			QueryTimeout: g.cfg.QueryTimeout, IdleTransaction: g.cfg.IdleTransactionTimeout,
 		},
-		Fence:  gatewayfence.Fence{Topo: g.topo, Dial: g.dialPrimary},
+		Fence:  gatewayfence.Fence{Topo: g.topo, Dial: g.dialPrimary, Idle: new(gatewayfence.IdleConns)},
 		Sealer: g.creds.Sealer(),
 		DDL: &ddljournal.Runner{Topo: g.topo, Owner: "gateway " + g.id, Sealer: g.creds.Sealer(),
 			Log: g.log},
 		Cell: g.cfg.Cell, MariaDB: mariaDB, Version: version, Log: g.log,
 	}
+	g.shared.Fence.Local = &bus.LocalGateway{ID: g.id, Confirm: g.shared.Backend.Fence.Confirm}
 	return nil
 }
 

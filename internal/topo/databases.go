@@ -188,11 +188,15 @@ func (t *Topo) ResolveDatabases(ctx context.Context, keyspace string) ([]*Resolv
 }
 
 // Database returns a database in any state, or ErrNotFound.
-func (t *Topo) Database(ctx context.Context, name string) (*Database, error) {
-	keyspace, err := t.keyspaceOf(ctx, name)
-	if err != nil {
-		return nil, err
-	}
+func (t *Topo) Database(ctx context.Context, name string) (d *Database, err error) {
+	err = t.inKeyspaceOf(ctx, name, func(keyspace string) (err error) {
+		d, err = t.databaseIn(ctx, keyspace, name)
+		return err
+	})
+	return d, err
+}
+
+func (t *Topo) databaseIn(ctx context.Context, keyspace, name string) (*Database, error) {
 	kvs, _, err := t.List(ctx, databasePrefix(keyspace, name))
 	if err != nil {
 		return nil, fmt.Errorf("read database %s: %w", name, err)
@@ -234,6 +238,28 @@ func (t *Topo) CountDatabases(ctx context.Context) (map[string]int, error) {
 		counts[string(kv.Value)]++
 	}
 	return counts, nil
+}
+
+type databasePath struct{ keyspace, name string }
+
+// inKeyspaceOf calls read with the keyspace of a database, or returns ErrNotFound. read must return
+// ErrNotFound if that keyspace has no record of the database.
+//
+// One DDL statement reads its database many times, so the last keyspace is tried before the index.
+// The records and the index change in one transaction, so a record proves the guess right.
+func (t *Topo) inKeyspaceOf(ctx context.Context, database string, read func(keyspace string) error) error {
+	if last := t.lastFound.Load(); last != nil && last.name == database {
+		if err := read(last.keyspace); !errors.Is(err, ErrNotFound) {
+			return err
+		}
+	}
+	keyspace, err := t.keyspaceOf(ctx, database)
+	if err != nil {
+		return err
+	}
+	// The name can be part of a client's statement, whose buffer is reused.
+	t.lastFound.Store(&databasePath{keyspace, strings.Clone(database)})
+	return read(keyspace)
 }
 
 // keyspaceOf returns the keyspace of a database, or ErrNotFound.

@@ -99,7 +99,10 @@ func (t *Topo) editRedefinitions(
 	ctx context.Context, database string, edit redefinitionsEdit, conds []Cmp,
 ) (err error) {
 	for range maxRedefineAttempts {
-		if err = t.tryRedefine(ctx, database, edit, conds); !errors.Is(err, ErrConflict) {
+		err = t.inKeyspaceOf(ctx, database, func(keyspace string) error {
+			return t.tryRedefine(ctx, keyspace, database, edit, conds)
+		})
+		if !errors.Is(err, ErrConflict) {
 			break
 		}
 	}
@@ -109,11 +112,7 @@ func (t *Topo) editRedefinitions(
 	return nil
 }
 
-func (t *Topo) tryRedefine(ctx context.Context, database string, edit redefinitionsEdit, conds []Cmp) error {
-	keyspace, err := t.keyspaceOf(ctx, database)
-	if err != nil {
-		return err
-	}
+func (t *Topo) tryRedefine(ctx context.Context, keyspace, database string, edit redefinitionsEdit, conds []Cmp) error {
 	key := vschemaKey(keyspace, database)
 	stored := new(topov1.VSchema)
 	revision, err := t.read(ctx, "vschema of "+database, key, stored)

@@ -88,6 +88,10 @@ type Event struct {
 	Deleted bool
 }
 
+// CurrentRevision makes Store.Watch send the changes that follow its return. etcd delays a watch by
+// up to 100 ms if any key has changed since the revision from which it starts.
+const CurrentRevision = -1
+
 // Store is the subset of etcd that Pelorus uses. Keys are paths without a leading slash, and the
 // store prepends the cluster prefix. All methods are safe for concurrent use and return when ctx is
 // done.

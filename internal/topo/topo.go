@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"sync/atomic"
 
 	"google.golang.org/protobuf/proto"
 )
@@ -29,14 +30,20 @@ type Topo struct {
 	Store
 	log    *slog.Logger
 	losses *lockLosses
+	// lastFound is the database that inKeyspaceOf has looked up last.
+	lastFound *atomic.Pointer[databasePath]
 }
 
 // New creates a Topo on top of store. The caller remains responsible for closing the store.
-func New(store Store) *Topo { return &Topo{Store: store, log: slog.Default(), losses: new(lockLosses)} }
+func New(store Store) *Topo {
+	return &Topo{
+		Store: store, log: slog.Default(), losses: new(lockLosses), lastFound: new(atomic.Pointer[databasePath]),
+	}
+}
 
 // WithLogger returns a copy of t that reports undecodable records and lost watches to log.
 func (t *Topo) WithLogger(log *slog.Logger) *Topo {
-	return &Topo{Store: t.Store, log: log, losses: t.losses}
+	return &Topo{Store: t.Store, log: log, losses: t.losses, lastFound: t.lastFound}
 }
 
 // Confirm performs a quorum read. If it succeeds, the watched views are current except for events

@@ -34,6 +34,13 @@ func (t *Table) Reset(ctx context.Context) error {
 	case !before.exists:
 		// Now all shards are up. The first insert then needs only the counter's.
 		return t.Create(ctx)
+	case before.record.mark == 0:
+		// The pauses below protect a counter that falls, which this one cannot.
+		highest, err := t.highest(ctx, shards)
+		if err != nil {
+			return err
+		}
+		return t.raise(ctx, highest)
 	}
 
 	// Statements that have waited for the DDL store their values during this pause.
@@ -90,6 +97,9 @@ func (t *Table) remove(ctx context.Context, r record) error {
 	// A call that finds no record deletes the cache row.
 	if _, err := t.read(ctx); err != nil {
 		return err
+	}
+	if r.mark == 0 { // no floor is above the mark
+		return nil
 	}
 	// The gateways' floors must not apply to a new table with the same name.
 	return retry.Sleep(ctx, floorWait)

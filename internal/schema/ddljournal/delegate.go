@@ -198,6 +198,9 @@ func (x *execution) alterOnline(ctx context.Context, d *decision) (done bool, _ 
 		return false, nil
 	}
 
+	if err := x.awaitDatabase(ctx, d); err != nil {
+		return false, err
+	}
 	if refusal == nil {
 		refusal = x.migratePlain(ctx, d, table, assessment)
 	}

@@ -41,6 +41,9 @@ func (x *execution) alterOnOneServer(ctx context.Context, d *decision, table, sh
 		return false, err
 	}
 	d.isLarge = true
+	if err := x.awaitDatabase(ctx, d); err != nil {
+		return false, err
+	}
 	// Another client's statement may have become a migration, which this one would make fail.
 	err = x.awaitClaims(ctx, claim.Defines.On(d.pathOf(x.database, table)))
 	if err != nil && !errcode.Has(err, errcode.DDLNeedsEtcd) {

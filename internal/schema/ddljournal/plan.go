@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/batchdml"
 	"github.com/pelorusdb/pelorus/internal/schema/databases"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
@@ -438,7 +439,7 @@ func (d *decision) describeRows(p *plan, x *parse.DDLStmt) {
 	// Under a remote foreign key, even the writes to an unsharded table are stopped. Transactions
 	// that write it more than once must end first, or they and the statement would wait for each
 	// other in every attempt.
-	stopsTransactions := len(p.Redefined) > 0 && d.db.HasForeignKeys && !d.x.HoldsLocks
+	stopsTransactions := d.db.HasForeignKeys && !d.x.HoldsLocks && slices.ContainsFunc(p.Redefined, d.mayReachKeys)
 	p.HoldsBriefly = isAtomic && stopsTransactions
 	if isHarmless || isAtomic && !p.HoldsBriefly {
 		return
@@ -457,6 +458,29 @@ func (d *decision) describeRows(p *plan, x *parse.DDLStmt) {
 			p.Buffered = append(p.Buffered, n)
 		}
 	}
+}
+
+// mayReachKeys is false for a base table that has no vschema entry, trigger or foreign key, and
+// that no key refers to. The remote keys of other tables do not concern its writes.
+func (d *decision) mayReachKeys(n name) bool {
+	current := d.before.Catalog.Database(n.Database)
+	def := current.Table(n.Table)
+	if def == nil || def.View != nil || hasEntry(d.before.VSchema, n) {
+		return true
+	}
+	isChild := func(t *catalog.Table) bool {
+		return slices.ContainsFunc(t.ForeignKeys, func(key catalog.ForeignKey) bool {
+			return strings.EqualFold(key.ParentTable, n.Table)
+		})
+	}
+	return len(def.ForeignKeys) > 0 || len(def.Triggers) > 0 || slices.ContainsFunc(current.Tables(), isChild)
+}
+
+// hasEntry reports whether a vschema has a table, or one whose name differs only in case.
+func hasEntry(vschemas *vschema.Cluster, n name) bool {
+	db := vschemas.Database(n.Database)
+	isNamed := func(t *vschema.Table) bool { return strings.EqualFold(t.Name, n.Table) }
+	return db != nil && slices.ContainsFunc(db.Tables(), isNamed)
 }
 
 // planIndexes decides what becomes of the global indexes. x is the tree of d.SQL.
@@ -490,7 +514,13 @@ func (d *decision) counters() (tables []name) {
 	if d.Moves == nil && len(ddl.ResetTables(d.x.ddl)) == 0 {
 		return nil
 	}
+	// The server numbers the rows of a table without an entry. Other statements may still have to
+	// remove the counter that such a table has kept from an earlier placement.
+	keepsTables := onlyCreates(d.x.ddl) || d.x.AtHome
 	for _, o := range d.x.objects {
+		if keepsTables && !hasEntry(d.After.VSchema, d.nameOf(o)) {
+			continue
+		}
 		if o.IsTarget && constraint.Applies(d.After.VSchema.Database(o.Database)) {
 			tables = append(tables, d.nameOf(o))
 		}

@@ -110,8 +110,11 @@ func (x *execution) run(ctx context.Context) (*Result, error) {
 	if note, err := x.noEffect(ctx, d); note != nil || err != nil {
 		return &Result{OK: wire.OK{Warnings: 1}, Warnings: note}, err
 	}
-	if err := x.awaitClaims(ctx, claim.RunsDDL.On(d.pathOf(x.database))); err != nil {
-		return nil, err
+	mayActBeforeJournal := d.Moves != nil || len(d.Spread) > 0 || MayRename(x.Tree)
+	if mayActBeforeJournal {
+		if err := x.awaitDatabase(ctx, d); err != nil {
+			return nil, err
+		}
 	}
 	if done, err := x.delegate(ctx, d); done || err != nil {
 		return &Result{Notices: d.Warnings}, err
@@ -182,13 +185,13 @@ func (x *execution) journal(ctx context.Context, d *decision) (*Result, error) {
 	if err != nil {
 		return nil, err
 	}
-	w, err := x.create(ctx, runner, d)
+	created, err := x.create(ctx, runner, d)
 	if err != nil {
 		return nil, err
 	}
 
 	j.first.giveUp = time.AfterFunc(clientTimeout, stop)
-	w = runner.Execute(running, w)
+	w := runner.Execute(running, created)
 	j.first.giveUp.Stop()
 	if errors.Is(j.failure, ErrNoBinlog) && x.hasControlNode(ctx) {
 		waiting, cancel := context.WithTimeout(x.Interrupt, clientTimeout)
@@ -214,7 +217,7 @@ func HasSucceeded(w *workflowv1.Workflow) bool {
 }
 
 // create records the statement. If it has to wait for a claim, it returns ErrRestart afterward.
-func (x *execution) create(ctx context.Context, runner *run.Runner, d *decision) (*workflowv1.Workflow, error) {
+func (x *execution) create(ctx context.Context, runner *run.Runner, d *decision) (*run.Created, error) {
 	name := cmp.Or(x.Name, time.Now().UTC().Format("20060102T150405")) + "-" + strings.ToLower(rand.Text()[:10])
 	request := run.Request{
 		ID: topo.DDLWorkflowID(d.keyspace, name), Kind: topo.DDLKind, Title: x.title(), By: x.By,
@@ -223,12 +226,12 @@ func (x *execution) create(ctx context.Context, runner *run.Runner, d *decision)
 			Database: &x.database, Vschemas: d.vschemas(), User: x.Session.User, RequestDigest: x.RequestDigest,
 		},
 	}
-	limited, cancel := x.runner.Topo.WithTimeout(ctx, topoTimeout, 4+len(request.Claims))
+	limited, cancel := x.runner.Topo.WithTimeout(ctx, topoTimeout, 6+len(request.Claims))
 	defer cancel()
-	w, err := runner.Create(limited, request)
+	created, err := runner.Create(limited, request)
 	switch excluded, isExcluded := errors.AsType[*claim.Error](err); {
 	case err == nil:
-		return w, nil
+		return created, nil
 	case isExcluded:
 		return nil, x.await(ctx, excluded.Conflicts)
 	case errcode.Has(err, errcode.RecordExists), errcode.Has(err, errcode.WorkflowInvalid):

@@ -68,6 +68,15 @@ func (x *execution) awaitClaims(ctx context.Context, wanted ...*claim.Claim) err
 	return x.await(ctx, conflicts)
 }
 
+// awaitDatabase is awaitClaims for the claim that each journaled statement has on its database.
+// The journal checks that claim itself, so only work that precedes or replaces it needs this call.
+func (x *execution) awaitDatabase(ctx context.Context, d *decision) error {
+	if !d.needsJournal {
+		return nil
+	}
+	return x.awaitClaims(ctx, claim.RunsDDL.On(d.pathOf(x.database)))
+}
+
 // await waits while the first of some workflows is in the way, and then returns ErrRestart.
 func (x *execution) await(ctx context.Context, conflicts claim.Conflicts) error {
 	conflict := conflicts.Err()

@@ -124,6 +124,10 @@ type Fence struct {
 	Topo *topo.Topo
 	// Dial opens a connection with the account of gateways or of administrators. See DialAs.
 	Dial func(ctx context.Context, primary *topov1.Tablet) (*client.Conn, error)
+	// Local is set in a gateway.
+	Local *bus.LocalGateway
+	// Idle, if set, keeps the connections of Require for the next call.
+	Idle *IdleConns
 	// Act, if set, runs each action that kills connections. A workflow passes run.Work.Act.
 	Act func(ctx context.Context, shard, detail string, do func(context.Context) error) error
 }
@@ -185,7 +189,7 @@ func (f Fence) require(ctx context.Context, changes []Change) error {
 	}
 	defer func() {
 		for _, s := range servers {
-			s.close()
+			f.Idle.keep(s)
 		}
 	}()
 	each(ctx, servers, func(ctx context.Context, s *server) error { return s.open(ctx, f) })
@@ -200,7 +204,7 @@ func (f Fence) require(ctx context.Context, changes []Change) error {
 			}
 		}
 		var busy []string
-		silent, err := bus.Fence(ctx, f.Topo, request, func(gateway string, r *busv1.FenceReply) {
+		silent, err := bus.Fence(ctx, f.Topo, f.Local, request, func(gateway string, r *busv1.FenceReply) {
 			hasOld := r.GetOldStatements() > 0
 			if hasOld {
 				busy = append(busy, gateway)

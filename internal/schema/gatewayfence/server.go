@@ -114,8 +114,10 @@ func (s *server) path() string { return s.shard.GetKeyspace() + "/" + s.shard.Ge
 // open records the generations, and then lists the connections that may not have read them. It
 // fails on a server that is not writable yet, which may lack new index tables too.
 func (s *server) open(ctx context.Context, f Fence) (err error) {
-	if s.conn, err = f.Dial(ctx, s.primary); err != nil {
-		return err
+	if s.conn = f.Idle.take(ctx, s); s.conn == nil {
+		if s.conn, err = f.Dial(ctx, s.primary); err != nil {
+			return err
+		}
 	}
 	for _, d := range s.databases {
 		if err := s.record(ctx, f.Topo, d); err != nil {

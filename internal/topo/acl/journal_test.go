@@ -77,11 +77,11 @@ func testJournal(t *testing.T) {
 	if _, err := runner(certs.Tablet).Create(limited(), allowed); !errors.Is(err, errDenied) {
 		t.Errorf("an agent: %v", err)
 	}
-	w, err := gateway.Create(limited(), allowed)
+	created, err := gateway.Create(limited(), allowed)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if w = gateway.Execute(limited(), w); w.GetState() != workflowv1.State_STATE_DONE {
+	if w := gateway.Execute(limited(), created); w.GetState() != workflowv1.State_STATE_DONE {
 		t.Errorf("the gateway has left %v", w)
 	}
 }

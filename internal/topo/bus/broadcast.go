@@ -83,8 +83,7 @@ func (b broadcast) send(ctx context.Context, t *topo.Topo) (outcome, error) {
 	replyWait := cmp.Or(b.replyWait, replyTimeout) + ReplyTime(len(awaited))
 	waiting, stopWaiting := t.WithTimeout(ctx, replyWait, exchangeRequests)
 	defer stopWaiting()
-	// Watch before writing, because etcd delays a watch that starts in the past by up to 100 ms.
-	replies, err := t.Watch(waiting, request.replies, listed)
+	replies, err := t.Watch(waiting, request.replies, topo.CurrentRevision)
 	if err != nil {
 		return outcome{}, fmt.Errorf("watch for the gateways' replies: %w", err)
 	}
@@ -97,6 +96,7 @@ func (b broadcast) send(ctx context.Context, t *topo.Topo) (outcome, error) {
 	}
 
 	var out outcome
+	recipients := len(awaited)
 	for open := true; open && len(awaited) > 0; {
 		var batch []topo.Event
 		select {
@@ -118,6 +118,7 @@ func (b broadcast) send(ctx context.Context, t *topo.Topo) (outcome, error) {
 			}
 		}
 	}
+	request.isAnswered = len(out.replies) == recipients
 	out.silent = slices.Sorted(maps.Values(awaited))
 	return out, nil
 }

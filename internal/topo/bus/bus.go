@@ -123,6 +123,8 @@ type pending struct {
 	lease    topo.LeaseID
 	// replies is the prefix of the keys of its replies.
 	replies string
+	// isAnswered is true once every recipient has replied.
+	isAnswered bool
 }
 
 // newPending chooses the keys of a request below prefix.
@@ -148,9 +150,20 @@ func (p *pending) write(ctx context.Context, t *topo.Topo, body proto.Message, r
 	return err
 }
 
-// withdraw deletes the request and its replies.
+// withdraw deletes the request and its replies. It does not wait for etcd if the request is
+// answered.
 func (p *pending) withdraw(ctx context.Context, t *topo.Topo) {
-	if p.lease != 0 {
-		_ = t.Revoke(ctx, p.lease) // otherwise it expires
+	if p.lease == 0 {
+		return
 	}
+	// A recipient could still run the request, so it must be gone when the sender gives up.
+	if !p.isAnswered {
+		_ = t.Revoke(ctx, p.lease) // otherwise it expires
+		return
+	}
+	go func() {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTTL)
+		defer cancel()
+		_ = t.Revoke(ctx, p.lease) // otherwise it expires
+	}()
 }

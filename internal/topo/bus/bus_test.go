@@ -110,6 +110,7 @@ func TestBroadcast(t *testing.T) {
 		if c, err := FindConnection(ctx, top, 7, "old"); c.GetGateway() != "old" {
 			t.Errorf("found %v, %v", c, err)
 		}
+		synctest.Wait()
 		if keys, _, err := top.List(ctx, topo.BusPrefix); len(keys) != 3 {
 			t.Errorf("keys other than one for each gateway: %v, %v", keys, err)
 		}
@@ -208,6 +209,7 @@ func TestCall(t *testing.T) {
 		if err := Call(ctx, top, new(busv1.Done), response); !errcode.Has(err, errcode.UnknownRequest) {
 			t.Errorf("a request of an unknown type: %v", err)
 		}
+		synctest.Wait()
 		if keys, _, err := top.List(ctx, topo.BusPrefix); handled.Load() != 2 || len(keys) > 0 {
 			t.Errorf("%d requests were handled; keys left: %v, %v", handled.Load(), keys, err)
 		}

@@ -31,6 +31,9 @@ func Call(ctx context.Context, t *topo.Topo, request, response proto.Message) er
 	defer cancel()
 	call := newPending(callsPrefix)
 	defer call.withdraw(ctx, t)
+	// WatchRange starts from a revision that the control node's first write has usually replaced,
+	// and is then delayed. It is still needed, because only it survives an interruption.
+	prompt, _ := t.Watch(ctx, call.replies, topo.CurrentRevision)
 	if err := call.write(ctx, t, request, nil); err != nil {
 		return err
 	}
@@ -43,11 +46,19 @@ func Call(ctx context.Context, t *topo.Topo, request, response proto.Message) er
 			if take(ctx, t, call.key, call.revision) {
 				return errcode.New(errcode.NoControlNode)
 			}
+		case batch, ok := <-prompt:
+			if !ok {
+				prompt = nil
+			} else if len(batch) > 0 && !batch[0].Deleted {
+				call.isAnswered = true
+				return decodeReply(batch[0].KV.Value, response)
+			}
 		case found, ok := <-replies:
 			if !ok {
 				return fmt.Errorf("%w: %w", ErrNoReply, ctx.Err())
 			}
 			for _, value := range found.Records {
+				call.isAnswered = true
 				return decodeReply(value, response)
 			}
 		}

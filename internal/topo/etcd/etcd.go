@@ -332,6 +332,7 @@ func describe(cmps []topo.Cmp) string {
 // its last revision. memberMonitor closes connections to stalled members to trigger this. A member
 // without a leader ends the watch, so that callers do not rely on a partitioned minority.
 func (s *Store) Watch(ctx context.Context, prefix string, revision int64) (<-chan []topo.Event, error) {
+	// For topo.CurrentRevision, this asks for revision 0, which has the same meaning in etcd.
 	in := s.client.Watch(clientv3.WithRequireLeader(ctx), s.prefix+prefix, clientv3.WithPrefix(),
 		clientv3.WithRev(revision+1))
 	out := make(chan []topo.Event)

@@ -186,6 +186,9 @@ func (s *Store) Watch(ctx context.Context, prefix string, revision int64) (<-cha
 	if err := s.usable(ctx); err != nil {
 		return nil, err
 	}
+	if revision == topo.CurrentRevision {
+		revision = s.revision
+	}
 	if revision < s.compacted {
 		return nil, fmt.Errorf("watch %s from %d: %w", prefix, revision, topo.ErrCompacted)
 	}

@@ -55,6 +55,8 @@ type driver struct {
 	op    Operation
 	entry topo.WorkflowEntry
 	locks *operationLocks
+	// isCreator is true if the locks were taken before the workflow was recorded.
+	isCreator bool
 	// stepLock holds the Step.Locks in stepLockNames. It is nil if there are none.
 	stepLock      *topo.Lock
 	stepLockNames []string
@@ -109,22 +111,27 @@ func (r *Runner) driveOperation(ctx context.Context, at topo.WorkflowEntry, log 
 		return err
 	}
 	d := &driver{r: r, op: op, entry: at, log: log, locks: locks}
-	d.failpoint = failpointState{fn: r.cfg.Failpoint, record: at.Record}
-	owned, release := locks.keep(ctx)
+	return d.run(ctx)
+}
+
+// run works on the operation, and then releases its locks.
+func (d *driver) run(ctx context.Context) error {
+	d.failpoint = failpointState{fn: d.r.cfg.Failpoint, record: d.entry.Record}
+	owned, release := d.locks.keep(ctx)
 	defer release()
 	defer d.unlockStep()
-	if op.Close != nil {
-		defer op.Close()
+	if d.op.Close != nil {
+		defer d.op.Close()
 	}
 	watch, stopWatch := context.WithCancel(owned)
-	changes := r.cfg.Topo.WatchWorkflow(watch, at.Record.GetId())
+	changes := d.r.cfg.Topo.WatchWorkflow(watch, d.entry.Record.GetId())
 	d.changes = changes
-	err = d.work(owned)
+	err := d.work(owned)
 	stopWatch()
 	for range changes { // drain until the watch closes
 	}
 	if err != nil && ctx.Err() == nil {
-		r.interruptions.add(d.entry.Record, locks.token, err)
+		d.r.interruptions.add(d.entry.Record, d.locks.token, err)
 	}
 	return err
 }
@@ -189,11 +196,11 @@ func (d *driver) stepFence() []topo.Cmp {
 // delay returns the time that a slow topology adds to a typical step.
 func (d *driver) delay() time.Duration { return d.r.cfg.Topo.Allow(0, requestsPerDelay) }
 
-// work takes the actions returned by workflow.Next until the operation has nothing more to do.
-func (d *driver) work(ctx context.Context) error {
-	// Another operation, with different steps and locks, may have started while this node waited
-	// for the locks.
-	number := d.entry.Record.GetOperation().GetNumber()
+// takeOver records this node as the owner, unless Runner.Create has.
+func (d *driver) takeOver(ctx context.Context) error {
+	if d.isCreator && d.entry.Record.GetOwner().GetToken() == d.locks.token {
+		return nil
+	}
 	ev := workflow.TakeOver{Owner: d.r.cfg.Owner, Token: d.locks.token, Delay: d.delay()}
 	ev.Interruption = d.r.interruptions.reason(d.entry.Record)
 	if idle, known := d.r.idleTimes.idle(d.entry.Record, time.Now()); known {
@@ -201,14 +208,25 @@ func (d *driver) work(ctx context.Context) error {
 	}
 	before := d.entry.Record.GetOwner().GetName()
 	if err := d.write(ctx, ev); err != nil {
-		if errors.Is(err, workflow.ErrSuperseded) {
-			return nil // finished, paused or taken over in the meantime
-		}
 		return err
 	}
 	if before != "" {
 		obs.Event(ctx, d.log, eventTaken, slog.String("from", before),
 			slog.String("state", workflow.StateName(d.entry.Record.GetState())))
+	}
+	return nil
+}
+
+// work takes the actions returned by workflow.Next until the operation has nothing more to do.
+func (d *driver) work(ctx context.Context) error {
+	// Another operation, with different steps and locks, may have started while this node waited
+	// for the locks.
+	number := d.entry.Record.GetOperation().GetNumber()
+	if err := d.takeOver(ctx); err != nil {
+		if errors.Is(err, workflow.ErrSuperseded) {
+			return nil // finished, paused or taken over in the meantime
+		}
+		return err
 	}
 	for ctx.Err() == nil {
 		next := workflow.Next(d.entry.Record)

@@ -11,10 +11,14 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
-// Create records a workflow for Execute. Its errors are those of Begin.
-func (r *Runner) Create(ctx context.Context, req Request) (*workflowv1.Workflow, error) {
+// Created is a new workflow whose locks this process holds.
+type Created struct{ driver *driver }
+
+// Create records a workflow, which the caller must pass to Execute at once. It takes the locks
+// first, so that the first record can name its owner. Its errors are those of Begin.
+func (r *Runner) Create(ctx context.Context, req Request) (*Created, error) {
 	now := time.Now()
-	p, _, err := r.plan(req, now)
+	p, op, err := r.plan(req, now)
 	if err != nil {
 		return nil, err
 	}
@@ -22,7 +26,37 @@ func (r *Runner) Create(ctx context.Context, req Request) (*workflowv1.Workflow,
 	if err != nil {
 		return nil, err
 	}
-	return w, r.journal.create(ctx, w)
+	locks, err := r.lockNew(ctx, w.GetId(), op)
+	if err != nil {
+		return nil, err
+	}
+	d := &driver{r: r, op: op, locks: locks, isCreator: true, log: r.cfg.Log.With("workflow", w.GetId())}
+	w, err = workflow.Apply(w, workflow.TakeOver{Owner: r.cfg.Owner, Token: locks.token, Delay: d.delay()}, time.Now())
+	if err == nil {
+		d.entry, err = r.journal.create(ctx, w)
+	}
+	if err != nil {
+		locks.current().unlock()
+		return nil, err
+	}
+	return &Created{d}, nil
+}
+
+// lockNew repeats lock until ctx is done, so that a new workflow outlasts an election in etcd.
+func (r *Runner) lockNew(ctx context.Context, id string, op Operation) (_ *operationLocks, failure error) {
+	for {
+		locks, err := r.lock(ctx, id, op)
+		if err == nil || errors.Is(err, topo.ErrInvalid) {
+			return locks, err
+		}
+		// An attempt that the deadline has cut short says less than the one before it.
+		if failure == nil || ctx.Err() == nil {
+			failure = err
+		}
+		if retry.Sleep(ctx, topoRetryDelay) != nil {
+			return nil, failure
+		}
+	}
 }
 
 // Execute runs one workflow in the calling goroutine, for a process that does not call Run. It
@@ -31,10 +65,14 @@ func (r *Runner) Create(ctx context.Context, req Request) (*workflowv1.Workflow,
 //
 // The result is the last record that Execute has seen. A workflow that is still open stays in the
 // journal, where control nodes find it.
-func (r *Runner) Execute(ctx context.Context, w *workflowv1.Workflow) *workflowv1.Workflow {
+func (r *Runner) Execute(ctx context.Context, c *Created) *workflowv1.Workflow {
 	isSettled := func(w *workflowv1.Workflow) bool { return workflow.Next(w).Type == workflow.Nothing }
+	_ = c.driver.run(ctx) // the record shows whether work is left
+	w := c.driver.entry.Record
+	if workflow.Final(w.GetState()) {
+		return w
+	}
 	for ctx.Err() == nil {
-		r.drive(ctx, w.GetId())
 		current, _, err := r.cfg.Topo.Workflow(ctx, w.GetId())
 		if errors.Is(err, topo.ErrNotFound) {
 			current, err = r.journal.finalRecord(ctx, w)
@@ -54,6 +92,7 @@ func (r *Runner) Execute(ctx context.Context, w *workflowv1.Workflow) *workflowv
 			}
 		}
 		_ = retry.Sleep(ctx, topoRetryDelay) // the loop checks ctx
+		r.drive(ctx, w.GetId())
 	}
 	return w
 }

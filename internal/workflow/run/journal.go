@@ -117,40 +117,41 @@ func (j *Journal) Entries(ctx context.Context, f Filter) ([]topo.WorkflowEntry, 
 }
 
 // create stores a new workflow. If the response is lost, it retries and recognizes its own record.
-func (j *Journal) create(ctx context.Context, w *workflowv1.Workflow) error {
+func (j *Journal) create(ctx context.Context, w *workflowv1.Workflow) (topo.WorkflowEntry, error) {
+	at := topo.WorkflowEntry{Record: w}
 	if err := checkLarge(w); err != nil {
-		return err
+		return at, err
 	}
 	var failure error
 	for ambiguous := false; ; ambiguous = true {
-		err := withClaims(ctx, j.topo, w.GetId(), topo.HeldClaims(w), func(unchanged []topo.Cmp) error {
-			_, err := j.topo.CreateWorkflow(ctx, w, unchanged...)
+		err := withClaims(ctx, j.topo, w.GetId(), topo.HeldClaims(w), func(unchanged []topo.Cmp) (err error) {
+			at.Revision, err = j.topo.CreateWorkflow(ctx, w, unchanged...)
 			return err
 		})
 		var reserved *topo.ReservedError
 		switch {
 		case err == nil || errors.Is(err, topo.ErrInvalid):
-			return err
+			return at, err
 		case errors.As(err, &reserved):
-			return claim.Taken(reserved.Reservation, reserved.Holder)
+			return at, claim.Taken(reserved.Reservation, reserved.Holder)
 		case errors.Is(err, topo.ErrConflict), errcode.Has(err, errcode.WorkflowConflict):
 			// Only after a lost response can the existing record be this call's own. The creation
 			// time tells it from another workflow with the same ID.
-			if now, readErr := j.Get(ctx, w.GetId()); ambiguous && readErr == nil &&
-				now.GetCreatedAt().AsTime().Equal(w.GetCreatedAt().AsTime()) {
-				return nil
+			if now, readErr := j.Entry(ctx, w.GetId()); ambiguous && readErr == nil &&
+				now.CreatedAt().Equal(w.GetCreatedAt().AsTime()) {
+				return now, nil
 			}
 			if errors.Is(err, topo.ErrExists) {
-				return nameTaken(w.GetId())
+				return at, nameTaken(w.GetId())
 			}
-			return err
+			return at, err
 		}
 		// An attempt that the deadline has cut short says less than the one before it.
 		if failure == nil || ctx.Err() == nil {
 			failure = err
 		}
 		if retry.Sleep(ctx, topoRetryDelay) != nil {
-			return fmt.Errorf("cannot determine whether workflow %s was created: %w (%w)",
+			return at, fmt.Errorf("cannot determine whether workflow %s was created: %w (%w)",
 				w.GetId(), context.Cause(ctx), failure)
 		}
 	}

@@ -34,7 +34,7 @@ func TestLargeRecords(t *testing.T) {
 	tp := topo.New(mem.New())
 	journal := NewJournal(tp, log)
 	w := onShards(3072)
-	if err := journal.create(ctx, w); err != nil {
+	if _, err := journal.create(ctx, w); err != nil {
 		t.Fatal(err)
 	}
 	stored, err := journal.Get(ctx, w.GetId())
@@ -46,7 +46,7 @@ func TestLargeRecords(t *testing.T) {
 	_, _ = rand.NewChaCha8([32]byte{}).Read(noise) // it cannot fail
 	w = onShards(1)
 	w.Facts["noise"] = workflow.Data(noise)
-	if err := journal.create(ctx, w); !errcode.Has(err, errcode.WorkflowInvalid) {
+	if _, err := journal.create(ctx, w); !errcode.Has(err, errcode.WorkflowInvalid) {
 		t.Errorf("facts that do not compress: %v", err)
 	}
 }

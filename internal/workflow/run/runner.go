@@ -367,7 +367,10 @@ func (r *Runner) Begin(ctx context.Context, req Request) (*workflowv1.Workflow, 
 		defer cancel()
 	}
 	recordCall(ctx, w)
-	if err := patiently(ctx, func() error { return r.journal.create(ctx, w) }); err != nil {
+	if err := patiently(ctx, func() error {
+		_, err := r.journal.create(ctx, w)
+		return err
+	}); err != nil {
 		// The conflict may be with an overlapping attempt of the same API call.
 		if earlier, _ := r.journal.Requested(ctx, ""); earlier != nil {
 			return earlier, nil

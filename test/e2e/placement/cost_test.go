@@ -53,6 +53,11 @@ var ddlSteps = []ddlStep{
 	{sql: addColumn},
 	{sql: createIndex},
 	{sql: addKey},
+	// A dump has these around the rows of each table.
+	{sql: "LOCK TABLES t WRITE"},
+	{sql: "ALTER TABLE t DISABLE KEYS"},
+	{sql: "ALTER TABLE t ENABLE KEYS"},
+	{sql: "UNLOCK TABLES"},
 	{sql: "TRUNCATE t"},
 	{sql: "DROP TABLE t"},
 	{sql: createTable},
@@ -67,7 +72,7 @@ var ddlSteps = []ddlStep{
 // has.
 func TestDDLCosts(t *testing.T) {
 	testenv.Require(t, testenv.Full)
-	const config = `{gateways: 2, keyspaces: [{name: shop, shards: ["-80", "80-"], replicas: 0}]}`
+	const config = `{gateways: 2, keyspaces: [{name: shop, shards: ["-80", "80-"], replicas: 0, trash_period: 2d}]}`
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			f := &fixture{Cluster: cluster.Start(t, cluster.Options{Flavor: flavor, Config: config}), t: t}
@@ -79,6 +84,11 @@ func TestDDLCosts(t *testing.T) {
 				f.exec("CREATE TABLE parent (id INT PRIMARY KEY)", "INSERT INTO parent VALUES (1)")
 			}
 			f.exec("CREATE TABLE child (id INT PRIMARY KEY, FOREIGN KEY (id) REFERENCES parent (id)) SHARD BY (id)")
+
+			out, err := f.Try("keyspace", "set", "shop", "--trash-period", "0")
+			if err == nil || !strings.Contains(fmt.Sprint(out, err), "the cluster file sets it to 2d") {
+				t.Errorf("a trash period that the reconciler would revert: %v\n%s", err, out)
+			}
 
 			existing := 0
 			for _, tables := range []int{5, 200} {
@@ -110,6 +120,7 @@ func (f *fixture) addOtherTables(database string, from, to int) {
 func (f *fixture) checkDDLCosts(kind int) {
 	k := tableKinds[kind]
 	f.use(k.database)
+	f.db.SetMaxOpenConns(1)
 	peer := f.open(1, k.database)
 	meter := f.Tally()
 	defer meter.Close()
