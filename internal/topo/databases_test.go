@@ -271,3 +271,17 @@ func TestWatchesFollowChanges(t *testing.T) {
 	must(t, tp.DeleteDatabase(ctx, d))
 	check("a deletion")
 }
+
+func TestDatabaseIsFoundInItsNewKeyspace(t *testing.T) {
+	tp, _ := topoWithTenant(t)
+	ctx := t.Context()
+	createKeyspace(t, tp, "other", "-")
+	d, err := tp.Database(ctx, tenant)
+	must(t, err)
+	must(t, tp.Commit(ctx, topo.ForgetDatabase(d)))
+	_, err = tp.CreateDatabase(ctx, databaseRecord(tenant, "other"), "")
+	must(t, err)
+	if d, err = tp.Database(ctx, tenant); err != nil || d.Keyspace != "other" {
+		t.Errorf("got %v, %v", d, err)
+	}
+}

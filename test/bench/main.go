@@ -112,11 +112,12 @@ const (
 	whatJoins      = "joins"
 	whatOverload   = "overload"
 	whatLarge      = "large"
+	whatDDL        = "ddl"
 	whatOperations = "operations"
 )
 
 func benchmarks() []string {
-	return []string{whatGateway, whatOperations, whatScale, whatJoins, whatOverload, whatLarge, whatRows}
+	return []string{whatGateway, whatOperations, whatScale, whatJoins, whatOverload, whatLarge, whatDDL, whatRows}
 }
 
 // runAll runs the selected benchmarks in sequence.
@@ -152,6 +153,11 @@ func runAll(ctx context.Context, cfg *config, w io.Writer) error {
 	}
 	if slices.Contains(cfg.What, whatLarge) {
 		if err := runLargeBench(ctx, cfg, w); err != nil {
+			return err
+		}
+	}
+	if slices.Contains(cfg.What, whatDDL) {
+		if err := runDDLBench(ctx, cfg, w); err != nil {
 			return err
 		}
 	}
@@ -201,6 +207,7 @@ func parseFlags(args []string, w io.Writer) (*config, error) {
 	fs.StringVar(&what, "what", strings.Join(benchmarks(), ","),
 		"comma-separated benchmarks: gateway (query overhead), scale (cost of a transaction by number of shards), "+
 			"joins (cross-shard queries), overload (floods of scans), large (tables larger than memory), "+
+			"ddl (DDL on small tables), "+
 			"rows (resharding), operations (CPU and latency of a web application against one server)")
 	c.operations.addFlags(fs)
 	fs.StringVar(&largeRows, "large-rows", "2000000,8000000",

@@ -315,6 +315,10 @@ func testWatchFromRevision(t *testing.T, ctx context.Context, h Harness) {
 	resumed, err := h.Store.Watch(ctx, "w/", r1)
 	must(t, err)
 	wantBatch(t, resumed, "w/b=live", r2)
+
+	current, err := h.Store.Watch(ctx, "w/", topo.CurrentRevision)
+	must(t, err)
+	wantBatch(t, current, "w/c=next", txn(t, ctx, h.Store, nil, put("w/c", "next")))
 }
 
 func testWatchBatches(t *testing.T, ctx context.Context, h Harness) {

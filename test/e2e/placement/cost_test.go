@@ -33,10 +33,12 @@ var tableKinds = [...]tableKind{
 	{"sharded", "wide", " SHARD BY (id)"},
 }
 
-// ddlStep is a statement with its highest cost for each of tableKinds.
+// ddlLimits has the highest cost for each of tableKinds.
+type ddlLimits [len(tableKinds)]ddlCost
+
 type ddlStep struct {
 	sql    string
-	limits [len(tableKinds)]ddlCost
+	limits ddlLimits
 	// hasRows is true if the table has two rows before the statement.
 	hasRows bool
 }
@@ -49,23 +51,23 @@ const (
 )
 
 var ddlSteps = []ddlStep{
-	{sql: createTable},
-	{sql: addColumn},
-	{sql: createIndex},
-	{sql: addKey},
+	{sql: createTable, limits: ddlLimits{{1, 2}, {10, 7}, {10, 7}, {27, 13}}},
+	{sql: addColumn, limits: ddlLimits{{2, 2}, {23, 11}, {23, 11}, {32, 17}}},
+	{sql: createIndex, limits: ddlLimits{{2, 2}, {19, 7}, {19, 7}, {28, 13}}},
+	{sql: addKey, limits: ddlLimits{{2, 2}, {25, 11}, {33, 17}, {92, 20}}},
 	// A dump has these around the rows of each table.
-	{sql: "LOCK TABLES t WRITE"},
-	{sql: "ALTER TABLE t DISABLE KEYS"},
-	{sql: "ALTER TABLE t ENABLE KEYS"},
-	{sql: "UNLOCK TABLES"},
-	{sql: "TRUNCATE t"},
-	{sql: "DROP TABLE t"},
-	{sql: createTable},
-	{sql: addColumn, hasRows: true},
-	{sql: createIndex, hasRows: true},
-	{sql: addKey, hasRows: true},
-	{sql: "TRUNCATE t", hasRows: true},
-	{sql: "DROP TABLE t", hasRows: true},
+	{sql: "LOCK TABLES t WRITE", limits: ddlLimits{{1, 0}, {1, 0}, {1, 0}, {5, 0}}},
+	{sql: "ALTER TABLE t DISABLE KEYS", limits: ddlLimits{{3, 2}, {3, 2}, {3, 2}, {10, 2}}},
+	{sql: "ALTER TABLE t ENABLE KEYS", limits: ddlLimits{{3, 2}, {3, 2}, {3, 2}, {10, 2}}},
+	{sql: "UNLOCK TABLES", limits: ddlLimits{{1, 0}, {1, 0}, {1, 0}, {2, 0}}},
+	{sql: "TRUNCATE t", limits: ddlLimits{{2, 0}, {2, 0}, {2, 0}, {39, 11}}},
+	{sql: "DROP TABLE t", limits: ddlLimits{{2, 2}, {26, 11}, {34, 17}, {40, 20}}},
+	{sql: createTable, limits: ddlLimits{{1, 2}, {10, 7}, {10, 7}, {27, 13}}},
+	{sql: addColumn, hasRows: true, limits: ddlLimits{{2, 2}, {23, 11}, {23, 11}, {32, 17}}},
+	{sql: createIndex, hasRows: true, limits: ddlLimits{{2, 2}, {19, 7}, {19, 7}, {28, 13}}},
+	{sql: addKey, hasRows: true, limits: ddlLimits{{2, 2}, {25, 11}, {33, 17}, {96, 20}}},
+	{sql: "TRUNCATE t", hasRows: true, limits: ddlLimits{{15, 13}, {15, 13}, {15, 13}, {41, 13}}},
+	{sql: "DROP TABLE t", hasRows: true, limits: ddlLimits{{14, 15}, {34, 19}, {34, 19}, {40, 22}}},
 }
 
 // TestDDLCosts checks that DDL on a small table has a fixed cost, however many tables its database
@@ -130,20 +132,51 @@ func (f *fixture) checkDDLCosts(kind int) {
 	}
 	defer store.Close()
 
-	for _, step := range ddlSteps {
-		sql := step.sql
-		if sql == createTable {
-			sql += k.clause
+	// Background work can fall into a measurement, so each step must keep its limits in one pass.
+	const maxPasses = 3
+	excesses := map[int]string{}
+	for pass := range maxPasses {
+		for i, step := range ddlSteps {
+			sql := step.sql
+			if sql == createTable {
+				sql += k.clause
+			}
+			if step.hasRows && f.number(peer, "SELECT COUNT(*) FROM t") == 0 {
+				f.exec("INSERT INTO t (id, a) VALUES (1, 1), (4, 1)")
+			}
+			var work tally.Result
+			writes := f.etcdWrites(store, func() {
+				work = meter.Count(f.t, func() { f.exec(sql) })
+			})
+			if sql == addColumn {
+				f.number(peer, "SELECT COUNT(DISTINCT b) FROM t")
+			}
+
+			got, limit := ddlCost{work.Counts().Statements, len(writes)}, step.limits[kind]
+			readsOthers := slices.ContainsFunc(work.Statements(tally.Foreground, tally.Background), readsOtherTables)
+			f.t.Logf("%s, step %d, %.30s: %+v, reads other tables: %t", k.name, i, sql, got, readsOthers)
+			if got.statements <= limit.statements && got.writes <= limit.writes && !readsOthers {
+				delete(excesses, i)
+			} else if pass == 0 {
+				excesses[i] = fmt.Sprintf("%s: got %+v, want at most %+v\n%v%q", sql, got, limit, work, writes)
+			}
 		}
-		if step.hasRows && f.number(peer, "SELECT COUNT(*) FROM t") == 0 {
-			f.exec("INSERT INTO t (id, a) VALUES (1, 1), (4, 1)")
+		if len(excesses) == 0 {
+			return
 		}
-		var work tally.Result
-		writes := f.etcdWrites(store, func() {
-			work = meter.Count(f.t, func() { f.exec(sql) })
-		})
-		f.t.Logf("%s, %s (rows: %t): %+v", k.name, sql, step.hasRows, ddlCost{work.Counts().Statements, len(writes)})
 	}
+	for _, excess := range excesses {
+		f.t.Errorf("%s: %s", k.name, excess)
+	}
+}
+
+// readsOtherTables reports whether s reads the columns of all tables, or of more unrelated ones
+// than share a bucket of the schema's version with the changed table.
+func readsOtherTables(s tally.Statement) bool {
+	const maxInBucket = 32
+	_, condition, readsColumns := strings.Cut(s.SQL, "FROM information_schema.COLUMNS")
+	namesTables := strings.Contains(condition, "TABLE_NAME")
+	return readsColumns && (!namesTables || strings.Count(condition, "other_") > maxInBucket)
 }
 
 // etcdWrites returns a key of each transaction with which a statement puts keys during run.
