@@ -98,6 +98,16 @@ func TestGather(t *testing.T) {
 
 const gatherJoin = "SELECT a.k, b.v, SUM(b.k) OVER () AS n FROM item a JOIN item b ON b.k = a.v ORDER BY a.k"
 
+// addFoldingZone adds the time zone Fold, whose clocks go back at 01:00 UTC on 2020-10-25.
+func (b *fixture) addFoldingZone(t *testing.T) {
+	for i := range b.servers {
+		mustExec(t, connect(t, b.servers[i].Addr, "mysql"), "REPLACE INTO time_zone VALUES (9000, 'N');"+
+			"REPLACE INTO time_zone_name VALUES ('Fold', 9000);"+
+			"REPLACE INTO time_zone_transition_type VALUES (9000, 0, 3600, 0, 'W'), (9000, 1, 7200, 1, 'S');"+
+			"REPLACE INTO time_zone_transition VALUES (9000, 1585443600, 1), (9000, 1603587600, 0)")
+	}
+}
+
 func (b *fixture) gatherValues(t *testing.T) {
 	columns := [][]string{ // a type, then its values
 		{"float", "1000001", "1000002", "3.40282346e38", "1e-45"}, {"float(7,3)", "1.234"},
@@ -123,12 +133,7 @@ func (b *fixture) gatherValues(t *testing.T) {
 	} else if servers.HasVectors(b.servers[0].Version) {
 		columns = append(columns, []string{"vector(2)", "STRING_TO_VECTOR('[1.5, 2]')"})
 	}
-	for i := range b.servers { // a zone whose clocks go back at 01:00 UTC on 2020-10-25
-		mustExec(t, connect(t, b.servers[i].Addr, "mysql"), "INSERT INTO time_zone VALUES (9000, 'N');"+
-			"INSERT INTO time_zone_name VALUES ('Fold', 9000);"+
-			"INSERT INTO time_zone_transition_type VALUES (9000, 0, 3600, 0, 'W'), (9000, 1, 7200, 1, 'S');"+
-			"INSERT INTO time_zone_transition VALUES (9000, 1585443600, 1), (9000, 1603587600, 0)")
-	}
+	b.addFoldingZone(t)
 	w, definition := b.twin(t), ""
 	for i, c := range columns {
 		definition += fmt.Sprintf(", c%d %s", i, c[0])

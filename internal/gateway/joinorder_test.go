@@ -201,7 +201,8 @@ func TestJoinOrder(t *testing.T) {
 				return rows > want*2/3 && rows < want*3/2
 			}
 			_, lines, err := w.sharded.QueryAll(t.Context(), "EXPLAIN FORMAT=PELORUS "+queries[0])
-			startsWithTeam := err == nil && strings.Contains(fmt.Sprint(lines), "Table $1 for m")
+			beforeTickets, _, _ := strings.Cut(fmt.Sprint(lines), "FROM ticket t")
+			startsWithTeam := err == nil && strings.Contains(beforeTickets, "FROM team m")
 			return startsWithTeam && isNear("org", 5*teams) && isNear("ticket", 20*teams)
 		})
 		check("analyzed")

@@ -24,8 +24,9 @@ func blogLimits() map[string]blogCost {
 		"post_by_id":       {2, 0, 1, 0},
 		"post_with_author": {2, 0, 1, 0},
 
-		"comments_sorted":  {23, 0, 8, 0},
-		"comments_grouped": {23, 0, 8, 0},
+		// The first round trip has the probes that follow a commit across shards.
+		"comments_sorted":  {6, 0, 4, 0},
+		"comments_grouped": {6, 0, 4, 0},
 
 		"update_post": {3, 1, 2, 1},
 

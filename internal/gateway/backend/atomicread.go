@@ -186,6 +186,10 @@ type atomicRead struct {
 	keepsSnapshots, hasWork bool
 	// keys is the argument of rowsReadBy.
 	keys []uint32
+	// reusedProbes is true once an attempt has relied on the probes of earlier statements.
+	reusedProbes bool
+	// releases has the goroutines of endSnapshots.
+	releases sync.WaitGroup
 
 	// mu guards the attempt while queries are running.
 	mu sync.Mutex
@@ -194,7 +198,8 @@ type atomicRead struct {
 
 // readAttempt is one run of the statement.
 type readAttempt struct {
-	result *heldSink
+	result  *heldSink
+	isFirst bool
 	// began precedes the first snapshot. servers has the shards that have been queried.
 	began   time.Time
 	servers map[string]*pool.Pool
@@ -204,6 +209,8 @@ type readAttempt struct {
 	awaitResponses func() // see Streams
 	// isSettled is true if no query has been sent since the last call of settle.
 	isSettled bool
+	// passedProbes is true if probeEarly has found no suspect, and no snapshot was taken since.
+	passedProbes bool
 	// changedServer is true if a shard has answered from two primaries.
 	changedServer bool
 	// hasWritten is true once an INSERT has begun to store its rows, and isComplete once the
@@ -261,7 +268,9 @@ func (r *Statement) runAtomic(ctx context.Context, p *plan.Plan, in exec.Input, 
 			b.rollbackMatching((*ShardSession).mayBeInTxn)
 			t.view.found = nil
 		}
-		if attempt == 1 && hasRun && time.Since(a.began) < quickRead {
+		// Old probes make suspects of transactions that had ended before the statement.
+		isWorthRepeating := a.reusedProbes || time.Since(a.began) < quickRead
+		if attempt == 1 && hasRun && isWorthRepeating {
 			continue
 		}
 		if canTakeSnapshots {
@@ -273,7 +282,9 @@ func (r *Statement) runAtomic(ctx context.Context, p *plan.Plan, in exec.Input, 
 
 // attempt runs the statement once. With pauses, commits wait until it has all its snapshots.
 func (a *atomicRead) attempt(ctx context.Context, pauses bool) (wire.OK, error) {
-	a.readAttempt = &readAttempt{servers: map[string]*pool.Pool{}, unanswered: map[string]bool{}}
+	a.readAttempt = &readAttempt{
+		isFirst: a.readAttempt == nil, servers: map[string]*pool.Pool{}, unanswered: map[string]bool{},
+	}
 	a.result = &heldSink{sink: a.sink, release: func() {}, verify: a.settle}
 	if pauses {
 		var err error
@@ -287,6 +298,7 @@ func (a *atomicRead) attempt(ctx context.Context, pauses bool) (wire.OK, error) 
 
 	a.reads = a
 	defer func() { a.reads = nil }()
+	defer a.releases.Wait()
 	in := a.in
 	in.Watch = a
 	ok, err := a.runOperators(ctx, a.p, in, a.result)
@@ -334,6 +346,18 @@ func countRoutes(op plan.Op) (n int) {
 	return n
 }
 
+// isSmallJoin reports whether a plan first tries to join its routes without temporary tables.
+func isSmallJoin(op plan.Op) bool {
+	switch op := op.(type) {
+	case *plan.Join:
+		left, isRoute := op.Left.(*plan.Route)
+		return isRoute && left.Dest.Kind != plan.DestAll
+	case *plan.Gather:
+		return op.Inline != nil
+	}
+	return slices.ContainsFunc(op.Inputs(), isSmallJoin)
+}
+
 // prepareAll probes the shards of a plan whose later routes depend on the rows of earlier ones.
 func (a *atomicRead) prepareAll() error {
 	if countRoutes(a.p.Root) < 2 && !hasRoute(a.p.Root, usesLookup) {
@@ -371,6 +395,13 @@ func (a *atomicRead) prepare(ctx context.Context, shards []*discovery.Shard) err
 		return nil
 	}
 	commits := &a.b.cfg.commits
+	// Earlier probes are as correct as new ones. They only risk a second attempt, which is cheap
+	// for a small join, and unlikely unless transactions span its tables.
+	mayReuseProbes := a.isFirst && isSmallJoin(a.p.Root) && !a.hasWork
+	if mayReuseProbes && commits.IsQuiet(read) {
+		a.reusedProbes = true
+		return nil
+	}
 	isFutile := commits.Prepare(ctx, read) || a.hasOneAttempt() && commits.IsBusy(read)
 	if isFutile && a.resume == nil {
 		return errTornRead
@@ -448,13 +479,14 @@ func (a *atomicRead) beforeQuery(x *shardQuery) error {
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if x.q.Lock || a.hasWritten {
+	if x.q.Lock || x.q.ReadsNoTable || a.hasWritten {
 		return nil
 	}
 	if a.began.IsZero() {
 		a.began = time.Now()
 	}
 	a.isSettled = false
+	a.passedProbes = false
 	a.unanswered[shardName(x.shard)] = true
 	x.watchedAs = shardName(x.shard)
 	return nil
@@ -473,6 +505,19 @@ func (a *atomicRead) afterResponse(x *shardQuery) {
 	name, server := shardName(x.buffering.Shard(x.shard)), x.conn.Pool()
 	a.changedServer = a.changedServer || a.servers[name] != nil && a.servers[name] != server
 	a.servers[name] = server
+}
+
+// probeEarly runs the probes of settle while a server finishes the statement. a may be nil.
+func (a *atomicRead) probeEarly() {
+	if a == nil {
+		return
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if len(a.servers) > 1 && len(a.unanswered) == 0 && a.resume == nil {
+		read := visibility.Read{Servers: a.servers, Rows: a.b.rowsReadBy(a.p, a.keys)}
+		a.passedProbes = a.b.cfg.commits.IsWhole(a.b.WaitContext(), read, a.began)
+	}
 }
 
 // settle returns errTornRead unless the queries so far have seen only whole transactions.
@@ -524,7 +569,7 @@ func (a *atomicRead) isWhole() (bool, error) {
 			}
 		}
 	}
-	return len(a.servers) < 2 || a.b.cfg.commits.IsWhole(a.b.WaitContext(), read, a.began), nil
+	return len(a.servers) < 2 || a.passedProbes || a.b.cfg.commits.IsWhole(a.b.WaitContext(), read, a.began), nil
 }
 
 // runOnSnapshots runs the statement on a consistent snapshot of its keyspaces.

@@ -58,6 +58,9 @@ func (x *shardQuery) start() func() (exec.Rows, error) {
 	if x.err == nil {
 		x.r.hasSent.Store(true)
 	}
+	if x.err == nil && x.q.ReadsNoTable {
+		x.r.reads.probeEarly()
+	}
 	return x.receive
 }
 

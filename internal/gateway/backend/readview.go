@@ -158,7 +158,7 @@ func (r *Statement) attemptView(
 		v.stopWatch()
 	}
 	tookSnapshots := len(v.held)+len(v.borrowed) > 0
-	r.b.releaseHeld(slices.Collect(maps.Values(v.held)))
+	r.endSnapshots(slices.Collect(maps.Values(v.held)))
 	err = cmp.Or(r.returnBorrowed(v.borrowed), readErr)
 	// A server locks all tables of a statement before it takes the snapshot. Here a table can be
 	// rebuilt or replaced between the snapshot and the query that reads it.
@@ -340,9 +340,12 @@ func (x *shardQuery) beginHeld() {
 	v.mu.Lock()
 	v.read[shardName(x.shard)] = true
 	x.beganHeld = !held.begun
-	held.begun = true
+	// A shard's only query has one snapshot by itself. An enclosing call may send more, and the
+	// connection of a detached attempt may have autocommit off.
+	isLast := x.q.Last && v.depth == 0 && !v.detaches
+	held.begun = held.begun || !isLast
 	v.mu.Unlock()
-	if !x.beganHeld {
+	if !x.beganHeld || isLast {
 		return
 	}
 	if v.detaches {
@@ -401,6 +404,25 @@ func (x *shardQuery) forgetHeld() {
 	defer x.view.mu.Unlock()
 	delete(x.view.held, shardName(x.held.shard))
 	x.held = nil
+}
+
+// endSnapshots is releaseHeld for the end of an attempt. If probes will follow, it lets them and
+// the final query share the round trip.
+func (r *Statement) endSnapshots(conns []*heldConn) {
+	if r.reads == nil || r.reads.p.Class != plan.Read || len(conns) == 0 {
+		r.b.releaseHeld(conns)
+		return
+	}
+	// The final query can reuse a connection that has no transaction.
+	var begun []*heldConn
+	for _, held := range conns {
+		if held.begun {
+			begun = append(begun, held)
+		} else {
+			held.Release()
+		}
+	}
+	r.reads.releases.Go(func() { r.b.releaseHeld(begun) })
 }
 
 // releaseHeld ends the transactions of connections that run no query, and releases them.

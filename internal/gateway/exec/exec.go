@@ -62,6 +62,10 @@ type Query struct {
 	// Optional is true if the statement can do without the shard. The query then fails instead of
 	// waiting for a failover, or for long for a connection.
 	Optional bool
+	// Last is true if the running call of InSnapshot sends the shard no further query.
+	Last bool
+	// ReadsNoTable is true if the query finishes the statement from rows in its own text.
+	ReadsNoTable bool
 	// Temporary is true if SQL is a write that names no table but a temporary one.
 	Temporary bool
 	// Lookup is set if SQL is a statement on a lookup table; see LookupStatement.Query.
@@ -161,9 +165,10 @@ type Executor struct {
 	unconfirmed []*Located
 
 	// These are the state of InSnapshot.
-	inSnapshot    bool
-	earlySearches []earlySearch
-	avoidsIndexes bool
+	inSnapshot     bool
+	earlySearches  []earlySearch
+	avoidsIndexes  bool
+	readsLastInput bool // see fetchLast
 }
 
 // NewExecutor returns an executor for the operators of one statement.

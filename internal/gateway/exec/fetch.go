@@ -71,7 +71,8 @@ func (e *Executor) fetch(
 			if f.failed() {
 				break
 			}
-			rows, err := e.session.Query(ctx, src.shard, Query{SQL: sql, Lock: route.Lock})
+			query := Query{SQL: sql, Lock: route.Lock, Last: e.readsLastInput && len(src.queries) == 1}
+			rows, err := e.session.Query(ctx, src.shard, query)
 			if err != nil {
 				f.fail(err)
 				break
@@ -101,7 +102,7 @@ func (e *Executor) fetchInline(
 	f := &fetcher{session: e.session, abandon: abandon}
 	receivers := make([]func() (Rows, error), len(sources))
 	for i, src := range sources {
-		receivers[i] = e.session.Send(ctx, src.shard, Query{SQL: src.queries[0]})
+		receivers[i] = e.session.Send(ctx, src.shard, Query{SQL: src.queries[0], Last: e.readsLastInput})
 	}
 	e.measure(route, measurement{queries: len(sources)})
 	// Each response must be received, even after a failure, or its connection would leak.
@@ -191,6 +192,15 @@ func (e *Executor) fetchAll(
 		return err
 	})
 	return summary, slices.Concat(bySource...), err
+}
+
+// fetchLast is fetchAll for the last route that the running call of InSnapshot reads.
+func (e *Executor) fetchLast(
+	ctx context.Context, route *plan.Route, sources []source, memory *Memory,
+) (fetched, [][][]byte, error) {
+	e.readsLastInput = true
+	defer func() { e.readsLastInput = false }()
+	return e.fetchAll(ctx, route, sources, memory)
 }
 
 // readAll reads all rows of op into memory. It stops as early as it can if they do not fit.

@@ -72,6 +72,9 @@ const maxKeptBytes = 32 << 10
 
 // openGather loads the tables and starts the final query. Closing the stream drops the tables.
 func (e *Executor) openGather(ctx context.Context, op *plan.Gather) (Stream, error) {
+	if rows, err := e.tryInline(ctx, op); !errors.Is(err, errNotInline) {
+		return rows, err
+	}
 	if op.Preferred != nil {
 		rows, err := e.tryGather(ctx, op.Preferred, (*Gathering).loadOrHost)
 		if !errors.Is(err, errNotSent) && !isOutOfMemory(err) {
@@ -187,6 +190,9 @@ var joinedColumn = regexp.MustCompile("`_t[0-9]+`\\.`([^`.]+)\\.")
 func (g *Gathering) Close(err error) error {
 	if server, ok := errors.AsType[*wire.MySQLError](err); ok {
 		server.Message = g.Rename(server.Message)
+	}
+	if g.finisher == nil { // see inlining
+		return err
 	}
 	return g.finisher.Close(err)
 }

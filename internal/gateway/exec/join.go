@@ -3,6 +3,7 @@ package exec
 import (
 	"context"
 	"errors"
+	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -11,12 +12,11 @@ import (
 // maxJoinBytes limits the rows that one Join keeps in memory. A server joins larger inputs.
 const maxJoinBytes = 2 << 20
 
+// errNeedsServer makes a plan.Spill run its fallback instead of sorting the rows of a join.
+var errNeedsServer = errors.New("a server must finish the join")
+
 // openJoin reads both inputs of a join, or runs its fallback if they are too large.
 func (e *Executor) openJoin(ctx context.Context, op *plan.Join) (Stream, error) {
-	// A join without a fallback is the input of another, whose snapshot and fallback cover both.
-	if op.Fallback == nil {
-		return e.hashJoin(ctx, op)
-	}
 	var rows Stream
 	read := func() (err error) {
 		rows, err = e.hashJoin(ctx, op)
@@ -27,7 +27,7 @@ func (e *Executor) openJoin(ctx context.Context, op *plan.Join) (Stream, error) 
 	if errors.Is(err, errRightFirst) {
 		return e.tryGather(ctx, op.Fallback, loadInBestOrder(1, 0))
 	}
-	if isOutOfMemory(err) {
+	if isOutOfMemory(err) && op.Fallback != nil {
 		return e.Open(ctx, op.Fallback)
 	}
 	if err != nil {
@@ -42,6 +42,10 @@ func (e *Executor) hashJoin(ctx context.Context, op *plan.Join) (Stream, error) 
 	left, err := e.readLeft(ctx, op, memory)
 	if err != nil {
 		return nil, err
+	}
+	// A character_set_results such as utf16 pads names and digits alike, so numbers would not sort.
+	if op.Fallback == nil && strings.ContainsRune(left.cols[0].Name, 0) {
+		return nil, errNeedsServer
 	}
 	return e.joinRight(ctx, op, left, memory)
 }
@@ -64,7 +68,7 @@ func (e *Executor) joinRight(ctx context.Context, op *plan.Join, left *memoryStr
 	if err != nil {
 		return nil, err
 	}
-	right, rightRows, err := e.fetchAll(ctx, op.Right, sources, memory)
+	right, rightRows, err := e.fetchLast(ctx, op.Right, sources, memory)
 	if err != nil {
 		return nil, err
 	}

@@ -31,10 +31,18 @@ func (e *Executor) openPage(ctx context.Context, op *plan.Page) (Stream, error) 
 	}
 	competes := op.Competes
 	inGateway := op.Join != nil
+	inlines := op.Ordered.Inline != nil
+	inlinesWhole := true
 	for slices.Max(drivingRows) <= maxDrivingRows {
 		// KILL QUERY can arrive between two attempts, when there is no query to kill.
 		if err := e.session.Interrupted(); err != nil {
 			return nil, err
+		}
+		if wholeRows > 0 && inlinesWhole {
+			inlinesWhole = false
+			if rows, err := e.tryInline(ctx, op.Whole); !errors.Is(err, errNotInline) {
+				return rows, err
+			}
 		}
 		// No statistics tell how many rows the other inputs reject. The two plans take turns with
 		// similar limits, so the total stays within a small factor of the better one.
@@ -56,7 +64,12 @@ func (e *Executor) openPage(ctx context.Context, op *plan.Page) (Stream, error) 
 			missed.blocks = []int{0}
 			inGateway = !isOutOfMemory(err)
 		}
-		if !inGateway {
+		if inlines {
+			rows, err = e.tryInlinePage(ctx, op, drivingRows[0])
+			missed.blocks = []int{0}
+			inlines = !errors.Is(err, errNotInline)
+		}
+		if !inGateway && !inlines {
 			rows, missed, err = e.tryOrdered(ctx, op, drivingRows)
 		}
 		// The other schedule may fit where this one does not. If not, it reports the limit.
@@ -225,17 +238,10 @@ func (e *Executor) tryJoin(ctx context.Context, op *plan.Page, limit int64) (Str
 	var page *memoryStream
 	read := func() error {
 		memory := e.joinMemory()
-		left := &memoryStream{}
-		summary, exhausted, err := e.scanFirst(ctx, block, driving, limit, func(row [][]byte) error {
-			row, err := memory.CopyRow(row)
-			left.rows = append(left.rows, row)
-			return err
-		})
+		left, exhausted, err := e.readFirst(ctx, block, driving, limit, memory)
 		if err != nil {
 			return err
 		}
-		left.cols = summary.cols
-		left.ok = summary.ok
 		joined, err := e.joinRight(ctx, op.Join, left, memory)
 		if err != nil {
 			return err
@@ -254,6 +260,19 @@ func (e *Executor) tryJoin(ctx context.Context, op *plan.Page, limit int64) (Str
 		return nil, err
 	}
 	return e.timed(op.Join, began, page), nil
+}
+
+// readFirst is like scanFirst but returns the rows.
+func (e *Executor) readFirst(
+	ctx context.Context, block *plan.PageBlock, route *plan.Route, limit int64, memory *Memory,
+) (_ *memoryStream, exhausted bool, _ error) {
+	var rows [][][]byte
+	summary, exhausted, err := e.scanFirst(ctx, block, route, limit, func(row [][]byte) error {
+		row, err := memory.CopyRow(row)
+		rows = append(rows, row)
+		return err
+	})
+	return &memoryStream{cols: summary.cols, rows: rows, ok: summary.ok}, exhausted, err
 }
 
 // scanFirst passes at most the first limit rows of the driving route to add, which must not retain

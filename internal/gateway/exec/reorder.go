@@ -313,7 +313,7 @@ var errRightFirst = errors.New("the join should begin with its right input")
 // readLeft reads the left input of a join, or returns errRightFirst.
 func (e *Executor) readLeft(ctx context.Context, op *plan.Join, memory *Memory) (*memoryStream, error) {
 	route, isRoute := op.Left.(*plan.Route)
-	if !isRoute || op.Fallback == nil || !op.Fallback.Tables[0].Capped {
+	if !isRoute || op.Fallback != nil && !op.Fallback.Tables[0].Capped {
 		return e.readAll(ctx, op.Left, memory)
 	}
 	rowCap, err := e.capOf(route)
@@ -328,6 +328,9 @@ func (e *Executor) readLeft(ctx context.Context, op *plan.Join, memory *Memory) 
 	summary, rows, err := e.fetchAll(ctx, route, sources, memory)
 	if err != nil || summary.longest < rowCap {
 		return &memoryStream{cols: summary.cols, rows: rows, ok: summary.ok}, err
+	}
+	if op.Fallback == nil { // the join was planned for few rows
+		return nil, errNeedsServer
 	}
 	dropWarnings()
 	memory.Rows, memory.Bytes = 0, 0

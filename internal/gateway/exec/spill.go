@@ -2,6 +2,7 @@ package exec
 
 import (
 	"context"
+	"errors"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -20,6 +21,7 @@ func isOutOfMemory(err error) bool {
 func (e *Executor) openSpill(ctx context.Context, op *plan.Spill) (Stream, error) {
 	attempt, abandon := abandonable(ctx, e.session)
 	defer abandon()
+	dropWarnings := e.session.MarkWarnings()
 	// The attempt has its own account, so that the fallback does not start over the limit. It never
 	// waits for memory, because the fallback needs almost none.
 	outer := e.memory
@@ -40,9 +42,10 @@ func (e *Executor) openSpill(ctx context.Context, op *plan.Spill) (Stream, error
 		return &reservedStream{rows, account.Close}, nil
 	}
 	account.Close()
-	if !isOutOfMemory(err) {
+	if !isOutOfMemory(err) && !errors.Is(err, errNeedsServer) {
 		return nil, err
 	}
+	dropWarnings()
 	e.countsFound = false // a Limit in the attempt may have begun to count
 	return e.Open(ctx, op.Fallback)
 }

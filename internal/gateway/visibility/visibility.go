@@ -41,6 +41,8 @@ const (
 	freshFor = 10 * time.Millisecond
 	// busyFor is how long a transaction counts as a sign that others will write the same tables.
 	busyFor = time.Minute
+	// quietFor is how far IsQuiet looks back from the last probe.
+	quietFor = time.Second
 	// maxHistory limits the probes and footprints that are kept for one server.
 	maxHistory = 4 * redo.KeptReceipts
 	// maxIdle is how long the history of a server is kept without a probe.
@@ -91,6 +93,22 @@ func (t *Tracker) Prepare(ctx context.Context, r Read) (hasSuspect bool) {
 func (t *Tracker) IsBusy(r Read) bool {
 	tables := Read{r.Servers, r.Rows.Tables()}
 	return t.anyHistory(r, func(h *history) bool { return h.hasSeen(time.Now().Add(-busyFor), tables.isSpannedBy) })
+}
+
+// IsQuiet reports whether a read is unlikely to meet a suspect if it omits Prepare. Each server has
+// been probed since this gateway's last cross-shard commit, and its latest probes have seen no
+// transaction that spans the read's tables.
+func (t *Tracker) IsQuiet(r Read) bool {
+	tables := Read{r.Servers, r.Rows.Tables()}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, p := range r.Servers {
+		s := t.serverOf(p)
+		if !s.lastBegan.After(t.committed) || s.hasSeen(s.lastBegan.Add(-quietFor), tables.isSpannedBy) {
+			return false
+		}
+	}
+	return true
 }
 
 // IsWhole reports whether a read has seen each transaction wholly or not at all. It must have taken

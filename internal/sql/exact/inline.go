@@ -3,7 +3,6 @@ package exact
 import (
 	"bytes"
 	"fmt"
-	"slices"
 	"unicode/utf8"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -32,9 +31,7 @@ func InlineType(t *catalog.Type, mariaDB bool) string {
 	case t.Kind == value.KindDecimal && !t.Unsigned, t.Base == "date", t.Base == "datetime":
 		return t.SQL
 	case t.Base == "char", t.Base == "varchar":
-		isKnown := slices.Contains([]string{"utf8mb4", "latin1", "ascii"}, t.Charset) ||
-			mariaDB && t.Charset == "utf8mb3"
-		if isKnown && t.Length > 0 && t.Length <= maxInlineLength {
+		if hasInlineCharset(t, mariaDB) && t.Length > 0 && t.Length <= maxInlineLength {
 			// SQL may also have attributes, such as MariaDB's COMPRESSED.
 			return fmt.Sprintf("%s(%d) CHARACTER SET %s COLLATE %s", t.Base, t.Length, t.Charset, t.Collation)
 		}
@@ -43,12 +40,15 @@ func InlineType(t *catalog.Type, mariaDB bool) string {
 }
 
 // Inline collects rows as a JSON array of arrays. The zero value has no rows.
-type Inline struct{ rows []byte }
+type Inline struct {
+	MariaDB bool // the flavor that reads the rows; it matters only for TIMESTAMP
+	rows    []byte
+}
 
 // Size returns the bytes collected so far.
 func (x *Inline) Size() int { return len(x.rows) }
 
-// Add appends the results of Select for types that InlineType accepts. If a server might read
+// Add appends the results of Select for types that Derived accepts. If a server might read
 // another value, as for a zero date, it adds nothing and returns false.
 func (x *Inline) Add(row [][]byte, types []catalog.Type) (ok bool) {
 	out := x.rows
@@ -60,7 +60,7 @@ func (x *Inline) Add(row [][]byte, types []catalog.Type) (ok bool) {
 		if i > 0 {
 			out = append(out, ',')
 		}
-		if out, ok = appendInline(out, row[i], &types[i]); !ok {
+		if out, ok = x.appendValue(out, row[i], &types[i]); !ok {
 			return false
 		}
 	}
@@ -68,10 +68,21 @@ func (x *Inline) Add(row [][]byte, types []catalog.Type) (ok bool) {
 	return true
 }
 
-func appendInline(dst, v []byte, t *catalog.Type) (_ []byte, ok bool) {
+func (x *Inline) appendValue(dst, v []byte, t *catalog.Type) (_ []byte, ok bool) {
 	switch {
 	case v == nil:
 		return append(dst, "null"...), true
+	case t.Kind == value.KindBytes:
+		return fmt.Appendf(dst, `"%x"`, v), true
+	case t.Kind == value.KindJSON:
+		v, ok = PlainJSON(v)
+		return appendInlineString(dst, v), ok && utf8.Valid(v)
+	case t.Kind == value.KindEnum:
+		v, ok = enumLabel(v, t)
+		return appendInlineString(dst, v), ok
+	case t.Base == "timestamp":
+		v, ok = inlineTimestamp(v, x.MariaDB)
+		return appendInlineString(dst, v), ok
 	case t.Kind == value.KindString:
 		isUTF8 := t.Charset == "utf8mb4" || t.Charset == "utf8mb3"
 		if !utf8.Valid(v) || !isUTF8 && utf8.RuneCount(v) < len(v) {

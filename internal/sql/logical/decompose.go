@@ -4,7 +4,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
@@ -505,6 +504,11 @@ func (d *Decomposition) Equijoin() (pairs [][2]*semantics.Column) {
 	if !d.mergeable(s) || !all(s.Sources, (*semantics.Source).Stored) {
 		return nil
 	}
+	return d.integerKeys(s)
+}
+
+// integerKeys returns the key columns of the two routes of s, if it joins them only by integers.
+func (d *Decomposition) integerKeys(s *Select) (pairs [][2]*semantics.Column) {
 	// The join keeps the unmatched rows of the first route only, and both must be in this block.
 	left, right := d.Routes[0], d.Routes[1]
 	if left.Optional() || right.Select != s {
@@ -513,15 +517,14 @@ func (d *Decomposition) Equijoin() (pairs [][2]*semantics.Column) {
 
 	// The gateway compares text, which is equal for equal integers unless they are padded.
 	isIntegerOf := func(r *Route, c *semantics.Column) bool {
-		if c == nil || d.RouteOf[c.Source] != r {
-			return false
-		}
-		return !c.Type.Zerofill && (c.Type.Kind == value.KindInt || c.Type.Kind == value.KindUint)
+		return c != nil && d.RouteOf[c.Source] == r && isInteger(c)
 	}
 	onlyKeys := true
 	s.Join.Each(func(j *Join) {
 		for _, cond := range j.Conds {
-			if cond.Pushed {
+			// For Dependencies, the final query repeats equalities that a route has applied.
+			isRepeated := d.Dependencies && (slices.Contains(left.Conds, cond) || slices.Contains(right.Conds, cond))
+			if cond.Pushed || isRepeated {
 				continue
 			}
 			pair := cond.Equality()

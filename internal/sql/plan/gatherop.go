@@ -27,6 +27,17 @@ type Gather struct {
 	// Reorders is true if the executor may load Tables in any order, with those key filters whose
 	// sources it has loaded. See docs/design/join-order.md.
 	Reorders bool
+	// Inline, unless it is nil, replaces the temporary tables if all have few rows.
+	Inline *Inline
+}
+
+// Inline finishes a Gather with one query that contains the rows of its inputs. All key filters of
+// that Gather have Copied set.
+type Inline struct {
+	// Tables has a derived table for each of Gather.Tables. Bindings.Sent[0] supplies its rows.
+	Tables  []*Text
+	Final   *Text  // gets the derived tables as Bindings.Tables
+	NotNull []bool // for each result column; the server takes all their columns for nullable
 }
 
 // Origin holds the names that a single server reports for a result column that comes straight from
@@ -147,7 +158,7 @@ type Join struct {
 	On                  string    // the condition, for EXPLAIN
 	Columns             []JoinColumn
 	// Fallback returns the same rows. It runs instead if the inputs do not fit in memory. It is nil
-	// for a Join that is the Left of another.
+	// for a Join below a Spill.
 	Fallback *Gather
 }
 

@@ -40,6 +40,10 @@ func (p *Plan) Type() Type {
 	case *Join:
 		// A join or gather keeps its name even if its routes scatter.
 		return Joined
+	case *Spill:
+		if hasJoin(op) {
+			return Joined
+		}
 	case *Gather:
 		return Gathered
 	case *Page:
@@ -60,6 +64,11 @@ func (p *Plan) Type() Type {
 		return SingleShard
 	}
 	return MultiShard
+}
+
+func hasJoin(o Op) bool {
+	_, isJoin := o.(*Join)
+	return isJoin || slices.ContainsFunc(o.Inputs(), hasJoin)
 }
 
 // oneShard reports whether a destination that does not scatter selects a single shard.

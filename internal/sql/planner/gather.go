@@ -73,6 +73,10 @@ func (a *analysis) gather() (*plan.Plan, error) {
 	if join := g.join(); join != nil {
 		return &plan.Plan{Root: join, Reason: "the gateway pairs rows with equal integer keys"}, nil
 	}
+	if sorted := g.sortedJoin(); sorted != nil {
+		return &plan.Plan{Root: sorted, Reason: "the gateway pairs and sorts a few rows"}, nil
+	}
+	g.op.Inline = g.inline()
 	if page := g.page(); page != nil {
 		return &plan.Plan{Root: page, Reason: "the first rows of one table can fill the LIMIT"}, nil
 	}
@@ -455,32 +459,7 @@ func (g *gatherer) join() *plan.Join {
 	if pairs == nil || needsServer || isSubplan {
 		return nil
 	}
-	left, right := g.parts.Routes[0], g.parts.Routes[1]
-	// The values go to the client as they are, so they are not encoded for transfer.
-	items := func(r *logical.Route) (out []*plan.Text) {
-		for _, c := range r.Columns {
-			out = append(out, plan.FixedText(columnName(c)))
-		}
-		return out
-	}
-	// The first pair filters the right route. The gateway compares all pairs.
-	firstLeft, firstRight := pairs[0][0], pairs[0][1]
-	join := &plan.Join{
-		Left: g.fetch(left, items(left), false), Right: g.fetch(right, items(right), true),
-		KeyFilter: g.keyFilterOn(firstRight, "IN", firstLeft.Type), Outer: right.Optional(), Fallback: g.op,
-	}
-	var on []string
-	for _, pair := range pairs {
-		join.LeftKeys = append(join.LeftKeys, slices.Index(left.Columns, pair[0]))
-		join.RightKeys = append(join.RightKeys, slices.Index(right.Columns, pair[1]))
-		on = append(on, columnName(pair[0])+" = "+columnName(pair[1]))
-	}
-	join.On = strings.Join(on, " AND ")
-	for _, o := range g.Root.Outputs {
-		r := g.parts.RouteOf[o.Column.Source]
-		join.Columns = append(join.Columns, plan.JoinColumn{
-			Right: r == right, Index: slices.Index(r.Columns, o.Column), Name: o.Name,
-		})
-	}
+	join := g.newJoinBuilder().build(pairs)
+	join.Fallback = g.op
 	return join
 }

@@ -42,6 +42,7 @@ func (g *gatherer) page() *plan.Page {
 	ordered.op = new(*g.op)
 	ordered.op.Tables = nil
 	ordered.op.Reorders = false
+	ordered.op.Inline = nil
 	ordered.sortItems = sortItems
 	ordered.names = map[*semantics.Column]string{}
 	ordered.computed = map[semantics.Expr]string{}
@@ -50,6 +51,9 @@ func (g *gatherer) page() *plan.Page {
 	op := &plan.Page{Ordered: ordered.op, Whole: g.op, WholeFirst: true}
 	if pages[0].Select.Query == g.Root.Unparen() {
 		op.Join = ordered.join()
+		if op.Join == nil && len(pages) == 1 {
+			ordered.op.Inline = ordered.inline()
+		}
 	}
 	// The Gather already fetches no more than the page. Only a join in the gateway is faster.
 	if alreadyLimited && op.Join == nil {

@@ -16,13 +16,17 @@ import (
 // The first versions whose JSON_TABLE reads a JSON null as NULL and is known to be reliable.
 const minSendingMySQL, minSendingMariaDB = 80023, 101100
 
+func (g *gatherer) hasJSONTable() bool {
+	mode := g.b.env.Mode
+	return mode.Version >= minSendingMySQL && (!mode.MariaDB || mode.Version >= minSendingMariaDB)
+}
+
 // sending returns a Gather that replaces the finished one by sending small tables to the shards of
 // a large one, or nil. See docs/design/large-queries.md.
 func (g *gatherer) sending() (*plan.Gather, error) {
 	mode := g.b.env.Mode
-	isTooOld := mode.Version < minSendingMySQL || mode.MariaDB && mode.Version < minSendingMariaDB
 	query, isQuery := g.Root.Node.(parse.Query)
-	if isTooOld || !isQuery {
+	if !g.hasJSONTable() || !isQuery {
 		return nil, nil
 	}
 	proposal := g.parts.FindSending()

@@ -38,7 +38,8 @@ func TestCosts(t *testing.T) {
 		"UPDATE doc SET plain_id = 1 WHERE id = 2": {1, 1, 1},
 		"UPDATE country SET v = 1 WHERE id = ?":    {7*8 - 3, 2*8 - 1, 5},
 		join:                                       {4, 0, 2},
-		join + " GROUP BY p.v":                     {5, 0, 3},
+		join + " GROUP BY p.v":                     {4, 0, 2},
+		join + " ORDER BY p.v + d.v":               {5, 0, 3},
 	} {
 		in.Queries = []Query{{Text: query, Calls: 1}}
 		if r, _ := suggest(t, in); r.Queries[0].Before != want || r.Queries[0].After != want {

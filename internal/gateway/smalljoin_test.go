@@ -1,0 +1,204 @@
+package gateway
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
+	"github.com/pelorusdb/pelorus/test/harness/tally"
+)
+
+// TestSmallJoins compares joins without temporary tables with one server.
+func TestSmallJoins(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	forEachFlavor(t, func(t *testing.T, flavor string) {
+		b := newFixtureWith(t, flavor, func(c *Config) { c.PoolSize = 2 })
+		// The keys 1, 2 and 3 are on the first server, and 4 is on the second.
+		b.twin(t).exec("CREATE TABLE item (k int PRIMARY KEY, v int NOT NULL, s varchar(9))",
+			"CREATE TABLE orders (customer_id int, n int, ref int, s varchar(9), PRIMARY KEY (customer_id, n))",
+			"INSERT INTO item VALUES (1,2,'a'), (2,3,'B'), (3,4,'c'), (4,5,'d'), (5,1,NULL)",
+			"INSERT INTO orders VALUES (1,-10,4,'A'), (1,2,2,'b'), (1,-9,4,'a'), (1,10,NULL,NULL), (1,5,9,'z'), "+
+				"(2,1,4,'d')")
+		j := smallJoins{b, tally.New(t, tally.Of(b.servers[:]...)...)}
+		t.Run("shapes", j.shapes)
+		t.Run("statements", j.statements)
+		t.Run("values", j.values)
+		t.Run("growth", j.growth)
+	})
+}
+
+type smallJoins struct {
+	*fixture
+	meter *tally.Meter
+}
+
+// same is twin.same, and also checks whether the queries have loaded temporary tables.
+func (j smallJoins) same(w twin, wantsTables bool, queries ...string) {
+	w.t.Helper()
+	sent := j.meter.Count(w.t, func() { w.same(queries...) }).Statements(tally.Foreground, tally.Setup)
+	at := slices.IndexFunc(sent, func(s tally.Statement) bool { return strings.Contains(s.SQL, " `_pelorus_g1_` AS ") })
+	if at >= 0 && !wantsTables {
+		w.t.Errorf("a temporary table was used for %s", sent[at].SQL)
+	}
+	if at < 0 && wantsTables {
+		w.t.Errorf("no temporary table was used for %q", queries)
+	}
+}
+
+const (
+	smallJoin   = " FROM orders o JOIN item i ON i.k = o.ref WHERE o.customer_id = 1 "
+	smallByText = " FROM orders o JOIN item i ON i.s = o.s WHERE o.customer_id = 1 "
+)
+
+func (j smallJoins) shapes(t *testing.T) {
+	var queries []string
+	for _, from := range []string{
+		smallJoin, smallByText, strings.Replace(smallJoin, "JOIN", "LEFT JOIN", 1), smallJoin + "AND o.n > 99 ",
+		strings.Replace(smallJoin, "WHERE", "LEFT JOIN item p ON p.k = i.v WHERE", 1),
+	} {
+		queries = append(queries, "SELECT *"+from+"ORDER BY o.n", "@exec SELECT i.s"+from+"ORDER BY i.v DESC, o.n",
+			"SELECT i.k, i.s, COUNT(*) AS c"+from+"GROUP BY i.k ORDER BY c DESC, i.k",
+			"SELECT i.s, SUM(o.n), MAX(o.n)"+from+"GROUP BY i.k HAVING COUNT(*) > 0 ORDER BY i.k",
+			"SELECT i.s, COUNT(o.s)"+from+"GROUP BY i.s ORDER BY 1", "SELECT COUNT(*), AVG(i.v)"+from,
+			"SELECT DISTINCT i.s"+from+"ORDER BY 1", "SELECT o.n, CONCAT(i.s, o.s)"+from+"ORDER BY o.n LIMIT 2")
+	}
+	queries = append(queries, "SELECT k FROM item WHERE k IN (SELECT ref FROM orders WHERE customer_id = 1) ORDER BY k",
+		"SELECT k FROM item WHERE k NOT IN (SELECT ref FROM orders WHERE customer_id = 1)",
+		"SELECT k FROM item WHERE NOT EXISTS (SELECT 1 FROM orders WHERE ref = k) ORDER BY k",
+		"SELECT o.n / (i.k - o.ref)"+smallJoin)
+	w := j.twin(t)
+	const write = "COMMIT; BEGIN; UPDATE item SET v = v + 1"
+	for _, step := range []string{"START TRANSACTION READ ONLY", write, "ROLLBACK"} {
+		w.exec(step)
+		j.same(w, false, queries...)
+	}
+	// Only MySQL derives that the key determines the other column.
+	w.exec("SET sql_mode = 'ONLY_FULL_GROUP_BY'")
+	for _, from := range []string{smallJoin, smallByText} {
+		expect(t, w.sharded, "SELECT o.n, COUNT(*)"+from+"GROUP BY i.k", "error 1055")
+		if j.flavor == servers.MariaDB {
+			expect(t, w.sharded, "SELECT i.v, COUNT(*)"+from+"GROUP BY i.k", "error 1055")
+		}
+	}
+	w.exec("SET character_set_results = utf16")
+	w.same(queries[0], "SELECT i.k, COUNT(*)"+smallJoin+"GROUP BY i.k ORDER BY i.k")
+}
+
+// statements checks that only the first of two shards gets a transaction.
+func (j smallJoins) statements(t *testing.T) {
+	c := j.dial(t, "shop")
+	const from = " FROM orders o JOIN item i ON i.k = o.ref WHERE o.customer_id = 2 "
+	const inputs = 4 // with START TRANSACTION and COMMIT
+	for sql, want := range map[string]int{
+		"SELECT o.n, i.s" + from + "ORDER BY o.n":      inputs,
+		"SELECT i.s, COUNT(*)" + from + "GROUP BY i.k": inputs,
+		"SELECT o.n, i.s" + from + "ORDER BY i.s":      inputs + 1,
+	} {
+		// The test's inserts have spanned both shards, and cause additional probes for a while.
+		var got tally.Result
+		j.await(t, sql+" probes each shard once", func() bool {
+			got = j.meter.Count(t, func() { mustExec(t, c, sql) })
+			return len(got.Statements(tally.Probe)) == 2
+		})
+		got.Expect(t, tally.Counts{Statements: want, Servers: 2})
+	}
+}
+
+func (j smallJoins) values(t *testing.T) {
+	columns := [][]string{ // a type, then its values
+		{"timestamp(3) NULL", "'2020-10-25 01:30:00.5'", "'2020-10-25 00:30:00.5'", "'2020-10-25 01:10:00'"},
+		{"date", "'2020-02-29'", "'0001-01-01'"}, {"text CHARSET latin1", "'a'", "'A '"},
+		{"enum('2','1','','é''\\\\') CHARSET utf8mb4", "1", "2", "3", "4"},
+		{"json", "'null'", `'{"é😀": [1, "\\"\\u0000"]}'`},
+		{"float", "1000001", "1000002", "3.40282346e38", "1e-45"},
+		{"double", "1234567890123456.7e0", "-2.2250738585072014e-308", "1.7976931348623157e308", "0.1e0 + 0.2e0"},
+		{"decimal(65,30)", "-" + strings.Repeat("9", 35) + "." + strings.Repeat("1", 30), "0"},
+		{"bigint unsigned", "18446744073709551615"}, {"bigint NOT NULL DEFAULT 0", "-9223372036854775808"},
+		{"bool", "1", "-128"}, {"datetime(6)", "'9999-12-31 23:59:59.999999'"},
+		{"time(2)", "'-838:59:59'", "'-00:00:00.01'"}, {"char(3) COLLATE utf8mb4_bin", "'a'", "'A'", "''"},
+		{"varchar(900) COLLATE utf8mb4_unicode_ci", "''", "'😀 '", `REPEAT('\\''\0é', 12)`, "'null'"},
+		{"longtext CHARSET utf8mb4", "'true'", "REPEAT('é', 9000)"},
+		{"binary(3)", "x'ff'"}, {"varbinary(9)", "''", "x'e05c0027'"},
+	}
+	j.addFoldingZone(t)
+	w, definition := j.twin(t), ""
+	for i, c := range columns {
+		definition += fmt.Sprintf(", c%d %s", i, c[0])
+	}
+	w.exec("SET sql_mode = '', time_zone = '+00:00'", "CREATE TABLE sbtest1 (id int PRIMARY KEY"+definition+")",
+		"INSERT INTO sbtest1 (id) VALUES (1), (2), (3), (4), (5)")
+	const from = " FROM item i JOIN sbtest1 t ON t.id = i.v "
+	const everything = "SELECT t.*" + from + "ORDER BY i.s"
+	var computed []string
+	for i, c := range columns {
+		for row, v := range c[1:] {
+			w.exec(fmt.Sprintf("UPDATE sbtest1 SET c%d = %s WHERE id = %d", i, v, row+1))
+		}
+		computed = append(computed, fmt.Sprintf("SELECT id"+from+"ORDER BY c%d, id", i),
+			fmt.Sprintf("SELECT c%[1]d, LEFT(c%[1]d, 80), COLLATION(c%[1]d), JSON_ARRAY(c%[1]d) IS NULL"+
+				from+"ORDER BY 1, id", i))
+	}
+	for _, settings := range []string{
+		"time_zone = 'Fold'", "NAMES latin1", "character_set_results = NULL",
+		"sql_mode = 'TRADITIONAL,ANSI,NO_BACKSLASH_ESCAPES,PAD_CHAR_TO_FULL_LENGTH'",
+	} {
+		t.Run(settings, func(t *testing.T) {
+			w := j.twin(t)
+			w.exec("SET " + settings)
+			j.same(w, false, everything, "@exec "+everything)
+			w.same(computed...)
+			w.same("SELECT UNIX_TIMESTAMP(c0), c3 + 0, JSON_ARRAY(c4), c5 + 0" + from + "ORDER BY id")
+		})
+	}
+	// A server describes some columns differently once it has sorted them.
+	const unsorted = "SELECT t.*, i.v + 1 IS NULL" + from
+	want := columnTypes(t, w.single, unsorted)
+	for i, got := range columnTypes(t, w.sharded, unsorted) {
+		if got != want[i] {
+			t.Errorf("got column %s, want %s", got, want[i])
+		}
+	}
+	for _, unusual := range []string{"c0 = 0", "c1 = '2020-00-00'", "c2 = x'e9'", "c3 = 'other'"} {
+		w.exec("BEGIN", "UPDATE sbtest1 SET "+unusual+" WHERE id = 4")
+		j.same(w, true, everything)
+		w.exec("ROLLBACK")
+	}
+}
+
+func columnTypes(t *testing.T, c *client.Conn, query string) (out []string) {
+	t.Helper()
+	cols, _, err := c.QueryAll(t.Context(), query)
+	if err != nil {
+		t.Fatal(err)
+	}
+	const compared = wire.FlagNotNull | wire.FlagUnsigned | wire.FlagEnum | wire.FlagBinary
+	for _, c := range cols {
+		out = append(out, fmt.Sprintln(c.Table, c.Name, c.Type, c.Charset, c.Length, c.Decimals, c.Flags&compared))
+	}
+	return out
+}
+
+// growth takes an input across the limit of a derived table.
+func (j smallJoins) growth(t *testing.T) {
+	w, random := j.twin(t), testenv.Rand(t)
+	const limit = 200
+	rows := 5
+	for _, size := range []int{limit, limit + 1, 2 * limit} {
+		var tuples []string
+		for ; rows < size; rows++ {
+			tuples = append(tuples, fmt.Sprintf("(1, %d, %d, '%c')", 100+rows, random.IntN(7), 'a'+random.IntN(6)))
+		}
+		w.exec("INSERT INTO orders VALUES " + strings.Join(tuples, ", "))
+		j.same(w, size > limit, "SELECT o.n, i.k"+smallByText+"ORDER BY o.n",
+			"SELECT i.s, SUM(o.n * i.v)"+smallJoin+"GROUP BY i.k ORDER BY i.k")
+		j.same(w, false, "SELECT i.s, COUNT(*)"+smallJoin+"GROUP BY i.k ORDER BY i.k",
+			"SELECT o.n + i.v"+smallJoin+"AND o.ref > 0 AND o.ref < 6 ORDER BY o.n DESC LIMIT 9")
+		w.same("SELECT o.n + i.v"+smallJoin+"ORDER BY o.n LIMIT 20",
+			"SELECT o.n, i.k"+smallByText+"ORDER BY o.n LIMIT 9")
+	}
+}
