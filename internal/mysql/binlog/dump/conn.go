@@ -30,6 +30,7 @@ type dumpConn struct {
 	idleTimeout time.Duration
 	timedOut    atomic.Bool
 	linger      linger
+	canceled    <-chan struct{} // closed when the dump's context is done
 	// end is where the binlog ended when the connection was opened. The server skips no events
 	// after that point. It is queried only if the stream has a hub.
 	end event.Coordinates
@@ -104,7 +105,7 @@ func startDump(
 	}
 	l = &dumpConn{
 		conn: conn, locator: event.NewLocator(), idleTimeout: max(maxMissedHeartbeats*cfg.Heartbeat, minIdleTimeout),
-		linger: linger{period: cfg.Linger},
+		linger: linger{period: cfg.Linger}, canceled: ctx.Done(),
 	}
 	if cfg.Hub != nil {
 		if l.end, err = End(ctx, conn); err != nil {
@@ -191,7 +192,10 @@ func (l *dumpConn) next() ([]byte, event.Origin, error) {
 			timeout = max(timeout, searchTimeout)
 		}
 		if l.linger.period > 0 && l.conn.Wire().CheckIdle() == nil {
-			time.Sleep(l.linger.pause(time.Now()))
+			select {
+			case <-time.After(l.linger.pause(time.Now())):
+			case <-l.canceled: // the read below reports it
+			}
 		}
 		l.idleTimer.Reset(timeout)
 		p, err := l.packets.Next()
