@@ -45,7 +45,7 @@ func TestRememberedLocations(t *testing.T) {
 		}{
 			{"costs", b.guessCosts}, {"wrong shard", b.wrongShard}, {"snapshots", b.guessedSnapshots},
 			{"duplicate", b.knownDuplicate}, {"generated", b.generatedGuesses}, {"moves", b.guessesBesideMoves},
-			{"lost commits", b.lostCommits},
+			{"leases", b.readLeases}, {"lost commits", b.lostCommits},
 		} {
 			t.Run(scenario.name, func(t *testing.T) {
 				c, other := b.dial(t, "post"), b.peer.dial(t, "post")

@@ -1,6 +1,8 @@
 package redo
 
 import (
+	"time"
+
 	"github.com/pelorusdb/pelorus/internal/redo/footprint"
 )
 
@@ -13,16 +15,45 @@ type Mark string
 const (
 	AddsChildren   Mark = ".children" // the transaction has given a row a parent
 	RemovesParents Mark = ".parents"  // it has deleted a parent, or changed its key
-	MovesRows      Mark = ".moves"    // it has moved a row to another shard
+	MovesRows      Mark = ".moves"    // it has moved a row or a unique value to another shard
 )
 
-// SelectMarked is SelectAwaited for the records that have the mark.
-func SelectMarked(m Mark, tables footprint.Set) string {
-	return SelectAwaited(tables) + " AND txn_id LIKE " + hex("%"+string(m)+"%")
+// Search is a pair of queries for the IDs of some records. Usually there are none, which the first
+// query shows at a lower cost.
+type Search struct {
+	Superset, Exact string
 }
 
-// SelectUnheld is like SelectMarked, but omits the records of hold steps that are waiting or
+// Append returns the search with more SQL at the end of both queries.
+func (s Search) Append(sql string) Search { return Search{s.Superset + sql, s.Exact + sql} }
+
+// SearchMarked finds those records of SelectAwaited that have the mark.
+func SearchMarked(m Mark, tables footprint.Set) Search {
+	return Search{selectIDs, SelectAwaited(tables)}.Append(" AND " + m.condition())
+}
+
+// SearchUnheld is like SearchMarked, but omits the records of hold steps that are waiting or
 // orphaned. Those have all their row locks.
-func SelectUnheld(m Mark, tables footprint.Set) string {
-	return SelectMarked(m, tables) + " AND IS_USED_LOCK(" + stateLock(waitingLock, "txn_id") + ") IS NULL"
+func SearchUnheld(m Mark, tables footprint.Set) Search {
+	return SearchMarked(m, tables).Append(" AND IS_USED_LOCK(" + stateLock(waitingLock, "txn_id") + ") IS NULL")
+}
+
+const selectIDs = "SELECT txn_id FROM " + redoTable + " WHERE seq = 0"
+
+func (m Mark) condition() string { return "txn_id LIKE " + hex("%"+string(m)+"%") }
+
+// The times of a read lease. All gateways must agree on them, so they are part of upgrade.Format.
+const (
+	// LeaseTerm is how long a lease lasts, from before SelectLease was sent.
+	LeaseTerm = 20 * time.Millisecond
+	// LeaseWait is how long a record with MovesRows must have existed until no gateway has a lease
+	// for its server. The margin is for monotonic clocks that run at different rates.
+	LeaseWait = LeaseTerm + LeaseTerm/4
+)
+
+// SelectLease returns a query that has a row if the server grants a read lease. A read-only server
+// grants none, because it may lack the primary's records.
+func SelectLease() string {
+	return "SELECT 1 FROM DUAL WHERE CONCAT(@@GLOBAL.read_only) IN ('0', 'OFF') AND NOT EXISTS (" +
+		selectIDs + " AND " + MovesRows.condition() + ") LIMIT 1"
 }

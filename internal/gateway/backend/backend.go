@@ -79,6 +79,7 @@ type Config struct {
 	ReloadCatalog func(ctx context.Context, database string) error
 
 	commits     visibility.Tracker
+	leases      visibility.Leases
 	counters    autoinc.Counters
 	bindings    bindings
 	collations  sync.Map // see Statement.Collations

@@ -244,7 +244,7 @@ func (b *Backend) commitAtomic(writers []*ShardSession) error {
 	list := make([]txn.Participant, len(writers))
 	for i, p := range writers {
 		list[i] = txn.Participant{Keyspace: p.shard.Keyspace.Name, Shard: p.shard.Name, Term: p.shard.Term,
-			Conn: p.Conn, Written: p.footprint, BeforeDecision: b.Tx.countArrivalsSQL(p)}
+			Conn: p.Conn, Written: p.footprint, BeforeDecision: b.Tx.countArrivalsSQL(p), Vacates: p.vacated}
 		// The coordinator is never replayed.
 		if i > 0 {
 			if err := b.setRedo(&list[i], p); err != nil {

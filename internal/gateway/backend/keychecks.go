@@ -131,11 +131,11 @@ const recordWait = 5 * time.Second
 var errRecordRemains = errors.New(
 	"the commit of another transaction is unfinished; see pelorus queries transaction list")
 
-// awaitRecords waits until query no longer lists any of the redo records that it lists at first.
+// awaitRecords waits until search no longer finds any of the redo records that it finds at first.
 // Later ones do not count, because a busy server always has some. timeout limits the wait.
-func awaitRecords(ctx context.Context, server *pool.Pool, query string, timeout time.Duration) error {
+func awaitRecords(ctx context.Context, server *pool.Pool, search redo.Search, timeout time.Duration) error {
 	deadline := time.Now().Add(timeout)
-	pending, err := listRecords(ctx, server, query)
+	pending, err := listRecords(ctx, server, search.Superset)
 	for attempt := 1; err == nil && len(pending) > 0; attempt++ {
 		if time.Now().After(deadline) {
 			return errRecordRemains
@@ -145,7 +145,7 @@ func awaitRecords(ctx context.Context, server *pool.Pool, query string, timeout 
 			return err
 		}
 		var current []string
-		current, err = listRecords(ctx, server, query)
+		current, err = listRecords(ctx, server, search.Exact)
 		pending = slices.DeleteFunc(pending, func(id string) bool { return !slices.Contains(current, id) })
 	}
 	return err
@@ -172,16 +172,17 @@ func listRecords(ctx context.Context, server *pool.Pool, query string) (ids []st
 func (b *Backend) awaitRemovedParents(ctx context.Context, timeout time.Duration) error {
 	var group errgroup.Group
 	for _, p := range b.Tx.shardSessions {
-		query := redo.SelectPause(p.name(), p.server.RecordKey())
+		pause := redo.SelectPause(p.name(), p.server.RecordKey())
+		search := redo.Search{Superset: pause, Exact: pause}
 		switch {
 		case p.lockedParents:
-			query = redo.SelectUnheld(redo.RemovesParents, b.Tx.writtenRows()) + " UNION ALL " + query
+			search = redo.SearchUnheld(redo.RemovesParents, b.Tx.writtenRows()).Append(" UNION ALL " + pause)
 		// A pause blocks the decision of an atomic commit anyway.
 		case !p.wrote || !b.Tx.removedParents || b.Tx.needsDecision():
 			continue
 		}
 		group.Go(func() error {
-			if err := awaitRecords(ctx, p.server, query, timeout); err != nil {
+			if err := awaitRecords(ctx, p.server, search, timeout); err != nil {
 				return errcode.Wrap(errcode.TxnRolledBack, err, "its parent rows on "+p.name()+" cannot be confirmed")
 			}
 			return nil
@@ -194,7 +195,7 @@ func (b *Backend) awaitRemovedParents(ctx context.Context, timeout time.Duration
 // lock on its parent. A child that has lost its own lock is invisible until its replay.
 func (r *Statement) awaitAddedChildren(ctx context.Context, p *ShardSession) error {
 	// A hold step is not enough here: it could be killed while the search waits for its row.
-	err := awaitRecords(ctx, p.server, redo.SelectMarked(redo.AddsChildren, r.b.rowsReadBy(r.plan, nil)), recordWait)
+	err := awaitRecords(ctx, p.server, redo.SearchMarked(redo.AddsChildren, r.b.rowsReadBy(r.plan, nil)), recordWait)
 	switch {
 	case err == nil:
 		return nil
@@ -217,7 +218,8 @@ func (t *Txn) marks() (marks []redo.Mark) {
 	if t.removedParents {
 		marks = append(marks, redo.RemovesParents)
 	}
-	if len(t.arrivals) > 0 {
+	hasVacated := slices.ContainsFunc(t.shardSessions, func(p *ShardSession) bool { return p.vacated })
+	if len(t.arrivals) > 0 || hasVacated {
 		marks = append(marks, redo.MovesRows)
 	}
 	return marks

@@ -92,6 +92,30 @@ func (r *Statement) NoteArrival(ref exec.ShardRef, table *vschema.Table, identit
 	return nil
 }
 
+// NoteVacated implements dml.Session.
+func (r *Statement) NoteVacated(ref exec.ShardRef) error {
+	sh, err := r.shard(ref)
+	if err != nil {
+		return err
+	}
+	r.b.txMu.Lock()
+	defer r.b.txMu.Unlock()
+	if p := r.b.Tx.find(sh); p != nil {
+		p.vacated = true
+	}
+	return nil
+}
+
+// HoldsReadLease implements exec.Indexer.
+func (r *Statement) HoldsReadLease(ref exec.ShardRef) bool {
+	// A lease says nothing about a transaction's older snapshots, or about a replica.
+	if r.b.Tx.Active() || r.onReplicas || !r.b.Route.Scope.Primary() {
+		return false
+	}
+	sh, err := r.shard(ref)
+	return err == nil && sh.Primary != nil && r.b.cfg.leases.Holds(sh.Primary.Pool)
+}
+
 // countArrivalsSQL returns the statement that counts the rows which the transaction has moved to
 // p's shard, or "" if there are none.
 func (t *Txn) countArrivalsSQL(p *ShardSession) string {
@@ -373,7 +397,7 @@ func (w *watchedRun) readArrivals(ctx context.Context, servers map[string]*pool.
 // scans a table skips a row whose insert is not committed yet, instead of waiting for it.
 func (w *watchedRun) awaitCountedMoves(ctx context.Context, servers map[string]*pool.Pool) error {
 	return w.onEachServer(ctx, servers, func(ctx context.Context, _ string, server *pool.Pool) error {
-		return awaitRecords(ctx, server, redo.SelectMarked(redo.MovesRows, w.b.rowsReadBy(w.p, nil)), recordWait)
+		return awaitRecords(ctx, server, redo.SearchMarked(redo.MovesRows, w.b.rowsReadBy(w.p, nil)), recordWait)
 	})
 }
 

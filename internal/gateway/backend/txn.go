@@ -61,6 +61,7 @@ type ShardSession struct {
 	namedLocks           []string
 	checkedKeys          bool // a query had exec.Query.ChecksKey
 	lockedParents        bool // one of those did not have SeeksChildren
+	vacated              bool // see dml.Session.NoteVacated
 	finishedGather       bool // the transaction has had the temporary tables of a gather
 	autocommitOff        bool // the gateway disabled autocommit for one statement under LOCK TABLES
 	// hasCodeSavepoint is true while stored code runs behind codeSavepoint. beforeCode is from just
@@ -99,6 +100,7 @@ func (p *ShardSession) clearTxn() {
 	p.unstamped = 0
 	p.checkedKeys = false
 	p.lockedParents = false
+	p.vacated = false
 	p.redo.clear()
 	p.redoSettings = nil
 	p.finishedGather = false

@@ -61,6 +61,9 @@ type Session interface {
 	// the row keeps when it moves. It fails with errcode.RowMove if the transaction will not commit
 	// atomically, and the caller must then undo the statement.
 	NoteArrival(sh exec.ShardRef, table *vschema.Table, identity [][]byte) error
+	// NoteVacated records that the transaction may have taken a value of a unique key away from a
+	// shard, to give it to a row on another. Calls may be concurrent.
+	NoteVacated(sh exec.ShardRef) error
 	// WatchSource makes WatchMoves apply to the queries of an INSERT until end is called. mustLock
 	// is true if they must lock their rows at any isolation level, because rows have been moving.
 	WatchSource() (mustLock bool, end func())

@@ -185,6 +185,11 @@ func (t *storedTable) reinsert(ctx context.Context, row *storedRow, to exec.Shar
 
 // noteArrival tells the statements of other transactions that row is now on another shard.
 func (t *storedTable) noteArrival(row *storedRow, to exec.ShardRef) error {
+	if len(t.env.GlobalKeys(t.table)) > 0 {
+		if err := t.session.NoteVacated(row.shard); err != nil {
+			return err
+		}
+	}
 	// The row key may contain the sharding key, which changes with each move.
 	shardingKey := t.positions(t.table.Primary().Columns)
 	identity := slices.DeleteFunc(slices.Clone(t.rowKey), func(at int) bool { return slices.Contains(shardingKey, at) })

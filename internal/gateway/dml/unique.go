@@ -251,11 +251,20 @@ func (k *keySearch) settle(ctx context.Context, shard exec.ShardRef, row []store
 		// A transaction is inserting or deleting the value. If it is the session's own, the answer
 		// is certain, and a read inside it succeeds.
 		if !found {
-			return k.peek(ctx, shard, row, PeekOwn)
+			return k.peekOwn(ctx, shard, row)
 		}
 	}
 	// Both versions have the value, so it exists whether the lock's owner commits or rolls back.
 	return true, nil
+}
+
+// peekOwn is settle for a value that only one of the two versions has.
+func (k *keySearch) peekOwn(ctx context.Context, shard exec.ShardRef, row []storedRow) (bool, error) {
+	found, err := k.peek(ctx, shard, row, PeekOwn)
+	if found || err != nil {
+		return found, err
+	}
+	return false, k.session.NoteVacated(shard)
 }
 
 // peek reports whether a shard has the key value of any of the rows.

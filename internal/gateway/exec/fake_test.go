@@ -122,6 +122,8 @@ func (f *fake) Note(uint16, string) {}
 func (f *fake) Mode() parse.Mode    { return parse.Mode{} }
 func (f *fake) AdmitScatter() error { return nil }
 
+func (f *fake) HoldsReadLease(exec.ShardRef) bool { return false }
+
 func (f *fake) Locations() *locations.Cache { return nil }
 
 func (f *fake) HotKeys() *hotkeys.Tracker { return nil }

@@ -223,6 +223,8 @@ func (f *serverSession) Note(uint16, string)   {}
 func (f *serverSession) Mode() parse.Mode      { return f.mode }
 func (f *serverSession) AdmitScatter() error   { return nil }
 
+func (f *serverSession) HoldsReadLease(exec.ShardRef) bool { return false }
+
 func (f *serverSession) Locations() *locations.Cache { return nil }
 
 func (f *serverSession) HotKeys() *hotkeys.Tracker { return nil }

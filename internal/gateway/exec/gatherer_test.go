@@ -161,6 +161,8 @@ func (f *serverSession) WatchMoves([]exec.ShardRef, bool) error { return nil }
 
 func (f *serverSession) WatchSource() (bool, func()) { return false, func() {} }
 
+func (f *serverSession) NoteVacated(exec.ShardRef) error { return nil }
+
 func (f *serverSession) NoteArrival(exec.ShardRef, *vschema.Table, [][]byte) error { return nil }
 func (f *serverSession) Regenerations() int                                        { return 0 }
 

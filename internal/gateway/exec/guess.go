@@ -119,10 +119,11 @@ func (g *Guess) Run(ctx context.Context, sink Sink) (ok wire.OK, found bool, err
 func (g *Guess) query(ctx context.Context, sink Sink) (shortcutResult, error) {
 	e := g.executor
 	shard, _ := g.Shard()
-	receive := e.session.Send(ctx, shard, e.shortcutQuery(g.shortcut.Plan))
 	// The new shard of a moving row can commit first, and clients can then change the row there. A
 	// lock on the old copy waits for its deletion, but a plain read would return that copy.
-	isOnlyCopy := g.shortcut.LocksItsRow() || g.isConfirmed(ctx)
+	isProvenByRow := g.shortcut.LocksItsRow() || e.session.HoldsReadLease(shard)
+	receive := e.session.Send(ctx, shard, e.shortcutQuery(g.shortcut.Plan))
+	isOnlyCopy := isProvenByRow || g.isConfirmed(ctx)
 	rows, err := receive()
 	if err != nil {
 		return shortcutResult{}, err

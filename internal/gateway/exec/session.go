@@ -119,6 +119,9 @@ type Indexer interface {
 	Collations() *sync.Map
 	// Locations returns the cache behind Executor.GuessShard. It may be nil.
 	Locations() *locations.Cache
+	// HoldsReadLease reports whether the statement's next read of a shard cannot return the old
+	// copy of a unique value that another shard has already committed. It does not wait.
+	HoldsReadLease(ShardRef) bool
 	// IndexAccess says how the statement may search a readable index. lock is true if it writes or
 	// has a locking clause. Unlike the other methods, it must not be called while a query runs.
 	IndexAccess(x *globalindex.Index, lock bool) IndexAccess

@@ -17,6 +17,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/clock"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
@@ -60,6 +61,9 @@ type Participant struct {
 	// BeforeDecision is a statement for the gateway's own account, or "". It is committed on the
 	// shard's server when all redo records exist, and before any shard commits.
 	BeforeDecision string
+	// Vacates is true if another participant may get a unique value that this one gives up. The
+	// commit must then have the mark redo.MovesRows.
+	Vacates bool
 	// Primary waits until the shard has a primary and returns its pool. It is called only after the
 	// shard has failed to confirm its commit. If it is nil, the commit stays in doubt.
 	Primary func(ctx context.Context) (*pool.Pool, error)
@@ -101,6 +105,7 @@ const (
 	NoHold           Fault = "no-hold"           // participants wait for the decision on idle connections
 	NoWait           Fault = "no-wait"           // COMMIT does not wait for failed participants
 	NoGate           Fault = "no-gate"           // snapshots ignore the commits in progress
+	NoLeaseWait      Fault = "no-lease-wait"     // a value moves while gateways hold read leases
 	NoPosition       Fault = "no-position"       // a batch commits without its position
 	LoseParticipants Fault = "lose-participants" // their connections break after the decision
 )
@@ -193,6 +198,9 @@ func (c *Committer) Commit(
 		return c.abort(ctx, id, parts), err
 	}
 	if err := runBeforeDecision(ctx, parts); err != nil {
+		return c.abort(ctx, id, parts), err
+	}
+	if err := c.awaitReadLeases(ctx, parts); err != nil {
 		return c.abort(ctx, id, parts), err
 	}
 	c.failpoint("prepared")
@@ -345,6 +353,17 @@ func runBeforeDecision(ctx context.Context, parts []Participant) error {
 		}
 		return nil
 	})
+}
+
+// awaitReadLeases waits until no gateway has a read lease for a shard on which a moved value can
+// outlast the decision. The redo records, which must exist by now, prevent new leases.
+func (c *Committer) awaitReadLeases(ctx context.Context, parts []Participant) error {
+	// The coordinator commits first, so its values are gone before they appear elsewhere.
+	mayShowTwice := slices.ContainsFunc(parts[1:], func(p Participant) bool { return p.Vacates })
+	if !mayShowTwice || c.hooks.has(NoLeaseWait) {
+		return nil
+	}
+	return retry.Sleep(ctx, redo.LeaseWait)
 }
 
 // prepareError returns the client error for a participant that could not be prepared. A write
