@@ -120,7 +120,7 @@ func gatewayLoginFlags(f *pflag.FlagSet, cfg *gateway.Config) {
 
 func gatewayInsightFlags(f *pflag.FlagSet, cfg *gateway.Config) {
 	f.IntVar(&cfg.KeyLocations, "key-locations", cfg.KeyLocations,
-		"number of values of unique global keys whose shard is remembered, at 8 bytes each")
+		"number of values of unique global keys whose shard is remembered; a million take 8 MB")
 	f.IntVar(&cfg.MaxDigests, "max-digests", cfg.MaxDigests,
 		"maximum number of combinations of digest, user and keyspace to keep statistics for")
 	f.DurationVar(&cfg.SlowQueryTime, "slow-query-time", cfg.SlowQueryTime,
