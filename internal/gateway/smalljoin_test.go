@@ -26,6 +26,7 @@ func TestSmallJoins(t *testing.T) {
 				"(2,1,4,'d')")
 		j := smallJoins{b, tally.New(t, tally.Of(b.servers[:]...)...)}
 		t.Run("shapes", j.shapes)
+		t.Run("charsets", j.charsets)
 		t.Run("statements", j.statements)
 		t.Run("values", j.values)
 		t.Run("growth", j.growth)
@@ -85,8 +86,16 @@ func (j smallJoins) shapes(t *testing.T) {
 			expect(t, w.sharded, "SELECT i.v, COUNT(*)"+from+"GROUP BY i.k", "error 1055")
 		}
 	}
-	w.exec("SET character_set_results = utf16")
-	w.same(queries[0], "SELECT i.k, COUNT(*)"+smallJoin+"GROUP BY i.k ORDER BY i.k")
+}
+
+// charsets checks that the gateway never has to sort or add numbers that are not in ASCII.
+func (j smallJoins) charsets(t *testing.T) {
+	w := j.twin(t)
+	w.exec("SET character_set_results = sjis")
+	for _, wide := range []string{"utf16", "'UCS2'", "utf16le", "CONCAT('utf', 32)", "54"} {
+		expect(t, w.sharded, "SET character_set_results = "+wide, "error 1231")
+	}
+	w.same("SELECT o.n, i.s"+smallJoin+"ORDER BY o.n", "SELECT SUM(v), COUNT(*) FROM item")
 }
 
 // statements checks that only the first of two shards gets a transaction.

@@ -3,7 +3,6 @@ package exec
 import (
 	"context"
 	"errors"
-	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -42,10 +41,6 @@ func (e *Executor) hashJoin(ctx context.Context, op *plan.Join) (Stream, error) 
 	left, err := e.readLeft(ctx, op, memory)
 	if err != nil {
 		return nil, err
-	}
-	// A character_set_results such as utf16 pads names and digits alike, so numbers would not sort.
-	if op.Fallback == nil && strings.ContainsRune(left.cols[0].Name, 0) {
-		return nil, errNeedsServer
 	}
 	return e.joinRight(ctx, op, left, memory)
 }

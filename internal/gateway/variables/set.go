@@ -272,6 +272,9 @@ func (v *Variables) applySettings(next *SystemVars) error {
 	// Taking a pooled connection applies the settings, which is how a server validates them.
 	v.back.Settings = to
 	err := v.back.WithPooledConn(func(ctx context.Context, c *pool.Conn) error {
+		if err := v.checkResultsCharset(ctx, c, next); err != nil {
+			return err
+		}
 		if err := v.collectWarnings(ctx, c, next); err != nil || !modeChanged {
 			return err
 		}
@@ -304,6 +307,26 @@ func (v *Variables) applySettings(next *SystemVars) error {
 	v.system = *next
 	v.back.Settings = v.cfg.Settings.Intern(next)
 	return v.applyToHeldConns(&before, next)
+}
+
+// checkResultsCharset refuses a character_set_results, such as utf16, in which a server would not
+// send numbers and dates as ASCII. The gateway parses those to sort, add and route them. c already
+// has the settings next.
+func (v *Variables) checkResultsCharset(ctx context.Context, c *pool.Conn, next *SystemVars) error {
+	const name = "character_set_results"
+	charset := next.Value(name)
+	isKnownSafe := strings.EqualFold(charset, "NULL") || clientcharset.Check(charset) == nil
+	if isKnownSafe || charset == v.system.Value(name) {
+		return nil
+	}
+	// The server decides, because it also accepts a collation's number for a character set.
+	const sample = "-1.5 :"
+	_, rows, err := backend.QueryAll(ctx, c, "SELECT _ascii'"+sample+"' LIMIT 1", 1)
+	if err != nil || len(rows) == 1 && string(rows[0][0]) == sample {
+		return err
+	}
+	return errcode.New(errcode.BadVariableValue, name,
+		strings.Trim(charset, "'")+" (the gateway needs numbers in ASCII; use utf8mb4)")
 }
 
 // applyToHeldConns gives the session's connections only the difference, because those of an open
