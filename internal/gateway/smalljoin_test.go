@@ -78,6 +78,8 @@ func (j smallJoins) shapes(t *testing.T) {
 		w.exec(step)
 		j.same(w, false, queries...)
 	}
+	w.same("SELECT i.k, SUM(o.n) - i.v AS v"+smallJoin+"GROUP BY i.k HAVING v < -5",
+		"SELECT i.k, i.v AS w, COUNT(*) AS v"+smallJoin+"GROUP BY i.k HAVING (SELECT v) = 2")
 	// Only MySQL derives that the key determines the other column.
 	w.exec("SET sql_mode = 'ONLY_FULL_GROUP_BY'")
 	for _, from := range []string{smallJoin, smallByText} {

@@ -86,6 +86,23 @@ func (d *Decomposition) DependentColumns() (out []*semantics.Column) {
 	return out
 }
 
+// CanGroupBy reports whether all names keep their meaning if columns are added to GROUP BY. HAVING
+// prefers a grouping column to a select item of the same name, as in SUM(x) - u.total AS total.
+func (d *Decomposition) CanGroupBy(columns []*semantics.Column) bool {
+	keepsMeaning := true
+	d.Walk(d.Root.Node, func(u *semantics.Unit, n parse.Node) bool {
+		if ref, ok := n.(*parse.ColumnRef); ok && ref.Table.Name.Name == "" {
+			d.Meter.Scan(len(columns))
+			mayCapture := func(c *semantics.Column) bool {
+				return c.Source.Column(ref.Name.Name) == c && u.Refs[ref].Column != c
+			}
+			keepsMeaning = keepsMeaning && !slices.ContainsFunc(columns, mayCapture)
+		}
+		return keepsMeaning && !d.Omits(u, n)
+	})
+	return keepsMeaning
+}
+
 // OnlyReturned returns the columns that the final query of a plain join copies to its result, and
 // uses in no other way.
 func (d *Decomposition) OnlyReturned() map[*semantics.Column]bool {

@@ -63,8 +63,12 @@ func (g *gatherer) inline() *plan.Inline {
 	// A derived table has no unique key from which ONLY_FULL_GROUP_BY could tell that GROUP BY u.id
 	// determines u.name. Grouping by both forms the same groups.
 	if g.parts.Dependencies && len(g.Root.Block.Group) > 0 {
+		dependent := g.parts.DependentColumns()
+		if !g.parts.CanGroupBy(dependent) {
+			return nil
+		}
 		var keys strings.Builder
-		for _, c := range g.parts.DependentColumns() {
+		for _, c := range dependent {
 			keys.WriteString(", " + g.finalColumn(c))
 		}
 		ed := g.finalEdits(g.Unit, g.Root.Node)
