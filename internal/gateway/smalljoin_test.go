@@ -26,6 +26,8 @@ func TestSmallJoins(t *testing.T) {
 				"(2,1,4,'d')")
 		j := smallJoins{b, tally.New(t, tally.Of(b.servers[:]...)...)}
 		t.Run("shapes", j.shapes)
+		t.Run("offsets", j.offsets)
+		t.Run("views", j.views)
 		t.Run("charsets", j.charsets)
 		t.Run("statements", j.statements)
 		t.Run("values", j.values)
@@ -86,6 +88,38 @@ func (j smallJoins) shapes(t *testing.T) {
 		expect(t, w.sharded, "SELECT o.n, COUNT(*)"+from+"GROUP BY i.k", "error 1055")
 		if j.flavor == servers.MariaDB {
 			expect(t, w.sharded, "SELECT i.v, COUNT(*)"+from+"GROUP BY i.k", "error 1055")
+		}
+	}
+}
+
+func (j smallJoins) offsets(t *testing.T) {
+	w := j.twin(t)
+	var queries []string
+	for _, query := range []string{
+		"SELECT o.n, i.s" + smallJoin + "ORDER BY i.s, o.n", "SELECT o.n + i.v" + smallByText + "ORDER BY o.n",
+		"@exec SELECT i.s, SUM(o.n)" + smallJoin + "GROUP BY i.k ORDER BY 2",
+		"SELECT a.k + b.k FROM item a LEFT JOIN item b ON b.k = a.v ORDER BY a.k",
+	} {
+		for _, limit := range []string{"2 OFFSET 0", "1 OFFSET 1", "9 OFFSET 1", "2, 2", "3, 2", "9, 2"} {
+			queries = append(queries, query+" LIMIT "+limit, "SELECT CAST(FOUND_ROWS() AS SIGNED) + 0e0 AS n")
+		}
+	}
+	for _, step := range []string{"BEGIN", "ROLLBACK"} {
+		w.exec(step)
+		j.same(w, false, queries...)
+	}
+}
+
+func (j smallJoins) views(t *testing.T) {
+	w := j.twin(t)
+	w.exec("CREATE VIEW sold AS SELECT o.customer_id, o.n, i.v, i.s FROM orders o LEFT JOIN item i ON i.k = o.ref",
+		"CREATE VIEW totals (k, total) AS SELECT ref, SUM(n) FROM orders GROUP BY ref")
+	const unsorted = "SELECT n, v, s FROM sold WHERE customer_id = 2"
+	j.same(w, false, unsorted, "SELECT * FROM sold WHERE customer_id = 1 ORDER BY s, n LIMIT 3 OFFSET 1",
+		"SELECT i.s, t.total FROM item i LEFT JOIN totals t USING (k) ORDER BY i.k")
+	for _, query := range []string{unsorted, "SELECT i.k, x.n FROM item i LEFT JOIN sold x ON x.n = i.v"} {
+		if got, want := columnTypes(t, w.sharded, query), columnTypes(t, w.single, query); !slices.Equal(got, want) {
+			t.Errorf("%s: got columns %s, want %s", query, got, want)
 		}
 	}
 }
@@ -163,6 +197,7 @@ func (j smallJoins) values(t *testing.T) {
 			w.exec("SET " + settings)
 			j.same(w, false, everything, "@exec "+everything)
 			w.same(computed...)
+			w.same("SELECT UNIX_TIMESTAMP(c0)" + from + "ORDER BY id")
 			w.same("SELECT UNIX_TIMESTAMP(c0), c3 + 0, JSON_ARRAY(c4), c5 + 0" + from + "ORDER BY id")
 		})
 	}

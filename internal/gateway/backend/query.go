@@ -353,6 +353,9 @@ func (x *shardQuery) finish(rows *client.Rows, err error) error {
 	if !x.q.Internal {
 		r.finishQuery(x.conn, ok, err)
 	}
+	if err == nil && x.q.FoundIfEmpty != nil && !rows.HadRow() {
+		*x.q.FoundIfEmpty, err = readFoundRows(b.ctx, x.conn.Conn)
+	}
 	if x.held != nil {
 		return x.finishHeld(err)
 	}

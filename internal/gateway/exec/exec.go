@@ -66,6 +66,8 @@ type Query struct {
 	Last bool
 	// ReadsNoTable is true if the query finishes the statement from rows in its own text.
 	ReadsNoTable bool
+	// FoundIfEmpty, unless it is nil, gets the server's FOUND_ROWS() if the result has no rows.
+	FoundIfEmpty *uint64
 	// Temporary is true if SQL is a write that names no table but a temporary one.
 	Temporary bool
 	// Lookup is set if SQL is a statement on a lookup table; see LookupStatement.Query.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strconv"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
@@ -108,8 +109,8 @@ func (e *Executor) openInline(
 	if err := e.session.Interrupted(); err != nil {
 		return nil, err
 	}
-	rows, err := e.session.Query(ctx, g.shard, Query{SQL: g.Fill(op.Inline.Final), ReadsNoTable: true})
-	if errno.Is(err, errno.Syntax, errno.MariaDBJSONPath) { // see loadOrHost
+	rows, err := g.query(ctx)
+	if errors.Is(err, errNotInline) || errno.Is(err, errno.Syntax, errno.MariaDBJSONPath) { // see loadOrHost
 		dropWarnings()
 		return nil, errNotInline
 	}
@@ -117,6 +118,31 @@ func (e *Executor) openInline(
 		return nil, g.Close(err)
 	}
 	return &gatherStream{Stream: rows, gathering: &g.Gathering, cols: g.restoreColumns(rows.Columns())}, nil
+}
+
+// query starts the final query, or returns errNotInline.
+func (g *inlining) query(ctx context.Context) (Stream, error) {
+	e := g.executor
+	final := Query{SQL: g.Fill(g.op.Inline.Final), ReadsNoTable: true}
+	if g.op.Inline.Offset == nil {
+		return e.session.Query(ctx, g.shard, final)
+	}
+	offset, err := strconv.ParseUint(string(g.Fill(g.op.Inline.Offset)), 10, 64)
+	if err != nil {
+		return nil, errNotInline
+	}
+	// FOUND_ROWS() includes the skipped rows. A result with a row has skipped all that OFFSET asks
+	// for, so only an empty one needs a round trip for their number.
+	if offset > 0 {
+		final.FoundIfEmpty = &e.foundRows
+	}
+	rows, err := e.session.Query(ctx, g.shard, final)
+	if err != nil || offset == 0 {
+		return rows, err
+	}
+	e.countsFound = true
+	e.foundRows = offset
+	return &limitStream{Stream: rows, left: -1, found: &e.foundRows}, nil
 }
 
 // read returns all rows of table i, or errNotInline.

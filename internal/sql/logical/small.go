@@ -25,7 +25,7 @@ func (d *Decomposition) IsPlainJoin() bool {
 	if root == nil || root.Select == nil || len(d.Routes) < 2 {
 		return false
 	}
-	isKnownTable := func(s *semantics.Source) bool { return s.Stored() && !s.Open }
+	isKnownTable := func(s *semantics.Source) bool { return (s.Stored() || s.IsView()) && !s.Open }
 	isPlainBlock := func(b *semantics.Block) bool {
 		s := d.Selects[b]
 		needsNoKeys := !s.comparesGroupExpr() && (s == root || len(d.ungrouped(s)) == 0)
@@ -138,12 +138,21 @@ func (d *Decomposition) OnlyReturned() map[*semantics.Column]bool {
 }
 
 // IsNotNull reports whether c, which may be nil, is never NULL in the result of a plain join.
-func (d *Decomposition) IsNotNull(c *semantics.Column) bool { return d.notNull(c) }
+func (d *Decomposition) IsNotNull(c *semantics.Column) bool {
+	if c == nil || !c.Source.IsView() {
+		return d.notNull(c)
+	}
+	view := c.Source
+	d.Meter.Scan(len(view.Columns))
+	isOptional := d.home[view] != d.Selects[view.Block].Join
+	return !isOptional && d.IsNotNull(view.Query.Outputs[slices.Index(view.Columns, c)].Column)
+}
 
 // SortedEquijoin is Equijoin for a small join that is followed by ORDER BY, or by GROUP BY with
 // counts. The gateway can compare all the keys of those clauses without a collation.
 func (d *Decomposition) SortedEquijoin() (pairs [][2]*semantics.Column) {
-	if len(d.Routes) != 2 || !all(d.Routes, d.ExpectsFewRows) || !d.IsPlainJoin() {
+	joinsTwoTables := len(d.Routes) == 2 && all(d.Sources, (*semantics.Source).Stored)
+	if !joinsTwoTables || !all(d.Routes, d.ExpectsFewRows) || !d.IsPlainJoin() {
 		return nil
 	}
 	s := d.Selects[d.Root.Block]

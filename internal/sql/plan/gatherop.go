@@ -37,6 +37,7 @@ type Inline struct {
 	// Tables has a derived table for each of Gather.Tables. Bindings.Sent[0] supplies its rows.
 	Tables  []*Text
 	Final   *Text  // gets the derived tables as Bindings.Tables
+	Offset  *Text  // the number of rows that Final skips; nil without OFFSET
 	NotNull []bool // for each result column; the server takes all their columns for nullable
 }
 

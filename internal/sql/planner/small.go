@@ -23,7 +23,7 @@ const maxInlineWidth = 12_000
 // canAttemptSmall reports whether the statement is a client's query that can start over, and that
 // needs nothing from the connection that finishes it.
 func (g *gatherer) canAttemptSmall() bool {
-	needsConnection := g.op.Session || g.op.CalcFound || g.op.HasOffset
+	needsConnection := g.op.Session || g.op.CalcFound
 	isPart := g.b.client != nil || g.Located != nil
 	return !needsConnection && !isPart && !props.TakesRowLocks(g.Root.Node)
 }
@@ -46,6 +46,12 @@ func (g *gatherer) inline() *plan.Inline {
 		onlyReturned[originOf(c)] = true
 	}
 	out := &plan.Inline{Final: g.op.Final}
+	if g.op.HasOffset {
+		if g.Root.Limit.Raw {
+			return nil
+		}
+		out.Offset = g.finalText(g.Unit, g.Root.Limit.Offset)
+	}
 	for i, table := range g.op.Tables {
 		// A subquery can repeat an alias of the outer block.
 		isOutermost := g.parts.Routes[i].Select.Block == g.Root.Block
