@@ -127,8 +127,12 @@ func (j smallJoins) views(t *testing.T) {
 // charsets checks that the gateway never has to sort or add numbers that are not in ASCII.
 func (j smallJoins) charsets(t *testing.T) {
 	w := j.twin(t)
-	w.exec("SET character_set_results = sjis")
-	for _, wide := range []string{"utf16", "'UCS2'", "utf16le", "CONCAT('utf', 32)", "54"} {
+	for _, charset := range []string{"NULL", "binary", "DEFAULT", "sjis"} {
+		w.exec("SET character_set_results = "+charset, "SET @saved = @@character_set_results",
+			"SET character_set_results = @saved")
+	}
+	expect(t, w.sharded, "SET character_set_results = 54", "error 1115") // a collation of utf16
+	for _, wide := range []string{"utf16", "'UCS2'", "utf16le", "CONCAT('utf', 32)"} {
 		expect(t, w.sharded, "SET character_set_results = "+wide, "error 1231")
 	}
 	w.same("SELECT o.n, i.s"+smallJoin+"ORDER BY o.n", "SELECT SUM(v), COUNT(*) FROM item")

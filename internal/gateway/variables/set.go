@@ -203,6 +203,12 @@ func (v *Variables) assign(ch *pendingSet, name, value string, unscoped bool) er
 		}
 		ch.next.Set(name, value)
 		ch.changed = true
+	case "character_set_results":
+		if err := v.checkResultsCharset(value); err != nil {
+			return err
+		}
+		ch.next.Set(name, value)
+		ch.changed = true
 	default:
 		// The name goes into a SET statement without quotes.
 		if strings.Trim(name, "abcdefghijklmnopqrstuvwxyz0123456789_.") != "" {
@@ -212,6 +218,23 @@ func (v *Variables) assign(ch *pendingSet, name, value string, unscoped bool) er
 		ch.changed = true
 	}
 	return nil
+}
+
+// checkResultsCharset accepts the character sets in which a server sends numbers as ASCII. The
+// gateway parses those to sort and add rows, and to check that a server is writable.
+func (v *Variables) checkResultsCharset(value string) error {
+	if strings.HasSuffix(value, "'") {
+		value = rewrite.Unquote(value, v.back.Mode) // an evaluated value may be a hex literal
+	}
+	switch name := strings.ToLower(strings.Trim(value, "`\"")); name {
+	case "null", "big5", "cp932", "gb18030", "gbk", "sjis", "swe7": // valid only for results
+		return nil
+	case "ucs2", "utf16", "utf16le", "utf32":
+		return errcode.New(errcode.BadVariableValue, "character_set_results",
+			name+" (the gateway needs numbers in ASCII; use utf8mb4)")
+	default:
+		return clientcharset.Check(name)
+	}
 }
 
 // addRestrictedSwitch adds the assignment of a boolean for which MySQL demands
@@ -272,9 +295,6 @@ func (v *Variables) applySettings(next *SystemVars) error {
 	// Taking a pooled connection applies the settings, which is how a server validates them.
 	v.back.Settings = to
 	err := v.back.WithPooledConn(func(ctx context.Context, c *pool.Conn) error {
-		if err := v.checkResultsCharset(ctx, c, next); err != nil {
-			return err
-		}
 		if err := v.collectWarnings(ctx, c, next); err != nil || !modeChanged {
 			return err
 		}
@@ -307,26 +327,6 @@ func (v *Variables) applySettings(next *SystemVars) error {
 	v.system = *next
 	v.back.Settings = v.cfg.Settings.Intern(next)
 	return v.applyToHeldConns(&before, next)
-}
-
-// checkResultsCharset refuses a character_set_results, such as utf16, in which a server would not
-// send numbers and dates as ASCII. The gateway parses those to sort, add and route them. c already
-// has the settings next.
-func (v *Variables) checkResultsCharset(ctx context.Context, c *pool.Conn, next *SystemVars) error {
-	const name = "character_set_results"
-	charset := next.Value(name)
-	isKnownSafe := strings.EqualFold(charset, "NULL") || clientcharset.Check(charset) == nil
-	if isKnownSafe || charset == v.system.Value(name) {
-		return nil
-	}
-	// The server decides, because it also accepts a collation's number for a character set.
-	const sample = "-1.5 :"
-	_, rows, err := backend.QueryAll(ctx, c, "SELECT _ascii'"+sample+"' LIMIT 1", 1)
-	if err != nil || len(rows) == 1 && string(rows[0][0]) == sample {
-		return err
-	}
-	return errcode.New(errcode.BadVariableValue, name,
-		strings.Trim(charset, "'")+" (the gateway needs numbers in ASCII; use utf8mb4)")
 }
 
 // applyToHeldConns gives the session's connections only the difference, because those of an open
