@@ -172,7 +172,7 @@ func (j smallJoins) values(t *testing.T) {
 		{"time(2)", "'-838:59:59'", "'-00:00:00.01'"}, {"char(3) COLLATE utf8mb4_bin", "'a'", "'A'", "''"},
 		{"varchar(900) COLLATE utf8mb4_unicode_ci", "''", "'😀 '", `REPEAT('\\''\0é', 12)`, "'null'"},
 		{"longtext CHARSET utf8mb4", "'true'", "REPEAT('é', 9000)"},
-		{"binary(3)", "x'ff'"}, {"varbinary(9)", "''", "x'e05c0027'"},
+		{"binary(3)", "x'ff'"}, {"varbinary(9)", "''", "x'e05c0027'", "'b'"},
 	}
 	j.addFoldingZone(t)
 	w, definition := j.twin(t), ""
@@ -205,6 +205,11 @@ func (j smallJoins) values(t *testing.T) {
 			w.same("SELECT UNIX_TIMESTAMP(c0), c3 + 0, JSON_ARRAY(c4), c5 + 0" + from + "ORDER BY id")
 		})
 	}
+	for i := range columns {
+		w.same(fmt.Sprintf("SELECT id, COERCIBILITY(c%d) + 0e0"+from+"ORDER BY id", i))
+	}
+	w.same("SELECT id"+from+"WHERE c17 = i.s", "SELECT k FROM item WHERE s IN (SELECT c17 FROM sbtest1)")
+	j.same(w, false, "SELECT a.id, b.c16 FROM sbtest1 a JOIN sbtest1 b ON b.c17 = a.c17 ORDER BY a.c17")
 	// A server describes some columns differently once it has sorted them.
 	const unsorted = "SELECT t.*, i.v + 1 IS NULL" + from
 	want := columnTypes(t, w.single, unsorted)

@@ -37,7 +37,8 @@ func (d *Decomposition) IsPlainJoin() bool {
 		len(d.Whole) == 0 &&
 		all(d.Sources, isKnownTable) &&
 		all(d.Blocks, isPlainBlock) &&
-		all(d.ungrouped(root), root.determines)
+		all(d.ungrouped(root), root.determines) &&
+		d.usesBytesPlainly()
 	d.Walk(d.Root.Node, func(u *semantics.Unit, n parse.Node) bool {
 		if d.Omits(u, n) {
 			return false
@@ -50,6 +51,58 @@ func (d *Decomposition) IsPlainJoin() bool {
 			isPlain = isPlain && (x.Kind == "" || x.Kind == "EXISTS")
 		case *parse.FuncCall:
 			isPlain = isPlain && (u.Aggregates[x] == nil || ignoresOrder(u, x))
+		}
+		return isPlain
+	})
+	return isPlain
+}
+
+// usesBytesPlainly reports whether the final query only returns, counts, sorts and groups its
+// binary columns, or equates two of them. A derived table restores them with UNHEX, whose result
+// takes the collation of a text column that it is compared with, so that x'41' would equal 'a'.
+func (d *Decomposition) usesBytesPlainly() bool {
+	isBytes := func(c *semantics.Column) bool { return c != nil && c.Type != nil && c.Type.Kind == value.KindBytes }
+	// The uses of a view's columns are checked like those of a table's.
+	returnsColumns := map[*semantics.Block]bool{d.Root.Block: true}
+	for _, source := range d.Sources {
+		if source.IsView() {
+			returnsColumns[source.Query.Block] = true
+		}
+	}
+	isPlain := true
+	allowed := map[parse.Node]bool{}
+	for _, b := range d.Blocks {
+		if d.inside[b] {
+			continue
+		}
+		s := d.Selects[b]
+		for _, o := range s.Outputs {
+			allowed[o.Expr] = o.Column != nil
+			if isBytes(o.Column) && !returnsColumns[b] && !s.exists {
+				return false
+			}
+		}
+		for _, term := range slices.Concat(s.Group, s.Order) {
+			allowed[term.Expr] = term.Column != nil
+		}
+		s.Join.Each(func(j *Join) {
+			for _, cond := range j.Conds {
+				pair := cond.Equality()
+				allowed[cond.Node] = pair[0] != nil
+				isPlain = isPlain && isBytes(pair[0]) == isBytes(pair[1])
+			}
+		})
+	}
+	d.Walk(d.Root.Node, func(u *semantics.Unit, n parse.Node) bool {
+		if allowed[n] || d.Omits(u, n) {
+			return false
+		}
+		switch x := n.(type) {
+		case *parse.ColumnRef:
+			isPlain = isPlain && !isBytes(u.Refs[x].Column)
+		case *parse.FuncCall:
+			countsColumn := x.Name == "COUNT" && len(x.Args) == 1 && u.ColumnOf(x.Args[0]) != nil
+			return !countsColumn
 		}
 		return isPlain
 	})
