@@ -28,6 +28,7 @@ func TestSmallJoins(t *testing.T) {
 		t.Run("shapes", j.shapes)
 		t.Run("offsets", j.offsets)
 		t.Run("views", j.views)
+		t.Run("limited groups", j.limitedGroups)
 		t.Run("charsets", j.charsets)
 		t.Run("statements", j.statements)
 		t.Run("values", j.values)
@@ -121,6 +122,24 @@ func (j smallJoins) views(t *testing.T) {
 		if got, want := columnTypes(t, w.sharded, query), columnTypes(t, w.single, query); !slices.Equal(got, want) {
 			t.Errorf("%s: got columns %s, want %s", query, got, want)
 		}
+	}
+}
+
+// limitedGroups states its answers, because one MariaDB server can apply the LIMIT to each group.
+func (j smallJoins) limitedGroups(t *testing.T) {
+	c := j.dial(t, "shop")
+	const groups = " FROM item b LEFT JOIN (SELECT 0 AS z FROM orders LIMIT 9) o ON o.z = b.v " +
+		"GROUP BY b.k, o.z ORDER BY b.k LIMIT 1"
+	const join = " WHERE a.k = d.k AND a.v < 4"
+	mustExec(t, c, "CREATE VIEW first_item AS SELECT b.k"+groups)
+	for _, query := range []string{
+		"SELECT a.v FROM item a, (SELECT b.k" + groups + ") d",
+		"SELECT a.v FROM item a, ((SELECT b.k" + groups + ")) d",
+		"SELECT a.v FROM item a, first_item d",
+		"WITH d (k, again) AS (SELECT b.k, b.k" + groups + ") SELECT a.v FROM item a, d",
+		"WITH e AS (SELECT b.k" + groups + "), d AS (SELECT k FROM e GROUP BY k LIMIT 5) SELECT a.v FROM item a, d",
+	} {
+		expect(t, c, query+join, "2")
 	}
 }
 

@@ -26,6 +26,7 @@ func (g *gatherer) finalEdits(u *semantics.Unit, root parse.Node) *editor {
 	ed := &editor{b: g.owner(u)}
 	var blocks []*semantics.Block
 	var derived []*semantics.Query     // subqueries that become derived tables
+	var limited []*semantics.Query     // see maySplitLimit
 	generated := map[parse.Node]bool{} // already written from the logical tree
 	g.b.walk(root, func(n parse.Node) bool {
 		if generated[n] {
@@ -45,6 +46,10 @@ func (g *gatherer) finalEdits(u *semantics.Unit, root parse.Node) *editor {
 			q := u.Queries[x]
 			if q == nil { // finalWith writes the definition of a WITH query once for each use
 				return false
+			}
+			if g.maySplitLimit(q) {
+				ed.insert(x.Range().Start, "WITH _pelorus_limited"+g.listedColumns(q)+" AS (")
+				limited = append(limited, q)
 			}
 			g.finalClauses(ed, q)
 			if q.Block != nil && q.Block.Select != nil {
@@ -71,7 +76,43 @@ func (g *gatherer) finalEdits(u *semantics.Unit, root parse.Node) *editor {
 	for _, q := range derived {
 		ed.insert(q.Node.Range().End, endOfDerivedTable(q))
 	}
+	for _, q := range limited {
+		ed.insert(q.Node.Range().End, ") SELECT * FROM _pelorus_limited"+limitClause(allRows))
+	}
 	return ed
+}
+
+// maySplitLimit reports whether q is a derived table whose LIMIT MariaDB may apply to each group or
+// window partition, by its split_materialized optimization. Temporary tables can lead it to that
+// plan where the client's tables would not. An enclosing derived table hides the join from q.
+func (g *gatherer) maySplitLimit(q *semantics.Query) bool {
+	if !g.b.env.Mode.MariaDB {
+		return false
+	}
+	inner, hasLimit := q, q.Limit != nil
+	for len(inner.Arms) == 1 { // parentheses
+		inner = inner.Arms[0]
+		hasLimit = hasLimit || inner.Limit != nil
+	}
+	if !hasLimit || inner.Block == nil || len(inner.Block.Group)+len(inner.Block.Windows) == 0 {
+		return false
+	}
+	g.Meter.Scan(len(g.Sources))
+	return slices.ContainsFunc(g.Sources, func(s *semantics.Source) bool { return s.Query == q })
+}
+
+// listedColumns returns the column list of the WITH query that q defines, or "" if there is none.
+// With such a list, the select items of q need no distinct names.
+func (g *gatherer) listedColumns(q *semantics.Query) string {
+	at := slices.IndexFunc(g.Sources, func(s *semantics.Source) bool { return s.Query == q && s.CTE != nil })
+	if at < 0 || len(g.Sources[at].CTE.Columns) == 0 {
+		return ""
+	}
+	var names []string
+	for _, column := range g.Sources[at].CTE.Columns {
+		names = append(names, value.Ident(column.Name))
+	}
+	return " (" + strings.Join(names, ", ") + ")"
 }
 
 // finalClauses edits the clauses that any kind of query can have.
