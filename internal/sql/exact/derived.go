@@ -35,7 +35,8 @@ func Derived(t *catalog.Type, mariaDB bool) (c DerivedColumn, ok bool) {
 	case t.SQL == "double", t.SQL == "float", t.Base == "time":
 		c.Type = t.SQL
 	case t.Base == "timestamp" && !mariaDB:
-		c.Type = t.SQL
+		// MySQL converts the value to local time, and so confuses the hours that repeat.
+		c = DerivedColumn{Type: t.SQL, OnlyPrints: true}
 	case t.Base == "timestamp":
 		// MariaDB reads no time zone offset, so it cannot tell apart the hours that repeat when
 		// daylight saving time ends.

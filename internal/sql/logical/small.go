@@ -157,8 +157,8 @@ func (d *Decomposition) CanGroupBy(columns []*semantics.Column) bool {
 }
 
 // OnlyReturned returns the columns that the final query of a plain join copies to its result, and
-// uses in no other way.
-func (d *Decomposition) OnlyReturned() map[*semantics.Column]bool {
+// uses in no other way. Those for which maySort is true may also, or instead, be in ORDER BY.
+func (d *Decomposition) OnlyReturned(maySort func(*semantics.Column) bool) map[*semantics.Column]bool {
 	s := d.Selects[d.Root.Block]
 	if s.Distinct() {
 		return nil
@@ -171,6 +171,15 @@ func (d *Decomposition) OnlyReturned() map[*semantics.Column]bool {
 			isItem[o.Expr] = true
 		}
 	}
+	comparing := slices.Clone(s.Group)
+	for _, term := range s.Order {
+		if term.Column != nil && maySort(term.Column) {
+			columns[term.Column] = true
+			isItem[term.Expr] = true
+		} else {
+			comparing = append(comparing, term)
+		}
+	}
 	d.Walk(d.Root.Node, func(u *semantics.Unit, n parse.Node) bool {
 		if ref, ok := n.(*parse.ColumnRef); ok && !isItem[n] {
 			delete(columns, u.Refs[ref].Column)
@@ -178,7 +187,7 @@ func (d *Decomposition) OnlyReturned() map[*semantics.Column]bool {
 		return !d.Omits(u, n)
 	})
 	// ORDER BY 1 and USING have no node for their columns.
-	for _, term := range slices.Concat(s.Group, s.Order) {
+	for _, term := range comparing {
 		delete(columns, term.Column)
 	}
 	s.Join.Each(func(j *Join) {

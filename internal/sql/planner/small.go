@@ -42,7 +42,11 @@ func (g *gatherer) inline() *plan.Inline {
 		return nil
 	}
 	onlyReturned := map[plan.Origin]bool{}
-	for c := range g.parts.OnlyReturned() {
+	// Depending on its plan, MySQL itself sorts timestamps by their local time.
+	sortsAsPrinted := func(c *semantics.Column) bool {
+		return !g.b.env.Mode.MariaDB && c.Type != nil && c.Type.Base == "timestamp"
+	}
+	for c := range g.parts.OnlyReturned(sortsAsPrinted) {
 		onlyReturned[originOf(c)] = true
 	}
 	out := &plan.Inline{Final: g.op.Final}
