@@ -1,6 +1,7 @@
 package sqlfuzz
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"hash/crc32"
@@ -153,7 +154,12 @@ func (f *fleet) start(t *testing.T, s script.Script) *cluster {
 	_, err := top.PutUser(t.Context(), userstest.Root(), 0)
 	must(t, err)
 	f.replays.attach(t, f.creds, c)
-	c.addr = f.startGateway(t, top)
+	cfg := gateway.DefaultConfig()
+	// Many shards would each get a cap of one row, so that no join would be small.
+	if s.Shards > 2 {
+		cfg.SmallInputRows = 20 * s.Shards
+	}
+	c.addr = f.startGatewayWith(t, top, cfg)
 	c.topo = top
 	t.Cleanup(c.disconnect)
 	c.want, c.got = c.connect(c.reference.Addr), c.connect(c.addr)
@@ -179,7 +185,8 @@ func (f *fleet) startGatewayWith(t *testing.T, top *topo.Topo, cfg gateway.Confi
 	cfg.DrainTime = 0
 	cfg.CommitHooks = f.replays.hooks()
 	cfg.StallTimeout = 0
-	cfg.SmallInputRows = 8 // some inputs stay below it, and the others change the order of their joins
+	// Some inputs stay below 8 rows, and the others change the order of their joins.
+	cfg.SmallInputRows = cmp.Or(cfg.SmallInputRows, 8)
 	log := slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError}))
 	done := make(chan error, 1)
 	go func() {
