@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -306,10 +307,8 @@ func (p *insertPair) sameRandom(t *testing.T, definition, sql string) bool {
 	// The row's shard reports the first key that it finds violated, although another shard may have
 	// a duplicate in an earlier key. Both messages are true. If they name the same key, they must
 	// still be equal.
-	wantKey, gotKey := duplicateRE.FindStringSubmatch(want), duplicateRE.FindStringSubmatch(got)
-	bothDuplicates := wantKey != nil && gotKey != nil
-	if assignments == changeTwoKeys && bothDuplicates && wantKey[1] != gotKey[1] {
-		got = strings.Replace(got, gotKey[0], wantKey[0], 1)
+	if assignments == changeTwoKeys {
+		got = withOtherKeys(got, want)
 	}
 
 	// If IGNORE skips a change of the AUTO_INCREMENT column, a server can report the rejected value
@@ -317,12 +316,42 @@ func (p *insertPair) sameRandom(t *testing.T, definition, sql string) bool {
 	// warnings and LAST_INSERT_ID() must be equal.
 	auto := autoRE.FindStringSubmatch(definition)
 	assignsID := auto != nil && strings.HasPrefix(assignments, auto[1]+" = ")
-	skippedRow := strings.Contains(sql, "IGNORE") && wantKey != nil
+	skippedRow := strings.Contains(sql, "IGNORE") && duplicateRE.MatchString(want)
 	if assignsID && skippedRow {
 		want = insertIDRE.ReplaceAllString(want, " ")
 		got = insertIDRE.ReplaceAllString(got, " ")
 	}
 	return sameAnswer(t, sql, want, got)
+}
+
+// withOtherKeys replaces each duplicate that only got reports by one of another key that only want
+// reports. With IGNORE, there can be one for each row, and their order in got depends on the text.
+func withOtherKeys(got, want string) string {
+	wanted := duplicateRE.FindAllStringSubmatch(want, -1)
+	var surplus [][]string
+	take := func(matches func([]string) bool) bool {
+		at := slices.IndexFunc(wanted, matches)
+		if at >= 0 {
+			wanted = slices.Delete(wanted, at, at+1)
+		}
+		return at >= 0
+	}
+	for _, reported := range duplicateRE.FindAllStringSubmatch(got, -1) {
+		if !take(func(w []string) bool { return w[0] == reported[0] }) {
+			surplus = append(surplus, reported)
+		}
+	}
+	for _, reported := range surplus {
+		if !take(func(w []string) bool { return w[1] != reported[1] }) {
+			return got
+		}
+	}
+	messages := duplicateRE.FindAllString(want, -1)
+	return duplicateRE.ReplaceAllStringFunc(got, func(string) string {
+		next := messages[0]
+		messages = messages[1:]
+		return next
+	})
 }
 
 func randomInsert(rng *rand.Rand, table string) string {
@@ -367,7 +396,7 @@ func (p *insertPair) large(t *testing.T) {
 		"LOAD DATA LOCAL INFILE 'f' REPLACE INTO TABLE t (k, u, @x) SET pad = SIGN(EXP(1000 * (u = 25000)))",
 		"LOAD DATA LOCAL INFILE 'f' INTO TABLE t",
 		"INSERT INTO t (u) SELECT u FROM t WHERE k < 1000 ON DUPLICATE KEY UPDATE pad = 'y'",
-		"ALTER TABLE t ADD UNIQUE (pad)",
+		"ALTER TABLE t ADD UNIQUE (pad), LOCK = SHARED", // no control node could run it online
 	} {
 		want, began := runLine(p.single, sql), time.Now()
 		if got := runLine(p.sharded, sql); got != want {

@@ -15,6 +15,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
 	"github.com/pelorusdb/pelorus/test/harness/tally"
 )
 
@@ -45,6 +47,7 @@ func TestRememberedLocations(t *testing.T) {
 		}{
 			{"costs", b.guessCosts}, {"wrong shard", b.wrongShard}, {"snapshots", b.guessedSnapshots},
 			{"duplicate", b.knownDuplicate}, {"generated", b.generatedGuesses}, {"moves", b.guessesBesideMoves},
+			{"foreign keys", b.wrongShardOfParent}, {"first gather", b.firstGather}, {"tiny cache", b.tinyCache},
 			{"leases", b.readLeases}, {"lost commits", b.lostCommits},
 		} {
 			t.Run(scenario.name, func(t *testing.T) {
@@ -137,6 +140,119 @@ func (b locationFixture) wrongShard(t *testing.T, c, other *client.Conn) {
 	b.expectAsked(t, c, 1, "UPDATE parcel SET v = NULL WHERE id = 10", "error 1048")
 }
 
+// wrongShardOfParent is wrongShard for the statements that take several steps. It also makes that
+// shard fail. All rows are on the servers 0 and 1.
+func (b locationFixture) wrongShardOfParent(t *testing.T, c, other *client.Conn) {
+	expectAll(t, c, "CREATE TABLE depot (id bigint PRIMARY KEY) SHARD BY (id)",
+		"CREATE TABLE label (id bigint PRIMARY KEY, depot bigint, FOREIGN KEY (depot) REFERENCES depot (id), "+
+			"FOREIGN KEY (id) REFERENCES parcel (id) ON DELETE CASCADE) SHARD BY (id)",
+		"INSERT INTO depot VALUES (1)", "INSERT INTO parcel VALUES (1, 3, NULL, 0)", "SET lock_wait_timeout = 1")
+	defer mustExec(t, other, "DROP TABLE label, depot")
+	db := b.gw.targets.Current().Databases["post"]
+	var shards []vschema.ShardInfo
+	for _, sh := range db.Shards {
+		shards = append(shards, vschema.ShardInfo{Name: sh.Name, Range: sh.Range})
+	}
+	wrong := 2
+	b.forEachEntry(t, 1, func(_ string, v globalindex.Value) {
+		if isOfID := len(v.Hash) < 8; isOfID && globalindex.ShardOf(shards, v.Hash) == 2 {
+			wrong = 3
+		}
+	})
+	runAll := func(t *testing.T, check func()) {
+		for _, sql := range []string{
+			"INSERT INTO label VALUES (1, NULL)", "INSERT INTO label VALUES (1, 1)", "DELETE FROM parcel WHERE id = 1",
+			"UPDATE parcel SET code = NULL, v = 1 WHERE id = 1", "UPDATE parcel SET v = 1 WHERE id = 1",
+		} {
+			for _, begin := range []string{"BEGIN", "BEGIN; INSERT INTO depot VALUES (2)"} {
+				mustExec(t, c, begin)
+				b.plant(t, 1, wrong)
+				if ok, err := c.Exec(t.Context(), sql); ok.Affected != 1 {
+					t.Errorf("%s; %s: %d rows, %v", begin, sql, ok.Affected, err)
+				}
+				check()
+				mustExec(t, c, "ROLLBACK")
+			}
+		}
+	}
+	server := connect(t, b.servers[wrong].Addr, "post")
+	mustExec(t, server, "SET lock_wait_timeout = 1")
+	t.Run("no lock remains", func(t *testing.T) {
+		runAll(t, func() { expectAll(t, server, "LOCK TABLES parcel WRITE", "UNLOCK TABLES") })
+	})
+	t.Run("error", func(t *testing.T) {
+		mustExec(t, server, "LOCK TABLES parcel WRITE")
+		defer mustExec(t, server, "UNLOCK TABLES")
+		runAll(t, func() {})
+	})
+	t.Run("down", func(t *testing.T) {
+		primary := db.Shards[wrong].Primary
+		moveTo := func(port uint32) {
+			if err := b.topo.UpdateTablet(t.Context(), primary.Alias, func(tablet *topov1.Tablet) error {
+				tablet.MysqlPort = &port
+				return nil
+			}); err != nil {
+				t.Fatal(err)
+			}
+			b.awaitSnapshot(t, func() bool {
+				_, current := splitAddr(t, b.gw.targets.Current().Databases["post"].Shards[wrong].Primary.Addr)
+				return current == port
+			})
+		}
+		_, port := splitAddr(t, primary.Addr)
+		moveTo(uint32(servers.FreePort(t)))
+		defer moveTo(port)
+		runAll(t, func() {})
+	})
+}
+
+// firstGather checks that a transaction which cannot begin again does not take an earlier commit
+// for a concurrent one. Its gateway has never probed the servers.
+func (b locationFixture) firstGather(t *testing.T, _, other *client.Conn) {
+	mustExec(t, other, "UPDATE parcel SET v = 1")
+	for _, read := range []string{
+		"SELECT GROUP_CONCAT(id ORDER BY id) FROM parcel => 10,30",
+		"SELECT p.v FROM (SELECT 1) d LEFT JOIN parcel p ON p.id = 10 => 1",
+	} {
+		expectAll(t, b.peerGateway(t).dial(t, "post"),
+			"BEGIN", "UPDATE parcel SET owner = 3 WHERE id = 10", read, "ROLLBACK")
+	}
+}
+
+// tinyCache compares a gateway that keeps replacing its locations with one server. The table is
+// created again and again, with another placement, collation or kind of key.
+func (b locationFixture) tinyCache(t *testing.T, _, other *client.Conn) {
+	tiny := b.peerWith(t, func(c *Config) { c.KeyLocations = 1 })
+	c, one := tiny.dial(t, "post"), connect(t, b.servers[0].Addr, "")
+	mustExec(t, one, "CREATE DATABASE unsharded; USE unsharded")
+	defer mustExec(t, one, "DROP DATABASE unsharded")
+	rng := testenv.Rand(t)
+	pick := func(list ...string) string { return list[rng.IntN(len(list))] }
+	for i, key := range []string{
+		"general_ci UNIQUE", "bin UNIQUE", "unicode_ci, UNIQUE (name(1))", "general_ci, GLOBAL INDEX (name)",
+	} {
+		create := "CREATE TABLE word (a int, b int, v int, name varchar(9) COLLATE utf8mb4_" + key + ")"
+		expectAll(t, one, "DROP TABLE IF EXISTS word", strings.Replace(create, "GLOBAL", "", 1))
+		expectAll(t, other, "DROP TABLE IF EXISTS word", create+" SHARD BY ("+[]string{"a", "b"}[i%2]+")")
+		for range 250 {
+			name := "'" + pick("a", "A", "ä", "b", "s", "ß") + pick("", "", " ", "x") + "'"
+			via, sql := c, pick("SELECT a, b, v FROM word WHERE # ORDER BY 1, 2, 3"+pick("", " FOR UPDATE"),
+				"UPDATE word SET v = v + 1 WHERE #")
+			if rng.IntN(3) == 0 {
+				insert := fmt.Sprintf("INSERT INTO word VALUES (%d, %d, 0, %s)", rng.IntN(12), rng.IntN(12), name)
+				via, sql = other, pick(insert, insert, "DELETE FROM word WHERE #")
+			}
+			sql = strings.Replace(sql, "#", "name = "+name+pick("", "", "", " COLLATE utf8mb4_general_ci"), 1)
+			if got, want := runLine(via, sql), runLine(one, sql); got != want {
+				t.Fatalf("%s\n%s\ngot  %swant %s", create, sql, got, want)
+			}
+		}
+	}
+	if stats := tiny.gw.shared.Backend.Locations.Stats(); stats.Wrong == 0 || stats.Hits == stats.Wrong {
+		t.Errorf("got %+v, want right and wrong guesses", stats)
+	}
+}
+
 func (b locationFixture) guessedSnapshots(t *testing.T, c, other *client.Conn) {
 	const read = "SELECT owner FROM parcel WHERE id = 10"
 	b.plant(t, 10, 0)
@@ -176,9 +292,6 @@ func (b locationFixture) generatedGuesses(t *testing.T, c, other *client.Conn) {
 	mustExec(t, one, "CREATE DATABASE unsharded; USE unsharded; "+locationTable)
 	defer mustExec(t, one, "ROLLBACK; DROP DATABASE unsharded")
 	mustExec(t, other, "DELETE FROM parcel")
-	// Nothing runs concurrently here. An atomic read can take the other gateway's last move for a
-	// suspect all the same, and then rolls back a transaction that has written.
-	mustExec(t, c, "SET read_atomicity = 'off'")
 	rng := testenv.Rand(t)
 	pick := func(list ...string) string { return list[rng.IntN(len(list))] }
 	var history []string

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/schema/autoinc"
 	"github.com/pelorusdb/pelorus/test/harness/tally"
@@ -36,6 +37,7 @@ func (b *fixture) severalParents(t *testing.T) {
 	t.Run("order of locks", b.parentsLockInOrder)
 	t.Run("slow counter", b.slowCounterFreesParents)
 	t.Run("early proof", b.earlyProof)
+	t.Run("failover after the early proof", b.failoverAfterProof)
 	t.Run("privilege on one parent", func(t *testing.T) {
 		expectAll(t, pair.gateway, "CREATE USER replier", "GRANT INSERT ON fk.reply TO replier",
 			"GRANT ALL ON fk.topic TO replier")
@@ -152,4 +154,34 @@ func (b *fixture) earlyProof(t *testing.T) {
 	mustExec(t, server, string(redo.InsertRecord(record)))
 	defer mustExec(t, server, redo.DeleteRecord(record.TxnID))
 	expectAll(t, c, "BEGIN", insert, "1213 COMMIT")
+}
+
+// failoverAfterProof fences the parent's server without the gateway's knowledge, and searches for
+// children as a deletion on the new primary would. A child that commits must have been found.
+func (b *fixture) failoverAfterProof(t *testing.T) {
+	c, fenced, deleter := b.dial(t, "fk"), connect(t, b.servers[0].Addr, ""), connect(t, b.servers[1].Addr, "fk")
+	watcher := connect(t, b.servers[1].Addr, "")
+	mustExec(t, deleter, "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
+	mustExec(t, c, "CREATE TABLE remark (place int, n int, code int UNIQUE, topic int, PRIMARY KEY (place, n), "+
+		"KEY (topic), FOREIGN KEY (topic) REFERENCES topic (id)) SHARD BY (place)")
+	defer mustExec(t, fenced, "SET GLOBAL read_only = 0")
+	for _, next := range []string{
+		"SELECT n FROM remark WHERE place = 4",
+		// The row's new index record is behind the waiting search.
+		"UPDATE remark SET n = 1 WHERE place = 4 AND n = 2",
+	} {
+		expectAll(t, c, "DELETE FROM remark", "BEGIN", "INSERT INTO remark VALUES (4, 2, 7, 11)")
+		search := make(chan string, 1)
+		go func() { search <- runLine(deleter, "SELECT n FROM remark FORCE INDEX (topic) WHERE topic = 11 FOR UPDATE") }()
+		b.await(t, "the search waits", func() bool {
+			return !strings.Contains(runLine(watcher, "SHOW STATUS LIKE 'Innodb_row_lock_current_waits'"), `"0"`)
+		})
+		mustExec(t, c, next)
+		mustExec(t, fenced, "SET GLOBAL read_only = 1") // not earlier, because it may get a claim
+		_, err := c.Exec(t.Context(), "COMMIT")
+		if found := <-search; !errno.Is(err, errno.Deadlock) && !strings.Contains(found, "ok rows 1") {
+			t.Errorf("after %s, COMMIT gave %v, and the search %s", next, err, found)
+		}
+		mustExec(t, fenced, "SET GLOBAL read_only = 0")
+	}
 }
