@@ -36,6 +36,8 @@ func DirtiesConn(p *plan.Plan) bool {
 func (b *Backend) NoteStatement(p *ShardSession, pl *plan.Plan) {
 	b.noteLockWaits(p, pl)
 	p.hasEffects = p.hasEffects || pl == nil || !pl.ReplicaSafe
+	// An update could move the child's index record behind a search that is waiting for it.
+	b.Tx.keysProven = b.Tx.keysProven && pl != nil && pl.ReplicaSafe
 	p.written.noteStatement(pl)
 	if pl == nil {
 		return

@@ -211,7 +211,6 @@ func (x *shardQuery) send() (err error) {
 	b.txMu.Lock()
 	b.NoteStatement(p, r.plan)
 	p.rowLocks = p.rowLocks || q.Lock
-	b.Tx.keysProven = b.Tx.keysProven && !q.ChecksKey
 	p.checkedKeys = p.checkedKeys || q.ChecksKey
 	p.lockedParents = p.lockedParents || q.ChecksKey && !q.SeeksChildren
 	if mayLogRows(r.plan, q.Write) {

@@ -141,7 +141,7 @@ type Txn struct {
 	view          txnView
 
 	removedParents bool // see redo.RemovesParents
-	keysProven     bool // Statement.ProveKeyChecks has succeeded, and no key was checked since
+	keysProven     bool // Statement.ProveKeyChecks has succeeded, and only plain reads have followed
 	// arrivals has the redo.ArrivalSlot of each row that has moved, by the shardName of its new
 	// shard.
 	arrivals map[string]map[int]bool
