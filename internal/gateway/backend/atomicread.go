@@ -346,6 +346,11 @@ func countRoutes(op plan.Op) (n int) {
 	return n
 }
 
+func hasGather(op plan.Op) bool {
+	_, isGather := op.(*plan.Gather)
+	return isGather || slices.ContainsFunc(op.Inputs(), hasGather)
+}
+
 // isSmallJoin reports whether a plan first tries to join its routes without temporary tables.
 func isSmallJoin(op plan.Op) bool {
 	switch op := op.(type) {
@@ -360,7 +365,10 @@ func isSmallJoin(op plan.Op) bool {
 
 // prepareAll probes the shards of a plan whose later routes depend on the rows of earlier ones.
 func (a *atomicRead) prepareAll() error {
-	if countRoutes(a.p.Root) < 2 && !hasRoute(a.p.Root, usesLookup) {
+	// A gather does not call WillRead. Old probes usually cost it at most a second attempt, but
+	// would roll back a transaction that has only one.
+	needsProbes := a.hasOneAttempt() && hasGather(a.p.Root)
+	if countRoutes(a.p.Root) < 2 && !hasRoute(a.p.Root, usesLookup) && !needsProbes {
 		return nil
 	}
 	var shards []*discovery.Shard
