@@ -2,6 +2,7 @@ package backend
 
 import (
 	"context"
+	"maps"
 	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -26,8 +27,8 @@ func (r *Statement) runGuessed(ctx context.Context, p *plan.Plan, in exec.Input,
 	if err != nil {
 		return wire.OK{}, err
 	}
-	if ref, isKnown := guess.Shard(); isKnown {
-		if ok, done, err := r.tryGuess(ctx, p, guess, ref, sink); done {
+	if guess != nil && guess.Hint != nil {
+		if ok, done, err := r.tryGuess(ctx, p, guess, sink); done {
 			return ok, err
 		}
 	}
@@ -50,10 +51,8 @@ func (r *Statement) mayGuess(p *plan.Plan) bool {
 	if !t.Active() {
 		return true
 	}
-	// A wrong shard could not leave a consistent snapshot, nor give up a reserved connection.
-	keepsShards := t.snapshot != nil || t.reserved
 	isStep := t.implicit > 0 || r.depth > 0 || t.guarded
-	return t.clientControlled() && !keepsShards && !isStep
+	return t.clientControlled() && !isStep
 }
 
 // mayGuessInTxn reports whether the transaction can try the shortcut of p on sh.
@@ -90,49 +89,66 @@ func (b *Backend) mayGuessInTxn(p *plan.Plan, sh *discovery.Shard) bool {
 // tryGuess runs the shortcut of p on the guessed shard. If done is false, the client has got
 // nothing, and the statement must still run.
 func (r *Statement) tryGuess(
-	ctx context.Context, p *plan.Plan, guess *exec.Guess, ref exec.ShardRef, sink exec.Sink,
+	ctx context.Context, p *plan.Plan, guess *exec.Guess, sink exec.Sink,
 ) (ok wire.OK, done bool, err error) {
 	b, t := r.b, &r.b.Tx
-	sh, err := r.shard(ref)
+	sh, err := r.shard(guess.Hint.Shard)
 	if err != nil {
 		return wire.OK{}, true, err
 	}
 	if t.Active() && !b.mayGuessInTxn(p, sh) {
 		return wire.OK{}, false, nil
 	}
-	before := t.find(sh)
-	hadJoined := before != nil && before.mayBeInTxn()
-	lastWriter := t.lastWriter
-	dropWarnings := r.MarkWarnings()
-
 	r.plan = p.Shortcut.Plan
 	ok, found, err := guess.Run(ctx, sink)
 	if found {
 		return ok, true, err
 	}
-	if err != nil {
-		mayBeApplied := errcode.Has(err, errcode.OutcomeUnknownClose)
-		lostEarlierWork := hadJoined && b.abortErr != nil
-		isFinal := mayBeApplied || lostEarlierWork || b.Interrupted() != nil
-		// A lock wait timeout on the row's own shard, for example, must not be waited for twice.
-		if isFinal || !guess.IsRefuted(ctx) {
-			return wire.OK{}, true, err
-		}
-		b.abortErr = nil // it concerns only the shard that now leaves the transaction
+	if err := guess.Hint.Withdraw(ctx, err); err != nil {
+		return wire.OK{}, true, err
 	}
-
-	dropWarnings()
 	r.plan = p
 	r.HasFound = false
-	r.stateShards = nil
-	if !hadJoined {
-		r.resetClocks()
-		b.leave(sh)
-		t.lastWriter = lastWriter
+	return wire.OK{}, false, nil
+}
+
+// BeginGuess implements exec.Indexer.
+func (r *Statement) BeginGuess(ref exec.ShardRef) exec.UndoGuess {
+	b, t := r.b, &r.b.Tx
+	sh, err := r.shard(ref)
+	// A wrong shard could not leave a consistent snapshot, nor give up a reserved connection.
+	keepsShards := t.snapshot != nil || t.reserved
+	if err != nil || keepsShards || !b.Route.Healthy(sh) {
+		return nil
 	}
-	// A killed query can end without rows and without an error.
-	err = b.Interrupted()
-	return wire.OK{}, err != nil, err
+	// An earlier step of the statement may still be using a connection that has no transaction.
+	isStep := t.implicit > 0 || r.depth > 0
+	before := t.find(sh)
+	hadJoined := before != nil && (before.mayBeInTxn() || isStep)
+	firstWriter, lastWriter := t.firstWriter, t.lastWriter
+	stateShards := maps.Clone(r.stateShards)
+	dropWarnings := r.MarkWarnings()
+
+	return func(failure error, isRefuted func() bool) error {
+		if failure != nil {
+			mayBeApplied := errcode.Has(failure, errcode.OutcomeUnknownClose)
+			lostEarlierWork := hadJoined && b.abortErr != nil
+			isFinal := mayBeApplied || lostEarlierWork || b.Interrupted() != nil
+			// A lock wait timeout on the row's own shard must not be waited for twice.
+			if isFinal || !isRefuted() {
+				return failure
+			}
+			b.abortErr = nil // it concerns only the shard that now leaves the transaction
+		}
+		dropWarnings()
+		r.stateShards = stateShards
+		if !hadJoined {
+			b.leave(sh)
+			t.firstWriter, t.lastWriter = firstWriter, lastWriter
+		}
+		// A killed query can end without rows and without an error.
+		return b.Interrupted()
+	}
 }
 
 // leave takes a shard without writes out of the transaction, which ends its snapshot and locks.
@@ -143,6 +159,7 @@ func (b *Backend) leave(sh *discovery.Shard) {
 	if p == nil { // there is no transaction, or the connection was lost
 		return
 	}
+	p.Conn.ResetClock()
 	// Once the connection is in its pool, its lock waits are another session's.
 	b.withdrawConns()
 	b.Tx.shardSessions = slices.DeleteFunc(b.Tx.shardSessions, isLeaving)

@@ -150,7 +150,11 @@ func (ins *inserter) lockAtOnce(ctx context.Context, lookups []*keyLookup, row [
 		err := p.read(found)
 		isLocked := errno.Is(err, errno.LockNoWait, errno.LockWaitTimeout)
 		meetsDDL := errno.Is(err, errno.NoSuchTable, errno.BadField, errno.NoSuchIndex)
-		if isLocked || meetsDDL {
+		isWrongGuess := func(l *keyLookup) bool {
+			return l.guessed != nil && l.guessed.Shard == p.shard && l.guessed.IsRefuted(ctx)
+		}
+		mayPass := isLocked || meetsDDL
+		if mayPass || err != nil && slices.ContainsFunc(lookups, isWrongGuess) {
 			obstacle = exec.ErrWouldWait
 		} else {
 			failure = cmp.Or(failure, err)

@@ -56,9 +56,15 @@ func (l *keyLookup) lockAll(ctx context.Context, rows []*storedRow, lock string)
 		return false, err
 	}
 	missing, err := l.lockMatches(ctx, rows, parts, lock)
-	if err == nil && l.reportOutcome(len(missing) == 0) {
+	if hint := l.guessed; hint != nil && len(missing) > 0 {
+		if err := hint.Withdraw(ctx, err); err != nil {
+			return false, err
+		}
+		l.mayGuess = false
+		l.guessed = nil
 		return l.lockAll(ctx, missing, lock)
 	}
+	l.reportOutcome(len(missing) == 0)
 	// A parent that was moving can have been missed on both shards. Its move has ended by now,
 	// because the query on its old shard has waited for that.
 	if err == nil && len(missing) > 0 && !fixed {
@@ -137,10 +143,11 @@ func labelOf(values [][]byte) (int, error) {
 
 // parentGuess is the state of a search that may go to the remembered shard of a single value.
 type parentGuess struct {
-	mayGuess, hasGuessed bool
+	mayGuess bool
 	// These are set once placesByIndex has asked for a guess.
 	guessIndex *globalindex.Index
 	guessHash  []byte
+	guessed    *exec.Hint // nil if it has got none
 }
 
 // guess returns the position of the shard that probably has the only one of hashes. For several
@@ -151,23 +158,21 @@ func (l *keyLookup) guess(x *globalindex.Index, hashes [][]byte) (at int, ok boo
 	}
 	l.guessIndex = x
 	l.guessHash = hashes[0]
-	at, l.hasGuessed = l.executor.GuessShard(x, hashes[0], l.shards)
-	return at, l.hasGuessed
+	l.guessed = l.executor.GuessShard(x, hashes[0], l.shards)
+	if l.guessed == nil {
+		return 0, false
+	}
+	return l.guessed.Position, true
 }
 
-// reportOutcome records whether the shards from route had the parent. It returns true after a wrong
-// guess, and the next call of route then reads the index.
-func (l *keyLookup) reportOutcome(found bool) (guessedWrong bool) {
+// reportOutcome records whether the shards from route had the parent.
+func (l *keyLookup) reportOutcome(found bool) {
 	switch {
-	case l.hasGuessed && !found:
-		l.executor.GuessedWrong(l.guessIndex, l.guessHash)
-		l.mayGuess = false
-		l.hasGuessed = false
-		return true
-	case !l.hasGuessed && found:
+	case l.guessed != nil && !found:
+		l.executor.MissedRow(l.guessIndex, l.guessHash)
+	case l.guessed == nil && found:
 		l.executor.FoundRow(l.guessIndex, l.guessHash)
 	}
-	return false
 }
 
 // gaveWay is the key under which a statement memoizes that it has been undone for a locked parent.

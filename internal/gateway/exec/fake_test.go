@@ -126,6 +126,8 @@ func (f *fake) HoldsReadLease(exec.ShardRef) bool { return false }
 
 func (f *fake) Locations() *locations.Cache { return nil }
 
+func (f *fake) BeginGuess(exec.ShardRef) exec.UndoGuess { return nil }
+
 func (f *fake) HotKeys() *hotkeys.Tracker { return nil }
 
 func (f *fake) Limits() exec.Limits { return f.limits }

@@ -227,6 +227,8 @@ func (f *serverSession) HoldsReadLease(exec.ShardRef) bool { return false }
 
 func (f *serverSession) Locations() *locations.Cache { return nil }
 
+func (f *serverSession) BeginGuess(exec.ShardRef) exec.UndoGuess { return nil }
+
 func (f *serverSession) HotKeys() *hotkeys.Tracker { return nil }
 func (f *serverSession) Limits() exec.Limits       { return f.limits }
 func (f *serverSession) MariaDB() bool             { return f.mariadb }

@@ -25,24 +25,57 @@ func (e *Executor) locationOf(x *globalindex.Index, hash []byte) (*locations.Cac
 	return cache, cache.Key(x.Table.Database.Name, table.Name, hash)
 }
 
-// GuessShard returns the position in shards of the one that probably has the row with a hash. It
-// sends nothing, and names no shard that is down. x and hash may be nil.
+// Hint names the shard that probably has the row with a value. Only a locked row with the value
+// proves it; see Guess.query.
+type Hint struct {
+	Shard    ShardRef
+	Position int // of Shard among those of its database
+
+	executor *Executor
+	index    *globalindex.Index
+	hash     []byte
+	undo     UndoGuess
+}
+
+// GuessShard returns a hint for a hash, or nil. It sends nothing, and names no shard that is down.
+// x and hash may be nil. No query may be running.
 //
-// Only a locked row with the value proves the guess; see Guess.query. Without a row, the caller
-// must call GuessedWrong, and continue with ReadEntries, which also corrects the guess.
-func (e *Executor) GuessShard(x *globalindex.Index, hash []byte, shards []vschema.ShardInfo) (at int, ok bool) {
+// If the next queries find no row there, the caller must call Hint.Withdraw. It then continues with
+// ReadEntries, which also corrects the guess.
+func (e *Executor) GuessShard(x *globalindex.Index, hash []byte, shards []vschema.ShardInfo) *Hint {
 	cache, key := e.locationOf(x, hash)
 	prefix, ok := cache.Guess(key)
 	if !ok {
-		return 0, false
+		return nil
 	}
-	at = vschema.Locate(shards, prefix[:])
-	return at, at >= 0 && e.session.IsUp(ShardRef{x.Table.Database.Name, shards[at].Name})
+	at := vschema.Locate(shards, prefix[:])
+	if at < 0 {
+		return nil
+	}
+	shard := ShardRef{x.Table.Database.Name, shards[at].Name}
+	undo := e.session.BeginGuess(shard)
+	if undo == nil {
+		return nil
+	}
+	return &Hint{Shard: shard, Position: at, executor: e, index: x, hash: hash, undo: undo}
 }
 
-// GuessedWrong records that the shard from GuessShard had no matching row. GuessShard does not name
-// it again until FoundRow, so that repeated searches for a deleted row pay for only one guess.
-func (e *Executor) GuessedWrong(x *globalindex.Index, hash []byte) {
+// Withdraw undoes the queries that have found no row on h.Shard. failure is their error, or nil.
+// The statement can continue unless Withdraw returns an error.
+func (h *Hint) Withdraw(ctx context.Context, failure error) error {
+	h.executor.MissedRow(h.index, h.hash)
+	return h.undo(failure, func() bool { return h.IsRefuted(ctx) })
+}
+
+// IsRefuted reports whether the index shows that the value is not on h.Shard.
+func (h *Hint) IsRefuted(ctx context.Context) bool {
+	entries, err := h.executor.ReadEntries(ctx, h.index, [][]byte{h.hash}, globalindex.Current, true)
+	return err == nil && !slices.Contains(entries.Shards(h.hash), h.Position)
+}
+
+// MissedRow records that the remembered shard of a hash had no matching row. GuessShard does not
+// name it again until FoundRow, so that repeated searches for a deleted row pay for only one guess.
+func (e *Executor) MissedRow(x *globalindex.Index, hash []byte) {
 	cache, key := e.locationOf(x, hash)
 	cache.Doubt(key)
 }
@@ -55,14 +88,14 @@ func (e *Executor) FoundRow(x *globalindex.Index, hash []byte) {
 
 // Guess is an attempt to run a plan.Shortcut without waiting for the index.
 type Guess struct {
+	Hint *Hint // nil if there is no shard to try
+
 	executor   *Executor
 	shortcut   *plan.Shortcut
 	hash       []byte
 	read       globalindex.Read
 	remembered map[string][][]byte // see IndexAccess
 	shards     []vschema.ShardInfo
-	at         int // the guessed position in shards, if isKnown
-	isKnown    bool
 }
 
 // Guess looks up the value of a shortcut whose search IsProvenByRow. It returns nil if the index is
@@ -92,33 +125,23 @@ func (e *Executor) Guess(ctx context.Context, shortcut *plan.Shortcut) (_ *Guess
 	// A repeatable read must ask the same shards again, wherever the row is by now.
 	_, isRepeated := g.remembered[string(g.hash)]
 	if !isRepeated && len(g.remembered) < maxRememberedHashes {
-		g.at, g.isKnown = e.GuessShard(x, g.hash, g.shards)
+		g.Hint = e.GuessShard(x, g.hash, g.shards)
 	}
 	return g, nil
 }
 
-// Shard returns the guessed shard, if there is one. g may be nil.
-func (g *Guess) Shard() (_ ShardRef, ok bool) {
-	if g == nil || !g.isKnown {
-		return ShardRef{}, false
-	}
-	return ShardRef{g.shortcut.Plan.Fast.Database, g.shards[g.at].Name}, true
-}
-
-// Run runs the statement on g.Shard. Unless it has found a row, sink gets nothing.
+// Run runs the statement on the shard of g.Hint. Unless it has found a row, sink gets nothing.
 func (g *Guess) Run(ctx context.Context, sink Sink) (ok wire.OK, found bool, err error) {
 	result, err := g.query(ctx, sink)
-	if !result.found {
-		g.executor.GuessedWrong(g.shortcut.Search.Index, g.hash)
-	} else if g.remembered != nil {
-		g.remembered[string(g.hash)] = [][]byte{g.shards[g.at].Range.Start}
+	if result.found && g.remembered != nil {
+		g.remembered[string(g.hash)] = [][]byte{g.shards[g.Hint.Position].Range.Start}
 	}
 	return result.ok, result.found, err
 }
 
 func (g *Guess) query(ctx context.Context, sink Sink) (shortcutResult, error) {
 	e := g.executor
-	shard, _ := g.Shard()
+	shard := g.Hint.Shard
 	// The new shard of a moving row can commit first, and clients can then change the row there. A
 	// lock on the old copy waits for its deletion, but a plain read would return that copy.
 	isProvenByRow := g.shortcut.LocksItsRow() || e.session.HoldsReadLease(shard)
@@ -134,17 +157,11 @@ func (g *Guess) query(ctx context.Context, sink Sink) (shortcutResult, error) {
 	return sendIfFound(rows, sink)
 }
 
-// isConfirmed reports whether the index names g.Shard and no other. A move claims its entry before
-// any shard commits.
+// isConfirmed reports whether the index names only the guessed shard. A move claims its entry
+// before any shard commits.
 func (g *Guess) isConfirmed(ctx context.Context) bool {
 	entries, err := g.executor.ReadEntries(ctx, g.shortcut.Search.Index, [][]byte{g.hash}, g.read, true)
-	return err == nil && slices.Equal(entries.Shards(g.hash), []int{g.at})
-}
-
-// IsRefuted reports whether the index shows that the value is not on g.Shard.
-func (g *Guess) IsRefuted(ctx context.Context) bool {
-	entries, err := g.executor.ReadEntries(ctx, g.shortcut.Search.Index, [][]byte{g.hash}, globalindex.Current, true)
-	return err == nil && !slices.Contains(entries.Shards(g.hash), g.at)
+	return err == nil && slices.Equal(entries.Shards(g.hash), []int{g.Hint.Position})
 }
 
 // readAhead widens a request for one integer to its block, if the gateway has not read that yet.

@@ -47,18 +47,21 @@ func (e *Executor) onIndexedShard(
 	if err != nil || !hashable {
 		return false, err
 	}
-	at, isKnown := e.GuessShard(x, hashes[0], l.shards)
-	if !isKnown {
-		entries, err := e.ReadEntries(ctx, x, hashes, globalindex.Current, false)
-		if err != nil || len(entries.Shards(hashes[0])) != 1 {
-			return false, err
+	if hint := e.GuessShard(x, hashes[0], l.shards); hint != nil {
+		if found, err = try(hint.Shard); found {
+			return true, err
 		}
-		at = entries.Shards(hashes[0])[0]
+		return false, hint.Withdraw(ctx, err)
 	}
+	entries, err := e.ReadEntries(ctx, x, hashes, globalindex.Current, false)
+	if err != nil || len(entries.Shards(hashes[0])) != 1 {
+		return false, err
+	}
+	at := entries.Shards(hashes[0])[0]
 	if found, err = try(ShardRef{x.Table.Database.Name, l.shards[at].Name}); found {
 		e.FoundRow(x, hashes[0])
 	} else {
-		e.GuessedWrong(x, hashes[0])
+		e.MissedRow(x, hashes[0])
 	}
 	return found, err
 }

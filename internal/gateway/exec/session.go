@@ -108,6 +108,11 @@ type Locker interface {
 	WatchMoves(shards []ShardRef, byShardingKey bool) error
 }
 
+// UndoGuess takes a shard out of the transaction if it has joined only for a guess that has found
+// no row. failure is the error of that attempt, or nil, and isRefuted is Hint.IsRefuted. The result
+// is nil if the statement can continue.
+type UndoGuess func(failure error, isRefuted func() bool) error
+
 // Indexer is the part of a Session that global indexes need. It is safe for concurrent use.
 type Indexer interface {
 	// QueryIndex runs q on a shard's primary, outside the transaction and without the user's
@@ -122,6 +127,9 @@ type Indexer interface {
 	// HoldsReadLease reports whether the statement's next read of a shard cannot return the old
 	// copy of a unique value that another shard has already committed. It does not wait.
 	HoldsReadLease(ShardRef) bool
+	// BeginGuess must precede the queries on a guessed shard, and no query may be running. It
+	// returns nil if the shard is down, or could not leave the transaction again.
+	BeginGuess(sh ShardRef) UndoGuess
 	// IndexAccess says how the statement may search a readable index. lock is true if it writes or
 	// has a locking clause. Unlike the other methods, it must not be called while a query runs.
 	IndexAccess(x *globalindex.Index, lock bool) IndexAccess
