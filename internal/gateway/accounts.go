@@ -49,6 +49,7 @@ func (g *gateway) joinBus(ctx context.Context, wg *sync.WaitGroup, listen net.Ad
 			g.shared.Clients.SetRange(bus.FirstConnectionID(number))
 			g.schemas.EtcdResponded()
 			g.shared.Backend.Fence.Joined()
+			g.shared.Backend.Locations.Clear() // it may have missed bus.FoundDuplicates
 			joined()
 		},
 		Renewed: func() {

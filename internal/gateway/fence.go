@@ -88,6 +88,10 @@ func (g *gateway) dialPrimary(ctx context.Context, t *topov1.Tablet) (*client.Co
 
 // handleChange applies an announced schema change or phase of a cutover.
 func (g *gateway) handleChange(ctx context.Context, c bus.SchemaChange) {
+	if c.Verb == bus.FoundDuplicates {
+		g.shared.Backend.Locations.Clear()
+		return
+	}
 	databases := append([]string{c.Database}, c.OtherDatabases...)
 	switch c.Phase {
 	case bus.PauseTxns:

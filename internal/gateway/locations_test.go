@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/topo/bus"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 	"github.com/pelorusdb/pelorus/test/harness/tally"
 )
@@ -284,6 +285,14 @@ func (b locationFixture) knownDuplicate(t *testing.T, c, _ *client.Conn) {
 	b.plant(t, 10, 0)
 	expect(t, c, read, "1 4")
 	expect(t, c, read+" FOR UPDATE", "1 4")
+
+	// A write does not read the index, so verify must say that it has found a duplicate.
+	b.plant(t, 10, 0)
+	change := bus.SchemaChange{Database: "post", Verb: bus.FoundDuplicates, Object: "TABLE", Names: []string{"parcel"}}
+	if err := bus.Announce(t.Context(), b.topo, change); err != nil {
+		t.Fatal(err)
+	}
+	expectAll(t, c, "UPDATE parcel SET v = 1 WHERE id = 10", "SELECT SUM(v) FROM parcel => 2")
 }
 
 // generatedGuesses compares statements with one server, while each guess is a random shard.

@@ -172,7 +172,9 @@ func (b *fixture) failoverAfterProof(t *testing.T) {
 	} {
 		expectAll(t, c, "DELETE FROM remark", "BEGIN", "INSERT INTO remark VALUES (4, 2, 7, 11)")
 		search := make(chan string, 1)
-		go func() { search <- runLine(deleter, "SELECT n FROM remark FORCE INDEX (topic) WHERE topic = 11 FOR UPDATE") }()
+		go func() {
+			search <- runLine(deleter, "SELECT n FROM remark FORCE INDEX (topic) WHERE topic = 11 FOR UPDATE")
+		}()
 		b.await(t, "the search waits", func() bool {
 			return !strings.Contains(runLine(watcher, "SHOW STATUS LIKE 'Innodb_row_lock_current_waits'"), `"0"`)
 		})

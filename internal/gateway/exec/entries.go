@@ -218,6 +218,8 @@ func (r *indexRequest) readInto(found *Entries, read globalindex.Read) {
 
 // runIndexRequests runs requests concurrently, and records what they have read.
 func (e *Executor) runIndexRequests(ctx context.Context, requests []*indexRequest) error {
+	cache := e.session.Locations()
+	generation := cache.Generation()
 	var group errgroup.Group
 	group.SetLimit(MaxParallel)
 	for i, request := range requests {
@@ -243,7 +245,7 @@ func (e *Executor) runIndexRequests(ctx context.Context, requests []*indexReques
 			failure = cmp.Or(failure, request.err)
 		case request.found != nil:
 			failure = cmp.Or(failure, request.record())
-			e.learnLocations(request)
+			cache.Update(generation, func() { e.learnLocations(request) })
 		}
 	}
 	return failure

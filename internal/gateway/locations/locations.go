@@ -1,8 +1,8 @@
 // Package locations remembers where the rows with the values of unique global keys were.
 //
 // A location is only a guess. A statement that locks its row there has found the only one, and any
-// other statement must read the global index. So nothing invalidates a location, and a race between
-// two writers of the cache may lose one. See docs/design/global-indexes.md.
+// other statement must read the global index. So no write invalidates a location, and a race
+// between two writers of the cache may lose one. See docs/design/global-indexes.md.
 package locations
 
 import (
@@ -38,6 +38,9 @@ type Cache struct {
 	seed maphash.Seed // clients cannot choose values that displace a given one
 	// sets allocates at its first call, so a gateway without global indexes pays nothing.
 	sets func() []set
+
+	clearing sync.RWMutex
+	clears   atomic.Uint64
 
 	used                atomic.Int64 // slots
 	hits, misses, wrong atomic.Uint64
@@ -140,6 +143,46 @@ func (c *Cache) Forget(k Key) {
 		if slot.CompareAndSwap(content, 0) {
 			c.used.Add(-1)
 		}
+	}
+}
+
+// Clear removes all locations. It must follow the discovery of a value that two shards have.
+func (c *Cache) Clear() {
+	if c == nil {
+		return
+	}
+	c.clearing.Lock()
+	defer c.clearing.Unlock()
+	c.clears.Add(1)
+	if c.used.Swap(0) == 0 { // the sets may not be allocated
+		return
+	}
+	sets := c.sets()
+	for i := range sets {
+		for slot := range sets[i] {
+			sets[i][slot].Store(0)
+		}
+	}
+}
+
+// Generation returns the number of calls of Clear.
+func (c *Cache) Generation() uint64 {
+	if c == nil {
+		return 0
+	}
+	return c.clears.Load()
+}
+
+// Update calls learn for entries that were read in a generation, unless that has ended. They could
+// otherwise bring back a location that Clear has removed.
+func (c *Cache) Update(generation uint64, learn func()) {
+	if c == nil {
+		return
+	}
+	c.clearing.RLock()
+	defer c.clearing.RUnlock()
+	if c.clears.Load() == generation {
+		learn()
 	}
 }
 

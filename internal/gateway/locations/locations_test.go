@@ -60,3 +60,20 @@ func TestReadAheadEnds(t *testing.T) {
 		}
 	}
 }
+
+func TestClear(t *testing.T) {
+	c := New(64)
+	key := c.Key("db", "index", []byte{1})
+	learn := func() { c.Learn(key, Prefix{1}) }
+	old := c.Generation()
+	c.Update(old, learn)
+	c.Clear()
+	c.Update(old, learn)
+	if _, ok := c.Guess(key); ok {
+		t.Error("a location from before Clear is in use")
+	}
+	c.Update(c.Generation(), learn)
+	if _, ok := c.Guess(key); !ok {
+		t.Error("nothing is learned after Clear")
+	}
+}

@@ -9,6 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/ops/indexes"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/bus"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -71,6 +72,7 @@ func (j *job) checkIndexesOf(ctx context.Context, w *run.Work, b *checkpoint, db
 		for _, shard := range todo {
 			start := func(keyDigest uint64) (move.Key, bool) { return b.beginUnit(unitOf(shard), keyDigest) }
 			record := func(upto move.Key, faults []indexes.Fault) error {
+				j.announceDuplicates(ctx, w, db.Name, table, faults)
 				var wrong []finding
 				var repaired int64
 				for _, f := range faults {
@@ -105,6 +107,18 @@ func (j *job) checkIndexesOf(ctx context.Context, w *run.Work, b *checkpoint, db
 		}
 	}
 	return nil
+}
+
+// announceDuplicates makes the gateways read the index again if one of the faults is a duplicate. A
+// gateway that remembers the shard of one row would lock and change only that one.
+func (j *job) announceDuplicates(ctx context.Context, w *run.Work, database, table string, faults []indexes.Fault) {
+	if !slices.ContainsFunc(faults, func(f indexes.Fault) bool { return f.Duplicate }) {
+		return
+	}
+	change := bus.SchemaChange{Database: database, Verb: bus.FoundDuplicates, Object: "TABLE", Names: []string{table}}
+	if err := bus.Announce(ctx, j.Indexes.Topo, change); err != nil {
+		w.Warn(fmt.Sprintf("cannot tell all gateways of the duplicates in %s: %v; run verify again", table, err))
+	}
 }
 
 func describeFault(w *run.Work, f indexes.Fault) string {

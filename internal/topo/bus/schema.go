@@ -37,6 +37,10 @@ type SchemaChange struct {
 	FurtherTables int
 }
 
+// FoundDuplicates is the Verb of a change which says that two shards have the same value of a
+// unique key. Gateways then forget on which shards they have seen such values.
+const FoundDuplicates = "DUPLICATES"
+
 // Phase is a phase of a cutover.
 type Phase string
 

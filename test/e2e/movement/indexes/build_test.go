@@ -103,6 +103,19 @@ func (fx fixture) duplicates() {
 	if n != 2 {
 		fx.t.Errorf("found %d rows (%v), want both", n, err)
 	}
+
+	// The gateway remembers the shard of this value when it gets a duplicate.
+	fx.exec(db, "DELETE FROM twin", "INSERT INTO twin VALUES (1, 8)", "UPDATE twin SET code = 8 WHERE code = 8")
+	if _, err := fx.QueryServer(fx.primary(bank.Shards()[1]), "INSERT INTO bank.twin VALUES (4, 8)"); err != nil {
+		fx.t.Fatal(err)
+	}
+	if out, err := fx.Try("verify", bank.Keyspace, "--tables", "twin", "--repair", "--wait"); err == nil {
+		fx.t.Errorf("verify overlooks the new duplicate: %s", out)
+	}
+	fx.exec(db, "DELETE FROM twin WHERE code = 8")
+	if err := db.QueryRow("SELECT COUNT(*) FROM twin").Scan(&n); n != 0 {
+		fx.t.Errorf("the deletion has left %d rows (%v)", n, err)
+	}
 	fx.exec(db, "DROP TABLE twin")
 }
 
