@@ -163,7 +163,7 @@ func (b locationFixture) wrongShardOfParent(t *testing.T, c, other *client.Conn)
 	runAll := func(t *testing.T, check func()) {
 		for _, sql := range []string{
 			"INSERT INTO label VALUES (1, NULL)", "INSERT INTO label VALUES (1, 1)", "DELETE FROM parcel WHERE id = 1",
-			"UPDATE parcel SET code = NULL, v = 1 WHERE id = 1", "UPDATE parcel SET v = 1 WHERE id = 1",
+			"DELETE FROM parcel WHERE id = 1 AND v = 0", "UPDATE parcel SET v = 1 WHERE id = 1",
 		} {
 			for _, begin := range []string{"BEGIN", "BEGIN; INSERT INTO depot VALUES (2)"} {
 				mustExec(t, c, begin)
