@@ -445,7 +445,7 @@ func (b *fixture) foreignKeyCosts(t *testing.T) {
 		Expect(t, tally.Counts{Statements: 3, Servers: 1})
 	expectAll(t, c, "1062 INSERT INTO cascading VALUES (6, 4), (4, 4)",
 		"1452 INSERT INTO cascading VALUES (3, 1), (7, 4), (5, 999)",
-		"SELECT GROUP_CONCAT(id ORDER BY id) FROM cascading => 1,2,4", "ROLLBACK")
+		"SELECT GROUP_CONCAT(id ORDER BY id) FROM cascading FOR UPDATE => 1,2,4", "ROLLBACK")
 
 	mustExec(t, c, "SET foreign_key_checks = 0")
 	for _, sql := range []string{"INSERT INTO cascading VALUES (4, 1)", "DELETE FROM p WHERE id = 2"} {
