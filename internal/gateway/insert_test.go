@@ -246,6 +246,12 @@ func (p *insertPair) createTable(t *testing.T, name, definition string) {
 // random runs statements whose values come from small sets, so that most of them have duplicates.
 func (p *insertPair) random(t *testing.T) {
 	testenv.Require(t, testenv.Full)
+	// Only the second of two warnings can name either key.
+	p.createTable(t, "t", "(k INT, u VARCHAR(4), v INT NOT NULL, w TINYINT, UNIQUE a (u(1)), UNIQUE z (v))")
+	p.same(t, "INSERT INTO t VALUES (6, 'c', 7, 2), (7, 'h', 8, 1), (NULL, 'G', 9, 2)")
+	p.sameRandom(t, "", "INSERT IGNORE INTO t VALUES (2, 'h', 0, 1), (6, 'g', 1, 1), (11, 'c', 8, 2) "+
+		"ON DUPLICATE KEY UPDATE "+changeTwoKeys)
+
 	rng := testenv.Rand(t)
 	for _, table := range []string{
 		"t (k INT PRIMARY KEY, u VARCHAR(4), v INT, w TINYINT NOT NULL)",

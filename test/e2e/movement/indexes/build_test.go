@@ -113,7 +113,7 @@ func (fx fixture) duplicates() {
 		fx.t.Errorf("verify overlooks the new duplicate: %s", out)
 	}
 	fx.exec(db, "DELETE FROM twin WHERE code = 8")
-	if err := db.QueryRow("SELECT COUNT(*) FROM twin").Scan(&n); n != 0 {
+	if err := db.QueryRow("SELECT COUNT(*) FROM twin").Scan(&n); err != nil || n != 0 {
 		fx.t.Errorf("the deletion has left %d rows (%v)", n, err)
 	}
 	fx.exec(db, "DROP TABLE twin")
