@@ -82,6 +82,7 @@ type Config struct {
 	leases      visibility.Leases
 	counters    autoinc.Counters
 	bindings    bindings
+	shown       shownDefinitions
 	collations  sync.Map // see Statement.Collations
 	rivals      exec.Rivals
 	lockHolders sync.Map // client ID to server connection ID

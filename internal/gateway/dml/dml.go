@@ -40,6 +40,9 @@ type Session interface {
 	// transaction must have used the table there, so that no DDL can change the answer. If the
 	// catalog was out of date, it instead returns an error that has the statement planned again.
 	HasColumns(ctx context.Context, sh exec.ShardRef, def *catalog.Table) (bool, error)
+	// CheckDefinition fails unless the shard's primary has the table that def describes. With
+	// mayRestart, the error has the statement planned again.
+	CheckDefinition(ctx context.Context, sh exec.ShardRef, def *catalog.Table, mayRestart bool) error
 	// NoteDuplicate records that the statement is about to fail because of a row on a shard. lock
 	// is a query that locks and returns that row.
 	NoteDuplicate(sh exec.ShardRef, lock []byte)
@@ -134,6 +137,8 @@ type run struct {
 	moves        moveLog
 	// checkedColumns has the tables on shards for which Session.HasColumns has returned true.
 	checkedColumns map[tableOnShard]bool
+	// unfenced has the tables that writeByCatalog has yet to check.
+	unfenced unfencedTables
 }
 
 func newRun(env *plan.Env, in exec.Input, s Session) *run {
@@ -149,6 +154,7 @@ func Run(ctx context.Context, p *plan.Plan, in exec.Input, s Session, sink exec.
 	r := newRun(&p.Env, in, s)
 	r.changesState = p.Effects.Changes()
 	r.setsInsertID = p.Effects != nil && p.Effects.SetsInsertID
+	r.unfenced = unfencedOf(p)
 	return r.execute(ctx, p, sink)
 }
 

@@ -83,7 +83,13 @@ func (r *run) insert(ctx context.Context, op *plan.Insert, sink exec.Sink) (wire
 	// These statements are known to need several queries. For any other, write begins a transaction
 	// only after it has seen the rows, so that a row for one shard costs one round trip.
 	severalQueries := op.Staged || op.Bulk != nil
-	err := r.executor.Atomic(ctx, severalQueries, func() error {
+	// Otherwise a server gets the client's own values for the client's own columns.
+	reliesOnCatalog := severalQueries || op.Searches || op.ImpliesColumns
+	atomic := r.executor.Atomic
+	if reliesOnCatalog {
+		atomic = r.writeByCatalog
+	}
+	err := atomic(ctx, severalQueries, func() error {
 		switch {
 		case op.Select:
 			return ins.stage(ctx, nil, ins.write)
@@ -203,7 +209,7 @@ func (ins *inserter) writeValues(ctx context.Context, values [][]plan.InsertValu
 		})
 	}
 	// A key such as 1 + 1 or 'too long' has no shard until a server has evaluated and converted it.
-	return ins.executor.Atomic(ctx, true, func() error {
+	return ins.writeByCatalog(ctx, true, func() error {
 		staged, err := ins.stageValues(ctx, rows)
 		if err == nil {
 			return ins.write(ctx, staged)

@@ -71,7 +71,7 @@ func (r *run) modify(ctx context.Context, op *plan.Modify, sink exec.Sink) (ok w
 		dropWarnings()
 	}
 	r.executor.LockInOrder()
-	err = r.executor.Atomic(ctx, true, func() error {
+	err = r.writeByCatalog(ctx, true, func() error {
 		err := m.selectAndWrite(ctx)
 		ok = m.response()
 		if errors.Is(err, errTooManyRows) {

@@ -153,6 +153,10 @@ func (f *serverSession) HasColumns(context.Context, exec.ShardRef, *catalog.Tabl
 	return true, nil
 }
 
+func (*serverSession) CheckDefinition(context.Context, exec.ShardRef, *catalog.Table, bool) error {
+	return nil
+}
+
 func (f *serverSession) HasPrivilegeOn(string, string) bool { return true }
 
 func (f *serverSession) TablesLocked() bool { return false }

@@ -42,6 +42,8 @@ type Insert struct {
 	// OmitsColumns is true if a server must get the query without a column list. Only then does
 	// MariaDB's strict mode reject a string such as 'one' in the arithmetic of the select list.
 	OmitsColumns bool
+	// ImpliesColumns is true if the statement lists no columns, so that Columns has the catalog's.
+	ImpliesColumns bool
 	// Staged is true if one server must evaluate the rows before the shards can store them.
 	Staged bool
 

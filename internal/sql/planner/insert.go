@@ -173,6 +173,7 @@ func (ins *insertPlanner) findTable() (err error) {
 	}
 	// The shards' statements always list their columns, with the names that the table has.
 	op.Columns = ins.listedColumns()
+	op.ImpliesColumns = len(op.Columns) > len(ins.stmt.Columns)+len(ins.stmt.Set)
 	for i, name := range op.Columns {
 		op.Columns[i] = ins.tableColumn(name)
 	}
