@@ -31,7 +31,7 @@ type server struct {
 	turns chan struct{}
 
 	mu     sync.Mutex
-	idle   *client.Conn // may be nil
+	idle   *serverConn // may be nil
 	usedAt time.Time
 
 	// Tracker.mu guards these two.
@@ -39,11 +39,17 @@ type server struct {
 	last    poll
 }
 
+type serverConn struct {
+	*client.Conn
+	// onlyFor, unless it is nil, is the only database that the connection may still read.
+	onlyFor *database
+}
+
 // poll is the state of a server's DDL counters. It is zero after a failure.
 type poll struct {
 	at time.Time
 	// conn is the connection on which started was read. None outlasts a restart.
-	conn    *client.Conn
+	conn    *serverConn
 	started int64
 	counted shardschema.Counters
 }
@@ -76,8 +82,9 @@ func (all servers) closeIdle(before time.Time) {
 	}
 }
 
-// connect returns a connection that has just responded. The caller must pass it to release.
-func (s *server) connect(ctx context.Context) (*client.Conn, error) {
+// connect returns a connection that has just responded. The caller must pass it to release. db is
+// nil for a poll.
+func (s *server) connect(ctx context.Context, db *database) (*serverConn, error) {
 	select {
 	case s.turns <- struct{}{}:
 	case <-ctx.Done():
@@ -88,21 +95,23 @@ func (s *server) connect(ctx context.Context) (*client.Conn, error) {
 	s.idle = nil
 	s.mu.Unlock()
 	if conn != nil {
+		isUsable := conn.onlyFor == nil || conn.onlyFor == db
 		// A restart may have closed it. If the server hangs, the caller can still choose another.
-		if conn.Ping(ctx) == nil {
+		if isUsable && conn.Ping(ctx) == nil {
 			return conn, nil
 		}
 		_ = conn.Close()
 	}
-	conn, err := s.pool.DialUnpooled(ctx, capacity.Auxiliary, shardschema.SessionSQL)
+	dialed, err := s.pool.DialUnpooled(ctx, capacity.Auxiliary, shardschema.SessionSQL)
 	if err != nil {
 		<-s.turns
+		return nil, err
 	}
-	return conn, err
+	return &serverConn{Conn: dialed}, nil
 }
 
 // release ends the use of a connection. reusable is false after an error.
-func (s *server) release(conn *client.Conn, reusable bool) {
+func (s *server) release(conn *serverConn, reusable bool) {
 	defer func() { <-s.turns }()
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -121,7 +130,7 @@ func (s *server) readCounters(ctx context.Context, last poll) (next poll, err er
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	next = poll{at: time.Now(), started: last.started}
-	if next.conn, err = s.connect(ctx); err != nil {
+	if next.conn, err = s.connect(ctx, nil); err != nil {
 		return poll{}, err
 	}
 	query := func(sql string, row func([]string)) error { return next.conn.EachRow(ctx, sql, row) }

@@ -8,7 +8,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/sql/shardschema"
 )
 
@@ -50,14 +49,22 @@ func (o outcome) failure() error {
 
 // readServer does the I/O of a read. It is called without the lock.
 func (t *Tracker) readServer(db *database, r *read) (out outcome) {
-	var conn *client.Conn
-	if out.from, conn, out.err = dialFirst(r.ctx, r.candidates); out.err != nil {
+	var conn *serverConn
+	if out.from, conn, out.err = dialFirst(r.ctx, r.candidates, db); out.err != nil {
 		return out
 	}
 	// MariaDB can call a user's function to describe a view, and that function can change the
 	// session's variables. They must not affect the read of another database.
+	// That also holds for a schema without views, because one can exist during the read alone.
 	mayHaveRunCode := false
-	defer func() { out.from.server.release(conn, out.err == nil && !out.from.replica && !mayHaveRunCode) }()
+	defer func() {
+		reusable := out.err == nil && !out.from.replica
+		if mayHaveRunCode {
+			conn.onlyFor = db
+			reusable = reusable && !hasViews(out.schema)
+		}
+		out.from.server.release(conn, reusable)
+	}()
 
 	t.mu.Lock()
 	r.source = out.from.shard
@@ -100,7 +107,8 @@ func (t *Tracker) readServer(db *database, r *read) (out outcome) {
 		return out
 	}
 
-	names := out.estimated.Names
+	isMissing := func(name string) bool { return out.schema.Tables[name] == nil && !out.schema.FoldNames }
+	names := slices.DeleteFunc(slices.Clone(out.estimated.Names), isMissing)
 	if out.estimated.All {
 		// The server opens each table for this. A large schema therefore waits for the first join.
 		if !r.estimates && len(out.schema.Tables) > maxEagerEstimates {
@@ -113,6 +121,15 @@ func (t *Tracker) readServer(db *database, r *read) (out outcome) {
 	out.rows = sampled.read(reader, names)
 	out.estimateTime = time.Since(began)
 	return out
+}
+
+func hasViews(s *shardschema.Schema) bool {
+	for _, t := range s.Tables {
+		if t.View != nil {
+			return true
+		}
+	}
+	return false
 }
 
 // detect returns the changes that a server's counters reveal beyond those that r lists, and the
@@ -147,17 +164,17 @@ func (r *read) detect(
 
 // dialFirst returns a connection to the first of the candidates that accepts one. It tries the next
 // as soon as one fails or is slow, so that a server that hangs delays it only briefly.
-func dialFirst(ctx context.Context, candidates []candidate) (candidate, *client.Conn, error) {
+func dialFirst(ctx context.Context, candidates []candidate, db *database) (candidate, *serverConn, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	type attempt struct {
 		to   candidate
-		conn *client.Conn
+		conn *serverConn
 		err  error
 	}
 	attempts := make(chan attempt)
 	dial := func(to candidate) {
-		conn, err := to.server.connect(ctx)
+		conn, err := to.server.connect(ctx, db)
 		select {
 		case attempts <- attempt{to, conn, err}:
 		case <-ctx.Done():

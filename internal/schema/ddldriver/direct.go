@@ -201,7 +201,9 @@ func ChangeOf(stmt parse.Statement, database, shard string) *bus.SchemaChange {
 	inCatalog := !x.Temporary && x.Object != "EVENT"
 	// ANALYZE changes the row estimates.
 	changesDefinition := slices.Contains([]string{"CREATE", "ALTER", "DROP", "RENAME", "ANALYZE"}, x.Verb)
-	if !inCatalog || !changesDefinition {
+	// A dump has this before the rows of each table. The ENABLE KEYS after them brings estimates.
+	onlyDisablesKeys := len(x.Clauses) == 1 && ddl.DisablesKeys(x)
+	if !inCatalog || !changesDefinition || onlyDisablesKeys {
 		return nil
 	}
 	c := &bus.SchemaChange{Database: database, Shard: shard, Verb: x.Verb, Object: x.Object}

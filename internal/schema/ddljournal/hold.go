@@ -219,9 +219,10 @@ func (j *job) probe(ctx context.Context, targets []*target) error {
 			}
 			// If this process hangs while it has the locks, the server frees the tables by ending
 			// the idle connection.
-			statements := append([]string{"SET SESSION wait_timeout = 2"}, j.plan.drainSQL(t.Database)...)
-			err := c.ExecAll(ctx, append(statements, "LOCK TABLES "+strings.Join(locks, ", "))...)
-			if c.ExecAll(ctx, "UNLOCK TABLES", "SET SESSION wait_timeout = DEFAULT") != nil {
+			c.Prepend("SET SESSION wait_timeout = 2")
+			err := c.ExecAll(ctx, append(j.plan.drainSQL(t.Database), "LOCK TABLES "+strings.Join(locks, ", "))...)
+			c.Prepend("UNLOCK TABLES")
+			if c.ExecAll(ctx, "SET SESSION wait_timeout = DEFAULT") != nil {
 				_ = c.Close() // this releases the locks too, and the pool discards a closed connection
 			}
 			// The statement itself reports a table that is missing or damaged.

@@ -414,7 +414,8 @@ func (t *target) disconnect(reusable bool) {
 	if reusable {
 		ctx, cancel := context.WithTimeout(context.Background(), releaseTimeout)
 		defer cancel()
-		reusable = t.conn.ExecAll(ctx, "DO RELEASE_LOCK("+value.String(t.lock)+")", t.restore) == nil
+		t.conn.Prepend("DO RELEASE_LOCK(" + value.String(t.lock) + ")")
+		reusable = t.conn.ExecAll(ctx, t.restore) == nil
 	}
 	t.conn.Release(reusable)
 	t.conn = nil

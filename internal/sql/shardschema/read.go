@@ -21,6 +21,18 @@ const SessionSQL = "SET sql_mode = '', autocommit = 1, lock_wait_timeout = 1, " 
 // temporary table, and the time for which the server does not respond.
 const batchSize = 1000
 
+// scannedPerLookup is the number of tables whose scan takes as long as the queries for one name.
+const scannedPerLookup = 150
+
+// batchSizeFor returns how many of so many names one query should have. A server looks up a single
+// name, but for a list it scans all tables of the database.
+func batchSizeFor(names, tables int) int {
+	if names*scannedPerLookup <= tables {
+		return 1
+	}
+	return batchSize
+}
+
 // Reader reads one database in a session that has run SessionSQL.
 type Reader struct {
 	DBName string
@@ -166,7 +178,7 @@ func (r Reader) readTables(s *Schema, names []string, all bool) error {
 	// Very large schemas repeat the same tables for each tenant, and columns take most of the
 	// memory.
 	columns := map[uint64][]catalog.Column{}
-	for batch := range slices.Chunk(names, batchSize) {
+	for batch := range slices.Chunk(names, batchSizeFor(len(names), len(s.Tables))) {
 		filter := batch
 		if all && len(batch) == len(names) { // the servers are faster without a list
 			filter = nil

@@ -1,6 +1,7 @@
 package shardschema
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -131,5 +132,24 @@ func testOnServer(t *testing.T, socket, database string) {
 	}
 	if rows, err := gateway.RowEstimates([]string{"café", "absent"}); err != nil || len(rows) != 1 {
 		t.Errorf("estimates %v, %v", rows, err)
+	}
+
+	// In a large schema, a few names must not make the server scan the columns of all tables.
+	for i := range 2 * scannedPerLookup {
+		run(fmt.Sprintf("CREATE TABLE many%d (a int) ENGINE = MEMORY", i))
+	}
+	run("DROP VIEW v") // every update reads an invalid view again
+	large := update(gateway, nil, Changes{}, nil)
+	run("ALTER TABLE many1 ADD b int", "DROP TABLE many2")
+	watched := gateway
+	watched.Query = func(sql string, row func([]string)) error {
+		if strings.Count(sql, "'many") > 1 {
+			t.Errorf("a query has a list of names: %s", sql)
+		}
+		return gateway.Query(sql, row)
+	}
+	large = update(watched, large, Changes{Names: []string{"many1", "many2"}}, nil)
+	if missed := update(gateway, nil, Changes{}, nil).Diff(large); !missed.Empty() {
+		t.Errorf("reading one table at a time has missed %+v", missed)
 	}
 }

@@ -118,7 +118,15 @@ func (r *Runner) driveOperation(ctx context.Context, at topo.WorkflowEntry, log 
 func (d *driver) run(ctx context.Context) error {
 	d.failpoint = failpointState{fn: d.r.cfg.Failpoint, record: d.entry.Record}
 	owned, release := d.locks.keep(ctx)
-	defer release()
+	defer func() {
+		// A client is waiting for the creator, and nothing waits for the own lock of a finished
+		// workflow. The release has a timeout.
+		if d.isCreator && d.locks.reclaimable() && workflow.Final(d.entry.Record.GetState()) {
+			go release()
+		} else {
+			release()
+		}
+	}()
 	defer d.unlockStep()
 	if d.op.Close != nil {
 		defer d.op.Close()

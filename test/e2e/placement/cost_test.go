@@ -57,7 +57,7 @@ var ddlSteps = []ddlStep{
 	{sql: addKey, limits: ddlLimits{{2, 2}, {25, 11}, {33, 17}, {92, 20}}},
 	// A dump has these around the rows of each table.
 	{sql: "LOCK TABLES t WRITE", limits: ddlLimits{{1, 0}, {1, 0}, {1, 0}, {5, 0}}},
-	{sql: "ALTER TABLE t DISABLE KEYS", limits: ddlLimits{{3, 2}, {3, 2}, {3, 2}, {10, 2}}},
+	{sql: "ALTER TABLE t DISABLE KEYS", limits: ddlLimits{{3, 0}, {3, 0}, {3, 0}, {10, 0}}},
 	{sql: "ALTER TABLE t ENABLE KEYS", limits: ddlLimits{{3, 2}, {3, 2}, {3, 2}, {10, 2}}},
 	{sql: "UNLOCK TABLES", limits: ddlLimits{{1, 0}, {1, 0}, {1, 0}, {2, 0}}},
 	{sql: "TRUNCATE t", limits: ddlLimits{{2, 0}, {2, 0}, {2, 0}, {39, 11}}},
