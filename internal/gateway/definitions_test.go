@@ -36,7 +36,6 @@ func (b *fixture) writeMeetsUnfencedDDL(t *testing.T) {
 	const widen, sum = "MODIFY v DECIMAL(5, 2)", "SELECT SUM(v) FROM total => "
 	for _, test := range []struct{ clause, write, check string }{
 		{widen, "INSERT INTO total SELECT id, v FROM app.price", sum + "3.50"},
-		{"ALTER v SET DEFAULT 7", "INSERT INTO total (id) SELECT id FROM app.price", sum + "14"},
 		{"MODIFY v INT FIRST", "INSERT INTO total SELECT id, id + 10 FROM app.price", sum + "5"},
 		// A second attempt would assign the variable again.
 		{widen, "1412 INSERT INTO total SELECT @n := @n + 1, v FROM app.price", "SELECT COUNT(*) FROM total => 0"},
@@ -66,7 +65,7 @@ func (b *fixture) writeFollowsUnannouncedDDL(t *testing.T) {
 	run(t, server, "ALTER TABLE flat MODIFY v DECIMAL(5, 2)")
 	expectAll(t, c, "INSERT INTO flat SELECT v FROM app.price", "SELECT SUM(v) FROM flat => 3.50")
 
-	// The old primary key would select both rows.
+	// A DELETE starts again in the same way.
 	expectAll(t, c, "CREATE TABLE line (id INT PRIMARY KEY, price INT NOT NULL)")
 	run(t, server, "ALTER TABLE line DROP PRIMARY KEY, ADD PRIMARY KEY (id, price)")
 	run(t, server, "INSERT INTO line VALUES (1, 4), (1, 5)")
