@@ -23,7 +23,7 @@ func TestUnfencedDefinitions(t *testing.T) {
 			"INSERT INTO price VALUES (1, 1.25), (4, 2.25)")
 		t.Run("DDL during the write", b.writeMeetsUnfencedDDL)
 		t.Run("no announcement", b.writeFollowsUnannouncedDDL)
-		t.Run("cost", b.definitionCostsOneQuery)
+		t.Run("cost", b.definitionIsCheckedOnce)
 	})
 }
 
@@ -72,6 +72,14 @@ func (b *fixture) writeFollowsUnannouncedDDL(t *testing.T) {
 	expectAll(t, c, "DELETE line FROM line JOIN app.price p ON p.id = line.price WHERE line.price = 4",
 		"SELECT SUM(price) FROM line => 5")
 
+	// Without a trigger, the gateway would update the rows in one batch, in the order of their key.
+	expectAll(t, c, "CREATE TABLE task (id INT PRIMARY KEY, v INT)", "INSERT INTO task VALUES (1, 0), (4, 0)",
+		"CREATE TABLE done (n INT AUTO_INCREMENT PRIMARY KEY, id INT)")
+	const update = "UPDATE task SET v = v + 1 WHERE id IN (SELECT id FROM app.price) ORDER BY id DESC LIMIT 2"
+	expectAll(t, c, update)
+	run(t, server, "CREATE TRIGGER note AFTER UPDATE ON task FOR EACH ROW INSERT INTO done (id) VALUES (NEW.id)")
+	expectAll(t, c, update, "SELECT id FROM done ORDER BY n LIMIT 1 => 4")
+
 	expectAll(t, c, "USE single", "CREATE TABLE pair (id INT AUTO_INCREMENT PRIMARY KEY, a INT, b INT) SHARD BY (id)")
 	run(t, b.direct(t, 0, "single"), "ALTER TABLE pair MODIFY a INT AFTER b")
 	expectAll(t, c, "INSERT INTO pair VALUES (NULL, 1, 2)", "SELECT SUM(a) FROM pair => 2",
@@ -79,7 +87,7 @@ func (b *fixture) writeFollowsUnannouncedDDL(t *testing.T) {
 		"UNLOCK TABLES", "SELECT SUM(a) FROM pair => 4")
 }
 
-func (b *fixture) definitionCostsOneQuery(t *testing.T) {
+func (b *fixture) definitionIsCheckedOnce(t *testing.T) {
 	c := b.dial(t, "plain")
 	expectAll(t, c, "CREATE TABLE report (id INT AUTO_INCREMENT PRIMARY KEY, v INT)")
 	insert := func() { expectAll(t, c, "INSERT INTO report (v) SELECT id FROM app.price") }
