@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"errors"
+	"fmt"
 	"sync"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -21,8 +22,8 @@ import (
 
 const maxShownDefinitions = 10_000
 
-// shownDefinition identifies an output of SHOW CREATE TABLE. It is zero if the server has refused
-// the statement, as it does for a view or a missing table.
+// shownDefinition identifies an output of SHOW CREATE TABLE and a set of triggers. It is zero if
+// the server has refused the statement, as it does for a view or a missing table.
 type shownDefinition struct {
 	database, table string
 	digest          [sha256.Size]byte
@@ -51,7 +52,7 @@ func (s *shownDefinitions) add(shown shownDefinition, def *catalog.Table) {
 	s.tables[shown] = def
 }
 
-// CheckDefinition implements dml.Session. It usually costs one query.
+// CheckDefinition implements dml.Session. It usually costs two queries.
 func (r *Statement) CheckDefinition(ctx context.Context, ref exec.ShardRef, def *catalog.Table, mayRestart bool) error {
 	b := r.b
 	sh, err := r.shard(ref)
@@ -78,56 +79,80 @@ func (r *Statement) CheckDefinition(ctx context.Context, ref exec.ShardRef, def 
 	return err
 }
 
-// showDefinition asks the primary of a shard. SHOW CREATE TABLE does not queue behind DDL that is
-// waiting for the session's transaction.
+// showDefinition asks the primary of a shard. Neither query waits behind DDL that is waiting for
+// the session's transaction.
 func (r *Statement) showDefinition(
 	ctx context.Context, sh *discovery.Shard, table string,
 ) (none shownDefinition, _ error) {
+	// The user may have privileges on only some columns.
+	created, err := r.querySchema(ctx, sh, SharedIdentity, "SHOW CREATE TABLE "+value.Ident(table))
+	if err != nil || len(created) < 2 {
+		return none, err
+	}
+	text := created[1]
+	if def, invalid := ddl.ParseDefinition(text); invalid == nil {
+		text = def.WithoutCounter()
+	}
+	// A trigger can observe the order of the rows. Only the gateway's own account sees all of them.
+	triggers, err := r.querySchema(ctx, sh, gatewayIdentity, triggerSummarySQL(sh.Database.DBName, table))
+	if err != nil || triggers == nil {
+		return none, err
+	}
+	return shownDefinition{sh.Database.Name, table, sha256.Sum256(fmt.Append(nil, text, triggers))}, nil
+}
+
+// triggerSummarySQL returns a query whose one row changes when a table's triggers do. The time
+// alone could miss a replacement, because it has only hundredths of a second.
+func triggerSummarySQL(dbName, table string) string {
+	return "SELECT COUNT(*), MAX(CREATED), SUM(CRC32(ACTION_STATEMENT)) FROM information_schema.TRIGGERS " +
+		"WHERE EVENT_OBJECT_SCHEMA = " + value.String(dbName) + " AND EVENT_OBJECT_TABLE = " + value.String(table) +
+		" LIMIT 1"
+}
+
+// querySchema returns the first row of a query, or nil if the server refuses it.
+func (r *Statement) querySchema(ctx context.Context, sh *discovery.Shard, as identify, sql string) ([]string, error) {
 	b := r.b
 	waitCtx, end := b.waitContextWithin(ctx)
 	defer end()
 	// After DISABLE KEYS, a server shows a locked table to no other connection.
 	if p := b.Tx.find(sh); p != nil && p.tableLocks {
 		if err := b.selectDatabase(waitCtx, p, sh.Database); err != nil {
-			return none, err
+			return nil, err
 		}
-		shown, err := showDefinitionOn(ctx, p.Conn, sh.Database.Name, table)
+		row, err := firstRowUnlessRefused(ctx, p.Conn, sql)
 		if err != nil {
-			return none, r.handleTxnError(p, err, false)
+			return nil, r.handleTxnError(p, err, false)
 		}
-		return shown, nil
+		return row, nil
 	}
 	ep, err := b.Route.Primary(waitCtx, sh)
 	if err != nil {
-		return none, b.orInterrupted(err)
+		return nil, b.orInterrupted(err)
 	}
-	// The user may have privileges on only some columns.
-	c, err := b.connectScratch(waitCtx, sh, ep, SharedIdentity, b.Class, journalSettings)
+	c, err := b.connectScratch(waitCtx, sh, ep, as, b.Class, journalSettings)
 	if err != nil {
-		return none, b.ConnectError(ep, err)
+		return nil, b.ConnectError(ep, err)
 	}
 	b.track(c, true)
 	defer b.release(c)
-	shown, err := showDefinitionOn(ctx, c, sh.Database.Name, table)
+	row, err := firstRowUnlessRefused(ctx, c, sql)
 	if err != nil {
 		c.Discard()
-		return none, b.orInterrupted(errcode.Wrap(errcode.ServerUnreachable, err, ep.Addr))
+		return nil, b.orInterrupted(errcode.Wrap(errcode.ServerUnreachable, err, ep.Addr))
 	}
-	return shown, nil
+	return row, nil
 }
 
-// showDefinitionOn fails only if the connection is lost.
-func showDefinitionOn(ctx context.Context, c *pool.Conn, database, table string) (none shownDefinition, _ error) {
-	_, rows, err := c.QueryAll(ctx, "SHOW CREATE TABLE "+value.Ident(table))
+// firstRowUnlessRefused fails only if the connection is lost.
+func firstRowUnlessRefused(ctx context.Context, c *pool.Conn, sql string) (row []string, _ error) {
+	_, rows, err := c.QueryAll(ctx, sql)
 	if err != nil && (isConnBroken(err) || route.IsUnreachable(err)) {
-		return none, err
+		return nil, err
 	}
-	if err != nil || len(rows) == 0 {
-		return none, nil
+	if err == nil && len(rows) > 0 {
+		for _, field := range rows[0] {
+			row = append(row, field.String())
+		}
 	}
-	text := rows[0][1].String()
-	if def, invalid := ddl.ParseDefinition(text); invalid == nil {
-		text = def.WithoutCounter()
-	}
-	return shownDefinition{database, table, sha256.Sum256([]byte(text))}, nil
+	return row, nil
 }
