@@ -8,6 +8,8 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/test/harness/tally"
 )
 
@@ -20,6 +22,8 @@ func TestCascadeBatches(t *testing.T) {
 		b := newFixtureOn(t, flavor, layout{servers: 2, keyspaces: []keyspaceLayout{keyspace}}, func(*Config) {})
 		t.Run("costs", b.cascadeCosts)
 		t.Run("forests", b.cascadeForests)
+		t.Run("large", b.largeSurvey)
+		t.Run("refusals", b.refusedCascades)
 		t.Run("by key", b.deleteParentByKey)
 	})
 }
@@ -58,7 +62,8 @@ func (b *fixture) cascadeCosts(t *testing.T) {
 		up  func(int) int
 		sql string
 	}
-	all := []deletion{{roots, ofProject}, {threeLevels, ofProject}, {threeLevels, project}}
+	all := []deletion{{roots, ofProject}, {threeLevels, ofProject}, {threeLevels, project},
+		{threeLevels, "DELETE IGNORE FROM project"}, {threeLevels, "REPLACE INTO project VALUES (1)"}}
 	for _, test := range []struct {
 		rule, placement string
 		deletions       []deletion
@@ -98,6 +103,9 @@ type forest struct {
 	placement string // of a and b
 	// parentColumn is id, or the unique string code.
 	parentColumn string
+	// side names an unsharded table that refers to top, to itself, and to a under sideRule. Its
+	// name puts its keys before or after the others.
+	side, sideRule string
 }
 
 func (f forest) statements() []string {
@@ -116,6 +124,8 @@ func (f forest) statements() []string {
 		create("b", f.placement, key("b", "up", "b", f.rules[2]), key("b", "other", "a", f.rules[3])),
 		"ALTER TABLE a ADD " + key("a", "other", "b", f.rules[1]),
 		create("leaf", "SHARD BY (id)", key("leaf", "up", "a", "CASCADE"), key("leaf", "other", "b", "SET NULL")),
+		create(f.side, "", key(f.side, "top", "top", "CASCADE"), key(f.side, "up", f.side, "CASCADE"),
+			key(f.side, "other", "a", f.sideRule)),
 	}
 }
 
@@ -161,25 +171,31 @@ func (b *fixture) cascadeForests(t *testing.T) {
 	anyRule := func() string { return []string{cascade, setNull, restrict}[random.IntN(3)] }
 	addr := borrowServer(t, b.flavor).Addr
 	mustExec(t, connect(t, addr, ""), "CREATE DATABASE fk")
+	t.Run("sort", func(t *testing.T) { b.deleteAfterSort(t, connect(t, addr, "fk")) })
 	for _, f := range []forest{
-		{"cycles", [4]string{cascade, cascade, cascade, cascade}, sharded, "id"},
-		{"restricted", [4]string{restrict, restrict, cascade, cascade}, sharded, "id"},
-		{"strings", [4]string{cascade, setNull, restrict, cascade}, sharded, "code"},
-		{"local keys", [4]string{restrict, setNull, setNull, cascade}, "", "id"},
-		{"random", [4]string{anyRule(), anyRule(), anyRule(), anyRule()}, sharded, "id"},
+		{"cycles", [4]string{cascade, cascade, cascade, cascade}, sharded, "id", "z", cascade},
+		{"restricted", [4]string{restrict, restrict, cascade, cascade}, sharded, "id", "a0", setNull},
+		{"strings", [4]string{cascade, setNull, restrict, cascade}, sharded, "code", "z", setNull},
+		{"local keys", [4]string{restrict, setNull, setNull, cascade}, "", "id", "a0", restrict},
+		{"local cycle", [4]string{cascade, restrict, setNull, cascade}, "", "id", "z", cascade},
+		{"local key last", [4]string{setNull, setNull, cascade, cascade}, sharded, "id", "z", restrict},
+		{"random", [4]string{anyRule(), anyRule(), anyRule(), anyRule()}, sharded, "id", "a0", cascade},
 	} {
 		t.Run(f.name, func(t *testing.T) {
 			p := &keyPair{t: t, single: connect(t, addr, "fk"), gateway: connect(t, b.addr, "fk")}
-			p.tables = []string{"top", "a", "b", "leaf"}
+			p.tables = []string{"top", "a", "b", "leaf", f.side}
 			for _, sql := range f.statements() {
 				mustExec(t, p.single, strings.TrimSuffix(sql, sharded))
 				mustExec(t, p.gateway, sql)
 			}
 			defer func() {
 				p.both("SET foreign_key_checks = 0") // MariaDB drops no cycle otherwise
-				p.both("DROP TABLE top, a, b, leaf")
+				p.both("DROP TABLE top, a, b, leaf, " + f.side)
 			}()
-			for range rounds {
+			for round := range rounds {
+				if round == rounds/2 {
+					p.both("CREATE TRIGGER deleted BEFORE DELETE ON top FOR EACH ROW BEGIN END")
+				}
 				p.both("SET foreign_key_checks = 0")
 				var inserts []string
 				for _, table := range p.tables {
@@ -192,6 +208,7 @@ func (b *fixture) cascadeForests(t *testing.T) {
 					p.both("BEGIN")
 					p.write(f.deletion(random), false)
 					p.both("ROLLBACK")
+					p.deleteSorted(random)
 				}
 				p.write(f.deletion(random), false)
 				if t.Failed() {
@@ -205,15 +222,107 @@ func (b *fixture) cascadeForests(t *testing.T) {
 func (f forest) deletion(random *rand.Rand) string {
 	oneOf := func(list ...string) string { return list[random.IntN(len(list))] }
 	table, id := oneOf("top", "a", "a", "b"), fmt.Sprint(1+random.IntN(forestRows))
-	sql := "DELETE FROM " + table + " WHERE " + oneOf("id > 0", "id = 1", "id >= "+id, "id <= "+id, "id % 3 = 1")
-	cascades := func(rule int) bool { return f.rules[rule] == "CASCADE" }
-	hasCycle := cascades(1) && cascades(3)
-	returnsTo := map[string]bool{"a": hasCycle || cascades(0), "b": hasCycle || cascades(2)}
-	// After a sort, MySQL silently stops at the first row that a cascade has deleted.
-	if returnsTo[table] {
-		return sql
+	if random.IntN(8) == 0 {
+		return fmt.Sprintf("REPLACE INTO %s (id, code) VALUES (1, 'k%s')", table, id)
 	}
-	return sql + " ORDER BY " + oneOf("id", "id DESC", "id * 7 % 23")
+	rows := " FROM " + table + " WHERE " + oneOf("id > 0", "id = 1", "id >= "+id, "id <= "+id, "id % 3 = 1")
+	return oneOf("DELETE"+rows, "DELETE"+rows, "DELETE IGNORE"+rows, "DELETE"+rows+" LIMIT 3")
+}
+
+// deleteSorted compares a DELETE with ORDER BY and rolls it back. The server gets one statement for
+// each row; deleteAfterSort shows why.
+func (p *keyPair) deleteSorted(random *rand.Rand) {
+	table := p.tables[random.IntN(3)]
+	order := []string{"id", "id DESC", "id * 7 % 23"}[random.IntN(3)]
+	rows := fmt.Sprintf(" FROM %s WHERE id > %d ORDER BY %s", table, random.IntN(2)*random.IntN(forestRows), order)
+	limit := 1 + random.Uint64N(forestRows)
+	p.both("BEGIN")
+	defer p.both("ROLLBACK")
+	_, ids, err := p.single.QueryAll(p.t.Context(), "SELECT id"+rows)
+	var want wire.OK
+	for ; len(ids) > 0 && want.Affected < limit && err == nil; ids = ids[1:] {
+		var ok wire.OK
+		ok, err = p.single.Exec(p.t.Context(), "DELETE FROM "+table+" WHERE id = "+ids[0][0].String())
+		want.Affected += ok.Affected
+	}
+	if err != nil {
+		mustExec(p.t, p.single, "ROLLBACK AND CHAIN")
+	}
+	sql := fmt.Sprint("DELETE", rows, " LIMIT ", limit)
+	p.compare(sql, describeWrite(want, err), p.response(p.gateway, sql, false))
+	p.compareTables(sql)
+}
+
+// deleteAfterSort shows that MySQL's result depends on its plan. After a sort, it does not get
+// past a row that a cascade has deleted. The gateway always gives the result of an index scan.
+func (b *fixture) deleteAfterSort(t *testing.T, server *client.Conn) {
+	p := &keyPair{t: t, single: server, gateway: b.dial(t, "fk")}
+	p.both("CREATE TABLE sorted (id int PRIMARY KEY, up int, " +
+		"FOREIGN KEY (up) REFERENCES sorted (id) ON DELETE CASCADE) /*!999999 SHARD BY (id) */")
+	p.both("INSERT INTO sorted VALUES (1, NULL), (2, 1), (4, NULL)")
+	run := func(c *client.Conn, order string) string {
+		mustExec(t, c, "BEGIN")
+		defer mustExec(t, c, "ROLLBACK")
+		return p.response(c, "DELETE FROM sorted WHERE id > 0 ORDER BY "+order, false)
+	}
+	scanned, sorted := run(server, "id"), run(server, "id + 0")
+	if stopsEarly := sorted != scanned; stopsEarly != (b.flavor == "mysql") {
+		t.Errorf("the server gives %s for a scan, and %s for a sort", scanned, sorted)
+	}
+	p.compare("a sort", scanned, run(p.gateway, "id + 0"))
+}
+
+// largeSurvey deletes a row with more descendants than a survey of several rows may have.
+func (b *fixture) largeSurvey(t *testing.T) {
+	const rows, chain = 21_000, 15
+	c := b.dial(t, "fk")
+	up := func(id int) int {
+		if id <= chain {
+			return id - 1
+		}
+		return 1
+	}
+	expectAll(t, c, "CREATE TABLE forum (id int PRIMARY KEY)",
+		"CREATE TABLE message (id int PRIMARY KEY, forum int, up int, "+
+			"FOREIGN KEY (forum) REFERENCES forum (id) ON DELETE CASCADE, "+
+			"FOREIGN KEY (up) REFERENCES message (id) ON DELETE CASCADE) SHARD BY (id)",
+		"INSERT INTO forum VALUES (1), (2)", "SET foreign_key_checks = 0",
+		"INSERT INTO message VALUES "+taskRows(rows, up), "SET foreign_key_checks = 1")
+	if _, err := c.Exec(t.Context(), "DELETE FROM forum"); !errno.Is(err, errno.CascadeTooDeep, errno.EngineMessage) {
+		t.Fatalf("a chain of %d messages gave %v", chain, err)
+	}
+	mustExec(t, c, "DELETE FROM message WHERE id = 10")
+	meter := tally.New(t, tally.Of(b.servers...)...)
+	if got := meter.Count(t, func() { mustExec(t, c, "DELETE FROM forum") }).Counts().Statements; got > rows/25 {
+		t.Errorf("%d rows took %d statements", rows, got)
+	}
+	expectAll(t, c, "SELECT COUNT(*) FROM message => 0")
+}
+
+// refusedCascades runs the deletions for which the gateway cannot reach a server's outcome.
+func (b *fixture) refusedCascades(t *testing.T) {
+	const toHub = " REFERENCES hub (id) ON DELETE "
+	expectAll(t, b.dial(t, "fk"), "CREATE TABLE hub (id int PRIMARY KEY) SHARD BY (id)",
+		"INSERT INTO hub VALUES (1), (2), (3), (4)",
+
+		"CREATE TABLE twice (id int PRIMARY KEY, hub int, "+
+			"FOREIGN KEY (hub)"+toHub+"SET NULL, FOREIGN KEY (hub)"+toHub+"CASCADE)",
+		"INSERT INTO twice VALUES (1, 1)", "1235 DELETE FROM hub WHERE id = 1",
+
+		"CREATE TABLE heap (id int UNIQUE, hub int, up int, "+
+			"FOREIGN KEY (hub)"+toHub+"CASCADE, FOREIGN KEY (up) REFERENCES heap (id))",
+		"INSERT INTO heap VALUES (1, 2, NULL), (2, 2, 1)", "1235 DELETE FROM hub WHERE id = 2",
+
+		"CREATE TABLE early (id int PRIMARY KEY, hub int, "+
+			"FOREIGN KEY (hub)"+toHub+"CASCADE, FOREIGN KEY (id)"+toHub+"RESTRICT) SHARD BY (id)",
+		"CREATE TRIGGER hub_deleted BEFORE DELETE ON hub FOR EACH ROW BEGIN END",
+		"INSERT INTO early VALUES (3, 3)", "1235 DELETE FROM hub WHERE id = 3",
+		"DELETE FROM hub WHERE id = 4", "SELECT COUNT(*) FROM hub => 3",
+
+		"CREATE TABLE vine (id int PRIMARY KEY, up int, "+
+			"FOREIGN KEY (up) REFERENCES vine (id) ON DELETE CASCADE) SHARD BY (id)",
+		"INSERT INTO vine VALUES (1, NULL), (2, 1), (4, NULL)", "1235 DELETE IGNORE FROM vine LIMIT 2",
+		"SELECT COUNT(*) FROM vine => 3")
 }
 
 // deleteParentByKey checks the statements that go to a row's likely shard without a search. Users 1

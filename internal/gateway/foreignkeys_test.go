@@ -146,6 +146,10 @@ func (p *keyPair) compare(what, want, got string) {
 func (p *keyPair) write(sql string, prepared bool) {
 	what := fmt.Sprintf("%s (prepared: %t)", sql, prepared)
 	p.compare(what, p.response(p.single, sql, prepared), p.response(p.gateway, sql, prepared))
+	p.compareTables(what)
+}
+
+func (p *keyPair) compareTables(what string) {
 	for _, table := range p.tables {
 		all := "SELECT * FROM " + table
 		p.compare(table+" after "+what, sortLines(runLine(p.single, all)), sortLines(runLine(p.gateway, all)))
@@ -161,6 +165,15 @@ func (p *keyPair) response(c *client.Conn, sql string, prepared bool) string {
 	} else {
 		ok, err = c.Exec(p.t.Context(), sql)
 	}
+	// In strict mode, MariaDB's REPLACE fails with a number that is internal to its engines.
+	const engineRowIsReferenced = 152
+	if strings.HasPrefix(sql, "REPLACE") && errno.Is(err, engineRowIsReferenced, errno.EngineMessage) {
+		return "the cascade is too deep"
+	}
+	return describeWrite(ok, err)
+}
+
+func describeWrite(ok wire.OK, err error) string {
 	switch {
 	case errno.Is(err, errno.NoParentRow, errno.RowIsReferenced, errno.CascadeTooDeep, errno.EngineMessage):
 		refusal, _ := errors.AsType[*wire.MySQLError](err)

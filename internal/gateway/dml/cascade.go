@@ -28,8 +28,6 @@ import (
 // search that follows finds every child. See docs/design/foreign-keys.md.
 
 const (
-	// maxCascadeDepth is the level at which a server refuses to change a child.
-	maxCascadeDepth = 15
 	// childPageRows limits the children that one level of a cascade keeps in memory. Each shard's
 	// page has at least minChildPageRows.
 	childPageRows    = 1000
@@ -43,7 +41,6 @@ type cascade struct {
 	changes []rowChange
 	cause   *cascade // nil for rows that the statement itself has changed
 	depth   int      // the number of causes
-	ordered bool     // see plan.KeyWork.Ordered
 	// unchecked is true if the changes had the role stamp.Unchecked.
 	unchecked bool
 	// isSurveyed is true if a survey has shown that none of the rows restricts another.
@@ -56,13 +53,13 @@ func parentColumns(key *vschema.ForeignKey) []string { return key.ParentColumns 
 
 // followChildren restricts, deletes or updates the children of rows that the statement has written.
 func (t *storedTable) followChildren(ctx context.Context, work plan.KeyWork, changes []rowChange) error {
-	c := &cascade{table: t, changes: changes, ordered: work.Ordered}
+	c := &cascade{table: t, changes: changes}
 	return c.follow(ctx, work.Children)
 }
 
 // descend continues the cascade with changes that it has made to rows of t.
 func (c *cascade) descend(ctx context.Context, t *storedTable, changes []rowChange) error {
-	next := &cascade{table: t, changes: changes, cause: c, depth: c.depth + 1, ordered: c.ordered}
+	next := &cascade{table: t, changes: changes, cause: c, depth: c.depth + 1}
 	return next.follow(ctx, t.env.Children(t.table))
 }
 
@@ -168,13 +165,6 @@ func (a *action) apply(ctx context.Context) error {
 	if a.rule == vschema.Restrict && a.hasChangedChild() {
 		return a.restricted()
 	}
-	// InnoDB checks the depth before it sees that it is already deleting the child. In a page, the
-	// other rows need not be ancestors.
-	isLastLevel := a.cascade.depth+1 >= maxCascadeDepth
-	deletesInOrder := a.cascade.ordered && a.cascade.deletes()
-	if isLastLevel && deletesInOrder && a.hasChangedChild() {
-		return a.tooDeep()
-	}
 	for {
 		// KILL QUERY can arrive between two queries, when there is none to kill.
 		if err := a.session.Interrupted(); err != nil {
@@ -188,15 +178,15 @@ func (a *action) apply(ctx context.Context) error {
 		switch {
 		case a.rule == vschema.Restrict:
 			return a.failIfAny(ctx, shards, a.restricted)
-		case isLastLevel:
-			return a.failIfAny(ctx, shards, a.tooDeep)
+		case a.cascade.depth+1 >= plan.MaxCascadeDepth:
+			return a.failIfAny(ctx, shards, func() error { return a.from.tooDeep(a.key) })
 		case !a.hasColumns(): // the servers may be ahead of the catalog
 			return a.failIfAny(ctx, shards, func() error {
 				return errcode.New(errcode.MissingTable, a.table.Database.Name, a.table.Name)
 			})
 		case !a.needsRows():
 			err = a.writeAll(ctx, shards)
-		case a.deletesChildren() && !a.cascade.ordered:
+		case a.deletesChildren():
 			err = a.forEachPage(ctx, shards, func(page []*storedRow) error { return a.delete(ctx, page) })
 		default:
 			err = a.writeInOrder(ctx, shards)
@@ -402,16 +392,8 @@ func (l *keyLookup) lockPage(
 	err := l.onParts(len(shards), func(i int) error {
 		s := shards[i]
 		query, inputColumns := l.lockQuery(l.hint, s.where, fmt.Sprint(" LIMIT ", limit))
-		query.ChecksKey = !s.isSearched
-		query.SeeksChildren = !s.isSearched
-		result, err := l.session.Query(ctx, s.shard, query)
-		// DDL may be about to create the table or the key's column, which then has no values.
-		if errno.Is(err, errno.NoSuchTable, errno.BadField) {
-			if found, probeErr := l.hasChild(ctx, s); !found {
-				return probeErr
-			}
-		}
-		if err != nil {
+		result, err := l.queryChildren(ctx, s, query)
+		if result == nil {
 			return err
 		}
 		mu.Lock()
@@ -426,6 +408,23 @@ func (l *keyLookup) lockPage(
 		}
 	}
 	return slices.Concat(pages...), unfinished, err
+}
+
+// queryChildren runs a lockQuery for children. The result is nil if there can be none.
+func (l *keyLookup) queryChildren(ctx context.Context, s childShard, query exec.Query) (exec.Rows, error) {
+	query.ChecksKey = !s.isSearched
+	query.SeeksChildren = !s.isSearched
+	result, err := l.session.Query(ctx, s.shard, query)
+	// DDL may be about to create the table or the key's column, which then has no values.
+	if errno.Is(err, errno.NoSuchTable, errno.BadField) {
+		if found, probeErr := l.hasChild(ctx, s); !found {
+			return nil, probeErr
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	return result, nil
 }
 
 // forEachPage locks the children and passes them to write, after which they must no longer match.
@@ -448,7 +447,7 @@ func (t *storedTable) deleteSQL(where []byte) ([]byte, error) {
 	return fmt.Appendf(nil, "DELETE FROM %s WHERE %s", qualifiedName(t.table), where), nil
 }
 
-// writeByKey deletes or updates locked rows. statement returns the write for a condition.
+// writeByKey deletes or updates locked children. statement returns the write for a condition.
 func (t *storedTable) writeByKey(
 	ctx context.Context, rows []*storedRow, statement func(where []byte) ([]byte, error), role stamp.Role,
 ) error {
@@ -461,8 +460,13 @@ func (t *storedTable) writeByKey(
 		if err != nil {
 			return err
 		}
-		// Without a unique key, the condition also matches identical rows of a later batch.
-		sql = append(sql, batch.limit()...)
+		// Without a unique key, the condition also matches identical rows outside the batch. They
+		// are children too, and must not use up the limit.
+		limit := exec.NoLimit
+		if t.rowKeyUnique {
+			limit = batch.limit()
+		}
+		sql = append(sql, limit...)
 		if err := t.writeCopies(ctx, batch.shard, ownWrite{sql, where}, role); err != nil {
 			return err
 		}
@@ -480,17 +484,21 @@ func deletionsOf(rows []*storedRow) []rowChange {
 
 // delete deletes locked children, and continues the cascade with them.
 func (a *action) delete(ctx context.Context, rows []*storedRow) error {
-	if err := a.writeByKey(ctx, rows, a.deleteSQL, a.role()); err != nil {
+	if err := a.deleteChildren(ctx, rows, a.role()); err != nil {
 		return err
 	}
-	changes := deletionsOf(rows)
-	if err := a.followChanges(ctx, changes); err != nil {
-		return err
-	}
-	return a.cascade.descend(ctx, a.storedTable, changes)
+	return a.cascade.descend(ctx, a.storedTable, deletionsOf(rows))
 }
 
-// writeInOrder changes the children one at a time. Like a server it follows their primary key, as
+// deleteChildren deletes locked children with their lookup rows.
+func (t *storedTable) deleteChildren(ctx context.Context, rows []*storedRow, role stamp.Role) error {
+	if err := t.writeByKey(ctx, rows, t.deleteSQL, role); err != nil {
+		return err
+	}
+	return t.followChanges(ctx, deletionsOf(rows))
+}
+
+// writeInOrder updates the children one at a time. Like a server it follows their primary key, as
 // far as one page from each shard reaches.
 func (a *action) writeInOrder(ctx context.Context, shards []childShard) error {
 	conditions := map[exec.ShardRef][]byte{}
@@ -537,7 +545,7 @@ func (t *storedTable) compareKeys(a, b *storedRow) int {
 	return 0
 }
 
-// writeRow changes one row of a page, and reports whether that had an effect. isChild is the
+// writeRow updates one row of a page, and reports whether that had an effect. isChild is the
 // condition that has found it.
 func (a *action) writeRow(ctx context.Context, found *storedRow, isChild []byte) (changed bool, _ error) {
 	if err := a.session.Interrupted(); err != nil {
@@ -551,9 +559,6 @@ func (a *action) writeRow(ctx context.Context, found *storedRow, isChild []byte)
 	rows, err := a.lockRows(ctx, found.shard, fmt.Appendf(nil, "(%s) AND (%s)", where, isChild), " LIMIT 1")
 	if err != nil || len(rows) == 0 {
 		return false, err
-	}
-	if a.deletesChildren() {
-		return true, a.delete(ctx, rows)
 	}
 	change, err := a.update(ctx, rows[0], where)
 	if err != nil {
@@ -631,12 +636,12 @@ func (a *action) asParentError(err error) error {
 		top.table.table.Name, strings.Join(record, "-"), a.table.Name, key)
 }
 
-func (a *action) tooDeep() error {
-	if a.session.MariaDB() {
-		return wire.Errorf(errno.EngineMessage, "Got error 193 '%.200s' from InnoDB", a.from.describeKey(a.key))
+func (t *storedTable) tooDeep(key *vschema.ForeignKey) error {
+	if t.session.MariaDB() {
+		return wire.Errorf(errno.EngineMessage, "Got error 193 '%.200s' from InnoDB", t.describeKey(key))
 	}
 	return wire.Errorf(errno.CascadeTooDeep,
-		"Foreign key cascade delete/update exceeds max depth of %d.", maxCascadeDepth)
+		"Foreign key cascade delete/update exceeds max depth of %d.", plan.MaxCascadeDepth)
 }
 
 // keysOfReplaced returns the remote keys whose children lose their parent if row replaces another.

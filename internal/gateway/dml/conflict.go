@@ -281,43 +281,44 @@ func (ins *inserter) replace(ctx context.Context, row *insertRow, conflicts []co
 	expectedAffected := ins.affected + uint64(len(conflicts)) + 1
 	var replaced []*storedRow
 	row.role = stamp.Plain
-	for _, c := range conflicts {
-		replaced = append(replaced, c.storedRow)
-		role := ins.roleOfReplaced(c.storedRow, row)
+	defer ins.moves.truncate(len(ins.moves.order))
+	ins.targets = []*plan.ModifyTarget{{Table: ins.table}} // see logMove
+	for i, c := range conflicts {
+		// The cascade of an earlier conflict can have deleted, changed or moved this one.
+		if i > 0 && len(ins.op.KeyWork.Children) > 0 {
+			shard := ins.moves.shardOf(ins.movedRow(pick(c.values, ins.rowKey)), c.shard)
+			rows, err := ins.lockRows(ctx, shard, c.where, " LIMIT 1")
+			if err != nil {
+				return err
+			}
+			if len(rows) == 0 {
+				expectedAffected--
+				continue
+			}
+			c.storedRow = rows[0]
+		}
+		hasChildren := len(ins.keysOfReplaced(c.storedRow, row).Children) > 0
 		// The REPLACE itself deletes a row on its shard. But the children of that row must go
 		// before the new row exists, which can have the same value and can be a child itself.
-		if c.shard == row.shard && len(ins.keysOfReplaced(c.storedRow, row).Children) == 0 {
-			row.role |= role
+		if c.shard == row.shard && !hasChildren {
+			row.role |= ins.roleOfReplaced(c.storedRow, row)
+			replaced = append(replaced, c.storedRow)
 			continue
 		}
-		sql := fmt.Appendf(nil, "DELETE FROM %s WHERE %s", value.Ident(ins.table.Name), c.where)
-		query := exec.Query{SQL: sql, Write: true, Serial: true, Locked: c.locked, Role: role | ins.firstCopyRole()}
-		if err := exec.ForEachRow(ctx, ins.session, c.shard, query, discardRow); err != nil {
+		if err := ins.deleteReplaced(ctx, c, row); err != nil {
 			return err
 		}
-		if err := ins.writeOtherCopies(ctx, ownWrite{sql, c.locked}); err != nil {
-			return err
-		}
+		// The replaced row, or one that its cascade has deleted, may be a parent of the new row.
+		row.unchecked = row.unchecked || hasChildren
 		// To a search by the key, the row has moved.
 		if c.shard != row.shard && ins.table.Primary() != nil {
 			if err := ins.noteArrival(c.storedRow, row.shard); err != nil {
 				return err
 			}
 		}
+		replaced = append(replaced, c.storedRow)
 		ins.affected++
 		ins.duplicates++
-	}
-	for _, old := range replaced {
-		work := ins.keysOfReplaced(old, row)
-		deletion := &cascade{
-			table: ins.storedTable, changes: []rowChange{{before: old}}, ordered: work.Ordered,
-			unchecked: ins.roleOfReplaced(old, row).Has(stamp.Unchecked),
-		}
-		if err := deletion.follow(ctx, work.Children); err != nil {
-			return err
-		}
-		// The replaced row, or one that its cascade has deleted, may be a parent of the new row.
-		row.unchecked = row.unchecked || len(work.Children) > 0
 	}
 
 	// The search took no locks, so another row can have arrived since. A restart finds that row,
@@ -353,6 +354,16 @@ func (ins *inserter) replace(ctx context.Context, row *insertRow, conflicts []co
 		return ins.restart()
 	}
 	return err
+}
+
+// deleteConflict deletes a row on all its copies, and follows none of its remote keys.
+func (ins *inserter) deleteConflict(ctx context.Context, c conflict, role stamp.Role) error {
+	sql := fmt.Appendf(nil, "DELETE FROM %s WHERE %s", value.Ident(ins.table.Name), c.where)
+	query := exec.Query{SQL: sql, Write: true, Serial: true, Locked: c.locked, Role: role | ins.firstCopyRole()}
+	if err := exec.ForEachRow(ctx, ins.session, c.shard, query, discardRow); err != nil {
+		return err
+	}
+	return ins.writeOtherCopies(ctx, ownWrite{sql, c.locked})
 }
 
 // maxRestarts limits how often a duplicate key is attributed to a race.

@@ -85,11 +85,15 @@ func (t *storedTable) inServerOrder(
 	keys []*vschema.ForeignKey, columnsOf func(*vschema.ForeignKey) []string,
 ) []*vschema.ForeignKey {
 	return slices.SortedStableFunc(slices.Values(keys), func(a, b *vschema.ForeignKey) int {
-		return cmp.Or(
-			cmp.Compare(indexFor(t.def, columnsOf(a)), indexFor(t.def, columnsOf(b))),
-			cmp.Compare(a.Child.Database.Name, b.Child.Database.Name),
-			cmp.Compare(a.Name, b.Name))
+		return t.compareForeignKeys(a, b, columnsOf)
 	})
+}
+
+func (t *storedTable) compareForeignKeys(a, b *vschema.ForeignKey, columnsOf func(*vschema.ForeignKey) []string) int {
+	return cmp.Or(
+		cmp.Compare(indexFor(t.def, columnsOf(a)), indexFor(t.def, columnsOf(b))),
+		cmp.Compare(a.Child.Database.Name, b.Child.Database.Name),
+		cmp.Compare(a.Name, b.Name))
 }
 
 // distinct returns one of the rows for each value of the key. A value that contains NULL equals no

@@ -30,6 +30,8 @@ type modification struct {
 	// if that is exhausted.
 	selectedRows, selectedBytes int
 	overflow                    spill.Rows
+	// shortfall, unless it is 0, limits the selected rows. See plan.Shortfall.
+	shortfall int
 	totals
 	home exec.ShardRef // a shard that the statement uses, for questions about the session
 }
@@ -49,6 +51,7 @@ type totals struct {
 	affected, matched, changed, warnings uint64
 	insertID                             uint64 // the last argument of LAST_INSERT_ID(x)
 	statements                           uint64 // writes that shards have answered
+	skipped                              uint64 // rows that IGNORE is known to have skipped
 }
 
 // batchOverhead estimates the bytes that a rowWriter needs for each selected row.
@@ -158,7 +161,44 @@ func (m *modification) selectAndWrite(ctx context.Context) error {
 	if err := m.describeReturned(ctx); err != nil {
 		return err
 	}
+	if m.op.Shortfall != plan.NoShortfall {
+		return m.deleteToLimit(ctx, original)
+	}
+	return m.writeSelected(ctx)
+}
 
+// deleteToLimit is writeSelected, but selects another row for each that a cascade has removed.
+// original is the argument of validate.
+func (m *modification) deleteToLimit(ctx context.Context, original []byte) error {
+	for {
+		count, before := m.selectedCount(), m.totals
+		if err := m.writeSelected(ctx); err != nil {
+			return err
+		}
+		counted := int(m.changed - before.changed + m.skipped - before.skipped)
+		if counted >= count || counted == 0 {
+			return nil
+		}
+		if m.op.Shortfall == plan.RefuseShortfall {
+			return errcode.New(errcode.Unsupported, "LIMIT in this DELETE, whose cascades remove rows that it selects,",
+				"select the keys first, and delete the rows by key")
+		}
+		m.shortfall = count - counted
+		m.dropSelected()
+		m.overflow.Reset()
+		m.overflow = spill.Rows{}
+		m.moves = moveLog{} // the query finds each row on its present shard
+		warnings, dropWarnings := m.warnings, m.session.MarkWarnings()
+		if err := m.selectRows(ctx, m.op.Select.Root, original); err != nil {
+			return err
+		}
+		dropWarnings() // they repeat those of the first query
+		m.warnings = warnings
+	}
+}
+
+// writeSelected changes the selected rows of all targets.
+func (m *modification) writeSelected(ctx context.Context) error {
 	if m.overflow.Count() > 0 {
 		return m.writeOverflow(ctx)
 	}

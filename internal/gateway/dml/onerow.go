@@ -45,7 +45,7 @@ func (m *modification) deleteNamedRow(ctx context.Context, route *plan.Route, ke
 		dropWarnings()
 		return false, nil
 	}
-	return true, w.followChildren(ctx, w.keyWork, []rowChange{{before: row}})
+	return true, w.followChildren(ctx, w.target.KeyWork, []rowChange{{before: row}})
 }
 
 // deletedKey returns the value of op.DeletedKey as a server prints it. It returns nil unless that

@@ -27,6 +27,9 @@ func (m *modification) canOverflow() bool {
 // keepSelected adds a row of op.Select. Once memory is full, all rows move to m.overflow if the
 // statement allows that. Otherwise the error is errTooManyRows.
 func (m *modification) keepSelected(values [][]byte) error {
+	if m.shortfall > 0 && m.selectedCount() == m.shortfall {
+		return nil
+	}
 	if m.overflow.Count() > 0 {
 		return m.overflow.Add(values)
 	}
@@ -50,11 +53,20 @@ func (m *modification) keepSelected(values [][]byte) error {
 			return err
 		}
 	}
+	m.dropSelected()
+	return nil
+}
+
+// dropSelected frees the selected rows that are in memory.
+func (m *modification) dropSelected() {
 	m.selected.rows = nil
 	m.memory.Rows -= m.selectedRows
 	m.memory.Bytes -= m.selectedBytes
-	return nil
+	m.selectedRows, m.selectedBytes = 0, 0
 }
+
+// selectedCount returns the number of selected rows, before any is written.
+func (m *modification) selectedCount() int { return len(m.selected.rows) + m.overflow.Count() }
 
 // writeOverflow changes the rows of m.overflow.
 func (m *modification) writeOverflow(ctx context.Context) error {

@@ -37,8 +37,6 @@ type rowWriter struct {
 	located []exec.ShardRef
 	// mayBeRekeyed is true if the write of an earlier target can change the keys of the rows.
 	mayBeRekeyed bool
-	// keyWork is that of target, except that a survey can set Ordered.
-	keyWork plan.KeyWork
 }
 
 // tableCopy is a reference table on one shard.
@@ -90,7 +88,7 @@ func digest(shard exec.ShardRef, values [][]byte) rowDigest {
 
 // newRowWriter returns a writer that has the batches of all selected rows.
 func (m *modification) newRowWriter(ctx context.Context, target *plan.ModifyTarget) (_ *rowWriter, err error) {
-	w := &rowWriter{modify: m, target: target, keyWork: target.KeyWork}
+	w := &rowWriter{modify: m, target: target}
 	for _, table := range plan.Copies(target.Table) {
 		shards, err := m.session.Shards(table.Database.Name)
 		if err != nil {
@@ -241,12 +239,14 @@ func (w *rowWriter) countIdentical(ctx context.Context, shard exec.ShardRef, key
 }
 
 // lockBatch locks and returns the rows whose columns have the batch's keys.
-func (w *rowWriter) lockBatch(ctx context.Context, batch *keyBatch, columns []int, limit string) ([]*storedRow, error) {
-	where, err := w.match(columns, batch.keys...)
+func (t *storedTable) lockBatch(
+	ctx context.Context, batch *keyBatch, columns []int, limit string,
+) ([]*storedRow, error) {
+	where, err := t.match(columns, batch.keys...)
 	if err != nil {
 		return nil, err
 	}
-	return w.lockRows(ctx, batch.shard, where, limit)
+	return t.lockRows(ctx, batch.shard, where, limit)
 }
 
 // writeAll writes the batches in order.
@@ -254,7 +254,7 @@ func (w *rowWriter) writeAll(ctx context.Context) error {
 	if len(w.batches) == 0 && !w.target.Returning.Empty() {
 		return w.describeReturning(ctx)
 	}
-	if w.target.Survey == nil {
+	if !w.target.SurveysTogether {
 		return w.writeBatches(ctx, w.batches)
 	}
 	for roots := range slices.Chunk(w.batches, maxSurveyRoots) {
@@ -322,13 +322,20 @@ func (w *rowWriter) trackOrSkip(ctx context.Context, batch *keyBatch) error {
 	before := m.totals
 	returned := len(m.returned.rows)
 	err := w.attempt(ctx, func() error { return w.track(ctx, batch) })
-	if !errno.Is(err, errno.DuplicateEntry, errno.NoParentRow, errno.RowIsReferenced) {
+	// MariaDB's DELETE also skips a row whose cascade is too deep.
+	isTooDeep := m.op.Delete && w.session.MariaDB() && errno.Is(err, errno.EngineMessage)
+	if !isTooDeep && !errno.Is(err, errno.DuplicateEntry, errno.NoParentRow, errno.RowIsReferenced) {
 		return err
 	}
 	// A skipped row counts as matched, but not as changed.
 	m.totals = before
 	m.returned.rows = m.returned.rows[:returned]
 	m.matched++
+	m.skipped++
+	if isTooDeep { // the engine adds a warning of its own
+		m.warnings++
+		w.warn(wire.Errorf(errno.RowIsReferenced, "The cascade exceeds %d levels", plan.MaxCascadeDepth))
+	}
 	if w.session.CountsMatchedRows() && !m.op.Delete {
 		m.affected++
 	}
@@ -343,6 +350,9 @@ func (w *rowWriter) trackOrSkip(ctx context.Context, batch *keyBatch) error {
 
 // track changes a batch, and then updates what depends on its rows' old and new values.
 func (w *rowWriter) track(ctx context.Context, batch *keyBatch) error {
+	if w.target.KeyWork.Survey != nil {
+		return w.deleteSurveyed(ctx, []*keyBatch{batch})
+	}
 	oldRows, err := w.lockBatch(ctx, batch, w.rowKey, batch.limit())
 	if err != nil {
 		return err
@@ -387,7 +397,7 @@ func (w *rowWriter) track(ctx context.Context, batch *keyBatch) error {
 			return err
 		}
 	}
-	if err := w.followChildren(ctx, w.keyWork, changes); err != nil || w.modify.op.Delete {
+	if err := w.followChildren(ctx, w.target.KeyWork, changes); err != nil || w.modify.op.Delete {
 		return err
 	}
 	return w.checkNewParents(ctx, w.target.KeyWork.Parents, changes)
@@ -519,7 +529,7 @@ func (w *rowWriter) readByOldKeys(ctx context.Context, batch *keyBatch, changes 
 // verb returns the text before the table's name in the statement for a batch.
 func (w *rowWriter) verb(settings []string) string {
 	ignore := " "
-	if w.modify.op.Ignore {
+	if w.sendsIgnore() {
 		ignore = " IGNORE "
 	}
 	if w.modify.op.Delete {

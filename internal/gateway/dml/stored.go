@@ -196,8 +196,10 @@ func (t *storedTable) lockRows(
 }
 
 // lockQuery returns the query of lockRows with an index hint. It selects one item for each column,
-// and then the plan.VindexItem of each of inputColumns.
-func (t *storedTable) lockQuery(hint string, where []byte, limit string) (_ exec.Query, inputColumns []int) {
+// then the plan.VindexItem of each of inputColumns, and then the extra items.
+func (t *storedTable) lockQuery(
+	hint string, where []byte, limit string, extra ...string,
+) (_ exec.Query, inputColumns []int) {
 	// A skipped column is selected as NULL, so that the others keep their positions.
 	columns := t.def.Columns
 	items := slices.Repeat([]string{"NULL"}, len(columns))
@@ -222,14 +224,13 @@ func (t *storedTable) lockQuery(hint string, where []byte, limit string) (_ exec
 		items = append(items, plan.VindexItem(t.quotedColumn(at), &columns[at].Type))
 	}
 	query := t.ownQuery(fmt.Appendf(nil, "SELECT %s FROM %s%s WHERE %s%s FOR UPDATE",
-		strings.Join(items, ", "), t.sqlName(), hint, where, limit))
+		strings.Join(append(items, extra...), ", "), t.sqlName(), hint, where, limit))
 	query.Lock = true
 	return query, inputColumns
 }
 
 // readRows reads and closes the result of lockQuery.
 func (t *storedTable) readRows(shard exec.ShardRef, result exec.Rows, inputColumns []int) (out []*storedRow, _ error) {
-	columns := t.def.Columns
 	// Callers drop the rows before they read more, so the results do not add up. Nor do the rows
 	// count a second time, after they were counted when they were selected.
 	rowsBefore, bytesBefore := t.memory.Rows, t.memory.Bytes
@@ -243,14 +244,20 @@ func (t *storedTable) readRows(shard exec.ShardRef, result exec.Rows, inputColum
 		if err != nil {
 			return nil, exec.CloseWithError(result, err)
 		}
-		row := &storedRow{shard: shard, values: values[:len(columns)], inputs: make([]vindex.Value, len(columns))}
-		for i, at := range inputColumns {
-			item := len(columns) + i
-			row.inputs[at] = vindexInput(&columns[at].Type, &result.Columns()[item], values[item])
-		}
-		out = append(out, row)
+		out = append(out, t.rowOf(shard, values, result.Columns(), inputColumns))
 	}
 	return out, exec.CloseWithError(result, result.Err())
+}
+
+// rowOf converts a row of lockQuery, and keeps its values.
+func (t *storedTable) rowOf(shard exec.ShardRef, values [][]byte, cols []wire.Column, inputColumns []int) *storedRow {
+	columns := t.def.Columns
+	row := &storedRow{shard: shard, values: values[:len(columns)], inputs: make([]vindex.Value, len(columns))}
+	for i, at := range inputColumns {
+		item := len(columns) + i
+		row.inputs[at] = vindexInput(&columns[at].Type, &cols[item], values[item])
+	}
+	return row
 }
 
 // vindexInput converts the result of plan.VindexItem for a column of type typ.

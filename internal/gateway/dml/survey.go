@@ -3,12 +3,14 @@ package dml
 import (
 	"context"
 	"errors"
+	"maps"
 	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/stamp"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
@@ -18,107 +20,176 @@ import (
 // them in batches. See "Deleting in batches" in docs/design/foreign-keys.md.
 
 const (
-	// maxSurveyRoots limits the selected rows of one survey, and maxSurveyRows all its rows.
+	// maxSurveyRoots limits the selected rows of one survey. If it has more than one, maxSurveyRows
+	// limits the children that it reads. Otherwise only the statement's memory does.
 	maxSurveyRoots = 1000
 	maxSurveyRows  = 20_000
-	// surveyColumnBytes estimates the memory of a surveyed row for each column of its table.
-	surveyColumnBytes = 96
 )
 
-// The reasons why a survey deletes nothing.
 var (
-	errNotSurveyed = errors.New("the rows are too many to survey, or cannot be identified")
-	errNeedsOrder  = errors.New("only the server's order shows whether the rows can be deleted")
+	errTooManyRoots = errors.New("the selected rows need separate surveys")
+	errRootSkipped  = errors.New("IGNORE has skipped the selected row")
 )
 
 // deleteSurveyed deletes selected rows, each of which is a batch of its own, with their
 // descendants. The outcome is that of deleting them one at a time.
-func (w *rowWriter) deleteSurveyed(ctx context.Context, roots []*keyBatch) error {
-	s := &survey{writer: w, tables: map[*vschema.Table]*storedTable{}, nodes: map[nodeID]*node{}}
-	err := s.run(ctx, roots)
-	if !errors.Is(err, errNotSurveyed) && !errors.Is(err, errNeedsOrder) {
+func (w *rowWriter) deleteSurveyed(ctx context.Context, selected []*keyBatch) error {
+	for i, batch := range selected {
+		selected[i] = w.onCurrentShards(batch)[0]
+	}
+	s := newSurvey(w.storedTable, w.target.KeyWork, selected)
+	err := s.decide(ctx)
+	if err == nil {
+		err = s.write(ctx, func(rows []*storedRow) error { return w.deleteRoots(ctx, rows, selected[0].row) })
+	}
+	s.release()
+	switch {
+	case errors.Is(err, errRootSkipped):
+		w.modify.skipped++
+		return nil
+	case !errors.Is(err, errTooManyRoots):
 		return err
 	}
 	// Halving finds the row that fails, or a part that is small enough, in few steps.
-	if half := len(roots) / 2; half > 0 {
-		if err := w.deleteSurveyed(ctx, roots[:half]); err != nil {
+	half := len(selected) / 2
+	if err := w.deleteSurveyed(ctx, selected[:half]); err != nil {
+		return err
+	}
+	return w.deleteSurveyed(ctx, selected[half:])
+}
+
+// deleteRoots deletes selected rows for survey.write. values is keyBatch.row.
+func (w *rowWriter) deleteRoots(ctx context.Context, rows []*storedRow, values [][]byte) error {
+	before := w.modify.changed
+	for _, batch := range w.batchesOfRows(rows) {
+		batch.row = values
+		if err := w.send(ctx, batch); err != nil {
 			return err
 		}
-		return w.deleteSurveyed(ctx, roots[half:])
 	}
-	w.keyWork.Ordered = w.target.KeyWork.Ordered || errors.Is(err, errNeedsOrder)
-	return w.writeBatches(ctx, roots)
+	if w.sendsIgnore() && w.modify.changed == before {
+		return errRootSkipped
+	}
+	return w.followChanges(ctx, deletionsOf(rows))
 }
 
-// survey has the rows that the deletion of some selected rows meets through the keys of a
-// plan.Survey.
+// sendsIgnore reports whether the writes by key have IGNORE. A survey can delete children before
+// their parent, so trackOrSkip must see the parent's error and undo that. With a trigger, whose
+// errors IGNORE also affects, the parent goes first.
+func (w *rowWriter) sendsIgnore() bool {
+	return w.modify.op.Ignore && (w.target.KeyWork.Survey == nil || w.hasDeleteTrigger())
+}
+
+func (t *storedTable) hasDeleteTrigger() bool {
+	return slices.ContainsFunc(t.def.Triggers, func(x catalog.Trigger) bool { return x.Event == "DELETE" })
+}
+
+// survey has the rows that the deletion of some selected rows meets.
 type survey struct {
-	writer *rowWriter
+	*storedTable // that of the selected rows
+	work         plan.KeyWork
+	selected     []*keyBatch // of one row each
+	isComplete   bool        // it also follows the passive keys
+
 	tables map[*vschema.Table]*storedTable
 	nodes  map[nodeID]*node
+	edges  int
 	bytes  int // its share of run.memory
+	// lacksOrder is true if it has siblings whose order on a server is unknown, and hasSharedRow if
+	// several paths lead to one row.
+	lacksOrder, hasSharedRow bool
 
-	// waves has the selected rows that a server deletes itself, and so counts. Those of one wave
-	// can go in any order, after all earlier waves. cascaded has the rows that its cascades delete.
-	waves    [][]*node
-	cascaded []*node
+	// owners has the rows that the gateway must delete, in the server's order.
+	owners []*node
+	// isNearLimit is true if the action of a passive key may be too deep.
+	isNearLimit bool
+	// isSettled is true for the keys that can have no children once owners are deleted.
+	isSettled map[*vschema.ForeignKey]bool
 }
 
-type nodeID struct {
-	table *vschema.Table
-	key   rowDigest
+// newSurvey returns a survey for decide. The caller must release it.
+func newSurvey(t *storedTable, work plan.KeyWork, selected []*keyBatch) *survey {
+	own := *t // addTable changes it
+	return &survey{
+		storedTable: &own, work: work, selected: selected, tables: map[*vschema.Table]*storedTable{},
+		nodes: map[nodeID]*node{}, isSettled: map[*vschema.ForeignKey]bool{},
+	}
 }
+
+func (s *survey) release() { s.memory.Bytes -= s.bytes }
 
 // node is a locked row.
 type node struct {
-	*storedRow
-	table      *vschema.Table
-	children   []edge // in the order in which a server visits them
-	isSearched bool   // its children are known, or are in the level that is read next
+	packedRow
+	table    *storedTable
+	children []edge // in the order in which a server visits them
 
 	// root is the selected row whose deletion removes this one, or nil if none has reached it yet.
-	root   *node
-	isDone bool // its own cascades have ended
-	wave   int  // of a root
+	// owner is the row itself, unless a shard removes it through local keys from that ancestor.
+	root, owner *node
+	// An owner is deleted in a later wave, counted from 1, than the owners in after.
+	after []precedence
+	wave  int
+
+	isSearched  bool // its children are known, or are in the level that is read next
+	isDone      bool // its own cascades have ended
+	isScheduled bool // schedule has been called for it
 }
 
 // edge leads from a parent to a child.
 type edge struct {
-	child     *node
-	restricts bool // otherwise the key cascades
+	child *node
+	key   *plan.SurveyKey
 }
 
-// run deletes the rows. After errNotSurveyed or errNeedsOrder, it has only locked some.
-func (s *survey) run(ctx context.Context, selected []*keyBatch) error {
-	w := s.writer
-	defer func() { w.memory.Bytes -= s.bytes }()
-	roots, err := s.lockRoots(ctx, selected)
-	for level, depth := roots, 0; err == nil && len(level) > 0; depth++ {
-		if depth == maxCascadeDepth {
-			return errNeedsOrder
-		}
-		level, err = s.lockChildren(ctx, level)
-	}
-	if isOverLimit(err) {
-		return errNotSurveyed
+// precedence names an owner that a server is done with earlier.
+type precedence struct {
+	owner *node
+	// restricts is true if a shard is certain to refuse the other order.
+	restricts bool
+}
+
+// decide locks the rows, and returns the error of a server if it would not delete them. With
+// several selected rows, it returns errTooManyRoots instead. It changes no row.
+func (s *survey) decide(ctx context.Context) error {
+	hasSeveralRoots := len(s.selected) > 1
+	roots, err := s.lockAll(ctx)
+	if hasSeveralRoots && isOverLimit(err) {
+		return errTooManyRoots
 	}
 	if err != nil {
 		return err
 	}
-	if !s.simulate(roots) {
-		return errNeedsOrder
+	failure := s.simulate(roots)
+	if failure != nil || s.isNearLimit {
+		if hasSeveralRoots {
+			return errTooManyRoots
+		}
+		if err := s.checkAllKeys(ctx, failure); err != nil {
+			return err
+		}
 	}
-	if len(s.nodes) <= 1 { // there is no other order to try, so it needs no savepoint
-		return s.write(ctx)
+	for _, n := range s.owners {
+		if !s.schedule(n) {
+			return s.unsupported("in which a shard's own key would restrict a row too early")
+		}
 	}
+	return nil
+}
 
-	// A key outside the survey can restrict a row, and a local key can object to the order of the
-	// batches. Only the server's order shows which error is the first, if any.
-	before := w.modify.totals
-	err = w.attempt(ctx, func() error { return s.write(ctx) })
-	if errno.Is(err, errno.RowIsReferenced) {
-		w.modify.totals = before
-		return errNeedsOrder
+// checkAllKeys repeats the survey with the passive keys, which can fail first or be too deep.
+// failure is the result without them.
+func (s *survey) checkAllKeys(ctx context.Context, failure error) error {
+	all := newSurvey(s.storedTable, s.work, s.selected)
+	all.isComplete = true
+	defer all.release()
+	roots, err := all.lockAll(ctx)
+	if err == nil {
+		err = all.simulate(roots)
+	}
+	cannotTell := isOverLimit(err) || errno.Is(err, errno.TableAccessDenied, errno.ColumnAccessDenied)
+	if err == nil || (cannotTell && failure != nil) {
+		return failure
 	}
 	return err
 }
@@ -128,261 +199,199 @@ func isOverLimit(err error) bool {
 		errcode.Has(err, errcode.MemoryLimit)
 }
 
-// addTable makes t read the columns of all keys of the survey, which include local ones.
-func (s *survey) addTable(t *storedTable) {
-	for _, keys := range s.writer.target.Survey {
-		for _, key := range keys {
-			if key.Child == t.table {
-				t.keyColumns = append(t.keyColumns, t.positions(key.Columns)...)
-			}
-			if key.Parent == t.table {
-				t.keyColumns = append(t.keyColumns, t.positions(key.ParentColumns)...)
-			}
-		}
-	}
-	slices.Sort(t.keyColumns)
-	t.keyColumns = slices.Compact(t.keyColumns)
-	if s.tables[t.table] == nil {
-		s.tables[t.table] = t
-	}
+func (s *survey) unsupported(detail string) error {
+	return errcode.New(errcode.Unsupported, "a cascade from "+s.table.String()+" "+detail,
+		"delete or update the child rows first")
 }
 
-// nodeOf returns the node for a row of t, and adds it if it is new.
-func (s *survey) nodeOf(t *storedTable, row *storedRow) (*node, error) {
-	id := nodeID{t.table, digest(row.shard, pick(row.values, t.rowKey))}
-	if n := s.nodes[id]; n != nil {
-		return n, nil
+// simulate visits the rows as a server does, and returns its error.
+func (s *survey) simulate(roots []*node) error {
+	if s.lacksOrder && s.hasSharedRow {
+		return s.unsupported("that depends on the order of rows without a primary key, or in a functional index,")
 	}
-	if len(s.nodes) == maxSurveyRows {
-		return nil, errNotSurveyed
-	}
-	s.nodes[id] = &node{storedRow: row, table: t.table}
-	size := batchOverhead
-	for at, v := range row.values {
-		size += surveyColumnBytes + len(v) + len(row.inputs[at].Raw)
-	}
-	s.bytes += size
-	return s.nodes[id], t.memory.Add(0, size)
-}
-
-// lockRoots returns the selected rows in their order, without those that an earlier survey has
-// deleted.
-func (s *survey) lockRoots(ctx context.Context, selected []*keyBatch) (roots []*node, _ error) {
-	w := s.writer
-	s.addTable(w.storedTable)
-	var ids []nodeID
-	keys := map[exec.ShardRef][][][]byte{}
-	for _, batch := range selected {
-		shard := w.onCurrentShards(batch)[0].shard
-		keys[shard] = append(keys[shard], batch.keys[0])
-		ids = append(ids, nodeID{w.table, digest(shard, batch.keys[0])})
-	}
-	for _, batch := range batchesOf(keys) {
-		rows, err := w.lockBatch(ctx, batch, w.rowKey, batch.limit())
-		if err != nil {
-			return nil, err
-		}
-		for _, row := range rows {
-			if _, err := s.nodeOf(w.storedTable, row); err != nil {
-				return nil, err
-			}
-		}
-	}
-	for _, id := range ids {
-		if n := s.nodes[id]; n != nil && !n.isSearched {
-			n.isSearched = true
-			roots = append(roots, n)
-		}
-	}
-	// The statement's query can return a key in another form, for example without ZEROFILL.
-	if len(roots) < len(s.nodes) {
-		return nil, errNotSurveyed
-	}
-	return roots, nil
-}
-
-// tableRows is some nodes of one table, and their rows.
-type tableRows struct {
-	*storedTable
-	nodes []*node
-	rows  []*storedRow
-}
-
-// byTable divides nodes among their tables, in the order of each table's first node.
-func (s *survey) byTable(nodes []*node) (groups []*tableRows) {
-	for _, n := range nodes {
-		at := slices.IndexFunc(groups, func(g *tableRows) bool { return g.table == n.table })
-		if at < 0 {
-			at = len(groups)
-			groups = append(groups, &tableRows{storedTable: s.tables[n.table]})
-		}
-		groups[at].nodes = append(groups[at].nodes, n)
-		groups[at].rows = append(groups[at].rows, n.storedRow)
-	}
-	return groups
-}
-
-// lockChildren finds the children of one level, and returns the next.
-func (s *survey) lockChildren(ctx context.Context, level []*node) (next []*node, _ error) {
-	for _, parents := range s.byTable(level) {
-		for _, key := range parents.inServerOrder(s.writer.target.Survey[parents.table], parentColumns) {
-			if err := s.link(ctx, parents, key); err != nil {
-				return nil, err
-			}
-		}
-	}
-	for _, parent := range level {
-		for _, e := range parent.children {
-			if !e.restricts && !e.child.isSearched {
-				e.child.isSearched = true
-				next = append(next, e.child)
-			}
-		}
-	}
-	return next, nil
-}
-
-// link adds the edges of one key to the parents.
-func (s *survey) link(ctx context.Context, parents *tableRows, key *vschema.ForeignKey) error {
-	l, err := parents.lookUp(key, key.ParentColumns, key.Child, key.Columns)
-	if err != nil {
-		return err
-	}
-	if l == nil || !l.hasColumns() { // DDL is changing the key
-		return errNotSurveyed
-	}
-	l.seeksChildren = true
-	s.addTable(l.storedTable)
-	valueOf := func(row *storedRow, columns []int) rowDigest {
-		return digest(exec.ShardRef{}, pick(row.values, columns))
-	}
-	byValue := map[rowDigest][]*node{}
-	for _, n := range parents.nodes {
-		v := valueOf(n.storedRow, l.sources)
-		byValue[v] = append(byValue[v], n)
-	}
-	columns := l.positions(key.Columns)
-	for batch := range slices.Chunk(l.distinct(parents.rows), maxLookupValues) {
-		rows, err := l.lockAllChildren(ctx, batch)
-		if err != nil {
-			return err
-		}
-		for _, row := range rows {
-			child, err := s.nodeOf(l.storedTable, row)
-			if err != nil {
-				return err
-			}
-			// Only a server can tell which parent 'Ann' has, if none has exactly these bytes.
-			matches := byValue[valueOf(row, columns)]
-			if len(matches) != 1 {
-				return errNeedsOrder
-			}
-			matches[0].children = append(matches[0].children, edge{child, key.Action(true) == vschema.Restrict})
-		}
-	}
-	return nil
-}
-
-// lockAllChildren returns the children of parents in the order of their keys, or errNotSurveyed.
-func (l *keyLookup) lockAllChildren(ctx context.Context, parents []*storedRow) ([]*storedRow, error) {
-	shards, err := l.childShards(ctx, parents, func(rows []*storedRow) ([]byte, error) {
-		return l.condition(rows, false)
-	})
-	if err != nil {
-		return nil, err
-	}
-	rows, unfinished, err := l.lockPage(ctx, shards, maxSurveyRows)
-	if err == nil && len(unfinished) > 0 {
-		return nil, errNotSurveyed
-	}
-	slices.SortStableFunc(rows, l.compareKeys)
-	return rows, err
-}
-
-// simulate visits the rows as a server does, and sets waves and cascaded. It returns false if the
-// server may fail.
-func (s *survey) simulate(roots []*node) bool {
 	for _, root := range roots {
 		if root.root != nil { // the cascade of an earlier row has deleted it
 			continue
 		}
-		if !s.visit(root, root, 0) {
-			return false
-		}
-		if root.wave == len(s.waves) {
-			s.waves = append(s.waves, nil)
-		}
-		s.waves[root.wave] = append(s.waves[root.wave], root)
-	}
-	return true
-}
-
-// visit is simulate for a row that the deletion of root reaches through depth cascades.
-func (s *survey) visit(n, root *node, depth int) bool {
-	// Any child would be too deep, also one of a key outside the survey.
-	if depth+1 >= maxCascadeDepth {
-		return false
-	}
-	n.root = root
-	if n != root {
-		s.cascaded = append(s.cascaded, n)
-	}
-	for _, e := range n.children {
-		switch child := e.child; {
-		case e.restricts && !child.isDone:
-			return false
-		case child.root == nil:
-			if !s.visit(child, root, depth+1) {
-				return false
-			}
-		case child.root != root:
-			// A replica of the merged binlog runs the cascades itself, and must not meet this row.
-			root.wave = max(root.wave, child.root.wave+1)
-		}
-	}
-	n.isDone = true
-	return true
-}
-
-// write deletes the rows, and then applies the keys that the survey has not settled.
-func (s *survey) write(ctx context.Context) error {
-	w := s.writer
-	for _, wave := range s.waves {
-		for _, batch := range w.batchesOfRows(s.byTable(wave)[0].rows) {
-			if err := w.session.Interrupted(); err != nil {
-				return err
-			}
-			if err := w.send(ctx, batch); err != nil {
-				return err
-			}
-		}
-	}
-	for _, t := range s.byTable(s.cascaded) {
-		if err := t.writeByKey(ctx, t.rows, t.deleteSQL, stamp.Implied); err != nil {
-			return err
-		}
-	}
-	for _, t := range s.byTable(slices.Concat(slices.Concat(s.waves...), s.cascaded)) {
-		w.session.NoteRemovedParent()
-		c := &cascade{table: t.storedTable, changes: deletionsOf(t.rows), isSurveyed: true}
-		if err := t.followChanges(ctx, c.changes); err != nil {
-			return err
-		}
-		if err := c.follow(ctx, slices.DeleteFunc(slices.Clone(t.env.Children(t.table)), s.isSettled)); err != nil {
+		root.root = root
+		root.owner = root
+		if err := s.visit(root, 0); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// isSettled reports whether the survey has found all children under a key. A new child locks its
-// parent in the key's index. FOR UPDATE excludes that lock only in the primary key, so any other
-// key can get children until the parent is deleted.
-func (s *survey) isSettled(key *vschema.ForeignKey) bool {
-	if !slices.Contains(s.writer.target.Survey[key.Parent], key) {
-		return false
+// visit is simulate for a row that the deletion of its root reaches through depth cascades.
+func (s *survey) visit(n *node, depth int) error {
+	if n.owner == n {
+		s.owners = append(s.owners, n)
 	}
-	def := s.tables[key.Parent].def
-	at := indexFor(def, key.ParentColumns)
-	return at >= 0 && def.Indexes[at].Name == "PRIMARY" && len(def.Indexes[at].Parts) == len(key.ParentColumns)
+	for _, key := range s.work.Survey[n.table.table] {
+		s.isNearLimit = s.isNearLimit || (key.IsPassive && depth+key.Height >= plan.MaxCascadeDepth)
+	}
+	for _, e := range n.children {
+		// See inserter.keysOfReplaced.
+		isExempt := depth == 0 && !e.key.IsLocal && !slices.Contains(s.work.Children, e.key.ForeignKey)
+		if isExempt {
+			continue
+		}
+		if err := s.visitChild(n, e, depth+1); err != nil {
+			return err
+		}
+		// The shard may no longer have the local key that should remove this child.
+		if e.child.owner != e.child {
+			s.isSettled[e.key.ForeignKey] = false
+		}
+	}
+	n.isDone = true
+	return nil
+}
+
+// visitChild applies the action of a key to one child of n.
+func (s *survey) visitChild(n *node, e edge, depth int) error {
+	child, action := e.child, e.key.Action(true)
+	// InnoDB removes a row from the primary key before its cascades, and from other indexes later.
+	isGone := child.isDone || (child.root != nil && usesPrimaryKey(child.table.def, e.key.Columns))
+	switch {
+	case isGone:
+		n.noteRemoved(e)
+	case action == vschema.Restrict:
+		return n.table.keyError(errno.RowIsReferenced, e.key.ForeignKey, e.key.Child)
+	case depth >= plan.MaxCascadeDepth: // even if the child is an ancestor
+		return n.table.tooDeep(e.key.ForeignKey)
+	case child.root != nil: // an ancestor
+	case action == vschema.SetNull:
+		if !e.key.IsPassive || depth+e.key.Height > plan.MaxCascadeDepth {
+			return s.unsupported("that sets a column of another foreign key to NULL")
+		}
+	default:
+		child.root = n.root
+		child.owner = child
+		if e.key.IsLocal {
+			child.owner = n.owner
+		}
+		return s.visit(child, depth)
+	}
+	return nil
+}
+
+func usesPrimaryKey(def *catalog.Table, columns []string) bool {
+	at := indexFor(def, columns)
+	return at >= 0 && def.Indexes[at].Name == "PRIMARY"
+}
+
+// noteRemoved records that a server has removed a child before it comes to n. A replica or shard
+// that follows the key must not meet that child either.
+func (n *node) noteRemoved(e edge) {
+	// A replica of the merged binlog gets only the roots, and has all keys.
+	if e.child.root != n.root {
+		n.root.after = append(n.root.after, precedence{owner: e.child.root})
+	}
+	// A shard has the local keys. It does no harm if it deletes a row without children early.
+	restricts := e.key.Action(true) == vschema.Restrict
+	matters := restricts || len(e.child.children) > 0
+	if e.key.IsLocal && matters && e.child.owner != n.owner {
+		n.owner.after = append(n.owner.after, precedence{e.child.owner, restricts})
+	}
+}
+
+// schedule sets the wave of an owner. It returns false if it has found no order that shards accept.
+func (s *survey) schedule(n *node) bool {
+	if n.isScheduled {
+		return true
+	}
+	n.isScheduled = true
+	// A BEFORE trigger must see the children of its row.
+	mustBeFirst := n.root == n && s.hasDeleteTrigger()
+	wave := 1
+	for _, earlier := range n.after {
+		if !mustBeFirst && !s.schedule(earlier.owner) {
+			return false
+		}
+		// An owner that still has no wave must wait for n.
+		if earlier.owner.wave == 0 && earlier.restricts {
+			return false
+		}
+		wave = max(wave, earlier.owner.wave+1)
+	}
+	n.wave = wave
+	return true
+}
+
+// write deletes the rows after decide, and then applies the keys that the survey has not settled.
+// It calls deleteRoots for the selected rows that a server deletes itself, and so counts.
+func (s *survey) write(ctx context.Context, deleteRoots func([]*storedRow) error) error {
+	waves := map[int][]*node{}
+	for _, n := range s.owners {
+		waves[n.wave] = append(waves[n.wave], n)
+	}
+	for _, wave := range slices.Sorted(maps.Keys(waves)) {
+		s.session.NoteRemovedParent()
+		roots := slices.DeleteFunc(slices.Clone(waves[wave]), func(n *node) bool { return n.root != n })
+		err := s.inPages(roots, func(_ *storedTable, page []*node) error { return deleteRoots(rowsOf(page)) })
+		if err != nil {
+			return err
+		}
+		cascaded := slices.DeleteFunc(waves[wave], func(n *node) bool { return n.root == n })
+		err = s.inPages(cascaded, func(t *storedTable, page []*node) error {
+			return t.deleteChildren(ctx, rowsOf(page), stamp.Implied)
+		})
+		if err != nil {
+			return err
+		}
+	}
+	// A trigger can change the rows after the survey has read them.
+	isSettled := func(key *vschema.ForeignKey) bool { return s.isSettled[key] && !s.hasDeleteTrigger() }
+	return s.inPages(s.owners, func(t *storedTable, page []*node) error {
+		c := &cascade{table: t, changes: deletionsOf(rowsOf(page)), isSurveyed: true}
+		return c.follow(ctx, slices.DeleteFunc(slices.Clone(t.env.Children(t.table)), isSettled))
+	})
+}
+
+// inPages calls f for up to childPageRows nodes of one table at a time.
+func (s *survey) inPages(nodes []*node, f func(*storedTable, []*node) error) error {
+	var tables []*storedTable
+	byTable := map[*storedTable][]*node{}
+	for _, n := range nodes {
+		if byTable[n.table] == nil {
+			tables = append(tables, n.table)
+		}
+		byTable[n.table] = append(byTable[n.table], n)
+	}
+	for _, t := range tables {
+		for page := range slices.Chunk(byTable[t], childPageRows) {
+			// KILL QUERY can arrive between two queries, when there is none to kill.
+			if err := s.session.Interrupted(); err != nil {
+				return err
+			}
+			if err := f(t, page); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// deleteReplaced deletes a conflict of row with its descendants.
+func (ins *inserter) deleteReplaced(ctx context.Context, c conflict, row *insertRow) error {
+	work, role := ins.keysOfReplaced(c.storedRow, row), ins.roleOfReplaced(c.storedRow, row)
+	deleteRow := func([]*storedRow) error { return ins.deleteConflict(ctx, c, role) }
+	if work.Survey != nil {
+		s := newSurvey(ins.storedTable, work, ins.batchesOfRows([]*storedRow{c.storedRow}))
+		defer s.release()
+		if err := s.decide(ctx); err != nil {
+			return err
+		}
+		// A replica repeats no action of an unchecked write, so the ordinary actions must log them.
+		if role != stamp.Unchecked {
+			return s.write(ctx, deleteRow)
+		}
+	}
+	if err := deleteRow(nil); err != nil {
+		return err
+	}
+	changes := []rowChange{{before: c.storedRow}}
+	deletion := &cascade{table: ins.storedTable, changes: changes, unchecked: role == stamp.Unchecked}
+	return deletion.follow(ctx, work.Children)
 }

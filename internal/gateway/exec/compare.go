@@ -151,6 +151,19 @@ func columnIndex(c plan.Column, width int) int {
 	return at
 }
 
+// RowOrder returns a function that compares rows as ORDER BY does. keys[i] describes cols[i], which
+// is a plan.WeightText unless the key's Weight is plan.NoColumn. No column may be an ENUM or a SET.
+func RowOrder(keys []plan.Key, cols []wire.Column) func(a, b [][]byte) int {
+	resolved := make([]keyCompare, len(keys))
+	for i, key := range keys {
+		resolved[i] = keyCompare{
+			col: i, typ: TypeOf(&cols[i]), sortKey: customSortKey(&cols[i]),
+			weight: key.Weight != plan.NoColumn, desc: key.Desc,
+		}
+	}
+	return func(a, b [][]byte) int { return compareRows(a, b, resolved) }
+}
+
 // compareRows compares two rows as ORDER BY does.
 func compareRows(a, b [][]byte, keys []keyCompare) int {
 	for i := range keys {

@@ -187,6 +187,89 @@ INSERT INTO card VALUES (2, 1, NULL), (1, 2, 2), (3, 4, NULL), (4, 3, 3)
 DELETE FROM board WHERE id <= 2
 DELETE FROM board WHERE id >= 3
 
+@section the same, one row at a time
+@tables board card
+INSERT INTO board VALUES (5), (6)
+INSERT INTO card VALUES (5, 5, NULL), (6, 5, NULL), (8, 6, NULL), (7, 6, 8)
+CREATE TABLE tack (id int PRIMARY KEY, owner int, card int, CONSTRAINT tack_a FOREIGN KEY (owner) REFERENCES card (id) ON DELETE CASCADE, CONSTRAINT tack_b FOREIGN KEY (card) REFERENCES card (id))
+INSERT INTO tack VALUES (1, 6, 5), (2, 7, 8)
+REPLACE INTO board VALUES (5)
+DELETE board, card FROM board JOIN card ON card.id = 1 WHERE board.id = 5
+@mariadb DELETE FROM board WHERE id = 5 RETURNING id
+DELETE IGNORE FROM board
+
+@section a long and a short path to each row
+CREATE TABLE question (id int PRIMARY KEY) /*!999999 SHARD BY (id) */
+CREATE TABLE answer (id int PRIMARY KEY, question int, up int, FOREIGN KEY (question) REFERENCES question (id) ON DELETE CASCADE, FOREIGN KEY (up) REFERENCES answer (id) ON DELETE CASCADE) /*!999999 SHARD BY (id) */
+INSERT INTO question VALUES (1)
+INSERT INTO answer VALUES (1, 1, NULL), (2, 1, 1), (3, 1, 2), (4, 1, 3), (5, 1, 4), (6, 1, 5), (7, 1, 6), (8, 1, 7), (9, 1, 8), (10, 1, 9), (11, 1, 10), (12, 1, 11), (13, 1, 12), (14, 1, 13), (15, 1, 14)
+DELETE IGNORE FROM question
+REPLACE INTO question VALUES (1)
+CREATE TRIGGER question_deleted BEFORE DELETE ON question FOR EACH ROW BEGIN END
+DELETE FROM question WHERE id = 1
+DELETE FROM answer WHERE id = 15
+DELETE FROM question WHERE id = 1
+
+@section local and remote levels add up
+CREATE TABLE site (id int PRIMARY KEY) /*!999999 SHARD BY (id) */
+CREATE TABLE menu (id int PRIMARY KEY, site int, up int, FOREIGN KEY (site) REFERENCES site (id) ON DELETE CASCADE, FOREIGN KEY (up) REFERENCES menu (id) ON DELETE CASCADE)
+CREATE TABLE icon (id int PRIMARY KEY, menu int, FOREIGN KEY (menu) REFERENCES menu (id) ON DELETE SET NULL)
+INSERT INTO site VALUES (1)
+INSERT INTO menu VALUES (1, 1, NULL), (2, 1, 1), (3, 1, 2), (4, 1, 3), (5, 1, 4), (6, 1, 5), (7, 1, 6), (8, 1, 7), (9, 1, 8), (10, 1, 9), (11, 1, 10), (12, 1, 11), (13, 1, 12), (14, 1, 13), (15, 1, 14)
+INSERT INTO icon VALUES (1, 14)
+DELETE FROM site WHERE id = 1
+DELETE FROM menu WHERE id = 15
+DELETE FROM site WHERE id = 1
+UPDATE icon SET menu = 13
+DELETE FROM site WHERE id = 1
+
+@section a remote key before a local one
+CREATE TABLE firm (id int PRIMARY KEY) /*!999999 SHARD BY (id) */
+CREATE TABLE office (id int PRIMARY KEY, firm int, CONSTRAINT office_a FOREIGN KEY (firm) REFERENCES firm (id), CONSTRAINT office_b FOREIGN KEY (id) REFERENCES firm (id) ON DELETE CASCADE) /*!999999 SHARD BY (id) */
+CREATE TABLE lease (id int PRIMARY KEY, firm int, CONSTRAINT lease_a FOREIGN KEY (firm) REFERENCES firm (id) ON DELETE CASCADE, CONSTRAINT lease_b FOREIGN KEY (id) REFERENCES firm (id)) /*!999999 SHARD BY (id) */
+CREATE TABLE debt (id int PRIMARY KEY, FOREIGN KEY (id) REFERENCES firm (id)) /*!999999 SHARD BY (id) */
+INSERT INTO firm VALUES (1), (2), (3), (4)
+INSERT INTO office VALUES (1, 1)
+INSERT INTO lease VALUES (2, 2), (3, 3), (4, 4)
+INSERT INTO debt VALUES (3)
+DELETE FROM firm WHERE id = 1
+DELETE FROM firm WHERE id = 2
+DELETE IGNORE FROM firm
+
+@section an ancestor restricts through a local key
+CREATE TABLE album (id int PRIMARY KEY, cover int)
+CREATE TABLE photo (id int PRIMARY KEY, album int, FOREIGN KEY (album) REFERENCES album (id) ON DELETE CASCADE)
+CREATE TABLE face (id int PRIMARY KEY, photo int, FOREIGN KEY (photo) REFERENCES photo (id) ON DELETE CASCADE) /*!999999 SHARD BY (id) */
+ALTER TABLE album ADD FOREIGN KEY (cover) REFERENCES photo (id)
+INSERT INTO album VALUES (1, NULL)
+INSERT INTO photo VALUES (1, 1)
+UPDATE album SET cover = 1
+DELETE FROM album
+
+@section siblings in the order of their index
+CREATE TABLE recipe (id int PRIMARY KEY) /*!999999 SHARD BY (id) */
+CREATE TABLE stage (id varchar(9) PRIMARY KEY, recipe int, place decimal(4,1), up varchar(9), KEY (recipe, place DESC), FOREIGN KEY (recipe) REFERENCES recipe (id) ON DELETE CASCADE, FOREIGN KEY (up) REFERENCES stage (id)) /*!999999 SHARD BY (id) */
+INSERT INTO recipe VALUES (1), (2), (3), (4)
+INSERT INTO stage VALUES ('a', 1, 0, NULL), ('B', 1, 0, 'a'), ('D', 2, 0, NULL), ('c', 2, 0, 'D'), ('f', 3, 10, NULL), ('e', 3, 9, 'f'), ('g', 4, 9, NULL), ('h', 4, 10, 'g')
+DELETE FROM recipe WHERE id = 1
+DELETE FROM recipe WHERE id = 2
+DELETE FROM recipe WHERE id = 3
+DELETE FROM recipe WHERE id = 4
+
+@section identical rows that restrict
+CREATE TABLE peer (id int PRIMARY KEY) /*!999999 SHARD BY (id) */
+CREATE TABLE pairing (a int, b int, FOREIGN KEY (a) REFERENCES peer (id) ON DELETE CASCADE, FOREIGN KEY (b) REFERENCES peer (id))
+INSERT INTO peer VALUES (1), (4)
+INSERT INTO pairing VALUES (1, 4), (1, 4), (1, 1), (1, 1)
+DELETE FROM peer ORDER BY id DESC
+DELETE FROM peer ORDER BY id
+
+@section rows that a cascade has deleted do not count
+CREATE TABLE bough (id int PRIMARY KEY, up int, code int UNIQUE, FOREIGN KEY (up) REFERENCES bough (id) ON DELETE CASCADE) /*!999999 SHARD BY (id) */
+INSERT INTO bough VALUES (1, NULL, 1), (2, 1, 2), (3, 2, 3), (4, NULL, 4), (5, 4, 5), (6, NULL, 6), (7, NULL, 7), (8, 7, 8)
+REPLACE INTO bough VALUES (7, NULL, 8)
+DELETE FROM bough WHERE id > 0 ORDER BY id LIMIT 3
+
 @section rings of 14 and 15 rows
 CREATE TABLE ring (id int PRIMARY KEY, up int, FOREIGN KEY (up) REFERENCES ring (id) ON DELETE CASCADE) /*!999999 SHARD BY (id) */
 INSERT INTO ring VALUES (1, NULL), (2, 1), (3, 2), (4, 3), (5, 4), (6, 5), (7, 6), (8, 7), (9, 8), (10, 9), (11, 10), (12, 11), (13, 12), (14, 13)

@@ -31,15 +31,25 @@ type KeyWork struct {
 	Parents []*vschema.ForeignKey
 	// Children has the keys that refer to a row or a value that the write can remove.
 	Children []*vschema.ForeignKey
-	// Ordered is true if a cascade can remove a row that would otherwise restrict another. The
-	// outcome then depends on the order of the rows.
-	Ordered bool
+	// Survey is nil unless the write deletes rows, and their order can affect the outcome.
+	Survey Survey
 }
 
-// Survey has, by their parents, the keys through which one row of a DELETE or its cascades can
-// affect what happens to another. They cascade or restrict, and those that restrict can be local.
-// All their tables have a unique RowKey. A Survey can be empty without being nil.
-type Survey map[*vschema.Table][]*vschema.ForeignKey
+// MaxCascadeDepth is the level at which a server refuses to change a child.
+const MaxCascadeDepth = 15
+
+// Survey has all keys that a deletion can follow, by their parents.
+type Survey map[*vschema.Table][]*SurveyKey
+
+// SurveyKey is a key of a Survey.
+type SurveyKey struct {
+	*vschema.ForeignKey
+	IsLocal bool // the shards enforce it
+	// IsPassive is true if its action, with all that follows from it, has the same outcome at any
+	// point of the deletion, unless it is too deep. It changes at most Height levels of rows.
+	IsPassive bool
+	Height    int
+}
 
 // Empty reports whether there is nothing to do.
 func (w *KeyWork) Empty() bool { return len(w.Parents) == 0 && len(w.Children) == 0 }

@@ -24,6 +24,7 @@ type Modify struct {
 	// DeletedKey is the value in DELETE FROM t WHERE id = 7, if that integer column is all that the
 	// gateway needs of the row. Select then runs only if a write by that key finds no row.
 	DeletedKey *ValueRef
+	Shortfall  Shortfall
 
 	Delete, Ignore bool
 	Joined         bool // Select can return a row repeatedly, or NULLs in its place
@@ -31,6 +32,17 @@ type Modify struct {
 	KeylessView    bool // LIMIT applies to a view that hides the keys of its table
 	Sequential     bool // the plan is wrong under MariaDB's SIMULTANEOUS_ASSIGNMENT
 }
+
+// Shortfall says what a DELETE with LIMIT does if its cascades remove selected rows before their
+// turn. A server does not count those toward the limit, and goes on to further rows.
+type Shortfall uint8
+
+// The values of Shortfall.
+const (
+	NoShortfall     Shortfall = iota // there is no LIMIT, or no cascade returns to the table
+	SelectAgain                      // Select runs again
+	RefuseShortfall                  // the deletions so far could change which rows Select returns
+)
 
 // ModifyTarget is a table whose rows a Modify changes.
 type ModifyTarget struct {
@@ -53,8 +65,8 @@ type ModifyTarget struct {
 	// Indexes has the global indexes in which a changed row can need a new entry.
 	Indexes []*globalindex.Index
 	KeyWork KeyWork
-	// Survey, unless it is nil, lets a Stepwise DELETE reach the same outcome with batches.
-	Survey Survey
+	// SurveysTogether is true if one survey of KeyWork can delete many selected rows.
+	SurveysTogether bool
 	// Early is true if the cascade of another target can change the rows. They are written before
 	// that, while their keys and shards are still those that Select has returned.
 	Early bool
@@ -113,8 +125,8 @@ func (t *ModifyTarget) line() string {
 		applies bool
 		text    string
 	}{
-		{t.Stepwise && t.Survey == nil, "row by row"},
-		{t.Survey != nil, "level by level"},
+		{t.Stepwise && !t.SurveysTogether, "row by row"},
+		{t.KeyWork.Survey != nil, "level by level"},
 		{Copies(t.Table) != nil, "on every copy"},
 		{t.Moves, "move rows between shards"},
 		{t.Tracked && len(t.Table.Owned()) > 0, "maintain lookup vindexes"},

@@ -41,9 +41,7 @@ func keysOfUpdate(env plan.Env, t *vschema.Table, columns []string) (work plan.K
 type reach struct {
 	// changed has the tables that an action can change, and updated those in which the rows stay.
 	changed, updated map[*vschema.Table]bool
-	// restricting has the tables whose rows can make the write fail.
-	restricting map[*vschema.Table]bool
-	followed    map[keyEvent]bool
+	followed         map[keyEvent]bool
 }
 
 // keyEvent is a key together with what happens to a parent.
@@ -52,12 +50,12 @@ type keyEvent struct {
 	deletes bool
 }
 
-// followKeys records the tables that a write of t can use because of work, and sets work.Ordered.
+// followKeys records the tables that a write of t can use because of work.
 // deletes is false if the write keeps its rows.
 func (b *builder) followKeys(t *vschema.Table, work *plan.KeyWork, deletes bool) *reach {
 	r := &reach{
 		changed: map[*vschema.Table]bool{}, updated: map[*vschema.Table]bool{},
-		restricting: map[*vschema.Table]bool{}, followed: map[keyEvent]bool{},
+		followed: map[keyEvent]bool{},
 	}
 	// An update can use any key, because a row that moves to another shard locks all its parents.
 	parents := work.Parents
@@ -68,9 +66,6 @@ func (b *builder) followKeys(t *vschema.Table, work *plan.KeyWork, deletes bool)
 		b.recordRelated(key.Parent)
 	}
 	b.followChildren(r, work.Children, deletes)
-	for restricting := range r.restricting {
-		work.Ordered = work.Ordered || restricting == t || r.changed[restricting]
-	}
 	return r
 }
 
@@ -85,7 +80,6 @@ func (b *builder) followChildren(r *reach, keys []*vschema.ForeignKey, deletes b
 		b.recordRelated(child)
 		action := key.Action(deletes)
 		if action == vschema.Restrict {
-			r.restricting[child] = true
 			continue
 		}
 		r.changed[child] = true
@@ -167,6 +161,11 @@ func (ins *insertPlanner) planKeys() {
 		op.KeyWork.Children = b.env.Children(op.Table)
 	}
 	b.followKeys(op.Table, &op.KeyWork, true)
+	if len(op.KeyWork.Children) > 0 {
+		if d := newDeletion(b.env, op.Table); d.needsSurvey() {
+			op.KeyWork.Survey = d.survey
+		}
+	}
 
 	// An upsert that changes a key becomes an UPDATE, which is planned only when it is needed.
 	assigned := upsertColumns(ins.stmt)
@@ -231,7 +230,7 @@ func (ins *insertPlanner) copiesRemoteKey() bool {
 	})
 }
 
-// keyWork returns the work for the rows of a target. It does not set Ordered.
+// keyWork returns the work for the rows of a target.
 func (d *dmlPlanner) keyWork(t *dmlTarget) plan.KeyWork {
 	if d.verb != "DELETE" {
 		return keysOfUpdate(d.b.env, t.Table, t.changed)
@@ -253,11 +252,11 @@ func (m *modifier) planKeys() {
 		// first. In an update, each row has its own new values to pass on.
 		returnsToTable := reached.changed[t.Table]
 		passesValues := !m.op.Delete && len(out.KeyWork.Children) > 0
-		if out.KeyWork.Ordered || returnsToTable || passesValues {
+		if returnsToTable || passesValues {
 			out.Stepwise = true
 		}
-		if out.Survey = m.survey(t, out); out.Survey != nil {
-			out.Stepwise = true
+		if m.op.Delete {
+			m.planDeletion(t, out)
 		}
 		for n, other := range m.targets {
 			if other.Table != t.Table && reached.updated[other.Table] {

@@ -82,7 +82,9 @@ func keyWork(t *testing.T, env plan.Env, sql string) string {
 	case *plan.Modify:
 		work = op.Targets[0].KeyWork
 		add(op.Targets[0].Stepwise, "stepwise")
-		add(op.Targets[0].Survey != nil, "surveyed")
+		add(op.Targets[0].SurveysTogether, "together")
+		add(op.Shortfall == plan.SelectAgain, "again")
+		add(op.Shortfall == plan.RefuseShortfall, "once")
 		add(op.DeletedKey != nil, "unread")
 		if op.Unchanged != nil {
 			return strings.Join(strings.Fields(string(op.Unchanged.Text.Append(nil, []byte(sql), slots))), " ")
@@ -90,7 +92,7 @@ func keyWork(t *testing.T, env plan.Env, sql string) string {
 	}
 	add(len(work.Parents) > 0, "parents")
 	add(len(work.Children) > 0, "children")
-	add(work.Ordered, "ordered")
+	add(work.Survey != nil, "surveyed")
 	return strings.Join(append(words, p.Related...), " ")
 }
 
@@ -126,8 +128,11 @@ func TestRemoteForeignKeys(t *testing.T) {
 		{"DELETE FROM member WHERE id = 1 LIMIT 0", memberChildren},
 		{"DELETE FROM member PARTITION (p0) WHERE id = 1", memberChildren},
 		{"DELETE FROM member", memberChildren},
-		{"DELETE FROM node WHERE id = 1", "stepwise surveyed children"},
-		{"DELETE IGNORE FROM node WHERE v = 1", "stepwise children"},
+		{"DELETE FROM node WHERE id = 1", "stepwise together children surveyed"},
+		{"DELETE IGNORE FROM node WHERE v = 1", "stepwise children surveyed"},
+		{"DELETE FROM node LIMIT 2", "stepwise together again children surveyed"},
+		{"DELETE IGNORE FROM node LIMIT 2", "stepwise once children surveyed"},
+		{"REPLACE INTO node VALUES (1, 2, 3)", "searches parents children surveyed"},
 	} {
 		if got := keyWork(t, env, c[0]); got != c[1] {
 			t.Errorf("%s:\n got %s\nwant %s", c[0], got, c[1])

@@ -5,167 +5,209 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/logical"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// This file plans the survey of a DELETE. See "Deleting in batches" in docs/design/foreign-keys.md.
+// This file finds the keys through which the order of a deletion's rows can show. See "Deleting in
+// batches" in docs/design/foreign-keys.md.
 
-// survey returns plan.ModifyTarget.Survey, or nil if the order of the rows cannot matter, or can
-// matter in a way that a survey would not see.
-func (m *modifier) survey(t *dmlTarget, out *plan.ModifyTarget) plan.Survey {
-	deletesParents := m.op.Delete && len(out.KeyWork.Children) > 0
-	writesOneTable := len(m.targets) == 1 && t.Table.Source == nil
-	if !deletesParents || !writesOneTable || m.observesRows(t, out) {
-		return nil
+// planDeletion sets the Survey of a target of DELETE, and the Shortfall of the statement.
+func (m *modifier) planDeletion(t *dmlTarget, out *plan.ModifyTarget) {
+	hasRemoteChildren := len(out.KeyWork.Children) > 0
+	if m.b.env.Conversion.SkipsForeignKeys || (!hasRemoteChildren && m.Root.Limit == nil) {
+		return
 	}
-	d := &deletion{env: m.b.env, byGateway: map[*catalog.Table]*vschema.Table{}, byServer: map[*catalog.Table]bool{}}
-	if !d.add(t.Table, nil) {
-		return nil
-	}
-	survey := plan.Survey{}
-	restricting := map[*vschema.Table]bool{}
-	for _, link := range d.links {
-		switch link.key.Action(true) {
-		case vschema.SetNull:
-			if !d.isOnlyUse(link) {
-				return nil
-			}
-		case vschema.Restrict:
-			child := d.byGateway[link.child]
-			if child == nil && !d.byServer[link.child] { // its rows restrict in any order
-				continue
-			}
-			// The survey does not see the rows that a server's own cascade deletes.
-			if d.byServer[link.parent] || d.byServer[link.child] {
-				return nil
-			}
-			restricting[child] = true
-			restricting[d.byGateway[link.parent]] = true
+	d := newDeletion(m.b.env, t.Table)
+	if m.Root.Limit != nil && d.cascadesInto(t.Table) {
+		m.op.Shortfall = plan.RefuseShortfall
+		if m.canSelectAgain(t, d) {
+			m.op.Shortfall = plan.SelectAgain
 		}
 	}
-	for _, link := range d.links {
-		parent, child := d.byGateway[link.parent], d.byGateway[link.child]
-		if parent == nil || child == nil || link.key.Action(true) == vschema.SetNull {
-			continue
-		}
-		// Nothing depends on when the rows of such a table go.
-		if !restricting[child] && len(d.env.Children(child)) == 0 {
-			continue
-		}
-		identifiesRows := hasRowKey(link.parent) && hasRowKey(link.child)
-		if d.byServer[link.child] || !identifiesRows || !isUniqueKey(link.parent, link.key.ParentColumns) {
-			return nil
-		}
-		key := link.key
-		if key.Child == nil {
-			key = &vschema.ForeignKey{ForeignKey: key.ForeignKey, Child: child, Parent: parent}
-		}
-		survey[parent] = append(survey[parent], key)
+	if !hasRemoteChildren {
+		return
 	}
-	orderCanMatter := out.Stepwise || d.hasCycle || len(restricting) > 0
-	if !orderCanMatter || !hasRowKey(t.Def) {
-		return nil
+	// If only local keys are active, the shards do as one server would, provided that they get the
+	// rows in order. A survey then only saves a statement for each row.
+	if len(m.Root.OrderBy) > 0 && slices.ContainsFunc(d.keys, isActive) {
+		out.Stepwise = true
 	}
-	return survey
+	canBatch := !m.observesRows(t, out) && hasRowKey(t.Def)
+	if d.needsSurvey() || (out.Stepwise && canBatch) {
+		out.KeyWork.Survey = d.survey
+		out.Stepwise = true
+		out.SurveysTogether = canBatch
+	}
 }
 
-// deletion has the tables from which a DELETE can remove rows.
-type deletion struct {
-	env plan.Env
-	// byGateway has the statement's table and those that remote keys cascade into. byServer has
-	// those that local keys cascade into.
-	byGateway map[*catalog.Table]*vschema.Table
-	byServer  map[*catalog.Table]bool
-	links     []keyLink // all keys that refer to one of the tables
-	hasCycle  bool      // of remote keys that cascade
-}
-
-// keyLink is a foreign key with the definitions of its tables.
-type keyLink struct {
-	key           *vschema.ForeignKey // a local key has no Child and no Parent
-	parent, child *catalog.Table
-	childDatabase *vschema.Database
-}
-
-// add adds a table whose rows the gateway deletes, and all that it cascades into. path has the
-// tables that have led to it. It returns false if the catalog lacks a table.
-func (d *deletion) add(t *vschema.Table, path []*vschema.Table) bool {
-	def := d.env.Catalog.Table(t.Database.Name, t.Name)
-	d.hasCycle = d.hasCycle || slices.Contains(path, t)
-	if d.byGateway[def] != nil {
-		return true
-	}
-	if def == nil || !d.addLocalKeys(t.Database, def) {
+// canSelectAgain reports whether a second run of Select would continue where the first has stopped.
+func (m *modifier) canSelectAgain(t *dmlTarget, d *deletion) bool {
+	// The rows that IGNORE has skipped would be selected again.
+	if m.op.Ignore || m.Effect != logical.Pure || m.changesState() {
 		return false
 	}
-	d.byGateway[def] = t
-	for _, key := range d.env.Children(t) {
-		child := d.env.Catalog.Table(key.Child.Database.Name, key.Child.Name)
-		if child == nil || key.Child.Err() != nil {
-			return false
-		}
-		d.links = append(d.links, keyLink{key, def, child, key.Child.Database})
-		if key.Action(true) == vschema.Cascade && !d.add(key.Child, append(path, t)) {
-			return false
-		}
+	mayChange := func(s *semantics.Source) bool {
+		isOtherTable := s != t.Source && s.Def != nil
+		mayBeWritten := d.tables[s.Def] != nil || len(t.Def.Triggers) > 0
+		return isOtherTable && (s.IsView() || mayBeWritten)
 	}
-	return true
+	var names []string
+	m.b.walk(m.Root.Node, func(n parse.Node) bool {
+		if column, ok := n.(*parse.ColumnRef); ok {
+			names = append(names, column.Name.Name)
+		}
+		return true
+	})
+	clearsColumn := func(key *plan.SurveyKey) bool {
+		return key.Child == t.Table && key.Action(true) == vschema.SetNull && d.affects(key, names)
+	}
+	return !slices.ContainsFunc(m.Sources, mayChange) && !slices.ContainsFunc(d.keys, clearsColumn)
 }
 
-// addLocalKeys is add for the local keys that refer to a table.
-func (d *deletion) addLocalKeys(db *vschema.Database, parent *catalog.Table) bool {
-	schema := d.env.Catalog.Database(db.Name)
-	for _, local := range schema.Children(parent.Name) {
-		child := schema.Table(local.Table)
-		if child == nil {
-			return false
+// deletion has the keys, local or remote, that a server can follow when it deletes from a table.
+type deletion struct {
+	env    plan.Env
+	survey plan.Survey       // has an entry for each table that can lose rows
+	keys   []*plan.SurveyKey // all those of survey
+	// tables gives each table one pointer, also if the vschema does not declare it.
+	tables       map[*catalog.Table]*vschema.Table
+	isClassified map[*plan.SurveyKey]bool
+}
+
+func newDeletion(env plan.Env, root *vschema.Table) *deletion {
+	d := &deletion{env: env, survey: plan.Survey{}, isClassified: map[*plan.SurveyKey]bool{}}
+	d.tables = map[*catalog.Table]*vschema.Table{d.def(root): root}
+	d.add(root)
+	for _, key := range d.keys {
+		d.classify(key)
+	}
+	return d
+}
+
+func (d *deletion) def(t *vschema.Table) *catalog.Table {
+	return d.env.Catalog.Table(t.Database.Name, t.Name)
+}
+
+func (d *deletion) losesRows(t *vschema.Table) bool {
+	_, found := d.survey[t]
+	return found
+}
+
+func (d *deletion) cascadesInto(t *vschema.Table) bool { return d.isChildUnder(t, vschema.Cascade) }
+
+func (d *deletion) isChildUnder(t *vschema.Table, action vschema.Action) bool {
+	return slices.ContainsFunc(d.keys, func(k *plan.SurveyKey) bool { return k.Child == t && k.Action(true) == action })
+}
+
+func isActive(key *plan.SurveyKey) bool { return !key.IsPassive }
+
+// needsSurvey reports whether the order can matter within the cascade of a single row.
+func (d *deletion) needsSurvey() bool {
+	return slices.ContainsFunc(d.keys, func(key *plan.SurveyKey) bool { return isActive(key) && !key.IsLocal })
+}
+
+// add adds a table that can lose rows, and all that it cascades into.
+func (d *deletion) add(t *vschema.Table) {
+	keys := d.keysTo(t)
+	d.survey[t] = keys
+	d.keys = append(d.keys, keys...)
+	for _, key := range keys {
+		if key.Action(true) == vschema.Cascade && !d.losesRows(key.Child) {
+			d.add(key.Child)
 		}
-		key := &vschema.ForeignKey{ForeignKey: *local.Key}
-		d.links = append(d.links, keyLink{key, parent, child, db})
-		if key.Action(true) != vschema.Cascade || d.byServer[child] {
+	}
+}
+
+// keysTo returns the keys that refer to t. It omits those whose child is invalid or missing from
+// the catalog. The ordinary action of such a key fails if it finds a row.
+func (d *deletion) keysTo(t *vschema.Table) (keys []*plan.SurveyKey) {
+	isUsable := func(child *vschema.Table) bool { return child != nil && child.Err() == nil && d.def(child) != nil }
+	for _, key := range d.env.Children(t) {
+		if isUsable(key.Child) {
+			d.tables[d.def(key.Child)] = key.Child
+			keys = append(keys, &plan.SurveyKey{ForeignKey: key})
+		}
+	}
+	for _, local := range d.env.Catalog.Database(t.Database.Name).Children(t.Name) {
+		child := t.Database.Resolve(local.Table)
+		if !isUsable(child) {
 			continue
 		}
-		d.byServer[child] = true
-		if !d.addLocalKeys(db, child) {
-			return false
+		if known := d.tables[d.def(child)]; known != nil {
+			child = known
+		}
+		d.tables[d.def(child)] = child
+		// During DDL, a key can be both local and remote, or be in two versions of its table.
+		isSame := func(k *plan.SurveyKey) bool { return k.Child == child && strings.EqualFold(k.Name, local.Key.Name) }
+		if !slices.ContainsFunc(keys, isSame) {
+			key := &vschema.ForeignKey{ForeignKey: *local.Key, Child: child, Parent: t}
+			keys = append(keys, &plan.SurveyKey{ForeignKey: key, IsLocal: true})
 		}
 	}
-	return true
+	return keys
 }
 
-// isOnlyUse reports whether no other foreign key uses the child's columns of a key. Setting them to
-// NULL then affects no other action.
-func (d *deletion) isOnlyUse(link keyLink) bool {
-	var uses [][]string
-	for _, key := range link.child.ForeignKeys {
-		uses = append(uses, key.Columns)
+// classify sets IsPassive and Height. A key is active until its call ends, so a cycle is active.
+func (d *deletion) classify(key *plan.SurveyKey) {
+	if d.isClassified[key] {
+		return
 	}
-	for _, local := range d.env.Catalog.Database(link.childDatabase.Name).Children(link.child.Name) {
-		uses = append(uses, local.Key.ParentColumns)
-	}
-	if t := link.childDatabase.Table(link.child.Name); t != nil {
-		for _, key := range t.ForeignKeys {
-			uses = append(uses, key.Columns)
+	d.isClassified[key] = true
+	isPassive := !slices.ContainsFunc(d.keys, func(other *plan.SurveyKey) bool {
+		return d.hidesChildren(key, other) || d.hidesChildren(other, key)
+	})
+	switch key.Action(true) {
+	case vschema.Restrict:
+		isPassive = isPassive && !d.losesRows(key.Child)
+	case vschema.SetNull:
+		key.Height = 1
+		// The NULL is an update for the keys that refer to these columns.
+		for _, next := range d.keysAfterUpdate(key) {
+			key.Height = 2
+			isInvolved := func(k *plan.SurveyKey) bool { return k.Child == next.Child || k.Parent == next.Child }
+			isPassive = isPassive && !slices.ContainsFunc(d.keys, isInvolved) && len(d.keysAfterUpdate(next)) == 0
 		}
-		for _, key := range t.Children {
-			uses = append(uses, key.ParentColumns)
+	case vschema.Cascade:
+		key.Height = 1
+		for _, next := range d.survey[key.Child] {
+			d.classify(next)
+			key.Height = max(key.Height, next.Height+1)
+			isPassive = isPassive && next.IsPassive
 		}
+		isPassive = isPassive && !d.isChildUnder(key.Child, vschema.Restrict)
 	}
-	isGenerated := func(name string) bool {
-		column := link.child.Column(name)
-		return column != nil && column.Generated != ""
-	}
-	isUnaffected := func(columns []string) bool {
-		return !sharesName(columns, link.key.Columns) && !slices.ContainsFunc(columns, isGenerated)
-	}
-	return len(slices.DeleteFunc(uses, isUnaffected)) == 1 // the key itself
+	key.IsPassive = isPassive && key.Height < plan.MaxCascadeDepth
 }
 
-// isUniqueKey reports whether the columns include all those of a unique index.
-func isUniqueKey(t *catalog.Table, columns []string) bool {
-	isListed := func(part catalog.IndexPart) bool {
-		return slices.ContainsFunc(columns, func(name string) bool { return strings.EqualFold(name, part.Column) })
+// hidesChildren reports whether the SET NULL of key can spare a row the action of another key.
+func (d *deletion) hidesChildren(key, other *plan.SurveyKey) bool {
+	if key.Child != other.Child || key.Action(true) != vschema.SetNull {
+		return false
 	}
-	return slices.ContainsFunc(t.Indexes, func(x catalog.Index) bool { return x.Unique && all(x.Parts, isListed) })
+	hasSameEffect := other.Action(true) == vschema.SetNull && slices.Equal(key.Columns, other.Columns)
+	return !hasSameEffect && d.affects(key, other.Columns)
+}
+
+// keysAfterUpdate returns the keys that an update of the child's columns of key sets off.
+func (d *deletion) keysAfterUpdate(key *plan.SurveyKey) []*plan.SurveyKey {
+	isUnaffected := func(next *plan.SurveyKey) bool { return !d.affects(key, next.ParentColumns) }
+	return slices.DeleteFunc(d.keysTo(key.Child), isUnaffected)
+}
+
+// affects reports whether an update of the child's columns of key can change the named columns.
+func (d *deletion) affects(key *plan.SurveyKey, names []string) bool {
+	def := d.def(key.Child)
+	changed := slices.Clone(key.Columns)
+	isChanged := func(at int) bool { return sharesName(changed, []string{def.Columns[at].Name}) }
+	// A generated column reads only earlier generated columns, so one pass finds them all.
+	for _, column := range def.Columns {
+		if column.Generated != "" && slices.ContainsFunc(def.ColumnsIn(column.Generated), isChanged) {
+			changed = append(changed, column.Name)
+		}
+	}
+	return sharesName(changed, names)
 }
