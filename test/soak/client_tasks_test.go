@@ -18,7 +18,8 @@ import (
 const taskCount = 3
 
 // Tasks keeps moving a few rows between shards, by changing their sharding key. Another worker
-// updates them by their primary key under READ COMMITTED, and must find its row every time.
+// updates them by their primary key under READ COMMITTED, and must find its row every time. So must
+// a third in autocommit mode. Their gateway keeps remembering shards that the rows have left.
 func (clients) Tasks(s *soak) client {
 	pools := bank.GatewaysFor(s.t, s.Cluster, depot)
 	for id := range taskCount {
@@ -29,6 +30,15 @@ func (clients) Tasks(s *soak) client {
 		return err
 	}
 	var acknowledged, inDoubt atomic.Int64
+	count := func(outcome error) error {
+		switch {
+		case outcome == nil:
+			acknowledged.Add(1)
+		case !bank.Refused(outcome):
+			inDoubt.Add(1)
+		}
+		return outcome
+	}
 	visit := func(ctx context.Context, rng *rand.Rand, _, _ int) error {
 		tx, err := pools[1].BeginTx(ctx, &sql.TxOptions{Isolation: sql.LevelReadCommitted})
 		if err != nil {
@@ -45,23 +55,40 @@ func (clients) Tasks(s *soak) client {
 		if changed, _ := result.RowsAffected(); changed != 1 {
 			return fmt.Errorf("%w: the update of task %d has changed %d rows", errWrong, id, changed)
 		}
-		switch err = tx.Commit(); {
-		case err == nil:
-			acknowledged.Add(1)
-		case !bank.Refused(err):
-			inDoubt.Add(1)
-		}
-		return err
+		return count(tx.Commit())
 	}
+	revisit := func(ctx context.Context, rng *rand.Rand, _, n int) error {
+		id := strconv.Itoa(rng.IntN(taskCount))
+		// A read corrects what the gateway remembers, so no update follows it at once.
+		if n%2 == 0 {
+			query := "SELECT id FROM task WHERE id = " + id + pick(rng, "", " FOR UPDATE")
+			found, err := queryRows(ctx, pools[1], query)
+			if err == nil && !slices.Equal(found, []string{id}) {
+				return fmt.Errorf("%w: %s returns %v", errWrong, query, found)
+			}
+			return err
+		}
+		result, err := pools[1].ExecContext(ctx, "UPDATE task SET visits = visits + 1 WHERE id = "+id)
+		if count(err) != nil {
+			return err
+		}
+		if changed, _ := result.RowsAffected(); changed != 1 {
+			return fmt.Errorf("%w: the update of task %s has changed %d rows", errWrong, id, changed)
+		}
+		return nil
+	}
+	revisitor := s.repeat("task revisitor", 1, 400*time.Millisecond, revisit)
 	mover := s.repeat("task mover", 1, 300*time.Millisecond, move)
 	visitor := s.repeat("task visitor", 1, 300*time.Millisecond, visit)
 	return client{
 		progress: func(s *soak) {
 			mover.progress(s)
 			visitor.progress(s)
+			revisitor.progress(s)
 		},
 		check: func(s *soak) {
 			visitor.check(s)
+			revisitor.check(s)
 			s.wantEveryTask("TRUE")
 			stored, err := strconv.ParseInt(s.rows(pools[0], "SELECT SUM(visits) FROM task")[0], 10, 64)
 			least, most := acknowledged.Load(), acknowledged.Load()+inDoubt.Load()

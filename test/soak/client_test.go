@@ -195,27 +195,32 @@ func newLedger() *ledger { return &ledger{inserts: map[string]write{}, deletes: 
 
 // insert runs a statement that inserts the row with a key.
 func (l *ledger) insert(ctx context.Context, db *sql.DB, key, statement string, args ...any) error {
-	return l.exec(ctx, db, l.inserts, key, statement, args)
+	_, err := l.exec(ctx, db, l.inserts, []string{key}, statement, args)
+	return err
 }
 
 // delete runs a statement that deletes the row with a key. Call it at most once per key.
 func (l *ledger) delete(ctx context.Context, db *sql.DB, key, statement string, args ...any) error {
-	return l.exec(ctx, db, l.deletes, key, statement, args)
+	_, err := l.exec(ctx, db, l.deletes, []string{key}, statement, args)
+	return err
 }
 
+// exec runs a statement, and records it in writes for each of the keys.
 func (l *ledger) exec(
-	ctx context.Context, db *sql.DB, writes map[string]write, key, statement string, args []any,
-) error {
-	w := write{span: span{from: time.Now()}}
-	l.mu.Lock()
-	writes[key] = w
-	l.mu.Unlock()
-	_, w.err = db.ExecContext(ctx, statement, args...)
-	w.to = time.Now()
-	l.mu.Lock()
-	writes[key] = w
-	l.mu.Unlock()
-	return w.err
+	ctx context.Context, db *sql.DB, writes map[string]write, keys []string, statement string, args []any,
+) (sql.Result, error) {
+	record := func(w write) {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		for _, key := range keys {
+			writes[key] = w
+		}
+	}
+	began := time.Now()
+	record(write{span: span{from: began}})
+	result, err := db.ExecContext(ctx, statement, args...)
+	record(write{span{began, time.Now()}, err})
+	return result, err
 }
 
 // wasInserted reports whether the insert of a row was acknowledged before a time.

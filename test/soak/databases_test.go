@@ -26,7 +26,10 @@ const (
 
 // furtherTables returns the sorted tables of each further database. The tenants are compact.
 func furtherTables() map[string][]string {
-	return map[string][]string{depot: {"crate", "folder", "page", "task"}, "tenant1": {"item"}, "tenant2": {"item"}}
+	return map[string][]string{
+		depot:     {"author", "crate", "folder", "page", "remark", "task", "thread"},
+		"tenant1": {"item"}, "tenant2": {"item"},
+	}
 }
 
 // createFurtherDatabases creates the databases with their tables.
@@ -43,6 +46,13 @@ func (s *soak) createFurtherDatabases() {
 		"FOREIGN KEY (folder_id) REFERENCES folder (id) ON DELETE CASCADE) SHARD BY (id)")
 	s.execute(depot, "CREATE TABLE IF NOT EXISTS task (id int PRIMARY KEY, owner bigint NOT NULL, "+
 		"visits bigint NOT NULL) SHARD BY (owner)")
+	// The authors are not sharded by their key, so the insert of a remark guesses their shards.
+	s.execute(depot, "CREATE TABLE IF NOT EXISTS author (id int PRIMARY KEY, name varchar(9) NOT NULL) SHARD BY (name)")
+	s.execute(depot, "CREATE TABLE IF NOT EXISTS thread (id bigint PRIMARY KEY) SHARD BY (id)")
+	s.execute(depot, "CREATE TABLE IF NOT EXISTS remark (id bigint PRIMARY KEY, thread_id bigint NOT NULL, "+
+		"author_id int NOT NULL, up bigint, FOREIGN KEY (thread_id) REFERENCES thread (id) ON DELETE CASCADE, "+
+		"FOREIGN KEY (author_id) REFERENCES author (id), FOREIGN KEY (up) REFERENCES remark (id) ON DELETE CASCADE) "+
+		"SHARD BY (id)")
 }
 
 // databases returns the databases of the bank's keyspace, except for the first.
