@@ -28,6 +28,8 @@ type estimator struct {
 
 	// checksFirst is true if claims or locks precede the write. They share one round trip.
 	checksFirst      bool
+	provesLocks      bool // of parents on other shards, in one round trip before the commit
+	writes           bool
 	needsTransaction bool
 	participants     float64 // the shards that commit rows, besides the first
 }
@@ -42,8 +44,9 @@ func (p *problem) estimate(s *statement, env plan.Env) estimate {
 	if e.reach = reachOf(built, env); e.reach == Refused {
 		return e.estimate
 	}
+	e.writes = built.MayWrite()
 	e.plan(built)
-	if built.MayWrite() {
+	if e.writes {
 		e.add(1, commit)
 	}
 	e.finish()
@@ -66,6 +69,9 @@ func (e *estimator) send(shards float64) {
 // finish adds the steps that a call needs only once, and returns its cost.
 func (e *estimator) finish() Cost {
 	if e.checksFirst {
+		e.add(1, roundTrip)
+	}
+	if e.provesLocks {
 		e.add(1, roundTrip)
 	}
 	if e.participants > 0 {
@@ -173,6 +179,9 @@ func (e *estimator) search(s *plan.IndexSearch) {
 	switch {
 	case s.FindsOneRow():
 		e.add(coldShare, indexRead)
+		if !e.writes { // a plain read checks a remembered shard in the same round trip
+			e.add(1-coldShare, shardStatement)
+		}
 	case s.Index.Unique: // the gateway rarely remembers all of several values
 		e.add(1, indexRead)
 	default: // it reads the entries again, because a row may have moved
@@ -257,7 +266,9 @@ func (e *estimator) modify(m *plan.Modify) (shards float64) {
 			e.writeCopies()
 			continue
 		}
-		e.send(changed)
+		if m.DeletedKey == nil { // otherwise the write replaces the query
+			e.send(changed)
+		}
 		if t.Tracked {
 			e.claim(changed, t.Table, t.Unique, t.Indexes)
 		}
@@ -298,6 +309,7 @@ func (e *estimator) lockParent(key *vschema.ForeignKey) {
 		e.add(1, shardStatement)
 	} else {
 		e.add(1, parentLock)
+		e.provesLocks = true
 	}
 }
 
@@ -308,6 +320,7 @@ func (e *estimator) findChildren(key *vschema.ForeignKey) {
 	if !routesChildren(e.env.Catalog.Table(key.Child.Database.Name, key.Child.Name), key) {
 		shards = e.shards
 	}
+	e.send(shards) // lists the redo records
 	e.send(shards)
 	e.changeRows(shards)
 	if key.Cascades() {

@@ -2,7 +2,7 @@ package suggest
 
 import "testing"
 
-// TestCosts has operations of docs/guides/capacity.md, on eight shards.
+// TestCosts has operations of docs/guides/capacity.md and of TestTwelveOperations, on eight shards.
 func TestCosts(t *testing.T) {
 	const schema = `
 		9 plain (id bigint primary key, v bigint)
@@ -12,10 +12,16 @@ func TestCosts(t *testing.T) {
 		9 ticket (id bigint primary key, tag bigint, v int)
 		9 doc (id bigint primary key, plain_id bigint, v int)
 		9 country (id int primary key, v int)
+		9 post (id bigint primary key auto_increment, plain_id bigint)
+		9 reply (id bigint primary key auto_increment, post_id bigint, plain_id bigint)
+		fk post.plain_id plain.id
+		fk reply.post_id post.id CASCADE
+		fk reply.plain_id plain.id
 		fk doc.plain_id plain.id`
 	in := apply(t, input(schema), &Result{Statements: []Statement{
 		{SQL: "ALTER TABLE plain SHARD BY (id), numbered SHARD BY (id), account SHARD BY (id), login SHARD BY (id), " +
-			"ticket SHARD BY (id), doc SHARD BY (id), country SHARD BY REFERENCE"},
+			"ticket SHARD BY (id), doc SHARD BY (id), country SHARD BY REFERENCE, " +
+			"post SHARD BY (plain_id), reply SHARD BY (post_id)"},
 		{SQL: "CREATE GLOBAL INDEX by_tag ON ticket (tag)"},
 	}})
 	in.NoIndexes = true
@@ -25,21 +31,25 @@ func TestCosts(t *testing.T) {
 		"SELECT v FROM plain WHERE v = ?":          {8, 0, 1},
 		"SELECT v FROM country":                    {1, 0, 1},
 		"INSERT INTO plain VALUES (?, ?)":          {1, 1, 1},
-		"INSERT INTO plain VALUES (?, ?), (?, ?)":  {9, 3, 4},
+		"INSERT INTO plain VALUES (?, ?), (?, ?)":  {9, 3, 6},
 		"INSERT INTO numbered (v) VALUES (?)":      {2, 1, 2},
-		"SELECT v FROM account WHERE code = ?":     {1.25, 0, 1.25},
+		"SELECT v FROM account WHERE code = ?":     {2, 0, 1.25},
 		"UPDATE account SET v = 1 WHERE code = ?":  {1.25, 1, 1.25},
 		"SELECT v FROM ticket WHERE tag = ?":       {3, 0, 3},
 		"UPDATE ticket SET v = 1 WHERE tag = ?":    {6, 1, 5},
 		"INSERT INTO ticket VALUES (?, ?, ?)":      {4, 2, 3},
 		"INSERT INTO account VALUES (?, ?, ?)":     {5, 2, 3},
 		"INSERT INTO login (a, b) VALUES (?, ?)":   {8, 3, 4},
-		"INSERT INTO doc VALUES (?, ?, ?)":         {8, 1, 3},
+		"INSERT INTO doc VALUES (?, ?, ?)":         {8, 1, 4},
 		"UPDATE doc SET plain_id = 1 WHERE id = 2": {1, 1, 1},
-		"UPDATE country SET v = 1 WHERE id = ?":    {7*8 - 3, 2*8 - 1, 5},
+		"UPDATE country SET v = 1 WHERE id = ?":    {7*8 - 3, 2*8 - 1, 7},
 		join:                                       {4, 0, 2},
 		join + " GROUP BY p.v":                     {4, 0, 2},
 		join + " ORDER BY p.v + d.v":               {5, 0, 3},
+
+		"INSERT INTO post (plain_id) VALUES (?)":              {6, 2, 4},
+		"INSERT INTO reply (post_id, plain_id) VALUES (?, ?)": {16, 2, 5},
+		"DELETE FROM post WHERE id = ?":                       {11 + coldShare, 3, 9 + coldShare},
 	} {
 		in.Queries = []Query{{Text: query, Calls: 1}}
 		if r, _ := suggest(t, in); r.Queries[0].Before != want || r.Queries[0].After != want {
@@ -59,7 +69,7 @@ func TestCostsDecide(t *testing.T) {
 	const events = "9000 e (id bigint primary key, owner bigint not null)\n100: SELECT * FROM e WHERE owner = ?\n"
 	for text, want := range map[string]string{
 		// Reads by a global key cost little, but each insert claims an entry.
-		events + "900: SELECT * FROM e WHERE id = ?": "e=owner",
+		events + "400: SELECT * FROM e WHERE id = ?": "e=owner",
 		events + "900: INSERT INTO e VALUES (?, ?)":  "e=id",
 		parents + "9: DELETE FROM a WHERE id = ?":    "a=id b=id link=a",
 		parents + "9: DELETE FROM b WHERE id = ?":    "a=id b=id link=b",
@@ -76,8 +86,8 @@ func TestCostsDecide(t *testing.T) {
 
 func TestFewValuesOutweighASmallSaving(t *testing.T) {
 	in := input(`9000 e (id bigint primary key, kind int not null)
-		90: SELECT * FROM e WHERE id = ?
-		10: SELECT * FROM e WHERE kind = ?`)
+		80: SELECT * FROM e WHERE id = ?
+		20: SELECT * FROM e WHERE kind = ?`)
 	for distinct, want := range map[int64]string{20: "e=id", 1000: "e=kind"} {
 		in.Sizes["e"].Distinct["kind"] = distinct
 		if _, got := suggest(t, in); got != want {

@@ -23,8 +23,8 @@ const (
 	minShards = 8
 	// fewShards is the number that a list of values or the keys of a small join select.
 	fewShards = 3
-	// coldShare is the part of the searches by a unique global key that read the index. For the
-	// others, the gateway remembers the shard.
+	// coldShare is the part of the searches by a unique global key that wait for the index. For
+	// the others, the gateway remembers the shard.
 	coldShare = 0.25
 )
 
@@ -38,14 +38,15 @@ const (
 	transaction // BEGIN and COMMIT on one shard
 	counter     // a value for AUTO_INCREMENT
 	indexRead
-	indexEntry  // the claim of an entry in a global index, which commits by itself
-	uniqueCheck // the read of a value's other entries
-	parentLock  // a transaction on the parent's shard, with the lock and its proof
-	participant // each further shard of an atomic commit, without its write
-	atomicCommit
+	indexEntry   // the claim of an entry in a global index, which commits by itself
+	uniqueCheck  // the read of a value's other entries
+	parentLock   // a transaction on the parent's shard, with the lock and its proof
+	participant  // each further shard of an atomic commit, without its write
+	atomicCommit // the round trips that it takes more than a plain commit
 )
 
-// cost returns what a step adds. TestOneRowCosts in package gateway measures the sums.
+// cost returns what a step adds. TestOneRowCosts and TestTwelveOperations in package gateway
+// measure the sums.
 func (s step) cost() Cost {
 	return [...]Cost{
 		shardStatement: {Statements: 1},
@@ -58,7 +59,7 @@ func (s step) cost() Cost {
 		uniqueCheck:    {Statements: 1},
 		parentLock:     {Statements: 5},
 		participant:    {Statements: 5, Commits: 2},
-		atomicCommit:   {RoundTrips: 2},
+		atomicCommit:   {RoundTrips: 4},
 	}[s]
 }
 
