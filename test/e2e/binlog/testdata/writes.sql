@@ -223,6 +223,18 @@ DELETE FROM node ORDER BY id DESC
 INSERT INTO node (id, link) VALUES (1, NULL), (2, 1), (4, 2), (3, 4), (6, 1)
 DELETE FROM node WHERE id < 6
 
+## a remote key before a local one
+CREATE TABLE firm (id INT PRIMARY KEY) SHARD BY (id)
+CREATE TABLE office (id INT PRIMARY KEY, firm INT, FOREIGN KEY (firm) REFERENCES firm (id), FOREIGN KEY (id) REFERENCES firm (id) ON DELETE CASCADE) SHARD BY (id)
+CREATE TABLE lease (id INT PRIMARY KEY, firm INT, FOREIGN KEY (firm) REFERENCES firm (id) ON DELETE CASCADE, FOREIGN KEY (id) REFERENCES firm (id)) SHARD BY (id)
+INSERT INTO firm VALUES (1), (2), (3), (4), (6)
+INSERT INTO office VALUES (1, 1)
+INSERT INTO lease VALUES (2, 4), (3, 3), (4, 4), (6, 6)
+@fails DELETE FROM firm WHERE id = 1
+REPLACE INTO firm VALUES (6)
+DELETE FROM firm WHERE id IN (2, 4) ORDER BY id DESC
+DELETE IGNORE FROM firm
+
 ## duplicates on another shard
 CREATE TABLE account (id INT PRIMARY KEY, email VARCHAR(9) UNIQUE, n INT) SHARD BY (id)
 CREATE TABLE visit (id INT PRIMARY KEY, account INT, FOREIGN KEY (account) REFERENCES account (id) ON DELETE CASCADE) SHARD BY (id)
