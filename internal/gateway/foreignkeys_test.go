@@ -44,6 +44,7 @@ func TestRemoteForeignKeys(t *testing.T) {
 		}{
 			{"a child blocks the deletion of its parent", b.childBlocksParent},
 			{"a deletion blocks new children", b.parentBlocksChild},
+			{"child behind the search", b.childBehindSearch},
 			{"hot parent", b.hotParent},
 			{"killed connection", b.killedParentLock},
 			{"killed hold step", b.killedHoldStep},

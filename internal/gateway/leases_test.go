@@ -10,6 +10,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/redo"
 )
 
 // readLeases reads a value when its new shard has committed and its old shard has not, while other
@@ -43,6 +44,7 @@ func (b locationFixture) readLeases(t *testing.T, c, _ *client.Conn) {
 		return !strings.Contains(<-halfCommitted, "owner3")
 	}
 
+	b.leaseBesideHoldStep(t)
 	mustExec(t, c, "INSERT INTO parcel VALUES (99, 1, '99', 0)")
 	reading, stop := context.WithCancel(t.Context())
 	var readers sync.WaitGroup
@@ -65,5 +67,19 @@ func (b locationFixture) readLeases(t *testing.T, c, _ *client.Conn) {
 	skipsWait.Store(true)
 	for _, move := range moves {
 		b.await(t, "a stale read without the wait for leases", func() bool { return missesNewRow(move) })
+	}
+}
+
+// leaseBesideHoldStep asks for a lease while a move has deleted its record but has not committed.
+// A gateway asks at the server's default isolation level.
+func (b locationFixture) leaseBesideHoldStep(t *testing.T) {
+	mover, reader := connect(t, b.servers[0].Addr, ""), connect(t, b.servers[0].Addr, "")
+	record := &redo.Record{TxnID: "0" + string(redo.MovesRows)}
+	for _, level := range []string{"READ UNCOMMITTED", "READ COMMITTED", "REPEATABLE READ"} {
+		mustExec(t, reader, "SET SESSION TRANSACTION ISOLATION LEVEL "+level)
+		mustExec(t, mover, string(redo.InsertRecord(record)))
+		expectAll(t, mover, "BEGIN", redo.DeleteRecord(record.TxnID))
+		expect(t, reader, redo.SelectLease(), "")
+		mustExec(t, mover, "COMMIT")
 	}
 }

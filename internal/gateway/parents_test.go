@@ -187,3 +187,42 @@ func (b *fixture) failoverAfterProof(t *testing.T) {
 		mustExec(t, fenced, "SET GLOBAL read_only = 0")
 	}
 }
+
+// childBehindSearch moves a child's index record behind a search that waits for it without a gap
+// lock. That update changes no foreign key, and so locks no parent.
+func (b *fixture) childBehindSearch(t *testing.T) {
+	c, watcher := b.dial(t, "fk"), connect(t, b.servers[1].Addr, "")
+	const deletion, update = "DELETE FROM board WHERE id = 1", "UPDATE board SET id = 2 WHERE id = 1"
+	const cycle = ", FOREIGN KEY (above) REFERENCES note (id) ON DELETE CASCADE"
+	expectAll(t, c, "CREATE TABLE board (id int PRIMARY KEY) SHARD BY (id)",
+		"CREATE USER moderator", "GRANT ALL ON fk.board TO moderator")
+	moderator, err := b.dialAs("fk", "moderator", "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer moderator.Close()
+	mustExec(t, moderator, "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
+	for _, tt := range []struct{ action, write, response, children string }{
+		{"ON DELETE RESTRICT", deletion, "error 1451", "1"},
+		{"ON DELETE CASCADE", deletion, "affected 1 ", "0"},
+		{"ON DELETE CASCADE" + cycle, deletion, "affected 1 ", "0"},
+		{"ON DELETE SET NULL", deletion, "affected 1 ", "0"},
+		{"ON UPDATE CASCADE", update, "affected 1 ", "0"},
+	} {
+		expectAll(t, c, "CREATE TABLE note (id int PRIMARY KEY, board int, score int, above int, KEY (board, score), "+
+			"FOREIGN KEY (board) REFERENCES board (id) "+tt.action+") SHARD BY (id)",
+			"INSERT IGNORE INTO board VALUES (1)", "INSERT INTO note VALUES (4, 1, 5, NULL)",
+			"BEGIN", "UPDATE note SET score = 6 WHERE id = 4")
+		response := make(chan string, 1)
+		go func() { response <- runLine(moderator, tt.write) }()
+		b.await(t, "the search waits", func() bool {
+			return !strings.Contains(runLine(watcher, "SHOW STATUS LIKE 'Innodb_row_lock_current_waits'"), `"0"`)
+		})
+		expectAll(t, c, "UPDATE note SET score = 1 WHERE id = 4", "COMMIT")
+		if got := <-response; !strings.Contains(got, tt.response) {
+			t.Errorf("%s: got %s, want %s", tt.action, got, tt.response)
+		}
+		expect(t, c, "SELECT COUNT(*) FROM note WHERE board = 1 /* "+tt.action+" */", tt.children)
+		mustExec(t, c, "DROP TABLE note")
+	}
+}

@@ -229,6 +229,22 @@ func (j smallJoins) values(t *testing.T) {
 	}
 	w.same("SELECT id"+from+"WHERE c17 = i.s", "SELECT k FROM item WHERE s IN (SELECT c17 FROM sbtest1)")
 	j.same(w, false, "SELECT a.id, b.c16 FROM sbtest1 a JOIN sbtest1 b ON b.c17 = a.c17 ORDER BY a.c17")
+	// An alias, a view or a subquery must not hide that a column is used in a computation.
+	w.exec("CREATE VIEW samples AS SELECT id, c3, c17, i.s"+from,
+		"CREATE VIEW greatest_bytes AS SELECT id, MAX(c17) AS m FROM sbtest1 GROUP BY id")
+	w.same("SELECT id, c17 AS x, i.s"+from+"HAVING x = i.s", "SELECT id, c17 AS x"+from+"ORDER BY x = i.s, id",
+		"SELECT id, (c17) AS x, (SELECT x = i.s) AS e"+from+"ORDER BY id",
+		"SELECT id, c3 AS x"+from+"HAVING x = 1", "SELECT id, c3 AS x"+from+"ORDER BY x + 0, id",
+		"SELECT id, c3 AS x, (SELECT x + 0) AS e"+from+"ORDER BY id",
+		"SELECT id, c3"+from+"GROUP BY id HAVING c3 = 1", "SELECT id, DEFAULT(c9)"+from+"ORDER BY id",
+		"SELECT id FROM samples WHERE c17 = s", "SELECT id, c3 FROM samples ORDER BY c3, id",
+		"SELECT id FROM item JOIN greatest_bytes ON id = v WHERE m = s",
+		"SELECT id"+from+"WHERE (c17, 1) = (i.s, 1)", "SELECT id"+from+"WHERE c17 <=> i.s",
+		"SELECT k FROM item WHERE EXISTS (SELECT 1 FROM sbtest1 WHERE c17 = s)",
+		"SELECT id FROM sbtest1 WHERE c17 IN (SELECT s FROM item)",
+		"SELECT id FROM sbtest1 WHERE c17 NOT IN (SELECT s FROM item WHERE s > '') ORDER BY id",
+		"SELECT id, c3 FROM sbtest1 WHERE c3 IN (SELECT k FROM item WHERE v = 2)",
+		"SELECT i.k"+from+"GROUP BY i.k HAVING MAX(c17) = MAX(i.s)")
 	// A server describes some columns differently once it has sorted them.
 	const unsorted = "SELECT t.*, i.v + 1 IS NULL" + from
 	want := columnTypes(t, w.single, unsorted)
