@@ -162,6 +162,26 @@ type childShard struct {
 
 // apply fails if there is a child that restricts its parent, and otherwise changes all children.
 func (a *action) apply(ctx context.Context) error {
+	if err := a.applyToFound(ctx); err != nil || !a.mayMissChildren(a.key) {
+		return err
+	}
+	shards, err := a.childShards(ctx, a.parents, a.childrenOf)
+	if err != nil {
+		return err
+	}
+	missed := make([]bool, len(shards)) // one element for each goroutine
+	err = a.onParts(len(shards), func(i int) (err error) {
+		missed[i], err = a.lockMissed(ctx, shards[i])
+		return err
+	})
+	if err != nil || !slices.Contains(missed, true) {
+		return err
+	}
+	return a.applyToFound(ctx)
+}
+
+// applyToFound is apply for the children that a locking read finds.
+func (a *action) applyToFound(ctx context.Context) error {
 	if a.rule == vschema.Restrict && a.hasChangedChild() {
 		return a.restricted()
 	}

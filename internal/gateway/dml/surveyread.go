@@ -190,7 +190,7 @@ func (s *survey) link(ctx context.Context, parents []*node, key *plan.SurveyKey)
 	// A new child locks its parent in the key's index, and so far only the primary key is locked.
 	// During DDL a child can choose yet another index, so such a key is never settled.
 	if usesPrimaryKey(t.def, key.ParentColumns) {
-		s.isSettled[key.ForeignKey] = isUniqueKey(t.def, key.ParentColumns)
+		s.isSettled[key.ForeignKey] = isUniqueKey(t.def, key.ParentColumns) && !s.mayMissChildren(key.ForeignKey)
 	} else if err := t.lockInIndex(ctx, key.ForeignKey, rows); err != nil {
 		return err
 	}

@@ -1,0 +1,54 @@
+package dml
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+)
+
+// An update of another column of a foreign key's index, or of the primary key, moves a child's
+// index record without locking its parent. Only gap locks keep that record from landing behind a
+// search. See "Searches without gap locks" in docs/design/foreign-keys.md.
+
+// maxRecounts limits how often children can evade lockMissed before the statement starts again.
+const maxRecounts = 8
+
+// mayMissChildren reports whether a locking search under key takes no gap locks.
+func (r *run) mayMissChildren(key *vschema.ForeignKey) bool {
+	return r.session.ReadsWithoutLocks(key.Child.Database.Name)
+}
+
+// lockMissed reports whether a shard still has children after a search. It locks all of them, so
+// that the next search misses none. It can fail with a *ContendedError.
+func (l *keyLookup) lockMissed(ctx context.Context, s childShard) (found bool, _ error) {
+	locked := 0
+	for range maxRecounts {
+		// Each plain read has a new snapshot, with every child in exactly one place.
+		existing, err := l.countChildren(ctx, s, "")
+		if err != nil || existing <= locked {
+			return existing > 0, err
+		}
+		if locked, err = l.countChildren(ctx, s, l.shareMode()); err != nil {
+			return false, err
+		}
+	}
+	return false, &ContendedError{Key: l.table.String() + "." + l.key.Name}
+}
+
+// countChildren counts in the transaction. lock is a locking clause, or "".
+func (l *keyLookup) countChildren(ctx context.Context, s childShard, lock string) (n int, _ error) {
+	query := l.ownQuery(fmt.Appendf(nil, "SELECT COUNT(*) FROM %s%s WHERE %s LIMIT 1 %s",
+		qualifiedName(l.table), l.hint, s.where, lock))
+	query.Lock = true // even the plain read belongs to a locking search
+	err := exec.ForEachRow(ctx, l.session, s.shard, query, func(values [][]byte) (err error) {
+		n, err = labelOf(values)
+		return err
+	})
+	if errno.Is(err, errno.NoSuchTable, errno.BadField) { // see probe
+		return 0, nil
+	}
+	return n, err
+}
