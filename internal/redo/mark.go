@@ -52,8 +52,10 @@ const (
 )
 
 // SelectLease returns a query that has a row if the server grants a read lease. A read-only server
-// grants none, because it may lack the primary's records.
+// grants none, because it may lack the primary's records. Neither does one whose default is READ
+// UNCOMMITTED, which hides a record as soon as its hold step has deleted it.
 func SelectLease() string {
 	return "SELECT 1 FROM DUAL WHERE CONCAT(@@GLOBAL.read_only) IN ('0', 'OFF') AND NOT EXISTS (" +
-		selectIDs + " AND " + MovesRows.condition() + ") LIMIT 1"
+		selectIDs + " AND " + MovesRows.condition() + ") AND " +
+		"/*!50720 @@transaction_isolation */ /*M! @@tx_isolation */ <> 'READ-UNCOMMITTED' LIMIT 1"
 }

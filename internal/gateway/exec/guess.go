@@ -144,7 +144,7 @@ func (g *Guess) query(ctx context.Context, sink Sink) (shortcutResult, error) {
 	shard := g.Hint.Shard
 	// The new shard of a moving row can commit first, and clients can then change the row there. A
 	// lock on the old copy waits for its deletion, but a plain read would return that copy.
-	isProvenByRow := g.shortcut.LocksItsRow() || e.session.HoldsReadLease(shard)
+	isProvenByRow := g.shortcut.LocksItsRow() || g.isUnderLease()
 	receive := e.session.Send(ctx, shard, e.shortcutQuery(g.shortcut.Plan))
 	isOnlyCopy := isProvenByRow || g.isConfirmed(ctx)
 	rows, err := receive()
@@ -155,6 +155,14 @@ func (g *Guess) query(ctx context.Context, sink Sink) (shortcutResult, error) {
 		return shortcutResult{}, rows.Close()
 	}
 	return sendIfFound(rows, sink)
+}
+
+// isUnderLease reports whether a read lease shows that no move of the value is half committed.
+func (g *Guess) isUnderLease() bool {
+	// A key that a lookup vindex enforces has no uniqueness check, which is what notices that a
+	// value has left its shard.
+	isChecked := len(g.shortcut.Search.Index.Table.ColumnVindexes) <= 1
+	return isChecked && g.executor.session.HoldsReadLease(g.Hint.Shard)
 }
 
 // isConfirmed reports whether the index names only the guessed shard. A move claims its entry
