@@ -45,6 +45,7 @@ func TestRemoteForeignKeys(t *testing.T) {
 			{"a child blocks the deletion of its parent", b.childBlocksParent},
 			{"a deletion blocks new children", b.parentBlocksChild},
 			{"child behind the search", b.childBehindSearch},
+			{"child behind a unique search", b.childBehindUniqueSearch},
 			{"hot parent", b.hotParent},
 			{"killed connection", b.killedParentLock},
 			{"killed hold step", b.killedHoldStep},

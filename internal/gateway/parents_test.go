@@ -9,6 +9,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/schema/autoinc"
@@ -201,20 +202,24 @@ func (b *fixture) childBehindSearch(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer moderator.Close()
-	mustExec(t, moderator, "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
-	for _, tt := range []struct{ action, write, response, children string }{
-		{"ON DELETE RESTRICT", deletion, "error 1451", "1"},
-		{"ON DELETE CASCADE", deletion, "affected 1 ", "0"},
-		{"ON DELETE CASCADE" + cycle, deletion, "affected 1 ", "0"},
-		{"ON DELETE SET NULL", deletion, "affected 1 ", "0"},
-		{"ON UPDATE CASCADE", update, "affected 1 ", "0"},
+	admin := b.dial(t, "fk")
+	for _, tt := range []struct {
+		via                               *client.Conn
+		action, write, response, children string
+	}{
+		{moderator, "ON DELETE RESTRICT", deletion, "error 1451", "1"},
+		{admin, "ON DELETE CASCADE", deletion, "affected 1 ", "0"},
+		{admin, "ON DELETE CASCADE" + cycle, deletion, "affected 1 ", "0"},
+		{admin, "ON DELETE SET NULL", deletion, "affected 1 ", "0"},
+		{admin, "ON UPDATE CASCADE", update, "affected 1 ", "0"},
 	} {
 		expectAll(t, c, "CREATE TABLE note (id int PRIMARY KEY, board int, score int, above int, KEY (board, score), "+
 			"FOREIGN KEY (board) REFERENCES board (id) "+tt.action+") SHARD BY (id)",
 			"INSERT IGNORE INTO board VALUES (1)", "INSERT INTO note VALUES (4, 1, 5, NULL)",
 			"BEGIN", "UPDATE note SET score = 6 WHERE id = 4")
+		mustExec(t, tt.via, "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
 		response := make(chan string, 1)
-		go func() { response <- runLine(moderator, tt.write) }()
+		go func() { response <- runLine(tt.via, tt.write) }()
 		b.await(t, "the search waits", func() bool {
 			return !strings.Contains(runLine(watcher, "SHOW STATUS LIKE 'Innodb_row_lock_current_waits'"), `"0"`)
 		})
@@ -224,5 +229,32 @@ func (b *fixture) childBehindSearch(t *testing.T) {
 		}
 		expect(t, c, "SELECT COUNT(*) FROM note WHERE board = 1 /* "+tt.action+" */", tt.children)
 		mustExec(t, c, "DROP TABLE note")
+	}
+}
+
+// childBehindUniqueSearch is childBehindSearch for REPEATABLE READ, under which a search of a
+// unique index can also wait without a gap lock. Either side may lose a deadlock.
+func (b *fixture) childBehindUniqueSearch(t *testing.T) {
+	c, deleter, watcher := b.dial(t, "fk"), b.dial(t, "fk"), connect(t, b.servers[1].Addr, "")
+	mustExec(t, c, "CREATE TABLE profile (place int, n int, p int UNIQUE, PRIMARY KEY (place, n), "+
+		"FOREIGN KEY (p) REFERENCES p (id) ON DELETE CASCADE) SHARD BY (place)")
+	defer mustExec(t, c, "DROP TABLE profile")
+	for _, write := range []string{
+		"UPDATE profile SET n = 1 WHERE place = 4 AND n = 2",
+		"INSERT INTO profile VALUES (4, 2, NULL) ON DUPLICATE KEY UPDATE n = 1",
+	} {
+		expectAll(t, c, "DELETE FROM profile", "INSERT IGNORE INTO p VALUES (1)",
+			"INSERT INTO profile VALUES (4, 2, 1)", "BEGIN", "SELECT n FROM profile WHERE p = 1 FOR UPDATE")
+		response := make(chan string, 1)
+		go func() { response <- runLine(deleter, "DELETE FROM p WHERE id = 1") }()
+		b.await(t, "the search waits", func() bool {
+			return !strings.Contains(runLine(watcher, "SHOW STATUS LIKE 'Innodb_row_lock_current_waits'"), `"0"`)
+		})
+		if _, err := c.Exec(t.Context(), write); err != nil && !errno.Is(err, errno.Deadlock) {
+			t.Errorf("%s: %v", write, err)
+		}
+		mustExec(t, c, "COMMIT")
+		t.Logf("beside %s, the deletion gave %s", write, <-response)
+		expect(t, c, "SELECT COUNT(*) FROM profile WHERE p NOT IN (SELECT id FROM p)", "0")
 	}
 }
