@@ -3,9 +3,11 @@ package dml
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
@@ -16,19 +18,36 @@ import (
 // maxRecounts limits how often children can evade lockMissed before the statement starts again.
 const maxRecounts = 8
 
-// mayMissChildren reports whether a locking search under key takes no gap locks.
+// mayMissChildren reports whether a locking search under key can lack gap locks.
 func (r *run) mayMissChildren(key *vschema.ForeignKey) bool {
-	return r.session.ReadsWithoutLocks(key.Child.Database.Name)
+	database := key.Child.Database.Name
+	if r.session.ReadsWithoutLocks(database) {
+		return true
+	}
+	// At any level, MySQL waits only for the record that it finds in a unique index. One in the
+	// primary key cannot move while it keeps its value.
+	isOther := func(part catalog.IndexPart) bool { return indexOfName(key.Columns, part.Column) < 0 }
+	findsOneRecord := func(x catalog.Index) bool {
+		return x.Unique && x.Name != "PRIMARY" && !slices.ContainsFunc(x.Parts, isOther)
+	}
+	def := r.env.Catalog.Table(database, key.Child.Name)
+	return !r.session.MariaDB() && def != nil && slices.ContainsFunc(def.Indexes, findsOneRecord)
 }
 
 // lockMissed reports whether a shard still has children after a search. It locks all of them, so
 // that the next search misses none. It can fail with a *ContendedError.
 func (l *keyLookup) lockMissed(ctx context.Context, s childShard) (found bool, _ error) {
+	// Under READ COMMITTED, a plain read has a new snapshot, with every child in exactly one place.
+	// At a higher level, a record can pass only a search that waits.
+	exactLock := ""
+	if !l.session.ReadsWithoutLocks(l.table.Database.Name) {
+		exactLock = l.shareMode() + " NOWAIT"
+	}
 	locked := 0
 	for range maxRecounts {
-		// Each plain read has a new snapshot, with every child in exactly one place.
-		existing, err := l.countChildren(ctx, s, "")
-		if err != nil || existing <= locked {
+		existing, err := l.countChildren(ctx, s, exactLock)
+		hasUnlocked := existing > locked || errno.Is(err, errno.LockNoWait)
+		if !hasUnlocked {
 			return existing > 0, err
 		}
 		if locked, err = l.countChildren(ctx, s, l.shareMode()); err != nil {
