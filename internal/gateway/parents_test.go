@@ -193,10 +193,10 @@ func (b *fixture) failoverAfterProof(t *testing.T) {
 // lock. That update changes no foreign key, and so locks no parent.
 func (b *fixture) childBehindSearch(t *testing.T) {
 	c, watcher := b.dial(t, "fk"), connect(t, b.servers[1].Addr, "")
-	const deletion, update = "DELETE FROM board WHERE id = 1", "UPDATE board SET id = 2 WHERE id = 1"
+	const deletion, update = "DELETE FROM forum WHERE id = 1", "UPDATE forum SET id = 2 WHERE id = 1"
 	const cycle = ", FOREIGN KEY (above) REFERENCES note (id) ON DELETE CASCADE"
-	expectAll(t, c, "CREATE TABLE board (id int PRIMARY KEY) SHARD BY (id)",
-		"CREATE USER moderator", "GRANT ALL ON fk.board TO moderator")
+	expectAll(t, c, "CREATE TABLE forum (id int PRIMARY KEY) SHARD BY (id)",
+		"CREATE USER moderator", "GRANT ALL ON fk.forum TO moderator")
 	moderator, err := b.dialAs("fk", "moderator", "")
 	if err != nil {
 		t.Fatal(err)
@@ -213,9 +213,9 @@ func (b *fixture) childBehindSearch(t *testing.T) {
 		{admin, "ON DELETE SET NULL", deletion, "affected 1 ", "0"},
 		{admin, "ON UPDATE CASCADE", update, "affected 1 ", "0"},
 	} {
-		expectAll(t, c, "CREATE TABLE note (id int PRIMARY KEY, board int, score int, above int, KEY (board, score), "+
-			"FOREIGN KEY (board) REFERENCES board (id) "+tt.action+") SHARD BY (id)",
-			"INSERT IGNORE INTO board VALUES (1)", "INSERT INTO note VALUES (4, 1, 5, NULL)",
+		expectAll(t, c, "CREATE TABLE note (id int PRIMARY KEY, forum int, score int, above int, KEY (forum, score), "+
+			"FOREIGN KEY (forum) REFERENCES forum (id) "+tt.action+") SHARD BY (id)",
+			"INSERT IGNORE INTO forum VALUES (1)", "INSERT INTO note VALUES (4, 1, 5, NULL)",
 			"BEGIN", "UPDATE note SET score = 6 WHERE id = 4")
 		mustExec(t, tt.via, "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
 		response := make(chan string, 1)
@@ -227,7 +227,7 @@ func (b *fixture) childBehindSearch(t *testing.T) {
 		if got := <-response; !strings.Contains(got, tt.response) {
 			t.Errorf("%s: got %s, want %s", tt.action, got, tt.response)
 		}
-		expect(t, c, "SELECT COUNT(*) FROM note WHERE board = 1 /* "+tt.action+" */", tt.children)
+		expect(t, c, "SELECT COUNT(*) FROM note WHERE forum = 1 /* "+tt.action+" */", tt.children)
 		mustExec(t, c, "DROP TABLE note")
 	}
 }
