@@ -49,7 +49,7 @@ func TestRememberedLocations(t *testing.T) {
 			{"costs", b.guessCosts}, {"wrong shard", b.wrongShard}, {"snapshots", b.guessedSnapshots},
 			{"duplicate", b.knownDuplicate}, {"generated", b.generatedGuesses}, {"moves", b.guessesBesideMoves},
 			{"foreign keys", b.wrongShardOfParent}, {"first gather", b.firstGather}, {"tiny cache", b.tinyCache},
-			{"leases", b.readLeases}, {"lost commits", b.lostCommits},
+			{"leases", b.readLeases}, {"waiters", b.moveBesideWaiters}, {"lost commits", b.lostCommits},
 		} {
 			t.Run(scenario.name, func(t *testing.T) {
 				c, other := b.dial(t, "post"), b.peer.dial(t, "post")
@@ -381,6 +381,34 @@ func (b locationFixture) guessesBesideMoves(t *testing.T, c, other *client.Conn)
 		}
 		v += int(ok.Affected)
 	}
+}
+
+// moveBesideWaiters moves a row into a gap that several statements have locked while they wait for
+// that row. The move can continue only when all of them have given way at the same time.
+func (b locationFixture) moveBesideWaiters(t *testing.T, c, other *client.Conn) {
+	const waiters = 8
+	// The rollback leaves an orphan that names server 0. The row is on server 1.
+	expectAll(t, other, "BEGIN", "UPDATE parcel SET owner = 1 WHERE id = 30", "ROLLBACK",
+		"BEGIN", "SELECT id FROM parcel WHERE id = 30 AND owner = 3 FOR UPDATE")
+	var running sync.WaitGroup
+	defer running.Wait()
+	for i := range waiters {
+		waiter := []*fixture{b.fixture, b.peer}[i%2].dial(t, "post")
+		running.Go(func() {
+			if ok, err := waiter.Exec(t.Context(), "UPDATE parcel SET v = v + 1 WHERE id = 30"); ok.Affected != 1 {
+				t.Errorf("the increment changed %d rows: %v", ok.Affected, err)
+			}
+		})
+	}
+	server := connect(t, b.servers[1].Addr, "")
+	b.await(t, "all increments wait for the row", func() bool {
+		_, rows, err := server.QueryAll(t.Context(),
+			"SELECT 1 FROM information_schema.processlist WHERE info LIKE '%UPDATE%parcel%' AND id <> CONNECTION_ID()")
+		return err == nil && len(rows) == waiters
+	})
+	expectAll(t, other, "UPDATE parcel SET owner = 1 WHERE id = 30 AND owner = 3", "COMMIT")
+	running.Wait()
+	expect(t, c, "SELECT v FROM parcel WHERE id = 30 AND owner = 1", strconv.Itoa(waiters))
 }
 
 // lostCommits finds a row without entries, as a failover can leave one. No supervisor is running.

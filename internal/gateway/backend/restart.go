@@ -6,7 +6,9 @@ import (
 	"errors"
 	"slices"
 	"strings"
+	"time"
 
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
@@ -21,6 +23,11 @@ const (
 	// still start again.
 	maxHeldBytes = 128 << 10
 )
+
+// victimPause is how long the deadlock detector's victim waits before it starts again. A gap lock
+// is granted even while an insert waits for that gap, so victims that returned at once could block
+// the insert in turns. Max exceeds the time that the detector needs to find the next victim.
+var victimPause = retry.Backoff{Min: 50 * time.Millisecond, Max: time.Second}
 
 // runRestartable is runGuessed. If the statement is all that its transaction has done, a deadlock
 // makes it start again, because one server would not have had that deadlock and the client has seen
@@ -38,6 +45,7 @@ func (r *Statement) runRestartable(ctx context.Context, p *plan.Plan, in exec.In
 	next := b.Tx.next // the rollback of an autocommit statement consumes it
 	earlierEffects := len(b.effects.current)
 	commits := b.commits
+	pauses := 0
 	for attempt := range maxRestarts {
 		in.TriesNoWait = attempt == 0
 		held := &heldSink{sink: sink, release: func() { b.waiter.SetRestartable(false) }}
@@ -64,8 +72,15 @@ func (r *Statement) runRestartable(ctx context.Context, p *plan.Plan, in exec.In
 		b.releaseConns()
 		b.Tx.forgetWrites()
 		b.Tx.next = next
+		isVictim := b.deadlockError() != nil
 		if reason := b.resumeAfterDeadlock(); reason != nil {
 			return wire.OK{}, reason
+		}
+		if isVictim {
+			pauses++
+			if err := retry.Sleep(b.WaitContext(), victimPause.Delay(pauses)); err != nil {
+				return wire.OK{}, b.orInterrupted(err)
+			}
 		}
 		r.plan = p
 		r.Warnings = nil
