@@ -21,6 +21,7 @@ var ticketShapes = []string{
 	"SELECT t.title FROM ticket t WHERE {t} AND t.team IN (SELECT m.id FROM team m WHERE {m})",
 	"SELECT m.name FROM team m WHERE {m} AND EXISTS (SELECT 1 FROM ticket t WHERE t.team = m.id AND {t})",
 	"SELECT t.title, m.name FROM ticket t JOIN team m ON m.id = t.team OR m.id = t.helper WHERE {m} AND {t}",
+	"SELECT t.title, m.name FROM ticket t JOIN team m ON m.id IN (t.team, t.helper) WHERE {m} AND {t}",
 	"SELECT t.title, m.name, o.name FROM ticket t JOIN team m ON m.id = t.team JOIN org o ON o.id = m.org " +
 		"WHERE {t} AND {m} AND {o}",
 }
@@ -54,6 +55,10 @@ var unselectiveTicketQueries = []string{
 	"SELECT t.id FROM ticket t JOIN team m ON m.id = t.team WHERE m.flag = 0 OR t.id = 1",
 	"SELECT t.id FROM ticket t WHERE t.id = 1 OR t.team NOT IN (SELECT id FROM team WHERE org = 7)",
 	"SELECT t.id FROM ticket t JOIN team m ON m.id = t.team OR m.id > t.helper WHERE m.org = 7",
+	"SELECT t.id FROM ticket t JOIN team m ON m.id NOT IN (t.team, t.helper) WHERE m.org = 7",
+	"SELECT t.id FROM ticket t JOIN team m ON m.id IN (t.team, 13) WHERE m.org = 7",
+	"SELECT t.id FROM ticket t JOIN team m ON m.id IN (t.team, m.org) WHERE m.org = 1",
+	"SELECT t.id, m.id FROM ticket t LEFT JOIN team m ON m.id IN (t.team, t.helper) AND m.org = 7",
 }
 
 // selectiveTicketQueries returns ticketQueries, and each shape with each of its tables as the
@@ -229,4 +234,103 @@ func TestPlannedJoinOrder(t *testing.T) {
 	if exceeding == 0 {
 		t.Errorf("all queries stay within %d bytes", maxTicketBytes)
 	}
+}
+
+// TestLimitPerKey tests correlated blocks with a LIMIT, on a table in which one key has most rows.
+func TestLimitPerKey(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	forEachFlavor(t, func(t *testing.T, flavor string) {
+		b := newFixtureWith(t, flavor, func(c *Config) { c.SmallInputRows = 8 })
+		w := b.twin(t)
+		w.createReadings(testenv.Rand(t))
+		scalar := func(item, rest string) string {
+			return "SELECT s.id, (SELECT " + item + " FROM reading r WHERE " + rest + ") FROM sensor s WHERE s.id < 9"
+		}
+		const byKey = "r.sensor = s.id "
+		const values = "CONCAT_WS('|', r.id, r.note, r.day, r.seen, r.kind + 0, r.ratio, r.price, HEX(r.raw), r.span)"
+		limited := []string{
+			scalar(values, byKey+"ORDER BY r.id DESC LIMIT 1"),
+			scalar(values, byKey+"ORDER BY r.day, r.id LIMIT 1"),
+			scalar(values, byKey+"ORDER BY r.day DESC, r.id LIMIT 1"),
+			scalar(values, byKey+"ORDER BY r.seen DESC, r.id LIMIT 1"),
+			scalar(values, byKey+"AND r.seen IS NOT NULL ORDER BY r.seen, r.id LIMIT 1"),
+			scalar(values, byKey+"ORDER BY r.span, r.price DESC, r.id LIMIT 1"),
+			scalar("CONCAT(r.id, r.due)", byKey+"ORDER BY r.due DESC, r.id LIMIT 1"),
+			scalar(values, byKey+"ORDER BY r.sensor, r.id DESC LIMIT 1") + " AND s.id = 1",
+			scalar(values, byKey+"ORDER BY r.id LIMIT 1") + " AND s.code = 'none'",
+			scalar(values, byKey+"AND r.id = 7 ORDER BY r.day LIMIT 1"),
+			scalar("r.id", byKey+"ORDER BY r.id LIMIT 1 OFFSET 1"),
+			scalar("r.id", byKey+"ORDER BY r.id LIMIT 1 OFFSET 9"), // must not reuse that plan
+			scalar("r.level", byKey+"ORDER BY 1 DESC LIMIT 2, 1"),  // ties
+			scalar("r.id", byKey+"AND r.kind = 'b' ORDER BY r.level, r.id DESC LIMIT 1"),
+			scalar("r.id", "s.code = r.code ORDER BY r.id DESC LIMIT 3, 1"),
+			scalar("r.id", byKey+"AND r.code = s.code ORDER BY r.id LIMIT 1"),
+			scalar("r.id", byKey+"ORDER BY r.id LIMIT 1") + " ORDER BY s.id LIMIT 3",
+			"SELECT id FROM sensor s WHERE EXISTS (SELECT 1 FROM reading r WHERE " + byKey + "ORDER BY r.id LIMIT 1)",
+		}
+		if flavor == "mysql" {
+			const lateral = "LATERAL (SELECT id, level, note FROM reading r WHERE " + byKey +
+				"ORDER BY id DESC LIMIT 5) d"
+			limited = append(limited,
+				"SELECT s.id, d.* FROM sensor s, "+lateral+" WHERE s.id < 4",
+				"SELECT s.id, d.* FROM sensor s LEFT JOIN "+lateral+" ON d.level > 50",
+				"SELECT s.id, d.id FROM sensor s, "+lateral+", sensor o WHERE o.id = d.level")
+		}
+		for _, sql := range limited {
+			w.sameRows(sql)
+			w.sameRows("SHOW WARNINGS")
+			sent := b.statusCost(t, w.sharded, "Bytes_sent", sql)
+			t.Logf("%d bytes: %s", sent, sql)
+			if sent > maxTicketBytes {
+				t.Errorf("the servers sent %d bytes for %s", sent, sql)
+			}
+		}
+		w.exec("SET sql_mode = 'TRADITIONAL'") // MariaDB would reject the HAVING
+		// These need rows beyond the first ones of a key.
+		for _, sql := range []string{
+			scalar("r.id", byKey+"AND r.id < s.id * 300 ORDER BY r.id DESC LIMIT 1"),
+			scalar("r.id + 0 AS n", byKey+"HAVING n < 900 ORDER BY r.id DESC LIMIT 1"),
+			scalar("r.id", byKey+"ORDER BY ABS(r.id - 900), r.id LIMIT 1"),
+			scalar("r.id", "r.code = s.exact_code ORDER BY r.id LIMIT 1"),
+			scalar("DISTINCT r.level", byKey+"ORDER BY r.level DESC LIMIT 3, 1"),
+			scalar("COUNT(*)", byKey+"GROUP BY r.level ORDER BY r.level LIMIT 1, 1"),
+			scalar("COUNT(*) OVER ()", byKey+"ORDER BY r.id LIMIT 1"),
+		} {
+			w.sameRows(sql)
+		}
+	})
+}
+
+// createReadings creates the tables of TestLimitPerKey, with values that a copy could change.
+func (w twin) createReadings(random *rand.Rand) {
+	for _, table := range []string{
+		"sensor (id int PRIMARY KEY, code varchar(9), exact_code varchar(9) COLLATE utf8mb4_bin)",
+		"reading (id int PRIMARY KEY, sensor int, code varchar(9), level int, note varchar(3), day date, " +
+			"seen timestamp(6) NULL, kind enum('', 'b'), ratio float, price decimal(9,3), raw binary(2), " +
+			"span time(2), due datetime(6), KEY (sensor))",
+	} {
+		create := "CREATE TABLE " + table + " COLLATE utf8mb4_general_ci"
+		mustExec(w.t, w.single, create)
+		mustExec(w.t, w.sharded, create+" SHARD BY (id)")
+	}
+	oneOf := func(values ...string) string { return values[random.IntN(len(values))] }
+	var rows []string
+	for id := range 4000 {
+		rows = append(rows, "("+strings.Join([]string{
+			fmt.Sprint(id),
+			oneOf("1", "1", "1", "1", "1", "2", "3", "NULL"),
+			oneOf("'a'", "'A'", "'a '", "'á'", "'b'", "''", "NULL"),
+			oneOf(fmt.Sprint(random.IntN(100)), "NULL"),
+			oneOf("'日本語'", "'é  '", "NULL"),
+			oneOf("'0000-00-00'", "'2019-02-31'", "'2020-01-01'", "'2021-00-00'"),
+			oneOf("0", "'2030-01-01 00:00:00.000001'", "'2030-01-01 00:00:00.999999'", "NULL"),
+			oneOf("1", "2"), "1.2345678", oneOf("-123456.789", "9", "10"), "x'ff00'",
+			oneOf("'-800:00:00.25'", "'-10:00:00'", "'9:00:00'"),
+			oneOf("0", "'999-01-01'", "'2021-00-00 00:00:00.000001'", "'2021-00-00 00:00:00.000002'"),
+		}, ", ")+")")
+	}
+	w.exec("SET NAMES utf8mb4", "SET sql_mode = 'ALLOW_INVALID_DATES'",
+		"INSERT INTO sensor VALUES (1, 'a', 'a'), (2, 'A', 'A'), (3, '', 'á'), (4, NULL, NULL), (5, 'B', 'B')",
+		"INSERT INTO reading VALUES "+strings.Join(rows, ", "),
+		"SET sql_mode = 'TRADITIONAL,ONLY_FULL_GROUP_BY'")
 }

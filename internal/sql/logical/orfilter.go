@@ -52,6 +52,9 @@ func (d *Decomposition) orFilters(r *Route) (out []KeyFilter) {
 
 // orFilter returns the filter that cond implies for r, or nil.
 func (d *Decomposition) orFilter(r *Route, cond *Cond) *OrFilter {
+	if in, ok := cond.Node.(*parse.InExpr); ok {
+		return d.columnListFilter(r, cond, in)
+	}
 	branches := operands("OR", cond.Node)
 	if len(branches) < 2 {
 		return nil
@@ -77,6 +80,26 @@ func (d *Decomposition) orFilter(r *Route, cond *Cond) *OrFilter {
 		return nil
 	}
 	d.Meter.Allocate(len(branches) * 2 * factBytes)
+	return or
+}
+
+// columnListFilter is orFilter for a IN (x, y), which means a = x OR a = y.
+func (d *Decomposition) columnListFilter(r *Route, cond *Cond, in *parse.InExpr) *OrFilter {
+	if in.Not || len(in.List) == 0 || len(in.List) > maxOrKeys {
+		return nil
+	}
+	or := &OrFilter{Own: Filter{Unit: cond.Unit}}
+	// Every member must be a comparable column. Any other could change the type or the collation
+	// in which the server compares the whole list.
+	for _, member := range in.List {
+		equality := &Cond{Pair: [2]*semantics.Column{cond.ColumnOf(in.Expr), cond.ColumnOf(member)}}
+		keys, ok := d.joinedKeys(r, []*Cond{equality})
+		if !ok {
+			return nil
+		}
+		or.Keys = append(or.Keys, keys)
+	}
+	d.Meter.Allocate(len(in.List) * 2 * factBytes)
 	return or
 }
 

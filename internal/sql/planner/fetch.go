@@ -148,6 +148,9 @@ func (g *gatherer) fetchFor(stored layout, r *logical.Route, items []*plan.Text,
 		order = append(order, key)
 	}
 	query.AddClause(" ORDER BY ", ", ", order)
+	if stored.enclose != nil { // before the limit, because a cap counts the rows that are returned
+		query = stored.enclose(query)
+	}
 	if r.Limit > 0 && !g.drivesPage(r) {
 		query.AddFixed(limitClause(uint64(r.Limit)))
 	} else {

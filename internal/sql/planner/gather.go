@@ -215,8 +215,9 @@ func (g *gatherer) tableName(r *logical.Route) *plan.Text {
 // tableBuilder collects the columns of one temporary table and the select items that fill them.
 type tableBuilder struct {
 	*plan.GatherTable
-	alias string
-	items []*plan.Text
+	alias  string
+	items  []*plan.Text
+	values []*plan.Text // the items without their encoding for transfer
 }
 
 // maxName is the length in characters of the longest column name.
@@ -225,6 +226,7 @@ const maxName = 64
 // add adds a column, which the shards fill with the value of e.
 func (t *tableBuilder) add(c plan.GatherColumn, e *plan.Text) {
 	t.Columns = append(t.Columns, c)
+	t.values = append(t.values, e)
 	t.items = append(t.items, transferText(e, &c.Type))
 }
 
@@ -265,6 +267,10 @@ func (g *gatherer) table(r *logical.Route) *plan.GatherTable {
 
 	// The columns keep the order of their tables, so that a star in the final query can stay.
 	stored := g.layoutOf(r)
+	perKey := g.limitPerKey(r)
+	if perKey != nil { // the shards sort for the window, and not for the table
+		stored = layout{primary: primaryKey(r)}
+	}
 	for _, s := range r.Sources() {
 		for _, c := range s.Columns {
 			g.Meter.Scan(len(r.Columns))
@@ -307,7 +313,11 @@ func (g *gatherer) table(r *logical.Route) *plan.GatherTable {
 	tieBreaker := t.addTieBreaker(r, stored.primary)
 	t.Indexes = g.indexes(r, stored, tieBreaker)
 	t.AlwaysIndexed = g.joinsLarge(r)
-	t.Input = g.fetchFor(stored, r, t.items, len(t.KeyFilters) > 0)
+	if perKey != nil {
+		t.Input = g.fetchPerKey(t, r, perKey)
+	} else {
+		t.Input = g.fetchFor(stored, r, t.items, len(t.KeyFilters) > 0)
+	}
 	return t.GatherTable
 }
 

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/sql/logical"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
@@ -20,6 +21,8 @@ type layout struct {
 	unindexed []*semantics.Column // join columns whose other side is looked up instead
 	// sortsGroups makes the shards group by sorting. Their table of groups would not fit in memory.
 	sortsGroups bool
+	// enclose, unless it is nil, returns a query that selects from the route's query.
+	enclose func(*plan.Text) *plan.Text
 }
 
 // mayReorderRows reports whether the order in which the routes read rows has no effect on locks,
