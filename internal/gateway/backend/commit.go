@@ -1,6 +1,7 @@
 package backend
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -229,10 +230,24 @@ func (b *Backend) commitFailed(p *ShardSession, i, n int, err error) error {
 	}
 }
 
+// checkDefaultLevel refuses servers whose default is READ UNCOMMITTED. Gateways and agents read
+// redo records at the default level, and would miss one that a prepared participant has deleted.
+func (b *Backend) checkDefaultLevel(writers []*ShardSession) error {
+	schemas := b.cfg.Targets.Current().Catalog
+	for _, p := range writers {
+		if schema := schemas.Database(p.shard.Database.Name); schema != nil && schema.Isolation == levelUncommitted {
+			return errcode.New(errcode.Unsupported,
+				"an atomic commit on servers whose default isolation level is READ UNCOMMITTED",
+				"raise the default of "+p.name()+", and set that level only in the sessions that need it")
+		}
+	}
+	return nil
+}
+
 // commitAtomic commits atomically on several shards.
 func (b *Backend) commitAtomic(writers []*ShardSession) error {
-	// This can refuse the transaction, so it precedes the first write of the protocol.
-	if err := coordinatorFirst(writers); err != nil {
+	// These can refuse the transaction, so they precede the first write of the protocol.
+	if err := cmp.Or(b.checkDefaultLevel(writers), coordinatorFirst(writers)); err != nil {
 		b.Rollback()
 		return err
 	}

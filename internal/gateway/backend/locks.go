@@ -104,11 +104,22 @@ func (r *Statement) QueryLatest(
 
 // ReadsWithoutLocks implements dml.Session.
 func (r *Statement) ReadsWithoutLocks(database string) bool {
+	level := r.levelIn(database)
+	return level == levelCommitted || level == levelUncommitted
+}
+
+// ReadsUncommitted implements dml.Session.
+func (r *Statement) ReadsUncommitted(database string) bool {
+	return r.levelIn(database) == levelUncommitted
+}
+
+// levelIn returns the session's isolation level on the servers of a database.
+func (r *Statement) levelIn(database string) string {
 	level := r.b.chosenLevel()
 	if schema := r.snap.Catalog.Database(database); schema != nil {
 		level = cmp.Or(level, schema.Isolation)
 	}
-	return level == "READ-COMMITTED" || level == "READ-UNCOMMITTED"
+	return level
 }
 
 // duplicateRow is the argument of NoteDuplicate.
