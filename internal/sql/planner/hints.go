@@ -62,17 +62,63 @@ func (g *gatherer) failsAsSemijoin(s *logical.Select) bool {
 	return !g.b.env.Mode.MariaDB && (s.FiltersOuterJoin() || g.MatchesDerivedExpression(s))
 }
 
+// noHashJoin is the hint that keeps MySQL from joining any table of a block by hashing.
+const noHashJoin = "NO_BNL()"
+
+// failsAsHashJoin reports whether MySQL can return wrong rows if it uses hash joins for a block.
+// When 8.4.2 repeats a hash join whose hashed input is an outer hash join, it loses rows. Small
+// temporary tables have no indexes, so they lead it to that plan where the client's would not.
+func (g *gatherer) failsAsHashJoin(block *semantics.Block) bool {
+	if g.b.env.Mode.MariaDB || len(block.Sources) < 2 || !g.mayBeRepeated(block) {
+		return false
+	}
+	// The server can turn a subquery into an antijoin, which is a kind of outer join.
+	g.Meter.Scan(len(g.Blocks))
+	hasSubquery := slices.ContainsFunc(g.Blocks, func(b *semantics.Block) bool { return b.Parent == block })
+	return hasSubquery || containsOuterJoin(block.From)
+}
+
+// mayBeRepeated reports whether a block is a subquery or a lateral table, or is a part of one.
+func (g *gatherer) mayBeRepeated(block *semantics.Block) bool {
+	if block.Parent != nil {
+		return true
+	}
+	// A view or a WITH query sees no enclosing block, but the server can merge it into one.
+	g.Meter.Scan(len(g.Sources))
+	return slices.ContainsFunc(g.Sources, func(s *semantics.Source) bool {
+		q := s.Query
+		for q != nil && len(q.Arms) == 1 { // parentheses
+			q = q.Arms[0]
+		}
+		return q == block.Query && g.mayBeRepeated(s.Block)
+	})
+}
+
+func containsOuterJoin(f *semantics.From) bool {
+	if f == nil {
+		return false
+	}
+	return f.Outer || containsOuterJoin(f.Left) || containsOuterJoin(f.Right)
+}
+
 // finalHints edits the hints of a block of the final query. It removes those for tables, because
 // the temporary tables lack the indexes and some of the names, so the server would warn about them.
 func (g *gatherer) finalHints(ed *editor, s *logical.Select) {
 	c, hasComment := parse.HintCommentOf(s.Block.Select, s.Src, g.b.env.Mode)
-	needsHint := g.failsAsSemijoin(s)
+	var added string
+	if g.failsAsSemijoin(s) {
+		added += " " + noSemijoin
+	}
+	if g.failsAsHashJoin(s.Block) {
+		added += " " + noHashJoin
+	}
+	needsHint := added != ""
 	switch {
 	case needsHint && hasComment:
 		// A block can have only one hint comment. Of two conflicting hints, the first applies.
-		ed.insert(c.Start+len("/*+"), " "+noSemijoin+" ")
+		ed.insert(c.Start+len("/*+"), added+" ")
 	case needsHint:
-		ed.insert(parse.SelectKeywordEnd(s.Block.Select, s.Src, g.b.env.Mode), " /*+ "+noSemijoin+" */")
+		ed.insert(parse.SelectKeywordEnd(s.Block.Select, s.Src, g.b.env.Mode), " /*+"+added+" */")
 	case len(c.Hints) > 0 && all(c.Hints, parse.Hint.NamesTables):
 		ed.replace(c.Span, " ")
 		return
