@@ -116,7 +116,7 @@ func (w twin) addTickets(random *rand.Rand, from, to int) {
 		var rows []string
 		for id := from + 1; id <= to; id++ {
 			isFlagged := id == 11 || id == 105 || id == 290
-			rows = append(rows, fmt.Sprintf("(%d, %t, '%[1]d-%[1]020d'%[3]s)", id, isFlagged, references(id)))
+			rows = append(rows, fmt.Sprintf("(%d, %t, '%[1]d-%020[1]d'%[3]s)", id, isFlagged, references(id)))
 		}
 		for batch := range slices.Chunk(rows, 4000) {
 			w.exec("INSERT INTO " + table + " VALUES " + strings.Join(batch, ","))
