@@ -179,6 +179,7 @@ func TestSharedNetwork(t *testing.T) {
 		t.Fatal(err)
 	}
 	go func() { _ = sleep.Wait() }() // powering off the host waits until the process is reaped
+	awaitOnlyProcess(t, b, "sleep 1000")
 	a.PowerOff()
 	if _, err := echo(c, b, longTimeout); err != nil {
 		t.Errorf("the network stopped working without its first host: %v", err)
@@ -188,6 +189,24 @@ func TestSharedNetwork(t *testing.T) {
 	}
 	if list, err := b.Processes(); err != nil || len(list) != 1 {
 		t.Errorf("the processes of b are %v, %v", list, err)
+	}
+}
+
+// awaitOnlyProcess waits until command is the only process of h. Start returns in the middle of
+// exec, when the kernel has closed the child's descriptors but has not yet set its command line.
+func awaitOnlyProcess(t *testing.T, h *Host, command string) Process {
+	t.Helper()
+	limit := time.After(longTimeout)
+	for {
+		list, err := h.Processes()
+		if err == nil && len(list) == 1 && strings.Join(list[0].Args, " ") == command {
+			return list[0]
+		}
+		select {
+		case <-limit:
+			t.Fatalf("the processes of %s are %v, %v; want only %q", h.Name(), list, err, command)
+		case <-time.After(10 * time.Millisecond):
+		}
 	}
 }
 
@@ -219,19 +238,7 @@ func TestHost(t *testing.T) {
 	if err := h.Run(exec.Command("sh", "-c", "sleep 1000 > /dev/null 2>&1 &")); err != nil {
 		t.Fatal(err)
 	}
-	var list []Process
-	sleeping := func() bool { // before exec, the process is still a fork of the shell
-		var err error
-		list, err = h.Processes()
-		return err == nil && len(list) == 1 && strings.Join(list[0].Args, " ") == "sleep 1000"
-	}
-	for limit := time.After(longTimeout); !sleeping(); {
-		select {
-		case <-limit:
-			t.Fatalf("the host's processes are %v", list)
-		case <-time.After(10 * time.Millisecond):
-		}
-	}
+	orphan := awaitOnlyProcess(t, h, "sleep 1000")
 	// A paused process must die too.
 	paused := exec.Command("sleep", "1000")
 	if err := h.Start(paused); err != nil {
@@ -246,7 +253,7 @@ func TestHost(t *testing.T) {
 	if err := <-ended; err == nil {
 		t.Error("a process exited successfully although its host was powered off")
 	}
-	if _, err := os.Stat(fmt.Sprintf("/proc/%d", list[0].Pid)); !errors.Is(err, os.ErrNotExist) {
+	if _, err := os.Stat(fmt.Sprintf("/proc/%d", orphan.Pid)); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("a process has survived its host: %v", err)
 	}
 	h.PowerOff()
