@@ -47,8 +47,12 @@ func withGateways(t *testing.T, f func(t *testing.T, etcd *fakeEtcd, a, b *Watch
 // run executes a statement under which up to crashes servers die, and checks its error.
 func run(t *testing.T, w *Watch, value, crashes int, want errcode.Code) {
 	t.Helper()
-	sql := fmt.Appendf(nil, "SELECT f(%d) /* %s */", value, time.Now())
-	err := w.Begin(Statement{Subject: blame.Subject{User: "app", Digest: 1}, SQL: sql})
+	runText(t, w, fmt.Sprintf("SELECT f(%d) /* %s */", value, time.Now()), crashes, want)
+}
+
+func runText(t *testing.T, w *Watch, sql string, crashes int, want errcode.Code) {
+	t.Helper()
+	err := w.Begin(Statement{Subject: blame.Subject{User: "app", Digest: 1}, SQL: []byte(sql)})
 	for ; crashes > 0 && err == nil; crashes-- {
 		now := <-time.After(time.Millisecond)
 		w.NoteCrash(blame.Loss{Server: "s", Opened: now, Sent: now, Lost: now}, nil)
@@ -89,6 +93,36 @@ func TestBlockWithoutEtcd(t *testing.T) {
 		<-time.After(blame.BlockTime)
 		run(t, b, 2, 0, 0)
 	})
+}
+
+// TestPollAtTwoFailures has a statement that an application repeats all the time. It is running
+// when a primary fails, and has just been sent again when the successor fails too.
+func TestPollAtTwoFailures(t *testing.T) {
+	const poll = "SELECT f(1)"
+	for name, tt := range map[string]struct {
+		blocked      string
+		laterCrashes int
+		want         errcode.Code
+	}{
+		"innocent":                    {poll, 0, 0},
+		"it has met a bad row":        {poll, 1, errcode.CrashBlocked},
+		"values that never succeeded": {"SELECT f(2)", 0, errcode.CrashBlocked},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withGateways(t, func(t *testing.T, _ *fakeEtcd, a, b *Watch) {
+				for range familiarAfter {
+					runText(t, a, poll, 0, 0)
+				}
+				runText(t, a, tt.blocked, 2, errcode.CrashBlocked)
+				<-time.After(time.Second)
+				runText(t, b, tt.blocked, 0, errcode.CrashBlocked)
+				<-time.After(blame.ShortBlockTime)
+				runText(t, b, tt.blocked, tt.laterCrashes, tt.want)
+				<-time.After(blame.BlockTime / 2)
+				runText(t, a, tt.blocked, 0, tt.want)
+			})
+		})
+	}
 }
 
 func TestRepeatedFailoversBlockNothing(t *testing.T) {

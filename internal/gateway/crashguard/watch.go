@@ -80,7 +80,7 @@ func (w *Watch) End(succeeded bool) {
 	defer w.mu.Unlock()
 	// A statement can succeed without a server that has crashed under it, which proves nothing.
 	if w.isActive && succeeded && w.refusal == nil {
-		w.Guard.successes.add(w.statement.Subject)
+		w.Guard.successes.add(&w.statement)
 		if r := w.Guard.view.Load().subjects[w.statement.Subject]; r != nil {
 			r.succeeded.Store(new(time.Now()))
 			w.acquit(r)
@@ -164,11 +164,12 @@ func (w *Watch) strike(l blame.Loss, tables *catalog.Catalog) (shared <-chan str
 		return nil
 	}
 	g, s := w.Guard, w.statement
-	w.history.Familiar = g.successes.isFamiliar(s.Subject)
+	w.history.Familiar = g.successes.isFamiliar(&s)
 	w.history.Simple = !w.history.Familiar && s.isSimpleRead(tables)
 	crashes, shared := g.add(blame.Strike{
 		ID: rand.Text(), Subject: s.Subject, Loss: w.ownLoss(l), Values: w.hashValues(),
 		Text: fmt.Sprintf("%.200s", s.Text), Familiar: w.history.Familiar, Resent: len(w.history.Crashes) > 0,
+		FamiliarValues: g.successes.hasFamiliarValues(&s),
 	})
 	// Another session's success can withdraw a strike, but must not earn this one a third server.
 	w.history.Crashes = append(w.history.Crashes, crashes...)

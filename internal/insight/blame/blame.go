@@ -11,6 +11,8 @@ import (
 const (
 	// BlockTime is how long a block lasts after its latest crash.
 	BlockTime = 15 * time.Minute
+	// ShortBlockTime replaces BlockTime while a block may well be a mistake; see Block.Expires.
+	ShortBlockTime = time.Minute
 	// window is how long a crash counts toward a block.
 	window = 30 * time.Minute
 	// Retention is how long a strike can matter.
@@ -69,6 +71,8 @@ type Strike struct {
 	Text string `json:"text"`
 	// Familiar is true if the digest had been succeeding on the gateway.
 	Familiar bool `json:"familiar"`
+	// FamiliarValues is true if it had been succeeding there with these very values.
+	FamiliarValues bool `json:"familiar_values,omitzero"`
 	// Resent is true if the same execution already had a strike.
 	Resent bool `json:"resent"`
 	// Succeeded is the digest's last success on the gateway since an earlier strike, or zero.

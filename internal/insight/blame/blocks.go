@@ -27,7 +27,16 @@ func (b Block) Name() string {
 func (b Block) Latest() Strike { return b.Strikes[len(b.Strikes)-1] }
 
 // Expires returns the end of the block.
-func (b Block) Expires() time.Time { return b.Latest().Lost.Add(BlockTime) }
+func (b Block) Expires() time.Time {
+	// If a primary and its successor fail in quick succession, a statement that an application
+	// repeats all the time is running at both crashes. It gets another trial soon, because the
+	// application cannot work without it. A third crash then shows that it is the cause.
+	hasSucceeded := slices.ContainsFunc(b.Strikes, func(s Strike) bool { return s.FamiliarValues })
+	if b.Values != 0 && hasSucceeded && b.Crashes() == 2 {
+		return b.Latest().Lost.Add(ShortBlockTime)
+	}
+	return b.Latest().Lost.Add(BlockTime)
+}
 
 // Crashes returns the number of successive crashes that the evidence shows.
 func (b Block) Crashes() int { return rounds(b.Strikes) }
