@@ -46,6 +46,7 @@ func TestRemoteForeignKeys(t *testing.T) {
 			{"a deletion blocks new children", b.parentBlocksChild},
 			{"child behind the search", b.childBehindSearch},
 			{"child behind a unique search", b.childBehindUniqueSearch},
+			{"level changes", b.levelChanges},
 			{"hot parent", b.hotParent},
 			{"killed connection", b.killedParentLock},
 			{"killed hold step", b.killedHoldStep},

@@ -258,3 +258,56 @@ func (b *fixture) childBehindUniqueSearch(t *testing.T) {
 		expect(t, c, "SELECT COUNT(*) FROM profile WHERE p NOT IN (SELECT id FROM p)", "0")
 	}
 }
+
+// levelChanges is childBehindSearch for a session that changes its isolation level after it has
+// used a shard. The child's shard must run at the level for which the gateway searches.
+func (b *fixture) levelChanges(t *testing.T) {
+	c, watcher := b.dial(t, "fk"), connect(t, b.servers[1].Addr, "")
+	const next, session = "SET TRANSACTION ISOLATION LEVEL ", "SET SESSION TRANSACTION ISOLATION LEVEL "
+	const read, failOnChildShard = "SELECT id FROM p WHERE id = 2", "1054 SELECT missing FROM p WHERE id = 4"
+	expectAll(t, c, "CREATE TABLE vote (id int PRIMARY KEY, p int, score int, KEY (p, score), "+
+		"FOREIGN KEY (p) REFERENCES p (id) ON DELETE CASCADE) SHARD BY (id)",
+		"CREATE PROCEDURE lower_level() "+session+"READ COMMITTED",
+		"CREATE PROCEDURE begin_lower() BEGIN "+next+"READ COMMITTED; START TRANSACTION; END",
+		"CREATE PROCEDURE begin_again() BEGIN COMMIT; START TRANSACTION; END")
+	defer mustExec(t, c, "DROP TABLE vote")
+	for _, start := range [][]string{
+		{"BEGIN", read, session + "READ COMMITTED"},
+		{"SET autocommit = 0", read, session + "READ UNCOMMITTED"},
+		{"SET autocommit = 0", failOnChildShard, session + "READ COMMITTED"},
+		{"SET autocommit = 0", "SET @a = 1 + 1", session + "READ COMMITTED"},
+		{"BEGIN", read, "CALL lower_level()"},
+		{"SET autocommit = 0", "CALL lower_level()"},
+	} {
+		deleter := b.dial(t, "fk")
+		expectAll(t, deleter, start...)
+		expectAll(t, c, "DELETE FROM vote", "INSERT IGNORE INTO p VALUES (1)", "INSERT INTO vote VALUES (4, 1, 5)",
+			"BEGIN", "UPDATE vote SET score = 6 WHERE id = 4")
+		response := make(chan string, 1)
+		go func() { response <- runLine(deleter, "DELETE FROM p WHERE id = 1") }()
+		b.await(t, "the search waits", func() bool {
+			return !strings.Contains(runLine(watcher, "SHOW STATUS LIKE 'Innodb_row_lock_current_waits'"), `"0"`)
+		})
+		// With gap locks, either side loses a deadlock.
+		_, err := c.Exec(t.Context(), "UPDATE vote SET score = 1 WHERE id = 4")
+		if err != nil && !errno.Is(err, errno.Deadlock) {
+			t.Errorf("%q: %v", start, err)
+		}
+		mustExec(t, c, "COMMIT")
+		t.Logf("after %q, the deletion gave %s", start, <-response)
+		mustExec(t, deleter, "COMMIT")
+		expect(t, c, "SELECT COUNT(*) FROM vote WHERE p NOT IN (SELECT id FROM p)", "0")
+	}
+
+	// The gateway cannot know the level of these transactions.
+	const deletion = "DELETE FROM p WHERE id = 6"
+	expectAll(t, b.dial(t, "fk"), "CALL begin_lower()", "1235 "+deletion, "COMMIT", session+"READ COMMITTED",
+		next+"REPEATABLE READ", "BEGIN", "CALL begin_again()", "1235 "+deletion, "COMMIT", deletion)
+
+	// A running transaction keeps its level on a shard that joins it later.
+	expectAll(t, c, "INSERT INTO vote VALUES (6, 2, 0)", "BEGIN", "UPDATE vote SET score = 9 WHERE id = 6")
+	defer mustExec(t, c, "ROLLBACK")
+	const score = "SELECT score FROM vote WHERE id = 6 => "
+	expectAll(t, b.dial(t, "fk"), "BEGIN", read, session+"READ UNCOMMITTED", score+"0", "COMMIT", score+"9",
+		"BEGIN", session+"READ COMMITTED", score+"9", "COMMIT", score+"0")
+}

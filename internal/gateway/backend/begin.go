@@ -1,6 +1,7 @@
 package backend
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -26,8 +27,11 @@ const (
 	serializable   = "ISOLATION LEVEL SERIALIZABLE"
 )
 
-// characteristics is what SET TRANSACTION has set for the next transaction. An empty field means
-// the session's value.
+// isolationPrefix begins each isolation level. By itself, it stands for the servers' default.
+const isolationPrefix = "ISOLATION LEVEL "
+
+// characteristics is what SET TRANSACTION has set for the next transaction, or KeepLevel for the
+// open one. An empty field means the session's value.
 type characteristics struct{ isolation, access string }
 
 func (c characteristics) pending() bool { return c != characteristics{} }
@@ -56,6 +60,30 @@ func (t *Txn) SetNext(characteristic string) { *t.next.field(characteristic) = c
 
 // ClearNext removes the pending characteristic of the same kind as the given one.
 func (t *Txn) ClearNext(characteristic string) { *t.next.field(characteristic) = "" }
+
+// KeepLevel must precede any change of the isolation level. An open transaction keeps its level,
+// also on the shards that join it later. Otherwise the gateway would not know their locks.
+func (b *Backend) KeepLevel() {
+	t := &b.Tx
+	for _, p := range t.shardSessions {
+		if p.begun || !p.maybeBegun {
+			continue
+		}
+		// After an error, the next use of the connection ends the transaction.
+		if inTxn, err := b.askInTxn(p.Conn); err == nil {
+			p.begun, p.maybeBegun = inTxn, false
+		}
+	}
+	switch {
+	case !t.Open(): // a statement without tables, or one that has failed, has fixed no level
+		t.view = txnView{}
+	case !t.KeepsSnapshot(): // the transaction of a read lock is not the client's
+		t.next.isolation = clauseOfLevel(b.chosenLevel())
+	}
+}
+
+// clauseOfLevel converts a value of the system variable to a characteristic.
+func clauseOfLevel(level string) string { return isolationPrefix + strings.ReplaceAll(level, "-", " ") }
 
 // beginOptions are the options of the client's START TRANSACTION.
 type beginOptions struct{ snapshot, readOnly, readWrite bool }
@@ -147,6 +175,13 @@ func (b *Backend) beginStatements(p *ShardSession) []string {
 	}
 	if options.readWrite && p.Conn.ReadOnly() {
 		options.readOnly, options.readWrite = true, false
+	}
+	if next.isolation == isolationPrefix { // the connection has the session's later level
+		level := ""
+		if schema := b.cfg.Targets.Current().Catalog.Database(p.shard.Database.Name); schema != nil {
+			level = schema.Isolation
+		}
+		next.isolation = clauseOfLevel(cmp.Or(level, levelRepeatable))
 	}
 
 	statements := next.statements()

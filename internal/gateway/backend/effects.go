@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
@@ -121,6 +122,9 @@ func (b *Backend) needsDatabaseDefaults(p *plan.Plan) bool {
 // PullState reads back the state that a plan changed on c, which persists even if the statement
 // failed. It clears the connection's warnings. If it fails, the session ends at its next command.
 func (b *Backend) PullState(c *pool.Conn, p *plan.Plan) {
+	if MayOpenTxn(p) {
+		defer b.noteLevelOfCode(c, p) // after an error, only the queries below bring the status up to date
+	}
 	if p == nil || !p.Effects.Changes() || c.Broken() {
 		return
 	}
@@ -137,6 +141,25 @@ func (b *Backend) PullState(c *pool.Conn, p *plan.Plan) {
 	if err := b.State.Pull(b.ctx, c, p.Effects); err != nil && b.Interrupted() == nil {
 		b.cfg.Log.Info("cannot read back session state", "server", c.Pool().Addr(), "error", err)
 		b.stateLost = true
+	}
+}
+
+// noteLevelOfCode sets Txn.mayHaveOtherLevel after stored code has run on c. No variable shows
+// the level of a running transaction.
+func (b *Backend) noteLevelOfCode(c *pool.Conn, p *plan.Plan) {
+	b.txMu.Lock()
+	defer b.txMu.Unlock()
+	t := &b.Tx
+	if t.explicit && p.KeepsTxn {
+		return
+	}
+	isLevel := func(name string) bool { return name == "transaction_isolation" || name == "tx_isolation" }
+	setsLevel := p.Effects != nil && slices.ContainsFunc(p.Effects.Settings, isLevel)
+	// A transaction that the code begins after its COMMIT has the session's level again.
+	dropsLevel := t.next.isolation != "" && !p.KeepsTxn && t.Open()
+	isOpen := c.Status()&wire.StatusInTrans != 0
+	if setsLevel && isOpen || dropsLevel {
+		t.mayHaveOtherLevel = true
 	}
 }
 

@@ -108,9 +108,9 @@ func (r *Statement) ReadsWithoutLocks(database string) bool {
 	return level == levelCommitted || level == levelUncommitted
 }
 
-// ReadsUncommitted implements dml.Session.
-func (r *Statement) ReadsUncommitted(database string) bool {
-	return r.levelIn(database) == levelUncommitted
+// MayReadUncommitted implements dml.Session.
+func (r *Statement) MayReadUncommitted(database string) bool {
+	return r.b.Tx.mayHaveOtherLevel || r.levelIn(database) == levelUncommitted
 }
 
 // levelIn returns the session's isolation level on the servers of a database.

@@ -251,6 +251,9 @@ func (b *Backend) readInsertID(p *ShardSession) uint64 {
 // locksGaps reports whether the transaction's isolation level takes gap locks in all databases of a
 // plan.
 func (b *Backend) locksGaps(pl *plan.Plan) bool {
+	if b.Tx.mayHaveOtherLevel {
+		return false
+	}
 	hasGaps := func(level string) bool { return level != levelCommitted && level != levelUncommitted }
 	if level := b.chosenLevel(); level != "" {
 		return hasGaps(level)

@@ -46,7 +46,7 @@ func (b *Backend) chosenLevel() string {
 	case !b.Tx.view.began.IsZero(): // SET SESSION does not affect a running transaction
 		return b.Tx.view.level
 	case b.Tx.next.isolation != "":
-		return strings.ReplaceAll(strings.TrimPrefix(b.Tx.next.isolation, "ISOLATION LEVEL "), " ", "-")
+		return strings.ReplaceAll(strings.TrimPrefix(b.Tx.next.isolation, isolationPrefix), " ", "-")
 	case b.Settings != nil:
 		return b.Settings.Isolation
 	}

@@ -142,6 +142,9 @@ type Txn struct {
 
 	removedParents bool // see redo.RemovesParents
 	keysProven     bool // Statement.ProveKeyChecks has succeeded, and only plain reads have followed
+	// mayHaveOtherLevel is true if stored code may have begun the transaction at another isolation
+	// level than Backend.chosenLevel.
+	mayHaveOtherLevel bool
 	// arrivals has the redo.ArrivalSlot of each row that has moved, by the shardName of its new
 	// shard.
 	arrivals map[string]map[int]bool
@@ -652,6 +655,7 @@ func (b *Backend) finishTxn() {
 	t := &b.Tx
 	t.explicit = false
 	t.Age = rules.TxnAge{}
+	t.mayHaveOtherLevel = false
 	t.forgetCharacteristics()
 	t.forgetWrites()
 	b.Fence.EndTransaction()

@@ -163,10 +163,11 @@ type childShard struct {
 // apply fails if there is a child that restricts its parent, and otherwise changes all children.
 func (a *action) apply(ctx context.Context) error {
 	// With neither gap locks nor a snapshot, no query can show that the search has missed no child.
-	if a.session.ReadsUncommitted(a.key.Child.Database.Name) {
+	if a.session.MayReadUncommitted(a.key.Child.Database.Name) {
 		return errcode.New(errcode.Unsupported,
-			"removing a parent of the remote foreign key "+a.key.Name+" under READ UNCOMMITTED",
-			"use READ COMMITTED or a higher isolation level")
+			"removing a parent of the remote foreign key "+a.key.Name+
+				" under READ UNCOMMITTED, or an isolation level that stored code has set,",
+			"begin the transaction from the client, with READ COMMITTED or a higher level")
 	}
 	if err := a.applyToFound(ctx); err != nil || !a.mayMissChildren(a.key) {
 		return err

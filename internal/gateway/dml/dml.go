@@ -49,8 +49,9 @@ type Session interface {
 	// ReadsWithoutLocks reports whether the isolation level on a database's shards lets
 	// INSERT ... SELECT read its source without locks.
 	ReadsWithoutLocks(database string) bool
-	// ReadsUncommitted reports whether the session's level in a database is READ UNCOMMITTED.
-	ReadsUncommitted(database string) bool
+	// MayReadUncommitted reports whether the session's level in a database is READ UNCOMMITTED, or
+	// is unknown.
+	MayReadUncommitted(database string) bool
 	// HasAllCommits reports whether the shard's primary is writable, and has finished every
 	// cross-shard commit that it had begun before the call. It waits only briefly, and returns
 	// false if it cannot tell.

@@ -21,7 +21,7 @@ const maxRecounts = 8
 // mayMissChildren reports whether a locking search under key can lack gap locks.
 func (r *run) mayMissChildren(key *vschema.ForeignKey) bool {
 	database := key.Child.Database.Name
-	if r.session.ReadsWithoutLocks(database) {
+	if r.session.ReadsWithoutLocks(database) || r.session.MayReadUncommitted(database) {
 		return true
 	}
 	// At any level, MySQL waits only for the record that it finds in a unique index. One in the

@@ -188,5 +188,5 @@ func (f *serverSession) IsUp(exec.ShardRef) bool             { return true }
 func (f *serverSession) HasWrittenInputs() bool              { return true }
 func (f *serverSession) HasWritten() bool                    { return true }
 func (f *serverSession) NoteDuplicate(exec.ShardRef, []byte) {}
-func (f *serverSession) ReadsUncommitted(string) bool        { return false }
+func (f *serverSession) MayReadUncommitted(string) bool      { return false }
 func (f *serverSession) ReadsWithoutLocks(string) bool       { return false }

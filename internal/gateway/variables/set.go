@@ -413,6 +413,7 @@ func (v *Variables) setTransaction(st *parse.SetStmt) error {
 	if len(st.Items) > 0 {
 		scope = st.Items[0].Var.Scope
 	}
+	v.back.KeepLevel()
 	switch scope {
 	case "GLOBAL":
 		return errcode.New(errcode.PrivilegeNeeded, "SYSTEM_VARIABLES_ADMIN")

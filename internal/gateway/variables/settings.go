@@ -32,6 +32,8 @@ func (v *SystemVars) Set(name, value string) {
 		v.Set("sql_big_selects", "")
 	case "character_set_connection", "character_set_server", "character_set_database":
 		v.Set("collation_"+strings.TrimPrefix(name, "character_set_"), "")
+	case "transaction_isolation", "tx_isolation": // MariaDB 11.1 and later have both names for one variable
+		v.list = slices.DeleteFunc(slices.Clone(v.list), isIsolation)
 	}
 	i := slices.IndexFunc(v.list, func(s systemVar) bool { return s.name == name })
 	switch {
@@ -205,14 +207,16 @@ func (t *SettingsTable) Intern(v *SystemVars) *pool.Settings {
 	return s
 }
 
+func isIsolation(s systemVar) bool {
+	return s.name == "transaction_isolation" || s.name == "tx_isolation"
+}
+
 // isolation returns the level that the session has set, or "".
-func (v *SystemVars) isolation() (level string) {
-	// The flavors name the variable differently, and MariaDB 11.1 and later accept both names. If a
-	// session has set both, the stricter level is the safe guess.
-	for _, name := range []string{"transaction_isolation", "tx_isolation"} {
-		if parsed, err := parseIsolation(name, v.Value(name)); err == nil && v.Value(name) != "" {
-			level = max(level, parsed) // both READ levels sort before REPEATABLE-READ and SERIALIZABLE
-		}
+func (v *SystemVars) isolation() string {
+	i := slices.IndexFunc(v.list, isIsolation)
+	if i < 0 {
+		return ""
 	}
+	level, _ := parseIsolation(v.list[i].name, v.list[i].value) // the assignment has checked it
 	return level
 }

@@ -1,6 +1,7 @@
 package variables
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
@@ -157,6 +158,15 @@ func TestSetTransaction(t *testing.T) {
 	v.SetTransaction([]string{"READ WRITE", "ISOLATION LEVEL SERIALIZABLE"}, false)
 	if v.Value("transaction_isolation") != "'SERIALIZABLE'" || v.Value("transaction_read_only") != "0" {
 		t.Errorf("%s", v.SQL())
+	}
+}
+
+func TestLastNameOfIsolationWins(t *testing.T) {
+	var v SystemVars
+	v.Set("tx_isolation", "'READ-COMMITTED'")
+	v.Set("transaction_isolation", "'REPEATABLE-READ'")
+	if strings.Contains(v.SQL(), "COMMITTED") || v.isolation() != "REPEATABLE-READ" {
+		t.Errorf("the gateway expects %s after %s", v.isolation(), v.SQL())
 	}
 }
 

@@ -48,6 +48,7 @@ func (v *Variables) addCharacteristic(ch *pendingSet, name, value string, nextOn
 	} else if on {
 		text = "READ ONLY"
 	}
+	v.back.KeepLevel()
 	if !nextOnly || !v.cfg.MariaDB && strings.HasPrefix(name, "tx_") {
 		ch.next.Set(name, value)
 		ch.changed = true
