@@ -85,10 +85,13 @@ func (r *reordering) loadNext(ctx context.Context) error {
 		return err
 	}
 	rowCap := r.ceiling
-	if rowCap == 0 && table.Capped && !r.gaveUp {
-		if rowCap, err = r.executor.capOf(table.Input); err != nil {
+	if table.Capped && !r.gaveUp {
+		// The shards share this cap, whereas each of them would send rows up to the ceiling.
+		shared, err := r.executor.capOf(table.Input)
+		if err != nil {
 			return err
 		}
+		rowCap = min(shared, cmp.Or(r.ceiling, shared))
 	}
 	if err := r.load(ctx, planned, rowCap); !errors.Is(err, errCapped) {
 		return err
@@ -97,6 +100,12 @@ func (r *reordering) loadNext(ctx context.Context) error {
 		return errNextAttempt
 	}
 	best, err := r.chooseInsteadOf(ctx, next, rowCap)
+	mayFitCeiling := rowCap < r.ceiling
+	if errors.Is(err, errNextAttempt) && mayFitCeiling {
+		if err := r.load(ctx, planned, r.ceiling); !errors.Is(err, errCapped) {
+			return err
+		}
+	}
 	if err != nil {
 		return err
 	}
