@@ -32,6 +32,11 @@ func TestSmallJoins(t *testing.T) {
 		t.Run("charsets", j.charsets)
 		t.Run("statements", j.statements)
 		t.Run("values", j.values)
+		t.Run("multibyte groups", j.multibyteGroups)
+		t.Run("repeated joins", j.repeatedJoins)
+		t.Run("signs", j.signs)
+		t.Run("nested limits", j.nestedLimits)
+		t.Run("row versions", j.rowVersions)
 		t.Run("growth", j.growth)
 	})
 }
@@ -258,6 +263,98 @@ func (j smallJoins) values(t *testing.T) {
 		j.same(w, true, everything)
 		w.exec("ROLLBACK")
 	}
+}
+
+// createSharded creates a table that is sharded by its column id.
+func (w twin) createSharded(definition string) {
+	mustExec(w.t, w.single, "CREATE TABLE "+definition)
+	mustExec(w.t, w.sharded, "CREATE TABLE "+definition+" SHARD BY (id)")
+}
+
+// multibyteGroups has the shards put strings with more bytes than declared characters into their
+// internal temporary tables.
+func (j smallJoins) multibyteGroups(t *testing.T) {
+	w := j.twin(t)
+	w.createSharded("word (id int PRIMARY KEY, n int, s varchar(2), c char(2), body tinytext) CHARSET utf8mb4")
+	w.exec("SET NAMES utf8mb4", "INSERT INTO word VALUES (1, 1, 'éé', 'é', REPEAT('é', 127)), "+
+		"(2, 1, 'é', '日本', ''), (3, 2, 'ßé', 'éé', REPEAT('😀', 63)), (4, 2, '日本', 'ßß', 'a')")
+	const from = " FROM word a JOIN word b ON b.n = a.n "
+	for _, setting := range []string{"OFF", "ON"} {
+		w.exec("SET sql_buffer_result = " + setting)
+		w.sameRows("SELECT id FROM word WHERE c IN (SELECT s FROM word WHERE id <> 2)")
+		w.sameRows("SELECT id FROM word WHERE s NOT IN (SELECT c FROM word WHERE id > 1)")
+		w.sameRows("SELECT DISTINCT a.s, b.c" + from)
+		w.sameRows("SELECT a.id, b.s, COUNT(*)" + from + "GROUP BY a.id, b.s")
+		w.sameRows("SELECT a.id, MAX(b.body)" + from + "GROUP BY a.id")
+		w.sameRows("SELECT a.s, b.body" + from + "ORDER BY a.s")
+	}
+}
+
+// signs joins numbers that are equal but have different bits, and the reverse.
+func (j smallJoins) signs(t *testing.T) {
+	w := j.twin(t)
+	w.createSharded("amount (id int PRIMARY KEY, i int, u bigint unsigned, d double)")
+	w.exec("INSERT INTO amount VALUES (1, -1, 1, 0), (2, 7, 18446744073709551615, -0e0), (3, 1, 7, 1), (4, 0, 0, 2)")
+	var others []string // enough for MariaDB to index a derived table
+	for id := 5; id < 70; id++ {
+		others = append(others, fmt.Sprintf("(%d, %s)", id, []string{"0", "-0e0", "3"}[id%3]))
+	}
+	w.exec("INSERT INTO amount (id, d) VALUES " + strings.Join(others, ", "))
+	const pairs = "SELECT a.id, b.id FROM amount a JOIN amount b ON "
+	w.sameRows(pairs + "a.i IN (b.u, b.i) WHERE a.id = 1")
+	w.sameRows(pairs + "b.i IN (a.u, a.i) WHERE a.id = 2")
+	w.sameRows(pairs + "b.d = a.d WHERE a.id < 9")
+}
+
+// nestedLimits has an OFFSET that makes MySQL ignore the LIMIT inside the parentheses.
+func (j smallJoins) nestedLimits(t *testing.T) {
+	w := j.twin(t)
+	const second = " ORDER BY n LIMIT 1) LIMIT 1 OFFSET 1"
+	w.sameRows("(SELECT n FROM orders" + second)
+	w.sameRows("SELECT i.k, d.n FROM item i, ((SELECT n FROM orders" + second + ") d")
+	if j.flavor != servers.MariaDB {
+		w.sameRows("SELECT i.k, ((SELECT n FROM orders WHERE ref = i.k" + second + ") FROM item i")
+	}
+}
+
+// rowVersions joins the history of a table, in which a primary key repeats.
+func (j smallJoins) rowVersions(t *testing.T) {
+	if j.flavor != servers.MariaDB {
+		t.Skip("only MariaDB has system-versioned tables")
+	}
+	w := j.twin(t)
+	w.createSharded("price (id int PRIMARY KEY, kind int, cents int) WITH SYSTEM VERSIONING")
+	w.exec("INSERT INTO price VALUES (2, 7, 100), (4, 8, 100)", "UPDATE price SET cents = 200")
+	w.sameRows("SELECT p.id, p.kind, COUNT(*) FROM orders o JOIN price FOR SYSTEM_TIME ALL p ON p.id = o.ref " +
+		"WHERE o.customer_id = 1 GROUP BY p.id")
+	expect(t, w.sharded, "SELECT k FROM item WHERE v = (SELECT cents FROM price FOR SYSTEM_TIME ALL WHERE id = 4)",
+		"error 1242 21000")
+}
+
+// repeatedJoins has MySQL repeat an outer join of tables that it merges from other blocks. It states
+// its answers, because one server can lose the same rows.
+func (j smallJoins) repeatedJoins(t *testing.T) {
+	w := j.twin(t)
+	for _, table := range []string{"probe", "head", "absent", "tail"} {
+		w.createSharded(table + " (id int PRIMARY KEY, a int, b int)")
+		w.exec("CREATE VIEW " + table + "_view AS SELECT * FROM " + table)
+	}
+	w.exec("INSERT INTO probe VALUES (11, 5, 0), (8, 8, 0), (6, 4, 0)",
+		"INSERT INTO head VALUES (4, 20, 10), (8, 21, 1)", "INSERT INTO tail VALUES (5, 1, 7)")
+	forms := []string{"%s", "%s_view", "(SELECT * FROM %s)"}
+	if j.flavor != servers.MariaDB {
+		forms = append(forms, "(TABLE %s)")
+	}
+	for _, form := range forms {
+		join := fmt.Sprintf(form+" h LEFT JOIN "+form+" x USING (a) JOIN "+form+" t", "head", "absent", "tail")
+		// The window makes the statement use temporary tables.
+		expect(t, w.sharded, "SELECT SUM(SUM((SELECT COUNT(*) FROM "+join+" ON h.b = t.a WHERE h.id = p.a))) OVER () "+
+			"FROM probe p", "1")
+	}
+	w.exec("INSERT INTO probe VALUES (1, 8, 0), (2, 77, 0), (3, 4, 0), (4, 8, 0)")
+	expect(t, w.sharded, "WITH RECURSIVE r (depth, a) AS (SELECT 1, a FROM probe UNION ALL SELECT depth + 1, h.id "+
+		"FROM r JOIN (head_view h LEFT JOIN absent x ON x.a = h.a JOIN tail t ON h.b = t.a) ON h.id >= r.a "+
+		"WHERE depth < 3) SELECT COUNT(*) FROM r", "19")
 }
 
 func columnTypes(t *testing.T, c *client.Conn, query string) (out []string) {

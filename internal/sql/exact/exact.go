@@ -23,6 +23,18 @@ import (
 // Without the introducers, MySQL rejects the values if character_set_connection is a wide one.
 const StoreSettings = "NAMES utf8mb4, sql_mode = _ascii'ALLOW_INVALID_DATES', time_zone = _ascii'+00:00'"
 
+// Bytes returns an expression for the bytes of text, which has the characters of a column of type t.
+// A server does not convert the result to character_set_results.
+func Bytes(text string, t *catalog.Type) string {
+	// If MariaDB groups or sorts in a temporary table, it gives the result of CONVERT one byte for
+	// each declared character, and silently cuts off the rest.
+	if t.Length > 0 {
+		return "CAST(" + text + " AS BINARY)"
+	}
+	// TEXT is declared in bytes. CAST would return NULL for a value above max_allowed_packet.
+	return "CONVERT(" + text + " USING binary)"
+}
+
 // Select returns the expression that encodes a column of type t. The result is NULL if and only if
 // the column is NULL. The expression may name the column more than once.
 func Select(column string, t *catalog.Type) string {
@@ -34,8 +46,7 @@ func Select(column string, t *catalog.Type) string {
 		// A label can be empty or look like a number, so only the number identifies the value.
 		return "(" + column + " | 0)"
 	case value.KindString:
-		// Binary strings are not converted to character_set_results.
-		return "CONVERT(" + column + " USING binary)"
+		return Bytes(column, t)
 	case value.KindJSON:
 		return selectJSON(column)
 	case value.KindNull: // MariaDB's UUID, INET4 and INET6

@@ -41,7 +41,7 @@ func InlineType(t *catalog.Type, mariaDB bool) string {
 
 // Inline collects rows as a JSON array of arrays. The zero value has no rows.
 type Inline struct {
-	MariaDB bool // the flavor that reads the rows; it matters only for TIMESTAMP
+	MariaDB bool // the flavor that reads the rows; it matters only for types that InlineType lacks
 	rows    []byte
 }
 
@@ -92,6 +92,10 @@ func (x *Inline) appendValue(dst, v []byte, t *catalog.Type) (_ []byte, ok bool)
 	}
 	v, err := Scalar(v)
 	if err != nil || !Comparable(v, t) {
+		return nil, false
+	}
+	// MariaDB may index a derived table by a hash of the bytes, in which -0 does not find 0.
+	if x.MariaDB && string(v) == "-0" {
 		return nil, false
 	}
 	if t.Kind == value.KindInt || t.Kind == value.KindUint {

@@ -241,7 +241,12 @@ func isJoinedByUniqueKey(s *semantics.Source, pairs []*Cond) bool {
 
 // hasUniqueKey reports whether s, which may be nil, has a unique key whose columns all satisfy ok.
 func hasUniqueKey(s *semantics.Source, ok func(*semantics.Column) bool) bool {
-	return s != nil && s.Def != nil && slices.ContainsFunc(s.Def.Indexes, func(x catalog.Index) bool {
+	if s == nil || s.Def == nil {
+		return false
+	}
+	// FOR SYSTEM_TIME can return several versions of a row, which have the same key.
+	mayReadHistory := s.Def.Versioned && s.Ref != nil && s.Ref.Extra.End > s.Ref.Extra.Start
+	return !mayReadHistory && slices.ContainsFunc(s.Def.Indexes, func(x catalog.Index) bool {
 		return x.Unique && all(x.Parts, func(part catalog.IndexPart) bool { return ok(s.Column(part.Column)) })
 	})
 }

@@ -65,6 +65,8 @@ type Tree struct {
 	ctx  Context
 	home map[*semantics.Source]*Join
 	keys map[*semantics.Source][]key
+	// offsetAgain has the queries whose parentheses are followed by an OFFSET; see Bounds.
+	offsetAgain []*semantics.Query
 }
 
 // Select is a query block. Its clauses apply grouping, windows, projection, ordering and a limit to
@@ -248,6 +250,11 @@ func (t *Tree) query(q *semantics.Query, use consumer) {
 			use.union = nil
 		} else if q.Limit != nil {
 			use.union = q
+		}
+	}
+	if q.Limit != nil && (q.Limit.Offset != nil || q.Limit.Raw) {
+		for inner := q; len(inner.Arms) == 1; inner = inner.Arms[0] {
+			t.offsetAgain = append(t.offsetAgain, inner.Arms[0])
 		}
 	}
 	for _, arm := range q.Arms {

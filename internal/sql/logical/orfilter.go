@@ -3,6 +3,7 @@ package logical
 import (
 	"slices"
 
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
@@ -94,13 +95,20 @@ func (d *Decomposition) columnListFilter(r *Route, cond *Cond, in *parse.InExpr)
 	for _, member := range in.List {
 		equality := &Cond{Pair: [2]*semantics.Column{cond.ColumnOf(in.Expr), cond.ColumnOf(member)}}
 		keys, ok := d.joinedKeys(r, []*Cond{equality})
-		if !ok {
+		if !ok || mayShareBits(keys.Column.Type, keys.From.Type) {
 			return nil
 		}
 		or.Keys = append(or.Keys, keys)
 	}
 	d.Meter.Allocate(len(in.List) * 2 * factBytes)
 	return or
+}
+
+// mayShareBits reports whether two integers of these types can differ although their 64 bits are
+// the same, like -1 and 18446744073709551615. MySQL takes those for equal in a list of columns.
+func mayShareBits(a, b *catalog.Type) bool {
+	usesSignBit := func(t *catalog.Type) bool { return t.Base == "bigint" && t.Unsigned }
+	return usesSignBit(a) && !b.Unsigned || usesSignBit(b) && !a.Unsigned
 }
 
 // evaluableBy returns those of the conditions that depend only on a row of r.

@@ -37,7 +37,7 @@ func RowKey(t *catalog.Table) (columns []int, unique bool) {
 // is returned as bytes in UTF-8, whatever the session's character set is.
 func VindexItem(column string, t *catalog.Type) string {
 	if t.Collation != "" {
-		return "CONVERT(CONVERT(" + exact.Unpadded(column, t) + " USING utf8mb4) USING binary)"
+		return exact.Bytes("CONVERT("+exact.Unpadded(column, t)+" USING utf8mb4)", t)
 	}
 	return column
 }

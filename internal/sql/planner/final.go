@@ -133,8 +133,8 @@ func (g *gatherer) finalClauses(ed *editor, q *semantics.Query) {
 			span.Start = q.With.End
 		}
 		keyword := "SELECT"
-		if g.failsAsSemijoin(g.Selects[q.Block]) {
-			keyword += " /*+ " + noSemijoin + " */"
+		if hints := g.addedHints(g.Selects[q.Block]); hints != "" {
+			keyword += " /*+" + hints + " */"
 		}
 		ed.substitute(span, plan.Wrap(keyword+" * FROM ", g.finalTable(q.Tables[x]), ""))
 	}

@@ -69,29 +69,45 @@ const noHashJoin = "NO_BNL()"
 // When 8.4.2 repeats a hash join whose hashed input is an outer hash join, it loses rows. Small
 // temporary tables have no indexes, so they lead it to that plan where the client's would not.
 func (g *gatherer) failsAsHashJoin(block *semantics.Block) bool {
-	if g.b.env.Mode.MariaDB || len(block.Sources) < 2 || !g.mayBeRepeated(block) {
+	if g.b.env.Mode.MariaDB || !g.mayBeRepeated(block) {
 		return false
 	}
 	// The server can turn a subquery into an antijoin, which is a kind of outer join.
 	g.Meter.Scan(len(g.Blocks))
 	hasSubquery := slices.ContainsFunc(g.Blocks, func(b *semantics.Block) bool { return b.Parent == block })
-	return hasSubquery || containsOuterJoin(block.From)
-}
-
-// mayBeRepeated reports whether a block is a subquery or a lateral table, or is a part of one.
-func (g *gatherer) mayBeRepeated(block *semantics.Block) bool {
-	if block.Parent != nil {
+	if hasSubquery || containsOuterJoin(block.From) {
 		return true
 	}
+	// A hint does not cover the tables that the server merges into its block, so theirs needs one too.
+	enclosing := g.enclosingBlock(block)
+	return enclosing != nil && g.failsAsHashJoin(enclosing)
+}
+
+// mayBeRepeated reports whether a block is a subquery, a lateral table or the step of a recursion,
+// or is a part of one.
+func (g *gatherer) mayBeRepeated(block *semantics.Block) bool {
+	isRecursive := func(s *semantics.Source) bool { return s.Kind == semantics.Recursive }
+	if block.Parent != nil || slices.ContainsFunc(block.Sources, isRecursive) {
+		return true
+	}
+	enclosing := g.enclosingBlock(block)
+	return enclosing != nil && g.mayBeRepeated(enclosing)
+}
+
+// enclosingBlock returns the block into which a server might merge another, or nil.
+func (g *gatherer) enclosingBlock(block *semantics.Block) *semantics.Block {
 	// A view or a WITH query sees no enclosing block, but the server can merge it into one.
 	g.Meter.Scan(len(g.Sources))
-	return slices.ContainsFunc(g.Sources, func(s *semantics.Source) bool {
+	for _, s := range g.Sources {
 		q := s.Query
 		for q != nil && len(q.Arms) == 1 { // parentheses
 			q = q.Arms[0]
 		}
-		return q == block.Query && g.mayBeRepeated(s.Block)
-	})
+		if q == block.Query {
+			return s.Block
+		}
+	}
+	return block.Parent
 }
 
 func containsOuterJoin(f *semantics.From) bool {
@@ -101,17 +117,22 @@ func containsOuterJoin(f *semantics.From) bool {
 	return f.Outer || containsOuterJoin(f.Left) || containsOuterJoin(f.Right)
 }
 
-// finalHints edits the hints of a block of the final query. It removes those for tables, because
-// the temporary tables lack the indexes and some of the names, so the server would warn about them.
-func (g *gatherer) finalHints(ed *editor, s *logical.Select) {
-	c, hasComment := parse.HintCommentOf(s.Block.Select, s.Src, g.b.env.Mode)
-	var added string
+// addedHints returns the hints that a block of the final query needs, each after a space.
+func (g *gatherer) addedHints(s *logical.Select) (added string) {
 	if g.failsAsSemijoin(s) {
 		added += " " + noSemijoin
 	}
 	if g.failsAsHashJoin(s.Block) {
 		added += " " + noHashJoin
 	}
+	return added
+}
+
+// finalHints edits the hints of a block of the final query. It removes those for tables, because
+// the temporary tables lack the indexes and some of the names, so the server would warn about them.
+func (g *gatherer) finalHints(ed *editor, s *logical.Select) {
+	c, hasComment := parse.HintCommentOf(s.Block.Select, s.Src, g.b.env.Mode)
+	added := g.addedHints(s)
 	needsHint := added != ""
 	switch {
 	case needsHint && hasComment:
