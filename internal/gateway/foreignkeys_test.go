@@ -47,6 +47,8 @@ func TestRemoteForeignKeys(t *testing.T) {
 			{"child behind the search", b.childBehindSearch},
 			{"child behind a unique search", b.childBehindUniqueSearch},
 			{"level changes", b.levelChanges},
+			{"level of stored code", b.levelOfCode},
+			{"access mode changes", b.accessModeChanges},
 			{"hot parent", b.hotParent},
 			{"killed connection", b.killedParentLock},
 			{"killed hold step", b.killedHoldStep},
@@ -61,6 +63,7 @@ func TestRemoteForeignKeys(t *testing.T) {
 			{"load data", b.loadChildren},
 			{"large cascade", b.largeCascade},
 			{"costs", b.foreignKeyCosts},
+			{"default level changes", b.defaultLevelChanges},
 		} {
 			t.Run(test.name, func(t *testing.T) {
 				expectAll(t, b.dial(t, "fk"), "DELETE FROM restricting", "DELETE FROM p",

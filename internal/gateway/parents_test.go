@@ -311,3 +311,81 @@ func (b *fixture) levelChanges(t *testing.T) {
 	expectAll(t, b.dial(t, "fk"), "BEGIN", read, session+"READ UNCOMMITTED", score+"0", "COMMIT", score+"9",
 		"BEGIN", session+"READ COMMITTED", score+"9", "COMMIT", score+"0")
 }
+
+// levelOfCode checks stored code that sets the isolation level where the gateway cannot see it.
+// The database tenant is on server 1, and unlike a sharded one, it allows dynamic SQL.
+func (b *fixture) levelOfCode(t *testing.T) {
+	c := b.dial(t, "fk")
+	const next, session = "SET TRANSACTION ISOLATION LEVEL ", "SET SESSION TRANSACTION ISOLATION LEVEL "
+	const run = "SET @q = q; PREPARE s FROM @q; EXECUTE s; "
+	const setNext = "SET @next = '" + next + "READ UNCOMMITTED'"
+	expectAll(t, b.dial(t, "tenant"), "CREATE PROCEDURE run_and_begin(q text) BEGIN "+run+"START TRANSACTION; END",
+		"CREATE PROCEDURE restart_txn() BEGIN COMMIT; START TRANSACTION; END",
+		"CREATE PROCEDURE run_text(q text) BEGIN "+run+"END", "CREATE PROCEDURE lower_next() "+next+"READ UNCOMMITTED")
+	expectAll(t, c, setNext, "CALL tenant.run_and_begin(@next)", "1235 DELETE FROM p WHERE id = 6", "ROLLBACK")
+	expectAll(t, b.dial(t, "fk"), session+"READ COMMITTED", next+"REPEATABLE READ", "CALL tenant.restart_txn()",
+		"1235 DELETE FROM p WHERE id = 4", "ROLLBACK")
+
+	expectAll(t, c, "BEGIN", "INSERT INTO p VALUES (7)")
+	defer mustExec(t, c, "ROLLBACK")
+	const count = "SELECT COUNT(*) FROM fk.p WHERE id = 7"
+	for _, call := range []string{"CALL run_text(@session)", "CALL run_text(@next)", "CALL lower_next()"} {
+		t.Run(call, func(t *testing.T) {
+			// A temporary table keeps the connection in the session, so that no reset cleans it.
+			expectAll(t, b.dial(t, "tenant"), setNext, "SET @session = '"+session+"READ UNCOMMITTED'",
+				"CREATE TEMPORARY TABLE kept (id int)", call, "BEGIN", count+" => 0", "COMMIT")
+		})
+	}
+
+	// The gateway relies on the servers to allow no level for one statement.
+	reader := b.dial(t, "fk")
+	expectAll(t, reader, "0 SET STATEMENT tx_isolation = 'READ-UNCOMMITTED' FOR "+count,
+		"SELECT /*+ SET_VAR(transaction_isolation = 'READ-UNCOMMITTED') */ COUNT(*) FROM p WHERE id = 7 => 0")
+}
+
+// accessModeChanges checks that a transaction keeps its access mode on a shard that joins it later.
+func (b *fixture) accessModeChanges(t *testing.T) {
+	const session, read, write = "SET SESSION TRANSACTION ", "SELECT id FROM p WHERE id = 2", "INSERT INTO p VALUES (7)"
+	expectAll(t, b.dial(t, "fk"), session+"READ ONLY", "BEGIN", read, session+"READ WRITE", "1792 "+write, "ROLLBACK",
+		"BEGIN", "INSERT INTO p VALUES (3)", session+"READ ONLY", write, "COMMIT", "1792 DELETE FROM p WHERE id = 7",
+		"SELECT COUNT(*) FROM p WHERE id IN (3, 7) => 2")
+}
+
+// defaultLevelChanges changes the default isolation level of servers behind the gateway's back.
+func (b *fixture) defaultLevelChanges(t *testing.T) {
+	const global, session = "SET GLOBAL TRANSACTION ISOLATION LEVEL ", "SET SESSION TRANSACTION ISOLATION LEVEL "
+	first, second := connect(t, b.servers[0].Addr, ""), connect(t, b.servers[1].Addr, "")
+	defer mustExec(t, first, global+"REPEATABLE READ")
+	defer mustExec(t, second, global+"REPEATABLE READ")
+	variable := "transaction_isolation"
+	if first.IsMariaDB() {
+		variable = "tx_isolation"
+	}
+	c := b.dial(t, "fk")
+	expectAll(t, c, "BEGIN", "INSERT INTO p VALUES (7)")
+	mustExec(t, second, global+"READ UNCOMMITTED")
+	const isHidden = "SELECT COUNT(*) FROM p WHERE id = 7 => 0"
+	// New settings need a new or reset connection, which gets the server's default.
+	expectAll(t, b.dial(t, "fk"), "SET div_precision_increment = 7", isHidden)
+	// On a connection that the session holds, DEFAULT would also mean that.
+	expectAll(t, b.dial(t, "fk"), session+"READ COMMITTED", "BEGIN", isHidden, "SET SESSION "+variable+" = DEFAULT",
+		"SELECT @@"+variable+" FROM p WHERE id = 4 => REPEATABLE-READ", "COMMIT")
+	mustExec(t, c, "ROLLBACK")
+
+	// Under a default of SERIALIZABLE, a commit depends on the locks of plain reads.
+	mustExec(t, first, global+"SERIALIZABLE")
+	mustExec(t, second, global+"SERIALIZABLE")
+	c = b.peerGateway(t).dial(t, "fk")
+	expectAll(t, c, "BEGIN", "SELECT @@"+variable+" FROM p WHERE id = 2 => SERIALIZABLE", "INSERT INTO p VALUES (7)")
+	b.await(t, "the reader is killed", func() bool {
+		_, found, err := first.QueryAll(t.Context(),
+			"SELECT trx_mysql_thread_id FROM information_schema.innodb_trx WHERE trx_rows_locked > 0")
+		if err != nil || len(found) != 1 {
+			_ = retry.Sleep(t.Context(), 150*time.Millisecond) // only a pause refreshes that table
+			return false
+		}
+		mustExec(t, first, "KILL "+found[0][0].String())
+		return true
+	})
+	expectAll(t, c, "0 COMMIT", isHidden)
+}

@@ -60,13 +60,10 @@ func (b *Backend) Atomicity() vschema.ReadAtomicity {
 
 // levelOf returns the isolation level of a statement.
 func (b *Backend) levelOf(p *plan.Plan) string {
-	level := b.chosenLevel()
-	if level == "" && len(p.Databases) > 0 {
-		if schema := b.cfg.Targets.Current().Catalog.Database(p.Databases[0]); schema != nil {
-			level = schema.Isolation
-		}
+	if len(p.Databases) > 0 {
+		return b.levelIn(p.Databases[0])
 	}
-	return cmp.Or(level, levelRepeatable)
+	return cmp.Or(b.chosenLevel(), levelRepeatable)
 }
 
 // canCoordinateReads reports whether the session reads several primaries whose tables can change.

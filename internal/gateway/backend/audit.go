@@ -50,11 +50,7 @@ func (b *Backend) trackAudits(ctx context.Context, p *ShardSession, pl *plan.Pla
 			continue
 		}
 		// With dirty reads, the new rows of other transactions would pass for its own.
-		level := b.chosenLevel()
-		if schema := b.cfg.Targets.Current().Catalog.Database(database); level == "" && schema != nil {
-			level = schema.Isolation
-		}
-		if level == levelUncommitted {
+		if b.levelIn(database) == levelUncommitted {
 			continue
 		}
 		// The plan also writes its lookup rows, which can be in another keyspace.

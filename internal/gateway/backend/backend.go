@@ -139,7 +139,8 @@ type Backend struct {
 
 	workHasStarted, workHasLocks atomic.Bool
 
-	command commandWrites // see EndPart
+	command       commandWrites // see EndPart
+	defaultLevels defaultLevels
 
 	txMu      sync.Mutex // guards Tx.shardSessions during parallel execution
 	abortErr  error      // client error if a server aborted the transaction mid-statement
@@ -210,6 +211,9 @@ func (b *Backend) EndCommand() {
 	b.LeaveFence()
 	b.Fence.EndUnknownCode(b.Tx.Open())
 	b.Route.SetDatabases(nil, nil) // an idle session must not retain an old topology
+	if !b.Tx.Open() && len(b.Tx.shardSessions) == 0 {
+		b.defaultLevels.forget()
+	}
 	// The next command is never a retry of this one, even if it has the same text.
 	b.effects = effectMemo{}
 	if n := b.commandBytes.Load(); n > 0 {

@@ -27,7 +27,7 @@ const (
 	serializable   = "ISOLATION LEVEL SERIALIZABLE"
 )
 
-// isolationPrefix begins each isolation level. By itself, it stands for the servers' default.
+// isolationPrefix begins each isolation level. By itself, it stands for Backend.defaultLevel.
 const isolationPrefix = "ISOLATION LEVEL "
 
 // characteristics is what SET TRANSACTION has set for the next transaction, or KeepLevel for the
@@ -61,8 +61,9 @@ func (t *Txn) SetNext(characteristic string) { *t.next.field(characteristic) = c
 // ClearNext removes the pending characteristic of the same kind as the given one.
 func (t *Txn) ClearNext(characteristic string) { *t.next.field(characteristic) = "" }
 
-// KeepLevel must precede any change of the isolation level. An open transaction keeps its level,
-// also on the shards that join it later. Otherwise the gateway would not know their locks.
+// KeepLevel must precede any change of the isolation level or access mode. An open transaction
+// keeps both, also on the shards that join it later. Otherwise the gateway would not know their
+// locks.
 func (b *Backend) KeepLevel() {
 	t := &b.Tx
 	for _, p := range t.shardSessions {
@@ -79,6 +80,11 @@ func (b *Backend) KeepLevel() {
 		t.view = txnView{}
 	case !t.KeepsSnapshot(): // the transaction of a read lock is not the client's
 		t.next.isolation = clauseOfLevel(b.chosenLevel())
+		access := readWrite
+		if b.Settings != nil && b.Settings.ReadOnly {
+			access = readOnly
+		}
+		t.next.access = cmp.Or(t.next.access, access)
 	}
 }
 
@@ -177,11 +183,7 @@ func (b *Backend) beginStatements(p *ShardSession) []string {
 		options.readOnly, options.readWrite = true, false
 	}
 	if next.isolation == isolationPrefix { // the connection has the session's later level
-		level := ""
-		if schema := b.cfg.Targets.Current().Catalog.Database(p.shard.Database.Name); schema != nil {
-			level = schema.Isolation
-		}
-		next.isolation = clauseOfLevel(cmp.Or(level, levelRepeatable))
+		next.isolation = clauseOfLevel(b.defaultLevel(p.shard.Keyspace.Name, p.shard.Database.Name))
 	}
 
 	statements := next.statements()

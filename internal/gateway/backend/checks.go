@@ -335,7 +335,7 @@ func (r *rowReader) readInTxn(query string, row func([][]byte)) error {
 	}
 	query += " LIMIT 18446744073709551615" // it overrides sql_select_limit
 	// At these levels, a plain read would wait for the changes of others, or would show them.
-	if level := r.isolation(); level == levelSerializable || level == levelUncommitted {
+	if level := r.b.levelIn(r.p.shard.Database.Name); level == levelSerializable || level == levelUncommitted {
 		query += " /*!80000 FOR SHARE */ /*M! LOCK IN SHARE MODE */ SKIP LOCKED"
 		if c.Has(flavor.SnapshotIsolation) {
 			query = "SET STATEMENT " + redo.NoSnapshotIsolation + " FOR " + query
@@ -352,12 +352,4 @@ func (r *rowReader) readInTxn(query string, row func([][]byte)) error {
 		return err
 	}
 	return rowcheck.ErrNoOwnView
-}
-
-func (r *rowReader) isolation() string {
-	level := r.b.chosenLevel()
-	if schema := r.b.cfg.Targets.Current().Catalog.Database(r.p.shard.Database.Name); schema != nil {
-		return cmp.Or(level, schema.Isolation)
-	}
-	return level
 }

@@ -206,7 +206,10 @@ func (b *Backend) checkRowLocks() error {
 // isSerializable reports whether the isolation level is SERIALIZABLE, in which every read takes row
 // locks.
 func (b *Backend) isSerializable() bool {
-	return b.Tx.next.isolation == serializable || b.Settings != nil && b.Settings.Isolation == levelSerializable
+	if b.Tx.next.isolation == serializable || b.Settings.Level() == levelSerializable {
+		return true
+	}
+	return b.defaultLevels.has(levelSerializable) && b.chosenLevel() == ""
 }
 
 // FailShardSession handles an error after which the transaction cannot continue on p. It drops p,

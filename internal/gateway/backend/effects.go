@@ -122,7 +122,7 @@ func (b *Backend) needsDatabaseDefaults(p *plan.Plan) bool {
 // PullState reads back the state that a plan changed on c, which persists even if the statement
 // failed. It clears the connection's warnings. If it fails, the session ends at its next command.
 func (b *Backend) PullState(c *pool.Conn, p *plan.Plan) {
-	if MayOpenTxn(p) {
+	if p != nil {
 		defer b.noteLevelOfCode(c, p) // after an error, only the queries below bring the status up to date
 	}
 	if p == nil || !p.Effects.Changes() || c.Broken() {
@@ -144,23 +144,44 @@ func (b *Backend) PullState(c *pool.Conn, p *plan.Plan) {
 	}
 }
 
-// noteLevelOfCode sets Txn.mayHaveOtherLevel after stored code has run on c. No variable shows
-// the level of a running transaction.
+// noteLevelOfCode handles what stored code may have done to the isolation level of c. No variable
+// shows the level of a running transaction, or one that is pending for the next.
 func (b *Backend) noteLevelOfCode(c *pool.Conn, p *plan.Plan) {
+	setsLevel := maySetLevel(p)
+	if !setsLevel && !MayOpenTxn(p) {
+		return
+	}
 	b.txMu.Lock()
 	defer b.txMu.Unlock()
 	t := &b.Tx
-	if t.explicit && p.KeepsTxn {
+	isOpen := c.Status()&wire.StatusInTrans != 0
+	// A pool resets the connection, but one that stays with the session may begin more
+	// transactions. A change that State.Pull has seen is applied again after the statement.
+	mayStay := isOpen || b.ShardSessionOf(c) != nil
+	if setsLevel && mayStay && !c.Broken() {
+		if err := c.RestoreLevel(b.ctx); err != nil {
+			_ = c.Kill() // it may be closed already; its next use ends the transaction
+		}
+	}
+	if !MayOpenTxn(p) || t.explicit && p.KeepsTxn {
 		return
 	}
-	isLevel := func(name string) bool { return name == "transaction_isolation" || name == "tx_isolation" }
-	setsLevel := p.Effects != nil && slices.ContainsFunc(p.Effects.Settings, isLevel)
 	// A transaction that the code begins after its COMMIT has the session's level again.
-	dropsLevel := t.next.isolation != "" && !p.KeepsTxn && t.Open()
-	isOpen := c.Status()&wire.StatusInTrans != 0
+	dropsLevel := t.next.isolation != "" && !p.KeepsTxn && (isOpen || t.Open())
 	if setsLevel && isOpen || dropsLevel {
 		t.mayHaveOtherLevel = true
 	}
+}
+
+// maySetLevel reports whether the stored code of a plan may assign the isolation level.
+func maySetLevel(p *plan.Plan) bool {
+	if p.Effects == nil {
+		return false
+	}
+	// With KeepsTxn, all dynamic SQL is in literals, whose assignments the effects include.
+	hasUnknownSQL := p.Effects.Dynamic && MayOpenTxn(p) && !p.KeepsTxn
+	isLevel := func(name string) bool { return name == "transaction_isolation" || name == "tx_isolation" }
+	return hasUnknownSQL || slices.ContainsFunc(p.Effects.Settings, isLevel)
 }
 
 // PullAfter is PullState for a statement that ended with err, which may be nil.

@@ -157,6 +157,9 @@ func (b *Backend) connectWithin(
 			Use: use, Identity: id, Class: b.Class, Settings: settings, Holder: &b.holder, BriefWait: briefWait,
 			Database: b.defaultDatabase(sh.Database, id),
 		}
+		if use == pool.Session || use == pool.Held {
+			request.DefaultLevel = b.defaultLevel(sh.Keyspace.Name, sh.Database.Name)
+		}
 		c, err = ep.GetFor(ctx, request, write)
 		return err
 	})
@@ -217,7 +220,9 @@ func (b *Backend) connectHeld(
 	ctx context.Context, sh *discovery.Shard, ep *discovery.Endpoint,
 	as identify, class pool.Class, settings *pool.Settings,
 ) (*pool.Conn, error) {
-	return b.connectOutsideTxn(ctx, sh, ep, as, pool.Request{Use: pool.Held, Class: class, Settings: settings})
+	level := b.defaultLevel(sh.Keyspace.Name, sh.Database.Name)
+	request := pool.Request{Use: pool.Held, Class: class, Settings: settings, DefaultLevel: level}
+	return b.connectOutsideTxn(ctx, sh, ep, as, request)
 }
 
 // connectOutsideTxn completes and makes a request. Unlike connect, it accepts a read-only primary.

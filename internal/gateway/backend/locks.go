@@ -1,7 +1,6 @@
 package backend
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -104,22 +103,12 @@ func (r *Statement) QueryLatest(
 
 // ReadsWithoutLocks implements dml.Session.
 func (r *Statement) ReadsWithoutLocks(database string) bool {
-	level := r.levelIn(database)
-	return level == levelCommitted || level == levelUncommitted
+	return !takesGapLocks(r.b.levelIn(database))
 }
 
 // MayReadUncommitted implements dml.Session.
 func (r *Statement) MayReadUncommitted(database string) bool {
-	return r.b.Tx.mayHaveOtherLevel || r.levelIn(database) == levelUncommitted
-}
-
-// levelIn returns the session's isolation level on the servers of a database.
-func (r *Statement) levelIn(database string) string {
-	level := r.b.chosenLevel()
-	if schema := r.snap.Catalog.Database(database); schema != nil {
-		level = cmp.Or(level, schema.Isolation)
-	}
-	return level
+	return r.b.Tx.mayHaveOtherLevel || r.b.levelIn(database) == levelUncommitted
 }
 
 // duplicateRow is the argument of NoteDuplicate.

@@ -1,7 +1,6 @@
 package backend
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -144,8 +143,7 @@ func (r *Statement) newMoveWatch(p *plan.Plan) *moveWatch {
 		if schema == nil || db == nil {
 			continue
 		}
-		level := cmp.Or(r.b.chosenLevel(), schema.Isolation)
-		if level != levelCommitted && level != levelUncommitted {
+		if takesGapLocks(r.b.levelIn(database)) {
 			continue
 		}
 		table, def := db.Table(tableName), schema.Table(tableName)

@@ -137,11 +137,7 @@ func (r *Statement) ReadInSnapshot(ctx context.Context, read func() error, disca
 // levelOn returns the isolation level at which a shard runs the session's queries. Keyspaces can
 // have different defaults.
 func (r *Statement) levelOn(v *readView, sh *discovery.Shard) string {
-	var byDefault string
-	if schema := r.snap.Catalog.Database(sh.Database.Name); schema != nil {
-		byDefault = schema.Isolation
-	}
-	return cmp.Or(v.chosenLevel, byDefault, levelRepeatable)
+	return cmp.Or(v.chosenLevel, r.b.defaultLevel(sh.Keyspace.Name, sh.Database.Name))
 }
 
 // attemptView calls read once. If again is true, the attempt has left nothing behind, and err is

@@ -254,13 +254,11 @@ func (b *Backend) locksGaps(pl *plan.Plan) bool {
 	if b.Tx.mayHaveOtherLevel {
 		return false
 	}
-	hasGaps := func(level string) bool { return level != levelCommitted && level != levelUncommitted }
 	if level := b.chosenLevel(); level != "" {
-		return hasGaps(level)
+		return takesGapLocks(level)
 	}
 	return !slices.ContainsFunc(pl.Databases, func(name string) bool {
-		schema := b.cfg.Targets.Current().Catalog.Database(name)
-		return schema == nil || !hasGaps(schema.Isolation)
+		return b.cfg.Targets.Current().Catalog.Database(name) == nil || !takesGapLocks(b.levelIn(name))
 	})
 }
 

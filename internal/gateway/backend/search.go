@@ -72,7 +72,7 @@ func (r *Statement) IndexAccess(x *globalindex.Index, lock bool) exec.IndexAcces
 	table := x.Readable().Name
 	reader := indexReader{
 		lock:          lock,
-		level:         cmp.Or(b.chosenLevel(), schema.Isolation, levelRepeatable),
+		level:         b.levelIn(database),
 		inTransaction: r.InTransaction(),
 		began:         b.Tx.view.began,
 		onReplicas:    r.onReplicas || !b.Route.Scope.Primary(),

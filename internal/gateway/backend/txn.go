@@ -246,7 +246,11 @@ func (b *Backend) ApplySettings(sql, older string) error {
 		if err := checkSettings(p.shard, b.Settings); err != nil {
 			return err
 		}
-		if err := p.Conn.ExecSettings(b.ctx, sql, older); err != nil {
+		set := sql
+		if p.Conn.Settings().Level() != "" { // sql may restore the server's default
+			set = p.Conn.WithLevel(sql, b.Settings)
+		}
+		if err := p.Conn.ExecSettings(b.ctx, set, older); err != nil {
 			return err
 		}
 		// The settings may have lifted the access mode of a read-only user. A connection on which

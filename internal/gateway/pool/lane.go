@@ -69,6 +69,9 @@ type Request struct {
 	Class    Class
 	Settings *Settings
 	Database Database // the zero value stands for the keyspace's first database
+	// DefaultLevel is the isolation level, such as "READ-COMMITTED", that replaces the server's
+	// default if Settings has none. If it is empty, any will do.
+	DefaultLevel string
 	// Holder is the session that asks, or nil. A session that has a connection is served before
 	// those that have none, because it frees several when it finishes.
 	Holder *Holder
@@ -292,7 +295,7 @@ func (l *lane) search(r *Request, short bool) (index int, matches bool, seen int
 		if c.class != r.Class {
 			continue
 		}
-		isSimilar := c.identity == r.Identity && c.settings == r.Settings
+		isSimilar := c.identity == r.Identity && c.settings == r.Settings && c.hasLevelOf(r)
 		if isSimilar && c.database == r.Database {
 			return i, true, seen
 		}

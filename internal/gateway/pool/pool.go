@@ -244,6 +244,8 @@ type Conn struct {
 	handles  handles
 	usage    usage
 	cleanup  *time.Timer // see scheduleCleanup; guarded by Pool.mu
+	// defaultLevel is the last Request.DefaultLevel that was not empty.
+	defaultLevel string
 	// Dirty means that the session state may differ from the settings, so the connection is reset
 	// before reuse.
 	Dirty bool
@@ -360,6 +362,9 @@ func (p *Pool) prepare(ctx context.Context, l *lane, state *claim, g grant) (*Co
 		c.Discard()
 		return nil, nil
 	}
+	if c.takeLevel(&state.Request) {
+		c.Dirty = true
+	}
 	// The class cannot change after login, but the user can.
 	usable := c.class == state.Class
 	if usable && c.identity != state.Identity {
@@ -407,6 +412,7 @@ func (p *Pool) dial(ctx context.Context, l *lane, state *claim, priority capacit
 		openedAt: time.Now(), handles: newHandles(p.cfg.MaxHandles),
 	}
 	c.loggedInAs.Store(c.identity)
+	c.takeLevel(&state.Request)
 	var err error
 	c.Conn, err = p.loginAs(ctx, c.identity, c.class, c.database)
 	if err == nil {
@@ -437,8 +443,8 @@ func (p *Pool) dial(ctx context.Context, l *lane, state *claim, priority capacit
 			return nil, err
 		}
 	}
-	hasSettings := state.Settings != nil || c.ReadOnly() || c.waitsForClients()
-	if hasSettings || p.IsExternal() {
+	hasSettings := state.Settings != nil || c.ReadOnly() || c.defaultLevel != ""
+	if hasSettings || c.waitsForClients() || p.IsExternal() {
 		if err := c.apply(ctx, state.Settings); err != nil {
 			c.Discard()
 			return nil, err
@@ -665,6 +671,7 @@ func (c *Conn) apply(ctx context.Context, settings *Settings) error {
 		seconds := int64(c.pool.cfg.PeerTimeout / time.Second)
 		timeouts = fmt.Sprintf(", SESSION net_write_timeout = %[1]d, SESSION wait_timeout = %[1]d", seconds)
 	}
+	sql = c.WithLevel(sql, settings)
 	err := c.ExecSettings(ctx, c.restrict(sql+timeouts), c.restrict(older+timeouts))
 	if err == nil && c.pool.IsExternal() {
 		_, err = c.Exec(ctx, c.markSQL())
