@@ -34,7 +34,8 @@ func (r *Repl) KeepSettings(ctx context.Context) error {
 func (r *Repl) WrongSettings() *string { return r.wrongSettings.Load() }
 
 func (r *Repl) correctGlobalSettings(ctx context.Context) error {
-	settings := r.fl.RequiredSettings()
+	isolation := r.fl.DefaultIsolation()
+	settings := append(r.fl.RequiredSettings(), isolation)
 	columns := make([]string, len(settings))
 	for i, s := range settings {
 		columns[i] = "@@GLOBAL." + s.Name
@@ -46,8 +47,9 @@ func (r *Repl) correctGlobalSettings(ctx context.Context) error {
 	var wrong []string
 	for i, s := range settings {
 		has := current.Text(0, i)
+		isSafeLevel := s.Name == isolation.Name && has != flavor.ReadUncommitted
 		switch {
-		case s.IsMetBy(has):
+		case s.IsMetBy(has), isSafeLevel:
 			continue
 		case r.adopted || s.Change == flavor.AtRestart:
 			wrong = append(wrong, s.Problem(has))

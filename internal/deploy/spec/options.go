@@ -104,6 +104,10 @@ func (s *Spec) checkServerOptions() error {
 				return s.Errorf(path, "%s must be %s: %s", name, strings.ToUpper(reserved.value), reserved.reason)
 			}
 		}
+		isLowestLevel := strings.EqualFold(value, flavor.ReadUncommitted) || value == "off" // its number is 0
+		if name == "transaction_isolation" && isLowestLevel {
+			return s.Errorf(path, "%s must be READ-COMMITTED or higher: atomic commits depend on it", name)
+		}
 		if err := s.checkSpelling(path, name); err != nil {
 			return err
 		}

@@ -99,6 +99,21 @@ func (f *Flavor) RequiredSettings() []Setting {
 	return settings
 }
 
+// ReadUncommitted is the isolation level that must not be a server's default. Gateways and agents
+// read redo records at the default level, and would miss one that a prepared participant has
+// deleted.
+const ReadUncommitted = "READ-UNCOMMITTED"
+
+// DefaultIsolation returns the setting that replaces a default of ReadUncommitted. It is not among
+// the RequiredSettings, because an operator may choose any other level.
+func (f *Flavor) DefaultIsolation() Setting {
+	name := "transaction_isolation"
+	if f.IsMariaDB() {
+		name = "tx_isolation"
+	}
+	return Setting{Name: name, Value: "REPEATABLE-READ", Purpose: "an atomic commit", Change: AtLogin}
+}
+
 // RequiredOptions returns the name=value lines of the option file for the RequiredSettings.
 func (f *Flavor) RequiredOptions() (lines []string) {
 	for _, s := range f.RequiredSettings() {
