@@ -78,6 +78,11 @@ func (g *gatherer) failsAsHashJoin(block *semantics.Block) bool {
 	if hasSubquery || containsOuterJoin(block.From) {
 		return true
 	}
+	// The server never merges a block with aggregates. Without hashing, its joins on expressions
+	// would take quadratic time.
+	if len(block.Calls) > 0 {
+		return false
+	}
 	// A hint does not cover the tables that the server merges into its block, so theirs needs one too.
 	enclosing := g.enclosingBlock(block)
 	return enclosing != nil && g.failsAsHashJoin(enclosing)
