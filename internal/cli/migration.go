@@ -178,7 +178,7 @@ func nextMigrationStep(m *controlv1.Migration, w *workflowv1.Workflow) string {
 	case state == "reverted":
 		return command("switch-traffic") + " is possible until " + formatTime(m.GetEndsAt())
 	}
-	return command("show") + " --wait"
+	return "`pelorus workflow show " + m.GetId() + " --wait`"
 }
 
 func hasProblem(s *controlv1.MigrationShard) bool { return s.GetDetail() != "" }

@@ -33,6 +33,7 @@ func TestSmallJoins(t *testing.T) {
 		t.Run("statements", j.statements)
 		t.Run("values", j.values)
 		t.Run("multibyte groups", j.multibyteGroups)
+		t.Run("multibyte keys", j.multibyteKeys)
 		t.Run("repeated joins", j.repeatedJoins)
 		t.Run("signs", j.signs)
 		t.Run("nested limits", j.nestedLimits)
@@ -290,6 +291,38 @@ func (j smallJoins) multibyteGroups(t *testing.T) {
 	}
 }
 
+// multibyteKeys changes rows whose sharding keys pass through an internal temporary table, and have
+// more bytes in UTF-8 than their type has characters. A shortened key would lead to another shard.
+func (j smallJoins) multibyteKeys(t *testing.T) {
+	w := j.twin(t)
+	w.exec("SET NAMES utf8mb4")
+	const members = "('éà', 'éâ', 'éç', 'éè', 'éê', 'éë', 'éî', 'éï')"
+	for i, key := range []struct{ typ, value string }{
+		{"enum" + members, "%d"},
+		{"set" + members, "255 - %d"},
+		{"tinytext CHARSET latin1", "CONCAT(REPEAT('é', 200), %d)"},
+		{"text CHARSET latin1", "CONCAT(REPEAT('é', 40000), %d)"},
+	} {
+		table := fmt.Sprint("label", i)
+		w.createSharded(table + " (id " + key.typ + " NOT NULL, n int, v int) CHARSET utf8mb4")
+		for n := 1; n <= 8; n++ {
+			w.exec(fmt.Sprintf("INSERT INTO %s VALUES (%s, %d, 0)", table, fmt.Sprintf(key.value, n), n))
+		}
+		for _, setting := range []string{"OFF", "ON"} {
+			w.exec("SET sql_buffer_result = " + setting)
+			for _, change := range []string{
+				"UPDATE %s SET v = v + 1 ORDER BY n LIMIT 7",
+				"UPDATE %s SET v = v + 1 ORDER BY n + RAND() / 2 LIMIT 7",
+				"UPDATE %s SET v = IF(n > 0, CONCAT(n, ''), UUID()) ORDER BY n LIMIT 7",
+				"DELETE FROM %s ORDER BY n LIMIT 2",
+			} {
+				w.exec(fmt.Sprintf(change, table))
+				w.sameRows("SELECT n, v FROM " + table)
+			}
+		}
+	}
+}
+
 // signs joins numbers that are equal but have different bits, and the reverse.
 func (j smallJoins) signs(t *testing.T) {
 	w := j.twin(t)
@@ -331,8 +364,8 @@ func (j smallJoins) rowVersions(t *testing.T) {
 		"error 1242 21000")
 }
 
-// repeatedJoins has MySQL repeat an outer join of tables that it merges from other blocks. It states
-// its answers, because one server can lose the same rows.
+// repeatedJoins has MySQL repeat an outer join of tables that it merges from other blocks. It
+// states its answers, because one server can lose the same rows.
 func (j smallJoins) repeatedJoins(t *testing.T) {
 	w := j.twin(t)
 	for _, table := range []string{"probe", "head", "absent", "tail"} {

@@ -167,7 +167,8 @@ func (b *Backend) noteLevelOfCode(c *pool.Conn, p *plan.Plan) {
 		return
 	}
 	// A transaction that the code begins after its COMMIT has the session's level again.
-	dropsLevel := t.next.isolation != "" && !p.KeepsTxn && (isOpen || t.Open())
+	mayHaveBegunAgain := !p.KeepsTxn && (isOpen || t.Open())
+	dropsLevel := t.next.isolation != "" && mayHaveBegunAgain
 	if setsLevel && isOpen || dropsLevel {
 		t.mayHaveOtherLevel = true
 	}

@@ -23,16 +23,17 @@ import (
 // Without the introducers, MySQL rejects the values if character_set_connection is a wide one.
 const StoreSettings = "NAMES utf8mb4, sql_mode = _ascii'ALLOW_INVALID_DATES', time_zone = _ascii'+00:00'"
 
-// Bytes returns an expression for the bytes of text, which has the characters of a column of type t.
-// A server does not convert the result to character_set_results.
+// Bytes returns an expression for the bytes of text, which has the characters of a column of type
+// t. A server does not convert the result to character_set_results.
 func Bytes(text string, t *catalog.Type) string {
 	// If MariaDB groups or sorts in a temporary table, it gives the result of CONVERT one byte for
-	// each declared character, and silently cuts off the rest.
-	if t.Length > 0 {
-		return "CAST(" + text + " AS BINARY)"
+	// each declared character, and silently cuts off the rest. It gives that of CAST enough room.
+	cast := "CAST(" + text + " AS BINARY)"
+	if t.Base != "mediumtext" && t.Base != "longtext" {
+		return cast
 	}
-	// TEXT is declared in bytes. CAST would return NULL for a value above max_allowed_packet.
-	return "CONVERT(" + text + " USING binary)"
+	// CAST would return NULL for a value above max_allowed_packet, so here it only widens the type.
+	return "IFNULL(CONVERT(" + text + " USING binary), " + cast + ")"
 }
 
 // Select returns the expression that encodes a column of type t. The result is NULL if and only if

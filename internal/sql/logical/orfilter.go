@@ -108,7 +108,8 @@ func (d *Decomposition) columnListFilter(r *Route, cond *Cond, in *parse.InExpr)
 // the same, like -1 and 18446744073709551615. MySQL takes those for equal in a list of columns.
 func mayShareBits(a, b *catalog.Type) bool {
 	usesSignBit := func(t *catalog.Type) bool { return t.Base == "bigint" && t.Unsigned }
-	return usesSignBit(a) && !b.Unsigned || usesSignBit(b) && !a.Unsigned
+	differInSign := a.Unsigned != b.Unsigned
+	return differInSign && (usesSignBit(a) || usesSignBit(b))
 }
 
 // evaluableBy returns those of the conditions that depend only on a row of r.

@@ -266,7 +266,7 @@ func (t *Tree) Bounds(q *semantics.Query) (count, offset int64, ok bool) {
 	if q.Limit == nil || q.Limit.Raw {
 		return 0, 0, false
 	}
-	// In (... LIMIT 1) LIMIT 1 OFFSET 5, MySQL replaces the inner clause, and returns the sixth row.
+	// In (... LIMIT 1) LIMIT 1 OFFSET 5, MySQL replaces the inner clause and returns row 6.
 	t.Meter.Scan(len(t.offsetAgain))
 	if slices.Contains(t.offsetAgain, q) {
 		return 0, 0, false

@@ -83,7 +83,7 @@ func (g *gatherer) failsAsHashJoin(block *semantics.Block) bool {
 	if len(block.Calls) > 0 {
 		return false
 	}
-	// A hint does not cover the tables that the server merges into its block, so theirs needs one too.
+	// A hint does not cover the tables that the server merges into its block, so they need one too.
 	enclosing := g.enclosingBlock(block)
 	return enclosing != nil && g.failsAsHashJoin(enclosing)
 }
