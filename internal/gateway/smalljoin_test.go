@@ -296,7 +296,7 @@ func (j smallJoins) multibyteGroups(t *testing.T) {
 func (j smallJoins) multibyteKeys(t *testing.T) {
 	w := j.twin(t)
 	w.exec("SET NAMES utf8mb4")
-	const members = "('éà', 'éâ', 'éç', 'éè', 'éê', 'éë', 'éî', 'éï')"
+	const members = "('éa', 'éb', 'éc', 'éd', 'ée', 'éf', 'ég', 'éh')"
 	for i, key := range []struct{ typ, value string }{
 		{"enum" + members, "%d"},
 		{"set" + members, "255 - %d"},
