@@ -265,12 +265,12 @@ func (b *fixture) levelChanges(t *testing.T) {
 	c, watcher := b.dial(t, "fk"), connect(t, b.servers[1].Addr, "")
 	const next, session = "SET TRANSACTION ISOLATION LEVEL ", "SET SESSION TRANSACTION ISOLATION LEVEL "
 	const read, failOnChildShard = "SELECT id FROM p WHERE id = 2", "1054 SELECT missing FROM p WHERE id = 4"
-	expectAll(t, c, "CREATE TABLE vote (id int PRIMARY KEY, p int, score int, KEY (p, score), "+
+	expectAll(t, c, "CREATE TABLE mark (id int PRIMARY KEY, p int, score int, KEY (p, score), "+
 		"FOREIGN KEY (p) REFERENCES p (id) ON DELETE CASCADE) SHARD BY (id)",
 		"CREATE PROCEDURE lower_level() "+session+"READ COMMITTED",
 		"CREATE PROCEDURE begin_lower() BEGIN "+next+"READ COMMITTED; START TRANSACTION; END",
 		"CREATE PROCEDURE begin_again() BEGIN COMMIT; START TRANSACTION; END")
-	defer mustExec(t, c, "DROP TABLE vote")
+	defer mustExec(t, c, "DROP TABLE mark")
 	for _, start := range [][]string{
 		{"BEGIN", read, session + "READ COMMITTED"},
 		{"SET autocommit = 0", read, session + "READ UNCOMMITTED"},
@@ -281,22 +281,22 @@ func (b *fixture) levelChanges(t *testing.T) {
 	} {
 		deleter := b.dial(t, "fk")
 		expectAll(t, deleter, start...)
-		expectAll(t, c, "DELETE FROM vote", "INSERT IGNORE INTO p VALUES (1)", "INSERT INTO vote VALUES (4, 1, 5)",
-			"BEGIN", "UPDATE vote SET score = 6 WHERE id = 4")
+		expectAll(t, c, "DELETE FROM mark", "INSERT IGNORE INTO p VALUES (1)", "INSERT INTO mark VALUES (4, 1, 5)",
+			"BEGIN", "UPDATE mark SET score = 6 WHERE id = 4")
 		response := make(chan string, 1)
 		go func() { response <- runLine(deleter, "DELETE FROM p WHERE id = 1") }()
 		b.await(t, "the search waits", func() bool {
 			return !strings.Contains(runLine(watcher, "SHOW STATUS LIKE 'Innodb_row_lock_current_waits'"), `"0"`)
 		})
 		// With gap locks, either side loses a deadlock.
-		_, err := c.Exec(t.Context(), "UPDATE vote SET score = 1 WHERE id = 4")
+		_, err := c.Exec(t.Context(), "UPDATE mark SET score = 1 WHERE id = 4")
 		if err != nil && !errno.Is(err, errno.Deadlock) {
 			t.Errorf("%q: %v", start, err)
 		}
 		mustExec(t, c, "COMMIT")
 		t.Logf("after %q, the deletion gave %s", start, <-response)
 		mustExec(t, deleter, "COMMIT")
-		expect(t, c, "SELECT COUNT(*) FROM vote WHERE p NOT IN (SELECT id FROM p)", "0")
+		expect(t, c, "SELECT COUNT(*) FROM mark WHERE p NOT IN (SELECT id FROM p)", "0")
 	}
 
 	// The gateway cannot know the level of these transactions.
@@ -305,9 +305,9 @@ func (b *fixture) levelChanges(t *testing.T) {
 		next+"REPEATABLE READ", "BEGIN", "CALL begin_again()", "1235 "+deletion, "COMMIT", deletion)
 
 	// A running transaction keeps its level on a shard that joins it later.
-	expectAll(t, c, "INSERT INTO vote VALUES (6, 2, 0)", "BEGIN", "UPDATE vote SET score = 9 WHERE id = 6")
+	expectAll(t, c, "INSERT INTO mark VALUES (6, 2, 0)", "BEGIN", "UPDATE mark SET score = 9 WHERE id = 6")
 	defer mustExec(t, c, "ROLLBACK")
-	const score = "SELECT score FROM vote WHERE id = 6 => "
+	const score = "SELECT score FROM mark WHERE id = 6 => "
 	expectAll(t, b.dial(t, "fk"), "BEGIN", read, session+"READ UNCOMMITTED", score+"0", "COMMIT", score+"9",
 		"BEGIN", session+"READ COMMITTED", score+"9", "COMMIT", score+"0")
 }

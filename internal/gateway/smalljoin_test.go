@@ -300,8 +300,8 @@ func (j smallJoins) multibyteKeys(t *testing.T) {
 	for i, key := range []struct{ typ, value string }{
 		{"enum" + members, "%d"},
 		{"set" + members, "255 - %d"},
-		{"tinytext CHARSET latin1", "CONCAT(REPEAT('é', 200), %d)"},
-		{"text CHARSET latin1", "CONCAT(REPEAT('é', 40000), %d)"},
+		{"tinytext COLLATE latin1_bin", "CONCAT(REPEAT('é', 200), %d)"},
+		{"text COLLATE latin1_bin", "CONCAT(REPEAT('é', 40000), %d)"},
 	} {
 		table := fmt.Sprint("label", i)
 		w.createSharded(table + " (id " + key.typ + " NOT NULL, n int, v int) CHARSET utf8mb4")
@@ -313,7 +313,7 @@ func (j smallJoins) multibyteKeys(t *testing.T) {
 			for _, change := range []string{
 				"UPDATE %s SET v = v + 1 ORDER BY n LIMIT 7",
 				"UPDATE %s SET v = v + 1 ORDER BY n + RAND() / 2 LIMIT 7",
-				"UPDATE %s SET v = IF(n > 0, CONCAT(n, ''), UUID()) ORDER BY n LIMIT 7",
+				"UPDATE %s SET v = IF(n > 0, CONCAT(n, ''), CONCAT(UUID())) ORDER BY n LIMIT 7",
 				"DELETE FROM %s ORDER BY n LIMIT 2",
 			} {
 				w.exec(fmt.Sprintf(change, table))
