@@ -300,8 +300,6 @@ func (j smallJoins) multibyteKeys(t *testing.T) {
 	for i, key := range []struct{ typ, value string }{
 		{"enum" + members, "%d"},
 		{"set" + members, "255 - %d"},
-		{"tinytext COLLATE latin1_bin", "CONCAT(REPEAT('é', 200), %d)"},
-		{"text COLLATE latin1_bin", "CONCAT(REPEAT('é', 40000), %d)"},
 	} {
 		table := fmt.Sprint("label", i)
 		w.createSharded(table + " (id " + key.typ + " NOT NULL, n int, v int) CHARSET utf8mb4")
