@@ -28,5 +28,41 @@ func TestReadUncommitted(t *testing.T) {
 		}
 		expectAll(t, b.peerGateway(t).dial(t, "app"), "1235 UPDATE parent SET v = 5",
 			"UPDATE parent SET v = 2 WHERE id = 1", "SELECT SUM(v) FROM parent => 3")
+
+		writer := b.dial(t, "app")
+		expectAll(t, writer, "BEGIN", "UPDATE parent SET v = 9 WHERE id = 1")
+		expectAll(t, b.peerGateway(t).dial(t, "app"), "SELECT v FROM parent WHERE id = 1 => 2")
+		expectAll(t, writer, "ROLLBACK")
+	})
+}
+
+// TestRefusedSettings checks that a SET statement which a connection refuses inside a transaction
+// changes neither the session's settings nor those of its other connections.
+func TestRefusedSettings(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	forEachFlavor(t, func(t *testing.T, flavor string) {
+		keyspaces := []keyspaceLayout{{"app", `{"sharded": true}`, []string{"-80", "80-"}}}
+		b := newFixtureOn(t, flavor, layout{servers: 2, keyspaces: keyspaces}, func(*Config) {})
+		level, fixed, refusal := "transaction_isolation", "session_track_gtids = OWN_GTID", "1766"
+		if flavor == "mariadb" {
+			level, fixed, refusal = "tx_isolation", "skip_replication = 1", "1929"
+		}
+		expectAll(t, b.dial(t, "app"), "CREATE TABLE u (id INT PRIMARY KEY)", "INSERT INTO u VALUES (1)",
+			"CREATE TABLE s (id INT PRIMARY KEY) SHARD BY (id)", "INSERT INTO s VALUES (1), (4)")
+		settingsOf := func(id string) string {
+			return "SELECT CONCAT(@@" + level + ", @@foreign_key_checks + 0, @@div_precision_increment) " +
+				"FROM s WHERE id = " + id
+		}
+		// The temporary table holds a connection, which may or may not be in the transaction.
+		for _, read := range []string{"SELECT id FROM s WHERE id = 1", "SELECT id FROM s WHERE id = 4", "SELECT id FROM s"} {
+			expectAll(t, b.dial(t, "app"), "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED",
+				"CREATE TEMPORARY TABLE kept (id INT)", "BEGIN", read,
+				refusal+" SET SESSION "+level+" = 'SERIALIZABLE', foreign_key_checks = 0, "+fixed,
+				settingsOf("1")+" => READ-COMMITTED14", settingsOf("4")+" => READ-COMMITTED14", "COMMIT",
+				settingsOf("1")+" => READ-COMMITTED14", settingsOf("4")+" => READ-COMMITTED14",
+				"SELECT COUNT(*) FROM kept => 0",
+				"SET "+fixed, "BEGIN", read, "SET div_precision_increment = 5",
+				settingsOf("1")+" => READ-COMMITTED15", settingsOf("4")+" => READ-COMMITTED15", "COMMIT")
+		}
 	})
 }

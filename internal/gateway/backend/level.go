@@ -43,9 +43,14 @@ func (b *Backend) defaultLevel(keyspace, database string) string {
 	}
 	// A statement without tables does not wait until its database is loaded. A keyspace's first
 	// database has the keyspace's name.
-	schemas, level := b.cfg.Targets.Current().Catalog, levelRepeatable
-	if schema := cmp.Or(schemas.Database(database), schemas.Database(keyspace)); schema != nil {
+	snap, level := b.cfg.Targets.Current(), levelRepeatable
+	if schema := cmp.Or(snap.Catalog.Database(database), snap.Catalog.Database(keyspace)); schema != nil {
 		level = cmp.Or(schema.Isolation, level)
+	}
+	// An agent undoes such a default at once, but the catalog may have been read in between. The
+	// source of an import has no agent, and its applications expect its default.
+	if level == levelUncommitted && !snap.Databases[database].OnSource() {
+		level = levelRepeatable
 	}
 	d.list = append(d.list, keyspaceLevel{keyspace, level})
 	return level

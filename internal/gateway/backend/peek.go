@@ -25,8 +25,8 @@ import (
 
 // Locking reads take no gap locks at these isolation levels.
 var (
-	peekUncommitted = &pool.Settings{SQL: rowcheck.Uncommitted, Key: "peek uncommitted"}
-	peekCommitted   = &pool.Settings{SQL: rowcheck.Committed, Key: "peek committed"}
+	peekUncommitted = &pool.Settings{SQL: rowcheck.Uncommitted, Key: "peek uncommitted", Isolation: levelUncommitted}
+	peekCommitted   = &pool.Settings{SQL: rowcheck.Committed, Key: "peek committed", Isolation: levelCommitted}
 )
 
 // Peek implements dml.Session. It uses a scratch connection, so that the shard does not join the

@@ -69,7 +69,7 @@ func (p *ShardSession) appendRedo(st redo.Statement) {
 	if p.redo.dropped {
 		return
 	}
-	// Later changes of the settings are statements in the log; see ApplySettings.
+	// Later changes of the settings are statements in the log; see changeSettings.
 	if p.redo.Size() == 0 {
 		p.redoSettings = p.Conn.Settings()
 	}

@@ -16,7 +16,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
-	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/redo/footprint"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
@@ -238,44 +237,6 @@ func (b *Backend) Close() {
 // ReserveConn must be called before a statement that creates a temporary table or takes a lock. If
 // the statement succeeds, its connection stays reserved for the session.
 func (b *Backend) ReserveConn() { b.Tx.reserved = true }
-
-// ApplySettings runs sql on every connection that the session holds. sql must bring a connection in
-// line with b.Settings. older is as for pool.Conn.ExecSettings.
-func (b *Backend) ApplySettings(sql, older string) error {
-	for _, p := range slices.Clone(b.Tx.shardSessions) {
-		if err := checkSettings(p.shard, b.Settings); err != nil {
-			return err
-		}
-		set := sql
-		if p.Conn.Settings().Level() != "" { // sql may restore the server's default
-			set = p.Conn.WithLevel(sql, b.Settings)
-		}
-		if err := p.Conn.ExecSettings(b.ctx, set, older); err != nil {
-			return err
-		}
-		// The settings may have lifted the access mode of a read-only user. A connection on which
-		// it cannot be restored must not be used again.
-		if p.Conn.ReadOnly() {
-			if _, err := p.Conn.Exec(b.ctx, "SET SESSION TRANSACTION READ ONLY"); err != nil {
-				_ = p.Conn.Kill() // it may be closed already
-				return err
-			}
-		}
-		if err := p.Conn.RenewMark(b.ctx); err != nil {
-			return err
-		}
-		// A replay must run the later statements with the same settings.
-		if p.mayBeInTxn() {
-			p.appendRedo(redo.Statement{SQL: []byte(sql)})
-			if len(b.Tx.savepoints) > 0 {
-				p.redo.settings = append(p.redo.settings, sql)
-			}
-			p.hasEffects = true // a new transaction could get another level or access mode
-		}
-		p.Conn.MarkSettings(b.Settings)
-	}
-	return nil
-}
 
 // LockTables runs LOCK TABLES on a shard. If isBrief is true, it waits for a second instead of the
 // session's lock_wait_timeout. After an error, no shard is locked.

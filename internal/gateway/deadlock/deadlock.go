@@ -262,7 +262,7 @@ func (d *Detector) round(ctx context.Context, round uint64, own []waiter, server
 // settings are those of the detector's connections. Servers ignore WITH CONSISTENT SNAPSHOT at
 // other isolation levels.
 var settings = &pool.Settings{
-	Key: "deadlock detector",
+	Key: "deadlock detector", Isolation: "REPEATABLE-READ",
 	SQL: "SET NAMES utf8mb4, SESSION /*!80000 transaction_isolation */ /*M! tx_isolation */ = 'REPEATABLE-READ'",
 }
 

@@ -154,10 +154,8 @@ func (v *Variables) EndOverride() error {
 func (v *Variables) restore(next SystemVars) error {
 	before := v.system
 	v.system = next
-	settings := v.cfg.Settings.Intern(&next)
-	if settings == v.back.Settings {
+	if v.cfg.Settings.Intern(&next) == v.back.Settings {
 		return nil
 	}
-	v.back.Settings = settings
-	return v.applyToHeldConns(&before, &next)
+	return v.back.ImposeSettings(v.change(&before, &next))
 }

@@ -309,12 +309,13 @@ func (v *Variables) applySettings(next *SystemVars) error {
 		}
 		return err
 	})
+	v.back.Settings = old
 	if err != nil {
-		v.back.Settings = old
 		return err
 	}
+	mode := v.back.Mode
 	if modeChanged {
-		v.back.Mode = v.back.Mode.WithSQLMode(sqlMode)
+		mode = mode.WithSQLMode(sqlMode)
 		if next.Value("sql_mode") != "" {
 			if !v.cfg.MariaDB {
 				sqlMode = portableSQLMode(sqlMode)
@@ -322,17 +323,22 @@ func (v *Variables) applySettings(next *SystemVars) error {
 			next.Set("sql_mode", rewrite.String(sqlMode)) // store the result: the expression may refer to the old value
 		}
 	}
-	v.back.Mode.Space = next.space()
-	before := v.system
+	mode.Space = next.space()
+	if err := v.back.TrySettings(v.change(&v.system, next), v.change(next, &v.system)); err != nil {
+		return err
+	}
 	v.system = *next
-	v.back.Settings = v.cfg.Settings.Intern(next)
-	return v.applyToHeldConns(&before, next)
+	v.back.Mode = mode
+	return nil
 }
 
-// applyToHeldConns gives the session's connections only the difference, because those of an open
-// transaction cannot be reset.
-func (v *Variables) applyToHeldConns(before, next *SystemVars) error {
-	return v.back.ApplySettings(before.ChangeSQL(next), before.forOlderServer().ChangeSQL(next.forOlderServer()))
+// change returns what takes a connection that the session holds from one state to another.
+func (v *Variables) change(from, to *SystemVars) backend.SettingsChange {
+	return backend.SettingsChange{
+		To:       v.cfg.Settings.Intern(to),
+		SQL:      from.ChangeSQL(to),
+		OlderSQL: from.forOlderServer().ChangeSQL(to.forOlderServer()),
+	}
 }
 
 // collectWarnings repeats the changed assignments on c, which already has the settings next, and
@@ -385,8 +391,7 @@ func (v *Variables) setAutocommit(on bool) error {
 	}
 	v.back.Tx.Autocommit = on
 	v.system = next
-	v.back.Settings = v.cfg.Settings.Intern(&next)
-	return v.back.ApplySettings(sql, sql)
+	return v.back.ImposeSettings(backend.SettingsChange{To: v.cfg.Settings.Intern(&next), SQL: sql, OlderSQL: sql})
 }
 
 // setMode sets transaction_mode, which controls how multi-shard transactions commit.

@@ -118,8 +118,18 @@ func (v *SystemVars) ChangeSQL(next *SystemVars) string {
 			b.WriteString("SESSION " + s.name + " = " + initialValue(s.name) + ", ") // first, as next may derive it
 		}
 	}
-	b.WriteString(strings.TrimPrefix(next.SQL(), "SET "))
+	// The other variables are assigned again, because some are derived from those above.
+	assigned := SystemVars{names: next.names, list: slices.DeleteFunc(slices.Clone(next.list), func(s systemVar) bool {
+		return isFixedInTxn(s.name) && s.value == v.Value(s.name)
+	})}
+	b.WriteString(strings.TrimPrefix(assigned.SQL(), "SET "))
 	return b.String()
+}
+
+// isFixedInTxn reports whether a server refuses any assignment of a variable inside a transaction,
+// even of its current value.
+func isFixedInTxn(name string) bool {
+	return name == "session_track_gtids" || name == "skip_replication"
 }
 
 // initialValue returns SQL for the value that a variable has on a new connection.

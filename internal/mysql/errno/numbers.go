@@ -169,6 +169,7 @@ const (
 	TemporaryDropped       = 1752 // ER_WARNING_NOT_COMPLETE_ROLLBACK_WITH_DROPPED_TEMP_TABLE
 	InvalidConditionNumber = 1758 // ER_DA_INVALID_CONDITION_NUMBER
 	CascadeDuplicate       = 1761 // ER_FOREIGN_DUPLICATE_KEY_WITH_CHILD_INFO
+	NotSettableInTxn       = 1766 // ER_VARIABLE_NOT_SETTABLE_IN_TRANSACTION
 	ReadOnlyTransaction    = 1792 // ER_CANT_EXECUTE_IN_READ_ONLY_TRANSACTION
 	ReplicaNotConfigured   = 1794 // ER_REPLICA_CONFIGURATION
 	OnlineLogTooBig        = 1799 // ER_INNODB_ONLINE_LOG_TOO_BIG: writes during an index build
@@ -207,6 +208,33 @@ const (
 	KeyNeedsEngine           = 3776 // ER_FK_CANNOT_CHANGE_ENGINE
 	IncompatibleKeyColumns   = 3780 // ER_FK_INCOMPATIBLE_COLUMNS
 	NoUniqueParentKey        = 6125 // ER_FK_NO_UNIQUE_INDEX_PARENT
+)
+
+// Numbers that a server raises while it runs a stored program.
+const (
+	TooManyRows           = 1172 // ER_TOO_MANY_ROWS: SELECT ... INTO
+	SelectColumnCount     = 1222 // ER_WRONG_NUMBER_OF_COLUMNS_IN_SELECT
+	OperandColumns        = 1241 // ER_OPERAND_COLUMNS
+	ResultSetNotAllowed   = 1312 // ER_SP_BADSELECT: the client does not accept several results
+	ArgumentCount         = 1318 // ER_SP_WRONG_NO_OF_ARGS
+	EndedWithoutReturn    = 1321 // ER_SP_NORETURNEND
+	CursorAlreadyOpen     = 1325 // ER_SP_CURSOR_ALREADY_OPEN
+	CursorNotOpen         = 1326 // ER_SP_CURSOR_NOT_OPEN
+	FetchVariableCount    = 1328 // ER_SP_WRONG_NO_OF_FETCH_ARGS
+	NoData                = 1329 // ER_SP_FETCH_NO_DATA
+	NotInFunction         = 1336 // ER_STMT_NOT_ALLOWED_IN_SF_OR_TRG
+	ArgumentIsNoVariable  = 1414 // ER_SP_NOT_VAR_ARG
+	ResultSetInFunction   = 1415 // ER_SP_NO_RETSET
+	CommitInFunction      = 1422 // ER_COMMIT_NOT_ALLOWED_IN_SF_OR_TRG
+	RecursiveFunction     = 1424 // ER_SP_NO_RECURSION
+	TableUsedByCaller     = 1442 // ER_CANT_UPDATE_USED_TABLE_IN_SF_OR_TRG
+	PreparedRecursion     = 1444 // ER_PS_NO_RECURSION
+	NoSuchDefiner         = 1449 // ER_NO_SUCH_USER
+	RecursionLimit        = 1456 // ER_SP_RECURSION_LIMIT
+	SignaledWarning       = 1642 // ER_SIGNAL_WARN
+	SignaledNotFound      = 1643 // ER_SIGNAL_NOT_FOUND
+	ResignalWithoutCause  = 1645 // ER_RESIGNAL_WITHOUT_ACTIVE_HANDLER
+	StackedWithoutHandler = 3004 // ER_GET_STACKED_DA_WITHOUT_ACTIVE_HANDLER
 )
 
 // Numbers of the client library. A replica reports them for its connection to the source.
@@ -264,6 +292,7 @@ const (
 	MariaDBDataOverflow     = 1916 // ER_DATA_OVERFLOW
 	MariaDBBadData          = 1918 // ER_BAD_DATA
 	MariaDBConnectionKilled = 1927 // ER_CONNECTION_KILLED
+	MariaDBSkipInTxn        = 1929 // ER_INSIDE_TRANSACTION_PREVENTS_SWITCH_SKIP_REPLICATION
 	MariaDBGTIDOutOfOrder   = 1950 // ER_GTID_STRICT_OUT_OF_ORDER
 	MariaDBStatementTimeout = 1969 // ER_STATEMENT_TIMEOUT
 	MariaDBCannotConvert    = 1977 // ER_CANNOT_CONVERT_CHARACTER
