@@ -19,12 +19,13 @@ import (
 
 // Key identifies a plan.
 type Key struct {
-	Fingerprint parse.Digest
-	Scope       *route.Scope // interned
-	Mode        parse.Mode
-	Conversion  shardkey.Session
-	SelectLimit plan.SelectLimit
-	Replayable  bool // see plan.Env
+	Fingerprint          parse.Digest
+	Scope                *route.Scope // interned
+	Mode                 parse.Mode
+	Conversion           shardkey.Session
+	SelectLimit          plan.SelectLimit
+	Replayable           bool // see plan.Env
+	SkipsGatewayTriggers bool
 }
 
 // Entry is a cached plan, or a parsed statement without literals that the session handles itself

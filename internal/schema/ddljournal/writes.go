@@ -85,7 +85,7 @@ func tableOfTrigger(db *catalog.Database, trigger string) string {
 	isNamed := func(t catalog.Trigger) bool { return strings.EqualFold(t.Name, trigger) }
 	for _, def := range db.Tables() {
 		for _, version := range def.Versions() {
-			if slices.ContainsFunc(version.Triggers, isNamed) {
+			if slices.ContainsFunc(version.AllTriggers(), isNamed) {
 				return def.Name
 			}
 		}

@@ -182,9 +182,9 @@ func (d *Drift) compare(base, t *Table) (first string) {
 	note(&d.Writes, primaryKeyOf(base) != primaryKeyOf(t), "the primary keys differ")
 	note(&d.Keys, !slices.Equal(indexSet(base, true), indexSet(t, true)), "the unique keys differ")
 	note(&d.Writes, !slices.Equal(foreignKeySet(base), foreignKeySet(t)), "the foreign keys differ")
-	note(&d.Writes, !slices.EqualFunc(base.Triggers, t.Triggers, func(a, b Trigger) bool {
-		return a.Timing == b.Timing && a.Event == b.Event && a.Body == b.Body
-	}), "the triggers differ")
+	sameTrigger := func(a, b Trigger) bool { return a.Timing == b.Timing && a.Event == b.Event && a.Body == b.Body }
+	note(&d.Writes, !slices.EqualFunc(base.Triggers, t.Triggers, sameTrigger) ||
+		!slices.EqualFunc(base.GatewayTriggers, t.GatewayTriggers, sameTrigger), "the triggers differ")
 	note(&d.Writes, base.Engine != t.Engine || base.Versioned != t.Versioned, "the engine or versioning differs")
 	note(new(bool), !slices.Equal(indexSet(base, false), indexSet(t, false)), "the non-unique indexes differ")
 	return first

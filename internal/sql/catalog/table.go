@@ -25,6 +25,9 @@ type Table struct {
 	Versioned   bool      // MariaDB system-versioned table
 	Rows        int64     // rough estimate, summed over the shards; 0 may mean unknown
 	Drift       *Drift    // nil if all shards agree
+	// GatewayTriggers is like Triggers for those that are inert on the servers, because gateways
+	// fire them. They have their original bodies.
+	GatewayTriggers []Trigger
 	// Cardinalities has the servers' statistics on the indexes. It is empty for a small table.
 	Cardinalities []Cardinality
 }
@@ -170,12 +173,21 @@ type View struct {
 
 // Trigger is a trigger of a table.
 type Trigger struct {
-	Name    string
-	Timing  string // "BEFORE" or "AFTER"
-	Event   string // "INSERT", "UPDATE" or "DELETE"
-	Body    string // the statement after FOR EACH ROW
-	SQLMode string // sql_mode under which Body is parsed and run
-	Definer string
+	Name     string
+	Timing   string // "BEFORE" or "AFTER"
+	Event    string // "INSERT", "UPDATE" or "DELETE"
+	Body     string // the statement after FOR EACH ROW
+	SQLMode  string // sql_mode under which Body is parsed and run
+	Definer  string
+	Charsets CodeCharsets
+}
+
+// CodeCharsets has the settings that a server has recorded with stored code. They are empty if the
+// code has not been read from a server.
+type CodeCharsets struct {
+	Client     string // character_set_client
+	Connection string // collation_connection, which its literals have
+	Database   string // the collation of its variables, unless they declare one
 }
 
 // Kinds of routines. MariaDB also has "PACKAGE" and "PACKAGE BODY".
@@ -198,6 +210,7 @@ type Routine struct {
 	Deterministic bool   // as declared; the server does not check it
 	DataAccess    string // as declared, such as "READS SQL DATA"; the server does not check it
 	Drift         *Drift // nil if all shards agree
+	Charsets      CodeCharsets
 }
 
 // Param is a parameter of a routine.

@@ -40,7 +40,14 @@ func (s Schema) Bypasses(database string) *Bypasses {
 		return b
 	}
 	c := s.checker()
+	probe := s.checker()
 	for _, r := range current.Routines() {
+		// The statements of a routine that gateways run pass through gateways.
+		isRunByGateways := r.Kind != catalog.Event && probe.routine(db, r, false).Fault != nil &&
+			probe.routineFault(db, r) == nil
+		if isRunByGateways {
+			continue
+		}
 		// One procedure with dynamic SQL, which gateways refuse to call, must not cost every table
 		// its indexes. An event runs in spite of a fault.
 		result := c.routine(db, r, r.Kind == catalog.Event)

@@ -31,6 +31,8 @@ type Routine struct {
 	OptedOut bool
 	// UsesSharded is true if it may use rows of a sharded table.
 	UsesSharded bool
+	// Reads has the tables that it is known to use, as sorted "database.table" names.
+	Reads []string
 
 	// writesAnyTable is true if it has dynamic SQL or a hidden body, or calls such code.
 	writesAnyTable bool
@@ -48,7 +50,7 @@ func (s Schema) Routine(db *vschema.Database, r *catalog.Routine) *Routine {
 // that can select the shard as the only constants.
 type code struct {
 	*checker
-	*program
+	*flatBody
 	result   *Routine
 	object   string
 	database *vschema.Database
@@ -184,7 +186,7 @@ func (x *code) analyze(body, sqlMode string) {
 func (x *code) analyzeBody(body string) {
 	x.useMeter(body)
 	db := x.Catalog.Database(x.database.Name)
-	x.program = parseProgram(body, x.mode)
+	x.flatBody = flatten(body, x.mode)
 	x.result.varies = varies(body, x.mode)
 	if body == "" {
 		x.unknownTables("its body, which the server hides,")
@@ -440,6 +442,9 @@ func (x *code) statement(text string, stmt parse.Statement) {
 func (x *code) boundStatement(stmt parse.Statement, bound *semantics.Statement) {
 	tree := logical.Build(bound, x)
 	for _, s := range bound.Sources {
+		if s.Stored() {
+			x.result.noteReads(s.Table.String())
+		}
 		if !s.Stored() || !x.database.Sharded {
 			continue
 		}
@@ -454,7 +459,7 @@ func (x *code) boundStatement(stmt parse.Statement, bound *semantics.Statement) 
 			x.fail(s.Table, f)
 		}
 	}
-	for _, w := range writesOf(bound) {
+	for _, w := range WritesOf(bound) {
 		x.write(w)
 	}
 	bound.Walk(stmt, func(u *semantics.Unit, n parse.Node) bool {
@@ -585,6 +590,7 @@ func (x *code) write(w Write) {
 	}
 	x.fail(t, x.unmaintained(w))
 	x.fail(t, x.skipsRemoteKey(w))
+	x.fail(t, x.skipsGatewayTrigger(w))
 	x.fail(t, x.reactions(w))
 }
 
@@ -608,6 +614,7 @@ func (x *code) call(database string, r *catalog.Routine, args []parse.Expr, u *s
 	own.varies = own.varies || callee.varies
 	own.writesAnyTable = own.writesAnyTable || callee.writesAnyTable
 	own.UsesSharded = own.UsesSharded || callee.UsesSharded
+	own.noteReads(callee.Reads...)
 	// The callee's opt-out must not silently change the caller's result. One for all routines does
 	// cover their use by a trigger, which runs with its row.
 	coversTrigger := x.table != nil && x.database.ShardLocal(vschema.Routines)

@@ -45,6 +45,9 @@ type Fault struct {
 	// Deferred is true if the object may be created, so that only its use is refused. It usually
 	// names a table that does not exist yet.
 	Deferred bool
+	// NeedsInert is set if the fault goes away once all triggers of that table are inert on the
+	// servers, so that gateways fire them.
+	NeedsInert *vschema.Table
 }
 
 // Err returns the error for a client, or nil if f is nil.
@@ -123,7 +126,7 @@ func (s Schema) Faults(database string) (out []*Fault) {
 		return nil
 	}
 	add := func(f *Fault) {
-		if f != nil && !slices.Contains(out, f) {
+		if f != nil && !slices.ContainsFunc(out, func(known *Fault) bool { return *known == *f }) {
 			out = append(out, f)
 		}
 	}
@@ -143,15 +146,16 @@ func (s Schema) Faults(database string) (out []*Fault) {
 				add(cmp.Or(c.foreignKey(t, key), c.action(t, key, Delete)))
 			}
 			for i := range version.Triggers {
-				add(c.trigger(t, &version.Triggers[i]))
+				add(s.withRemedy(t, c.trigger(t, &version.Triggers[i])))
 			}
 		}
+		add(s.CheckGatewayTriggers(t))
 	}
 	for _, r := range s.Catalog.Database(database).Routines() {
 		if r.Kind == catalog.Event {
 			add(c.event(db, r))
 		} else {
-			add(c.routine(db, r, false).Fault)
+			add(c.routineFault(db, r))
 		}
 	}
 	return out

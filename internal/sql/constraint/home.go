@@ -167,7 +167,8 @@ func (x *code) isAbsent(s *semantics.Source) bool {
 // unknownTables records a construct that may use any table.
 func (x *code) unknownTables(what string) {
 	x.requireHome(needsOtherShards(what))
-	if x.database.AllAtHome() && !x.database.HasForeignKeys {
+	needsGateways := x.database.HasForeignKeys || x.hasGatewayTriggers(x.database.Name)
+	if x.database.AllAtHome() && !needsGateways {
 		return
 	}
 	x.unknown(what)

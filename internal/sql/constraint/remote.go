@@ -131,11 +131,11 @@ func (s Schema) remoteAction(key *vschema.ForeignKey, event string) *Fault {
 	if at < 0 {
 		return nil
 	}
-	return s.remoteFault(key, &Fault{
+	return s.withRemedy(key.Child, s.remoteFault(key, &Fault{
 		Reason: "ON " + event + " " + rule + " would fire trigger " + def.Triggers[at].Name +
 			", which it does not on a single server",
 		Fix: "use RESTRICT, drop the trigger",
-	})
+	}))
 }
 
 func (s Schema) remoteFault(key *vschema.ForeignKey, f *Fault) *Fault {

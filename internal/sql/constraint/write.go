@@ -41,8 +41,8 @@ func (w Write) assigns(def *catalog.Table, columns ...string) bool {
 	return slices.ContainsFunc(columns, isChanged)
 }
 
-// writesOf returns the changes that a statement makes. A doubtful target counts as changed.
-func writesOf(s *semantics.Statement) (out []Write) {
+// WritesOf returns the changes that a statement makes. A doubtful target counts as changed.
+func WritesOf(s *semantics.Statement) (out []Write) {
 	var add func(source *semantics.Source, event, column string)
 	add = func(source *semantics.Source, event, column string) {
 		switch c := source.Column(column); {
@@ -126,7 +126,7 @@ func (s Schema) Reacts(database, table string) bool {
 // CheckWrites returns the fault of a trigger or foreign key that a client's statement relies on.
 func (s Schema) CheckWrites(stmt *semantics.Statement) *Fault {
 	c := s.checker()
-	for _, w := range writesOf(stmt) {
+	for _, w := range WritesOf(stmt) {
 		// A write to a reference table runs on its source and on every copy.
 		source := cmp.Or(w.Table.Source, w.Table)
 		for _, w.Table = range append([]*vschema.Table{source}, source.ReferencedBy...) {

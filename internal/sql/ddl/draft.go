@@ -100,6 +100,7 @@ func (d *Draft) edit(name string) *catalog.Table {
 	t.Indexes = slices.Clone(t.Indexes)
 	t.ForeignKeys = slices.Clone(t.ForeignKeys)
 	t.Triggers = slices.Clone(t.Triggers)
+	t.GatewayTriggers = slices.Clone(t.GatewayTriggers)
 	d.Tables[name] = &t
 	return &t
 }
@@ -163,7 +164,7 @@ func (d *Draft) view(x *parse.DDLStmt) {
 func (d *Draft) trigger(x *parse.DDLStmt) {
 	same := func(t catalog.Trigger) bool { return strings.EqualFold(t.Name, x.Name.Name.Name) }
 	for name, table := range d.Tables {
-		if !slices.ContainsFunc(table.Triggers, same) {
+		if !slices.ContainsFunc(table.AllTriggers(), same) {
 			continue
 		}
 		if x.Verb == "CREATE" && !x.OrReplace {
@@ -171,6 +172,7 @@ func (d *Draft) trigger(x *parse.DDLStmt) {
 		}
 		table = d.edit(name)
 		table.Triggers = slices.DeleteFunc(table.Triggers, same)
+		table.GatewayTriggers = slices.DeleteFunc(table.GatewayTriggers, same)
 	}
 	if x.Verb != "CREATE" {
 		return
@@ -181,7 +183,7 @@ func (d *Draft) trigger(x *parse.DDLStmt) {
 	}
 	table := d.edit(x.Tables[0].Name.Name)
 	for _, event := range events {
-		table.Triggers = append(table.Triggers, catalog.Trigger{
+		table.AddTrigger(catalog.Trigger{
 			Name: x.Name.Name.Name, Timing: x.Stored.Timing, Event: event, Body: d.src.Text(x.Stored.Body),
 			SQLMode: d.sqlMode(),
 		})
@@ -220,7 +222,7 @@ func (d *Draft) create(x *parse.DDLStmt) {
 	table := d.edit(name)
 	if x.Like.Name.Name != "" { // LIKE copies neither of these
 		table.ForeignKeys = nil
-		table.Triggers = nil
+		table.Triggers, table.GatewayTriggers = nil, nil
 		return
 	}
 	table.Collation = d.CollationOf(x.Table.Options, d.Collation)

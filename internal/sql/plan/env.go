@@ -49,6 +49,8 @@ type Env struct {
 	// Replayable asks that the shards get a write as keys and constants, even if one could run it
 	// as it is. A replay then has the same effect; see docs/design/replay.md.
 	Replayable bool
+	// SkipsGatewayTriggers is true for a write whose triggers the gateway is firing.
+	SkipsGatewayTriggers bool
 	// FillsNewTable is true for the INSERT that stands for the query of CREATE TABLE ... SELECT.
 	FillsNewTable bool
 	// Variables has the user variables as literals, by lower-case name. A plan that uses one is not

@@ -18,11 +18,12 @@ const (
 	Scatter                 // all shards run the statement
 	Joined                  // the gateway joins the rows of two routes
 	Gathered                // one server combines the rows of several shards
+	Interpreted             // the gateway runs its stored code
 )
 
 // String returns the name of the type in the API and in metrics.
 func (t Type) String() string {
-	return [...]string{"none", "local", "single-shard", "multi-shard", "scatter", "join", "gather"}[t]
+	return [...]string{"none", "local", "single-shard", "multi-shard", "scatter", "join", "gather", "stored-code"}[t]
 }
 
 // Type returns the plan's type. It does not allocate if Fast is set.
@@ -35,6 +36,8 @@ func (p *Plan) Type() Type {
 		return op.Plan.Type()
 	case *OrderedLock:
 		return (&Plan{Root: op.Input, Env: p.Env}).Type()
+	case *Interpret:
+		return Interpreted
 	case *Lines:
 		return Local
 	case *Join:

@@ -40,6 +40,7 @@ type builder struct {
 	meansTemporary   map[string]bool   // by name of a temporary table; see noteTemporary
 	keptCalls        []*parse.FuncCall // the calls of stored functions that a Modify leaves to the shards
 	write            *selectForWrite   // set while Modify.Select is being planned
+	codeFault        *constraint.Fault // why placeStoredCode has refused a routine, or nil
 	claimsByKey      bool              // src is a query of a plan.OrderedLock
 
 	// For generated text, client plans the client's statement. origin maps the offset of each

@@ -81,7 +81,7 @@ func (b *builder) keyspaceIDOfLoad(x *parse.LoadDataStmt) []byte {
 	}
 	// The INSERT statements of the gateway get these checks, and their errors.
 	p := &plan.Plan{Class: plan.Write, Fast: pinnedShard(target.Database, target.Pinned)}
-	if b.placeStoredCode(p, x) != nil {
+	if b.placeStoredCode(p, x) != nil || b.mayFireInGateway(x) {
 		return nil
 	}
 	return target.Pinned

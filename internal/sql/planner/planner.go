@@ -40,9 +40,12 @@ func (b *builder) build(stmt parse.Statement, env plan.Env) (*plan.Plan, error) 
 	if err != nil {
 		return nil, err
 	}
+	if p, err := b.interpretTriggers(stmt); p != nil || err != nil {
+		return p, err
+	}
 	p, err := b.statement(stmt)
 	if err != nil {
-		return nil, err
+		return b.interpretRoutines(stmt, err)
 	}
 	// A Fast plan without a template would forward the client's text, with the old qualifiers.
 	if edited && p.Fast != nil && p.Fast.Rewrite == nil {
@@ -52,7 +55,7 @@ func (b *builder) build(stmt parse.Statement, env plan.Env) (*plan.Plan, error) 
 		return nil, err
 	}
 	if err := b.placeStoredCode(p, stmt); err != nil {
-		return nil, err
+		return b.interpretRoutines(stmt, err)
 	}
 	p.Tables = b.tableNames()
 	p.ReadsMetadata = b.readsMetadata

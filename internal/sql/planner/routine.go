@@ -126,7 +126,7 @@ func (s *codePlacer) place(db *vschema.Database, def *catalog.Routine, u *semant
 	routine := s.b.schema().Routine(db, def)
 	name := strings.ToLower(def.Kind) + " " + def.Name
 	if routine.Fault != nil { // its body needs several shards
-		s.err = routine.Fault.Err()
+		s.err, s.b.codeFault = routine.Fault.Err(), routine.Fault
 		return
 	}
 	if def.Kind == catalog.Procedure {

@@ -161,7 +161,7 @@ func (s *Schema) withDependents(names []string) map[string]bool {
 	for _, t := range s.Tables {
 		if t.View != nil {
 			views = append(views, t)
-		} else if slices.ContainsFunc(t.ForeignKeys, isParent) || slices.ContainsFunc(t.Triggers, isTrigger) {
+		} else if slices.ContainsFunc(t.ForeignKeys, isParent) || slices.ContainsFunc(t.AllTriggers(), isTrigger) {
 			out[t.Name] = true
 		}
 	}

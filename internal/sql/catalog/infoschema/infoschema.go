@@ -146,16 +146,21 @@ func number(text string) int {
 	return n
 }
 
+// codeCharsets lists the columns for catalog.CodeCharsets.
+const codeCharsets = "CHARACTER_SET_CLIENT, COLLATION_CONNECTION, DATABASE_COLLATION"
+
 // Routines reads all stored routines, sorted by kind and name.
 func (r Reader) Routines() ([]*catalog.Routine, error) {
 	var out []*catalog.Routine
 	byName := map[[2]string]*catalog.Routine{}
 	err := r.scan("ROUTINE_TYPE, ROUTINE_NAME, ROUTINE_DEFINITION, SQL_MODE, DEFINER, SECURITY_TYPE, "+
-		"IS_DETERMINISTIC, SQL_DATA_ACCESS", "ROUTINES", r.where("ROUTINE_SCHEMA", "", nil)+" ORDER BY 1, 2",
+		"IS_DETERMINISTIC, SQL_DATA_ACCESS, "+codeCharsets, "ROUTINES",
+		r.where("ROUTINE_SCHEMA", "", nil)+" ORDER BY 1, 2",
 		func(f []string) {
 			routine := &catalog.Routine{
 				Kind: f[0], Name: f[1], Body: f[2], SQLMode: f[3], Definer: f[4], Invoker: f[5] == "INVOKER",
 				Deterministic: f[6] == "YES", DataAccess: f[7],
+				Charsets: catalog.CodeCharsets{Client: f[8], Connection: f[9], Database: f[10]},
 			}
 			out, byName[[2]string(f)] = append(out, routine), routine
 		})

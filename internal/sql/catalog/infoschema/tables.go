@@ -325,17 +325,23 @@ func (l *tableReader) foreignKeys() error {
 // triggers leaves out those with reserved.WriteBlockPrefix. They are not part of the
 // application's schema, and would appear as drift while they are created.
 func (l *tableReader) triggers() error {
-	err := l.each("TRIGGER_NAME, ACTION_TIMING, EVENT_MANIPULATION, ACTION_STATEMENT, SQL_MODE, DEFINER", "TRIGGERS",
+	err := l.each("TRIGGER_NAME, ACTION_TIMING, EVENT_MANIPULATION, ACTION_STATEMENT, SQL_MODE, DEFINER, "+
+		codeCharsets, "TRIGGERS",
 		"ORDER BY ACTION_TIMING = 'AFTER', CONCAT(EVENT_MANIPULATION), ACTION_ORDER",
 		func(t *catalog.Table, f []string) {
 			if !strings.HasPrefix(f[0], reserved.WriteBlockPrefix) {
-				t.Triggers = append(t.Triggers,
-					catalog.Trigger{Name: f[0], Timing: f[1], Event: f[2], Body: f[3], SQLMode: f[4], Definer: f[5]})
+				t.Triggers = append(t.Triggers, catalog.Trigger{
+					Name: f[0], Timing: f[1], Event: f[2], Body: f[3], SQLMode: f[4], Definer: f[5],
+					Charsets: catalog.CodeCharsets{Client: f[6], Connection: f[7], Database: f[8]},
+				})
 			}
 		})
 	for _, t := range l.tables {
-		for i, trigger := range t.Triggers {
-			t.Triggers[i].Body = l.originalBody(trigger.Body, l.showCreate("TRIGGER", trigger.Name))
+		listed := t.Triggers
+		t.Triggers = nil
+		for _, trigger := range listed {
+			trigger.Body = l.originalBody(trigger.Body, l.showCreate("TRIGGER", trigger.Name))
+			t.AddTrigger(trigger)
 		}
 	}
 	return err

@@ -6,18 +6,18 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-// program is the body of a trigger, routine or event without its control flow. Names are in lower
+// flatBody is the body of a trigger, routine or event without its control flow. Names are in lower
 // case, and a column of a trigger's row is "new.name" or "old.name".
-type program struct {
+type flatBody struct {
 	src        []byte
 	statements []string // an expression is wrapped in DO
 	locals     map[string]bool
 	assigned   map[string]bool
 }
 
-// parseProgram flattens a body. Syntax that it does not know ends up in an unparsable statement.
-func parseProgram(body string, mode parse.Mode) *program {
-	p := &program{src: []byte(body), locals: map[string]bool{}, assigned: map[string]bool{}}
+// flatten flattens a body. Syntax that it does not know ends up in an unparsable statement.
+func flatten(body string, mode parse.Mode) *flatBody {
+	p := &flatBody{src: []byte(body), locals: map[string]bool{}, assigned: map[string]bool{}}
 	for t := parse.Lexemes(p.src, mode); !t.Empty(); {
 		p.step(&t)
 	}
@@ -25,10 +25,10 @@ func parseProgram(body string, mode parse.Mode) *program {
 }
 
 // Statements returns the statements in the body of stored code, with each expression as DO.
-func Statements(body string, mode parse.Mode) []string { return parseProgram(body, mode).statements }
+func Statements(body string, mode parse.Mode) []string { return flatten(body, mode).statements }
 
 // step consumes one statement, or one piece of the control flow around statements.
-func (p *program) step(t *parse.Cursor) {
+func (p *flatBody) step(t *parse.Cursor) {
 	switch {
 	case t.At(1).Word == ":": // a label
 		t.Take(2)
@@ -87,13 +87,13 @@ func variableName(t *parse.Cursor) string {
 	return strings.ToLower(name)
 }
 
-func (p *program) expression(t parse.Cursor) {
+func (p *flatBody) expression(t parse.Cursor) {
 	if !t.Empty() {
 		p.statements = append(p.statements, "DO "+t.Text(p.src))
 	}
 }
 
-func (p *program) statement(t parse.Cursor) {
+func (p *flatBody) statement(t parse.Cursor) {
 	p.statements = append(p.statements, t.Text(p.src))
 	if t.Is("INSERT", "REPLACE") { // their INTO names a table, not variables
 		return
@@ -106,7 +106,7 @@ func (p *program) statement(t parse.Cursor) {
 }
 
 // declare adds the first name of each item as a local variable.
-func (p *program) declare(list parse.Cursor) {
+func (p *flatBody) declare(list parse.Cursor) {
 	for _, item := range list.Items() {
 		if item.Is("IN") {
 			item.Next()
@@ -115,7 +115,7 @@ func (p *program) declare(list parse.Cursor) {
 	}
 }
 
-func (p *program) declaration(t *parse.Cursor) {
+func (p *flatBody) declaration(t *parse.Cursor) {
 	switch t.At(1).Word {
 	case "HANDLER":
 		// Skip only the conditions. The handler's statement is the next step.

@@ -1,0 +1,120 @@
+package constraint
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/program"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+)
+
+// Gateways run the routines and triggers that no single shard can. The Fault of such code then only
+// says why it cannot be left to the servers. See docs/design/stored-code.md.
+
+// Because returns a copy of f which adds that gateways cannot run the code either. err is from
+// package program.
+func (f *Fault) Because(err error) *Fault {
+	out := *f
+	out.Reason += ", and " + err.Error()
+	out.NeedsInert = nil
+	return &out
+}
+
+// routineFault returns the fault of a routine that neither the servers nor gateways can run.
+func (c *checker) routineFault(db *vschema.Database, r *catalog.Routine) *Fault {
+	f := c.routine(db, r, false).Fault
+	if f == nil {
+		return nil
+	}
+	if _, err := program.OfRoutine(c.Catalog.Database(db.Name), r); err != nil {
+		return f.Because(err)
+	}
+	return nil
+}
+
+// withRemedy sets NeedsInert in the fault of a trigger of t, if gateways could run all its triggers.
+// f may be nil.
+func (s Schema) withRemedy(t *vschema.Table, f *Fault) *Fault {
+	def := s.def(t)
+	if f == nil || def == nil {
+		return f
+	}
+	if err := s.canRunTriggers(t, def.AllTriggers()); err != nil {
+		return f.Because(err)
+	}
+	out := *f
+	out.NeedsInert = t
+	out.Fix = "drop the triggers of table " + t.Name + " and create them again through a gateway"
+	return &out
+}
+
+func (s Schema) canRunTriggers(t *vschema.Table, triggers []catalog.Trigger) error {
+	// The copies in other databases would have triggers of their own.
+	if t.Source != nil || len(t.ReferencedBy) > 0 {
+		return &program.UnsupportedError{Construct: "the triggers of a table that has copies in other databases"}
+	}
+	for i := range triggers {
+		if _, err := program.OfTrigger(s.Catalog.Database(t.Database.Name), s.def(t), &triggers[i]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// CheckGatewayTriggers explains why gateways cannot fire the inert triggers of t, or returns nil.
+func (s Schema) CheckGatewayTriggers(t *vschema.Table) *Fault {
+	def := s.def(t)
+	if def == nil || len(def.GatewayTriggers) == 0 {
+		return nil
+	}
+	f := &Fault{
+		Object: "trigger " + t.Database.Name + "." + def.GatewayTriggers[0].Name,
+		Reason: "gateways must fire it", Fix: "change or drop the trigger",
+		OptOut: optOut(vschema.Triggers, "table "+t.Name),
+	}
+	if err := s.canRunTriggers(t, def.GatewayTriggers); err != nil {
+		return f.Because(err)
+	}
+	// The gateway knows the new row, and the order of the triggers, only if it fires them all.
+	if len(def.Triggers) > 0 {
+		f.Object = "trigger " + t.Database.Name + "." + def.Triggers[0].Name
+		f.Reason = "gateways fire the other triggers of its table"
+		return s.withRemedy(t, f)
+	}
+	return nil
+}
+
+// skipsGatewayTrigger returns the fault of stored code that makes a write for which only gateways
+// would fire a trigger. No opt-out of the code accepts that.
+func (x *code) skipsGatewayTrigger(w Write) *Fault {
+	if !x.def(w.Table).FiresInGateway(w.Event) {
+		return nil
+	}
+	return &Fault{
+		Object: x.object, Reason: "it writes table " + w.Table.Name + ", whose triggers gateways fire",
+		Fix: "make that change in the application",
+	}
+}
+
+// hasGatewayTriggers reports whether gateways fire the triggers of any table in a database.
+func (s Schema) hasGatewayTriggers(database string) bool {
+	return slices.ContainsFunc(s.Catalog.Database(database).Tables(), func(t *catalog.Table) bool {
+		return len(t.GatewayTriggers) > 0
+	})
+}
+
+// IsOpaque reports whether the code has dynamic SQL or a hidden body, or calls such code.
+func (r *Routine) IsOpaque() bool { return r.writesAnyTable }
+
+// Varies reports whether the code uses a function such as RAND(), whose result differs each time.
+func (r *Routine) Varies() bool { return r.varies }
+
+// noteReads adds tables to Reads.
+func (r *Routine) noteReads(tables ...string) {
+	for _, name := range tables {
+		if at, found := slices.BinarySearchFunc(r.Reads, name, cmp.Compare); !found {
+			r.Reads = slices.Insert(r.Reads, at, name)
+		}
+	}
+}

@@ -1,0 +1,303 @@
+package planner
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/program"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+)
+
+// The servers run stored code wherever one shard has all its rows. This file decides whether the
+// gateway runs it instead. See docs/design/stored-code.md.
+
+// interpretTriggers returns the plan of a write for which the gateway must fire triggers, or nil.
+func (b *builder) interpretTriggers(stmt parse.Statement) (*plan.Plan, error) {
+	if b.env.ForcedShard != "" || b.env.SkipsGatewayTriggers || !b.mayFireInGateway(stmt) {
+		return nil, nil
+	}
+	if explain, ok := props.Body(stmt).(*parse.ExplainStmt); ok {
+		// MariaDB's ANALYZE and MySQL's EXPLAIN ANALYZE run the write.
+		if explain.Analyze {
+			return nil, refuseInterpreted("an analysis of a write")
+		}
+		return nil, nil
+	}
+	a, err := b.analyze(bindable(stmt))
+	if err != nil {
+		return nil, err
+	}
+	for _, w := range constraint.WritesOf(a.Statement) {
+		def := b.env.Catalog.Table(w.Table.Database.Name, w.Table.Name)
+		if def.FiresInGateway(w.Event) {
+			return a.interpreted(stmt, "gateways fire the triggers of table "+def.Name)
+		}
+	}
+	return nil, nil
+}
+
+// mayFireInGateway spares most writes a second analysis.
+func (b *builder) mayFireInGateway(stmt parse.Statement) (found bool) {
+	if classOf(props.Body(stmt)) != plan.Write || b.env.VSchema == nil {
+		return false
+	}
+	check := func(name parse.TableName) {
+		t, err := b.names().FindTable(cmp.Or(name.Schema.Name, b.env.Database), name.Name.Name)
+		if err != nil {
+			return
+		}
+		t = cmp.Or(t.Source, t)
+		for _, def := range b.env.Catalog.Table(t.Database.Name, t.Name).Versions() {
+			found = found || def.View != nil || len(def.GatewayTriggers) > 0
+		}
+	}
+	parse.Walk(bindable(stmt), func(n parse.Node) bool {
+		switch x := n.(type) {
+		case *parse.TableRef:
+			check(x.Table)
+		case *parse.InsertStmt:
+			check(x.Table)
+		}
+		return !found
+	})
+	return found
+}
+
+// bindable returns a statement that the binder knows, with the tables and expressions of stmt.
+func bindable(stmt parse.Statement) parse.Statement {
+	switch x := props.Body(stmt).(type) {
+	case *parse.CallStmt:
+		return &parse.DoStmt{Span: x.Span, Exprs: x.Args}
+	case *parse.LoadDataStmt:
+		return insertOf(x)
+	default:
+		return x
+	}
+}
+
+// interpretRoutines returns the plan of a statement that could not be left to the servers. If no
+// routine can be the reason, it returns refusal.
+func (b *builder) interpretRoutines(stmt parse.Statement, refusal error) (*plan.Plan, error) {
+	isAboutPlacement := errcode.Has(refusal, errcode.NotShardLocal) || errcode.Has(refusal, errcode.Unsupported)
+	if b.env.ForcedShard != "" || b.env.VSchema == nil || !isAboutPlacement {
+		return nil, refusal
+	}
+	reason := "one shard cannot run its stored code"
+	if fault := b.codeFault; fault != nil {
+		reason = fault.Object + " cannot run on one shard: " + fault.Reason
+	}
+	switch x := props.Body(stmt).(type) {
+	case *parse.OtherStmt:
+		db := b.env.Catalog.Database(b.env.Database)
+		if !props.IsCompound(x) || !b.env.Mode.MariaDB || db == nil {
+			return nil, refusal
+		}
+		if _, err := program.OfBlock(db, string(x.Text(b.src)), b.env.Mode); err != nil {
+			return nil, errcode.New(errcode.Unsupported, "a compound statement that may use sharded tables", err.Error())
+		}
+		return b.interpretPlan(plan.Other, &plan.Interpret{Block: db}, reason), nil
+	case parse.Query, *parse.InsertStmt, *parse.UpdateStmt, *parse.DeleteStmt, *parse.DoStmt, *parse.CallStmt:
+	default:
+		return nil, refusal
+	}
+	a, err := b.analyze(bindable(stmt))
+	if err != nil {
+		return nil, refusal
+	}
+	if _, isCall := props.Body(stmt).(*parse.CallStmt); !isCall {
+		if functions, err := a.gatewayFunctions(bindable(stmt)); err != nil || len(functions.Functions) == 0 {
+			return nil, cmp.Or(err, refusal)
+		}
+	}
+	p, err := a.interpreted(stmt, reason)
+	if p == nil && err == nil {
+		return nil, refusal
+	}
+	return p, err
+}
+
+func refuseInterpreted(what string) error {
+	return errcode.New(errcode.Unsupported, what+" with stored code that the gateway runs",
+		"see the limits in docs/guides/stored-code.md")
+}
+
+// interpreted returns the plan with which the gateway takes stmt apart. It returns neither a plan nor
+// an error for the CALL of a procedure that is not the gateway's to run.
+func (a *analysis) interpreted(stmt parse.Statement, reason string) (*plan.Plan, error) {
+	b, body := a.b, props.Body(stmt)
+	op, err := a.gatewayFunctions(bindable(stmt))
+	if err != nil {
+		return nil, err
+	}
+	class := classOf(body)
+	switch x := body.(type) {
+	case *parse.CallStmt:
+		db := b.database(cmp.Or(x.Name.Schema.Name, b.env.Database))
+		if db == nil {
+			return nil, nil
+		}
+		def := b.env.Catalog.Database(db.Name).Procedure(x.Name.Name.Name)
+		if def == nil || b.schema().Routine(db, def).Unproven {
+			return nil, nil
+		}
+		op.Procedure, err = b.gatewayRoutine(db, def)
+	case *parse.LoadDataStmt:
+		err = refuseInterpreted("this form of LOAD DATA")
+	case *parse.InsertStmt, *parse.UpdateStmt, *parse.DeleteStmt:
+		op.Target, err = a.interpretTarget(body)
+	}
+	if err != nil {
+		return nil, err
+	}
+	p := b.interpretPlan(class, op, reason)
+	p.Uses = props.UsesOf(body, b.env.Mode)
+	for _, f := range op.Functions {
+		p.CallsWriter = p.CallsWriter || class == plan.Read && !f.IsPure
+	}
+	p.NeedsSettings = !props.SettingsOf(stmt, b.src, b.env.Mode).Empty()
+	return p, nil
+}
+
+func (b *builder) interpretPlan(class plan.Class, op *plan.Interpret, reason string) *plan.Plan {
+	return &plan.Plan{Class: class, Root: op, Reason: reason, Tables: b.tableNames(), NoCache: true, Env: b.env}
+}
+
+// gatewayRoutine describes a routine for the gateway, or explains why that cannot run it.
+func (b *builder) gatewayRoutine(db *vschema.Database, def *catalog.Routine) (*plan.Routine, error) {
+	name := strings.ToLower(def.Kind) + " " + def.Name
+	if def.Drift != nil {
+		return nil, errcode.New(errcode.SchemaDrift, name, def.Drift.Detail)
+	}
+	schema := b.env.Catalog.Database(db.Name)
+	r := b.schema().Routine(db, def)
+	if _, err := program.OfRoutine(schema, def); err != nil {
+		if r.Fault != nil {
+			return nil, r.Fault.Because(err).Err()
+		}
+		return nil, errcode.New(errcode.Unsupported, "a call of "+name+" that may run on another shard than its rows",
+			"pass a constant in a separate statement, because "+err.Error())
+	}
+	call := &parse.FuncCall{Schema: parse.Ident{Name: db.Name}, Name: strings.ToUpper(def.Name)}
+	hasEffects := r.Writes || r.IsOpaque() || r.Varies() || b.env.Props().ChangesState(call)
+	return &plan.Routine{Database: schema, Def: def, IsPure: !hasEffects, Reads: r.Reads}, nil
+}
+
+// gatewayFunctions returns an operator with the functions of stmt that not every shard can run.
+func (a *analysis) gatewayFunctions(stmt parse.Statement) (_ *plan.Interpret, err error) {
+	b := a.b
+	op := &plan.Interpret{Functions: map[string]*plan.Routine{}, Views: map[string]*catalog.Table{}}
+	isInView, hasInvokerInView := false, false
+	a.Walk(stmt, func(u *semantics.Unit, n parse.Node) bool {
+		f, isCall := n.(*parse.FuncCall)
+		if !isCall || !props.IsStored(f, b.env.Mode) {
+			return err == nil
+		}
+		db := a.databaseOfName(u, f.Schema.Name)
+		if db == nil {
+			return true
+		}
+		def := b.env.Catalog.Database(db.Name).Function(f.Name)
+		if def == nil {
+			return true
+		}
+		hasInvokerInView = hasInvokerInView || u.View != nil && def.Invoker
+		if !constraint.Applies(db) {
+			return true
+		}
+		r := b.schema().Routine(db, def)
+		runsAnywhere := r.Fault == nil && r.Pinned == nil && r.Key == nil
+		if runsAnywhere || r.Unproven || r.OptedOut {
+			return true
+		}
+		isInView = isInView || u.View != nil
+		op.Functions[plan.FunctionKey(db.Name, f.Name)], err = b.gatewayRoutine(db, def)
+		return err == nil
+	})
+	if err != nil || !isInView {
+		return op, err
+	}
+	// The gateway puts the view's query into the statement, where such a function would have the
+	// user's privileges instead of those of the view's definer.
+	if hasInvokerInView {
+		return nil, refuseInterpreted("a view that calls a function with SQL SECURITY INVOKER, together")
+	}
+	for _, s := range a.Sources {
+		if s.IsView() {
+			op.Views[s.Table.String()] = s.Def
+		}
+	}
+	return op, nil
+}
+
+// interpretTarget returns the one table that a write changes.
+func (a *analysis) interpretTarget(stmt parse.Statement) (*plan.InterpretTarget, error) {
+	if a.b.env.Replica {
+		return nil, errcode.New(errcode.NotOnReplica, "a write")
+	}
+	sources := a.Root.Block.Sources
+	var targets []*semantics.Source
+	var assigned []string
+	switch x := stmt.(type) {
+	case *parse.InsertStmt:
+		targets = sources[:1]
+	case *parse.DeleteStmt:
+		for _, s := range sources {
+			isNamed := func(t parse.TableName) bool { return strings.EqualFold(t.Name.Name, s.Name) }
+			if !x.Multi || slices.ContainsFunc(x.Targets, isNamed) {
+				targets = append(targets, s)
+			}
+		}
+	case *parse.UpdateStmt:
+		for i := range x.Set {
+			name := &x.Set[i].Column
+			column := a.ColumnOf(name)
+			if column == nil {
+				return nil, errcode.New(errcode.InsertUnknownColumn, name.Name.Name)
+			}
+			if !slices.Contains(targets, column.Source) {
+				targets = append(targets, column.Source)
+			}
+			assigned = append(assigned, column.Name)
+		}
+	}
+	if len(targets) != 1 {
+		return nil, refuseInterpreted("a write to several tables")
+	}
+	s := targets[0]
+	if !s.Stored() || s.Def == nil {
+		return nil, refuseInterpreted("a write to a view or a temporary table")
+	}
+	if s.Def.Drift != nil && s.Def.Drift.Writes {
+		return nil, errcode.New(errcode.SchemaDrift, "table "+s.Def.Name, s.Def.Drift.Detail)
+	}
+	if f := a.b.schema().CheckGatewayTriggers(s.Table); f != nil {
+		return nil, f.Err()
+	}
+	target := &plan.InterpretTarget{Database: a.b.env.Catalog.Database(s.Table.Database.Name), Def: s.Def, Name: s.Name}
+	for _, name := range assigned {
+		target.Assigned = append(target.Assigned, s.Def.ColumnIndex(name))
+	}
+	return target, nil
+}
+
+// callsGatewayFunction reports whether the statement calls a function that has a fault on the servers.
+func (a *analysis) callsGatewayFunction() bool {
+	op, err := a.gatewayFunctions(a.Root.Node.(parse.Statement))
+	if err != nil {
+		return true
+	}
+	for _, f := range op.Functions {
+		if a.b.schema().Routine(a.b.database(f.Database.Name), f.Def).Fault != nil {
+			return true
+		}
+	}
+	return false
+}
