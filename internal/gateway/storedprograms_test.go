@@ -1,0 +1,302 @@
+package gateway
+
+import (
+	"errors"
+	"flag"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
+	"github.com/pelorusdb/pelorus/test/sqlfuzz/script"
+	"github.com/pelorusdb/pelorus/test/sqlfuzz/storedgen"
+)
+
+var (
+	programSchemas = flag.Int("program-schemas", 15, "schemas of TestStoredPrograms in the full tier")
+	shrinkTime     = flag.Duration("program-shrink", time.Minute, "time for shrinking a failure of TestStoredPrograms")
+)
+
+// TestStoredPrograms runs random procedures, functions and triggers on a single server and through
+// the gateway. After each statement, the responses, the user variables and all tables must match.
+func TestStoredPrograms(t *testing.T) {
+	forFlavorsOfTier(t, func(t *testing.T, flavor string) {
+		keyspaces := []keyspaceLayout{{"app", `{"sharded": true}`, []string{"-80", "80-"}}}
+		b := newFixtureOn(t, flavor, layout{servers: 2, keyspaces: keyspaces}, func(*Config) {})
+		single := borrowServer(t, flavor).Addr
+		mustExec(t, connect(t, single, ""), "CREATE DATABASE app")
+		schemas, programs := 1, 6
+		if testenv.AtLeast(testenv.Full) {
+			schemas, programs = *programSchemas, 20
+		}
+		total, refused := 0, 0
+		for i := range schemas {
+			t.Run(fmt.Sprint("schema", i), func(t *testing.T) {
+				p := newProgramPair(t, storedgen.NewSchema(testenv.Rand(t), flavor == servers.MariaDB), single, b.addr)
+				for j := range programs {
+					t.Run(fmt.Sprint("program", j), func(t *testing.T) {
+						total++
+						if p.check(t, p.schema.Program(testenv.Rand(t))) {
+							refused++
+						}
+					})
+				}
+			})
+		}
+		t.Logf("the gateway refused a statement in %d of %d programs", refused, total)
+		if refused > max(total/10, 1) {
+			t.Error("that is more than 10%")
+		}
+	})
+}
+
+// programPair is one schema on the single server and behind the gateway.
+type programPair struct {
+	schema *storedgen.Schema
+	addrs  [2]string // of the server and of the gateway
+	admins [2]*client.Conn
+	// defined has the definitions that exist, by kind and name. Shrinking keeps most of them.
+	defined map[string]string
+}
+
+func newProgramPair(t *testing.T, schema *storedgen.Schema, single, gateway string) *programPair {
+	p := &programPair{schema: schema, addrs: [2]string{single, gateway}, defined: map[string]string{}}
+	for i, addr := range p.addrs {
+		p.admins[i] = connect(t, addr, "app")
+	}
+	t.Cleanup(func() {
+		p.dropExcept(t, nil)
+		p.both(t, "DROP TABLE IF EXISTS "+strings.Join(schema.Tables, ", "))
+	})
+	p.both(t, "SET timestamp = 1600000000")
+	p.both(t, schema.Create...)
+	return p
+}
+
+func (p *programPair) both(t *testing.T, statements ...string) {
+	t.Helper()
+	for _, sql := range statements {
+		mustExec(t, p.admins[0], sql)
+		mustExec(t, p.admins[1], sql)
+	}
+}
+
+// dropExcept drops the stored code that lines do not define, and all triggers.
+func (p *programPair) dropExcept(t *testing.T, lines []string) {
+	for _, object := range slices.Sorted(maps.Keys(p.defined)) {
+		if strings.HasPrefix(object, "TRIGGER") || !slices.Contains(lines, p.defined[object]) {
+			p.both(t, "DROP "+strings.Replace(object, " ", " IF EXISTS ", 1))
+			delete(p.defined, object)
+		}
+	}
+}
+
+// programOutcome describes the first line of a program that did not run alike on both sides.
+type programOutcome struct {
+	line int
+	// At most one of these is set. Shrinking preserves the kind of a difference.
+	invalid, refusal, kind string
+	want, got              string
+}
+
+// check runs a program and reports a difference. It returns true after a refusal.
+func (p *programPair) check(t *testing.T, lines []string) (isRefused bool) {
+	first := p.run(t, lines)
+	switch {
+	case first.invalid != "":
+		t.Fatalf("the server rejects %s: %s", script.Unmarked(lines[first.line]), first.invalid)
+	case first.refusal != "":
+		t.Logf("refused: %s\n%s", first.refusal, script.Unmarked(lines[first.line]))
+		return true
+	case first.kind == "":
+		return false
+	}
+	last, deadline := first, time.Now().Add(*shrinkTime)
+	lines = script.Shrink(lines[:first.line+1], func(trial []string) bool {
+		if time.Now().After(deadline) {
+			return false
+		}
+		o := p.run(t, trial)
+		if o.kind == first.kind {
+			last = o
+		}
+		return o.kind == first.kind
+	})
+	t.Errorf("different %s, with PELORUS_SEED=%d\n%s\n--- server:\n%s--- gateway:\n%s", first.kind, testenv.Seed(),
+		p.reproduction(lines[:last.line+1]), last.want, last.got)
+	return false
+}
+
+// reproduction returns a script with lines and the tables that they name.
+func (p *programPair) reproduction(lines []string) string {
+	program := script.Unmarked(strings.Join(lines, "\n"))
+	var setup []string
+	for _, sql := range slices.Concat(p.schema.Create, p.schema.Fill) {
+		if strings.Contains(program, " "+strings.Fields(sql)[2]) {
+			setup = append(setup, sql)
+		}
+	}
+	return strings.Join(append(setup, storedgen.Start, program), "\n")
+}
+
+var definitionRE = regexp.MustCompile(`^(SET sql_mode = '\w*'); (CREATE (\w+ \w+).*)`)
+
+// run runs a program in new sessions, on tables with their initial rows.
+func (p *programPair) run(t *testing.T, marked []string) programOutcome {
+	var lines []string
+	for _, line := range marked {
+		lines = append(lines, script.Unmarked(line))
+	}
+	p.dropExcept(t, lines)
+	p.both(t, "SET sql_mode = DEFAULT", "BEGIN")
+	for _, table := range p.schema.Tables {
+		p.both(t, "DELETE FROM "+table)
+	}
+	p.both(t, p.schema.Fill...)
+	p.both(t, "COMMIT")
+	var sessions [2]*client.Conn
+	for i, addr := range p.addrs {
+		sessions[i] = connect(t, addr, "app")
+		mustExec(t, sessions[i], storedgen.Start)
+		defer sessions[i].Close()
+		defer runLine(sessions[i], "ROLLBACK") // closing does not wait for the locks to be released
+	}
+	for i, line := range lines {
+		var o programOutcome
+		if definition := definitionRE.FindStringSubmatch(line); definition == nil {
+			o = p.step(t, sessions, line)
+		} else if p.defined[definition[3]] != line {
+			p.defined[definition[3]] = line
+			o = p.define(t, definition[1], definition[2])
+			if o != (programOutcome{}) {
+				p.defined[definition[3]] = "" // it may exist on one side
+			}
+		}
+		if o != (programOutcome{}) {
+			o.line = i
+			return o
+		}
+	}
+	return programOutcome{}
+}
+
+func (p *programPair) define(t *testing.T, setMode, create string) programOutcome {
+	p.both(t, setMode)
+	if _, err := p.admins[0].Exec(t.Context(), create); err != nil {
+		return programOutcome{invalid: messageOf(err)}
+	}
+	_, err := p.admins[1].Exec(t.Context(), create)
+	switch {
+	case isProgramRefusal(err):
+		return programOutcome{refusal: messageOf(err)}
+	case err != nil:
+		return programOutcome{kind: "outcome of CREATE", want: "ok\n", got: messageOf(err)}
+	}
+	return programOutcome{}
+}
+
+func isProgramRefusal(err error) bool {
+	return errno.Is(err, errno.NotSupportedYet) && strings.Contains(messageOf(err), "PLR")
+}
+
+// messageOf returns the message of an error, including any values of rows.
+func messageOf(err error) string {
+	if e, ok := errors.AsType[*wire.MySQLError](err); ok {
+		return e.Message
+	}
+	return fmt.Sprint(err)
+}
+
+func (p *programPair) step(t *testing.T, sessions [2]*client.Conn, line string) programOutcome {
+	got, gotErr := programResponse(t, sessions[1], line)
+	if isProgramRefusal(gotErr) {
+		// As after any error, the earlier statements of a procedure keep their effects.
+		if strings.HasPrefix(strings.TrimPrefix(line, script.Prepared), "CALL ") {
+			return programOutcome{refusal: messageOf(gotErr)}
+		}
+		if o := compareQueries(t, sessions, p.schema.Contents()); o.kind != "" {
+			o.kind += " after a refusal"
+			return o
+		}
+		return programOutcome{refusal: messageOf(gotErr)}
+	}
+	want, wantErr := programResponse(t, sessions[0], line)
+	if got != want {
+		kind := "response"
+		if wantErr != nil || gotErr != nil {
+			kind = fmt.Sprintf("outcome %s instead of %s", errorNumber(gotErr), errorNumber(wantErr))
+		}
+		return programOutcome{kind: kind, want: fmt.Sprintln(want, messageOf(wantErr)),
+			got: fmt.Sprintln(got, messageOf(gotErr))}
+	}
+	if strings.HasPrefix(line, "SET sql_mode") || line == "BEGIN" {
+		return programOutcome{}
+	}
+	return compareQueries(t, sessions, append(p.schema.Contents(), storedgen.Variables))
+}
+
+func errorNumber(err error) string {
+	if err == nil {
+		return "ok"
+	}
+	return strings.Fields(formatError(err))[1]
+}
+
+func compareQueries(t *testing.T, sessions [2]*client.Conn, queries []string) programOutcome {
+	for _, query := range queries {
+		want, _ := programResponse(t, sessions[0], query)
+		if got, _ := programResponse(t, sessions[1], query); got != want {
+			return programOutcome{kind: "result of " + query, want: want, got: got}
+		}
+	}
+	return programOutcome{}
+}
+
+// programResponse is like runLine, but leaves out what may differ: generated IDs, the number of
+// warnings, and the rows that a result has before its error.
+func programResponse(t *testing.T, c *client.Conn, line string) (response string, err error) {
+	var rows *client.Rows
+	if sql, isPrepared := strings.CutPrefix(line, script.Prepared); isPrepared {
+		var stmt *client.Stmt
+		if stmt, err = c.Prepare(t.Context(), sql); err == nil {
+			defer stmt.Close(t.Context())
+			rows, err = stmt.Execute(t.Context())
+		}
+	} else {
+		rows, err = c.Query(t.Context(), line)
+	}
+	for hasResult := err == nil; hasResult; hasResult = rows.NextResult() {
+		var result strings.Builder
+		for _, column := range rows.Columns() {
+			result.WriteString(column.Name + "|")
+		}
+		for rows.Next() {
+			result.WriteString("\n")
+			for _, v := range rows.Values() {
+				if v == nil {
+					result.WriteString("NULL|")
+				} else {
+					fmt.Fprintf(&result, "%q|", v)
+				}
+			}
+		}
+		if rows.Err() == nil {
+			response += fmt.Sprintf("%s\naffected %d\n", &result, rows.OK().Affected)
+		}
+	}
+	if err == nil {
+		err = rows.Close()
+	}
+	if err != nil {
+		return response + formatError(err), err
+	}
+	return response + fmt.Sprintf("status %x\n", c.Status()&comparedStatusFlags), nil
+}

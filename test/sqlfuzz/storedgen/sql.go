@@ -1,0 +1,326 @@
+package storedgen
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/test/sqlfuzz/script"
+)
+
+// This file generates the expressions and statements that both clients and stored code can use.
+
+// reading returns a scope in which the columns of t can be read too.
+func (s scope) reading(t table) scope {
+	s.readable = slices.Concat(s.readable, t.columns)
+	s.isPerRow = true
+	return s
+}
+
+func ofClass(values []value, f class) []value {
+	return slices.DeleteFunc(slices.Clone(values), func(v value) bool { return v.class != f })
+}
+
+func ofType(values []value, sql string) []value {
+	return slices.DeleteFunc(slices.Clone(values), func(v value) bool { return v.sql != sql })
+}
+
+func (s scope) literal(t *dataType) string {
+	switch {
+	case s.chance(6):
+		return "NULL"
+	case s.chance(10) && !s.isPerRow:
+		return pick(s.dice, t.edgy)
+	}
+	return pick(s.dice, t.fit)
+}
+
+// key returns a small integer, which is often the key of a row.
+func (s scope) key() string {
+	small := ofType(s.readable, "INT")
+	if len(small) == 0 || s.chance(35) {
+		return fmt.Sprint(1 + s.IntN(12))
+	}
+	name := pick(s.dice, small).name
+	return s.oneOf(name, name, fmt.Sprint(name, " + ", 1+s.IntN(9)))
+}
+
+// expr returns an expression whose value usually fits t.
+func (s scope) expr(t *dataType) string {
+	if t.sql == "INT" && s.chance(50) {
+		return s.key()
+	}
+	related := ofClass(s.readable, t.class)
+	if t.class == special {
+		related = ofType(related, t.sql)
+	}
+	mayNest := s.nesting < 2
+	s.nesting++
+	e := s.choose(
+		option{20, func() string { return s.literal(t) }},
+		option{when(len(related) > 0, 40), func() string { return pick(s.dice, related).name }},
+		// Rows could fail with different errors, of which a statement may report any.
+		option{when(len(s.readable) > 0 && !s.isPerRow, 5), func() string { return pick(s.dice, s.readable).name }},
+		option{when(mayNest, 20), func() string { return s.operation(t) }},
+		option{when(mayNest, 4), func() string { return "COALESCE(" + s.expr(t) + ", " + s.expr(t) + ")" }},
+		option{when(mayNest, 3), func() string {
+			return "IF(" + s.condition() + ", " + s.expr(t) + ", " + s.expr(t) + ")"
+		}},
+		option{when(mayNest && s.mayQuery(), 6), func() string { return s.subquery(t) }},
+		option{when(mayNest && len(s.functionsOf(t)) > 0, 25), func() string {
+			return s.invocation(pick(s.dice, s.functionsOf(t)))
+		}},
+	)
+	if s.nesting > 1 || !strings.Contains(e, "(") {
+		return e
+	}
+	return script.Reducible(e, t.fit[0])
+}
+
+func (s scope) operation(t *dataType) string {
+	switch t.class {
+	case integer:
+		if s.chance(15) && !s.isPerRow {
+			return s.oneOf("@i", "@j", "CHAR_LENGTH("+s.expr(pick(s.dice, s.types))+")")
+		}
+		return "(" + s.expr(t) + s.oneOf(" + ", " - ", " * ", " DIV ", " % ") + s.key() + ")"
+	case fraction:
+		return "(" + s.expr(t) + s.oneOf(" + ", " - ", " * ", " / ") + s.oneOf("3", "0.5", s.key()) + ")"
+	case text, binary:
+		return fmt.Sprintf(s.oneOf("CONCAT(%s, 'z')", "UPPER(%s)", "LEFT(%s, 2)", "CONCAT(%s, "+s.key()+")"), s.expr(t))
+	case temporal:
+		return s.oneOf("NOW()", "("+s.expr(t)+" + INTERVAL "+s.oneOf("1 DAY", "90 MINUTE", "1 YEAR")+")")
+	}
+	return s.literal(t)
+}
+
+func (s scope) mayQuery() bool { return !s.isPerRow && !s.isPlain }
+
+func (s scope) subquery(t *dataType) string {
+	from := s.source()
+	s.isPlain = true
+	if columns := ofClass(from.columns, t.class); len(columns) > 0 && s.chance(60) {
+		return fmt.Sprintf("(SELECT %s FROM %s WHERE id >= %s ORDER BY id LIMIT 1)", pick(s.dice, columns).name,
+			from.name, s.key())
+	}
+	if t.class > text {
+		return s.literal(t)
+	}
+	aggregate := s.oneOf("COUNT(*)", "MAX(id)", "SUM(k)")
+	return fmt.Sprintf("(SELECT %s FROM %s WHERE %s)", aggregate, from.name, s.filter(from))
+}
+
+// functionsOf returns the functions that an expression of type t may call.
+func (s scope) functionsOf(t *dataType) []routine {
+	return slices.DeleteFunc(slices.Clone(s.functions), func(f routine) bool {
+		return s.isPlain || !f.isPure || f.returns.class != t.class || f.firstTable < s.firstReadByCall
+	})
+}
+
+func (s scope) invocation(f routine) string {
+	return f.name + "(" + join(f.parameters, func(p parameter) string {
+		if !f.isPure {
+			return s.expr(p.dataType)
+		}
+		// Passing the argument must not fail, because the function's handler does not cover that.
+		if same := ofType(s.readable, p.sql); len(same) > 0 && s.chance(80) {
+			return pick(s.dice, same).name
+		}
+		return pick(s.dice, p.fit)
+	}) + ")"
+}
+
+func (s scope) comparison() string { return s.oneOf(" = ", " = ", " <> ", " < ", " >= ", " <=> ") }
+
+func (s scope) condition() string {
+	s.nesting++
+	v := value{s.key(), intType()}
+	if len(s.readable) > 0 {
+		v = pick(s.dice, s.readable)
+	}
+	return s.choose(
+		option{6, func() string { return v.name + s.comparison() + s.expr(v.dataType) }},
+		option{3, func() string { return s.expr(intType()) + s.oneOf(" > 3", " % 2 = 0", " IN (1, 4, 7)") }},
+		option{1, func() string { return v.name + s.oneOf(" IS NULL", " IS NOT NULL") }},
+		option{when(s.mayQuery(), 2), func() string {
+			t := s.source()
+			s.isPlain = true
+			return "EXISTS (SELECT 1 FROM " + t.name + " WHERE " + s.filter(t) + ")"
+		}},
+		option{when(s.nesting < 2, 1), func() string {
+			return s.condition() + s.oneOf(" AND ", " OR ") + s.condition()
+		}},
+	)
+}
+
+// filter returns a condition on the rows of t. It avoids warnings, which depend on the plan.
+func (s scope) filter(t table) string {
+	functions := s.functionsOf(intType())
+	return s.choose(
+		option{5, func() string { return "id = " + s.key() }},
+		option{5, func() string { return s.oneOf("id", "k", "u") + s.comparison() + s.key() }},
+		option{2, func() string { return "id IN (" + s.key() + ", " + s.key() + ", 4)" }},
+		option{3, func() string {
+			c := pick(s.dice, t.columns[keyColumns:])
+			for _, v := range s.readable {
+				if v.sql == c.sql {
+					return c.name + s.comparison() + v.name
+				}
+			}
+			return c.name + " IS NOT NULL"
+		}},
+		option{when(len(functions) > 0, 8), func() string {
+			return s.reading(t).invocation(pick(s.dice, functions)) + s.comparison() + s.oneOf("k", "1", "3")
+		}},
+	)
+}
+
+// source returns a table to read.
+func (s scope) source() table { return pick(s.dice, s.tables[s.firstRead:]) }
+
+// probe returns an expression that shows the value or the type of v.
+func (s scope) probe(v value) string {
+	forms := []string{"%s", "%s", "%s", "HEX(%s)", "CONCAT(%s)", "LENGTH(%s)", "COALESCE(%s)"}
+	switch v.class {
+	case integer, fraction:
+		forms = append(forms, "%s / 3", "-%s", "%s - 1", "JSON_ARRAY(%s)")
+	case text:
+		forms = append(forms, "%s = 'A'", "COLLATION(%s)", "%s LIKE 'a%%'", "JSON_ARRAY(%s)")
+	case temporal:
+		forms = append(forms, "%s + 0", "%s + INTERVAL 1 DAY", "%s > '2020-2-3'")
+	case special:
+		forms = append(forms, "%s + 0")
+	}
+	return fmt.Sprintf(pick(s.dice, forms), v.name)
+}
+
+func (s scope) anything() string {
+	if len(s.readable) > 0 && s.chance(75) {
+		return s.probe(pick(s.dice, s.readable))
+	}
+	return s.expr(pick(s.dice, s.types))
+}
+
+// item returns an item of a select list. It has an alias if it can shrink, which would rename it.
+func (s scope) item(e string) string {
+	if e != script.Unmarked(e) || s.chance(30) {
+		return fmt.Sprint(e, " AS x", s.next())
+	}
+	return e
+}
+
+func (s scope) query() string {
+	t := s.source()
+	row := s.reading(t)
+	pure := slices.DeleteFunc(slices.Clone(s.functions), func(f routine) bool { return !f.isPure })
+	integers := s.functionsOf(intType())
+	from := " FROM " + t.name + script.Optional(" WHERE "+s.filter(t))
+	return "SELECT " + s.choose(
+		option{4, func() string { return s.item(s.anything()) + script.Optional(", "+s.item(s.anything())) }},
+		option{3, func() string {
+			return "id, " + s.item(row.anything()) + from + " ORDER BY id" + s.oneOf("", " DESC", " LIMIT 2")
+		}},
+		option{1, func() string { return "COUNT(*), SUM(k)" + from }},
+		option{1, func() string {
+			return "a.id, b.c0 FROM " + t.name + " a JOIN " + s.source().name + " b ON b.id = a.k WHERE a.id <> " +
+				s.key() + " ORDER BY a.id"
+		}},
+		option{when(len(pure) > 0, 3), func() string { return s.item(s.invocation(pick(s.dice, pure))) }},
+		option{when(len(pure) > 0, 6), func() string {
+			call := value{row.invocation(pick(s.dice, pure)), intType()}
+			return "id, " + s.item(s.oneOf(call.name, call.name, "CONCAT("+call.name+")")) + from + " ORDER BY id"
+		}},
+		option{when(len(pure) > 0, 3), func() string {
+			return "id" + from + " ORDER BY " + row.invocation(pick(s.dice, pure)) + s.oneOf("", " DESC") + ", id" +
+				s.oneOf("", " LIMIT 3")
+		}},
+		option{when(len(integers) > 0, 3), func() string {
+			return row.invocation(pick(s.dice, integers)) + " AS g, COUNT(*)" + from + " GROUP BY g ORDER BY g"
+		}},
+		option{when(len(integers) > 0, 2), func() string {
+			return "k, MAX(" + row.invocation(pick(s.dice, integers)) + ")" + from + " GROUP BY k ORDER BY k"
+		}},
+		option{when(s.hasView, 5), func() string {
+			return s.oneOf("* FROM w ORDER BY id", "x FROM w WHERE id = "+s.key(),
+				"id FROM w WHERE x IS NOT NULL ORDER BY id")
+		}},
+	)
+}
+
+// write returns a write to a table that the scope may change.
+func (s scope) write() string {
+	if s.firstWritten == len(s.tables) {
+		return s.log()
+	}
+	return s.writeTo(s.firstWritten + s.IntN(len(s.tables)-s.firstWritten))
+}
+
+func (s scope) log() string {
+	s.isPlain = true
+	return fmt.Sprintf("INSERT INTO log (place, what) VALUES (%d, CONCAT(%s))", s.next(), s.anything())
+}
+
+func (s scope) writeTo(target int) string {
+	t := s.tables[target]
+	// MySQL rejects a subquery on the target, and a trigger may write any later table.
+	s.firstRead, s.firstReadByCall = min(target+1, len(s.tables)-1), target+1
+	s.isPlain = s.isPlain || s.hasTriggers || s.firstRead == target
+	ignore := s.oneOf("", "", "", "", script.Optional("IGNORE "))
+	rows := func() string {
+		return " WHERE " + s.filter(t) + " ORDER BY id" + s.oneOf("", "", " DESC", " LIMIT 2")
+	}
+	return s.choose(
+		option{5, func() string { return "INSERT " + ignore + s.insertion(target) }},
+		option{2, func() string { return "REPLACE " + s.insertion(target) }},
+		option{2, func() string {
+			c := pick(s.dice, t.columns[1:]).name
+			return "INSERT " + ignore + s.insertion(target) + " ON DUPLICATE KEY UPDATE " +
+				s.oneOf(c+" = VALUES("+c+")", "k = "+t.name+".k + 1", "u = "+s.key(), "id = "+t.name+".id + 10")
+		}},
+		option{5, func() string {
+			return "UPDATE " + ignore + t.name + " SET " + s.assignment(t) + script.Optional(", "+s.assignment(t)) +
+				rows()
+		}},
+		option{1, func() string { return "UPDATE " + t.name + " SET " + s.assignment(t) + " WHERE id = " + s.key() }},
+		option{2, func() string { return "DELETE FROM " + t.name + rows() }},
+	)
+}
+
+func (s scope) assignment(t table) string {
+	c := pick(s.dice, t.columns)
+	if s.chance(60) {
+		s = s.reading(t)
+	}
+	return c.name + " = " + s.expr(c.dataType)
+}
+
+// insertion returns an INSERT from the word INTO on.
+func (s scope) insertion(target int) string {
+	t := s.tables[target]
+	columns := slices.DeleteFunc(slices.Clone(t.columns), func(c value) bool { return c.name != "id" && s.chance(20) })
+	into := "INTO " + t.name + " (" + names(columns) + ") "
+	if s.chance(20) {
+		// The source is no table that the target's triggers write.
+		from := s.tables[s.IntN(target+1)]
+		row := s.reading(from)
+		items := join(columns[1:], func(c value) string { return row.expr(c.dataType) })
+		return fmt.Sprintf("%sSELECT %s FROM %s AS s WHERE %s ORDER BY s.id", into,
+			strings.TrimSuffix(fmt.Sprint("s.id + ", s.IntN(12), ", ", items), ", "), from.name, s.filter(from))
+	}
+	row := func() string {
+		return "(" + join(columns, func(c value) string {
+			switch {
+			case c.name == "id":
+				return s.oneOf(s.key(), fmt.Sprint(9+s.IntN(30)))
+			case s.chance(5):
+				return "DEFAULT"
+			}
+			return s.expr(c.dataType)
+		}) + ")"
+	}
+	into += "VALUES " + row()
+	for s.chance(35) {
+		into += script.Optional(", " + row())
+	}
+	return into
+}
