@@ -172,6 +172,7 @@ func (b *fixture) cascadeForests(t *testing.T) {
 	addr := borrowServer(t, b.flavor).Addr
 	mustExec(t, connect(t, addr, ""), "CREATE DATABASE fk")
 	t.Run("sort", func(t *testing.T) { b.deleteAfterSort(t, connect(t, addr, "fk")) })
+	t.Run("cut chain", func(t *testing.T) { b.deleteCutChain(t, connect(t, addr, "fk")) })
 	for _, f := range []forest{
 		{"cycles", [4]string{cascade, cascade, cascade, cascade}, sharded, "id", "z", cascade},
 		{"restricted", [4]string{restrict, restrict, cascade, cascade}, sharded, "id", "a0", setNull},
@@ -272,6 +273,81 @@ func (b *fixture) deleteAfterSort(t *testing.T, server *client.Conn) {
 	p.compare("a sort", scanned, run(p.gateway, "id + 0"))
 }
 
+// deleteCutChain deletes a row whose local cascade is too deep, unless a remote key has first
+// removed the end of the chain.
+func (b *fixture) deleteCutChain(t *testing.T, server *client.Conn) {
+	const cascade = " (id) ON DELETE CASCADE"
+	p := &keyPair{t: t, single: server, gateway: b.dial(t, "fk"), tables: []string{"plant", "blade", "stem", "felled"}}
+	p.both("CREATE TABLE plant (id int PRIMARY KEY)")
+	p.both("CREATE TABLE felled (id int)")
+	p.both("CREATE TABLE blade (id int PRIMARY KEY, owner int, " +
+		"CONSTRAINT k2 FOREIGN KEY (owner) REFERENCES plant" + cascade + ") /*!999999 SHARD BY (id) */")
+	p.both("CREATE TABLE stem (id int PRIMARY KEY, owner int, up int, cut int, early int, " +
+		"CONSTRAINT k1 FOREIGN KEY (early) REFERENCES plant" + cascade + ", " +
+		"CONSTRAINT k3 FOREIGN KEY (owner) REFERENCES plant" + cascade + ", " +
+		"FOREIGN KEY (up) REFERENCES stem" + cascade + ", FOREIGN KEY (cut) REFERENCES blade" + cascade + ")")
+	p.both("INSERT INTO plant VALUES (1)")
+	p.both("INSERT INTO blade VALUES (1, 1)")
+	const length = 20
+	p.both("INSERT INTO stem (id, owner, up) VALUES " + taskRows(length, func(id int) int { return id - 1 }))
+	deletions := []string{"DELETE FROM plant", "DELETE IGNORE FROM plant", "REPLACE INTO plant VALUES (1)"}
+	// The second cut removes only the row of the fifteenth level, which has no children.
+	cuts := []string{"UPDATE stem SET cut = 1 WHERE id = 10", "UPDATE stem SET cut = IF(id = 15, 1, NULL), " +
+		"up = IF(id > 15, NULL, up)"}
+	compareAll := func() {
+		for _, cut := range cuts {
+			for _, sql := range deletions {
+				p.both("BEGIN")
+				p.both(cut)
+				p.write(sql, false)
+				p.both("ROLLBACK")
+			}
+		}
+	}
+	expectRefusals := func(changes ...string) {
+		for _, sql := range deletions {
+			mustExec(t, p.gateway, "BEGIN")
+			expectAll(t, p.gateway, changes...)
+			expectAll(t, p.gateway, "1235 "+sql, "SELECT COUNT(*) FROM blade => 1", "ROLLBACK")
+		}
+	}
+	compareAll()
+	// With these rows, the chain of stem 10 is too deep unless the plant goes first.
+	longer := []string{cuts[0], "INSERT INTO stem (id, owner, up) VALUES " + numberedStems(length+1, length+10),
+		"UPDATE stem SET early = 1 WHERE id = 21"}
+	expectRefusals(longer...)
+	p.both("BEGIN")
+	for _, sql := range append(longer, "UPDATE stem SET owner = NULL") { // now it can
+		p.both(sql)
+	}
+	p.write("DELETE FROM plant", false)
+	p.both("ROLLBACK")
+
+	const trigger = "CREATE TRIGGER plant_deleted %s DELETE ON plant FOR EACH ROW INSERT INTO felled %s"
+	const readsStems = "SELECT COUNT(*) FROM stem"
+	for _, sql := range []string{
+		fmt.Sprintf(trigger, "BEFORE", "VALUES (OLD.id)"), fmt.Sprintf(trigger, "AFTER", readsStems),
+	} {
+		p.both(sql)
+		compareAll()
+		p.both("DROP TRIGGER plant_deleted")
+	}
+	p.both(fmt.Sprintf(trigger, "BEFORE", readsStems))
+	expectRefusals(cuts[0])
+	p.both("DELETE FROM stem WHERE id = 15")
+	p.both(cuts[0])
+	p.write("DELETE FROM plant", false)
+}
+
+// numberedStems returns rows (id, owner, up), each of which refers to the one before.
+func numberedStems(first, last int) string {
+	var list []string
+	for id := first; id <= last; id++ {
+		list = append(list, fmt.Sprintf("(%d, NULL, %d)", id, id-1))
+	}
+	return strings.Join(list, ", ")
+}
+
 // largeSurvey deletes a row with more descendants than a survey of several rows may have.
 func (b *fixture) largeSurvey(t *testing.T) {
 	const rows, chain = 21_000, 15
@@ -315,7 +391,8 @@ func (b *fixture) refusedCascades(t *testing.T) {
 
 		"CREATE TABLE early (id int PRIMARY KEY, hub int, "+
 			"FOREIGN KEY (hub)"+toHub+"CASCADE, FOREIGN KEY (id)"+toHub+"RESTRICT) SHARD BY (id)",
-		"CREATE TRIGGER hub_deleted BEFORE DELETE ON hub FOR EACH ROW BEGIN END",
+		"CREATE TRIGGER hub_deleted BEFORE DELETE ON hub FOR EACH ROW "+
+			"BEGIN DECLARE n int; SELECT COUNT(*) INTO n FROM early WHERE id = OLD.id; END",
 		"INSERT INTO early VALUES (3, 3)", "1235 DELETE FROM hub WHERE id = 3",
 		"DELETE FROM hub WHERE id = 4", "SELECT COUNT(*) FROM hub => 3",
 

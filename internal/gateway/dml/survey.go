@@ -75,7 +75,7 @@ func (w *rowWriter) deleteRoots(ctx context.Context, rows []*storedRow, values [
 
 // sendsIgnore reports whether the writes by key have IGNORE. A survey can delete children before
 // their parent, so trackOrSkip must see the parent's error and undo that. With a trigger, whose
-// errors IGNORE also affects, the parent goes first.
+// errors IGNORE also affects, the parent goes first if it can.
 func (w *rowWriter) sendsIgnore() bool {
 	return w.modify.op.Ignore && (w.target.KeyWork.Survey == nil || w.hasDeleteTrigger())
 }
@@ -128,7 +128,7 @@ type node struct {
 	// owner is the row itself, unless a shard removes it through local keys from that ancestor.
 	root, owner *node
 	// An owner is deleted in a later wave, counted from 1, than the owners in after.
-	after []precedence
+	after []*node
 	wave  int
 
 	isSearched  bool // its children are known, or are in the level that is read next
@@ -140,13 +140,6 @@ type node struct {
 type edge struct {
 	child *node
 	key   *plan.SurveyKey
-}
-
-// precedence names an owner that a server is done with earlier.
-type precedence struct {
-	owner *node
-	// restricts is true if a shard is certain to refuse the other order.
-	restricts bool
 }
 
 // decide locks the rows, and returns the error of a server if it would not delete them. With
@@ -169,12 +162,25 @@ func (s *survey) decide(ctx context.Context) error {
 			return err
 		}
 	}
-	for _, n := range s.owners {
-		if !s.schedule(n) {
-			return s.unsupported("in which a shard's own key would restrict a row too early")
-		}
+	switch {
+	case s.findOrder():
+		return nil
+	case hasSeveralRoots:
+		return errTooManyRoots
 	}
-	return nil
+	return s.unsupported("in which a shard's own key would reach a row too early")
+}
+
+// findOrder schedules the owners, and reports whether it has found an order that shards accept.
+func (s *survey) findOrder() bool {
+	const rootFirst, serverOrder = true, false
+	// A row with a trigger goes first if it can, so that IGNORE can skip it with nothing to undo.
+	if s.hasDeleteTrigger() {
+		return s.schedule(rootFirst) || (!s.work.TriggerSeesCascade && s.schedule(serverOrder))
+	}
+	// If a root and a descendant each wait for the other, either may be able to go first. Several
+	// roots must keep their order for a replica.
+	return s.schedule(serverOrder) || (len(s.selected) == 1 && s.schedule(rootFirst))
 }
 
 // checkAllKeys repeats the survey with the passive keys, which can fail first or be too deep.
@@ -227,9 +233,7 @@ func (s *survey) visit(n *node, depth int) error {
 	if n.owner == n {
 		s.owners = append(s.owners, n)
 	}
-	for _, key := range s.work.Survey[n.table.table] {
-		s.isNearLimit = s.isNearLimit || (key.IsPassive && depth+key.Height >= plan.MaxCascadeDepth)
-	}
+	s.isNearLimit = s.isNearLimit || s.mayBeTooDeep(n, depth)
 	for _, e := range n.children {
 		// See inserter.keysOfReplaced.
 		isExempt := depth == 0 && !e.key.IsLocal && !slices.Contains(s.work.Children, e.key.ForeignKey)
@@ -255,7 +259,7 @@ func (s *survey) visitChild(n *node, e edge, depth int) error {
 	isGone := child.isDone || (child.root != nil && usesPrimaryKey(child.table.def, e.key.Columns))
 	switch {
 	case isGone:
-		n.noteRemoved(e)
+		s.noteRemoved(n, e, depth)
 	case action == vschema.Restrict:
 		return n.table.keyError(errno.RowIsReferenced, e.key.ForeignKey, e.key.Child)
 	case depth >= plan.MaxCascadeDepth: // even if the child is an ancestor
@@ -281,41 +285,89 @@ func usesPrimaryKey(def *catalog.Table, columns []string) bool {
 	return at >= 0 && def.Indexes[at].Name == "PRIMARY"
 }
 
+// mayBeTooDeep reports whether a passive key can exceed the limit below a row at the given depth.
+func (s *survey) mayBeTooDeep(n *node, depth int) bool {
+	return slices.ContainsFunc(s.work.Survey[n.table.table], func(key *plan.SurveyKey) bool {
+		return key.IsPassive && depth+key.Height >= plan.MaxCascadeDepth
+	})
+}
+
 // noteRemoved records that a server has removed a child before it comes to n. A replica or shard
-// that follows the key must not meet that child either.
-func (n *node) noteRemoved(e edge) {
+// that follows the key must not meet that child either. depth is that of the child.
+func (s *survey) noteRemoved(n *node, e edge, depth int) {
 	// A replica of the merged binlog gets only the roots, and has all keys.
 	if e.child.root != n.root {
-		n.root.after = append(n.root.after, precedence{owner: e.child.root})
+		n.root.after = append(n.root.after, e.child.root)
 	}
-	// A shard has the local keys. It does no harm if it deletes a row without children early.
-	restricts := e.key.Action(true) == vschema.Restrict
-	matters := restricts || len(e.child.children) > 0
+	// A shard has the local keys. It does no harm if it deletes a row without children early,
+	// unless that row is too deep.
+	isDeep := depth >= plan.MaxCascadeDepth || s.mayBeTooDeep(e.child, depth)
+	matters := e.key.Action(true) == vschema.Restrict || len(e.child.children) > 0 || isDeep
 	if e.key.IsLocal && matters && e.child.owner != n.owner {
-		n.owner.after = append(n.owner.after, precedence{e.child.owner, restricts})
+		n.owner.after = append(n.owner.after, e.child.owner)
 	}
 }
 
-// schedule sets the wave of an owner. It returns false if it has found no order that shards accept.
-func (s *survey) schedule(n *node) bool {
+// schedule sets the waves of the owners. It returns false if the shards may refuse that order.
+func (s *survey) schedule(rootIsFirst bool) bool {
+	for _, n := range s.owners {
+		n.wave = 0
+		n.isScheduled = rootIsFirst && n.root == n
+		if n.isScheduled {
+			n.wave = 1
+		}
+	}
+	for _, n := range s.owners {
+		n.schedule()
+	}
+	for _, n := range s.owners {
+		// Its local keys then lead to rows that a server would no longer have.
+		isEarly := slices.ContainsFunc(n.after, func(earlier *node) bool { return earlier.wave >= n.wave })
+		if isEarly && !s.shardAccepts(n, 0, n.wave, map[*node]bool{}) {
+			return false
+		}
+	}
+	return true
+}
+
+// schedule puts an owner into a wave after those of n.after, except where they form a cycle.
+func (n *node) schedule() {
 	if n.isScheduled {
-		return true
+		return
 	}
 	n.isScheduled = true
-	// A BEFORE trigger must see the children of its row.
-	mustBeFirst := n.root == n && s.hasDeleteTrigger()
 	wave := 1
 	for _, earlier := range n.after {
-		if !mustBeFirst && !s.schedule(earlier.owner) {
-			return false
-		}
-		// An owner that still has no wave must wait for n.
-		if earlier.owner.wave == 0 && earlier.restricts {
-			return false
-		}
-		wave = max(wave, earlier.owner.wave+1)
+		earlier.schedule()
+		wave = max(wave, earlier.wave+1)
 	}
 	n.wave = wave
+}
+
+// shardAccepts reports whether a shard can follow the local keys of n in the given wave, when only
+// the rows of earlier waves are certain to be gone. isDone has an entry for each row that this
+// cascade has reached.
+func (s *survey) shardAccepts(n *node, depth, wave int, isDone map[*node]bool) bool {
+	if s.mayBeTooDeep(n, depth) {
+		return false
+	}
+	isDone[n] = false
+	for _, e := range n.children {
+		child, action := e.child, e.key.Action(true)
+		hasEnded, isReached := isDone[child]
+		isOfEarlierWave := child.owner != nil && child.owner.wave < wave
+		isGone := isOfEarlierWave || hasEnded || (isReached && usesPrimaryKey(child.table.def, e.key.Columns))
+		switch {
+		case !e.key.IsLocal || isGone:
+		case action == vschema.Restrict || depth+1 >= plan.MaxCascadeDepth:
+			return false
+		case action == vschema.Cascade && !isReached:
+			if !s.shardAccepts(child, depth+1, wave, isDone) {
+				return false
+			}
+		}
+	}
+	isDone[n] = true
 	return true
 }
 
@@ -330,6 +382,10 @@ func (s *survey) write(ctx context.Context, deleteRoots func([]*storedRow) error
 		s.session.NoteRemovedParent()
 		roots := slices.DeleteFunc(slices.Clone(waves[wave]), func(n *node) bool { return n.root != n })
 		err := s.inPages(roots, func(_ *storedTable, page []*node) error { return deleteRoots(rowsOf(page)) })
+		// The rows of earlier waves would have to come back, but the trigger's writes to stay.
+		if errors.Is(err, errRootSkipped) && wave > 1 {
+			return s.unsupported("in which IGNORE skips a row with a trigger after its children")
+		}
 		if err != nil {
 			return err
 		}

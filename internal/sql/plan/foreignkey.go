@@ -33,6 +33,9 @@ type KeyWork struct {
 	Children []*vschema.ForeignKey
 	// Survey is nil unless the write deletes rows, and their order can affect the outcome.
 	Survey Survey
+	// TriggerSeesCascade is true if a BEFORE DELETE trigger may use a table of Survey. It must then
+	// run before any child is deleted.
+	TriggerSeesCascade bool
 }
 
 // MaxCascadeDepth is the level at which a server refuses to change a child.

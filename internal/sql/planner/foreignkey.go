@@ -163,7 +163,7 @@ func (ins *insertPlanner) planKeys() {
 	b.followKeys(op.Table, &op.KeyWork, true)
 	if len(op.KeyWork.Children) > 0 {
 		if d := newDeletion(b.env, op.Table); d.needsSurvey() {
-			op.KeyWork.Survey = d.survey
+			d.setSurvey(&op.KeyWork, op.Table)
 		}
 	}
 

@@ -38,7 +38,7 @@ func (m *modifier) planDeletion(t *dmlTarget, out *plan.ModifyTarget) {
 	}
 	canBatch := !m.observesRows(t, out) && hasRowKey(t.Def)
 	if d.needsSurvey() || (out.Stepwise && canBatch) {
-		out.KeyWork.Survey = d.survey
+		d.setSurvey(&out.KeyWork, t.Table)
 		out.Stepwise = true
 		out.SurveysTogether = canBatch
 	}
@@ -86,6 +86,16 @@ func newDeletion(env plan.Env, root *vschema.Table) *deletion {
 		d.classify(key)
 	}
 	return d
+}
+
+// setSurvey makes the deletion of rows from root use a survey.
+func (d *deletion) setSurvey(work *plan.KeyWork, root *vschema.Table) {
+	work.Survey = d.survey
+	def, db := d.def(root), d.env.Catalog.Database(root.Database.Name)
+	isInvolved := func(t *catalog.Table) bool { return d.tables[t] != nil }
+	work.TriggerSeesCascade = def != nil && slices.ContainsFunc(def.Triggers, func(x catalog.Trigger) bool {
+		return x.Event == "DELETE" && x.Timing == "BEFORE" && d.env.Props().TriggerMayUse(db, x, isInvolved)
+	})
 }
 
 func (d *deletion) def(t *vschema.Table) *catalog.Table {

@@ -112,6 +112,23 @@ func (e Env) ChangesState(call *parse.FuncCall) bool {
 	return f.result().Changes()
 }
 
+// TriggerMayUse reports whether a trigger of db may read or write a table for which match is true,
+// also through other stored code or a foreign key.
+func (e Env) TriggerMayUse(db *catalog.Database, trigger catalog.Trigger, match func(*catalog.Table) bool) bool {
+	// In MariaDB's Oracle mode, code can call a procedure without CALL, which a finder misses.
+	hasProcedures := slices.ContainsFunc(db.Routines(), func(r *catalog.Routine) bool {
+		return r.Kind != catalog.Function
+	})
+	mayUse := hasProcedures && strings.Contains(trigger.SQLMode, "ORACLE")
+	f := finder{mode: e.Mode, env: e}
+	f.onTable = func(db *catalog.Database, t *catalog.Table, write bool) {
+		mayFollowKeys := write && len(db.Children(t.Name)) > 0
+		mayUse = mayUse || match(t) || mayFollowKeys
+	}
+	f.addBody(db, trigger.Body, trigger.SQLMode, nil)
+	return mayUse || f.effects.Dynamic || len(f.elsewhere) > 0
+}
+
 // hidesInsertID reports whether the response to a single-shard INSERT may not show the value that
 // LAST_INSERT_ID() has afterwards.
 func (e Env) hidesInsertID(s Statement, uses Uses) bool {

@@ -29,6 +29,9 @@ type finder struct {
 	crossings, views int
 	indirect         []routineIn
 	elsewhere        map[CodeName]bool
+
+	// onTable, unless it is nil, gets each table that the code names. write is as for addTable.
+	onTable func(db *catalog.Database, t *catalog.Table, write bool)
 }
 
 // literal is a string in stored code, which dynamic SQL may execute.
@@ -83,6 +86,9 @@ func (f *finder) result() *Effects {
 // addTable adds a view's definition or, if write is set, a table's triggers and defaults. t may be
 // nil.
 func (f *finder) addTable(db *catalog.Database, t *catalog.Table, write bool) {
+	if t != nil && f.onTable != nil {
+		f.onTable(db, t, write)
+	}
 	// Reading a table runs no code.
 	if t == nil || t.View == nil && !write {
 		return
