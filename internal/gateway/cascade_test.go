@@ -173,6 +173,7 @@ func (b *fixture) cascadeForests(t *testing.T) {
 	mustExec(t, connect(t, addr, ""), "CREATE DATABASE fk")
 	t.Run("sort", func(t *testing.T) { b.deleteAfterSort(t, connect(t, addr, "fk")) })
 	t.Run("cut chain", func(t *testing.T) { b.deleteCutChain(t, connect(t, addr, "fk")) })
+	t.Run("deep leaf", func(t *testing.T) { b.deleteDeepLeaf(t, connect(t, addr, "fk")) })
 	for _, f := range []forest{
 		{"cycles", [4]string{cascade, cascade, cascade, cascade}, sharded, "id", "z", cascade},
 		{"restricted", [4]string{restrict, restrict, cascade, cascade}, sharded, "id", "a0", setNull},
@@ -332,11 +333,47 @@ func (b *fixture) deleteCutChain(t *testing.T, server *client.Conn) {
 		compareAll()
 		p.both("DROP TRIGGER plant_deleted")
 	}
+	// The shard skips the plant only after the gateway has deleted stem 10.
+	p.both(fmt.Sprintf(trigger, "BEFORE", "VALUES (OLD.id)"))
+	p.both("CREATE TABLE stake (plant int, FOREIGN KEY (plant) REFERENCES plant (id))")
+	expectAll(t, p.gateway, "BEGIN", cuts[0], "INSERT INTO stake VALUES (1)", "1235 DELETE IGNORE FROM plant",
+		"SELECT COUNT(*) FROM stem => 20", "ROLLBACK")
+	p.both("DROP TRIGGER plant_deleted")
+
 	p.both(fmt.Sprintf(trigger, "BEFORE", readsStems))
 	expectRefusals(cuts[0])
 	p.both("DELETE FROM stem WHERE id = 15")
 	p.both(cuts[0])
 	p.write("DELETE FROM plant", false)
+}
+
+// deleteDeepLeaf is like deleteCutChain, but the remote keys are passive. They remove a row that a
+// local key would reach at the fifteenth level.
+func (b *fixture) deleteDeepLeaf(t *testing.T, server *client.Conn) {
+	const cascade = " (id) ON DELETE CASCADE"
+	p := &keyPair{t: t, single: server, gateway: b.dial(t, "fk"), tables: []string{"tree", "bird", "twig", "nest"}}
+	p.both("CREATE TABLE tree (id int PRIMARY KEY)")
+	p.both("CREATE TABLE bird (id int PRIMARY KEY, tree int, " +
+		"FOREIGN KEY (tree) REFERENCES tree" + cascade + ") /*!999999 SHARD BY (id) */")
+	p.both("CREATE TABLE twig (id int PRIMARY KEY, tree int, up int, " +
+		"FOREIGN KEY (tree) REFERENCES tree" + cascade + ", FOREIGN KEY (up) REFERENCES twig" + cascade + ")")
+	p.both("INSERT INTO tree VALUES (1), (2)")
+	p.both("INSERT INTO bird VALUES (1, 1), (2, 2)")
+	p.both("INSERT INTO twig VALUES " + taskRows(14, func(id int) int { return id - 1 }))
+	deletions := []string{"DELETE FROM tree", "DELETE IGNORE FROM tree", "REPLACE INTO tree VALUES (1)"}
+	for _, rule := range []string{"CASCADE", "SET NULL"} {
+		p.both("CREATE TABLE nest (id int PRIMARY KEY, bird int, twig int, FOREIGN KEY (bird) REFERENCES bird" +
+			cascade + ", FOREIGN KEY (twig) REFERENCES twig (id) ON DELETE " + rule + ")")
+		for _, bird := range []string{"1", "2"} { // the second comes too late
+			for _, sql := range deletions {
+				p.both("BEGIN")
+				p.both("INSERT INTO nest VALUES (1, " + bird + ", 14), (2, 2, 13)")
+				p.write(sql, false)
+				p.both("ROLLBACK")
+			}
+		}
+		p.both("DROP TABLE nest")
+	}
 }
 
 // numberedStems returns rows (id, owner, up), each of which refers to the one before.

@@ -184,7 +184,8 @@ func (s *survey) findOrder() bool {
 }
 
 // checkAllKeys repeats the survey with the passive keys, which can fail first or be too deep.
-// failure is the result without them.
+// failure is the result without them. If all is well, the new survey replaces s, because a passive
+// key may have to remove a row before a shard's own key reaches it too deep.
 func (s *survey) checkAllKeys(ctx context.Context, failure error) error {
 	all := newSurvey(s.storedTable, s.work, s.selected)
 	all.isComplete = true
@@ -192,6 +193,11 @@ func (s *survey) checkAllKeys(ctx context.Context, failure error) error {
 	roots, err := all.lockAll(ctx)
 	if err == nil {
 		err = all.simulate(roots)
+	}
+	if err == nil && failure == nil {
+		*s, *all = *all, *s
+		clear(s.isSettled) // write deletes the children that it knows, but sets none to NULL
+		return nil
 	}
 	cannotTell := isOverLimit(err) || errno.Is(err, errno.TableAccessDenied, errno.ColumnAccessDenied)
 	if err == nil || (cannotTell && failure != nil) {
@@ -348,7 +354,7 @@ func (n *node) schedule() {
 // the rows of earlier waves are certain to be gone. isDone has an entry for each row that this
 // cascade has reached.
 func (s *survey) shardAccepts(n *node, depth, wave int, isDone map[*node]bool) bool {
-	if s.mayBeTooDeep(n, depth) {
+	if !s.isComplete && s.mayBeTooDeep(n, depth) {
 		return false
 	}
 	isDone[n] = false
@@ -356,10 +362,13 @@ func (s *survey) shardAccepts(n *node, depth, wave int, isDone map[*node]bool) b
 		child, action := e.child, e.key.Action(true)
 		hasEnded, isReached := isDone[child]
 		isOfEarlierWave := child.owner != nil && child.owner.wave < wave
-		isGone := isOfEarlierWave || hasEnded || (isReached && usesPrimaryKey(child.table.def, e.key.Columns))
+		hasLeftIndex := hasEnded || (isReached && usesPrimaryKey(child.table.def, e.key.Columns))
+		isGone := isOfEarlierWave || hasLeftIndex
 		switch {
 		case !e.key.IsLocal || isGone:
 		case action == vschema.Restrict || depth+1 >= plan.MaxCascadeDepth:
+			return false
+		case action == vschema.SetNull && depth+e.key.Height >= plan.MaxCascadeDepth:
 			return false
 		case action == vschema.Cascade && !isReached:
 			if !s.shardAccepts(child, depth+1, wave, isDone) {

@@ -117,7 +117,41 @@ func isActive(key *plan.SurveyKey) bool { return !key.IsPassive }
 
 // needsSurvey reports whether the order can matter within the cascade of a single row.
 func (d *deletion) needsSurvey() bool {
-	return slices.ContainsFunc(d.keys, func(key *plan.SurveyKey) bool { return isActive(key) && !key.IsLocal })
+	return slices.ContainsFunc(d.keys, func(key *plan.SurveyKey) bool {
+		return !key.IsLocal && (isActive(key) || d.mayRemoveDeepRows(key, map[*vschema.Table]bool{}))
+	})
+}
+
+// mayRemoveDeepRows reports whether a key can delete rows that local keys would otherwise reach too
+// deep. seen has the tables that the caller has examined.
+func (d *deletion) mayRemoveDeepRows(key *plan.SurveyKey, seen map[*vschema.Table]bool) bool {
+	if key.Action(true) != vschema.Cascade || seen[key.Child] {
+		return false
+	}
+	seen[key.Child] = true
+	leadsToDeepRows := func(next *plan.SurveyKey) bool { return d.mayRemoveDeepRows(next, seen) }
+	reachesChildTooDeep := func(other *plan.SurveyKey) bool {
+		changesChild := other.IsLocal && other.Child == key.Child && other.Action(true) != vschema.Restrict
+		return changesChild && d.localDepth(other.Parent, map[*vschema.Table]int{})+1 >= plan.MaxCascadeDepth
+	}
+	return slices.ContainsFunc(d.keys, reachesChildTooDeep) ||
+		slices.ContainsFunc(d.survey[key.Child], leadsToDeepRows)
+}
+
+// localDepth returns the length of the longest chain of local cascades that ends at t. It is at
+// least plan.MaxCascadeDepth if the chain includes a cycle.
+func (d *deletion) localDepth(t *vschema.Table, known map[*vschema.Table]int) (depth int) {
+	if depth, found := known[t]; found {
+		return depth
+	}
+	known[t] = plan.MaxCascadeDepth // for a cycle that returns here
+	for _, key := range d.keys {
+		if key.IsLocal && key.Child == t && key.Action(true) == vschema.Cascade {
+			depth = max(depth, d.localDepth(key.Parent, known)+1)
+		}
+	}
+	known[t] = depth
+	return depth
 }
 
 // add adds a table that can lose rows, and all that it cascades into.
