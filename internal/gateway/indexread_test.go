@@ -93,6 +93,7 @@ func (b indexReadFixture) statements(t *testing.T) {
 		// query.
 		{6, "SELECT id FROM parcel WHERE tag = 2 ORDER BY id FOR UPDATE", "30 40"},
 		{1, "SELECT p.code FROM scan s JOIN parcel p ON p.id = s.parcel_id WHERE s.id = 1", "b"},
+		{1, "SELECT p.code FROM scan s JOIN parcel p ON p.id = s.parcel_id + 10 WHERE s.id = 1", "c"},
 		{2, "SELECT id FROM parcel WHERE id = 10 OR code = 'C' ORDER BY id", "10 40"},
 		{6, "SELECT id FROM parcel WHERE id = 10 OR code = 'C' ORDER BY id FOR UPDATE", "10 40"},
 		{1, "SELECT COUNT(*) FROM parcel WHERE id = 99 OR code = 'x'", "0"},

@@ -40,6 +40,10 @@ var ticketQueries = []string{
 	"SELECT t.title FROM ticket t WHERE t.id = 1 OR EXISTS (SELECT 1 FROM team m WHERE m.id = t.team AND m.org = 7)",
 	"SELECT t.title FROM ticket t LEFT JOIN team m ON m.id = t.team " +
 		"WHERE (m.flag = 0 OR m.id = 3) AND t.flag IN (1, 5) AND m.org > 0",
+	"SELECT t.title, m.name FROM ticket t JOIN team m ON t.team = m.id + 1 WHERE m.flag = 1 AND t.flag = 0",
+	"SELECT t.title, m.name FROM ticket t JOIN team m ON t.title = LOWER(m.name) WHERE m.flag = 1 AND t.flag = 0",
+	"SELECT t.title FROM ticket t JOIN team m ON t.team = m.id + 1 JOIN org o ON m.org = 2 * o.id " +
+		"WHERE t.flag = 0 AND m.flag = 0 AND o.flag = 1",
 	// The first table is small enough to be fetched whole, but few of its rows have a partner.
 	"SELECT t.title FROM queue q JOIN ticket t ON t.queue = q.id JOIN org o ON o.id = q.org " +
 		"WHERE q.flag = 0 AND o.name LIKE '7-%'",
@@ -59,6 +63,8 @@ var unselectiveTicketQueries = []string{
 	"SELECT t.id FROM ticket t JOIN team m ON m.id IN (t.team, 13) WHERE m.org = 7",
 	"SELECT t.id FROM ticket t JOIN team m ON m.id IN (t.team, m.org) WHERE m.org = 1",
 	"SELECT t.id, m.id FROM ticket t LEFT JOIN team m ON m.id IN (t.team, t.helper) AND m.org = 7",
+	"SELECT t.id, m.id FROM ticket t LEFT JOIN team m ON t.team = m.id + 1 AND m.org = 7",
+	"SELECT t.id, m.id FROM ticket t JOIN team m ON t.team = m.id + 1 WHERE m.flag = 0 AND t.flag = 1",
 }
 
 // selectiveTicketQueries returns ticketQueries, and each shape with each of its tables as the

@@ -36,6 +36,7 @@ func TestSmallJoins(t *testing.T) {
 		t.Run("multibyte keys", j.multibyteKeys)
 		t.Run("repeated joins", j.repeatedJoins)
 		t.Run("signs", j.signs)
+		t.Run("expressions", func(t *testing.T) { j.expressions(t, flavor) })
 		t.Run("nested limits", j.nestedLimits)
 		t.Run("row versions", j.rowVersions)
 		t.Run("growth", j.growth)
@@ -270,6 +271,108 @@ func (j smallJoins) values(t *testing.T) {
 func (w twin) createSharded(definition string) {
 	mustExec(w.t, w.single, "CREATE TABLE "+definition)
 	mustExec(w.t, w.sharded, "CREATE TABLE "+definition+" SHARD BY (id)")
+}
+
+// createOperands creates the tables of the test expressions. Only a few rows of wanted match one of
+// given, and all of them together exceed maxTicketBytes.
+func (w twin) createOperands() {
+	const columns = " (id int PRIMARY KEY, n bigint, u bigint unsigned, s varchar(9), c char(3), " +
+		"exact varchar(9) COLLATE utf8mb4_bin, old varchar(9) CHARSET latin1, filler char(60), " +
+		"KEY (n), KEY (u), KEY (s)) COLLATE utf8mb4_general_ci"
+	w.createSharded("given" + columns)
+	w.createSharded("wanted" + columns)
+	const minInt, maxInt, maxUint = "-9223372036854775808", "9223372036854775807", "18446744073709551615"
+	var others []string
+	for id := 100; id < 1000; id++ {
+		others = append(others, fmt.Sprintf("(%d, %[1]d, %[1]d, %[1]d, %[1]d, %[1]d, %[1]d, REPEAT('f', 60))", id))
+	}
+	w.exec("SET NAMES utf8mb4", "INSERT INTO given VALUES "+
+		"(1, 0, 1, 'a', 'b', 'Ab', 'É', ''), (2, -2, 2, 'A ', 'B', 'AB ', 'é ', ''), "+
+		"(3, NULL, NULL, NULL, NULL, NULL, NULL, ''), (4, 2, 3, '', '', '', '', ''), "+
+		"(5, "+maxInt+" - 1, "+maxUint+" - 1, '日本語日本語日本語', 'ßé😀', 'ȺİẞΣ', 'ÿ', ''), "+
+		"(6, "+minInt+" + 1, "+maxInt+", ' a', NULL, ' ab', 'x', ''), (7, 0, 1, 'A', 'B', 'ab', 'É', ''), "+
+		"(8, "+maxInt+", "+maxUint+", 'x', 'x', 'x', 'x', ''), (9, "+minInt+", 0, 'x', 'x', 'x', 'x', '')",
+		"INSERT INTO wanted VALUES "+
+			"(1, 1, 0, 'ab', 'a', 'ab', 'é', ''), (2, -1, 1, 'A b', 'AB', 'ab ', 'É', ''), "+
+			"(3, NULL, NULL, NULL, NULL, NULL, NULL, ''), (4, 0, 2, '', '', '', '', ''), "+
+			"(5, "+maxInt+", "+maxUint+", '日本語日本語日本語', 'ßé😀', LOWER('ȺİẞΣ'), 'ÿ', ''), "+
+			"(6, "+minInt+", "+maxInt+" + 1.0, 'A  ', '-', 'AB', 'X', ''), "+
+			"(7, -3, 3, 'a-1', 'a b', 'Ab', 'éÉ', ''), "+strings.Join(others, ", "))
+}
+
+// expressions tests the key filters whose values the shards compute.
+func (j smallJoins) expressions(t *testing.T, flavor string) {
+	w := j.twin(t)
+	w.createOperands()
+	same := func(sql string) {
+		t.Helper()
+		w.sameRows(sql)
+		w.sameRows("SHOW WARNINGS")
+	}
+	filtered := func(sql string) {
+		t.Helper()
+		same(sql)
+		if sent := j.statusCost(t, w.sharded, "Bytes_sent", sql); sent > maxTicketBytes {
+			t.Errorf("the servers sent %d bytes for %s", sent, sql)
+		}
+	}
+	const join = "SELECT d.id, e.id, e.filler FROM given d JOIN wanted e ON "
+	onStrings := []string{
+		"e.s = CONCAT(d.s, d.c)", "e.s = LOWER(d.s)", "e.c = UPPER(d.c)", "e.s = CONCAT(TRIM(d.s), '-', d.id)",
+		"e.exact = LOWER(d.exact)", "e.exact = UCASE(LTRIM(d.exact))", "e.old = CONCAT(LOWER(d.old), d.old)",
+		"e.c = CONCAT(RTRIM(d.s), ' ', d.c)", "e.s = CONCAT(d.s, '')", "e.s = CONCAT(d.s, '                 ')",
+	}
+	for _, condition := range append([]string{
+		"e.id = d.id + 1", "e.id = d.id + 200", "d.n + 1 = e.n", "e.n = d.n - 1", "e.n = -d.n", "e.u = -d.n",
+		"e.u = d.u + 1", "e.u = d.u - 1", "e.n = d.u + 1", "e.u = d.n + 1", "e.id = d.n * -1 + 0",
+		"e.n = (d.id - 4) * d.id", "e.u = d.id + 18446744073709551608", "e.id = d.id + 1 AND e.s = LOWER(d.s)",
+	}, onStrings...) {
+		filtered(join + condition + " WHERE d.id < 8")
+		filtered(join + condition + " WHERE d.id < 8 FOR UPDATE") // needs temporary tables
+	}
+	for _, sql := range []string{
+		"SELECT * FROM given d LEFT JOIN wanted e ON e.n = d.n + 1 WHERE d.id < 8",
+		"SELECT * FROM given d LEFT JOIN wanted e ON e.n = d.n + 1 WHERE d.id < 8 FOR UPDATE",
+		"SELECT d.id, e.filler FROM given d LEFT JOIN wanted e ON e.id = d.id * 2 ORDER BY d.id LIMIT 3",
+		"SELECT d.id, (SELECT MAX(e.filler) FROM wanted e WHERE e.id = d.id + 1) FROM given d WHERE d.id < 8",
+		"SELECT e.* FROM wanted e WHERE EXISTS (SELECT 1 FROM given d WHERE e.s = UPPER(d.s) AND d.id < 8)",
+		"SELECT e.id, e.filler, COUNT(d.id) FROM given d JOIN wanted e ON e.u = d.u + 1 WHERE d.id < 8 GROUP BY 1, 2",
+		"SELECT DISTINCT e.id, e.filler FROM given d JOIN wanted e ON e.c = LOWER(d.c) WHERE d.id < 8",
+		"SELECT a.id, e.* FROM given a LEFT JOIN given d ON d.id = a.n AND d.id < 8 " +
+			"LEFT JOIN wanted e ON e.n = d.n + 1 WHERE a.id < 8",
+		"SELECT a.id, e.* FROM given a LEFT JOIN given d ON d.id = a.id AND d.n = 0 " +
+			"LEFT JOIN wanted e ON e.s = CONCAT(a.s, d.c) WHERE a.id < 8",
+	} {
+		filtered(sql)
+	}
+	// The rows 8 and 9 would overflow, but the join rejects them before it computes their keys.
+	for _, condition := range []string{"e.n = d.n + 1", "e.n = d.n - 1", "e.u = d.u + 1", "e.u = d.u - 1"} {
+		filtered("SELECT d.id, e.id, e.filler FROM given d STRAIGHT_JOIN given a ON a.id = d.n " +
+			"LEFT JOIN wanted e ON " + condition + " AND a.id > 0 WHERE d.id > 1")
+	}
+	j.same(w, false, join+"e.n = d.n + 1 WHERE d.id < 8 ORDER BY 1, 2")
+
+	// A filter could lose rows of these.
+	const afterOuterJoin = "SELECT a.id, e.id FROM given a LEFT JOIN given d ON d.id = a.n JOIN wanted e ON "
+	for _, sql := range []string{
+		join + "e.s = LOWER(d.exact)", join + "e.exact = LOWER(d.s)", join + "e.n <=> d.id + d.n WHERE d.id < 5",
+		afterOuterJoin + "e.id = COALESCE(d.id, 1)",
+		"SELECT e.id, d.id FROM wanted e LEFT JOIN given d ON e.id = d.id + 1 AND d.id < 8",
+	} {
+		same(sql)
+	}
+	modes := []string{"PAD_CHAR_TO_FULL_LENGTH"}
+	if flavor != "mysql" {
+		modes = append(modes, "ORACLE")
+		same(join + "e.n = 0 - d.n WHERE d.id > 8") // MySQL reports this overflow
+	}
+	for _, mode := range modes {
+		w.exec("SET sql_mode = '" + mode + "'")
+		for _, condition := range onStrings {
+			w.sameRows(join + condition + " WHERE d.id < 8")
+		}
+		w.sameRows(afterOuterJoin + "e.c = CONCAT(d.s, '-') WHERE a.id < 3")
+	}
 }
 
 // multibyteGroups has the shards put strings with more bytes than declared characters into their

@@ -48,7 +48,8 @@ type Route struct {
 	// those of another route, may help when this one turns out large. See AllowReordering.
 	SpareFilters []KeyFilter
 	Capped       bool
-	candidates   []KeyFilter // all valid key filters
+	candidates   []KeyFilter    // all valid key filters
+	computedKeys []*ComputedKey // those that the candidates of other routes need
 
 	within *Join
 	head   *semantics.Source // the route has at most one row per row of this table; may be nil

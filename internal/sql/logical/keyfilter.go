@@ -15,6 +15,7 @@ type KeyFilter struct {
 	Column   *semantics.Column
 	Operator string            // "IN", ">=" or "<="
 	From     *semantics.Column // the values are those of this column of another route,
+	Computed *ComputedKey      // or those of an expression that another route returns,
 	Query    *semantics.Query  // or the result of this uncorrelated scalar subquery
 	Type     *catalog.Type     // of the values; nil for a number that must be rounded outwards
 	After    []*Route
@@ -28,6 +29,9 @@ type KeyFilter struct {
 	// of the route of From that satisfy it, and After is empty.
 	Where *Filter
 }
+
+// joinsRoute reports whether each row of another route supplies a value of f.
+func (f KeyFilter) joinsRoute() bool { return f.From != nil || f.Computed != nil }
 
 // Guesses for ordering routes. They affect only speed.
 const (
@@ -116,7 +120,7 @@ func (d *Decomposition) schedule() {
 	ownShare := map[*Route]float64{}
 	for _, r := range pending {
 		ownShare[r] = d.selectivity(r)
-		r.candidates = append(d.keyFilters(r), d.orFilters(r)...)
+		r.candidates = slices.Concat(d.keyFilters(r), d.computedFilters(r), d.orFilters(r))
 	}
 
 	// If an earlier route returns a tenth of its rows, its keys are assumed to match a tenth here.
@@ -213,15 +217,10 @@ func (d *Decomposition) keyFilters(r *Route) (out []KeyFilter) {
 	if !d.acceptsKeys(r) {
 		return nil
 	}
-	// Facts do not leave a subquery in general. But a row passes IN or EXISTS only if the subquery
-	// has a match, so that subquery's equalities restrict the row as well.
-	joins := append([]*Join{r.within}, d.matchedJoins(r.within, r.within.Conds)...)
+	joins := d.restrictingJoins(r)
 	for _, cond := range r.within.Conds {
 		if cond.Pushed {
 			continue
-		}
-		if s := d.semijoin(cond); s != nil {
-			joins = append(joins, s.Join)
 		}
 		if f, ok := d.scalarFilter(r, cond); ok {
 			out = append(out, f)
@@ -253,6 +252,19 @@ func (d *Decomposition) keyFilters(r *Route) (out []KeyFilter) {
 		}
 	}
 	return append(out, d.recursionFilters(r, joins)...)
+}
+
+// restrictingJoins returns the joins whose equalities a row of r must satisfy to affect the result.
+func (d *Decomposition) restrictingJoins(r *Route) []*Join {
+	joins := append([]*Join{r.within}, d.matchedJoins(r.within, r.within.Conds)...)
+	// Facts do not leave a subquery in general. But a row passes IN or EXISTS only if the subquery
+	// has a match, so that subquery's equalities restrict the row as well.
+	for _, cond := range r.within.Conds {
+		if s := d.semijoin(cond); s != nil && !cond.Pushed {
+			joins = append(joins, s.Join)
+		}
+	}
+	return joins
 }
 
 // semijoin returns the subquery whose join must have a row for cond to be true, or nil.

@@ -88,8 +88,8 @@ func (d *Decomposition) FindPages(canMerge func(*Page) bool) []*Page {
 // them up is better than scanning r in order until their rows appear.
 func (d *Decomposition) isFilteredBy(r *Route, pages []*Page) bool {
 	for _, p := range pages {
-		comesFromPage := func(f KeyFilter) bool { return f.From != nil && all(f.After, p.Reads) }
-		if slices.ContainsFunc(d.keyFilters(r), comesFromPage) {
+		comesFromPage := func(f KeyFilter) bool { return f.joinsRoute() && all(f.After, p.Reads) }
+		if slices.ContainsFunc(append(d.keyFilters(r), d.computedFilters(r)...), comesFromPage) {
 			return true
 		}
 	}

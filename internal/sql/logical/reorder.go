@@ -42,7 +42,7 @@ func (d *Decomposition) AllowReordering() bool {
 }
 
 func (f KeyFilter) same(other KeyFilter) bool {
-	sameValues := f.From == other.From && f.Query == other.Query
+	sameValues := f.From == other.From && f.Computed == other.Computed && f.Query == other.Query
 	return sameValues && f.Column == other.Column && f.Or == other.Or
 }
 
@@ -67,7 +67,7 @@ func (d *Decomposition) couldSelectFewer(r *Route, f KeyFilter) bool {
 		return true
 	}
 	// A third route may rule out most of the rows that supply the keys.
-	return f.From != nil && slices.ContainsFunc(f.After[0].candidates, func(other KeyFilter) bool {
+	return f.joinsRoute() && slices.ContainsFunc(f.After[0].candidates, func(other KeyFilter) bool {
 		return isLate(f.After[0], other)
 	})
 }

@@ -86,7 +86,7 @@ func (d *Decomposition) paysToSend(host *Route, sentRows float64) bool {
 	}
 	// A host takes no key filters, and so scans the rows that their index would skip.
 	return !slices.ContainsFunc(host.KeyFilters, func(f KeyFilter) bool {
-		if f.From == nil || f.After[0].Select != host.Select {
+		if !f.joinsRoute() || f.After[0].Select != host.Select {
 			return true
 		}
 		input := f.After[0]

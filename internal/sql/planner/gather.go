@@ -23,9 +23,10 @@ type gatherer struct {
 	*analysis
 	parts     *logical.Decomposition
 	op        *plan.Gather
-	names     map[*semantics.Column]string // in the temporary tables
-	computed  map[semantics.Expr]string    // replacements for the expressions that routes compute
-	joined    map[*semantics.Column]bool   // columns by which the final query may look up rows
+	names     map[*semantics.Column]string    // in the temporary tables
+	keyNames  map[*logical.ComputedKey]string // likewise
+	computed  map[semantics.Expr]string       // replacements for the expressions that routes compute
+	joined    map[*semantics.Column]bool      // columns by which the final query may look up rows
 	metadata  metadataDatabases
 	sortItems map[*logical.Route][]*plan.Text // the hidden columns of the routes that drive pages
 	err       error
@@ -36,7 +37,7 @@ func (a *analysis) decompose() (*gatherer, error) {
 	g := &gatherer{
 		analysis: a, op: &plan.Gather{CalcFound: a.CalcFound()}, names: map[*semantics.Column]string{},
 		computed: map[semantics.Expr]string{}, joined: map[*semantics.Column]bool{},
-		metadata: a.neededDatabases(),
+		keyNames: map[*logical.ComputedKey]string{}, metadata: a.neededDatabases(),
 	}
 	if limit := a.Root.Unparen().Limit; limit != nil && a.Located == nil {
 		g.op.HasOffset = limit.Offset != nil || limit.Raw // the parser does not analyze a raw clause
@@ -304,6 +305,7 @@ func (g *gatherer) table(r *logical.Route) *plan.GatherTable {
 	if all(t.Columns, func(c plan.GatherColumn) bool { return c.Invisible }) {
 		t.compute("row"+strconv.Itoa(t.Number)+"_", catalog.ParseType("tinyint", ""), plan.FixedText("1"))
 	}
+	g.addComputedKeys(t, r)
 	for _, filter := range r.KeyFilters {
 		t.KeyFilters = append(t.KeyFilters, g.keyFilterOf(r, filter))
 	}
@@ -405,14 +407,19 @@ func (g *gatherer) keyFilter(filter logical.KeyFilter) plan.KeyFilter {
 		out.After = append(out.After, slices.Index(g.parts.Routes, r))
 	}
 	var values *plan.Text
-	// The keys are the values of a join column, or else the result of a scalar subquery.
+	// The keys come from a join column, a computed column, or else a scalar subquery.
 	switch {
 	case filter.Recursion != nil:
 		out.Source = columnName(filter.From)
 		values = g.recursionKeys(filter)
-	case filter.From != nil:
-		out.Source = columnName(filter.From)
-		out.Copied = g.names[filter.From]
+	case filter.From != nil, filter.Computed != nil:
+		if key := filter.Computed; key != nil {
+			out.Source = "(" + g.shardText(filter.After[0], key.Unit, key.Node).String() + ")"
+			out.Copied = g.keyNames[key]
+		} else {
+			out.Source = columnName(filter.From)
+			out.Copied = g.names[filter.From]
+		}
 		values = plan.Wrap("SELECT DISTINCT "+value.Ident(out.Copied)+" AS v FROM ", g.tableName(filter.After[0]), "")
 		values.Add(plan.OptionalFilterText(" WHERE "))
 		if column := g.names[filter.Column]; column != "" && g.op.Reorders {

@@ -45,6 +45,7 @@ func (g *gatherer) page() *plan.Page {
 	ordered.op.Inline = nil
 	ordered.sortItems = sortItems
 	ordered.names = map[*semantics.Column]string{}
+	ordered.keyNames = map[*logical.ComputedKey]string{}
 	ordered.computed = map[semantics.Expr]string{}
 	ordered.writeQueries()
 
