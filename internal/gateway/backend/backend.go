@@ -140,6 +140,7 @@ type Backend struct {
 	workHasStarted, workHasLocks atomic.Bool
 
 	command       commandWrites // see EndPart
+	fixedTime     int64         // microseconds since the epoch, or 0; see FixTime
 	defaultLevels defaultLevels
 
 	txMu      sync.Mutex // guards Tx.shardSessions during parallel execution

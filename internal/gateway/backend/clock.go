@@ -1,6 +1,7 @@
 package backend
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -20,6 +21,10 @@ func (r *Statement) setClock(ctx context.Context, c *pool.Conn, write bool) erro
 	usesClock := r.plan != nil && (r.plan.UsesClock || r.plan.RepeatableCall)
 	if !usesClock || b.setsTimestamp() {
 		return nil
+	}
+	if b.fixedTime != 0 {
+		r.now.Store(b.fixedTime)
+		return c.SetClock(ctx, b.fixedTime)
 	}
 	// A write outside EnterTxn is the statement's only one, unless a read has set the clock before.
 	inStatementTxn := r.depth > 0 || b.Tx.implicit > 0
@@ -69,10 +74,11 @@ func (b *Backend) pinsClock(p *ShardSession, pl *plan.Plan) bool {
 // PinClock fixes NOW() on p until AfterStatement, if the statement of pl may be replayed. An error
 // is a *ConnLostError.
 func (b *Backend) PinClock(p *ShardSession, pl *plan.Plan) error {
-	if !b.pinsClock(p, pl) {
+	isStep := b.fixedTime != 0 && pl != nil && pl.UsesClock && !b.setsTimestamp()
+	if !isStep && !b.pinsClock(p, pl) {
 		return nil
 	}
-	if err := p.Conn.SetClock(b.ctx, time.Now().UnixMicro()); err != nil {
+	if err := p.Conn.SetClock(b.ctx, cmp.Or(b.fixedTime, time.Now().UnixMicro())); err != nil {
 		return &ConnLostError{Err: err}
 	}
 	return nil

@@ -23,6 +23,7 @@ import (
 type Values struct {
 	User, Host    string
 	AccountHost   string // the host pattern of the account; "" means %
+	Definer       string // the user in place of User for CURRENT_USER, or ""
 	Database      string // "" when none is selected
 	Version       string // as announced; a 5.5.5- prefix is dropped
 	ConnectionID  uint32
@@ -67,6 +68,10 @@ type Values struct {
 	HasIndexTables func() bool
 	// Binlog is nil unless the cluster has a merged binlog, or the client expects one.
 	Binlog Binlog
+}
+
+func (v *Values) currentUser() string {
+	return cmp.Or(v.Definer, v.User) + "@" + cmp.Or(v.AccountHost, "%")
 }
 
 // Result describes a rewritten statement and its use of session state.
@@ -203,6 +208,14 @@ func bareColumns(items []parse.SelectItem) (spans []parse.Span) {
 		}
 	}
 	return spans
+}
+
+// KeepNames adds aliases, so that the columns of a statement keep their names when the changed spans
+// are replaced.
+func KeepNames(edits *parse.Edits, stmt parse.Statement, sql []byte, changed []parse.Span, mode parse.Mode) {
+	if len(changed) > 0 {
+		keepNames(edits, sql, namedItems(stmt), changed, mode)
+	}
 }
 
 // keepNames adds an alias to each item that contains a changed span. It sorts changed.
@@ -437,7 +450,7 @@ func (w *rewriter) value(n parse.Node) (string, bool) {
 		return w.systemTable(x)
 	case *parse.ColumnRef:
 		if x.Table.Name.Name == "" && strings.EqualFold(x.Name.Name, "CURRENT_USER") {
-			return String(w.v.User + "@" + cmp.Or(w.v.AccountHost, "%")), true
+			return String(w.v.currentUser()), true
 		}
 	}
 	return "", false
@@ -512,7 +525,7 @@ func (w *rewriter) function(x *parse.FuncCall) (string, bool) {
 			return String(v.User + "@" + v.Host), true
 		}
 	case "CURRENT_USER":
-		return String(v.User + "@" + cmp.Or(v.AccountHost, "%")), true
+		return String(v.currentUser()), true
 	case "VERSION":
 		return String(ShownVersion(v.Version)), true
 	}

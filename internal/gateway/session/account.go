@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
+	"github.com/pelorusdb/pelorus/internal/topo/users"
 )
 
 // loginConfig returns the handshake configuration for one login.
@@ -158,12 +159,17 @@ func (s *Session) refreshAccount() error {
 // applyAccount derives the session's permissions from s.user.account.
 func (s *Session) applyAccount() {
 	s.back.SetAccount(s.user.account)
-	grants := s.user.account.Grants
-	s.user.global, s.user.readOnly = grants.Global(), grants.ReadOnly()
+	s.user.setAccount(s.user.account, s.back)
+}
+
+// setAccount makes the gateway check the following statements against the grants of an account.
+func (u *user) setAccount(account *users.Account, back *backend.Backend) {
+	grants := account.Grants
+	u.account, u.global, u.readOnly = account, grants.Global(), grants.ReadOnly()
 	// Nil stands for all databases, which spares most users the check.
-	s.back.Route.Visible = nil
+	back.Route.Visible = nil
 	if grants.Global()&grant.DatabaseLevel == 0 {
-		s.back.Route.Visible = grants.Sees
+		back.Route.Visible = grants.Sees
 	}
 }
 

@@ -84,7 +84,7 @@ func (s *Session) compileAs(options query, sql []byte) (_ *query, err error) {
 	if err := s.plan(q); err != nil {
 		return nil, err
 	}
-	if err := s.authorize(q.plan); err != nil {
+	if err := cmp.Or(s.authorize(q.plan), codeHost{s}.checkDefinerStep(q)); err != nil {
 		return nil, err
 	}
 	q.snap = s.meta.WithLoadedCatalog(q.snap)
@@ -137,7 +137,7 @@ func (s *Session) planWithVariables(q *query) (err error) {
 	env.Replayable = q.replayable
 	env.FillsNewTable = s.stmt.newTable.insertsRows
 	q.plan, err = s.buildPlan(q.text, env)
-	if err != nil || len(q.uses.Replaced) == 0 {
+	if err != nil || len(q.uses.Replaced) == 0 || isInterpreted(q.plan) {
 		return err
 	}
 
@@ -289,6 +289,8 @@ func (s *Session) env(snap *discovery.Snapshot) plan.Env {
 		Visible:     s.visibleIn(snap),
 		Privileges:  s.privilegesOn,
 		Account:     &s.planning,
+
+		SkipsGatewayTriggers: s.resp.step != nil && s.resp.step.SkipsTriggers,
 	}
 }
 

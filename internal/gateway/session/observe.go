@@ -134,7 +134,7 @@ func (s *Session) end(st *statement, err error) {
 		span.End(d)
 	}
 	s.shared.Digests.Record(d)
-	if taps := s.shared.Taps.Load(); taps != nil {
+	if taps := s.shared.Taps.Load(); taps != nil && s.resp.step == nil {
 		s.offerSample(st, *taps)
 	}
 	s.back.Visits.Reset()

@@ -7,6 +7,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/meta"
 	"github.com/pelorusdb/pelorus/internal/gateway/show"
+	"github.com/pelorusdb/pelorus/internal/gateway/stored"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/schema/ddldriver"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
@@ -30,6 +31,7 @@ func (s *Session) attachParts() {
 		Accounts: sh.Accounts, Clients: sh.Clients, Plans: sh.Plans, Insight: sh.Insight, Binlogs: sh.Binlogs,
 		Consumers: &sh.Consumers, Sealer: sh.Sealer, DefaultMode: sh.defaultMode(), MariaDB: sh.MariaDB,
 	}, own, s.meta, s.back, s.binlog)
+	s.code = stored.New(codeHost{s}, s.back, s.vars, sh.MariaDB)
 	s.audit = auditTrail{log: sh.Audit, user: &s.user, socket: s.conn.socket, back: s.back}
 	s.temporary = temporaryTables{back: s.back}
 	s.locks = lockedTables{

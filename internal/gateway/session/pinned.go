@@ -34,6 +34,9 @@ func (s *Session) Values() *rewrite.Values {
 		DDLStrategy: s.vars.DDLStrategy().String(), HasIndexTables: s.shared.mayHaveIndexTables,
 		TypedVars: s.vars.Typed(), OwnCollation: s.vars.OwnCollation, Binlog: s.binlog.Values(),
 	}
+	if s.user.client != nil {
+		v.Definer = s.user.account.Name.User
+	}
 	for _, w := range s.last.warnings {
 		if w.Level == "Error" {
 			v.Errors++
@@ -200,7 +203,7 @@ func (s *Session) Read(snap *discovery.Snapshot, sql []byte, sink exec.Sink) err
 	if err != nil {
 		return err
 	}
-	if needsPinnedConn(q.uses, q.plan) {
+	if needsPinnedConn(q.uses, q.plan) && !isInterpreted(q.plan) {
 		if _, err = s.readPinned(q, sink); err == nil {
 			s.back.EndPart(s.back.ChangeOf(q.plan))
 		}

@@ -350,6 +350,7 @@ func (s *Session) restartAsText(st *statement) error {
 	if err != nil {
 		return s.fail(err)
 	}
+	st.preparedText = st.prepared.SQL
 	st.replaceSource(sql)
 	return errRestart
 }
@@ -470,6 +471,7 @@ func (s *Session) sqlExecute(snap *discovery.Snapshot, execute *parse.ExecuteStm
 	st := &s.stmt
 	st.replaceSource(bound)
 	st.nested = true
+	st.preparedText, st.using = []byte(named.SQL), execute.Using
 	st.digest.Shape = nil // digests and rules apply to the prepared statement
 	return s.runAttempts(st)
 }

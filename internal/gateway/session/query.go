@@ -302,6 +302,11 @@ func (s *Session) shardSQL(sh *discovery.Shard, q *query) ([]byte, error) {
 
 // runPlan runs the plan of q and sends its rows to sink.
 func (s *Session) runPlan(r *backend.Statement, q *query, sink exec.Sink) (wire.OK, error) {
+	if isInterpreted(q.plan) { // q is a part of the client's statement, such as a value of SET
+		ok, warnings, err := codeHost{s}.interpret(q, sink)
+		r.Warnings = warnings
+		return ok, err
+	}
 	ok, err := r.Run(q.plan, q.sql, q.slots, sink)
 	if !errors.Is(err, exec.ErrNeedsScatter) {
 		return ok, err
@@ -326,6 +331,9 @@ func (s *Session) runPlan(r *backend.Statement, q *query, sink exec.Sink) (wire.
 	}
 	if err != nil {
 		return wire.OK{}, err
+	}
+	if isInterpreted(p) {
+		return s.runPlan(r, &query{text: q.text, original: q.original, snap: q.snap, plan: p}, sink)
 	}
 	return r.Run(p, q.sql, q.slots, sink)
 }

@@ -5,6 +5,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/gateway/prepared"
 	"github.com/pelorusdb/pelorus/internal/gateway/show"
+	"github.com/pelorusdb/pelorus/internal/gateway/stored"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
@@ -28,6 +29,8 @@ type responseWriter struct {
 	buf []byte
 	// bulk is nil except while the executions of COM_STMT_BULK_EXECUTE run.
 	bulk *bulkResponse
+	// step is nil except while a statement of stored code runs.
+	step *stepResponse
 
 	returned, affected uint64 // rows of the running statement
 }
@@ -47,6 +50,10 @@ func (c *responseWriter) OK(ok wire.OK, more bool) error {
 		ok.Warnings = c.AddWarnings(ok.Warnings)
 	}
 	c.affected += ok.Affected
+	if c.step != nil {
+		c.step.ok = ok
+		return nil
+	}
 	if c.bulk != nil {
 		c.bulk.latest = ok
 		return nil
@@ -138,7 +145,7 @@ func (c *responseWriter) cursorOpened(cols []wire.Column, warnings uint16) error
 // Rows starts a response that may contain rows. binary selects the binary protocol of
 // COM_STMT_EXECUTE. more is true if another statement's response follows.
 func (c *responseWriter) Rows(binary, more bool) *rowWriter {
-	return &rowWriter{c: c, binary: binary, more: more}
+	return &rowWriter{c: c, binary: binary, more: more, step: c.step}
 }
 
 // rowWriter streams a result set to the client. It implements exec.Sink.
@@ -150,6 +157,8 @@ type rowWriter struct {
 	started bool
 	names   resultNames
 	n       uint64
+	// step, if it is set, receives the rows instead of the client.
+	step *stepResponse
 	// cursor, if it is set, receives the rows. The client then gets nothing before Finish, so that
 	// an error in any row fails the execution, as on a server.
 	cursor *prepared.Result
@@ -181,6 +190,12 @@ func (r *rowWriter) Columns(cols []wire.Column) error {
 	}
 	cols = r.names.columns(cols)
 	r.started, r.cols = true, cols
+	if r.step != nil {
+		if r.step.Sink == nil {
+			return nil
+		}
+		return r.step.Sink.Columns(cols)
+	}
 	if r.cursor != nil {
 		r.cols = slices.Clone(cols) // Finish sends them after the executor has returned
 		return nil
@@ -223,6 +238,12 @@ func (r *rowWriter) Row(values [][]byte) error {
 			values = [][]byte{values[0], []byte(own)}
 		}
 	}
+	if r.step != nil {
+		if r.step.Sink == nil {
+			return nil
+		}
+		return r.step.Sink.Row(values)
+	}
 	// Shards send text rows even for a prepared statement that runs as text.
 	if r.binary {
 		var err error
@@ -242,7 +263,8 @@ func (r *rowWriter) Row(values [][]byte) error {
 func (r *rowWriter) RawRow(row []byte) error {
 	// Most rows are passed on as they are. These need their values.
 	isEdited := r.names.report || r.listsTables || r.definition != nil
-	if r.binary || isEdited || r.status != nil {
+	isEncodedAgain := r.binary || r.step != nil
+	if isEncodedAgain || isEdited || r.status != nil {
 		values, err := wire.ParseTextRow(row, make([][]byte, len(r.cols)))
 		if err != nil {
 			return err
@@ -255,6 +277,13 @@ func (r *rowWriter) RawRow(row []byte) error {
 
 // NextResult ends a result that is not the statement's last.
 func (r *rowWriter) NextResult(ok wire.OK) error {
+	if r.step != nil {
+		r.started, r.n = false, 0
+		if results, isForClient := r.step.Sink.(stored.Results); isForClient && results.Started() {
+			return results.NextResult(ok)
+		}
+		return nil
+	}
 	if r.started {
 		r.started, r.n = false, 0
 		return r.Finish(ok, true)
@@ -280,6 +309,10 @@ func (r *rowWriter) Finish(ok wire.OK, more bool) error {
 		ok.Warnings = c.AddWarnings(ok.Warnings)
 	}
 	c.returned += r.n
+	if r.step != nil {
+		r.step.ok = ok
+		return nil
+	}
 	if r.cursor != nil {
 		r.cursor.Finish()
 		return c.cursorOpened(r.cols, ok.Warnings)

@@ -44,6 +44,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/rules"
 	"github.com/pelorusdb/pelorus/internal/gateway/schematrack"
 	"github.com/pelorusdb/pelorus/internal/gateway/show"
+	"github.com/pelorusdb/pelorus/internal/gateway/stored"
 	"github.com/pelorusdb/pelorus/internal/gateway/toposhare"
 	"github.com/pelorusdb/pelorus/internal/gateway/tracing"
 	"github.com/pelorusdb/pelorus/internal/gateway/variables"
@@ -164,6 +165,7 @@ type Session struct {
 	ddl    *ddl.Runner
 	show   *show.Handler
 	binlog *binlogdump.View
+	code   *stored.Runner
 
 	// What statements leave behind for later ones.
 	temporary temporaryTables
@@ -199,10 +201,12 @@ type connection struct {
 
 // user is who the client has logged in as.
 type user struct {
-	login    *wire.Login
-	host     string
-	auth     *logins.Login
-	account  *users.Account  // immutable; see refreshAccount
+	login   *wire.Login
+	host    string
+	auth    *logins.Login
+	account *users.Account // immutable; see refreshAccount
+	// client is the account that has logged in, while account is the definer of stored code.
+	client   *users.Account
 	global   grant.Privilege // the account's privileges on *.*
 	readOnly bool            // the account may not write
 	// payer has the user's name for other goroutines; see chargeWrites.
@@ -626,7 +630,8 @@ func (s *Session) flushErr(err error) error {
 // command do not run.
 func (s *Session) sendErr(err error) error {
 	s.stmt.failed = true
-	if worker, ok := s.conn.socket.(WorkerConn); ok {
+	step := s.resp.step
+	if worker, ok := s.conn.socket.(WorkerConn); ok && step == nil {
 		worker.Link.Fail(err)
 	}
 	style := rowdata.Show
@@ -644,7 +649,8 @@ func (s *Session) sendErr(err error) error {
 	// A deadlock error tells the client that its transaction was rolled back.
 	s.back.RollbackIfVictim(my)
 	isUndone := s.resp.bulk != nil && s.resp.bulk.isAtomic
-	if s.back.IsPartlyApplied() && !isUndone && invitesRetry(err) {
+	mayBeRetried := !isUndone && step == nil && invitesRetry(err) // a handler must see a step's own error
+	if s.back.IsPartlyApplied() && mayBeRetried {
 		my = backend.ToMySQLError(errcode.New(errcode.PartialCommand, s.back.PartsWritten(), my.Message))
 	}
 	var conditions []wire.Condition
@@ -653,9 +659,16 @@ func (s *Session) sendErr(err error) error {
 	}
 	s.last.setFailure(my, conditions, s.stmt.hidesRows)
 	s.last.rowCount = -1
-	s.shared.Errors.Inc()
 	s.noteError(my.Errno, err)
 	s.audit.end(my)
+	if step != nil {
+		step.err = err
+		if s.stmt.hidesRows {
+			step.err = my
+		}
+		return nil
+	}
+	s.shared.Errors.Inc()
 	if bulk := s.resp.bulk; bulk != nil {
 		bulk.failure = my
 		bulk.cause = err

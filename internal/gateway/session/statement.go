@@ -39,6 +39,10 @@ type statement struct {
 	// prepared is set while source has placeholders, whose values are in buffers.execute.
 	prepared *prepared.Statement
 	nested   bool // source is the text of a SQL EXECUTE
+	// preparedText is source from before its placeholders were replaced, or nil. using has their
+	// values in a SQL EXECUTE.
+	preparedText []byte
+	using        []parse.Expr
 
 	// The form of the response.
 	binary       bool // rows use the binary protocol
@@ -206,7 +210,7 @@ func (s *Session) runStages(st *statement) error {
 			return s.fail(cmp.Or(s.gate.Await(admit.Statement{Snapshot: st.snap}), s.locks.asNotLocked(err, q)))
 		}
 		// Authorize. Nothing above has run the statement or committed a transaction.
-		if err := s.authorize(q.plan); err != nil {
+		if err := cmp.Or(s.authorize(q.plan), codeHost{s}.checkDefinerStep(q)); err != nil {
 			return s.fail(err)
 		}
 	}
@@ -277,6 +281,9 @@ func (s *Session) runStages(st *statement) error {
 	if err := s.enterFence(q, planned); err != nil {
 		return s.fail(err)
 	}
+	if needsPlan && isInterpreted(q.plan) {
+		return codeHost{s}.respondInterpreted(st)
+	}
 	// DDL can wait for a workflow, whose fence must not wait for it in turn. It enters the fence
 	// again if this session goes on to run it with its plan.
 	if isDDL {
@@ -345,13 +352,15 @@ func (s *Session) admit(st *statement) error {
 	s.gate.BeginAttempt()
 	st.query = query{text: &st.source, snap: s.back.Route.Snapshot(), replayable: st.wantsReplayable}
 	s.back.Route.SetDatabases(nil, nil)
-	s.back.Route.AvoidsReplicas = false
+	step := s.resp.step
+	s.back.Route.AvoidsReplicas = step != nil // stored code reads its own writes
 	st.local, st.explicitID = false, false
 	if st.prepared != nil {
 		return nil // comExecute has applied the rules, and the plan is not in the shared cache
 	}
-	// The process list already shows a prepared statement, with its placeholders.
-	if !st.binary {
+	// The process list already shows a prepared statement, with its placeholders. A step would show
+	// the values of another user's variables.
+	if !st.binary && step == nil {
 		s.client.Begin("Query", st.sql)
 	}
 
@@ -365,6 +374,7 @@ func (s *Session) admit(st *statement) error {
 	st.key = plancache.Key{
 		Fingerprint: fingerprint, Scope: s.back.Route.Scope, Mode: s.back.Mode, Conversion: s.vars.Conversion(),
 		SelectLimit: s.vars.SelectLimit(), Replayable: st.replayable,
+		SkipsGatewayTriggers: step != nil && step.SkipsTriggers,
 	}
 
 	// Later attempts keep the digest of the client's text, and its share of a concurrency limit.
@@ -391,6 +401,9 @@ func (s *Session) admit(st *statement) error {
 func (s *Session) reusePlan(st *statement) bool {
 	var p *plan.Plan
 	switch {
+	// checkDefinerStep needs the tree.
+	case s.user.client != nil && !s.user.hasOnlyDefinersRights():
+		return false
 	// A prepared statement has only its usual plan, and writesTemporary needs the tree.
 	case st.replayable && (st.prepared != nil || s.back.Tx.HasCreatedTemporary()):
 		return false
@@ -521,6 +534,9 @@ func (s *Session) planUnparsed(st *statement, syntaxErr error) error {
 	}
 	s.audit.begin("UNPARSED STATEMENT", db.Name, "") // it may be DDL
 	p := &plan.Plan{Class: plan.Other, Fast: fast, NoCache: true, UnknownCode: true}
+	if err := (codeHost{s}).checkDefinerStep(&st.query); err != nil {
+		return err
+	}
 	p.Databases = []string{db.Name}
 	p.Effects = planner.EffectsOf(p, st.sql, nil, s.env(st.snap))
 	p.KeepsTxn = planner.KeepsTxn(p, st.sql, nil, s.env(st.snap))

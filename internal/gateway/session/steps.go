@@ -1,6 +1,7 @@
 package session
 
 import (
+	"cmp"
 	"errors"
 	"time"
 
@@ -23,14 +24,16 @@ type steps struct {
 	mayRepeat func() bool
 	// isSingle is true if there is only one step, which is atomic by itself.
 	isSingle bool
+	// savepoint replaces stepsSavepoint for steps that can be a part of others.
+	savepoint string
 }
 
 // runAtomically runs the steps, and undoes all their work if one fails. Under autocommit it repeats
 // them after a cutover or reparent.
 func (s *Session) runAtomically(steps steps) error {
-	b := s.back
+	b, savepoint := s.back, cmp.Or(steps.savepoint, stepsSavepoint)
 	if !s.autocommits() {
-		if err := b.Savepoint(stepsSavepoint); err != nil {
+		if err := b.Savepoint(savepoint); err != nil {
 			return b.HandleError(err)
 		}
 		err := steps.run()
@@ -39,7 +42,7 @@ func (s *Session) runAtomically(steps steps) error {
 		}
 		err = b.HandleError(err)
 		// Otherwise the client could commit the work of the earlier steps.
-		if b.Tx.Open() && b.RollbackTo(stepsSavepoint) != nil {
+		if b.Tx.Open() && b.RollbackTo(savepoint) != nil {
 			b.Rollback()
 			return errcode.Wrap(errcode.TxnRolledBack, err, "cannot roll back only the failed statement")
 		}

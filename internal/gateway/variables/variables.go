@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/clients"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 )
@@ -63,7 +64,8 @@ type Variables struct {
 	strategy   ddl.Strategy      // ddl_strategy
 	before     map[string]string // system variables at the last Push
 	unsettled  []string          // assignments for Settle
-	bytes      budget.Retained   // memory used by user variables
+	dialects   map[*pool.Settings]Dialect
+	bytes      budget.Retained // memory used by user variables
 }
 
 // unreservedBytes is the size that a session's user variables may reach before they count against
@@ -85,7 +87,7 @@ func (v *Variables) Reset(names string, ignoreSpace bool) {
 		v.bytes.Remove(len(name) + len(literal) + len(v.typed[name]))
 	}
 	v.user, v.typed, v.completion, v.unsettled = nil, nil, "", nil
-	v.types = nil
+	v.types, v.dialects = nil, nil
 	v.client.SetIdleTimeout(v.cfg.IdleTimeout)
 	v.session.SetWriteTimeout(v.cfg.WriteTimeout)
 	v.system, v.strategy = SystemVars{}, ddl.Strategy{}

@@ -1,0 +1,283 @@
+package session
+
+import (
+	"cmp"
+	"errors"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/backend"
+	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/gateway/meta"
+	"github.com/pelorusdb/pelorus/internal/gateway/route"
+	"github.com/pelorusdb/pelorus/internal/gateway/stored"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
+	"github.com/pelorusdb/pelorus/internal/topo/users"
+)
+
+// The gateway runs the stored code that no single shard can. Each statement of that code is a step,
+// which passes through the stages like a client's statement, while the statement that involves the
+// code waits. See docs/design/stored-code.md.
+
+// stepResponse receives the response to a step instead of the client.
+type stepResponse struct {
+	stored.Step
+	ok  wire.OK
+	err error
+}
+
+// codeHost implements stored.Session.
+type codeHost struct{ s *Session }
+
+func isInterpreted(p *plan.Plan) bool {
+	_, ok := p.Root.(*plan.Interpret)
+	return ok
+}
+
+// respondInterpreted is the run and respond stages of a statement whose plan is a plan.Interpret.
+func (h codeHost) respondInterpreted(st *statement) error {
+	s := h.s
+	s.beginPlan(st.plan)
+	s.limitPlan(st)
+	op := st.plan.Root.(*plan.Interpret)
+	isCall := op.Procedure != nil || op.Block != nil
+	out := s.rowWriter()
+	if isCall { // the packet that ends the call follows every result set
+		out = s.resp.Rows(st.binary, true)
+	}
+	ok, warnings, err := h.interpret(&st.query, out)
+	switch {
+	case errors.Is(err, stored.ErrSessionEnds):
+		return errors.Join(s.flushErr(err), err)
+	// A procedure keeps the effects of its earlier statements, so it must not start again.
+	case err != nil && (isCall || out.Started()):
+		return s.flushErr(err)
+	case err != nil:
+		return s.fail(err)
+	}
+	s.last.setWarnings(warnings...)
+	if out.Started() {
+		s.last.rowCount = -1
+		return out.Finish(ok, st.more)
+	}
+	s.last.rowCount = int64(ok.Affected)
+	return s.sendServerOK(ok)
+}
+
+// interpret runs a query whose plan is a plan.Interpret.
+func (h codeHost) interpret(q *query, sink exec.Sink) (wire.OK, []backend.Warning, error) {
+	s := h.s
+	source := cmp.Or(q.original, q.text)
+	st := stored.Statement{
+		SQL: source.sql, Tree: source.tree, Plan: q.plan, Sink: sink, Placeholders: h.placeholders(),
+		AcceptsResults: s.resp.Caps&wire.ClientMultiResults != 0,
+	}
+	// The steps take their own shares and turns, and may be DDL that would wait for this statement.
+	s.stmt.ticket.Release()
+	s.stmt.rowTurn.Release()
+	s.planning.release()
+	s.gate.EndStatement()
+	s.back.LeaveFence()
+	s.back.EndWork()
+	s.back.Crashes.End(false)
+	defer s.vars.SuspendOverride()()
+	return s.code.Run(st)
+}
+
+// placeholders describes the arguments of the running CALL that were placeholders in its prepared text.
+func (h codeHost) placeholders() map[int]stored.Placeholder {
+	s := h.s
+	if s.stmt.preparedText == nil {
+		return nil
+	}
+	tree, err := parse.Parse(s.stmt.preparedText, s.back.Mode)
+	call, isCall := props.Body(tree).(*parse.CallStmt)
+	if err != nil || !isCall {
+		return nil
+	}
+	announce := func() func() {
+		s.resp.Status = func(more bool) uint16 { return s.status(more) | wire.StatusPSOutParams }
+		return func() { s.resp.Status = s.status }
+	}
+	marks := map[int]stored.Placeholder{}
+	for i, e := range call.Args {
+		param, isPlaceholder := e.(*parse.Param)
+		switch {
+		case !isPlaceholder:
+		case !s.stmt.nested:
+			marks[i] = stored.Placeholder{Announce: announce}
+		case param.Index < len(s.stmt.using):
+			if v, ok := s.stmt.using[param.Index].(*parse.Variable); ok && !v.System {
+				marks[i] = stored.Placeholder{User: v.Name}
+			}
+		}
+	}
+	return marks
+}
+
+// RunStep implements stored.Session.
+func (h codeHost) RunStep(step stored.Step) stored.Outcome {
+	s := h.s
+	outer, outerStep, span := s.stmt, s.resp.step, s.back.Visits.Span
+	returned, affected, slots := s.resp.returned, s.resp.affected, s.buf.slots
+	response := &stepResponse{Step: step}
+	s.stmt, s.resp.step, s.back.Visits.Span, s.buf.slots = statement{}, response, nil, nil
+	endStep, written := s.back.BeginStep(), s.back.PartsWritten()
+
+	st := s.begin()
+	st.source.sql = step.SQL
+	st.continuation = true // so its response is not forwarded
+	fatal := s.runStatement(st)
+	if fatal == nil {
+		fatal = s.vars.Settle()
+	}
+	out := stored.Outcome{OK: response.ok, Err: response.err, Wrote: s.back.PartsWritten() > written}
+	if st.snap != nil {
+		out.Catalog = s.meta.WithLoadedCatalog(st.snap).Catalog
+	}
+	if fatal != nil {
+		out.Err = errors.Join(cmp.Or(out.Err, fatal), stored.ErrSessionEnds)
+	}
+
+	endStep()
+	s.stmt, s.resp.step, s.back.Visits.Span, s.buf.slots = outer, outerStep, span, slots
+	s.resp.returned, s.resp.affected = returned, affected
+	return out
+}
+
+// Atomically implements stored.Session.
+func (h codeHost) Atomically(savepoint string, run func() error, mayRepeat func() bool) error {
+	s := h.s
+	undone := s.back.BeginUndoable()
+	defer s.back.ForgetSavepoint(savepoint)
+	err := s.runAtomically(steps{run: run, mayRepeat: mayRepeat, savepoint: savepoint})
+	if err != nil {
+		undone()
+	}
+	// The commit has failed in such a way that the client must reconnect and check.
+	if e, ok := errcode.Of(err); ok && e.Closes() {
+		return errors.Join(err, stored.ErrSessionEnds)
+	}
+	return err
+}
+
+// Last implements stored.Session.
+func (h codeHost) Last() stored.Last {
+	d := &h.s.last
+	return stored.Last{InsertID: d.insertID, RowCount: d.rowCount, FoundRows: d.foundRows, Warnings: slices.Clone(d.warnings)}
+}
+
+// SetLast implements stored.Session.
+func (h codeHost) SetLast(last stored.Last) {
+	d := &h.s.last
+	d.insertID, d.rowCount, d.foundRows = last.InsertID, last.RowCount, last.FoundRows
+	d.setWarnings(last.Warnings...)
+}
+
+// User implements stored.Session.
+func (h codeHost) User() *users.Account { return h.s.user.account }
+
+// SetUser implements stored.Session. The server connections keep the account of the client.
+func (h codeHost) SetUser(account *users.Account) {
+	u := &h.s.user
+	if u.client == nil {
+		u.client = u.account
+	}
+	u.setAccount(account, h.s.back)
+	if account == u.client {
+		u.client = nil
+	}
+}
+
+// FindDefiner implements stored.Session.
+func (h codeHost) FindDefiner(definer string) *users.Account {
+	at := strings.LastIndexByte(definer, '@')
+	if at < 0 {
+		return nil
+	}
+	name := grant.Name{User: definer[:at], Host: definer[at+1:]}
+	return meta.FindDefiner(h.s.shared.Accounts.All(), name, h.s.back.Route.Snapshot())
+}
+
+// UseDatabase implements stored.Session.
+func (h codeHost) UseDatabase(name string) (restore func()) {
+	r := &h.s.back.Route
+	outer := r.Scope
+	r.Scope = h.s.shared.Scopes.Intern(route.Scope{Database: name, Type: outer.Type})
+	return func() { r.Scope = outer }
+}
+
+// Catalog implements stored.Session.
+func (h codeHost) Catalog(database string) (*catalog.Catalog, error) {
+	if h.s.back.Route.Snapshot().Databases[database] == nil {
+		return nil, nil
+	}
+	err := h.s.meta.LoadDatabase(database, true)
+	return h.s.shared.Targets.Current().Catalog, err
+}
+
+// hasOnlyDefinersRights reports whether the connections can do nothing that the definer of the running
+// code may not. u.client must be set.
+func (u *user) hasOnlyDefinersRights() bool { return u.account.Grants.Covers(u.client.Grants) }
+
+// checkDefinerStep refuses a step of a definer's code that a server could run with the client's
+// privileges. The gateway has checked only the objects that the statement names.
+func (h codeHost) checkDefinerStep(q *query) error {
+	u := &h.s.user
+	if u.client == nil || u.client.Name == u.account.Name {
+		return nil
+	}
+	refuse := func(what string) error {
+		return errcode.New(errcode.Unsupported, what+" in code that the gateway runs for another definer",
+			"call the code as its definer, or give it SQL SECURITY INVOKER")
+	}
+	if definesCode(q.tree) { // the client would become the definer
+		return refuse("the definition of a view or stored code")
+	}
+	if u.hasOnlyDefinersRights() || q.plan != nil && isInterpreted(q.plan) {
+		return nil
+	}
+	if _, hasOnlyWords := props.Body(q.tree).(*parse.OtherStmt); hasOnlyWords || q.tree == nil {
+		return refuse("a statement that the gateway does not analyze")
+	}
+	schemas, database := h.s.meta.WithLoadedCatalog(q.snap).Catalog, h.s.back.Route.Scope.Database
+	isSafe := true
+	checkRoutine := func(qualifier string, find func(*catalog.Database, string) *catalog.Routine, name string) {
+		in := cmp.Or(qualifier, database)
+		r := find(schemas.Database(in), name)
+		isSafe = isSafe && r != nil && !r.Invoker && u.account.Grants.On(in, "").Has(grant.Execute)
+	}
+	parse.Walk(q.tree, func(n parse.Node) bool {
+		switch x := n.(type) {
+		case *parse.CallStmt:
+			checkRoutine(x.Name.Schema.Name, (*catalog.Database).Procedure, x.Name.Name.Name)
+		case *parse.FuncCall:
+			if props.IsStored(x, h.s.back.Mode) {
+				checkRoutine(x.Schema.Name, (*catalog.Database).Function, x.Name)
+			}
+		}
+		return isSafe
+	})
+	// The gateway itself expands a view whose rows are on several shards.
+	for _, name := range q.plan.Tables {
+		in, table, _ := strings.Cut(name, ".")
+		def := schemas.Table(in, table)
+		isSafe = isSafe && (def == nil || def.View == nil || !def.View.Invoker && !callsFunction(def.View, h.s.back.Mode))
+	}
+	if !isSafe {
+		return refuse("a routine or view that would run with the caller's privileges")
+	}
+	return nil
+}
+
+func callsFunction(view *catalog.View, mode parse.Mode) bool {
+	mode = mode.WithSQLMode("")
+	tree, err := parse.Parse([]byte(view.Definition), mode)
+	return err != nil || props.UsesOf(tree, mode)&props.CallsStored != 0
+}

@@ -1,0 +1,311 @@
+package stored
+
+import (
+	"cmp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/program"
+)
+
+// environment gives the variables of a statement their values.
+type environment struct {
+	// database is the one whose code the statement is from, or nil for a client's statement.
+	database *catalog.Database
+	load     func(*program.Variable) datum
+}
+
+// bind returns a statement with the values of its variables. If locksReads is true, its subqueries
+// take shared locks.
+func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte, error) {
+	if s.Tree == nil {
+		return s.Text, nil
+	}
+	var edits parse.Edits
+	changed := make([]parse.Span, len(s.Refs))
+	hasOneCollation := !s.MixesCollations && sharesCollation(s.Refs)
+	for i, ref := range s.Refs {
+		d := env.load(ref.Variable)
+		if r.mariaDB && ref.Use == program.General && mayBeJSON(d) && callsJSONFunction(s.Tree) {
+			return nil, refuse("a JSON value of MariaDB that is passed to a function which builds JSON")
+		}
+		sql, isExact, err := d.literal(ref.Use, r.columnOf(s.Tree, ref), r.mariaDB)
+		switch {
+		case err != nil || isExact:
+		case hasOneCollation:
+			sql = d.collatedSQL()
+		default:
+			sql, err = r.hideString(d)
+		}
+		if err != nil {
+			return nil, err
+		}
+		edits.Replace(ref.Span, " "+sql+" ")
+		changed[i] = ref.Span
+	}
+	rewrite.KeepNames(&edits, s.Tree, s.Text, changed, r.back.Mode)
+	if locksReads {
+		addSharedLocks(&edits, s.Tree)
+	}
+	if env.database != nil {
+		useClientName(&edits, s.Text, r.back.Mode, env.database)
+	}
+	return edits.Apply(nil, s.Text), nil
+}
+
+// sharesCollation reports whether all strings among the variables have the same collation.
+func sharesCollation(refs []program.Ref) bool {
+	first := ""
+	for _, ref := range refs {
+		t := ref.Variable.Type
+		collation := t.Collation
+		if t.Kind == value.KindBytes || t.Kind == value.KindJSON {
+			collation = t.Base
+		}
+		if first = cmp.Or(first, collation); collation != "" && collation != first {
+			return false
+		}
+	}
+	return true
+}
+
+// mayBeJSON reports whether MariaDB may know a string as JSON, which the catalog does not show.
+func mayBeJSON(d datum) bool {
+	return !d.isNull() && d.typ != nil && d.typ.Base == "longtext" && d.typ.Collation == "utf8mb4_bin"
+}
+
+// callsJSONFunction reports whether a statement calls a function that quotes a string, but embeds
+// a JSON value as it is.
+func callsJSONFunction(tree parse.Statement) bool {
+	builders := []string{"JSON_OBJECT", "JSON_ARRAY", "JSON_SET", "JSON_INSERT", "JSON_REPLACE", "JSON_ARRAY_APPEND",
+		"JSON_ARRAY_INSERT", "JSON_ARRAYAGG", "JSON_OBJECTAGG"}
+	return contains(tree, func(n parse.Node) bool {
+		f, ok := n.(*parse.FuncCall)
+		return ok && slices.Contains(builders, f.Name)
+	})
+}
+
+func contains(root parse.Node, matches func(parse.Node) bool) (found bool) {
+	parse.Walk(root, func(n parse.Node) bool {
+		found = found || matches(n)
+		return !found
+	})
+	return found
+}
+
+// columnOf returns the type of the column that a variable is stored in or compared with, or nil
+// unless the tables of the statement leave no doubt.
+func (r *Runner) columnOf(tree parse.Statement, ref program.Ref) (found *catalog.Type) {
+	if ref.Use != program.Stored && ref.Use != program.Compared {
+		return nil
+	}
+	if insert, ok := tree.(*parse.InsertStmt); ok && ref.Use == program.Stored {
+		def := r.tableNamed(insert.Table)
+		if column := def.Column(ref.Column); column != nil {
+			return &column.Type
+		}
+		if visible := visibleColumns(def); ref.Column == "" && ref.Position < len(visible) {
+			return &def.Columns[visible[ref.Position]].Type
+		}
+		return nil
+	}
+	isInDoubt := contains(tree, func(n parse.Node) bool {
+		switch x := n.(type) {
+		case *parse.Derived, *parse.TableFunc:
+			return true
+		case *parse.SelectStmt:
+			return x.With != nil || x.Having != nil // these can name other columns than a table's
+		case *parse.TableRef:
+			def := r.tableNamed(x.Table)
+			column := def.Column(ref.Column)
+			if column == nil {
+				return def == nil
+			}
+			differs := found != nil && found.Definition() != column.Definition()
+			found = &column.Type
+			return differs
+		}
+		return false
+	})
+	if isInDoubt {
+		return nil
+	}
+	return found
+}
+
+// tableNamed returns the definition of a table in the session's catalog, or nil.
+func (r *Runner) tableNamed(name parse.TableName) *catalog.Table {
+	return r.back.Route.Snapshot().Catalog.Table(r.databaseOf(name), name.Name.Name)
+}
+
+func (r *Runner) databaseOf(name parse.TableName) string {
+	return cmp.Or(name.Schema.Name, r.back.Route.Scope.Database)
+}
+
+// visibleColumns returns the positions of the columns that an INSERT without a list fills. def may
+// be nil.
+func visibleColumns(def *catalog.Table) (positions []int) {
+	for i := 0; def != nil && i < len(def.Columns); i++ {
+		if !def.Columns[i].Invisible {
+			positions = append(positions, i)
+		}
+	}
+	return positions
+}
+
+// addSharedLocks makes each SELECT that reads a table lock its rows, unless it does so already.
+func addSharedLocks(edits *parse.Edits, tree parse.Statement) {
+	needsParentheses := map[parse.Node]bool{}
+	parse.Walk(tree, func(n parse.Node) bool {
+		switch x := n.(type) {
+		case *parse.SetOpStmt:
+			needsParentheses[x.Left], needsParentheses[x.Right] = true, true
+		case *parse.SelectStmt:
+			// A recursive WITH query allows no parentheses around its parts.
+			if x.With != nil && x.With.Recursive {
+				return false
+			}
+			if len(x.From) == 0 || x.Lock != nil {
+				break
+			}
+			if needsParentheses[x] {
+				edits.Insert(x.Start, "(")
+				edits.Insert(x.End, " LOCK IN SHARE MODE)")
+			} else {
+				edits.Insert(x.End, " LOCK IN SHARE MODE")
+			}
+		}
+		return true
+	})
+}
+
+// useClientName replaces the name that a database has on the servers, which stored code uses.
+func useClientName(edits *parse.Edits, text []byte, mode parse.Mode, db *catalog.Database) {
+	if db.DBName == db.Name {
+		return
+	}
+	tokens := parse.Lexemes(text, mode)
+	for i, t := range tokens {
+		if t.Name == db.DBName && tokens.At(i+1).Word == "." && tokens.At(i-1).Word != "." {
+			edits.Replace(t.Span, value.Ident(db.Name))
+		}
+	}
+}
+
+const hiddenPrefix = "pelorus.local"
+
+func hiddenName(i int) string { return hiddenPrefix + strconv.Itoa(i) }
+
+// hide returns the name of a user variable that has a value until unhide is called. typed is an
+// expression with its exact type, and collation that of a string.
+func (r *Runner) hide(literal, typed, collation string) (string, error) {
+	name := hiddenName(r.hidden)
+	if err := r.vars.SetTyped(name, literal, typed, collation); err != nil {
+		return "", err
+	}
+	r.hidden++
+	r.mostHidden = max(r.mostHidden, r.hidden)
+	return name, nil
+}
+
+// hideString returns a user variable with a string. No literal has a collation with the precedence
+// of a variable's, which equals that of a column.
+func (r *Runner) hideString(d datum) (string, error) {
+	name, err := r.hide(d.stringSQL(), d.collatedSQL(), d.typ.Collation)
+	return "@" + value.Ident(name), err
+}
+
+// unhide removes the user variables that hide has made since there were count of them.
+func (r *Runner) unhide(count int) {
+	for ; r.hidden > count; r.hidden-- {
+		r.vars.Unset(hiddenName(r.hidden - 1))
+	}
+}
+
+// typedSink gives the columns that are variables or calls of functions their declared types.
+type typedSink struct {
+	exec.Sink
+	types map[int]*catalog.Type
+}
+
+// withDeclaredTypes returns a typedSink if typeOf knows the type of any item of a query.
+func withDeclaredTypes(sink exec.Sink, tree parse.Statement, typeOf func(parse.Expr) *catalog.Type) exec.Sink {
+	query, _ := tree.(*parse.SelectStmt)
+	types := map[int]*catalog.Type{}
+	for i := 0; query != nil && i < len(query.Items) && !query.Items[i].Star; i++ {
+		if t := typeOf(query.Items[i].Expr); t != nil {
+			types[i] = t
+		}
+	}
+	if len(types) == 0 || sink == nil {
+		return sink
+	}
+	return &typedSink{sink, types}
+}
+
+// Columns implements exec.Sink.
+func (s *typedSink) Columns(cols []wire.Column) error {
+	cols = slices.Clone(cols)
+	for i, t := range s.types {
+		if i < len(cols) {
+			describe(&cols[i], t)
+		}
+	}
+	return s.Sink.Columns(cols)
+}
+
+// Row implements exec.Sink.
+func (s *typedSink) Row(values [][]byte) error {
+	for i, t := range s.types {
+		if t.Kind == value.KindBit && i < len(values) && values[i] != nil {
+			n, _ := strconv.ParseUint(string(values[i]), 10, 64) // the statement has it as a number
+			raw := make([]byte, (t.Length+7)/8)
+			for at := len(raw) - 1; at >= 0; at, n = at-1, n>>8 {
+				raw[at] = byte(n)
+			}
+			values = slices.Clone(values)
+			values[i] = raw
+		}
+	}
+	return s.Sink.Row(values)
+}
+
+// RawRow implements exec.Sink.
+func (s *typedSink) RawRow(row []byte) error {
+	values, err := wire.ParseTextRow(row, nil)
+	if err != nil {
+		return err
+	}
+	return s.Row(values)
+}
+
+// describe changes the definition of a column to that of a type, where drivers would notice.
+func describe(col *wire.Column, t *catalog.Type) {
+	type shape struct {
+		code   byte
+		length int
+	}
+	s, isKnown := map[string]shape{
+		"tinyint": {wire.TypeTiny, 4}, "smallint": {wire.TypeShort, 6}, "mediumint": {wire.TypeInt24, 9},
+		"int": {wire.TypeLong, 11}, "bigint": {wire.TypeLongLong, 20}, "year": {wire.TypeYear, 4},
+		"bit": {wire.TypeBit, 1}, "timestamp": {wire.TypeTimestamp, int(col.Length)},
+	}[t.Base]
+	const maxCharacterBytes = 4
+	switch {
+	case isKnown && (t.Base != "timestamp" || col.Type == wire.TypeDatetime):
+		col.Type, col.Length = s.code, uint32(cmp.Or(t.Length, s.length))
+	case t.Base == "varchar", t.Base == "char":
+		col.Type, col.Length = wire.TypeVarString, uint32(t.Length*maxCharacterBytes)
+		col.Flags &^= wire.FlagBlob
+	case strings.HasSuffix(t.Base, "text"), strings.HasSuffix(t.Base, "blob"):
+		col.Type, col.Length = wire.TypeBlob, uint32(maxBytes(t))
+	}
+	col.Flags &^= wire.FlagNotNull
+}

@@ -1,0 +1,253 @@
+package stored
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/program"
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
+)
+
+// asExpression and asQuery set locksReads for a statement of that kind, until restore is called.
+func (r *Runner) asExpression() (restore func()) { return r.setLocksReads(true) }
+func (r *Runner) asQuery() (restore func())      { return r.setLocksReads(false) }
+
+func (r *Runner) setLocksReads(locks bool) (restore func()) {
+	outer := r.locksReads
+	if r.within == "" { // otherwise the invoking statement decides
+		r.locksReads = locks
+	}
+	return func() { r.locksReads = outer }
+}
+
+// keepCounts returns a function that restores ROW_COUNT() and FOUND_ROWS(). On a server, evaluating
+// an expression changes neither.
+func (r *Runner) keepCounts() (restore func()) {
+	before := r.session.Last()
+	return func() {
+		last := r.session.Last()
+		last.RowCount, last.FoundRows = before.RowCount, before.FoundRows
+		r.session.SetLast(last)
+	}
+}
+
+// variableAt returns the variable that an expression of s consists of, or nil.
+func variableAt(s *program.SQL, e parse.Expr) *program.Variable {
+	if e == nil {
+		return nil
+	}
+	span := semantics.Unparen(e).Range()
+	if i := slices.IndexFunc(s.Refs, func(ref program.Ref) bool { return ref.Span == span }); i >= 0 {
+		return s.Refs[i].Variable
+	}
+	return nil
+}
+
+// derive returns a statement that consists of new text and of parts of s, whose variables it keeps.
+// Each piece is a string or a parse.Span.
+func (r *Runner) derive(s *program.SQL, pieces ...any) (*program.SQL, error) {
+	var text []byte
+	variables := map[int]*program.Variable{} // by offset
+	for _, piece := range pieces {
+		span, isSpan := piece.(parse.Span)
+		if !isSpan {
+			text = append(text, piece.(string)...)
+			continue
+		}
+		for _, ref := range s.Refs {
+			if ref.Start >= span.Start && ref.End <= span.End {
+				variables[len(text)+ref.Start-span.Start] = ref.Variable
+			}
+		}
+		text = append(text, span.Text(s.Text)...)
+	}
+	tree, err := r.parseQuery(text)
+	if err != nil {
+		return nil, err
+	}
+	return program.NewSQL(text, tree, func(name *parse.ColumnRef) *program.Variable { return variables[name.Start] }), nil
+}
+
+// known returns the value of an expression that is a variable or a literal.
+func (r *Runner) known(s *program.SQL, e parse.Expr, env environment) (_ datum, ok bool) {
+	if v := variableAt(s, e); v != nil {
+		return env.load(v), true
+	}
+	dialect, err := r.vars.Dialect() // the caller meets an error again
+	hasUTF8 := err == nil && dialect.Client == "utf8mb4" && strings.HasPrefix(dialect.Collation, "utf8mb4")
+	return constant(semantics.Unparen(e), s.Text, r.back.Mode, hasUTF8)
+}
+
+// evaluate returns the value of an expression that is about to be assigned to a type.
+func (r *Runner) evaluate(s *program.SQL, env environment, to *catalog.Type) (datum, error) {
+	values, err := r.evaluateParts(s, []parse.Expr{s.Expr()}, env, []*catalog.Type{to}, false)
+	if err != nil {
+		return datum{}, err
+	}
+	return values[0], nil
+}
+
+// evaluateParts is like evaluate for some expressions of s. It needs at most one query. If ignores is
+// true, their warnings do not become errors.
+func (r *Runner) evaluateParts(
+	s *program.SQL, list []parse.Expr, env environment, to []*catalog.Type, ignores bool,
+) ([]datum, error) {
+	values := make([]datum, len(list))
+	var pieces []any
+	var asked []int
+	var types []*catalog.Type
+	for i, e := range list {
+		var isKnown bool
+		if values[i], isKnown = r.known(s, e, env); !isKnown {
+			pieces = append(pieces, ", ", e.Range())
+			asked, types = append(asked, i), append(types, to[i])
+		}
+	}
+	if asked == nil {
+		return values, nil
+	}
+	pieces[0] = "SELECT "
+	query, err := r.derive(s, pieces...)
+	if err != nil {
+		return nil, err
+	}
+	row, err := r.readRow(query, env, types, ignores)
+	if err != nil {
+		return nil, err
+	}
+	for n, i := range asked {
+		values[i] = row[n]
+	}
+	return values, nil
+}
+
+// readRow returns the only row of a query that evaluates expressions.
+func (r *Runner) readRow(query *program.SQL, env environment, to []*catalog.Type, ignores bool) ([]datum, error) {
+	defer r.asExpression()()
+	defer r.keepCounts()()
+	sql, err := r.bind(query, env, r.locksReads)
+	if err != nil {
+		return nil, err
+	}
+	raised := len(r.raised)
+	rows, err := r.read(reading{sql: sql, targets: toTypes(to...), maxRows: 1})
+	if err != nil {
+		return nil, err
+	}
+	defer rows.close()
+	if failure := r.strictError(r.raised[raised:]); failure != nil && !ignores {
+		return nil, failure
+	}
+	row, err := rows.fetch()
+	if err == nil && len(row) != len(to) {
+		err = raise(errno.OperandColumns, "Operand should contain 1 column(s)")
+	}
+	return row, err
+}
+
+// text returns the value of an expression as UTF-8. ok is false if it is NULL.
+func (f *frame) text(s *program.SQL) (_ string, ok bool, _ error) {
+	to := textType()
+	d, err := f.evaluate(s, f.environment(), to)
+	if err == nil {
+		d, err = f.convert(d, destination{typ: to, ignores: true})
+	}
+	return string(d.data), !d.isNull(), err
+}
+
+// keepOperand evaluates the operand of CASE into the user variable name, and returns SQL for it. It
+// returns "" for an operand that can be evaluated again for each branch.
+func (f *frame) keepOperand(s *program.SQL, name string) (string, error) {
+	if _, isKnown := f.known(s, s.Expr(), f.environment()); isKnown {
+		return "", nil
+	}
+	defer f.asExpression()()
+	defer f.keepCounts()()
+	variable := "@" + value.Ident(name)
+	query, err := f.derive(s, "SELECT ", s.Expr().Range(), " INTO "+variable)
+	if err != nil {
+		return "", err
+	}
+	sql, err := f.bind(query, f.environment(), f.locksReads)
+	if err != nil {
+		return "", err
+	}
+	return variable, f.run(Step{SQL: sql}).Err
+}
+
+// isTrue evaluates a condition. For a branch of CASE, operand is the value that it is compared with,
+// and kept is the result of keepOperand.
+func (f *frame) isTrue(s, operand *program.SQL, kept string) (bool, error) {
+	env := f.environment()
+	d, isKnown := f.known(s, s.Expr(), env)
+	if isKnown && operand == nil && (d.isNull() || d.typ != nil && isInteger(d.typ)) {
+		return strings.Trim(string(d.data), "0") != "", nil
+	}
+	defer f.asExpression()()
+	defer f.keepCounts()()
+	pieces := []any{"SELECT (", s.Expr().Range(), ") AND TRUE"}
+	switch {
+	case kept != "":
+		pieces = []any{"SELECT " + kept + " = (", s.Expr().Range(), ")"}
+	case operand != nil:
+		// One statement has both texts, so that the collations and types of both sides are seen together.
+		both := &program.SQL{Text: slices.Concat(s.Text, operand.Text), Refs: slices.Clone(s.Refs)}
+		shift := func(span parse.Span) parse.Span {
+			return parse.Span{Start: span.Start + len(s.Text), End: span.End + len(s.Text)}
+		}
+		for _, ref := range operand.Refs {
+			both.Refs = append(both.Refs, program.Ref{Span: shift(ref.Span), Variable: ref.Variable})
+		}
+		pieces = []any{"SELECT ", shift(operand.Expr().Range()), " = ", s.Expr().Range()}
+		if !isKnown {
+			pieces = []any{"SELECT ", shift(operand.Expr().Range()), " = (", s.Expr().Range(), ")"}
+		}
+		s = both
+	}
+	query, err := f.derive(s, pieces...)
+	if err != nil {
+		return false, err
+	}
+	sql, err := f.bind(query, env, f.locksReads)
+	if err != nil {
+		return false, err
+	}
+	rows, err := f.store(sql, 1)
+	if err != nil {
+		return false, err
+	}
+	defer rows.close()
+	holds := false
+	err = rows.eachRaw(func(fields [][]byte) error {
+		holds = string(fields[0]) == "1"
+		return nil
+	})
+	return holds, err
+}
+
+// generalSQL returns d for a statement that has no other string.
+func (r *Runner) generalSQL(d datum) (string, error) {
+	sql, isExact, err := d.literal(program.General, nil, r.mariaDB)
+	if err == nil && !isExact {
+		sql = d.collatedSQL()
+	}
+	return sql, err
+}
+
+// setUserVariable lets a server assign d to a user variable, which has fewer types than a column.
+func (r *Runner) setUserVariable(name string, d datum) error {
+	sql, err := r.generalSQL(d)
+	if d.typ != nil && d.typ.Kind == value.KindDecimal { // it may have more digits than its type shows
+		sql = cmp.Or(string(d.data), sql)
+	}
+	if err != nil {
+		return err
+	}
+	defer r.session.SetLast(r.session.Last())
+	return r.session.RunStep(Step{SQL: []byte("SET @" + value.Ident(name) + " = " + sql)}).Err
+}

@@ -1,0 +1,471 @@
+package stored
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/gateway/backend"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/program"
+)
+
+// frame is one run of a program.
+type frame struct {
+	*Runner
+	program  *program.Program
+	database *catalog.Database
+	locals   []datum
+	cursors  []*rowSet // nil while closed
+	row      *row      // of a trigger
+	results  Results   // nil for a trigger or function
+
+	// returns receives the value of RETURN in a function, and result is that value.
+	returns destination
+	result  datum
+
+	// blocks has the blocks whose handlers apply, outermost first.
+	blocks []activeBlock
+	// handling has the conditions whose handlers are running, outermost first.
+	handling []caught
+}
+
+type activeBlock struct {
+	*program.Block
+	// isDeclared is false while its variables get their defaults, when its handlers do not exist yet.
+	isDeclared bool
+}
+
+// jump leaves statements until it reaches target. The zero value continues with the next statement.
+type jump struct {
+	target   program.Stmt
+	iterates bool
+	returns  bool
+}
+
+func (r *Runner) newFrame(p *program.Program, db *catalog.Database) *frame {
+	f := &frame{
+		Runner: r, program: p, database: db, locals: make([]datum, len(p.Locals)), cursors: make([]*rowSet, p.Cursors),
+	}
+	for i, v := range p.Locals {
+		f.locals[i].typ = v.Type
+	}
+	return f
+}
+
+// release gives up the memory of the variables.
+func (f *frame) release() {
+	for i := range f.locals {
+		f.memory.Remove(f.locals[i].size())
+	}
+	f.locals = nil
+}
+
+// runBody runs the program, and reports whether it has ended with RETURN.
+func (f *frame) runBody() (returned bool, err error) {
+	if f.program.HasHandlers {
+		f.handlers++
+		defer func() { f.handlers-- }()
+	}
+	next, err := f.exec(f.program.Body)
+	return next.returns, err
+}
+
+func (f *frame) environment() environment { return environment{f.database, f.load} }
+
+func (f *frame) load(v *program.Variable) datum {
+	switch v.Storage {
+	case program.NewRow:
+		return f.row.after[v.Index]
+	case program.OldRow:
+		return f.row.before[v.Index]
+	}
+	return f.locals[v.Index]
+}
+
+// set stores a value that has the variable's type.
+func (f *frame) set(v *program.Variable, d datum) error {
+	if v.Storage == program.NewRow {
+		f.row.assign(v.Index, d)
+		return nil
+	}
+	if err := f.memory.Add(d.size()); err != nil {
+		return err
+	}
+	f.memory.Remove(f.locals[v.Index].size())
+	f.locals[v.Index] = d
+	return nil
+}
+
+// assign converts a value and stores it. As on a server, the variable is NULL after an error.
+func (f *frame) assign(v *program.Variable, d datum, failure error) error {
+	if failure == nil {
+		d, failure = f.convert(d, destination{name: v.Name, typ: v.Type})
+	}
+	if failure != nil {
+		d = datum{typ: v.Type}
+	}
+	return cmp.Or(failure, f.set(v, d))
+}
+
+func (f *frame) assignTarget(t program.Target, d datum) error {
+	if t.Variable != nil {
+		return f.assign(t.Variable, d, nil)
+	}
+	return f.setUserVariable(t.User, d)
+}
+
+// exec runs a statement. An error is one that no handler has caught.
+func (f *frame) exec(stmt program.Stmt) (jump, error) {
+	switch x := stmt.(type) {
+	case program.List:
+		for _, s := range x {
+			if next, err := f.exec(s); err != nil || next != (jump{}) {
+				return next, err
+			}
+		}
+		return jump{}, nil
+	case *program.Block:
+		return f.block(x)
+	case *program.If:
+		return f.branch(x)
+	case *program.Loop:
+		return f.loop(x)
+	case *program.Jump:
+		return jump{target: x.Target, iterates: x.Iterates}, nil
+	case *program.Return:
+		hasResult := false
+		next, _, err := f.instruction(func() error {
+			d, err := f.evaluate(x.Value, f.environment(), f.returns.typ)
+			if err == nil {
+				f.result, err = f.convert(d, f.returns)
+			}
+			hasResult = err == nil
+			return err
+		})
+		// Only an error lets a handler continue with the next statement.
+		if hasResult && next == (jump{}) {
+			next.returns = true
+		}
+		return next, err
+	case *program.GetDiagnostics:
+		return f.getDiagnostics(x)
+	}
+	next, _, err := f.instruction(func() error { return f.simple(stmt) })
+	return next, err
+}
+
+// simple runs a statement that contains no other.
+func (f *frame) simple(stmt program.Stmt) error {
+	switch x := stmt.(type) {
+	case *program.Assign:
+		d, err := f.evaluate(x.Value, f.environment(), x.Variable.Type)
+		return f.assign(x.Variable, d, err)
+	case *program.Open:
+		return f.open(x.Cursor)
+	case *program.Fetch:
+		return f.fetch(x)
+	case *program.Close:
+		if f.cursors[x.Cursor.Index] == nil {
+			return errCursorNotOpen()
+		}
+		f.closeCursor(x.Cursor)
+	case *program.SelectInto:
+		return f.selectInto(x)
+	case *program.Signal:
+		return f.signal(x)
+	case *program.Plain:
+		return f.plain(x.SQL)
+	}
+	return nil
+}
+
+func (f *frame) block(b *program.Block) (next jump, err error) {
+	depth := len(f.blocks)
+	f.blocks = append(f.blocks[:depth:depth], activeBlock{Block: b})
+	defer func() {
+		f.blocks = f.blocks[:depth]
+		for _, c := range b.Cursors {
+			f.closeCursor(c)
+		}
+		if next.target == program.Stmt(b) {
+			next = jump{}
+		}
+	}()
+	for _, d := range b.Declarations {
+		for _, v := range d.Variables {
+			next, _, err = f.instruction(func() error {
+				if d.Default == nil {
+					return f.set(v, datum{typ: v.Type})
+				}
+				initial, err := f.evaluate(d.Default, f.environment(), v.Type)
+				return f.assign(v, initial, err)
+			})
+			if err != nil || next != (jump{}) {
+				return next, err
+			}
+		}
+	}
+	f.blocks[depth].isDeclared = true
+	return f.exec(b.Body)
+}
+
+// test evaluates a condition. If a handler has run for it, isOver is true: a server then continues
+// after the whole statement that the condition belongs to.
+func (f *frame) test(condition func() (bool, error)) (holds, isOver bool, next jump, err error) {
+	next, wasHandled, err := f.instruction(func() (err error) {
+		holds, err = condition()
+		return err
+	})
+	return holds, wasHandled || err != nil, next, err
+}
+
+func (f *frame) branch(x *program.If) (jump, error) {
+	defer f.unhide(f.hidden)
+	operand := ""
+	if x.Operand != nil {
+		// The user variable must outlast the instruction, which removes those that it makes.
+		name, err := f.hide("NULL", "", "")
+		if err != nil {
+			return jump{}, err
+		}
+		_, isOver, next, err := f.test(func() (_ bool, err error) {
+			operand, err = f.keepOperand(x.Operand, name)
+			return false, err
+		})
+		if isOver {
+			return next, err
+		}
+	}
+	for _, b := range x.Branches {
+		holds, isOver, next, err := f.test(func() (bool, error) { return f.isTrue(b.Condition, x.Operand, operand) })
+		if isOver {
+			return next, err
+		}
+		if holds {
+			return f.exec(b.Body)
+		}
+	}
+	if !x.NeedsMatch {
+		return f.exec(x.Else)
+	}
+	next, _, err := f.instruction(func() error { return raise(errno.CaseNotFound, "Case not found for CASE statement") })
+	return next, err
+}
+
+func (f *frame) loop(l *program.Loop) (jump, error) {
+	for {
+		if err := f.pace(); err != nil {
+			return jump{}, err
+		}
+		if l.While != nil {
+			holds, isOver, next, err := f.test(func() (bool, error) { return f.isTrue(l.While, nil, "") })
+			if isOver || !holds {
+				return next, err
+			}
+		}
+		next, err := f.exec(l.Body)
+		isOwn := next.target == program.Stmt(l)
+		switch {
+		case isOwn && next.iterates: // this skips UNTIL
+			continue
+		case isOwn:
+			return jump{}, err
+		case err != nil || next != (jump{}):
+			return next, err
+		}
+		if l.Until != nil {
+			holds, isOver, next, err := f.test(func() (bool, error) { return f.isTrue(l.Until, nil, "") })
+			if isOver || holds {
+				return next, err
+			}
+		}
+	}
+}
+
+func errCursorNotOpen() error { return raise(errno.CursorNotOpen, "Cursor is not open") }
+
+func (f *frame) open(c *program.Cursor) error {
+	if f.cursors[c.Index] != nil {
+		return raise(errno.CursorAlreadyOpen, "Cursor is already open")
+	}
+	defer f.asQuery()()
+	sql, err := f.bind(c.Query, f.environment(), false)
+	if err != nil {
+		return err
+	}
+	targets := func(i int) (types []*catalog.Type) {
+		for _, into := range c.Fetches {
+			if i < len(into) {
+				types = append(types, into[i].Type)
+			}
+		}
+		return types
+	}
+	defer f.keepCounts()()
+	f.cursors[c.Index], err = f.read(reading{sql: sql, targets: targets, isStored: true})
+	return err
+}
+
+func (f *frame) closeCursor(c *program.Cursor) {
+	if rows := f.cursors[c.Index]; rows != nil {
+		rows.close()
+		f.cursors[c.Index] = nil
+	}
+}
+
+const noData = "No data - zero rows fetched, selected, or processed"
+
+func (f *frame) fetch(x *program.Fetch) error {
+	rows := f.cursors[x.Cursor.Index]
+	if rows == nil {
+		return errCursorNotOpen()
+	}
+	if len(x.Into) != len(rows.sources) {
+		return raise(errno.FetchVariableCount, "Incorrect number of FETCH variables")
+	}
+	values, err := rows.fetch()
+	if err != nil || values == nil {
+		return cmp.Or(err, raise(errno.NoData, noData))
+	}
+	for i, v := range x.Into {
+		if err := f.assign(v, values[i], nil); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (f *frame) selectInto(x *program.SelectInto) error {
+	defer f.asQuery()()
+	sql, err := f.bind(x.Query, f.environment(), false)
+	if err != nil {
+		return err
+	}
+	types := make([]*catalog.Type, len(x.Into))
+	for i, t := range x.Into {
+		types[i] = textType() // a user variable keeps all digits, as a string does
+		if t.Variable != nil {
+			types[i] = t.Variable.Type
+		}
+	}
+	rows, err := f.read(reading{sql: sql, targets: toTypes(types...), maxRows: 2})
+	if err != nil {
+		return err
+	}
+	defer rows.close()
+	if len(rows.sources) != len(x.Into) {
+		return raise(errno.SelectColumnCount, "The used SELECT statements have a different number of columns")
+	}
+	values, err := rows.fetch()
+	if err != nil {
+		return err
+	}
+	if values == nil {
+		f.warn(backend.Warning{Level: "Warning", Code: errno.NoData, Text: noData})
+	} else if failure := f.errorOfItems(sql); failure != nil && x.Into[0].Variable != nil {
+		return f.assign(x.Into[0].Variable, datum{}, failure)
+	}
+	// A server assigns the first row before it finds a second.
+	for i, d := range values {
+		if err := f.assignTarget(x.Into[i], d); err != nil {
+			return err
+		}
+	}
+	if rows.count() > 1 {
+		return raise(errno.TooManyRows, "Result consisted of more than one row")
+	}
+	last := f.session.Last()
+	last.RowCount, last.FoundRows = int64(rows.count()), uint64(rows.count())
+	f.session.SetLast(last)
+	return nil
+}
+
+// errorOfItems returns the error that a strict server raises for a warning of SELECT ... INTO. That
+// applies only to the warnings of the items, so the query runs again without them.
+func (f *frame) errorOfItems(sql []byte) error {
+	failure := f.strictError(f.raised)
+	if failure == nil {
+		return nil
+	}
+	tree, err := f.parseQuery(sql)
+	query, isSelect := tree.(*parse.SelectStmt)
+	if err != nil || !isSelect {
+		return err
+	}
+	if len(query.From) == 0 && query.Where == nil {
+		return failure
+	}
+	// The arguments of an aggregate are evaluated before the assignment, like the other clauses.
+	var items []string
+	for _, item := range query.Items {
+		parse.Walk(item.Expr, func(n parse.Node) bool {
+			call, isCall := n.(*parse.FuncCall)
+			isAggregate := isCall && slices.Contains([]string{"SUM", "AVG", "MIN", "MAX", "COUNT", "GROUP_CONCAT"}, call.Name)
+			if isAggregate {
+				items = append(items, string(call.Text(sql)))
+			}
+			_, isSubquery := n.(*parse.Subquery)
+			return !isAggregate && !isSubquery
+		})
+	}
+	var edits parse.Edits
+	edits.Replace(parse.Span{Start: query.Items[0].Start, End: query.ItemsEnd}, strings.Join(append(items, "1"), ", "))
+	all, restoreVariables := f.raised, f.vars.Checkpoint()
+	defer restoreVariables()
+	f.raised = nil
+	out := f.run(Step{SQL: edits.Apply(nil, sql)})
+	others := f.raised
+	f.raised = all
+	if out.Err != nil && isFatal(out.Err) {
+		return out.Err
+	}
+	return f.strictError(slices.DeleteFunc(slices.Clone(all), func(w backend.Warning) bool {
+		return slices.Contains(others, w)
+	}))
+}
+
+// plain runs a statement that a client could send.
+func (f *frame) plain(s *program.SQL) error {
+	if err := f.checkWithin(s.Tree); err != nil {
+		return err
+	}
+	if call, isCall := s.Tree.(*parse.CallStmt); isCall && (f.within != "" || passesVariable(s, call)) {
+		return f.callFrom(s, call)
+	}
+	locks := false
+	switch s.Tree.(type) {
+	case parse.Query:
+		defer f.asQuery()()
+	case *parse.SetStmt, *parse.DoStmt:
+		defer f.asExpression()()
+		locks = f.locksReads
+	}
+	sql, err := f.bind(s, f.environment(), locks)
+	if err != nil {
+		return err
+	}
+	step := Step{SQL: sql}
+	if f.results != nil {
+		step.Sink = withDeclaredTypes(f.results, s.Tree, func(e parse.Expr) *catalog.Type {
+			if v := variableAt(s, e); v != nil {
+				return v.Type
+			}
+			return nil
+		})
+	}
+	out := f.run(step)
+	if out.Err != nil {
+		return out.Err
+	}
+	if f.results != nil && f.results.Started() {
+		return f.results.NextResult(wire.OK{Warnings: uint16(len(f.raised))})
+	}
+	if _, isCall := s.Tree.(*parse.CallStmt); f.within == "" && !isCall {
+		f.rowsOfCalls += out.OK.Affected
+	}
+	return nil
+}

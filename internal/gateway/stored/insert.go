@@ -1,0 +1,594 @@
+package stored
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/program"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
+)
+
+// errIDsInterleaved ends an INSERT whose rows have not got consecutive values. Drivers compute the
+// values of all rows from the first.
+var errIDsInterleaved = errcode.New(errcode.Unsupported,
+	"an INSERT of several rows whose triggers must run between them, while other clients insert",
+	"insert one row at a time, or give the rows their AUTO_INCREMENT values")
+
+// Limits of the rows of INSERT ... SELECT that share a statement.
+const maxBatchRows, maxBatchBytes = 500, 1 << 20
+
+// inserter runs an INSERT or REPLACE.
+type inserter struct {
+	*writer
+	x         *parse.InsertStmt
+	columns   []int // that the statement gives values
+	auto      int   // the AUTO_INCREMENT column, or -1
+	increment uint64
+	// keepsZero is true if 0 is stored in that column as it is.
+	keepsZero bool
+	// inBatches is true if no trigger can tell that several rows are stored together.
+	inBatches  bool
+	batch      []*row
+	batchBytes int
+	// onDuplicate evaluates the assignments of ON DUPLICATE KEY UPDATE, to the columns updated.
+	onDuplicate func(i int, r, inserted *row) (datum, error)
+	updated     []int
+	// isConsecutive is true while all rows have had their values generated, one after the other.
+	isConsecutive, hasExplicitID bool
+}
+
+func (w *writer) insert(x *parse.InsertStmt) error {
+	ins := &inserter{writer: w, x: x, auto: -1, isConsecutive: true}
+	if err := ins.prepare(); err != nil {
+		return err
+	}
+	var err error
+	if x.Query != nil {
+		err = ins.fromQuery()
+	} else {
+		err = ins.fromValues()
+	}
+	if err == nil {
+		err = ins.flush()
+	}
+	promisesConsecutive := x.Query == nil && ins.isPlain() && !ins.hasExplicitID
+	if err == nil && promisesConsecutive && !ins.isConsecutive {
+		return errIDsInterleaved
+	}
+	return err
+}
+
+func (ins *inserter) isPlain() bool {
+	return !ins.x.Ignore && !ins.x.Replace && ins.x.OnDuplicate == nil
+}
+
+// findsConflicts reports whether the gateway must find the row that has a key of the new one.
+func (ins *inserter) findsConflicts() bool {
+	firesOnDelete := ins.hasTriggers("BEFORE", "DELETE") || ins.hasTriggers("AFTER", "DELETE")
+	return ins.x.OnDuplicate != nil || firesOnDelete
+}
+
+func (ins *inserter) prepare() (err error) {
+	x := ins.x
+	var names []string
+	for _, c := range x.Columns {
+		names = append(names, c.Name)
+	}
+	for _, a := range x.Set {
+		names = append(names, a.Column.Name.Name)
+	}
+	if ins.columns, err = ins.positions(names); err != nil {
+		return err
+	}
+	for i, column := range ins.columns {
+		if slices.Contains(ins.columns[:i], column) {
+			const specifiedTwice = 1110
+			return raise(specifiedTwice, "Column '%s' specified twice", names[i])
+		}
+	}
+	if names == nil {
+		ins.columns = visibleColumns(ins.def)
+	}
+	dialect, err := ins.vars.Dialect()
+	if err != nil {
+		return err
+	}
+	ins.increment, ins.keepsZero = dialect.AutoIncrementStep, dialect.HasMode("NO_AUTO_VALUE_ON_ZERO")
+	env := ins.st.Plan.Env
+	if c := ins.def.AutoIncrement(); c != nil {
+		ins.auto = ins.def.ColumnIndex(c.Name)
+	}
+	if t := env.VSchema.Database(ins.op.Target.Database.Name).Table(ins.def.Name); t != nil && t.AutoIncrement != nil {
+		ins.auto = ins.def.ColumnIndex(t.AutoIncrement.Column)
+	}
+	if ins.auto >= 0 {
+		ins.isNeeded[ins.auto] = true
+	}
+	// An AFTER trigger may need the row as it is stored.
+	for i := range ins.def.Columns {
+		if c := &ins.def.Columns[i]; ins.isNeeded[i] && i != ins.auto && (c.Generated != "" || !c.Nullable) {
+			ins.needKey()
+		}
+	}
+	ins.inBatches = ins.isPlain() && ins.increment == 1 && !ins.noticesBatches()
+	if ins.findsConflicts() {
+		return ins.prepareForConflicts()
+	}
+	return nil
+}
+
+func (ins *inserter) positions(names []string) (columns []int, _ error) {
+	for _, name := range names {
+		column := ins.def.ColumnIndex(name)
+		if column < 0 {
+			return nil, errcode.New(errcode.InsertUnknownColumn, name)
+		}
+		columns = append(columns, column)
+	}
+	return columns, nil
+}
+
+// noticesBatches reports whether the result may differ if the BEFORE triggers of several rows run
+// first, and their AFTER triggers last.
+func (ins *inserter) noticesBatches() bool {
+	const callsOrState = props.CallsStored | props.UsesUserVars | props.SetsUserVars | props.SetsLastInsertID
+	if props.UsesOf(ins.x, ins.back.Mode)&callsOrState != 0 {
+		return true
+	}
+	db, hasBoth := ins.op.Target.Database, ins.hasTriggers("BEFORE", "INSERT") && ins.hasTriggers("AFTER", "INSERT")
+	for _, t := range ins.triggers {
+		tokens := parse.Lexemes([]byte(t.Body), t.program.Mode)
+		for i, token := range tokens {
+			table := db.Table(token.Name)
+			isRoutine := db.Function(token.Name) != nil || token.Word == "CALL"
+			isOtherDatabase := tokens.At(i+1).Word == "." && ins.st.Plan.Env.VSchema.Database(token.Name) != nil
+			// Foreign keys can lead from another table to this one.
+			mayReachTable := table != nil && (table.Name == ins.def.Name || table.View != nil ||
+				len(table.AllTriggers()) > 0 || hasBoth && t.Timing == "BEFORE")
+			if token.Variable != "" || isRoutine || isOtherDatabase || mayReachTable {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+func (ins *inserter) prepareForConflicts() (err error) {
+	if ins.key == nil {
+		_, err := ins.whereKey(nil)
+		return err
+	}
+	ins.needKey()
+	for _, index := range ins.def.Indexes {
+		for _, part := range index.Parts {
+			column := ins.def.ColumnIndex(part.Column)
+			switch {
+			case !index.Unique:
+			case column < 0 || ins.def.Columns[column].Generated != "":
+				return refuse("REPLACE or ON DUPLICATE KEY UPDATE with the computed unique key " + index.Name)
+			default:
+				ins.isNeeded[column] = true
+			}
+		}
+	}
+	var names []string
+	for _, a := range ins.x.OnDuplicate {
+		names = append(names, a.Column.Name.Name)
+	}
+	if ins.updated, err = ins.positions(names); err != nil {
+		return err
+	}
+	ins.onDuplicate, err = ins.compileAssignments(nil, ins.x.OnDuplicate, ins.updated, ins.insertedColumn)
+	return err
+}
+
+// insertedColumn returns the column of the new row that VALUES(c) or the row's alias denotes, or -1.
+func (ins *inserter) insertedColumn(n parse.Node) int {
+	switch x := n.(type) {
+	case *parse.FuncCall:
+		if (x.Name == "VALUES" || x.Name == "VALUE") && len(x.Args) == 1 {
+			if name, ok := x.Args[0].(*parse.ColumnRef); ok {
+				return ins.def.ColumnIndex(name.Name.Name)
+			}
+		}
+	case *parse.ColumnRef:
+		qualifier := x.Table.Name.Name
+		hasAlias := qualifier != "" && qualifier == ins.x.RowAlias.Name
+		at := slices.IndexFunc(ins.x.ColAliases, func(c parse.Ident) bool { return strings.EqualFold(c.Name, x.Name.Name) })
+		switch {
+		case (hasAlias || qualifier == "") && at >= 0 && at < len(ins.columns):
+			return ins.columns[at]
+		case hasAlias:
+			return ins.def.ColumnIndex(x.Name.Name)
+		}
+	}
+	return -1
+}
+
+func (ins *inserter) types() (types []*catalog.Type) {
+	for _, column := range ins.columns {
+		types = append(types, &ins.def.Columns[column].Type)
+	}
+	return types
+}
+
+func errValueCount(row uint64) error {
+	return raise(errno.ValueCount, "Column count doesn't match value count at row %d", row)
+}
+
+func (ins *inserter) fromQuery() error {
+	// In ON DUPLICATE KEY UPDATE, another qualifier than the table's would name a column of the query.
+	for _, a := range ins.x.OnDuplicate {
+		namesQuery := contains(a.Value, func(n parse.Node) bool {
+			name, ok := n.(*parse.ColumnRef)
+			return ok && (!ins.isColumn(name) || !slices.Contains([]string{"", ins.x.Table.Name.Name}, name.Table.Name.Name))
+		})
+		if namesQuery {
+			return refuse("a column of the query in ON DUPLICATE KEY UPDATE; use VALUES(column)")
+		}
+	}
+	query, err := ins.derive(ins.sql, ins.x.Query.Range())
+	if err != nil {
+		return err
+	}
+	sql, err := ins.bind(query, environment{}, ins.back.LocksSourceRows(ins.op.Target.Database.Name))
+	if err != nil {
+		return err
+	}
+	restoreCounts, raised := ins.keepCounts(), len(ins.raised)
+	rows, err := ins.read(reading{sql: sql, targets: toTypes(ins.types()...)})
+	restoreCounts()
+	if err != nil {
+		return err
+	}
+	defer rows.close()
+	if len(rows.sources) != len(ins.columns) {
+		return errValueCount(1)
+	}
+	if failure := ins.strictError(ins.raised[raised:]); failure != nil && !ins.ignores {
+		return failure
+	}
+	if err := ins.checkFunctions(sql, rows.count()); err != nil {
+		return err
+	}
+	return rows.each(func(values []datum) error {
+		if err := ins.add(ins.columns, values); err != nil {
+			return err
+		}
+		if len(ins.batch) >= maxBatchRows || ins.batchBytes >= maxBatchBytes {
+			return ins.flush()
+		}
+		return nil
+	})
+}
+
+func (ins *inserter) fromValues() error {
+	x := ins.x
+	if x.Set != nil {
+		var list []parse.Expr
+		for _, a := range x.Set {
+			list = append(list, a.Value)
+		}
+		return ins.addExpressions(ins.sql, list)
+	}
+	for i, r := range x.Rows {
+		isEmpty := len(r.Values) == 0 && x.Columns == nil
+		if len(r.Values) != len(ins.columns) && !isEmpty {
+			return errValueCount(uint64(i + 1))
+		}
+	}
+	// The parser has kept only the first row of a long list of literals.
+	for _, span := range x.Bulk {
+		for _, tokens := range parse.Lexemes(span.Text(ins.sql.Text), ins.back.Mode).Items() {
+			start, end := span.Start+tokens[0].Start, span.Start+tokens[len(tokens)-1].End
+			text := append([]byte("INSERT t VALUES "), ins.sql.Text[start:end]...)
+			tree, err := parse.Parse(text, ins.back.Mode)
+			if err != nil {
+				return errcode.New(errcode.SyntaxError, parse.ErrorDetail(err))
+			}
+			s := program.NewSQL(text, tree, noVariables)
+			if err := ins.addExpressions(s, tree.(*parse.InsertStmt).Rows[0].Values); err != nil {
+				return err
+			}
+		}
+	}
+	for i := 0; x.Bulk == nil && i < len(x.Rows); i++ {
+		if err := ins.addExpressions(ins.sql, x.Rows[i].Values); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// addExpressions adds one row of VALUES.
+func (ins *inserter) addExpressions(s *program.SQL, list []parse.Expr) error {
+	if len(list) != len(ins.columns) && len(list) > 0 {
+		return errValueCount(ins.records + 1)
+	}
+	var columns []int
+	var given []parse.Expr
+	var types []*catalog.Type
+	for i, e := range list {
+		if isDefault(e) {
+			continue
+		}
+		if ins.namesOwnColumn(e) {
+			return refuse("a value of an INSERT that uses another column of its row")
+		}
+		column := ins.columns[i]
+		columns, given, types = append(columns, column), append(given, e), append(types, &ins.def.Columns[column].Type)
+	}
+	values, err := ins.evaluateParts(s, given, environment{}, types, ins.ignores)
+	if err != nil {
+		return err
+	}
+	return ins.add(columns, values)
+}
+
+func (ins *inserter) namesOwnColumn(e parse.Expr) (found bool) {
+	parse.Walk(e, func(n parse.Node) bool {
+		_, isQuery := n.(parse.Query)
+		_, isDefault := n.(*parse.Default)
+		found = found || isDefault || ins.isColumn(n)
+		return !isQuery
+	})
+	return found
+}
+
+// add fires the BEFORE triggers for a row with the given values, and stores it or adds it to the batch.
+func (ins *inserter) add(columns []int, values []datum) error {
+	ins.records++
+	r := ins.newRow()
+	for i, column := range columns {
+		if err := ins.store(r, column, values[i]); err != nil {
+			return err
+		}
+	}
+	for column, isNeeded := range ins.isNeeded {
+		c := &ins.def.Columns[column]
+		if !isNeeded || r.isWritten[column] || c.Generated != "" || c.Default == "" || column == ins.auto {
+			continue
+		}
+		d, err := ins.defaultOf(column)
+		if err == nil {
+			err = ins.store(r, column, d)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	// A trigger sees 0 for a value that has yet to be generated. MariaDB shows an explicit NULL.
+	showsZero := ins.auto >= 0 && r.after[ins.auto].isNull() && (!ins.mariaDB || !r.isWritten[ins.auto])
+	if showsZero {
+		r.after[ins.auto].data, r.isWritten[ins.auto] = []byte("0"), false
+	}
+	if err := ins.fire("BEFORE", "INSERT", r); err != nil {
+		return err
+	}
+	if ins.findsConflicts() {
+		return ins.storeOrResolve(r)
+	}
+	// The IDs of a statement with both kinds of rows cannot be computed from the first.
+	if len(ins.batch) > 0 && ins.generates(ins.batch[0]) != ins.generates(r) {
+		if err := ins.flush(); err != nil {
+			return err
+		}
+	}
+	ins.batch = append(ins.batch, r)
+	for _, d := range r.after {
+		ins.batchBytes += d.size()
+	}
+	if !ins.inBatches {
+		return ins.flush()
+	}
+	return nil
+}
+
+// generates reports whether the row gets its AUTO_INCREMENT value when it is stored.
+func (ins *inserter) generates(r *row) bool {
+	if ins.auto < 0 {
+		return false
+	}
+	d := r.after[ins.auto]
+	return !r.isWritten[ins.auto] || d.isNull() || !ins.keepsZero && strings.Trim(string(d.data), "0") == ""
+}
+
+// insertSQL returns the statement that stores rows.
+func (ins *inserter) insertSQL(verb string, rows ...*row) (string, error) {
+	var columns []int
+	var names []string
+	for column := range ins.def.Columns {
+		if slices.ContainsFunc(rows, func(r *row) bool { return r.isWritten[column] }) {
+			columns, names = append(columns, column), append(names, ins.def.Columns[column].Name)
+		}
+	}
+	tuples := make([]string, len(rows))
+	for i, r := range rows {
+		values := slices.Repeat([]string{"DEFAULT"}, len(columns))
+		for n, column := range columns {
+			var err error
+			if r.isWritten[column] {
+				values[n], err = ins.valueSQL(r.after[column], column, program.Stored)
+			} else if column == ins.auto {
+				values[n] = "NULL"
+			}
+			if err != nil {
+				return "", err
+			}
+		}
+		tuples[i] = "(" + strings.Join(values, ", ") + ")"
+	}
+	return fmt.Sprintf("%s INTO %s %s (%s) VALUES %s", verb, ins.table, ins.x.Partition.Text(ins.sql.Text),
+		catalog.Idents(names), strings.Join(tuples, ", ")), nil
+}
+
+// flush stores the batch and fires its AFTER triggers.
+func (ins *inserter) flush() error {
+	rows := ins.batch
+	if ins.batch, ins.batchBytes = nil, 0; len(rows) == 0 {
+		return nil
+	}
+	verb := "INSERT" + ins.ignoreSQL()
+	if ins.x.Replace {
+		verb = "REPLACE"
+	}
+	sql, err := ins.insertSQL(verb, rows...)
+	if err != nil {
+		return err
+	}
+	ok, _, err := ins.step(sql)
+	if err != nil {
+		return err
+	}
+	if ok.Affected == 0 { // IGNORE has skipped the only row
+		ins.duplicates++
+		return nil
+	}
+	ins.affected += ok.Affected
+	ins.duplicates += ok.Affected - min(ok.Affected, uint64(len(rows)))
+	return ins.finishRows(rows, ok.InsertID)
+}
+
+// finishRows follows the statement that has stored rows. id is the one in its response.
+func (ins *inserter) finishRows(rows []*row, id uint64) error {
+	for _, r := range rows {
+		if ins.generates(r) {
+			ins.isConsecutive = ins.isConsecutive && (ins.generatedID == 0 || id == ins.lastID+ins.increment)
+			r.after[ins.auto].data = strconv.AppendUint(nil, id, 10)
+			ins.generatedID = cmp.Or(ins.generatedID, id)
+			ins.lastID, id = id, id+ins.increment
+		} else {
+			ins.lastID, ins.hasExplicitID = id, true
+		}
+		if err := ins.fireAfter("INSERT", r); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// storeOrResolve stores a row of REPLACE or ON DUPLICATE KEY UPDATE, or resolves its conflicts.
+func (ins *inserter) storeOrResolve(r *row) error {
+	// Each round ends the conflict on one key.
+	for range len(ins.def.Indexes) + 1 {
+		isRefused, err := ins.storeUnlessDuplicate(r)
+		if err != nil || !isRefused {
+			return err
+		}
+		existing, err := ins.lockDuplicate(r)
+		if err != nil {
+			return err
+		}
+		if existing == nil { // as when the server has generated a value that a row has already
+			break
+		}
+		ins.duplicates++
+		if !ins.x.Replace {
+			return ins.updateDuplicate(existing, r)
+		}
+		if _, err := ins.deleteRow(existing); err != nil {
+			return err
+		}
+		ins.affected++
+	}
+	return refuse("a conflict in table " + ins.def.Name + " that the gateway cannot find")
+}
+
+// storeUnlessDuplicate inserts a row, unless another has one of its keys. It then locks that row as
+// an upsert does. After a plain INSERT, two clients would each have a shared lock, and deadlock.
+func (ins *inserter) storeUnlessDuplicate(r *row) (isRefused bool, _ error) {
+	defer ins.unhide(ins.hidden)
+	sql, err := ins.insertSQL("INSERT"+ins.ignoreSQL(), r)
+	if err != nil {
+		return false, err
+	}
+	column := value.Ident(ins.def.Columns[ins.idleColumn()].Name)
+	assignment, flag := column+" = "+column, ""
+	// Such a client gets the same count for a new row and for an unchanged one.
+	if ins.back.Class&pool.FoundRows != 0 {
+		if flag, err = ins.hide("0", "", ""); err != nil {
+			return false, err
+		}
+		assignment = fmt.Sprintf("%[1]s = IF(@%[2]s := 1, %[1]s, %[1]s)", column, value.Ident(flag))
+	}
+	ok, isSkipped, err := ins.step(sql + " ON DUPLICATE KEY UPDATE " + assignment)
+	switch {
+	case err != nil || isSkipped:
+		return false, err
+	case ok.Affected == 0, flag != "" && ins.vars.User()[flag] != "0":
+		return true, nil
+	}
+	ins.affected++
+	return false, ins.finishRows([]*row{r}, ok.InsertID)
+}
+
+// idleColumn returns a column that can be assigned to itself, if possible one without an index.
+func (ins *inserter) idleColumn() int {
+	for i := range ins.def.Columns {
+		c := &ins.def.Columns[i]
+		isIndexed := slices.ContainsFunc(ins.def.Indexes, func(index catalog.Index) bool {
+			return slices.ContainsFunc(index.Parts, func(part catalog.IndexPart) bool { return part.Column == c.Name })
+		})
+		// These types pass through IF() unchanged.
+		if (isInteger(&c.Type) || c.Base == "varchar") && !isIndexed && c.Generated == "" {
+			return i
+		}
+	}
+	return ins.key[0]
+}
+
+// lockDuplicate returns the row that has the first of the new row's keys, or nil.
+func (ins *inserter) lockDuplicate(r *row) (*row, error) {
+	for _, index := range ins.def.Indexes {
+		var terms []string
+		for _, part := range index.Parts {
+			column := ins.def.ColumnIndex(part.Column)
+			if !index.Unique || r.after[column].isNull() || column == ins.auto && ins.generates(r) {
+				break
+			}
+			name := value.Ident(part.Column)
+			sql, err := ins.valueSQL(r.after[column], column, program.Compared)
+			if err != nil {
+				return nil, err
+			}
+			if part.Prefix > 0 {
+				name, sql = fmt.Sprintf("LEFT(%s, %d)", name, part.Prefix), fmt.Sprintf("LEFT(%s, %d)", sql, part.Prefix)
+			}
+			terms = append(terms, name+" = "+sql)
+		}
+		if len(terms) < len(index.Parts) {
+			continue
+		}
+		if existing, err := ins.lockRow(strings.Join(terms, " AND ")); err != nil || existing != nil {
+			return existing, err
+		}
+	}
+	return nil, nil
+}
+
+func (ins *inserter) updateDuplicate(existing, inserted *row) error {
+	isChanged, isStored, err := ins.updateRow(existing, ins.x.OnDuplicate, ins.updated, func(i int) (datum, error) {
+		return ins.onDuplicate(i, existing, inserted)
+	})
+	switch {
+	case isChanged:
+		ins.affected += 2
+		if ins.auto >= 0 {
+			ins.lastID, _ = strconv.ParseUint(string(existing.after[ins.auto].data), 10, 64) // 0 if negative
+		}
+	case isStored && ins.back.Class&pool.FoundRows != 0:
+		ins.affected++
+	case isStored:
+		ins.duplicates--
+	}
+	return err
+}

@@ -1,0 +1,585 @@
+package stored
+
+import (
+	"cmp"
+	"encoding/hex"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/program"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
+)
+
+// Only a server knows for which arguments a query calls a function. The gateway therefore replaces
+// each call with a CASE expression that has the results so far. For any other arguments, the
+// expression notes them in a user variable and returns NULL. The gateway then calls the function for
+// those, and runs the query again, until it has noted none.
+
+const (
+	// maxResults limits the results of one call in the text of a query, and maxRounds the runs.
+	maxResults, maxRounds = 20_000, 100
+	// maxMissedBytes limits the arguments that one run notes.
+	maxMissedBytes = 64 << 10
+)
+
+// site is a call of a function that the gateway evaluates. In a query that reads rows, it stands for
+// all calls with the same text.
+type site struct {
+	call     *parse.FuncCall
+	function *plan.Routine
+	// isConstant is true if the arguments do not depend on a row. The only key is then "".
+	isConstant bool
+	keys       []string // of the results, in the order in which they were added
+	results    map[string]datum
+	// failures has the errors, which count only if the query still needs those results at the end.
+	failures map[string]error
+}
+
+// caller evaluates the functions of one query.
+type caller struct {
+	*Runner
+	st    Statement
+	op    *plan.Interpret
+	sql   *program.SQL
+	sites []*site
+	// hasOneRow is true if the query evaluates each call at most once.
+	hasOneRow bool
+	missed    string // the name of the user variable
+}
+
+// query runs a query that calls functions which no shard can run.
+func (r *Runner) query(st Statement, op *plan.Interpret) (ok wire.OK, err error) {
+	tree := props.Body(st.Tree)
+	if sql, err := r.withoutViews(st.SQL, tree, op); sql != nil || err != nil {
+		if err != nil {
+			return ok, err
+		}
+		out := r.run(Step{SQL: sql, Sink: st.Sink})
+		return out.OK, out.Err
+	}
+	c := &caller{Runner: r, st: st, op: op, sql: program.NewSQL(st.SQL, tree, noVariables)}
+	if err := c.findSites(); err != nil {
+		return ok, err
+	}
+	if c.missed, err = r.hide("''", "", ""); err != nil {
+		return ok, err
+	}
+	var rows *rowSet
+	writes := slices.ContainsFunc(c.sites, func(s *site) bool { return !s.function.IsPure })
+	err = r.atomically(writes, func() (err error) {
+		if rows != nil {
+			rows.close()
+		}
+		rows, ok, err = c.runRounds()
+		return err
+	})
+	if rows == nil {
+		return ok, err
+	}
+	defer rows.close()
+	if err != nil || rows.columns == nil || st.Sink == nil {
+		return ok, err
+	}
+	return ok, c.send(rows, st.Sink)
+}
+
+func (c *caller) send(rows *rowSet, sink exec.Sink) error {
+	sink = withDeclaredTypes(sink, c.sql.Tree, func(e parse.Expr) *catalog.Type {
+		if f := c.functionOf(semantics.Unparen(e)); f != nil {
+			return &f.Def.Returns
+		}
+		return nil
+	})
+	if err := sink.Columns(rows.columns); err != nil {
+		return err
+	}
+	return rows.eachRaw(sink.Row)
+}
+
+// functionOf returns the function that a node calls, if the gateway evaluates it.
+func (c *caller) functionOf(n parse.Node) *plan.Routine {
+	call, ok := n.(*parse.FuncCall)
+	if !ok || !props.IsStored(call, c.back.Mode) {
+		return nil
+	}
+	return c.op.Functions[plan.FunctionKey(cmp.Or(call.Schema.Name, c.back.Route.Scope.Database), call.Name)]
+}
+
+func (c *caller) findSites() (err error) {
+	query, _ := c.sql.Tree.(*parse.SelectStmt)
+	c.hasOneRow = query != nil && len(query.From) == 0 && !contains(query, func(n parse.Node) bool {
+		inner, isQuery := n.(parse.Query)
+		return isQuery && inner != parse.Query(query) && contains(inner, c.isCall)
+	})
+	if c.hasOneRow { // other clauses can name the items, and so repeat them
+		c.hasOneRow = query.Where == nil && query.Having == nil && query.GroupBy == nil && query.OrderBy == nil
+	}
+	parse.Walk(c.sql.Tree, func(n parse.Node) bool {
+		function := c.functionOf(n)
+		if function == nil || err != nil {
+			return err == nil
+		}
+		s := &site{call: n.(*parse.FuncCall), function: function, isConstant: c.hasOneRow}
+		if !c.hasOneRow {
+			err = c.classify(s)
+		}
+		if c.hasOneRow || c.siteOf(s.call) == nil {
+			c.sites = append(c.sites, s)
+		}
+		return !s.isConstant // evaluating constant arguments also evaluates the calls in them
+	})
+	if err == nil && len(c.sites) == 0 { // the session would come back here for ever
+		err = refuse("a call of a function under a routing rule")
+	}
+	return err
+}
+
+func (c *caller) isCall(n parse.Node) bool { return c.functionOf(n) != nil }
+
+// classify sets isConstant for a call in a query that reads rows.
+func (c *caller) classify(s *site) error {
+	name := s.function.Def.Name
+	if !s.function.IsPure {
+		return refuse("a call of function " + name + " for each row of a query, if it changes something or is random")
+	}
+	if len(s.call.Args) != len(s.function.Def.Params) {
+		_, err := c.begin(s.function, len(s.call.Args))
+		return err
+	}
+	s.isConstant = true
+	varies := false
+	parse.Walk(s.call, func(n parse.Node) bool {
+		switch x := n.(type) {
+		case *parse.Binary:
+			varies = varies || x.Op == ":="
+		case *parse.Variable:
+			s.isConstant = s.isConstant && (x.System || props.UsesOf(c.sql.Tree, c.back.Mode)&props.SetsUserVars == 0)
+		case *parse.FuncCall:
+			varies = varies || props.Call(x).Is(props.Nondeterministic)
+			// It may be an aggregate, or a function that a server runs.
+			s.isConstant = s.isConstant && (c.isCall(x) || x.Name == "CAST")
+		case *parse.ColumnRef, *parse.RawExpr, *parse.Default, *parse.Subquery:
+			s.isConstant = false
+		}
+		return true
+	})
+	if varies {
+		return refuse("an argument of function " + name + " that differs each time it is evaluated")
+	}
+	return nil
+}
+
+func (c *caller) siteOf(call *parse.FuncCall) *site {
+	for _, s := range c.sites {
+		hasSameText := !c.hasOneRow && string(s.call.Text(c.sql.Text)) == string(call.Text(c.sql.Text))
+		if s.call == call || hasSameText {
+			return s
+		}
+	}
+	return nil
+}
+
+// runRounds runs the query until it has all results that it needs.
+func (c *caller) runRounds() (_ *rowSet, ok wire.OK, _ error) {
+	for _, s := range c.sites {
+		s.keys, s.results, s.failures = nil, map[string]datum{}, map[string]error{}
+	}
+	limit := semantics.ClausesOf(c.sql.Tree.(parse.Query)).Limit
+	needsNoRow := limit != nil && limit.Count != nil && string(limit.Count.Range().Text(c.sql.Text)) == "0"
+	for range maxRounds + len(c.sites) {
+		if !needsNoRow {
+			if err := c.callInAdvance(); err != nil {
+				return nil, ok, err
+			}
+		}
+		last, raised, restoreVariables := c.session.Last(), len(c.raised), c.vars.Checkpoint()
+		rows := &rowSet{}
+		out, missed := c.runOnce(rows)
+		if len(missed) == 0 || out.Err != nil && isFatal(out.Err) {
+			return rows, out.OK, out.Err
+		}
+		rows.close()
+		if out.Wrote {
+			return nil, ok, refuse("a query that also calls a function which a server runs and which writes")
+		}
+		restoreVariables()
+		c.session.SetLast(last)
+		c.raised = c.raised[:raised]
+		if err := c.callMissed(missed); err != nil {
+			return nil, ok, err
+		}
+	}
+	return nil, ok, errcode.New(errcode.StatementLimit, "runs of a query that calls a stored function", maxRounds)
+}
+
+// runOnce runs the query with the results so far, and returns the entries that it has noted.
+func (c *caller) runOnce(rows *rowSet) (_ Outcome, missed []string) {
+	defer c.unhide(c.hidden)
+	var edits parse.Edits
+	changed, err := c.replaceCalls(&edits, c.sql.Tree, nil)
+	if err == nil {
+		err = c.vars.SetUser(c.missed, "''")
+	}
+	if err != nil {
+		return Outcome{Err: err}, nil
+	}
+	rewrite.KeepNames(&edits, c.sql.Tree, c.sql.Text, changed, c.back.Mode)
+	// The session has applied a SET STATEMENT before it.
+	sql := edits.Apply(nil, c.sql.Text)
+	if c.sql.Tree != c.st.Tree {
+		sql = sql[c.sql.Tree.Range().Start:]
+	}
+	out := c.run(Step{SQL: sql, Sink: rows})
+	noted := rewrite.Unquote(c.vars.User()[c.missed], c.back.Mode)
+	return out, strings.FieldsFunc(noted, func(r rune) bool { return r == ',' })
+}
+
+// replaceCalls adds edits for the outermost calls below root, and returns their spans.
+func (c *caller) replaceCalls(edits *parse.Edits, root parse.Node, shift *int) (changed []parse.Span, err error) {
+	parse.Walk(root, func(n parse.Node) bool {
+		if err != nil || !c.isCall(n) {
+			return err == nil
+		}
+		var sql string
+		sql, err = c.lookup(c.siteOf(n.(*parse.FuncCall)))
+		span := n.Range()
+		if shift != nil {
+			span = parse.Span{Start: span.Start - *shift, End: span.End - *shift}
+		}
+		edits.Replace(span, " "+sql+" ")
+		changed = append(changed, span)
+		return false
+	})
+	return changed, err
+}
+
+// lookup returns the expression that stands for a call.
+func (c *caller) lookup(s *site) (string, error) {
+	null, err := c.resultSQL(datum{typ: &s.function.Def.Returns})
+	if d, isKnown := s.results[""]; isKnown && s.isConstant {
+		return c.resultSQL(d)
+	}
+	key := "''"
+	if !s.isConstant && err == nil {
+		key, err = c.keySQL(s)
+	}
+	if err != nil {
+		return "", err
+	}
+	variable := "@" + value.Ident(c.missed)
+	entry := fmt.Sprintf("CONCAT(',%d:', %s, ',')", slices.Index(c.sites, s), key)
+	miss := fmt.Sprintf("IF((%[1]s := IF(LENGTH(%[1]s) > %[2]d OR LOCATE(%[3]s, %[1]s), %[1]s, CONCAT(%[1]s, %[3]s))) "+
+		"IS NULL, %[4]s, %[4]s)", variable, maxMissedBytes, entry, null)
+	if len(s.keys) == 0 {
+		return miss, nil
+	}
+	var sql strings.Builder
+	sql.WriteString("CASE " + key)
+	for _, known := range s.keys {
+		// The NULL in the last branch gives strings the collation of the function.
+		result, _, err := s.results[known].literal(program.General, nil, c.mariaDB)
+		if err != nil {
+			return "", err
+		}
+		sql.WriteString(" WHEN '" + known + "' THEN " + result)
+	}
+	return sql.String() + " ELSE " + miss + " END", nil
+}
+
+// resultSQL returns a function's result with its type and collation.
+func (c *caller) resultSQL(d datum) (string, error) {
+	sql, isExact, err := d.literal(program.General, nil, c.mariaDB)
+	if err != nil || isExact {
+		return sql, err
+	}
+	return c.hideString(d)
+}
+
+// keySQL returns an expression that encodes the arguments of a call exactly, in letters and digits.
+// Each argument is "z" for NULL, or a letter for its form followed by its value, and ends with "_".
+func (c *caller) keySQL(s *site) (string, error) {
+	var parts []string
+	for i, arg := range s.call.Args {
+		var edits parse.Edits
+		if _, err := c.replaceCalls(&edits, arg, new(arg.Range().Start)); err != nil {
+			return "", err
+		}
+		text := "(" + string(edits.Apply(nil, arg.Range().Text(c.sql.Text))) + ")"
+		// Numbers and times have the character set binary. CHARSET does not evaluate its argument.
+		other := "CONCAT('b', HEX(CAST(" + text + " AS BINARY)))"
+		switch t := &s.function.Def.Params[i].Type; {
+		case isFloating(t):
+			other = "CONCAT('d', CAST(" + text + " AS DOUBLE))"
+		case takesNumber(t):
+			other = "CONCAT('n', TRIM(TRAILING '0' FROM CAST(" + text + " AS DECIMAL(65, 30))))"
+		case t.Kind == value.KindBytes:
+			parts = append(parts, "IFNULL("+other+", 'z')", "'_'")
+			continue
+		case contains(arg, c.mayDivide):
+			return "", refuse("a quotient as an argument that function " + s.function.Def.Name + " takes as a string")
+		}
+		parts = append(parts, fmt.Sprintf("IFNULL(IF(CHARSET(%[1]s) = 'binary', %[2]s, "+
+			"CONCAT('s', HEX(CONVERT(%[1]s USING utf8mb4)))), 'z')", text, other), "'_'")
+	}
+	return "CONCAT(" + strings.Join(parts, ", ") + ")", nil
+}
+
+// argumentsOf decodes a key.
+func (s *site) argumentsOf(key string) (arguments []datum, _ error) {
+	fields := strings.Split(strings.TrimSuffix(key, "_"), "_")
+	malformed := errcode.New(errcode.InternalFault, "a server has noted malformed arguments of a stored function")
+	if len(fields) != len(s.function.Def.Params) || slices.Contains(fields, "") {
+		return nil, malformed
+	}
+	for i, field := range fields {
+		form, text := field[0], field[1:]
+		if form != 'z' && strings.Trim(text, "0123456789ABCDEFe.+-") != "" {
+			return nil, malformed
+		}
+		data, _ := hex.DecodeString(text) // only the forms that have bytes use it
+		to, d := &s.function.Def.Params[i].Type, datum{}
+		switch form {
+		case 'd':
+			d = datum{typ: typeNamed("double"), data: []byte(text)}
+		case 'n':
+			// The key does not show whether it was a DOUBLE, which a server rounds to the even integer.
+			if whole, isHalf := strings.CutSuffix(text, ".5"); isHalf && isInteger(to) && whole[len(whole)-1]%2 == 0 {
+				return nil, refuse("the argument " + text + " for an integer parameter of " + s.function.Def.Name)
+			}
+			d = datum{typ: typeNamed("decimal(65,30)"), data: []byte(strings.TrimSuffix(text, "."))}
+		case 's':
+			d = textDatum(string(data))
+		case 'b':
+			d = datum{typ: typeNamed("longblob"), data: append([]byte{}, data...)}
+			if isASCII(data) && to.Kind != value.KindBytes {
+				d = textDatum(string(data))
+			}
+		}
+		arguments = append(arguments, d)
+	}
+	return arguments, nil
+}
+
+// callInAdvance evaluates the calls that need no run of the query to be found.
+func (c *caller) callInAdvance() error {
+	for _, s := range c.sites {
+		if _, isKnown := s.results[""]; isKnown || !s.isConstant || s.failures[""] != nil {
+			continue
+		}
+		// A call that changes something must happen only if a server would make it, and in its turn.
+		isCertain := c.hasOneRow && c.isEvaluatedFirst(s)
+		if c.hasOneRow && !isCertain {
+			return nil
+		}
+		if err := c.call(s, ""); err != nil || isCertain && s.failures[""] != nil {
+			return cmp.Or(err, s.failures[""])
+		}
+	}
+	return nil
+}
+
+// isEvaluatedFirst reports whether a query without tables is certain to evaluate a call before
+// anything else in its item, and has assigned no variable by then.
+func (c *caller) isEvaluatedFirst(s *site) bool {
+	for _, item := range c.sql.Tree.(*parse.SelectStmt).Items {
+		if item.End > s.call.Start {
+			return startsWith(item.Expr, s.call)
+		}
+		if contains(item.Expr, isAssignment) {
+			return false
+		}
+	}
+	return false
+}
+
+func isAssignment(n parse.Node) bool {
+	x, ok := n.(*parse.Binary)
+	return ok && x.Op == ":="
+}
+
+func startsWith(e parse.Expr, call *parse.FuncCall) bool {
+	switch x := semantics.Unparen(e).(type) {
+	case *parse.FuncCall:
+		evaluatesFirstArgument := slices.Contains([]string{"CAST", "CONCAT", "COALESCE", "IFNULL", "IF"}, x.Name)
+		return x == call || evaluatesFirstArgument && len(x.Args) > 0 && startsWith(x.Args[0], call)
+	case *parse.Binary:
+		if x.Op == ":=" {
+			return startsWith(x.Right, call)
+		}
+		return startsWith(x.Left, call)
+	case *parse.Unary:
+		return startsWith(x.Expr, call)
+	case *parse.IsExpr:
+		return startsWith(x.Expr, call)
+	}
+	return false
+}
+
+// callMissed evaluates the calls that a run has noted.
+func (c *caller) callMissed(missed []string) error {
+	// The later calls may depend on the NULL that stood for the first one's result.
+	if c.hasOneRow {
+		missed = missed[:1]
+	}
+	var failure error
+	hasProgress := false
+	for _, entry := range missed {
+		number, key, _ := strings.Cut(entry, ":")
+		i, err := strconv.Atoi(number)
+		if err != nil || i < 0 || i >= len(c.sites) {
+			return errcode.New(errcode.InternalFault, "a server has noted an unknown call of a stored function")
+		}
+		s := c.sites[i]
+		if _, isKnown := s.results[key]; isKnown {
+			continue
+		}
+		if s.failures[key] == nil {
+			if err := c.call(s, key); err != nil {
+				return err
+			}
+			hasProgress = hasProgress || s.failures[key] == nil
+		}
+		failure = cmp.Or(failure, s.failures[key])
+	}
+	if hasProgress {
+		return nil
+	}
+	return cmp.Or(failure, error(errcode.New(errcode.InternalFault, "a query does not find a function's result")))
+}
+
+// call adds a result or a failure to a site. It returns only an error that ends the query in any case.
+func (c *caller) call(s *site, key string) error {
+	if len(s.keys)+len(s.failures) >= maxResults {
+		return errcode.New(errcode.StatementLimit, "different arguments of function "+s.function.Def.Name, maxResults)
+	}
+	var arguments []datum
+	var result datum
+	var err error
+	earlier := c.variablesBefore(s)
+	if s.isConstant {
+		types := make([]*catalog.Type, len(s.call.Args))
+		for i := range min(len(types), len(s.function.Def.Params)) {
+			types[i] = &s.function.Def.Params[i].Type
+		}
+		restore := c.keepLocksReads()
+		arguments, err = c.evaluateParts(c.sql, s.call.Args, environment{}, types, true)
+		restore()
+	} else {
+		arguments, err = s.argumentsOf(key)
+	}
+	if err == nil {
+		result, err = c.callFunction(s.function, arguments, c.st.Plan.Tables)
+	}
+	switch {
+	case err != nil && (isFatal(err) || !s.function.IsPure || !c.back.Tx.Open()):
+		return err
+	case err != nil:
+		s.failures[key] = err
+	case earlier != c.variablesBefore(s):
+		return refuse("a user variable before a call of function " + s.function.Def.Name + ", which assigns it")
+	default:
+		s.keys, s.results[key] = append(s.keys, key), result
+		return c.back.TryReserveMemory(len(key) + result.size())
+	}
+	return nil
+}
+
+// keepLocksReads keeps the arguments of a function from being taken for an expression of a procedure.
+func (r *Runner) keepLocksReads() (restore func()) {
+	within := r.within
+	r.within = cmp.Or(within, "stored function")
+	return func() { r.within = within }
+}
+
+// variablesBefore returns the values of the user variables that the query reads before it makes a
+// call. The query runs after the call, so it would see later values.
+func (c *caller) variablesBefore(s *site) string {
+	if s.function.IsPure {
+		return ""
+	}
+	var values strings.Builder
+	parse.Walk(c.sql.Tree, func(n parse.Node) bool {
+		if v, ok := n.(*parse.Variable); ok && !v.System && v.End <= s.call.Start {
+			values.WriteString(c.vars.User()[strings.ToLower(v.Name)] + "\x00")
+		}
+		return !c.isCall(n)
+	})
+	return values.String()
+}
+
+// withoutViews returns a query in which derived tables replace the views that lead to functions, or
+// nil if it names none. The planner then finds the views inside those.
+func (r *Runner) withoutViews(sql []byte, tree parse.Statement, op *plan.Interpret) (_ []byte, err error) {
+	var edits parse.Edits
+	parse.Walk(tree, func(n parse.Node) bool {
+		ref, ok := n.(*parse.TableRef)
+		if !ok || err != nil {
+			return err == nil
+		}
+		database := r.databaseOf(ref.Table)
+		view := op.Views[database+"."+ref.Table.Name.Name]
+		if view == nil {
+			return true
+		}
+		var query string
+		query, err = r.queryOfView(database, view)
+		derived := "(" + query + ") AS " + value.Ident(cmp.Or(ref.Alias.Name, ref.Table.Name.Name))
+		if !r.mariaDB { // MariaDB has put the names of the columns into the query
+			names := make([]string, len(view.Columns))
+			for i := range view.Columns {
+				names[i] = view.Columns[i].Name
+			}
+			derived += " (" + catalog.Idents(names) + ")"
+		}
+		edits.Replace(ref.Span, derived)
+		return false
+	})
+	if err != nil || edits.Empty() {
+		return nil, err
+	}
+	return edits.Apply(nil, sql)[tree.Range().Start:], nil
+}
+
+// queryOfView returns the query of a view as the session must write it.
+func (r *Runner) queryOfView(database string, view *catalog.Table) (string, error) {
+	dialect, err := r.vars.Dialect()
+	if err != nil {
+		return "", err
+	}
+	text, mode := []byte(view.View.Definition), r.back.Mode.WithSQLMode("")
+	tree, err := parse.Parse(text, mode)
+	if err != nil {
+		return "", refuse("view " + view.Name + ", whose query the gateway cannot read")
+	}
+	var edits parse.Edits
+	hasStrings := false
+	parse.Walk(tree, func(n parse.Node) bool {
+		if call, ok := n.(*parse.FuncCall); ok && call.Schema.Name == "" && props.IsStored(call, mode) {
+			edits.Insert(call.Start, value.Ident(database)+".")
+		}
+		lit, ok := n.(*parse.Literal)
+		hasStrings = hasStrings || ok && lit.Kind == parse.LitString
+		return true
+	})
+	// The literals get the session's collation instead of the view's.
+	comparesAlike := strings.HasSuffix(dialect.Collation, "_ci") == strings.HasSuffix(view.View.Collation, "_ci")
+	readsAlike := (isASCII(text) || dialect.Client == "utf8mb4") && !r.back.Mode.NoBackslashEscapes
+	if hasStrings && (!comparesAlike || !readsAlike) {
+		return "", refuse("view " + view.Name + " in a session whose strings differ from those of its creator")
+	}
+	if db := r.back.Route.Snapshot().Catalog.Database(database); db != nil {
+		useClientName(&edits, text, mode, db)
+	}
+	return string(edits.Apply(nil, text)), nil
+}

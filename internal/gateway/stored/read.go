@@ -1,0 +1,495 @@
+package stored
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"iter"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/backend"
+	"github.com/pelorusdb/pelorus/internal/gateway/spill"
+	"github.com/pelorusdb/pelorus/internal/gateway/variables"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/exact"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
+)
+
+// A server assigns the exact value of an expression. The text protocol loses some of that: it rounds
+// a FLOAT or a quotient, and converts strings. A query whose columns show such a loss is therefore run
+// in another form, which returns the exact values.
+
+// form is the way in which a query returns a value.
+type form uint8
+
+const (
+	textForm   form = iota // as it is
+	exactForm              // through the expressions of source.items
+	doubleForm             // as a DOUBLE
+)
+
+// source describes one value of a result.
+type source struct {
+	typ     *catalog.Type
+	charset string // of a string in textForm
+	form    form
+}
+
+// items returns the expressions that select a column.
+func (s source) items(column string) []string {
+	t := s.typ
+	switch {
+	case s.form == doubleForm:
+		return []string{"CAST(" + column + " AS DOUBLE)"}
+	case s.form == textForm:
+	case isText(t):
+		items := []string{exact.Bytes(exact.Unpadded(column, t), t), "CAST(CHARSET(" + column + ") AS BINARY)"}
+		if t.Kind != value.KindString {
+			items = append(items, column+" | 0")
+		}
+		return items
+	case t.Kind == value.KindJSON, t.Kind == value.KindBit:
+		return []string{exact.Select(column, t)}
+	case t.Base == "timestamp":
+		seconds := "UNIX_TIMESTAMP(" + column + ")"
+		return []string{column, "NULLIF(" + seconds + ", IF(" + seconds + " > 0, UNIX_TIMESTAMP(CONCAT(" + column +
+			")), " + seconds + "))"}
+	}
+	return []string{column}
+}
+
+func (s source) width() int { return len(s.items("")) }
+
+// decode returns the value that the items have selected.
+func (s source) decode(fields [][]byte) datum {
+	d := datum{typ: s.typ, data: fields[0], charset: s.charset}
+	switch t := s.typ; {
+	case d.isNull():
+	case s.form == exactForm && isText(t):
+		d.charset = string(fields[1])
+		if t.Kind != value.KindString {
+			d.number = fields[2]
+		}
+	case s.form == exactForm && t.Base == "timestamp":
+		d.number = fields[1]
+	case s.form == exactForm:
+	case t.Kind == value.KindJSON:
+		d.data = append([]byte("{};"), d.data...) // see exact.PlainJSON
+	case t.Kind == value.KindBit:
+		var n uint64
+		for _, b := range d.data {
+			n = n<<8 | uint64(b)
+		}
+		d.data = strconv.AppendUint(nil, n, 10)
+	}
+	return d
+}
+
+// typeOf returns the type of a result's column, as far as assignments depend on it.
+func typeOf(col wire.Column) *catalog.Type {
+	const notFixed = 31
+	kind := value.TypeOf(col.Type, col.Flags, col.Charset, col.Decimals, col.Length).Kind()
+	scale := int(col.Decimals) % notFixed
+	switch kind {
+	case value.KindDecimal:
+		return typeNamed(fmt.Sprintf("decimal(65,%d)", min(col.Decimals, 30)))
+	case value.KindDateTime:
+		if col.Type == wire.TypeTimestamp {
+			return typeNamed(fmt.Sprintf("timestamp(%d)", scale))
+		}
+		return typeNamed(fmt.Sprintf("datetime(%d)", scale))
+	case value.KindTime:
+		return typeNamed(fmt.Sprintf("time(%d)", scale))
+	case value.KindBit:
+		return typeNamed(fmt.Sprintf("bit(%d)", min(col.Length, 64)))
+	}
+	return typeNamed(map[value.Kind]string{
+		value.KindNull: "null", value.KindInt: "bigint", value.KindUint: "bigint unsigned", value.KindFloat: "float",
+		value.KindDouble: "double", value.KindDate: "date", value.KindYear: "year", value.KindJSON: "json",
+		value.KindGeometry: "geometry", value.KindVector: "vector", value.KindEnum: "enum", value.KindSet: "set",
+		value.KindBytes: "longblob", value.KindString: "longtext",
+	}[kind])
+}
+
+// rowSet holds the rows of a query. It implements exec.Sink, and must be closed.
+type rowSet struct {
+	rows    spill.Rows
+	columns []wire.Column
+	sources []source
+	// limit is the number of rows to keep, or 0 for all.
+	limit int
+	next  func() ([]datum, error, bool)
+	stop  func()
+}
+
+// Columns implements exec.Sink.
+func (s *rowSet) Columns(cols []wire.Column) error {
+	if s.columns == nil { // each shard reports them
+		s.columns = slices.Clone(cols)
+	}
+	return nil
+}
+
+// Row implements exec.Sink.
+func (s *rowSet) Row(values [][]byte) error {
+	if s.limit > 0 && s.rows.Count() >= s.limit {
+		return nil
+	}
+	return s.rows.Add(values)
+}
+
+// RawRow implements exec.Sink.
+func (s *rowSet) RawRow(row []byte) error {
+	values, err := wire.ParseTextRow(row, nil)
+	if err != nil {
+		return err
+	}
+	return s.Row(values)
+}
+
+func (s *rowSet) count() int { return s.rows.Count() }
+
+func (s *rowSet) close() {
+	if s.stop != nil {
+		s.stop()
+	}
+	s.rows.Reset()
+}
+
+// eachRaw passes the fields of each row to f.
+func (s *rowSet) eachRaw(f func([][]byte) error) error {
+	return s.rows.ForEachChunk(len(s.columns), func(chunk [][][]byte) error {
+		for _, fields := range chunk {
+			if err := f(fields); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// each passes the values of each row to f.
+func (s *rowSet) each(f func([]datum) error) error {
+	return s.eachRaw(func(fields [][]byte) error {
+		row := make([]datum, len(s.sources))
+		for i, source := range s.sources {
+			row[i], fields = source.decode(fields), fields[source.width():]
+		}
+		return f(row)
+	})
+}
+
+// fetch returns the next row, or nil after the last.
+func (s *rowSet) fetch() ([]datum, error) {
+	if s.next == nil {
+		s.next, s.stop = iter.Pull2(func(yield func([]datum, error) bool) {
+			stopped := errors.New("the cursor was closed")
+			err := s.each(func(row []datum) error {
+				if !yield(row, nil) {
+					return stopped
+				}
+				return nil
+			})
+			if err != nil && !errors.Is(err, stopped) {
+				yield(nil, err)
+			}
+		})
+	}
+	row, err, _ := s.next()
+	return row, err
+}
+
+// reading is a query whose values are assigned.
+type reading struct {
+	sql []byte
+	// targets returns the types that the values of a column are assigned to.
+	targets func(column int) []*catalog.Type
+	// isStored is true if a server would store the result before it assigns any value, as for a cursor.
+	isStored bool
+	// maxRows is the number of rows that the caller needs, or 0 for all.
+	maxRows int
+}
+
+// toTypes returns reading.targets for one type for each column. A type may be nil.
+func toTypes(types ...*catalog.Type) func(int) []*catalog.Type {
+	return func(i int) []*catalog.Type {
+		if i >= len(types) || types[i] == nil {
+			return nil
+		}
+		return types[i : i+1]
+	}
+}
+
+const allRows = uint64(math.MaxUint64)
+
+// read returns the exact values of a query.
+func (r *Runner) read(q reading) (*rowSet, error) {
+	dialect, err := r.vars.Dialect()
+	if err != nil {
+		return nil, err
+	}
+	tree, err := r.parseQuery(q.sql)
+	if err != nil {
+		return nil, err
+	}
+	if r.vars.SelectLimit().Set && semantics.ClausesOf(tree).Limit == nil {
+		q.sql = withLimit(q.sql, tree, allRows)
+		return r.read(q)
+	}
+	const effects = props.SetsUserVars | props.SetsLastInsertID | props.UsesLocks | props.CallsStored |
+		props.UsesServerSequence
+	first, runsOnce := q.sql, props.UsesOf(tree, r.back.Mode)&effects != 0
+	if runsOnce {
+		first = withLimit(q.sql, tree, 0)
+	}
+	last, raised := r.session.Last(), len(r.raised)
+	rows, err := r.store(first, q.maxRows)
+	if err != nil {
+		return nil, err
+	}
+	sources := make([]source, len(rows.columns))
+	for i, col := range rows.columns {
+		sources[i] = r.sourceOf(col, q.targets(i), dialect)
+	}
+	sql, err := r.exactQuery(q, tree, rows.columns, sources)
+	if err == nil && sql == nil && !runsOnce {
+		rows.sources = sources
+		return rows, nil
+	}
+	rows.close()
+	if err != nil {
+		return nil, err
+	}
+	if sql == nil {
+		sql = q.sql
+	}
+	r.session.SetLast(last)
+	r.raised = r.raised[:raised]
+	if rows, err = r.store(sql, q.maxRows); err != nil {
+		return nil, err
+	}
+	width := 0
+	for _, s := range sources {
+		width += s.width()
+	}
+	if width != len(rows.columns) {
+		rows.close()
+		return nil, wire.Errorf(errno.TableDefinitionChanged, "Table definition has changed, please retry transaction")
+	}
+	rows.sources = sources
+	return rows, nil
+}
+
+func (r *Runner) parseQuery(sql []byte) (parse.Query, error) {
+	tree, err := parse.Parse(sql, r.back.Mode)
+	if err != nil {
+		return nil, errcode.New(errcode.SyntaxError, parse.ErrorDetail(err))
+	}
+	query, ok := tree.(parse.Query)
+	if !ok {
+		return nil, errcode.New(errcode.InternalFault, "stored code reads from a statement that is no query")
+	}
+	return query, nil
+}
+
+// store runs a query and keeps its rows.
+func (r *Runner) store(sql []byte, maxRows int) (*rowSet, error) {
+	rows := &rowSet{limit: maxRows}
+	if err := r.run(Step{SQL: sql, Sink: rows}).Err; err != nil {
+		rows.close()
+		return nil, err
+	}
+	return rows, nil
+}
+
+// withLimit returns a query with another LIMIT.
+func withLimit(sql []byte, tree parse.Query, rows uint64) []byte {
+	var edits parse.Edits
+	limit := " LIMIT " + strconv.FormatUint(rows, 10) + " "
+	switch clauses := semantics.ClausesOf(tree); {
+	case clauses.Limit != nil:
+		edits.Replace(clauses.Limit.Span, limit)
+	case clauses.Lock != nil:
+		edits.Insert(clauses.Lock.Start, limit)
+	default:
+		edits.Insert(tree.Range().End, limit)
+	}
+	return edits.Apply(nil, sql)
+}
+
+// sourceOf chooses the form in which a column's values are exact for the targets.
+func (r *Runner) sourceOf(col wire.Column, targets []*catalog.Type, dialect variables.Dialect) source {
+	const notFixed = 31
+	s := source{typ: typeOf(col)}
+	anyTarget := func(is func(*catalog.Type) bool) bool { return slices.ContainsFunc(targets, is) }
+	isExact := true
+	switch t := s.typ; {
+	case t.Kind == value.KindFloat, t.Kind == value.KindDouble && col.Decimals < notFixed:
+		s.form = doubleForm
+	case t.Base == "timestamp":
+		isExact = dialect.HasFixedZone || !anyTarget(func(to *catalog.Type) bool { return to.Base == "timestamp" })
+	case t.Kind == value.KindJSON:
+		keepsText := dialect.Results == "" || dialect.Results == "utf8mb4"
+		isExact = keepsText && !anyTarget(func(to *catalog.Type) bool { return to.Kind == value.KindJSON })
+	case t.Kind == value.KindBit: // MIN(b) has this type too, but may be sent as digits
+		isExact = col.OrgTable != ""
+	case isText(t):
+		s.charset = r.charsetOf(col, dialect)
+		needsOwnBytes := anyTarget(func(to *catalog.Type) bool { return to.Kind == value.KindBytes })
+		needsNumber := t.Kind != value.KindString && anyTarget(takesNumber)
+		isExact = s.charset != "" && !needsOwnBytes && !needsNumber
+	}
+	if !isExact {
+		s.form = exactForm
+	}
+	return s
+}
+
+// charsetOf returns the character set in which a server sends a column, or "" if that may lose
+// characters.
+func (r *Runner) charsetOf(col wire.Column, dialect variables.Dialect) string {
+	if dialect.Results == "utf8mb4" {
+		return dialect.Results
+	}
+	flavor := gtid.MySQL
+	if r.mariaDB {
+		flavor = gtid.MariaDB
+	}
+	if collation, ok := value.CollationByID(flavor, col.Charset); ok && dialect.Results == "" {
+		return collation.Charset
+	}
+	return ""
+}
+
+// exactQuery returns a query that returns the sources in their forms, or nil if q does that already.
+func (r *Runner) exactQuery(q reading, tree parse.Query, cols []wire.Column, sources []source) ([]byte, error) {
+	var edits parse.Edits
+	needsOuterQuery := false
+	query, _ := tree.(*parse.SelectStmt)
+	// An item that a server does not store has more digits than it shows. Only its own query has them.
+	hasOwnItems := query != nil && !query.Distinct && !q.isStored &&
+		!slices.ContainsFunc(query.Items, func(item parse.SelectItem) bool { return item.Star })
+	for i, s := range sources {
+		before, after := "", ""
+		switch {
+		case !hasOwnItems:
+		case s.form == doubleForm:
+			before, after = "CAST(", " AS DOUBLE)"
+			sources[i].form = textForm
+		case s.typ.Kind == value.KindDecimal:
+			var err error
+			if before, after, err = r.allDigits(tree, query.Items[i].Expr, cols[i], q.targets(i)); err != nil {
+				return nil, err
+			}
+		}
+		if before != "" {
+			item := query.Items[i]
+			edits.Insert(item.Expr.Range().Start, before)
+			if item.Alias.Name == "" { // ORDER BY can name the item
+				after += " AS " + value.Ident(fmt.Sprint("pelorus_", i))
+			}
+			edits.Insert(item.Expr.Range().End, after)
+		}
+		needsOuterQuery = needsOuterQuery || sources[i].form != textForm
+	}
+	if !needsOuterQuery && edits.Empty() {
+		return nil, nil
+	}
+	sql := edits.Apply(nil, q.sql)
+	if !needsOuterQuery {
+		return sql, nil
+	}
+	// With a LIMIT, a server evaluates the query once, and keeps its order.
+	if semantics.ClausesOf(tree).Limit == nil {
+		edited, err := r.parseQuery(sql)
+		if err != nil {
+			return nil, err
+		}
+		sql = withLimit(sql, edited, allRows)
+	}
+	var names, items []string
+	for i, s := range sources {
+		names = append(names, fmt.Sprint("c", i))
+		items = append(items, s.items(names[i])...)
+	}
+	return fmt.Appendf(nil, "WITH pelorus_rows (%s) AS (%s) SELECT %s FROM pelorus_rows LIMIT %d",
+		strings.Join(names, ", "), sql, strings.Join(items, ", "), allRows), nil
+}
+
+// allDigits returns what must enclose a DECIMAL item for the text to be the value that a server would
+// assign. For example, 1/3 is shown as 0.3333 and assigned as 0.333333333.
+func (r *Runner) allDigits(
+	tree parse.Query, item parse.Expr, col wire.Column, targets []*catalog.Type,
+) (before, after string, _ error) {
+	const maxScale, maxWholeDigits = 30, 35
+	mayHideDigits := col.Decimals >= maxScale || contains(tree, r.mayDivide)
+	becomesText := slices.ContainsFunc(targets, func(t *catalog.Type) bool { return !takesNumber(t) })
+	switch {
+	case len(targets) == 0, !mayHideDigits && (!becomesText || keepsScale(item)):
+		return "", "", nil
+	case !becomesText && int(col.Length)-int(col.Decimals) <= maxWholeDigits:
+		return "CAST(", " AS DECIMAL(65, 30))", nil
+	}
+	// A user variable keeps the digits as they are, which CAST does not.
+	name, err := r.hide("NULL", "", "")
+	return "CONCAT(@" + value.Ident(name) + " := ", ")", err
+}
+
+func (r *Runner) mayDivide(n parse.Node) bool {
+	switch x := n.(type) {
+	case *parse.Binary:
+		return x.Op == "/"
+	case *parse.FuncCall:
+		return x.Name == "AVG"
+	case *parse.TableRef:
+		def := r.tableNamed(x.Table)
+		return def != nil && def.View != nil
+	}
+	return false
+}
+
+// keepsScale reports whether a DECIMAL expression without a division is known to have as many digits
+// as it shows. COALESCE(1, 0.5) does not.
+func keepsScale(e parse.Expr) bool {
+	switch x := semantics.Unparen(e).(type) {
+	case *parse.ColumnRef, *parse.Literal:
+		return true
+	case *parse.Binary:
+		return slices.Contains([]string{"+", "-", "*"}, x.Op) && keepsScale(x.Left) && keepsScale(x.Right)
+	case *parse.FuncCall:
+		return x.Name == "CAST" || x.Name == "MIN" || x.Name == "MAX"
+	}
+	return false
+}
+
+// strictError returns the first of the warnings that is an error when a strict server assigns or
+// stores a value, or nil.
+func (r *Runner) strictError(warnings []backend.Warning) error {
+	codes := []uint16{
+		errno.TruncatedValue, errno.DivisionByZero, errno.WrongFunctionValue, errno.DatetimeOverflow,
+		errno.IncorrectValue, errno.IllegalValue, errno.DataTruncated, errno.ColumnOutOfRange, errno.InvalidLogarithm,
+		errno.GroupConcatCut, errno.ResultTooLarge, errno.MariaDBDataOverflow, errno.MariaDBBadData,
+	}
+	i := slices.IndexFunc(warnings, func(w backend.Warning) bool {
+		return w.Level == "Warning" && slices.Contains(codes, w.Code)
+	})
+	if i < 0 {
+		return nil
+	}
+	dialect, err := r.vars.Dialect()
+	if err != nil || !dialect.IsStrict() {
+		return err
+	}
+	w := warnings[i]
+	return &wire.MySQLError{Errno: w.Code, State: cmp.Or(w.State, stateOf(w.Code)), Message: w.Text}
+}

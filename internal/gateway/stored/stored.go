@@ -1,0 +1,354 @@
+// Package stored runs the procedures, functions and triggers that no single shard can run.
+//
+// It runs only their control flow. Each statement and expression goes through the session like a
+// client's statement, with the variables replaced by literals, so servers evaluate all expressions.
+// Servers also convert values to the types of variables. See docs/design/stored-code.md.
+package stored
+
+import (
+	"cmp"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/backend"
+	"github.com/pelorusdb/pelorus/internal/gateway/budget"
+	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/gateway/variables"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/program"
+	"github.com/pelorusdb/pelorus/internal/topo/users"
+)
+
+// Session is the part of a client session that stored code needs.
+type Session interface {
+	// RunStep runs one statement through the session's stages.
+	RunStep(Step) Outcome
+	// Atomically undoes the work of run if that fails. Inside a transaction it uses the savepoint.
+	// Otherwise it repeats run after a cutover or a reparent, if mayRepeat allows that.
+	Atomically(savepoint string, run func() error, mayRepeat func() bool) error
+	// Last and SetLast access what a statement can read about the one before it.
+	Last() Last
+	SetLast(Last)
+	// User returns the account whose privileges apply, and SetUser changes it.
+	User() *users.Account
+	SetUser(*users.Account)
+	// FindDefiner returns the user that a server's definer stands for, or nil.
+	FindDefiner(definer string) *users.Account
+	// UseDatabase changes the default database until restore is called.
+	UseDatabase(name string) (restore func())
+	// Catalog returns a catalog that has a database, if that exists.
+	Catalog(database string) (*catalog.Catalog, error)
+}
+
+// Step is a statement that stored code runs.
+type Step struct {
+	SQL []byte
+	// Sink receives the rows. If it is nil, they are discarded.
+	Sink exec.Sink
+	// SkipsTriggers is plan.Env.SkipsGatewayTriggers.
+	SkipsTriggers bool
+}
+
+// Outcome is the response to a Step.
+type Outcome struct {
+	OK  wire.OK
+	Err error
+	// Catalog is the one with which the statement was planned.
+	Catalog *catalog.Catalog
+	// Wrote is true if the statement may have changed rows.
+	Wrote bool
+}
+
+// Last has the values of LAST_INSERT_ID(), ROW_COUNT() and FOUND_ROWS(), and the warnings.
+type Last struct {
+	InsertID  uint64
+	RowCount  int64
+	FoundRows uint64
+	Warnings  []backend.Warning
+}
+
+// Results receives the result sets of a procedure.
+type Results interface {
+	exec.Sink
+	// Started reports whether a result set has begun and not ended.
+	Started() bool
+	// NextResult ends it.
+	NextResult(wire.OK) error
+}
+
+// Statement is a statement whose plan is a plan.Interpret.
+type Statement struct {
+	// SQL and Tree are from before the session substituted its values.
+	SQL  []byte
+	Tree parse.Statement
+	Plan *plan.Plan
+	// Sink receives the rows. For a CALL or a compound statement it must implement Results.
+	Sink exec.Sink
+	// Placeholders describes the arguments of a CALL that were placeholders, by position.
+	Placeholders map[int]Placeholder
+	// AcceptsResults is false if the client cannot receive several results.
+	AcceptsResults bool
+}
+
+// Placeholder says where the value of an OUT parameter goes. If User is empty, the client gets it in
+// a result set, before which Announce is called.
+type Placeholder struct {
+	User     string
+	Announce func() (end func())
+}
+
+// Runner runs the stored code of one session. Its methods are entered again for each statement of
+// that code which involves further code. It is not safe for concurrent use.
+type Runner struct {
+	session Session
+	back    *backend.Backend
+	vars    *variables.Variables
+	mariaDB bool
+	memory  budget.Retained // of the variables' values
+
+	depth int // of Run
+	// running has the routines and triggers that have begun and not ended, outermost first.
+	running []any
+	// within is "trigger" or "function" while such code runs. It is then a part of another statement.
+	within string
+	// used has the tables of the statements that such code is a part of, as "database.table".
+	used []string
+	// locksReads is true if the subqueries of expressions take shared locks. On a server they do,
+	// unless they belong to a function that a SELECT statement has called.
+	locksReads bool
+	// atomicDepth counts the enclosing calls of atomically. handlers counts the running programs
+	// since the innermost one that can handle an error.
+	atomicDepth, handlers int
+	// hasSignaled is true once code has raised an error itself, which no repetition would change.
+	hasSignaled bool
+	// raised has the warnings of the running instruction.
+	raised []backend.Warning
+	// hidden counts the user variables in use for values; see hide.
+	hidden, mostHidden int
+	// idleSteps counts the instructions since the last statement on a server.
+	idleSteps int
+	// rowsOfCalls adds up the rows that the statements of procedures have changed.
+	rowsOfCalls uint64
+
+	// These last until the outermost Run returns.
+	programs map[any]*program.Program
+	definers map[string]*users.Account
+}
+
+// New returns the runner of a session.
+func New(session Session, back *backend.Backend, vars *variables.Variables, mariaDB bool) *Runner {
+	const unreservedBytes = 64 << 10
+	return &Runner{
+		session: session, back: back, vars: vars, mariaDB: mariaDB,
+		memory: budget.NewRetained(&back.Memory, unreservedBytes),
+	}
+}
+
+// maxDepth limits how deeply statements and code are nested. A server's stack allows fewer levels.
+const maxDepth = 300
+
+// Run runs a statement, and returns its OK packet with its warnings. It sets Last.InsertID, and
+// leaves the rest of Last to the caller.
+func (r *Runner) Run(st Statement) (ok wire.OK, warnings []backend.Warning, err error) {
+	if r.depth+len(r.running) >= maxDepth {
+		return ok, nil, errcode.New(errcode.StatementLimit, "levels of stored code", maxDepth)
+	}
+	if r.depth == 0 {
+		r.programs, r.definers = map[any]*program.Program{}, map[string]*users.Account{}
+		r.hasSignaled, r.locksReads = false, false
+	}
+	r.depth++
+	outerRaised, hidden := r.raised, r.hidden
+	r.raised = nil
+	defer func() {
+		r.raised = outerRaised
+		r.unhide(hidden)
+		if r.depth--; r.depth == 0 {
+			r.finish()
+		}
+	}()
+	op := st.Plan.Root.(*plan.Interpret)
+	switch {
+	case op.Procedure != nil:
+		ok, err = r.callStatement(st, op.Procedure)
+	case op.Block != nil:
+		ok, err = r.compound(st, op.Block)
+	case op.Target != nil:
+		ok, err = r.write(st, op)
+	default:
+		ok, err = r.query(st, op)
+	}
+	ok.Warnings = uint16(len(r.raised))
+	return ok, r.raised, err
+}
+
+// finish follows the outermost statement.
+func (r *Runner) finish() {
+	// The caller must not find the values of another user's variables on its connections.
+	usedOtherRights := false
+	for _, definer := range r.definers {
+		usedOtherRights = usedOtherRights || definer != nil && definer.Name != r.session.User().Name
+	}
+	if usedOtherRights && r.mostHidden > 0 {
+		names := make([]string, r.mostHidden)
+		for i := range names {
+			names[i] = hiddenName(i)
+		}
+		r.back.ClearVariables(names)
+	}
+	r.programs, r.definers, r.mostHidden = nil, nil, 0
+}
+
+// run runs a step, and adds its warnings to those of the running instruction.
+func (r *Runner) run(step Step) Outcome {
+	r.idleSteps = 0
+	out := r.session.RunStep(step)
+	if out.Err == nil && out.OK.Warnings > 0 {
+		r.warn(r.session.Last().Warnings...)
+	}
+	return out
+}
+
+// warn adds to the warnings of the running instruction.
+func (r *Runner) warn(list ...backend.Warning) {
+	for _, w := range list {
+		// A server warns of deprecated syntax when the code is created. Here it may even be the
+		// gateway's own.
+		const deprecatedCharset, deprecatedCollation = 3719, 3778
+		deprecations := []uint16{errno.DeprecatedSyntax, errno.DeprecatedFeature, deprecatedCharset, deprecatedCollation}
+		if len(r.raised) < backend.MaxWarnings && !slices.Contains(deprecations, w.Code) {
+			w.State = cmp.Or(w.State, stateOf(w.Code))
+			r.raised = append(r.raised, w)
+		}
+	}
+}
+
+// pace must precede each instruction and each row. It ends code that was killed, and keeps a loop
+// that needs no server from occupying a processor.
+func (r *Runner) pace() error {
+	const stepsPerPause = 1000
+	if r.idleSteps++; r.idleSteps%stepsPerPause == 0 {
+		_ = retry.Sleep(r.back.WaitContext(), time.Millisecond) // the next line reports an interruption
+	}
+	return r.back.Interrupted()
+}
+
+// atomically makes run one statement: it has one time, and leaves no rows changed if it fails.
+func (r *Runner) atomically(writes bool, run func() error) error {
+	// The enclosing statement fails and is undone too, unless a handler catches the error.
+	isCovered := r.atomicDepth > 0 && r.handlers == 0
+	if isCovered || !writes && r.back.Tx.Open() {
+		defer r.back.FixTime()()
+		return run()
+	}
+	handlers, last, raised := r.handlers, r.session.Last(), slices.Clone(r.raised)
+	r.atomicDepth, r.handlers = r.atomicDepth+1, 0
+	defer func() { r.atomicDepth, r.handlers = r.atomicDepth-1, handlers }()
+	defer r.back.FixTime()()
+	restoreVariables, isRepeated := r.vars.Checkpoint(), false
+	attempt := func() error {
+		if isRepeated {
+			restoreVariables()
+			r.session.SetLast(last)
+			r.raised = slices.Clone(raised)
+		}
+		isRepeated = true
+		return run()
+	}
+	const maxAttempts = 5
+	for n := 1; ; n++ {
+		err := r.session.Atomically(savepointAt(r.atomicDepth), attempt, func() bool { return !r.hasSignaled })
+		if errors.Is(err, errDefinitionChanged) {
+			restoreVariables()
+			r.session.SetLast(last)
+		}
+		if !errors.Is(err, errIDsInterleaved) || n == maxAttempts {
+			return err
+		}
+	}
+}
+
+// code is what a server has recorded about a routine or trigger.
+type code struct {
+	identity any // its definition in the catalog
+	database string
+	program  *program.Program
+	sqlMode  string
+	charsets catalog.CodeCharsets
+	definer  string // empty for SQL SECURITY INVOKER
+}
+
+// enter gives the session the database, the privileges and the settings of c while run runs.
+func (r *Runner) enter(c code, run func() error) (err error) {
+	if c.definer != "" {
+		definer, err := r.definer(c.definer)
+		if err != nil {
+			return err
+		}
+		caller := r.session.User()
+		r.session.SetUser(definer)
+		defer r.session.SetUser(caller)
+		defer r.back.ActAs(definer)()
+	}
+	defer r.session.UseDatabase(c.database)()
+	collation := c.charsets.Connection
+	if !c.program.UsesCollation {
+		collation = "" // a change would cost two round trips on each shard of the transaction
+	}
+	leave, err := r.vars.EnterCode(c.sqlMode, collation)
+	defer func() { err = cmp.Or(err, leave()) }()
+	if err != nil {
+		return err
+	}
+	r.running = append(r.running, c.identity)
+	defer func() { r.running = r.running[:len(r.running)-1] }()
+	return run()
+}
+
+func (r *Runner) definer(name string) (*users.Account, error) {
+	account, isKnown := r.definers[name]
+	if !isKnown {
+		account = r.session.FindDefiner(name)
+		r.definers[name] = account
+	}
+	if account == nil {
+		return nil, wire.Errorf(errno.NoSuchDefiner, "The user specified as a definer (%s) does not exist", name)
+	}
+	return account, nil
+}
+
+// programOf parses code once for each statement of the client.
+func (r *Runner) programOf(identity any, parse func() (*program.Program, error)) (*program.Program, error) {
+	if p := r.programs[identity]; p != nil {
+		return p, nil
+	}
+	p, err := parse()
+	if err != nil {
+		return nil, refuse(err.Error())
+	}
+	r.programs[identity] = p
+	return p, nil
+}
+
+// partOfStatement runs a trigger or function. used has the tables of the statement that invokes it.
+func (r *Runner) partOfStatement(kind string, used []string, run func() error) error {
+	within, outer, last := r.within, r.used, r.session.Last()
+	r.within, r.used = kind, slices.Concat(r.used, used)
+	defer func() {
+		r.within, r.used = within, outer
+		r.session.SetLast(last)
+	}()
+	return run()
+}
+
+func refuse(what string) error {
+	return errcode.New(errcode.Unsupported, what+", in stored code that the gateway runs,",
+		"see the limits in docs/guides/stored-code.md")
+}

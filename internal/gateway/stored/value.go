@@ -1,0 +1,305 @@
+package stored
+
+import (
+	"bytes"
+	"cmp"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"unicode/utf8"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/exact"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/program"
+)
+
+// datum is a value with its type. It is immutable.
+type datum struct {
+	// typ is nil for a constant whose type only a server knows. data is then its SQL.
+	typ *catalog.Type
+	// data is nil for NULL. A number, a BIT or a time is text, and JSON is as from exact.Select.
+	data []byte
+	// charset is that of data for a string, ENUM or SET. It can differ from the type's.
+	charset string
+	// number is the index of an ENUM or the bits of a SET, if typ lacks the members. For a TIMESTAMP
+	// it has the seconds since the epoch, if data means an earlier time because clocks were set back.
+	number []byte
+}
+
+func typeNamed(sql string) *catalog.Type { return new(catalog.ParseType(sql, "")) }
+
+func textType() *catalog.Type { return new(catalog.ParseType("longtext", "utf8mb4_bin")) }
+
+func textDatum(text string) datum {
+	return datum{typ: textType(), data: append([]byte{}, text...), charset: "utf8mb4"}
+}
+
+func intDatum(n int64) datum {
+	return datum{typ: typeNamed("bigint"), data: strconv.AppendInt(nil, n, 10)}
+}
+
+func (d datum) isNull() bool { return d.data == nil }
+
+func (d datum) size() int { return len(d.data) }
+
+func isInteger(t *catalog.Type) bool { return t.Kind == value.KindInt || t.Kind == value.KindUint }
+
+func isFloating(t *catalog.Type) bool { return t.Kind == value.KindFloat || t.Kind == value.KindDouble }
+
+// takesNumber reports whether a column of type t, which may be nil, reads other types as numbers.
+func takesNumber(t *catalog.Type) bool {
+	if t == nil {
+		return false
+	}
+	others := []value.Kind{value.KindDecimal, value.KindYear, value.KindBit}
+	return isInteger(t) || isFloating(t) || slices.Contains(others, t.Kind)
+}
+
+func isText(t *catalog.Type) bool {
+	return t.Kind == value.KindString || t.Kind == value.KindEnum || t.Kind == value.KindSet
+}
+
+func isTemporal(t *catalog.Type) bool {
+	return t.Kind == value.KindDate || t.Kind == value.KindDateTime || t.Kind == value.KindTime
+}
+
+func isASCII(b []byte) bool {
+	return !slices.ContainsFunc(b, func(c byte) bool { return c >= utf8.RuneSelf })
+}
+
+// extendsASCII reports whether a character set is known to encode ASCII as it is.
+func extendsASCII(charset string) bool {
+	return strings.HasPrefix(charset, "utf8") || strings.HasPrefix(charset, "latin") ||
+		strings.HasPrefix(charset, "cp125") || charset == "ascii"
+}
+
+// literal returns SQL for d in a context. column is the type of the column that the value is stored
+// in or compared with, or nil. isExact is false for a string that needs its collation there.
+func (d datum) literal(use program.Use, column *catalog.Type, mariaDB bool) (sql string, isExact bool, err error) {
+	t := d.typ
+	isPlain := use == program.Stored || use == program.Compared
+	switch {
+	case use == program.Count:
+		return d.rowCount(), true, nil
+	case d.isNull() && (isPlain || t == nil):
+		return "NULL", true, nil
+	case t == nil:
+		return string(d.data), true, nil
+	}
+	asNumber := use == program.Operand || isPlain && takesNumber(column)
+	switch {
+	case isText(t):
+		if t.Kind != value.KindString && asNumber {
+			return d.memberNumber()
+		}
+		adoptsColumn := use == program.Compared && column != nil && (column.Collation == t.Collation || !hasCollation(column))
+		return d.stringSQL(), use == program.Stored || use == program.Operand || adoptsColumn, nil
+	case t.Kind == value.KindJSON && !d.isNull():
+		sql, err := exact.AppendLiteral(nil, d.data, t)
+		return string(sql), true, err
+	case t.Kind == value.KindJSON:
+		return "CAST(NULL AS JSON)", true, nil
+	case isTemporal(t):
+		sql, err = d.timeSQL(use, column, mariaDB)
+	case takesNumber(t):
+		sql, err = d.numberSQL(use, column, asNumber)
+	case t.Kind == value.KindNull && t.Base != "null": // MariaDB's UUID, INET4 and INET6
+		sql = "CAST(" + d.hex("_ascii") + " AS " + t.Base + ")"
+	case use == program.Stored, use == program.Compared && column != nil && !isText(column), t.Kind != value.KindBytes:
+		sql = d.hex("_binary")
+	default: // unlike a literal, this overrides the collation of a column, as a variable does
+		sql = "CAST(" + d.hex("_binary") + " AS BINARY)"
+	}
+	return sql, true, err
+}
+
+func hasCollation(t *catalog.Type) bool { return isText(t) || t.Kind == value.KindJSON }
+
+// hex returns data as a string literal that means the same under any settings.
+func (d datum) hex(introducer string) string {
+	if d.isNull() {
+		return "NULL"
+	}
+	return fmt.Sprintf("%s x'%x'", introducer, d.data)
+}
+
+// rowCount returns a number for LIMIT. A server reads NULL as 0, and a negative number as unsigned.
+func (d datum) rowCount() string {
+	if n, err := strconv.ParseInt(string(d.data), 10, 64); err == nil || d.isNull() {
+		return strconv.FormatUint(uint64(n), 10)
+	}
+	return string(d.data)
+}
+
+// stringSQL returns a string in the character set of its type, with the precedence of a literal if
+// that needs no conversion.
+func (d datum) stringSQL() string {
+	own := cmp.Or(d.typ.Charset, d.charset)
+	isSubset := isASCII(d.data) && extendsASCII(d.charset) && extendsASCII(own) ||
+		strings.HasPrefix(d.charset, "utf8") && strings.HasPrefix(own, "utf8")
+	switch {
+	case d.isNull():
+		return "NULL"
+	case isSubset:
+		return d.hex("_utf8mb4")
+	case own == d.charset:
+		return d.hex("_" + own)
+	}
+	return "CONVERT(" + d.hex("_"+d.charset) + " USING " + own + ")"
+}
+
+// collatedSQL returns a string with the collation of its type, which overrides any other.
+func (d datum) collatedSQL() string {
+	t := d.typ
+	if t.Collation == "" {
+		return d.stringSQL()
+	}
+	text := d.hex("_" + d.charset)
+	if d.isNull() || d.charset != t.Charset {
+		text = "CONVERT(" + text + " USING " + t.Charset + ")"
+	}
+	return "(" + text + " COLLATE " + t.Collation + ")"
+}
+
+// memberNumber returns the number that an ENUM or SET has in a numeric context.
+func (d datum) memberNumber() (sql string, isExact bool, err error) {
+	switch {
+	case d.isNull():
+		return "NULL", true, nil
+	case d.number != nil:
+		return string(d.number), true, nil
+	case len(d.data) == 0 && !slices.Contains(d.typ.Values, ""):
+		return "0", true, nil
+	}
+	labels := []string{string(d.data)}
+	if d.typ.Kind == value.KindSet {
+		labels = strings.Split(labels[0], ",")
+	}
+	var n uint64
+	for _, label := range labels {
+		i := slices.Index(d.typ.Values, label)
+		switch {
+		case i < 0:
+			return "", false, refuse("the use of this " + strings.ToUpper(d.typ.Base) + " value as a number")
+		case d.typ.Kind == value.KindSet:
+			n |= 1 << i
+		default:
+			n = uint64(i + 1)
+		}
+	}
+	return strconv.FormatUint(n, 10), true, nil
+}
+
+func (d datum) numberSQL(use program.Use, column *catalog.Type, asNumber bool) (string, error) {
+	t, text := d.typ, cmp.Or(string(d.data), "NULL")
+	isPlain := use == program.Stored || use == program.Compared
+	if isFloating(t) && !d.isNull() && !strings.Contains(text, "e") {
+		text += "e0" // otherwise it is a DECIMAL
+	}
+	mayBecomeText := !asNumber && use != program.Compared
+	switch {
+	case t.Zerofill && mayBecomeText && !d.isNull():
+		return "", refuse("a ZEROFILL value that may be used as a string")
+	case t.Kind == value.KindBit && use == program.Stored && column != nil && !asNumber:
+		return d.bits(), nil
+	case isFloating(t) && strings.Contains(t.SQL, ",") && mayBecomeText: // it is printed with its scale
+		return fmt.Sprintf("ROUND(CAST(%s AS DOUBLE), %d)", text, t.Scale), nil
+	case t.Kind == value.KindFloat && (mayBecomeText || d.isNull()): // it is printed with six digits
+		return "CAST(" + text + " AS FLOAT)", nil
+	case isPlain:
+		return text, nil
+	case isFloating(t):
+		return "CAST(" + text + " AS DOUBLE)", nil
+	case t.Kind == value.KindDecimal:
+		return fmt.Sprintf("CAST(%s AS DECIMAL(%d, %d))", text, cmp.Or(t.Length, 65), t.Scale), nil
+	case t.Kind == value.KindInt && !t.Unsigned:
+		return "CAST(" + text + " AS SIGNED)", nil
+	}
+	return "CAST(" + text + " AS UNSIGNED)", nil
+}
+
+// bits returns a BIT as the literal for its bytes.
+func (d datum) bits() string {
+	n, _ := strconv.ParseUint(string(d.data), 10, 64) // a server has printed it
+	return fmt.Sprintf("b'%0*b'", d.typ.Length, n)
+}
+
+func (d datum) timeSQL(use program.Use, column *catalog.Type, mariaDB bool) (string, error) {
+	t := d.typ
+	keyword := map[value.Kind]string{value.KindDate: "DATE", value.KindDateTime: "TIMESTAMP", value.KindTime: "TIME"}[t.Kind]
+	keepsInstant := d.number != nil && use == program.Stored && (column == nil || column.Base == "timestamp")
+	switch {
+	case d.isNull() && t.Kind == value.KindDate:
+		return "CAST(NULL AS DATE)", nil
+	case d.isNull():
+		return fmt.Sprintf("CAST(NULL AS %s(%d))", strings.Replace(keyword, "TIMESTAMP", "DATETIME", 1), t.Scale), nil
+	case keepsInstant && (mariaDB || column == nil):
+		return "", refuse("a TIMESTAMP in the hour that repeats when the session's time zone ends summer time")
+	case keepsInstant:
+		sql, err := exact.AppendWithOffset(nil, d.number)
+		return string(sql), err
+	}
+	// A strict server rejects the typed literal of a zero date, which a variable can still have.
+	hasSameKind := column != nil && column.Kind == t.Kind
+	if hasSameKind || !exact.Comparable(d.data, t) {
+		return "'" + string(d.data) + "'", nil
+	}
+	return keyword + "'" + string(d.data) + "'", nil
+}
+
+// constant returns the value of an expression that is a literal, without asking a server. hasUTF8 is
+// true if literals are read and kept in utf8mb4.
+func constant(e parse.Expr, src []byte, mode parse.Mode, hasUTF8 bool) (_ datum, ok bool) {
+	text := bytes.Clone(e.Range().Text(src))
+	lit, _ := e.(*parse.Literal)
+	if sign, isUnary := e.(*parse.Unary); isUnary && sign.Op == "-" {
+		lit, _ = sign.Expr.(*parse.Literal)
+		if lit == nil || lit.Kind != parse.LitInt && lit.Kind != parse.LitDecimal {
+			return datum{}, false
+		}
+	}
+	if lit == nil {
+		return datum{}, false
+	}
+	switch lit.Kind {
+	case parse.LitNull:
+		return datum{}, true
+	case parse.LitTrue:
+		return intDatum(1), true
+	case parse.LitFalse:
+		return intDatum(0), true
+	case parse.LitInt, parse.LitDecimal:
+		if whole, fraction, isCanonical := splitNumber(text); isCanonical && len(whole)+len(fraction) <= 30 {
+			return datum{typ: typeNamed(fmt.Sprintf("decimal(65,%d)", len(fraction))), data: text}, true
+		}
+	case parse.LitString:
+		tokens := parse.Lexemes(text, mode)
+		data := []byte(tokens.At(0).Value)
+		// MariaDB has an sql_mode in which the empty string is NULL.
+		isPlain := len(tokens) == 1 && lit.Introducer == "" && (len(data) > 0 || !mode.MariaDB)
+		if isPlain && (isASCII(data) || hasUTF8 && utf8.Valid(data)) {
+			return textDatum(string(data)), true
+		}
+	case parse.LitHex:
+		var data []byte
+		if n, _ := fmt.Sscanf(string(text), "_utf8mb4 x'%x'", &data); n == 1 && utf8.Valid(data) {
+			return textDatum(string(data)), true
+		}
+	}
+	return datum{data: text}, true
+}
+
+// splitNumber returns the digits before and after the point. isCanonical is false unless text is a
+// number as a server prints it, without an exponent.
+func splitNumber(text []byte) (whole, fraction []byte, isCanonical bool) {
+	unsigned, isNegative := bytes.CutPrefix(text, []byte("-"))
+	whole, fraction, hasPoint := bytes.Cut(unsigned, []byte("."))
+	isDigits := func(b []byte) bool { return len(b) > 0 && len(bytes.Trim(b, "0123456789")) == 0 }
+	isNegativeZero := isNegative && len(bytes.Trim(unsigned, "0.")) == 0
+	hasLeadingZero := len(whole) > 1 && whole[0] == '0'
+	hasDigits := isDigits(whole) && (!hasPoint || isDigits(fraction))
+	return whole, fraction, hasDigits && !hasLeadingZero && !isNegativeZero
+}

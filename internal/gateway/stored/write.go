@@ -1,0 +1,397 @@
+package stored
+
+import (
+	"cmp"
+	"fmt"
+	"reflect"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/gateway/backend"
+	"github.com/pelorusdb/pelorus/internal/gateway/planfence"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/program"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
+)
+
+// The gateway divides a write into statements for single rows, and fires the triggers around each.
+// Those statements have only literals, and go through the planner. It routes them, moves rows, and
+// maintains indexes and foreign keys as for any client.
+
+// errDefinitionChanged makes the session plan a write again, after it has been undone.
+var errDefinitionChanged = fmt.Errorf("the table's triggers or columns have changed: %w", planfence.ErrStale)
+
+// row has the values of a row by column. Only those that the write needs are set.
+type row struct {
+	before, after []datum
+	// isWritten is true for the columns that the statement for this row must name.
+	isWritten []bool
+	// mayChange is true while BEFORE triggers run.
+	mayChange bool
+}
+
+func (r *row) assign(column int, d datum) { r.after[column], r.isWritten[column] = d, true }
+
+type trigger struct {
+	*catalog.Trigger
+	program *program.Program
+}
+
+// writer runs one INSERT, UPDATE or DELETE.
+type writer struct {
+	*Runner
+	st       Statement
+	op       *plan.Interpret
+	sql      *program.SQL
+	def      *catalog.Table
+	table    string // its qualified name
+	key      []int  // the columns that identify a row; may be nil for an INSERT
+	triggers []trigger
+	ignores  bool
+	// isNeeded is true for the columns whose values the gateway must know.
+	isNeeded []bool
+	totals
+}
+
+// totals is what the response reports.
+type totals struct {
+	records, duplicates, changed, affected uint64
+	// generatedID is the first AUTO_INCREMENT value that was generated, and lastID that of the last row.
+	generatedID, lastID uint64
+}
+
+func (r *Runner) write(st Statement, op *plan.Interpret) (wire.OK, error) {
+	target, tree := op.Target, props.Body(st.Tree)
+	w := &writer{
+		Runner: r, st: st, op: op, sql: program.NewSQL(st.SQL, tree, noVariables), def: target.Def,
+		table: value.Ident(target.Database.Name) + "." + value.Ident(target.Def.Name), key: program.RowKey(target.Def),
+		isNeeded: make([]bool, len(target.Def.Columns)),
+	}
+	var run func() error
+	var events []string
+	returns := false
+	switch x := tree.(type) {
+	case *parse.InsertStmt:
+		w.ignores, returns, events = x.Ignore, x.Returning != nil, []string{"INSERT"}
+		if x.Replace {
+			events = append(events, "DELETE")
+		}
+		if x.OnDuplicate != nil {
+			events = append(events, "UPDATE")
+		}
+		run = func() error { return w.insert(x) }
+	case *parse.UpdateStmt:
+		w.ignores, returns, events = hasIgnore(x.Options), x.Returning != nil, []string{"UPDATE"}
+		run = func() error { return w.update(x) }
+	case *parse.DeleteStmt:
+		w.ignores, returns, events = hasIgnore(x.Options), x.Returning != nil, []string{"DELETE"}
+		run = func() error { return w.delete(x) }
+	}
+	if returns {
+		return wire.OK{}, refuse("RETURNING for table " + w.def.Name)
+	}
+	if err := w.loadTriggers(events); err != nil {
+		return wire.OK{}, err
+	}
+	defer r.asExpression()()
+	earlierID := r.session.Last().InsertID
+	err := r.atomically(true, func() error {
+		w.totals = totals{}
+		return run()
+	})
+	if err != nil {
+		return wire.OK{}, err
+	}
+	return w.response(tree, earlierID), nil
+}
+
+func hasIgnore(options []parse.SelectOption) bool {
+	return slices.ContainsFunc(options, func(o parse.SelectOption) bool { return o.Name == "IGNORE" })
+}
+
+// response sets LAST_INSERT_ID() and returns the OK packet. earlierID is its value before the write.
+func (w *writer) response(tree parse.Statement, earlierID uint64) wire.OK {
+	ok, last := wire.OK{Affected: w.affected, InsertID: w.lastID}, w.session.Last()
+	if w.generatedID != 0 {
+		last.InsertID = w.generatedID
+		w.session.SetLast(last)
+	}
+	if w.generatedID != 0 || last.InsertID != earlierID { // the latter after LAST_INSERT_ID(expression)
+		ok.InsertID = last.InsertID
+	}
+	switch x := tree.(type) {
+	case *parse.UpdateStmt:
+		ok.Info = fmt.Sprintf(updateInfo+"  Warnings: %d", w.records, w.changed, len(w.raised))
+	case *parse.InsertStmt:
+		if w.records != 1 || x.Query != nil {
+			ok.Info = fmt.Sprintf("Records: %d  Duplicates: %d  Warnings: %d", w.records, w.duplicates, len(w.raised))
+		}
+	}
+	return ok
+}
+
+const updateInfo = "Rows matched: %d  Changed: %d"
+
+func (w *writer) loadTriggers(events []string) error {
+	for i := range w.def.GatewayTriggers {
+		def := &w.def.GatewayTriggers[i]
+		if !slices.Contains(events, def.Event) {
+			continue
+		}
+		p, err := w.programOf(def, func() (*program.Program, error) {
+			return program.OfTrigger(w.op.Target.Database, w.def, def)
+		})
+		if err != nil {
+			return err
+		}
+		w.triggers = append(w.triggers, trigger{def, p})
+		for _, v := range p.Columns {
+			w.isNeeded[v.Index] = true
+		}
+	}
+	return nil
+}
+
+func (w *writer) hasTriggers(timing, event string) bool {
+	return slices.ContainsFunc(w.triggers, func(t trigger) bool { return t.Timing == timing && t.Event == event })
+}
+
+// fire runs the triggers for a row. As on a server, their warnings are dropped.
+func (w *writer) fire(timing, event string, r *row) error {
+	raised := w.raised
+	defer func() { w.raised = raised }()
+	r.mayChange = timing == "BEFORE"
+	for _, t := range w.triggers {
+		if t.Timing != timing || t.Event != event {
+			continue
+		}
+		db := w.op.Target.Database
+		f := w.newFrame(t.program, db)
+		f.row = r
+		c := code{
+			identity: t.Trigger, database: db.Name, program: t.program, sqlMode: t.SQLMode, charsets: t.Charsets,
+			definer: t.Definer,
+		}
+		err := w.partOfStatement("trigger", w.st.Plan.Tables, func() error {
+			return w.enter(c, func() error {
+				_, err := f.runBody()
+				return err
+			})
+		})
+		f.release()
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (w *writer) newRow() *row {
+	n := len(w.def.Columns)
+	r := &row{before: make([]datum, n), after: make([]datum, n), isWritten: make([]bool, n)}
+	for i := range n {
+		r.before[i].typ, r.after[i].typ = &w.def.Columns[i].Type, &w.def.Columns[i].Type
+	}
+	return r
+}
+
+// store gives a column of the new row a value. One that the gateway need not know is left for the
+// server to convert.
+func (w *writer) store(r *row, column int, d datum) (err error) {
+	if w.isNeeded[column] {
+		c := &w.def.Columns[column]
+		if d, err = w.convert(d, destination{name: c.Name, typ: &c.Type, ignores: w.ignores}); err != nil {
+			return err
+		}
+	}
+	r.assign(column, d)
+	return nil
+}
+
+// defaultOf returns the default of a column, or NULL if it has none.
+func (w *writer) defaultOf(column int) (datum, error) {
+	c := &w.def.Columns[column]
+	if c.Default == "" {
+		return datum{}, nil
+	}
+	// The catalog has the text in UTF-8 and for the default sql_mode.
+	text := []byte("SELECT " + c.Default)
+	tree, err := parse.Parse(text, w.back.Mode.WithSQLMode(""))
+	if err == nil {
+		s := program.NewSQL(text, tree, noVariables)
+		d, isConstant := constant(s.Expr(), text, w.back.Mode.WithSQLMode(""), true)
+		isPortable := isASCII(text) && !strings.Contains(c.Default, `\`)
+		if isConstant && (d.typ != nil || isPortable) {
+			return d, nil
+		}
+		if isPortable && !contains(tree, w.isColumn) {
+			return w.evaluate(s, environment{}, &c.Type)
+		}
+	}
+	return datum{}, refuse("a trigger that uses column " + c.Name + " while it has this default")
+}
+
+// isColumn reports whether a node has the name of one of the table's columns.
+func (w *writer) isColumn(n parse.Node) bool {
+	name, ok := n.(*parse.ColumnRef)
+	return ok && w.def.Column(name.Name.Name) != nil
+}
+
+// valueSQL returns the literal for a column in a statement that stores it, or in one that compares it.
+func (w *writer) valueSQL(d datum, column int, use program.Use) (string, error) {
+	sql, _, err := d.literal(use, &w.def.Columns[column].Type, w.mariaDB)
+	return sql, err
+}
+
+// whereKey returns the condition for the row that has the values.
+func (w *writer) whereKey(values []datum) (string, error) {
+	if w.key == nil {
+		return "", refuse("this write to table " + w.def.Name + ", which has no primary key")
+	}
+	var terms []string
+	for _, column := range w.key {
+		d := values[column]
+		if d.typ != nil && d.typ.Base == "timestamp" && d.number != nil {
+			return "", refuse("a key with a TIMESTAMP in the hour that repeats when summer time ends")
+		}
+		sql, err := w.valueSQL(d, column, program.Compared)
+		if err != nil {
+			return "", err
+		}
+		terms = append(terms, value.Ident(w.def.Columns[column].Name)+" = "+sql)
+	}
+	return strings.Join(terms, " AND "), nil
+}
+
+// needKey makes the gateway read and convert the columns of the key.
+func (w *writer) needKey() {
+	for _, column := range w.key {
+		w.isNeeded[column] = true
+	}
+}
+
+// neededColumns returns the positions and types of the needed columns.
+func (w *writer) neededColumns() (positions []int, types []*catalog.Type) {
+	for i, isNeeded := range w.isNeeded {
+		if isNeeded {
+			positions, types = append(positions, i), append(types, &w.def.Columns[i].Type)
+		}
+	}
+	return positions, types
+}
+
+// rowOf returns the row whose needed columns have been read as the first of the values.
+func (w *writer) rowOf(values []datum) *row {
+	r := w.newRow()
+	positions, types := w.neededColumns()
+	for i, column := range positions {
+		values[i].typ = types[i]
+		r.before[column], r.after[column] = values[i], values[i]
+	}
+	return r
+}
+
+// lockRow reads and locks the row that meets a condition. It returns nil if there is none.
+func (w *writer) lockRow(where string) (*row, error) {
+	positions, types := w.neededColumns()
+	names := make([]string, len(positions))
+	for i, column := range positions {
+		names[i] = w.def.Columns[column].Name
+	}
+	defer w.session.SetLast(w.session.Last())
+	sql := "SELECT " + catalog.Idents(names) + " FROM " + w.table + " WHERE " + where + " LIMIT 1 FOR UPDATE"
+	rows, err := w.read(reading{sql: []byte(sql), targets: toTypes(types...), isStored: true})
+	if err != nil {
+		return nil, err
+	}
+	defer rows.close()
+	values, err := rows.fetch()
+	if err != nil || values == nil {
+		return nil, err
+	}
+	return w.rowOf(values), nil
+}
+
+// mayDiffer reports whether a server may store another value in a column than the row has for it.
+func (w *writer) mayDiffer(r *row, column int, event string) bool {
+	c := &w.def.Columns[column]
+	getsImplicitValue := r.after[column].isNull() && !c.Nullable
+	return c.Generated != "" || getsImplicitValue || event == "UPDATE" && c.OnUpdate != "" && !r.isWritten[column]
+}
+
+// fireAfter runs the AFTER triggers of a row that has been stored.
+func (w *writer) fireAfter(event string, r *row) error {
+	needsStoredRow := false
+	for _, t := range w.triggers {
+		for _, v := range t.program.Columns {
+			isRead := t.Timing == "AFTER" && t.Event == event && v.Storage == program.NewRow
+			needsStoredRow = needsStoredRow || isRead && w.mayDiffer(r, v.Index, event)
+		}
+	}
+	if needsStoredRow {
+		where, err := w.whereKey(r.after)
+		if err != nil {
+			return err
+		}
+		stored, err := w.lockRow(where)
+		if err != nil || stored == nil {
+			return cmp.Or(err, refuse("a row of table "+w.def.Name+" whose key the server has changed"))
+		}
+		r.after = stored.before
+	}
+	return w.fire("AFTER", event, r)
+}
+
+// step runs one of the statements that change the table. isSkipped is true if IGNORE has left a row
+// out because of a constraint.
+func (w *writer) step(sql string) (ok wire.OK, isSkipped bool, _ error) {
+	if err := w.pace(); err != nil {
+		return ok, false, err
+	}
+	defer w.session.SetLast(w.session.Last())
+	out := w.run(Step{SQL: []byte(sql), SkipsTriggers: true})
+	// If the servers have been given the triggers since the statement was planned, they have fired.
+	now := out.Catalog.Table(w.op.Target.Database.Name, w.def.Name)
+	if out.Err == nil && now != w.def && !sameForTriggers(now, w.def) {
+		return ok, false, errDefinitionChanged
+	}
+	constraints := []uint16{
+		errno.DuplicateEntry, errno.RowIsReferenced, errno.NoParentRow, errno.CheckViolated,
+		errno.MariaDBCheckViolated, errno.NoPartitionForValue, errno.CascadeDuplicate,
+	}
+	isSkipped = out.OK.Warnings > 0 && slices.ContainsFunc(w.session.Last().Warnings, func(w backend.Warning) bool {
+		return slices.Contains(constraints, w.Code)
+	})
+	return out.OK, isSkipped, out.Err
+}
+
+func sameForTriggers(a, b *catalog.Table) bool {
+	return a != nil && slices.Equal(a.Triggers, b.Triggers) && slices.Equal(a.GatewayTriggers, b.GatewayTriggers) &&
+		reflect.DeepEqual(a.Columns, b.Columns)
+}
+
+func (w *writer) ignoreSQL() string {
+	if w.ignores {
+		return " IGNORE"
+	}
+	return ""
+}
+
+// checkFunctions refuses a query that selects several rows to write, if a function in it reads the
+// table. On a server, the function would see the changes to the earlier rows.
+func (w *writer) checkFunctions(query []byte, rows int) error {
+	tokens := parse.Lexemes(query, w.back.Mode)
+	for _, f := range w.op.Functions {
+		isCalled := slices.ContainsFunc(tokens, func(t parse.Lexeme) bool { return strings.EqualFold(t.Name, f.Def.Name) })
+		readsTable := slices.Contains(f.Reads, w.op.Target.Database.Name+"."+w.def.Name)
+		if rows > 1 && readsTable && (isCalled || len(w.op.Views) > 0) {
+			return refuse("function " + f.Def.Name + " in the selection of rows for a table that it reads")
+		}
+	}
+	return nil
+}

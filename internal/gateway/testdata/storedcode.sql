@@ -1,0 +1,221 @@
+-- See storedCodeScript. The IDs 1, 2, 3 and 5 are on one shard, and 4, 6, 7 and 8 on the other.
+
+@section audit and reports
+CREATE TABLE ticket (id int PRIMARY KEY, team int, title varchar(20), cost decimal(8,2) NOT NULL DEFAULT 0)
+  /*!999999 SHARD BY (id) */
+CREATE TABLE team (id int PRIMARY KEY, name varchar(20))
+INSERT INTO team VALUES (1, 'red'), (2, 'blue'), (3, 'none')
+INSERT INTO ticket VALUES (1, 1, 'a', 1.5), (4, 1, 'b', 2), (2, 2, 'c', 4), (6, 1, 'd', 0.25)
+CREATE FUNCTION load_of(t int) RETURNS int READS SQL DATA RETURN (SELECT COUNT(*) FROM ticket WHERE team = t)
+CREATE PROCEDURE report(IN t int, OUT total decimal(10,3)) BEGIN
+  DECLARE done bool DEFAULT FALSE; DECLARE c decimal(8,2); DECLARE names text DEFAULT ''; DECLARE n varchar(20);
+  DECLARE tickets CURSOR FOR SELECT title, cost FROM ticket WHERE team = t ORDER BY id;
+  DECLARE CONTINUE HANDLER FOR NOT FOUND SET done = TRUE;
+  SET total = 0; OPEN tickets;
+  next_row: LOOP FETCH tickets INTO n, c; IF done THEN LEAVE next_row; END IF;
+  SET total = total + c, names = CONCAT(names, n); END LOOP;
+  CLOSE tickets; SELECT names, total / load_of(t) AS mean; SELECT id FROM ticket ORDER BY id LIMIT t; END
+CALL report(1, @total)
+@exec CALL report(2, @other)
+SELECT @total, @other, load_of(1)
+SELECT name, load_of(id) FROM team WHERE load_of(id) > 0 ORDER BY load_of(id)
+CREATE TABLE log (id int AUTO_INCREMENT PRIMARY KEY, what varchar(60))
+CREATE TRIGGER ticket_in AFTER INSERT ON ticket FOR EACH ROW INSERT INTO log (what) VALUES (CONCAT('+', NEW.title))
+CREATE TRIGGER ticket_up AFTER UPDATE ON ticket FOR EACH ROW IF NEW.cost <> OLD.cost OR NEW.id <> OLD.id THEN
+  INSERT INTO log (what) VALUES (CONCAT(OLD.id, '>', NEW.id, ' ', OLD.cost, '>', NEW.cost)); END IF
+CREATE TRIGGER ticket_out BEFORE DELETE ON ticket FOR EACH ROW BEGIN
+  IF OLD.cost > 10 THEN SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'too costly'; END IF;
+  INSERT INTO log (what) VALUES (CONCAT('-', OLD.title)); END
+INSERT INTO ticket (id, team, title) VALUES (3, 2, 'e'), (7, 2, 'f')
+UPDATE ticket SET cost = cost * 3 WHERE team = 2
+UPDATE ticket SET id = 8 WHERE id = 1
+BEGIN
+DELETE FROM ticket WHERE id = 4
+DELETE FROM ticket ORDER BY id DESC
+COMMIT
+
+@section control flow
+CREATE TABLE n (id int PRIMARY KEY, v int, s varchar(10)) /*!999999 SHARD BY (id) */
+INSERT INTO n VALUES (1, 10, 'a'), (4, 40, 'B'), (6, NULL, 'b')
+CREATE PROCEDURE flow(k int) BEGIN DECLARE i, total int DEFAULT 0;
+  outer_loop: WHILE i < k DO SET i = i + 1; IF i = 2 THEN ITERATE outer_loop; END IF;
+  REPEAT SET total = total + i; UNTIL total > 3 END REPEAT;
+  CASE i WHEN 1 THEN INSERT INTO n VALUES (100 + k, total, 'x'); WHEN 3 THEN LEAVE outer_loop; END CASE; END WHILE;
+  CASE (SELECT COUNT(*) FROM n) WHEN 4 THEN SELECT 'four', i, total; WHEN 5 THEN SELECT 'five'; END CASE; END
+CALL flow(5)
+CALL flow(1)
+CALL flow(2)
+CALL flow()
+CREATE PROCEDURE handled() BEGIN DECLARE x int DEFAULT 7; DECLARE code char(5); DECLARE number int;
+  DECLARE duplicate CONDITION FOR 1062;
+  DECLARE EXIT HANDLER FOR SQLEXCEPTION BEGIN
+  GET DIAGNOSTICS CONDITION 1 code = RETURNED_SQLSTATE, number = MYSQL_ERRNO; SELECT code, number, x; END;
+  BEGIN DECLARE CONTINUE HANDLER FOR duplicate SET @duplicates = IFNULL(@duplicates, 0) + 1;
+  INSERT INTO n VALUES (4, 0, ''); INSERT INTO n VALUES (2, 0, ''); END;
+  BEGIN DECLARE CONTINUE HANDLER FOR NOT FOUND SET x = x + 1; SELECT v INTO x FROM n WHERE v = -1; END;
+  SELECT x; SELECT v INTO x FROM n WHERE id IN (1, 4) ORDER BY id; SELECT 'unreachable'; END
+CALL handled()
+SELECT @duplicates
+CREATE PROCEDURE transfer(a int, b int, amount int) BEGIN
+  DECLARE EXIT HANDLER FOR SQLEXCEPTION BEGIN ROLLBACK; RESIGNAL SET MYSQL_ERRNO = 5001; END;
+  START TRANSACTION; UPDATE n SET v = v + amount WHERE id = b; UPDATE n SET v = v - amount WHERE id = a AND v >= amount;
+  IF ROW_COUNT() = 0 THEN SIGNAL SQLSTATE '45001' SET MESSAGE_TEXT = 'not enough'; END IF; COMMIT; END
+CALL transfer(4, 1, 15)
+CALL transfer(4, 1, 500) /* and */
+GET DIAGNOSTICS CONDITION 1 @text = MESSAGE_TEXT
+SELECT @text
+CREATE PROCEDURE depth(k int, INOUT total int) IF k > 0 THEN
+  SET total = total + (SELECT COUNT(*) FROM n); CALL depth(k - 1, total); END IF
+SET @total = 0
+CALL depth(2, @total)
+SET max_sp_recursion_depth = 5
+CALL depth(3, @total)
+CALL depth(1, 5)
+PREPARE s FROM 'CALL depth(?, ?)'
+SET @k = 1
+EXECUTE s USING @k, @total
+SELECT @total
+CREATE PROCEDURE dynamic(c varchar(10)) BEGIN SET @q = CONCAT('SELECT MAX(', c, ') FROM n');
+  PREPARE q FROM @q; EXECUTE q; DEALLOCATE PREPARE q; END
+CALL dynamic('v')
+CALL dynamic('missing')
+CREATE PROCEDURE scratch() BEGIN CREATE TEMPORARY TABLE kept (id int, v int); INSERT INTO kept SELECT id, v FROM n;
+  DELETE FROM kept WHERE v IS NULL; END
+CALL scratch()
+SELECT * FROM kept ORDER BY id
+CREATE PROCEDURE migrate() BEGIN
+  IF NOT EXISTS (SELECT 1 FROM information_schema.columns WHERE table_schema = DATABASE() AND table_name = 'n'
+  AND column_name = 'w') THEN ALTER TABLE n ADD COLUMN w int; UPDATE n SET w = v * 2; END IF; END
+CALL migrate()
+CALL migrate()
+@mariadb BEGIN NOT ATOMIC DECLARE c int; SELECT COUNT(*) INTO c FROM n; SELECT c; END
+@refused CREATE PROCEDURE distributed() BEGIN XA START 'a'; SELECT COUNT(*) FROM n; END
+
+@section types
+CREATE TABLE typed (id int PRIMARY KEY, f float, d double, m decimal(6,2), at datetime(3), e enum('x','y'), b bit(3),
+  j json, l varchar(5) CHARSET latin1, bin varchar(5) COLLATE utf8mb4_bin, u bigint unsigned) /*!999999 SHARD BY (id) */
+INSERT INTO typed VALUES (1, 1234567.9, 0.1, 1.25, '2024-02-29 10:00:00.5', 'y', 5, '{"a": 1.5}', 'é', 'a', 0),
+  (4, 0.1, 1e300, -3, NULL, NULL, NULL, NULL, NULL, 'A', 18446744073709551615)
+CREATE PROCEDURE copy() BEGIN DECLARE done int DEFAULT 0; DECLARE vid int; DECLARE vf float; DECLARE vd double;
+  DECLARE vm decimal(6,2); DECLARE vat datetime(3); DECLARE ve enum('x','y'); DECLARE vb bit(3); DECLARE vj json;
+  DECLARE vl varchar(5) CHARSET latin1; DECLARE vbin varchar(5); DECLARE vu bigint unsigned;
+  DECLARE c CURSOR FOR SELECT * FROM typed ORDER BY id DESC; DECLARE EXIT HANDLER FOR NOT FOUND BEGIN END;
+  OPEN c; LOOP FETCH c INTO vid, vf, vd, vm, vat, ve, vb, vj, vl, vbin, vu;
+  SELECT vf, vd, vm, vat, ve, ve + 0, vb, vj, vl, HEX(vl), vu, vf + 0e0;
+  SELECT COUNT(*) FROM typed WHERE bin = vbin AND id < 10;
+  INSERT INTO typed VALUES (vid + 10, vf, vd, vm, vat, ve, vb, vj, vl, vbin, vu); END LOOP; END
+CALL copy()
+SELECT id, f + 0e0 FROM typed ORDER BY id
+CREATE PROCEDURE conversions() BEGIN DECLARE wide decimal(20,10); DECLARE s varchar(40); DECLARE i tinyint;
+  DECLARE day date; DECLARE dbl double; DECLARE u int unsigned DEFAULT 1;
+  DECLARE CONTINUE HANDLER FOR SQLEXCEPTION BEGIN GET DIAGNOSTICS CONDITION 1 @n = MYSQL_ERRNO; SELECT @n, i, s; END;
+  SET wide = 1/3, s = 2/3; SELECT wide, s;
+  SELECT AVG(id) / 7, MAX(at), MAX(f) INTO wide, day, dbl FROM typed; SELECT wide, day, dbl;
+  SELECT e INTO i FROM typed WHERE id = 1; SELECT i;
+  SET i = 2.5; SET s = i; SELECT i, s; SET i = 300; SET i = 'x'; SET i = 1/0; SET s = REPEAT('a', 41); SET i = u - 2;
+  SET i = x'41'; SELECT i, s IS NULL, 'A' = CONCAT('a'); END
+CALL conversions()
+SET sql_mode = ''
+CALL conversions()
+CREATE PROCEDURE lenient() BEGIN DECLARE i tinyint; SELECT COUNT(*) * 100 INTO i FROM typed; SET @i = i;
+  SET i = '1x'; END
+SET sql_mode = DEFAULT
+CALL lenient() /* and */
+SHOW WARNINGS
+SELECT @i, @@sql_mode = @@global.sql_mode
+SET NAMES latin1
+CALL copy()
+
+@section functions
+CREATE TABLE item (id int PRIMARY KEY, grp int, price decimal(6,2), code varchar(8)) /*!999999 SHARD BY (id) */
+CREATE TABLE grp (id int PRIMARY KEY, total decimal(8,2))
+CREATE TABLE counter (n int NOT NULL)
+INSERT INTO counter VALUES (100)
+INSERT INTO grp (id) VALUES (1), (2), (3)
+INSERT INTO item VALUES (1, 1, 1.5, 'a'), (4, 1, 2.5, 'B'), (2, 2, 7, 'c'), (6, NULL, 1, NULL)
+CREATE FUNCTION total_of(g int) RETURNS decimal(8,2) READS SQL DATA RETURN (SELECT SUM(price) FROM item WHERE grp = g)
+CREATE FUNCTION codes(c varchar(8)) RETURNS varchar(30) READS SQL DATA BEGIN DECLARE r varchar(30);
+  IF c = 'c' THEN SIGNAL SQLSTATE '45000'; END IF;
+  SELECT GROUP_CONCAT(code ORDER BY id) INTO r FROM item WHERE code >= c; RETURN r; END
+CREATE FUNCTION next_id() RETURNS int MODIFIES SQL DATA BEGIN UPDATE counter SET n = n + 1;
+  RETURN (SELECT n FROM counter) + (SELECT COUNT(*) FROM item WHERE id < 0); END
+CREATE FUNCTION silent(k int) RETURNS int READS SQL DATA BEGIN IF k > (SELECT COUNT(*) FROM item) THEN RETURN 1; END IF; END
+CREATE VIEW totals AS SELECT id, total_of(id) AS total FROM grp
+SELECT id, total_of(grp), price / total_of(grp) FROM item ORDER BY id
+@exec SELECT total_of(grp) AS t, COUNT(*) FROM item GROUP BY t ORDER BY t
+SELECT grp, total_of(MAX(grp)) FROM item GROUP BY grp HAVING total_of(grp) > 5
+SELECT id FROM grp WHERE EXISTS (SELECT 1 FROM item WHERE price * 2 > total_of(grp.id)) ORDER BY id
+SELECT total_of(total_of(id) - 3) FROM grp ORDER BY id
+SELECT * FROM totals WHERE total > 1 ORDER BY id
+SELECT code, codes(code), codes(code) = 'A,C,B' FROM item WHERE id <> 2 ORDER BY id
+SELECT IF(code = 'c', '-', codes(code)) FROM item ORDER BY id
+SELECT codes(code) FROM item WHERE id = 2
+SELECT silent(9), IF(FALSE, silent(0), 2)
+SELECT silent(0)
+SET @t = total_of(1), @id = next_id()
+DO next_id()
+SELECT @t, @id, next_id(), next_id() + next_id(), IF(@id < 0, next_id(), 0)
+SELECT next_id(), silent(0)
+UPDATE grp SET total = total_of(id) WHERE total_of(id) IS NOT NULL
+INSERT INTO item VALUES (next_id(), 3, total_of(3), 'n'), (next_id(), 3, total_of(3), 'm')
+UPDATE item SET price = total_of(grp), code = next_id() WHERE grp = 1 ORDER BY id
+INSERT INTO grp SELECT id + 10, total_of(grp) FROM item WHERE id < 10 ORDER BY id
+DELETE FROM grp WHERE total_of(id) IS NULL
+CREATE TABLE summary AS SELECT id, total_of(id) AS t FROM grp
+SELECT * FROM summary ORDER BY id
+@refused SELECT next_id() FROM item
+@refused DELETE FROM item WHERE price < total_of(grp)
+
+@section triggers
+CREATE TABLE account (id int AUTO_INCREMENT PRIMARY KEY, email varchar(20) NOT NULL, region int NOT NULL, visits int DEFAULT 1,
+  twice int AS (visits * 2), UNIQUE KEY (email)) /*!999999 SHARD BY (region) */
+CREATE TABLE trail (id int AUTO_INCREMENT PRIMARY KEY, what varchar(60)) /*!999999 SHARD BY (id) */
+CREATE TRIGGER account_new BEFORE INSERT ON account FOR EACH ROW
+  SET NEW.email = LOWER(NEW.email), NEW.region = IFNULL(NEW.region, LENGTH(NEW.email))
+CREATE TRIGGER account_in AFTER INSERT ON account FOR EACH ROW
+  INSERT INTO trail (what) VALUES (CONCAT_WS(' ', 'in', NEW.id, NEW.email, NEW.region, NEW.visits, NEW.twice))
+CREATE TRIGGER account_change BEFORE UPDATE ON account FOR EACH ROW IF NEW.visits > 5 THEN SET NEW.region = 4; END IF
+CREATE TRIGGER account_up AFTER UPDATE ON account FOR EACH ROW
+  INSERT INTO trail (what) VALUES (CONCAT_WS(' ', 'up', OLD.id, OLD.visits, NEW.visits, NEW.region, NEW.twice))
+CREATE TRIGGER account_out AFTER DELETE ON account FOR EACH ROW
+  INSERT INTO trail (what) VALUES (CONCAT_WS(' ', 'out', OLD.id, (SELECT COUNT(*) FROM account)))
+INSERT INTO account (email) VALUES ('A'), ('Bbbb'), (CONCAT('c', 'C')) /* and */
+SELECT LAST_INSERT_ID(), ROW_COUNT()
+@exec INSERT INTO account SET email = 'D', region = 6, visits = DEFAULT
+INSERT INTO account (email, visits) SELECT CONCAT(email, 'X'), id FROM account WHERE id < 3 ORDER BY id
+UPDATE account SET visits = visits + 3, email = CONCAT(email, visits) WHERE id < 7 ORDER BY id
+UPDATE account SET visits = visits * 2 ORDER BY id DESC LIMIT 3
+UPDATE account SET visits = visits WHERE id = 1
+UPDATE account SET email = 'same' ORDER BY id
+UPDATE IGNORE account SET email = 'same' ORDER BY id
+INSERT IGNORE INTO account (id, email) VALUES (1, 'q'), (20, 'SAME'), (21, 'r')
+INSERT INTO account (id, email) VALUES (22, 's'), (1, 't')
+INSERT INTO account (id, email, visits) VALUES (23, 'Same', 9), (24, 'u', 1), (21, 'v', 0)
+  ON DUPLICATE KEY UPDATE visits = visits + VALUES(visits)
+REPLACE INTO account (id, email) VALUES (21, 'same'), (25, 'w')
+DELETE a FROM account a JOIN trail t ON t.id = a.id WHERE a.id = 2
+CREATE TABLE chosen (id int PRIMARY KEY)
+INSERT INTO chosen VALUES (3), (4)
+UPDATE account JOIN chosen USING (id) SET visits = chosen.id WHERE id = 3
+DELETE a FROM account a JOIN chosen c ON c.id = a.id WHERE a.id = 4
+SET sql_safe_updates = 1
+DELETE FROM account
+DELETE FROM account WHERE id = 24
+SET sql_safe_updates = 0
+DELETE FROM account ORDER BY id
+CREATE TABLE line (id int PRIMARY KEY, v int) /*!999999 SHARD BY (id) */
+CREATE TRIGGER line_new BEFORE INSERT ON line FOR EACH ROW
+  SET NEW.v = NEW.v + (SELECT COUNT(*) FROM line), @last = NEW.id
+SET @last = 0
+INSERT INTO line VALUES (1, @last), (4, @last), (6, @last)
+
+@section cascades fire no trigger
+CREATE TABLE project (id int PRIMARY KEY) /*!999999 SHARD BY (id) */
+CREATE TABLE task (id int PRIMARY KEY, project int, up int, FOREIGN KEY (project) REFERENCES project (id) ON DELETE CASCADE,
+  FOREIGN KEY (up) REFERENCES task (id) ON DELETE CASCADE) /*!999999 SHARD BY (id) */
+CREATE TABLE removed (id int AUTO_INCREMENT PRIMARY KEY, what int)
+CREATE TRIGGER task_gone BEFORE DELETE ON task FOR EACH ROW INSERT INTO removed (what) VALUES (OLD.id)
+INSERT INTO project VALUES (1), (4)
+INSERT INTO task VALUES (1, 1, NULL), (4, 1, 1), (2, 4, NULL), (6, 4, 2), (7, 4, NULL)
+DELETE FROM project WHERE id = 1
+DELETE FROM task WHERE id > 0
