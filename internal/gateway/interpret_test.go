@@ -64,7 +64,7 @@ func (p *keyPair) runCodeLine(line string) {
 		expectAll(p.t, p.gateway, "1235 "+refused)
 		p.compareTables(line)
 	default:
-		want, got := runLine(p.single, line), runLine(p.gateway, line)
+		want, got := withoutUnusedColumns(runLine(p.single, line)), withoutUnusedColumns(runLine(p.gateway, line))
 		if got != want {
 			got += runLine(p.gateway, "SHOW WARNINGS")
 		}
@@ -74,4 +74,14 @@ func (p *keyPair) runCodeLine(line string) {
 			p.compareTables(line)
 		}
 	}
+}
+
+// withoutUnusedColumns removes the column names from a response that has only those and an error.
+// Drivers report just the error.
+func withoutUnusedColumns(response string) string {
+	_, rest, _ := strings.Cut(response, "\n")
+	if strings.HasPrefix(rest, "error ") && !strings.HasPrefix(response, "ok ") {
+		return rest
+	}
+	return response
 }

@@ -225,7 +225,8 @@ func (s *Session) buildPlan(t *text, env plan.Env) (*plan.Plan, error) {
 		}
 	}
 	// Another session that found this plan in the cache would not look at the barrier.
-	if s.stmt.newTable.insertsRows && p != nil {
+	isFilling := s.stmt.newTable.insertsRows || s.stmt.newTable.filling != ""
+	if isFilling && p != nil {
 		p.NoCache = true
 	}
 	if err = cmp.Or(s.gate.AwaitNames(env, needs, p, s.stmt.newTable.filling), err); err != nil {

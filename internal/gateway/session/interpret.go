@@ -132,6 +132,7 @@ func (h codeHost) RunStep(step stored.Step) stored.Outcome {
 
 	st := s.begin()
 	st.source.sql = step.SQL
+	st.newTable.filling = outer.newTable.filling
 	st.continuation = true // so its response is not forwarded
 	fatal := s.runStatement(st)
 	if fatal == nil {

@@ -40,6 +40,8 @@ type site struct {
 	function *plan.Routine
 	// isConstant is true if the arguments do not depend on a row. The only key is then "".
 	isConstant bool
+	// yields is true if the result may meet a column with another collation, which then applies.
+	yields bool
 	keys       []string // of the results, in the order in which they were added
 	results    map[string]datum
 	// failures has the errors, which count only if the query still needs those results at the end.
@@ -137,12 +139,44 @@ func (c *caller) findSites() (err error) {
 		if c.hasOneRow || c.siteOf(s.call) == nil {
 			c.sites = append(c.sites, s)
 		}
+		if c.meetsOtherCollation(s) {
+			c.siteOf(s.call).yields = true
+		}
 		return !s.isConstant // evaluating constant arguments also evaluates the calls in them
 	})
 	if err == nil && len(c.sites) == 0 { // the session would come back here for ever
 		err = refuse("a call of a function under a routing rule")
 	}
 	return err
+}
+
+// meetsOtherCollation reports whether the expression around a call has a text column whose collation
+// differs from that of the result.
+func (c *caller) meetsOtherCollation(s *site) (found bool) {
+	own := s.function.Def.Returns.Collation
+	// The expression begins below the innermost query or logical operator that contains the call.
+	var root parse.Node
+	parse.Walk(c.sql.Tree, func(n parse.Node) bool {
+		if span := n.Range(); span.Start > s.call.Start || span.End < s.call.End {
+			return false
+		}
+		_, isExpr := n.(parse.Expr)
+		logical, _ := n.(*parse.Binary)
+		if !isExpr || logical != nil && (logical.Op == "AND" || logical.Op == "OR") {
+			root = nil
+		} else if root == nil {
+			root = n
+		}
+		return n != parse.Node(s.call)
+	})
+	parse.Walk(root, func(n parse.Node) bool {
+		if name, ok := n.(*parse.ColumnRef); ok && own != "" {
+			t := c.columnOf(c.sql.Tree, program.Ref{Use: program.Compared, Column: name.Name.Name})
+			found = found || t != nil && t.Collation != "" && t.Collation != own
+		}
+		return !c.isCall(n)
+	})
+	return found
 }
 
 func (c *caller) isCall(n parse.Node) bool { return c.functionOf(n) != nil }
@@ -266,9 +300,9 @@ func (c *caller) replaceCalls(edits *parse.Edits, root parse.Node, shift *int) (
 
 // lookup returns the expression that stands for a call.
 func (c *caller) lookup(s *site) (string, error) {
-	null, err := c.resultSQL(datum{typ: &s.function.Def.Returns})
+	null, err := c.resultSQL(s, datum{typ: &s.function.Def.Returns})
 	if d, isKnown := s.results[""]; isKnown && s.isConstant {
-		return c.resultSQL(d)
+		return c.resultSQL(s, d)
 	}
 	key := "''"
 	if !s.isConstant && err == nil {
@@ -297,10 +331,11 @@ func (c *caller) lookup(s *site) (string, error) {
 	return sql.String() + " ELSE " + miss + " END", nil
 }
 
-// resultSQL returns a function's result with its type and collation.
-func (c *caller) resultSQL(d datum) (string, error) {
+// resultSQL returns a function's result with its type. A server gives it the function's collation, but
+// the precedence of a literal. No other expression has both.
+func (c *caller) resultSQL(s *site, d datum) (string, error) {
 	sql, isExact, err := d.literal(program.General, nil, c.mariaDB)
-	if err != nil || isExact {
+	if err != nil || isExact || s.yields {
 		return sql, err
 	}
 	return c.hideString(d)

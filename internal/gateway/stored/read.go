@@ -59,7 +59,8 @@ func (s source) items(column string) []string {
 		}
 		return items
 	case t.Kind == value.KindJSON, t.Kind == value.KindBit:
-		return []string{exact.Select(column, t)}
+		// A step may not name the sidecar database, whose name the aliases of this expression begin with.
+		return []string{strings.ReplaceAll(exact.Select(column, t), "_pelorus_", "pelorus_")}
 	case t.Base == "timestamp":
 		seconds := "UNIX_TIMESTAMP(" + column + ")"
 		return []string{column, "NULLIF(" + seconds + ", IF(" + seconds + " > 0, UNIX_TIMESTAMP(CONCAT(" + column +
@@ -441,8 +442,9 @@ func (r *Runner) allDigits(
 		return "CAST(", " AS DECIMAL(65, 30))", nil
 	}
 	// A user variable keeps the digits as they are, which CAST does not.
-	name, err := r.hide("NULL", "", "")
-	return "CONCAT(@" + value.Ident(name) + " := ", ")", err
+	name, err := r.hide("''", "", "")
+	variable := "@" + value.Ident(name)
+	return "IF((" + variable + " := ", ") IS NULL, NULL, " + variable + ")", err
 }
 
 func (r *Runner) mayDivide(n parse.Node) bool {

@@ -8,13 +8,13 @@ INSERT INTO team VALUES (1, 'red'), (2, 'blue'), (3, 'none')
 INSERT INTO ticket VALUES (1, 1, 'a', 1.5), (4, 1, 'b', 2), (2, 2, 'c', 4), (6, 1, 'd', 0.25)
 CREATE FUNCTION load_of(t int) RETURNS int READS SQL DATA RETURN (SELECT COUNT(*) FROM ticket WHERE team = t)
 CREATE PROCEDURE report(IN t int, OUT total decimal(10,3)) BEGIN
-  DECLARE done bool DEFAULT FALSE; DECLARE c decimal(8,2); DECLARE names text DEFAULT ''; DECLARE n varchar(20);
+  DECLARE done bool DEFAULT FALSE; DECLARE c decimal(8,2); DECLARE titles text DEFAULT ''; DECLARE n varchar(20);
   DECLARE tickets CURSOR FOR SELECT title, cost FROM ticket WHERE team = t ORDER BY id;
   DECLARE CONTINUE HANDLER FOR NOT FOUND SET done = TRUE;
   SET total = 0; OPEN tickets;
   next_row: LOOP FETCH tickets INTO n, c; IF done THEN LEAVE next_row; END IF;
-  SET total = total + c, names = CONCAT(names, n); END LOOP;
-  CLOSE tickets; SELECT names, total / load_of(t) AS mean; SELECT id FROM ticket ORDER BY id LIMIT t; END
+  SET total = total + c, titles = CONCAT(titles, n); END LOOP;
+  CLOSE tickets; SELECT titles, total / load_of(t) AS mean; SELECT id FROM ticket ORDER BY id LIMIT t; END
 CALL report(1, @total)
 @exec CALL report(2, @other)
 SELECT @total, @other, load_of(1)
@@ -147,9 +147,12 @@ SELECT grp, total_of(MAX(grp)) FROM item GROUP BY grp HAVING total_of(grp) > 5
 SELECT id FROM grp WHERE EXISTS (SELECT 1 FROM item WHERE price * 2 > total_of(grp.id)) ORDER BY id
 SELECT total_of(total_of(id) - 3) FROM grp ORDER BY id
 SELECT * FROM totals WHERE total > 1 ORDER BY id
-SELECT code, codes(code), codes(code) = 'A,C,B' FROM item WHERE id <> 2 ORDER BY id
+SELECT code, codes(code), codes(code) = codes(UPPER(code)) FROM item WHERE id <> 2 ORDER BY id
 SELECT IF(code = 'c', '-', codes(code)) FROM item ORDER BY id
 SELECT codes(code) FROM item WHERE id = 2
+CREATE TABLE word (w varchar(30) COLLATE utf8mb4_unicode_ci)
+INSERT INTO word VALUES ('C,B')
+SELECT CONCAT(w, codes('b')) FROM word WHERE w = codes('b') AND codes(w) IS NULL
 SELECT silent(9), IF(FALSE, silent(0), 2)
 SELECT silent(0)
 SET @t = total_of(1), @id = next_id()
