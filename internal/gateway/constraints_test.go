@@ -40,6 +40,7 @@ func TestConstraints(t *testing.T) {
 		})
 		b.runScripts(t, "testdata/constraints/*.sql", single.Addr, "shop")
 		t.Run("refusals", b.constraintRefusals)
+		t.Run("inert triggers", b.inertTriggers)
 		t.Run("restricted switches", b.restrictedSwitches)
 		t.Run("placement", b.placementChanges)
 		t.Run("two gateways", b.sharedCounter)
@@ -66,7 +67,8 @@ func (b *fixture) constraintRefusals(t *testing.T) {
 	)
 	c := b.dial(t, "shop")
 	runOrRefuse(t, c, `CREATE TABLE gen (id BIGINT PRIMARY KEY, who BIGINT)
-		`+trigger+` => "shard_local": ["triggers"]
+		`+trigger+`
+		DROP TRIGGER copy
 		`+function+` => "shard_local_routines": ["FUNCTION people"]
 		CREATE TABLE early (id BIGINT PRIMARY KEY)
 		CREATE TABLE late`+columns+`

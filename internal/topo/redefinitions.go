@@ -141,6 +141,10 @@ func withRedefinition(old *topov1.Redefinitions, r *topov1.Redefinition, generat
 	for _, other := range old.GetList() {
 		if other.GetOpen() && other.GetWorkflow() == r.GetWorkflow() {
 			r.Tables = slices.Compact(slices.Sorted(slices.Values(slices.Concat(r.Tables, other.Tables))))
+			// After the closing, the writes that were stopped need the new definitions.
+			if !r.GetOpen() && other.GetAllWrites() {
+				r.AllWrites = other.AllWrites
+			}
 			continue
 		}
 		next.List = append(next.List, other)

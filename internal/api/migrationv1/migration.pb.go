@@ -104,7 +104,10 @@ type Spec struct {
 	// stream cannot follow.
 	AllowBlocking *bool `protobuf:"varint,11,opt,name=allow_blocking,json=allowBlocking" json:"allow_blocking,omitempty"`
 	// spread replaces sql. It asks to define a compact database on all shards of its keyspace.
-	Spread        *bool `protobuf:"varint,20,opt,name=spread" json:"spread,omitempty"`
+	Spread *bool `protobuf:"varint,20,opt,name=spread" json:"spread,omitempty"`
+	// inert_tables accompanies spread. It asks to make the triggers of these tables inert afterward,
+	// so that gateways fire them.
+	InertTables   []string `protobuf:"bytes,21,rep,name=inert_tables,json=inertTables" json:"inert_tables,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -221,6 +224,13 @@ func (x *Spec) GetSpread() bool {
 		return *x.Spread
 	}
 	return false
+}
+
+func (x *Spec) GetInertTables() []string {
+	if x != nil {
+		return x.InertTables
+	}
+	return nil
 }
 
 // CutoverArgs holds the arguments of a cutover or a revert.
@@ -828,7 +838,7 @@ var File_pelorus_migration_v1_migration_proto protoreflect.FileDescriptor
 
 const file_pelorus_migration_v1_migration_proto_rawDesc = "" +
 	"\n" +
-	"$pelorus/migration/v1/migration.proto\x12\x14pelorus.migration.v1\x1a\x1egoogle/protobuf/duration.proto\"\xa2\x03\n" +
+	"$pelorus/migration/v1/migration.proto\x12\x14pelorus.migration.v1\x1a\x1egoogle/protobuf/duration.proto\"\xc5\x03\n" +
 	"\x04Spec\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x10\n" +
 	"\x03sql\x18\x02 \x01(\tR\x03sql\x12%\n" +
@@ -843,7 +853,8 @@ const file_pelorus_migration_v1_migration_proto_rawDesc = "" +
 	"\x17skip_foreign_key_checks\x18\n" +
 	" \x01(\bR\x14skipForeignKeyChecks\x12%\n" +
 	"\x0eallow_blocking\x18\v \x01(\bR\rallowBlocking\x12\x16\n" +
-	"\x06spread\x18\x14 \x01(\bR\x06spreadJ\x04\b\f\x10\r\"C\n" +
+	"\x06spread\x18\x14 \x01(\bR\x06spread\x12!\n" +
+	"\finert_tables\x18\x15 \x03(\tR\vinertTablesJ\x04\b\f\x10\r\"C\n" +
 	"\vCutoverArgs\x12\x1e\n" +
 	"\n" +
 	"unverified\x18\x01 \x01(\bR\n" +

@@ -13,6 +13,7 @@ import (
 	sqlddl "github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/placement"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 	"github.com/pelorusdb/pelorus/internal/sql/shardschema"
@@ -109,6 +110,16 @@ func (r *Runner) checkConstraints(q Statement) error {
 		return r.back.HandleError(err)
 	}
 	return nil
+}
+
+// checkInert is placement.CheckNotInert for a statement that the journal does not plan. An operator
+// may repair an inert trigger on a selected shard of a spread database.
+func (r *Runner) checkInert(q Statement) error {
+	scope := r.back.Route.Scope
+	if db := q.Snapshot.VSchema.Database(scope.Database); scope.Shard != "" && db != nil && db.Sharded {
+		return nil
+	}
+	return placement.CheckNotInert(q.SQL, sqlddl.Of(q.Tree), r.back.Mode)
 }
 
 // noteCounters notes the counters that q resets; see resetCounters.

@@ -10,6 +10,7 @@
 package ddl
 
 import (
+	"cmp"
 	"context"
 	"slices"
 
@@ -152,7 +153,7 @@ func (r *Runner) Submit(q Statement, fill func(workflow string) error) (Outcome,
 	if r.usesJournal(q) {
 		return r.runJournaled(q, fill)
 	}
-	if err := r.checkConstraints(q); err != nil {
+	if err := cmp.Or(r.checkInert(q), r.checkConstraints(q)); err != nil {
 		return Outcome{}, err
 	}
 	return Outcome{}, r.carrySwaps(q)

@@ -54,6 +54,12 @@ func mayChangeRows(p *plan.Plan) bool {
 	return p.Writes() || p.Uses&props.CallsStored != 0
 }
 
+// mayHaveChangedFiring reports whether a redefinition may have given gateways triggers to fire. Only
+// a later catalog shows that a write or a CALL can still be left to a server.
+func mayHaveChangedFiring(r *topov1.Redefinitions) bool {
+	return r.GetForgotten() > 0 || slices.ContainsFunc(r.GetList(), (*topov1.Redefinition).GetAllWrites)
+}
+
 // definitions records which redefinitions the gateway's catalog includes.
 type definitions struct {
 	reloading singleflight.Group
@@ -150,10 +156,11 @@ func (f *Fence) checkDatabase(
 	state := f.definitions.of(db.Name)
 	var lastClosed uint64
 	hasOpen := false
+	needsCatalog := dependsOnDefinitions(p) || p.Class != plan.DDL && mayHaveChangedFiring(db.Redefinitions)
 	for _, r := range db.Redefinitions.GetList() {
 		if r.GetOpen() {
 			hasOpen = hasOpen || !slices.Contains(state.abandoned, r.GetGeneration())
-		} else if dependsOnDefinitions(p) {
+		} else if needsCatalog {
 			lastClosed = r.GetGeneration()
 		}
 	}
@@ -164,7 +171,7 @@ func (f *Fence) checkDatabase(
 		}
 		state = f.definitions.of(db.Name)
 	}
-	if dependsOnDefinitions(p) && snap.Catalog.Version() < state.catalogVersion {
+	if needsCatalog && snap.Catalog.Version() < state.catalogVersion {
 		return errcode.Wrap(errcode.VSchemaChanged, ErrStale, db.Name)
 	}
 	if !hasOpen {
@@ -307,11 +314,12 @@ func isRedefinedSince(snap *discovery.Snapshot, database string, generation uint
 		return false
 	}
 	isInTheWay := func(r *topov1.Redefinition) bool {
-		// A closed stop can only have changed the table's entry, which the caller compares.
-		stopsAll := r.GetOpen() && topo.StopsAllWrites(r)
+		// The closed stop of a vschema can only have changed the table's entry, which the caller
+		// compares.
+		stopsAll := r.GetAllWrites() || r.GetOpen() && topo.StopsAllWrites(r)
 		return r.GetGeneration() > generation && writesTo(snap, database, r.GetTables(), stopsAll).includesPlan(p)
 	}
-	mayHaveMissedOne := db.Redefinitions.GetForgotten() > generation && dependsOnDefinitions(p)
+	mayHaveMissedOne := db.Redefinitions.GetForgotten() > generation && p.Class != plan.DDL
 	return mayHaveMissedOne || slices.ContainsFunc(db.Redefinitions.GetList(), isInTheWay)
 }
 

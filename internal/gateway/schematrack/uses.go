@@ -127,7 +127,7 @@ func dependentsOf(db *catalog.Database, tables ...string) *dependents {
 			written := Uses{Written: read.Tables} // a write to a view is a write to its tables
 			rules = append(rules, rule{read, d.onAccess, name}, rule{written, d.onWrite, name})
 		}
-		for _, trigger := range t.Triggers {
+		for _, trigger := range t.AllTriggers() {
 			rules = append(rules, rule{usesOfBody(database, trigger.Body, trigger.SQLMode), d.onWrite, name})
 		}
 	}

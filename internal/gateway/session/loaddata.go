@@ -89,6 +89,10 @@ func (s *Session) loadData(running *statement, st *parse.LoadDataStmt) error {
 	if def := env.Catalog.Table(name, st.Table.Name.Name); hasRemoteKeys && def != nil && def.View != nil {
 		serverCanLoad = false
 	}
+	// In a spread database, only KeyspaceIDOfLoad can tell that the rows reach no inert trigger.
+	if isSpread && env.Catalog.Database(name).HasGatewayTriggers() {
+		serverCanLoad = false
+	}
 	if isSpread && !targetsOneShard {
 		var err error
 		if env.Temporary, err = s.temporary.forPlanning(st, env); err != nil {

@@ -199,10 +199,12 @@ func dependenciesOfPlan(p *plan.Plan, needs []plan.Need, env plan.Env) (d depend
 		isTemporary := slices.ContainsFunc(env.Temporary, func(t catalog.Temporary) bool {
 			return t.Database == name && t.Name == table
 		})
-		// A new view can also lead to a table with a remote foreign key.
-		mayBeElsewhere := (!db.AllAtHome() || db.HasForeignKeys) && !isTemporary
-		mustExist := mayBeElsewhere && p.Class != plan.DDL && table != "*"
-		d.lacksTable = d.lacksTable || mustExist && env.Catalog.Table(name, table) == nil
+		mustExist := !isTemporary && p.Class != plan.DDL && table != "*"
+		if mustExist && env.Catalog.Table(name, table) == nil {
+			// A new view can also lead to a table with a remote foreign key or inert triggers.
+			needsGateways := db.HasForeignKeys || db.Sharded && env.Catalog.Database(name).HasGatewayTriggers()
+			d.lacksTable = d.lacksTable || !db.AllAtHome() || needsGateways
+		}
 	}
 
 	// The catalog has the bodies of routines and triggers, from which their effects on the

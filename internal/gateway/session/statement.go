@@ -547,8 +547,9 @@ func (s *Session) shardOfUnparsed(st *statement, db *discovery.Database) (*plan.
 		return nil, err
 	}
 	schema := s.env(s.meta.WithLoadedCatalog(st.snap)).Schema()
-	// A spread database keeps its global indexes even while it has one shard.
-	if len(db.Shards) == 1 && len(schema.Catalog.Database(db.Name).IndexTables()) == 0 {
+	// A spread database keeps its global indexes and inert triggers even while it has one shard.
+	current := schema.Catalog.Database(db.Name)
+	if len(db.Shards) == 1 && len(current.IndexTables()) == 0 && !current.HasGatewayTriggers() {
 		return onlyShard, nil
 	}
 	// Every shard must have every definition.

@@ -328,7 +328,7 @@ func (a *moveAttempt) planVSchemas(ctx context.Context) ([]topo.VSchemaEdit, err
 		return nil, err
 	}
 	// The next attempt converts the keys, or reports the obstacles.
-	if checkRoutes(all, change) != nil || len(change.Conversions)+len(change.Obstacles) > 0 {
+	if checkRoutes(all, change) != nil || len(change.Conversions)+len(change.Obstacles)+len(change.Inert) > 0 {
 		return nil, errors.New("the schema has changed during the cutover")
 	}
 	doc, err := vschema.Parse(change.Documents[database])

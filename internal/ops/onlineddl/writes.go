@@ -31,7 +31,10 @@ func (a *attempt) planWriteStop(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	a.stopsWrites = constraint.NeedsDefinitions(vschemas.Database(a.c.ClientDatabase()), a.c.GetTable())
+	db := vschemas.Database(a.c.ClientDatabase())
+	// Even on one shard, gateways use the catalog for the triggers that they fire.
+	mayHaveGatewayTriggers := db != nil && db.Sharded
+	a.stopsWrites = mayHaveGatewayTriggers || constraint.NeedsDefinitions(db, a.c.GetTable())
 	if !a.stopsWrites {
 		return nil
 	}

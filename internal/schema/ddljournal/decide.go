@@ -197,7 +197,10 @@ func (x *execution) decideOn(ctx context.Context, schema constraint.Schema) (*de
 	checksRows := changesShards && isDirect && change.ChecksRows()
 	needsAllOrNone := (changesShards || stopsWrites) && !isDirect
 	needsVSchemas := changesVSchemas || x.Fill != nil // for the mark of the new table
-	d.needsJournal = needsVSchemas || checksRows || needsAllOrNone
+	// A direct statement goes on if it cannot stop the writes, which would then miss their triggers.
+	stopsAllWrites := stopsWrites && d.changesFiring()
+	needsStop := checksRows || stopsAllWrites
+	d.needsJournal = needsVSchemas || needsStop || needsAllOrNone
 	d.onlyKeeps = x.keeps && !d.needsJournal
 	d.needsJournal = d.needsJournal || x.keeps
 	return d, nil

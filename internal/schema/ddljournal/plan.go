@@ -71,6 +71,8 @@ type plan struct {
 	// IsAwaitedByLog is true if all writes to Redefined stop until the last shard has run the
 	// statement; see stopWritesForLog.
 	IsAwaitedByLog bool `json:",omitempty"`
+	// ChangesFiring is the result of decision.changesFiring. All writes to Redefined then stop.
+	ChangesFiring bool `json:",omitempty"`
 	// MayRename is true if all writes to Redefined stop, so that the trash may rename the tables.
 	// LocalParents then has the tables to which those have foreign keys on the servers.
 	MayRename    bool   `json:",omitempty"`
@@ -183,7 +185,7 @@ func (o *firstOwner) makePlan(ctx context.Context) (*plan, error) {
 		Planned: time.Now(), Session: o.Session, Mode: o.Mode, Home: shardOf(d.db, d.db.Home), ChecksKeys: o.checksKeys,
 		NeedsEmptyTable: d.Moves != nil && len(d.db.Shards) > 1, Fills: o.Fill != nil, By: o.By,
 		Marked: d.marks(), Edits: d.edits(), Fences: d.fences(), Conversions: d.Conversions,
-		Redefined: d.redefined(), ChecksRows: d.Moves == nil && d.ChecksRows(),
+		Redefined: d.redefined(), ChecksRows: d.Moves == nil && d.ChecksRows(), ChangesFiring: d.changesFiring(),
 	}
 	p.Mode.Seed = 0 // it is a secret of this process, and only fingerprints need it
 	if p.Statements, err = o.shardStatements(ctx, d, x); err != nil {
@@ -439,7 +441,12 @@ func (d *decision) describeRows(p *plan, x *parse.DDLStmt) {
 	// Under a remote foreign key, even the writes to an unsharded table are stopped. Transactions
 	// that write it more than once must end first, or they and the statement would wait for each
 	// other in every attempt.
-	stopsTransactions := d.db.HasForeignKeys && !d.x.HoldsLocks && slices.ContainsFunc(p.Redefined, d.mayReachKeys)
+	// The same is true where gateways fire triggers.
+	reachesKeys := d.db.HasForeignKeys && slices.ContainsFunc(p.Redefined, d.mayReachKeys)
+	firesInGateway := func(n name) bool {
+		return p.ChangesFiring || d.before.Catalog.Table(n.Database, n.Table).HasGatewayTriggers()
+	}
+	stopsTransactions := !d.x.HoldsLocks && (reachesKeys || slices.ContainsFunc(p.Redefined, firesInGateway))
 	p.HoldsBriefly = isAtomic && stopsTransactions
 	if isHarmless || isAtomic && !p.HoldsBriefly {
 		return
@@ -473,7 +480,7 @@ func (d *decision) mayReachKeys(n name) bool {
 			return strings.EqualFold(key.ParentTable, n.Table)
 		})
 	}
-	return len(def.ForeignKeys) > 0 || len(def.Triggers) > 0 || slices.ContainsFunc(current.Tables(), isChild)
+	return len(def.ForeignKeys) > 0 || len(def.AllTriggers()) > 0 || slices.ContainsFunc(current.Tables(), isChild)
 }
 
 // hasEntry reports whether a vschema has a table, or one whose name differs only in case.

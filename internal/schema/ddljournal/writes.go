@@ -31,7 +31,8 @@ import (
 func (d *decision) redefined() (tables []name) {
 	x := d.x.ddl
 	add := func(n name) {
-		if constraint.NeedsDefinitions(d.before.VSchema.Database(n.Database), n.Table) {
+		db := d.before.VSchema.Database(n.Database)
+		if constraint.NeedsDefinitions(db, n.Table) || d.hasGatewayTriggers(n.Database) {
 			tables = append(tables, n)
 		}
 	}
@@ -61,6 +62,21 @@ func (d *decision) redefined() (tables []name) {
 		return nil
 	}
 	return distinct(tables)
+}
+
+// hasGatewayTriggers reports whether gateways fire triggers in a database, before or after the
+// statement.
+func (d *decision) hasGatewayTriggers(database string) bool {
+	return d.before.Catalog.Database(database).HasGatewayTriggers() ||
+		d.After.Catalog.Database(database).HasGatewayTriggers()
+}
+
+// changesFiring reports whether the statement may change for which writes gateways fire triggers.
+// A write that a gateway has left to its only server then depends on the catalog too.
+func (d *decision) changesFiring() bool {
+	x := d.x.ddl
+	changesTriggersOfName := x.Object == "TRIGGER" || x.Object == "VIEW" || ddl.Renames(x)
+	return changesTriggersOfName && d.hasGatewayTriggers(d.x.database)
 }
 
 // stopWritesForLog makes p stop all writes to its tables, if a merged binlog must have x after the
@@ -117,7 +133,7 @@ func (j *job) stopWrites(ctx context.Context, w *run.Work) error {
 		return nil
 	}
 	j.stopped = &writeStop{workflow: w.ID(), owns: w.Fence()}
-	stopsAll := j.plan.MayRename || j.plan.IsAwaitedByLog
+	stopsAll := j.plan.MayRename || j.plan.IsAwaitedByLog || j.plan.ChangesFiring
 	for i, c := range changes {
 		changes[i].AllWrites = stopsAll
 		changes[i].Events = j.plan.IsAwaitedByLog

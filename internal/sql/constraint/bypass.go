@@ -186,6 +186,9 @@ func (x *code) mayWrite(statement string) {
 		}
 		x.fail(t, cmp.Or(x.skipsRemoteKey(Write{Table: t, Event: Insert}),
 			x.skipsRemoteKey(Write{Table: t, Event: Delete})))
+		for _, event := range []string{Insert, Update, Delete} {
+			x.fail(t, x.skipsGatewayTrigger(Write{Table: t, Event: event}))
+		}
 		for _, w := range anyWrites(t, def) {
 			x.record(w)
 		}

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/program"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
@@ -37,7 +38,8 @@ func (c *checker) routineFault(db *vschema.Database, r *catalog.Routine) *Fault 
 // f may be nil.
 func (s Schema) withRemedy(t *vschema.Table, f *Fault) *Fault {
 	def := s.def(t)
-	if f == nil || def == nil {
+	// In a compact database, gateways neither load the catalog for a write, nor does DDL fence them.
+	if f == nil || def == nil || !t.Database.Sharded {
 		return f
 	}
 	if err := s.canRunTriggers(t, def.AllTriggers()); err != nil {
@@ -47,6 +49,46 @@ func (s Schema) withRemedy(t *vschema.Table, f *Fault) *Fault {
 	out.NeedsInert = t
 	out.Fix = "drop the triggers of table " + t.Name + " and create them again through a gateway"
 	return &out
+}
+
+// WithInertTriggers returns s as it is once gateways fire all triggers of some tables.
+func (s Schema) WithInertTriggers(database string, tables ...string) Schema {
+	current := s.Catalog.Database(database)
+	shard := ddl.NewDraft(current, s.Mode).Shard
+	for _, table := range tables {
+		if def := current.Table(table); def != nil {
+			inert := *def
+			inert.GatewayTriggers = def.AllTriggers()
+			inert.Triggers = nil
+			shard.Tables[def.Name] = &inert
+		}
+	}
+	// The later of two databases with one name replaces the earlier.
+	s.Catalog = catalog.New(0, append(s.Catalog.Databases(), catalog.Merge(database, &shard))...)
+	return s
+}
+
+// WithRemedies returns after without those of the NewFaults of a database that have NeedsInert, and
+// the first of those, or nil. A trigger that writes a table with inert triggers must be inert too.
+func (s Schema) WithRemedies(after Schema, database string) (_ Schema, first *Fault) {
+	hasTriggers := func(t *catalog.Table) bool { return len(t.Triggers) > 0 }
+	var tables []string
+	for slices.ContainsFunc(after.Catalog.Database(database).Tables(), hasTriggers) {
+		known := len(tables)
+		for _, f := range s.NewFaults(after, database) {
+			t := f.NeedsInert
+			// A table whose shards differ keeps its fault.
+			if t != nil && t.Database.Name == database && !slices.Contains(tables, t.Name) {
+				tables = append(tables, t.Name)
+				first = cmp.Or(first, f)
+			}
+		}
+		if len(tables) == known {
+			break
+		}
+		after = after.WithInertTriggers(database, tables[known:]...)
+	}
+	return after, first
 }
 
 func (s Schema) canRunTriggers(t *vschema.Table, triggers []catalog.Trigger) error {
@@ -95,13 +137,6 @@ func (x *code) skipsGatewayTrigger(w Write) *Fault {
 		Object: x.object, Reason: "it writes table " + w.Table.Name + ", whose triggers gateways fire",
 		Fix: "make that change in the application",
 	}
-}
-
-// hasGatewayTriggers reports whether gateways fire the triggers of any table in a database.
-func (s Schema) hasGatewayTriggers(database string) bool {
-	return slices.ContainsFunc(s.Catalog.Database(database).Tables(), func(t *catalog.Table) bool {
-		return len(t.GatewayTriggers) > 0
-	})
 }
 
 // IsOpaque reports whether the code has dynamic SQL or a hidden body, or calls such code.

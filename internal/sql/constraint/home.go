@@ -167,7 +167,7 @@ func (x *code) isAbsent(s *semantics.Source) bool {
 // unknownTables records a construct that may use any table.
 func (x *code) unknownTables(what string) {
 	x.requireHome(needsOtherShards(what))
-	needsGateways := x.database.HasForeignKeys || x.hasGatewayTriggers(x.database.Name)
+	needsGateways := x.database.HasForeignKeys || x.Catalog.Database(x.database.Name).HasGatewayTriggers()
 	if x.database.AllAtHome() && !needsGateways {
 		return
 	}

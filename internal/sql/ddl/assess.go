@@ -47,7 +47,7 @@ func (a *Alter) tableObstacle(database string, t *catalog.Table) string {
 			return "foreign key " + k.Name + " refers to another database"
 		}
 	}
-	for _, trigger := range t.Triggers {
+	for _, trigger := range t.AllTriggers() {
 		for _, name := range TriggerColumns([]byte(trigger.Body), parse.Mode{}.WithSQLMode(trigger.SQLMode)) {
 			if a.removesColumn(name) {
 				return "trigger " + trigger.Name + " uses column " + name + ", which the statement removes"

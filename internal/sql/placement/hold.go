@@ -19,8 +19,8 @@ import (
 // cascade into a table, because the binlog does not show what a server's cascade changes. They stay
 // remote until PlanRelease. Move.Followed has the exceptions.
 //
-// Moves and Obstacles are those of the whole move. If Moves is nil, or Obstacles or Spread is not
-// empty, the rest must not be applied. Conversions also lists the keys that are remote already,
+// Moves and Obstacles are those of the whole move. If Moves is nil, or Obstacles, Spread or Inert is
+// not empty, the rest must not be applied. Conversions also lists the keys that are remote already,
 // since an interrupted conversion may have left them on some servers.
 func PlanHold(s constraint.Schema, database, workflow string, goals ...Goal) (*Change, error) {
 	final, err := plannerFor(s, database)
@@ -44,7 +44,7 @@ func PlanHold(s constraint.Schema, database, workflow string, goals ...Goal) (*C
 			whole.Moves[i].Followed = append(whole.Moves[i].Followed, k.Name)
 		}
 	}
-	if whole.Moves == nil || len(whole.Obstacles)+len(whole.Spread) > 0 {
+	if whole.Moves == nil || len(whole.Obstacles)+len(whole.Spread)+len(whole.Inert) > 0 {
 		return whole, nil
 	}
 

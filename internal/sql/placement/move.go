@@ -87,9 +87,11 @@ func PlanRemoteKey(s constraint.Schema, database, table, name string) (*Change, 
 		k.remote = true
 		k.isFixed = true
 	}
+	p.spread(database)
 	if err := p.finish(); err != nil {
 		return nil, err
 	}
+	p.handTriggersOver(database)
 	p.addFaults()
 	return p.change, nil
 }
@@ -321,6 +323,7 @@ func (p *planner) addReaders(leaves func(reader, database, name string) bool) {
 			if def.View != nil {
 				check("view", def.Name, def.View.Definition, "")
 			}
+			// The statements of an inert trigger pass through gateways.
 			for _, trigger := range def.Triggers {
 				check("trigger", trigger.Name, trigger.Body, trigger.SQLMode)
 			}

@@ -43,7 +43,7 @@ type Statement struct {
 // Change is all that a statement or a move does. Apply it in this order:
 //
 //  1. If Spread is not empty, spread those databases and plan again.
-//  2. Call Check.
+//  2. If Inert is not empty, make the triggers of those tables inert and plan again. Call Check.
 //  3. Run SQL on the servers. For Moves, move the rows instead.
 //  4. Run the Conversions to local keys, store the Documents, and run the Conversions to remote
 //     keys. Each key is then enforced at all times.
@@ -63,6 +63,9 @@ type Change struct {
 	// Spread names the compact databases that become spread. If their keyspace has one shard,
 	// storing the Documents is enough for that.
 	Spread []string
+	// Inert names the tables of the changed database whose existing triggers gateways must fire from
+	// now on. After has them as inert.
+	Inert []string
 	// Moves has the existing tables whose placement changes. It is nil if there are none.
 	Moves []*Move
 	// Obstacles lists all that prevents the Moves, or the move of PlanHome.
@@ -82,6 +85,8 @@ type Change struct {
 	databases []string // whose objects Check examines
 	origins   map[string]*ddl.Origin
 	database  string // of origins
+	// inertCause is the fault that Inert avoids.
+	inertCause *constraint.Fault
 }
 
 // Conversion moves a foreign key between the servers and the vschema.
@@ -224,7 +229,7 @@ func isBeside(a, b *vschema.Database) bool {
 // *wire.MySQLError. All other errors are from package errcode.
 func Plan(s constraint.Schema, st Statement) (*Change, error) {
 	x := st.Tree
-	if err := refuseClause(st); err != nil {
+	if err := cmp.Or(refuseClause(st), CheckNotInert(st.SQL, x, s.Mode)); err != nil {
 		return nil, err
 	}
 	scope := Databases(s.VSchema, st)
@@ -277,13 +282,21 @@ func isNone(by *parse.ShardBy) bool { return !by.Reference && len(by.Columns) ==
 // change adds or makes stricter. Its result then holds only until the next write.
 func (c *Change) ChecksRows() bool {
 	errQueried := errors.New("the check needs rows")
-	err := c.Check(func(string, string) (map[string][]string, error) { return nil, errQueried })
+	err := c.CheckOnceInert(func(string, string) (map[string][]string, error) { return nil, errQueried })
 	return errors.Is(err, errQueried)
 }
 
 // Check returns an error if the change has Obstacles, would create a constraint.Fault, or would
 // hide or misplace rows. It replaces constraint.Schema.CheckDDL, and may read rows.
 func (c *Change) Check(query constraint.Query) error {
+	if err := c.CheckOnceInert(query); err != nil || len(c.Inert) == 0 {
+		return err
+	}
+	return c.inertCause.Err()
+}
+
+// CheckOnceInert is Check for a caller that goes on to make the triggers of Inert inert.
+func (c *Change) CheckOnceInert(query constraint.Query) error {
 	if len(c.Obstacles) > 0 {
 		var list []string
 		for _, f := range c.Obstacles {
@@ -291,9 +304,8 @@ func (c *Change) Check(query constraint.Query) error {
 		}
 		return errcode.New(errcode.PlacementObstacles, strings.Join(list, "; "))
 	}
-	// As on a server, DROP may leave stored code without its table.
 	x := c.statement.Tree
-	if x == nil || !slices.Contains([]string{"CREATE", "ALTER", "RENAME"}, x.Verb) {
+	if x == nil || !isChecked(x) {
 		return nil
 	}
 	named := c.statement.databases()
@@ -312,4 +324,10 @@ func (c *Change) Check(query constraint.Query) error {
 		}
 	}
 	return before.CheckRows(c.After, c.database, c.origins, query)
+}
+
+// isChecked reports whether a new fault prevents a statement. As on a server, DROP may leave stored
+// code without its table.
+func isChecked(x *parse.DDLStmt) bool {
+	return slices.Contains([]string{"CREATE", "ALTER", "RENAME"}, x.Verb)
 }

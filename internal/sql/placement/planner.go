@@ -250,8 +250,12 @@ func (p *planner) finish() error {
 	for _, m := range c.Moves {
 		m.To = c.After.VSchema.Database(m.From.Database.Name).Resolve(m.From.Name)
 	}
-	if c.Moves != nil {
+	switch {
+	case c.Moves != nil:
+		p.handTriggersOver(c.Moves[0].From.Database.Name)
 		p.findObstacles()
+	case p.Tree != nil && isChecked(p.Tree):
+		p.handTriggersOver(p.databases()[0])
 	}
 	return nil
 }

@@ -125,6 +125,7 @@ func (p *planner) create() error {
 func (p *planner) setCopy(n tableName, source *catalog.Table) {
 	def := p.setDef(n, source)
 	def.Triggers = nil
+	def.GatewayTriggers = nil
 	def.Drift = nil
 }
 

@@ -264,7 +264,8 @@ func (b *builder) call(x *parse.CallStmt) (*plan.Plan, error) {
 	}
 	// Without its body, nothing shows which shard may run it.
 	isKnown := b.env.Catalog.Database(database).Procedure(x.Name.Name.Name) != nil
-	if !isKnown && !db.AllAtHome() {
+	needsBody := !db.AllAtHome() || b.env.Catalog.Database(database).HasGatewayTriggers()
+	if !isKnown && needsBody {
 		return nil, errcode.New(errcode.NoSuchProcedure, database, x.Name.Name.Name)
 	}
 	p, err := b.onDatabase(database, plan.Other, "the procedure uses no sharded table")

@@ -142,7 +142,7 @@ func (p *problem) include(x *term, name string) {
 		return
 	}
 	bare := *def
-	bare.ForeignKeys, bare.Triggers = nil, nil
+	bare.ForeignKeys, bare.Triggers, bare.GatewayTriggers = nil, nil, nil
 	x.objects.tables[name] = &bare
 	if i, placed := p.index[name]; placed {
 		x.tables = append(x.tables, i)
