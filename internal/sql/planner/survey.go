@@ -38,7 +38,7 @@ func (m *modifier) planDeletion(t *dmlTarget, out *plan.ModifyTarget) {
 	}
 	canBatch := !m.observesRows(t, out) && hasRowKey(t.Def)
 	if d.needsSurvey() || (out.Stepwise && canBatch) {
-		out.KeyWork.Survey = d.survey
+		d.setSurvey(&out.KeyWork, t.Table)
 		out.Stepwise = true
 		out.SurveysTogether = canBatch
 	}
@@ -88,6 +88,16 @@ func newDeletion(env plan.Env, root *vschema.Table) *deletion {
 	return d
 }
 
+// setSurvey makes the deletion of rows from root use a survey.
+func (d *deletion) setSurvey(work *plan.KeyWork, root *vschema.Table) {
+	work.Survey = d.survey
+	def, db := d.def(root), d.env.Catalog.Database(root.Database.Name)
+	isInvolved := func(t *catalog.Table) bool { return d.tables[t] != nil }
+	work.TriggerSeesCascade = def != nil && slices.ContainsFunc(def.Triggers, func(x catalog.Trigger) bool {
+		return x.Event == "DELETE" && x.Timing == "BEFORE" && d.env.Props().TriggerMayUse(db, x, isInvolved)
+	})
+}
+
 func (d *deletion) def(t *vschema.Table) *catalog.Table {
 	return d.env.Catalog.Table(t.Database.Name, t.Name)
 }
@@ -107,7 +117,41 @@ func isActive(key *plan.SurveyKey) bool { return !key.IsPassive }
 
 // needsSurvey reports whether the order can matter within the cascade of a single row.
 func (d *deletion) needsSurvey() bool {
-	return slices.ContainsFunc(d.keys, func(key *plan.SurveyKey) bool { return isActive(key) && !key.IsLocal })
+	return slices.ContainsFunc(d.keys, func(key *plan.SurveyKey) bool {
+		return !key.IsLocal && (isActive(key) || d.mayRemoveDeepRows(key, map[*vschema.Table]bool{}))
+	})
+}
+
+// mayRemoveDeepRows reports whether a key can delete rows that local keys would otherwise reach too
+// deep. seen has the tables that the caller has examined.
+func (d *deletion) mayRemoveDeepRows(key *plan.SurveyKey, seen map[*vschema.Table]bool) bool {
+	if key.Action(true) != vschema.Cascade || seen[key.Child] {
+		return false
+	}
+	seen[key.Child] = true
+	leadsToDeepRows := func(next *plan.SurveyKey) bool { return d.mayRemoveDeepRows(next, seen) }
+	reachesChildTooDeep := func(other *plan.SurveyKey) bool {
+		changesChild := other.IsLocal && other.Child == key.Child && other.Action(true) != vschema.Restrict
+		return changesChild && d.localDepth(other.Parent, map[*vschema.Table]int{})+1 >= plan.MaxCascadeDepth
+	}
+	return slices.ContainsFunc(d.keys, reachesChildTooDeep) ||
+		slices.ContainsFunc(d.survey[key.Child], leadsToDeepRows)
+}
+
+// localDepth returns the length of the longest chain of local cascades that ends at t. It is at
+// least plan.MaxCascadeDepth if the chain includes a cycle.
+func (d *deletion) localDepth(t *vschema.Table, known map[*vschema.Table]int) (depth int) {
+	if depth, found := known[t]; found {
+		return depth
+	}
+	known[t] = plan.MaxCascadeDepth // for a cycle that returns here
+	for _, key := range d.keys {
+		if key.IsLocal && key.Child == t && key.Action(true) == vschema.Cascade {
+			depth = max(depth, d.localDepth(key.Parent, known)+1)
+		}
+	}
+	known[t] = depth
+	return depth
 }
 
 // add adds a table that can lose rows, and all that it cascades into.
