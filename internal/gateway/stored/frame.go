@@ -381,6 +381,9 @@ func (f *frame) selectInto(x *program.SelectInto) error {
 	last := f.session.Last()
 	last.RowCount, last.FoundRows = int64(rows.count()), uint64(rows.count())
 	f.session.SetLast(last)
+	if f.within == "" {
+		f.rowsOfCalls += last.FoundRows
+	}
 	return nil
 }
 

@@ -117,11 +117,12 @@ CREATE PROCEDURE conversions() BEGIN DECLARE wide decimal(20,10); DECLARE s varc
 CALL conversions()
 SET sql_mode = ''
 CALL conversions()
-CREATE PROCEDURE lenient() BEGIN DECLARE i tinyint; SELECT COUNT(*) * 100 INTO i FROM typed; SET @i = i;
-  SET i = '1x'; END
+CREATE PROCEDURE lenient() BEGIN DECLARE i tinyint; SET i = 1000; SET @i = i; SET i = '1x';
+  SELECT COUNT(*) * 100 INTO i FROM typed; END
 SET sql_mode = DEFAULT
 CALL lenient() /* and */
-SHOW WARNINGS
+GET DIAGNOSTICS CONDITION 1 @n = MYSQL_ERRNO
+SELECT @n
 SELECT @i, @@sql_mode = @@global.sql_mode
 SET NAMES latin1
 CALL copy()
