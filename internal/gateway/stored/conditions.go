@@ -102,6 +102,13 @@ func isFatal(err error) bool {
 	return isOutage || isRefusal || e.Code() == errcode.TxnRolledBack
 }
 
+// numberOf returns the number with which a client would get an error.
+func numberOf(err error) uint16 { return backend.ToMySQLError(err).Errno }
+
+// isAboutRows reports whether a statement has failed because of its values, so that the transaction
+// is as it was before.
+func isAboutRows(err error) bool { return !isFatal(err) && !errno.IsTransient(backend.ToMySQLError(err)) }
+
 // instruction runs what a server runs as one instruction, and then the handler for its error or
 // warnings. wasHandled is true if there was one. An error is one that no handler has caught.
 func (f *frame) instruction(run func() error) (next jump, wasHandled bool, err error) {

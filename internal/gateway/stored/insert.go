@@ -579,12 +579,12 @@ func (ins *inserter) updateDuplicate(existing, inserted *row) error {
 	isChanged, isStored, err := ins.updateRow(existing, ins.x.OnDuplicate, ins.updated, func(i int) (datum, error) {
 		return ins.onDuplicate(i, existing, inserted)
 	})
+	if ins.auto >= 0 && (isChanged || ins.affected > 0) {
+		ins.lastID, _ = strconv.ParseUint(string(existing.after[ins.auto].data), 10, 64) // 0 if negative
+	}
 	switch {
 	case isChanged:
 		ins.affected += 2
-		if ins.auto >= 0 {
-			ins.lastID, _ = strconv.ParseUint(string(existing.after[ins.auto].data), 10, 64) // 0 if negative
-		}
 	case isStored && ins.back.Class&pool.FoundRows != 0:
 		ins.affected++
 	case isStored:

@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/program"
@@ -126,7 +127,7 @@ func (w *writer) checkSafeUpdates() error {
 	undo := errors.New("the trial has passed")
 	err = w.session.Atomically(savepointAt(w.atomicDepth+1), func() error {
 		out := w.session.RunStep(Step{SQL: w.sql.Tree.Range().Text(w.sql.Text), SkipsTriggers: true})
-		if errno.Is(out.Err, errno.UnsafeUpdate) || out.Err != nil && (isFatal(out.Err) || errno.IsLockConflict(out.Err)) {
+		if out.Err != nil && (numberOf(out.Err) == errno.UnsafeUpdate || !isAboutRows(out.Err)) {
 			return out.Err
 		}
 		return undo
@@ -392,7 +393,7 @@ func (w *writer) updateRow(
 			d, err = valueOf(i)
 		case w.def.Columns[column].Generated != "":
 			continue
-		case w.isNeeded[column]:
+		case w.converts(column):
 			d, err = w.defaultOf(column)
 		}
 		if err == nil {
@@ -423,15 +424,38 @@ func (w *writer) updateRow(
 	if assignments == nil {
 		return false, true, w.fireAfter("UPDATE", r)
 	}
-	ok, isSkipped, err := w.step("UPDATE" + w.ignoreSQL() + " " + w.table + " SET " + strings.Join(assignments, ", ") +
-		" WHERE " + where)
+	ok, isSkipped, err := w.updateStep(w.table + " SET " + strings.Join(assignments, ", ") + " WHERE " + where)
 	if err != nil || isSkipped {
 		return false, false, err
 	}
-	// A client can ask for the rows that were found instead. Only the text then has the other number.
+	return changedRows(ok) > 0, true, w.fireAfter("UPDATE", r)
+}
+
+// updateStep runs UPDATE with the given clauses. With IGNORE, MariaDB's response does not show that a
+// duplicate key has kept a row from changing, so the statement first runs without it.
+func (w *writer) updateStep(clauses string) (ok wire.OK, isSkipped bool, err error) {
+	ok, _, err = w.step("UPDATE " + clauses)
+	if err == nil || !w.ignores || !isAboutRows(err) {
+		return ok, false, err
+	}
+	ok, isSkipped, again := w.step("UPDATE IGNORE " + clauses)
+	if again != nil || isSkipped || !w.mariaDB {
+		return ok, isSkipped, again
+	}
+	// The gateway has converted all values, so the only other error is that for NULL.
+	isDuplicate := numberOf(err) == errno.DuplicateEntry
+	if changedRows(ok) == 0 && !isDuplicate {
+		return ok, false, refuse("UPDATE IGNORE with NULL for a NOT NULL column, if the row stays as it is")
+	}
+	return ok, isDuplicate, nil
+}
+
+// changedRows returns how many rows an UPDATE has changed. A client can ask for the number of rows
+// that were found instead, and only the text then has the other one.
+func changedRows(ok wire.OK) uint64 {
 	var matched, changed uint64
 	if n, _ := fmt.Sscanf(ok.Info, updateInfo, &matched, &changed); n != 2 {
-		changed = ok.Affected
+		return ok.Affected
 	}
-	return changed > 0, true, w.fireAfter("UPDATE", r)
+	return changed
 }

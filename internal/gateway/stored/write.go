@@ -203,7 +203,7 @@ func (w *writer) newRow() *row {
 // store gives a column of the new row a value. One that the gateway need not know is left for the
 // server to convert.
 func (w *writer) store(r *row, column int, d datum) (err error) {
-	if w.isNeeded[column] {
+	if w.converts(column) {
 		c := &w.def.Columns[column]
 		if d, err = w.convert(d, destination{name: c.Name, typ: &c.Type, ignores: w.ignores}); err != nil {
 			return err
@@ -212,6 +212,10 @@ func (w *writer) store(r *row, column int, d datum) (err error) {
 	r.assign(column, d)
 	return nil
 }
+
+// converts reports whether the gateway has the values of a column converted before it writes them.
+// For IGNORE on MariaDB, see updateStep.
+func (w *writer) converts(column int) bool { return w.isNeeded[column] || w.ignores && w.mariaDB }
 
 // defaultOf returns the default of a column, or NULL if it has none.
 func (w *writer) defaultOf(column int) (datum, error) {

@@ -186,7 +186,7 @@ CREATE TRIGGER account_out AFTER DELETE ON account FOR EACH ROW
 INSERT INTO account (email) VALUES ('A'), ('Bbbb'), (CONCAT('c', 'C')) /* and */
 SELECT LAST_INSERT_ID(), ROW_COUNT()
 @exec INSERT INTO account SET email = 'D', region = 6, visits = DEFAULT
-INSERT INTO account (email, visits) SELECT CONCAT(email, 'X'), id FROM account WHERE id < 3 ORDER BY id
+INSERT INTO account (email, visits, region) SELECT CONCAT(email, 'X'), id, 7 FROM account WHERE id < 3 ORDER BY id
 UPDATE account SET visits = visits + 3, email = CONCAT(email, visits) WHERE id < 7 ORDER BY id
 UPDATE account SET visits = visits * 2 ORDER BY id DESC LIMIT 3
 UPDATE account SET visits = visits WHERE id = 1
@@ -194,7 +194,9 @@ UPDATE account SET email = 'same' ORDER BY id
 UPDATE IGNORE account SET email = 'same' ORDER BY id
 INSERT IGNORE INTO account (id, email) VALUES (1, 'q'), (20, 'SAME'), (21, 'r')
 INSERT INTO account (id, email) VALUES (22, 's'), (1, 't')
-INSERT INTO account (id, email, visits) VALUES (23, 'Same', 9), (24, 'u', 1), (21, 'v', 0)
+@mysql INSERT INTO account (id, email, visits) VALUES (23, 'Same', 9), (24, 'u', 1), (21, 'v', 0) AS new
+  ON DUPLICATE KEY UPDATE visits = account.visits + new.visits
+@mariadb INSERT INTO account (id, email, visits) VALUES (23, 'Same', 9), (24, 'u', 1), (21, 'v', 0)
   ON DUPLICATE KEY UPDATE visits = visits + VALUES(visits)
 REPLACE INTO account (id, email) VALUES (21, 'same'), (25, 'w')
 DELETE a FROM account a JOIN trail t ON t.id = a.id WHERE a.id = 2
