@@ -187,6 +187,7 @@ func (ins *inserter) prepareForConflicts() (err error) {
 	if ins.updated, err = ins.positions(names); err != nil {
 		return err
 	}
+	ins.needAssigned(ins.updated)
 	ins.onDuplicate, err = ins.compileAssignments(nil, ins.x.OnDuplicate, ins.updated, ins.insertedColumn)
 	return err
 }
@@ -520,9 +521,9 @@ func (ins *inserter) storeUnlessDuplicate(r *row) (isRefused bool, _ error) {
 		}
 		assignment = fmt.Sprintf("%[1]s = IF(@%[2]s := 1, %[1]s, %[1]s)", column, value.Ident(flag))
 	}
-	ok, isSkipped, err := ins.step(sql + " ON DUPLICATE KEY UPDATE " + assignment)
+	ok, skippedFor, err := ins.step(sql + " ON DUPLICATE KEY UPDATE " + assignment)
 	switch {
-	case err != nil || isSkipped:
+	case err != nil || skippedFor != 0:
 		return false, err
 	case ok.Affected == 0, flag != "" && ins.vars.User()[flag] != "0":
 		return true, nil

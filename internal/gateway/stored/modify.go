@@ -1,6 +1,7 @@
 package stored
 
 import (
+	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
@@ -196,6 +197,7 @@ func (w *writer) update(x *parse.UpdateStmt) error {
 	}
 	s := selection{with: x.With, from: x.Tables, where: x.WhereSpan, orderBy: x.OrderBySpan, limit: x.Limit}
 	columns := w.op.Target.Assigned
+	w.needAssigned(columns)
 	count := func(isChanged, isStored bool, err error) error {
 		w.records++
 		if isChanged {
@@ -393,7 +395,7 @@ func (w *writer) updateRow(
 			d, err = valueOf(i)
 		case w.def.Columns[column].Generated != "":
 			continue
-		case w.converts(column):
+		case w.isNeeded[column]:
 			d, err = w.defaultOf(column)
 		}
 		if err == nil {
@@ -424,30 +426,39 @@ func (w *writer) updateRow(
 	if assignments == nil {
 		return false, true, w.fireAfter("UPDATE", r)
 	}
-	ok, isSkipped, err := w.updateStep(w.table + " SET " + strings.Join(assignments, ", ") + " WHERE " + where)
-	if err != nil || isSkipped {
+	ok, skippedFor, err := w.step("UPDATE" + w.ignoreSQL() + " " + w.table + " SET " + strings.Join(assignments, ", ") +
+		" WHERE " + where)
+	if err != nil {
 		return false, false, err
 	}
-	return changedRows(ok) > 0, true, w.fireAfter("UPDATE", r)
+	isChanged = changedRows(ok) > 0
+	// MariaDB gives no warning for a duplicate key.
+	r.isSkipped = skippedFor != 0 || w.ignores && w.mariaDB && !isChanged && r.differs()
+	// A server fires the AFTER triggers of a row that an UPDATE has tried to store, even in vain.
+	_, isUpsert := w.sql.Tree.(*parse.InsertStmt)
+	failsCheck := skippedFor == errno.CheckViolated || skippedFor == errno.MariaDBCheckViolated
+	if failsCheck || r.isSkipped && isUpsert {
+		return false, false, nil
+	}
+	return isChanged, true, w.fireAfter("UPDATE", r)
 }
 
-// updateStep runs UPDATE with the given clauses. With IGNORE, MariaDB's response does not show that a
-// duplicate key has kept a row from changing, so the statement first runs without it.
-func (w *writer) updateStep(clauses string) (ok wire.OK, isSkipped bool, err error) {
-	ok, _, err = w.step("UPDATE " + clauses)
-	if err == nil || !w.ignores || !isAboutRows(err) {
-		return ok, false, err
+// differs reports whether an assignment has given a column another value.
+func (r *row) differs() bool {
+	for column, isWritten := range r.isWritten {
+		before, after := r.before[column], r.after[column]
+		if isWritten && (before.isNull() != after.isNull() || !bytes.Equal(before.data, after.data)) {
+			return true
+		}
 	}
-	ok, isSkipped, again := w.step("UPDATE IGNORE " + clauses)
-	if again != nil || isSkipped || !w.mariaDB {
-		return ok, isSkipped, again
+	return false
+}
+
+// needAssigned makes the gateway know the columns that it must compare in differs.
+func (w *writer) needAssigned(columns []int) {
+	for _, column := range columns {
+		w.isNeeded[column] = w.isNeeded[column] || w.ignores && w.mariaDB
 	}
-	// The gateway has converted all values, so the only other error is that for NULL.
-	isDuplicate := numberOf(err) == errno.DuplicateEntry
-	if changedRows(ok) == 0 && !isDuplicate {
-		return ok, false, refuse("UPDATE IGNORE with NULL for a NOT NULL column, if the row stays as it is")
-	}
-	return ok, isDuplicate, nil
 }
 
 // changedRows returns how many rows an UPDATE has changed. A client can ask for the number of rows

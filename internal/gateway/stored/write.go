@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/planfence"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -33,6 +32,8 @@ type row struct {
 	isWritten []bool
 	// mayChange is true while BEFORE triggers run.
 	mayChange bool
+	// isSkipped is true if IGNORE has kept an UPDATE from storing after.
+	isSkipped bool
 }
 
 func (r *row) assign(column int, d datum) { r.after[column], r.isWritten[column] = d, true }
@@ -203,7 +204,7 @@ func (w *writer) newRow() *row {
 // store gives a column of the new row a value. One that the gateway need not know is left for the
 // server to convert.
 func (w *writer) store(r *row, column int, d datum) (err error) {
-	if w.converts(column) {
+	if w.isNeeded[column] {
 		c := &w.def.Columns[column]
 		if d, err = w.convert(d, destination{name: c.Name, typ: &c.Type, ignores: w.ignores}); err != nil {
 			return err
@@ -212,10 +213,6 @@ func (w *writer) store(r *row, column int, d datum) (err error) {
 	r.assign(column, d)
 	return nil
 }
-
-// converts reports whether the gateway has the values of a column converted before it writes them.
-// For IGNORE on MariaDB, see updateStep.
-func (w *writer) converts(column int) bool { return w.isNeeded[column] || w.ignores && w.mariaDB }
 
 // defaultOf returns the default of a column, or NULL if it has none.
 func (w *writer) defaultOf(column int) (datum, error) {
@@ -337,6 +334,9 @@ func (w *writer) fireAfter(event string, r *row) error {
 			needsStoredRow = needsStoredRow || isRead && w.mayDiffer(r, v.Index, event)
 		}
 	}
+	if needsStoredRow && r.isSkipped {
+		return refuse("a row that UPDATE IGNORE skips, if a trigger reads a value of it that the server computes")
+	}
 	if needsStoredRow {
 		where, err := w.whereKey(r.after)
 		if err != nil {
@@ -351,27 +351,29 @@ func (w *writer) fireAfter(event string, r *row) error {
 	return w.fire("AFTER", event, r)
 }
 
-// step runs one of the statements that change the table. isSkipped is true if IGNORE has left a row
-// out because of a constraint.
-func (w *writer) step(sql string) (ok wire.OK, isSkipped bool, _ error) {
+// step runs one of the statements that change the table. If IGNORE has left a row out because
+// of a constraint, skippedFor is the number of that warning.
+func (w *writer) step(sql string) (ok wire.OK, skippedFor uint16, _ error) {
 	if err := w.pace(); err != nil {
-		return ok, false, err
+		return ok, 0, err
 	}
 	defer w.session.SetLast(w.session.Last())
 	out := w.run(Step{SQL: []byte(sql), SkipsTriggers: true})
 	// If the servers have been given the triggers since the statement was planned, they have fired.
 	now := out.Catalog.Table(w.op.Target.Database.Name, w.def.Name)
 	if out.Err == nil && now != w.def && !sameForTriggers(now, w.def) {
-		return ok, false, errDefinitionChanged
+		return ok, 0, errDefinitionChanged
 	}
 	constraints := []uint16{
 		errno.DuplicateEntry, errno.RowIsReferenced, errno.NoParentRow, errno.CheckViolated,
 		errno.MariaDBCheckViolated, errno.NoPartitionForValue, errno.CascadeDuplicate,
 	}
-	isSkipped = out.OK.Warnings > 0 && slices.ContainsFunc(w.session.Last().Warnings, func(w backend.Warning) bool {
-		return slices.Contains(constraints, w.Code)
-	})
-	return out.OK, isSkipped, out.Err
+	for _, warning := range w.session.Last().Warnings {
+		if out.OK.Warnings > 0 && slices.Contains(constraints, warning.Code) {
+			skippedFor = warning.Code
+		}
+	}
+	return out.OK, skippedFor, out.Err
 }
 
 func sameForTriggers(a, b *catalog.Table) bool {

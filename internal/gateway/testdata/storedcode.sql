@@ -191,7 +191,8 @@ UPDATE account SET visits = visits + 3, email = CONCAT(email, visits) WHERE id <
 UPDATE account SET visits = visits * 2 ORDER BY id DESC LIMIT 3
 UPDATE account SET visits = visits WHERE id = 1
 UPDATE account SET email = 'same' ORDER BY id
-UPDATE IGNORE account SET email = 'same' ORDER BY id
+@refused UPDATE IGNORE account SET email = 'same' ORDER BY id
+UPDATE account SET email = 'same' WHERE id = 1
 INSERT IGNORE INTO account (id, email) VALUES (1, 'q'), (20, 'SAME'), (21, 'r')
 INSERT INTO account (id, email) VALUES (22, 's'), (1, 't')
 @mysql INSERT INTO account (id, email, visits) VALUES (23, 'Same', 9), (24, 'u', 1), (21, 'v', 0) AS new
@@ -214,6 +215,9 @@ CREATE TRIGGER line_new BEFORE INSERT ON line FOR EACH ROW
   SET NEW.v = NEW.v + (SELECT COUNT(*) FROM line), @last = NEW.id
 SET @last = 0
 INSERT INTO line VALUES (1, @last), (4, @last), (6, @last)
+CREATE TRIGGER line_up AFTER UPDATE ON line FOR EACH ROW INSERT INTO trail (what) VALUES (CONCAT(OLD.id, '>', NEW.id))
+@mariadb UPDATE IGNORE line SET id = 4 ORDER BY id
+@mariadb INSERT IGNORE INTO line VALUES (1, 0) ON DUPLICATE KEY UPDATE id = 4
 
 @section cascades fire no trigger
 CREATE TABLE project (id int PRIMARY KEY) /*!999999 SHARD BY (id) */

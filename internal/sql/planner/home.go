@@ -81,7 +81,10 @@ func (b *builder) keyspaceIDOfLoad(x *parse.LoadDataStmt) []byte {
 	}
 	// The INSERT statements of the gateway get these checks, and their errors.
 	p := &plan.Plan{Class: plan.Write, Fast: pinnedShard(target.Database, target.Pinned)}
-	if b.placeStoredCode(p, x) != nil || b.mayFireInGateway(x) {
+	if interpreted, err := b.interpretTriggers(x); interpreted != nil || err != nil {
+		return nil
+	}
+	if b.placeStoredCode(p, x) != nil {
 		return nil
 	}
 	return target.Pinned
