@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
@@ -22,7 +23,7 @@ func (b *fixture) inertTriggers(t *testing.T) {
 		CREATE TRIGGER IF NOT EXISTS n3 BEFORE UPDATE`+on+`SET NEW.n = 2
 		CREATE TABLE plain (id BIGINT PRIMARY KEY, n INT)
 		CREATE TRIGGER p1 BEFORE INSERT ON plain FOR EACH ROW SET NEW.n = 1
-		CREATE TRIGGER p2 AFTER INSERT ON plain FOR EACH ROW INSERT INTO noted VALUES (NEW.id, 0) => PLR1660`)
+		CREATE TRIGGER p2 AFTER INSERT ON plain FOR EACH ROW INSERT INTO noted VALUES (NEW.id, 0) => table plain without a control node`)
 
 	def := b.schemaOf("shop").Table("noted")
 	var names []string
@@ -37,6 +38,26 @@ func (b *fixture) inertTriggers(t *testing.T) {
 	}
 	if got := def.GatewayTriggers[2].Body; got != insert {
 		t.Errorf("trigger n1 has the body %s", got)
+	}
+
+	const listing = " FROM information_schema.TRIGGERS g WHERE TRIGGER_SCHEMA = 'shop' AND TRIGGER_NAME = "
+	for sql, want := range map[string]string{
+		"SHOW CREATE TRIGGER n1":                                insert,
+		"SHOW CREATE TRIGGER n2":                                "SET @n = 1 /* ; END WHILE */",
+		"SHOW TRIGGERS WHERE `Trigger` = 'n3'":                  "l: BEGIN SET NEW.n = 1; END l",
+		"SELECT ACTION_STATEMENT" + listing + "'n3'":            "l: BEGIN SET NEW.n = 1; END l",
+		"SELECT UPPER(g.action_statement) x" + listing + "'n1'": "VALUES (NEW.ID + LENGTH(",
+		"SELECT ACTION_STATEMENT" + listing + "'p1'":            "SET NEW.n = 1",
+	} {
+		_, rows, err := c.QueryAll(t.Context(), sql)
+		var got string
+		for _, v := range slices.Concat(rows...) {
+			got += v.String() + " "
+		}
+		hasWrapper := strings.Count(got, "WHILE") > strings.Count(want, "WHILE")
+		if err != nil || hasWrapper || !strings.Contains(got, want) {
+			t.Errorf("%s: got %s, %v, want %s", sql, got, err, want)
+		}
 	}
 	runOrRefuse(t, c, "DROP TABLE noted, plain")
 }

@@ -10,6 +10,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/schemadiff"
 )
@@ -63,8 +65,11 @@ func read(ctx context.Context, c *dba.Conn, database string) (*tabletv1.Definiti
 				return nil, fmt.Errorf("read %s %s: %w", kind, name, err)
 			}
 			o := &tabletv1.Definition{Kind: &kind, Name: &name, Create: []byte(shown.Text(0, createColumn(kind)))}
-			if kind == schemadiff.Table {
+			switch kind {
+			case schemadiff.Table:
 				o.Collations = collations[name]
+			case schemadiff.Trigger:
+				o.Create, _ = ddl.WithOriginalBody(o.Create, parse.Mode{}.WithSQLMode(shown.Text(0, 1)))
 			}
 			out.Objects = append(out.Objects, o)
 		}

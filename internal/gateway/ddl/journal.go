@@ -298,7 +298,7 @@ func (c journalClient) Translate(_ context.Context, sql []byte) (list []ddljourn
 func (c journalClient) Migrate(_ context.Context, spec *migrationv1.Spec, table string) error {
 	r := c.r
 	if spec.GetSpread() {
-		return r.spreadDatabase(spec.GetKeyspace())
+		return r.spreadDatabase(spec)
 	}
 	x, err := sqlddl.ParseAlter(spec.GetSql(), r.back.Mode)
 	if err != nil {

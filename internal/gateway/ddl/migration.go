@@ -201,9 +201,9 @@ func (r *Runner) requestMigration(spec *migrationv1.Spec, toEnd bool, forClient 
 
 // spreadDatabase has a control node define a compact database on all shards of its keyspace. It
 // returns when this gateway has the new vschema. The session must not have an open transaction.
-func (r *Runner) spreadDatabase(database string) error {
+func (r *Runner) spreadDatabase(spec *migrationv1.Spec) error {
 	r.back.LeaveFence() // the workflow's fence would wait for this statement
-	spec := &migrationv1.Spec{Keyspace: &database, Spread: new(true)}
+	database := spec.GetKeyspace()
 	if _, err := r.requestMigration(spec, true, meta.RemoteError); err != nil {
 		return err
 	}

@@ -31,7 +31,7 @@ func (lt *lockedTables) hiddenLocksOf(snap *discovery.Snapshot, named, added []t
 		db := snap.Catalog.Database(l.database.Name)
 		def := db.Table(l.table)
 		usesTables := func(trigger catalog.Trigger) bool { return !props.OnlyEditsRow(db, trigger, lt.back.Mode) }
-		if def != nil && (def.View != nil || slices.ContainsFunc(def.Triggers, usesTables)) {
+		if def != nil && (def.View != nil || slices.ContainsFunc(def.AllTriggers(), usesTables)) {
 			return nil
 		}
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/security/privilege"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -35,6 +36,8 @@ func (edit DefinitionEdit) Row(cols []wire.Column, values [][]byte) [][]byte {
 	for at < len(cols) && (cols[at].Name == "sql_mode" || cols[at].Name == "time_zone") {
 		at++
 	}
+	// SHOW TRIGGERS has only the body.
+	at = max(at, slices.IndexFunc(cols, func(c wire.Column) bool { return c.Name == "Statement" }))
 	if at >= len(values) || values[at] == nil { // NULL if the user may not see the code
 		return values
 	}
@@ -61,8 +64,8 @@ func WithoutCheckMark(number uint16, message string) string {
 	return strings.Replace(message, ddl.CheckMark+"'", "'", 1)
 }
 
-// CreateEdit returns the edit that adds what the servers do not know to the result of SHOW
-// CREATE TABLE or DATABASE, or nil. The warnings name what it had to leave out.
+// CreateEdit returns the edit that turns the servers' definitions in the result of a SHOW statement
+// into the client's, or nil. The warnings name what it had to leave out.
 func (h *Handler) CreateEdit(
 	snap *discovery.Snapshot, tree parse.Statement, p *plan.Plan,
 ) (DefinitionEdit, []backend.Warning, error) {
@@ -74,6 +77,12 @@ func (h *Handler) CreateEdit(
 	// A session that has selected a shard sees that server as it is.
 	if !isShow || scope.Shard != "" || p.Fast == nil {
 		return nil, nil, nil
+	}
+	switch kind := Kind(x); {
+	case kind == "CREATE TRIGGER":
+		return withOriginalTrigger, nil, nil
+	case strings.HasSuffix(kind, "TRIGGERS"):
+		return withOriginalBody, nil, nil
 	}
 	// Without a default database, the planner has found the table by its name.
 	db := snap.VSchema.Database(cmp.Or(x.DB.Name, x.Table.Schema.Name, scope.Database, p.Fast.Database))
@@ -98,6 +107,22 @@ func (h *Handler) CreateEdit(
 		return edit.withoutCheckMarks, warnings, err
 	}
 	return nil, nil, nil
+}
+
+// withOriginalTrigger removes the wrapper of an inert trigger from its CREATE statement.
+func withOriginalTrigger(_ *wire.Column, definition string) string {
+	// The trigger's sql_mode says how its text is quoted. Under another, the wrapper is not found.
+	for _, sqlMode := range []string{"", "ANSI_QUOTES", "NO_BACKSLASH_ESCAPES", "ANSI_QUOTES,NO_BACKSLASH_ESCAPES"} {
+		if original, wasInert := ddl.WithOriginalBody([]byte(definition), parse.Mode{}.WithSQLMode(sqlMode)); wasInert {
+			return string(original)
+		}
+	}
+	return definition
+}
+
+func withOriginalBody(_ *wire.Column, body string) string {
+	original, _ := catalog.CutInert(body, parse.Mode{})
+	return original
 }
 
 func addAutoSharding(_ *wire.Column, definition string) string {

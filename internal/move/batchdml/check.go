@@ -52,6 +52,10 @@ func Check(env plan.Env, sql []byte, tree parse.Statement, padsChars bool, datab
 		return nil, err
 	}
 	s.Target = target
+	// The checks below cannot see what such a trigger does to the rows ahead of the scan.
+	if def.FiresInGateway(s.Verb) {
+		return nil, Refuse("gateways fire the triggers of table %s", def.Name)
+	}
 	if err := s.chooseKey(env, def, padsChars); err != nil {
 		return nil, err
 	}

@@ -195,7 +195,7 @@ func (g *Guard) checkCode(env plan.Env) error {
 		}
 	}
 	for _, t := range g.db.Tables() {
-		for _, trigger := range t.Triggers {
+		for _, trigger := range t.AllTriggers() {
 			if g.assigns(parse.Lexemes([]byte(trigger.Body), env.Mode.WithSQLMode(trigger.SQLMode))) {
 				return Refuse("the trigger %s may change its key meanwhile", trigger.Name)
 			}

@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/security/privilege"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
@@ -152,4 +153,22 @@ func SameCode(a, b *Object) bool {
 	return slices.EqualFunc(lexemes(a), lexemes(b), func(x, y parse.Lexeme) bool {
 		return cmp.Or(x.Name, string(x.Text(a.GetSql()))) == cmp.Or(y.Name, string(y.Text(b.GetSql())))
 	})
+}
+
+// WithOriginalBody returns o, or a copy that a server fires if o is an inert trigger.
+func WithOriginalBody(o *Object) *Object {
+	if o.GetKind() != Trigger {
+		return o
+	}
+	sql, wasInert := ddl.WithOriginalBody(o.GetSql(), modeOf(o))
+	if wasInert {
+		o = proto.CloneOf(o)
+		o.Sql = sql
+	}
+	return o
+}
+
+// IsInert reports whether o is a trigger that only gateways fire.
+func IsInert(o *Object) bool {
+	return o.GetKind() == Trigger && ddl.HasInertLabel(o.GetSql(), modeOf(o))
 }

@@ -148,7 +148,7 @@ func (j *Job) objectScope(m *reshardv1.Movement) stored.Scope {
 // checkObjects returns the obstacles of a plan, including those on the other shards. It adds the
 // objects to part.
 func (r *review) checkObjects(ctx context.Context, part *reshardv1.Movement, plan *objectPlan) error {
-	errs := []error{preflight.Join(plan.Obstacles), r.checkStayTogether(part, plan)}
+	errs := []error{preflight.Join(plan.Obstacles), r.checkStayTogether(part, plan), r.checkInert(plan)}
 	if len(plan.Objects) > maxObjects {
 		errs = append(errs, preflight.Obstacle("workflow "+r.ID,
 			fmt.Sprintf("it would move %d views, routines, triggers and events, and the limit is %d",
@@ -416,6 +416,10 @@ func (pw *partWriter) request(shard *reshardv1.MovementEnd, fl *flavor.Flavor) *
 		belongsHere := isHome || !r.GetHomeOnly()
 		if pw.want(o.GetKind()) && belongsHere && !own {
 			definer := pw.definer(o)
+			// The way back leads to an external server, or to a database whose gateways do not expect it.
+			if !move.Reshards(m) {
+				o = stored.WithOriginalBody(o)
+			}
 			translated := to.Translate(o, definer.account)
 			translated.MayReplaceDefiner = &definer.mayBeReplaced
 			translated.ShardDefiner = pw.shardDefiner(o)

@@ -55,6 +55,23 @@ func hasTrigger(objects []*reshardv1.MovedObject) bool {
 	return slices.ContainsFunc(objects, func(r *reshardv1.MovedObject) bool { return r.GetKind() == stored.Trigger })
 }
 
+// checkInert returns the obstacles for the triggers that gateways fire. Only a reshard keeps them in
+// the catalog of their database throughout. A gateway that missed one would write without it.
+func (r *review) checkInert(plan *objectPlan) error {
+	if move.Reshards(r.whole) || move.IsReverse(r.whole) {
+		return nil
+	}
+	var errs []error
+	for _, o := range plan.Objects {
+		if stored.IsInert(o) {
+			errs = append(errs, preflight.Obstacle(stored.Describe(o),
+				"gateways fire it, and could miss it while table "+o.GetTable()+" moves",
+				"drop it, and create it again after the move"))
+		}
+	}
+	return errors.Join(errs...)
+}
+
 // stopsStreamsEarly reports whether a cutover must stop the streams before it changes the routing.
 func stopsStreamsEarly(m *reshardv1.Movement) bool {
 	// Only a reshard makes its sources read-only. Any other source can still run a TRUNCATE, which

@@ -263,6 +263,8 @@ type attempt struct {
 	// isAwaitedByLog is true if a merged binlog needs the swaps of several shards. It has no
 	// position for a write that runs between them.
 	isAwaitedByLog bool
+	// mayHaveInertTriggers is true if gateways may fire triggers of the tables.
+	mayHaveInertTriggers bool
 	// awaitsAllShards is true in that case, or if the cutover checks rows. Only a control node may
 	// then let the writes go on.
 	awaitsAllShards bool

@@ -44,17 +44,16 @@ func relatives(s constraint.Schema, database, table string) (names []string) {
 	return slices.DeleteFunc(slices.Compact(names), func(name string) bool { return name == table })
 }
 
-// whileHeld calls alter while the gateways buffer the statements on a table and its relatives, and
-// has them read the table's definition before they go on. If a long transaction is in the way,
+// whileHeld calls alter while the gateways buffer the statements on some tables and their relatives,
+// and has them read the definitions before they go on. If a long transaction is in the way,
 // the result is a lock wait timeout, and alter is not called.
-func (m *mover) whileHeld(
-	ctx context.Context, s constraint.Schema, database, table string, servers []keyServer, alter func() error,
+func (j *job) whileHeld(
+	ctx context.Context, database string, tables, relatives []string, servers []keyServer, alter func() error,
 ) error {
-	others := relatives(s, database, table)
-	a := &attempt{job: m.job, c: shadow.Change{SchemaChange: &migrationv1.SchemaChange{
-		DatabaseName: &database, Table: &table, Parents: others,
+	a := &attempt{job: j, c: shadow.Change{SchemaChange: &migrationv1.SchemaChange{
+		DatabaseName: &database, Table: &tables[0], Parents: slices.Concat(tables[1:], relatives),
 	}}}
-	gateways, _ := bus.Gateways(ctx, m.Topo) // without them, the announcements only wait less
+	gateways, _ := bus.Gateways(ctx, j.Topo) // without them, the announcements only wait less
 	a.replyTime = bus.ReplyTime(len(gateways))
 
 	a.drain(ctx)
@@ -67,16 +66,16 @@ func (m *mover) whileHeld(
 	_ = retry.Sleep(ctx, transactionGrace) // the statements check ctx
 	if err := shards.Lock(len(servers), func(i int) error {
 		if servers[i].conn.IsMariaDB() { // its ALTER TABLE does not lock the relatives
-			return awaitUnused(ctx, servers[i].conn, table)
+			return awaitUnused(ctx, servers[i].conn, tables...)
 		}
-		return awaitUnused(ctx, servers[i].conn, append([]string{table}, others...)...)
+		return awaitUnused(ctx, servers[i].conn, slices.Concat(tables, relatives)...)
 	}); err != nil {
 		return err
 	}
 	// No open transaction has the locks that ALTER TABLE needs, so their statements can wait too.
 	stopBuffering()
 	stopBuffering = a.buffer(ctx, bus.Hold)
-	defer m.announceAltered(context.WithoutCancel(ctx), database, []string{table})
+	defer j.announceAltered(context.WithoutCancel(ctx), database, tables)
 	return alter()
 }
 

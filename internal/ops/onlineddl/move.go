@@ -60,6 +60,8 @@ type mover struct {
 	leaders []int
 	// spreads is true if the check has found a compact database. Only a dry run uses it.
 	spreads bool
+	// inert is placement.Change.Inert, for a dry run.
+	inert []string
 }
 
 // movesTable returns the statement of a spec if it changes a placement, and otherwise nil.
@@ -127,10 +129,12 @@ func (m *mover) keyLocks() []string {
 func (m *mover) prepareSteps() []run.Step {
 	spread := m.spreadStep()
 	spread.Do = ifMoving(spread.Do)
+	inert := m.inertStep(m.tablesToHandOver)
+	inert.Do = ifMoving(inert.Do)
 	return []run.Step{{
 		Step: workflow.Step{Name: "check", Changes: "checks that the table can be moved", ReadOnly: true, Tries: 2},
 		Do:   m.check, Observes: true,
-	}, spread, {
+	}, spread, inert, {
 		Step: workflow.Step{
 			Name: "convert foreign keys", Tries: maxAttempts,
 			Changes: "lets the gateways enforce the foreign keys that the move takes from the servers",

@@ -88,6 +88,7 @@ func (m *mover) check(ctx context.Context, w *run.Work) error {
 		found = errors.Join(found, m.checkSpread(ctx))
 	}
 	m.spreads = len(change.Spread) > 0
+	m.inert = change.Inert
 	return reportObstacles(change, found)
 }
 
@@ -108,6 +109,10 @@ func (m *mover) describeStep(w *run.Work, step workflow.Step) {
 	method, _ := w.Facts().Text(factMethod)
 	switch {
 	case method == methodNone, step.Name == "check":
+	case step.Name == inertStepName:
+		if len(m.inert) > 0 {
+			w.Note(strings.Join(m.inert, ", "), step.Changes+"; no cancel or revert undoes that")
+		}
 	case step.Name != spreadStepName:
 		w.Note(strings.Join(m.statement.Tables(), ", "), step.Changes)
 	case m.spreads:
@@ -129,7 +134,7 @@ func reportObstacles(change *placement.Change, found error) error {
 				&constraint.Fault{Object: o.GetObject(), Reason: o.GetProblem(), Fix: o.GetFix()})
 		}
 	}
-	if err := change.Check(nil); err != nil {
+	if err := change.CheckOnceInert(nil); err != nil {
 		return run.Permanent(err)
 	}
 	return nil
@@ -178,6 +183,10 @@ func (m *mover) planHold(s constraint.Schema, all routes) (*placement.Change, er
 	}
 	if len(change.Spread) > 0 {
 		return nil, run.Refused("database %s is no longer on all shards", m.database)
+	}
+	if len(change.Inert) > 0 {
+		return nil, run.Refused("the triggers of table %s have changed during the move; repeat the statement",
+			anyOf(change.Inert))
 	}
 	return change, cmp.Or(checkRoutes(all, change), reportObstacles(change, nil))
 }

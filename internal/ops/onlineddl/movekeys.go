@@ -238,24 +238,15 @@ func (m *mover) withKeyServers(ctx context.Context, keys []placement.Conversion,
 	if err != nil {
 		return err
 	}
-	servers := make([]keyServer, len(d.Shards))
-	defer func() {
-		for _, s := range servers {
-			if s.conn != nil {
-				_ = s.conn.Close()
-			}
-		}
-	}()
-	err = forEach(shardNames(d), func(i int, shard string) error {
-		_, conn, err := m.deps.connect(ctx, d.Keyspace, shard)
-		if err != nil {
-			return err
-		}
-		servers[i] = keyServer{shard: shard, conn: conn}
-		// Without the checks, ADD reads no rows. A statement that waits for a metadata lock blocks
-		// all other users of the table.
-		if err := conn.ExecAll(ctx, "USE "+value.Ident(d.DBName),
-			"SET SESSION foreign_key_checks = 0, lock_wait_timeout = 1"+allowNonStandardKeys); err != nil {
+	servers, err := m.connectAll(ctx, d)
+	defer closeAll(servers)
+	if err != nil {
+		return fmt.Errorf("convert the foreign keys of table %s: %w", keys[0].Table, err)
+	}
+	err = forEach(servers, func(i int, s keyServer) error {
+		shard, conn := s.shard, s.conn
+		// Without the checks, ADD reads no rows.
+		if err := conn.ExecAll(ctx, "SET SESSION foreign_key_checks = 0"+allowNonStandardKeys); err != nil {
 			return onShard(shard, err)
 		}
 		for _, k := range keys {
@@ -303,7 +294,8 @@ func (m *mover) unfinished(ctx context.Context, keys []placement.Conversion) (fo
 func (m *mover) alterKeys(ctx context.Context, s constraint.Schema, keys []placement.Conversion) error {
 	for _, group := range byTable(keys) {
 		if err := m.withKeyServers(ctx, group, func(servers []keyServer) error {
-			return m.whileHeld(ctx, s, group[0].Database, group[0].Table, servers, func() error {
+			database, table := group[0].Database, group[0].Table
+			return m.whileHeld(ctx, database, []string{table}, relatives(s, database, table), servers, func() error {
 				return forEach(servers, func(_ int, server keyServer) error { return server.convert(ctx) })
 			})
 		}); err != nil {
@@ -344,11 +336,11 @@ func (m *mover) withdrawKeys(ctx context.Context, s constraint.Schema, keys []pl
 }
 
 // announceAltered makes the gateways read the definitions of tables.
-func (m *mover) announceAltered(ctx context.Context, database string, tables []string) {
-	ctx, cancel := m.Topo.WithTimeout(ctx, announceTimeout, announceRequests)
+func (j *job) announceAltered(ctx context.Context, database string, tables []string) {
+	ctx, cancel := j.Topo.WithTimeout(ctx, announceTimeout, announceRequests)
 	defer cancel()
 	// Gateways also learn by themselves.
-	_ = bus.Announce(ctx, m.Topo, bus.SchemaChange{Database: database, Verb: "ALTER", Object: "TABLE", Names: tables})
+	_ = bus.Announce(ctx, j.Topo, bus.SchemaChange{Database: database, Verb: "ALTER", Object: "TABLE", Names: tables})
 }
 
 // editVSchema applies edit to the stored vschema of a database. It writes nothing if that changes

@@ -139,7 +139,11 @@ func (j *job) operation(w *workflowv1.Workflow, name string) (run.Operation, err
 	revertHint := "wait for the cutover to finish, and run " + command("reverse-traffic")
 	switch stage := w.GetStage(); {
 	case name == run.FirstOperation && j.spec.GetSpread():
-		return run.Operation{Steps: []run.Step{j.spreadStep()}}, nil
+		steps := []run.Step{j.spreadStep()}
+		if len(j.spec.GetInertTables()) > 0 {
+			steps = append(steps, j.inertStep(j.requestedTables))
+		}
+		return run.Operation{Steps: steps}, nil
 	case name == run.FirstOperation && j.spec.GetPlain():
 		steps := slices.Concat(j.createSteps(), j.cutoverSteps(true), []run.Step{j.removeStep(true)})
 		return run.Operation{Steps: withServerErrors(steps), CancelHint: "wait for the cutover to finish"}, nil

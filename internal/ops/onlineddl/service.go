@@ -275,6 +275,11 @@ func (s *Service) createSpread(
 		Title:  "create database " + d.Name + " on all shards",
 		Claims: []*claim.Claim{claim.Uses.On(pathOf(d))},
 	}
+	if tables := req.GetSpec().GetInertTables(); len(tables) > 0 {
+		request.ID = newID(d.Keyspace, "triggers_"+tables[0])
+		request.Spec = &migrationv1.Spec{Keyspace: &d.Name, Spread: new(true), InertTables: tables}
+		request.Title = "let gateways fire the triggers of table " + d.Name + "." + prose.List(tables, 3)
+	}
 	if req.GetDryRun() {
 		steps, err := s.Workflows.DryRun(ctx, request)
 		return nil, steps, err

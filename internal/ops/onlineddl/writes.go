@@ -32,9 +32,12 @@ func (a *attempt) planWriteStop(ctx context.Context) error {
 		return err
 	}
 	db := vschemas.Database(a.c.ClientDatabase())
-	// Even on one shard, gateways use the catalog for the triggers that they fire.
-	mayHaveGatewayTriggers := db != nil && db.Sharded
-	a.stopsWrites = mayHaveGatewayTriggers || constraint.NeedsDefinitions(db, a.c.GetTable())
+	if db != nil && db.Sharded {
+		if a.mayHaveInertTriggers, err = a.findInertTriggers(ctx); err != nil {
+			return err
+		}
+	}
+	a.stopsWrites = a.mayHaveInertTriggers || constraint.NeedsDefinitions(db, a.c.GetTable())
 	if !a.stopsWrites {
 		return nil
 	}
@@ -69,6 +72,20 @@ func (a *attempt) planWriteStop(ctx context.Context) error {
 	}
 	a.awaitsAllShards = a.isAwaitedByLog || len(a.rowChecks) > 0
 	return nil
+}
+
+// findInertTriggers reports whether gateways may fire triggers of the tables.
+func (a *attempt) findInertTriggers(ctx context.Context) (bool, error) {
+	// An earlier attempt may have dropped the triggers, and not yet have created them again.
+	if a.decided {
+		return true, nil
+	}
+	for _, member := range a.c.Members() {
+		if found, err := shadow.MayHaveInertTriggers(ctx, a.servers[0].Conn, member); found || err != nil {
+			return found, err
+		}
+	}
+	return false, nil
 }
 
 // wasLeftOpen reports whether an earlier attempt has left its redefinition open for the last shard.
@@ -106,7 +123,9 @@ func restoresColumns(sql string) bool {
 func (a *attempt) redefinition(open bool) *topov1.Redefinition {
 	// The plan for a parent depends on the foreign keys of its children.
 	tables := append(a.c.Tables(), a.c.GetParents()...)
-	r := &topov1.Redefinition{Workflow: &a.ID, Tables: tables, Open: &open, AllWrites: &a.isAwaitedByLog}
+	// A gateway that reads the table while it lacks its inert triggers would leave writes to a server.
+	stopsAll := a.isAwaitedByLog || a.mayHaveInertTriggers
+	r := &topov1.Redefinition{Workflow: &a.ID, Tables: tables, Open: &open, AllWrites: &stopsAll}
 	// With the ID, gateways resume their writes as soon as no server has the write block.
 	if !a.awaitsAllShards {
 		r.SchemaChange = new(a.c.GetId())
@@ -129,7 +148,7 @@ func (a *attempt) stopWrites(ctx context.Context) error {
 	if err := a.Topo.Redefine(recording, database, r, a.w.Fence()...); err != nil {
 		return err
 	}
-	change := gatewayfence.Change{Database: database, Tables: r.Tables, Redefined: true, AllWrites: a.isAwaitedByLog}
+	change := gatewayfence.Change{Database: database, Tables: r.Tables, Redefined: true, AllWrites: r.GetAllWrites()}
 	change.Events = a.isAwaitedByLog // a shard that cannot swap is unblocked, as are the others
 	if err := a.deps.fence(ctx, change); err != nil {
 		return err

@@ -205,7 +205,7 @@ func (s *script) preview(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if change.Moves != nil || len(change.Spread) > 0 {
+		if change.Moves != nil || len(change.Spread)+len(change.Inert) > 0 {
 			return nil
 		}
 		err = change.Check(func(database, sql string) (map[string][]string, error) {

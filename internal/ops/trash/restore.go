@@ -21,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/changes/trash"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
@@ -387,10 +388,26 @@ func planVSchema(
 			}
 		}
 	}
+	if table := tableWithInertTriggers(r); table != "" && !doc.Sharded {
+		return nil, errcode.Refused("gateways fired the triggers of table %s, which they do only in a spread database; "+
+			"shard a table of database %s first, or restore the table under another name", table, d.Name)
+	}
 	if doc.Encode() == before {
 		return nil, nil
 	}
 	return doc, nil
+}
+
+// tableWithInertTriggers names a table that gets triggers back which only gateways fire, or is "".
+func tableWithInertTriggers(r restore) string {
+	for _, t := range r.first().GetTables() {
+		at := slices.Index(r.selected(), t.GetName())
+		keepsName := at >= 0 && r.destinations()[at] == t.GetName()
+		if keepsName && slices.ContainsFunc(t.GetDependents().GetTriggers(), stored.IsInert) {
+			return t.GetName()
+		}
+	}
+	return ""
 }
 
 // callAgents calls RestoreTables on all shards of a part, and merges the responses. The error is a

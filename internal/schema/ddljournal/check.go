@@ -16,7 +16,7 @@ func (d *decision) check(ctx context.Context) error {
 	if err := placement.CheckNotMoving(d.before, x.statement()); err != nil {
 		return err
 	}
-	if err := d.Check(x.query(ctx)); err != nil {
+	if err := d.CheckOnceInert(x.query(ctx)); err != nil {
 		return err
 	}
 	// As on a server, DROP may leave an event without its table. No event depends on another.

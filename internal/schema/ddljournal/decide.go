@@ -199,8 +199,9 @@ func (x *execution) decideOn(ctx context.Context, schema constraint.Schema) (*de
 	needsVSchemas := changesVSchemas || x.Fill != nil // for the mark of the new table
 	// A direct statement goes on if it cannot stop the writes, which would then miss their triggers.
 	stopsAllWrites := stopsWrites && d.changesFiring()
+	needsOwnSteps := needsVSchemas || len(change.Inert) > 0
 	needsStop := checksRows || stopsAllWrites
-	d.needsJournal = needsVSchemas || needsStop || needsAllOrNone
+	d.needsJournal = needsOwnSteps || needsStop || needsAllOrNone
 	d.onlyKeeps = x.keeps && !d.needsJournal
 	d.needsJournal = d.needsJournal || x.keeps
 	return d, nil

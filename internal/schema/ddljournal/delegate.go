@@ -37,6 +37,8 @@ func (x *execution) delegate(ctx context.Context, d *decision) (done bool, _ err
 		return true, x.move(ctx, d)
 	case len(spreads) > 0:
 		return false, x.spread(ctx, d, spreads)
+	case len(d.Inert) > 0:
+		return false, x.handTriggersOver(ctx, d)
 	case d.Moves == nil && ddl.AltersTable(x.ddl):
 		return x.alterOnline(ctx, d)
 	}
@@ -88,6 +90,25 @@ func (x *execution) spread(ctx context.Context, d *decision, databases []string)
 		}
 	}
 	return ErrRestart
+}
+
+// handTriggersOver has a control node make the triggers of d.Inert inert, and returns errStale. Only
+// a control node has an account that can create them again with their definers.
+func (x *execution) handTriggersOver(ctx context.Context, d *decision) error {
+	// A statement that is refused anyway must leave the triggers alone.
+	if err := d.check(ctx); err != nil {
+		return err
+	}
+	what := "a change after which gateways fire the triggers of table " + d.Inert[0]
+	if x.HoldsLocks { // the workflow would wait for the session itself
+		return errcode.New(errcode.Unsupported, what+" under LOCK TABLES", "run UNLOCK TABLES first")
+	}
+	if !x.hasControlNode(ctx) {
+		return errcode.New(errcode.Unsupported, what+" without a control node",
+			"start one, or drop those triggers and create them again afterward")
+	}
+	spec := &migrationv1.Spec{Keyspace: &x.database, Spread: new(true), InertTables: d.Inert}
+	return cmp.Or(x.migrate(ctx, d, spec, ""), errStale)
 }
 
 // movesRows reports whether a change of placement needs the workflow that moves rows.

@@ -163,7 +163,7 @@ func (o *firstOwner) makePlan(ctx context.Context) (*plan, error) {
 	if err != nil {
 		return nil, err
 	}
-	sameCourse := (d.Moves == nil) == (early.Moves == nil) && slices.Equal(d.Spread, early.Spread)
+	sameCourse := (d.Moves == nil) == (early.Moves == nil) && slices.Equal(d.Spread, early.Spread) && len(d.Inert) == 0
 	claimed := early.claimedNames()
 	lacksClaim := slices.ContainsFunc(d.claimedNames(), func(n name) bool { return !slices.Contains(claimed, n) })
 	if !sameCourse || lacksClaim || !isSubset(d.vschemas(), early.vschemas()) {

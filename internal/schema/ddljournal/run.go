@@ -81,7 +81,7 @@ func (x *execution) run(ctx context.Context) (*Result, error) {
 	}
 	// A journaled statement is planned again under its claims, from a fresh catalog.
 	d, err := x.decide(ctx, false)
-	isFinal := err != nil || !d.needsJournal
+	isFinal := err != nil || !d.needsJournal || len(d.Inert) > 0
 	if isFinal && len(x.databases) > 0 {
 		d, err = x.decide(ctx, true)
 	}
@@ -110,7 +110,7 @@ func (x *execution) run(ctx context.Context) (*Result, error) {
 	if note, err := x.noEffect(ctx, d); note != nil || err != nil {
 		return &Result{OK: wire.OK{Warnings: 1}, Warnings: note}, err
 	}
-	mayActBeforeJournal := d.Moves != nil || len(d.Spread) > 0 || MayRename(x.Tree)
+	mayActBeforeJournal := d.Moves != nil || len(d.Spread)+len(d.Inert) > 0 || MayRename(x.Tree)
 	if mayActBeforeJournal {
 		if err := x.awaitDatabase(ctx, d); err != nil {
 			return nil, err

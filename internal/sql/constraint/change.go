@@ -113,11 +113,6 @@ func keepsDefinitions(current *catalog.Database, old, db *vschema.Database) erro
 			`"sharded" says which shards have its tables, and a vschema does not create or drop them`,
 			"keep that field, which the first SHARD BY sets")
 	}
-	if !db.Sharded && current.HasGatewayTriggers() {
-		return errcode.New(errcode.PlacementRefused, operation+db.Name,
-			`gateways fire some of its triggers, which they do only if "sharded" is true`,
-			"keep that field, or drop those triggers and create them again afterward")
-	}
 	// A file from before the keys were added would drop them silently, and new ones are not checked
 	// against the rows.
 	for _, def := range current.Tables() {

@@ -122,7 +122,8 @@ func placed(db *vschema.Database, name string) *vschema.Table {
 func (s Schema) Faults(database string) (out []*Fault) {
 	s.VSchema = s.VSchema.WithoutRules()
 	db, c := s.VSchema.Database(database), s.checker()
-	if !Applies(db) && !s.reachesRemoteKeys(db) {
+	hasInertTriggers := db != nil && s.Catalog.Database(database).HasGatewayTriggers()
+	if !Applies(db) && !hasInertTriggers && !s.reachesRemoteKeys(db) {
 		return nil
 	}
 	add := func(f *Fault) {

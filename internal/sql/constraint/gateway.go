@@ -115,6 +115,11 @@ func (s Schema) CheckGatewayTriggers(t *vschema.Table) *Fault {
 		Reason: "gateways must fire it", Fix: "change or drop the trigger",
 		OptOut: optOut(vschema.Triggers, "table "+t.Name),
 	}
+	if !t.Database.Sharded {
+		f.Reason = `it is inert on the servers, and gateways fire triggers only if "sharded" is true in the vschema`
+		f.Fix = "drop the triggers of table " + t.Name + " and create them again through a gateway"
+		return f
+	}
 	if err := s.canRunTriggers(t, def.GatewayTriggers); err != nil {
 		return f.Because(err)
 	}

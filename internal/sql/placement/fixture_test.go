@@ -84,7 +84,7 @@ func (c *cluster) run(sql string) (*Change, error) {
 	}
 	change, err := Plan(c.Schema, st)
 	if err == nil {
-		err = change.Check(noRows)
+		err = change.CheckOnceInert(noRows)
 	}
 	if err != nil {
 		return nil, err
@@ -118,6 +118,9 @@ func (c *cluster) describe(change *Change, err error) string {
 	}
 	for _, name := range change.Spread {
 		parts = append(parts, "spreads "+name)
+	}
+	if len(change.Inert) > 0 {
+		parts = append(parts, fmt.Sprint("inert ", change.Inert))
 	}
 	for _, warning := range change.Warnings {
 		parts = append(parts, warning.Error())

@@ -1,6 +1,7 @@
 package suggest
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -64,18 +65,21 @@ func (p *problem) whyMoves(a assignment, i int) (reasons []string) {
 
 	unmoved := slices.Clone(a)
 	unmoved[i] = 0
-	var neighbors, objects []string
+	var neighbors, objects, inert []string
 	for _, x := range t.terms {
 		v := p.judge(x, a)
-		isTogether := v.fault == nil && !v.remote && v.reach <= AfterLookup
+		isTogether := v.suitsServers() && !v.remote && v.reach <= AfterLookup
 		for _, j := range x.tables {
 			isSharded := p.tables[j].options[a[j]].placement() == Sharded
 			if isTogether && isSharded && j != i {
 				neighbors = append(neighbors, p.tables[j].def.Name)
 			}
 		}
-		if f := p.judge(x, unmoved).fault; f != nil && v.fault == nil {
-			objects = append(objects, f.Object)
+		if before := p.judge(x, unmoved); !before.suitsServers() && v.suitsServers() {
+			objects = append(objects, cmp.Or(before.fault, before.inert).Object)
+		}
+		if v.inert != nil {
+			inert = append(inert, v.inert.Object)
 		}
 	}
 	var one uint64
@@ -89,6 +93,9 @@ func (p *problem) whyMoves(a assignment, i int) (reasons []string) {
 	}
 	if objects != nil {
 		reasons = append(reasons, "The placement suits "+list(objects)+".")
+	}
+	if inert != nil {
+		reasons = append(reasons, "Gateways will fire "+list(inert)+", which makes writes slower.")
 	}
 	if all := t.calls; all > 0 {
 		reasons = append(reasons, fmt.Sprintf("%d of the %s that %s it %s one shard without a global index.", one,

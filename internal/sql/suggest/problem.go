@@ -50,9 +50,14 @@ type verdict struct {
 	reach  Reach
 	remote bool // a foreign key spans shards
 	fault  *constraint.Fault
+	// inert is the fault of a trigger that gateways would fire instead of the servers, or nil.
+	inert *constraint.Fault
 	// work is the weight of all calls of a query, or of what a key adds to calls if it is remote.
 	work float64
 }
+
+// suitsServers reports whether the servers can run the term's stored code.
+func (v verdict) suitsServers() bool { return v.fault == nil && v.inert == nil }
 
 func newProblem(in Input) (*problem, error) {
 	present, err := spread(in.Schema, in.Database)

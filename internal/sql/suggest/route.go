@@ -166,14 +166,14 @@ func (p *problem) moveInTurn(r route, goal assignment) route {
 }
 
 // groupOf returns table i and those that must move in the same statement. A trigger that writes a
-// second table works before both have moved and afterward, but not in between.
+// second table can stay on the servers before both have moved and afterward, but not in between.
 func (p *problem) groupOf(i int, reached, goal assignment) []int {
 	group := []int{i}
 	next := slices.Clone(reached)
 	next[i] = goal[i]
 	for at := 0; at < len(group); at++ {
 		for _, x := range p.tables[group[at]].terms {
-			needsOthers := p.judge(x, next).fault != nil && p.judge(x, goal).fault == nil
+			needsOthers := !p.judge(x, next).suitsServers() && p.judge(x, goal).suitsServers()
 			for _, j := range x.tables {
 				if needsOthers && next[j] != goal[j] {
 					next[j] = goal[j]

@@ -56,6 +56,11 @@ func (p *problem) judge(x *term, a assignment) verdict {
 		v = p.judgeKey(x, d.schema())
 	default:
 		v.fault = d.fault()
+		// SHARD BY hands such a trigger to the gateways, but an import does not.
+		if v.fault != nil && v.fault.NeedsInert != nil && !p.forImport {
+			v.inert = v.fault
+			v.fault = nil
+		}
 	}
 	x.known[string(key)] = v
 	p.work += missWork
@@ -74,6 +79,8 @@ func (p *problem) termScore(x *term, a assignment) score {
 		return score{penalty: refusalPenalty}
 	case v.fault != nil && p.breaks(x, a):
 		return score{penalty: faultPenalty}
+	case v.inert != nil:
+		return score{work: inertCost * p.tables[x.tables[0]].usage(remoteRiskWeight)}
 	// A foreign key that no call uses is no reason to move a small table.
 	case v.remote && x.key.child.belongsOnShards() && x.key.parent.belongsOnShards():
 		return score{work: v.work + remoteCost*x.key.child.usage(remoteRiskWeight)}

@@ -78,6 +78,8 @@ const (
 	indexCost = 0.02
 	// remoteCost is for the child of a foreign key between large tables that spans shards.
 	remoteCost = 0.3
+	// inertCost is for a table with a trigger that gateways fire, which they do row by row.
+	inertCost = 0.6
 	// tieCost orders the columns that are otherwise equal.
 	tieCost = 0.001
 	// minUsage stands for the calls of an empty and unused table, whose keys would all be equal.

@@ -241,13 +241,7 @@ func compareObstacles(t *testing.T, c *cluster.Cluster) {
 		fmt.Sprintf(child, "note", "task"), "CREATE TRIGGER gone BEFORE DELETE ON task FOR EACH ROW DO 1")
 	args := []string{"schema", "suggest", "tracker", "--source", "none", "--place", "note=up,task=unsharded"}
 	const alter = "ALTER TABLE `note` SHARD BY (`up`)"
-	_, err := db.ExecContext(t.Context(), alter)
-	for _, out := range []string{c.Pelorus(args...), fmt.Sprint(err)} {
-		if !strings.Contains(out, "would fire trigger gone") {
-			t.Errorf("the trigger is no obstacle in: %s", out)
-		}
-	}
-	run(t, db, "DROP TRIGGER gone")
+	// Gateways take the trigger over, so that their cascades do not fire it.
 	if out := c.Pelorus(args...); !strings.Contains(out, alter) {
 		t.Errorf("got %s", out)
 	}

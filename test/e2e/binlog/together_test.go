@@ -47,6 +47,7 @@ func TestMovingTogether(t *testing.T) {
 		step("revert", ddlLog.revertsBoth)
 		step("different placements", ddlLog.movesInAllDirections)
 		step("migrations of a parent and its children", ddlLog.revertsAfterParent)
+		step("gateways take the trigger over", ddlLog.movesApart)
 	})
 }
 
@@ -141,9 +142,20 @@ func (l ddlLog) whilePaying(change func()) {
 		"WHERE b.balance BETWEEN 1 AND c.balance", fmt.Sprint(payments))
 }
 
+// movesApart ends with both tables on the same shards again. The replica keeps its original trigger,
+// and gets the original of a new one.
+func (l ddlLog) movesApart() {
+	l.whilePaying(func() {
+		l.exec("ALTER TABLE customer SHARD BY (id), balance_log SHARD BY (balance)",
+			"ALTER TABLE balance_log SHARD BY (customer)")
+	})
+	l.exec("DROP TRIGGER audit", "CREATE TRIGGER audit AFTER UPDATE ON customer FOR EACH ROW "+
+		"INSERT INTO balance_log (customer, balance) VALUES (NEW.id + 1, NEW.balance)")
+	l.wantOnServers("SELECT LEFT(action_statement, 15) FROM information_schema.triggers "+
+		"WHERE trigger_schema = 'shop'", "pelorus_gateway")
+}
+
 func (l ddlLog) refusesToMoveTogether() {
-	l.refuses("", "ALTER TABLE customer SHARD BY (id)", "PLR1807", "ALTER TABLE a SHARD BY (x), b SHARD BY (y)")
-	l.refuses("", "ALTER TABLE customer SHARD BY (id), balance_log SHARD BY (balance)", "PLR1807")
 	l.refuses("online", "ALTER TABLE customer SHARD BY (id), customer SHARD BY NONE", "1066")
 
 	// CREATE is what the second table of any other ALTER TABLE needs.

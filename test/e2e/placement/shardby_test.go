@@ -216,7 +216,10 @@ func (f *fixture) refusals() {
 	f.exec("CREATE TABLE y_log (id int)",
 		"CREATE TRIGGER y_audit AFTER UPDATE ON y FOR EACH ROW INSERT INTO y_log VALUES (NEW.id)",
 		"CREATE EVENT y_purge ON SCHEDULE EVERY 1 DAY DISABLE DO DELETE FROM y WHERE n < 0")
-	f.wantError("ALTER TABLE y SHARD BY (id)", "y_audit", "y_purge")
+	f.wantError("ALTER TABLE y SHARD BY (id)", "y_purge")
+	if n := f.onShards(inertTriggers + "'y'"); n != [2]int64{} {
+		f.t.Errorf("a refused statement has made %v triggers inert", n)
+	}
 	f.wantError("ALTER TABLE y SHARD BY (missing)", "1072")
 	f.exec("DROP TRIGGER y_audit", "DROP EVENT y_purge")
 	f.Pelorus(f.apply("ALTER TABLE y SHARD BY (id)", "--dry-run")...)

@@ -77,6 +77,11 @@ func (l logged) output(texts [][]byte) (out []Output, _ error) {
 	}
 	for _, text := range texts {
 		x := parseDDL(text, l.mode)
+		// No gateway fires a trigger on a consumer that becomes a primary.
+		if ddl.CreatesTrigger(x) {
+			text, _ = ddl.WithOriginalBody(text, l.mode)
+			x = parseDDL(text, l.mode)
+		}
 		if x != nil {
 			var err error
 			if text, err = l.forReplica(text, x); err != nil {

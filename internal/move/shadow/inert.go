@@ -1,0 +1,72 @@
+package shadow
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/ddlnote"
+	"github.com/pelorusdb/pelorus/internal/move/blockers"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+)
+
+// This file replaces the triggers of a table with their inert form, so that gateways can fire them.
+// See docs/design/stored-code.md.
+
+// InertTriggers has all triggers of a table in their inert form, in the order in which they fire.
+// A workflow saves it as JSON, because a server has no definition between DROP and CREATE.
+type InertTriggers struct {
+	Table    string    `json:"table"`
+	Triggers []trigger `json:"triggers"`
+}
+
+// PlanInert reads the triggers of the changed table. reasons says why they cannot be replaced.
+func PlanInert(
+	ctx context.Context, conn *client.Conn, admin blockers.Query, c Change,
+) (_ InertTriggers, reasons []string, err error) {
+	out := InertTriggers{Table: c.GetTable()}
+	if reasons, err = triggerObstacles(ctx, conn, admin, c); err != nil {
+		return out, nil, err
+	}
+	out.Triggers, err = loadTriggers(ctx, conn, c)
+	for i, t := range out.Triggers {
+		var isKnown bool
+		if out.Triggers[i].SQL, isKnown = ddl.WithInertBody(t.SQL, t.mode()); !isKnown {
+			reasons = append(reasons, "the definition of trigger "+t.Name+" cannot be parsed; create it again")
+		}
+	}
+	return out, reasons, err
+}
+
+// ReplaceTriggers gives the changed table these triggers in place of those that it has. It can be
+// repeated after any failure. c.Conn must be a session of DialAdmin, which is of no further use.
+func (c *Cutover) ReplaceTriggers(ctx context.Context, inert InertTriggers) error {
+	if err := c.initSession(ctx); err != nil {
+		return err
+	}
+	// The consumers of a merged binlog keep the original triggers.
+	ddlnote.Hide(c.Conn)
+	var drops, creates []string
+	for _, t := range inert.Triggers {
+		drops = append(drops, "DROP TRIGGER IF EXISTS "+c.qualified(t.Name))
+		creates = append(creates, t.settingsSQL(), string(t.SQL))
+	}
+	err := c.whileWritable(ctx, c.GetTable(), append(drops, creates...))
+	if errno.IsMissingTable(err) { // the empty copy of an unsharded table can be missing
+		return nil
+	}
+	if err != nil {
+		return fmt.Errorf("replace the triggers of table %s: %w", c.GetTable(), err)
+	}
+	return nil
+}
+
+// MayHaveInertTriggers is false if no trigger of the changed table is inert.
+func MayHaveInertTriggers(ctx context.Context, conn *client.Conn, c Change) (bool, error) {
+	_, rows, err := conn.QueryAll(ctx, "SELECT 1 FROM information_schema.triggers WHERE "+c.triggersOf(c.GetTable())+
+		" AND LOCATE("+value.String(catalog.InertPrefix)+", action_statement) > 0")
+	return len(rows) > 0, err
+}

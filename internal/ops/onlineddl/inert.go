@@ -1,0 +1,308 @@
+package onlineddl
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/move/applier"
+	"github.com/pelorusdb/pelorus/internal/move/shadow"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
+	"github.com/pelorusdb/pelorus/internal/redo/footprint"
+	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/placement"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/claim"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+)
+
+// This file hands existing triggers over to the gateways, by making them inert on the servers. No
+// write runs from before the first DROP TRIGGER until all shards have all inert triggers. See
+// docs/design/stored-code.md.
+
+const (
+	inertStepName = "hand triggers to the gateways"
+	// factInert has a []shadow.InertTriggers as JSON, while some shard may lack those triggers.
+	factInert = "inert triggers"
+	// replayTimeout limits the wait for the cross-shard commits that rely on the servers' triggers.
+	replayTimeout = 2 * time.Second
+)
+
+// tableChooser returns the tables whose triggers must become inert in a schema.
+type tableChooser func(w *run.Work, s constraint.Schema) ([]string, error)
+
+// inertStep returns the step that makes triggers inert. They stay so if a later step fails, because
+// gateways can fire them under any placement.
+func (j *job) inertStep(choose tableChooser) run.Step {
+	return run.Step{
+		Step: workflow.Step{
+			Name: inertStepName, Tries: maxAttempts,
+			Changes: "lets the gateways fire the triggers that the servers could no longer run",
+		},
+		Do: func(ctx context.Context, w *run.Work) error {
+			if w.Dry() {
+				return nil
+			}
+			if _, hasBegun := w.Facts().Data(factInert); hasBegun {
+				return j.completeInert(ctx, w)
+			}
+			all, err := j.planInert(ctx, w, choose)
+			if err != nil {
+				return err
+			}
+			return j.replaceTriggers(ctx, w, all)
+		},
+		Undo: j.completeInert,
+	}
+}
+
+// requestedTables is the tableChooser of a spec with inert_tables.
+func (j *job) requestedTables(*run.Work, constraint.Schema) ([]string, error) {
+	return j.spec.GetInertTables(), nil
+}
+
+// tablesToHandOver is the tableChooser of a change of placement.
+func (m *mover) tablesToHandOver(w *run.Work, s constraint.Schema) ([]string, error) {
+	all, err := m.routesOf(w)
+	if err != nil {
+		return nil, err
+	}
+	change, err := placement.PlanHold(s, m.database, m.ID, all.goals()...)
+	if err != nil {
+		return nil, run.Permanent(err)
+	}
+	return change.Inert, reportObstacles(change, nil)
+}
+
+// planInert claims the tables, and reads their triggers.
+func (j *job) planInert(ctx context.Context, w *run.Work, choose tableChooser) ([]shadow.InertTriggers, error) {
+	database := j.spec.GetKeyspace()
+	plan := func() (_ constraint.Schema, tables []string, _ error) {
+		s, err := j.deps.Schemas.ReadRelated(ctx, database)
+		if err == nil {
+			tables, err = choose(w, s)
+		}
+		if err != nil || len(tables) == 0 {
+			return s, nil, err
+		}
+		if tables, err = placement.PlanInert(s, database, tables); err != nil {
+			return s, nil, run.Permanent(err)
+		}
+		return s, tables, nil
+	}
+	_, claimed, err := plan()
+	if err != nil || len(claimed) == 0 {
+		return nil, err
+	}
+	d, err := j.deps.resolve(ctx, database)
+	if err != nil {
+		return nil, err
+	}
+	if err := j.claimTriggers(ctx, w, pathOf(d, claimed...)); err != nil {
+		return nil, err
+	}
+	// The statements for which the claims have waited may have changed the triggers.
+	s, tables, err := plan()
+	if err != nil {
+		return nil, err
+	}
+	for _, table := range tables {
+		if !slices.Contains(claimed, table) {
+			return nil, fmt.Errorf("the triggers of table %s have just changed", table)
+		}
+		// All shards get the triggers of the first.
+		if drift := s.Catalog.Table(database, table).Drift; drift != nil && drift.Writes {
+			return nil, refuseInert(table, "its shards differ: "+drift.Detail+"; see SHOW PELORUS DRIFT")
+		}
+	}
+	return j.readInert(ctx, d, tables)
+}
+
+func refuseInert(table, reason string) error {
+	return run.Refused("gateways cannot take over the triggers of table %s, because %s", table, reason)
+}
+
+// claimTriggers keeps DDL and new migrations away from some tables during the step.
+func (j *job) claimTriggers(ctx context.Context, w *run.Work, path claim.Path) error {
+	claims := claim.Statement(path)
+	for _, c := range claims {
+		c.Step = new(inertStepName)
+	}
+	if err := w.Claim(ctx, claims...); err != nil {
+		return err
+	}
+	// The workflows that exclude a change of placement drop and create triggers themselves. One that
+	// only reads the table's changes does not.
+	conflicts, err := run.Conflicts(ctx, j.Topo, j.ID, claim.Places.On(path))
+	copiers := slices.DeleteFunc(conflicts.With(claim.Refuse), func(c claim.Conflict) bool {
+		return claim.Mode(c.Held.GetMode()) == claim.Feeds
+	})
+	if len(copiers) > 0 {
+		return refuseInert(anyOf(path.Tables), copiers.String())
+	}
+	return err
+}
+
+func (j *job) readInert(
+	ctx context.Context, d *topo.ResolvedDatabase, tables []string,
+) (all []shadow.InertTriggers, _ error) {
+	p, conn, err := j.deps.connect(ctx, d.Keyspace, shardNames(d)[0])
+	if err != nil {
+		return nil, err
+	}
+	defer conn.Close()
+	for _, table := range tables {
+		inert, reasons, err := shadow.PlanInert(ctx, conn, j.admin(p), changeOf(d, table))
+		if err != nil {
+			return nil, err
+		}
+		if len(reasons) > 0 {
+			return nil, refuseInert(table, strings.Join(reasons, ", and "))
+		}
+		all = append(all, inert)
+	}
+	return all, nil
+}
+
+// changeOf names a table for package shadow.
+func changeOf(d *topo.ResolvedDatabase, table string) shadow.Change {
+	return shadow.Change{SchemaChange: &migrationv1.SchemaChange{Database: &d.DBName, Table: &table}}
+}
+
+// completeInert finishes what an earlier attempt has begun, and lets the writes go on. It is also
+// the rollback, because a dropped trigger must come back in one form or the other.
+func (j *job) completeInert(ctx context.Context, w *run.Work) error {
+	var all []shadow.InertTriggers
+	if data, hasBegun := w.Facts().Data(factInert); hasBegun {
+		if err := json.Unmarshal(data, &all); err != nil {
+			return run.Permanent(fmt.Errorf("decode the saved triggers: %w", err))
+		}
+	}
+	return j.replaceTriggers(ctx, w, all)
+}
+
+// replaceTriggers gives all shards the triggers. After a failure, the writes stay stopped only if
+// factInert is set. Without triggers, it only ends a stop that a crash has left.
+func (j *job) replaceTriggers(ctx context.Context, w *run.Work, all []shadow.InertTriggers) error {
+	resumeWrites := func() error {
+		ctx, cancel := j.Topo.WithTimeout(context.WithoutCancel(ctx), fenceTimeout, attemptRequests)
+		defer cancel()
+		return j.Topo.Redefine(ctx, j.spec.GetKeyspace(), &topov1.Redefinition{Workflow: &j.ID}, w.Fence()...)
+	}
+	if len(all) == 0 {
+		return resumeWrites()
+	}
+	d, err := j.deps.resolve(ctx, j.spec.GetKeyspace())
+	if err != nil {
+		return err
+	}
+	servers, err := j.connectAll(ctx, d)
+	defer closeAll(servers)
+	if err != nil {
+		return err
+	}
+	var tables []string
+	for _, inert := range all {
+		tables = append(tables, inert.Table)
+	}
+	return j.whileHeld(ctx, d.Name, tables, nil, servers, func() error {
+		if _, hasBegun := w.Facts().Data(factInert); !hasBegun {
+			if err := j.stopFiring(ctx, w, d.Name, tables, servers); err != nil {
+				_ = resumeWrites() // the next attempt or the rollback repeats it
+				return err
+			}
+			data, err := json.Marshal(all)
+			if err != nil {
+				return err
+			}
+			if err := w.Set(factInert, workflow.Data(data)); err != nil {
+				return err
+			}
+		}
+		if err := w.Save(ctx); err != nil {
+			return err
+		}
+		for _, inert := range all {
+			if err := forEach(servers, func(_ int, s keyServer) error {
+				return onShard(s.shard, j.replaceOnShard(ctx, d, s.shard, inert))
+			}); err != nil {
+				return err
+			}
+			if err := w.Point("triggers replaced"); err != nil {
+				return err
+			}
+		}
+		// No attempt may drop a trigger again once the writes go on.
+		if err := w.Set(factInert, nil); err != nil {
+			return err
+		}
+		if err := w.Save(ctx); err != nil {
+			return err
+		}
+		return resumeWrites()
+	})
+}
+
+// connectAll opens a session on each shard of a database. The caller must call closeAll.
+func (j *job) connectAll(ctx context.Context, d *topo.ResolvedDatabase) ([]keyServer, error) {
+	servers := make([]keyServer, len(d.Shards))
+	return servers, forEach(shardNames(d), func(i int, shard string) error {
+		_, conn, err := j.deps.connect(ctx, d.Keyspace, shard)
+		if err != nil {
+			return err
+		}
+		servers[i] = keyServer{shard: shard, conn: conn}
+		// A statement that waits for a metadata lock blocks all other users of the table.
+		return onShard(shard, conn.ExecAll(ctx, "USE "+value.Ident(d.DBName), "SET SESSION lock_wait_timeout = 1"))
+	})
+}
+
+func closeAll(servers []keyServer) {
+	for _, s := range servers {
+		if s.conn != nil {
+			_ = s.conn.Close()
+		}
+	}
+}
+
+// stopFiring returns when no write can reach the tables that expects the servers to fire triggers.
+func (j *job) stopFiring(
+	ctx context.Context, w *run.Work, database string, tables []string, servers []keyServer,
+) error {
+	r := &topov1.Redefinition{Workflow: &j.ID, Tables: tables, Open: new(true), AllWrites: new(true)}
+	if err := j.Topo.Redefine(ctx, database, r, w.Fence()...); err != nil {
+		return err
+	}
+	change := gatewayfence.Change{Database: database, Tables: tables, Redefined: true, AllWrites: true}
+	if err := j.deps.fence(ctx, change); err != nil {
+		return err
+	}
+	// A replay repeats the statements of its transaction, and not the rows that triggers wrote.
+	return forEach(servers, func(_ int, s keyServer) error {
+		return onShard(s.shard, applier.WaitForCrossShardCommits(ctx, s.conn, footprint.Named(tables...), replayTimeout))
+	})
+}
+
+func (j *job) replaceOnShard(
+	ctx context.Context, d *topo.ResolvedDatabase, shard string, inert shadow.InertTriggers,
+) error {
+	p, err := j.Primary(ctx, d.Keyspace, shard)
+	if err != nil {
+		return err
+	}
+	conn, err := shards.Dial(ctx, p.Tablet, j.deps.DBA)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	c := &shadow.Cutover{Change: changeOf(d, inert.Table), Conn: conn, Admin: j.admin(p), Exempt: j.deps.Trusted}
+	return c.ReplaceTriggers(ctx, inert)
+}
