@@ -140,8 +140,8 @@ var tableScripts = []script{
 		CREATE TABLE log (m INT) ENGINE=MyISAM
 		CREATE TRIGGER g AFTER UPDATE ON doc FOR EACH ROW INSERT INTO log VALUES (NEW.m)
 		CREATE PROCEDURE p() DELETE FROM member
-		ALTER TABLE doc SHARD BY (id) => error PLR1807 && trigger shop.g && procedure shop.p && foreign key k
-		ALTER TABLE log SHARD BY (m) => error PLR1807 && MyISAM && trigger shop.g`},
+		ALTER TABLE log SHARD BY (m) => error PLR1807 && MyISAM && !trigger shop.g
+		ALTER TABLE doc SHARD BY (id) => inert [doc] && DROP FOREIGN KEY k`},
 	{"triggers that gateways take over", "", `
 		CREATE TABLE a (id INT PRIMARY KEY, n INT)
 		CREATE TABLE b (id INT PRIMARY KEY, n INT)
@@ -225,7 +225,7 @@ var keyScripts = []script{
 		checks off
 		CREATE TABLE a (p INT, CONSTRAINT ka FOREIGN KEY (p) REFERENCES p (id)) => FOREIGN KEY && !stores
 		CREATE TABLE b (p INT, CONSTRAINT kb FOREIGN KEY (p) REFERENCES p (id)) SHARD BY (p) USING xxhash => kb(p)>shop.p(id)
-		CREATE TRIGGER g BEFORE INSERT ON b FOR EACH ROW INSERT INTO b VALUES (NEW.p)
+		CREATE TRIGGER g BEFORE UPDATE ON b FOR EACH ROW INSERT INTO b VALUES (NEW.p)
 		CREATE TABLE p (id BIGINT PRIMARY KEY) SHARD BY (id) => error 3780
 		CREATE TABLE p (id INT PRIMARY KEY) => error PLR1660 && trigger shop.g
 		CREATE TABLE p (id INT PRIMARY KEY) SHARD BY (id) => shop.a DROP FOREIGN KEY ka && shop.b ADD CONSTRAINT kb && [shop.p xxhash(id)]

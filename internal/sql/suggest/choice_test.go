@@ -168,8 +168,8 @@ func TestTablesStayOnlyIfRefused(t *testing.T) {
 }
 
 // Gateways run a chain of cascades while its tables are copied, even if it then fits the servers
-// again. The generated schemas rarely have such an obstacle alone.
-func TestObstacleDuringTheCopy(t *testing.T) {
+// again. They must take over the triggers that such a cascade would fire.
+func TestTriggerDuringTheCopy(t *testing.T) {
 	in := input(`9 a (id bigint primary key)
 		9 b (id bigint primary key)
 		9 c (id bigint primary key)
@@ -178,8 +178,8 @@ func TestObstacleDuringTheCopy(t *testing.T) {
 		trigger b:DELETE DO 1`)
 	in.Tables = []string{"a", "b", "c"}
 	r, got := suggest(t, in)
-	_, err := runDDL(in.Schema, "ALTER TABLE a SHARD BY (id), b SHARD BY (id), c SHARD BY (id)")
-	if err == nil || got != "" || !strings.Contains(fmt.Sprint(r.Tables[1].Reasons), "would fire trigger") {
-		t.Errorf("SHARD BY returns %v, and the proposal is %v", err, r.Tables)
+	after := apply(t, in, r).Schema
+	if got != "a=id b=id c=id" || !after.Catalog.Table("shop", "b").HasGatewayTriggers() {
+		t.Errorf("the proposal %v leaves the trigger to the servers, or a table where it is", r.Tables)
 	}
 }

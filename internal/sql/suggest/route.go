@@ -224,7 +224,7 @@ func planMove(
 	if len(obstacles) > 0 {
 		return s, obstacles, nil
 	}
-	moved, err := placement.PlanMove(s, database, goals...)
+	moved, err := placement.PlanMove(s.WithInertTriggers(database, held.Inert...), database, goals...)
 	if err != nil {
 		return s, nil, err
 	}

@@ -234,7 +234,7 @@ func runDDL(s constraint.Schema, text string) (constraint.Schema, error) {
 	if err != nil {
 		return s, err
 	}
-	err = change.Check(func(string, string) (map[string][]string, error) { return nil, nil })
+	err = change.CheckOnceInert(func(string, string) (map[string][]string, error) { return nil, nil })
 	if change.Moves == nil {
 		return change.After, err
 	}
@@ -244,6 +244,11 @@ func runDDL(s constraint.Schema, text string) (constraint.Schema, error) {
 	}
 	s, spreadErr := spread(s, "shop")
 	err = errors.Join(err, spreadErr)
+	if held, holdErr := placement.PlanHold(s, "shop", "w", goals...); err == nil && holdErr == nil {
+		if err = held.CheckOnceInert(nil); err == nil {
+			s = s.WithInertTriggers("shop", held.Inert...)
+		}
+	}
 	for _, stage := range []func() (*placement.Change, error){
 		func() (*placement.Change, error) { return placement.PlanHold(s, "shop", "w", goals...) },
 		func() (*placement.Change, error) { return placement.PlanMove(s, "shop", goals...) },

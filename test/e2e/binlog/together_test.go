@@ -142,8 +142,8 @@ func (l ddlLog) whilePaying(change func()) {
 		"WHERE b.balance BETWEEN 1 AND c.balance", fmt.Sprint(payments))
 }
 
-// movesApart ends with both tables on the same shards again. The replica keeps its original trigger,
-// and gets the original of a new one.
+// movesApart ends with both tables on the same shards again. The replica must get the original of a
+// trigger that is created inert.
 func (l ddlLog) movesApart() {
 	l.whilePaying(func() {
 		l.exec("ALTER TABLE customer SHARD BY (id), balance_log SHARD BY (balance)",
@@ -153,6 +153,10 @@ func (l ddlLog) movesApart() {
 		"INSERT INTO balance_log (customer, balance) VALUES (NEW.id + 1, NEW.balance)")
 	l.wantOnServers("SELECT LEFT(action_statement, 15) FROM information_schema.triggers "+
 		"WHERE trigger_schema = 'shop'", "pelorus_gateway")
+	l.WaitFor("the original trigger on the replica", func() error {
+		return l.replica.CompareQuery(l.t.Context(), l.db,
+			"SELECT action_statement FROM information_schema.triggers WHERE trigger_schema = 'shop'")
+	})
 }
 
 func (l ddlLog) refusesToMoveTogether() {

@@ -2,6 +2,8 @@ package placement
 
 import (
 	"fmt"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -33,10 +35,12 @@ func TestTriggerHandover(t *testing.T) {
 func (f *fixture) createAudited(table string) {
 	f.create(table)
 	f.exec("CREATE TABLE " + table + "_log (id bigint, event char(1))")
-	for _, event := range []string{"INSERT", "UPDATE"} {
-		f.exec(fmt.Sprintf("CREATE TRIGGER %[1]s_%[2]s AFTER %[2]s ON %[1]s FOR EACH ROW "+
-			"INSERT INTO %[1]s_log VALUES (NEW.id, '%.1[2]s')", table, event))
-	}
+	f.exec(auditTrigger(table, "INSERT"), auditTrigger(table, "UPDATE"))
+}
+
+func auditTrigger(table, event string) string {
+	return fmt.Sprintf("CREATE TRIGGER %[1]s_%[2]s AFTER %[2]s ON %[1]s FOR EACH ROW "+
+		"INSERT INTO %[1]s_log VALUES (NEW.id, '%.1[2]s')", table, event)
 }
 
 // wantAudit requires one audit row for each write, and that all shards have so many inert triggers.
@@ -83,8 +87,14 @@ func (f *fixture) auditedMove() {
 	if after := describe(); after != before {
 		f.t.Errorf("the triggers were\n%s\nand are\n%s", before, after)
 	}
-	if out := f.Pelorus("schema", "show", "shop"); !strings.Contains(out, "a_first") || strings.Contains(out, "WHILE") {
-		f.t.Errorf("schema show prints %s", out)
+	file := filepath.Join(f.t.TempDir(), "schema.sql")
+	wanted := f.Pelorus("schema", "show", "shop") + auditTrigger("a", "INSERT") + ";"
+	if err := os.WriteFile(file, []byte(wanted), 0o600); err != nil {
+		f.t.Fatal(err)
+	}
+	out, _ := f.Try("schema", "diff", "shop", "--file", file) // the other triggers differ
+	if !strings.Contains(out, "a_UPDATE") || strings.Contains(out, "a_INSERT") {
+		f.t.Errorf("schema diff prints %s", out)
 	}
 }
 
