@@ -5,6 +5,7 @@ import (
 	"flag"
 	"fmt"
 	"maps"
+	"os"
 	"regexp"
 	"slices"
 	"strings"
@@ -12,6 +13,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -33,6 +35,7 @@ func TestStoredPrograms(t *testing.T) {
 		b := newFixtureOn(t, flavor, layout{servers: 2, keyspaces: keyspaces}, func(*Config) {})
 		single := borrowServer(t, flavor).Addr
 		mustExec(t, connect(t, single, ""), "CREATE DATABASE app")
+		t.Run("script", func(t *testing.T) { b.programScript(t, single) })
 		schemas, programs := 1, 6
 		if testenv.AtLeast(testenv.Full) {
 			schemas, programs = *programSchemas, 20
@@ -56,6 +59,36 @@ func TestStoredPrograms(t *testing.T) {
 			t.Error("that is more than 10%")
 		}
 	})
+}
+
+// programScript runs the programs of testdata/storedprograms.sql, none of which may be refused. Each
+// begins with "@section NAME", and a line can start with @mysql or @mariadb.
+func (b *fixture) programScript(t *testing.T, single string) {
+	testenv.Require(t, testenv.Full)
+	text, err := os.ReadFile("testdata/storedprograms.sql")
+	if err != nil {
+		t.Fatal(err)
+	}
+	sections := strings.Split(string(text), "\n@section ")
+	schema := &storedgen.Schema{}
+	for line := range strings.Lines(sections[0]) {
+		if created := createdTableRE.FindStringSubmatch(line); created != nil {
+			schema.Tables, schema.Create = append(schema.Tables, created[1]), append(schema.Create, line)
+			schema.Contents = append(schema.Contents, "SELECT * FROM "+created[1]+" ORDER BY id")
+		} else if writeRE.MatchString(line) {
+			schema.Fill = append(schema.Fill, line)
+		}
+	}
+	p := newProgramPair(t, schema, single, b.addr)
+	for _, section := range sections[1:] {
+		lines := strings.Split(strings.ReplaceAll(section, "\n@"+b.flavor+" ", "\n"), "\n")
+		t.Run(lines[0], func(t *testing.T) {
+			isSkipped := func(line string) bool { return line == "" || strings.HasPrefix(line, "@m") }
+			if p.check(t, slices.DeleteFunc(lines[1:], isSkipped)) {
+				t.Fail()
+			}
+		})
+	}
 }
 
 // programPair is one schema on the single server and behind the gateway.
@@ -204,7 +237,9 @@ func (p *programPair) define(t *testing.T, setMode, create string) programOutcom
 }
 
 func isProgramRefusal(err error) bool {
-	return errno.Is(err, errno.NotSupportedYet) && strings.Contains(messageOf(err), "PLR")
+	// A transaction that has written a temporary table cannot always commit on several shards.
+	return errno.Is(err, errno.NotSupportedYet) && strings.Contains(messageOf(err), "PLR") ||
+		strings.Contains(messageOf(err), errcode.CODE1215.String())
 }
 
 // messageOf returns the message of an error, including any values of rows.
@@ -222,7 +257,7 @@ func (p *programPair) step(t *testing.T, sessions [2]*client.Conn, line string) 
 		if strings.HasPrefix(strings.TrimPrefix(line, script.Prepared), "CALL ") {
 			return programOutcome{refusal: messageOf(gotErr)}
 		}
-		if o := compareQueries(t, sessions, p.schema.Contents()); o.kind != "" {
+		if o := compareQueries(t, sessions, p.schema.Contents); o.kind != "" {
 			o.kind += " after a refusal"
 			return o
 		}
@@ -240,7 +275,7 @@ func (p *programPair) step(t *testing.T, sessions [2]*client.Conn, line string) 
 	if strings.HasPrefix(line, "SET sql_mode") || line == "BEGIN" {
 		return programOutcome{}
 	}
-	return compareQueries(t, sessions, append(p.schema.Contents(), storedgen.Variables))
+	return compareQueries(t, sessions, append(slices.Clip(p.schema.Contents), storedgen.Variables))
 }
 
 func errorNumber(err error) string {

@@ -2,6 +2,7 @@ package stored
 
 import (
 	"cmp"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -13,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/program"
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
 
 // environment gives the variables of a statement their values.
@@ -36,7 +38,12 @@ func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte,
 		if r.mariaDB && ref.Use == program.General && mayBeJSON(d) && callsJSONFunction(s.Tree) {
 			return nil, refuse("a JSON value of MariaDB that is passed to a function which builds JSON")
 		}
-		sql, isExact, err := d.literal(ref.Use, r.columnOf(s.Tree, ref), r.mariaDB)
+		sql, isExact, err := asArgument(d, s.Tree, ref.Span).literal(ref.Use, r.columnOf(s.Tree, ref), r.mariaDB)
+		// MariaDB puts a number from a local variable into JSON as a string.
+		isLocalNumber := ref.Variable.Storage == program.Local && takesNumber(d.typ)
+		if r.mariaDB && isLocalNumber && isArgument(s.Tree, ref.Span, buildsJSON) {
+			sql = "CONCAT(" + sql + ")"
+		}
 		switch {
 		case err != nil || isExact:
 		case hasOneCollation:
@@ -58,6 +65,36 @@ func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte,
 		useClientName(&edits, s.Text, r.back.Mode, env.database)
 	}
 	return edits.Apply(nil, s.Text), nil
+}
+
+// asArgument returns the bytes of a BIT if it is an argument of a string function. It returns any
+// other value as it is.
+func asArgument(d datum, tree parse.Statement, at parse.Span) datum {
+	if d.isNull() || d.typ == nil || d.typ.Kind != value.KindBit {
+		return d
+	}
+	// The number is how many of the first arguments are strings.
+	const all = math.MaxInt
+	stringArguments := map[string]int{
+		"CONCAT": all, "CONCAT_WS": all, "REPLACE": all, "INSTR": all, "STRCMP": all, "FIND_IN_SET": all, "LOCATE": 2,
+		"LENGTH": 1, "OCTET_LENGTH": 1, "CHAR_LENGTH": 1, "CHARACTER_LENGTH": 1, "BIT_LENGTH": 1, "ASCII": 1, "ORD": 1,
+		"LEFT": 1, "RIGHT": 1, "SUBSTR": 1, "SUBSTRING": 1, "MID": 1, "UPPER": 1, "LOWER": 1, "REVERSE": 1, "QUOTE": 1,
+		"REPEAT": 1, "LPAD": 1, "RPAD": 1, "MD5": 1, "SHA1": 1, "SHA2": 1, "CRC32": 1, "TO_BASE64": 1,
+	}
+	if !isArgument(tree, at, func(function string, i int) bool { return i < stringArguments[function] }) {
+		return d
+	}
+	return datum{typ: typeNamed("longblob"), data: bytesOfBit(d.data, d.typ)}
+}
+
+// bytesOfBit returns the bytes of a BIT that a server has printed as a number.
+func bytesOfBit(digits []byte, t *catalog.Type) []byte {
+	n, _ := strconv.ParseUint(string(digits), 10, 64)
+	raw := make([]byte, (t.Length+7)/8)
+	for at := len(raw) - 1; at >= 0; at, n = at-1, n>>8 {
+		raw[at] = byte(n)
+	}
+	return raw
 }
 
 // sharesCollation reports whether all strings among the variables have the same collation.
@@ -84,11 +121,27 @@ func mayBeJSON(d datum) bool {
 // callsJSONFunction reports whether a statement calls a function that quotes a string, but embeds
 // a JSON value as it is.
 func callsJSONFunction(tree parse.Statement) bool {
-	builders := []string{"JSON_OBJECT", "JSON_ARRAY", "JSON_SET", "JSON_INSERT", "JSON_REPLACE", "JSON_ARRAY_APPEND",
-		"JSON_ARRAY_INSERT", "JSON_ARRAYAGG", "JSON_OBJECTAGG"}
 	return contains(tree, func(n parse.Node) bool {
 		f, ok := n.(*parse.FuncCall)
-		return ok && slices.Contains(builders, f.Name)
+		return ok && buildsJSON(f.Name, 0)
+	})
+}
+
+func buildsJSON(function string, _ int) bool {
+	builders := []string{"JSON_OBJECT", "JSON_ARRAY", "JSON_SET", "JSON_INSERT", "JSON_REPLACE", "JSON_ARRAY_APPEND",
+		"JSON_ARRAY_INSERT", "JSON_ARRAYAGG", "JSON_OBJECTAGG"}
+	return slices.Contains(builders, function)
+}
+
+// isArgument reports whether the expression at a place is an argument that matches.
+func isArgument(tree parse.Statement, at parse.Span, matches func(function string, position int) bool) bool {
+	return contains(tree, func(n parse.Node) bool {
+		call, ok := n.(*parse.FuncCall)
+		if !ok {
+			return false
+		}
+		i := slices.IndexFunc(call.Args, func(e parse.Expr) bool { return semantics.Unparen(e).Range() == at })
+		return i >= 0 && matches(call.Name, i)
 	})
 }
 
@@ -254,7 +307,9 @@ func withDeclaredTypes(sink exec.Sink, tree parse.Statement, typeOf func(parse.E
 func (s *typedSink) Columns(cols []wire.Column) error {
 	cols = slices.Clone(cols)
 	for i, t := range s.types {
-		if i < len(cols) {
+		if i < len(cols) && cols[i].Type == wire.TypeBit { // it has its bytes already
+			delete(s.types, i)
+		} else if i < len(cols) {
 			describe(&cols[i], t)
 		}
 	}
@@ -265,13 +320,8 @@ func (s *typedSink) Columns(cols []wire.Column) error {
 func (s *typedSink) Row(values [][]byte) error {
 	for i, t := range s.types {
 		if t.Kind == value.KindBit && i < len(values) && values[i] != nil {
-			n, _ := strconv.ParseUint(string(values[i]), 10, 64) // the statement has it as a number
-			raw := make([]byte, (t.Length+7)/8)
-			for at := len(raw) - 1; at >= 0; at, n = at-1, n>>8 {
-				raw[at] = byte(n)
-			}
 			values = slices.Clone(values)
-			values[i] = raw
+			values[i] = bytesOfBit(values[i], t) // the statement has it as a number
 		}
 	}
 	return s.Sink.Row(values)

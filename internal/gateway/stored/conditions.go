@@ -107,7 +107,9 @@ func numberOf(err error) uint16 { return backend.ToMySQLError(err).Errno }
 
 // isAboutRows reports whether a statement has failed because of its values, so that the transaction
 // is as it was before.
-func isAboutRows(err error) bool { return !isFatal(err) && !errno.IsTransient(backend.ToMySQLError(err)) }
+func isAboutRows(err error) bool {
+	return !isFatal(err) && !errno.IsTransient(backend.ToMySQLError(err))
+}
 
 // instruction runs what a server runs as one instruction, and then the handler for its error or
 // warnings. wasHandled is true if there was one. An error is one that no handler has caught.

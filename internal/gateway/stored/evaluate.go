@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/program"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
 
@@ -163,7 +164,17 @@ func (f *frame) text(s *program.SQL) (_ string, ok bool, _ error) {
 // keepOperand evaluates the operand of CASE into the user variable name, and returns SQL for it. It
 // returns "" for an operand that can be evaluated again for each branch.
 func (f *frame) keepOperand(s *program.SQL, name string) (string, error) {
-	if _, isKnown := f.known(s, s.Expr(), f.environment()); isKnown {
+	// That is better, because a user variable has few types, and the precedence of a column's collation.
+	mayVary := contains(s.Expr(), func(n parse.Node) bool {
+		switch x := n.(type) {
+		case *parse.FuncCall:
+			return f.isStoredCall(x) || props.Call(x).Is(props.Nondeterministic)
+		case *parse.Variable, *parse.RawExpr, parse.Query:
+			return true
+		}
+		return false
+	})
+	if !mayVary && props.UsesOf(s.Tree, f.back.Mode) == 0 {
 		return "", nil
 	}
 	defer f.asExpression()()
@@ -203,10 +214,7 @@ func (f *frame) isTrue(s, operand *program.SQL, kept string) (bool, error) {
 		for _, ref := range operand.Refs {
 			both.Refs = append(both.Refs, program.Ref{Span: shift(ref.Span), Variable: ref.Variable})
 		}
-		pieces = []any{"SELECT ", shift(operand.Expr().Range()), " = ", s.Expr().Range()}
-		if !isKnown {
-			pieces = []any{"SELECT ", shift(operand.Expr().Range()), " = (", s.Expr().Range(), ")"}
-		}
+		pieces = []any{"SELECT (", shift(operand.Expr().Range()), ") = (", s.Expr().Range(), ")"}
 		s = both
 	}
 	query, err := f.derive(s, pieces...)

@@ -460,7 +460,12 @@ func (f *frame) plain(s *program.SQL) error {
 			return nil
 		})
 	}
-	out := f.run(step)
+	var out Outcome
+	if f.within != "" {
+		out = f.runWithin(step, s.Tree)
+	} else {
+		out = f.run(step)
+	}
 	if out.Err != nil {
 		return out.Err
 	}

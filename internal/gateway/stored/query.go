@@ -41,9 +41,9 @@ type site struct {
 	// isConstant is true if the arguments do not depend on a row. The only key is then "".
 	isConstant bool
 	// yields is true if the result may meet a column with another collation, which then applies.
-	yields bool
-	keys       []string // of the results, in the order in which they were added
-	results    map[string]datum
+	yields  bool
+	keys    []string // of the results, in the order in which they were added
+	results map[string]datum
 	// failures has the errors, which count only if the query still needs those results at the end.
 	failures map[string]error
 }
@@ -67,7 +67,11 @@ func (r *Runner) query(st Statement, op *plan.Interpret) (ok wire.OK, err error)
 		if err != nil {
 			return ok, err
 		}
-		out := r.run(Step{SQL: sql, Sink: st.Sink})
+		sink, err := r.withViewTypes(st.Sink, tree, op)
+		if err != nil {
+			return ok, err
+		}
+		out := r.run(Step{SQL: sql, Sink: sink})
 		return out.OK, out.Err
 	}
 	c := &caller{Runner: r, st: st, op: op, sql: program.NewSQL(st.SQL, tree, noVariables)}
@@ -286,7 +290,7 @@ func (c *caller) replaceCalls(edits *parse.Edits, root parse.Node, shift *int) (
 			return err == nil
 		}
 		var sql string
-		sql, err = c.lookup(c.siteOf(n.(*parse.FuncCall)))
+		sql, err = c.lookup(c.siteOf(n.(*parse.FuncCall)), n.Range())
 		span := n.Range()
 		if shift != nil {
 			span = parse.Span{Start: span.Start - *shift, End: span.End - *shift}
@@ -298,11 +302,11 @@ func (c *caller) replaceCalls(edits *parse.Edits, root parse.Node, shift *int) (
 	return changed, err
 }
 
-// lookup returns the expression that stands for a call.
-func (c *caller) lookup(s *site) (string, error) {
+// lookup returns the expression that stands for the call at a place.
+func (c *caller) lookup(s *site, at parse.Span) (string, error) {
 	null, err := c.resultSQL(s, datum{typ: &s.function.Def.Returns})
 	if d, isKnown := s.results[""]; isKnown && s.isConstant {
-		return c.resultSQL(s, d)
+		return c.resultSQL(s, asArgument(d, c.sql.Tree, at))
 	}
 	key := "''"
 	if !s.isConstant && err == nil {
@@ -322,7 +326,7 @@ func (c *caller) lookup(s *site) (string, error) {
 	sql.WriteString("CASE " + key)
 	for _, known := range s.keys {
 		// The NULL in the last branch gives strings the collation of the function.
-		result, _, err := s.results[known].literal(program.General, nil, c.mariaDB)
+		result, _, err := asArgument(s.results[known], c.sql.Tree, at).literal(program.General, nil, c.mariaDB)
 		if err != nil {
 			return "", err
 		}
@@ -352,6 +356,7 @@ func (c *caller) keySQL(s *site) (string, error) {
 		}
 		text := "(" + string(edits.Apply(nil, arg.Range().Text(c.sql.Text))) + ")"
 		// Numbers and times have the character set binary. CHARSET does not evaluate its argument.
+		probe := text
 		other := "CONCAT('b', HEX(CAST(" + text + " AS BINARY)))"
 		switch t := &s.function.Def.Params[i].Type; {
 		case isFloating(t):
@@ -363,9 +368,11 @@ func (c *caller) keySQL(s *site) (string, error) {
 			continue
 		case contains(arg, c.mayDivide):
 			return "", refuse("a quotient as an argument that function " + s.function.Def.Name + " takes as a string")
+		default: // so has MySQL's JSON, whose text is UTF-8
+			probe = "CONCAT(" + text + ")"
 		}
-		parts = append(parts, fmt.Sprintf("IFNULL(IF(CHARSET(%[1]s) = 'binary', %[2]s, "+
-			"CONCAT('s', HEX(CONVERT(%[1]s USING utf8mb4)))), 'z')", text, other), "'_'")
+		parts = append(parts, fmt.Sprintf("IFNULL(IF(CHARSET(%[3]s) = 'binary', %[2]s, "+
+			"CONCAT('s', HEX(CONVERT(%[1]s USING utf8mb4)))), 'z')", text, other, probe), "'_'")
 	}
 	return "CONCAT(" + strings.Join(parts, ", ") + ")", nil
 }
@@ -584,6 +591,43 @@ func (r *Runner) withoutViews(sql []byte, tree parse.Statement, op *plan.Interpr
 		return nil, err
 	}
 	return edits.Apply(nil, sql)[tree.Range().Start:], nil
+}
+
+// withViewTypes gives the columns of a view their types. A function's BIT would be a number otherwise.
+func (r *Runner) withViewTypes(sink exec.Sink, tree parse.Statement, op *plan.Interpret) (exec.Sink, error) {
+	query, _ := tree.(*parse.SelectStmt)
+	for name, view := range op.Views {
+		isBit := func(c catalog.Column) bool { return c.Kind == value.KindBit }
+		if sink == nil || !slices.ContainsFunc(view.Columns, isBit) {
+			continue
+		}
+		var from *parse.TableRef
+		if query != nil && len(query.From) == 1 {
+			from, _ = query.From[0].(*parse.TableRef)
+		}
+		if from == nil || len(op.Views) > 1 || name != r.databaseOf(from.Table)+"."+from.Table.Name.Name {
+			return nil, refuse("view " + view.Name + ", which has a BIT column, together with other tables")
+		}
+		var columns []*catalog.Column
+		for _, item := range query.Items {
+			if ref, ok := item.Expr.(*parse.ColumnRef); ok {
+				columns = append(columns, view.Column(ref.Name.Name))
+			} else if !item.Star {
+				columns = append(columns, nil)
+			}
+			for i := 0; item.Star && i < len(view.Columns); i++ {
+				columns = append(columns, &view.Columns[i])
+			}
+		}
+		types := map[int]*catalog.Type{}
+		for i, c := range columns {
+			if c != nil && isBit(*c) {
+				types[i] = &c.Type
+			}
+		}
+		sink = &typedSink{sink, types}
+	}
+	return sink, nil
 }
 
 // queryOfView returns the query of a view as the session must write it.

@@ -475,15 +475,15 @@ func keepsScale(e parse.Expr) bool {
 }
 
 // strictError returns the first of the warnings that is an error when a strict server assigns or
-// stores a value, or nil.
-func (r *Runner) strictError(warnings []backend.Warning) error {
+// stores a value, or nil. Those with one of the further numbers count too.
+func (r *Runner) strictError(warnings []backend.Warning, further ...uint16) error {
 	codes := []uint16{
 		errno.TruncatedValue, errno.DivisionByZero, errno.WrongFunctionValue, errno.DatetimeOverflow,
 		errno.IncorrectValue, errno.IllegalValue, errno.DataTruncated, errno.ColumnOutOfRange, errno.InvalidLogarithm,
 		errno.GroupConcatCut, errno.ResultTooLarge, errno.MariaDBDataOverflow, errno.MariaDBBadData,
 	}
 	i := slices.IndexFunc(warnings, func(w backend.Warning) bool {
-		return w.Level == "Warning" && slices.Contains(codes, w.Code)
+		return w.Level == "Warning" && (slices.Contains(codes, w.Code) || slices.Contains(further, w.Code))
 	})
 	if i < 0 {
 		return nil

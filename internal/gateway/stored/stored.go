@@ -126,6 +126,10 @@ type Runner struct {
 	// atomicDepth counts the enclosing calls of atomically. handlers counts the running programs
 	// since the innermost one that can handle an error.
 	atomicDepth, handlers int
+	// isInStrictWrite is true on MySQL while a write without IGNORE is running; see runWithin.
+	isInStrictWrite bool
+	// env is that of the innermost statement's plan.
+	env plan.Env
 	// hasSignaled is true once code has raised an error itself, which no repetition would change.
 	hasSignaled bool
 	// raised has the warnings of the running instruction.
@@ -165,10 +169,10 @@ func (r *Runner) Run(st Statement) (ok wire.OK, warnings []backend.Warning, err 
 		r.hasSignaled, r.locksReads = false, false
 	}
 	r.depth++
-	outerRaised, hidden := r.raised, r.hidden
-	r.raised = nil
+	outerRaised, outerEnv, hidden := r.raised, r.env, r.hidden
+	r.raised, r.env = nil, st.Plan.Env
 	defer func() {
-		r.raised = outerRaised
+		r.raised, r.env = outerRaised, outerEnv
 		r.unhide(hidden)
 		if r.depth--; r.depth == 0 {
 			r.finish()
@@ -243,7 +247,8 @@ func (r *Runner) pace() error {
 // atomically makes run one statement: it has one time, and leaves no rows changed if it fails.
 func (r *Runner) atomically(writes bool, run func() error) error {
 	// The enclosing statement fails and is undone too, unless a handler catches the error.
-	isCovered := r.atomicDepth > 0 && r.handlers == 0
+	// In a function or trigger, a server undoes nothing even then; see partial.go.
+	isCovered := r.atomicDepth > 0 && (r.handlers == 0 || r.within != "")
 	if isCovered || !writes && r.back.Tx.Open() {
 		defer r.back.FixTime()()
 		return run()

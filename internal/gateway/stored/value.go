@@ -203,7 +203,8 @@ func (d datum) numberSQL(use program.Use, column *catalog.Type, asNumber bool) (
 	switch {
 	case t.Zerofill && mayBecomeText && !d.isNull():
 		return "", refuse("a ZEROFILL value that may be used as a string")
-	case t.Kind == value.KindBit && use == program.Stored && column != nil && !asNumber:
+	// A server copies the bytes of a BIT into a TEXT or BLOB, but its digits into a shorter string.
+	case t.Kind == value.KindBit && use == program.Stored && column != nil && maxBytes(column) >= 0:
 		return d.bits(), nil
 	case isFloating(t) && strings.Contains(t.SQL, ",") && mayBecomeText: // it is printed with its scale
 		return fmt.Sprintf("ROUND(CAST(%s AS DOUBLE), %d)", text, t.Scale), nil

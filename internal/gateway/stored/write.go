@@ -100,8 +100,14 @@ func (r *Runner) write(st Statement, op *plan.Interpret) (wire.OK, error) {
 		return wire.OK{}, err
 	}
 	defer r.asExpression()()
+	dialect, err := r.vars.Dialect()
+	if err != nil {
+		return wire.OK{}, err
+	}
+	defer func(outer bool) { r.isInStrictWrite = outer }(r.isInStrictWrite)
+	r.isInStrictWrite = r.isInStrictWrite || !r.mariaDB && !w.ignores && dialect.IsStrict()
 	earlierID := r.session.Last().InsertID
-	err := r.atomically(true, func() error {
+	err = r.atomically(true, func() error {
 		w.totals = totals{}
 		return run()
 	})

@@ -103,6 +103,8 @@ type Schema struct {
 	Tables, Create []string
 	// Fill has an INSERT for each table but the log.
 	Fill []string
+	// Contents has a query for the rows of each table.
+	Contents []string
 
 	isMariaDB bool
 	types     []*dataType
@@ -155,7 +157,7 @@ func NewSchema(r *rand.Rand, isMariaDB bool) *Schema {
 		}
 		s.addTable(d, fmt.Sprint("t", i), placement)
 	}
-	s.Tables = append(s.Tables, "log")
+	s.Tables, s.Contents = append(s.Tables, "log"), append(s.Contents, "SELECT place, what FROM log ORDER BY id")
 	s.Create = append(s.Create, "CREATE TABLE log (id BIGINT AUTO_INCREMENT PRIMARY KEY, place INT, what BLOB) "+
 		script.Placement+"(id) */")
 	return s
@@ -195,15 +197,8 @@ func (s *Schema) addTable(d dice, name, placement string) {
 	}
 	s.tables, s.Tables = append(s.tables, t), append(s.Tables, name)
 	s.Create = append(s.Create, fmt.Sprintf("CREATE TABLE %s (%s)%s", name, strings.Join(parts, ", "), placement))
+	s.Contents = append(s.Contents, "SELECT * FROM "+name+" ORDER BY id")
 	s.Fill = append(s.Fill, "INSERT INTO "+name+" ("+names(t.columns)+") VALUES "+strings.Join(rows, ", "))
-}
-
-// Contents returns a query for each table, in the order of Tables.
-func (s *Schema) Contents() (queries []string) {
-	for _, t := range s.tables {
-		queries = append(queries, "SELECT * FROM "+t.name+" ORDER BY id")
-	}
-	return append(queries, "SELECT place, what FROM log ORDER BY id")
 }
 
 func names(values []value) string {
