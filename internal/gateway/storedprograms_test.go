@@ -97,7 +97,8 @@ type programPair struct {
 	addrs  [2]string // of the server and of the gateway
 	admins [2]*client.Conn
 	// defined has the definitions that exist, by kind and name. Shrinking keeps most of them.
-	defined map[string]string
+	defined            map[string]string
+	hasMariaDBFunction bool
 }
 
 func newProgramPair(t *testing.T, schema *storedgen.Schema, single, gateway string) *programPair {
@@ -180,7 +181,10 @@ func (p *programPair) reproduction(lines []string) string {
 	return strings.Join(append(setup, storedgen.Start, program), "\n")
 }
 
-var definitionRE = regexp.MustCompile(`^(SET sql_mode = '\w*'); (CREATE (\w+ \w+).*)`)
+var (
+	definitionRE = regexp.MustCompile(`^(SET sql_mode = '\w*'); (CREATE (\w+ \w+).*)`)
+	affectedRE   = regexp.MustCompile(`affected \d+`)
+)
 
 // run runs a program in new sessions, on tables with their initial rows.
 func (p *programPair) run(t *testing.T, marked []string) programOutcome {
@@ -189,6 +193,7 @@ func (p *programPair) run(t *testing.T, marked []string) programOutcome {
 		lines = append(lines, script.Unmarked(line))
 	}
 	p.dropExcept(t, lines)
+	p.hasMariaDBFunction = p.schema.IsMariaDB && strings.Contains(strings.Join(lines, ""), "CREATE FUNCTION f0")
 	p.both(t, "SET sql_mode = DEFAULT", "BEGIN")
 	for _, table := range p.schema.Tables {
 		p.both(t, "DELETE FROM "+table)
@@ -239,7 +244,7 @@ func (p *programPair) define(t *testing.T, setMode, create string) programOutcom
 func isProgramRefusal(err error) bool {
 	// A transaction that has written a temporary table cannot always commit on several shards.
 	return errno.Is(err, errno.NotSupportedYet) && strings.Contains(messageOf(err), "PLR") ||
-		strings.Contains(messageOf(err), errcode.CODE1215.String())
+		strings.Contains(messageOf(err), errcode.NotReplayable.String())
 }
 
 // messageOf returns the message of an error, including any values of rows.
@@ -264,6 +269,11 @@ func (p *programPair) step(t *testing.T, sessions [2]*client.Conn, line string) 
 		return programOutcome{refusal: messageOf(gotErr)}
 	}
 	want, wantErr := programResponse(t, sessions[0], line)
+	// MariaDB's count for a CALL includes the rows of each call of a function, of which a server's
+	// plan decides the number.
+	if p.hasMariaDBFunction && strings.Contains(line, "CALL ") {
+		got, want = affectedRE.ReplaceAllString(got, ""), affectedRE.ReplaceAllString(want, "")
+	}
 	if got != want {
 		kind := "response"
 		if wantErr != nil || gotErr != nil {

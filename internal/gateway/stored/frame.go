@@ -381,9 +381,7 @@ func (f *frame) selectInto(x *program.SelectInto) error {
 	last := f.session.Last()
 	last.RowCount, last.FoundRows = int64(rows.count()), uint64(rows.count())
 	f.session.SetLast(last)
-	if f.within == "" {
-		f.rowsOfCalls += last.FoundRows
-	}
+	f.rowsOfCalls += last.FoundRows
 	return nil
 }
 
@@ -472,7 +470,7 @@ func (f *frame) plain(s *program.SQL) error {
 	if f.results != nil && f.results.Started() {
 		return f.results.NextResult(wire.OK{Warnings: uint16(len(f.raised))})
 	}
-	if _, isCall := s.Tree.(*parse.CallStmt); f.within == "" && !isCall {
+	if _, isCall := s.Tree.(*parse.CallStmt); !isCall {
 		f.rowsOfCalls += out.OK.Affected
 	}
 	return nil

@@ -138,7 +138,7 @@ type Runner struct {
 	hidden, mostHidden int
 	// idleSteps counts the instructions since the last statement on a server.
 	idleSteps int
-	// rowsOfCalls adds up the rows that the statements of procedures have changed.
+	// rowsOfCalls adds up the rows that the statements of all code have changed.
 	rowsOfCalls uint64
 
 	// These last until the outermost Run returns.

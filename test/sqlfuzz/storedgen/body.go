@@ -97,7 +97,7 @@ func (s scope) handler() string {
 		return "BEGIN " + s.statements(1) + "END"
 	}
 	area := s.oneOf("", "CURRENT ", "STACKED ")
-	if s.isMariaDB {
+	if s.IsMariaDB {
 		area = ""
 	}
 	// Only the messages of SIGNAL are the same everywhere.

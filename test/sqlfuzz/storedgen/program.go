@@ -132,7 +132,7 @@ func (g *generator) addProcedures() {
 	}
 	g.run(3, func(s scope) string {
 		// MariaDB 10.11 can crash in a prepared CALL with a subquery among its arguments.
-		s.isPlain = g.isMariaDB
+		s.isPlain = g.IsMariaDB
 		return s.call(pick(g.dice, append(g.procedures, g.procedures[len(g.procedures)-1])))
 	})
 }

@@ -106,9 +106,10 @@ type Schema struct {
 	// Contents has a query for the rows of each table.
 	Contents []string
 
-	isMariaDB bool
-	types     []*dataType
-	tables    []table
+	IsMariaDB bool
+
+	types  []*dataType
+	tables []table
 }
 
 type dice struct{ *rand.Rand }
@@ -148,7 +149,7 @@ func when(isAllowed bool, weight int) int {
 
 // NewSchema generates four tables, of which at most one is unsharded, and a log.
 func NewSchema(r *rand.Rand, isMariaDB bool) *Schema {
-	d, s := dice{r}, &Schema{isMariaDB: isMariaDB, types: dataTypes(isMariaDB)}
+	d, s := dice{r}, &Schema{IsMariaDB: isMariaDB, types: dataTypes(isMariaDB)}
 	unsharded := d.IntN(5)
 	for i := range 4 {
 		placement := " " + script.Placement + d.oneOf("(id)", "(id)", "(k)") + " */"
