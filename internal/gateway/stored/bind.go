@@ -41,7 +41,7 @@ func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte,
 		sql, isExact, err := asArgument(d, s.Tree, ref.Span).literal(ref.Use, r.columnOf(s.Tree, ref), r.mariaDB)
 		// MariaDB puts a number from a local variable into JSON as a string.
 		isLocalNumber := ref.Variable.Storage == program.Local && takesNumber(d.typ)
-		if r.mariaDB && isLocalNumber && isArgument(s.Tree, ref.Span, buildsJSON) {
+		if r.mariaDB && isLocalNumber && isArgument(s.Tree, ref.Span, constructsJSON) {
 			sql = "CONCAT(" + sql + ")"
 		}
 		switch {
@@ -121,16 +121,15 @@ func mayBeJSON(d datum) bool {
 // callsJSONFunction reports whether a statement calls a function that quotes a string, but embeds
 // a JSON value as it is.
 func callsJSONFunction(tree parse.Statement) bool {
+	modifiers := []string{"JSON_SET", "JSON_INSERT", "JSON_REPLACE", "JSON_ARRAY_APPEND", "JSON_ARRAY_INSERT"}
 	return contains(tree, func(n parse.Node) bool {
 		f, ok := n.(*parse.FuncCall)
-		return ok && buildsJSON(f.Name, 0)
+		return ok && (constructsJSON(f.Name, 0) || slices.Contains(modifiers, f.Name))
 	})
 }
 
-func buildsJSON(function string, _ int) bool {
-	builders := []string{"JSON_OBJECT", "JSON_ARRAY", "JSON_SET", "JSON_INSERT", "JSON_REPLACE", "JSON_ARRAY_APPEND",
-		"JSON_ARRAY_INSERT", "JSON_ARRAYAGG", "JSON_OBJECTAGG"}
-	return slices.Contains(builders, function)
+func constructsJSON(function string, _ int) bool {
+	return slices.Contains([]string{"JSON_OBJECT", "JSON_ARRAY", "JSON_ARRAYAGG", "JSON_OBJECTAGG"}, function)
 }
 
 // isArgument reports whether the expression at a place is an argument that matches.

@@ -119,7 +119,8 @@ func (ins *inserter) prepare() (err error) {
 			ins.needKey()
 		}
 	}
-	ins.inBatches = ins.isPlain() && ins.increment == 1 && !ins.noticesBatches()
+	keepsEarlierRows := ins.within != "" && ins.handlers > 0 // see partial.go
+	ins.inBatches = ins.isPlain() && ins.increment == 1 && !keepsEarlierRows && !ins.noticesBatches()
 	if ins.findsConflicts() {
 		return ins.prepareForConflicts()
 	}
