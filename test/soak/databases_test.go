@@ -27,7 +27,7 @@ const (
 // furtherTables returns the sorted tables of each further database. The tenants are compact.
 func furtherTables() map[string][]string {
 	return map[string][]string{
-		depot:     {"author", "crate", "folder", "page", "remark", "task", "thread"},
+		depot:     {"author", "crate", "folder", "page", "remark", "stock", "stock_log", "task", "thread"},
 		"tenant1": {"item"}, "tenant2": {"item"},
 	}
 }
@@ -53,6 +53,9 @@ func (s *soak) createFurtherDatabases() {
 		"author_id int NOT NULL, up bigint, FOREIGN KEY (thread_id) REFERENCES thread (id) ON DELETE CASCADE, "+
 		"FOREIGN KEY (author_id) REFERENCES author (id), FOREIGN KEY (up) REFERENCES remark (id) ON DELETE CASCADE) "+
 		"SHARD BY (id)")
+	for _, statement := range stockSchema() {
+		s.execute(depot, statement)
+	}
 }
 
 // databases returns the databases of the bank's keyspace, except for the first.
@@ -106,6 +109,8 @@ func (s *soak) checkDatabases(restored bool) {
 			if restored {
 				tables = slices.DeleteFunc(tables, isScratch)
 			}
+			// The client Stocks would notice if its trigger were missing.
+			tables = slices.DeleteFunc(tables, func(name string) bool { return name == "stock_trail" })
 			if err == nil && !slices.Equal(tables, want) {
 				return fmt.Errorf("the servers have %v, want %v", tables, want)
 			}

@@ -25,9 +25,6 @@ type environment struct {
 // bind returns a statement with the values of its variables. If locksReads is true, its subqueries
 // take shared locks.
 func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte, error) {
-	if s.Tree == nil {
-		return s.Text, nil
-	}
 	var edits parse.Edits
 	changed := make([]parse.Span, len(s.Refs))
 	hasOneCollation := !s.MixesCollations && sharesCollation(s.Refs)

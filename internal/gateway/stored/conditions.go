@@ -135,6 +135,9 @@ func (f *frame) instruction(run func() error) (next jump, wasHandled bool, err e
 	}
 	f.session.SetLast(last)
 	if err != nil && f.endsProgram(err) {
+		if _, handler := f.handlerFor(candidates[0]); handler != nil && f.within == "" {
+			f.hasSkippedHandler = true
+		}
 		return jump{}, false, err
 	}
 	// Among several warnings, the last one that has a handler counts.

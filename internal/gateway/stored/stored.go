@@ -128,6 +128,8 @@ type Runner struct {
 	atomicDepth, handlers int
 	// hasSignaled is true once code has raised an error itself, which no repetition would change.
 	hasSignaled bool
+	// hasSkippedHandler is true once an error has ended a procedure in spite of its handler.
+	hasSkippedHandler bool
 	// raised has the warnings of the running instruction.
 	raised []backend.Warning
 	// hidden counts the user variables in use for values; see hide.
@@ -162,8 +164,9 @@ func (r *Runner) Run(st Statement) (ok wire.OK, warnings []backend.Warning, err 
 	}
 	if r.depth == 0 {
 		r.programs, r.definers = map[any]*program.Program{}, map[string]*users.Account{}
-		r.hasSignaled, r.locksReads = false, false
+		r.hasSignaled, r.hasSkippedHandler, r.locksReads = false, false, false
 	}
+	wasInTxn := r.back.Tx.Open() || !r.back.Tx.Autocommit
 	r.depth++
 	outerRaised, hidden := r.raised, r.hidden
 	r.raised = nil
@@ -184,6 +187,14 @@ func (r *Runner) Run(st Statement) (ok wire.OK, warnings []backend.Warning, err 
 		ok, err = r.write(st, op)
 	default:
 		ok, err = r.query(st, op)
+	}
+	// The handler may have been the procedure's only way to undo half of its work. The client would
+	// commit that with its next transaction.
+	if r.hasSkippedHandler && r.depth == 1 && r.back.Tx.Open() {
+		r.back.Rollback()
+		if wasInTxn && !errors.Is(err, ErrSessionEnds) {
+			err = errcode.Wrap(errcode.TxnRolledBack, err, "a procedure could not handle an error of the gateway")
+		}
 	}
 	ok.Warnings = uint16(len(r.raised))
 	return ok, r.raised, err

@@ -43,9 +43,7 @@ func (s Schema) Bypasses(database string) *Bypasses {
 	probe := s.checker()
 	for _, r := range current.Routines() {
 		// The statements of a routine that gateways run pass through gateways.
-		isRunByGateways := r.Kind != catalog.Event && probe.routine(db, r, false).Fault != nil &&
-			probe.routineFault(db, r) == nil
-		if isRunByGateways {
+		if probe.interpreted(db, r) != nil {
 			continue
 		}
 		// One procedure with dynamic SQL, which gateways refuse to call, must not cost every table

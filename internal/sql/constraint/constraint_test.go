@@ -5,7 +5,10 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/catalogtest"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
@@ -117,9 +120,46 @@ ALTER EVENT e DO UPDATE a SET v = (SELECT MAX(v) FROM b) => table a`)
 func checkCase(t *testing.T, s Schema, database, line string) {
 	t.Helper()
 	script, want, refused := strings.Cut(strings.TrimSpace(line), " => ")
-	err := s.CheckDDL(database, strings.Split(script, "&&"), noRows)
+	statements := strings.Split(script, "&&")
+	err := s.CheckDDL(database, statements, noRows)
+	// A routine that gateways can run is accepted. The case then says why no server can.
+	if reasons := after(s, database, statements).Interpreted(database); err == nil && reasons != nil {
+		if f := reasons[len(reasons)-1]; !f.Deferred {
+			err = f.Err()
+		}
+	}
 	if (err != nil) != refused || !strings.Contains(fmt.Sprint(err), want) {
 		t.Errorf("%s: got %v, want %q", script, err, want)
+	}
+}
+
+func after(s Schema, database string, statements []string) Schema {
+	d := ddl.NewDraft(s.Catalog.Database(database), s.Mode)
+	for _, text := range statements {
+		stmt, _ := parse.Parse([]byte(text), s.Mode)
+		if x, ok := stmt.(*parse.DDLStmt); ok {
+			d.Apply([]byte(text), x)
+		}
+	}
+	s.Catalog = catalog.New(0, append(s.Catalog.Databases(), catalog.Merge(database, &d.Shard))...)
+	return s
+}
+
+// TestGatewaysRunRoutines checks which routines on sharded tables are refused when they are created.
+func TestGatewaysRunRoutines(t *testing.T) {
+	s := testSchema(t, "")
+	for body, construct := range map[string]string{
+		"DELETE FROM a": "",
+		"BEGIN PREPARE s FROM @text; EXECUTE s; END":           "",
+		"BEGIN XA START 'x'; DELETE FROM a; END":               "XA",
+		"SELECT id FROM a USING NEWER SYNTAX":                     "NEWER",
+		"FOR r IN (SELECT * FROM a) DO DELETE FROM b; END FOR": "FOR",
+	} {
+		err := s.CheckDDL("shop", []string{"CREATE PROCEDURE p() " + body}, noRows)
+		_, named, isRefused := strings.Cut(fmt.Sprint(err), "gateways cannot run")
+		if (err != nil) != (construct != "") || err != nil && (!isRefused || !strings.Contains(named, construct)) {
+			t.Errorf("%s: got %v, want a refusal of %q", body, err, construct)
+		}
 	}
 }
 

@@ -25,13 +25,37 @@ func (f *Fault) Because(err error) *Fault {
 // routineFault returns the fault of a routine that neither the servers nor gateways can run.
 func (c *checker) routineFault(db *vschema.Database, r *catalog.Routine) *Fault {
 	f := c.routine(db, r, false).Fault
-	if f == nil {
-		return nil
+	// A gateway forwards the calls in any other database without looking at the routine.
+	if f == nil || !Applies(db) {
+		return f
 	}
 	if _, err := program.OfRoutine(c.Catalog.Database(db.Name), r); err != nil {
 		return f.Because(err)
 	}
 	return nil
+}
+
+// Interpreted returns why the servers cannot run those routines of a database that gateways run.
+func (s Schema) Interpreted(database string) (reasons []*Fault) {
+	s.VSchema = s.VSchema.WithoutRules()
+	db, c := s.VSchema.Database(database), s.checker()
+	if !Applies(db) {
+		return nil
+	}
+	for _, r := range s.Catalog.Database(database).Routines() {
+		if f := c.interpreted(db, r); f != nil {
+			reasons = append(reasons, f)
+		}
+	}
+	return reasons
+}
+
+// interpreted returns why the servers cannot run a routine, if gateways run it.
+func (c *checker) interpreted(db *vschema.Database, r *catalog.Routine) *Fault {
+	if r.Kind == catalog.Event || c.routineFault(db, r) != nil {
+		return nil
+	}
+	return c.routine(db, r, false).Fault
 }
 
 // withRemedy sets NeedsInert in the fault of a trigger of t, if gateways could run all its triggers.

@@ -86,7 +86,7 @@ func TestWanted(t *testing.T) {
 func TestCodeCannotBypassDeclaredIndex(t *testing.T) {
 	const (
 		index   = "CREATE INDEX g ON u (a) $G"
-		routine = "CREATE PROCEDURE p(k INT) UPDATE u SET a = 1 WHERE s = k"
+		routine = "CREATE EVENT e ON SCHEDULE EVERY 1 DAY DO UPDATE u SET a = 1"
 	)
 	for _, order := range [][2]string{{index, routine}, {routine, index}} {
 		s := schemaOf(testVSchema(t, ""), shardAfter(t, twoKeys+order[0]))

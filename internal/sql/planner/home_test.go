@@ -93,8 +93,8 @@ func TestUnshardedTablesStayAtHome(t *testing.T) {
 		analyze table post, fee => all shards
 		checksum table post, fee => all shards
 		alter table post add a int => every shard
-		begin not atomic select * from fees; end => PLR1001
-		begin not atomic delete from member; end => PLR1001`)
+		begin not atomic select * from fees; end => Interpret
+		begin not atomic delete from member; end => Interpret`)
 }
 
 func TestCallsThatNeedTheHome(t *testing.T) {
@@ -104,11 +104,11 @@ func TestCallsThatNeedTheHome(t *testing.T) {
 		select nextval(ids) from fee`+gathered+`
 		insert into fee values (1, nextval(ids), factor(2)) => Insert
 		insert into fee select member_id, id + 1, factor(amount) from fee`+gathered+`
-		insert into fee values (1, 1, 1) on duplicate key update amount = factor(2) => PLR1001
-		update fee set amount = factor(id) => PLR1001
+		insert into fee values (1, 1, 1) on duplicate key update amount = factor(2) => Interpret
+		update fee set amount = factor(id) => Interpret
 		update fee set amount = nextval(ids) where member_id = 1 => PLR1001
-		select bump() from fee => PLR1001
-		select factor(amount), paid(member_id) from fee => PLR1001`)
+		select bump() from fee => Interpret
+		select factor(amount), paid(member_id) from fee => Interpret`)
 
 	p := planIn(t, homeEnv(t, ""), "insert into fee values (1, nextval(ids), 3)")
 	if op, ok := p.Root.(*plan.Insert); !ok || !op.Staged || string(op.Source.Pinned) != "\xc0" {
@@ -119,8 +119,8 @@ func TestCallsThatNeedTheHome(t *testing.T) {
 func TestOptOutOfRoutines(t *testing.T) {
 	checkPlans(t, homeEnv(t, `"shard_local": ["routines"],`), `select paid(4) => by h
 		select paid(member_id) from fee => all shards
-		select paid(1), paid(4) => PLR1001
-		select id, paid(id) from member => PLR1001
+		select paid(1), paid(4) => Interpret
+		select id, paid(id) from member => Interpret
 		select total(0) => sees only one shard
 		select total(0) from fee => all shards
 		call statement(4) => by h
@@ -128,9 +128,9 @@ func TestOptOutOfRoutines(t *testing.T) {
 	checkPlans(t, homeEnv(t, `"shard_local_routines": ["PROCEDURE statement", "FUNCTION total"],`),
 		`call statement(4) => by h
 		select total(0) => any shard
-		select id, paid(id) from member => PLR1001
-		call everything(0) => PLR1660`)
-	checkPlans(t, homeEnv(t, ""), `call statement(4) => PLR1660.*"PROCEDURE statement"`)
+		select id, paid(id) from member => Interpret
+		call everything(0) => Interpret`)
+	checkPlans(t, homeEnv(t, ""), `call statement(4) => Interpret`)
 }
 
 func TestWritingFunctionRunsOnce(t *testing.T) {
@@ -233,7 +233,7 @@ func TestNamesInAnotherCase(t *testing.T) {
 		select * from Fee where member_id = 1 => by h
 		delete from FEE => all shards
 		truncate FEE => every shard
-		begin not atomic truncate FEE; end => PLR1001
-		begin not atomic delete from FEE; end => PLR1001
+		begin not atomic truncate FEE; end => Interpret
+		begin not atomic delete from FEE; end => Interpret
 		select * from POST`)
 }

@@ -51,7 +51,8 @@ func TestReplayable(t *testing.T) {
 				t.Errorf("%s: %v", test.sql, err)
 				continue
 			}
-			safe := p.Replay.Unsafe(false) == ""
+			_, isTakenApart := p.Root.(*plan.Interpret) // its steps have plans of their own
+			safe := p.Replay.Unsafe(false) == "" && !isTakenApart
 			if safe != (env.Replayable && test.safe) {
 				t.Errorf("%s, replayable %t: safe is %t\n%s", test.sql, env.Replayable, safe, p.Explain())
 			}

@@ -226,13 +226,14 @@ func (p *parser) text(t parse.Cursor) string {
 	return string(written)
 }
 
-// sql parses a statement. It accepts unknown syntax that names no variable.
+// sql parses a statement. One of which the parser knows only the first words must name no variable.
 func (p *parser) sql(text string) *SQL {
 	tree, err := parse.Parse([]byte(text), p.out.Mode)
 	if err != nil {
-		tree = nil
+		p.refuse("the statement %.60q", text)
+		return &SQL{}
 	}
-	if _, hasOnlyWords := tree.(*parse.OtherStmt); tree == nil || hasOnlyWords {
+	if _, hasOnlyWords := tree.(*parse.OtherStmt); hasOnlyWords {
 		for _, t := range parse.Lexemes([]byte(text), p.out.Mode) {
 			isRow := p.table != nil && (t.Word == "NEW" || t.Word == "OLD")
 			if isRow || t.Name != "" && p.variable("", t.Name) != nil {

@@ -10,7 +10,6 @@ import (
 // represented by a SELECT with that one item.
 type SQL struct {
 	Text []byte
-	// Tree is nil if the parser does not know the statement, which then has no Refs.
 	Tree parse.Statement
 	Refs []Ref
 	// MixesCollations is false if all strings in the statement are known to be literals or variables.
@@ -77,9 +76,6 @@ func resolvedPart(tree parse.Statement) parse.Node {
 			return nil
 		}
 		return x.Query
-	}
-	if tree == nil {
-		return nil
 	}
 	return tree
 }

@@ -74,6 +74,16 @@ func (d *design) fault() *constraint.Fault {
 	return nil
 }
 
+// interpreted returns why gateways would run a routine instead of the servers, or nil.
+func (d *design) interpreted() *constraint.Fault {
+	for _, f := range d.schema().Interpreted(d.source.Name) {
+		if !f.Deferred {
+			return f
+		}
+	}
+	return nil
+}
+
 // env returns the planner's view of the design, once all its global indexes have been built.
 func (d *design) env(mode parse.Mode) plan.Env {
 	s := d.schema()

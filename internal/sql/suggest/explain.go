@@ -95,7 +95,7 @@ func (p *problem) whyMoves(a assignment, i int) (reasons []string) {
 		reasons = append(reasons, "The placement suits "+list(objects)+".")
 	}
 	if inert != nil {
-		reasons = append(reasons, "Gateways will fire "+list(inert)+", which makes writes slower.")
+		reasons = append(reasons, "Gateways will run "+list(inert)+", which is slower.")
 	}
 	if all := t.calls; all > 0 {
 		reasons = append(reasons, fmt.Sprintf("%d of the %s that %s it %s one shard without a global index.", one,

@@ -61,6 +61,9 @@ func (p *problem) judge(x *term, a assignment) verdict {
 			v.inert = v.fault
 			v.fault = nil
 		}
+		if v.suitsServers() {
+			v.inert = d.interpreted()
+		}
 	}
 	x.known[string(key)] = v
 	p.work += missWork
@@ -79,7 +82,7 @@ func (p *problem) termScore(x *term, a assignment) score {
 		return score{penalty: refusalPenalty}
 	case v.fault != nil && p.breaks(x, a):
 		return score{penalty: faultPenalty}
-	case v.inert != nil:
+	case v.inert != nil && len(x.tables) > 0:
 		return score{work: inertCost * p.tables[x.tables[0]].usage(remoteRiskWeight)}
 	// A foreign key that no call uses is no reason to move a small table.
 	case v.remote && x.key.child.belongsOnShards() && x.key.parent.belongsOnShards():

@@ -152,10 +152,10 @@ func TestPlacements(t *testing.T) {
 			9000 t (id bigint primary key, owner bigint not null)
 			9 rate (id bigint primary key)
 			procedure p SELECT * FROM t JOIN rate WHERE owner = k`},
-		{name: "dynamic SQL gets no opt-out", stays: "procedure shop.p", in: `
+		{name: "dynamic SQL gets no opt-out", want: "t=id", in: `
 			9000 t (id bigint primary key)
 			procedure p PREPARE s FROM @text`},
-		{name: "nor in an import", stays: "procedure shop.p", forImport: true, in: `
+		{name: "nor in an import", want: "t=id", forImport: true, in: `
 			9000 t (id bigint primary key)
 			procedure p PREPARE s FROM @text`},
 		{name: "two tables move at once", in: logged, want: "account=id log=account_id"},
@@ -163,7 +163,7 @@ func TestPlacements(t *testing.T) {
 		{name: "an import keeps foreign keys on the servers", in: shopKeys, forImport: true,
 			want: "country=reference customer=id orders=customer_id product=reference"},
 		{name: "or leaves their tables", in: chain, forImport: true, stays: "move-tables"},
-		{name: "stored code writes a child", stays: "procedure shop.add", in: `
+		{name: "stored code writes a child", want: "t=id", in: `
 			90 member (id bigint primary key)
 			9000 t (id bigint primary key, m bigint not null)
 			fk t.m member.id

@@ -78,7 +78,7 @@ const (
 	indexCost = 0.02
 	// remoteCost is for the child of a foreign key between large tables that spans shards.
 	remoteCost = 0.3
-	// inertCost is for a table with a trigger that gateways fire, which they do row by row.
+	// inertCost is for a table with stored code that gateways run, one statement at a time.
 	inertCost = 0.6
 	// tieCost orders the columns that are otherwise equal.
 	tieCost = 0.001
