@@ -68,7 +68,7 @@ func (a *app) queriesTop() *cobra.Command {
 	req.Keyspace = new("")
 	databaseFlag(cmd, req.Keyspace, "list only the statements of sessions in this database")
 	req.PlanType = f.String("plan-type", "",
-		"list only this type of plan: single-shard, multi-shard, scatter, join, gather, local or none")
+		"list only this type of plan: single-shard, multi-shard, scatter, join, gather, stored-code, local or none")
 	req.Search = f.String("search", "", "list only statements that contain this text")
 	return cmd
 }

@@ -99,7 +99,8 @@ func isFatal(err error) bool {
 	}
 	isOutage := e.RPC() == errcode.Unavailable || e.RPC() == errcode.ResourceExhausted || e.Closes()
 	isRefusal := e.Errno() == errno.NotSupportedYet || e.Errno() == errno.Unknown
-	return isOutage || isRefusal || e.Code() == errcode.TxnRolledBack
+	hasLostTxn := e.Code() == errcode.TxnRolledBack || e.Code() == errcode.OutcomeUnknown
+	return isOutage || isRefusal || hasLostTxn
 }
 
 // numberOf returns the number with which a client would get an error.
