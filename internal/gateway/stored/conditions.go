@@ -99,7 +99,8 @@ func isFatal(err error) bool {
 	}
 	isOutage := e.RPC() == errcode.Unavailable || e.RPC() == errcode.ResourceExhausted || e.Closes()
 	isRefusal := e.Errno() == errno.NotSupportedYet || e.Errno() == errno.Unknown
-	return isOutage || isRefusal || e.Code() == errcode.TxnRolledBack
+	hasLostTxn := e.Code() == errcode.TxnRolledBack || e.Code() == errcode.OutcomeUnknown
+	return isOutage || isRefusal || hasLostTxn
 }
 
 // numberOf returns the number with which a client would get an error.
@@ -137,6 +138,9 @@ func (f *frame) instruction(run func() error) (next jump, wasHandled bool, err e
 	}
 	f.session.SetLast(last)
 	if err != nil && f.endsProgram(err) {
+		if _, handler := f.handlerFor(candidates[0]); handler != nil && f.within == "" {
+			f.hasSkippedHandler = true
+		}
 		return jump{}, false, err
 	}
 	// Among several warnings, the last one that has a handler counts.
