@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
@@ -322,7 +323,7 @@ func (r *Runner) alterSharding(x *parse.DDLStmt, name string, sql []byte) (wire.
 	db := snap.Databases[name]
 	lacksShards := db != nil && len(db.Shards) < len(db.Keyspace.Shards)
 	if x.Sharding == "AUTO" && lacksShards {
-		if err := r.spreadDatabase(name); err != nil && !errcode.Has(err, errcode.NoControlNode) {
+		if err := r.spreadDatabase(&migrationv1.Spec{Keyspace: &name, Spread: new(true)}); err != nil && !errcode.Has(err, errcode.NoControlNode) {
 			return wire.OK{}, err
 		}
 	}

@@ -16,9 +16,12 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/redo/footprint"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/placement"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/users"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -122,8 +125,35 @@ func (j *job) planInert(ctx context.Context, w *run.Work, choose tableChooser) (
 		if drift := s.Catalog.Table(database, table).Drift; drift != nil && drift.Writes {
 			return nil, refuseInert(table, "its shards differ: "+drift.Detail+"; see SHOW PELORUS DRIFT")
 		}
+		if err := j.checkDefiners(ctx, d.Keyspace, s.Catalog.Table(database, table)); err != nil {
+			return nil, err
+		}
 	}
 	return j.readInert(ctx, d, tables)
+}
+
+// checkDefiners refuses a trigger whose definer only the servers know. Gateways run a trigger with
+// the grants of a user, and would fail every write.
+func (j *job) checkDefiners(ctx context.Context, keyspace string, def *catalog.Table) error {
+	records, err := j.Topo.Users(ctx)
+	if err != nil {
+		return err
+	}
+	var accounts []*users.Account
+	for _, record := range records {
+		for _, account := range users.Accounts(record) {
+			accounts = append(accounts, &account)
+		}
+	}
+	for _, trigger := range def.Triggers {
+		at := max(strings.LastIndexByte(trigger.Definer, '@'), 0)
+		name := grant.Name{User: trigger.Definer[:at], Host: strings.TrimPrefix(trigger.Definer[at:], "@")}
+		if users.FindDefiner(accounts, name, []string{keyspace}) == nil {
+			return refuseInert(def.Name, "the definer of trigger "+trigger.Name+" is no user; "+
+				"run `pelorus schema apply --reassign-definers`")
+		}
+	}
+	return nil
 }
 
 func refuseInert(table, reason string) error {
