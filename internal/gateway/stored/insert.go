@@ -187,6 +187,7 @@ func (ins *inserter) prepareForConflicts() (err error) {
 	if ins.updated, err = ins.positions(names); err != nil {
 		return err
 	}
+	ins.needAssigned(ins.updated)
 	ins.onDuplicate, err = ins.compileAssignments(nil, ins.x.OnDuplicate, ins.updated, ins.insertedColumn)
 	return err
 }
@@ -520,9 +521,9 @@ func (ins *inserter) storeUnlessDuplicate(r *row) (isRefused bool, _ error) {
 		}
 		assignment = fmt.Sprintf("%[1]s = IF(@%[2]s := 1, %[1]s, %[1]s)", column, value.Ident(flag))
 	}
-	ok, isSkipped, err := ins.step(sql + " ON DUPLICATE KEY UPDATE " + assignment)
+	ok, skippedFor, err := ins.step(sql + " ON DUPLICATE KEY UPDATE " + assignment)
 	switch {
-	case err != nil || isSkipped:
+	case err != nil || skippedFor != 0:
 		return false, err
 	case ok.Affected == 0, flag != "" && ins.vars.User()[flag] != "0":
 		return true, nil
@@ -579,12 +580,12 @@ func (ins *inserter) updateDuplicate(existing, inserted *row) error {
 	isChanged, isStored, err := ins.updateRow(existing, ins.x.OnDuplicate, ins.updated, func(i int) (datum, error) {
 		return ins.onDuplicate(i, existing, inserted)
 	})
+	if ins.auto >= 0 && (isChanged || ins.affected > 0) {
+		ins.lastID, _ = strconv.ParseUint(string(existing.after[ins.auto].data), 10, 64) // 0 if negative
+	}
 	switch {
 	case isChanged:
 		ins.affected += 2
-		if ins.auto >= 0 {
-			ins.lastID, _ = strconv.ParseUint(string(existing.after[ins.auto].data), 10, 64) // 0 if negative
-		}
 	case isStored && ins.back.Class&pool.FoundRows != 0:
 		ins.affected++
 	case isStored:

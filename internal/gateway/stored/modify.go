@@ -1,6 +1,7 @@
 package stored
 
 import (
+	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/program"
@@ -126,7 +128,7 @@ func (w *writer) checkSafeUpdates() error {
 	undo := errors.New("the trial has passed")
 	err = w.session.Atomically(savepointAt(w.atomicDepth+1), func() error {
 		out := w.session.RunStep(Step{SQL: w.sql.Tree.Range().Text(w.sql.Text), SkipsTriggers: true})
-		if errno.Is(out.Err, errno.UnsafeUpdate) || out.Err != nil && (isFatal(out.Err) || errno.IsLockConflict(out.Err)) {
+		if out.Err != nil && (numberOf(out.Err) == errno.UnsafeUpdate || !isAboutRows(out.Err)) {
 			return out.Err
 		}
 		return undo
@@ -195,6 +197,7 @@ func (w *writer) update(x *parse.UpdateStmt) error {
 	}
 	s := selection{with: x.With, from: x.Tables, where: x.WhereSpan, orderBy: x.OrderBySpan, limit: x.Limit}
 	columns := w.op.Target.Assigned
+	w.needAssigned(columns)
 	count := func(isChanged, isStored bool, err error) error {
 		w.records++
 		if isChanged {
@@ -423,15 +426,47 @@ func (w *writer) updateRow(
 	if assignments == nil {
 		return false, true, w.fireAfter("UPDATE", r)
 	}
-	ok, isSkipped, err := w.step("UPDATE" + w.ignoreSQL() + " " + w.table + " SET " + strings.Join(assignments, ", ") +
+	ok, skippedFor, err := w.step("UPDATE" + w.ignoreSQL() + " " + w.table + " SET " + strings.Join(assignments, ", ") +
 		" WHERE " + where)
-	if err != nil || isSkipped {
+	if err != nil {
 		return false, false, err
 	}
-	// A client can ask for the rows that were found instead. Only the text then has the other number.
+	isChanged = changedRows(ok) > 0
+	// MariaDB gives no warning for a duplicate key.
+	r.isSkipped = skippedFor != 0 || w.ignores && w.mariaDB && !isChanged && r.differs()
+	// A server fires the AFTER triggers of a row that an UPDATE has tried to store, even in vain.
+	_, isUpsert := w.sql.Tree.(*parse.InsertStmt)
+	failsCheck := skippedFor == errno.CheckViolated || skippedFor == errno.MariaDBCheckViolated
+	if failsCheck || r.isSkipped && isUpsert {
+		return false, false, nil
+	}
+	return isChanged, true, w.fireAfter("UPDATE", r)
+}
+
+// differs reports whether an assignment has given a column another value.
+func (r *row) differs() bool {
+	for column, isWritten := range r.isWritten {
+		before, after := r.before[column], r.after[column]
+		if isWritten && (before.isNull() != after.isNull() || !bytes.Equal(before.data, after.data)) {
+			return true
+		}
+	}
+	return false
+}
+
+// needAssigned makes the gateway know the columns that it must compare in differs.
+func (w *writer) needAssigned(columns []int) {
+	for _, column := range columns {
+		w.isNeeded[column] = w.isNeeded[column] || w.ignores && w.mariaDB
+	}
+}
+
+// changedRows returns how many rows an UPDATE has changed. A client can ask for the number of rows
+// that were found instead, and only the text then has the other one.
+func changedRows(ok wire.OK) uint64 {
 	var matched, changed uint64
 	if n, _ := fmt.Sscanf(ok.Info, updateInfo, &matched, &changed); n != 2 {
-		changed = ok.Affected
+		return ok.Affected
 	}
-	return changed > 0, true, w.fireAfter("UPDATE", r)
+	return changed
 }
