@@ -61,8 +61,8 @@ func TestStoredPrograms(t *testing.T) {
 	})
 }
 
-// programScript runs the programs of testdata/storedprograms.sql, none of which may be refused. Each
-// begins with "@section NAME", and a line can start with @mysql or @mariadb.
+// programScript runs the programs of testdata/storedprograms.sql, none of which may be refused.
+// Each begins with "@section NAME", and a line can start with @mysql or @mariadb.
 func (b *fixture) programScript(t *testing.T, single string) {
 	testenv.Require(t, testenv.Full)
 	text, err := os.ReadFile("testdata/storedprograms.sql")

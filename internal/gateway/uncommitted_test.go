@@ -54,7 +54,8 @@ func TestRefusedSettings(t *testing.T) {
 				"FROM s WHERE id = " + id
 		}
 		// The temporary table holds a connection, which may or may not be in the transaction.
-		for _, read := range []string{"SELECT id FROM s WHERE id = 1", "SELECT id FROM s WHERE id = 4", "SELECT id FROM s"} {
+		reads := []string{"SELECT id FROM s WHERE id = 1", "SELECT id FROM s WHERE id = 4", "SELECT id FROM s"}
+		for _, read := range reads {
 			expectAll(t, b.dial(t, "app"), "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED",
 				"CREATE TEMPORARY TABLE kept (id INT)", "BEGIN", read,
 				refusal+" SET SESSION "+level+" = 'SERIALIZABLE', foreign_key_checks = 0, "+fixed,

@@ -12,11 +12,12 @@ import (
 // stockCount is the number of rows in the table stock.
 const stockCount = 8
 
-// stockSchema has stored code that only gateways can run. The trigger writes a table that is sharded
-// by another key, and the routines use several shards.
+// stockSchema has stored code that only gateways can run. The trigger writes a table that is
+// sharded by another key, and the routines use several shards.
 func stockSchema() []string {
 	return []string{
-		"CREATE TABLE IF NOT EXISTS stock (id int PRIMARY KEY, amount bigint NOT NULL, token varchar(30)) SHARD BY (id)",
+		"CREATE TABLE IF NOT EXISTS stock (id int PRIMARY KEY, amount bigint NOT NULL, token varchar(30)) " +
+			"SHARD BY (id)",
 		"CREATE TABLE IF NOT EXISTS stock_log (number bigint AUTO_INCREMENT PRIMARY KEY, stock int NOT NULL, " +
 			"delta bigint NOT NULL, token varchar(30) NOT NULL) SHARD BY (number)",
 		"CREATE TRIGGER IF NOT EXISTS stock_trail AFTER UPDATE ON stock FOR EACH ROW " +

@@ -74,7 +74,8 @@ func (b *Backend) pinsClock(p *ShardSession, pl *plan.Plan) bool {
 // PinClock fixes NOW() on p until AfterStatement, if the statement of pl may be replayed. An error
 // is a *ConnLostError.
 func (b *Backend) PinClock(p *ShardSession, pl *plan.Plan) error {
-	isStep := b.fixedTime != 0 && pl != nil && pl.UsesClock && !b.setsTimestamp()
+	readsClock := pl != nil && pl.UsesClock
+	isStep := b.fixedTime != 0 && readsClock && !b.setsTimestamp()
 	if !isStep && !b.pinsClock(p, pl) {
 		return nil
 	}

@@ -12,8 +12,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// This file serves the stored code that the gateway runs; see package stored. Each of its statements
-// is a step of the client's command.
+// This file serves the stored code that the gateway runs; see package stored. Each of its
+// statements is a step of the client's command.
 
 // BeginStep returns a function that releases what one step has reserved. A loop could otherwise
 // use up the gateway's memory before its command ends.
@@ -103,7 +103,8 @@ func (b *Backend) StoreInColumn(
 		if err != nil {
 			return err
 		}
-		if warnings = nil; ok.Warnings > 0 {
+		warnings = nil
+		if ok.Warnings > 0 {
 			warnings = b.Warnings(c, nil)
 		}
 		_, rows, err := QueryAll(ctx, c, "SELECT "+items+" FROM "+table+" LIMIT 1", 1)

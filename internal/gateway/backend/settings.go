@@ -41,7 +41,7 @@ func (b *Backend) TrySettings(change, undo SettingsChange) error {
 	return nil
 }
 
-// ImposeSettings makes a change that the session cannot take back. It closes the connections that
+// ImposeSettings makes a change that the session cannot undo. It closes the connections that
 // do not follow, and returns the first one's error.
 func (b *Backend) ImposeSettings(change SettingsChange) error {
 	b.Settings = change.To

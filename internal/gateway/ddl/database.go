@@ -323,7 +323,8 @@ func (r *Runner) alterSharding(x *parse.DDLStmt, name string, sql []byte) (wire.
 	db := snap.Databases[name]
 	lacksShards := db != nil && len(db.Shards) < len(db.Keyspace.Shards)
 	if x.Sharding == "AUTO" && lacksShards {
-		if err := r.spreadDatabase(&migrationv1.Spec{Keyspace: &name, Spread: new(true)}); err != nil && !errcode.Has(err, errcode.NoControlNode) {
+		err := r.spreadDatabase(&migrationv1.Spec{Keyspace: &name, Spread: new(true)})
+		if err != nil && !errcode.Has(err, errcode.NoControlNode) {
 			return wire.OK{}, err
 		}
 	}

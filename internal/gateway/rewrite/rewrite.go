@@ -213,8 +213,8 @@ func bareColumns(items []parse.SelectItem) (spans []parse.Span) {
 	return spans
 }
 
-// KeepNames adds aliases, so that the columns of a statement keep their names when the changed spans
-// are replaced.
+// KeepNames adds aliases, so that the columns of a statement keep their names when the changed
+// spans are replaced.
 func KeepNames(edits *parse.Edits, stmt parse.Statement, sql []byte, changed []parse.Span, mode parse.Mode) {
 	if len(changed) > 0 {
 		keepNames(edits, sql, namedItems(stmt), changed, mode)

@@ -90,7 +90,8 @@ func (h codeHost) interpret(q *query, sink exec.Sink) (wire.OK, []backend.Warnin
 	return s.code.Run(st)
 }
 
-// placeholders describes the arguments of the running CALL that were placeholders in its prepared text.
+// placeholders describes the arguments of the running CALL that were placeholders in its prepared
+// text.
 func (h codeHost) placeholders() map[int]stored.Placeholder {
 	s := h.s
 	if s.stmt.preparedText == nil {
@@ -171,7 +172,8 @@ func (h codeHost) Atomically(savepoint string, run func() error, mayRepeat func(
 // Last implements stored.Session.
 func (h codeHost) Last() stored.Last {
 	d := &h.s.last
-	return stored.Last{InsertID: d.insertID, RowCount: d.rowCount, FoundRows: d.foundRows, Warnings: slices.Clone(d.warnings)}
+	return stored.Last{InsertID: d.insertID, RowCount: d.rowCount, FoundRows: d.foundRows,
+		Warnings: slices.Clone(d.warnings)}
 }
 
 // SetLast implements stored.Session.
@@ -223,8 +225,8 @@ func (h codeHost) Catalog(database string) (*catalog.Catalog, error) {
 	return h.s.shared.Targets.Current().Catalog, err
 }
 
-// hasOnlyDefinersRights reports whether the connections can do nothing that the definer of the running
-// code may not. u.client must be set.
+// hasOnlyDefinersRights reports whether the connections can do nothing that the definer of the
+// running code may not. u.client must be set.
 func (u *user) hasOnlyDefinersRights() bool { return u.account.Grants.Covers(u.client.Grants) }
 
 // checkDefinerStep refuses a step of a definer's code that a server could run with the client's
@@ -252,7 +254,8 @@ func (h codeHost) checkDefinerStep(q *query) error {
 	checkRoutine := func(qualifier string, find func(*catalog.Database, string) *catalog.Routine, name string) {
 		in := cmp.Or(qualifier, database)
 		r := find(schemas.Database(in), name)
-		isSafe = isSafe && r != nil && !r.Invoker && u.account.Grants.On(in, "").Has(grant.Execute)
+		hasOwnRights := r != nil && !r.Invoker
+		isSafe = isSafe && hasOwnRights && u.account.Grants.On(in, "").Has(grant.Execute)
 	}
 	parse.Walk(q.tree, func(n parse.Node) bool {
 		switch x := n.(type) {
@@ -269,7 +272,9 @@ func (h codeHost) checkDefinerStep(q *query) error {
 	for _, name := range q.plan.Tables {
 		in, table, _ := strings.Cut(name, ".")
 		def := schemas.Table(in, table)
-		isSafe = isSafe && (def == nil || def.View == nil || !def.View.Invoker && !callsFunction(def.View, h.s.back.Mode))
+		if def != nil && def.View != nil {
+			isSafe = isSafe && !def.View.Invoker && !callsFunction(def.View, h.s.back.Mode)
+		}
 	}
 	if !isSafe {
 		return refuse("a routine or view that would run with the caller's privileges")

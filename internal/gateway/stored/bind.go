@@ -32,7 +32,8 @@ func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte,
 	hasOneCollation := !s.MixesCollations && sharesCollation(s.Refs)
 	for i, ref := range s.Refs {
 		d := env.load(ref.Variable)
-		if r.mariaDB && ref.Use == program.General && mayBeJSON(d) && callsJSONFunction(s.Tree) {
+		isMariaDBJSON := r.mariaDB && mayBeJSON(d)
+		if isMariaDBJSON && ref.Use == program.General && callsJSONFunction(s.Tree) {
 			return nil, refuse("a JSON value of MariaDB that is passed to a function which builds JSON")
 		}
 		sql, isExact, err := asArgument(d, s.Tree, ref.Span).literal(ref.Use, r.columnOf(s.Tree, ref), r.mariaDB)
@@ -112,7 +113,8 @@ func sharesCollation(refs []program.Ref) bool {
 
 // mayBeJSON reports whether MariaDB may know a string as JSON, which the catalog does not show.
 func mayBeJSON(d datum) bool {
-	return !d.isNull() && d.typ != nil && d.typ.Base == "longtext" && d.typ.Collation == "utf8mb4_bin"
+	hasJSONType := d.typ != nil && d.typ.Base == "longtext" && d.typ.Collation == "utf8mb4_bin"
+	return hasJSONType && !d.isNull()
 }
 
 // callsJSONFunction reports whether a statement calls a function that quotes a string, but embeds

@@ -329,7 +329,8 @@ func (f *frame) getDiagnostics(x *program.GetDiagnostics) (jump, error) {
 // diagnostics returns the items that x can read, by name.
 func (f *frame) diagnostics(x *program.GetDiagnostics, area Last) (map[string]datum, error) {
 	if x.Number == nil {
-		return map[string]datum{"NUMBER": intDatum(int64(len(area.Warnings))), "ROW_COUNT": intDatum(area.RowCount)}, nil
+		count := int64(len(area.Warnings))
+		return map[string]datum{"NUMBER": intDatum(count), "ROW_COUNT": intDatum(area.RowCount)}, nil
 	}
 	text, _, err := f.text(x.Number)
 	if err != nil {

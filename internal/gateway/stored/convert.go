@@ -17,7 +17,8 @@ import (
 )
 
 // A server keeps a variable in a column of an internal table, so an assignment converts a value as
-// an INSERT does. Unless the value is known to stay as it is, a server converts it here in the same way.
+// an INSERT does. Unless the value is known to stay as it is, a server converts it here in the same
+// way.
 
 // destination is a variable or column that receives a value.
 type destination struct {
@@ -91,7 +92,8 @@ func unchanged(d datum, t *catalog.Type, dialect variables.Dialect) (_ datum, ok
 	case isFloating(t):
 		ok = from.Kind == t.Kind && !t.Unsigned && !strings.Contains(t.SQL, ",")
 	case isTemporal(t) && (from.Kind == t.Kind || isPlainString):
-		ok = holdsTime(t, d.data) && (t.Base != "timestamp" || from.Base == "timestamp" || dialect.HasFixedZone)
+		mayFallInGap := t.Base == "timestamp" && from.Base != "timestamp" && !dialect.HasFixedZone
+		ok = holdsTime(t, d.data) && !mayFallInGap
 		if t.Base == "timestamp" {
 			out.number = d.number
 		}
@@ -125,7 +127,8 @@ func holdsInteger(t *catalog.Type, text []byte) bool {
 func withScale(text []byte, t *catalog.Type) (_ []byte, ok bool) {
 	whole, fraction, isCanonical := splitNumber(text)
 	hasRoom := len(bytes.TrimLeft(whole, "0")) <= t.Length-t.Scale && len(fraction) <= t.Scale
-	if !isCanonical || !hasRoom || t.Unsigned && text[0] == '-' {
+	hasWrongSign := t.Unsigned && text[0] == '-'
+	if !isCanonical || !hasRoom || hasWrongSign {
 		return nil, false
 	}
 	if fraction == nil && t.Scale > 0 {
@@ -151,7 +154,8 @@ func holdsTime(t *catalog.Type, text []byte) bool {
 }
 
 func isUnicode(d datum) bool {
-	return strings.HasPrefix(d.charset, "utf8") && utf8.Valid(d.data) || extendsASCII(d.charset) && isASCII(d.data)
+	isValidUTF8 := strings.HasPrefix(d.charset, "utf8") && utf8.Valid(d.data)
+	return isValidUTF8 || extendsASCII(d.charset) && isASCII(d.data)
 }
 
 func holdsString(t *catalog.Type, d datum) bool {

@@ -71,7 +71,8 @@ func (r *Runner) derive(s *program.SQL, pieces ...any) (*program.SQL, error) {
 	if err != nil {
 		return nil, err
 	}
-	return program.NewSQL(text, tree, func(name *parse.ColumnRef) *program.Variable { return variables[name.Start] }), nil
+	resolve := func(name *parse.ColumnRef) *program.Variable { return variables[name.Start] }
+	return program.NewSQL(text, tree, resolve), nil
 }
 
 // known returns the value of an expression that is a variable or a literal.
@@ -93,8 +94,8 @@ func (r *Runner) evaluate(s *program.SQL, env environment, to *catalog.Type) (da
 	return values[0], nil
 }
 
-// evaluateParts is like evaluate for some expressions of s. It needs at most one query. If ignores is
-// true, their warnings do not become errors.
+// evaluateParts is like evaluate for some expressions of s. It needs at most one query. If ignores
+// is true, their warnings do not become errors.
 func (r *Runner) evaluateParts(
 	s *program.SQL, list []parse.Expr, env environment, to []*catalog.Type, ignores bool,
 ) ([]datum, error) {
@@ -164,7 +165,8 @@ func (f *frame) text(s *program.SQL) (_ string, ok bool, _ error) {
 // keepOperand evaluates the operand of CASE into the user variable name, and returns SQL for it. It
 // returns "" for an operand that can be evaluated again for each branch.
 func (f *frame) keepOperand(s *program.SQL, name string) (string, error) {
-	// That is better, because a user variable has few types, and the precedence of a column's collation.
+	// That is better, because a user variable has few types, and the precedence of a column's
+	// collation.
 	mayVary := contains(s.Expr(), func(n parse.Node) bool {
 		switch x := n.(type) {
 		case *parse.FuncCall:
@@ -191,12 +193,13 @@ func (f *frame) keepOperand(s *program.SQL, name string) (string, error) {
 	return variable, f.run(Step{SQL: sql}).Err
 }
 
-// isTrue evaluates a condition. For a branch of CASE, operand is the value that it is compared with,
-// and kept is the result of keepOperand.
+// isTrue evaluates a condition. For a branch of CASE, operand is the value that it is compared
+// with, and kept is the result of keepOperand.
 func (f *frame) isTrue(s, operand *program.SQL, kept string) (bool, error) {
 	env := f.environment()
 	d, isKnown := f.known(s, s.Expr(), env)
-	if isKnown && operand == nil && (d.isNull() || d.typ != nil && isInteger(d.typ)) {
+	isTruthValue := d.isNull() || d.typ != nil && isInteger(d.typ)
+	if isKnown && operand == nil && isTruthValue {
 		return strings.Trim(string(d.data), "0") != "", nil
 	}
 	defer f.asExpression()()
@@ -206,7 +209,8 @@ func (f *frame) isTrue(s, operand *program.SQL, kept string) (bool, error) {
 	case kept != "":
 		pieces = []any{"SELECT " + kept + " = (", s.Expr().Range(), ")"}
 	case operand != nil:
-		// One statement has both texts, so that the collations and types of both sides are seen together.
+		// One statement has both texts, so that the collations and types of both sides are seen
+		// together.
 		both := &program.SQL{Text: slices.Concat(s.Text, operand.Text), Refs: slices.Clone(s.Refs)}
 		shift := func(span parse.Span) parse.Span {
 			return parse.Span{Start: span.Start + len(s.Text), End: span.End + len(s.Text)}

@@ -35,7 +35,8 @@ type frame struct {
 
 type activeBlock struct {
 	*program.Block
-	// isDeclared is false while its variables get their defaults, when its handlers do not exist yet.
+	// isDeclared is false while its variables get their defaults, when its handlers do not exist
+	// yet.
 	isDeclared bool
 }
 
@@ -252,7 +253,8 @@ func (f *frame) branch(x *program.If) (jump, error) {
 	if !x.NeedsMatch {
 		return f.exec(x.Else)
 	}
-	next, _, err := f.instruction(func() error { return raise(errno.CaseNotFound, "Case not found for CASE statement") })
+	notFound := raise(errno.CaseNotFound, "Case not found for CASE statement")
+	next, _, err := f.instruction(func() error { return notFound })
 	return next, err
 }
 
@@ -405,7 +407,8 @@ func (f *frame) errorOfItems(sql []byte) error {
 	for _, item := range query.Items {
 		parse.Walk(item.Expr, func(n parse.Node) bool {
 			call, isCall := n.(*parse.FuncCall)
-			isAggregate := isCall && slices.Contains([]string{"SUM", "AVG", "MIN", "MAX", "COUNT", "GROUP_CONCAT"}, call.Name)
+			aggregates := []string{"SUM", "AVG", "MIN", "MAX", "COUNT", "GROUP_CONCAT"}
+			isAggregate := isCall && slices.Contains(aggregates, call.Name)
 			if isAggregate {
 				items = append(items, string(call.Text(sql)))
 			}

@@ -115,12 +115,15 @@ func (ins *inserter) prepare() (err error) {
 	}
 	// An AFTER trigger may need the row as it is stored.
 	for i := range ins.def.Columns {
-		if c := &ins.def.Columns[i]; ins.isNeeded[i] && i != ins.auto && (c.Generated != "" || !c.Nullable) {
+		c := &ins.def.Columns[i]
+		serverMaySetIt := c.Generated != "" || !c.Nullable
+		if ins.isNeeded[i] && i != ins.auto && serverMaySetIt {
 			ins.needKey()
 		}
 	}
 	keepsEarlierRows := ins.within != "" && ins.handlers > 0 // see partial.go
-	ins.inBatches = ins.isPlain() && ins.increment == 1 && !keepsEarlierRows && !ins.noticesBatches()
+	hasConsecutiveIDs := ins.isPlain() && ins.increment == 1
+	ins.inBatches = hasConsecutiveIDs && !keepsEarlierRows && !ins.noticesBatches()
 	if ins.findsConflicts() {
 		return ins.prepareForConflicts()
 	}
@@ -153,9 +156,13 @@ func (ins *inserter) noticesBatches() bool {
 			isRoutine := db.Function(token.Name) != nil || token.Word == "CALL"
 			isOtherDatabase := tokens.At(i+1).Word == "." && ins.st.Plan.Env.VSchema.Database(token.Name) != nil
 			// Foreign keys can lead from another table to this one.
-			mayReachTable := table != nil && (table.Name == ins.def.Name || table.View != nil ||
-				len(table.AllTriggers()) > 0 || hasBoth && t.Timing == "BEFORE")
-			if token.Variable != "" || isRoutine || isOtherDatabase || mayReachTable {
+			followsAfterTrigger := hasBoth && t.Timing == "BEFORE"
+			mayReachTable := table != nil && (table.Name == ins.def.Name ||
+				table.View != nil ||
+				len(table.AllTriggers()) > 0 ||
+				followsAfterTrigger)
+			namesOtherCode := isRoutine || isOtherDatabase
+			if token.Variable != "" || namesOtherCode || mayReachTable {
 				return true
 			}
 		}
@@ -193,7 +200,8 @@ func (ins *inserter) prepareForConflicts() (err error) {
 	return err
 }
 
-// insertedColumn returns the column of the new row that VALUES(c) or the row's alias denotes, or -1.
+// insertedColumn returns the column of the new row that VALUES(c) or the row's alias denotes, or
+// -1.
 func (ins *inserter) insertedColumn(n parse.Node) int {
 	switch x := n.(type) {
 	case *parse.FuncCall:
@@ -205,9 +213,11 @@ func (ins *inserter) insertedColumn(n parse.Node) int {
 	case *parse.ColumnRef:
 		qualifier := x.Table.Name.Name
 		hasAlias := qualifier != "" && qualifier == ins.x.RowAlias.Name
-		at := slices.IndexFunc(ins.x.ColAliases, func(c parse.Ident) bool { return strings.EqualFold(c.Name, x.Name.Name) })
+		hasName := func(c parse.Ident) bool { return strings.EqualFold(c.Name, x.Name.Name) }
+		at := slices.IndexFunc(ins.x.ColAliases, hasName)
+		isColumnAlias := at >= 0 && at < len(ins.columns)
 		switch {
-		case (hasAlias || qualifier == "") && at >= 0 && at < len(ins.columns):
+		case (hasAlias || qualifier == "") && isColumnAlias:
 			return ins.columns[at]
 		case hasAlias:
 			return ins.def.ColumnIndex(x.Name.Name)
@@ -228,11 +238,13 @@ func errValueCount(row uint64) error {
 }
 
 func (ins *inserter) fromQuery() error {
-	// In ON DUPLICATE KEY UPDATE, another qualifier than the table's would name a column of the query.
+	// In ON DUPLICATE KEY UPDATE, another qualifier than the table's would name a column of the
+	// query.
 	for _, a := range ins.x.OnDuplicate {
 		namesQuery := contains(a.Value, func(n parse.Node) bool {
 			name, ok := n.(*parse.ColumnRef)
-			return ok && (!ins.isColumn(name) || !slices.Contains([]string{"", ins.x.Table.Name.Name}, name.Table.Name.Name))
+			qualifiers := []string{"", ins.x.Table.Name.Name}
+			return ok && (!ins.isColumn(name) || !slices.Contains(qualifiers, name.Table.Name.Name))
 		})
 		if namesQuery {
 			return refuse("a column of the query in ON DUPLICATE KEY UPDATE; use VALUES(column)")
@@ -346,7 +358,8 @@ func (ins *inserter) namesOwnColumn(e parse.Expr) (found bool) {
 	return found
 }
 
-// add fires the BEFORE triggers for a row with the given values, and stores it or adds it to the batch.
+// add fires the BEFORE triggers for a row with the given values, and stores it or adds it to the
+// batch.
 func (ins *inserter) add(columns []int, values []datum) error {
 	ins.records++
 	r := ins.newRow()
@@ -357,7 +370,8 @@ func (ins *inserter) add(columns []int, values []datum) error {
 	}
 	for column, isNeeded := range ins.isNeeded {
 		c := &ins.def.Columns[column]
-		if !isNeeded || r.isWritten[column] || c.Generated != "" || c.Default == "" || column == ins.auto {
+		hasDefault := c.Generated == "" && c.Default != "" && column != ins.auto
+		if !isNeeded || r.isWritten[column] || !hasDefault {
 			continue
 		}
 		d, err := ins.defaultOf(column)
@@ -369,7 +383,8 @@ func (ins *inserter) add(columns []int, values []datum) error {
 		}
 	}
 	// A trigger sees 0 for a value that has yet to be generated. MariaDB shows an explicit NULL.
-	showsZero := ins.auto >= 0 && r.after[ins.auto].isNull() && (!ins.mariaDB || !r.isWritten[ins.auto])
+	lacksID := ins.auto >= 0 && r.after[ins.auto].isNull()
+	showsZero := lacksID && (!ins.mariaDB || !r.isWritten[ins.auto])
 	if showsZero {
 		r.after[ins.auto].data, r.isWritten[ins.auto] = []byte("0"), false
 	}
@@ -401,7 +416,8 @@ func (ins *inserter) generates(r *row) bool {
 		return false
 	}
 	d := r.after[ins.auto]
-	return !r.isWritten[ins.auto] || d.isNull() || !ins.keepsZero && strings.Trim(string(d.data), "0") == ""
+	zeroGenerates := !ins.keepsZero && strings.Trim(string(d.data), "0") == ""
+	return !r.isWritten[ins.auto] || d.isNull() || zeroGenerates
 }
 
 // insertSQL returns the statement that stores rows.
@@ -436,7 +452,8 @@ func (ins *inserter) insertSQL(verb string, rows ...*row) (string, error) {
 // flush stores the batch and fires its AFTER triggers.
 func (ins *inserter) flush() error {
 	rows := ins.batch
-	if ins.batch, ins.batchBytes = nil, 0; len(rows) == 0 {
+	ins.batch, ins.batchBytes = nil, 0
+	if len(rows) == 0 {
 		return nil
 	}
 	verb := "INSERT" + ins.ignoreSQL()
@@ -541,7 +558,8 @@ func (ins *inserter) idleColumn() int {
 			return slices.ContainsFunc(index.Parts, func(part catalog.IndexPart) bool { return part.Column == c.Name })
 		})
 		// These types pass through IF() unchanged.
-		if (isInteger(&c.Type) || c.Base == "varchar") && !isIndexed && c.Generated == "" {
+		passesUnchanged := isInteger(&c.Type) || c.Base == "varchar"
+		if passesUnchanged && !isIndexed && c.Generated == "" {
 			return i
 		}
 	}
@@ -554,7 +572,8 @@ func (ins *inserter) lockDuplicate(r *row) (*row, error) {
 		var terms []string
 		for _, part := range index.Parts {
 			column := ins.def.ColumnIndex(part.Column)
-			if !index.Unique || r.after[column].isNull() || column == ins.auto && ins.generates(r) {
+			getsNewID := column == ins.auto && ins.generates(r)
+			if !index.Unique || r.after[column].isNull() || getsNewID {
 				break
 			}
 			name := value.Ident(part.Column)
@@ -563,7 +582,8 @@ func (ins *inserter) lockDuplicate(r *row) (*row, error) {
 				return nil, err
 			}
 			if part.Prefix > 0 {
-				name, sql = fmt.Sprintf("LEFT(%s, %d)", name, part.Prefix), fmt.Sprintf("LEFT(%s, %d)", sql, part.Prefix)
+				name = fmt.Sprintf("LEFT(%s, %d)", name, part.Prefix)
+				sql = fmt.Sprintf("LEFT(%s, %d)", sql, part.Prefix)
 			}
 			terms = append(terms, name+" = "+sql)
 		}

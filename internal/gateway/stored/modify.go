@@ -113,8 +113,9 @@ func (w *writer) selectionSQL(s selection, columns []int, list []parse.Expr) ([]
 	return w.bind(query, environment{}, true)
 }
 
-// checkSafeUpdates returns the error of sql_safe_updates, which the statements for single rows would
-// evade. Only a server knows whether it would use an index, so one runs the statement on trial.
+// checkSafeUpdates returns the error of sql_safe_updates, which the statements for single rows
+// would evade. Only a server knows whether it would use an index, so one runs the statement on
+// trial.
 func (w *writer) checkSafeUpdates() error {
 	dialect, err := w.vars.Dialect()
 	if err != nil || !dialect.SafeUpdates {
@@ -253,8 +254,8 @@ func (w *writer) readsTable(a parse.Assignment) bool {
 	})
 }
 
-// dependsOnOrder reports whether an assignment may see an earlier one, or what a trigger or function
-// has done for an earlier row.
+// dependsOnOrder reports whether an assignment may see an earlier one, or what a trigger or
+// function has done for an earlier row.
 func (w *writer) dependsOnOrder(list []parse.Assignment, columns []int) bool {
 	for i, a := range list {
 		depends := contains(a.Value, func(n parse.Node) bool {
@@ -278,14 +279,15 @@ func (w *writer) dependsOnOrder(list []parse.Assignment, columns []int) bool {
 }
 
 // compileAssignments returns a function that evaluates assignment i for a row, in which the earlier
-// assignments have been made. For ON DUPLICATE KEY UPDATE, inserted is the row that was refused, and
-// insertedColumn returns the position of the column of that row which a node denotes, or -1.
+// assignments have been made. For ON DUPLICATE KEY UPDATE, inserted is the row that was refused,
+// and insertedColumn returns the position of the column of that row which a node denotes, or -1.
 func (w *writer) compileAssignments(
 	with *parse.With, list []parse.Assignment, columns []int, insertedColumn func(parse.Node) int,
 ) (evaluate func(i int, r, inserted *row) (datum, error), err error) {
 	type compiled struct {
 		*program.SQL
-		// needsRow is true if a subquery may name a column of the row, which it then reads from the table.
+		// needsRow is true if a subquery may name a column of the row, which it then reads from the
+		// table.
 		needsRow bool
 	}
 	all := make([]compiled, len(list))
@@ -433,7 +435,8 @@ func (w *writer) updateRow(
 	}
 	isChanged = changedRows(ok) > 0
 	// MariaDB gives no warning for a duplicate key.
-	r.isSkipped = skippedFor != 0 || w.ignores && w.mariaDB && !isChanged && r.differs()
+	isSilentDuplicate := w.mariaDB && !isChanged && r.differs()
+	r.isSkipped = skippedFor != 0 || w.ignores && isSilentDuplicate
 	// A server fires the AFTER triggers of a row that an UPDATE has tried to store, even in vain.
 	_, isUpsert := w.sql.Tree.(*parse.InsertStmt)
 	failsCheck := skippedFor == errno.CheckViolated || skippedFor == errno.MariaDBCheckViolated

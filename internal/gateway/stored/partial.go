@@ -21,7 +21,8 @@ func (f *frame) runWithin(step Step, tree parse.Statement) Outcome {
 	target, raised := f.targetOfRows(tree), len(f.raised)
 	// In a trigger, MariaDB does not count the rows of INSERT ... VALUES.
 	insert, _ := tree.(*parse.InsertStmt)
-	isUncounted := f.mariaDB && f.isInTrigger() && insert != nil && insert.Query == nil
+	insertsValues := insert != nil && insert.Query == nil
+	isUncounted := f.mariaDB && f.isInTrigger() && insertsValues
 	restoreCounts := f.keepCounts()
 	var out Outcome
 	if target == nil || f.handlers == 0 {
@@ -38,7 +39,8 @@ func (f *frame) runWithin(step Step, tree parse.Statement) Outcome {
 		out.OK.Affected = 0
 		restoreCounts()
 	}
-	// On MySQL, a strict statement also turns the warnings of an IGNORE in its triggers into errors.
+	// On MySQL, a strict statement also turns the warnings of an IGNORE in its triggers into
+	// errors.
 	if out.Err == nil && f.isInStrictWrite && ignoresErrors(tree) {
 		out.Err = f.strictError(f.raised[raised:], errno.BadNull, errno.NoDefault)
 	}

@@ -23,8 +23,8 @@ import (
 
 // Only a server knows for which arguments a query calls a function. The gateway therefore replaces
 // each call with a CASE expression that has the results so far. For any other arguments, the
-// expression notes them in a user variable and returns NULL. The gateway then calls the function for
-// those, and runs the query again, until it has noted none.
+// expression notes them in a user variable and returns NULL. The gateway then calls the function
+// for those, and runs the query again, until it has noted none.
 
 const (
 	// maxResults limits the results of one call in the text of a query, and maxRounds the runs.
@@ -33,8 +33,8 @@ const (
 	maxMissedBytes = 64 << 10
 )
 
-// site is a call of a function that the gateway evaluates. In a query that reads rows, it stands for
-// all calls with the same text.
+// site is a call of a function that the gateway evaluates. In a query that reads rows, it stands
+// for all calls with the same text.
 type site struct {
 	call     *parse.FuncCall
 	function *plan.Routine
@@ -129,7 +129,8 @@ func (c *caller) findSites() (err error) {
 		return isQuery && inner != parse.Query(query) && contains(inner, c.isCall)
 	})
 	if c.hasOneRow { // other clauses can name the items, and so repeat them
-		c.hasOneRow = query.Where == nil && query.Having == nil && query.GroupBy == nil && query.OrderBy == nil
+		isFiltered := query.Where != nil || query.Having != nil
+		c.hasOneRow = !isFiltered && query.GroupBy == nil && query.OrderBy == nil
 	}
 	parse.Walk(c.sql.Tree, func(n parse.Node) bool {
 		function := c.functionOf(n)
@@ -154,8 +155,8 @@ func (c *caller) findSites() (err error) {
 	return err
 }
 
-// meetsOtherCollation reports whether the expression around a call has a text column whose collation
-// differs from that of the result.
+// meetsOtherCollation reports whether the expression around a call has a text column whose
+// collation differs from that of the result.
 func (c *caller) meetsOtherCollation(s *site) (found bool) {
 	own := s.function.Def.Returns.Collation
 	// The expression begins below the innermost query or logical operator that contains the call.
@@ -166,7 +167,8 @@ func (c *caller) meetsOtherCollation(s *site) (found bool) {
 		}
 		_, isExpr := n.(parse.Expr)
 		logical, _ := n.(*parse.Binary)
-		if !isExpr || logical != nil && (logical.Op == "AND" || logical.Op == "OR") {
+		isLogical := logical != nil && (logical.Op == "AND" || logical.Op == "OR")
+		if !isExpr || isLogical {
 			root = nil
 		} else if root == nil {
 			root = n
@@ -176,7 +178,8 @@ func (c *caller) meetsOtherCollation(s *site) (found bool) {
 	parse.Walk(root, func(n parse.Node) bool {
 		if name, ok := n.(*parse.ColumnRef); ok && own != "" {
 			t := c.columnOf(c.sql.Tree, program.Ref{Use: program.Compared, Column: name.Name.Name})
-			found = found || t != nil && t.Collation != "" && t.Collation != own
+			hasOtherCollation := t != nil && t.Collation != "" && t.Collation != own
+			found = found || hasOtherCollation
 		}
 		return !c.isCall(n)
 	})
@@ -335,8 +338,8 @@ func (c *caller) lookup(s *site, at parse.Span) (string, error) {
 	return sql.String() + " ELSE " + miss + " END", nil
 }
 
-// resultSQL returns a function's result with its type. A server gives it the function's collation, but
-// the precedence of a literal. No other expression has both.
+// resultSQL returns a function's result with its type. A server gives it the function's collation,
+// but the precedence of a literal. No other expression has both.
 func (c *caller) resultSQL(s *site, d datum) (string, error) {
 	sql, isExact, err := d.literal(program.General, nil, c.mariaDB)
 	if err != nil || isExact || s.yields {
@@ -395,7 +398,8 @@ func (s *site) argumentsOf(key string) (arguments []datum, _ error) {
 		case 'd':
 			d = datum{typ: typeNamed("double"), data: []byte(text)}
 		case 'n':
-			// The key does not show whether it was a DOUBLE, which a server rounds to the even integer.
+			// The key does not show whether it was a DOUBLE, which a server rounds to the even
+			// integer.
 			if whole, isHalf := strings.CutSuffix(text, ".5"); isHalf && isInteger(to) && whole[len(whole)-1]%2 == 0 {
 				return nil, refuse("the argument " + text + " for an integer parameter of " + s.function.Def.Name)
 			}
@@ -419,7 +423,8 @@ func (c *caller) callInAdvance() error {
 		if _, isKnown := s.results[""]; isKnown || !s.isConstant || s.failures[""] != nil {
 			continue
 		}
-		// A call that changes something must happen only if a server would make it, and in its turn.
+		// A call that changes something must happen only if a server would make it, and in its
+		// turn.
 		isCertain := c.hasOneRow && c.isEvaluatedFirst(s)
 		if c.hasOneRow && !isCertain {
 			return nil
@@ -454,7 +459,8 @@ func startsWith(e parse.Expr, call *parse.FuncCall) bool {
 	switch x := semantics.Unparen(e).(type) {
 	case *parse.FuncCall:
 		evaluatesFirstArgument := slices.Contains([]string{"CAST", "CONCAT", "COALESCE", "IFNULL", "IF"}, x.Name)
-		return x == call || evaluatesFirstArgument && len(x.Args) > 0 && startsWith(x.Args[0], call)
+		isInFirstArgument := len(x.Args) > 0 && startsWith(x.Args[0], call)
+		return x == call || evaluatesFirstArgument && isInFirstArgument
 	case *parse.Binary:
 		if x.Op == ":=" {
 			return startsWith(x.Right, call)
@@ -500,7 +506,8 @@ func (c *caller) callMissed(missed []string) error {
 	return cmp.Or(failure, error(errcode.New(errcode.InternalFault, "a query does not find a function's result")))
 }
 
-// call adds a result or a failure to a site. It returns only an error that ends the query in any case.
+// call adds a result or a failure to a site. It returns only an error that ends the query in any
+// case.
 func (c *caller) call(s *site, key string) error {
 	if len(s.keys)+len(s.failures) >= maxResults {
 		return errcode.New(errcode.StatementLimit, "different arguments of function "+s.function.Def.Name, maxResults)
@@ -523,8 +530,9 @@ func (c *caller) call(s *site, key string) error {
 	if err == nil {
 		result, err = c.callFunction(s.function, arguments, c.st.Plan.Tables)
 	}
+	canWait := s.function.IsPure && c.back.Tx.Open() // until the query turns out to need this result
 	switch {
-	case err != nil && (isFatal(err) || !s.function.IsPure || !c.back.Tx.Open()):
+	case err != nil && (isFatal(err) || !canWait):
 		return err
 	case err != nil:
 		s.failures[key] = err
@@ -537,7 +545,8 @@ func (c *caller) call(s *site, key string) error {
 	return nil
 }
 
-// keepLocksReads keeps the arguments of a function from being taken for an expression of a procedure.
+// keepLocksReads keeps the arguments of a function from being taken for an expression of a
+// procedure.
 func (r *Runner) keepLocksReads() (restore func()) {
 	within := r.within
 	r.within = cmp.Or(within, "stored function")
@@ -593,7 +602,8 @@ func (r *Runner) withoutViews(sql []byte, tree parse.Statement, op *plan.Interpr
 	return edits.Apply(nil, sql)[tree.Range().Start:], nil
 }
 
-// withViewTypes gives the columns of a view their types. A function's BIT would be a number otherwise.
+// withViewTypes gives the columns of a view their types. A function's BIT would be a number
+// otherwise.
 func (r *Runner) withViewTypes(sink exec.Sink, tree parse.Statement, op *plan.Interpret) (exec.Sink, error) {
 	query, _ := tree.(*parse.SelectStmt)
 	for name, view := range op.Views {

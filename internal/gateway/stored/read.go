@@ -25,9 +25,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
 
-// A server assigns the exact value of an expression. The text protocol loses some of that: it rounds
-// a FLOAT or a quotient, and converts strings. A query whose columns show such a loss is therefore run
-// in another form, which returns the exact values.
+// A server assigns the exact value of an expression. The text protocol loses some of that: it
+// rounds a FLOAT or a quotient, and converts strings. A query whose columns show such a loss is
+// therefore run in another form, which returns the exact values.
 
 // form is the way in which a query returns a value.
 type form uint8
@@ -59,7 +59,8 @@ func (s source) items(column string) []string {
 		}
 		return items
 	case t.Kind == value.KindJSON, t.Kind == value.KindBit:
-		// A step may not name the sidecar database, whose name the aliases of this expression begin with.
+		// A step may not name the sidecar database, whose name the aliases of this expression begin
+		// with.
 		return []string{strings.ReplaceAll(exact.Select(column, t), "_pelorus_", "pelorus_")}
 	case t.Base == "timestamp":
 		seconds := "UNIX_TIMESTAMP(" + column + ")"
@@ -215,7 +216,8 @@ type reading struct {
 	sql []byte
 	// targets returns the types that the values of a column are assigned to.
 	targets func(column int) []*catalog.Type
-	// isStored is true if a server would store the result before it assigns any value, as for a cursor.
+	// isStored is true if a server would store the result before it assigns any value, as for a
+	// cursor.
 	isStored bool
 	// maxRows is the number of rows that the caller needs, or 0 for all.
 	maxRows int
@@ -372,13 +374,16 @@ func (r *Runner) charsetOf(col wire.Column, dialect variables.Dialect) string {
 	return ""
 }
 
-// exactQuery returns a query that returns the sources in their forms, or nil if q does that already.
+// exactQuery returns a query that returns the sources in their forms, or nil if q does that
+// already.
 func (r *Runner) exactQuery(q reading, tree parse.Query, cols []wire.Column, sources []source) ([]byte, error) {
 	var edits parse.Edits
 	needsOuterQuery := false
 	query, _ := tree.(*parse.SelectStmt)
-	// An item that a server does not store has more digits than it shows. Only its own query has them.
-	hasOwnItems := query != nil && !query.Distinct && !q.isStored &&
+	// An item that a server does not store has more digits than it shows. Only its own query has
+	// them.
+	isOwnQuery := query != nil && !query.Distinct && !q.isStored
+	hasOwnItems := isOwnQuery &&
 		!slices.ContainsFunc(query.Items, func(item parse.SelectItem) bool { return item.Star })
 	for i, s := range sources {
 		before, after := "", ""
@@ -427,8 +432,8 @@ func (r *Runner) exactQuery(q reading, tree parse.Query, cols []wire.Column, sou
 		strings.Join(names, ", "), sql, strings.Join(items, ", "), allRows), nil
 }
 
-// allDigits returns what must enclose a DECIMAL item for the text to be the value that a server would
-// assign. For example, 1/3 is shown as 0.3333 and assigned as 0.333333333.
+// allDigits returns what must enclose a DECIMAL item for the text to be the value that a server
+// would assign. For example, 1/3 is shown as 0.3333 and assigned as 0.333333333.
 func (r *Runner) allDigits(
 	tree parse.Query, item parse.Expr, col wire.Column, targets []*catalog.Type,
 ) (before, after string, _ error) {
@@ -460,8 +465,8 @@ func (r *Runner) mayDivide(n parse.Node) bool {
 	return false
 }
 
-// keepsScale reports whether a DECIMAL expression without a division is known to have as many digits
-// as it shows. COALESCE(1, 0.5) does not.
+// keepsScale reports whether a DECIMAL expression without a division is known to have as many
+// digits as it shows. COALESCE(1, 0.5) does not.
 func keepsScale(e parse.Expr) bool {
 	switch x := semantics.Unparen(e).(type) {
 	case *parse.ColumnRef, *parse.Literal:

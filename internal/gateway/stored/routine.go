@@ -112,7 +112,8 @@ func (f *frame) runRoutine(routine *plan.Routine) (returned bool, err error) {
 	return returned, err
 }
 
-// callFunction returns the result of a function. used has the tables of the statement that calls it.
+// callFunction returns the result of a function. used has the tables of the statement that calls
+// it.
 func (r *Runner) callFunction(function *plan.Routine, arguments []datum, used []string) (datum, error) {
 	f, err := r.begin(function, len(arguments))
 	if err != nil {
@@ -172,7 +173,8 @@ func (r *Runner) compound(st Statement, db *catalog.Database) (wire.OK, error) {
 	return r.endOfCall(affected), err
 }
 
-// passesVariable reports whether an argument of a CALL is a variable, which the procedure may assign.
+// passesVariable reports whether an argument of a CALL is a variable, which the procedure may
+// assign.
 func passesVariable(s *program.SQL, call *parse.CallStmt) bool {
 	return slices.ContainsFunc(call.Args, func(e parse.Expr) bool { return variableAt(s, e) != nil })
 }
@@ -239,7 +241,8 @@ func (f *frame) call(s *program.SQL, call *parse.CallStmt, procedure *plan.Routi
 		if v := targets[i].Variable; v != nil && v.Storage == program.OldRow {
 			isReadOnly = true
 		}
-		if param.Mode != "IN" && (targets[i] == program.Target{} && !isMarked || isReadOnly) {
+		isVariable := targets[i] != program.Target{} || isMarked
+		if param.Mode != "IN" && (!isVariable || isReadOnly) {
 			return raise(errno.ArgumentIsNoVariable, "OUT or INOUT argument %d for routine %s is not a variable "+
 				"or NEW pseudo-variable in BEFORE trigger", i+1, name)
 		}
@@ -260,7 +263,8 @@ func (f *frame) call(s *program.SQL, call *parse.CallStmt, procedure *plan.Routi
 	return f.returnParameters(callee, procedure.Def, targets, marks)
 }
 
-// returnParameters passes on the values of the OUT and INOUT parameters of a procedure that has ended.
+// returnParameters passes on the values of the OUT and INOUT parameters of a procedure that has
+// ended.
 func (f *frame) returnParameters(
 	callee *frame, def *catalog.Routine, targets []program.Target, marks map[int]Placeholder,
 ) error {
@@ -302,7 +306,8 @@ func (f *frame) checkWithin(tree parse.Statement) error {
 	if f.within == "" {
 		return nil
 	}
-	commits := raise(errno.CommitInFunction, "Explicit or implicit commit is not allowed in stored function or trigger.")
+	commits := raise(errno.CommitInFunction,
+		"Explicit or implicit commit is not allowed in stored function or trigger.")
 	var written []parse.TableName
 	switch x := tree.(type) {
 	case parse.Query, *parse.DoStmt, *parse.CallStmt:
@@ -312,7 +317,8 @@ func (f *frame) checkWithin(tree parse.Statement) error {
 		written = f.updatedTables(x)
 	case *parse.DeleteStmt:
 		for _, ref := range tableRefs(x.From) {
-			isNamed := func(t parse.TableName) bool { return t.Name.Name == cmp.Or(ref.Alias.Name, ref.Table.Name.Name) }
+			name := cmp.Or(ref.Alias.Name, ref.Table.Name.Name)
+			isNamed := func(t parse.TableName) bool { return t.Name.Name == name }
 			if !x.Multi || slices.ContainsFunc(x.Targets, isNamed) {
 				written = append(written, ref.Table)
 			}

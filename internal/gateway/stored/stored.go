@@ -97,8 +97,8 @@ type Statement struct {
 	AcceptsResults bool
 }
 
-// Placeholder says where the value of an OUT parameter goes. If User is empty, the client gets it in
-// a result set, before which Announce is called.
+// Placeholder says where the value of an OUT parameter goes. If User is empty, the client gets it
+// in a result set, before which Announce is called.
 type Placeholder struct {
 	User     string
 	Announce func() (end func())
@@ -116,7 +116,8 @@ type Runner struct {
 	depth int // of Run
 	// running has the routines and triggers that have begun and not ended, outermost first.
 	running []any
-	// within is "trigger" or "function" while such code runs. It is then a part of another statement.
+	// within is "trigger" or "function" while such code runs. It is then a part of another
+	// statement.
 	within string
 	// used has the tables of the statements that such code is a part of, as "database.table".
 	used []string
@@ -177,7 +178,8 @@ func (r *Runner) Run(st Statement) (ok wire.OK, warnings []backend.Warning, err 
 	defer func() {
 		r.raised, r.env = outerRaised, outerEnv
 		r.unhide(hidden)
-		if r.depth--; r.depth == 0 {
+		r.depth--
+		if r.depth == 0 {
 			r.finish()
 		}
 	}()
@@ -237,7 +239,8 @@ func (r *Runner) warn(list ...backend.Warning) {
 		// A server warns of deprecated syntax when the code is created. Here it may even be the
 		// gateway's own.
 		const deprecatedCharset, deprecatedCollation = 3719, 3778
-		deprecations := []uint16{errno.DeprecatedSyntax, errno.DeprecatedFeature, deprecatedCharset, deprecatedCollation}
+		deprecations := []uint16{errno.DeprecatedSyntax, errno.DeprecatedFeature,
+			deprecatedCharset, deprecatedCollation}
 		if len(r.raised) < backend.MaxWarnings && !slices.Contains(deprecations, w.Code) {
 			w.State = cmp.Or(w.State, stateOf(w.Code))
 			r.raised = append(r.raised, w)
@@ -249,7 +252,8 @@ func (r *Runner) warn(list ...backend.Warning) {
 // that needs no server from occupying a processor.
 func (r *Runner) pace() error {
 	const stepsPerPause = 1000
-	if r.idleSteps++; r.idleSteps%stepsPerPause == 0 {
+	r.idleSteps++
+	if r.idleSteps%stepsPerPause == 0 {
 		_ = retry.Sleep(r.back.WaitContext(), time.Millisecond) // the next line reports an interruption
 	}
 	return r.back.Interrupted()

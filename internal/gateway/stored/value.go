@@ -24,8 +24,9 @@ type datum struct {
 	data []byte
 	// charset is that of data for a string, ENUM or SET. It can differ from the type's.
 	charset string
-	// number is the index of an ENUM or the bits of a SET, if typ lacks the members. For a TIMESTAMP
-	// it has the seconds since the epoch, if data means an earlier time because clocks were set back.
+	// number is the index of an ENUM or the bits of a SET, if typ lacks the members. For a
+	// TIMESTAMP it has the seconds since the epoch, if data means an earlier time because clocks
+	// were set back.
 	number []byte
 }
 
@@ -72,8 +73,10 @@ func isASCII(b []byte) bool {
 
 // extendsASCII reports whether a character set is known to encode ASCII as it is.
 func extendsASCII(charset string) bool {
-	return strings.HasPrefix(charset, "utf8") || strings.HasPrefix(charset, "latin") ||
-		strings.HasPrefix(charset, "cp125") || charset == "ascii"
+	return strings.HasPrefix(charset, "utf8") ||
+		strings.HasPrefix(charset, "latin") ||
+		strings.HasPrefix(charset, "cp125") ||
+		charset == "ascii"
 }
 
 // literal returns SQL for d in a context. column is the type of the column that the value is stored
@@ -95,7 +98,8 @@ func (d datum) literal(use program.Use, column *catalog.Type, mariaDB bool) (sql
 		if t.Kind != value.KindString && asNumber {
 			return d.memberNumber()
 		}
-		adoptsColumn := use == program.Compared && column != nil && (column.Collation == t.Collation || !hasCollation(column))
+		agreesWithColumn := column != nil && (column.Collation == t.Collation || !hasCollation(column))
+		adoptsColumn := use == program.Compared && agreesWithColumn
 		return d.stringSQL(), use == program.Stored || use == program.Operand || adoptsColumn, nil
 	case t.Kind == value.KindJSON && !d.isNull():
 		sql, err := exact.AppendLiteral(nil, d.data, t)
@@ -138,8 +142,8 @@ func (d datum) rowCount() string {
 // that needs no conversion.
 func (d datum) stringSQL() string {
 	own := cmp.Or(d.typ.Charset, d.charset)
-	isSubset := isASCII(d.data) && extendsASCII(d.charset) && extendsASCII(own) ||
-		strings.HasPrefix(d.charset, "utf8") && strings.HasPrefix(own, "utf8")
+	isSharedASCII := isASCII(d.data) && extendsASCII(d.charset) && extendsASCII(own)
+	isSubset := isSharedASCII || strings.HasPrefix(d.charset, "utf8") && strings.HasPrefix(own, "utf8")
 	switch {
 	case d.isNull():
 		return "NULL"
@@ -200,11 +204,13 @@ func (d datum) numberSQL(use program.Use, column *catalog.Type, asNumber bool) (
 		text += "e0" // otherwise it is a DECIMAL
 	}
 	mayBecomeText := !asNumber && use != program.Compared
+	storesInLongString := use == program.Stored && column != nil && maxBytes(column) >= 0
 	switch {
 	case t.Zerofill && mayBecomeText && !d.isNull():
 		return "", refuse("a ZEROFILL value that may be used as a string")
-	// A server copies the bytes of a BIT into a TEXT or BLOB, but its digits into a shorter string.
-	case t.Kind == value.KindBit && use == program.Stored && column != nil && maxBytes(column) >= 0:
+		// A server copies the bytes of a BIT into a TEXT or BLOB, but its digits into a shorter
+		// string.
+	case t.Kind == value.KindBit && storesInLongString:
 		return d.bits(), nil
 	case isFloating(t) && strings.Contains(t.SQL, ",") && mayBecomeText: // it is printed with its scale
 		return fmt.Sprintf("ROUND(CAST(%s AS DOUBLE), %d)", text, t.Scale), nil
@@ -230,8 +236,10 @@ func (d datum) bits() string {
 
 func (d datum) timeSQL(use program.Use, column *catalog.Type, mariaDB bool) (string, error) {
 	t := d.typ
-	keyword := map[value.Kind]string{value.KindDate: "DATE", value.KindDateTime: "TIMESTAMP", value.KindTime: "TIME"}[t.Kind]
-	keepsInstant := d.number != nil && use == program.Stored && (column == nil || column.Base == "timestamp")
+	keywords := map[value.Kind]string{value.KindDate: "DATE", value.KindDateTime: "TIMESTAMP", value.KindTime: "TIME"}
+	keyword := keywords[t.Kind]
+	mayStoreTimestamp := use == program.Stored && (column == nil || column.Base == "timestamp")
+	keepsInstant := d.number != nil && mayStoreTimestamp
 	switch {
 	case d.isNull() && t.Kind == value.KindDate:
 		return "CAST(NULL AS DATE)", nil
@@ -251,8 +259,8 @@ func (d datum) timeSQL(use program.Use, column *catalog.Type, mariaDB bool) (str
 	return keyword + "'" + string(d.data) + "'", nil
 }
 
-// constant returns the value of an expression that is a literal, without asking a server. hasUTF8 is
-// true if literals are read and kept in utf8mb4.
+// constant returns the value of an expression that is a literal, without asking a server. hasUTF8
+// is true if literals are read and kept in utf8mb4.
 func constant(e parse.Expr, src []byte, mode parse.Mode, hasUTF8 bool) (_ datum, ok bool) {
 	text := bytes.Clone(e.Range().Text(src))
 	lit, _ := e.(*parse.Literal)
@@ -280,8 +288,10 @@ func constant(e parse.Expr, src []byte, mode parse.Mode, hasUTF8 bool) (_ datum,
 		tokens := parse.Lexemes(text, mode)
 		data := []byte(tokens.At(0).Value)
 		// MariaDB has an sql_mode in which the empty string is NULL.
-		isPlain := len(tokens) == 1 && lit.Introducer == "" && (len(data) > 0 || !mode.MariaDB)
-		if isPlain && (isASCII(data) || hasUTF8 && utf8.Valid(data)) {
+		mayBeNull := len(data) == 0 && mode.MariaDB
+		isPlain := len(tokens) == 1 && lit.Introducer == "" && !mayBeNull
+		isText := isASCII(data) || hasUTF8 && utf8.Valid(data)
+		if isPlain && isText {
 			return textDatum(string(data)), true
 		}
 	case parse.LitHex:

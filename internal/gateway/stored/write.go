@@ -62,7 +62,8 @@ type writer struct {
 // totals is what the response reports.
 type totals struct {
 	records, duplicates, changed, affected uint64
-	// generatedID is the first AUTO_INCREMENT value that was generated, and lastID that of the last row.
+	// generatedID is the first AUTO_INCREMENT value that was generated, and lastID that of the last
+	// row.
 	generatedID, lastID uint64
 }
 
@@ -105,7 +106,8 @@ func (r *Runner) write(st Statement, op *plan.Interpret) (wire.OK, error) {
 		return wire.OK{}, err
 	}
 	defer func(outer bool) { r.isInStrictWrite = outer }(r.isInStrictWrite)
-	r.isInStrictWrite = r.isInStrictWrite || !r.mariaDB && !w.ignores && dialect.IsStrict()
+	isStrict := !r.mariaDB && !w.ignores && dialect.IsStrict()
+	r.isInStrictWrite = r.isInStrictWrite || isStrict
 	earlierID := r.session.Last().InsertID
 	err = r.atomically(true, func() error {
 		w.totals = totals{}
@@ -121,7 +123,8 @@ func hasIgnore(options []parse.SelectOption) bool {
 	return slices.ContainsFunc(options, func(o parse.SelectOption) bool { return o.Name == "IGNORE" })
 }
 
-// response sets LAST_INSERT_ID() and returns the OK packet. earlierID is its value before the write.
+// response sets LAST_INSERT_ID() and returns the OK packet. earlierID is its value before the
+// write.
 func (w *writer) response(tree parse.Statement, earlierID uint64) wire.OK {
 	ok, last := wire.OK{Affected: w.affected, InsertID: w.lastID}, w.session.Last()
 	if w.generatedID != 0 {
@@ -249,7 +252,8 @@ func (w *writer) isColumn(n parse.Node) bool {
 	return ok && w.def.Column(name.Name.Name) != nil
 }
 
-// valueSQL returns the literal for a column in a statement that stores it, or in one that compares it.
+// valueSQL returns the literal for a column in a statement that stores it, or in one that compares
+// it.
 func (w *writer) valueSQL(d datum, column int, use program.Use) (string, error) {
 	sql, _, err := d.literal(use, &w.def.Columns[column].Type, w.mariaDB)
 	return sql, err
@@ -328,7 +332,8 @@ func (w *writer) lockRow(where string) (*row, error) {
 func (w *writer) mayDiffer(r *row, column int, event string) bool {
 	c := &w.def.Columns[column]
 	getsImplicitValue := r.after[column].isNull() && !c.Nullable
-	return c.Generated != "" || getsImplicitValue || event == "UPDATE" && c.OnUpdate != "" && !r.isWritten[column]
+	getsUpdateTime := event == "UPDATE" && c.OnUpdate != "" && !r.isWritten[column]
+	return c.Generated != "" || getsImplicitValue || getsUpdateTime
 }
 
 // fireAfter runs the AFTER triggers of a row that has been stored.
@@ -383,7 +388,9 @@ func (w *writer) step(sql string) (ok wire.OK, skippedFor uint16, _ error) {
 }
 
 func sameForTriggers(a, b *catalog.Table) bool {
-	return a != nil && slices.Equal(a.Triggers, b.Triggers) && slices.Equal(a.GatewayTriggers, b.GatewayTriggers) &&
+	return a != nil &&
+		slices.Equal(a.Triggers, b.Triggers) &&
+		slices.Equal(a.GatewayTriggers, b.GatewayTriggers) &&
 		reflect.DeepEqual(a.Columns, b.Columns)
 }
 
@@ -399,9 +406,10 @@ func (w *writer) ignoreSQL() string {
 func (w *writer) checkFunctions(query []byte, rows int) error {
 	tokens := parse.Lexemes(query, w.back.Mode)
 	for _, f := range w.op.Functions {
-		isCalled := slices.ContainsFunc(tokens, func(t parse.Lexeme) bool { return strings.EqualFold(t.Name, f.Def.Name) })
+		namesIt := func(t parse.Lexeme) bool { return strings.EqualFold(t.Name, f.Def.Name) }
+		mayBeCalled := slices.ContainsFunc(tokens, namesIt) || len(w.op.Views) > 0
 		readsTable := slices.Contains(f.Reads, w.op.Target.Database.Name+"."+w.def.Name)
-		if rows > 1 && readsTable && (isCalled || len(w.op.Views) > 0) {
+		if rows > 1 && readsTable && mayBeCalled {
 			return refuse("function " + f.Def.Name + " in the selection of rows for a table that it reads")
 		}
 	}

@@ -153,7 +153,8 @@ func (v *Variables) Checkpoint() (restore func()) {
 	user, typed, types := maps.Clone(v.user), maps.Clone(v.typed), maps.Clone(v.types)
 	return func() {
 		for name := range v.user {
-			// A connection of the transaction may have the variable, so it must be assigned there again.
+			// A connection of the transaction may have the variable, so it must be assigned there
+			// again.
 			if _, existed := user[name]; !existed {
 				_ = v.store(name, userValue{literal: "NULL"}) // it needs no more room than it had
 			}

@@ -169,8 +169,8 @@ func (j *job) claimTriggers(ctx context.Context, w *run.Work, path claim.Path) e
 	if err := w.Claim(ctx, claims...); err != nil {
 		return err
 	}
-	// The workflows that exclude a change of placement drop and create triggers themselves. One that
-	// only reads the table's changes does not.
+	// The workflows that exclude a change of placement drop and create triggers themselves. One
+	// that only reads the table's changes does not.
 	conflicts, err := run.Conflicts(ctx, j.Topo, j.ID, claim.Places.On(path))
 	copiers := slices.DeleteFunc(conflicts.With(claim.Refuse), func(c claim.Conflict) bool {
 		return claim.Mode(c.Held.GetMode()) == claim.Feeds
@@ -317,7 +317,8 @@ func (j *job) stopFiring(
 	}
 	// A replay repeats the statements of its transaction, and not the rows that triggers wrote.
 	return forEach(servers, func(_ int, s keyServer) error {
-		return onShard(s.shard, applier.WaitForCrossShardCommits(ctx, s.conn, footprint.Named(tables...), replayTimeout))
+		err := applier.WaitForCrossShardCommits(ctx, s.conn, footprint.Named(tables...), replayTimeout)
+		return onShard(s.shard, err)
 	})
 }
 

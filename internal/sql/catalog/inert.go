@@ -41,7 +41,8 @@ func CutInert(body string, mode parse.Mode) (original string, isInert bool) {
 	return body[:start] + inner[:end] + inner[end+len(InertSuffix):], true
 }
 
-// AddTrigger appends a trigger, with the body that the servers have, to the list in which it belongs.
+// AddTrigger appends a trigger, with the body that the servers have, to the list in which it
+// belongs.
 func (t *Table) AddTrigger(trigger Trigger) {
 	var isInert bool
 	mode := parse.Mode{Version: parse.AnyVersion}.WithSQLMode(trigger.SQLMode)
@@ -72,7 +73,8 @@ func (t *Table) FiresInGateway(event string) bool {
 	return false
 }
 
-// HasGatewayTriggers reports whether gateways fire the triggers of any table in db, which may be nil.
+// HasGatewayTriggers reports whether gateways fire the triggers of any table in db, which may be
+// nil.
 func (db *Database) HasGatewayTriggers() bool {
 	if db == nil {
 		return false

@@ -145,7 +145,8 @@ func after(s Schema, database string, statements []string) Schema {
 	return s
 }
 
-// TestGatewaysRunRoutines checks which routines on sharded tables are refused when they are created.
+// TestGatewaysRunRoutines checks which routines on sharded tables are refused when they are
+// created.
 func TestGatewaysRunRoutines(t *testing.T) {
 	s := testSchema(t, "")
 	for body, construct := range map[string]string{

@@ -58,11 +58,12 @@ func (c *checker) interpreted(db *vschema.Database, r *catalog.Routine) *Fault {
 	return c.routine(db, r, false).Fault
 }
 
-// withRemedy sets NeedsInert in the fault of a trigger of t, if gateways could run all its triggers.
-// f may be nil.
+// withRemedy sets NeedsInert in the fault of a trigger of t, if gateways could run all its
+// triggers. f may be nil.
 func (s Schema) withRemedy(t *vschema.Table, f *Fault) *Fault {
 	def := s.def(t)
-	// In a compact database, gateways neither load the catalog for a write, nor does DDL fence them.
+	// In a compact database, gateways neither load the catalog for a write, nor does DDL fence
+	// them.
 	if f == nil || def == nil || !t.Database.Sharded {
 		return f
 	}

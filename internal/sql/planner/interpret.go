@@ -101,7 +101,8 @@ func (b *builder) interpretRoutines(stmt parse.Statement, refusal error) (*plan.
 			return nil, refusal
 		}
 		if _, err := program.OfBlock(db, string(x.Text(b.src)), b.env.Mode); err != nil {
-			return nil, errcode.New(errcode.Unsupported, "a compound statement that may use sharded tables", err.Error())
+			const construct = "a compound statement that may use sharded tables"
+			return nil, errcode.New(errcode.Unsupported, construct, err.Error())
 		}
 		return b.interpretPlan(plan.Other, &plan.Interpret{Block: db}, reason), nil
 	case parse.Query, *parse.InsertStmt, *parse.UpdateStmt, *parse.DeleteStmt, *parse.DoStmt, *parse.CallStmt:
@@ -129,8 +130,8 @@ func refuseInterpreted(what string) error {
 		"see the limits in docs/guides/stored-code.md")
 }
 
-// interpreted returns the plan with which the gateway takes stmt apart. It returns neither a plan nor
-// an error for the CALL of a procedure that is not the gateway's to run.
+// interpreted returns the plan with which the gateway takes stmt apart. It returns neither a plan
+// nor an error for the CALL of a procedure that is not the gateway's to run.
 func (a *analysis) interpreted(stmt parse.Statement, reason string) (*plan.Plan, error) {
 	b, body := a.b, props.Body(stmt)
 	op, err := a.gatewayFunctions(bindable(stmt))
@@ -186,7 +187,8 @@ func (b *builder) gatewayRoutine(db *vschema.Database, def *catalog.Routine) (*p
 			"pass a constant in a separate statement, because "+err.Error())
 	}
 	call := &parse.FuncCall{Schema: parse.Ident{Name: db.Name}, Name: strings.ToUpper(def.Name)}
-	hasEffects := r.Writes || r.IsOpaque() || r.Varies() || b.env.Props().ChangesState(call)
+	mayWrite := r.Writes || r.IsOpaque()
+	hasEffects := mayWrite || r.Varies() || b.env.Props().ChangesState(call)
 	return &plan.Routine{Database: schema, Def: def, IsPure: !hasEffects, Reads: r.Reads}, nil
 }
 
@@ -288,7 +290,8 @@ func (a *analysis) interpretTarget(stmt parse.Statement) (*plan.InterpretTarget,
 	return target, nil
 }
 
-// callsGatewayFunction reports whether the statement calls a function that has a fault on the servers.
+// callsGatewayFunction reports whether the statement calls a function that has a fault on the
+// servers.
 func (a *analysis) callsGatewayFunction() bool {
 	op, err := a.gatewayFunctions(a.Root.Node.(parse.Statement))
 	if err != nil {

@@ -34,8 +34,8 @@ type Raised struct {
 }
 
 // HandlerFor returns the block's handler for a condition, or nil. A handler for the error number
-// takes precedence over one for the SQLSTATE, and that over one for a class. Among equals, the first
-// one counts.
+// takes precedence over one for the SQLSTATE, and that over one for a class. Among equals, the
+// first one counts.
 func (b *Block) HandlerFor(c Raised) (found *Handler) {
 	best := 0
 	for _, h := range b.Handlers {

@@ -1,9 +1,9 @@
-// Package program parses the body of a stored procedure, function or trigger into a syntax tree, for
-// the gateway to run when no single shard can.
+// Package program parses the body of a stored procedure, function or trigger into a syntax tree,
+// for the gateway to run when no single shard can.
 //
-// The tree has only the control flow. Statements and expressions stay SQL text, in which the package
-// locates the references to variables. A server has accepted every body before it is parsed here, so
-// the parser does not repeat the server's checks. See docs/design/stored-code.md.
+// The tree has only the control flow. Statements and expressions stay SQL text, in which the
+// package locates the references to variables. A server has accepted every body before it is parsed
+// here, so the parser does not repeat the server's checks. See docs/design/stored-code.md.
 package program
 
 import (

@@ -10,7 +10,8 @@ import (
 )
 
 func testDatabase() *catalog.Database {
-	return catalog.Merge("d", catalogtest.Shard(catalogtest.MariaDB, "d", "t (id int primary key, v int)", "heap (v int)"))
+	shard := catalogtest.Shard(catalogtest.MariaDB, "d", "t (id int primary key, v int)", "heap (v int)")
+	return catalog.Merge("d", shard)
 }
 
 func parseProcedure(body string) (*Program, error) {

@@ -12,7 +12,8 @@ type SQL struct {
 	Text []byte
 	Tree parse.Statement
 	Refs []Ref
-	// MixesCollations is false if all strings in the statement are known to be literals or variables.
+	// MixesCollations is false if all strings in the statement are known to be literals or
+	// variables.
 	MixesCollations bool
 }
 
@@ -235,8 +236,8 @@ func ignoresCollation(function string) bool {
 	return false
 }
 
-// usesCollation reports whether collation_connection may affect a statement. It gives literals their
-// collation, and numbers theirs when they become strings.
+// usesCollation reports whether collation_connection may affect a statement. It gives literals
+// their collation, and numbers theirs when they become strings.
 func (s *SQL) usesCollation() (uses bool) {
 	switch s.Tree.(type) {
 	case parse.Query, *parse.InsertStmt, *parse.UpdateStmt, *parse.DeleteStmt, *parse.TxnStmt:

@@ -50,7 +50,8 @@ type verdict struct {
 	reach  Reach
 	remote bool // a foreign key spans shards
 	fault  *constraint.Fault
-	// inert is the fault of a trigger or routine that gateways would run instead of the servers, or nil.
+	// inert is the fault of a trigger or routine that gateways would run instead of the servers, or
+	// nil.
 	inert *constraint.Fault
 	// work is the weight of all calls of a query, or of what a key adds to calls if it is remote.
 	work float64
