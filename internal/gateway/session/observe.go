@@ -124,6 +124,10 @@ func (s *Session) end(st *statement, err error) {
 	}
 	s.back.Crashes.End(d.Errno == 0)
 	d.User, d.Host, d.Connection = s.user.login.User, s.user.host, s.id
+	// Users may list their own digests, and the caller may have no right to read a definer's code.
+	if s.user.client != nil {
+		d.User = s.user.account.Name.User
+	}
 	d.Returned, d.Affected = s.resp.returned, s.resp.affected
 	d.Mode = s.back.Mode
 	if ks := s.shared.Targets.Current().KeyspaceOf(d.Database); ks != nil {
