@@ -202,7 +202,14 @@ func (x *code) analyzeBody(body string) {
 	}
 	for i, stmt := range parsed {
 		switch s := stmt.(type) {
-		case *parse.TxnStmt, *parse.ShowStmt, *parse.DeallocateStmt:
+		case *parse.TxnStmt, *parse.DeallocateStmt:
+		case *parse.ShowStmt:
+			parse.Walk(s, func(n parse.Node) bool {
+				if f, isCall := n.(*parse.FuncCall); isCall {
+					x.call(f.Schema.Name, db.Function(f.Name), f.Args, nil)
+				}
+				return true
+			})
 		case *parse.CallStmt:
 			x.statement(x.statements[i], &parse.DoStmt{Exprs: s.Args})
 			x.call(s.Name.Schema.Name, db.Procedure(s.Name.Name.Name), s.Args, nil)

@@ -39,9 +39,10 @@ func (b *builder) createSelect(x *parse.DDLStmt, database *vschema.Database) (*p
 		return s.Kind == semantics.Pinned && s.Open
 	})
 	lacksTable := readsOtherDatabase || readsTemporary && !x.Temporary
+	homeMayRun := !database.Sharded && !a.callsGatewayFunction(database)
 	if !lacksTable {
 		// With LIMIT 0, there are no rows to put on the right shards.
-		staysOnShard := !database.Sharded || x.Temporary && a.runsAtHome(database)
+		staysOnShard := homeMayRun || database.Sharded && x.Temporary && a.runsAtHome(database)
 		if staysOnShard || a.limitsToZero() {
 			return nil, nil
 		}
@@ -50,7 +51,7 @@ func (b *builder) createSelect(x *parse.DDLStmt, database *vschema.Database) (*p
 	isRedirected := func(s *semantics.Source) bool {
 		return s.Table != nil && (s.Schema != s.Table.Database.Name || s.Ref.Table.Name.Name != s.Table.Name)
 	}
-	mayRunWhole := !database.Sharded && !slices.ContainsFunc(a.Sources, isRedirected)
+	mayRunWhole := homeMayRun && !slices.ContainsFunc(a.Sources, isRedirected)
 	if mayRunWhole && a.SingleShard(a.Sources).Through(database) != nil {
 		return nil, nil
 	}

@@ -44,6 +44,29 @@ func (b *builder) interpretTriggers(stmt parse.Statement) (*plan.Plan, error) {
 	return nil, nil
 }
 
+// interpretExpressions returns a plan for a query without tables under plan.Env.LocksInFunctions, or
+// nil if it calls no function that uses rows. A server would let that function read a snapshot.
+func (b *builder) interpretExpressions(stmt parse.Statement) *plan.Plan {
+	_, isQuery := stmt.(parse.Query)
+	applies := b.env.LocksInFunctions && isQuery && b.env.ForcedShard == "" && b.env.VSchema != nil
+	if !applies || props.UsesOf(stmt, b.env.Mode)&props.CallsStored == 0 {
+		return nil
+	}
+	a, err := b.analyze(stmt)
+	if err != nil || slices.ContainsFunc(a.Sources, (*semantics.Source).Stored) {
+		return nil
+	}
+	p, err := a.interpreted(stmt, "its functions must lock the rows that they read")
+	if err != nil { // a server may still be able to run them
+		return nil
+	}
+	// The gateway cannot call a function with effects for the rows of a derived table.
+	if len(p.Root.(*plan.Interpret).Functions) == 0 || p.CallsWriter && len(a.Sources) > 0 {
+		return nil
+	}
+	return p
+}
+
 // mayFireInGateway spares most writes a second analysis.
 func (b *builder) mayFireInGateway(stmt parse.Statement) (found bool) {
 	if classOf(props.Body(stmt)) != plan.Write || b.env.VSchema == nil {
@@ -290,15 +313,15 @@ func (a *analysis) interpretTarget(stmt parse.Statement) (*plan.InterpretTarget,
 	return target, nil
 }
 
-// callsGatewayFunction reports whether the statement calls a function that has a fault on the
-// servers.
-func (a *analysis) callsGatewayFunction() bool {
+// callsGatewayFunction reports whether the statement calls a function that the home of db may be
+// unable to run.
+func (a *analysis) callsGatewayFunction(db *vschema.Database) bool {
 	op, err := a.gatewayFunctions(a.Root.Node.(parse.Statement))
 	if err != nil {
 		return true
 	}
 	for _, f := range op.Functions {
-		if a.b.schema().Routine(a.b.database(f.Database.Name), f.Def).Fault != nil {
+		if f.Database.Name != db.Name || a.b.schema().Routine(db, f.Def).Fault != nil {
 			return true
 		}
 	}

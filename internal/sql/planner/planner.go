@@ -43,6 +43,9 @@ func (b *builder) build(stmt parse.Statement, env plan.Env) (*plan.Plan, error) 
 	if p, err := b.interpretTriggers(stmt); p != nil || err != nil {
 		return p, err
 	}
+	if p := b.interpretExpressions(stmt); p != nil {
+		return p, nil
+	}
 	p, err := b.statement(stmt)
 	if err != nil {
 		return b.interpretRoutines(stmt, err)
@@ -72,6 +75,9 @@ func (b *builder) build(stmt parse.Statement, env plan.Env) (*plan.Plan, error) 
 
 	// The operators are final, so the properties describe what the servers will run.
 	p.Properties = b.env.Props().Derive(b.describe(p, stmt))
+	if err := b.checkForeignCode(p, stmt); err != nil {
+		return b.interpretRoutines(stmt, err)
+	}
 	b.judgeReplay(p, stmt)
 	p.Offset = b.offsetOf(props.Body(stmt))
 	p.NeedsSettings = p.NeedsSettings || b.needsSettings(p, stmt)

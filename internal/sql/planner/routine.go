@@ -25,8 +25,11 @@ func (b *builder) placeStoredCode(p *plan.Plan, stmt parse.Statement) error {
 		return nil
 	}
 	_, isNextValue := p.Root.(*plan.NextValue)
-	if p.Class == plan.DDL || p.Class == plan.Show || isNextValue { // they run no code
+	if p.Class == plan.DDL || isNextValue { // they run no code
 		return nil
+	}
+	if p.Class == plan.Show {
+		return b.checkShownCalls(p, props.Body(stmt))
 	}
 	// The binder does not know CALL and LOAD DATA, so each is examined as an equivalent statement.
 	var call *parse.CallStmt
@@ -36,11 +39,11 @@ func (b *builder) placeStoredCode(p *plan.Plan, stmt parse.Statement) error {
 	case *parse.ExplainStmt:
 		return b.placeStoredCode(p, x.Stmt)
 	case *parse.CallStmt:
-		if !constraint.Applies(b.database(p.Fast.Database)) {
-			return nil
-		}
-		call = x
 		stmt = &parse.DoStmt{Span: x.Span, Exprs: x.Args}
+		// The arguments of any other procedure can still call a function of a spread database.
+		if constraint.Applies(b.database(p.Fast.Database)) {
+			call = x
+		}
 	case *parse.LoadDataStmt:
 		stmt = insertOf(x)
 	case nil, *parse.OtherStmt:
@@ -91,6 +94,76 @@ func (b *builder) placeStoredCode(p *plan.Plan, stmt parse.Statement) error {
 		return placer.err == nil
 	})
 	return placer.err
+}
+
+// checkShownCalls refuses SHOW or EXPLAIN if its shard would run a function that needs other shards.
+func (b *builder) checkShownCalls(p *plan.Plan, stmt parse.Statement) (err error) {
+	switch x := stmt.(type) {
+	case *parse.ShowStmt:
+		b.walk(x, func(n parse.Node) bool {
+			if f, isCall := n.(*parse.FuncCall); isCall && props.IsStored(f, b.env.Mode) {
+				// The server looks for the function in the default database of the plan.
+				database := b.env.Database
+				if p.Fast != nil {
+					database = p.Fast.Database
+				}
+				database = cmp.Or(f.Schema.Name, database)
+				if b.needsOtherShards(database, b.env.Catalog.Database(database).Function(f.Name)) {
+					err = errcode.New(errcode.Unsupported, "a call of function "+strings.ToLower(f.Name)+" in SHOW",
+						"assign its result to a variable first")
+				}
+			}
+			return err == nil
+		})
+	case *parse.ExplainStmt:
+		// A server evaluates constant expressions to explain a statement, and keeps their writes.
+		if x.Stmt == nil || p.Fast == nil || !b.reachesStoredCode(p, x.Stmt) {
+			return nil
+		}
+		a, bindErr := b.analyze(x.Stmt)
+		if bindErr != nil { // the server reports it
+			return nil
+		}
+		op, err := a.gatewayFunctions(x.Stmt)
+		if err != nil {
+			return err
+		}
+		for _, f := range op.Functions {
+			if r := b.schema().Routine(b.database(f.Database.Name), f.Def); r.Writes && r.Pinned == nil {
+				return errcode.New(errcode.Unsupported, "EXPLAIN of a call of function "+f.Def.Name+", which writes,",
+					"explain the statement without that call")
+			}
+		}
+	}
+	return err
+}
+
+// needsOtherShards reports whether a routine, which may be nil, can need rows that a shard which was
+// chosen without regard to it lacks.
+func (b *builder) needsOtherShards(database string, def *catalog.Routine) bool {
+	db := b.database(database)
+	if def == nil || !constraint.Applies(db) {
+		return false
+	}
+	r := b.schema().Routine(db, def)
+	return r.Fault != nil || r.Key != nil && !r.OptedOut && len(db.Shards) > 1
+}
+
+// checkForeignCode refuses a plan whose views or stored code make a server do in another database what
+// only gateways can. Package constraint follows code only inside its own database.
+func (b *builder) checkForeignCode(p *plan.Plan, stmt parse.Statement) error {
+	if len(p.Elsewhere) == 0 || p.Class == plan.Show || b.env.ForcedShard != "" || b.env.VSchema == nil {
+		return nil
+	}
+	foreign := b.env.Props().ForeignOf(b.describe(p, stmt))
+	isMisplaced := func(r props.RoutineOf) bool { return b.needsOtherShards(r.Database, r.Def) }
+	if !foreign.WritesInert && !slices.ContainsFunc(foreign.Routines, isMisplaced) {
+		return nil
+	}
+	// The error names no object, because the user may have no right to know of it.
+	return errcode.New(errcode.Unsupported,
+		"a view or stored code that reaches a routine or trigger of another database, which may need other shards,",
+		"create the view or the code in that database")
 }
 
 // reachesStoredCode reports whether the statement may run a routine, trigger or foreign key action,

@@ -220,7 +220,7 @@ func (b *builder) temporaryPlan(x *parse.DDLStmt, db *vschema.Database) *plan.Pl
 // runsAtHome reports whether the home shard of db can run a query in DDL as it is.
 func (a *analysis) runsAtHome(db *vschema.Database) bool {
 	// A function can write a table that has a remote key, or triggers that gateways fire.
-	if db.AllAtHome() && !a.callsGatewayFunction() {
+	if db.AllAtHome() && !a.callsGatewayFunction(db) {
 		return true
 	}
 	// Nothing checks the calls in DDL, so they are left to the INSERT of createSelect.

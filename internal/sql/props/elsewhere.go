@@ -18,6 +18,22 @@ type CodeName struct {
 	Name string
 }
 
+// Foreign describes what views and stored code use in other databases than their own.
+type Foreign struct {
+	Routines []RoutineOf
+	// WritesInert is true if they may write a table whose triggers gateways fire.
+	WritesInert bool
+}
+
+// RoutineOf is a routine with the name of its database.
+type RoutineOf struct {
+	Database string
+	Def      *catalog.Routine
+}
+
+// ForeignOf follows the views and stored code of a statement into other databases.
+func (e Env) ForeignOf(s Statement) Foreign { return e.findCode(s, UsesOf(s.Tree, e.Mode)).foreign }
+
 // routineIn is a routine with its database.
 type routineIn struct {
 	database *catalog.Database
@@ -29,6 +45,9 @@ func (f *finder) addName(db *catalog.Database, code parse.Cursor, i int, write b
 	name := code[i].Name
 	if f.crossings > 0 && db.Table(name) != nil && !isTarget(code, i) {
 		f.noteElsewhere(db.Name, name)
+	}
+	if f.crossings > 0 && write && db.Table(name).HasGatewayTriggers() {
+		f.foreign.WritesInert = f.foreign.WritesInert || f.views > 0 || !isOnlyRead(code, i)
 	}
 	// Any name may be a table. A column of the same name only adds unused effects.
 	f.addTable(db, db.Table(name), write)
@@ -44,6 +63,12 @@ func (f *finder) addName(db *catalog.Database, code parse.Cursor, i int, write b
 // snapshot.
 func isTarget(code parse.Cursor, i int) bool {
 	return follows(code, i, "INTO") || follows(code, i, "UPDATE")
+}
+
+// isOnlyRead reports whether the table at i is known to be no target of its statement.
+func isOnlyRead(code parse.Cursor, i int) bool {
+	isSource := follows(code, i, "FROM") || follows(code, i, "JOIN")
+	return isSource && !precededInStatement(code, i, "UPDATE") && !precededInStatement(code, i, "DELETE")
 }
 
 // addQualified follows the objects that code names in other databases than own. What it finds can

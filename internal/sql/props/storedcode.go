@@ -29,6 +29,7 @@ type finder struct {
 	crossings, views int
 	indirect         []routineIn
 	elsewhere        map[CodeName]bool
+	foreign          Foreign
 
 	// onTable, unless it is nil, gets each table that the code names. write is as for addTable.
 	onTable func(db *catalog.Database, t *catalog.Table, write bool)
@@ -119,6 +120,9 @@ func (f *finder) addRoutine(db *catalog.Database, r *catalog.Routine) {
 	if r != nil && f.seen.add([2]any{r, f.crossings > 0}) {
 		if f.crossings+f.views > 0 {
 			f.indirect = append(f.indirect, routineIn{db, r})
+		}
+		if f.crossings > 0 {
+			f.foreign.Routines = append(f.foreign.Routines, RoutineOf{db.Name, r})
 		}
 		f.addBody(db, r.Body, r.SQLMode, r.Params)
 	}
