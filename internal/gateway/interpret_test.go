@@ -17,6 +17,10 @@ func TestStoredCode(t *testing.T) {
 		keyspace := keyspaceLayout{name: "code", vschema: `{"sharded": true}`, shards: []string{"-80", "80-"}}
 		b := newFixtureOn(t, flavor, layout{servers: 2, keyspaces: []keyspaceLayout{keyspace}}, func(*Config) {})
 		t.Run("script", b.storedCodeScript)
+		t.Run("other databases", b.codeFromOtherDatabases)
+		t.Run("repeated keys", b.codeOnRepeatedKeys)
+		t.Run("old snapshot", b.codeInOldSnapshot)
+		t.Run("digests", b.digestsOfDefiner)
 	})
 }
 

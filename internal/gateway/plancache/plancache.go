@@ -26,6 +26,7 @@ type Key struct {
 	SelectLimit          plan.SelectLimit
 	Replayable           bool // see plan.Env
 	SkipsGatewayTriggers bool
+	LocksInFunctions     bool
 }
 
 // Entry is a cached plan, or a parsed statement without literals that the session handles itself

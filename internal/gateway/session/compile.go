@@ -292,6 +292,7 @@ func (s *Session) env(snap *discovery.Snapshot) plan.Env {
 		Account:     &s.planning,
 
 		SkipsGatewayTriggers: s.resp.step != nil && s.resp.step.SkipsTriggers,
+		LocksInFunctions:     s.resp.step != nil && s.resp.step.LocksInFunctions,
 	}
 }
 

@@ -374,7 +374,7 @@ func (s *Session) admit(st *statement) error {
 	st.key = plancache.Key{
 		Fingerprint: fingerprint, Scope: s.back.Route.Scope, Mode: s.back.Mode, Conversion: s.vars.Conversion(),
 		SelectLimit: s.vars.SelectLimit(), Replayable: st.replayable,
-		SkipsGatewayTriggers: step != nil && step.SkipsTriggers,
+		SkipsGatewayTriggers: step != nil && step.SkipsTriggers, LocksInFunctions: step != nil && step.LocksInFunctions,
 	}
 
 	// Later attempts keep the digest of the client's text, and its share of a concurrency limit.

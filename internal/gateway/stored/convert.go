@@ -3,6 +3,7 @@ package stored
 import (
 	"bytes"
 	"cmp"
+	"fmt"
 	"slices"
 	"strconv"
 	"strings"
@@ -46,8 +47,12 @@ func (r *Runner) convert(d datum, to destination) (datum, error) {
 		s.form = doubleForm
 	}
 	column := value.Ident(cmp.Or(to.name, "value"))
+	definition, err := r.definition(to.typ, dialect)
+	if err != nil {
+		return datum{}, err
+	}
 	r.idleSteps = 0
-	row, warnings, err := r.back.StoreInColumn(column+" "+r.definition(to.typ)+" NULL", literal, to.ignores,
+	row, warnings, err := r.back.StoreInColumn(column+" "+definition+" NULL", literal, to.ignores,
 		strings.Join(s.items(column), ", "))
 	if err != nil {
 		return datum{}, err
@@ -57,17 +62,25 @@ func (r *Runner) convert(d datum, to destination) (datum, error) {
 }
 
 // definition returns a type for CREATE TABLE under the session's settings.
-func (r *Runner) definition(t *catalog.Type) string {
+func (r *Runner) definition(t *catalog.Type, dialect variables.Dialect) (string, error) {
 	if t.Kind != value.KindEnum && t.Kind != value.KindSet {
-		return t.Definition()
+		return t.Definition(), nil
 	}
 	members := make([]string, len(t.Values))
 	for i, member := range t.Values {
-		members[i] = string(value.AppendString(nil, member, r.back.Mode.NoBackslashEscapes))
+		// The catalog has the members in UTF-8. A server does not convert a hexadecimal one.
+		switch {
+		case isASCII([]byte(member)), strings.HasPrefix(dialect.Client, "utf8"):
+			members[i] = string(value.AppendString(nil, member, r.back.Mode.NoBackslashEscapes))
+		case strings.HasPrefix(t.Charset, "utf8"):
+			members[i] = fmt.Sprintf("x'%x'", member)
+		default:
+			return "", refuse("an ENUM or SET with members outside ASCII, if neither it nor the client uses UTF-8")
+		}
 	}
 	spelled := *t
 	spelled.SQL = t.Base + "(" + strings.Join(members, ",") + ")"
-	return spelled.Definition()
+	return spelled.Definition(), nil
 }
 
 // unchanged returns d with the type t, if t is known to hold that very value.

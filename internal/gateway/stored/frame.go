@@ -368,8 +368,10 @@ func (f *frame) selectInto(x *program.SelectInto) error {
 	}
 	if values == nil {
 		f.warn(backend.Warning{Level: "Warning", Code: errno.NoData, Text: noData})
-	} else if failure := f.errorOfItems(sql); failure != nil && x.Into[0].Variable != nil {
-		return f.assign(x.Into[0].Variable, datum{}, failure)
+	} else if v := x.Into[0].Variable; v != nil {
+		if failure := f.errorOfItems(sql, rows.hasEffects); failure != nil {
+			return f.assign(v, datum{}, failure)
+		}
 	}
 	// A server assigns the first row before it finds a second.
 	for i, d := range values {
@@ -389,7 +391,7 @@ func (f *frame) selectInto(x *program.SelectInto) error {
 
 // errorOfItems returns the error that a strict server raises for a warning of SELECT ... INTO. That
 // applies only to the warnings of the items, so the query runs again without them.
-func (f *frame) errorOfItems(sql []byte) error {
+func (f *frame) errorOfItems(sql []byte, hasEffects bool) error {
 	failure := f.strictError(f.raised)
 	if failure == nil {
 		return nil
@@ -401,6 +403,9 @@ func (f *frame) errorOfItems(sql []byte) error {
 	}
 	if len(query.From) == 0 && query.Where == nil {
 		return failure
+	}
+	if hasEffects {
+		return refuse("SELECT ... INTO that changes something and raises the warning \"" + failure.Error() + "\"")
 	}
 	// The arguments of an aggregate are evaluated before the assignment, like the other clauses.
 	var items []string

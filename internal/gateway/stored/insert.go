@@ -271,10 +271,7 @@ func (ins *inserter) fromQuery() error {
 	if failure := ins.strictError(ins.raised[raised:]); failure != nil && !ins.ignores {
 		return failure
 	}
-	if err := ins.checkFunctions(sql, rows.count()); err != nil {
-		return err
-	}
-	return rows.each(func(values []datum) error {
+	return ins.eachSelected(sql, rows, func(values []datum) error {
 		if err := ins.add(ins.columns, values); err != nil {
 			return err
 		}

@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/program"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
 
 // selection has the clauses of an UPDATE or DELETE that choose its rows.
@@ -60,11 +61,8 @@ func (w *writer) forEachRow(s selection, list []parse.Expr, to []*catalog.Type, 
 	if failure := w.strictError(w.raised[raised:]); failure != nil && !onlyWarns {
 		return failure
 	}
-	if err := w.checkFunctions(sql, rows.count()); err != nil {
-		return err
-	}
 	seen := map[string]bool{}
-	return rows.each(func(values []datum) error {
+	return w.eachSelected(sql, rows, func(values []datum) error {
 		r := w.rowOf(values)
 		// An outer join can lack the row, and any join can repeat it.
 		if s.isJoin() {
@@ -123,6 +121,9 @@ func (w *writer) checkSafeUpdates() error {
 	}
 	if len(w.op.Functions) > 0 {
 		return refuse("a write that calls a function, under sql_safe_updates")
+	}
+	if w.def.Engine != "InnoDB" { // no rollback would undo the trial
+		return refuse("a write to " + w.def.Engine + " table " + w.def.Name + " under sql_safe_updates")
 	}
 	defer w.session.SetLast(w.session.Last())
 	defer w.vars.Checkpoint()()
@@ -197,6 +198,10 @@ func (w *writer) update(x *parse.UpdateStmt) error {
 		return refuse("UPDATE ... FROM")
 	}
 	s := selection{with: x.With, from: x.Tables, where: x.WhereSpan, orderBy: x.OrderBySpan, limit: x.Limit}
+	if slices.ContainsFunc(x.Set, hasGroupFunction) { // the query for the rows would accept it
+		const invalidGroupFunction = 1111
+		return raise(invalidGroupFunction, "Invalid use of group function")
+	}
 	columns := w.op.Target.Assigned
 	w.needAssigned(columns)
 	count := func(isChanged, isStored bool, err error) error {
@@ -240,6 +245,17 @@ func (w *writer) update(x *parse.UpdateStmt) error {
 		}
 		return count(w.updateRow(r, x.Set, columns, func(i int) (datum, error) { return values(i, r, nil) }))
 	})
+}
+
+// hasGroupFunction reports whether a value calls an aggregate or window function outside its subqueries.
+func hasGroupFunction(a parse.Assignment) (found bool) {
+	parse.Walk(a.Value, func(n parse.Node) bool {
+		call, isCall := n.(*parse.FuncCall)
+		found = found || isCall && (call.Over != nil || semantics.IsAggregate(call))
+		_, isQuery := n.(parse.Query)
+		return !isQuery
+	})
+	return found
 }
 
 func isDefault(e parse.Expr) bool {
@@ -390,6 +406,15 @@ func (w *writer) namesAny(query parse.Query, columns []int, insertedColumn func(
 func (w *writer) updateRow(
 	r *row, list []parse.Assignment, columns []int, valueOf func(int) (datum, error),
 ) (isChanged, isStored bool, err error) {
+	dialect, err := w.vars.Dialect()
+	if err != nil {
+		return false, false, err
+	}
+	// In this mode of MariaDB, no assignment sees the earlier ones.
+	assigned := r
+	if dialect.HasMode("SIMULTANEOUS_ASSIGNMENT") {
+		assigned = &row{after: slices.Clone(r.after), isWritten: r.isWritten}
+	}
 	for i, column := range columns {
 		d := datum{data: []byte("DEFAULT")}
 		switch {
@@ -401,12 +426,13 @@ func (w *writer) updateRow(
 			d, err = w.defaultOf(column)
 		}
 		if err == nil {
-			err = w.store(r, column, d)
+			err = w.store(assigned, column, d)
 		}
 		if err != nil {
 			return false, false, err
 		}
 	}
+	r.after = assigned.after
 	if err := w.fire("BEFORE", "UPDATE", r); err != nil {
 		return false, false, err
 	}

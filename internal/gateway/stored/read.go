@@ -130,8 +130,11 @@ type rowSet struct {
 	sources []source
 	// limit is the number of rows to keep, or 0 for all.
 	limit int
-	next  func() ([]datum, error, bool)
-	stop  func()
+	// hasEffects is true if the query has done something that running it again would repeat.
+	hasEffects bool
+
+	next func() ([]datum, error, bool)
+	stop func()
 }
 
 // Columns implements exec.Sink.
@@ -249,17 +252,23 @@ func (r *Runner) read(q reading) (*rowSet, error) {
 		q.sql = withLimit(q.sql, tree, allRows)
 		return r.read(q)
 	}
-	const effects = props.SetsUserVars | props.SetsLastInsertID | props.UsesLocks | props.CallsStored |
-		props.UsesServerSequence
-	first, runsOnce := q.sql, props.UsesOf(tree, r.back.Mode)&effects != 0
+	const lasting = props.UsesLocks | props.UsesServerSequence
+	const effects = lasting | props.SetsUserVars | props.SetsLastInsertID | props.CallsStored
+	// A query with effects must run only once, so a run without rows shows its columns.
+	uses, hasInnerRows := props.UsesOf(tree, r.back.Mode), contains(tree, r.mayBeMaterialized)
+	first, runsOnce := q.sql, uses&effects != 0 && !hasInnerRows
+	restoreVariables := func() {}
 	if runsOnce {
 		first = withLimit(q.sql, tree, 0)
+	} else if hasInnerRows {
+		restoreVariables = r.vars.Checkpoint()
 	}
 	last, raised := r.session.Last(), len(r.raised)
 	rows, err := r.store(first, q.maxRows)
 	if err != nil {
 		return nil, err
 	}
+	rows.hasEffects = rows.hasEffects || uses&lasting != 0
 	sources := make([]source, len(rows.columns))
 	for i, col := range rows.columns {
 		sources[i] = r.sourceOf(col, q.targets(i), dialect)
@@ -273,9 +282,13 @@ func (r *Runner) read(q reading) (*rowSet, error) {
 	if err != nil {
 		return nil, err
 	}
+	if rows.hasEffects && !runsOnce {
+		return nil, refuse("a value of this type from a view, derived table or UNION in a query that changes something")
+	}
 	if sql == nil {
 		sql = q.sql
 	}
+	restoreVariables()
 	r.session.SetLast(last)
 	r.raised = r.raised[:raised]
 	if rows, err = r.store(sql, q.maxRows); err != nil {
@@ -289,8 +302,22 @@ func (r *Runner) read(q reading) (*rowSet, error) {
 		rows.close()
 		return nil, wire.Errorf(errno.TableDefinitionChanged, "Table definition has changed, please retry transaction")
 	}
-	rows.sources = sources
+	rows.sources, rows.hasEffects = sources, rows.hasEffects || uses&lasting != 0
 	return rows, nil
+}
+
+// mayBeMaterialized reports whether a server may evaluate a part of a query in spite of LIMIT 0.
+func (r *Runner) mayBeMaterialized(n parse.Node) bool {
+	switch x := n.(type) {
+	case *parse.Derived, *parse.TableFunc, *parse.SetOpStmt:
+		return true
+	case *parse.SelectStmt:
+		return x.With != nil
+	case *parse.TableRef:
+		def := r.tableNamed(x.Table)
+		return def != nil && def.View != nil
+	}
+	return false
 }
 
 func (r *Runner) parseQuery(sql []byte) (parse.Query, error) {
@@ -308,10 +335,12 @@ func (r *Runner) parseQuery(sql []byte) (parse.Query, error) {
 // store runs a query and keeps its rows.
 func (r *Runner) store(sql []byte, maxRows int) (*rowSet, error) {
 	rows := &rowSet{limit: maxRows}
-	if err := r.run(Step{SQL: sql, Sink: rows}).Err; err != nil {
+	out := r.run(Step{SQL: sql, Sink: rows})
+	if out.Err != nil {
 		rows.close()
-		return nil, err
+		return nil, out.Err
 	}
+	rows.hasEffects = out.Wrote
 	return rows, nil
 }
 

@@ -345,7 +345,9 @@ func (f *frame) checkWithin(tree parse.Statement) error {
 		return refuse("this kind of statement in a " + f.within)
 	}
 	for _, name := range written {
-		if slices.Contains(f.used, f.databaseOf(name)+"."+name.Name.Name) {
+		table := f.databaseOf(name) + "." + name.Name.Name
+		f.writes[table]++
+		if slices.Contains(f.used, table) {
 			return raise(errno.TableUsedByCaller, "Can't update table '%s' in stored function/trigger because it is "+
 				"already used by statement which invoked this stored function/trigger.", name.Name.Name)
 		}

@@ -54,6 +54,8 @@ type Step struct {
 	Sink exec.Sink
 	// SkipsTriggers is plan.Env.SkipsGatewayTriggers.
 	SkipsTriggers bool
+	// LocksInFunctions is plan.Env.LocksInFunctions.
+	LocksInFunctions bool
 }
 
 // Outcome is the response to a Step.
@@ -147,6 +149,8 @@ type Runner struct {
 	// These last until the outermost Run returns.
 	programs map[any]*program.Program
 	definers map[string]*users.Account
+	// writes counts the statements with which functions and triggers have written each "database.table".
+	writes map[string]int
 }
 
 // New returns the runner of a session.
@@ -169,6 +173,7 @@ func (r *Runner) Run(st Statement) (ok wire.OK, warnings []backend.Warning, err 
 	}
 	if r.depth == 0 {
 		r.programs, r.definers = map[any]*program.Program{}, map[string]*users.Account{}
+		r.writes = map[string]int{}
 		r.hasSignaled, r.hasSkippedHandler, r.locksReads = false, false, false
 	}
 	wasInTxn := r.back.Tx.Open() || !r.back.Tx.Autocommit
@@ -220,12 +225,13 @@ func (r *Runner) finish() {
 		}
 		r.back.ClearVariables(names)
 	}
-	r.programs, r.definers, r.mostHidden = nil, nil, 0
+	r.programs, r.definers, r.writes, r.mostHidden = nil, nil, nil, 0
 }
 
 // run runs a step, and adds its warnings to those of the running instruction.
 func (r *Runner) run(step Step) Outcome {
 	r.idleSteps = 0
+	step.LocksInFunctions = r.locksReads
 	out := r.session.RunStep(step)
 	if out.Err == nil && out.OK.Warnings > 0 {
 		r.warn(r.session.Last().Warnings...)

@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/program"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
 // The gateway divides a write into statements for single rows, and fires the triggers around each.
@@ -71,7 +72,7 @@ func (r *Runner) write(st Statement, op *plan.Interpret) (wire.OK, error) {
 	target, tree := op.Target, props.Body(st.Tree)
 	w := &writer{
 		Runner: r, st: st, op: op, sql: program.NewSQL(st.SQL, tree, noVariables), def: target.Def,
-		table: value.Ident(target.Database.Name) + "." + value.Ident(target.Def.Name), key: program.RowKey(target.Def),
+		table: value.Ident(target.Database.Name) + "." + value.Ident(target.Def.Name), key: keyOf(st.Plan, target),
 		isNeeded: make([]bool, len(target.Def.Columns)),
 	}
 	var run func() error
@@ -117,6 +118,22 @@ func (r *Runner) write(st Statement, op *plan.Interpret) (wire.OK, error) {
 		return wire.OK{}, err
 	}
 	return w.response(tree, earlierID), nil
+}
+
+// keyOf returns the columns that identify a row on all shards, or nil.
+func keyOf(p *plan.Plan, target *plan.InterpretTarget) []int {
+	key := program.RowKey(target.Def)
+	t := p.Env.VSchema.Database(target.Database.Name).Table(target.Def.Name)
+	if key == nil || t == nil || t.Primary() == nil || !t.ShardLocal(vschema.UniqueKeys) {
+		return key
+	}
+	// After this opt-out, each shard can have a row with the same key.
+	for _, name := range t.Primary().Columns {
+		if column := target.Def.ColumnIndex(name); column >= 0 && !slices.Contains(key, column) {
+			key = append(key, column)
+		}
+	}
+	return key
 }
 
 func hasIgnore(options []parse.SelectOption) bool {
@@ -274,7 +291,11 @@ func (w *writer) whereKey(values []datum) (string, error) {
 		if err != nil {
 			return "", err
 		}
-		terms = append(terms, value.Ident(w.def.Columns[column].Name)+" = "+sql)
+		test := " = " + sql
+		if d.isNull() && w.def.Columns[column].Nullable { // a sharding column; see keyOf
+			test = " IS NULL"
+		}
+		terms = append(terms, value.Ident(w.def.Columns[column].Name)+test)
 	}
 	return strings.Join(terms, " AND "), nil
 }
@@ -401,17 +422,40 @@ func (w *writer) ignoreSQL() string {
 	return ""
 }
 
-// checkFunctions refuses a query that selects several rows to write, if a function in it reads the
-// table. On a server, the function would see the changes to the earlier rows.
-func (w *writer) checkFunctions(query []byte, rows int) error {
+// eachSelected passes the rows of a query to f, which writes them. A server would select each row
+// after it has written the earlier ones. The statement is therefore refused once that could make a
+// difference to a function or a user variable of the query.
+func (w *writer) eachSelected(query []byte, rows *rowSet, f func([]datum) error) error {
 	tokens := parse.Lexemes(query, w.back.Mode)
-	for _, f := range w.op.Functions {
-		namesIt := func(t parse.Lexeme) bool { return strings.EqualFold(t.Name, f.Def.Name) }
-		mayBeCalled := slices.ContainsFunc(tokens, namesIt) || len(w.op.Views) > 0
-		readsTable := slices.Contains(f.Reads, w.op.Target.Database.Name+"."+w.def.Name)
-		if rows > 1 && readsTable && mayBeCalled {
-			return refuse("function " + f.Def.Name + " in the selection of rows for a table that it reads")
+	writes, values := map[string]int{}, map[string]string{}
+	for _, function := range w.op.Functions {
+		isName := func(t parse.Lexeme) bool { return strings.EqualFold(t.Name, function.Def.Name) }
+		if !slices.ContainsFunc(tokens, isName) && len(w.op.Views) == 0 {
+			continue
+		}
+		if rows.count() > 1 && slices.Contains(function.Reads, w.op.Target.Database.Name+"."+w.def.Name) {
+			return refuse("function " + function.Def.Name + " in the selection of rows for a table that it reads")
+		}
+		for _, table := range function.Reads {
+			writes[table] = w.writes[table]
 		}
 	}
-	return nil
+	for _, t := range tokens {
+		if name := strings.ToLower(t.Variable); name != "" && !strings.HasPrefix(name, hiddenPrefix) {
+			values[name] = w.vars.User()[name]
+		}
+	}
+	return rows.each(func(row []datum) error {
+		for table, count := range writes {
+			if w.writes[table] != count {
+				return refuse("a function in the selection of rows, if it reads a table that their triggers write")
+			}
+		}
+		for name, literal := range values {
+			if w.vars.User()[name] != literal {
+				return refuse("variable @" + name + " in the selection of rows, if writing those rows changes it")
+			}
+		}
+		return f(row)
+	})
 }

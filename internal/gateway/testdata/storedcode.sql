@@ -229,3 +229,44 @@ INSERT INTO project VALUES (1), (4)
 INSERT INTO task VALUES (1, 1, NULL), (4, 1, 1), (2, 4, NULL), (6, 4, 2), (7, 4, NULL)
 DELETE FROM project WHERE id = 1
 DELETE FROM task WHERE id > 0
+
+@section effects happen once
+CREATE TABLE e (id int PRIMARY KEY, v int, w int) /*!999999 SHARD BY (id) */
+CREATE TABLE tally (id int PRIMARY KEY, n int)
+INSERT INTO e VALUES (1, 1, 10), (4, 4, 40), (6, 6, 60)
+INSERT INTO tally VALUES (1, 0)
+CREATE FUNCTION rows_of_e() RETURNS int READS SQL DATA RETURN (SELECT COUNT(*) FROM e)
+CREATE FUNCTION tallied() RETURNS int READS SQL DATA RETURN (SELECT n FROM tally)
+CREATE FUNCTION tick() RETURNS int READS SQL DATA BEGIN UPDATE tally SET n = n + 1; RETURN 1; END
+CREATE FUNCTION raise_all() RETURNS int DETERMINISTIC BEGIN UPDATE e SET w = w + 1; RETURN 1; END
+CREATE PROCEDURE once() BEGIN DECLARE x int DEFAULT rows_of_e(); DECLARE y double;
+  SELECT a INTO x FROM (SELECT tick() a) d;
+  SET @i = 0; SELECT a INTO x FROM (SELECT @i := @i + 1 a) d;
+  SELECT a / 4 INTO y FROM (SELECT @i := @i + 1 a) d; SELECT x, y, @i, n FROM tally; DO 0; END
+@mysql CALL once()
+@refused SHOW TABLES WHERE rows_of_e() = 3
+@refused SHOW INDEX FROM tally WHERE raise_all()
+@refused EXPLAIN SELECT * FROM tally WHERE id = raise_all()
+CREATE PROCEDURE listed() SHOW TABLES WHERE rows_of_e() = 3
+@refused CALL listed()
+CREATE TRIGGER e_up AFTER UPDATE ON e FOR EACH ROW UPDATE tally SET n = n + 1
+@refused UPDATE e SET v = 100 WHERE tallied() < 3
+SET @r = 0
+@refused UPDATE e SET v = (@r := @r + 1) WHERE @r < 2
+SET @r = 0, @least = 2
+UPDATE e SET v = 0 * @r + id + 1 WHERE id > @least
+UPDATE e SET v = MAX(w)
+@mariadb SET sql_mode = 'SIMULTANEOUS_ASSIGNMENT'
+UPDATE e SET v = w, w = v
+INSERT INTO e VALUES (1, 0, 0) ON DUPLICATE KEY UPDATE v = w + 1, w = v
+SET sql_mode = DEFAULT
+CREATE TABLE accent (id int PRIMARY KEY, e enum('a', 'é')) /*!999999 SHARD BY (id) */
+CREATE TRIGGER accent_in AFTER INSERT ON accent FOR EACH ROW UPDATE tally SET n = n + LENGTH(NEW.e)
+SET NAMES latin1
+INSERT IGNORE INTO accent VALUES (1, _latin1 x'e9'), (4, 2)
+SET NAMES utf8mb4
+@mariadb CREATE TABLE flat (id int PRIMARY KEY, v int) ENGINE=MyISAM
+@mariadb INSERT INTO flat VALUES (1, 1)
+@mariadb CREATE TRIGGER flat_up AFTER UPDATE ON flat FOR EACH ROW SET @rows = rows_of_e()
+SET sql_safe_updates = 1
+@mariadb @refused UPDATE flat SET v = v + 1 WHERE id = 1

@@ -1,0 +1,71 @@
+package gateway
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
+)
+
+// codeFromOtherDatabases checks that no server runs a gateway's routine, or skips its trigger, for a
+// statement in a compact database.
+func (b *fixture) codeFromOtherDatabases(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	b.addDatabase(t, "wide", "code", 0x10, `{"sharded": true}`)
+	b.addDatabase(t, "near", "code", 0x10, `{"sharded": false}`)
+	wide, near := connect(t, b.addr, "wide"), connect(t, b.addr, "near")
+	expectAll(t, wide, "CREATE TABLE t (id int PRIMARY KEY, n int) SHARD BY (id)", "INSERT INTO t VALUES (1, 0), (4, 0)",
+		"CREATE TABLE home (id int PRIMARY KEY)",
+		"CREATE FUNCTION total() RETURNS int READS SQL DATA RETURN (SELECT COUNT(*) FROM t)")
+	expectAll(t, near, "CREATE PROCEDURE echo(x int) SET @x = x", "CALL echo(wide.total())", "SELECT @x => 2",
+		"CREATE TABLE copied SELECT 1 id, wide.total() x", "SELECT x FROM copied => 2",
+		"1235 CREATE TEMPORARY TABLE brief SELECT 1 id, wide.total() x",
+		"CREATE VIEW v AS SELECT wide.total() x", "1235 SELECT * FROM v",
+		"CREATE FUNCTION f() RETURNS int READS SQL DATA RETURN wide.total()", "1235 SELECT f()",
+		"CREATE PROCEDURE counts() SET @x = 10 * wide.total()", "CALL counts()", "SELECT @x => 20",
+		"CREATE PROCEDURE adds(i int) INSERT INTO wide.home VALUES (i)", "CALL adds(1)",
+		"CREATE FUNCTION lists() RETURNS int READS SQL DATA RETURN (SELECT COUNT(*) FROM wide.home)")
+	expectAll(t, wide, "CREATE TRIGGER added AFTER INSERT ON home FOR EACH ROW UPDATE t SET n = n + 1")
+	expectAll(t, near, "CALL adds(2)", "SELECT SUM(n) FROM wide.t => 2", "SELECT lists() => 2")
+	if b.flavor != "mysql" {
+		expectAll(t, near, "BEGIN NOT ATOMIC INSERT INTO wide.home VALUES (3); END", "SELECT SUM(n) FROM wide.t => 4")
+	}
+}
+
+// codeOnRepeatedKeys checks the triggers of a table whose primary key is unique only on each shard.
+func (b *fixture) codeOnRepeatedKeys(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	b.addDatabase(t, "loose", "code", 0x10, `{"sharded": true, "vindexes": {"hash": {"type": "hash"}}, "tables": {
+		"t": {"column_vindexes": [{"column": "k", "name": "hash"}], "shard_local": ["unique_keys"]}}}`)
+	expectAll(t, connect(t, b.addr, "loose"), "CREATE TABLE t (id int PRIMARY KEY, k int, v int)",
+		"CREATE TABLE log (k int PRIMARY KEY)", "INSERT INTO t VALUES (1, 1, 0), (1, 4, 0)",
+		"CREATE TRIGGER changed AFTER UPDATE ON t FOR EACH ROW INSERT INTO log VALUES (OLD.k)",
+		"CREATE TRIGGER deleted AFTER DELETE ON t FOR EACH ROW DELETE FROM log WHERE k = OLD.k",
+		"UPDATE t SET v = 5 WHERE k = 4", "SELECT SUM(v) FROM t => 5",
+		"DELETE FROM t WHERE k = 1", "SELECT SUM(k) FROM t => 4")
+}
+
+// codeInOldSnapshot checks that a function in a write reads the latest rows, as on a server.
+func (b *fixture) codeInOldSnapshot(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	c := connect(t, b.addr, "code")
+	expectAll(t, c, "CREATE TABLE priced (id int PRIMARY KEY, v int) SHARD BY (id)", "INSERT INTO priced VALUES (4, 0)",
+		"CREATE TABLE rate (id int PRIMARY KEY, n int)", "INSERT INTO rate VALUES (1, 1)",
+		"CREATE FUNCTION current_rate() RETURNS int READS SQL DATA RETURN (SELECT n FROM rate)",
+		"CREATE TRIGGER priced_up BEFORE UPDATE ON priced FOR EACH ROW SET NEW.v = NEW.v + 100 * current_rate()",
+		"BEGIN", "SELECT n FROM rate => 1")
+	expectAll(t, connect(t, b.addr, "code"), "UPDATE rate SET n = 2")
+	expectAll(t, c, "UPDATE priced SET v = current_rate()", "COMMIT", "SELECT v FROM priced => 202")
+}
+
+// digestsOfDefiner checks that a caller cannot list the statements of another user's code.
+func (b *fixture) digestsOfDefiner(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	expectAll(t, connect(t, b.addr, "code"), "CREATE TABLE undisclosed (id int PRIMARY KEY) SHARD BY (id)",
+		"CREATE PROCEDURE discreet() SELECT COUNT(*) INTO @n FROM undisclosed")
+	c := b.confinedUser(t, "curious", "code", "SELECT, EXECUTE ON code.*", "SELECT ON shop.*").gateway
+	expectAll(t, c, "CALL discreet()")
+	if got := runLine(c, "SHOW PELORUS DIGESTS"); strings.Contains(got, "undisclosed") || !strings.Contains(got, "discreet") {
+		t.Errorf("the caller's digests are %s", got)
+	}
+}
