@@ -39,31 +39,31 @@ SELECT id, f(j), CONCAT(f(j)) FROM t ORDER BY id
 SET sql_mode = ''; CREATE PROCEDURE p(x VARCHAR(9) CHARACTER SET utf8mb4 COLLATE utf8mb4_unicode_ci) CASE CONCAT('a', 'z') WHEN x'00ff' THEN SELECT 1; WHEN x THEN SELECT COUNT(*) FROM u; ELSE SELECT 3; END CASE
 CALL p('AZ')
 
-@section x1
+@section strict function in a lenient session
 SET sql_mode = 'TRADITIONAL'; CREATE FUNCTION f(n INT) RETURNS INT READS SQL DATA BEGIN DECLARE x BINARY(3) DEFAULT CONCAT(x'00ff80', n); RETURN (SELECT COUNT(*) FROM u); END
 SET sql_mode = ''
 SELECT f(1)
 SELECT id, f(id) FROM t ORDER BY id
 
-@section x2
+@section strict trigger in a lenient session
 SET sql_mode = 'TRADITIONAL'; CREATE TRIGGER g AFTER INSERT ON t FOR EACH ROW BEGIN DECLARE x DATE DEFAULT NEW.d; INSERT INTO v VALUES (NEW.k); END
 SET sql_mode = ''
 INSERT INTO t (id, k, d) VALUES (9, 3, '0000-00-00')
 
-@section x3
+@section conversions to DATE
 SET sql_mode = 'STRICT_TRANS_TABLES'; CREATE PROCEDURE p() BEGIN DECLARE x DATE; DECLARE CONTINUE HANDLER FOR SQLWARNING BEGIN GET DIAGNOSTICS CONDITION 1 @i = MYSQL_ERRNO; SET @trace = CONCAT(@trace, ' w', @i); END; DECLARE CONTINUE HANDLER FOR SQLEXCEPTION BEGIN GET DIAGNOSTICS CONDITION 1 @i = MYSQL_ERRNO; SET @trace = CONCAT(@trace, ' e', @i); END; SET x = NOW() + INTERVAL 1 DAY; SET @trace = CONCAT(@trace, ' 1'); SET x = NOW(); SET @trace = CONCAT(@trace, ' 2'); SELECT id INTO x FROM t WHERE k = 1; SET @trace = CONCAT(@trace, ' 3'); SET x = (SELECT k FROM t WHERE k = 1); SELECT COUNT(*), x FROM u; END
 CALL p()
 
-@section x4
+@section collation of NULL
 SET sql_mode = ''; CREATE PROCEDURE p(x TEXT CHARACTER SET utf8mb4 COLLATE utf8mb4_unicode_ci) BEGIN SET @a = COLLATION(x); SELECT COUNT(*), COLLATION(x) FROM u; END
 CALL p('a')
 CALL p(NULL)
 
-@section x5
+@section DECIMAL operand of CASE
 SET sql_mode = ''; CREATE PROCEDURE p(x DECIMAL(24,10)) CASE x + 3 WHEN 3 THEN SELECT 1; WHEN (SELECT COUNT(*) FROM t WHERE k <> 7) + 2 THEN SELECT 2; ELSE SELECT 3; END CASE
 CALL p(0)
 CALL p(2)
-CALL p(0.0000000001)
+@mysql CALL p(0.0000000001)
 
 @section numbers in JSON
 SET sql_mode = ''; CREATE PROCEDURE p(i INT, d DECIMAL(4,2), f DOUBLE, n INT) SELECT COUNT(*), JSON_ARRAY(i, d, f, n, i + 1), JSON_OBJECT('a', i), JSON_SET('{}', '$.a', i) FROM u
