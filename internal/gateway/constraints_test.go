@@ -69,18 +69,12 @@ func (b *fixture) constraintRefusals(t *testing.T) {
 	runOrRefuse(t, c, `CREATE TABLE gen (id BIGINT PRIMARY KEY, who BIGINT)
 		`+trigger+`
 		DROP TRIGGER copy
-		`+function+` => "shard_local_routines": ["FUNCTION people"]
+		`+function+`
+		DROP FUNCTION people
 		CREATE TABLE early (id BIGINT PRIMARY KEY)
 		CREATE TABLE late`+columns+`
 		ALTER VSCHEMA ON late ADD VINDEX hash(id) => ALTER TABLE ... SHARD BY
 		UPDATE person SET id = 6 WHERE id = 3 => trigger
-		SELECT tickets(1), tickets(1)
-		SELECT tickets(1), tickets(4) => another shard
-		SELECT tickets(4) FROM person WHERE id = 2 => another shard
-		SELECT tickets(total) FROM person => another shard
-		SELECT tickets(a.id) FROM person a JOIN person b ON a.name = b.name => another shard
-		CALL note(1, (SELECT MAX(id) FROM person)) => subquery
-		UPDATE person SET total = tickets(id) => a query in function tickets
 		CREATE FUNCTION dice() RETURNS INT NO SQL RETURN RAND() * 6
 		BEGIN
 		UPDATE person SET total = 100 + dice() WHERE id = 2
@@ -88,12 +82,12 @@ func (b *fixture) constraintRefusals(t *testing.T) {
 		COMMIT`)
 	db, n := b.open(t, "shop", ""), 0
 	for _, q := range []string{"SELECT tickets(?) + 0 * ?", "SELECT tickets(?) FROM person WHERE id = ?"} {
-		if err := db.QueryRow(q, 4, 4).Scan(&n); err != nil || n != 2 {
-			t.Errorf("%s: %d, %v", q, n, err)
+		// Only person 4 is on the shard of these tickets.
+		for _, person := range []int{4, 2} {
+			if err := db.QueryRow(q, 4, person).Scan(&n); err != nil || n != 2 {
+				t.Errorf("%s: %d, %v", q, n, err)
+			}
 		}
-	}
-	if err := db.QueryRow("SELECT tickets(?) FROM person WHERE id = ?", 4, 2).Scan(&n); err == nil {
-		t.Errorf("a function ran on the wrong shard and returned %d", n)
 	}
 	for _, shard := range []string{"shop:-80", "shop:80-"} {
 		runOrRefuse(t, b.dial(t, shard),
@@ -105,13 +99,14 @@ func (b *fixture) constraintRefusals(t *testing.T) {
 		INSERT INTO gen VALUES (4, 2) => foreign key
 		DELETE FROM person WHERE id = 2 => foreign key
 		UPDATE person SET name = 'x' WHERE id = 2
-		SELECT people() => function shop.people
-		DO people() => function shop.people
-		SET @n = people() => function shop.people
-		CREATE VIEW census AS SELECT people()
-		SELECT * FROM census => function shop.people
+		DO people()
+		SET @n = people()
+		CREATE VIEW census AS SELECT people() AS n
 		ALTER TABLE gen ADD extra INT
 		DROP TABLE IF EXISTS gen`)
+	for _, count := range []string{"people()", "@n", "(SELECT n FROM census)"} {
+		expectAll(t, c, "SELECT "+count+" = COUNT(*) FROM person => 1")
+	}
 }
 
 func (b *fixture) placementChanges(t *testing.T) {

@@ -164,10 +164,10 @@ func (r *Runner) checkRoutineDDL(q Statement) error {
 	return routineddl.Check(q.SQL, r.back.Mode)
 }
 
-// CheckDynamicSQL refuses dynamic SQL in a database, if the user may write in another one on the
-// same servers that is spread, or a reference table. No gateway sees that SQL, so it would change
-// one shard or one copy only. Package constraint refuses it in a database that has sharded tables
-// itself, unless the vschema opts out. It also refuses dynamic SQL that could stop the replicas
+// CheckDynamicSQL refuses dynamic SQL in a database, if the user may use another one on the
+// same servers that is spread, or write a reference table. No gateway sees that SQL, so it would
+// reach one shard or one copy only. In a database that has sharded tables itself, gateways run such
+// code, unless the vschema opts out. It also refuses dynamic SQL that could stop the replicas
 // of a merged binlog for other tenants.
 func (r *Runner) CheckDynamicSQL(database string) error {
 	snap := r.meta.Targets.Current()
@@ -181,7 +181,7 @@ func (r *Runner) CheckDynamicSQL(database string) error {
 			continue
 		}
 		if what := privilege.UnsafeTarget(r.meta.Grants(), other); what != "" {
-			return errcode.New(errcode.Unsupported, "dynamic SQL for a user who may write "+what,
+			return errcode.New(errcode.Unsupported, "dynamic SQL for a user who may use "+what,
 				"use a user without those grants, grant SHARD_ADMIN, or add routines to shard_local in the vschema of "+
 					own.Name)
 		}

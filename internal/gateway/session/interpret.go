@@ -140,6 +140,7 @@ func (h codeHost) RunStep(step stored.Step) stored.Outcome {
 		fatal = s.vars.Settle()
 	}
 	out := stored.Outcome{OK: response.ok, Err: response.err, Wrote: s.back.PartsWritten() > written}
+	out.OutlastsRollback = st.plan != nil && !isInterpreted(st.plan) && st.plan.Nontransactional.Table != ""
 	if st.snap != nil {
 		out.Catalog = s.meta.WithLoadedCatalog(st.snap).Catalog
 	}

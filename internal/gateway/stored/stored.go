@@ -66,6 +66,8 @@ type Outcome struct {
 	Catalog *catalog.Catalog
 	// Wrote is true if the statement may have changed rows.
 	Wrote bool
+	// OutlastsRollback is true if it may have changed a table without transactions.
+	OutlastsRollback bool
 }
 
 // Last has the values of LAST_INSERT_ID(), ROW_COUNT() and FOUND_ROWS(), and the warnings.
@@ -135,6 +137,8 @@ type Runner struct {
 	env plan.Env
 	// hasSignaled is true once code has raised an error itself, which no repetition would change.
 	hasSignaled bool
+	// lastingWrites counts the steps that no rollback undoes, and that must not be repeated.
+	lastingWrites int
 	// hasSkippedHandler is true once an error has ended a procedure in spite of its handler.
 	hasSkippedHandler bool
 	// raised has the warnings of the running instruction.
@@ -233,6 +237,9 @@ func (r *Runner) run(step Step) Outcome {
 	r.idleSteps = 0
 	step.LocksInFunctions = r.locksReads
 	out := r.session.RunStep(step)
+	if out.OutlastsRollback {
+		r.lastingWrites++
+	}
 	if out.Err == nil && out.OK.Warnings > 0 {
 		r.warn(r.session.Last().Warnings...)
 	}
@@ -288,9 +295,19 @@ func (r *Runner) atomically(writes bool, run func() error) error {
 		isRepeated = true
 		return run()
 	}
+	lastingWrites := r.lastingWrites
+	isUndone := func() bool { return r.lastingWrites == lastingWrites }
+	mayRepeat := func() bool { return !r.hasSignaled && isUndone() }
 	const maxAttempts = 5
 	for n := 1; ; n++ {
-		err := r.session.Atomically(savepointAt(r.atomicDepth), attempt, func() bool { return !r.hasSignaled })
+		err := r.session.Atomically(savepointAt(r.atomicDepth), attempt, mayRepeat)
+		if err != nil && !isUndone() {
+			r.back.EndPart(backend.Permanent) // so the session does not repeat the statement either
+			if errors.Is(err, errDefinitionChanged) {
+				return refuse("a write to a table without transactions during a change of the statement's table")
+			}
+			return err
+		}
 		if errors.Is(err, errDefinitionChanged) {
 			restoreVariables()
 			r.session.SetLast(last)
@@ -322,6 +339,9 @@ func (r *Runner) enter(c code, run func() error) (err error) {
 		r.session.SetUser(definer)
 		defer r.session.SetUser(caller)
 		defer r.back.ActAs(definer)()
+		if definer.Name != caller.Name {
+			defer func() { err = withoutExpression(err) }()
+		}
 	}
 	defer r.session.UseDatabase(c.database)()
 	collation := c.charsets.Connection
@@ -336,6 +356,15 @@ func (r *Runner) enter(c code, run func() error) (err error) {
 	r.running = append(r.running, c.identity)
 	defer func() { r.running = r.running[:len(r.running)-1] }()
 	return run()
+}
+
+// withoutExpression removes the expression from the message of an overflow. Where a server's own
+// message has the names of variables, that of a step has their values.
+func withoutExpression(err error) error {
+	if errno.Is(err, errno.ValueOutOfRange) && !errors.Is(err, ErrSessionEnds) {
+		return raise(errno.ValueOutOfRange, "Value is out of range in an expression of stored code")
+	}
+	return err
 }
 
 func (r *Runner) definer(name string) (*users.Account, error) {

@@ -13,10 +13,14 @@ import (
 
 const changesRows = grant.Insert | grant.Update | grant.Delete | grant.Drop | grant.Alter
 
+// reachesRows includes reads, which would see one shard. A routine or view can also write as its
+// definer, and a server would run it without the gateway that it may need.
+const reachesRows = changesRows | grant.Select | grant.Execute
+
 // UnsafeTarget describes something in db that the server account of a user with these grants may
-// write, and that only gateways can keep consistent. No gateway sees dynamic SQL, so such an
-// account must run none. The result is "" if there is nothing, or if an administrator has accepted
-// writes to single shards.
+// use, and that is right only through a gateway. No gateway sees the dynamic SQL of a server, so
+// such an account must run none. The result is "" if there is nothing, or if an administrator has
+// accepted statements on single shards.
 func UnsafeTarget(grants grant.Set, db *vschema.Database) string {
 	// A user with SHARD_ADMIN may write on a selected shard anyway.
 	if grants.Global().Has(grant.ShardAdmin) || db.ShardLocal(vschema.Routines) {
@@ -24,7 +28,7 @@ func UnsafeTarget(grants grant.Set, db *vschema.Database) string {
 	}
 	if db.Sharded {
 		for _, privileges := range grants.Within(db.Name) {
-			if privileges&changesRows != 0 {
+			if privileges&reachesRows != 0 {
 				return "the sharded database " + db.Name
 			}
 		}

@@ -24,6 +24,14 @@ SELECT tickets(4)
 SELECT tickets(3.6)
 SELECT tickets('4'), tickets('4')
 SELECT tickets(NULL)
+SELECT tickets(1), tickets(4)
+SELECT tickets(4) FROM person WHERE id = 2
+SELECT tickets(total) FROM person ORDER BY id
+SELECT tickets(a.id) FROM person a JOIN person b ON a.name = b.name ORDER BY a.id
+BEGIN
+UPDATE person SET total = tickets(id)
+SELECT id, total FROM person ORDER BY id
+ROLLBACK
 SELECT tickets(4) FROM person WHERE id = 4
 @exec SELECT tickets(4)
 SET @who = 4
