@@ -12,7 +12,7 @@ import (
 // originalBody returns an expression for information_schema.TRIGGERS.ACTION_STATEMENT without the
 // wrapper of an inert trigger. ok is false for any other column.
 func (w *rewriter) originalBody(x *parse.ColumnRef) (_ string, ok bool) {
-	isBody := w.queriesTriggers && strings.EqualFold(x.Name.Name, "ACTION_STATEMENT")
+	isBody := w.queriesTriggers && !w.v.KeepsInertBodies && strings.EqualFold(x.Name.Name, "ACTION_STATEMENT")
 	// Only a spread database has inert triggers, as it has index tables.
 	if !isBody || w.v.HasIndexTables == nil || !w.v.HasIndexTables() {
 		return "", false

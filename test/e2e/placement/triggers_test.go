@@ -16,7 +16,7 @@ import (
 
 // inertTriggers counts the inert triggers of the table whose name follows.
 const inertTriggers = "SELECT COUNT(*) FROM information_schema.triggers WHERE trigger_schema = DATABASE() AND " +
-	"CONCAT(action_statement) LIKE 'pelorus_gateway%' AND event_object_table = "
+	"action_statement LIKE '%pelorus_gateway%' AND event_object_table = "
 
 // TestTriggerHandover makes gateways take over the triggers of tables that clients are writing.
 func TestTriggerHandover(t *testing.T) {
