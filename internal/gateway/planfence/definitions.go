@@ -54,8 +54,8 @@ func mayChangeRows(p *plan.Plan) bool {
 	return p.Writes() || p.Uses&props.CallsStored != 0
 }
 
-// mayHaveChangedFiring reports whether a redefinition may have given gateways triggers to fire. Only
-// a later catalog shows that a write or a CALL can still be left to a server.
+// mayHaveChangedFiring reports whether a redefinition may have given gateways triggers to fire.
+// Only a later catalog shows that a write or a CALL can still be left to a server.
 func mayHaveChangedFiring(r *topov1.Redefinitions) bool {
 	return r.GetForgotten() > 0 || slices.ContainsFunc(r.GetList(), (*topov1.Redefinition).GetAllWrites)
 }

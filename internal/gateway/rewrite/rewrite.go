@@ -66,7 +66,8 @@ type Values struct {
 	// HasIndexTables reports whether information_schema can list the tables of global indexes. It
 	// may be nil.
 	HasIndexTables func() bool
-	// KeepsInertBodies is true for a session that has selected a shard, and sees that server as it is.
+	// KeepsInertBodies is true for a session that has selected a shard, and sees that server as it
+	// is.
 	KeepsInertBodies bool
 	// Binlog is nil unless the cluster has a merged binlog, or the client expects one.
 	Binlog Binlog

@@ -14,7 +14,7 @@ import (
 )
 
 // This file replaces the triggers of a table with their inert form, so that gateways can fire them.
-// See docs/design/stored-code.md.
+// See docs/design/placement.md.
 
 // InertTriggers has all triggers of a table in their inert form, in the order in which they fire.
 // A workflow saves it as JSON, because a server has no definition between DROP and CREATE.

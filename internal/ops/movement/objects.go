@@ -416,7 +416,7 @@ func (pw *partWriter) request(shard *reshardv1.MovementEnd, fl *flavor.Flavor) *
 		belongsHere := isHome || !r.GetHomeOnly()
 		if pw.want(o.GetKind()) && belongsHere && !own {
 			definer := pw.definer(o)
-			// The way back leads to an external server, or to a database whose gateways do not expect it.
+			// Reverse traffic leads to an external server, or to gateways that do not expect it.
 			if !move.Reshards(m) {
 				o = stored.WithOriginalBody(o)
 			}

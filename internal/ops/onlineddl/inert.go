@@ -29,7 +29,7 @@ import (
 
 // This file hands existing triggers over to the gateways, by making them inert on the servers. No
 // write runs from before the first DROP TRIGGER until all shards have all inert triggers. See
-// docs/design/stored-code.md.
+// docs/design/placement.md.
 
 const (
 	inertStepName = "hand triggers to the gateways"
@@ -317,7 +317,8 @@ func (j *job) stopFiring(
 	}
 	// A replay repeats the statements of its transaction, and not the rows that triggers wrote.
 	return forEach(servers, func(_ int, s keyServer) error {
-		return onShard(s.shard, applier.WaitForCrossShardCommits(ctx, s.conn, footprint.Named(tables...), replayTimeout))
+		err := applier.WaitForCrossShardCommits(ctx, s.conn, footprint.Named(tables...), replayTimeout)
+		return onShard(s.shard, err)
 	})
 }
 

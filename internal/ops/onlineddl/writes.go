@@ -123,7 +123,8 @@ func restoresColumns(sql string) bool {
 func (a *attempt) redefinition(open bool) *topov1.Redefinition {
 	// The plan for a parent depends on the foreign keys of its children.
 	tables := append(a.c.Tables(), a.c.GetParents()...)
-	// A gateway that reads the table while it lacks its inert triggers would leave writes to a server.
+	// A gateway that reads the table while it lacks its inert triggers would leave writes to a
+	// server.
 	stopsAll := a.isAwaitedByLog || a.mayHaveInertTriggers
 	r := &topov1.Redefinition{Workflow: &a.ID, Tables: tables, Open: &open, AllWrites: &stopsAll}
 	// With the ID, gateways resume their writes as soon as no server has the write block.

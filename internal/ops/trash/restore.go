@@ -389,8 +389,8 @@ func planVSchema(
 		}
 	}
 	if table := tableWithInertTriggers(r); table != "" && !doc.Sharded {
-		return nil, errcode.Refused("gateways fired the triggers of table %s, which they do only in a spread database; "+
-			"shard a table of database %s first, or restore the table under another name", table, d.Name)
+		return nil, errcode.Refused("gateways fired the triggers of table %s, which they do only in a spread "+
+			"database; shard a table of database %s first, or restore the table under another name", table, d.Name)
 	}
 	if doc.Encode() == before {
 		return nil, nil

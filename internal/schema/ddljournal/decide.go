@@ -197,7 +197,8 @@ func (x *execution) decideOn(ctx context.Context, schema constraint.Schema) (*de
 	checksRows := changesShards && isDirect && change.ChecksRows()
 	needsAllOrNone := (changesShards || stopsWrites) && !isDirect
 	needsVSchemas := changesVSchemas || x.Fill != nil // for the mark of the new table
-	// A direct statement goes on if it cannot stop the writes, which would then miss their triggers.
+	// A direct statement goes on if it cannot stop the writes, which would then miss their
+	// triggers.
 	stopsAllWrites := stopsWrites && d.changesFiring()
 	needsOwnSteps := needsVSchemas || len(change.Inert) > 0
 	needsStop := checksRows || stopsAllWrites

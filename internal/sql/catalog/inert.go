@@ -72,7 +72,8 @@ func (t *Table) FiresInGateway(event string) bool {
 	return false
 }
 
-// HasGatewayTriggers reports whether gateways fire the triggers of any table in db, which may be nil.
+// HasGatewayTriggers reports whether gateways fire the triggers of any table in db, which may be
+// nil.
 func (db *Database) HasGatewayTriggers() bool {
 	if db == nil {
 		return false

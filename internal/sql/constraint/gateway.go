@@ -38,7 +38,8 @@ func (c *checker) routineFault(db *vschema.Database, r *catalog.Routine) *Fault 
 // f may be nil.
 func (s Schema) withRemedy(t *vschema.Table, f *Fault) *Fault {
 	def := s.def(t)
-	// In a compact database, gateways neither load the catalog for a write, nor does DDL fence them.
+	// In a compact database, gateways neither load the catalog for a write, nor does DDL fence
+	// them.
 	if f == nil || def == nil || !t.Database.Sharded {
 		return f
 	}

@@ -19,8 +19,8 @@ func MakeInert(edits *parse.Edits, x *parse.DDLStmt) {
 	edits.Insert(x.Stored.Body.End, catalog.InertSuffix)
 }
 
-// HasInertLabel reports whether a text uses the label of an inert trigger anywhere. A server removes
-// the markers of executable comments from a body, so a comparison of bytes would miss some.
+// HasInertLabel reports whether a text uses the label of an inert trigger anywhere. A server
+// removes the markers of executable comments from a body, so a comparison of bytes would miss some.
 func HasInertLabel(sql []byte, mode parse.Mode) bool {
 	label, _, _ := strings.Cut(catalog.InertPrefix, ":")
 	for t := parse.Lexemes(sql, mode); !t.Empty(); t.Next() {
@@ -47,8 +47,8 @@ func WithOriginalBody(sql []byte, mode parse.Mode) (_ []byte, wasInert bool) {
 	return edits.Apply(nil, sql), true
 }
 
-// WithInertBody is the opposite of WithOriginalBody. It returns an inert trigger as it is, and false
-// if it cannot find the body.
+// WithInertBody is the opposite of WithOriginalBody. It returns an inert trigger as it is, and
+// false if it cannot find the body.
 func WithInertBody(sql []byte, mode parse.Mode) (_ []byte, ok bool) {
 	x := triggerOf(sql, mode)
 	if x == nil {

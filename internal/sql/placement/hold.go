@@ -19,9 +19,9 @@ import (
 // cascade into a table, because the binlog does not show what a server's cascade changes. They stay
 // remote until PlanRelease. Move.Followed has the exceptions.
 //
-// Moves and Obstacles are those of the whole move. If Moves is nil, or Obstacles, Spread or Inert is
-// not empty, the rest must not be applied. Conversions also lists the keys that are remote already,
-// since an interrupted conversion may have left them on some servers.
+// Moves and Obstacles are those of the whole move. If Moves is nil, or Obstacles, Spread or Inert
+// is not empty, the rest must not be applied. Conversions also lists the keys that are remote
+// already, since an interrupted conversion may have left them on some servers.
 func PlanHold(s constraint.Schema, database, workflow string, goals ...Goal) (*Change, error) {
 	final, err := plannerFor(s, database)
 	if err != nil {

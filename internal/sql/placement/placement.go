@@ -63,8 +63,8 @@ type Change struct {
 	// Spread names the compact databases that become spread. If their keyspace has one shard,
 	// storing the Documents is enough for that.
 	Spread []string
-	// Inert names the tables of the changed database whose existing triggers gateways must fire from
-	// now on. After has them as inert.
+	// Inert names the tables of the changed database whose existing triggers gateways must fire
+	// from now on. After has them as inert.
 	Inert []string
 	// Moves has the existing tables whose placement changes. It is nil if there are none.
 	Moves []*Move

@@ -11,7 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-// This file decides which triggers gateways take over. See docs/design/stored-code.md.
+// This file decides which triggers gateways take over. See docs/design/placement.md.
 
 // CheckNotInert refuses a client's CREATE TRIGGER that has the wrapper of an inert one. Only Plan
 // knows whether gateways would fire it. x is the tree of sql.

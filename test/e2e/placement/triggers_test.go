@@ -18,15 +18,15 @@ import (
 const inertTriggers = "SELECT COUNT(*) FROM information_schema.triggers WHERE trigger_schema = DATABASE() AND " +
 	"action_statement LIKE '%pelorus_gateway%' AND event_object_table = "
 
-// TestTriggerHandover makes gateways take over the triggers of tables that clients are writing.
-func TestTriggerHandover(t *testing.T) {
+// TestInertTriggers makes gateways take over the triggers of tables that clients are writing.
+func TestInertTriggers(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			f := &fixture{Cluster: cluster.Start(t, cluster.Options{Flavor: flavor, Config: config}), t: t}
 			f.run("SHARD BY", (*fixture).auditedMove)
 			f.run("second trigger", (*fixture).secondTrigger)
-			f.run("control node dies", (*fixture).diesInHandover)
+			f.run("control node dies", (*fixture).diesWithInertTriggers)
 		})
 	}
 }
@@ -114,7 +114,7 @@ func (f *fixture) secondTrigger() {
 	f.exec("DROP TABLE b")
 }
 
-func (f *fixture) diesInHandover() {
+func (f *fixture) diesWithInertTriggers() {
 	f.replaceControl()
 	f.createAudited("c")
 	l := f.load("c", 0, 1)
