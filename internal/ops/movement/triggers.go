@@ -55,8 +55,8 @@ func hasTrigger(objects []*reshardv1.MovedObject) bool {
 	return slices.ContainsFunc(objects, func(r *reshardv1.MovedObject) bool { return r.GetKind() == stored.Trigger })
 }
 
-// checkInert returns the obstacles for the triggers that gateways fire. Only a reshard keeps them in
-// the catalog of their database throughout. A gateway that missed one would write without it.
+// checkInert returns the obstacles for the triggers that gateways fire. Only a reshard keeps them
+// in the catalog of their database throughout. A gateway that missed one would write without it.
 func (r *review) checkInert(plan *objectPlan) error {
 	if move.Reshards(r.whole) || move.IsReverse(r.whole) {
 		return nil

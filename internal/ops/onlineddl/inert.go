@@ -169,8 +169,8 @@ func (j *job) claimTriggers(ctx context.Context, w *run.Work, path claim.Path) e
 	if err := w.Claim(ctx, claims...); err != nil {
 		return err
 	}
-	// The workflows that exclude a change of placement drop and create triggers themselves. One that
-	// only reads the table's changes does not.
+	// The workflows that exclude a change of placement drop and create triggers themselves. One
+	// that only reads the table's changes does not.
 	conflicts, err := run.Conflicts(ctx, j.Topo, j.ID, claim.Places.On(path))
 	copiers := slices.DeleteFunc(conflicts.With(claim.Refuse), func(c claim.Conflict) bool {
 		return claim.Mode(c.Held.GetMode()) == claim.Feeds

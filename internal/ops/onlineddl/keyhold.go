@@ -44,9 +44,9 @@ func relatives(s constraint.Schema, database, table string) (names []string) {
 	return slices.DeleteFunc(slices.Compact(names), func(name string) bool { return name == table })
 }
 
-// whileHeld calls alter while the gateways buffer the statements on some tables and their relatives,
-// and has them read the definitions before they go on. If a long transaction is in the way,
-// the result is a lock wait timeout, and alter is not called.
+// whileHeld calls alter while the gateways buffer the statements on some tables and their
+// relatives, and has them read the definitions before they go on. If a long transaction is in the
+// way, the result is a lock wait timeout, and alter is not called.
 func (j *job) whileHeld(
 	ctx context.Context, database string, tables, relatives []string, servers []keyServer, alter func() error,
 ) error {

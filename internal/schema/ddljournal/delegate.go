@@ -92,8 +92,8 @@ func (x *execution) spread(ctx context.Context, d *decision, databases []string)
 	return ErrRestart
 }
 
-// handTriggersOver has a control node make the triggers of d.Inert inert, and returns errStale. Only
-// a control node has an account that can create them again with their definers.
+// handTriggersOver has a control node make the triggers of d.Inert inert, and returns errStale.
+// Only a control node has an account that can create them again with their definers.
 func (x *execution) handTriggersOver(ctx context.Context, d *decision) error {
 	// A statement that is refused anyway must leave the triggers alone.
 	if err := d.check(ctx); err != nil {
