@@ -3,6 +3,7 @@ package stored
 import (
 	"bytes"
 	"cmp"
+	"fmt"
 	"slices"
 	"strconv"
 	"strings"
@@ -17,7 +18,8 @@ import (
 )
 
 // A server keeps a variable in a column of an internal table, so an assignment converts a value as
-// an INSERT does. Unless the value is known to stay as it is, a server converts it here in the same way.
+// an INSERT does. Unless the value is known to stay as it is, a server converts it here in the same
+// way.
 
 // destination is a variable or column that receives a value.
 type destination struct {
@@ -45,8 +47,12 @@ func (r *Runner) convert(d datum, to destination) (datum, error) {
 		s.form = doubleForm
 	}
 	column := value.Ident(cmp.Or(to.name, "value"))
+	definition, err := r.definition(to.typ, dialect)
+	if err != nil {
+		return datum{}, err
+	}
 	r.idleSteps = 0
-	row, warnings, err := r.back.StoreInColumn(column+" "+r.definition(to.typ)+" NULL", literal, to.ignores,
+	row, warnings, err := r.back.StoreInColumn(column+" "+definition+" NULL", literal, to.ignores,
 		strings.Join(s.items(column), ", "))
 	if err != nil {
 		return datum{}, err
@@ -56,17 +62,25 @@ func (r *Runner) convert(d datum, to destination) (datum, error) {
 }
 
 // definition returns a type for CREATE TABLE under the session's settings.
-func (r *Runner) definition(t *catalog.Type) string {
+func (r *Runner) definition(t *catalog.Type, dialect variables.Dialect) (string, error) {
 	if t.Kind != value.KindEnum && t.Kind != value.KindSet {
-		return t.Definition()
+		return t.Definition(), nil
 	}
 	members := make([]string, len(t.Values))
 	for i, member := range t.Values {
-		members[i] = string(value.AppendString(nil, member, r.back.Mode.NoBackslashEscapes))
+		// The catalog has the members in UTF-8. A server does not convert a hexadecimal one.
+		switch {
+		case isASCII([]byte(member)), strings.HasPrefix(dialect.Client, "utf8"):
+			members[i] = string(value.AppendString(nil, member, r.back.Mode.NoBackslashEscapes))
+		case strings.HasPrefix(t.Charset, "utf8"):
+			members[i] = fmt.Sprintf("x'%x'", member)
+		default:
+			return "", refuse("an ENUM or SET with members outside ASCII, if neither it nor the client uses UTF-8")
+		}
 	}
 	spelled := *t
 	spelled.SQL = t.Base + "(" + strings.Join(members, ",") + ")"
-	return spelled.Definition()
+	return spelled.Definition(), nil
 }
 
 // unchanged returns d with the type t, if t is known to hold that very value.
@@ -91,7 +105,8 @@ func unchanged(d datum, t *catalog.Type, dialect variables.Dialect) (_ datum, ok
 	case isFloating(t):
 		ok = from.Kind == t.Kind && !t.Unsigned && !strings.Contains(t.SQL, ",")
 	case isTemporal(t) && (from.Kind == t.Kind || isPlainString):
-		ok = holdsTime(t, d.data) && (t.Base != "timestamp" || from.Base == "timestamp" || dialect.HasFixedZone)
+		mayFallInGap := t.Base == "timestamp" && from.Base != "timestamp" && !dialect.HasFixedZone
+		ok = holdsTime(t, d.data) && !mayFallInGap
 		if t.Base == "timestamp" {
 			out.number = d.number
 		}
@@ -125,7 +140,8 @@ func holdsInteger(t *catalog.Type, text []byte) bool {
 func withScale(text []byte, t *catalog.Type) (_ []byte, ok bool) {
 	whole, fraction, isCanonical := splitNumber(text)
 	hasRoom := len(bytes.TrimLeft(whole, "0")) <= t.Length-t.Scale && len(fraction) <= t.Scale
-	if !isCanonical || !hasRoom || t.Unsigned && text[0] == '-' {
+	hasWrongSign := t.Unsigned && text[0] == '-'
+	if !isCanonical || !hasRoom || hasWrongSign {
 		return nil, false
 	}
 	if fraction == nil && t.Scale > 0 {
@@ -151,7 +167,8 @@ func holdsTime(t *catalog.Type, text []byte) bool {
 }
 
 func isUnicode(d datum) bool {
-	return strings.HasPrefix(d.charset, "utf8") && utf8.Valid(d.data) || extendsASCII(d.charset) && isASCII(d.data)
+	isValidUTF8 := strings.HasPrefix(d.charset, "utf8") && utf8.Valid(d.data)
+	return isValidUTF8 || extendsASCII(d.charset) && isASCII(d.data)
 }
 
 func holdsString(t *catalog.Type, d datum) bool {

@@ -35,7 +35,8 @@ type frame struct {
 
 type activeBlock struct {
 	*program.Block
-	// isDeclared is false while its variables get their defaults, when its handlers do not exist yet.
+	// isDeclared is false while its variables get their defaults, when its handlers do not exist
+	// yet.
 	isDeclared bool
 }
 
@@ -252,7 +253,8 @@ func (f *frame) branch(x *program.If) (jump, error) {
 	if !x.NeedsMatch {
 		return f.exec(x.Else)
 	}
-	next, _, err := f.instruction(func() error { return raise(errno.CaseNotFound, "Case not found for CASE statement") })
+	notFound := raise(errno.CaseNotFound, "Case not found for CASE statement")
+	next, _, err := f.instruction(func() error { return notFound })
 	return next, err
 }
 
@@ -366,8 +368,10 @@ func (f *frame) selectInto(x *program.SelectInto) error {
 	}
 	if values == nil {
 		f.warn(backend.Warning{Level: "Warning", Code: errno.NoData, Text: noData})
-	} else if failure := f.errorOfItems(sql); failure != nil && x.Into[0].Variable != nil {
-		return f.assign(x.Into[0].Variable, datum{}, failure)
+	} else if v := x.Into[0].Variable; v != nil {
+		if failure := f.errorOfItems(sql, rows.hasEffects); failure != nil {
+			return f.assign(v, datum{}, failure)
+		}
 	}
 	// A server assigns the first row before it finds a second.
 	for i, d := range values {
@@ -381,15 +385,13 @@ func (f *frame) selectInto(x *program.SelectInto) error {
 	last := f.session.Last()
 	last.RowCount, last.FoundRows = int64(rows.count()), uint64(rows.count())
 	f.session.SetLast(last)
-	if f.within == "" {
-		f.rowsOfCalls += last.FoundRows
-	}
+	f.rowsOfCalls += last.FoundRows
 	return nil
 }
 
 // errorOfItems returns the error that a strict server raises for a warning of SELECT ... INTO. That
 // applies only to the warnings of the items, so the query runs again without them.
-func (f *frame) errorOfItems(sql []byte) error {
+func (f *frame) errorOfItems(sql []byte, hasEffects bool) error {
 	failure := f.strictError(f.raised)
 	if failure == nil {
 		return nil
@@ -402,12 +404,16 @@ func (f *frame) errorOfItems(sql []byte) error {
 	if len(query.From) == 0 && query.Where == nil {
 		return failure
 	}
+	if hasEffects {
+		return refuse("SELECT ... INTO that changes something and raises the warning \"" + failure.Error() + "\"")
+	}
 	// The arguments of an aggregate are evaluated before the assignment, like the other clauses.
 	var items []string
 	for _, item := range query.Items {
 		parse.Walk(item.Expr, func(n parse.Node) bool {
 			call, isCall := n.(*parse.FuncCall)
-			isAggregate := isCall && slices.Contains([]string{"SUM", "AVG", "MIN", "MAX", "COUNT", "GROUP_CONCAT"}, call.Name)
+			aggregates := []string{"SUM", "AVG", "MIN", "MAX", "COUNT", "GROUP_CONCAT"}
+			isAggregate := isCall && slices.Contains(aggregates, call.Name)
 			if isAggregate {
 				items = append(items, string(call.Text(sql)))
 			}
@@ -460,14 +466,19 @@ func (f *frame) plain(s *program.SQL) error {
 			return nil
 		})
 	}
-	out := f.run(step)
+	var out Outcome
+	if f.within != "" {
+		out = f.runWithin(step, s.Tree)
+	} else {
+		out = f.run(step)
+	}
 	if out.Err != nil {
 		return out.Err
 	}
 	if f.results != nil && f.results.Started() {
 		return f.results.NextResult(wire.OK{Warnings: uint16(len(f.raised))})
 	}
-	if _, isCall := s.Tree.(*parse.CallStmt); f.within == "" && !isCall {
+	if _, isCall := s.Tree.(*parse.CallStmt); !isCall {
 		f.rowsOfCalls += out.OK.Affected
 	}
 	return nil

@@ -23,8 +23,8 @@ import (
 
 // Only a server knows for which arguments a query calls a function. The gateway therefore replaces
 // each call with a CASE expression that has the results so far. For any other arguments, the
-// expression notes them in a user variable and returns NULL. The gateway then calls the function for
-// those, and runs the query again, until it has noted none.
+// expression notes them in a user variable and returns NULL. The gateway then calls the function
+// for those, and runs the query again, until it has noted none.
 
 const (
 	// maxResults limits the results of one call in the text of a query, and maxRounds the runs.
@@ -33,17 +33,17 @@ const (
 	maxMissedBytes = 64 << 10
 )
 
-// site is a call of a function that the gateway evaluates. In a query that reads rows, it stands for
-// all calls with the same text.
+// site is a call of a function that the gateway evaluates. In a query that reads rows, it stands
+// for all calls with the same text.
 type site struct {
 	call     *parse.FuncCall
 	function *plan.Routine
 	// isConstant is true if the arguments do not depend on a row. The only key is then "".
 	isConstant bool
 	// yields is true if the result may meet a column with another collation, which then applies.
-	yields bool
-	keys       []string // of the results, in the order in which they were added
-	results    map[string]datum
+	yields  bool
+	keys    []string // of the results, in the order in which they were added
+	results map[string]datum
 	// failures has the errors, which count only if the query still needs those results at the end.
 	failures map[string]error
 }
@@ -67,7 +67,11 @@ func (r *Runner) query(st Statement, op *plan.Interpret) (ok wire.OK, err error)
 		if err != nil {
 			return ok, err
 		}
-		out := r.run(Step{SQL: sql, Sink: st.Sink})
+		sink, err := r.withViewTypes(st.Sink, tree, op)
+		if err != nil {
+			return ok, err
+		}
+		out := r.run(Step{SQL: sql, Sink: sink})
 		return out.OK, out.Err
 	}
 	c := &caller{Runner: r, st: st, op: op, sql: program.NewSQL(st.SQL, tree, noVariables)}
@@ -125,7 +129,8 @@ func (c *caller) findSites() (err error) {
 		return isQuery && inner != parse.Query(query) && contains(inner, c.isCall)
 	})
 	if c.hasOneRow { // other clauses can name the items, and so repeat them
-		c.hasOneRow = query.Where == nil && query.Having == nil && query.GroupBy == nil && query.OrderBy == nil
+		isFiltered := query.Where != nil || query.Having != nil
+		c.hasOneRow = !isFiltered && query.GroupBy == nil && query.OrderBy == nil
 	}
 	parse.Walk(c.sql.Tree, func(n parse.Node) bool {
 		function := c.functionOf(n)
@@ -150,8 +155,8 @@ func (c *caller) findSites() (err error) {
 	return err
 }
 
-// meetsOtherCollation reports whether the expression around a call has a text column whose collation
-// differs from that of the result.
+// meetsOtherCollation reports whether the expression around a call has a text column whose
+// collation differs from that of the result.
 func (c *caller) meetsOtherCollation(s *site) (found bool) {
 	own := s.function.Def.Returns.Collation
 	// The expression begins below the innermost query or logical operator that contains the call.
@@ -162,7 +167,8 @@ func (c *caller) meetsOtherCollation(s *site) (found bool) {
 		}
 		_, isExpr := n.(parse.Expr)
 		logical, _ := n.(*parse.Binary)
-		if !isExpr || logical != nil && (logical.Op == "AND" || logical.Op == "OR") {
+		isLogical := logical != nil && (logical.Op == "AND" || logical.Op == "OR")
+		if !isExpr || isLogical {
 			root = nil
 		} else if root == nil {
 			root = n
@@ -172,7 +178,8 @@ func (c *caller) meetsOtherCollation(s *site) (found bool) {
 	parse.Walk(root, func(n parse.Node) bool {
 		if name, ok := n.(*parse.ColumnRef); ok && own != "" {
 			t := c.columnOf(c.sql.Tree, program.Ref{Use: program.Compared, Column: name.Name.Name})
-			found = found || t != nil && t.Collation != "" && t.Collation != own
+			hasOtherCollation := t != nil && t.Collation != "" && t.Collation != own
+			found = found || hasOtherCollation
 		}
 		return !c.isCall(n)
 	})
@@ -286,7 +293,7 @@ func (c *caller) replaceCalls(edits *parse.Edits, root parse.Node, shift *int) (
 			return err == nil
 		}
 		var sql string
-		sql, err = c.lookup(c.siteOf(n.(*parse.FuncCall)))
+		sql, err = c.lookup(c.siteOf(n.(*parse.FuncCall)), n.Range())
 		span := n.Range()
 		if shift != nil {
 			span = parse.Span{Start: span.Start - *shift, End: span.End - *shift}
@@ -298,11 +305,11 @@ func (c *caller) replaceCalls(edits *parse.Edits, root parse.Node, shift *int) (
 	return changed, err
 }
 
-// lookup returns the expression that stands for a call.
-func (c *caller) lookup(s *site) (string, error) {
+// lookup returns the expression that stands for the call at a place.
+func (c *caller) lookup(s *site, at parse.Span) (string, error) {
 	null, err := c.resultSQL(s, datum{typ: &s.function.Def.Returns})
 	if d, isKnown := s.results[""]; isKnown && s.isConstant {
-		return c.resultSQL(s, d)
+		return c.resultSQL(s, asArgument(d, c.sql.Tree, at))
 	}
 	key := "''"
 	if !s.isConstant && err == nil {
@@ -322,7 +329,7 @@ func (c *caller) lookup(s *site) (string, error) {
 	sql.WriteString("CASE " + key)
 	for _, known := range s.keys {
 		// The NULL in the last branch gives strings the collation of the function.
-		result, _, err := s.results[known].literal(program.General, nil, c.mariaDB)
+		result, _, err := asArgument(s.results[known], c.sql.Tree, at).literal(program.General, nil, c.mariaDB)
 		if err != nil {
 			return "", err
 		}
@@ -331,8 +338,8 @@ func (c *caller) lookup(s *site) (string, error) {
 	return sql.String() + " ELSE " + miss + " END", nil
 }
 
-// resultSQL returns a function's result with its type. A server gives it the function's collation, but
-// the precedence of a literal. No other expression has both.
+// resultSQL returns a function's result with its type. A server gives it the function's collation,
+// but the precedence of a literal. No other expression has both.
 func (c *caller) resultSQL(s *site, d datum) (string, error) {
 	sql, isExact, err := d.literal(program.General, nil, c.mariaDB)
 	if err != nil || isExact || s.yields {
@@ -352,6 +359,7 @@ func (c *caller) keySQL(s *site) (string, error) {
 		}
 		text := "(" + string(edits.Apply(nil, arg.Range().Text(c.sql.Text))) + ")"
 		// Numbers and times have the character set binary. CHARSET does not evaluate its argument.
+		probe := text
 		other := "CONCAT('b', HEX(CAST(" + text + " AS BINARY)))"
 		switch t := &s.function.Def.Params[i].Type; {
 		case isFloating(t):
@@ -363,9 +371,11 @@ func (c *caller) keySQL(s *site) (string, error) {
 			continue
 		case contains(arg, c.mayDivide):
 			return "", refuse("a quotient as an argument that function " + s.function.Def.Name + " takes as a string")
+		default: // so has MySQL's JSON, whose text is UTF-8
+			probe = "CONCAT(" + text + ")"
 		}
-		parts = append(parts, fmt.Sprintf("IFNULL(IF(CHARSET(%[1]s) = 'binary', %[2]s, "+
-			"CONCAT('s', HEX(CONVERT(%[1]s USING utf8mb4)))), 'z')", text, other), "'_'")
+		parts = append(parts, fmt.Sprintf("IFNULL(IF(CHARSET(%[3]s) = 'binary', %[2]s, "+
+			"CONCAT('s', HEX(CONVERT(%[1]s USING utf8mb4)))), 'z')", text, other, probe), "'_'")
 	}
 	return "CONCAT(" + strings.Join(parts, ", ") + ")", nil
 }
@@ -388,7 +398,8 @@ func (s *site) argumentsOf(key string) (arguments []datum, _ error) {
 		case 'd':
 			d = datum{typ: typeNamed("double"), data: []byte(text)}
 		case 'n':
-			// The key does not show whether it was a DOUBLE, which a server rounds to the even integer.
+			// The key does not show whether it was a DOUBLE, which a server rounds to the even
+			// integer.
 			if whole, isHalf := strings.CutSuffix(text, ".5"); isHalf && isInteger(to) && whole[len(whole)-1]%2 == 0 {
 				return nil, refuse("the argument " + text + " for an integer parameter of " + s.function.Def.Name)
 			}
@@ -412,7 +423,8 @@ func (c *caller) callInAdvance() error {
 		if _, isKnown := s.results[""]; isKnown || !s.isConstant || s.failures[""] != nil {
 			continue
 		}
-		// A call that changes something must happen only if a server would make it, and in its turn.
+		// A call that changes something must happen only if a server would make it, and in its
+		// turn.
 		isCertain := c.hasOneRow && c.isEvaluatedFirst(s)
 		if c.hasOneRow && !isCertain {
 			return nil
@@ -447,7 +459,8 @@ func startsWith(e parse.Expr, call *parse.FuncCall) bool {
 	switch x := semantics.Unparen(e).(type) {
 	case *parse.FuncCall:
 		evaluatesFirstArgument := slices.Contains([]string{"CAST", "CONCAT", "COALESCE", "IFNULL", "IF"}, x.Name)
-		return x == call || evaluatesFirstArgument && len(x.Args) > 0 && startsWith(x.Args[0], call)
+		isInFirstArgument := len(x.Args) > 0 && startsWith(x.Args[0], call)
+		return x == call || evaluatesFirstArgument && isInFirstArgument
 	case *parse.Binary:
 		if x.Op == ":=" {
 			return startsWith(x.Right, call)
@@ -493,7 +506,8 @@ func (c *caller) callMissed(missed []string) error {
 	return cmp.Or(failure, error(errcode.New(errcode.InternalFault, "a query does not find a function's result")))
 }
 
-// call adds a result or a failure to a site. It returns only an error that ends the query in any case.
+// call adds a result or a failure to a site. It returns only an error that ends the query in any
+// case.
 func (c *caller) call(s *site, key string) error {
 	if len(s.keys)+len(s.failures) >= maxResults {
 		return errcode.New(errcode.StatementLimit, "different arguments of function "+s.function.Def.Name, maxResults)
@@ -516,8 +530,9 @@ func (c *caller) call(s *site, key string) error {
 	if err == nil {
 		result, err = c.callFunction(s.function, arguments, c.st.Plan.Tables)
 	}
+	canWait := s.function.IsPure && c.back.Tx.Open() // until the query turns out to need this result
 	switch {
-	case err != nil && (isFatal(err) || !s.function.IsPure || !c.back.Tx.Open()):
+	case err != nil && (isFatal(err) || !canWait):
 		return err
 	case err != nil:
 		s.failures[key] = err
@@ -530,7 +545,8 @@ func (c *caller) call(s *site, key string) error {
 	return nil
 }
 
-// keepLocksReads keeps the arguments of a function from being taken for an expression of a procedure.
+// keepLocksReads keeps the arguments of a function from being taken for an expression of a
+// procedure.
 func (r *Runner) keepLocksReads() (restore func()) {
 	within := r.within
 	r.within = cmp.Or(within, "stored function")
@@ -584,6 +600,44 @@ func (r *Runner) withoutViews(sql []byte, tree parse.Statement, op *plan.Interpr
 		return nil, err
 	}
 	return edits.Apply(nil, sql)[tree.Range().Start:], nil
+}
+
+// withViewTypes gives the columns of a view their types. A function's BIT would be a number
+// otherwise.
+func (r *Runner) withViewTypes(sink exec.Sink, tree parse.Statement, op *plan.Interpret) (exec.Sink, error) {
+	query, _ := tree.(*parse.SelectStmt)
+	for name, view := range op.Views {
+		isBit := func(c catalog.Column) bool { return c.Kind == value.KindBit }
+		if sink == nil || !slices.ContainsFunc(view.Columns, isBit) {
+			continue
+		}
+		var from *parse.TableRef
+		if query != nil && len(query.From) == 1 {
+			from, _ = query.From[0].(*parse.TableRef)
+		}
+		if from == nil || len(op.Views) > 1 || name != r.databaseOf(from.Table)+"."+from.Table.Name.Name {
+			return nil, refuse("view " + view.Name + ", which has a BIT column, together with other tables")
+		}
+		var columns []*catalog.Column
+		for _, item := range query.Items {
+			if ref, ok := item.Expr.(*parse.ColumnRef); ok {
+				columns = append(columns, view.Column(ref.Name.Name))
+			} else if !item.Star {
+				columns = append(columns, nil)
+			}
+			for i := 0; item.Star && i < len(view.Columns); i++ {
+				columns = append(columns, &view.Columns[i])
+			}
+		}
+		types := map[int]*catalog.Type{}
+		for i, c := range columns {
+			if c != nil && isBit(*c) {
+				types[i] = &c.Type
+			}
+		}
+		sink = &typedSink{sink, types}
+	}
+	return sink, nil
 }
 
 // queryOfView returns the query of a view as the session must write it.

@@ -25,9 +25,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
 
-// A server assigns the exact value of an expression. The text protocol loses some of that: it rounds
-// a FLOAT or a quotient, and converts strings. A query whose columns show such a loss is therefore run
-// in another form, which returns the exact values.
+// A server assigns the exact value of an expression. The text protocol loses some of that: it
+// rounds a FLOAT or a quotient, and converts strings. A query whose columns show such a loss is
+// therefore run in another form, which returns the exact values.
 
 // form is the way in which a query returns a value.
 type form uint8
@@ -59,7 +59,8 @@ func (s source) items(column string) []string {
 		}
 		return items
 	case t.Kind == value.KindJSON, t.Kind == value.KindBit:
-		// A step may not name the sidecar database, whose name the aliases of this expression begin with.
+		// A step may not name the sidecar database, whose name the aliases of this expression begin
+		// with.
 		return []string{strings.ReplaceAll(exact.Select(column, t), "_pelorus_", "pelorus_")}
 	case t.Base == "timestamp":
 		seconds := "UNIX_TIMESTAMP(" + column + ")"
@@ -129,8 +130,11 @@ type rowSet struct {
 	sources []source
 	// limit is the number of rows to keep, or 0 for all.
 	limit int
-	next  func() ([]datum, error, bool)
-	stop  func()
+	// hasEffects is true if the query has done something that running it again would repeat.
+	hasEffects bool
+
+	next func() ([]datum, error, bool)
+	stop func()
 }
 
 // Columns implements exec.Sink.
@@ -215,7 +219,8 @@ type reading struct {
 	sql []byte
 	// targets returns the types that the values of a column are assigned to.
 	targets func(column int) []*catalog.Type
-	// isStored is true if a server would store the result before it assigns any value, as for a cursor.
+	// isStored is true if a server would store the result before it assigns any value, as for a
+	// cursor.
 	isStored bool
 	// maxRows is the number of rows that the caller needs, or 0 for all.
 	maxRows int
@@ -247,17 +252,23 @@ func (r *Runner) read(q reading) (*rowSet, error) {
 		q.sql = withLimit(q.sql, tree, allRows)
 		return r.read(q)
 	}
-	const effects = props.SetsUserVars | props.SetsLastInsertID | props.UsesLocks | props.CallsStored |
-		props.UsesServerSequence
-	first, runsOnce := q.sql, props.UsesOf(tree, r.back.Mode)&effects != 0
+	const lasting = props.UsesLocks | props.UsesServerSequence
+	const effects = lasting | props.SetsUserVars | props.SetsLastInsertID | props.CallsStored
+	// A query with effects must run only once, so a run without rows shows its columns.
+	uses, hasInnerRows := props.UsesOf(tree, r.back.Mode), contains(tree, r.mayBeMaterialized)
+	first, runsOnce := q.sql, uses&effects != 0 && !hasInnerRows
+	restoreVariables := func() {}
 	if runsOnce {
 		first = withLimit(q.sql, tree, 0)
+	} else if hasInnerRows {
+		restoreVariables = r.vars.Checkpoint()
 	}
 	last, raised := r.session.Last(), len(r.raised)
 	rows, err := r.store(first, q.maxRows)
 	if err != nil {
 		return nil, err
 	}
+	rows.hasEffects = rows.hasEffects || uses&lasting != 0
 	sources := make([]source, len(rows.columns))
 	for i, col := range rows.columns {
 		sources[i] = r.sourceOf(col, q.targets(i), dialect)
@@ -271,9 +282,13 @@ func (r *Runner) read(q reading) (*rowSet, error) {
 	if err != nil {
 		return nil, err
 	}
+	if rows.hasEffects && !runsOnce {
+		return nil, refuse("a value of this type from a view, derived table or UNION in a query that changes something")
+	}
 	if sql == nil {
 		sql = q.sql
 	}
+	restoreVariables()
 	r.session.SetLast(last)
 	r.raised = r.raised[:raised]
 	if rows, err = r.store(sql, q.maxRows); err != nil {
@@ -287,8 +302,22 @@ func (r *Runner) read(q reading) (*rowSet, error) {
 		rows.close()
 		return nil, wire.Errorf(errno.TableDefinitionChanged, "Table definition has changed, please retry transaction")
 	}
-	rows.sources = sources
+	rows.sources, rows.hasEffects = sources, rows.hasEffects || uses&lasting != 0
 	return rows, nil
+}
+
+// mayBeMaterialized reports whether a server may evaluate a part of a query in spite of LIMIT 0.
+func (r *Runner) mayBeMaterialized(n parse.Node) bool {
+	switch x := n.(type) {
+	case *parse.Derived, *parse.TableFunc, *parse.SetOpStmt:
+		return true
+	case *parse.SelectStmt:
+		return x.With != nil
+	case *parse.TableRef:
+		def := r.tableNamed(x.Table)
+		return def != nil && def.View != nil
+	}
+	return false
 }
 
 func (r *Runner) parseQuery(sql []byte) (parse.Query, error) {
@@ -306,10 +335,12 @@ func (r *Runner) parseQuery(sql []byte) (parse.Query, error) {
 // store runs a query and keeps its rows.
 func (r *Runner) store(sql []byte, maxRows int) (*rowSet, error) {
 	rows := &rowSet{limit: maxRows}
-	if err := r.run(Step{SQL: sql, Sink: rows}).Err; err != nil {
+	out := r.run(Step{SQL: sql, Sink: rows})
+	if out.Err != nil {
 		rows.close()
-		return nil, err
+		return nil, out.Err
 	}
+	rows.hasEffects = out.Wrote
 	return rows, nil
 }
 
@@ -372,13 +403,16 @@ func (r *Runner) charsetOf(col wire.Column, dialect variables.Dialect) string {
 	return ""
 }
 
-// exactQuery returns a query that returns the sources in their forms, or nil if q does that already.
+// exactQuery returns a query that returns the sources in their forms, or nil if q does that
+// already.
 func (r *Runner) exactQuery(q reading, tree parse.Query, cols []wire.Column, sources []source) ([]byte, error) {
 	var edits parse.Edits
 	needsOuterQuery := false
 	query, _ := tree.(*parse.SelectStmt)
-	// An item that a server does not store has more digits than it shows. Only its own query has them.
-	hasOwnItems := query != nil && !query.Distinct && !q.isStored &&
+	// An item that a server does not store has more digits than it shows. Only its own query has
+	// them.
+	isOwnQuery := query != nil && !query.Distinct && !q.isStored
+	hasOwnItems := isOwnQuery &&
 		!slices.ContainsFunc(query.Items, func(item parse.SelectItem) bool { return item.Star })
 	for i, s := range sources {
 		before, after := "", ""
@@ -427,8 +461,8 @@ func (r *Runner) exactQuery(q reading, tree parse.Query, cols []wire.Column, sou
 		strings.Join(names, ", "), sql, strings.Join(items, ", "), allRows), nil
 }
 
-// allDigits returns what must enclose a DECIMAL item for the text to be the value that a server would
-// assign. For example, 1/3 is shown as 0.3333 and assigned as 0.333333333.
+// allDigits returns what must enclose a DECIMAL item for the text to be the value that a server
+// would assign. For example, 1/3 is shown as 0.3333 and assigned as 0.333333333.
 func (r *Runner) allDigits(
 	tree parse.Query, item parse.Expr, col wire.Column, targets []*catalog.Type,
 ) (before, after string, _ error) {
@@ -460,8 +494,8 @@ func (r *Runner) mayDivide(n parse.Node) bool {
 	return false
 }
 
-// keepsScale reports whether a DECIMAL expression without a division is known to have as many digits
-// as it shows. COALESCE(1, 0.5) does not.
+// keepsScale reports whether a DECIMAL expression without a division is known to have as many
+// digits as it shows. COALESCE(1, 0.5) does not.
 func keepsScale(e parse.Expr) bool {
 	switch x := semantics.Unparen(e).(type) {
 	case *parse.ColumnRef, *parse.Literal:
@@ -475,15 +509,15 @@ func keepsScale(e parse.Expr) bool {
 }
 
 // strictError returns the first of the warnings that is an error when a strict server assigns or
-// stores a value, or nil.
-func (r *Runner) strictError(warnings []backend.Warning) error {
+// stores a value, or nil. Those with one of the further numbers count too.
+func (r *Runner) strictError(warnings []backend.Warning, further ...uint16) error {
 	codes := []uint16{
 		errno.TruncatedValue, errno.DivisionByZero, errno.WrongFunctionValue, errno.DatetimeOverflow,
 		errno.IncorrectValue, errno.IllegalValue, errno.DataTruncated, errno.ColumnOutOfRange, errno.InvalidLogarithm,
 		errno.GroupConcatCut, errno.ResultTooLarge, errno.MariaDBDataOverflow, errno.MariaDBBadData,
 	}
 	i := slices.IndexFunc(warnings, func(w backend.Warning) bool {
-		return w.Level == "Warning" && slices.Contains(codes, w.Code)
+		return w.Level == "Warning" && (slices.Contains(codes, w.Code) || slices.Contains(further, w.Code))
 	})
 	if i < 0 {
 		return nil

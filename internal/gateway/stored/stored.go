@@ -54,6 +54,8 @@ type Step struct {
 	Sink exec.Sink
 	// SkipsTriggers is plan.Env.SkipsGatewayTriggers.
 	SkipsTriggers bool
+	// LocksInFunctions is plan.Env.LocksInFunctions.
+	LocksInFunctions bool
 }
 
 // Outcome is the response to a Step.
@@ -97,8 +99,8 @@ type Statement struct {
 	AcceptsResults bool
 }
 
-// Placeholder says where the value of an OUT parameter goes. If User is empty, the client gets it in
-// a result set, before which Announce is called.
+// Placeholder says where the value of an OUT parameter goes. If User is empty, the client gets it
+// in a result set, before which Announce is called.
 type Placeholder struct {
 	User     string
 	Announce func() (end func())
@@ -116,7 +118,8 @@ type Runner struct {
 	depth int // of Run
 	// running has the routines and triggers that have begun and not ended, outermost first.
 	running []any
-	// within is "trigger" or "function" while such code runs. It is then a part of another statement.
+	// within is "trigger" or "function" while such code runs. It is then a part of another
+	// statement.
 	within string
 	// used has the tables of the statements that such code is a part of, as "database.table".
 	used []string
@@ -126,20 +129,28 @@ type Runner struct {
 	// atomicDepth counts the enclosing calls of atomically. handlers counts the running programs
 	// since the innermost one that can handle an error.
 	atomicDepth, handlers int
+	// isInStrictWrite is true on MySQL while a write without IGNORE is running; see runWithin.
+	isInStrictWrite bool
+	// env is that of the innermost statement's plan.
+	env plan.Env
 	// hasSignaled is true once code has raised an error itself, which no repetition would change.
 	hasSignaled bool
+	// hasSkippedHandler is true once an error has ended a procedure in spite of its handler.
+	hasSkippedHandler bool
 	// raised has the warnings of the running instruction.
 	raised []backend.Warning
 	// hidden counts the user variables in use for values; see hide.
 	hidden, mostHidden int
 	// idleSteps counts the instructions since the last statement on a server.
 	idleSteps int
-	// rowsOfCalls adds up the rows that the statements of procedures have changed.
+	// rowsOfCalls adds up the rows that the statements of all code have changed.
 	rowsOfCalls uint64
 
 	// These last until the outermost Run returns.
 	programs map[any]*program.Program
 	definers map[string]*users.Account
+	// writes counts the statements with which functions and triggers have written each "database.table".
+	writes map[string]int
 }
 
 // New returns the runner of a session.
@@ -162,15 +173,18 @@ func (r *Runner) Run(st Statement) (ok wire.OK, warnings []backend.Warning, err 
 	}
 	if r.depth == 0 {
 		r.programs, r.definers = map[any]*program.Program{}, map[string]*users.Account{}
-		r.hasSignaled, r.locksReads = false, false
+		r.writes = map[string]int{}
+		r.hasSignaled, r.hasSkippedHandler, r.locksReads = false, false, false
 	}
+	wasInTxn := r.back.Tx.Open() || !r.back.Tx.Autocommit
 	r.depth++
-	outerRaised, hidden := r.raised, r.hidden
-	r.raised = nil
+	outerRaised, outerEnv, hidden := r.raised, r.env, r.hidden
+	r.raised, r.env = nil, st.Plan.Env
 	defer func() {
-		r.raised = outerRaised
+		r.raised, r.env = outerRaised, outerEnv
 		r.unhide(hidden)
-		if r.depth--; r.depth == 0 {
+		r.depth--
+		if r.depth == 0 {
 			r.finish()
 		}
 	}()
@@ -184,6 +198,14 @@ func (r *Runner) Run(st Statement) (ok wire.OK, warnings []backend.Warning, err 
 		ok, err = r.write(st, op)
 	default:
 		ok, err = r.query(st, op)
+	}
+	// The handler may have been the procedure's only way to undo half of its work. The client would
+	// commit that with its next transaction.
+	if r.hasSkippedHandler && r.depth == 1 && r.back.Tx.Open() {
+		r.back.Rollback()
+		if wasInTxn && !errors.Is(err, ErrSessionEnds) {
+			err = errcode.Wrap(errcode.TxnRolledBack, err, "a procedure could not handle an error of the gateway")
+		}
 	}
 	ok.Warnings = uint16(len(r.raised))
 	return ok, r.raised, err
@@ -203,12 +225,13 @@ func (r *Runner) finish() {
 		}
 		r.back.ClearVariables(names)
 	}
-	r.programs, r.definers, r.mostHidden = nil, nil, 0
+	r.programs, r.definers, r.writes, r.mostHidden = nil, nil, nil, 0
 }
 
 // run runs a step, and adds its warnings to those of the running instruction.
 func (r *Runner) run(step Step) Outcome {
 	r.idleSteps = 0
+	step.LocksInFunctions = r.locksReads
 	out := r.session.RunStep(step)
 	if out.Err == nil && out.OK.Warnings > 0 {
 		r.warn(r.session.Last().Warnings...)
@@ -222,7 +245,8 @@ func (r *Runner) warn(list ...backend.Warning) {
 		// A server warns of deprecated syntax when the code is created. Here it may even be the
 		// gateway's own.
 		const deprecatedCharset, deprecatedCollation = 3719, 3778
-		deprecations := []uint16{errno.DeprecatedSyntax, errno.DeprecatedFeature, deprecatedCharset, deprecatedCollation}
+		deprecations := []uint16{errno.DeprecatedSyntax, errno.DeprecatedFeature,
+			deprecatedCharset, deprecatedCollation}
 		if len(r.raised) < backend.MaxWarnings && !slices.Contains(deprecations, w.Code) {
 			w.State = cmp.Or(w.State, stateOf(w.Code))
 			r.raised = append(r.raised, w)
@@ -234,7 +258,8 @@ func (r *Runner) warn(list ...backend.Warning) {
 // that needs no server from occupying a processor.
 func (r *Runner) pace() error {
 	const stepsPerPause = 1000
-	if r.idleSteps++; r.idleSteps%stepsPerPause == 0 {
+	r.idleSteps++
+	if r.idleSteps%stepsPerPause == 0 {
 		_ = retry.Sleep(r.back.WaitContext(), time.Millisecond) // the next line reports an interruption
 	}
 	return r.back.Interrupted()
@@ -243,7 +268,8 @@ func (r *Runner) pace() error {
 // atomically makes run one statement: it has one time, and leaves no rows changed if it fails.
 func (r *Runner) atomically(writes bool, run func() error) error {
 	// The enclosing statement fails and is undone too, unless a handler catches the error.
-	isCovered := r.atomicDepth > 0 && r.handlers == 0
+	// In a function or trigger, a server undoes nothing even then; see partial.go.
+	isCovered := r.atomicDepth > 0 && (r.handlers == 0 || r.within != "")
 	if isCovered || !writes && r.back.Tx.Open() {
 		defer r.back.FixTime()()
 		return run()

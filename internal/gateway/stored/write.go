@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/program"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
 // The gateway divides a write into statements for single rows, and fires the triggers around each.
@@ -62,7 +63,8 @@ type writer struct {
 // totals is what the response reports.
 type totals struct {
 	records, duplicates, changed, affected uint64
-	// generatedID is the first AUTO_INCREMENT value that was generated, and lastID that of the last row.
+	// generatedID is the first AUTO_INCREMENT value that was generated, and lastID that of the last
+	// row.
 	generatedID, lastID uint64
 }
 
@@ -70,7 +72,7 @@ func (r *Runner) write(st Statement, op *plan.Interpret) (wire.OK, error) {
 	target, tree := op.Target, props.Body(st.Tree)
 	w := &writer{
 		Runner: r, st: st, op: op, sql: program.NewSQL(st.SQL, tree, noVariables), def: target.Def,
-		table: value.Ident(target.Database.Name) + "." + value.Ident(target.Def.Name), key: program.RowKey(target.Def),
+		table: value.Ident(target.Database.Name) + "." + value.Ident(target.Def.Name), key: keyOf(st.Plan, target),
 		isNeeded: make([]bool, len(target.Def.Columns)),
 	}
 	var run func() error
@@ -100,8 +102,15 @@ func (r *Runner) write(st Statement, op *plan.Interpret) (wire.OK, error) {
 		return wire.OK{}, err
 	}
 	defer r.asExpression()()
+	dialect, err := r.vars.Dialect()
+	if err != nil {
+		return wire.OK{}, err
+	}
+	defer func(outer bool) { r.isInStrictWrite = outer }(r.isInStrictWrite)
+	isStrict := !r.mariaDB && !w.ignores && dialect.IsStrict()
+	r.isInStrictWrite = r.isInStrictWrite || isStrict
 	earlierID := r.session.Last().InsertID
-	err := r.atomically(true, func() error {
+	err = r.atomically(true, func() error {
 		w.totals = totals{}
 		return run()
 	})
@@ -111,11 +120,28 @@ func (r *Runner) write(st Statement, op *plan.Interpret) (wire.OK, error) {
 	return w.response(tree, earlierID), nil
 }
 
+// keyOf returns the columns that identify a row on all shards, or nil.
+func keyOf(p *plan.Plan, target *plan.InterpretTarget) []int {
+	key := program.RowKey(target.Def)
+	t := p.Env.VSchema.Database(target.Database.Name).Table(target.Def.Name)
+	if key == nil || t == nil || t.Primary() == nil || !t.ShardLocal(vschema.UniqueKeys) {
+		return key
+	}
+	// After this opt-out, each shard can have a row with the same key.
+	for _, name := range t.Primary().Columns {
+		if column := target.Def.ColumnIndex(name); column >= 0 && !slices.Contains(key, column) {
+			key = append(key, column)
+		}
+	}
+	return key
+}
+
 func hasIgnore(options []parse.SelectOption) bool {
 	return slices.ContainsFunc(options, func(o parse.SelectOption) bool { return o.Name == "IGNORE" })
 }
 
-// response sets LAST_INSERT_ID() and returns the OK packet. earlierID is its value before the write.
+// response sets LAST_INSERT_ID() and returns the OK packet. earlierID is its value before the
+// write.
 func (w *writer) response(tree parse.Statement, earlierID uint64) wire.OK {
 	ok, last := wire.OK{Affected: w.affected, InsertID: w.lastID}, w.session.Last()
 	if w.generatedID != 0 {
@@ -243,7 +269,8 @@ func (w *writer) isColumn(n parse.Node) bool {
 	return ok && w.def.Column(name.Name.Name) != nil
 }
 
-// valueSQL returns the literal for a column in a statement that stores it, or in one that compares it.
+// valueSQL returns the literal for a column in a statement that stores it, or in one that compares
+// it.
 func (w *writer) valueSQL(d datum, column int, use program.Use) (string, error) {
 	sql, _, err := d.literal(use, &w.def.Columns[column].Type, w.mariaDB)
 	return sql, err
@@ -264,7 +291,11 @@ func (w *writer) whereKey(values []datum) (string, error) {
 		if err != nil {
 			return "", err
 		}
-		terms = append(terms, value.Ident(w.def.Columns[column].Name)+" = "+sql)
+		test := " = " + sql
+		if d.isNull() && w.def.Columns[column].Nullable { // a sharding column; see keyOf
+			test = " IS NULL"
+		}
+		terms = append(terms, value.Ident(w.def.Columns[column].Name)+test)
 	}
 	return strings.Join(terms, " AND "), nil
 }
@@ -322,7 +353,8 @@ func (w *writer) lockRow(where string) (*row, error) {
 func (w *writer) mayDiffer(r *row, column int, event string) bool {
 	c := &w.def.Columns[column]
 	getsImplicitValue := r.after[column].isNull() && !c.Nullable
-	return c.Generated != "" || getsImplicitValue || event == "UPDATE" && c.OnUpdate != "" && !r.isWritten[column]
+	getsUpdateTime := event == "UPDATE" && c.OnUpdate != "" && !r.isWritten[column]
+	return c.Generated != "" || getsImplicitValue || getsUpdateTime
 }
 
 // fireAfter runs the AFTER triggers of a row that has been stored.
@@ -377,7 +409,9 @@ func (w *writer) step(sql string) (ok wire.OK, skippedFor uint16, _ error) {
 }
 
 func sameForTriggers(a, b *catalog.Table) bool {
-	return a != nil && slices.Equal(a.Triggers, b.Triggers) && slices.Equal(a.GatewayTriggers, b.GatewayTriggers) &&
+	return a != nil &&
+		slices.Equal(a.Triggers, b.Triggers) &&
+		slices.Equal(a.GatewayTriggers, b.GatewayTriggers) &&
 		reflect.DeepEqual(a.Columns, b.Columns)
 }
 
@@ -388,16 +422,40 @@ func (w *writer) ignoreSQL() string {
 	return ""
 }
 
-// checkFunctions refuses a query that selects several rows to write, if a function in it reads the
-// table. On a server, the function would see the changes to the earlier rows.
-func (w *writer) checkFunctions(query []byte, rows int) error {
+// eachSelected passes the rows of a query to f, which writes them. A server would select each row
+// after it has written the earlier ones. The statement is therefore refused once that could make a
+// difference to a function or a user variable of the query.
+func (w *writer) eachSelected(query []byte, rows *rowSet, f func([]datum) error) error {
 	tokens := parse.Lexemes(query, w.back.Mode)
-	for _, f := range w.op.Functions {
-		isCalled := slices.ContainsFunc(tokens, func(t parse.Lexeme) bool { return strings.EqualFold(t.Name, f.Def.Name) })
-		readsTable := slices.Contains(f.Reads, w.op.Target.Database.Name+"."+w.def.Name)
-		if rows > 1 && readsTable && (isCalled || len(w.op.Views) > 0) {
-			return refuse("function " + f.Def.Name + " in the selection of rows for a table that it reads")
+	writes, values := map[string]int{}, map[string]string{}
+	for _, function := range w.op.Functions {
+		isName := func(t parse.Lexeme) bool { return strings.EqualFold(t.Name, function.Def.Name) }
+		if !slices.ContainsFunc(tokens, isName) && len(w.op.Views) == 0 {
+			continue
+		}
+		if rows.count() > 1 && slices.Contains(function.Reads, w.op.Target.Database.Name+"."+w.def.Name) {
+			return refuse("function " + function.Def.Name + " in the selection of rows for a table that it reads")
+		}
+		for _, table := range function.Reads {
+			writes[table] = w.writes[table]
 		}
 	}
-	return nil
+	for _, t := range tokens {
+		if name := strings.ToLower(t.Variable); name != "" && !strings.HasPrefix(name, hiddenPrefix) {
+			values[name] = w.vars.User()[name]
+		}
+	}
+	return rows.each(func(row []datum) error {
+		for table, count := range writes {
+			if w.writes[table] != count {
+				return refuse("a function in the selection of rows, if it reads a table that their triggers write")
+			}
+		}
+		for name, literal := range values {
+			if w.vars.User()[name] != literal {
+				return refuse("variable @" + name + " in the selection of rows, if writing those rows changes it")
+			}
+		}
+		return f(row)
+	})
 }

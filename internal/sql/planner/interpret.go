@@ -44,6 +44,29 @@ func (b *builder) interpretTriggers(stmt parse.Statement) (*plan.Plan, error) {
 	return nil, nil
 }
 
+// interpretExpressions returns a plan for a query without tables under plan.Env.LocksInFunctions, or
+// nil if it calls no function that uses rows. A server would let that function read a snapshot.
+func (b *builder) interpretExpressions(stmt parse.Statement) *plan.Plan {
+	_, isQuery := stmt.(parse.Query)
+	applies := b.env.LocksInFunctions && isQuery && b.env.ForcedShard == "" && b.env.VSchema != nil
+	if !applies || props.UsesOf(stmt, b.env.Mode)&props.CallsStored == 0 {
+		return nil
+	}
+	a, err := b.analyze(stmt)
+	if err != nil || slices.ContainsFunc(a.Sources, (*semantics.Source).Stored) {
+		return nil
+	}
+	p, err := a.interpreted(stmt, "its functions must lock the rows that they read")
+	if err != nil { // a server may still be able to run them
+		return nil
+	}
+	// The gateway cannot call a function with effects for the rows of a derived table.
+	if len(p.Root.(*plan.Interpret).Functions) == 0 || p.CallsWriter && len(a.Sources) > 0 {
+		return nil
+	}
+	return p
+}
+
 // mayFireInGateway spares most writes a second analysis.
 func (b *builder) mayFireInGateway(stmt parse.Statement) (found bool) {
 	if classOf(props.Body(stmt)) != plan.Write || b.env.VSchema == nil {
@@ -101,7 +124,8 @@ func (b *builder) interpretRoutines(stmt parse.Statement, refusal error) (*plan.
 			return nil, refusal
 		}
 		if _, err := program.OfBlock(db, string(x.Text(b.src)), b.env.Mode); err != nil {
-			return nil, errcode.New(errcode.Unsupported, "a compound statement that may use sharded tables", err.Error())
+			const construct = "a compound statement that may use sharded tables"
+			return nil, errcode.New(errcode.Unsupported, construct, err.Error())
 		}
 		return b.interpretPlan(plan.Other, &plan.Interpret{Block: db}, reason), nil
 	case parse.Query, *parse.InsertStmt, *parse.UpdateStmt, *parse.DeleteStmt, *parse.DoStmt, *parse.CallStmt:
@@ -129,8 +153,8 @@ func refuseInterpreted(what string) error {
 		"see the limits in docs/guides/stored-code.md")
 }
 
-// interpreted returns the plan with which the gateway takes stmt apart. It returns neither a plan nor
-// an error for the CALL of a procedure that is not the gateway's to run.
+// interpreted returns the plan with which the gateway takes stmt apart. It returns neither a plan
+// nor an error for the CALL of a procedure that is not the gateway's to run.
 func (a *analysis) interpreted(stmt parse.Statement, reason string) (*plan.Plan, error) {
 	b, body := a.b, props.Body(stmt)
 	op, err := a.gatewayFunctions(bindable(stmt))
@@ -186,7 +210,8 @@ func (b *builder) gatewayRoutine(db *vschema.Database, def *catalog.Routine) (*p
 			"pass a constant in a separate statement, because "+err.Error())
 	}
 	call := &parse.FuncCall{Schema: parse.Ident{Name: db.Name}, Name: strings.ToUpper(def.Name)}
-	hasEffects := r.Writes || r.IsOpaque() || r.Varies() || b.env.Props().ChangesState(call)
+	mayWrite := r.Writes || r.IsOpaque()
+	hasEffects := mayWrite || r.Varies() || b.env.Props().ChangesState(call)
 	return &plan.Routine{Database: schema, Def: def, IsPure: !hasEffects, Reads: r.Reads}, nil
 }
 
@@ -288,14 +313,15 @@ func (a *analysis) interpretTarget(stmt parse.Statement) (*plan.InterpretTarget,
 	return target, nil
 }
 
-// callsGatewayFunction reports whether the statement calls a function that has a fault on the servers.
-func (a *analysis) callsGatewayFunction() bool {
+// callsGatewayFunction reports whether the statement calls a function that the home of db may be
+// unable to run.
+func (a *analysis) callsGatewayFunction(db *vschema.Database) bool {
 	op, err := a.gatewayFunctions(a.Root.Node.(parse.Statement))
 	if err != nil {
 		return true
 	}
 	for _, f := range op.Functions {
-		if a.b.schema().Routine(a.b.database(f.Database.Name), f.Def).Fault != nil {
+		if f.Database.Name != db.Name || a.b.schema().Routine(db, f.Def).Fault != nil {
 			return true
 		}
 	}

@@ -10,10 +10,10 @@ import (
 // represented by a SELECT with that one item.
 type SQL struct {
 	Text []byte
-	// Tree is nil if the parser does not know the statement, which then has no Refs.
 	Tree parse.Statement
 	Refs []Ref
-	// MixesCollations is false if all strings in the statement are known to be literals or variables.
+	// MixesCollations is false if all strings in the statement are known to be literals or
+	// variables.
 	MixesCollations bool
 }
 
@@ -77,9 +77,6 @@ func resolvedPart(tree parse.Statement) parse.Node {
 			return nil
 		}
 		return x.Query
-	}
-	if tree == nil {
-		return nil
 	}
 	return tree
 }
@@ -239,8 +236,8 @@ func ignoresCollation(function string) bool {
 	return false
 }
 
-// usesCollation reports whether collation_connection may affect a statement. It gives literals their
-// collation, and numbers theirs when they become strings.
+// usesCollation reports whether collation_connection may affect a statement. It gives literals
+// their collation, and numbers theirs when they become strings.
 func (s *SQL) usesCollation() (uses bool) {
 	switch s.Tree.(type) {
 	case parse.Query, *parse.InsertStmt, *parse.UpdateStmt, *parse.DeleteStmt, *parse.TxnStmt:

@@ -26,7 +26,7 @@ func TestInertTriggers(t *testing.T) {
 			f := &fixture{Cluster: cluster.Start(t, cluster.Options{Flavor: flavor, Config: config}), t: t}
 			f.run("SHARD BY", (*fixture).auditedMove)
 			f.run("second trigger", (*fixture).secondTrigger)
-			f.run("control node dies", (*fixture).diesWithInertTriggers)
+			f.run("control node dies", (*fixture).diesInConversion)
 		})
 	}
 }
@@ -114,7 +114,7 @@ func (f *fixture) secondTrigger() {
 	f.exec("DROP TABLE b")
 }
 
-func (f *fixture) diesWithInertTriggers() {
+func (f *fixture) diesInConversion() {
 	f.replaceControl()
 	f.createAudited("c")
 	l := f.load("c", 0, 1)
