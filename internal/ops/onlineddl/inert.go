@@ -29,7 +29,7 @@ import (
 
 // This file hands existing triggers over to the gateways, by making them inert on the servers. No
 // write runs from before the first DROP TRIGGER until all shards have all inert triggers. See
-// docs/design/stored-code.md.
+// docs/design/placement.md.
 
 const (
 	inertStepName = "hand triggers to the gateways"
