@@ -63,9 +63,11 @@ func (b *fixture) digestsOfDefiner(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	expectAll(t, connect(t, b.addr, "code"), "CREATE TABLE undisclosed (id int PRIMARY KEY) SHARD BY (id)",
 		"CREATE PROCEDURE discreet() SELECT COUNT(*) INTO @n FROM undisclosed")
-	c := b.confinedUser(t, "curious", "code", "SELECT, EXECUTE ON code.*", "SELECT ON shop.*").gateway
+	b.newUser(t, "curious", "SELECT, EXECUTE ON code.*")
+	c := b.login(t, "curious", "code")
 	expectAll(t, c, "CALL discreet()")
-	if got := runLine(c, "SHOW PELORUS DIGESTS"); strings.Contains(got, "undisclosed") || !strings.Contains(got, "discreet") {
+	got := runLine(c, "SHOW PELORUS DIGESTS")
+	if strings.Contains(got, "undisclosed") || !strings.Contains(got, "discreet") {
 		t.Errorf("the caller's digests are %s", got)
 	}
 }

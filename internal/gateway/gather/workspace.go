@@ -66,7 +66,7 @@ const anyWarnings = 1 << 16
 
 // NewWorkspace returns an empty workspace on conn. settings is the SET statement that gives a new
 // connection the session's settings. If shared is set, the connection is the session's own, and its
-// transaction is left alone. Otherwise it must be used for nothing but workspaces.
+// transaction is left alone.
 func NewWorkspace(conn *client.Conn, settings string, shared bool) *Workspace {
 	return &Workspace{conn: conn, settings: settings, shared: shared}
 }
@@ -251,10 +251,6 @@ func (w *Workspace) endLoad() {
 func (w *Workspace) Ready(ctx context.Context) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	// An idle connection has the settings for loading, which must be undone even without a table.
-	if len(w.tables) == 0 {
-		w.beginLoad()
-	}
 	w.endLoad()
 	return w.flush(ctx)
 }
@@ -283,7 +279,8 @@ func (w *Workspace) Retire() { w.sentBytes += maxReusedBytes }
 // Lost reports whether the connection failed during loading.
 func (w *Workspace) Lost() bool { return errors.Is(w.err, errLost) }
 
-// Close drops the tables. If it returns false, the caller must close the connection instead.
+// Close drops the tables and restores the settings. If it returns false, the caller must close the
+// connection instead.
 func (w *Workspace) Close(ctx context.Context) (reusable bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -313,9 +310,8 @@ func (w *Workspace) Close(ctx context.Context) (reusable bool) {
 		}
 		w.push("SET " + strings.Join(assignments, ","))
 	}
-	if w.shared {
-		w.endLoad()
-	}
+	// The connection's next user relies on the settings that its pool has recorded.
+	w.endLoad()
 	err := w.flush(ctx)
 	// A read-only transaction cannot drop the tables, but it could not create them either.
 	neverCreated := w.shared && errno.Is(err, errno.ReadOnlyTransaction)

@@ -142,6 +142,17 @@ func TestSmallTablesWaitForReady(t *testing.T) {
 		"SET sql_mode = DEFAULT", sessionSettings)
 }
 
+func TestPooledConnectionGetsItsSettingsBack(t *testing.T) {
+	server := healthy()
+	w := server.workspace(t, false)
+	must(t, load(t.Context(), w, oneColumn("int"), "1"))
+	if !w.Close(t.Context()) {
+		t.Error("the connection was given up")
+	}
+	received := server.take()
+	wantPrefixes(t, received[len(received)-3:], "DROP TEMPORARY TABLE", "SET sql_mode = DEFAULT", sessionSettings)
+}
+
 func TestSharedConnectionKeepsItsTransaction(t *testing.T) {
 	server := healthy()
 	w := server.workspace(t, true)

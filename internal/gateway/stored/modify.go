@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -465,6 +466,9 @@ func (w *writer) updateRow(
 	r.isSkipped = skippedFor != 0 || w.ignores && isSilentDuplicate
 	// A server fires the AFTER triggers of a row that an UPDATE has tried to store, even in vain.
 	_, isUpsert := w.sql.Tree.(*parse.InsertStmt)
+	if isUpsert && w.ignores && isSilentDuplicate { // its upsert does give one
+		w.warn(backend.Warning{Level: "Warning", Code: errno.DuplicateEntry, Text: "Duplicate entry"})
+	}
 	failsCheck := skippedFor == errno.CheckViolated || skippedFor == errno.MariaDBCheckViolated
 	if failsCheck || r.isSkipped && isUpsert {
 		return false, false, nil

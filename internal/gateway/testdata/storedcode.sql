@@ -191,7 +191,6 @@ UPDATE account SET visits = visits + 3, email = CONCAT(email, visits) WHERE id <
 UPDATE account SET visits = visits * 2 ORDER BY id DESC LIMIT 3
 UPDATE account SET visits = visits WHERE id = 1
 UPDATE account SET email = 'same' ORDER BY id
-@refused UPDATE IGNORE account SET email = 'same' ORDER BY id
 UPDATE account SET email = 'same' WHERE id = 1
 INSERT IGNORE INTO account (id, email) VALUES (1, 'q'), (20, 'SAME'), (21, 'r')
 INSERT INTO account (id, email) VALUES (22, 's'), (1, 't')
@@ -218,6 +217,9 @@ INSERT INTO line VALUES (1, @last), (4, @last), (6, @last)
 CREATE TRIGGER line_up AFTER UPDATE ON line FOR EACH ROW INSERT INTO trail (what) VALUES (CONCAT(OLD.id, '>', NEW.id))
 @mariadb UPDATE IGNORE line SET id = 4 ORDER BY id
 @mariadb INSERT IGNORE INTO line VALUES (1, 0) ON DUPLICATE KEY UPDATE id = 4
+-- The refusal uses up IDs of trail, so it comes last.
+INSERT INTO account (id, email) VALUES (30, 'y'), (31, 'z')
+@refused UPDATE IGNORE account SET email = 'same' ORDER BY id
 
 @section cascades fire no trigger
 CREATE TABLE project (id int PRIMARY KEY) /*!999999 SHARD BY (id) */
