@@ -7,6 +7,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
+	"github.com/pelorusdb/pelorus/internal/sql/placement"
 	"github.com/pelorusdb/pelorus/internal/sql/shardkey"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
@@ -29,6 +30,11 @@ func (f *Findings) CheckSchemas(c *catalog.Catalog, vschemas *vschema.Cluster) {
 				fix += ", or accept per-shard behavior with " + fault.OptOut
 			}
 			f.Add(Warning, "not_shard_local", db.Name, fault.Object+" cannot work on shards: "+fault.Reason, fix)
+		}
+		for _, step := range placement.Owed(c, vschemas.Database(db.Name)) {
+			f.Add(Warning, "placement_lost", db.Name,
+				"table "+step.Table+" has not got back the placement that it had before a schema change",
+				"run "+step.SQL()+", or keep it as it is with another SHARD BY, such as SHARD BY NONE")
 		}
 		for _, r := range globalindex.Compare(schema, db.Name).Refused {
 			// A unique key still works. An index that was declared global does nothing for its

@@ -214,6 +214,10 @@ func (s *script) preview(ctx context.Context) error {
 			}
 			return s.Query(ctx, database, sql)
 		})
+		takesDetour := change.Detour != nil && errcode.Has(err, errcode.PlacementChange)
+		if takesDetour || err == nil && len(change.Followups) > 0 {
+			return nil
+		}
 		if errno.IsMissingTable(err) || errno.Is(err, errno.BadField) { // an earlier statement adds it
 			err = nil
 		}
@@ -562,7 +566,10 @@ func (s *script) statementCall() request.Call {
 func (s *script) Migrate(ctx context.Context, spec *migrationv1.Spec, table string) error {
 	// Only the migration that runs the statement stands for it in a repeated call.
 	call := request.Call{}
-	if !spec.GetSpread() {
+	alter, invalid := ddl.ParseAlter(spec.GetSql(), s.mode)
+	_, tree := s.parse(s.batch.statements[s.next])
+	isStep := invalid == nil && alter.Moves && ddl.Of(tree).ShardBy == nil // see placement.Step
+	if !spec.GetSpread() && !isStep {
 		call = s.statementCall()
 	}
 	id, err := s.c.CreateMigration(request.With(ctx, call),
@@ -573,7 +580,7 @@ func (s *script) Migrate(ctx context.Context, spec *migrationv1.Spec, table stri
 	if table != "" {
 		s.indexed = append(s.indexed, table)
 	}
-	if alter, err := ddl.ParseAlter(spec.GetSql(), s.mode); err == nil {
+	if invalid == nil {
 		s.indexed = append(s.indexed, alter.Tables()[1:]...)
 	}
 	return s.awaitMigration(ctx, id)

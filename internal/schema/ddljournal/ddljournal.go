@@ -191,6 +191,8 @@ type Progress struct {
 	keepFailures []string
 	// needsRenameSince is when an agent reported a table that it cannot keep as a copy, or zero.
 	needsRenameSince time.Time
+	// detour is the plan whose placement.Detour has unsharded the table, or nil.
+	detour *decision
 }
 
 // Result is the outcome of a statement that has succeeded, or that is left to the caller.

@@ -42,6 +42,8 @@ type execution struct {
 	// not, if the client must know.
 	keeps   bool
 	notices []error
+	// planned is the latest plan, or nil.
+	planned *decision
 }
 
 func newExecution(r *Runner, c Client, st *Statement) *execution {
@@ -197,6 +199,8 @@ func (x *execution) decideOn(ctx context.Context, schema constraint.Schema) (*de
 	checksRows := changesShards && isDirect && change.ChecksRows()
 	needsAllOrNone := (changesShards || stopsWrites) && !isDirect
 	needsVSchemas := changesVSchemas || x.Fill != nil // for the mark of the new table
+	// A caller that runs the statement itself would leave the Followups out.
+	needsVSchemas = needsVSchemas || len(change.Followups) > 0
 	// A direct statement goes on if it cannot stop the writes, which would then miss their triggers.
 	stopsAllWrites := stopsWrites && d.changesFiring()
 	needsOwnSteps := needsVSchemas || len(change.Inert) > 0
@@ -204,6 +208,7 @@ func (x *execution) decideOn(ctx context.Context, schema constraint.Schema) (*de
 	d.needsJournal = needsOwnSteps || needsStop || needsAllOrNone
 	d.onlyKeeps = x.keeps && !d.needsJournal
 	d.needsJournal = d.needsJournal || x.keeps
+	x.planned = d
 	return d, nil
 }
 

@@ -139,6 +139,14 @@ func (x *execution) move(ctx context.Context, d *decision) error {
 	if x.HoldsLocks { // the cutover would wait for the session itself
 		return ddl.Refuse("the session holds table locks")
 	}
+	// The workflow would take this move for the start of a detour that has failed earlier.
+	for _, table := range d.MovedTables() {
+		if f := d.db.Document().FormerOf(table); f != nil && f.Converting && d.db.Resolve(table).Primary() != nil {
+			if err := x.storeFormer(ctx, table, nil); err != nil {
+				return err
+			}
+		}
+	}
 	// The variables of SET STATEMENT are left out. They would limit a server's statement, and no
 	// server runs this one.
 	spec := &migrationv1.Spec{Keyspace: &x.database, Sql: new(x.withoutSettings())}

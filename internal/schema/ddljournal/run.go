@@ -54,21 +54,32 @@ func (r *Runner) Run(ctx context.Context, c Client, st *Statement) (*Result, err
 	result, err := x.run(ctx)
 	if err == nil {
 		result.Notices = append(result.Notices, x.notices...)
+		if d := x.planned; d != nil {
+			result.Notices = append(result.Notices, x.runFollowups(ctx, d, d.Followups...)...)
+		}
 		return result, nil
 	}
+	err = x.restartIfStale(err)
+	x.undoDetour(ctx, err)
+	return nil, err
+}
+
+// restartIfStale turns errStale into ErrRestart, until the statement has no restarts left.
+func (x *execution) restartIfStale(err error) error {
+	st := x.Statement
 	if errors.Is(err, errStale) && st.Progress.restarts < maxRestarts {
 		st.Progress.restarts++
 		// The watch of the topology, or a failover, needs a moment.
 		delay := retry.Backoff{Min: 5 * time.Millisecond, Max: time.Second}.Delay(st.Progress.restarts)
 		if retry.Sleep(st.Interrupt, delay) != nil {
-			return nil, context.Cause(st.Interrupt)
+			return context.Cause(st.Interrupt)
 		}
-		return nil, ErrRestart
+		return ErrRestart
 	}
 	if errors.Is(err, errStale) {
-		return nil, errcode.Refused("cannot run the statement in database %s: %v", x.database, err)
+		return errcode.Refused("cannot run the statement in database %s: %v", x.database, err)
 	}
-	return nil, err
+	return err
 }
 
 func (x *execution) run(ctx context.Context) (*Result, error) {
@@ -86,6 +97,9 @@ func (x *execution) run(ctx context.Context) (*Result, error) {
 		d, err = x.decide(ctx, true)
 	}
 	if err != nil {
+		return nil, err
+	}
+	if err := x.takeDetour(ctx, d); err != nil {
 		return nil, err
 	}
 	if !d.needsJournal {

@@ -29,6 +29,8 @@ type edit struct {
 	Tables map[string]*vschema.TableDoc
 	// Redefined has the existing vindexes that change, and Used those that Tables name.
 	Redefined, Used map[string]vschema.VindexDoc
+	// Former has the new former placements, by table. Nil removes one.
+	Former map[string]*vschema.FormerDoc `json:",omitempty"`
 }
 
 // edits returns the changes of the vschemas. One that is empty still gives its database a new
@@ -64,6 +66,12 @@ func difference(database string, before, after *vschema.Document) edit {
 	e := edit{
 		Database: database, Tables: map[string]*vschema.TableDoc{},
 		Redefined: map[string]vschema.VindexDoc{}, Used: map[string]vschema.VindexDoc{},
+		Former: map[string]*vschema.FormerDoc{},
+	}
+	for _, f := range slices.Concat(before.Former, after.Former) {
+		if next := after.FormerOf(f.Table); !sameJSON(before.FormerOf(f.Table), next) {
+			e.Former[f.Table] = next
+		}
 	}
 	for table := range before.Tables {
 		if _, stays := after.Tables[table]; !stays {
@@ -88,7 +96,7 @@ func difference(database string, before, after *vschema.Document) edit {
 }
 
 // sameJSON is like reflect.DeepEqual, but takes an empty list for a missing one.
-func sameJSON[T vschema.TableDoc | vschema.VindexDoc](a, b T) bool {
+func sameJSON[T vschema.TableDoc | vschema.VindexDoc | *vschema.FormerDoc](a, b T) bool {
 	first, _ := json.Marshal(a) // strings, numbers and maps of them always encode
 	second, _ := json.Marshal(b)
 	return string(first) == string(second)
@@ -98,6 +106,13 @@ func sameJSON[T vschema.TableDoc | vschema.VindexDoc](a, b T) bool {
 func (e edit) apply(doc *vschema.Document) {
 	doc.Sharded = doc.Sharded || e.Spreads
 	maps.Copy(doc.Vindexes, e.Redefined)
+	// Removals come first, because an addition to a full list displaces another element.
+	for table := range e.Former {
+		doc.SetFormer(table, nil)
+	}
+	for _, table := range slices.Sorted(maps.Keys(e.Former)) {
+		doc.SetFormer(table, e.Former[table])
+	}
 	// A concurrent statement may have given the name of a new vindex to a different one.
 	names := map[string]string{}
 	for wanted, v := range e.Used {

@@ -48,6 +48,7 @@ type Statement struct {
 //  4. Run the Conversions to local keys, store the Documents, and run the Conversions to remote
 //     keys. Each key is then enforced at all times.
 //  5. Check the rows against the keys in Validate, once all gateways enforce those.
+//  6. Run the Followups.
 type Change struct {
 	// SQL is the statement for the servers, without remote keys and the clauses that only Pelorus
 	// knows. It is nil for PlanMove and PlanHome, and if ALTER DATABASE changes only SHARDING. Its
@@ -68,6 +69,12 @@ type Change struct {
 	Inert []string
 	// Moves has the existing tables whose placement changes. It is nil if there are none.
 	Moves []*Move
+	// Detour is set if the statement converts a sharding key. Take it if Check then fails with
+	// errcode.PlacementChange.
+	Detour *Detour
+	// Followups has the moves that give tables a former placement, or a vindex for their new key.
+	// The statement is correct without them.
+	Followups []Step
 	// Obstacles lists all that prevents the Moves, or the move of PlanHome.
 	Obstacles []*constraint.Fault
 	// Rows selects the shards with rows on which SQL can fail; see vschema.ShardsFor. It is

@@ -248,6 +248,10 @@ func (p *planner) renameColumns(n tableName, names columnNames) {
 			k.ParentColumns = names.all(k.ParentColumns)
 		}
 	}
+	if f := p.document(n.database).FormerOf(n.table); f != nil {
+		f.Columns = names.all(f.Columns)
+		p.edit(n.database).SetFormer(n.table, f)
+	}
 	p.editEntry(n, func(entry *vschema.TableDoc) {
 		for i, cv := range entry.ColumnVindexes {
 			entry.ColumnVindexes[i].Column = names.of(cv.Column)

@@ -412,6 +412,7 @@ func (p *planner) alter() error {
 	if err := p.checkAlter(n, old); err != nil {
 		return err
 	}
+	p.followKey(n, to, old, renamedColumns(x))
 	p.renameColumns(n, renamedColumns(x))
 	if err := p.declareKeys(n, old); err != nil {
 		return err
@@ -427,6 +428,7 @@ func (p *planner) alter() error {
 		p.change.origins = map[string]*ddl.Origin{to.table: origin}
 	}
 	if to == n {
+		_ = p.restoreLater(n) // the statement that lost the placement has given the warning
 		return nil
 	}
 	return p.rename([]tableName{n, to})

@@ -32,6 +32,8 @@ type Document struct {
 	OwnNamedLocks bool `json:"own_named_locks,omitempty"`
 	// Moving has the tables whose placement is being changed.
 	Moving map[string]MoveDoc `json:"moving,omitempty"`
+	// Former has the placements that DDL gives back to tables of those names, the oldest first.
+	Former []FormerDoc `json:"former_placements,omitempty"`
 	// Warnings describes the parts of the text that were left out, each with its path.
 	Warnings []string `json:"-"`
 }
@@ -165,6 +167,14 @@ func (d *Document) decode(n node) error {
 				var m MoveDoc
 				err := m.decode(n)
 				put(&d.Moving, table, m)
+				return err
+			})
+		},
+		"former_placements": func(n node) error {
+			return n.items(func(n node) error {
+				var f FormerDoc
+				err := f.decode(n)
+				d.SetFormer(f.Table, &f)
 				return err
 			})
 		},

@@ -25,6 +25,7 @@ func TestShardBy(t *testing.T) {
 			f.run("dependents", (*fixture).dependents)
 			f.run("parent and child at once", (*fixture).parentAndChild)
 			f.run("keys that stay on the servers", (*fixture).localKeys)
+			f.run("converted key", (*fixture).convertedKey)
 			f.run("revert", (*fixture).revert)
 			f.run("pause and cancel", (*fixture).pauseAndCancel)
 			f.run("refusals", (*fixture).refusals)

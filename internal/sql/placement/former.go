@@ -1,0 +1,161 @@
+package placement
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+)
+
+// This file keeps a table's placement through DDL that does not mention it. See "Former
+// placements" in docs/design/placement.md.
+
+// Step is an ALTER TABLE ... SHARD BY that Pelorus runs as part of another statement.
+type Step struct {
+	Database, Table string
+	Clause          string
+}
+
+// SQL returns the statement, which needs Database as its default.
+func (s Step) SQL() string { return "ALTER TABLE " + value.Ident(s.Table) + " " + s.Clause }
+
+// Warning tells the client that the step has failed, or could not start.
+func (s Step) Warning(cause string) error {
+	return errcode.New(errcode.PlacementRefused, "keep the placement of table "+s.Database+"."+s.Table, cause,
+		"remove the cause, and run "+s.SQL())
+}
+
+// Detour is the way to run an ALTER TABLE that converts a sharding key so that rows change shards.
+// Only a server knows the converted values, and it can convert only the rows that it has. So store
+// Former, run Out, and plan the statement again. If the statement then fails, run Back.
+type Detour struct {
+	Former    vschema.FormerDoc
+	Out, Back Step
+}
+
+func formerOf(table string, target Target) vschema.FormerDoc {
+	f := vschema.FormerDoc{Table: table, Columns: slices.Clone(target.Columns)}
+	if len(target.Vindex.Params) == 0 {
+		f.Vindex = target.Vindex.Type
+	}
+	return f
+}
+
+// stepTo returns the step that gives a table a former placement.
+func stepTo(database string, f vschema.FormerDoc) Step {
+	s := Step{Database: database, Table: f.Table, Clause: "SHARD BY REFERENCE"}
+	if len(f.Columns) > 0 {
+		s.Clause = "SHARD BY (" + catalog.Idents(f.Columns) + ")"
+	}
+	if isPlainType(f.Vindex) {
+		s.Clause += " USING " + f.Vindex
+	}
+	return s
+}
+
+// whyNotKey returns why some columns cannot be the sharding key of a table, or "".
+func whyNotKey(def *catalog.Table, columns []string) string {
+	for _, name := range columns {
+		c := def.Column(name)
+		if c == nil {
+			return "it has no column " + name
+		}
+		if reason := Unfit(c); reason != "" {
+			return "column " + name + " cannot be a sharding key, because " + reason
+		}
+	}
+	return ""
+}
+
+// owedTo returns the former placement that a table should have and lacks, or nil. Its Vindex is
+// empty unless that still suits the columns. def may be nil.
+func owedTo(doc *vschema.Document, def *catalog.Table, isAuto bool) *vschema.FormerDoc {
+	if def == nil || def.View != nil {
+		return nil
+	}
+	f := doc.FormerOf(def.Name)
+	current := targetIn(doc, def.Name)
+	if f == nil || !isDefault(current, def, isAuto) || len(f.Columns) > 0 && sameNames(f.Columns, current.Columns) {
+		return nil
+	}
+	if !suits(vschema.VindexDoc{Type: f.Vindex}, def, f.Columns) {
+		f.Vindex = ""
+	}
+	return f
+}
+
+// isDefault reports whether a table can have got its placement without anyone's choice.
+func isDefault(target Target, def *catalog.Table, isAuto bool) bool {
+	isAutomatic := isAuto && len(target.Columns) > 0 && sameNames(target.Columns, autoColumns(def))
+	return !target.needsAllShards() || isAutomatic
+}
+
+// Owed returns the steps for the tables of a database that have not got their former placements.
+func Owed(c *catalog.Catalog, db *vschema.Database) (steps []Step) {
+	for _, former := range db.Document().Former {
+		if f := owedTo(db.Document(), c.Table(db.Name, former.Table), db.AutoShard); f != nil {
+			steps = append(steps, stepTo(db.Name, *f))
+		}
+	}
+	return steps
+}
+
+func (p *planner) isAuto(n tableName) bool { return p.before.VSchema.Database(n.database).AutoShard }
+
+func (p *planner) forget(n tableName) {
+	if p.document(n.database).FormerOf(n.table) != nil {
+		p.edit(n.database).SetFormer(n.table, nil)
+	}
+}
+
+// restoreLater adds the Followup that gives a table its former placement, if it lacks that. It
+// returns a warning if the table's columns rule that out.
+func (p *planner) restoreLater(n tableName) (warning error) {
+	f := owedTo(p.document(n.database), p.def(n), p.isAuto(n))
+	if f == nil {
+		return nil
+	}
+	step := stepTo(n.database, *f)
+	if reason := whyNotKey(p.def(n), f.Columns); reason != "" {
+		return step.Warning(reason)
+	}
+	p.change.Followups = append(p.change.Followups, step)
+	return nil
+}
+
+// followKey plans what ALTER TABLE needs if it redefines the sharding key of a table. It must
+// precede renameColumns. to is the table's new name.
+func (p *planner) followKey(n, to tableName, old *catalog.Table, names columnNames) {
+	doc := p.document(n.database)
+	target := targetIn(doc, n.table)
+	def := p.def(n)
+	columns := names.all(target.Columns)
+	// SHARD BY must be able to describe all of the entry's vindexes.
+	hasClause := len(target.Vindex.Params) == 0 || target.Vindex.Type == forColumns
+	isMovable := hasClause && len(doc.Tables[n.table].ColumnVindexes) == 1 && !p.isLinked(n)
+	if !isMovable || len(columns) == 0 || !hasColumns(old, target.Columns) || whyNotKey(def, columns) != "" {
+		return
+	}
+	converts, needsOtherVindex := false, false
+	for i, name := range target.Columns {
+		was, is := old.Column(name), def.Column(columns[i])
+		changes := was.Definition() != is.Definition() || was.Collation != is.Collation
+		// A vindex that has mapped text also agrees with a binary collation.
+		becomesExact := was.Kind == value.KindString && strings.HasSuffix(is.Collation, "_bin")
+		converts = converts || changes
+		needsOtherVindex = needsOtherVindex || changes && !becomesExact
+	}
+	if converts && to == n {
+		f := formerOf(n.table, target)
+		f.Converting = true
+		p.change.Detour = &Detour{Former: f, Out: Step{n.database, n.table, "SHARD BY NONE"}, Back: stepTo(n.database, f)}
+	}
+	// Even if no present row changes shards, the vindex may be unable to map the next one.
+	if needsOtherVindex && suits(target.Vindex, old, target.Columns) && !suits(target.Vindex, def, columns) {
+		p.change.Followups = append(p.change.Followups,
+			stepTo(to.database, vschema.FormerDoc{Table: to.table, Columns: columns}))
+	}
+}
