@@ -53,6 +53,7 @@ func (d *decision) reverts() []edit {
 	}
 	table := d.nameOf(d.x.objects[0]).Table
 	e := edit{Database: d.x.database, Tables: map[string]*vschema.TableDoc{table: nil}}
+	e.Former = map[string]*vschema.FormerDoc{table: d.db.Document().FormerOf(table)}
 	// An entry from a vschema file outlives its table.
 	if entry, isDeclared := d.db.Document().Tables[table]; isDeclared && !entry.FromDDL {
 		entry.ForeignKeys = nil

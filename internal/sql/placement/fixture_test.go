@@ -125,6 +125,12 @@ func (c *cluster) describe(change *Change, err error) string {
 	for _, warning := range change.Warnings {
 		parts = append(parts, warning.Error())
 	}
+	if change.Detour != nil {
+		parts = append(parts, "detour: "+change.Detour.Back.SQL()+";")
+	}
+	for _, step := range change.Followups {
+		parts = append(parts, "followup: "+step.SQL()+";")
+	}
 	for _, m := range change.Moves {
 		parts = append(parts, fmt.Sprint("moves ", m.From.Placement(), " to ", m.To.Placement()))
 	}

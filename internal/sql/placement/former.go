@@ -1,6 +1,7 @@
 package placement
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 
@@ -158,4 +159,55 @@ func (p *planner) followKey(n, to tableName, old *catalog.Table, names columnNam
 		p.change.Followups = append(p.change.Followups,
 			stepTo(to.database, vschema.FormerDoc{Table: to.table, Columns: columns}))
 	}
+}
+
+// remember records the placement in the entry of a name, which is about to be removed.
+func (p *planner) remember(n tableName) {
+	doc := p.document(n.database)
+	target := targetIn(doc, n.table)
+	def := p.before.Catalog.Table(n.database, n.table)
+	// SHARDING = AUTO will choose again, from the primary key of the next table.
+	isAutomatic := def != nil && isDefault(target, def, p.isAuto(n))
+	hasClause := len(target.Columns) > 0 || target.Reference && doc.Tables[n.table].Source == ""
+	if hasClause && !isAutomatic {
+		p.edit(n.database).SetFormer(n.table, new(formerOf(n.table, target)))
+	}
+}
+
+// inherit plans the former placement for a table that a rename has given its name. A table with a
+// placement of its own keeps that, as when a migration swaps the old table back.
+func (p *planner) inherit(n tableName) {
+	if owedTo(p.document(n.database), p.def(n), p.isAuto(n)) == nil {
+		p.forget(n)
+	} else if warning := p.restoreLater(n); warning != nil {
+		p.change.Warnings = append(p.change.Warnings, warning)
+	}
+}
+
+// placeAsBefore gives a new table the former placement of its name, unless something else has
+// placed it. No rows have to move, so this needs no Followup.
+func (p *planner) placeAsBefore(n tableName) {
+	f := owedTo(p.document(n.database), p.def(n), p.isAuto(n))
+	p.forget(n)
+	if f == nil || p.Tree.ShardBy != nil || p.isDeclared(n) && !p.Tree.OrReplace || p.isLinked(n) {
+		return
+	}
+	def := p.def(n)
+	reason := cmp.Or(whyNotKey(def, f.Columns), p.formerObstacle)
+	if !isInnoDB(def) {
+		reason = "its engine " + def.Engine + " has no transactions"
+	}
+	if reason != "" {
+		p.change.Warnings = append(p.change.Warnings, stepTo(n.database, *f).Warning(reason))
+		return
+	}
+	target := Target{Reference: true}
+	switch {
+	case f.Vindex != "":
+		target = Target{Columns: f.Columns, Vindex: vschema.VindexDoc{Type: f.Vindex}}
+	case len(f.Columns) > 0:
+		target = p.choose(n, f.Columns)
+	}
+	p.setTarget(n, target)
+	p.usesFormer = true
 }

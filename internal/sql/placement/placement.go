@@ -256,6 +256,27 @@ func Plan(s constraint.Schema, st Statement) (*Change, error) {
 	if err != nil {
 		return nil, err
 	}
+	change, err := p.plan(st)
+	if !p.usesFormer {
+		return change, err
+	}
+	// The client has not asked for that placement, so it must not make the statement fail.
+	if err == nil {
+		err = change.CheckOnceInert(func(string, string) (map[string][]string, error) { return nil, nil })
+	}
+	if err == nil {
+		return change, nil
+	}
+	obstacle := err.Error()
+	if p, err = newPlanner(s, scope); err != nil {
+		return nil, err
+	}
+	p.formerObstacle = obstacle
+	return p.plan(st)
+}
+
+func (p *planner) plan(st Statement) (*Change, error) {
+	s := p.before
 	p.Statement = st
 	p.text = newEditor(st, s.Mode)
 	if err := p.apply(); err != nil {

@@ -38,6 +38,9 @@ type planner struct {
 	edited tableName
 	// dropped is the database of DROP DATABASE, whose vschema is not edited.
 	dropped string
+	// usesFormer is true if CREATE TABLE takes a former placement. formerObstacle says why it must not.
+	usesFormer     bool
+	formerObstacle string
 }
 
 func newPlanner(s constraint.Schema, databases []string) (*planner, error) {

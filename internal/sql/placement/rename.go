@@ -119,6 +119,7 @@ func (p *planner) rename(names []tableName) error {
 			entries[from] = entry
 		}
 		if !p.isPrepared(from, moves[from]) {
+			p.remember(from)
 			delete(doc.Tables, from.table)
 		}
 	}
@@ -127,6 +128,7 @@ func (p *planner) rename(names []tableName) error {
 		p.setDef(to, defs[from])
 		// An entry without a table says nothing about the rows that now get its name.
 		doc := p.edit(to.database)
+		p.remember(to)
 		delete(doc.Tables, to.table)
 		entry, ok := entries[from]
 		if !ok {
@@ -138,6 +140,9 @@ func (p *planner) rename(names []tableName) error {
 		doc.Tables[to.table] = entry
 	}
 	p.renameKeys(moves)
+	for _, from := range sources {
+		p.inherit(moves[from])
+	}
 	return nil
 }
 

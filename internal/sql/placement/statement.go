@@ -111,6 +111,7 @@ func (p *planner) create() error {
 	if err := p.placeNew(n, source); err != nil {
 		return err
 	}
+	p.placeAsBefore(n)
 	if err := p.checkSequences(n, nil); err != nil {
 		return err
 	}
@@ -275,6 +276,7 @@ func (p *planner) drop(names []tableName, mayReturn bool) error {
 	for _, n := range names {
 		delete(p.shards[n.database].Tables, n.table)
 		if !p.outlivesTable(n, mayReturn) {
+			p.remember(n)
 			delete(p.edit(n.database).Tables, n.table)
 		}
 		p.setGeneratedIndexes(n, nil)

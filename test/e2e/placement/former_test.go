@@ -46,3 +46,30 @@ func (f *fixture) convertedKey() {
 	f.wantNumber("SELECT COUNT(*) FROM price WHERE id = 'ABC'", 1)
 	f.wantLost("price", false)
 }
+
+func (f *fixture) rebuiltTable() {
+	const columns = " (id bigint PRIMARY KEY, n int NOT NULL)"
+	const copyRows = "INSERT INTO post_new SELECT id, n FROM post"
+	f.create("origin")
+	f.exec("CREATE TABLE post (id int PRIMARY KEY, n int NOT NULL) SHARD BY (id)",
+		"INSERT INTO post SELECT id, n FROM origin")
+
+	f.exec("CREATE TABLE post_new"+columns, copyRows, "RENAME TABLE post TO post_old, post_new TO post")
+	f.wantRouted("post", "%d")
+	f.exec("RENAME TABLE post TO failed, post_old TO post", "DROP TABLE failed")
+	f.wantRouted("post", "%d")
+
+	f.exec("CREATE TABLE post_new"+columns, copyRows, "DROP TABLE post")
+	f.Pelorus("schema", "apply", f.database, "--sql", "ALTER TABLE post_new RENAME TO post")
+	f.wantRouted("post", "%d")
+
+	f.exec("DROP TABLE post", "CREATE TABLE post"+columns, "INSERT INTO post SELECT id, n FROM origin")
+	f.wantRouted("post", "%d")
+
+	// No move is possible, and the rename succeeds anyway.
+	f.exec("CREATE TABLE post_new (id double, n int)", copyRows, "DROP TABLE post", "RENAME TABLE post_new TO post")
+	f.wantLost("post", true)
+	f.exec("ALTER TABLE post SHARD BY NONE", "ALTER TABLE post MODIFY id int")
+	f.wantLost("post", false)
+	f.wantPlacement("post", "unsharded")
+}

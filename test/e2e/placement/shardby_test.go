@@ -26,6 +26,7 @@ func TestShardBy(t *testing.T) {
 			f.run("parent and child at once", (*fixture).parentAndChild)
 			f.run("keys that stay on the servers", (*fixture).localKeys)
 			f.run("converted key", (*fixture).convertedKey)
+			f.run("rebuilt table", (*fixture).rebuiltTable)
 			f.run("revert", (*fixture).revert)
 			f.run("pause and cancel", (*fixture).pauseAndCancel)
 			f.run("refusals", (*fixture).refusals)
