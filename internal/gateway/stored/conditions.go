@@ -99,7 +99,8 @@ func isFatal(err error) bool {
 	}
 	isOutage := e.RPC() == errcode.Unavailable || e.RPC() == errcode.ResourceExhausted || e.Closes()
 	isRefusal := e.Errno() == errno.NotSupportedYet || e.Errno() == errno.Unknown
-	return isOutage || isRefusal || e.Code() == errcode.TxnRolledBack
+	hasLostTxn := e.Code() == errcode.TxnRolledBack || e.Code() == errcode.OutcomeUnknown
+	return isOutage || isRefusal || hasLostTxn
 }
 
 // numberOf returns the number with which a client would get an error.
@@ -107,7 +108,9 @@ func numberOf(err error) uint16 { return backend.ToMySQLError(err).Errno }
 
 // isAboutRows reports whether a statement has failed because of its values, so that the transaction
 // is as it was before.
-func isAboutRows(err error) bool { return !isFatal(err) && !errno.IsTransient(backend.ToMySQLError(err)) }
+func isAboutRows(err error) bool {
+	return !isFatal(err) && !errno.IsTransient(backend.ToMySQLError(err))
+}
 
 // instruction runs what a server runs as one instruction, and then the handler for its error or
 // warnings. wasHandled is true if there was one. An error is one that no handler has caught.
@@ -135,6 +138,9 @@ func (f *frame) instruction(run func() error) (next jump, wasHandled bool, err e
 	}
 	f.session.SetLast(last)
 	if err != nil && f.endsProgram(err) {
+		if _, handler := f.handlerFor(candidates[0]); handler != nil && f.within == "" {
+			f.hasSkippedHandler = true
+		}
 		return jump{}, false, err
 	}
 	// Among several warnings, the last one that has a handler counts.
@@ -323,7 +329,8 @@ func (f *frame) getDiagnostics(x *program.GetDiagnostics) (jump, error) {
 // diagnostics returns the items that x can read, by name.
 func (f *frame) diagnostics(x *program.GetDiagnostics, area Last) (map[string]datum, error) {
 	if x.Number == nil {
-		return map[string]datum{"NUMBER": intDatum(int64(len(area.Warnings))), "ROW_COUNT": intDatum(area.RowCount)}, nil
+		count := int64(len(area.Warnings))
+		return map[string]datum{"NUMBER": intDatum(count), "ROW_COUNT": intDatum(area.RowCount)}, nil
 	}
 	text, _, err := f.text(x.Number)
 	if err != nil {

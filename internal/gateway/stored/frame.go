@@ -35,7 +35,8 @@ type frame struct {
 
 type activeBlock struct {
 	*program.Block
-	// isDeclared is false while its variables get their defaults, when its handlers do not exist yet.
+	// isDeclared is false while its variables get their defaults, when its handlers do not exist
+	// yet.
 	isDeclared bool
 }
 
@@ -252,7 +253,8 @@ func (f *frame) branch(x *program.If) (jump, error) {
 	if !x.NeedsMatch {
 		return f.exec(x.Else)
 	}
-	next, _, err := f.instruction(func() error { return raise(errno.CaseNotFound, "Case not found for CASE statement") })
+	notFound := raise(errno.CaseNotFound, "Case not found for CASE statement")
+	next, _, err := f.instruction(func() error { return notFound })
 	return next, err
 }
 
@@ -381,9 +383,7 @@ func (f *frame) selectInto(x *program.SelectInto) error {
 	last := f.session.Last()
 	last.RowCount, last.FoundRows = int64(rows.count()), uint64(rows.count())
 	f.session.SetLast(last)
-	if f.within == "" {
-		f.rowsOfCalls += last.FoundRows
-	}
+	f.rowsOfCalls += last.FoundRows
 	return nil
 }
 
@@ -407,7 +407,8 @@ func (f *frame) errorOfItems(sql []byte) error {
 	for _, item := range query.Items {
 		parse.Walk(item.Expr, func(n parse.Node) bool {
 			call, isCall := n.(*parse.FuncCall)
-			isAggregate := isCall && slices.Contains([]string{"SUM", "AVG", "MIN", "MAX", "COUNT", "GROUP_CONCAT"}, call.Name)
+			aggregates := []string{"SUM", "AVG", "MIN", "MAX", "COUNT", "GROUP_CONCAT"}
+			isAggregate := isCall && slices.Contains(aggregates, call.Name)
 			if isAggregate {
 				items = append(items, string(call.Text(sql)))
 			}
@@ -460,14 +461,19 @@ func (f *frame) plain(s *program.SQL) error {
 			return nil
 		})
 	}
-	out := f.run(step)
+	var out Outcome
+	if f.within != "" {
+		out = f.runWithin(step, s.Tree)
+	} else {
+		out = f.run(step)
+	}
 	if out.Err != nil {
 		return out.Err
 	}
 	if f.results != nil && f.results.Started() {
 		return f.results.NextResult(wire.OK{Warnings: uint16(len(f.raised))})
 	}
-	if _, isCall := s.Tree.(*parse.CallStmt); f.within == "" && !isCall {
+	if _, isCall := s.Tree.(*parse.CallStmt); !isCall {
 		f.rowsOfCalls += out.OK.Affected
 	}
 	return nil

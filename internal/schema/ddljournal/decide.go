@@ -201,7 +201,8 @@ func (x *execution) decideOn(ctx context.Context, schema constraint.Schema) (*de
 	needsVSchemas := changesVSchemas || x.Fill != nil // for the mark of the new table
 	// A caller that runs the statement itself would leave the Followups out.
 	needsVSchemas = needsVSchemas || len(change.Followups) > 0
-	// A direct statement goes on if it cannot stop the writes, which would then miss their triggers.
+	// A direct statement goes on if it cannot stop the writes, which would then miss their
+	// triggers.
 	stopsAllWrites := stopsWrites && d.changesFiring()
 	needsOwnSteps := needsVSchemas || len(change.Inert) > 0
 	needsStop := checksRows || stopsAllWrites
