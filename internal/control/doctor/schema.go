@@ -31,7 +31,7 @@ func (f *Findings) CheckSchemas(c *catalog.Catalog, vschemas *vschema.Cluster) {
 			}
 			f.Add(Warning, "not_shard_local", db.Name, fault.Object+" cannot work on shards: "+fault.Reason, fix)
 		}
-		for _, step := range placement.Owed(c, vschemas.Database(db.Name)) {
+		for _, step := range placement.Missing(c, vschemas.Database(db.Name)) {
 			f.Add(Warning, "placement_lost", db.Name,
 				"table "+step.Table+" has not got back the placement that it had before a schema change",
 				"run "+step.SQL()+", or keep it as it is with another SHARD BY, such as SHARD BY NONE")

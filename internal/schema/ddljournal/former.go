@@ -36,7 +36,7 @@ func (x *execution) takeDetour(ctx context.Context, d *decision) error {
 	if err := x.awaitDatabase(ctx, d); err != nil {
 		return err
 	}
-	// The move outlasts a client that leaves, so the vschema must know the way back beforehand.
+	// The move outlasts a client that leaves, so the vschema must have the placement first.
 	if err := x.storeFormer(ctx, d.Detour.Former.Table, &d.Detour.Former); err != nil {
 		return err
 	}

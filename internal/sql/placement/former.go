@@ -71,15 +71,16 @@ func whyNotKey(def *catalog.Table, columns []string) string {
 	return ""
 }
 
-// owedTo returns the former placement that a table should have and lacks, or nil. Its Vindex is
-// empty unless that still suits the columns. def may be nil.
-func owedTo(doc *vschema.Document, def *catalog.Table, isAuto bool) *vschema.FormerDoc {
+// missingFrom returns the former placement that a table should have and lacks, or nil. Its
+// Vindex is empty unless that still suits the columns. def may be nil.
+func missingFrom(doc *vschema.Document, def *catalog.Table, isAuto bool) *vschema.FormerDoc {
 	if def == nil || def.View != nil {
 		return nil
 	}
 	f := doc.FormerOf(def.Name)
 	current := targetIn(doc, def.Name)
-	if f == nil || !isDefault(current, def, isAuto) || len(f.Columns) > 0 && sameNames(f.Columns, current.Columns) {
+	hasIt := f != nil && len(f.Columns) > 0 && sameNames(f.Columns, current.Columns)
+	if f == nil || hasIt || !isDefault(current, def, isAuto) {
 		return nil
 	}
 	if !suits(vschema.VindexDoc{Type: f.Vindex}, def, f.Columns) {
@@ -94,10 +95,10 @@ func isDefault(target Target, def *catalog.Table, isAuto bool) bool {
 	return !target.needsAllShards() || isAutomatic
 }
 
-// Owed returns the steps for the tables of a database that have not got their former placements.
-func Owed(c *catalog.Catalog, db *vschema.Database) (steps []Step) {
+// Missing returns the steps for the tables of a database that lack their former placements.
+func Missing(c *catalog.Catalog, db *vschema.Database) (steps []Step) {
 	for _, former := range db.Document().Former {
-		if f := owedTo(db.Document(), c.Table(db.Name, former.Table), db.AutoShard); f != nil {
+		if f := missingFrom(db.Document(), c.Table(db.Name, former.Table), db.AutoShard); f != nil {
 			steps = append(steps, stepTo(db.Name, *f))
 		}
 	}
@@ -115,7 +116,7 @@ func (p *planner) forget(n tableName) {
 // restoreLater adds the Followup that gives a table its former placement, if it lacks that. It
 // returns a warning if the table's columns rule that out.
 func (p *planner) restoreLater(n tableName) (warning error) {
-	f := owedTo(p.document(n.database), p.def(n), p.isAuto(n))
+	f := missingFrom(p.document(n.database), p.def(n), p.isAuto(n))
 	if f == nil {
 		return nil
 	}
@@ -137,7 +138,8 @@ func (p *planner) followKey(n, to tableName, old *catalog.Table, names columnNam
 	// SHARD BY must be able to describe all of the entry's vindexes.
 	hasClause := len(target.Vindex.Params) == 0 || target.Vindex.Type == forColumns
 	isMovable := hasClause && len(doc.Tables[n.table].ColumnVindexes) == 1 && !p.isLinked(n)
-	if !isMovable || len(columns) == 0 || !hasColumns(old, target.Columns) || whyNotKey(def, columns) != "" {
+	isSharded := len(columns) > 0 && hasColumns(old, target.Columns)
+	if !isMovable || !isSharded || whyNotKey(def, columns) != "" {
 		return
 	}
 	converts, needsOtherVindex := false, false
@@ -152,7 +154,9 @@ func (p *planner) followKey(n, to tableName, old *catalog.Table, names columnNam
 	if converts && to == n {
 		f := formerOf(n.table, target)
 		f.Converting = true
-		p.change.Detour = &Detour{Former: f, Out: Step{n.database, n.table, "SHARD BY NONE"}, Back: stepTo(n.database, f)}
+		p.change.Detour = &Detour{
+			Former: f, Out: Step{n.database, n.table, "SHARD BY NONE"}, Back: stepTo(n.database, f),
+		}
 	}
 	// Even if no present row changes shards, the vindex may be unable to map the next one.
 	if needsOtherVindex && suits(target.Vindex, old, target.Columns) && !suits(target.Vindex, def, columns) {
@@ -177,7 +181,7 @@ func (p *planner) remember(n tableName) {
 // inherit plans the former placement for a table that a rename has given its name. A table with a
 // placement of its own keeps that, as when a migration swaps the old table back.
 func (p *planner) inherit(n tableName) {
-	if owedTo(p.document(n.database), p.def(n), p.isAuto(n)) == nil {
+	if missingFrom(p.document(n.database), p.def(n), p.isAuto(n)) == nil {
 		p.forget(n)
 	} else if warning := p.restoreLater(n); warning != nil {
 		p.change.Warnings = append(p.change.Warnings, warning)
@@ -187,9 +191,10 @@ func (p *planner) inherit(n tableName) {
 // placeAsBefore gives a new table the former placement of its name, unless something else has
 // placed it. No rows have to move, so this needs no Followup.
 func (p *planner) placeAsBefore(n tableName) {
-	f := owedTo(p.document(n.database), p.def(n), p.isAuto(n))
+	f := missingFrom(p.document(n.database), p.def(n), p.isAuto(n))
 	p.forget(n)
-	if f == nil || p.Tree.ShardBy != nil || p.isDeclared(n) && !p.Tree.OrReplace || p.isLinked(n) {
+	hasEntry := p.isDeclared(n) && !p.Tree.OrReplace || p.isLinked(n)
+	if f == nil || p.Tree.ShardBy != nil || hasEntry {
 		return
 	}
 	def := p.def(n)

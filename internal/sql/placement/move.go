@@ -123,7 +123,8 @@ func (p *planner) moveAll(database string, goals []Goal) error {
 		}
 		// SHARD BY overrides a former placement, except in the workflow that starts a Detour.
 		f := p.document(database).FormerOf(n.table)
-		if startsDetour := f != nil && f.Converting && p.Tree == nil && !g.Target.needsAllShards(); !startsDetour {
+		isConverting := f != nil && f.Converting
+		if startsDetour := isConverting && p.Tree == nil && !g.Target.needsAllShards(); !startsDetour {
 			p.forget(n)
 		}
 		if p.hasTarget(n, g.Target) {

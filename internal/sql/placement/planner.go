@@ -38,7 +38,8 @@ type planner struct {
 	edited tableName
 	// dropped is the database of DROP DATABASE, whose vschema is not edited.
 	dropped string
-	// usesFormer is true if CREATE TABLE takes a former placement. formerObstacle says why it must not.
+	// usesFormer is true if CREATE TABLE takes a former placement. formerObstacle says why it
+	// must not.
 	usesFormer     bool
 	formerObstacle string
 }
