@@ -111,6 +111,7 @@ func (p *planner) create() error {
 	if err := p.placeNew(n, source); err != nil {
 		return err
 	}
+	p.placeAsBefore(n)
 	if err := p.checkSequences(n, nil); err != nil {
 		return err
 	}
@@ -275,6 +276,7 @@ func (p *planner) drop(names []tableName, mayReturn bool) error {
 	for _, n := range names {
 		delete(p.shards[n.database].Tables, n.table)
 		if !p.outlivesTable(n, mayReturn) {
+			p.remember(n)
 			delete(p.edit(n.database).Tables, n.table)
 		}
 		p.setGeneratedIndexes(n, nil)
@@ -412,6 +414,7 @@ func (p *planner) alter() error {
 	if err := p.checkAlter(n, old); err != nil {
 		return err
 	}
+	p.followKey(n, to, old, renamedColumns(x))
 	p.renameColumns(n, renamedColumns(x))
 	if err := p.declareKeys(n, old); err != nil {
 		return err
@@ -427,6 +430,7 @@ func (p *planner) alter() error {
 		p.change.origins = map[string]*ddl.Origin{to.table: origin}
 	}
 	if to == n {
+		_ = p.restoreLater(n) // the statement that lost the placement has given the warning
 		return nil
 	}
 	return p.rename([]tableName{n, to})
