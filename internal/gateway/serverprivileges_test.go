@@ -8,8 +8,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/redo"
@@ -30,6 +32,11 @@ func (b *fixture) confinedUser(t *testing.T, name, scope string, grants ...strin
 	}
 	dial := func(cfg client.Config) *client.Conn {
 		c, err := client.Dial(t.Context(), cfg)
+		// The gateway may have waited for the account on the other server.
+		for attempt := 0; errno.IsLoginDenied(err) && attempt < 600; attempt++ {
+			_ = retry.Sleep(t.Context(), 50*time.Millisecond) // Dial reports the end of the context
+			c, err = client.Dial(t.Context(), cfg)
+		}
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -39,6 +39,8 @@ func TestUsers(t *testing.T) {
 			t.Run("rotation with other clients", b.rotationWithTools)
 			t.Run("like a server", b.accountsLikeServer)
 			t.Run("on behalf", b.workOnBehalf)
+			t.Run("sealed statements", b.sealedStatements)
+			t.Run("definers", b.definers)
 			t.Run("logins", b.loginRules)
 			t.Run("idle transaction", b.idleTransaction)
 		}

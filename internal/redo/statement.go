@@ -65,11 +65,12 @@ func StatementProofDefinition(mariaDB bool) string {
 	if mariaDB {
 		body += requireGenuine(meta, "name")
 	}
-	// A plain read would take the transaction's snapshot, which a write must not do: a later SELECT
-	// would miss the commits in between.
-	return stepParameters + body + "IF step = '" + readStep + "' THEN " + readKeys + "; END IF; " +
-		requireProof() + " " + requireDenied() + " END"
+	return stepParameters + body + readKeysIfReading + requireProof() + " " + requireDenied() + " END"
 }
+
+// readKeysIfReading precedes requireProof. A plain read would take the transaction's snapshot,
+// which a write must not do: a later SELECT would miss the commits in between.
+const readKeysIfReading = "IF step = '" + readStep + "' THEN " + readKeys + "; END IF; "
 
 // requireDenied returns a block that fails if a temporary table hides the table of the statement.
 // It would receive the lookup rows, so duplicates would pass and the user could read the values.

@@ -195,6 +195,7 @@ func systemAccounts(fl *flavor.Flavor, c credentials.Credentials, d *Desired, ad
 	commit.grants.execute(redo.CommitProcedure)
 	commit.grants.execute(redo.ProofProcedure)
 	commit.grants.execute(gatewayfence.ReadProcedure)
+	commit.grants.on(flavor.Sidecar, "", grant.Execute) // redo.DispatchProcedure calls that of any user
 
 	lookup := newAccount(fl, c.DBA.Derive(flavor.LookupAccount, ""))
 	for o, p := range d.Links.LookupGrants() {
@@ -266,6 +267,10 @@ func userAccounts(fl *flavor.Flavor, app credentials.Login, d *Desired, rec *top
 			}
 			a.grants.execute(redo.CommitProcedure)
 			a.grants.execute(gatewayfence.ReadProcedure)
+			a.grants.execute(redo.DispatchProcedure)
+			// A server checks EXECUTE for the definer of a procedure too.
+			a.grants.execute(redo.UserProcedure(a.User))
+			a.grants.execute(redo.UnsealProcedure)
 			if want.Guarded != "" {
 				a.grants.execute(redo.StatementProcedure)
 			}

@@ -39,8 +39,10 @@ func (g grants) on(database, table string, p grant.Privilege) {
 
 func wholeDatabase(name string) string { return "`" + flavor.GrantPattern(name) + "`.*" }
 
-func (g grants) execute(procedure string) {
-	g.add("EXECUTE", "PROCEDURE `"+strings.Replace(procedure, ".", "`.`", 1)+"`")
+func (g grants) execute(procedure string) { g.add("EXECUTE", procedureObject(procedure)) }
+
+func procedureObject(name string) string {
+	return "PROCEDURE `" + strings.Replace(name, ".", "`.`", 1) + "`"
 }
 
 var grantPattern = regexp.MustCompile(

@@ -133,8 +133,9 @@ func (m *Manager) examine(ctx context.Context, c *dba.Conn, a *account, found au
 	restricted.apply(complete.grants)
 	a = &complete
 	if found == (authentication{}) {
+		procedure, err := m.procedureChanges(ctx, c, a, nil)
 		return &change{account: a, create: true, setPassword: true,
-			statements: slices.Concat(a.initial, a.grantChanges(nil))}, nil
+			statements: slices.Concat(a.initial, procedure, a.grantChanges(nil))}, err
 	}
 	res, err := c.Query(ctx, "SHOW GRANTS FOR "+a.sql(), dba.MaxTables)
 	if err != nil {
@@ -145,7 +146,11 @@ func (m *Manager) examine(ctx context.Context, c *dba.Conn, a *account, found au
 		rows[i] = res.Text(i, 0)
 	}
 	has := parseGrants(rows)
-	ch := &change{account: a, statements: a.grantChanges(has), stopsCode: restricted.areNew(has)}
+	procedure, err := m.procedureChanges(ctx, c, a, has)
+	if err != nil {
+		return nil, err
+	}
+	ch := &change{account: a, statements: append(procedure, a.grantChanges(has)...), stopsCode: restricted.areNew(has)}
 	r := m.records[a.Account]
 	verified := r != nil && r.err == nil
 	// The login is tested again only if the stored or the desired password has changed.
@@ -193,7 +198,7 @@ func (m *Manager) blockLogin(user string) []string {
 // apply sets the password last, because it tells gateways that the grants are complete.
 func (m *Manager) apply(ctx context.Context, c *dba.Conn, ch *change, locked bool) error {
 	if ch.drop {
-		return c.Exec(ctx, m.fl.DropAccount(ch.Account))
+		return c.Exec(ctx, ch.dropProcedure(), m.fl.DropAccount(ch.Account))
 	}
 	// A connection keeps the grants of its login, so logins must fail while they are incomplete.
 	block := m.blockLogin(ch.User)

@@ -21,7 +21,8 @@ import (
 // syncSidecar installs the procedures that are missing or of another release, and the commit keys.
 func (m *Manager) syncSidecar(ctx context.Context, found map[string]authentication) error {
 	installed, err := m.cfg.DB.Query(ctx, "SELECT CONCAT(ROUTINE_SCHEMA, '.', ROUTINE_NAME), ROUTINE_COMMENT "+
-		"FROM information_schema.ROUTINES WHERE ROUTINE_SCHEMA = '"+flavor.Sidecar+"'")
+		"FROM information_schema.ROUTINES WHERE ROUTINE_SCHEMA = '"+flavor.Sidecar+"' AND NOT "+
+		flavor.HasPrefixSQL("ROUTINE_NAME", redo.UserProcedurePrefix))
 	if err != nil {
 		return fmt.Errorf("list the procedures of %s: %w", flavor.Sidecar, err)
 	}
@@ -39,6 +40,8 @@ func (m *Manager) syncSidecar(ctx context.Context, found map[string]authenticati
 		{flavor.KillProcedure, m.creds.DBA.User, m.fl.KillProcedureDefinition(m.creds.App.User)},
 		{redo.StatementProofProcedure, flavor.CommitAccount, redo.StatementProofDefinition(m.fl.IsMariaDB())},
 		{redo.StatementProcedure, flavor.LookupAccount, redo.StatementDefinition(m.fl.IsMariaDB())},
+		{redo.UnsealProcedure, flavor.CommitAccount, redo.UnsealDefinition(m.fl.IsMariaDB())},
+		{redo.DispatchProcedure, flavor.CommitAccount, redo.DispatchDefinition()},
 	}
 	if m.fl.IsMariaDB() {
 		definers = append(definers, flavor.RoutineAccount)

@@ -257,7 +257,10 @@ func (s *scratchServer) identifiedBy(password string) string {
 func (s *scratchServer) createDefiners(ctx context.Context, runsCode bool) (found bool, _ error) {
 	var statements []string
 	err := s.db.EachRow(ctx, "SELECT DEFINER, TRIGGER_SCHEMA FROM information_schema.TRIGGERS UNION "+
-		"SELECT DEFINER, ROUTINE_SCHEMA FROM information_schema.ROUTINES UNION "+
+		"SELECT DEFINER, ROUTINE_SCHEMA FROM information_schema.ROUTINES "+
+		// Every user has a procedure there, which must not give its account that database.
+		"WHERE ROUTINE_SCHEMA <> '"+flavor.Sidecar+"' OR NOT "+
+		flavor.HasPrefixSQL("DEFINER", flavor.UserAccountPrefix)+" UNION "+
 		"SELECT DEFINER, TABLE_SCHEMA FROM information_schema.VIEWS",
 		func(row []string) {
 			if !strings.HasPrefix(row[0], flavor.AccountPrefix) || s.definers[row[0]] {

@@ -37,6 +37,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/rules"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/gateway/visibility"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/schema/autoinc"
@@ -126,6 +127,10 @@ type Backend struct {
 	killReason   atomic.Pointer[error] // of the command's last Kill, other than for a deadlock
 	account      atomic.Pointer[users.Account]
 	bound        atomic.Pointer[binding] // the last result of identity
+	// definer is set by ActAs, unless it is the session's user. hasSecrets is true once the command
+	// has read rows with the privileges of a definer.
+	definer    *users.Account
+	hasSecrets bool
 
 	hangUp hangUpState
 	waiter deadlock.Session
@@ -216,6 +221,7 @@ func (b *Backend) EndCommand() {
 	}
 	// The next command is never a retry of this one, even if it has the same text.
 	b.effects = effectMemo{}
+	b.hasSecrets = false
 	if n := b.commandBytes.Load(); n > 0 {
 		b.commandBytes.Store(0)
 		b.Memory.Release(int(n))
@@ -665,6 +671,11 @@ func (b *Backend) Warnings(c *pool.Conn, to []Warning) []Warning {
 		return to
 	}
 	defer rows.Close()
+	return appendWarnings(to, rows)
+}
+
+// appendWarnings appends the result of SHOW WARNINGS, up to a total of MaxWarnings.
+func appendWarnings(to []Warning, rows *client.Rows) []Warning {
 	for rows.Next() && len(to) < MaxWarnings {
 		v := rows.Values()
 		if len(v) < 3 {

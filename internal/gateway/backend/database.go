@@ -54,11 +54,19 @@ func (b *Backend) mayEnter(db *discovery.Database) bool {
 	return bound == nil || bound.server.Sees(db.Name)
 }
 
+// mayEnterAs is mayEnter for the identity of the user or of the definer of the running code.
+func (b *Backend) mayEnterAs(id *pool.Identity, db *discovery.Database) bool {
+	if b.definer != nil && id.User == b.definer.Name.SQL() {
+		return b.definerBinding(db.Keyspace.Name).server.Sees(db.Name)
+	}
+	return b.mayEnter(db)
+}
+
 // defaultDatabase returns the default database for a statement on db that runs as id.
 func (b *Backend) defaultDatabase(db *discovery.Database, id *pool.Identity) pool.Database {
 	// Expressions and named locks need no privilege, and a procedure reaches a lookup table.
 	isUser := id != nil && id.User != ""
-	if isUser && !b.mayEnter(db) {
+	if isUser && !b.mayEnterAs(id, db) {
 		return pool.NoDatabase()
 	}
 	return db.OnServers()

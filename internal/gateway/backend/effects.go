@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
@@ -76,7 +77,10 @@ func RefuseXA() error {
 }
 
 // PushState copies the state that a plan uses to c. p may be nil. An error is a *ConnLostError.
-func (b *Backend) PushState(c *pool.Conn, p *plan.Plan) error {
+func (b *Backend) PushState(c *pool.Conn, p *plan.Plan) error { return b.pushState(c, p, nil) }
+
+// pushState is PushState with a function that sends the SET statement, unless it is nil.
+func (b *Backend) pushState(c *pool.Conn, p *plan.Plan, send client.Interceptor) error {
 	if p != nil && b.needsDatabaseDefaults(p) {
 		// A connection has the collation that its database had when it was selected. ALTER DATABASE
 		// may have run on another connection since. After a refusal, the statement gets its own.
@@ -98,6 +102,10 @@ func (b *Backend) PushState(c *pool.Conn, p *plan.Plan) error {
 	// Queries on several shards push concurrently, and share the session's variables.
 	b.txMu.Lock()
 	defer b.txMu.Unlock()
+	if send != nil {
+		c.Intercept(send)
+		defer c.Intercept(nil)
+	}
 	sql, err := b.State.Push(b.ctx, c, e)
 	if err != nil {
 		return &ConnLostError{Err: err}
@@ -222,12 +230,17 @@ func (r *Statement) claimState(sh *discovery.Shard, write bool) error {
 }
 
 // finishQuery collects the warnings and connection state of a query that ended with err.
-func (r *Statement) finishQuery(c *pool.Conn, ok wire.OK, err error) {
+func (r *Statement) finishQuery(c *pool.Conn, rows response, err error) {
 	// The warnings come first, because the other queries clear them.
 	r.b.AddConditions(c, err)
-	if err == nil && ok.Warnings > 0 {
+	if err == nil && rows.OK().Warnings > 0 {
 		r.b.txMu.Lock()
-		r.Warnings = r.b.Warnings(c, r.Warnings)
+		if call, isCall := rows.(*definerRows); isCall {
+			room := max(MaxWarnings-len(r.Warnings), 0)
+			r.Warnings = append(r.Warnings, call.warnings[:min(len(call.warnings), room)]...)
+		} else {
+			r.Warnings = r.b.Warnings(c, r.Warnings)
+		}
 		r.b.txMu.Unlock()
 	}
 	if r.plan == nil {
@@ -235,12 +248,20 @@ func (r *Statement) finishQuery(c *pool.Conn, ok wire.OK, err error) {
 	}
 	// FOUND_ROWS() counts the rows that OFFSET has skipped, which only the server has seen.
 	if err == nil && r.plan.Fast != nil && r.plan.Offset != nil {
-		found, ferr := readFoundRows(r.b.ctx, c.Conn)
+		found, ferr := r.b.foundRows(c, rows)
 		r.Found, r.HasFound = found, ferr == nil
 	}
 	if plan.AsGather(r.plan.Root) == nil { // otherwise finisher.Final does it
 		r.b.PullAfter(c, r.plan, err)
 	}
+}
+
+// foundRows returns FOUND_ROWS() of the query on c whose response has just ended.
+func (b *Backend) foundRows(c *pool.Conn, rows response) (uint64, error) {
+	if call, isCall := rows.(*definerRows); isCall {
+		return call.found, nil
+	}
+	return readFoundRows(b.ctx, c.Conn)
 }
 
 // LockHolders maps the server connection IDs that hold named locks to this gateway's client IDs.

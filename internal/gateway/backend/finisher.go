@@ -128,6 +128,10 @@ func (f *finisher) connect(ctx context.Context, op *plan.Gather) error {
 		return err
 	}
 	if sh := r.sessionShard(shards, choice); op.Session && sh != nil {
+		// The caller could see the rows on their way into the temporary tables.
+		if r.usesDefiner() {
+			return b.refuseForDefiner("a gather that needs the session's temporary tables or transaction")
+		}
 		if f.owner, err = b.Join(ctx, Target{sh, choice}, false); err != nil {
 			return err
 		}
@@ -165,7 +169,7 @@ func (r *Statement) finisherShards(database string) ([]*discovery.Shard, error) 
 	db := r.snap.Databases[database]
 	// The final query needs nothing from a particular database. The plan for information_schema may
 	// have been made for a user who sees more of them.
-	if db == nil || len(db.Shards) == 0 || !r.b.mayEnter(db) {
+	if db == nil || len(db.Shards) == 0 || !r.usesDefiner() && !r.b.mayEnter(db) {
 		to, err := r.b.anyShard(r.snap, "", plan.HealthyKeyspace)
 		return []*discovery.Shard{to.Shard}, err
 	}
@@ -227,7 +231,7 @@ func (r *Statement) scratchConn(ctx context.Context, to Target, connect connecto
 	}
 	tried := route.BufferState{Choice: to.Choice}
 	for {
-		c, err := connect(ctx, tried.Shard(sh), ep, b.identity, b.Class, b.Settings)
+		c, err := connect(ctx, tried.Shard(sh), ep, r.identity, b.Class, b.Settings)
 		if err == nil {
 			b.track(c, true)
 			return c, nil
@@ -288,11 +292,11 @@ func (f *finisher) Final(
 		b.track(c, true)
 	}
 	q := exec.Query{SQL: sql}
-	rows, err := r.receive(ctx, c, q, r.send(ctx, c, f.shard, q))
+	rows, err := r.receive(ctx, c, q, r.send(ctx, c, f.shard, q, nil))
 	if err != nil {
 		return nil, err
 	}
-	return &shardRows{Rows: rows, b: b, conn: c, done: func(err error) error {
+	return &shardRows{response: rows, b: b, conn: c, done: func(err error) error {
 		defer b.PullAfter(c, r.plan, err)
 		if err != nil {
 			return err

@@ -19,16 +19,27 @@ import (
 type pendingRead struct {
 	client.Pending
 	labeled []byte // the text that was sent, before textFor
+	call    *definerCall
 	err     error
 }
 
-// send sends a statement on c. The caller must pass the result to receive.
-func (r *Statement) send(ctx context.Context, c *pool.Conn, sh *discovery.Shard, q exec.Query) (p pendingRead) {
+// response is the part of client.Rows that a definerCall can provide too.
+type response interface {
+	exec.Rows
+	NextResult() bool
+	HadRow() bool
+	SplitLazily()
+}
+
+// send sends a statement on c. The caller must pass the result to receive. call may be nil.
+func (r *Statement) send(
+	ctx context.Context, c *pool.Conn, sh *discovery.Shard, q exec.Query, call *definerCall,
+) (p pendingRead) {
 	if !q.ChecksKey { // it reads no clock, and may be the only query on its shard
 		p.err = r.setClock(ctx, c, q.Write)
 	}
 	if p.err == nil {
-		p.err = r.b.PushState(c, r.plan)
+		p.err = r.b.pushState(c, r.plan, r.sealedSender(c, call))
 	}
 	if p.err == nil && r.mayChangeRoutine(sh) {
 		var call string
@@ -36,11 +47,21 @@ func (r *Statement) send(ctx context.Context, c *pool.Conn, sh *discovery.Shard,
 		q.SQL = []byte(call)
 	}
 	// A binary read prepares the query first, so it cannot be sent ahead.
-	if p.err == nil && !r.preparesQuery(q) {
-		// If a procedure runs the statement, the server logs this text and not the call.
-		q.SQL = r.Labeled(r.plan, sh, q)
-		p.labeled = q.SQL
-		p.Pending = c.Send(ctx, r.b.textFor(c, sh, q))
+	if p.err != nil || r.preparesQuery(q) {
+		return p
+	}
+	// If a procedure runs the statement, the server logs this text and not the call.
+	p.labeled = r.Labeled(r.plan, sh, q)
+	var text []byte
+	p.call = call
+	if call != nil {
+		text, p.err = r.textOfCall(ctx, c, sh, q, call)
+	} else {
+		q.SQL = p.labeled
+		text = r.b.textFor(c, sh, q)
+	}
+	if p.err == nil {
+		p.Pending = c.Send(ctx, text)
 	}
 	return p
 }
@@ -55,10 +76,12 @@ func (r *Statement) mayChangeRoutine(sh *discovery.Shard) bool {
 // receive reads the start of the response.
 func (r *Statement) receive(
 	ctx context.Context, c *pool.Conn, q exec.Query, p pendingRead,
-) (rows *client.Rows, err error) {
+) (rows response, err error) {
 	switch {
 	case p.err != nil:
 		return nil, p.err
+	case p.call != nil:
+		rows, err = r.b.openCall(c, p.call, p.Pending)
 	case r.preparesQuery(q):
 		rows, err = c.QueryExactFloats(ctx, q.SQL)
 	default:
@@ -71,8 +94,9 @@ func (r *Statement) receive(
 		// The query has no rows whose end would do this, and it may have assigned variables before
 		// it failed.
 		r.b.PullAfter(c, r.plan, err)
+		return nil, err
 	}
-	return rows, err
+	return rows, nil
 }
 
 // preparesQuery reports whether q must run as a prepared statement. The rows of a lookup table do

@@ -61,7 +61,7 @@ func (r *Statement) freezeShard(ctx context.Context, v *readView, records []*rea
 		var err error
 		// Transactions like this one may hold all of the sessions' connections.
 		b.workHasLocks.Store(true)
-		if c, err = b.connectHeld(waitCtx, sh, sh.Primary, b.identity, b.Class, b.Settings); err != nil {
+		if c, err = b.connectHeld(waitCtx, sh, sh.Primary, r.identity, b.Class, b.Settings); err != nil {
 			return
 		}
 		c.Dirty = true

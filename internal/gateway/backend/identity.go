@@ -24,13 +24,16 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/users"
 )
 
-// binding is a user's identity in a keyspace, with the inputs that determine it. It is immutable.
+// binding is a user's identity in a keyspace, with the inputs that determine it. Only acceptedBy
+// changes.
 type binding struct {
 	account  *users.Account
 	keyspace string
 	links    *privilege.Links
 	identity *pool.Identity
 	server   privilege.Account
+	// acceptedBy has the addresses of the servers on which awaitDefiner has logged in.
+	acceptedBy sync.Map
 }
 
 // follows reports whether b, which may be nil, was derived from these inputs.
@@ -84,7 +87,7 @@ func (t *bindings) get(account *users.Account, keyspace string, snap *discovery.
 	if t.latest == nil || len(t.latest) >= maxBindings {
 		t.latest = map[bindingKey]*binding{}
 	}
-	t.latest[key] = &binding{account, keyspace, links, id, server}
+	t.latest[key] = &binding{account: account, keyspace: keyspace, links: links, identity: id, server: server}
 	return t.latest[key]
 }
 
@@ -258,9 +261,11 @@ func (b *Backend) ExplainDenial(err error) error {
 	// Only the server's message says which account lacks the privilege. It selects the hint, and
 	// nothing else.
 	for keyspace := range b.cfg.Targets.Current().Keyspaces {
-		if strings.Contains(my.Message, privilege.AccountName(account.Name, keyspace)) {
-			my.Message += "; across shards, this statement needs that privilege: grant it to " + account.Name.SQL()
-			return err
+		for _, user := range []*users.Account{account, cmp.Or(b.definer, account)} {
+			if strings.Contains(my.Message, privilege.AccountName(user.Name, keyspace)) {
+				my.Message += "; across shards, this statement needs that privilege: grant it to " + user.Name.SQL()
+				return err
+			}
 		}
 	}
 	isForwarded := strings.Contains(my.Message, "'"+external.ForwardingPrefix)

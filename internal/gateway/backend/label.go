@@ -52,11 +52,19 @@ func (b *Backend) AppendLabeled(dst []byte, sh *discovery.Shard, sql, original [
 
 // Labeled returns a write of plan p as the server of sh gets it.
 func (r *Statement) Labeled(p *plan.Plan, sh *discovery.Shard, q exec.Query) []byte {
+	return r.labeledAs(p, sh, q, nil)
+}
+
+// labeledAs is Labeled with a text that stands in for r.Original if that is nil.
+func (r *Statement) labeledAs(p *plan.Plan, sh *discovery.Shard, q exec.Query, original []byte) []byte {
+	if r.Original != nil {
+		original = r.Original
+	}
 	if !q.Write || q.Lookup != nil || !r.b.Labels(p) {
 		return q.SQL
 	}
 	const usualLabelBytes = 160
-	return r.b.AppendLabeled(make([]byte, 0, len(q.SQL)+usualLabelBytes), sh, q.SQL, r.Original, q.Role)
+	return r.b.AppendLabeled(make([]byte, 0, len(q.SQL)+usualLabelBytes), sh, q.SQL, original, q.Role)
 }
 
 // ForReplay returns the text of a write on sh for the redo log. A merged binlog needs the label

@@ -60,7 +60,7 @@ func (r *Statement) QueryLatest(
 	if err != nil {
 		return nil, b.orInterrupted(err)
 	}
-	c, err := b.connectScratch(waitCtx, sh, ep, b.identity, b.Class, b.Settings)
+	c, err := b.connectScratch(waitCtx, sh, ep, r.identity, b.Class, b.Settings)
 	if err != nil {
 		return nil, b.ConnectError(ep, err)
 	}
@@ -93,12 +93,12 @@ func (r *Statement) QueryLatest(
 		}
 		return err
 	}
-	rows, err := r.receive(ctx, c, q, r.send(ctx, c, sh, q))
+	rows, err := r.receive(ctx, c, q, r.send(ctx, c, sh, q, nil))
 	if err != nil {
 		span.End(true)
 		return nil, release(err)
 	}
-	return &shardRows{Rows: rows, b: b, conn: c, done: release, span: span}, nil
+	return &shardRows{response: rows, b: b, conn: c, done: release, span: span}, nil
 }
 
 // ReadsWithoutLocks implements dml.Session.

@@ -15,25 +15,29 @@ import (
 // privileges for it. The connection decides, not the session, because the grants can change while a
 // query waits for one.
 func (b *Backend) textFor(c *pool.Conn, sh *discovery.Shard, q exec.Query) []byte {
-	if !needsProcedure(c, sh, q) {
+	if !needsProcedure(c.Identity(), sh, q) {
 		return q.SQL
 	}
-	sql := q.SQL
-	if q.Lookup != nil {
-		sql = q.Lookup.Portable(sh.Database.DBName, b.Settings.Charset())
-	}
-	return redo.CallStatement(c.Pool().RecordKey(), c.ConnectionID(), sql, q.Write || q.Lock)
+	return redo.CallStatement(c.Pool().RecordKey(), c.ConnectionID(), b.portable(sh, q), q.Write || q.Lock)
 }
 
-func needsProcedure(c *pool.Conn, sh *discovery.Shard, q exec.Query) bool {
+// portable returns q in the form that redo.CallStatement requires.
+func (b *Backend) portable(sh *discovery.Shard, q exec.Query) []byte {
+	if q.Lookup != nil {
+		return q.Lookup.Portable(sh.Database.DBName, b.Settings.Charset())
+	}
+	return q.SQL
+}
+
+func needsProcedure(id *pool.Identity, sh *discovery.Shard, q exec.Query) bool {
 	table := q.Linked
 	if q.Lookup != nil {
 		table = q.Lookup.Table.Name
 	}
-	if table == "" || c.Identity() == nil {
+	if table == "" || id == nil {
 		return false
 	}
-	isGuarded := func(name string) bool { return c.Identity().Guarded.Has(sh.Keyspace.Name, sh.Database.Name, name) }
+	isGuarded := func(name string) bool { return id.Guarded.Has(sh.Keyspace.Name, sh.Database.Name, name) }
 	return isGuarded(table) || slices.ContainsFunc(q.AlsoLinked, isGuarded)
 }
 

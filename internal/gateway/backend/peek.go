@@ -154,7 +154,7 @@ func (r *Statement) peekScratch(
 	if err != nil {
 		return false, b.orInterrupted(err)
 	}
-	as := b.identity
+	as := r.identity
 	// The check is the gateway's own, so it must not fail for lack of the user's privileges.
 	if trusted {
 		as = SharedIdentity

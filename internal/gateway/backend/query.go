@@ -12,7 +12,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/gateway/tracing"
-	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/keyed"
 )
@@ -28,7 +27,7 @@ func (r *Statement) CanSend() bool {
 		return false
 	}
 	// Each of these needs a round trip before the query, for which Send would have to wait.
-	needsSetup := r.plan.UsesClock || r.plan.Effects != nil || r.readsBinary()
+	needsSetup := r.plan.UsesClock || r.plan.Effects != nil || r.readsBinary() || r.usesDefiner()
 	return !needsSetup
 }
 
@@ -73,6 +72,7 @@ type shardQuery struct {
 	span  tracing.ShardSpan
 	err   error // of sending
 
+	call    *definerCall // nil if the caller's privileges suffice
 	conn    *pool.Conn
 	pending pendingRead
 	// In a transaction, session is set. Otherwise the query has a pooled connection to endpoint.
@@ -140,6 +140,9 @@ func (x *shardQuery) send() (err error) {
 	b.txMu.Unlock()
 	waitCtx, end := b.waitContextWithin(x.ctx)
 	defer end()
+	if x.call, err = r.prepareCall(waitCtx, x.shard, q); err != nil {
+		return err
+	}
 	x.buffering.NoWait = q.Optional
 	// A timeout must not break a connection that the transaction already has.
 	if q.Optional && !hasJoined {
@@ -220,7 +223,7 @@ func (x *shardQuery) send() (err error) {
 	b.track(p.Conn, true)
 	x.session, x.conn = p, p.Conn
 	x.began = time.Now()
-	x.pending = r.send(x.ctx, p.Conn, x.shard, q)
+	x.pending = r.send(x.ctx, p.Conn, x.shard, q, x.call)
 	return nil
 }
 
@@ -262,7 +265,7 @@ func (x *shardQuery) sendAutocommit(waitCtx context.Context) error {
 			b.track(c, true)
 			x.conn = c
 			x.shard = x.buffering.Shard(x.shard)
-			x.pending = r.send(x.ctx, c, x.shard, x.q)
+			x.pending = r.send(x.ctx, c, x.shard, x.q, x.call)
 			return nil
 		}
 		// Nothing was sent, so even a write can wait for another server.
@@ -282,7 +285,7 @@ func (x *shardQuery) receive() (exec.Rows, error) {
 			if x.watchedAs != "" {
 				x.r.reads.afterResponse(x)
 			}
-			return x.result(&shardRows{Rows: rows, b: x.r.b, conn: x.conn, done: func(err error) error {
+			return x.result(&shardRows{response: rows, b: x.r.b, conn: x.conn, done: func(err error) error {
 				return x.finish(rows, err)
 			}}, nil)
 		case x.session != nil: // a transaction cannot move to another connection
@@ -342,7 +345,7 @@ func (x *shardQuery) resend(err error) error {
 }
 
 // finish handles the end of the response, and returns the error for the client.
-func (x *shardQuery) finish(rows *client.Rows, err error) error {
+func (x *shardQuery) finish(rows response, err error) error {
 	r, b, p, ok := x.r, x.r.b, x.session, rows.OK()
 	// Outside a transaction, the connection stays tracked until it is released.
 	if p != nil {
@@ -350,10 +353,10 @@ func (x *shardQuery) finish(rows *client.Rows, err error) error {
 	}
 	// The warnings and state of the gateway's own queries are not the client's.
 	if !x.q.Internal {
-		r.finishQuery(x.conn, ok, err)
+		r.finishQuery(x.conn, rows, err)
 	}
 	if err == nil && x.q.FoundIfEmpty != nil && !rows.HadRow() {
-		*x.q.FoundIfEmpty, err = readFoundRows(b.ctx, x.conn.Conn)
+		*x.q.FoundIfEmpty, err = b.foundRows(x.conn, rows)
 	}
 	if x.held != nil {
 		return x.finishHeld(err)
@@ -376,7 +379,7 @@ func (x *shardQuery) finish(rows *client.Rows, err error) error {
 }
 
 // recordSuccess updates the shard session on which the query has run.
-func (x *shardQuery) recordSuccess(rows *client.Rows) {
+func (x *shardQuery) recordSuccess(rows response) {
 	r, b, p, ok := x.r, x.r.b, x.session, rows.OK()
 	b.txMu.Lock()
 	defer b.txMu.Unlock()
@@ -385,7 +388,11 @@ func (x *shardQuery) recordSuccess(rows *client.Rows) {
 	if x.q.Write {
 		// A replay has the privileges for the statement itself, so the record never has a call of a
 		// procedure. MariaDB's count for that call includes the procedure's other statements.
-		uncounted := len(rows.Columns()) > 0 || needsProcedure(x.conn, x.shard, x.q)
+		identity := x.conn.Identity()
+		if x.call != nil {
+			identity = x.call.identity
+		}
+		uncounted := len(rows.Columns()) > 0 || needsProcedure(identity, x.shard, x.q)
 		// The plan's properties do not cover the triggers of a lookup table, and a procedure can
 		// hide the count of a cascade.
 		ownTable := x.q.Lookup == nil && x.q.Linked == ""
@@ -393,7 +400,7 @@ func (x *shardQuery) recordSuccess(rows *client.Rows) {
 		b.RecordWrite(p, WriteRecord{
 			Plan: r.plan, SQL: ForReplay(x.shard, x.q.SQL, x.pending.labeled), Began: x.began, OK: ok,
 			Rows: uncounted, Empty: empty, Committed: b.Autocommits(p, nil), Lookup: x.q.Lookup != nil,
-			Temporary: x.q.Temporary, Keys: hashKeys(x.q.KeyspaceIDs),
+			Temporary: x.q.Temporary, Keys: hashKeys(x.q.KeyspaceIDs), AsDefiner: x.call != nil,
 			Known: keyed.Statement{Target: x.q.Target, Locked: x.q.Locked, Searched: x.q.Searched},
 		})
 	}

@@ -274,7 +274,7 @@ func (x *shardQuery) sendHeld(waitCtx context.Context) (sent bool, err error) {
 		}
 	}
 	x.beginHeld()
-	x.pending = r.send(x.ctx, held.Conn, x.shard, x.q)
+	x.pending = r.send(x.ctx, held.Conn, x.shard, x.q, x.call)
 	return true, nil
 }
 

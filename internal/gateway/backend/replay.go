@@ -49,6 +49,8 @@ type WriteRecord struct {
 	Lookup bool
 	// Temporary is exec.Query.Temporary. Other statements of Plan may write permanent tables.
 	Temporary bool
+	// AsDefiner is true if it has run with the privileges of a definer; see ActAs.
+	AsDefiner bool
 	// Keys has the footprint.Hash of each keyspace ID that it has written, or is nil.
 	Keys []uint32
 	// Known has what the executor knows about its own statement.
@@ -143,6 +145,7 @@ func (b *Backend) RecordWrite(p *ShardSession, w WriteRecord) {
 	}
 	if w.Plan != nil {
 		p.markReplayUnsafe(b.replayUnsafeReason(p, &w, &write))
+		b.noteAccounts(p, &w)
 		p.redo.addChecks(&write, w.Plan)
 	}
 	// The statement reads variables, which a replay's connection must get first.
@@ -184,7 +187,17 @@ func (b *Backend) analyze(p *ShardSession, w *WriteRecord) keyed.Write {
 		column := pl.Env.Catalog.Table(insert.Table.Database.Name, insert.Table.Name).AutoIncrement()
 		w.Known.KeysGiven = column != nil && strings.EqualFold(pl.Env.AutoColumn(insert.Table), column.Name)
 	}
-	database := func(qualifier string) *catalog.Database { return b.schemaOn(p, pl, cmp.Or(qualifier, p.database)) }
+	database := func(qualifier string) *catalog.Database {
+		return b.schemaIn(p.shard, pl, cmp.Or(qualifier, p.database))
+	}
+	// A definerCall reports only a generated insert ID, but the analysis of an upsert would take 0
+	// to mean that no row was written.
+	if insert, ok := props.Body(tree).(*parse.InsertStmt); ok && w.AsDefiner && pl.Upserts && w.OK.InsertID == 0 {
+		table := database(insert.Table.Schema.Name).Table(insert.Table.Name.Name)
+		if table == nil || table.AutoIncrement() != nil {
+			return keyed.Write{Verdict: keyed.Verdict{Reason: "a definer's upsert of a table with AUTO_INCREMENT"}}
+		}
+	}
 	env := keyed.Env{
 		Database: database, Mode: b.Mode, Charset: b.Settings.Charset(),
 		SkipsKeyChecks:  b.Settings != nil && b.Settings.SkipsKeyChecks,
@@ -193,12 +206,12 @@ func (b *Backend) analyze(p *ShardSession, w *WriteRecord) keyed.Write {
 	return env.Analyze(w.Known)
 }
 
-// schemaOn returns the database of a plan that has the name dbName on the server of p, or nil.
-func (b *Backend) schemaOn(p *ShardSession, pl *plan.Plan, dbName string) *catalog.Database {
+// schemaIn returns the database of a plan that has the name dbName on the servers of sh, or nil.
+func (b *Backend) schemaIn(sh *discovery.Shard, pl *plan.Plan, dbName string) *catalog.Database {
 	snap := b.cfg.Targets.Current()
-	for _, name := range append([]string{dbName, p.shard.Database.Name}, pl.Databases...) {
+	for _, name := range append([]string{dbName, sh.Database.Name}, pl.Databases...) {
 		db := snap.Databases[name]
-		if db != nil && db.DBName == dbName && db.Keyspace.Name == p.shard.Keyspace.Name {
+		if db != nil && db.DBName == dbName && db.Keyspace.Name == sh.Keyspace.Name {
 			return snap.Catalog.Database(name)
 		}
 	}

@@ -24,6 +24,9 @@ func (r *Statement) Run(p *plan.Plan, sql []byte, slots []parse.Slot, sink exec.
 	if s, ok := sink.(interface{ Binary() bool }); ok {
 		r.binary = s.Binary()
 	}
+	if err := r.admitDefiner(); err != nil {
+		return wire.OK{}, err
+	}
 	if p.Fast == nil {
 		if err := r.b.AdmitEffects(nil, p); err != nil {
 			return wire.OK{}, err

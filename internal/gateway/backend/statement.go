@@ -22,7 +22,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/gateway/tracing"
-	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -207,6 +206,9 @@ func (r *Statement) WithConn(
 	r.plan = pl
 	span := b.Visits.Begin("query", sh)
 	defer func() { span.End(failure != nil) }()
+	if err := b.admitAsCaller(pl); err != nil {
+		return wire.OK{}, err
+	}
 	if pl != nil {
 		if err := b.AdmitEffects(sh, pl); err != nil {
 			return wire.OK{}, err
@@ -476,7 +478,7 @@ func (r *Statement) setSavepoint(ctx context.Context, name string) (func(error) 
 
 // Autonomous runs a statement outside the transaction.
 func (r *Statement) Autonomous(ctx context.Context, ref exec.ShardRef, q exec.Query) (exec.Rows, error) {
-	return r.autonomous(ctx, ref, q, r.b.identity)
+	return r.autonomous(ctx, ref, q, r.identity)
 }
 
 func (r *Statement) autonomous(ctx context.Context, ref exec.ShardRef, q exec.Query, as identify) (exec.Rows, error) {
@@ -513,7 +515,7 @@ func (r *Statement) queryAs(ctx context.Context, sh *discovery.Shard, q exec.Que
 		}
 		return nil, markRowWait(err)
 	}
-	return &shardRows{Rows: rows, b: r.b, conn: c, done: func(err error) error {
+	return &shardRows{response: rows, b: r.b, conn: c, done: func(err error) error {
 		var my *wire.MySQLError
 		if err != nil && !errors.As(err, &my) {
 			c.Discard()
@@ -557,7 +559,7 @@ func (r *Statement) MariaDB() bool { return r.b.cfg.MariaDB }
 
 // shardRows is a shard's result. Closing it releases the connection.
 type shardRows struct {
-	*client.Rows
+	response
 	b    *Backend
 	conn *pool.Conn
 	// done releases the connection and returns the error for the client.
@@ -577,8 +579,8 @@ func (r *shardRows) Close() error {
 		// the server stop sending it.
 		_ = r.conn.Kill()
 	}
-	err := r.Rows.Close()
-	if e := r.Rows.Err(); e != nil {
+	err := r.response.Close()
+	if e := r.response.Err(); e != nil {
 		err = e
 	}
 	err = r.done(err)

@@ -42,8 +42,7 @@ func (b *Backend) ShowTemporary(sh *discovery.Shard, table string) ([]byte, erro
 	case err != nil, len(rows) == 0 || len(rows[0]) < 2:
 		return nil, nil //nolint:nilerr // see above
 	}
-	// With a character_set_results such as utf16, zero bytes separate the letters.
-	statement := bytes.ReplaceAll(rows[0][1], []byte{0}, nil)
+	statement := withoutZeros(rows[0][1])
 	if !bytes.HasPrefix(statement, []byte("CREATE TEMPORARY ")) {
 		return nil, nil
 	}

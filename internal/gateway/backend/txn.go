@@ -39,6 +39,8 @@ type ShardSession struct {
 	// true if the connection has temporary tables, which do not exist during a replay.
 	unsafeReason string
 	tempTables   bool
+	// needsProxy and exceedsProxy are kept by noteAccounts.
+	needsProxy, exceedsProxy bool
 	// volatile has the tables with values that a replay would not repeat.
 	volatile map[string][]volatileValues
 	// audits has the tables to which triggers have added rows, and rewritten those that may have
@@ -104,6 +106,7 @@ func (p *ShardSession) clearTxn() {
 	p.redoSettings = nil
 	p.finishedGather = false
 	p.unsafeReason = ""
+	p.needsProxy, p.exceedsProxy = false, false
 	p.volatile = nil
 	p.audits = nil
 	p.rewritten = nil

@@ -137,6 +137,10 @@ func (b *Backend) capture(p *ShardSession, c *props.Capture, w *WriteRecord) boo
 	if p.unsafeReason != "" || !b.mayBeReplayed(p, w.Plan) {
 		return false
 	}
+	// The query would run as the caller, who must not see the definer's values in it.
+	if w.AsDefiner {
+		return false
+	}
 	// The new values may be copies of earlier ones, which the replay would generate anew.
 	if len(p.volatile[c.Table]) > 0 {
 		return false

@@ -260,7 +260,7 @@ func (s *Session) runClientPlan(r *backend.Statement, q *query, out *rowWriter) 
 	if p.Uses&props.ReturnsExpression != 0 {
 		return s.runReturning(r, q, out)
 	}
-	if p.Fast == nil || p.Class != plan.Write {
+	if p.Fast == nil || p.Class != plan.Write || r.NeedsDefiner(p) {
 		return s.runPlan(r, q, out)
 	}
 	to, err := s.back.Find(r.Snapshot(), p.Fast, q.sql, q.slots, nil)

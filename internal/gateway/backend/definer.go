@@ -1,0 +1,186 @@
+package backend
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/gateway/route"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
+	"github.com/pelorusdb/pelorus/internal/topo/users"
+)
+
+// This file decides which statements of stored code need the privileges of its definer. On the
+// session's connections they go through a procedure; see definercall.go. Any further connection
+// logs in as the definer. See docs/design/privileges.md.
+
+// ActAs makes the following queries run with the privileges of definer, on the session's own
+// connections, until restore is called.
+func (b *Backend) ActAs(definer *users.Account) (restore func()) {
+	outer := b.definer
+	b.definer = definer
+	if caller := b.account.Load(); caller == nil || definer != nil && caller.Name == definer.Name {
+		b.definer = nil
+	}
+	return func() { b.definer = outer }
+}
+
+// NeedsDefiner reports whether the queries of p would run with other privileges than the session's.
+// WithConn cannot run those.
+func (r *Statement) NeedsDefiner(p *plan.Plan) bool {
+	b := r.b
+	if b.definer == nil || p == nil || !r.canRunAsDefiner(p) {
+		return false
+	}
+	// Once the code has read what the caller may not, any statement can have such values in it.
+	return b.hasSecrets || b.dependsOnAccount(p) || !meetsNeeds(b.account.Load().Grants, p)
+}
+
+// usesDefiner is NeedsDefiner for the statement's own plan.
+func (r *Statement) usesDefiner() bool { return r.NeedsDefiner(cmp.Or(r.plan, r.described)) }
+
+// canRunAsDefiner reports whether the procedure can run the queries of p.
+func (r *Statement) canRunAsDefiner(p *plan.Plan) bool {
+	if p.Class != plan.Read && p.Class != plan.Write && !p.IsCall {
+		return false
+	}
+	// No agent installs procedures on the source of an import.
+	isOnSource := slices.ContainsFunc(p.Databases, func(name string) bool {
+		return r.snap.Databases[name] != nil && r.snap.Databases[name].OnSource()
+	})
+	// A procedure's response has no info string. With CLIENT_FOUND_ROWS, nothing else tells these
+	// operators whether a row has changed.
+	needsInfo := false
+	switch op := p.Root.(type) {
+	case *plan.Insert:
+		needsInfo = op.Upsert != nil
+	case *plan.Modify:
+		needsInfo = op.Ignore && !op.Delete
+	}
+	lacksCounts := needsInfo && r.b.Class&pool.FoundRows != 0
+	return !isOnSource && !lacksCounts && !r.readsBinary()
+}
+
+// meetsNeeds reports whether the servers let an account with these grants run p.
+func meetsNeeds(grants grant.Set, p *plan.Plan) bool {
+	// An operator reads the rows that it changes.
+	_, readsTargets := p.Root.(*plan.Modify)
+	return !slices.ContainsFunc(p.Needs, func(n plan.Need) bool {
+		if n.AnyOf == 0 {
+			return !grants.Sees(n.Database)
+		}
+		granted := grants.On(n.Database, n.Table)
+		return granted&n.AnyOf == 0 || readsTargets && !granted.Has(grant.Select)
+	})
+}
+
+// dependsOnAccount reports whether p can do more than its Needs say if its account has more
+// privileges. A routine or a view may have SQL SECURITY INVOKER, and metadata follows the grants.
+func (b *Backend) dependsOnAccount(p *plan.Plan) bool {
+	runsCode := p.Uses&props.CallsStored != 0 || p.IsCall
+	if runsCode || p.ReadsMetadata {
+		return true
+	}
+	schemas := b.cfg.Targets.Current().Catalog
+	return slices.ContainsFunc(p.Needs, func(n plan.Need) bool {
+		table := schemas.Table(n.Database, n.Table)
+		return route.SystemSchema(n.Database) || table != nil && table.View != nil
+	})
+}
+
+// admitDefiner must be called before r.plan runs.
+func (r *Statement) admitDefiner() error {
+	b, p := r.b, r.plan
+	if !r.usesDefiner() {
+		return b.admitAsCaller(p)
+	}
+	// A connection of the definer would not be READ ONLY, as those of such a caller are.
+	if p.CallsWriter && b.account.Load().Grants.ReadOnly() {
+		return errcode.New(errcode.PrivilegeNeeded, "write")
+	}
+	b.hasSecrets = b.hasSecrets || p.Class != plan.Write
+	return nil
+}
+
+// admitAsCaller refuses a plan, which may be nil, that would lend the caller's privileges to the
+// definer's code. The server refuses what the caller may not do.
+func (b *Backend) admitAsCaller(p *plan.Plan) error {
+	if b.definer == nil || p == nil || !b.dependsOnAccount(p) {
+		return nil
+	}
+	if b.definer.Grants.Covers(b.account.Load().Grants) {
+		return nil
+	}
+	return b.refuseForDefiner("a routine, a view or metadata in this kind of statement")
+}
+
+func (b *Backend) refuseForDefiner(what string) error {
+	return errcode.New(errcode.Unsupported, what+", in stored code of another user that a gateway runs,",
+		"use a simpler statement there, or run the code as "+b.definer.Name.SQL())
+}
+
+// identity is Backend.identity for a connection that only this statement uses.
+func (r *Statement) identity(keyspace string) *pool.Identity {
+	if r.usesDefiner() {
+		return r.b.definerBinding(keyspace).identity
+	}
+	return r.b.identity(keyspace)
+}
+
+// definerBinding must be called only between ActAs and its restore function.
+func (b *Backend) definerBinding(keyspace string) *binding {
+	account := b.definer
+	// A server accepts only the password of the newest grants.
+	if current := b.cfg.FindAccount(account.Name); current != nil && current.ID == account.ID {
+		account = current
+	}
+	return b.cfg.bindings.get(account, keyspace, b.cfg.Targets.Current())
+}
+
+// awaitDefiner waits until the primary of sh has the definer's grants and procedure, which a login
+// proves. Each version of the grants needs one login on each server.
+func (r *Statement) awaitDefiner(ctx context.Context, sh *discovery.Shard) error {
+	b, ep := r.b, sh.Primary
+	if ep == nil || !b.Route.Scope.Primary() {
+		return nil
+	}
+	bound := b.definerBinding(sh.Keyspace.Name)
+	if _, isKnown := bound.acceptedBy.Load(ep.Addr); isKnown {
+		return nil
+	}
+	c, err := b.connectScratch(ctx, sh, ep, r.identity, b.Class, nil)
+	switch {
+	case err == nil:
+		c.Release()
+		bound.acceptedBy.Store(ep.Addr, true)
+	// The query handles a server that is down or busy.
+	case errcode.Has(err, errcode.AccountNotReady):
+		return err
+	}
+	return nil
+}
+
+// noteAccounts marks p as unsafe for replay if no account could repeat all its writes. A replay
+// that calls routines has about the privileges of the caller; see accounts.Proxy.
+func (b *Backend) noteAccounts(p *ShardSession, w *WriteRecord) {
+	needsProxy := b.dependsOnAccount(w.Plan)
+	p.needsProxy = p.needsProxy || needsProxy
+	if w.AsDefiner {
+		mayNotWrite := func(n plan.Need) bool { return b.account.Load().Grants.Within(n.Database).ReadOnly() }
+		p.exceedsProxy = p.exceedsProxy || needsProxy || slices.ContainsFunc(w.Plan.Needs, mayNotWrite)
+		// The call could not clear LAST_INSERT_ID(), so a generated value can look like the old one.
+		if w.Plan.Inserts && readsInsertID(w.Plan) {
+			p.markReplayUnsafe("an INSERT of a definer whose stored code uses LAST_INSERT_ID()")
+		}
+	}
+	if p.needsProxy && p.exceedsProxy {
+		p.markReplayUnsafe("a routine or view together with a write of another definer")
+	}
+}
+
+func readsInsertID(p *plan.Plan) bool { return p.Effects != nil && p.Effects.InsertID }
