@@ -109,7 +109,9 @@ func (b *fixture) definers(t *testing.T) {
 		expectAll(t, root, "REVOKE DELETE ON main.closed FROM keeper", "GRANT EXECUTE ON main.* TO keeper",
 			"CREATE PROCEDURE main.peep() SQL SECURITY INVOKER SELECT * FROM closed")
 		expectAll(t, keeper, "CREATE PROCEDURE borrow() BEGIN DELETE FROM tally WHERE n < 0; CALL main.peep(); END")
-		expectAll(t, root, "1142 CALL borrow()", "GRANT SELECT ON main.closed TO keeper", "CALL borrow() => 1")
+		expectAll(t, root, "0 CALL borrow()", "CREATE PROCEDURE main.lend() SELECT * FROM closed")
+		expectAll(t, keeper, "CREATE PROCEDURE relay() BEGIN DELETE FROM tally WHERE n < 0; CALL main.lend(); END")
+		expectAll(t, c, "CALL relay() => 1", "0 CALL main.lend()")
 	})
 	t.Run("process list", func(t *testing.T) {
 		done := make(chan error, 1)

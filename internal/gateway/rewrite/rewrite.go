@@ -23,6 +23,7 @@ import (
 type Values struct {
 	User, Host    string
 	AccountHost   string // the host pattern of the account; "" means %
+	Definer       string // the user in place of User for CURRENT_USER, or ""
 	Database      string // "" when none is selected
 	Version       string // as announced; a 5.5.5- prefix is dropped
 	ConnectionID  uint32
@@ -67,6 +68,10 @@ type Values struct {
 	HasIndexTables func() bool
 	// Binlog is nil unless the cluster has a merged binlog, or the client expects one.
 	Binlog Binlog
+}
+
+func (v *Values) currentUser() string {
+	return cmp.Or(v.Definer, v.User) + "@" + cmp.Or(v.AccountHost, "%")
 }
 
 // Result describes a rewritten statement and its use of session state.
@@ -128,6 +133,9 @@ func rewrite(stmt parse.Statement, sql []byte, items []parse.SelectItem, mode pa
 		operands: map[parse.Node]bool{}, stored: map[parse.Node]bool{}, sql: sql, mode: mode,
 	}
 	parse.Walk(stmt, w.collect)
+	if _, isQuery := stmt.(parse.Query); !isQuery { // a column of that name may be assigned
+		w.queriesTriggers = false
+	}
 	definesColumns := ddlOf(stmt) != nil
 	var edits parse.Edits
 	var changed []parse.Span
@@ -205,6 +213,14 @@ func bareColumns(items []parse.SelectItem) (spans []parse.Span) {
 	return spans
 }
 
+// KeepNames adds aliases, so that the columns of a statement keep their names when the changed spans
+// are replaced.
+func KeepNames(edits *parse.Edits, stmt parse.Statement, sql []byte, changed []parse.Span, mode parse.Mode) {
+	if len(changed) > 0 {
+		keepNames(edits, sql, namedItems(stmt), changed, mode)
+	}
+}
+
 // keepNames adds an alias to each item that contains a changed span. It sorts changed.
 func keepNames(edits *parse.Edits, sql []byte, items []parse.SelectItem, changed []parse.Span, mode parse.Mode) {
 	// A statement can have very many of both, so each item searches only the spans that start in
@@ -247,6 +263,8 @@ type rewriter struct {
 	setsInsertID bool
 	// listsTables is true if the statement may read one of tableListings, or triggerListing.
 	listsTables bool
+	// queriesTriggers is true if the statement is a query that may read triggerListing.
+	queriesTriggers bool
 	// plain contains the values that are only compared or stored. Their type does not matter, and
 	// the planner needs a literal to route by them.
 	plain  map[parse.Node]bool
@@ -320,6 +338,8 @@ func (w *rewriter) collect(n parse.Node) bool {
 	switch x := n.(type) {
 	case *parse.TableRef:
 		w.listsTables = w.listsTables || w.isTableListing(x.Table)
+		isTriggers := w.isTableListing(x.Table) && strings.EqualFold(x.Table.Name.Name, triggerListing)
+		w.queriesTriggers = w.queriesTriggers || isTriggers
 	case *parse.TableStmt:
 		w.listsTables = w.listsTables || w.isTableListing(x.Table)
 	case *parse.InsertStmt:
@@ -437,8 +457,9 @@ func (w *rewriter) value(n parse.Node) (string, bool) {
 		return w.systemTable(x)
 	case *parse.ColumnRef:
 		if x.Table.Name.Name == "" && strings.EqualFold(x.Name.Name, "CURRENT_USER") {
-			return String(w.v.User + "@" + cmp.Or(w.v.AccountHost, "%")), true
+			return String(w.v.currentUser()), true
 		}
+		return w.originalBody(x)
 	}
 	return "", false
 }
@@ -512,7 +533,7 @@ func (w *rewriter) function(x *parse.FuncCall) (string, bool) {
 			return String(v.User + "@" + v.Host), true
 		}
 	case "CURRENT_USER":
-		return String(v.User + "@" + cmp.Or(v.AccountHost, "%")), true
+		return String(v.currentUser()), true
 	case "VERSION":
 		return String(ShownVersion(v.Version)), true
 	}

@@ -1,0 +1,63 @@
+package gateway
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+)
+
+// inertTriggers checks which triggers the servers get in their inert form, and what clients see.
+func (b *fixture) inertTriggers(t *testing.T) {
+	const (
+		on     = " ON noted FOR EACH ROW "
+		insert = "INSERT INTO trail (owner) VALUES (NEW.id + LENGTH('a''b'))"
+	)
+	c := b.dial(t, "shop")
+	runOrRefuse(t, c, `CREATE TABLE noted (id BIGINT PRIMARY KEY, n INT)
+		CREATE TRIGGER n0 AFTER INSERT`+on+catalog.InertPrefix+insert+catalog.InertSuffix+` => is reserved
+		/*!50003 CREATE*/ /*!50017 DEFINER=CURRENT_USER*/ /*!50003 TRIGGER n1 AFTER INSERT`+on+insert+` */
+		CREATE TRIGGER n2 AFTER INSERT`+on+`PRECEDES n1 /* before */ SET @n = 1 /* ; END WHILE */
+		CREATE TRIGGER n3 BEFORE UPDATE`+on+`l: BEGIN SET NEW.n = 1; END l; -- after
+		CREATE TRIGGER IF NOT EXISTS n3 BEFORE UPDATE`+on+`SET NEW.n = 2
+		CREATE TABLE plain (id BIGINT PRIMARY KEY, n INT)
+		CREATE TRIGGER p1 BEFORE INSERT ON plain FOR EACH ROW SET NEW.n = 1
+		CREATE TRIGGER p2 AFTER INSERT ON plain FOR EACH ROW INSERT INTO noted VALUES (NEW.id, 0) => table plain without a control node`)
+
+	def := b.schemaOf("shop").Table("noted")
+	var names []string
+	for _, trigger := range def.GatewayTriggers {
+		names = append(names, trigger.Name)
+		if strings.Contains(trigger.Body, catalog.InertPrefix) {
+			t.Errorf("the catalog has the body %s", trigger.Body)
+		}
+	}
+	if got := strings.Join(names, " "); got != "n3 n2 n1" || len(def.Triggers) > 0 || def.Drift != nil {
+		t.Fatalf("gateways fire %q, servers fire %v, and the drift is %v", got, def.Triggers, def.Drift)
+	}
+	if got := def.GatewayTriggers[2].Body; got != insert {
+		t.Errorf("trigger n1 has the body %s", got)
+	}
+
+	const listing = " FROM information_schema.TRIGGERS g WHERE TRIGGER_SCHEMA = 'shop' AND TRIGGER_NAME = "
+	for sql, want := range map[string]string{
+		"SHOW CREATE TRIGGER n1":                                insert,
+		"SHOW CREATE TRIGGER n2":                                "SET @n = 1 /* ; END WHILE */",
+		"SHOW TRIGGERS WHERE `Trigger` = 'n3'":                  "l: BEGIN SET NEW.n = 1; END l",
+		"SELECT ACTION_STATEMENT" + listing + "'n3'":            "l: BEGIN SET NEW.n = 1; END l",
+		"SELECT UPPER(g.action_statement) x" + listing + "'n1'": "VALUES (NEW.ID + LENGTH(",
+		"SELECT ACTION_STATEMENT" + listing + "'p1'":            "SET NEW.n = 1",
+	} {
+		_, rows, err := c.QueryAll(t.Context(), sql)
+		var got string
+		for _, v := range slices.Concat(rows...) {
+			got += v.String() + " "
+		}
+		hasWrapper := strings.Count(got, "WHILE") > strings.Count(want, "WHILE")
+		if err != nil || hasWrapper || !strings.Contains(got, want) {
+			t.Errorf("%s: got %s, %v, want %s", sql, got, err, want)
+		}
+	}
+	runOrRefuse(t, c, "DROP TABLE noted, plain")
+}
