@@ -205,9 +205,14 @@ func (b *Backend) withPooledConn(choice plan.Choice, f func(context.Context, *po
 	if b.holder.Holds() {
 		use = pool.Held
 	}
+	// The caller of stored code must not see the values of its variables in the process list.
+	as := b.identity
+	if b.definer != nil {
+		as = b.definerIdentity
+	}
 	buffering := route.BufferState{Choice: to.Choice}
 	for {
-		c, _, err := b.connectBuffered(b.WaitContext(), &buffering, to.Shard, ep, use, b.identity, b.Settings, false)
+		c, _, err := b.connectBuffered(b.WaitContext(), &buffering, to.Shard, ep, use, as, b.Settings, false)
 		if err != nil {
 			return err
 		}

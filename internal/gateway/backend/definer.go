@@ -127,9 +127,13 @@ func (b *Backend) refuseForDefiner(what string) error {
 // identity is Backend.identity for a connection that only this statement uses.
 func (r *Statement) identity(keyspace string) *pool.Identity {
 	if r.usesDefiner() {
-		return r.b.definerBinding(keyspace).identity
+		return r.b.definerIdentity(keyspace)
 	}
 	return r.b.identity(keyspace)
+}
+
+func (b *Backend) definerIdentity(keyspace string) *pool.Identity {
+	return b.definerBinding(keyspace).identity
 }
 
 // definerBinding must be called only between ActAs and its restore function.
