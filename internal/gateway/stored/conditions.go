@@ -99,7 +99,8 @@ func isFatal(err error) bool {
 	}
 	isOutage := e.RPC() == errcode.Unavailable || e.RPC() == errcode.ResourceExhausted || e.Closes()
 	isRefusal := e.Errno() == errno.NotSupportedYet || e.Errno() == errno.Unknown
-	return isOutage || isRefusal || e.Code() == errcode.TxnRolledBack
+	hasLostTxn := e.Code() == errcode.TxnRolledBack || e.Code() == errcode.OutcomeUnknown
+	return isOutage || isRefusal || hasLostTxn
 }
 
 // numberOf returns the number with which a client would get an error.
@@ -107,7 +108,9 @@ func numberOf(err error) uint16 { return backend.ToMySQLError(err).Errno }
 
 // isAboutRows reports whether a statement has failed because of its values, so that the transaction
 // is as it was before.
-func isAboutRows(err error) bool { return !isFatal(err) && !errno.IsTransient(backend.ToMySQLError(err)) }
+func isAboutRows(err error) bool {
+	return !isFatal(err) && !errno.IsTransient(backend.ToMySQLError(err))
+}
 
 // instruction runs what a server runs as one instruction, and then the handler for its error or
 // warnings. wasHandled is true if there was one. An error is one that no handler has caught.

@@ -126,6 +126,10 @@ type Runner struct {
 	// atomicDepth counts the enclosing calls of atomically. handlers counts the running programs
 	// since the innermost one that can handle an error.
 	atomicDepth, handlers int
+	// isInStrictWrite is true on MySQL while a write without IGNORE is running; see runWithin.
+	isInStrictWrite bool
+	// env is that of the innermost statement's plan.
+	env plan.Env
 	// hasSignaled is true once code has raised an error itself, which no repetition would change.
 	hasSignaled bool
 	// hasSkippedHandler is true once an error has ended a procedure in spite of its handler.
@@ -136,7 +140,7 @@ type Runner struct {
 	hidden, mostHidden int
 	// idleSteps counts the instructions since the last statement on a server.
 	idleSteps int
-	// rowsOfCalls adds up the rows that the statements of procedures have changed.
+	// rowsOfCalls adds up the rows that the statements of all code have changed.
 	rowsOfCalls uint64
 
 	// These last until the outermost Run returns.
@@ -168,10 +172,10 @@ func (r *Runner) Run(st Statement) (ok wire.OK, warnings []backend.Warning, err 
 	}
 	wasInTxn := r.back.Tx.Open() || !r.back.Tx.Autocommit
 	r.depth++
-	outerRaised, hidden := r.raised, r.hidden
-	r.raised = nil
+	outerRaised, outerEnv, hidden := r.raised, r.env, r.hidden
+	r.raised, r.env = nil, st.Plan.Env
 	defer func() {
-		r.raised = outerRaised
+		r.raised, r.env = outerRaised, outerEnv
 		r.unhide(hidden)
 		if r.depth--; r.depth == 0 {
 			r.finish()
@@ -254,7 +258,8 @@ func (r *Runner) pace() error {
 // atomically makes run one statement: it has one time, and leaves no rows changed if it fails.
 func (r *Runner) atomically(writes bool, run func() error) error {
 	// The enclosing statement fails and is undone too, unless a handler catches the error.
-	isCovered := r.atomicDepth > 0 && r.handlers == 0
+	// In a function or trigger, a server undoes nothing even then; see partial.go.
+	isCovered := r.atomicDepth > 0 && (r.handlers == 0 || r.within != "")
 	if isCovered || !writes && r.back.Tx.Open() {
 		defer r.back.FixTime()()
 		return run()
