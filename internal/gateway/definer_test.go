@@ -76,7 +76,8 @@ func (b *fixture) definers(t *testing.T) {
 		"CREATE PROCEDURE edit(k INT, s VARCHAR(20)) BEGIN UPDATE trail SET note = s WHERE id = k; "+
 			"SELECT ROW_COUNT() + 0 * COUNT(*) FROM tally; END",
 		"CREATE PROCEDURE erase(k INT) BEGIN DELETE FROM trail WHERE id = k; DELETE FROM tally WHERE n < 0; END",
-		"CREATE PROCEDURE attach(k INT, p INT) BEGIN INSERT INTO line VALUES (k, p); DELETE FROM tally WHERE n < 0; END",
+		"CREATE PROCEDURE attach(k INT, p INT) BEGIN INSERT INTO line VALUES (k, p); "+
+			"DELETE FROM tally WHERE n < 0; END",
 		"CREATE PROCEDURE log(s TEXT) BEGIN DELETE FROM tally WHERE n < 0; "+
 			"INSERT IGNORE INTO main.journal (note) VALUES (s); SELECT CONCAT(LAST_INSERT_ID(), ' ', ROW_COUNT()); END",
 		"CREATE PROCEDURE trespass() BEGIN DELETE FROM tally WHERE n < 0; DELETE FROM main.closed; END",
@@ -93,8 +94,8 @@ func (b *fixture) definers(t *testing.T) {
 		expectAll(t, c, "BEGIN", "CALL note(1, 'gone')", "CALL total() => 1")
 		denied()
 		expectAll(t, c, "ROLLBACK", "CALL total() => 0", "BEGIN", "INSERT INTO sale VALUES (1, 1)",
-			"CALL note(1, 'é''\\\\')", "CALL note(4, 'four')", "1062 CALL note(2, 'four')", "1062 CALL note(1, 'again')",
-			"COMMIT", "CALL notes() => é'\\,four", "CALL ranks() => 5",
+			"CALL note(1, 'é''\\\\')", "CALL note(4, 'four')", "1062 CALL note(2, 'four')",
+			"1062 CALL note(1, 'again')", "COMMIT", "CALL notes() => é'\\,four", "CALL ranks() => 5",
 			"CALL edit(1, 'one') => 1", "CALL edit(1, 'one') => 0", "1062 CALL edit(1, 'four')",
 			"1452 CALL attach(1, 7)", "CALL attach(1, 4)", "1451 CALL erase(4)",
 			"CALL note(2, 'two')", "CALL erase(2)", "CALL log('a') => 1 1", "CALL log('long') => 2 1")

@@ -177,7 +177,7 @@ func (b *Backend) noteAccounts(p *ShardSession, w *WriteRecord) {
 	if w.AsDefiner {
 		mayNotWrite := func(n plan.Need) bool { return b.account.Load().Grants.Within(n.Database).ReadOnly() }
 		p.exceedsProxy = p.exceedsProxy || needsProxy || slices.ContainsFunc(w.Plan.Needs, mayNotWrite)
-		// The call could not clear LAST_INSERT_ID(), so a generated value can look like the old one.
+		// The call could not clear LAST_INSERT_ID(), so a new value can look like the old one.
 		if w.Plan.Inserts && readsInsertID(w.Plan) {
 			p.markReplayUnsafe("an INSERT of a definer whose stored code uses LAST_INSERT_ID()")
 		}

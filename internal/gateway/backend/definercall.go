@@ -72,7 +72,8 @@ func (r *Statement) prepareCall(ctx context.Context, sh *discovery.Shard, q exec
 		case parse.Query:
 			call.hasRows = call.hasRows && semantics.ClausesOf(x).Into == nil
 		case *parse.Variable: // the caller's own stored code could read the gateway's variables later
-			leavesValues = leavesValues || !x.System && strings.HasPrefix(x.Name, "_pelorus") && q.Write
+			isGatewaysOwn := !x.System && strings.HasPrefix(x.Name, "_pelorus")
+			leavesValues = leavesValues || isGatewaysOwn && q.Write
 		}
 		return true
 	})

@@ -169,7 +169,8 @@ func (r *Statement) finisherShards(database string) ([]*discovery.Shard, error) 
 	db := r.snap.Databases[database]
 	// The final query needs nothing from a particular database. The plan for information_schema may
 	// have been made for a user who sees more of them.
-	if db == nil || len(db.Shards) == 0 || !r.usesDefiner() && !r.b.mayEnter(db) {
+	isUsable := db != nil && len(db.Shards) > 0
+	if !isUsable || !r.usesDefiner() && !r.b.mayEnter(db) {
 		to, err := r.b.anyShard(r.snap, "", plan.HealthyKeyspace)
 		return []*discovery.Shard{to.Shard}, err
 	}

@@ -27,8 +27,8 @@ func (r *Statement) CanSend() bool {
 		return false
 	}
 	// Each of these needs a round trip before the query, for which Send would have to wait.
-	needsSetup := r.plan.UsesClock || r.plan.Effects != nil || r.readsBinary() || r.usesDefiner()
-	return !needsSetup
+	needsSetup := r.plan.UsesClock || r.plan.Effects != nil || r.readsBinary()
+	return !needsSetup && !r.usesDefiner()
 }
 
 // Send implements exec.Querier.

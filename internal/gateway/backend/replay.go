@@ -192,7 +192,8 @@ func (b *Backend) analyze(p *ShardSession, w *WriteRecord) keyed.Write {
 	}
 	// A definerCall reports only a generated insert ID, but the analysis of an upsert would take 0
 	// to mean that no row was written.
-	if insert, ok := props.Body(tree).(*parse.InsertStmt); ok && w.AsDefiner && pl.Upserts && w.OK.InsertID == 0 {
+	mayHideID := w.AsDefiner && pl.Upserts && w.OK.InsertID == 0
+	if insert, ok := props.Body(tree).(*parse.InsertStmt); ok && mayHideID {
 		table := database(insert.Table.Schema.Name).Table(insert.Table.Name.Name)
 		if table == nil || table.AutoIncrement() != nil {
 			return keyed.Write{Verdict: keyed.Verdict{Reason: "a definer's upsert of a table with AUTO_INCREMENT"}}
