@@ -86,7 +86,9 @@ func (b *fixture) definers(t *testing.T) {
 	denied := func() {
 		t.Helper()
 		expectAll(t, c, "1142 SELECT * FROM trail", "1142 INSERT INTO trail VALUES (9, 'x')", "1142 DELETE FROM trail")
-		expectAll(t, seller.server, "1142 SELECT * FROM trail", "1142 INSERT INTO trail VALUES (9, 'x')")
+		if seller.server != nil {
+			expectAll(t, seller.server, "1142 SELECT * FROM trail", "1142 INSERT INTO trail VALUES (9, 'x')")
+		}
 	}
 
 	t.Run("statements", func(t *testing.T) {
@@ -149,6 +151,7 @@ func (b *fixture) definers(t *testing.T) {
 			"1227 CALL shop.log('c')")
 	})
 	t.Run("trigger", func(t *testing.T) {
+		seller.server = nil // the fence of CREATE TRIGGER ends connections that belong to no gateway
 		expectAll(t, keeper, "CREATE TRIGGER audit AFTER INSERT ON sale FOR EACH ROW "+
 			"INSERT INTO trail VALUES (NEW.v, CONCAT('sale ', NEW.id, ' ', (SELECT n FROM tally WHERE id = 4)))")
 		for i := range b.servers {

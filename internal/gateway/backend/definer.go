@@ -42,7 +42,7 @@ func (r *Statement) NeedsDefiner(p *plan.Plan) bool {
 }
 
 // usesDefiner is NeedsDefiner for the statement's own plan.
-func (r *Statement) usesDefiner() bool { return r.NeedsDefiner(cmp.Or(r.plan, r.described)) }
+func (r *Statement) usesDefiner() bool { return r.NeedsDefiner(cmp.Or(r.authorized, r.described)) }
 
 // canRunAsDefiner reports whether the procedure can run the queries of p.
 func (r *Statement) canRunAsDefiner(p *plan.Plan) bool {
@@ -172,11 +172,12 @@ func (r *Statement) awaitDefiner(ctx context.Context, sh *discovery.Shard) error
 // noteAccounts marks p as unsafe for replay if no account could repeat all its writes. A replay
 // that calls routines has about the privileges of the caller; see accounts.Proxy.
 func (b *Backend) noteAccounts(p *ShardSession, w *WriteRecord) {
-	needsProxy := b.dependsOnAccount(w.Plan)
+	pl := cmp.Or(w.Authorized, w.Plan)
+	needsProxy := b.dependsOnAccount(pl)
 	p.needsProxy = p.needsProxy || needsProxy
 	if w.AsDefiner {
 		mayNotWrite := func(n plan.Need) bool { return b.account.Load().Grants.Within(n.Database).ReadOnly() }
-		p.exceedsProxy = p.exceedsProxy || needsProxy || slices.ContainsFunc(w.Plan.Needs, mayNotWrite)
+		p.exceedsProxy = p.exceedsProxy || needsProxy || slices.ContainsFunc(pl.Needs, mayNotWrite)
 		// The call could not clear LAST_INSERT_ID(), so a new value can look like the old one.
 		if w.Plan.Inserts && readsInsertID(w.Plan) {
 			p.markReplayUnsafe("an INSERT of a definer whose stored code uses LAST_INSERT_ID()")

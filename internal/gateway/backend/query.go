@@ -400,7 +400,8 @@ func (x *shardQuery) recordSuccess(rows response) {
 		b.RecordWrite(p, WriteRecord{
 			Plan: r.plan, SQL: ForReplay(x.shard, x.q.SQL, x.pending.labeled), Began: x.began, OK: ok,
 			Rows: uncounted, Empty: empty, Committed: b.Autocommits(p, nil), Lookup: x.q.Lookup != nil,
-			Temporary: x.q.Temporary, Keys: hashKeys(x.q.KeyspaceIDs), AsDefiner: x.call != nil,
+			Temporary: x.q.Temporary, Keys: hashKeys(x.q.KeyspaceIDs),
+			AsDefiner: x.call != nil, Authorized: r.authorized,
 			Known: keyed.Statement{Target: x.q.Target, Locked: x.q.Locked, Searched: x.q.Searched},
 		})
 	}

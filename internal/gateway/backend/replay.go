@@ -51,6 +51,8 @@ type WriteRecord struct {
 	Temporary bool
 	// AsDefiner is true if it has run with the privileges of a definer; see ActAs.
 	AsDefiner bool
+	// Authorized is nil, or the plan with the Needs of the statement. Plan may be its Shortcut.
+	Authorized *plan.Plan
 	// Keys has the footprint.Hash of each keyspace ID that it has written, or is nil.
 	Keys []uint32
 	// Known has what the executor knows about its own statement.

@@ -16,7 +16,7 @@ import (
 // relying on its literals.
 func (r *Statement) Run(p *plan.Plan, sql []byte, slots []parse.Slot, sink exec.Sink) (wire.OK, error) {
 	ctx := r.b.ctx
-	r.plan = p
+	r.plan, r.authorized = p, p
 	r.source = sql
 	defer func() { r.source = nil }()
 	defer r.resetClocks()

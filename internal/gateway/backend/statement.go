@@ -32,6 +32,8 @@ import (
 // Statement is the execution state of one statement. It implements dml.Session.
 type Statement struct {
 	described *plan.Plan // see DescribingStatement
+	// authorized is the argument of Run. plan can meanwhile be its Shortcut, which has no Needs.
+	authorized *plan.Plan
 
 	b      *Backend
 	snap   *discovery.Snapshot
@@ -203,7 +205,7 @@ func (r *Statement) WithConn(
 	to Target, pl *plan.Plan, q exec.Query, replay [][]byte, f func(context.Context, *pool.Conn) (wire.OK, error),
 ) (_ wire.OK, failure error) {
 	b, sh := r.b, to.Shard
-	r.plan = pl
+	r.plan, r.authorized = pl, nil
 	span := b.Visits.Begin("query", sh)
 	defer func() { span.End(failure != nil) }()
 	if err := b.admitAsCaller(pl); err != nil {
