@@ -68,6 +68,11 @@ func (t *Txn) cancelSavepoint(name string) {
 // Validate implements dml.Session.
 func (r *Statement) Validate(ctx context.Context, ref exec.ShardRef, sql []byte) error {
 	b := r.b
+	// The connection would prepare the statement with the caller's privileges.
+	if r.usesDefiner() {
+		explain := exec.Query{SQL: append([]byte("EXPLAIN "), sql...), Lock: true, Internal: true}
+		return exec.ForEachRow(ctx, r, ref, explain, func([][]byte) error { return nil })
+	}
 	to, err := r.target(ref)
 	if err == nil {
 		sql, err = b.ForServer(to.Shard, sql)
