@@ -16,13 +16,16 @@ import (
 // relying on its literals.
 func (r *Statement) Run(p *plan.Plan, sql []byte, slots []parse.Slot, sink exec.Sink) (wire.OK, error) {
 	ctx := r.b.ctx
-	r.plan = p
+	r.plan, r.authorized = p, p
 	r.source = sql
 	defer func() { r.source = nil }()
 	defer r.resetClocks()
 	// Binary rows need FLOAT values with all their digits; see readsBinary.
 	if s, ok := sink.(interface{ Binary() bool }); ok {
 		r.binary = s.Binary()
+	}
+	if err := r.admitDefiner(); err != nil {
+		return wire.OK{}, err
 	}
 	if p.Fast == nil {
 		if err := r.b.AdmitEffects(nil, p); err != nil {
