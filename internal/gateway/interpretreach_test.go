@@ -7,14 +7,15 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
 )
 
-// codeFromOtherDatabases checks that no server runs a gateway's routine, or skips its trigger, for a
-// statement in a compact database.
+// codeFromOtherDatabases checks that no server runs a gateway's routine, or skips its trigger, for
+// a statement in a compact database.
 func (b *fixture) codeFromOtherDatabases(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	b.addDatabase(t, "wide", "code", 0x10, `{"sharded": true}`)
 	b.addDatabase(t, "near", "code", 0x10, `{"sharded": false}`)
 	wide, near := connect(t, b.addr, "wide"), connect(t, b.addr, "near")
-	expectAll(t, wide, "CREATE TABLE t (id int PRIMARY KEY, n int) SHARD BY (id)", "INSERT INTO t VALUES (1, 0), (4, 0)",
+	expectAll(t, wide, "CREATE TABLE t (id int PRIMARY KEY, n int) SHARD BY (id)",
+		"INSERT INTO t VALUES (1, 0), (4, 0)",
 		"CREATE TABLE home (id int PRIMARY KEY)",
 		"CREATE FUNCTION total() RETURNS int READS SQL DATA RETURN (SELECT COUNT(*) FROM t)")
 	expectAll(t, near, "CREATE PROCEDURE echo(x int) SET @x = x", "CALL echo(wide.total())", "SELECT @x => 2",

@@ -2,6 +2,9 @@ package stored
 
 import (
 	"cmp"
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/hex"
 	"math"
 	"slices"
 	"strconv"
@@ -252,17 +255,25 @@ func useClientName(edits *parse.Edits, text []byte, mode parse.Mode, db *catalog
 
 const hiddenPrefix = "pelorus.local"
 
-func hiddenName(i int) string { return hiddenPrefix + strconv.Itoa(i) }
+// hiddenSecret keeps users from deriving each other's names of hidden variables.
+var hiddenSecret = rand.Text()
+
+// hiddenName returns the name of a user's ith hidden variable. One user's code can invoke that of
+// another on the same connection, which could read or assign a variable if it knew the name.
+func hiddenName(user string, i int) string {
+	sum := sha256.Sum256([]byte(hiddenSecret + user))
+	return hiddenPrefix + hex.EncodeToString(sum[:12]) + "." + strconv.Itoa(i)
+}
 
 // hide returns the name of a user variable that has a value until unhide is called. typed is an
 // expression with its exact type, and collation that of a string.
 func (r *Runner) hide(literal, typed, collation string) (string, error) {
-	name := hiddenName(r.hidden)
+	name := hiddenName(r.session.User().Name.String(), len(r.hidden))
 	if err := r.vars.SetTyped(name, literal, typed, collation); err != nil {
 		return "", err
 	}
-	r.hidden++
-	r.mostHidden = max(r.mostHidden, r.hidden)
+	r.hidden = append(r.hidden, name)
+	r.everHidden[name] = true
 	return name, nil
 }
 
@@ -275,8 +286,10 @@ func (r *Runner) hideString(d datum) (string, error) {
 
 // unhide removes the user variables that hide has made since there were count of them.
 func (r *Runner) unhide(count int) {
-	for ; r.hidden > count; r.hidden-- {
-		r.vars.Unset(hiddenName(r.hidden - 1))
+	for len(r.hidden) > count {
+		last := len(r.hidden) - 1
+		r.vars.Unset(r.hidden[last])
+		r.hidden = r.hidden[:last]
 	}
 }
 

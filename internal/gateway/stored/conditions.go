@@ -118,7 +118,7 @@ func (f *frame) instruction(run func() error) (next jump, wasHandled bool, err e
 	if err := f.pace(); err != nil {
 		return jump{}, false, err
 	}
-	hidden := f.hidden
+	hidden := len(f.hidden)
 	f.raised = nil
 	err = run()
 	f.unhide(hidden)

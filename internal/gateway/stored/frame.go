@@ -225,7 +225,7 @@ func (f *frame) test(condition func() (bool, error)) (holds, isOver bool, next j
 }
 
 func (f *frame) branch(x *program.If) (jump, error) {
-	defer f.unhide(f.hidden)
+	defer f.unhide(len(f.hidden))
 	operand := ""
 	if x.Operand != nil {
 		// The user variable must outlast the instruction, which removes those that it makes.

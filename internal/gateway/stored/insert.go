@@ -157,10 +157,9 @@ func (ins *inserter) noticesBatches() bool {
 			isOtherDatabase := tokens.At(i+1).Word == "." && ins.st.Plan.Env.VSchema.Database(token.Name) != nil
 			// Foreign keys can lead from another table to this one.
 			followsAfterTrigger := hasBoth && t.Timing == "BEFORE"
-			mayReachTable := table != nil && (table.Name == ins.def.Name ||
-				table.View != nil ||
-				len(table.AllTriggers()) > 0 ||
-				followsAfterTrigger)
+			hasCode := table != nil && (table.View != nil || len(table.AllTriggers()) > 0)
+			isAffected := table != nil && (table.Name == ins.def.Name || followsAfterTrigger)
+			mayReachTable := hasCode || isAffected
 			namesOtherCode := isRoutine || isOtherDatabase
 			if token.Variable != "" || namesOtherCode || mayReachTable {
 				return true
@@ -522,7 +521,7 @@ func (ins *inserter) storeOrResolve(r *row) error {
 // storeUnlessDuplicate inserts a row, unless another has one of its keys. It then locks that row as
 // an upsert does. After a plain INSERT, two clients would each have a shared lock, and deadlock.
 func (ins *inserter) storeUnlessDuplicate(r *row) (isRefused bool, _ error) {
-	defer ins.unhide(ins.hidden)
+	defer ins.unhide(len(ins.hidden))
 	sql, err := ins.insertSQL("INSERT"+ins.ignoreSQL(), r)
 	if err != nil {
 		return false, err

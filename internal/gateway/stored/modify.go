@@ -248,11 +248,13 @@ func (w *writer) update(x *parse.UpdateStmt) error {
 	})
 }
 
-// hasGroupFunction reports whether a value calls an aggregate or window function outside its subqueries.
+// hasGroupFunction reports whether a value calls an aggregate or window function outside its
+// subqueries.
 func hasGroupFunction(a parse.Assignment) (found bool) {
 	parse.Walk(a.Value, func(n parse.Node) bool {
 		call, isCall := n.(*parse.FuncCall)
-		found = found || isCall && (call.Over != nil || semantics.IsAggregate(call))
+		isOverRows := isCall && (call.Over != nil || semantics.IsAggregate(call))
+		found = found || isOverRows
 		_, isQuery := n.(parse.Query)
 		return !isQuery
 	})
@@ -361,7 +363,7 @@ func (w *writer) compileAssignments(
 		})
 	}
 	return func(i int, r, inserted *row) (datum, error) {
-		defer w.unhide(w.hidden)
+		defer w.unhide(len(w.hidden))
 		s, to := all[i].SQL, []*catalog.Type{&w.def.Columns[columns[i]].Type}
 		env := environment{load: func(v *program.Variable) datum {
 			if v.Storage == program.OldRow {

@@ -266,7 +266,7 @@ func (c *caller) runRounds() (_ *rowSet, ok wire.OK, _ error) {
 
 // runOnce runs the query with the results so far, and returns the entries that it has noted.
 func (c *caller) runOnce(rows *rowSet) (_ Outcome, missed []string) {
-	defer c.unhide(c.hidden)
+	defer c.unhide(len(c.hidden))
 	var edits parse.Edits
 	changed, err := c.replaceCalls(&edits, c.sql.Tree, nil)
 	if err == nil {

@@ -8,6 +8,7 @@ package stored
 import (
 	"cmp"
 	"errors"
+	"maps"
 	"slices"
 	"time"
 
@@ -143,8 +144,8 @@ type Runner struct {
 	hasSkippedHandler bool
 	// raised has the warnings of the running instruction.
 	raised []backend.Warning
-	// hidden counts the user variables in use for values; see hide.
-	hidden, mostHidden int
+	// hidden has the user variables in use for values; see hide.
+	hidden []string
 	// idleSteps counts the instructions since the last statement on a server.
 	idleSteps int
 	// rowsOfCalls adds up the rows that the statements of all code have changed.
@@ -153,7 +154,10 @@ type Runner struct {
 	// These last until the outermost Run returns.
 	programs map[any]*program.Program
 	definers map[string]*users.Account
-	// writes counts the statements with which functions and triggers have written each "database.table".
+	// everHidden has the names that have been in hidden.
+	everHidden map[string]bool
+	// writes counts the statements with which functions and triggers have written each
+	// "database.table".
 	writes map[string]int
 }
 
@@ -177,12 +181,12 @@ func (r *Runner) Run(st Statement) (ok wire.OK, warnings []backend.Warning, err 
 	}
 	if r.depth == 0 {
 		r.programs, r.definers = map[any]*program.Program{}, map[string]*users.Account{}
-		r.writes = map[string]int{}
+		r.writes, r.everHidden = map[string]int{}, map[string]bool{}
 		r.hasSignaled, r.hasSkippedHandler, r.locksReads = false, false, false
 	}
 	wasInTxn := r.back.Tx.Open() || !r.back.Tx.Autocommit
 	r.depth++
-	outerRaised, outerEnv, hidden := r.raised, r.env, r.hidden
+	outerRaised, outerEnv, hidden := r.raised, r.env, len(r.hidden)
 	r.raised, r.env = nil, st.Plan.Env
 	defer func() {
 		r.raised, r.env = outerRaised, outerEnv
@@ -222,14 +226,10 @@ func (r *Runner) finish() {
 	for _, definer := range r.definers {
 		usedOtherRights = usedOtherRights || definer != nil && definer.Name != r.session.User().Name
 	}
-	if usedOtherRights && r.mostHidden > 0 {
-		names := make([]string, r.mostHidden)
-		for i := range names {
-			names[i] = hiddenName(i)
-		}
-		r.back.ClearVariables(names)
+	if usedOtherRights && len(r.everHidden) > 0 {
+		r.back.ClearVariables(slices.Sorted(maps.Keys(r.everHidden)))
 	}
-	r.programs, r.definers, r.writes, r.mostHidden = nil, nil, nil, 0
+	r.programs, r.definers, r.writes, r.everHidden = nil, nil, nil, nil
 }
 
 // run runs a step, and adds its warnings to those of the running instruction.

@@ -124,7 +124,8 @@ func (r *Runner) write(st Statement, op *plan.Interpret) (wire.OK, error) {
 func keyOf(p *plan.Plan, target *plan.InterpretTarget) []int {
 	key := program.RowKey(target.Def)
 	t := p.Env.VSchema.Database(target.Database.Name).Table(target.Def.Name)
-	if key == nil || t == nil || t.Primary() == nil || !t.ShardLocal(vschema.UniqueKeys) {
+	hasLocalKeys := t != nil && t.Primary() != nil && t.ShardLocal(vschema.UniqueKeys)
+	if key == nil || !hasLocalKeys {
 		return key
 	}
 	// After this opt-out, each shard can have a row with the same key.

@@ -153,7 +153,7 @@ func TestGatewaysRunRoutines(t *testing.T) {
 		"DELETE FROM a": "",
 		"BEGIN PREPARE s FROM @text; EXECUTE s; END":           "",
 		"BEGIN XA START 'x'; DELETE FROM a; END":               "XA",
-		"SELECT id FROM a USING NEWER SYNTAX":                     "NEWER",
+		"SELECT id FROM a USING NEWER SYNTAX":                  "NEWER",
 		"FOR r IN (SELECT * FROM a) DO DELETE FROM b; END FOR": "FOR",
 	} {
 		err := s.CheckDDL("shop", []string{"CREATE PROCEDURE p() " + body}, noRows)

@@ -51,8 +51,8 @@ type Env struct {
 	Replayable bool
 	// SkipsGatewayTriggers is true for a write whose triggers the gateway is firing.
 	SkipsGatewayTriggers bool
-	// LocksInFunctions is true for a query that stands for an expression of stored code or of a write.
-	// The functions of such an expression read the latest rows, and lock them.
+	// LocksInFunctions is true for a query that stands for an expression of stored code or of a
+	// write. The functions of such an expression read the latest rows, and lock them.
 	LocksInFunctions bool
 	// FillsNewTable is true for the INSERT that stands for the query of CREATE TABLE ... SELECT.
 	FillsNewTable bool

@@ -42,7 +42,8 @@ func (b *builder) createSelect(x *parse.DDLStmt, database *vschema.Database) (*p
 	homeMayRun := !database.Sharded && !a.callsGatewayFunction(database)
 	if !lacksTable {
 		// With LIMIT 0, there are no rows to put on the right shards.
-		staysOnShard := homeMayRun || database.Sharded && x.Temporary && a.runsAtHome(database)
+		fillsTemporaryAtHome := database.Sharded && x.Temporary && a.runsAtHome(database)
+		staysOnShard := homeMayRun || fillsTemporaryAtHome
 		if staysOnShard || a.limitsToZero() {
 			return nil, nil
 		}

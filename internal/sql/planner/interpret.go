@@ -44,11 +44,12 @@ func (b *builder) interpretTriggers(stmt parse.Statement) (*plan.Plan, error) {
 	return nil, nil
 }
 
-// interpretExpressions returns a plan for a query without tables under plan.Env.LocksInFunctions, or
-// nil if it calls no function that uses rows. A server would let that function read a snapshot.
+// interpretExpressions returns a plan for a query without tables under plan.Env.LocksInFunctions,
+// or nil if it calls no function that uses rows. A server would let that function read a snapshot.
 func (b *builder) interpretExpressions(stmt parse.Statement) *plan.Plan {
 	_, isQuery := stmt.(parse.Query)
-	applies := b.env.LocksInFunctions && isQuery && b.env.ForcedShard == "" && b.env.VSchema != nil
+	isRouted := b.env.ForcedShard == "" && b.env.VSchema != nil
+	applies := b.env.LocksInFunctions && isQuery && isRouted
 	if !applies || props.UsesOf(stmt, b.env.Mode)&props.CallsStored == 0 {
 		return nil
 	}

@@ -96,7 +96,8 @@ func (b *builder) placeStoredCode(p *plan.Plan, stmt parse.Statement) error {
 	return placer.err
 }
 
-// checkShownCalls refuses SHOW or EXPLAIN if its shard would run a function that needs other shards.
+// checkShownCalls refuses SHOW or EXPLAIN if its shard would run a function that needs other
+// shards.
 func (b *builder) checkShownCalls(p *plan.Plan, stmt parse.Statement) (err error) {
 	switch x := stmt.(type) {
 	case *parse.ShowStmt:
@@ -138,21 +139,23 @@ func (b *builder) checkShownCalls(p *plan.Plan, stmt parse.Statement) (err error
 	return err
 }
 
-// needsOtherShards reports whether a routine, which may be nil, can need rows that a shard which was
-// chosen without regard to it lacks.
+// needsOtherShards reports whether a routine, which may be nil, can need rows that a shard which
+// was chosen without regard to it lacks.
 func (b *builder) needsOtherShards(database string, def *catalog.Routine) bool {
 	db := b.database(database)
 	if def == nil || !constraint.Applies(db) {
 		return false
 	}
 	r := b.schema().Routine(db, def)
-	return r.Fault != nil || r.Key != nil && !r.OptedOut && len(db.Shards) > 1
+	followsArgument := r.Key != nil && !r.OptedOut && len(db.Shards) > 1
+	return r.Fault != nil || followsArgument
 }
 
-// checkForeignCode refuses a plan whose views or stored code make a server do in another database what
-// only gateways can. Package constraint follows code only inside its own database.
+// checkForeignCode refuses a plan whose views or stored code make a server do in another database
+// what only gateways can. Package constraint follows code only inside its own database.
 func (b *builder) checkForeignCode(p *plan.Plan, stmt parse.Statement) error {
-	if len(p.Elsewhere) == 0 || p.Class == plan.Show || b.env.ForcedShard != "" || b.env.VSchema == nil {
+	isRouted := b.env.ForcedShard == "" && b.env.VSchema != nil
+	if len(p.Elsewhere) == 0 || p.Class == plan.Show || !isRouted {
 		return nil
 	}
 	foreign := b.env.Props().ForeignOf(b.describe(p, stmt))
