@@ -21,16 +21,37 @@ func (b *fixture) codeFromOtherDatabases(t *testing.T) {
 	expectAll(t, near, "CREATE PROCEDURE echo(x int) SET @x = x", "CALL echo(wide.total())", "SELECT @x => 2",
 		"CREATE TABLE copied SELECT 1 id, wide.total() x", "SELECT x FROM copied => 2",
 		"1235 CREATE TEMPORARY TABLE brief SELECT 1 id, wide.total() x",
+		"1235 CREATE EVENT e ON SCHEDULE EVERY 1 DAY DO SET @x = wide.total()",
 		"CREATE VIEW v AS SELECT wide.total() x", "1235 SELECT * FROM v",
 		"CREATE FUNCTION f() RETURNS int READS SQL DATA RETURN wide.total()", "1235 SELECT f()",
 		"CREATE PROCEDURE counts() SET @x = 10 * wide.total()", "CALL counts()", "SELECT @x => 20",
+		"1235 CREATE EVENT e ON SCHEDULE EVERY 1 DAY DO CALL counts()",
 		"CREATE PROCEDURE adds(i int) INSERT INTO wide.home VALUES (i)", "CALL adds(1)",
 		"CREATE FUNCTION lists() RETURNS int READS SQL DATA RETURN (SELECT COUNT(*) FROM wide.home)")
 	expectAll(t, wide, "CREATE TRIGGER added AFTER INSERT ON home FOR EACH ROW UPDATE t SET n = n + 1")
 	expectAll(t, near, "CALL adds(2)", "SELECT SUM(n) FROM wide.t => 2", "SELECT lists() => 2")
+	b.eventSkipsNoTrigger(t)
 	if b.flavor != "mysql" {
 		expectAll(t, near, "BEGIN NOT ATOMIC INSERT INTO wide.home VALUES (3); END", "SELECT SUM(n) FROM wide.t => 4")
 	}
+}
+
+// eventSkipsNoTrigger has an event write a table with an inert trigger, through a procedure.
+func (b *fixture) eventSkipsNoTrigger(t *testing.T) {
+	for i := range b.servers {
+		server := connect(t, b.servers[i].Addr, "")
+		mustExec(t, server, "SET GLOBAL event_scheduler = ON")
+		defer mustExec(t, server, "SET GLOBAL event_scheduler = OFF")
+	}
+	c := connect(t, b.addr, "near")
+	expectAll(t, c, "CREATE TABLE outcome (failed int PRIMARY KEY)",
+		"CREATE EVENT e ON SCHEDULE AT NOW() DO BEGIN DECLARE failed int DEFAULT 0; "+
+			"DECLARE CONTINUE HANDLER FOR 1644 SET failed = 1; CALL adds(9); INSERT INTO outcome VALUES (failed); END")
+	awaitCatalog(t, "the event", func() bool {
+		_, rows, _ := c.QueryAll(t.Context(), "SELECT 1 FROM outcome")
+		return len(rows) > 0
+	})
+	expectAll(t, c, "SELECT failed FROM outcome => 1", "SELECT COUNT(*) FROM wide.home WHERE id = 9 => 0")
 }
 
 // codeOnRepeatedKeys checks the triggers of a table whose primary key is unique only on each shard.

@@ -56,6 +56,9 @@ func TestForgedUser(t *testing.T) {
 		}
 		allowed.execute(redo.CommitProcedure)
 		allowed.execute(gatewayfence.ReadProcedure)
+		// These run nothing without a gateway's proof.
+		allowed.execute(redo.DispatchProcedure)
+		allowed.execute(redo.UnsealProcedure)
 		allowed.add(fl.RoutineReader())
 		allowed.add(fl.TableFunctionReader()) // no database can have its name
 		got := userAccounts(fl, creds.App, &Desired{Databases: map[string]string{"shop": "shop"}},
@@ -65,6 +68,7 @@ func TestForgedUser(t *testing.T) {
 		}
 		for _, a := range got {
 			name := a.User
+			allowed.execute(redo.UserProcedure(name))
 			extra := a.grants.beyond(allowed)
 			if len(extra) > 0 || !strings.HasPrefix(name, flavor.UserAccountPrefix) ||
 				strings.Contains(strings.Join(a.grantChanges(nil), ""), "GRANT OPTION") {

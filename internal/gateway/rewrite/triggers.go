@@ -18,12 +18,15 @@ func (w *rewriter) originalBody(x *parse.ColumnRef) (_ string, ok bool) {
 		return "", false
 	}
 	without := func(text, part string) string {
-		return fmt.Sprintf("INSERT(%[1]s, LOCATE('%[2]s', %[1]s), %[3]d, '')", text, part, len(part))
+		return fmt.Sprintf("INSERT(%[1]s, LOCATE(%[2]s, %[1]s), %[3]d, '')", text, quoted(part), len(part))
 	}
 	// A server keeps the comments around a body, so the suffix is searched from the end.
 	suffix := []byte(catalog.InertSuffix)
 	slices.Reverse(suffix)
 	body := string(x.Text(w.sql))
 	original := without("REVERSE("+without(body, catalog.InertPrefix)+")", string(suffix))
-	return fmt.Sprintf("IF(LOCATE('%s', %s) > 0, REVERSE(%s), %[2]s)", catalog.InertPrefix, body, original), true
+	return fmt.Sprintf("IF(LOCATE(%s, %s) > 0, REVERSE(%s), %[2]s)", quoted(catalog.InertPrefix), body, original), true
 }
+
+// quoted returns a literal that is right in every sql_mode, for a text without backslashes.
+func quoted(text string) string { return "'" + strings.ReplaceAll(text, "'", "''") + "'" }

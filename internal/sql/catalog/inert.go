@@ -8,12 +8,14 @@ import (
 )
 
 // No session can keep a server from firing a trigger. The servers' copy of a trigger that gateways
-// run is therefore inert: its body is inside a loop that never starts. The servers still check the
-// body, and keep the trigger with its table. See docs/design/stored-code.md.
+// run is therefore inert: its body is inside a loop that never reaches it. The servers still check
+// the body, and keep the trigger with its table. See docs/design/stored-code.md.
 
-// InertPrefix and InertSuffix enclose the body of an inert trigger.
+// InertPrefix and InertSuffix enclose the body of an inert trigger. No gateway sees the writes of
+// an event, so those enter the loop and fail, rather than skip the trigger.
 const (
-	InertPrefix = "pelorus_gateway: WHILE FALSE DO "
+	InertPrefix = "pelorus_gateway: WHILE USER() LIKE 'event_scheduler@%' DO SIGNAL SQLSTATE '45000' " +
+		"SET MESSAGE_TEXT = 'An event cannot write a table whose triggers gateways fire'; "
 	InertSuffix = "; END WHILE"
 )
 

@@ -159,7 +159,7 @@ func PlanHome(s constraint.Schema, database string, home []byte) (*Change, error
 		return nil, err
 	}
 	if !bytes.Equal(home, db.Home) {
-		p.addReaders(func(reader, used, _ string) bool { return reader == database || used == database })
+		p.addReaders(func(u use) bool { return u.reader == database || u.database == database })
 	}
 	p.addFaults()
 	return p.change, nil
@@ -271,7 +271,13 @@ func (p *planner) addTableObstacles(m *Move) {
 		if c := sequenceUser(def); c != nil {
 			p.addObstacle(object, fmt.Sprintf(sequenceReason, c.Name), sequenceFix)
 		}
-		p.addReaders(func(_, database, table string) bool { return p.named(database, table) == n })
+		p.addReaders(func(u use) bool {
+			// A gateway checks the calls of other code when that runs. None sees an event.
+			db := p.before.Catalog.Database(u.database)
+			isRoutine := db.Function(u.name) != nil || db.Procedure(u.name) != nil
+			mayNeedGateway := u.isInEvent && u.database == n.database && isRoutine
+			return mayNeedGateway || p.named(u.database, u.name) == n
+		})
 	}
 }
 
@@ -308,9 +314,15 @@ func (p *planner) addFaults() {
 	}
 }
 
+// use is a qualified name in a view or stored code of the database reader.
+type use struct {
+	reader, database, name string
+	isInEvent              bool
+}
+
 // addReaders lists the views and stored code that name a table or routine of another database which
 // leaves their shard. A server evaluates them, and would find an empty table or none.
-func (p *planner) addReaders(leaves func(reader, database, name string) bool) {
+func (p *planner) addReaders(leaves func(use) bool) {
 	for _, reader := range p.change.databases {
 		shard := p.shards[reader]
 		check := func(kind, name, sql, sqlMode string) {
@@ -318,7 +330,7 @@ func (p *planner) addReaders(leaves func(reader, database, name string) bool) {
 			for t := parse.Lexemes([]byte(sql), mode); !t.Empty(); t.Next() {
 				used := p.databaseOnServers(t.At(0).Name)
 				isQualifier := used != "" && used != reader && t.At(1).Word == "."
-				if isQualifier && leaves(reader, used, t.At(2).Name) {
+				if isQualifier && leaves(use{reader, used, t.At(2).Name, kind == "event"}) {
 					p.addObstacle(kind+" "+reader+"."+name, "it uses "+used+"."+t.At(2).Name+" from another database",
 						"drop it, or create it in database "+used)
 					return

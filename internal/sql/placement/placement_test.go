@@ -153,8 +153,8 @@ var tableScripts = []script{
 		CREATE TRIGGER gd BEFORE INSERT ON d FOR EACH ROW SET NEW.n = 1 => !WHILE
 		CREATE TRIGGER own BEFORE INSERT ON d FOR EACH ROW pelorus_gateway: WHILE FALSE DO DO 1; END WHILE => error PLR1806 && reserved
 		ALTER TABLE c SHARD BY (id) => inert [a b] && moves
-		CREATE TRIGGER ga2 BEFORE INSERT ON a FOR EACH ROW SET NEW.n = 1; => ROW pelorus_gateway: WHILE FALSE DO SET NEW.n = 1; END WHILE; && !inert
-		/*!50003 CREATE*/ /*!50003 TRIGGER gd2 AFTER INSERT ON d FOR EACH ROW FOLLOWS gd DELETE FROM c */ => FOLLOWS gd pelorus_gateway: WHILE FALSE DO DELETE FROM c; END WHILE */ && inert [d]
+		CREATE TRIGGER ga2 BEFORE INSERT ON a FOR EACH ROW SET NEW.n = 1; => ROW pelorus_gateway: WHILE && fire'; SET NEW.n = 1; END WHILE; && !inert
+		/*!50003 CREATE*/ /*!50003 TRIGGER gd2 AFTER INSERT ON d FOR EACH ROW FOLLOWS gd DELETE FROM c */ => FOLLOWS gd pelorus_gateway: WHILE && fire'; DELETE FROM c; END WHILE */ && inert [d]
 		CREATE TRIGGER IF NOT EXISTS gd2 AFTER INSERT ON d FOR EACH ROW DO 1 => !inert
 		ALTER TABLE d DROP PRIMARY KEY
 		CREATE TRIGGER gd3 AFTER DELETE ON d FOR EACH ROW DO 1 => error PLR1660 && without a primary key
@@ -212,10 +212,10 @@ var keyScripts = []script{
 		CREATE TABLE b (id INT PRIMARY KEY, a INT, CONSTRAINT ba FOREIGN KEY (a) REFERENCES a (id) ON DELETE CASCADE)
 		CREATE TABLE c (id INT PRIMARY KEY, b INT, a INT, CONSTRAINT cb FOREIGN KEY (b) REFERENCES b (id) ON DELETE CASCADE, CONSTRAINT ca FOREIGN KEY (a) REFERENCES a (id) ON DELETE SET NULL)
 		CREATE TABLE d (c INT, CONSTRAINT dc FOREIGN KEY (c) REFERENCES c (id)) SHARD BY (c) => DROP FOREIGN KEY ba && DROP FOREIGN KEY cb && !FOREIGN KEY ca
-		CREATE TRIGGER g AFTER DELETE ON b FOR EACH ROW SET @a = 1 => WHILE FALSE DO SET @a = 1; && !inert
+		CREATE TRIGGER g AFTER DELETE ON b FOR EACH ROW SET @a = 1 => gateways fire'; SET @a = 1; && !inert
 		DROP TRIGGER g
 		CREATE TRIGGER g BEFORE UPDATE ON d FOR EACH ROW SET @a = 1
-		CREATE TRIGGER h BEFORE UPDATE ON b FOR EACH ROW SET NEW.a = 1 => WHILE FALSE DO SET NEW.a = 1;
+		CREATE TRIGGER h BEFORE UPDATE ON b FOR EACH ROW SET NEW.a = 1 => gateways fire'; SET NEW.a = 1;
 		DROP TRIGGER h
 		CREATE PROCEDURE p() BEGIN INSERT INTO b VALUES (1, 1); XA END 'x'; END => error PLR1660 && foreign key ba
 		CREATE PROCEDURE p() INSERT INTO a VALUES (1)
@@ -441,6 +441,20 @@ func TestNewKeysOnNewColumns(t *testing.T) {
 		if got != want {
 			t.Errorf("%s: got %q, want %q", column, got, want)
 		}
+	}
+}
+
+func TestEventOfAnotherDatabase(t *testing.T) {
+	c := newCluster(t, catalogtest.MySQL, "")
+	c.mustRun(t, "USE one", "CREATE TABLE p (id INT PRIMARY KEY)",
+		"CREATE PROCEDURE sweep() DELETE FROM p",
+		"CREATE EVENT near.e ON SCHEDULE EVERY 1 DAY DO CALL one.sweep()")
+	change, err := Plan(c.Schema, statement(t, "one", "ALTER TABLE p SHARD BY (id)"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if len(change.Obstacles) != 1 || change.Obstacles[0].Object != "event near.e" {
+		t.Errorf("got the obstacles %v", change.Obstacles)
 	}
 }
 
