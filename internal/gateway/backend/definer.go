@@ -86,9 +86,8 @@ func (b *Backend) dependsOnAccount(p *plan.Plan) bool {
 	if runsCode || p.ReadsMetadata {
 		return true
 	}
-	schemas := b.cfg.Targets.Current().Catalog
 	return slices.ContainsFunc(p.Needs, func(n plan.Need) bool {
-		table := schemas.Table(n.Database, n.Table)
+		table := b.cfg.Targets.Current().Catalog.Table(n.Database, n.Table)
 		return route.SystemSchema(n.Database) || table != nil && table.View != nil
 	})
 }

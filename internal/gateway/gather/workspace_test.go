@@ -231,8 +231,9 @@ func TestStatementsAreBounded(t *testing.T) {
 	}
 	w.Close(t.Context())
 	received := server.take()
-	wantPrefixes(t, received[len(received)-1:],
-		"SET @_pelorus_1 = NULL,@_pelorus_2 = NULL,@_pelorus_3 = NULL,@_pelorus_4")
+	wantPrefixes(t, received[len(received)-3:],
+		"SET @_pelorus_1 = NULL,@_pelorus_2 = NULL,@_pelorus_3 = NULL,@_pelorus_4",
+		"SET sql_mode = DEFAULT", sessionSettings)
 }
 
 func TestConnectionReuse(t *testing.T) {

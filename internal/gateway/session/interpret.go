@@ -97,8 +97,9 @@ func (h codeHost) placeholders() map[int]stored.Placeholder {
 	if s.stmt.preparedText == nil {
 		return nil
 	}
-	tree, err := parse.Parse(s.stmt.preparedText, s.back.Mode)
-	call, isCall := props.Body(tree).(*parse.CallStmt)
+	prepared := text{sql: s.stmt.preparedText}
+	err := s.parse(&prepared)
+	call, isCall := props.Body(prepared.tree).(*parse.CallStmt)
 	if err != nil || !isCall {
 		return nil
 	}
@@ -274,17 +275,11 @@ func (h codeHost) checkDefinerStep(q *query) error {
 		in, table, _ := strings.Cut(name, ".")
 		def := schemas.Table(in, table)
 		if def != nil && def.View != nil {
-			isSafe = isSafe && !def.View.Invoker && !callsFunction(def.View, h.s.back.Mode)
+			isSafe = isSafe && !def.View.Invoker && !props.ViewCallsFunction(def.View, h.s.back.Mode)
 		}
 	}
 	if !isSafe {
 		return refuse("a routine or view that would run with the caller's privileges")
 	}
 	return nil
-}
-
-func callsFunction(view *catalog.View, mode parse.Mode) bool {
-	mode = mode.WithSQLMode("")
-	tree, err := parse.Parse([]byte(view.Definition), mode)
-	return err != nil || props.UsesOf(tree, mode)&props.CallsStored != 0
 }

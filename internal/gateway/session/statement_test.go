@@ -81,8 +81,9 @@ func TestStatementsAreParsedOnce(t *testing.T) {
 	}
 }
 
-// The count above is complete only if nothing bypasses Session.parse. The one exception is the
-// text that a shard has run for a write in a transaction, which the redo log must judge.
+// The count above is complete only if nothing bypasses Session.parse. The exceptions are texts
+// for a shard: a write in a transaction, which the redo log must judge, and a statement that runs
+// as a definer, whose names must be qualified.
 func TestOneCallOfTheParser(t *testing.T) {
 	var callers []string
 	for _, pattern := range []string{"*.go", "../backend/*.go", "../prepared/*.go"} {
@@ -102,7 +103,7 @@ func TestOneCallOfTheParser(t *testing.T) {
 			}
 		}
 	}
-	if len(callers) != 2 || callers[1] != "../backend/replay.go" {
-		t.Errorf("parse.Parse is called in %v, want only Session.parse and Backend.analyze", callers)
+	if want := "compile.go ../backend/definercall.go ../backend/replay.go"; strings.Join(callers, " ") != want {
+		t.Errorf("parse.Parse is called in %v, want only %s", callers, want)
 	}
 }

@@ -391,3 +391,10 @@ func assignedSettings(code parse.Cursor, params []catalog.Param) (names []string
 	}
 	return names
 }
+
+// ViewCallsFunction reports whether the query of a view may itself call a stored function.
+func ViewCallsFunction(view *catalog.View, mode parse.Mode) bool {
+	mode = mode.WithSQLMode("") // as a server prints it
+	tree, err := parse.Parse([]byte(view.Definition), mode)
+	return err != nil || UsesOf(tree, mode)&CallsStored != 0
+}
