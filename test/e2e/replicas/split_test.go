@@ -1,6 +1,7 @@
 package replicas
 
 import (
+	"errors"
 	"fmt"
 	"strconv"
 	"strings"
@@ -164,9 +165,16 @@ func testLag(fx fixture) {
 		resume()
 	}
 	reader.exec("SET max_replica_lag = 1")
+	// A new catalog can send the reader to the primary before the replicas are a second behind.
+	fx.WaitFor("a read that avoids a lagging replica", func() error {
+		reader.value(read)
+		if fx.metric(`split_reads_total.outcome="lagging`) < 1 {
+			return errors.New("none has been counted")
+		}
+		return nil
+	})
 	fx.await(reader, false, point)
 	reader.expect("-1", read)
-	fx.expectCounted(`split_reads_total.outcome="lagging`)
 	fx.expectCounted("replica_lag_seconds")
 	resume()
 	fx.await(writer, true, point)
