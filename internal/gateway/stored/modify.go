@@ -454,6 +454,12 @@ func (w *writer) updateRow(
 		}
 		assignments = append(assignments, value.Ident(w.def.Columns[column].Name)+" = "+sql)
 	}
+	_, isUpsert := w.sql.Tree.(*parse.InsertStmt)
+	// MariaDB's upsert fires no AFTER trigger for a row that stays as it is.
+	firesOnlyForChange := w.mariaDB && isUpsert
+	if assignments == nil && firesOnlyForChange {
+		return false, true, nil
+	}
 	if assignments == nil {
 		return false, true, w.fireAfter("UPDATE", r)
 	}
@@ -466,14 +472,16 @@ func (w *writer) updateRow(
 	// MariaDB gives no warning for a duplicate key.
 	isSilentDuplicate := w.mariaDB && !isChanged && r.differs()
 	r.isSkipped = skippedFor != 0 || w.ignores && isSilentDuplicate
-	// A server fires the AFTER triggers of a row that an UPDATE has tried to store, even in vain.
-	_, isUpsert := w.sql.Tree.(*parse.InsertStmt)
 	if isUpsert && w.ignores && isSilentDuplicate { // its upsert does give one
 		w.warn(backend.Warning{Level: "Warning", Code: errno.DuplicateEntry, Text: "Duplicate entry"})
 	}
+	// A server fires the AFTER triggers of a row that an UPDATE has tried to store, even in vain.
 	failsCheck := skippedFor == errno.CheckViolated || skippedFor == errno.MariaDBCheckViolated
 	if failsCheck || r.isSkipped && isUpsert {
 		return false, false, nil
+	}
+	if firesOnlyForChange && !isChanged {
+		return false, true, nil
 	}
 	return isChanged, true, w.fireAfter("UPDATE", r)
 }

@@ -193,7 +193,6 @@ UPDATE account SET visits = visits WHERE id = 1
 UPDATE account SET email = 'same' ORDER BY id
 UPDATE account SET email = 'same' WHERE id = 1
 INSERT IGNORE INTO account (id, email) VALUES (1, 'q'), (20, 'SAME'), (21, 'r')
-INSERT INTO account (id, email) VALUES (22, 's'), (1, 't')
 @mysql INSERT INTO account (id, email, visits) VALUES (23, 'Same', 9), (24, 'u', 1), (21, 'v', 0) AS new
   ON DUPLICATE KEY UPDATE visits = account.visits + new.visits
 @mariadb INSERT INTO account (id, email, visits) VALUES (23, 'Same', 9), (24, 'u', 1), (21, 'v', 0)
@@ -217,8 +216,9 @@ INSERT INTO line VALUES (1, @last), (4, @last), (6, @last)
 CREATE TRIGGER line_up AFTER UPDATE ON line FOR EACH ROW INSERT INTO trail (what) VALUES (CONCAT(OLD.id, '>', NEW.id))
 @mariadb UPDATE IGNORE line SET id = 4 ORDER BY id
 @mariadb INSERT IGNORE INTO line VALUES (1, 0) ON DUPLICATE KEY UPDATE id = 4
--- The refusal uses up IDs of trail, so it comes last.
+-- The failures use up different numbers of the IDs of trail, so they come last.
 INSERT INTO account (id, email) VALUES (30, 'y'), (31, 'z')
+INSERT INTO account (id, email) VALUES (22, 's'), (30, 't')
 @refused UPDATE IGNORE account SET email = 'same' ORDER BY id
 
 @section cascades fire no trigger
