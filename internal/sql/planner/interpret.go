@@ -317,7 +317,7 @@ func (a *analysis) interpretTarget(stmt parse.Statement) (*plan.InterpretTarget,
 // callsGatewayFunction reports whether the statement calls a function that the home of db may be
 // unable to run.
 func (a *analysis) callsGatewayFunction(db *vschema.Database) bool {
-	op, err := a.gatewayFunctions(a.Root.Node.(parse.Statement))
+	op, err := a.gatewayFunctions(a.Root.Node)
 	if err != nil {
 		return true
 	}
