@@ -41,14 +41,25 @@ func (b *fixture) inertTriggers(t *testing.T) {
 	}
 
 	const listing = " FROM information_schema.TRIGGERS g WHERE TRIGGER_SCHEMA = 'shop' AND TRIGGER_NAME = "
-	for sql, want := range map[string]string{
+	const labeled = "l: BEGIN SET NEW.n = 1; END l"
+	cases := map[string]string{
+		"SELECT *" + listing + "'n3'":                                                                  labeled,
+		"SELECT * FROM (SELECT g.*" + listing + "'n3') d":                                              labeled,
+		"SELECT * FROM information_schema.triggers WHERE action_statement LIKE 'l:%' ORDER BY created": labeled,
+		"SELECT * FROM information_schema.triggers JOIN information_schema.schemata ON " +
+			"schema_name = trigger_schema WHERE trigger_name = 'n3'": labeled,
+
 		"SHOW CREATE TRIGGER n1":                                insert,
 		"SHOW CREATE TRIGGER n2":                                "SET @n = 1 /* ; END WHILE */",
-		"SHOW TRIGGERS WHERE `Trigger` = 'n3'":                  "l: BEGIN SET NEW.n = 1; END l",
-		"SELECT ACTION_STATEMENT" + listing + "'n3'":            "l: BEGIN SET NEW.n = 1; END l",
+		"SHOW TRIGGERS WHERE `Trigger` = 'n3'":                  labeled,
+		"SELECT ACTION_STATEMENT" + listing + "'n3'":            labeled,
 		"SELECT UPPER(g.action_statement) x" + listing + "'n1'": "VALUES (NEW.ID + LENGTH(",
 		"SELECT ACTION_STATEMENT" + listing + "'p1'":            "SET NEW.n = 1",
-	} {
+	}
+	if !c.IsMariaDB() {
+		cases["TABLE information_schema.TRIGGERS ORDER BY TRIGGER_NAME <> 'n3' LIMIT 1"] = labeled
+	}
+	for sql, want := range cases {
 		_, rows, err := c.QueryAll(t.Context(), sql)
 		var got string
 		for _, v := range slices.Concat(rows...) {
@@ -58,6 +69,21 @@ func (b *fixture) inertTriggers(t *testing.T) {
 		if err != nil || hasWrapper || !strings.Contains(got, want) {
 			t.Errorf("%s: got %s, %v, want %s", sql, got, err, want)
 		}
+	}
+	// A session that has selected a shard sees its server as it is.
+	describe := func(database string) (names []string, body string) {
+		columns, rows, err := b.dial(t, database).QueryAll(t.Context(), "SELECT action_statement, g.*"+listing+"'n3'")
+		if err != nil || len(rows) != 1 {
+			t.Fatalf("%s has the triggers %v, %v", database, rows, err)
+		}
+		for _, column := range columns {
+			names = append(names, column.Name)
+		}
+		return names, rows[0][0].String()
+	}
+	got, _ := describe("shop")
+	if want, body := describe("shop:-80"); !slices.Equal(got, want) || !strings.Contains(body, catalog.InertPrefix) {
+		t.Errorf("the columns are %v; a server has %v, and the body %s", got, want, body)
 	}
 	runOrRefuse(t, c, "DROP TABLE noted, plain")
 }

@@ -66,9 +66,6 @@ type Values struct {
 	// HasIndexTables reports whether information_schema can list the tables of global indexes. It
 	// may be nil.
 	HasIndexTables func() bool
-	// KeepsInertBodies is true for a session that has selected a shard, and sees that server as it
-	// is.
-	KeepsInertBodies bool
 	// Binlog is nil unless the cluster has a merged binlog, or the client expects one.
 	Binlog Binlog
 }
@@ -136,9 +133,6 @@ func rewrite(stmt parse.Statement, sql []byte, items []parse.SelectItem, mode pa
 		operands: map[parse.Node]bool{}, stored: map[parse.Node]bool{}, sql: sql, mode: mode,
 	}
 	parse.Walk(stmt, w.collect)
-	if _, isQuery := stmt.(parse.Query); !isQuery { // a column of that name may be assigned
-		w.queriesTriggers = false
-	}
 	definesColumns := ddlOf(stmt) != nil
 	var edits parse.Edits
 	var changed []parse.Span
@@ -266,8 +260,6 @@ type rewriter struct {
 	setsInsertID bool
 	// listsTables is true if the statement may read one of tableListings, or triggerListing.
 	listsTables bool
-	// queriesTriggers is true if the statement is a query that may read triggerListing.
-	queriesTriggers bool
 	// plain contains the values that are only compared or stored. Their type does not matter, and
 	// the planner needs a literal to route by them.
 	plain  map[parse.Node]bool
@@ -341,8 +333,6 @@ func (w *rewriter) collect(n parse.Node) bool {
 	switch x := n.(type) {
 	case *parse.TableRef:
 		w.listsTables = w.listsTables || w.isTableListing(x.Table)
-		isTriggers := w.isTableListing(x.Table) && strings.EqualFold(x.Table.Name.Name, triggerListing)
-		w.queriesTriggers = w.queriesTriggers || isTriggers
 	case *parse.TableStmt:
 		w.listsTables = w.listsTables || w.isTableListing(x.Table)
 	case *parse.InsertStmt:
@@ -462,7 +452,6 @@ func (w *rewriter) value(n parse.Node) (string, bool) {
 		if x.Table.Name.Name == "" && strings.EqualFold(x.Name.Name, "CURRENT_USER") {
 			return String(w.v.currentUser()), true
 		}
-		return w.originalBody(x)
 	}
 	return "", false
 }

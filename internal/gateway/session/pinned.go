@@ -32,8 +32,7 @@ func (s *Session) Values() *rewrite.Values {
 		WriteTimeout: s.resp.Conn.WriteTimeout(),
 		MaxPacket:    s.shared.Limits.MaxPacket, Completion: s.vars.CompletionType(), LockHolders: s.back.LockHolders,
 		DDLStrategy: s.vars.DDLStrategy().String(), HasIndexTables: s.shared.mayHaveIndexTables,
-		KeepsInertBodies: s.back.Route.Scope.Shard != "",
-		TypedVars:        s.vars.Typed(), OwnCollation: s.vars.OwnCollation, Binlog: s.binlog.Values(),
+		TypedVars: s.vars.Typed(), OwnCollation: s.vars.OwnCollation, Binlog: s.binlog.Values(),
 	}
 	if s.user.client != nil {
 		v.Definer = s.user.account.Name.User

@@ -83,7 +83,7 @@ func (a *analysis) routeSystem(shards *routing) (*routing, *editor) {
 		names := []string{database}
 		staysAsIs := func(s *semantics.Source) bool {
 			changesValues := a.b.metadataColumns(s) != "*" && !resistsFilter(s)
-			return !changesValues && len(a.b.remoteKeysIn(s, names)) == 0
+			return !changesValues && a.b.wrappedBodyOf(s) == nil && len(a.b.remoteKeysIn(s, names)) == 0
 		}
 		switch edited := slices.DeleteFunc(tables, staysAsIs); {
 		case len(edited) == 0:
@@ -263,10 +263,13 @@ func (a *analysis) onlyDatabase(tables []*semantics.Source) (database string) {
 
 // metadataColumns returns the select list for a table of information_schema. It hides
 // ddl.CheckMark, because migration tools look a constraint up before they drop it. It also has the
-// sizes of sharded tables.
+// sizes of sharded tables, and the original bodies of stored code.
 func (b *builder) metadataColumns(s *semantics.Source) string {
 	if b.root().sizes != nil && listsTables(s) {
 		return b.columnsWithSizes()
+	}
+	if body := b.wrappedBodyOf(s); body != nil {
+		return body.selectList()
 	}
 	if b.env.Mode.MariaDB || databaseColumn(s) == "" {
 		return "*"

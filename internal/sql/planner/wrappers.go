@@ -1,0 +1,79 @@
+package planner
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+)
+
+// The servers' copy of some stored code has a wrapper around its body, so that only gateways run
+// it. A query on information_schema reads a derived table that has the bodies without it.
+
+// wrappedBody is a column of information_schema whose values can have a wrapper.
+type wrappedBody struct {
+	table, column string
+	// prefix and suffix form the wrapper. They are ASCII, without backslashes.
+	prefix, suffix string
+	// before and after are the select lists of the table's other columns, on both flavors.
+	before, after string
+}
+
+var wrappedBodies = []wrappedBody{{
+	table: "TRIGGERS", column: "ACTION_STATEMENT", prefix: catalog.InertPrefix, suffix: catalog.InertSuffix,
+	before: "TRIGGER_CATALOG, TRIGGER_SCHEMA, TRIGGER_NAME, EVENT_MANIPULATION, EVENT_OBJECT_CATALOG, " +
+		"EVENT_OBJECT_SCHEMA, EVENT_OBJECT_TABLE, ACTION_ORDER, ACTION_CONDITION",
+	after: "ACTION_ORIENTATION, ACTION_TIMING, ACTION_REFERENCE_OLD_TABLE, ACTION_REFERENCE_NEW_TABLE, " +
+		"ACTION_REFERENCE_OLD_ROW, ACTION_REFERENCE_NEW_ROW, CREATED, SQL_MODE, DEFINER, CHARACTER_SET_CLIENT, " +
+		"COLLATION_CONNECTION, DATABASE_COLLATION",
+}}
+
+// wrappedBodyOf returns the column of s in which the query could see a wrapper, or nil.
+func (b *builder) wrappedBodyOf(s *semantics.Source) *wrappedBody {
+	at := slices.IndexFunc(wrappedBodies, func(w wrappedBody) bool {
+		return databaseColumn(s) != "" && strings.EqualFold(s.Ref.Table.Name.Name, w.table)
+	})
+	if at < 0 || b.env.VSchema == nil {
+		return nil
+	}
+	// Only a spread database has wrappers.
+	isSpread := func(db *vschema.Database) bool { return db.Sharded }
+	if !slices.ContainsFunc(b.env.VSchema.Databases(), isSpread) || !b.mayRead(s, wrappedBodies[at].column) {
+		return nil
+	}
+	return &wrappedBodies[at]
+}
+
+// mayRead reports whether the block of s has a star, or the name of a column. The binder does not
+// know the columns of information_schema.
+func (b *builder) mayRead(s *semantics.Source, column string) (found bool) {
+	x := s.Block.Select // nil for MySQL's TABLE statement
+	if x == nil || slices.ContainsFunc(x.Items, func(item parse.SelectItem) bool { return item.Star }) {
+		return true
+	}
+	b.walk(x, func(n parse.Node) bool {
+		ref, isColumn := n.(*parse.ColumnRef)
+		found = found || isColumn && strings.EqualFold(ref.Name.Name, column)
+		return !found
+	})
+	return found
+}
+
+// selectList returns all columns of the table, with the original bodies.
+func (w *wrappedBody) selectList() string {
+	without := func(text, part string) string {
+		return fmt.Sprintf("INSERT(%[1]s, LOCATE(%[2]s, %[1]s), %[3]d, '')", text, plan.QuoteText(part), len(part))
+	}
+	// A server keeps the comments around a body, so the suffix is searched from the end.
+	suffix := []byte(w.suffix)
+	slices.Reverse(suffix)
+	original := without("REVERSE("+without(w.column, w.prefix)+")", string(suffix))
+	body := fmt.Sprintf("IF(LOCATE(%s, %s) > 0, REVERSE(%s), %[2]s) AS %[2]s",
+		plan.QuoteText(w.prefix), w.column, original)
+	return w.before + ", " + body + ", " + w.after
+}
