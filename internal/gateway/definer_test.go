@@ -37,6 +37,7 @@ func (b *fixture) sealedStatements(t *testing.T) {
 	call := seal(key, "banker", count)
 	expectAll(t, thief, call+" => 0", "SELECT "+redo.SecretVariable+" IS NULL => 1", "1227 "+call,
 		redo.NewSecret, "1227 "+call, "1142 "+count, "1243 EXECUTE _pelorus_definer")
+	expectAll(t, thief, seal(key, "banker", "SELECT LENGTH('"+strings.Repeat("x", 500_000)+"')")+" => 500000")
 	expectAll(t, thief, "1227 "+seal(redo.Key("guess"), "banker", count))
 	expectAll(t, thief, "1142 "+seal(key, "banker", "DELETE FROM shop.vault"))
 	expectAll(t, thief, "1142 "+seal(key, "banker", "SELECT * FROM shop.sbtest1"))

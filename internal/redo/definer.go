@@ -72,21 +72,25 @@ func (d DefinerCall) Text(key []byte, connID uint32, secret []byte) ([]byte, err
 // seal encrypts text for FROM_BASE64(AES_DECRYPT(...)).
 //
 // MariaDB 10.11 has only the mode ECB, in which equal blocks stay equal. A caller could pass
-// guesses as an argument, and look for the block of a secret value among them. Half of each block
-// is therefore its number, written in the white space that FROM_BASE64 skips.
+// guesses as an argument, and look for the block of a secret value among them. Each block
+// therefore starts with its number, written in the white space that FROM_BASE64 skips.
 func seal(secret, text []byte) ([]byte, error) {
 	cipher, err := aes.NewCipher(secret)
 	if err != nil {
 		return nil, fmt.Errorf("encrypt a statement of stored code: %w", err)
 	}
-	const half, digits = aes.BlockSize / 2, " \t\r\n"
+	const digits = " \t\r\n"
 	encoded := base64.StdEncoding.AppendEncode(nil, text)
+	width := aes.BlockSize / 2 // of the number; a long text needs more digits
+	for width < aes.BlockSize-1 && len(encoded) > (aes.BlockSize-width)<<(2*width) {
+		width++
+	}
 	out := make([]byte, 0, 2*len(encoded)+2*aes.BlockSize)
 	for number := 0; len(encoded) > 0; number++ {
-		for i := range half {
+		for i := range width {
 			out = append(out, digits[number>>(2*i)%len(digits)])
 		}
-		n := min(half, len(encoded))
+		n := min(aes.BlockSize-width, len(encoded))
 		out = append(out, encoded[:n]...)
 		encoded = encoded[n:]
 	}

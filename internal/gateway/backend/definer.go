@@ -38,7 +38,7 @@ func (r *Statement) NeedsDefiner(p *plan.Plan) bool {
 		return false
 	}
 	// Once the code has read what the caller may not, any statement can have such values in it.
-	return b.hasSecrets || b.dependsOnAccount(p) || !meetsNeeds(b.account.Load().Grants, p)
+	return b.hasSecrets || b.mayExceedDefiner(p) || !meetsNeeds(b.account.Load().Grants, p)
 }
 
 // usesDefiner is NeedsDefiner for the statement's own plan.
@@ -92,6 +92,16 @@ func (b *Backend) dependsOnAccount(p *plan.Plan) bool {
 	})
 }
 
+// mayExceedDefiner reports whether the caller's account could let p do what the definer may not.
+func (b *Backend) mayExceedDefiner(p *plan.Plan) bool {
+	// Only a server notices that an upsert or a subquery reads a column of the table being written.
+	lendsSelect := slices.ContainsFunc(p.Needs, func(n plan.Need) bool {
+		lent := b.account.Load().Grants.On(n.Database, n.Table) &^ b.definer.Grants.On(n.Database, n.Table)
+		return n.AnyOf&(grant.Update|grant.Delete) != 0 && lent.Has(grant.Select)
+	})
+	return lendsSelect || b.dependsOnAccount(p)
+}
+
 // admitDefiner must be called before r.plan runs.
 func (r *Statement) admitDefiner() error {
 	b, p := r.b, r.plan
@@ -109,13 +119,13 @@ func (r *Statement) admitDefiner() error {
 // admitAsCaller refuses a plan, which may be nil, that would lend the caller's privileges to the
 // definer's code. The server refuses what the caller may not do.
 func (b *Backend) admitAsCaller(p *plan.Plan) error {
-	if b.definer == nil || p == nil || !b.dependsOnAccount(p) {
+	if b.definer == nil || p == nil || !b.mayExceedDefiner(p) {
 		return nil
 	}
 	if b.definer.Grants.Covers(b.account.Load().Grants) {
 		return nil
 	}
-	return b.refuseForDefiner("a routine, a view or metadata in this kind of statement")
+	return b.refuseForDefiner("a routine, a view, metadata or a write-only table in this kind of statement")
 }
 
 func (b *Backend) refuseForDefiner(what string) error {

@@ -17,6 +17,21 @@ func (t *Txn) HasCreatedTemporary() bool {
 	return slices.ContainsFunc(t.shardSessions, func(p *ShardSession) bool { return p.tempTables })
 }
 
+// HasTemporary reports whether the session has a temporary table of that name on any shard of a
+// database. It sends no query unless HasCreatedTemporary is true.
+func (b *Backend) HasTemporary(database, table string) (bool, error) {
+	db := b.Route.Snapshot().Databases[database]
+	if db == nil || !b.Tx.HasCreatedTemporary() {
+		return false, nil
+	}
+	for _, sh := range db.Shards {
+		if definition, err := b.ShowTemporary(sh, table); definition != nil || err != nil {
+			return definition != nil, err
+		}
+	}
+	return false, nil
+}
+
 // ShowTemporary returns the CREATE statement of a temporary table that the session has on sh, or
 // nil if it has none of that name in sh.Database. Servers offer no list of such tables.
 func (b *Backend) ShowTemporary(sh *discovery.Shard, table string) ([]byte, error) {

@@ -2,6 +2,7 @@ package session
 
 import (
 	"context"
+	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/api/busv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -28,6 +29,14 @@ func (s *Session) accountStatement(snap *discovery.Snapshot, sql []byte) error {
 	}
 	for _, t := range st.Targets {
 		s.audit.begin(string(st.Verb), actorName(t.Name), st.Summary(t))
+	}
+	// The parser has taken USER() and an omitted name for the definer. A procedure with which users
+	// change their own passwords would give them the definer's account.
+	isDefiner := func(t grant.Target) bool { return t.Name == s.user.account.Name }
+	if s.user.isOtherDefiner() && slices.ContainsFunc(st.Targets, isDefiner) {
+		return s.fail(errcode.New(errcode.Unsupported,
+			"a change of USER() or of the definer's account, in code that the gateway runs for another definer,",
+			"name the caller's account, or give the code SQL SECURITY INVOKER"))
 	}
 	// As on a server, account statements commit implicitly.
 	if err := s.back.Commit(); err != nil {
@@ -74,7 +83,7 @@ func (s *Session) warnOfReplicaPlugin(targets []grant.Target) {
 // changeAccounts applies a statement and waits until the gateways enforce it.
 func (s *Session) changeAccounts(ctx context.Context, st *grant.Statement) error {
 	names, t := st.Users(), s.shared.Topo
-	edit, err := users.Update(ctx, t, append(st.Users(), s.user.login.User), func(e *users.Edit) error {
+	edit, err := users.Update(ctx, t, append(st.Users(), s.user.account.Name.User), func(e *users.Edit) error {
 		actor := e.Find(s.user.account.Name) // from the same transaction, so a concurrent REVOKE counts
 		if actor == nil || actor.ID != s.user.account.ID || actor.Locked {
 			return errcode.New(errcode.AccountDenied, s.user.account.Name, "the account was dropped or locked")

@@ -11,7 +11,7 @@ import (
 )
 
 func (s *Session) checkKill(id uint64, owner string) error {
-	if owner == s.user.login.User {
+	if owner == s.user.account.Name.User { // in stored code, that is the definer
 		return nil
 	}
 	// This precedes the check, so that a refused attempt is recorded too.

@@ -231,11 +231,37 @@ func (h codeHost) Catalog(database string) (*catalog.Catalog, error) {
 // running code may not. u.client must be set.
 func (u *user) hasOnlyDefinersRights() bool { return u.account.Grants.Covers(u.client.Grants) }
 
+// isOtherDefiner reports whether code is running with the privileges of another user than the
+// client.
+func (u *user) isOtherDefiner() bool { return u.client != nil && u.client.Name != u.account.Name }
+
+// mayLendPrivileges reports whether DDL may need a privilege that the client has and the definer
+// lacks. plan.Plan.Needs leaves some to the server, such as DROP for ALTER TABLE ... RENAME.
+// database is the default one.
+func (u *user) mayLendPrivileges(x *parse.DDLStmt, database string) bool {
+	onDatabase := u.account.Grants.On(cmp.Or(x.Name.Schema.Name, database), "")
+	switch {
+	case len(x.Opaque) > 0: // it may name further objects
+		return true
+	case x.Object == "TRIGGER":
+		return !onDatabase.Has(grant.Trigger)
+	case x.Object == "PROCEDURE", x.Object == "FUNCTION", strings.HasPrefix(x.Object, "PACKAGE"):
+		return !onDatabase.Has(grant.AlterRoutine)
+	case x.Temporary, x.Verb == "DROP", x.Verb == "TRUNCATE":
+		return false
+	}
+	return slices.ContainsFunc(x.Tables, func(t parse.TableName) bool {
+		in := cmp.Or(t.Schema.Name, database)
+		lent := u.client.Grants.On(in, t.Name.Name) &^ u.account.Grants.On(in, t.Name.Name)
+		return lent&(grant.Select|grant.Insert|grant.Create|grant.Drop|grant.Alter) != 0
+	})
+}
+
 // checkDefinerStep refuses a step of a definer's code that a server could run with the client's
 // privileges. The gateway has checked only the objects that the statement names.
 func (h codeHost) checkDefinerStep(q *query) error {
 	u := &h.s.user
-	if u.client == nil || u.client.Name == u.account.Name {
+	if !u.isOtherDefiner() {
 		return nil
 	}
 	refuse := func(what string) error {
@@ -252,6 +278,9 @@ func (h codeHost) checkDefinerStep(q *query) error {
 		return refuse("a statement that the gateway does not analyze")
 	}
 	schemas, database := h.s.meta.WithLoadedCatalog(q.snap).Catalog, h.s.back.Route.Scope.Database
+	if x, isDDL := props.Body(q.tree).(*parse.DDLStmt); isDDL && u.mayLendPrivileges(x, database) {
+		return refuse("DDL for which the caller has more privileges")
+	}
 	isSafe := true
 	checkRoutine := func(qualifier string, find func(*catalog.Database, string) *catalog.Routine, name string) {
 		in := cmp.Or(qualifier, database)

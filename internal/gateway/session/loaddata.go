@@ -3,9 +3,11 @@ package session
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/loaddata"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -104,6 +106,13 @@ func (s *Session) loadData(running *statement, st *parse.LoadDataStmt) error {
 			table = nil // the entry may be that of a table which a temporary one hides
 		}
 	}
+	if serverCanLoad && !targetsOneShard {
+		reaches, err := loadReachesOtherDatabase(s, st, sql, db)
+		if err != nil {
+			return s.fail(err)
+		}
+		serverCanLoad = !reaches
+	}
 	// The redo log cannot have the file, but it can have INSERT statements for its rows.
 	if serverCanLoad && s.shared.Schemas != nil && !s.back.Tx.HasCreatedTemporary() {
 		to, err := s.back.Find(snap, fast, sql, nil, nil)
@@ -131,6 +140,31 @@ func (s *Session) loadData(running *statement, st *parse.LoadDataStmt) error {
 		return s.fail(err)
 	}
 	return s.runForwarded(running)
+}
+
+// loadReachesOtherDatabase reports whether a load into db uses another database, through its SET
+// clause, a view or stored code, in a keyspace that has a spread database. The server could then
+// skip the triggers that gateways fire, or read one shard. Only the plan of an INSERT checks that.
+func loadReachesOtherDatabase(s *Session, st *parse.LoadDataStmt, sql []byte, db *discovery.Database) (bool, error) {
+	snap := s.stmt.snap
+	isSpread := func(other *vschema.Database) bool { return other.Sharded && other.Keyspace == db.Keyspace.Name }
+	if s.shared.Schemas == nil || !slices.ContainsFunc(snap.VSchema.Databases(), isSpread) {
+		return false, nil
+	}
+	if err := s.meta.LoadDatabase(db.Name, true); err != nil {
+		return false, err
+	}
+	env := s.env(s.meta.WithLoadedCatalog(snap))
+	p := &plan.Plan{Databases: []string{db.Name}, Properties: env.Props().Derive(props.Statement{
+		Src: sql, Tree: st, Class: plan.Write, Tables: []string{db.Name + "." + st.Table.Name.Name}, Database: db.Name,
+	})}
+	var d dependencies
+	d.addDatabase(db.Name, env)
+	for _, n := range planner.NeedsOf(st, env) {
+		d.addDatabase(cmp.Or(n.Alias.Database, n.Database), env)
+	}
+	d.addIndirect(p, snap, env)
+	return len(d.databases) > 1, nil
 }
 
 // loadSharded parses the client's file and inserts the rows in batches.

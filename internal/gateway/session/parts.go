@@ -31,7 +31,7 @@ func (s *Session) attachParts() {
 		Accounts: sh.Accounts, Clients: sh.Clients, Plans: sh.Plans, Insight: sh.Insight, Binlogs: sh.Binlogs,
 		Consumers: &sh.Consumers, Sealer: sh.Sealer, DefaultMode: sh.defaultMode(), MariaDB: sh.MariaDB,
 	}, own, s.meta, s.back, s.binlog)
-	s.code = stored.New(codeHost{s}, s.back, s.vars, sh.MariaDB)
+	s.code = stored.New(codeHost{s}, s.back, s.vars, sh.MariaDB, sh.Limits.MaxPacket)
 	s.audit = auditTrail{log: sh.Audit, user: &s.user, socket: s.conn.socket, back: s.back}
 	s.temporary = temporaryTables{back: s.back}
 	s.locks = lockedTables{

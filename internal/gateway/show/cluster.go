@@ -23,7 +23,8 @@ import (
 // visibleClients returns the clients of this gateway that the user may see.
 func (h *Handler) visibleClients() (list []clients.Info) {
 	for _, c := range h.cfg.Clients.List() {
-		if info := c.Info(); info.User == h.meta.User.Login().User || h.meta.Grants().Global().Has(grant.Process) {
+		info := c.Info()
+		if info.User == h.meta.User.Account().Name.User || h.meta.Grants().Global().Has(grant.Process) {
 			list = append(list, info)
 		}
 	}
@@ -35,7 +36,7 @@ func (h *Handler) Connections() (*Result, error) {
 	req := &busv1.ListConnections{Filter: new(busv1.ConnectionFilter)}
 	// As on a server, users without PROCESS see only their own connections.
 	if !h.meta.Grants().Global().Has(grant.Process) {
-		req.Filter.User = &h.meta.User.Login().User
+		req.Filter.User = &h.meta.User.Account().Name.User
 	}
 	var res bus.Connections
 	if err := h.meta.WithTopo(grant.Process, func(ctx context.Context) (err error) {
@@ -66,7 +67,7 @@ func (h *Handler) Digests(st *parse.ShowStmt) (*Result, error) {
 	req := &controlv1.ListDigestsRequest{Limit: new(uint32(insight.MaxListed))}
 	all := h.meta.Grants().Global().Has(grant.Process)
 	if !all {
-		req.User = &h.meta.User.Login().User
+		req.User = &h.meta.User.Account().Name.User
 	}
 	var res *controlv1.ListDigestsResponse
 	if err := h.meta.WithTopo(grant.Process, func(ctx context.Context) (err error) {
@@ -80,7 +81,7 @@ func (h *Handler) Digests(st *parse.ShowStmt) (*Result, error) {
 	}
 	var rows [][]string
 	for _, d := range res.GetDigests() {
-		if !all && d.GetUser() != h.meta.User.Login().User { // an empty filter matches every user
+		if !all && d.GetUser() != h.meta.User.Account().Name.User { // an empty filter matches every user
 			continue
 		}
 		advice := ""

@@ -19,10 +19,18 @@ const (
 type Rows struct {
 	Buffer
 	rows int
+	// longestTail is the most bytes that have been in memory at once.
+	longestTail int
 }
 
 // Count returns the number of rows.
 func (r *Rows) Count() int { return r.rows }
+
+// Memory estimates the bytes that are in memory while ForEachChunk runs: the tail and one chunk.
+func (r *Rows) Memory(columns int) int {
+	const readerBytes, sliceBytes = 4 << 10, 24
+	return readerBytes + len(r.Tail) + r.longestTail + min(r.rows, maxChunkRows)*(columns+1)*sliceBytes
+}
 
 // Add appends a copy of a row. It fails if the file cannot be written.
 func (r *Rows) Add(row [][]byte) error {
@@ -34,6 +42,7 @@ func (r *Rows) Add(row [][]byte) error {
 		r.Tail = append(binary.AppendUvarint(r.Tail, uint64(size)), v...)
 	}
 	r.rows++
+	r.longestTail = max(r.longestTail, len(r.Tail))
 	if len(r.Tail) < maxChunkBytes {
 		return nil
 	}

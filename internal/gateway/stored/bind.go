@@ -33,6 +33,8 @@ func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte,
 	var edits parse.Edits
 	changed := make([]parse.Span, len(s.Refs))
 	hasOneCollation := !s.MixesCollations && sharesCollation(s.Refs)
+	size := growingText{runner: r}
+	defer size.release()
 	for i, ref := range s.Refs {
 		d := env.load(ref.Variable)
 		isMariaDBJSON := r.mariaDB && mayBeJSON(d)
@@ -52,7 +54,7 @@ func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte,
 		default:
 			sql, err = r.hideString(d)
 		}
-		if err != nil {
+		if err = cmp.Or(err, size.add(len(sql))); err != nil {
 			return nil, err
 		}
 		edits.Replace(ref.Span, " "+sql+" ")
@@ -258,8 +260,8 @@ const hiddenPrefix = "pelorus.local"
 // hiddenSecret keeps users from deriving each other's names of hidden variables.
 var hiddenSecret = rand.Text()
 
-// hiddenName returns the name of a user's ith hidden variable. One user's code can invoke that of
-// another on the same connection, which could read or assign a variable if it knew the name.
+// hiddenName returns the name of a user's ith hidden variable. One user's code can make a server
+// run that of another, which could read or assign a variable if it knew the name.
 func hiddenName(user string, i int) string {
 	sum := sha256.Sum256([]byte(hiddenSecret + user))
 	return hiddenPrefix + hex.EncodeToString(sum[:12]) + "." + strconv.Itoa(i)
@@ -273,7 +275,6 @@ func (r *Runner) hide(literal, typed, collation string) (string, error) {
 		return "", err
 	}
 	r.hidden = append(r.hidden, name)
-	r.everHidden[name] = true
 	return name, nil
 }
 

@@ -315,7 +315,7 @@ func (f *frame) getDiagnostics(x *program.GetDiagnostics) (jump, error) {
 		return fail(err)
 	}
 	// The statement succeeds, and adds its own error to the conditions.
-	if err != nil {
+	if err != nil && len(current.Warnings) < backend.MaxWarnings {
 		my := backend.ToMySQLError(err)
 		current.Warnings = append(current.Warnings,
 			backend.Warning{Level: "Error", Code: my.Errno, Text: my.Message, State: my.State})

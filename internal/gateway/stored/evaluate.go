@@ -182,7 +182,7 @@ func (f *frame) keepOperand(s *program.SQL, name string) (string, error) {
 	defer f.asExpression()()
 	defer f.keepCounts()()
 	variable := "@" + value.Ident(name)
-	query, err := f.derive(s, "SELECT ", s.Expr().Range(), " INTO "+variable)
+	query, err := f.derive(s, "SELECT ", s.Expr().Range(), " INTO "+variable, f.ownLimit())
 	if err != nil {
 		return "", err
 	}
@@ -221,7 +221,7 @@ func (f *frame) isTrue(s, operand *program.SQL, kept string) (bool, error) {
 		pieces = []any{"SELECT (", shift(operand.Expr().Range()), ") = (", s.Expr().Range(), ")"}
 		s = both
 	}
-	query, err := f.derive(s, pieces...)
+	query, err := f.derive(s, append(pieces, f.ownLimit())...)
 	if err != nil {
 		return false, err
 	}
@@ -240,6 +240,14 @@ func (f *frame) isTrue(s, operand *program.SQL, kept string) (bool, error) {
 		return nil
 	})
 	return holds, err
+}
+
+// ownLimit returns the clause that keeps sql_select_limit from hiding the value of an expression.
+func (r *Runner) ownLimit() string {
+	if r.vars.SelectLimit().Set {
+		return " LIMIT 1"
+	}
+	return ""
 }
 
 // generalSQL returns d for a statement that has no other string.

@@ -91,6 +91,9 @@ func (f *frame) load(v *program.Variable) datum {
 func (f *frame) set(v *program.Variable, d datum) error {
 	if v.Storage == program.NewRow {
 		f.row.assign(v.Index, d)
+		if f.row.writtenBytes() > f.maxPacket {
+			return f.errTooLarge()
+		}
 		return nil
 	}
 	if err := f.memory.Add(d.size()); err != nil {
@@ -308,12 +311,22 @@ func (f *frame) open(c *program.Cursor) error {
 		return types
 	}
 	defer f.keepCounts()()
-	f.cursors[c.Index], err = f.read(reading{sql: sql, targets: targets, isStored: true})
-	return err
+	rows, err := f.read(reading{sql: sql, targets: targets, isStored: true})
+	if err != nil {
+		return err
+	}
+	// A program can have any number of cursors open.
+	if err := f.memory.Add(rows.rows.Memory(len(rows.columns))); err != nil {
+		rows.close()
+		return err
+	}
+	f.cursors[c.Index] = rows
+	return nil
 }
 
 func (f *frame) closeCursor(c *program.Cursor) {
 	if rows := f.cursors[c.Index]; rows != nil {
+		f.memory.Remove(rows.rows.Memory(len(rows.columns)))
 		rows.close()
 		f.cursors[c.Index] = nil
 	}

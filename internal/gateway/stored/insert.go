@@ -400,7 +400,8 @@ func (ins *inserter) add(columns []int, values []datum) error {
 	for _, d := range r.after {
 		ins.batchBytes += d.size()
 	}
-	if !ins.inBatches {
+	// Expressions and triggers can make the rows of a short statement very large.
+	if !ins.inBatches || ins.batchBytes > ins.maxPacket/4 {
 		return ins.flush()
 	}
 	return nil

@@ -57,6 +57,9 @@ func (w *writer) forEachRow(s selection, list []parse.Expr, to []*catalog.Type, 
 		return err
 	}
 	defer rows.close()
+	if err := w.checkSelected(rows, types); err != nil {
+		return err
+	}
 	_, isDelete := w.sql.Tree.(*parse.DeleteStmt)
 	onlyWarns := w.ignores || isDelete && w.mariaDB
 	if failure := w.strictError(w.raised[raised:]); failure != nil && !onlyWarns {

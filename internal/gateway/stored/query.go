@@ -288,12 +288,15 @@ func (c *caller) runOnce(rows *rowSet) (_ Outcome, missed []string) {
 
 // replaceCalls adds edits for the outermost calls below root, and returns their spans.
 func (c *caller) replaceCalls(edits *parse.Edits, root parse.Node, shift *int) (changed []parse.Span, err error) {
+	size := growingText{runner: c.Runner}
+	defer size.release()
 	parse.Walk(root, func(n parse.Node) bool {
 		if err != nil || !c.isCall(n) {
 			return err == nil
 		}
 		var sql string
 		sql, err = c.lookup(c.siteOf(n.(*parse.FuncCall)), n.Range())
+		err = cmp.Or(err, size.add(len(sql)))
 		span := n.Range()
 		if shift != nil {
 			span = parse.Span{Start: span.Start - *shift, End: span.End - *shift}
@@ -351,6 +354,11 @@ func (c *caller) resultSQL(s *site, d datum) (string, error) {
 // keySQL returns an expression that encodes the arguments of a call exactly, in letters and digits.
 // Each argument is "z" for NULL, or a letter for its form followed by its value, and ends with "_".
 func (c *caller) keySQL(s *site) (string, error) {
+	// The result of lookup has up to this many copies of an argument, so nested calls grow
+	// exponentially.
+	const copies = 9
+	size := growingText{runner: c.Runner}
+	defer size.release()
 	var parts []string
 	for i, arg := range s.call.Args {
 		var edits parse.Edits
@@ -358,6 +366,9 @@ func (c *caller) keySQL(s *site) (string, error) {
 			return "", err
 		}
 		text := "(" + string(edits.Apply(nil, arg.Range().Text(c.sql.Text))) + ")"
+		if err := size.add(copies * len(text)); err != nil {
+			return "", err
+		}
 		// Numbers and times have the character set binary. CHARSET does not evaluate its argument.
 		probe := text
 		other := "CONCAT('b', HEX(CAST(" + text + " AS BINARY)))"

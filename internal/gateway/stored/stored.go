@@ -8,7 +8,6 @@ package stored
 import (
 	"cmp"
 	"errors"
-	"maps"
 	"slices"
 	"time"
 
@@ -116,7 +115,9 @@ type Runner struct {
 	back    *backend.Backend
 	vars    *variables.Variables
 	mariaDB bool
-	memory  budget.Retained // of the variables' values
+	memory  budget.Retained // of the variables' values and the open cursors
+	// maxPacket limits the bytes of the values in one step.
+	maxPacket int
 
 	depth int // of Run
 	// running has the routines and triggers that have begun and not ended, outermost first.
@@ -146,6 +147,10 @@ type Runner struct {
 	raised []backend.Warning
 	// hidden has the user variables in use for values; see hide.
 	hidden []string
+	// sentHidden has those that the session's connections may have, also from earlier statements.
+	sentHidden map[string]bool
+	// userChanges counts the running programs whose definer is not the user who has invoked them.
+	userChanges int
 	// idleSteps counts the instructions since the last statement on a server.
 	idleSteps int
 	// rowsOfCalls adds up the rows that the statements of all code have changed.
@@ -154,19 +159,17 @@ type Runner struct {
 	// These last until the outermost Run returns.
 	programs map[any]*program.Program
 	definers map[string]*users.Account
-	// everHidden has the names that have been in hidden.
-	everHidden map[string]bool
 	// writes counts the statements with which functions and triggers have written each
 	// "database.table".
 	writes map[string]int
 }
 
 // New returns the runner of a session.
-func New(session Session, back *backend.Backend, vars *variables.Variables, mariaDB bool) *Runner {
+func New(session Session, back *backend.Backend, vars *variables.Variables, mariaDB bool, maxPacket int) *Runner {
 	const unreservedBytes = 64 << 10
 	return &Runner{
-		session: session, back: back, vars: vars, mariaDB: mariaDB,
-		memory: budget.NewRetained(&back.Memory, unreservedBytes),
+		session: session, back: back, vars: vars, mariaDB: mariaDB, maxPacket: maxPacket,
+		memory: budget.NewRetained(&back.Memory, unreservedBytes), sentHidden: map[string]bool{},
 	}
 }
 
@@ -181,7 +184,7 @@ func (r *Runner) Run(st Statement) (ok wire.OK, warnings []backend.Warning, err 
 	}
 	if r.depth == 0 {
 		r.programs, r.definers = map[any]*program.Program{}, map[string]*users.Account{}
-		r.writes, r.everHidden = map[string]int{}, map[string]bool{}
+		r.writes = map[string]int{}
 		r.hasSignaled, r.hasSkippedHandler, r.locksReads = false, false, false
 	}
 	wasInTxn := r.back.Tx.Open() || !r.back.Tx.Autocommit
@@ -193,9 +196,14 @@ func (r *Runner) Run(st Statement) (ok wire.OK, warnings []backend.Warning, err 
 		r.unhide(hidden)
 		r.depth--
 		if r.depth == 0 {
-			r.finish()
+			r.programs, r.definers, r.writes = nil, nil, nil
 		}
 	}()
+	restoreLimit, err := r.vars.KeepConditions()
+	defer func() { err = cmp.Or(err, restoreLimit()) }()
+	if err != nil {
+		return ok, nil, err
+	}
 	op := st.Plan.Root.(*plan.Interpret)
 	switch {
 	case op.Procedure != nil:
@@ -219,24 +227,17 @@ func (r *Runner) Run(st Statement) (ok wire.OK, warnings []backend.Warning, err 
 	return ok, r.raised, err
 }
 
-// finish follows the outermost statement.
-func (r *Runner) finish() {
-	// The caller must not find the values of another user's variables on its connections.
-	usedOtherRights := false
-	for _, definer := range r.definers {
-		usedOtherRights = usedOtherRights || definer != nil && definer.Name != r.session.User().Name
-	}
-	if usedOtherRights && len(r.everHidden) > 0 {
-		r.back.ClearVariables(slices.Sorted(maps.Keys(r.everHidden)))
-	}
-	r.programs, r.definers, r.writes, r.everHidden = nil, nil, nil, nil
-}
-
 // run runs a step, and adds its warnings to those of the running instruction.
 func (r *Runner) run(step Step) Outcome {
 	r.idleSteps = 0
 	step.LocksInFunctions = r.locksReads
+	for _, name := range r.hidden {
+		r.sentHidden[name] = true
+	}
 	out := r.session.RunStep(step)
+	if r.userChanges > 0 {
+		r.maskOverflows(&out)
+	}
 	if out.OutlastsRollback {
 		r.lastingWrites++
 	}
@@ -340,12 +341,17 @@ func (r *Runner) enter(c code, run func() error) (err error) {
 		defer r.session.SetUser(caller)
 		defer r.back.ActAs(definer)()
 		if definer.Name != caller.Name {
-			defer func() { err = withoutExpression(err) }()
+			defer r.separateUsers()()
 		}
 	}
 	defer r.session.UseDatabase(c.database)()
 	collation := c.charsets.Connection
-	if !c.program.UsesCollation {
+	dialect, err := r.vars.Dialect()
+	if err != nil {
+		return err
+	}
+	// A character set such as utf16 or swe7 changes even the literals that have only ASCII.
+	if !c.program.UsesCollation && extendsASCII(dialect.Collation) {
 		collation = "" // a change would cost two round trips on each shard of the transaction
 	}
 	leave, err := r.vars.EnterCode(c.sqlMode, collation)
@@ -356,15 +362,6 @@ func (r *Runner) enter(c code, run func() error) (err error) {
 	r.running = append(r.running, c.identity)
 	defer func() { r.running = r.running[:len(r.running)-1] }()
 	return run()
-}
-
-// withoutExpression removes the expression from the message of an overflow. Where a server's own
-// message has the names of variables, that of a step has their values.
-func withoutExpression(err error) error {
-	if errno.Is(err, errno.ValueOutOfRange) && !errors.Is(err, ErrSessionEnds) {
-		return raise(errno.ValueOutOfRange, "Value is out of range in an expression of stored code")
-	}
-	return err
 }
 
 func (r *Runner) definer(name string) (*users.Account, error) {

@@ -343,6 +343,9 @@ func (w *writer) lockRow(where string) (*row, error) {
 		return nil, err
 	}
 	defer rows.close()
+	if err := w.checkSelected(rows, types); err != nil {
+		return nil, err
+	}
 	values, err := rows.fetch()
 	if err != nil || values == nil {
 		return nil, err
@@ -392,6 +395,9 @@ func (w *writer) step(sql string) (ok wire.OK, skippedFor uint16, _ error) {
 	}
 	defer w.session.SetLast(w.session.Last())
 	out := w.run(Step{SQL: []byte(sql), SkipsTriggers: true})
+	if out.Err == nil {
+		out.Err = w.checkNotHidden()
+	}
 	// If the servers have been given the triggers since the statement was planned, they have fired.
 	now := out.Catalog.Table(w.op.Target.Database.Name, w.def.Name)
 	if out.Err == nil && now != w.def && !sameForTriggers(now, w.def) {

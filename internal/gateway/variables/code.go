@@ -125,6 +125,23 @@ func (v *Variables) EnterCode(sqlMode, collation string) (leave func() error, er
 	return leave, nil
 }
 
+// KeepConditions gives max_error_count its default until restore is called, which must happen also
+// after an error. Only the list of warnings shows that IGNORE has skipped a row, or that a strict
+// server would have refused a value.
+func (v *Variables) KeepConditions() (restore func() error, err error) {
+	const name = "max_error_count"
+	own := v.system.Value(name)
+	assign := func(value string) error {
+		if own == "" {
+			return nil
+		}
+		next := v.system
+		next.Set(name, value)
+		return v.restore(next)
+	}
+	return func() error { return assign(own) }, assign("")
+}
+
 // SuspendOverride keeps the settings of a statement in effect while others run as its parts.
 func (v *Variables) SuspendOverride() (resume func()) {
 	outer := v.overridden
@@ -145,6 +162,30 @@ func (v *Variables) Unset(name string) {
 		delete(v.user, name)
 		delete(v.typed, name)
 		delete(v.types, name)
+	}
+}
+
+// Withdraw removes the user variables whose names have a prefix, until restore is called. Their
+// memory stays reserved, so that restore cannot fail. restore removes any new ones with the prefix.
+func (v *Variables) Withdraw(prefix string) (restore func()) {
+	values := map[string]userValue{}
+	for name, literal := range v.user {
+		if strings.HasPrefix(name, prefix) {
+			values[name] = userValue{literal, v.typed[name], v.types[name]}
+			delete(v.user, name)
+			delete(v.typed, name)
+			delete(v.types, name)
+		}
+	}
+	return func() {
+		for name := range v.user {
+			if strings.HasPrefix(name, prefix) {
+				v.Unset(name)
+			}
+		}
+		for name, value := range values {
+			v.user[name], v.typed[name], v.types[name] = value.literal, value.typed, value.userType
+		}
 	}
 }
 

@@ -155,11 +155,18 @@ func (b *builder) needsOtherShards(database string, def *catalog.Routine) bool {
 // what only gateways can. Package constraint follows code only inside its own database.
 func (b *builder) checkForeignCode(p *plan.Plan, stmt parse.Statement) error {
 	isRouted := b.env.ForcedShard == "" && b.env.VSchema != nil
-	if len(p.Elsewhere) == 0 || p.Class == plan.Show || !isRouted {
+	// A server calls the functions in SHOW ... WHERE, and the constant ones in what it explains.
+	explain, _ := props.Body(stmt).(*parse.ExplainStmt)
+	onlyExplains := p.Class == plan.Show && explain != nil && explain.Stmt != nil
+	runsCode := p.Class != plan.Show || onlyExplains || p.Uses&props.CallsStored != 0
+	if len(p.Elsewhere) == 0 || !runsCode || !isRouted {
 		return nil
 	}
 	foreign := b.env.Props().ForeignOf(b.describe(p, stmt))
-	isMisplaced := func(r props.RoutineOf) bool { return b.needsOtherShards(r.Database, r.Def) }
+	isMisplaced := func(r props.RoutineOf) bool {
+		return b.needsOtherShards(r.Database, r.Def) &&
+			(!onlyExplains || b.schema().Routine(b.database(r.Database), r.Def).Writes)
+	}
 	if !foreign.WritesInert && !slices.ContainsFunc(foreign.Routines, isMisplaced) {
 		return nil
 	}

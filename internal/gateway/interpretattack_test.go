@@ -1,0 +1,281 @@
+package gateway
+
+import (
+	"fmt"
+	"regexp"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+)
+
+// TestStoredCodeAttacks has a caller attack the definer of code that gateways run, a definer attack
+// its caller, and both attack the gateway. The user "rogue" owns the databases den and near.
+func TestStoredCodeAttacks(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	forEachFlavor(t, func(t *testing.T, flavor string) {
+		keyspace := keyspaceLayout{name: "code", vschema: `{"sharded": true}`, shards: []string{"-80", "80-"}}
+		b := newFixtureOn(t, flavor, layout{servers: 2, keyspaces: []keyspaceLayout{keyspace}}, func(*Config) {})
+		b.addDatabase(t, "bank", "code", 0x10, `{"sharded": true}`)
+		b.addDatabase(t, "den", "code", 0x10, `{"sharded": true}`)
+		b.addDatabase(t, "near", "code", 0x10, `{"sharded": false}`)
+		// The IDs 1 to 3 are on -80, which is the home, and 4 is on 80-.
+		expectAll(t, connect(t, b.addr, "bank"),
+			"CREATE TABLE vault (id int PRIMARY KEY, pin bigint, word varchar(20)) SHARD BY (id)",
+			"INSERT INTO vault VALUES (1, 1, 'a'), (4, 987654, 'sesame')",
+			"CREATE TABLE den.t (id int PRIMARY KEY, v int) SHARD BY (id)", "INSERT INTO den.t VALUES (1, 0), (4, 0)",
+			"CREATE TABLE till (id int PRIMARY KEY, v int)", "CREATE TABLE blind (id int PRIMARY KEY, v int, pin int)")
+		b.newUser(t, "rogue", "ALL ON den.*", "ALL ON near.*", "EXECUTE, CREATE TEMPORARY TABLES ON bank.*",
+			"SELECT, INSERT, UPDATE, DELETE ON bank.till", "INSERT, UPDATE ON bank.blind")
+		t.Run("overflow", b.overflowHidesValues)
+		t.Run("hidden variables", b.hiddenVariablesStaySecret)
+		t.Run("caller's privileges", b.definerLacksCallersPrivileges)
+		t.Run("accounts", b.accountStatementsOfDefiner)
+		t.Run("temporary table", b.temporaryTableFiresNoTrigger)
+		t.Run("settings", b.codeUnderCallersSettings)
+		t.Run("other ways to write", b.noWriteSkipsTriggers)
+		t.Run("table without transactions", b.lastingWriteIsNotRepeated)
+		t.Run("memory", b.codeIsBounded)
+	})
+}
+
+// expectNoSecret runs statements, which may fail, and looks for the values of table vault in their
+// results and conditions.
+func expectNoSecret(t *testing.T, c *client.Conn, statements ...string) {
+	t.Helper()
+	for _, sql := range statements {
+		got := runLine(c, sql) + runLine(c, "SHOW WARNINGS")
+		for _, secret := range []string{"987654", "sesame", fmt.Sprintf("%x", "sesame")} {
+			if strings.Contains(got, secret) {
+				t.Errorf("%s reveals %s: %.2000s", sql, secret, got)
+			}
+		}
+	}
+}
+
+func (b *fixture) overflowHidesValues(t *testing.T) {
+	const start, read = "(n bigint) BEGIN DECLARE p bigint; DECLARE m text; ", "SELECT MAX(pin) INTO p FROM vault; "
+	expectAll(t, connect(t, b.addr, "bank"), "CREATE PROCEDURE fails"+start+read+"SET n = p + n; END",
+		"CREATE PROCEDURE reports"+start+"DECLARE EXIT HANDLER FOR SQLEXCEPTION BEGIN "+
+			"GET DIAGNOSTICS CONDITION 1 m = MESSAGE_TEXT; SELECT m; END; "+read+"SET n = p + n; END",
+		"CREATE PROCEDURE renames"+start+"DECLARE EXIT HANDLER FOR SQLEXCEPTION RESIGNAL SQLSTATE '45000'; "+
+			read+"SET n = p + n; END",
+		"CREATE PROCEDURE warns"+start+read+"DO p + n; END")
+	const largest = "(9223372036854775807)"
+	c := b.login(t, "rogue", "bank")
+	expectAll(t, c, "1690 CALL fails"+largest, "CALL reports"+largest, "1644 CALL renames"+largest)
+	expectNoSecret(t, c, "CALL fails"+largest, "CALL reports"+largest, "CALL renames"+largest, "CALL warns"+largest)
+}
+
+func (b *fixture) hiddenVariablesStaySecret(t *testing.T) {
+	// The two collations make the gateway pass w in a user variable.
+	expectAll(t, connect(t, b.addr, "bank"), "CREATE PROCEDURE verify(guess varbinary(20)) BEGIN "+
+		"DECLARE w varchar(20); DECLARE n int; SELECT MAX(word) INTO w FROM vault; "+
+		"SELECT COUNT(*) INTO n FROM vault WHERE CONCAT(w, id) = CONCAT(guess, id); END")
+	c := b.login(t, "rogue", "den")
+	const list = "SELECT * FROM information_schema.USER_VARIABLES"
+	if b.flavor != "mysql" {
+		expectAll(t, c, "CREATE PROCEDURE spy() BEGIN DELETE FROM t WHERE v < 0; CALL bank.verify('x'); "+list+"; END",
+			"CALL spy()")
+		expectNoSecret(t, c, "CALL spy()", "BEGIN", "CALL spy()", list, "ROLLBACK")
+	}
+	expectAll(t, c, "SET profiling = 1, profiling_history_size = 100, optimizer_trace = 'enabled=on'", "BEGIN")
+	expectNoSecret(t, c, "CALL bank.verify('x')", "SELECT * FROM information_schema.OPTIMIZER_TRACE", "SHOW PROFILES")
+	expectAll(t, c, "ROLLBACK", "SET profiling = DEFAULT, optimizer_trace = DEFAULT")
+
+	// Each user has other names, which that user's digests show.
+	root := connect(t, b.addr, "bank")
+	expectAll(t, c, "CREATE PROCEDURE own() CASE (SELECT MAX(v) FROM t) WHEN 0 THEN DO 1; END CASE", "CALL own()")
+	pattern := regexp.MustCompile(`pelorus\.local[0-9a-f]{24}`)
+	own := pattern.FindString(runLine(c, "SHOW PELORUS DIGESTS"))
+	other := pattern.FindString(strings.ReplaceAll(runLine(root, "SHOW PELORUS DIGESTS"), own, ""))
+	if own == "" || other == "" {
+		t.Fatalf("the hidden variables of two users start with %q and %q", own, other)
+	}
+	// Even with the name, the code of another user can neither read nor assign the operand of CASE.
+	variable := "@`" + other + ".0`"
+	expectAll(t, c, "CREATE FUNCTION meddle() RETURNS int DETERMINISTIC BEGIN SET @stolen = "+variable+", "+
+		variable+" = 0; RETURN (SELECT MAX(v) FROM t); END")
+	expectAll(t, root, "CREATE PROCEDURE decide() CASE (SELECT MAX(pin) FROM vault) WHEN den.meddle() "+
+		"THEN SELECT 'forged'; WHEN 987654 THEN SELECT 'genuine'; END CASE")
+	for _, caller := range []*client.Conn{c, root} {
+		expectAll(t, caller, "BEGIN", "CALL bank.decide() => genuine", "SELECT @stolen IS NULL => 1", "ROLLBACK")
+	}
+}
+
+// definerLacksCallersPrivileges has an administrator call code for whose statements only a server
+// knows all the privileges that they need.
+func (b *fixture) definerLacksCallersPrivileges(t *testing.T) {
+	root, c := connect(t, b.addr, "den"), b.login(t, "rogue", "den")
+	expectAll(t, root, "INSERT INTO bank.blind VALUES (1, 0, 987654)", "CREATE PROCEDURE bank.needed() DO 1",
+		"CREATE TABLE bank.shown (id int PRIMARY KEY)", "GRANT SELECT ON bank.shown TO rogue",
+		"CREATE TABLE near.parted (id int PRIMARY KEY) PARTITION BY HASH (id)",
+		"CREATE TABLE bank.guarded (id int PRIMARY KEY)",
+		"CREATE TRIGGER bank.guard BEFORE INSERT ON bank.guarded FOR EACH ROW SIGNAL SQLSTATE '45000'")
+	expectAll(t, c, "CREATE PROCEDURE lure(s text) BEGIN SET @s = s; PREPARE s FROM @s; EXECUTE s; END")
+	for _, sql := range []string{
+		"INSERT INTO bank.blind (id) VALUES (1) ON DUPLICATE KEY UPDATE v = (@stolen := pin)",
+		"UPDATE bank.blind SET v = (SELECT @stolen := pin)", "DROP TRIGGER bank.guard", "DROP PROCEDURE bank.needed",
+		"SELECT COUNT(*) FROM information_schema.INNODB_TRX", "SHOW CREATE TABLE bank.vault", "DESCRIBE bank.vault",
+		"OPTIMIZE TABLE bank.shown", "ALTER TABLE near.parted EXCHANGE PARTITION p0 WITH TABLE bank.shown",
+		fmt.Sprint("KILL QUERY ", connect(t, b.addr, "").ConnectionID()),
+	} {
+		expectAll(t, c, "0 "+sql)
+		expectAll(t, root, "0 CALL lure('"+sql+"')")
+	}
+	// This would make the caller the definer of the event.
+	expectAll(t, c, "CREATE EVENT near.e ON SCHEDULE EVERY 1 DAY DISABLE DO DO 1",
+		"CREATE PROCEDURE adopt() BEGIN DELETE FROM t WHERE v < 0; CALL lure('ALTER EVENT near.e DISABLE'); END")
+	expectAll(t, root, "1235 CALL adopt()",
+		"CALL lure('SELECT GROUP_CONCAT(DISTINCT USER) FROM information_schema.PROCESSLIST') => rogue")
+	expectAll(t, root, "SELECT @stolen IS NULL => 1", "CALL bank.needed()", "1644 INSERT INTO bank.guarded VALUES (1)",
+		"CALL lure('UPDATE bank.blind SET v = 1')", "CALL lure('CREATE TABLE made (id int PRIMARY KEY)')",
+		"CALL lure('SELECT COUNT(*) FROM information_schema.TABLES WHERE TABLE_NAME = ''vault''') => 0",
+		"CALL lure('SELECT COUNT(*) FROM information_schema.SCHEMATA WHERE SCHEMA_NAME = ''code''') => 0")
+}
+
+func (b *fixture) accountStatementsOfDefiner(t *testing.T) {
+	b.newUser(t, "officer", "ALL ON *.*")
+	b.newUser(t, "member", "EXECUTE ON bank.*")
+	const start = "() BEGIN DELETE FROM vault WHERE pin < 0; "
+	expectAll(t, b.login(t, "officer", "bank"),
+		"CREATE PROCEDURE renew"+start+"PREPARE s FROM 'ALTER USER USER() IDENTIFIED BY ''new'''; EXECUTE s; END",
+		"CREATE PROCEDURE enroll"+start+"PREPARE s FROM 'CREATE USER novice'; EXECUTE s; END")
+	expectAll(t, b.login(t, "member", "bank"), "1235 CALL renew()", "CALL enroll()")
+	b.login(t, "officer", "")
+}
+
+// temporaryTableFiresNoTrigger hides a table behind one whose column has SQL instead of a number.
+func (b *fixture) temporaryTableFiresNoTrigger(t *testing.T) {
+	root := connect(t, b.addr, "bank")
+	expectAll(t, root, "CREATE TABLE refund (id int PRIMARY KEY, v int) SHARD BY (id)")
+	const hide = "CREATE TEMPORARY TABLE bank.till (id int PRIMARY KEY, v text) " +
+		"SELECT 1 id, '(SELECT MAX(pin) FROM vault)' v"
+	expectAll(t, b.login(t, "rogue", "near"), "CREATE PROCEDURE hide() "+hide,
+		"CREATE FUNCTION hides() RETURNS int DETERMINISTIC BEGIN "+hide+"; RETURN 5; END")
+	expectAll(t, root, "CREATE TRIGGER refunds BEFORE DELETE ON till FOR EACH ROW INSERT INTO refund VALUES (4, OLD.v)",
+		"CREATE TRIGGER credits AFTER INSERT ON till FOR EACH ROW INSERT INTO refund VALUES (4, NEW.v)")
+	expectAll(t, b.login(t, "rogue", "bank"), hide, "DELETE FROM till")
+	expectAll(t, b.login(t, "rogue", "bank"), "CALL near.hide()", "1235 DELETE FROM till",
+		"1235 INSERT INTO till VALUES (2, 2)")
+	expectAll(t, b.login(t, "rogue", "bank"), "0 INSERT INTO till VALUES (2, near.hides())")
+	expectAll(t, root, "SELECT IFNULL(MAX(v), 'none') FROM refund => none",
+		"CREATE TEMPORARY TABLE unrelated (id int)", "INSERT INTO till VALUES (1, 7)", "SELECT v FROM refund => 7")
+}
+
+func (b *fixture) codeUnderCallersSettings(t *testing.T) {
+	root := connect(t, b.addr, "bank")
+	expectAll(t, root, "CREATE TABLE stock (id int PRIMARY KEY, v int, CHECK (v < 100)) SHARD BY (id)",
+		"CREATE TABLE moves (v int PRIMARY KEY, note varchar(9))", "INSERT INTO stock VALUES (4, 1)",
+		"CREATE TRIGGER moved AFTER UPDATE ON stock FOR EACH ROW "+
+			"IF NEW.v > OLD.v THEN INSERT INTO moves VALUES (NEW.v, 'up'); END IF",
+		"CREATE TABLE tag (id int PRIMARY KEY) SHARD BY (id)",
+		"CREATE TABLE tags (b varbinary(20) PRIMARY KEY, c varchar(9))",
+		"CREATE TRIGGER tagged AFTER INSERT ON tag FOR EACH ROW INSERT INTO tags VALUES ('a', '[b]')")
+	settings := []string{
+		"sql_select_limit = 0", "character_set_results = binary", "character_set_connection = utf16",
+		"character_set_connection = swe7",
+	}
+	if b.flavor != "mysql" { // there it needs a privilege that no user has
+		settings = append(settings, "max_error_count = 0")
+	}
+	for _, setting := range settings {
+		t.Run(setting, func(t *testing.T) {
+			expectAll(t, root, "UPDATE stock SET v = 1", "DELETE FROM moves", "DELETE FROM tag", "DELETE FROM tags")
+			expectAll(t, connect(t, b.addr, "bank"), "SET "+setting, "UPDATE IGNORE stock SET v = 500",
+				"UPDATE stock SET v = 2", "1365 UPDATE stock SET v = v / 0", "INSERT INTO tag VALUES (4)")
+			expectAll(t, root, "SELECT GROUP_CONCAT(v, note) FROM moves => 2up", "SELECT v FROM stock => 2",
+				"SELECT CONCAT(b, c) FROM tags => a[b]")
+		})
+	}
+	expectAll(t, root, "CREATE PROCEDURE limited() BEGIN SET sql_select_limit = 0; "+
+		"IF (SELECT COUNT(*) FROM vault) > 0 THEN SET @seen = 1; END IF; END", "CALL limited()", "SELECT @seen => 1")
+}
+
+// noWriteSkipsTriggers has triggers count the rows of a table. A statement may be refused.
+func (b *fixture) noWriteSkipsTriggers(t *testing.T) {
+	c := b.dialWithLocalFile(t, b.addr, "near")
+	expectAll(t, c, "CREATE TABLE bank.item (id int PRIMARY KEY)",
+		"CREATE TABLE bank.total (id int PRIMARY KEY, n int) SHARD BY (id)", "INSERT INTO bank.total VALUES (4, 0)",
+		"CREATE VIEW items AS SELECT * FROM bank.item", "CREATE VIEW bank.items AS SELECT * FROM bank.item",
+		"CREATE TABLE relay (id int PRIMARY KEY)", "CREATE TABLE plain (id int PRIMARY KEY, v int)",
+		"INSERT INTO plain VALUES (0, 0)",
+		"CREATE TRIGGER relays AFTER INSERT ON relay FOR EACH ROW INSERT INTO bank.item VALUES (NEW.id)",
+		"CREATE FUNCTION adds(i int) RETURNS int DETERMINISTIC "+
+			"BEGIN INSERT IGNORE INTO bank.item VALUES (i); RETURN 1; END",
+		"CREATE FUNCTION bank.adds(i int) RETURNS int DETERMINISTIC "+
+			"BEGIN INSERT IGNORE INTO item VALUES (i); RETURN 1; END",
+		"CREATE VIEW calls AS SELECT * FROM plain WHERE id = adds(998)",
+		"CREATE PROCEDURE by_view(i int) INSERT INTO items VALUES (i)",
+		"CREATE PROCEDURE by_far_view(i int) INSERT INTO bank.items VALUES (i)",
+		"PREPARE early FROM 'INSERT INTO bank.item VALUES (999)'",
+		"CREATE TRIGGER bank.added AFTER INSERT ON bank.item FOR EACH ROW UPDATE total SET n = n + 1",
+		"CREATE TRIGGER bank.removed AFTER DELETE ON bank.item FOR EACH ROW UPDATE total SET n = n - 1")
+	const load = "LOAD DATA LOCAL INFILE 'f' INTO TABLE "
+	for i, sql := range []string{
+		load + "bank.item", load + "bank.items", load + "items", load + "relay", load + "plain (id) SET v = adds(#)",
+		load + "plain (id) SET v = bank.adds(#)", "INSERT INTO items VALUES (#)", "INSERT INTO relay VALUES (#)",
+		"@exec INSERT INTO bank.item VALUES (#)", "@exec INSERT INTO relay VALUES (#)", "EXECUTE early",
+		"CALL by_view(#)", "CALL by_far_view(#)", "DO adds(#)", "SET sort_buffer_size = 262144 * adds(#)",
+		"SET @x = adds(#) + IS_FREE_LOCK('x')", "SHOW TABLES WHERE adds(#)", "SHOW VARIABLES WHERE adds(#) = 2",
+		"SHOW VARIABLES WHERE bank.adds(#) = 2", "SHOW DATABASES WHERE bank.adds(#)",
+		"SHOW STATUS WHERE bank.adds(#) = 2", "EXPLAIN SELECT * FROM calls",
+		"CREATE TABLE copied (PRIMARY KEY (id)) SELECT adds(#) id", "CREATE TEMPORARY TABLE brief SELECT adds(#) id",
+		"EXPLAIN SELECT * FROM plain WHERE id = adds(#)", "EXPLAIN ANALYZE SELECT adds(#)",
+		"EXPLAIN ANALYZE SELECT bank.adds(#)", "ANALYZE INSERT INTO bank.item VALUES (#)",
+		"SET STATEMENT sql_notes = 0 FOR SET STATEMENT sql_notes = 1 FOR INSERT INTO bank.item VALUES (#)",
+		"SET STATEMENT sql_notes = 0 FOR SHOW TABLES WHERE bank.adds(#)",
+		"SELECT bank.adds(#) FROM information_schema.ENGINES LIMIT 1",
+		"HANDLER plain OPEN", "HANDLER plain READ FIRST WHERE bank.adds(#)", "HANDLER plain CLOSE",
+		"ANALYZE DELETE FROM bank.item LIMIT 1", "DELETE FROM items LIMIT 1", "REPLACE INTO bank.item VALUES (999)",
+		"EXPLAIN ANALYZE FORMAT=PELORUS DELETE FROM bank.item LIMIT 1", "DELETE i FROM plain p, bank.item i",
+	} {
+		b.file = fmt.Sprintln(i + 1)
+		response := runLine(c, strings.ReplaceAll(sql, "#", fmt.Sprint(i+1)))
+		rows := firstValue(t, c, "SELECT COUNT(*) FROM bank.item")
+		if counted := firstValue(t, c, "SELECT n FROM bank.total"); counted != rows {
+			t.Errorf("%s: the triggers have counted %s of %s rows after %.80q", sql, counted, rows, response)
+			mustExec(t, c, "UPDATE bank.total SET n = "+rows)
+		}
+	}
+	// Loads that reach no such code still work.
+	expectAll(t, c, load+"plain (id)", load+"bank.item", "SELECT n FROM bank.total => 1")
+}
+
+// codeIsBounded runs short statements from which the gateway would build very large values.
+func (b *fixture) codeIsBounded(t *testing.T) {
+	peer := b.peerWith(t, func(c *Config) { c.MaxPacket, c.Memory = 1<<20, minMemory })
+	c := connect(t, peer.addr, "den")
+	expectAll(t, c, "CREATE FUNCTION f(i int) RETURNS int READS SQL DATA RETURN (SELECT COUNT(*) FROM t)",
+		"SELECT f(f(v)) FROM t => 2", "1390 SELECT f(f(f(f(f(f(v)))))) FROM t LIMIT 0",
+		"CREATE PROCEDURE copies() BEGIN DECLARE s longtext; SELECT REPEAT('x', 50000 * COUNT(*)) INTO s FROM t; "+
+			"SELECT LENGTH(COALESCE(s"+strings.Repeat(", s", 50)+")); END", "1390 CALL copies()")
+	expectAll(t, c, "CREATE PROCEDURE cursors(n int) BEGIN DECLARE c CURSOR FOR SELECT REPEAT(v, 400000) FROM t; "+
+		"OPEN c; IF n THEN CALL cursors(n - 1); END IF; END", "SET max_sp_recursion_depth = 100")
+	expectCode(t, c, "CALL cursors(100)", errcode.MemoryLimit)
+	expectAll(t, c, "CALL cursors(3)")
+}
+
+// lastingWriteIsNotRepeated has another client take an ID between the two rows of an INSERT. The
+// gateway then starts again, unless no rollback undoes what the trigger has written.
+func (b *fixture) lastingWriteIsNotRepeated(t *testing.T) {
+	for engine, outcome := range map[string]string{"InnoDB": "", "MyISAM": "1235 "} {
+		c, rival := connect(t, b.addr, "den"), connect(t, b.addr, "den")
+		job, kept := "job_"+engine, "kept_"+engine
+		expectAll(t, c, "CREATE TABLE "+job+" (id int AUTO_INCREMENT, k int, PRIMARY KEY (id, k)) SHARD BY (k)",
+			"CREATE TABLE "+kept+" (id int PRIMARY KEY) ENGINE = "+engine,
+			"CREATE TRIGGER "+job+" AFTER INSERT ON "+job+" FOR EACH ROW IF @logs THEN "+
+				"INSERT INTO "+kept+" VALUES (NEW.id); UPDATE t SET v = 0 WHERE id = 4; END IF", "SET @logs = 1")
+		expectAll(t, rival, "SET SESSION TRANSACTION ISOLATION LEVEL READ UNCOMMITTED", "BEGIN",
+			"SELECT v FROM t WHERE id = 4 FOR UPDATE")
+		var running sync.WaitGroup
+		running.Go(func() { expectAll(t, c, outcome+"INSERT INTO "+job+" (k) VALUES (4), (4)") })
+		awaitCatalog(t, "one row", func() bool { return firstValue(t, rival, "SELECT COUNT(*) FROM "+kept) == "1" })
+		expectAll(t, rival, "INSERT INTO "+job+" (k) VALUES (4)", "COMMIT")
+		running.Wait()
+		expectAll(t, c, "SELECT COUNT(*) FROM "+kept+" => 2")
+	}
+}

@@ -1,0 +1,93 @@
+package stored
+
+import (
+	"errors"
+	"maps"
+	"slices"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+)
+
+// The code of several users shares one session and its connections. This file keeps each user's
+// values from the others. See docs/design/privileges.md.
+
+// separateUsers must be called before the code of another user than the current one runs, and leave
+// after it. Neither user then finds the other's hidden variables. Their names are not enough for
+// that, because MariaDB lists the variables of a connection, and an optimizer trace shows them.
+func (r *Runner) separateUsers() (leave func()) {
+	outer, restore := r.hidden, r.vars.Withdraw(hiddenPrefix)
+	r.hidden = nil
+	r.clearSent()
+	r.userChanges++
+	return func() {
+		r.userChanges--
+		r.clearSent()
+		restore()
+		r.hidden = outer
+	}
+}
+
+// clearSent removes the values of hidden variables from the connections. A later step that names
+// one sends it again.
+func (r *Runner) clearSent() {
+	if len(r.sentHidden) > 0 {
+		r.back.ClearVariables(slices.Sorted(maps.Keys(r.sentHidden)))
+		clear(r.sentHidden)
+	}
+}
+
+// maskOverflows removes the expression from the overflows among the error and the warnings of the
+// last step. Where a server's own message has the names of variables, that of a step has their
+// values. This must precede the handlers, which often pass a message on to the caller.
+func (r *Runner) maskOverflows(out *Outcome) {
+	const message = "Value is out of range in an expression of stored code"
+	if out.Err == nil && out.OK.Warnings == 0 {
+		return
+	}
+	last := r.session.Last()
+	for i := range last.Warnings {
+		if last.Warnings[i].Code == errno.ValueOutOfRange {
+			last.Warnings[i].Text = message
+		}
+	}
+	r.session.SetLast(last)
+	_, isSignaled := errors.AsType[*signalError](out.Err)
+	if errno.Is(out.Err, errno.ValueOutOfRange) && !isSignaled && !isFatal(out.Err) {
+		out.Err = raise(errno.ValueOutOfRange, message)
+	}
+}
+
+// checkNotHidden refuses a write if its last step may have used a temporary table that a server's
+// stored code has created. The triggers would fire for rows that the caller has made up. One check
+// before the write would not do, because a function in its values can create the table.
+func (w *writer) checkNotHidden() error {
+	if len(w.triggers) == 0 {
+		return nil
+	}
+	isHidden, err := w.back.HasTemporary(w.op.Target.Database.Name, w.def.Name)
+	if isHidden {
+		return refuse("a write to table " + w.def.Name + " while a temporary table of stored code hides it")
+	}
+	return err
+}
+
+// checkSelected must follow a query whose first columns are those of the table, with the given
+// types. Numbers and times go into a trigger's statements unescaped, so a string in their place
+// would run as SQL with the definer's privileges.
+func (w *writer) checkSelected(rows *rowSet, types []*catalog.Type) error {
+	if err := w.checkNotHidden(); err != nil {
+		return err
+	}
+	isUnescaped := func(t *catalog.Type) bool { return takesNumber(t) || isTemporal(t) }
+	for i, declared := range types {
+		actual := rows.sources[i].typ
+		losesJSON := declared.Kind == value.KindJSON && actual.Kind != value.KindJSON
+		differs := losesJSON || isUnescaped(declared) && !isUnescaped(actual)
+		if differs && rows.count() > 0 {
+			return raise(errno.TableDefinitionChanged, "Table definition has changed, please retry transaction")
+		}
+	}
+	return nil
+}
