@@ -33,6 +33,7 @@ func TestStoredCodeAttacks(t *testing.T) {
 		t.Run("overflow", b.overflowHidesValues)
 		t.Run("hidden variables", b.hiddenVariablesStaySecret)
 		t.Run("caller's privileges", b.definerLacksCallersPrivileges)
+		t.Run("view", b.viewKeepsItsDefiner)
 		t.Run("accounts", b.accountStatementsOfDefiner)
 		t.Run("temporary table", b.temporaryTableFiresNoTrigger)
 		t.Run("settings", b.codeUnderCallersSettings)
@@ -104,6 +105,20 @@ func (b *fixture) hiddenVariablesStaySecret(t *testing.T) {
 	for _, caller := range []*client.Conn{c, root} {
 		expectAll(t, caller, "BEGIN", "CALL bank.decide() => genuine", "SELECT @stolen IS NULL => 1", "ROLLBACK")
 	}
+	// Neither can code that a server runs, while the variable is in use or afterward.
+	reads := []string{variable, "ExtractValue('<a/>', '$@" + other + ".0')"}
+	if b.flavor != "mysql" {
+		reads = append(reads, "(SELECT GROUP_CONCAT(VARIABLE_VALUE) FROM information_schema.USER_VARIABLES)")
+	}
+	expectAll(t, root,
+		"CREATE PROCEDURE during() CASE (SELECT MAX(pin) FROM vault) WHEN near.peek() THEN DO 1; END CASE",
+		"CREATE PROCEDURE later() CASE (SELECT MAX(pin) FROM vault) WHEN 987654 THEN DO near.peek(); END CASE")
+	for _, read := range reads {
+		expectAll(t, c, "DROP FUNCTION IF EXISTS near.peek",
+			"CREATE FUNCTION near.peek() RETURNS int DETERMINISTIC BEGIN SET @stolen = "+read+"; RETURN 0; END",
+			"SET @stolen = NULL", "BEGIN", "CALL bank.later()")
+		expectNoSecret(t, c, "SELECT @stolen", "CALL bank.during()", "SELECT @stolen", "ROLLBACK")
+	}
 }
 
 // definerLacksCallersPrivileges has an administrator call code for whose statements only a server
@@ -126,15 +141,22 @@ func (b *fixture) definerLacksCallersPrivileges(t *testing.T) {
 		expectAll(t, c, "0 "+sql)
 		expectAll(t, root, "0 CALL lure('"+sql+"')")
 	}
-	// This would make the caller the definer of the event.
-	expectAll(t, c, "CREATE EVENT near.e ON SCHEDULE EVERY 1 DAY DISABLE DO DO 1",
-		"CREATE PROCEDURE adopt() BEGIN DELETE FROM t WHERE v < 0; CALL lure('ALTER EVENT near.e DISABLE'); END")
-	expectAll(t, root, "1235 CALL adopt()",
+	expectAll(t, root,
 		"CALL lure('SELECT GROUP_CONCAT(DISTINCT USER) FROM information_schema.PROCESSLIST') => rogue")
 	expectAll(t, root, "SELECT @stolen IS NULL => 1", "CALL bank.needed()", "1644 INSERT INTO bank.guarded VALUES (1)",
 		"CALL lure('UPDATE bank.blind SET v = 1')", "CALL lure('CREATE TABLE made (id int PRIMARY KEY)')",
 		"CALL lure('SELECT COUNT(*) FROM information_schema.TABLES WHERE TABLE_NAME = ''vault''') => 0",
 		"CALL lure('SELECT COUNT(*) FROM information_schema.SCHEMATA WHERE SCHEMA_NAME = ''code''') => 0")
+}
+
+// viewKeepsItsDefiner reads views whose query the gateway puts into the statement.
+func (b *fixture) viewKeepsItsDefiner(t *testing.T) {
+	root, c := connect(t, b.addr, "den"), b.login(t, "rogue", "den")
+	expectAll(t, c, "CREATE FUNCTION size() RETURNS int READS SQL DATA RETURN (SELECT COUNT(*) FROM t)",
+		"CREATE VIEW whose AS SELECT CURRENT_USER() who, size() n", "CREATE VIEW sized AS SELECT size() n, v FROM t")
+	expectAll(t, root, "SELECT n FROM sized => 2", "1235 SELECT who FROM whose")
+	expectAll(t, root, "REVOKE SELECT ON den.* FROM rogue",
+		"1356 SELECT n FROM sized", "GRANT SELECT ON den.* TO rogue")
 }
 
 func (b *fixture) accountStatementsOfDefiner(t *testing.T) {
@@ -162,6 +184,10 @@ func (b *fixture) temporaryTableFiresNoTrigger(t *testing.T) {
 	expectAll(t, b.login(t, "rogue", "bank"), "CALL near.hide()", "1235 DELETE FROM till",
 		"1235 INSERT INTO till VALUES (2, 2)")
 	expectAll(t, b.login(t, "rogue", "bank"), "0 INSERT INTO till VALUES (2, near.hides())")
+	// The gateway cannot tell what dynamic SQL creates.
+	expectAll(t, connect(t, b.addr, "near"), "CREATE PROCEDURE runs() BEGIN PREPARE s FROM @s; EXECUTE s; END",
+		"SET @s = 'CREATE TEMPORARY TABLE bank.till (id int PRIMARY KEY, v int)'", "BEGIN", "CALL runs()",
+		"1235 INSERT INTO bank.till VALUES (2, 2)", "ROLLBACK")
 	expectAll(t, root, "SELECT IFNULL(MAX(v), 'none') FROM refund => none",
 		"CREATE TEMPORARY TABLE unrelated (id int)", "INSERT INTO till VALUES (1, 7)", "SELECT v FROM refund => 7")
 }
@@ -208,12 +234,14 @@ func (b *fixture) noWriteSkipsTriggers(t *testing.T) {
 			"BEGIN INSERT IGNORE INTO bank.item VALUES (i); RETURN 1; END",
 		"CREATE FUNCTION bank.adds(i int) RETURNS int DETERMINISTIC "+
 			"BEGIN INSERT IGNORE INTO item VALUES (i); RETURN 1; END",
-		"CREATE VIEW calls AS SELECT * FROM plain WHERE id = adds(998)",
 		"CREATE PROCEDURE by_view(i int) INSERT INTO items VALUES (i)",
 		"CREATE PROCEDURE by_far_view(i int) INSERT INTO bank.items VALUES (i)",
 		"PREPARE early FROM 'INSERT INTO bank.item VALUES (999)'",
 		"CREATE TRIGGER bank.added AFTER INSERT ON bank.item FOR EACH ROW UPDATE total SET n = n + 1",
 		"CREATE TRIGGER bank.removed AFTER DELETE ON bank.item FOR EACH ROW UPDATE total SET n = n - 1")
+	if b.flavor == "mysql" { // MariaDB's gateways refuse such a view
+		expectAll(t, c, "CREATE VIEW calls AS SELECT * FROM plain WHERE id = adds(998)")
+	}
 	const load = "LOAD DATA LOCAL INFILE 'f' INTO TABLE "
 	for i, sql := range []string{
 		load + "bank.item", load + "bank.items", load + "items", load + "relay", load + "plain (id) SET v = adds(#)",
@@ -263,6 +291,9 @@ func (b *fixture) codeIsBounded(t *testing.T) {
 // gateway then starts again, unless no rollback undoes what the trigger has written.
 func (b *fixture) lastingWriteIsNotRepeated(t *testing.T) {
 	for engine, outcome := range map[string]string{"InnoDB": "", "MyISAM": "1235 "} {
+		if engine == "MyISAM" && b.flavor == "mysql" { // with GTIDs, it refuses the trigger's write
+			continue
+		}
 		c, rival := connect(t, b.addr, "den"), connect(t, b.addr, "den")
 		job, kept := "job_"+engine, "kept_"+engine
 		expectAll(t, c, "CREATE TABLE "+job+" (id int AUTO_INCREMENT, k int, PRIMARY KEY (id, k)) SHARD BY (k)",

@@ -99,13 +99,15 @@ type Backend struct {
 	// BatchPosition is nil unless the session runs a batched statement. Each commit stores it.
 	BatchPosition *redo.BatchPosition
 
-	User         string // the name with which the client logged in
-	Route        route.Router
-	Class        pool.Class
-	Settings     *pool.Settings
-	Mode         parse.Mode
-	Tx           Txn
-	State        State
+	User     string // the name with which the client logged in
+	Route    route.Router
+	Class    pool.Class
+	Settings *pool.Settings
+	Mode     parse.Mode
+	Tx       Txn
+	State    State
+	// GuardHidden, unless it is nil, is called before a plan with props.Effects.ReachesHidden runs.
+	GuardHidden  func() error
 	ReplicaReads ReplicaReads
 	// ReadsOnReplicas is set while a statement may use an earlier snapshot of a replica.
 	ReadsOnReplicas SnapshotReads

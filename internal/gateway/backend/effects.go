@@ -47,6 +47,11 @@ func (b *Backend) AdmitEffects(sh *discovery.Shard, p *plan.Plan) error {
 		}
 		return errcode.New(errcode.Unsupported, e.Unavailable+" in stored code", hint)
 	}
+	if e != nil && e.ReachesHidden && b.GuardHidden != nil {
+		if err := b.GuardHidden(); err != nil {
+			return err
+		}
+	}
 	if e == nil || !e.Locks && !e.TempTables {
 		return nil
 	}
@@ -141,6 +146,7 @@ func (b *Backend) PullState(c *pool.Conn, p *plan.Plan) {
 	if owner := b.ShardSessionOf(c); owner != nil {
 		// A server cannot list temporary tables, so the connection stays reserved if one may exist.
 		owner.tempTables = owner.tempTables || p.Effects.TempTables
+		owner.ranDynamicSQL = owner.ranDynamicSQL || p.Effects.Dynamic
 		if p.Effects.Locks {
 			b.checkNamedLocks(owner, p.Effects.LockNames)
 		}

@@ -17,11 +17,13 @@ func (t *Txn) HasCreatedTemporary() bool {
 	return slices.ContainsFunc(t.shardSessions, func(p *ShardSession) bool { return p.tempTables })
 }
 
+func (p *ShardSession) mayHaveTemporary() bool { return p.tempTables || p.ranDynamicSQL }
+
 // HasTemporary reports whether the session has a temporary table of that name on any shard of a
-// database. It sends no query unless HasCreatedTemporary is true.
+// database. It sends no query to a connection that cannot have one.
 func (b *Backend) HasTemporary(database, table string) (bool, error) {
 	db := b.Route.Snapshot().Databases[database]
-	if db == nil || !b.Tx.HasCreatedTemporary() {
+	if db == nil || !slices.ContainsFunc(b.Tx.shardSessions, (*ShardSession).mayHaveTemporary) {
 		return false, nil
 	}
 	for _, sh := range db.Shards {
@@ -36,7 +38,7 @@ func (b *Backend) HasTemporary(database, table string) (bool, error) {
 // nil if it has none of that name in sh.Database. Servers offer no list of such tables.
 func (b *Backend) ShowTemporary(sh *discovery.Shard, table string) ([]byte, error) {
 	p := b.Tx.find(sh)
-	if p == nil || !p.tempTables {
+	if p == nil || !p.mayHaveTemporary() {
 		return nil, nil
 	}
 	// For a permanent table, the query can wait for a metadata lock.

@@ -39,6 +39,8 @@ type ShardSession struct {
 	// true if the connection has temporary tables, which do not exist during a replay.
 	unsafeReason string
 	tempTables   bool
+	// ranDynamicSQL is true if it may have temporary tables that tempTables does not show.
+	ranDynamicSQL bool
 	// needsProxy and exceedsProxy are kept by noteAccounts.
 	needsProxy, exceedsProxy bool
 	// volatile has the tables with values that a replay would not repeat.

@@ -32,6 +32,7 @@ func (s *Session) attachParts() {
 		Consumers: &sh.Consumers, Sealer: sh.Sealer, DefaultMode: sh.defaultMode(), MariaDB: sh.MariaDB,
 	}, own, s.meta, s.back, s.binlog)
 	s.code = stored.New(codeHost{s}, s.back, s.vars, sh.MariaDB, sh.Limits.MaxPacket)
+	s.back.GuardHidden = s.code.GuardHidden
 	s.audit = auditTrail{log: sh.Audit, user: &s.user, socket: s.conn.socket, back: s.back}
 	s.temporary = temporaryTables{back: s.back}
 	s.locks = lockedTables{

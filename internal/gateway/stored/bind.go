@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/program"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
 
@@ -255,7 +256,7 @@ func useClientName(edits *parse.Edits, text []byte, mode parse.Mode, db *catalog
 	}
 }
 
-const hiddenPrefix = "pelorus.local"
+const hiddenPrefix = props.HiddenPrefix
 
 // hiddenSecret keeps users from deriving each other's names of hidden variables.
 var hiddenSecret = rand.Text()

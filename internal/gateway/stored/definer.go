@@ -8,6 +8,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
 
 // The code of several users shares one session and its connections. This file keeps each user's
@@ -36,6 +39,55 @@ func (r *Runner) clearSent() {
 		r.back.ClearVariables(slices.Sorted(maps.Keys(r.sentHidden)))
 		clear(r.sentHidden)
 	}
+}
+
+// GuardHidden must precede a statement for which a server runs stored code that could use hidden
+// variables, because that code may be another user's. It fails if any of them is still needed.
+func (r *Runner) GuardHidden() error {
+	if len(r.hidden) > 0 {
+		return refuse("this use of a routine or trigger that has dynamic SQL, XPath or USER_VARIABLES")
+	}
+	r.clearSent()
+	return nil
+}
+
+// checkViewDefiner makes the checks that a server omits once the query of a view is a part of the
+// reader's statement. query has the names that clients use, and is for the given mode.
+func (r *Runner) checkViewDefiner(database string, view *catalog.Table, query []byte, mode parse.Mode) error {
+	if view.View.Invoker {
+		return nil
+	}
+	definer, err := r.definer(view.View.Definer)
+	if err != nil || definer.Name == r.session.User().Name {
+		return err
+	}
+	tree, err := parse.Parse(query, mode)
+	if err != nil {
+		return refuse("view " + view.Name + ", whose query the gateway cannot read")
+	}
+	dependsOnUser, isAllowed := false, true
+	parse.Walk(tree, func(n parse.Node) bool {
+		switch x := n.(type) {
+		case *parse.FuncCall:
+			dependsOnUser = dependsOnUser || x.Name == "CURRENT_USER" || x.Name == "CURRENT_ROLE"
+		case *parse.TableRef:
+			in, def := x.Table.Schema.Name, r.tableNamed(x.Table)
+			if in == "" { // a WITH query
+				break
+			}
+			isInvokerView := def != nil && def.View != nil && def.View.Invoker
+			dependsOnUser = dependsOnUser || isInvokerView || semantics.IsSystemSchema(in)
+			isAllowed = isAllowed && definer.Grants.On(in, x.Table.Name.Name).Has(grant.Select)
+		}
+		return true
+	})
+	switch {
+	case dependsOnUser:
+		return refuse("view " + view.Name + " of another definer, whose rows depend on the current user")
+	case !isAllowed:
+		return raise(errno.InvalidView, "The definer of view '%s.%s' may not read its tables", database, view.Name)
+	}
+	return nil
 }
 
 // maskOverflows removes the expression from the overflows among the error and the warnings of the

@@ -228,7 +228,8 @@ func (f *frame) test(condition func() (bool, error)) (holds, isOver bool, next j
 }
 
 func (f *frame) branch(x *program.If) (jump, error) {
-	defer f.unhide(len(f.hidden))
+	hidden := len(f.hidden)
+	defer f.unhide(hidden)
 	operand := ""
 	if x.Operand != nil {
 		// The user variable must outlast the instruction, which removes those that it makes.
@@ -250,9 +251,11 @@ func (f *frame) branch(x *program.If) (jump, error) {
 			return next, err
 		}
 		if holds {
+			f.unhide(hidden) // see GuardHidden
 			return f.exec(b.Body)
 		}
 	}
+	f.unhide(hidden)
 	if !x.NeedsMatch {
 		return f.exec(x.Else)
 	}

@@ -681,5 +681,6 @@ func (r *Runner) queryOfView(database string, view *catalog.Table) (string, erro
 	if db := r.back.Route.Snapshot().Catalog.Database(database); db != nil {
 		useClientName(&edits, text, mode, db)
 	}
-	return string(edits.Apply(nil, text)), nil
+	text = edits.Apply(nil, text)
+	return string(text), r.checkViewDefiner(database, view, text, mode)
 }

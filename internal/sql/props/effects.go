@@ -22,9 +22,15 @@ type Effects struct {
 	TempTables   bool     // stored code creates temporary tables, or HANDLER opens a table
 	Dynamic      bool     // stored code is hidden or builds SQL, so it may use any user variable
 	ReadsAll     bool     // an XPath expression may read any user variable
+	// ReachesHidden is true if stored code may use a variable whose name starts with HiddenPrefix.
+	ReachesHidden bool
 	// Unavailable describes a use of state that cannot be copied to a server, or is "".
 	Unavailable string
 }
+
+// HiddenPrefix starts the names of the user variables in which a gateway passes the values of the
+// stored code that it runs.
+const HiddenPrefix = "pelorus.local"
 
 // Changes reports whether the statement may change state. s may be nil.
 func (s *Effects) Changes() bool {

@@ -34,7 +34,7 @@ func TestRoutine(t *testing.T) {
 			Locks: true, LockNames: []string{"", "'l'"},
 		},
 		"EXECUTE IMMEDIATE 'SET a = 1'": {
-			Dynamic: true, InsertID: true, Settings: a,
+			Dynamic: true, ReachesHidden: true, InsertID: true, Settings: a,
 		},
 	} {
 		if got := effectsOfBody(body); !reflect.DeepEqual(got, want) {

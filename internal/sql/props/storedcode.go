@@ -72,6 +72,7 @@ func (f *finder) result() *Effects {
 		}
 	}
 	readsState := f.effects.InsertID || len(f.effects.Variables) > 0 || f.effects.ReadsAll
+	readsState = readsState || f.effects.ReachesHidden
 	// Nil lets the session forward the statement without copying any state.
 	if !readsState && !f.effects.Changes() && f.effects.Unavailable == "" {
 		return nil
@@ -162,6 +163,7 @@ func (f *finder) setsInsertID() {
 func (f *finder) addBody(db *catalog.Database, text, sqlMode string, params []catalog.Param) {
 	if text == "" { // the server hides the body, so it may do anything
 		f.writes = true
+		f.effects.ReachesHidden = true
 		f.effects.Dynamic = true
 		f.effects.InsertID = true
 	}
@@ -222,12 +224,26 @@ func (f *finder) scan(db *catalog.Database, code parse.Cursor, write, stored boo
 		}
 		if stored {
 			e.addResources(code, i)
+			e.ReachesHidden = e.ReachesHidden || mayReachHidden(x)
 			if renamesElsewhere(db, code[i:]) {
 				e.Unavailable = RenameFeature
 			}
 			f.primary = f.primary || tokenNeedsPrimary(db, code, i)
 		}
 	}
+}
+
+// mayReachHidden reports whether a token names a hidden variable, or is a way to use variables
+// without naming them.
+func mayReachHidden(x parse.Lexeme) bool {
+	// A server may ignore accents in the name.
+	mayHaveAccents := strings.Contains(x.Variable, ".") &&
+		strings.ContainsFunc(x.Variable, func(r rune) bool { return r > '~' })
+	if mayHaveAccents || strings.HasPrefix(strings.ToLower(x.Variable), HiddenPrefix) {
+		return true
+	}
+	ways := []string{"EXECUTE", "EXTRACTVALUE", "UPDATEXML", "USER_VARIABLES"}
+	return slices.Contains(ways, cmp.Or(x.Word, strings.ToUpper(x.Name)))
 }
 
 // follows reports whether the name at i comes after word, either directly or with a qualifier, as
