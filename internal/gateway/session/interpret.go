@@ -30,6 +30,8 @@ type stepResponse struct {
 	stored.Step
 	ok  wire.OK
 	err error
+	// wasRefused is true if Admit has kept the step from running.
+	wasRefused bool
 }
 
 // codeHost implements stored.Session.
@@ -141,10 +143,8 @@ func (h codeHost) RunStep(step stored.Step) stored.Outcome {
 		fatal = s.vars.Settle()
 	}
 	out := stored.Outcome{OK: response.ok, Err: response.err, Wrote: s.back.PartsWritten() > written}
-	out.OutlastsRollback = st.plan != nil && !isInterpreted(st.plan) && st.plan.Nontransactional.Table != ""
-	if st.snap != nil {
-		out.Catalog = s.meta.WithLoadedCatalog(st.snap).Catalog
-	}
+	mayHaveRun := st.plan != nil && !response.wasRefused
+	out.OutlastsRollback = mayHaveRun && !isInterpreted(st.plan) && st.plan.Nontransactional.Table != ""
 	if fatal != nil {
 		out.Err = errors.Join(cmp.Or(out.Err, fatal), stored.ErrSessionEnds)
 	}
@@ -153,6 +153,17 @@ func (h codeHost) RunStep(step stored.Step) stored.Outcome {
 	s.stmt, s.resp.step, s.back.Visits.Span, s.buf.slots = outer, outerStep, span, slots
 	s.resp.returned, s.resp.affected = returned, affected
 	return out
+}
+
+// admitStep calls stored.Step.Admit, if q is a step that has one.
+func (h codeHost) admitStep(q *query) error {
+	step := h.s.resp.step
+	if step == nil || step.Admit == nil {
+		return nil
+	}
+	err := step.Admit(q.snap.VSchema, h.s.meta.WithLoadedCatalog(q.snap).Catalog)
+	step.wasRefused = err != nil
+	return err
 }
 
 // Atomically implements stored.Session.

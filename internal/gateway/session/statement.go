@@ -281,6 +281,9 @@ func (s *Session) runStages(st *statement) error {
 	if err := s.enterFence(q, planned); err != nil {
 		return s.fail(err)
 	}
+	if err := (codeHost{s}).admitStep(q); err != nil {
+		return s.flushErr(err) // the step must not start again by itself
+	}
 	if needsPlan && isInterpreted(q.plan) {
 		return codeHost{s}.respondInterpreted(st)
 	}

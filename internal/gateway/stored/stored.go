@@ -23,6 +23,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/program"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo/users"
 )
 
@@ -56,14 +57,15 @@ type Step struct {
 	SkipsTriggers bool
 	// LocksInFunctions is plan.Env.LocksInFunctions.
 	LocksInFunctions bool
+	// Admit, if set, can refuse the statement before it runs. The statement is inside the fence by
+	// then, so the arguments describe its tables until it ends.
+	Admit func(*vschema.Cluster, *catalog.Catalog) error
 }
 
 // Outcome is the response to a Step.
 type Outcome struct {
 	OK  wire.OK
 	Err error
-	// Catalog is the one with which the statement was planned.
-	Catalog *catalog.Catalog
 	// Wrote is true if the statement may have changed rows.
 	Wrote bool
 	// OutlastsRollback is true if it may have changed a table without transactions.
@@ -280,7 +282,13 @@ func (r *Runner) atomically(writes bool, run func() error) error {
 	isCovered := r.atomicDepth > 0 && (r.handlers == 0 || r.within != "")
 	if isCovered || !writes && r.back.Tx.Open() {
 		defer r.back.FixTime()()
-		return run()
+		err := run()
+		// Nothing has restored the user variables that the triggers have assigned. This keeps the
+		// session from repeating only the step, so that the enclosing statement starts again.
+		if isCovered && errors.Is(err, errDefinitionChanged) {
+			r.back.EndPart(backend.Uncommitted)
+		}
+		return err
 	}
 	handlers, last, raised := r.handlers, r.session.Last(), slices.Clone(r.raised)
 	r.atomicDepth, r.handlers = r.atomicDepth+1, 0

@@ -98,6 +98,10 @@ func (r *Runner) write(st Statement, op *plan.Interpret) (wire.OK, error) {
 	if returns {
 		return wire.OK{}, refuse("RETURNING for table " + w.def.Name)
 	}
+	// The steps name the table to which a rule has led, and would follow its rule in turn.
+	if st.Plan.Env.VSchema.RoutedTo(target.Database.Name, w.def.Name) != "" {
+		return wire.OK{}, refuse("a write through a routing rule to table " + w.def.Name + ", which has a rule too")
+	}
 	if err := w.loadTriggers(events); err != nil {
 		return wire.OK{}, err
 	}
@@ -394,14 +398,9 @@ func (w *writer) step(sql string) (ok wire.OK, skippedFor uint16, _ error) {
 		return ok, 0, err
 	}
 	defer w.session.SetLast(w.session.Last())
-	out := w.run(Step{SQL: []byte(sql), SkipsTriggers: true})
+	out := w.run(w.withoutTriggers([]byte(sql)))
 	if out.Err == nil {
 		out.Err = w.checkNotHidden()
-	}
-	// If the servers have been given the triggers since the statement was planned, they have fired.
-	now := out.Catalog.Table(w.op.Target.Database.Name, w.def.Name)
-	if out.Err == nil && now != w.def && !sameForTriggers(now, w.def) {
-		return ok, 0, errDefinitionChanged
 	}
 	constraints := []uint16{
 		errno.DuplicateEntry, errno.RowIsReferenced, errno.NoParentRow, errno.CheckViolated,
@@ -413,6 +412,21 @@ func (w *writer) step(sql string) (ok wire.OK, skippedFor uint16, _ error) {
 		}
 	}
 	return out.OK, skippedFor, out.Err
+}
+
+// withoutTriggers returns the step for a statement that changes the table. A write is outside the
+// fence between its steps. Meanwhile the servers can get the triggers back, or the table can move
+// to a database whose servers have them. The step would then fire them a second time.
+func (w *writer) withoutTriggers(sql []byte) Step {
+	database := w.op.Target.Database.Name
+	return Step{SQL: sql, SkipsTriggers: true, Admit: func(vschemas *vschema.Cluster, now *catalog.Catalog) error {
+		def := now.Table(database, w.def.Name)
+		isSame := def == w.def || sameForTriggers(def, w.def)
+		if !isSame || vschemas.RoutedTo(database, w.def.Name) != "" {
+			return errDefinitionChanged
+		}
+		return nil
+	}}
 }
 
 func sameForTriggers(a, b *catalog.Table) bool {
