@@ -48,6 +48,21 @@ func (operations) ChangePlacements() operation {
 	}}
 }
 
+// ConvertTriggers unshards the stocks and their log, which returns their trigger to the servers. It
+// then shards them again, which hands it to the gateways.
+func (operations) ConvertTriggers() operation {
+	return operation{lane: "placement", claims: placement, run: func(s *soak) {
+		for _, statement := range []string{
+			"ALTER TABLE stock SHARD BY NONE, stock_log SHARD BY NONE",
+			"ALTER TABLE stock SHARD BY (id), stock_log SHARD BY (number)",
+		} {
+			id := s.submitMigration(depot, statement)
+			s.moment(func() { s.drive(id, idleIn(onlineddl.Switched), "workflow switch-traffic --wait "+id) })
+			s.drive(id, isDone, "workflow complete --wait "+id)
+		}
+	}}
+}
+
 // CancelPlacementChange abandons the move of a table before its cutover.
 func (operations) CancelPlacementChange() operation {
 	return operation{lane: "placement", claims: placement, run: func(s *soak) {

@@ -13,28 +13,33 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 )
 
-// This file replaces the triggers of a table with their inert form, so that gateways can fire them.
-// See docs/design/placement.md.
+// This file replaces the triggers of a table with their inert form, so that gateways can fire them,
+// or with their original form again. See docs/design/placement.md.
 
-// InertTriggers has all triggers of a table in their inert form, in the order in which they fire.
+// NewTriggers has all triggers of a table in their next form, in the order in which they fire.
 // A workflow saves it as JSON, because a server has no definition between DROP and CREATE.
-type InertTriggers struct {
+type NewTriggers struct {
 	Table    string    `json:"table"`
 	Triggers []trigger `json:"triggers"`
 }
 
-// PlanInert reads the triggers of the changed table. reasons says why they cannot be replaced.
-func PlanInert(
-	ctx context.Context, conn *client.Conn, admin blockers.Query, c Change,
-) (_ InertTriggers, reasons []string, err error) {
-	out := InertTriggers{Table: c.GetTable()}
+// PlanTriggers reads the triggers of the changed table, and returns their inert or their original
+// form. reasons says why they cannot be replaced.
+func PlanTriggers(
+	ctx context.Context, conn *client.Conn, admin blockers.Query, c Change, inert bool,
+) (_ NewTriggers, reasons []string, err error) {
+	out := NewTriggers{Table: c.GetTable()}
 	if reasons, err = triggerObstacles(ctx, conn, admin, c); err != nil {
 		return out, nil, err
 	}
 	out.Triggers, err = loadTriggers(ctx, conn, c)
+	convert := ddl.WithOriginalBody
+	if inert {
+		convert = ddl.WithInertBody
+	}
 	for i, t := range out.Triggers {
 		var isKnown bool
-		if out.Triggers[i].SQL, isKnown = ddl.WithInertBody(t.SQL, t.mode()); !isKnown {
+		if out.Triggers[i].SQL, isKnown = convert(t.SQL, t.mode()); !isKnown {
 			reasons = append(reasons, "the definition of trigger "+t.Name+" cannot be parsed; create it again")
 		}
 	}
@@ -43,14 +48,14 @@ func PlanInert(
 
 // ReplaceTriggers gives the changed table these triggers in place of those that it has. It can be
 // repeated after any failure. c.Conn must be a session of DialAdmin, which is of no further use.
-func (c *Cutover) ReplaceTriggers(ctx context.Context, inert InertTriggers) error {
+func (c *Cutover) ReplaceTriggers(ctx context.Context, next NewTriggers) error {
 	if err := c.initSession(ctx); err != nil {
 		return err
 	}
 	// The consumers of a merged binlog keep the original triggers.
 	ddlnote.Hide(c.Conn)
 	var drops, creates []string
-	for _, t := range inert.Triggers {
+	for _, t := range next.Triggers {
 		drops = append(drops, "DROP TRIGGER IF EXISTS "+c.qualified(t.Name))
 		creates = append(creates, t.settingsSQL(), string(t.SQL))
 	}

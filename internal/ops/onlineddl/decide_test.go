@@ -312,12 +312,12 @@ func TestMoveOperations(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, c := range []struct{ stage, operation, first, last string }{
-		{"", run.FirstOperation, "check", "replace indexes"},
-		{Ready, CutOver, "copy", "replace indexes"},
+		{"", run.FirstOperation, "check", returnStepName},
+		{Ready, CutOver, "copy", returnStepName},
 		{Ready, run.CancelOperation, "drop shadow tables", "restore foreign keys"},
 		// Nothing is kept in the revert window, so these start from the beginning.
-		{Switched, Revert, "check", "replace indexes"},
-		{Reverted, CutOver, "check", "replace indexes"},
+		{Switched, Revert, "check", returnStepName},
+		{Reverted, CutOver, "check", returnStepName},
 		{Switched, Complete, "end", "end"},
 	} {
 		op, err := kind{}.Operation(&workflowv1.Workflow{Id: new("shop.t-1"), Spec: spec, Stage: &c.stage}, c.operation,

@@ -1,6 +1,7 @@
 package onlineddl
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/shadow"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -27,15 +29,16 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
-// This file hands existing triggers over to the gateways, by making them inert on the servers. No
-// write runs from before the first DROP TRIGGER until all shards have all inert triggers. See
-// docs/design/placement.md.
+// This file hands existing triggers over to the gateways, by making them inert on the servers, and
+// returns them. No write runs from before the first DROP TRIGGER until all shards have all triggers
+// in their new form. See docs/design/placement.md.
 
 const (
-	inertStepName = "hand triggers to the gateways"
-	// factInert has a []shadow.InertTriggers as JSON, while some shard may lack those triggers.
-	factInert = "inert triggers"
-	// replayTimeout limits the wait for the cross-shard commits that rely on the servers' triggers.
+	inertStepName  = "hand triggers to the gateways"
+	returnStepName = "return triggers to the servers"
+	// factTriggers has a []shadow.NewTriggers as JSON, while some shard may lack those triggers.
+	factTriggers = "inert triggers"
+	// replayTimeout limits the wait for the cross-shard commits that rely on the triggers' form.
 	replayTimeout = 2 * time.Second
 )
 
@@ -54,8 +57,8 @@ func (j *job) inertStep(choose tableChooser) run.Step {
 			if w.Dry() {
 				return nil
 			}
-			if _, hasBegun := w.Facts().Data(factInert); hasBegun {
-				return j.completeInert(ctx, w)
+			if _, hasBegun := w.Facts().Data(factTriggers); hasBegun {
+				return j.completeTriggers(ctx, w)
 			}
 			all, err := j.planInert(ctx, w, choose)
 			if err != nil {
@@ -63,8 +66,67 @@ func (j *job) inertStep(choose tableChooser) run.Step {
 			}
 			return j.replaceTriggers(ctx, w, all)
 		},
-		Undo: j.completeInert,
+		Undo: j.completeTriggers,
 	}
+}
+
+// returnStep returns the step that gives the servers all inert triggers of the database that they
+// can fire. Gateways can go on firing them, so the step gives up with a warning unless it has begun
+// to replace them.
+func (j *job) returnStep() run.Step {
+	return run.Step{
+		Step: workflow.Step{
+			Name: returnStepName, Tries: manyAttempts,
+			Changes: "returns to the servers the triggers that no longer need the gateways",
+		},
+		Do: func(ctx context.Context, w *run.Work) error {
+			if w.Dry() {
+				return nil
+			}
+			if _, hasBegun := w.Facts().Data(factTriggers); hasBegun {
+				return j.completeTriggers(ctx, w)
+			}
+			all, err := j.planReturn(ctx, w)
+			if err == nil {
+				err = j.replaceTriggers(ctx, w, all)
+			}
+			_, hasBegun := w.Facts().Data(factTriggers)
+			givesUp := !hasBegun && (run.IsPermanent(err) || w.Attempt() >= cleanupAttempts)
+			if err == nil || !givesUp || ctx.Err() != nil {
+				return err
+			}
+			w.Warn("gateways may go on firing triggers that the servers could fire; repeat the statement later: " +
+				prose.OneLine(err.Error()))
+			return j.completeTriggers(ctx, w)
+		},
+	}
+}
+
+// planReturn claims the database, and reads the triggers that need not be inert.
+func (j *job) planReturn(ctx context.Context, w *run.Work) ([]shadow.NewTriggers, error) {
+	d, err := j.deps.resolve(ctx, j.spec.GetKeyspace())
+	if err != nil {
+		return nil, err
+	}
+	s, err := j.deps.Schemas.ReadRelated(ctx, d.Name)
+	if err != nil {
+		return nil, err
+	}
+	tables := s.NeedlesslyInert(d.Name)
+	if len(tables) == 0 {
+		return nil, nil
+	}
+	// A change of any table or routine that a trigger reaches can rely on its being inert.
+	if err := j.claimTriggers(ctx, w, returnStepName, pathOf(d), tables); err != nil {
+		return nil, err
+	}
+	if s, err = j.deps.Schemas.ReadRelated(ctx, d.Name); err != nil {
+		return nil, err
+	}
+	if !slices.Equal(s.NeedlesslyInert(d.Name), tables) {
+		return nil, fmt.Errorf("the schema of database %s has just changed", d.Name)
+	}
+	return j.readTriggers(ctx, s, d, tables, false)
 }
 
 // requestedTables is the tableChooser of a spec with inert_tables.
@@ -86,7 +148,7 @@ func (m *mover) tablesToHandOver(w *run.Work, s constraint.Schema) ([]string, er
 }
 
 // planInert claims the tables, and reads their triggers.
-func (j *job) planInert(ctx context.Context, w *run.Work, choose tableChooser) ([]shadow.InertTriggers, error) {
+func (j *job) planInert(ctx context.Context, w *run.Work, choose tableChooser) ([]shadow.NewTriggers, error) {
 	database := j.spec.GetKeyspace()
 	plan := func() (_ constraint.Schema, tables []string, _ error) {
 		s, err := j.deps.Schemas.ReadRelated(ctx, database)
@@ -109,7 +171,7 @@ func (j *job) planInert(ctx context.Context, w *run.Work, choose tableChooser) (
 	if err != nil {
 		return nil, err
 	}
-	if err := j.claimTriggers(ctx, w, pathOf(d, claimed...)); err != nil {
+	if err := j.claimTriggers(ctx, w, inertStepName, pathOf(d, claimed...), claimed); err != nil {
 		return nil, err
 	}
 	// The statements for which the claims have waited may have changed the triggers.
@@ -121,15 +183,11 @@ func (j *job) planInert(ctx context.Context, w *run.Work, choose tableChooser) (
 		if !slices.Contains(claimed, table) {
 			return nil, fmt.Errorf("the triggers of table %s have just changed", table)
 		}
-		// All shards get the triggers of the first.
-		if drift := s.Catalog.Table(database, table).Drift; drift != nil && drift.Writes {
-			return nil, refuseInert(table, "its shards differ: "+drift.Detail+"; see SHOW PELORUS DRIFT")
-		}
 		if err := j.checkDefiners(ctx, d.Keyspace, s.Catalog.Table(database, table)); err != nil {
 			return nil, err
 		}
 	}
-	return j.readInert(ctx, d, tables)
+	return j.readTriggers(ctx, s, d, tables, true)
 }
 
 // checkDefiners refuses a trigger whose definer only the servers know. Gateways run a trigger with
@@ -149,55 +207,76 @@ func (j *job) checkDefiners(ctx context.Context, keyspace string, def *catalog.T
 		at := max(strings.LastIndexByte(trigger.Definer, '@'), 0)
 		name := grant.Name{User: trigger.Definer[:at], Host: strings.TrimPrefix(trigger.Definer[at:], "@")}
 		if users.FindDefiner(accounts, name, []string{keyspace}) == nil {
-			return refuseInert(def.Name, "the definer of trigger "+trigger.Name+" is no user; "+
+			return refuseConversion(def.Name, "the definer of trigger "+trigger.Name+" is no user; "+
 				"run `pelorus schema apply --reassign-definers`")
 		}
 	}
 	return nil
 }
 
-func refuseInert(table, reason string) error {
-	return run.Refused("gateways cannot take over the triggers of table %s, because %s", table, reason)
+func refuseConversion(table, reason string) error {
+	return run.Refused("the triggers of table %s cannot pass between the servers and the gateways, because %s",
+		table, reason)
 }
 
-// claimTriggers keeps DDL and new migrations away from some tables during the step.
-func (j *job) claimTriggers(ctx context.Context, w *run.Work, path claim.Path) error {
+// claimTriggers keeps DDL and new migrations away from a path during a step that converts the
+// triggers of some tables in it.
+func (j *job) claimTriggers(ctx context.Context, w *run.Work, step string, path claim.Path, tables []string) error {
+	// The workflows that exclude a change of placement drop and create triggers themselves, or have
+	// been planned for their present form. A materialization depends only on those of its result.
+	checkWorkflows := func() error {
+		conflicts, err := run.Conflicts(ctx, j.Topo, j.ID, claim.Places.On(path))
+		others := slices.DeleteFunc(conflicts.With(claim.Refuse), func(c claim.Conflict) bool {
+			mode := claim.Mode(c.Held.GetMode())
+			isHeld := func(table string) bool { return slices.Contains(c.Held.GetTables(), table) }
+			return mode == claim.Feeds || mode == claim.Fills && !slices.ContainsFunc(tables, isHeld)
+		})
+		if len(others) > 0 {
+			return refuseConversion(anyOf(tables), others.String())
+		}
+		return err
+	}
+	if step == returnStepName { // it is optional, so it does not wait for another move
+		if err := checkWorkflows(); err != nil {
+			return err
+		}
+	}
 	claims := claim.Statement(path)
+	if len(path.Tables) == 0 { // for a statement, that means no object instead of all
+		claims = append(claims, claim.Defines.On(path))
+	}
 	for _, c := range claims {
-		c.Step = new(inertStepName)
+		c.Step = &step
 	}
 	if err := w.Claim(ctx, claims...); err != nil {
 		return err
 	}
-	// The workflows that exclude a change of placement drop and create triggers themselves. One
-	// that only reads the table's changes does not.
-	conflicts, err := run.Conflicts(ctx, j.Topo, j.ID, claim.Places.On(path))
-	copiers := slices.DeleteFunc(conflicts.With(claim.Refuse), func(c claim.Conflict) bool {
-		return claim.Mode(c.Held.GetMode()) == claim.Feeds
-	})
-	if len(copiers) > 0 {
-		return refuseInert(anyOf(path.Tables), copiers.String())
-	}
-	return err
+	// If an earlier operation has added the claims, the step has got them without a check.
+	return cmp.Or(checkWorkflows(), run.CheckClaims(ctx, j.Topo, j.ID, claim.Defines.On(path)))
 }
 
-func (j *job) readInert(
-	ctx context.Context, d *topo.ResolvedDatabase, tables []string,
-) (all []shadow.InertTriggers, _ error) {
+// readTriggers returns the triggers of some tables of s in their inert or their original form.
+func (j *job) readTriggers(
+	ctx context.Context, s constraint.Schema, d *topo.ResolvedDatabase, tables []string, inert bool,
+) (all []shadow.NewTriggers, _ error) {
 	p, conn, err := j.deps.connect(ctx, d.Keyspace, shardNames(d)[0])
 	if err != nil {
 		return nil, err
 	}
 	defer conn.Close()
 	for _, table := range tables {
-		inert, reasons, err := shadow.PlanInert(ctx, conn, j.admin(p), changeOf(d, table))
+		next, reasons, err := shadow.PlanTriggers(ctx, conn, j.admin(p), changeOf(d, table), inert)
 		if err != nil {
 			return nil, err
 		}
-		if len(reasons) > 0 {
-			return nil, refuseInert(table, strings.Join(reasons, ", and "))
+		// All shards get the triggers of the first.
+		if drift := s.Catalog.Table(d.Name, table).Drift; drift != nil && drift.Writes {
+			reasons = append(reasons, "its shards differ: "+drift.Detail+"; see SHOW PELORUS DRIFT")
 		}
-		all = append(all, inert)
+		if len(reasons) > 0 {
+			return nil, refuseConversion(table, strings.Join(reasons, ", and "))
+		}
+		all = append(all, next)
 	}
 	return all, nil
 }
@@ -207,11 +286,11 @@ func changeOf(d *topo.ResolvedDatabase, table string) shadow.Change {
 	return shadow.Change{SchemaChange: &migrationv1.SchemaChange{Database: &d.DBName, Table: &table}}
 }
 
-// completeInert finishes what an earlier attempt has begun, and lets the writes go on. It is also
-// the rollback, because a dropped trigger must come back in one form or the other.
-func (j *job) completeInert(ctx context.Context, w *run.Work) error {
-	var all []shadow.InertTriggers
-	if data, hasBegun := w.Facts().Data(factInert); hasBegun {
+// completeTriggers finishes what an earlier attempt has begun, and lets the writes go on. It is
+// also the rollback, because a dropped trigger must come back in one form or the other.
+func (j *job) completeTriggers(ctx context.Context, w *run.Work) error {
+	var all []shadow.NewTriggers
+	if data, hasBegun := w.Facts().Data(factTriggers); hasBegun {
 		if err := json.Unmarshal(data, &all); err != nil {
 			return run.Permanent(fmt.Errorf("decode the saved triggers: %w", err))
 		}
@@ -220,8 +299,8 @@ func (j *job) completeInert(ctx context.Context, w *run.Work) error {
 }
 
 // replaceTriggers gives all shards the triggers. After a failure, the writes stay stopped only if
-// factInert is set. Without triggers, it only ends a stop that a crash has left.
-func (j *job) replaceTriggers(ctx context.Context, w *run.Work, all []shadow.InertTriggers) error {
+// factTriggers is set. Without triggers, it only ends a stop that a crash has left.
+func (j *job) replaceTriggers(ctx context.Context, w *run.Work, all []shadow.NewTriggers) error {
 	resumeWrites := func() error {
 		ctx, cancel := j.Topo.WithTimeout(context.WithoutCancel(ctx), fenceTimeout, attemptRequests)
 		defer cancel()
@@ -240,11 +319,11 @@ func (j *job) replaceTriggers(ctx context.Context, w *run.Work, all []shadow.Ine
 		return err
 	}
 	var tables []string
-	for _, inert := range all {
-		tables = append(tables, inert.Table)
+	for _, next := range all {
+		tables = append(tables, next.Table)
 	}
 	return j.whileHeld(ctx, d.Name, tables, nil, servers, func() error {
-		if _, hasBegun := w.Facts().Data(factInert); !hasBegun {
+		if _, hasBegun := w.Facts().Data(factTriggers); !hasBegun {
 			if err := j.stopFiring(ctx, w, d.Name, tables, servers); err != nil {
 				_ = resumeWrites() // the next attempt or the rollback repeats it
 				return err
@@ -253,16 +332,16 @@ func (j *job) replaceTriggers(ctx context.Context, w *run.Work, all []shadow.Ine
 			if err != nil {
 				return err
 			}
-			if err := w.Set(factInert, workflow.Data(data)); err != nil {
+			if err := w.Set(factTriggers, workflow.Data(data)); err != nil {
 				return err
 			}
 		}
 		if err := w.Save(ctx); err != nil {
 			return err
 		}
-		for _, inert := range all {
+		for _, next := range all {
 			if err := forEach(servers, func(_ int, s keyServer) error {
-				return onShard(s.shard, j.replaceOnShard(ctx, d, s.shard, inert))
+				return onShard(s.shard, j.replaceOnShard(ctx, d, s.shard, next))
 			}); err != nil {
 				return err
 			}
@@ -271,7 +350,7 @@ func (j *job) replaceTriggers(ctx context.Context, w *run.Work, all []shadow.Ine
 			}
 		}
 		// No attempt may drop a trigger again once the writes go on.
-		if err := w.Set(factInert, nil); err != nil {
+		if err := w.Set(factTriggers, nil); err != nil {
 			return err
 		}
 		if err := w.Save(ctx); err != nil {
@@ -303,7 +382,7 @@ func closeAll(servers []keyServer) {
 	}
 }
 
-// stopFiring returns when no write can reach the tables that expects the servers to fire triggers.
+// stopFiring returns when no write can reach the tables that expects the triggers' present form.
 func (j *job) stopFiring(
 	ctx context.Context, w *run.Work, database string, tables []string, servers []keyServer,
 ) error {
@@ -315,7 +394,15 @@ func (j *job) stopFiring(
 	if err := j.deps.fence(ctx, change); err != nil {
 		return err
 	}
-	// A replay repeats the statements of its transaction, and not the rows that triggers wrote.
+	// The fence does not wait for open transactions, and a gateway can have missed the hold. Such a
+	// transaction could otherwise write its redo record after the wait below.
+	if err := shards.Lock(len(servers), func(i int) error {
+		return awaitUnused(ctx, servers[i].conn, tables...)
+	}); err != nil {
+		return err
+	}
+	// A replay repeats the statements that a gateway has sent, which include those of the triggers
+	// only if they were inert. With the other form, it would miss or repeat their writes.
 	return forEach(servers, func(_ int, s keyServer) error {
 		err := applier.WaitForCrossShardCommits(ctx, s.conn, footprint.Named(tables...), replayTimeout)
 		return onShard(s.shard, err)
@@ -323,7 +410,7 @@ func (j *job) stopFiring(
 }
 
 func (j *job) replaceOnShard(
-	ctx context.Context, d *topo.ResolvedDatabase, shard string, inert shadow.InertTriggers,
+	ctx context.Context, d *topo.ResolvedDatabase, shard string, next shadow.NewTriggers,
 ) error {
 	p, err := j.Primary(ctx, d.Keyspace, shard)
 	if err != nil {
@@ -334,6 +421,6 @@ func (j *job) replaceOnShard(
 		return err
 	}
 	defer conn.Close()
-	c := &shadow.Cutover{Change: changeOf(d, inert.Table), Conn: conn, Admin: j.admin(p), Exempt: j.deps.Trusted}
-	return c.ReplaceTriggers(ctx, inert)
+	c := &shadow.Cutover{Change: changeOf(d, next.Table), Conn: conn, Admin: j.admin(p), Exempt: j.deps.Trusted}
+	return c.ReplaceTriggers(ctx, next)
 }

@@ -195,7 +195,7 @@ func (m *mover) switchSteps() []run.Step {
 			Tries: manyAttempts,
 		},
 		Do: ifMoving(m.replaceIndexes),
-	}})
+	}, m.returnStep()}) // also if nothing moves, so that repeating a statement returns the triggers
 }
 
 func (m *mover) cleanupSteps() []run.Step {

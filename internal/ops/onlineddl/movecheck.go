@@ -111,7 +111,7 @@ func (m *mover) describeStep(w *run.Work, step workflow.Step) {
 	case method == methodNone, step.Name == "check":
 	case step.Name == inertStepName:
 		if len(m.inert) > 0 {
-			w.Note(strings.Join(m.inert, ", "), step.Changes+"; no cancel or revert undoes that")
+			w.Note(strings.Join(m.inert, ", "), step.Changes+"; a cancel does not undo that")
 		}
 	case step.Name != spreadStepName:
 		w.Note(strings.Join(m.statement.Tables(), ", "), step.Changes)

@@ -161,7 +161,9 @@ func lastSwap(w *workflowv1.Workflow) string {
 // The names of the steps in the states cutting_over and cleaning_up.
 var (
 	cutoverSteps = []string{"request", "check again", "cut over", "finish cutover"}
-	cleanupSteps = []string{"drop shadow tables", "restore foreign keys", "restore names", "replace indexes"}
+	cleanupSteps = []string{
+		"drop shadow tables", "restore foreign keys", "restore names", "replace indexes", returnStepName,
+	}
 )
 
 // stateOf returns controlv1.Migration.state. copying is true if a shard is in its copy phase.
@@ -249,7 +251,8 @@ func (d Deps) Describe(ctx context.Context, w *workflowv1.Workflow) (*controlv1.
 	if failure := w.GetOperation().GetError(); failure != "" && w.GetStage() != "" {
 		details = append(details, "the last "+w.GetOperation().GetName()+" command failed in "+failure)
 	}
-	hasCutOver := w.GetStage() == Switched || w.GetStage() == Reverted || step.GetName() == "replace indexes"
+	isEnding := step.GetName() == "replace indexes" || step.GetName() == returnStepName
+	hasCutOver := w.GetStage() == Switched || w.GetStage() == Reverted || isEnding
 	if hasCutOver && !workflow.Final(w.GetState()) {
 		details = append(details, d.describeIndexBuild(ctx, w.GetId(), m.Spec.GetKeyspace(), m.GetTable()))
 	}

@@ -111,6 +111,23 @@ func (x *execution) handTriggersOver(ctx context.Context, d *decision) error {
 	return cmp.Or(x.migrate(ctx, d, spec, ""), errStale)
 }
 
+// returnsTriggers reports whether the statement is a SHARD BY after which a control node can return
+// inert triggers to the servers. It then needs a migration even if it moves no rows.
+func (x *execution) returnsTriggers(ctx context.Context, d *decision) bool {
+	isShardBy := ddl.AltersTable(x.ddl) && len(x.ddl.ShardBy) > 0
+	if !isShardBy || x.HoldsLocks || len(d.Obstacles) > 0 {
+		return false
+	}
+	// Only the journal forgets the former placement of a table that stays where it is.
+	onlyEditsVSchema := d.Moves == nil && len(d.Documents) > 0
+	if onlyEditsVSchema || len(d.After.NeedlesslyInert(x.database)) == 0 {
+		return false
+	}
+	// The statement must not fail for the sake of the triggers, as it would during a reshard.
+	conflicts, err := x.conflicts(ctx, claim.Places.On(d.pathOf(x.database, d.nameOf(x.objects[0]).Table)))
+	return err == nil && conflicts.Answer() != claim.Refuse && x.hasControlNode(ctx)
+}
+
 // movesRows reports whether a change of placement needs the workflow that moves rows.
 func (x *execution) movesRows(ctx context.Context, d *decision) bool {
 	if len(d.db.Shards) == 1 {
@@ -150,7 +167,11 @@ func (x *execution) move(ctx context.Context, d *decision) error {
 	// The variables of SET STATEMENT are left out. They would limit a server's statement, and no
 	// server runs this one.
 	spec := &migrationv1.Spec{Keyspace: &x.database, Sql: new(x.withoutSettings())}
-	return x.migrate(ctx, d, spec, d.Moves[0].From.Name)
+	table := d.nameOf(x.objects[0]).Table
+	if d.Moves != nil {
+		table = d.Moves[0].From.Name
+	}
+	return x.migrate(ctx, d, spec, table)
 }
 
 // migrate runs a migration after the statements that have its table. table may be empty.

@@ -102,6 +102,12 @@ func (x *execution) run(ctx context.Context) (*Result, error) {
 	if err := x.takeDetour(ctx, d); err != nil {
 		return nil, err
 	}
+	if x.returnsTriggers(ctx, d) {
+		if err := x.awaitDatabase(ctx, d); err != nil {
+			return nil, err
+		}
+		return &Result{Notices: d.Warnings}, x.move(ctx, d)
+	}
 	if !d.needsJournal {
 		if err := d.check(ctx); err != nil {
 			return nil, err

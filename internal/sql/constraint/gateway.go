@@ -78,14 +78,27 @@ func (s Schema) withRemedy(t *vschema.Table, f *Fault) *Fault {
 
 // WithInertTriggers returns s as it is once gateways fire all triggers of some tables.
 func (s Schema) WithInertTriggers(database string, tables ...string) Schema {
+	return s.withTables(database, tables, func(def *catalog.Table) {
+		def.Triggers, def.GatewayTriggers = nil, def.AllTriggers()
+	})
+}
+
+// withServerTriggers is the opposite of WithInertTriggers.
+func (s Schema) withServerTriggers(database string, tables []string) Schema {
+	return s.withTables(database, tables, func(def *catalog.Table) {
+		def.Triggers, def.GatewayTriggers = def.AllTriggers(), nil
+	})
+}
+
+// withTables returns s with edited copies of some tables.
+func (s Schema) withTables(database string, tables []string, edit func(*catalog.Table)) Schema {
 	current := s.Catalog.Database(database)
 	shard := ddl.NewDraft(current, s.Mode).Shard
 	for _, table := range tables {
 		if def := current.Table(table); def != nil {
-			inert := *def
-			inert.GatewayTriggers = def.AllTriggers()
-			inert.Triggers = nil
-			shard.Tables[def.Name] = &inert
+			edited := *def
+			edit(&edited)
+			shard.Tables[def.Name] = &edited
 		}
 	}
 	// The later of two databases with one name replaces the earlier.
@@ -114,6 +127,58 @@ func (s Schema) WithRemedies(after Schema, database string) (_ Schema, first *Fa
 		after = after.WithInertTriggers(database, tables[known:]...)
 	}
 	return after, first
+}
+
+// InertTables returns the tables of a database whose triggers gateways fire.
+func (s Schema) InertTables(database string) (tables []string) {
+	for _, def := range s.Catalog.Database(database).Tables() {
+		if def.HasGatewayTriggers() {
+			tables = append(tables, def.Name)
+		}
+	}
+	return tables
+}
+
+// NeedlesslyInert returns those InertTables whose triggers the servers could fire, if they got
+// them all back together.
+func (s Schema) NeedlesslyInert(database string) []string {
+	tables := s.InertTables(database)
+	if len(tables) == 0 {
+		return nil
+	}
+	known := s.Faults(database)
+	// Deferred faults count, because gateways would refuse the writes that now work.
+	isKnown := func(f *Fault) bool {
+		return slices.ContainsFunc(known, func(old *Fault) bool {
+			return old.Object == f.Object && old.Reason == f.Reason
+		})
+	}
+	// A table that stays inert gives a fault to the triggers that write it, so this repeats.
+	for len(tables) > 0 {
+		faults := slices.DeleteFunc(s.withServerTriggers(database, tables).Faults(database), isKnown)
+		if len(faults) == 0 {
+			return tables
+		}
+		count := len(tables)
+		tables = slices.DeleteFunc(tables, func(table string) bool {
+			return slices.ContainsFunc(faults, func(f *Fault) bool {
+				return f.NeedsInert != nil && f.NeedsInert.Name == table
+			})
+		})
+		if len(tables) == count {
+			break
+		}
+	}
+	return nil
+}
+
+// AsCreated returns s with the triggers of a database in the form that each would get if it were
+// created now.
+func (s Schema) AsCreated(database string) Schema {
+	empty := s
+	empty.Catalog = catalog.New(0)
+	s, _ = empty.WithRemedies(s.withServerTriggers(database, s.InertTables(database)), database)
+	return s
 }
 
 func (s Schema) canRunTriggers(t *vschema.Table, triggers []catalog.Trigger) error {

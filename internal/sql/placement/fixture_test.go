@@ -122,6 +122,9 @@ func (c *cluster) describe(change *Change, err error) string {
 	if len(change.Inert) > 0 {
 		parts = append(parts, fmt.Sprint("inert ", change.Inert))
 	}
+	if tables := c.NeedlesslyInert("shop"); len(tables) > 0 {
+		parts = append(parts, fmt.Sprint("returns ", tables))
+	}
 	for _, warning := range change.Warnings {
 		parts = append(parts, warning.Error())
 	}

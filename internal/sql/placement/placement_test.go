@@ -166,6 +166,20 @@ var tableScripts = []script{
 		CREATE TRIGGER gf AFTER INSERT ON f FOR EACH ROW CALL p() => !WHILE
 		DROP PROCEDURE p
 		CREATE PROCEDURE p() DELETE FROM c => inert [f]`},
+	{"triggers that return to the servers", "", `
+		CREATE TABLE a (id INT PRIMARY KEY, n INT)
+		CREATE TABLE b (id INT PRIMARY KEY, n INT)
+		CREATE TABLE c (id INT PRIMARY KEY, n INT)
+		CREATE TRIGGER ga AFTER INSERT ON a FOR EACH ROW INSERT INTO b VALUES (NEW.id, 0)
+		CREATE TRIGGER gb AFTER INSERT ON b FOR EACH ROW INSERT INTO c VALUES (NEW.id, 0)
+		ALTER TABLE c SHARD BY (id) => inert [a b] && !returns
+		ALTER TABLE b SHARD BY (id) => returns [b]
+		ALTER TABLE a SHARD BY (id) => returns [a b]
+		ALTER TABLE c SHARD BY (n) => !returns
+		ALTER TABLE a SHARD BY NONE, b SHARD BY NONE, c SHARD BY NONE => returns [a b]
+		CREATE TABLE p (id INT PRIMARY KEY) SHARD BY (id)
+		ALTER TABLE a ADD FOREIGN KEY (n) REFERENCES p (id) ON DELETE CASCADE => returns [a b]
+		CREATE TRIGGER gone AFTER DELETE ON a FOR EACH ROW DO 1 => returns [b]`},
 	// Gateways cannot fire this trigger, because its table has no primary key.
 	{"tables that a trigger joins", "", `
 		CREATE TABLE c (id INT, n INT)

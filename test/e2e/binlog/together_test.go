@@ -149,6 +149,8 @@ func (l ddlLog) movesApart() {
 		l.exec("ALTER TABLE customer SHARD BY (id), balance_log SHARD BY (balance)",
 			"ALTER TABLE balance_log SHARD BY (customer)")
 	})
+	l.wantOnServers("SELECT LEFT(action_statement, 6) FROM information_schema.triggers "+
+		"WHERE trigger_schema = 'shop'", "INSERT")
 	l.exec("DROP TRIGGER audit", "CREATE TRIGGER audit AFTER UPDATE ON customer FOR EACH ROW "+
 		"INSERT INTO balance_log (customer, balance) VALUES (NEW.id + 1, NEW.balance)")
 	l.wantOnServers("SELECT LEFT(action_statement, 15) FROM information_schema.triggers "+
