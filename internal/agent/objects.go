@@ -59,21 +59,24 @@ func disableEvents(resp *tabletv1.ReadObjectsResponse) {
 	}
 }
 
-// guardedRevision returns the revision that a request must name. isCopy is true if its workflow
-// only copies objects between the shards of their database.
+// guardedRevision returns the revision that a request must name. It also sets the fields of target
+// that depend on the request's workflow.
 func (a *Agent) guardedRevision(
-	ctx context.Context, req *tabletv1.ApplyObjectsRequest,
-) (revision int64, isCopy bool, _ error) {
+	ctx context.Context, req *tabletv1.ApplyObjectsRequest, target *objects.Database,
+) (revision int64, _ error) {
 	if req.Spreads == nil {
 		m, revision, err := a.topo.Movement(ctx, req.GetWorkflow())
-		return revision, move.KeepsSchema(m), err
+		target.IsHidden = move.KeepsSchema(m)
+		target.KeepsInertTriggers = move.KindOf(m) == move.KindDatabase
+		return revision, err
 	}
 	d, err := a.topo.Database(ctx, req.GetSpreads())
 	if err != nil {
-		return 0, false, err
+		return 0, err
 	}
 	// The restore of a database also sends such requests.
-	return d.VSchemaRevision, d.Barriers.Has(vschema.DDLBarrier, ""), nil
+	target.IsHidden = d.Barriers.Has(vschema.DDLBarrier, "")
+	return d.VSchemaRevision, nil
 }
 
 // ApplyObjects creates and drops views, routines, triggers and events for a workflow.
@@ -142,7 +145,7 @@ func (a *Agent) applyObjects(
 	if !a.isWritablePrimary() {
 		return nil, connect.NewError(connect.CodeUnavailable, errors.New("the server is not a writable primary"))
 	}
-	revision, isCopy, err := a.guardedRevision(ctx, req.Msg)
+	revision, err := a.guardedRevision(ctx, req.Msg, &d)
 	if err != nil {
 		return nil, toRPCError(err)
 	}
@@ -153,7 +156,6 @@ func (a *Agent) applyObjects(
 	if err := a.checkMayDrop(ctx, req.Msg); err != nil {
 		return nil, err
 	}
-	d.IsHidden = isCopy
 	if err := d.Apply(ctx, req.Msg, a.log); err != nil {
 		return nil, executeError(err)
 	}

@@ -306,6 +306,10 @@ func (w *writer) setTriggers(ctx context.Context, tables []string, want []*store
 		if err := describe(ctx, w.conn, o); err != nil {
 			return err
 		}
+		if w.KeepsInertTriggers && stored.IsInert(o) {
+			want = slices.DeleteFunc(want, func(other *stored.Object) bool { return other.GetName() == o.GetName() })
+			continue
+		}
 		w.log.Info("definition_saved", "object", stored.Describe(o), "sql_mode", o.GetSqlMode(), "sql",
 			string(o.GetSql()))
 		if err := w.exec(ctx, "DROP TRIGGER IF EXISTS "+value.Ident(o.GetName())); err != nil {

@@ -32,6 +32,9 @@ type Database struct {
 	// IsHidden keeps the statements out of a merged binlog, because clients have the objects
 	// already.
 	IsHidden bool
+	// KeepsInertTriggers leaves those as they are, for a shard that goes on serving the database.
+	// No stream fires them, and gateways refuse to write a table that lacks them on some shard.
+	KeepsInertTriggers bool
 }
 
 // session runs f in a session that prints definitions as they were written.

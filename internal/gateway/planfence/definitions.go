@@ -157,6 +157,8 @@ func (f *Fence) checkDatabase(
 	var lastClosed uint64
 	hasOpen := false
 	needsCatalog := dependsOnDefinitions(p) || p.Class != plan.DDL && mayHaveChangedFiring(db.Redefinitions)
+	// An import redefines the tables on the shards. Reading those of its source must not count.
+	needsCatalog = needsCatalog && !db.OnSource()
 	for _, r := range db.Redefinitions.GetList() {
 		if r.GetOpen() {
 			hasOpen = hasOpen || !slices.Contains(state.abandoned, r.GetGeneration())

@@ -168,6 +168,15 @@ func WithOriginalBody(o *Object) *Object {
 	return o
 }
 
+// WithInertBody is the opposite of WithOriginalBody for a trigger. ok is false if its definition
+// cannot be parsed.
+func WithInertBody(o *Object) (_ *Object, ok bool) {
+	sql, ok := ddl.WithInertBody(o.GetSql(), modeOf(o))
+	o = proto.CloneOf(o)
+	o.Sql = sql
+	return o, ok
+}
+
 // IsInert reports whether o is a trigger that only gateways fire.
 func IsInert(o *Object) bool {
 	return o.GetKind() == Trigger && ddl.HasInertLabel(o.GetSql(), modeOf(o))

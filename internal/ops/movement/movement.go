@@ -25,6 +25,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/external"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
+	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
@@ -142,6 +143,8 @@ type Job struct {
 	// IsFirstStop is true while the step "stop writes" runs. When a later step stops writes again,
 	// the transaction of the switch may be in flight, so no write may be let through.
 	IsFirstStop bool
+	// CutoverFence is set during a cutover with write blocks.
+	CutoverFence *gatewayfence.Fence
 	// CheckStopped, if set, is the last check of the sources before the switch.
 	CheckStopped func(context.Context, *run.Work, *reshardv1.Movement) error
 	// PreparedFence identifies the shard locks under which this node has created inactive write

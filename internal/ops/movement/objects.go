@@ -49,6 +49,11 @@ type objectPlan struct {
 	// database is the part's entry in the movement when the plan was made, or nil for the main
 	// part.
 	database *reshardv1.MovedDatabase
+	// triggers maps the triggers in Objects to their inert or original form for the targets. It is
+	// nil if they keep their form.
+	triggers map[*stored.Object]*stored.Object
+	// redefines is true if those go to a spread database, whose gateways must learn their form.
+	redefines bool
 }
 
 // objectPlans maps the source database of each part to its plan.
@@ -148,7 +153,7 @@ func (j *Job) objectScope(m *reshardv1.Movement) stored.Scope {
 // checkObjects returns the obstacles of a plan, including those on the other shards. It adds the
 // objects to part.
 func (r *review) checkObjects(ctx context.Context, part *reshardv1.Movement, plan *objectPlan) error {
-	errs := []error{preflight.Join(plan.Obstacles), r.checkStayTogether(part, plan), r.checkInert(plan)}
+	errs := []error{preflight.Join(plan.Obstacles), r.checkStayTogether(part, plan)}
 	if len(plan.Objects) > maxObjects {
 		errs = append(errs, preflight.Obstacle("workflow "+r.ID,
 			fmt.Sprintf("it would move %d views, routines, triggers and events, and the limit is %d",
@@ -189,6 +194,7 @@ func (r *review) checkObjects(ctx context.Context, part *reshardv1.Movement, pla
 	if err := r.markHomeOnly(ctx, part, plan); err != nil {
 		return err
 	}
+	errs = append(errs, r.planTriggers(ctx, part, plan))
 
 	first, err := r.objectSource(ctx, part)
 	if err != nil {
@@ -416,12 +422,7 @@ func (pw *partWriter) request(shard *reshardv1.MovementEnd, fl *flavor.Flavor) *
 		belongsHere := isHome || !r.GetHomeOnly()
 		if pw.want(o.GetKind()) && belongsHere && !own {
 			definer := pw.definer(o)
-			// Reverse replication leads to an external server, or to a database whose gateways do
-			// not expect it.
-			if !move.Reshards(m) {
-				o = stored.WithOriginalBody(o)
-			}
-			translated := to.Translate(o, definer.account)
+			translated := to.Translate(cmp.Or(pw.plan.triggers[o], o), definer.account)
 			translated.MayReplaceDefiner = &definer.mayBeReplaced
 			translated.ShardDefiner = pw.shardDefiner(o)
 			req.Create = append(req.Create, translated)

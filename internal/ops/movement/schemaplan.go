@@ -97,8 +97,12 @@ func (r *review) targetSchema(
 	if err != nil {
 		return constraint.Schema{}, nil, err
 	}
-	merged := catalog.New(0, catalog.Merge(move.TargetDatabase(part), shard))
-	return constraint.Schema{VSchema: vschemas, Catalog: merged}, shard, nil
+	database := move.TargetDatabase(part)
+	schema := constraint.Schema{VSchema: vschemas, Catalog: catalog.New(0, catalog.Merge(database, shard))}
+	if convertsTriggers(r.whole) && hasTrigger(part.GetObjects()) {
+		schema = schema.AsCreated(database)
+	}
+	return schema, shard, nil
 }
 
 // checkOnTargets reports invalid views, which cannot be created. It also reports the cascades and

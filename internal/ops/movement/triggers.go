@@ -15,6 +15,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/move"
@@ -24,6 +25,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
+	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -55,21 +57,86 @@ func hasTrigger(objects []*reshardv1.MovedObject) bool {
 	return slices.ContainsFunc(objects, func(r *reshardv1.MovedObject) bool { return r.GetKind() == stored.Trigger })
 }
 
-// checkInert returns the obstacles for the triggers that gateways fire. Only a reshard keeps them
-// in the catalog of their database throughout. A gateway that missed one would write without it.
-func (r *review) checkInert(plan *objectPlan) error {
-	if move.Reshards(r.whole) || move.IsReverse(r.whole) {
+// convertsTriggers reports whether the tables get another vschema, under which the servers may be
+// able to fire other triggers than before.
+func convertsTriggers(m *reshardv1.Movement) bool { return move.Imports(m) || move.AcrossDatabases(m) }
+
+// planTriggers sets plan.triggers and plan.redefines. part must have the objects of the plan. The
+// error may have obstacles.
+func (r *review) planTriggers(ctx context.Context, part *reshardv1.Movement, plan *objectPlan) error {
+	if !convertsTriggers(r.whole) || !hasTrigger(part.GetObjects()) {
 		return nil
 	}
-	var errs []error
-	for _, o := range plan.Objects {
-		if stored.IsInert(o) {
-			errs = append(errs, preflight.Obstacle(stored.Describe(o),
-				"gateways fire it, and could miss it while table "+o.GetTable()+" moves",
-				"drop it, and create it again after the move"))
+	database := move.TargetDatabase(part)
+	if r.compile != nil && !IsExternal(part.GetTargets()[0]) {
+		vschemas, err := r.compile()
+		if err != nil {
+			return err
 		}
+		db := vschemas.Database(database)
+		plan.redefines = db != nil && db.Sharded
+	}
+	var inertTables []string
+	if plan.redefines {
+		schema, _, err := r.targetSchema(ctx, part)
+		if err != nil {
+			return err
+		}
+		inertTables = schema.InertTables(database)
+	}
+	var errs []error
+	plan.triggers = map[*stored.Object]*stored.Object{}
+	for _, o := range plan.Objects {
+		if o.GetKind() != stored.Trigger {
+			continue
+		}
+		converted := stored.WithOriginalBody(o)
+		ok := !stored.IsInert(converted)
+		if ok && slices.Contains(inertTables, o.GetTable()) {
+			converted, ok = stored.WithInertBody(converted)
+		}
+		if !ok {
+			errs = append(errs, preflight.Obstacle(stored.Describe(o),
+				"its definition cannot be parsed, or has the reserved label pelorus_gateway", "create it again"))
+		}
+		plan.triggers[o] = converted
 	}
 	return errors.Join(errs...)
+}
+
+// redefineTargets makes the gateways read the triggers that the targets have just got, before they
+// write there. With an older catalog, a gateway would leave an inert trigger to the server.
+func (j *Job) redefineTargets(ctx context.Context, w *run.Work, m *reshardv1.Movement, plans objectPlans) error {
+	var changes []gatewayfence.Change
+	for _, part := range move.Parts(m) {
+		plan := plans[move.SourceDatabase(part)]
+		if plan == nil || !plan.redefines || w.Dry() {
+			continue
+		}
+		closed := &topov1.Redefinition{Workflow: &j.ID, AllWrites: new(true)}
+		hasInert := false
+		for _, o := range plan.triggers {
+			closed.Tables = append(closed.Tables, o.GetTable())
+			hasInert = hasInert || stored.IsInert(o)
+		}
+		slices.Sort(closed.Tables)
+		closed.Tables = slices.Compact(closed.Tables)
+		if err := j.Topo.Redefine(ctx, move.TargetDatabase(part), closed, w.Fence()...); err != nil {
+			return err
+		}
+		w.Progress()
+		if hasInert {
+			changes = append(changes, gatewayfence.Change{Database: move.TargetDatabase(part)})
+		}
+	}
+	if len(changes) == 0 || j.CutoverFence == nil {
+		return nil
+	}
+	// The routing arrives through another watch than the vschema, so a gateway could see it first.
+	defer w.Progress()
+	fence := *j.CutoverFence
+	fence.Act = w.Act
+	return fence.Require(ctx, changes...)
 }
 
 // stopsStreamsEarly reports whether a cutover must stop the streams before it changes the routing.
@@ -189,6 +256,9 @@ func (j *Job) installTriggers(
 	if err != nil {
 		return err
 	}
+	if err := j.redefineTargets(ctx, w, m, plans); err != nil {
+		return err
+	}
 	j.stoppedWrites = stopped
 	return w.Point("triggers created")
 }
@@ -258,9 +328,14 @@ func (j *Job) restoreTriggers(ctx context.Context, w *run.Work) error {
 	r := j.newReview(ctx, m)
 	plans := objectPlans{}
 	for _, part := range partsWithTriggers(m) {
-		if plans[move.SourceDatabase(part)], err = r.planObjects(ctx, part); err != nil {
+		plan, err := r.planObjects(ctx, part)
+		if err != nil {
 			return err
 		}
+		if err := r.planTriggers(ctx, part, plan); err != nil {
+			return preflight.Report(err)
+		}
+		plans[move.SourceDatabase(part)] = plan
 		w.Progress()
 	}
 	write, err := j.objectWriter(ctx, m, revision, plans,
@@ -268,7 +343,10 @@ func (j *Job) restoreTriggers(ctx context.Context, w *run.Work) error {
 	if err != nil {
 		return err
 	}
-	return j.Cleanup(ctx, w, m.GetTargets(), "restore the triggers of the old tables", write)
+	if err := j.Cleanup(ctx, w, m.GetTargets(), "restore the triggers of the old tables", write); err != nil {
+		return err
+	}
+	return j.redefineTargets(ctx, w, m, plans)
 }
 
 // CheckEvents refuses a cutover with write blocks while an event may run DDL on the sources. The

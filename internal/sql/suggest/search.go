@@ -56,8 +56,8 @@ func (p *problem) judge(x *term, a assignment) verdict {
 		v = p.judgeKey(x, d.schema())
 	default:
 		v.fault = d.fault()
-		// SHARD BY hands such a trigger to the gateways, but an import does not.
-		if v.fault != nil && v.fault.NeedsInert != nil && !p.forImport {
+		// SHARD BY and imports hand such a trigger to the gateways.
+		if v.fault != nil && v.fault.NeedsInert != nil {
 			v.inert = v.fault
 			v.fault = nil
 		}

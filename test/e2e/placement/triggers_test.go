@@ -1,9 +1,15 @@
 package placement
 
 import (
+	"bytes"
+	"database/sql"
+	"errors"
 	"fmt"
+	"net"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -11,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/failpoint"
+	"github.com/pelorusdb/pelorus/test/harness/follower"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -18,14 +25,22 @@ import (
 const inertTriggers = "SELECT COUNT(*) FROM information_schema.triggers WHERE trigger_schema = DATABASE() AND " +
 	"action_statement LIKE '%pelorus_gateway%' AND event_object_table = "
 
-// TestInertTriggers makes gateways take over the triggers of tables that clients are writing.
+// TestInertTriggers passes triggers between the servers and the gateways while clients write their
+// tables.
 func TestInertTriggers(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
-			f := &fixture{Cluster: cluster.Start(t, cluster.Options{Flavor: flavor, Config: config}), t: t}
+			backups := []string{"--backup-url", "file://" + servers.TempDir(t)}
+			options := cluster.Options{Flavor: flavor, Config: config, Args: backups}
+			f := &fixture{Cluster: cluster.Start(t, options), t: t}
 			f.run("SHARD BY", (*fixture).auditedMove)
 			f.run("second trigger", (*fixture).secondTrigger)
+			f.run("return", (*fixture).returnsTriggers)
+			f.run("return beside another move", (*fixture).returnsLater)
+			f.run("return during a firing", (*fixture).returnsDuringFiring)
+			f.run("other workflows", (*fixture).movesAudited)
+			f.run("dump and restore", func(f *fixture) { f.copiesAudited(flavor) })
 			f.run("control node dies", (*fixture).diesInConversion)
 		})
 	}
@@ -48,7 +63,13 @@ func (f *fixture) wantAudit(table string, inert int64) {
 	f.t.Helper()
 	logged := "SELECT COUNT(*) FROM " + table + "_log WHERE event = "
 	f.wantNumber(logged+"'I'", f.number(f.db, "SELECT COUNT(*) FROM "+table)-rows)
+	f.wantNumber("SELECT COUNT(*) - COUNT(DISTINCT id) FROM "+table+"_log WHERE event = 'I'", 0)
 	f.wantNumber(logged+"'U'", f.number(f.db, "SELECT SUM(n) FROM "+table))
+	f.wantInert(table, inert)
+}
+
+func (f *fixture) wantInert(table string, inert int64) {
+	f.t.Helper()
 	if n := f.onShards(inertTriggers + "'" + table + "'"); n != [2]int64{inert, inert} {
 		f.t.Errorf("the shards have %v inert triggers of %s, want %d each", n, table, inert)
 	}
@@ -96,6 +117,11 @@ func (f *fixture) auditedMove() {
 	if !strings.Contains(out, "a_UPDATE") || strings.Contains(out, "a_INSERT") {
 		f.t.Errorf("schema diff prints %s", out)
 	}
+	f.exec("ALTER TABLE a SHARD BY NONE")
+	f.wantAudit("a", 0)
+	if after := describe(); after != before {
+		f.t.Errorf("the triggers were\n%s\nand have returned as\n%s", before, after)
+	}
 }
 
 // secondTrigger has an unsharded table, whose writes gateways have forwarded so far.
@@ -118,11 +144,184 @@ func (f *fixture) diesInConversion() {
 	f.replaceControl()
 	f.createAudited("c")
 	l := f.load("c", 0, 1)
-	point := failpoint.Trigger{Step: "hand triggers to the gateways", At: run.Inside, Name: "triggers replaced"}
-	f.fire(point, "c", "SHARD BY (id)")
-	<-f.control.exited
-	f.startControl()
-	f.awaitState("c", "switched")
+	dieIn := func(step, clause string) {
+		f.fire(failpoint.Trigger{Step: step, At: run.Inside, Name: "triggers replaced"}, "c", clause)
+		<-f.control.exited
+		f.startControl()
+		f.awaitState("c", "switched")
+		l.progress()
+	}
+	dieIn("hand triggers to the gateways", "SHARD BY (id)")
+	f.wantInert("c", 2)
+	dieIn("return triggers to the servers", "SHARD BY NONE")
 	l.check(true)
-	f.wantAudit("c", 2)
+	f.wantAudit("c", 0)
+}
+
+func (f *fixture) returnsTriggers() {
+	f.createAudited("d")
+	l := f.load("d", 0, 1)
+	want := func(inert int64) {
+		f.t.Helper()
+		f.wantInert("d", inert)
+		l.progress()
+	}
+	f.exec("ALTER TABLE d SHARD BY (id)")
+	want(2)
+	f.migrate("reverted", "workflow", "reverse-traffic", f.newest("d").ID, "--wait")
+	want(0)
+	f.exec("ALTER TABLE d SHARD BY (id)")
+	want(2)
+	f.exec("ALTER TABLE d_log SHARD BY (id)")
+	want(0)
+	f.exec("ALTER TABLE d SHARD BY NONE")
+	want(2)
+	f.exec("ALTER TABLE d_log SHARD BY NONE")
+	l.check(false)
+	f.wantAudit("d", 0)
+}
+
+// returnsLater has a postponed move, which needs the inert triggers only after its cutover.
+func (f *fixture) returnsLater() {
+	f.createAudited("e")
+	f.create("beside")
+	m := f.migrate("ready", f.apply("ALTER TABLE e_log SHARD BY (id)", "--postpone", "--wait")...)
+	f.exec("ALTER TABLE beside SHARD BY (id)")
+	f.wantInert("e", 2)
+	f.migrate("", "workflow", "cancel", m.ID, "--wait")
+	f.exec("ALTER TABLE e SHARD BY NONE") // it moves nothing
+	f.wantInert("e", 0)
+	f.exec("ALTER TABLE e_log SHARD BY (id)") // it is empty
+	f.wantInert("e", 2)
+	f.exec("ALTER TABLE e_log SHARD BY NONE")
+	f.wantInert("e", 0)
+}
+
+// returnsDuringFiring stops gateways inside a BEFORE trigger, where they hold no lock on its table,
+// until the servers have the trigger. A second firing would fail or raise the count.
+func (f *fixture) returnsDuringFiring() {
+	f.exec("CREATE TABLE g (id int PRIMARY KEY, n int) SHARD BY (id)",
+		"CREATE TABLE g_outer (id int PRIMARY KEY)",
+		"CREATE TRIGGER g_far AFTER DELETE ON g FOR EACH ROW DELETE FROM g_outer",
+		"CREATE TRIGGER g_slow BEFORE INSERT ON g FOR EACH ROW BEGIN "+
+			"IF NEW.n > 0 THEN SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'fired twice'; END IF; "+
+			"SET NEW.n = 1, @fired = IFNULL(@fired, 0) + 1; "+
+			"WHILE @@global.slow_launch_time = 77 DO DO SLEEP(0.1); END WHILE; END",
+		"CREATE TRIGGER g_nests BEFORE INSERT ON g_outer FOR EACH ROW INSERT INTO g VALUES (NEW.id + 1, 0)",
+		"DROP TRIGGER g_far")
+	f.wantInert("g", 1)
+	// The trigger waits for a setting, because waiting for a row would lock a table that it uses.
+	primaries := f.PrimaryServers()
+	onPrimaries := func(query string) (values []string) {
+		for _, server := range primaries {
+			out, err := f.QueryServer(server, query)
+			if err != nil {
+				f.t.Fatal(err)
+			}
+			values = append(values, strings.Fields(out)...)
+		}
+		return values
+	}
+	set := func(value string) { onPrimaries("SET GLOBAL slow_launch_time = " + value) }
+	set("77")
+	defer set("DEFAULT")
+	statements := []string{"INSERT INTO g VALUES (1, 0)", "INSERT INTO g_outer VALUES (3)"}
+	done := make(chan error, len(statements))
+	var sessions []*sql.DB
+	for gateway, statement := range statements {
+		db := f.open(gateway, f.database)
+		db.SetMaxOpenConns(1)
+		sessions = append(sessions, db)
+		go func() {
+			_, err := db.Exec(statement)
+			done <- err
+		}()
+	}
+	f.WaitFor("both triggers", func() error {
+		if len(onPrimaries("SELECT id FROM information_schema.processlist WHERE state = 'User sleep'")) < 2 {
+			return errors.New("one is not waiting")
+		}
+		return nil
+	})
+	f.exec("ALTER TABLE g SHARD BY (id)")
+	f.wantInert("g", 0)
+	set("DEFAULT")
+	if err := errors.Join(<-done, <-done); err != nil {
+		f.t.Fatal(err)
+	}
+	for i, db := range sessions {
+		if n := f.number(db, "SELECT @fired"); n != 1 {
+			f.t.Errorf("%s has fired the trigger %d times", statements[i], n)
+		}
+	}
+	f.wantNumber("SELECT SUM(n) FROM g", 2)
+	f.exec("DROP TABLE g, g_outer")
+}
+
+// movesAudited takes inert triggers to another home, and to a compact database and back.
+func (f *fixture) movesAudited() {
+	f.exec("CREATE DATABASE wide", "CREATE DATABASE narrow")
+	f.use("wide")
+	f.createAudited("h")
+	f.exec("ALTER TABLE h_log SHARD BY (id)")
+	l := f.load("h", 0, 1)
+	other := shards[0]
+	if f.onShards("SELECT COUNT(*) FROM h")[0] > 0 {
+		other = shards[1]
+	}
+	f.Pelorus("database", "move", "wide", "--to-shard", other, "--wait")
+	f.wantInert("h", 2)
+	l.progress()
+	f.Pelorus("database", "move-tables", "shop.audited", "--source", "wide", "--target", "narrow",
+		"--tables", "h,h_log", "--wait")
+	for _, operation := range []string{"switch-traffic", "reverse-traffic", "cancel"} {
+		f.Pelorus("workflow", operation, "shop.audited", "--wait")
+		l.progress()
+	}
+	l.check(false)
+	f.wantAudit("h", 2)
+}
+
+// copiesAudited requires that each kind of copy has the original definitions, and runs them.
+func (f *fixture) copiesAudited(flavor string) {
+	f.exec("CREATE DATABASE original", "CREATE DATABASE loaded")
+	f.use("original")
+	f.createAudited("k")
+	f.exec("ALTER TABLE k SHARD BY (id)", "UPDATE k SET n = 1 WHERE id <= 4",
+		"CREATE FUNCTION total() RETURNS int READS SQL DATA RETURN (SELECT SUM(n) FROM k)",
+		"CREATE PROCEDURE bump() BEGIN UPDATE k SET n = n + 1 WHERE id <= 4; INSERT INTO k (owner) VALUES (1); END")
+	plain := follower.Start(f.t, flavor, "")
+	plain.Exec("CREATE DATABASE loaded")
+	tool := func(name, addr string, input []byte, args ...string) []byte {
+		host, port, _ := net.SplitHostPort(addr)
+		cmd := exec.CommandContext(f.t.Context(), plain.Tool(name),
+			append([]string{"--no-defaults", "-uroot", "-h", host, "-P", port}, args...)...)
+		var messages bytes.Buffer
+		cmd.Stdin, cmd.Stderr = bytes.NewReader(input), &messages
+		out, err := cmd.Output()
+		if err != nil {
+			f.t.Fatalf("%s: %v: %s", cmd, err, &messages)
+		}
+		return out
+	}
+	dump := tool("dump", f.Gateway, nil, "--single-transaction", "--routines", "--triggers", "original")
+	// A plain server lacks the accounts that the DEFINER clauses name.
+	tool("", plain.Addr, regexp.MustCompile("DEFINER=`\\w+`@`%`").ReplaceAll(dump, nil), "loaded")
+	tool("", f.Gateway, dump, "loaded")
+	f.Pelorus("backup", "create", "shop", "--wait")
+	f.Pelorus("backup", "restore", "original", "--into-database", "restored", "--wait")
+	f.Pelorus("backup", "restore", "original", "--table", "k", "--into-table", "k_old", "--wait")
+
+	script := []byte("CALL bump(); SELECT total(); SELECT event, COUNT(*) FROM k_log GROUP BY 1 ORDER BY 1; " +
+		"SELECT TRIM(action_statement) FROM information_schema.triggers WHERE trigger_schema = DATABASE() " +
+		"ORDER BY 1; SELECT routine_definition FROM information_schema.routines " +
+		"WHERE routine_schema = DATABASE() ORDER BY 1")
+	want := tool("", plain.Addr, script, "-N", "loaded")
+	for _, database := range []string{"original", "loaded", "restored"} {
+		if got := tool("", f.Gateway, script, "-N", database); !bytes.Equal(got, want) {
+			f.t.Errorf("database %s returns\n%s\nand one server\n%s", database, got, want)
+		}
+		f.use(database)
+		f.wantAudit("k", 2)
+	}
 }

@@ -28,6 +28,7 @@ const (
 // unless it is nil, runs once the definitions can no longer change, except in a dry run.
 func (b Blocker) ExtendCutover(steps []run.Step, whenHeld func(context.Context, *run.Work) error) []run.Step {
 	b.Job.CheckStopped = b.checkBlocked
+	b.Job.CutoverFence = &b.Fence
 	// The precheck comes first, because it knows best why a stream or a server is unusable.
 	steps = slices.Insert(steps, movement.StepIndex(steps, "precheck")+1, b.OldSideStep())
 	stop := movement.StepIndex(steps, "stop writes")

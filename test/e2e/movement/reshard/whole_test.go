@@ -83,7 +83,8 @@ func (fx *wholeFixture) checkPreflight() {
 			"CONSTRAINT paid FOREIGN KEY (payer) REFERENCES customer (id))",
 		"CREATE VIEW twin.zz_report AS SELECT id FROM books.customer",
 		"CREATE VIEW zz_outside AS SELECT code FROM twin.country",
-		"CREATE FUNCTION zz_count() RETURNS INT READS SQL DATA RETURN (SELECT COUNT(*) FROM customer)")
+		"CREATE TABLE zz_bare (id INT)", // without a key, gateways cannot fire its trigger
+		"CREATE TRIGGER zz_count AFTER DELETE ON zz_bare FOR EACH ROW SET @n = (SELECT COUNT(*) FROM customer)")
 	execOn(fx.t, fx.DB("shop"), "ALTER VSCHEMA CREATE VINDEX hash USING hash",
 		"ALTER VSCHEMA ON customer ADD VINDEX hash(id)", "ALTER VSCHEMA ON zz_refund ADD VINDEX hash(id)",
 		"CREATE FUNCTION gross(x INT) RETURNS INT DETERMINISTIC RETURN 0")
@@ -92,7 +93,7 @@ func (fx *wholeFixture) checkPreflight() {
 		"foreign key visit_ibfk_1: it links table visit to customer", // visit is not in the vschema
 		"foreign key paid: it links table zz_refund to customer",
 		"view twin.zz_report of books/-: it uses table customer",
-		"view zz_outside: it uses database twin", "function zz_count: it cannot work on the shards of shop",
+		"view zz_outside: it uses database twin", "trigger zz_count: it cannot work on the shards of shop",
 		"function gross: database shop has another",
 	}
 	fx.expect(3, createImport+" --dry-run", want...)
@@ -112,7 +113,7 @@ func (fx *wholeFixture) checkPreflight() {
 	fx.expect(3, "database move-tables shop.import --source=books --tables=reminder,audit --dry-run",
 		"trigger log_name: it uses table audit, which moves, and customer, which stays")
 	execOn(fx.t, fx.source, "DROP TABLE zz_old, zz_older, zz_refund", "DROP VIEW twin.zz_report, zz_outside",
-		"DROP FUNCTION zz_count")
+		"DROP TABLE zz_bare")
 	execOn(fx.t, fx.DB("shop"), "DROP FUNCTION gross")
 }
 
