@@ -19,7 +19,8 @@ const eventWriteTimeout = 2 * time.Second
 func (a *Agent) newEvents() *events.Manager {
 	admin := cmp.Or(a.rootDB(), a.db) // only root may name root as a definer or kill its events
 	return events.New(events.Config{
-		DB: a.db, Admin: admin, Mode: a.eventsMode, HasBinlog: a.hasMergedBinlog, Changes: a.reader.Changes, Log: a.log,
+		HeartbeatInterval: a.cfg.HeartbeatInterval,
+		DB:                a.db, Admin: admin, Mode: a.eventsMode, HasBinlog: a.hasMergedBinlog, Changes: a.reader.Changes, Log: a.log,
 	})
 }
 

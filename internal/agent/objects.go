@@ -87,6 +87,9 @@ func (s *service) ApplyObjects(
 	if err != nil {
 		return nil, err
 	}
+	if names := req.Msg.GetInertEvents(); len(names) > 0 {
+		return s.agent.handEventsOver(ctx, cmp.Or(req.Msg.GetDatabase(), first), names)
+	}
 	// A canceled request still waits for its running statement.
 	statements, end := context.WithCancel(context.WithoutCancel(ctx))
 	defer end()
@@ -99,6 +102,21 @@ func (s *service) ApplyObjects(
 		}
 	}
 	return s.agent.applyObjects(ctx, s.agent.storedObjects(first), req)
+}
+
+// handEventsOver serves ApplyObjectsRequest.inert_events.
+func (a *Agent) handEventsOver(
+	ctx context.Context, dbName string, names []string,
+) (*connect.Response[tabletv1.ApplyObjectsResponse], error) {
+	if !a.isWritablePrimary() {
+		return nil, connect.NewError(connect.CodeUnavailable, errors.New("the server is not a writable primary"))
+	}
+	d := a.storedObjects(dbName)
+	d.IsHidden = true // the consumers of a merged binlog keep the original events
+	if err := d.HandEventsOver(ctx, names, a.log); err != nil {
+		return nil, executeError(err)
+	}
+	return connect.NewResponse(&tabletv1.ApplyObjectsResponse{}), nil
 }
 
 // blockNewProcedures calls blockBeforeCreation for each procedure that a request creates.

@@ -106,7 +106,7 @@ func (s keyspaceService) ApplyVSchema(
 	change := gatewayfence.CheckedVSchema{Database: m.GetDatabase(), OldJSON: stored.GetJson(), NewJSON: text}
 	if !m.GetForce() && !spreads {
 		var unchecked []string
-		change.Check, unchecked, err = s.schemas().CheckPlacement(ctx, m.GetDatabase(), before, after)
+		change.Check, unchecked, err = s.schemas().CheckPlacement(ctx, m.GetDatabase(), before, after, m.GetDryRun())
 		if err != nil {
 			return nil, err
 		}

@@ -14,11 +14,12 @@ const (
 func constraintErrors() []Info {
 	return []Info{
 		{Code: NotShardLocal, Errno: errno.NotSupportedYet, RPC: FailedPrecondition,
-			Text: "%s cannot work on shards: %s; %s, or accept per-shard behavior with %s",
-			Args: []string{"object", "reason", "fix", "opt-out"},
-			Cause: "A server runs a trigger, routine or event on its own shard only, and the object needs rows " +
-				"of other shards. Or gateways could not enforce a foreign key that spans shards.",
-			Hint: "Change the object or the placement as described in docs/guides/constraints.md."},
+			Text: "%s cannot work on shards: %s; %s",
+			Args: []string{"object", "reason", "fix"},
+			Cause: "A trigger, routine or event needs the rows of several shards, and has a construct that gateways " +
+				"cannot run. Or gateways could not enforce a foreign key that spans shards.",
+			Hint: "Change the object or the placement as described in docs/guides/stored-code.md and " +
+				"docs/guides/constraints.md."},
 		{Code: PlacementChange, Errno: errno.NotSupportedYet, RPC: FailedPrecondition,
 			Text:  "table %s has rows that would be misplaced or inconsistent after %s; %s",
 			Args:  []string{"table", "change", "next step"},

@@ -5,7 +5,6 @@ import "github.com/pelorusdb/pelorus/internal/mysql/errno"
 // Objects that exist only on a database's home shard.
 const (
 	HiddenByTemporary Code = 1850 // table
-	EventChangesShard Code = 1851 // event, current place, needed place
 )
 
 func unshardedErrors() []Info {
@@ -17,11 +16,5 @@ func unshardedErrors() []Info {
 			Cause: "The gateway would have to use that table by name, as for a view, a lookup vindex, a foreign " +
 				"key or DDL on all shards. On the home shard, the name means the temporary table.",
 			Hint: "Give the temporary table a name of its own."},
-		{Code: EventChangesShard, Errno: errno.NotSupportedYet, RPC: FailedPrecondition,
-			Text: "event %s is on %s, but its new body belongs on %s; drop the event and create it again",
-			Args: []string{"event", "current place", "needed place"},
-			Cause: "An event that uses sharded tables is on every shard, and any other only on the home shard of " +
-				"its database.",
-			Hint: "Run DROP EVENT and then CREATE EVENT."},
 	}
 }

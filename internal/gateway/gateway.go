@@ -270,6 +270,7 @@ func (g *gateway) run(ctx context.Context) error {
 	var sessions sync.WaitGroup
 	serveCtx, endSessions := context.WithCancel(workCtx)
 	defer endSessions()
+	sessions.Go(func() { g.runEvents(workCtx, acceptCtx) })
 	err = g.accept(acceptCtx, lis, func(nc net.Conn) {
 		sessions.Go(func() {
 			defer g.conns.Add(-1)

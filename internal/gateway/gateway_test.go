@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/schema/autoinc"
+	"github.com/pelorusdb/pelorus/internal/schema/eventqueue"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
@@ -56,7 +57,7 @@ const shopVSchema = `{"sharded": true,
   "currency": {"type": "reference", "source": "main.currency"},
   "country": {"type": "reference"}}}`
 
-const mainVSchema = `{"sharded": false, "shard_local_routines": ["PROCEDURE dyn"],
+const mainVSchema = `{"sharded": false,
  "tables": {"customer_seq": {"type": "sequence"}, "currency": {}}}`
 
 func ptr[T any](v T) *T { return &v }
@@ -128,6 +129,7 @@ func newFixtureOn(t *testing.T, flavor string, l layout, change func(*Config)) *
 		for _, q := range []string{
 			"CREATE DATABASE main", "CREATE DATABASE shop", "CREATE DATABASE _pelorus",
 			"CREATE TABLE _pelorus.meta (name varbinary(64) PRIMARY KEY, value varbinary(1024) NOT NULL)",
+			provision.SidecarTable(eventqueue.Table),
 			"CREATE TABLE _pelorus.batch (job varbinary(32) PRIMARY KEY)",
 			"CREATE TABLE _pelorus.arrival (slot int unsigned PRIMARY KEY, n bigint unsigned NOT NULL)",
 			"CREATE TABLE _pelorus.term_marker (term bigint unsigned PRIMARY KEY)",

@@ -21,11 +21,9 @@ func (b *fixture) codeFromOtherDatabases(t *testing.T) {
 	expectAll(t, near, "CREATE PROCEDURE echo(x int) SET @x = x", "CALL echo(wide.total())", "SELECT @x => 2",
 		"CREATE TABLE copied SELECT 1 id, wide.total() x", "SELECT x FROM copied => 2",
 		"1235 CREATE TEMPORARY TABLE brief SELECT 1 id, wide.total() x",
-		"1235 CREATE EVENT e ON SCHEDULE EVERY 1 DAY DO SET @x = wide.total()",
 		"CREATE VIEW v AS SELECT wide.total() x", "1235 SELECT * FROM v",
 		"CREATE FUNCTION f() RETURNS int READS SQL DATA RETURN wide.total()", "1235 SELECT f()",
 		"CREATE PROCEDURE counts() SET @x = 10 * wide.total()", "CALL counts()", "SELECT @x => 20",
-		"1235 CREATE EVENT e ON SCHEDULE EVERY 1 DAY DO CALL counts()",
 		"CREATE PROCEDURE adds(i int) INSERT INTO wide.home VALUES (i)", "CALL adds(1)",
 		"CREATE FUNCTION lists() RETURNS int READS SQL DATA RETURN (SELECT COUNT(*) FROM wide.home)")
 	expectAll(t, wide, "CREATE TRIGGER added AFTER INSERT ON home FOR EACH ROW UPDATE t SET n = n + 1")
@@ -36,7 +34,8 @@ func (b *fixture) codeFromOtherDatabases(t *testing.T) {
 	}
 }
 
-// eventSkipsNoTrigger has an event write a table with an inert trigger, through a procedure.
+// eventSkipsNoTrigger has an event write a table with an inert trigger, through a procedure. A
+// selected shard gets the event as it is, so the server runs it.
 func (b *fixture) eventSkipsNoTrigger(t *testing.T) {
 	for i := range b.servers {
 		server := connect(t, b.servers[i].Addr, "")
@@ -44,7 +43,8 @@ func (b *fixture) eventSkipsNoTrigger(t *testing.T) {
 		defer mustExec(t, server, "SET GLOBAL event_scheduler = OFF")
 	}
 	c := connect(t, b.addr, "near")
-	expectAll(t, c, "CREATE TABLE outcome (failed int PRIMARY KEY)",
+	expectAll(t, c, "CREATE TABLE outcome (failed int PRIMARY KEY)")
+	expectAll(t, b.dialHome(t, "near"),
 		"CREATE EVENT e ON SCHEDULE AT NOW() DO BEGIN DECLARE failed int DEFAULT 0; "+
 			"DECLARE CONTINUE HANDLER FOR 1644 SET failed = 1; CALL adds(9); INSERT INTO outcome VALUES (failed); END")
 	awaitCatalog(t, "the event", func() bool {

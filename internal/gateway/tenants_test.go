@@ -123,27 +123,24 @@ func (b *fixture) codeOfTenants(t *testing.T) {
 	const dynamic = "BEGIN PREPARE s FROM @q; EXECUTE s; END"
 	// That user may call procedures in mine and write a sharded database; see takeoverOfCode.
 	mustExec(t, b.dial(t, "mine"), "DROP USER IF EXISTS prober")
-	b.newUser(t, "small", "ALL ON mine.*", "SELECT ON wide.*")
+	b.newUser(t, "small", "ALL ON mine.*")
 	small := b.login(t, "small", "mine")
 	runOrRefuse(t, small, `CREATE PROCEDURE dyn() SQL SECURITY INVOKER `+dynamic+`
 		CREATE PROCEDURE wrapper() SQL SECURITY INVOKER CALL dyn()
 		SET @q = 'DO 1'
 		CALL dyn()`)
 	b.newUser(t, "large", "ALL ON mine.*", "ALL ON wide.*")
-	runOrRefuse(t, b.login(t, "large", "mine"), `SET @q = 'DELETE FROM wide.t'
-		CALL dyn() => sharded database wide
-		CALL wrapper() => sharded database wide
-		CREATE PROCEDURE again() `+dynamic+` => sharded database wide
-		CREATE EVENT e ON SCHEDULE EVERY 1 DAY DO `+dynamic+` => sharded database wide`)
-	for user, c := range map[string]struct{ grant, want string }{
-		"narrow": {"INSERT ON wide.t", "sharded database wide"},
-		"keeper": {"UPDATE ON main.currency", "reference table main.currency"},
-	} {
-		b.newUser(t, user, "ALL ON mine.*", c.grant)
-		runOrRefuse(t, b.login(t, user, "mine"), "CALL dyn() => "+c.want)
+	// The gateway runs dynamic SQL that may use a sharded database. These rows are on two shards.
+	expectAll(t, b.dial(t, "wide"), "CREATE TABLE pair (id int PRIMARY KEY) SHARD BY (id)",
+		"INSERT INTO pair VALUES (1), (4)")
+	const count = "SET @n = 0, @q = 'SELECT COUNT(*) INTO @n FROM wide.pair'"
+	large := b.login(t, "large", "mine")
+	expectAll(t, large, "CREATE PROCEDURE again() "+dynamic)
+	b.newUser(t, "narrow", "ALL ON mine.*")
+	for _, c := range []*client.Conn{large, b.dial(t, "mine")} {
+		expectAll(t, c, count, "CALL dyn()", "SELECT @n => 2", count, "CALL wrapper()", "SELECT @n => 2")
 	}
-	// The database has the source of a reference table.
-	runOrRefuse(t, b.dial(t, "main"), `CREATE PROCEDURE any_text() `+dynamic+` => copies of a reference table`)
+	expectAll(t, b.login(t, "narrow", "mine"), count, "CALL again()", "SELECT @n => 2", "0 CALL dyn()")
 	if small.IsMariaDB() {
 		runOrRefuse(t, small, `CREATE FUNCTION f() RETURNS INT DETERMINISTIC SQL SECURITY INVOKER RETURN 1 => INVOKER
 			CREATE FUNCTION f() RETURNS INT NOT DETERMINISTIC NO SQL SQL SECURITY INVOKER RETURN 1 => INVOKER
@@ -162,8 +159,8 @@ func (b *fixture) olderCodeOfTenants(t *testing.T) {
 		CREATE PROCEDURE as_invoker() SQL SECURITY INVOKER `+dynamic+`
 		CREATE PROCEDURE wraps() CALL as_invoker()
 		CREATE PROCEDURE Harmless() DO 'it''s no EXECUTE'
-		CREATE FUNCTION answer() RETURNS INT NO SQL RETURN 42
-		CREATE EVENT later ON SCHEDULE EVERY 1 DAY DISABLE DO `+dynamic)
+		CREATE FUNCTION answer() RETURNS INT NO SQL RETURN 42`)
+	mustExec(t, b.dialHome(t, "near"), "CREATE DEFINER = early EVENT later ON SCHEDULE EVERY 1 DAY DISABLE DO "+dynamic)
 	admin := b.dial(t, "near")
 	// change returns when the user's account has its new grants.
 	change := func(sql string) {
@@ -174,7 +171,9 @@ func (b *fixture) olderCodeOfTenants(t *testing.T) {
 	runOrRefuse(t, b.login(t, "caller", "near"), allowed)
 
 	change("GRANT INSERT ON vast.* TO early")
-	runOrRefuse(t, b.login(t, "caller", "near"), `CALL as_definer() => 1370
+	// The gateway now runs these procedures itself, except on a selected shard.
+	runOrRefuse(t, b.login(t, "caller", "near"), allowed)
+	runOrRefuse(t, b.dialHome(t, "near"), `CALL as_definer() => 1370
 		CALL wraps() => 1370
 		CALL as_invoker()
 		CALL Harmless()`)
@@ -202,7 +201,8 @@ func (b *fixture) takeoverOfCode(t *testing.T) {
 	const dynamic = "BEGIN PREPARE s FROM 'DO 1'; EXECUTE s; END"
 	b.newUser(t, "taker", "ALL ON afar.*", "INSERT ON vast.*")
 	b.newUser(t, "helper", "ALL ON afar.*")
-	runOrRefuse(t, b.login(t, "helper", "afar"), `CREATE EVENT bait ON SCHEDULE EVERY 1 DAY DISABLE DO `+dynamic+`
+	mustExec(t, b.dialHome(t, "afar"), "CREATE DEFINER = helper EVENT bait ON SCHEDULE EVERY 1 DAY DISABLE DO "+dynamic)
+	runOrRefuse(t, b.login(t, "helper", "afar"), `DO 0
 		CREATE PROCEDURE lure() SQL SECURITY INVOKER `+dynamic+` => may also write a sharded database
 		CREATE PROCEDURE afar.lure() COMMENT 'x' NOT DETERMINISTIC SQL SECURITY INVOKER `+dynamic+` => may also write
 		CREATE PROCEDURE lure() SQL SECURITY INVOKER ALTER EVENT bait ENABLE => may also write
@@ -217,7 +217,7 @@ func (b *fixture) takeoverOfCode(t *testing.T) {
 		ALTER EVENT bait ENABLE => another user may put dynamic SQL
 		ALTER EVENT own COMMENT 'x' => another user may put dynamic SQL
 		ALTER EVENT own COMMENT 'x' DO DO 2
-		ALTER EVENT own DO `+dynamic+` => sharded database vast
+		ALTER EVENT own DO `+dynamic+`
 		ALTER PROCEDURE lure SQL SECURITY INVOKER => may also write
 		CREATE PROCEDURE grab() ALTER EVENT bait ENABLE => ALTER EVENT in stored code
 		CREATE PROCEDURE grab() ALTER DEFINER = CURRENT_USER() EVENT bait ENABLE => ALTER EVENT in stored code`)

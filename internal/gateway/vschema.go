@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -11,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/schema/ddldriver"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
@@ -76,9 +78,26 @@ func (g *gateway) checkVSchemaChange(
 		checkRows = check
 	}
 	next := constraint.Schema{VSchema: after, Catalog: snap.Catalog}
-	return checkRows, schema.CheckEvents(next, database, func(shard string) ([]*catalog.Routine, error) {
-		return readEvents(ctx, snap, database, shard)
-	})
+	return checkRows, checkEvents(ctx, snap, schema, next, database)
+}
+
+// checkEvents refuses a vschema under which gateways would have to take over an event. Only a
+// control node can hand it to them.
+func checkEvents(ctx context.Context, snap *discovery.Snapshot, before, after constraint.Schema, name string) error {
+	db := before.VSchema.Database(name)
+	if db == nil || len(db.Shards) == 0 || before.Catalog.Database(name) == nil {
+		return nil
+	}
+	events, err := readEvents(ctx, snap, name, cmp.Or(ddldriver.HomeOfEvents(db), db.Shards[0].Name))
+	if err != nil {
+		return err
+	}
+	affected, err := before.EventsToHandOver(after, name, events)
+	if len(affected) > 0 {
+		return errcode.New(errcode.Unsupported, "ALTER VSCHEMA on a table of event "+affected[0],
+			"use ALTER TABLE ... SHARD BY, or pelorus vschema apply")
+	}
+	return err
 }
 
 func readEvents(ctx context.Context, snap *discovery.Snapshot, database, shard string) ([]*catalog.Routine, error) {

@@ -53,7 +53,7 @@ func (s *soak) createFurtherDatabases() {
 		"author_id int NOT NULL, up bigint, FOREIGN KEY (thread_id) REFERENCES thread (id) ON DELETE CASCADE, "+
 		"FOREIGN KEY (author_id) REFERENCES author (id), FOREIGN KEY (up) REFERENCES remark (id) ON DELETE CASCADE) "+
 		"SHARD BY (id)")
-	for _, statement := range stockSchema() {
+	for _, statement := range append(stockSchema(), eventSchema()...) {
 		s.execute(depot, statement)
 	}
 }

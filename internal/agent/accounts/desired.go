@@ -8,6 +8,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/schema/eventqueue"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/schema/routineddl"
 	"github.com/pelorusdb/pelorus/internal/security/privilege"
@@ -162,6 +163,7 @@ func systemAccounts(fl *flavor.Flavor, c credentials.Credentials, d *Desired, ad
 	app.grants.execute(gatewayfence.ReadProcedure)
 	app.grants.execute(gatewayfence.WriteProcedure)
 	app.grants.execute(infoschema.SecondaryBodiesProcedure)
+	app.grants.on(flavor.Sidecar, eventqueue.Table, grant.Select|grant.Update|grant.Delete)
 	if table := fl.LockWaitsTable(); table != "" {
 		app.grants.on("performance_schema", table, grant.Select)
 	}
@@ -192,6 +194,8 @@ func systemAccounts(fl *flavor.Flavor, c credentials.Credentials, d *Desired, ad
 	commit.grants.on(flavor.Sidecar, "decision", grant.Insert)
 	commit.grants.on(flavor.Sidecar, redo.ReceiptTable, grant.Insert)
 	commit.grants.on(flavor.Sidecar, redo.BatchTable, grant.Select|grant.Update)
+	commit.grants.on(flavor.Sidecar, eventqueue.Table, grant.Select|grant.Insert|grant.Update)
+	commit.grants.add("EVENT", "*.*") // eventqueue.Procedure reads the definitions
 	commit.grants.execute(redo.CommitProcedure)
 	commit.grants.execute(redo.ProofProcedure)
 	commit.grants.execute(gatewayfence.ReadProcedure)
@@ -268,6 +272,7 @@ func userAccounts(fl *flavor.Flavor, app credentials.Login, d *Desired, rec *top
 			a.grants.execute(redo.CommitProcedure)
 			a.grants.execute(gatewayfence.ReadProcedure)
 			a.grants.execute(redo.DispatchProcedure)
+			a.grants.execute(eventqueue.Procedure)
 			// A server checks EXECUTE for the definer of a procedure too.
 			a.grants.execute(redo.UserProcedure(a.User))
 			a.grants.execute(redo.UnsealProcedure)

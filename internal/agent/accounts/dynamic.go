@@ -132,11 +132,11 @@ func (m *Manager) exposedAccounts() (list []exposure) {
 }
 
 // threatOf describes what the account could damage if p, a program of the database own, had dynamic
-// SQL. It returns "" if p cannot run under the account, or if the vschema accepts that.
+// SQL. It returns "" if p cannot run under the account.
 func (e exposure) threatOf(p program, own *vschema.Database) string {
 	isCallable := p.definer == "" && e.userGrants.On(own.Name, "").Has(grant.Execute)
 	runsAsAccount := isCallable || p.definer == e.User+"@"+e.Host
-	if !runsAsAccount || own.ShardLocal(vschema.Routines) || own.ShardLocalRoutine(p.kind, p.name) {
+	if !runsAsAccount {
 		return ""
 	}
 	threat := privilege.DynamicSQLThreat(e.userGrants, own, e.targets)

@@ -8,6 +8,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/schema/eventqueue"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/schema/routineddl"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
@@ -56,6 +57,7 @@ func TestForgedUser(t *testing.T) {
 		}
 		allowed.execute(redo.CommitProcedure)
 		allowed.execute(gatewayfence.ReadProcedure)
+		allowed.execute(eventqueue.Procedure) // it queues only what the scheduler has started
 		// These run nothing without a gateway's proof.
 		allowed.execute(redo.DispatchProcedure)
 		allowed.execute(redo.UnsealProcedure)

@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/schema/autoinc"
+	"github.com/pelorusdb/pelorus/internal/schema/eventqueue"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/schema/routineddl"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
@@ -42,6 +43,7 @@ func (m *Manager) syncSidecar(ctx context.Context, found map[string]authenticati
 		{redo.StatementProcedure, flavor.LookupAccount, redo.StatementDefinition(m.fl.IsMariaDB())},
 		{redo.UnsealProcedure, flavor.CommitAccount, redo.UnsealDefinition(m.fl.IsMariaDB())},
 		{redo.DispatchProcedure, flavor.CommitAccount, redo.DispatchDefinition()},
+		{eventqueue.Procedure, flavor.CommitAccount, eventqueue.Definition()},
 	}
 	if m.fl.IsMariaDB() {
 		definers = append(definers, flavor.RoutineAccount)

@@ -377,7 +377,7 @@ func (s *Service) detach(ctx context.Context, db *dba.DB, a backup.Archive, plan
 	const sidecar = flavor.Sidecar
 	var statements []string
 	for _, table := range []string{
-		"term_marker", "heartbeat", "decision", "stream", "conflict_key", "cascaded", "cascading_key",
+		"term_marker", "heartbeat", "decision", "stream", "conflict_key", "cascaded", "cascading_key", "event_queue",
 	} {
 		statements = append(statements, "DELETE FROM "+sidecar+"."+value.Ident(table))
 	}

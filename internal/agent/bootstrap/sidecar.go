@@ -19,7 +19,7 @@ import (
 const SidecarDatabase = "_pelorus"
 
 // SidecarVersion is incremented with each change to the sidecar tables.
-const SidecarVersion = 6
+const SidecarVersion = 7
 
 // Table is the desired definition of a sidecar table.
 type Table struct {
@@ -128,6 +128,17 @@ func SidecarTables() []Table {
 				{"images", "longblob NOT NULL"}, {"created_at", created},
 			},
 			Indexes: []Index{{"gtid", []string{"gtid", "part"}}},
+		},
+		{ // executions of events that wait for a gateway; package eventqueue defines the contents
+			Name: "event_queue", Primary: []string{"db", "id"},
+			Columns: []Column{
+				{"db", "varbinary(256) NOT NULL"}, {"id", "varbinary(64) NOT NULL"}, {"name", "blob NOT NULL"},
+				{"definer", "blob NOT NULL"}, {"sql_mode", "blob NOT NULL"}, {"time_zone", "blob NOT NULL"},
+				{"client_charset", "blob NOT NULL"}, {"connection_collation", "blob NOT NULL"},
+				{"body", "longblob NOT NULL"}, {"due", "bigint NOT NULL"}, {"is_last", "tinyint NOT NULL"},
+				{"pending", "int unsigned NOT NULL"}, {"created_at", created},
+			},
+			Indexes: []Index{{"pending", []string{"pending"}}, {"created_at", []string{"created_at"}}},
 		},
 		{ // present and former cascading keys; package cascades defines the contents
 			Name: "cascading_key", Primary: []string{"id"},

@@ -68,6 +68,8 @@ func read(ctx context.Context, c *dba.Conn, database string) (*tabletv1.Definiti
 			switch kind {
 			case schemadiff.Table:
 				o.Collations = collations[name]
+			case schemadiff.Event:
+				o.Create, _ = ddl.WithOriginalEvent(o.Create, parse.Mode{}.WithSQLMode(shown.Text(0, 1)))
 			case schemadiff.Trigger:
 				o.Create, _ = ddl.WithOriginalBody(o.Create, parse.Mode{}.WithSQLMode(shown.Text(0, 1)))
 			}

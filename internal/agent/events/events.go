@@ -64,7 +64,9 @@ type Config struct {
 	HasBinlog func(context.Context) (bool, error)
 	// Changes returns a number that grows when an event may have been created.
 	Changes func() uint64
-	Log     *slog.Logger
+	// HeartbeatInterval is how often a primary writes its heartbeat.
+	HeartbeatInterval time.Duration
+	Log               *slog.Logger
 }
 
 // Manager controls the scheduled events of one server. It is safe for concurrent use.
@@ -340,6 +342,17 @@ func (m *Manager) restore(ctx context.Context, e *event, want status) error {
 			"run ALTER EVENT with ENABLE or DISABLE", e.quoted)
 	}
 	err := m.write(ctx, m.cfg.Admin, func(c *dba.Conn) error {
+		if want == enabled {
+			found, err := c.Query(ctx, e.startedEarlierSQL(m.cfg.HeartbeatInterval), 1)
+			if err != nil {
+				return err
+			}
+			if len(found.Rows) > 0 {
+				m.cfg.Log.Warn("event_not_repeated", "name", e.quoted,
+					"reason", "the previous primary may have run this one-time event; enable it if it has not")
+				want = disabled
+			}
+		}
 		// The statement must be in the event's character set, which ALTER EVENT takes from the
 		// session.
 		alter := e.alter(want)

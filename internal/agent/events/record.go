@@ -6,10 +6,12 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
 
 // status is the status of an event, as a clause of ALTER EVENT.
@@ -76,6 +78,19 @@ func (e event) alter(s status) string {
 		}
 	}
 	return "ALTER DEFINER = " + definer + " EVENT " + e.quoted + " " + string(s)
+}
+
+// startedEarlierSQL returns a query that has a row if e is a one-time event whose time came while
+// the previous primary was still committing. A server marks an event before it runs it, and so
+// never repeats one after a crash, but that mark is not replicated. The queue of an inert event is.
+func (e event) startedEarlierSQL(heartbeatInterval time.Duration) string {
+	// The primary may have gone on until its next heartbeat was due.
+	end := fmt.Sprintf("(SELECT MAX(ts) FROM %[1]s.heartbeat WHERE term < (SELECT MAX(term) FROM %[1]s.term_marker))"+
+		" + INTERVAL %[2]d MICROSECOND", flavor.Sidecar, heartbeatInterval.Microseconds())
+	return "SELECT 1 FROM information_schema.EVENTS WHERE EVENT_SCHEMA = " + value.String(e.name.database) +
+		" AND LOWER(EVENT_NAME) = " + value.String(e.name.event) +
+		" AND LOCATE(" + value.String(catalog.InertEventStart) + ", EVENT_DEFINITION) <> 1" +
+		" AND CONVERT_TZ(EXECUTE_AT, TIME_ZONE, '+00:00') <= " + end
 }
 
 // maxEvents limits the events of all databases on a server. Their records still fit into one

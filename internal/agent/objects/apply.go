@@ -198,7 +198,13 @@ func (w *writer) replace(ctx context.Context, o *stored.Object) error {
 }
 
 func (w *writer) create(ctx context.Context, o *stored.Object) error {
-	return w.asDefiner(ctx, o, func(w *writer, o *stored.Object) error { return w.run(ctx, o, string(o.GetSql())) })
+	return w.asDefiner(ctx, o, func(w *writer, o *stored.Object) error {
+		sql, err := w.definitionOf(o)
+		if err != nil {
+			return err
+		}
+		return w.run(ctx, o, string(sql))
+	})
 }
 
 // run runs a statement under the settings of an object. It leaves out a collation that only the
@@ -264,8 +270,7 @@ func (w *writer) restoreCollation(ctx context.Context) error {
 	return errors.Join(w.exec(ctx, resetSQL), w.useCollation(ctx, w.ownCollation))
 }
 
-// setStatus enables or disables an event, if it exists. ALTER EVENT overwrites the definer and the
-// character set with those of the session, so it supplies the event's own.
+// setStatus enables or disables an event, if it exists.
 func (w *writer) setStatus(ctx context.Context, want *stored.Object) error {
 	o := w.existing[stored.IDOf(want)]
 	if o == nil || o.Enabled != nil && o.GetEnabled() == want.GetEnabled() {
@@ -282,15 +287,20 @@ func (w *writer) setStatus(ctx context.Context, want *stored.Object) error {
 		return err
 	}
 	return w.asDefiner(ctx, o, func(w *writer, o *stored.Object) error {
-		sql := "ALTER DEFINER = " + stored.DefinerSQL(o.GetDefiner()) + " EVENT " + value.Ident(o.GetName()) +
-			map[bool]string{true: " ENABLE", false: " DISABLE"}[want.GetEnabled()]
-		encoded, err := w.conn.Query(ctx, "SELECT CAST(CONVERT("+value.String(sql)+" USING "+
-			value.String(o.GetCharacterSetClient())+") AS BINARY)", 1)
-		if err != nil {
-			return err
-		}
-		return w.run(ctx, o, encoded.Text(0, 0))
+		return w.alterEvent(ctx, o, map[bool]string{true: "ENABLE", false: "DISABLE"}[want.GetEnabled()])
 	})
+}
+
+// alterEvent runs ALTER EVENT with a clause in the event's character set. That statement overwrites
+// the definer and the settings with those of the session, so it supplies the event's own.
+func (w *writer) alterEvent(ctx context.Context, o *stored.Object, clause string) error {
+	head := "ALTER DEFINER = " + stored.DefinerSQL(o.GetDefiner()) + " EVENT " + value.Ident(o.GetName())
+	encoded, err := w.conn.Query(ctx, "SELECT CAST(CONVERT("+value.String(head)+" USING "+
+		value.String(o.GetCharacterSetClient())+") AS BINARY)", 1)
+	if err != nil {
+		return err
+	}
+	return w.run(ctx, o, encoded.Text(0, 0)+" "+clause)
 }
 
 // setTriggers replaces the triggers of tables that no application is writing.

@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
@@ -126,6 +127,11 @@ func describe(ctx context.Context, c *dba.Conn, o *stored.Object) error {
 	o.SqlMode, o.TimeZone = new(row["sql_mode"]), new(row["time_zone"])
 	o.DatabaseCollation = new(row["Database Collation"])
 	o.CharacterSetClient, o.CollationConnection = new(row["character_set_client"]), new(row["collation_connection"])
+	if o.GetKind() == stored.Event {
+		original, isInert := ddl.WithOriginalEvent(o.GetSql(), ddl.ModeOf(o.GetSqlMode(), c.Version()))
+		o.Sql = original
+		o.Inert = &isInert
+	}
 	if o.GetKind() == stored.Sequence { // it has no settings, and is printed in UTF-8
 		o.CharacterSetClient = new("utf8mb4")
 		o.CollationConnection = new("utf8mb4_bin")

@@ -93,10 +93,10 @@ type Spec struct {
 	// sql_mode and time_zone are the submitter's settings. If absent, the servers' defaults apply.
 	SqlMode  *string `protobuf:"bytes,7,opt,name=sql_mode,json=sqlMode" json:"sql_mode,omitempty"`
 	TimeZone *string `protobuf:"bytes,8,opt,name=time_zone,json=timeZone" json:"time_zone,omitempty"`
-	// plain means that the statement came without a strategy, and must act as ALTER TABLE does on
-	// one server. The workflow fails with the server's own error, or with PLR2020 if only the
-	// server can give the right result. It ends at the cutover, so postpone and revert_window do
-	// not apply.
+	// plain means that the statement came without a strategy, and must act as ALTER TABLE does on one
+	// server. The workflow fails with the server's own error, or
+	// with PLR2020 if only the server can give the right result. It ends at the cutover, so postpone
+	// and revert_window do not apply.
 	Plain *bool `protobuf:"varint,9,opt,name=plain" json:"plain,omitempty"`
 	// skip_foreign_key_checks is true if the submitter has set foreign_key_checks to 0.
 	SkipForeignKeyChecks *bool `protobuf:"varint,10,opt,name=skip_foreign_key_checks,json=skipForeignKeyChecks" json:"skip_foreign_key_checks,omitempty"`
@@ -105,9 +105,11 @@ type Spec struct {
 	AllowBlocking *bool `protobuf:"varint,11,opt,name=allow_blocking,json=allowBlocking" json:"allow_blocking,omitempty"`
 	// spread replaces sql. It asks to define a compact database on all shards of its keyspace.
 	Spread *bool `protobuf:"varint,20,opt,name=spread" json:"spread,omitempty"`
-	// inert_tables accompanies spread. It asks to make the triggers of these tables inert
-	// afterward, so that gateways fire them.
-	InertTables   []string `protobuf:"bytes,21,rep,name=inert_tables,json=inertTables" json:"inert_tables,omitempty"`
+	// inert_tables accompanies spread. It asks to make the triggers of these tables inert afterward,
+	// so that gateways fire them.
+	InertTables []string `protobuf:"bytes,21,rep,name=inert_tables,json=inertTables" json:"inert_tables,omitempty"`
+	// inert_events replaces sql. It asks to make these events inert, so that gateways run them.
+	InertEvents   []string `protobuf:"bytes,23,rep,name=inert_events,json=inertEvents" json:"inert_events,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -233,6 +235,13 @@ func (x *Spec) GetInertTables() []string {
 	return nil
 }
 
+func (x *Spec) GetInertEvents() []string {
+	if x != nil {
+		return x.InertEvents
+	}
+	return nil
+}
+
 // CutoverArgs holds the arguments of a cutover or a revert.
 type CutoverArgs struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -335,21 +344,18 @@ type SchemaChange struct {
 	Blocking *bool `protobuf:"varint,25,opt,name=blocking" json:"blocking,omitempty"`
 	// numbering is absent unless several shards generate values for a new AUTO_INCREMENT column.
 	Numbering *Numbering `protobuf:"varint,26,opt,name=numbering,enum=pelorus.migration.v1.Numbering" json:"numbering,omitempty"`
-	// database_name is the name that clients use. It is absent for the first database of the
-	// keyspace.
+	// database_name is the name that clients use. It is absent for the first database of the keyspace.
 	DatabaseName *string `protobuf:"bytes,27,opt,name=database_name,json=databaseName" json:"database_name,omitempty"`
 	// move is present if the change gives the table another placement. A movement with the same
 	// workflow then fills the shadow tables. generation stays 0, and decided stays true.
 	Move *Move `protobuf:"bytes,28,opt,name=move" json:"move,omitempty"`
-	// submitted_sql is present if sql lacks some of the submitted clauses, and a merged binlog
-	// needs them.
+	// submitted_sql is present if sql lacks some of the submitted clauses, and a merged binlog needs them.
 	SubmittedSql *string `protobuf:"bytes,29,opt,name=submitted_sql,json=submittedSql" json:"submitted_sql,omitempty"`
 	// staging is present if the keyspace's merged binlog needs the rows of the table that does not
 	// serve. It applies only to the generation that it names.
 	Staging *Staging `protobuf:"bytes,30,opt,name=staging" json:"staging,omitempty"`
-	// fill_time_micros is the current time for the defaults of new columns, in microseconds since
-	// 1970. All shards and the consumers of a merged binlog use it. It is absent if no default
-	// reads the clock.
+	// fill_time_micros is the current time for the defaults of new columns, in microseconds since 1970.
+	// All shards and the consumers of a merged binlog use it. It is absent if no default reads the clock.
 	FillTimeMicros *int64 `protobuf:"varint,31,opt,name=fill_time_micros,json=fillTimeMicros" json:"fill_time_micros,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -602,8 +608,7 @@ type Staging struct {
 	Generation *uint32                `protobuf:"varint,1,opt,name=generation" json:"generation,omitempty"`
 	// shards lists those that copy their rows. The others have further copies of a reference table.
 	Shards []string `protobuf:"bytes,2,rep,name=shards" json:"shards,omitempty"`
-	// remote_foreign_keys holds the CONSTRAINT clauses of the table's keys that only gateways
-	// enforce.
+	// remote_foreign_keys holds the CONSTRAINT clauses of the table's keys that only gateways enforce.
 	RemoteForeignKeys []string `protobuf:"bytes,3,rep,name=remote_foreign_keys,json=remoteForeignKeys" json:"remote_foreign_keys,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
@@ -842,7 +847,7 @@ var File_pelorus_migration_v1_migration_proto protoreflect.FileDescriptor
 
 const file_pelorus_migration_v1_migration_proto_rawDesc = "" +
 	"\n" +
-	"$pelorus/migration/v1/migration.proto\x12\x14pelorus.migration.v1\x1a\x1egoogle/protobuf/duration.proto\"\xc5\x03\n" +
+	"$pelorus/migration/v1/migration.proto\x12\x14pelorus.migration.v1\x1a\x1egoogle/protobuf/duration.proto\"\xe8\x03\n" +
 	"\x04Spec\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x10\n" +
 	"\x03sql\x18\x02 \x01(\tR\x03sql\x12%\n" +
@@ -858,7 +863,8 @@ const file_pelorus_migration_v1_migration_proto_rawDesc = "" +
 	" \x01(\bR\x14skipForeignKeyChecks\x12%\n" +
 	"\x0eallow_blocking\x18\v \x01(\bR\rallowBlocking\x12\x16\n" +
 	"\x06spread\x18\x14 \x01(\bR\x06spread\x12!\n" +
-	"\finert_tables\x18\x15 \x03(\tR\vinertTablesJ\x04\b\f\x10\r\"C\n" +
+	"\finert_tables\x18\x15 \x03(\tR\vinertTables\x12!\n" +
+	"\finert_events\x18\x17 \x03(\tR\vinertEventsJ\x04\b\f\x10\r\"C\n" +
 	"\vCutoverArgs\x12\x1e\n" +
 	"\n" +
 	"unverified\x18\x01 \x01(\bR\n" +

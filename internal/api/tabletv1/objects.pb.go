@@ -51,7 +51,9 @@ type StoredObject struct {
 	MayReplaceDefiner *bool `protobuf:"varint,20,opt,name=may_replace_definer,json=mayReplaceDefiner" json:"may_replace_definer,omitempty"`
 	// shard_definer is the user, as USER@HOST, with whose privileges the object runs on the shards. A
 	// substitute account gets those privileges. The default is the owner of the database.
-	ShardDefiner  *string `protobuf:"bytes,21,opt,name=shard_definer,json=shardDefiner" json:"shard_definer,omitempty"`
+	ShardDefiner *string `protobuf:"bytes,21,opt,name=shard_definer,json=shardDefiner" json:"shard_definer,omitempty"`
+	// inert is true for an event that gateways run. sql has its original body all the same.
+	Inert         *bool `protobuf:"varint,22,opt,name=inert" json:"inert,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -182,6 +184,13 @@ func (x *StoredObject) GetShardDefiner() string {
 		return *x.ShardDefiner
 	}
 	return ""
+}
+
+func (x *StoredObject) GetInert() bool {
+	if x != nil && x.Inert != nil {
+		return *x.Inert
+	}
+	return false
 }
 
 type ReadObjectsRequest struct {
@@ -329,7 +338,10 @@ type ApplyObjectsRequest struct {
 	DropDatabase *bool `protobuf:"varint,11,opt,name=drop_database,json=dropDatabase" json:"drop_database,omitempty"`
 	// spreads names the compact database whose objects are being copied to this shard. The request then
 	// fails with ABORTED unless the database's vschema has revision, and needs no movement.
-	Spreads       *string `protobuf:"bytes,20,opt,name=spreads" json:"spreads,omitempty"`
+	Spreads *string `protobuf:"bytes,20,opt,name=spreads" json:"spreads,omitempty"`
+	// inert_events names events that gateways must run from now on. Such a request has only a database
+	// besides. It needs no movement, because gateways can run an event under any placement.
+	InertEvents   []string `protobuf:"bytes,21,rep,name=inert_events,json=inertEvents" json:"inert_events,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -448,6 +460,13 @@ func (x *ApplyObjectsRequest) GetSpreads() string {
 	return ""
 }
 
+func (x *ApplyObjectsRequest) GetInertEvents() []string {
+	if x != nil {
+		return x.InertEvents
+	}
+	return nil
+}
+
 type ApplyObjectsResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -488,7 +507,7 @@ var File_pelorus_tablet_v1_objects_proto protoreflect.FileDescriptor
 
 const file_pelorus_tablet_v1_objects_proto_rawDesc = "" +
 	"\n" +
-	"\x1fpelorus/tablet/v1/objects.proto\x12\x11pelorus.tablet.v1\"\xcd\x03\n" +
+	"\x1fpelorus/tablet/v1/objects.proto\x12\x11pelorus.tablet.v1\"\xe3\x03\n" +
 	"\fStoredObject\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
@@ -504,14 +523,15 @@ const file_pelorus_tablet_v1_objects_proto_rawDesc = "" +
 	"\ttime_zone\x18\v \x01(\tR\btimeZone\x12\x18\n" +
 	"\aenabled\x18\f \x01(\bR\aenabled\x12.\n" +
 	"\x13may_replace_definer\x18\x14 \x01(\bR\x11mayReplaceDefiner\x12#\n" +
-	"\rshard_definer\x18\x15 \x01(\tR\fshardDefiner\"0\n" +
+	"\rshard_definer\x18\x15 \x01(\tR\fshardDefiner\x12\x14\n" +
+	"\x05inert\x18\x16 \x01(\bR\x05inert\"0\n" +
 	"\x12ReadObjectsRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\tR\bdatabase\"\xb5\x01\n" +
 	"\x13ReadObjectsResponse\x129\n" +
 	"\aobjects\x18\x01 \x03(\v2\x1f.pelorus.tablet.v1.StoredObjectR\aobjects\x12\x16\n" +
 	"\x06tables\x18\x02 \x03(\tR\x06tables\x12\x1c\n" +
 	"\tdatabases\x18\x03 \x03(\tR\tdatabases\x12-\n" +
-	"\x12protected_definers\x18\x04 \x03(\tR\x11protectedDefiners\"\x88\x04\n" +
+	"\x12protected_definers\x18\x04 \x03(\tR\x11protectedDefiners\"\xab\x04\n" +
 	"\x13ApplyObjectsRequest\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x127\n" +
@@ -525,7 +545,8 @@ const file_pelorus_tablet_v1_objects_proto_rawDesc = "" +
 	"\tcollation\x18\n" +
 	" \x01(\tR\tcollation\x12#\n" +
 	"\rdrop_database\x18\v \x01(\bR\fdropDatabase\x12\x18\n" +
-	"\aspreads\x18\x14 \x01(\tR\aspreads\"\x16\n" +
+	"\aspreads\x18\x14 \x01(\tR\aspreads\x12!\n" +
+	"\finert_events\x18\x15 \x03(\tR\vinertEvents\"\x16\n" +
 	"\x14ApplyObjectsResponseB=Z;github.com/pelorusdb/pelorus/internal/api/tabletv1;tabletv1b\beditionsp\xe8\a"
 
 var (

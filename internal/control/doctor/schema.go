@@ -18,18 +18,26 @@ func (f *Findings) CheckSchemas(c *catalog.Catalog, vschemas *vschema.Cluster) {
 	for _, db := range c.Databases() {
 		schema := constraint.Schema{VSchema: vschemas, Catalog: c, Mode: constraint.ModeOf(db)}
 		for _, d := range db.Drifts() {
-			if d.Kind == "event" && schema.EventAtHome(vschemas.Database(db.Name), db.Event(d.Name)) {
+			if d.Kind == "event" {
 				continue // the other shards are meant to lack it
 			}
 			f.Add(Warning, "schema_drift", db.Name, d.Kind+" "+d.Name+": "+d.Detail,
 				"finish or revert the change on those shards: pelorus schema apply "+db.Name+" --shards SHARD")
 		}
 		for _, fault := range (constraint.Schema{VSchema: vschemas, Catalog: c}).Faults(db.Name) {
-			fix := fault.Fix
-			if fault.OptOut != "" {
-				fix += ", or accept per-shard behavior with " + fault.OptOut
+			f.Add(Warning, "not_shard_local", db.Name, fault.Object+" cannot work on shards: "+fault.Reason,
+				fault.Remedy())
+		}
+		for _, r := range db.Routines() {
+			if r.Kind != catalog.Event {
+				continue
 			}
-			f.Add(Warning, "not_shard_local", db.Name, fault.Object+" cannot work on shards: "+fault.Reason, fix)
+			// Faults has reported an event that gateways cannot run either.
+			if needsGateway, _ := schema.GatewaysRunEvent(db.Name, r); needsGateway {
+				f.Add(Warning, "not_shard_local", db.Name,
+					"event "+db.Name+"."+r.Name+" runs on one server, but "+schema.EventFault(db.Name, r).Reason,
+					"create it again through a gateway")
+			}
 		}
 		for _, step := range placement.Missing(c, vschemas.Database(db.Name)) {
 			f.Add(Warning, "placement_lost", db.Name,

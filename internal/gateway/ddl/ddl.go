@@ -139,6 +139,10 @@ func (r *Runner) Submit(q Statement, fill func(workflow string) error) (Outcome,
 	if sqlddl.Of(q.Tree) != nil && props.UsesXA(q.SQL, r.back.Mode) {
 		return Outcome{}, backend.RefuseXA()
 	}
+	// The checks below are for what a server runs. Gateways check each statement of an inert event.
+	if inert, err := r.inertEvent(q); inert != nil || err != nil {
+		return Outcome{Replacement: inert}, err
+	}
 	if err := r.checkNewCode(q); err != nil {
 		return Outcome{}, err
 	}

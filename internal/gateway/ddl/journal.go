@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/admit"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
+	"github.com/pelorusdb/pelorus/internal/gateway/meta"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/schema/ddljournal"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
@@ -299,6 +300,10 @@ func (c journalClient) Migrate(_ context.Context, spec *migrationv1.Spec, table 
 	r := c.r
 	if spec.GetSpread() {
 		return r.spreadDatabase(spec)
+	}
+	if len(spec.GetInertEvents()) > 0 {
+		_, err := r.requestMigration(spec, true, meta.RemoteError)
+		return err
 	}
 	x, err := sqlddl.ParseAlter(spec.GetSql(), r.back.Mode)
 	if err != nil {

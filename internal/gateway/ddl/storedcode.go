@@ -15,7 +15,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
-	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo/users"
 )
 
@@ -44,9 +43,10 @@ func (r *Runner) checkNewCode(q Statement) error {
 	if r.meta.Grants().Global().Has(grant.GlobalLevel) {
 		return r.checkInvoker(x, code, database)
 	}
-	// An event runs without a gateway, so this cannot wait for a CALL.
+	// A running event could call the code before the agents have blocked it. Other tenants must not
+	// suffer from that, so this cannot wait for a CALL.
 	if code.Has("EXECUTE") && q.Plan.Fast != nil {
-		if err := r.CheckDynamicSQL(q.Plan.Fast.Database); err != nil {
+		if err := r.checkSharedBinlog(q.Plan.Fast.Database); err != nil {
 			return err
 		}
 	}
@@ -74,7 +74,7 @@ func isCompound(stmt parse.Statement) bool {
 func (r *Runner) threatOf(user *users.Account, database string) string {
 	snap := r.meta.Targets.Current()
 	own := snap.VSchema.Database(database)
-	if own == nil || own.ShardLocal(vschema.Routines) {
+	if own == nil {
 		return ""
 	}
 	if threat := privilege.DynamicSQLThreat(user.Grants, own, snap.VSchema.Databases()); threat != "" {
@@ -162,33 +162,4 @@ func (r *Runner) checkRoutineDDL(q Statement) error {
 	}
 	r.stmt.changesRoutine = true
 	return routineddl.Check(q.SQL, r.back.Mode)
-}
-
-// CheckDynamicSQL refuses dynamic SQL in a database, if the user may use another one on the
-// same servers that is spread, or write a reference table. No gateway sees that SQL, so it would
-// reach one shard or one copy only. In a database that has sharded tables itself, gateways run such
-// code, unless the vschema opts out. It also refuses dynamic SQL that could stop the replicas
-// of a merged binlog for other tenants.
-func (r *Runner) CheckDynamicSQL(database string) error {
-	snap := r.meta.Targets.Current()
-	vschemas := snap.VSchema
-	own := vschemas.Database(database)
-	if own == nil || !own.AllAtHome() || own.ShardLocal(vschema.Routines) {
-		return nil
-	}
-	for _, other := range vschemas.Databases() {
-		if other == own || other.Keyspace != own.Keyspace {
-			continue
-		}
-		if what := privilege.UnsafeTarget(r.meta.Grants(), other); what != "" {
-			return errcode.New(errcode.Unsupported, "dynamic SQL for a user who may use "+what,
-				"use a user without those grants, grant SHARD_ADMIN, or add routines to shard_local in the vschema of "+
-					own.Name)
-		}
-	}
-	if snap.Binlogs[own.Keyspace] != nil && privilege.SharesKeyspace(r.meta.Grants(), vschemas, own.Keyspace) {
-		return errcode.New(errcode.Unsupported, "dynamic SQL for a user who shares a merged binlog with other tenants",
-			"grant SHARD_ADMIN, or add routines to shard_local in the vschema of "+own.Name)
-	}
-	return nil
 }

@@ -39,6 +39,8 @@ type InternalAddr struct {
 	Account grant.Name
 	// ID, unless it is 0, is the users.Account.ID that the account must have.
 	ID uint64
+	// IsDefiner admits a locked account, whose events a server runs too.
+	IsDefiner bool
 }
 
 // Network implements net.Addr.
@@ -144,6 +146,8 @@ func (l *Login) Admit(w *wire.Login) error {
 
 func (l *Login) admits(e *entry, w *wire.Login) error {
 	switch {
+	case l.IsInternal() && l.internal.IsDefiner:
+		return nil
 	case e.Locked:
 		return errcode.New(errcode.AccountLocked, e.Name)
 	case l.IsInternal(): // it crosses no network

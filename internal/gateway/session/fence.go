@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/planfence"
 	"github.com/pelorusdb/pelorus/internal/gateway/schematrack"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	sqlddl "github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -143,7 +144,9 @@ func checkNamedDatabases(t *text, env plan.Env, user string, sees func(database 
 	for _, name := range props.NamedDatabases(parse.Lexemes(t.sql, env.Mode)) {
 		own := env.Catalog.Database(env.Database)
 		isOwn := own != nil && name == own.DBName
-		if !isOwn && !semantics.IsSystemSchema(name) && !sees(name) {
+		// Only the wrapper of an inert event gets here with the sidecar; see parseSource.
+		isInternal := semantics.IsSystemSchema(name) || name == flavor.Sidecar
+		if !isOwn && !isInternal && !sees(name) {
 			return wire.Errorf(errno.DatabaseAccessDenied, "Access denied for user '%s' to database '%s'", user, name)
 		}
 	}

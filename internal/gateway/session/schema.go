@@ -74,6 +74,9 @@ func (s *Session) planWithCatalog(t *text, needs []plan.Need, env plan.Env) (*pl
 // planOnce runs the planner, and settles the session's account for that.
 func (s *Session) planOnce(t *text, env plan.Env) (*plan.Plan, error) {
 	p, err := planner.Build(t.sql, t.slots, t.tree, env)
+	if err == nil && s.ddl.DynamicSQLMayLeaveShard(p) {
+		p, err = planner.Interpreted(t.sql, t.slots, t.tree, env)
+	}
 	s.planning.finish(t.sql, p)
 	return p, err
 }

@@ -298,6 +298,10 @@ func Serve(ctx, acceptCtx context.Context, nc net.Conn, sh *Shared) {
 		_ = s.flushErr(err) // the session ends either way
 		return
 	}
+	if event, ok := nc.(*EventConn); ok {
+		event.Err = codeHost{s}.runEvent(event.Execution)
+		return
+	}
 	err = s.loop()
 	clientLeft := errors.Is(err, io.EOF) || errors.Is(err, errQuit)
 	if err != nil && !clientLeft && !s.conn.killed.Load() {

@@ -435,7 +435,7 @@ func (s *Session) reusePlan(st *statement) bool {
 	if p == nil || s.back.NeedsPreEvaluation(p) {
 		return false
 	}
-	if s.temporary.names.mayHide(st.snap) {
+	if s.temporary.names.mayHide(st.snap) || s.ddl.DynamicSQLMayLeaveShard(p) {
 		return false
 	}
 	// A refusal is not reported from here, because it could name a table that only the plan
@@ -595,10 +595,6 @@ func (s *Session) runUncacheable(st *statement) (handled bool, err error) {
 			st.replaceSource(sql)
 			return true, errRestart
 		}
-	}
-	// Its queries can begin a transaction, which the commit below ends.
-	if err := s.ddl.PlaceEvent(st.forDDL()); err != nil {
-		return true, s.fail(err)
 	}
 	// A server's implicit commit would end the transaction on its own shard only.
 	if rewrite.EndsTransaction(st.tree) {

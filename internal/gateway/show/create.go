@@ -80,7 +80,9 @@ func (h *Handler) CreateEdit(
 	}
 	switch kind := Kind(x); {
 	case kind == "CREATE TRIGGER":
-		return withOriginalTrigger, nil, nil
+		return withoutWrapper(ddl.WithOriginalBody), nil, nil
+	case kind == "CREATE EVENT":
+		return withoutWrapper(ddl.WithOriginalEvent), nil, nil
 	case strings.HasSuffix(kind, "TRIGGERS"):
 		return withOriginalBody, nil, nil
 	}
@@ -109,15 +111,18 @@ func (h *Handler) CreateEdit(
 	return nil, nil, nil
 }
 
-// withOriginalTrigger removes the wrapper of an inert trigger from its CREATE statement.
-func withOriginalTrigger(_ *wire.Column, definition string) string {
-	// The trigger's sql_mode says how its text is quoted. Under another, the wrapper is not found.
-	for _, sqlMode := range []string{"", "ANSI_QUOTES", "NO_BACKSLASH_ESCAPES", "ANSI_QUOTES,NO_BACKSLASH_ESCAPES"} {
-		if original, wasInert := ddl.WithOriginalBody([]byte(definition), parse.Mode{}.WithSQLMode(sqlMode)); wasInert {
-			return string(original)
+// withoutWrapper returns the edit for the CREATE statement of a trigger or event that may be inert.
+func withoutWrapper(unwrap func([]byte, parse.Mode) ([]byte, bool)) DefinitionEdit {
+	// The object's sql_mode says how its text is quoted. Under another, the wrapper is not found.
+	sqlModes := []string{"", "ANSI_QUOTES", "NO_BACKSLASH_ESCAPES", "ANSI_QUOTES,NO_BACKSLASH_ESCAPES"}
+	return func(_ *wire.Column, definition string) string {
+		for _, sqlMode := range sqlModes {
+			if original, wasInert := unwrap([]byte(definition), parse.Mode{}.WithSQLMode(sqlMode)); wasInert {
+				return string(original)
+			}
 		}
+		return definition
 	}
-	return definition
 }
 
 func withOriginalBody(_ *wire.Column, body string) string {

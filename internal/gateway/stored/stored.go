@@ -95,6 +95,8 @@ type Statement struct {
 	SQL  []byte
 	Tree parse.Statement
 	Plan *plan.Plan
+	// Event, unless it is nil, is a scheduled event to run in place of SQL.
+	Event *plan.Routine
 	// Sink receives the rows. For a CALL or a compound statement it must implement Results.
 	Sink exec.Sink
 	// Placeholders describes the arguments of a CALL that were placeholders, by position.
@@ -208,6 +210,8 @@ func (r *Runner) Run(st Statement) (ok wire.OK, warnings []backend.Warning, err 
 	}
 	op := st.Plan.Root.(*plan.Interpret)
 	switch {
+	case st.Event != nil:
+		err = r.event(st.Event)
 	case op.Procedure != nil:
 		ok, err = r.callStatement(st, op.Procedure)
 	case op.Block != nil:

@@ -44,7 +44,7 @@ func namesDatabase(tokens parse.Cursor, name string) bool {
 func eventsWithDDL(objects []*Object, database string, matters func(*Object) bool) (names []string) {
 	for _, event := range objects {
 		isDisabled := event.Enabled != nil && !event.GetEnabled()
-		if event.GetKind() != Event || isDisabled {
+		if event.GetKind() != Event || isDisabled || event.GetInert() { // gateways hold the DDL of the last
 			continue
 		}
 		reached := []*Object{event}

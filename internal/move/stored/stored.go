@@ -70,7 +70,7 @@ func lexemes(o *Object) parse.Cursor { return parse.Lexemes(o.GetSql(), modeOf(o
 
 // MayRenameTables reports whether o is a procedure or an event with dynamic SQL or a rename.
 func MayRenameTables(o *Object) bool {
-	canRunDDL := o.GetKind() == Procedure || o.GetKind() == Event
+	canRunDDL := o.GetKind() == Procedure || o.GetKind() == Event && !o.GetInert()
 	return canRunDDL && props.MayRenameTables(lexemes(o))
 }
 
@@ -141,7 +141,7 @@ func Equal(a, b *Object) bool {
 	sameCollations := a.GetCollationConnection() == b.GetCollationConnection() &&
 		a.GetDatabaseCollation() == b.GetDatabaseCollation()
 	sameSettings := a.GetDefiner() == b.GetDefiner() && sameSession && sameCollations
-	return sameSettings && SameCode(a, b)
+	return sameSettings && a.GetInert() == b.GetInert() && SameCode(a, b)
 }
 
 // SameCode is like Equal but ignores the definer and the settings.

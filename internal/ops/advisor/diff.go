@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
+	"github.com/pelorusdb/pelorus/internal/schema/ddldriver"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/schemadiff"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -125,16 +126,20 @@ func (a Advisor) groupShards(ctx context.Context, d *topo.Database) (groups []*e
 	return groups, nil
 }
 
-// borrowEvents adds the events that belong on the home shard alone to the schemas of the other
+// borrowEvents adds the events, which only the home shard has, to the schemas of the other
 // shards, so that their absence is no difference. Each element of shards is a single shard.
 func (a Advisor) borrowEvents(ctx context.Context, keyspace string, shards []*equalShards) error {
-	names, homeName, err := a.EventsAtHome(ctx, keyspace)
-	home := slices.IndexFunc(shards, func(s *equalShards) bool { return s.primary.Shard == homeName })
-	if home < 0 || err != nil {
+	vschemas, err := a.Topo.CompileVSchemas(ctx)
+	if err != nil {
 		return err
 	}
+	homeName := ddldriver.HomeOfEvents(vschemas.Database(keyspace))
+	home := slices.IndexFunc(shards, func(s *equalShards) bool { return s.primary.Shard == homeName })
+	if home < 0 {
+		return nil
+	}
 	for _, event := range shards[home].schema.Objects {
-		if event.Kind != schemadiff.Event || !slices.Contains(names, event.Name) {
+		if event.Kind != schemadiff.Event {
 			continue
 		}
 		isSame := func(o schemadiff.Object) bool { return o.Kind == event.Kind && o.Name == event.Name }

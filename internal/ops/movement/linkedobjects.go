@@ -11,6 +11,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/program"
 )
 
 // This file has the checks of objects that concern several databases, or the home of one.
@@ -127,14 +129,10 @@ func (r *review) checkStayTogether(part *reshardv1.Movement, plan *objectPlan) e
 }
 
 // markHomeOnly sets MovedObject.home_only for the recorded objects of a plan.
-func (r *review) markHomeOnly(ctx context.Context, part *reshardv1.Movement, plan *objectPlan) error {
+func (r *review) markHomeOnly(part *reshardv1.Movement, plan *objectPlan) {
 	// One target then replaces one source, and gets what that has.
 	if shardCount(part) == 2 {
-		return nil
-	}
-	atHome, err := r.eventsAtHome(ctx, part, plan)
-	if err != nil {
-		return err
+		return
 	}
 	namesCompact := func(dbName string) bool { return isCompact(r.whole, FindOnServers(r.whole, dbName)) }
 	for _, o := range part.GetObjects() {
@@ -142,33 +140,57 @@ func (r *review) markHomeOnly(ctx context.Context, part *reshardv1.Movement, pla
 		// A server creates stored code whose tables are missing, but no such view.
 		needsCompact := o.GetKind() == stored.View && slices.ContainsFunc(plan.Databases[id], namesCompact)
 		o.HomeOnly = nil
-		if needsCompact || atHome[id] {
+		if needsCompact || o.GetKind() == stored.Event {
 			o.HomeOnly = new(true)
 		}
 	}
-	return nil
 }
 
-// eventsAtHome returns the events of a plan that must run on only one of the targets.
-func (r *review) eventsAtHome(
-	ctx context.Context, part *reshardv1.Movement, plan *objectPlan,
-) (map[stored.ID]bool, error) {
-	isEvent := func(o *stored.Object) bool { return o.GetKind() == stored.Event }
-	if r.compile == nil || !slices.ContainsFunc(plan.Objects, isEvent) {
-		return nil, nil
+// findInertEvents sets plan.inertEvents.
+func (r *review) findInertEvents(ctx context.Context, part *reshardv1.Movement, plan *objectPlan) error {
+	plan.inertEvents = map[stored.ID]bool{}
+	for _, o := range plan.Objects {
+		if o.GetKind() == stored.Event {
+			plan.inertEvents[stored.IDOf(o)] = o.GetInert()
+		}
+	}
+	if IsExternal(part.GetTargets()[0]) {
+		clear(plan.inertEvents)
+	}
+	if r.compile == nil || len(plan.inertEvents) == 0 {
+		return nil
 	}
 	schema, shard, err := r.targetSchema(ctx, part)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	db := schema.VSchema.Database(move.TargetDatabase(part))
-	atHome := map[stored.ID]bool{}
-	for _, routine := range shard.Routines {
-		if routine.Kind == stored.Event && db != nil {
-			atHome[stored.ID{Kind: stored.Event, Name: strings.ToLower(routine.Name)}] = schema.EventAtHome(db, routine)
+	database := move.TargetDatabase(part)
+	// A reshard spreads the first database, even one without a vschema.
+	getsSpreadNeighbor := move.IsFurtherPart(part) && len(r.whole.GetTargets()) > 1
+	if !getsSpreadNeighbor && !constraint.EventsMayNeedGateway(schema.VSchema, schema.VSchema.Database(database)) {
+		clear(plan.inertEvents)
+		return nil
+	}
+	if !move.Reshards(part) { // the triggers may become inert too; see planTriggers
+		schema = schema.AsCreated(database)
+	}
+	// The catalog lacks the events that are inert already, which stay so.
+	var obstacles []error
+	for _, event := range shard.Routines {
+		if event.Kind != stored.Event {
+			continue
 		}
+		needsGateway, err := schema.GatewaysRunEvent(database, event)
+		if err == nil && getsSpreadNeighbor && schema.EventLeavesDatabase(database, event) {
+			needsGateway = true
+			_, err = program.OfRoutine(schema.Catalog.Database(database), event)
+		}
+		if err != nil {
+			obstacles = append(obstacles, preflight.Obstacle("event "+event.Name, err.Error(), "change or drop it"))
+		}
+		plan.inertEvents[stored.ID{Kind: stored.Event, Name: strings.ToLower(event.Name)}] = needsGateway
 	}
-	return atHome, nil
+	return errors.Join(obstacles...)
 }
 
 // checkTriggerCount reports a target that would get too many triggers from several databases.

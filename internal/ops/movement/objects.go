@@ -54,6 +54,8 @@ type objectPlan struct {
 	triggers map[*stored.Object]*stored.Object
 	// redefines is true if those go to a spread database, whose gateways must learn their form.
 	redefines bool
+	// inertEvents is true for the events that gateways run on the targets. checkObjects sets it.
+	inertEvents map[stored.ID]bool
 }
 
 // objectPlans maps the source database of each part to its plan.
@@ -191,9 +193,8 @@ func (r *review) checkObjects(ctx context.Context, part *reshardv1.Movement, pla
 	}
 	scope := r.scope(part)
 	recordObjects(part, plan, existing)
-	if err := r.markHomeOnly(ctx, part, plan); err != nil {
-		return err
-	}
+	r.markHomeOnly(part, plan)
+	errs = append(errs, r.findInertEvents(ctx, part, plan))
 	errs = append(errs, r.planTriggers(ctx, part, plan))
 
 	first, err := r.objectSource(ctx, part)
@@ -225,15 +226,14 @@ func (r *review) checkObjects(ctx context.Context, part *reshardv1.Movement, pla
 	return errors.Join(append(errs, obstacles...)...)
 }
 
-// checkSameObjects reports the objects in which two sources differ. Each shard has its own start
-// time for an event, so only the names of events are compared.
+// checkSameObjects reports the objects in which two sources differ.
 func checkSameObjects(a, b []*stored.Object, first, second *reshardv1.MovementEnd) error {
 	var errs []error
 	inA, inB := stored.Index(a), stored.Index(b)
 	for _, o := range slices.Concat(a, b) {
 		x, y := inA[stored.IDOf(o)], inB[stored.IDOf(o)]
 		missing := x == nil || y == nil
-		if missing || o.GetKind() != stored.Event && !stored.SameCode(x, y) {
+		if missing || !stored.SameCode(x, y) {
 			errs = append(errs, preflight.Obstacle(stored.Describe(o),
 				"it differs between shards "+first.GetShard()+" and "+second.GetShard(),
 				"create it in the same way on all shards"))
@@ -423,6 +423,9 @@ func (pw *partWriter) request(shard *reshardv1.MovementEnd, fl *flavor.Flavor) *
 		if pw.want(o.GetKind()) && belongsHere && !own {
 			definer := pw.definer(o)
 			translated := to.Translate(cmp.Or(pw.plan.triggers[o], o), definer.account)
+			if o.GetKind() == stored.Event {
+				translated.Inert = new(pw.plan.inertEvents[stored.IDOf(o)])
+			}
 			translated.MayReplaceDefiner = &definer.mayBeReplaced
 			translated.ShardDefiner = pw.shardDefiner(o)
 			req.Create = append(req.Create, translated)

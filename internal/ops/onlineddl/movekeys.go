@@ -51,6 +51,10 @@ func (m *mover) holdKeys(ctx context.Context, w *run.Work) (constraint.Schema, e
 		if err != nil {
 			return s, err
 		}
+		// An event that a server runs would bypass the keys that become remote.
+		if err := m.handEventsOver(ctx, s, change.After, all.goals()); err != nil {
+			return s, err
+		}
 		err = m.convertKeys(ctx, w, s, change)
 		if !errors.Is(err, topo.ErrConflict) || attempt == maxEditAttempts {
 			return change.After, err

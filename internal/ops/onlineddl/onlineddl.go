@@ -138,6 +138,8 @@ func (j *job) operation(w *workflowv1.Workflow, name string) (run.Operation, err
 	command := func(verb string) string { return fmt.Sprintf("`pelorus workflow %s %s`", verb, j.ID) }
 	revertHint := "wait for the cutover to finish, and run " + command("reverse-traffic")
 	switch stage := w.GetStage(); {
+	case name == run.FirstOperation && len(j.spec.GetInertEvents()) > 0:
+		return run.Operation{Steps: []run.Step{j.eventsStep()}}, nil
 	case name == run.FirstOperation && j.spec.GetSpread():
 		steps := []run.Step{j.spreadStep()}
 		if len(j.spec.GetInertTables()) > 0 {

@@ -177,7 +177,7 @@ func (s *Service) create(
 	ctx context.Context, req *controlv1.CreateMigrationRequest,
 ) (*workflowv1.Workflow, []*workflowv1.Step, error) {
 	spec := req.GetSpec()
-	if spec.GetSpread() {
+	if spec.GetSpread() || len(spec.GetInertEvents()) > 0 {
 		return s.createSpread(ctx, req)
 	}
 	database := spec.GetKeyspace()
@@ -279,6 +279,11 @@ func (s *Service) createSpread(
 		request.ID = newID(d.Keyspace, "triggers_"+tables[0])
 		request.Spec = &migrationv1.Spec{Keyspace: &d.Name, Spread: new(true), InertTables: tables}
 		request.Title = "let gateways fire the triggers of table " + d.Name + "." + prose.List(tables, 3)
+	}
+	if events := req.GetSpec().GetInertEvents(); len(events) > 0 {
+		request.ID = newID(d.Keyspace, "events_"+d.Name)
+		request.Spec = &migrationv1.Spec{Keyspace: &d.Name, InertEvents: events}
+		request.Title = "let gateways run some events of database " + d.Name
 	}
 	if req.GetDryRun() {
 		steps, err := s.Workflows.DryRun(ctx, request)

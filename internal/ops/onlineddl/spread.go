@@ -131,6 +131,9 @@ func (j *job) spread(ctx context.Context, w *run.Work) error {
 				return err
 			}
 		}
+		if err := j.handEventsOverToSpread(ctx, s.Name); err != nil {
+			return err
+		}
 		if err := w.Point("defined"); err != nil {
 			return err
 		}

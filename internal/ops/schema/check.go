@@ -39,9 +39,10 @@ func checkedShardNames(db *vschema.Database) []string {
 
 // CheckPlacement refuses a vschema that would break a constraint or hide rows. If the servers
 // cannot be read, a vschema that changes no table's placement is accepted with a warning.
+// Unless isDryRun is true, it hands to the gateways the events that the servers could no longer run.
 // checkRows is a value for gatewayfence.CheckedVSchema.Check.
 func (c Client) CheckPlacement(
-	ctx context.Context, keyspace string, from, to map[string]vschema.Input,
+	ctx context.Context, keyspace string, from, to map[string]vschema.Input, isDryRun bool,
 ) (checkRows func(context.Context) error, warnings []string, _ error) {
 	before, _ := vschema.NewCluster(from, "", 0) // the caller has reported the problems
 	after, _ := vschema.NewCluster(to, "", 0)
@@ -109,7 +110,11 @@ func (c Client) CheckPlacement(
 			return c.shardQuery(ctx, after)(database, sql)
 		})
 	}
-	if err := check(ctx); err != nil || !readsRows {
+	err = check(ctx)
+	if err == nil && !isDryRun && schema.Catalog.Database(keyspace) != nil {
+		err = c.handEventsOverFor(ctx, schema, after, keyspace)
+	}
+	if err != nil || !readsRows {
 		return nil, warnings, err
 	}
 	return check, warnings, nil

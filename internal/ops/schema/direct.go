@@ -7,7 +7,6 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move/batchdml"
-	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/schema/ddldriver"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
@@ -126,9 +125,9 @@ func (s *script) prepareIndexes(ctx context.Context, direct *ddldriver.Direct) e
 	return err
 }
 
-// onlyShard returns the one shard that must run a statement, or "" for all of the batch. It keeps
-// events and writes that use only unsharded tables away from the empty copies of those tables. It
-// sets s.vschemas.
+// onlyShard returns the one shard that must run a statement, or "" for all of the batch. Events
+// belong on the home, and writes that use only unsharded tables must stay away from the empty
+// copies of those tables. It sets s.vschemas.
 func (s *script) onlyShard(ctx context.Context, sql []byte, tree parse.Statement) (string, error) {
 	schema, err := s.Schema(ctx, nil, nil)
 	if err != nil || s.isRepair {
@@ -140,26 +139,17 @@ func (s *script) onlyShard(ctx context.Context, sql []byte, tree parse.Statement
 	if home == "" || !isAboutEvent && !isWrite(tree) {
 		return "", nil
 	}
+	if isAboutEvent {
+		return home, nil
+	}
 	if schema, err = s.Schema(ctx, []string{db.Name}, nil); err != nil {
 		return "", err
 	}
-	if !isAboutEvent {
-		id := schema.KeyspaceIDOf(db, string(sql), false)
-		if at := vschema.Locate(db.Shards, id); id != nil && at >= 0 {
-			return db.Shards[at].Name, nil
-		}
-		return "", nil
+	id := schema.KeyspaceIDOf(db, string(sql), false)
+	if at := vschema.Locate(db.Shards, id); id != nil && at >= 0 {
+		return db.Shards[at].Name, nil
 	}
-	isRetry := s.batch.call.Retry
-	event := ddldriver.Event{SQL: sql, Tree: x, Database: db.Name, MayBeRepeated: !isRetry, IsRetry: isRetry}
-	find := ddldriver.FindEventSQL(value.String(s.db.DBName), value.String(x.Name.Name.Name))
-	if event.Found, err = s.Query(ctx, db.Name, find); err != nil {
-		return "", err
-	}
-	if atHome, err := ddldriver.PlaceEvent(schema, event); !atHome {
-		return "", err
-	}
-	return home, nil
+	return "", nil
 }
 
 func isWrite(tree parse.Statement) bool {

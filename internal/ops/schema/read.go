@@ -13,7 +13,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
-	"github.com/pelorusdb/pelorus/internal/schema/ddldriver"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
@@ -183,28 +182,4 @@ func (c Client) Supplement(ctx context.Context, database, shard string, tables [
 		}
 	}
 	return nil
-}
-
-// EventsAtHome returns the names of the events that the other shards of a database are meant to
-// lack, and the shard that has them.
-func (c Client) EventsAtHome(ctx context.Context, database string) (events []string, home string, _ error) {
-	vschemas, err := c.Topo.CompileVSchemas(ctx)
-	if err != nil {
-		return nil, "", err
-	}
-	db := vschemas.Database(database)
-	if home = ddldriver.HomeOfEvents(db); home == "" {
-		return nil, "", nil
-	}
-	current, err := c.ReadCatalog(ctx, database, home)
-	if err != nil {
-		return nil, "", err
-	}
-	schema := schemaOf(vschemas, current)
-	for _, r := range current.Routines() {
-		if r.Kind == catalog.Event && schema.EventAtHome(db, r) {
-			events = append(events, r.Name)
-		}
-	}
-	return events, home, nil
 }

@@ -299,6 +299,9 @@ func (s *script) runStatement(ctx context.Context) error {
 	if err := s.substituteEngine(); err != nil {
 		return err
 	}
+	if err := s.makeEventInert(ctx); err != nil {
+		return err
+	}
 	sql, tree := s.parse(b.statements[s.next])
 	if err := s.followTopology(ctx, tree); err != nil {
 		return err
@@ -569,7 +572,7 @@ func (s *script) Migrate(ctx context.Context, spec *migrationv1.Spec, table stri
 	alter, invalid := ddl.ParseAlter(spec.GetSql(), s.mode)
 	_, tree := s.parse(s.batch.statements[s.next])
 	isStep := invalid == nil && alter.Moves && ddl.Of(tree).ShardBy == nil // see placement.Step
-	if !spec.GetSpread() && !isStep {
+	if spec.GetSql() != "" && !isStep {
 		call = s.statementCall()
 	}
 	id, err := s.c.CreateMigration(request.With(ctx, call),

@@ -1,18 +1,19 @@
 package ddldriver
 
 import (
+	"cmp"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/program"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// A scheduled event that uses no sharded table exists on the home shard alone. See
-// docs/design/unsharded-tables.md.
-
-// HomeOfEvents returns the name of the home shard, or "" if all events of db, which may be nil,
-// belong on all of its shards.
+// HomeOfEvents returns the name of the home shard, which alone has the events of db. It returns ""
+// if db, which may be nil, has no other shards.
 func HomeOfEvents(db *vschema.Database) string {
 	if db == nil || !db.Sharded {
 		return ""
@@ -24,57 +25,59 @@ func HomeOfEvents(db *vschema.Database) string {
 	return db.Shards[home].Name
 }
 
-// Event is a CREATE, ALTER or DROP EVENT in a database for which HomeOfEvents names a shard.
+// Event is a CREATE EVENT or ALTER EVENT statement.
 type Event struct {
 	SQL      []byte
 	Tree     *parse.DDLStmt
 	Database string
-	// Found has the rows of FindEventSQL by shard. The tables of an existing event may have changed
-	// their placement, so its body does not show where it is.
-	Found map[string][]string
-	// MayBeRepeated is true in the first attempt of schema apply, and IsRetry in a later one. Some
-	// shards may then have run the statement.
-	MayBeRepeated, IsRetry bool
+	// ID is used if the event becomes inert.
+	ID catalog.EventID
 }
 
-// FindEventSQL returns a query that has a row if a server has an event. Both arguments are quoted
-// string literals.
-func FindEventSQL(database, event string) string {
-	// The LIMIT overrides a session's sql_select_limit.
-	return "SELECT 1 FROM information_schema.EVENTS WHERE EVENT_SCHEMA = " + database +
-		" AND EVENT_NAME = " + event + " LIMIT 1"
+// CheckEventRename refuses to move an event into another database in which it may need other
+// shards. The event would stay on its server, and keep its form. x may be any DDL, whose
+// unqualified names are in defaultDatabase.
+func CheckEventRename(c *vschema.Cluster, x *parse.DDLStmt, defaultDatabase string) error {
+	if x.Object != catalog.Event || x.Stored == nil || x.Stored.RenameTo.Name.Name == "" {
+		return nil
+	}
+	from := cmp.Or(x.Name.Schema.Name, defaultDatabase)
+	to := cmp.Or(x.Stored.RenameTo.Schema.Name, defaultDatabase)
+	mayNeedGateway := constraint.EventsMayNeedGateway(c, c.Database(from)) || constraint.Applies(c.Database(to))
+	if from == to || !mayNeedGateway {
+		return nil
+	}
+	return errcode.New(errcode.Unsupported, "moving an event to another database of a sharded keyspace",
+		"create it there, and drop this one")
 }
 
-// PlaceEvent reports whether only the home shard must run a statement. It refuses a new body that
-// belongs on other shards than the event. schema must have the database's catalog.
-func PlaceEvent(schema constraint.Schema, e Event) (atHome bool, _ error) {
-	db, x := schema.VSchema.Database(e.Database), e.Tree
-	exists, existsElsewhere := false, false
-	for shard, rows := range e.Found {
-		exists = exists || len(rows) > 0
-		existsElsewhere = existsElsewhere || len(rows) > 0 && shard != HomeOfEvents(db)
+// InertEvent returns the statement with an inert body if gateways must run the event, and otherwise
+// nil. It fails if neither they nor the home shard can. schema must have the database's catalog.
+func InertEvent(schema constraint.Schema, e Event) ([]byte, error) {
+	if e.Tree.Stored != nil && len(e.Tree.Opaque) > 0 {
+		return nil, errcode.New(errcode.SyntaxError, "the clauses before the event's DO are not recognized")
 	}
-
-	// If the event is missing, the home reports that.
-	atHome = !existsElsewhere
-	// The next statement may create it everywhere. All agents must then remember that they have run
-	// the DROP EVENT IF EXISTS before it.
-	if !exists && e.MayBeRepeated {
-		atHome = false
-	}
+	db := schema.Catalog.Database(e.Database)
 	// The draft has the event only if the statement has a body.
-	for _, event := range DraftOf(schema.Catalog.Database(e.Database), e.SQL, x, schema.Mode).Routines {
-		belongsAtHome := schema.EventAtHome(db, event)
-		replacesBody := x.Verb == "ALTER" || x.OrReplace
-		switch {
-		// The first attempt may have created the event on some of the shards that need it.
-		case !exists, e.IsRetry && x.Verb == "CREATE":
-			atHome = belongsAtHome
-		case replacesBody && belongsAtHome != atHome:
-			return false, constraint.EventChangesShard(x.Name.Name.Name, belongsAtHome)
+	for _, event := range DraftOf(db, e.SQL, e.Tree, schema.Mode).Routines {
+		needsGateway, err := schema.GatewaysRunEvent(e.Database, event)
+		if err != nil {
+			return nil, err
+		}
+		// The move of a table has already taken over the events that it affects, and can still be
+		// reverted. A gateway runs the event correctly under either placement.
+		if len(schema.VSchema.Database(e.Database).Document().Moving) > 0 {
+			if _, err := program.OfRoutine(db, event); err != nil {
+				return nil, errcode.Refused("cannot define event %s while a table of its database is moving, "+
+					"because %v; repeat the statement when that migration is complete", event.Name, err)
+			}
+			needsGateway = true
+		}
+		if needsGateway {
+			return ddl.WithInertEvent(e.SQL, e.Tree.Stored.Body, schema.Mode, e.ID), nil
 		}
 	}
-	return atHome, nil
+	return nil, nil
 }
 
 // DraftOf returns what a statement would create in an empty database with the settings of db.

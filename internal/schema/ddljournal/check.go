@@ -4,10 +4,14 @@ import (
 	"context"
 	"slices"
 
+	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/placement"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
 // check refuses a statement that would break a constraint, an event or a move, or hide rows.
@@ -24,22 +28,94 @@ func (d *decision) check(ctx context.Context) error {
 	if !defines || x.ddl.Object == catalog.Event {
 		return nil
 	}
-	for _, database := range x.databases {
-		if !slices.ContainsFunc(x.objects, func(o ddl.Object) bool { return o.IsTarget && o.Database == database }) {
-			continue
-		}
-		read := func(shard string) ([]*catalog.Routine, error) { return d.readEvents(ctx, database, shard) }
-		if err := d.before.CheckEvents(d.After, database, read); err != nil {
+	for _, database := range d.databasesWithAffectedEvents() {
+		if err := d.checkEvents(ctx, database); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
+// databasesWithAffectedEvents returns the databases whose events may need gateways because of the
+// statement.
+func (d *decision) databasesWithAffectedEvents() (names []string) {
+	x, after := d.x, d.After.VSchema
+	for _, database := range x.databases {
+		isTarget := slices.ContainsFunc(x.objects, func(o ddl.Object) bool { return o.IsTarget && o.Database == database })
+		db := after.Database(database)
+		// A new remote key also concerns the database of its other table.
+		if constraint.Applies(db) && (isTarget || db.HasForeignKeys && len(d.Documents) > 0) {
+			names = append(names, database)
+		}
+	}
+	// In any other database, only other code can lead an event out of it. RENAME can put a view, or
+	// a table with triggers, under a name that the event uses.
+	changesCode := x.ddl.Stored != nil || MayRename(x.Tree)
+	if changesCode && !slices.Contains(names, x.database) && constraint.IsBesideSpread(after, d.db) {
+		names = append(names, x.database)
+	}
+	return names
+}
+
+// checkEvents returns errStale if gateways must first take over some events of a database. It notes
+// those for handEventsOver.
+func (d *decision) checkEvents(ctx context.Context, database string) error {
+	x, before, after := d.x, d.before, d.After
+	db := before.VSchema.Database(database)
+	events, err := d.readEvents(ctx, database, shardOf(db, db.Home))
+	if err != nil || len(events) == 0 {
+		return err
+	}
+	// The plan for a plain database has neither loaded its catalog nor predicted the next.
+	if len(placement.Databases(before.VSchema, x.statement())) == 0 {
+		if before, err = x.client.Schema(ctx, []string{database}, []string{}); err != nil {
+			return err
+		}
+		draft := ddl.NewDraft(before.Catalog.Database(database), before.Mode)
+		draft.Apply(x.SQL, x.ddl)
+		after = before
+		after.Catalog = catalog.New(0, append(before.Catalog.Databases(), catalog.Merge(database, &draft.Shard))...)
+	}
+	names, err := before.EventsToHandOver(after, database, events)
+	if err != nil || len(names) == 0 {
+		return err
+	}
+	x.handOver = &migrationv1.Spec{Keyspace: &database, InertEvents: names}
+	return errStale
+}
+
+// handEventsOver has a control node make the events inert that checkEvents has noted. Only its
+// agents can alter an event and keep any definer.
+func (x *execution) handEventsOver(ctx context.Context) error {
+	if !x.hasControlNode(ctx) {
+		return errcode.New(errcode.Unsupported, "a change after which gateways run an event without a control node",
+			"start one, or drop the event and create it again afterward")
+	}
+	waiting, cancel := x.interruptible(ctx)
+	defer cancel()
+	return x.client.Migrate(waiting, x.handOver, "")
+}
+
+// hasEventsBeside reports whether the one server of a database has events in other databases.
+func (x *execution) hasEventsBeside(ctx context.Context, db *vschema.Database) (isFound bool, _ error) {
+	const query = "SELECT 1 FROM information_schema.EVENTS WHERE EVENT_SCHEMA <> DATABASE() LIMIT 1"
+	err := withConn(ctx, x.client, AsSystem, Session{}, db.Name, shardOf(db, db.Home), func(c *Conn) error {
+		_, rows, err := c.QueryAll(ctx, query)
+		isFound = len(rows) > 0
+		return err
+	})
+	return isFound, err
+}
+
 // readEvents does not use the author's account, from which a server may hide the events.
 func (d *decision) readEvents(ctx context.Context, database, shard string) (events []*catalog.Routine, _ error) {
 	err := withConn(ctx, d.x.client, AsSystem, Session{}, database, shard, func(c *Conn) (err error) {
-		reader := infoschema.Reader{DBName: d.before.Catalog.Database(database).DBName}
+		var reader infoschema.Reader
+		if known := d.before.Catalog.Database(database); known != nil {
+			reader.DBName = known.DBName
+		} else if err := c.EachRow(ctx, "SELECT DATABASE()", func(f []string) { reader.DBName = f[0] }); err != nil {
+			return err
+		}
 		reader.Query = func(sql string, row func([]string)) error {
 			_, rows, err := c.QueryAll(ctx, sql)
 			for _, values := range rows {

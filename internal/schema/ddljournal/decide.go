@@ -9,6 +9,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
+	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move/batchdml"
@@ -44,6 +45,8 @@ type execution struct {
 	notices []error
 	// planned is the latest plan, or nil.
 	planned *decision
+	// handOver, unless it is nil, names the events that must become inert before the next attempt.
+	handOver *migrationv1.Spec
 }
 
 func newExecution(r *Runner, c Client, st *Statement) *execution {

@@ -32,6 +32,17 @@ func (x *execution) delegate(ctx context.Context, d *decision) (done bool, _ err
 	if err != nil {
 		return false, err
 	}
+	// On one shard the journal could spread the database itself. But only the workflow hands the
+	// events of the other databases to the gateways.
+	if len(d.Spread) > 0 && len(spreads) == 0 {
+		hasEvents, err := x.hasEventsBeside(ctx, d.db)
+		if err != nil {
+			return false, err
+		}
+		if hasEvents {
+			return false, x.spread(ctx, d, d.Spread)
+		}
+	}
 	switch {
 	case d.Moves != nil && (len(spreads) > 0 || x.movesRows(ctx, d)):
 		return true, x.move(ctx, d)

@@ -59,6 +59,10 @@ func (r *Runner) Run(ctx context.Context, c Client, st *Statement) (*Result, err
 		}
 		return result, nil
 	}
+	// By now the statement has released its claims, for which a running event could be waiting.
+	if x.handOver != nil && errors.Is(err, errStale) {
+		err = cmp.Or(x.handEventsOver(ctx), err)
+	}
 	err = x.restartIfStale(err)
 	x.undoDetour(ctx, err)
 	return nil, err

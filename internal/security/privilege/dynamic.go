@@ -19,13 +19,17 @@ const reachesRows = changesRows | grant.Select | grant.Execute
 
 // UnsafeTarget describes something in db that the server account of a user with these grants may
 // use, and that is right only through a gateway. No gateway sees the dynamic SQL of a server, so
-// such an account must run none. The result is "" if there is nothing, or if an administrator has
-// accepted statements on single shards.
+// such an account must run none. The result is "" if there is nothing, or if the user may select a
+// shard anyway.
 func UnsafeTarget(grants grant.Set, db *vschema.Database) string {
-	// A user with SHARD_ADMIN may write on a selected shard anyway.
-	if grants.Global().Has(grant.ShardAdmin) || db.ShardLocal(vschema.Routines) {
+	if grants.Global().Has(grant.ShardAdmin) {
 		return ""
 	}
+	return GatewayTarget(grants, db)
+}
+
+// GatewayTarget is UnsafeTarget without the exception for SHARD_ADMIN.
+func GatewayTarget(grants grant.Set, db *vschema.Database) string {
 	if db.Sharded {
 		for _, privileges := range grants.Within(db.Name) {
 			if privileges&reachesRows != 0 {
@@ -69,9 +73,6 @@ func SharesKeyspace(grants grant.Set, cluster *vschema.Cluster, keyspace string)
 // DynamicSQLThreat is UnsafeTarget for the dynamic SQL of code in the database own. It returns the
 // first result for any of databases that shares its servers.
 func DynamicSQLThreat(grants grant.Set, own *vschema.Database, databases []*vschema.Database) string {
-	if own.ShardLocal(vschema.Routines) {
-		return ""
-	}
 	for _, target := range databases {
 		// Code runs on the home, so it is complete for a database that has all its rows there.
 		isLocal := target == own && own.AllAtHome() && !own.HasCopies
@@ -121,6 +122,9 @@ func AltersEvent(code parse.Cursor) bool {
 // version. A text that cannot be read counts as dynamic.
 func DefinitionHasDynamicSQL(definition, sqlMode, serverVersion string) bool {
 	text, mode := []byte(definition), ddl.ModeOf(sqlMode, serverVersion)
+	if _, isInert := ddl.WithOriginalEvent(text, mode); isInert && !strings.Contains(sqlMode, "MSSQL") {
+		return false // gateways see its statements
+	}
 	// The lexer does not know the quotes of the mode MSSQL.
 	isReadable := len(text) > 0 && !strings.Contains(sqlMode, "MSSQL") && parse.Tokenizes(text, mode)
 	return !isReadable || HasDynamicSQL(parse.Lexemes(text, mode))

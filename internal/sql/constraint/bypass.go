@@ -30,7 +30,7 @@ type bypass struct {
 }
 
 // Bypasses analyzes all stored code and foreign keys of a sharded database. It includes code with
-// a Fault, because a session that has selected a shard, or code that opts out, can still run that.
+// a Fault, because a session that has selected a shard can still run that.
 func (s Schema) Bypasses(database string) *Bypasses {
 	s.VSchema = s.VSchema.WithoutRules()
 	b := &Bypasses{schema: s, byTable: map[*vschema.Table][]bypass{}}
@@ -42,13 +42,14 @@ func (s Schema) Bypasses(database string) *Bypasses {
 	c := s.checker()
 	probe := s.checker()
 	for _, r := range current.Routines() {
-		// The statements of a routine that gateways run pass through gateways.
-		if probe.interpreted(db, r) != nil {
+		// The statements of a routine that gateways run pass through gateways. An event that is in
+		// the catalog still runs on its server.
+		if r.Kind != catalog.Event && probe.interpreted(db, r) != nil {
 			continue
 		}
 		// One procedure with dynamic SQL, which gateways refuse to call, must not cost every table
 		// its indexes. An event runs in spite of a fault.
-		result := c.routine(db, r, r.Kind == catalog.Event)
+		result := c.routine(db, r)
 		if result.writesAnyTable && (result.Fault == nil || r.Kind == catalog.Event) {
 			b.anyTable = cmp.Or(b.anyTable, strings.ToLower(r.Kind)+" "+db.Name+"."+r.Name)
 		}
@@ -182,10 +183,10 @@ func (x *code) mayWrite(statement string) {
 		if t == nil || def == nil {
 			continue
 		}
-		x.fail(t, cmp.Or(x.skipsRemoteKey(Write{Table: t, Event: Insert}),
+		x.fail(cmp.Or(x.skipsRemoteKey(Write{Table: t, Event: Insert}),
 			x.skipsRemoteKey(Write{Table: t, Event: Delete})))
 		for _, event := range []string{Insert, Update, Delete} {
-			x.fail(t, x.skipsGatewayTrigger(Write{Table: t, Event: event}))
+			x.fail(x.skipsGatewayTrigger(Write{Table: t, Event: event}))
 		}
 		for _, w := range anyWrites(t, def) {
 			x.record(w)

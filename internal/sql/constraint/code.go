@@ -24,11 +24,6 @@ type Routine struct {
 	Params []int
 	Pinned []byte
 	Writes bool
-	// Unproven is true if only an opt-out made the code acceptable.
-	Unproven bool
-	// OptedOut is true if the vschema names this very routine in its opt-out. One for a table or
-	// for the whole database says nothing about how a particular routine may be called.
-	OptedOut bool
 	// UsesSharded is true if it may use rows of a sharded table.
 	UsesSharded bool
 	// Reads has the tables that it is known to use, as sorted "database.table" names.
@@ -43,7 +38,7 @@ type Routine struct {
 
 // Routine analyzes a function or procedure of a database.
 func (s Schema) Routine(db *vschema.Database, r *catalog.Routine) *Routine {
-	return s.checker().routine(db, r, false)
+	return s.checker().routine(db, r)
 }
 
 // code is the state of the analysis of one body. It implements logical.Context, with the variables
@@ -57,35 +52,26 @@ type code struct {
 	mode     parse.Mode
 	meter    *effort.Meter // see useMeter
 
-	params     []catalog.Param
-	table      *vschema.Table // of a trigger
-	everyShard bool           // an event on sharded tables, or a procedure that it calls
-	recursive  bool
+	params    []catalog.Param
+	table     *vschema.Table // of a trigger
+	recursive bool
 	// awayFromHome is the fault if the code does not run at the home, or nil; see requireHome.
 	awayFromHome *Fault
-	routineHint  string // the opt-out for this routine alone
 }
 
-type routineUse struct {
-	*catalog.Routine
-	everyShard bool
-}
-
-func (c *checker) routine(db *vschema.Database, r *catalog.Routine, everyShard bool) *Routine {
-	use := routineUse{r, everyShard}
-	if c.routines[use] == nil {
-		c.routines[use] = &Routine{running: true, OptedOut: db.ShardLocalRoutine(r.Kind, r.Name)}
+func (c *checker) routine(db *vschema.Database, r *catalog.Routine) *Routine {
+	if c.routines[r] == nil {
+		c.routines[r] = &Routine{running: true}
 		(&code{
-			checker: c, result: c.routines[use], database: db, params: r.Params, everyShard: everyShard,
-			object:      strings.ToLower(r.Kind) + " " + db.Name + "." + r.Name,
-			routineHint: routineOptOut(r),
+			checker: c, result: c.routines[r], database: db, params: r.Params,
+			object: strings.ToLower(r.Kind) + " " + db.Name + "." + r.Name,
 		}).analyze(r.Body, r.SQLMode)
 	}
-	return c.routines[use]
+	return c.routines[r]
 }
 
 func (c *checker) trigger(t *vschema.Table, def *catalog.Trigger) *Fault {
-	if f, done := c.triggers[def]; done || t.ShardLocal(vschema.Triggers) {
+	if f, done := c.triggers[def]; done {
 		return f
 	}
 	c.triggers[def] = nil // ends the recursion if the trigger's writes lead back to it
@@ -93,7 +79,6 @@ func (c *checker) trigger(t *vschema.Table, def *catalog.Trigger) *Fault {
 	return c.triggers[def]
 }
 
-// analyzeTrigger ignores whether the table opts out of the checks.
 func (c *checker) analyzeTrigger(t *vschema.Table, def *catalog.Trigger) *code {
 	x := &code{
 		checker: c, result: &Routine{Pinned: t.Pinned}, database: t.Database, table: t,
@@ -109,20 +94,20 @@ func (c *checker) analyzeTrigger(t *vschema.Table, def *catalog.Trigger) *code {
 	}
 	if len(w.Columns) > 0 {
 		x.record(w)
-		x.fail(t, c.unmaintained(w))
-		x.fail(t, c.skipsRemoteKey(w))
+		x.fail(c.unmaintained(w))
+		x.fail(c.skipsRemoteKey(w))
 	}
 	// A single server generates the value after its BEFORE triggers, but a gateway does so first.
 	precedesInsert := def.Timing == "BEFORE" && def.Event == Insert
 	auto := Counted(c.Catalog, t)
 	if auto != nil && precedesInsert && readsNew(parse.Lexemes([]byte(def.Body), x.mode), auto.Name) {
-		x.fail(t, &Fault{
+		x.fail(&Fault{
 			Reason: "NEW." + auto.Name + " would be the generated value instead of 0", Fix: "use AFTER INSERT",
 		})
 	}
 	// Each shard runs the trigger on its own copy of a reference table.
 	if t.Reference && t.Database.Sharded && x.result.varies {
-		x.fail(t, oneCopy(t))
+		x.fail(oneCopy(t))
 	}
 	return x
 }
@@ -136,44 +121,22 @@ func readsNew(t parse.Cursor, column string) bool {
 	return false
 }
 
-// fail records a fault, which may be nil, unless the vschema opts out. t is the table that causes
-// it, or nil.
-func (x *code) fail(t *vschema.Table, f *Fault) {
+// fail records a fault, which may be nil.
+func (x *code) fail(f *Fault) {
 	if f == nil {
 		return
 	}
-	hint := x.routineHint
-	switch {
-	case x.table != nil:
-		hint = optOut(vschema.Triggers, "table "+x.table.Name)
-	case f.Object != "":
-		// The fault is that of a trigger, key or routine which this code reaches. Only its own
-		// opt-out may change what that object does.
-	case x.optsOut(t):
-		x.result.Unproven = true
-		return
-	}
 	f.Object = cmp.Or(f.Object, x.object)
-	f.OptOut = cmp.Or(f.OptOut, hint)
 	// The first fault is reported, unless it would let the object be created and a later one not.
 	if old := x.result.Fault; old == nil || old.Deferred && !f.Deferred {
 		x.result.Fault = f
 	}
 }
 
-// optsOut reports whether the vschema accepts a fault of this routine. t is the table that causes
-// it, or nil.
-func (x *code) optsOut(t *vschema.Table) bool {
-	if x.result.OptedOut || x.database.ShardLocal(vschema.Routines) {
-		return true
-	}
-	return t != nil && t.ShardLocal(vschema.Routines)
-}
-
 // unknown records a construct that cannot be analyzed. A compact database may use any.
 func (x *code) unknown(what string) {
 	if x.database.Sharded {
-		x.fail(nil, needsOtherShards(what))
+		x.fail(needsOtherShards(what))
 	}
 }
 
@@ -301,7 +264,7 @@ func (x *code) Routable(e semantics.Expr) bool {
 	row, column, _ := strings.Cut(name, ".")
 	// Only a value that the code received, and never changes, is known before the code runs.
 	isInput := name != "" && !x.assigned[name] && !x.locals[row]
-	if !isInput || x.everyShard {
+	if !isInput {
 		return false
 	}
 	if x.table != nil {
@@ -354,8 +317,7 @@ func (x *code) here(key *shardkey.Key, values []parse.Expr) bool {
 // pinnedHere is like here for a keyspace ID.
 func (x *code) pinnedHere(id []byte) bool {
 	r := x.result
-	// A trigger runs where its row is, and an event on sharded tables everywhere.
-	choosesShard := x.table == nil && !x.everyShard
+	choosesShard := x.table == nil // a trigger runs where its row is
 	if choosesShard && r.Key == nil && r.Pinned == nil {
 		r.Pinned = id
 	}
@@ -365,8 +327,6 @@ func (x *code) pinnedHere(id []byte) bool {
 func (x *code) elsewhere(what string) *Fault {
 	f := needsOtherShards(what)
 	switch {
-	case x.everyShard:
-		f.Fix = "use only unsharded tables, or only UPDATE and DELETE without LIMIT, which each shard can run"
 	case x.table == nil:
 		f.Fix = "equate each sharding key with the same unmodified parameter"
 	case x.table.Primary() != nil:
@@ -386,7 +346,7 @@ func (x *code) checkForeignTables(stmt parse.Statement) {
 		// A routing rule may lead back to this database.
 		t, err := x.VSchema.FindTable(x.database.Name, name.Schema.Name, name.Name.Name)
 		if err != nil || t.Database != x.database {
-			x.fail(t, x.elsewhere("its use of table "+name.Name.Name))
+			x.fail(x.elsewhere("its use of table " + name.Name.Name))
 		}
 	}
 	parse.Walk(stmt, func(n parse.Node) bool {
@@ -438,7 +398,7 @@ func (x *code) statement(text string, stmt parse.Statement) {
 	}
 	if x.database.Sharded {
 		x.result.UsesSharded = true
-		x.fail(nil, &Fault{
+		x.fail(&Fault{
 			Reason: "it uses a table whose placement is unknown (" + errcode.Force(err).Error() + ")",
 			Fix:    "correct that name or the vschema", Deferred: true,
 		})
@@ -459,11 +419,10 @@ func (x *code) boundStatement(stmt parse.Statement, bound *semantics.Statement) 
 		f := x.elsewhere("its use of table " + s.Table.Name)
 		f.Deferred = s.Open || x.lacksKey(s.Table)
 		switch {
-		case x.divides(tree):
 		case x.isAbsent(s):
 			x.requireHome(f)
 		case !x.local(tree, s):
-			x.fail(s.Table, f)
+			x.fail(f)
 		}
 	}
 	for _, w := range WritesOf(bound) {
@@ -479,25 +438,6 @@ func (x *code) boundStatement(stmt parse.Statement, bound *semantics.Statement) 
 		}
 		return true
 	})
-}
-
-// divides reports whether all shards together run a statement of an event as a single server would.
-func (x *code) divides(tree *logical.Tree) bool {
-	if !x.everyShard {
-		return false
-	}
-	switch tree.Root.Node.(type) {
-	case *parse.UpdateStmt, *parse.DeleteStmt:
-		// The other shards' copies of unsharded tables are empty, so only the home changes rows.
-		if usesOnlyHome(tree, x.database) {
-			return true
-		}
-		// Each shard would apply a LIMIT on its own.
-		isDivisible := tree.Root.Limit == nil
-		// The placement of another database's table can change without a check of this code.
-		return isDivisible && !tree.SpansDatabases() && tree.Scatter() != nil
-	}
-	return false
 }
 
 // local reports whether the rows that a statement uses of s are on the shard that runs the code.
@@ -573,7 +513,7 @@ func (x *code) write(w Write) {
 	runsOnEveryShard := x.table != nil && x.table.Reference
 	hasForeignCopies := t.Source != nil || len(t.ReferencedBy) > 0
 	if hasCopies(t) && (!runsOnEveryShard || hasForeignCopies) {
-		x.fail(t, oneCopy(t))
+		x.fail(oneCopy(t))
 	}
 	if def := x.def(t); w.Event == Insert && def != nil {
 		column := ""
@@ -589,16 +529,16 @@ func (x *code) write(w Write) {
 			if isKey { // Counted ignores the opt-out for a vindex column
 				f.OptOut = ""
 			}
-			x.fail(t, f)
+			x.fail(f)
 		}
 		for _, c := range def.Columns {
 			x.result.varies = x.result.varies || varies(c.Default, parse.Mode{})
 		}
 	}
-	x.fail(t, x.unmaintained(w))
-	x.fail(t, x.skipsRemoteKey(w))
-	x.fail(t, x.skipsGatewayTrigger(w))
-	x.fail(t, x.reactions(w))
+	x.fail(x.unmaintained(w))
+	x.fail(x.skipsRemoteKey(w))
+	x.fail(x.skipsGatewayTrigger(w))
+	x.fail(x.reactions(w))
 }
 
 // call checks a call of r, which is nil unless it is a routine of the database. u binds the
@@ -607,7 +547,7 @@ func (x *code) call(database string, r *catalog.Routine, args []parse.Expr, u *s
 	if r == nil || !x.isOwnDatabase(database) {
 		return
 	}
-	callee := x.routine(x.database, r, x.everyShard && r.Kind == catalog.Procedure)
+	callee := x.routine(x.database, r)
 	if callee.running {
 		x.recursive = true
 		if callee != x.result {
@@ -615,22 +555,13 @@ func (x *code) call(database string, r *catalog.Routine, args []parse.Expr, u *s
 		}
 		return
 	}
-	x.fail(nil, callee.Fault)
+	x.fail(callee.Fault)
 	own := x.result
 	own.Writes = own.Writes || callee.Writes
 	own.varies = own.varies || callee.varies
 	own.writesAnyTable = own.writesAnyTable || callee.writesAnyTable
 	own.UsesSharded = own.UsesSharded || callee.UsesSharded
 	own.noteReads(callee.Reads...)
-	// The callee's opt-out must not silently change the caller's result. One for all routines does
-	// cover their use by a trigger, which runs with its row.
-	coversTrigger := x.table != nil && x.database.ShardLocal(vschema.Routines)
-	if callee.Unproven && !coversTrigger {
-		x.fail(nil, &Fault{
-			Reason: "it calls " + r.Name + ", which has opted out and sees only one shard",
-			Fix:    "run that code in the application",
-		})
-	}
 	onThisShard := callee.Pinned == nil || x.pinnedHere(callee.Pinned)
 	if values := callee.Arguments(args); onThisShard && values != nil {
 		// A function that gets the sharding key of the current row needs the shard of that row.
@@ -638,7 +569,7 @@ func (x *code) call(database string, r *catalog.Routine, args []parse.Expr, u *s
 		onThisShard = followsRow || x.here(callee.Key, values)
 	}
 	if !onThisShard {
-		x.fail(nil, x.elsewhere("its call of "+r.Name))
+		x.fail(x.elsewhere("its call of " + r.Name))
 	}
 }
 

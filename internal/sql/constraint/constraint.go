@@ -3,8 +3,8 @@
 //
 // A server runs these objects on its own rows only. An object is accepted if every row that it uses
 // is provably on that shard, and if it writes nothing that gateways maintain. Anything else is a
-// Fault, unless the vschema opts out. Package placement avoids the fault of a foreign key by making
-// it remote, so that gateways enforce it. See docs/design/constraints.md.
+// Fault, and gateways run such stored code instead. Package placement avoids the fault of a foreign
+// key by making it remote, so that gateways enforce it. See docs/design/constraints.md.
 package constraint
 
 import (
@@ -41,7 +41,7 @@ type Schema struct {
 type Fault struct {
 	Object      string // such as "trigger shop.audit"
 	Reason, Fix string
-	OptOut      string // the vschema setting that accepts the object
+	OptOut      string // the vschema setting that accepts the object, if there is one
 	// Deferred is true if the object may be created, so that only its use is refused. It usually
 	// names a table that does not exist yet.
 	Deferred bool
@@ -55,16 +55,19 @@ func (f *Fault) Err() error {
 	if f == nil {
 		return nil
 	}
-	return errcode.New(errcode.NotShardLocal, f.Object, f.Reason, f.Fix, f.OptOut)
+	return errcode.New(errcode.NotShardLocal, f.Object, f.Reason, f.Remedy())
+}
+
+// Remedy returns Fix together with OptOut.
+func (f *Fault) Remedy() string {
+	if f.OptOut == "" {
+		return f.Fix
+	}
+	return f.Fix + ", or accept per-shard behavior with " + f.OptOut
 }
 
 func optOut(f vschema.Feature, where string) string {
 	return fmt.Sprintf(`"shard_local": [%q] on %s in the vschema`, f, where)
-}
-
-// routineOptOut returns the narrowest opt-out that accepts a routine or event.
-func routineOptOut(r *catalog.Routine) string {
-	return fmt.Sprintf(`"shard_local_routines": [%q] in the vschema`, r.Kind+" "+r.Name)
 }
 
 // Applies reports whether the objects of a database, which may be nil, need to be checked.
@@ -91,14 +94,14 @@ func NeedsDefinitions(db *vschema.Database, table string) bool {
 type checker struct {
 	Schema
 	triggers map[*catalog.Trigger]*Fault
-	routines map[routineUse]*Routine
+	routines map[*catalog.Routine]*Routine
 	cascades map[cascade]bool
 	writes   []bypass // of all code that was analyzed
 }
 
 func (s Schema) checker() *checker {
 	return &checker{
-		Schema: s, triggers: map[*catalog.Trigger]*Fault{}, routines: map[routineUse]*Routine{},
+		Schema: s, triggers: map[*catalog.Trigger]*Fault{}, routines: map[*catalog.Routine]*Routine{},
 		cascades: map[cascade]bool{},
 	}
 }
@@ -153,11 +156,7 @@ func (s Schema) Faults(database string) (out []*Fault) {
 		add(s.CheckGatewayTriggers(t))
 	}
 	for _, r := range s.Catalog.Database(database).Routines() {
-		if r.Kind == catalog.Event {
-			add(c.event(db, r))
-		} else {
-			add(c.routineFault(db, r))
-		}
+		add(c.routineFault(db, r))
 	}
 	return out
 }

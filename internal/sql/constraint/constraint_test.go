@@ -23,7 +23,7 @@ func testSchema(tb testing.TB, options string) Schema {
 			"b": {"column_vindexes": [{"column": "id", "name": "h"}]},
 			"num": {"column_vindexes": [{"column": "id", "name": "h"}]},
 			"free": {"column_vindexes": [{"column": "id", "name": "h"}],
-				"shard_local": ["auto_increment", "triggers", "routines", "foreign_keys"]},
+				"shard_local": ["auto_increment", "foreign_keys"]},
 			"x": {"column_vindexes": [{"column": "id", "name": "x"}]},
 			"mail": {"column_vindexes": [{"column": "id", "name": "h"}, {"column": "v", "name": "m"}]},
 			"pin": {"pinned": "10"}, "ref": {"type": "reference"}, "ref2": {"type": "reference"},
@@ -87,7 +87,6 @@ $T a $E DELETE FROM main.a => table a
 $T a $E IF EXISTS (SELECT 1 FROM b WHERE v = NEW.id) THEN SET @a = 1; END IF => table b
 $T ref $E UPDATE ref2 SET v = NEW.v
 $T ref $E SET NEW.v = RAND() => copies
-$T free $E DELETE FROM a
 $T a $E SET NEW.v = (SELECT n FROM w) && CREATE VIEW w AS SELECT COUNT(*) n FROM ref
 $T a $E SET NEW.v = (SELECT n FROM w) && CREATE VIEW w AS SELECT COUNT(*) n FROM b => table b
 CREATE VIEW w AS SELECT 1 n && $P SELECT n FROM w && ALTER VIEW w (n) AS SELECT v FROM shop.b => table b
@@ -107,11 +106,12 @@ $P BEGIN DELETE FROM a WHERE id = k; CALL p(j, j); END => recursive
 $P EXECUTE s => EXECUTE
 $P TRUNCATE a => TRUNCATE
 $P DELETE FROM pin
-$P DELETE FROM free
+$P DELETE FROM free => table free
 CREATE PROCEDURE p(id INT) DELETE FROM a WHERE id = id => table a
 CREATE PROCEDURE p(id INT) DELETE FROM a WHERE a.id = id
 CREATE PROCEDURE p(k DOUBLE) DELETE FROM x WHERE id = k => table x
-$V DELETE a FROM a JOIN b USING (id) WHERE b.v = 1
+$V DELETE a FROM a JOIN b USING (id) WHERE b.v = 1 => table a
+$V DELETE FROM pin => outside the home
 $V DELETE FROM a LIMIT 10 => table a
 $V INSERT INTO a VALUES (1, 1, 1) => table a
 $V UPDATE ref SET v = 1 => copies
@@ -166,11 +166,12 @@ func TestGatewaysRunRoutines(t *testing.T) {
 
 func TestCheckDDL(t *testing.T) {
 	strict := testSchema(t, "")
-	lax := testSchema(t, `"foreign_key_mode": "unmanaged", "shard_local": ["triggers", "routines"],`)
+	lax := testSchema(t, `"foreign_key_mode": "unmanaged",`)
 	for line := range strings.Lines(ddlCases) {
 		checkCase(t, strict, "shop", line)
-		script, _, _ := strings.Cut(line, " => ")
-		checkCase(t, lax, "shop", script)
+		if script, _, _ := strings.Cut(line, " => "); strings.Contains(script, "REFERENCES") {
+			checkCase(t, lax, "shop", script)
+		}
 	}
 	checkCase(t, strict, "main", "CREATE PROCEDURE p() BEGIN FLUSH STATUS; DELETE FROM a; SELECT * FROM dup; END")
 	checkCase(t, strict, "main", "CREATE PROCEDURE p() EXECUTE s => copies")

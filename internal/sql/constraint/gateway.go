@@ -22,9 +22,10 @@ func (f *Fault) Because(err error) *Fault {
 	return &out
 }
 
-// routineFault returns the fault of a routine that neither the servers nor gateways can run.
+// routineFault returns the fault of a routine or event that neither the servers nor gateways can
+// run.
 func (c *checker) routineFault(db *vschema.Database, r *catalog.Routine) *Fault {
-	f := c.routine(db, r, false).Fault
+	f := c.serverFault(db, r)
 	// A gateway forwards the calls in any other database without looking at the routine.
 	if f == nil || !Applies(db) {
 		return f
@@ -33,6 +34,14 @@ func (c *checker) routineFault(db *vschema.Database, r *catalog.Routine) *Fault 
 		return f.Because(err)
 	}
 	return nil
+}
+
+// serverFault explains why no server can run a routine or event, or returns nil.
+func (c *checker) serverFault(db *vschema.Database, r *catalog.Routine) *Fault {
+	if r.Kind == catalog.Event {
+		return c.eventFault(db, r)
+	}
+	return c.routine(db, r).Fault
 }
 
 // Interpreted returns why the servers cannot run those routines of a database that gateways run.
@@ -52,10 +61,10 @@ func (s Schema) Interpreted(database string) (reasons []*Fault) {
 
 // interpreted returns why the servers cannot run a routine, if gateways run it.
 func (c *checker) interpreted(db *vschema.Database, r *catalog.Routine) *Fault {
-	if r.Kind == catalog.Event || c.routineFault(db, r) != nil {
+	if c.routineFault(db, r) != nil {
 		return nil
 	}
-	return c.routine(db, r, false).Fault
+	return c.serverFault(db, r)
 }
 
 // withRemedy sets NeedsInert in the fault of a trigger of t, if gateways could run all its
@@ -203,7 +212,6 @@ func (s Schema) CheckGatewayTriggers(t *vschema.Table) *Fault {
 	f := &Fault{
 		Object: "trigger " + t.Database.Name + "." + def.GatewayTriggers[0].Name,
 		Reason: "gateways must fire it", Fix: "change or drop the trigger",
-		OptOut: optOut(vschema.Triggers, "table "+t.Name),
 	}
 	if !t.Database.Sharded {
 		f.Reason = `it is inert on the servers, and gateways fire triggers only if "sharded" is true in the vschema`
@@ -223,7 +231,7 @@ func (s Schema) CheckGatewayTriggers(t *vschema.Table) *Fault {
 }
 
 // skipsGatewayTrigger returns the fault of stored code that makes a write for which only gateways
-// would fire a trigger. No opt-out of the code accepts that.
+// would fire a trigger.
 func (x *code) skipsGatewayTrigger(w Write) *Fault {
 	if !x.def(w.Table).FiresInGateway(w.Event) {
 		return nil

@@ -1,13 +1,9 @@
 package constraint
 
 import (
-	"bytes"
 	"fmt"
-	"slices"
 
-	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
-	"github.com/pelorusdb/pelorus/internal/sql/logical"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -16,99 +12,6 @@ import (
 // The home shard has all rows of the unsharded tables, and the session's temporary tables. Code
 // that uses nothing else therefore needs no proof about its rows, and may contain any statement.
 // See docs/design/unsharded-tables.md.
-
-// EventAtHome reports whether a scheduled event belongs on the home shard alone, because it uses no
-// sharded table. Any other event belongs on every shard. The catalog must have the database, but
-// need not have the event.
-func (s Schema) EventAtHome(db *vschema.Database, event *catalog.Routine) bool {
-	return s.checker().eventAtHome(db, event)
-}
-
-// EventChangesShard returns the error for a new body that belongs on other shards than its event.
-func EventChangesShard(event string, belongsAtHome bool) error {
-	places := map[bool]string{true: "the home shard alone", false: "every shard"}
-	return errcode.New(errcode.EventChangesShard, event, places[!belongsAtHome], places[belongsAtHome])
-}
-
-func (c *checker) eventAtHome(db *vschema.Database, event *catalog.Routine) bool {
-	if !db.Sharded {
-		return true
-	}
-	r := c.routine(db, event, false)
-	if r.Fault != nil || r.UsesSharded {
-		return false
-	}
-	needsHome := bytes.Equal(r.Pinned, db.Home)
-	// An event that has opted out may rely on running everywhere, as to write a reference table.
-	if r.Unproven {
-		return r.OptedOut && needsHome
-	}
-	return needsHome || r.Pinned == nil
-}
-
-// event returns the fault of a scheduled event.
-func (c *checker) event(db *vschema.Database, event *catalog.Routine) *Fault {
-	if c.eventAtHome(db, event) {
-		return nil
-	}
-	// It was created at the home, and one of its tables has been sharded since.
-	if event.Drift != nil && !db.ShardLocalRoutine(event.Kind, event.Name) {
-		return &Fault{
-			Object: "event " + db.Name + "." + event.Name,
-			Reason: "it uses sharded tables, but not every shard has it (" + event.Drift.Detail + ")",
-			Fix:    "drop it, and create it again once the tables are sharded",
-			OptOut: routineOptOut(event),
-		}
-	}
-	return c.routine(db, event, true).Fault
-}
-
-// CheckEvents returns an error if a change that leads to after would break a scheduled event of a
-// database. The catalogs of gateways have no events, so read must return those of a shard. It is
-// called for the home, and for one other shard if the home has any.
-func (s Schema) CheckEvents(after Schema, database string, read func(shard string) ([]*catalog.Routine, error)) error {
-	s.VSchema = s.VSchema.WithoutRules()
-	after.VSchema = after.VSchema.WithoutRules()
-	old := s.VSchema.Database(database)
-	db := after.VSchema.Database(database)
-	if old == nil || db == nil || s.Catalog.Database(database) == nil {
-		return nil
-	}
-	home := vschema.Locate(old.Shards, old.Home)
-	if !db.Sharded || home < 0 {
-		return nil
-	}
-	events, err := read(old.Shards[home].Name)
-	if err != nil || len(events) == 0 {
-		return err
-	}
-	shards := []*catalog.Shard{{Name: old.Shards[home].Name, Routines: events}}
-	if len(old.Shards) > 1 {
-		other := &catalog.Shard{Name: old.Shards[(home+1)%len(old.Shards)].Name}
-		if other.Routines, err = read(other.Name); err != nil {
-			return err
-		}
-		shards = append(shards, other)
-	}
-	for _, event := range catalog.Merge(database, shards...).Routines() {
-		// An event that is faulty already must not block other changes, such as its own repair.
-		if f := after.checker().provenFault(db, event); f != nil && s.checker().provenFault(old, event) == nil {
-			return f.Err()
-		}
-	}
-	return nil
-}
-
-// provenFault is like event, but ignores a fault that may come from a missing table or view.
-func (c *checker) provenFault(db *vschema.Database, event *catalog.Routine) *Fault {
-	if f := c.routine(db, event, false).Fault; f != nil && f.Deferred {
-		return nil
-	}
-	if f := c.event(db, event); f != nil && !f.Deferred {
-		return f
-	}
-	return nil
-}
 
 // KeyspaceIDOf returns the keyspace ID whose shard can run a client's statement that has no syntax
 // tree, or nil if it may need other shards. db must be spread. compound is true for a block of
@@ -126,7 +29,7 @@ func (s Schema) KeyspaceIDOf(db *vschema.Database, sql string, compound bool) []
 		x.settleHome()
 	}
 	switch r := x.result; {
-	case r.Fault != nil, r.Unproven, r.UsesSharded:
+	case r.Fault != nil, r.UsesSharded:
 		return nil
 	case r.Pinned != nil:
 		return r.Pinned
@@ -148,14 +51,14 @@ func (x *code) requireHome(f *Fault) {
 	}
 }
 
-// settleHome sends the code to the home, if requireHome has asked for that. It runs last, so that a
-// procedure which has opted out keeps the shard that its parameters select.
+// settleHome sends the code to the home, if requireHome has asked for that. It runs last, because
+// any statement may use a sharded table.
 func (x *code) settleHome() {
 	if x.awayFromHome == nil || !x.database.Sharded {
 		return
 	}
 	if x.result.UsesSharded || !x.pinnedHere(x.database.Home) {
-		x.fail(nil, x.awayFromHome)
+		x.fail(x.awayFromHome)
 	}
 }
 
@@ -171,11 +74,7 @@ func (x *code) unknownTables(what string) {
 	if x.database.AllAtHome() && !needsGateways {
 		return
 	}
-	x.unknown(what)
-	// Naming a routine in the opt-out declares that it needs only the home.
-	if !x.result.OptedOut {
-		x.result.UsesSharded = true
-	}
+	x.notAtHome(what)
 }
 
 // notAtHome records a construct that is not analyzed, and uses a table outside the home.
@@ -189,9 +88,7 @@ func (x *code) ddl(text string, stmt *parse.DDLStmt) {
 	if !addsNoRows(stmt) {
 		x.mayWrite(text)
 	}
-	// An event that runs on every shard changes every definition. A query in it would see only
-	// local rows.
-	if !x.database.Sharded || x.everyShard && stmt.Query == nil {
+	if !x.database.Sharded {
 		return
 	}
 	what := describeStatement(text)
@@ -229,7 +126,7 @@ func (x *code) opaque(text string) {
 	if !x.database.Sharded {
 		// It could write the source of a reference table, which would leave the copies behind.
 		if isDynamic && x.database.HasCopies {
-			x.fail(nil, &Fault{
+			x.fail(&Fault{
 				Reason: what + " may change only some copies of a reference table",
 				Fix:    "run that code in the application",
 			})
@@ -297,11 +194,4 @@ func anyWrites(t *vschema.Table, def *catalog.Table) []Write {
 		columns = append(columns, c.Name)
 	}
 	return []Write{{Table: t, Event: Insert}, {Table: t, Event: Update, Columns: columns}, {Table: t, Event: Delete}}
-}
-
-// usesOnlyHome reports whether all tables of a statement are unsharded tables of db.
-func usesOnlyHome(tree *logical.Tree, db *vschema.Database) bool {
-	return !slices.ContainsFunc(tree.Sources, func(s *semantics.Source) bool {
-		return s.Stored() && (s.Table.Database != db || !s.Table.AtHome())
-	})
 }

@@ -207,7 +207,7 @@ func (d *Draft) routine(x *parse.DDLStmt) {
 		return
 	}
 	d.Routines = slices.DeleteFunc(d.Routines, same)
-	if r.Body != "" { // DROP has none, and neither has a loadable function
+	if r.Body != "" && !r.IsInertEvent() { // DROP has none, and neither has a loadable function
 		d.Routines = append(d.Routines, r)
 	}
 }

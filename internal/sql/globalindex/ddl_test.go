@@ -94,7 +94,7 @@ func describeChange(s constraint.Schema, sql string, x *parse.DDLStmt) string {
 }
 
 func TestPlanDDL(t *testing.T) {
-	v := testVSchema(t, optOutOfCode)
+	v := testVSchema(t, optOutOfFKs)
 	shard := shardAfter(t, ddlSchema)
 	addWanted(v, shard)
 	for line := range strings.Lines(expand(ddlCases)) {
@@ -107,7 +107,7 @@ func TestPlanDDL(t *testing.T) {
 
 // TestDDLRevivesNoTable covers index tables that missed writes while nothing wanted them.
 func TestDDLRevivesNoTable(t *testing.T) {
-	v := testVSchema(t, optOutOfCode)
+	v := testVSchema(t, optOutOfFKs)
 	id := indexOn(t, "a INT UNIQUE").Identity
 	for sql, script := range map[string]string{
 		"ALTER TABLE t ADD UNIQUE (a)": "$C t (s INT, a INT)",
@@ -164,7 +164,7 @@ func FuzzPlanDDL(f *testing.F) {
 		sql, _, _ := strings.Cut(line, "=>")
 		f.Add(sql, "pelorus:index t/00 %zz/1")
 	}
-	v := testVSchema(f, optOutOfCode)
+	v := testVSchema(f, optOutOfFKs)
 	f.Fuzz(func(t *testing.T, sql, comment string) {
 		shard := shardAfter(t, ddlSchema)
 		addWanted(v, shard)

@@ -13,9 +13,11 @@ import (
 )
 
 const (
-	optOutOfCode = `"shard_local": ["triggers", "routines", "foreign_keys"],`
+	optOutOfFKs  = `"shard_local": ["foreign_keys"],`
 	optOutOfKeys = `"shard_local": ["unique_keys"],`
-	twoKeys      = "$C t (id INT PRIMARY KEY, s INT, a INT UNIQUE, n INT) && $C u (s INT PRIMARY KEY, a INT) && "
+	// strayEvent stands for code that was created directly on a server, which therefore runs it.
+	strayEvent = "CREATE EVENT e ON SCHEDULE EVERY 1 DAY DO "
+	twoKeys    = "$C t (id INT PRIMARY KEY, s INT, a INT UNIQUE, n INT) && $C u (s INT PRIMARY KEY, a INT) && "
 )
 
 func TestWanted(t *testing.T) {
@@ -41,17 +43,17 @@ func TestWanted(t *testing.T) {
 		// Stored code.
 		{"", twoKeys + "CREATE PROCEDURE p(k INT) BEGIN DELETE FROM t WHERE s = k; UPDATE t SET n = 1 WHERE s = k; END",
 			"t.PRIMARY t.a"},
-		{optOutOfCode, twoKeys + "CREATE PROCEDURE p() UPDATE t SET a = 1", "t.PRIMARY !t.a"},
-		{optOutOfCode, twoKeys + "CREATE PROCEDURE p() UPDATE t SET s = 1", "!t.PRIMARY !t.a"},
-		{optOutOfCode, twoKeys + "CREATE PROCEDURE p() UPDATE t SET id = 1", "!t.PRIMARY !t.a"},
-		{optOutOfCode, twoKeys + "CREATE TRIGGER g BEFORE INSERT ON t $E SET NEW.a = 1", "t.PRIMARY !t.a"},
-		{optOutOfCode, twoKeys + "CREATE TRIGGER g AFTER UPDATE ON u $E INSERT INTO t (s) VALUES (1)",
+		{"", twoKeys + strayEvent + "UPDATE t SET a = 1", "t.PRIMARY !t.a"},
+		{"", twoKeys + strayEvent + "UPDATE t SET s = 1", "!t.PRIMARY !t.a"},
+		{"", twoKeys + strayEvent + "UPDATE t SET id = 1", "!t.PRIMARY !t.a"},
+		{"", twoKeys + "CREATE TRIGGER g BEFORE INSERT ON t $E SET NEW.a = 1", "t.PRIMARY !t.a"},
+		{"", twoKeys + "CREATE TRIGGER g AFTER UPDATE ON u $E INSERT INTO t (s) VALUES (1)",
 			"!t.PRIMARY !t.a"},
-		{optOutOfCode, twoKeys + "CREATE PROCEDURE p() INSERT INTO t SELECT * FROM tmp", "!t.PRIMARY !t.a"},
-		{optOutOfCode, twoKeys + "CREATE PROCEDURE p() CREATE TEMPORARY TABLE tmp SELECT * FROM t", "t.PRIMARY t.a"},
-		{optOutOfCode, twoKeys + "CREATE PROCEDURE p() EXECUTE s", "!t.PRIMARY !t.a"},
+		{"", twoKeys + strayEvent + "INSERT INTO t SELECT * FROM tmp", "!t.PRIMARY !t.a"},
+		{"", twoKeys + strayEvent + "CREATE TEMPORARY TABLE tmp SELECT * FROM t", "t.PRIMARY t.a"},
+		{"", twoKeys + strayEvent + "EXECUTE s", "!t.PRIMARY !t.a"},
 		{"", twoKeys + "CREATE PROCEDURE p() EXECUTE s", "t.PRIMARY t.a"},
-		{`"shard_local": ["triggers"],`,
+		{"",
 			twoKeys + "CREATE PROCEDURE p() EXECUTE s && CREATE TRIGGER g AFTER UPDATE ON u $E CALL p()",
 			"!t.PRIMARY !t.a"},
 		{"", twoKeys + "CREATE EVENT e ON SCHEDULE EVERY 1 DAY DO ALTER TABLE t DROP PARTITION p", "t.PRIMARY t.a"},
@@ -62,10 +64,10 @@ func TestWanted(t *testing.T) {
 		// Cascades.
 		{"", child + "FOREIGN KEY (s) REFERENCES u (s) ON UPDATE CASCADE ON DELETE CASCADE)", "t.PRIMARY"},
 		{"", child + "KEY g (a) $G, FOREIGN KEY (s, a) REFERENCES u (s, a) ON UPDATE CASCADE)", "t.PRIMARY t.g"},
-		{optOutOfCode, child + "KEY g (a) $G, FOREIGN KEY (a) REFERENCES u (a) ON UPDATE CASCADE)", "t.PRIMARY !t.g"},
-		{optOutOfCode, child + "KEY g (a) $G, FOREIGN KEY (a) REFERENCES u (a) ON DELETE SET NULL)", "t.PRIMARY t.g"},
-		{`"shard_local": ["routines"],`,
-			child + "FOREIGN KEY (s) REFERENCES u (s) ON UPDATE CASCADE) && CREATE PROCEDURE p() UPDATE u SET s = 1",
+		{optOutOfFKs, child + "KEY g (a) $G, FOREIGN KEY (a) REFERENCES u (a) ON UPDATE CASCADE)", "t.PRIMARY !t.g"},
+		{optOutOfFKs, child + "KEY g (a) $G, FOREIGN KEY (a) REFERENCES u (a) ON DELETE SET NULL)", "t.PRIMARY t.g"},
+		{"",
+			child + "FOREIGN KEY (s) REFERENCES u (s) ON UPDATE CASCADE) && " + strayEvent + "UPDATE u SET s = 1",
 			"!t.PRIMARY"},
 	} {
 		result := Compare(schemaOf(testVSchema(t, c.options), shardAfter(t, c.script)), "shop")
@@ -86,7 +88,7 @@ func TestWanted(t *testing.T) {
 func TestCodeCannotBypassDeclaredIndex(t *testing.T) {
 	const (
 		index   = "CREATE INDEX g ON u (a) $G"
-		routine = "CREATE EVENT e ON SCHEDULE EVERY 1 DAY DO UPDATE u SET a = 1"
+		routine = "CREATE TRIGGER g BEFORE UPDATE ON u $E SET NEW.a = 1"
 	)
 	for _, order := range [][2]string{{index, routine}, {routine, index}} {
 		s := schemaOf(testVSchema(t, ""), shardAfter(t, twoKeys+order[0]))

@@ -41,33 +41,28 @@ func statementInShop(t *testing.T, sql string) Statement {
 func TestDDLUnderEvent(t *testing.T) {
 	const create = "CREATE TABLE x (id INT PRIMARY KEY) SHARD BY (id)"
 	for _, c := range []struct {
-		body, sql           string
-		everywhere, refused bool
+		body, sql    string
+		isHandedOver bool
 	}{
-		{"INSERT INTO r SELECT COUNT(*) FROM u", "RENAME TABLE u TO old, s TO u", false, true},
-		{"INSERT INTO r SELECT COUNT(*) FROM u", "RENAME TABLE u TO old", false, false},
-		{"INSERT INTO r SELECT n FROM v", "ALTER VIEW v AS SELECT COUNT(*) n FROM s", false, true},
-		{"INSERT INTO r SELECT n FROM v", "ALTER VIEW v AS SELECT COUNT(*) n FROM m", false, false},
-		{"INSERT INTO r SELECT id FROM w", "CREATE VIEW w AS SELECT * FROM s", false, true},
-		{"DELETE FROM x", create, false, true},
-		{"DELETE FROM x", create, true, false},
-		{"DELETE FROM s", create, false, false}, // it is faulty already
-		{"CALL p(1)", "CREATE PROCEDURE p(k INT) DELETE FROM s WHERE id = k", false, true},
-		{"DO f(1)", "CREATE FUNCTION f(k INT) RETURNS INT RETURN (SELECT id FROM s WHERE id = k)", false, true},
+		{"INSERT INTO r SELECT COUNT(*) FROM u", "RENAME TABLE u TO old, s TO u", true},
+		{"INSERT INTO r SELECT COUNT(*) FROM u", "RENAME TABLE u TO old", false},
+		{"INSERT INTO r SELECT n FROM v", "ALTER VIEW v AS SELECT COUNT(*) n FROM s", true},
+		{"INSERT INTO r SELECT n FROM v", "ALTER VIEW v AS SELECT COUNT(*) n FROM m", false},
+		{"INSERT INTO r SELECT id FROM w", "CREATE VIEW w AS SELECT * FROM s", true},
+		{"DELETE FROM x", create, true},
+		{"DELETE FROM s", create, false}, // it is faulty already
+		{"CALL p(1)", "CREATE PROCEDURE p(k INT) DELETE FROM s WHERE id = k", true},
+		{"DO f(1)", "CREATE FUNCTION f(k INT) RETURNS INT RETURN (SELECT id FROM s WHERE id = k)", true},
 	} {
 		s := twoShards(t)
 		change, err := Plan(s, statementInShop(t, c.sql))
 		if err != nil {
 			t.Fatal(err)
 		}
-		err = s.CheckEvents(change.After, "shop", func(shard string) ([]*catalog.Routine, error) {
-			if shard != "-80" && !c.everywhere {
-				return nil, nil
-			}
-			return []*catalog.Routine{{Kind: catalog.Event, Name: "e", Body: c.body}}, nil
-		})
-		if (err != nil) != c.refused {
-			t.Errorf("%s under the event %s: got %v", c.sql, c.body, err)
+		events := []*catalog.Routine{{Kind: catalog.Event, Name: "e", Body: c.body}}
+		names, err := s.EventsToHandOver(change.After, "shop", events)
+		if err != nil || (len(names) > 0) != c.isHandedOver {
+			t.Errorf("%s under the event %s: got %v, %v", c.sql, c.body, names, err)
 		}
 	}
 }

@@ -10,7 +10,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -221,16 +220,6 @@ func (p *planner) findObstacles() {
 		p.addTableObstacles(m)
 	}
 	db := p.change.Moves[0].From.Database
-	after := p.change.After
-	for _, r := range p.shards[db.Name].Routines {
-		if r.Kind != catalog.Event {
-			continue
-		}
-		if p.before.EventAtHome(db, r) != after.EventAtHome(after.VSchema.Database(db.Name), r) {
-			p.addObstacle("event "+r.Name, "it would have to run on other shards than now",
-				"drop it, and create it again after the move")
-		}
-	}
 	p.addFaults()
 	p.addTriggerFixes(db.Name)
 }
@@ -271,13 +260,8 @@ func (p *planner) addTableObstacles(m *Move) {
 		if c := sequenceUser(def); c != nil {
 			p.addObstacle(object, fmt.Sprintf(sequenceReason, c.Name), sequenceFix)
 		}
-		p.addReaders(func(u use) bool {
-			// A gateway checks the calls of other code when that runs. None sees an event.
-			db := p.before.Catalog.Database(u.database)
-			isRoutine := db.Function(u.name) != nil || db.Procedure(u.name) != nil
-			mayNeedGateway := u.isInEvent && u.database == n.database && isRoutine
-			return mayNeedGateway || p.named(u.database, u.name) == n
-		})
+		// Gateways take over the events that name a spread database.
+		p.addReaders(func(u use) bool { return !u.isInEvent && p.named(u.database, u.name) == n })
 	}
 }
 

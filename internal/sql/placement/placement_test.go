@@ -467,8 +467,9 @@ func TestEventOfAnotherDatabase(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if len(change.Obstacles) != 1 || change.Obstacles[0].Object != "event near.e" {
-		t.Errorf("got the obstacles %v", change.Obstacles)
+	needsGateway, err := change.After.GatewaysRunEvent("near", c.Catalog.Database("near").Event("e"))
+	if len(change.Obstacles) > 0 || !needsGateway {
+		t.Errorf("gateways do not take over the event: %v, obstacles %v", err, change.Obstacles)
 	}
 }
 

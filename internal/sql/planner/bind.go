@@ -36,7 +36,6 @@ type builder struct {
 	readsMetadata    bool              // see plan.Plan
 	sizes            *plan.SizeRequest // see plan.Plan
 	sizeColumns      []string          // the columns of information_schema.TABLES that need sizes
-	variesByShard    bool              // it calls a function that has opted out of the checks
 	meansTemporary   map[string]bool   // by name of a temporary table; see noteTemporary
 	keptCalls        []*parse.FuncCall // the calls of stored functions that a Modify leaves to the shards
 	write            *selectForWrite   // set while Modify.Select is being planned

@@ -8,6 +8,8 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/logical"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -178,8 +180,9 @@ func checkBeside(object string, database *vschema.Database, t *vschema.Table) er
 // constraint checks the code of spread databases.
 func (b *builder) checkCodeBeside(x *parse.DDLStmt, database *vschema.Database) error {
 	hasCode := x.Stored != nil && x.Object != "VIEW"
-	optsOut := database.ShardLocal(vschema.Routines) || database.ShardLocalRoutine(x.Object, x.Name.Name.Name)
-	if !hasCode || database.Sharded || optsOut {
+	// Gateways run an event that names another database, unless no database is spread.
+	runsInGateway := x.Object == catalog.Event && constraint.IsBesideSpread(b.env.VSchema, database)
+	if !hasCode || database.Sharded || runsInGateway {
 		return nil
 	}
 	// The tree does not cover a body, so the tokens decide.

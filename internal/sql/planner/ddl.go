@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
@@ -57,6 +58,10 @@ func (b *builder) ddl(x *parse.DDLStmt) (*plan.Plan, error) {
 	}
 	if p := b.maintenanceAtHome(x, database); p != nil {
 		return p, nil
+	}
+	if x.Object == catalog.Event && database.Sharded {
+		fast := pinnedShard(database, database.Home)
+		return &plan.Plan{Class: plan.DDL, Fast: fast, NoCache: true, Reason: "events are on the home shard"}, nil
 	}
 	// Even an unsharded table may have copies or lookup tables in other databases.
 	dependents := b.truncateDependents(x, database)

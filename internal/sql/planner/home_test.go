@@ -116,31 +116,16 @@ func TestCallsThatNeedTheHome(t *testing.T) {
 	}
 }
 
-func TestOptOutOfRoutines(t *testing.T) {
-	checkPlans(t, homeEnv(t, `"shard_local": ["routines"],`), `select paid(4) => by h
+func TestRoutinesOnShardedTables(t *testing.T) {
+	checkPlans(t, homeEnv(t, ""), `select paid(4) => by h
 		select paid(member_id) from fee => all shards
 		select paid(1), paid(4) => Interpret
 		select id, paid(id) from member => Interpret
-		select total(0) => sees only one shard
-		select total(0) from fee => all shards
-		call statement(4) => by h
-		call everything(0) => PLR1001`)
-	checkPlans(t, homeEnv(t, `"shard_local_routines": ["PROCEDURE statement", "FUNCTION total"],`),
-		`call statement(4) => by h
-		select total(0) => any shard
-		select id, paid(id) from member => Interpret
+		select total(0) => Interpret
+		select total(0) from fee => Interpret
+		select distinct amount from fee where waive(id) => Interpret
+		call statement(4) => Interpret
 		call everything(0) => Interpret`)
-	checkPlans(t, homeEnv(t, ""), `call statement(4) => Interpret`)
-}
-
-func TestWritingFunctionRunsOnce(t *testing.T) {
-	env := homeEnv(t, `"shard_local_routines": ["FUNCTION total", "FUNCTION waive"],`)
-	for function, want := range map[string]bool{"total": true, "waive": false} {
-		p := planIn(t, env, "select distinct amount from fee where "+function+"(id)")
-		if _, mayRunAgain := p.Root.(*plan.Spill); mayRunAgain != want {
-			t.Errorf("%s has the plan\n%s", function, p.Explain())
-		}
-	}
 }
 
 func TestRowID(t *testing.T) {

@@ -149,6 +149,18 @@ func (b *builder) interpretRoutines(stmt parse.Statement, refusal error) (*plan.
 	return p, err
 }
 
+// Interpreted is like Build, but has the gateway run a CALL or a compound statement that one server
+// could run. It is for dynamic SQL, which may name the tables of other shards.
+func Interpreted(src []byte, slots []parse.Slot, stmt parse.Statement, env plan.Env) (p *plan.Plan, err error) {
+	b := newBuilder(src, slots, env)
+	b.codeFault = &constraint.Fault{Object: "the code", Reason: "its dynamic SQL may use a sharded database"}
+	err = b.meter.Run(func() error {
+		p, err = b.interpretRoutines(stmt, refuseInterpreted("this use of dynamic SQL"))
+		return err
+	})
+	return p, err
+}
+
 func refuseInterpreted(what string) error {
 	return errcode.New(errcode.Unsupported, what+" with stored code that the gateway runs",
 		"see the limits in docs/guides/stored-code.md")
@@ -170,7 +182,7 @@ func (a *analysis) interpreted(stmt parse.Statement, reason string) (*plan.Plan,
 			return nil, nil
 		}
 		def := b.env.Catalog.Database(db.Name).Procedure(x.Name.Name.Name)
-		if def == nil || b.schema().Routine(db, def).Unproven {
+		if def == nil {
 			return nil, nil
 		}
 		op.Procedure, err = b.gatewayRoutine(db, def)
@@ -240,7 +252,7 @@ func (a *analysis) gatewayFunctions(stmt parse.Statement) (_ *plan.Interpret, er
 		}
 		r := b.schema().Routine(db, def)
 		runsAnywhere := r.Fault == nil && r.Pinned == nil && r.Key == nil
-		if runsAnywhere || r.Unproven || r.OptedOut {
+		if runsAnywhere {
 			return true
 		}
 		isInView = isInView || u.View != nil

@@ -98,7 +98,7 @@ func (b *builder) checkCopies(t *vschema.Table, events ...string) error {
 		}
 		database := b.env.Catalog.Database(table.Database.Name)
 		def := database.Table(table.Name)
-		if def == nil || table.ShardLocal(vschema.Triggers) { // the user has accepted the differences
+		if def == nil {
 			return nil
 		}
 		var triggers []string // those that can change the written row

@@ -147,7 +147,7 @@ func (b *builder) needsOtherShards(database string, def *catalog.Routine) bool {
 		return false
 	}
 	r := b.schema().Routine(db, def)
-	followsArgument := r.Key != nil && !r.OptedOut && len(db.Shards) > 1
+	followsArgument := r.Key != nil && len(db.Shards) > 1
 	return r.Fault != nil || followsArgument
 }
 
@@ -212,39 +212,12 @@ func (s *codePlacer) place(db *vschema.Database, def *catalog.Routine, u *semant
 		s.err, s.b.codeFault = routine.Fault.Err(), routine.Fault
 		return
 	}
-	if def.Kind == catalog.Procedure {
-		if def.Drift != nil { // checkDrift covers functions
-			s.err = errcode.New(errcode.SchemaDrift, name, def.Drift.Detail)
-			return
-		}
-		// The user has accepted per-shard behavior, but nothing says which shard is meant.
-		pinSuffices := routine.Pinned != nil && (routine.OptedOut || !routine.UsesSharded)
-		namesShard := routine.Key != nil || pinSuffices
-		if routine.Unproven && db.Sharded && !namesShard {
-			s.err = errcode.New(errcode.Unsupported, "CALL of a shard-local procedure without a sharding key",
-				"choose one shard with USE `KEYSPACE:SHARD`")
-			return
-		}
+	if def.Kind == catalog.Procedure && def.Drift != nil { // checkDrift covers functions
+		s.err = errcode.New(errcode.SchemaDrift, name, def.Drift.Detail)
+		return
 	}
 
-	isFunction := def.Kind == catalog.Function
 	keyValues := routine.Arguments(args) // nil unless parameters select its rows
-	if isFunction && (routine.Unproven || routine.OptedOut) {
-		s.b.variesByShard = true
-	}
-	// An opt-out for all routines lets a function see the shard of the row for which it is called.
-	// Without such a row, an arbitrary shard would answer for all.
-	needsRow := routine.Unproven && routine.UsesSharded && !routine.OptedOut
-	if isFunction && needsRow && keyValues == nil {
-		hasRow := slices.ContainsFunc(s.Sources, isSharded) && s.runsWithRows(routine.Writes)
-		if !hasRow {
-			s.err = errcode.New(errcode.Unsupported, "a call of "+name+", which sees only one shard,",
-				"call it for the rows of a sharded table, choose one shard with USE `KEYSPACE:SHARD`, "+
-					"or list it in shard_local_routines")
-			return
-		}
-	}
-
 	fast := s.plan.Fast
 	onOneShard := fast != nil && fast.Database == db.Name
 	if routine.Pinned == nil && keyValues == nil { // any shard can run it
@@ -262,9 +235,6 @@ func (s *codePlacer) place(db *vschema.Database, def *catalog.Routine, u *semant
 		if onOneShard && s.routeBy(routine.Key, u, keyValues) {
 			return
 		}
-	}
-	if isFunction && routine.OptedOut {
-		return
 	}
 	s.err = errcode.New(errcode.Unsupported, "a call of "+name+" that may run on another shard than its rows",
 		"pass a constant in a separate statement, or the sharding column in a query that is not gathered")

@@ -129,7 +129,7 @@ func (b *builder) choiceOf(p *plan.Plan) plan.Choice {
 	callsFunction := p.Uses&props.CallsStored != 0
 	usesDatabase := len(p.Tables) > 0 || p.Uses&props.UsesTables != 0 || callsFunction
 	switch {
-	case p.SameServer || b.variesByShard:
+	case p.SameServer:
 		return plan.NoChoice
 	case p.Fast.Kind == plan.ByValue: // without a matching row, it locks and writes nothing
 		return plan.HealthyShard

@@ -6,10 +6,10 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
-	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
 // The servers' copy of some stored code has a wrapper around its body, so that only gateways run
@@ -18,18 +18,24 @@ import (
 // wrappedBody is a column of information_schema whose values can have a wrapper.
 type wrappedBody struct {
 	table, column string
-	// prefix and suffix form the wrapper. They are ASCII, without backslashes.
-	prefix, suffix string
+	// original returns an expression for the column without the wrapper.
+	original func(column string) string
 	// before and after are the select lists of the table's other columns, on both flavors.
 	before, after string
 }
 
 var wrappedBodies = []wrappedBody{{
-	table: "TRIGGERS", column: "ACTION_STATEMENT", prefix: catalog.InertPrefix, suffix: catalog.InertSuffix,
+	table: "TRIGGERS", column: "ACTION_STATEMENT", original: originalOfTrigger,
 	before: "TRIGGER_CATALOG, TRIGGER_SCHEMA, TRIGGER_NAME, EVENT_MANIPULATION, EVENT_OBJECT_CATALOG, " +
 		"EVENT_OBJECT_SCHEMA, EVENT_OBJECT_TABLE, ACTION_ORDER, ACTION_CONDITION",
 	after: "ACTION_ORIENTATION, ACTION_TIMING, ACTION_REFERENCE_OLD_TABLE, ACTION_REFERENCE_NEW_TABLE, " +
 		"ACTION_REFERENCE_OLD_ROW, ACTION_REFERENCE_NEW_ROW, CREATED, SQL_MODE, DEFINER, CHARACTER_SET_CLIENT, " +
+		"COLLATION_CONNECTION, DATABASE_COLLATION",
+}, {
+	table: "EVENTS", column: "EVENT_DEFINITION", original: originalOfEvent,
+	before: "EVENT_CATALOG, EVENT_SCHEMA, EVENT_NAME, DEFINER, TIME_ZONE, EVENT_BODY",
+	after: "EVENT_TYPE, EXECUTE_AT, INTERVAL_VALUE, INTERVAL_FIELD, SQL_MODE, STARTS, ENDS, STATUS, ON_COMPLETION, " +
+		"CREATED, LAST_ALTERED, LAST_EXECUTED, EVENT_COMMENT, ORIGINATOR, CHARACTER_SET_CLIENT, " +
 		"COLLATION_CONNECTION, DATABASE_COLLATION",
 }}
 
@@ -41,9 +47,8 @@ func (b *builder) wrappedBodyOf(s *semantics.Source) *wrappedBody {
 	if at < 0 || b.env.VSchema == nil {
 		return nil
 	}
-	// Only a spread database has wrappers.
-	isSpread := func(db *vschema.Database) bool { return db.Sharded }
-	if !slices.ContainsFunc(b.env.VSchema.Databases(), isSpread) || !b.mayRead(s, wrappedBodies[at].column) {
+	mayHaveWrappers := slices.ContainsFunc(b.env.VSchema.Databases(), constraint.Applies)
+	if !mayHaveWrappers || !b.mayRead(s, wrappedBodies[at].column) {
 		return nil
 	}
 	return &wrappedBodies[at]
@@ -66,14 +71,24 @@ func (b *builder) mayRead(s *semantics.Source, column string) (found bool) {
 
 // selectList returns all columns of the table, with the original bodies.
 func (w *wrappedBody) selectList() string {
+	return w.before + ", " + w.original(w.column) + " AS " + w.column + ", " + w.after
+}
+
+func originalOfEvent(column string) string {
+	// Neither the ID nor the encoded body can contain the end of the prefix.
+	rest := fmt.Sprintf("SUBSTRING(%[1]s, LOCATE(%[2]s, %[1]s) + %[3]d)",
+		column, plan.QuoteText(catalog.InertEventAfterCopy), len(catalog.InertEventAfterCopy))
+	original := fmt.Sprintf("LEFT(%[1]s, CHAR_LENGTH(%[1]s) - %[2]d)", rest, len(catalog.InertEventSuffix))
+	return fmt.Sprintf("IF(LOCATE(%s, %s) = 1, %s, %[2]s)", plan.QuoteText(catalog.InertEventStart), column, original)
+}
+
+func originalOfTrigger(column string) string {
 	without := func(text, part string) string {
 		return fmt.Sprintf("INSERT(%[1]s, LOCATE(%[2]s, %[1]s), %[3]d, '')", text, plan.QuoteText(part), len(part))
 	}
 	// A server keeps the comments around a body, so the suffix is searched from the end.
-	suffix := []byte(w.suffix)
+	suffix := []byte(catalog.InertSuffix)
 	slices.Reverse(suffix)
-	original := without("REVERSE("+without(w.column, w.prefix)+")", string(suffix))
-	body := fmt.Sprintf("IF(LOCATE(%s, %s) > 0, REVERSE(%s), %[2]s) AS %[2]s",
-		plan.QuoteText(w.prefix), w.column, original)
-	return w.before + ", " + body + ", " + w.after
+	original := without("REVERSE("+without(column, catalog.InertPrefix)+")", string(suffix))
+	return fmt.Sprintf("IF(LOCATE(%s, %s) > 0, REVERSE(%s), %[2]s)", plan.QuoteText(catalog.InertPrefix), column, original)
 }

@@ -19,9 +19,9 @@ type UnsupportedError struct{ Construct string }
 
 func (e *UnsupportedError) Error() string { return "gateways cannot run " + e.Construct }
 
-// OfRoutine parses a procedure or function of db. An error is an *UnsupportedError.
+// OfRoutine parses a procedure, function or event of db. An error is an *UnsupportedError.
 func OfRoutine(db *catalog.Database, r *catalog.Routine) (*Program, error) {
-	if r.Kind != catalog.Procedure && r.Kind != catalog.Function {
+	if r.Kind != catalog.Procedure && r.Kind != catalog.Function && r.Kind != catalog.Event {
 		return nil, &UnsupportedError{"an object of the kind " + r.Kind}
 	}
 	p := newParser(db, r.Body, r.SQLMode, r.Charsets)

@@ -96,6 +96,8 @@ func tangledSchema(random func(int) int, n int) string {
 			fmt.Fprintf(&b, "procedure p%d %s\n", i, body)
 		case 5:
 			fmt.Fprintf(&b, "event e%d %s\n", i, strings.ReplaceAll(body, "k", "1"))
+		case 6, 7: // gateways cannot run this one
+			fmt.Fprintf(&b, "event e%d BEGIN XA START 'x'; %s; END\n", i, strings.ReplaceAll(body, "k", "1"))
 		}
 	}
 	return b.String()

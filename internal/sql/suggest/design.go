@@ -139,7 +139,7 @@ func (p *problem) with(doc *vschema.Document) constraint.Schema {
 func (p *problem) document(a assignment, tables []int) *vschema.Document {
 	doc := &vschema.Document{
 		Sharded: true, Vindexes: map[string]vschema.VindexDoc{}, Tables: map[string]vschema.TableDoc{},
-		ShardLocal: p.current.ShardLocal, ShardLocalRoutines: p.current.ShardLocalRoutines,
+		ShardLocal:    p.current.ShardLocal,
 		OwnNamedLocks: p.current.OwnNamedLocks, ReadAtomicity: p.current.ReadAtomicity,
 	}
 	for _, i := range tables {

@@ -173,7 +173,7 @@ func TestPlacements(t *testing.T) {
 			9 rate (id bigint primary key)
 			myisam t
 			9: SELECT * FROM t JOIN rate ON rate.id = t.r WHERE t.id = 1`},
-		{name: "an event would leave the home", stays: "event purge", in: `
+		{name: "gateways take over an event", want: "t=id", in: `
 			9000 t (id bigint primary key)
 			event purge DELETE FROM t WHERE id < 5`},
 		{name: "no key", in: "9000 t (at datetime, v double)", stays: "No column"},

@@ -89,13 +89,13 @@ func TestVitessSpellings(t *testing.T) {
 }
 
 func TestShardLocalRoundTrip(t *testing.T) {
-	doc, err := Parse(`{"shard_local": ["routines"], "tables": {"t": {"shard_local": ["triggers"]}, "u": {}}}`)
+	doc, err := Parse(`{"shard_local": ["unique_keys"], "tables": {"t": {"shard_local": ["foreign_keys"]}, "u": {}}}`)
 	if err != nil {
 		t.Fatal(err)
 	}
 	again, err := Parse(doc.Encode())
-	if err != nil || again.Encode() != doc.Encode() || !again.IsShardLocal("u", Routines) ||
-		!again.IsShardLocal("t", Triggers) || again.IsShardLocal("u", Triggers) {
+	if err != nil || again.Encode() != doc.Encode() || !again.IsShardLocal("u", UniqueKeys) ||
+		!again.IsShardLocal("t", ForeignKeys) || again.IsShardLocal("u", ForeignKeys) {
 		t.Errorf("got %s, %v", again.Encode(), err)
 	}
 }

@@ -23,9 +23,6 @@ type Document struct {
 	Tables          map[string]TableDoc  `json:"tables,omitempty"`
 	MultiTenantSpec *MultiTenantDoc      `json:"multi_tenant_spec,omitempty"`
 	ShardLocal      []Feature            `json:"shard_local,omitempty"`
-	// ShardLocalRoutines opts single routines and events out, each written as "PROCEDURE name",
-	// "FUNCTION name" or "EVENT name".
-	ShardLocalRoutines []string `json:"shard_local_routines,omitempty"`
 	// ReadAtomicity applies to the sessions that have this database as their default.
 	ReadAtomicity ReadAtomicity `json:"read_atomicity,omitempty"`
 	// OwnNamedLocks keeps the named locks of the database's sessions on its home shard.
@@ -136,7 +133,6 @@ func (d *Document) decode(n node) error {
 		"sharded":                  func(n node) error { return n.value(&d.Sharded, "true or false") },
 		"require_explicit_routing": func(n node) error { return n.value(&d.RequireExplicitRouting, "true or false") },
 		"shard_local":              func(n node) error { return n.features(&d.ShardLocal) },
-		"shard_local_routines":     func(n node) error { return n.routines(&d.ShardLocalRoutines) },
 		"read_atomicity":           func(n node) error { return n.value(&d.ReadAtomicity, "a string") },
 		"own_named_locks":          func(n node) error { return n.value(&d.OwnNamedLocks, "true or false") },
 		"foreign_key_mode": func(n node) error {

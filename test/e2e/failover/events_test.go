@@ -104,6 +104,21 @@ func TestScheduledEvents(t *testing.T) {
 				}
 			}
 		})
+		fx.step("one-time event just before a switchover", func(fx *fixture) {
+			const runs = keyspace + ".ticks WHERE name = 'once'"
+			fx.execAsRoot(first, "USE "+keyspace, "CREATE "+root+" EVENT once ON SCHEDULE AT NOW() + INTERVAL 1 SECOND "+
+				"ON COMPLETION PRESERVE DO INSERT INTO ticks (name) VALUES ('once')")
+			fx.waitRows(first, runs, 1)
+			for _, next := range []string{second, first} {
+				fx.Pelorus("reparent", "planned", shardPath, "--new-primary", next)
+				fx.waitTicks(next, "app", "slow")
+				fx.waitHealthy()
+			}
+			if n := fx.waitRows(first, runs, 1); n != 1 {
+				fx.t.Errorf("the event has run %d times", n)
+			}
+			fx.execAsRoot(first, "DROP EVENT "+keyspace+".once")
+		})
 		fx.step("non-serving shard", func(fx *fixture) {
 			fx.Pelorus("shard", "set", shardPath, "--serving=false", "--force")
 			fx.waitRows(first, schedulerOff, 1)

@@ -56,7 +56,7 @@ func repairShards(f *fixture) {
 	// One shard fails at the first statement, and the other runs both.
 	f.wantError("incomplete", repair("-80,80-", "ALTER TABLE t ADD a int; ALTER TABLE t ADD b int")...)
 	f.wantOnShards("SELECT COUNT(*) FROM information_schema.columns WHERE table_schema = 'shop' AND "+
-		"table_name = 't' AND column_name IN ('a', 'b')", "2 1")
+		"table_name = 't' AND column_name IN ('a', 'b')", "2 0")
 
 	// The index would lack the new values if it survived the write.
 	f.Pelorus(repair("80-", "ALTER TABLE t ADD b int; UPDATE t SET note = CONCAT('line ', id)")...)
@@ -93,13 +93,13 @@ func eventsAndWritesAtHome(f *fixture) {
 		f.wantOnShards(events, "0 0")
 	}
 
-	// A repeated call finds the new event on all shards, and must not drop it there.
+	// A repeated call must not drop the new event.
 	const replace = "DROP EVENT IF EXISTS e; CREATE EVENT e" + schedule + "DELETE FROM t"
 	f.exec("CREATE EVENT e" + schedule + "DO 1")
 	f.wantOnShards(events, "1 0")
 	f.Pelorus(apply("direct", replace, "--request-id=was-at-home")...)
-	f.wantError("incomplete", apply("direct", replace, "--request-id=was-at-home")...)
-	f.wantOnShards(events, "1 1")
+	f.Pelorus(apply("direct", replace, "--request-id=was-at-home")...)
+	f.wantOnShards(events, "1 0")
 	for range 2 {
 		f.Pelorus(apply("direct", "DROP EVENT e", "--request-id=drop")...)
 	}

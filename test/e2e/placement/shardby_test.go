@@ -217,7 +217,7 @@ func (f *fixture) refusals() {
 	f.create("y")
 	f.exec("CREATE TABLE y_log (id int)",
 		"CREATE TRIGGER y_audit AFTER UPDATE ON y FOR EACH ROW INSERT INTO y_log VALUES (NEW.id)",
-		"CREATE EVENT y_purge ON SCHEDULE EVERY 1 DAY DISABLE DO DELETE FROM y WHERE n < 0")
+		"CREATE EVENT y_purge ON SCHEDULE EVERY 1 DAY DISABLE DO BEGIN XA START 'x'; DELETE FROM y; END")
 	f.wantError("ALTER TABLE y SHARD BY (id)", "y_purge")
 	if n := f.onShards(inertTriggers + "'y'"); n != [2]int64{} {
 		f.t.Errorf("a refused statement has made %v triggers inert", n)
@@ -232,12 +232,6 @@ func (f *fixture) refusals() {
 		"CREATE TRIGGER y_audit AFTER UPDATE ON y FOR EACH ROW INSERT INTO y_log VALUES (NEW.id)",
 		"UPDATE y SET n = 1 WHERE id IN (1, 4)", "DROP TRIGGER y_audit")
 	f.wantNumber("SELECT COUNT(*) FROM y_log WHERE id IN (1, 4)", 2)
-
-	f.exec("CREATE EVENT y_later ON SCHEDULE EVERY 1 DAY DISABLE DO DELETE FROM later")
-	f.wantError("CREATE TABLE later (id int PRIMARY KEY) SHARD BY (id)", "y_later")
-	f.wantError("CREATE VIEW later AS SELECT id FROM y", "y_later")
-	f.wantError("RENAME TABLE y_log TO later", "y_later")
-	f.exec("DROP EVENT y_later")
 
 	// Only a statement for one shard can create a duplicate. Row 4 is on the other shard.
 	if _, err := f.open(0, "shop:-80").Exec("UPDATE y SET code = 'é4' WHERE id = 1"); err != nil {

@@ -10,12 +10,14 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/accounts"
+	"github.com/pelorusdb/pelorus/internal/agent/bootstrap"
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/agent/schemawatch"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
@@ -160,4 +162,10 @@ func AdoptionGrants(t testing.TB, flavor, database string) (statements []string)
 		}
 	}
 	return statements
+}
+
+// SidecarTable returns the statement with which an agent creates one table of the sidecar.
+func SidecarTable(name string) string {
+	tables := slices.DeleteFunc(bootstrap.SidecarTables(), func(t bootstrap.Table) bool { return t.Name != name })
+	return bootstrap.PlanSidecar(tables, bootstrap.SidecarSchema{Version: 1}, 1)[0]
 }

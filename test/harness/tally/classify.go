@@ -107,7 +107,7 @@ func ownKind(text string, words parse.Cursor) Kind {
 		return Background
 	case words.Is("SHOW"), names("information_schema"), names("performance_schema"):
 		return Background
-	case text == stamp.ClockSQL:
+	case text == stamp.ClockSQL, names(flavor.Sidecar) && names("event_queue"):
 		return Background
 	// The catalog's reader prepares a new connection, whose login can precede the measurement.
 	case words.Is("SET") && names("sql_quote_show_create"):

@@ -82,6 +82,10 @@ func (l logged) output(texts [][]byte) (out []Output, _ error) {
 			text, _ = ddl.WithOriginalBody(text, l.mode)
 			x = parseDDL(text, l.mode)
 		}
+		if original, wasInert := ddl.WithOriginalEvent(text, l.mode); wasInert {
+			text = original
+			x = parseDDL(text, l.mode)
+		}
 		if x != nil {
 			var err error
 			if text, err = l.forReplica(text, x); err != nil {

@@ -79,9 +79,6 @@ func (j *job) copyLastDefinitions(ctx context.Context, w *run.Work) error {
 	if err := j.awaitRunningDDL(ctx, w); err != nil {
 		return err
 	}
-	j.eventsMu.Lock()
-	clear(j.homeEvents)
-	j.eventsMu.Unlock()
 	// The verification may have taken hours, during which no table has joined.
 	if err := j.AdaptNow(ctx, w); err != nil {
 		return err

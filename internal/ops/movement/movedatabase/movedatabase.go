@@ -7,7 +7,6 @@ package movedatabase
 import (
 	"context"
 	"slices"
-	"sync"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -141,10 +140,6 @@ type job struct {
 	deps   Deps
 	record *workflowv1.Workflow
 	spec   *reshardv1.MoveDatabaseSpec
-	// homeEvents caches eventsAtHome by shard, so that a cutover reads no catalog while writes are
-	// stopped.
-	homeEvents map[string]map[string]bool
-	eventsMu   sync.Mutex
 }
 
 func (k kind) newJob(w *workflowv1.Workflow) (*job, error) {
@@ -161,7 +156,7 @@ func (k kind) newJob(w *workflowv1.Workflow) (*job, error) {
 	if spec.GetSpread() {
 		common.Compile = nil
 	}
-	j := &job{Job: common, deps: k.Deps, record: w, spec: spec, homeEvents: map[string]map[string]bool{}}
+	j := &job{Job: common, deps: k.Deps, record: w, spec: spec}
 	j.Switcher = j
 	j.Adapter = movement.TableAdapter{Job: common, Rules: j}
 	return j, nil

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
@@ -21,8 +20,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/schema/databases"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
-	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -164,10 +161,6 @@ func (j *job) Objects(
 	if err != nil || !j.spec.GetSpread() {
 		return all, err
 	}
-	atHome, err := j.eventsAtHome(ctx, db, e.GetShard(), all.GetObjects())
-	if err != nil {
-		return nil, err
-	}
 	// Every shard keeps its views and routines. Triggers are listed because no stream may fire
 	// them.
 	all.Tables = slices.DeleteFunc(all.Tables, func(table string) bool { return !moves(db, table) })
@@ -175,45 +168,14 @@ func (j *job) Objects(
 		switch o.GetKind() {
 		case stored.Trigger:
 			return !moves(db, o.GetTable())
-		case stored.Event:
-			return !atHome[strings.ToLower(o.GetName())]
+		case stored.Event: // only the home has it
+			return false
 		case stored.Sequence: // every shard has a copy, but its position is at the home
 			return false
 		}
 		return true
 	})
 	return all, nil
-}
-
-// eventsAtHome returns the names, in lower case, of a shard's events that only the home may run.
-func (j *job) eventsAtHome(
-	ctx context.Context, db *movement.Database, shard string, objects []*stored.Object,
-) (map[string]bool, error) {
-	if !slices.ContainsFunc(objects, func(o *stored.Object) bool { return o.GetKind() == stored.Event }) {
-		return nil, nil
-	}
-	j.eventsMu.Lock()
-	defer j.eventsMu.Unlock()
-	if known := j.homeEvents[shard]; known != nil {
-		return known, nil
-	}
-	vschemas, err := j.deps.Compile(ctx)
-	if err != nil {
-		return nil, err
-	}
-	definitions, err := j.deps.ReadCatalog(ctx, db.Name, shard)
-	if err != nil {
-		return nil, err
-	}
-	schema := constraint.Schema{VSchema: vschemas, Catalog: catalog.New(0, definitions)}
-	atHome := map[string]bool{}
-	for _, r := range definitions.Routines() {
-		if r.Kind == stored.Event {
-			atHome[strings.ToLower(r.Name)] = schema.EventAtHome(vschemas.Database(db.Name), r)
-		}
-	}
-	j.homeEvents[shard] = atHome
-	return atHome, nil
 }
 
 // Joins implements movement.TableRules.

@@ -220,13 +220,15 @@ func (r Reader) Definitions(mariaDB bool, names []string) (map[string]*catalog.T
 	return l.tables, err
 }
 
-// Events reads the scheduled events as routines of kind catalog.Event.
+// Events reads the scheduled events as routines of kind catalog.Event. It omits the inert ones,
+// whose statements pass through gateways like those of any client.
 func (r Reader) Events() ([]*catalog.Routine, error) {
 	var out []*catalog.Routine
 	err := r.scan("EVENT_NAME, EVENT_DEFINITION, SQL_MODE", "EVENTS", r.where("EVENT_SCHEMA", "", nil),
 		func(f []string) {
 			out = append(out, &catalog.Routine{Kind: catalog.Event, Name: f[0], Body: f[1], SQLMode: f[2]})
 		})
+	out = slices.DeleteFunc(out, (*catalog.Routine).IsInertEvent)
 	for _, e := range out {
 		e.Body = r.originalBody(e.Body, r.showCreate(e.Kind, e.Name))
 	}

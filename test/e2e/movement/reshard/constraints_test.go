@@ -76,9 +76,8 @@ keyspaces:
 			fx.expect(3, "schema apply shop"+file("ALTER TABLE ticket MODIFY owner DOUBLE"), "PLR1661")
 			event := file(
 				"CREATE EVENT e ON SCHEDULE EVERY 1 DAY DISABLE DO DELETE FROM ticket WHERE id = 'a''' LIMIT 1")
-			fx.expect(3, "schema apply shop"+event, "PLR1660")
 			fx.expect(0, "schema apply shop --shards=-80,80-"+event)
-			if out, err := fx.Try("doctor"); !strings.Contains(out, "event shop.e cannot work on shards: its use of") {
+			if out, err := fx.Try("doctor"); !strings.Contains(out, "event shop.e runs on one server, but its use of") {
 				t.Errorf("doctor: %s, %v", out, err)
 			}
 			fx.expect(0, "schema apply shop --shards=-80,80-"+file("TRUNCATE ticket"))

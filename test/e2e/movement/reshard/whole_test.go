@@ -185,7 +185,7 @@ func (fx *wholeFixture) checkImport() {
 	fx.db, fx.imported = fx.DB("shop"), true
 	fx.switchTo(fx.db)
 	fx.compareAnswers(fx.db)
-	if n := len(definitions(fx.t, fx.server("shop:80-"))); n != len(before) {
+	if n := len(definitions(fx.t, fx.server("shop:-80"))); n != len(before) {
 		fx.t.Errorf("a shard has %d tables and objects, and the source %d", n, len(before))
 	}
 }
@@ -301,7 +301,11 @@ func (fx *wholeFixture) checkServing(shards ...string) {
 		got := rowsOf(fx.t, fx.server(name), "SELECT (SELECT COUNT(*) FROM information_schema.triggers WHERE "+
 			"trigger_schema = DATABASE() AND trigger_name NOT LIKE 'pelorus%'), (SELECT COUNT(*) FROM "+
 			"information_schema.events WHERE event_schema = DATABASE() AND status = 'ENABLED')")[0]
-		if want := map[bool]string{true: "4|1", false: "0|0"}[slices.Contains(shards, name)]; got != want {
+		want := "0|0"
+		if at := slices.Index(shards, name); at >= 0 {
+			want = []string{"4|1", "4|0"}[at] // the first is the home
+		}
+		if got != want {
 			fx.t.Fatalf("%s has triggers|events %s, want %s", name, got, want)
 		}
 	}

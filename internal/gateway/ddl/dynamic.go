@@ -1,0 +1,102 @@
+package ddl
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/meta"
+	"github.com/pelorusdb/pelorus/internal/security/privilege"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+)
+
+// No gateway sees the dynamic SQL that a server runs. If it names a spread database or writes a
+// reference table, it reaches only one shard or one copy. See docs/design/privileges.md.
+
+// DynamicSQLMayLeaveShard reports whether the gateway must run the CALL or compound statement that
+// p leaves to a server, because its dynamic SQL may use another database that needs gateways. For
+// any other plan, it does not allocate.
+func (r *Runner) DynamicSQLMayLeaveShard(p *plan.Plan) bool {
+	isDynamic := p.Class == plan.Other && p.Effects != nil && p.Effects.Dynamic
+	if !isDynamic || p.Fast == nil || r.back.Route.Scope.Shard != "" {
+		return false
+	}
+	snap := r.meta.Targets.Current()
+	own := snap.VSchema.Database(p.Fast.Database)
+	if own == nil {
+		return false
+	}
+	others := slices.DeleteFunc(snap.VSchema.Databases(), func(db *vschema.Database) bool {
+		return db == own || db.Keyspace != own.Keyspace
+	})
+	targets := slices.DeleteFunc(slices.Clone(others), func(db *vschema.Database) bool {
+		// The first database of a keyspace is spread even if nobody uses it.
+		known := snap.Catalog.Database(db.Name)
+		return !constraint.Applies(db) || known != nil && len(known.Tables())+len(known.Routines()) == 0
+	})
+	if len(targets) == 0 {
+		return false
+	}
+	mayLeave := func(grants grant.Set) bool {
+		mayUse := func(db *vschema.Database) bool { return privilege.GatewayTarget(grants, db) != "" }
+		// The routines of another database can have any definer.
+		mayCall := func(db *vschema.Database) bool { return grants.On(db.Name, "").Has(grant.Execute) }
+		return slices.ContainsFunc(targets, mayUse) || slices.ContainsFunc(others, mayCall)
+	}
+	return mayLeave(r.meta.Grants()) || slices.ContainsFunc(r.grantsOfDefiners(snap, own.Name), mayLeave)
+}
+
+// grantsOfDefiners returns the grants with which the routines of a database can run. Dynamic SQL
+// can call any of those.
+func (r *Runner) grantsOfDefiners(snap *discovery.Snapshot, database string) (list []grant.Set) {
+	isListed := map[string]bool{}
+	for _, routine := range snap.Catalog.Database(database).Routines() {
+		if routine.Invoker || isListed[routine.Definer] {
+			continue
+		}
+		isListed[routine.Definer] = true
+		user, host, _ := strings.Cut(routine.Definer, "@")
+		if definer := meta.FindDefiner(r.cfg.Accounts.All(), grant.Name{User: user, Host: host}, snap); definer != nil {
+			list = append(list, definer.Grants)
+		}
+	}
+	return list
+}
+
+// CheckDynamicSQL refuses to leave dynamic SQL in a database to a server, if the user may use
+// another one on the same servers that is spread, or write a reference table. It also refuses
+// dynamic SQL that could stop the replicas of a merged binlog for other tenants.
+func (r *Runner) CheckDynamicSQL(database string) error {
+	vschemas := r.meta.Targets.Current().VSchema
+	own := vschemas.Database(database)
+	if own == nil || !own.AllAtHome() {
+		return nil
+	}
+	for _, other := range vschemas.Databases() {
+		if other == own || other.Keyspace != own.Keyspace {
+			continue
+		}
+		if what := privilege.UnsafeTarget(r.meta.Grants(), other); what != "" {
+			return errcode.New(errcode.Unsupported, "dynamic SQL in this statement for a user who may use "+what,
+				"call the procedure in a statement of its own")
+		}
+	}
+	return r.checkSharedBinlog(database)
+}
+
+func (r *Runner) checkSharedBinlog(database string) error {
+	snap := r.meta.Targets.Current()
+	own := snap.VSchema.Database(database)
+	if own == nil || !own.AllAtHome() || snap.Binlogs[own.Keyspace] == nil {
+		return nil
+	}
+	if privilege.SharesKeyspace(r.meta.Grants(), snap.VSchema, own.Keyspace) {
+		return errcode.New(errcode.Unsupported, "dynamic SQL for a user who shares a merged binlog with other tenants",
+			"grant SHARD_ADMIN, or move the database to a keyspace of its own")
+	}
+	return nil
+}

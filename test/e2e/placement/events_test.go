@@ -1,0 +1,99 @@
+package placement
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/pelorusdb/pelorus/test/harness/cluster"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
+
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
+)
+
+// TestEventHandOver makes gateways take over scheduled events that are firing.
+func TestEventHandOver(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			f := &fixture{Cluster: cluster.Start(t, cluster.Options{Flavor: flavor, Config: config}), t: t}
+			f.run("SHARD BY", (*fixture).eventDuringMove)
+			f.run("other DDL", (*fixture).eventUnderDDL)
+			f.run("reparents", (*fixture).eventsDuringReparents)
+		})
+	}
+}
+
+// awaitCounts waits for n more rows in shop.seen that meet a condition. Each row there must have
+// the number of all rows in shop.counted.
+func (f *fixture) awaitCounts(condition string, n int64) {
+	f.t.Helper()
+	query := "SELECT COUNT(*) FROM shop.seen WHERE " + condition
+	want := f.number(f.db, query) + n
+	f.WaitFor("events with "+condition, func() error {
+		if got := f.number(f.db, query); got < want {
+			return fmt.Errorf("%d rows, want %d", got, want)
+		}
+		return nil
+	})
+	f.wantNumber(fmt.Sprint("SELECT COUNT(*) FROM shop.seen WHERE n <> ", rows), 0)
+}
+
+func (f *fixture) eventDuringMove() {
+	f.create("counted")
+	f.exec("CREATE TABLE seen (id int AUTO_INCREMENT PRIMARY KEY, name varchar(20), n int)",
+		"CREATE USER timer", "GRANT ALL ON shop.* TO timer",
+		"CREATE DEFINER = timer EVENT tick ON SCHEDULE EVERY 1 SECOND DO "+
+			"INSERT INTO seen (name, n) SELECT 'é''s', COUNT(*) FROM counted")
+	definition := func() string { return f.Pelorus("sql", "--database", "shop", "-e", "SHOW CREATE EVENT tick") }
+	before := definition()
+	f.awaitCounts("name = 'é''s'", 1)
+	for _, placement := range []string{"(id)", "NONE", "(owner)"} {
+		f.exec("ALTER TABLE counted SHARD BY " + placement)
+		f.awaitCounts("name = 'é''s'", 2)
+	}
+	if after := definition(); after != before {
+		f.t.Errorf("the event was\n%s\nand is\n%s", before, after)
+	}
+	if out, _ := f.Try("doctor"); strings.Contains(out, "tick") {
+		f.t.Errorf("doctor reports the event:\n%s", out)
+	}
+	f.exec("DROP EVENT tick")
+}
+
+func (f *fixture) eventUnderDDL() {
+	const everySecond = " ON SCHEDULE EVERY 1 SECOND DO "
+	f.exec("CREATE EVENT viewer"+everySecond+"INSERT INTO seen (name, n) SELECT 'view', COUNT(*) FROM later",
+		"CREATE VIEW later AS SELECT id FROM counted",
+		"CREATE PROCEDURE note(what text) INSERT INTO seen (name, n) SELECT what, COUNT(*) FROM counted",
+		"CREATE DATABASE tools", "CREATE EVENT tools.caller"+everySecond+"CALL relay()",
+		"CREATE PROCEDURE tools.relay() BEGIN PREPARE s FROM 'CALL shop.note(''afar'')'; EXECUTE s; END")
+	f.Pelorus("schema", "apply", "shop", "--sql", "CREATE EVENT applied"+everySecond+"CALL note('applied')")
+	for _, name := range []string{"view", "afar", "applied"} {
+		f.awaitCounts("name = '"+name+"'", 1)
+	}
+	f.exec("DROP EVENT viewer", "DROP EVENT applied", "DROP DATABASE tools")
+}
+
+// eventsDuringReparents has a one-time event in each second, while the home changes its primary.
+func (f *fixture) eventsDuringReparents() {
+	const events = 15
+	for i := range events {
+		f.exec(fmt.Sprintf("CREATE EVENT once%d ON SCHEDULE AT NOW() + INTERVAL %d SECOND ON COMPLETION PRESERVE "+
+			"DO CALL note('once%[1]d')", i, i+2))
+	}
+	f.exec("CREATE EVENT clock ON SCHEDULE EVERY 1 SECOND DO CALL note('clock')")
+	for range 3 {
+		f.awaitCounts("name = 'clock'", 2)
+		f.Pelorus("reparent", "planned", "shop/-80")
+	}
+	f.awaitCounts("name = 'clock'", events)
+	const ofEvents = " FROM seen WHERE name LIKE 'once%'"
+	f.wantNumber("SELECT COUNT(*) - COUNT(DISTINCT name)"+ofEvents, 0)
+	// A reparent can end the one execution that is running, as it ends a client's statement.
+	ran := f.number(f.db, "SELECT COUNT(*)"+ofEvents)
+	f.t.Logf("%d of %d one-time events have run", ran, events)
+	if ran < events-3 {
+		f.t.Error("more are missing than there were reparents")
+	}
+}
