@@ -20,7 +20,8 @@ func (a *Agent) newEvents() *events.Manager {
 	admin := cmp.Or(a.rootDB(), a.db) // only root may name root as a definer or kill its events
 	return events.New(events.Config{
 		HeartbeatInterval: a.cfg.HeartbeatInterval,
-		DB:                a.db, Admin: admin, Mode: a.eventsMode, HasBinlog: a.hasMergedBinlog, Changes: a.reader.Changes, Log: a.log,
+
+		DB: a.db, Admin: admin, Mode: a.eventsMode, HasBinlog: a.hasMergedBinlog, Changes: a.reader.Changes, Log: a.log,
 	})
 }
 

@@ -4,7 +4,7 @@ import "github.com/pelorusdb/pelorus/internal/mysql/errno"
 
 // Schema objects on shards.
 const (
-	NotShardLocal      Code = 1660 // object, reason, fix, opt-out
+	NotShardLocal      Code = 1660 // object, reason, fix
 	PlacementChange    Code = 1661 // table, change, next step
 	ForeignKeysRefused Code = 1662 // keyspace
 	CounterUnavailable Code = 1663 // table

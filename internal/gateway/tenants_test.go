@@ -141,6 +141,13 @@ func (b *fixture) codeOfTenants(t *testing.T) {
 		expectAll(t, c, count, "CALL dyn()", "SELECT @n => 2", count, "CALL wrapper()", "SELECT @n => 2")
 	}
 	expectAll(t, b.login(t, "narrow", "mine"), count, "CALL again()", "SELECT @n => 2", "0 CALL dyn()")
+	for user, c := range map[string]struct{ grant, want string }{
+		"filler": {"INSERT ON wide.t", "sharded database wide"},
+		"keeper": {"UPDATE ON main.currency", "reference table main.currency"},
+	} {
+		b.newUser(t, user, "ALL ON mine.*", c.grant)
+		runOrRefuse(t, b.login(t, user, "mine"), "CREATE PROCEDURE refused() "+dynamic+" => "+c.want)
+	}
 	if small.IsMariaDB() {
 		runOrRefuse(t, small, `CREATE FUNCTION f() RETURNS INT DETERMINISTIC SQL SECURITY INVOKER RETURN 1 => INVOKER
 			CREATE FUNCTION f() RETURNS INT NOT DETERMINISTIC NO SQL SQL SECURITY INVOKER RETURN 1 => INVOKER

@@ -112,7 +112,8 @@ func (d Database) awaitExecutions(ctx context.Context, o *stored.Object) error {
 		return err
 	}
 	user, _, _ := strings.Cut(o.GetDefiner(), "@")
-	query := unstopped.RunningEventsSQL + " AND (DB = " + value.String(d.Name) + " OR USER = " + value.String(user) + ")"
+	query := unstopped.RunningEventsSQL +
+		" AND (DB = " + value.String(d.Name) + " OR USER = " + value.String(user) + ")"
 	err := retry.Poll(ctx, executionPollInterval, func() (bool, error) {
 		var ids []string
 		err := d.DB.EachRow(ctx, query, func(row []string) { ids = append(ids, row[0]) })

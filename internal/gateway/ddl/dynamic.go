@@ -34,7 +34,7 @@ func (r *Runner) DynamicSQLMayLeaveShard(p *plan.Plan) bool {
 		return db == own || db.Keyspace != own.Keyspace
 	})
 	targets := slices.DeleteFunc(slices.Clone(others), func(db *vschema.Database) bool {
-		// The first database of a keyspace is spread even if nobody uses it.
+		// The first database of a keyspace is spread even if it is unused.
 		known := snap.Catalog.Database(db.Name)
 		return !constraint.Applies(db) || known != nil && len(known.Tables())+len(known.Routines()) == 0
 	})
@@ -67,11 +67,12 @@ func (r *Runner) grantsOfDefiners(snap *discovery.Snapshot, database string) (li
 	return list
 }
 
-// CheckDynamicSQL refuses to leave dynamic SQL in a database to a server, if the user may use
-// another one on the same servers that is spread, or write a reference table. It also refuses
-// dynamic SQL that could stop the replicas of a merged binlog for other tenants.
+// CheckDynamicSQL refuses dynamic SQL that a server may run in a database, if another one on the
+// same servers has a privilege.UnsafeTarget for the user. It also refuses dynamic SQL that could
+// stop the replicas of a merged binlog for other tenants.
 func (r *Runner) CheckDynamicSQL(database string) error {
-	vschemas := r.meta.Targets.Current().VSchema
+	snap := r.meta.Targets.Current()
+	vschemas := snap.VSchema
 	own := vschemas.Database(database)
 	if own == nil || !own.AllAtHome() {
 		return nil
@@ -81,20 +82,11 @@ func (r *Runner) CheckDynamicSQL(database string) error {
 			continue
 		}
 		if what := privilege.UnsafeTarget(r.meta.Grants(), other); what != "" {
-			return errcode.New(errcode.Unsupported, "dynamic SQL in this statement for a user who may use "+what,
-				"call the procedure in a statement of its own")
+			return errcode.New(errcode.Unsupported, "dynamic SQL for a user who may write "+what,
+				"use a user who has CREATE and DROP on that database, or no right to write it")
 		}
 	}
-	return r.checkSharedBinlog(database)
-}
-
-func (r *Runner) checkSharedBinlog(database string) error {
-	snap := r.meta.Targets.Current()
-	own := snap.VSchema.Database(database)
-	if own == nil || !own.AllAtHome() || snap.Binlogs[own.Keyspace] == nil {
-		return nil
-	}
-	if privilege.SharesKeyspace(r.meta.Grants(), snap.VSchema, own.Keyspace) {
+	if snap.Binlogs[own.Keyspace] != nil && privilege.SharesKeyspace(r.meta.Grants(), snap.VSchema, own.Keyspace) {
 		return errcode.New(errcode.Unsupported, "dynamic SQL for a user who shares a merged binlog with other tenants",
 			"grant SHARD_ADMIN, or move the database to a keyspace of its own")
 	}

@@ -43,10 +43,10 @@ func (r *Runner) checkNewCode(q Statement) error {
 	if r.meta.Grants().Global().Has(grant.GlobalLevel) {
 		return r.checkInvoker(x, code, database)
 	}
-	// A running event could call the code before the agents have blocked it. Other tenants must not
-	// suffer from that, so this cannot wait for a CALL.
+	// A running event could call the code before the agents have blocked it. So this cannot wait
+	// for a CALL.
 	if code.Has("EXECUTE") && q.Plan.Fast != nil {
-		if err := r.checkSharedBinlog(q.Plan.Fast.Database); err != nil {
+		if err := r.CheckDynamicSQL(q.Plan.Fast.Database); err != nil {
 			return err
 		}
 	}

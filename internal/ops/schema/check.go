@@ -39,8 +39,8 @@ func checkedShardNames(db *vschema.Database) []string {
 
 // CheckPlacement refuses a vschema that would break a constraint or hide rows. If the servers
 // cannot be read, a vschema that changes no table's placement is accepted with a warning.
-// Unless isDryRun is true, it hands to the gateways the events that the servers could no longer run.
-// checkRows is a value for gatewayfence.CheckedVSchema.Check.
+// Unless isDryRun is true, it hands to the gateways the events that the servers could no longer
+// run. checkRows is a value for gatewayfence.CheckedVSchema.Check.
 func (c Client) CheckPlacement(
 	ctx context.Context, keyspace string, from, to map[string]vschema.Input, isDryRun bool,
 ) (checkRows func(context.Context) error, warnings []string, _ error) {

@@ -47,7 +47,7 @@ func CheckEventRename(c *vschema.Cluster, x *parse.DDLStmt, defaultDatabase stri
 	if from == to || !mayNeedGateway {
 		return nil
 	}
-	return errcode.New(errcode.Unsupported, "moving an event to another database of a sharded keyspace",
+	return errcode.New(errcode.Unsupported, "moving an event to another database",
 		"create it there, and drop this one")
 }
 

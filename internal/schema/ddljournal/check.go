@@ -41,10 +41,11 @@ func (d *decision) check(ctx context.Context) error {
 func (d *decision) databasesWithAffectedEvents() (names []string) {
 	x, after := d.x, d.After.VSchema
 	for _, database := range x.databases {
-		isTarget := slices.ContainsFunc(x.objects, func(o ddl.Object) bool { return o.IsTarget && o.Database == database })
+		isTarget := func(o ddl.Object) bool { return o.IsTarget && o.Database == database }
 		db := after.Database(database)
 		// A new remote key also concerns the database of its other table.
-		if constraint.Applies(db) && (isTarget || db.HasForeignKeys && len(d.Documents) > 0) {
+		mayGetRemoteKey := db != nil && db.HasForeignKeys && len(d.Documents) > 0
+		if mayGetRemoteKey || constraint.Applies(db) && slices.ContainsFunc(x.objects, isTarget) {
 			names = append(names, database)
 		}
 	}

@@ -96,7 +96,8 @@ func (e Entry) key() string { return fmt.Sprintf(" WHERE db = x'%x' AND id = x'%
 // Pending returns up to 1,000 events that have executions in the queue. They are in random order,
 // so that the events of one user cannot keep the others waiting.
 func Pending(ctx context.Context, c *client.Conn) (list []Entry, _ error) {
-	const query = "SELECT db, id, definer, client_charset FROM " + table + " WHERE pending > 0 ORDER BY RAND() LIMIT 1000"
+	const query = "SELECT db, id, definer, client_charset FROM " + table +
+		" WHERE pending > 0 ORDER BY RAND() LIMIT 1000"
 	err := c.EachRow(ctx, query, func(f []string) {
 		list = append(list, Entry{DBName: f[0], ID: f[1], Definer: f[2], charset: f[3]})
 	})

@@ -13,26 +13,30 @@ import (
 
 const changesRows = grant.Insert | grant.Update | grant.Delete | grant.Drop | grant.Alter
 
-// reachesRows includes reads, which would see one shard. A routine or view can also write as its
-// definer, and a server would run it without the gateway that it may need.
-const reachesRows = changesRows | grant.Select | grant.Execute
+// GatewayTarget describes something in db that a user with these grants may use, and that is right
+// only through a gateway. It returns "" if there is nothing.
+func GatewayTarget(grants grant.Set, db *vschema.Database) string {
+	return findTarget(grants, db, changesRows|grant.Execute|grant.Select, func(string) bool { return false })
+}
 
-// UnsafeTarget describes something in db that the server account of a user with these grants may
-// use, and that is right only through a gateway. No gateway sees the dynamic SQL of a server, so
-// such an account must run none. The result is "" if there is nothing, or if the user may select a
-// shard anyway.
+// UnsafeTarget is like GatewayTarget, but only for what the user could damage on a single shard,
+// and could not damage otherwise. The server account of such a user must run no dynamic SQL.
 func UnsafeTarget(grants grant.Set, db *vschema.Database) string {
+	// A user with SHARD_ADMIN may write on a selected shard anyway.
 	if grants.Global().Has(grant.ShardAdmin) {
 		return ""
 	}
-	return GatewayTarget(grants, db)
+	mayReplaceTables := func(database string) bool { return grants.On(database, "").Has(grant.Create | grant.Drop) }
+	// A routine can write as its definer.
+	return findTarget(grants, db, changesRows|grant.Execute, mayReplaceTables)
 }
 
-// GatewayTarget is UnsafeTarget without the exception for SHARD_ADMIN.
-func GatewayTarget(grants grant.Set, db *vschema.Database) string {
-	if db.Sharded {
+// findTarget looks for a sharded database on which the user has any of some privileges, and for a
+// reference table that the user may write. It skips the databases for which isExempt is true.
+func findTarget(grants grant.Set, db *vschema.Database, anyOf grant.Privilege, isExempt func(string) bool) string {
+	if db.Sharded && !isExempt(db.Name) {
 		for _, privileges := range grants.Within(db.Name) {
-			if privileges&reachesRows != 0 {
+			if privileges&anyOf != 0 {
 				return "the sharded database " + db.Name
 			}
 		}
@@ -43,7 +47,8 @@ func GatewayTarget(grants grant.Set, db *vschema.Database) string {
 	for _, t := range db.Tables() {
 		// The account has the same privileges on a copy as on its source.
 		source := cmp.Or(t.Source, t)
-		if len(source.ReferencedBy) > 0 && grants.On(source.Database.Name, source.Name)&changesRows != 0 {
+		mayWrite := grants.On(source.Database.Name, source.Name)&changesRows != 0
+		if len(source.ReferencedBy) > 0 && mayWrite && !isExempt(source.Database.Name) {
 			return "the reference table " + source.String()
 		}
 	}

@@ -71,7 +71,7 @@ CREATE INDEX k ON t (misspelled) $G =>
 $C v (s INT, f FLOAT, KEY k (f) $G) => refused
 CREATE INDEX k ON t ((n + 2)) $G => refused
 CREATE TRIGGER g AFTER UPDATE ON u $E UPDATE t SET a = 'x' => -t.a
-CREATE PROCEDURE p() EXECUTE s => -t.* -u.PRIMARY`
+CREATE TRIGGER g AFTER UPDATE ON u $E EXECUTE s => -t.* -u.PRIMARY`
 
 func describeChange(s constraint.Schema, sql string, x *parse.DDLStmt) string {
 	change, err := PlanDDL(s, "shop", []byte(sql), x)
@@ -112,7 +112,8 @@ func TestDDLRevivesNoTable(t *testing.T) {
 	for sql, script := range map[string]string{
 		"ALTER TABLE t ADD UNIQUE (a)": "$C t (s INT, a INT)",
 		"RENAME TABLE u TO t":          "$C u (s INT, a INT UNIQUE)",
-		"DROP PROCEDURE p":             "$C t (s INT, a INT UNIQUE) && CREATE PROCEDURE p() UPDATE t SET a = 1",
+		"DROP TRIGGER g": "$C t (s INT, a INT UNIQUE) && " +
+			"CREATE TRIGGER g BEFORE UPDATE ON t $E SET NEW.a = 1",
 	} {
 		shard := shardAfter(t, script)
 		addTable(shard, "old", catalog.Readable, id)

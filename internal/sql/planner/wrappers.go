@@ -90,5 +90,6 @@ func originalOfTrigger(column string) string {
 	suffix := []byte(catalog.InertSuffix)
 	slices.Reverse(suffix)
 	original := without("REVERSE("+without(column, catalog.InertPrefix)+")", string(suffix))
-	return fmt.Sprintf("IF(LOCATE(%s, %s) > 0, REVERSE(%s), %[2]s)", plan.QuoteText(catalog.InertPrefix), column, original)
+	return fmt.Sprintf("IF(LOCATE(%s, %s) > 0, REVERSE(%s), %[2]s)",
+		plan.QuoteText(catalog.InertPrefix), column, original)
 }

@@ -106,8 +106,9 @@ func TestScheduledEvents(t *testing.T) {
 		})
 		fx.step("one-time event just before a switchover", func(fx *fixture) {
 			const runs = keyspace + ".ticks WHERE name = 'once'"
-			fx.execAsRoot(first, "USE "+keyspace, "CREATE "+root+" EVENT once ON SCHEDULE AT NOW() + INTERVAL 1 SECOND "+
-				"ON COMPLETION PRESERVE DO INSERT INTO ticks (name) VALUES ('once')")
+			fx.execAsRoot(first, "USE "+keyspace,
+				"CREATE "+root+" EVENT once ON SCHEDULE AT NOW() + INTERVAL 1 SECOND "+
+					"ON COMPLETION PRESERVE DO INSERT INTO ticks (name) VALUES ('once')")
 			fx.waitRows(first, runs, 1)
 			for _, next := range []string{second, first} {
 				fx.Pelorus("reparent", "planned", shardPath, "--new-primary", next)
