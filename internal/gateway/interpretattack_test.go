@@ -89,7 +89,8 @@ func (b *fixture) hiddenVariablesStaySecret(t *testing.T) {
 
 	// Each user has other names, which that user's digests show.
 	root := connect(t, b.addr, "bank")
-	expectAll(t, c, "CREATE PROCEDURE own() CASE (SELECT MAX(v) FROM t) WHEN 0 THEN DO 1; END CASE", "CALL own()")
+	expectAll(t, c, "CREATE PROCEDURE own(w text) CASE w WHEN (SELECT MAX(v) FROM t) THEN DO 1; END CASE",
+		"CALL own('0')")
 	pattern := regexp.MustCompile(`pelorus\.local[0-9a-f]{24}`)
 	own := pattern.FindString(runLine(c, "SHOW PELORUS DIGESTS"))
 	other := pattern.FindString(strings.ReplaceAll(runLine(root, "SHOW PELORUS DIGESTS"), own, ""))
@@ -97,10 +98,12 @@ func (b *fixture) hiddenVariablesStaySecret(t *testing.T) {
 		t.Fatalf("the hidden variables of two users start with %q and %q", own, other)
 	}
 	// Even with the name, the code of another user can neither read nor assign the operand of CASE.
+	// It is in a user variable if it is a string with the collation of a column.
+	const operand = "(SELECT CONCAT(MAX(pin), LEFT(MAX(word), 0)) FROM vault)"
 	variable := "@`" + other + ".0`"
 	expectAll(t, c, "CREATE FUNCTION meddle() RETURNS int DETERMINISTIC BEGIN SET @stolen = "+variable+", "+
 		variable+" = 0; RETURN (SELECT MAX(v) FROM t); END")
-	expectAll(t, root, "CREATE PROCEDURE decide() CASE (SELECT MAX(pin) FROM vault) WHEN den.meddle() "+
+	expectAll(t, root, "CREATE PROCEDURE decide() CASE "+operand+" WHEN den.meddle() "+
 		"THEN SELECT 'forged'; WHEN 987654 THEN SELECT 'genuine'; END CASE")
 	for _, caller := range []*client.Conn{c, root} {
 		expectAll(t, caller, "BEGIN", "CALL bank.decide() => genuine", "SELECT @stolen IS NULL => 1", "ROLLBACK")
@@ -111,8 +114,8 @@ func (b *fixture) hiddenVariablesStaySecret(t *testing.T) {
 		reads = append(reads, "(SELECT GROUP_CONCAT(VARIABLE_VALUE) FROM information_schema.USER_VARIABLES)")
 	}
 	expectAll(t, root,
-		"CREATE PROCEDURE during() CASE (SELECT MAX(pin) FROM vault) WHEN near.peek() THEN DO 1; END CASE",
-		"CREATE PROCEDURE later() CASE (SELECT MAX(pin) FROM vault) WHEN 987654 THEN DO near.peek(); END CASE")
+		"CREATE PROCEDURE during() CASE "+operand+" WHEN near.peek() THEN DO 1; END CASE",
+		"CREATE PROCEDURE later() CASE "+operand+" WHEN (SELECT 987654) THEN DO near.peek(); END CASE")
 	for _, read := range reads {
 		expectAll(t, c, "DROP FUNCTION IF EXISTS near.peek",
 			"CREATE FUNCTION near.peek() RETURNS int DETERMINISTIC BEGIN SET @stolen = "+read+"; RETURN 0; END",

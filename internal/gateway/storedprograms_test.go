@@ -40,7 +40,7 @@ func TestStoredPrograms(t *testing.T) {
 		if testenv.AtLeast(testenv.Full) {
 			schemas, programs = *programSchemas, 20
 		}
-		total, refused := 0, 0
+		total, differing, refused := 0, 0, 0
 		for i := range schemas {
 			t.Run(fmt.Sprint("schema", i), func(t *testing.T) {
 				p := newProgramPair(t, storedgen.NewSchema(testenv.Rand(t), flavor == servers.MariaDB), single, b.addr)
@@ -50,19 +50,22 @@ func TestStoredPrograms(t *testing.T) {
 						if p.check(t, p.schema.Program(testenv.Rand(t))) {
 							refused++
 						}
+						if t.Failed() {
+							differing++
+						}
 					})
 				}
 			})
 		}
-		t.Logf("the gateway refused a statement in %d of %d programs", refused, total)
-		if refused > max(total/10, 1) {
-			t.Error("that is more than 10%")
+		t.Logf("of %d programs, %d differed and %d had a refused statement", total, differing, refused)
+		if refused > max(total/20, 1) {
+			t.Error("more than 5% of the programs had a refused statement")
 		}
 	})
 }
 
-// programScript runs the programs of testdata/storedprograms.sql, none of which may be refused.
-// Each begins with "@section NAME", and a line can start with @mysql or @mariadb.
+// programScript runs the programs of testdata/storedprograms.sql. Each begins with "@section NAME",
+// and a line can start with @mysql or @mariadb. Those whose names start with "refused" must be.
 func (b *fixture) programScript(t *testing.T, single string) {
 	testenv.Require(t, testenv.Full)
 	text, err := os.ReadFile("testdata/storedprograms.sql")
@@ -83,9 +86,10 @@ func (b *fixture) programScript(t *testing.T, single string) {
 	for _, section := range sections[1:] {
 		lines := strings.Split(strings.ReplaceAll(section, "\n@"+b.flavor+" ", "\n"), "\n")
 		t.Run(lines[0], func(t *testing.T) {
+			mustBeRefused := strings.HasPrefix(lines[0], "refused")
 			isSkipped := func(line string) bool { return line == "" || strings.HasPrefix(line, "@m") }
-			if p.check(t, slices.DeleteFunc(lines[1:], isSkipped)) {
-				t.Fail()
+			if p.check(t, slices.DeleteFunc(lines[1:], isSkipped)) != mustBeRefused {
+				t.Errorf("want a refusal: %v", mustBeRefused)
 			}
 		})
 	}
@@ -200,6 +204,9 @@ func (p *programPair) run(t *testing.T, marked []string) programOutcome {
 	}
 	p.both(t, p.schema.Fill...)
 	p.both(t, "COMMIT")
+	if strings.Contains(strings.Join(lines, ""), storedgen.Scratch) {
+		defer p.both(t, "DROP TABLE IF EXISTS "+storedgen.Scratch)
+	}
 	var sessions [2]*client.Conn
 	for i, addr := range p.addrs {
 		sessions[i] = connect(t, addr, "app")

@@ -104,6 +104,8 @@ type Warning struct {
 	Code  uint16
 	Text  string
 	State string // SQLSTATE; known only for errors
+	// IsFromFunction is true if a stored function has raised it, under an sql_mode of its own.
+	IsFromFunction bool
 }
 
 // Once calls do and memoizes its result, or returns the result from an earlier attempt of the

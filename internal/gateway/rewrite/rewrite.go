@@ -14,6 +14,7 @@ import (
 	"strconv"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -229,9 +230,23 @@ func keepNames(edits *parse.Edits, sql []byte, items []parse.SelectItem, changed
 		to, _ := slices.BinarySearchFunc(changed, it.End+1, startsAt)
 		inside := func(s parse.Span) bool { return s.End <= it.End }
 		if !it.Star && it.End == it.Expr.Range().End && slices.ContainsFunc(changed[from:to], inside) {
-			edits.Insert(it.End, " AS "+value.Ident(parse.ColumnName(sql, it, mode)))
+			edits.Insert(it.End, " AS "+value.Ident(asIdentifier(parse.ColumnName(sql, it, mode))))
 		}
 	}
+}
+
+// asIdentifier replaces the characters beyond utf8mb3 with "?", as a server does when it derives a
+// name. MariaDB rejects them in an alias.
+func asIdentifier(name string) string {
+	if !utf8.ValidString(name) { // the client has another character set
+		return name
+	}
+	return strings.Map(func(r rune) rune {
+		if utf8.RuneLen(r) == utf8.UTFMax {
+			return '?'
+		}
+		return r
+	}, name)
 }
 
 // lockHolderCases translates the server's ID of a lock holder to the ID that clients know. A holder

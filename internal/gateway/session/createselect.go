@@ -153,6 +153,12 @@ func (s *Session) attemptStep(sql []byte) (_ wire.OK, _ *backend.Statement, err 
 			return wire.OK{}, nil, err
 		}
 	}
+	// The rows of CREATE TEMPORARY TABLE ... SELECT must not make their shards unsafe for replay.
+	if s.stmt.plan != nil && s.stmt.plan.Temporary && q.plan.Class == plan.Write {
+		if err := s.temporary.markWrite(q); err != nil {
+			return wire.OK{}, nil, err
+		}
+	}
 	// See runUncacheable for the reasons of these steps.
 	if rewrite.EndsTransaction(q.tree) {
 		if err := s.back.Commit(); err != nil {

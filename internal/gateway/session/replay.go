@@ -24,15 +24,15 @@ func (s *Session) avoidReplayConflict(st *statement) error {
 		st.wantsReplayable = true
 		return errRestart
 	}
-	if st.wantsReplayable && s.back.Tx.HasCreatedTemporary() {
-		isTemporary, err := s.writesTemporary(&st.query)
-		if err != nil {
-			return err
+	// Stored code often fills a temporary table from all shards. It asks from its first write on,
+	// which would otherwise leave the home shard unsafe for the later ones.
+	mayBeTemporary := s.resp.step != nil && st.plan.Class == plan.Write && !st.plan.AvoidsTemporary
+	if (st.wantsReplayable || mayBeTemporary) && s.back.Tx.HasCreatedTemporary() {
+		if mayBeTemporary {
+			_ = s.parse(st.text) // a cached plan has no tree; without one, the write counts as unsafe
 		}
-		if isTemporary {
-			own := *st.plan // other sessions may have a permanent table of that name
-			own.WritesTemporary = true
-			st.plan = &own
+		if err := s.temporary.markWrite(&st.query); err != nil {
+			return err
 		}
 	}
 	st.hasRival = s.back.Tx.IsUnsafeBesides(sh)
@@ -67,20 +67,25 @@ func (s *Session) onlyShardOf(st *statement) *discovery.Shard {
 	return to.Shard
 }
 
-// writesTemporary asks the server whether the only target of a write is a temporary table. A table
-// that the catalog lacks could also be a new permanent one.
-func (s *Session) writesTemporary(q *query) (bool, error) {
+// markWrite sets WritesTemporary if the only target of a write is a temporary table. It asks the
+// server, because a table that the catalog lacks could also be a new permanent one.
+func (tt *temporaryTables) markWrite(q *query) error {
 	var database, table string
 	if insert, ok := q.tree.(*parse.InsertStmt); ok {
-		database = cmp.Or(insert.Table.Schema.Name, s.back.Route.Scope.Database)
+		database = cmp.Or(insert.Table.Schema.Name, tt.back.Route.Scope.Database)
 		table = insert.Table.Name.Name
 	} else if len(q.plan.Tables) == 1 {
 		database, table, _ = strings.Cut(q.plan.Tables[0], ".")
 	} else {
-		return false, nil
+		return nil
 	}
-	definition, err := s.temporary.showCreate(database, table)
-	return definition != nil, err
+	definition, err := tt.showCreate(database, table)
+	if definition != nil {
+		own := *q.plan // other sessions may have a permanent table of that name
+		own.WritesTemporary = true
+		q.plan = &own
+	}
+	return err
 }
 
 // runGuarded is runClientPlan, under backend.Statement.GuardReplay if st needs that.

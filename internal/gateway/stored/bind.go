@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/hex"
+	"fmt"
 	"math"
 	"slices"
 	"strconv"
@@ -26,27 +27,36 @@ type environment struct {
 	// database is the one whose code the statement is from, or nil for a client's statement.
 	database *catalog.Database
 	load     func(*program.Variable) datum
+	// showsItems is true if the client receives the items of a query, which are then strings.
+	showsItems bool
 }
 
 // bind returns a statement with the values of its variables. If locksReads is true, its subqueries
 // take shared locks.
 func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte, error) {
 	var edits parse.Edits
-	changed := make([]parse.Span, len(s.Refs))
+	var changed []parse.Span
 	hasOneCollation := !s.MixesCollations && sharesCollation(s.Refs)
 	size := growingText{runner: r}
 	defer size.release()
-	for i, ref := range s.Refs {
+	for _, ref := range s.Refs {
 		d := env.load(ref.Variable)
 		isMariaDBJSON := r.mariaDB && mayBeJSON(d)
 		if isMariaDBJSON && ref.Use == program.General && callsJSONFunction(s.Tree) {
 			return nil, refuse("a JSON value of MariaDB that is passed to a function which builds JSON")
 		}
-		sql, isExact, err := asArgument(d, s.Tree, ref.Span).literal(ref.Use, r.columnOf(s.Tree, ref), r.mariaDB)
+		d = r.inContext(d, s, ref.Span, env.showsItems)
+		sql, isExact, err := d.literal(ref.Use, r.columnOf(s.Tree, ref), r.mariaDB)
 		// MariaDB puts a number from a local variable into JSON as a string.
 		isLocalNumber := ref.Variable.Storage == program.Local && takesNumber(d.typ)
 		if r.mariaDB && isLocalNumber && isArgument(s.Tree, ref.Span, constructsJSON) {
 			sql = "CONCAT(" + sql + ")"
+		}
+		// A server negates a large constant as a DECIMAL, but overflows for any other integer. Only
+		// MariaDB takes a local variable for a constant.
+		isConstant := r.mariaDB && ref.Variable.Storage == program.Local
+		if !isConstant && overflowsIfNegated(d) && isNegated(s.Tree, ref.Span) {
+			sql = "IF(RAND(0) < 1, " + sql + ", NULL)"
 		}
 		switch {
 		case err != nil || isExact:
@@ -58,8 +68,15 @@ func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte,
 		if err = cmp.Or(err, size.add(len(sql))); err != nil {
 			return nil, err
 		}
+		// Unlike a column, the field of a ROW variable keeps its qualifier in the name of an item.
+		name := string(ref.Text(s.Text))
+		isField := ref.Variable.Storage == program.Local && strings.Contains(name, ".")
+		if isField && isWholeItem(s.Tree, ref.Span) {
+			sql += " AS " + value.Ident(name)
+		} else {
+			changed = append(changed, ref.Span)
+		}
 		edits.Replace(ref.Span, " "+sql+" ")
-		changed[i] = ref.Span
 	}
 	rewrite.KeepNames(&edits, s.Tree, s.Text, changed, r.back.Mode)
 	if locksReads {
@@ -71,11 +88,89 @@ func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte,
 	return edits.Apply(nil, s.Text), nil
 }
 
-// asArgument returns the bytes of a BIT if it is an argument of a string function. It returns any
-// other value as it is.
-func asArgument(d datum, tree parse.Statement, at parse.Span) datum {
-	if d.isNull() || d.typ == nil || d.typ.Kind != value.KindBit {
+func isWholeItem(tree parse.Statement, at parse.Span) bool {
+	query, ok := parentOf(tree, at).(*parse.SelectStmt)
+	return ok && slices.ContainsFunc(query.Items, func(item parse.SelectItem) bool { return item.Span == at })
+}
+
+func overflowsIfNegated(d datum) bool {
+	n, err := strconv.ParseInt(string(d.data), 10, 64)
+	isNumber := !d.isNull() && d.typ != nil && isInteger(d.typ)
+	return isNumber && (err != nil || n == math.MinInt64)
+}
+
+func isNegated(tree parse.Statement, at parse.Span) bool {
+	sign, ok := parentOf(tree, at).(*parse.Unary)
+	return ok && sign.Op == "-"
+}
+
+// parentOf returns the innermost node around the expression at a place, other than parentheses.
+func parentOf(tree parse.Statement, at parse.Span) (parent parse.Node) {
+	parse.Walk(tree, func(n parse.Node) bool {
+		span := n.Range()
+		isAround := span.Start <= at.Start && span.End >= at.End && span != at
+		if _, isParen := n.(*parse.Paren); isAround && !isParen {
+			parent = n
+		}
+		return true
+	})
+	return parent
+}
+
+// inContext returns the bytes of a BIT where a server reads it as a string. No literal is both
+// those and a number. Likewise it returns a FLOAT as a DOUBLE where that becomes an integer.
+func (r *Runner) inContext(d datum, s *program.SQL, at parse.Span, showsItems bool) datum {
+	if d.typ != nil && d.typ.Kind == value.KindFloat && r.isReadAsInteger(s, at) {
+		return datum{typ: typeNamed("double"), data: d.data}
+	}
+	isBit := d.typ != nil && d.typ.Kind == value.KindBit
+	if d.isNull() || !isBit {
 		return d
+	}
+	// A typedSink converts an item that is only this value.
+	if parentOf(s.Tree, at) == parse.Node(s.Tree) || !r.isReadAsString(s, at, showsItems) {
+		return d
+	}
+	// A choice among numbers has their character set.
+	results, _ := resultsOf(parentOf(s.Tree, at))
+	if results != nil && !slices.ContainsFunc(results, func(e parse.Expr) bool { return r.isString(s, e) }) {
+		return datum{data: fmt.Appendf(nil, "_latin1 x'%x'", bytesOfBit(d.data, d.typ))}
+	}
+	return datum{typ: typeNamed("longblob"), data: bytesOfBit(d.data, d.typ)}
+}
+
+// isReadAsInteger reports whether a function is known to round the number at a place.
+func (r *Runner) isReadAsInteger(s *program.SQL, at parse.Span) bool {
+	call, ok := parentOf(s.Tree, at).(*parse.FuncCall)
+	if !ok {
+		return false
+	}
+	switch call.Name {
+	case "CAST", "CONVERT":
+		return parse.Lexemes(s.Text[at.End:call.End], r.back.Mode).Has("SIGNED", "UNSIGNED")
+	case "LEFT", "RIGHT", "SUBSTR", "SUBSTRING", "REPEAT", "ROUND":
+		return at.Start >= call.Args[0].Range().End
+	}
+	return call.Name == "HEX" || call.Name == "SPACE"
+}
+
+// isReadAsString reports whether a server asks the expression at a place for a string.
+func (r *Runner) isReadAsString(s *program.SQL, at parse.Span, showsItems bool) bool {
+	isAt := func(e parse.Expr) bool { return e != nil && semantics.Unparen(e).Range() == at }
+	parent := parentOf(s.Tree, at)
+	if results, passesOn := resultsOf(parent); slices.ContainsFunc(results, isAt) {
+		// With a string among its results, the whole choice is a string.
+		hasString := slices.ContainsFunc(results, func(e parse.Expr) bool { return r.isString(s, e) })
+		passesOn = passesOn && !r.mariaDB
+		return hasString || passesOn && r.isReadAsString(s, parent.Range(), showsItems)
+	}
+	switch x := parent.(type) {
+	case *parse.SelectStmt:
+		isItem := slices.ContainsFunc(x.Items, func(item parse.SelectItem) bool { return isAt(item.Expr) })
+		return showsItems && isItem && parent == parse.Node(s.Tree)
+	case *parse.Binary:
+		_, isDate := x.Right.(*parse.Interval)
+		return isDate
 	}
 	// The number is how many of the first arguments are strings.
 	const all = math.MaxInt
@@ -85,10 +180,51 @@ func asArgument(d datum, tree parse.Statement, at parse.Span) datum {
 		"LEFT": 1, "RIGHT": 1, "SUBSTR": 1, "SUBSTRING": 1, "MID": 1, "UPPER": 1, "LOWER": 1, "REVERSE": 1, "QUOTE": 1,
 		"REPEAT": 1, "LPAD": 1, "RPAD": 1, "MD5": 1, "SHA1": 1, "SHA2": 1, "CRC32": 1, "TO_BASE64": 1,
 	}
-	if !isArgument(tree, at, func(function string, i int) bool { return i < stringArguments[function] }) {
-		return d
+	return isArgument(s.Tree, at, func(function string, i int) bool { return i < stringArguments[function] })
+}
+
+// resultsOf returns the expressions among which a node chooses, or nil. passesOn is true if MySQL
+// asks the chosen one for the type for which it was asked itself.
+func resultsOf(n parse.Node) (results []parse.Expr, passesOn bool) {
+	switch x := n.(type) {
+	case *parse.CaseExpr:
+		for _, when := range x.Whens {
+			results = append(results, when.Result)
+		}
+		if x.Else != nil {
+			results = append(results, x.Else)
+		}
+		return results, true
+	case *parse.FuncCall:
+		if x.Name == "IF" && len(x.Args) > 0 {
+			return x.Args[1:], true
+		}
+		if x.Name == "COALESCE" || x.Name == "IFNULL" {
+			return x.Args, false
+		}
 	}
-	return datum{typ: typeNamed("longblob"), data: bytesOfBit(d.data, d.typ)}
+	return nil, false
+}
+
+// isString reports whether an expression of s is known to be no number.
+func (r *Runner) isString(s *program.SQL, e parse.Expr) bool {
+	if v := variableAt(s, e); v != nil {
+		return !takesNumber(v.Type)
+	}
+	e = semantics.Unparen(e)
+	switch x := e.(type) {
+	case *parse.Literal:
+		return x.Kind == parse.LitString || x.Kind == parse.LitHex || x.Kind == parse.LitBit
+	case *parse.ColumnRef:
+		t := r.columnOf(s.Tree, program.Ref{Use: program.Compared, Column: x.Name.Name})
+		return t != nil && !takesNumber(t)
+	case *parse.FuncCall:
+		if slices.Contains([]string{"CONCAT", "CONCAT_WS", "LEFT", "RIGHT", "UPPER", "LOWER", "NOW"}, x.Name) {
+			return true
+		}
+	}
+	results, _ := resultsOf(e)
+	return slices.ContainsFunc(results, func(e parse.Expr) bool { return r.isString(s, e) })
 }
 
 // bytesOfBit returns the bytes of a BIT that a server has printed as a number.
@@ -276,6 +412,7 @@ func (r *Runner) hide(literal, typed, collation string) (string, error) {
 		return "", err
 	}
 	r.hidden = append(r.hidden, name)
+	r.collations[name] = collation
 	return name, nil
 }
 

@@ -5,10 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"math"
 	"slices"
 	"strconv"
-	"strings"
 	"unicode/utf8"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -18,6 +16,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/program"
 )
+
+// MySQL's numbers for a JSON value that cannot become a number.
+const jsonOutOfRange, jsonCast = 3155, 3156
 
 // stateOf returns the SQLSTATE of an error number. SHOW WARNINGS does not have it.
 func stateOf(number uint16) string {
@@ -38,6 +39,10 @@ func stateOf(number uint16) string {
 		return "21000"
 	case errno.DataTooLong:
 		return "22001"
+	case jsonOutOfRange:
+		return "22003"
+	case jsonCast:
+		return "22018"
 	case errno.BadNull:
 		return "23000"
 	case errno.CursorAlreadyOpen, errno.CursorNotOpen:
@@ -57,11 +62,8 @@ func raise(number uint16, format string, args ...any) error {
 	return &wire.MySQLError{Errno: number, State: stateOf(number), Message: fmt.Sprintf(format, args...)}
 }
 
-// signalError is an error of SIGNAL, with the items that the protocol lacks.
-type signalError struct {
-	*wire.MySQLError
-	items map[string]string
-}
+// signalError is an error of SIGNAL. A handler can catch it whatever its number.
+type signalError struct{ *wire.MySQLError }
 
 func (e *signalError) Unwrap() error { return e.MySQLError }
 
@@ -71,13 +73,6 @@ type caught struct {
 	cause error // nil for a warning
 	// area has the conditions and the row count at the start of the handler.
 	area Last
-}
-
-func (c caught) items() map[string]string {
-	if signaled, ok := errors.AsType[*signalError](c.cause); ok {
-		return signaled.items
-	}
-	return nil
 }
 
 // ErrSessionEnds is in the chain of an Outcome.Err after which the session cannot go on.
@@ -118,25 +113,18 @@ func (f *frame) instruction(run func() error) (next jump, wasHandled bool, err e
 	if err := f.pace(); err != nil {
 		return jump{}, false, err
 	}
-	hidden := len(f.hidden)
-	f.raised = nil
+	hidden, earlier := len(f.hidden), f.session.Last().Warnings
+	f.raised, f.change = nil, replacesIfRaised
 	err = run()
 	f.unhide(hidden)
-	last := f.session.Last()
+	last := f.recordConditions(earlier, err)
 	var candidates []backend.Warning
-	switch {
-	case err != nil:
-		my := backend.ToMySQLError(err)
-		failure := backend.Warning{Level: "Error", Code: my.Errno, Text: my.Message, State: my.State}
-		// A server has ended the statement at the warning that became the error.
-		earlier := slices.DeleteFunc(f.raised, func(w backend.Warning) bool { return w.Code == my.Errno })
-		last.Warnings, last.RowCount = append(earlier, failure), -1
-		candidates = []backend.Warning{failure}
-	// MariaDB keeps the conditions until a statement raises another or uses a table.
-	case len(f.raised) > 0 || !f.mariaDB:
-		last.Warnings, candidates = f.raised, f.raised
+	if err != nil {
+		candidates = []backend.Warning{conditionOfError(err)}
+	} else if len(f.raised) > 0 {
+		// The list has an error if RESIGNAL has answered that with a warning.
+		candidates = slices.DeleteFunc(slices.Clone(last.Warnings), isError)
 	}
-	f.session.SetLast(last)
 	if err != nil && f.endsProgram(err) {
 		if _, handler := f.handlerFor(candidates[0]); handler != nil && f.within == "" {
 			f.hasSkippedHandler = true
@@ -146,6 +134,9 @@ func (f *frame) instruction(run func() error) (next jump, wasHandled bool, err e
 	// Among several warnings, the last one that has a handler counts.
 	for _, w := range slices.Backward(candidates) {
 		if depth, handler := f.handlerFor(w); handler != nil {
+			if undone, ok := errors.AsType[*undoneError](err); ok && f.within != "" {
+				return jump{}, false, refuse("a handler in a " + f.within + " for the failure of " + undone.what)
+			}
 			next, err = f.handle(depth, handler, caught{w, err, last})
 			return next, true, err
 		}
@@ -181,18 +172,14 @@ func (f *frame) handle(depth int, h *program.Handler, c caught) (jump, error) {
 	}
 	// The handlers of its own block do not apply inside a handler.
 	blocks := f.blocks
-	f.raised = nil
+	f.raised, f.handled = nil, len(c.area.Warnings)
 	f.blocks, f.handling = blocks[:depth:depth], append(f.handling, c)
 	next, err := f.exec(h.Body)
 	f.blocks, f.handling = blocks, f.handling[:len(f.handling)-1]
 	if err != nil {
 		return jump{}, err
 	}
-	// The conditions have been dealt with, unless the handler has just raised them again.
-	if last := f.session.Last(); slices.Equal(last.Warnings, c.area.Warnings) && len(f.raised) == 0 {
-		last.Warnings = nil
-		f.session.SetLast(last)
-	}
+	f.dropHandled()
 	if h.Exits && next == (jump{}) {
 		next.target = blocks[depth].Block
 	}
@@ -209,10 +196,21 @@ func (f *frame) signal(x *program.Signal) error {
 		c = f.handling[len(f.handling)-1]
 		// The session decides by the original error whether to repeat a statement.
 		if x.State == "" && len(x.Items) == 0 && c.cause != nil {
+			f.keepResignaled(x, c)
+			f.raised = append(f.raised, c.Warning)
+			if f.mariaDB {
+				f.noteSignal(c.Warning, map[string]string{})
+			}
 			return c.cause
 		}
 	}
-	w, items := c.Warning, maps.Collect(maps.All(c.items()))
+	w, items := c.Warning, map[string]string{}
+	if x.Resignals && !f.mariaDB { // MariaDB keeps only the text
+		items = maps.Clone(f.itemsOf(w))
+		if x.State != "" {
+			items = originsOf(w.State)
+		}
+	}
 	if x.State != "" {
 		own := conditionOf(x.State)
 		own.Text = cmp.Or(w.Text, own.Text) // RESIGNAL keeps the text, but not the number
@@ -233,18 +231,25 @@ func (f *frame) signal(x *program.Signal) error {
 		case "MESSAGE_TEXT":
 			w.Text = text
 		default:
+			if items == nil {
+				return refuse("RESIGNAL with " + item.Name + " after a SIGNAL in code that a server has run")
+			}
 			items[item.Name] = text
 		}
 	}
-	if w.Level != "Error" {
-		f.raised = append(f.raised, w)
+	if x.Resignals {
+		f.keepResignaled(x, c)
+	}
+	f.raised = append(f.raised, w)
+	f.noteSignal(w, items)
+	if !isError(w) {
 		last := f.session.Last()
 		last.RowCount = 0
 		f.session.SetLast(last)
 		return nil
 	}
 	f.hasSignaled = true
-	return &signalError{&wire.MySQLError{Errno: w.Code, State: w.State, Message: w.Text}, items}
+	return &signalError{&wire.MySQLError{Errno: w.Code, State: w.State, Message: w.Text}}
 }
 
 // conditionOf returns the condition of a SIGNAL without items.
@@ -286,78 +291,4 @@ func (f *frame) itemValue(item program.SignalItem) (string, error) {
 		Level: "Warning", Code: itemTruncated, Text: "Data truncated for condition item '" + item.Name + "'",
 	})
 	return string([]rune(text)[:limit]), nil
-}
-
-// getDiagnostics runs GET DIAGNOSTICS, which leaves the conditions as they are.
-func (f *frame) getDiagnostics(x *program.GetDiagnostics) (jump, error) {
-	fail := func(failure error) (jump, error) {
-		next, _, err := f.instruction(func() error { return failure })
-		return next, err
-	}
-	current := f.session.Last()
-	area := current
-	if x.Stacked {
-		if len(f.handling) == 0 {
-			return fail(raise(errno.StackedWithoutHandler, "GET STACKED DIAGNOSTICS when handler not active"))
-		}
-		area = f.handling[len(f.handling)-1].area
-	}
-	values, err := f.diagnostics(x, area)
-	for i := 0; err == nil && i < len(x.Items); i++ {
-		d, isKnown := values[x.Items[i].Name]
-		if !isKnown {
-			err = refuse("the item " + x.Items[i].Name + " of a condition that SIGNAL has not raised")
-			break
-		}
-		err = f.assignTarget(x.Items[i].Target, d)
-	}
-	if err != nil && isFatal(err) {
-		return fail(err)
-	}
-	// The statement succeeds, and adds its own error to the conditions.
-	if err != nil && len(current.Warnings) < backend.MaxWarnings {
-		my := backend.ToMySQLError(err)
-		current.Warnings = append(current.Warnings,
-			backend.Warning{Level: "Error", Code: my.Errno, Text: my.Message, State: my.State})
-	}
-	current.RowCount = 0
-	f.raised = nil
-	f.session.SetLast(current)
-	return jump{}, nil
-}
-
-// diagnostics returns the items that x can read, by name.
-func (f *frame) diagnostics(x *program.GetDiagnostics, area Last) (map[string]datum, error) {
-	if x.Number == nil {
-		count := int64(len(area.Warnings))
-		return map[string]datum{"NUMBER": intDatum(count), "ROW_COUNT": intDatum(area.RowCount)}, nil
-	}
-	text, _, err := f.text(x.Number)
-	if err != nil {
-		return nil, err
-	}
-	n, _ := strconv.ParseFloat(text, 64) // 0 if it is no number
-	i := int(math.Round(n)) - 1
-	if i < 0 || i >= len(area.Warnings) {
-		return nil, raise(errno.InvalidConditionNumber, "Invalid condition number")
-	}
-	w := area.Warnings[i]
-	values := map[string]datum{
-		"MYSQL_ERRNO": intDatum(int64(w.Code)), "MESSAGE_TEXT": textDatum(strings.ToValidUTF8(w.Text, "?")),
-		"RETURNED_SQLSTATE": textDatum(cmp.Or(w.State, stateOf(w.Code))),
-	}
-	// A server leaves the other items empty unless SIGNAL has set them.
-	var items map[string]string
-	for _, c := range f.handling {
-		if c.Warning == w {
-			items = c.items()
-		}
-	}
-	for _, name := range []string{
-		"CONSTRAINT_CATALOG", "CONSTRAINT_SCHEMA", "CONSTRAINT_NAME", "CATALOG_NAME", "SCHEMA_NAME", "TABLE_NAME",
-		"COLUMN_NAME", "CURSOR_NAME",
-	} {
-		values[name] = textDatum(items[name])
-	}
-	return values, nil
 }

@@ -26,7 +26,8 @@ type destination struct {
 	name string // for a server's errors
 	typ  *catalog.Type
 	// ignores is true if errors become warnings, as with INSERT IGNORE.
-	ignores bool
+	ignores   bool
+	isNotNull bool
 }
 
 // convert returns the value that a destination has after d was assigned to it.
@@ -35,7 +36,7 @@ func (r *Runner) convert(d datum, to destination) (datum, error) {
 	if err != nil {
 		return datum{}, err
 	}
-	if same, ok := unchanged(d, to.typ, dialect); ok {
+	if same, ok := unchanged(d, to.typ, dialect); ok && !to.isNotNull {
 		return same, nil
 	}
 	literal, _, err := d.literal(program.Stored, to.typ, r.mariaDB)
@@ -50,6 +51,9 @@ func (r *Runner) convert(d datum, to destination) (datum, error) {
 	definition, err := r.definition(to.typ, dialect)
 	if err != nil {
 		return datum{}, err
+	}
+	if to.isNotNull {
+		definition += " NOT"
 	}
 	r.idleSteps = 0
 	row, warnings, err := r.back.StoreInColumn(column+" "+definition+" NULL", literal, to.ignores,

@@ -107,7 +107,11 @@ func (r *Runner) maskOverflows(out *Outcome) {
 	r.session.SetLast(last)
 	_, isSignaled := errors.AsType[*signalError](out.Err)
 	if errno.Is(out.Err, errno.ValueOutOfRange) && !isSignaled && !isFatal(out.Err) {
+		undone, isUndone := errors.AsType[*undoneError](out.Err)
 		out.Err = raise(errno.ValueOutOfRange, message)
+		if isUndone {
+			out.Err = &undoneError{out.Err, undone.what}
+		}
 	}
 }
 

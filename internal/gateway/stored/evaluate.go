@@ -10,7 +10,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/program"
-	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
 
@@ -50,11 +49,15 @@ func variableAt(s *program.SQL, e parse.Expr) *program.Variable {
 }
 
 // derive returns a statement that consists of new text and of parts of s, whose variables it keeps.
-// Each piece is a string or a parse.Span.
+// Each piece is a string, a parse.Span or a *program.Variable.
 func (r *Runner) derive(s *program.SQL, pieces ...any) (*program.SQL, error) {
 	var text []byte
 	variables := map[int]*program.Variable{} // by offset
 	for _, piece := range pieces {
+		if v, isVariable := piece.(*program.Variable); isVariable {
+			variables[len(text)] = v
+			piece = "pelorus_variable"
+		}
 		span, isSpan := piece.(parse.Span)
 		if !isSpan {
 			text = append(text, piece.(string)...)
@@ -123,9 +126,25 @@ func (r *Runner) evaluateParts(
 		return nil, err
 	}
 	for n, i := range asked {
-		values[i] = row[n]
+		values[i] = r.asAssigned(list[i], row[n], to[i])
 	}
 	return values, nil
+}
+
+// asAssigned returns the value of an expression for a type, which may be nil. MySQL assigns a time
+// as a string unless it comes straight from a column or a function of times.
+func (r *Runner) asAssigned(e parse.Expr, d datum, to *catalog.Type) datum {
+	isTime := !d.isNull() && isTemporal(d.typ)
+	keepsKind := to == nil || to.Kind == d.typ.Kind || to.Kind == value.KindJSON
+	if r.mariaDB || !isTime || keepsKind {
+		return d
+	}
+	e = semantics.Unparen(e)
+	_, isSubquery := e.(*parse.Subquery)
+	if choices, _ := resultsOf(e); choices != nil || isSubquery || r.isStoredCall(e) {
+		return textDatum(string(d.data))
+	}
+	return d
 }
 
 // readRow returns the only row of a query that evaluates expressions.
@@ -162,65 +181,21 @@ func (f *frame) text(s *program.SQL) (_ string, ok bool, _ error) {
 	return string(d.data), !d.isNull(), err
 }
 
-// keepOperand evaluates the operand of CASE into the user variable name, and returns SQL for it. It
-// returns "" for an operand that can be evaluated again for each branch.
-func (f *frame) keepOperand(s *program.SQL, name string) (string, error) {
-	// That is better, because a user variable has few types, and the precedence of a column's
-	// collation.
-	mayVary := contains(s.Expr(), func(n parse.Node) bool {
-		switch x := n.(type) {
-		case *parse.FuncCall:
-			return f.isStoredCall(x) || props.Call(x).Is(props.Nondeterministic)
-		case *parse.Variable, *parse.RawExpr, parse.Query:
-			return true
-		}
-		return false
-	})
-	if !mayVary && props.UsesOf(s.Tree, f.back.Mode) == 0 {
-		return "", nil
-	}
-	defer f.asExpression()()
-	defer f.keepCounts()()
-	variable := "@" + value.Ident(name)
-	query, err := f.derive(s, "SELECT ", s.Expr().Range(), " INTO "+variable, f.ownLimit())
-	if err != nil {
-		return "", err
-	}
-	sql, err := f.bind(query, f.environment(), f.locksReads)
-	if err != nil {
-		return "", err
-	}
-	return variable, f.run(Step{SQL: sql}).Err
-}
-
-// isTrue evaluates a condition. For a branch of CASE, operand is the value that it is compared
-// with, and kept is the result of keepOperand.
-func (f *frame) isTrue(s, operand *program.SQL, kept string) (bool, error) {
+// isTrue evaluates a condition.
+func (f *frame) isTrue(s *program.SQL) (bool, error) {
 	env := f.environment()
 	d, isKnown := f.known(s, s.Expr(), env)
 	isTruthValue := d.isNull() || d.typ != nil && isInteger(d.typ)
-	if isKnown && operand == nil && isTruthValue {
+	if isKnown && isTruthValue {
 		return strings.Trim(string(d.data), "0") != "", nil
 	}
+	return f.holds(s, env, "SELECT (", s.Expr().Range(), ") AND TRUE")
+}
+
+// holds reports whether a query returns 1. The pieces are as for derive.
+func (f *frame) holds(s *program.SQL, env environment, pieces ...any) (bool, error) {
 	defer f.asExpression()()
 	defer f.keepCounts()()
-	pieces := []any{"SELECT (", s.Expr().Range(), ") AND TRUE"}
-	switch {
-	case kept != "":
-		pieces = []any{"SELECT " + kept + " = (", s.Expr().Range(), ")"}
-	case operand != nil:
-		// One statement has both texts, so that the collations and types of both sides are seen
-		// together.
-		both := &program.SQL{Text: slices.Concat(s.Text, operand.Text), Refs: slices.Clone(s.Refs)}
-		shift := func(span parse.Span) parse.Span {
-			return parse.Span{Start: span.Start + len(s.Text), End: span.End + len(s.Text)}
-		}
-		for _, ref := range operand.Refs {
-			both.Refs = append(both.Refs, program.Ref{Span: shift(ref.Span), Variable: ref.Variable})
-		}
-		pieces = []any{"SELECT (", shift(operand.Expr().Range()), ") = (", s.Expr().Range(), ")"}
-		s = both
-	}
 	query, err := f.derive(s, append(pieces, f.ownLimit())...)
 	if err != nil {
 		return false, err

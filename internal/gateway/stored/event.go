@@ -15,7 +15,7 @@ func (r *Runner) event(e *plan.Routine) error {
 	f := r.newFrame(p, e.Database)
 	defer f.release()
 	f.results = new(unreadResults)
-	_, err = f.runRoutine(e)
+	err = f.runRoutine(e)
 	return err
 }
 

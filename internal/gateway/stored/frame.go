@@ -2,6 +2,7 @@ package stored
 
 import (
 	"cmp"
+	"reflect"
 	"slices"
 	"strings"
 
@@ -9,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/program"
 )
@@ -24,13 +26,22 @@ type frame struct {
 	results  Results   // nil for a trigger or function
 
 	// returns receives the value of RETURN in a function, and result is that value.
-	returns destination
-	result  datum
+	returns   destination
+	result    datum
+	hasResult bool
 
 	// blocks has the blocks whose handlers apply, outermost first.
 	blocks []activeBlock
 	// handling has the conditions whose handlers are running, outermost first.
 	handling []caught
+
+	// These describe the diagnostics area; see diagnostics.go. change is that of the running
+	// instruction. A handler has begun for as many of the first conditions as handled says.
+	change  areaChange
+	handled int
+	// hasJustRaised is true if the last instruction has raised a condition. hasNewConditions is
+	// false while the area is still the caller's.
+	hasJustRaised, hasNewConditions bool
 }
 
 type activeBlock struct {
@@ -65,37 +76,35 @@ func (f *frame) release() {
 	f.locals = nil
 }
 
-// runBody runs the program, and reports whether it has ended with RETURN.
-func (f *frame) runBody() (returned bool, err error) {
+func (f *frame) runBody() error {
 	if f.program.HasHandlers {
 		f.handlers++
 		defer func() { f.handlers-- }()
 	}
-	next, err := f.exec(f.program.Body)
-	return next.returns, err
+	if err := f.checkAnchors(); err != nil {
+		return err
+	}
+	_, err := f.exec(f.program.Body)
+	return err
 }
 
-func (f *frame) environment() environment { return environment{f.database, f.load} }
+func (f *frame) environment() environment { return environment{database: f.database, load: f.load} }
 
-func (f *frame) load(v *program.Variable) datum {
+func (f *frame) load(v *program.Variable) (d datum) {
 	switch v.Storage {
 	case program.NewRow:
-		return f.row.after[v.Index]
+		d = f.row.after[v.Index]
 	case program.OldRow:
-		return f.row.before[v.Index]
+		d = f.row.before[v.Index]
+	default:
+		d = f.locals[v.Index]
 	}
-	return f.locals[v.Index]
+	d.isField = true
+	return d
 }
 
 // set stores a value that has the variable's type.
 func (f *frame) set(v *program.Variable, d datum) error {
-	if v.Storage == program.NewRow {
-		f.row.assign(v.Index, d)
-		if f.row.writtenBytes() > f.maxPacket {
-			return f.errTooLarge()
-		}
-		return nil
-	}
 	if err := f.memory.Add(d.size()); err != nil {
 		return err
 	}
@@ -106,13 +115,48 @@ func (f *frame) set(v *program.Variable, d datum) error {
 
 // assign converts a value and stores it. As on a server, the variable is NULL after an error.
 func (f *frame) assign(v *program.Variable, d datum, failure error) error {
+	if v.Storage == program.NewRow {
+		return f.assignColumn(v, d, failure)
+	}
 	if failure == nil {
 		d, failure = f.convert(d, destination{name: v.Name, typ: v.Type})
 	}
+	if failure == nil && v.IsCounter && d.isNull() {
+		failure = errNull(v.Name)
+	}
 	if failure != nil {
 		d = datum{typ: v.Type}
+		if v.IsCounter {
+			d.data = []byte("0")
+		}
 	}
 	return cmp.Or(failure, f.set(v, d))
+}
+
+// assignColumn is assign for a column of NEW. It keeps as much as fits of a value that is rejected.
+func (f *frame) assignColumn(v *program.Variable, d datum, failure error) error {
+	if failure != nil {
+		return &undoneError{failure, "the expression for NEW." + v.Name}
+	}
+	converted, failure := f.convert(d, destination{name: v.Name, typ: v.Type})
+	if failure != nil {
+		if f.handlers == 0 || isFatal(failure) {
+			return failure
+		}
+		var err error
+		raised := len(f.raised)
+		converted, err = f.convert(d, destination{name: v.Name, typ: v.Type, ignores: true})
+		f.raised = f.raised[:raised]
+		if err != nil {
+			return &undoneError{failure, "the assignment to NEW." + v.Name}
+		}
+	}
+	f.row.assign(v.Index, converted)
+	f.row.isFromTrigger[v.Index] = true
+	if f.row.writtenBytes() > f.maxPacket {
+		return f.errTooLarge()
+	}
+	return failure
 }
 
 func (f *frame) assignTarget(t program.Target, d datum) error {
@@ -141,22 +185,29 @@ func (f *frame) exec(stmt program.Stmt) (jump, error) {
 	case *program.Jump:
 		return jump{target: x.Target, iterates: x.Iterates}, nil
 	case *program.Return:
-		hasResult := false
-		next, _, err := f.instruction(func() error {
+		next, wasHandled, err := f.instruction(func() error {
+			f.change, f.hasResult = replaces, true
 			d, err := f.evaluate(x.Value, f.environment(), f.returns.typ)
 			if err == nil {
 				f.result, err = f.convert(d, f.returns)
 			}
-			hasResult = err == nil
+			if err != nil {
+				f.result = datum{typ: f.returns.typ}
+			}
 			return err
 		})
-		// Only an error lets a handler continue with the next statement.
-		if hasResult && next == (jump{}) {
-			next.returns = true
-		}
+		// After a handler the function goes on, and keeps this result unless it returns another.
+		next.returns = next.returns || !wasHandled
 		return next, err
 	case *program.GetDiagnostics:
 		return f.getDiagnostics(x)
+	case *program.CursorLoop:
+		return f.cursorLoop(x)
+	case *program.Plain:
+		// SHOW WARNINGS leaves the conditions as they are, so it starts no handler.
+		if show, ok := x.Tree.(*parse.ShowStmt); ok && showsConditions(show) {
+			return jump{}, f.plain(x.SQL)
+		}
 	}
 	next, _, err := f.instruction(func() error { return f.simple(stmt) })
 	return next, err
@@ -171,17 +222,21 @@ func (f *frame) simple(stmt program.Stmt) error {
 	case *program.Open:
 		return f.open(x.Cursor)
 	case *program.Fetch:
+		f.change = continues
 		return f.fetch(x)
 	case *program.Close:
+		f.change = continues
 		if f.cursors[x.Cursor.Index] == nil {
 			return errCursorNotOpen()
 		}
 		f.closeCursor(x.Cursor)
 	case *program.SelectInto:
+		f.change = changeOf(x.Query.Tree)
 		return f.selectInto(x)
 	case *program.Signal:
 		return f.signal(x)
 	case *program.Plain:
+		f.change = changeOf(x.Tree)
 		return f.plain(x.SQL)
 	}
 	return nil
@@ -204,6 +259,9 @@ func (f *frame) block(b *program.Block) (next jump, err error) {
 			next, _, err = f.instruction(func() error {
 				if d.Default == nil {
 					return f.set(v, datum{typ: v.Type})
+				}
+				if first := d.Variables[0]; f.mariaDB && v != first {
+					return f.set(v, f.load(first))
 				}
 				initial, err := f.evaluate(d.Default, f.environment(), v.Type)
 				return f.assign(v, initial, err)
@@ -228,17 +286,10 @@ func (f *frame) test(condition func() (bool, error)) (holds, isOver bool, next j
 }
 
 func (f *frame) branch(x *program.If) (jump, error) {
-	hidden := len(f.hidden)
-	defer f.unhide(hidden)
-	operand := ""
+	var subject *operand
 	if x.Operand != nil {
-		// The user variable must outlast the instruction, which removes those that it makes.
-		name, err := f.hide("NULL", "", "")
-		if err != nil {
-			return jump{}, err
-		}
 		_, isOver, next, err := f.test(func() (_ bool, err error) {
-			operand, err = f.keepOperand(x.Operand, name)
+			subject, err = f.evaluateOperand(x.Operand)
 			return false, err
 		})
 		if isOver {
@@ -246,21 +297,27 @@ func (f *frame) branch(x *program.If) (jump, error) {
 		}
 	}
 	for _, b := range x.Branches {
-		holds, isOver, next, err := f.test(func() (bool, error) { return f.isTrue(b.Condition, x.Operand, operand) })
+		holds, isOver, next, err := f.test(func() (bool, error) {
+			if subject != nil {
+				return f.matches(subject, b.Condition)
+			}
+			return f.isTrue(b.Condition)
+		})
 		if isOver {
 			return next, err
 		}
 		if holds {
-			f.unhide(hidden) // see GuardHidden
 			return f.exec(b.Body)
 		}
 	}
-	f.unhide(hidden)
 	if !x.NeedsMatch {
 		return f.exec(x.Else)
 	}
 	notFound := raise(errno.CaseNotFound, "Case not found for CASE statement")
-	next, _, err := f.instruction(func() error { return notFound })
+	next, _, err := f.instruction(func() error {
+		f.change = continues
+		return notFound
+	})
 	return next, err
 }
 
@@ -270,13 +327,18 @@ func (f *frame) loop(l *program.Loop) (jump, error) {
 			return jump{}, err
 		}
 		if l.While != nil {
-			holds, isOver, next, err := f.test(func() (bool, error) { return f.isTrue(l.While, nil, "") })
+			holds, isOver, next, err := f.test(func() (bool, error) { return f.isTrue(l.While) })
 			if isOver || !holds {
 				return next, err
 			}
 		}
 		next, err := f.exec(l.Body)
 		isOwn := next.target == program.Stmt(l)
+		goesOn := next == (jump{}) || isOwn && next.iterates
+		if l.Step != nil && err == nil && goesOn {
+			isOwn = false
+			next, err = f.exec(l.Step)
+		}
 		switch {
 		case isOwn && next.iterates: // this skips UNTIL
 			continue
@@ -286,12 +348,65 @@ func (f *frame) loop(l *program.Loop) (jump, error) {
 			return next, err
 		}
 		if l.Until != nil {
-			holds, isOver, next, err := f.test(func() (bool, error) { return f.isTrue(l.Until, nil, "") })
+			holds, isOver, next, err := f.test(func() (bool, error) { return f.isTrue(l.Until) })
 			if isOver || holds {
 				return next, err
 			}
 		}
 	}
+}
+
+// cursorLoop runs MariaDB's FOR over a cursor. The end of the rows raises no condition.
+func (f *frame) cursorLoop(l *program.CursorLoop) (jump, error) {
+	if err := f.checkAnchors(); err != nil {
+		return jump{}, err
+	}
+	cursor := l.Fetch.Cursor
+	next, err := f.exec(l.Open)
+	// MariaDB would raise several further errors, depending on when the query has failed.
+	if next == (jump{}) && err == nil && f.cursors[cursor.Index] == nil {
+		return next, refuse("a CONTINUE handler for the failure of the query of a FOR loop")
+	}
+	for next == (jump{}) && err == nil {
+		hasRow := false
+		next, _, err = f.instruction(func() error {
+			err := f.simple(l.Fetch)
+			hasRow = err == nil
+			if errno.Is(err, errno.NoData) {
+				return nil
+			}
+			return err
+		})
+		if !hasRow || next != (jump{}) || err != nil {
+			break
+		}
+		if next, err = f.exec(l.Body); next.target == program.Stmt(l) && next.iterates {
+			next = jump{}
+		}
+	}
+	if err == nil && (next.target == program.Stmt(l) || next == jump{}) {
+		return f.exec(&program.Close{Cursor: cursor})
+	}
+	return next, err
+}
+
+// checkAnchors makes sure that the tables from which variables have their types are still those of
+// the catalog with which the program was parsed.
+func (f *frame) checkAnchors() error {
+	for _, def := range f.program.Anchors {
+		database := f.back.Route.Scope.Database
+		now := f.back.Route.Snapshot().Catalog.Table(database, def.Name)
+		if now == nil || !reflect.DeepEqual(now.Columns, def.Columns) {
+			return refuse("a variable with a type from table " + def.Name + ", which has just changed")
+		}
+		if !f.session.User().Grants.On(database, def.Name).Has(grant.Select) {
+			return refuse("a variable with a type from table " + def.Name + " without the SELECT privilege on it")
+		}
+		if isHidden, err := f.back.HasTemporary(database, def.Name); isHidden || err != nil {
+			return cmp.Or(err, refuse("a variable with a type from temporary table "+def.Name))
+		}
+	}
+	return nil
 }
 
 func errCursorNotOpen() error { return raise(errno.CursorNotOpen, "Cursor is not open") }
@@ -461,6 +576,9 @@ func (f *frame) plain(s *program.SQL) error {
 	if call, isCall := s.Tree.(*parse.CallStmt); isCall && (f.within != "" || passesVariable(s, call)) {
 		return f.callFrom(s, call)
 	}
+	if x, isTxn := s.Tree.(*parse.TxnStmt); isTxn && f.within != "" {
+		return f.savepoint(x)
+	}
 	locks := false
 	switch s.Tree.(type) {
 	case parse.Query:
@@ -469,7 +587,9 @@ func (f *frame) plain(s *program.SQL) error {
 		defer f.asExpression()()
 		locks = f.locksReads
 	}
-	sql, err := f.bind(s, f.environment(), locks)
+	env := f.environment()
+	env.showsItems = true
+	sql, err := f.bind(s, env, locks)
 	if err != nil {
 		return err
 	}
@@ -486,7 +606,7 @@ func (f *frame) plain(s *program.SQL) error {
 	if f.within != "" {
 		out = f.runWithin(step, s.Tree)
 	} else {
-		out = f.run(step)
+		out = f.runInOrder(step, s.Tree)
 	}
 	if out.Err != nil {
 		return out.Err

@@ -8,9 +8,11 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/program"
@@ -31,10 +33,11 @@ type inserter struct {
 	*writer
 	x         *parse.InsertStmt
 	columns   []int // that the statement gives values
-	auto      int   // the AUTO_INCREMENT column, or -1
 	increment uint64
 	// keepsZero is true if 0 is stored in that column as it is.
 	keepsZero bool
+	// hasWarnedOfDefaults is true once the statement has the warnings for its missing values.
+	hasWarnedOfDefaults bool
 	// inBatches is true if no trigger can tell that several rows are stored together.
 	inBatches  bool
 	batch      []*row
@@ -47,7 +50,7 @@ type inserter struct {
 }
 
 func (w *writer) insert(x *parse.InsertStmt) error {
-	ins := &inserter{writer: w, x: x, auto: -1, isConsecutive: true}
+	ins := &inserter{writer: w, x: x, isConsecutive: true}
 	if err := ins.prepare(); err != nil {
 		return err
 	}
@@ -57,8 +60,16 @@ func (w *writer) insert(x *parse.InsertStmt) error {
 	} else {
 		err = ins.fromValues()
 	}
-	if err == nil {
-		err = ins.flush()
+	// A server would have stored the earlier rows by then, and may have failed on one of them.
+	if err == nil || ins.mayFollowRows(err) {
+		conditions := slices.Clone(ins.raised)
+		ins.raised = slices.DeleteFunc(ins.raised, isError)
+		if earlier := ins.flush(); earlier != nil {
+			return earlier
+		}
+		if err != nil {
+			ins.raised = conditions
+		}
 	}
 	promisesConsecutive := x.Query == nil && ins.isPlain() && !ins.hasExplicitID
 	if err == nil && promisesConsecutive && !ins.isConsecutive {
@@ -121,11 +132,33 @@ func (ins *inserter) prepare() (err error) {
 			ins.needKey()
 		}
 	}
-	keepsEarlierRows := ins.within != "" && ins.handlers > 0 // see partial.go
+	if err := ins.checkDefaults(); err != nil {
+		return err
+	}
 	hasConsecutiveIDs := ins.isPlain() && ins.increment == 1
-	ins.inBatches = hasConsecutiveIDs && !keepsEarlierRows && !ins.noticesBatches()
+	ins.inBatches = hasConsecutiveIDs && !ins.isObserved && !ins.noticesBatches()
 	if ins.findsConflicts() {
 		return ins.prepareForConflicts()
+	}
+	return nil
+}
+
+// checkDefaults reports the columns that get no value, where MariaDB does so before the first row.
+func (ins *inserter) checkDefaults() error {
+	waitsForTriggers := ins.x.Query == nil && ins.defersNulls("INSERT")
+	if !ins.mariaDB || waitsForTriggers {
+		return nil
+	}
+	for column := range ins.def.Columns {
+		c := &ins.def.Columns[column]
+		switch {
+		case !lacksDefault(c), column == ins.auto, slices.Contains(ins.columns, column):
+		case ins.isStrict:
+			return errNoDefault(c.Name)
+		default:
+			ins.warnOf(errNoDefault(c.Name))
+			ins.hasWarnedOfDefaults = true
+		}
 	}
 	return nil
 }
@@ -145,25 +178,17 @@ func (ins *inserter) positions(names []string) (columns []int, _ error) {
 // first, and their AFTER triggers last.
 func (ins *inserter) noticesBatches() bool {
 	const callsOrState = props.CallsStored | props.UsesUserVars | props.SetsUserVars | props.SetsLastInsertID
-	if props.UsesOf(ins.x, ins.back.Mode)&callsOrState != 0 {
+	if props.UsesOf(ins.x, ins.back.Mode)&callsOrState != 0 || ins.leavesTraces {
 		return true
 	}
 	db, hasBoth := ins.op.Target.Database, ins.hasTriggers("BEFORE", "INSERT") && ins.hasTriggers("AFTER", "INSERT")
 	for _, t := range ins.triggers {
-		tokens := parse.Lexemes([]byte(t.Body), t.program.Mode)
-		for i, token := range tokens {
-			table := db.Table(token.Name)
-			isRoutine := db.Function(token.Name) != nil || token.Word == "CALL"
-			isOtherDatabase := tokens.At(i+1).Word == "." && ins.st.Plan.Env.VSchema.Database(token.Name) != nil
-			// Foreign keys can lead from another table to this one.
-			followsAfterTrigger := hasBoth && t.Timing == "BEFORE"
-			hasCode := table != nil && (table.View != nil || len(table.AllTriggers()) > 0)
-			isAffected := table != nil && (table.Name == ins.def.Name || followsAfterTrigger)
-			mayReachTable := hasCode || isAffected
-			namesOtherCode := isRoutine || isOtherDatabase
-			if token.Variable != "" || namesOtherCode || mayReachTable {
-				return true
-			}
+		// A BEFORE trigger can read what the AFTER trigger of the row before has written.
+		namesTable := slices.ContainsFunc(parse.Lexemes([]byte(t.Body), t.program.Mode), func(x parse.Lexeme) bool {
+			return db.Table(x.Name) != nil
+		})
+		if hasBoth && t.Timing == "BEFORE" && namesTable {
+			return true
 		}
 	}
 	return false
@@ -261,17 +286,17 @@ func (ins *inserter) fromQuery() error {
 	rows, err := ins.read(reading{sql: sql, targets: toTypes(ins.types()...)})
 	restoreCounts()
 	if err != nil {
-		return err
+		return ins.inSelection(err)
 	}
 	defer rows.close()
 	if len(rows.sources) != len(ins.columns) {
 		return errValueCount(1)
 	}
 	if failure := ins.strictError(ins.raised[raised:]); failure != nil && !ins.ignores {
-		return failure
+		return ins.inSelection(failure)
 	}
 	return ins.eachSelected(sql, rows, func(values []datum) error {
-		if err := ins.add(ins.columns, values); err != nil {
+		if err := ins.add(func(r *row) error { return ins.storeAll(r, values) }); err != nil {
 			return err
 		}
 		if len(ins.batch) >= maxBatchRows || ins.batchBytes >= maxBatchBytes {
@@ -324,7 +349,6 @@ func (ins *inserter) addExpressions(s *program.SQL, list []parse.Expr) error {
 	if len(list) != len(ins.columns) && len(list) > 0 {
 		return errValueCount(ins.records + 1)
 	}
-	var columns []int
 	var given []parse.Expr
 	var types []*catalog.Type
 	for i, e := range list {
@@ -334,14 +358,54 @@ func (ins *inserter) addExpressions(s *program.SQL, list []parse.Expr) error {
 		if ins.namesOwnColumn(e) {
 			return refuse("a value of an INSERT that uses another column of its row")
 		}
-		column := ins.columns[i]
-		columns, given, types = append(columns, column), append(given, e), append(types, &ins.def.Columns[column].Type)
+		given, types = append(given, e), append(types, &ins.def.Columns[ins.columns[i]].Type)
 	}
-	values, err := ins.evaluateParts(s, given, environment{}, types, ins.ignores)
-	if err != nil {
+	// One query evaluates all values, unless the order of their conditions matters.
+	var values []datum
+	if !ins.isObserved {
+		var err error
+		if values, err = ins.evaluateParts(s, given, environment{}, types, ins.ignores); err != nil {
+			return err
+		}
+	}
+	return ins.add(func(r *row) (err error) {
+		for i := 0; err == nil && i < len(list); i++ {
+			column, at := ins.columns[i], slices.Index(given, list[i])
+			switch {
+			case at >= 0 && ins.isObserved:
+				values, err = ins.evaluateParts(s, list[i:i+1], environment{}, types[at:at+1], ins.ignores)
+				if err == nil {
+					err = ins.store(r, column, values[0])
+				}
+			case at >= 0:
+				err = ins.store(r, column, values[at])
+			case column != ins.auto && lacksDefault(&ins.def.Columns[column]):
+				err = ins.storeMissingDefault(r, column)
+			}
+		}
 		return err
+	})
+}
+
+// storeAll gives a row the values that the query has selected.
+func (ins *inserter) storeAll(r *row, values []datum) error {
+	for i, column := range ins.columns {
+		if err := ins.store(r, column, values[i]); err != nil {
+			return err
+		}
 	}
-	return ins.add(columns, values)
+	// MariaDB shows triggers NULL for a missing value only from the second row on.
+	for column := 0; ins.mariaDB && ins.records == 1 && column < len(r.after); column++ {
+		isMissing := !r.isWritten[column] && column != ins.auto && lacksDefault(&ins.def.Columns[column])
+		if isMissing && ins.isNeeded[column] {
+			d, err := ins.implicitValue(column)
+			if err != nil {
+				return err
+			}
+			r.after[column] = d
+		}
+	}
+	return nil
 }
 
 func (ins *inserter) namesOwnColumn(e parse.Expr) (found bool) {
@@ -354,19 +418,19 @@ func (ins *inserter) namesOwnColumn(e parse.Expr) (found bool) {
 	return found
 }
 
-// add fires the BEFORE triggers for a row with the given values, and stores it or adds it to the
-// batch.
-func (ins *inserter) add(columns []int, values []datum) error {
+// add fires the BEFORE triggers for a row that gets its values from fill, and stores it or adds it
+// to the batch.
+func (ins *inserter) add(fill func(*row) error) error {
 	ins.records++
 	r := ins.newRow()
-	for i, column := range columns {
-		if err := ins.store(r, column, values[i]); err != nil {
-			return err
-		}
+	r.event = "INSERT"
+	if err := fill(r); err != nil {
+		return err
 	}
 	for column, isNeeded := range ins.isNeeded {
 		c := &ins.def.Columns[column]
-		hasDefault := c.Generated == "" && c.Default != "" && column != ins.auto
+		hasValue := c.Default != "" || c.Kind == value.KindEnum && !c.Nullable
+		hasDefault := c.Generated == "" && hasValue && column != ins.auto
 		if !isNeeded || r.isWritten[column] || !hasDefault {
 			continue
 		}
@@ -384,7 +448,7 @@ func (ins *inserter) add(columns []int, values []datum) error {
 	if showsZero {
 		r.after[ins.auto].data, r.isWritten[ins.auto] = []byte("0"), false
 	}
-	if err := ins.fire("BEFORE", "INSERT", r); err != nil {
+	if err := ins.fireBefore(r); err != nil {
 		return err
 	}
 	if ins.findsConflicts() {
@@ -461,7 +525,7 @@ func (ins *inserter) flush() error {
 	if err != nil {
 		return err
 	}
-	ok, _, err := ins.step(sql)
+	ok, _, err := ins.insertStep(sql)
 	if err != nil {
 		return err
 	}
@@ -472,6 +536,18 @@ func (ins *inserter) flush() error {
 	ins.affected += ok.Affected
 	ins.duplicates += ok.Affected - min(ok.Affected, uint64(len(rows)))
 	return ins.finishRows(rows, ok.InsertID)
+}
+
+// insertStep is step for an INSERT. A server warns of a missing value only once for all rows.
+func (ins *inserter) insertStep(sql string) (ok wire.OK, skippedFor uint16, err error) {
+	raised := len(ins.raised)
+	ok, skippedFor, err = ins.step(sql)
+	isRepeated := func(w backend.Warning) bool { return w.Code == errno.NoDefault && !isError(w) }
+	if ins.hasWarnedOfDefaults {
+		ins.raised = append(ins.raised[:raised], slices.DeleteFunc(ins.raised[raised:], isRepeated)...)
+	}
+	ins.hasWarnedOfDefaults = true
+	return ok, skippedFor, err
 }
 
 // finishRows follows the statement that has stored rows. id is the one in its response.
@@ -536,7 +612,7 @@ func (ins *inserter) storeUnlessDuplicate(r *row) (isRefused bool, _ error) {
 		}
 		assignment = fmt.Sprintf("%[1]s = IF(@%[2]s := 1, %[1]s, %[1]s)", column, value.Ident(flag))
 	}
-	ok, skippedFor, err := ins.step(sql + " ON DUPLICATE KEY UPDATE " + assignment)
+	ok, skippedFor, err := ins.insertStep(sql + " ON DUPLICATE KEY UPDATE " + assignment)
 	switch {
 	case err != nil || skippedFor != 0:
 		return false, err

@@ -54,7 +54,7 @@ func (w *writer) forEachRow(s selection, list []parse.Expr, to []*catalog.Type, 
 	rows, err := w.read(reading{sql: sql, targets: toTypes(slices.Concat(types, to)...)})
 	restoreCounts()
 	if err != nil {
-		return err
+		return w.inSelection(err)
 	}
 	defer rows.close()
 	if err := w.checkSelected(rows, types); err != nil {
@@ -63,7 +63,7 @@ func (w *writer) forEachRow(s selection, list []parse.Expr, to []*catalog.Type, 
 	_, isDelete := w.sql.Tree.(*parse.DeleteStmt)
 	onlyWarns := w.ignores || isDelete && w.mariaDB
 	if failure := w.strictError(w.raised[raised:]); failure != nil && !onlyWarns {
-		return failure
+		return w.inSelection(failure)
 	}
 	seen := map[string]bool{}
 	return w.eachSelected(sql, rows, func(values []datum) error {
@@ -81,6 +81,15 @@ func (w *writer) forEachRow(s selection, list []parse.Expr, to []*catalog.Type, 
 		}
 		return f(r, values[len(positions):])
 	})
+}
+
+// inSelection marks the error of the query for the rows. A server would have written the rows
+// before the failing one, which the query does not show.
+func (w *writer) inSelection(err error) error {
+	if w.mayFollowRows(err) {
+		return &undoneError{err, "an expression in the query that selects the rows of a write"}
+	}
+	return err
 }
 
 func (w *writer) selectionSQL(s selection, columns []int, list []parse.Expr) ([]byte, error) {
@@ -219,6 +228,7 @@ func (w *writer) update(x *parse.UpdateStmt) error {
 		return err
 	}
 	if !w.dependsOnOrder(x.Set, columns) {
+		raised := len(w.raised)
 		var list []parse.Expr
 		var types []*catalog.Type
 		for i, a := range x.Set {
@@ -226,7 +236,7 @@ func (w *writer) update(x *parse.UpdateStmt) error {
 				list, types = append(list, a.Value), append(types, &w.def.Columns[columns[i]].Type)
 			}
 		}
-		return w.forEachRow(s, list, types, func(r *row, selected []datum) error {
+		err := w.forEachRow(s, list, types, func(r *row, selected []datum) error {
 			return count(w.updateRow(r, x.Set, columns, func(i int) (datum, error) {
 				if at := slices.Index(list, x.Set[i].Value); at >= 0 {
 					return selected[at], nil
@@ -235,6 +245,12 @@ func (w *writer) update(x *parse.UpdateStmt) error {
 				return d, nil
 			}))
 		})
+		// If a value has failed for some row, evaluating the rows in turn finds the first error.
+		hasFailedEarly := w.records == 0 && list != nil && w.mayFollowRows(err)
+		if !hasFailedEarly || s.isJoin() {
+			return err
+		}
+		w.raised = w.raised[:raised]
 	}
 	if s.isJoin() {
 		return refuse("an UPDATE of a join whose values depend on the order of its rows or assignments")
@@ -417,21 +433,18 @@ func (w *writer) updateRow(
 		return false, false, err
 	}
 	// In this mode of MariaDB, no assignment sees the earlier ones.
+	r.event = "UPDATE"
 	assigned := r
 	if dialect.HasMode("SIMULTANEOUS_ASSIGNMENT") {
-		assigned = &row{after: slices.Clone(r.after), isWritten: r.isWritten}
+		assigned = new(*r)
+		assigned.after = slices.Clone(r.after)
 	}
 	for i, column := range columns {
-		d := datum{data: []byte("DEFAULT")}
-		switch {
-		case !isDefault(list[i].Value):
-			d, err = valueOf(i)
-		case w.def.Columns[column].Generated != "":
-			continue
-		case w.isNeeded[column]:
-			d, err = w.defaultOf(column)
-		}
-		if err == nil {
+		if isDefault(list[i].Value) {
+			err = w.assignDefault(assigned, column)
+		} else if d, failure := valueOf(i); failure != nil {
+			err = w.firstError(assigned, failure)
+		} else {
 			err = w.store(assigned, column, d)
 		}
 		if err != nil {
@@ -439,7 +452,7 @@ func (w *writer) updateRow(
 		}
 	}
 	r.after = assigned.after
-	if err := w.fire("BEFORE", "UPDATE", r); err != nil {
+	if err := w.fireBefore(r); err != nil {
 		return false, false, err
 	}
 	where, err := w.whereKey(r.before)
@@ -478,15 +491,36 @@ func (w *writer) updateRow(
 	if isUpsert && w.ignores && isSilentDuplicate { // its upsert does give one
 		w.warn(backend.Warning{Level: "Warning", Code: errno.DuplicateEntry, Text: "Duplicate entry"})
 	}
-	// A server fires the AFTER triggers of a row that an UPDATE has tried to store, even in vain.
+	// MariaDB fires the AFTER triggers of a row that an UPDATE has tried to store, even in vain.
 	failsCheck := skippedFor == errno.CheckViolated || skippedFor == errno.MariaDBCheckViolated
 	if failsCheck || r.isSkipped && isUpsert {
 		return false, false, nil
+	}
+	if r.isSkipped && !w.mariaDB {
+		return false, true, nil
 	}
 	if firesOnlyForChange && !isChanged {
 		return false, true, nil
 	}
 	return isChanged, true, w.fireAfter("UPDATE", r)
+}
+
+// assignDefault runs the assignment column = DEFAULT.
+func (w *writer) assignDefault(r *row, column int) error {
+	switch c := &w.def.Columns[column]; {
+	case c.Generated != "":
+		return nil
+	case lacksDefault(c):
+		return w.storeMissingDefault(r, column)
+	case !w.isNeeded[column]:
+		r.assign(column, datum{data: []byte("DEFAULT")})
+		return nil
+	}
+	d, err := w.defaultOf(column)
+	if err != nil {
+		return err
+	}
+	return w.store(r, column, d)
 }
 
 // differs reports whether an assignment has given a column another value.
@@ -502,8 +536,11 @@ func (r *row) differs() bool {
 
 // needAssigned makes the gateway know the columns that it must compare in differs.
 func (w *writer) needAssigned(columns []int) {
-	for _, column := range columns {
-		w.isNeeded[column] = w.isNeeded[column] || w.ignores && w.mariaDB
+	for i, column := range columns {
+		// No server would see the first of two values for a column, which can fail too.
+		isAssignedTwice := slices.Contains(columns[:i], column)
+		isCompared := w.ignores && w.mariaDB
+		w.isNeeded[column] = w.isNeeded[column] || isCompared || isAssignedTwice
 	}
 }
 

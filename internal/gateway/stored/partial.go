@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
@@ -18,33 +19,126 @@ import (
 
 // runWithin runs a statement of a function or trigger.
 func (f *frame) runWithin(step Step, tree parse.Statement) Outcome {
-	target, raised := f.targetOfRows(tree), len(f.raised)
+	raised := len(f.raised)
 	// In a trigger, MariaDB does not count the rows of INSERT ... VALUES.
 	insert, _ := tree.(*parse.InsertStmt)
 	insertsValues := insert != nil && insert.Query == nil
 	isUncounted := f.mariaDB && f.isInTrigger() && insertsValues
 	restoreCounts := f.keepCounts()
-	var out Outcome
-	if target == nil || f.handlers == 0 {
-		out = f.run(step)
-	} else {
-		restoreVariables := f.vars.Checkpoint()
-		// The session has undone the statement, so its rows are written again, one at a time.
-		if out = f.run(step); out.Err != nil && !f.endsProgram(out.Err) && !errno.IsLockConflict(out.Err) {
-			restoreVariables()
-			out.OK, out.Err = f.writeRows(step.SQL, target)
-		}
-	}
+	out := f.runInOrder(step, tree)
 	if isUncounted && out.Err == nil {
 		out.OK.Affected = 0
 		restoreCounts()
 	}
 	// On MySQL, a strict statement also turns the warnings of an IGNORE in its triggers into
 	// errors.
-	if out.Err == nil && f.isInStrictWrite && ignoresErrors(tree) {
+	ignores := out.Plan != nil && out.Plan.Class == plan.Write && props.IgnoresErrors(tree)
+	if out.Err == nil && f.isInStrictWrite && ignores {
 		out.Err = f.strictError(f.raised[raised:], errno.BadNull, errno.NoDefault)
 	}
 	return out
+}
+
+// undoneError is the error of a write that has been undone, although a server would have kept an
+// unknown part of it in a function or trigger. No handler may go on from there.
+type undoneError struct {
+	error
+	what string
+}
+
+func (e *undoneError) Unwrap() error { return e.error }
+
+// mayFollowRows reports whether a server may have written some rows before it raises an error.
+func (r *Runner) mayFollowRows(err error) bool {
+	if err == nil || r.back.Interrupted() != nil {
+		return false
+	}
+	return isAboutRows(err) && !errno.InClass(backend.ToMySQLError(err), errno.ClassSyntaxOrAccess)
+}
+
+// runInOrder runs a statement. If that is a write which fails, and a handler could tell that shards
+// have worked in another order than a server, it writes the rows again, one at a time.
+func (f *frame) runInOrder(step Step, tree parse.Statement) Outcome {
+	keepsRows := f.within != ""
+	if f.handlers == 0 {
+		return f.run(step)
+	}
+	restoreVariables, last, raised := f.vars.Checkpoint(), f.session.Last(), slices.Clone(f.raised)
+	out := f.run(step)
+	p := out.Plan
+	isUndone := p != nil && !out.OutlastsRollback && f.mayFollowRows(out.Err)
+	if !isUndone {
+		return out
+	}
+	// Such a statement has come back to this package, which has left its earlier rows alone.
+	if _, isInterpreted := p.Root.(*plan.Interpret); isInterpreted {
+		return out
+	}
+	target := f.targetOfRows(tree)
+	if what := f.unknownPart(tree, p, target); what != "" {
+		out.Err = &undoneError{out.Err, what}
+		return out
+	}
+	hasServersOrder := p.Fast != nil
+	keepsEarlierRows := keepsRows && !insertsOneRow(tree)
+	// Which of several errors comes first can decide which handler runs.
+	needsConditions := (f.program.ReadsConditions || !insertsOneRow(tree)) && !hasServersOrder
+	if target == nil || !keepsEarlierRows && !needsConditions {
+		return out
+	}
+	restoreVariables()
+	f.session.SetLast(last)
+	conditions := f.raised
+	f.raised = raised
+	if keepsEarlierRows {
+		out.OK, out.Err = f.writeRows(step.SQL, target)
+		return out
+	}
+	// This attempt only finds the conditions, so it is undone even if it succeeds.
+	var failure error
+	err := f.session.Atomically("pelorus_trial", func() error {
+		_, failure = f.writeRows(step.SQL, target)
+		return cmp.Or(failure, out.Err)
+	}, func() bool { return false })
+	isRefused := numberOf(err) == errno.NotSupportedYet
+	contradictsServer := insertsOneRow(tree) && f.mayFollowRows(err) && numberOf(err) != numberOf(out.Err)
+	if failure == nil || isRefused || contradictsServer {
+		f.raised = conditions
+	}
+	if !isRefused && !contradictsServer {
+		out.Err = err
+	}
+	return out
+}
+
+func insertsOneRow(tree parse.Statement) bool {
+	x, isInsert := tree.(*parse.InsertStmt)
+	return isInsert &&
+		len(x.Rows) <= 1 &&
+		x.Bulk == nil &&
+		x.Query == nil
+}
+
+// unknownPart describes a failed statement if the gateway cannot tell what a server would have
+// kept of it. Otherwise it returns "". target is from targetOfRows.
+func (r *Runner) unknownPart(tree parse.Statement, p *plan.Plan, target *plan.InterpretTarget) string {
+	switch {
+	case p.CallsWriter:
+		return "a statement with a function that a server runs and that writes"
+	case p.Class != plan.Write:
+		return ""
+	case target == nil && insertsOneRow(tree):
+		return ""
+	case target == nil:
+		return "a write with a join, through a view or to a temporary table"
+	}
+	for _, t := range target.Def.Triggers {
+		leavesNothing := t.Timing == "BEFORE" && props.OnlyEditsRow(target.Database, t, r.back.Mode)
+		if slices.Contains(eventsOf(tree), t.Event) && !leavesNothing {
+			return "a write for which a server fires trigger " + t.Name
+		}
+	}
+	return ""
 }
 
 func (r *Runner) isInTrigger() bool {
@@ -54,48 +148,24 @@ func (r *Runner) isInTrigger() bool {
 	})
 }
 
-func ignoresErrors(tree parse.Statement) bool {
-	switch x := tree.(type) {
-	case *parse.InsertStmt:
-		return x.Ignore
-	case *parse.UpdateStmt:
-		return hasIgnore(x.Options)
-	case *parse.DeleteStmt:
-		return hasIgnore(x.Options)
-	}
-	return false
-}
-
-// targetOfRows returns the table of a write that may change several rows in a single statement, or
-// nil. The order of a join's rows is not determined, so neither is the part that remains.
+// targetOfRows returns the permanent table of a write without a join, or nil.
 func (f *frame) targetOfRows(tree parse.Statement) *plan.InterpretTarget {
 	var from []parse.TableExpr
-	var events []string
 	var assignments []parse.Assignment
 	switch x := tree.(type) {
 	case *parse.InsertStmt:
-		if len(x.Rows) > 1 || x.Bulk != nil || x.Query != nil {
-			from, events = []parse.TableExpr{&parse.TableRef{Table: x.Table}}, []string{"INSERT"}
-		}
-		if x.Replace {
-			events = append(events, "DELETE")
-		}
-		if x.OnDuplicate != nil {
-			events = append(events, "UPDATE")
-		}
+		from = []parse.TableExpr{&parse.TableRef{Table: x.Table}}
 	case *parse.UpdateStmt:
-		from, events, assignments = x.Tables, []string{"UPDATE"}, x.Set
+		from, assignments = x.Tables, x.Set
 	case *parse.DeleteStmt:
-		from, events = x.From, []string{"DELETE"}
+		from = x.From
 	}
 	if from == nil || (selection{from: from}).isJoin() {
 		return nil
 	}
 	ref := from[0].(*parse.TableRef)
 	def := f.tableNamed(ref.Table)
-	// Such a write comes back to this package, which then leaves its earlier rows alone.
-	isDivided := def != nil && (slices.ContainsFunc(events, def.FiresInGateway) || contains(tree, f.isStoredCall))
-	if def == nil || def.View != nil || isDivided {
+	if def == nil || def.View != nil {
 		return nil
 	}
 	target := &plan.InterpretTarget{
@@ -123,7 +193,7 @@ func (r *Runner) writeRows(sql []byte, target *plan.InterpretTarget) (wire.OK, e
 		return wire.OK{}, errcode.New(errcode.SyntaxError, parse.ErrorDetail(err))
 	}
 	op := &plan.Interpret{Target: target}
-	ok, err := r.write(Statement{SQL: sql, Tree: tree, Plan: &plan.Plan{Root: op, Env: r.env}}, op)
+	ok, err := r.write(Statement{SQL: sql, Tree: tree, Plan: &plan.Plan{Root: op, Env: r.env}, isRowByRow: true}, op)
 	last := r.session.Last()
 	last.RowCount = int64(ok.Affected)
 	r.session.SetLast(last)

@@ -141,6 +141,7 @@ func (c *caller) findSites() (err error) {
 		if !c.hasOneRow {
 			err = c.classify(s)
 		}
+		err = cmp.Or(err, c.checkCollation(s))
 		if c.hasOneRow || c.siteOf(s.call) == nil {
 			c.sites = append(c.sites, s)
 		}
@@ -155,8 +156,8 @@ func (c *caller) findSites() (err error) {
 	return err
 }
 
-// meetsOtherCollation reports whether the expression around a call has a text column whose
-// collation differs from that of the result.
+// meetsOtherCollation reports whether the expression around a call has a column or variable
+// whose collation differs from that of the result.
 func (c *caller) meetsOtherCollation(s *site) (found bool) {
 	own := s.function.Def.Returns.Collation
 	// The expression begins below the innermost query or logical operator that contains the call.
@@ -181,9 +182,43 @@ func (c *caller) meetsOtherCollation(s *site) (found bool) {
 			hasOtherCollation := t != nil && t.Collation != "" && t.Collation != own
 			found = found || hasOtherCollation
 		}
+		if v, ok := n.(*parse.Variable); ok && own != "" {
+			found = found || cmp.Or(c.collations[v.Name], own) != own
+		}
 		return !c.isCall(n)
 	})
 	return found
+}
+
+// checkCollation returns a server's error if a result is compared with a literal of another
+// collation. Neither takes precedence, whereas the user variable with the result would.
+func (c *caller) checkCollation(s *site) error {
+	comparison, ok := parentOf(c.sql.Tree, s.call.Span).(*parse.Binary)
+	if !ok || !slices.Contains([]string{"=", "<=>", "<>", "<", "<=", ">", ">="}, comparison.Op) {
+		return nil
+	}
+	dialect, err := c.vars.Dialect()
+	if err != nil {
+		return err
+	}
+	isLiteral := func(e parse.Expr) bool {
+		lit, ok := semantics.Unparen(e).(*parse.Literal)
+		return ok && lit.Kind == parse.LitString && lit.Introducer == ""
+	}
+	left, right := s.function.Def.Returns.Collation, dialect.Collation
+	sharesCharset := strings.HasPrefix(right, s.function.Def.Returns.Charset+"_")
+	prefersBinary := strings.HasSuffix(left, "_bin") || strings.HasSuffix(right, "_bin")
+	switch {
+	case left == right, !sharesCharset, prefersBinary:
+		return nil
+	case isLiteral(comparison.Left):
+		left, right = right, left
+	case !isLiteral(comparison.Right):
+		return nil
+	}
+	const illegalMix = 1267
+	return raise(illegalMix, "Illegal mix of collations (%s,COERCIBLE) and (%s,COERCIBLE) for operation '%s'",
+		left, right, comparison.Op)
 }
 
 func (c *caller) isCall(n parse.Node) bool { return c.functionOf(n) != nil }
@@ -310,9 +345,10 @@ func (c *caller) replaceCalls(edits *parse.Edits, root parse.Node, shift *int) (
 
 // lookup returns the expression that stands for the call at a place.
 func (c *caller) lookup(s *site, at parse.Span) (string, error) {
+	isRead := c.readings > 0 // the gateway gets the result, and not the client
 	null, err := c.resultSQL(s, datum{typ: &s.function.Def.Returns})
 	if d, isKnown := s.results[""]; isKnown && s.isConstant {
-		return c.resultSQL(s, asArgument(d, c.sql.Tree, at))
+		return c.resultSQL(s, c.inContext(d, c.sql, at, !isRead))
 	}
 	key := "''"
 	if !s.isConstant && err == nil {
@@ -332,7 +368,7 @@ func (c *caller) lookup(s *site, at parse.Span) (string, error) {
 	sql.WriteString("CASE " + key)
 	for _, known := range s.keys {
 		// The NULL in the last branch gives strings the collation of the function.
-		result, _, err := asArgument(s.results[known], c.sql.Tree, at).literal(program.General, nil, c.mariaDB)
+		result, _, err := c.inContext(s.results[known], c.sql, at, !isRead).literal(program.General, nil, c.mariaDB)
 		if err != nil {
 			return "", err
 		}
@@ -526,7 +562,7 @@ func (c *caller) call(s *site, key string) error {
 	var arguments []datum
 	var result datum
 	var err error
-	earlier := c.variablesBefore(s)
+	earlier, raised := c.variablesBefore(s), len(c.raised)
 	if s.isConstant {
 		types := make([]*catalog.Type, len(s.call.Args))
 		for i := range min(len(types), len(s.function.Def.Params)) {
@@ -547,6 +583,7 @@ func (c *caller) call(s *site, key string) error {
 		return err
 	case err != nil:
 		s.failures[key] = err
+		c.raised = c.raised[:raised]
 	case earlier != c.variablesBefore(s):
 		return refuse("a user variable before a call of function " + s.function.Def.Name + ", which assigns it")
 	default:

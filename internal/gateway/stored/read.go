@@ -43,6 +43,7 @@ type source struct {
 	typ     *catalog.Type
 	charset string // of a string in textForm
 	form    form
+	isField bool // see datum
 }
 
 // items returns the expressions that select a column.
@@ -74,7 +75,7 @@ func (s source) width() int { return len(s.items("")) }
 
 // decode returns the value that the items have selected.
 func (s source) decode(fields [][]byte) datum {
-	d := datum{typ: s.typ, data: fields[0], charset: s.charset}
+	d := datum{typ: s.typ, data: fields[0], charset: s.charset, isField: s.isField}
 	switch t := s.typ; {
 	case d.isNull():
 	case s.form == exactForm && isText(t):
@@ -272,6 +273,7 @@ func (r *Runner) read(q reading) (*rowSet, error) {
 	sources := make([]source, len(rows.columns))
 	for i, col := range rows.columns {
 		sources[i] = r.sourceOf(col, q.targets(i), dialect)
+		sources[i].isField = q.isStored || selectsColumn(tree, i)
 	}
 	sql, err := r.exactQuery(q, tree, rows.columns, sources)
 	if err == nil && sql == nil && !runsOnce {
@@ -306,6 +308,17 @@ func (r *Runner) read(q reading) (*rowSet, error) {
 	return rows, nil
 }
 
+// selectsColumn reports whether the ith value of a query may be a plain column.
+func selectsColumn(tree parse.Query, i int) bool {
+	query, _ := tree.(*parse.SelectStmt)
+	isStar := func(item parse.SelectItem) bool { return item.Star }
+	if query == nil || i >= len(query.Items) || slices.ContainsFunc(query.Items, isStar) {
+		return true
+	}
+	_, isColumn := semantics.Unparen(query.Items[i].Expr).(*parse.ColumnRef)
+	return isColumn
+}
+
 // mayBeMaterialized reports whether a server may evaluate a part of a query in spite of LIMIT 0.
 func (r *Runner) mayBeMaterialized(n parse.Node) bool {
 	switch x := n.(type) {
@@ -335,7 +348,9 @@ func (r *Runner) parseQuery(sql []byte) (parse.Query, error) {
 // store runs a query and keeps its rows.
 func (r *Runner) store(sql []byte, maxRows int) (*rowSet, error) {
 	rows := &rowSet{limit: maxRows}
+	r.readings++
 	out := r.run(Step{SQL: sql, Sink: rows})
+	r.readings--
 	if out.Err != nil {
 		rows.close()
 		return nil, out.Err
@@ -478,6 +493,11 @@ func (r *Runner) allDigits(
 	// A user variable keeps the digits as they are, which CAST does not.
 	name, err := r.hide("''", "", "")
 	variable := "@" + value.Ident(name)
+	// Beside an aggregate, MariaDB would read the variable before the assignment. MySQL rounds the
+	// value of the assignment itself.
+	if r.mariaDB {
+		return "CONCAT(" + variable + " := ", ")", err
+	}
 	return "IF((" + variable + " := ", ") IS NULL, NULL, " + variable + ")", err
 }
 
@@ -503,6 +523,9 @@ func keepsScale(e parse.Expr) bool {
 	case *parse.Binary:
 		return slices.Contains([]string{"+", "-", "*"}, x.Op) && keepsScale(x.Left) && keepsScale(x.Right)
 	case *parse.FuncCall:
+		if x.Name == "SUM" && len(x.Args) == 1 {
+			return keepsScale(x.Args[0])
+		}
 		return x.Name == "CAST" || x.Name == "MIN" || x.Name == "MAX"
 	}
 	return false
@@ -516,8 +539,15 @@ func (r *Runner) strictError(warnings []backend.Warning, further ...uint16) erro
 		errno.IncorrectValue, errno.IllegalValue, errno.DataTruncated, errno.ColumnOutOfRange, errno.InvalidLogarithm,
 		errno.GroupConcatCut, errno.ResultTooLarge, errno.MariaDBDataOverflow, errno.MariaDBBadData,
 	}
+	if r.mariaDB {
+		const invalidString, cannotConvert, jsonEnds, jsonSyntax = 1300, 1977, 4037, 4038
+		codes = append(codes, invalidString, cannotConvert, jsonEnds, jsonSyntax)
+	} else {
+		codes = append(codes, jsonOutOfRange, jsonCast)
+	}
 	i := slices.IndexFunc(warnings, func(w backend.Warning) bool {
-		return w.Level == "Warning" && (slices.Contains(codes, w.Code) || slices.Contains(further, w.Code))
+		isOwn := w.Level == "Warning" && !w.IsFromFunction
+		return isOwn && (slices.Contains(codes, w.Code) || slices.Contains(further, w.Code))
 	})
 	if i < 0 {
 		return nil

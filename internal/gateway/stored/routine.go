@@ -89,7 +89,7 @@ func (r *Runner) checkExecute(routine *plan.Routine, user *users.Account) error 
 
 // runRoutine runs the body of a routine whose parameters are set, and leaves its last warnings in
 // r.raised.
-func (f *frame) runRoutine(routine *plan.Routine) (returned bool, err error) {
+func (f *frame) runRoutine(routine *plan.Routine) error {
 	def := routine.Def
 	c := code{
 		identity: def.Kind + " " + routine.Database.Name + "." + def.Name, database: routine.Database.Name,
@@ -99,17 +99,14 @@ func (f *frame) runRoutine(routine *plan.Routine) (returned bool, err error) {
 		c.definer = def.Definer
 	}
 	raised, last := f.raised, f.session.Last()
-	last.Warnings = nil
-	f.session.SetLast(last)
-	err = f.enter(c, func() (err error) {
-		returned, err = f.runBody()
-		return err
-	})
-	f.raised = raised
-	if err == nil {
-		f.warn(f.session.Last().Warnings...)
+	if !f.mariaDB { // there, a procedure can read the condition for which a handler has called it
+		last.Warnings = nil
+		f.session.SetLast(last)
 	}
-	return returned, err
+	err := f.enter(c, f.runBody)
+	f.raised = raised
+	f.passConditions(def.Name, err)
+	return err
 }
 
 // callFunction returns the result of a function. used has the tables of the statement that calls
@@ -127,8 +124,12 @@ func (r *Runner) callFunction(function *plan.Routine, arguments []datum, used []
 		}
 	}
 	err = r.partOfStatement("stored function", used, func() error {
-		returned, err := f.runRoutine(function)
-		if err == nil && !returned {
+		raised := len(r.raised)
+		err := f.runRoutine(function)
+		for i := raised; err == nil && i < len(r.raised); i++ {
+			r.raised[i].IsFromFunction = true
+		}
+		if err == nil && !f.hasResult {
 			return raise(errno.EndedWithoutReturn, "FUNCTION %s ended without RETURN", function.Def.Name)
 		}
 		return err
@@ -168,7 +169,7 @@ func (r *Runner) compound(st Statement, db *catalog.Database) (wire.OK, error) {
 	defer f.release()
 	f.results, _ = st.Sink.(Results)
 	affected := r.rowsOfCalls
-	_, err = f.runBody()
+	err = f.runBody()
 	r.raised = r.session.Last().Warnings
 	return r.endOfCall(affected), err
 }
@@ -257,7 +258,7 @@ func (f *frame) call(s *program.SQL, call *parse.CallStmt, procedure *plan.Routi
 			return err
 		}
 	}
-	if _, err := callee.runRoutine(procedure); err != nil {
+	if err := callee.runRoutine(procedure); err != nil {
 		return err
 	}
 	return f.returnParameters(callee, procedure.Def, targets, marks)
@@ -338,7 +339,6 @@ func (f *frame) checkWithin(tree parse.Statement) error {
 		if x.Name.Name == "" {
 			return commits
 		}
-		return refuse("a savepoint in a " + f.within)
 	case *parse.PrepareStmt, *parse.ExecuteStmt, *parse.DeallocateStmt:
 		return raise(errno.NotInFunction, "Dynamic SQL is not allowed in stored function or trigger")
 	default:

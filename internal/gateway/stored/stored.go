@@ -70,6 +70,8 @@ type Outcome struct {
 	Wrote bool
 	// OutlastsRollback is true if it may have changed a table without transactions.
 	OutlastsRollback bool
+	// Plan is that of the statement, or nil if the session has run it without one.
+	Plan *plan.Plan
 }
 
 // Last has the values of LAST_INSERT_ID(), ROW_COUNT() and FOUND_ROWS(), and the warnings.
@@ -101,6 +103,8 @@ type Statement struct {
 	Sink exec.Sink
 	// Placeholders describes the arguments of a CALL that were placeholders, by position.
 	Placeholders map[int]Placeholder
+	// isRowByRow is true if a write must raise its conditions in the order of its rows and columns.
+	isRowByRow bool
 	// AcceptsResults is false if the client cannot receive several results.
 	AcceptsResults bool
 }
@@ -149,12 +153,20 @@ type Runner struct {
 	hasSkippedHandler bool
 	// raised has the warnings of the running instruction.
 	raised []backend.Warning
+	// failed has the conditions of a nested Run that has failed. The session keeps only its error.
+	failed []backend.Warning
+	// savepoints has the names of those that the innermost function or trigger has set, and
+	// savepointLevel counts the running functions and triggers.
+	savepoints     []string
+	savepointLevel int
 	// hidden has the user variables in use for values; see hide.
 	hidden []string
 	// sentHidden has those that the session's connections may have, also from earlier statements.
 	sentHidden map[string]bool
 	// userChanges counts the running programs whose definer is not the user who has invoked them.
 	userChanges int
+	// readings counts the running queries whose values the gateway reads.
+	readings int
 	// idleSteps counts the instructions since the last statement on a server.
 	idleSteps int
 	// rowsOfCalls adds up the rows that the statements of all code have changed.
@@ -163,6 +175,10 @@ type Runner struct {
 	// These last until the outermost Run returns.
 	programs map[any]*program.Program
 	definers map[string]*users.Account
+	// collations has the collation of each hidden variable that has a string.
+	collations map[string]string
+	// signals has the latest conditions of SIGNAL.
+	signals []signaled
 	// writes counts the statements with which functions and triggers have written each
 	// "database.table".
 	writes map[string]int
@@ -188,7 +204,7 @@ func (r *Runner) Run(st Statement) (ok wire.OK, warnings []backend.Warning, err 
 	}
 	if r.depth == 0 {
 		r.programs, r.definers = map[any]*program.Program{}, map[string]*users.Account{}
-		r.writes = map[string]int{}
+		r.writes, r.collations = map[string]int{}, map[string]string{}
 		r.hasSignaled, r.hasSkippedHandler, r.locksReads = false, false, false
 	}
 	wasInTxn := r.back.Tx.Open() || !r.back.Tx.Autocommit
@@ -201,6 +217,7 @@ func (r *Runner) Run(st Statement) (ok wire.OK, warnings []backend.Warning, err 
 		r.depth--
 		if r.depth == 0 {
 			r.programs, r.definers, r.writes = nil, nil, nil
+			r.collations, r.signals, r.failed = nil, nil, nil
 		}
 	}()
 	restoreLimit, err := r.vars.KeepConditions()
@@ -229,6 +246,10 @@ func (r *Runner) Run(st Statement) (ok wire.OK, warnings []backend.Warning, err 
 			err = errcode.Wrap(errcode.TxnRolledBack, err, "a procedure could not handle an error of the gateway")
 		}
 	}
+	if err != nil {
+		r.addFailure(conditionOfError(err))
+		r.failed = r.raised
+	}
 	ok.Warnings = uint16(len(r.raised))
 	return ok, r.raised, err
 }
@@ -247,9 +268,13 @@ func (r *Runner) run(step Step) Outcome {
 	if out.OutlastsRollback {
 		r.lastingWrites++
 	}
-	if out.Err == nil && out.OK.Warnings > 0 {
+	switch {
+	case out.Err != nil && r.failed != nil:
+		r.warn(r.failed...)
+	case out.Err != nil, out.OK.Warnings > 0:
 		r.warn(r.session.Last().Warnings...)
 	}
+	r.failed = nil
 	return out
 }
 
@@ -262,6 +287,9 @@ func (r *Runner) warn(list ...backend.Warning) {
 		deprecations := []uint16{errno.DeprecatedSyntax, errno.DeprecatedFeature,
 			deprecatedCharset, deprecatedCollation}
 		if len(r.raised) < backend.MaxWarnings && !slices.Contains(deprecations, w.Code) {
+			if r.mariaDB && w.Code == errno.IncorrectValue { // MySQL has no state for it
+				w.State = cmp.Or(w.State, stateOf(errno.TruncatedValue))
+			}
 			w.State = cmp.Or(w.State, stateOf(w.Code))
 			r.raised = append(r.raised, w)
 		}
@@ -405,8 +433,12 @@ func (r *Runner) programOf(identity any, parse func() (*program.Program, error))
 func (r *Runner) partOfStatement(kind string, used []string, run func() error) error {
 	within, outer, last := r.within, r.used, r.session.Last()
 	r.within, r.used = kind, slices.Concat(r.used, used)
+	defer r.beginSavepointLevel()()
 	defer func() {
 		r.within, r.used = within, outer
+		if kind == "trigger" { // a server does not restore it, so the next trigger sees it
+			last.RowCount = r.session.Last().RowCount
+		}
 		r.session.SetLast(last)
 	}()
 	return run()

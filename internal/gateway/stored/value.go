@@ -28,6 +28,9 @@ type datum struct {
 	// TIMESTAMP it has the seconds since the epoch, if data means an earlier time because clocks
 	// were set back.
 	number []byte
+	// isField is true for the value of a variable or column. A server copies some of those to
+	// another type differently than the result of an expression.
+	isField bool
 }
 
 func typeNamed(sql string) *catalog.Type { return new(catalog.ParseType(sql, "")) }
@@ -102,6 +105,10 @@ func (d datum) literal(use program.Use, column *catalog.Type, mariaDB bool) (sql
 		adoptsColumn := use == program.Compared && agreesWithColumn
 		return d.stringSQL(), use == program.Stored || use == program.Operand || adoptsColumn, nil
 	case t.Kind == value.KindJSON && !d.isNull():
+		becomesTime := use == program.Stored && column != nil && isTemporal(column)
+		if becomesTime && d.isField {
+			return "", false, refuse("a JSON variable or column that is assigned to a date or time")
+		}
 		sql, err := exact.AppendLiteral(nil, d.data, t)
 		return string(sql), true, err
 	case t.Kind == value.KindJSON:
@@ -204,7 +211,8 @@ func (d datum) numberSQL(use program.Use, column *catalog.Type, asNumber bool) (
 		text += "e0" // otherwise it is a DECIMAL
 	}
 	mayBecomeText := !asNumber && use != program.Compared
-	storesInLongString := use == program.Stored && column != nil && maxBytes(column) >= 0
+	copiesField := use == program.Stored && d.isField
+	storesInLongString := copiesField && column != nil && maxBytes(column) >= 0
 	switch {
 	case t.Zerofill && mayBecomeText && !d.isNull():
 		return "", refuse("a ZEROFILL value that may be used as a string")
@@ -214,10 +222,14 @@ func (d datum) numberSQL(use program.Use, column *catalog.Type, asNumber bool) (
 		return d.bits(), nil
 	case isFloating(t) && strings.Contains(t.SQL, ",") && mayBecomeText: // it is printed with its scale
 		return fmt.Sprintf("ROUND(CAST(%s AS DOUBLE), %d)", text, t.Scale), nil
+	case t.Kind == value.KindFloat && storesInLongString:
+		return "CONCAT(CAST(" + text + " AS FLOAT))", nil
 	case t.Kind == value.KindFloat && (mayBecomeText || d.isNull()): // it is printed with six digits
 		return "CAST(" + text + " AS FLOAT)", nil
 	case isPlain:
 		return text, nil
+	case isFloating(t) && !d.isNull(): // where MySQL needs an integer, it would truncate a CAST
+		return "(" + text + ")", nil
 	case isFloating(t):
 		return "CAST(" + text + " AS DOUBLE)", nil
 	case t.Kind == value.KindDecimal:
@@ -251,7 +263,18 @@ func (d datum) timeSQL(use program.Use, column *catalog.Type, mariaDB bool) (str
 		sql, err := exact.AppendWithOffset(nil, d.number)
 		return string(sql), err
 	}
+	// MySQL copies a DATE into an integer with the digits of a time.
+	copiesDate := use == program.Stored && d.isField && t.Kind == value.KindDate
+	isToInteger := column != nil && isInteger(column)
+	digits := strings.NewReplacer("-", "", ":", "", " ", "").Replace
+	if copiesDate && isToInteger && !mariaDB {
+		return digits(string(d.data)) + "000000", nil
+	}
 	// A strict server rejects the typed literal of a zero date, which a variable can still have.
+	isNumber := use == program.Operand || use == program.Stored && takesNumber(column)
+	if isNumber && t.Kind != value.KindTime && !exact.Comparable(d.data, t) {
+		return digits(string(d.data)), nil
+	}
 	hasSameKind := column != nil && column.Kind == t.Kind
 	if hasSameKind || !exact.Comparable(d.data, t) {
 		return "'" + string(d.data) + "'", nil

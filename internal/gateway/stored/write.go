@@ -31,6 +31,12 @@ type row struct {
 	before, after []datum
 	// isWritten is true for the columns that the statement for this row must name.
 	isWritten []bool
+	// isFromTrigger is true for the columns that a trigger has assigned.
+	isFromTrigger []bool
+	// event is "INSERT" or "UPDATE" once the row gets new values.
+	event string
+	// unconverted has the columns whose values are left for the server to convert, in their order.
+	unconverted []int
 	// mayChange is true while BEFORE triggers run.
 	mayChange bool
 	// isSkipped is true if IGNORE has kept an UPDATE from storing after.
@@ -55,6 +61,13 @@ type writer struct {
 	key      []int  // the columns that identify a row; may be nil for an INSERT
 	triggers []trigger
 	ignores  bool
+	// isStrict is true if a value that does not fit its column is an error.
+	isStrict bool
+	// isObserved is true if code can tell at which value the write has failed.
+	isObserved bool
+	// leavesTraces is true if a trigger may assign a user variable, which no rollback restores.
+	leavesTraces bool
+	auto         int // the AUTO_INCREMENT column of an INSERT, or -1
 	// isNeeded is true for the columns whose values the gateway must know.
 	isNeeded []bool
 	totals
@@ -73,26 +86,19 @@ func (r *Runner) write(st Statement, op *plan.Interpret) (wire.OK, error) {
 	w := &writer{
 		Runner: r, st: st, op: op, sql: program.NewSQL(st.SQL, tree, noVariables), def: target.Def,
 		table: value.Ident(target.Database.Name) + "." + value.Ident(target.Def.Name), key: keyOf(st.Plan, target),
-		isNeeded: make([]bool, len(target.Def.Columns)),
+		isNeeded: make([]bool, len(target.Def.Columns)), auto: -1,
 	}
 	var run func() error
-	var events []string
 	returns := false
 	switch x := tree.(type) {
 	case *parse.InsertStmt:
-		w.ignores, returns, events = x.Ignore, x.Returning != nil, []string{"INSERT"}
-		if x.Replace {
-			events = append(events, "DELETE")
-		}
-		if x.OnDuplicate != nil {
-			events = append(events, "UPDATE")
-		}
+		w.ignores, returns = x.Ignore, x.Returning != nil
 		run = func() error { return w.insert(x) }
 	case *parse.UpdateStmt:
-		w.ignores, returns, events = hasIgnore(x.Options), x.Returning != nil, []string{"UPDATE"}
+		w.ignores, returns = hasIgnore(x.Options), x.Returning != nil
 		run = func() error { return w.update(x) }
 	case *parse.DeleteStmt:
-		w.ignores, returns, events = hasIgnore(x.Options), x.Returning != nil, []string{"DELETE"}
+		w.ignores, returns = hasIgnore(x.Options), x.Returning != nil
 		run = func() error { return w.delete(x) }
 	}
 	if returns {
@@ -102,17 +108,21 @@ func (r *Runner) write(st Statement, op *plan.Interpret) (wire.OK, error) {
 	if st.Plan.Env.VSchema.RoutedTo(target.Database.Name, w.def.Name) != "" {
 		return wire.OK{}, refuse("a write through a routing rule to table " + w.def.Name + ", which has a rule too")
 	}
-	if err := w.loadTriggers(events); err != nil {
+	if err := w.loadTriggers(eventsOf(tree)); err != nil {
 		return wire.OK{}, err
 	}
 	defer r.asExpression()()
+	// The queries that call its functions lack some of its tables.
+	defer func(outer []string) { r.used = outer }(r.used)
+	r.used = slices.Concat(r.used, st.Plan.Tables)
 	dialect, err := r.vars.Dialect()
 	if err != nil {
 		return wire.OK{}, err
 	}
 	defer func(outer bool) { r.isInStrictWrite = outer }(r.isInStrictWrite)
-	isStrict := !r.mariaDB && !w.ignores && dialect.IsStrict()
-	r.isInStrictWrite = r.isInStrictWrite || isStrict
+	w.isStrict = !w.ignores && dialect.IsStrict()
+	w.isObserved = st.isRowByRow || r.within != "" && r.handlers > 0
+	r.isInStrictWrite = r.isInStrictWrite || w.isStrict && !r.mariaDB
 	earlierID := r.session.Last().InsertID
 	err = r.atomically(true, func() error {
 		w.totals = totals{}
@@ -122,6 +132,23 @@ func (r *Runner) write(st Statement, op *plan.Interpret) (wire.OK, error) {
 		return wire.OK{}, err
 	}
 	return w.response(tree, earlierID), nil
+}
+
+// eventsOf returns the events whose triggers a write can fire.
+func eventsOf(tree parse.Statement) []string {
+	switch x := tree.(type) {
+	case *parse.InsertStmt:
+		if x.Replace {
+			return []string{"INSERT", "DELETE"}
+		}
+		if x.OnDuplicate != nil {
+			return []string{"INSERT", "UPDATE"}
+		}
+		return []string{"INSERT"}
+	case *parse.UpdateStmt:
+		return []string{"UPDATE"}
+	}
+	return []string{"DELETE"}
 }
 
 // keyOf returns the columns that identify a row on all shards, or nil.
@@ -182,6 +209,7 @@ func (w *writer) loadTriggers(events []string) error {
 			return err
 		}
 		w.triggers = append(w.triggers, trigger{def, p})
+		w.leavesTraces = w.leavesTraces || w.reachesFurther(trigger{def, p})
 		for _, v := range p.Columns {
 			w.isNeeded[v.Index] = true
 		}
@@ -189,14 +217,28 @@ func (w *writer) loadTriggers(events []string) error {
 	return nil
 }
 
+// reachesFurther reports whether a trigger may use a user variable, a view or other stored code.
+func (w *writer) reachesFurther(t trigger) bool {
+	db, tokens := w.op.Target.Database, parse.Lexemes([]byte(t.Body), t.program.Mode)
+	for i, token := range tokens {
+		table := db.Table(token.Name)
+		isRoutine := db.Function(token.Name) != nil || token.Word == "CALL"
+		isOtherDatabase := tokens.At(i+1).Word == "." && w.st.Plan.Env.VSchema.Database(token.Name) != nil
+		hasCode := table != nil && (table.View != nil || len(table.AllTriggers()) > 0)
+		namesOtherCode := isRoutine || isOtherDatabase || hasCode
+		if token.Variable != "" || namesOtherCode {
+			return true
+		}
+	}
+	return false
+}
+
 func (w *writer) hasTriggers(timing, event string) bool {
 	return slices.ContainsFunc(w.triggers, func(t trigger) bool { return t.Timing == timing && t.Event == event })
 }
 
-// fire runs the triggers for a row. As on a server, their warnings are dropped.
+// fire runs the triggers for a row. As on a server, they pass on conditions only if they fail.
 func (w *writer) fire(timing, event string, r *row) error {
-	raised := w.raised
-	defer func() { w.raised = raised }()
 	r.mayChange = timing == "BEFORE"
 	for _, t := range w.triggers {
 		if t.Timing != timing || t.Event != event {
@@ -209,11 +251,14 @@ func (w *writer) fire(timing, event string, r *row) error {
 			identity: t.Trigger, database: db.Name, program: t.program, sqlMode: t.SQLMode, charsets: t.Charsets,
 			definer: t.Definer,
 		}
-		err := w.partOfStatement("trigger", w.st.Plan.Tables, func() error {
-			return w.enter(c, func() error {
-				_, err := f.runBody()
-				return err
-			})
+		err := w.partOfStatement("trigger", nil, func() error {
+			raised := w.raised
+			err := w.enter(c, f.runBody)
+			w.raised = raised
+			if err != nil {
+				f.passConditions(t.Name, err)
+			}
+			return err
 		})
 		f.release()
 		if err != nil {
@@ -226,28 +271,19 @@ func (w *writer) fire(timing, event string, r *row) error {
 func (w *writer) newRow() *row {
 	n := len(w.def.Columns)
 	r := &row{before: make([]datum, n), after: make([]datum, n), isWritten: make([]bool, n)}
+	r.isFromTrigger = make([]bool, n)
 	for i := range n {
 		r.before[i].typ, r.after[i].typ = &w.def.Columns[i].Type, &w.def.Columns[i].Type
 	}
 	return r
 }
 
-// store gives a column of the new row a value. One that the gateway need not know is left for the
-// server to convert.
-func (w *writer) store(r *row, column int, d datum) (err error) {
-	if w.isNeeded[column] {
-		c := &w.def.Columns[column]
-		if d, err = w.convert(d, destination{name: c.Name, typ: &c.Type, ignores: w.ignores}); err != nil {
-			return err
-		}
-	}
-	r.assign(column, d)
-	return nil
-}
-
 // defaultOf returns the default of a column, or NULL if it has none.
 func (w *writer) defaultOf(column int) (datum, error) {
 	c := &w.def.Columns[column]
+	if c.Default == "" && c.Kind == value.KindEnum && !c.Nullable {
+		return intDatum(1), nil // the first member
+	}
 	if c.Default == "" {
 		return datum{}, nil
 	}

@@ -219,7 +219,7 @@ CREATE TRIGGER line_up AFTER UPDATE ON line FOR EACH ROW INSERT INTO trail (what
 -- The failures use up different numbers of the IDs of trail, so they come last.
 INSERT INTO account (id, email) VALUES (30, 'y'), (31, 'z')
 INSERT INTO account (id, email) VALUES (22, 's'), (30, 't')
-@refused UPDATE IGNORE account SET email = 'same' ORDER BY id
+@mariadb @refused UPDATE IGNORE account SET email = 'same' ORDER BY id
 
 @section cascades fire no trigger
 CREATE TABLE project (id int PRIMARY KEY) /*!999999 SHARD BY (id) */

@@ -154,7 +154,7 @@ func TestGatewaysRunRoutines(t *testing.T) {
 		"BEGIN PREPARE s FROM @text; EXECUTE s; END":           "",
 		"BEGIN XA START 'x'; DELETE FROM a; END":               "XA",
 		"SELECT id FROM a USING NEWER SYNTAX":                  "NEWER",
-		"FOR r IN (SELECT * FROM a) DO DELETE FROM b; END FOR": "FOR",
+		"FOR r IN (SELECT 7 FROM a) DO DELETE FROM b; END FOR": "row variable",
 	} {
 		err := s.CheckDDL("shop", []string{"CREATE PROCEDURE p() " + body}, noRows)
 		_, named, isRefused := strings.Cut(fmt.Sprint(err), "gateways cannot run")

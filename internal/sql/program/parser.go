@@ -26,6 +26,10 @@ func OfRoutine(db *catalog.Database, r *catalog.Routine) (*Program, error) {
 	}
 	p := newParser(db, r.Body, r.SQLMode, r.Charsets)
 	for i := range r.Params {
+		// The catalog has only the first words of ROW and TYPE OF.
+		if base := r.Params[i].Base; base == "row" || base == "type" {
+			p.refuse("parameter %s, whose type is ROW or TYPE OF", r.Params[i].Name)
+		}
 		p.declare(r.Params[i].Name, &r.Params[i].Type)
 	}
 	return p.parse()
@@ -96,7 +100,7 @@ type parser struct {
 // declared is a name in scope. Each kind of object has its own namespace.
 type declared struct {
 	name   string
-	object any // a *Variable, a *Cursor, a Match, or the Stmt that has the label
+	object any // a *Variable, a record, a *Cursor, a Match, or the Stmt that has the label
 }
 
 func newParser(db *catalog.Database, body, sqlMode string, charsets catalog.CodeCharsets) *parser {
@@ -183,8 +187,14 @@ func (p *parser) declare(name string, t *catalog.Type) *Variable {
 // variable returns the variable that [row.]name denotes, or nil.
 func (p *parser) variable(row, name string) *Variable {
 	if row == "" {
+		if p.record(name) != nil {
+			p.refuse("the use of row variable %s as a whole", name)
+		}
 		v, _ := find[*Variable](p, name)
 		return v
+	}
+	if fields := p.record(row); fields != nil {
+		return p.field(fields, row, name)
 	}
 	storage, isRow := map[string]Storage{"NEW": NewRow, "OLD": OldRow}[strings.ToUpper(row)]
 	if !isRow || p.table == nil {
@@ -246,11 +256,13 @@ func (p *parser) sql(text string) *SQL {
 	return s
 }
 
-func (p *parser) expression(t parse.Cursor) *SQL {
-	s := p.sql("SELECT " + p.text(t))
+func (p *parser) expression(t parse.Cursor) *SQL { return p.expressionOf(p.text(t)) }
+
+func (p *parser) expressionOf(text string) *SQL {
+	s := p.sql("SELECT " + text)
 	query, ok := s.Tree.(*parse.SelectStmt)
 	if !ok || len(query.Items) != 1 || query.Items[0].Expr == nil {
-		p.refuse("the expression %.40q", t.Text(p.src))
+		p.refuse("the expression %.40q", text)
 	}
 	return s
 }
@@ -296,7 +308,7 @@ func (p *parser) statement() Stmt {
 	case t.Accept("RETURN"):
 		return &Return{p.expression(t.Until(";"))}
 	case t.Accept("OPEN"):
-		return &Open{need[*Cursor](p)}
+		return p.open(need[*Cursor](p))
 	case t.Accept("CLOSE"):
 		return &Close{need[*Cursor](p)}
 	case t.Accept("FETCH"):
@@ -307,7 +319,9 @@ func (p *parser) statement() Stmt {
 		return p.getDiagnostics()
 	case t.Is("SET"):
 		return p.set()
-	case t.Is("FOR", "XA", "GOTO"):
+	case t.Accept("FOR"):
+		return p.forLoop(label)
+	case t.Is("XA", "GOTO"):
 		p.refuse("the statement %s", t.At(0).Word)
 		return nil
 	}
@@ -383,18 +397,24 @@ func (p *parser) declaration(b *Block) {
 		p.names = append(p.names, declared{name, p.match()})
 	case "CURSOR":
 		name := t.Take(2)[0].Name
-		if !t.Accept("FOR") {
-			p.refuse("a cursor with parameters")
-		}
-		c := &Cursor{Index: p.out.Cursors, Query: p.sql(p.text(t.Until(";")))}
-		if _, isQuery := c.Query.Tree.(parse.Query); !isQuery {
-			p.refuse("the query of cursor %s", name)
-		}
-		p.out.Cursors++
+		outer := len(p.names)
+		params := p.typedNames(t.Group())
+		p.expect("FOR")
+		c := p.cursor(t.Until(";"))
+		c.Params, p.names = params, p.names[:outer]
 		b.Cursors, p.names = append(b.Cursors, c), append(p.names, declared{name, c})
 	default:
 		b.Declarations = append(b.Declarations, p.variables(t.Until(";")))
 	}
+}
+
+func (p *parser) cursor(query parse.Cursor) *Cursor {
+	c := &Cursor{Index: p.out.Cursors, Query: p.sql(p.text(query))}
+	if _, isQuery := c.Query.Tree.(parse.Query); !isQuery {
+		p.refuse("a cursor for %.40q", c.Query.Text)
+	}
+	p.out.Cursors++
+	return c
 }
 
 // variables parses DECLARE for variables.
@@ -402,6 +422,12 @@ func (p *parser) variables(t parse.Cursor) (d Declaration) {
 	var names []string
 	for more := true; more; more = t.Accept(",") {
 		names = append(names, t.Next().Name)
+	}
+	if t.Accept("ROW") {
+		for _, name := range names {
+			d.Variables = append(d.Variables, p.rowVariable(name, t)...)
+		}
+		return d
 	}
 	typ := p.dataType(t.Through("DEFAULT"))
 	// The new variables hide outer ones only after their default.
@@ -415,13 +441,16 @@ func (p *parser) variables(t parse.Cursor) (d Declaration) {
 }
 
 func (p *parser) dataType(t parse.Cursor) *catalog.Type {
+	if t.Accept("TYPE", "OF") {
+		return p.anchoredType(t)
+	}
 	text := []byte("CREATE TABLE t (c " + t.Text(p.src) + ")")
 	tree, _ := parse.Parse(text, p.out.Mode) // an error leaves no definition
 	var defs []*parse.ColumnDef
 	if x, ok := tree.(*parse.DDLStmt); ok && x.Table != nil && len(x.Opaque) == 0 {
 		defs = parse.ElementsOf[*parse.ColumnDef](x.Table.Elements)
 	}
-	if len(defs) != 1 || t.Is("TYPE", "ROW") {
+	if len(defs) != 1 || t.Is("ROW") {
 		p.refuse("a variable of the type %.40s", t.Text(p.src))
 		return &catalog.Type{}
 	}
@@ -480,8 +509,8 @@ func (p *parser) fetch() Stmt {
 	_ = p.tokens.Accept("NEXT", "FROM") || p.tokens.Accept("FROM")
 	f := &Fetch{Cursor: need[*Cursor](p)}
 	p.expect("INTO")
-	for more := true; more; more = p.tokens.Accept(",") {
-		f.Into = append(f.Into, need[*Variable](p))
+	for _, name := range p.tokens.Until(";").Items() {
+		f.Into = append(f.Into, p.receivers(name)...)
 	}
 	if p.err == nil {
 		f.Cursor.Fetches = append(f.Cursor.Fetches, f.Into)
@@ -522,10 +551,11 @@ func (p *parser) getDiagnostics() Stmt {
 			p.refuse("the item %.40q of GET DIAGNOSTICS", item.Text(p.src))
 			return nil
 		}
-		// SHOW WARNINGS, from which the gateway has the conditions, lacks these.
-		if name := item[2].Word; name == "ROW_NUMBER" || strings.HasSuffix(name, "CLASS_ORIGIN") {
-			p.refuse("the item %s of GET DIAGNOSTICS", name)
+		// A shard counts only its own rows, and SHOW WARNINGS lacks the item.
+		if item[2].Word == "ROW_NUMBER" {
+			p.refuse("the item ROW_NUMBER of GET DIAGNOSTICS")
 		}
+		p.out.ReadsConditions = p.out.ReadsConditions || item[2].Word != "ROW_COUNT"
 		g.Items = append(g.Items, DiagnosticsItem{p.target(item[0]), item[2].Word})
 	}
 	return g
@@ -613,11 +643,13 @@ func (p *parser) selectInto(s *SQL, into *parse.Into) Stmt {
 		p.refuse("the statement %.40q", s.Text)
 	}
 	for _, name := range names {
-		if name[0].Variable == "" && p.variable("", name[0].Name) == nil {
-			p.refuse("an assignment to %.40q", name[0].Name)
-			return nil
+		if user := name.At(0).Variable; user != "" {
+			x.Into = append(x.Into, Target{User: user})
+			continue
 		}
-		x.Into = append(x.Into, p.target(name[0]))
+		for _, v := range p.receivers(name) {
+			x.Into = append(x.Into, Target{Variable: v})
+		}
 	}
 	return x
 }

@@ -25,6 +25,10 @@ type Program struct {
 	// UsesCollation is false if the program is known to give the same results under any
 	// collation_connection.
 	UsesCollation bool
+	// ReadsConditions is true if GET DIAGNOSTICS reads more than the row count.
+	ReadsConditions bool
+	// Anchors has the tables from which variables take their types.
+	Anchors []*catalog.Table
 	// ReturnsRows is true if a statement can send a result set to the client.
 	ReturnsRows bool
 }
@@ -45,6 +49,8 @@ type Variable struct {
 	Type    *catalog.Type
 	Storage Storage
 	Index   int // in Program.Locals, or in the columns of the trigger's table
+	// IsCounter is true for the variable and the bound of a FOR loop, which cannot be NULL.
+	IsCounter bool
 }
 
 // Target receives a value. It is a Variable, or else the user variable named User.
@@ -67,7 +73,7 @@ type Block struct {
 	Body         List
 }
 
-// Declaration is DECLARE for variables. A server evaluates Default once for each variable.
+// Declaration is DECLARE for variables. MySQL evaluates Default for each, and MariaDB once.
 type Declaration struct {
 	Variables []*Variable
 	Default   *SQL // may be nil
@@ -75,8 +81,9 @@ type Declaration struct {
 
 // Cursor is a declared cursor.
 type Cursor struct {
-	Index int // below Program.Cursors
-	Query *SQL
+	Index  int // below Program.Cursors
+	Query  *SQL
+	Params []*Variable
 	// Fetches has the variables of each FETCH from the cursor.
 	Fetches [][]*Variable
 }
@@ -97,13 +104,22 @@ type If struct {
 	NeedsMatch bool
 }
 
-// Loop is LOOP, WHILE or REPEAT. At most one of While and Until is set.
+// Loop is LOOP, WHILE, REPEAT, or FOR over numbers. At most one of While and Until is set.
 type Loop struct {
 	While, Until *SQL
 	Body         List
+	// Step follows each round of FOR, also after ITERATE. It is nil for the others.
+	Step *Assign
 }
 
-// Jump is LEAVE or ITERATE. Target is a *Block or a *Loop.
+// CursorLoop is FOR over a cursor. Open also assigns the cursor's parameters.
+type CursorLoop struct {
+	Open  List
+	Fetch *Fetch
+	Body  List
+}
+
+// Jump is LEAVE or ITERATE. Target is a *Block, a *Loop or a *CursorLoop.
 type Jump struct {
 	Target   Stmt
 	Iterates bool
@@ -179,3 +195,4 @@ func (*SelectInto) stmt()     {}
 func (*Signal) stmt()         {}
 func (*GetDiagnostics) stmt() {}
 func (*Plain) stmt()          {}
+func (*CursorLoop) stmt()     {}

@@ -79,9 +79,9 @@ func TestMostSpecificHandler(t *testing.T) {
 
 func TestRefusalsNameTheConstruct(t *testing.T) {
 	for body, want := range map[string]string{
-		"FOR i IN 1 .. 3 DO DO i; END FOR":                             "FOR",
-		"BEGIN DECLARE r ROW TYPE OF t; END":                           "ROW TYPE OF",
-		"BEGIN DECLARE c CURSOR (k INT) FOR SELECT k; END":             "parameters",
+		"FOR r IN (SELECT id + 1 AS n FROM t) DO DO r.n; END FOR":      "id + 1",
+		"BEGIN DECLARE r, s ROW TYPE OF t; SET r = s; END":             "as a whole",
+		"BEGIN DECLARE x TYPE OF gone.c; END":                          "gone",
 		"GET DIAGNOSTICS CONDITION 1 v = ROW_NUMBER":                   "ROW_NUMBER",
 		"HANDLER t READ `PRIMARY` = (v)":                               "HANDLER",
 		strings.Repeat("BEGIN ", 1000) + strings.Repeat("END; ", 1000): "nested",
@@ -102,6 +102,8 @@ func FuzzParse(f *testing.F) {
 		"DECLARE CONTINUE HANDLER FOR NOT FOUND, 1062 RESIGNAL SET MESSAGE_TEXT = x; OPEN c; FETCH c INTO x; " +
 		"b: REPEAT CASE x WHEN 1 THEN ITERATE b; ELSE LEAVE a; END CASE; UNTIL y END REPEAT b; " +
 		"SELECT 1, 2 INTO x, @y; GET STACKED DIAGNOSTICS CONDITION 1 @z = MYSQL_ERRNO; SET NEW.v = 1, @a = OLD.v; END")
+	f.Add("BEGIN DECLARE r ROW (a TYPE OF t.v); DECLARE c CURSOR (k INT) FOR SELECT *, k FROM t; " +
+		"FOR i IN REVERSE 1..r.a DO FOR s IN c(i) DO SELECT s.v INTO r; END FOR; END FOR; END")
 	db := testDatabase()
 	f.Fuzz(func(t *testing.T, body string) {
 		p, err := OfTrigger(db, db.Table("t"), &catalog.Trigger{Timing: "BEFORE", Event: "UPDATE", Body: body})

@@ -166,6 +166,9 @@ func (f *refFinder) noteLimit(limit *parse.Limit) {
 }
 
 func (f *refFinder) noteOperator(x *parse.Binary) {
+	if _, addsToDate := x.Right.(*parse.Interval); addsToDate {
+		return
+	}
 	switch x.Op {
 	case "=", "<=>", "<>", "<", "<=", ">", ">=":
 		f.noteCompared(x.Left, x.Right)

@@ -17,7 +17,8 @@ type scope struct {
 	// These are indexes of the first table that may be read, written, or read by a called function.
 	firstRead, firstWritten, firstReadByCall int
 
-	returns *dataType // of a function
+	recursion string    // a statement with which a procedure calls itself
+	returns   *dataType // of a function
 	// isPure forbids all effects. isNested forbids what functions and triggers may not do.
 	isPure, isNested bool
 	isHandler        bool
@@ -75,6 +76,11 @@ func (s scope) block(most int, last func(scope) string) string {
 		text += script.Optional("DECLARE " + v.name + " " + v.sql + initial + "; ")
 		s, declared = s.with(v), append(declared, v.name)
 	}
+	// No handler catches the error of a default if its own block has one for it.
+	end := "END"
+	if s.isPure {
+		text, end = text+"BEGIN ", "END; END"
+	}
 	conditions := list("SQLEXCEPTION|SQLEXCEPTION|SQLEXCEPTION|SQLWARNING|NOT FOUND|1062|1048, 1264|1644|1172|" +
 		"SQLSTATE '23000'|SQLSTATE '45000'|SQLSTATE '22001', SQLSTATE '01000'")
 	for s.depth < 3 && len(conditions) > 0 && s.chance(45) {
@@ -85,9 +91,9 @@ func (s scope) block(most int, last func(scope) string) string {
 	}
 	if last == nil {
 		s.blocks = append(slices.Clone(s.blocks), label)
-		return text + s.statements(most) + "END"
+		return text + s.statements(most) + end
 	}
-	return text + s.statements(most) + last(s) + "; END"
+	return text + s.statements(most) + last(s) + "; " + end
 }
 
 func (s scope) handler() string {
@@ -99,6 +105,11 @@ func (s scope) handler() string {
 	area := s.oneOf("", "CURRENT ", "STACKED ")
 	if s.IsMariaDB {
 		area = ""
+	}
+	// On MySQL, a DECLARE empties the current diagnostics area.
+	if s.chance(40) {
+		return "BEGIN GET " + area + "DIAGNOSTICS CONDITION 1 @e = MYSQL_ERRNO, @o = CLASS_ORIGIN; " +
+			fmt.Sprintf("SET @trace = CONCAT_WS(' ', @trace, 'h%d', @e, IF(@o <> '', 'o', NULL)); END", s.next())
 	}
 	// Only the messages of SIGNAL are the same everywhere.
 	return "BEGIN DECLARE e INT; DECLARE state CHAR(5); DECLARE message TEXT; GET " + area +
@@ -115,7 +126,7 @@ func (s scope) statement() string {
 		option{when(hasTargets, 8), s.selectInto},
 		option{when(hasEffects, 8), s.setUserVariable},
 		option{when(hasEffects, 4), s.log},
-		option{when(hasEffects, 14), func() string { return s.write() + s.rowCount() }},
+		option{when(hasEffects, 14), s.countedWrite},
 		option{when(hasEffects && len(s.callable()) > 0, 10), func() string {
 			return s.call(pick(s.dice, s.callable()))
 		}},
@@ -123,6 +134,11 @@ func (s scope) statement() string {
 		option{when(isFree, 3), s.transactionControl},
 		option{when(isFree, 2), s.dynamic},
 		option{when(isFree, 1), s.temporaryTable},
+		option{when(isFree, 1), s.definition},
+		// After a savepoint in a trigger, a server undoes only a part of a statement that fails.
+		option{when(isFree, 2), s.savepoint},
+		option{when(isFree && s.recursion != "", 3), func() string { return s.recursion }},
+		option{when(mayNest && s.IsMariaDB, 3), s.forLoop},
 		option{3, s.signal},
 		option{when(s.isHandler, 10), s.resignal},
 		option{when(len(s.blocks)+len(s.loops) > 0, 3), s.jump},
@@ -165,12 +181,15 @@ func (s scope) setUserVariable() string {
 	)
 }
 
-// rowCount may return a further statement, which records how many rows the last one has changed.
-func (s scope) rowCount() string {
-	if s.chance(70) {
-		return ""
+// countedWrite returns a write, and may add a statement that records how many rows it has changed.
+func (s scope) countedWrite() string {
+	write := s.write()
+	// In a trigger, MariaDB reports the count of some earlier statement after INSERT ... VALUES.
+	isMiscounted := s.IsMariaDB && s.isNested && strings.Contains(write, ") VALUES (")
+	if s.chance(70) || isMiscounted {
+		return write
 	}
-	return script.Optional("; " + s.oneOf("SET @j = ROW_COUNT()", "GET DIAGNOSTICS @j = ROW_COUNT",
+	return write + script.Optional("; "+s.oneOf("SET @j = ROW_COUNT()", "GET DIAGNOSTICS @j = ROW_COUNT",
 		"SET @trace = CONCAT_WS(' ', @trace, ROW_COUNT())"))
 }
 
@@ -226,8 +245,40 @@ func (s scope) call(p routine) string {
 }
 
 func (s scope) transactionControl() string {
-	return s.oneOf("START TRANSACTION", "START TRANSACTION", "COMMIT", "ROLLBACK",
-		"SAVEPOINT s; "+s.write()+"; "+s.oneOf("ROLLBACK TO s", "RELEASE SAVEPOINT s"))
+	return s.oneOf("START TRANSACTION", "START TRANSACTION", "COMMIT", "ROLLBACK", "COMMIT AND CHAIN")
+}
+
+func (s scope) savepoint() string {
+	return "SAVEPOINT s; " + s.write() + "; " + s.oneOf("ROLLBACK TO s", "RELEASE SAVEPOINT s")
+}
+
+// definition returns DDL for the table Scratch, with statements that use that table.
+func (s scope) definition() string {
+	t := s.source()
+	c := pick(s.dice, t.columns[1:])
+	change := s.oneOf("ALTER TABLE %s ADD y INT DEFAULT 7", "TRUNCATE TABLE %s", "CREATE INDEX i ON %s (k)")
+	return fmt.Sprintf("DROP TABLE IF EXISTS %[1]s; CREATE TABLE %[1]s (id INT PRIMARY KEY, k INT, x %[2]s NULL); "+
+		"INSERT INTO %[1]s SELECT id, k, %[3]s FROM %[4]s; %[5]s; SELECT COUNT(x), SUM(k) FROM %[1]s",
+		Scratch, c.sql, c.name, t.name, fmt.Sprintf(change, Scratch))
+}
+
+// forLoop returns one of MariaDB's FOR loops.
+func (s scope) forLoop() string {
+	t := s.source()
+	c := pick(s.dice, t.columns[1:])
+	key := s.key()
+	if s.chance(40) {
+		s, label, i := s.counted()
+		return fmt.Sprintf("%s: FOR %s IN %s1..2 DO %sEND FOR", label, i, s.oneOf("", "REVERSE "), s.statements(2))
+	}
+	label, row, copied := fmt.Sprint("l", s.next()), fmt.Sprint("r", s.next()), s.variable(c.dataType)
+	s = s.with(copied)
+	s.readable = append(s.readable, value{row + ".id", intType()}, value{row + "." + c.name, c.dataType})
+	s.loops = append(slices.Clone(s.loops), label)
+	return fmt.Sprintf("BEGIN DECLARE %[1]s TYPE OF %[2]s.%[3]s; DECLARE c%[4]s CURSOR (low BIGINT) FOR "+
+		"SELECT id, %[3]s FROM %[2]s WHERE id > low ORDER BY id LIMIT 2; "+
+		"%[5]s: FOR %[4]s IN c%[4]s(%[6]s) DO SET %[1]s = %[4]s.%[3]s; %[7]sEND FOR; END",
+		copied.name, t.name, c.name, row, label, key, s.statements(2))
 }
 
 func (s scope) dynamic() string {

@@ -11,9 +11,12 @@ import (
 
 // Start prepares a session for a program. Variables returns the user variables that programs set.
 const (
-	Start     = "SET timestamp = 1700000000, @i = 0, @j = 0, @trace = ''"
+	Start     = "SET timestamp = 1700000000, @i = 0, @j = 0, @trace = '', @calls = 0, max_sp_recursion_depth = 2"
 	Variables = "SELECT @a, @b, @i, @j, @trace, @empty0, @empty1"
 )
+
+// Scratch is a table that programs create. It must not exist when one begins.
+const Scratch = "scratch"
 
 type parameter struct {
 	value
@@ -120,6 +123,7 @@ func (g *generator) addProcedures() {
 		}
 		s := scope{generator: g, isNested: p.isNested, firstWritten: p.firstTable}
 		s = g.parameters(&p, s, "IN", "IN", "OUT", "INOUT")
+		s.recursion = "IF @calls < 3 THEN SET @calls = @calls + 1; " + s.call(p) + "; END IF"
 		// No single shard can run the last statement, so the procedure is the gateway's.
 		g.define("PROCEDURE " + p.signature() + " " + s.block(g.size, func(s scope) string {
 			last := "SET @b = (SELECT COUNT(*) FROM log)"

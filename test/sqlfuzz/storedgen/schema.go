@@ -8,7 +8,7 @@
 //   - A user variable that a program reads keeps its type. MySQL remembers its first type.
 //   - Nothing reads the generated IDs of the log, which may have gaps.
 //
-// Every loop counts its rounds, and code calls only what was defined before it, so a program ends.
+// Every loop counts its rounds, and every recursion its calls, so a program ends.
 // The text has the marks of package script.
 package storedgen
 

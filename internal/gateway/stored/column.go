@@ -1,0 +1,147 @@
+package stored
+
+import (
+	"slices"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+)
+
+// A server fills a row in the order of the statement, runs the BEFORE triggers, and then checks the
+// NOT NULL columns. What it does with a NULL depends on the client's statement, and would be
+// different for the statement of a single row. The gateway therefore decides that itself.
+
+func errNull(column string) error { return raise(errno.BadNull, "Column '%s' cannot be null", column) }
+
+func errNoDefault(column string) error {
+	return raise(errno.NoDefault, "Field '%s' doesn't have a default value", column)
+}
+
+// lacksDefault reports whether a strict INSERT must give a column a value.
+func lacksDefault(c *catalog.Column) bool {
+	isComputed := c.AutoIncrement || c.Generated != ""
+	hasDefault := c.Nullable || c.Default != "" || c.Kind == value.KindEnum
+	return !isComputed && !hasDefault
+}
+
+// store gives a column of the new row a value. One that the gateway need not know is left for the
+// server to convert, unless code could notice that the conversion fails too late.
+func (w *writer) store(r *row, column int, d datum) (err error) {
+	mayFireInVain := w.isStrict && w.leavesTraces && w.hasTriggers("BEFORE", r.event)
+	if w.isNeeded[column] || w.isObserved || mayFireInVain {
+		d, err = w.convertFor(column, d)
+	} else {
+		r.unconverted = append(r.unconverted, column)
+	}
+	if err != nil {
+		return w.firstError(r, err)
+	}
+	r.assign(column, d)
+	if w.defersNulls(r.event) {
+		return nil
+	}
+	return w.firstError(r, w.checkNull(r, column))
+}
+
+func (w *writer) convertFor(column int, d datum) (datum, error) {
+	c := &w.def.Columns[column]
+	return w.convert(d, destination{name: c.Name, typ: &c.Type, ignores: w.ignores})
+}
+
+// firstError returns the error of an unconverted value, which a server would have met before err.
+// If there is none, it returns err, which may be nil.
+func (w *writer) firstError(r *row, err error) error {
+	if !w.isStrict || !w.mayFollowRows(err) {
+		return err
+	}
+	for _, column := range r.unconverted {
+		if _, earlier := w.convertFor(column, r.after[column]); earlier != nil {
+			w.raised = slices.DeleteFunc(w.raised, isError)
+			return earlier
+		}
+	}
+	return err
+}
+
+// defersNulls reports whether a NOT NULL column can be NULL until the BEFORE triggers have run.
+func (w *writer) defersNulls(event string) bool {
+	return slices.ContainsFunc(w.def.AllTriggers(), func(t catalog.Trigger) bool {
+		applies := t.Event == event || w.mariaDB && t.Event != "DELETE"
+		return t.Timing == "BEFORE" && applies
+	})
+}
+
+// fireBefore runs the BEFORE triggers of a row that has its new values, and checks it for NULL.
+func (w *writer) fireBefore(r *row) error {
+	err := w.fire("BEFORE", r.event, r)
+	// The triggers of the servers have yet to run.
+	for column := 0; err == nil && len(w.def.Triggers) == 0 && column < len(r.after); column++ {
+		err = w.checkNull(r, column)
+	}
+	return w.firstError(r, err)
+}
+
+// checkNull rejects a NULL in a NOT NULL column, or replaces it with the implicit default.
+func (w *writer) checkNull(r *row, column int) error {
+	c := &w.def.Columns[column]
+	getsID := r.event == "INSERT" && column == w.auto
+	mayGetTime := c.Base == "timestamp" // that depends on the flavor and on a setting
+	isLeftToServer := getsID || c.Generated != "" || c.Nullable
+	if isLeftToServer || !r.isWritten[column] || !r.after[column].isNull() {
+		return nil
+	}
+	// MySQL raises an error for the NULL of a trigger in any mode. IGNORE turns that into a
+	// warning, but may still end the statement.
+	isAlwaysError := !w.mariaDB && r.isFromTrigger[column]
+	isSingleInsert := insertsOneRow(w.sql.Tree) && !w.ignores
+	isRejected := w.isStrict || isSingleInsert || isAlwaysError
+	switch {
+	case mayGetTime && (w.mariaDB || isRejected):
+		return nil
+	case isAlwaysError && w.ignores:
+		return refuse("IGNORE for a row in which a trigger sets NOT NULL column " + c.Name + " to NULL")
+	case isRejected:
+		return errNull(c.Name)
+	}
+	return w.storeImplicit(r, column, errNull(c.Name))
+}
+
+// storeImplicit gives a column the value that a server stores instead of NULL, and warns of cause.
+func (w *writer) storeImplicit(r *row, column int, cause error) error {
+	d, err := w.implicitValue(column)
+	if err != nil {
+		return err
+	}
+	w.warnOf(cause)
+	r.assign(column, d)
+	return nil
+}
+
+func (w *writer) implicitValue(column int) (datum, error) {
+	c, raised := &w.def.Columns[column], len(w.raised)
+	defer func() { w.raised = w.raised[:raised] }()
+	return w.convert(datum{}, destination{name: c.Name, typ: &c.Type, ignores: true, isNotNull: true})
+}
+
+func (w *writer) warnOf(cause error) {
+	warning := conditionOfError(cause)
+	warning.Level = "Warning"
+	w.warn(warning)
+}
+
+// storeMissingDefault handles the word DEFAULT for a column that lacksDefault.
+func (w *writer) storeMissingDefault(r *row, column int) error {
+	missing := errNoDefault(w.def.Columns[column].Name)
+	insert, _ := w.sql.Tree.(*parse.InsertStmt)
+	namesColumns := insert != nil && (insert.Columns != nil || insert.Set != nil)
+	switch {
+	case w.isStrict, w.mariaDB && r.event == "UPDATE":
+		return w.firstError(r, missing)
+	case w.mariaDB && namesColumns && w.defersNulls(r.event):
+		w.warnOf(missing)
+		return w.store(r, column, datum{})
+	}
+	return w.storeImplicit(r, column, missing)
+}
