@@ -177,6 +177,16 @@ func (ins *inserter) columnTypes(ctx context.Context, items string) ([]gather.Co
 	return ins.session.ColumnTypes(ctx, ins.anyShard(), sql)
 }
 
+func (ins *inserter) exactDefault(ctx context.Context, column *catalog.Column) (string, error) {
+	return ExactDefault(value.Ident(ins.table.Name), column, func(sql string) (text []byte, err error) {
+		err = exec.ForEachRow(ctx, ins.session, ins.anyShard(), exec.Query{SQL: []byte(sql)}, func(row [][]byte) error {
+			text = slices.Clone(row[0])
+			return nil
+		})
+		return text, err
+	})
+}
+
 // define returns the definition of the staging table.
 func (s *staging) define(ctx context.Context) (*gather.Table, error) {
 	ins := s.ins
@@ -186,7 +196,10 @@ func (s *staging) define(ctx context.Context) (*gather.Table, error) {
 	for at := range ins.def.Columns {
 		column := &ins.def.Columns[at]
 		// A key column always keeps NOT NULL, because its final value decides the shard.
-		leftToShard := !stagesConstraints && !slices.Contains(ins.op.Needed, at)
+		// A TIMESTAMP without a default would get zero here, which NO_ZERO_DATE rejects.
+		isListed := slices.ContainsFunc(ins.listed, func(name string) bool { return ins.def.ColumnIndex(name) == at })
+		lacksTime := column.Base == "timestamp" && column.Default == "" && !isListed
+		leftToShard := (!stagesConstraints || lacksTime) && !slices.Contains(ins.op.Needed, at)
 		staged := gather.Column{
 			Name:     column.Name,
 			Type:     column.Type,
@@ -213,7 +226,11 @@ func (s *staging) define(ctx context.Context) (*gather.Table, error) {
 		case column.Generated != "": // it can be the sharding key, or part of a unique key
 			staged.Generated = column.Generated
 		default:
-			staged.Default = column.DefaultSQL()
+			literal, err := ins.exactDefault(ctx, column)
+			if err != nil {
+				return nil, err
+			}
+			staged.Default = cmp.Or(literal, column.DefaultSQL())
 		}
 		table.Columns = append(table.Columns, staged)
 	}

@@ -15,8 +15,7 @@ func (r *Runner) event(e *plan.Routine) error {
 	f := r.newFrame(p, e.Database)
 	defer f.release()
 	f.results = new(unreadResults)
-	err = f.runRoutine(e)
-	return err
+	return f.runRoutine(e)
 }
 
 // unreadResults implements Results for an event, whose result sets no client reads.

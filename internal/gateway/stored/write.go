@@ -287,6 +287,9 @@ func (w *writer) defaultOf(column int) (datum, error) {
 	if c.Default == "" {
 		return datum{}, nil
 	}
+	if exact, err := w.back.ExactDefault(w.op.Target.Database.Name, w.def.Name, c); exact != "" || err != nil {
+		return datum{data: []byte(exact)}, err
+	}
 	// The catalog has the text in UTF-8 and for the default sql_mode.
 	text := []byte("SELECT " + c.Default)
 	tree, err := parse.Parse(text, w.back.Mode.WithSQLMode(""))

@@ -2,6 +2,7 @@
 CREATE TABLE t (id INT PRIMARY KEY, k INT NOT NULL, b BIT(10), j JSON, d DATE) /*!999999 SHARD BY (id) */
 CREATE TABLE u (id INT PRIMARY KEY, k INT NOT NULL, s VARCHAR(9)) /*!999999 SHARD BY (id) */
 CREATE TABLE v (id INT PRIMARY KEY) /*!999999 SHARD BY (id) */
+CREATE TABLE odd (id INT PRIMARY KEY, n INT UNIQUE, b BINARY(3) DEFAULT x'00ff80', f FLOAT NOT NULL DEFAULT 1.2345678, s VARCHAR(3) CHARACTER SET utf8mb4 DEFAULT '😀', at TIMESTAMP NOT NULL) /*!999999 SHARD BY (id) */
 INSERT INTO t VALUES (1, 1, 65, '["é"]', '2020-02-29'), (4, 2, 1023, 'null', NULL), (6, 2, NULL, NULL, NULL)
 INSERT INTO u VALUES (1, 1, 'a'), (4, 4, 'b')
 
@@ -219,3 +220,12 @@ CALL p(1)
 @section collation of a function and a literal
 SET sql_mode = ''; CREATE FUNCTION f() RETURNS TEXT CHARACTER SET utf8mb4 COLLATE utf8mb4_unicode_ci READS SQL DATA RETURN (SELECT MAX(s) FROM u)
 SELECT f() = 'B'
+
+@section defaults that information_schema changes
+INSERT INTO odd VALUES (1, 1, '', 0, '', NOW())
+INSERT INTO odd (id, n, at) SELECT id, 1, NOW() FROM u WHERE k = 4 ON DUPLICATE KEY UPDATE b = VALUES(b), f = VALUES(f), s = VALUES(s)
+SELECT f + 0 FROM odd
+SET sql_mode = 'TRADITIONAL'
+REPLACE INTO odd (id) SELECT k FROM u
+SET sql_mode = ''; CREATE TRIGGER g BEFORE INSERT ON odd FOR EACH ROW SET @trace = CONCAT(HEX(NEW.b), NEW.f + 0, HEX(NEW.s), (SELECT COUNT(*) FROM t))
+INSERT INTO odd (id, at) VALUES (4, NOW())
