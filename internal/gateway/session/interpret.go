@@ -80,6 +80,7 @@ func (h codeHost) interpret(q *query, sink exec.Sink) (wire.OK, []backend.Warnin
 		SQL: source.sql, Tree: source.tree, Plan: q.plan, Sink: sink, Placeholders: h.placeholders(),
 		AcceptsResults: s.resp.Caps&wire.ClientMultiResults != 0,
 	}
+	_, st.IsFromDo = s.stmt.source.tree.(*parse.DoStmt)
 	// The steps take their own shares and turns, and may be DDL that would wait for this statement.
 	s.stmt.ticket.Release()
 	s.stmt.rowTurn.Release()

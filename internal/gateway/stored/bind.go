@@ -59,6 +59,8 @@ func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte,
 			sql = "IF(RAND(0) < 1, " + sql + ", NULL)"
 		}
 		switch {
+		case err == nil && r.mayBeInvalidTime(d, s, ref):
+			sql, err = r.hideString(d)
 		case err != nil || isExact:
 		case hasOneCollation:
 			sql = d.collatedSQL()
@@ -86,6 +88,27 @@ func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte,
 		useClientName(&edits, s.Text, r.back.Mode, env.database)
 	}
 	return edits.Apply(nil, s.Text), nil
+}
+
+// mayBeInvalidTime reports whether a string that may be no time is compared with one. MySQL only
+// warns of that for a variable, but rejects a literal.
+func (r *Runner) mayBeInvalidTime(d datum, s *program.SQL, ref program.Ref) bool {
+	isString := !d.isNull() && d.typ != nil && d.typ.Kind == value.KindString
+	if r.mariaDB || !isString || ref.Use == program.Stored {
+		return false
+	}
+	other := r.columnOf(s.Tree, ref)
+	if comparison, ok := parentOf(s.Tree, ref.Span).(*parse.Binary); ok {
+		for _, side := range []parse.Expr{comparison.Left, comparison.Right} {
+			if v := variableAt(s, side); v != nil && v != ref.Variable {
+				other = v.Type
+			}
+		}
+	}
+	return other != nil &&
+		isTemporal(other) &&
+		!holdsTime(typeNamed("date"), d.data) &&
+		!holdsTime(typeNamed("datetime"), d.data)
 }
 
 func isWholeItem(tree parse.Statement, at parse.Span) bool {

@@ -59,6 +59,11 @@ func (f *frame) matches(o *operand, when *program.SQL) (bool, error) {
 		}
 		return f.load(v)
 	}
+	// MySQL reads the operand as a number without any warning.
+	isString := isText(o.typ) || o.typ.Kind == value.KindBytes
+	if d, _ := f.known(when, when.Expr(), env); !f.mariaDB && isString && takesNumber(d.typ) {
+		defer func() { f.raised = nil }()
+	}
 	equals := []any{"SELECT (", left, ") = (", right, ")"}
 	// Dates and JSON have comparisons of their own.
 	hasFraction := bytes.Contains(o.data, []byte(".")) || bytes.Contains(bytes.ToLower(o.data), []byte("e-"))
@@ -89,7 +94,6 @@ func (f *frame) matches(o *operand, when *program.SQL) (bool, error) {
 	}
 	const notFixed = 31
 	t, isDecimal := typeOf(col), o.typ.Kind == value.KindDecimal
-	isString := isText(o.typ) || o.typ.Kind == value.KindBytes
 	readsStringAsDecimal := f.mariaDB && isString && isInteger(t)
 	asDecimals := isDecimal && !isFloating(t) || readsStringAsDecimal
 	switch {

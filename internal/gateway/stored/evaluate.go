@@ -155,6 +155,13 @@ func (r *Runner) readRow(query *program.SQL, env environment, to []*catalog.Type
 	if err != nil {
 		return nil, err
 	}
+	dialect, err := r.vars.Dialect()
+	if err != nil {
+		return nil, err
+	}
+	defer func(outer bool) { r.isInStrictWrite = outer }(r.isInStrictWrite)
+	isStrict := !r.mariaDB && !ignores && dialect.IsStrict()
+	r.isInStrictWrite = r.isInStrictWrite || isStrict
 	raised := len(r.raised)
 	rows, err := r.read(reading{sql: sql, targets: toTypes(to...), maxRows: 1})
 	if err != nil {

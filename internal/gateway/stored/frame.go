@@ -280,6 +280,9 @@ func (f *frame) block(b *program.Block) (next jump, err error) {
 func (f *frame) test(condition func() (bool, error)) (holds, isOver bool, next jump, err error) {
 	next, wasHandled, err := f.instruction(func() (err error) {
 		holds, err = condition()
+		if err == nil && f.isInStrictWrite {
+			return f.strictError(f.raised)
+		}
 		return err
 	})
 	return holds, wasHandled || err != nil, next, err

@@ -542,6 +542,12 @@ func (ins *inserter) flush() error {
 func (ins *inserter) insertStep(sql string) (ok wire.OK, skippedFor uint16, err error) {
 	raised := len(ins.raised)
 	ok, skippedFor, err = ins.step(sql)
+	// MariaDB's IGNORE skips a row that violates CHECK, unless it is the statement's only row.
+	if ins.ignores && !insertsOneRow(ins.x) && errno.Is(err, errno.MariaDBCheckViolated) {
+		ins.raised = slices.DeleteFunc(ins.raised, isError)
+		ins.warnOf(err)
+		skippedFor, err = errno.MariaDBCheckViolated, nil
+	}
 	isRepeated := func(w backend.Warning) bool { return w.Code == errno.NoDefault && !isError(w) }
 	if ins.hasWarnedOfDefaults {
 		ins.raised = append(ins.raised[:raised], slices.DeleteFunc(ins.raised[raised:], isRepeated)...)

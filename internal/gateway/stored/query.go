@@ -182,6 +182,11 @@ func (c *caller) meetsOtherCollation(s *site) (found bool) {
 			hasOtherCollation := t != nil && t.Collation != "" && t.Collation != own
 			found = found || hasOtherCollation
 		}
+		// Between equals, a server prefers Unicode.
+		if lit, ok := n.(*parse.Literal); ok && own != "" {
+			needsUnicode := !isASCII(lit.Text(c.sql.Text)) && !strings.HasPrefix(own, "utf8mb4")
+			found = found || needsUnicode
+		}
 		if v, ok := n.(*parse.Variable); ok && own != "" {
 			found = found || cmp.Or(c.collations[v.Name], own) != own
 		}
@@ -569,7 +574,7 @@ func (c *caller) call(s *site, key string) error {
 			types[i] = &s.function.Def.Params[i].Type
 		}
 		restore := c.keepLocksReads()
-		arguments, err = c.evaluateParts(c.sql, s.call.Args, environment{}, types, true)
+		arguments, err = c.evaluateParts(c.sql, s.call.Args, environment{}, types, c.ignoresArguments)
 		restore()
 	} else {
 		arguments, err = s.argumentsOf(key)

@@ -119,7 +119,9 @@ func (r *Runner) callFunction(function *plan.Routine, arguments []datum, used []
 	defer f.release()
 	f.returns = destination{name: function.Def.Name, typ: &function.Def.Returns}
 	for i, d := range arguments {
-		if err := f.assign(f.program.Locals[i], d, nil); err != nil {
+		v := f.program.Locals[i]
+		d, failure := r.convert(d, destination{name: v.Name, typ: v.Type, ignores: r.ignoresArguments})
+		if err := f.assign(v, d, failure); err != nil {
 			return datum{}, err
 		}
 	}

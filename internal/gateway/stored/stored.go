@@ -103,6 +103,8 @@ type Statement struct {
 	Sink exec.Sink
 	// Placeholders describes the arguments of a CALL that were placeholders, by position.
 	Placeholders map[int]Placeholder
+	// IsFromDo is true if the statement evaluates the expressions of DO.
+	IsFromDo bool
 	// isRowByRow is true if a write must raise its conditions in the order of its rows and columns.
 	isRowByRow bool
 	// AcceptsResults is false if the client cannot receive several results.
@@ -141,8 +143,12 @@ type Runner struct {
 	// atomicDepth counts the enclosing calls of atomically. handlers counts the running programs
 	// since the innermost one that can handle an error.
 	atomicDepth, handlers int
-	// isInStrictWrite is true on MySQL while a write without IGNORE is running; see runWithin.
+	// isInStrictWrite is true on MySQL while a strict write or assignment is running. Some
+	// warnings in its triggers and functions are then errors too.
 	isInStrictWrite bool
+	// ignoresArguments is true on MySQL during DO and IGNORE, where an argument that does not fit
+	// its parameter only raises a warning.
+	ignoresArguments bool
 	// env is that of the innermost statement's plan.
 	env plan.Env
 	// hasSignaled is true once code has raised an error itself, which no repetition would change.
@@ -225,6 +231,7 @@ func (r *Runner) Run(st Statement) (ok wire.OK, warnings []backend.Warning, err 
 	if err != nil {
 		return ok, nil, err
 	}
+	defer r.ignoreArguments(r.ignoresArguments || st.IsFromDo)()
 	op := st.Plan.Root.(*plan.Interpret)
 	switch {
 	case st.Event != nil:
@@ -252,6 +259,12 @@ func (r *Runner) Run(st Statement) (ok wire.OK, warnings []backend.Warning, err 
 	}
 	ok.Warnings = uint16(len(r.raised))
 	return ok, r.raised, err
+}
+
+func (r *Runner) ignoreArguments(ignores bool) (restore func()) {
+	outer := r.ignoresArguments
+	r.ignoresArguments = ignores && !r.mariaDB
+	return func() { r.ignoresArguments = outer }
 }
 
 // run runs a step, and adds its warnings to those of the running instruction.
@@ -385,6 +398,7 @@ func (r *Runner) enter(c code, run func() error) (err error) {
 		}
 	}
 	defer r.session.UseDatabase(c.database)()
+	defer r.ignoreArguments(false)()
 	collation := c.charsets.Connection
 	dialect, err := r.vars.Dialect()
 	if err != nil {

@@ -112,6 +112,7 @@ func (r *Runner) write(st Statement, op *plan.Interpret) (wire.OK, error) {
 		return wire.OK{}, err
 	}
 	defer r.asExpression()()
+	defer r.ignoreArguments(w.ignores)()
 	// The queries that call its functions lack some of its tables.
 	defer func(outer []string) { r.used = outer }(r.used)
 	r.used = slices.Concat(r.used, st.Plan.Tables)

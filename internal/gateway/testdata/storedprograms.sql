@@ -229,3 +229,27 @@ SET sql_mode = 'TRADITIONAL'
 REPLACE INTO odd (id) SELECT k FROM u
 SET sql_mode = ''; CREATE TRIGGER g BEFORE INSERT ON odd FOR EACH ROW SET @trace = CONCAT(HEX(NEW.b), NEW.f + 0, HEX(NEW.s), (SELECT COUNT(*) FROM t))
 INSERT INTO odd (id, at) VALUES (4, NOW())
+
+@section arguments that do not fit
+SET sql_mode = 'TRADITIONAL'; CREATE FUNCTION f(n TINYINT) RETURNS INT READS SQL DATA RETURN n + (SELECT COUNT(*) FROM t)
+SELECT f('x' + 1)
+DO f(300)
+@exec DO f(300)
+INSERT IGNORE INTO v VALUES (f(300))
+
+@section warning of a condition in a strict write
+SET sql_mode = 'TRADITIONAL'; CREATE TRIGGER g BEFORE DELETE ON u FOR EACH ROW BEGIN CASE OLD.s WHEN 1 THEN SET @i = 1; ELSE SET @i = 2; END CASE; IF OLD.s = (SELECT COUNT(*) FROM t) THEN SET @j = 1; END IF; END
+DELETE FROM u ORDER BY id
+DELETE IGNORE FROM u ORDER BY id
+
+@section string that is no date
+SET sql_mode = ''; CREATE PROCEDURE p(x VARCHAR(9), y DATE) BEGIN SELECT x <> y; SELECT COUNT(*) FROM t WHERE d > x; END
+CALL p('', '2020-01-01')
+
+@section latin1 function beside Unicode
+SET sql_mode = ''; CREATE FUNCTION f() RETURNS TEXT CHARACTER SET latin1 READS SQL DATA RETURN (SELECT MAX(s) FROM u)
+SELECT CONCAT(f(), '😀') AS x
+
+@section CHECK under IGNORE
+SET sql_mode = ''; CREATE TRIGGER g AFTER INSERT ON t FOR EACH ROW INSERT INTO v VALUES (NEW.k)
+@mariadb INSERT IGNORE INTO t (id, k, j) VALUES (8, 1, '['), (9, 2, '1')
