@@ -313,7 +313,7 @@ func (b *fixture) levelChanges(t *testing.T) {
 }
 
 // levelOfCode checks stored code that sets the isolation level where the gateway cannot see it.
-// The database tenant is on server 1, and unlike a sharded one, it allows dynamic SQL.
+// The database tenant is on server 1, which runs its dynamic SQL if the session selects that shard.
 func (b *fixture) levelOfCode(t *testing.T) {
 	c := b.dial(t, "fk")
 	const next, session = "SET TRANSACTION ISOLATION LEVEL ", "SET SESSION TRANSACTION ISOLATION LEVEL "
@@ -332,8 +332,8 @@ func (b *fixture) levelOfCode(t *testing.T) {
 	for _, call := range []string{"CALL run_text(@session)", "CALL run_text(@next)", "CALL lower_next()"} {
 		t.Run(call, func(t *testing.T) {
 			// A temporary table keeps the connection in the session, so that no reset cleans it.
-			expectAll(t, b.dial(t, "tenant"), setNext, "SET @session = '"+session+"READ UNCOMMITTED'",
-				"CREATE TEMPORARY TABLE kept (id int)", call, "BEGIN", count+" => 0", "COMMIT")
+			expectAll(t, b.dialHome(t, "tenant"), setNext, "SET @session = '"+session+"READ UNCOMMITTED'",
+				"CREATE TEMPORARY TABLE kept (id int)", call, "USE tenant", "BEGIN", count+" => 0", "COMMIT")
 		})
 	}
 

@@ -49,7 +49,7 @@ func TestImitatedMarkers(t *testing.T) {
 // No gateway examines that text, or adds a marker to it.
 func (s *scratch) withDynamicSQL() func(statement string) string {
 	s.runScript("CREATE PROCEDURE run(q TEXT) BEGIN SET @q = q; PREPARE s FROM @q; EXECUTE s; END")
-	return func(statement string) string { return fmt.Sprintf("CALL run(x'%x')", statement) }
+	return func(statement string) string { return fmt.Sprintf("@home CALL run(x'%x')", statement) }
 }
 
 func (s *scratch) testImitatedNotes() {
@@ -178,7 +178,7 @@ func (s *scratch) testTenant() {
 	// Code that a gateway has not refused must not run as the tenant either.
 	s.runScript("CREATE DEFINER = tenant PROCEDURE later() BEGIN PREPARE s FROM 'DO 1'; EXECUTE s; END")
 	s.WaitFor("the agent to block the procedure", func() error {
-		if _, err := s.send("CALL later()"); err == nil || !strings.Contains(err.Error(), "1370") {
+		if err := s.sendToHome("CALL later()"); err == nil || !strings.Contains(err.Error(), "1370") {
 			return fmt.Errorf("the call gives %v", err)
 		}
 		return nil

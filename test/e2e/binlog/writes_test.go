@@ -226,6 +226,8 @@ func (s *scratch) runScript(lines ...string) {
 			if _, err := s.send(rest); err == nil {
 				s.t.Fatalf("%s has succeeded", rest)
 			}
+		case "@home":
+			err = s.sendToHome(rest)
 		case "@as":
 			user, statement, _ := strings.Cut(rest, " ")
 			err = s.execAs(user, statement)
@@ -236,6 +238,17 @@ func (s *scratch) runScript(lines ...string) {
 			s.t.Fatalf("%s: %v", line, err)
 		}
 	}
+}
+
+// sendToHome selects the shard of a compact database for one statement. The server then runs any
+// stored code.
+func (s *scratch) sendToHome(statement string) error {
+	if _, err := s.send("USE `" + s.database + ":-80`"); err != nil {
+		s.runScript("USE `$DB:80-`")
+	}
+	defer s.runScript("USE $DB")
+	_, err := s.send(statement)
+	return err
 }
 
 func (s *scratch) execAs(user, statement string) error {

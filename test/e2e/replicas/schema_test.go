@@ -264,14 +264,14 @@ func testRunningStatements(fx fixture) {
 	await("0", countWaiting)
 }
 
-// testRenamingCode migrates a table of a database whose event could move the copy into another.
+// testRenamingCode migrates a table of a database whose event could give the copy another name.
 func testRenamingCode(fx fixture) {
 	const read = "SELECT SUM(n) FROM item"
 	root := fx.connect("root", "app")
 	for _, defined := range []string{"before", "directly", "after", "never"} {
 		fx.t.Logf("the event is defined %s", defined)
 		db := "origin_" + defined
-		create := "CREATE EVENT " + db + ".e ON SCHEDULE AT '2037-01-01' DO BEGIN PREPARE s FROM @q; EXECUTE s; END"
+		create := "CREATE EVENT " + db + ".e ON SCHEDULE AT '2037-01-01' DO RENAME TABLE t TO u"
 		root.exec("CREATE DATABASE "+db, "USE "+db, "CREATE TABLE t (id INT PRIMARY KEY, n INT)",
 			"INSERT INTO t VALUES (1, 1)")
 		switch defined {
