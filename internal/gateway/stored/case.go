@@ -21,7 +21,11 @@ type operand struct {
 // evaluateOperand evaluates the operand of CASE once, with its type and collation.
 func (f *frame) evaluateOperand(s *program.SQL) (*operand, error) {
 	if v := variableAt(s, s.Expr()); v != nil {
-		return &operand{datum: f.load(v)}, nil
+		o := &operand{datum: f.load(v)}
+		if isText(o.typ) { // a server keeps only the text of an ENUM or SET
+			o.typ, o.number = new(catalog.ParseType("longtext", o.typ.Collation)), nil
+		}
+		return o, nil
 	}
 	// A server does not evaluate the arguments of these functions.
 	e := s.Expr().Range()

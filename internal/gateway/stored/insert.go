@@ -429,7 +429,10 @@ func (ins *inserter) add(fill func(*row) error) error {
 	}
 	for column, isNeeded := range ins.isNeeded {
 		c := &ins.def.Columns[column]
-		hasValue := c.Default != "" || c.Kind == value.KindEnum && !c.Nullable
+		// With a BEFORE trigger, MariaDB treats an ENUM like any other column without a default.
+		losesFirstMember := ins.mariaDB && ins.defersNulls("INSERT")
+		hasFirstMember := c.Kind == value.KindEnum && !c.Nullable && !losesFirstMember
+		hasValue := c.Default != "" || hasFirstMember
 		hasDefault := c.Generated == "" && hasValue && column != ins.auto
 		if !isNeeded || r.isWritten[column] || !hasDefault {
 			continue

@@ -34,13 +34,15 @@ func (f *frame) runWithin(step Step, tree parse.Statement) Outcome {
 	// errors.
 	ignores := out.Plan != nil && out.Plan.Class == plan.Write && props.IgnoresErrors(tree)
 	if out.Err == nil && f.isInStrictWrite && ignores {
-		out.Err = f.strictError(f.raised[raised:], errno.BadNull, errno.NoDefault)
+		if failure := f.strictError(f.raised[raised:], errno.BadNull, errno.NoDefault); failure != nil {
+			out.Err = &undoneError{failure, "a write with IGNORE inside a strict statement"}
+		}
 	}
 	return out
 }
 
-// undoneError is the error of a write that has been undone, although a server would have kept an
-// unknown part of it in a function or trigger. No handler may go on from there.
+// undoneError is an error after which a server would have kept an unknown part of the work in a
+// function or trigger. No handler may go on from there, so the whole statement is undone.
 type undoneError struct {
 	error
 	what string

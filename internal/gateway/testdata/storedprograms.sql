@@ -253,3 +253,7 @@ SELECT CONCAT(f(), '😀') AS x
 @section CHECK under IGNORE
 SET sql_mode = ''; CREATE TRIGGER g AFTER INSERT ON t FOR EACH ROW INSERT INTO v VALUES (NEW.k)
 @mariadb INSERT IGNORE INTO t (id, k, j) VALUES (8, 1, '['), (9, 2, '1')
+
+@section ENUM beside a number
+SET sql_mode = ''; CREATE PROCEDURE p(e ENUM('b', '12'), n INT) BEGIN SELECT e = n, e = n + 0, COUNT(*) FROM t; CASE e WHEN n THEN SELECT 1; WHEN 12 THEN SELECT 2; END CASE; END
+CALL p('12', 2)

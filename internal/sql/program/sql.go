@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
 
 // SQL is a statement in which the references to variables have been located. An expression is
@@ -180,10 +181,10 @@ func (f *refFinder) noteOperator(x *parse.Binary) {
 
 // noteCompared records that the values are compared with other.
 func (f *refFinder) noteCompared(other parse.Expr, values ...parse.Expr) {
-	if isNumber(other) {
+	if f.isNumber(other) {
 		f.note(Operand, values...)
 	}
-	if len(values) > 0 && !slices.ContainsFunc(values, func(e parse.Expr) bool { return !isNumber(e) }) {
+	if len(values) > 0 && !slices.ContainsFunc(values, func(e parse.Expr) bool { return !f.isNumber(e) }) {
 		f.note(Operand, other)
 	}
 	if column, ok := other.(*parse.ColumnRef); ok && f.lookup(column) == nil {
@@ -193,7 +194,19 @@ func (f *refFinder) noteCompared(other parse.Expr, values ...parse.Expr) {
 	}
 }
 
-func isNumber(e parse.Expr) bool {
+// isNumber reports whether an expression is known to be a number.
+func (f *refFinder) isNumber(e parse.Expr) bool {
+	e = semantics.Unparen(e)
+	switch x := e.(type) {
+	case *parse.ColumnRef:
+		v := f.lookup(x)
+		return v != nil && v.Type.Kind.Numeric()
+	case *parse.Binary:
+		_, startsWithInterval := x.Left.(*parse.Interval)
+		_, endsWithInterval := x.Right.(*parse.Interval)
+		isArithmetic := slices.Contains([]string{"+", "-", "*", "/", "DIV", "MOD"}, x.Op)
+		return isArithmetic && !startsWithInterval && !endsWithInterval
+	}
 	lit, ok := e.(*parse.Literal)
 	return ok && slices.Contains([]parse.LitKind{parse.LitInt, parse.LitDecimal, parse.LitFloat, parse.LitTrue,
 		parse.LitFalse}, lit.Kind)

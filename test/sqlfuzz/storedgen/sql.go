@@ -158,7 +158,14 @@ func (s scope) filter(t table) string {
 	functions := s.functionsOf(intType())
 	return s.choose(
 		option{5, func() string { return "id = " + s.key() }},
-		option{5, func() string { return s.oneOf("id", "k", "u") + s.comparison() + s.key() }},
+		option{5, func() string {
+			test, key := s.oneOf("id", "k", "u")+s.comparison(), s.key()
+			// If a column of NEW or OLD is NULL, a server finds only one NULL in a unique index.
+			if test == "u <=> " && strings.Contains(key, ".") {
+				test = "u + 0 <=> "
+			}
+			return test + key
+		}},
 		option{2, func() string { return "id IN (" + s.key() + ", " + s.key() + ", 4)" }},
 		option{3, func() string {
 			c := pick(s.dice, t.columns[keyColumns:])
@@ -274,8 +281,13 @@ func (s scope) writeTo(target int) string {
 		option{2, func() string { return "REPLACE " + s.insertion(target) }},
 		option{2, func() string {
 			c := pick(s.dice, t.columns[1:]).name
+			// MySQL warns of VALUES() only when a session first runs the statement.
+			inserted := "VALUES(" + c + ")"
+			if s.depth > 0 && !s.IsMariaDB {
+				inserted = t.name + "." + c
+			}
 			return "INSERT " + ignore + s.insertion(target) + " ON DUPLICATE KEY UPDATE " +
-				s.oneOf(c+" = VALUES("+c+")", "k = "+t.name+".k + 1", "u = "+s.key(), "id = "+t.name+".id + 10")
+				s.oneOf(c+" = "+inserted, "k = "+t.name+".k + 1", "u = "+s.key(), "id = "+t.name+".id + 10")
 		}},
 		option{5, func() string {
 			return "UPDATE " + ignore + t.name + " SET " + s.assignment(t) + script.Optional(", "+s.assignment(t)) +
