@@ -52,10 +52,8 @@ func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte,
 		if r.mariaDB && isLocalNumber && isArgument(s.Tree, ref.Span, constructsJSON) {
 			sql = "CONCAT(" + sql + ")"
 		}
-		// A server negates a large constant as a DECIMAL, but overflows for any other integer. Only
-		// MariaDB takes a local variable for a constant.
-		isConstant := r.mariaDB && ref.Variable.Storage == program.Local
-		if !isConstant && overflowsIfNegated(d) && isNegated(s.Tree, ref.Span) {
+		// MySQL negates a large constant as a DECIMAL, but overflows for a variable.
+		if !r.mariaDB && overflowsIfNegated(d) && isNegated(s.Tree, ref.Span) {
 			sql = "IF(RAND(0) < 1, " + sql + ", NULL)"
 		}
 		switch {
