@@ -141,7 +141,7 @@ func (c *caller) findSites() (err error) {
 		if !c.hasOneRow {
 			err = c.classify(s)
 		}
-		err = cmp.Or(err, c.checkCollation(s))
+		err = cmp.Or(err, c.checkCollation(s), c.checkOrder(s))
 		if c.hasOneRow || c.siteOf(s.call) == nil {
 			c.sites = append(c.sites, s)
 		}
@@ -224,6 +224,31 @@ func (c *caller) checkCollation(s *site) error {
 	const illegalMix = 1267
 	return raise(illegalMix, "Illegal mix of collations (%s,COERCIBLE) and (%s,COERCIBLE) for operation '%s'",
 		left, right, comparison.Op)
+}
+
+// checkOrder refuses to sort by an ENUM or SET. A server sorts by its number, and the expression
+// that stands for the call has only its text.
+func (c *caller) checkOrder(s *site) error {
+	query, isClause := parentOf(c.sql.Tree, s.call.Span).(*parse.SelectStmt)
+	kind := s.function.Def.Returns.Kind
+	if !isClause || kind != value.KindEnum && kind != value.KindSet {
+		return nil
+	}
+	for _, order := range query.OrderBy {
+		key := semantics.Unparen(order.Expr)
+		name, isName := key.(*parse.ColumnRef)
+		for i, item := range query.Items {
+			hasAlias := isName && strings.EqualFold(item.Alias.Name, name.Name.Name)
+			hasPosition := string(order.Expr.Range().Text(c.sql.Text)) == strconv.Itoa(i+1)
+			if !item.Star && (hasAlias || hasPosition) {
+				key = semantics.Unparen(item.Expr)
+			}
+		}
+		if key == parse.Expr(s.call) {
+			return refuse("ORDER BY the ENUM or SET that function " + s.function.Def.Name + " returns")
+		}
+	}
+	return nil
 }
 
 func (c *caller) isCall(n parse.Node) bool { return c.functionOf(n) != nil }

@@ -257,3 +257,7 @@ SET sql_mode = ''; CREATE TRIGGER g AFTER INSERT ON t FOR EACH ROW INSERT INTO v
 @section ENUM beside a number
 SET sql_mode = ''; CREATE PROCEDURE p(e ENUM('b', '12'), n INT) BEGIN SELECT e = n, e = n + 0, COUNT(*) FROM t; CASE e WHEN n THEN SELECT 1; WHEN 12 THEN SELECT 2; END CASE; END
 CALL p('12', 2)
+
+@section refused order of an ENUM
+SET sql_mode = ''; CREATE FUNCTION f(n INT) RETURNS ENUM('b', 'a') READS SQL DATA RETURN (SELECT s FROM u WHERE k = n)
+SELECT id, f(id) AS e FROM t ORDER BY e
