@@ -34,6 +34,8 @@ func TestEvents(t *testing.T) {
 		t.Run("settings", b.eventSettings)
 		t.Run("definitions", b.eventDefinitions)
 		t.Run("privileges", b.eventPrivileges)
+		t.Run("tenant's call", b.tenantCannotUseQueue)
+		t.Run("stale catalog", b.eventAfterUnseenDDL)
 	})
 }
 
@@ -118,5 +120,41 @@ func (b *fixture) eventPrivileges(t *testing.T) {
 	for _, name := range []string{"limited", "later"} {
 		call := regexp.MustCompile(`CALL _pelorus[^;]*`).FindString(runLine(home, "SHOW CREATE EVENT "+name))
 		expectAll(t, home, call, "SELECT COUNT(*) FROM _pelorus.event_queue WHERE pending AND name = '"+name+"' => 0")
+	}
+}
+
+// tenantCannotUseQueue has a tenant call the queue's procedure through dynamic SQL, after an
+// administrator has disabled the tenant's event and so become its definer.
+func (b *fixture) tenantCannotUseQueue(t *testing.T) {
+	b.newUser(t, "lodger", "ALL ON tools.*")
+	c, home := b.login(t, "lodger", "tools"), connect(t, b.servers[0].Addr, "tools")
+	expectAll(t, c, "CREATE PROCEDURE runs() BEGIN PREPARE s FROM @s; EXECUTE s; END",
+		"CREATE EVENT bait ON SCHEDULE EVERY 1 DAY STARTS NOW() + INTERVAL 1 SECOND DO CALL runs()")
+	const row = " FROM _pelorus.event_queue WHERE name = 'bait'"
+	awaitCatalog(t, "a claim", func() bool { return firstValue(t, home, "SELECT COUNT(*)"+row+" AND !pending") == "1" })
+	definer := firstValue(t, home, "SELECT definer"+row)
+	mustExec(t, b.dial(t, "tools"), "ALTER EVENT bait DISABLE")
+	call := regexp.MustCompile(`CALL _pelorus[^;]*`).FindString(runLine(home, "SHOW CREATE EVENT bait"))
+	admin := firstValue(t, home, "SELECT QUOTE(DEFINER) FROM information_schema.EVENTS WHERE EVENT_NAME = 'bait'")
+	call = strings.Replace(call, "CURRENT_USER()", admin, 1)
+	expectAll(t, c, fmt.Sprintf("SET @s = CONVERT(x'%x' USING utf8mb4)", call), "BEGIN", "CALL runs()")
+	// A lock would stall the claims for all tenants of the server.
+	expectAll(t, home, "SELECT 1"+row+" FOR UPDATE NOWAIT")
+	mustExec(t, c, "COMMIT")
+	expectAll(t, home, "SELECT definer"+row+" => "+definer)
+}
+
+// eventAfterUnseenDDL defines an event whose procedure has changed since the gateway read it.
+func (b *fixture) eventAfterUnseenDDL(t *testing.T) {
+	c := b.dial(t, "app")
+	expectAll(t, c, "CREATE PROCEDURE chore() DELETE FROM log WHERE id < 0", "CALL chore()")
+	for _, server := range b.servers[:2] {
+		expectAll(t, connect(t, server.Addr, "app"), "DROP PROCEDURE chore",
+			"CREATE PROCEDURE chore() DELETE FROM item LIMIT 1")
+	}
+	mustExec(t, c, "CREATE EVENT chores ON SCHEDULE EVERY 1 DAY DISABLE DO CALL chore()")
+	got := runLine(connect(t, b.servers[1].Addr, "app"), "SHOW CREATE EVENT chores")
+	if !strings.Contains(got, "pelorus_gateway") {
+		t.Errorf("the server has %s", got)
 	}
 }

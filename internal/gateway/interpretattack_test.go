@@ -39,6 +39,8 @@ func TestStoredCodeAttacks(t *testing.T) {
 		t.Run("settings", b.codeUnderCallersSettings)
 		t.Run("other ways to write", b.noWriteSkipsTriggers)
 		t.Run("table without transactions", b.lastingWriteIsNotRepeated)
+		t.Run("diagnostics", b.diagnosticsHideValues)
+		t.Run("skipped audit", b.callerCannotSkipAudit)
 		t.Run("memory", b.codeIsBounded)
 	})
 }
@@ -157,9 +159,13 @@ func (b *fixture) viewKeepsItsDefiner(t *testing.T) {
 	root, c := connect(t, b.addr, "den"), b.login(t, "rogue", "den")
 	expectAll(t, c, "CREATE FUNCTION size() RETURNS int READS SQL DATA RETURN (SELECT COUNT(*) FROM t)",
 		"CREATE VIEW whose AS SELECT CURRENT_USER() who, size() n", "CREATE VIEW sized AS SELECT size() n, v FROM t")
+	expectAll(t, root, "CREATE FUNCTION den.top() RETURNS int READS SQL DATA RETURN (SELECT MAX(id) FROM t)")
+	expectAll(t, c, "CREATE VIEW topmost AS SELECT top() n")
 	expectAll(t, root, "SELECT n FROM sized => 2", "1235 SELECT who FROM whose")
 	expectAll(t, root, "REVOKE SELECT ON den.* FROM rogue",
 		"1356 SELECT n FROM sized", "GRANT SELECT ON den.* TO rogue")
+	expectAll(t, root, "SELECT n FROM topmost => 4", "REVOKE EXECUTE ON den.* FROM rogue",
+		"1356 SELECT n FROM topmost", "GRANT EXECUTE ON den.* TO rogue")
 }
 
 func (b *fixture) accountStatementsOfDefiner(t *testing.T) {
@@ -187,10 +193,10 @@ func (b *fixture) temporaryTableFiresNoTrigger(t *testing.T) {
 	expectAll(t, b.login(t, "rogue", "bank"), "CALL near.hide()", "1235 DELETE FROM till",
 		"1235 INSERT INTO till VALUES (2, 2)")
 	expectAll(t, b.login(t, "rogue", "bank"), "0 INSERT INTO till VALUES (2, near.hides())")
-	// The gateway cannot tell what dynamic SQL creates.
+	// The gateway runs this dynamic SQL itself, so it knows that the table is temporary.
 	expectAll(t, connect(t, b.addr, "near"), "CREATE PROCEDURE runs() BEGIN PREPARE s FROM @s; EXECUTE s; END",
 		"SET @s = 'CREATE TEMPORARY TABLE bank.till (id int PRIMARY KEY, v int)'", "BEGIN", "CALL runs()",
-		"1235 INSERT INTO bank.till VALUES (2, 2)", "ROLLBACK")
+		"INSERT INTO bank.till VALUES (2, 2)", "COMMIT")
 	expectAll(t, root, "SELECT IFNULL(MAX(v), 'none') FROM refund => none",
 		"CREATE TEMPORARY TABLE unrelated (id int)", "INSERT INTO till VALUES (1, 7)", "SELECT v FROM refund => 7")
 }
@@ -312,4 +318,64 @@ func (b *fixture) lastingWriteIsNotRepeated(t *testing.T) {
 		running.Wait()
 		expectAll(t, c, "SELECT COUNT(*) FROM "+kept+" => 2")
 	}
+}
+
+// diagnosticsHideValues looks for the text of steps, which has values in place of variables.
+func (b *fixture) diagnosticsHideValues(t *testing.T) {
+	root, c := connect(t, b.addr, "bank"), b.login(t, "rogue", "bank")
+	expectAll(t, root, "CREATE TABLE named (name varchar(20) PRIMARY KEY)", "INSERT INTO named VALUES ('1'), ('2')")
+	expectAll(t, c, "SET profiling = 1, profiling_history_size = 100, optimizer_trace = 'enabled=on'")
+	runLine(c, "SET note_verbosity = 'all'")                                   // only MariaDB has it
+	runLine(c, "SET optimizer_trace_offset = -50, optimizer_trace_limit = 50") // only MySQL has them
+	for i, body := range []string{
+		"SELECT COUNT(*) INTO n FROM till WHERE v = p", "UPDATE till SET v = 0 WHERE id = p",
+		"SELECT COUNT(*) INTO n FROM named WHERE name = p", "SELECT p > n", "SELECT * FROM (SELECT p > n) d",
+		"SELECT (SELECT id FROM till LIMIT n) = p", "SET n = CAST(JSON_ARRAY(p > 0) AS SIGNED)",
+	} {
+		name := fmt.Sprint("quotes", i)
+		expectAll(t, root, "CREATE PROCEDURE "+name+"(n int) BEGIN DECLARE p bigint; "+
+			"SELECT MAX(pin) INTO p FROM vault; "+body+"; END")
+		expectNoSecret(t, c, "BEGIN", "CALL "+name+"(-1)", "SELECT * FROM information_schema.OPTIMIZER_TRACE",
+			"SHOW PROFILES", "ROLLBACK")
+	}
+}
+
+// callerCannotSkipAudit tries to separate a write from that of another user's code.
+func (b *fixture) callerCannotSkipAudit(t *testing.T) {
+	root := connect(t, b.addr, "bank")
+	expectAll(t, root, "CREATE TABLE trail (id int PRIMARY KEY)", "CREATE PROCEDURE audited() BEGIN "+
+		"DECLARE CONTINUE HANDLER FOR SQLEXCEPTION BEGIN END; "+
+		"INSERT INTO trail VALUES (1); SELECT MAX(pin) FROM vault; END",
+		"CREATE TABLE sale (id int PRIMARY KEY) SHARD BY (id)", "GRANT INSERT ON bank.sale TO rogue",
+		"CREATE TRIGGER sold AFTER INSERT ON sale FOR EACH ROW INSERT INTO trail VALUES (NEW.id)")
+	expectAll(t, b.login(t, "rogue", "bank"), "CREATE TEMPORARY TABLE trail (id int)", "1227 CALL audited()")
+	const inTurn = "SET transaction_mode = 'multi'"
+	expectAll(t, b.login(t, "rogue", "bank"), "INSERT INTO sale VALUES (6)", inTurn, "1235 INSERT INTO sale VALUES (4)")
+	expectAll(t, root, inTurn, "INSERT INTO sale VALUES (7)", "SELECT SUM(id) FROM trail => 13")
+}
+
+// TestHiddenParent has its own servers, because a remote foreign key makes gateways refuse some of
+// the triggers of TestStoredCodeAttacks.
+func TestHiddenParent(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	forEachFlavor(t, func(t *testing.T, flavor string) {
+		keyspace := keyspaceLayout{name: "code", vschema: `{"sharded": true}`, shards: []string{"-80", "80-"}}
+		b := newFixtureOn(t, flavor, layout{servers: 2, keyspaces: []keyspaceLayout{keyspace}}, func(*Config) {})
+		b.addDatabase(t, "den", "code", 0x10, `{"sharded": true}`)
+		b.addDatabase(t, "near", "code", 0x10, `{"sharded": false}`)
+		b.newUser(t, "rogue", "ALL ON den.*", "ALL ON near.*")
+		b.temporaryTableStartsNoCascade(t)
+	})
+}
+
+// temporaryTableStartsNoCascade deletes the copy of a row that has children on another shard.
+func (b *fixture) temporaryTableStartsNoCascade(t *testing.T) {
+	root := connect(t, b.addr, "den")
+	expectAll(t, root, "CREATE TABLE team (id int PRIMARY KEY)",
+		"CREATE PROCEDURE near.masks() CREATE TEMPORARY TABLE den.team (id int PRIMARY KEY) SELECT 1 id",
+		"CREATE TABLE player (id int PRIMARY KEY, team int, "+
+			"FOREIGN KEY (team) REFERENCES team (id) ON DELETE CASCADE) SHARD BY (id)",
+		"INSERT INTO team VALUES (1)", "INSERT INTO player VALUES (4, 1)")
+	expectAll(t, b.login(t, "rogue", "den"), "CALL near.masks()", "1235 DELETE FROM team WHERE id = 1")
+	expectAll(t, root, "SELECT COUNT(*) FROM team => 1", "SELECT COUNT(*) FROM player => 1")
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
+	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
@@ -198,3 +199,12 @@ func (b *Backend) noteAccounts(p *ShardSession, w *WriteRecord) {
 }
 
 func readsInsertID(p *plan.Plan) bool { return p.Effects != nil && p.Effects.InsertID }
+
+// MayEvadeTriggers reports whether a write to a table could commit without the writes of its
+// triggers, by the choice of a client who may not drop those.
+func (b *Backend) MayEvadeTriggers(database, table string) bool {
+	// Without autocommit, the client can still waive atomicity between the write and its commit.
+	mayWaive := b.waivesAtomicity() || !b.Tx.Autocommit
+	commitsInTurn := b.Tx.Mode == txn.Multi || b.Tx.locked && mayWaive
+	return commitsInTurn && !b.account.Load().Grants.On(database, table).Has(grant.Trigger)
+}

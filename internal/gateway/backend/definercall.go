@@ -201,8 +201,14 @@ func (r *Statement) checkHiddenTables(
 func denyCall(reason string) error {
 	err := wire.Errorf(errno.PrivilegeNeeded, "Access denied to the stored code of another user: %s", reason)
 	err.Conditions = []wire.Condition{{Level: "Error", Code: err.Errno, Text: err.Message}}
-	return err
+	return &DeniedCallError{err}
 }
+
+// DeniedCallError is the gateway's refusal to run a statement as a definer. The caller can provoke
+// it, so a handler of the definer must not go on without that statement.
+type DeniedCallError struct{ *wire.MySQLError }
+
+func (e *DeniedCallError) Unwrap() error { return e.MySQLError }
 
 // withoutZeros returns ASCII text that has arrived in a character_set_results such as utf16.
 func withoutZeros(text []byte) []byte { return bytes.ReplaceAll(text, []byte{0}, nil) }

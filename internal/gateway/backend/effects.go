@@ -146,7 +146,7 @@ func (b *Backend) PullState(c *pool.Conn, p *plan.Plan) {
 	if owner := b.ShardSessionOf(c); owner != nil {
 		// A server cannot list temporary tables, so the connection stays reserved if one may exist.
 		owner.tempTables = owner.tempTables || p.Effects.TempTables
-		owner.ranDynamicSQL = owner.ranDynamicSQL || p.Effects.Dynamic
+		owner.tempTablesOfCode = owner.tempTablesOfCode || p.Effects.TempTables || p.Effects.Dynamic
 		if p.Effects.Locks {
 			b.checkNamedLocks(owner, p.Effects.LockNames)
 		}

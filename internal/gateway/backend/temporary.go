@@ -17,7 +17,13 @@ func (t *Txn) HasCreatedTemporary() bool {
 	return slices.ContainsFunc(t.shardSessions, func(p *ShardSession) bool { return p.tempTables })
 }
 
-func (p *ShardSession) mayHaveTemporary() bool { return p.tempTables || p.ranDynamicSQL }
+func (p *ShardSession) mayHaveTemporary() bool { return p.tempTables || p.tempTablesOfCode }
+
+// MayHaveUnknownTemporary reports whether code that a server has run may have left a temporary
+// table, whose name the gateway has not seen.
+func (t *Txn) MayHaveUnknownTemporary() bool {
+	return slices.ContainsFunc(t.shardSessions, func(p *ShardSession) bool { return p.tempTablesOfCode })
+}
 
 // HasTemporary reports whether the session has a temporary table of that name on any shard of a
 // database. It sends no query to a connection that cannot have one.

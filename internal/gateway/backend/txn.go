@@ -39,8 +39,8 @@ type ShardSession struct {
 	// true if the connection has temporary tables, which do not exist during a replay.
 	unsafeReason string
 	tempTables   bool
-	// ranDynamicSQL is true if it may have temporary tables that tempTables does not show.
-	ranDynamicSQL bool
+	// tempTablesOfCode is true if stored code, including its dynamic SQL, may have created some.
+	tempTablesOfCode bool
 	// needsProxy and exceedsProxy are kept by noteAccounts.
 	needsProxy, exceedsProxy bool
 	// volatile has the tables with values that a replay would not repeat.

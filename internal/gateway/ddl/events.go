@@ -1,6 +1,8 @@
 package ddl
 
 import (
+	"errors"
+
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/schema/ddldriver"
 	"github.com/pelorusdb/pelorus/internal/schema/eventqueue"
@@ -31,8 +33,14 @@ func (r *Runner) inertEvent(q Statement) ([]byte, error) {
 	if err := r.meta.LoadDatabase(db.Name, true); err != nil {
 		return nil, err
 	}
-	schema := r.session.Env(r.meta.WithLoadedCatalog(q.Snapshot)).Schema()
-	if schema.Catalog.Database(db.Name) == nil {
+	// Nothing checks the event again when the announcement of an earlier change arrives.
+	if sqlddl.DefinesEventBody(x) {
+		if err := r.meta.Schemas.Reload(r.back.WaitContext(), db.Name); err != nil {
+			return nil, errcode.Wrap(errcode.SchemaUnavailable, errors.New(err.Error()), db.Name)
+		}
+	}
+	schema := r.session.Env(r.meta.Targets.Current()).Schema()
+	if schema.Catalog.Database(db.Name) == nil || schema.VSchema.Database(db.Name) == nil {
 		return nil, errcode.New(errcode.SchemaUnavailable, db.Name)
 	}
 	return ddldriver.InertEvent(schema, ddldriver.Event{SQL: q.SQL, Tree: x, Database: db.Name, ID: eventqueue.NewID()})

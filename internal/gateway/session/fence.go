@@ -43,6 +43,9 @@ func (s *Session) enterFence(q *query, planned *discovery.Snapshot) error {
 		s.back.Fence.NoteProgram(planned, q.plan)
 		return nil
 	}
+	if err := s.temporary.checkNotHidden(q.plan); err != nil {
+		return err
+	}
 	err := s.back.Fence.Fence.CheckDefinitions(s.back.WaitContext(), planned, q.plan)
 	if err != nil {
 		err = s.awaitDefinitions(err, planned, q.plan)

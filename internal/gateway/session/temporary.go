@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
@@ -131,6 +132,31 @@ func (tt *temporaryTables) forPlanning(stmt parse.Statement, env plan.Env) (tabl
 	}
 	tt.names = kept
 	return tables, nil
+}
+
+// checkNotHidden refuses a write that the gateway takes apart, if a temporary table of stored code
+// hides one of its tables. The gateway would maintain the global indexes and foreign keys of the
+// permanent table for the rows of the temporary one.
+func (tt *temporaryTables) checkNotHidden(p *plan.Plan) error {
+	if p.Class != plan.Write || p.Fast != nil || !tt.back.Tx.MayHaveUnknownTemporary() {
+		return nil
+	}
+	for _, n := range p.Needs {
+		isPermanent := tt.back.Route.Snapshot().Catalog.Table(n.Database, n.Table) != nil
+		if !isPermanent || tt.names.index(n.Database, n.Table) >= 0 {
+			continue
+		}
+		isHidden, err := tt.back.HasTemporary(n.Database, n.Table)
+		if err != nil {
+			return err
+		}
+		if isHidden {
+			return errcode.New(errcode.Unsupported,
+				"this write while a temporary table of stored code hides table "+n.Table,
+				"drop the temporary table, or give it another name")
+		}
+	}
+	return nil
 }
 
 // showCreate returns the CREATE statement of a temporary table, or nil if there is none.

@@ -81,7 +81,8 @@ var ErrSessionEnds = errors.New("the session has ended")
 // isFatal reports whether no handler may catch an error. One server would have run the statement,
 // so the code must not go on as if that had failed for a reason of its own.
 func isFatal(err error) bool {
-	if errors.Is(err, ErrSessionEnds) || errors.Is(err, errDefinitionChanged) {
+	_, isDenied := errors.AsType[*backend.DeniedCallError](err)
+	if isDenied || errors.Is(err, ErrSessionEnds) || errors.Is(err, errDefinitionChanged) {
 		return true
 	}
 	if _, isSignaled := errors.AsType[*signalError](err); isSignaled {

@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
 
@@ -70,6 +71,10 @@ func (r *Runner) checkViewDefiner(database string, view *catalog.Table, query []
 		switch x := n.(type) {
 		case *parse.FuncCall:
 			dependsOnUser = dependsOnUser || x.Name == "CURRENT_USER" || x.Name == "CURRENT_ROLE"
+			db := r.back.Route.Snapshot().Catalog.Database(x.Schema.Name)
+			if def := db.Function(x.Name); def != nil {
+				isAllowed = isAllowed && r.checkExecute(&plan.Routine{Database: db, Def: def}, definer) == nil
+			}
 		case *parse.TableRef:
 			in, def := x.Table.Schema.Name, r.tableNamed(x.Table)
 			if in == "" { // a WITH query
@@ -85,15 +90,16 @@ func (r *Runner) checkViewDefiner(database string, view *catalog.Table, query []
 	case dependsOnUser:
 		return refuse("view " + view.Name + " of another definer, whose rows depend on the current user")
 	case !isAllowed:
-		return raise(errno.InvalidView, "The definer of view '%s.%s' may not read its tables", database, view.Name)
+		return raise(errno.InvalidView, "The definer of view '%s.%s' may not use its tables or functions",
+			database, view.Name)
 	}
 	return nil
 }
 
-// maskOverflows removes the expression from the overflows among the error and the warnings of the
+// maskExpressions removes the quoted expressions from the error and from the warnings of the
 // last step. Where a server's own message has the names of variables, that of a step has their
 // values. This must precede the handlers, which often pass a message on to the caller.
-func (r *Runner) maskOverflows(out *Outcome) {
+func (r *Runner) maskExpressions(out *Outcome) {
 	const message = "Value is out of range in an expression of stored code"
 	if out.Err == nil && out.OK.Warnings == 0 {
 		return
@@ -102,6 +108,10 @@ func (r *Runner) maskOverflows(out *Outcome) {
 	for i := range last.Warnings {
 		if last.Warnings[i].Code == errno.ValueOutOfRange {
 			last.Warnings[i].Text = message
+		}
+		// MariaDB's optimizer quotes the operand for which it cannot use an index.
+		if w := &last.Warnings[i]; r.mariaDB && w.Code == errno.Unknown && w.Level == "Note" {
+			w.Text = "A note about a statement of another user's stored code is not shown"
 		}
 	}
 	r.session.SetLast(last)

@@ -276,7 +276,7 @@ func (r *Runner) run(step Step) Outcome {
 	}
 	out := r.session.RunStep(step)
 	if r.userChanges > 0 {
-		r.maskOverflows(&out)
+		r.maskExpressions(&out)
 	}
 	if out.OutlastsRollback {
 		r.lastingWrites++

@@ -111,6 +111,10 @@ func (r *Runner) write(st Statement, op *plan.Interpret) (wire.OK, error) {
 	if err := w.loadTriggers(eventsOf(tree)); err != nil {
 		return wire.OK{}, err
 	}
+	if len(w.triggers) > 0 && r.back.MayEvadeTriggers(target.Database.Name, w.def.Name) {
+		return wire.OK{}, refuse("a write to table " + w.def.Name +
+			" with transaction_mode = 'multi' or under LOCK TABLES, without the TRIGGER privilege")
+	}
 	defer r.asExpression()()
 	defer r.ignoreArguments(w.ignores)()
 	// The queries that call its functions lack some of its tables.

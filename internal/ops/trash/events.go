@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/schema/unstopped"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
@@ -99,4 +100,15 @@ func (s Service) findUnstoppedCode(
 		return "the stored code of " + found.String() + harm +
 			"drop that view, routine or trigger, restore, and create it again", nil
 	}
+}
+
+// handEventsOver gives the gateways the events of a database that need them after a restore. The
+// agents restore an event in its old form, although another database may have been spread since.
+func (s Service) handEventsOver(ctx context.Context, database string) error {
+	vschemas, err := s.Topo.CompileVSchemas(ctx)
+	if err != nil {
+		return err
+	}
+	now := constraint.Schema{VSchema: vschemas}
+	return s.HandEventsOver(ctx, now, now, database)
 }

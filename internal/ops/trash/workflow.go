@@ -344,7 +344,7 @@ func (s Service) renamePart(ctx context.Context, w *run.Work, r restore) error {
 	if err != nil {
 		return err
 	}
-	return s.ReplaceTables(ctx, d.Name, r.destinations(), func() error {
+	err = s.ReplaceTables(ctx, d.Name, r.destinations(), func() error {
 		if err := s.markArchive(ctx, r, trash.RestoringComment); err != nil {
 			return err
 		}
@@ -363,4 +363,11 @@ func (s Service) renamePart(ctx context.Context, w *run.Work, r restore) error {
 		}
 		return cmp.Or(s.markArchive(ctx, r, trash.RestoredComment), err)
 	})
+	if err != nil {
+		return err
+	}
+	if err := s.handEventsOver(ctx, d.Name); err != nil {
+		w.Warn("an event of database " + d.Name + " may see only one shard; run `pelorus doctor`: " + err.Error())
+	}
+	return nil
 }

@@ -42,7 +42,11 @@ func NewID() (id catalog.EventID) {
 //
 // Any user can call it, so the arguments only select the event. Everything that it stores comes
 // from information_schema, including the time at which the scheduler has last started the event. A
-// further call for the same time adds no execution.
+// further call for the same time adds no execution. The procedure does nothing outside an event,
+// and commits at once, because a lock on the row would stall the claims of all tenants.
+//
+// ALTER EVENT makes its user the definer, even if it only disables the event. No execution that
+// the scheduler has started before that may get the new definer's privileges.
 func Definition() string {
 	head := "CONCAT(" + value.String(catalog.InertEventStart) + ", wanted_id, " +
 		value.String(catalog.InertEventAfterID) + ")"
@@ -55,13 +59,15 @@ func Definition() string {
 	isCurrent := fmt.Sprintf("CAST(TIME_ZONE AS BINARY) = CAST(@@SESSION.time_zone AS BINARY) "+
 		"AND ABS(TIMESTAMPDIFF(SECOND, LAST_EXECUTED, NOW())) < %d "+
 		"AND ABS(TIMESTAMPDIFF(SECOND, LAST_EXECUTED, SYSDATE())) < %[1]d", maxDelaySeconds)
-	return fmt.Sprintf(`(wanted_db VARCHAR(64) CHARACTER SET utf8mb3 COLLATE utf8mb3_bin, wanted_id VARBINARY(64))
+	return fmt.Sprintf(`(wanted_db VARCHAR(64) CHARACTER SET utf8mb3 COLLATE utf8mb3_bin,
+  wanted_definer BLOB, wanted_id VARBINARY(64))
 BEGIN
   DECLARE e_name, e_definer, e_mode, e_zone, e_charset, e_collation BLOB;
   DECLARE e_body LONGBLOB;
   DECLARE e_due BIGINT;
   DECLARE e_is_last BOOL;
   DECLARE EXIT HANDLER FOR NOT FOUND BEGIN END;
+  DECLARE EXIT HANDLER FOR SQLEXCEPTION BEGIN IF e_name IS NOT NULL THEN ROLLBACK; END IF; RESIGNAL; END;
   SELECT EVENT_NAME, DEFINER, CONCAT(SQL_MODE), TIME_ZONE, CHARACTER_SET_CLIENT, COLLATION_CONNECTION,
       SUBSTRING_INDEX(SUBSTRING(EVENT_DEFINITION, %[2]d + 1), '''', 1), %[3]s,
       STATUS = 'DISABLED' OR EXECUTE_AT IS NOT NULL
@@ -69,14 +75,18 @@ BEGIN
     FROM information_schema.EVENTS
     WHERE EVENT_SCHEMA = wanted_db AND CAST(EVENT_SCHEMA AS BINARY) = CAST(wanted_db AS BINARY)
       AND CAST(LEFT(EVENT_DEFINITION, %[2]d) AS BINARY) = %[1]s AND %[4]s
+      AND CAST(DEFINER AS BINARY) = wanted_definer AND USER() LIKE 'event_scheduler@%%'
     ORDER BY CREATED LIMIT 1;
+  START TRANSACTION;
   INSERT INTO %[5]s (db, id, name, definer, sql_mode, time_zone, client_charset, connection_collation,
       body, due, is_last, pending, created_at)
     VALUES (wanted_db, wanted_id, e_name, e_definer, e_mode, e_zone, e_charset, e_collation,
       FROM_BASE64(e_body), e_due, e_is_last, 1, NOW(6))
-    ON DUPLICATE KEY UPDATE pending = LEAST(pending + (due <> e_due), %[6]d), due = e_due, name = e_name,
+    ON DUPLICATE KEY UPDATE pending = LEAST(IF(definer = e_definer, pending, 0) + (due <> e_due), %[6]d),
+      due = e_due, name = e_name,
       definer = e_definer, sql_mode = e_mode, time_zone = e_zone, client_charset = e_charset,
       connection_collation = e_collation, body = FROM_BASE64(e_body), is_last = e_is_last, created_at = NOW(6);
+  COMMIT;
 END`, head, headLength, due, isCurrent, table, maxPending)
 }
 

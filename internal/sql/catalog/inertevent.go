@@ -9,15 +9,15 @@ import (
 // The server's copy of an event that gateways run is inert. It queues each execution for the
 // gateways, and leaves its block before the original body:
 //
-//	pelorus_gateway: BEGIN CALL _pelorus.queue_event(DATABASE(), 'ID'); LEAVE pelorus_gateway;
-//	DO 'BODY IN BASE64'; BODY; END
+//	pelorus_gateway: BEGIN CALL _pelorus.queue_event(DATABASE(), CURRENT_USER(), 'ID');
+//	LEAVE pelorus_gateway; DO 'BODY IN BASE64'; BODY; END
 //
 // The server checks the syntax of the plain body. The queue gets the encoded one, because MySQL's
 // information_schema removes the escapes from strings. See docs/design/scheduled-events.md.
 
 // The fixed parts of an inert event's body, in their order.
 const (
-	InertEventStart     = "pelorus_gateway: BEGIN CALL _pelorus.queue_event(DATABASE(), '"
+	InertEventStart     = "pelorus_gateway: BEGIN CALL _pelorus.queue_event(DATABASE(), CURRENT_USER(), '"
 	InertEventAfterID   = "'); LEAVE pelorus_gateway; DO '"
 	InertEventAfterCopy = "'; "
 	InertEventSuffix    = "; END"
