@@ -305,7 +305,8 @@ func (b *fixture) lastingWriteIsNotRepeated(t *testing.T) {
 		}
 		c, rival := connect(t, b.addr, "den"), connect(t, b.addr, "den")
 		job, kept := "job_"+engine, "kept_"+engine
-		expectAll(t, c, "CREATE TABLE "+job+" (id int AUTO_INCREMENT, k int, PRIMARY KEY (id, k)) SHARD BY (k)",
+		// For a sharded table, the gateway would reserve both IDs at once.
+		expectAll(t, c, "CREATE TABLE "+job+" (id int AUTO_INCREMENT, k int, PRIMARY KEY (id, k))",
 			"CREATE TABLE "+kept+" (id int PRIMARY KEY) ENGINE = "+engine,
 			"CREATE TRIGGER "+job+" AFTER INSERT ON "+job+" FOR EACH ROW IF @logs THEN "+
 				"INSERT INTO "+kept+" VALUES (NEW.id); UPDATE t SET v = 0 WHERE id = 4; END IF", "SET @logs = 1")

@@ -11,8 +11,8 @@ import (
 type codeCost struct {
 	name        string
 	code, plain []string
-	// want is the cost of code, and wantPlain that of plain.
-	want, wantPlain tally.Counts
+	// extra is the number of further statements that the servers log for the code.
+	extra int
 }
 
 // codeCosts returns operations that can be repeated in their order. The IDs 1 and 4 are on
@@ -20,26 +20,27 @@ type codeCost struct {
 func codeCosts() []codeCost {
 	one := func(sql string) []string { return []string{sql} }
 	txn := func(statements ...string) []string { return append(append(one("BEGIN"), statements...), "COMMIT") }
-	across := func(statements int) tally.Counts { return tally.Counts{Statements: statements, Commits: 3, Servers: 2} }
-	read, write := tally.Counts{Statements: 1, Servers: 1}, tally.Counts{Statements: 1, Commits: 1, Servers: 1}
 	const log = "INSERT INTO trail (owner, v) VALUES (4, 1)"
 	const insert, update, remove = " VALUES (1, 4, 1)", " SET v = v + 1 WHERE id = 1", " WHERE id = 1"
+	const assign = " SET owner = 4, v = 9 WHERE id = 1"
+	// A server logs the body of its own trigger, which no gateway has sent. A CALL passes
+	// LAST_INSERT_ID() to the server and back.
+	const body, insertID, selection, savepoints = 1, 2, 1, 2
 	return []codeCost{
-		{"local insert", one("INSERT INTO near" + insert), one("INSERT INTO bare" + insert), write, write},
-		{"local update", one("UPDATE near" + update), one("UPDATE bare" + update), write, write},
-		{"local function", one("SELECT value_of(1)"), one("SELECT v FROM bare WHERE id = 1"), read, read},
-		{"local procedure", one("CALL bump(1)"), one("UPDATE bare" + update), write, write},
-		{"local delete", one("DELETE FROM near" + remove), one("DELETE FROM bare" + remove), write, write},
+		{"local insert", one("INSERT INTO near" + insert), one("INSERT INTO bare" + insert), body},
+		{"local update", one("UPDATE near" + update), one("UPDATE bare" + update), body},
+		{"local function", one("SELECT value_of(1)"), one("SELECT v FROM bare WHERE id = 1"), 0},
+		{"local procedure", one("CALL bump(1)"), one("UPDATE bare" + update), insertID},
+		{"local delete", one("DELETE FROM near" + remove), one("DELETE FROM bare" + remove), body},
 
-		{"insert", one("INSERT INTO far" + insert), txn("INSERT INTO bare"+insert, log), across(9), across(9)},
-		{"update", one("UPDATE far" + update), txn("UPDATE bare"+update, log), across(9), across(9)},
-		{"delete", one("DELETE FROM far" + remove), txn("DELETE FROM bare"+remove, log), across(9), across(9)},
+		{"insert", one("INSERT INTO far" + insert), txn("INSERT INTO bare"+insert, log), 0},
+		{"update, stored values", one("UPDATE far" + update), txn("UPDATE bare"+update, log), selection},
+		{"update, given values", one("UPDATE far" + assign), txn("UPDATE bare"+assign, log), 0},
+		{"delete, stored values", one("DELETE FROM far" + remove), txn("DELETE FROM bare"+remove, log), selection},
 
-		{"insert in a transaction", txn("INSERT INTO listed" + insert), txn("INSERT INTO bare"+insert, log),
-			across(9), across(9)},
-		{"update, key only", one("UPDATE listed" + update), txn("UPDATE bare"+update, log), across(9), across(9)},
-		{"delete, key only", one("DELETE FROM listed" + remove), txn("DELETE FROM bare"+remove, log),
-			across(9), across(9)},
+		{"in a transaction", txn("INSERT INTO listed" + insert), txn("INSERT INTO bare"+insert, log), savepoints},
+		{"update, key", one("UPDATE listed" + update), txn("UPDATE bare"+update, log), 0},
+		{"delete, key", one("DELETE FROM listed" + remove), txn("DELETE FROM bare"+remove, log), 0},
 	}
 }
 
@@ -71,8 +72,11 @@ func TestStoredCodeCosts(t *testing.T) {
 		meter := tally.New(t, tally.Of(b.servers...)...)
 		for _, op := range codeCosts() {
 			t.Run(op.name, func(t *testing.T) {
-				meter.Count(t, func() { expectAll(t, c, op.code...) }).Expect(t, op.want)
-				meter.Count(t, func() { expectAll(t, c, op.plain...) }).Expect(t, op.wantPlain)
+				got := meter.Count(t, func() { expectAll(t, c, op.code...) })
+				want := meter.Count(t, func() { expectAll(t, c, op.plain...) }).Counts()
+				t.Logf("code: %v; plain: %v", got.Counts(), want)
+				want.Statements += op.extra
+				got.Expect(t, want)
 			})
 		}
 	})

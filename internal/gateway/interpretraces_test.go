@@ -20,6 +20,7 @@ func TestConcurrentStoredCode(t *testing.T) {
 		b := newFixtureOn(t, flavor, layout{servers: 2, keyspaces: []keyspaceLayout{keyspace}}, func(*Config) {})
 		t.Run("every change is logged once", b.everyChangeIsLogged)
 		t.Run("a trigger enforces a limit", b.triggerEnforcesLimit)
+		t.Run("consecutive IDs", b.rowsGetConsecutiveIDs)
 		t.Run("kill", b.killsStoredCode)
 	})
 }
@@ -98,6 +99,26 @@ func (b *fixture) triggerEnforcesLimit(t *testing.T) {
 		return fmt.Sprintf("INSERT INTO seat (car) VALUES (%d)", sent.Add(1)/attemptsPerCar)
 	})
 	expectAll(t, c, "SELECT MAX(n) FROM (SELECT COUNT(*) AS n FROM seat GROUP BY car) AS cars => 2")
+}
+
+// rowsGetConsecutiveIDs has a trigger that reads its own table, so that rows are stored one at a
+// time.
+func (b *fixture) rowsGetConsecutiveIDs(t *testing.T) {
+	c := b.dial(t, "code")
+	mustExec(t, c, "CREATE TABLE seen (id int) SHARD BY (id)")
+	for table, placement := range map[string]string{"spread": "(id)", "whole": "NONE"} {
+		expectAll(t, c,
+			"CREATE TABLE "+table+" (id int AUTO_INCREMENT PRIMARY KEY, batch int, n int) SHARD BY "+placement,
+			"CREATE TRIGGER "+table+" AFTER INSERT ON "+table+" FOR EACH ROW "+
+				"INSERT INTO seen SELECT n FROM "+table+" WHERE id = NEW.id")
+		var sent atomic.Int64
+		b.writeConcurrently(t, []string{"REPEATABLE READ"}, func(*rand.Rand) string {
+			return fmt.Sprintf("INSERT INTO %s (batch, n) VALUES (%d, 1), (%[2]d, 2), (%[2]d, 3)", table, sent.Add(1))
+		})
+		expectAll(t, c, fmt.Sprint("SELECT COUNT(DISTINCT batch, id - n) FROM ", table, " => ", sent.Load()),
+			fmt.Sprint("SELECT COUNT(*) FROM ", table, " => ", 3*sent.Load()),
+			fmt.Sprint("SELECT COUNT(*) FROM seen => ", 3*sent.Load()), "DELETE FROM seen")
+	}
 }
 
 // killsStoredCode ends endless loops, whose handlers must not catch the interruption.

@@ -20,7 +20,8 @@ func (b *fixture) codeFromOtherDatabases(t *testing.T) {
 		"CREATE FUNCTION total() RETURNS int READS SQL DATA RETURN (SELECT COUNT(*) FROM t)")
 	expectAll(t, near, "CREATE PROCEDURE echo(x int) SET @x = x", "CALL echo(wide.total())", "SELECT @x => 2",
 		"CREATE TABLE copied SELECT 1 id, wide.total() x", "SELECT x FROM copied => 2",
-		"1235 CREATE TEMPORARY TABLE brief SELECT 1 id, wide.total() x",
+		"CREATE TEMPORARY TABLE brief SELECT 1 id, wide.total() x", "SELECT x FROM brief => 2",
+		"UPDATE brief SET x = x + wide.total()", "SELECT x FROM brief => 4", "DROP TEMPORARY TABLE brief",
 		"CREATE VIEW v AS SELECT wide.total() x", "1235 SELECT * FROM v",
 		"CREATE FUNCTION f() RETURNS int READS SQL DATA RETURN wide.total()", "1235 SELECT f()",
 		"CREATE PROCEDURE counts() SET @x = 10 * wide.total()", "CALL counts()", "SELECT @x => 20",

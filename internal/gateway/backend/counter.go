@@ -51,6 +51,16 @@ func (r *Statement) WithCounter(
 	return nil
 }
 
+// ReserveValues takes consecutive values from a table's counter, and returns the first.
+func (b *Backend) ReserveValues(t autoinc.Table, request autoinc.Request) (first uint64, err error) {
+	r := &Statement{b: b, snap: b.cfg.Targets.Current()}
+	err = r.WithCounter(b.ctx, t, func(ctx context.Context, counters *autoinc.Counters, t *autoinc.Table) error {
+		first, err = counters.Next(ctx, t, request)
+		return err
+	})
+	return first, err
+}
+
 // ResetCounter restarts a table's AUTO_INCREMENT counter after DDL. If that fails, a lower value
 // leaves a gap, and the agents pass on a higher one. It reports whether the table is known to
 // have a counter that was not reset.

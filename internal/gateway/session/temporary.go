@@ -15,6 +15,7 @@ import (
 	sqlddl "github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
 // A name that neither the vschema nor the catalog has leads to the home shard, where the session's
@@ -170,10 +171,16 @@ func (tt *temporaryTables) showCreate(database, table string) ([]byte, error) {
 
 // defineTemporary returns the temporary tables among those that an UPDATE or DELETE names, with
 // their definitions. The gateway needs their keys if it must select the rows first, as for a join
-// with a sharded table. It returns nil for any other statement.
+// with a sharded table. So it does for an INSERT with a function that it may have to run itself. It
+// returns nil for any other statement.
 func (s *Session) defineTemporary(stmt parse.Statement, needs []plan.Need) (tables []catalog.Temporary, _ error) {
-	switch stmt.(type) {
+	switch x := stmt.(type) {
 	case *parse.UpdateStmt, *parse.DeleteStmt:
+	case *parse.InsertStmt:
+		// A view in its query can call the function too.
+		if x.Query == nil && props.UsesOf(x, s.back.Mode)&props.CallsStored == 0 {
+			return nil, nil
+		}
 	default:
 		return nil, nil
 	}

@@ -132,23 +132,23 @@ func (w *writer) checkNotHidden() error {
 	if len(w.triggers) == 0 {
 		return nil
 	}
-	isHidden, err := w.back.HasTemporary(w.op.Target.Database.Name, w.def.Name)
+	isHidden, err := w.back.HasTemporary(w.target.Database.Name, w.def.Name)
 	if isHidden {
 		return refuse("a write to table " + w.def.Name + " while a temporary table of stored code hides it")
 	}
 	return err
 }
 
-// checkSelected must follow a query whose first columns are those of the table, with the given
+// checkSelected must follow a query that has columns of the table from offset on, with the given
 // types. Numbers and times go into a trigger's statements unescaped, so a string in their place
 // would run as SQL with the definer's privileges.
-func (w *writer) checkSelected(rows *rowSet, types []*catalog.Type) error {
+func (w *writer) checkSelected(rows *rowSet, offset int, types []*catalog.Type) error {
 	if err := w.checkNotHidden(); err != nil {
 		return err
 	}
 	isUnescaped := func(t *catalog.Type) bool { return takesNumber(t) || isTemporal(t) }
 	for i, declared := range types {
-		actual := rows.sources[i].typ
+		actual := rows.sources[offset+i].typ
 		losesJSON := declared.Kind == value.KindJSON && actual.Kind != value.KindJSON
 		differs := losesJSON || isUnescaped(declared) && !isUnescaped(actual)
 		if differs && rows.count() > 0 {

@@ -19,12 +19,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
-// errIDsInterleaved ends an INSERT whose rows have not got consecutive values. Drivers compute the
-// values of all rows from the first.
-var errIDsInterleaved = errcode.New(errcode.Unsupported,
-	"an INSERT of several rows whose triggers must run between them, while other clients insert",
-	"insert one row at a time, or give the rows their AUTO_INCREMENT values")
-
 // Limits of the rows of INSERT ... SELECT that share a statement.
 const maxBatchRows, maxBatchBytes = 500, 1 << 20
 
@@ -45,6 +39,8 @@ type inserter struct {
 	// onDuplicate evaluates the assignments of ON DUPLICATE KEY UPDATE, to the columns updated.
 	onDuplicate func(i int, r, inserted *row) (datum, error)
 	updated     []int
+	// queryColumns has the columns of the query that those assignments use.
+	queryColumns []queryColumn
 	// isConsecutive is true while all rows have had their values generated, one after the other.
 	isConsecutive, hasExplicitID bool
 }
@@ -73,6 +69,7 @@ func (w *writer) insert(x *parse.InsertStmt) error {
 	}
 	promisesConsecutive := x.Query == nil && ins.isPlain() && !ins.hasExplicitID
 	if err == nil && promisesConsecutive && !ins.isConsecutive {
+		ins.ids = reservation{isWanted: true}
 		return errIDsInterleaved
 	}
 	return err
@@ -118,17 +115,19 @@ func (ins *inserter) prepare() (err error) {
 	if c := ins.def.AutoIncrement(); c != nil {
 		ins.auto = ins.def.ColumnIndex(c.Name)
 	}
-	if t := env.VSchema.Database(ins.op.Target.Database.Name).Table(ins.def.Name); t != nil && t.AutoIncrement != nil {
+	if t := env.VSchema.Database(ins.target.Database.Name).Table(ins.def.Name); t != nil && t.AutoIncrement != nil {
 		ins.auto = ins.def.ColumnIndex(t.AutoIncrement.Column)
 	}
 	if ins.auto >= 0 {
 		ins.isNeeded[ins.auto] = true
 	}
-	// An AFTER trigger may need the row as it is stored.
+	// An AFTER trigger may need the row as it is stored. Without a key, that rare case would make
+	// every INSERT convert all its values.
 	for i := range ins.def.Columns {
 		c := &ins.def.Columns[i]
 		serverMaySetIt := c.Generated != "" || !c.Nullable
-		if ins.isNeeded[i] && i != ins.auto && serverMaySetIt {
+		mayReadRow := ins.isNeeded[i] && i != ins.auto && serverMaySetIt
+		if mayReadRow && !ins.isKeyless {
 			ins.needKey()
 		}
 	}
@@ -181,7 +180,7 @@ func (ins *inserter) noticesBatches() bool {
 	if props.UsesOf(ins.x, ins.back.Mode)&callsOrState != 0 || ins.leavesTraces {
 		return true
 	}
-	db, hasBoth := ins.op.Target.Database, ins.hasTriggers("BEFORE", "INSERT") && ins.hasTriggers("AFTER", "INSERT")
+	db, hasBoth := ins.target.Database, ins.hasTriggers("BEFORE", "INSERT") && ins.hasTriggers("AFTER", "INSERT")
 	for _, t := range ins.triggers {
 		// A BEFORE trigger can read what the AFTER trigger of the row before has written.
 		namesTable := slices.ContainsFunc(parse.Lexemes([]byte(t.Body), t.program.Mode), func(x parse.Lexeme) bool {
@@ -195,19 +194,11 @@ func (ins *inserter) noticesBatches() bool {
 }
 
 func (ins *inserter) prepareForConflicts() (err error) {
-	if ins.key == nil {
-		_, err := ins.whereKey(nil)
-		return err
-	}
 	ins.needKey()
 	for _, index := range ins.def.Indexes {
 		for _, part := range index.Parts {
 			column := ins.def.ColumnIndex(part.Column)
-			switch {
-			case !index.Unique:
-			case column < 0 || ins.def.Columns[column].Generated != "":
-				return refuse("REPLACE or ON DUPLICATE KEY UPDATE with the computed unique key " + index.Name)
-			default:
+			if index.Unique && !ins.isComputed(part) {
 				ins.isNeeded[column] = true
 			}
 		}
@@ -220,13 +211,20 @@ func (ins *inserter) prepareForConflicts() (err error) {
 		return err
 	}
 	ins.needAssigned(ins.updated)
-	ins.onDuplicate, err = ins.compileAssignments(nil, ins.x.OnDuplicate, ins.updated, ins.insertedColumn)
+	types, err := ins.findQueryColumns()
+	if err != nil {
+		return err
+	}
+	ins.onDuplicate, err = ins.compileAssignments(nil, ins.x.OnDuplicate, ins.updated, ins.insertedColumn, types...)
 	return err
 }
 
 // insertedColumn returns the column of the new row that VALUES(c) or the row's alias denotes, or
-// -1.
+// -1. The queryColumns follow those of the table.
 func (ins *inserter) insertedColumn(n parse.Node) int {
+	if i := slices.IndexFunc(ins.queryColumns, func(c queryColumn) bool { return c.name == n }); i >= 0 {
+		return len(ins.def.Columns) + i
+	}
 	switch x := n.(type) {
 	case *parse.FuncCall:
 		if (x.Name == "VALUES" || x.Name == "VALUE") && len(x.Args) == 1 {
@@ -262,41 +260,40 @@ func errValueCount(row uint64) error {
 }
 
 func (ins *inserter) fromQuery() error {
-	// In ON DUPLICATE KEY UPDATE, another qualifier than the table's would name a column of the
-	// query.
-	for _, a := range ins.x.OnDuplicate {
-		namesQuery := contains(a.Value, func(n parse.Node) bool {
-			name, ok := n.(*parse.ColumnRef)
-			qualifiers := []string{"", ins.x.Table.Name.Name}
-			return ok && (!ins.isColumn(name) || !slices.Contains(qualifiers, name.Table.Name.Name))
-		})
-		if namesQuery {
-			return refuse("a column of the query in ON DUPLICATE KEY UPDATE; use VALUES(column)")
-		}
-	}
-	query, err := ins.derive(ins.sql, ins.x.Query.Range())
+	pieces, types := ins.queryWithColumns()
+	query, err := ins.derive(ins.sql, pieces...)
 	if err != nil {
 		return err
 	}
-	sql, err := ins.bind(query, environment{}, ins.back.LocksSourceRows(ins.op.Target.Database.Name))
+	sql, err := ins.bind(query, environment{}, ins.back.LocksSourceRows(ins.target.Database.Name))
 	if err != nil {
 		return err
 	}
 	restoreCounts, raised := ins.keepCounts(), len(ins.raised)
-	rows, err := ins.read(reading{sql: sql, targets: toTypes(ins.types()...)})
+	rows, err := ins.read(reading{sql: sql, targets: toTypes(types...)})
 	restoreCounts()
 	if err != nil {
 		return ins.inSelection(err)
 	}
 	defer rows.close()
-	if len(rows.sources) != len(ins.columns) {
+	if len(rows.sources) != len(types) {
 		return errValueCount(1)
+	}
+	if err := ins.setQueryTypes(rows.sources[len(ins.columns):]); err != nil {
+		return err
 	}
 	if failure := ins.strictError(ins.raised[raised:]); failure != nil && !ins.ignores {
 		return ins.inSelection(failure)
 	}
 	return ins.eachSelected(sql, rows, func(values []datum) error {
-		if err := ins.add(func(r *row) error { return ins.storeAll(r, values) }); err != nil {
+		err := ins.add(func(r *row) error {
+			for i, d := range values[len(ins.columns):] {
+				d.typ = ins.queryColumns[i].typ
+				r.selected = append(r.selected, d)
+			}
+			return ins.storeAll(r, values[:len(ins.columns)])
+		})
+		if err != nil {
 			return err
 		}
 		if len(ins.batch) >= maxBatchRows || ins.batchBytes >= maxBatchBytes {
@@ -395,7 +392,7 @@ func (ins *inserter) storeAll(r *row, values []datum) error {
 		}
 	}
 	// MariaDB shows triggers NULL for a missing value only from the second row on.
-	for column := 0; ins.mariaDB && ins.records == 1 && column < len(r.after); column++ {
+	for column := 0; ins.mariaDB && ins.records == 1 && column < len(ins.def.Columns); column++ {
 		isMissing := !r.isWritten[column] && column != ins.auto && lacksDefault(&ins.def.Columns[column])
 		if isMissing && ins.isNeeded[column] {
 			d, err := ins.implicitValue(column)
@@ -468,10 +465,16 @@ func (ins *inserter) add(fill func(*row) error) error {
 		ins.batchBytes += d.size()
 	}
 	// Expressions and triggers can make the rows of a short statement very large.
-	if !ins.inBatches || ins.batchBytes > ins.maxPacket/4 {
+	if ins.inBatches && ins.batchBytes > ins.maxPacket/4 {
 		return ins.flush()
 	}
-	return nil
+	if ins.inBatches {
+		return nil
+	}
+	if err := ins.assignID(r); err != nil {
+		return err
+	}
+	return ins.flush()
 }
 
 // generates reports whether the row gets its AUTO_INCREMENT value when it is stored.
@@ -489,7 +492,8 @@ func (ins *inserter) insertSQL(verb string, rows ...*row) (string, error) {
 	var columns []int
 	var names []string
 	for column := range ins.def.Columns {
-		if slices.ContainsFunc(rows, func(r *row) bool { return r.isWritten[column] }) {
+		isNamed := func(r *row) bool { return r.isWritten[column] || column == ins.auto && r.reservedID != 0 }
+		if slices.ContainsFunc(rows, isNamed) {
 			columns, names = append(columns, column), append(names, ins.def.Columns[column].Name)
 		}
 	}
@@ -498,7 +502,9 @@ func (ins *inserter) insertSQL(verb string, rows ...*row) (string, error) {
 		values := slices.Repeat([]string{"DEFAULT"}, len(columns))
 		for n, column := range columns {
 			var err error
-			if r.isWritten[column] {
+			if column == ins.auto && r.reservedID != 0 {
+				values[n] = strconv.FormatUint(r.reservedID, 10)
+			} else if r.isWritten[column] {
 				values[n], err = ins.valueSQL(r.after[column], column, program.Stored)
 			} else if column == ins.auto {
 				values[n] = "NULL"
@@ -538,7 +544,7 @@ func (ins *inserter) flush() error {
 	}
 	ins.affected += ok.Affected
 	ins.duplicates += ok.Affected - min(ok.Affected, uint64(len(rows)))
-	return ins.finishRows(rows, ok.InsertID)
+	return ins.finishRows(rows, cmp.Or(rows[0].reservedID, ok.InsertID))
 }
 
 // insertStep is step for an INSERT. A server warns of a missing value only once for all rows.
@@ -571,6 +577,9 @@ func (ins *inserter) finishRows(rows []*row, id uint64) error {
 			ins.lastID, ins.hasExplicitID = id, true
 		}
 		if err := ins.fireAfter("INSERT", r); err != nil {
+			return err
+		}
+		if err := ins.returnRow(r, "INSERT"); err != nil {
 			return err
 		}
 	}
@@ -648,14 +657,26 @@ func (ins *inserter) idleColumn() int {
 	return ins.key[0]
 }
 
+// isComputed reports whether a part of an index is an expression or a generated column.
+func (ins *inserter) isComputed(part catalog.IndexPart) bool {
+	c := ins.def.Column(part.Column)
+	return c == nil || c.Generated != ""
+}
+
 // lockDuplicate returns the row that has the first of the new row's keys, or nil.
 func (ins *inserter) lockDuplicate(r *row) (*row, error) {
 	for _, index := range ins.def.Indexes {
+		if !index.Unique {
+			continue
+		}
+		if slices.ContainsFunc(index.Parts, ins.isComputed) {
+			return nil, refuse("a conflict that may be on the computed unique key " + index.Name)
+		}
 		var terms []string
 		for _, part := range index.Parts {
 			column := ins.def.ColumnIndex(part.Column)
 			getsNewID := column == ins.auto && ins.generates(r)
-			if !index.Unique || r.after[column].isNull() || getsNewID {
+			if r.after[column].isNull() || getsNewID {
 				break
 			}
 			name := value.Ident(part.Column)
@@ -694,5 +715,8 @@ func (ins *inserter) updateDuplicate(existing, inserted *row) error {
 	case isStored:
 		ins.duplicates--
 	}
-	return err
+	if err != nil || !isStored {
+		return err
+	}
+	return ins.returnRow(existing, "UPDATE")
 }

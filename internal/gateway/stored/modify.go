@@ -20,69 +20,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
 
-// selection has the clauses of an UPDATE or DELETE that choose its rows.
-type selection struct {
-	with           *parse.With
-	from           []parse.TableExpr
-	where, orderBy parse.Span
-	limit          *parse.Limit
-}
-
-func (s selection) isJoin() bool {
-	_, isTable := s.from[0].(*parse.TableRef)
-	return len(s.from) > 1 || !isTable
-}
-
-// forEachRow locks the rows of a selection, and then passes each to f with the values that the
-// expressions have for it.
-func (w *writer) forEachRow(s selection, list []parse.Expr, to []*catalog.Type, f func(*row, []datum) error) error {
-	if w.key == nil {
-		_, err := w.whereKey(nil)
-		return err
-	}
-	if err := w.checkSafeUpdates(); err != nil {
-		return err
-	}
-	w.needKey()
-	positions, types := w.neededColumns()
-	sql, err := w.selectionSQL(s, positions, list)
-	if err != nil {
-		return err
-	}
-	raised := len(w.raised)
-	restoreCounts := w.keepCounts()
-	rows, err := w.read(reading{sql: sql, targets: toTypes(slices.Concat(types, to)...)})
-	restoreCounts()
-	if err != nil {
-		return w.inSelection(err)
-	}
-	defer rows.close()
-	if err := w.checkSelected(rows, types); err != nil {
-		return err
-	}
-	_, isDelete := w.sql.Tree.(*parse.DeleteStmt)
-	onlyWarns := w.ignores || isDelete && w.mariaDB
-	if failure := w.strictError(w.raised[raised:]); failure != nil && !onlyWarns {
-		return w.inSelection(failure)
-	}
-	seen := map[string]bool{}
-	return w.eachSelected(sql, rows, func(values []datum) error {
-		r := w.rowOf(values)
-		// An outer join can lack the row, and any join can repeat it.
-		if s.isJoin() {
-			where, err := w.whereKey(r.before)
-			if err != nil || r.before[w.key[0]].isNull() || seen[where] {
-				return err
-			}
-			seen[where] = true
-			if err := w.back.TryReserveMemory(len(where)); err != nil {
-				return err
-			}
-		}
-		return f(r, values[len(positions):])
-	})
-}
-
 // inSelection marks the error of the query for the rows. A server would have written the rows
 // before the failing one, which the query does not show.
 func (w *writer) inSelection(err error) error {
@@ -90,38 +27,6 @@ func (w *writer) inSelection(err error) error {
 		return &undoneError{err, "an expression in the query that selects the rows of a write"}
 	}
 	return err
-}
-
-func (w *writer) selectionSQL(s selection, columns []int, list []parse.Expr) ([]byte, error) {
-	qualified := func(columns []int) string {
-		names := make([]string, len(columns))
-		for i, column := range columns {
-			names[i] = value.Ident(w.op.Target.Name) + "." + value.Ident(w.def.Columns[column].Name)
-		}
-		return strings.Join(names, ", ")
-	}
-	var pieces []any
-	if s.with != nil {
-		pieces = append(pieces, s.with.Span, " ")
-	}
-	pieces = append(pieces, "SELECT "+qualified(columns))
-	for _, e := range list {
-		pieces = append(pieces, ", ", e.Range())
-	}
-	from := parse.Span{Start: s.from[0].Range().Start, End: s.from[len(s.from)-1].Range().End}
-	pieces = append(pieces, " FROM ", from, " ", s.where, " ", s.orderBy)
-	// A server follows an index of its choice, which is most often the primary key.
-	if s.orderBy.End == s.orderBy.Start {
-		pieces = append(pieces, " ORDER BY "+qualified(w.key))
-	}
-	if s.limit != nil {
-		pieces = append(pieces, " ", s.limit.Span)
-	}
-	query, err := w.derive(w.sql, append(pieces, " FOR UPDATE")...)
-	if err != nil {
-		return nil, err
-	}
-	return w.bind(query, environment{}, true)
 }
 
 // checkSafeUpdates returns the error of sql_safe_updates, which the statements for single rows
@@ -154,59 +59,82 @@ func (w *writer) checkSafeUpdates() error {
 	return err
 }
 
-func (w *writer) delete(x *parse.DeleteStmt) error {
+func deleteFrom(writers []*writer, x *parse.DeleteStmt) error {
 	if x.History {
 		return refuse("DELETE HISTORY")
 	}
-	isFirst := true
 	s := selection{with: x.With, from: x.From, where: x.WhereSpan, orderBy: x.OrderBySpan, limit: x.Limit}
-	return w.forEachRow(s, nil, nil, func(r *row, _ []datum) error {
-		// The cascade of an earlier row may have changed or deleted this one.
-		if !isFirst && w.hasForeignKeys() {
-			where, err := w.whereKey(r.before)
-			if err != nil {
-				return err
-			}
-			if r, err = w.lockRow(where); err != nil || r == nil {
-				return err
-			}
-		}
-		isFirst = false
-		isDeleted, err := w.deleteRow(r)
-		if isDeleted {
-			w.affected++
-		}
+	if isDone, err := writers[0].writeUnread("DELETE", s, x.Where, nil); isDone || err != nil {
 		return err
-	})
+	}
+	isFirst := true
+	var changes []change
+	for i, w := range writers {
+		isChild, isParent := w.foreignKeyRoles()
+		isCascadeTarget := isChild && (isParent || i > 0)
+		changes = append(changes, change{writer: w, apply: func(r *row, _ []datum) (err error) {
+			// The cascade of an earlier row may have changed or deleted this one.
+			if !isFirst && isCascadeTarget {
+				if r, err = w.lockAgain(r); err != nil || r == nil {
+					return err
+				}
+			}
+			isFirst = false
+			isDeleted, err := w.deleteRow(r)
+			if isDeleted {
+				w.affected++
+			}
+			return err
+		}})
+	}
+	return s.forEachRow(changes)
 }
 
-// hasForeignKeys reports whether the table is both a parent and a child, so that a cascade can lead
-// from it back to it.
-func (w *writer) hasForeignKeys() bool {
-	db := w.op.Target.Database
-	isChild, isParent := len(w.def.ForeignKeys) > 0, len(db.Children(w.def.Name)) > 0
+// lockAgain returns a row as it is now, or nil if it is gone.
+func (w *writer) lockAgain(r *row) (*row, error) {
+	where, err := w.whereKey(r.before)
+	if err != nil {
+		return nil, err
+	}
+	now, err := w.lockRow(where)
+	if err == nil && now == nil && w.isKeyless { // SET NULL may only have changed it
+		err = w.errRowLost()
+	}
+	return now, err
+}
+
+// foreignKeyRoles reports whether a cascade can lead to the table, and from it.
+func (w *writer) foreignKeyRoles() (isChild, isParent bool) {
+	db := w.target.Database
+	isChild, isParent = len(w.def.ForeignKeys) > 0, len(db.Children(w.def.Name)) > 0
 	if t := w.st.Plan.Env.VSchema.Database(db.Name).Table(w.def.Name); t != nil {
 		isChild, isParent = isChild || len(t.ForeignKeys) > 0, isParent || len(t.Children) > 0
 	}
-	return isChild && isParent
+	return isChild, isParent
 }
 
 func (w *writer) deleteRow(r *row) (isDeleted bool, _ error) {
 	if err := w.fire("BEFORE", "DELETE", r); err != nil {
 		return false, err
 	}
-	where, err := w.whereKey(r.before)
+	where, err := w.whereRow(r.before)
+	if err == nil {
+		err = w.returnRow(r, "DELETE")
+	}
 	if err != nil {
 		return false, err
 	}
-	ok, _, err := w.step("DELETE" + w.ignoreSQL() + " FROM " + w.table + " WHERE " + where)
+	ok, _, err := w.step("DELETE" + w.ignoreSQL() + " FROM " + w.table + where)
+	if err == nil && ok.Affected == 0 && !w.ignores {
+		return false, w.errRowLost()
+	}
 	if err != nil || ok.Affected == 0 {
 		return false, err
 	}
 	return true, w.fire("AFTER", "DELETE", r)
 }
 
-func (w *writer) update(x *parse.UpdateStmt) error {
+func update(writers []*writer, x *parse.UpdateStmt) error {
 	if x.From != nil {
 		return refuse("UPDATE ... FROM")
 	}
@@ -215,56 +143,104 @@ func (w *writer) update(x *parse.UpdateStmt) error {
 		const invalidGroupFunction = 1111
 		return raise(invalidGroupFunction, "Invalid use of group function")
 	}
-	columns := w.op.Target.Assigned
-	w.needAssigned(columns)
-	count := func(isChanged, isStored bool, err error) error {
-		w.records++
-		if isChanged {
-			w.changed++
-		}
-		if isChanged || isStored && w.back.Class&pool.FoundRows != 0 {
-			w.affected++
-		}
+	if isDone, err := writers[0].writeUnread("UPDATE", s, x.Where, x.Set); isDone || err != nil {
 		return err
 	}
-	if !w.dependsOnOrder(x.Set, columns) {
-		raised := len(w.raised)
-		var list []parse.Expr
-		var types []*catalog.Type
-		for i, a := range x.Set {
-			if _, isKnown := w.known(w.sql, a.Value, environment{}); !isKnown && !isDefault(a.Value) {
-				list, types = append(list, a.Value), append(types, &w.def.Columns[columns[i]].Type)
-			}
-		}
-		err := w.forEachRow(s, list, types, func(r *row, selected []datum) error {
-			return count(w.updateRow(r, x.Set, columns, func(i int) (datum, error) {
-				if at := slices.Index(list, x.Set[i].Value); at >= 0 {
-					return selected[at], nil
-				}
-				d, _ := w.known(w.sql, x.Set[i].Value, environment{})
-				return d, nil
-			}))
-		})
-		// If a value has failed for some row, evaluating the rows in turn finds the first error.
-		hasFailedEarly := w.records == 0 && list != nil && w.mayFollowRows(err)
-		if !hasFailedEarly || s.isJoin() {
+	changes := make([]change, len(writers))
+	for i, w := range writers {
+		var err error
+		if changes[i], err = w.updateChange(x, s, false); err != nil {
 			return err
 		}
-		w.raised = w.raised[:raised]
 	}
-	if s.isJoin() {
-		return refuse("an UPDATE of a join whose values depend on the order of its rows or assignments")
-	}
-	values, err := w.compileAssignments(x.With, x.Set, columns, nil)
-	if err != nil {
+	w := writers[0]
+	raised := len(w.raised)
+	err := s.forEachRow(changes)
+	// If a value has failed for some row, evaluating the rows in turn finds the first error.
+	hasFailedEarly := w.records == 0 && changes[0].values != nil && w.mayFollowRows(err)
+	if !hasFailedEarly || s.isJoin() {
 		return err
 	}
-	return w.forEachRow(s, nil, nil, func(r *row, _ []datum) error {
-		if w.records > 0 && slices.ContainsFunc(x.Set, w.readsTable) {
+	w.raised = w.raised[:raised]
+	if changes[0], err = w.updateChange(x, s, true); err != nil {
+		return err
+	}
+	return s.forEachRow(changes)
+}
+
+// updateChange returns what an UPDATE does to the writer's table. If inTurn is true, it never
+// selects the values together with the rows.
+func (w *writer) updateChange(x *parse.UpdateStmt, s selection, inTurn bool) (change, error) {
+	var own, others []parse.Assignment
+	var columns []int
+	for i, column := range w.target.Assigned {
+		if column < 0 {
+			others = append(others, x.Set[i])
+		} else {
+			own, columns = append(own, x.Set[i]), append(columns, column)
+		}
+	}
+	w.needAssigned(columns)
+	c := change{writer: w}
+	// On a server, the order of the join decides whether another table gets the old value.
+	isReadByOthers := slices.ContainsFunc(others, func(a parse.Assignment) bool {
+		return w.namesAny(a.Value, columns, nil)
+	})
+	if !inTurn && !isReadByOthers && !w.dependsOnOrder(own, columns, s.isJoin()) {
+		for i, a := range own {
+			if _, isKnown := w.known(w.sql, a.Value, environment{}); !isKnown && !isDefault(a.Value) {
+				c.values, c.types = append(c.values, a.Value), append(c.types, &w.def.Columns[columns[i]].Type)
+			}
+		}
+		c.apply = func(r *row, selected []datum) error {
+			if err := w.checkNoCascade(r); err != nil {
+				return err
+			}
+			return w.countUpdate(w.updateRow(r, own, columns, func(i int) (datum, error) {
+				if at := slices.Index(c.values, own[i].Value); at >= 0 {
+					return selected[at], nil
+				}
+				d, _ := w.known(w.sql, own[i].Value, environment{})
+				return d, nil
+			}))
+		}
+		return c, nil
+	}
+	if s.isJoin() {
+		return c, refuse("an UPDATE of a join whose values depend on the order of its rows or assignments")
+	}
+	values, err := w.compileAssignments(x.With, own, columns, nil)
+	c.apply = func(r *row, _ []datum) error {
+		if w.records > 0 && slices.ContainsFunc(own, w.readsTable) {
 			return refuse("an UPDATE of several rows with a subquery on its own table and such assignments")
 		}
-		return count(w.updateRow(r, x.Set, columns, func(i int) (datum, error) { return values(i, r, nil) }))
-	})
+		return w.countUpdate(w.updateRow(r, own, columns, func(i int) (datum, error) { return values(i, r, nil) }))
+	}
+	return c, err
+}
+
+// checkNoCascade refuses a row that the update of an earlier target has changed meanwhile.
+func (w *writer) checkNoCascade(r *row) error {
+	if isChild, _ := w.foreignKeyRoles(); !isChild || w.target == w.op.Targets[0] {
+		return nil
+	}
+	now, err := w.lockAgain(r)
+	if err == nil && (now == nil || !slices.EqualFunc(now.before, r.before, datum.hasSameBytes)) {
+		return refuse("an UPDATE of several tables whose foreign keys cascade into table " + w.def.Name)
+	}
+	return err
+}
+
+// countUpdate adds the results of updateRow to the totals.
+func (w *writer) countUpdate(isChanged, isStored bool, err error) error {
+	w.records++
+	if isChanged {
+		w.changed++
+	}
+	if isChanged || isStored && w.back.Class&pool.FoundRows != 0 {
+		w.affected++
+	}
+	return err
 }
 
 // hasGroupFunction reports whether a value calls an aggregate or window function outside its
@@ -293,21 +269,25 @@ func (w *writer) readsTable(a parse.Assignment) bool {
 }
 
 // dependsOnOrder reports whether an assignment may see an earlier one, or what a trigger or
-// function has done for an earlier row.
-func (w *writer) dependsOnOrder(list []parse.Assignment, columns []int) bool {
+// function has done for an earlier row. The values of a join cannot be evaluated row by row, so its
+// variables and functions are left to eachSelected, which refuses them once their results change.
+func (w *writer) dependsOnOrder(list []parse.Assignment, columns []int, isJoin bool) bool {
 	for i, a := range list {
 		depends := contains(a.Value, func(n parse.Node) bool {
 			switch x := n.(type) {
 			case *parse.ColumnRef:
 				column := w.def.ColumnIndex(x.Name.Name)
-				isOwn := x.Table.Name.Name == "" || strings.EqualFold(x.Table.Name.Name, w.op.Target.Name)
+				isOwn := x.Table.Name.Name == "" || strings.EqualFold(x.Table.Name.Name, w.target.Name)
 				return isOwn && slices.Contains(columns[:i], column)
 			case *parse.Variable: // one with a value of the gateway's own does not change
-				return !x.System && !strings.HasPrefix(x.Name, hiddenPrefix)
+				return !isJoin && !x.System && !strings.HasPrefix(x.Name, hiddenPrefix)
 			case *parse.FuncCall:
-				return props.IsStored(x, w.back.Mode) || x.Name == "LAST_INSERT_ID"
+				if props.IsStored(x, w.back.Mode) {
+					return !isJoin || w.env.Props().ChangesState(x)
+				}
+				return x.Name == "LAST_INSERT_ID"
 			}
-			return false
+			return isAssignment(n)
 		})
 		if depends {
 			return true
@@ -319,9 +299,12 @@ func (w *writer) dependsOnOrder(list []parse.Assignment, columns []int) bool {
 // compileAssignments returns a function that evaluates assignment i for a row, in which the earlier
 // assignments have been made. For ON DUPLICATE KEY UPDATE, inserted is the row that was refused,
 // and insertedColumn returns the position of the column of that row which a node denotes, or -1.
+// Positions after the table's columns mean its selected values, which have the further types.
 func (w *writer) compileAssignments(
 	with *parse.With, list []parse.Assignment, columns []int, insertedColumn func(parse.Node) int,
+	further ...*catalog.Type,
 ) (evaluate func(i int, r, inserted *row) (datum, error), err error) {
+	variables := map[string]*program.Variable{}
 	type compiled struct {
 		*program.SQL
 		// needsRow is true if a subquery may name a column of the row, which it then reads from the
@@ -336,20 +319,27 @@ func (w *writer) compileAssignments(
 		// The nodes become names, which the lookup below turns into variables.
 		var edits parse.Edits
 		start := a.Value.Range().Start
-		replace := func(n parse.Node, row string, column int) {
-			w.isNeeded[column] = true
-			span := parse.Span{Start: n.Range().Start - start, End: n.Range().End - start}
-			edits.Replace(span, " "+row+"."+value.Ident(w.def.Columns[column].Name)+" ")
+		replace := func(n parse.Node, storage program.Storage, column int) {
+			v := &program.Variable{Storage: storage, Index: column}
+			if column < len(w.def.Columns) {
+				w.isNeeded[column] = true
+				v.Type = &w.def.Columns[column].Type
+			} else {
+				v.Type = further[column-len(w.def.Columns)]
+			}
+			name := fmt.Sprint("pelorus_value", len(variables))
+			variables[name] = v
+			edits.Replace(parse.Span{Start: n.Range().Start - start, End: n.Range().End - start}, " "+name+" ")
 		}
 		parse.Walk(a.Value, func(n parse.Node) bool {
 			if insertedColumn != nil && insertedColumn(n) >= 0 {
-				replace(n, "pelorus_inserted", insertedColumn(n))
+				replace(n, program.OldRow, insertedColumn(n))
 				return false
 			}
 			switch x := n.(type) {
 			case *parse.ColumnRef:
 				if w.isColumn(x) {
-					replace(x, "pelorus_new", w.def.ColumnIndex(x.Name.Name))
+					replace(x, program.NewRow, w.def.ColumnIndex(x.Name.Name))
 				}
 			case *parse.Default:
 				all[i].needsRow = true
@@ -371,20 +361,16 @@ func (w *writer) compileAssignments(
 			return nil, cmp.Or(err, parseErr)
 		}
 		all[i].SQL = program.NewSQL(text, tree, func(name *parse.ColumnRef) *program.Variable {
-			storage, ok := map[string]program.Storage{
-				"pelorus_new": program.NewRow, "pelorus_inserted": program.OldRow,
-			}[name.Table.Name.Name]
-			column := w.def.ColumnIndex(name.Name.Name)
-			if !ok || column < 0 {
-				return nil
-			}
-			return &program.Variable{Type: &w.def.Columns[column].Type, Storage: storage, Index: column}
+			return variables[name.Name.Name]
 		})
 	}
 	return func(i int, r, inserted *row) (datum, error) {
 		defer w.unhide(len(w.hidden))
 		s, to := all[i].SQL, []*catalog.Type{&w.def.Columns[columns[i]].Type}
 		env := environment{load: func(v *program.Variable) datum {
+			if v.Index >= len(w.def.Columns) {
+				return inserted.selected[v.Index-len(w.def.Columns)]
+			}
 			if v.Storage == program.OldRow {
 				return inserted.after[v.Index]
 			}
@@ -394,11 +380,11 @@ func (w *writer) compileAssignments(
 			return d, nil
 		}
 		if all[i].needsRow {
-			where, err := w.whereKey(r.before)
+			where, err := w.whereRow(r.before)
 			if err != nil {
 				return datum{}, err
 			}
-			from := " FROM " + w.table + " AS " + value.Ident(w.op.Target.Name) + " WHERE " + where + " FOR UPDATE"
+			from := " FROM " + w.table + " AS " + value.Ident(w.target.Name) + where + " FOR UPDATE"
 			if s, err = w.derive(s, parse.Span{End: len(s.Text)}, from); err != nil {
 				return datum{}, err
 			}
@@ -411,14 +397,14 @@ func (w *writer) compileAssignments(
 	}, nil
 }
 
-// namesAny reports whether a subquery has the name of one of the columns, or uses the inserted row.
-func (w *writer) namesAny(query parse.Query, columns []int, insertedColumn func(parse.Node) int) bool {
-	return contains(query, func(n parse.Node) bool {
+// namesAny reports whether a node contains the name of one of the columns, or the inserted row.
+func (w *writer) namesAny(root parse.Node, columns []int, insertedColumn func(parse.Node) int) bool {
+	return contains(root, func(n parse.Node) bool {
 		if insertedColumn != nil && insertedColumn(n) >= 0 {
 			return true
 		}
 		name, ok := n.(*parse.ColumnRef)
-		mayBeOwn := ok && (name.Table.Name.Name == "" || strings.EqualFold(name.Table.Name.Name, w.op.Target.Name))
+		mayBeOwn := ok && (name.Table.Name.Name == "" || strings.EqualFold(name.Table.Name.Name, w.target.Name))
 		return mayBeOwn && slices.Contains(columns, w.def.ColumnIndex(name.Name.Name))
 	})
 }
@@ -455,7 +441,7 @@ func (w *writer) updateRow(
 	if err := w.fireBefore(r); err != nil {
 		return false, false, err
 	}
-	where, err := w.whereKey(r.before)
+	where, err := w.whereRow(r.before)
 	if err != nil {
 		return false, false, err
 	}
@@ -480,11 +466,16 @@ func (w *writer) updateRow(
 		return false, true, w.fireAfter("UPDATE", r)
 	}
 	ok, skippedFor, err := w.step("UPDATE" + w.ignoreSQL() + " " + w.table + " SET " + strings.Join(assignments, ", ") +
-		" WHERE " + where)
+		where)
 	if err != nil {
 		return false, false, err
 	}
-	isChanged = changedRows(ok) > 0
+	matched, changed, knowsMatched := updatedRows(ok)
+	isLost := knowsMatched && matched == 0
+	if isLost && !w.ignores {
+		return false, false, w.errRowLost()
+	}
+	isChanged = changed > 0
 	// MariaDB gives no warning for a duplicate key.
 	isSilentDuplicate := w.mariaDB && !isChanged && r.differs()
 	r.isSkipped = skippedFor != 0 || w.ignores && isSilentDuplicate
@@ -526,12 +517,15 @@ func (w *writer) assignDefault(r *row, column int) error {
 // differs reports whether an assignment has given a column another value.
 func (r *row) differs() bool {
 	for column, isWritten := range r.isWritten {
-		before, after := r.before[column], r.after[column]
-		if isWritten && (before.isNull() != after.isNull() || !bytes.Equal(before.data, after.data)) {
+		if isWritten && !r.before[column].hasSameBytes(r.after[column]) {
 			return true
 		}
 	}
 	return false
+}
+
+func (d datum) hasSameBytes(other datum) bool {
+	return d.isNull() == other.isNull() && bytes.Equal(d.data, other.data)
 }
 
 // needAssigned makes the gateway know the columns that it must compare in differs.
@@ -544,12 +538,11 @@ func (w *writer) needAssigned(columns []int) {
 	}
 }
 
-// changedRows returns how many rows an UPDATE has changed. A client can ask for the number of rows
-// that were found instead, and only the text then has the other one.
-func changedRows(ok wire.OK) uint64 {
-	var matched, changed uint64
+// updatedRows returns how many rows an UPDATE has found and changed. Only the text of its response
+// has both numbers, and a step with a definer's rights lacks that.
+func updatedRows(ok wire.OK) (matched, changed uint64, knowsMatched bool) {
 	if n, _ := fmt.Sscanf(ok.Info, updateInfo, &matched, &changed); n != 2 {
-		return ok.Affected
+		return ok.Affected, ok.Affected, false
 	}
-	return changed
+	return matched, changed, true
 }

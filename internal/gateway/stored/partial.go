@@ -194,7 +194,7 @@ func (r *Runner) writeRows(sql []byte, target *plan.InterpretTarget) (wire.OK, e
 	if err != nil {
 		return wire.OK{}, errcode.New(errcode.SyntaxError, parse.ErrorDetail(err))
 	}
-	op := &plan.Interpret{Target: target}
+	op := &plan.Interpret{Targets: []*plan.InterpretTarget{target}}
 	ok, err := r.write(Statement{SQL: sql, Tree: tree, Plan: &plan.Plan{Root: op, Env: r.env}, isRowByRow: true}, op)
 	last := r.session.Last()
 	last.RowCount = int64(ok.Affected)

@@ -223,6 +223,8 @@ type reading struct {
 	// isStored is true if a server would store the result before it assigns any value, as for a
 	// cursor.
 	isStored bool
+	// isFlat is true for a SELECT without stars whose other clauses do not depend on its items.
+	isFlat bool
 	// maxRows is the number of rows that the caller needs, or 0 for all.
 	maxRows int
 }
@@ -452,6 +454,9 @@ func (r *Runner) exactQuery(q reading, tree parse.Query, cols []wire.Column, sou
 		}
 		needsOuterQuery = needsOuterQuery || sources[i].form != textForm
 	}
+	if needsOuterQuery && q.isFlat && expandColumns(&edits, q.sql, query, sources) {
+		needsOuterQuery = false
+	}
 	if !needsOuterQuery && edits.Empty() {
 		return nil, nil
 	}
@@ -474,6 +479,23 @@ func (r *Runner) exactQuery(q reading, tree parse.Query, cols []wire.Column, sou
 	}
 	return fmt.Appendf(nil, "WITH pelorus_rows (%s) AS (%s) SELECT %s FROM pelorus_rows LIMIT %d",
 		strings.Join(names, ", "), sql, strings.Join(items, ", "), allRows), nil
+}
+
+// expandColumns gives the items of a query their forms, unless that would repeat an expression. It
+// spares the temporary table of an outer query, in which a strict MySQL rejects a zero date.
+func expandColumns(edits *parse.Edits, sql []byte, query *parse.SelectStmt, sources []source) (ok bool) {
+	for i, s := range sources {
+		if _, isColumn := query.Items[i].Expr.(*parse.ColumnRef); !isColumn && s.form != textForm {
+			return false
+		}
+	}
+	for i, s := range sources {
+		if s.form != textForm {
+			item := query.Items[i]
+			edits.Replace(item.Span, strings.Join(s.items(string(item.Expr.Range().Text(sql))), ", "))
+		}
+	}
+	return true
 }
 
 // allDigits returns what must enclose a DECIMAL item for the text to be the value that a server

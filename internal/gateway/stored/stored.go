@@ -240,7 +240,7 @@ func (r *Runner) Run(st Statement) (ok wire.OK, warnings []backend.Warning, err 
 		ok, err = r.callStatement(st, op.Procedure)
 	case op.Block != nil:
 		ok, err = r.compound(st, op.Block)
-	case op.Target != nil:
+	case op.Targets != nil:
 		ok, err = r.write(st, op)
 	default:
 		ok, err = r.query(st, op)

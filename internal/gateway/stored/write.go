@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/exact"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/program"
@@ -41,6 +42,10 @@ type row struct {
 	mayChange bool
 	// isSkipped is true if IGNORE has kept an UPDATE from storing after.
 	isSkipped bool
+	// reservedID is the AUTO_INCREMENT value that an INSERT has reserved for the row, or 0.
+	reservedID uint64
+	// selected has the values of an INSERT's queryColumns.
+	selected []datum
 }
 
 func (r *row) assign(column int, d datum) { r.after[column], r.isWritten[column] = d, true }
@@ -50,17 +55,20 @@ type trigger struct {
 	program *program.Program
 }
 
-// writer runs one INSERT, UPDATE or DELETE.
+// writer runs an INSERT, UPDATE or DELETE for one of its tables.
 type writer struct {
 	*Runner
-	st       Statement
-	op       *plan.Interpret
-	sql      *program.SQL
-	def      *catalog.Table
-	table    string // its qualified name
-	key      []int  // the columns that identify a row; may be nil for an INSERT
-	triggers []trigger
-	ignores  bool
+	st     Statement
+	op     *plan.Interpret
+	sql    *program.SQL
+	target *plan.InterpretTarget
+	def    *catalog.Table
+	table  string // its qualified name
+	key    []int  // the columns that identify a row
+	// isKeyless is true if key has all columns, and several rows may agree in them.
+	isKeyless bool
+	triggers  []trigger
+	ignores   bool
 	// isStrict is true if a value that does not fit its column is an error.
 	isStrict bool
 	// isObserved is true if code can tell at which value the write has failed.
@@ -70,7 +78,12 @@ type writer struct {
 	auto         int // the AUTO_INCREMENT column of an INSERT, or -1
 	// isNeeded is true for the columns whose values the gateway must know.
 	isNeeded []bool
-	totals
+	// returned is nil unless the statement has RETURNING.
+	returned *returning
+	// ids outlasts an attempt of the write; see reserveIDs.
+	ids reservation
+	// The writers of a statement share the totals.
+	*totals
 }
 
 // totals is what the response reports.
@@ -82,39 +95,40 @@ type totals struct {
 }
 
 func (r *Runner) write(st Statement, op *plan.Interpret) (wire.OK, error) {
-	target, tree := op.Target, props.Body(st.Tree)
-	w := &writer{
-		Runner: r, st: st, op: op, sql: program.NewSQL(st.SQL, tree, noVariables), def: target.Def,
-		table: value.Ident(target.Database.Name) + "." + value.Ident(target.Def.Name), key: keyOf(st.Plan, target),
-		isNeeded: make([]bool, len(target.Def.Columns)), auto: -1,
+	tree := props.Body(st.Tree)
+	for _, target := range op.Targets {
+		if target.Def.View != nil {
+			return r.writeView(st, target)
+		}
 	}
-	var run func() error
-	returns := false
-	switch x := tree.(type) {
-	case *parse.InsertStmt:
-		w.ignores, returns = x.Ignore, x.Returning != nil
-		run = func() error { return w.insert(x) }
-	case *parse.UpdateStmt:
-		w.ignores, returns = hasIgnore(x.Options), x.Returning != nil
-		run = func() error { return w.update(x) }
-	case *parse.DeleteStmt:
-		w.ignores, returns = hasIgnore(x.Options), x.Returning != nil
-		run = func() error { return w.delete(x) }
+	var writers []*writer
+	sql, sums := program.NewSQL(st.SQL, tree, noVariables), &totals{}
+	for _, target := range op.Targets {
+		// The steps name the table to which a rule has led, and would follow its rule in turn.
+		if st.Plan.Env.VSchema.RoutedTo(target.Database.Name, target.Def.Name) != "" {
+			return wire.OK{}, refuse("a write through a routing rule to table " + target.Def.Name +
+				", which has a rule too")
+		}
+		w := &writer{
+			Runner: r, st: st, op: op, sql: sql, target: target, def: target.Def, totals: sums,
+			table:   value.Ident(target.Database.Name) + "." + value.Ident(target.Def.Name),
+			ignores: props.IgnoresErrors(tree), isNeeded: make([]bool, len(target.Def.Columns)), auto: -1,
+		}
+		w.key, w.isKeyless = keyOf(st.Plan, target)
+		if err := w.loadTriggers(eventsOf(tree)); err != nil {
+			return wire.OK{}, err
+		}
+		if len(w.triggers) > 0 && r.back.MayEvadeTriggers(target.Database.Name, w.def.Name) {
+			return wire.OK{}, refuse("a write to table " + w.def.Name +
+				" with transaction_mode = 'multi' or under LOCK TABLES, without the TRIGGER privilege")
+		}
+		writers = append(writers, w)
 	}
-	if returns {
-		return wire.OK{}, refuse("RETURNING for table " + w.def.Name)
-	}
-	// The steps name the table to which a rule has led, and would follow its rule in turn.
-	if st.Plan.Env.VSchema.RoutedTo(target.Database.Name, w.def.Name) != "" {
-		return wire.OK{}, refuse("a write through a routing rule to table " + w.def.Name + ", which has a rule too")
-	}
-	if err := w.loadTriggers(eventsOf(tree)); err != nil {
+	w := writers[0]
+	if err := w.prepareReturning(); err != nil {
 		return wire.OK{}, err
 	}
-	if len(w.triggers) > 0 && r.back.MayEvadeTriggers(target.Database.Name, w.def.Name) {
-		return wire.OK{}, refuse("a write to table " + w.def.Name +
-			" with transaction_mode = 'multi' or under LOCK TABLES, without the TRIGGER privilege")
-	}
+	defer w.returned.reset()
 	defer r.asExpression()()
 	defer r.ignoreArguments(w.ignores)()
 	// The queries that call its functions lack some of its tables.
@@ -125,18 +139,37 @@ func (r *Runner) write(st Statement, op *plan.Interpret) (wire.OK, error) {
 		return wire.OK{}, err
 	}
 	defer func(outer bool) { r.isInStrictWrite = outer }(r.isInStrictWrite)
-	w.isStrict = !w.ignores && dialect.IsStrict()
-	w.isObserved = st.isRowByRow || r.within != "" && r.handlers > 0
+	for _, w := range writers {
+		w.isStrict = !w.ignores && dialect.IsStrict()
+		w.isObserved = st.isRowByRow || r.within != "" && r.handlers > 0
+	}
 	r.isInStrictWrite = r.isInStrictWrite || w.isStrict && !r.mariaDB
 	earlierID := r.session.Last().InsertID
 	err = r.atomically(true, func() error {
-		w.totals = totals{}
-		return run()
+		*sums = totals{}
+		w.returned.reset()
+		var err error
+		switch x := tree.(type) {
+		case *parse.InsertStmt:
+			err = w.insert(x)
+		case *parse.UpdateStmt:
+			err = update(writers, x)
+		case *parse.DeleteStmt:
+			err = deleteFrom(writers, x)
+		}
+		if err != nil {
+			return err
+		}
+		return w.describeReturned()
 	})
 	if err != nil {
 		return wire.OK{}, err
 	}
-	return w.response(tree, earlierID), nil
+	ok := w.response(tree, earlierID)
+	if w.returned != nil {
+		return wire.OK{}, w.returned.send(st.Sink)
+	}
+	return ok, nil
 }
 
 // eventsOf returns the events whose triggers a write can fire.
@@ -156,13 +189,22 @@ func eventsOf(tree parse.Statement) []string {
 	return []string{"DELETE"}
 }
 
-// keyOf returns the columns that identify a row on all shards, or nil.
-func keyOf(p *plan.Plan, target *plan.InterpretTarget) []int {
-	key := program.RowKey(target.Def)
+// keyOf returns the columns that identify a row on all shards. In a table without such a key they
+// are all stored columns, because rows that agree in those are interchangeable.
+func keyOf(p *plan.Plan, target *plan.InterpretTarget) (key []int, isKeyless bool) {
+	key = program.RowKey(target.Def)
+	if key == nil {
+		for i := range target.Def.Columns {
+			if target.Def.Columns[i].Generated == "" {
+				key = append(key, i)
+			}
+		}
+		return key, true
+	}
 	t := p.Env.VSchema.Database(target.Database.Name).Table(target.Def.Name)
 	hasLocalKeys := t != nil && t.Primary() != nil && t.ShardLocal(vschema.UniqueKeys)
-	if key == nil || !hasLocalKeys {
-		return key
+	if !hasLocalKeys {
+		return key, false
 	}
 	// After this opt-out, each shard can have a row with the same key.
 	for _, name := range t.Primary().Columns {
@@ -170,17 +212,19 @@ func keyOf(p *plan.Plan, target *plan.InterpretTarget) []int {
 			key = append(key, column)
 		}
 	}
-	return key
-}
-
-func hasIgnore(options []parse.SelectOption) bool {
-	return slices.ContainsFunc(options, func(o parse.SelectOption) bool { return o.Name == "IGNORE" })
+	return key, false
 }
 
 // response sets LAST_INSERT_ID() and returns the OK packet. earlierID is its value before the
 // write.
 func (w *writer) response(tree parse.Statement, earlierID uint64) wire.OK {
 	ok, last := wire.OK{Affected: w.affected, InsertID: w.lastID}, w.session.Last()
+	// With triggers or an upsert, a server resets a selected row before it notes the row's ID.
+	if x, isInsert := tree.(*parse.InsertStmt); isInsert && x.Query != nil {
+		if x.OnDuplicate != nil || len(w.def.AllTriggers()) > 0 {
+			ok.InsertID = 0
+		}
+	}
 	if w.generatedID != 0 {
 		last.InsertID = w.generatedID
 		w.session.SetLast(last)
@@ -208,7 +252,7 @@ func (w *writer) loadTriggers(events []string) error {
 			continue
 		}
 		p, err := w.programOf(def, func() (*program.Program, error) {
-			return program.OfTrigger(w.op.Target.Database, w.def, def)
+			return program.OfTrigger(w.target.Database, w.def, def)
 		})
 		if err != nil {
 			return err
@@ -224,7 +268,7 @@ func (w *writer) loadTriggers(events []string) error {
 
 // reachesFurther reports whether a trigger may use a user variable, a view or other stored code.
 func (w *writer) reachesFurther(t trigger) bool {
-	db, tokens := w.op.Target.Database, parse.Lexemes([]byte(t.Body), t.program.Mode)
+	db, tokens := w.target.Database, parse.Lexemes([]byte(t.Body), t.program.Mode)
 	for i, token := range tokens {
 		table := db.Table(token.Name)
 		isRoutine := db.Function(token.Name) != nil || token.Word == "CALL"
@@ -249,7 +293,7 @@ func (w *writer) fire(timing, event string, r *row) error {
 		if t.Timing != timing || t.Event != event {
 			continue
 		}
-		db := w.op.Target.Database
+		db := w.target.Database
 		f := w.newFrame(t.program, db)
 		f.row = r
 		c := code{
@@ -292,7 +336,7 @@ func (w *writer) defaultOf(column int) (datum, error) {
 	if c.Default == "" {
 		return datum{}, nil
 	}
-	if exact, err := w.back.ExactDefault(w.op.Target.Database.Name, w.def.Name, c); exact != "" || err != nil {
+	if exact, err := w.back.ExactDefault(w.target.Database.Name, w.def.Name, c); exact != "" || err != nil {
 		return datum{data: []byte(exact)}, err
 	}
 	// The catalog has the text in UTF-8 and for the default sql_mode.
@@ -327,9 +371,6 @@ func (w *writer) valueSQL(d datum, column int, use program.Use) (string, error) 
 
 // whereKey returns the condition for the row that has the values.
 func (w *writer) whereKey(values []datum) (string, error) {
-	if w.key == nil {
-		return "", refuse("this write to table " + w.def.Name + ", which has no primary key")
-	}
 	var terms []string
 	for _, column := range w.key {
 		d := values[column]
@@ -340,13 +381,59 @@ func (w *writer) whereKey(values []datum) (string, error) {
 		if err != nil {
 			return "", err
 		}
-		test := " = " + sql
-		if d.isNull() && w.def.Columns[column].Nullable { // a sharding column; see keyOf
-			test = " IS NULL"
+		c := &w.def.Columns[column]
+		name := value.Ident(c.Name)
+		switch {
+		case d.isNull() && c.Nullable:
+			terms = append(terms, name+" IS NULL")
+		case w.isKeyless && !d.isNull():
+			terms = append(terms, isIdenticalSQL(c, d, sql))
+		default:
+			terms = append(terms, name+" = "+sql)
 		}
-		terms = append(terms, value.Ident(w.def.Columns[column].Name)+test)
 	}
 	return strings.Join(terms, " AND "), nil
+}
+
+// isIdenticalSQL returns the condition that a column has exactly the value d, whose literal is sql.
+// A plain comparison would also accept 'A' for 'a', and 1.0 for 1 in JSON.
+func isIdenticalSQL(c *catalog.Column, d datum, sql string) string {
+	name := value.Ident(c.Name)
+	switch {
+	case isText(&c.Type):
+		text := exact.Unpadded("CONVERT("+sql+" USING "+c.Charset+")", &c.Type)
+		sameBytes := "CAST(" + exact.Unpadded(name, &c.Type) + " AS BINARY) = CAST(" + text + " AS BINARY)"
+		// The plain comparison selects the shard and an index.
+		return name + " = " + sql + " AND " + sameBytes
+	case c.Kind == value.KindJSON, !exact.Comparable(d.data, &c.Type):
+		return "CAST(" + name + " AS BINARY) = CAST(" + sql + " AS BINARY)"
+	}
+	return name + " = " + sql
+}
+
+// whereRow returns the clauses with which UPDATE or DELETE changes one row that has the values.
+func (w *writer) whereRow(values []datum) (string, error) {
+	where, err := w.whereKey(values)
+	if w.isKeyless {
+		where += " LIMIT 1"
+	}
+	return " WHERE " + where, err
+}
+
+// whereStored is like whereKey for a row that has just been stored.
+func (w *writer) whereStored(r *row, event string) (string, error) {
+	if w.isKeyless && slices.ContainsFunc(w.key, func(column int) bool {
+		return !w.isNeeded[column] || w.mayDiffer(r, column, event)
+	}) {
+		return "", refuse("reading a value that the server computes in table " + w.def.Name +
+			", which has no primary key")
+	}
+	return w.whereKey(r.after)
+}
+
+// errRowLost ends a write that cannot find a row again by its values.
+func (w *writer) errRowLost() error {
+	return refuse("a row of table " + w.def.Name + " whose key the server has changed")
 }
 
 // needKey makes the gateway read and convert the columns of the key.
@@ -386,12 +473,12 @@ func (w *writer) lockRow(where string) (*row, error) {
 	}
 	defer w.session.SetLast(w.session.Last())
 	sql := "SELECT " + catalog.Idents(names) + " FROM " + w.table + " WHERE " + where + " LIMIT 1 FOR UPDATE"
-	rows, err := w.read(reading{sql: []byte(sql), targets: toTypes(types...), isStored: true})
+	rows, err := w.read(reading{sql: []byte(sql), targets: toTypes(types...), isStored: true, isFlat: true})
 	if err != nil {
 		return nil, err
 	}
 	defer rows.close()
-	if err := w.checkSelected(rows, types); err != nil {
+	if err := w.checkSelected(rows, 0, types); err != nil {
 		return nil, err
 	}
 	values, err := rows.fetch()
@@ -422,13 +509,13 @@ func (w *writer) fireAfter(event string, r *row) error {
 		return refuse("a row that UPDATE IGNORE skips, if a trigger reads a value of it that the server computes")
 	}
 	if needsStoredRow {
-		where, err := w.whereKey(r.after)
+		where, err := w.whereStored(r, event)
 		if err != nil {
 			return err
 		}
 		stored, err := w.lockRow(where)
 		if err != nil || stored == nil {
-			return cmp.Or(err, refuse("a row of table "+w.def.Name+" whose key the server has changed"))
+			return cmp.Or(err, w.errRowLost())
 		}
 		r.after = stored.before
 	}
@@ -462,7 +549,10 @@ func (w *writer) step(sql string) (ok wire.OK, skippedFor uint16, _ error) {
 // fence between its steps. Meanwhile the servers can get the triggers back, or the table can move
 // to a database whose servers have them. The step would then fire them a second time.
 func (w *writer) withoutTriggers(sql []byte) Step {
-	database := w.op.Target.Database.Name
+	if w.isTemporary() { // it has no triggers, and the shared catalog never has its definition
+		return Step{SQL: sql}
+	}
+	database := w.target.Database.Name
 	return Step{SQL: sql, SkipsTriggers: true, Admit: func(vschemas *vschema.Cluster, now *catalog.Catalog) error {
 		def := now.Table(database, w.def.Name)
 		isSame := def == w.def || sameForTriggers(def, w.def)
@@ -472,6 +562,8 @@ func (w *writer) withoutTriggers(sql []byte) Step {
 		return nil
 	}}
 }
+
+func (w *writer) isTemporary() bool { return w.target.Database.IsTemporary(w.def.Name) }
 
 func sameForTriggers(a, b *catalog.Table) bool {
 	return a != nil &&
@@ -498,7 +590,7 @@ func (w *writer) eachSelected(query []byte, rows *rowSet, f func([]datum) error)
 		if !slices.ContainsFunc(tokens, isName) && len(w.op.Views) == 0 {
 			continue
 		}
-		if rows.count() > 1 && slices.Contains(function.Reads, w.op.Target.Database.Name+"."+w.def.Name) {
+		if rows.count() > 1 && slices.Contains(function.Reads, w.target.Database.Name+"."+w.def.Name) {
 			return refuse("function " + function.Def.Name + " in the selection of rows for a table that it reads")
 		}
 		for _, table := range function.Reads {

@@ -34,6 +34,104 @@ DELETE FROM ticket WHERE id = 4
 DELETE FROM ticket ORDER BY id DESC
 COMMIT
 
+@section tables without keys
+CREATE TABLE heap (k int, s varchar(9), c char(3) CHARACTER SET latin1, f float, d double(8,2), j json, b bit(3),
+  e enum('x', 'y'), day date, raw blob, u int UNIQUE) /*!999999 SHARD BY (k) */
+CREATE TABLE heap_log (k int, what varchar(40)) /*!999999 SHARD BY (what) */
+CREATE TABLE pick (k int)
+CREATE TRIGGER heap_up AFTER UPDATE ON heap FOR EACH ROW INSERT INTO heap_log VALUES (NEW.k, CONCAT_WS('>', OLD.s, NEW.s))
+CREATE TRIGGER heap_out BEFORE DELETE ON heap FOR EACH ROW INSERT INTO heap_log VALUES (OLD.k, CONCAT_WS('', '-', OLD.s))
+INSERT INTO heap (k, s, j) VALUES (1, 'a', '1'), (1, 'A', '1'), (1, 'a ', '1'), (1, 'a', '1.0'), (4, 'b', NULL),
+  (4, 'b', NULL), (4, 'bb', NULL), (NULL, 'n', NULL)
+INSERT IGNORE INTO heap VALUES (6, 'é', 'é', 1.1, 0.1, '{"a": "é"}', 5, 'y', '0000-00-00', x'00ff', 1),
+  (2, '', '', 16777217, -3, 'null', 0, 'x', '2020-01-01', '', 2)
+INSERT INTO pick VALUES (4), (4), (4), (4), (9)
+UPDATE heap SET f = 1 WHERE HEX(s) = '41'
+UPDATE heap SET f = 2 WHERE LENGTH(s) = 2 AND k = 1
+UPDATE heap SET f = 3 WHERE LENGTH(j) = 3
+UPDATE heap SET s = CONCAT(s, 'b')
+UPDATE heap SET s = s
+UPDATE pick LEFT JOIN heap ON heap.k = pick.k SET s = CONCAT(s, 'b')
+UPDATE heap SET k = 3 WHERE k = 4 ORDER BY s LIMIT 1
+INSERT INTO heap (k, u) VALUES (7, 2) ON DUPLICATE KEY UPDATE s = 'again'
+REPLACE INTO heap (k, u) VALUES (7, 2)
+DELETE heap FROM heap JOIN pick USING (k)
+@mariadb DELETE FROM heap WHERE k = 6 RETURNING s, f
+DELETE FROM heap
+
+@section forms of writes
+CREATE TABLE box (id int AUTO_INCREMENT PRIMARY KEY, label varchar(20) DEFAULT 'new', size int, hidden int DEFAULT 0)
+  /*!999999 SHARD BY (id) */
+CREATE TABLE part (id int PRIMARY KEY, box int, hidden int, note varchar(9)) /*!999999 SHARD BY (id) */
+CREATE TABLE box_log (what varchar(60))
+CREATE TRIGGER box_in AFTER INSERT ON box FOR EACH ROW INSERT INTO box_log SELECT CONCAT(NEW.id, ' of ', COUNT(*)) FROM box
+CREATE TRIGGER box_up AFTER UPDATE ON box FOR EACH ROW INSERT INTO box_log VALUES (CONCAT_WS(' ', OLD.id, NEW.id, NEW.label))
+CREATE TRIGGER box_out AFTER DELETE ON box FOR EACH ROW INSERT INTO box_log VALUES (-OLD.id)
+CREATE TRIGGER part_up BEFORE UPDATE ON part FOR EACH ROW INSERT INTO box_log VALUES (CONCAT('part ', NEW.hidden))
+INSERT INTO box (size) VALUES (1), (2), (3), (4)
+INSERT INTO box (id, size) VALUES (NULL, 5), (7, 7), (NULL, 8), (6, 6)
+INSERT INTO part VALUES (1, 4, 0, 'p'), (2, 4, 0, 'q'), (4, 1, 0, 'r'), (6, 2, 0, 's'), (7, 99, 0, 't')
+-- The text has all that the triggers need, or nearly.
+UPDATE box SET label = 'x' WHERE id = 1
+UPDATE box SET label = 'x' WHERE (id = '1')
+UPDATE box SET label = 'y' WHERE id = 1 AND size = 2
+UPDATE box SET label = 'y' WHERE id = 1 OR id = 4
+UPDATE box SET label = 'z', label = UPPER(label) WHERE id = 4
+UPDATE box SET label = 1e1 WHERE id = 4
+DELETE FROM box WHERE id = 3
+DELETE FROM box WHERE id = 3
+UPDATE box SET label = 'moved', id = 3 WHERE id = 6
+-- Several tables.
+UPDATE box b JOIN part p ON p.box = b.id SET p.hidden = b.size, b.label = 'full', p.note = 'in'
+UPDATE part p LEFT JOIN box b ON p.box = b.id SET p.hidden = p.hidden + 1, b.size = b.size + 1
+@refused UPDATE box b JOIN part p ON p.box = b.id SET p.hidden = b.size, b.size = 0
+@refused UPDATE box a JOIN box b ON a.id = b.size SET a.label = 'a', b.hidden = 1
+DELETE p, b FROM part p LEFT JOIN box b ON p.box = b.id WHERE p.id > 4
+-- Views.
+CREATE VIEW big (n, size, label) AS SELECT id, label, size FROM box WHERE size > 4 OR size IS NULL
+CREATE VIEW doubled AS SELECT n, size AS title, label + label AS twice FROM big WHERE n <> 7
+CREATE VIEW packed AS SELECT b.label, p.id, p.hidden FROM box b JOIN part p ON p.box = b.id
+CREATE VIEW guarded AS SELECT id, size FROM box WHERE size > 4 WITH CHECK OPTION
+INSERT INTO big VALUES (NULL, 'by view', 9)
+INSERT INTO big (label) VALUES (10), (1)
+INSERT INTO big SET size = 'set'
+@mysql INSERT INTO big (n) VALUES (4) ON DUPLICATE KEY UPDATE label = label + 2
+@mariadb INSERT INTO big (n, label) VALUES (4, 2) ON DUPLICATE KEY UPDATE label = label + VALUES(label)
+UPDATE big SET size = label
+UPDATE big v SET v.label = label + 1 WHERE n = 1 OR label > n ORDER BY n DESC LIMIT 1
+@exec UPDATE doubled SET title = twice * 2 WHERE EXISTS (SELECT 1 FROM part WHERE box < n)
+UPDATE big JOIN part ON part.box = n SET size = hidden
+UPDATE packed SET label = 'packed' WHERE id < 3
+CREATE FUNCTION limit_of_size() RETURNS int DETERMINISTIC RETURN 4
+CREATE VIEW calling AS SELECT id, size FROM box WHERE size > limit_of_size()
+@refused UPDATE calling SET size = 0
+@refused UPDATE guarded SET size = 0
+@refused DELETE FROM big WHERE hidden = 0
+DELETE FROM doubled WHERE twice = 18
+DELETE big FROM big, part WHERE n = part.id + 6 AND part.id = 2
+DELETE FROM guarded WHERE id = 5
+DELETE FROM guarded
+-- Columns of the query in an upsert.
+INSERT INTO box (id) SELECT p.box FROM part p ORDER BY p.id
+  ON DUPLICATE KEY UPDATE label = CONCAT(label, note = 'IN', note), size = p.hidden
+INSERT INTO box (id, size) SELECT k, n FROM (SELECT box AS k, COUNT(*) AS n, MAX(note) AS m FROM part GROUP BY box) AS d
+  ORDER BY k ON DUPLICATE KEY UPDATE size = size + d.n, label = m
+@mariadb INSERT INTO box (size) VALUES (1), (2) RETURNING box.id, label, size * 2, id AS again
+@mariadb @exec INSERT INTO box (size) VALUES (3) RETURNING *
+@mariadb SELECT LAST_INSERT_ID()
+@mariadb INSERT IGNORE INTO box (id) VALUES (1), (40) RETURNING id
+@mariadb INSERT IGNORE INTO box (id) VALUES (1) RETURNING id
+@mariadb INSERT INTO box (id) VALUES (1), (41), (1) ON DUPLICATE KEY UPDATE size = 50 RETURNING id, size
+@mariadb REPLACE INTO box (id) VALUES (1) RETURNING *
+@mariadb INSERT INTO box (id) VALUES (42) RETURNING missing
+@mariadb DELETE FROM box WHERE id > 4 ORDER BY id DESC RETURNING id, label
+INSERT INTO box (id) SELECT 50
+-- A trigger outlives its column.
+ALTER TABLE part CHANGE hidden shown int
+UPDATE part SET note = ''
+ALTER TABLE part CHANGE shown hidden int
+UPDATE part SET note = ''
+
 @section control flow
 CREATE TABLE n (id int PRIMARY KEY, v int, s varchar(10)) /*!999999 SHARD BY (id) */
 INSERT INTO n VALUES (1, 10, 'a'), (4, 40, 'B'), (6, NULL, 'b')
@@ -271,4 +369,5 @@ SET NAMES utf8mb4
 @mariadb INSERT INTO flat VALUES (1, 1)
 @mariadb CREATE TRIGGER flat_up AFTER UPDATE ON flat FOR EACH ROW SET @rows = rows_of_e()
 SET sql_safe_updates = 1
-@mariadb @refused UPDATE flat SET v = v + 1 WHERE id = 1
+@mariadb @refused UPDATE flat SET v = v + 1 WHERE id IN (1, 2)
+@mariadb UPDATE flat SET v = v + 1 WHERE id = 1

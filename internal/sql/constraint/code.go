@@ -340,6 +340,12 @@ func (x *code) elsewhere(what string) *Fault {
 // may have no right to know.
 func (x *code) checkForeignTables(stmt parse.Statement) {
 	check := func(name parse.TableName) {
+		if listsForeignKeys(name) {
+			x.fail(&Fault{
+				Reason: "a server's " + name.Name.Name + " lacks the foreign keys that gateways enforce",
+				Fix:    "run that query in the application",
+			})
+		}
 		if x.isOwnDatabase(name.Schema.Name) || semantics.IsSystemSchema(name.Schema.Name) {
 			return
 		}
@@ -360,6 +366,12 @@ func (x *code) checkForeignTables(stmt parse.Statement) {
 		}
 		return true
 	})
+}
+
+// listsForeignKeys reports whether a table is one in which migrations look for a foreign key.
+func listsForeignKeys(name parse.TableName) bool {
+	tables := []string{"KEY_COLUMN_USAGE", "REFERENTIAL_CONSTRAINTS", "TABLE_CONSTRAINTS"}
+	return strings.EqualFold(name.Schema.Name, "information_schema") && indexFold(tables, name.Name.Name) >= 0
 }
 
 // useMeter gives x a meter for its text, unless it has one. Each object gets its own, because a

@@ -157,7 +157,7 @@ var tableScripts = []script{
 		/*!50003 CREATE*/ /*!50003 TRIGGER gd2 AFTER INSERT ON d FOR EACH ROW FOLLOWS gd DELETE FROM c */ => FOLLOWS gd pelorus_gateway: WHILE && fire'; DELETE FROM c; END WHILE */ && inert [d]
 		CREATE TRIGGER IF NOT EXISTS gd2 AFTER INSERT ON d FOR EACH ROW DO 1 => !inert
 		ALTER TABLE d DROP PRIMARY KEY
-		CREATE TRIGGER gd3 AFTER DELETE ON d FOR EACH ROW DO 1 => error PLR1660 && without a primary key
+		CREATE TRIGGER gd3 AFTER DELETE ON d FOR EACH ROW DO 1 => pelorus_gateway: WHILE
 		CREATE TABLE e (id INT PRIMARY KEY)
 		CREATE TRIGGER ge AFTER INSERT ON e FOR EACH ROW DELETE FROM later => !WHILE
 		CREATE TABLE later (id INT PRIMARY KEY) SHARD BY (id) => inert [e]
@@ -180,11 +180,11 @@ var tableScripts = []script{
 		CREATE TABLE p (id INT PRIMARY KEY) SHARD BY (id)
 		ALTER TABLE a ADD FOREIGN KEY (n) REFERENCES p (id) ON DELETE CASCADE => returns [a b]
 		CREATE TRIGGER gone AFTER DELETE ON a FOR EACH ROW DO 1 => returns [b]`},
-	// Gateways cannot fire this trigger, because its table has no primary key.
+	// Gateways cannot fire this trigger, which reads a generated column of a table without a key.
 	{"tables that a trigger joins", "", `
-		CREATE TABLE c (id INT, n INT)
+		CREATE TABLE c (id INT, n INT, twice INT AS (2 * n))
 		CREATE TABLE h (c INT, n INT)
-		CREATE TRIGGER g AFTER UPDATE ON c FOR EACH ROW INSERT INTO h (c, n) VALUES (NEW.id, OLD.n)
+		CREATE TRIGGER g AFTER UPDATE ON c FOR EACH ROW INSERT INTO h (c, n) VALUES (NEW.id, NEW.twice)
 		ALTER TABLE c SHARD BY (id) => error PLR1807 && trigger shop.g && SHARD BY (x), b SHARD BY (y)
 		ALTER TABLE h SHARD BY (c) => error PLR1807 && trigger shop.g && SHARD BY (x), b SHARD BY (y)
 		ALTER TABLE c SHARD BY (id), h SHARD BY (n) => error PLR1807 && trigger shop.g && !at once
@@ -240,7 +240,7 @@ var keyScripts = []script{
 		checks off
 		CREATE TABLE a (p INT, CONSTRAINT ka FOREIGN KEY (p) REFERENCES p (id)) => FOREIGN KEY && !stores
 		CREATE TABLE b (p INT, CONSTRAINT kb FOREIGN KEY (p) REFERENCES p (id)) SHARD BY (p) USING xxhash => kb(p)>shop.p(id)
-		CREATE TRIGGER g BEFORE UPDATE ON b FOR EACH ROW INSERT INTO b VALUES (NEW.p)
+		CREATE TRIGGER g BEFORE UPDATE ON b FOR EACH ROW BEGIN INSERT INTO b VALUES (NEW.p); GET DIAGNOSTICS CONDITION 1 @a = ROW_NUMBER; END
 		CREATE TABLE p (id BIGINT PRIMARY KEY) SHARD BY (id) => error 3780
 		CREATE TABLE p (id INT PRIMARY KEY) => error PLR1660 && trigger shop.g
 		CREATE TABLE p (id INT PRIMARY KEY) SHARD BY (id) => shop.a DROP FOREIGN KEY ka && shop.b ADD CONSTRAINT kb && [shop.p xxhash(id)]

@@ -17,8 +17,8 @@ type Interpret struct {
 	Procedure *Routine
 	// Block is set for a compound statement. It is the default database.
 	Block *catalog.Database
-	// Target is set for an INSERT, UPDATE or DELETE.
-	Target *InterpretTarget
+	// Targets has the tables that an INSERT, UPDATE or DELETE writes, in the order of its text.
+	Targets []*InterpretTarget
 	// Functions has the functions that the gateway evaluates, by FunctionKey.
 	Functions map[string]*Routine
 	// Views has the views that lead to such a function, by "database.name".
@@ -38,13 +38,14 @@ type Routine struct {
 // FunctionKey returns the key of a function in Interpret.Functions.
 func FunctionKey(database, name string) string { return database + "." + strings.ToLower(name) }
 
-// InterpretTarget is the table that an interpreted statement writes.
+// InterpretTarget is a table or view that an interpreted statement writes.
 type InterpretTarget struct {
 	Database *catalog.Database
 	Def      *catalog.Table
 	// Name is the table's name or alias in the statement.
 	Name string
 	// Assigned has the position in Def.Columns of the column of each assignment of an UPDATE.
+	// It is -1 for an assignment to another target.
 	Assigned []int
 }
 
@@ -59,9 +60,9 @@ func (op *Interpret) line() string {
 	if op.Block != nil {
 		parts = append(parts, "run the block statement by statement")
 	}
-	if op.Target != nil {
-		parts = append(parts, "write "+op.Target.Def.Name+" row by row")
-		for _, t := range op.Target.Def.GatewayTriggers {
+	for _, target := range op.Targets {
+		parts = append(parts, "write "+target.Def.Name+" row by row")
+		for _, t := range target.Def.GatewayTriggers {
 			parts = append(parts, "fire trigger "+t.Name+" "+t.Timing+" "+t.Event)
 		}
 	}

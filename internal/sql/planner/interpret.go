@@ -189,7 +189,7 @@ func (a *analysis) interpreted(stmt parse.Statement, reason string) (*plan.Plan,
 	case *parse.LoadDataStmt:
 		err = refuseInterpreted("this form of LOAD DATA")
 	case *parse.InsertStmt, *parse.UpdateStmt, *parse.DeleteStmt:
-		op.Target, err = a.interpretTarget(body)
+		op.Targets, err = a.interpretTargets(body)
 	}
 	if err != nil {
 		return nil, err
@@ -275,14 +275,14 @@ func (a *analysis) gatewayFunctions(stmt parse.Statement) (_ *plan.Interpret, er
 	return op, nil
 }
 
-// interpretTarget returns the one table that a write changes.
-func (a *analysis) interpretTarget(stmt parse.Statement) (*plan.InterpretTarget, error) {
+// interpretTargets returns the tables and views that a write changes.
+func (a *analysis) interpretTargets(stmt parse.Statement) (list []*plan.InterpretTarget, _ error) {
 	if a.b.env.Replica {
 		return nil, errcode.New(errcode.NotOnReplica, "a write")
 	}
 	sources := a.Root.Block.Sources
 	var targets []*semantics.Source
-	var assigned []string
+	var assigned []*semantics.Column
 	switch x := stmt.(type) {
 	case *parse.InsertStmt:
 		targets = sources[:1]
@@ -303,15 +303,36 @@ func (a *analysis) interpretTarget(stmt parse.Statement) (*plan.InterpretTarget,
 			if !slices.Contains(targets, column.Source) {
 				targets = append(targets, column.Source)
 			}
-			assigned = append(assigned, column.Name)
+			assigned = append(assigned, column)
 		}
 	}
-	if len(targets) != 1 {
-		return nil, refuseInterpreted("a write to several tables")
+	for _, s := range sources {
+		if !slices.Contains(targets, s) {
+			continue
+		}
+		target, err := a.interpretTarget(s, assigned)
+		if err != nil {
+			return nil, err
+		}
+		// The rows of the second alias would be out of date after the writes of the first.
+		if slices.ContainsFunc(list, func(other *plan.InterpretTarget) bool { return other.Def == s.Def }) {
+			return nil, refuseInterpreted("a write to two aliases of one table")
+		}
+		list = append(list, target)
 	}
-	s := targets[0]
-	if !s.Stored() || s.Def == nil {
-		return nil, refuseInterpreted("a write to a view or a temporary table")
+	x, isDelete := stmt.(*parse.DeleteStmt)
+	lacksTarget := isDelete && x.Multi && len(list) != len(x.Targets)
+	if len(list) == 0 || lacksTarget {
+		return nil, refuseInterpreted("a write to a table that is not in its FROM clause")
+	}
+	return list, nil
+}
+
+// interpretTarget describes one of the targets. assigned has the column of each assignment.
+func (a *analysis) interpretTarget(s *semantics.Source, assigned []*semantics.Column) (*plan.InterpretTarget, error) {
+	isWritable := s.Def != nil && (s.Stored() || updatable(s))
+	if !isWritable {
+		return nil, refuseInterpreted("this write to a temporary table or a view")
 	}
 	if s.Def.Drift != nil && s.Def.Drift.Writes {
 		return nil, errcode.New(errcode.SchemaDrift, "table "+s.Def.Name, s.Def.Drift.Detail)
@@ -320,8 +341,12 @@ func (a *analysis) interpretTarget(stmt parse.Statement) (*plan.InterpretTarget,
 		return nil, f.Err()
 	}
 	target := &plan.InterpretTarget{Database: a.b.env.Catalog.Database(s.Table.Database.Name), Def: s.Def, Name: s.Name}
-	for _, name := range assigned {
-		target.Assigned = append(target.Assigned, s.Def.ColumnIndex(name))
+	for _, column := range assigned {
+		position := -1
+		if column.Source == s {
+			position = s.Def.ColumnIndex(column.Name)
+		}
+		target.Assigned = append(target.Assigned, position)
 	}
 	return target, nil
 }

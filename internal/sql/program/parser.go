@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -43,13 +44,15 @@ func OfTrigger(db *catalog.Database, table *catalog.Table, t *catalog.Trigger) (
 	if err != nil {
 		return nil, err
 	}
-	if t.Event != "INSERT" && RowKey(table) == nil {
-		return nil, &UnsupportedError{"an " + t.Event + " trigger of a table without a primary key"}
-	}
 	for _, v := range prog.Columns {
 		// Only the stored row has the value of a generated column.
 		isStoredYet := v.Storage == OldRow || t.Timing == "AFTER" && RowKey(table) != nil
-		if table.Columns[v.Index].Generated != "" && !isStoredYet {
+		column := &table.Columns[v.Index]
+		getsUpdateTime := t.Timing == "AFTER" && t.Event == "UPDATE" && column.OnUpdate != ""
+		if getsUpdateTime && !isStoredYet {
+			return nil, &UnsupportedError{"a trigger that uses NEW." + v.Name + " in a table without a primary key"}
+		}
+		if column.Generated != "" && !isStoredYet {
 			return nil, &UnsupportedError{"a trigger that uses NEW." + v.Name + " before the server generates it"}
 		}
 	}
@@ -94,7 +97,9 @@ type parser struct {
 	// names has the declarations and labels in scope, innermost last.
 	names []declared
 	depth int
-	err   error
+	// missing is the message for a column of the current statement that the table lacks, or "".
+	missing string
+	err     error
 }
 
 // declared is a name in scope. Each kind of object has its own namespace.
@@ -202,8 +207,9 @@ func (p *parser) variable(row, name string) *Variable {
 	}
 	i := p.table.ColumnIndex(name)
 	if i < 0 {
-		p.refuse("a trigger that uses the missing column %s", name)
-		return nil
+		p.missing = "Unknown column '" + name + "' in '" + strings.ToUpper(row) + "'"
+		// The statement is discarded, so any variable lets its parsing continue.
+		return &Variable{Name: name, Type: &p.table.Columns[0].Type, Storage: storage}
 	}
 	for _, v := range p.out.Columns {
 		if v.Storage == storage && v.Index == i {
@@ -276,7 +282,22 @@ func (p *parser) statements(ends ...string) (list List) {
 	return list
 }
 
+// statement parses a statement. A server lets ALTER TABLE remove a column that a trigger uses, and
+// migrations replace the trigger only afterward. Until then, each statement with that column fails.
 func (p *parser) statement() Stmt {
+	defer func(outer string) { p.missing = outer }(p.missing)
+	p.missing = ""
+	s := p.labeledStatement()
+	if p.missing == "" {
+		return s
+	}
+	return &Signal{State: "42S22", Items: []SignalItem{
+		{Name: "MYSQL_ERRNO", Value: p.sql(fmt.Sprint("SELECT ", errno.BadField))},
+		{Name: "MESSAGE_TEXT", Value: p.sql(fmt.Sprintf("SELECT _utf8mb4 x'%x'", p.missing))},
+	}}
+}
+
+func (p *parser) labeledStatement() Stmt {
 	p.depth++
 	outer := len(p.names)
 	defer func() { p.depth, p.names = p.depth-1, p.names[:outer] }()

@@ -91,7 +91,8 @@ func TestRefusalsNameTheConstruct(t *testing.T) {
 		}
 	}
 	db := testDatabase()
-	_, err := OfTrigger(db, db.Table("heap"), &catalog.Trigger{Timing: "AFTER", Event: "DELETE", Body: "DO OLD.v"})
+	db.Table("heap").Columns[0].OnUpdate = "CURRENT_TIMESTAMP"
+	_, err := OfTrigger(db, db.Table("heap"), &catalog.Trigger{Timing: "AFTER", Event: "UPDATE", Body: "DO NEW.v"})
 	if !strings.Contains(fmt.Sprint(err), "primary key") {
 		t.Errorf("a trigger of a table without a key: got %v", err)
 	}

@@ -93,6 +93,8 @@ func (a *application) session(db *sql.DB, statements ...string) *sql.Conn {
 // rowsOf returns the rows of all results of a statement. It omits the columns serial and touched,
 // in which the application keeps generated IDs and times.
 func rowsOf(ctx context.Context, c *sql.Conn, statement string) (lines []string, _ error) {
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute) // so that the failure names the statement
+	defer cancel()
 	rows, err := c.QueryContext(ctx, statement)
 	if err != nil {
 		return nil, err
@@ -219,7 +221,7 @@ func (a *application) visit(onGateway, onSingle *sql.Conn, member, loan int) {
 		fmt.Sprintf("INSERT INTO loan (id, member_id, tool_id, days) VALUES (%d, %d, 6, %d)", loan, member, 1+loan%5),
 		fmt.Sprintf("CALL give_back(%d)", loan),
 		fmt.Sprintf("UPDATE tool SET about = 'seen at %d' WHERE id = %d", loan, member),
-		fmt.Sprintf("SELECT debt FROM debtor WHERE id = %d", member),
+		fmt.Sprintf("SELECT due FROM account WHERE id = %d", member),
 	} {
 		got, err := run(onGateway, statement)
 		var want []string

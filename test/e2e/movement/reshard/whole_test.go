@@ -83,8 +83,9 @@ func (fx *wholeFixture) checkPreflight() {
 			"CONSTRAINT paid FOREIGN KEY (payer) REFERENCES customer (id))",
 		"CREATE VIEW twin.zz_report AS SELECT id FROM books.customer",
 		"CREATE VIEW zz_outside AS SELECT code FROM twin.country",
-		"CREATE TABLE zz_bare (id INT)", // without a key, gateways cannot fire its trigger
-		"CREATE TRIGGER zz_count AFTER DELETE ON zz_bare FOR EACH ROW SET @n = (SELECT COUNT(*) FROM customer)")
+		"CREATE TABLE zz_bare (id INT, twice INT AS (2 * id))", // gateways cannot compute NEW.twice
+		"CREATE TRIGGER zz_count BEFORE INSERT ON zz_bare FOR EACH ROW "+
+			"SET @n = NEW.twice + (SELECT COUNT(*) FROM customer)")
 	execOn(fx.t, fx.DB("shop"), "ALTER VSCHEMA CREATE VINDEX hash USING hash",
 		"ALTER VSCHEMA ON customer ADD VINDEX hash(id)", "ALTER VSCHEMA ON zz_refund ADD VINDEX hash(id)",
 		"CREATE FUNCTION gross(x INT) RETURNS INT DETERMINISTIC RETURN 0")

@@ -52,7 +52,7 @@ CREATE PROCEDURE give_back(what int) BEGIN DECLARE EXIT HANDLER FOR SQLEXCEPTION
   INSERT INTO payment SELECT id, member_id, days FROM loan WHERE id = what; COMMIT; END
 CREATE VIEW revenue AS SELECT b.name, SUM(p.amount) AS total FROM payment p JOIN member m ON m.id = p.member_id
   JOIN branch b ON b.id = m.branch_id GROUP BY b.name
-CREATE VIEW debtor AS SELECT id, name, owed(id) AS debt FROM member
+CREATE VIEW account AS SELECT id, name, owed(id) AS due FROM member
 CREATE VIEW gold AS SELECT id, name AS full_name, branch_id, level, balance FROM member WHERE level = 'gold'
 INSERT INTO version VALUES (1)
 INSERT INTO branch (name) VALUES ('north'), ('south')
@@ -71,7 +71,7 @@ ALTER TABLE audit SHARD BY (serial)
 
 @section reports
 SELECT * FROM revenue ORDER BY name
-SELECT * FROM debtor ORDER BY debt, id
+SELECT * FROM account ORDER BY due, id
 CALL free_tools(@total)
 SELECT @total
 CALL best_members(2)
@@ -195,7 +195,7 @@ UPDATE member SET balance = balance + 1
 CREATE TABLE `app`.`_loan_new` (id int AUTO_INCREMENT PRIMARY KEY, member_id bigint unsigned NOT NULL, tool_id int NOT NULL,
   days int NOT NULL, returned bool NOT NULL DEFAULT FALSE, touched datetime NOT NULL,
   CONSTRAINT _loan_member FOREIGN KEY (member_id) REFERENCES member (id) ON DELETE CASCADE,
-  CONSTRAINT _loan_tool FOREIGN KEY (tool_id) REFERENCES tool (id) ON UPDATE CASCADE) /*!999999 SHARD BY (member_id) */
+  CONSTRAINT _loan_tool FOREIGN KEY (tool_id) REFERENCES tool (id) ON UPDATE CASCADE)
 ALTER TABLE `app`.`_loan_new` ADD note varchar(20)
 CREATE TRIGGER copy_del AFTER DELETE ON `app`.`loan` FOR EACH ROW BEGIN DECLARE CONTINUE HANDLER FOR 1146 BEGIN END;
   DELETE IGNORE FROM `app`.`_loan_new` WHERE `app`.`_loan_new`.`id` <=> OLD.`id`; END
@@ -224,11 +224,7 @@ LOCK TABLES tool WRITE
 DROP TRIGGER tool_out
 CREATE TRIGGER tool_out BEFORE DELETE ON tool FOR EACH ROW DELETE FROM tool_text WHERE id = OLD.id
 UNLOCK TABLES
-LOCK TABLES tool WRITE
-ALTER TABLE tool DISABLE KEYS
 INSERT INTO tool (id, title) VALUES (3, 'hoe'), (11, 'axe')
-ALTER TABLE tool ENABLE KEYS
-UNLOCK TABLES
 
 @section other definitions
 ALTER TABLE member CONVERT TO CHARACTER SET utf8mb4 COLLATE utf8mb4_unicode_ci, ROW_FORMAT = DYNAMIC
@@ -243,8 +239,8 @@ ALTER TABLE reading PARTITION BY RANGE (clock) (PARTITION early VALUES LESS THAN
 ALTER TABLE reading DROP PARTITION early
 ALTER TABLE reading REMOVE PARTITIONING
 ALTER TABLE reading DROP PRIMARY KEY, ADD serial bigint AUTO_INCREMENT PRIMARY KEY FIRST
-CREATE TABLE debts AS SELECT id, owed(id) AS debt FROM member
-CREATE OR REPLACE VIEW debtor AS SELECT id, surname, owed(id) AS debt FROM member WHERE owed(id) > 0
+CREATE TABLE dues AS SELECT id, owed(id) AS due FROM member
+CREATE OR REPLACE VIEW account AS SELECT id, surname, owed(id) AS due FROM member WHERE owed(id) > 0
 DROP FUNCTION owed
 CREATE FUNCTION owed(who bigint) RETURNS int READS SQL DATA RETURN (SELECT SUM(days) FROM loan WHERE member_id <= who)
 ALTER TABLE member DROP COLUMN initial
@@ -265,11 +261,75 @@ INSERT INTO note VALUES (1, 1), (2, 4), (3, 6), (4, 7)
 DELETE FROM org WHERE id = 1
 DELETE FROM project WHERE id = 2
 
+@section log in another database
+CREATE DATABASE logs COLLATE utf8mb4_general_ci
+CREATE TABLE logs.tool (id int, title varchar(60), weight float, features set('cordless', 'loud'), serial varchar(40),
+  action enum('Initial', 'Update'), touched timestamp NOT NULL DEFAULT CURRENT_TIMESTAMP)
+INSERT INTO logs.tool (id, title, serial, action) SELECT id, title, CONNECTION_ID(), 'Initial' FROM tool
+CREATE TRIGGER tool_log AFTER UPDATE ON tool FOR EACH ROW IF IFNULL(OLD.title, '') <> IFNULL(NEW.title, '') COLLATE utf8mb4_bin
+  THEN INSERT INTO logs.tool (id, title, weight, features, serial, action) VALUES (NEW.id, NEW.title, NEW.weight, NEW.features,
+  COALESCE(@request, LEFT(CONCAT(USER(), UNIX_TIMESTAMP() / 3600, CONNECTION_ID()), 17)), 'Update'); END IF
+UPDATE tool SET title = UPPER(title)
+SELECT * FROM logs.tool ORDER BY id, action
+
+@section reports in temporary tables
+CREATE TEMPORARY TABLE summary (id int PRIMARY KEY, due int)
+INSERT INTO summary SELECT id, owed(id) FROM member
+INSERT INTO summary VALUES (99, owed(4))
+UPDATE summary SET due = owed(id + 1)
+DELETE FROM summary WHERE is_free(id)
+SELECT * FROM summary ORDER BY id
+CREATE TEMPORARY TABLE available AS SELECT id FROM tool WHERE is_free(id)
+SELECT * FROM available ORDER BY id
+UPDATE tool SET uses = 0 WHERE id IN (SELECT id FROM summary)
+INSERT INTO tool (id, title) SELECT id + 100, 'spare' FROM summary
+DROP TEMPORARY TABLE IF EXISTS summary, available
+
+@section a plugin
+CREATE TABLE tag (id int NOT NULL, name varchar(200), tool_id int, kind int) /*!999999 SHARD BY (id) */
+CREATE TABLE kind (id int PRIMARY KEY, name varchar(20)) /*!999999 SHARD BY REFERENCE */
+INSERT INTO tag VALUES (1, 'one', 4, 1), (4, 'four', 1, 1)
+INSERT INTO kind VALUES (1, 'plain')
+ALTER TABLE tag ADD PRIMARY KEY (id), ADD UNIQUE KEY (name(20))
+ALTER TABLE tag MODIFY id int NOT NULL AUTO_INCREMENT, AUTO_INCREMENT = 10
+ALTER TABLE kind ADD touched timestamp NOT NULL DEFAULT CURRENT_TIMESTAMP ON UPDATE CURRENT_TIMESTAMP, ADD serial char(36)
+CREATE TRIGGER kind_in BEFORE INSERT ON kind FOR EACH ROW SET NEW.serial = UUID()
+INSERT INTO kind (id) VALUES (2)
+ALTER TABLE tag ADD folded varchar(200) AS (LOWER(name)) STORED, ADD UNIQUE KEY (folded), ADD data json, ADD spot point
+CREATE TRIGGER tag_up BEFORE UPDATE ON tag FOR EACH ROW SET NEW.name = TRIM(NEW.name)
+CREATE TRIGGER tag_in AFTER INSERT ON tag FOR EACH ROW
+  INSERT INTO audit (entity, what) VALUES ('tag', CONCAT_WS(' ', NEW.folded, NEW.data, ST_AsText(NEW.spot)))
+INSERT INTO tag (name, data, spot) VALUES ('Ten', '{"a": [1]}', POINT(1, 2))
+INSERT INTO tag (id, name) VALUES (1, 'One') ON DUPLICATE KEY UPDATE kind = 2
+INSERT INTO tag SET id = 20, name = 'twenty'
+ALTER TABLE tag ADD FULLTEXT KEY (name)
+ALTER TABLE tag ADD CONSTRAINT tag_tool FOREIGN KEY (tool_id) REFERENCES tool (id)
+LOCK TABLES tag WRITE
+ALTER TABLE tag ADD extra int UNIQUE
+UNLOCK TABLES
+ALTER TABLE tag ADD CONSTRAINT tag_kind FOREIGN KEY (kind) REFERENCES kind (id) ON DELETE SET NULL ON UPDATE CASCADE
+SET foreign_key_checks = 0
+TRUNCATE kind
+DROP TABLE kind
+CREATE TABLE kind (id int PRIMARY KEY)
+SET foreign_key_checks = 1
+INSERT INTO kind VALUES (1), (2)
+ALTER TABLE tag ADD wide bigint NOT NULL
+UPDATE tag SET wide = id
+ALTER TABLE tag DROP PRIMARY KEY, CHANGE id narrow int NULL, CHANGE wide id bigint NOT NULL AUTO_INCREMENT PRIMARY KEY
+INSERT INTO tag (id, name) VALUES (30, 'wide')
+OPTIMIZE TABLE tag
+CREATE TABLE tag_backup LIKE tag
+CREATE TABLE logs.tag LIKE tag
+RENAME TABLE tag_backup TO logs.tag_backup
+CREATE VIEW logs.tags AS SELECT id FROM app.tag
+DROP TABLE tag, kind
+
 @section after the upgrade
 INSERT INTO loan (id, member_id, tool_id, days) VALUES (30, 3, 4, 5)
 CALL give_back(30)
 SELECT * FROM revenue ORDER BY name
-SELECT * FROM debtor ORDER BY id
+SELECT * FROM account ORDER BY id
 CALL best_members(2)
 SELECT TRIGGER_NAME, EVENT_OBJECT_TABLE, ACTION_ORDER, ACTION_STATEMENT FROM information_schema.TRIGGERS
   WHERE TRIGGER_SCHEMA = DATABASE() ORDER BY 1
