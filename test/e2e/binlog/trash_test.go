@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/deploy/devcluster"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	restores "github.com/pelorusdb/pelorus/internal/ops/trash"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd"
@@ -334,8 +335,11 @@ func (l ddlLog) cancelRestore() {
 	l.t.Log(finish())
 	l.wantNoGuards()
 	l.awaitSame("SHOW TABLES FROM shop LIKE '%unwanted'")
-	if doc := l.Pelorus("vschema", "show", keyspace); strings.Contains(doc, "unwanted") {
-		l.t.Errorf("the cancel has left entries: %s", doc)
+	// Outside its entries, a vschema remembers the placements of dropped tables.
+	doc, err := vschema.Parse(l.Pelorus("vschema", "show", keyspace))
+	l.must(err)
+	if strings.Contains(fmt.Sprint(doc.Tables), "unwanted") {
+		l.t.Errorf("the cancel has left entries: %s", doc.Encode())
 	}
 
 	// The second attempt finds the parent and its child on the replica.
