@@ -142,7 +142,7 @@ func (fx fixture) renamedCopyInCode(flavor string) {
 		}
 		fx.must(errors.Join(older.Rollback(), newer.Rollback()))
 	}
-	fx.exec("CREATE PROCEDURE passing.far() BEGIN PREPARE s FROM 'RENAME TABLE spare TO lasting.t'; EXECUTE s; END")
+	fx.exec("CREATE PROCEDURE passing.far() RENAME TABLE spare TO lasting.t")
 	if _, err := fx.db.Exec("CALL passing.far()"); !strings.Contains(fmt.Sprint(err), "involves another database") {
 		fx.t.Errorf("a rename into another database was not refused: %v", err)
 	}
