@@ -196,10 +196,6 @@ func (b *Backend) withPooledConn(choice plan.Choice, f func(context.Context, *po
 	if err != nil {
 		return err
 	}
-	return b.withPooledConnTo(to, f)
-}
-
-func (b *Backend) withPooledConnTo(to Target, f func(context.Context, *pool.Conn) error) error {
 	ep, err := b.Endpoint(to.Shard, false)
 	if err != nil {
 		return err

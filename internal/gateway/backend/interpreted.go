@@ -6,11 +6,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/gateway/dml"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
@@ -119,22 +117,4 @@ func (b *Backend) StoreInColumn(
 		return err
 	})
 	return row, warnings, err
-}
-
-// ExactDefault is dml.ExactDefault on the home shard, which has every table of its database.
-func (b *Backend) ExactDefault(database, table string, column *catalog.Column) (string, error) {
-	db := b.Route.Snapshot().Databases[database]
-	if db == nil || db.HomeShard() == nil { // the write will fail for the same reason
-		return "", nil
-	}
-	return dml.ExactDefault(value.Ident(table), column, func(sql string) (text []byte, err error) {
-		err = b.withPooledConnTo(Target{Shard: db.HomeShard()}, func(ctx context.Context, c *pool.Conn) error {
-			_, rows, err := QueryAll(ctx, c, sql, 1)
-			if len(rows) > 0 {
-				text = rows[0][0]
-			}
-			return err
-		})
-		return text, err
-	})
 }

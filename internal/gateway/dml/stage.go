@@ -177,16 +177,6 @@ func (ins *inserter) columnTypes(ctx context.Context, items string) ([]gather.Co
 	return ins.session.ColumnTypes(ctx, ins.anyShard(), sql)
 }
 
-func (ins *inserter) exactDefault(ctx context.Context, column *catalog.Column) (string, error) {
-	return ExactDefault(value.Ident(ins.table.Name), column, func(sql string) (text []byte, err error) {
-		err = exec.ForEachRow(ctx, ins.session, ins.anyShard(), exec.Query{SQL: []byte(sql)}, func(row [][]byte) error {
-			text = slices.Clone(row[0])
-			return nil
-		})
-		return text, err
-	})
-}
-
 // define returns the definition of the staging table.
 func (s *staging) define(ctx context.Context) (*gather.Table, error) {
 	ins := s.ins
@@ -226,11 +216,11 @@ func (s *staging) define(ctx context.Context) (*gather.Table, error) {
 		case column.Generated != "": // it can be the sharding key, or part of a unique key
 			staged.Generated = column.Generated
 		default:
-			literal, err := ins.exactDefault(ctx, column)
+			literal, err := ins.session.ExactDefault(ctx, ins.anyShard(), ins.table.Name, column)
 			if err != nil {
 				return nil, err
 			}
-			staged.Default = cmp.Or(literal, column.DefaultSQL())
+			staged.Default = literal
 		}
 		table.Columns = append(table.Columns, staged)
 	}

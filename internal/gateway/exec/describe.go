@@ -28,6 +28,9 @@ func DefineColumns(ctx context.Context, op *plan.Gather, in Input, s Session) ([
 		return nil, err
 	}
 	columns, err := g.finisher.Describe(ctx, g.Fill(op.Final))
+	if err := g.Close(err); err != nil {
+		return nil, err
+	}
 	definitions := make([]plan.ColumnDefinition, len(columns))
 	for i, column := range columns {
 		// NULL is spelled out, because a TIMESTAMP can be NOT NULL by default.
@@ -47,10 +50,18 @@ func DefineColumns(ctx context.Context, op *plan.Gather, in Input, s Session) ([
 		case original.AutoIncrement: // the copy generates no values
 			definitions[i].SQL += " DEFAULT 0"
 		case original.Default != "":
-			definitions[i].SQL += " DEFAULT " + original.DefaultSQL()
+			shards, err := s.Shards(origin.Database)
+			if err != nil {
+				return nil, err
+			}
+			literal, err := s.ExactDefault(ctx, AnyOf(origin.Database, shards), origin.OrgTable, original)
+			if err != nil {
+				return nil, err
+			}
+			definitions[i].SQL += " DEFAULT " + literal
 		}
 	}
-	return definitions, g.Close(err)
+	return definitions, nil
 }
 
 // createEmpty creates table i without reading its rows.

@@ -190,3 +190,8 @@ func (f *serverSession) HasWritten() bool                    { return true }
 func (f *serverSession) NoteDuplicate(exec.ShardRef, []byte) {}
 func (f *serverSession) MayReadUncommitted(string) bool      { return false }
 func (f *serverSession) ReadsWithoutLocks(string) bool       { return false }
+
+// ExactDefault is a fake, which trusts the catalog.
+func (*serverSession) ExactDefault(_ context.Context, _ exec.ShardRef, _ string, c *catalog.Column) (string, error) {
+	return c.DefaultSQL(), nil
+}

@@ -308,6 +308,21 @@ func (t *Table) Versions() []*Table {
 	return append([]*Table{t}, t.Drift.Variants...)
 }
 
+// DefaultMayBeInexact reports whether the servers may store another value than Default.
+// information_schema rounds a FLOAT, replaces the characters beyond utf8mb3, and cuts off or
+// replaces binary bytes.
+func (c *Column) DefaultMayBeInexact() bool {
+	switch {
+	case c.Default == "", c.DefaultIsExpr:
+		return false
+	case c.Kind == value.KindFloat:
+		return strings.ContainsAny(c.Default, "123456789")
+	case c.Kind == value.KindString:
+		return strings.Contains(c.Default, "?")
+	}
+	return c.Kind == value.KindBytes
+}
+
 // DefaultSQL returns what follows the keyword DEFAULT in the column's definition, or "".
 func (c *Column) DefaultSQL() string {
 	// An expression needs parentheses. With them, CURRENT_TIMESTAMP would become an ordinary one.

@@ -130,7 +130,7 @@ var fraction = regexp.MustCompile(`\.\d*[1-9]`)
 
 // defaultTerm is storedTerm for the default of a column.
 func (s *scope) defaultTerm(c *catalog.Column) (_ term, isKnown bool) {
-	if c.Default == "" || c.DefaultIsExpr {
+	if c.Default == "" || c.DefaultIsExpr || c.DefaultMayBeInexact() {
 		return term{}, false
 	}
 	inner := scope{analysis: s.analysis, src: []byte("SELECT " + c.Default), mode: s.modeOf(""), charset: "utf8mb4"}

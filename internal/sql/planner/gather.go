@@ -42,7 +42,7 @@ func (a *analysis) decompose() (*gatherer, error) {
 	if limit := a.Root.Unparen().Limit; limit != nil && a.Located == nil {
 		g.op.HasOffset = limit.Offset != nil || limit.Raw // the parser does not analyze a raw clause
 	}
-	if err := g.chooseServer(); err != nil {
+	if err := cmp.Or(g.chooseServer(), a.checkDefaults()); err != nil {
 		return nil, err
 	}
 	// The chosen server reads the session's temporary tables and server-wide system tables itself.
@@ -50,6 +50,23 @@ func (a *analysis) decompose() (*gatherer, error) {
 	knowsDependencies := !a.b.env.Mode.MariaDB
 	g.parts = a.Decompose(needsRoute, knowsDependencies)
 	return g, nil
+}
+
+// checkDefaults refuses DEFAULT(column) if the copy of that column could have another default.
+func (a *analysis) checkDefaults() (err error) {
+	a.Walk(a.Root.Node, func(_ *semantics.Unit, n parse.Node) bool {
+		x, isDefault := n.(*parse.Default)
+		isInexact := func(s *semantics.Source) bool {
+			column := s.Def.Column(x.Column.Name)
+			return column != nil && column.DefaultMayBeInexact()
+		}
+		if isDefault && slices.ContainsFunc(a.Sources, isInexact) {
+			err = errcode.New(errcode.Unsupported, "DEFAULT("+x.Column.Name+") in this statement",
+				"write the value itself")
+		}
+		return err == nil
+	})
+	return err
 }
 
 // gather plans any query or DO. Routes copy the rows that it needs into temporary tables on one

@@ -396,7 +396,7 @@ func (ins *insertPlanner) findNeeded() {
 func constantDefault(c *catalog.Column) (plan.ValueRef, bool) {
 	computed := c.Generated != "" || c.DefaultIsExpr
 	dependsOnMode := c.Default == "" && !c.Nullable // an error, or the implicit default of the type
-	if computed || dependsOnMode {
+	if computed || dependsOnMode || c.DefaultMayBeInexact() {
 		return plan.ValueRef{}, false
 	}
 	// The catalog has the default as a literal. Read it as a row with one value.
