@@ -26,10 +26,10 @@ func TestInexactDefaults(t *testing.T) {
 		}
 		const exact = " => 00FF80 1.2345678"
 		expectAll(t, root, "CREATE TABLE copied SELECT id, k, f FROM t0", "INSERT INTO copied (id) VALUES (9)",
-			"SELECT CONCAT(HEX(k), ' ', ROUND(f, 7)) FROM copied WHERE id = 9"+exact,
+			"SELECT CONCAT(HEX(k), ' ', ROUND(f + 0e0, 7)) FROM copied WHERE id = 9"+exact,
 			"1235 SELECT DEFAULT(f), RANK() OVER (ORDER BY id) FROM t0",
 			"CREATE TRIGGER g BEFORE INSERT ON t0 FOR EACH ROW "+
-				"SET @seen = CONCAT(HEX(NEW.k), ' ', ROUND(NEW.f, 7)), NEW.k = 'a'",
+				"SET @seen = CONCAT(HEX(NEW.k), ' ', ROUND(NEW.f + 0e0, 7)), NEW.k = 'a'",
 			"LOCK TABLES t0 WRITE", "INSERT INTO t0 (id) VALUES (4)", "UNLOCK TABLES", "SELECT @seen"+exact)
 		expectAll(t, b.login(t, "filler", "app"), "INSERT INTO t0 (id) VALUES (5)", "SELECT @seen"+exact)
 	})

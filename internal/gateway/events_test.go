@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 )
 
@@ -32,6 +33,7 @@ func TestEvents(t *testing.T) {
 			"CREATE TABLE log (id int AUTO_INCREMENT PRIMARY KEY, name varchar(20), what varchar(99))")
 		t.Run("once", b.eventsRunOnce)
 		t.Run("settings", b.eventSettings)
+		t.Run("dropped while running", b.droppedEvent)
 		t.Run("definitions", b.eventDefinitions)
 		t.Run("privileges", b.eventPrivileges)
 		t.Run("tenant's call", b.tenantCannotUseQueue)
@@ -157,4 +159,18 @@ func (b *fixture) eventAfterUnseenDDL(t *testing.T) {
 	if !strings.Contains(got, "pelorus_gateway") {
 		t.Errorf("the server has %s", got)
 	}
+}
+
+// droppedEvent tries to put a sharded table under an execution whose event no longer exists.
+func (b *fixture) droppedEvent(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	c, home := b.dial(t, "app"), connect(t, b.servers[1].Addr, "app")
+	mustExec(t, home, "DO GET_LOCK('go on', 0)")
+	mustExec(t, c, "CREATE EVENT gone"+soon+"DO BEGIN INSERT INTO log (name, what) VALUES ('gone', 'began'); "+
+		"DO GET_LOCK('go on', 600); CALL count_items(); END")
+	b.awaitLog(t, "gone", "began")
+	const create = "CREATE PROCEDURE count_items() SELECT COUNT(*) FROM item"
+	runOrRefuse(t, c, "DROP EVENT gone\n"+create+" => may still be running")
+	mustExec(t, home, "DO RELEASE_LOCK('go on')")
+	mustExec(t, c, create)
 }

@@ -129,7 +129,7 @@ func newFixtureOn(t *testing.T, flavor string, l layout, change func(*Config)) *
 		for _, q := range []string{
 			"CREATE DATABASE main", "CREATE DATABASE shop", "CREATE DATABASE _pelorus",
 			"CREATE TABLE _pelorus.meta (name varbinary(64) PRIMARY KEY, value varbinary(1024) NOT NULL)",
-			provision.SidecarTable(eventqueue.Table),
+			provision.SidecarTable(eventqueue.Table), provision.SidecarTable(eventqueue.OrphanTable),
 			"CREATE TABLE _pelorus.batch (job varbinary(32) PRIMARY KEY)",
 			"CREATE TABLE _pelorus.arrival (slot int unsigned PRIMARY KEY, n bigint unsigned NOT NULL)",
 			"CREATE TABLE _pelorus.term_marker (term bigint unsigned PRIMARY KEY)",

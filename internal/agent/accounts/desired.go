@@ -164,6 +164,7 @@ func systemAccounts(fl *flavor.Flavor, c credentials.Credentials, d *Desired, ad
 	app.grants.execute(gatewayfence.WriteProcedure)
 	app.grants.execute(infoschema.SecondaryBodiesProcedure)
 	app.grants.on(flavor.Sidecar, eventqueue.Table, grant.Select|grant.Update|grant.Delete)
+	app.grants.on(flavor.Sidecar, eventqueue.OrphanTable, grant.Select|grant.Insert|grant.Delete)
 	if table := fl.LockWaitsTable(); table != "" {
 		app.grants.on("performance_schema", table, grant.Select)
 	}

@@ -140,6 +140,12 @@ func SidecarTables() []Table {
 			},
 			Indexes: []Index{{"pending", []string{"pending"}}, {"created_at", []string{"created_at"}}},
 		},
+		{ // executions whose events have been dropped; package eventqueue defines the contents
+			Name: "orphaned_execution", Primary: []string{"thread"},
+			Columns: []Column{
+				{"thread", "bigint unsigned NOT NULL"}, {"db", "varbinary(256) NOT NULL"}, {"created_at", created},
+			},
+		},
 		{ // present and former cascading keys; package cascades defines the contents
 			Name: "cascading_key", Primary: []string{"id"},
 			Columns: []Column{

@@ -42,7 +42,8 @@ func (d Database) HandEventsOver(ctx context.Context, names []string, log *slog.
 		defer func() { err = errors.Join(err, w.restoreCollation(ctx)) }()
 		var changed []*stored.Object
 		for _, o := range list {
-			if err != nil || !slices.Contains(names, o.GetName()) {
+			isNamed := func(name string) bool { return strings.EqualFold(name, o.GetName()) }
+			if err != nil || !slices.ContainsFunc(names, isNamed) {
 				continue
 			}
 			var hasChanged bool

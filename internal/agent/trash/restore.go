@@ -356,7 +356,12 @@ func (c server) restoreObjects(
 			create := []*stored.Object{destination.Translate(o, cmp.Or(definers[o.GetDefiner()], o.GetDefiner()))}
 			err := target.Apply(ctx, &tabletv1.ApplyObjectsRequest{Create: create}, c.log)
 			// The events of a copy stay disabled, or they would do their work twice.
-			if err == nil && o.GetEnabled() && destination.From == database {
+			shouldRun := err == nil && o.GetEnabled() && destination.From == database
+			// The control node has yet to check whether those databases have been sharded since.
+			if shouldRun && !o.GetInert() && stored.MayUseOtherDatabases(r.GetObjects(), database) {
+				warnings = append(warnings, stored.Describe(o)+" is disabled, because it may use other databases; "+
+					"run ALTER EVENT ... ENABLE")
+			} else if shouldRun {
 				err = target.Apply(ctx, &tabletv1.ApplyObjectsRequest{EventStatus: []*stored.Object{o}}, c.log)
 			}
 			if isRefusal(err) {

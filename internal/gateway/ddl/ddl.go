@@ -86,6 +86,7 @@ type State struct {
 	changesRoutine bool // see checkRoutineDDL
 
 	direct   *ddldriver.Direct // set between BeginDirect and Publish
+	event    *Statement        // likewise, if it is about an event
 	counters []*vschema.Table  // to reset if the DDL succeeds
 	indexes  indexWork         // see AwaitIndexes
 	journal  journalState      // see runJournaled

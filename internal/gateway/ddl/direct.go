@@ -8,6 +8,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/schema/ddldriver"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	sqlddl "github.com/pelorusdb/pelorus/internal/sql/ddl"
 )
 
@@ -49,6 +50,9 @@ func (r *Runner) BeginDirect(q Statement, outcome Outcome) error {
 		}
 	}
 	r.stmt.direct = direct
+	if x.Object == catalog.Event && !st.IsRepair && r.changedOnSource(q) == nil {
+		r.stmt.event = new(q)
+	}
 	return nil
 }
 
@@ -88,4 +92,8 @@ func (r *Runner) Publish(succeeded bool) {
 	if ending.Unfenced != nil {
 		r.addConditions("Warning", ending.Unfenced)
 	}
+	if q := r.stmt.event; q != nil && succeeded {
+		r.finishEvent(*q)
+	}
+	r.stmt.event = nil
 }

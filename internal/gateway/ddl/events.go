@@ -5,6 +5,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/schema/ddldriver"
+	"github.com/pelorusdb/pelorus/internal/schema/ddljournal"
 	"github.com/pelorusdb/pelorus/internal/schema/eventqueue"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
@@ -44,4 +45,20 @@ func (r *Runner) inertEvent(q Statement) ([]byte, error) {
 		return nil, errcode.New(errcode.SchemaUnavailable, db.Name)
 	}
 	return ddldriver.InertEvent(schema, ddldriver.Event{SQL: q.SQL, Tree: x, Database: db.Name, ID: eventqueue.NewID()})
+}
+
+// finishEvent runs ddljournal.Runner.FinishEvent for q.
+func (r *Runner) finishEvent(q Statement) {
+	if r.cfg.Journal == nil || r.meta.Schemas == nil {
+		return
+	}
+	r.back.LeaveFence()                // the fence of the concurrent DDL would wait for this statement
+	r.stmt.journal.hasRestarted = true // so the catalog is read in spite of any rate limit
+	err := r.cfg.Journal.FinishEvent(r.ctx, journalClient{r, q}, &ddljournal.Statement{
+		SQL: q.SQL, Tree: q.Tree, Mode: r.back.Mode, Database: r.databaseOfDDL(sqlddl.Of(q.Tree)),
+		Interrupt: r.back.WaitContext(), Progress: new(ddljournal.Progress),
+	})
+	if err != nil {
+		r.addConditions("Warning", err)
+	}
 }

@@ -74,6 +74,16 @@ func MayRenameTables(o *Object) bool {
 	return canRunDDL && props.MayRenameTables(lexemes(o))
 }
 
+// MayUseOtherDatabases reports whether any of a database's objects has dynamic SQL or names another
+// database.
+func MayUseOtherDatabases(objects []*Object, dbName string) bool {
+	isOther := func(name string) bool { return name != dbName && !strings.EqualFold(name, "information_schema") }
+	return slices.ContainsFunc(objects, func(o *Object) bool {
+		code := lexemes(o)
+		return code.Has("EXECUTE") || slices.ContainsFunc(props.NamedDatabases(code), isOther)
+	})
+}
+
 // Destination describes how the objects of a database change when they move.
 type Destination struct {
 	// From and To are the names of the databases.

@@ -6,6 +6,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/placement"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -36,11 +37,8 @@ func (j *job) eventsStep() run.Step {
 }
 
 // handEventsOverToSpread covers the events that need gateways merely because a database is spread.
-func (j *job) handEventsOverToSpread(ctx context.Context, database string) error {
-	before, err := j.Topo.CompileVSchemas(ctx)
-	if err != nil {
-		return err
-	}
+// before has the vschemas in which it is still compact.
+func (j *job) handEventsOverToSpread(ctx context.Context, before *vschema.Cluster, database string) error {
 	text, err := placement.SpreadDocument(before, database)
 	if err != nil {
 		return run.Permanent(err)

@@ -131,13 +131,21 @@ func (j *job) spread(ctx context.Context, w *run.Work) error {
 				return err
 			}
 		}
-		if err := j.handEventsOverToSpread(ctx, s.Name); err != nil {
+		before, err := j.Topo.CompileVSchemas(ctx)
+		if err != nil {
+			return err
+		}
+		if err := j.handEventsOverToSpread(ctx, before, s.Name); err != nil {
 			return err
 		}
 		if err := w.Point("defined"); err != nil {
 			return err
 		}
 		if err := j.storeSpread(ctx, w, s); err != nil {
+			return err
+		}
+		// No barrier has kept clients from creating events in the other databases meanwhile.
+		if err := j.handEventsOverToSpread(ctx, before, s.Name); err != nil {
 			return err
 		}
 	}

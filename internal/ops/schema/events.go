@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/schema/ddldriver"
+	"github.com/pelorusdb/pelorus/internal/schema/eventqueue"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
@@ -78,6 +79,9 @@ func (c Client) HandEventsOver(ctx context.Context, before, after constraint.Sch
 	reader := infoschema.Reader{DBName: record.DBName, Paged: true}
 	reader.Query = func(sql string, row func([]string)) error { return c.QueryPages(ctx, home, sql, row) }
 	events, err := reader.Events()
+	if err == nil {
+		err = eventqueue.AwaitOrphans(ctx, reader.Query, record.DBName)
+	}
 	if err != nil || len(events) == 0 {
 		return err
 	}

@@ -348,7 +348,14 @@ func (s *script) runStatement(ctx context.Context) error {
 	}
 	if result.Remaining != nil {
 		b.statements[s.next] = string(result.Remaining)
-		return s.runDirect(ctx, result.Redefined)
+		err := s.runDirect(ctx, result.Redefined)
+		if err == nil && x.Object == catalog.Event && !b.hasFailed() {
+			s.catalogs.suspect(shardschema.Changes{All: true})
+			if err := s.c.DDL.FinishEvent(ctx, s, statement); err != nil {
+				s.warnings = append(s.warnings, err.Error())
+			}
+		}
+		return err
 	}
 
 	s.noteChange(x)

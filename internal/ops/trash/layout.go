@@ -120,7 +120,7 @@ func (r relocation) planRecords(id string, sources []*tabletv1.TrashRecord) (rec
 			elsewhere = sources[i].GetObjects()
 		}
 	}
-	// An event on unsharded tables must not run twice.
+	// An event must not run twice.
 	if len(r.shards) == 1 {
 		elsewhere = slices.DeleteFunc(slices.Clone(atHome), isEvent)
 	}

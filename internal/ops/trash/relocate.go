@@ -258,9 +258,6 @@ func (c *copying) warnings() []string {
 	if isSubset(c.then.shards, c.targets) && isSubset(c.targets, c.then.shards) {
 		warnings[0] = "the placement of the rows of " + c.database() + " has changed, so the restore copies them"
 	}
-	if len(c.shards) == 1 && len(c.targets) > 1 && slices.ContainsFunc(c.sources[0].GetObjects(), isEvent) {
-		warnings = append(warnings, "only the home shard gets the events; create those on sharded tables again")
-	}
 	return warnings
 }
 

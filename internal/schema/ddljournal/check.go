@@ -6,6 +6,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/schema/eventqueue"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
@@ -108,7 +109,8 @@ func (x *execution) hasEventsBeside(ctx context.Context, db *vschema.Database) (
 	return isFound, err
 }
 
-// readEvents does not use the author's account, from which a server may hide the events.
+// readEvents does not use the author's account, from which a server may hide the events. It
+// waits for the executions that have no event any more.
 func (d *decision) readEvents(ctx context.Context, database, shard string) (events []*catalog.Routine, _ error) {
 	err := withConn(ctx, d.x.client, AsSystem, Session{}, database, shard, func(c *Conn) (err error) {
 		var reader infoschema.Reader
@@ -128,8 +130,10 @@ func (d *decision) readEvents(ctx context.Context, database, shard string) (even
 			}
 			return err
 		}
-		events, err = reader.Events()
-		return err
+		if events, err = reader.Events(); err != nil {
+			return err
+		}
+		return eventqueue.AwaitOrphans(ctx, reader.Query, reader.DBName)
 	})
 	return events, err
 }

@@ -19,6 +19,7 @@ func TestEventHandOver(t *testing.T) {
 			f := &fixture{Cluster: cluster.Start(t, cluster.Options{Flavor: flavor, Config: config}), t: t}
 			f.run("SHARD BY", (*fixture).eventDuringMove)
 			f.run("other DDL", (*fixture).eventUnderDDL)
+			f.run("concurrent DDL", (*fixture).eventsBesideDDL)
 			f.run("reparents", (*fixture).eventsDuringReparents)
 		})
 	}
@@ -95,5 +96,28 @@ func (f *fixture) eventsDuringReparents() {
 	f.t.Logf("%d of %d one-time events have run", ran, events)
 	if ran < events-3 {
 		f.t.Error("more are missing than there were reparents")
+	}
+}
+
+// eventsBesideDDL creates events while the other gateway shards the tables that they will use.
+func (f *fixture) eventsBesideDDL() {
+	const rounds = 20
+	other := f.open(1, "shop")
+	for i := range rounds {
+		created := make(chan error, 1)
+		go func() {
+			_, err := other.Exec(fmt.Sprintf("CREATE TABLE raced%d (id int PRIMARY KEY) SHARD BY (id)", i))
+			created <- err
+		}()
+		f.exec(fmt.Sprintf("DO SLEEP(%d / 500)", i),
+			fmt.Sprintf("CREATE EVENT racer%d ON SCHEDULE AT '2037-01-01' DO DELETE FROM raced%[1]d", i))
+		if err := <-created; err != nil {
+			f.t.Fatal(err)
+		}
+	}
+	inert := f.onShards("SELECT COUNT(*) FROM information_schema.events WHERE event_name LIKE 'racer%' " +
+		"AND event_definition LIKE 'pelorus_gateway%'")
+	if inert != [2]int64{rounds, 0} {
+		f.t.Errorf("the shards have %v inert events, want %d on the home", inert, rounds)
 	}
 }
