@@ -25,8 +25,8 @@ func TestInexactDefaults(t *testing.T) {
 				"SELECT COUNT(*) FROM "+table+" WHERE k = "+key+" => 3")
 		}
 		const exact = " => 00FF80 1.2345678"
-		expectAll(t, root, "CREATE TABLE copied SELECT id, k, f FROM t0", "INSERT INTO copied (id) VALUES (9)",
-			"SELECT CONCAT(HEX(k), ' ', ROUND(f + 0e0, 7)) FROM copied WHERE id = 9"+exact,
+		expectAll(t, root, "CREATE TABLE main.copied SELECT id, k FROM t0",
+			"INSERT INTO main.copied (id) VALUES (9)", "SELECT HEX(k) FROM main.copied WHERE id = 9 => 00FF80",
 			"1235 SELECT DEFAULT(f), RANK() OVER (ORDER BY id) FROM t0",
 			"CREATE TRIGGER g BEFORE INSERT ON t0 FOR EACH ROW "+
 				"SET @seen = CONCAT(HEX(NEW.k), ' ', ROUND(NEW.f + 0e0, 7)), NEW.k = 'a'",

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/gather"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
@@ -49,7 +50,11 @@ func DefineColumns(ctx context.Context, op *plan.Gather, in Input, s Session) ([
 		case original == nil:
 		case original.AutoIncrement: // the copy generates no values
 			definitions[i].SQL += " DEFAULT 0"
-		case original.Default != "":
+		case original.Default == "":
+		// A server copies the default of a FLOAT as text, and so rounds it like the catalog.
+		case !original.DefaultMayBeInexact(), original.Kind == value.KindFloat:
+			definitions[i].SQL += " DEFAULT " + original.DefaultSQL()
+		default:
 			shards, err := s.Shards(origin.Database)
 			if err != nil {
 				return nil, err
