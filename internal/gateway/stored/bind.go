@@ -41,9 +41,9 @@ func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte,
 	defer size.release()
 	for _, ref := range s.Refs {
 		d := env.load(ref.Variable)
-		isMariaDBJSON := r.mariaDB && mayBeJSON(d)
-		if isMariaDBJSON && ref.Use == program.General && callsJSONFunction(s.Tree) {
-			return nil, refuse("a JSON value of MariaDB that is passed to a function which builds JSON")
+		asJSON, err := r.jsonFunctionFor(d, s, ref, env)
+		if err != nil {
+			return nil, err
 		}
 		d = r.inContext(d, s, ref.Span, env.showsItems)
 		sql, isExact, err := d.literal(ref.Use, r.columnOf(s.Tree, ref), r.mariaDB)
@@ -64,6 +64,9 @@ func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte,
 			sql = d.collatedSQL()
 		default:
 			sql, err = r.hideString(d)
+		}
+		if asJSON != "" {
+			sql = asJSON + "(" + sql + ", '$')"
 		}
 		if err = cmp.Or(err, size.add(len(sql))); err != nil {
 			return nil, err
@@ -272,26 +275,6 @@ func sharesCollation(refs []program.Ref) bool {
 		}
 	}
 	return true
-}
-
-// mayBeJSON reports whether MariaDB may know a string as JSON, which the catalog does not show.
-func mayBeJSON(d datum) bool {
-	hasJSONType := d.typ != nil && d.typ.Base == "longtext" && d.typ.Collation == "utf8mb4_bin"
-	return hasJSONType && !d.isNull()
-}
-
-// callsJSONFunction reports whether a statement calls a function that quotes a string, but embeds
-// a JSON value as it is.
-func callsJSONFunction(tree parse.Statement) bool {
-	modifiers := []string{"JSON_SET", "JSON_INSERT", "JSON_REPLACE", "JSON_ARRAY_APPEND", "JSON_ARRAY_INSERT"}
-	return contains(tree, func(n parse.Node) bool {
-		f, ok := n.(*parse.FuncCall)
-		return ok && (constructsJSON(f.Name, 0) || slices.Contains(modifiers, f.Name))
-	})
-}
-
-func constructsJSON(function string, _ int) bool {
-	return slices.Contains([]string{"JSON_OBJECT", "JSON_ARRAY", "JSON_ARRAYAGG", "JSON_OBJECTAGG"}, function)
 }
 
 // isArgument reports whether the expression at a place is an argument that matches.

@@ -181,6 +181,8 @@ type Runner struct {
 	// These last until the outermost Run returns.
 	programs map[any]*program.Program
 	definers map[string]*users.Account
+	// jsonColumns has the results of hasJSONCheck.
+	jsonColumns map[*program.Variable]bool
 	// collations has the collation of each hidden variable that has a string.
 	collations map[string]string
 	// signals has the latest conditions of SIGNAL.
@@ -210,6 +212,7 @@ func (r *Runner) Run(st Statement) (ok wire.OK, warnings []backend.Warning, err 
 	}
 	if r.depth == 0 {
 		r.programs, r.definers = map[any]*program.Program{}, map[string]*users.Account{}
+		r.jsonColumns = map[*program.Variable]bool{}
 		r.writes, r.collations = map[string]int{}, map[string]string{}
 		r.hasSignaled, r.hasSkippedHandler, r.locksReads = false, false, false
 	}
@@ -222,7 +225,7 @@ func (r *Runner) Run(st Statement) (ok wire.OK, warnings []backend.Warning, err 
 		r.unhide(hidden)
 		r.depth--
 		if r.depth == 0 {
-			r.programs, r.definers, r.writes = nil, nil, nil
+			r.programs, r.definers, r.writes, r.jsonColumns = nil, nil, nil, nil
 			r.collations, r.signals, r.failed = nil, nil, nil
 		}
 	}()

@@ -217,6 +217,11 @@ CALL p(1.7, 1.7)
 SET sql_mode = ''; CREATE PROCEDURE p(n INT) BEGIN DECLARE s TEXT DEFAULT CONCAT('😀', n); SELECT s, COUNT(*) FROM t; END
 CALL p(1)
 
+@section JSON columns in an audit record
+SET sql_mode = ''; CREATE TRIGGER g AFTER UPDATE ON t FOR EACH ROW SET @trace = CONCAT(@trace, JSON_OBJECT('old', OLD.j, 'new', NEW.j, 'part', JSON_EXTRACT(NEW.j, '$.a')), JSON_SET('{}', '$.x', NEW.j), (SELECT COUNT(*) FROM u))
+UPDATE t SET j = '{"a":  [1, "é"]}' ORDER BY id
+UPDATE t SET j = ELT(k, '"it''s"', '1.50') ORDER BY id
+
 @section collation of a function and a literal
 SET sql_mode = ''; CREATE FUNCTION f() RETURNS TEXT CHARACTER SET utf8mb4 COLLATE utf8mb4_unicode_ci READS SQL DATA RETURN (SELECT MAX(s) FROM u)
 SELECT f() = 'B'

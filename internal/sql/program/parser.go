@@ -217,7 +217,7 @@ func (p *parser) variable(row, name string) *Variable {
 		}
 	}
 	column := &p.table.Columns[i]
-	v := &Variable{Name: column.Name, Type: &column.Type, Storage: storage, Index: i}
+	v := &Variable{Name: column.Name, Type: &column.Type, Storage: storage, Index: i, Table: p.table.Name}
 	p.out.Columns = append(p.out.Columns, v)
 	return v
 }

@@ -48,7 +48,8 @@ type Variable struct {
 	Name    string
 	Type    *catalog.Type
 	Storage Storage
-	Index   int // in Program.Locals, or in the columns of the trigger's table
+	Index   int    // in Program.Locals, or in the columns of the trigger's table
+	Table   string // of a column of NEW or OLD
 	// IsCounter is true for the variable and the bound of a FOR loop, which cannot be NULL.
 	IsCounter bool
 }

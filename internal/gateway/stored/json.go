@@ -1,0 +1,100 @@
+package stored
+
+import (
+	"bytes"
+	"cmp"
+	"slices"
+
+	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/program"
+)
+
+// MariaDB's JSON is a LONGTEXT with a CHECK constraint. Its functions embed the value of such a
+// column as it is, but quote the literal with which the gateway replaces a variable.
+
+// jsonFunctionFor returns the function that must enclose the literal of a variable for MariaDB to
+// embed it, or "". It fails if it cannot tell how the server would treat the variable.
+func (r *Runner) jsonFunctionFor(d datum, s *program.SQL, ref program.Ref, env environment) (string, error) {
+	isJSON := r.mariaDB && mayBeJSON(d)
+	if !isJSON || ref.Use != program.General || !callsJSONFunction(s.Tree) {
+		return "", nil
+	}
+	if isArgument(s.Tree, ref.Span, takesDocument) {
+		return "", nil
+	}
+	refusal := refuse("this use of a JSON value of MariaDB in a statement that builds JSON")
+	// Both functions below would remove the white space around the value.
+	isTrimmed := len(d.data) > 0 && len(bytes.TrimSpace(d.data)) == len(d.data)
+	if ref.Variable.Table == "" || !isTrimmed || !isArgument(s.Tree, ref.Span, embedsValue) {
+		return "", refusal
+	}
+	if hasCheck, err := r.hasJSONCheck(env.database, ref.Variable); !hasCheck {
+		return "", cmp.Or(err, refusal)
+	}
+	// JSON_EXTRACT would reformat an object or an array, and JSON_QUERY returns only those.
+	if d.data[0] == '{' || d.data[0] == '[' {
+		return "JSON_QUERY", nil
+	}
+	return "JSON_EXTRACT", nil
+}
+
+// hasJSONCheck reports whether a trigger's column has the type JSON, which the catalog does not
+// show. It asks a server once for each statement of the client.
+func (r *Runner) hasJSONCheck(db *catalog.Database, column *program.Variable) (bool, error) {
+	if r.jsonColumns[column] {
+		return true, nil
+	}
+	defer r.session.SetLast(r.session.Last())
+	query := "SELECT COUNT(*) FROM information_schema.CHECK_CONSTRAINTS WHERE LEVEL = 'Column' " +
+		"AND CONSTRAINT_SCHEMA = " + rewrite.String(db.Name) + " AND TABLE_NAME = " + rewrite.String(column.Table) +
+		" AND REPLACE(CHECK_CLAUSE, '\"', '`') = " + rewrite.String("json_valid("+value.Ident(column.Name)+")")
+	tree, err := parse.Parse([]byte(query), r.back.Mode)
+	if err != nil {
+		return false, err
+	}
+	anyType := []*catalog.Type{nil}
+	count, err := r.readRow(program.NewSQL([]byte(query), tree, noVariables), environment{}, anyType, false)
+	r.jsonColumns[column] = err == nil && string(count[0].data) == "1"
+	return r.jsonColumns[column], err
+}
+
+// takesDocument reports whether a function parses its argument at a position, whatever its type.
+func takesDocument(function string, position int) bool {
+	readers := []string{"JSON_EXTRACT", "JSON_VALUE", "JSON_QUERY", "JSON_LENGTH", "JSON_KEYS", "JSON_REMOVE"}
+	return position == 0 && (modifiesJSON(function) || slices.Contains(readers, function))
+}
+
+// embedsValue reports whether a function puts its argument at a position into its result.
+func embedsValue(function string, position int) bool {
+	if function == "JSON_OBJECT" {
+		return position%2 == 1
+	}
+	return function == "JSON_ARRAY" || modifiesJSON(function) && position%2 == 0
+}
+
+func modifiesJSON(function string) bool {
+	modifiers := []string{"JSON_SET", "JSON_INSERT", "JSON_REPLACE", "JSON_ARRAY_APPEND", "JSON_ARRAY_INSERT"}
+	return slices.Contains(modifiers, function)
+}
+
+// mayBeJSON reports whether MariaDB may know a string as JSON, which the catalog does not show.
+func mayBeJSON(d datum) bool {
+	hasJSONType := d.typ != nil && d.typ.Base == "longtext" && d.typ.Collation == "utf8mb4_bin"
+	return hasJSONType && !d.isNull()
+}
+
+// callsJSONFunction reports whether a statement calls a function that quotes a string, but embeds
+// a JSON value as it is.
+func callsJSONFunction(tree parse.Statement) bool {
+	return contains(tree, func(n parse.Node) bool {
+		f, ok := n.(*parse.FuncCall)
+		return ok && (constructsJSON(f.Name, 0) || modifiesJSON(f.Name))
+	})
+}
+
+func constructsJSON(function string, _ int) bool {
+	return slices.Contains([]string{"JSON_OBJECT", "JSON_ARRAY", "JSON_ARRAYAGG", "JSON_OBJECTAGG"}, function)
+}
