@@ -48,17 +48,18 @@ func reachOf(db *catalog.Database, trigger catalog.Trigger, resolve qualifierRes
 	return f.reach, f.err
 }
 
-// triggersOf returns the triggers that a table, which may be nil, has on any shard.
+// triggersOf returns the triggers that a table, which may be nil, has on any shard. The undo
+// writes through a gateway, so the triggers that are inert on the servers fire too.
 func triggersOf(t *catalog.Table) []catalog.Trigger {
 	if t == nil {
 		return nil
 	}
-	all := slices.Clone(t.Triggers)
+	all := slices.Clone(t.AllTriggers())
 	if t.Drift == nil {
 		return all
 	}
 	for _, variant := range t.Drift.Variants {
-		for _, trigger := range variant.Triggers {
+		for _, trigger := range variant.AllTriggers() {
 			if !slices.Contains(all, trigger) {
 				all = append(all, trigger)
 			}

@@ -2,6 +2,7 @@ package undo
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/big"
 	"slices"
@@ -12,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
 // No session can turn triggers off, so the undo checks what they have done. Before a trigger first
@@ -342,10 +344,15 @@ type catalogs struct {
 	byName  map[string]*catalog.Database
 	// keyspaces has the keyspace of each of those databases.
 	keyspaces map[string]string
+	// isNoDatabase has the qualifiers that resolve has looked up in vain, such as NEW and aliases.
+	isNoDatabase map[string]bool
 }
 
 func (c *cluster) newCatalogs() *catalogs {
-	return &catalogs{cluster: c, byName: map[string]*catalog.Database{}, keyspaces: map[string]string{}}
+	return &catalogs{
+		cluster: c, byName: map[string]*catalog.Database{}, keyspaces: map[string]string{},
+		isNoDatabase: map[string]bool{},
+	}
 }
 
 func (c *catalogs) read(ctx context.Context, database string) (*catalog.Database, error) {
@@ -368,13 +375,27 @@ func (c *catalogs) read(ctx context.Context, database string) (*catalog.Database
 	return db, nil
 }
 
-// resolve implements qualifierResolver for a result of read. Stored code runs on a server, so it
-// can name only the databases of its keyspace, and by their names on the servers.
+// resolve implements qualifierResolver for a result of read. Code that a server runs names the
+// databases of its keyspace by their names on the servers. Code that a gateway runs can name any.
 func (c *catalogs) resolve(ctx context.Context, from *catalog.Database, qualifier string) (*catalog.Database, error) {
 	for onServer, database := range c.cluster.names[c.keyspaces[from.Name]] {
 		if onServer == qualifier || from.FoldNames && strings.EqualFold(onServer, qualifier) {
 			return c.read(ctx, database)
 		}
 	}
-	return nil, nil
+	if c.isNoDatabase[qualifier] {
+		return nil, nil
+	}
+	name := qualifier
+	if from.FoldNames {
+		name = strings.ToLower(name)
+	}
+	switch _, err := c.cluster.Movement.Topo.Database(ctx, name); {
+	case errors.Is(err, topo.ErrNotFound):
+		c.isNoDatabase[qualifier] = true
+		return nil, nil
+	case err != nil:
+		return nil, err
+	}
+	return c.read(ctx, name)
 }

@@ -20,6 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
+	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/follower"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
@@ -118,14 +119,16 @@ func generate(r *rand.Rand, suffix string, round int) *generated {
 	if round%2 == 0 {
 		s.placement = " SHARD BY (id)"
 	}
+	// Gateways fire the triggers of a sharded item that write unsharded tables.
+	ofTargets := pick(r, s.placement, "")
 	s.setup = []string{
 		"CREATE TABLE item$ (id INT PRIMARY KEY, v INT NOT NULL DEFAULT 0, edits INT NOT NULL DEFAULT 0, " +
 			"c " + s.conversion.from + ", extra INT DEFAULT 3, twice INT AS (v * 2) " + pick(r, "STORED", "VIRTUAL") +
 			", at DATETIME(6) DEFAULT '2020-01-01' ON UPDATE CURRENT_TIMESTAMP(6), " +
 			"CONSTRAINT small$ CHECK (v < 9999))" + s.placement,
-		"CREATE TABLE total$ (id INT PRIMARY KEY, n INT)" + s.placement,
-		"CREATE TABLE grand$ (id INT PRIMARY KEY, n INT)" + s.placement,
-		"CREATE TABLE audit$ (id INT, what CHAR(1))" + s.placement,
+		"CREATE TABLE total$ (id INT PRIMARY KEY, n INT)" + ofTargets,
+		"CREATE TABLE grand$ (id INT PRIMARY KEY, n INT)" + ofTargets,
+		"CREATE TABLE audit$ (id INT, what CHAR(1))" + ofTargets,
 	}
 	// Gateways enforce the key of a sharded part, because its parent is on another shard.
 	key := ""
@@ -165,8 +168,7 @@ func (s *generated) addTriggers() {
 	book := func(row, amount string) string {
 		return "UPDATE total$ SET n = n + " + amount + " WHERE id = " + row + ".id"
 	}
-	// Only an unsharded table's trigger may call a routine that writes.
-	if s.placement == "" && s.IntN(2) == 0 {
+	if s.IntN(2) == 0 {
 		s.setup = append(s.setup, "CREATE PROCEDURE book$ (k INT, d INT) UPDATE total$ SET n = n + d WHERE id = k")
 		book = func(row, amount string) string { return "CALL book$(" + row + ".id, " + amount + ")" }
 	}
@@ -363,6 +365,28 @@ func (fx fixture) definitionsOn(replica *follower.Follower, s *generated) []stri
 		definitions = append(definitions, d.Normalized())
 	}
 	return definitions
+}
+
+// An undo must check the triggers that gateways fire. They can also write another keyspace.
+func TestGatewayTriggers(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	const config = "keyspaces: [{name: shop, shards: 2, replicas: 0}, {name: depot, shards: 1, replicas: 0}]\n"
+	c := cluster.Start(t, cluster.Options{Flavor: servers.FlavorsOr(servers.MySQL)[0], Config: config})
+	for _, database := range []string{"shop", "depot"} {
+		fixture{c, t, c.DB("shop")}.run(database, func(fx fixture) {
+			stock, sale := database+".stock", "sale_"+database
+			fx.exec("CREATE TABLE "+stock+" (id INT PRIMARY KEY, n INT)", "INSERT INTO "+stock+" VALUES (1, 100)",
+				"CREATE TABLE "+sale+" (id INT PRIMARY KEY, qty INT) SHARD BY (id)",
+				"CREATE TRIGGER take_"+database+" AFTER INSERT ON "+sale+" FOR EACH ROW "+
+					"UPDATE "+stock+" SET n = n - NEW.qty",
+				"INSERT INTO "+sale+" VALUES (1, 10), (4, 20)", "DELETE FROM "+sale)
+			id := fx.list("--table", sale)[0].GetId()
+			fx.wantRefusal("would change rows of "+stock, id)
+			fx.wantRows(fx.rows("SELECT 70"), "SELECT n FROM "+stock, "SELECT * FROM "+sale)
+			fx.Pelorus("undo", id, "--keep-trigger-changes", stock)
+			fx.wantRows(fx.rows("SELECT 40", "SELECT 2"), "SELECT n FROM "+stock, "SELECT COUNT(*) FROM "+sale)
+		})
+	}
 }
 
 func (fx fixture) triggerExamples() {
