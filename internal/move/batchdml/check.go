@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/exact"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -52,9 +53,15 @@ func Check(env plan.Env, sql []byte, tree parse.Statement, padsChars bool, datab
 		return nil, err
 	}
 	s.Target = target
-	// The checks below cannot see what such a trigger does to the rows ahead of the scan.
-	if def.FiresInGateway(s.Verb) {
-		return nil, Refuse("gateways fire the triggers of table %s", def.Name)
+	// A trigger has the same effects wherever it runs, but the checks follow only those of servers.
+	firesInGateway := def.FiresInGateway(s.Verb)
+	if firesInGateway && def.Drift != nil {
+		return nil, Refuse("the shards have different definitions of table %s; see `pelorus doctor`", def.Name)
+	}
+	if database := target.Database.Name; env.Catalog.Database(database).HasGatewayTriggers() {
+		schema := constraint.Schema{VSchema: env.VSchema, Catalog: env.Catalog, Mode: env.Mode}
+		env.Catalog = schema.WithServerTriggers(database, schema.InertTables(database)).Catalog
+		def = env.Catalog.Table(database, target.Name)
 	}
 	if err := s.chooseKey(env, def, padsChars); err != nil {
 		return nil, err
@@ -62,6 +69,10 @@ func Check(env plan.Env, sql []byte, tree parse.Statement, padsChars bool, datab
 	p := env.Props().Derive(props.Statement{
 		Src: sql, Tree: tree, Class: props.Write, Tables: []string{target.String()}, Database: target.Database.Name,
 	})
+	// The analysis follows neither other keyspaces, nor the inert triggers of other databases.
+	if firesInGateway && len(p.Elsewhere) > 0 {
+		return nil, Refuse("gateways fire the triggers of table %s, and its stored code uses another database", def.Name)
+	}
 	if p.Nontransactional.Table != "" {
 		return nil, Refuse("table %s has no transactions", p.Nontransactional.Table)
 	}

@@ -2,6 +2,7 @@ package batchdml
 
 import (
 	"bytes"
+	"fmt"
 	"strings"
 	"testing"
 
@@ -11,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/catalogtest"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -94,6 +96,12 @@ func TestCheck(t *testing.T) {
 		reason := errcode.Arg(err, errcode.NotBatchable, "reason")
 		if (err == nil) != (tt.refusal == "") || !strings.Contains(reason, tt.refusal) {
 			t.Errorf("%s: got %v, want %q", tt.sql, err, tt.refusal)
+		}
+		env, tree := prepare(t, tt.sql)
+		schema := constraint.Schema{Catalog: env.Catalog}
+		env.Catalog = schema.WithInertTriggers("d", "t", "renumbered", "child", "counting").Catalog
+		if _, inert := Check(env, []byte(tt.sql), tree, false, []string{"d"}); fmt.Sprint(inert) != fmt.Sprint(err) {
+			t.Errorf("%s: got %v if gateways fire the triggers, want %v", tt.sql, inert, err)
 		}
 	}
 }

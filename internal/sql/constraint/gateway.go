@@ -92,8 +92,8 @@ func (s Schema) WithInertTriggers(database string, tables ...string) Schema {
 	})
 }
 
-// withServerTriggers is the opposite of WithInertTriggers.
-func (s Schema) withServerTriggers(database string, tables []string) Schema {
+// WithServerTriggers is the opposite of WithInertTriggers.
+func (s Schema) WithServerTriggers(database string, tables []string) Schema {
 	return s.withTables(database, tables, func(def *catalog.Table) {
 		def.Triggers, def.GatewayTriggers = def.AllTriggers(), nil
 	})
@@ -164,7 +164,7 @@ func (s Schema) NeedlesslyInert(database string) []string {
 	}
 	// A table that stays inert gives a fault to the triggers that write it, so this repeats.
 	for len(tables) > 0 {
-		faults := slices.DeleteFunc(s.withServerTriggers(database, tables).Faults(database), isKnown)
+		faults := slices.DeleteFunc(s.WithServerTriggers(database, tables).Faults(database), isKnown)
 		if len(faults) == 0 {
 			return tables
 		}
@@ -186,7 +186,7 @@ func (s Schema) NeedlesslyInert(database string) []string {
 func (s Schema) AsCreated(database string) Schema {
 	empty := s
 	empty.Catalog = catalog.New(0)
-	s, _ = empty.WithRemedies(s.withServerTriggers(database, s.InertTables(database)), database)
+	s, _ = empty.WithRemedies(s.WithServerTriggers(database, s.InertTables(database)), database)
 	return s
 }
 
@@ -218,8 +218,11 @@ func (s Schema) CheckGatewayTriggers(t *vschema.Table) *Fault {
 		f.Fix = "drop the triggers of table " + t.Name + " and create them again through a gateway"
 		return f
 	}
-	if err := s.canRunTriggers(t, def.GatewayTriggers); err != nil {
-		return f.Because(err)
+	for i, trigger := range def.GatewayTriggers {
+		if err := s.canRunTriggers(t, def.GatewayTriggers[i:i+1]); err != nil {
+			f.Object = "trigger " + t.Database.Name + "." + trigger.Name
+			return f.Because(err)
+		}
 	}
 	// The gateway knows the new row, and the order of the triggers, only if it fires them all.
 	if len(def.Triggers) > 0 {

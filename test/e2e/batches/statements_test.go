@@ -23,6 +23,7 @@ func TestStatements(t *testing.T) {
 			f.run("session", testSession)
 			f.run("keys", testGeneratedKeys)
 			f.run("constraints", testConstraints)
+			f.run("gateway triggers", testGatewayTriggers)
 			f.run("moving rows", testMovingRows)
 			f.run("rejected", testRejectedBatch)
 			f.run("privileges", testPrivileges)
@@ -127,6 +128,38 @@ func testSession(f fixture) {
 	f.exec("BEGIN")
 	f.fails("BATCH DELETE FROM s", "PLR2040")
 	f.want("SELECT COUNT(*) FROM s", "900")
+}
+
+func testGatewayTriggers(f fixture) {
+	single := f.as("root", "single")
+	for _, table := range []string{
+		"sale (id int PRIMARY KEY, n int, edits int)", "audit (id int AUTO_INCREMENT PRIMARY KEY, sale int, n int)",
+	} {
+		f.exec("CREATE TABLE " + table + " SHARD BY (id)")
+		single.exec("CREATE TABLE " + table)
+	}
+	for prefix, side := range map[string]fixture{"BATCH LIMIT 7 ": f, "": single} {
+		side.exec("CREATE TABLE total (id int PRIMARY KEY, n int)", "INSERT INTO total VALUES (1, 0)",
+			"INSERT INTO sale VALUES "+tuples(30, "(%d, %[1]d, 0)"),
+			"CREATE PROCEDURE note(k int, v int) INSERT INTO audit (sale, n) VALUES (k, v)",
+			"CREATE TRIGGER sums AFTER INSERT ON audit FOR EACH ROW UPDATE total x SET x.n = x.n + NEW.n",
+			"CREATE TRIGGER edits BEFORE UPDATE ON sale FOR EACH ROW SET NEW.edits = OLD.edits + 1",
+			"CREATE TRIGGER changed AFTER UPDATE ON sale FOR EACH ROW CALL note(NEW.id, NEW.n)",
+			"CREATE TRIGGER removed AFTER DELETE ON sale FOR EACH ROW CALL note(OLD.id, -OLD.n)")
+		updated := side.exec(prefix + "UPDATE sale SET n = n * 2 WHERE n > 10")
+		if deleted := side.exec(prefix + "DELETE FROM sale WHERE id % 3 = 0"); updated != 20 || deleted != 10 {
+			f.t.Errorf("%q: %d rows are updated and %d deleted, want 20 and 10", prefix, updated, deleted)
+		}
+	}
+	for _, query := range []string{"SELECT * FROM sale", "SELECT sale, n FROM audit", "SELECT n FROM total"} {
+		f.want(query, single.rows(query))
+	}
+	f.fails("BATCH DELETE FROM sale WHERE n < (SELECT n FROM total)", "PLR2040", "reads table total")
+	f.exec("CREATE TRIGGER abroad AFTER DELETE ON sale FOR EACH ROW UPDATE single.total SET n = 0")
+	f.fails("BATCH DELETE FROM sale", "PLR2040", "another database")
+	for _, side := range []fixture{f, single} {
+		side.exec("DROP PROCEDURE note", "DROP TABLE sale, audit, total")
+	}
 }
 
 func testConstraints(f fixture) {
