@@ -71,7 +71,7 @@ func Check(env plan.Env, sql []byte, tree parse.Statement, padsChars bool, datab
 	})
 	// The analysis follows neither other keyspaces, nor the inert triggers of other databases.
 	if firesInGateway && len(p.Elsewhere) > 0 {
-		return nil, Refuse("gateways fire the triggers of table %s, and its stored code uses another database", def.Name)
+		return nil, Refuse("gateways fire the triggers of table %s, and its code uses another database", def.Name)
 	}
 	if p.Nontransactional.Table != "" {
 		return nil, Refuse("table %s has no transactions", p.Nontransactional.Table)
