@@ -9,6 +9,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/hotrows"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 )
 
@@ -34,6 +35,8 @@ func TestStoredCodeAttacks(t *testing.T) {
 		t.Run("hidden variables", b.hiddenVariablesStaySecret)
 		t.Run("caller's privileges", b.definerLacksCallersPrivileges)
 		t.Run("view", b.viewKeepsItsDefiner)
+		t.Run("written view", b.writtenViewKeepsItsDefiner)
+		t.Run("each row once", b.eachRowFiresOnce)
 		t.Run("accounts", b.accountStatementsOfDefiner)
 		t.Run("temporary table", b.temporaryTableFiresNoTrigger)
 		t.Run("settings", b.codeUnderCallersSettings)
@@ -166,6 +169,82 @@ func (b *fixture) viewKeepsItsDefiner(t *testing.T) {
 		"1356 SELECT n FROM sized", "GRANT SELECT ON den.* TO rogue")
 	expectAll(t, root, "SELECT n FROM topmost => 4", "REVOKE EXECUTE ON den.* FROM rogue",
 		"1356 SELECT n FROM topmost", "GRANT EXECUTE ON den.* TO rogue")
+}
+
+// writtenViewKeepsItsDefiner lures an administrator into writing a view whose definer may only read
+// its table.
+func (b *fixture) writtenViewKeepsItsDefiner(t *testing.T) {
+	root := connect(t, b.addr, "bank")
+	expectAll(t, root, "CREATE TABLE rate (id int PRIMARY KEY, v int) SHARD BY (id)", "INSERT INTO rate VALUES (4, 0)")
+	for _, event := range []string{"INSERT", "UPDATE", "DELETE"} {
+		expectAll(t, root, "CREATE TRIGGER rate_"+event+" AFTER "+event+" ON rate FOR EACH ROW "+
+			"DELETE FROM vault WHERE pin < 0")
+	}
+	b.newUser(t, "viewer", "SELECT, CREATE VIEW ON bank.*")
+	c := b.login(t, "viewer", "bank")
+	expectAll(t, c, "CREATE VIEW bait AS SELECT * FROM rate",
+		"CREATE SQL SECURITY INVOKER VIEW honest AS SELECT * FROM rate")
+	expectAll(t, root, "CREATE VIEW over_bait AS SELECT * FROM bait",
+		"1356 INSERT INTO bait VALUES (1, 1)", "1356 UPDATE bait SET v = 1", "1356 UPDATE over_bait SET v = 1",
+		"1356 DELETE FROM bait", "GRANT INSERT ON bank.rate TO viewer", "INSERT INTO bait VALUES (2, 0)",
+		"1356 REPLACE INTO bait VALUES (2, 1)", "1356 INSERT INTO bait VALUES (2, 1) ON DUPLICATE KEY UPDATE v = 1",
+		"UPDATE honest SET v = v + 5", "SELECT SUM(v) FROM rate => 10")
+	expectAll(t, c, "1142 INSERT INTO bait VALUES (3, 0)") // the privilege on the table is not enough
+}
+
+// eachRowFiresOnce writes in the ways in which a session restarts a statement or combines several.
+func (b *fixture) eachRowFiresOnce(t *testing.T) {
+	c := connect(t, b.addr, "code")
+	expectAll(t, c, "CREATE TABLE busy (id int PRIMARY KEY, n int) SHARD BY (id)",
+		"CREATE TABLE fired (id int) SHARD BY (id)", "INSERT INTO busy VALUES (1, 0)",
+		"CREATE TRIGGER busy_in BEFORE INSERT ON busy FOR EACH ROW BEGIN "+
+			"DECLARE CONTINUE HANDLER FOR 1242 INSERT INTO fired VALUES (NEW.id + 3); "+
+			"SET @n = (SELECT 1 UNION SELECT 2); END",
+		"CREATE TRIGGER busy_up AFTER UPDATE ON busy FOR EACH ROW INSERT INTO fired VALUES (OLD.id + 3)")
+	expectFired := func(n int) {
+		t.Helper()
+		expectAll(t, c, fmt.Sprint("SELECT COUNT(*) FROM fired => ", n), "DELETE FROM fired")
+	}
+	const update, queued = "UPDATE busy SET n = n + 1 WHERE id = 1", 3
+	hot := hotFixture{fixture: b, database: "code"}
+	// IGNORE makes the gateway select the row first.
+	for _, sql := range []string{update, strings.Replace(update, "UPDATE", "UPDATE IGNORE", 1)} {
+		expectAll(t, c, "BEGIN", "UPDATE busy SET n = 0 WHERE id = 1")
+		wait := hot.start(t, hotrows.Turns+queued, sql)
+		hot.awaitQueued(t, queued)
+		expectAll(t, c, "COMMIT")
+		wait()
+		expectAll(t, c, fmt.Sprint("SELECT n FROM busy => ", hotrows.Turns+queued))
+		expectFired(1 + hotrows.Turns + queued)
+	}
+
+	expectCode(t, connect(t, b.addr, "code@replica"), update, errcode.NotOnReplica)
+	expectFired(0)
+
+	if b.flavor == "mysql" {
+		return
+	}
+	bulk, err := client.Dial(t.Context(), client.Config{Addr: b.addr, User: "root", Database: "code", Bulk: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer bulk.Close()
+	for _, test := range []struct {
+		sql, response string // the start of the response, in hexadecimal
+		ids           [][]int64
+		fired         int
+	}{
+		{"INSERT INTO busy VALUES (?, 0)", "0003", [][]int64{{2}, {4}, {6}}, 3},
+		{"INSERT INTO busy VALUES (?, 0)", "error 1062", [][]int64{{3}, {7}, {4}}, 0},
+		{"INSERT INTO busy VALUES (?, 0) RETURNING id", "01", [][]int64{{3}, {7}}, 2},
+		{"UPDATE busy SET n = n + 1 WHERE id = ?", "0003", [][]int64{{4}, {99}, {4}, {2}}, 3},
+	} {
+		if got := executeBulk(t, bulk, test.sql, test.ids); !strings.HasPrefix(got, test.response) {
+			t.Errorf("%s for %v: got %s, want %s", test.sql, test.ids, got, test.response)
+		}
+		expectFired(test.fired)
+	}
+	expectAll(t, bulk, "SELECT COUNT(*) FROM busy => 6")
 }
 
 func (b *fixture) accountStatementsOfDefiner(t *testing.T) {

@@ -53,18 +53,14 @@ func (r *Runner) GuardHidden() error {
 }
 
 // checkViewDefiner makes the checks that a server omits once the query of a view is a part of the
-// reader's statement. query has the names that clients use, and is for the given mode.
-func (r *Runner) checkViewDefiner(database string, view *catalog.Table, query []byte, mode parse.Mode) error {
+// reader's statement. tree has the names that clients use.
+func (r *Runner) checkViewDefiner(database string, view *catalog.Table, tree parse.Node) error {
 	if view.View.Invoker {
 		return nil
 	}
 	definer, err := r.definer(view.View.Definer)
 	if err != nil || definer.Name == r.session.User().Name {
 		return err
-	}
-	tree, err := parse.Parse(query, mode)
-	if err != nil {
-		return refuse("view " + view.Name + ", whose query the gateway cannot read")
 	}
 	dependsOnUser, isAllowed := false, true
 	parse.Walk(tree, func(n parse.Node) bool {
@@ -94,6 +90,45 @@ func (r *Runner) checkViewDefiner(database string, view *catalog.Table, query []
 			database, view.Name)
 	}
 	return nil
+}
+
+// checkDefinerWrites is checkViewDefiner for the table that a write changes through a view.
+// Otherwise a user who may only read a table could have others write it unawares.
+func (r *Runner) checkDefinerWrites(view *plan.InterpretTarget, m *viewMerger) error {
+	if view.Def.View.Invoker {
+		return nil
+	}
+	definer, err := r.definer(view.Def.View.Definer)
+	if err != nil {
+		return err
+	}
+	table := m.writtenTable()
+	granted := definer.Grants.On(table.Schema, table.Ref.Table.Name.Name)
+	allows := map[string]bool{
+		"INSERT": granted.Has(grant.Insert), "UPDATE": granted.Has(grant.Update), "DELETE": granted.Has(grant.Delete),
+	}
+	for _, event := range eventsOf(m.write.Root.Node.(parse.Statement)) {
+		if !allows[event] {
+			return raise(errno.InvalidView, "The definer of view '%s.%s' lacks the %s privilege on its table",
+				view.Database.Name, view.Def.Name, event)
+		}
+	}
+	return nil
+}
+
+// checkViewNotHidden refuses a view if a temporary table has the name of one of its tables. A view
+// ignores temporary tables, but the statement into which the gateway puts its query would not.
+func (r *Runner) checkViewNotHidden(view *catalog.Table, query parse.Node) (err error) {
+	parse.Walk(query, func(n parse.Node) bool {
+		if x, ok := n.(*parse.TableRef); ok && err == nil {
+			var isHidden bool
+			if isHidden, err = r.back.HasTemporary(x.Table.Schema.Name, x.Table.Name.Name); isHidden {
+				err = refuse("view " + view.Name + " while a temporary table hides one of its tables")
+			}
+		}
+		return err == nil
+	})
+	return err
 }
 
 // maskExpressions removes the quoted expressions from the error and from the warnings of the

@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/program"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
@@ -63,6 +64,9 @@ func deleteFrom(writers []*writer, x *parse.DeleteStmt) error {
 	if x.History {
 		return refuse("DELETE HISTORY")
 	}
+	if err := checkOrder(x.OrderBy); err != nil {
+		return err
+	}
 	s := selection{with: x.With, from: x.From, where: x.WhereSpan, orderBy: x.OrderBySpan, limit: x.Limit}
 	if isDone, err := writers[0].writeUnread("DELETE", s, x.Where, nil); isDone || err != nil {
 		return err
@@ -88,6 +92,25 @@ func deleteFrom(writers []*writer, x *parse.DeleteStmt) error {
 		}})
 	}
 	return s.forEachRow(changes)
+}
+
+// checkOrder refuses an integer, such as a view's constant column. In the query for the rows, it
+// would be the position of a column.
+func checkOrder(items []parse.OrderItem) error {
+	for _, item := range items {
+		if lit, ok := semantics.Unparen(item.Expr).(*parse.Literal); ok && lit.Kind == parse.LitInt {
+			return refuse("a write that is ordered by a constant number")
+		}
+	}
+	return nil
+}
+
+// readsRowID reports whether a value has the other name of the key, which dependsOnOrder overlooks.
+func (w *writer) readsRowID(a parse.Assignment) bool {
+	return contains(a.Value, func(n parse.Node) bool {
+		name, ok := n.(*parse.ColumnRef)
+		return ok && strings.EqualFold(name.Name.Name, constraint.RowID) && !w.isColumn(n)
+	})
 }
 
 // lockAgain returns a row as it is now, or nil if it is gone.
@@ -137,6 +160,12 @@ func (w *writer) deleteRow(r *row) (isDeleted bool, _ error) {
 func update(writers []*writer, x *parse.UpdateStmt) error {
 	if x.From != nil {
 		return refuse("UPDATE ... FROM")
+	}
+	if err := checkOrder(x.OrderBy); err != nil {
+		return err
+	}
+	if slices.ContainsFunc(x.Set[1:], writers[0].readsRowID) {
+		return refuse("_rowid in an assignment that follows another")
 	}
 	s := selection{with: x.With, from: x.Tables, where: x.WhereSpan, orderBy: x.OrderBySpan, limit: x.Limit}
 	if slices.ContainsFunc(x.Set, hasGroupFunction) { // the query for the rows would accept it

@@ -749,5 +749,11 @@ func (r *Runner) queryOfView(database string, view *catalog.Table) (string, erro
 		useClientName(&edits, text, mode, db)
 	}
 	text = edits.Apply(nil, text)
-	return string(text), r.checkViewDefiner(database, view, text, mode)
+	if tree, err = parse.Parse(text, mode); err != nil {
+		return "", refuse("view " + view.Name + ", whose query the gateway cannot read")
+	}
+	if err := r.checkViewDefiner(database, view, tree); err != nil {
+		return "", err
+	}
+	return string(text), r.checkViewNotHidden(view, tree)
 }

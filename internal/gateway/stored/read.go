@@ -394,8 +394,10 @@ func (r *Runner) sourceOf(col wire.Column, targets []*catalog.Type, dialect vari
 		isExact = col.OrgTable != ""
 	case isText(t):
 		s.charset = r.charsetOf(col, dialect)
-		needsOwnBytes := anyTarget(func(to *catalog.Type) bool { return to.Kind == value.KindBytes })
-		needsNumber := t.Kind != value.KindString && anyTarget(takesNumber)
+		needsOwnBytes := anyTarget(func(to *catalog.Type) bool {
+			return to.Kind == value.KindBytes || to.Kind == value.KindString && !survivesUnicode(to.Charset)
+		})
+		needsNumber := t.Kind != value.KindString && (anyTarget(takesNumber) || anyTarget(hasEmptyMember))
 		isExact = s.charset != "" && !needsOwnBytes && !needsNumber
 	}
 	if !isExact {

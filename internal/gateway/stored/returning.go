@@ -1,8 +1,11 @@
 package stored
 
 import (
+	"slices"
+
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
@@ -37,6 +40,13 @@ func (w *writer) prepareReturning() error {
 		if !w.mariaDB || !item.Star && hasGroupFunction(parse.Assignment{Value: item.Expr}) {
 			return refuse("this RETURNING clause")
 		}
+	}
+	// The gateway would look for the row under the key that it had before the trigger.
+	mayChangeKey := func(t catalog.Trigger) bool {
+		return t.Timing == "BEFORE" && t.Event != "DELETE" && slices.Contains(eventsOf(w.sql.Tree), t.Event)
+	}
+	if slices.ContainsFunc(w.def.Triggers, mayChangeKey) {
+		return refuse("RETURNING from table " + w.def.Name + ", whose BEFORE triggers a server fires")
 	}
 	list := parse.Span{Start: items[0].Start, End: items[len(items)-1].End}
 	w.returned = &returning{

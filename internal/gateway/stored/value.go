@@ -82,6 +82,15 @@ func extendsASCII(charset string) bool {
 		charset == "ascii"
 }
 
+// survivesUnicode reports whether the strings of a character set are known to keep their bytes when
+// they are converted to Unicode and back. In cp932, for example, some characters have two codes.
+func survivesUnicode(charset string) bool {
+	return strings.HasPrefix(charset, "utf") || slices.Contains([]string{"", "ucs2", "latin1", "ascii"}, charset)
+}
+
+// hasEmptyMember reports whether two values of an ENUM or SET can have the same text.
+func hasEmptyMember(t *catalog.Type) bool { return slices.Contains(t.Values, "") }
+
 // literal returns SQL for d in a context. column is the type of the column that the value is stored
 // in or compared with, or nil. isExact is false for a string that needs its collation there.
 func (d datum) literal(use program.Use, column *catalog.Type, mariaDB bool) (sql string, isExact bool, err error) {

@@ -41,6 +41,9 @@ func (r *Runner) writeView(st Statement, target *plan.InterpretTarget) (wire.OK,
 	if obstacle := m.obstacle(); obstacle != "" {
 		return wire.OK{}, refuse("a write to view " + target.Def.Name + " with " + obstacle)
 	}
+	if err := r.checkDefinerWrites(target, m); err != nil {
+		return wire.OK{}, err
+	}
 	switch x := tree.(type) {
 	case *parse.InsertStmt:
 		m.mergeInsert(x)
@@ -124,6 +127,9 @@ func (m *viewMerger) obstacle() string {
 		if x.RowAlias.Name != "" || x.Replace && query.Where != nil {
 			return "this form of INSERT or REPLACE"
 		}
+		if m.reusesTableName(x) {
+			return "another use of the name of its table"
+		}
 		written = m.view.Columns
 	case *parse.UpdateStmt:
 		assignments, needsOneTable = x.Set, false
@@ -154,6 +160,33 @@ func (m *viewMerger) obstacle() string {
 		return "a column that it lacks, DEFAULT(column), USING or such an outer join"
 	}
 	return ""
+}
+
+// reusesTableName reports whether an INSERT has a name that would be confused with the view's
+// table, which cannot get an alias there.
+func (m *viewMerger) reusesTableName(x *parse.InsertStmt) bool {
+	ref := m.tables()[0].Ref // nil for a derived table
+	isTableName := func(name string) bool { return ref != nil && strings.EqualFold(name, ref.Table.Name.Name) }
+	return contains(x, func(n parse.Node) bool {
+		if name, ok := n.(*parse.ColumnRef); ok {
+			return isTableName(name.Table.Name.Name) && m.write.ColumnOf(name) == nil
+		}
+		isNamesake := func(s *semantics.Source) bool { return s != m.view && s.Node == n && isTableName(s.Name) }
+		return x.OnDuplicate != nil && slices.ContainsFunc(m.write.Sources, isNamesake)
+	})
+}
+
+// writtenTable returns the table of the view's query that the write changes. The write must have no
+// obstacle.
+func (m *viewMerger) writtenTable() *semantics.Source {
+	if x, isUpdate := m.write.Root.Node.(*parse.UpdateStmt); isUpdate {
+		for i := range x.Set {
+			if c := m.write.ColumnOf(&x.Set[i].Column); c != nil && c.Source == m.view {
+				return m.output(c).Column.Source
+			}
+		}
+	}
+	return m.tables()[0]
 }
 
 // resistsMerge reports whether a node of the write would change its meaning.

@@ -386,6 +386,8 @@ func (w *writer) whereKey(values []datum) (string, error) {
 		switch {
 		case d.isNull() && c.Nullable:
 			terms = append(terms, name+" IS NULL")
+		case hasEmptyMember(&c.Type) && d.number != nil:
+			terms = append(terms, name+" = "+sql, "("+name+" | 0) = "+string(d.number))
 		case w.isKeyless && !d.isNull():
 			terms = append(terms, isIdenticalSQL(c, d, sql))
 		default:
@@ -405,7 +407,11 @@ func isIdenticalSQL(c *catalog.Column, d datum, sql string) string {
 		sameBytes := "CAST(" + exact.Unpadded(name, &c.Type) + " AS BINARY) = CAST(" + text + " AS BINARY)"
 		// The plain comparison selects the shard and an index.
 		return name + " = " + sql + " AND " + sameBytes
-	case c.Kind == value.KindJSON, !exact.Comparable(d.data, &c.Type):
+	case isFloating(&c.Type) && strings.Trim(string(d.data), "-0.") == "": // ATAN2 tells -0 from 0
+		return name + " = 0 AND ATAN2(" + name + ", -1) = ATAN2(" + sql + ", -1)"
+	case c.Kind == value.KindJSON: // a date and a string can have the same text
+		return name + " = " + sql + " AND CAST(" + name + " AS BINARY) = CAST(" + sql + " AS BINARY)"
+	case !exact.Comparable(d.data, &c.Type):
 		return "CAST(" + name + " AS BINARY) = CAST(" + sql + " AS BINARY)"
 	}
 	return name + " = " + sql

@@ -132,6 +132,92 @@ UPDATE part SET note = ''
 ALTER TABLE part CHANGE shown hidden int
 UPDATE part SET note = ''
 
+@section rows that look alike
+CREATE TABLE twin (k int, n int, f float(7,3), d double, e enum('', '2', '1'), s set('', 'a'), y year, t time(2),
+  g point, b binary(2), w varchar(3) CHARACTER SET cp932, j json) /*!999999 SHARD BY (k) */
+CREATE TABLE twin_log (n int) /*!999999 SHARD BY (n) */
+CREATE TRIGGER twin_up AFTER UPDATE ON twin FOR EACH ROW INSERT INTO twin_log VALUES (NEW.n)
+INSERT INTO twin (k, d) VALUES (1, 0), (1, -0e0)
+UPDATE twin SET n = 1 WHERE ATAN2(d, -1) < 0
+SELECT n, ATAN2(d, -1) FROM twin ORDER BY 2
+DELETE FROM twin
+INSERT IGNORE INTO twin (k, e) VALUES (1, 'none'), (1, 1), (1, 2), (1, 3), (4, 1), (4, 'none')
+UPDATE twin SET n = 2 WHERE e + 0 IN (1, 3)
+SELECT k, n, e + 0 FROM twin ORDER BY 1, 3
+DELETE FROM twin
+INSERT INTO twin (k, s) VALUES (1, 0), (1, 1), (1, 2), (1, 3)
+UPDATE twin SET n = 3 WHERE s + 0 IN (1, 3)
+SELECT n, s + 0 FROM twin ORDER BY 2
+DELETE FROM twin
+INSERT INTO twin (k, w) VALUES (1, x'81E0'), (1, x'8790')
+UPDATE twin SET n = 4 WHERE HEX(w) = '8790'
+SELECT n, HEX(w) FROM twin ORDER BY 2
+DELETE FROM twin
+INSERT INTO twin (k, j) VALUES (1, JSON_ARRAY('2020-01-01')), (1, JSON_ARRAY(DATE '2020-01-01'))
+UPDATE twin SET n = 5 WHERE JSON_TYPE(JSON_EXTRACT(j, '$[0]')) = 'DATE'
+SELECT n, JSON_TYPE(JSON_EXTRACT(j, '$[0]')) FROM twin ORDER BY 1
+DELETE FROM twin
+INSERT INTO twin (k, j) VALUES (1, JSON_ARRAY(1.50))
+UPDATE IGNORE twin SET n = 6
+DELETE FROM twin
+INSERT INTO twin (k, f, d, y, t, g, b) VALUES (1, 1234.567, 1e-320, 0, '-00:00:00.01', POINT(1, 2), 'a')
+UPDATE IGNORE twin SET n = 7
+UPDATE twin SET n = 8
+CREATE TABLE glyph (w varchar(3) CHARACTER SET cp932 PRIMARY KEY, n int)
+CREATE TRIGGER glyph_out AFTER DELETE ON glyph FOR EACH ROW INSERT INTO twin_log VALUES (ORD(OLD.w))
+INSERT INTO glyph VALUES (x'81E0', 1), (x'8790', 2)
+DELETE FROM glyph WHERE n = 2
+
+@section names in writes
+CREATE TABLE bin (id int PRIMARY KEY, v int, secret int, raw varbinary(3) NOT NULL DEFAULT '') /*!999999 SHARD BY (id) */
+CREATE TABLE lid (id int PRIMARY KEY, v int, secret int)
+CREATE TABLE bin_log (id int)
+CREATE TRIGGER bin_in AFTER INSERT ON bin FOR EACH ROW INSERT INTO bin_log VALUES (LENGTH(NEW.raw))
+CREATE TRIGGER bin_up AFTER UPDATE ON bin FOR EACH ROW INSERT INTO bin_log VALUES (OLD.id)
+CREATE VIEW bins AS SELECT id AS n, v FROM bin WHERE secret = 0
+CREATE VIEW covered AS SELECT id, v FROM bin WHERE id IN (SELECT id FROM lid)
+INSERT INTO bin (id, v, secret) VALUES (1, 1, 0), (2, 2, 1), (4, 4, 0)
+INSERT INTO lid VALUES (1, 1, 7), (2, 4, 7)
+@refused UPDATE bins NATURAL JOIN lid SET bins.v = 9
+UPDATE bin SET v = 1 WHERE id = 1 AND v < 0 XOR 1
+UPDATE bin SET v = 3 WHERE 1 BETWEEN 0 AND id = 1
+UPDATE bin SET v = 4 WHERE id = 1 IS FALSE
+UPDATE bins SET v = 8 WHERE /*!50000 n = 1 OR */ n = 2
+UPDATE bins SET v = (SELECT MAX(id) FROM lid HAVING MAX(id) > n)
+UPDATE bins SET v = (SELECT id FROM lid ORDER BY ABS(id - n) LIMIT 1)
+@refused INSERT INTO bins VALUES (4, 0) ON DUPLICATE KEY UPDATE v = (SELECT COUNT(*) FROM lid AS bin WHERE bin.id < n)
+@refused INSERT INTO bins SELECT 4, 0 FROM lid AS bin WHERE id = 1 ON DUPLICATE KEY UPDATE bins.v = n
+@refused INSERT INTO bins VALUES (4, 0) ON DUPLICATE KEY UPDATE bin.secret = 5
+@refused INSERT INTO bins VALUES (4, 0) ON DUPLICATE KEY UPDATE secret = 6
+UPDATE bin SET v = 0, secret = 0
+CREATE VIEW ranked AS SELECT id, v, secret, 1 AS one, v + 1 AS more FROM bin
+UPDATE ranked SET v = 7, secret = more
+@refused UPDATE ranked SET v = 0 ORDER BY one, id DESC LIMIT 1
+@refused UPDATE bin SET id = id + 20, v = _rowid
+CREATE TEMPORARY TABLE lid (id int)
+INSERT INTO lid VALUES (4)
+@refused UPDATE covered SET v = 10
+DROP TEMPORARY TABLE lid
+UPDATE covered SET v = 10
+INSERT INTO bins (n, v) SELECT bin.id + 10, v FROM bin
+
+@section rows that a server adds or changes
+@mariadb CREATE TABLE lease_log (id int) /*!999999 SHARD BY (id) */
+@mariadb CREATE FUNCTION leases() RETURNS int READS SQL DATA RETURN (SELECT COUNT(*) FROM lease_log)
+@mariadb CREATE TABLE shifted (id int PRIMARY KEY, v int)
+@mariadb INSERT INTO shifted VALUES (1, 77)
+@mariadb CREATE TRIGGER shifts BEFORE INSERT ON shifted FOR EACH ROW SET NEW.id = NEW.id + 100
+@mariadb @refused INSERT INTO shifted VALUES (1, leases()) RETURNING id, v
+@mariadb CREATE TABLE lease (id int AUTO_INCREMENT PRIMARY KEY, v int, s date, e date, PERIOD FOR p(s, e))
+@mariadb CREATE TRIGGER lease_in AFTER INSERT ON lease FOR EACH ROW INSERT INTO lease_log VALUES (NEW.id)
+@mariadb CREATE TRIGGER lease_up AFTER UPDATE ON lease FOR EACH ROW INSERT INTO lease_log VALUES (-OLD.id)
+@mariadb INSERT INTO lease VALUES (1, 0, '2020-01-01', '2030-01-01')
+@mariadb @refused UPDATE lease FOR PORTION OF p FROM '2021-01-01' TO '2025-01-01' SET v = 1 WHERE id = 1
+@mariadb @refused DELETE FROM lease FOR PORTION OF p FROM '2022-01-01' TO '2023-01-01'
+@mariadb CREATE PROCEDURE cut() DELETE FROM lease FOR PORTION OF p FROM '2022-01-01' TO '2023-01-01'
+@mariadb @refused CALL cut()
+@mariadb @refused DELETE FROM lease FOR /*M!100400 PORTION */ OF p FROM '2022-01-01' TO '2023-01-01'
+
 @section control flow
 CREATE TABLE n (id int PRIMARY KEY, v int, s varchar(10)) /*!999999 SHARD BY (id) */
 INSERT INTO n VALUES (1, 10, 'a'), (4, 40, 'B'), (6, NULL, 'b')

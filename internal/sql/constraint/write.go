@@ -63,6 +63,9 @@ func WritesOf(s *semantics.Statement) (out []Write) {
 		return nil
 	}
 	for _, source := range s.Root.Block.Sources {
+		if HasPortion(source) {
+			add(source, Insert, "")
+		}
 		var assignments []parse.Assignment
 		switch x := s.Root.Node.(type) {
 		case *parse.InsertStmt:
@@ -89,6 +92,13 @@ func WritesOf(s *semantics.Statement) (out []Write) {
 		}
 	}
 	return out
+}
+
+// HasPortion reports whether a table has MariaDB's FOR PORTION OF. An UPDATE or DELETE then inserts
+// rows for the rest of each period, and fires their INSERT triggers.
+func HasPortion(s *semantics.Source) bool {
+	newest := parse.Mode{MariaDB: true, Version: 999999} // so no executable comment hides the word
+	return s.Ref != nil && parse.Lexemes(s.Ref.Extra.Text(s.Block.Src), newest).Has("PORTION")
 }
 
 // RowID is the servers' other name for the column of a primary or unique key of one integer.

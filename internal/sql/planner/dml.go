@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 	"github.com/pelorusdb/pelorus/internal/sql/logical"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -233,7 +234,7 @@ func (d *dmlPlanner) tracks(t *dmlTarget) bool {
 // tracksPlacement is tracks for vindexes, unique keys and global indexes alone.
 func (d *dmlPlanner) tracksPlacement(t *dmlTarget) bool {
 	// The server inserts rows for the rest of the period, which need entries.
-	if len(d.b.env.GlobalIndexes(t.Table)) > 0 && t.hasPortion(d.b.env) {
+	if len(d.b.env.GlobalIndexes(t.Table)) > 0 && constraint.HasPortion(t.Source) {
 		return true
 	}
 	if d.verb == "DELETE" {
@@ -249,11 +250,6 @@ func (d *dmlPlanner) tracksPlacement(t *dmlTarget) bool {
 		return t.changes(cv.Columns...)
 	})
 	return changesVindex || len(t.changedKeys(d.b.env.GlobalKeys(t.Table))) > 0 || len(t.changedIndexes(d.b.env)) > 0
-}
-
-// hasPortion reports whether the statement has MariaDB's FOR PORTION OF for t.
-func (t *dmlTarget) hasPortion(env plan.Env) bool {
-	return parse.Lexemes(t.Ref.Extra.Text(t.Block.Src), env.Mode).Has("PORTION")
 }
 
 // changedIndexes returns the global indexes in which a row of t can need a new entry.

@@ -334,6 +334,9 @@ func (a *analysis) interpretTarget(s *semantics.Source, assigned []*semantics.Co
 	if !isWritable {
 		return nil, refuseInterpreted("this write to a temporary table or a view")
 	}
+	if constraint.HasPortion(s) {
+		return nil, refuseInterpreted("FOR PORTION OF")
+	}
 	if s.Def.Drift != nil && s.Def.Drift.Writes {
 		return nil, errcode.New(errcode.SchemaDrift, "table "+s.Def.Name, s.Def.Drift.Detail)
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/exact"
 	"github.com/pelorusdb/pelorus/internal/sql/keyed"
 	"github.com/pelorusdb/pelorus/internal/sql/logical"
@@ -192,7 +193,7 @@ func (m *modifier) checkTarget(t *dmlTarget) error {
 		// After the first write, nothing would identify a row for the second.
 		return unsupported("of a table without a primary key through two aliases, across shards,",
 			"give "+t.Table.String()+" a primary key, or use one statement for each alias")
-	case m.history || t.hasPortion(m.b.env):
+	case m.history || constraint.HasPortion(t.Source):
 		// A write by key would change the whole current row instead.
 		return unsupported("of history or of a portion of a period, in this form,", "change one shard at a time")
 	}
