@@ -73,7 +73,7 @@ func (b *fixture) programScript(t *testing.T, single string) {
 		t.Fatal(err)
 	}
 	sections := strings.Split(string(text), "\n@section ")
-	schema := &storedgen.Schema{}
+	schema := &storedgen.Schema{IsMariaDB: b.flavor == servers.MariaDB}
 	for line := range strings.Lines(sections[0]) {
 		if created := createdTableRE.FindStringSubmatch(line); created != nil {
 			schema.Tables, schema.Create = append(schema.Tables, created[1]), append(schema.Create, line)
@@ -276,6 +276,11 @@ func (p *programPair) step(t *testing.T, sessions [2]*client.Conn, line string) 
 		return programOutcome{refusal: messageOf(gotErr)}
 	}
 	want, wantErr := programResponse(t, sessions[0], line)
+	// After a failed write, MySQL's cached table can still mark a NOT NULL column as NULL. It would
+	// then reject valid rows, of any session.
+	if wantErr != nil && !p.schema.IsMariaDB {
+		mustExec(t, p.admins[0], "FLUSH LOCAL TABLES "+strings.Join(p.schema.Tables, ", "))
+	}
 	// MariaDB's count for a CALL includes the rows of each call of a function, of which a server's
 	// plan decides the number.
 	if p.hasMariaDBFunction && strings.Contains(line, "CALL ") {

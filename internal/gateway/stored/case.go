@@ -38,9 +38,11 @@ func (f *frame) evaluateOperand(s *program.SQL) (*operand, error) {
 		return nil, err
 	}
 	o := &operand{datum: row[0]}
+	const ofConflict, ofVariable = "1", "2"
 	switch {
+	case o.typ.Kind == value.KindBytes:
+		o.yields = string(row[2].data) > ofVariable
 	case isText(o.typ):
-		const ofConflict, ofVariable = "1", "2"
 		if string(row[2].data) == ofConflict {
 			return nil, refuse("an operand of CASE that combines strings of different collations")
 		}
@@ -81,8 +83,8 @@ func (f *frame) matches(o *operand, when *program.SQL) (bool, error) {
 		canBeWritten := isUnicode(o.datum) && (isASCII(o.data) || dialect.Client == o.charset)
 		meetsOwnCollation := when.MixesCollations || len(when.Refs) > 0
 		losesNothing := dialect.Collation == o.typ.Collation || meetsOwnCollation
-		if o.isNull() {
-			equals[1] = "NULL"
+		if o.isNull() || o.typ.Kind == value.KindBytes {
+			equals[1] = o.hex("_binary")
 		} else if canBeWritten && losesNothing {
 			equals[1] = string(value.AppendString(nil, string(o.data), f.back.Mode.NoBackslashEscapes))
 		}

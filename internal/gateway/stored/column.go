@@ -1,11 +1,15 @@
 package stored
 
 import (
+	"cmp"
 	"slices"
+	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/exact"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
@@ -30,7 +34,9 @@ func lacksDefault(c *catalog.Column) bool {
 // server to convert, unless code could notice that the conversion fails too late.
 func (w *writer) store(r *row, column int, d datum) (err error) {
 	mayFireInVain := w.isStrict && w.leavesTraces && w.hasTriggers("BEFORE", r.event)
-	if w.isNeeded[column] || w.isObserved || mayFireInVain {
+	mayLoseDateCheck := isTemporal(&w.def.Columns[column].Type) && w.mayAssignTime() // see storeStep
+	isConvertedEarly := w.isObserved || mayFireInVain || mayLoseDateCheck
+	if w.isNeeded[column] || isConvertedEarly {
 		d, err = w.convertFor(column, d)
 	} else {
 		r.unconverted = append(r.unconverted, column)
@@ -43,6 +49,12 @@ func (w *writer) store(r *row, column int, d datum) (err error) {
 		return nil
 	}
 	return w.firstError(r, w.checkNull(r, column))
+}
+
+// mayAssignTime reports whether a BEFORE trigger names a date or time of NEW.
+func (w *writer) mayAssignTime() bool {
+	isTime := func(column int) bool { return isTemporal(&w.def.Columns[column].Type) }
+	return w.usesNew("BEFORE", "INSERT", isTime) || w.usesNew("BEFORE", "UPDATE", isTime)
 }
 
 func (w *writer) convertFor(column int, d datum) (datum, error) {
@@ -122,6 +134,9 @@ func (w *writer) storeImplicit(r *row, column int, cause error) error {
 func (w *writer) implicitValue(column int) (datum, error) {
 	c, raised := &w.def.Columns[column], len(w.raised)
 	defer func() { w.raised = w.raised[:raised] }()
+	if c.Base == "timestamp" { // NULL could mean the current time
+		return w.convert(intDatum(0), destination{name: c.Name, typ: &c.Type, ignores: true})
+	}
 	return w.convert(datum{}, destination{name: c.Name, typ: &c.Type, ignores: true, isNotNull: true})
 }
 
@@ -131,17 +146,86 @@ func (w *writer) warnOf(cause error) {
 	w.warn(warning)
 }
 
+// readsDefaultAsNull reports whether the word DEFAULT means NULL for a column that declares none.
+func (w *writer) readsDefaultAsNull(r *row) bool {
+	insert, _ := w.sql.Tree.(*parse.InsertStmt)
+	namesColumns := insert != nil && (insert.Columns != nil || insert.Set != nil)
+	return w.mariaDB && namesColumns && w.defersNulls(r.event)
+}
+
 // storeMissingDefault handles the word DEFAULT for a column that lacksDefault.
 func (w *writer) storeMissingDefault(r *row, column int) error {
 	missing := errNoDefault(w.def.Columns[column].Name)
-	insert, _ := w.sql.Tree.(*parse.InsertStmt)
-	namesColumns := insert != nil && (insert.Columns != nil || insert.Set != nil)
 	switch {
 	case w.isStrict, w.mariaDB && r.event == "UPDATE":
 		return w.firstError(r, missing)
-	case w.mariaDB && namesColumns && w.defersNulls(r.event):
+	case w.readsDefaultAsNull(r):
 		w.warnOf(missing)
 		return w.store(r, column, datum{})
 	}
 	return w.storeImplicit(r, column, missing)
+}
+
+// storeStep is step for a statement with the new values of rows. A server checks the value that a
+// trigger assigns only under the trigger's sql_mode, which may allow more than the statement's.
+// store has then converted the statement's own dates already.
+func (w *writer) storeStep(sql string, rows ...*row) (ok wire.OK, skippedFor uint16, err error) {
+	hasInvalidDate := false
+	for _, r := range rows {
+		for column, d := range r.after {
+			c := &w.def.Columns[column]
+			if !r.isFromTrigger[column] || d.isNull() {
+				continue
+			}
+			hasInvalidDate = hasInvalidDate || !exact.Comparable(d.data, &c.Type)
+			isNoMember := c.Kind == value.KindEnum && d.size() == 0 && !slices.Contains(c.Values, "")
+			if isNoMember && w.isStrict {
+				return ok, 0, refuse("a strict write in which a trigger gives ENUM " + c.Name + " an invalid value")
+			}
+		}
+	}
+	if !hasInvalidDate {
+		return w.step(sql)
+	}
+	dialect, err := w.vars.Dialect()
+	if err != nil {
+		return ok, 0, err
+	}
+	modes := slices.DeleteFunc(strings.Split(dialect.SQLMode, ","), func(mode string) bool {
+		return slices.Contains([]string{"", "TRADITIONAL", "NO_ZERO_DATE", "NO_ZERO_IN_DATE"}, mode)
+	})
+	leave, err := w.vars.EnterCode(strings.Join(append(modes, "ALLOW_INVALID_DATES"), ","), "")
+	defer func() { err = cmp.Or(err, leave()) }()
+	if err != nil {
+		return ok, 0, err
+	}
+	return w.step(sql)
+}
+
+// defaultsToFirstMember reports whether a column is a NOT NULL ENUM without a declared default.
+func defaultsToFirstMember(c *catalog.Column) bool {
+	hasOwnValue := c.Default != "" || c.Generated != ""
+	return c.Kind == value.KindEnum && !c.Nullable && !hasOwnValue
+}
+
+// storeFirstMembers fills the columns without a value for which defaultsToFirstMember is true. That
+// is left until the BEFORE triggers have seen NULL there. MariaDB then reports a missing value,
+// except in the first row of a query.
+func (ins *inserter) storeFirstMembers(r *row, haveTriggersRun bool) error {
+	isFirstSelected := ins.x.Query != nil && ins.records == 1
+	isDue := haveTriggersRun
+	if ins.mariaDB && ins.defersNulls("INSERT") {
+		isDue = isFirstSelected
+	}
+	for column := 0; isDue && column < len(r.after); column++ {
+		c := &ins.def.Columns[column]
+		isLeftToServer := !ins.isNeeded[column] && !isFirstSelected
+		if r.isWritten[column] || !defaultsToFirstMember(c) || isLeftToServer {
+			continue
+		}
+		if err := ins.store(r, column, intDatum(1)); err != nil {
+			return err
+		}
+	}
+	return nil
 }

@@ -118,6 +118,10 @@ func (f *frame) instruction(run func() error) (next jump, wasHandled bool, err e
 	f.raised, f.change = nil, replacesIfRaised
 	err = run()
 	f.unhide(hidden)
+	// MySQL warns of an invalid time before it rejects that. A strict write ends at the warning.
+	if f.isInStrictWrite && errno.Is(err, errno.WrongValue) {
+		err = cmp.Or(f.strictError(f.raised), err)
+	}
 	last := f.recordConditions(earlier, err)
 	var candidates []backend.Warning
 	if err != nil {

@@ -463,13 +463,16 @@ func (f *frame) fetch(x *program.Fetch) error {
 	if len(x.Into) != len(rows.sources) {
 		return raise(errno.FetchVariableCount, "Incorrect number of FETCH variables")
 	}
-	values, err := rows.fetch()
-	if err != nil || values == nil {
-		return cmp.Or(err, raise(errno.NoData, noData))
-	}
-	for i, v := range x.Into {
-		if err := f.assign(v, values[i], nil); err != nil {
-			return err
+	// A server does not count a row whose assignment has failed, so its next FETCH reads one more.
+	for rows.owed++; rows.owed > 0; rows.owed-- {
+		values, err := rows.fetch()
+		if err != nil || values == nil {
+			return cmp.Or(err, raise(errno.NoData, noData))
+		}
+		for i, v := range x.Into {
+			if err := f.assign(v, values[i], nil); err != nil {
+				return err
+			}
 		}
 	}
 	return nil

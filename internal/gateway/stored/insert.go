@@ -378,6 +378,10 @@ func (ins *inserter) addExpressions(s *program.SQL, list []parse.Expr) error {
 				err = ins.store(r, column, values[at])
 			case column != ins.auto && lacksDefault(&ins.def.Columns[column]):
 				err = ins.storeMissingDefault(r, column)
+			case defaultsToFirstMember(&ins.def.Columns[column]) && ins.readsDefaultAsNull(r):
+				err = ins.store(r, column, datum{})
+			case defaultsToFirstMember(&ins.def.Columns[column]):
+				err = ins.store(r, column, intDatum(1))
 			}
 		}
 		return err
@@ -392,7 +396,16 @@ func (ins *inserter) storeAll(r *row, values []datum) error {
 		}
 	}
 	// MariaDB shows triggers NULL for a missing value only from the second row on.
-	for column := 0; ins.mariaDB && ins.records == 1 && column < len(ins.def.Columns); column++ {
+	if ins.mariaDB && ins.records == 1 {
+		return ins.showMissing(r)
+	}
+	return nil
+}
+
+// showMissing gives the needed columns that lack a value the one that a lenient server stores. The
+// statement for the row still omits them, so that the server raises the condition.
+func (ins *inserter) showMissing(r *row) error {
+	for column := range ins.def.Columns {
 		isMissing := !r.isWritten[column] && column != ins.auto && lacksDefault(&ins.def.Columns[column])
 		if isMissing && ins.isNeeded[column] {
 			d, err := ins.implicitValue(column)
@@ -426,11 +439,7 @@ func (ins *inserter) add(fill func(*row) error) error {
 	}
 	for column, isNeeded := range ins.isNeeded {
 		c := &ins.def.Columns[column]
-		// With a BEFORE trigger, MariaDB treats an ENUM like any other column without a default.
-		losesFirstMember := ins.mariaDB && ins.defersNulls("INSERT")
-		hasFirstMember := c.Kind == value.KindEnum && !c.Nullable && !losesFirstMember
-		hasValue := c.Default != "" || hasFirstMember
-		hasDefault := c.Generated == "" && hasValue && column != ins.auto
+		hasDefault := c.Generated == "" && c.Default != "" && column != ins.auto
 		if !isNeeded || r.isWritten[column] || !hasDefault {
 			continue
 		}
@@ -448,14 +457,19 @@ func (ins *inserter) add(fill func(*row) error) error {
 	if showsZero {
 		r.after[ins.auto].data, r.isWritten[ins.auto] = []byte("0"), false
 	}
+	if err := ins.storeFirstMembers(r, false); err != nil {
+		return err
+	}
 	if err := ins.fireBefore(r); err != nil {
+		return err
+	}
+	if err := ins.storeFirstMembers(r, true); err != nil {
 		return err
 	}
 	if ins.findsConflicts() {
 		return ins.storeOrResolve(r)
 	}
-	// The IDs of a statement with both kinds of rows cannot be computed from the first.
-	if len(ins.batch) > 0 && ins.generates(ins.batch[0]) != ins.generates(r) {
+	if len(ins.batch) > 0 && !ins.canShareStatement(ins.batch[0], r) {
 		if err := ins.flush(); err != nil {
 			return err
 		}
@@ -475,6 +489,18 @@ func (ins *inserter) add(fill func(*row) error) error {
 		return err
 	}
 	return ins.flush()
+}
+
+func (ins *inserter) canShareStatement(a, b *row) bool {
+	for column := range ins.def.Columns {
+		// insertSQL would write DEFAULT, which MariaDB does not treat like a missing value.
+		needsDefault := a.isWritten[column] != b.isWritten[column]
+		if ins.mariaDB && needsDefault && defaultsToFirstMember(&ins.def.Columns[column]) {
+			return false
+		}
+	}
+	// The IDs of a statement with both kinds of rows cannot be computed from the first.
+	return ins.generates(a) == ins.generates(b)
 }
 
 // generates reports whether the row gets its AUTO_INCREMENT value when it is stored.
@@ -534,7 +560,7 @@ func (ins *inserter) flush() error {
 	if err != nil {
 		return err
 	}
-	ok, _, err := ins.insertStep(sql)
+	ok, _, err := ins.insertStep(sql, rows...)
 	if err != nil {
 		return err
 	}
@@ -547,10 +573,10 @@ func (ins *inserter) flush() error {
 	return ins.finishRows(rows, cmp.Or(rows[0].reservedID, ok.InsertID))
 }
 
-// insertStep is step for an INSERT. A server warns of a missing value only once for all rows.
-func (ins *inserter) insertStep(sql string) (ok wire.OK, skippedFor uint16, err error) {
+// insertStep is storeStep for an INSERT. A server warns of a missing value only once for all rows.
+func (ins *inserter) insertStep(sql string, rows ...*row) (ok wire.OK, skippedFor uint16, err error) {
 	raised := len(ins.raised)
-	ok, skippedFor, err = ins.step(sql)
+	ok, skippedFor, err = ins.storeStep(sql, rows...)
 	// MariaDB's IGNORE skips a row that violates CHECK, unless it is the statement's only row.
 	if ins.ignores && !insertsOneRow(ins.x) && errno.Is(err, errno.MariaDBCheckViolated) {
 		ins.raised = slices.DeleteFunc(ins.raised, isError)
@@ -594,6 +620,9 @@ func (ins *inserter) storeOrResolve(r *row) error {
 		if err != nil || !isRefused {
 			return err
 		}
+		if err := ins.showMissing(r); err != nil {
+			return err
+		}
 		existing, err := ins.lockDuplicate(r)
 		if err != nil {
 			return err
@@ -630,7 +659,7 @@ func (ins *inserter) storeUnlessDuplicate(r *row) (isRefused bool, _ error) {
 		}
 		assignment = fmt.Sprintf("%[1]s = IF(@%[2]s := 1, %[1]s, %[1]s)", column, value.Ident(flag))
 	}
-	ok, skippedFor, err := ins.insertStep(sql + " ON DUPLICATE KEY UPDATE " + assignment)
+	ok, skippedFor, err := ins.insertStep(sql+" ON DUPLICATE KEY UPDATE "+assignment, r)
 	switch {
 	case err != nil || skippedFor != 0:
 		return false, err

@@ -467,6 +467,9 @@ func (w *writer) updateRow(
 		}
 	}
 	r.after = assigned.after
+	if err := w.beginUpdateTime(r); err != nil {
+		return false, false, err
+	}
 	if err := w.fireBefore(r); err != nil {
 		return false, false, err
 	}
@@ -474,7 +477,7 @@ func (w *writer) updateRow(
 	if err != nil {
 		return false, false, err
 	}
-	var assignments []string
+	assignments := w.updateTimeSQL(r)
 	for column, isWritten := range r.isWritten {
 		if !isWritten {
 			continue
@@ -494,8 +497,8 @@ func (w *writer) updateRow(
 	if assignments == nil {
 		return false, true, w.fireAfter("UPDATE", r)
 	}
-	ok, skippedFor, err := w.step("UPDATE" + w.ignoreSQL() + " " + w.table + " SET " + strings.Join(assignments, ", ") +
-		where)
+	ok, skippedFor, err := w.storeStep(
+		"UPDATE"+w.ignoreSQL()+" "+w.table+" SET "+strings.Join(assignments, ", ")+where, r)
 	if err != nil {
 		return false, false, err
 	}
@@ -506,9 +509,14 @@ func (w *writer) updateRow(
 	}
 	isChanged = changed > 0
 	// MariaDB gives no warning for a duplicate key.
-	isSilentDuplicate := w.mariaDB && !isChanged && r.differs()
-	r.isSkipped = skippedFor != 0 || w.ignores && isSilentDuplicate
-	if isUpsert && w.ignores && isSilentDuplicate { // its upsert does give one
+	isSilentDuplicate := false
+	if w.mariaDB && w.ignores && !isChanged {
+		if isSilentDuplicate, err = w.differs(r); err != nil {
+			return false, false, err
+		}
+	}
+	r.isSkipped = skippedFor != 0 || isSilentDuplicate
+	if isUpsert && isSilentDuplicate { // its upsert does give one
 		w.warn(backend.Warning{Level: "Warning", Code: errno.DuplicateEntry, Text: "Duplicate entry"})
 	}
 	// MariaDB fires the AFTER triggers of a row that an UPDATE has tried to store, even in vain.
@@ -544,13 +552,26 @@ func (w *writer) assignDefault(r *row, column int) error {
 }
 
 // differs reports whether an assignment has given a column another value.
-func (r *row) differs() bool {
+func (w *writer) differs(r *row) (bool, error) {
 	for column, isWritten := range r.isWritten {
-		if isWritten && !r.before[column].hasSameBytes(r.after[column]) {
-			return true
+		if !isWritten {
+			continue
+		}
+		pair := []datum{r.before[column], r.after[column]}
+		// One string can be in the column's character set, and the other in that of results.
+		if isText(&w.def.Columns[column].Type) && pair[0].charset != pair[1].charset {
+			for i, d := range pair {
+				var err error
+				if pair[i], err = w.convert(d, destination{typ: textType(), ignores: true}); err != nil {
+					return false, err
+				}
+			}
+		}
+		if !pair[0].hasSameBytes(pair[1]) {
+			return true, nil
 		}
 	}
-	return false
+	return false, nil
 }
 
 func (d datum) hasSameBytes(other datum) bool {
@@ -562,7 +583,7 @@ func (w *writer) needAssigned(columns []int) {
 	for i, column := range columns {
 		// No server would see the first of two values for a column, which can fail too.
 		isAssignedTwice := slices.Contains(columns[:i], column)
-		isCompared := w.ignores && w.mariaDB
+		isCompared := w.ignores && w.mariaDB || w.decidesUpdateTime()
 		w.isNeeded[column] = w.isNeeded[column] || isCompared || isAssignedTwice
 	}
 }

@@ -141,7 +141,7 @@ func (c *caller) findSites() (err error) {
 		if !c.hasOneRow {
 			err = c.classify(s)
 		}
-		err = cmp.Or(err, c.checkCollation(s), c.checkOrder(s))
+		err = cmp.Or(err, c.checkCollation(s), c.checkCharset(s), c.checkOrder(s))
 		if c.hasOneRow || c.siteOf(s.call) == nil {
 			c.sites = append(c.sites, s)
 		}
@@ -154,76 +154,6 @@ func (c *caller) findSites() (err error) {
 		err = refuse("a call of a function under a routing rule")
 	}
 	return err
-}
-
-// meetsOtherCollation reports whether the expression around a call has a column or variable
-// whose collation differs from that of the result.
-func (c *caller) meetsOtherCollation(s *site) (found bool) {
-	own := s.function.Def.Returns.Collation
-	// The expression begins below the innermost query or logical operator that contains the call.
-	var root parse.Node
-	parse.Walk(c.sql.Tree, func(n parse.Node) bool {
-		if span := n.Range(); span.Start > s.call.Start || span.End < s.call.End {
-			return false
-		}
-		_, isExpr := n.(parse.Expr)
-		logical, _ := n.(*parse.Binary)
-		isLogical := logical != nil && (logical.Op == "AND" || logical.Op == "OR")
-		if !isExpr || isLogical {
-			root = nil
-		} else if root == nil {
-			root = n
-		}
-		return n != parse.Node(s.call)
-	})
-	parse.Walk(root, func(n parse.Node) bool {
-		if name, ok := n.(*parse.ColumnRef); ok && own != "" {
-			t := c.columnOf(c.sql.Tree, program.Ref{Use: program.Compared, Column: name.Name.Name})
-			hasOtherCollation := t != nil && t.Collation != "" && t.Collation != own
-			found = found || hasOtherCollation
-		}
-		// Between equals, a server prefers Unicode.
-		if lit, ok := n.(*parse.Literal); ok && own != "" {
-			needsUnicode := !isASCII(lit.Text(c.sql.Text)) && !strings.HasPrefix(own, "utf8mb4")
-			found = found || needsUnicode
-		}
-		if v, ok := n.(*parse.Variable); ok && own != "" {
-			found = found || cmp.Or(c.collations[v.Name], own) != own
-		}
-		return !c.isCall(n)
-	})
-	return found
-}
-
-// checkCollation returns a server's error if a result is compared with a literal of another
-// collation. Neither takes precedence, whereas the user variable with the result would.
-func (c *caller) checkCollation(s *site) error {
-	comparison, ok := parentOf(c.sql.Tree, s.call.Span).(*parse.Binary)
-	if !ok || !slices.Contains([]string{"=", "<=>", "<>", "<", "<=", ">", ">="}, comparison.Op) {
-		return nil
-	}
-	dialect, err := c.vars.Dialect()
-	if err != nil {
-		return err
-	}
-	isLiteral := func(e parse.Expr) bool {
-		lit, ok := semantics.Unparen(e).(*parse.Literal)
-		return ok && lit.Kind == parse.LitString && lit.Introducer == ""
-	}
-	left, right := s.function.Def.Returns.Collation, dialect.Collation
-	sharesCharset := strings.HasPrefix(right, s.function.Def.Returns.Charset+"_")
-	prefersBinary := strings.HasSuffix(left, "_bin") || strings.HasSuffix(right, "_bin")
-	switch {
-	case left == right, !sharesCharset, prefersBinary:
-		return nil
-	case isLiteral(comparison.Left):
-		left, right = right, left
-	case !isLiteral(comparison.Right):
-		return nil
-	}
-	const illegalMix = 1267
-	return raise(illegalMix, "Illegal mix of collations (%s,COERCIBLE) and (%s,COERCIBLE) for operation '%s'",
-		left, right, comparison.Op)
 }
 
 // checkOrder refuses to sort by an ENUM or SET. A server sorts by its number, and the expression

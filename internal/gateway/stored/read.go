@@ -133,6 +133,8 @@ type rowSet struct {
 	limit int
 	// hasEffects is true if the query has done something that running it again would repeat.
 	hasEffects bool
+	// owed is the number of times that FETCH has asked a cursor for a row and has assigned none.
+	owed int
 
 	next func() ([]datum, error, bool)
 	stop func()

@@ -38,6 +38,8 @@ type row struct {
 	event string
 	// unconverted has the columns whose values are left for the server to convert, in their order.
 	unconverted []int
+	// getsUpdateTime is true if the columns with ON UPDATE are known to get the current time.
+	getsUpdateTime bool
 	// mayChange is true while BEFORE triggers run.
 	mayChange bool
 	// isSkipped is true if IGNORE has kept an UPDATE from storing after.
@@ -330,8 +332,8 @@ func (w *writer) newRow() *row {
 // defaultOf returns the default of a column, or NULL if it has none.
 func (w *writer) defaultOf(column int) (datum, error) {
 	c := &w.def.Columns[column]
-	if c.Default == "" && c.Kind == value.KindEnum && !c.Nullable {
-		return intDatum(1), nil // the first member
+	if defaultsToFirstMember(c) {
+		return intDatum(1), nil
 	}
 	if c.Default == "" {
 		return datum{}, nil
@@ -504,11 +506,16 @@ func (w *writer) mayDiffer(r *row, column int, event string) bool {
 
 // fireAfter runs the AFTER triggers of a row that has been stored.
 func (w *writer) fireAfter(event string, r *row) error {
+	var timed []int // MariaDB shows their new time even if it has not stored the row
+	if r.getsUpdateTime {
+		timed = w.timedColumns(r)
+	}
 	needsStoredRow := false
 	for _, t := range w.triggers {
 		for _, v := range t.program.Columns {
 			isRead := t.Timing == "AFTER" && t.Event == event && v.Storage == program.NewRow
-			needsStoredRow = needsStoredRow || isRead && w.mayDiffer(r, v.Index, event)
+			isUnknown := w.mayDiffer(r, v.Index, event) && !slices.Contains(timed, v.Index)
+			needsStoredRow = needsStoredRow || isRead && isUnknown
 		}
 	}
 	if needsStoredRow && r.isSkipped {
@@ -522,6 +529,9 @@ func (w *writer) fireAfter(event string, r *row) error {
 		stored, err := w.lockRow(where)
 		if err != nil || stored == nil {
 			return cmp.Or(err, w.errRowLost())
+		}
+		for _, column := range timed {
+			stored.before[column] = r.after[column]
 		}
 		r.after = stored.before
 	}

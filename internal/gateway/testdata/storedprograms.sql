@@ -3,6 +3,8 @@ CREATE TABLE t (id INT PRIMARY KEY, k INT NOT NULL, b BIT(10), j JSON, d DATE) /
 CREATE TABLE u (id INT PRIMARY KEY, k INT NOT NULL, s VARCHAR(9)) /*!999999 SHARD BY (id) */
 CREATE TABLE v (id INT PRIMARY KEY) /*!999999 SHARD BY (id) */
 CREATE TABLE odd (id INT PRIMARY KEY, n INT UNIQUE, b BINARY(3) DEFAULT x'00ff80', f FLOAT NOT NULL DEFAULT 1.2345678, s VARCHAR(3) CHARACTER SET utf8mb4 DEFAULT '😀', at TIMESTAMP NOT NULL) /*!999999 SHARD BY (id) */
+CREATE TABLE timed (id INT PRIMARY KEY, k INT, s VARCHAR(3) CHARACTER SET latin1, e ENUM('a', 'b') NOT NULL, d DATE, at TIMESTAMP NOT NULL DEFAULT CURRENT_TIMESTAMP ON UPDATE CURRENT_TIMESTAMP) /*!999999 SHARD BY (id) */
+INSERT INTO timed (id, k, s) VALUES (1, 1, 'é'), (2, 1, 'é'), (3, 1, 'é'), (4, 1, 'é')
 INSERT INTO t VALUES (1, 1, 65, '["é"]', '2020-02-29'), (4, 2, 1023, 'null', NULL), (6, 2, NULL, NULL, NULL)
 INSERT INTO u VALUES (1, 1, 'a'), (4, 4, 'b')
 
@@ -266,3 +268,67 @@ CALL p('12', 2)
 @section refused order of an ENUM
 SET sql_mode = ''; CREATE FUNCTION f(n INT) RETURNS ENUM('b', 'a') READS SQL DATA RETURN (SELECT s FROM u WHERE k = n)
 SELECT id, f(id) AS e FROM t ORDER BY e
+
+@section the time of an update
+SET sql_mode = ''; CREATE TRIGGER g1 BEFORE UPDATE ON timed FOR EACH ROW BEGIN SET @trace = CONCAT_WS(' ', @trace, NEW.at, (SELECT COUNT(*) FROM u)); CASE OLD.id WHEN 1 THEN SET NEW.k = OLD.k + 1; WHEN 2 THEN SET NEW.k = OLD.k; WHEN 3 THEN SET NEW.id = 6; ELSE BEGIN END; END CASE; END
+SET sql_mode = ''; CREATE TRIGGER g2 AFTER UPDATE ON timed FOR EACH ROW SET @trace = CONCAT_WS(' ', @trace, NEW.at)
+UPDATE timed SET k = k, s = 'é' ORDER BY id
+SET timestamp = 1710000000
+@exec UPDATE timed SET k = 7 ORDER BY id
+SET timestamp = 1720000000
+INSERT INTO timed (id, e) VALUES (1, 'a'), (2, 'a'), (4, 'a') ON DUPLICATE KEY UPDATE k = k
+SET timestamp = 1730000000
+INSERT INTO timed (id, e) VALUES (1, 'a'), (2, 'a'), (4, 'a') ON DUPLICATE KEY UPDATE k = 9
+
+@section a zero date from a lenient trigger
+SET sql_mode = ''; CREATE TRIGGER g1 BEFORE UPDATE ON timed FOR EACH ROW SET NEW.d = (SELECT COUNT(*) FROM v)
+SET sql_mode = ''; CREATE TRIGGER g2 BEFORE INSERT ON timed FOR EACH ROW SET NEW.d = '2020-00-01'
+SET sql_mode = 'TRADITIONAL'
+UPDATE timed SET at = '0000-00-00' WHERE id = 1
+UPDATE timed SET s = 'too long' WHERE id = 1
+UPDATE timed SET k = 2 WHERE id = 1
+INSERT INTO timed (id, e) VALUES (5, 'a'), (6, 'b')
+SELECT @@sql_mode
+
+@section refused invalid ENUM from a lenient trigger
+SET sql_mode = ''; CREATE TRIGGER g BEFORE UPDATE ON timed FOR EACH ROW SET NEW.e = (SELECT COUNT(*) + 7 FROM v)
+UPDATE timed SET k = 2
+
+@section an ENUM without a value
+SET sql_mode = ''; CREATE TRIGGER g BEFORE INSERT ON timed FOR EACH ROW SET @trace = CONCAT_WS(' ', @trace, NEW.e, (SELECT COUNT(*) FROM u))
+INSERT INTO timed (id) VALUES (10)
+INSERT INTO timed (id, e) VALUES (11, DEFAULT)
+INSERT INTO timed (id) SELECT id + 20 FROM t ORDER BY id
+SET sql_mode = ''
+INSERT INTO timed (id) VALUES (12), (13)
+INSERT INTO timed (id, e) VALUES (14, DEFAULT), (15, DEFAULT)
+INSERT INTO timed (id) SELECT id + 30 FROM t ORDER BY id
+
+@section FETCH after a failed FETCH
+SET sql_mode = 'TRADITIONAL'; CREATE PROCEDURE p() BEGIN DECLARE x, y TINYINT; DECLARE c CURSOR FOR SELECT id, IF(id = 1, 300, id) FROM timed ORDER BY id; DECLARE CONTINUE HANDLER FOR SQLEXCEPTION SET @i = @i + 1; OPEN c; FETCH c INTO x, y; SELECT x, y; FETCH c INTO x, y; SELECT x, y; FETCH c INTO x, y; SELECT x, y; END
+CALL p()
+
+@section an invalid date in a condition of a trigger
+SET sql_mode = 'TRADITIONAL'; CREATE TRIGGER g BEFORE UPDATE ON t FOR EACH ROW IF NEW.d = '2020-02-30' THEN DELETE FROM u; END IF
+UPDATE t SET k = 3 WHERE id = 1
+UPDATE IGNORE t SET k = 4 WHERE id = 1
+
+@section a function beside a narrower character set
+SET sql_mode = ''; CREATE FUNCTION f() RETURNS VARCHAR(9) CHARACTER SET utf8mb4 READS SQL DATA RETURN (SELECT MAX(s) FROM u)
+SET sql_mode = ''; CREATE PROCEDURE p(x VARCHAR(3) CHARACTER SET latin1) SELECT x <=> f()
+CALL p('b')
+SELECT s = f() FROM timed ORDER BY id
+SELECT CONCAT(s, f()) FROM timed ORDER BY id
+SELECT COALESCE(f(), s) FROM timed ORDER BY id
+
+@section VALUES of a missing column
+SET sql_mode = ''; CREATE TRIGGER g1 AFTER INSERT ON u FOR EACH ROW DELETE FROM v
+SET sql_mode = ''; CREATE TRIGGER g2 BEFORE INSERT ON odd FOR EACH ROW DELETE FROM v
+SET sql_mode = ''
+INSERT INTO u (id) VALUES (1) ON DUPLICATE KEY UPDATE k = VALUES(k)
+INSERT INTO odd (id, at) VALUES (1, '2020-01-01')
+INSERT INTO odd (id) VALUES (1) ON DUPLICATE KEY UPDATE at = VALUES(at)
+
+@section CASE of a binary literal
+SET sql_mode = ''; CREATE PROCEDURE p() CASE x'41' WHEN (SELECT MIN(s) FROM u) THEN SELECT 1; ELSE SELECT 2; END CASE
+CALL p()

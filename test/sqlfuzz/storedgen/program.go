@@ -37,6 +37,7 @@ type generator struct {
 	*Schema
 	functions, procedures []routine
 	hasView, hasTriggers  bool
+	triggered             []string // each trigger's event and table, such as "INSERT t1"
 	size, names           int
 	lines                 []string
 }
@@ -210,6 +211,7 @@ func (g *generator) addTriggers() {
 
 func (g *generator) addTrigger(target int, timing, event string) {
 	t := g.tables[target]
+	g.triggered = append(g.triggered, event+" "+t.name)
 	s := scope{generator: g, isNested: true, firstWritten: target + 1}
 	for _, c := range t.columns {
 		if event != "INSERT" {

@@ -183,7 +183,12 @@ func (s *Schema) addTable(d dice, name, placement string) {
 		parts = append(parts, "changed TIMESTAMP NOT NULL DEFAULT CURRENT_TIMESTAMP ON UPDATE CURRENT_TIMESTAMP")
 	}
 	if d.chance(25) {
-		parts = append(parts, "total BIGINT AS (k + u) "+d.oneOf("STORED", "VIRTUAL"))
+		// With a BEFORE trigger, MySQL computes the column from a NULL for which it then stores 0.
+		total := "u * 2"
+		if s.IsMariaDB {
+			total = "k + u"
+		}
+		parts = append(parts, "total BIGINT AS ("+total+") "+d.oneOf("STORED", "VIRTUAL"))
 	}
 	var rows []string
 	for i, id := range d.Perm(8)[:5] {

@@ -331,7 +331,10 @@ func (s scope) insertion(target int) string {
 		}) + ")"
 	}
 	into += "VALUES " + row()
-	for s.chance(35) {
+	// Without stored code, shards insert the rows at the same time, and any error can come first.
+	calls := slices.ContainsFunc(s.functions, func(f routine) bool { return strings.Contains(into, f.name+"(") })
+	involvesCode := s.depth > 0 || calls || slices.Contains(s.triggered, "INSERT "+t.name)
+	for involvesCode && s.chance(35) {
 		into += script.Optional(", " + row())
 	}
 	return into
