@@ -134,7 +134,8 @@ func (w *writer) storeImplicit(r *row, column int, cause error) error {
 func (w *writer) implicitValue(column int) (datum, error) {
 	c, raised := &w.def.Columns[column], len(w.raised)
 	defer func() { w.raised = w.raised[:raised] }()
-	if c.Base == "timestamp" { // NULL could mean the current time
+	// MariaDB turns NULL into the current time. A missing value is NULL only with BEFORE triggers.
+	if c.Base == "timestamp" && !w.defersNulls("INSERT") {
 		return w.convert(intDatum(0), destination{name: c.Name, typ: &c.Type, ignores: true})
 	}
 	return w.convert(datum{}, destination{name: c.Name, typ: &c.Type, ignores: true, isNotNull: true})
