@@ -81,6 +81,9 @@ func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte,
 		}
 		edits.Replace(ref.Span, " "+sql+" ")
 	}
+	if !r.mariaDB {
+		deferTimeChecks(&edits, s)
+	}
 	rewrite.KeepNames(&edits, s.Tree, s.Text, changed, r.back.Mode)
 	if locksReads {
 		addSharedLocks(&edits, s.Tree)
@@ -110,6 +113,31 @@ func (r *Runner) mayBeInvalidTime(d datum, s *program.SQL, ref program.Ref) bool
 		isTemporal(other) &&
 		!holdsTime(typeNamed("date"), d.data) &&
 		!holdsTime(typeNamed("datetime"), d.data)
+}
+
+// deferTimeChecks is like mayBeInvalidTime for a choice that depends on variables, and is compared
+// with a variable that has a time. It keeps MySQL from taking the choice for a constant.
+func deferTimeChecks(edits *parse.Edits, s *program.SQL) {
+	if _, isQuery := s.Tree.(parse.Query); !isQuery { // RAND would change the plan of a write
+		return
+	}
+	parse.Walk(s.Tree, func(n parse.Node) bool {
+		if !isComparison(n) {
+			return true
+		}
+		sides := []parse.Expr{n.(*parse.Binary).Left, n.(*parse.Binary).Right}
+		for i, side := range sides {
+			other, at := variableAt(s, sides[1-i]), side.Range()
+			meetsTime := other != nil && isTemporal(other.Type)
+			isInside := func(ref program.Ref) bool { return ref.Start > at.Start && ref.End < at.End }
+			results, _ := resultsOf(semantics.Unparen(side))
+			if meetsTime && results != nil && slices.ContainsFunc(s.Refs, isInside) {
+				edits.Insert(at.Start, " IF(RAND(0) < 1, ")
+				edits.Insert(at.End, ", NULL)")
+			}
+		}
+		return true
+	})
 }
 
 func isWholeItem(tree parse.Statement, at parse.Span) bool {
@@ -147,6 +175,11 @@ func (r *Runner) inContext(d datum, s *program.SQL, at parse.Span, showsItems bo
 	if d.typ != nil && d.typ.Kind == value.KindFloat && r.isReadAsInteger(s, at) {
 		return datum{typ: typeNamed("double"), data: d.data}
 	}
+	// For a zero date MySQL returns NULL, and would also warn if that were a string.
+	isZeroDate := d.typ != nil && isTemporal(d.typ) && strings.HasPrefix(string(d.data), "0000-00-00")
+	if isZeroDate && !r.mariaDB && addsInterval(parentOf(s.Tree, at)) {
+		return datum{typ: d.typ}
+	}
 	isBit := d.typ != nil && d.typ.Kind == value.KindBit
 	if d.isNull() || !isBit {
 		return d
@@ -161,6 +194,13 @@ func (r *Runner) inContext(d datum, s *program.SQL, at parse.Span, showsItems bo
 		return datum{data: fmt.Appendf(nil, "_latin1 x'%x'", bytesOfBit(d.data, d.typ))}
 	}
 	return datum{typ: typeNamed("longblob"), data: bytesOfBit(d.data, d.typ)}
+}
+
+func addsInterval(n parse.Node) (ok bool) {
+	if x, isBinary := n.(*parse.Binary); isBinary {
+		_, ok = x.Right.(*parse.Interval)
+	}
+	return ok
 }
 
 // isReadAsInteger reports whether a function is known to round the number at a place.
@@ -193,8 +233,7 @@ func (r *Runner) isReadAsString(s *program.SQL, at parse.Span, showsItems bool) 
 		isItem := slices.ContainsFunc(x.Items, func(item parse.SelectItem) bool { return isAt(item.Expr) })
 		return showsItems && isItem && parent == parse.Node(s.Tree)
 	case *parse.Binary:
-		_, isDate := x.Right.(*parse.Interval)
-		return isDate
+		return addsInterval(x)
 	}
 	// The number is how many of the first arguments are strings.
 	const all = math.MaxInt

@@ -30,6 +30,11 @@ func lacksDefault(c *catalog.Column) bool {
 	return !isComputed && !hasDefault
 }
 
+// isMissing reports whether a new row has neither a value nor a default for a column.
+func (w *writer) isMissing(r *row, column int) bool {
+	return !r.isWritten[column] && column != w.auto && lacksDefault(&w.def.Columns[column])
+}
+
 // store gives a column of the new row a value. One that the gateway need not know is left for the
 // server to convert, unless code could notice that the conversion fails too late.
 func (w *writer) store(r *row, column int, d datum) (err error) {
@@ -91,6 +96,14 @@ func (w *writer) fireBefore(r *row) error {
 	// The triggers of the servers have yet to run.
 	for column := 0; err == nil && len(w.def.Triggers) == 0 && column < len(r.after); column++ {
 		err = w.checkNull(r, column)
+	}
+	// If MySQL raised this error itself, its cached table would keep the column marked as NULL, and
+	// later statements would fail.
+	rejectsMissing := !w.mariaDB && w.isStrict && r.event == "INSERT"
+	for column := 0; err == nil && rejectsMissing && column < len(r.after); column++ {
+		if w.isMissing(r, column) && w.hasTriggers("BEFORE", "INSERT") {
+			err = errNoDefault(w.def.Columns[column].Name)
+		}
 	}
 	return w.firstError(r, err)
 }

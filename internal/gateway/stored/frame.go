@@ -25,6 +25,10 @@ type frame struct {
 	row      *row      // of a trigger
 	results  Results   // nil for a trigger or function
 
+	// ignoresFetchErrors is true on MySQL if DO or IGNORE has invoked the code. FETCH counts as a
+	// part of that statement, so a value that does not fit only raises a warning.
+	ignoresFetchErrors bool
+
 	// returns receives the value of RETURN in a function, and result is that value.
 	returns   destination
 	result    datum
@@ -61,6 +65,7 @@ type jump struct {
 func (r *Runner) newFrame(p *program.Program, db *catalog.Database) *frame {
 	f := &frame{
 		Runner: r, program: p, database: db, locals: make([]datum, len(p.Locals)), cursors: make([]*rowSet, p.Cursors),
+		ignoresFetchErrors: r.ignoresArguments,
 	}
 	for i, v := range p.Locals {
 		f.locals[i].typ = v.Type
@@ -470,7 +475,8 @@ func (f *frame) fetch(x *program.Fetch) error {
 			return cmp.Or(err, raise(errno.NoData, noData))
 		}
 		for i, v := range x.Into {
-			if err := f.assign(v, values[i], nil); err != nil {
+			d, failure := f.convert(values[i], destination{name: v.Name, typ: v.Type, ignores: f.ignoresFetchErrors})
+			if err := f.assign(v, d, failure); err != nil {
 				return err
 			}
 		}

@@ -317,6 +317,10 @@ func (ins *inserter) fromValues() error {
 		if len(r.Values) != len(ins.columns) && !isEmpty {
 			return errValueCount(uint64(i + 1))
 		}
+		// A server would not show such a subquery the earlier rows.
+		if i > 0 && slices.ContainsFunc(r.Values, ins.readsTable) {
+			return refuse("an INSERT of several rows with a subquery on its own table")
+		}
 	}
 	// The parser has kept only the first row of a long list of literals.
 	for _, span := range x.Bulk {
@@ -406,8 +410,7 @@ func (ins *inserter) storeAll(r *row, values []datum) error {
 // statement for the row still omits them, so that the server raises the condition.
 func (ins *inserter) showMissing(r *row) error {
 	for column := range ins.def.Columns {
-		isMissing := !r.isWritten[column] && column != ins.auto && lacksDefault(&ins.def.Columns[column])
-		if isMissing && ins.isNeeded[column] {
+		if ins.isMissing(r, column) && ins.isNeeded[column] {
 			d, err := ins.implicitValue(column)
 			if err != nil {
 				return err

@@ -240,7 +240,8 @@ func (w *writer) updateChange(x *parse.UpdateStmt, s selection, inTurn bool) (ch
 	}
 	values, err := w.compileAssignments(x.With, own, columns, nil)
 	c.apply = func(r *row, _ []datum) error {
-		if w.records > 0 && slices.ContainsFunc(own, w.readsTable) {
+		readsTable := func(a parse.Assignment) bool { return w.readsTable(a.Value) }
+		if w.records > 0 && slices.ContainsFunc(own, readsTable) {
 			return refuse("an UPDATE of several rows with a subquery on its own table and such assignments")
 		}
 		return w.countUpdate(w.updateRow(r, own, columns, func(i int) (datum, error) { return values(i, r, nil) }))
@@ -290,8 +291,8 @@ func isDefault(e parse.Expr) bool {
 	return ok && x.Column.Name == ""
 }
 
-func (w *writer) readsTable(a parse.Assignment) bool {
-	return contains(a.Value, func(n parse.Node) bool {
+func (w *writer) readsTable(e parse.Expr) bool {
+	return contains(e, func(n parse.Node) bool {
 		ref, ok := n.(*parse.TableRef)
 		return ok && strings.EqualFold(ref.Table.Name.Name, w.def.Name)
 	})

@@ -21,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/exact"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/program"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
@@ -192,9 +193,18 @@ func (s *rowSet) each(f func([]datum) error) error {
 		row := make([]datum, len(s.sources))
 		for i, source := range s.sources {
 			row[i], fields = source.decode(fields), fields[source.width():]
+			// A number goes into later statements without quotes; see also choosesBit.
+			if d := row[i]; !d.isNull() && takesNumber(d.typ) && !isNumeral(d.data) {
+				return refuse("a number that the server sends as bytes, such as a choice between a BIT and an integer")
+			}
 		}
 		return f(row)
 	})
+}
+
+func isNumeral(text []byte) bool {
+	_, err := strconv.ParseFloat(string(text), 64)
+	return err == nil && strings.Trim(string(text), "0123456789.e+-") == ""
 }
 
 // fetch returns the next row, or nil after the last.
@@ -432,9 +442,9 @@ func (r *Runner) exactQuery(q reading, tree parse.Query, cols []wire.Column, sou
 	query, _ := tree.(*parse.SelectStmt)
 	// An item that a server does not store has more digits than it shows. Only its own query has
 	// them.
-	isOwnQuery := query != nil && !query.Distinct && !q.isStored
-	hasOwnItems := isOwnQuery &&
+	listsItems := query != nil &&
 		!slices.ContainsFunc(query.Items, func(item parse.SelectItem) bool { return item.Star })
+	hasOwnItems := listsItems && !query.Distinct && !q.isStored
 	for i, s := range sources {
 		before, after := "", ""
 		switch {
@@ -447,6 +457,10 @@ func (r *Runner) exactQuery(q reading, tree parse.Query, cols []wire.Column, sou
 			if before, after, err = r.allDigits(tree, query.Items[i].Expr, cols[i], q.targets(i)); err != nil {
 				return nil, err
 			}
+		}
+		isPlainDecimal := before == "" && s.typ.Kind == value.KindDecimal
+		if isPlainDecimal && listsItems && r.choosesBit(tree, query.Items[i].Expr) {
+			before, after = "(", ") + 0"
 		}
 		if before != "" {
 			item := query.Items[i]
@@ -483,6 +497,20 @@ func (r *Runner) exactQuery(q reading, tree parse.Query, cols []wire.Column, sou
 	}
 	return fmt.Appendf(nil, "WITH pelorus_rows (%s) AS (%s) SELECT %s FROM pelorus_rows LIMIT %d",
 		strings.Join(names, ", "), sql, strings.Join(items, ", "), allRows), nil
+}
+
+// choosesBit reports whether an item is an IF or CASE that may choose a BIT column. MySQL then
+// sends the column's bytes, even if the item is a DECIMAL.
+func (r *Runner) choosesBit(tree parse.Query, item parse.Expr) bool {
+	results, passesOn := resultsOf(semantics.Unparen(item))
+	return !r.mariaDB && passesOn && slices.ContainsFunc(results, func(e parse.Expr) bool {
+		name, isColumn := semantics.Unparen(e).(*parse.ColumnRef)
+		if !isColumn {
+			return r.choosesBit(tree, e)
+		}
+		t := r.columnOf(tree, program.Ref{Use: program.Compared, Column: name.Name.Name})
+		return t == nil || t.Kind == value.KindBit
+	})
 }
 
 // expandColumns gives the items of a query their forms, unless that would repeat an expression. It

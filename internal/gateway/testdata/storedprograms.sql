@@ -332,3 +332,33 @@ INSERT INTO odd (id) VALUES (1) ON DUPLICATE KEY UPDATE at = VALUES(at)
 @section CASE of a binary literal
 SET sql_mode = ''; CREATE PROCEDURE p() CASE x'41' WHEN (SELECT MIN(s) FROM u) THEN SELECT 1; ELSE SELECT 2; END CASE
 CALL p()
+
+@section a choice between a BIT and a number
+SET sql_mode = ''; CREATE TRIGGER g BEFORE INSERT ON u FOR EACH ROW DELETE FROM v
+INSERT INTO u (id, k) SELECT id + 10, IF(id = 6, 5, b) FROM t ORDER BY id
+
+@section FETCH under IGNORE
+SET sql_mode = 'TRADITIONAL'; CREATE TRIGGER g BEFORE UPDATE ON t FOR EACH ROW BEGIN DECLARE x INT; DECLARE c CURSOR FOR SELECT s FROM u ORDER BY id; OPEN c; FETCH c INTO x; SET @a = x; END
+SET sql_mode = 'TRADITIONAL'; CREATE FUNCTION f() RETURNS INT READS SQL DATA BEGIN DECLARE x INT; DECLARE c CURSOR FOR SELECT s FROM u ORDER BY id; OPEN c; FETCH c INTO x; SET @b = x; RETURN 1; END
+UPDATE t SET k = 5 WHERE id = 1
+UPDATE IGNORE t SET k = 6 WHERE id = 1
+SELECT f()
+DO f()
+
+@section a time compared with a choice
+SET sql_mode = ''; CREATE PROCEDURE p(x DATETIME, n INT) SELECT x < COALESCE(n, x), IF(n > 1, 'soon', x) = x, (SELECT COUNT(*) FROM u)
+CALL p('2020-01-01', 2)
+
+@section an interval after a zero date
+SET sql_mode = 'TRADITIONAL'; CREATE TRIGGER g BEFORE INSERT ON t FOR EACH ROW BEGIN DELETE FROM v; SET NEW.d = NEW.d + INTERVAL 1 DAY; END
+SET sql_mode = ''
+INSERT INTO t (id, k, d) VALUES (9, 9, 'soon')
+
+@section a write after a missing value
+SET sql_mode = ''; CREATE TRIGGER g BEFORE INSERT ON u FOR EACH ROW DELETE FROM v
+INSERT INTO u (id) VALUES (2)
+UPDATE IGNORE u SET k = 5 ORDER BY id LIMIT 2
+
+@section refused subquery on the table of an INSERT
+SET sql_mode = ''; CREATE TRIGGER g BEFORE INSERT ON u FOR EACH ROW DELETE FROM v
+INSERT INTO u (id, k) VALUES (2, 2), (3, (SELECT n FROM (SELECT COUNT(*) AS n FROM u) AS x))

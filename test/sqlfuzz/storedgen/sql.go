@@ -160,8 +160,8 @@ func (s scope) filter(t table) string {
 		option{5, func() string { return "id = " + s.key() }},
 		option{5, func() string {
 			test, key := s.oneOf("id", "k", "u")+s.comparison(), s.key()
-			// If a column of NEW or OLD is NULL, a server finds only one NULL in a unique index.
-			if test == "u <=> " && strings.Contains(key, ".") {
+			// If a variable is NULL, a server finds only one NULL in a unique index.
+			if test == "u <=> " && strings.ContainsAny(key, ".v") {
 				test = "u + 0 <=> "
 			}
 			return test + key
