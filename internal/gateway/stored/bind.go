@@ -94,6 +94,23 @@ func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte,
 	return edits.Apply(nil, s.Text), nil
 }
 
+// comparesAsDecimal reports whether a query on MySQL compares a DECIMAL variable with a constant
+// string. It does that exactly, but would compare a DECIMAL literal as a DOUBLE.
+func (r *Runner) comparesAsDecimal(s *program.SQL, ref program.Ref) bool {
+	_, isQuery := s.Tree.(parse.Query) // RAND would change the plan of a write
+	if r.mariaDB || !isQuery || ref.Variable.Type.Kind != value.KindDecimal {
+		return false
+	}
+	isConstantString := func(e parse.Expr) bool {
+		return r.isString(s, e) && !contains(e, func(n parse.Node) bool {
+			_, isName := n.(*parse.ColumnRef)
+			return isName
+		})
+	}
+	x, ok := parentOf(s.Tree, ref.Span).(*parse.Binary)
+	return ok && isComparison(x) && slices.ContainsFunc([]parse.Expr{x.Left, x.Right}, isConstantString)
+}
+
 // mayBeInvalidTime reports whether a string that may be no time is compared with one. MySQL only
 // warns of that for a variable, but rejects a literal.
 func (r *Runner) mayBeInvalidTime(d datum, s *program.SQL, ref program.Ref) bool {
@@ -175,8 +192,9 @@ func (r *Runner) inContext(d datum, s *program.SQL, at parse.Span, showsItems bo
 	if d.typ != nil && d.typ.Kind == value.KindFloat && r.isReadAsInteger(s, at) {
 		return datum{typ: typeNamed("double"), data: d.data}
 	}
-	// For a zero date MySQL returns NULL, and would also warn if that were a string.
-	isZeroDate := d.typ != nil && isTemporal(d.typ) && strings.HasPrefix(string(d.data), "0000-00-00")
+	// For a zero month or day MySQL returns NULL, and would also warn if the date were a string.
+	isDate := d.typ != nil && isTemporal(d.typ) && d.typ.Kind != value.KindTime
+	isZeroDate := isDate && strings.Contains(string(d.data), "-00")
 	if isZeroDate && !r.mariaDB && addsInterval(parentOf(s.Tree, at)) {
 		return datum{typ: d.typ}
 	}

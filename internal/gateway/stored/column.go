@@ -187,14 +187,8 @@ func (w *writer) storeStep(sql string, rows ...*row) (ok wire.OK, skippedFor uin
 	hasInvalidDate := false
 	for _, r := range rows {
 		for column, d := range r.after {
-			c := &w.def.Columns[column]
-			if !r.isFromTrigger[column] || d.isNull() {
-				continue
-			}
-			hasInvalidDate = hasInvalidDate || !exact.Comparable(d.data, &c.Type)
-			isNoMember := c.Kind == value.KindEnum && d.size() == 0 && !slices.Contains(c.Values, "")
-			if isNoMember && w.isStrict {
-				return ok, 0, refuse("a strict write in which a trigger gives ENUM " + c.Name + " an invalid value")
+			if r.isFromTrigger[column] && !exact.Comparable(d.data, &w.def.Columns[column].Type) {
+				hasInvalidDate = true
 			}
 		}
 	}

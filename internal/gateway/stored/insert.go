@@ -363,9 +363,15 @@ func (ins *inserter) addExpressions(s *program.SQL, list []parse.Expr) error {
 	}
 	// One query evaluates all values, unless the order of their conditions matters.
 	var values []datum
-	if !ins.isObserved {
+	inTurn, raised := ins.isObserved, len(ins.raised)
+	if !inTurn {
 		var err error
-		if values, err = ins.evaluateParts(s, given, environment{}, types, ins.ignores); err != nil {
+		values, err = ins.evaluateParts(s, given, environment{}, types, ins.ignores)
+		// A server may have failed to store an earlier value by then.
+		inTurn = ins.mayFollowRows(err) && !ins.hasEffects()
+		if inTurn {
+			ins.raised = ins.raised[:raised]
+		} else if err != nil {
 			return err
 		}
 	}
@@ -373,10 +379,12 @@ func (ins *inserter) addExpressions(s *program.SQL, list []parse.Expr) error {
 		for i := 0; err == nil && i < len(list); i++ {
 			column, at := ins.columns[i], slices.Index(given, list[i])
 			switch {
-			case at >= 0 && ins.isObserved:
+			case at >= 0 && inTurn:
 				values, err = ins.evaluateParts(s, list[i:i+1], environment{}, types[at:at+1], ins.ignores)
 				if err == nil {
 					err = ins.store(r, column, values[0])
+				} else {
+					err = ins.firstError(r, err)
 				}
 			case at >= 0:
 				err = ins.store(r, column, values[at])

@@ -191,10 +191,7 @@ func (w *writer) writeUnread(
 	event string, s selection, where parse.Expr, set []parse.Assignment,
 ) (isDone bool, _ error) {
 	needsRowFirst := w.isKeyless || w.returned != nil || w.hasTriggers("BEFORE", event)
-	const effects = props.CallsStored | props.SetsUserVars | props.SetsLastInsertID | props.UsesLocks |
-		props.UsesServerSequence
-	hasEffects := props.UsesOf(w.sql.Tree, w.back.Mode)&effects != 0 || len(w.op.Functions) > 0
-	isSimple := !s.isJoin() && !w.ignores && !hasEffects
+	isSimple := !s.isJoin() && !w.ignores && !w.hasEffects()
 	// A merged view has an alias, which MariaDB's DELETE does not accept.
 	lacksSyntax := w.mariaDB && event == "DELETE" && w.target.Name != w.def.Name
 	needsSteps := !isSimple || w.isObserved
@@ -221,6 +218,13 @@ func (w *writer) writeUnread(
 		return true, nil
 	}
 	return true, w.fire("AFTER", event, r)
+}
+
+// hasEffects reports whether evaluating the statement's expressions may change something.
+func (w *writer) hasEffects() bool {
+	const effects = props.CallsStored | props.SetsUserVars | props.SetsLastInsertID | props.UsesLocks |
+		props.UsesServerSequence
+	return props.UsesOf(w.sql.Tree, w.back.Mode)&effects != 0 || len(w.op.Functions) > 0
 }
 
 // rowInText returns the row for writeUnread, or nil. Its NULLs stand for unknown values.

@@ -367,7 +367,14 @@ func (w *writer) isColumn(n parse.Node) bool {
 // valueSQL returns the literal for a column in a statement that stores it, or in one that compares
 // it.
 func (w *writer) valueSQL(d datum, column int, use program.Use) (string, error) {
-	sql, _, err := d.literal(use, &w.def.Columns[column].Type, w.mariaDB)
+	t := &w.def.Columns[column].Type
+	// The conversion has left the ENUM's error value. A strict server accepts that only as '0'.
+	isEmptyEnum := d.typ == t && t.Kind == value.KindEnum && d.hasSameBytes(textDatum(""))
+	isAmbiguous := slices.Contains(t.Values, "") || slices.Contains(t.Values, "0")
+	if use == program.Stored && isEmptyEnum && !isAmbiguous {
+		return "'0'", nil
+	}
+	sql, _, err := d.literal(use, t, w.mariaDB)
 	return sql, err
 }
 

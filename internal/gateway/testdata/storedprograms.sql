@@ -290,7 +290,7 @@ UPDATE timed SET k = 2 WHERE id = 1
 INSERT INTO timed (id, e) VALUES (5, 'a'), (6, 'b')
 SELECT @@sql_mode
 
-@section refused invalid ENUM from a lenient trigger
+@section an invalid ENUM from a lenient trigger
 SET sql_mode = ''; CREATE TRIGGER g BEFORE UPDATE ON timed FOR EACH ROW SET NEW.e = (SELECT COUNT(*) + 7 FROM v)
 UPDATE timed SET k = 2
 
@@ -336,6 +336,7 @@ CALL p()
 @section a choice between a BIT and a number
 SET sql_mode = ''; CREATE TRIGGER g BEFORE INSERT ON u FOR EACH ROW DELETE FROM v
 INSERT INTO u (id, k) SELECT id + 10, IF(id = 6, 5, b) FROM t ORDER BY id
+INSERT INTO v SELECT IF(id = 6, 5, b) FROM t ORDER BY id
 
 @section FETCH under IGNORE
 SET sql_mode = 'TRADITIONAL'; CREATE TRIGGER g BEFORE UPDATE ON t FOR EACH ROW BEGIN DECLARE x INT; DECLARE c CURSOR FOR SELECT s FROM u ORDER BY id; OPEN c; FETCH c INTO x; SET @a = x; END
@@ -362,3 +363,12 @@ UPDATE IGNORE u SET k = 5 ORDER BY id LIMIT 2
 @section refused subquery on the table of an INSERT
 SET sql_mode = ''; CREATE TRIGGER g BEFORE INSERT ON u FOR EACH ROW DELETE FROM v
 INSERT INTO u (id, k) VALUES (2, 2), (3, (SELECT n FROM (SELECT COUNT(*) AS n FROM u) AS x))
+
+@section a DECIMAL compared with a string
+SET sql_mode = ''; CREATE PROCEDURE p(x DECIMAL(24,10)) BEGIN DECLARE EXIT HANDLER FOR SQLWARNING SET @i = 1; SELECT x = '12345678901234', COUNT(*) FROM u; CASE x WHEN UPPER('') THEN SET @j = 1; ELSE SET @j = 2; END CASE; END
+CALL p(12345678901234.0000000001)
+
+@section the first error of a row
+SET sql_mode = ''; CREATE TRIGGER g AFTER INSERT ON timed FOR EACH ROW DELETE FROM u WHERE s = NEW.e
+INSERT INTO timed (id, e, d) VALUES (8, 0, '0000-00-00' + INTERVAL 1 DAY)
+INSERT INTO timed (id, e) VALUES (8, '0')
