@@ -59,6 +59,8 @@ func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte,
 		switch {
 		case err == nil && r.mayBeInvalidTime(d, s, ref):
 			sql, err = r.hideString(d)
+		case r.comparesAsDecimal(s, ref):
+			sql = "IF(RAND(0) < 1, " + sql + ", NULL)"
 		case err != nil || isExact:
 		case hasOneCollation:
 			sql = d.collatedSQL()
@@ -114,7 +116,8 @@ func (r *Runner) comparesAsDecimal(s *program.SQL, ref program.Ref) bool {
 // mayBeInvalidTime reports whether a string that may be no time is compared with one. MySQL only
 // warns of that for a variable, but rejects a literal.
 func (r *Runner) mayBeInvalidTime(d datum, s *program.SQL, ref program.Ref) bool {
-	isString := !d.isNull() && d.typ != nil && d.typ.Kind == value.KindString
+	hasValue := !d.isNull() && d.typ != nil
+	isString := hasValue && (isText(d.typ) || d.typ.Kind == value.KindBytes)
 	if r.mariaDB || !isString || ref.Use == program.Stored {
 		return false
 	}
@@ -480,6 +483,10 @@ func (r *Runner) hide(literal, typed, collation string) (string, error) {
 // hideString returns a user variable with a string. No literal has a collation with the precedence
 // of a variable's, which equals that of a column.
 func (r *Runner) hideString(d datum) (string, error) {
+	if d.typ.Kind == value.KindBytes {
+		name, err := r.hide(d.hex("_binary"), "", "")
+		return "@" + value.Ident(name), err
+	}
 	name, err := r.hide(d.stringSQL(), d.collatedSQL(), d.typ.Collation)
 	return "@" + value.Ident(name), err
 }

@@ -469,7 +469,7 @@ func (f *frame) fetch(x *program.Fetch) error {
 		return raise(errno.FetchVariableCount, "Incorrect number of FETCH variables")
 	}
 	// A server does not count a row whose assignment has failed, so its next FETCH reads one more.
-	for rows.owed++; rows.owed > 0; rows.owed-- {
+	for rows.pending++; rows.pending > 0; rows.pending-- {
 		values, err := rows.fetch()
 		if err != nil || values == nil {
 			return cmp.Or(err, raise(errno.NoData, noData))

@@ -134,8 +134,8 @@ type rowSet struct {
 	limit int
 	// hasEffects is true if the query has done something that running it again would repeat.
 	hasEffects bool
-	// owed is the number of times that FETCH has asked a cursor for a row and has assigned none.
-	owed int
+	// pending counts the times that FETCH has asked a cursor for a row and has assigned none.
+	pending int
 
 	next func() ([]datum, error, bool)
 	stop func()

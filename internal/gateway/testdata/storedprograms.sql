@@ -372,3 +372,7 @@ CALL p(12345678901234.0000000001)
 SET sql_mode = ''; CREATE TRIGGER g AFTER INSERT ON timed FOR EACH ROW DELETE FROM u WHERE s = NEW.e
 INSERT INTO timed (id, e, d) VALUES (8, 0, '0000-00-00' + INTERVAL 1 DAY)
 INSERT INTO timed (id, e) VALUES (8, '0')
+
+@section a time compared with bytes
+SET sql_mode = ''; CREATE PROCEDURE p(x DATETIME, b BINARY(3), e ENUM('a')) SELECT x <=> b, x = e, (SELECT COUNT(*) FROM u)
+CALL p('2020-01-01', 'abc', 'a')
