@@ -27,7 +27,9 @@ const (
 // furtherTables returns the sorted tables of each further database. The tenants are compact.
 func furtherTables() map[string][]string {
 	return map[string][]string{
-		depot:     {"author", "crate", "folder", "page", "remark", "stock", "stock_log", "stocktaking", "task", "thread"},
+		depot: {
+			"author", "crate", "folder", "page", "remark", "stock", "stock_log", "stocktaking", "task", "thread",
+		},
 		"tenant1": {"item"}, "tenant2": {"item"},
 	}
 }

@@ -48,6 +48,9 @@ func (ins *inserter) assignID(r *row) error {
 	if ids.next != 0 && ids.next <= ids.last {
 		r.reservedID = ids.next
 		ids.next += ins.increment
+		if ids.next < r.reservedID { // it has wrapped, so the next INSERT must report the end of the range
+			ids.next = 0
+		}
 	}
 	return nil
 }

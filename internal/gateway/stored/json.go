@@ -98,3 +98,8 @@ func callsJSONFunction(tree parse.Statement) bool {
 func constructsJSON(function string, _ int) bool {
 	return slices.Contains([]string{"JSON_OBJECT", "JSON_ARRAY", "JSON_ARRAYAGG", "JSON_OBJECTAGG"}, function)
 }
+
+func isJSONTypeCall(n parse.Node) bool {
+	f, ok := n.(*parse.FuncCall)
+	return ok && f.Name == "JSON_TYPE"
+}
