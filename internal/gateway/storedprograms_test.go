@@ -86,7 +86,8 @@ func (b *fixture) programScript(t *testing.T, single string) {
 	for _, section := range sections[1:] {
 		lines := strings.Split(strings.ReplaceAll(section, "\n@"+b.flavor+" ", "\n"), "\n")
 		t.Run(lines[0], func(t *testing.T) {
-			mustBeRefused := strings.HasPrefix(lines[0], "refused")
+			isForOtherFlavor := strings.HasSuffix(lines[0], " on MySQL") && schema.IsMariaDB
+			mustBeRefused := strings.HasPrefix(lines[0], "refused") && !isForOtherFlavor
 			isSkipped := func(line string) bool { return line == "" || strings.HasPrefix(line, "@m") }
 			if p.check(t, slices.DeleteFunc(lines[1:], isSkipped)) != mustBeRefused {
 				t.Errorf("want a refusal: %v", mustBeRefused)

@@ -96,21 +96,53 @@ func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte,
 	return edits.Apply(nil, s.Text), nil
 }
 
-// comparesAsDecimal reports whether a query on MySQL compares a DECIMAL variable with a constant
-// string. It does that exactly, but would compare a DECIMAL literal as a DOUBLE.
+// comparesAsDecimal reports whether MySQL compares an expression of a DECIMAL variable with a
+// constant string. It does that exactly, but would compare two constants as DOUBLEs.
 func (r *Runner) comparesAsDecimal(s *program.SQL, ref program.Ref) bool {
-	_, isQuery := s.Tree.(parse.Query) // RAND would change the plan of a write
-	if r.mariaDB || !isQuery || ref.Variable.Type.Kind != value.KindDecimal {
+	if r.mariaDB || ref.Variable.Type.Kind != value.KindDecimal {
 		return false
 	}
-	isConstantString := func(e parse.Expr) bool {
-		return r.isString(s, e) && !contains(e, func(n parse.Node) bool {
-			_, isName := n.(*parse.ColumnRef)
-			return isName
-		})
+	isName := func(n parse.Node) bool {
+		_, ok := n.(*parse.ColumnRef)
+		return ok
 	}
-	x, ok := parentOf(s.Tree, ref.Span).(*parse.Binary)
-	return ok && isComparison(x) && slices.ContainsFunc([]parse.Expr{x.Left, x.Right}, isConstantString)
+	variesWhenBound := func(n parse.Node) bool {
+		switch x := n.(type) {
+		case *parse.ColumnRef:
+			return variableAt(s, x) == nil
+		case *parse.FuncCall:
+			return props.IsStored(x, r.back.Mode)
+		}
+		return false
+	}
+	becomeConstants := func(number, text parse.Expr) bool {
+		hasVariable := number.Range().Start <= ref.Start && ref.End <= number.Range().End
+		isConstantString := hasVariable && r.isString(s, text) && !contains(text, isName)
+		return isConstantString && !r.isString(s, number) && !contains(number, variesWhenBound)
+	}
+	return contains(s.Tree, func(n parse.Node) bool {
+		sides := comparedPair(n)
+		return len(sides) == 2 && (becomeConstants(sides[0], sides[1]) || becomeConstants(sides[1], sides[0]))
+	})
+}
+
+// comparedPair returns the operands of an expression that a server evaluates as one comparison.
+func comparedPair(n parse.Node) []parse.Expr {
+	switch x := n.(type) {
+	case *parse.Binary:
+		if isComparison(x) {
+			return []parse.Expr{x.Left, x.Right}
+		}
+	case *parse.InExpr:
+		if len(x.List) == 1 {
+			return []parse.Expr{x.Expr, x.List[0]}
+		}
+	case *parse.FuncCall:
+		if x.Name == "NULLIF" {
+			return x.Args
+		}
+	}
+	return nil
 }
 
 // mayBeInvalidTime reports whether a string that may be no time is compared with one. MySQL only

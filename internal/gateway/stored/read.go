@@ -21,7 +21,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/exact"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
-	"github.com/pelorusdb/pelorus/internal/sql/program"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
@@ -445,6 +444,10 @@ func (r *Runner) exactQuery(q reading, tree parse.Query, cols []wire.Column, sou
 	listsItems := query != nil &&
 		!slices.ContainsFunc(query.Items, func(item parse.SelectItem) bool { return item.Star })
 	hasOwnItems := listsItems && !query.Distinct && !q.isStored
+	hasDecimal := slices.ContainsFunc(sources, func(s source) bool { return s.typ.Kind == value.KindDecimal })
+	if hasDecimal && !r.mariaDB && r.hidesBitChoice(tree, listsItems) {
+		return nil, refuse("a choice between a BIT and another number in a view or subquery")
+	}
 	for i, s := range sources {
 		before, after := "", ""
 		switch {
@@ -497,20 +500,6 @@ func (r *Runner) exactQuery(q reading, tree parse.Query, cols []wire.Column, sou
 	}
 	return fmt.Appendf(nil, "WITH pelorus_rows (%s) AS (%s) SELECT %s FROM pelorus_rows LIMIT %d",
 		strings.Join(names, ", "), sql, strings.Join(items, ", "), allRows), nil
-}
-
-// choosesBit reports whether an item is an IF or CASE that may choose a BIT column. MySQL then
-// sends the column's bytes, even if the item is a DECIMAL.
-func (r *Runner) choosesBit(tree parse.Query, item parse.Expr) bool {
-	results, passesOn := resultsOf(semantics.Unparen(item))
-	return !r.mariaDB && passesOn && slices.ContainsFunc(results, func(e parse.Expr) bool {
-		name, isColumn := semantics.Unparen(e).(*parse.ColumnRef)
-		if !isColumn {
-			return r.choosesBit(tree, e)
-		}
-		t := r.columnOf(tree, program.Ref{Use: program.Compared, Column: name.Name.Name})
-		return t == nil || t.Kind == value.KindBit
-	})
 }
 
 // expandColumns gives the items of a query their forms, unless that would repeat an expression. It

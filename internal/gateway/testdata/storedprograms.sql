@@ -368,6 +368,10 @@ INSERT INTO u (id, k) VALUES (2, 2), (3, (SELECT n FROM (SELECT COUNT(*) AS n FR
 SET sql_mode = ''; CREATE PROCEDURE p(x DECIMAL(24,10)) BEGIN DECLARE EXIT HANDLER FOR SQLWARNING SET @i = 1; SELECT x = '12345678901234', COUNT(*) FROM u; CASE x WHEN UPPER('') THEN SET @j = 1; ELSE SET @j = 2; END CASE; END
 CALL p(12345678901234.0000000001)
 
+@section a DECIMAL compared with a string in a write
+SET sql_mode = ''; CREATE PROCEDURE p(x DECIMAL(24,10)) BEGIN SET @a = x = '12345678901234'; UPDATE u SET k = 7 WHERE x > '12345678901234'; INSERT INTO v VALUES (10 + ('12345678901235' < x + 1)); DELETE FROM t WHERE id = 1 AND x = '12345678901234'; SELECT x IN ('12345678901234'), NULLIF(x, '12345678901234') IS NULL; END
+CALL p(12345678901234.0000000001)
+
 @section the first error of a row
 SET sql_mode = ''; CREATE TRIGGER g AFTER INSERT ON timed FOR EACH ROW DELETE FROM u WHERE s = NEW.e
 INSERT INTO timed (id, e, d) VALUES (8, 0, '0000-00-00' + INTERVAL 1 DAY)
@@ -376,3 +380,8 @@ INSERT INTO timed (id, e) VALUES (8, '0')
 @section a time compared with bytes
 SET sql_mode = ''; CREATE PROCEDURE p(x DATETIME, b BINARY(3), e ENUM('a')) SELECT x <=> b, x = e, (SELECT COUNT(*) FROM u)
 CALL p('2020-01-01', 'abc', 'a')
+
+@section refused choice of a BIT in a view on MySQL
+SET sql_mode = ''; CREATE VIEW w AS SELECT id, IF(id = 6, 5, b) AS x FROM t
+SET sql_mode = ''; CREATE PROCEDURE p() BEGIN DECLARE n INT; SELECT x INTO n FROM w WHERE id = 6; SET @a = n; END
+CALL p()

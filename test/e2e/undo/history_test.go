@@ -142,6 +142,7 @@ func (fx fixture) renamedCopyInCode(flavor string) {
 		}
 		fx.must(errors.Join(older.Rollback(), newer.Rollback()))
 	}
+	fx.command("database move passing --beside lasting --wait")
 	fx.exec("CREATE PROCEDURE passing.far() RENAME TABLE spare TO lasting.t")
 	if _, err := fx.db.Exec("CALL passing.far()"); !strings.Contains(fmt.Sprint(err), "involves another database") {
 		fx.t.Errorf("a rename into another database was not refused: %v", err)
