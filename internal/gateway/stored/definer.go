@@ -107,7 +107,7 @@ func (r *Runner) checkDefinerWrites(view *plan.InterpretTarget, m *viewMerger) e
 	allows := map[string]bool{
 		"INSERT": granted.Has(grant.Insert), "UPDATE": granted.Has(grant.Update), "DELETE": granted.Has(grant.Delete),
 	}
-	for _, event := range eventsOf(m.write.Root.Node.(parse.Statement)) {
+	for _, event := range eventsOf(m.write.Root.Node) {
 		if !allows[event] {
 			return raise(errno.InvalidView, "The definer of view '%s.%s' lacks the %s privilege on its table",
 				view.Database.Name, view.Def.Name, event)
