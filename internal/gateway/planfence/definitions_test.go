@@ -27,7 +27,10 @@ func newRedefining(t *testing.T, open bool) *redefining {
 	_, snap := generations(t)
 	r := &topov1.Redefinition{Tables: []string{"t"}, Open: &open, Generation: new(uint64(2))}
 	snap.Databases = map[string]*discovery.Database{
-		"shop": {Name: "shop", Redefinitions: &topov1.Redefinitions{List: []*topov1.Redefinition{r}}},
+		"shop": {
+			Name: "shop", Keyspace: &discovery.Keyspace{Name: "shop"},
+			Redefinitions: &topov1.Redefinitions{List: []*topov1.Redefinition{r}},
+		},
 	}
 	g.snap.Store(snap)
 	g.Fence = New(Config{
