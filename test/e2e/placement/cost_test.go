@@ -30,7 +30,8 @@ var tableKinds = [...]tableKind{
 	{"compact", "tenant", ""},
 	{"first database", "shop", ""},
 	{"beside remote keys", "wide", ""},
-	{"sharded", "wide", " SHARD BY (id)"},
+	// It has a database of its own, because the next table t there inherits its placement.
+	{"sharded", "split", " SHARD BY (id)"},
 }
 
 // ddlLimits has the highest cost for each of tableKinds.
@@ -79,13 +80,16 @@ func TestDDLCosts(t *testing.T) {
 		t.Run(flavor, func(t *testing.T) {
 			f := &fixture{Cluster: cluster.Start(t, cluster.Options{Flavor: flavor, Config: config}), t: t}
 			f.use("shop")
-			f.exec("CREATE DATABASE tenant", "CREATE DATABASE wide")
-			databases := []string{"shop", "tenant", "wide"}
+			f.exec("CREATE DATABASE tenant", "CREATE DATABASE wide", "CREATE DATABASE split")
+			databases := []string{"shop", "tenant", "wide", "split"}
 			for _, database := range databases {
 				f.use(database)
 				f.exec("CREATE TABLE parent (id INT PRIMARY KEY)", "INSERT INTO parent VALUES (1)")
 			}
-			f.exec("CREATE TABLE child (id INT PRIMARY KEY, FOREIGN KEY (id) REFERENCES parent (id)) SHARD BY (id)")
+			for _, database := range []string{"wide", "split"} {
+				f.use(database)
+				f.exec("CREATE TABLE child (id INT PRIMARY KEY, FOREIGN KEY (id) REFERENCES parent (id)) SHARD BY (id)")
+			}
 
 			out, err := f.Try("keyspace", "set", "shop", "--trash-period", "0")
 			if err == nil || !strings.Contains(fmt.Sprint(out, err), "the cluster file sets it to 2d") {
