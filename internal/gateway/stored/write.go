@@ -398,7 +398,7 @@ func (w *writer) whereKey(values []datum) (string, error) {
 		case hasEmptyMember(&c.Type) && d.number != nil:
 			terms = append(terms, name+" = "+sql, "("+name+" | 0) = "+string(d.number))
 		// No comparison tells a DECIMAL in a document from a DOUBLE, but this statement might.
-		case w.isKeyless && c.Kind == value.KindJSON && contains(w.sql.Tree, isJSONTypeCall):
+		case w.isKeyless && c.Kind == value.KindJSON && asksTypeOfNumber(w.sql.Tree, d.data):
 			return "", refuse("JSON_TYPE in a write to table " + w.def.Name + ", which has no primary key")
 		case w.isKeyless && !d.isNull():
 			terms = append(terms, isIdenticalSQL(c, d, sql))
