@@ -86,7 +86,11 @@ func (b *fixture) programScript(t *testing.T, single string) {
 	for _, section := range sections[1:] {
 		lines := strings.Split(strings.ReplaceAll(section, "\n@"+b.flavor+" ", "\n"), "\n")
 		t.Run(lines[0], func(t *testing.T) {
-			isForOtherFlavor := strings.HasSuffix(lines[0], " on MySQL") && schema.IsMariaDB
+			otherFlavor := " on MariaDB"
+			if schema.IsMariaDB {
+				otherFlavor = " on MySQL"
+			}
+			isForOtherFlavor := strings.HasSuffix(lines[0], otherFlavor)
 			mustBeRefused := strings.HasPrefix(lines[0], "refused") && !isForOtherFlavor
 			isSkipped := func(line string) bool { return line == "" || strings.HasPrefix(line, "@m") }
 			if p.check(t, slices.DeleteFunc(lines[1:], isSkipped)) != mustBeRefused {

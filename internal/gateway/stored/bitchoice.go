@@ -14,36 +14,74 @@ import (
 // If an IF or CASE chooses a BIT column, MySQL sends the column's bytes even where the item is a
 // DECIMAL. The byte 49 then looks like the number 1.
 
-// choosesBit reports whether an item of a query may be such a choice.
-func (r *Runner) choosesBit(tree parse.Query, item parse.Expr) bool {
-	return !r.mariaDB && choosesColumn(item, func(name string) bool {
-		t := r.columnOf(tree, program.Ref{Use: program.Compared, Column: name})
-		return t == nil || t.Kind == value.KindBit
-	})
+// bitNames has the lowercase names that may denote a BIT somewhere in a query.
+type bitNames map[string]bool
+
+// mayBeBit reports whether an expression may pass the value of such a column on unchanged.
+func (names bitNames) mayBeBit(e parse.Expr) bool {
+	e = semantics.Unparen(e)
+	if results, _ := resultsOf(e); results != nil {
+		return slices.ContainsFunc(results, names.mayBeBit)
+	}
+	switch x := e.(type) {
+	case *parse.ColumnRef:
+		return names[strings.ToLower(x.Name.Name)]
+	case *parse.FuncCall:
+		computesNumber := slices.Contains([]string{"SUM", "AVG", "COUNT", "CAST", "CONVERT"}, x.Name)
+		return !computesNumber && slices.ContainsFunc(x.Args, names.mayBeBit)
+	case *parse.Subquery:
+		return contains(x, func(n parse.Node) bool {
+			query, ok := n.(*parse.SelectStmt)
+			return ok && slices.ContainsFunc(query.Items, func(item parse.SelectItem) bool {
+				return item.Star && len(names) > 0 || names.mayBeBit(item.Expr)
+			})
+		})
+	}
+	return false
 }
 
-func choosesColumn(item parse.Expr, matches func(name string) bool) bool {
-	results, passesOn := resultsOf(semantics.Unparen(item))
-	return passesOn && slices.ContainsFunc(results, func(e parse.Expr) bool {
-		if column, ok := semantics.Unparen(e).(*parse.ColumnRef); ok {
-			return matches(column.Name.Name)
+// isChoice reports whether an item may be such a choice.
+func (names bitNames) isChoice(item parse.SelectItem) bool {
+	_, passesOn := resultsOf(semantics.Unparen(item.Expr))
+	return passesOn && names.mayBeBit(item.Expr)
+}
+
+// addAliases adds the names that items give to a BIT. One alias can lead to another.
+func (names bitNames) addAliases(items []parse.SelectItem) {
+	for known := 0; known < len(names); {
+		known = len(names)
+		for _, item := range items {
+			// In a UNION, a NULL takes the type of the other queries.
+			literal, isLiteral := item.Expr.(*parse.Literal)
+			isNull := isLiteral && literal.Kind == parse.LitNull
+			if isNull || names.mayBeBit(item.Expr) {
+				names[strings.ToLower(item.Alias.Name)] = true
+			}
 		}
-		return choosesColumn(e, matches)
-	})
+	}
 }
 
-// hidesBitChoice reports whether a query or one of its views has such a choice as an item. If
-// editsItems is true, it ignores the outermost items, which the caller turns into numbers.
-func (r *Runner) hidesBitChoice(tree parse.Query, editsItems bool) bool {
+// findBits returns the names of BITs in a query and its views. It fails if one of them has such a
+// choice as an item. If editsItems is true, it ignores the outermost items, which the caller turns
+// into numbers.
+func (r *Runner) findBits(tree parse.Query, editsItems bool) (bitNames, error) {
 	var items []parse.SelectItem
-	bitNames, seen := map[string]bool{}, map[*catalog.Table]bool{}
+	var listed []parse.Ident // as in (SELECT ...) AS d (a, b)
+	names, seen := bitNames{}, map[*catalog.Table]bool{}
 	var visit func(parse.Node) bool
 	visit = func(n parse.Node) bool {
+		if with := semantics.WithOf(n); with != nil {
+			for _, cte := range with.CTEs {
+				listed = append(listed, cte.Columns...)
+			}
+		}
 		switch x := n.(type) {
 		case *parse.SelectStmt:
 			if isEdited := editsItems && n == parse.Node(tree); !isEdited {
 				items = append(items, x.Items...)
 			}
+		case *parse.Derived:
+			listed = append(listed, x.Columns...)
 		case *parse.TableRef:
 			def := r.tableNamed(x.Table)
 			if def == nil || seen[def] {
@@ -52,7 +90,7 @@ func (r *Runner) hidesBitChoice(tree parse.Query, editsItems bool) bool {
 			seen[def] = true
 			for i := range def.Columns {
 				if def.Columns[i].Kind == value.KindBit {
-					bitNames[strings.ToLower(def.Columns[i].Name)] = true
+					names[strings.ToLower(def.Columns[i].Name)] = true
 				}
 			}
 			if query := r.parseView(r.databaseOf(x.Table), def); query != nil {
@@ -62,15 +100,27 @@ func (r *Runner) hidesBitChoice(tree parse.Query, editsItems bool) bool {
 		return true
 	}
 	parse.Walk(tree, visit)
-	isBit := func(name string) bool { return bitNames[strings.ToLower(name)] }
-	// Inner queries come later, and can give a BIT column another name.
-	for _, item := range slices.Backward(items) {
-		if column, ok := item.Expr.(*parse.ColumnRef); ok && isBit(column.Name.Name) {
-			bitNames[strings.ToLower(item.Alias.Name)] = true
-		}
+	if len(names) == 0 {
+		return nil, nil
 	}
-	return slices.ContainsFunc(items, func(item parse.SelectItem) bool {
-		return !item.Star && choosesColumn(item.Expr, isBit)
+	for _, column := range listed {
+		names[strings.ToLower(column.Name)] = true
+	}
+	names.addAliases(items)
+	if slices.ContainsFunc(items, names.isChoice) {
+		return nil, refuse("a choice between a BIT and another number in a view or subquery")
+	}
+	return names, nil
+}
+
+// choosesUnknown reports whether an item is a choice of a column whose type is not in the catalog.
+func (r *Runner) choosesUnknown(tree parse.Query, item parse.Expr) bool {
+	results, passesOn := resultsOf(semantics.Unparen(item))
+	return passesOn && slices.ContainsFunc(results, func(e parse.Expr) bool {
+		if column, ok := semantics.Unparen(e).(*parse.ColumnRef); ok {
+			return r.columnOf(tree, program.Ref{Use: program.Compared, Column: column.Name.Name}) == nil
+		}
+		return r.choosesUnknown(tree, e)
 	})
 }
 

@@ -164,6 +164,9 @@ func (r *Runner) readRow(query *program.SQL, env environment, to []*catalog.Type
 	r.isInStrictWrite = r.isInStrictWrite || isStrict
 	raised := len(r.raised)
 	rows, err := r.read(reading{sql: sql, targets: toTypes(to...), maxRows: 1})
+	if r.mayFollowRows(err) && !ignores { // a strict server stops at the warning before the error
+		err = cmp.Or(r.strictError(r.raised[min(raised, len(r.raised)):]), err)
+	}
 	if err != nil {
 		return nil, err
 	}

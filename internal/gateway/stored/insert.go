@@ -135,7 +135,8 @@ func (ins *inserter) prepare() (err error) {
 		return err
 	}
 	hasConsecutiveIDs := ins.isPlain() && ins.increment == 1
-	ins.inBatches = hasConsecutiveIDs && !ins.isObserved && !ins.noticesBatches()
+	needsServersOrder := ins.isObserved || ins.hasBatchFailed
+	ins.inBatches = hasConsecutiveIDs && !needsServersOrder && !ins.noticesBatches()
 	if ins.findsConflicts() {
 		return ins.prepareForConflicts()
 	}
@@ -573,6 +574,10 @@ func (ins *inserter) flush() error {
 	}
 	ok, _, err := ins.insertStep(sql, rows...)
 	if err != nil {
+		precedesTriggers := len(rows) > 1 && ins.hasTriggers("AFTER", "INSERT")
+		if precedesTriggers && ins.mayFollowRows(err) {
+			ins.hasBatchFailed = true
+		}
 		return err
 	}
 	if ok.Affected == 0 { // IGNORE has skipped the only row

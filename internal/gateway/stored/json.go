@@ -3,9 +3,6 @@ package stored
 import (
 	"bytes"
 	"cmp"
-	"encoding/json"
-	"errors"
-	"io"
 	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
@@ -100,24 +97,4 @@ func callsJSONFunction(tree parse.Statement) bool {
 
 func constructsJSON(function string, _ int) bool {
 	return slices.Contains([]string{"JSON_OBJECT", "JSON_ARRAY", "JSON_ARRAYAGG", "JSON_OBJECTAGG"}, function)
-}
-
-func isJSONTypeCall(n parse.Node) bool {
-	f, ok := n.(*parse.FuncCall)
-	return ok && f.Name == "JSON_TYPE"
-}
-
-// asksTypeOfNumber reports whether a statement calls JSON_TYPE, and a document may have a number.
-func asksTypeOfNumber(tree parse.Statement, document []byte) bool {
-	if !contains(tree, isJSONTypeCall) {
-		return false
-	}
-	_, text, _ := bytes.Cut(document, []byte(";")) // it follows a list of types; see exact.PlainJSON
-	tokens := json.NewDecoder(bytes.NewReader(text))
-	for {
-		token, err := tokens.Token()
-		if _, isNumber := token.(float64); isNumber || err != nil {
-			return !errors.Is(err, io.EOF)
-		}
-	}
 }

@@ -151,10 +151,23 @@ func (w *writer) deleteRow(r *row) (isDeleted bool, _ error) {
 	if err == nil && ok.Affected == 0 && !w.ignores {
 		return false, w.errRowLost()
 	}
-	if err != nil || ok.Affected == 0 {
+	if err != nil {
 		return false, err
 	}
+	if ok.Affected == 0 {
+		return false, w.checkPresent(r)
+	}
 	return true, w.fire("AFTER", "DELETE", r)
+}
+
+// checkPresent follows a step that has changed nothing. It fails if the reason is that the step has
+// not found its row.
+func (w *writer) checkPresent(r *row) error {
+	now, err := w.lockAgain(r)
+	if err == nil && now == nil {
+		return w.errRowLost()
+	}
+	return err
 }
 
 func update(writers []*writer, x *parse.UpdateStmt) error {
@@ -209,6 +222,7 @@ func (w *writer) updateChange(x *parse.UpdateStmt, s selection, inTurn bool) (ch
 			own, columns = append(own, x.Set[i]), append(columns, column)
 		}
 	}
+	w.followsJoin, w.frozenTimes = !s.startsWith(w.target.Name), nil
 	w.needAssigned(columns)
 	c := change{writer: w}
 	// On a server, the order of the join decides whether another table gets the old value.
@@ -474,6 +488,9 @@ func (w *writer) updateRow(
 	if err := w.fireBefore(r); err != nil {
 		return false, false, err
 	}
+	if err := w.finishUpdateTime(r, columns); err != nil {
+		return false, false, err
+	}
 	where, err := w.whereRow(r.before)
 	if err != nil {
 		return false, false, err
@@ -507,6 +524,11 @@ func (w *writer) updateRow(
 	isLost := knowsMatched && matched == 0
 	if isLost && !w.ignores {
 		return false, false, w.errRowLost()
+	}
+	if matched == 0 && skippedFor == 0 {
+		if err := w.checkPresent(r); err != nil {
+			return false, false, err
+		}
 	}
 	isChanged = changed > 0
 	// MariaDB gives no warning for a duplicate key.

@@ -445,8 +445,12 @@ func (r *Runner) exactQuery(q reading, tree parse.Query, cols []wire.Column, sou
 		!slices.ContainsFunc(query.Items, func(item parse.SelectItem) bool { return item.Star })
 	hasOwnItems := listsItems && !query.Distinct && !q.isStored
 	hasDecimal := slices.ContainsFunc(sources, func(s source) bool { return s.typ.Kind == value.KindDecimal })
-	if hasDecimal && !r.mariaDB && r.hidesBitChoice(tree, listsItems) {
-		return nil, refuse("a choice between a BIT and another number in a view or subquery")
+	var bits bitNames
+	if hasDecimal && !r.mariaDB {
+		var err error
+		if bits, err = r.findBits(tree, listsItems); err != nil {
+			return nil, err
+		}
 	}
 	for i, s := range sources {
 		before, after := "", ""
@@ -462,7 +466,8 @@ func (r *Runner) exactQuery(q reading, tree parse.Query, cols []wire.Column, sou
 			}
 		}
 		isPlainDecimal := before == "" && s.typ.Kind == value.KindDecimal
-		if isPlainDecimal && listsItems && r.choosesBit(tree, query.Items[i].Expr) {
+		mayBeBytes := isPlainDecimal && listsItems && !r.mariaDB
+		if mayBeBytes && (bits.isChoice(query.Items[i]) || r.choosesUnknown(tree, query.Items[i].Expr)) {
 			before, after = "(", ") + 0"
 		}
 		if before != "" {

@@ -1,6 +1,7 @@
 package stored
 
 import (
+	"cmp"
 	"slices"
 	"strconv"
 	"strings"
@@ -24,6 +25,22 @@ type selection struct {
 func (s selection) isJoin() bool {
 	_, isTable := s.from[0].(*parse.TableRef)
 	return len(s.from) > 1 || !isTable
+}
+
+// startsWith reports whether the first table of the statement has a name or alias.
+func (s selection) startsWith(name string) (isFirst bool) {
+	isFound := false
+	parse.Walk(s.from[0], func(n parse.Node) bool {
+		switch x := n.(type) {
+		case *parse.TableRef:
+			isFirst = isFirst || !isFound && strings.EqualFold(cmp.Or(x.Alias.Name, x.Table.Name.Name), name)
+			isFound = true
+		case *parse.Derived:
+			isFound = true
+		}
+		return !isFound
+	})
+	return isFirst || !s.isJoin()
 }
 
 // change is what an UPDATE or DELETE does to one of its tables.

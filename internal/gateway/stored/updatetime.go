@@ -4,12 +4,17 @@ import (
 	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/program"
 )
 
 // A server sets a column with ON UPDATE CURRENT_TIMESTAMP before it runs the BEFORE triggers. MySQL
 // does so only if the statement's own assignments change the row, whatever the triggers do later.
 // MariaDB always does, but stores the row only if another column has changed after the triggers.
+//
+// Each flavor has an exception. In a table that it changes after the join, MySQL sets the column
+// after the triggers, and overrides them. MariaDB stops setting it for the rest of an UPDATE once a
+// trigger has assigned it.
 
 // timedColumns returns the columns with ON UPDATE that nothing has assigned in a row.
 func (w *writer) timedColumns(r *row) (columns []int) {
@@ -39,8 +44,11 @@ func (w *writer) usesNew(timing, event string, matches func(column int) bool) bo
 // beginUpdateTime must follow the statement's assignments. It sets row.getsUpdateTime, and gives
 // the row the time if a trigger needs it.
 func (w *writer) beginUpdateTime(r *row) (err error) {
+	for _, column := range w.frozenTimes {
+		r.assign(column, r.before[column])
+	}
 	r.getsUpdateTime = w.mariaDB
-	if w.decidesUpdateTime() {
+	if w.decidesUpdateTime() && !w.followsJoin {
 		r.getsUpdateTime, err = w.differs(r)
 	}
 	if err != nil || !r.getsUpdateTime {
@@ -51,22 +59,53 @@ func (w *writer) beginUpdateTime(r *row) (err error) {
 		if !w.usesNew("BEFORE", "UPDATE", isColumn) && !w.usesNew("AFTER", "UPDATE", isColumn) {
 			continue
 		}
-		c := &w.def.Columns[column]
-		query, err := w.derive(w.sql, "SELECT "+c.OnUpdate)
-		if err != nil {
+		if err := w.setUpdateTime(r, column); err != nil {
 			return err
 		}
-		if r.after[column], err = w.evaluate(query, environment{}, &c.Type); err != nil {
-			return err
+	}
+	return nil
+}
+
+func (w *writer) setUpdateTime(r *row, column int) error {
+	c := &w.def.Columns[column]
+	query, err := w.derive(w.sql, "SELECT "+c.OnUpdate)
+	if err != nil {
+		return err
+	}
+	r.after[column], err = w.evaluate(query, environment{}, &c.Type)
+	r.after[column].typ = &c.Type
+	return err
+}
+
+// finishUpdateTime must follow the BEFORE triggers, and applies the exceptions to the columns that
+// they have assigned. assigned has the columns that the statement sets.
+func (w *writer) finishUpdateTime(r *row, assigned []int) error {
+	_, isUpdate := w.sql.Tree.(*parse.UpdateStmt)
+	for column, isFromTrigger := range r.isFromTrigger {
+		isTimed := w.def.Columns[column].OnUpdate != "" && !slices.Contains(assigned, column)
+		switch {
+		case !isUpdate || !isTimed || !isFromTrigger:
+		case w.mariaDB:
+			if !slices.Contains(w.frozenTimes, column) {
+				w.frozenTimes = append(w.frozenTimes, column)
+			}
+		case w.followsJoin:
+			isChanged, err := w.differs(r)
+			if err == nil && isChanged {
+				err = w.setUpdateTime(r, column)
+			}
+			if err != nil {
+				return err
+			}
 		}
-		r.after[column].typ = &c.Type
 	}
 	return nil
 }
 
 // updateTimeSQL returns the assignments that keep MySQL from deciding by the values of triggers.
 func (w *writer) updateTimeSQL(r *row) (assignments []string) {
-	if w.mariaDB || !slices.Contains(r.isFromTrigger, true) {
+	decidesAfterTriggers := w.mariaDB || w.followsJoin
+	if decidesAfterTriggers || !slices.Contains(r.isFromTrigger, true) {
 		return nil
 	}
 	for _, column := range w.timedColumns(r) {

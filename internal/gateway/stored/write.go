@@ -80,10 +80,17 @@ type writer struct {
 	auto         int // the AUTO_INCREMENT column of an INSERT, or -1
 	// isNeeded is true for the columns whose values the gateway must know.
 	isNeeded []bool
+	// followsJoin is true for any table of an UPDATE but the first. A server changes it after the
+	// join.
+	followsJoin bool
+	// frozenTimes has the columns with ON UPDATE that MariaDB no longer sets; see updatetime.go.
+	frozenTimes []int
 	// returned is nil unless the statement has RETURNING.
 	returned *returning
 	// ids outlasts an attempt of the write; see reserveIDs.
 	ids reservation
+	// hasBatchFailed is true if several rows of an INSERT have failed before their AFTER triggers.
+	hasBatchFailed bool
 	// The writers of a statement share the totals.
 	*totals
 }
@@ -147,7 +154,7 @@ func (r *Runner) write(st Statement, op *plan.Interpret) (wire.OK, error) {
 	}
 	r.isInStrictWrite = r.isInStrictWrite || w.isStrict && !r.mariaDB
 	earlierID := r.session.Last().InsertID
-	err = r.atomically(true, func() error {
+	err = w.withFirstError(func() error {
 		*sums = totals{}
 		w.returned.reset()
 		var err error
@@ -172,6 +179,22 @@ func (r *Runner) write(st Statement, op *plan.Interpret) (wire.OK, error) {
 		return wire.OK{}, w.returned.send(st.Sink)
 	}
 	return ok, nil
+}
+
+// withFirstError runs the write as one statement. If a batch of rows fails, a server may have failed
+// earlier, in the trigger of one of them. The write is then repeated one row at a time.
+func (w *writer) withFirstError(run func() error) error {
+	lastingWrites, last, raised := w.lastingWrites, w.session.Last(), slices.Clone(w.raised)
+	wasInTransaction := w.back.Tx.Open()
+	err := w.atomically(true, run)
+	keepsTransaction := !wasInTransaction || w.back.Tx.Open()
+	isUndone := w.atomicDepth == 0 && w.lastingWrites == lastingWrites && keepsTransaction
+	if !w.hasBatchFailed || !isUndone || !w.mayFollowRows(err) {
+		return err
+	}
+	w.session.SetLast(last)
+	w.raised = raised
+	return w.atomically(true, run)
 }
 
 // eventsOf returns the events whose triggers a write can fire.
@@ -397,9 +420,11 @@ func (w *writer) whereKey(values []datum) (string, error) {
 			terms = append(terms, name+" IS NULL")
 		case hasEmptyMember(&c.Type) && d.number != nil:
 			terms = append(terms, name+" = "+sql, "("+name+" | 0) = "+string(d.number))
-		// No comparison tells a DECIMAL in a document from a DOUBLE, but this statement might.
-		case w.isKeyless && c.Kind == value.KindJSON && asksTypeOfNumber(w.sql.Tree, d.data):
-			return "", refuse("JSON_TYPE in a write to table " + w.def.Name + ", which has no primary key")
+		case w.isKeyless && !d.isNull() && c.Kind == value.KindJSON:
+			if sql, err = exact.SameJSON(name, d.data); err != nil {
+				return "", err
+			}
+			terms = append(terms, sql)
 		case w.isKeyless && !d.isNull():
 			terms = append(terms, isIdenticalSQL(c, d, sql))
 		default:
@@ -410,7 +435,7 @@ func (w *writer) whereKey(values []datum) (string, error) {
 }
 
 // isIdenticalSQL returns the condition that a column has exactly the value d, whose literal is sql.
-// A plain comparison would also accept 'A' for 'a', and 1.0 for 1 in JSON.
+// A plain comparison would also accept 'A' for 'a'.
 func isIdenticalSQL(c *catalog.Column, d datum, sql string) string {
 	name := value.Ident(c.Name)
 	switch {
@@ -421,8 +446,6 @@ func isIdenticalSQL(c *catalog.Column, d datum, sql string) string {
 		return name + " = " + sql + " AND " + sameBytes
 	case isFloating(&c.Type) && strings.Trim(string(d.data), "-0.") == "": // ATAN2 tells -0 from 0
 		return name + " = 0 AND ATAN2(" + name + ", -1) = ATAN2(" + sql + ", -1)"
-	case c.Kind == value.KindJSON: // a date and a string can have the same text
-		return name + " = " + sql + " AND CAST(" + name + " AS BINARY) = CAST(" + sql + " AS BINARY)"
 	case !exact.Comparable(d.data, &c.Type):
 		return "CAST(" + name + " AS BINARY) = CAST(" + sql + " AS BINARY)"
 	}

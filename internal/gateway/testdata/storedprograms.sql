@@ -4,6 +4,8 @@ CREATE TABLE u (id INT PRIMARY KEY, k INT NOT NULL, s VARCHAR(9)) /*!999999 SHAR
 CREATE TABLE v (id INT PRIMARY KEY) /*!999999 SHARD BY (id) */
 CREATE TABLE odd (id INT PRIMARY KEY, n INT UNIQUE, b BINARY(3) DEFAULT x'00ff80', f FLOAT NOT NULL DEFAULT 1.2345678, s VARCHAR(3) CHARACTER SET utf8mb4 DEFAULT '😀', at TIMESTAMP NOT NULL) /*!999999 SHARD BY (id) */
 CREATE TABLE timed (id INT PRIMARY KEY, k INT, s VARCHAR(3) CHARACTER SET latin1, e ENUM('a', 'b') NOT NULL, d DATE, at TIMESTAMP NOT NULL DEFAULT CURRENT_TIMESTAMP ON UPDATE CURRENT_TIMESTAMP) /*!999999 SHARD BY (id) */
+CREATE TABLE flag (id INT PRIMARY KEY, k INT, b BIT(8)) /*!999999 SHARD BY (id) */
+INSERT INTO flag VALUES (1, 1, 49)
 INSERT INTO timed (id, k, s) VALUES (1, 1, 'é'), (2, 1, 'é'), (3, 1, 'é'), (4, 1, 'é')
 INSERT INTO t VALUES (1, 1, 65, '["é"]', '2020-02-29'), (4, 2, 1023, 'null', NULL), (6, 2, NULL, NULL, NULL)
 INSERT INTO u VALUES (1, 1, 'a'), (4, 4, 'b')
@@ -385,3 +387,57 @@ CALL p('2020-01-01', 'abc', 'a')
 SET sql_mode = ''; CREATE VIEW w AS SELECT id, IF(id = 6, 5, b) AS x FROM t
 SET sql_mode = ''; CREATE PROCEDURE p() BEGIN DECLARE n INT; SELECT x INTO n FROM w WHERE id = 6; SET @a = n; END
 CALL p()
+
+@section refused choice of a renamed BIT on MySQL
+SET sql_mode = ''; CREATE PROCEDURE p() BEGIN DECLARE n INT; SELECT x INTO n FROM (SELECT i, IF(i = 6, 5, c) AS x FROM (SELECT id AS i, (b) AS c FROM flag) d) e WHERE i = 1; SET @a = n; END
+CALL p()
+
+@section refused choice of a BIT from a list of names on MySQL
+SET sql_mode = ''; CREATE PROCEDURE p() BEGIN DECLARE n INT; WITH d (i, c) AS (SELECT id, b FROM flag), e AS (SELECT i, IF(i = 6, 5, c) AS x FROM d) SELECT x INTO n FROM e WHERE i = 1; SET @a = n; END
+CALL p()
+
+@section a choice of a BIT from an expression
+SET sql_mode = ''; CREATE PROCEDURE p() BEGIN DECLARE m, n INT; SELECT IF(MAX(id) = 6, 5, MAX(b)) INTO m FROM flag WHERE id = 1; SELECT IF(id = 6, 5, k) INTO n FROM (SELECT id, b AS k FROM flag) d WHERE id = 1; SET @a = m, @b = n; END
+CALL p()
+
+@section a variable as the order of a write
+SET sql_mode = ''; CREATE TRIGGER g BEFORE DELETE ON t FOR EACH ROW INSERT INTO v VALUES (OLD.id + 1)
+SET sql_mode = ''; CREATE PROCEDURE p(n INT, d DECIMAL(3)) BEGIN SELECT id FROM t ORDER BY n DESC, (d) DESC, id; DELETE FROM t ORDER BY n DESC, id LIMIT 1; END
+CALL p(1, 1)
+SET @i = 1
+DELETE FROM t ORDER BY @i DESC, id LIMIT 1
+
+@section refused placeholder as the order of a write on MariaDB
+SET sql_mode = ''; CREATE TRIGGER g BEFORE DELETE ON t FOR EACH ROW INSERT INTO v VALUES (OLD.id + 1)
+SET @i = 1
+PREPARE s FROM 'DELETE FROM t ORDER BY ? DESC, id LIMIT 1'
+EXECUTE s USING @i
+
+@section the time of an update after a trigger has assigned it
+SET sql_mode = ''; CREATE TRIGGER g1 BEFORE UPDATE ON timed FOR EACH ROW BEGIN SET @trace = CONCAT_WS(' ', @trace, NEW.at, (SELECT COUNT(*) FROM u)); IF OLD.id = 2 THEN SET NEW.at = '2001-01-01'; END IF; END
+SET sql_mode = ''; CREATE TRIGGER g2 AFTER UPDATE ON timed FOR EACH ROW SET @trace = CONCAT_WS(' ', @trace, NEW.at)
+UPDATE timed SET k = 5 ORDER BY id
+SET timestamp = 1710000000
+INSERT INTO timed (id, e) VALUES (1, 'a'), (2, 'a'), (4, 'a') ON DUPLICATE KEY UPDATE k = 9
+SET timestamp = 1720000000
+UPDATE timed STRAIGHT_JOIN u ON u.id = 1 SET timed.k = 3
+SET timestamp = 1730000000
+UPDATE u STRAIGHT_JOIN timed ON u.k = 1 SET timed.k = 4
+
+@section the time of an update in a later table of a join
+SET sql_mode = ''; CREATE TRIGGER g1 BEFORE UPDATE ON timed FOR EACH ROW BEGIN SET @trace = CONCAT_WS(' ', @trace, NEW.at, (SELECT COUNT(*) FROM t)); SET NEW.k = OLD.k + (OLD.id = 1); END
+SET sql_mode = ''; CREATE TRIGGER g2 AFTER UPDATE ON timed FOR EACH ROW SET @trace = CONCAT_WS(' ', @trace, NEW.at)
+UPDATE u STRAIGHT_JOIN timed ON timed.id = u.id SET timed.k = u.k
+SET timestamp = 1710000000
+UPDATE timed STRAIGHT_JOIN u ON timed.id = u.id SET timed.k = u.k + 1
+
+@section a warning before the error of an expression
+SET sql_mode = 'TRADITIONAL'; CREATE PROCEDURE p() BEGIN DECLARE n BIGINT DEFAULT (1e30 DIV 12); SET @b = (SELECT COUNT(*) FROM t); END
+CALL p()
+
+@section a trigger that fails before a later duplicate
+SET sql_mode = ''; CREATE TRIGGER g AFTER INSERT ON u FOR EACH ROW INSERT INTO v VALUES (NULLIF(NEW.k, 0))
+INSERT INTO u VALUES (2, 2, ''), (6, 0, ''), (1, 3, '')
+BEGIN
+INSERT INTO u VALUES (2, 2, ''), (6, 0, ''), (1, 3, '')
+INSERT INTO u VALUES (2, 2, ''), (1, 3, ''), (6, 0, '')

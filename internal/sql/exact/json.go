@@ -2,6 +2,7 @@ package exact
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/base64"
 	"encoding/json"
 	"errors"
@@ -46,6 +47,57 @@ func appendJSON(dst, v []byte) ([]byte, error) {
 	if text, ok := PlainJSON(v); ok {
 		return appendCast(dst, text, "JSON"), nil
 	}
+	root, err := decodeJSON(v)
+	if err != nil {
+		return nil, err
+	}
+	dst, err = root.appendSQL(append(dst, "CAST("...))
+	return append(dst, " AS JSON)"...), err
+}
+
+// SameJSON returns the condition that a column has exactly the document v, a result of Select. A
+// comparison would not tell a DECIMAL from a DOUBLE, and the text would not tell a date from a
+// string. Unlike Select, the condition has no subquery. It fails if v is malformed.
+func SameJSON(column string, v []byte) (string, error) {
+	root, err := decodeJSON(v)
+	if err != nil {
+		return "", err
+	}
+	literal, err := appendJSON(nil, v)
+	if err != nil {
+		return "", err
+	}
+	sql := fmt.Appendf(nil, "%[1]s = %[2]s AND CAST(%[1]s AS BINARY) = CAST(%[2]s AS BINARY)", column, literal)
+	var calls, types []byte
+	root.eachScalar("$", func(path string, n *jsonNode) {
+		if _, isNumber := n.token.(json.Number); isNumber || n.sqlType != "" {
+			calls = fmt.Appendf(calls, ", JSON_TYPE(JSON_EXTRACT(%s, %s))", column, appendUTF8(nil, []byte(path)))
+			types = append(types, cmp.Or(n.sqlType, "INTEGER")...)
+		}
+	})
+	if calls != nil {
+		sql = fmt.Appendf(sql, " AND CAST(CONCAT(%s) AS BINARY) = x'%x'", calls[len(", "):], types)
+	}
+	return string(sql), nil
+}
+
+// eachScalar visits the scalars within the value at a JSON path, and any empty containers.
+func (n *jsonNode) eachScalar(path string, visit func(path string, scalar *jsonNode)) {
+	if n.children == nil {
+		visit(path, n)
+	}
+	for i, c := range n.children {
+		if n.token == json.Delim('[') {
+			c.eachScalar(fmt.Sprintf("%s[%d]", path, i), visit)
+			continue
+		}
+		key, _ := json.Marshal(c.key) // it cannot fail for a string
+		c.eachScalar(path+"."+string(key), visit)
+	}
+}
+
+// decodeJSON returns the document that selectJSON has encoded as v.
+func decodeJSON(v []byte) (*jsonNode, error) {
 	head, text, _ := bytes.Cut(v, []byte{';'})
 	var types map[int]string
 	if err := json.Unmarshal(head, &types); err != nil {
@@ -63,8 +115,7 @@ func appendJSON(dst, v []byte) ([]byte, error) {
 	for i, n := range numbered {
 		n.sqlType = types[i+1]
 	}
-	dst, err = root.appendSQL(append(dst, "CAST("...))
-	return append(dst, " AS JSON)"...), err
+	return root, nil
 }
 
 // appendCast appends an expression that converts text to an SQL type.

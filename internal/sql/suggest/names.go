@@ -6,6 +6,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
 
 // names has the objects of one database that a statement names, in the order of its text.
@@ -36,7 +37,7 @@ func namesIn(db *catalog.Database, tree parse.Statement) (out names) {
 		}
 	}
 	parse.Walk(tree, func(n parse.Node) bool {
-		if with := withOf(n); with != nil {
+		if with := semantics.WithOf(n); with != nil {
 			scopes = append(scopes, withScope{with, n.Range().End})
 		}
 		switch n := n.(type) {
@@ -83,24 +84,4 @@ func (s withScope) hides(name parse.TableName) bool {
 	return name.Schema.Name == "" && name.Start < s.end && slices.ContainsFunc(s.with.CTEs, func(c parse.CTE) bool {
 		return c.Name.Name == name.Name.Name && (s.with.Recursive || name.Start >= c.End)
 	})
-}
-
-func withOf(n parse.Node) *parse.With {
-	switch n := n.(type) {
-	case *parse.SelectStmt:
-		return n.With
-	case *parse.SetOpStmt:
-		return n.With
-	case *parse.ParenQuery:
-		return n.With
-	case *parse.TableStmt:
-		return n.With
-	case *parse.ValuesStmt:
-		return n.With
-	case *parse.UpdateStmt:
-		return n.With
-	case *parse.DeleteStmt:
-		return n.With
-	}
-	return nil
 }
