@@ -120,6 +120,12 @@ func unchanged(d datum, t *catalog.Type, dialect variables.Dialect) (_ datum, ok
 	case t.Kind == value.KindString:
 		ok = isText(from) && holdsString(t, d)
 	case t.Kind == value.KindEnum:
+		// A server copies even the error value from a field of the same type.
+		isSameType := from.Kind == t.Kind && from.Collation == t.Collation && slices.Equal(from.Values, t.Values)
+		if d.isField && isSameType {
+			out.number = d.number
+			return out, true
+		}
 		ok = isText(from) && isUnicode(d) && slices.Contains(t.Values, string(d.data))
 	case t.Base == "varbinary":
 		ok = from.Kind == value.KindBytes && len(d.data) <= t.Length

@@ -131,6 +131,9 @@ func (ins *inserter) prepare() (err error) {
 			ins.needKey()
 		}
 	}
+	if err := ins.resolveIntervals(); err != nil {
+		return err
+	}
 	if err := ins.checkDefaults(); err != nil {
 		return err
 	}
@@ -141,6 +144,32 @@ func (ins *inserter) prepare() (err error) {
 		return ins.prepareForConflicts()
 	}
 	return nil
+}
+
+// resolveIntervals raises the warnings with which MariaDB starts a statement, if code can see their
+// order. It evaluates the constant operand of an INTERVAL early, to learn the precision of the sum.
+func (ins *inserter) resolveIntervals() error {
+	if !ins.mariaDB || !ins.isObserved || ins.hasEffects() {
+		return nil
+	}
+	var pieces []any
+	for _, r := range ins.x.Rows {
+		for _, e := range r.Values {
+			if contains(e, addsInterval) && !ins.namesOwnColumn(e) {
+				pieces = append(pieces, ", ", e.Range())
+			}
+		}
+	}
+	if pieces == nil {
+		return nil
+	}
+	pieces[0] = "SELECT "
+	query, err := ins.derive(ins.sql, append(pieces, " LIMIT 0")...)
+	if err != nil {
+		return err
+	}
+	defer ins.session.SetLast(ins.session.Last())
+	return ins.run(Step{SQL: query.Text}).Err
 }
 
 // checkDefaults reports the columns that get no value, where MariaDB does so before the first row.

@@ -110,6 +110,11 @@ func (d datum) literal(use program.Use, column *catalog.Type, mariaDB bool) (sql
 		if t.Kind != value.KindString && asNumber {
 			return d.memberNumber()
 		}
+		// An expression can yield malformed text, for which no literal of its character set exists.
+		becomesBytes := use == program.Stored && column != nil && column.Kind == value.KindBytes
+		if becomesBytes && d.charset == t.Charset && !utf8.Valid(d.data) {
+			return d.hex("_binary"), true, nil
+		}
 		agreesWithColumn := column != nil && (column.Collation == t.Collation || !hasCollation(column))
 		adoptsColumn := use == program.Compared && agreesWithColumn
 		return d.stringSQL(), use == program.Stored || use == program.Operand || adoptsColumn, nil
