@@ -99,6 +99,8 @@ func (d datum) literal(use program.Use, column *catalog.Type, mariaDB bool) (sql
 	switch {
 	case use == program.Count:
 		return d.rowCount(), true, nil
+	case d.isNull() && use == program.Compared && collationsDiffer(t, column): // the mix can be illegal
+		return "NULL", false, nil
 	case d.isNull() && (isPlain || t == nil):
 		return "NULL", true, nil
 	case t == nil:
@@ -109,11 +111,6 @@ func (d datum) literal(use program.Use, column *catalog.Type, mariaDB bool) (sql
 	case isText(t):
 		if t.Kind != value.KindString && asNumber {
 			return d.memberNumber()
-		}
-		// An expression can yield malformed text, for which no literal of its character set exists.
-		becomesBytes := use == program.Stored && column != nil && column.Kind == value.KindBytes
-		if becomesBytes && d.charset == t.Charset && !utf8.Valid(d.data) {
-			return d.hex("_binary"), true, nil
 		}
 		agreesWithColumn := column != nil && (column.Collation == t.Collation || !hasCollation(column))
 		adoptsColumn := use == program.Compared && agreesWithColumn
@@ -139,6 +136,14 @@ func (d datum) literal(use program.Use, column *catalog.Type, mariaDB bool) (sql
 		sql = "CAST(" + d.hex("_binary") + " AS BINARY)"
 	}
 	return sql, true, err
+}
+
+// collationsDiffer reports whether two types, which may be nil, are strings of two collations.
+func collationsDiffer(a, b *catalog.Type) bool {
+	if a == nil || b == nil {
+		return false
+	}
+	return isText(a) && isText(b) && a.Collation != b.Collation
 }
 
 func hasCollation(t *catalog.Type) bool { return isText(t) || t.Kind == value.KindJSON }

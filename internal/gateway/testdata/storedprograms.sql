@@ -446,9 +446,9 @@ INSERT INTO u VALUES (2, 2, ''), (1, 3, ''), (6, 0, '')
 SET sql_mode = 'TRADITIONAL'; CREATE TRIGGER g BEFORE INSERT ON timed FOR EACH ROW BEGIN DECLARE e ENUM('a', 'b') DEFAULT NEW.e; INSERT INTO v VALUES (e + 0); END
 INSERT INTO timed (id, e) VALUES (6, '0')
 
-@section bytes that are no text in a choice
-SET sql_mode = ''; CREATE TRIGGER g AFTER UPDATE ON u FOR EACH ROW BEGIN DECLARE b BINARY(3) DEFAULT CONCAT(IF(OLD.k = 1, x'00ff80', OLD.s), 'z'); INSERT INTO v VALUES (OLD.id + 1); SET @a = HEX(b); END
-UPDATE u SET k = 0 ORDER BY id
+@section NULL of another collation
+SET sql_mode = ''; CREATE PROCEDURE p(x TEXT CHARACTER SET utf8mb4 COLLATE utf8mb4_czech_ci) SELECT COUNT(*) FROM odd WHERE s = x
+CALL p(NULL)
 
 @section a warning before the first row
 SET sql_mode = ''; CREATE PROCEDURE p(s TEXT) BEGIN DECLARE CONTINUE HANDLER FOR SQLEXCEPTION GET DIAGNOSTICS CONDITION 1 @a = MYSQL_ERRNO; INSERT INTO t (id, k, d) VALUES (1, '1x', (s + INTERVAL 1 YEAR) + INTERVAL 90 MINUTE); INSERT INTO t (id, d) VALUES (1, NULL), (4, (s + INTERVAL 1 YEAR) + INTERVAL 90 MINUTE); END

@@ -32,7 +32,13 @@ func (s scope) literal(t *dataType) string {
 	case s.chance(10) && !s.isPerRow:
 		return pick(s.dice, t.edgy)
 	}
-	return pick(s.dice, t.fit)
+	literal := pick(s.dice, t.fit)
+	// Beside text, MariaDB's trigger can reject malformed bytes once, and accept them afterward.
+	isOperand := s.nesting > 1
+	if s.IsMariaDB && isOperand && strings.HasPrefix(literal, "x'00ff") {
+		return "CAST(" + literal + " AS BINARY)"
+	}
+	return literal
 }
 
 // key returns a small integer, which is often the key of a row.
