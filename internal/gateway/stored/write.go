@@ -181,8 +181,8 @@ func (r *Runner) write(st Statement, op *plan.Interpret) (wire.OK, error) {
 	return ok, nil
 }
 
-// withFirstError runs the write as one statement. If a batch of rows fails, a server may have failed
-// earlier, in the trigger of one of them. The write is then repeated one row at a time.
+// withFirstError runs the write as one statement. If a batch of rows fails, a server may have
+// failed earlier, in the trigger of one of them. The write is then repeated one row at a time.
 func (w *writer) withFirstError(run func() error) error {
 	lastingWrites, last, raised := w.lastingWrites, w.session.Last(), slices.Clone(w.raised)
 	wasInTransaction := w.back.Tx.Open()
