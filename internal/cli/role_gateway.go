@@ -40,6 +40,8 @@ func (a *app) gatewayCommand() *cobra.Command {
 		f.Var(newSizeValue(&cfg.MaxPacket), "max-packet", "maximum size of a command or row, like max_allowed_packet")
 		f.IntVar(&cfg.MergeRows, "merge-rows", cfg.MergeRows,
 			"maximum number of rows that a cross-shard statement may hold in memory")
+		f.Var(newSizeValue(&cfg.TempBytes), "temp-bytes",
+			"maximum size of all temporary files, of which one session may use half")
 		f.Var(newSizeValue(&cfg.MergeBytes), "merge-bytes",
 			"maximum size of the row data that a cross-shard statement may hold in memory")
 		f.IntVar(&cfg.GatherRows, "gather-rows", cfg.GatherRows,

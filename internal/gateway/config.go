@@ -53,6 +53,8 @@ type Config struct {
 	MaxPacket int
 	// MergeRows and MergeBytes limit the results that a multi-shard statement may keep in memory.
 	MergeRows, MergeBytes int
+	// TempBytes limits the temporary files of all sessions; see spill.Quota.
+	TempBytes int
 	// GatherRows and GatherBytes limit what one statement may copy into temporary tables. With
 	// 0, only the disk of the server limits that.
 	// GatherConcurrency limits the statements outside transactions that do so at once.
@@ -135,7 +137,7 @@ func DefaultConfig() Config {
 		Listen: "127.0.0.1:15306", HTTP: "127.0.0.1:15001",
 		Etcd: []string{"http://127.0.0.1:15379"}, Prefix: "/pelorus",
 		MaxConnections: 10_000, PoolSize: 300, PoolWait: 10 * time.Second, PoolIdle: time.Minute,
-		MaxPacket: 64 << 20, MergeRows: 1_000_000, MergeBytes: 256 << 20,
+		MaxPacket: 64 << 20, MergeRows: 1_000_000, MergeBytes: 256 << 20, TempBytes: 32 << 30,
 		GatherConcurrency: 64, TopologyShare: 64 << 20, KeyLocations: 2_000_000,
 		WaitPrimary: 10 * time.Second, BufferStatements: 5000, BufferBytes: 64 << 20, WriteTimeout: time.Minute,
 		IdleTimeout: 8 * time.Hour, DrainTime: 5 * time.Second, StallTimeout: 10 * time.Second,
@@ -161,6 +163,7 @@ func (c *Config) Validate() error {
 		{"max-packet", c.MaxPacket, 64 << 10, 1 << 30},
 		{"merge-rows", c.MergeRows, 1, 1 << 30},
 		{"merge-bytes", c.MergeBytes, 1 << 20, 1 << 40},
+		{"temp-bytes", c.TempBytes, 1 << 20, 1 << 44},
 		{"gather-rows", c.GatherRows, 0, 1 << 36},
 		{"gather-bytes", c.GatherBytes, 0, 1 << 44},
 		{"gather-concurrency", c.GatherConcurrency, 1, 10_000},

@@ -445,6 +445,7 @@ func (g *gateway) initShared(ctx context.Context) error {
 				Wait: g.cfg.PoolWait,
 			}, g.reg),
 			HotKeys: g.hotKeys, ReadLocks: new(readlock.Registry), Locations: g.newLocations(),
+			Disk:   budget.New(int64(g.cfg.TempBytes), 0),
 			Memory: g.memory, BufferLimiter: g.buffer, WaitPrimary: g.cfg.WaitPrimary, MariaDB: mariaDB, Log: g.log,
 		},
 		Targets: g.targets, Schemas: g.schemas, Cutovers: &g.schemas.Cutovers, Plans: plans, Scopes: route.NewScopes(),

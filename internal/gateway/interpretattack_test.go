@@ -32,6 +32,9 @@ func TestStoredCodeAttacks(t *testing.T) {
 		b.newUser(t, "rogue", "ALL ON den.*", "ALL ON near.*", "EXECUTE, CREATE TEMPORARY TABLES ON bank.*",
 			"SELECT, INSERT, UPDATE, DELETE ON bank.till", "INSERT, UPDATE ON bank.blind")
 		t.Run("overflow", b.overflowHidesValues)
+		t.Run("messages", b.onlySafeMessagesAreShown)
+		t.Run("disk", b.cursorFilesAreBounded)
+		t.Run("dynamic definitions", b.dynamicDefinitionsSeeAllShards)
 		t.Run("hidden variables", b.hiddenVariablesStaySecret)
 		t.Run("caller's privileges", b.definerLacksCallersPrivileges)
 		t.Run("view", b.viewKeepsItsDefiner)
@@ -74,6 +77,66 @@ func (b *fixture) overflowHidesValues(t *testing.T) {
 	c := b.login(t, "rogue", "bank")
 	expectAll(t, c, "1690 CALL fails"+largest, "CALL reports"+largest, "1644 CALL renames"+largest)
 	expectNoSecret(t, c, "CALL fails"+largest, "CALL reports"+largest, "CALL renames"+largest, "CALL warns"+largest)
+}
+
+func (b *fixture) onlySafeMessagesAreShown(t *testing.T) {
+	const masked = "is not shown"
+	root, c := connect(t, b.addr, "bank"), b.login(t, "rogue", "bank")
+	expectAll(t, root,
+		"CREATE PROCEDURE objects() SIGNAL SQLSTATE '45001' SET MYSQL_ERRNO = 1690, MESSAGE_TEXT = 'mine'")
+	for i, test := range []struct{ sql, number, text string }{
+		{"SET p = EXP(p)", "1690", masked},
+		{"CASE EXP(p) WHEN 1 THEN DO 1; END CASE", "1690", masked},
+		{"SELECT ExtractValue('<a/>', CONCAT('[[', p))", "1105", masked},
+		{"INSERT INTO vault VALUES (1, p, '')", "1062", "Duplicate entry '1'"},
+		{"UPDATE vault SET word = REPEAT(p, 9) WHERE id = 1", "1406", "too long for column 'word'"},
+		{"SIGNAL SQLSTATE '22003' SET MYSQL_ERRNO = 1690, MESSAGE_TEXT = 'mine'", "1690", "mine"},
+		{"CALL objects()", "1690", "mine"},
+	} {
+		name := fmt.Sprintf("says%d()", i)
+		expectAll(t, root, "CREATE PROCEDURE "+name+" BEGIN DECLARE p bigint; SELECT MAX(pin) INTO p FROM vault; "+
+			test.sql+"; END")
+		expectAll(t, c, test.number+" CALL "+name)
+		if got := runLine(c, "SHOW WARNINGS"); !strings.Contains(got, test.text) {
+			t.Errorf("%s: got %s, want %q", test.sql, got, test.text)
+		}
+		expectNoSecret(t, c, "CALL "+name)
+		if got := runLine(root, "CALL "+name) + runLine(root, "SHOW WARNINGS"); strings.Contains(got, masked) {
+			t.Errorf("%s: the definer got %s", test.sql, got)
+		}
+	}
+}
+
+func (b *fixture) cursorFilesAreBounded(t *testing.T) {
+	c := connect(t, b.peerWith(t, func(c *Config) { c.TempBytes = 16 << 20 }).addr, "den")
+	const cursor = " CURSOR FOR SELECT REPEAT('x', 3000000) FROM t WHERE id IN (1, 4); "
+	expectAll(t, c, "CREATE PROCEDURE opens(n int) BEGIN DECLARE a"+cursor+"DECLARE b"+cursor+
+		"OPEN a; IF n > 1 THEN OPEN b; END IF; END",
+		"CALL opens(1)", "1390 CALL opens(2)", "CALL opens(1)", "CALL opens(1)")
+}
+
+// dynamicDefinitionsSeeAllShards has a user define code on a sharded table before and after a
+// GRANT lets that user read it.
+func (b *fixture) dynamicDefinitionsSeeAllShards(t *testing.T) {
+	if b.flavor == "mysql" {
+		return // it cannot prepare these statements
+	}
+	b.addDatabase(t, "early", "code", 0x10, `{"sharded": false}`)
+	b.newUser(t, "planner", "ALL ON early.*")
+	c := b.login(t, "planner", "early")
+	expectAll(t, c, "CREATE TABLE seen (n int)", "CREATE PROCEDURE runs(s text) EXECUTE IMMEDIATE s",
+		"CREATE EVENT altered ON SCHEDULE EVERY 1 DAY DO DO 1")
+	const count = "(SELECT COUNT(*) FROM bank.vault)')"
+	const create = "CALL runs('CREATE EVENT created ON SCHEDULE EVERY 1 DAY DO INSERT INTO seen " + count
+	const alter = "CALL runs('ALTER EVENT altered DO INSERT INTO seen " + count
+	expectAll(t, c, "1044 "+create, "1044 "+alter,
+		"1044 CALL runs('CREATE TRIGGER tr BEFORE INSERT ON seen FOR EACH ROW SET NEW.n = "+count)
+	expectAll(t, connect(t, b.addr, "bank"), "GRANT SELECT ON bank.* TO planner")
+	expectAll(t, c, create, alter)
+	const events = "SELECT COUNT(*) FROM information_schema.EVENTS WHERE EVENT_NAME IN ('created', 'altered')"
+	expectAll(t, connect(t, b.servers[0].Addr, ""), events+" AND EVENT_DEFINITION LIKE '%queue_event%' => 2")
+	expectAll(t, connect(t, b.servers[1].Addr, ""), events+" => 0")
+	expectAll(t, c, "DROP EVENT created", "DROP EVENT altered")
 }
 
 func (b *fixture) hiddenVariablesStaySecret(t *testing.T) {

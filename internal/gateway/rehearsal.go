@@ -54,7 +54,7 @@ func (g *gateway) newRehearsalShared(targets *discovery.Watcher, shadow *rewrite
 			Gather: gather.NewManager(gather.Limits{
 				Rows: g.cfg.GatherRows, Bytes: g.cfg.GatherBytes, Concurrency: 2, Wait: g.cfg.PoolWait,
 			}, prometheus.NewRegistry()),
-			Memory: back.Memory, MariaDB: back.MariaDB, Log: g.log, FindAccount: back.FindAccount,
+			Memory: back.Memory, Disk: back.Disk, MariaDB: back.MariaDB, Log: g.log, FindAccount: back.FindAccount,
 			AccountWait: back.AccountWait, ReloadCatalog: back.ReloadCatalog, MarkerKey: back.MarkerKey,
 			// A crash in a rehearsal must not block the clients' statement.
 			Crashes: crashguard.New(crashguard.Config{Secret: g.creds.App.Secret, Log: g.log}),

@@ -239,11 +239,14 @@ func (b *fixture) takeoverOfCode(t *testing.T) {
 		ALTER EVENT own DISABLE`)
 }
 
+// routinePrivileges lacks EVENT and TRIGGER, so that on MariaDB too a server runs the dynamic SQL.
+const routinePrivileges = "SELECT, INSERT, EXECUTE, CREATE ROUTINE, ALTER ROUTINE"
+
 // droppedCodeOfTenants checks that a GRANT ends a procedure that has outlived its definition, and
 // no idle session.
 func (b *fixture) droppedCodeOfTenants(t *testing.T) {
 	// The database must have no dynamic SQL that the user could still call.
-	b.newUser(t, "lurker", "ALL ON afar.*")
+	b.newUser(t, "lurker", routinePrivileges+" ON afar.*")
 	idle, running := b.login(t, "lurker", "afar"), b.login(t, "lurker", "afar")
 	admin := b.dial(t, "afar")
 	mustExec(t, idle, "CREATE PROCEDURE lurk() BEGIN INSERT INTO t VALUES (77); COMMIT; DO SLEEP(60); "+
@@ -290,8 +293,8 @@ func (b *fixture) startAndAwait(t *testing.T, c *client.Conn, sql, seconds strin
 func (b *fixture) nestedCodeOfTenants(t *testing.T) {
 	b.addDatabase(t, "nest", "shop", 0x90, `{}`)
 	b.addDatabase(t, "apart", "shop", 0x90, `{}`)
-	b.newUser(t, "outside", "ALL ON nest.*")
-	b.newUser(t, "inside", "ALL ON nest.*")
+	b.newUser(t, "outside", routinePrivileges+" ON nest.*")
+	b.newUser(t, "inside", routinePrivileges+" ON nest.*")
 	b.newUser(t, "bystander", "ALL ON apart.*")
 	outside, bystander := b.login(t, "outside", "nest"), b.login(t, "bystander", "apart")
 	mustExec(t, b.login(t, "inside", "nest"), "CREATE PROCEDURE pause() DO SLEEP(61)")

@@ -172,7 +172,7 @@ func (b *Backend) saveImagesOf(p *ShardSession, a *auditRows) error {
 			p.appendRedo(redo.Statement{SQL: []byte(insert), Database: database, Affected: 1})
 		}
 		if len(p.redo.Tail) > b.cfg.MaxRedoBytes {
-			if err := p.redo.Spill(); err != nil {
+			if err := p.redo.Spill(&b.Disk); err != nil {
 				return err
 			}
 		}

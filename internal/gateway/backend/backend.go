@@ -35,6 +35,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/gateway/rules"
+	"github.com/pelorusdb/pelorus/internal/gateway/spill"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/gateway/visibility"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -58,7 +59,7 @@ type Config struct {
 	Gather        *gather.Manager
 	Replicas      *replicaread.Monitor
 	MaxRedoBytes  int // memory for one transaction's redo statements; more go to a file
-	Memory        *budget.Budget
+	Memory, Disk  *budget.Budget
 	BufferLimiter *route.BufferLimiter // failover buffer; nil means unlimited
 	HotKeys       *hotkeys.Tracker     // may be nil
 	Locations     *locations.Cache     // may be nil
@@ -114,6 +115,7 @@ type Backend struct {
 	ReadAtomicity   ReadAtomicity
 	Visits          Visits
 	Memory          budget.Account // the session's memory reservations
+	Disk            spill.Quota    // its temporary files
 	Fence           planfence.Session
 	Ticket          *rules.Ticket // of the running statement; may be nil
 	// Crashes decides whether the running statement may be sent again after it has lost a server.
@@ -177,7 +179,7 @@ func New(ctx context.Context, cfg *Config, id uint32, scope *route.Scope) *Backe
 			Targets: cfg.Targets, WaitPrimary: cfg.WaitPrimary, ReplicaSeed: id, Scope: scope,
 			Limiter: cfg.BufferLimiter, Keys: cfg.HotKeys,
 		},
-		Memory: cfg.Memory.Account(),
+		Memory: cfg.Memory.Account(), Disk: spill.NewQuota(cfg.Disk),
 	}
 	// The detector kills only the statement. HandleError or AfterStatement then rolls back.
 	b.waiter.Abort = func() { b.Kill(errcode.New(errcode.Deadlock)) }

@@ -274,7 +274,7 @@ func (r *rowReader) runQueued() error {
 		r.p.appendRedo(check)
 	}
 	if log := &r.p.redo; log.Spilled() && len(log.Tail) > redo.PartBytes {
-		return log.Spill()
+		return log.Spill(&r.b.Disk)
 	}
 	return nil
 }

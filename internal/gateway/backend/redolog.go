@@ -120,7 +120,7 @@ func (b *Backend) spillRedo() error {
 		return nil
 	}
 	for _, p := range t.shardSessions {
-		if err := cmp.Or(p.redo.Spill(), p.redo.checks.conditions.Spill()); err != nil {
+		if err := cmp.Or(p.redo.Spill(&b.Disk), p.redo.checks.conditions.Spill(&b.Disk)); err != nil {
 			t.redoIsFull = true
 			return errcode.Wrap(errcode.RedoTooLarge, err, inMemory, b.cfg.MaxRedoBytes)
 		}

@@ -552,7 +552,7 @@ func (r *Statement) Mode() parse.Mode { return r.b.Mode }
 // Limits returns the session's limits.
 func (r *Statement) Limits() exec.Limits {
 	l := r.b.cfg.Merge
-	l.Reserve = r.b.TryReserveMemory
+	l.Reserve, l.Disk = r.b.TryReserveMemory, &r.b.Disk
 	return l
 }
 

@@ -31,7 +31,7 @@ func (m *modification) keepSelected(values [][]byte) error {
 		return nil
 	}
 	if m.overflow.Count() > 0 {
-		return m.overflow.Add(values)
+		return m.overflow.Add(values, m.session.Limits().Disk)
 	}
 	rowsBefore, bytesBefore := m.memory.Rows, m.memory.Bytes
 	row, err := m.memory.CopyRow(values)
@@ -49,7 +49,7 @@ func (m *modification) keepSelected(values [][]byte) error {
 	}
 	// The earlier rows go too, because the writes need memory of their own.
 	for _, row := range append(m.selected.rows, values) {
-		if err := m.overflow.Add(row); err != nil {
+		if err := m.overflow.Add(row, m.session.Limits().Disk); err != nil {
 			return err
 		}
 	}

@@ -22,6 +22,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/stamp"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/budget"
+	"github.com/pelorusdb/pelorus/internal/gateway/spill"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/keyed"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -102,6 +103,8 @@ type Limits struct {
 	Reserve func(bytes int) error
 	// Spill is the memory that all plan.Spill operators share; nil means unlimited.
 	Spill *budget.Budget
+	// Disk limits the temporary files; nil means unlimited.
+	Disk *spill.Quota
 	// SmallInputRows is the size of a join's input from which the executor tries other orders.
 	// 0 selects the default.
 	SmallInputRows int

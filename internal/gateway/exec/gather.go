@@ -350,6 +350,7 @@ func (g *Gathering) fetchThenAdd(
 	var mu sync.Mutex // guards waiting
 	var waiting spill.Rows
 	defer waiting.Reset()
+	disk := g.session.Limits().Disk
 	dropWarnings := g.session.MarkWarnings()
 	summary, err := g.executor.fetch(ctx, route, sources, func(source int, row [][]byte) error {
 		mu.Lock()
@@ -358,7 +359,7 @@ func (g *Gathering) fetchThenAdd(
 		if err := g.finisher.Quota().Check(int64(waiting.Count()), waiting.Size()); err != nil {
 			return err
 		}
-		return waiting.Add(append([][]byte{binary.BigEndian.AppendUint32(nil, uint32(source))}, row...))
+		return waiting.Add(append([][]byte{binary.BigEndian.AppendUint32(nil, uint32(source))}, row...), disk)
 	})
 	if err != nil {
 		return fetched{}, err

@@ -18,6 +18,9 @@ const resultBufferBytes = 32 << 10
 // of a cursor before it responds. The cursor therefore needs no connection, and later statements
 // and reshards cannot affect it. The zero value is empty. It is not safe for concurrent use.
 type Result struct {
+	// Disk limits the file; nil means unlimited.
+	Disk *spill.Quota
+
 	rows   spill.Buffer  // each is a varint length followed by the packet
 	reader *bufio.Reader // nil until Finish
 }
@@ -29,7 +32,7 @@ func (r *Result) Add(packet []byte) error {
 	if len(r.rows.Tail) < resultBufferBytes {
 		return nil
 	}
-	if err := r.rows.Spill(); err != nil {
+	if err := r.rows.Spill(r.Disk); err != nil {
 		return fmt.Errorf("store the rows of a cursor: %w", err)
 	}
 	return nil

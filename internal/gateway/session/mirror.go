@@ -137,6 +137,7 @@ func (m *Mirror) Close() {
 	m.s.back.Close()
 	m.s.shared.Clients.Remove(m.s.client)
 	m.s.back.Memory.Close()
+	m.s.back.Disk.Close()
 }
 
 // Trial describes what Try has done with a sample.

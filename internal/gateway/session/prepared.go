@@ -231,7 +231,7 @@ func (s *Session) comExecute(payload []byte) error {
 	}
 	// A server may ignore the request for a cursor, so clients accept rows instead.
 	if s.buf.execute.Flags&wire.CursorReadOnly != 0 && !s.cursors.Full() {
-		st.cursorRows = &prepared.Result{}
+		st.cursorRows = &prepared.Result{Disk: &s.back.Disk}
 		defer s.cursors.Keep(ps, st.cursorRows)
 	}
 	return s.runStatement(st)

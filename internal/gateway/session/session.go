@@ -318,6 +318,7 @@ func (s *Session) applyLogin(login *wire.Login) error {
 	s.user.payer.Store(new(login.User))
 	s.back.User = login.User
 	s.back.Memory.SetUser(login.User)
+	s.back.Disk.SetUser(login.User)
 	s.resp.Caps = login.Caps
 	// Responses are forwarded unchanged, so a pooled connection must have negotiated the same
 	// capabilities as the client wherever they change the format or the counts.
@@ -383,6 +384,7 @@ func (s *Session) close() {
 	_ = s.resp.Conn.Close()
 	s.resp.Conn.SetMeter(nil)
 	s.back.Memory.Close()
+	s.back.Disk.Close()
 }
 
 // Kill aborts the running statement, and ends the session unless queryOnly is set. It is safe for

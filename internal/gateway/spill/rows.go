@@ -32,8 +32,8 @@ func (r *Rows) Memory(columns int) int {
 	return readerBytes + len(r.Tail) + r.longestTail + min(r.rows, maxChunkRows)*(columns+1)*sliceBytes
 }
 
-// Add appends a copy of a row. It fails if the file cannot be written.
-func (r *Rows) Add(row [][]byte) error {
+// Add appends a copy of a row. It fails as Spill does.
+func (r *Rows) Add(row [][]byte, q *Quota) error {
 	for _, v := range row {
 		size := len(v) + 1
 		if v == nil {
@@ -46,7 +46,7 @@ func (r *Rows) Add(row [][]byte) error {
 	if len(r.Tail) < maxChunkBytes {
 		return nil
 	}
-	return r.Spill()
+	return r.Spill(q)
 }
 
 // ForEachChunk passes all rows to f in their order, some at a time. Each has the given number of

@@ -13,7 +13,7 @@ func TestRowsKeepsRows(t *testing.T) {
 	for i := range 2*maxChunkRows + 1 {
 		row := [][]byte{nil, {}, bytes.Repeat([]byte{byte(i)}, i%200)}
 		want = append(want, row)
-		if err := o.Add(row); err != nil {
+		if err := o.Add(row, nil); err != nil {
 			t.Fatal(err)
 		}
 	}

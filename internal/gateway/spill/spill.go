@@ -17,6 +17,9 @@ type Buffer struct {
 
 	file    *os.File
 	spilled int64
+	// reserved is the size of the file, which quota has granted. Truncate does not shrink the file.
+	reserved int64
+	quota    *Quota
 }
 
 // Size returns the number of bytes in the file and in Tail.
@@ -25,10 +28,17 @@ func (b *Buffer) Size() int64 { return b.spilled + int64(len(b.Tail)) }
 // Spilled reports whether any bytes are in the file.
 func (b *Buffer) Spilled() bool { return b.spilled > 0 }
 
-// Spill moves Tail to the file. After an error, the content is unchanged.
-func (b *Buffer) Spill() error {
+// Spill moves Tail to the file and charges q, which must be the same until Reset. It fails with
+// errcode.StatementLimit if q has no room. After an error, the content is unchanged.
+func (b *Buffer) Spill(q *Quota) error {
 	if len(b.Tail) == 0 {
 		return nil
+	}
+	if growth := b.Size() - b.reserved; growth > 0 {
+		if err := q.reserve(growth); err != nil {
+			return err
+		}
+		b.quota, b.reserved = q, b.Size()
 	}
 	if b.file == nil {
 		f, err := os.CreateTemp("", "pelorus-spill-")
@@ -71,5 +81,6 @@ func (b *Buffer) Reset() {
 	if b.file != nil {
 		_ = b.file.Close() // its content is no longer needed
 	}
+	b.quota.release(b.reserved)
 	*b = Buffer{}
 }

@@ -13,7 +13,7 @@ func TestBuffer(t *testing.T) {
 	defer b.Reset()
 	add := func(s string) { b.Tail = append(b.Tail, s...) }
 	spill := func() {
-		if err := b.Spill(); err != nil {
+		if err := b.Spill(nil); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -41,7 +41,7 @@ func TestBuffer(t *testing.T) {
 	b.Reset()
 	t.Setenv("TMPDIR", dir+"/missing")
 	add("kept")
-	if b.Spill() == nil {
+	if b.Spill(nil) == nil {
 		t.Error("no error without a directory")
 	}
 	expect("kept")

@@ -93,10 +93,16 @@ func isFatal(err error) bool {
 		my, fromServer := errors.AsType[*wire.MySQLError](err)
 		return !fromServer || route.IsReparentError(my)
 	}
-	isOutage := e.RPC() == errcode.Unavailable || e.RPC() == errcode.ResourceExhausted || e.Closes()
 	isRefusal := e.Errno() == errno.NotSupportedYet || e.Errno() == errno.Unknown
-	hasLostTxn := e.Code() == errcode.TxnRolledBack || e.Code() == errcode.OutcomeUnknown
-	return isOutage || isRefusal || hasLostTxn
+	return isOutage(e) || isRefusal || hasLostTxn(e)
+}
+
+func isOutage(e *errcode.Error) bool {
+	return e.RPC() == errcode.Unavailable || e.RPC() == errcode.ResourceExhausted || e.Closes()
+}
+
+func hasLostTxn(e *errcode.Error) bool {
+	return e.Code() == errcode.TxnRolledBack || e.Code() == errcode.OutcomeUnknown
 }
 
 // numberOf returns the number with which a client would get an error.

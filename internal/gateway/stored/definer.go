@@ -1,7 +1,6 @@
 package stored
 
 import (
-	"errors"
 	"maps"
 	"slices"
 
@@ -129,35 +128,6 @@ func (r *Runner) checkViewNotHidden(view *catalog.Table, query parse.Node) (err 
 		return err == nil
 	})
 	return err
-}
-
-// maskExpressions removes the quoted expressions from the error and from the warnings of the
-// last step. Where a server's own message has the names of variables, that of a step has their
-// values. This must precede the handlers, which often pass a message on to the caller.
-func (r *Runner) maskExpressions(out *Outcome) {
-	const message = "Value is out of range in an expression of stored code"
-	if out.Err == nil && out.OK.Warnings == 0 {
-		return
-	}
-	last := r.session.Last()
-	for i := range last.Warnings {
-		if last.Warnings[i].Code == errno.ValueOutOfRange {
-			last.Warnings[i].Text = message
-		}
-		// MariaDB's optimizer quotes the operand for which it cannot use an index.
-		if w := &last.Warnings[i]; r.mariaDB && w.Code == errno.Unknown && w.Level == "Note" {
-			w.Text = "A note about a statement of another user's stored code is not shown"
-		}
-	}
-	r.session.SetLast(last)
-	_, isSignaled := errors.AsType[*signalError](out.Err)
-	if errno.Is(out.Err, errno.ValueOutOfRange) && !isSignaled && !isFatal(out.Err) {
-		undone, isUndone := errors.AsType[*undoneError](out.Err)
-		out.Err = raise(errno.ValueOutOfRange, message)
-		if isUndone {
-			out.Err = &undoneError{out.Err, undone.what}
-		}
-	}
 }
 
 // checkNotHidden refuses a write if its last step may have used a temporary table that a server's

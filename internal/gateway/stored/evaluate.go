@@ -254,5 +254,5 @@ func (r *Runner) setUserVariable(name string, d datum) error {
 		return err
 	}
 	defer r.session.SetLast(r.session.Last())
-	return r.session.RunStep(Step{SQL: []byte("SET @" + value.Ident(name) + " = " + sql)}).Err
+	return r.runMasked(Step{SQL: []byte("SET @" + value.Ident(name) + " = " + sql)}).Err
 }

@@ -48,7 +48,7 @@ func (w *writer) checkSafeUpdates() error {
 	defer w.vars.Checkpoint()()
 	undo := errors.New("the trial has passed")
 	err = w.session.Atomically(savepointAt(w.atomicDepth+1), func() error {
-		out := w.session.RunStep(w.withoutTriggers(w.sql.Tree.Range().Text(w.sql.Text)))
+		out := w.runMasked(w.withoutTriggers(w.sql.Tree.Range().Text(w.sql.Text)))
 		if out.Err != nil && (numberOf(out.Err) == errno.UnsafeUpdate || !isAboutRows(out.Err)) {
 			return out.Err
 		}

@@ -240,7 +240,7 @@ func (c *caller) runRounds() (_ *rowSet, ok wire.OK, _ error) {
 			}
 		}
 		last, raised, restoreVariables := c.session.Last(), len(c.raised), c.vars.Checkpoint()
-		rows := &rowSet{}
+		rows := &rowSet{disk: &c.back.Disk}
 		out, missed := c.runOnce(rows)
 		if len(missed) == 0 || out.Err != nil && isFatal(out.Err) {
 			return rows, out.OK, out.Err

@@ -127,6 +127,7 @@ func typeOf(col wire.Column) *catalog.Type {
 // rowSet holds the rows of a query. It implements exec.Sink, and must be closed.
 type rowSet struct {
 	rows    spill.Rows
+	disk    *spill.Quota
 	columns []wire.Column
 	sources []source
 	// limit is the number of rows to keep, or 0 for all.
@@ -153,7 +154,7 @@ func (s *rowSet) Row(values [][]byte) error {
 	if s.limit > 0 && s.rows.Count() >= s.limit {
 		return nil
 	}
-	return s.rows.Add(values)
+	return s.rows.Add(values, s.disk)
 }
 
 // RawRow implements exec.Sink.
@@ -360,7 +361,7 @@ func (r *Runner) parseQuery(sql []byte) (parse.Query, error) {
 
 // store runs a query and keeps its rows.
 func (r *Runner) store(sql []byte, maxRows int) (*rowSet, error) {
-	rows := &rowSet{limit: maxRows}
+	rows := &rowSet{disk: &r.back.Disk, limit: maxRows}
 	r.readings++
 	out := r.run(Step{SQL: sql, Sink: rows})
 	r.readings--

@@ -50,6 +50,7 @@ func (w *writer) prepareReturning() error {
 	}
 	list := parse.Span{Start: items[0].Start, End: items[len(items)-1].End}
 	w.returned = &returning{
+		rows:  rowSet{disk: &w.back.Disk},
 		query: "SELECT " + string(list.Text(w.sql.Text)) + " FROM " + w.table + " AS " + value.Ident(w.target.Name),
 	}
 	w.needKey()
@@ -92,7 +93,7 @@ func (w *writer) selectReturned(clauses string) error {
 func (r *returning) reset() {
 	if r != nil {
 		r.rows.close()
-		r.rows = rowSet{}
+		r.rows = rowSet{disk: r.rows.disk}
 	}
 }
 

@@ -297,7 +297,7 @@ func (f *frame) returnParameters(
 	defer f.session.SetLast(f.session.Last())
 	defer announce()()
 	sql := "SELECT " + strings.Join(items, ", ") + " LIMIT 1"
-	out := f.session.RunStep(Step{SQL: []byte(sql), Sink: &typedSink{f.results, types}})
+	out := f.runMasked(Step{SQL: []byte(sql), Sink: &typedSink{f.results, types}})
 	if out.Err != nil {
 		return out.Err
 	}

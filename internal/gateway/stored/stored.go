@@ -277,10 +277,7 @@ func (r *Runner) run(step Step) Outcome {
 	for _, name := range r.hidden {
 		r.sentHidden[name] = true
 	}
-	out := r.session.RunStep(step)
-	if r.userChanges > 0 {
-		r.maskExpressions(&out)
-	}
+	out := r.runMasked(step)
 	if out.OutlastsRollback {
 		r.lastingWrites++
 	}
