@@ -363,12 +363,16 @@ func (b *fixture) routinesOfTenants(t *testing.T) {
 	mustExec(t, b.dial(t, "near"), "CREATE PROCEDURE theirs() DO 1")
 	forged := fmt.Sprintf("CALL %s('DROP', ' FUNCTION plain', 'mine', '', 'utf8mb4', 'utf8mb4_bin', 'proof')",
 		routineddl.Procedure)
+	// On a selected shard, the server runs the dynamic SQL.
+	const useHome = "USE `mine:-80`"
 	runOrRefuse(t, c, `CREATE PROCEDURE run(q TEXT) EXECUTE IMMEDIATE q
 		CREATE FUNCTION plain() RETURNS INT DETERMINISTIC RETURN 1
 		CALL run('ALTER TABLE t ADD added INT')
+		`+useHome+`
 		CALL run('CREATE FUNCTION bait() RETURNS INT DETERMINISTIC SQL SECURITY INVOKER RETURN 1') => 1044
 		CALL run('ALTER FUNCTION plain SQL SECURITY INVOKER') => 1370
 		CALL run(x'`+fmt.Sprintf("%x", forged)+`') => proof
+		USE mine
 		CREATE FUNCTION bait() RETURNS INT /*M!100000 DETERMINISTIC */ SQL SECURITY INVOKER RETURN 1 => INVOKER
 		CREATE PROCEDURE near.p() DO 1 => denied
 		CREATE OR REPLACE PROCEDURE near.theirs() DO 2 => denied
@@ -388,7 +392,9 @@ func (b *fixture) routinesOfTenants(t *testing.T) {
 		SELECT days()
 		CREATE PROCEDURE parsed() CREATE TABLE x (a INT) WITH SYSTEM VERSIONING `+
 		`PARTITION BY SYSTEM_TIME INTERVAL days() DAY (PARTITION p0 HISTORY, PARTITION pn CURRENT) => literals
+		`+useHome+`
 		BEGIN NOT ATOMIC EXECUTE IMMEDIATE CONCAT('set na', 'mes gbk'); END
+		USE mine
 		DROP FUNCTION days => 1370`)
 
 	const definer = "SELECT DISTINCT definer LIKE 'plr_u_coder%', routine_comment FROM information_schema.routines " +
