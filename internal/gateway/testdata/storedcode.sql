@@ -1,5 +1,30 @@
 -- See storedCodeScript. The IDs 1, 2, 3 and 5 are on one shard, and 4, 6, 7 and 8 on the other.
 
+@section versioned comments
+CREATE TABLE vc (id int PRIMARY KEY, a int, b varchar(20)) /*!999999 SHARD BY (id) */
+CREATE TABLE vc_log (n int)
+CREATE TRIGGER vc_in BEFORE INSERT ON vc FOR EACH ROW INSERT INTO vc_log VALUES (NEW.a)
+CREATE TRIGGER vc_up BEFORE UPDATE ON vc FOR EACH ROW INSERT INTO vc_log VALUES (NEW.a)
+CREATE TRIGGER vc_out AFTER DELETE ON vc FOR EACH ROW INSERT INTO vc_log VALUES (OLD.a)
+CREATE FUNCTION vc_above(k int) RETURNS int READS SQL DATA RETURN (SELECT COUNT(*) FROM vc WHERE id > k)
+CREATE PROCEDURE vc_add(k int) UPDATE vc SET a = a + k /*!50000 WHERE id > 1 */
+CREATE VIEW vc_view AS SELECT id, a FROM vc
+INSERT /*!50000 INTO vc */ VALUES (1, 1 /*!50000 + 1, '/*! x */'), (4, 2 */ + 3, _latin1 'y' 'z')
+INSERT INTO vc VALUES (1, 0, '') /*!50000 ON DUPLICATE KEY UPDATE a = a */ + 1
+INSERT INTO vc SELECT id + 5, a, b FROM vc /*!50000 ORDER BY id */
+/*!50000 REPLACE vc SET id = 2, a = 3 */ * 2
+UPDATE vc SET a = 1 /*!50000 WHERE id = 1 */
+UPDATE /*+ NO_ICP(vc) */ vc SET a = a /*!50000 + 1 WHERE id */ > 1 /*!99999 AND 0 */ /*M! AND id < 9 */
+UPDATE vc_view SET a = a /*! + 1 WHERE id = 4 */
+CALL vc_add(1 /*!50000 + 1) */
+SELECT vc_above(id /*!50000 + 1) AS n FROM */ vc /*!50000 ORDER BY id */
+SET @vc = vc_above(1 /*!50000 + 1) */
+DO vc_above(1 /*!50000 + 1) */
+SELECT @vc
+SHOW DATABASES WHERE 1 /*!50000 = 0 */
+DELETE FROM vc WHERE id > 1 /*!50000 AND a > 0 ORDER BY id LIMIT 1 */
+@mariadb DELETE FROM vc WHERE id = 4 /*M! RETURNING a */ + 1 AS n
+
 @section audit and reports
 CREATE TABLE ticket (id int PRIMARY KEY, team int, title varchar(20), cost decimal(8,2) NOT NULL DEFAULT 0)
   /*!999999 SHARD BY (id) */

@@ -1,6 +1,7 @@
 package variables
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -46,7 +47,7 @@ func (v *Variables) userValue(snap *discovery.Snapshot, e parse.Expr, sql []byte
 	if isLiteral && !changesType && !strings.ContainsFunc(text, special) {
 		return userValue{literal: text}, nil
 	}
-	q := "SELECT " + string(e.Range().Text(sql))
+	q := "SELECT " + v.textOf(e, sql)
 	if v.analyze(q).uses&props.UsesLocks != 0 {
 		text, err := v.Evaluate(snap, e, sql)
 		return userValue{literal: text}, err
@@ -76,7 +77,7 @@ func (v *Variables) assignedValue(snap *discovery.Snapshot, name string, e parse
 
 // Do evaluates an expression for its side effects and warnings.
 func (v *Variables) Do(snap *discovery.Snapshot, e parse.Expr, sql []byte) error {
-	q := "SELECT " + string(e.Range().Text(sql)) + " LIMIT 1"
+	q := "SELECT " + v.textOf(e, sql) + " LIMIT 1"
 	if v.analyze(q).uses&props.UsesLocks != 0 {
 		_, err := v.Evaluate(snap, e, sql)
 		return err
@@ -100,7 +101,7 @@ func (v *Variables) Do(snap *discovery.Snapshot, e parse.Expr, sql []byte) error
 // describe returns the type of an expression without evaluating it.
 func (v *Variables) describe(snap *discovery.Snapshot, e parse.Expr, sql []byte) (wire.Column, error) {
 	var sink singleValueSink
-	err := v.session.Read(snap, []byte("SELECT "+string(e.Range().Text(sql))+" LIMIT 0"), &sink)
+	err := v.session.Read(snap, []byte("SELECT "+v.textOf(e, sql)+" LIMIT 0"), &sink)
 	return sink.col, err
 }
 
@@ -115,7 +116,7 @@ func (v *Variables) Evaluate(snap *discovery.Snapshot, e parse.Expr, sql []byte)
 	a := v.analyze(q)
 	// A pooled connection reaches only one shard, and any state that it gets is lost.
 	if a.readsTables || a.uses.TaintsConnection() || a.uses&props.SetsLastInsertID != 0 {
-		return v.evaluateRows(snap, "SELECT "+string(e.Range().Text(sql))+" LIMIT 1")
+		return v.evaluateRows(snap, "SELECT "+v.textOf(e, sql)+" LIMIT 1")
 	}
 	var out string
 	query := func(ctx context.Context, c *pool.Conn) error {
@@ -271,4 +272,14 @@ func isPlainLiteral(e parse.Expr) bool {
 // parameterOf converts the value of a user variable to a parameter.
 func (v *Variables) parameterOf(value userValue) param.Value {
 	return param.FromSQL(rewrite.VariableValue(value.literal), v.back.Mode).WithType(value.protocolType, value.unsigned)
+}
+
+// textOf returns an expression of the statement sql in a form that another statement can contain.
+func (v *Variables) textOf(e parse.Expr, sql []byte) string {
+	text := e.Range().Text(sql)
+	// Most expressions have no comment, and need no further pass over the whole statement.
+	if bytes.Contains(text, []byte("/*")) || bytes.Contains(text, []byte("*/")) {
+		text = e.Range().Text(rewrite.WithoutCommentMarkers(sql, v.back.Mode))
+	}
+	return string(text)
 }

@@ -1,0 +1,28 @@
+package rewrite
+
+import (
+	"bytes"
+	"regexp"
+
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+)
+
+// leadingHint matches an optimizer hint at the start of the gap between two tokens.
+var leadingHint = regexp.MustCompile(`(?s)^\s*/\*\+.*?\*/`)
+
+// WithoutCommentMarkers returns sql itself if it has no executable comment. Otherwise it returns a
+// copy that has spaces in place of everything but the tokens and the optimizer hints. A span of
+// the original may contain just one end of such a comment, and then cannot be a part of another
+// statement. Each token keeps its offset, so the syntax tree stays valid.
+func WithoutCommentMarkers(sql []byte, mode parse.Mode) []byte {
+	if !bytes.Contains(sql, []byte("/*!")) && !bytes.Contains(sql, []byte("/*M!")) {
+		return sql
+	}
+	plain, gap := bytes.Repeat([]byte(" "), len(sql)), 0
+	for _, token := range parse.Lexemes(sql, mode) {
+		copy(plain[gap:], leadingHint.Find(sql[gap:token.Start]))
+		copy(plain[token.Start:], token.Text(sql))
+		gap = token.End
+	}
+	return plain
+}
