@@ -49,6 +49,7 @@ func TestRemoteForeignKeys(t *testing.T) {
 			{"level changes", b.levelChanges},
 			{"level of stored code", b.levelOfCode},
 			{"access mode changes", b.accessModeChanges},
+			{"new key under locks", b.keyUnderLocks},
 			{"hot parent", b.hotParent},
 			{"killed connection", b.killedParentLock},
 			{"killed hold step", b.killedHoldStep},
@@ -469,5 +470,36 @@ func (b *fixture) foreignKeyCosts(t *testing.T) {
 	mustExec(t, c, "SET foreign_key_checks = 0")
 	for _, sql := range []string{"INSERT INTO cascading VALUES (4, 1)", "DELETE FROM p WHERE id = 2"} {
 		meter.Count(t, func() { mustExec(t, c, sql) }).Expect(t, tally.Counts{Statements: 1, Commits: 1, Servers: 1})
+	}
+}
+
+func (b *fixture) keyUnderLocks(t *testing.T) {
+	const add = "ALTER TABLE said ADD FOREIGN KEY (w) REFERENCES fk.word (w)"
+	const settings = "SELECT @@time_zone, @@sql_mode, @@collation_connection, @@group_concat_max_len, " +
+		"FROM_UNIXTIME(id), CHARSET('') FROM said WHERE id = 1"
+	var filler strings.Builder // more than one batch on each shard
+	for id := 10; id < 5000; id++ {
+		fmt.Fprintf(&filler, ", (%d, 'b')", id)
+	}
+	for _, test := range []struct{ database, key, placement, autocommit string }{
+		{"fk", "PRIMARY KEY", "SHARD BY (id)", "1"},
+		{"fk", "NOT NULL", "SHARD BY (id)", "0"},
+		{"tenant", "PRIMARY KEY", "", "1"},
+	} {
+		c := connect(t, b.addr, test.database)
+		expectAll(t, c, "CREATE TABLE fk.word (w varchar(9) PRIMARY KEY) SHARD BY (w)",
+			"CREATE TABLE said (id int "+test.key+", w varchar(9)) "+test.placement,
+			"INSERT INTO fk.word VALUES ('a'), ('b'), ('é')",
+			"INSERT INTO said VALUES (1, 'A'), (2, NULL), (4, 'é'), (6, 'none')"+filler.String(),
+			"SET NAMES latin1, time_zone = '+03:00', autocommit = "+test.autocommit,
+			"LOCK TABLES said WRITE", "1235 "+add, "LOCK TABLES said WRITE, fk.word READ")
+		before := runLine(c, settings)
+		expectAll(t, c, "1452 "+add, "1452 "+add+", MODIFY w varchar(10)", "UPDATE said SET w = 'no' WHERE id = 6",
+			"DELETE FROM said WHERE id = 6", add, "1100 SELECT * FROM fk.p WHERE id = 4",
+			"1452 INSERT INTO said VALUES (7, 'none')", "INSERT INTO said VALUES (7, 'b')")
+		if after := runLine(c, settings); after != before {
+			t.Errorf("%v: the settings have changed from %s to %s", test, before, after)
+		}
+		expectAll(t, c, "UNLOCK TABLES", "1451 DELETE FROM fk.word", "DROP TABLE said", "DROP TABLE fk.word")
 	}
 }

@@ -30,7 +30,8 @@ func (b *Backend) ConnectForDDL(
 	var c *pool.Conn
 	var release func(reusable bool)
 	var err error
-	if b.needsOwnConn(sh, as) {
+	isOwn := b.needsOwnConn(sh, as)
+	if isOwn {
 		c, release, err = b.lendOwnConn(ctx, sh, isClient)
 	} else {
 		c, release, err = b.connectPooled(ctx, sh, as)
@@ -40,6 +41,7 @@ func (b *Backend) ConnectForDDL(
 	}
 	conn := &ddljournal.Conn{Conn: c.Conn, Key: b.cfg.MarkerKey(), ProofKey: c.Pool().RecordKey(), Release: release}
 	if !isClient {
+		conn.HoldsLocks = isOwn
 		return conn, nil
 	}
 	b.noteWrite(true)

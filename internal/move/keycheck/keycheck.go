@@ -20,6 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/placement"
@@ -113,12 +114,21 @@ type Checker struct {
 	// parent is nil if the table is missing, so that no row has a parent.
 	parent        *move.Table
 	parentColumns move.ColumnSet
+	// tablesLocked is true for HasOrphanWhileLocked.
+	tablesLocked bool
 }
 
 type session struct {
 	*client.Conn
 	discard  func()
 	hasLocks bool
+	// database is the server's name for the default database at the start. Under LOCK TABLES,
+	// another session can share the connection and change that default.
+	database string
+}
+
+func (s *session) qualify(t *move.Table) string {
+	return value.Ident(s.database) + "." + value.Ident(t.Name)
 }
 
 // close does nothing if s is nil.
@@ -130,10 +140,14 @@ func (s *session) close() {
 
 // Open returns a Checker for a key.
 func Open(ctx context.Context, key Key, dial Dial) (*Checker, error) {
-	c := &Checker{key: key, dial: dial, parents: make([]*session, len(key.ParentShards))}
+	return open(ctx, &Checker{key: key, dial: dial})
+}
+
+func open(ctx context.Context, c *Checker) (*Checker, error) {
+	c.parents = make([]*session, len(c.key.ParentShards))
 	if err := c.loadParent(ctx); err != nil {
 		c.Close()
-		return nil, fmt.Errorf("read the parent of foreign key %s: %w", key.Name, err)
+		return nil, fmt.Errorf("read the parent of foreign key %s: %w", c.key.Name, err)
 	}
 	return c, nil
 }
@@ -168,11 +182,20 @@ func (c *Checker) connect(ctx context.Context, database, shard string) (*session
 	if err != nil {
 		return nil, err
 	}
-	if err := conn.ExecAll(ctx, append(move.SessionSQL(), sessionSQL, isolationSQL)...); err != nil {
+	settings := []string{sessionSQL, isolationSQL}
+	if c.tablesLocked {
+		settings = []string{lockedSessionSQL}
+	}
+	if err := conn.ExecAll(ctx, append(move.SessionSQL(), settings...)...); err != nil {
 		discard()
 		return nil, err
 	}
-	return &session{Conn: conn, discard: discard}, nil
+	_, rows, err := conn.QueryAll(ctx, "SELECT DATABASE()")
+	if err != nil {
+		discard()
+		return nil, err
+	}
+	return &session{Conn: conn, discard: discard, database: rows[0][0].String()}, nil
 }
 
 func (c *Checker) parentSession(ctx context.Context, shard int) (_ *session, err error) {
@@ -185,11 +208,7 @@ func (c *Checker) parentSession(ctx context.Context, shard int) (_ *session, err
 
 // load reads a table of the default database, whose name on the servers only the session knows.
 func (s *session) load(ctx context.Context, table string) (*move.Table, error) {
-	_, rows, err := s.QueryAll(ctx, "SELECT DATABASE()")
-	if err != nil {
-		return nil, err
-	}
-	return tabledef.LoadOne(ctx, s.Conn, rows[0][0].String(), table)
+	return tabledef.LoadOne(ctx, s.Conn, s.database, table)
 }
 
 // Check checks the child's rows on one of Key.Shards. It first calls start with the table's
@@ -238,13 +257,17 @@ var errFound = errors.New("a row has no parent")
 // HasOrphan reports whether any row violates a key. Like a server, it waits for the transactions
 // that have locked a row in doubt, and then fails with a lock wait timeout.
 func HasOrphan(ctx context.Context, key Key, dial Dial) (bool, error) {
-	c, err := Open(ctx, key, dial)
+	return hasOrphan(ctx, &Checker{key: key, dial: dial})
+}
+
+func hasOrphan(ctx context.Context, unopened *Checker) (bool, error) {
+	c, err := open(ctx, unopened)
 	if err != nil {
 		return false, err
 	}
 	defer c.Close()
 	fromStart := func(uint64) (move.Key, bool) { return nil, true }
-	for _, shard := range key.Shards {
+	for _, shard := range c.key.Shards {
 		err := c.Check(ctx, shard.Name, fromStart, func(r Result) error {
 			if len(r.Orphans) > 0 {
 				return errFound
@@ -326,7 +349,10 @@ func (s *scan) checkRange(ctx context.Context, reader *session, r move.Range) (c
 		if next.Value.HasNull() { // such a row needs no parent
 			continue
 		}
-		if len(batch) == batchRows {
+		if len(batch) == maxLockedRows { // the client still needs the connection
+			return 0, cmp.Or(rows.Close(), tooManyLockedRows(s.key.Table))
+		}
+		if len(batch) == batchRows && !s.tablesLocked {
 			if err := s.checkBatch(ctx, batch, Result{Partial: true}); err != nil {
 				return 0, err
 			}

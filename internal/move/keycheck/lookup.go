@@ -14,7 +14,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
-	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
 const (
@@ -38,6 +37,12 @@ func (s *scan) checkBatch(ctx context.Context, rows []row, result Result) (err e
 		if rows, err = s.withoutIdenticalParent(ctx, shard, rows); err != nil {
 			return err
 		}
+	}
+	if s.tablesLocked {
+		if result.Orphans, err = s.firstOrphan(ctx, rows); err != nil {
+			return err
+		}
+		return s.record(result)
 	}
 	for suspects := range slices.Chunk(rows, confirmRows) {
 		orphans, isDecided, err := s.confirm(ctx, suspects)
@@ -76,7 +81,7 @@ func (s *scan) withoutIdenticalParent(ctx context.Context, shard int, rows []row
 		}
 		// The parent's columns need not be unique.
 		_, parents, err := conn.QueryAll(ctx, "SELECT DISTINCT "+s.parentColumns.Select()+" FROM "+
-			value.Ident(s.parent.Name)+move.NoView+" WHERE "+s.parentColumns.In(values...))
+			conn.qualify(s.parent)+move.NoView+" WHERE "+s.parentColumns.In(values...))
 		if err != nil {
 			return nil, err
 		}
@@ -157,7 +162,7 @@ func (s *scan) lockParents(ctx context.Context, shard int, values []move.Key) (m
 	queries := make([]string, len(values))
 	for i, v := range values {
 		queries[i] = fmt.Sprintf("(SELECT %d FROM %s WHERE %s LIMIT 1%s)",
-			i, value.Ident(s.parent.Name)+move.NoView, s.parentColumns.In(v), shareLock)
+			i, conn.qualify(s.parent)+move.NoView, s.parentColumns.In(v), shareLock)
 	}
 	rows, err := conn.lock(ctx, strings.Join(queries, " UNION ALL "))
 	if err != nil {

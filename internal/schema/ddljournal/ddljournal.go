@@ -67,6 +67,8 @@ type Conn struct {
 	Key *marker.Key
 	// ProofKey is the redo.Key of that account, for routineddl.Call.
 	ProofKey []byte
+	// HoldsLocks is true if a connection of AsReader is the client's own, under LOCK TABLES.
+	HoldsLocks bool
 	// Release gives the connection up. It must be closed unless it is reusable.
 	Release func(reusable bool)
 	// Watch, if set, lets a KILL of the client's statement reach the connection until stop is

@@ -1,6 +1,7 @@
 package ddljournal
 
 import (
+	"cmp"
 	"context"
 	"reflect"
 	"slices"
@@ -35,8 +36,18 @@ func foreignKeyOf(key *vschema.ForeignKey, f *flavor.Flavor) foreignKey {
 }
 
 // hasOrphan reports whether a row of the key's child has no parent. Applications write both tables
-// meanwhile.
-func hasOrphan(ctx context.Context, cluster Cluster, key foreignKey) (bool, error) {
+// meanwhile, unless the client holds locks on them.
+func hasOrphan(ctx context.Context, cluster Cluster, key foreignKey, holdsLocks bool) (bool, error) {
+	if holdsLocks {
+		return keycheck.HasOrphanWhileLocked(ctx, key.Key,
+			func(ctx context.Context, database, shard string) (*client.Conn, func(bool), error) {
+				c, err := cluster.Connect(ctx, AsReader, Session{}, database, shard)
+				if err != nil {
+					return nil, nil, err
+				}
+				return c.Conn, c.Release, nil
+			})
+	}
 	return keycheck.HasOrphan(ctx, key.Key,
 		func(ctx context.Context, database, shard string) (*client.Conn, func(), error) {
 			c, err := cluster.Connect(ctx, AsReader, Session{}, database, shard)
@@ -57,12 +68,15 @@ func violation(key foreignKey) error {
 // checkNewKeys looks for orphans before anything changes. The check after the decision could remove
 // the key again, but not its index or the effects of the statement's other clauses.
 func (o *firstOwner) checkNewKeys(ctx context.Context, d *decision, p *plan) error {
-	// The scan needs connections of its own, which would wait for the session's locks.
-	if o.HoldsLocks && len(p.NewKeys) > 0 {
-		return errcode.New(errcode.Unsupported, "checking a foreign key across shards under LOCK TABLES",
-			"run UNLOCK TABLES first, or add the key with foreign_key_checks = 0")
+	if o.HoldsLocks {
+		for _, key := range p.NewKeys {
+			if err := o.admitUnderLocks(ctx, key); err != nil {
+				return err
+			}
+		}
 	}
-	// So does the ALTER TABLE of a conversion, which may follow the point of no return.
+	// The ALTER TABLE of a conversion needs connections of its own, which would wait for the
+	// session's locks. It may follow the point of no return.
 	if o.HoldsLocks && len(p.Conversions) > 0 {
 		return errcode.New(errcode.Unsupported, "changing who enforces a foreign key under LOCK TABLES",
 			"run UNLOCK TABLES first")
@@ -81,13 +95,50 @@ func (o *firstOwner) checkNewKeys(ctx context.Context, d *decision, p *plan) err
 			continue
 		}
 		waiting, cancel := o.interruptible(ctx)
-		found, err := hasOrphan(waiting, o.client, key)
+		found, err := hasOrphan(waiting, o.client, key, o.HoldsLocks)
 		cancel()
 		if found {
 			return violation(key)
 		}
 		if err != nil {
 			return err
+		}
+	}
+	return nil
+}
+
+// admitUnderLocks refuses a new key unless the connections that hold the client's table locks can
+// read both of its tables. The client's later writes to the child need the parent's lock too.
+func (o *firstOwner) admitUnderLocks(ctx context.Context, key foreignKey) error {
+	refuse := func(condition, next string) error {
+		return errcode.New(errcode.Unsupported, "checking a foreign key across shards under LOCK TABLES "+condition,
+			next+", or run UNLOCK TABLES first")
+	}
+	if o.MayNotRead {
+		return refuse("without the SELECT privilege on both tables", "grant it")
+	}
+	if ddl.Renames(o.ddl) { // the check would use a name that the client may not have locked
+		return refuse("in a statement that renames a table or column", "use two statements")
+	}
+	database := cmp.Or(key.ParentDatabase, key.Database)
+	for _, shard := range key.ParentShards {
+		var isLocked bool
+		var definition string
+		err := withConn(ctx, o.client, AsReader, Session{}, database, shard.Name, func(c *Conn) (err error) {
+			isLocked = c.HoldsLocks
+			if _, _, err = c.QueryAll(ctx, "SELECT 1 FROM "+rowsOf(key.ParentTable)+" LIMIT 0"); err == nil {
+				definition, err = showCreate(ctx, c, value.Ident(key.ParentTable))
+			}
+			return err
+		})
+		if errno.Is(err, errno.TableNotLocked) || err == nil && !isLocked {
+			return refuse("without a lock on table "+key.ParentTable, "lock that table too")
+		}
+		if err != nil {
+			return err
+		}
+		if parse.Lexemes([]byte(definition), o.Mode).Starts("CREATE", "TEMPORARY") {
+			return refuse("while a temporary table hides table "+key.ParentTable, "drop the temporary table")
 		}
 	}
 	return nil
@@ -130,13 +181,16 @@ func (j *job) validateKeys(ctx context.Context) (rejection, err error) {
 	waiting, cancel := j.interruptible(ctx)
 	defer cancel()
 	for _, key := range j.plan.NewKeys {
-		found, err := hasOrphan(waiting, j.cluster, key)
+		found, err := hasOrphan(waiting, j.cluster, key, j.holdsLocks())
 		switch {
 		case found:
 			return violation(key), nil
 		case j.interruption() != nil && err != nil:
 			return j.interruption(), nil
 		case errno.Is(err, errno.LockWaitTimeout):
+			return err, nil
+		// Another attempt would fail too, and another owner would wait for the client's locks.
+		case err != nil && j.holdsLocks():
 			return err, nil
 		case err != nil:
 			return nil, err
@@ -145,10 +199,9 @@ func (j *job) validateKeys(ctx context.Context) (rejection, err error) {
 	return nil, nil
 }
 
-// removeKeys takes the new keys out of the vschemas again. A gateway that still enforces one does
-// no harm, so no fence follows.
+// removeKeys takes the new keys out of the vschemas again.
 func (j *job) removeKeys(ctx context.Context, w *run.Work) error {
-	return j.editVSchemas(ctx, w, func(database string, doc *vschema.Document, _ *vschema.Barriers) bool {
+	err := j.editVSchemas(ctx, w, func(database string, doc *vschema.Document, _ *vschema.Barriers) bool {
 		for _, key := range j.plan.NewKeys {
 			entry, isDeclared := doc.Tables[key.Table]
 			if key.Database != database || !isDeclared {
@@ -164,6 +217,12 @@ func (j *job) removeKeys(ctx context.Context, w *run.Work) error {
 		}
 		return false
 	})
+	if err == nil {
+		// The client's next write must not fail because of such a key. A gateway that misses the
+		// fence only enforces the key a little longer, which damages no rows.
+		_ = j.fence(ctx, j.plan.Fences)
+	}
+	return err
 }
 
 // convert moves the foreign keys of one direction between the servers and the vschemas. It returns
