@@ -37,6 +37,8 @@ func TestUsers(t *testing.T) {
 			t.Run("HAProxy", b.behindHAProxy)
 			t.Run("wrong clients", b.wrongClients)
 			t.Run("rotation with other clients", b.rotationWithTools)
+			t.Run("shown definers", b.shownDefiners)
+			t.Run("administration tools", b.adminTools)
 			t.Run("like a server", b.accountsLikeServer)
 			t.Run("on behalf", b.workOnBehalf)
 			t.Run("sealed statements", b.sealedStatements)

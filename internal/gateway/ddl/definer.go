@@ -40,8 +40,9 @@ func (r *Runner) ResolveDefiner(q Statement) ([]byte, error) {
 		candidates = r.cfg.Accounts.All()
 	}
 	definer := meta.FindDefiner(candidates, named, q.Snapshot)
-	// A dump that was taken through a gateway names server accounts, and any user may load one.
-	isServerAccount := privilege.IsInternalAccount(d.User)
+	// A dump that was taken through a gateway can name owners and server accounts, and any user may
+	// load one.
+	isOfPelorus := privilege.IsInternalAccount(d.User) || users.IsOwner(named)
 	isSender := d.User == own.Name.User
 	if definer != nil {
 		isSender = definer.Name == own.Name
@@ -67,7 +68,7 @@ func (r *Runner) ResolveDefiner(q Statement) ([]byte, error) {
 
 	switch {
 	case isSender:
-	case definer == nil && isServerAccount:
+	case definer == nil && isOfPelorus:
 		r.addConditions("Warning", errcode.New(errcode.DefinerReplaced, named.SQL(), own.Name.SQL()))
 	case definer == nil:
 		return nil, errcode.New(errcode.DefinerRefused, named.SQL(), "that needs the CREATE USER privilege")

@@ -168,6 +168,8 @@ func (s *Session) runServerAdmin(st *parse.OtherStmt, sql []byte) error {
 				}
 				return s.sendOutcome(err)
 			}
+			return s.fail(errcode.New(errcode.PrivilegeNeeded, "RELOAD (this lock needs a merged binlog; run "+
+				"`pelorus changes binlog enable KEYSPACE`, or dump with --single-transaction or --lock-tables)"))
 		}
 		if locksTables(sql, s.back.Mode) {
 			return s.fail(errcode.New(errcode.PrivilegeNeeded,

@@ -116,9 +116,7 @@ func (s *Session) execute(st *statement) (result, error) {
 		if res.rows.definition, omissions, err = s.show.CreateEdit(st.snap, st.tree, p); err != nil {
 			return res, err
 		}
-		if s.back.Tx.HasLogPosition() {
-			res.rows.definition = s.show.WithPlainDefiner(st.snap, st.tree, res.rows.definition)
-		}
+		res.rows.definition = s.show.WithPlainDefiner(st.snap, st.tree, res.rows.definition)
 		if p.Sizes != nil && p.Sizes.InRows {
 			sizes, err := s.show.ReadSizes(st.snap, p.Sizes)
 			if err != nil {

@@ -177,27 +177,35 @@ func toLatin1(text string) string {
 	return out
 }
 
-// WithPlainDefiner extends the edit of a SHOW statement, which may be nil. A dump at a position of
-// the merged binlog is for a server without Pelorus' accounts, so it names definers as the log
-// does.
+// WithPlainDefiner extends the edit of a SHOW statement, which may be nil. The definer becomes the
+// user in place of its server account, which a server outside the keyspace does not have. An
+// account without a user keeps its name, except in a dump at a position of the merged binlog, which
+// must agree with that log.
 func (h *Handler) WithPlainDefiner(snap *discovery.Snapshot, tree parse.Statement, edit DefinitionEdit) DefinitionEdit {
 	x, ok := props.Body(tree).(*parse.ShowStmt)
-	if !ok || !strings.HasPrefix(Kind(x), "CREATE ") {
+	followsLog := h.back.Tx.HasLogPosition()
+	seesServer := h.back.Route.Scope.Shard != "" && !followsLog
+	if !ok || seesServer || !strings.HasPrefix(Kind(x), "CREATE ") {
 		return edit
 	}
 	return func(column *wire.Column, definition string) string {
 		if edit != nil {
 			definition = edit(column, definition)
 		}
-		d, ok := privilege.FindDefiner([]byte(definition), h.cfg.DefaultMode)
+		// The object's sql_mode decides how its names are quoted. This mode accepts both ways.
+		d, ok := privilege.FindDefiner([]byte(definition), h.cfg.DefaultMode.WithSQLMode("ANSI_QUOTES"))
 		if !ok || !privilege.IsInternalAccount(d.User) {
 			return definition
 		}
 		var user grant.Name
 		if account := meta.FindDefiner(h.cfg.Accounts.All(), grant.Name{User: d.User}, snap); account != nil {
 			user = account.Name
+		} else if !followsLog {
+			return definition
 		}
 		plain := privilege.PlainDefiner(user)
-		return string(d.Replace([]byte(definition), value.Ident(plain.User)+"@"+value.Ident(plain.Host)))
+		name := value.Ident(plain.User) + "@" + value.Ident(plain.Host)
+		// Replace adds a space, and the server has printed one already.
+		return strings.Replace(string(d.Replace([]byte(definition), name)), name+"  ", name+" ", 1)
 	}
 }

@@ -103,16 +103,23 @@ func (h *Handler) privilegesTable(level grant.Privilege, objectColumns ...string
 func userTable(accounts []*users.Account) *rewrite.Rows {
 	t := &rewrite.Rows{Columns: []string{
 		"Host VARCHAR(255)", "User VARCHAR(128)", "ssl_type VARCHAR(16)", "max_user_connections BIGINT",
-		"plugin VARCHAR(64)", "account_locked VARCHAR(1)",
+		"plugin VARCHAR(64)", "account_locked VARCHAR(1)", "password_expired VARCHAR(1)",
+		"authentication_string VARCHAR(16)",
 	}}
 	for _, a := range accounts {
 		locked := "N"
 		if a.Locked {
 			locked = "Y"
 		}
+		// The rows travel to a server in the text of a query, so they must not have the hash.
+		password := ""
+		if a.Password != nil {
+			password = "<secret>"
+		}
 		// A server spells REQUIRE SSL as ANY in this table.
 		t.Values = append(t.Values, []any{
 			a.Name.Host, a.Name.User, strings.Replace(a.Require, "SSL", "ANY", 1), a.MaxConnections, a.Plugin(), locked,
+			"N", password,
 		})
 	}
 	return t

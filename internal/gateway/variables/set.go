@@ -194,6 +194,9 @@ func (v *Variables) assign(ch *pendingSet, name, value string, unscoped bool) er
 	// These would make a primary and its replicas diverge.
 	case "sql_log_bin", "gtid_next", "pseudo_slave_mode", "pseudo_replica_mode", "server_id":
 		return errcode.New(errcode.PrivilegeNeeded, "SUPER")
+	case "binlog_format": // pt-table-checksum sets it
+		return errcode.New(errcode.PrivilegeNeeded,
+			"SUPER (no user can set binlog_format; compare replicas with `pelorus verify`)")
 	case "character_set_client":
 		if strings.HasSuffix(value, "'") {
 			value = "'" + rewrite.Unquote(value, v.back.Mode) + "'" // an evaluated value may be a hex literal

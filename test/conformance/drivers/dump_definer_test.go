@@ -6,7 +6,6 @@ import (
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
-	"github.com/pelorusdb/pelorus/internal/security/privilege"
 	"github.com/pelorusdb/pelorus/internal/topo/users"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -25,7 +24,8 @@ func testDumpWithDefiners(t *testing.T, c *cluster.Cluster) {
 		}
 	}
 	plain := servers.Start(t, c.Flavor)
-	exec(plainDB(t, plain),
+	single := plainDB(t, plain)
+	exec(single,
 		"CREATE USER author@localhost, gone@localhost", "GRANT ALL ON dumped.* TO author@localhost, gone@localhost",
 		"CREATE TABLE note (id INT PRIMARY KEY, n INT)", "INSERT INTO note VALUES (1, 1)",
 		"CREATE DEFINER = author@localhost TRIGGER doubles BEFORE INSERT ON note FOR EACH ROW SET NEW.n = 2 * NEW.n",
@@ -49,11 +49,17 @@ func testDumpWithDefiners(t *testing.T, c *cluster.Cluster) {
 		addr, from = c.Gateway, to
 
 		again := run(t, c, nil, dump, append(append(clientArgs(addr), options...), from)...)
-		owner := "DEFINER=`" + privilege.AccountName(users.Owner(to), "app")
-		if strings.Count(again, "DEFINER=`plr_u_author_") != 4 || strings.Count(again, owner) != 1 {
+		owner := "DEFINER=`" + users.Owner(to).User
+		if strings.Count(again, "DEFINER=`author`@`%`") != 4 || strings.Count(again, owner) != 1 {
 			t.Errorf("the definers in %s are wrong:\n%s", to, again)
 		}
 	}
+	// The view works on the standalone server only if its definer exists there.
+	exec(single, "CREATE USER author", "GRANT ALL ON returned.* TO author", "CREATE DATABASE returned")
+	text := run(t, c, nil, dump, append(append(clientArgs(addr), options...), from)...)
+	run(t, c, []byte(text), load, append(clientArgs(plain.Addr), "returned")...)
+	exec(single, "INSERT INTO returned.note VALUES (3, 3)", "SELECT n FROM returned.total")
+
 	var total int
 	exec(c.DB(from), "CALL adds()")
 	if err := c.DB(from).QueryRow("SELECT n FROM total").Scan(&total); err != nil || total != 6 {
