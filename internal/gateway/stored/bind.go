@@ -122,8 +122,24 @@ func (r *Runner) comparesAsDecimal(s *program.SQL, ref program.Ref) bool {
 	}
 	return contains(s.Tree, func(n parse.Node) bool {
 		sides := comparedPair(n)
-		return len(sides) == 2 && (becomeConstants(sides[0], sides[1]) || becomeConstants(sides[1], sides[0]))
+		return len(sides) == 2 && anyOperands(sides[0], sides[1], becomeConstants)
 	})
+}
+
+// anyOperands reports whether the sides of a comparison match in either order. Like a server, it
+// compares two rows item by item.
+func anyOperands(left, right parse.Expr, match func(a, b parse.Expr) bool) bool {
+	leftRow, _ := semantics.Unparen(left).(*parse.Tuple)
+	rightRow, _ := semantics.Unparen(right).(*parse.Tuple)
+	if leftRow == nil || rightRow == nil {
+		return match(left, right) || match(right, left)
+	}
+	for i := range min(len(leftRow.Items), len(rightRow.Items)) {
+		if anyOperands(leftRow.Items[i], rightRow.Items[i], match) {
+			return true
+		}
+	}
+	return false
 }
 
 // comparedPair returns the operands of an expression that a server evaluates as one comparison.

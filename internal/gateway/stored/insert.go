@@ -235,6 +235,9 @@ func (ins *inserter) prepareForConflicts() (err error) {
 	}
 	var names []string
 	for _, a := range ins.x.OnDuplicate {
+		if ins.readsRowID(a) {
+			return refuse("_rowid in ON DUPLICATE KEY UPDATE")
+		}
 		names = append(names, a.Column.Name.Name)
 	}
 	if ins.updated, err = ins.positions(names); err != nil {

@@ -98,11 +98,22 @@ func deleteFrom(writers []*writer, x *parse.DeleteStmt) error {
 // would be the position of a column.
 func checkOrder(items []parse.OrderItem) error {
 	for _, item := range items {
-		if lit, ok := semantics.Unparen(item.Expr).(*parse.Literal); ok && lit.Kind == parse.LitInt {
+		if isPosition(item.Expr) {
 			return refuse("a write that is ordered by a constant number")
 		}
 	}
 	return nil
+}
+
+// isPosition reports whether ORDER BY takes an expression for the position of a column.
+func isPosition(e parse.Expr) bool {
+	switch x := semantics.Unparen(e).(type) {
+	case *parse.Unary: // a server's parser drops a plus, and MariaDB's also folds a minus
+		return (x.Op == "+" || x.Op == "-") && isPosition(x.Expr)
+	case *parse.Literal:
+		return x.Kind == parse.LitInt
+	}
+	return false
 }
 
 // readsRowID reports whether a value has the other name of the key, which dependsOnOrder overlooks.

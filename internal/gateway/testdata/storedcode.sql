@@ -201,6 +201,13 @@ CREATE TRIGGER glyph_out AFTER DELETE ON glyph FOR EACH ROW INSERT INTO twin_log
 INSERT INTO glyph VALUES (x'81E0', 1), (x'8790', 2)
 DELETE FROM glyph WHERE n = 2
 
+@section rows with a DECIMAL variable
+CREATE TABLE tally (id int PRIMARY KEY) /*!999999 SHARD BY (id) */
+CREATE PROCEDURE compare_rows(x decimal(24,10)) SELECT (x, 1) = ('12345678901234', 1) a,
+  ROW(1, '12345678901234') < ROW(1, x) b, (1, (x, 2)) <=> (1, ('12345678901234', 2)) c,
+  (x, 1) IN (('12345678901234', 1)) d, (x, 1) IN (('12345678901234', 1), ('2', 2)) e, COUNT(*) FROM tally
+CALL compare_rows(12345678901234.0000000001)
+
 @section names in writes
 CREATE TABLE bin (id int PRIMARY KEY, v int, secret int, raw varbinary(3) NOT NULL DEFAULT '') /*!999999 SHARD BY (id) */
 CREATE TABLE lid (id int PRIMARY KEY, v int, secret int)
@@ -226,7 +233,11 @@ UPDATE bin SET v = 0, secret = 0
 CREATE VIEW ranked AS SELECT id, v, secret, 1 AS one, v + 1 AS more FROM bin
 UPDATE ranked SET v = 7, secret = more
 @refused UPDATE ranked SET v = 0 ORDER BY one, id DESC LIMIT 1
+@refused UPDATE bin SET v = 0 ORDER BY +1, id DESC LIMIT 1
+@refused UPDATE bin SET v = 0 ORDER BY -(-1), id DESC LIMIT 1
 @refused UPDATE bin SET id = id + 20, v = _rowid
+@refused INSERT INTO bin (id) VALUES (1) ON DUPLICATE KEY UPDATE v = VALUES(_rowid)
+@refused INSERT INTO bin (id) VALUES (1) ON DUPLICATE KEY UPDATE id = 30, v = (SELECT _rowid)
 CREATE TEMPORARY TABLE lid (id int)
 INSERT INTO lid VALUES (4)
 @refused UPDATE covered SET v = 10
