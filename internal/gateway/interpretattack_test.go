@@ -35,6 +35,7 @@ func TestStoredCodeAttacks(t *testing.T) {
 		t.Run("messages", b.onlySafeMessagesAreShown)
 		t.Run("disk", b.cursorFilesAreBounded)
 		t.Run("dynamic definitions", b.dynamicDefinitionsSeeAllShards)
+		t.Run("earlier code", b.earlierCodeSeesAllShards)
 		t.Run("hidden variables", b.hiddenVariablesStaySecret)
 		t.Run("caller's privileges", b.definerLacksCallersPrivileges)
 		t.Run("view", b.viewKeepsItsDefiner)
@@ -137,6 +138,23 @@ func (b *fixture) dynamicDefinitionsSeeAllShards(t *testing.T) {
 	expectAll(t, connect(t, b.servers[0].Addr, ""), events+" AND EVENT_DEFINITION LIKE '%queue_event%' => 2")
 	expectAll(t, connect(t, b.servers[1].Addr, ""), events+" => 0")
 	expectAll(t, c, "DROP EVENT created", "DROP EVENT altered")
+}
+
+// earlierCodeSeesAllShards creates a sharded table that the code of another database already names.
+func (b *fixture) earlierCodeSeesAllShards(t *testing.T) {
+	b.addDatabase(t, "elder", "code", 0x10, `{"sharded": false}`)
+	c := connect(t, b.addr, "elder")
+	const count = "(SELECT COUNT(*) FROM future.t)"
+	expectAll(t, c, "CREATE TABLE seen (n int)",
+		"CREATE TRIGGER tr BEFORE INSERT ON seen FOR EACH ROW SET NEW.n = "+count,
+		"CREATE FUNCTION counts() RETURNS int READS SQL DATA RETURN "+count,
+		"CREATE FUNCTION views() RETURNS int READS SQL DATA RETURN (SELECT COUNT(*) FROM future.v)",
+		"CREATE PROCEDURE adds() INSERT INTO future.t VALUES (2), (6)")
+	b.addDatabase(t, "future", "code", 0x10, `{"sharded": true}`)
+	expectAll(t, connect(t, b.addr, "future"), "CREATE TABLE t (id int PRIMARY KEY) SHARD BY (id)",
+		"CREATE VIEW v AS SELECT id FROM t", "INSERT INTO t VALUES (1), (4)")
+	expectAll(t, c, "1235 INSERT INTO seen VALUES (0)", "1235 SELECT counts()", "1235 SELECT views()", "CALL adds()",
+		"SELECT COUNT(*) FROM future.t WHERE id = 6 => 1")
 }
 
 func (b *fixture) hiddenVariablesStaySecret(t *testing.T) {

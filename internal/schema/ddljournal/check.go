@@ -34,7 +34,61 @@ func (d *decision) check(ctx context.Context) error {
 			return err
 		}
 	}
+	return d.checkNeighbors(ctx)
+}
+
+// checkNeighbors is like checkEvents for the other databases, when a spread one gets its first
+// object. Until then servers run their dynamic SQL, which on MariaDB can define an event.
+func (d *decision) checkNeighbors(ctx context.Context) error {
+	x, known := d.x, d.before.Catalog.Database(d.x.database)
+	isEmpty := known != nil && len(known.Tables())+len(known.Routines()) == 0
+	if !isEmpty || !d.db.Sharded || !d.before.Mode.MariaDB {
+		return nil
+	}
+	const query = "SELECT DISTINCT EVENT_SCHEMA FROM information_schema.EVENTS WHERE EVENT_SCHEMA <> DATABASE()"
+	var neighbors []string
+	for _, shard := range d.db.Shards {
+		err := withConn(ctx, x.client, AsSystem, Session{}, x.database, shard.Name, func(c *Conn) error {
+			return c.EachRow(ctx, query, func(f []string) { neighbors = append(neighbors, f[0]) })
+		})
+		if err != nil {
+			return err
+		}
+	}
+	for _, name := range neighbors {
+		db := d.before.VSchema.Database(name)
+		if db == nil || db.Keyspace != d.db.Keyspace {
+			continue
+		}
+		if err := d.checkStrandedEvents(ctx, db); err != nil {
+			return err
+		}
+	}
 	return nil
+}
+
+// checkStrandedEvents is like checkEvents for those that gateways should be running already.
+func (d *decision) checkStrandedEvents(ctx context.Context, db *vschema.Database) error {
+	events, err := d.readEvents(ctx, db.Name, shardOf(db, db.Home))
+	if err != nil || len(events) == 0 {
+		return err
+	}
+	schema, err := d.x.client.Schema(ctx, []string{db.Name}, []string{})
+	if err != nil {
+		return err
+	}
+	var names []string
+	for _, event := range events {
+		// The event of one tenant must not block the DDL of another.
+		if isStranded, _ := schema.GatewaysRunEvent(db.Name, event); isStranded {
+			names = append(names, event.Name)
+		}
+	}
+	if names == nil {
+		return nil
+	}
+	d.x.handOver = &migrationv1.Spec{Keyspace: &db.Name, InertEvents: names}
+	return errStale
 }
 
 // databasesWithAffectedEvents returns the databases whose events may need gateways because of the

@@ -167,13 +167,33 @@ func (b *builder) checkForeignCode(p *plan.Plan, stmt parse.Statement) error {
 		return b.needsOtherShards(r.Database, r.Def) &&
 			(!onlyExplains || b.schema().Routine(b.database(r.Database), r.Def).Writes)
 	}
-	if !foreign.WritesInert && !slices.ContainsFunc(foreign.Routines, isMisplaced) {
+	// The code can be older than the table, so that checkCodeBeside has not seen its placement.
+	lacksRows := !onlyExplains && slices.ContainsFunc(foreign.Tables, b.isOutOfReach)
+	if !foreign.WritesInert && !lacksRows && !slices.ContainsFunc(foreign.Routines, isMisplaced) {
 		return nil
 	}
 	// The error names no object, because the user may have no right to know of it.
 	return errcode.New(errcode.Unsupported,
-		"a view or stored code that reaches a routine or trigger of another database, which may need other shards,",
+		"a view or stored code that reaches a table or code of another database, which may need other shards,",
 		"create the view or the code in that database")
+}
+
+// isOutOfReach reports whether the code of a compact database uses a table with rows on another
+// shard. Package constraint judges the code of a spread database.
+func (b *builder) isOutOfReach(use props.TableUse) bool {
+	from, db := b.database(use.From), b.database(use.Database)
+	if from == nil || db == nil || from.Sharded {
+		return false
+	}
+	t := cmp.Or(db.Resolve(use.Name), &vschema.Table{Database: db, Name: use.Name})
+	if t.Placement() != vschema.Unsharded {
+		return true
+	}
+	// An import can bring databases that use each other, and whose homes only share a shard.
+	isTogether := func(sh vschema.ShardInfo) bool {
+		return sh.Range.Contains(from.Home) && sh.Range.Contains(t.KeyspaceID())
+	}
+	return len(from.Shards) > 0 && !slices.ContainsFunc(from.Shards, isTogether)
 }
 
 // reachesStoredCode reports whether the statement may run a routine, trigger or foreign key action,

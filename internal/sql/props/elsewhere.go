@@ -21,9 +21,14 @@ type CodeName struct {
 // Foreign describes what views and stored code use in other databases than their own.
 type Foreign struct {
 	Routines []RoutineOf
+	// Tables has the base tables that they name together with a database.
+	Tables []TableUse
 	// WritesInert is true if they may write a table whose triggers gateways fire.
 	WritesInert bool
 }
+
+// TableUse is a table that a server reaches from the code of the database From.
+type TableUse struct{ From, Database, Name string }
 
 // RoutineOf is a routine with the name of its database.
 type RoutineOf struct {
@@ -48,6 +53,12 @@ func (f *finder) addName(db *catalog.Database, code parse.Cursor, i int, write b
 	}
 	if f.crossings > 0 && write && db.Table(name).HasGatewayTriggers() {
 		f.foreign.WritesInert = f.foreign.WritesInert || f.views > 0 || !isOnlyRead(code, i)
+	}
+	isQualified := i >= 2 && code[i-1].Word == "." && isCalled(db, code[i-2].Name)
+	if t := db.Table(name); f.crossings > 0 && isQualified && t != nil {
+		if t.View == nil {
+			f.foreign.Tables = append(f.foreign.Tables, TableUse{f.origin, db.Name, t.Name})
+		}
 	}
 	// Any name may be a table. A column of the same name only adds unused effects.
 	f.addTable(db, db.Table(name), write)
@@ -88,6 +99,9 @@ func (f *finder) addQualified(own *catalog.Database, code parse.Cursor, write bo
 			continue
 		}
 		f.noteElsewhere(other.Name, "")
+		if f.crossings == 0 {
+			f.origin = own.Name
+		}
 		f.crossings++
 		f.addName(other, code, i, write)
 		f.crossings--

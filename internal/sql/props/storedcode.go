@@ -27,6 +27,8 @@ type finder struct {
 	// crossings and views count the references to another database and the views through which the
 	// current code was reached. indirect has the routines that were reached through either.
 	crossings, views int
+	// origin is the database with the first of those references.
+	origin string
 	indirect         []routineIn
 	elsewhere        map[CodeName]bool
 	foreign          Foreign

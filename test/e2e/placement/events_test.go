@@ -17,6 +17,9 @@ func TestEventHandOver(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			f := &fixture{Cluster: cluster.Start(t, cluster.Options{Flavor: flavor, Config: config}), t: t}
+			if flavor == servers.MariaDB {
+				f.run("first table", (*fixture).eventBeforeFirstTable)
+			}
 			f.run("SHARD BY", (*fixture).eventDuringMove)
 			f.run("other DDL", (*fixture).eventUnderDDL)
 			f.run("concurrent DDL", (*fixture).eventsBesideDDL)
@@ -38,6 +41,19 @@ func (f *fixture) awaitCounts(condition string, n int64) {
 		return nil
 	})
 	f.wantNumber(fmt.Sprint("SELECT COUNT(*) FROM shop.seen WHERE n <> ", rows), 0)
+}
+
+// eventBeforeFirstTable lets a server define an event, which it does while shop is empty.
+func (f *fixture) eventBeforeFirstTable() {
+	f.exec("CREATE DATABASE early", "CREATE PROCEDURE early.defines() EXECUTE IMMEDIATE "+
+		"'CREATE EVENT early.sweep ON SCHEDULE AT ''2037-01-01'' DO DELETE FROM shop.oldest'", "CALL early.defines()")
+	const inert = "SELECT COUNT(*) FROM information_schema.events WHERE event_definition LIKE 'pelorus_gateway%'"
+	before := f.onShards(inert)
+	f.exec("CREATE TABLE oldest (id int PRIMARY KEY) SHARD BY (id)")
+	if after := f.onShards(inert); before != [2]int64{} || after[0]+after[1] != 1 {
+		f.t.Errorf("the shards had %v inert events and have %v, want none and then one", before, after)
+	}
+	f.exec("DROP DATABASE early", "DROP TABLE oldest")
 }
 
 func (f *fixture) eventDuringMove() {
