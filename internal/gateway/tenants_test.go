@@ -398,13 +398,13 @@ func (b *fixture) routinesOfTenants(t *testing.T) {
 		DROP FUNCTION days => 1370`)
 
 	const definer = "SELECT DISTINCT definer LIKE 'plr_u_coder%', routine_comment FROM information_schema.routines " +
-		"WHERE routine_name = 'again' AND routine_schema = "
+		"WHERE routine_name = 'replaced' AND routine_schema = "
 	for _, setting := range []string{
 		"autocommit = 1", "autocommit = 0", "ddl_strategy = 'direct'", "sql_mode = 'ANSI'", "NAMES latin1",
 	} {
 		for _, database := range []string{"mine", "wide"} {
 			c := b.login(t, "coder", "near")
-			name := database + ".again"
+			name := database + ".replaced"
 			runOrRefuse(t, c, `SET `+setting+`
 				/*!50003 CREATE*/ /*!50020 DEFINER=coder*/ /*!50003 PROCEDURE `+name+`() DO 1 */
 				CREATE OR REPLACE PROCEDURE `+name+`() BEGIN DO 1; DO 2; END`)
