@@ -75,8 +75,7 @@ func (p *insertPair) definers(t *testing.T) {
 	expectAll(t, app, "1227 CREATE DEFINER = root VIEW w AS SELECT 1", "1227 CREATE DEFINER = gone VIEW w AS SELECT 1")
 	expectAll(t, manager, "1227 CREATE DEFINER = root VIEW w AS SELECT 1")
 	expectAll(t, root, "1227 CREATE DEFINER = reader VIEW w AS SELECT 1",
-		"CREATE DEFINER = app TRIGGER marks BEFORE INSERT ON x FOR EACH ROW SET NEW.n = CURRENT_USER() LIKE '"+
-			account("app", "shop")+"@%'",
+		"CREATE DEFINER = app TRIGGER marks BEFORE INSERT ON x FOR EACH ROW SET NEW.n = CURRENT_USER = 'app@%'",
 		"INSERT INTO x VALUES (1, 0), (4, 0)", "SELECT SUM(n) FROM x => 2",
 		"CREATE DEFINER = app PROCEDURE main.p() SELECT 1", "CALL main.p()")
 
@@ -89,9 +88,19 @@ func (p *insertPair) definers(t *testing.T) {
 	expectAll(t, root, "DO GET_LOCK('migration', 0)", "1227 CREATE DEFINER = app VIEW w AS SELECT 1",
 		"SELECT RELEASE_LOCK('migration') => 1")
 
-	mustExec(t, root, "CREATE TRIGGER signs BEFORE UPDATE ON x FOR EACH ROW SET NEW.n = LENGTH(USER())")
+	// In a spread database, gateways run the code that asks for its user, although one shard could.
+	mustExec(t, root, "CREATE TRIGGER signs BEFORE UPDATE ON x FOR EACH ROW SET NEW.n = 2 + (USER() LIKE 'app@%')")
+	if got := runLine(root, "SHOW WARNINGS"); strings.Contains(got, "PLR1472") {
+		t.Errorf("USER() in a trigger of a spread database: %s", got)
+	}
+	expectAll(t, app, "UPDATE x SET n = 0 WHERE k = 1", "SELECT n FROM x WHERE k = 1 => 3")
+	expectAll(t, root, "UPDATE x SET n = 0 WHERE k = 1", "SELECT n FROM x WHERE k = 1 => 2",
+		"CREATE FUNCTION me() RETURNS TEXT NO SQL RETURN SUBSTRING_INDEX(SESSION_USER(), '@', 1)",
+		"CREATE VIEW own AS SELECT k FROM x WHERE HEX(me()) = HEX('app')", "SELECT COUNT(*) FROM own => 0")
+	expectAll(t, app, "SELECT me() => app", "SELECT COUNT(*) FROM own => 2")
+	mustExec(t, root, "CREATE PROCEDURE main.who() SELECT USER()")
 	if got := runLine(root, "SHOW WARNINGS"); strings.Count(got, "PLR1472") != 1 {
-		t.Errorf("USER() in a trigger: %s", got)
+		t.Errorf("USER() in a procedure of a compact database: %s", got)
 	}
 }
 

@@ -184,11 +184,26 @@ func (x *code) analyzeBody(body string) {
 			x.opaque(x.statements[i])
 		}
 	}
+	x.checkUserFunctions(body)
 	x.settleHome()
 	x.result.running = false
 	// The recursive call was skipped, so its arguments may select another shard.
 	if x.recursive && x.result.Key != nil {
 		x.unknown("a recursive call")
+	}
+}
+
+// checkUserFunctions records a fault if code of a spread database asks who runs it. A server knows
+// only the user's server account, so an audit trigger would store that name instead of the user's.
+func (x *code) checkUserFunctions(body string) {
+	if !x.database.Sharded {
+		return
+	}
+	if function := props.UserFunction(parse.Lexemes([]byte(body), x.mode)); function != "" {
+		x.fail(&Fault{
+			Reason: "on a server, " + function + "() would name a server account instead of the user",
+			Fix:    "pass the user's name in a variable",
+		})
 	}
 }
 
