@@ -240,16 +240,18 @@ func (b *fixture) definerLacksCallersPrivileges(t *testing.T) {
 
 // viewKeepsItsDefiner reads views whose query the gateway puts into the statement.
 func (b *fixture) viewKeepsItsDefiner(t *testing.T) {
-	root, c := connect(t, b.addr, "den"), b.login(t, "rogue", "den")
+	// Agents need some seconds to let rogue, who has dynamic SQL by now, call a new function.
+	b.newUser(t, "author", "ALL ON den.*")
+	root, c := connect(t, b.addr, "den"), b.login(t, "author", "den")
 	expectAll(t, c, "CREATE FUNCTION size() RETURNS int READS SQL DATA RETURN (SELECT COUNT(*) FROM t)",
 		"CREATE VIEW whose AS SELECT CURRENT_USER() who, size() n", "CREATE VIEW sized AS SELECT size() n, v FROM t")
 	expectAll(t, root, "CREATE FUNCTION den.top() RETURNS int READS SQL DATA RETURN (SELECT MAX(id) FROM t)")
 	expectAll(t, c, "CREATE VIEW topmost AS SELECT top() n")
 	expectAll(t, root, "SELECT n FROM sized => 2", "1235 SELECT who FROM whose")
-	expectAll(t, root, "REVOKE SELECT ON den.* FROM rogue",
-		"1356 SELECT n FROM sized", "GRANT SELECT ON den.* TO rogue")
-	expectAll(t, root, "SELECT n FROM topmost => 4", "REVOKE EXECUTE ON den.* FROM rogue",
-		"1356 SELECT n FROM topmost", "GRANT EXECUTE ON den.* TO rogue")
+	expectAll(t, root, "REVOKE SELECT ON den.* FROM author",
+		"1356 SELECT n FROM sized", "GRANT SELECT ON den.* TO author")
+	expectAll(t, root, "SELECT n FROM topmost => 4", "REVOKE EXECUTE ON den.* FROM author",
+		"1356 SELECT n FROM topmost", "GRANT EXECUTE ON den.* TO author")
 }
 
 // writtenViewKeepsItsDefiner lures an administrator into writing a view whose definer may only read

@@ -251,8 +251,7 @@ func (m *Manager) findRestrictions(ctx context.Context, c *dba.Conn, found map[s
 				break
 			}
 			if !slices.Contains(m.restricted[e.User][p.dbName].blocked, p) {
-				hint := "drop the object, give it a definer without those grants, grant SHARD_ADMIN, " +
-					"or add routines to shard_local in the vschema of " + own.Name
+				const hint = "drop the object, give it a definer without those grants, or grant SHARD_ADMIN"
 				obs.Warn(ctx, m.cfg.Log, eventBlocked, slog.String("object", p.sql()), slog.String("account", e.User),
 					slog.String("may_write", threat), slog.String("hint", hint))
 			}

@@ -202,10 +202,10 @@ INSERT INTO glyph VALUES (x'81E0', 1), (x'8790', 2)
 DELETE FROM glyph WHERE n = 2
 
 @section rows with a DECIMAL variable
-CREATE TABLE tally (id int PRIMARY KEY) /*!999999 SHARD BY (id) */
+CREATE TABLE counted (id int PRIMARY KEY) /*!999999 SHARD BY (id) */
 CREATE PROCEDURE compare_rows(x decimal(24,10)) SELECT (x, 1) = ('12345678901234', 1) a,
   ROW(1, '12345678901234') < ROW(1, x) b, (1, (x, 2)) <=> (1, ('12345678901234', 2)) c,
-  (x, 1) IN (('12345678901234', 1)) d, (x, 1) IN (('12345678901234', 1), ('2', 2)) e, COUNT(*) FROM tally
+  (x, 1) IN (('12345678901234', 1)) d, (x, 1) IN (('12345678901234', 1), ('2', 2)) e, COUNT(*) FROM counted
 CALL compare_rows(12345678901234.0000000001)
 
 @section names in writes
