@@ -1,6 +1,10 @@
 package parse
 
-import "slices"
+import (
+	"bytes"
+	"slices"
+	"strings"
+)
 
 // Edits collects changes to the text of one statement. The zero value is ready to use. Edits at the
 // same offset are applied in the order they were added, except that insertions precede a
@@ -40,6 +44,10 @@ func (e *Edits) Empty() bool { return len(e.list) == 0 }
 func (e *Edits) Apply(dst, src []byte) []byte {
 	e.pieces(len(src), func(text string, s Span) {
 		if text != "" {
+			// In 1--x the dashes are two operators. A space after them would start a comment.
+			if bytes.HasSuffix(dst, []byte("--")) {
+				text = strings.TrimLeft(text, " ")
+			}
 			dst = append(dst, text...)
 			return
 		}

@@ -29,3 +29,11 @@ func TestEditsOuterWins(t *testing.T) {
 		t.Errorf("got %s", got)
 	}
 }
+
+func TestEditsStartNoComment(t *testing.T) {
+	var e Edits
+	e.Replace(Span{3, 4}, " 5 ")
+	if got := string(e.Apply(nil, []byte("a--k WHERE b"))); got != "a--5  WHERE b" {
+		t.Errorf("got %s", got)
+	}
+}
