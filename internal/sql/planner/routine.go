@@ -164,8 +164,8 @@ func (b *builder) checkForeignCode(p *plan.Plan, stmt parse.Statement) error {
 	}
 	foreign := b.env.Props().ForeignOf(b.describe(p, stmt))
 	isMisplaced := func(r props.RoutineOf) bool {
-		return b.needsOtherShards(r.Database, r.Def) &&
-			(!onlyExplains || b.schema().Routine(b.database(r.Database), r.Def).Writes)
+		lacksRows := b.needsOtherShards(r.Database, r.Def) || b.isPinnedElsewhere(p, r)
+		return lacksRows && (!onlyExplains || b.schema().Routine(b.database(r.Database), r.Def).Writes)
 	}
 	// The code can be older than the table, so that checkCodeBeside has not seen its placement.
 	lacksRows := !onlyExplains && slices.ContainsFunc(foreign.Tables, b.isOutOfReach)
@@ -189,11 +189,34 @@ func (b *builder) isOutOfReach(use props.TableUse) bool {
 	if t.Placement() != vschema.Unsharded {
 		return true
 	}
-	// An import can bring databases that use each other, and whose homes only share a shard.
-	isTogether := func(sh vschema.ShardInfo) bool {
-		return sh.Range.Contains(from.Home) && sh.Range.Contains(t.KeyspaceID())
+	return areApart(from.Shards, from.Home, t.KeyspaceID())
+}
+
+// isPinnedElsewhere reports whether p may call a routine of another database on a shard that has
+// only empty copies of that routine's unsharded tables. Package constraint does not follow such a
+// call, so this also applies to the code of a spread database.
+func (b *builder) isPinnedElsewhere(p *plan.Plan, use props.RoutineOf) bool {
+	from, db := b.database(use.From), b.database(use.Database)
+	if from == nil || !constraint.Applies(db) {
+		return false
 	}
-	return len(from.Shards) > 0 && !slices.ContainsFunc(from.Shards, isTogether)
+	id := b.schema().Routine(db, use.Def).Pinned
+	switch {
+	case id == nil:
+		return false
+	case !from.Sharded:
+		return areApart(from.Shards, from.Home, id)
+	case p.Fast != nil && p.Fast.Kind == plan.Pinned:
+		return areApart(from.Shards, p.Fast.ID, id)
+	}
+	return len(from.Shards) > 1
+}
+
+// areApart reports whether two keyspace IDs are on different shards. Comparing the IDs would not
+// do: an import can bring databases that use each other, and whose homes only share a shard.
+func areApart(shards []vschema.ShardInfo, a, b []byte) bool {
+	hasBoth := func(sh vschema.ShardInfo) bool { return sh.Range.Contains(a) && sh.Range.Contains(b) }
+	return len(shards) > 0 && !slices.ContainsFunc(shards, hasBoth)
 }
 
 // reachesStoredCode reports whether the statement may run a routine, trigger or foreign key action,

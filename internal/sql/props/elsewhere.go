@@ -34,6 +34,8 @@ type TableUse struct{ From, Database, Name string }
 type RoutineOf struct {
 	Database string
 	Def      *catalog.Routine
+	// From is as in TableUse. It is set only in Foreign.Routines.
+	From string
 }
 
 // ForeignOf follows the views and stored code of a statement into other databases.

@@ -28,10 +28,10 @@ type finder struct {
 	// current code was reached. indirect has the routines that were reached through either.
 	crossings, views int
 	// origin is the database with the first of those references.
-	origin string
-	indirect         []routineIn
-	elsewhere        map[CodeName]bool
-	foreign          Foreign
+	origin    string
+	indirect  []routineIn
+	elsewhere map[CodeName]bool
+	foreign   Foreign
 
 	// onTable, unless it is nil, gets each table that the code names. write is as for addTable.
 	onTable func(db *catalog.Database, t *catalog.Table, write bool)
@@ -125,7 +125,7 @@ func (f *finder) addRoutine(db *catalog.Database, r *catalog.Routine) {
 			f.indirect = append(f.indirect, routineIn{db, r})
 		}
 		if f.crossings > 0 {
-			f.foreign.Routines = append(f.foreign.Routines, RoutineOf{db.Name, r})
+			f.foreign.Routines = append(f.foreign.Routines, RoutineOf{Database: db.Name, Def: r, From: f.origin})
 		}
 		f.addBody(db, r.Body, r.SQLMode, r.Params)
 	}
