@@ -33,9 +33,11 @@ func TestStoredCodeAttacks(t *testing.T) {
 			"SELECT, INSERT, UPDATE, DELETE ON bank.till", "INSERT, UPDATE ON bank.blind")
 		t.Run("overflow", b.overflowHidesValues)
 		t.Run("messages", b.onlySafeMessagesAreShown)
+		t.Run("messages on the server", b.serverKeepsNoMessage)
 		t.Run("disk", b.cursorFilesAreBounded)
 		t.Run("dynamic definitions", b.dynamicDefinitionsSeeAllShards)
 		t.Run("earlier code", b.earlierCodeSeesAllShards)
+		t.Run("distant routine", b.distantRoutineUsesItsRows)
 		t.Run("hidden variables", b.hiddenVariablesStaySecret)
 		t.Run("caller's privileges", b.definerLacksCallersPrivileges)
 		t.Run("view", b.viewKeepsItsDefiner)
@@ -108,6 +110,23 @@ func (b *fixture) onlySafeMessagesAreShown(t *testing.T) {
 	}
 }
 
+// serverKeepsNoMessage has the caller's own function read the conditions that a step of the definer
+// has left on the connection.
+func (b *fixture) serverKeepsNoMessage(t *testing.T) {
+	root, c := connect(t, b.addr, "bank"), b.login(t, "rogue", "near")
+	expectAll(t, root, "CREATE TABLE coded (code varchar(20) PRIMARY KEY)", "INSERT INTO coded VALUES ('1'), ('2')")
+	expectAll(t, c, "CREATE FUNCTION last_message() RETURNS text DETERMINISTIC BEGIN DECLARE m text; "+
+		"GET DIAGNOSTICS CONDITION 1 m = MESSAGE_TEXT; RETURN m; END")
+	runLine(c, "SET note_verbosity = 'all'") // only MariaDB has it
+	for i, body := range []string{"SET p = EXP(p)", "DELETE FROM coded WHERE code = p"} {
+		name := fmt.Sprintf("leaves%d()", i)
+		expectAll(t, root, "CREATE PROCEDURE "+name+" BEGIN DECLARE p bigint; SELECT MAX(pin) INTO p FROM vault; "+
+			body+"; END")
+		expectNoSecret(t, c, "CALL bank."+name, "SELECT last_message()",
+			"BEGIN", "CALL bank."+name, "SELECT last_message()", "ROLLBACK")
+	}
+}
+
 func (b *fixture) cursorFilesAreBounded(t *testing.T) {
 	c := connect(t, b.peerWith(t, func(c *Config) { c.TempBytes = 16 << 20 }).addr, "den")
 	const cursor = " CURSOR FOR SELECT REPEAT('x', 3000000) FROM t WHERE id IN (1, 4); "
@@ -155,6 +174,34 @@ func (b *fixture) earlierCodeSeesAllShards(t *testing.T) {
 		"CREATE VIEW v AS SELECT id FROM t", "INSERT INTO t VALUES (1), (4)")
 	expectAll(t, c, "1235 INSERT INTO seen VALUES (0)", "1235 SELECT counts()", "1235 SELECT views()", "CALL adds()",
 		"SELECT COUNT(*) FROM future.t WHERE id = 6 => 1")
+}
+
+// distantRoutineUsesItsRows reaches an unsharded table on another shard through the routines of its
+// database. The caller's shard has an empty copy of that table.
+func (b *fixture) distantRoutineUsesItsRows(t *testing.T) {
+	b.addDatabase(t, "asking", "code", 0x10, `{"sharded": false}`)
+	c := connect(t, b.addr, "asking")
+	expectAll(t, c, "CREATE TABLE seen (n int)",
+		"CREATE TRIGGER tr AFTER INSERT ON seen FOR EACH ROW CALL distant.adds(NEW.n)",
+		"CREATE FUNCTION counts() RETURNS int READS SQL DATA RETURN distant.total()",
+		"CREATE PROCEDURE passes() CALL distant.adds(3)")
+	b.addDatabase(t, "distant", "code", 0x90, `{"sharded": true}`)
+	expectAll(t, connect(t, b.addr, "distant"), "CREATE TABLE u (id int PRIMARY KEY)", "INSERT INTO u VALUES (1), (2)",
+		"CREATE FUNCTION total() RETURNS int READS SQL DATA RETURN (SELECT COUNT(*) FROM u)",
+		"CREATE PROCEDURE adds(k int) INSERT INTO u VALUES (k)")
+	expectAll(t, c, "1235 SELECT counts()", "1235 INSERT INTO seen VALUES (4)", "CALL passes()",
+		"SELECT distant.total() => 3")
+
+	// The code of a spread database can run on any shard, so even the same home does not help it.
+	b.addDatabase(t, "spread", "code", 0x90, `{"sharded": true}`)
+	expectAll(t, connect(t, b.addr, "spread"), "CREATE TABLE t (id int PRIMARY KEY) SHARD BY (id)",
+		"CREATE TRIGGER on_any AFTER INSERT ON t FOR EACH ROW CALL distant.adds(NEW.id + 10)",
+		"1235 INSERT INTO t VALUES (1)",
+		"CREATE FUNCTION counts() RETURNS int READS SQL DATA RETURN distant.total()", "1235 SELECT counts()",
+		"CREATE PROCEDURE passes() CALL distant.adds(5)", "CALL passes()",
+		"CREATE TABLE at_home (id int PRIMARY KEY)",
+		"CREATE TRIGGER on_home AFTER INSERT ON at_home FOR EACH ROW CALL distant.adds(NEW.id)",
+		"INSERT INTO at_home VALUES (6)", "SELECT distant.total() => 5")
 }
 
 func (b *fixture) hiddenVariablesStaySecret(t *testing.T) {

@@ -213,6 +213,10 @@ func (e *DeniedCallError) Unwrap() error { return e.MySQLError }
 // withoutZeros returns ASCII text that has arrived in a character_set_results such as utf16.
 func withoutZeros(text []byte) []byte { return bytes.ReplaceAll(text, []byte{0}, nil) }
 
+// clearConditions empties MariaDB's diagnostics area, which lasts until a statement uses a table.
+// A message can quote the values in a call, and the caller's own stored code could read it there.
+const clearConditions = "DO (SELECT 1 FROM (SELECT 1) AS t)"
+
 // afterFailedCall removes what a call has left on c, after reading the conditions of its error.
 func (b *Backend) afterFailedCall(c *pool.Conn, err error) {
 	if isConnBroken(err) {
@@ -221,6 +225,9 @@ func (b *Backend) afterFailedCall(c *pool.Conn, err error) {
 	}
 	b.AddConditions(c, err)
 	statements := redo.AfterFailedCall()
+	if b.cfg.MariaDB {
+		statements = append(statements, clearConditions)
+	}
 	last := len(statements) - 1
 	for _, sql := range statements[:last] {
 		c.Prepend(sql)
@@ -286,6 +293,13 @@ func (r *definerRows) end() {
 	}
 	if r.err != nil {
 		r.b.afterFailedCall(r.conn, r.err)
+		return
+	}
+	hasConditions := len(r.warnings) > 0 || r.Rows.OK().Warnings > 0
+	if r.b.cfg.MariaDB && hasConditions {
+		if _, err := r.conn.Exec(r.b.ctx, clearConditions); err != nil {
+			_ = r.conn.Kill() // it may be closed already; its next use ends the transaction
+		}
 	}
 }
 
