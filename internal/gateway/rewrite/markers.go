@@ -21,6 +21,10 @@ func WithoutCommentMarkers(sql []byte, mode parse.Mode) []byte {
 	plain, gap := bytes.Repeat([]byte(" "), len(sql)), 0
 	for _, token := range parse.Lexemes(sql, mode) {
 		copy(plain[gap:], leadingHint.Find(sql[gap:token.Start]))
+		// Two dashes before a space would start a comment. A unary plus changes no value.
+		if gap < token.Start && plain[gap] == ' ' && bytes.HasSuffix(plain[:gap], []byte("--")) {
+			plain[gap] = '+'
+		}
 		copy(plain[token.Start:], token.Text(sql))
 		gap = token.End
 	}

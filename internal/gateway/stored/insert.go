@@ -778,7 +778,18 @@ func (ins *inserter) lockDuplicate(r *row) (*row, error) {
 }
 
 func (ins *inserter) updateDuplicate(existing, inserted *row) error {
+	// Only a server has computed these values of the refused row, and it has not returned them.
+	isUnknown := func(n parse.Node) bool {
+		column := ins.insertedColumn(n)
+		if column < 0 || column >= len(ins.def.Columns) {
+			return false
+		}
+		return ins.def.Columns[column].Generated != "" || column == ins.auto && ins.generates(inserted)
+	}
 	isChanged, isStored, err := ins.updateRow(existing, ins.x.OnDuplicate, ins.updated, func(i int) (datum, error) {
+		if contains(ins.x.OnDuplicate[i].Value, isUnknown) {
+			return datum{}, refuse("ON DUPLICATE KEY UPDATE with the new row's generated column or generated ID")
+		}
 		return ins.onDuplicate(i, existing, inserted)
 	})
 	if ins.auto >= 0 && (isChanged || ins.affected > 0) {

@@ -543,11 +543,11 @@ func (r *Runner) allDigits(
 	name, err := r.hide("''", "", "")
 	variable := "@" + value.Ident(name)
 	// Beside an aggregate, MariaDB would read the variable before the assignment. MySQL rounds the
-	// value of the assignment itself.
+	// value of the assignment itself, and would skip it in a test for NULL if it cannot be NULL.
 	if r.mariaDB {
 		return "CONCAT(" + variable + " := ", ")", err
 	}
-	return "IF((" + variable + " := ", ") IS NULL, NULL, " + variable + ")", err
+	return "IF(" + variable + " := ", ", " + variable + ", " + variable + ")", err
 }
 
 func (r *Runner) mayDivide(n parse.Node) bool {

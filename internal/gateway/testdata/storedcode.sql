@@ -22,6 +22,7 @@ SET @vc = vc_above(1 /*!50000 + 1) */
 DO vc_above(1 /*!50000 + 1) */
 SELECT @vc
 SHOW DATABASES WHERE 1 /*!50000 = 0 */
+SET div_precision_increment = 3 /*!50000 + 1 */
 DELETE FROM vc WHERE id > 1 /*!50000 AND a > 0 ORDER BY id LIMIT 1 */
 @mariadb DELETE FROM vc WHERE id = 4 /*M! RETURNING a */ + 1 AS n
 
@@ -501,3 +502,41 @@ SET NAMES utf8mb4
 SET sql_safe_updates = 1
 @mariadb @refused UPDATE flat SET v = v + 1 WHERE id IN (1, 2)
 @mariadb UPDATE flat SET v = v + 1 WHERE id = 1
+
+@section two minus signs
+CREATE TABLE dash (id int PRIMARY KEY, a int) /*!999999 SHARD BY (id) */
+CREATE TABLE dash_log (n int)
+CREATE TRIGGER dash_up AFTER UPDATE ON dash FOR EACH ROW INSERT INTO dash_log VALUES (1--NEW.id)
+CREATE FUNCTION dash_count() RETURNS int READS SQL DATA RETURN (SELECT COUNT(*) FROM dash)
+CREATE PROCEDURE dash_add(k int) UPDATE dash SET a = a--k WHERE id = 1
+CREATE VIEW dash_view AS SELECT id, a FROM dash
+INSERT INTO dash VALUES (1, 10), (4, 20)
+UPDATE dash SET a = a--/*!1*/ WHERE id = 1
+UPDATE dash SET a = a---/* c */1 /*!50000 WHERE id = 1 */
+SET @dash = 5--/*!1*/+2
+SELECT @dash
+CALL dash_add(3)
+CALL dash_add(-5)
+SELECT 5--dash_count() AS n, 5---dash_count() AS m
+UPDATE dash_view SET a = 1--a WHERE id = 4
+INSERT INTO dash VALUES (1, 7) ON DUPLICATE KEY UPDATE a = 2--a
+
+@section generated values of a refused row
+CREATE TABLE refused (id int AUTO_INCREMENT PRIMARY KEY, u int UNIQUE, v int, twice int AS (u * 2))
+CREATE TABLE refused_log (id int, n int) /*!999999 SHARD BY (id) */
+CREATE TRIGGER refused_up AFTER UPDATE ON refused FOR EACH ROW INSERT INTO refused_log VALUES (NEW.u, NEW.id)
+INSERT INTO refused (u) VALUES (1), (4)
+@refused INSERT INTO refused (id, u) VALUES (NULL, 4) ON DUPLICATE KEY UPDATE id = VALUES(id)
+@refused INSERT INTO refused (u) VALUES (4) ON DUPLICATE KEY UPDATE v = VALUES(twice)
+@mysql @refused INSERT INTO refused (u) VALUES (4) AS n ON DUPLICATE KEY UPDATE v = n.id
+@mysql INSERT INTO refused (id, u) VALUES (9, 4) AS n ON DUPLICATE KEY UPDATE id = n.id, v = refused.twice
+@mariadb INSERT INTO refused (id, u) VALUES (9, 4) ON DUPLICATE KEY UPDATE id = VALUES(id), v = twice
+
+@section widest DECIMAL
+CREATE TABLE priced (id int PRIMARY KEY, price decimal(65,30) NOT NULL, rebate decimal(65,30)) /*!999999 SHARD BY (id) */
+CREATE TABLE priced_log (price decimal(65,30), rebate decimal(65,30))
+CREATE TRIGGER priced_up AFTER UPDATE ON priced FOR EACH ROW INSERT INTO priced_log VALUES (NEW.price, OLD.rebate)
+INSERT INTO priced VALUES (1, 0, 3), (2, 7.5, NULL), (4, 0.000000000000000000000000000001, 0), (6, -2, 1.25)
+UPDATE priced SET price = price + 1 WHERE id = 2
+UPDATE priced SET price = price * 2
+UPDATE priced SET rebate = price - 3 ORDER BY rebate DESC LIMIT 3

@@ -108,6 +108,7 @@ func (v *Variables) describe(snap *discovery.Snapshot, e parse.Expr, sql []byte)
 // Evaluate evaluates an expression on a server, with the session's variables substituted, and
 // returns the result as a literal.
 func (v *Variables) Evaluate(snap *discovery.Snapshot, e parse.Expr, sql []byte) (string, error) {
+	sql = rewrite.WithoutCommentMarkers(sql, v.back.Mode)
 	text, locks, err := rewrite.Expr(e, sql, v.back.Mode, v.session.Values())
 	if err != nil {
 		return "", err
