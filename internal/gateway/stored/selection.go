@@ -133,6 +133,10 @@ func (w *writer) countJoined(rows *rowSet, offset int) (map[string]int, error) {
 			if counts[where], err = w.countRows(where); err != nil {
 				return err
 			}
+			// The join has returned this row, and an earlier cascade may only have changed it.
+			if hasValue && counts[where] == 0 {
+				return w.errRowLost()
+			}
 		} else if hasValue {
 			counts[where] = 1
 		}

@@ -84,8 +84,9 @@ func extendsASCII(charset string) bool {
 
 // survivesUnicode reports whether the strings of a character set are known to keep their bytes when
 // they are converted to Unicode and back. In cp932, for example, some characters have two codes.
+// An ascii column can have bytes above 127, which all become question marks.
 func survivesUnicode(charset string) bool {
-	return strings.HasPrefix(charset, "utf") || slices.Contains([]string{"", "ucs2", "latin1", "ascii"}, charset)
+	return strings.HasPrefix(charset, "utf") || slices.Contains([]string{"", "ucs2", "latin1"}, charset)
 }
 
 // hasEmptyMember reports whether two values of an ENUM or SET can have the same text.

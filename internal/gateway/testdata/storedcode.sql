@@ -533,10 +533,31 @@ INSERT INTO refused (u) VALUES (1), (4)
 @mariadb INSERT INTO refused (id, u) VALUES (9, 4) ON DUPLICATE KEY UPDATE id = VALUES(id), v = twice
 
 @section widest DECIMAL
-CREATE TABLE priced (id int PRIMARY KEY, price decimal(65,30) NOT NULL, rebate decimal(65,30)) /*!999999 SHARD BY (id) */
-CREATE TABLE priced_log (price decimal(65,30), rebate decimal(65,30))
-CREATE TRIGGER priced_up AFTER UPDATE ON priced FOR EACH ROW INSERT INTO priced_log VALUES (NEW.price, OLD.rebate)
-INSERT INTO priced VALUES (1, 0, 3), (2, 7.5, NULL), (4, 0.000000000000000000000000000001, 0), (6, -2, 1.25)
-UPDATE priced SET price = price + 1 WHERE id = 2
-UPDATE priced SET price = price * 2
-UPDATE priced SET rebate = price - 3 ORDER BY rebate DESC LIMIT 3
+CREATE TABLE widest (id int PRIMARY KEY, price decimal(65,30) NOT NULL, rebate decimal(65,30)) /*!999999 SHARD BY (id) */
+CREATE TABLE widest_log (price decimal(65,30), rebate decimal(65,30))
+CREATE TRIGGER widest_up AFTER UPDATE ON widest FOR EACH ROW INSERT INTO widest_log VALUES (NEW.price, OLD.rebate)
+INSERT INTO widest VALUES (1, 0, 3), (2, 7.5, NULL), (4, 0.000000000000000000000000000001, 0), (6, -2, 1.25)
+UPDATE widest SET price = price + 1 WHERE id = 2
+UPDATE widest SET price = price * 2
+UPDATE widest SET rebate = price - 3 ORDER BY rebate DESC LIMIT 3
+
+@section rows that a join or a cascade could lose
+CREATE TABLE lost_log (id int, n int) /*!999999 SHARD BY (id) */
+CREATE TABLE lost_owner (id int PRIMARY KEY)
+CREATE TABLE lost_item (owner int, n int, FOREIGN KEY (owner) REFERENCES lost_owner (id) ON DELETE SET NULL)
+CREATE TRIGGER lost_item_out AFTER DELETE ON lost_item FOR EACH ROW INSERT INTO lost_log VALUES (4, OLD.n)
+INSERT INTO lost_owner VALUES (1)
+INSERT INTO lost_item VALUES (1, 5)
+@refused DELETE o, i FROM lost_owner o STRAIGHT_JOIN lost_item i ON i.owner = o.id
+CREATE TABLE lost_bytes (c varchar(4) CHARSET ascii, n int)
+CREATE TABLE lost_tree (c varchar(4) CHARSET ascii PRIMARY KEY, n int UNIQUE, up int,
+  FOREIGN KEY (up) REFERENCES lost_tree (n))
+CREATE TRIGGER lost_bytes_out AFTER DELETE ON lost_bytes FOR EACH ROW INSERT INTO lost_log VALUES (4, OLD.n)
+CREATE TRIGGER lost_tree_out AFTER DELETE ON lost_tree FOR EACH ROW INSERT INTO lost_log VALUES (4, OLD.n)
+-- MariaDB stores bytes above 127 in such a column, and sends them as question marks.
+@mariadb INSERT INTO lost_bytes VALUES (x'e9', 1), ('?', 1), (x'ea', 2)
+@mariadb INSERT INTO lost_tree (c, n) VALUES ('a', 1), (x'e9', 2)
+DELETE FROM lost_bytes WHERE HEX(c) = 'E9'
+SELECT HEX(c) FROM lost_bytes ORDER BY n
+DELETE lost_bytes FROM lost_bytes, lost_owner
+DELETE IGNORE FROM lost_tree
