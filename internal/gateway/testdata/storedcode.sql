@@ -22,6 +22,7 @@ SET @vc = vc_above(1 /*!50000 + 1) */
 DO vc_above(1 /*!50000 + 1) */
 SELECT @vc
 SHOW DATABASES WHERE 1 /*!50000 = 0 */
+SET div_precision_increment = 3 /*!50000 + 1 */
 DELETE FROM vc WHERE id > 1 /*!50000 AND a > 0 ORDER BY id LIMIT 1 */
 @mariadb DELETE FROM vc WHERE id = 4 /*M! RETURNING a */ + 1 AS n
 
@@ -501,3 +502,62 @@ SET NAMES utf8mb4
 SET sql_safe_updates = 1
 @mariadb @refused UPDATE flat SET v = v + 1 WHERE id IN (1, 2)
 @mariadb UPDATE flat SET v = v + 1 WHERE id = 1
+
+@section two minus signs
+CREATE TABLE dash (id int PRIMARY KEY, a int) /*!999999 SHARD BY (id) */
+CREATE TABLE dash_log (n int)
+CREATE TRIGGER dash_up AFTER UPDATE ON dash FOR EACH ROW INSERT INTO dash_log VALUES (1--NEW.id)
+CREATE FUNCTION dash_count() RETURNS int READS SQL DATA RETURN (SELECT COUNT(*) FROM dash)
+CREATE PROCEDURE dash_add(k int) UPDATE dash SET a = a--k WHERE id = 1
+CREATE VIEW dash_view AS SELECT id, a FROM dash
+INSERT INTO dash VALUES (1, 10), (4, 20)
+UPDATE dash SET a = a--/*!1*/ WHERE id = 1
+UPDATE dash SET a = a---/* c */1 /*!50000 WHERE id = 1 */
+SET @dash = 5--/*!1*/+2
+SELECT @dash
+CALL dash_add(3)
+CALL dash_add(-5)
+SELECT 5--dash_count() AS n, 5---dash_count() AS m
+UPDATE dash_view SET a = 1--a WHERE id = 4
+INSERT INTO dash VALUES (1, 7) ON DUPLICATE KEY UPDATE a = 2--a
+
+@section generated values of a refused row
+CREATE TABLE refused (id int AUTO_INCREMENT PRIMARY KEY, u int UNIQUE, v int, twice int AS (u * 2))
+CREATE TABLE refused_log (id int, n int) /*!999999 SHARD BY (id) */
+CREATE TRIGGER refused_up AFTER UPDATE ON refused FOR EACH ROW INSERT INTO refused_log VALUES (NEW.u, NEW.id)
+INSERT INTO refused (u) VALUES (1), (4)
+@refused INSERT INTO refused (id, u) VALUES (NULL, 4) ON DUPLICATE KEY UPDATE id = VALUES(id)
+@refused INSERT INTO refused (u) VALUES (4) ON DUPLICATE KEY UPDATE v = VALUES(twice)
+@mysql @refused INSERT INTO refused (u) VALUES (4) AS n ON DUPLICATE KEY UPDATE v = n.id
+@mysql INSERT INTO refused (id, u) VALUES (9, 4) AS n ON DUPLICATE KEY UPDATE id = n.id, v = refused.twice
+@mariadb INSERT INTO refused (id, u) VALUES (9, 4) ON DUPLICATE KEY UPDATE id = VALUES(id), v = twice
+
+@section widest DECIMAL
+CREATE TABLE widest (id int PRIMARY KEY, price decimal(65,30) NOT NULL, rebate decimal(65,30)) /*!999999 SHARD BY (id) */
+CREATE TABLE widest_log (price decimal(65,30), rebate decimal(65,30))
+CREATE TRIGGER widest_up AFTER UPDATE ON widest FOR EACH ROW INSERT INTO widest_log VALUES (NEW.price, OLD.rebate)
+INSERT INTO widest VALUES (1, 0, 3), (2, 7.5, NULL), (4, 0.000000000000000000000000000001, 0), (6, -2, 1.25)
+UPDATE widest SET price = price + 1 WHERE id = 2
+UPDATE widest SET price = price * 2
+UPDATE widest SET rebate = price - 3 ORDER BY rebate DESC LIMIT 3
+
+@section rows that a join or a cascade could lose
+CREATE TABLE lost_log (id int, n int) /*!999999 SHARD BY (id) */
+CREATE TABLE lost_owner (id int PRIMARY KEY)
+CREATE TABLE lost_item (owner int, n int, FOREIGN KEY (owner) REFERENCES lost_owner (id) ON DELETE SET NULL)
+CREATE TRIGGER lost_item_out AFTER DELETE ON lost_item FOR EACH ROW INSERT INTO lost_log VALUES (4, OLD.n)
+INSERT INTO lost_owner VALUES (1)
+INSERT INTO lost_item VALUES (1, 5)
+@refused DELETE o, i FROM lost_owner o STRAIGHT_JOIN lost_item i ON i.owner = o.id
+CREATE TABLE lost_bytes (c varchar(4) CHARSET ascii, n int)
+CREATE TABLE lost_tree (c varchar(4) CHARSET ascii PRIMARY KEY, n int UNIQUE, up int,
+  FOREIGN KEY (up) REFERENCES lost_tree (n))
+CREATE TRIGGER lost_bytes_out AFTER DELETE ON lost_bytes FOR EACH ROW INSERT INTO lost_log VALUES (4, OLD.n)
+CREATE TRIGGER lost_tree_out AFTER DELETE ON lost_tree FOR EACH ROW INSERT INTO lost_log VALUES (4, OLD.n)
+-- MariaDB stores bytes above 127 in such a column, and sends them as question marks.
+@mariadb INSERT INTO lost_bytes VALUES (x'e9', 1), ('?', 1), (x'ea', 2)
+@mariadb INSERT INTO lost_tree (c, n) VALUES ('a', 1), (x'e9', 2)
+DELETE FROM lost_bytes WHERE HEX(c) = 'E9'
+SELECT HEX(c) FROM lost_bytes ORDER BY n
+DELETE lost_bytes FROM lost_bytes, lost_owner
+DELETE IGNORE FROM lost_tree
