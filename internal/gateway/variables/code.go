@@ -152,7 +152,8 @@ func (v *Variables) SuspendOverride() (resume func()) {
 // SetTyped is like SetUser. typed is empty or an expression with the exact type of the value, and
 // collation that of a string.
 func (v *Variables) SetTyped(name, literal, typed, collation string) error {
-	return v.store(name, userValue{literal: literal, typed: typed, userType: userType{collation: collation}})
+	t := userType{collation: collation, isNullString: literal == "NULL" && collation != ""}
+	return v.store(name, userValue{literal: literal, typed: typed, userType: t})
 }
 
 // Unset removes a user variable. name is in lower case.

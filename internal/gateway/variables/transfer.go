@@ -43,9 +43,15 @@ func (v *Variables) StateSQL(e *props.Effects) string {
 	}
 	var sets []string
 	for _, name := range names {
-		if _, ok := v.user[name]; ok { // the others are not set on any of the connections
-			sets = append(sets, "@"+value.Ident(name)+" = "+cmp.Or(v.typed[name], v.user[name]))
+		if _, ok := v.user[name]; !ok { // it is not set on any of the connections
+			continue
 		}
+		// When MySQL assigns NULL, the variable keeps the collation of its previous value on that
+		// connection. An empty string therefore sets the collation first.
+		if v.types[name].isNullString && !v.cfg.MariaDB {
+			sets = append(sets, "@"+value.Ident(name)+" = IFNULL("+v.typed[name]+", '')")
+		}
+		sets = append(sets, "@"+value.Ident(name)+" = "+cmp.Or(v.typed[name], v.user[name]))
 	}
 	if e.InsertID {
 		sets = append(sets, fmt.Sprint("last_insert_id = ", v.session.Values().LastInsertID))
@@ -120,6 +126,7 @@ func decodeUser(col wire.Column, fields [][]byte) userValue {
 	default:
 		if fields[0] == nil {
 			value.typed = fmt.Sprintf("CONVERT(NULL USING %s) COLLATE `%s`", fields[2], fields[3])
+			value.isNullString = true
 		} else {
 			value.typed = fmt.Sprintf("_%s x'%x' COLLATE `%s`", fields[2], fields[1], fields[3])
 			// The digit may have been converted to a wide character_set_results.

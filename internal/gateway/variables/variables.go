@@ -191,6 +191,8 @@ type userType struct {
 	unsigned     bool
 	// collation is that of a string, unless a literal would have the same when it was assigned.
 	collation string
+	// isNullString is true for a NULL whose typed expression has a collation.
+	isNullString bool
 }
 
 // load returns the value of a user variable, which is NULL if it has never been assigned.
