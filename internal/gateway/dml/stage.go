@@ -39,6 +39,8 @@ type staging struct {
 	rows     []*insertRow    // nil for a query
 	sources  []gather.Column // see plan.Upsert.Sources and Calls
 	lastRead string          // stagingNumber of the last row that readPage has returned
+	// rejection is the error for a row of the query. The table then has the rows before that one.
+	rejection error
 }
 
 // stageValues returns rows of the VALUES clause as a server evaluates them.
@@ -87,11 +89,14 @@ func (ins *inserter) stage(
 	if err != nil {
 		return err
 	}
-	if err := s.fill(ctx, table); err != nil {
+	fail := func(err error) error {
 		if server, ok := errors.AsType[*wire.MySQLError](err); ok {
 			server.Message = s.rename(server.Message)
 		}
 		return s.gathered.Close(err)
+	}
+	if err := s.fill(ctx, table); err != nil {
+		return fail(err)
 	}
 
 	ins.setColumns(true)
@@ -119,6 +124,9 @@ func (ins *inserter) stage(
 			}
 		case count == 0:
 			err = ins.describeReturning(ctx)
+		}
+		if err == nil && !more && s.rejection != nil {
+			return fail(s.rejection)
 		}
 		// These errors come from other connections, so Close must not interpret them.
 		if err != nil || !more {
@@ -296,10 +304,16 @@ func (s *staging) fill(ctx context.Context, table *gather.Table) (err error) {
 	}
 	sql := appendNames([]byte(verb+stagingTable), columns)
 	result, err := finisher.Final(ctx, append(sql, source...), s.rename, nil)
-	if err != nil {
-		return err
+	var ok wire.OK
+	if err == nil {
+		ok, err = exec.FinishWrite(result, nil)
 	}
-	ok, err := exec.FinishWrite(result, nil)
+	// A single server would first have met any duplicate key or missing parent in an earlier row.
+	isRepeatable := !ins.changesState && ins.transactional()
+	if s.rows == nil && isRepeatable && isRowError(err) {
+		s.rejection = err
+		err = s.fillUntilRejection(ctx, string(sql)+" ("+string(source)+"\n)")
+	}
 	ins.warnings += int(ok.Warnings) + s.gathered.Warnings()
 	// The workspace counts only the bytes that it sends, not the rows that a query produces.
 	if ok.Affected > stagingRows {
@@ -309,6 +323,33 @@ func (s *staging) fill(ctx context.Context, table *gather.Table) (err error) {
 		return err
 	}
 	return s.query(ctx, evaluateCalls, nil)
+}
+
+// fillUntilRejection fills the table with the rows of a query that precede the one which a server
+// has rejected, up to stagingRows of them. insert is the statement, to which a LIMIT can be added.
+// Not every error names its row, so a binary search finds it.
+func (s *staging) fillUntilRejection(ctx context.Context, insert string) error {
+	accepted, rejected := 0, stagingRows+1 // numbers of rows
+	for rejected-accepted > 1 {
+		// The rejected row is usually among the first.
+		count := min(2*accepted+1, (accepted+rejected)/2)
+		err := s.query(ctx, insert+" LIMIT "+strconv.Itoa(count), nil)
+		if err == nil {
+			accepted = count
+			// The condition satisfies sql_safe_updates.
+			err = s.query(ctx, "DELETE FROM "+stagingTable+" WHERE "+stagingNumber+" > 0", nil)
+		} else if isRowError(err) || errno.InClass(err, errno.ClassSyntaxOrAccess) {
+			// The latter is for a query that a server does not accept in parentheses.
+			rejected, err = count, nil
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if accepted == 0 {
+		return s.rejection
+	}
+	return s.query(ctx, insert+" LIMIT "+strconv.Itoa(accepted), nil)
 }
 
 // hideOthers makes the named columns the only visible ones of a table, so that an INSERT need not
