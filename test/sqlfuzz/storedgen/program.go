@@ -75,6 +75,12 @@ func (g *generator) sqlMode() string {
 }
 
 func (g *generator) define(sql string) {
+	// MySQL warns of a character outside utf8mb3 when a session loads a routine, so only the first
+	// call starts a handler. The replacement does not fit latin1 either.
+	isRoutine := strings.HasPrefix(sql, "PROCEDURE ") || strings.HasPrefix(sql, "FUNCTION ")
+	if isRoutine && !g.IsMariaDB {
+		sql = strings.ReplaceAll(sql, "😀", "日")
+	}
 	at := slices.IndexFunc(append(g.lines, ""), func(line string) bool { return !strings.Contains(line, "; CREATE ") })
 	g.lines = slices.Insert(g.lines, at, g.sqlMode()+"; CREATE "+sql)
 }

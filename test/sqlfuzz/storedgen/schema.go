@@ -93,6 +93,8 @@ type value struct {
 type table struct {
 	name    string
 	columns []value
+	// required has the names of the NOT NULL columns without a default, except id.
+	required []string
 }
 
 const keyColumns = 3
@@ -165,7 +167,7 @@ func NewSchema(r *rand.Rand, isMariaDB bool) *Schema {
 }
 
 func (s *Schema) addTable(d dice, name, placement string) {
-	t := table{name, []value{{"id", intType()}, {"k", intType()}, {"u", intType()}}}
+	t := table{name: name, columns: []value{{"id", intType()}, {"k", intType()}, {"u", intType()}}}
 	parts := []string{"id INT PRIMARY KEY", "k INT NOT NULL DEFAULT 1", "u INT" + d.oneOf("", " UNIQUE")}
 	for i := range 3 {
 		c := value{fmt.Sprint("c", i), pick(d, s.types)}
@@ -176,6 +178,9 @@ func (s *Schema) addTable(d dice, name, placement string) {
 		isLong := c.sql == "BLOB" || c.sql == "JSON" || strings.HasPrefix(c.sql, "TEXT")
 		if !isLong && d.chance(50) {
 			attributes += " DEFAULT " + pick(d, c.fit)
+		}
+		if attributes == " NOT NULL" {
+			t.required = append(t.required, c.name)
 		}
 		t.columns, parts = append(t.columns, c), append(parts, c.name+" "+c.sql+attributes)
 	}

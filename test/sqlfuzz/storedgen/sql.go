@@ -307,6 +307,11 @@ func (s scope) writeTo(target int) string {
 func (s scope) assignment(t table) string {
 	c := pick(s.dice, t.columns)
 	if s.chance(60) {
+		// After a lenient INSERT has omitted such a column of a table with a BEFORE trigger, MySQL
+		// reads it as NULL in its own assignment.
+		if !s.IsMariaDB && slices.Contains(t.required, c.name) {
+			t.columns = slices.DeleteFunc(slices.Clone(t.columns), func(v value) bool { return v.name == c.name })
+		}
 		s = s.reading(t)
 	}
 	return c.name + " = " + s.expr(c.dataType)
