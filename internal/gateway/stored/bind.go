@@ -45,6 +45,11 @@ func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte,
 		if err != nil {
 			return nil, err
 		}
+		if ref.Use == program.General {
+			if ref.Use, err = r.memberUse(d.typ, s, ref.Span, env); err != nil {
+				return nil, err
+			}
+		}
 		d = r.inContext(d, s, ref.Span, env.showsItems)
 		sql, isExact, err := d.literal(ref.Use, r.columnOf(s.Tree, ref), r.mariaDB)
 		// MariaDB puts a number from a local variable into JSON as a string.

@@ -94,7 +94,7 @@ func (f *frame) matches(o *operand, when *program.SQL) (bool, error) {
 	}
 	// A server keeps the operand as a value without a scale, and compares numbers only as exactly
 	// as their scales suggest. So CASE 3.4e0 WHEN 3 matches.
-	col, err := f.describe(when)
+	col, err := f.describe(when, f.environment())
 	if err != nil {
 		return false, err
 	}
@@ -114,13 +114,13 @@ func (f *frame) matches(o *operand, when *program.SQL) (bool, error) {
 }
 
 // describe returns the column that an expression would have, without evaluating it.
-func (f *frame) describe(s *program.SQL) (wire.Column, error) {
-	defer f.keepCounts()()
-	sql, err := f.bind(s, f.environment(), false)
+func (r *Runner) describe(s *program.SQL, env environment) (wire.Column, error) {
+	defer r.keepCounts()()
+	sql, err := r.bind(s, env, false)
 	if err != nil {
 		return wire.Column{}, err
 	}
-	rows, err := f.store(append(sql, " LIMIT 0"...), 1)
+	rows, err := r.store(append(sql, " LIMIT 0"...), 1)
 	if err != nil {
 		return wire.Column{}, err
 	}

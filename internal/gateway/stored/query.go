@@ -306,9 +306,13 @@ func (c *caller) replaceCalls(edits *parse.Edits, root parse.Node, shift *int) (
 // lookup returns the expression that stands for the call at a place.
 func (c *caller) lookup(s *site, at parse.Span) (string, error) {
 	isRead := c.readings > 0 // the gateway gets the result, and not the client
-	null, err := c.resultSQL(s, datum{typ: &s.function.Def.Returns})
+	use, err := c.memberUse(&s.function.Def.Returns, c.sql, at, environment{})
+	if err != nil {
+		return "", err
+	}
+	null, err := c.resultSQL(s, datum{typ: &s.function.Def.Returns}, use)
 	if d, isKnown := s.results[""]; isKnown && s.isConstant {
-		return c.resultSQL(s, c.inContext(d, c.sql, at, !isRead))
+		return c.resultSQL(s, c.inContext(d, c.sql, at, !isRead), use)
 	}
 	key := "''"
 	if !s.isConstant && err == nil {
@@ -328,7 +332,7 @@ func (c *caller) lookup(s *site, at parse.Span) (string, error) {
 	sql.WriteString("CASE " + key)
 	for _, known := range s.keys {
 		// The NULL in the last branch gives strings the collation of the function.
-		result, _, err := c.inContext(s.results[known], c.sql, at, !isRead).literal(program.General, nil, c.mariaDB)
+		result, _, err := c.inContext(s.results[known], c.sql, at, !isRead).literal(use, nil, c.mariaDB)
 		if err != nil {
 			return "", err
 		}
@@ -339,8 +343,8 @@ func (c *caller) lookup(s *site, at parse.Span) (string, error) {
 
 // resultSQL returns a function's result with its type. A server gives it the function's collation,
 // but the precedence of a literal. No other expression has both.
-func (c *caller) resultSQL(s *site, d datum) (string, error) {
-	sql, isExact, err := d.literal(program.General, nil, c.mariaDB)
+func (c *caller) resultSQL(s *site, d datum, use program.Use) (string, error) {
+	sql, isExact, err := d.literal(use, nil, c.mariaDB)
 	if err != nil || isExact || s.yields {
 		return sql, err
 	}

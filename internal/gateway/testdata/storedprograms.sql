@@ -453,3 +453,45 @@ CALL p(NULL)
 @section a warning before the first row
 SET sql_mode = ''; CREATE PROCEDURE p(s TEXT) BEGIN DECLARE CONTINUE HANDLER FOR SQLEXCEPTION GET DIAGNOSTICS CONDITION 1 @a = MYSQL_ERRNO; INSERT INTO t (id, k, d) VALUES (1, '1x', (s + INTERVAL 1 YEAR) + INTERVAL 90 MINUTE); INSERT INTO t (id, d) VALUES (1, NULL), (4, (s + INTERVAL 1 YEAR) + INTERVAL 90 MINUTE); END
 CALL p('')
+
+@section the collation of NULL after another string
+SET sql_mode = ''; CREATE PROCEDURE p(x TEXT CHARACTER SET utf8mb4 COLLATE utf8mb4_czech_ci, y TEXT CHARACTER SET latin1) BEGIN UPDATE u SET s = LEFT(COLLATION(y), 9) WHERE id = 4; UPDATE u SET s = RIGHT(COLLATION(x), 9) WHERE id = 4; SELECT COUNT(*) FROM t; END
+BEGIN
+CALL p(NULL, 'a')
+
+@section the collation of NULL after a call of a function
+SET sql_mode = ''; CREATE FUNCTION f(n INT) RETURNS INT READS SQL DATA RETURN (SELECT COUNT(*) FROM t)
+SET sql_mode = ''; CREATE TRIGGER g AFTER INSERT ON timed FOR EACH ROW BEGIN DECLARE n INT DEFAULT f(NEW.id); INSERT INTO u VALUES (NEW.id, 1, LEFT(COLLATION(NEW.s), 9)); END
+INSERT INTO timed (id, e) VALUES (9, 'a')
+INSERT INTO timed (id, e) VALUES (10, 'a')
+INSERT INTO timed (id, e) VALUES (11, 'a')
+
+@section an ENUM variable as a number
+SET sql_mode = ''; CREATE FUNCTION f(n INT) RETURNS BIT(10) READS SQL DATA RETURN (SELECT COUNT(*) FROM t) * n
+SET sql_mode = ''; CREATE TRIGGER g BEFORE INSERT ON timed FOR EACH ROW IF NEW.e <=> f(0) THEN INSERT INTO v VALUES (NEW.id); END IF
+SET sql_mode = ''; CREATE PROCEDURE p(e ENUM('x', '7', 'z'), m SET('x', 'y'), b BIT(4)) BEGIN SET @i = 3; SELECT e = f(1), m = f(1), e = b, e = @i, e > -1, e = LENGTH('abc'), e = (SELECT COUNT(*) FROM t), e = TRIM('z'), e = NULL; SELECT e IN (ABS(3), NULL), ABS(3) IN (e, 9), e BETWEEN ABS(2) AND ABS(3), ABS(e), ROUND(m), IF(e, 1, 0), CAST(e AS SIGNED), HEX(e), LEFT('abcd', e); SELECT e IN (SELECT k + 1 FROM t), e = ANY (SELECT k FROM t), e IN (SELECT s FROM u), CASE e WHEN 3 THEN e WHEN 2 THEN 'two' END, CASE 3 WHEN e THEN 1 END; SELECT id FROM u WHERE ABS(k - 1) = e OR TRIM(s) = e ORDER BY id; UPDATE u SET s = 'hit' WHERE ABS(k - 1) = e; END
+INSERT INTO timed (id, e) VALUES (9, 'b')
+CALL p('z', 'x,y', 3)
+CALL p('7', '', 2)
+CALL p(NULL, NULL, NULL)
+
+@section an ENUM result as a number
+SET sql_mode = ''; CREATE FUNCTION f(n INT) RETURNS ENUM('x', 'y', 'z', '1') READS SQL DATA RETURN n + (SELECT COUNT(*) FROM v)
+SELECT f(2) + 0, f(2) = 2, f(2) = 'y', f(4) = ABS(1), f(1) < f(4), f(2), CAST(f(2) AS SIGNED), f(2) IN (SELECT k FROM t)
+SELECT id, f(id), f(id) * 2 FROM u WHERE f(id) = k ORDER BY id
+
+@section refused ENUM in a mixed list
+SET sql_mode = ''; CREATE PROCEDURE p(e ENUM('x', 'y')) SELECT COUNT(*) FROM t WHERE e IN ('x', 2)
+CALL p('y')
+
+@section a duplicate before a rejected row of a query
+SET sql_mode = 'STRICT_TRANS_TABLES'; CREATE FUNCTION f() RETURNS INT READS SQL DATA BEGIN INSERT INTO u (id, k) SELECT id + 0, NULLIF(id, 6) FROM t ORDER BY id; RETURN 1; END
+SET @a = f()
+INSERT INTO u (id, k) SELECT 8 - id, NULLIF(id, 6) FROM t ORDER BY id
+INSERT INTO u (id, k) SELECT 8 - id, NULLIF(id, 6) FROM t ORDER BY id DESC
+INSERT INTO u (id, k) SELECT 8 - id, NULLIF(id, 6) FROM t ORDER BY id LIMIT 2 OFFSET 1
+@mysql INSERT INTO u (id, k) WITH c AS (SELECT id FROM t) SELECT 8 - id, NULLIF(id, 6) FROM c UNION SELECT 0, 0 ORDER BY 1 DESC
+BEGIN
+@exec INSERT INTO u (id, k) SELECT id + 10, NULLIF(id, 6) FROM t ORDER BY id
+INSERT INTO u (id, k) SELECT id + 0, NULLIF(id, 6) FROM t ORDER BY id ON DUPLICATE KEY UPDATE s = 'x'
+COMMIT
