@@ -3,10 +3,12 @@ package stored
 import (
 	"slices"
 
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/program"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
 
@@ -20,11 +22,15 @@ func (r *Runner) memberUse(t *catalog.Type, s *program.SQL, at parse.Span, env e
 		return program.General, nil
 	}
 	parent := parentOf(s.Tree, at)
-	if r.computesWith(parent, s, at) {
+	if isCondition(parent, at) || r.computesWith(parent, s, at) {
 		return program.Operand, nil
 	}
+	compared := comparedWith(parent, at)
+	if len(compared) == 0 && !r.readsMemberAsText(parent, s, at) {
+		return program.General, errUnknownMemberUse()
+	}
 	hasNumber, hasOtherType := false, false
-	for _, other := range comparedWith(parent, at) {
+	for _, other := range compared {
 		otherType, err := r.comparedType(s, other, env)
 		if err != nil {
 			return program.General, err
@@ -39,10 +45,75 @@ func (r *Runner) memberUse(t *catalog.Type, s *program.SQL, at parse.Span, env e
 	if _, isBetween := parent.(*parse.Between); !isBetween && hasNumber && hasOtherType {
 		return program.General, refuse("a comparison of an ENUM or SET with a list of both numbers and strings")
 	}
-	if hasNumber {
-		return program.Operand, nil
+	if !hasNumber {
+		return program.General, nil
 	}
-	return program.General, nil
+	// NULLIF compares the number of its first argument, but returns the text.
+	if _, isNullIf := parent.(*parse.FuncCall); isNullIf {
+		return program.General, errUnknownMemberUse()
+	}
+	return program.Operand, nil
+}
+
+func errUnknownMemberUse() error {
+	return errcode.New(errcode.Unsupported,
+		"an ENUM or SET in this expression, in stored code that the gateway runs,",
+		"write CONCAT(value) for its text, or value + 0 for its number")
+}
+
+// readsMemberAsText reports whether parent is known to read the text of an ENUM or SET at a place.
+func (r *Runner) readsMemberAsText(parent parse.Node, s *program.SQL, at parse.Span) bool {
+	switch x := parent.(type) {
+	case *parse.Tuple, *parse.Interval:
+		return false
+	case *parse.FuncCall:
+		// These choose among their arguments, or ask all of them for text.
+		functions := []string{
+			"IF", "IFNULL", "COALESCE", "ISNULL", "COUNT", "MIN", "MAX", "GROUP_CONCAT", "CAST", "CONVERT", "HEX",
+			"TRIM", "LTRIM", "RTRIM", "UCASE", "LCASE", "SHA", "COLLATION", "CHARSET", "COERCIBILITY",
+			"JSON_OBJECT", "JSON_ARRAY", "JSON_SET", "JSON_INSERT", "JSON_REPLACE", "JSON_ARRAY_APPEND", "JSON_QUOTE",
+		}
+		if props.IsStored(x, r.back.Mode) {
+			return true // computesWith has checked the parameter
+		}
+		isCastToNumber := (x.Name == "CAST" || x.Name == "CONVERT") &&
+			parse.Lexemes(s.Text[at.End:x.End], r.back.Mode).Has("DECIMAL", "DOUBLE", "FLOAT", "REAL", "YEAR")
+		isSplit := x.Name == "SUBSTRING_INDEX" && at.End <= x.Args[0].Range().End
+		return slices.Contains(functions, x.Name) && !isCastToNumber || isSplit || r.isReadAsString(s, at, false)
+	}
+	return true
+}
+
+// isCondition reports whether parent asks if its operand at a place is true.
+func isCondition(parent parse.Node, at parse.Span) bool {
+	isAt := func(e parse.Expr) bool { return e != nil && semantics.Unparen(e).Range() == at }
+	switch x := parent.(type) {
+	case *parse.IsExpr:
+		return x.What == "TRUE" || x.What == "FALSE"
+	case *parse.CaseExpr:
+		return x.Operand == nil && slices.ContainsFunc(x.Whens, func(when parse.When) bool { return isAt(when.Cond) })
+	case *parse.FuncCall:
+		return x.Name == "IF" && isAt(x.Args[0])
+	case *parse.SelectStmt:
+		return isAt(x.Where) || isAt(x.Having)
+	case *parse.UpdateStmt:
+		return isAt(x.Where)
+	case *parse.DeleteStmt:
+		return isAt(x.Where)
+	case *parse.JoinExpr:
+		return isAt(x.On)
+	}
+	return false
+}
+
+// hasNumericParameter reports whether a call of a stored function passes the argument at a place to
+// a parameter of a numeric type.
+func (r *Runner) hasNumericParameter(call *parse.FuncCall, at parse.Span) bool {
+	database := r.databaseOf(parse.TableName{Schema: call.Schema})
+	def := r.back.Route.Snapshot().Catalog.Database(database).Function(call.Name)
+	i := slices.IndexFunc(call.Args, func(e parse.Expr) bool { return semantics.Unparen(e).Range() == at })
+	isKnown := def != nil && i >= 0 && i < len(def.Params)
+	return isKnown && takesNumber(&def.Params[i].Type)
 }
 
 // computesWith reports whether parent reads its operand at a place as a number, whatever its type.
@@ -57,10 +128,12 @@ func (r *Runner) computesWith(parent parse.Node, s *program.SQL, at parse.Span) 
 		functions := []string{
 			"ABS", "SIGN", "ROUND", "FLOOR", "CEIL", "CEILING", "TRUNCATE", "MOD", "SQRT", "POW", "POWER", "SUM", "AVG",
 		}
-		isCondition := x.Name == "IF" && semantics.Unparen(x.Args[0]).Range() == at
+		if props.IsStored(x, r.back.Mode) {
+			return r.hasNumericParameter(x, at)
+		}
 		takesText := slices.Contains([]string{"HEX", "CAST", "CONVERT"}, x.Name)
 		isInteger := !takesText && r.isReadAsInteger(s, at)
-		return slices.Contains(functions, x.Name) || isCondition || isInteger
+		return slices.Contains(functions, x.Name) || isInteger
 	}
 	return false
 }
@@ -76,6 +149,8 @@ func comparedWith(parent parse.Node, at parse.Span) []parse.Expr {
 			return nil
 		}
 		operands = comparedPair(x)
+	case *parse.FuncCall:
+		operands = slices.Clone(comparedPair(x))
 	case *parse.Between:
 		operands = []parse.Expr{x.Expr, x.Low, x.High}
 	case *parse.InExpr:

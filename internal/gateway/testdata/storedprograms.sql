@@ -480,6 +480,26 @@ SET sql_mode = ''; CREATE FUNCTION f(n INT) RETURNS ENUM('x', 'y', 'z', '1') REA
 SELECT f(2) + 0, f(2) = 2, f(2) = 'y', f(4) = ABS(1), f(1) < f(4), f(2), CAST(f(2) AS SIGNED), f(2) IN (SELECT k FROM t)
 SELECT id, f(id), f(id) * 2 FROM u WHERE f(id) = k ORDER BY id
 
+@section an ENUM as a condition and as an argument
+SET sql_mode = ''; CREATE FUNCTION f(n INT, s TEXT) RETURNS TEXT NO SQL RETURN CONCAT(n, s)
+SET sql_mode = ''; CREATE FUNCTION g(n INT, s TEXT) RETURNS TEXT READS SQL DATA RETURN CONCAT(n, s, (SELECT COUNT(*) FROM t))
+SET sql_mode = ''; CREATE PROCEDURE p(e ENUM('x', '0', 'z')) BEGIN SELECT e IS TRUE, e IS NULL, CASE WHEN e THEN 1 END, NULLIF(e, 'x'), f(e, e), g(e, e), CONCAT(e), COALESCE(e, 'a'), TRIM(e), SUBSTRING_INDEX(e, ',', 1); SELECT COUNT(*) FROM t WHERE e; IF e THEN UPDATE u SET s = 'true' WHERE e; END IF; END
+CALL p('z')
+CALL p('0')
+CALL p(NULL)
+
+@section refused ENUM in a row
+SET sql_mode = ''; CREATE PROCEDURE p(e ENUM('x', 'y')) SELECT COUNT(*) FROM t WHERE (e, 1) = (2, 1)
+CALL p('y')
+
+@section refused ENUM in NULLIF with a number
+SET sql_mode = ''; CREATE PROCEDURE p(e ENUM('x', 'y')) SELECT NULLIF(e, 2), COUNT(*) FROM t
+CALL p('y')
+
+@section refused ENUM in an unlisted function
+SET sql_mode = ''; CREATE PROCEDURE p(e ENUM('x', 'y')) SELECT EXP(e), COUNT(*) FROM t
+CALL p('y')
+
 @section refused ENUM in a mixed list
 SET sql_mode = ''; CREATE PROCEDURE p(e ENUM('x', 'y')) SELECT COUNT(*) FROM t WHERE e IN ('x', 2)
 CALL p('y')

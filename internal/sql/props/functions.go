@@ -64,10 +64,11 @@ func Function(name string) Trait { return traits[name] }
 func UserFunction(code parse.Cursor) string {
 	for i, token := range code {
 		isCall := code.At(i+1).Word == "(" && code.At(i+2).Word == ")"
+		isClient := isCall && Function(token.Word).Is(ClientUser)
 		// CURRENT_USER is a reserved word, and needs no parentheses.
 		isAccount := token.Word == "CURRENT_USER"
 		isQualified := code.At(i-1).Word == "."
-		if !isQualified && (isAccount || isCall && Function(token.Word).Is(ClientUser)) {
+		if !isQualified && (isAccount || isClient) {
 			return token.Word
 		}
 	}
