@@ -564,17 +564,13 @@ func (r *Runner) mayDivide(n parse.Node) bool {
 }
 
 // keepsScale reports whether a DECIMAL expression without a division is known to have as many
-// digits as it shows. COALESCE(1, 0.5) does not.
+// digits as it shows. COALESCE(1, 0.5) does not. Nor does arithmetic: a server stores 0 * 1.5 in a
+// string as 0.
 func keepsScale(e parse.Expr) bool {
 	switch x := semantics.Unparen(e).(type) {
 	case *parse.ColumnRef, *parse.Literal:
 		return true
-	case *parse.Binary:
-		return slices.Contains([]string{"+", "-", "*"}, x.Op) && keepsScale(x.Left) && keepsScale(x.Right)
 	case *parse.FuncCall:
-		if x.Name == "SUM" && len(x.Args) == 1 {
-			return keepsScale(x.Args[0])
-		}
 		return x.Name == "CAST" || x.Name == "MIN" || x.Name == "MAX"
 	}
 	return false

@@ -561,3 +561,53 @@ DELETE FROM lost_bytes WHERE HEX(c) = 'E9'
 SELECT HEX(c) FROM lost_bytes ORDER BY n
 DELETE lost_bytes FROM lost_bytes, lost_owner
 DELETE IGNORE FROM lost_tree
+
+@section upserts that name their ID
+CREATE TABLE orm (id int AUTO_INCREMENT PRIMARY KEY, u int UNIQUE, v int)
+CREATE TABLE orm_log (id int, n int) /*!999999 SHARD BY (id) */
+CREATE TRIGGER orm_up AFTER UPDATE ON orm FOR EACH ROW INSERT INTO orm_log VALUES (NEW.u, NEW.id)
+INSERT INTO orm (u) VALUES (1), (4)
+INSERT INTO orm (u) VALUES (4) ON DUPLICATE KEY UPDATE id = LAST_INSERT_ID(id), v = 1
+SELECT LAST_INSERT_ID()
+@mariadb INSERT INTO orm VALUES (1, 1, 5), (20, 6, 6) ON DUPLICATE KEY UPDATE id = VALUES(id), v = VALUES(v)
+@mariadb INSERT INTO orm VALUES ('2', 4, 7) ON DUPLICATE KEY UPDATE id = VALUES(id), v = VALUES(v)
+@mariadb INSERT INTO orm SELECT 20, 6, 8 ON DUPLICATE KEY UPDATE id = VALUES(id), v = VALUES(v)
+@mysql INSERT INTO orm VALUES (1, 1, 5), (20, 6, 6) AS n ON DUPLICATE KEY UPDATE id = n.id, v = n.v
+
+@section ascii keys
+CREATE TABLE token (k char(4) CHARSET ascii PRIMARY KEY, b varchar(8) CHARSET ascii COLLATE ascii_bin,
+  e enum('x', 'y') CHARSET ascii, n int) /*!999999 SHARD BY (k) */
+CREATE TABLE token_log (k varchar(20), b varchar(8) CHARSET ascii, e varchar(4))
+CREATE TRIGGER token_in BEFORE INSERT ON token FOR EACH ROW INSERT INTO token_log VALUES (NEW.k, NEW.b, NEW.e)
+CREATE TRIGGER token_up AFTER UPDATE ON token FOR EACH ROW INSERT INTO token_log VALUES (OLD.k, NEW.b, NEW.e)
+CREATE FUNCTION token_last() RETURNS char(4) CHARSET ascii READS SQL DATA RETURN (SELECT MAX(k) FROM token)
+CREATE PROCEDURE token_once() BEGIN DECLARE s varchar(40) CHARSET ascii; SELECT CONCAT(k, @t := 1) INTO s FROM
+  (SELECT k FROM token ORDER BY k LIMIT 1) d; SET s = UUID(); SELECT LENGTH(s); END
+INSERT INTO token VALUES ('a', 'A', 'x', 1), ('b', '', 'y', 2), ('c', NULL, NULL, 3), (CONCAT('d', 1), 7, 2, 4)
+UPDATE token SET b = CONCAT(b, k), n = n + 1
+UPDATE token SET b = n * 15 WHERE k = 'A'
+INSERT INTO token VALUES ('B', 'q', 'x', 0) ON DUPLICATE KEY UPDATE b = CONCAT(b, 'q')
+INSERT INTO token SELECT CONCAT(k, 'z'), b, e, n FROM token ORDER BY k
+SELECT n FROM token WHERE k = token_last()
+CALL token_once()
+
+@section minus signs before other edits
+CREATE TABLE minus (id int PRIMARY KEY, a int) /*!999999 SHARD BY (id) */
+CREATE PROCEDURE minus_all(k int, s char(2)) SELECT 1--k, 1-k, 1---k, 1--s, 2--@minus, 3--COUNT(*), 1--SUM(a--k) FROM minus
+INSERT INTO minus VALUES (1, 10), (4, 20)
+SET @minus = -3
+CALL minus_all(-2, '4')
+CALL minus_all(NULL, NULL)
+SELECT 1--@minus, 1--AVG(a), 1--/*!MAX(a)*/ AS m FROM minus
+
+@section product in a string
+CREATE TABLE scaled (id int PRIMARY KEY, n int, s varchar(20)) /*!999999 SHARD BY (id) */
+CREATE TABLE scaled_log (s varchar(20))
+CREATE TRIGGER scaled_up AFTER UPDATE ON scaled FOR EACH ROW INSERT INTO scaled_log VALUES (NEW.s)
+INSERT INTO scaled (id, n) VALUES (1, 2), (4, 3), (6, 0)
+UPDATE scaled SET s = n * 1.5
+UPDATE scaled SET s = n * 2.50 + 1
+UPDATE scaled SET s = 2.0 - n
+CREATE PROCEDURE scaled_sum() BEGIN DECLARE t varchar(20); SELECT SUM(CAST(n - 1 AS decimal(4,1))) INTO t FROM scaled
+  WHERE id IN (1, 6); SELECT t; SELECT SUM(n * 1.5) INTO t FROM scaled; SELECT t; END
+CALL scaled_sum()
