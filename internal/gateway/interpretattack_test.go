@@ -34,6 +34,7 @@ func TestStoredCodeAttacks(t *testing.T) {
 		t.Run("overflow", b.overflowHidesValues)
 		t.Run("messages", b.onlySafeMessagesAreShown)
 		t.Run("messages on the server", b.serverKeepsNoMessage)
+		t.Run("visible text", b.visibleTextHasNoSecret)
 		t.Run("disk", b.cursorFilesAreBounded)
 		t.Run("dynamic definitions", b.dynamicDefinitionsSeeAllShards)
 		t.Run("earlier code", b.earlierCodeSeesAllShards)
@@ -124,6 +125,46 @@ func (b *fixture) serverKeepsNoMessage(t *testing.T) {
 			body+"; END")
 		expectNoSecret(t, c, "CALL bank."+name, "SELECT last_message()",
 			"BEGIN", "CALL bank."+name, "SELECT last_message()", "ROLLBACK")
+	}
+}
+
+// visibleTextHasNoSecret puts a definer's value into the statements that run with the caller's
+// account, whose text the caller can see in the process list.
+func (b *fixture) visibleTextHasNoSecret(t *testing.T) {
+	b.newUser(t, "keeper", "ALL ON bank.*", "ALL ON near.*", "ALL ON den.*")
+	keeper, c := b.login(t, "keeper", "bank"), b.login(t, "rogue", "near")
+	expectAll(t, c, "CREATE FUNCTION message() RETURNS text DETERMINISTIC BEGIN DECLARE m text; "+
+		"GET DIAGNOSTICS CONDITION 1 m = MESSAGE_TEXT; RETURN m; END", "CREATE TABLE migrated (id int PRIMARY KEY)")
+	const dynamic = "PREPARE s FROM @s; SET @s = NULL; EXECUTE s"
+	for i, test := range []struct{ outcome, body string }{
+		{"1235 ", "SHOW TABLES WHERE EXP(p)"},
+		{"1235 ", "SHOW VARIABLES WHERE EXP(p)"},
+		{"1235 ", "SET @s = CONCAT('SHOW TABLES WHERE EXP(', p, ')'); " + dynamic},
+		{"1235 ", "DO GET_LOCK(EXP(p), 0)"},
+		{"1235 ", "SELECT IS_FREE_LOCK(EXP(p)) INTO n"},
+		{"1235 ", "SELECT SQL_CALC_FOUND_ROWS EXP(p) FROM till LIMIT 1"},
+		{"1235 ", "CREATE TEMPORARY TABLE near.copied SELECT EXP(p) v"},
+		{"1690 ", "SET @s = CONCAT('SELECT EXP(', p, ') FROM near.migrated WHERE EXP(', p, ')'); " + dynamic},
+		{"1690 ", "SET div_precision_increment = EXP(p)"},
+		// The argument n is older than the definer's value.
+		{"", "SHOW TABLES WHERE n = 0"},
+		{"", "IF GET_LOCK(CONCAT('job', n), 0) THEN DO RELEASE_LOCK(CONCAT('job', n)); END IF"},
+		{"", "SET @old = @@foreign_key_checks; SET foreign_key_checks = 0; SET foreign_key_checks = @old"},
+		{"", "ALTER TABLE near.migrated ADD a int; ALTER TABLE near.migrated DROP a"},
+		{"", "SET @s = CONCAT('ALTER TABLE near.migrated COMMENT ', QUOTE(n)); " + dynamic},
+	} {
+		name := fmt.Sprint("bank.shows", i)
+		expectAll(t, keeper, "CREATE PROCEDURE "+name+"(n int) BEGIN DECLARE p bigint; "+
+			"SELECT MAX(pin) INTO p FROM vault; "+test.body+"; END")
+		call := "CALL " + name + "(1)"
+		expectNoSecret(t, c, "BEGIN", call, "SELECT message()", "ROLLBACK")
+		expectAll(t, c, test.outcome+call)
+		// A caller with all privileges of the definer could read the value anyway.
+		if test.outcome == "1235 " {
+			if got := runLine(connect(t, b.addr, "bank"), call); strings.Contains(got, "may have read") {
+				t.Errorf("%s for an administrator: %s", test.body, got)
+			}
+		}
 	}
 }
 

@@ -135,6 +135,10 @@ type Backend struct {
 	// has read rows with the privileges of a definer.
 	definer    *users.Account
 	hasSecrets bool
+	// exceedsCaller is true once such a definer has had a privilege that the caller lacks.
+	exceedsCaller bool
+	// isTextPublic is set by SetTextPublic.
+	isTextPublic bool
 
 	hangUp hangUpState
 	waiter deadlock.Session
@@ -226,7 +230,7 @@ func (b *Backend) EndCommand() {
 	}
 	// The next command is never a retry of this one, even if it has the same text.
 	b.effects = effectMemo{}
-	b.hasSecrets = false
+	b.hasSecrets, b.exceedsCaller, b.isTextPublic = false, false, false
 	if n := b.commandBytes.Load(); n > 0 {
 		b.commandBytes.Store(0)
 		b.Memory.Release(int(n))

@@ -113,13 +113,46 @@ func (r *Statement) admitDefiner() error {
 	if p.CallsWriter && b.account.Load().Grants.ReadOnly() {
 		return errcode.New(errcode.PrivilegeNeeded, "write")
 	}
-	b.hasSecrets = b.hasSecrets || p.Class != plan.Write
+	if p.Class != plan.Write {
+		b.hasSecrets = true
+		b.exceedsCaller = b.exceedsCaller || !b.account.Load().Grants.Covers(b.definer.Grants)
+	}
 	return nil
 }
 
+// HasReadSecrets reports whether the command may have read values that the caller may not see.
+func (b *Backend) HasReadSecrets() bool { return b.exceedsCaller }
+
+// SetTextPublic tells whether the following statements are known to have none of those values.
+func (b *Backend) SetTextPublic(isPublic bool) { b.isTextPublic = isPublic }
+
+// AdmitVisibleText must precede a statement of stored code that a server gets as plain text from
+// the caller's account. The caller can read that text in the process list, and on MariaDB the
+// messages that quote it.
+func (b *Backend) AdmitVisibleText() error {
+	if b.definer == nil || !b.exceedsCaller || b.isTextPublic {
+		return nil
+	}
+	return b.refuseForDefiner("this kind of statement with a value that only the definer may have read")
+}
+
+// AdmitVisibleDDL is AdmitVisibleText for DDL. Migrations compute its text from their reads.
+// Without a query, that text only describes objects which the caller may change too.
+func (b *Backend) AdmitVisibleDDL(p *plan.Plan, hasQuery bool) error {
+	if !hasQuery && meetsNeeds(b.account.Load().Grants, p) {
+		return nil
+	}
+	return b.AdmitVisibleText()
+}
+
 // admitAsCaller refuses a plan, which may be nil, that would lend the caller's privileges to the
-// definer's code. The server refuses what the caller may not do.
+// definer's code, or show the definer's values. The server refuses what the caller may not do.
 func (b *Backend) admitAsCaller(p *plan.Plan) error {
+	if p == nil || p.Class != plan.DDL { // DDL has passed AdmitVisibleDDL
+		if err := b.AdmitVisibleText(); err != nil {
+			return err
+		}
+	}
 	if b.definer == nil || p == nil || !b.mayExceedDefiner(p) {
 		return nil
 	}

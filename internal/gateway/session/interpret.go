@@ -284,6 +284,11 @@ func (h codeHost) checkDefinerStep(q *query) error {
 	if definesCode(q.tree) { // the client would become the definer
 		return refuse("the definition of a view or stored code")
 	}
+	if x, isDDL := props.Body(q.tree).(*parse.DDLStmt); isDDL {
+		if err := h.s.back.AdmitVisibleDDL(q.plan, x.Query != nil); err != nil {
+			return err
+		}
+	}
 	if u.hasOnlyDefinersRights() || q.plan != nil && isInterpreted(q.plan) {
 		return nil
 	}

@@ -108,6 +108,10 @@ func (s *Session) runLocal(local *statement) error {
 		}
 		return s.sendOK()
 	case *parse.ShowStmt:
+		// A server may evaluate the condition.
+		if err := s.back.AdmitVisibleText(); err != nil {
+			return s.fail(err)
+		}
 		return s.runShow(snap, st, sql)
 	case *parse.ExplainStmt:
 		return s.explain(snap, st, sql)

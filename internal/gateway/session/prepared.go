@@ -427,6 +427,10 @@ func (s *Session) checkPreparable(snap *discovery.Snapshot, t *text) error {
 	if err != nil || !goesUnchanged(p) {
 		return nil
 	}
+	// The caller's account would prepare the text, which may have a definer's values.
+	if s.back.AdmitVisibleText() != nil {
+		return nil
+	}
 	to, err := s.back.DescribeTarget(snap, p)
 	if err != nil {
 		return err

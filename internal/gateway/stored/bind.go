@@ -27,6 +27,8 @@ type environment struct {
 	// database is the one whose code the statement is from, or nil for a client's statement.
 	database *catalog.Database
 	load     func(*program.Variable) datum
+	// isPublic, unless it is nil, reports whether the caller may see the value of a variable.
+	isPublic func(*program.Variable) bool
 	// showsItems is true if the client receives the items of a query, which are then strings.
 	showsItems bool
 }
@@ -93,6 +95,7 @@ func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte,
 	if env.database != nil {
 		useClientName(&edits, s.Text, r.back.Mode, env.database)
 	}
+	r.back.SetTextPublic(r.userChanges > 0 && r.hasPublicText(s, env))
 	return edits.Apply(nil, s.Text), nil
 }
 

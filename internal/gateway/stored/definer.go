@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/program"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
 
@@ -39,6 +40,24 @@ func (r *Runner) clearSent() {
 		r.back.ClearVariables(slices.Sorted(maps.Keys(r.sentHidden)))
 		clear(r.sentHidden)
 	}
+}
+
+// hasPublicText reports whether a statement is known to get no value that only a definer may read.
+// The gateway does not track where user variables and dynamic SQL come from.
+func (r *Runner) hasPublicText(s *program.SQL, env environment) bool {
+	hasUnknownValue := contains(s.Tree, func(n parse.Node) bool {
+		switch x := n.(type) {
+		case *parse.PrepareStmt, *parse.ExecuteStmt:
+			return true
+		case *parse.Variable:
+			return !x.System
+		}
+		return false
+	})
+	if hasUnknownValue || env.isPublic == nil {
+		return false
+	}
+	return !slices.ContainsFunc(s.Refs, func(ref program.Ref) bool { return !env.isPublic(ref.Variable) })
 }
 
 // GuardHidden must precede a statement for which a server runs stored code that could use hidden

@@ -25,6 +25,9 @@ type frame struct {
 	row      *row      // of a trigger
 	results  Results   // nil for a trigger or function
 
+	// isSecret is true for each of locals that was assigned while Backend.HasReadSecrets was true.
+	isSecret []bool
+
 	// ignoresFetchErrors is true on MySQL if DO or IGNORE has invoked the code. FETCH counts as a
 	// part of that statement, so a value that does not fit only raises a warning.
 	ignoresFetchErrors bool
@@ -65,7 +68,7 @@ type jump struct {
 func (r *Runner) newFrame(p *program.Program, db *catalog.Database) *frame {
 	f := &frame{
 		Runner: r, program: p, database: db, locals: make([]datum, len(p.Locals)), cursors: make([]*rowSet, p.Cursors),
-		ignoresFetchErrors: r.ignoresArguments,
+		ignoresFetchErrors: r.ignoresArguments, isSecret: make([]bool, len(p.Locals)),
 	}
 	for i, v := range p.Locals {
 		f.locals[i].typ = v.Type
@@ -82,6 +85,7 @@ func (f *frame) release() {
 }
 
 func (f *frame) runBody() error {
+	defer f.back.SetTextPublic(false) // the invoking statement goes on with steps of its own
 	if f.program.HasHandlers {
 		f.handlers++
 		defer func() { f.handlers-- }()
@@ -93,7 +97,15 @@ func (f *frame) runBody() error {
 	return err
 }
 
-func (f *frame) environment() environment { return environment{database: f.database, load: f.load} }
+func (f *frame) environment() environment {
+	return environment{database: f.database, load: f.load, isPublic: f.isPublic}
+}
+
+func (f *frame) isPublic(v *program.Variable) bool {
+	// The gateway makes up further variables, such as the operand of CASE.
+	isDeclared := v.Index < len(f.isSecret) && f.program.Locals[v.Index] == v
+	return isDeclared && !f.isSecret[v.Index]
+}
 
 func (f *frame) load(v *program.Variable) (d datum) {
 	switch v.Storage {
@@ -114,7 +126,7 @@ func (f *frame) set(v *program.Variable, d datum) error {
 		return err
 	}
 	f.memory.Remove(f.locals[v.Index].size())
-	f.locals[v.Index] = d
+	f.locals[v.Index], f.isSecret[v.Index] = d, f.back.HasReadSecrets()
 	return nil
 }
 

@@ -236,6 +236,7 @@ func (r *Runner) Run(st Statement) (ok wire.OK, warnings []backend.Warning, err 
 		return ok, nil, err
 	}
 	defer r.ignoreArguments(r.ignoresArguments || st.IsFromDo)()
+	r.back.SetTextPublic(false) // its steps have the values of rows and the results of functions
 	op := st.Plan.Root.(*plan.Interpret)
 	st.SQL = rewrite.WithoutCommentMarkers(st.SQL, r.back.Mode)
 	switch {
