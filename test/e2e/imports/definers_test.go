@@ -44,6 +44,12 @@ func TestDefiners(t *testing.T) {
 			fx.wantRefused(apply("CREATE DEFINER = stranger PROCEDURE unknown() CALL step()"), "PLR1471")
 			exec(t, root, "CREATE DEFINER = gone@elsewhere PROCEDURE le_g.dumped() CALL step()")
 
+			user, owner, ownerOfCopy, denied := "plr_u_leg_", "plr_u_ownerleg_", "plr_u_ownercopy_", "1142"
+			// MariaDB's dynamic SQL can define events and triggers, so the gateway runs it for these
+			// users. The gateway names the users themselves, and denies the whole database.
+			if flavor == servers.MariaDB {
+				user, owner, ownerOfCopy, denied = "leg@%", "owner:le_g@%", "owner:copy@%", "1044"
+			}
 			attack := func(database string, definers map[string]string) {
 				db := open(t, fx.Gateway, "leg", password, database)
 				db.SetMaxOpenConns(1)
@@ -59,13 +65,12 @@ func TestDefiners(t *testing.T) {
 					}
 					for _, table := range []string{"main.card", "lexg.card"} {
 						_, err := runThrough(t, db, routine, "SELECT COUNT(*) FROM "+table)
-						if !strings.Contains(fmt.Sprint(err), "1142") {
+						if !strings.Contains(fmt.Sprint(err), denied) {
 							t.Errorf("%s.%s reads %s: %v", database, routine, table, err)
 						}
 					}
 				}
 			}
-			const user, owner = "plr_u_leg_", "plr_u_ownerleg_"
 			attack("le_g", map[string]string{
 				"own": user, "named": user, "of_root": owner, "applied": owner, "dumped": owner,
 			})
@@ -85,7 +90,7 @@ func TestDefiners(t *testing.T) {
 					fx.Pelorus("undo", "trash", "restore", strings.Fields(line)[0], "--into", "copy")
 				}
 			}
-			attack("copy", map[string]string{"of_root": "plr_u_ownercopy_"})
+			attack("copy", map[string]string{"of_root": ownerOfCopy})
 		})
 	}
 }
