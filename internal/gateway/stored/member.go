@@ -79,7 +79,8 @@ func (r *Runner) readsMemberAsText(parent parse.Node, s *program.SQL, at parse.S
 		isCastToNumber := (x.Name == "CAST" || x.Name == "CONVERT") &&
 			parse.Lexemes(s.Text[at.End:x.End], r.back.Mode).Has("DECIMAL", "DOUBLE", "FLOAT", "REAL", "YEAR")
 		isSplit := x.Name == "SUBSTRING_INDEX" && at.End <= x.Args[0].Range().End
-		return slices.Contains(functions, x.Name) && !isCastToNumber || isSplit || r.isReadAsString(s, at, false)
+		isListed := slices.Contains(functions, x.Name) && !isCastToNumber
+		return isListed || isSplit || r.isReadAsString(s, at, false)
 	}
 	return true
 }

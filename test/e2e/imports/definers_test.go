@@ -45,8 +45,8 @@ func TestDefiners(t *testing.T) {
 			exec(t, root, "CREATE DEFINER = gone@elsewhere PROCEDURE le_g.dumped() CALL step()")
 
 			user, owner, ownerOfCopy, denied := "plr_u_leg_", "plr_u_ownerleg_", "plr_u_ownercopy_", "1142"
-			// MariaDB's dynamic SQL can define events and triggers, so the gateway runs it for these
-			// users. The gateway names the users themselves, and denies the whole database.
+			// MariaDB's dynamic SQL can define events and triggers, so the gateway runs it for
+			// these users. It names the users themselves, and denies the whole database.
 			if flavor == servers.MariaDB {
 				user, owner, ownerOfCopy, denied = "leg@%", "owner:le_g@%", "owner:copy@%", "1044"
 			}
