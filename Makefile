@@ -63,7 +63,7 @@ demo: ## start a sharded, replicated cluster and load a sample shop
 	@go run ./examples/shop
 	@printf '%s\n' '' 'Try these commands:' \
 	  "  mysql -h 127.0.0.1 -P 15306 -u root shop      (or: $(BIN) sql --database shop)" \
-	  "  $(BIN) explain --keyspace shop 'SELECT * FROM orders WHERE customer_id = 7'" \
+	  "  $(BIN) explain --database shop 'SELECT * FROM orders WHERE customer_id = 7'" \
 	  '  $(BIN) status' \
 	  '  go run ./examples/shop -traffic      (then open the console link above to watch it)' \
 	  '  $(BIN) reparent planned shop/-80' \
