@@ -120,9 +120,10 @@ func unchanged(d datum, t *catalog.Type, dialect variables.Dialect) (_ datum, ok
 	case t.Kind == value.KindString:
 		ok = isText(from) && holdsString(t, d)
 	case t.Kind == value.KindEnum:
-		// A server copies even the error value from a field of the same type.
+		// A server copies a field of the same type, and the error value from any ENUM field.
 		isSameType := from.Kind == t.Kind && from.Collation == t.Collation && slices.Equal(from.Values, t.Values)
-		if d.isField && isSameType {
+		isErrorValue := from.Kind == t.Kind && string(d.number) == "0"
+		if d.isField && (isSameType || isErrorValue) {
 			out.number = d.number
 			return out, true
 		}

@@ -44,6 +44,8 @@ type source struct {
 	charset string // of a string in textForm
 	form    form
 	isField bool // see datum
+	// emptyIsInvalid is true for an ENUM column in which the empty string is the error value.
+	emptyIsInvalid bool
 }
 
 // items returns the expressions that select a column.
@@ -86,6 +88,8 @@ func (s source) decode(fields [][]byte) datum {
 	case s.form == exactForm && t.Base == "timestamp":
 		d.number = fields[1]
 	case s.form == exactForm:
+	case s.emptyIsInvalid && len(d.data) == 0:
+		d.number = []byte("0")
 	case t.Kind == value.KindJSON:
 		d.data = append([]byte("{};"), d.data...) // see exact.PlainJSON
 	case t.Kind == value.KindBit:
@@ -411,6 +415,10 @@ func (r *Runner) sourceOf(col wire.Column, targets []*catalog.Type, dialect vari
 		})
 		needsNumber := t.Kind != value.KindString && (anyTarget(takesNumber) || anyTarget(hasEmptyMember))
 		isExact = s.charset != "" && !needsOwnBytes && !needsNumber
+		if t.Kind == value.KindEnum {
+			column := r.back.Route.Snapshot().Catalog.Table(col.Schema, col.OrgTable).Column(col.OrgName)
+			s.emptyIsInvalid = column != nil && !hasEmptyMember(&column.Type)
+		}
 	}
 	if !isExact {
 		s.form = exactForm

@@ -515,3 +515,9 @@ BEGIN
 @exec INSERT INTO u (id, k) SELECT id + 10, NULLIF(id, 6) FROM t ORDER BY id
 INSERT INTO u (id, k) SELECT id + 0, NULLIF(id, 6) FROM t ORDER BY id ON DUPLICATE KEY UPDATE s = 'x'
 COMMIT
+
+@section an invalid ENUM from a query
+SET sql_mode = 'TRADITIONAL'; CREATE PROCEDURE p() BEGIN DECLARE same ENUM('a', 'b'); DECLARE other ENUM('x'); DECLARE c CURSOR FOR SELECT e, e FROM timed WHERE k = 9 ORDER BY id; OPEN c; FETCH c INTO same, other; SELECT same, same + 0, other, other + 0; SELECT e INTO other FROM timed WHERE id = 6; SELECT other, other + 0; END
+SET sql_mode = ''
+INSERT INTO timed (id, k, e) VALUES (6, 9, 0)
+CALL p()
