@@ -44,8 +44,8 @@ build: ## build bin/pelorus
 	go build -o $(BIN) ./cmd/pelorus
 
 .PHONY: dist
-dist: ## build archives, deb and rpm packages in dist/ (ARCHS=amd64 selects one architecture)
-	@scripts/dist.sh dist $(or $(ARCHS),amd64 arm64)
+dist: ## build archives, deb and rpm packages and SBOMs in dist/ (ARCHS=amd64 selects one architecture)
+	@DIST_SBOM=1 scripts/dist.sh dist $(or $(ARCHS),amd64 arm64)
 
 .PHONY: image
 image: ## build a container image in dist/, without a container engine (SERVER=mariadb-11.8)

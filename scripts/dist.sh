@@ -3,6 +3,7 @@
 #
 # Builds a tar archive, a deb and an rpm for each Go architecture, and writes SHA256SUMS.
 # DIST_BINARY names a binary to package instead of building one. NFPM names an installed nfpm.
+# If DIST_SBOM is set, each binary also gets an SBOM from sbom.sh.
 set -euo pipefail
 umask 022
 mkdir -p "${1:?usage: dist.sh DIRECTORY ARCH...}"
@@ -27,6 +28,9 @@ for ARCH in "$@"; do
     cp "$DIST_BINARY" "$stage/pelorus"
   else
     CGO_ENABLED=0 GOOS=linux GOARCH=$ARCH go build -trimpath -ldflags=-w -o "$stage/pelorus" ./cmd/pelorus
+  fi
+  if [ -n "${DIST_SBOM:-}" ]; then
+    scripts/sbom.sh "$stage/pelorus" "$out/$name.cdx.json"
   fi
   cp -r packaging/systemd packaging/prometheus packaging/grafana packaging/*.sh "$stage"
   cp -r LICENSE ./*.md docs "$stage/doc"
