@@ -19,7 +19,7 @@ import (
 func (a *app) tokenCommand() *cobra.Command {
 	var (
 		role     string
-		validity time.Duration
+		validity string
 	)
 	file := &accessFile{app: a}
 	cmd := &cobra.Command{
@@ -32,37 +32,45 @@ func (a *app) tokenCommand() *cobra.Command {
 	var keyspaces []string
 	create := &cobra.Command{
 		Use: "create NAME", Short: "Create a token and print it", Args: exactArgs("NAME"),
-		Example: "  pelorus security token create ann --role operator --valid-for 720h\n" +
+		Long: "Create a token and print it.\n\nThe token expires after 90 days unless --valid-for says otherwise. " +
+			"`pelorus doctor`\nwarns before it does.",
+		Example: "  pelorus security token create ann --role operator --valid-for 30d\n" +
 			"  pelorus security token create search-indexer --role feed --keyspace commerce",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			isFeed := certs.Role(role) == certs.Feed
 			if isFeed != (len(keyspaces) > 0) {
 				return usagef("--role feed and --keyspace must be used together")
 			}
+			expires, err := tokenExpiry(validity)
+			if err != nil {
+				return err
+			}
 			if isFeed {
 				a.warnOfUnknownKeyspaces(cmd.Context(), keyspaces)
 			}
-			token, expires := "", time.Time{}
-			if validity != 0 {
-				expires = time.Now().Add(validity).UTC().Round(time.Second)
-			}
-			err := file.edit(cmd.Context(), func(f *access.File) error {
+			token := ""
+			err = file.edit(cmd.Context(), func(f *access.File) error {
 				token = f.Add(args[0], certs.Role(role), expires, keyspaces...)
 				if loopbackHTTP {
 					f.AllowLoopbackHTTP(args[0])
 				}
 				return nil
 			})
-			if err == nil {
-				fmt.Fprintln(a.Out, token)
+			if err != nil {
+				return err
 			}
-			return err
+			// Scripts redirect the standard output into a file that must have only the token.
+			fmt.Fprintln(a.Out, token)
+			if !expires.IsZero() {
+				fmt.Fprintf(a.Err, "token %s expires at %s\n", args[0], expires.Format(time.RFC3339))
+			}
+			return nil
 		},
 	}
 	create.Flags().StringVar(&role, "role", string(certs.Viewer), "viewer, operator, admin or feed")
 	create.Flags().StringSliceVar(&keyspaces, "keyspace", nil,
 		"database whose change feed a token of the role feed may read (repeatable)")
-	create.Flags().DurationVar(&validity, "valid-for", 0, "lifetime of the token (default: unlimited)")
+	create.Flags().StringVar(&validity, "valid-for", "90d", "lifetime of the token, such as 12h or 30d, or forever")
 	create.Flags().BoolVar(&loopbackHTTP, "loopback-http", false,
 		"also accept the token without TLS from the control node's own machine, for the web console")
 	list := &cobra.Command{
@@ -90,6 +98,18 @@ func (a *app) tokenCommand() *cobra.Command {
 		file.addFlags(sub)
 	}
 	return cmd
+}
+
+// tokenExpiry interprets --valid-for. It returns the zero time for a token that never expires.
+func tokenExpiry(validity string) (time.Time, error) {
+	if validity == "forever" {
+		return time.Time{}, nil
+	}
+	lifetime, err := parseDays("valid-for", validity)
+	if err != nil {
+		return time.Time{}, usagef("--valid-for %s: use a positive duration such as 12h or 30d, or forever", validity)
+	}
+	return time.Now().Add(lifetime).UTC().Round(time.Second), nil
 }
 
 // warnOfUnknownKeyspaces catches a misspelled name. It is no error, because a token, like a grant,

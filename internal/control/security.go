@@ -43,9 +43,12 @@ type securedProcess struct {
 	dialer      transport.Dialer
 }
 
-// checkSecurity reports unsecured processes and expiring certificates. Other checks report
-// processes that do not respond.
+// checkSecurity reports unsecured processes, and expiring certificates and tokens. Other checks
+// report processes that do not respond.
 func (s *Server) checkSecurity(ctx context.Context, f *doctor.Findings, status *controlv1.GetStatusResponse) {
+	for _, t := range s.Security.Tokens.List() {
+		f.CheckToken(t.Name, t.Created, t.Expires, time.Now())
+	}
 	node := s.Security.Node
 	if node == nil {
 		return

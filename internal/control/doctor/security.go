@@ -49,6 +49,27 @@ func (f *Findings) CheckSecurity(scope string, s Security, now time.Time) {
 	}
 }
 
+// The doctor mentions a token from tokenNotice before its expiry until tokenNotice after it.
+const tokenNotice = 14 * 24 * time.Hour
+
+// CheckToken warns of the expiry of an API token. expires is zero if the token has none, and
+// created if that time is unknown.
+func (f *Findings) CheckToken(name string, created, expires, now time.Time) {
+	// A token for one shift or one task is meant to run out.
+	isShortLived := !created.IsZero() && expires.Sub(created) <= tokenNotice
+	left := expires.Sub(now)
+	if expires.IsZero() || isShortLived || left.Abs() > tokenNotice {
+		return
+	}
+	const replace = "give its users a new token from pelorus security token create, and revoke this one"
+	at := expires.UTC().Format(time.RFC3339)
+	if left <= 0 {
+		f.Add(Warning, "token_expired", "token "+name, "the API token expired at "+at, replace)
+	} else {
+		f.Add(Warning, "token_expiring", "token "+name, "the API token expires at "+at, replace)
+	}
+}
+
 // AddRejection reports a process that this control node cannot authenticate with.
 func (f *Findings) AddRejection(scope string, err error) {
 	f.Add(Failure, "authentication_failed", scope, err.Error(),

@@ -181,6 +181,8 @@ func (d *directory) createCredentials(ctx context.Context, stopped bool) error {
 		var token string
 		if err := access.EditFile(d.securityPath("access.yaml"), func(f *access.File) error {
 			f.Remove(t.name)
+			// These tokens have no expiry. They are stored beside the CA's key, which can issue an
+			// admin certificate at any time, so an expiry would only lock their owner out.
 			token = f.Add(t.name, t.role, time.Time{})
 			if console {
 				f.AllowLoopbackHTTP(t.name)

@@ -92,6 +92,9 @@ func TestJoinToken(t *testing.T) {
 		"another public name": check(token, impostor, from, now),
 		"another address":     check(token, h, "10.0.0.9:4711", now),
 	}
+	revoked := proto.CloneOf(r)
+	revokeTokens(revoked)
+	_, refusals["a revoked token"] = checkToken(revoked, token, h, from, now)
 	stored, err := checkToken(r, token, h, from, now)
 	must(t, err)
 	must(t, add(r, h))

@@ -181,7 +181,7 @@ func (m *Manager) RevokeJoinTokens(
 	ctx context.Context, _ *connect.Request[hostv1.RevokeJoinTokensRequest],
 ) (*connect.Response[hostv1.RevokeJoinTokensResponse], error) {
 	_, err := m.Store.update(ctx, func(r *hostv1.Registry) error {
-		r.JoinTokens = nil
+		revokeTokens(r)
 		return nil
 	})
 	return connect.NewResponse(&hostv1.RevokeJoinTokensResponse{}), err

@@ -108,3 +108,6 @@ func useToken(t *hostv1.JoinToken, h *hostv1.Host) {
 		t.UsedBy = append(t.UsedBy, Fingerprint(h))
 	}
 }
+
+// revokeTokens withdraws all join tokens.
+func revokeTokens(r *hostv1.Registry) { r.JoinTokens = nil }

@@ -35,6 +35,8 @@ type Token struct {
 	Keyspaces []string `yaml:"keyspaces,omitempty" json:"keyspaces,omitempty"`
 	// SHA256 is the hexadecimal hash of the token, which is random and needs no salt.
 	SHA256 string `yaml:"sha256" json:"-"`
+	// Created is zero for a token that was written into the file by other means than Add.
+	Created time.Time `yaml:"created,omitempty" json:"created,omitzero"`
 	// Expires is zero for a token that does not expire.
 	Expires time.Time `yaml:"expires,omitempty" json:"expires,omitzero"`
 	// LoopbackHTTP accepts the token without TLS from the control node's own machine. It is for a
@@ -84,6 +86,7 @@ func (f *File) Add(name string, role certs.Role, expires time.Time, keyspaces ..
 	secret := "plr_" + rand.Text()
 	f.Tokens = append(f.Tokens, Token{
 		Name: name, Role: role, Keyspaces: keyspaces, SHA256: hash(secret), Expires: expires,
+		Created: time.Now().UTC().Round(time.Second),
 	})
 	return secret
 }

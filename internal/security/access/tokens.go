@@ -55,6 +55,8 @@ func OpenTokens(accessFile, tokenFile string, log *slog.Logger) (*Tokens, error)
 				return nil, fmt.Errorf("the token in %s must be %d to %d bytes long",
 					tokenFile, minTokenBytes, maxTokenBytes)
 			}
+			// It has no expiry, because the Kubernetes operator needs it to keep the cluster running.
+			// Whoever owns the file rotates it.
 			ids.tokens = append(ids.tokens, Token{Name: "token-file", Role: certs.Admin, SHA256: hash(string(token))})
 		}
 		if f.OIDC != nil {
@@ -66,6 +68,19 @@ func OpenTokens(accessFile, tokenFile string, log *slog.Logger) (*Tokens, error)
 		return nil, fmt.Errorf("load the API tokens: %w", err)
 	}
 	return &Tokens{files}, nil
+}
+
+// List returns the tokens, including those that have expired. It returns none if t is nil or its
+// files are invalid.
+func (t *Tokens) List() []Token {
+	if t == nil {
+		return nil
+	}
+	ids, err := t.files.Current()
+	if err != nil {
+		return nil
+	}
+	return slices.Clone(ids.tokens)
 }
 
 func (t *Tokens) authenticate(ctx context.Context, token string) (certs.Identity, error) {
