@@ -13,6 +13,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pelorusdb/pelorus/internal/api/activityv1"
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/audit"
 )
 
@@ -47,10 +49,86 @@ func (a *app) auditCommand() *cobra.Command {
 	a.jsonFlag(list)
 	list.Flags().BoolVar(&wholeCluster, "cluster", false, "include other control nodes, gateways and agents")
 	cmd := &cobra.Command{
-		Use: "audit", Short: "Show who did what through the control API", RunE: helpOnly,
+		Use: "audit", Short: "Show who did what, and choose the audited tables", RunE: helpOnly,
 	}
-	cmd.AddCommand(list)
+	cmd.AddCommand(list, a.auditTableCommand())
 	return cmd
+}
+
+func (a *app) auditTableCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "table", Short: "Choose the tables whose reads and writes gateways record", RunE: helpOnly,
+	}
+	var reads, writes bool
+	set := &cobra.Command{
+		Use: "set TABLE", Short: "Audit the reads or writes of a table", Args: exactArgs("TABLE"),
+		Long: "Audit the reads or writes of a table.\n\nTABLE is DATABASE.TABLE, or DATABASE.* for all tables of a " +
+			"database. The flags replace\nits earlier setting, and apply to the next statement of every session.",
+		Example: "  pelorus security audit table set commerce.customer --reads --writes\n" +
+			"  pelorus security audit table set 'billing.*' --writes",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if !reads && !writes {
+				return usagef("give --reads, --writes or both")
+			}
+			return a.setAuditedTable(cmd.Context(),
+				&topov1.AuditedTable{Table: &args[0], Reads: &reads, Writes: &writes})
+		},
+	}
+	set.Flags().BoolVar(&reads, "reads", false, "record the statements that read the table")
+	set.Flags().BoolVar(&writes, "writes", false, "record the statements that change its rows or its definition")
+	remove := &cobra.Command{
+		Use: "delete TABLE", Short: "Remove the audit setting of a table", Args: exactArgs("TABLE"),
+		Example: "  pelorus security audit table delete commerce.customer",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return a.setAuditedTable(cmd.Context(),
+				&topov1.AuditedTable{Table: &args[0], Reads: new(false), Writes: new(false)})
+		},
+	}
+	list := &cobra.Command{
+		Use: "list", Short: "List the audited tables", Args: noArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			res, err := call(cmd.Context(), a, a.control().Queries.ListAuditedTables,
+				&controlv1.ListAuditedTablesRequest{})
+			if err != nil {
+				return err
+			}
+			if a.JSON {
+				return a.printProto(res)
+			}
+			var rows [][]string
+			for _, t := range res.GetTables() {
+				rows = append(rows, inertRow(t.GetTable(), auditedAccess(t)))
+			}
+			return a.printTable([]string{"TABLE", "AUDITED"}, rows)
+		},
+	}
+	for _, sub := range []*cobra.Command{set, list, remove} {
+		a.jsonFlag(sub)
+		cmd.AddCommand(sub)
+	}
+	return cmd
+}
+
+func (a *app) setAuditedTable(ctx context.Context, setting *topov1.AuditedTable) error {
+	res, err := call(ctx, a, a.control().Queries.SetAuditedTable, &controlv1.SetAuditedTableRequest{Setting: setting})
+	if err != nil {
+		return err
+	}
+	a.warn(res.GetWarnings()...)
+	if !setting.GetReads() && !setting.GetWrites() {
+		return a.printOutcome(res, "%s has no audit setting of its own", setting.GetTable())
+	}
+	return a.printOutcome(res, "%s of %s are audited", auditedAccess(setting), setting.GetTable())
+}
+
+func auditedAccess(t *topov1.AuditedTable) string {
+	switch {
+	case t.GetReads() && t.GetWrites():
+		return "reads and writes"
+	case t.GetReads():
+		return "reads"
+	}
+	return "writes"
 }
 
 func (a *app) printClusterAudit(ctx context.Context) error {

@@ -3,7 +3,9 @@ package control
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
+	"strings"
 	"sync"
 
 	"connectrpc.com/connect"
@@ -11,8 +13,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/activityv1"
 	"github.com/pelorusdb/pelorus/internal/api/activityv1/activityv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/apierr"
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/insight"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
+	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
 // ListAudit implements the API.
@@ -85,4 +90,43 @@ func (s activityService) ListAudit(
 	})
 	out.Missing = missing
 	return connect.NewResponse(out), nil
+}
+
+// ListAuditedTables implements the API.
+func (s queryService) ListAuditedTables(
+	ctx context.Context, _ *connect.Request[controlv1.ListAuditedTablesRequest],
+) (*connect.Response[controlv1.ListAuditedTablesResponse], error) {
+	ctx, cancel := s.Topo.WithTimeout(ctx, topoTimeout, topoRequests)
+	defer cancel()
+	tables, err := s.Topo.AuditedTables(ctx)
+	return respond(&controlv1.ListAuditedTablesResponse{Tables: tables}, err)
+}
+
+// SetAuditedTable implements the API.
+func (s queryService) SetAuditedTable(
+	ctx context.Context, req *connect.Request[controlv1.SetAuditedTableRequest],
+) (*connect.Response[controlv1.SetAuditedTableResponse], error) {
+	const maxBytes = 512 // two names of 64 characters
+	setting := req.Msg.GetSetting()
+	name := setting.GetTable()
+	database, table, _ := strings.Cut(name, ".")
+	hasBothParts := database != "" && table != ""
+	// A pattern such as shop.order* would match nothing, and so audit nothing.
+	isPattern := strings.Contains(database, "*") || table != "*" && strings.Contains(table, "*")
+	if !hasBothParts || isPattern || len(name) > maxBytes {
+		return nil, errcode.New(errcode.BadQueryRequest,
+			fmt.Sprintf("cannot audit %.80q: write DATABASE.TABLE or DATABASE.*, without quotes", name))
+	}
+	warnings, err := s.changeRules(ctx, func(ctx context.Context) error { return s.Topo.SetAuditedTable(ctx, setting) })
+	if err != nil {
+		return nil, err
+	}
+	warnings = append(warnings, s.otherReleases(ctx)...)
+	ctx, cancel := s.Topo.WithTimeout(ctx, topoTimeout, topoRequests)
+	defer cancel()
+	isAudited := setting.GetReads() || setting.GetWrites()
+	if _, err := s.Topo.Database(ctx, database); isAudited && errors.Is(err, topo.ErrNotFound) {
+		warnings = append(warnings, fmt.Sprintf("database %q does not exist; check its spelling and case", database))
+	}
+	return respond(&controlv1.SetAuditedTableResponse{Warnings: warnings}, nil)
 }

@@ -164,6 +164,7 @@ func repeatCases() []repeatCase {
 			setup: with(user, after("ChangeGrants", "{"+grants+"}")),
 		},
 		{method: "KillConnections", body: `{"user":"ann"}`},
+		{method: "SetAuditedTable", body: `{"setting":{"table":"shop.card","reads":true}}`},
 		{method: "SetQueryRule", body: rule},
 		{method: "DeleteQueryRule", body: `{"name":"r"}`, setup: with(after("SetQueryRule", rule)), withoutID: missing},
 

@@ -42,17 +42,24 @@ func (g *gateway) watchRules(ctx context.Context) {
 	}
 }
 
-// reloadRules reads and applies the query rules. The lock keeps older rules from replacing newer.
+// reloadRules reads and applies the query rules and the choice of audited tables. The lock keeps
+// older rules from replacing newer.
 func (g *gateway) reloadRules(ctx context.Context) error {
 	g.rulesMu.Lock()
 	defer g.rulesMu.Unlock()
-	ctx, cancel := g.topo.WithTimeout(ctx, rulesTimeout, 2)
+	ctx, cancel := g.topo.WithTimeout(ctx, rulesTimeout, 3)
 	defer cancel()
 	records, _, err := g.topo.QueryRules(ctx)
 	if err != nil {
 		return err
 	}
 	g.rules.Load(records, g.log)
+	audited, err := g.topo.AuditedTables(ctx)
+	if err != nil {
+		return err
+	}
+	g.rulesLoads++
+	g.shared.AuditedTables.Store(g.shared.AuditedTables.Load().Next(audited, g.rulesLoads))
 	return g.crashes.Sync(ctx)
 }
 

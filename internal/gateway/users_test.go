@@ -46,6 +46,7 @@ func TestUsers(t *testing.T) {
 			t.Run("logins", b.loginRules)
 			t.Run("idle transaction", b.idleTransaction)
 		}
+		t.Run("audited tables", b.auditedTables)
 	})
 }
 

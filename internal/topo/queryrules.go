@@ -11,19 +11,29 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 )
 
-const maxQueryRules = 500
+const maxQueryRules, maxAuditedTables = 500, 1000
 
 // QueryRules returns the query rules, sorted by name, and their revision, which is 0 if no rule was
 // ever set.
 func (t *Topo) QueryRules(ctx context.Context) ([]*topov1.QueryRule, int64, error) {
+	rec, rev, err := t.readQueryRules(ctx)
+	return rulesOf(rec), rev, err
+}
+
+// readQueryRules returns an empty record with the revision 0 if there is none.
+func (t *Topo) readQueryRules(ctx context.Context) (*topov1.QueryRules, int64, error) {
 	rec := new(topov1.QueryRules)
 	rev, err := t.read(ctx, "query rules", queryRulesKey, rec)
 	if errors.Is(err, ErrNotFound) {
-		return nil, 0, nil
+		return rec, 0, nil
 	}
+	return rec, rev, err
+}
+
+func rulesOf(rec *topov1.QueryRules) []*topov1.QueryRule {
 	rules := slices.Concat(rec.GetRules(), rec.GetQualifiedRules())
 	slices.SortFunc(rules, func(a, b *topov1.QueryRule) int { return strings.Compare(a.GetName(), b.GetName()) })
-	return rules, rev, err
+	return rules
 }
 
 // SetQueryRule creates a rule or replaces the one with the same name. The caller must validate it.
@@ -38,10 +48,11 @@ func (t *Topo) DeleteQueryRule(ctx context.Context, name string) error {
 
 func (t *Topo) replaceQueryRule(ctx context.Context, name string, rule *topov1.QueryRule) error {
 	for {
-		rules, rev, err := t.QueryRules(ctx)
+		rec, rev, err := t.readQueryRules(ctx)
 		if err != nil {
 			return err
 		}
+		rules := rulesOf(rec)
 		at, found := slices.BinarySearchFunc(rules, name, func(r *topov1.QueryRule, name string) int {
 			return strings.Compare(r.GetName(), name)
 		})
@@ -57,7 +68,7 @@ func (t *Topo) replaceQueryRule(ctx context.Context, name string, rule *topov1.Q
 		default:
 			rules = slices.Insert(rules, at, rule)
 		}
-		err = t.writeQueryRules(ctx, rules, rev)
+		err = t.writeQueryRules(ctx, rec, rules, rev)
 		if !errors.Is(err, ErrConflict) && !errors.Is(err, ErrExists) {
 			return err
 		}
@@ -67,16 +78,21 @@ func (t *Topo) replaceQueryRule(ctx context.Context, name string, rule *topov1.Q
 // DeleteExpiredQueryRules deletes the rules that expired before the given time. It returns
 // ErrConflict if a rule changes meanwhile.
 func (t *Topo) DeleteExpiredQueryRules(ctx context.Context, before time.Time) error {
-	rules, rev, err := t.QueryRules(ctx)
+	rec, rev, err := t.readQueryRules(ctx)
+	rules := rulesOf(rec)
 	isExpired := func(r *topov1.QueryRule) bool { return r.ExpiresAt != nil && r.ExpiresAt.AsTime().Before(before) }
 	if err != nil || !slices.ContainsFunc(rules, isExpired) {
 		return err
 	}
-	return t.writeQueryRules(ctx, slices.DeleteFunc(rules, isExpired), rev)
+	return t.writeQueryRules(ctx, rec, slices.DeleteFunc(rules, isExpired), rev)
 }
 
-func (t *Topo) writeQueryRules(ctx context.Context, rules []*topov1.QueryRule, rev int64) error {
-	rec := new(topov1.QueryRules)
+// writeQueryRules stores rec with other rules. It keeps the audited tables, which only an
+// administrator may change.
+func (t *Topo) writeQueryRules(
+	ctx context.Context, rec *topov1.QueryRules, rules []*topov1.QueryRule, rev int64,
+) error {
+	rec.Rules, rec.QualifiedRules = nil, nil
 	for _, r := range rules {
 		if r.GetWarnOnly() || r.ExpiresAt != nil {
 			rec.QualifiedRules = append(rec.QualifiedRules, r)
@@ -86,4 +102,40 @@ func (t *Topo) writeQueryRules(ctx context.Context, rules []*topov1.QueryRule, r
 	}
 	_, err := t.write(ctx, "query rules", queryRulesKey, rec, rev)
 	return err
+}
+
+// AuditedTables returns the audited tables, sorted by table. They share the record of the query
+// rules, which every gateway watches.
+func (t *Topo) AuditedTables(ctx context.Context) ([]*topov1.AuditedTable, error) {
+	rec, _, err := t.readQueryRules(ctx)
+	return rec.GetAuditedTables(), err
+}
+
+// SetAuditedTable replaces the setting of a table, or removes it if it audits neither reads nor
+// writes. The caller must validate it.
+func (t *Topo) SetAuditedTable(ctx context.Context, setting *topov1.AuditedTable) error {
+	for {
+		rec, rev, err := t.readQueryRules(ctx)
+		if err != nil {
+			return err
+		}
+		tables := slices.DeleteFunc(rec.AuditedTables, func(old *topov1.AuditedTable) bool {
+			return strings.EqualFold(old.GetTable(), setting.GetTable())
+		})
+		if setting.GetReads() || setting.GetWrites() {
+			tables = append(tables, setting)
+		}
+		if len(tables) > maxAuditedTables {
+			return fmt.Errorf("a cluster is limited to %d audited tables; choose whole databases instead: %w",
+				maxAuditedTables, ErrInvalid)
+		}
+		slices.SortFunc(tables, func(a, b *topov1.AuditedTable) int {
+			return strings.Compare(a.GetTable(), b.GetTable())
+		})
+		rec.AuditedTables = tables
+		_, err = t.write(ctx, "audited tables", queryRulesKey, rec, rev)
+		if !errors.Is(err, ErrConflict) && !errors.Is(err, ErrExists) {
+			return err
+		}
+	}
 }

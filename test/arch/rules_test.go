@@ -44,7 +44,7 @@ var pure = []string{
 	"internal/mysql/value", "internal/mysql/gtid", "internal/mysql/flavor", "internal/mysql/binlog/event",
 	"internal/sql/parse", "internal/sql/vindex", "internal/sql/vschema", "internal/sql/plan",
 	"internal/sql/semantics", "internal/sql/logical", "internal/sql/props", "internal/sql/keyed",
-	"internal/sql/constraint", "internal/sql/program",
+	"internal/sql/constraint", "internal/sql/program", "internal/gateway/tableaudit",
 	"internal/sql/grant", "internal/sql/ddl", "internal/sql/suggest", "internal/sql/schemadiff",
 	"internal/sql/shardschema", "internal/sql/param", "internal/sql/effort",
 	"internal/sql/catalog", "internal/sql/shardkey", "internal/sql/exact", "internal/sql/planner",

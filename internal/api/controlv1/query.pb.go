@@ -2531,6 +2531,176 @@ func (x *DeleteQueryRuleResponse) GetWarnings() []string {
 	return nil
 }
 
+type ListAuditedTablesRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListAuditedTablesRequest) Reset() {
+	*x = ListAuditedTablesRequest{}
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[33]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListAuditedTablesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListAuditedTablesRequest) ProtoMessage() {}
+
+func (x *ListAuditedTablesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[33]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListAuditedTablesRequest.ProtoReflect.Descriptor instead.
+func (*ListAuditedTablesRequest) Descriptor() ([]byte, []int) {
+	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{33}
+}
+
+type ListAuditedTablesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// tables is sorted by table.
+	Tables        []*topov1.AuditedTable `protobuf:"bytes,1,rep,name=tables" json:"tables,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListAuditedTablesResponse) Reset() {
+	*x = ListAuditedTablesResponse{}
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[34]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListAuditedTablesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListAuditedTablesResponse) ProtoMessage() {}
+
+func (x *ListAuditedTablesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[34]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListAuditedTablesResponse.ProtoReflect.Descriptor instead.
+func (*ListAuditedTablesResponse) Descriptor() ([]byte, []int) {
+	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{34}
+}
+
+func (x *ListAuditedTablesResponse) GetTables() []*topov1.AuditedTable {
+	if x != nil {
+		return x.Tables
+	}
+	return nil
+}
+
+type SetAuditedTableRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Setting       *topov1.AuditedTable   `protobuf:"bytes,1,opt,name=setting" json:"setting,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetAuditedTableRequest) Reset() {
+	*x = SetAuditedTableRequest{}
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[35]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetAuditedTableRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetAuditedTableRequest) ProtoMessage() {}
+
+func (x *SetAuditedTableRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[35]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetAuditedTableRequest.ProtoReflect.Descriptor instead.
+func (*SetAuditedTableRequest) Descriptor() ([]byte, []int) {
+	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{35}
+}
+
+func (x *SetAuditedTableRequest) GetSetting() *topov1.AuditedTable {
+	if x != nil {
+		return x.Setting
+	}
+	return nil
+}
+
+type SetAuditedTableResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// warnings names the gateways that have not confirmed the change.
+	Warnings      []string `protobuf:"bytes,1,rep,name=warnings" json:"warnings,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetAuditedTableResponse) Reset() {
+	*x = SetAuditedTableResponse{}
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[36]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetAuditedTableResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetAuditedTableResponse) ProtoMessage() {}
+
+func (x *SetAuditedTableResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[36]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetAuditedTableResponse.ProtoReflect.Descriptor instead.
+func (*SetAuditedTableResponse) Descriptor() ([]byte, []int) {
+	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{36}
+}
+
+func (x *SetAuditedTableResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
 var File_pelorus_control_v1_query_proto protoreflect.FileDescriptor
 
 const file_pelorus_control_v1_query_proto_rawDesc = "" +
@@ -2719,6 +2889,13 @@ const file_pelorus_control_v1_query_proto_rawDesc = "" +
 	"\x16DeleteQueryRuleRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"5\n" +
 	"\x17DeleteQueryRuleResponse\x12\x1a\n" +
+	"\bwarnings\x18\x01 \x03(\tR\bwarnings\"\x1a\n" +
+	"\x18ListAuditedTablesRequest\"R\n" +
+	"\x19ListAuditedTablesResponse\x125\n" +
+	"\x06tables\x18\x01 \x03(\v2\x1d.pelorus.topo.v1.AuditedTableR\x06tables\"Q\n" +
+	"\x16SetAuditedTableRequest\x127\n" +
+	"\asetting\x18\x01 \x01(\v2\x1d.pelorus.topo.v1.AuditedTableR\asetting\"5\n" +
+	"\x17SetAuditedTableResponse\x12\x1a\n" +
 	"\bwarnings\x18\x01 \x03(\tR\bwarnings*\xdb\x01\n" +
 	"\vDigestOrder\x12\x1c\n" +
 	"\x18DIGEST_ORDER_UNSPECIFIED\x10\x00\x12\x1b\n" +
@@ -2728,7 +2905,7 @@ const file_pelorus_control_v1_query_proto_rawDesc = "" +
 	"\x10DIGEST_ORDER_P99\x10\x04\x12\x15\n" +
 	"\x11DIGEST_ORDER_ROWS\x10\x05\x12\x17\n" +
 	"\x13DIGEST_ORDER_SHARDS\x10\x06\x12\x1a\n" +
-	"\x16DIGEST_ORDER_LAST_SEEN\x10\a2\x92\a\n" +
+	"\x16DIGEST_ORDER_LAST_SEEN\x10\a2\xf0\b\n" +
 	"\fQueryService\x12^\n" +
 	"\vListDigests\x12&.pelorus.control.v1.ListDigestsRequest\x1a'.pelorus.control.v1.ListDigestsResponse\x12^\n" +
 	"\vGetHotSpots\x12&.pelorus.control.v1.GetHotSpotsRequest\x1a'.pelorus.control.v1.GetHotSpotsResponse\x12^\n" +
@@ -2739,7 +2916,9 @@ const file_pelorus_control_v1_query_proto_rawDesc = "" +
 	"\fExplainQuery\x12'.pelorus.control.v1.ExplainQueryRequest\x1a(.pelorus.control.v1.ExplainQueryResponse\x12g\n" +
 	"\x0eListQueryRules\x12).pelorus.control.v1.ListQueryRulesRequest\x1a*.pelorus.control.v1.ListQueryRulesResponse\x12a\n" +
 	"\fSetQueryRule\x12'.pelorus.control.v1.SetQueryRuleRequest\x1a(.pelorus.control.v1.SetQueryRuleResponse\x12j\n" +
-	"\x0fDeleteQueryRule\x12*.pelorus.control.v1.DeleteQueryRuleRequest\x1a+.pelorus.control.v1.DeleteQueryRuleResponseB?Z=github.com/pelorusdb/pelorus/internal/api/controlv1;controlv1b\beditionsp\xe8\a"
+	"\x0fDeleteQueryRule\x12*.pelorus.control.v1.DeleteQueryRuleRequest\x1a+.pelorus.control.v1.DeleteQueryRuleResponse\x12p\n" +
+	"\x11ListAuditedTables\x12,.pelorus.control.v1.ListAuditedTablesRequest\x1a-.pelorus.control.v1.ListAuditedTablesResponse\x12j\n" +
+	"\x0fSetAuditedTable\x12*.pelorus.control.v1.SetAuditedTableRequest\x1a+.pelorus.control.v1.SetAuditedTableResponseB?Z=github.com/pelorusdb/pelorus/internal/api/controlv1;controlv1b\beditionsp\xe8\a"
 
 var (
 	file_pelorus_control_v1_query_proto_rawDescOnce sync.Once
@@ -2754,128 +2933,139 @@ func file_pelorus_control_v1_query_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_control_v1_query_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_pelorus_control_v1_query_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
+var file_pelorus_control_v1_query_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
 var file_pelorus_control_v1_query_proto_goTypes = []any{
-	(DigestOrder)(0),                // 0: pelorus.control.v1.DigestOrder
-	(*GatewayCoverage)(nil),         // 1: pelorus.control.v1.GatewayCoverage
-	(*MissingGateway)(nil),          // 2: pelorus.control.v1.MissingGateway
-	(*ListDigestsRequest)(nil),      // 3: pelorus.control.v1.ListDigestsRequest
-	(*ListDigestsResponse)(nil),     // 4: pelorus.control.v1.ListDigestsResponse
-	(*DigestPeriod)(nil),            // 5: pelorus.control.v1.DigestPeriod
-	(*QueryDigest)(nil),             // 6: pelorus.control.v1.QueryDigest
-	(*DigestPoint)(nil),             // 7: pelorus.control.v1.DigestPoint
-	(*VindexAdvice)(nil),            // 8: pelorus.control.v1.VindexAdvice
-	(*GetOverloadRequest)(nil),      // 9: pelorus.control.v1.GetOverloadRequest
-	(*GetOverloadResponse)(nil),     // 10: pelorus.control.v1.GetOverloadResponse
-	(*GetHotSpotsRequest)(nil),      // 11: pelorus.control.v1.GetHotSpotsRequest
-	(*GetHotSpotsResponse)(nil),     // 12: pelorus.control.v1.GetHotSpotsResponse
-	(*HotKey)(nil),                  // 13: pelorus.control.v1.HotKey
-	(*HotDatabase)(nil),             // 14: pelorus.control.v1.HotDatabase
-	(*GetTrafficRequest)(nil),       // 15: pelorus.control.v1.GetTrafficRequest
-	(*GetTrafficResponse)(nil),      // 16: pelorus.control.v1.GetTrafficResponse
-	(*TrafficPoint)(nil),            // 17: pelorus.control.v1.TrafficPoint
-	(*DatabaseLoad)(nil),            // 18: pelorus.control.v1.DatabaseLoad
-	(*ShardLoad)(nil),               // 19: pelorus.control.v1.ShardLoad
-	(*ListSlowQueriesRequest)(nil),  // 20: pelorus.control.v1.ListSlowQueriesRequest
-	(*ListSlowQueriesResponse)(nil), // 21: pelorus.control.v1.ListSlowQueriesResponse
-	(*SlowQuery)(nil),               // 22: pelorus.control.v1.SlowQuery
-	(*ExplainQueryRequest)(nil),     // 23: pelorus.control.v1.ExplainQueryRequest
-	(*ExplainQueryResponse)(nil),    // 24: pelorus.control.v1.ExplainQueryResponse
-	(*QueryPlan)(nil),               // 25: pelorus.control.v1.QueryPlan
-	(*PlanNode)(nil),                // 26: pelorus.control.v1.PlanNode
-	(*ListQueryRulesRequest)(nil),   // 27: pelorus.control.v1.ListQueryRulesRequest
-	(*ListQueryRulesResponse)(nil),  // 28: pelorus.control.v1.ListQueryRulesResponse
-	(*QueryRuleStatus)(nil),         // 29: pelorus.control.v1.QueryRuleStatus
-	(*SetQueryRuleRequest)(nil),     // 30: pelorus.control.v1.SetQueryRuleRequest
-	(*SetQueryRuleResponse)(nil),    // 31: pelorus.control.v1.SetQueryRuleResponse
-	(*DeleteQueryRuleRequest)(nil),  // 32: pelorus.control.v1.DeleteQueryRuleRequest
-	(*DeleteQueryRuleResponse)(nil), // 33: pelorus.control.v1.DeleteQueryRuleResponse
-	(*timestamppb.Timestamp)(nil),   // 34: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),     // 35: google.protobuf.Duration
-	(*OverloadProblem)(nil),         // 36: pelorus.control.v1.OverloadProblem
-	(*ServerQueue)(nil),             // 37: pelorus.control.v1.ServerQueue
-	(*HotRowQueue)(nil),             // 38: pelorus.control.v1.HotRowQueue
-	(*topov1.QueryRule)(nil),        // 39: pelorus.topo.v1.QueryRule
+	(DigestOrder)(0),                  // 0: pelorus.control.v1.DigestOrder
+	(*GatewayCoverage)(nil),           // 1: pelorus.control.v1.GatewayCoverage
+	(*MissingGateway)(nil),            // 2: pelorus.control.v1.MissingGateway
+	(*ListDigestsRequest)(nil),        // 3: pelorus.control.v1.ListDigestsRequest
+	(*ListDigestsResponse)(nil),       // 4: pelorus.control.v1.ListDigestsResponse
+	(*DigestPeriod)(nil),              // 5: pelorus.control.v1.DigestPeriod
+	(*QueryDigest)(nil),               // 6: pelorus.control.v1.QueryDigest
+	(*DigestPoint)(nil),               // 7: pelorus.control.v1.DigestPoint
+	(*VindexAdvice)(nil),              // 8: pelorus.control.v1.VindexAdvice
+	(*GetOverloadRequest)(nil),        // 9: pelorus.control.v1.GetOverloadRequest
+	(*GetOverloadResponse)(nil),       // 10: pelorus.control.v1.GetOverloadResponse
+	(*GetHotSpotsRequest)(nil),        // 11: pelorus.control.v1.GetHotSpotsRequest
+	(*GetHotSpotsResponse)(nil),       // 12: pelorus.control.v1.GetHotSpotsResponse
+	(*HotKey)(nil),                    // 13: pelorus.control.v1.HotKey
+	(*HotDatabase)(nil),               // 14: pelorus.control.v1.HotDatabase
+	(*GetTrafficRequest)(nil),         // 15: pelorus.control.v1.GetTrafficRequest
+	(*GetTrafficResponse)(nil),        // 16: pelorus.control.v1.GetTrafficResponse
+	(*TrafficPoint)(nil),              // 17: pelorus.control.v1.TrafficPoint
+	(*DatabaseLoad)(nil),              // 18: pelorus.control.v1.DatabaseLoad
+	(*ShardLoad)(nil),                 // 19: pelorus.control.v1.ShardLoad
+	(*ListSlowQueriesRequest)(nil),    // 20: pelorus.control.v1.ListSlowQueriesRequest
+	(*ListSlowQueriesResponse)(nil),   // 21: pelorus.control.v1.ListSlowQueriesResponse
+	(*SlowQuery)(nil),                 // 22: pelorus.control.v1.SlowQuery
+	(*ExplainQueryRequest)(nil),       // 23: pelorus.control.v1.ExplainQueryRequest
+	(*ExplainQueryResponse)(nil),      // 24: pelorus.control.v1.ExplainQueryResponse
+	(*QueryPlan)(nil),                 // 25: pelorus.control.v1.QueryPlan
+	(*PlanNode)(nil),                  // 26: pelorus.control.v1.PlanNode
+	(*ListQueryRulesRequest)(nil),     // 27: pelorus.control.v1.ListQueryRulesRequest
+	(*ListQueryRulesResponse)(nil),    // 28: pelorus.control.v1.ListQueryRulesResponse
+	(*QueryRuleStatus)(nil),           // 29: pelorus.control.v1.QueryRuleStatus
+	(*SetQueryRuleRequest)(nil),       // 30: pelorus.control.v1.SetQueryRuleRequest
+	(*SetQueryRuleResponse)(nil),      // 31: pelorus.control.v1.SetQueryRuleResponse
+	(*DeleteQueryRuleRequest)(nil),    // 32: pelorus.control.v1.DeleteQueryRuleRequest
+	(*DeleteQueryRuleResponse)(nil),   // 33: pelorus.control.v1.DeleteQueryRuleResponse
+	(*ListAuditedTablesRequest)(nil),  // 34: pelorus.control.v1.ListAuditedTablesRequest
+	(*ListAuditedTablesResponse)(nil), // 35: pelorus.control.v1.ListAuditedTablesResponse
+	(*SetAuditedTableRequest)(nil),    // 36: pelorus.control.v1.SetAuditedTableRequest
+	(*SetAuditedTableResponse)(nil),   // 37: pelorus.control.v1.SetAuditedTableResponse
+	(*timestamppb.Timestamp)(nil),     // 38: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),       // 39: google.protobuf.Duration
+	(*OverloadProblem)(nil),           // 40: pelorus.control.v1.OverloadProblem
+	(*ServerQueue)(nil),               // 41: pelorus.control.v1.ServerQueue
+	(*HotRowQueue)(nil),               // 42: pelorus.control.v1.HotRowQueue
+	(*topov1.QueryRule)(nil),          // 43: pelorus.topo.v1.QueryRule
+	(*topov1.AuditedTable)(nil),       // 44: pelorus.topo.v1.AuditedTable
 }
 var file_pelorus_control_v1_query_proto_depIdxs = []int32{
 	2,  // 0: pelorus.control.v1.GatewayCoverage.missing:type_name -> pelorus.control.v1.MissingGateway
 	0,  // 1: pelorus.control.v1.ListDigestsRequest.order:type_name -> pelorus.control.v1.DigestOrder
-	34, // 2: pelorus.control.v1.ListDigestsRequest.since:type_name -> google.protobuf.Timestamp
-	34, // 3: pelorus.control.v1.ListDigestsRequest.until:type_name -> google.protobuf.Timestamp
-	35, // 4: pelorus.control.v1.ListDigestsRequest.window:type_name -> google.protobuf.Duration
+	38, // 2: pelorus.control.v1.ListDigestsRequest.since:type_name -> google.protobuf.Timestamp
+	38, // 3: pelorus.control.v1.ListDigestsRequest.until:type_name -> google.protobuf.Timestamp
+	39, // 4: pelorus.control.v1.ListDigestsRequest.window:type_name -> google.protobuf.Duration
 	6,  // 5: pelorus.control.v1.ListDigestsResponse.digests:type_name -> pelorus.control.v1.QueryDigest
-	35, // 6: pelorus.control.v1.ListDigestsResponse.total_time:type_name -> google.protobuf.Duration
+	39, // 6: pelorus.control.v1.ListDigestsResponse.total_time:type_name -> google.protobuf.Duration
 	1,  // 7: pelorus.control.v1.ListDigestsResponse.gateways:type_name -> pelorus.control.v1.GatewayCoverage
 	5,  // 8: pelorus.control.v1.ListDigestsResponse.period:type_name -> pelorus.control.v1.DigestPeriod
-	34, // 9: pelorus.control.v1.DigestPeriod.since:type_name -> google.protobuf.Timestamp
-	34, // 10: pelorus.control.v1.DigestPeriod.until:type_name -> google.protobuf.Timestamp
-	35, // 11: pelorus.control.v1.DigestPeriod.step:type_name -> google.protobuf.Duration
-	35, // 12: pelorus.control.v1.DigestPeriod.omitted_time:type_name -> google.protobuf.Duration
-	35, // 13: pelorus.control.v1.QueryDigest.total_time:type_name -> google.protobuf.Duration
-	35, // 14: pelorus.control.v1.QueryDigest.p50:type_name -> google.protobuf.Duration
-	35, // 15: pelorus.control.v1.QueryDigest.p99:type_name -> google.protobuf.Duration
-	35, // 16: pelorus.control.v1.QueryDigest.max:type_name -> google.protobuf.Duration
-	34, // 17: pelorus.control.v1.QueryDigest.first_seen:type_name -> google.protobuf.Timestamp
-	34, // 18: pelorus.control.v1.QueryDigest.last_seen:type_name -> google.protobuf.Timestamp
+	38, // 9: pelorus.control.v1.DigestPeriod.since:type_name -> google.protobuf.Timestamp
+	38, // 10: pelorus.control.v1.DigestPeriod.until:type_name -> google.protobuf.Timestamp
+	39, // 11: pelorus.control.v1.DigestPeriod.step:type_name -> google.protobuf.Duration
+	39, // 12: pelorus.control.v1.DigestPeriod.omitted_time:type_name -> google.protobuf.Duration
+	39, // 13: pelorus.control.v1.QueryDigest.total_time:type_name -> google.protobuf.Duration
+	39, // 14: pelorus.control.v1.QueryDigest.p50:type_name -> google.protobuf.Duration
+	39, // 15: pelorus.control.v1.QueryDigest.p99:type_name -> google.protobuf.Duration
+	39, // 16: pelorus.control.v1.QueryDigest.max:type_name -> google.protobuf.Duration
+	38, // 17: pelorus.control.v1.QueryDigest.first_seen:type_name -> google.protobuf.Timestamp
+	38, // 18: pelorus.control.v1.QueryDigest.last_seen:type_name -> google.protobuf.Timestamp
 	8,  // 19: pelorus.control.v1.QueryDigest.advice:type_name -> pelorus.control.v1.VindexAdvice
 	7,  // 20: pelorus.control.v1.QueryDigest.history:type_name -> pelorus.control.v1.DigestPoint
-	34, // 21: pelorus.control.v1.DigestPoint.time:type_name -> google.protobuf.Timestamp
-	35, // 22: pelorus.control.v1.DigestPoint.mean:type_name -> google.protobuf.Duration
-	35, // 23: pelorus.control.v1.DigestPoint.max:type_name -> google.protobuf.Duration
-	36, // 24: pelorus.control.v1.GetOverloadResponse.problems:type_name -> pelorus.control.v1.OverloadProblem
-	37, // 25: pelorus.control.v1.GetOverloadResponse.servers:type_name -> pelorus.control.v1.ServerQueue
-	38, // 26: pelorus.control.v1.GetOverloadResponse.hot_rows:type_name -> pelorus.control.v1.HotRowQueue
+	38, // 21: pelorus.control.v1.DigestPoint.time:type_name -> google.protobuf.Timestamp
+	39, // 22: pelorus.control.v1.DigestPoint.mean:type_name -> google.protobuf.Duration
+	39, // 23: pelorus.control.v1.DigestPoint.max:type_name -> google.protobuf.Duration
+	40, // 24: pelorus.control.v1.GetOverloadResponse.problems:type_name -> pelorus.control.v1.OverloadProblem
+	41, // 25: pelorus.control.v1.GetOverloadResponse.servers:type_name -> pelorus.control.v1.ServerQueue
+	42, // 26: pelorus.control.v1.GetOverloadResponse.hot_rows:type_name -> pelorus.control.v1.HotRowQueue
 	1,  // 27: pelorus.control.v1.GetOverloadResponse.gateways:type_name -> pelorus.control.v1.GatewayCoverage
-	35, // 28: pelorus.control.v1.GetHotSpotsRequest.window:type_name -> google.protobuf.Duration
-	34, // 29: pelorus.control.v1.GetHotSpotsResponse.since:type_name -> google.protobuf.Timestamp
+	39, // 28: pelorus.control.v1.GetHotSpotsRequest.window:type_name -> google.protobuf.Duration
+	38, // 29: pelorus.control.v1.GetHotSpotsResponse.since:type_name -> google.protobuf.Timestamp
 	13, // 30: pelorus.control.v1.GetHotSpotsResponse.keys:type_name -> pelorus.control.v1.HotKey
 	14, // 31: pelorus.control.v1.GetHotSpotsResponse.databases:type_name -> pelorus.control.v1.HotDatabase
 	1,  // 32: pelorus.control.v1.GetHotSpotsResponse.gateways:type_name -> pelorus.control.v1.GatewayCoverage
-	35, // 33: pelorus.control.v1.HotDatabase.total_time:type_name -> google.protobuf.Duration
-	35, // 34: pelorus.control.v1.GetTrafficRequest.window:type_name -> google.protobuf.Duration
-	35, // 35: pelorus.control.v1.GetTrafficResponse.step:type_name -> google.protobuf.Duration
+	39, // 33: pelorus.control.v1.HotDatabase.total_time:type_name -> google.protobuf.Duration
+	39, // 34: pelorus.control.v1.GetTrafficRequest.window:type_name -> google.protobuf.Duration
+	39, // 35: pelorus.control.v1.GetTrafficResponse.step:type_name -> google.protobuf.Duration
 	17, // 36: pelorus.control.v1.GetTrafficResponse.points:type_name -> pelorus.control.v1.TrafficPoint
 	19, // 37: pelorus.control.v1.GetTrafficResponse.shards:type_name -> pelorus.control.v1.ShardLoad
 	1,  // 38: pelorus.control.v1.GetTrafficResponse.gateways:type_name -> pelorus.control.v1.GatewayCoverage
-	34, // 39: pelorus.control.v1.TrafficPoint.time:type_name -> google.protobuf.Timestamp
-	35, // 40: pelorus.control.v1.TrafficPoint.p50:type_name -> google.protobuf.Duration
-	35, // 41: pelorus.control.v1.TrafficPoint.p99:type_name -> google.protobuf.Duration
+	38, // 39: pelorus.control.v1.TrafficPoint.time:type_name -> google.protobuf.Timestamp
+	39, // 40: pelorus.control.v1.TrafficPoint.p50:type_name -> google.protobuf.Duration
+	39, // 41: pelorus.control.v1.TrafficPoint.p99:type_name -> google.protobuf.Duration
 	22, // 42: pelorus.control.v1.ListSlowQueriesResponse.queries:type_name -> pelorus.control.v1.SlowQuery
 	1,  // 43: pelorus.control.v1.ListSlowQueriesResponse.gateways:type_name -> pelorus.control.v1.GatewayCoverage
-	34, // 44: pelorus.control.v1.SlowQuery.time:type_name -> google.protobuf.Timestamp
-	35, // 45: pelorus.control.v1.SlowQuery.duration:type_name -> google.protobuf.Duration
+	38, // 44: pelorus.control.v1.SlowQuery.time:type_name -> google.protobuf.Timestamp
+	39, // 45: pelorus.control.v1.SlowQuery.duration:type_name -> google.protobuf.Duration
 	25, // 46: pelorus.control.v1.ExplainQueryResponse.plan:type_name -> pelorus.control.v1.QueryPlan
 	26, // 47: pelorus.control.v1.QueryPlan.root:type_name -> pelorus.control.v1.PlanNode
 	8,  // 48: pelorus.control.v1.QueryPlan.advice:type_name -> pelorus.control.v1.VindexAdvice
 	26, // 49: pelorus.control.v1.PlanNode.inputs:type_name -> pelorus.control.v1.PlanNode
 	29, // 50: pelorus.control.v1.ListQueryRulesResponse.rules:type_name -> pelorus.control.v1.QueryRuleStatus
 	1,  // 51: pelorus.control.v1.ListQueryRulesResponse.gateways:type_name -> pelorus.control.v1.GatewayCoverage
-	39, // 52: pelorus.control.v1.QueryRuleStatus.rule:type_name -> pelorus.topo.v1.QueryRule
-	39, // 53: pelorus.control.v1.SetQueryRuleRequest.rule:type_name -> pelorus.topo.v1.QueryRule
-	39, // 54: pelorus.control.v1.SetQueryRuleResponse.rule:type_name -> pelorus.topo.v1.QueryRule
-	3,  // 55: pelorus.control.v1.QueryService.ListDigests:input_type -> pelorus.control.v1.ListDigestsRequest
-	11, // 56: pelorus.control.v1.QueryService.GetHotSpots:input_type -> pelorus.control.v1.GetHotSpotsRequest
-	9,  // 57: pelorus.control.v1.QueryService.GetOverload:input_type -> pelorus.control.v1.GetOverloadRequest
-	15, // 58: pelorus.control.v1.QueryService.GetTraffic:input_type -> pelorus.control.v1.GetTrafficRequest
-	20, // 59: pelorus.control.v1.QueryService.ListSlowQueries:input_type -> pelorus.control.v1.ListSlowQueriesRequest
-	23, // 60: pelorus.control.v1.QueryService.ExplainQuery:input_type -> pelorus.control.v1.ExplainQueryRequest
-	27, // 61: pelorus.control.v1.QueryService.ListQueryRules:input_type -> pelorus.control.v1.ListQueryRulesRequest
-	30, // 62: pelorus.control.v1.QueryService.SetQueryRule:input_type -> pelorus.control.v1.SetQueryRuleRequest
-	32, // 63: pelorus.control.v1.QueryService.DeleteQueryRule:input_type -> pelorus.control.v1.DeleteQueryRuleRequest
-	4,  // 64: pelorus.control.v1.QueryService.ListDigests:output_type -> pelorus.control.v1.ListDigestsResponse
-	12, // 65: pelorus.control.v1.QueryService.GetHotSpots:output_type -> pelorus.control.v1.GetHotSpotsResponse
-	10, // 66: pelorus.control.v1.QueryService.GetOverload:output_type -> pelorus.control.v1.GetOverloadResponse
-	16, // 67: pelorus.control.v1.QueryService.GetTraffic:output_type -> pelorus.control.v1.GetTrafficResponse
-	21, // 68: pelorus.control.v1.QueryService.ListSlowQueries:output_type -> pelorus.control.v1.ListSlowQueriesResponse
-	24, // 69: pelorus.control.v1.QueryService.ExplainQuery:output_type -> pelorus.control.v1.ExplainQueryResponse
-	28, // 70: pelorus.control.v1.QueryService.ListQueryRules:output_type -> pelorus.control.v1.ListQueryRulesResponse
-	31, // 71: pelorus.control.v1.QueryService.SetQueryRule:output_type -> pelorus.control.v1.SetQueryRuleResponse
-	33, // 72: pelorus.control.v1.QueryService.DeleteQueryRule:output_type -> pelorus.control.v1.DeleteQueryRuleResponse
-	64, // [64:73] is the sub-list for method output_type
-	55, // [55:64] is the sub-list for method input_type
-	55, // [55:55] is the sub-list for extension type_name
-	55, // [55:55] is the sub-list for extension extendee
-	0,  // [0:55] is the sub-list for field type_name
+	43, // 52: pelorus.control.v1.QueryRuleStatus.rule:type_name -> pelorus.topo.v1.QueryRule
+	43, // 53: pelorus.control.v1.SetQueryRuleRequest.rule:type_name -> pelorus.topo.v1.QueryRule
+	43, // 54: pelorus.control.v1.SetQueryRuleResponse.rule:type_name -> pelorus.topo.v1.QueryRule
+	44, // 55: pelorus.control.v1.ListAuditedTablesResponse.tables:type_name -> pelorus.topo.v1.AuditedTable
+	44, // 56: pelorus.control.v1.SetAuditedTableRequest.setting:type_name -> pelorus.topo.v1.AuditedTable
+	3,  // 57: pelorus.control.v1.QueryService.ListDigests:input_type -> pelorus.control.v1.ListDigestsRequest
+	11, // 58: pelorus.control.v1.QueryService.GetHotSpots:input_type -> pelorus.control.v1.GetHotSpotsRequest
+	9,  // 59: pelorus.control.v1.QueryService.GetOverload:input_type -> pelorus.control.v1.GetOverloadRequest
+	15, // 60: pelorus.control.v1.QueryService.GetTraffic:input_type -> pelorus.control.v1.GetTrafficRequest
+	20, // 61: pelorus.control.v1.QueryService.ListSlowQueries:input_type -> pelorus.control.v1.ListSlowQueriesRequest
+	23, // 62: pelorus.control.v1.QueryService.ExplainQuery:input_type -> pelorus.control.v1.ExplainQueryRequest
+	27, // 63: pelorus.control.v1.QueryService.ListQueryRules:input_type -> pelorus.control.v1.ListQueryRulesRequest
+	30, // 64: pelorus.control.v1.QueryService.SetQueryRule:input_type -> pelorus.control.v1.SetQueryRuleRequest
+	32, // 65: pelorus.control.v1.QueryService.DeleteQueryRule:input_type -> pelorus.control.v1.DeleteQueryRuleRequest
+	34, // 66: pelorus.control.v1.QueryService.ListAuditedTables:input_type -> pelorus.control.v1.ListAuditedTablesRequest
+	36, // 67: pelorus.control.v1.QueryService.SetAuditedTable:input_type -> pelorus.control.v1.SetAuditedTableRequest
+	4,  // 68: pelorus.control.v1.QueryService.ListDigests:output_type -> pelorus.control.v1.ListDigestsResponse
+	12, // 69: pelorus.control.v1.QueryService.GetHotSpots:output_type -> pelorus.control.v1.GetHotSpotsResponse
+	10, // 70: pelorus.control.v1.QueryService.GetOverload:output_type -> pelorus.control.v1.GetOverloadResponse
+	16, // 71: pelorus.control.v1.QueryService.GetTraffic:output_type -> pelorus.control.v1.GetTrafficResponse
+	21, // 72: pelorus.control.v1.QueryService.ListSlowQueries:output_type -> pelorus.control.v1.ListSlowQueriesResponse
+	24, // 73: pelorus.control.v1.QueryService.ExplainQuery:output_type -> pelorus.control.v1.ExplainQueryResponse
+	28, // 74: pelorus.control.v1.QueryService.ListQueryRules:output_type -> pelorus.control.v1.ListQueryRulesResponse
+	31, // 75: pelorus.control.v1.QueryService.SetQueryRule:output_type -> pelorus.control.v1.SetQueryRuleResponse
+	33, // 76: pelorus.control.v1.QueryService.DeleteQueryRule:output_type -> pelorus.control.v1.DeleteQueryRuleResponse
+	35, // 77: pelorus.control.v1.QueryService.ListAuditedTables:output_type -> pelorus.control.v1.ListAuditedTablesResponse
+	37, // 78: pelorus.control.v1.QueryService.SetAuditedTable:output_type -> pelorus.control.v1.SetAuditedTableResponse
+	68, // [68:79] is the sub-list for method output_type
+	57, // [57:68] is the sub-list for method input_type
+	57, // [57:57] is the sub-list for extension type_name
+	57, // [57:57] is the sub-list for extension extendee
+	0,  // [0:57] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_control_v1_query_proto_init() }
@@ -2890,7 +3080,7 @@ func file_pelorus_control_v1_query_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_control_v1_query_proto_rawDesc), len(file_pelorus_control_v1_query_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   33,
+			NumMessages:   37,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

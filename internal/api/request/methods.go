@@ -28,7 +28,7 @@ const (
 // ClassOf returns the class of a method, given by its name without the service.
 func ClassOf(method string) Class {
 	switch method {
-	case "GetDatabase", "ListDatabases", "GetSpec",
+	case "GetDatabase", "ListDatabases", "GetSpec", "ListAuditedTables",
 		"DiffSchema", "ExplainQuery", "ExportTopology", "FindOrphans", "FindTransactions", "GetClusterMap",
 		"GetKeyspace", "GetLagHistory", "GetMigration", "GetPolicy", "GetRecovery", "GetReshard", "GetRoutingRules",
 		"GetSchema", "GetSession", "GetShard", "GetSizes", "GetStatus", "GetTablet", "GetTabletStatus", "GetTraffic",
@@ -41,7 +41,7 @@ func ClassOf(method string) Class {
 		"DeleteUser", "DiscardTransaction", "FinalizeUpgrade", "ImportTopology", "PauseMigration", "RenameUser",
 		"ResumeTopology", "RetryTransaction", "SetBackupSchedule", "SetMode", "SetQueryRule", "SetTabletType",
 		"SetUser", "StartTablet", "StopTablet", "UpdateKeyspace", "UpdateShard", "UpdateTablet", "AdoptDatabase",
-		"CreateDatabase", "ApplySpec", "ApproveCutover", "SetProviderMode", "SyncProvider":
+		"CreateDatabase", "ApplySpec", "ApproveCutover", "SetProviderMode", "SyncProvider", "SetAuditedTable":
 		return Converges
 	case "DeleteKeyspace", "DeleteQueryRule", "DeleteShard", "DeleteTablet", "EndMaintenance", "KillConnections",
 		"DropDatabase":

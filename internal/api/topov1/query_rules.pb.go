@@ -32,8 +32,10 @@ type QueryRules struct {
 	// qualified_rules has the rules with warn_only or expires_at. A gateway that does not know those
 	// fields must not see them, because it would enforce them, and for good.
 	QualifiedRules []*QueryRule `protobuf:"bytes,2,rep,name=qualified_rules,json=qualifiedRules" json:"qualified_rules,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// audited_tables is sorted by table.
+	AuditedTables []*AuditedTable `protobuf:"bytes,3,rep,name=audited_tables,json=auditedTables" json:"audited_tables,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *QueryRules) Reset() {
@@ -78,6 +80,76 @@ func (x *QueryRules) GetQualifiedRules() []*QueryRule {
 		return x.QualifiedRules
 	}
 	return nil
+}
+
+func (x *QueryRules) GetAuditedTables() []*AuditedTable {
+	if x != nil {
+		return x.AuditedTables
+	}
+	return nil
+}
+
+// AuditedTable makes gateways write an audit entry for each statement that uses a table.
+type AuditedTable struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// table is "database.table", or "database.*" for all tables of a database. It matches names in
+	// any case.
+	Table         *string `protobuf:"bytes,1,opt,name=table" json:"table,omitempty"`
+	Reads         *bool   `protobuf:"varint,2,opt,name=reads" json:"reads,omitempty"`
+	Writes        *bool   `protobuf:"varint,3,opt,name=writes" json:"writes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AuditedTable) Reset() {
+	*x = AuditedTable{}
+	mi := &file_pelorus_topo_v1_query_rules_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AuditedTable) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AuditedTable) ProtoMessage() {}
+
+func (x *AuditedTable) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_topo_v1_query_rules_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AuditedTable.ProtoReflect.Descriptor instead.
+func (*AuditedTable) Descriptor() ([]byte, []int) {
+	return file_pelorus_topo_v1_query_rules_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *AuditedTable) GetTable() string {
+	if x != nil && x.Table != nil {
+		return *x.Table
+	}
+	return ""
+}
+
+func (x *AuditedTable) GetReads() bool {
+	if x != nil && x.Reads != nil {
+		return *x.Reads
+	}
+	return false
+}
+
+func (x *AuditedTable) GetWrites() bool {
+	if x != nil && x.Writes != nil {
+		return *x.Writes
+	}
+	return false
 }
 
 // QueryRule changes how gateways run the statements that it matches. A statement must match every
@@ -133,7 +205,7 @@ type QueryRule struct {
 
 func (x *QueryRule) Reset() {
 	*x = QueryRule{}
-	mi := &file_pelorus_topo_v1_query_rules_proto_msgTypes[1]
+	mi := &file_pelorus_topo_v1_query_rules_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -145,7 +217,7 @@ func (x *QueryRule) String() string {
 func (*QueryRule) ProtoMessage() {}
 
 func (x *QueryRule) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_query_rules_proto_msgTypes[1]
+	mi := &file_pelorus_topo_v1_query_rules_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -158,7 +230,7 @@ func (x *QueryRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryRule.ProtoReflect.Descriptor instead.
 func (*QueryRule) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_query_rules_proto_rawDescGZIP(), []int{1}
+	return file_pelorus_topo_v1_query_rules_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *QueryRule) GetName() string {
@@ -304,7 +376,7 @@ type CrashEvidence struct {
 
 func (x *CrashEvidence) Reset() {
 	*x = CrashEvidence{}
-	mi := &file_pelorus_topo_v1_query_rules_proto_msgTypes[2]
+	mi := &file_pelorus_topo_v1_query_rules_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -316,7 +388,7 @@ func (x *CrashEvidence) String() string {
 func (*CrashEvidence) ProtoMessage() {}
 
 func (x *CrashEvidence) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_query_rules_proto_msgTypes[2]
+	mi := &file_pelorus_topo_v1_query_rules_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -329,7 +401,7 @@ func (x *CrashEvidence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CrashEvidence.ProtoReflect.Descriptor instead.
 func (*CrashEvidence) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_query_rules_proto_rawDescGZIP(), []int{2}
+	return file_pelorus_topo_v1_query_rules_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *CrashEvidence) GetText() string {
@@ -364,11 +436,16 @@ var File_pelorus_topo_v1_query_rules_proto protoreflect.FileDescriptor
 
 const file_pelorus_topo_v1_query_rules_proto_rawDesc = "" +
 	"\n" +
-	"!pelorus/topo/v1/query_rules.proto\x12\x0fpelorus.topo.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x83\x01\n" +
+	"!pelorus/topo/v1/query_rules.proto\x12\x0fpelorus.topo.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xc9\x01\n" +
 	"\n" +
 	"QueryRules\x120\n" +
 	"\x05rules\x18\x01 \x03(\v2\x1a.pelorus.topo.v1.QueryRuleR\x05rules\x12C\n" +
-	"\x0fqualified_rules\x18\x02 \x03(\v2\x1a.pelorus.topo.v1.QueryRuleR\x0equalifiedRules\"\xab\x05\n" +
+	"\x0fqualified_rules\x18\x02 \x03(\v2\x1a.pelorus.topo.v1.QueryRuleR\x0equalifiedRules\x12D\n" +
+	"\x0eaudited_tables\x18\x03 \x03(\v2\x1d.pelorus.topo.v1.AuditedTableR\rauditedTables\"R\n" +
+	"\fAuditedTable\x12\x14\n" +
+	"\x05table\x18\x01 \x01(\tR\x05table\x12\x14\n" +
+	"\x05reads\x18\x02 \x01(\bR\x05reads\x12\x16\n" +
+	"\x06writes\x18\x03 \x01(\bR\x06writes\"\xab\x05\n" +
 	"\tQueryRule\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x12\n" +
@@ -411,27 +488,29 @@ func file_pelorus_topo_v1_query_rules_proto_rawDescGZIP() []byte {
 	return file_pelorus_topo_v1_query_rules_proto_rawDescData
 }
 
-var file_pelorus_topo_v1_query_rules_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
+var file_pelorus_topo_v1_query_rules_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
 var file_pelorus_topo_v1_query_rules_proto_goTypes = []any{
 	(*QueryRules)(nil),            // 0: pelorus.topo.v1.QueryRules
-	(*QueryRule)(nil),             // 1: pelorus.topo.v1.QueryRule
-	(*CrashEvidence)(nil),         // 2: pelorus.topo.v1.CrashEvidence
-	(*durationpb.Duration)(nil),   // 3: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil), // 4: google.protobuf.Timestamp
+	(*AuditedTable)(nil),          // 1: pelorus.topo.v1.AuditedTable
+	(*QueryRule)(nil),             // 2: pelorus.topo.v1.QueryRule
+	(*CrashEvidence)(nil),         // 3: pelorus.topo.v1.CrashEvidence
+	(*durationpb.Duration)(nil),   // 4: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil), // 5: google.protobuf.Timestamp
 }
 var file_pelorus_topo_v1_query_rules_proto_depIdxs = []int32{
-	1, // 0: pelorus.topo.v1.QueryRules.rules:type_name -> pelorus.topo.v1.QueryRule
-	1, // 1: pelorus.topo.v1.QueryRules.qualified_rules:type_name -> pelorus.topo.v1.QueryRule
-	3, // 2: pelorus.topo.v1.QueryRule.timeout:type_name -> google.protobuf.Duration
-	3, // 3: pelorus.topo.v1.QueryRule.max_transaction_age:type_name -> google.protobuf.Duration
-	4, // 4: pelorus.topo.v1.QueryRule.expires_at:type_name -> google.protobuf.Timestamp
-	4, // 5: pelorus.topo.v1.QueryRule.updated_at:type_name -> google.protobuf.Timestamp
-	2, // 6: pelorus.topo.v1.QueryRule.crash:type_name -> pelorus.topo.v1.CrashEvidence
-	7, // [7:7] is the sub-list for method output_type
-	7, // [7:7] is the sub-list for method input_type
-	7, // [7:7] is the sub-list for extension type_name
-	7, // [7:7] is the sub-list for extension extendee
-	0, // [0:7] is the sub-list for field type_name
+	2, // 0: pelorus.topo.v1.QueryRules.rules:type_name -> pelorus.topo.v1.QueryRule
+	2, // 1: pelorus.topo.v1.QueryRules.qualified_rules:type_name -> pelorus.topo.v1.QueryRule
+	1, // 2: pelorus.topo.v1.QueryRules.audited_tables:type_name -> pelorus.topo.v1.AuditedTable
+	4, // 3: pelorus.topo.v1.QueryRule.timeout:type_name -> google.protobuf.Duration
+	4, // 4: pelorus.topo.v1.QueryRule.max_transaction_age:type_name -> google.protobuf.Duration
+	5, // 5: pelorus.topo.v1.QueryRule.expires_at:type_name -> google.protobuf.Timestamp
+	5, // 6: pelorus.topo.v1.QueryRule.updated_at:type_name -> google.protobuf.Timestamp
+	3, // 7: pelorus.topo.v1.QueryRule.crash:type_name -> pelorus.topo.v1.CrashEvidence
+	8, // [8:8] is the sub-list for method output_type
+	8, // [8:8] is the sub-list for method input_type
+	8, // [8:8] is the sub-list for extension type_name
+	8, // [8:8] is the sub-list for extension extendee
+	0, // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_topo_v1_query_rules_proto_init() }
@@ -445,7 +524,7 @@ func file_pelorus_topo_v1_query_rules_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_topo_v1_query_rules_proto_rawDesc), len(file_pelorus_topo_v1_query_rules_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   3,
+			NumMessages:   4,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -32,12 +32,15 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/gateway/rules"
 	"github.com/pelorusdb/pelorus/internal/gateway/schematrack"
+	"github.com/pelorusdb/pelorus/internal/gateway/tableaudit"
 	"github.com/pelorusdb/pelorus/internal/gateway/tracing"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/gateway/variables"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
@@ -415,7 +418,31 @@ func TestFootprintOfForwarding(t *testing.T) {
 	if raceEnabled {
 		t.Skip("sync.Pool drops items under the race detector")
 	}
-	for _, s := range steadyWorkloads(t, fakeGateway(t)) {
+	t.Run("plain", func(t *testing.T) { expectNoAllocations(t, fakeGateway(t)) })
+	t.Run("with another table audited", func(t *testing.T) {
+		addr, _, shared := startGateway(t, fakeServer)
+		tables := map[string]*catalog.Table{}
+		for _, name := range []string{"t", "u", "card"} {
+			tables[name] = &catalog.Table{Name: name, Columns: []catalog.Column{
+				{Name: "id", Type: catalog.ParseType("int", "")}, {Name: "c", Type: catalog.ParseType("int", "")},
+			}}
+		}
+		mysql, _, err := flavor.Detect("9.7.4")
+		if err != nil {
+			t.Fatal(err)
+		}
+		schema := &catalog.Shard{Properties: catalog.Properties{Flavor: mysql}, Tables: tables}
+		shared.Targets.SetCatalog(catalog.New(1, catalog.Merge("plain", schema), catalog.Merge("sharded", schema)))
+		shared.AuditedTables.Store(new(tableaudit.Choice).Next([]*topov1.AuditedTable{
+			{Table: new("plain.card"), Reads: new(true), Writes: new(true)},
+			{Table: new("sharded.card"), Reads: new(true), Writes: new(true)},
+		}, 1))
+		expectNoAllocations(t, addr)
+	})
+}
+
+func expectNoAllocations(t *testing.T, gateway string) {
+	for _, s := range steadyWorkloads(t, gateway) {
 		t.Run(s.name, func(t *testing.T) {
 			next := 0
 			one := func() {

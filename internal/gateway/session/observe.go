@@ -122,6 +122,9 @@ func (s *Session) end(st *statement, err error) {
 	if err != nil && d.Errno == 0 && !errors.Is(err, errQuit) {
 		d.Errno = errno.ConnectionLost // the session ended before the statement had a response
 	}
+	if len(st.auditedUses) > 0 {
+		tableAuditor{s}.record(st)
+	}
 	s.back.Crashes.End(d.Errno == 0)
 	d.User, d.Host, d.Connection = s.user.login.User, s.user.host, s.id
 	// Users may list their own digests, and the caller may have no right to read a definer's code.

@@ -45,6 +45,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/schematrack"
 	"github.com/pelorusdb/pelorus/internal/gateway/show"
 	"github.com/pelorusdb/pelorus/internal/gateway/stored"
+	"github.com/pelorusdb/pelorus/internal/gateway/tableaudit"
 	"github.com/pelorusdb/pelorus/internal/gateway/toposhare"
 	"github.com/pelorusdb/pelorus/internal/gateway/tracing"
 	"github.com/pelorusdb/pelorus/internal/gateway/variables"
@@ -121,6 +122,9 @@ type Shared struct {
 	Name string
 
 	FingerprintSeed uint64 // random; see parse.Mode
+
+	// AuditedTables holds nil while no table is audited.
+	AuditedTables atomic.Pointer[tableaudit.Choice]
 
 	// Taps are the rehearsals that take samples of statements.
 	Taps atomic.Pointer[[]Tap]

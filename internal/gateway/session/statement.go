@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/gateway/rules"
 	"github.com/pelorusdb/pelorus/internal/gateway/sourceguard"
+	"github.com/pelorusdb/pelorus/internal/gateway/tableaudit"
 	sqlddl "github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -56,6 +57,11 @@ type statement struct {
 	fingerprinted bool // key and the slots are valid
 	local         bool // the session runs it without a plan
 	hasNewCatalog bool // this attempt began because the catalog had changed; see awaitSchemas
+
+	// audited is the choice of audited tables for this attempt, or nil. See tableAuditor.
+	audited       *tableaudit.Choice
+	auditedUses   []plan.TableAccess
+	hasSharedPlan bool // the plan of this attempt is from the cache
 
 	hasAwaitedReplicas bool // see batchPacer
 
@@ -252,6 +258,9 @@ func (s *Session) runStages(st *statement) error {
 		}
 		return s.fail(err)
 	}
+	if err := (tableAuditor{s}).admit(st); err != nil {
+		return s.fail(err)
+	}
 	isDDL := !st.local && q.plan.Class == plan.DDL
 	if isDDL {
 		if err := s.ddl.CheckForSource(st.forDDL()); err != nil {
@@ -358,6 +367,8 @@ func (s *Session) admit(st *statement) error {
 	step := s.resp.step
 	s.back.Route.AvoidsReplicas = step != nil // stored code reads its own writes
 	st.local, st.explicitID = false, false
+	st.audited = s.shared.AuditedTables.Load()
+	st.hasSharedPlan = false
 	if st.prepared != nil {
 		return nil // comExecute has applied the rules, and the plan is not in the shared cache
 	}
@@ -426,6 +437,9 @@ func (s *Session) reusePlan(st *statement) bool {
 			st.local = true
 			return true
 		}
+		if st.audited != nil && !(tableAuditor{s}).isCurrent(st, e.Plan) {
+			return false
+		}
 		// Some plans depend on the value of a literal, which the fingerprint omits.
 		if e.Plan.MatchesGuards(st.sql, st.slots) && !amplifies(e.Plan, st.sql) {
 			p = e.Plan
@@ -444,6 +458,7 @@ func (s *Session) reusePlan(st *statement) bool {
 		return false
 	}
 	st.plan = p
+	st.hasSharedPlan = st.prepared == nil
 	return true
 }
 
@@ -475,6 +490,7 @@ func (s *Session) parseSource(st *statement) error {
 	}
 	// This precedes authorization, so that the audit log also names the objects of denied DDL.
 	s.audit.beginDDL(st.tree, st.sql)
+	tableAuditor{s}.noteNamed(st)
 
 	st.local = isLocal(st.tree) ||
 		s.show.AsksSnapshotPosition(st.tree) ||

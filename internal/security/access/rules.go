@@ -130,6 +130,7 @@ func ControlRules() Rules {
 		service:  "Query",
 		viewer:   "ListDigests GetHotSpots GetOverload GetTraffic ListSlowQueries ExplainQuery ListQueryRules",
 		operator: "SetQueryRule DeleteQueryRule",
+		admin:    "ListAuditedTables SetAuditedTable",
 	}, {
 		service:  "Spec",
 		viewer:   "GetSpec",

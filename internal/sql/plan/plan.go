@@ -50,6 +50,8 @@ type Plan struct {
 	// UnknownCode is true if the statement defines stored code, or runs some that may write any
 	// table of its server. The gateway sets it.
 	UnknownCode bool
+	// Audit is set by the gateway, and only while tables are audited.
+	Audit Audit
 	// Related lists those of Tables that the plan uses only because of remote foreign keys. The
 	// user needs no privileges on them.
 	Related []string

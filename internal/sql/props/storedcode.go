@@ -35,6 +35,8 @@ type finder struct {
 
 	// onTable, unless it is nil, gets each table that the code names. write is as for addTable.
 	onTable func(db *catalog.Database, t *catalog.Table, write bool)
+	// onBody, unless it is nil, gets the body of each routine and trigger.
+	onBody func(db *catalog.Database, code parse.Cursor, sqlMode string)
 }
 
 // literal is a string in stored code, which dynamic SQL may execute.
@@ -170,6 +172,9 @@ func (f *finder) addBody(db *catalog.Database, text, sqlMode string, params []ca
 		f.effects.InsertID = true
 	}
 	code := tokensOf(text, sqlMode, f.mode)
+	if f.onBody != nil {
+		f.onBody(db, code, sqlMode)
+	}
 	writes := hasWriteStatement(code)
 	f.writes = f.writes || writes
 	if f.depth == 0 { // in nested code, the previous statement is the caller's and ran on the server

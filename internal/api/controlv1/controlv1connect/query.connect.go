@@ -65,6 +65,12 @@ const (
 	// QueryServiceDeleteQueryRuleProcedure is the fully-qualified name of the QueryService's
 	// DeleteQueryRule RPC.
 	QueryServiceDeleteQueryRuleProcedure = "/pelorus.control.v1.QueryService/DeleteQueryRule"
+	// QueryServiceListAuditedTablesProcedure is the fully-qualified name of the QueryService's
+	// ListAuditedTables RPC.
+	QueryServiceListAuditedTablesProcedure = "/pelorus.control.v1.QueryService/ListAuditedTables"
+	// QueryServiceSetAuditedTableProcedure is the fully-qualified name of the QueryService's
+	// SetAuditedTable RPC.
+	QueryServiceSetAuditedTableProcedure = "/pelorus.control.v1.QueryService/SetAuditedTable"
 )
 
 // QueryServiceClient is a client for the pelorus.control.v1.QueryService service.
@@ -90,6 +96,11 @@ type QueryServiceClient interface {
 	// gateways apply the rule, or after three seconds.
 	SetQueryRule(context.Context, *connect.Request[controlv1.SetQueryRuleRequest]) (*connect.Response[controlv1.SetQueryRuleResponse], error)
 	DeleteQueryRule(context.Context, *connect.Request[controlv1.DeleteQueryRuleRequest]) (*connect.Response[controlv1.DeleteQueryRuleResponse], error)
+	// ListAuditedTables and SetAuditedTable need the admin role.
+	ListAuditedTables(context.Context, *connect.Request[controlv1.ListAuditedTablesRequest]) (*connect.Response[controlv1.ListAuditedTablesResponse], error)
+	// SetAuditedTable replaces the setting of a table, or removes it if neither reads nor writes is
+	// true. It returns when the gateways apply the change, or after three seconds.
+	SetAuditedTable(context.Context, *connect.Request[controlv1.SetAuditedTableRequest]) (*connect.Response[controlv1.SetAuditedTableResponse], error)
 }
 
 // NewQueryServiceClient constructs a client for the pelorus.control.v1.QueryService service. By
@@ -157,20 +168,34 @@ func NewQueryServiceClient(httpClient connect.HTTPClient, baseURL string, opts .
 			connect.WithSchema(queryServiceMethods.ByName("DeleteQueryRule")),
 			connect.WithClientOptions(opts...),
 		),
+		listAuditedTables: connect.NewClient[controlv1.ListAuditedTablesRequest, controlv1.ListAuditedTablesResponse](
+			httpClient,
+			baseURL+QueryServiceListAuditedTablesProcedure,
+			connect.WithSchema(queryServiceMethods.ByName("ListAuditedTables")),
+			connect.WithClientOptions(opts...),
+		),
+		setAuditedTable: connect.NewClient[controlv1.SetAuditedTableRequest, controlv1.SetAuditedTableResponse](
+			httpClient,
+			baseURL+QueryServiceSetAuditedTableProcedure,
+			connect.WithSchema(queryServiceMethods.ByName("SetAuditedTable")),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
 // queryServiceClient implements QueryServiceClient.
 type queryServiceClient struct {
-	listDigests     *connect.Client[controlv1.ListDigestsRequest, controlv1.ListDigestsResponse]
-	getHotSpots     *connect.Client[controlv1.GetHotSpotsRequest, controlv1.GetHotSpotsResponse]
-	getOverload     *connect.Client[controlv1.GetOverloadRequest, controlv1.GetOverloadResponse]
-	getTraffic      *connect.Client[controlv1.GetTrafficRequest, controlv1.GetTrafficResponse]
-	listSlowQueries *connect.Client[controlv1.ListSlowQueriesRequest, controlv1.ListSlowQueriesResponse]
-	explainQuery    *connect.Client[controlv1.ExplainQueryRequest, controlv1.ExplainQueryResponse]
-	listQueryRules  *connect.Client[controlv1.ListQueryRulesRequest, controlv1.ListQueryRulesResponse]
-	setQueryRule    *connect.Client[controlv1.SetQueryRuleRequest, controlv1.SetQueryRuleResponse]
-	deleteQueryRule *connect.Client[controlv1.DeleteQueryRuleRequest, controlv1.DeleteQueryRuleResponse]
+	listDigests       *connect.Client[controlv1.ListDigestsRequest, controlv1.ListDigestsResponse]
+	getHotSpots       *connect.Client[controlv1.GetHotSpotsRequest, controlv1.GetHotSpotsResponse]
+	getOverload       *connect.Client[controlv1.GetOverloadRequest, controlv1.GetOverloadResponse]
+	getTraffic        *connect.Client[controlv1.GetTrafficRequest, controlv1.GetTrafficResponse]
+	listSlowQueries   *connect.Client[controlv1.ListSlowQueriesRequest, controlv1.ListSlowQueriesResponse]
+	explainQuery      *connect.Client[controlv1.ExplainQueryRequest, controlv1.ExplainQueryResponse]
+	listQueryRules    *connect.Client[controlv1.ListQueryRulesRequest, controlv1.ListQueryRulesResponse]
+	setQueryRule      *connect.Client[controlv1.SetQueryRuleRequest, controlv1.SetQueryRuleResponse]
+	deleteQueryRule   *connect.Client[controlv1.DeleteQueryRuleRequest, controlv1.DeleteQueryRuleResponse]
+	listAuditedTables *connect.Client[controlv1.ListAuditedTablesRequest, controlv1.ListAuditedTablesResponse]
+	setAuditedTable   *connect.Client[controlv1.SetAuditedTableRequest, controlv1.SetAuditedTableResponse]
 }
 
 // ListDigests calls pelorus.control.v1.QueryService.ListDigests.
@@ -218,6 +243,16 @@ func (c *queryServiceClient) DeleteQueryRule(ctx context.Context, req *connect.R
 	return c.deleteQueryRule.CallUnary(ctx, req)
 }
 
+// ListAuditedTables calls pelorus.control.v1.QueryService.ListAuditedTables.
+func (c *queryServiceClient) ListAuditedTables(ctx context.Context, req *connect.Request[controlv1.ListAuditedTablesRequest]) (*connect.Response[controlv1.ListAuditedTablesResponse], error) {
+	return c.listAuditedTables.CallUnary(ctx, req)
+}
+
+// SetAuditedTable calls pelorus.control.v1.QueryService.SetAuditedTable.
+func (c *queryServiceClient) SetAuditedTable(ctx context.Context, req *connect.Request[controlv1.SetAuditedTableRequest]) (*connect.Response[controlv1.SetAuditedTableResponse], error) {
+	return c.setAuditedTable.CallUnary(ctx, req)
+}
+
 // QueryServiceHandler is an implementation of the pelorus.control.v1.QueryService service.
 type QueryServiceHandler interface {
 	// ListDigests returns statistics per digest, user and keyspace, merged over all gateways.
@@ -241,6 +276,11 @@ type QueryServiceHandler interface {
 	// gateways apply the rule, or after three seconds.
 	SetQueryRule(context.Context, *connect.Request[controlv1.SetQueryRuleRequest]) (*connect.Response[controlv1.SetQueryRuleResponse], error)
 	DeleteQueryRule(context.Context, *connect.Request[controlv1.DeleteQueryRuleRequest]) (*connect.Response[controlv1.DeleteQueryRuleResponse], error)
+	// ListAuditedTables and SetAuditedTable need the admin role.
+	ListAuditedTables(context.Context, *connect.Request[controlv1.ListAuditedTablesRequest]) (*connect.Response[controlv1.ListAuditedTablesResponse], error)
+	// SetAuditedTable replaces the setting of a table, or removes it if neither reads nor writes is
+	// true. It returns when the gateways apply the change, or after three seconds.
+	SetAuditedTable(context.Context, *connect.Request[controlv1.SetAuditedTableRequest]) (*connect.Response[controlv1.SetAuditedTableResponse], error)
 }
 
 // NewQueryServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -304,6 +344,18 @@ func NewQueryServiceHandler(svc QueryServiceHandler, opts ...connect.HandlerOpti
 		connect.WithSchema(queryServiceMethods.ByName("DeleteQueryRule")),
 		connect.WithHandlerOptions(opts...),
 	)
+	queryServiceListAuditedTablesHandler := connect.NewUnaryHandler(
+		QueryServiceListAuditedTablesProcedure,
+		svc.ListAuditedTables,
+		connect.WithSchema(queryServiceMethods.ByName("ListAuditedTables")),
+		connect.WithHandlerOptions(opts...),
+	)
+	queryServiceSetAuditedTableHandler := connect.NewUnaryHandler(
+		QueryServiceSetAuditedTableProcedure,
+		svc.SetAuditedTable,
+		connect.WithSchema(queryServiceMethods.ByName("SetAuditedTable")),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/pelorus.control.v1.QueryService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case QueryServiceListDigestsProcedure:
@@ -324,6 +376,10 @@ func NewQueryServiceHandler(svc QueryServiceHandler, opts ...connect.HandlerOpti
 			queryServiceSetQueryRuleHandler.ServeHTTP(w, r)
 		case QueryServiceDeleteQueryRuleProcedure:
 			queryServiceDeleteQueryRuleHandler.ServeHTTP(w, r)
+		case QueryServiceListAuditedTablesProcedure:
+			queryServiceListAuditedTablesHandler.ServeHTTP(w, r)
+		case QueryServiceSetAuditedTableProcedure:
+			queryServiceSetAuditedTableHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -367,4 +423,12 @@ func (UnimplementedQueryServiceHandler) SetQueryRule(context.Context, *connect.R
 
 func (UnimplementedQueryServiceHandler) DeleteQueryRule(context.Context, *connect.Request[controlv1.DeleteQueryRuleRequest]) (*connect.Response[controlv1.DeleteQueryRuleResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.control.v1.QueryService.DeleteQueryRule is not implemented"))
+}
+
+func (UnimplementedQueryServiceHandler) ListAuditedTables(context.Context, *connect.Request[controlv1.ListAuditedTablesRequest]) (*connect.Response[controlv1.ListAuditedTablesResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.control.v1.QueryService.ListAuditedTables is not implemented"))
+}
+
+func (UnimplementedQueryServiceHandler) SetAuditedTable(context.Context, *connect.Request[controlv1.SetAuditedTableRequest]) (*connect.Response[controlv1.SetAuditedTableResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.control.v1.QueryService.SetAuditedTable is not implemented"))
 }
