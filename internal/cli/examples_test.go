@@ -21,7 +21,8 @@ var readOnlyCommands = []string{
 	"backup show", "cluster top", "database show", "doctor", "keyspace list", "keyspace show", "local ps",
 	"orchestrator analyse", "orchestrator maintenance list", "orchestrator recovery list",
 	"orchestrator recovery show", "queries transaction list", "queries transaction show", "schema show",
-	"security audit list", "security token list", "shard list", "shard show", "status", "tablet errant",
+	"security audit list", "security audit table list",
+	"security token list", "shard list", "shard show", "status", "tablet errant",
 	"tablet list", "tablet show", "tablet status", "user list", "version", "vschema routing-rules show",
 	"vschema show", "vschema vindex map", "workflow list", "workflow streams",
 }

@@ -26,12 +26,6 @@ func queryErrors() []Info {
 			Text: "%s", Args: []string{"detail"},
 			Cause: "A query rule, digest, period or statement in a request is not valid.",
 			Hint:  "Correct the value that the message names."},
-		{Code: AuditedRename, Errno: errno.PrivilegeNeeded, RPC: PermissionDenied,
-			Text: "cannot rename %s to %s, because that would end the auditing of the table",
-			Args: []string{"table", "new name"},
-			Cause: "An administrator has chosen the table for the audit log by its name, and the new name is not " +
-				"audited in the same way.",
-			Hint: "Ask an administrator to run `pelorus security audit table set` for the new name first."},
 		{Code: NoSuchDigest, Errno: errno.Unknown, RPC: NotFound,
 			Text: "no gateway knows digest %s", Args: []string{"digest"},
 			Cause: "The statement has not run in the period or since the gateways started, or was evicted.",
@@ -40,5 +34,11 @@ func queryErrors() []Info {
 			Text: "cannot read the query statistics of a gateway (%s): %s", Args: []string{"gateway", "reason"},
 			Cause: "The gateway has just stopped, or its HTTP port is not reachable.",
 			Hint:  "Give each gateway an --http address that control nodes and other gateways can reach."},
+		{Code: AuditedRename, Errno: errno.PrivilegeNeeded, RPC: PermissionDenied,
+			Text: "cannot rename %s to %s, because that would end the auditing of the table",
+			Args: []string{"table", "new name"},
+			Cause: "An administrator has chosen the table for the audit log by its name, and the new name is not " +
+				"audited in the same way.",
+			Hint: "Ask an administrator to run `pelorus security audit table set` for the new name first."},
 	}
 }

@@ -76,7 +76,7 @@ func (b *fixture) auditedTables(t *testing.T) {
 	b.auditTable(t, "vault.card", true, true)
 	b.auditTable(t, "bank.account", true, true)
 	// An operator may change query rules, which are in the same record.
-	rule := &topov1.QueryRule{Name: new("other"), User: new("nobody"), Block: new(true)}
+	rule := &topov1.QueryRule{Name: new("other"), User: new("unused"), Block: new(true)}
 	if err := b.topo.SetQueryRule(t.Context(), rule); err != nil {
 		t.Fatal(err)
 	}

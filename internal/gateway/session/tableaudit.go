@@ -103,7 +103,7 @@ func (a tableAuditor) find(st *statement) (tableaudit.Result, plan.Env, error) {
 // record writes the entries of a statement that has ended.
 func (a tableAuditor) record(st *statement) {
 	s, d := a.s, &st.digest
-	// The client is responsible for the code that it calls, whoever the definer is.
+	// The client is responsible for the code that it calls, even that of another definer.
 	actor := cmp.Or(s.user.client, s.user.account)
 	entry := audit.Entry{
 		Actor: actorName(actor.Name), Peer: s.conn.socket.RemoteAddr().String(), Result: audit.OK,

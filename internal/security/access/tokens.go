@@ -55,8 +55,8 @@ func OpenTokens(accessFile, tokenFile string, log *slog.Logger) (*Tokens, error)
 				return nil, fmt.Errorf("the token in %s must be %d to %d bytes long",
 					tokenFile, minTokenBytes, maxTokenBytes)
 			}
-			// It has no expiry, because the Kubernetes operator needs it to keep the cluster running.
-			// Whoever owns the file rotates it.
+			// It has no expiry, because the Kubernetes operator needs it to keep the cluster
+			// running. The owner of the file rotates it.
 			ids.tokens = append(ids.tokens, Token{Name: "token-file", Role: certs.Admin, SHA256: hash(string(token))})
 		}
 		if f.OIDC != nil {
