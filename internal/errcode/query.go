@@ -9,6 +9,7 @@ const (
 	BadQueryRequest   Code = 1542 // detail
 	NoSuchDigest      Code = 1543 // digest
 	StatisticsMissing Code = 1544 // gateway, reason
+	AuditedRename     Code = 1549 // table, new name
 )
 
 func queryErrors() []Info {
@@ -33,5 +34,11 @@ func queryErrors() []Info {
 			Text: "cannot read the query statistics of a gateway (%s): %s", Args: []string{"gateway", "reason"},
 			Cause: "The gateway has just stopped, or its HTTP port is not reachable.",
 			Hint:  "Give each gateway an --http address that control nodes and other gateways can reach."},
+		{Code: AuditedRename, Errno: errno.PrivilegeNeeded, RPC: PermissionDenied,
+			Text: "cannot rename %s to %s, because that would end the auditing of the table",
+			Args: []string{"table", "new name"},
+			Cause: "An administrator has chosen the table for the audit log by its name, and the new name is not " +
+				"audited in the same way.",
+			Hint: "Ask an administrator to run `pelorus security audit table set` for the new name first."},
 	}
 }
