@@ -26,6 +26,8 @@ const durabilityHelp = "durability policy: none (a failover can lose commits), s
 	"each commit) or cross_cell (a replica in another cell does); if never set, it is " + durabilityAuto +
 	": semi_sync in shards where two replicas can acknowledge"
 
+const primaryCellsHelp = "comma-separated cells in which the primaries belong; if empty, any cell"
+
 func parseDurability(word string) (*topov1.Durability, error) {
 	if word == "" {
 		return nil, nil
@@ -45,7 +47,7 @@ func (a *app) keyspaceCommand() *cobra.Command {
 
 func (a *app) keyspaceCreate() *cobra.Command {
 	var dbName, durability string
-	var shards []string
+	var shards, primaryCells []string
 	var ifNotExists bool
 	cmd := &cobra.Command{
 		Use: "create KEYSPACE", Short: "Create a keyspace and, optionally, its shards",
@@ -58,7 +60,7 @@ func (a *app) keyspaceCreate() *cobra.Command {
 			}
 			req := &controlv1.CreateKeyspaceRequest{
 				Name: &args[0], DbName: flagIfSet(cmd, "db-name", dbName), Durability: d, Shards: shards,
-				IfNotExists: &ifNotExists,
+				IfNotExists: &ifNotExists, PrimaryCells: primaryCells,
 			}
 			existed := false
 			if ifNotExists {
@@ -92,6 +94,7 @@ func (a *app) keyspaceCreate() *cobra.Command {
 	a.jsonFlag(cmd)
 	cmd.Flags().StringVar(&dbName, "db-name", "", "database name on the MySQL servers (default: the keyspace name)")
 	cmd.Flags().StringVar(&durability, "durability", "", durabilityHelp)
+	cmd.Flags().StringSliceVar(&primaryCells, "primary-cells", nil, primaryCellsHelp)
 	cmd.Flags().StringSliceVar(&shards, "shards", nil,
 		"comma-separated key ranges of the shards to create, such as -80,80-")
 	cmd.Flags().BoolVar(&ifNotExists, "if-not-exists", false,
@@ -153,6 +156,9 @@ func (a *app) keyspaceShow() *cobra.Command {
 			if err := a.keyspaceTable([]*topov1.Keyspace{res.GetKeyspace()}, counts); err != nil {
 				return err
 			}
+			if cells := res.GetKeyspace().GetPrimaryCells(); len(cells) > 0 {
+				fmt.Fprintf(a.Out, "\nprimary cells: %s\n", strings.Join(cells, ", "))
+			}
 			fmt.Fprintln(a.Out)
 			return a.shardTable(res.GetShards())
 		},
@@ -163,6 +169,7 @@ func (a *app) keyspaceShow() *cobra.Command {
 
 func (a *app) keyspaceSet() *cobra.Command {
 	var durability, trashPeriod string
+	var primaryCells []string
 	var makeDefault, diskCheck bool
 	cmd := &cobra.Command{
 		Use: "set KEYSPACE", Short: "Change a keyspace's settings, or make it the default",
@@ -175,10 +182,15 @@ func (a *app) keyspaceSet() *cobra.Command {
 			}
 			setsDiskCheck := cmd.Flags().Changed("disk-check")
 			hasSetting := d != nil || trashPeriod != "" || setsDiskCheck
-			if !hasSetting && !makeDefault {
-				return usagef("nothing to change: specify --durability, --trash-period, --disk-check or --default")
+			setsPrimaryCells := cmd.Flags().Changed("primary-cells")
+			if !hasSetting && !setsPrimaryCells && !makeDefault {
+				return usagef("nothing to change: specify --durability, --primary-cells, --trash-period, " +
+					"--disk-check or --default")
 			}
 			req := &controlv1.UpdateKeyspaceRequest{Name: &args[0], Durability: d, MakeDefault: &makeDefault}
+			if setsPrimaryCells {
+				req.PrimaryCells = &controlv1.NameList{Names: primaryCells}
+			}
 			if setsDiskCheck {
 				req.SkipsDiskCheck = new(!diskCheck)
 			}
@@ -198,6 +210,7 @@ func (a *app) keyspaceSet() *cobra.Command {
 	}
 	a.jsonFlag(cmd)
 	cmd.Flags().StringVar(&durability, "durability", "", durabilityHelp)
+	cmd.Flags().StringSliceVar(&primaryCells, "primary-cells", nil, primaryCellsHelp)
 	cmd.Flags().StringVar(&trashPeriod, "trash-period", "",
 		"how long DROP and TRUNCATE can be undone, such as 12h or 7d; 0 keeps nothing (initially 1d)")
 	cmd.Flags().BoolVar(&diskCheck, "disk-check", true,

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"connectrpc.com/connect"
@@ -16,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/deploy/spec"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/orch/recovery"
 	"github.com/pelorusdb/pelorus/internal/schema/databases"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
@@ -51,8 +53,12 @@ func (s keyspaceService) CreateKeyspace(
 			return nil, fmt.Errorf("database name: %w", err)
 		}
 	}
+	if err := validateCellNames(m.GetPrimaryCells()); err != nil {
+		return nil, err
+	}
 	rec := &topov1.Keyspace{
 		Name: proto.String(m.GetName()), Durability: m.Durability, CreatedAt: timestamppb.New(time.Now()),
+		PrimaryCells: m.GetPrimaryCells(),
 	}
 	if m.GetDbName() != "" {
 		rec.DbName = m.DbName
@@ -133,6 +139,8 @@ func (s keyspaceService) checkUnfinished(ctx context.Context, m *controlv1.Creat
 	switch {
 	case otherSettings:
 		return fmt.Errorf("%w, with another durability or database name", exists)
+	case !slices.Equal(rec.GetPrimaryCells(), m.GetPrimaryCells()):
+		return fmt.Errorf("%w, with other primary cells", exists)
 	case otherShards:
 		return fmt.Errorf("%w, with other shards", exists)
 	case len(shards) == len(m.GetShards()) && !isRetry(ctx):
@@ -219,14 +227,19 @@ func (s keyspaceService) UpdateKeyspace(
 	}
 	setsDurability := m.Durability != nil && topov1.Durability_name[int32(m.GetDurability())] != ""
 	hasSetting := setsDurability || m.TrashPeriod != nil || m.SkipsDiskCheck != nil
-	if !hasSetting && !m.GetMakeDefault() {
+	hasList := m.PrimaryCells != nil || m.VacatingTablets != nil
+	if !hasSetting && !hasList && !m.GetMakeDefault() {
 		return nil, connect.NewError(connect.CodeInvalidArgument,
-			errors.New("nothing to change: specify durability, trash_period, skips_disk_check or make_default"))
+			errors.New("nothing to change: specify durability, primary_cells, trash_period, skips_disk_check or "+
+				"make_default"))
 	}
 	if m.TrashPeriod != nil && m.TrashPeriod.AsDuration() < 0 {
 		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("the trash period is negative"))
 	}
 	if err := s.checkDeclaredTrashPeriod(ctx, m); err != nil {
+		return nil, err
+	}
+	if err := s.checkPrimaryCells(ctx, m.GetName(), m.GetPrimaryCells().GetNames()); err != nil {
 		return nil, err
 	}
 	var previous *topov1.Keyspace // the default keyspace
@@ -244,6 +257,12 @@ func (s keyspaceService) UpdateKeyspace(
 		if m.TrashPeriod != nil {
 			rec.TrashPeriod = m.TrashPeriod
 		}
+		if m.PrimaryCells != nil {
+			rec.PrimaryCells = m.PrimaryCells.GetNames()
+		}
+		if m.VacatingTablets != nil {
+			rec.VacatingTablets = m.VacatingTablets.GetNames()
+		}
 		if m.SkipsDiskCheck != nil {
 			rec.SkipsDiskCheck = m.SkipsDiskCheck
 		}
@@ -257,6 +276,41 @@ func (s keyspaceService) UpdateKeyspace(
 		return nil, err
 	}
 	return connect.NewResponse(&controlv1.UpdateKeyspaceResponse{Keyspace: out}), nil
+}
+
+func validateCellNames(cells []string) error {
+	for _, cell := range cells {
+		if err := topo.ValidateCellName(cell); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkPrimaryCells refuses primary cells in which a serving shard could not have its primary. A
+// shard without a primary may still be waiting for its tablets.
+func (s keyspaceService) checkPrimaryCells(ctx context.Context, keyspace string, cells []string) error {
+	if err := validateCellNames(cells); err != nil || len(cells) == 0 {
+		return err
+	}
+	shards, err := s.Topo.Shards(ctx, keyspace)
+	if err != nil {
+		return err
+	}
+	for _, shard := range shards {
+		if !shard.GetServing() || shard.GetTerm() == 0 {
+			continue
+		}
+		tablets, err := s.Topo.Tablets(ctx, keyspace, shard.GetName())
+		if err != nil {
+			return err
+		}
+		if !recovery.CanHavePrimaryIn(cells, tablets) {
+			return errcode.Refused("cannot set the primary cells of keyspace %s: shard %s has no promotable replica "+
+				"in %s; add one first", keyspace, shard.GetName(), strings.Join(cells, " or "))
+		}
+	}
+	return nil
 }
 
 // checkDeclaredTrashPeriod refuses a trash period that the reconciler would revert within seconds.

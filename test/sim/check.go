@@ -222,8 +222,12 @@ func (j *checker) checkRecoveryStart(n *node, d decision.Decided) {
 	for _, t := range j.w.tablets {
 		anyFault = anyFault || recent(t)
 	}
-	switch d.Action {
-	case analysis.EmergencyReparent, analysis.PlannedReparent:
+	switch {
+	case d.Code == analysis.PrimaryMisplaced:
+		if !j.isMisplaced(d.Tablet) {
+			j.fail(SpuriousRecovery, "%s moves the primary %s, which is in a primary cell", n.Name, d.Tablet)
+		}
+	case d.Action == analysis.EmergencyReparent, d.Action == analysis.PlannedReparent:
 		if t := j.w.tablet(d.Tablet); !recent(t) && t.agent.requiredBound() == "" {
 			j.fail(SpuriousRecovery, "%s starts %s of %s for %s, but the tablet had no fault",
 				n.Name, d.Action, d.Tablet, d.Code)

@@ -32,6 +32,9 @@ func Generate(seed uint64, bug Bug) Script {
 		Skew:      time.Duration(r.IntN(3)) * 400 * time.Millisecond, Drift: float64(r.IntN(3)) * 0.005,
 		Network: d.pick("calm", "calm", "rough", "bad"), Bug: bug, RewindFails: r.IntN(2) == 0,
 	}
+	if seed%4 == 0 {
+		s.PrimaryCell = "a" // that of the first primary
+	}
 	if r.IntN(5) == 0 {
 		s.Tablets = 2 + r.IntN(4)
 	}

@@ -44,7 +44,17 @@ func (j *checker) unhealthyReason(since time.Duration) string {
 			return fmt.Sprintf("%s: %v, %v", reason, t.server, t.agent)
 		}
 	}
+	for _, t := range j.w.tabletsExcept(p) {
+		if j.isMisplaced(p.alias) && !j.isMisplaced(t.alias) && len(lacking(p.server.binlog, t.server.binlog)) == 0 {
+			return "the primary has not returned to " + t.alias
+		}
+	}
 	return ""
+}
+
+// isMisplaced reports whether a tablet is outside the primary cell, if there is one.
+func (j *checker) isMisplaced(alias string) bool {
+	return j.w.spec.PrimaryCell != "" && alias[:1] != j.w.spec.PrimaryCell
 }
 
 func wantedType(primary bool) topov1.TabletType {

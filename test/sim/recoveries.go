@@ -448,7 +448,12 @@ func (d *driver) plan() error {
 	if err != nil {
 		return err
 	}
-	plan, err := recovery.PlanSwitchover(d.statuses(rec), "", false)
+	var plan recovery.Plan
+	if d.spec.GetCause() == string(analysis.PrimaryMisplaced) {
+		plan, err = recovery.PlanReturn(d.statuses(rec))
+	} else {
+		plan, err = recovery.PlanSwitchover(d.statuses(rec), "", false)
+	}
 	if err != nil {
 		return permanentError{err}
 	}

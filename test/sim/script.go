@@ -25,6 +25,8 @@ type Script struct {
 	ShardOwnership bool
 	// RewindFails leaves a former MySQL primary with its unacknowledged transactions, as DDL would.
 	RewindFails bool
+	// PrimaryCell is the keyspace's only primary cell, or empty if it has none.
+	PrimaryCell string
 	// StepEvery is the minimum interval between a control node's analysis passes.
 	StepEvery time.Duration
 	// Skew is the maximum clock offset. Drift is the maximum clock rate error (0.01 is 1%).
@@ -80,6 +82,9 @@ func (s Script) String() string {
 	if s.RewindFails {
 		fmt.Fprintln(&b, "rewind-fails true")
 	}
+	if s.PrimaryCell != "" {
+		fmt.Fprintf(&b, "primary-cell %s\n", s.PrimaryCell)
+	}
 	for _, h := range s.Hidden {
 		fmt.Fprintf(&b, "hidden %s\n", h)
 	}
@@ -131,6 +136,8 @@ func (s *Script) set(words []string) (err error) {
 		s.Gateways, err = strconv.Atoi(value)
 	case "ownership":
 		s.ShardOwnership, err = strconv.ParseBool(value)
+	case "primary-cell":
+		s.PrimaryCell = value
 	case "rewind-fails":
 		s.RewindFails, err = strconv.ParseBool(value)
 	case "step":

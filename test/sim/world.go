@@ -133,7 +133,11 @@ func (w *world) writeInitialRecords() {
 		w.etcd.commit([]topo.Op{{Key: key, Value: b}})
 	}
 	shard := "keyspaces/" + keyspaceName + "/shards/" + shardName
-	put("keyspaces/"+keyspaceName+"/record", &topov1.Keyspace{Name: proto.String(keyspaceName), Durability: &policy})
+	keyspace := &topov1.Keyspace{Name: proto.String(keyspaceName), Durability: &policy}
+	if w.spec.PrimaryCell != "" {
+		keyspace.PrimaryCells = []string{w.spec.PrimaryCell}
+	}
+	put("keyspaces/"+keyspaceName+"/record", keyspace)
 	put(shard+"/record", &topov1.Shard{
 		Keyspace: proto.String(keyspaceName), Name: proto.String(shardName), Term: proto.Uint64(1),
 		Primary: &w.tablets[0].alias, Serving: proto.Bool(true),

@@ -108,8 +108,9 @@ const (
 	// Take a backup, because the earlier ones need the previous server version.
 	Task_TASK_BACKUP Task = 6
 	// Retire the tablets whose records an operator has deleted.
-	Task_TASK_UNREGISTERED Task = 7
-	Task_TASK_DELETE       Task = 8
+	Task_TASK_UNREGISTERED  Task = 7
+	Task_TASK_DELETE        Task = 8
+	Task_TASK_PRIMARY_CELLS Task = 9
 )
 
 // Enum value maps for Task.
@@ -124,17 +125,19 @@ var (
 		6: "TASK_BACKUP",
 		7: "TASK_UNREGISTERED",
 		8: "TASK_DELETE",
+		9: "TASK_PRIMARY_CELLS",
 	}
 	Task_value = map[string]int32{
-		"TASK_UNSPECIFIED":  0,
-		"TASK_SHARDS":       1,
-		"TASK_TABLETS":      2,
-		"TASK_DURABILITY":   3,
-		"TASK_SCHEDULE":     4,
-		"TASK_PRIMARIES":    5,
-		"TASK_BACKUP":       6,
-		"TASK_UNREGISTERED": 7,
-		"TASK_DELETE":       8,
+		"TASK_UNSPECIFIED":   0,
+		"TASK_SHARDS":        1,
+		"TASK_TABLETS":       2,
+		"TASK_DURABILITY":    3,
+		"TASK_SCHEDULE":      4,
+		"TASK_PRIMARIES":     5,
+		"TASK_BACKUP":        6,
+		"TASK_UNREGISTERED":  7,
+		"TASK_DELETE":        8,
+		"TASK_PRIMARY_CELLS": 9,
 	}
 )
 
@@ -851,7 +854,7 @@ const file_pelorus_reconcile_v1_reconcile_proto_rawDesc = "" +
 	"\x0ePHASE_DRAINING\x10\x03\x12\x14\n" +
 	"\x10PHASE_RESTARTING\x10\x04\x12\x11\n" +
 	"\rPHASE_LEAVING\x10\x05\x12\x11\n" +
-	"\rPHASE_RETIRED\x10\x06*\xb4\x01\n" +
+	"\rPHASE_RETIRED\x10\x06*\xcc\x01\n" +
 	"\x04Task\x12\x14\n" +
 	"\x10TASK_UNSPECIFIED\x10\x00\x12\x0f\n" +
 	"\vTASK_SHARDS\x10\x01\x12\x10\n" +
@@ -861,7 +864,8 @@ const file_pelorus_reconcile_v1_reconcile_proto_rawDesc = "" +
 	"\x0eTASK_PRIMARIES\x10\x05\x12\x0f\n" +
 	"\vTASK_BACKUP\x10\x06\x12\x15\n" +
 	"\x11TASK_UNREGISTERED\x10\a\x12\x0f\n" +
-	"\vTASK_DELETE\x10\bBCZAgithub.com/pelorusdb/pelorus/internal/api/reconcilev1;reconcilev1b\beditionsp\xe8\a"
+	"\vTASK_DELETE\x10\b\x12\x16\n" +
+	"\x12TASK_PRIMARY_CELLS\x10\tBCZAgithub.com/pelorusdb/pelorus/internal/api/reconcilev1;reconcilev1b\beditionsp\xe8\a"
 
 var (
 	file_pelorus_reconcile_v1_reconcile_proto_rawDescOnce sync.Once

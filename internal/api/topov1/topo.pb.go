@@ -570,7 +570,12 @@ type Keyspace struct {
 	// writes, rounded up to a second. The binlogs of the remaining shards can lack earlier statements.
 	// It is absent if no deleted shard has served.
 	DeletedShardsServedUntil *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=deleted_shards_served_until,json=deletedShardsServedUntil" json:"deleted_shards_served_until,omitempty"`
-	BackupSchedule           *BackupSchedule        `protobuf:"bytes,20,opt,name=backup_schedule,json=backupSchedule" json:"backup_schedule,omitempty"`
+	// primary_cells lists the cells in which the primaries belong. If it is empty, any cell will do.
+	PrimaryCells []string `protobuf:"bytes,8,rep,name=primary_cells,json=primaryCells" json:"primary_cells,omitempty"`
+	// vacating_tablets lists the tablets in primary_cells that the reconciler keeps free of the primary
+	// role, for example on a drained host. The orchestrator does not move a primary back to them.
+	VacatingTablets []string        `protobuf:"bytes,9,rep,name=vacating_tablets,json=vacatingTablets" json:"vacating_tablets,omitempty"`
+	BackupSchedule  *BackupSchedule `protobuf:"bytes,20,opt,name=backup_schedule,json=backupSchedule" json:"backup_schedule,omitempty"`
 	// imports lists the unfinished imports into the keyspace.
 	Imports *Imports `protobuf:"bytes,21,opt,name=imports" json:"imports,omitempty"`
 	// binlog is present while the keyspace has a merged binlog.
@@ -656,6 +661,20 @@ func (x *Keyspace) GetTrashPeriod() *durationpb.Duration {
 func (x *Keyspace) GetDeletedShardsServedUntil() *timestamppb.Timestamp {
 	if x != nil {
 		return x.DeletedShardsServedUntil
+	}
+	return nil
+}
+
+func (x *Keyspace) GetPrimaryCells() []string {
+	if x != nil {
+		return x.PrimaryCells
+	}
+	return nil
+}
+
+func (x *Keyspace) GetVacatingTablets() []string {
+	if x != nil {
+		return x.VacatingTablets
 	}
 	return nil
 }
@@ -3335,7 +3354,7 @@ var File_pelorus_topo_v1_topo_proto protoreflect.FileDescriptor
 
 const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\n" +
-	"\x1apelorus/topo/v1/topo.proto\x12\x0fpelorus.topo.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1cpelorus/error/v1/error.proto\"\xd2\x04\n" +
+	"\x1apelorus/topo/v1/topo.proto\x12\x0fpelorus.topo.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1cpelorus/error/v1/error.proto\"\xa2\x05\n" +
 	"\bKeyspace\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +
 	"\adb_name\x18\x02 \x01(\tR\x06dbName\x12;\n" +
@@ -3346,7 +3365,9 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"created_at\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\tcreatedAt\x12)\n" +
 	"\x10default_priority\x18\x05 \x01(\x04R\x0fdefaultPriority\x12<\n" +
 	"\ftrash_period\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\vtrashPeriod\x12Y\n" +
-	"\x1bdeleted_shards_served_until\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\x18deletedShardsServedUntil\x12H\n" +
+	"\x1bdeleted_shards_served_until\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\x18deletedShardsServedUntil\x12#\n" +
+	"\rprimary_cells\x18\b \x03(\tR\fprimaryCells\x12)\n" +
+	"\x10vacating_tablets\x18\t \x03(\tR\x0fvacatingTablets\x12H\n" +
 	"\x0fbackup_schedule\x18\x14 \x01(\v2\x1f.pelorus.topo.v1.BackupScheduleR\x0ebackupSchedule\x122\n" +
 	"\aimports\x18\x15 \x01(\v2\x18.pelorus.topo.v1.ImportsR\aimports\x125\n" +
 	"\x06binlog\x18\x16 \x01(\v2\x1d.pelorus.topo.v1.MergedBinlogR\x06binlog\x12(\n" +

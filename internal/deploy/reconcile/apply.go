@@ -59,7 +59,8 @@ func Apply(rec *reconcilev1.Record, c *Cluster, next *spec.Spec, req *controlv1.
 				addTask(state, task)
 			}
 		}
-		hasNewCells := !slices.Equal(previous.Cells, next.Cells)
+		hasNewPrimaryCells := !slices.Equal(previous.PrimaryCells, next.PrimaryCells)
+		hasNewCells := !slices.Equal(previous.Cells, next.Cells) || hasNewPrimaryCells
 		hasNewShards := len(without(k.Shards.Ranges, old.Shards.Ranges)) > 0
 		if hasNewShards && state.Reshard != nil {
 			state.Reshard.ApprovedAt = nil // it was given for the other direction
@@ -71,6 +72,7 @@ func Apply(rec *reconcilev1.Record, c *Cluster, next *spec.Spec, req *controlv1.
 		addIf(taskShards, hasNewShards)
 		addIf(taskTablets, k.ReplicaCount() != old.ReplicaCount() || k.Rdonly != old.Rdonly || hasNewCells)
 		addIf(taskDurability, k.Durability != old.Durability)
+		addIf(taskPrimaryCells, hasNewPrimaryCells)
 		addIf(taskSchedule, next.Backups != previous.Backups)
 		addIf(taskPrimaries, next.SpreadPrimaries != previous.SpreadPrimaries || hasNewCells)
 		if req.GetCorrectDrift() {

@@ -215,7 +215,9 @@ func (c *Cluster) AssumeCalled(request proto.Message, now time.Time) {
 	switch r := request.(type) {
 	case *controlv1.CreateKeyspaceRequest:
 		k := c.Keyspace(r.GetName())
-		k.Record = cmp.Or(k.Record, &topov1.Keyspace{Name: r.Name, Durability: r.Durability})
+		k.Record = cmp.Or(k.Record, &topov1.Keyspace{
+			Name: r.Name, Durability: r.Durability, PrimaryCells: r.PrimaryCells,
+		})
 		for _, name := range r.GetShards() {
 			addShard(r.GetName(), name, true)
 		}
@@ -226,6 +228,12 @@ func (c *Cluster) AssumeCalled(request proto.Message, now time.Time) {
 		record := c.Keyspace(r.GetName()).Record
 		record.Durability = cmp.Or(r.Durability, record.Durability)
 		record.TrashPeriod = cmp.Or(r.TrashPeriod, record.TrashPeriod)
+		if r.PrimaryCells != nil {
+			record.PrimaryCells = r.PrimaryCells.GetNames()
+		}
+		if r.VacatingTablets != nil {
+			record.VacatingTablets = r.VacatingTablets.GetNames()
+		}
 	case *controlv1.SetBackupScheduleRequest:
 		c.Keyspace(r.GetKeyspace()).Record.BackupSchedule = r.GetSchedule()
 	case *controlv1.DeleteKeyspaceRequest:

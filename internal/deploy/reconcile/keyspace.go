@@ -25,6 +25,7 @@ const (
 	taskDurability   = reconcilev1.Task_TASK_DURABILITY
 	taskSchedule     = reconcilev1.Task_TASK_SCHEDULE
 	taskPrimaries    = reconcilev1.Task_TASK_PRIMARIES
+	taskPrimaryCells = reconcilev1.Task_TASK_PRIMARY_CELLS
 	taskBackup       = reconcilev1.Task_TASK_BACKUP
 	taskUnregistered = reconcilev1.Task_TASK_UNREGISTERED
 	taskDelete       = reconcilev1.Task_TASK_DELETE
@@ -146,12 +147,14 @@ func (k *keyspace) reconcile() {
 	default:
 		k.reconcileDurability()
 		k.reconcileTrashPeriod()
+		k.reconcilePrimaryCells()
 		k.reconcileLayout()
 	}
 
 	shards := k.selectShards(func(s *shard) bool {
 		return s.seen.Record != nil && !slices.Contains(k.state.GetRetiring(), s.name)
 	})
+	k.publishVacating(shards)
 	allPlaced := true
 	for _, s := range shards {
 		if primary := s.primary(); primary.Record != nil && s.willServe() {
@@ -182,7 +185,7 @@ func (k *keyspace) reconcile() {
 	if k.want == nil {
 		return
 	}
-	if isSettled && !k.has(taskShards) {
+	if isSettled && !k.has(taskShards) && !k.has(taskPrimaryCells) {
 		k.finish(taskTablets)
 		k.spreadPrimaries()
 	}
@@ -204,6 +207,7 @@ func (k *keyspace) create() {
 	from := k.want.Restore
 	if from.Keyspace == "" || k.seen.Record != nil {
 		req := &controlv1.CreateKeyspaceRequest{Name: &k.name, Shards: k.want.Shards.Ranges, IfNotExists: new(true)}
+		req.PrimaryCells = k.spec.PrimaryCells
 		if k.want.Durability != "" {
 			req.Durability = k.want.DurabilityPolicy().Enum()
 		}
@@ -272,7 +276,7 @@ func (k *keyspace) followRestore() {
 		if len(s.members)+len(s.seen.Tablets) > 0 {
 			continue
 		}
-		if m, obstacle := s.addTablet(replica, k.cells(), ""); m == nil {
+		if m, obstacle := s.addTablet(replica, k.primaryCellsFirst(k.cells()), ""); m == nil {
 			k.note(waiting, s.path, "cannot add a tablet: %s", obstacle)
 		}
 	}
@@ -431,7 +435,7 @@ func (k *keyspace) reconcileBackups(isSettled bool) {
 	}
 }
 
-// spreadPrimaries moves one primary at a time to a cell that has at least two fewer.
+// spreadPrimaries moves one primary at a time to a primary cell that has at least two fewer.
 func (k *keyspace) spreadPrimaries() {
 	for _, s := range k.selectShards((*shard).serves) {
 		candidates := s.candidates(s.primary().Server)
@@ -441,7 +445,7 @@ func (k *keyspace) spreadPrimaries() {
 		from := s.primary().Record.GetCell()
 		to := candidates[0].cell()
 		switch {
-		case k.primariesIn[from]-k.primariesIn[to] < 2:
+		case k.primariesIn[from]-k.primariesIn[to] < 2, !k.isPrimaryCell(to):
 			continue
 		case !k.has(taskPrimaries):
 			k.note(drift, k.name, "%s has %d of its primaries, and %s has %d", from, k.primariesIn[from], to,

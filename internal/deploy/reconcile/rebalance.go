@@ -191,7 +191,8 @@ func (s *shard) transfersTo(host *specv1.Report, counts shares) (out []transfer)
 			m.isInService()
 		mayMove := isOrdinary && (mayLead || !m.isPrimary)
 		byCell := s.census(m.GetType()).byCell
-		keepsSpread := m.cell() == cell || byCell[m.cell()] > byCell[cell]
+		isLastInPrimaryCell := slices.Contains(s.spec.PrimaryCells, m.cell()) && byCell[m.cell()] == 1
+		keepsSpread := m.cell() == cell || byCell[m.cell()] > byCell[cell] && !isLastInPrimaryCell
 		if t.tabletGap > 0 && mayMove && keepsSpread {
 			out = append(out, t)
 		}
@@ -220,7 +221,8 @@ func (s *shard) mayMovePrimary() bool {
 // for a spread that the move does not make worse.
 func (s *shard) mayHavePrimaryIn(cell string) bool {
 	home := s.primary().Record.GetCell()
-	return cell == home || s.spec.SpreadPrimaries && s.keyspace.primariesIn[home] > s.keyspace.primariesIn[cell]
+	improvesSpread := s.spec.SpreadPrimaries && s.keyspace.primariesIn[home] > s.keyspace.primariesIn[cell]
+	return cell == home || improvesSpread && s.keyspace.isPrimaryCell(cell)
 }
 
 // maySucceed reports whether m's type and promotion rule allow a reparent that is not necessary.

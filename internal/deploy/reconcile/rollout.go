@@ -274,6 +274,7 @@ func (s *shard) nextRemoval() *member {
 		return nil
 	}
 	byCell := s.census(replica).byCell
+	isInside := func(m *member) bool { return slices.Contains(s.spec.PrimaryCells, m.cell()) }
 	slices.Reverse(surplus) // among equals, the newest goes
 	return slices.MinFunc(surplus, func(a, b *member) int {
 		return cmp.Or(
@@ -281,6 +282,7 @@ func (s *shard) nextRemoval() *member {
 			trueFirst(!a.isInService(), !b.isInService()),
 			trueFirst(!a.tablet.Healthy, !b.tablet.Healthy),
 			byCell[b.cell()]-byCell[a.cell()],
+			trueFirst(!isInside(a), !isInside(b)),
 		)
 	})
 }

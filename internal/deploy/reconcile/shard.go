@@ -206,6 +206,9 @@ func (s *shard) addTablets() (allPlaced bool) {
 	if !s.isEnforced() || len(s.spec.Cells) == 0 || !isComplete {
 		return true
 	}
+	if s.lacksPrimaryCell(c) && len(c.kept) > 0 {
+		return s.moveToPrimaryCell(c)
+	}
 	emptiest := s.emptiestFirst(c.byCell)[0]
 	for _, m := range slices.Backward(c.kept) {
 		if m.isPrimary || c.byCell[m.cell()]-c.byCell[emptiest] < 2 {
@@ -240,6 +243,10 @@ func (s *shard) addMissing(typ topov1.TabletType, c census) (obstacle string) {
 		}
 	}
 	cells := s.emptiestFirst(c.byCell)
+	needsPrimaryCell := typ == replica && s.lacksPrimaryCell(c)
+	if needsPrimaryCell {
+		cells = s.primaryCellsFirst(cells)
+	}
 	if len(c.unreplaced) > 0 {
 		// Any cell will do, because the old tablet's may be lost as a whole.
 		old := c.unreplaced[0]
@@ -249,7 +256,9 @@ func (s *shard) addMissing(typ topov1.TabletType, c census) (obstacle string) {
 		}
 		return obstacle
 	}
-	if len(s.spec.Cells) > 0 {
+	if needsPrimaryCell {
+		cells = s.spec.PrimaryCells
+	} else if len(s.spec.Cells) > 0 {
 		cells = filter(cells, func(cell string) bool { return c.byCell[cell] == c.byCell[cells[0]] })
 	}
 	_, obstacle = s.addTablet(typ, cells, "")
@@ -371,6 +380,7 @@ func (s *shard) sortCandidates(list []*member) {
 			byCell = s.keyspace.primariesIn[a.cell()] - s.keyspace.primariesIn[b.cell()]
 		}
 		return cmp.Or(
+			trueFirst(s.keyspace.isPrimaryCell(a.cell()), s.keyspace.isPrimaryCell(b.cell())),
 			trueFirst(!a.GetTemporary(), !b.GetTemporary()),
 			cmp.Compare(a.promotion(), b.promotion()),
 			byCell,

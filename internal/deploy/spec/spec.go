@@ -67,7 +67,9 @@ type Spec struct {
 	// one runs.
 	Gateways int `yaml:"gateways,omitempty"`
 	Controls int `yaml:"controls,omitempty"`
-	// SpreadPrimaries balances each keyspace's primaries over the cells.
+	// PrimaryCells are those of Cells in which the primaries belong. The default is all.
+	PrimaryCells []string `yaml:"primary_cells,omitempty"`
+	// SpreadPrimaries balances each keyspace's primaries over the primary cells.
 	SpreadPrimaries bool    `yaml:"spread_primaries,omitempty"`
 	Backups         Backups `yaml:"backups,omitempty"`
 	// Cutover says when a reshard switches traffic. The default is CutoverWindow if there is a

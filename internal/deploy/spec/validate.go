@@ -48,6 +48,7 @@ func (s *Spec) Validate() error {
 		s.checkDuration("revert_within", s.RevertWithin, 0),
 		s.checkDuration("retire_after", s.RetireAfter, 0),
 		s.checkDuration("replace_after", s.ReplaceAfter, time.Second),
+		s.checkPrimaryCells(),
 		s.checkServerOptions(),
 		s.checkCutover(),
 		s.checkBackups(),
@@ -57,6 +58,21 @@ func (s *Spec) Validate() error {
 	for i := range s.Keyspaces {
 		if err := s.checkKeyspace(i); err != nil {
 			return err
+		}
+	}
+	return nil
+}
+
+// checkPrimaryCells accepts any number of replicas, because the reconciler places a shard's first
+// tablet in a primary cell.
+func (s *Spec) checkPrimaryCells() error {
+	for i, cell := range s.PrimaryCells {
+		path := fmt.Sprintf("primary_cells[%d]", i)
+		if !slices.Contains(s.Cells, cell) {
+			return s.Errorf(path, "cell %s would have no tablets; add it to the key cells", cell)
+		}
+		if slices.Contains(s.PrimaryCells[:i], cell) {
+			return s.Errorf(path, "cell %s is listed twice", cell)
 		}
 	}
 	return nil

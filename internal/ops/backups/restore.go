@@ -410,6 +410,12 @@ func (r *restore) createRecords(ctx context.Context) error {
 		rec.Imports = nil // the restored keyspace must not write to their sources
 		rec.Binlog = nil  // nor to the original's merged binlog, whose positions its servers lack
 		notes := []string(nil)
+		rec.VacatingTablets = nil
+		// A restore often goes to other cells, for example after the loss of the primary cells.
+		if len(rec.GetPrimaryCells()) > 0 {
+			notes = append(notes, "its primary cells ("+strings.Join(rec.GetPrimaryCells(), ", ")+") are not restored")
+			rec.PrimaryCells = nil
+		}
 		if name != original {
 			rec.DbName = new(cmp.Or(rec.GetDbName(), original))
 			rec.BackupSchedule = nil

@@ -42,6 +42,7 @@ const (
 	PrimaryHasSource               Code = "primary_has_source"
 	PrimarySemiSyncOff             Code = "primary_semi_sync_off"
 	PrimarySemiSyncOn              Code = "primary_semi_sync_on"
+	PrimaryMisplaced               Code = "primary_misplaced"
 	TypeMismatch                   Code = "type_mismatch"
 	ErrantTransactions             Code = "errant_transactions"
 	ReplicaDiverged                Code = "replica_diverged"
@@ -119,7 +120,7 @@ func deferredByFailover() []Code {
 	return []Code{
 		PrimaryDiskFull, PrimaryPartitionedFromTopology, PrimaryAcksLost, PrimaryReadOnly, PrimaryHasSource,
 		PrimarySemiSyncOff,
-		PrimarySemiSyncOn,
+		PrimarySemiSyncOn, PrimaryMisplaced,
 		ErrantTransactions, ReplicaNeedsClone, ReplicaDataDamaged, ReplicationNotSet, ReplicaWrongSource,
 		ReplicaStopped, ReplicaTransientError,
 		ReplicaSemiSyncOff, ReplicaSemiSyncOn,
@@ -131,7 +132,7 @@ var rules = slices.Concat(
 	shardRecordRules(), failedPrimaryRules(), stalledPrimaryRules(),
 	unresponsivePrimaryRules(), splitBrainRules(), degradedPrimaryRules(),
 	misconfiguredPrimaryRules(), gtidRules(), replicationRules(), replicaServerRules(), fitnessRules(),
-	agentAndDiskRules(),
+	cellRules(), agentAndDiskRules(),
 	versionRules(), timingRules())
 
 // shardRecordRules returns the rules for a shard record that names no valid primary.

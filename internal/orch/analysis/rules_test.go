@@ -86,7 +86,7 @@ type example struct {
 func examples() []example {
 	return slices.Concat(failedPrimaryExamples(), stalledPrimaryExamples(),
 		splitBrainExamples(), degradedPrimaryExamples(),
-		misconfiguredPrimaryExamples(), replicaExamples(), otherExamples())
+		misconfiguredPrimaryExamples(), replicaExamples(), cellExamples(), otherExamples())
 }
 
 // fullAndStuck simulates a primary whose disk is full and whose heartbeat commit has been blocked
@@ -550,6 +550,30 @@ func replicaExamples() []example {
 			},
 		},
 	}
+}
+
+func cellExamples() []example {
+	misplaced := func(s testShard) { s.Keyspace.PrimaryCells = []string{"b"} }
+	var out []example
+	// Each of these keeps the only replica in the primary cell from taking over.
+	for _, obstacle := range []func(testShard){
+		func(s testShard) { s.KillServer(et.Far) },
+		func(s testShard) { applierStops(s, et.Far, 1062) },
+		func(s testShard) { s.Status(et.Far).Lag.HeartbeatLag = seconds(20) },
+		func(s testShard) { s.Status(et.Far).PrimaryAlias = new(et.Far) },
+		func(s testShard) { s.Status(et.Far).Server.DiskFreeBytes = new(uint64(1 << 20)) },
+		func(s testShard) { s.Status(et.Far).Server.Executed = new(s.GTIDs(100, 3, 3)) },
+		func(s testShard) { s.Record(et.Far).Promotion = topov1.Promotion_PROMOTION_MUST_NOT.Enum() },
+		func(s testShard) { s.Keyspace.VacatingTablets = []string{et.Far} },
+	} {
+		out = append(out, example{
+			code: analysis.PrimaryMisplaced, tablet: et.Primary, yes: misplaced,
+			no:          func(s testShard) { s.Keyspace.PrimaryCells = []string{"b", "a"} },
+			unknown:     func(s testShard) { misplaced(s); s.Record(et.Primary).Cell = nil },
+			unconfirmed: all(misplaced, obstacle),
+		})
+	}
+	return out
 }
 
 func otherExamples() []example {

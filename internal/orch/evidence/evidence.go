@@ -123,6 +123,8 @@ type Snapshot struct {
 	// Policy is the durability policy in the keyspace record. If it is unspecified, the number of
 	// replicas determines it.
 	Policy fact.Fact[topov1.Durability]
+	// PrimaryCells and VacatingTablets are the lists in the keyspace record.
+	PrimaryCells, VacatingTablets fact.Fact[[]string]
 	// Term and Primary come from the shard record. They are 0 and "" until the shard is
 	// initialized.
 	Term    fact.Fact[uint64]
@@ -182,7 +184,11 @@ func Build(in Input, now time.Time) *Snapshot {
 	rec := recordReader(in, now)
 	if in.Keyspace == nil {
 		w.Policy = fact.Missing[topov1.Durability](fact.NeverReported, "the keyspace has no record")
+		w.PrimaryCells = fact.Missing[[]string](fact.NeverReported, "the keyspace has no record")
+		w.VacatingTablets = w.PrimaryCells
 	} else {
+		w.PrimaryCells = fact.Map(rec.always(true), func(bool) []string { return in.Keyspace.GetPrimaryCells() })
+		w.VacatingTablets = fact.Map(rec.always(true), func(bool) []string { return in.Keyspace.GetVacatingTablets() })
 		w.Policy = fact.Map(rec.always(in.Keyspace.Durability != nil), func(set bool) topov1.Durability {
 			return in.Keyspace.GetDurability()
 		})

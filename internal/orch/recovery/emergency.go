@@ -80,6 +80,7 @@ func PlanEmergency(s Shard, ev Evidence, requested string, force bool) (Plan, er
 	c.dropUnfit(requested, force)
 	next, from, err := c.choose(requested, force)
 	if err == nil && requested == "" {
+		next, from = c.preferPrimaryCells(next, from)
 		next, from = c.avoidFullDisk(next, from)
 	}
 	if err == nil {
@@ -553,7 +554,8 @@ func (c *selection) prefer(a, b, requested, cell string) bool {
 		if x, y := c.emptied(a), c.emptied(b); x != y {
 			return y
 		}
-		if order := compareReadiness(c.shard.Tablets[a], c.shard.Tablets[b], c.applied[a], c.applied[b]); order != 0 {
+		order := c.shard.compareReadiness(c.shard.Tablets[a], c.shard.Tablets[b], c.applied[a], c.applied[b])
+		if order != 0 {
 			return order < 0
 		}
 		if x, y := c.shard.Tablets[a].promotionRank(), c.shard.Tablets[b].promotionRank(); x != y {

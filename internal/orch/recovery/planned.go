@@ -53,7 +53,7 @@ func PlanSwitchover(s Shard, requested string, force bool) (Plan, error) {
 		}
 	} else {
 		var err error
-		if next, err = bestSuccessor(s, force); err != nil {
+		if next, err = bestSuccessor(s, force, func(Tablet) bool { return true }); err != nil {
 			return Plan{}, err
 		}
 	}
@@ -168,14 +168,15 @@ func (s Shard) reachable(without ...string) []string {
 }
 
 // bestSuccessor prefers fit replicas, then the readier one (see compareReadiness), then the better
-// promotion rule, the primary's cell, the most advanced position and the lowest alias.
-func bestSuccessor(s Shard, force bool) (string, error) {
+// promotion rule, the primary's cell, the most advanced position and the lowest alias. It considers
+// only the replicas that accepts allows.
+func bestSuccessor(s Shard, force bool, accepts func(Tablet) bool) (string, error) {
 	var best string
 	var reasons []error
 	cell := s.Tablets[s.Record.GetPrimary()].Record.GetCell()
 	for _, alias := range s.aliases() {
 		t := s.Tablets[alias]
-		if alias == s.Record.GetPrimary() || !Promotable(t.Record) {
+		if alias == s.Record.GetPrimary() || !Promotable(t.Record) || !accepts(t) {
 			continue
 		}
 		if u := t.unfit(); u.known() && !force {
@@ -186,7 +187,7 @@ func bestSuccessor(s Shard, force bool) (string, error) {
 			reasons = append(reasons, fmt.Errorf("%s: %w", alias, err))
 			continue
 		}
-		if best == "" || better(t, s.Tablets[best], cell) {
+		if best == "" || s.better(t, s.Tablets[best], cell) {
 			best = alias
 		}
 	}
@@ -197,11 +198,11 @@ func bestSuccessor(s Shard, force bool) (string, error) {
 }
 
 // better reports whether a is strictly better than b. Both must be eligible for promotion.
-func better(a, b Tablet, cell string) bool {
+func (s Shard) better(a, b Tablet, cell string) bool {
 	if x, y := a.unfit().known(), b.unfit().known(); x != y {
 		return y
 	}
-	if order := compareReadiness(a, b, a.Executed(), b.Executed()); order != 0 {
+	if order := s.compareReadiness(a, b, a.Executed(), b.Executed()); order != 0 {
 		return order < 0
 	}
 	if x, y := a.promotionRank(), b.promotionRank(); x != y {
@@ -260,7 +261,7 @@ func PlanInitial(s Shard, requested string, force bool) (Plan, error) {
 		for _, alias := range s.aliases() {
 			t := s.Tablets[alias]
 			eligible := t.Record.GetType() == topov1.TabletType_TABLET_TYPE_REPLICA && Promotable(t.Record)
-			if eligible && (next == "" || betterFirst(t, s.Tablets[next])) {
+			if eligible && (next == "" || s.betterFirst(t, s.Tablets[next])) {
 				next = alias
 			}
 		}
@@ -293,13 +294,13 @@ func PlanInitial(s Shard, requested string, force bool) (Plan, error) {
 	return p, err
 }
 
-// betterFirst reports whether a is a better first primary than b: by fitness, promotion rule and
-// UID.
-func betterFirst(a, b Tablet) bool {
+// betterFirst reports whether a is a better first primary than b: by fitness, primary cells,
+// promotion rule and UID.
+func (s Shard) betterFirst(a, b Tablet) bool {
 	if x, y := a.unfit().known(), b.unfit().known(); x != y {
 		return y
 	}
-	return cmp.Or(cmp.Compare(a.promotionRank(), b.promotionRank()),
+	return cmp.Or(falseFirst(s.isOutside(a), s.isOutside(b)), cmp.Compare(a.promotionRank(), b.promotionRank()),
 		cmp.Compare(a.Record.GetUid(), b.Record.GetUid())) < 0
 }
 

@@ -32,6 +32,9 @@ const (
 	// but never manage to stop its receiver. The four cooldowns in between (40 s) are enough for it
 	// to restart.
 	maxUnresponsiveFailures = 5
+	// returnMemory is how long a return of the primary to the primary cells extends the cooldown of
+	// the next one. It exceeds the sum of the cooldowns up to maxCooldown.
+	returnMemory = 6 * time.Hour
 )
 
 // Scope is the target of an operator setting. An empty Keyspace means the whole cluster, and an
@@ -369,7 +372,9 @@ func checkCooldown(f analysis.Finding, w *evidence.Snapshot, past []Attempt, ter
 		// primary since may need a new one.
 		for range len(consecutive(past, f, func(p Attempt) bool {
 			clonedInTerm := f.Action.MayClone() && p.Outcome == Done && p.Term == term
-			return p.Outcome == Failed || clonedInTerm
+			// A cell that keeps failing gets the primary back less and less often.
+			returnedRecently := f.Code == analysis.PrimaryMisplaced && w.Now.Sub(p.ObservedEnd) < returnMemory
+			return p.Outcome == Failed || clonedInTerm || returnedRecently
 		})) - 1 {
 			cooldown = min(2*cooldown, maxCooldown)
 		}
@@ -412,10 +417,12 @@ func independentFailure(last Attempt, f analysis.Finding, w *evidence.Snapshot) 
 	return fact.And(joined...)
 }
 
-// sameCause reports whether a past recovery had the same cause as f. For emergency reparents the
-// tablet is ignored, because the next primary failing in the same way is not a new cause.
+// sameCause reports whether a past recovery had the same cause as f. For emergency reparents and
+// misplaced primaries the tablet is ignored, because the same problem of the next primary is not a
+// new cause.
 func sameCause(p Attempt, f analysis.Finding) bool {
-	return p.Cause == f.Code && (p.Tablet == f.Tablet || f.Action == analysis.EmergencyReparent)
+	anyTablet := f.Action == analysis.EmergencyReparent || f.Code == analysis.PrimaryMisplaced
+	return p.Cause == f.Code && (p.Tablet == f.Tablet || anyTablet)
 }
 
 func latest(past []Attempt, f analysis.Finding) (Attempt, bool) {

@@ -55,12 +55,14 @@ func (t Tablet) trails(other Tablet, applied, otherApplied gtid.Position) bool {
 
 // compareReadiness returns a negative number if a could serve as the primary sooner or for longer
 // than b, a positive one if b could, and 0 if they are alike. It outranks the promotion rule and
-// the cell, which express a preference among replicas that work.
-func compareReadiness(a, b Tablet, appliedA, appliedB gtid.Position) int {
+// the old primary's cell, which express a preference among replicas that work. The primary cells
+// outrank only a low disk, which does not keep a replica from serving.
+func (s Shard) compareReadiness(a, b Tablet, appliedA, appliedB gtid.Position) int {
 	return cmp.Or(
 		falseFirst(a.diskSpace() == diskFull, b.diskSpace() == diskFull),
 		falseFirst(a.applierStalled(), b.applierStalled()),
 		falseFirst(a.trails(b, appliedA, appliedB), b.trails(a, appliedB, appliedA)),
+		falseFirst(s.isOutside(a), s.isOutside(b)),
 		cmp.Compare(a.diskSpace(), b.diskSpace()))
 }
 
@@ -83,23 +85,38 @@ func (c *selection) avoidFullDisk(next, from string) (string, string) {
 	if chosen.diskSpace() == diskRoomy || chosen.applierStalled() {
 		return next, from
 	}
-	other := *c
-	other.excluded = maps.Clone(c.excluded)
-	other.notes = nil
-	for _, alias := range c.responders() {
-		t := c.shard.Tablets[alias]
-		// A replica that cannot catch up promptly would turn a risk into an outage.
-		behind := t.applierStalled() || t.trails(chosen, c.applied[alias], c.applied[next])
-		if t.diskSpace() >= chosen.diskSpace() || behind || c.incomplete[alias] != "" {
-			other.excluded[alias] = cmp.Or(c.excluded[alias], "it has too little disk space or is behind")
-		}
-	}
-	// This attempt is never forced, because the first choice remains available.
-	roomier, source, err := other.choose("", false)
-	if err != nil || covers(c.all[cmp.Or(source, roomier)], c.all[cmp.Or(from, next)]) != fact.True {
+	roomier, source, notes := c.alternative(next, from, func(t Tablet) bool {
+		// A disk that is merely low is no reason to leave the primary cells.
+		leavesCells := c.shard.isOutside(t) && !c.shard.isOutside(chosen)
+		return t.diskSpace() < chosen.diskSpace() && (!leavesCells || chosen.diskSpace() == diskFull)
+	})
+	if roomier == "" {
 		return next, from
 	}
 	c.notes = append(c.notes, fmt.Sprintf("%s was passed over: its disk is nearly full", next))
-	c.notes = append(c.notes, other.notes...)
+	c.notes = append(c.notes, notes...)
 	return roomier, source
+}
+
+// alternative selects again among the candidates that accepts allows. It returns the best one, the
+// replica from which that must catch up, and the notes on this choice. other is "" unless it would
+// start its term with every transaction of the first choice, which is next and from.
+func (c *selection) alternative(next, from string, accepts func(Tablet) bool) (other, source string, notes []string) {
+	rest := *c
+	rest.excluded = maps.Clone(c.excluded)
+	rest.notes = nil
+	for _, alias := range c.responders() {
+		t := c.shard.Tablets[alias]
+		// A replica that cannot catch up promptly would turn a preference into an outage.
+		behind := t.applierStalled() || t.trails(c.shard.Tablets[next], c.applied[alias], c.applied[next])
+		if !accepts(t) || behind || c.incomplete[alias] != "" {
+			rest.excluded[alias] = cmp.Or(c.excluded[alias], "it is no alternative to "+next)
+		}
+	}
+	// This attempt is never forced, because the first choice remains available.
+	other, source, err := rest.choose("", false)
+	if err != nil || covers(c.all[cmp.Or(source, other)], c.all[cmp.Or(from, next)]) != fact.True {
+		return "", "", nil
+	}
+	return other, source, rest.notes
 }

@@ -45,8 +45,8 @@ type Plan struct {
 	New string
 	// Term is the new primary term.
 	Term uint64
-	// CatchUp is the alias of a non-promotable replica that is ahead of New. New replicates from it
-	// before the promotion. It is empty if New has all transactions.
+	// CatchUp is the alias of a replica that is ahead of New but is not to be promoted. New
+	// replicates from it before the promotion. It is empty if New has all transactions.
 	CatchUp string
 	// PromotionPosition is the position that New has after it has caught up, to be stored in the
 	// shard record. Only an emergency plan knows it in advance.
@@ -84,7 +84,7 @@ func (s Shard) records() map[string]*topov1.Tablet {
 func (s Shard) plan(next string, notes []string) Plan {
 	p := Plan{
 		Old: s.Record.GetPrimary(), New: next, Term: s.Record.GetTerm() + 1,
-		SemiSync: durability.SemiSync(s.Keyspace, s.records(), next), Notes: notes,
+		SemiSync: durability.SemiSync(s.Keyspace, s.records(), next), Notes: append(notes, s.outsideNotes(next)...),
 	}
 	for _, alias := range s.aliases() {
 		if alias != next {

@@ -12,6 +12,7 @@ import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/orch/analysis"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
@@ -95,7 +96,12 @@ func (j *job) choosePlanned(ctx context.Context, w *run.Work) error {
 	if err := waitForPendingCommits(ctx, shard); err != nil {
 		return err
 	}
-	plan, err := recovery.PlanSwitchover(shard.Shard, j.spec.GetNewPrimary(), j.spec.GetForce())
+	var plan recovery.Plan
+	if j.spec.GetCause() == string(analysis.PrimaryMisplaced) {
+		plan, err = recovery.PlanReturn(shard.Shard)
+	} else {
+		plan, err = recovery.PlanSwitchover(shard.Shard, j.spec.GetNewPrimary(), j.spec.GetForce())
+	}
 	if err != nil {
 		return run.Permanent(err)
 	}

@@ -111,6 +111,8 @@ type ClusterSpec struct {
 	// +kubebuilder:default=2
 	Controls int32   `json:"controls,omitempty"`
 	Backups  Backups `json:"backups,omitempty,omitzero"`
+	// PrimaryCells names the cells in which the primaries belong. The default is all.
+	PrimaryCells []string `json:"primaryCells,omitempty"`
 	// SpreadPrimaries balances each keyspace's primaries over the cells.
 	SpreadPrimaries bool `json:"spreadPrimaries,omitempty"`
 	// Cutover says when a reshard switches traffic.

@@ -61,6 +61,11 @@ func (in *ClusterSpec) DeepCopyInto(out *ClusterSpec) {
 		copy(*out, *in)
 	}
 	out.Backups = in.Backups
+	if in.PrimaryCells != nil {
+		in, out := &in.PrimaryCells, &out.PrimaryCells
+		*out = make([]string, len(*in))
+		copy(*out, *in)
+	}
 	in.Storage.DeepCopyInto(&out.Storage)
 	if in.ImagePullSecrets != nil {
 		in, out := &in.ImagePullSecrets, &out.ImagePullSecrets

@@ -818,6 +818,12 @@ spec:
                         type: array
                     type: object
                 type: object
+              primaryCells:
+                description: PrimaryCells names the cells in which the primaries belong.
+                  The default is all.
+                items:
+                  type: string
+                type: array
               replaceAfter:
                 description: ReplaceAfter is how long a tablet may be dead before
                   it is replaced.

@@ -128,7 +128,7 @@ func (c Cluster) ClusterFile() *spec.Spec {
 	in := c.Spec
 	out := &spec.Spec{
 		Flavor: in.Flavor, ServerVersion: in.ServerVersion, ServerOptions: in.ServerOptions,
-		SpreadPrimaries: in.SpreadPrimaries, ParallelRestarts: int(in.ParallelRestarts),
+		PrimaryCells: in.PrimaryCells, SpreadPrimaries: in.SpreadPrimaries, ParallelRestarts: int(in.ParallelRestarts),
 		Cutover: in.Cutover, CutoverWindow: spec.Window(in.CutoverWindow),
 		RetireAfter: spec.Duration(in.RetireAfter), ReplaceAfter: spec.Duration(in.ReplaceAfter),
 		RevertWithin: spec.Duration(in.RevertWithin),

@@ -20,6 +20,7 @@ func example(t *testing.T) Cluster {
 	err := yaml.UnmarshalStrict([]byte(`{
   image: "pelorus:1", flavor: mysql, serverVersion: "8.4", serverOptions: [long_query_time = 1], gateways: 4,
   cells: [{name: a, zone: east}, {name: b, zone: west}, {name: c}], spreadPrimaries: true, parallelRestarts: 2,
+  primaryCells: [a, b],
   cutover: window, cutoverWindow: "01:00-02:00", retireAfter: 2d, revertWithin: 2h, replaceAfter: 1h,
   backups: {volumeClaim: nfs, schedule: "0 3 * * *", keep: 2, keepFor: 3d, verify: true},
   keyspaces: [{name: k, shards: 2, layout: even, replicas: 1, rdonly: 1, durability: none, trashPeriod: 2h,

@@ -392,6 +392,54 @@ func TestPrimariesAreSpread(t *testing.T) {
 	w.require(len(cells) == 3, "the primaries are in %v", cells)
 }
 
+// primariesByCell counts the primaries in each cell.
+func (w *world) primariesByCell() map[string]int {
+	counts := map[string]int{}
+	for _, s := range w.shards() {
+		counts[s.Tablets[s.Record.GetPrimary()].Record.GetCell()]++
+	}
+	return counts
+}
+
+func TestPrimariesStayInPrimaryCells(t *testing.T) {
+	lines := []string{"cells: [a, b, c, d]", "primary_cells: [c, d]"}
+	w := start(t, 0, file("shards: 1, replicas: 1", lines...))
+	w.require(w.primariesByCell()["c"] == 1, "the first primary is in %v", w.primariesByCell())
+	w.apply(file("shards: 4, replicas: 3", append(lines, "spread_primaries: true")...))
+	w.settle()
+	got := w.primariesByCell()
+	w.require(got["c"] == 2 && got["d"] == 2, "after a reshard, the primaries are in %v", got)
+	w.apply(file("shards: 4, replicas: 3", append(lines, "server_options: [wait_timeout = 1]")...))
+	w.settle()
+	got = w.primariesByCell()
+	w.require(got["c"]+got["d"] == 4, "after a rollout, the primaries are in %v", got)
+}
+
+func TestNewPrimaryCellGetsAReplica(t *testing.T) {
+	for _, keyspace := range []string{"shards: 1, replicas: 0", "shards: 1, replicas: 1"} {
+		w := start(t, 0, file(keyspace, "cells: [a, b, c]"))
+		w.apply(file(keyspace, "cells: [a, b, c]", "primary_cells: [c]"))
+		w.settle()
+		record, tablets := w.truth.Keyspace("shop").Record, sorted(w.shard("-").Tablets)
+		w.require(slices.Equal(record.GetPrimaryCells(), []string{"c"}), "the record is %v", record)
+		w.require(strings.HasPrefix(tablets[len(tablets)-1], "c-"), "the tablets are %v", tablets)
+		w.apply(file(keyspace, "cells: [a, b, c]"))
+		w.settle()
+		w.require(len(w.truth.Keyspace("shop").Record.GetPrimaryCells()) == 0, "the primary cells have stayed")
+	}
+}
+
+func TestDrainedHostGetsNoPrimaryBack(t *testing.T) {
+	w := start(t, 3, file("shards: 1", "cells: [zone1, zone2, zone3]", "primary_cells: [zone2]"))
+	first := w.shard("-").Record.GetPrimary()
+	vacating := func() []string { return w.truth.Keyspace("shop").Record.GetVacatingTablets() }
+	w.setMode("db2", specv1.ProviderMode_PROVIDER_MODE_DRAINED)
+	w.settle()
+	w.require(w.primariesByCell()["zone2"] == 0 && slices.Equal(vacating(), []string{first}), "vacating %v", vacating())
+	w.setMode("db2", specv1.ProviderMode_PROVIDER_MODE_ACTIVE)
+	w.until("the tablet may take over again", func() bool { return len(vacating()) == 0 })
+}
+
 func TestManualChangesAreDrift(t *testing.T) {
 	document := file("shards: 1, durability: semi_sync")
 	w := start(t, 0, document)

@@ -87,6 +87,9 @@ func runSeed(t *testing.T, seed uint64) {
 		edit(func(s *spec.Spec, _ *spec.Keyspace) {
 			s.Cells = []string{"zone1", "zone2", "zone3"}[pick(w, 0, 1):]
 			s.SpreadPrimaries = true
+			if seed%2 == 0 {
+				s.PrimaryCells = []string{"zone3"}
+			}
 		}),
 		func() { _ = w.tryApply(&controlv1.ApplySpecRequest{Document: &previous}) },
 		w.crashControl,
