@@ -106,6 +106,8 @@ func (a *app) userGrant(verb, short string) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: verb + " NAME PRIVILEGES OBJECT", Short: short, Args: exactArgs("NAME", "PRIVILEGES", "OBJECT"),
 		Example: "  pelorus user " + verb + " app select,insert commerce.orders\n" +
+			"  pelorus user " + verb + " app 'select (id, name)' commerce.customer\n" +
+			"  pelorus user " + verb + " app execute 'procedure commerce.ship'\n" +
 			"  pelorus user " + verb + " owner 'all,grant option' 'commerce.*'",
 	}
 	host := hostFlag(cmd)

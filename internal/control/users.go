@@ -198,7 +198,8 @@ func setGrants(a *users.Account, m *controlv1.SetUserRequest) error {
 	return nil
 }
 
-func userInfo(a *users.Account) *controlv1.UserInfo {
+func userInfo(stored *users.Account) *controlv1.UserInfo {
+	a := stored.Activated()
 	keyspaces, all := a.Grants.Databases()
 	if !all && len(keyspaces) == 0 {
 		keyspaces = []string{"-"}
@@ -206,7 +207,7 @@ func userInfo(a *users.Account) *controlv1.UserInfo {
 	return &controlv1.UserInfo{
 		Name: &a.Name.User, Host: &a.Name.Host, HasPassword: new(a.Password != nil), AuthPlugin: new(a.Plugin()),
 		HasOldPassword: new(a.Password.GetOld() != nil),
-		Keyspaces:      keyspaces, ReadOnly: new(a.Grants.ReadOnly()), Grants: a.Grants.Statements(a.Name),
+		Keyspaces:      keyspaces, ReadOnly: new(a.Grants.ReadOnly()), Grants: a.GrantStatements(nil, false),
 		Require: new(cmp.Or(a.Require, "NONE")), Locked: &a.Locked, MaxConnections: &a.MaxConnections,
 		ReadSplitting: a.ReadSplitting, MaxReplicaLagSeconds: a.MaxReplicaLagSeconds,
 		ReadAtomicity: a.ReadAtomicity,
@@ -282,10 +283,18 @@ func (s userService) ChangeGrants(
 	name := accountName(req.Msg.GetName(), req.Msg.Host)
 	st := &grant.Statement{Verb: grant.VerbGrant, Targets: []grant.Target{{Name: name}}}
 	var granted []string
-	switch database, table, _ := strings.Cut(m.GetObject(), "."); {
+	kind, object := "", m.GetObject()
+	if first, rest, _ := strings.Cut(object, " "); strings.EqualFold(first, grant.Procedure) ||
+		strings.EqualFold(first, grant.Function) {
+		kind, object = strings.ToUpper(first), rest
+	}
+	switch database, table, _ := strings.Cut(object, "."); {
 	case m.GetObject() == "*.*":
-	case database == "" || table == "":
-		return nil, errcode.New(errcode.BadAccountValue, "the object must be *.*, DATABASE.* or DATABASE.TABLE")
+	case database == "" || table == "", kind != "" && table == "*":
+		return nil, errcode.New(errcode.BadAccountValue,
+			"the object must be *.*, DATABASE.*, DATABASE.TABLE, or procedure or function and DATABASE.NAME")
+	case kind != "":
+		st.Object = grant.OnRoutine(kind, database, table)
 	case table == "*":
 		st.Object = grant.OnDatabase(database)
 	default:
@@ -299,8 +308,7 @@ func (s userService) ChangeGrants(
 		st.Lenient = isRetry(ctx) // an earlier attempt may have removed the grant
 		granted = nil
 	}
-	var err error
-	if st.Privileges, err = grant.Resolve(m.GetPrivileges(), st.Object); err != nil {
+	if err := st.SetPrivileges(strings.Join(m.GetPrivileges(), ",")); err != nil {
 		return nil, err
 	}
 	edit, warnings, err := s.update(ctx, st.Users(), granted, func(e *users.Edit) error { return e.Apply(st) })

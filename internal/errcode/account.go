@@ -30,6 +30,11 @@ const (
 	NothingToRetain     Code = 1473 // account
 	RetainOtherPlugin   Code = 1474 // account
 	RetainBesideEmpty   Code = 1475 // account
+	ColumnDenied        Code = 1486 // privilege, account, column, table
+	RoutineDenied       Code = 1487 // privilege, account, routine
+	NoSuchRoutineGrant  Code = 1488 // account, routine
+	UnknownRole         Code = 1489 // role
+	RoleNotGranted      Code = 1490 // role, account
 )
 
 func accountErrors() []Info {
@@ -161,5 +166,29 @@ func accountErrors() []Info {
 			Args:  []string{"account"},
 			Cause: "An account without a password has no old password either.",
 			Hint:  "Give a new password, or do not retain the current one."},
+		{Code: ColumnDenied, Errno: errno.ColumnAccessDenied, RPC: PermissionDenied,
+			Text:  "%s command denied to user %s for column '%s' in table '%s'",
+			Args:  []string{"privilege", "account", "column", "table"},
+			Cause: "The account has the privilege only on other columns of the table.",
+			Hint:  "Name only the columns that SHOW GRANTS lists, or ask an administrator for the privilege."},
+		{Code: RoutineDenied, Errno: errno.RoutineAccessDenied, RPC: PermissionDenied,
+			Text:  "%s command denied to user %s for routine '%s'",
+			Args:  []string{"privilege", "account", "routine"},
+			Cause: "The account lacks a privilege on the procedure or function.",
+			Hint:  "Compare SHOW GRANTS with the statement, and ask an administrator for the privilege."},
+		{Code: NoSuchRoutineGrant, Errno: errno.NoSuchRoutineGrant, RPC: NotFound,
+			Text:  "there is no such grant defined for user %s on routine '%s'",
+			Args:  []string{"account", "routine"},
+			Cause: "The account has no privileges that were granted on this procedure or function.",
+			Hint:  "Revoke a privilege at the level at which SHOW GRANTS lists it."},
+		{Code: UnknownRole, Errno: errno.UnknownRole, RPC: NotFound,
+			Text: "%s is not a role", Args: []string{"role"},
+			Cause: "No role has this name. A user cannot serve as a role. On MariaDB, the error number is 1959.",
+			Hint:  "Check the name, or run CREATE ROLE first."},
+		{Code: RoleNotGranted, Errno: errno.RoleNotGranted, RPC: FailedPrecondition,
+			Text: "role %s is not granted to %s", Args: []string{"role", "account"},
+			Cause: "The account does not have the role, or has it only through another role. " +
+				"On MariaDB, the error number is 1959.",
+			Hint: "Name a role that SHOW GRANTS lists for the account, or grant it first."},
 	}
 }

@@ -86,8 +86,8 @@ func statementErrors() []Info {
 			Hint:  "Select a database without a shard, and repeat the statement."},
 		{Code: AccountManaged, Errno: errno.NotSupportedYet, RPC: InvalidArgument,
 			Text: "%s is not supported for gateway accounts", Args: []string{"feature"},
-			Cause: "Gateway accounts are separate from server accounts. They have no roles, column or routine " +
-				"privileges, password policies or privileges that administer a server.",
+			Cause: "Gateway accounts are separate from server accounts. They have no password policies " +
+				"or privileges that administer a server.",
 			Hint: "See the users guide for the supported statements and privileges."},
 		{Code: PartialDDL, Errno: errno.Unknown, RPC: Aborted,
 			Text: "the schema change succeeded on shards %s, but failed on %s; %s",

@@ -515,7 +515,7 @@ func (b *fixture) adminStatementsRejected(t *testing.T) {
 	for _, ks := range []string{"main", "shop", "shop:-80"} {
 		c := b.dial(t, ks)
 		for _, q := range []string{
-			"CREATE ROLE r", "SET ROLE r", "GRANT SUPER ON *.* TO root", "GRANT SELECT (v) ON main.t TO root",
+			"GRANT SUPER ON *.* TO root", "GRANT PROXY ON root TO root",
 		} {
 			expectRejected(t, c, q, 1235, "gateway accounts")
 		}

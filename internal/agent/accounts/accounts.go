@@ -108,12 +108,13 @@ type Manager struct {
 
 // record is the result of an account's last examination.
 type record struct {
-	passwords []string // a user's password also stands for its grants
-	found     authentication
-	since, at time.Time // first and last examination with these passwords
-	audit     bool      // due for another comparison
-	objects   int       // on which the account has grants
-	err       error
+	passwords     []string // a user's password also stands for its grants
+	found         authentication
+	since, at     time.Time // first and last examination with these passwords
+	audit         bool      // due for another comparison
+	objects       int       // on which the account has grants
+	awaitsObjects bool      // see account
+	err           error
 }
 
 // New returns a Manager.
@@ -294,7 +295,7 @@ func (m *Manager) scheduleAudit() {
 		if isRoutine && isPaused {
 			continue
 		}
-		if selected < auditSize || !strings.HasPrefix(a.User, flavor.UserAccountPrefix) {
+		if selected < auditSize || r.awaitsObjects || !strings.HasPrefix(a.User, flavor.UserAccountPrefix) {
 			r.audit = true
 			selected++
 		}
@@ -355,6 +356,7 @@ func (m *Manager) reconcile(
 func (m *Manager) remember(a *account, found authentication, err error) {
 	r := &record{
 		passwords: a.passwords, found: found, since: time.Now(), at: time.Now(), objects: len(a.grants), err: err,
+		awaitsObjects: a.awaitsObjects,
 	}
 	if old := m.records[a.Account]; old != nil && slices.Equal(old.passwords, a.passwords) {
 		r.since = old.since

@@ -9,6 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
@@ -96,7 +97,13 @@ func (m *Manager) changeDatabase(
 ) (statements int, _ error) {
 	var changes []*change
 	for _, a := range list {
-		wanted := a.grantsIn(d)
+		// The account's own repair handles columns and routines, which a new database does not have.
+		wanted := a.grantsIn(d).without(func(grant.Object, string, string) bool {
+			if r := m.records[a.Account]; r != nil {
+				r.audit = true
+			}
+			return true
+		})
 		isStream := a.internal && a.Role == flavor.RoleStream
 		keepsGrants := !isAdded && m.desired.NonServing && isStream
 		if len(wanted) == 0 || keepsGrants {

@@ -93,6 +93,8 @@ type account struct {
 	gateway bool
 	// retired accounts belong to users that were dropped.
 	retired bool
+	// awaitsObjects is set if grants omits columns or routines that the server lacks.
+	awaitsObjects bool
 	// initial holds grants that are given once, when the account is created.
 	initial []string
 	// keyspace and userGrants are set for a user's account. userGrants come from the record.
@@ -108,7 +110,7 @@ func (a *account) grantsIn(databases ...*topo.Database) grants {
 	}
 	for _, d := range databases {
 		for o, p := range a.in(d) {
-			g.on(d.DBName, o.Table, p)
+			g.onObject(d.DBName, o, p)
 		}
 	}
 	return g
@@ -255,14 +257,18 @@ func onServer(fl *flavor.Flavor, wanted grant.Set) grant.Set {
 
 // userAccounts returns the accounts that follow from a user's record.
 func userAccounts(fl *flavor.Flavor, app credentials.Login, d *Desired, rec *topov1.User) (list []*account) {
+	var holders []*users.Account
 	for _, user := range users.Accounts(rec) {
+		holders = append(holders, user.OnServers()...)
+	}
+	for _, user := range holders {
 		for keyspace, db := range d.Databases {
-			want := d.accountOf(user, keyspace)
+			want := d.accountOf(*user, keyspace)
 			a := newAccount(fl, app.Derive(want.Name, want.Version()))
 			a.passwords, a.gateway = a.passwords[:1], true
 			a.keyspace, a.userGrants = keyspace, user.Grants
 			for o, p := range onServer(fl, want.Grants) {
-				a.grants.on(db, o.Table, p)
+				a.grants.onObject(db, o, p)
 			}
 			a.in = func(other *topo.Database) grant.Set {
 				if other.Keyspace != keyspace {
@@ -308,5 +314,5 @@ func (d *Desired) Login(app credentials.Login, keyspace string, name grant.Name)
 }
 
 func (d *Desired) accountOf(user users.Account, keyspace string) privilege.Account {
-	return privilege.ForUser(user.Name, user.Grants, user.GrantsID, keyspace, d.Links)
+	return privilege.ForUser(user.ServerName(), user.Grants, user.GrantsID, keyspace, d.Links)
 }

@@ -41,6 +41,9 @@ func (p program) sql() string {
 	return p.kind + " " + value.Ident(p.dbName) + "." + value.Ident(p.name)
 }
 
+// object returns the name of a routine as SHOW GRANTS prints it.
+func (p program) object() string { return grant.OnRoutine(p.kind, p.dbName, p.name).String() }
+
 // restriction is what keeps one account from running the dynamic SQL of one database.
 type restriction struct {
 	// blocked has the programs that the account must not run.
@@ -78,8 +81,21 @@ func (rs restrictions) apply(g grants) {
 				g.add("EXECUTE", routine)
 			}
 		}
-		g[whole] = slices.DeleteFunc(slices.Clone(g[whole]), r.withholds)
+		for _, object := range r.objects(dbName) {
+			g[object] = slices.DeleteFunc(slices.Clone(g[object]), r.withholds)
+		}
 	}
+}
+
+// objects returns those on which the account loses the withheld privileges.
+func (r restriction) objects(dbName string) []string {
+	list := []string{wholeDatabase(dbName)}
+	for _, p := range r.blocked {
+		if p.kind != stored.Event {
+			list = append(list, p.object())
+		}
+	}
+	return list
 }
 
 func (r restriction) withholds(name string) bool { return r.withheld()&grant.Named(name) != 0 }
@@ -87,8 +103,10 @@ func (r restriction) withholds(name string) bool { return r.withheld()&grant.Nam
 // areNew reports whether an account with the grants has can still run blocked code.
 func (rs restrictions) areNew(has grants) bool {
 	for dbName, r := range rs {
-		if slices.ContainsFunc(has[wholeDatabase(dbName)], r.withholds) {
-			return true
+		for _, object := range r.objects(dbName) {
+			if slices.ContainsFunc(has[object], r.withholds) {
+				return true
+			}
 		}
 	}
 	return false
@@ -134,7 +152,8 @@ func (m *Manager) exposedAccounts() (list []exposure) {
 // threatOf describes what the account could damage if p, a program of the database own, had dynamic
 // SQL. It returns "" if p cannot run under the account.
 func (e exposure) threatOf(p program, own *vschema.Database) string {
-	isCallable := p.definer == "" && e.userGrants.On(own.Name, "").Has(grant.Execute)
+	routine := grant.OnRoutine(p.kind, own.Name, p.name)
+	isCallable := p.definer == "" && e.userGrants.OnObject(routine).Has(grant.Execute)
 	runsAsAccount := isCallable || p.definer == e.User+"@"+e.Host
 	if !runsAsAccount {
 		return ""
@@ -285,8 +304,7 @@ func addAllowedRoutines(ctx context.Context, c *dba.Conn, found map[string]restr
 			for _, p := range routines[dbName] {
 				isSame := func(blocked program) bool { return blocked.kind == p.kind && blocked.name == p.name }
 				if !slices.ContainsFunc(r.blocked, isSame) {
-					p.name = strings.ToLower(p.name) // as servers print it in SHOW GRANTS
-					r.allowed = append(r.allowed, p.sql())
+					r.allowed = append(r.allowed, p.object())
 				}
 			}
 			ofAccount[dbName] = r

@@ -12,7 +12,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 )
 
-// grants maps objects, as SHOW GRANTS prints them, to the names of privileges.
+// grants maps objects, as SHOW GRANTS prints them, to the names of privileges. A privilege on a
+// column is under its table, with a name such as "SELECT (`a`)".
 type grants map[string][]string
 
 func (g grants) add(privilege, object string) {
@@ -24,8 +25,7 @@ func (g grants) add(privilege, object string) {
 // on adds privileges on a table, or on the database if table is empty. It skips a name that no
 // table can have, because the server would reject the grant.
 func (g grants) on(database, table string, p grant.Privilege) {
-	if utf8.RuneCountInString(table) > 64 || strings.HasSuffix(table, " ") ||
-		strings.ContainsFunc(table, func(r rune) bool { return r < ' ' || r >= utf8.RuneError }) {
+	if !isValidName(table) {
 		return
 	}
 	object := value.Ident(database) + "." + value.Ident(table)
@@ -37,6 +37,32 @@ func (g grants) on(database, table string, p grant.Privilege) {
 	}
 }
 
+func isValidName(name string) bool {
+	return utf8.RuneCountInString(name) <= 64 && !strings.HasSuffix(name, " ") &&
+		!strings.ContainsFunc(name, func(r rune) bool { return r < ' ' || r >= utf8.RuneError })
+}
+
+// onObject is like on for any object, whose own database it ignores.
+func (g grants) onObject(database string, o grant.Object, p grant.Privilege) {
+	if !o.IsNarrow() {
+		g.on(database, o.Table, p)
+		return
+	}
+	if !isValidName(o.Table) || !isValidName(o.Column) || strings.Contains(o.Column, "`") {
+		return
+	}
+	o.Database = database
+	for _, name := range p.Names() {
+		g.add(o.List(grant.Named(name)), o.String())
+	}
+}
+
+// splitColumn splits the name of a privilege in grants. column is empty unless it is on a column.
+func splitColumn(name string) (privilege, column string) {
+	privilege, column, _ = strings.Cut(name, " (`")
+	return privilege, strings.TrimSuffix(column, "`)")
+}
+
 func wholeDatabase(name string) string { return "`" + flavor.GrantPattern(name) + "`.*" }
 
 func (g grants) execute(procedure string) { g.add("EXECUTE", procedureObject(procedure)) }
@@ -45,13 +71,35 @@ func procedureObject(name string) string {
 	return "PROCEDURE `" + strings.Replace(name, ".", "`.`", 1) + "`"
 }
 
+// columnList matches the columns of a privilege. Older servers do not quote them.
+const columnList = "\\((?:`[^`]*`|[^`)])*\\)"
+
+var (
+	privilegePattern = regexp.MustCompile("([A-Z_][A-Z_ ]*)(" + columnList + ")?")
+	columnPattern    = regexp.MustCompile("`[^`]*`|[^`(), ]+")
+)
+
+// splitPrivileges returns the names in the privilege list of a GRANT statement.
+func splitPrivileges(list string) (names []string) {
+	for _, m := range privilegePattern.FindAllStringSubmatch(list, -1) {
+		name := strings.TrimSpace(m[1])
+		if m[2] == "" {
+			names = append(names, name)
+		}
+		for _, column := range columnPattern.FindAllString(m[2], -1) {
+			names = append(names, name+" (`"+grant.Fold(strings.Trim(column, "`"))+"`)")
+		}
+	}
+	return names
+}
+
 var grantPattern = regexp.MustCompile(
-	"(?s)^GRANT ([A-Z_, ]+?) ON ((?:[A-Z ]+ )?(?:[*.]|`(?:[^`]|``)*`)+) TO .*?( WITH GRANT OPTION)?$")
+	"(?s)^GRANT ((?:[A-Z_, ]|" + columnList + ")+?) ON ((?:[A-Z ]+ )?(?:[*.]|`(?:[^`]|``)*`)+) TO .*?( WITH GRANT OPTION)?$")
 
 // allPrivileges stays in parsed grants if it covers more than Pelorus ever grants.
 const allPrivileges = "ALL PRIVILEGES"
 
-// parseGrants reads GRANT statements. It ignores those for roles, proxies and columns.
+// parseGrants reads GRANT statements. It ignores those for roles and proxies.
 func parseGrants(statements []string) grants {
 	g := grants{}
 	for _, s := range statements {
@@ -59,7 +107,7 @@ func parseGrants(statements []string) grants {
 		if m == nil {
 			continue
 		}
-		names := strings.Split(m[1], ",")
+		names := splitPrivileges(m[1])
 		switch {
 		case m[1] == "USAGE":
 			names = nil
@@ -76,14 +124,24 @@ func parseGrants(statements []string) grants {
 	return g
 }
 
-// beyond returns "PRIVILEGES ON OBJECT" for each object on which g has more than other.
+// beyond returns "PRIVILEGES ON OBJECT" for each object on which g has more than other. Each column
+// has its own entry, because a server refuses the whole statement if it lacks one.
 func (g grants) beyond(other grants) (out []string) {
 	for _, object := range slices.Sorted(maps.Keys(g)) {
 		names := slices.DeleteFunc(slices.Clone(g[object]), func(name string) bool {
 			return slices.Contains(other[object], name) || slices.Contains(other[object], allPrivileges)
 		})
-		if len(names) > 0 {
-			out = append(out, strings.Join(names, ", ")+" ON "+object)
+		var whole []string
+		for _, name := range names {
+			if _, column := splitColumn(name); column != "" {
+				out = append(out, name+" ON "+object)
+			} else {
+				whole = append(whole, name)
+			}
+		}
+		// This follows the columns, because a REVOKE on a table also removes their privileges.
+		if len(whole) > 0 {
+			out = append(out, strings.Join(whole, ", ")+" ON "+object)
 		}
 	}
 	return out

@@ -18,12 +18,15 @@ import (
 // FuzzGrants checks that the statements for any table name read back as the same grants.
 func FuzzGrants(f *testing.F) {
 	f.Add("t")
+	f.Add("a), INSERT ON *.* (B")
 	f.Add("a` TO `b`@`%` WITH GRANT OPTION")
 	f.Fuzz(func(t *testing.T, table string) {
 		parseGrants([]string{table})
 		a := &account{Account: flavor.Account{User: "u", Host: "%"}, grants: grants{}}
 		a.grants.on("my_db", table, grant.Select|grant.ShowView)
 		a.grants.execute(redo.CommitProcedure)
+		a.grants.onObject("my_db", grant.Object{Table: "t"}.WithColumn(table), grant.Select|grant.Update)
+		a.grants.onObject("my_db", grant.OnRoutine(grant.Function, "", "f"+table), grant.RoutineLevel)
 		have := parseGrants(append(a.grantChanges(nil), "GRANT FILE ON *.* TO `u`@`%`"))
 		if got := a.grantChanges(have); !slices.Equal(got, []string{"REVOKE FILE ON *.* FROM 'u'@'%'"}) {
 			t.Errorf("got %q", got)
@@ -39,6 +42,7 @@ func TestForgedUser(t *testing.T) {
 	for _, keyspace := range []string{"", "shop", "mysql", flavor.Sidecar, "%"} {
 		for _, table := range []string{"", "*", "t` TO x; --"} {
 			forged.Grants = append(forged.Grants,
+				&topov1.Grant{Keyspace: &keyspace, Table: &table, Routine: new("*.* TO x; --"), Privileges: privileges},
 				&topov1.Grant{Keyspace: &keyspace, Table: &table, Privileges: privileges})
 		}
 	}

@@ -64,7 +64,7 @@ func (p Proxy) grants(user grants) grants {
 	g := grants{}
 	for object, names := range user {
 		database, _, isInDatabase := strings.Cut(object, "`.")
-		// An account has grants on single routines if others in their database are blocked.
+		// An account has grants on single routines from its user, or if others are blocked.
 		isRoutine := isInDatabase && !strings.HasPrefix(object, "`")
 		if isRoutine && !strings.HasSuffix(database, " `"+flavor.Sidecar) && slices.Contains(names, "EXECUTE") {
 			g.add("EXECUTE", object)
@@ -75,10 +75,11 @@ func (p Proxy) grants(user grants) grants {
 		}
 		writes := false
 		for _, name := range names {
-			if grant.Named(name)&(privilege.DML|grant.Execute|grant.CreateTemporaryTables) != 0 {
+			bare, _ := splitColumn(name)
+			if grant.Named(bare)&(privilege.DML|grant.Execute|grant.CreateTemporaryTables) != 0 {
 				g.add(name, object)
 			}
-			writes = writes || slices.Contains([]string{"INSERT", "UPDATE", "DELETE"}, name)
+			writes = writes || slices.Contains([]string{"INSERT", "UPDATE", "DELETE"}, bare)
 		}
 		if !writes {
 			continue

@@ -133,6 +133,9 @@ func (m *Manager) examine(ctx context.Context, c *dba.Conn, a *account, found au
 	restricted.apply(complete.grants)
 	a = &complete
 	if found == (authentication{}) {
+		if err := m.omitMissing(ctx, c, a, nil); err != nil {
+			return nil, err
+		}
 		procedure, err := m.procedureChanges(ctx, c, a, nil)
 		return &change{account: a, create: true, setPassword: true,
 			statements: slices.Concat(a.initial, procedure, a.grantChanges(nil))}, err
@@ -146,6 +149,9 @@ func (m *Manager) examine(ctx context.Context, c *dba.Conn, a *account, found au
 		rows[i] = res.Text(i, 0)
 	}
 	has := parseGrants(rows)
+	if err := m.omitMissing(ctx, c, a, has); err != nil {
+		return nil, err
+	}
 	procedure, err := m.procedureChanges(ctx, c, a, has)
 	if err != nil {
 		return nil, err
@@ -261,7 +267,14 @@ func (m *Manager) apply(ctx context.Context, c *dba.Conn, ch *change, locked boo
 func (a *account) run(ctx context.Context, c *dba.Conn, statements []string) error {
 	for _, s := range statements {
 		err := c.Exec(ctx, s)
-		if parts := grantPattern.FindStringSubmatch(s); errno.Is(err, errno.NoSuchTable) && parts != nil {
+		parts := grantPattern.FindStringSubmatch(s)
+		if errno.Is(err, errno.NoSuchTable, errno.BadField, errno.NoSuchRoutine) && parts != nil {
+			// The column or routine has just been dropped. An audit grants it if it returns.
+			if _, isNarrow := narrowObject(parts[2], parts[1]); isNarrow {
+				continue
+			}
+		}
+		if errno.Is(err, errno.NoSuchTable) && parts != nil {
 			// A grant on a table that does not exist yet must include CREATE.
 			err = c.Exec(ctx, strings.Replace(s, "GRANT ", "GRANT CREATE, ", 1))
 			if err == nil && !slices.Contains(a.grants[parts[2]], "CREATE") {

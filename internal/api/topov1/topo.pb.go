@@ -2826,6 +2826,13 @@ type Account struct {
 	// read_atomicity is "off", "statement" or "transaction". If it is absent or empty, the database's
 	// setting applies.
 	ReadAtomicity *string `protobuf:"bytes,13,opt,name=read_atomicity,json=readAtomicity" json:"read_atomicity,omitempty"`
+	// is_role is set for an account that CREATE ROLE has made. It is locked and has no password.
+	IsRole *bool `protobuf:"varint,14,opt,name=is_role,json=isRole" json:"is_role,omitempty"`
+	// members has the names of the users and roles to which this role is granted directly.
+	Members []string      `protobuf:"bytes,15,rep,name=members" json:"members,omitempty"`
+	Roles   []*Membership `protobuf:"bytes,16,rep,name=roles" json:"roles,omitempty"`
+	// role_sets has the combinations of roles that the account's sessions have chosen with SET ROLE.
+	RoleSets      []*RoleSet `protobuf:"bytes,17,rep,name=role_sets,json=roleSets" json:"role_sets,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2937,6 +2944,169 @@ func (x *Account) GetReadAtomicity() string {
 	return ""
 }
 
+func (x *Account) GetIsRole() bool {
+	if x != nil && x.IsRole != nil {
+		return *x.IsRole
+	}
+	return false
+}
+
+func (x *Account) GetMembers() []string {
+	if x != nil {
+		return x.Members
+	}
+	return nil
+}
+
+func (x *Account) GetRoles() []*Membership {
+	if x != nil {
+		return x.Roles
+	}
+	return nil
+}
+
+func (x *Account) GetRoleSets() []*RoleSet {
+	if x != nil {
+		return x.RoleSets
+	}
+	return nil
+}
+
+// Membership is a role that is granted to an account.
+type Membership struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
+	Host  *string                `protobuf:"bytes,2,opt,name=host" json:"host,omitempty"`
+	// id is Account.id of the role.
+	Id *uint64 `protobuf:"fixed64,3,opt,name=id" json:"id,omitempty"`
+	// admin is ADMIN OPTION.
+	Admin     *bool `protobuf:"varint,4,opt,name=admin" json:"admin,omitempty"`
+	IsDefault *bool `protobuf:"varint,5,opt,name=is_default,json=isDefault" json:"is_default,omitempty"`
+	// grants is a copy of those of the role and of the roles that it has. The transaction that changes
+	// them also changes the copy.
+	Grants        []*Grant `protobuf:"bytes,6,rep,name=grants" json:"grants,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Membership) Reset() {
+	*x = Membership{}
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Membership) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Membership) ProtoMessage() {}
+
+func (x *Membership) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Membership.ProtoReflect.Descriptor instead.
+func (*Membership) Descriptor() ([]byte, []int) {
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *Membership) GetName() string {
+	if x != nil && x.Name != nil {
+		return *x.Name
+	}
+	return ""
+}
+
+func (x *Membership) GetHost() string {
+	if x != nil && x.Host != nil {
+		return *x.Host
+	}
+	return ""
+}
+
+func (x *Membership) GetId() uint64 {
+	if x != nil && x.Id != nil {
+		return *x.Id
+	}
+	return 0
+}
+
+func (x *Membership) GetAdmin() bool {
+	if x != nil && x.Admin != nil {
+		return *x.Admin
+	}
+	return false
+}
+
+func (x *Membership) GetIsDefault() bool {
+	if x != nil && x.IsDefault != nil {
+		return *x.IsDefault
+	}
+	return false
+}
+
+func (x *Membership) GetGrants() []*Grant {
+	if x != nil {
+		return x.Grants
+	}
+	return nil
+}
+
+// RoleSet is a combination of active roles.
+type RoleSet struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// ids has Account.id of each role, in ascending order.
+	Ids           []uint64 `protobuf:"fixed64,1,rep,packed,name=ids" json:"ids,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RoleSet) Reset() {
+	*x = RoleSet{}
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RoleSet) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RoleSet) ProtoMessage() {}
+
+func (x *RoleSet) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RoleSet.ProtoReflect.Descriptor instead.
+func (*RoleSet) Descriptor() ([]byte, []int) {
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *RoleSet) GetIds() []uint64 {
+	if x != nil {
+		return x.Ids
+	}
+	return nil
+}
+
 // Password holds only the data needed to verify a password: either salted_hash or some of the
 // unsalted hashes.
 type Password struct {
@@ -2958,7 +3128,7 @@ type Password struct {
 
 func (x *Password) Reset() {
 	*x = Password{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[29]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2970,7 +3140,7 @@ func (x *Password) String() string {
 func (*Password) ProtoMessage() {}
 
 func (x *Password) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[29]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2983,7 +3153,7 @@ func (x *Password) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Password.ProtoReflect.Descriptor instead.
 func (*Password) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{29}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Password) GetSaltedHash() []byte {
@@ -3029,14 +3199,18 @@ type Grant struct {
 	// privileges are SQL names, such as "SELECT" and "GRANT OPTION".
 	Privileges []string `protobuf:"bytes,3,rep,name=privileges" json:"privileges,omitempty"`
 	// pattern says that keyspace is a LIKE pattern for the names of databases.
-	Pattern       *bool `protobuf:"varint,4,opt,name=pattern" json:"pattern,omitempty"`
+	Pattern *bool `protobuf:"varint,4,opt,name=pattern" json:"pattern,omitempty"`
+	// column limits the grant to one column of the table. It is in lower case.
+	Column *string `protobuf:"bytes,5,opt,name=column" json:"column,omitempty"`
+	// routine is "PROCEDURE" or "FUNCTION" if table is the name of a routine, in lower case.
+	Routine       *string `protobuf:"bytes,6,opt,name=routine" json:"routine,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[30]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3048,7 +3222,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[30]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3061,7 +3235,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{30}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Grant) GetKeyspace() string {
@@ -3092,6 +3266,20 @@ func (x *Grant) GetPattern() bool {
 	return false
 }
 
+func (x *Grant) GetColumn() string {
+	if x != nil && x.Column != nil {
+		return *x.Column
+	}
+	return ""
+}
+
+func (x *Grant) GetRoutine() string {
+	if x != nil && x.Routine != nil {
+		return *x.Routine
+	}
+	return ""
+}
+
 // ClientConnection describes a connection to a gateway. It has no SQL text, which may be sensitive.
 type ClientConnection struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -3111,7 +3299,7 @@ type ClientConnection struct {
 
 func (x *ClientConnection) Reset() {
 	*x = ClientConnection{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[31]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3123,7 +3311,7 @@ func (x *ClientConnection) String() string {
 func (*ClientConnection) ProtoMessage() {}
 
 func (x *ClientConnection) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[31]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3136,7 +3324,7 @@ func (x *ClientConnection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClientConnection.ProtoReflect.Descriptor instead.
 func (*ClientConnection) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{31}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ClientConnection) GetId() uint32 {
@@ -3211,7 +3399,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[32]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3223,7 +3411,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[32]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3236,7 +3424,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{32}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Lease) GetAlias() string {
@@ -3282,7 +3470,7 @@ type Restore struct {
 
 func (x *Restore) Reset() {
 	*x = Restore{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[33]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3294,7 +3482,7 @@ func (x *Restore) String() string {
 func (*Restore) ProtoMessage() {}
 
 func (x *Restore) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[33]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3307,7 +3495,7 @@ func (x *Restore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Restore.ProtoReflect.Descriptor instead.
 func (*Restore) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{33}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Restore) GetPreviousType() TabletType {
@@ -3533,7 +3721,7 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\x04json\x18\x01 \x01(\tR\x04json\"P\n" +
 	"\x04User\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x124\n" +
-	"\baccounts\x18\x14 \x03(\v2\x18.pelorus.topo.v1.AccountR\baccounts\"\x91\x03\n" +
+	"\baccounts\x18\x14 \x03(\v2\x18.pelorus.topo.v1.AccountR\baccounts\"\xae\x04\n" +
 	"\aAccount\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\x06R\x02id\x125\n" +
@@ -3546,7 +3734,22 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	" \x01(\tR\rreadSplitting\x125\n" +
 	"\x17max_replica_lag_seconds\x18\v \x01(\rR\x14maxReplicaLagSeconds\x12\x1b\n" +
 	"\tgrants_id\x18\f \x01(\x06R\bgrantsId\x12%\n" +
-	"\x0eread_atomicity\x18\r \x01(\tR\rreadAtomicity\"\xb7\x01\n" +
+	"\x0eread_atomicity\x18\r \x01(\tR\rreadAtomicity\x12\x17\n" +
+	"\ais_role\x18\x0e \x01(\bR\x06isRole\x12\x18\n" +
+	"\amembers\x18\x0f \x03(\tR\amembers\x121\n" +
+	"\x05roles\x18\x10 \x03(\v2\x1b.pelorus.topo.v1.MembershipR\x05roles\x125\n" +
+	"\trole_sets\x18\x11 \x03(\v2\x18.pelorus.topo.v1.RoleSetR\broleSets\"\xa9\x01\n" +
+	"\n" +
+	"Membership\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04host\x18\x02 \x01(\tR\x04host\x12\x0e\n" +
+	"\x02id\x18\x03 \x01(\x06R\x02id\x12\x14\n" +
+	"\x05admin\x18\x04 \x01(\bR\x05admin\x12\x1d\n" +
+	"\n" +
+	"is_default\x18\x05 \x01(\bR\tisDefault\x12.\n" +
+	"\x06grants\x18\x06 \x03(\v2\x16.pelorus.topo.v1.GrantR\x06grants\"\x1b\n" +
+	"\aRoleSet\x12\x10\n" +
+	"\x03ids\x18\x01 \x03(\x06R\x03ids\"\xb7\x01\n" +
 	"\bPassword\x12\x1f\n" +
 	"\vsalted_hash\x18\x01 \x01(\fR\n" +
 	"saltedHash\x12\x1f\n" +
@@ -3555,14 +3758,16 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\tsha2_hash\x18\x03 \x01(\fR\bsha2Hash\x12\x1f\n" +
 	"\ved25519_key\x18\x04 \x01(\fR\n" +
 	"ed25519Key\x12+\n" +
-	"\x03old\x18\x05 \x01(\v2\x19.pelorus.topo.v1.PasswordR\x03old\"s\n" +
+	"\x03old\x18\x05 \x01(\v2\x19.pelorus.topo.v1.PasswordR\x03old\"\xa5\x01\n" +
 	"\x05Grant\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x1e\n" +
 	"\n" +
 	"privileges\x18\x03 \x03(\tR\n" +
 	"privileges\x12\x18\n" +
-	"\apattern\x18\x04 \x01(\bR\apattern\"\xd7\x01\n" +
+	"\apattern\x18\x04 \x01(\bR\apattern\x12\x16\n" +
+	"\x06column\x18\x05 \x01(\tR\x06column\x12\x18\n" +
+	"\aroutine\x18\x06 \x01(\tR\aroutine\"\xd7\x01\n" +
 	"\x10ClientConnection\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x18\n" +
 	"\agateway\x18\x02 \x01(\tR\agateway\x12\x12\n" +
@@ -3654,7 +3859,7 @@ func file_pelorus_topo_v1_topo_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_topo_v1_topo_proto_enumTypes = make([]protoimpl.EnumInfo, 9)
-var file_pelorus_topo_v1_topo_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
+var file_pelorus_topo_v1_topo_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
 var file_pelorus_topo_v1_topo_proto_goTypes = []any{
 	(TabletType)(0),               // 0: pelorus.topo.v1.TabletType
 	(Durability)(0),               // 1: pelorus.topo.v1.Durability
@@ -3694,73 +3899,78 @@ var file_pelorus_topo_v1_topo_proto_goTypes = []any{
 	(*RoutingRules)(nil),          // 35: pelorus.topo.v1.RoutingRules
 	(*User)(nil),                  // 36: pelorus.topo.v1.User
 	(*Account)(nil),               // 37: pelorus.topo.v1.Account
-	(*Password)(nil),              // 38: pelorus.topo.v1.Password
-	(*Grant)(nil),                 // 39: pelorus.topo.v1.Grant
-	(*ClientConnection)(nil),      // 40: pelorus.topo.v1.ClientConnection
-	(*Lease)(nil),                 // 41: pelorus.topo.v1.Lease
-	(*Restore)(nil),               // 42: pelorus.topo.v1.Restore
-	(*timestamppb.Timestamp)(nil), // 43: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 44: google.protobuf.Duration
-	(*errorv1.Error)(nil),         // 45: pelorus.error.v1.Error
+	(*Membership)(nil),            // 38: pelorus.topo.v1.Membership
+	(*RoleSet)(nil),               // 39: pelorus.topo.v1.RoleSet
+	(*Password)(nil),              // 40: pelorus.topo.v1.Password
+	(*Grant)(nil),                 // 41: pelorus.topo.v1.Grant
+	(*ClientConnection)(nil),      // 42: pelorus.topo.v1.ClientConnection
+	(*Lease)(nil),                 // 43: pelorus.topo.v1.Lease
+	(*Restore)(nil),               // 44: pelorus.topo.v1.Restore
+	(*timestamppb.Timestamp)(nil), // 45: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 46: google.protobuf.Duration
+	(*errorv1.Error)(nil),         // 47: pelorus.error.v1.Error
 }
 var file_pelorus_topo_v1_topo_proto_depIdxs = []int32{
 	1,  // 0: pelorus.topo.v1.Keyspace.durability:type_name -> pelorus.topo.v1.Durability
-	43, // 1: pelorus.topo.v1.Keyspace.created_at:type_name -> google.protobuf.Timestamp
-	44, // 2: pelorus.topo.v1.Keyspace.trash_period:type_name -> google.protobuf.Duration
-	43, // 3: pelorus.topo.v1.Keyspace.deleted_shards_served_until:type_name -> google.protobuf.Timestamp
+	45, // 1: pelorus.topo.v1.Keyspace.created_at:type_name -> google.protobuf.Timestamp
+	46, // 2: pelorus.topo.v1.Keyspace.trash_period:type_name -> google.protobuf.Duration
+	45, // 3: pelorus.topo.v1.Keyspace.deleted_shards_served_until:type_name -> google.protobuf.Timestamp
 	16, // 4: pelorus.topo.v1.Keyspace.backup_schedule:type_name -> pelorus.topo.v1.BackupSchedule
 	11, // 5: pelorus.topo.v1.Keyspace.imports:type_name -> pelorus.topo.v1.Imports
 	10, // 6: pelorus.topo.v1.Keyspace.binlog:type_name -> pelorus.topo.v1.MergedBinlog
-	44, // 7: pelorus.topo.v1.MergedBinlog.retention:type_name -> google.protobuf.Duration
-	43, // 8: pelorus.topo.v1.MergedBinlog.enabled_at:type_name -> google.protobuf.Timestamp
+	46, // 7: pelorus.topo.v1.MergedBinlog.retention:type_name -> google.protobuf.Duration
+	45, // 8: pelorus.topo.v1.MergedBinlog.enabled_at:type_name -> google.protobuf.Timestamp
 	12, // 9: pelorus.topo.v1.Imports.list:type_name -> pelorus.topo.v1.Import
 	15, // 10: pelorus.topo.v1.Import.source:type_name -> pelorus.topo.v1.ExternalServer
 	13, // 11: pelorus.topo.v1.Import.databases:type_name -> pelorus.topo.v1.DatabaseNames
 	14, // 12: pelorus.topo.v1.ExternalServer.sealed_passwords:type_name -> pelorus.topo.v1.SealedPasswords
 	3,  // 13: pelorus.topo.v1.ExternalServer.tls:type_name -> pelorus.topo.v1.ExternalTls
-	44, // 14: pelorus.topo.v1.BackupSchedule.keep_for:type_name -> google.protobuf.Duration
-	43, // 15: pelorus.topo.v1.Shard.primary_since:type_name -> google.protobuf.Timestamp
-	43, // 16: pelorus.topo.v1.Shard.created_at:type_name -> google.protobuf.Timestamp
+	46, // 14: pelorus.topo.v1.BackupSchedule.keep_for:type_name -> google.protobuf.Duration
+	45, // 15: pelorus.topo.v1.Shard.primary_since:type_name -> google.protobuf.Timestamp
+	45, // 16: pelorus.topo.v1.Shard.created_at:type_name -> google.protobuf.Timestamp
 	20, // 17: pelorus.topo.v1.Shard.switchover:type_name -> pelorus.topo.v1.Switchover
 	19, // 18: pelorus.topo.v1.Shard.reads:type_name -> pelorus.topo.v1.Reads
 	18, // 19: pelorus.topo.v1.Shard.promotion_position:type_name -> pelorus.topo.v1.PromotionPosition
-	43, // 20: pelorus.topo.v1.Shard.served_until:type_name -> google.protobuf.Timestamp
+	45, // 20: pelorus.topo.v1.Shard.served_until:type_name -> google.protobuf.Timestamp
 	21, // 21: pelorus.topo.v1.Switchover.idle:type_name -> pelorus.topo.v1.IdleSessions
 	0,  // 22: pelorus.topo.v1.Tablet.type:type_name -> pelorus.topo.v1.TabletType
-	43, // 23: pelorus.topo.v1.Tablet.registered_at:type_name -> google.protobuf.Timestamp
+	45, // 23: pelorus.topo.v1.Tablet.registered_at:type_name -> google.protobuf.Timestamp
 	2,  // 24: pelorus.topo.v1.Tablet.promotion:type_name -> pelorus.topo.v1.Promotion
-	42, // 25: pelorus.topo.v1.Tablet.restore:type_name -> pelorus.topo.v1.Restore
+	44, // 25: pelorus.topo.v1.Tablet.restore:type_name -> pelorus.topo.v1.Restore
 	23, // 26: pelorus.topo.v1.Tablet.source_of:type_name -> pelorus.topo.v1.SourceOf
 	12, // 27: pelorus.topo.v1.SourceOf.import:type_name -> pelorus.topo.v1.Import
 	5,  // 28: pelorus.topo.v1.Database.sharding:type_name -> pelorus.topo.v1.Sharding
 	4,  // 29: pelorus.topo.v1.Database.state:type_name -> pelorus.topo.v1.DatabaseState
-	43, // 30: pelorus.topo.v1.Database.created_at:type_name -> google.protobuf.Timestamp
-	43, // 31: pelorus.topo.v1.Database.moved_at:type_name -> google.protobuf.Timestamp
+	45, // 30: pelorus.topo.v1.Database.created_at:type_name -> google.protobuf.Timestamp
+	45, // 31: pelorus.topo.v1.Database.moved_at:type_name -> google.protobuf.Timestamp
 	28, // 32: pelorus.topo.v1.Database.operation:type_name -> pelorus.topo.v1.DatabaseOperation
 	26, // 33: pelorus.topo.v1.Database.move:type_name -> pelorus.topo.v1.DatabaseMove
 	6,  // 34: pelorus.topo.v1.DatabaseOperation.action:type_name -> pelorus.topo.v1.DatabaseAction
 	7,  // 35: pelorus.topo.v1.DatabaseOperation.phase:type_name -> pelorus.topo.v1.DatabasePhase
 	27, // 36: pelorus.topo.v1.DatabaseOperation.options:type_name -> pelorus.topo.v1.DatabaseOption
 	29, // 37: pelorus.topo.v1.DatabaseOperation.report:type_name -> pelorus.topo.v1.DatabaseReport
-	45, // 38: pelorus.topo.v1.DatabaseReport.error:type_name -> pelorus.error.v1.Error
-	45, // 39: pelorus.topo.v1.DatabaseReport.warnings:type_name -> pelorus.error.v1.Error
-	43, // 40: pelorus.topo.v1.VSchema.updated_at:type_name -> google.protobuf.Timestamp
+	47, // 38: pelorus.topo.v1.DatabaseReport.error:type_name -> pelorus.error.v1.Error
+	47, // 39: pelorus.topo.v1.DatabaseReport.warnings:type_name -> pelorus.error.v1.Error
+	45, // 40: pelorus.topo.v1.VSchema.updated_at:type_name -> google.protobuf.Timestamp
 	32, // 41: pelorus.topo.v1.VSchema.redefinitions:type_name -> pelorus.topo.v1.Redefinitions
 	31, // 42: pelorus.topo.v1.VSchema.barriers:type_name -> pelorus.topo.v1.Barrier
 	8,  // 43: pelorus.topo.v1.Barrier.class:type_name -> pelorus.topo.v1.BarrierClass
 	34, // 44: pelorus.topo.v1.Redefinitions.list:type_name -> pelorus.topo.v1.Redefinition
 	33, // 45: pelorus.topo.v1.Redefinitions.swaps:type_name -> pelorus.topo.v1.TableSwap
 	37, // 46: pelorus.topo.v1.User.accounts:type_name -> pelorus.topo.v1.Account
-	38, // 47: pelorus.topo.v1.Account.password:type_name -> pelorus.topo.v1.Password
-	39, // 48: pelorus.topo.v1.Account.grants:type_name -> pelorus.topo.v1.Grant
-	38, // 49: pelorus.topo.v1.Password.old:type_name -> pelorus.topo.v1.Password
-	43, // 50: pelorus.topo.v1.Lease.acquired_at:type_name -> google.protobuf.Timestamp
-	0,  // 51: pelorus.topo.v1.Restore.previous_type:type_name -> pelorus.topo.v1.TabletType
-	52, // [52:52] is the sub-list for method output_type
-	52, // [52:52] is the sub-list for method input_type
-	52, // [52:52] is the sub-list for extension type_name
-	52, // [52:52] is the sub-list for extension extendee
-	0,  // [0:52] is the sub-list for field type_name
+	40, // 47: pelorus.topo.v1.Account.password:type_name -> pelorus.topo.v1.Password
+	41, // 48: pelorus.topo.v1.Account.grants:type_name -> pelorus.topo.v1.Grant
+	38, // 49: pelorus.topo.v1.Account.roles:type_name -> pelorus.topo.v1.Membership
+	39, // 50: pelorus.topo.v1.Account.role_sets:type_name -> pelorus.topo.v1.RoleSet
+	41, // 51: pelorus.topo.v1.Membership.grants:type_name -> pelorus.topo.v1.Grant
+	40, // 52: pelorus.topo.v1.Password.old:type_name -> pelorus.topo.v1.Password
+	45, // 53: pelorus.topo.v1.Lease.acquired_at:type_name -> google.protobuf.Timestamp
+	0,  // 54: pelorus.topo.v1.Restore.previous_type:type_name -> pelorus.topo.v1.TabletType
+	55, // [55:55] is the sub-list for method output_type
+	55, // [55:55] is the sub-list for method input_type
+	55, // [55:55] is the sub-list for extension type_name
+	55, // [55:55] is the sub-list for extension extendee
+	0,  // [0:55] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_topo_v1_topo_proto_init() }
@@ -3774,7 +3984,7 @@ func file_pelorus_topo_v1_topo_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_topo_v1_topo_proto_rawDesc), len(file_pelorus_topo_v1_topo_proto_rawDesc)),
 			NumEnums:      9,
-			NumMessages:   34,
+			NumMessages:   36,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

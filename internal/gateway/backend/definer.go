@@ -25,7 +25,7 @@ import (
 func (b *Backend) ActAs(definer *users.Account) (restore func()) {
 	outer := b.definer
 	b.definer = definer
-	if caller := b.account.Load(); caller == nil || definer != nil && caller.Name == definer.Name {
+	if caller := b.account.Load(); caller == nil || definer != nil && caller.SharesServerAccount(definer) {
 		b.definer = nil
 	}
 	return func() { b.definer = outer }
@@ -97,10 +97,17 @@ func (b *Backend) dependsOnAccount(p *plan.Plan) bool {
 func (b *Backend) mayExceedDefiner(p *plan.Plan) bool {
 	// Only a server notices that an upsert or a subquery reads a column of the table being written.
 	lendsSelect := slices.ContainsFunc(p.Needs, func(n plan.Need) bool {
-		lent := b.account.Load().Grants.On(n.Database, n.Table) &^ b.definer.Grants.On(n.Database, n.Table)
+		lent := b.account.Load().Grants.OnAnyColumn(n.Database, n.Table) &^ b.definer.Grants.On(n.Database, n.Table)
 		return n.AnyOf&(grant.Update|grant.Delete) != 0 && lent.Has(grant.Select)
 	})
-	return lendsSelect || b.dependsOnAccount(p)
+	// Only a server checks which columns the definer may use.
+	lendsColumns := slices.ContainsFunc(p.Needs, func(n plan.Need) bool {
+		grants := b.definer.Grants
+		lacksTable := n.ByColumn && grants.On(n.Database, n.Table)&n.AnyOf == 0
+		hasColumns := grants.OnAnyColumn(n.Database, n.Table)&n.AnyOf != 0
+		return lacksTable && (hasColumns || n.Alias.Table != "")
+	})
+	return lendsSelect || lendsColumns || b.dependsOnAccount(p)
 }
 
 // admitDefiner must be called before r.plan runs.
@@ -181,11 +188,8 @@ func (b *Backend) definerIdentity(keyspace string) *pool.Identity {
 
 // definerBinding must be called only between ActAs and its restore function.
 func (b *Backend) definerBinding(keyspace string) *binding {
-	account := b.definer
 	// A server accepts only the password of the newest grants.
-	if current := b.cfg.FindAccount(account.Name); current != nil && current.ID == account.ID {
-		account = current
-	}
+	account := cmp.Or(b.newest(b.definer), b.definer)
 	return b.cfg.bindings.get(account, keyspace, b.cfg.Targets.Current())
 }
 

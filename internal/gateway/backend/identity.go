@@ -49,6 +49,7 @@ type bindings struct {
 
 type bindingKey struct {
 	user     grant.Name
+	roles    users.RoleSet
 	keyspace string
 }
 
@@ -59,12 +60,12 @@ func (t *bindings) get(account *users.Account, keyspace string, snap *discovery.
 	links := snap.Links
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	key := bindingKey{account.Name, keyspace}
+	key := bindingKey{account.Name, account.Active, keyspace}
 	old := t.latest[key]
 	if old.follows(account, links) {
 		return old
 	}
-	server := privilege.ForUser(account.Name, account.Grants, account.GrantsID, keyspace, *links)
+	server := privilege.ForUser(account.ServerName(), account.Grants, account.GrantsID, keyspace, *links)
 	// Any name but a keyspace's can become a database here, which must not change the identity.
 	isKeyspace := func(name string) bool { return snap.Keyspaces[name] != nil }
 	hasNoDatabase := len(server.Grants) == 0 && !server.MayUseFurther(isKeyspace)
@@ -262,7 +263,7 @@ func (b *Backend) ExplainDenial(err error) error {
 	// nothing else.
 	for keyspace := range b.cfg.Targets.Current().Keyspaces {
 		for _, user := range []*users.Account{account, cmp.Or(b.definer, account)} {
-			if strings.Contains(my.Message, privilege.AccountName(user.Name, keyspace)) {
+			if strings.Contains(my.Message, privilege.AccountName(user.ServerName(), keyspace)) {
 				my.Message += "; across shards, this statement needs that privilege: grant it to " + user.Name.SQL()
 				return err
 			}
@@ -305,14 +306,21 @@ func (b *Backend) awaitAccount(
 
 // reloadAccount adopts the user's newest grants. It returns false if the user was dropped.
 func (b *Backend) reloadAccount() bool {
-	old := b.account.Load()
+	current := b.newest(b.account.Load())
+	if current != nil {
+		b.account.Store(current)
+	}
+	return current != nil
+}
+
+// newest returns the latest version of an account with the same roles active, or nil.
+func (b *Backend) newest(old *users.Account) *users.Account {
 	current := b.cfg.FindAccount(old.Name)
 	// A user of the same name that was created since is another user.
 	if current == nil || current.ID != old.ID {
-		return false
+		return nil
 	}
-	b.account.Store(current)
-	return true
+	return current.WithRoles(old.Active)
 }
 
 // refreshGrants applies changed grants to a connection that the session holds. If that is

@@ -54,7 +54,7 @@ func (r *Runner) checkReplicable(q Statement) error {
 func (r *Runner) checkViewFunction(database, name string) error {
 	db := r.back.Route.Snapshot().VSchema.Database(database)
 	// The server refuses the view without revealing whether the function exists.
-	if db == nil || !r.meta.Grants().On(database, "").Has(grant.Execute) {
+	if db == nil || !r.meta.Grants().OnObject(grant.OnRoutine(grant.Function, database, name)).Has(grant.Execute) {
 		return nil
 	}
 	if err := r.meta.LoadDatabase(database, true); err != nil {

@@ -44,15 +44,11 @@ func (r *Runner) DynamicSQLMayLeaveShard(p *plan.Plan) bool {
 	mayLeave := func(grants grant.Set) bool {
 		mayUse := func(db *vschema.Database) bool { return privilege.GatewayTarget(grants, db) != "" }
 		// The routines of another database can have any definer.
-		mayCall := func(db *vschema.Database) bool { return grants.On(db.Name, "").Has(grant.Execute) }
+		mayCall := func(db *vschema.Database) bool { return grants.Anywhere(db.Name).Has(grant.Execute) }
 		// MariaDB can prepare CREATE EVENT and CREATE TRIGGER. Their code may name any table,
 		// and a later GRANT would let the server run it on a single shard.
 		mayDefineIn := func(db *vschema.Database) bool {
-			granted := grants.On(db.Name, "")
-			for _, privileges := range grants.Within(db.Name) {
-				granted |= privileges
-			}
-			return granted&(grant.Event|grant.Trigger) != 0
+			return grants.Anywhere(db.Name)&(grant.Event|grant.Trigger) != 0
 		}
 		mayDefine := r.cfg.MariaDB && (mayDefineIn(own) || slices.ContainsFunc(others, mayDefineIn))
 		return mayDefine || slices.ContainsFunc(targets, mayUse) || slices.ContainsFunc(others, mayCall)

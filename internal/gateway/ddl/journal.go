@@ -91,7 +91,7 @@ func (r *Runner) runJournaled(q Statement, fill func(workflow string) error) (Ou
 		return n.AnyOf&grant.References != 0 && !r.mayRead(n.Database, n.Table)
 	})
 	account := cmp.Or(r.stmt.definer, r.meta.User.Account())
-	st.Session.User = &ddlv1.User{Name: &account.Name.User, Host: &account.Name.Host, Id: &account.ID}
+	st.Session.User = &ddlv1.User{Name: &account.Name.User, Host: &account.Name.Host, Id: new(account.ServerID())}
 	st.Session.Variables = r.vars.StateSQL(q.Plan.Effects)
 	if settings := r.back.Settings; settings != nil {
 		st.Session.Settings = settings.SQL

@@ -2,6 +2,7 @@ package ddl
 
 import (
 	"cmp"
+	"slices"
 	"strings"
 	"unicode"
 
@@ -128,9 +129,13 @@ func (r *Runner) checkInvoker(x *parse.DDLStmt, code parse.Cursor, database stri
 	if !privilege.LendsDynamicSQL(x, code) {
 		return nil
 	}
+	procedure := grant.OnRoutine(grant.Procedure, database, x.Name.Name.Name)
+	isExposedCaller := func(caller *users.Account) bool {
+		return caller.Grants.OnObject(procedure).Has(grant.Execute) && r.threatOf(caller, database) != ""
+	}
 	for _, caller := range r.cfg.Accounts.All() {
 		// The message names neither that user nor the database, which may be another tenant's.
-		if caller.Grants.On(database, "").Has(grant.Execute) && r.threatOf(caller, database) != "" {
+		if slices.ContainsFunc(caller.OnServers(), isExposedCaller) {
 			return errcode.New(errcode.Unsupported, "SQL SECURITY INVOKER for a procedure that may have dynamic SQL, "+
 				"because a user who may call it may also write a sharded database, a reference table or "+
 				"the merged binlog of other tenants",
@@ -152,7 +157,7 @@ func (r *Runner) checkRoutineDDL(q Statement) error {
 	}
 	database := r.databaseOfDDL(x)
 	account := cmp.Or(r.stmt.definer, r.meta.User.Account())
-	missing := routineddl.Needs(x) &^ account.Grants.On(database, "")
+	missing := routineddl.Needs(x) &^ account.Grants.OnObject(grant.OnRoutine(x.Object, database, x.Name.Name.Name))
 	switch {
 	case missing.Has(grant.CreateRoutine):
 		return errcode.New(errcode.DatabaseDenied, account.Name.User, database)

@@ -24,7 +24,8 @@ type Login struct {
 	claimed *string // the user name that the client sent
 	table   *table  // the version in which entry was last valid
 	entry   *entry
-	wire    *wire.Login // set once the connection counts against the limit
+	wire    *wire.Login   // set once the connection counts against the limit
+	roles   users.RoleSet // the active ones
 	// internal is set if the gateway itself has opened the connection.
 	internal *InternalAddr
 
@@ -158,11 +159,13 @@ func (l *Login) admits(e *entry, w *wire.Login) error {
 	return errcode.New(errcode.AccountDenied, e.Name, "the account requires "+e.Require)
 }
 
-// Admitted returns the account as of the last successful call of Admit or Current.
+// Admitted returns the account as of the last successful call of Admit or Current, with its
+// default roles.
 func (l *Login) Admitted() *users.Account { return &l.entry.Account }
 
 // Current returns the latest version of an admitted account. The pointer changes only if the user's
-// record has changed. An error means that the connection must end. Current does not allocate.
+// record or the active roles have changed. An error means that the connection must end. Current
+// does not allocate.
 func (l *Login) Current() (*users.Account, error) {
 	if t := l.dir.current.Load(); t != l.table {
 		e := t.find(l.entry.Name)
@@ -174,8 +177,24 @@ func (l *Login) Current() (*users.Account, error) {
 		}
 		l.table, l.entry = t, e
 	}
-	return &l.entry.Account, nil
+	account := l.entry.WithRoles(l.roles)
+	if account == nil {
+		return nil, errcode.New(errcode.AccountDenied, l.entry.Name, "a role that the session has chosen was revoked")
+	}
+	return account, nil
 }
+
+// WithRoles returns the latest version of an admitted account with a set of roles active, or nil if
+// the account lacks that set.
+func (l *Login) WithRoles(set users.RoleSet) *users.Account {
+	if _, err := l.Current(); err != nil {
+		return nil
+	}
+	return l.entry.WithRoles(set)
+}
+
+// SetRoles makes Current return the account with a set of roles active.
+func (l *Login) SetRoles(set users.RoleSet) { l.roles = set }
 
 // Close releases the connection's share of the account's limit. Further calls do nothing.
 func (l *Login) Close() {

@@ -123,6 +123,10 @@ func (c *Conn) Refresh(ctx context.Context, id *Identity) error {
 	if id.ReadOnly != c.ReadOnly() || id.NoDatabase && !c.identity.NoDatabase {
 		return ErrNeedsLogin
 	}
+	// With other roles, the user has another account.
+	if id.Account != c.identity.Account {
+		return ErrNeedsLogin
+	}
 	// On a source, other grants are those of another account.
 	if c.pool.IsExternal() && !c.pool.sharesSourceAccount(c.identity, id) {
 		return ErrNeedsLogin

@@ -67,12 +67,25 @@ type Values struct {
 	// HasIndexTables reports whether information_schema can list the tables of global indexes. It
 	// may be nil.
 	HasIndexTables func() bool
+	// Role returns the value of CURRENT_ROLE(), or "" for NULL. It may be nil.
+	Role func() string
 	// Binlog is nil unless the cluster has a merged binlog, or the client expects one.
 	Binlog Binlog
 }
 
 func (v *Values) currentUser() string {
 	return cmp.Or(v.Definer, v.User) + "@" + cmp.Or(v.AccountHost, "%")
+}
+
+// currentRole returns the literal for CURRENT_ROLE(), or false if it is unknown.
+func (v *Values) currentRole() (string, bool) {
+	if v.Role == nil {
+		return "", false
+	}
+	if role := v.Role(); role != "" {
+		return String(role), true
+	}
+	return "NULL", true
 }
 
 // Result describes a rewritten statement and its use of session state.
@@ -541,6 +554,8 @@ func (w *rewriter) function(x *parse.FuncCall) (string, bool) {
 		}
 	case "CURRENT_USER":
 		return String(v.currentUser()), true
+	case "CURRENT_ROLE":
+		return v.currentRole()
 	case "VERSION":
 		return String(ShownVersion(v.Version)), true
 	}

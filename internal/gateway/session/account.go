@@ -92,6 +92,8 @@ func (sh *Shared) accountError(err error) error {
 		my.Errno = errno.MariaDBAccountLocked
 	case errcode.Has(err, errcode.GrantToUnknown), errcode.Has(err, errcode.NoSuchAccount):
 		my.Errno, my.State = errno.NoSuchAccount, "28000"
+	case errcode.Has(err, errcode.UnknownRole), errcode.Has(err, errcode.RoleNotGranted):
+		my.Errno, my.State = errno.MariaDBInvalidRole, "OP000"
 	case errcode.Has(err, errcode.BadPasswordHash):
 		my.Errno = errno.PasswordHashLength
 	}

@@ -9,6 +9,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/show"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 	"github.com/pelorusdb/pelorus/internal/topo/users"
@@ -21,11 +24,14 @@ func (s *Session) accountStatement(snap *discovery.Snapshot, sql []byte) error {
 		return s.fail(err)
 	}
 	if st.Verb == grant.VerbShowGrants || st.Verb == grant.VerbShowCreate {
-		result, err := s.showAccount(st.Verb, st.Targets[0].Name)
+		result, err := s.showAccount(st)
 		if err != nil {
 			return s.fail(err)
 		}
 		return s.sendTextResult(result)
+	}
+	if st.Verb == grant.VerbSetRole {
+		return s.sendOutcome(s.shared.accountError(setRole(s, st)))
 	}
 	for _, t := range st.Targets {
 		s.audit.begin(string(st.Verb), actorName(t.Name), st.Summary(t))
@@ -53,18 +59,96 @@ func (s *Session) accountStatement(snap *discovery.Snapshot, sql []byte) error {
 		db := s.shared.Targets.Current().Catalog.Database(o.Database)
 		if snap.Databases[o.Database] == nil {
 			s.addConditions("Warning", errcode.New(errcode.NoSuchDatabase, o.Database))
-		} else if db != nil && o.Table != "" && db.Table(o.Table) == nil {
-			s.addConditions("Warning", errcode.New(errcode.NoSuchTable, o.Database, o.Table))
+		} else if db != nil && o.Table != "" {
+			s.addConditions("Warning", missingObjects(db, st, s.shared.MariaDB)...)
 		}
 		if d := snap.Databases[o.Database]; d != nil {
 			s.addConditions("Warning", users.KeyspaceWarnings(st.Privileges, o.Database, d.Keyspace.Name)...)
 		}
 	}
-	if err == nil && st.Verb == grant.VerbGrant && st.Privileges == st.Privileges&grant.Replication {
+	isForReplica := st.Privileges == st.Privileges&grant.Replication && len(st.Columns) == 0
+	if err == nil && st.Verb == grant.VerbGrant && isForReplica {
 		s.warnOfReplicaPlugin(st.Targets)
 	}
 	s.last.warnings = s.last.warnings[:0]
 	return s.sendOutcome(s.shared.accountError(err))
+}
+
+// missingObjects returns a warning for each table, column or routine of a GRANT that db lacks.
+func missingObjects(db *catalog.Database, st *grant.Statement, mariaDB bool) (warnings []error) {
+	o := st.Object
+	table := db.Table(o.Table)
+	switch {
+	case o.Routine == grant.Procedure && db.Procedure(o.Table) == nil,
+		o.Routine == grant.Function && db.Function(o.Table) == nil:
+		return []error{wire.Errorf(errno.NoSuchRoutine, "%s %s.%s does not exist", o.Routine, o.Database, o.Table)}
+	case o.Routine != "":
+		return nil
+	case table == nil:
+		return []error{errcode.New(errcode.NoSuchTable, o.Database, o.Table)}
+	case table.View != nil && mariaDB && len(st.Columns) > 0:
+		return []error{errcode.Refused("on MariaDB, privileges on the columns of view %s give no access; "+
+			"grant them on a view that has only those columns", o.Table)}
+	}
+	for _, c := range st.Columns.Objects() {
+		if table.Column(c.Column) == nil {
+			warnings = append(warnings, wire.Errorf(errno.BadField, "Unknown column '%s' in '%s'", c.Column, o.Table))
+		}
+	}
+	return warnings
+}
+
+// setRole runs SET ROLE.
+func setRole(s *Session, st *grant.Statement) error {
+	if s.user.client != nil {
+		return errcode.New(errcode.Unsupported, "SET ROLE in stored code that has a definer",
+			"choose the roles before the call")
+	}
+	name := s.user.account.Name
+	set, err := s.user.account.Choose(st)
+	if err != nil {
+		return err
+	}
+	// Only the first choice of each set writes to the topology.
+	if s.user.auth.WithRoles(set) == nil {
+		err := s.meta.WithTopo(grant.CreateUser, func(ctx context.Context) error {
+			_, err := users.Update(ctx, s.shared.Topo, []string{name.User}, func(e *users.Edit) error {
+				actor, err := s.user.actorIn(e)
+				if err != nil {
+					return err
+				}
+				return actor.AddRoleSet(set)
+			})
+			if err != nil {
+				return err
+			}
+			return s.shared.Accounts.Await(ctx, s.shared.Topo, name.User)
+		})
+		if err != nil {
+			return err
+		}
+	}
+	switch next := s.user.auth.WithRoles(set); {
+	case next == nil:
+		return errcode.New(errcode.AccountDenied, name, "the account or its roles have just changed")
+	// A server connection cannot change its account and keep its state.
+	case !next.SharesServerAccount(s.user.account) && s.back.Tx.MayHaveTemporaryTables():
+		return errcode.New(errcode.Unsupported,
+			"SET ROLE in a transaction, or in a session with table locks, named locks or temporary tables,",
+			"choose the roles first, or use another connection")
+	}
+	// refreshAccount applies it before the next statement.
+	s.user.auth.SetRoles(set)
+	return nil
+}
+
+// actorIn returns the session's account in an edit, where a concurrent REVOKE counts.
+func (u *user) actorIn(e *users.Edit) (*users.Account, error) {
+	actor := e.Find(u.account.Name)
+	if actor == nil || actor.ID != u.account.ID || actor.Locked {
+		return nil, errcode.New(errcode.AccountDenied, u.account.Name, "the account was dropped or locked")
+	}
+	return actor, nil
 }
 
 // warnOfReplicaPlugin warns of accounts with which a MariaDB replica cannot log in. Its own error
@@ -84,11 +168,11 @@ func (s *Session) warnOfReplicaPlugin(targets []grant.Target) {
 func (s *Session) changeAccounts(ctx context.Context, st *grant.Statement) error {
 	names, t := st.Users(), s.shared.Topo
 	edit, err := users.Update(ctx, t, append(st.Users(), s.user.account.Name.User), func(e *users.Edit) error {
-		actor := e.Find(s.user.account.Name) // from the same transaction, so a concurrent REVOKE counts
-		if actor == nil || actor.ID != s.user.account.ID || actor.Locked {
-			return errcode.New(errcode.AccountDenied, s.user.account.Name, "the account was dropped or locked")
+		actor, err := s.user.actorIn(e)
+		if err != nil {
+			return err
 		}
-		if err := e.Authorize(actor, st); err != nil {
+		if err := e.Authorize(actor, s.user.account.Active, st); err != nil {
 			return err
 		}
 		return e.Apply(st)
@@ -111,7 +195,8 @@ func (s *Session) addConditions(level string, errs ...error) {
 	s.AddWarnings(backend.Conditions(level, errs...))
 }
 
-func (s *Session) showAccount(verb grant.Verb, name grant.Name) (*show.Result, error) {
+func (s *Session) showAccount(st *grant.Statement) (*show.Result, error) {
+	verb, name := st.Verb, st.Targets[0].Name
 	manages := s.user.global.Has(grant.CreateUser)
 	// The refusals come first, so that they do not reveal whether the account exists. Each flavor
 	// has its own errors.
@@ -127,11 +212,21 @@ func (s *Session) showAccount(verb grant.Verb, name grant.Name) (*show.Result, e
 	case a == nil:
 		return nil, errcode.New(errcode.AccountOperation, verb, name, "the account does not exist")
 	case verb == grant.VerbShowGrants:
-		return show.SingleColumn("Grants for "+actorName(name), a.Grants.Statements(name)...), nil
+		var using *users.RoleSet
+		if len(st.Roles) > 0 {
+			set, err := a.Choose(st)
+			if err != nil {
+				return nil, s.shared.accountError(err)
+			}
+			using = &set
+		} else if st.OfSession {
+			using = &s.user.account.Active
+		}
+		return show.SingleColumn("Grants for "+actorName(name), a.GrantStatements(using, s.shared.MariaDB)...), nil
 	default:
 		// The password hash could be cracked, so it is shown only to a manager with all of the
 		// account's privileges.
-		sql := a.CreateStatement(manages && s.user.account.Grants.Covers(a.Grants))
+		sql := a.CreateStatement(manages && a.IsCoveredBy(s.user.account.Grants), s.shared.MariaDB)
 		return show.SingleColumn("CREATE USER for "+actorName(name), sql), nil
 	}
 }

@@ -2,6 +2,8 @@ package session
 
 import (
 	"cmp"
+	"slices"
+	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
@@ -12,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/planner"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
+	"github.com/pelorusdb/pelorus/internal/topo/users"
 )
 
 // sees reports whether the user has a privilege in a database.
@@ -31,7 +34,7 @@ func (s *Session) authorize(p *plan.Plan) error {
 			return err
 		}
 	}
-	if err := s.checkNeeds(p.Needs); err != nil {
+	if err := cmp.Or(s.checkNeeds(p.Needs), s.user.checkWholeTables(p, s.shared)); err != nil {
 		return err
 	}
 	if !s.user.global.Has(grant.ShardAdmin) {
@@ -99,6 +102,14 @@ func (s *Session) checkNeeds(needs []plan.Need) error {
 		switch {
 		case granted&n.AnyOf != 0, visible && n.AnyOf == 0:
 			continue
+		case n.ByColumn && hasSomeColumn(account.Grants, n):
+			if err := checkColumns(account, n); err != nil {
+				return err
+			}
+		case account.IsSeparate() && n.AnyOf != 0 && n.AnyOf&^users.Defining == 0:
+			return errcode.New(errcode.Unsupported,
+				"the privilege "+n.AnyOf.String()+" in a session with other roles than the default ones",
+				"make the role a default role, and run SET ROLE DEFAULT or connect again")
 		case n.AnyOf == grant.CreateUser: // mysql.user, for which a server would demand SELECT
 			return errcode.New(errcode.TableDenied, grant.Select, account.Name, n.Table)
 		// The next two errors avoid names that the client did not write and may not see.
@@ -116,6 +127,57 @@ func (s *Session) checkNeeds(needs []plan.Need) error {
 		}
 	}
 	return nil
+}
+
+// hasSomeColumn reports whether grants meet a need for at least one column of its table.
+func hasSomeColumn(grants grant.Set, n plan.Need) bool {
+	granted := grants.OnAnyColumn(n.Database, n.Table)
+	if n.Alias.Table != "" {
+		granted |= grants.OnAnyColumn(n.Alias.Database, n.Alias.Table)
+	}
+	return granted&n.AnyOf != 0
+}
+
+// checkColumns returns an error unless the account has the privilege of a need on all its Columns.
+func checkColumns(account *users.Account, n plan.Need) error {
+	for column := range strings.SplitSeq(n.Columns, "\x00") {
+		granted := account.Grants[n.WithColumn(column)]
+		if n.Alias.Table != "" {
+			granted |= account.Grants[n.Alias.WithColumn(column)]
+		}
+		if column != "" && granted&n.AnyOf == 0 {
+			return errcode.New(errcode.ColumnDenied, n.AnyOf, account.Name, column, cmp.Or(n.Alias.Table, n.Table))
+		}
+	}
+	return nil
+}
+
+// checkWholeTables refuses a plan if the user has only some columns of a table, and no server would
+// check the statement's own columns. That is so if the gateway replaces a view with its query, or
+// runs the table's triggers or other stored code.
+func (u *user) checkWholeTables(p *plan.Plan, shared *Shared) error {
+	grants := u.account.Grants
+	at := slices.IndexFunc(p.Needs, func(n plan.Need) bool {
+		if !n.ByColumn || u.global&n.AnyOf != 0 {
+			return false
+		}
+		granted := grants.On(n.Database, n.Table)
+		if n.Alias.Table != "" {
+			granted |= grants.On(n.Alias.Database, n.Alias.Table)
+		}
+		if granted&n.AnyOf != 0 || !hasSomeColumn(grants, n) {
+			return false
+		}
+		// An unknown table may be a view.
+		def := shared.Targets.Current().Catalog.Table(n.Database, n.Table)
+		mayExpandView := p.Fast == nil && (def == nil || def.View != nil)
+		return mayExpandView || isInterpreted(p)
+	})
+	if at < 0 {
+		return nil
+	}
+	n := p.Needs[at]
+	return errcode.New(errcode.TableDenied, n.AnyOf, u.account.Name, cmp.Or(n.Alias.Table, n.Table))
 }
 
 // mayBeTemporary reports whether a name may denote a temporary table, which needs no grants. The

@@ -146,6 +146,10 @@ func (b batchStatement) check() (*query, *batchdml.Statement, error) {
 	if sourceguard.HasConditionalComment(b.st.sql) {
 		return nil, nil, batchdml.Refuse("it has an executable comment")
 	}
+	// The job outlives the session, and runs with the default roles.
+	if s.user.account.IsSeparate() {
+		return nil, nil, batchdml.Refuse("the session has other roles than the default ones")
+	}
 	if isLocal(b.tree.Stmt) {
 		return nil, nil, batchdml.Refuse("it is neither a DELETE nor an UPDATE")
 	}

@@ -246,7 +246,9 @@ func (u *user) hasOnlyDefinersRights() bool { return u.account.Grants.Covers(u.c
 
 // isOtherDefiner reports whether code is running with the privileges of another user than the
 // client.
-func (u *user) isOtherDefiner() bool { return u.client != nil && u.client.Name != u.account.Name }
+func (u *user) isOtherDefiner() bool {
+	return u.client != nil && !u.client.SharesServerAccount(u.account)
+}
 
 // mayLendPrivileges reports whether DDL may need a privilege that the client has and the definer
 // lacks. plan.Plan.Needs leaves some to the server, such as DROP for ALTER TABLE ... RENAME.
@@ -265,7 +267,7 @@ func (u *user) mayLendPrivileges(x *parse.DDLStmt, database string) bool {
 	}
 	return slices.ContainsFunc(x.Tables, func(t parse.TableName) bool {
 		in := cmp.Or(t.Schema.Name, database)
-		lent := u.client.Grants.On(in, t.Name.Name) &^ u.account.Grants.On(in, t.Name.Name)
+		lent := u.client.Grants.OnAnyColumn(in, t.Name.Name) &^ u.account.Grants.On(in, t.Name.Name)
 		return lent&(grant.Select|grant.Insert|grant.Create|grant.Drop|grant.Alter) != 0
 	})
 }
@@ -304,7 +306,8 @@ func (h codeHost) checkDefinerStep(q *query) error {
 		in := cmp.Or(qualifier, database)
 		r := find(schemas.Database(in), name)
 		hasOwnRights := r != nil && !r.Invoker
-		isSafe = isSafe && hasOwnRights && u.account.Grants.On(in, "").Has(grant.Execute)
+		isSafe = isSafe && hasOwnRights &&
+			u.account.Grants.OnObject(grant.OnRoutine(r.Kind, in, name)).Has(grant.Execute)
 	}
 	parse.Walk(q.tree, func(n parse.Node) bool {
 		switch x := n.(type) {

@@ -34,6 +34,7 @@ func (s *Session) Values() *rewrite.Values {
 		DDLStrategy: s.vars.DDLStrategy().String(), HasIndexTables: s.shared.mayHaveIndexTables,
 		TypedVars: s.vars.Typed(), OwnCollation: s.vars.OwnCollation, Binlog: s.binlog.Values(),
 	}
+	v.Role = func() string { return s.user.account.CurrentRole(s.shared.MariaDB) }
 	if s.user.client != nil {
 		v.Definer = s.user.account.Name.User
 	}

@@ -31,6 +31,9 @@ func (h *Handler) SystemTables() func(parse.TableName) *rewrite.Rows {
 			rows = h.privilegesTable(grant.DatabaseLevel, "TABLE_SCHEMA VARCHAR(64)")
 		case name == "information_schema.table_privileges":
 			rows = h.privilegesTable(grant.TableLevel, "TABLE_SCHEMA VARCHAR(64)", "TABLE_NAME VARCHAR(64)")
+		case name == "information_schema.column_privileges":
+			rows = h.privilegesTable(grant.ColumnLevel,
+				"TABLE_SCHEMA VARCHAR(64)", "TABLE_NAME VARCHAR(64)", "COLUMN_NAME VARCHAR(64)")
 		case name == "information_schema.files" && !h.cfg.MariaDB:
 			// mysqldump looks for NDB tablespaces, and a server would demand PROCESS.
 			rows = &rewrite.Rows{Columns: []string{
@@ -82,17 +85,18 @@ func (h *Handler) privilegesTable(level grant.Privilege, objectColumns ...string
 		accounts = h.cfg.Accounts.All()
 	}
 	for _, a := range accounts {
+		grants := a.Own()
 		// The zero object is *.*, for which an account without global privileges has a USAGE row.
-		for _, o := range slices.Compact(append([]grant.Object{{}}, a.Grants.Objects()...)) {
+		for _, o := range slices.Compact(append([]grant.Object{{}}, grants.Objects()...)) {
 			if o.All() != level {
 				continue
 			}
 			grantable := "NO"
-			if a.Grants[o].Has(grant.GrantOption) {
+			if grants[o.WithColumn("")].Has(grant.GrantOption) {
 				grantable = "YES"
 			}
-			for name := range strings.SplitSeq((a.Grants[o] &^ grant.GrantOption).String(), ", ") {
-				row := []any{a.Name.String(), "def", o.Database, o.Table}[:2+len(objectColumns)]
+			for name := range strings.SplitSeq((grants[o] &^ grant.GrantOption).String(), ", ") {
+				row := []any{a.Name.String(), "def", o.Database, o.Table, o.Column}[:2+len(objectColumns)]
 				t.Values = append(t.Values, append(row, name, grantable))
 			}
 		}

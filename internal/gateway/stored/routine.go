@@ -73,7 +73,7 @@ func (r *Runner) begin(routine *plan.Routine, arguments int) (*frame, error) {
 }
 
 func (r *Runner) checkExecute(routine *plan.Routine, user *users.Account) error {
-	privileges := user.Grants.On(routine.Database.Name, "")
+	privileges := user.Grants.OnObject(grant.OnRoutine(routine.Def.Kind, routine.Database.Name, routine.Def.Name))
 	if privileges.Has(grant.Execute) {
 		return nil
 	}

@@ -57,7 +57,7 @@ func inImported(rec *topov1.Import, grants grant.Set) grant.Set {
 func digestOfGrants(user string, grants grant.Set) string {
 	identity := fmt.Sprintf("%q", user)
 	for _, o := range grants.Objects() {
-		identity += fmt.Sprintf(";%q.%q=%s", o.Database, o.Table, grants[o])
+		identity += fmt.Sprintf(";%q.%q%s=%s", o.Database, o.Table, o.Routine, o.List(grants[o]))
 	}
 	return digest(identity)[:13]
 }
@@ -157,7 +157,11 @@ func (a Account) create(ctx context.Context, conn *client.Conn, login client.Con
 	}
 	for _, o := range a.Grants.Objects() {
 		on := " ON " + server.objectSQL(o)
-		_, err := conn.Exec(ctx, "GRANT "+a.Grants[o].String()+on+" TO "+account)
+		_, err := conn.Exec(ctx, "GRANT "+o.List(a.Grants[o])+on+" TO "+account)
+		// No server accepts a grant on a column or a routine that it lacks.
+		if o.IsNarrow() && errno.Is(err, errno.NoSuchTable, errno.BadField, errno.NoSuchRoutine) {
+			continue
+		}
 		// A grant on a table that does not exist must include CREATE.
 		if errno.Is(err, errno.NoSuchTable) {
 			err = conn.ExecAll(ctx, "GRANT CREATE, "+a.Grants[o].String()+on+" TO "+account,
@@ -214,7 +218,7 @@ func readAccountSettings(ctx context.Context, conn *client.Conn) (accountSetting
 func (s accountSettings) objectSQL(o grant.Object) string {
 	switch {
 	case o.Table != "":
-		return value.Ident(o.Database) + "." + value.Ident(o.Table)
+		return o.String()
 	case s.hasPatterns:
 		return "`" + flavor.GrantPattern(o.Database) + "`.*"
 	}

@@ -132,6 +132,7 @@ const (
 	XAWrongState           = 1399 // ER_XAER_RMFAIL
 	XAFailed               = 1401 // ER_XAER_RMERR: also XA RECOVER without XA_RECOVER_ADMIN
 	XARolledBack           = 1402 // ER_XA_RBROLLBACK
+	NoSuchRoutineGrant     = 1403 // ER_NONEXISTING_PROC_GRANT
 	DataTooLong            = 1406 // ER_DATA_TOO_LONG
 	GrantCreatesUser       = 1410 // ER_CANT_CREATE_USER_WITH_GRANT
 	WrongFunctionValue     = 1411 // ER_WRONG_VALUE_FOR_TYPE
@@ -262,6 +263,8 @@ const (
 	TLSRequired             = 3159  // ER_SECURE_TRANSPORT_REQUIRED
 	ServerUnavailable       = 3168  // ER_SERVER_ISNT_AVAILABLE
 	SessionKilled           = 3169  // ER_SESSION_WAS_KILLED
+	UnknownRole             = 3523  // ER_UNKNOWN_AUTHID
+	RoleNotGranted          = 3530  // ER_ROLE_NOT_GRANTED
 	LockNoWait              = 3572  // ER_LOCK_NOWAIT
 	TooManyClones           = 3634  // ER_CLONE_TOO_MANY_CONCURRENT_CLONES
 	WrongSRID               = 3643  // ER_WRONG_SRID_FOR_COLUMN
@@ -294,6 +297,7 @@ const (
 	MariaDBConnectionKilled = 1927 // ER_CONNECTION_KILLED
 	MariaDBSkipInTxn        = 1929 // ER_INSIDE_TRANSACTION_PREVENTS_SWITCH_SKIP_REPLICATION
 	MariaDBGTIDOutOfOrder   = 1950 // ER_GTID_STRICT_OUT_OF_ORDER
+	MariaDBInvalidRole      = 1959 // ER_INVALID_ROLE
 	MariaDBStatementTimeout = 1969 // ER_STATEMENT_TIMEOUT
 	MariaDBCannotConvert    = 1977 // ER_CANNOT_CONVERT_CHARACTER
 	MariaDBCheckViolated    = 4025 // ER_CONSTRAINT_FAILED

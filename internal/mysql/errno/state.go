@@ -44,7 +44,8 @@ func State(number uint16) string {
 		SelectTooBig, UnknownCharset, NoSuchAccount, NoSuchGrant, TableAccessDenied, IllegalGrant,
 		NoSuchTableGrant, CommandNotAllowed, UserLimitReached, PrivilegeNeeded, WrongVariableValue,
 		WrongVariableType, NotSupportedYet, NoSuchRoutine, GrantCreatesUser, TooManyStatements,
-		LocalFilesDisabled, NoSuchKeyColumn, WrongForeignKey, CannotTruncateParent, NonUniqueTable:
+		LocalFilesDisabled, NoSuchKeyColumn, WrongForeignKey, CannotTruncateParent, NonUniqueTable,
+		ColumnAccessDenied, RoutineAccessDenied, NoSuchRoutineGrant:
 		return "42000"
 	case TableExists:
 		return "42S01"

@@ -135,9 +135,12 @@ func (c Client) accountOf(ctx context.Context, user *ddlv1.User, keyspace string
 	if err != nil && !errors.Is(err, topo.ErrNotFound) {
 		return privilege.Account{}, err
 	}
-	accounts := users.Accounts(record)
-	i := slices.IndexFunc(accounts, func(a users.Account) bool {
-		return a.Name.Host == user.GetHost() && a.ID == user.GetId()
+	var accounts []*users.Account
+	for _, a := range users.Accounts(record) {
+		accounts = append(accounts, a.OnServers()...)
+	}
+	i := slices.IndexFunc(accounts, func(a *users.Account) bool {
+		return a.Name.Host == user.GetHost() && a.ServerID() == user.GetId()
 	})
 	if i < 0 {
 		return privilege.Account{}, run.Permanent(errcode.Refused("user %s, who sent the statement, no longer exists; "+
@@ -151,7 +154,7 @@ func (c Client) accountOf(ctx context.Context, user *ddlv1.User, keyspace string
 	}
 	a := accounts[i]
 	links := privilege.NewLinks(inputs, rules.GetJson())
-	return privilege.ForUser(a.Name, a.Grants, a.GrantsID, keyspace, links), nil
+	return privilege.ForUser(a.ServerName(), a.Grants, a.GrantsID, keyspace, links), nil
 }
 
 func (k cluster) HasLogged(ctx context.Context, database, shard, after string, sql []byte) (found bool, _ error) {

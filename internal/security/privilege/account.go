@@ -79,7 +79,7 @@ func ForUser(user grant.Name, grants grant.Set, grantsID uint64, keyspace string
 	for _, o := range needed.Objects() {
 		isFurther := needed[o] != grants[o] && o.Database != keyspace
 		if isFurther && links.keyspaceOf(o.Database) == keyspace {
-			a.further += fmt.Sprintf(";%x.%x=%s", o.Database, o.Table, a.extended[o])
+			a.further += fmt.Sprintf(";%x.%s=%s", o.Database, keyOf(o), a.extended[o])
 			linked = append(linked, o.Database)
 		}
 	}
@@ -87,7 +87,7 @@ func ForUser(user grant.Name, grants grant.Set, grantsID uint64, keyspace string
 	for _, database := range slices.Compact(linked) {
 		wanted, given := needed.Within(database), a.extended.Within(database)
 		for _, o := range wanted.Objects() {
-			if !given.On(database, o.Table).Has(wanted[o]) {
+			if !given.OnObject(o).Has(wanted[o]) {
 				a.Guarded += Tables(tableEntry(keyspace, database, o.Table))
 			}
 		}
@@ -123,6 +123,11 @@ func (a Account) In(database string) grant.Set {
 			// With SELECT, a user could rename any table to this name, and then read it.
 			within = within.With(grant.Object{Database: database, Table: DescribeTable}, grant.References)
 		}
+	}
+	// A server may lack the column or routine, and so the grant. Without any privilege there, the
+	// account could not make the database its default.
+	if slices.ContainsFunc(within.Objects(), grant.Object.IsNarrow) && within[whole] == 0 {
+		within = within.With(grant.Object{Database: database, Table: DescribeTable}, grant.References)
 	}
 	// A write across shards reads all joined tables FOR UPDATE, for which MySQL wants more than
 	// SELECT.
@@ -160,10 +165,18 @@ func (a Account) Version() string {
 	h := sha256.New()
 	fmt.Fprint(h, a.SeesRoutines)
 	for _, o := range a.Grants.Objects() {
-		fmt.Fprintf(h, ";%x=%s", o.Table, strings.Join(slices.Sorted(slices.Values(a.Grants[o].Names())), ","))
+		fmt.Fprintf(h, ";%s=%s", keyOf(o), strings.Join(slices.Sorted(slices.Values(a.Grants[o].Names())), ","))
 	}
 	// A gateway must also wait until the procedure's definer has its grants on a new lookup table.
 	fmt.Fprint(h, a.Guarded)
 	fmt.Fprint(h, a.further)
 	return fmt.Sprintf("%x", h.Sum(nil))
+}
+
+// keyOf returns text that identifies an object within its database.
+func keyOf(o grant.Object) string {
+	if o.IsNarrow() {
+		return fmt.Sprintf("%x/%x/%s", o.Table, o.Column, o.Routine)
+	}
+	return fmt.Sprintf("%x", o.Table)
 }

@@ -47,7 +47,7 @@ func findTarget(grants grant.Set, db *vschema.Database, anyOf grant.Privilege, i
 	for _, t := range db.Tables() {
 		// The account has the same privileges on a copy as on its source.
 		source := cmp.Or(t.Source, t)
-		mayWrite := grants.On(source.Database.Name, source.Name)&changesRows != 0
+		mayWrite := grants.OnAnyColumn(source.Database.Name, source.Name)&changesRows != 0
 		if len(source.ReferencedBy) > 0 && mayWrite && !isExempt(source.Database.Name) {
 			return "the reference table " + source.String()
 		}

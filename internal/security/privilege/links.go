@@ -128,7 +128,7 @@ func ruleLinks(text string) (links Links) {
 		name, _, _ = strings.Cut(strings.ReplaceAll(name, "`", ""), "@")
 		o.Database, o.Table, _ = strings.Cut(name, ".")
 		if strings.HasPrefix(o.Table, vschema.FunctionPrefix) || strings.HasPrefix(o.Table, vschema.ProcedurePrefix) {
-			o.Table = "" // there are no privileges on single routines
+			o.Table = "" // a rule passes on no privileges on routines
 		}
 		o.Table = strings.TrimPrefix(o.Table, vschema.ViewPrefix)
 		return o
@@ -158,6 +158,9 @@ func (links Links) extend(grants grant.Set) grant.Set {
 		grown = false
 		follow := func(l link) {
 			has := out.On(l.from.Database, l.from.Table) & l.when
+			if l.lookup { // the user's own account gains nothing from it
+				has = out.OnAnyColumn(l.from.Database, l.from.Table) & l.when
+			}
 			if p := cmp.Or(l.gives, has); has != 0 && l.to.Database != "" && !out.On(l.to.Database, l.to.Table).Has(p) {
 				// An entry for the database hides the pattern that has applied so far.
 				if l.to.Table == "" {
@@ -167,8 +170,11 @@ func (links Links) extend(grants grant.Set) grant.Set {
 				grown = true
 			}
 		}
+		columns := slices.Collect(maps.Keys(out))
+		columns = slices.DeleteFunc(columns, func(o grant.Object) bool { return o.Column == "" })
 		for _, l := range links {
 			follow(l)
+			grown = l.copyColumns(out, columns) || grown
 			if l.from.Table != "" {
 				continue
 			}
@@ -180,6 +186,23 @@ func (links Links) extend(grants grant.Set) grant.Set {
 		}
 	}
 	return out
+}
+
+// copyColumns extends the grants on those of the columns that are at the start of the link to the
+// same columns at its end. It reports whether it has added any.
+func (l link) copyColumns(grants grant.Set, columns []grant.Object) (grown bool) {
+	if l.lookup || l.to.Database == "" {
+		return false
+	}
+	for _, from := range columns {
+		isLinked := from.Database == l.from.Database && (l.from.Table == "" || from.Table == l.from.Table)
+		to := grant.Object{Database: l.to.Database, Table: cmp.Or(l.to.Table, from.Table), Column: from.Column}
+		if p := grants[from] & l.when; isLinked && !grants.OnObject(to).Has(p) {
+			grants[to] |= p
+			grown = true
+		}
+	}
+	return grown
 }
 
 // withoutLookups returns the links that may extend the grants of a user's account.

@@ -1,6 +1,7 @@
 package grant
 
 import (
+	"maps"
 	"net/netip"
 	"strings"
 	"testing"
@@ -38,13 +39,16 @@ var refused = map[string]errcode.Code{
 	"CREATE USER u IDENTIFIED BY RANDOM PASSWORD":               errcode.AccountManaged,
 	"ALTER USER u IDENTIFIED BY 'hunter2' DISCARD OLD PASSWORD": errcode.SyntaxError,
 	"GRANT ALL ON k.* TO u IDENTIFIED BY 'hunter2'":             errcode.AccountManaged,
-	"GRANT SELECT (c) ON k.t TO u":                              errcode.AccountManaged,
-	"GRANT EXECUTE ON PROCEDURE k.p TO u":                       errcode.AccountManaged,
+	"GRANT SELECT (c) ON k.* TO u":                              errcode.BadAccountValue,
+	"GRANT DELETE (c) ON k.t TO u":                              errcode.SyntaxError,
+	"GRANT SELECT () ON k.t TO u":                               errcode.SyntaxError,
+	"GRANT SELECT ON PROCEDURE k.p TO u":                        errcode.TablePrivilege,
+	"GRANT EXECUTE ON PROCEDURE k.* TO u":                       errcode.SyntaxError,
 	"GRANT FILE ON *.* TO u":                                    errcode.AccountManaged,
 	"GRANT SHOW DATABASES ON *.* TO u":                          errcode.AccountManaged,
 	"GRANT REPLICATION SLAVE ON k.t TO u":                       errcode.TablePrivilege,
 	"GRANT REPLICATION SLAVE ON `k%`.* TO u":                    errcode.GlobalPrivilege,
-	"GRANT r TO u":                                              errcode.AccountManaged,
+	"GRANT r TO u WITH GRANT OPTION":                            errcode.SyntaxError,
 	"GRANT SELECT ON * TO u":                                    errcode.NoDatabase,
 	"GRANT SELECT ON k.`` TO u":                                 errcode.SyntaxError,
 	"GRANT SELECT ON ``.* TO u":                                 errcode.SyntaxError,
@@ -100,15 +104,27 @@ func FuzzParse(f *testing.F) {
 	f.Add("GRANT ALL ON k.`a``b` TO 'o''x'@'10.%' WITH GRANT OPTION")
 	f.Add("GRANT ALL ON `test\\_%`.* TO u")
 	f.Add("GRANT ALL ON `100\\%`.* TO u")
+	for _, sql := range []string{
+		"GRANT SELECT (A, `b c`), INSERT, UPDATE (a) ON k.t TO u WITH GRANT OPTION", "GRANT ALL ON FUNCTION k.F TO u",
+		"CREATE ROLE IF NOT EXISTS r, s@h WITH ADMIN u", "DROP ROLE r", "GRANT r, s TO u WITH ADMIN OPTION",
+		"REVOKE ADMIN OPTION FOR r FROM u", "SET DEFAULT ROLE ALL TO u, v", "SET DEFAULT ROLE r FOR u",
+		"SET ROLE ALL EXCEPT r", "SHOW GRANTS FOR u USING r", "ALTER USER u DEFAULT ROLE NONE",
+		"CREATE USER u DEFAULT ROLE r REQUIRE SSL",
+	} {
+		if _, err := Parse([]byte(sql), parse.Mode{}, Name{"me", AnyHost}, "k"); err != nil {
+			f.Errorf("%s: %v", sql, err)
+		}
+		f.Add(sql)
+	}
 	f.Fuzz(func(t *testing.T, sql string) {
 		st, err := Parse([]byte(sql), parse.Mode{}, Name{"me", AnyHost}, "k")
-		if err != nil || st.Verb != VerbGrant || st.Privileges == 0 || st.Targets[0].Name.User == "" ||
+		if err != nil || st.Verb != VerbGrant || len(st.Granted()) == 0 || st.Targets[0].Name.User == "" ||
 			st.Object.Table != "" && strings.Contains(st.Object.Database, "\\") {
 			return
 		}
-		rows := Set{}.With(st.Object, st.Privileges).Statements(st.Targets[0].Name)
+		rows := st.Granted().Statements(st.Targets[0].Name)
 		again, err := Parse([]byte(rows[len(rows)-1]), parse.Mode{}, Name{}, "")
-		if err != nil || again.Object != st.Object || again.Privileges != st.Privileges ||
+		if err != nil || again.Object != st.Object || !maps.Equal(again.Granted(), st.Granted()) ||
 			again.Targets[0] != st.Targets[0] {
 			t.Errorf("%q became %q: %+v, %v", sql, rows, again, err)
 		}

@@ -22,6 +22,15 @@ func (n Name) String() string { return "'" + n.User + "'@'" + n.Host + "'" }
 // SQL returns the name with quoting that is valid in every SQL mode.
 func (n Name) SQL() string { return value.Ident(n.User) + "@" + value.Ident(n.Host) }
 
+// ListSQL returns the results of SQL, separated by commas.
+func ListSQL(names []Name) string {
+	quoted := make([]string, len(names))
+	for i, n := range names {
+		quoted[i] = n.SQL()
+	}
+	return strings.Join(quoted, ",")
+}
+
 // ValidHost reports whether a lower-case host is "localhost", an IP address, an address with a
 // prefix length or IPv4 netmask, or an address pattern with % and _. Host names are not valid,
 // because the gateway does not resolve client addresses.

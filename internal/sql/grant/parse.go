@@ -177,11 +177,20 @@ func (p *parser) statement() {
 		st.Verb = VerbCreate
 		st.Lenient = !st.OrReplace && p.accept("IF NOT EXISTS")
 		p.targets(p.identified)
+		if p.accept("DEFAULT ROLE") {
+			p.roles()
+		}
 		p.options()
 	case p.accept("ALTER USER"):
 		st.Verb = VerbAlter
 		st.Lenient = p.accept("IF EXISTS")
 		p.targets(p.passwordChange)
+		changesPassword := st.Targets[0].Credential != nil || st.Targets[0].DiscardOld
+		if len(st.Targets) == 1 && !changesPassword && p.accept("DEFAULT ROLE") {
+			st.Verb = VerbDefaultRole
+			p.roleChoice()
+			return
+		}
 		p.options()
 	case p.accept("DROP USER"):
 		st.Verb = VerbDrop
@@ -196,6 +205,10 @@ func (p *parser) statement() {
 	case p.accept("SET PASSWORD"):
 		p.setPassword()
 	case p.accept("GRANT"):
+		if p.namesRoles("TO") {
+			p.grantRoles()
+			return
+		}
 		st.Verb = VerbGrant
 		p.privileges("TO")
 		if p.accept("WITH GRANT OPTION") {
@@ -209,24 +222,29 @@ func (p *parser) statement() {
 		st.Lenient = p.accept("IF EXISTS")
 		if p.accept("ALL PRIVILEGES , GRANT OPTION FROM", "ALL , GRANT OPTION FROM") {
 			st.Verb = VerbRevokeAll
+			st.RevokesRoles = p.mariaDB
 			p.targets(nil)
+		} else if p.namesRoles("FROM") {
+			p.revokeRoles()
 		} else {
 			p.privileges("FROM")
 		}
 		st.IgnoreUnknown = p.accept("IGNORE UNKNOWN USER")
 	case p.accept("SHOW GRANTS"):
 		st.Verb = VerbShowGrants
+		st.OfSession = p.peek().Word != "FOR"
 		p.optionalFor()
+		if p.accept("USING") {
+			p.roles()
+		}
 	case p.accept("SHOW CREATE USER"):
 		st.Verb = VerbShowCreate
 		st.Targets = []Target{{Name: p.self}}
 		if len(p.tokens) > 0 && !p.startsWith(";") {
 			st.Targets[0].Name = p.account()
 		}
-	case p.accept("CREATE ROLE", "CREATE OR REPLACE ROLE", "DROP ROLE"):
-		p.unsupported("a role")
 	default:
-		p.fail("an account statement")
+		p.roleStatement()
 	}
 }
 
@@ -338,37 +356,104 @@ func (p *parser) options() {
 	}
 }
 
+// SetPrivileges sets Privileges and Columns from a list such as "insert, select (a, b)". Object must
+// be set. Errors have errcode codes.
+func (st *Statement) SetPrivileges(list string) error {
+	src := []byte(list + " ON")
+	if len(src) > maxStatementBytes || !parse.Tokenizes(src, parse.Mode{}) {
+		return errcode.New(errcode.SyntaxError, "cannot tokenize the privileges")
+	}
+	p := &parser{src: src, tokens: parse.Lexemes(src, parse.Mode{}), out: *st}
+	p.resolve(p.privilegeList())
+	if len(p.tokens) > 0 {
+		p.fail("the end of the privileges")
+	}
+	*st = p.out
+	return p.err
+}
+
 // privileges parses "privileges ON object", the preposition and the accounts.
 func (p *parser) privileges(preposition string) {
-	names := []string{""}
-	for p.err == nil && !p.accept("ON") {
-		switch {
-		case p.accept(","):
-			names = append(names, "")
-		case p.accept("("):
-			p.unsupported("a column privilege")
-		case p.accept("PROXY"):
-			p.unsupported("the privilege PROXY")
-		case p.accept(preposition), p.startsWith(`'"@`):
-			p.unsupported("a role")
-		default:
-			names[len(names)-1] += " " + p.identifier()
-		}
-	}
+	names, columns := p.privilegeList()
 	p.object()
-	var err error
-	if p.out.Privileges, err = Resolve(names, p.out.Object); err != nil {
-		p.stop(err)
-	}
+	p.resolve(names, columns)
 	p.expect(preposition)
 	p.targets(nil)
 }
 
-func (p *parser) object() {
-	if len(p.tokens) > 1 && p.tokens[1].Word != "." && p.accept("FUNCTION", "PROCEDURE") {
-		p.unsupported("a privilege on a single routine")
+// privilegeList parses the privileges and the word ON. names has those that are not on columns.
+func (p *parser) privilegeList() (names []string, columns []columnPrivilege) {
+	names = []string{""}
+	for p.err == nil && !p.accept("ON") {
+		switch last := &names[len(names)-1]; {
+		case p.accept(","):
+			names = append(names, "")
+		case p.accept("("):
+			columns = append(columns, p.columns(*last)...)
+			*last = "USAGE"
+		case p.accept("PROXY"):
+			p.unsupported("the privilege PROXY")
+		default:
+			*last += " " + p.identifier()
+		}
 	}
-	p.accept("TABLE")
+	return names, columns
+}
+
+// resolve applies the result of privilegeList to the statement's object.
+func (p *parser) resolve(names []string, columns []columnPrivilege) {
+	var err error
+	on := p.out.Object
+	if p.out.Privileges, err = Resolve(names, on); err != nil {
+		p.stop(err)
+	}
+	if len(columns) > 0 && (on.Table == "" || on.Routine != "") {
+		p.stop(errcode.New(errcode.BadAccountValue, "a list of columns needs a table after ON"))
+		return
+	}
+	for _, c := range columns {
+		if p.out.Columns == nil {
+			p.out.Columns = Set{}
+		}
+		p.out.Columns[on.WithColumn(c.column)] |= c.privilege
+	}
+}
+
+type columnPrivilege struct {
+	column    string
+	privilege Privilege
+}
+
+// columns parses the list that follows a privilege's name and the opening parenthesis.
+func (p *parser) columns(name string) (list []columnPrivilege) {
+	privilege := Named(strings.ToUpper(strings.TrimSpace(name))) & ColumnLevel
+	if privilege == 0 {
+		p.fail("SELECT, INSERT, UPDATE or REFERENCES before a list of columns")
+	}
+	for more := true; more; more = p.accept(",") {
+		list = append(list, columnPrivilege{p.identifier(), privilege})
+	}
+	p.expect(")")
+	return list
+}
+
+func (p *parser) object() {
+	kind := p.peek().Word
+	if len(p.tokens) < 2 || p.tokens[1].Word == "." || !p.accept(Function, Procedure) {
+		p.accept("TABLE")
+		p.table()
+		return
+	}
+	p.table()
+	if o := p.out.Object; o.Table == "" {
+		p.stop(errcode.New(errcode.SyntaxError, "expected the name of a routine after "+kind))
+	} else {
+		p.out.Object = OnRoutine(kind, o.Database, o.Table)
+	}
+}
+
+// table parses the name of an object, which may have asterisks.
+func (p *parser) table() {
 	if p.accept("* . *") {
 		return
 	}

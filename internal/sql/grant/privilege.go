@@ -1,5 +1,6 @@
 // Package grant models the privileges of a gateway account. As in MySQL, a privilege is granted on
-// all databases (*.*), on one database (database.*) or on one table, and the levels add up.
+// all databases (*.*), on one database (database.*), or on one table, column or routine, and the
+// levels add up.
 //
 // *.* covers databases only. It never includes a server's system schemas or the sidecar database.
 package grant
@@ -43,6 +44,10 @@ const (
 
 // Groups of privileges. None of them includes GrantOption.
 const (
+	// ColumnLevel has the privileges that can be granted on a column.
+	ColumnLevel = Select | Insert | Update | References
+	// RoutineLevel is ALL PRIVILEGES on a procedure or a function.
+	RoutineLevel = Execute | AlterRoutine
 	// TableLevel is ALL PRIVILEGES on a table.
 	TableLevel = Select | Insert | Update | Delete | Create | Drop | References | Index | Alter | CreateView |
 		ShowView | Trigger

@@ -25,6 +25,13 @@ const (
 	VerbRevokeAll   Verb = "REVOKE ALL" // without ON: at every level
 	VerbShowGrants  Verb = "SHOW GRANTS"
 	VerbShowCreate  Verb = "SHOW CREATE USER"
+
+	VerbCreateRole  Verb = "CREATE ROLE"
+	VerbDropRole    Verb = "DROP ROLE"
+	VerbGrantRole   Verb = "GRANT ROLE"
+	VerbRevokeRole  Verb = "REVOKE ROLE"
+	VerbDefaultRole Verb = "SET DEFAULT ROLE"
+	VerbSetRole     Verb = "SET ROLE"
 )
 
 // Statement is a statement about accounts.
@@ -38,7 +45,25 @@ type Statement struct {
 	// Privileges and Object belong to GRANT and REVOKE.
 	Privileges Privilege
 	Object     Object
+	// Columns has the privileges on single columns of Object. Its objects are those columns.
+	Columns Set
+
+	// Roles are those that the statement grants, revokes or selects, also in USING and DEFAULT ROLE.
+	Roles []Name
+	// AllRoles selects every role of the account except Roles. DefaultRoles is SET ROLE DEFAULT.
+	AllRoles, DefaultRoles bool
+	// AdminOption is WITH ADMIN OPTION, or in a REVOKE, ADMIN OPTION FOR.
+	AdminOption bool
+	// Admin is the account that gets the roles of a CREATE ROLE with ADMIN OPTION, or zero.
+	Admin Name
+	// RevokesRoles is set for MariaDB's REVOKE ALL, which unlike that of MySQL includes the roles.
+	RevokesRoles bool
+	// OfSession is set for SHOW GRANTS without FOR, which includes the session's active roles.
+	OfSession bool
 }
+
+// Granted returns the privileges of a GRANT or a REVOKE on its object and on the columns.
+func (st *Statement) Granted() Set { return st.Columns.With(st.Object, st.Privileges) }
 
 // Target is one account of a statement.
 type Target struct {
@@ -72,7 +97,7 @@ func IsStatement(stmt parse.Statement) bool {
 	case *parse.OtherStmt:
 		return len(x.Words) > 0 && (x.Words[0] == "GRANT" || x.Words[0] == "REVOKE")
 	case *parse.SetStmt:
-		return x.Special == "PASSWORD"
+		return x.Special == "PASSWORD" || x.Special == "ROLE" || x.Special == "DEFAULT ROLE"
 	case *parse.ShowStmt:
 		return x.What == "GRANTS" || x.What == "CREATE USER"
 	}
@@ -130,7 +155,13 @@ func (o Options) String() string {
 func (st *Statement) Summary(t Target) string {
 	switch {
 	case st.Verb == VerbGrant, st.Verb == VerbRevoke:
-		return st.Privileges.String() + " ON " + st.Object.String()
+		list := st.Privileges.Names()
+		for _, column := range st.Columns.Objects() {
+			list = append(list, column.List(st.Columns[column]))
+		}
+		return cmp.Or(strings.Join(list, ", "), "USAGE") + " ON " + st.Object.String()
+	case st.Verb == VerbGrantRole, st.Verb == VerbRevokeRole, st.Verb == VerbDefaultRole:
+		return st.roleSummary()
 	case st.Verb == VerbRename:
 		return "TO " + t.NewName.String()
 	case t.Credential != nil && t.Credential.Secret == "":
@@ -145,7 +176,17 @@ func (st *Statement) Summary(t Target) string {
 	return st.Options.String()
 }
 
-// Users returns the user names that the statement mentions.
+func (st *Statement) roleSummary() string {
+	switch {
+	case st.AllRoles:
+		return "ALL"
+	case st.AdminOption:
+		return ListSQL(st.Roles) + " (ADMIN OPTION)"
+	}
+	return cmp.Or(ListSQL(st.Roles), "NONE")
+}
+
+// Users returns the names of the users and roles that the statement mentions.
 func (st *Statement) Users() []string {
 	var names []string
 	for _, t := range st.Targets {
@@ -153,6 +194,12 @@ func (st *Statement) Users() []string {
 		if st.Verb == VerbRename {
 			names = append(names, t.NewName.User)
 		}
+	}
+	for _, role := range st.Roles {
+		names = append(names, role.User)
+	}
+	if st.Admin != (Name{}) {
+		names = append(names, st.Admin.User)
 	}
 	return names
 }

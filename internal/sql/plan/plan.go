@@ -175,6 +175,11 @@ type Need struct {
 	// Alias is the name that a routing rule redirected to Object, or zero. Privileges on either
 	// count.
 	Alias grant.Object
+	// ByColumn is set if the privilege on some columns of the table can be enough, because a server
+	// checks the statement's columns. Columns has those on which the gateway acts before that, such
+	// as the key of a lookup, so they must be among them. Each name ends with a zero byte.
+	ByColumn bool
+	Columns  string
 }
 
 // Refs returns the values of a ByValue destination, one per column.

@@ -19,7 +19,7 @@ import (
 // Servers make the complete check. This one covers what a gateway does without them or with its own
 // rights, such as EXPLAIN, lookups and sequences.
 func NeedsOf(stmt parse.Statement, env plan.Env) []plan.Need {
-	n := &needFinder{env: (&builder{env: env}).names(), routed: env.ForcedShard == ""}
+	n := &needFinder{env: (&builder{env: env}).names(), routed: env.ForcedShard == "", root: stmt}
 	n.walk(stmt, needScope{})
 	return n.list
 }
@@ -32,6 +32,7 @@ const maxMatched = 64
 // a missing table and would thereby reveal that the table does not exist.
 type needFinder struct {
 	env        semantics.Env
+	root       parse.Statement
 	routed     bool // routing rules apply
 	explaining bool // the statement is inside an EXPLAIN
 	list       []plan.Need
@@ -112,15 +113,19 @@ func (n *needFinder) resolve(t parse.TableName) plan.Need {
 }
 
 // table adds a need for any of the privileges on t, which may be empty.
-func (n *needFinder) table(t parse.TableName, anyOf grant.Privilege) {
+func (n *needFinder) table(t parse.TableName, anyOf grant.Privilege) { n.columns(t, anyOf, nil) }
+
+// columns is like table, but privileges on columns count unless decisive is nil.
+func (n *needFinder) columns(t parse.TableName, anyOf grant.Privilege, decisive columnFinder) {
 	if t.Name.Name == "" {
 		return
 	}
 	need := n.resolve(t)
 	need.AnyOf = anyOf
-	n.add(need)
+	def := n.env.Catalog.Table(need.Database, need.Table)
+	n.add(withColumns(need, def, decisive))
 	// A plan shows the definition of a view.
-	if def := n.env.Catalog.Table(need.Database, need.Table); n.explaining && def != nil && def.View != nil {
+	if n.explaining && def != nil && def.View != nil {
 		need.AnyOf = grant.ShowView
 		n.add(need)
 	}
@@ -205,7 +210,7 @@ func (n *needFinder) read(ref *parse.TableRef, scope needScope) {
 	if n.isCTE(ref.Table, scope) {
 		return
 	}
-	n.table(ref.Table, grant.Select)
+	n.columns(ref.Table, grant.Select, n.searchedKeys(ref))
 	// Exclusive locks block other users, so a server grants them only to those who may write.
 	if scope.lock != nil && locksExclusively(scope.lock, ref) {
 		n.table(ref.Table, grant.Update|grant.Delete|grant.LockTables)
@@ -241,18 +246,18 @@ func (n *needFinder) statement(stmt parse.Statement, scope needScope) {
 	case *parse.TableStmt:
 		n.read(&parse.TableRef{Table: x.Table}, scope)
 	case *parse.InsertStmt:
-		n.table(x.Table, grant.Insert)
+		n.columns(x.Table, grant.Insert, insertedColumns(x))
 		if x.Replace {
 			n.table(x.Table, grant.Delete)
 		}
 		if len(x.OnDuplicate) > 0 {
-			n.table(x.Table, grant.Update)
+			n.columns(x.Table, grant.Update, assignedColumns(x.OnDuplicate, nil))
 		}
 		if len(x.Returning) > 0 {
 			n.table(x.Table, grant.Select)
 		}
 	case *parse.LoadDataStmt:
-		n.table(x.Table, grant.Insert)
+		n.columns(x.Table, grant.Insert, loadedColumns(x))
 		if x.Duplicate == "REPLACE" {
 			n.table(x.Table, grant.Delete)
 		}
@@ -319,7 +324,11 @@ func (n *needFinder) targets(
 	}
 	for _, ref := range tables {
 		if len(tables) == 1 || len(tables) > maxMatched || changes(ref) {
-			n.table(ref.Table, privilege)
+			var assigned columnFinder
+			if update, isUpdate := stmt.(*parse.UpdateStmt); isUpdate {
+				assigned = assignedColumns(update.Set, ref)
+			}
+			n.columns(ref.Table, privilege, assigned)
 		}
 	}
 	// UPDATE t SET a = 1 reads no column, and so needs no SELECT.

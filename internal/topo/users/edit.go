@@ -40,26 +40,31 @@ func (e *Edit) Find(name grant.Name) *Account {
 	return nil
 }
 
-// Authorize returns an error unless actor may run a statement that changes accounts.
+// Authorize returns an error unless an account of the edit may run a statement that changes
+// accounts, in a session with the given active roles.
 //
 // Unlike in MySQL, CREATE USER gives no control over a user with privileges that the actor lacks.
 // The actor could otherwise obtain them by setting that user's password.
-func (e *Edit) Authorize(actor *Account, st *grant.Statement) error {
-	o := st.Object
-	if st.Verb == grant.VerbGrant || st.Verb == grant.VerbRevoke {
-		missing := (st.Privileges | grant.GrantOption) &^ actor.Grants.OnObject(o)
-		switch {
-		case missing == 0:
-			return nil
-		case o.Table != "":
-			return errcode.New(errcode.TableDenied, missing, actor.Name, o.Table)
-		case o.Database != "":
-			return errcode.New(errcode.DatabaseDenied, actor.Name.User, o.Database)
+func (e *Edit) Authorize(account *Account, active RoleSet, st *grant.Statement) error {
+	actor := new(*account)
+	actor.Active = active
+	actor.Grants = account.grantsWith(account.rolesIn(active))
+	switch st.Verb {
+	case grant.VerbGrant, grant.VerbRevoke:
+		for _, column := range st.Columns.Objects() {
+			if err := actor.checkGrantor(column, st.Columns[column]); err != nil {
+				return err
+			}
 		}
-		return errcode.New(errcode.AccountDenied, actor.Name, "it lacks "+missing.String()+" on *.*")
+		return actor.checkGrantor(st.Object, st.Privileges)
+	case grant.VerbGrantRole, grant.VerbRevokeRole:
+		return e.authorizeRoles(actor, st.Roles)
 	}
 	t := st.Targets[0]
 	onlySelf := len(st.Targets) == 1 && t.Name == actor.Name
+	if onlySelf && st.Verb == grant.VerbDefaultRole { // it can activate those roles anyway
+		return nil
+	}
 	// Options and the plugin are restrictions that an administrator has set.
 	altersPassword := st.Verb == grant.VerbAlter && t.Credential != nil && t.Credential.Plugin == ""
 	changesPassword := st.Verb == grant.VerbSetPassword || altersPassword || t.DiscardOld
@@ -78,14 +83,34 @@ func (e *Edit) Authorize(actor *Account, st *grant.Statement) error {
 		}
 		return errcode.New(errcode.PrivilegeNeeded, "CREATE USER")
 	}
-	for _, user := range st.Users() {
+	controlled := *st
+	controlled.Admin = grant.Name{} // it only gets a role that has no privileges yet
+	for _, user := range controlled.Users() {
 		for _, a := range e.Accounts[user] {
-			if !actor.Grants.Covers(a.Grants) {
+			if !a.IsCoveredBy(actor.Grants) {
 				return errcode.New(errcode.PrivilegeNeeded, "privileges of "+a.Name.String()+" and the CREATE USER")
 			}
 		}
 	}
 	return nil
+}
+
+// checkGrantor returns an error unless a may grant and revoke privileges on an object.
+func (a *Account) checkGrantor(o grant.Object, p grant.Privilege) error {
+	switch missing := (p | grant.GrantOption) &^ a.Grants.OnObject(o); {
+	case missing == 0:
+		return nil
+	case o.Routine != "":
+		return errcode.New(errcode.RoutineDenied, missing, a.Name, o.Database+"."+o.Table)
+	case o.Column != "" && !missing.Has(grant.GrantOption):
+		return errcode.New(errcode.ColumnDenied, missing, a.Name, o.Column, o.Table)
+	case o.Table != "":
+		return errcode.New(errcode.TableDenied, missing, a.Name, o.Table)
+	case o.Database != "":
+		return errcode.New(errcode.DatabaseDenied, a.Name.User, o.Database)
+	default:
+		return errcode.New(errcode.AccountDenied, a.Name, "it lacks "+missing.String()+" on *.*")
+	}
 }
 
 // Apply runs a statement that changes accounts. It does not check the actor's privileges.
@@ -95,18 +120,33 @@ func (e *Edit) Apply(st *grant.Statement) error {
 		switch a := e.Find(t.Name); {
 		case st.Verb == grant.VerbCreate:
 			err = e.create(st, t)
+		case st.Verb == grant.VerbCreateRole:
+			err = e.createRole(st, t.Name)
 		case a == nil:
 			err = e.missing(st, t.Name)
-		case st.Verb == grant.VerbDrop:
+		case st.Verb == grant.VerbDropRole && !a.IsRole:
+			err = errcode.New(errcode.AccountOperation, st.Verb, t.Name, "it is a user; use DROP USER")
+		case st.Verb == grant.VerbDrop, st.Verb == grant.VerbDropRole:
 			e.remove(t.Name)
-		case st.Verb == grant.VerbRename:
-			err = e.rename(*a, t.NewName)
 		case st.Verb == grant.VerbGrant:
-			a.Grants, err = a.Grants.With(st.Object, st.Privileges), checkObject(st.Object)
+			err = a.grant(st)
 		case st.Verb == grant.VerbRevoke:
-			err = e.tolerate(st.Lenient, a.revoke(st.Object, st.Privileges))
+			err = e.tolerate(st.Lenient, a.revoke(st))
 		case st.Verb == grant.VerbRevokeAll:
 			a.Grants = nil
+			if st.RevokesRoles {
+				a.Roles = nil
+			}
+		case st.Verb == grant.VerbGrantRole:
+			err = e.grantRoles(a, st.Roles, st.AdminOption)
+		case st.Verb == grant.VerbRevokeRole:
+			err = e.revokeRoles(a, st)
+		case a.IsRole:
+			err = errcode.New(errcode.AccountOperation, st.Verb, t.Name, "it is a role")
+		case st.Verb == grant.VerbDefaultRole:
+			err = a.setDefaultRoles(st)
+		case st.Verb == grant.VerbRename:
+			err = e.rename(*a, t.NewName)
 		default:
 			err = a.alter(t, st.Options)
 		}
@@ -130,9 +170,9 @@ func (e *Edit) missing(st *grant.Statement, name grant.Name) error {
 	switch st.Verb {
 	case grant.VerbGrant:
 		return errcode.New(errcode.GrantToUnknown, name)
-	case grant.VerbSetPassword:
+	case grant.VerbSetPassword, grant.VerbGrantRole:
 		return errcode.New(errcode.NoSuchAccount, name)
-	case grant.VerbRevoke, grant.VerbRevokeAll:
+	case grant.VerbRevoke, grant.VerbRevokeAll, grant.VerbRevokeRole:
 		return e.tolerate(st.IgnoreUnknown, errcode.New(errcode.NoSuchGrant, name))
 	}
 	return e.tolerate(st.Lenient, errcode.New(errcode.AccountOperation, st.Verb, name, "the account does not exist"))
@@ -145,6 +185,12 @@ func (e *Edit) create(st *grant.Statement, t grant.Target) error {
 	a := Account{Name: t.Name}
 	if err := a.alter(t, st.Options); err != nil {
 		return err
+	}
+	if err := e.grantRoles(&a, st.Roles, false); err != nil {
+		return err
+	}
+	for i := range a.Roles {
+		a.Roles[i].IsDefault = true
 	}
 	err := e.add(st.Verb, a)
 	return e.tolerate(st.Lenient && errcode.Has(err, errcode.AccountOperation), err)
@@ -202,11 +248,31 @@ func (a *Account) alter(t grant.Target, o grant.Options) error {
 	return nil
 }
 
-func (a *Account) revoke(o grant.Object, p grant.Privilege) error {
+func (a *Account) grant(st *grant.Statement) error {
+	for o, p := range st.Granted() {
+		if err := checkObject(o); err != nil {
+			return err
+		}
+		a.Grants = a.Grants.With(o, p)
+	}
+	return checkObject(st.Object) // Granted omits it for USAGE
+}
+
+func (a *Account) revoke(st *grant.Statement) error {
+	o, p := st.Object, st.Privileges
+	var columns []grant.Object
+	for held := range a.Grants {
+		if held.Column != "" && held.WithColumn("") == o {
+			columns = append(columns, held)
+		}
+	}
+	lacksColumn := slices.ContainsFunc(st.Columns.Objects(), func(c grant.Object) bool { return a.Grants[c] == 0 })
 	switch {
-	case a.Grants[o] == 0 && o.Table != "":
+	case a.Grants[o] == 0 && o.Routine != "":
+		return errcode.New(errcode.NoSuchRoutineGrant, a.Name, o.Table)
+	case lacksColumn, a.Grants[o] == 0 && o.Table != "" && len(columns) == 0:
 		return errcode.New(errcode.NoSuchTableGrant, a.Name, o.Table)
-	case a.Grants[o] == 0 && o.Database != "":
+	case a.Grants[o] == 0 && o.Database != "" && o.Table == "":
 		return errcode.New(errcode.NoSuchGrant, a.Name)
 	}
 	// An administrator has PasswordAdmin through CREATE USER, even after it was revoked.
@@ -214,6 +280,10 @@ func (a *Account) revoke(o grant.Object, p grant.Privilege) error {
 		p |= grant.PasswordAdmin
 	}
 	a.Grants = a.Grants.Without(o, p)
+	// As on a server, a privilege that is revoked on a table is revoked on its columns too.
+	for _, c := range columns {
+		a.Grants = a.Grants.Without(c, p|st.Columns[c])
+	}
 	return nil
 }
 
@@ -227,6 +297,11 @@ func checkObject(o grant.Object) error {
 	badEnds := strings.HasSuffix(o.Table, " ") || strings.HasPrefix(o.Table, "#")
 	if utf8.RuneCountInString(o.Table) > maxTableName || strings.ContainsFunc(o.Table, invalid) || badEnds {
 		err = errors.Join(err, fmt.Errorf("%.80q is not a valid table name", o.Table))
+	}
+	// Not every server escapes a backtick in the columns of SHOW GRANTS, which agents read.
+	isBadColumn := strings.ContainsFunc(o.Column, invalid) || strings.Contains(o.Column, "`")
+	if isBadColumn || utf8.RuneCountInString(o.Column) > maxTableName {
+		err = errors.Join(err, fmt.Errorf("%.80q cannot be the name of a column in a grant", o.Column))
 	}
 	if err != nil {
 		return errcode.Wrap(errcode.BadAccountValue, err)

@@ -58,7 +58,7 @@ func EnsureOwner(ctx context.Context, t *topo.Topo, database string) (*Account, 
 	if err != nil {
 		return nil, fmt.Errorf("create user %s, the owner of database %s: %w", name, database, err)
 	}
-	return edit.Find(name), nil
+	return new(edit.Find(name).Activated()), nil
 }
 
 // All returns the accounts of all users.

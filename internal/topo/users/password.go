@@ -138,8 +138,8 @@ func parseHash(plugin, text string) *topov1.Password {
 }
 
 // CreateStatement returns the result of SHOW CREATE USER. It has <secret> in place of the password
-// hash unless withHash is set.
-func (a *Account) CreateStatement(withHash bool) string {
+// hash unless withHash is set. MariaDB shows the default role in SHOW GRANTS instead.
+func (a *Account) CreateStatement(withHash, mariaDB bool) string {
 	sql := "CREATE USER " + a.Name.SQL() + " IDENTIFIED WITH '" + a.Plugin() + "'"
 	switch p := a.Password; {
 	case p == nil:
@@ -151,6 +151,9 @@ func (a *Account) CreateStatement(withHash bool) string {
 		sql += " AS '" + base64.RawStdEncoding.EncodeToString(p.GetEd25519Key()) + "'"
 	default:
 		sql += fmt.Sprintf(" AS 0x%X", p.GetSaltedHash())
+	}
+	if defaults := a.roleNames(DefaultRoles); len(defaults) > 0 && !mariaDB {
+		sql += " DEFAULT ROLE " + grant.ListSQL(defaults)
 	}
 	return sql + " " + grant.Options{Require: &a.Require, Locked: &a.Locked, MaxConnections: &a.MaxConnections}.String()
 }

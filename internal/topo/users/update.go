@@ -26,7 +26,8 @@ const (
 )
 
 // Update reads the named users, lets change edit their accounts, and writes the result in one
-// transaction. It starts again if any of these users was changed meanwhile.
+// transaction. It starts again if any of these users was changed meanwhile. The edit also has the
+// roles of these users, and the transaction passes a change of a role on to its members.
 func Update(ctx context.Context, t *topo.Topo, names []string, change func(*Edit) error) (*Edit, error) {
 	if names = slices.Compact(slices.Sorted(slices.Values(names))); len(names) > maxUsersPerUpdate {
 		return nil, errcode.New(errcode.StatementLimit, "users in one statement", maxUsersPerUpdate)
@@ -52,21 +53,39 @@ func Update(ctx context.Context, t *topo.Topo, names []string, change func(*Edit
 func updateOnce(ctx context.Context, t *topo.Topo, names []string, change func(*Edit) error) (*Edit, error) {
 	e := &Edit{Accounts: map[string][]Account{}}
 	records, revisions := map[string]*topov1.User{}, map[string]int64{}
-	for _, name := range names {
+	stored := map[string][]Account{}
+	load := func(name string) error {
+		if _, isLoaded := records[name]; isLoaded {
+			return nil
+		}
 		rec, rev, err := t.User(ctx, name)
 		if err != nil && !errors.Is(err, topo.ErrNotFound) {
+			return err
+		}
+		records[name], revisions[name] = rec, rev
+		stored[name] = decode(rec)
+		e.Accounts[name] = decode(rec)
+		return nil
+	}
+	for _, name := range names {
+		if err := load(name); err != nil {
 			return nil, err
 		}
-		records[name], revisions[name], e.Accounts[name] = rec, rev, Accounts(rec)
+	}
+	if err := e.loadRoles(load); err != nil {
+		return nil, err
 	}
 	if err := change(e); err != nil {
 		return nil, err
 	}
-	if err := e.renewGrantsIDs(ctx, t, records); err != nil {
+	if err := e.settleRoles(stored, load); err != nil {
+		return nil, err
+	}
+	if err := e.renewGrantsIDs(ctx, t, stored); err != nil {
 		return nil, err
 	}
 	var txn topo.Change
-	for _, name := range names {
+	for _, name := range slices.Sorted(maps.Keys(records)) {
 		rec, err := e.record(name, records)
 		if err != nil {
 			return nil, err
@@ -80,6 +99,10 @@ func updateOnce(ctx context.Context, t *topo.Topo, names []string, change func(*
 			txn.Do = append(txn.Do, c.Do...)
 		}
 	}
+	if err := topo.CheckTxn(txn.If, txn.Do); err != nil {
+		return nil, errcode.Wrap(errcode.BadAccountValue, fmt.Errorf("the statement changes too many users at once; "+
+			"name fewer, or revoke the role from some of its members first: %w", err))
+	}
 	if len(txn.Do) > 0 {
 		if _, err := t.Txn(ctx, txn.If, txn.Do); err != nil {
 			return nil, fmt.Errorf("write users: %w", err)
@@ -89,19 +112,27 @@ func updateOnce(ctx context.Context, t *topo.Topo, names []string, change func(*
 }
 
 // renewGrantsIDs gives a new GrantsID to each account whose privileges may have changed in a
-// database other than the first of a keyspace. old has the records before the edit.
-func (e *Edit) renewGrantsIDs(ctx context.Context, t *topo.Topo, old map[string]*topov1.User) error {
+// database other than the first of a keyspace. old has the accounts before the edit.
+func (e *Edit) renewGrantsIDs(ctx context.Context, t *topo.Topo, old map[string][]Account) error {
+	// The members of a role mostly have the same changes, and each answer takes reads of etcd.
+	answers := map[string]bool{}
 	for name, accounts := range e.Accounts {
-		stored := Accounts(old[name])
+		stored := old[name]
 		for i := range accounts {
 			a := &accounts[i]
-			var before grant.Set
+			var before Account
 			if at := slices.IndexFunc(stored, func(s Account) bool { return s.ID == a.ID }); at >= 0 {
-				before = stored[at].Grants
+				before = stored[at]
 			}
-			renews, err := concernsFurtherDatabases(ctx, t, changedObjects(before, a.Grants))
-			if err != nil {
-				return err
+			changed := a.changedSince(&before)
+			question := fmt.Sprintf("%#v", changed)
+			renews, isKnown := answers[question]
+			if !isKnown {
+				var err error
+				if renews, err = concernsFurtherDatabases(ctx, t, changed); err != nil {
+					return err
+				}
+				answers[question] = renews
 			}
 			if renews {
 				a.GrantsID = max(rand.Uint64(), 1)
@@ -109,6 +140,15 @@ func (e *Edit) renewGrantsIDs(ctx context.Context, t *topo.Topo, old map[string]
 		}
 	}
 	return nil
+}
+
+// changedSince is changedObjects for all server accounts of a.
+func (a *Account) changedSince(before *Account) (changed []grant.Object) {
+	for _, set := range slices.Concat([]RoleSet{DefaultRoles}, before.roleSets, a.roleSets) {
+		had, has := before.grantsWith(before.rolesIn(set)), a.grantsWith(a.rolesIn(set))
+		changed = append(changed, changedObjects(had, has)...)
+	}
+	return changed
 }
 
 // changedObjects returns the objects on which two sets differ in a privilege that servers enforce.
@@ -161,7 +201,7 @@ func (e *Edit) record(name string, old map[string]*topov1.User) (*topov1.User, e
 	Encode(rec, accounts)
 	if old[name] != nil {
 		before := proto.CloneOf(old[name])
-		Encode(before, Accounts(before))
+		Encode(before, decode(before))
 		if proto.Equal(before, rec) {
 			return old[name], nil
 		}

@@ -30,7 +30,7 @@ func run(t *testing.T, top *topo.Topo, user, script string) error {
 		}
 		if _, err := Update(t.Context(), top, append(st.Users(), cmp.Or(user, "none")), func(e *Edit) error {
 			if user != "" {
-				if err := e.Authorize(e.Find(actor), st); err != nil {
+				if err := e.Authorize(e.Find(actor), DefaultRoles, st); err != nil {
 					return err
 				}
 			}

@@ -60,7 +60,12 @@ const roleSetup = `CREATE ROLE reading
 	GRANT INSERT ON my_shop.t TO writing
 	GRANT reading TO writing
 	CREATE USER member IDENTIFIED BY 'pw'
-	GRANT writing TO member`
+	GRANT writing TO member WITH ADMIN OPTION
+	CREATE USER latent IDENTIFIED BY 'pw'
+	GRANT writing TO latent
+	CREATE ROLE taken
+	GRANT DELETE ON my_shop.t TO taken
+	GRANT taken TO latent`
 
 func must(t *testing.T, err error) {
 	t.Helper()
@@ -95,12 +100,15 @@ func testImportUsers(t *testing.T, addr string) {
 		"'app'@'localhost' locked 0: UPDATE, SHOW VIEW on `my_shop`.`t`",
 		"'boss'@'%' 0: " + (grant.DatabaseLevel | grant.GrantOption).String() + " on `my_shop`.*",
 		"'expired'@'%' locked 0: SELECT on `my_shop`.*",
-		"'narrow'@'%' 0: INSERT on `my_shop`.`t`",
+		"'narrow'@'%' 0: INSERT on `my_shop`.`t` EXECUTE on PROCEDURE `my_shop`.`p` " +
+			"SELECT (`a`) on `my_shop`.`t`",
 		"'tenant'@'%' 0: DELETE on `my_shop`.*",
 	}
 	if !strings.HasPrefix(root.ServerVersion(), "5.7.") {
 		run(roleSetup)
-		want = append(want, "'member'@'%' 0: SELECT on `my_shop`.* INSERT on `my_shop`.`t`")
+		run("SET DEFAULT ROLE writing " + map[bool]string{false: "TO", true: "FOR"}[root.IsMariaDB()] + " member")
+		want = append(want, "'member'@'%' 0: SELECT on `my_shop`.* INSERT on `my_shop`.`t` role writing admin",
+			"'latent'@'%' 0: DELETE on `my_shop`.`t` role writing")
 		if !root.IsMariaDB() {
 			run(`SET GLOBAL partial_revokes = ON
 				CREATE USER partial IDENTIFIED BY 'pw'
@@ -125,6 +133,14 @@ func testImportUsers(t *testing.T, addr string) {
 
 	top := topo.New(mem.New())
 	rootRevision, err := top.PutUser(ctx, userstest.Root(), 0)
+	must(t, err)
+	// The members of the source's role must not get this one.
+	_, err = users.Update(ctx, top, []string{"taken"}, func(e *users.Edit) error {
+		e.Accounts["taken"] = []users.Account{{
+			Name: grant.Name{User: "taken", Host: "%"}, IsRole: true, Locked: true, Grants: grant.Administrator(),
+		}}
+		return nil
+	})
 	must(t, err)
 	gatewayAddr := startGateway(t, top, root.ServerVersion())
 	for range 2 { // as after a crash
@@ -160,7 +176,7 @@ func testImportUsers(t *testing.T, addr string) {
 		for _, note := range []string{
 			"user root exists", "'importer'@'%' is not", "'nopass'@'localhost' is not",
 			"'named'@'app.example.com' is not", "'subject'@'%' is not",
-			"loses SELECT on columns", "loses EXECUTE on procedure", "has expired",
+			"has expired",
 		} {
 			if !strings.Contains(all, note) {
 				t.Errorf("no note has %q:\n%s", note, all)
@@ -199,7 +215,13 @@ func describe(a users.Account) string {
 	}
 	words = append(words, fmt.Sprint(a.MaxConnections, ":"))
 	for _, o := range a.Grants.Objects() {
-		words = append(words, a.Grants[o].String(), "on", o.String())
+		words = append(words, o.List(a.Grants[o]), "on", o.String())
+	}
+	for _, m := range a.Roles {
+		words = append(words, "role", m.Role.User)
+		if m.Admin {
+			words = append(words, "admin")
+		}
 	}
 	return strings.Join(strings.Fields(strings.Join(words, " ")), " ")
 }

@@ -84,9 +84,9 @@ func (g *grantee) anywhereIn(database string) (held grant.Privilege) {
 				held |= p
 			}
 		}
-		for _, n := range holder.narrow {
-			if n.object.Database == database {
-				held |= n.privileges
+		for _, r := range holder.packages {
+			if r["db"] == database {
+				held |= privilegesNamed(strings.Split(r["proc_priv"], ","))
 			}
 		}
 	}

@@ -28,16 +28,17 @@ type grantee struct {
 	isRole    bool
 
 	grants grant.Set
-	// narrow has its privileges on columns and routines, which the cluster cannot express.
-	narrow []narrowGrant
-	roles  []*grantee
+	// packages has its grants on MariaDB's packages, which the cluster cannot express.
+	packages []row
+	roles    []edge
 }
 
-type narrowGrant struct {
-	// object is where a grant of the privileges would cover this one.
-	object     grant.Object
-	privileges grant.Privilege
-	what       string
+// edge is a role that an account or another role has on the source.
+type edge struct {
+	role             *grantee
+	admin, isDefault bool
+	// isImplicit is set for a role that every account has without a grant.
+	isImplicit bool
 }
 
 // attributes is the JSON document of an account: User_attributes in MySQL, and Priv in MariaDB.
@@ -126,33 +127,50 @@ func decode(t *grantTables) map[grant.Name]*grantee {
 		owner(r).grants[o] |= flags(r)
 	}
 	for _, r := range t.tables {
-		g, o := owner(r), grant.Object{Database: r["db"], Table: r["table_name"]}
-		g.grants[o] |= privilegesNamed(strings.Split(r["table_priv"], ","))
-		onColumns := privilegesNamed(strings.Split(r["column_priv"], ","))
-		g.narrow = append(g.narrow, narrowGrant{o, onColumns, "columns of " + o.String()})
+		o := grant.Object{Database: r["db"], Table: r["table_name"]}
+		owner(r).grants[o] |= privilegesNamed(strings.Split(r["table_priv"], ","))
+	}
+	for _, r := range t.columns {
+		o := grant.Object{Database: r["db"], Table: r["table_name"]}.WithColumn(r["column_name"])
+		if o.Column != "" { // it would otherwise be the whole table
+			owner(r).grants[o] |= privilegesNamed(strings.Split(r["column_priv"], ","))
+		}
 	}
 	for _, r := range t.routines {
-		g := owner(r)
-		onRoutine := privilegesNamed(strings.Split(r["proc_priv"], ",")) &^ grant.GrantOption
-		what := strings.ToLower(r["routine_type"]) + " " + r["db"] + "." + r["routine_name"]
-		g.narrow = append(g.narrow, narrowGrant{grant.Object{Database: r["db"]}, onRoutine, what})
+		g, kind := owner(r), r["routine_type"]
+		if kind != grant.Procedure && kind != grant.Function {
+			g.packages = append(g.packages, r)
+			continue
+		}
+		o := grant.OnRoutine(kind, r["db"], r["routine_name"])
+		g.grants[o] |= privilegesNamed(strings.Split(r["proc_priv"], ","))
 	}
 
-	addRole := func(to *grantee, role grant.Name) {
-		if to != nil && all[role] != nil {
-			to.roles = append(to.roles, all[role])
-		}
+	isDefault := map[[2]grant.Name]bool{} // by account and role
+	for _, r := range t.defaultRoles {
+		isDefault[[2]grant.Name{owner(r).name, nameOf(r["default_role_user"], r["default_role_host"])}] = true
 	}
+	for _, g := range all {
+		isDefault[[2]grant.Name{g.name, {User: g.row["default_role"]}}] = t.mariaDB
+	}
+	activatesAll := t.variables["activate_all_roles_on_login"] == "ON"
 	for _, r := range t.roles {
+		to, role := all[nameOf(r["to_user"], r["to_host"])], all[nameOf(r["from_user"], r["from_host"])]
 		if t.mariaDB {
-			addRole(owner(r), grant.Name{User: r["role"]})
-		} else {
-			addRole(all[nameOf(r["to_user"], r["to_host"])], nameOf(r["from_user"], r["from_host"]))
+			to, role = owner(r), all[grant.Name{User: r["role"]}]
+		}
+		if to != nil && role != nil {
+			to.roles = append(to.roles, edge{
+				role: role, admin: cmp.Or(r["with_admin_option"], r["admin_option"]) == "Y",
+				isDefault: activatesAll || isDefault[[2]grant.Name{to.name, role.name}],
+			})
 		}
 	}
-	for _, role := range everyonesRoles(t) {
+	for _, name := range everyonesRoles(t) {
 		for _, g := range all {
-			addRole(g, role)
+			if all[name] != nil && !g.isRole {
+				g.roles = append(g.roles, edge{role: all[name], isImplicit: true})
+			}
 		}
 	}
 	return all
@@ -174,14 +192,13 @@ func everyonesRoles(t *grantTables) (roles []grant.Name) {
 	return roles
 }
 
-// withRoles returns g and all roles that it can activate. The cluster has no roles, so a user gets
-// their privileges for good.
+// withRoles returns g and all roles that it can activate.
 func (g *grantee) withRoles() []*grantee {
 	list := []*grantee{g}
 	for i := 0; i < len(list); i++ {
-		for _, role := range list[i].roles {
-			if !slices.Contains(list, role) && !role.isDamaged {
-				list = append(list, role)
+		for _, e := range list[i].roles {
+			if !slices.Contains(list, e.role) && !e.role.isDamaged {
+				list = append(list, e.role)
 			}
 		}
 	}
@@ -199,32 +216,39 @@ func (g *grantee) onDatabase(database string) grant.Privilege {
 	return global | g.grants.Without(grant.Object{}, importable).On(database, "")
 }
 
-// grantsOn returns the grants that g gets in the cluster, and describes those that it loses.
-func (g *grantee) grantsOn(databases []string) (grants grant.Set, lost []string) {
-	grants = grant.Set{}
-	holders := g.withRoles()
+// grantsOn returns what some accounts or roles themselves have in the databases.
+func grantsOn(databases []string, holders ...*grantee) grant.Set {
+	grants := grant.Set{}
+	hasColumns := map[grant.Object]bool{}
 	for _, holder := range holders {
 		for _, database := range databases {
 			grants[grant.Object{Database: database}] |= holder.onDatabase(database)
 		}
 		for o, p := range holder.grants {
 			if o.Table != "" && slices.Contains(databases, o.Database) {
-				grants[o] |= p & (grant.TableLevel | grant.GrantOption)
+				grants[o] |= p & o.Grantable()
+				hasColumns[o.WithColumn("")] = hasColumns[o.WithColumn("")] || o.Column != ""
 			}
 		}
 	}
 	// GRANT OPTION alone allows nothing.
-	maps.DeleteFunc(grants, func(_ grant.Object, p grant.Privilege) bool { return p&grant.DatabaseLevel == 0 })
-	for _, holder := range holders {
-		for _, n := range holder.narrow {
-			missing := n.privileges &^ grants.OnObject(n.object)
-			if missing != 0 && slices.Contains(databases, n.object.Database) {
-				lost = append(lost, missing.String()+" on "+n.what)
+	maps.DeleteFunc(grants, func(o grant.Object, p grant.Privilege) bool {
+		return p == 0 || p == grant.GrantOption && !hasColumns[o]
+	})
+	return grants
+}
+
+// lostPackages returns the packages in the databases on which g or its roles have single grants.
+func (g *grantee) lostPackages(databases []string) (names []string) {
+	for _, holder := range g.withRoles() {
+		for _, r := range holder.packages {
+			if slices.Contains(databases, r["db"]) {
+				names = append(names, r["db"]+"."+r["routine_name"])
 			}
 		}
 	}
-	slices.Sort(lost)
-	return grants, slices.Compact(lost)
+	slices.Sort(names)
+	return slices.Compact(names)
 }
 
 // isServiceAccount reports whether a user belongs to the server, to a hosting service or to
@@ -243,30 +267,32 @@ func isServiceAccount(user string) bool {
 
 // newPlan decides which accounts the cluster gets.
 func newPlan(t *grantTables, databases []string) *Plan {
-	p := &Plan{accounts: map[string][]users.Account{}}
+	p := &Plan{accounts: map[string][]users.Account{}, memberships: map[grant.Name][]membership{}}
 	note := func(format string, args ...any) { p.Notes = append(p.Notes, fmt.Sprintf(format, args...)) }
 	// Apply compares the accounts of a user in this order.
 	byName := func(a, b *grantee) int {
 		return cmp.Or(cmp.Compare(a.name.User, b.name.User), cmp.Compare(a.name.Host, b.name.Host))
 	}
-	for _, g := range slices.SortedFunc(maps.Values(decode(t)), byName) {
+	all := slices.SortedFunc(maps.Values(decode(t)), byName)
+	p.addRoles(all, databases, t.mariaDB)
+	for _, g := range all {
 		if g.isRole || isServiceAccount(g.name.User) {
 			continue
 		}
-		grants, lost := g.grantsOn(databases)
-		if len(grants) == 0 && len(lost) == 0 {
+		lost := g.lostPackages(databases)
+		if len(grantsOn(databases, g.withRoles()...)) == 0 && len(lost) == 0 {
 			continue
 		}
 		if t.self == g.row["user"]+"@"+g.row["host"] {
 			note("account %s is not imported: it is the import's own", g.name)
 			continue
 		}
-		if err := p.add(g, grants); err != nil {
+		if err := p.add(g, databases); err != nil {
 			note("account %s is not imported: %v", g.name, err)
 			continue
 		}
 		for _, what := range lost {
-			note("account %s loses %s: the cluster has privileges only on databases and tables", g.name, what)
+			note("account %s loses its privileges on package %s: grant EXECUTE on the database instead", g.name, what)
 		}
 		if g.hasExpired() {
 			note("account %s is locked, because its password has expired", g.name)
@@ -284,8 +310,8 @@ func (g *grantee) hasExpired() bool {
 }
 
 // add adds an account by the rules of CREATE USER and GRANT, or returns why it cannot be imported.
-func (p *Plan) add(g *grantee, grants grant.Set) error {
-	name := grant.Name{User: g.name.User, Host: cmp.Or(g.name.Host, grant.AnyHost)}
+func (p *Plan) add(g *grantee, databases []string) error {
+	name := g.clusterName()
 	require, isEnforced := map[string]string{"": "", "ANY": "SSL", "X509": "X509"}[g.row["ssl_type"]]
 	switch {
 	case name.User == "":
@@ -307,14 +333,36 @@ func (p *Plan) add(g *grantee, grants grant.Set) error {
 	limit, _ := strconv.ParseInt(g.row["max_user_connections"], 10, 32) // 0 means no limit
 	isLocked := g.row["account_locked"] == "Y" || g.attributes.Locked
 	allowsNoConnection := limit < 0 // only MariaDB has this
-	statements := []*grant.Statement{{
+	return p.create(g, databases, &grant.Statement{
 		Verb: grant.VerbCreate, Targets: []grant.Target{{Name: name, Credential: credential}},
 		Options: grant.Options{
 			Require: &require, Locked: new(isLocked || allowsNoConnection || g.hasExpired()),
 			MaxConnections: new(uint32(max(limit, 0))),
 		},
-	}}
-	for o, privileges := range grants {
+	})
+}
+
+func (g *grantee) clusterName() grant.Name {
+	return grant.Name{User: g.name.User, Host: cmp.Or(g.name.Host, grant.AnyHost)}
+}
+
+// create adds the account or role that a statement creates, with the grants and the roles of g.
+func (p *Plan) create(g *grantee, databases []string, creation *grant.Statement) error {
+	name := g.clusterName()
+	holders := []*grantee{g}
+	var memberships []membership
+	for _, e := range g.roles {
+		grants := grantsOn(databases, e.role.withRoles()...)
+		switch {
+		case e.role.isDamaged, len(grants) == 0:
+		case e.isImplicit:
+			holders = append(holders, e.role.withRoles()...)
+		default:
+			memberships = append(memberships, membership{e, grants})
+		}
+	}
+	statements := []*grant.Statement{creation}
+	for o, privileges := range grantsOn(databases, holders...) {
 		statements = append(statements, &grant.Statement{
 			Verb: grant.VerbGrant, Targets: []grant.Target{{Name: name}}, Object: o, Privileges: privileges,
 		})
@@ -326,6 +374,7 @@ func (p *Plan) add(g *grantee, grants grant.Set) error {
 		}
 	}
 	p.accounts[name.User] = edit.Accounts[name.User]
+	p.memberships[name] = memberships
 	return nil
 }
 

@@ -25,7 +25,10 @@ type Plan struct {
 	// Notes says, one line each, what was skipped or could not be read, and why.
 	Notes []string
 
-	accounts map[string][]users.Account // by user
+	accounts    map[string][]users.Account // by user or role, and without their roles
+	memberships map[grant.Name][]membership
+	// roles has the keys of accounts that are roles. Each follows the roles that it has.
+	roles []string
 }
 
 // Read returns the plan for the accounts that have privileges on the databases. conn must have
@@ -47,34 +50,53 @@ func Read(ctx context.Context, conn *client.Conn, databases []string) (*Plan, er
 }
 
 // Names returns the sorted names of the users, without hosts.
-func (p *Plan) Names() []string { return slices.Sorted(maps.Keys(p.accounts)) }
+func (p *Plan) Names() []string {
+	isRole := func(name string) bool { return slices.Contains(p.roles, name) }
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(p.accounts)), isRole)
+}
 
-// Apply creates the users that do not exist, and returns once the gateways know them. It can be
-// repeated: created also names those that already are exactly as planned. notes describes the
-// others, and any gateway that has not answered. It does not repeat p.Notes.
+// Apply creates the roles and users that do not exist, and returns once the gateways know them. It
+// can be repeated: created also names the users that already are exactly as planned. notes
+// describes the others, and any gateway that has not answered. It does not repeat p.Notes.
 func (p *Plan) Apply(ctx context.Context, t *topo.Topo) (created, notes []string, err error) {
-	for _, name := range p.Names() {
-		planned := p.accounts[name]
+	importedRoles := map[string]uint64{}
+	for _, name := range slices.Concat(p.roles, p.Names()) {
 		isTaken := false
-		_, err := users.Update(ctx, t, []string{name}, func(e *users.Edit) error {
+		var ofRoles []string
+		edit, err := users.Update(ctx, t, p.withRoleNames(name), func(e *users.Edit) error {
 			existing := e.Accounts[name]
+			e.Accounts[name] = slices.Clone(p.accounts[name])
+			ofRoles = nil
+			for _, a := range p.accounts[name] {
+				more, err := p.grantRoles(e, a.Name, importedRoles)
+				if err != nil {
+					return err
+				}
+				ofRoles = append(ofRoles, more...)
+			}
 			// Even an account for a further host could take the logins of the existing user.
-			isTaken = len(existing) > 0 && !slices.EqualFunc(existing, planned, isSameAccount)
-			if len(existing) == 0 {
-				e.Accounts[name] = slices.Clone(planned)
+			isTaken = len(existing) > 0 && !slices.EqualFunc(existing, e.Accounts[name], isSameAccount)
+			if len(existing) > 0 {
+				e.Accounts[name] = existing
 			}
 			return nil
 		})
-		switch {
-		case errcode.Has(err, errcode.BadAccountValue):
+		switch isRole := slices.Contains(p.roles, name); {
+		case errcode.Has(err, errcode.BadAccountValue), errcode.Has(err, errcode.StatementLimit):
 			notes = append(notes, fmt.Sprintf("user %s is not imported: %v", name, err))
 		case err != nil:
 			return nil, nil, fmt.Errorf("create user %s: %w", name, err)
+		case isTaken && isRole:
+			notes = append(notes, fmt.Sprintf("role %s is not imported: the cluster has that name already", name))
+		case isRole:
+			importedRoles[name] = edit.Accounts[name][0].ID
+			notes = append(notes, ofRoles...)
 		case isTaken:
 			notes = append(notes, fmt.Sprintf("user %s exists in the cluster, and keeps its password and grants; "+
 				"give it access to the imported databases with `pelorus user grant`", name))
 		default:
 			created = append(created, name)
+			notes = append(notes, ofRoles...)
 		}
 	}
 	if len(created) > 0 {
@@ -88,5 +110,9 @@ func (p *Plan) Apply(ctx context.Context, t *topo.Topo) (created, notes []string
 func isSameAccount(a, b users.Account) bool {
 	sameLogin := a.Name == b.Name && proto.Equal(a.Password, b.Password)
 	sameOptions := a.Require == b.Require && a.Locked == b.Locked && a.MaxConnections == b.MaxConnections
-	return sameLogin && sameOptions && maps.Equal(a.Grants, b.Grants)
+	sameRoles := a.IsRole == b.IsRole && slices.EqualFunc(a.Roles, b.Roles, func(x, y users.Membership) bool {
+		return x.Role == y.Role && x.Admin == y.Admin && x.IsDefault == y.IsDefault
+	})
+	sameGrants := sameRoles && maps.Equal(a.Grants, b.Grants)
+	return sameLogin && sameOptions && sameGrants
 }

@@ -18,12 +18,14 @@ type grantTables struct {
 	mariaDB bool
 	// self is the import's account, as user@host.
 	self string
-	// variables has partial_revokes and mandatory_roles, if the server has them.
+	// variables has those about roles and partial_revokes, if the server has them.
 	variables map[string]string
 
-	users, databases, tables, routines []row
+	users, databases, tables, columns, routines []row
 	// roles is mysql.role_edges, or MariaDB's mysql.roles_mapping.
 	roles []row
+	// defaultRoles is MySQL's mysql.default_roles. MariaDB has a column in mysql.user.
+	defaultRoles []row
 	// attributes is MariaDB's mysql.global_priv. Its view mysql.user omits the lock state.
 	attributes []row
 }
@@ -35,18 +37,21 @@ func readGrantTables(ctx context.Context, conn *client.Conn) (*grantTables, erro
 	t := &grantTables{mariaDB: conn.IsMariaDB(), variables: map[string]string{}}
 	wanted := map[string]*[]row{
 		"user": &t.users, "db": &t.databases, "tables_priv": &t.tables, "procs_priv": &t.routines,
+		"columns_priv": &t.columns,
 	}
 	if t.mariaDB {
 		wanted["roles_mapping"] = &t.roles
 		wanted["global_priv"] = &t.attributes
 	} else {
 		wanted["role_edges"] = &t.roles
+		wanted["default_roles"] = &t.defaultRoles
 	}
 	for name, into := range wanted {
 		// The LIMIT also overrides the server's sql_select_limit.
 		rows, err := query(ctx, conn, fmt.Sprintf("SELECT * FROM mysql.%s LIMIT %d", name, maxRows+1))
+		isAboutRoles := name == "role_edges" || name == "default_roles"
 		switch {
-		case name == "role_edges" && errno.Is(err, errno.NoSuchTable): // MySQL 5.7 has no roles
+		case isAboutRoles && errno.Is(err, errno.NoSuchTable): // MySQL 5.7 has no roles
 		case err != nil:
 			return nil, err
 		case len(rows) > maxRows:
@@ -58,7 +63,8 @@ func readGrantTables(ctx context.Context, conn *client.Conn) (*grantTables, erro
 	if err != nil {
 		return nil, err
 	}
-	const showVariables = "SHOW GLOBAL VARIABLES WHERE Variable_name IN ('partial_revokes', 'mandatory_roles')"
+	const showVariables = "SHOW GLOBAL VARIABLES WHERE Variable_name IN " +
+		"('partial_revokes', 'mandatory_roles', 'activate_all_roles_on_login')"
 	return t, conn.EachRow(ctx, showVariables, func(values []string) { t.variables[values[0]] = values[1] })
 }
 
