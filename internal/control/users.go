@@ -184,7 +184,11 @@ func setGrants(a *users.Account, m *controlv1.SetUserRequest) error {
 		a.Grants = grant.Administrator()
 	case m.GetNoGrants():
 		a.Grants = nil
+		a.Roles = nil
 	case m.Keyspaces == nil && m.ReadOnly == nil:
+	case len(a.Roles) > 0:
+		return errcode.New(errcode.AccountOperation, "user set", a.Name,
+			"--keyspaces and --read-only would not restrict its roles; revoke those first")
 	case basic || a.Grants.Covers(wanted):
 		a.Grants = wanted
 	case m.Keyspaces == nil && m.GetReadOnly():

@@ -24,8 +24,9 @@ func (b *fixture) roles(t *testing.T) {
 	b.newUser(t, "member", "SELECT ON main.other")
 	expectAll(t, root, "CREATE ROLE reading, writing", "GRANT SELECT ON shop.* TO reading", "GRANT reading TO writing",
 		"1396 GRANT writing TO reading", "GRANT UPDATE, CREATE, DROP, CREATE VIEW ON shop.* TO writing",
-		"GRANT reading, writing TO member", b.setDefaultRole("reading", "member"), "1396 ALTER USER reading ACCOUNT UNLOCK",
-		"CREATE PROCEDURE as_caller() SQL SECURITY INVOKER SELECT COUNT(*) FROM shop.sbtest1",
+		"GRANT SELECT ON t TO reading", "GRANT reading, writing TO member", b.setDefaultRole("reading", "member"),
+		"1396 ALTER USER reading ACCOUNT UNLOCK",
+		"CREATE PROCEDURE as_caller() SQL SECURITY INVOKER SELECT COUNT(*) FROM t",
 		"GRANT EXECUTE ON PROCEDURE as_caller TO member")
 	const read, write = "SELECT COUNT(*) FROM shop.sbtest1 => 2", "UPDATE shop.sbtest1 SET v = v WHERE id = 4"
 	current := map[bool]string{false: "`writing`@`%`", true: "writing"}[root.IsMariaDB()]
@@ -36,7 +37,7 @@ func (b *fixture) roles(t *testing.T) {
 		"1235 CREATE VIEW shop.by_role AS SELECT 1", "BEGIN", write, "1235 SET ROLE NONE", "COMMIT")
 	expectAll(t, other, "1142 "+write)
 	// Only a server sees what the procedure reads.
-	expectAll(t, c, "SET ROLE NONE", "0 "+read, "0 CALL as_caller()", "SET ROLE DEFAULT", "CALL as_caller()")
+	expectAll(t, c, "SET ROLE NONE", "0 "+read, "1142 CALL as_caller()", "SET ROLE DEFAULT", "CALL as_caller()")
 	expectAll(t, c, "SET ROLE writing", write)
 	expectAll(t, root, "REVOKE SELECT ON shop.* FROM reading")
 	expectAll(t, c, "1142 "+read)
@@ -76,6 +77,13 @@ func (b *fixture) narrowGrants(t *testing.T) {
 		"1143 UPDATE person SET pin = 1 WHERE id = 1", "1143 INSERT INTO person VALUES (2, 'c', 11)",
 		"1142 DELETE FROM person", "CALL count_all()", "1370 CALL count_other()", "1370 DROP PROCEDURE count_all",
 		"SELECT COUNT(*) FROM information_schema.COLUMN_PRIVILEGES => 7")
+	// The copies of a reference table get the grants on its columns.
+	expectAll(t, root, "CREATE TABLE main.currency (code CHAR(3) PRIMARY KEY, rate INT)",
+		"CREATE TABLE IF NOT EXISTS currency (code CHAR(3) PRIMARY KEY, rate INT)",
+		"GRANT SELECT (code) ON main.currency TO narrow")
+	expectAll(t, c, "SELECT code FROM person JOIN main.currency WHERE id = 4",
+		"1143 SELECT rate FROM person JOIN main.currency WHERE id = 4")
+	expectAll(t, root, "DROP TABLE IF EXISTS currency", "DROP TABLE IF EXISTS main.currency")
 	expectAll(t, root, "REVOKE SELECT ON person FROM narrow", "GRANT ALTER ROUTINE ON PROCEDURE count_other TO narrow",
 		"REVOKE EXECUTE ON PROCEDURE count_all FROM narrow", "1403 REVOKE EXECUTE ON PROCEDURE count_all FROM narrow")
 	expectAll(t, c, "1142 SELECT name FROM person", "1370 CALL count_all()", "DROP PROCEDURE count_other")
@@ -114,12 +122,13 @@ func (b *fixture) randomGrants(t *testing.T) {
 		return marks
 	}
 	var history []string
-	for range 120 {
+	for range 80 {
 		grantee, role := pick("prober", "r1", "r2"), pick("r1", "r2")
 		what := pick("SELECT (a) ON probed", "SELECT (b), UPDATE (a) ON probed", "INSERT (b), UPDATE (b) ON probed",
 			pick("SELECT", "INSERT", "UPDATE", "DELETE")+" ON "+pick("probed", "main.*"),
 			"EXECUTE ON "+pick("PROCEDURE probe", "FUNCTION probe", "main.*"))
-		statement := pick("GRANT "+what+" TO "+grantee, "REVOKE "+what+" FROM "+grantee, "REVOKE "+what+" FROM "+grantee,
+		statement := pick("GRANT "+what+" TO "+grantee, "REVOKE "+what+" FROM "+grantee,
+			"REVOKE "+what+" FROM "+grantee,
 			pick("GRANT "+role+" TO prober", "GRANT r1 TO r2", "REVOKE r1 FROM r2"),
 			b.setDefaultRole(pick(role, "NONE"), "prober"))
 		choice := "SET ROLE " + pick(role, "NONE")

@@ -97,7 +97,7 @@ func (m *Manager) changeDatabase(
 ) (statements int, _ error) {
 	var changes []*change
 	for _, a := range list {
-		// The account's own repair handles columns and routines, which a new database does not have.
+		// The account's own repair handles columns and routines, which a new database lacks.
 		wanted := a.grantsIn(d).without(func(grant.Object, string, string) bool {
 			if r := m.records[a.Account]; r != nil {
 				r.audit = true

@@ -94,7 +94,8 @@ func splitPrivileges(list string) (names []string) {
 }
 
 var grantPattern = regexp.MustCompile(
-	"(?s)^GRANT ((?:[A-Z_, ]|" + columnList + ")+?) ON ((?:[A-Z ]+ )?(?:[*.]|`(?:[^`]|``)*`)+) TO .*?( WITH GRANT OPTION)?$")
+	"(?s)^GRANT ((?:[A-Z_, ]|" + columnList + ")+?) ON " +
+		"((?:[A-Z ]+ )?(?:[*.]|`(?:[^`]|``)*`)+) TO .*?( WITH GRANT OPTION)?$")
 
 // allPrivileges stays in parsed grants if it covers more than Pelorus ever grants.
 const allPrivileges = "ALL PRIVILEGES"

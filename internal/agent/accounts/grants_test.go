@@ -83,3 +83,18 @@ func TestForgedUser(t *testing.T) {
 		}
 	}
 }
+
+func TestBlockedProcedureLosesItsOwnGrant(t *testing.T) {
+	g := grants{}
+	for _, name := range []string{"Dynamic", "static"} {
+		g.onObject("shop", grant.OnRoutine(grant.Procedure, "", name), grant.Execute)
+	}
+	blocked := restrictions{"shop": {blocked: []program{{kind: grant.Procedure, dbName: "shop", name: "DYNAMIC"}}}}
+	if !blocked.areNew(g) {
+		t.Error("running calls of the procedure would not be ended")
+	}
+	blocked.apply(g)
+	if got := g.beyond(nil); !slices.Equal(got, []string{"EXECUTE ON PROCEDURE `shop`.`static`"}) {
+		t.Errorf("the account keeps %q", got)
+	}
+}

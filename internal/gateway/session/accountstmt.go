@@ -100,8 +100,8 @@ func missingObjects(db *catalog.Database, st *grant.Statement, mariaDB bool) (wa
 
 // setRole runs SET ROLE.
 func setRole(s *Session, st *grant.Statement) error {
-	if s.user.client != nil {
-		return errcode.New(errcode.Unsupported, "SET ROLE in stored code that has a definer",
+	if s.user.client != nil || s.resp.step != nil {
+		return errcode.New(errcode.Unsupported, "SET ROLE in stored code",
 			"choose the roles before the call")
 	}
 	name := s.user.account.Name

@@ -156,6 +156,11 @@ func (a Account) create(ctx context.Context, conn *client.Conn, login client.Con
 		return err
 	}
 	for _, o := range a.Grants.Objects() {
+		// The table could be a view by now. MariaDB would describe it, and could call a tenant's
+		// function with the privileges of the import's account.
+		if o.Column != "" && conn.IsMariaDB() {
+			continue
+		}
 		on := " ON " + server.objectSQL(o)
 		_, err := conn.Exec(ctx, "GRANT "+o.List(a.Grants[o])+on+" TO "+account)
 		// No server accepts a grant on a column or a routine that it lacks.

@@ -356,8 +356,8 @@ func (p *parser) options() {
 	}
 }
 
-// SetPrivileges sets Privileges and Columns from a list such as "insert, select (a, b)". Object must
-// be set. Errors have errcode codes.
+// SetPrivileges sets Privileges and Columns from a list such as "insert, select (a, b)". Object
+// must be set. Errors have errcode codes.
 func (st *Statement) SetPrivileges(list string) error {
 	src := []byte(list + " ON")
 	if len(src) > maxStatementBytes || !parse.Tokenizes(src, parse.Mode{}) {

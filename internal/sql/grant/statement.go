@@ -48,7 +48,7 @@ type Statement struct {
 	// Columns has the privileges on single columns of Object. Its objects are those columns.
 	Columns Set
 
-	// Roles are those that the statement grants, revokes or selects, also in USING and DEFAULT ROLE.
+	// Roles are those that the statement grants, revokes or selects, as with USING.
 	Roles []Name
 	// AllRoles selects every role of the account except Roles. DefaultRoles is SET ROLE DEFAULT.
 	AllRoles, DefaultRoles bool

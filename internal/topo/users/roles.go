@@ -21,8 +21,8 @@ type Membership struct {
 	// Admin is ADMIN OPTION.
 	Admin     bool
 	IsDefault bool
-	// Grants has those of the role and of its own roles. Update keeps this copy current, so a user's
-	// record alone says what the user may do.
+	// Grants has those of the role and of its own roles. Update keeps this copy current, so a
+	// user's record alone says what the user may do.
 	Grants grant.Set
 
 	id uint64 // of the role's account

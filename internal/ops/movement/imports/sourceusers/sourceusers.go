@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 	"github.com/pelorusdb/pelorus/internal/topo/users"
