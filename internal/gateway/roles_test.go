@@ -59,15 +59,15 @@ func (b *fixture) roles(t *testing.T) {
 
 func (b *fixture) narrowGrants(t *testing.T) {
 	root := b.dial(t, "shop")
-	b.newUser(t, "narrow", "SELECT (id, Name, absent), UPDATE (name), INSERT (id, name) ON shop.person",
+	b.newUser(t, "helper", "SELECT (id, Name, absent), UPDATE (name), INSERT (id, name) ON shop.person",
 		"EXECUTE ON PROCEDURE shop.Count_All", "EXECUTE ON FUNCTION shop.never_created")
-	c := b.login(t, "narrow", "shop")
+	c := b.login(t, "helper", "shop")
 	expectAll(t, c, "SELECT 1 + 1") // no server has any of the objects yet
 	expectAll(t, root, "CREATE TABLE person (id INT PRIMARY KEY, name TEXT, pin INT)",
 		"INSERT INTO person VALUES (1, 'a', 11), (4, 'a', 44)", "CREATE GLOBAL INDEX by_pin ON person (pin)",
 		"CREATE PROCEDURE Count_All() SELECT COUNT(pin) FROM person",
 		"CREATE PROCEDURE count_other() SELECT COUNT(pin) FROM person",
-		"GRANT SELECT (id) ON sbtest1 TO narrow") // a change spares the wait for an audit
+		"GRANT SELECT (id) ON sbtest1 TO helper") // a change spares the wait for an audit
 	expectAll(t, c, "SELECT name FROM person WHERE id = 4 => a", "SELECT COUNT(*) FROM person => 2",
 		"SELECT COUNT(*) FROM person a JOIN person b USING (name) => 4", "UPDATE person SET name = 'b' WHERE id = 1",
 		"1143 SELECT pin FROM person", "0 SELECT * FROM person", "1143 SELECT v FROM sbtest1 WHERE id = 1",
@@ -80,14 +80,14 @@ func (b *fixture) narrowGrants(t *testing.T) {
 	// The copies of a reference table get the grants on its columns.
 	expectAll(t, root, "CREATE TABLE main.currency (code CHAR(3) PRIMARY KEY, rate INT)",
 		"CREATE TABLE IF NOT EXISTS currency (code CHAR(3) PRIMARY KEY, rate INT)",
-		"GRANT SELECT (code) ON main.currency TO narrow")
+		"GRANT SELECT (code) ON main.currency TO helper")
 	expectAll(t, c, "SELECT code FROM person JOIN main.currency WHERE id = 4",
 		"1143 SELECT rate FROM person JOIN main.currency WHERE id = 4")
 	expectAll(t, root, "DROP TABLE IF EXISTS currency", "DROP TABLE IF EXISTS main.currency")
-	expectAll(t, root, "REVOKE SELECT ON person FROM narrow", "GRANT ALTER ROUTINE ON PROCEDURE count_other TO narrow",
-		"REVOKE EXECUTE ON PROCEDURE count_all FROM narrow", "1403 REVOKE EXECUTE ON PROCEDURE count_all FROM narrow")
+	expectAll(t, root, "REVOKE SELECT ON person FROM helper", "GRANT ALTER ROUTINE ON PROCEDURE count_other TO helper",
+		"REVOKE EXECUTE ON PROCEDURE count_all FROM helper", "1403 REVOKE EXECUTE ON PROCEDURE count_all FROM helper")
 	expectAll(t, c, "1142 SELECT name FROM person", "1370 CALL count_all()", "DROP PROCEDURE count_other")
-	expectAll(t, root, "DROP PROCEDURE count_all", "DROP TABLE person", "DROP USER narrow")
+	expectAll(t, root, "DROP PROCEDURE count_all", "DROP TABLE person", "DROP USER helper")
 }
 
 // randomGrants sends the same random account statements to a gateway and to a plain server, and

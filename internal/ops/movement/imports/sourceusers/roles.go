@@ -72,7 +72,8 @@ func (p *Plan) grantRoles(e *users.Edit, name grant.Name, imported map[string]ui
 	var defaults []grant.Name
 	for _, m := range p.memberships[name] {
 		role := e.Find(m.role.clusterName())
-		if role == nil || !m.role.isRole || role.ID != imported[role.Name.User] {
+		id, isImported := imported[m.role.name.User]
+		if !isImported || role == nil || role.ID != id {
 			a := e.Find(name)
 			a.Grants = grant.Union(a.Grants, m.grants)
 			notes = append(notes, fmt.Sprintf("%s gets the privileges of role %s as its own, "+
