@@ -25,9 +25,11 @@ func (b *fixture) auditTable(t *testing.T, table string, reads, writes bool) {
 // tableEntries returns the entries about tables that run adds, as sorted "ACTION OBJECT RESULT".
 func (b *fixture) tableEntries(t *testing.T, c *client.Conn, run func()) (entries []string) {
 	t.Helper()
+	// A session writes its entries after its response, but before it reads the next command.
+	mustExec(t, c, "DO 0")
 	b.gw.audit.Record(audit.Entry{Action: "MARK"})
 	run()
-	mustExec(t, c, "DO 0") // a session writes its entries before it reads the next command
+	mustExec(t, c, "DO 0")
 	for _, e := range b.gw.audit.Recent() {
 		if e.Action == "MARK" {
 			break

@@ -169,7 +169,8 @@ func (f *finder) accessFor(need plan.Need) plan.Access {
 			return plan.Reads
 		}
 	case *parse.DDLStmt: // these can move rows to another table
-		if x.Verb == "ALTER" || x.Verb == "RENAME" {
+		isTarget := need.AnyOf != grant.Select // ALTER VIEW only reads the tables of its query
+		if isTarget && (x.Verb == "ALTER" || x.Verb == "RENAME") {
 			return readsAndWrites
 		}
 	}
