@@ -85,6 +85,7 @@ test-full: setup ## also run crash sweeps and fault matrices, stalest first (BUD
 	@scripts/setup.sh s3
 	@scripts/setup.sh prometheus
 	@scripts/setup.sh haproxy
+	@scripts/setup.sh faults
 	@scripts/setup.sh browser
 	@scripts/scratch.sh scripts/test.sh full $(AREA)
 
@@ -100,6 +101,7 @@ test-long: setup ## run exhaustive sweeps, long outages and fuzzing; takes many 
 	@scripts/setup.sh s3
 	@scripts/setup.sh prometheus
 	@scripts/setup.sh haproxy
+	@scripts/setup.sh faults
 	@scripts/setup.sh browser
 	@scripts/test.sh long $(AREA)
 	@$(if $(filter fault,$(or $(AREA),fault)),$(MAKE) --no-print-directory table)

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Usage: setup.sh server|bench|all|versions|apps|java|npm|browser|s3|prometheus|haproxy
+# Usage: setup.sh server|bench|all|versions|apps|java|npm|browser|s3|prometheus|haproxy|faults
 #
 # Installs missing packages from the Debian or Ubuntu archive. Go must already be installed.
 #   server   MariaDB, unless a server is installed; enough for "pelorus up" and "make demo"
@@ -13,6 +13,7 @@
 #   s3       SeaweedFS, an S3 server that Debian lacks, from conda-forge into bin/s3
 #   prometheus  a Prometheus server for the tests of the dashboards, unpacked into bin
 #   haproxy  the load balancer for the tests of the PROXY protocol
+#   faults   the tools with which tests simulate power losses and clock jumps
 # An ordinary user needs sudo only for apt-get.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -73,10 +74,14 @@ java)
   need libmariadb-java test -r /usr/share/java/mariadb-java-client.jar
   ;;
 haproxy) need haproxy has haproxy ;;
+faults)
+  need e2fsprogs test -x /sbin/mkfs.ext4
+  need libfaketime test -r "/usr/lib/$(uname -m)-linux-gnu/faketime/libfaketimeMT.so.1"
+  ;;
 s3) need zstd has zstd ;;
 npm) need nodejs has node; need npm has npm ;;
 browser) need nodejs has node; need npm has npm; need chromium has "${PELORUS_CHROMIUM:-chromium}" ;;
-*) echo "usage: setup.sh server|bench|all|versions|apps|java|npm|browser|s3|prometheus|haproxy" >&2; exit 2 ;;
+*) echo "usage: setup.sh server|bench|all|versions|apps|java|npm|browser|s3|prometheus|haproxy|faults" >&2; exit 2 ;;
 esac
 
 as_root() {

@@ -83,12 +83,37 @@ func read(t testing.TB, c *cluster.Cluster, keyspace string) (s snapshot) {
 	c.WaitFor("the bank's tables to be read", func() error {
 		ctx, cancel := context.WithTimeout(t.Context(), transferTimeout)
 		defer cancel()
-		s = snapshot{map[string]int{}, map[string]int{}, map[string]int{}}
-		return errors.Join(sumByKey(ctx, db, "SELECT id, balance FROM account", s.balances),
-			sumByKey(ctx, db, "SELECT account, amount FROM log", s.changes),
-			sumByKey(ctx, db, "SELECT txn, 1 FROM log", s.sides))
+		var err error
+		s, err = readFrom(ctx, keyspace, db)
+		return err
 	})
 	return s
+}
+
+// Violations returns what Audit would report for the data in a database on the given servers, one
+// for each shard. The load must be paused or stopped, and no transaction may be unresolved.
+func (l *Load) Violations(ctx context.Context, database string, servers ...*sql.DB) ([]string, error) {
+	s, err := readFrom(ctx, database, servers...)
+	if err != nil {
+		return nil, err
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return s.violations(l.results), nil
+}
+
+// readFrom combines the data of several sources that have different rows.
+func readFrom(ctx context.Context, database string, sources ...*sql.DB) (snapshot, error) {
+	s := snapshot{map[string]int{}, map[string]int{}, map[string]int{}}
+	account, log := "`"+database+"`.account", "`"+database+"`.log"
+	for _, db := range sources {
+		if err := errors.Join(sumByKey(ctx, db, "SELECT id, balance FROM "+account, s.balances),
+			sumByKey(ctx, db, "SELECT account, amount FROM "+log, s.changes),
+			sumByKey(ctx, db, "SELECT txn, 1 FROM "+log, s.sides)); err != nil {
+			return s, err
+		}
+	}
+	return s, nil
 }
 
 // sumByKey adds the second column of each row to the entry that its first column names.

@@ -106,6 +106,22 @@ keyspaces:
 	return c
 }
 
+// Create adds the bank's tables and accounts to the default database of a gateway, which must be
+// sharded.
+func Create(ctx context.Context, db *sql.DB) error {
+	account, log, _ := strings.Cut(strings.TrimSuffix(schema, ";"), ";")
+	statements := []string{account + " SHARD BY (id)", log + " SHARD BY (account)"}
+	for i := range accounts {
+		statements = append(statements, fmt.Sprintf("INSERT INTO account VALUES (%d, %d)", i, openingBalance))
+	}
+	for _, statement := range statements {
+		if _, err := db.ExecContext(ctx, statement); err != nil {
+			return fmt.Errorf("%s: %w", statement, err)
+		}
+	}
+	return nil
+}
+
 // Gateways returns a connection pool for each gateway. The pools are closed when the test ends.
 func Gateways(t testing.TB, c *cluster.Cluster) []*sql.DB { return GatewaysFor(t, c, Keyspace) }
 

@@ -8,8 +8,7 @@
 // open. When the test process exits for any reason, the kernel kills the processes of all hosts and
 // removes the devices.
 //
-// The package is independent of Pelorus. It supports only IPv4, resolves no names, and cannot
-// restart a host.
+// The package is independent of Pelorus. It supports only IPv4 and resolves no names.
 package lan
 
 import (

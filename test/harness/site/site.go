@@ -91,6 +91,10 @@ type Options struct {
 	SharedNetwork bool
 	// DiskBytes, if nonzero, gives each tablet a separate disk of this size.
 	DiskBytes int64
+	// PowerLoss puts the files of each tablet and of etcd on a separate disk; see CutPower.
+	PowerLoss bool
+	// ClockJumps gives each host its own wall clock; see SetClock.
+	ClockJumps bool
 	// ServerOptions are additional lines for each server's option file.
 	ServerOptions []string
 	// MovesData gives the control nodes the servers' credentials, which copies need.
@@ -115,6 +119,10 @@ type Cluster struct {
 	creds   credentials.Credentials
 	hosts   map[string]*lan.Host
 	tablets map[string][]string // aliases by shard
+
+	// disks and unpowered are by host; see CutPower.
+	disks     map[string]*lan.Disk
+	unpowered map[string]bool
 }
 
 // Start starts a cluster and waits until every shard responds through the gateways. The cluster
@@ -138,6 +146,10 @@ func Start(t testing.TB, o Options) *Cluster {
 	c := &Cluster{
 		t: t, Flavor: o.Flavor, Dir: servers.TempDir(t), options: o, bin: cluster.Binary(t),
 		hosts: map[string]*lan.Host{}, tablets: map[string][]string{},
+		disks: map[string]*lan.Disk{}, unpowered: map[string]bool{},
+	}
+	if o.ClockJumps {
+		c.bin = shiftedBinary(t)
 	}
 	c.Lan = lan.New(t)
 	if o.SharedNetwork {
@@ -225,6 +237,12 @@ func (c *Cluster) initShards() {
 func (c *Cluster) addHost(name string) {
 	c.hosts[name] = c.Lan.Host(name)
 	c.issue(name, certs.Role(c.args(name)[1]), c.hosts[name].Addr().String())
+	if c.options.PowerLoss {
+		c.attachDisk(name)
+	}
+	if c.options.ClockJumps {
+		c.SetClock(name, 0)
+	}
 }
 
 // CA returns the cluster's certificate authority.
@@ -366,6 +384,9 @@ func (c *Cluster) StartBinary(name, binary string, extraArgs ...string) {
 	}
 	if c.options.KeepBlockers {
 		cmd.Env = append(cmd.Environ(), "PELORUS_TABLET_MAX_APPLIER_WAIT=0")
+	}
+	if c.options.ClockJumps {
+		cmd.Env = append(cmd.Environ(), c.clockEnv(name)...)
 	}
 	cmd.Stdout, cmd.Stderr = logFile, logFile
 	if err := c.Host(name).Start(cmd); err != nil {
