@@ -19,6 +19,45 @@ func (r *Repl) hasBrokenMetadata(err error) bool {
 	return errno.Is(err, errno.ReplicaNotConfigured, errno.ConnectionMetadata, errno.ApplierMetadata)
 }
 
+// resetIfDamaged calls resetMetadata if connect has failed because the metadata or the relay log
+// is damaged. Otherwise it returns changed and cause, which are the results of connect.
+func (r *Repl) resetIfDamaged(ctx context.Context, src Source, changed bool, cause error) (bool, error) {
+	if r.hasBrokenMetadata(cause) {
+		return r.resetMetadata(ctx, src, cause)
+	}
+	// A MariaDB replica discards its relay log anyway when it restarts.
+	if !r.fl.Has(flavor.KeepsRelayLog) {
+		return changed, cause
+	}
+	rs, configured, err := r.status(ctx)
+	if err != nil || !configured || !r.mustRefetch(rs) {
+		return changed, cause
+	}
+	reset, err := r.resetMetadata(ctx, src, cause)
+	if reset {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.refetchedAt = rs.Applied
+	}
+	return changed || reset, err
+}
+
+// mustRefetch reports whether a MySQL applier has stopped at a part of the relay log that it cannot
+// read. A power loss leaves zeros or half an event at the end of a file. The server continues in a
+// new file, and its applier never gets past the damage.
+func (r *Repl) mustRefetch(rs flavor.ReplicaStatus) bool {
+	number := num(rs.LastSQLErrno)
+	isUnreadable := number == errno.ReplicaFatalLogged || number == errno.RelayLogReadFailed
+	// Without a connected receiver the source may be down, and asking it would delay a failover.
+	canRefetch := text(rs.Receiver) == "Yes"
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	// The fatal error has other causes too. If a fresh copy fails in the same place, it is one of
+	// those.
+	hasFailedAgain := r.refetchedAt != nil && *r.refetchedAt == text(rs.Applied)
+	return isUnreadable && canRefetch && !hasFailedAgain
+}
+
 // resetMetadata discards the replication metadata and the relay log, and connects to the primary
 // src. The primary must have begun its term, so that it has every acknowledged transaction of that
 // log.

@@ -135,6 +135,7 @@ type Repl struct {
 	ackRetryAt      time.Time // next attempt; zero while ACKs are being sent
 	threadRetriedAt time.Time
 	lastGap         gtid.Set  // the GTID gap at the last check
+	refetchedAt     *string   // the applied position at which an unreadable relay log was last discarded
 	demotedAt       time.Time // when demotedTerm ended
 	demotedTerm     uint64
 }
@@ -249,8 +250,8 @@ func (r *Repl) ReplicateFrom(ctx context.Context, src Source) (changed bool, err
 	reconfigured, err := r.connect(ctx, src, toggled)
 	// A reset discards the relay log, which is not allowed during a failover or for a temporary
 	// source.
-	if r.hasBrokenMetadata(err) && !src.KeepReceiverStopped && !src.Temporary {
-		reconfigured, err = r.resetMetadata(ctx, src, err)
+	if err != nil && !src.KeepReceiverStopped && !src.Temporary {
+		reconfigured, err = r.resetIfDamaged(ctx, src, reconfigured, err)
 	}
 	if err != nil {
 		return changed, err

@@ -284,6 +284,7 @@ const (
 	TooManyRowVersions      = 4092  // ER_INNODB_MAX_ROW_VERSION
 	ReplicaBinlogReadFailed = 13114 // ER_SERVER_SOURCE_FATAL_ERROR_READING_BINLOG
 	ReplicaFatalLogged      = 13117 // ER_REPLICA_FATAL_ERROR
+	RelayLogReadFailed      = 13121 // ER_REPLICA_RELAY_LOG_READ_FAILURE
 )
 
 // Numbers of MariaDB.
