@@ -7,10 +7,13 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"path/filepath"
 	"slices"
 
 	"filippo.io/age"
 	"github.com/klauspost/compress/zstd"
+
+	"github.com/pelorusdb/pelorus/internal/base/atomicfile"
 )
 
 // An object is a zstd frame followed by a skippable frame (RFC 8878) that holds the SHA-256 of the
@@ -84,7 +87,7 @@ func GenerateKey(path string) error {
 		return fmt.Errorf("create the backup key: %w", err)
 	}
 	_, err = fmt.Fprintf(f, "# Pelorus backup key. Backups cannot be restored without it.\n%s\n", id)
-	return errors.Join(err, f.Sync(), f.Close())
+	return errors.Join(err, f.Sync(), f.Close(), atomicfile.SyncDir(filepath.Dir(path)))
 }
 
 func checksum(key string, frame []byte) []byte {

@@ -8,6 +8,7 @@
 package errant
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -108,8 +109,8 @@ func (s *Store) Save(ctx context.Context, logs Binlogs, found Found, cause Cause
 	if f, err := s.find(found.Saveable()); f != nil || err != nil {
 		return f, err
 	}
-	if err := os.MkdirAll(s.dir, 0o700); err != nil {
-		return nil, fmt.Errorf("create the errant transaction directory: %w", err)
+	if err := s.createDir(); err != nil {
+		return nil, err
 	}
 	now := time.Now().UTC()
 	name := fmt.Sprintf("%s-term%d", now.Format("20060102T150405.000000"), cause.Term)
@@ -132,6 +133,15 @@ func (s *Store) Save(ctx context.Context, logs Binlogs, found Found, cause Cause
 	}
 	_, _ = s.Names() // Summary reports any error
 	return f, nil
+}
+
+// createDir creates the store's directory. It flushes the parent, because flushing a file does not
+// save the name of its directory.
+func (s *Store) createDir() error {
+	if err := cmp.Or(os.MkdirAll(s.dir, 0o700), atomicfile.SyncDir(filepath.Dir(s.dir))); err != nil {
+		return fmt.Errorf("create the errant transaction directory: %w", err)
+	}
+	return nil
 }
 
 // writeMetadata writes the JSON file that marks a saved file as complete.

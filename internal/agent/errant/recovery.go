@@ -76,8 +76,8 @@ func (s *Store) PreserveBinlogs(logs Binlogs) error {
 	if !head.InUse {
 		return nil
 	}
-	if err := os.MkdirAll(s.dir, 0o700); err != nil {
-		return fmt.Errorf("create the errant transaction directory: %w", err)
+	if err := s.createDir(); err != nil {
+		return err
 	}
 	files = files[max(0, len(files)-preservedBinlogs):]
 	files = slices.DeleteFunc(files, func(file string) bool {
@@ -136,7 +136,7 @@ func (s *Store) copyBinlogs(files []string, dir string) error {
 			return err
 		}
 	}
-	return nil
+	return atomicfile.SyncDir(dir)
 }
 
 // copyTail copies the format description and up to limit trailing transactions of a binlog,

@@ -10,6 +10,8 @@ import (
 	"path/filepath"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pelorusdb/pelorus/internal/base/atomicfile"
 )
 
 // sparseBlockSize is the granularity at which runs of zeros are deallocated.
@@ -34,6 +36,27 @@ func copyTree(from, to string) error {
 		}
 		return fmt.Errorf("%s is neither a file nor a directory", path)
 	})
+}
+
+// installDir flushes a finished directory tree and gives it its final name. Without the flush, a
+// power loss could leave empty files under a name that says that they are complete.
+func installDir(building, final string) error {
+	if err := filepath.WalkDir(building, func(path string, _ fs.DirEntry, err error) error {
+		if err != nil {
+			return err
+		}
+		f, err := os.Open(path)
+		if err != nil {
+			return err
+		}
+		return errors.Join(f.Sync(), f.Close())
+	}); err != nil {
+		return err
+	}
+	if err := os.Rename(building, final); err != nil {
+		return err
+	}
+	return atomicfile.SyncDir(filepath.Dir(final))
 }
 
 // CopyFile copies a file and syncs it to disk. It uses a reflink if the file system supports one,

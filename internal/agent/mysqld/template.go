@@ -74,7 +74,7 @@ func (s *Server) Initialize(ctx context.Context) error {
 			}
 		}
 	}
-	if err := os.Rename(building, s.DataDir()); err != nil {
+	if err := installDir(building, s.DataDir()); err != nil {
 		return fmt.Errorf("install the data directory: %w", err)
 	}
 	return nil
@@ -111,7 +111,7 @@ func (s *Server) template(ctx context.Context, cache string) (string, error) {
 	if err := sparsifyTree(building); err != nil {
 		return "", fmt.Errorf("make the template sparse: %w", err)
 	}
-	if err := os.Rename(building, dir); err != nil {
+	if err := installDir(building, dir); err != nil {
 		return "", fmt.Errorf("install the template: %w", err)
 	}
 	return dir, nil
@@ -133,7 +133,7 @@ func dropIdentity(dir string) error {
 }
 
 // initializeInto runs the server's initialization commands. It skips disk flushes, because a crash
-// leaves only a temporary directory that is never used.
+// leaves only a temporary directory, and installDir flushes the result.
 func (s *Server) initializeInto(ctx context.Context, dir string) error {
 	// MariaDB deletes all temporary tables in its tmpdir when it starts, so it must not be shared.
 	tmp := dir + ".tmp"
