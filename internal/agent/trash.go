@@ -12,7 +12,7 @@ import (
 
 func (a *Agent) newTrash() *trash.Service {
 	s := trash.New(trash.Config{
-		Log:   a.log,
+		Log: a.log, ClockSteps: a.hostMonitor.ClockSteps(),
 		Admin: func() *dba.DB { return cmp.Or(a.rootDB(), a.newAdminPool()) },
 		Term: func() uint64 {
 			view, _ := a.shardView()

@@ -38,6 +38,7 @@ const (
 // for concurrent use.
 type HostMonitor struct {
 	bootID string
+	steps  hostpause.Steps
 
 	mu sync.Mutex
 	// pausedFor and pausedUntil describe the longest recent pause. They are zero if there was none.
@@ -74,6 +75,9 @@ func NewHostMonitor() *HostMonitor {
 
 // BootID returns the host's boot ID, or "" if it cannot be read.
 func (m *HostMonitor) BootID() string { return m.bootID }
+
+// ClockSteps returns the forward jumps of the host's clock that WatchClock has seen.
+func (m *HostMonitor) ClockSteps() *hostpause.Steps { return &m.steps }
 
 // BeginCommit records the start of a heartbeat commit. Call done with its result. Consecutive
 // commits that fail with storage errors count as one blocked commit.
@@ -207,8 +211,10 @@ func (m *HostMonitor) WatchClock(ctx context.Context, resumed func()) {
 
 func (m *HostMonitor) watchClock(ctx context.Context, read func() hostpause.Reading, resumed func()) {
 	last := read()
+	m.steps.Observe(last)
 	for retry.Tick(ctx, clockCheckInterval) == nil {
 		now := read()
+		m.steps.Observe(now)
 		suspended := now.PausedSince(last)
 		m.recordTick(now.Now.Sub(last.Now)+suspended, now.Now)
 		if suspended > minPause {

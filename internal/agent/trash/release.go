@@ -96,7 +96,7 @@ func (s *Service) Run(ctx context.Context) {
 		}
 
 		isShort := isShortOfSpace(s.cfg.Status().GetServer())
-		r, reason := nextToRelease(records, time.Now(), isShort)
+		r, reason := nextToRelease(records, s.cfg.ClockSteps.Now, isShort)
 		if r == nil || time.Now().Before(pausedUntil) && !isShort {
 			continue
 		}
@@ -161,16 +161,20 @@ const (
 	tooMany   = "the shard has too many entries"
 )
 
-// nextToRelease returns the record whose tables must be dropped now, or nil.
+// nextToRelease returns the record whose tables must be dropped now, or nil. timeFor returns the
+// time by which to judge whether a period is over.
 func nextToRelease(
-	records []*tabletv1.TrashRecord, now time.Time, isShort bool,
+	records []*tabletv1.TrashRecord, timeFor func(period time.Duration) time.Time, isShort bool,
 ) (_ *tabletv1.TrashRecord, reason string) {
+	now := timeFor(minAge)
 	var due *tabletv1.TrashRecord
 	for _, r := range records {
 		if r.GetDiscarded() {
 			return r, discarded
 		}
-		if isReleasable(r, now) && !now.Before(r.GetExpires().AsTime()) {
+		expires := r.GetExpires().AsTime()
+		period := expires.Sub(r.GetTime().AsTime())
+		if isReleasable(r, now) && !timeFor(period).Before(expires) {
 			due = cmp.Or(due, r)
 		}
 	}

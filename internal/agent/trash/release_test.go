@@ -10,6 +10,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 )
 
+// steady is a clock that has not jumped.
+func steady(now time.Time) func(time.Duration) time.Time {
+	return func(time.Duration) time.Time { return now }
+}
+
 func TestNextToRelease(t *testing.T) {
 	now := time.Unix(1e9, 0)
 	record := func(id string, age, period time.Duration) *tabletv1.TrashRecord {
@@ -34,7 +39,7 @@ func TestNextToRelease(t *testing.T) {
 		{"purged", records{old, purged}, true, "purged", discarded},
 		{"too many", append(slices.Repeat(records{recent}, maxRecords), old), false, "old", tooMany},
 	} {
-		if r, reason := nextToRelease(tt.records, now, tt.isShort); r.GetId() != tt.id || reason != tt.reason {
+		if r, reason := nextToRelease(tt.records, steady(now), tt.isShort); r.GetId() != tt.id || reason != tt.reason {
 			t.Errorf("%s: got %q because of %q", tt.name, r.GetId(), reason)
 		}
 	}

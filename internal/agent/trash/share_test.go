@@ -39,7 +39,7 @@ func TestFloodDisplacesOnlyItsOwn(t *testing.T) {
 		for range 300 {
 			now = now.Add(time.Second)
 			isShort := rng.IntN(2) == 0
-			r, reason := nextToRelease(records, now, isShort)
+			r, reason := nextToRelease(records, steady(now), isShort)
 			if slices.Contains(precious, r) {
 				t.Fatalf("with %d databases, %v is released because %s", databases, r, reason)
 			}

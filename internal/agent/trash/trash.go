@@ -17,6 +17,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/base/hostpause"
 	"github.com/pelorusdb/pelorus/internal/changes/marker"
 	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/changes/trash"
@@ -62,7 +63,9 @@ type Config struct {
 	Term func() uint64
 	// Status returns the tablet's latest status, or nil.
 	Status func() *tabletv1.FullStatus
-	Log    *slog.Logger
+	// ClockSteps has the jumps of the host's clock, which must not age an entry. It may be nil.
+	ClockSteps *hostpause.Steps
+	Log        *slog.Logger
 }
 
 // Service implements AgentTrashService. It is safe for concurrent use.

@@ -50,9 +50,7 @@ func (r *Resolver) collectDecisions(ctx context.Context) error {
 	if err := collectReceipts(local); err != nil {
 		r.cfg.Log.Info("receipts_kept", "error", err)
 	}
-	seconds := func(d time.Duration) int { return int(d / time.Second) }
-	rows, err := local(redo.SelectOldDecisions(seconds(r.cfg.Timings.KeepCommit),
-		seconds(r.cfg.Timings.KeepAbort), gcBatchSize))
+	rows, err := r.oldDecisions(local)
 	if err != nil {
 		return fmt.Errorf("list old decisions: %w", err)
 	}
@@ -90,6 +88,23 @@ func (r *Resolver) collectDecisions(ctx context.Context) error {
 		r.cfg.Log.Info("decisions_purged", "count", deleted)
 	}
 	return r.collectParts(ctx, local)
+}
+
+// oldDecisions returns the rows of redo.SelectOldDecisions.
+//
+// A commit is safe to delete at any age, once its participants have confirmed. An abort is not: it
+// keeps a stalled gateway from committing on the coordinator what the participants have undone. Its
+// age, like that of a peer marker, must therefore not include a jump of the clock.
+func (r *Resolver) oldDecisions(local func(sql string) ([][]string, error)) ([][]string, error) {
+	t := r.cfg.Timings
+	longestLifetime := redo.PeerLifetime + redo.PeerPeriod + t.KeepAbort
+	jumped := r.cfg.ClockSteps.Within(longestLifetime)
+	seconds := func(d time.Duration) int { return int(d / time.Second) }
+	rows, err := local(redo.SelectOldDecisions(seconds(t.KeepCommit), seconds(t.KeepAbort+jumped), gcBatchSize))
+	if r.cfg.ClockSteps.Within(longestLifetime) > jumped {
+		return nil, errors.New("the clock has jumped during the query")
+	}
+	return rows, err
 }
 
 // resolvedOn returns the transactions among ids that have no redo record on a shard's primary. The

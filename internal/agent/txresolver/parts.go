@@ -254,7 +254,9 @@ func (r *Resolver) collectParts(ctx context.Context, local func(sql string) ([][
 		if err != nil {
 			return err
 		}
-		expired := time.Duration(age)*time.Second >= redo.PartLifetime
+		// A gateway that is still saving would commit a record that cannot be replayed, so a jump
+		// of the clock must not count.
+		expired := time.Duration(age)*time.Second-r.cfg.ClockSteps.Within(redo.PartLifetime) >= redo.PartLifetime
 		mayStillBeSaving := len(sessions) > 0 && !expired && !fullySaved[txnID]
 		if mayStillBeSaving {
 			continue

@@ -20,6 +20,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/pelorusdb/pelorus/internal/base/hostpause"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
@@ -95,6 +96,8 @@ type Config struct {
 	Shards             Shards
 	Log                *slog.Logger
 	Timings            Timings
+	// ClockSteps has the jumps of the host's clock, which must not age a row. It may be nil.
+	ClockSteps *hostpause.Steps
 	// Dir receives the statements of discarded transactions. If it is empty, they are not saved.
 	Dir string
 	// Registerer registers the metrics. It may be nil.

@@ -5,8 +5,8 @@ import (
 	"crypto/sha256"
 	"errors"
 	"io"
-	"time"
 
+	"github.com/pelorusdb/pelorus/internal/base/hostpause"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/redo"
 )
@@ -26,8 +26,7 @@ func saveParts(ctx context.Context, id string, participants []Participant) error
 	if len(large) == 0 {
 		return nil
 	}
-	// The wall clock also counts the time for which this host was suspended.
-	deadline := time.Now().Round(0).Add(partsTimeout)
+	began := hostpause.Read()
 	// Saving one shard at a time needs memory for only one part, however many shards there are.
 	data := make([]byte, redo.PartBytes)
 	for _, p := range large {
@@ -47,7 +46,8 @@ func saveParts(ctx context.Context, id string, participants []Participant) error
 			if err := execBriefly(ctx, p, redo.InsertPart(&header, len(p.manifest.Sums), data[:n])); err != nil {
 				return prepareError(p, err)
 			}
-			if time.Now().After(deadline) {
+			// A suspension of this host counts, and a clock that is set back gains no time.
+			if now := hostpause.Read(); now.Now.Sub(began.Now)+now.PausedSince(began) > partsTimeout {
 				return errcode.New(errcode.TxnRolledBack, "saving its statements took more than "+partsTimeout.String())
 			}
 		}

@@ -26,6 +26,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/backup"
+	"github.com/pelorusdb/pelorus/internal/base/hostpause"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -121,6 +122,8 @@ type Manager struct {
 	repo *storage.Repository
 	// idleDemandedAt is the time of the last demandIdleReports, in Unix nanoseconds.
 	idleDemandedAt atomic.Int64
+	// clockSteps keeps a jump of this host's clock from aging the backups.
+	clockSteps hostpause.Steps
 
 	mu     sync.Mutex
 	states map[string]*keyspaceState
@@ -131,6 +134,7 @@ type Manager struct {
 // New returns a Manager. It does not contact the storage.
 func New(d Deps) (m *Manager, err error) {
 	m = &Manager{Deps: d, states: map[string]*keyspaceState{}}
+	m.clockSteps.Observe(hostpause.Read())
 	if d.Storage.URL != "" {
 		m.repo, err = storage.Open(d.Storage)
 	}

@@ -86,7 +86,7 @@ func (m *Manager) selectPruned(ctx context.Context, w *run.Work, spec *backupv1.
 	if err != nil {
 		return err
 	}
-	doomed, err := selectBackups(spec, backups, unfinished, open, time.Now())
+	doomed, err := selectBackups(spec, backups, unfinished, open, m.clockSteps.Now(spec.GetKeepFor().AsDuration()))
 	if err != nil {
 		return err
 	}
