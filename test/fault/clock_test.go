@@ -1,6 +1,7 @@
 package fault
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -75,11 +76,18 @@ func (b bankFixture) jumpDuringFailover() {
 	old := b.Primary(b.shard())
 	b.jumpTablet(old, day)
 	b.waitTransfers()
+	lapses := b.logged(old, "lease_lapsed")
 	b.Lan.Between([]*lan.Host{b.Host(old)}, b.Lan.Others(), lan.Link{Down: true})
 	b.jumpTablet(old, 0)
 	b.SetClock("control-1", day)
 	b.waitReplaced(old)
-	b.waitNotWritable(old)
+	// read_only cannot show the fence, because it waits for the commits that lack an ACK.
+	b.WaitFor("the lease of "+old+" to lapse", func() error {
+		if b.logged(old, "lease_lapsed") == lapses {
+			return errors.New("its agent still counts on the lease")
+		}
+		return nil
+	})
 	b.waitTransfers()
 	b.Lan.ResetLinks()
 	b.SetClock("control-1", 0)
