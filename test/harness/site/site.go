@@ -68,7 +68,7 @@ const (
 	shardUIDs = 100
 )
 
-// Topo is the name of etcd's host.
+// Topo is the name of etcd's host, or of its first member's.
 const Topo = "topo"
 
 // Options configures a cluster. The zero value gives one MariaDB shard with a primary and two
@@ -84,6 +84,11 @@ type Options struct {
 	// the keyspace's policy; its default depends on the number of tablets.
 	Cells      []string
 	Durability string
+	// PrimaryCells are the keyspace's primary cells. With them, the control node chooses each first
+	// primary. Otherwise that is the shard's first tablet.
+	PrimaryCells []string
+	// TopoMembers is the number of etcd members, each on its own host. The default is 1.
+	TopoMembers int
 	// Controls and Gateways are the numbers of control nodes and gateways. Both default to 1.
 	Controls, Gateways int
 	// SharedNetwork puts all hosts in one network namespace (see lan.NewShared). That is faster but
@@ -134,6 +139,7 @@ func Start(t testing.TB, o Options) *Cluster {
 		o.Cells = slices.Repeat([]string{cell}, 1+o.Replicas)
 	}
 	o.Controls, o.Gateways = max(o.Controls, 1), max(o.Gateways, 1)
+	o.TopoMembers = max(o.TopoMembers, 1)
 	// Create the directory first so that it outlives the hosts: cleanups run in reverse order.
 	c := &Cluster{
 		t: t, Flavor: o.Flavor, Dir: servers.TempDir(t), options: o, bin: cluster.Binary(t),
@@ -163,8 +169,13 @@ func Start(t testing.TB, o Options) *Cluster {
 // startAll starts all roles and initializes the shards.
 func (c *Cluster) startAll() {
 	c.t.Helper()
-	c.addHost(Topo)
-	c.StartRole(Topo)
+	// Each member needs the addresses of all.
+	for i := range c.options.TopoMembers {
+		c.addHost(TopoMember(i))
+	}
+	for i := range c.options.TopoMembers {
+		c.StartRole(TopoMember(i))
+	}
 	for i := range c.options.Controls {
 		c.addHost(fmt.Sprintf("control-%d", i+1))
 		c.StartRole(fmt.Sprintf("control-%d", i+1))
@@ -185,6 +196,9 @@ func (c *Cluster) startAll() {
 	}
 	c.wait(startTimeout, "control to answer", func() error { _, err := c.Try("keyspace", "list"); return err })
 	c.Pelorus("keyspace", "create", Keyspace, "--shards="+strings.Join(c.options.Shards, ","))
+	if len(c.options.PrimaryCells) > 0 {
+		c.Pelorus("keyspace", "set", Keyspace, "--primary-cells", strings.Join(c.options.PrimaryCells, ","))
+	}
 	if c.options.Durability != "" {
 		c.Pelorus("keyspace", "set", Keyspace, "--durability", c.options.Durability)
 	}
@@ -212,7 +226,17 @@ func (c *Cluster) initShards() {
 	for _, shard := range c.options.Shards {
 		g.Go(func() error {
 			return poll(startTimeout, func() error {
-				_, err := c.Try("shard", "init", Keyspace+"/"+shard, "--primary", c.tablets[shard][0])
+				if len(c.options.PrimaryCells) == 0 {
+					_, err := c.Try("shard", "init", Keyspace+"/"+shard, "--primary", c.tablets[shard][0])
+					return err
+				}
+				// The control node can choose only among the tablets that have registered.
+				for _, alias := range c.tablets[shard] {
+					if _, err := c.Try("tablet", "show", alias); err != nil {
+						return err
+					}
+				}
+				_, err := c.Try("shard", "init", Keyspace+"/"+shard)
 				return err
 			})
 		})
@@ -246,6 +270,14 @@ func (c *Cluster) For(t testing.TB) *Cluster {
 	sub := *c
 	sub.t = t
 	return &sub
+}
+
+// TopoMember returns the name of the host of the etcd member with zero-based index i.
+func TopoMember(i int) string {
+	if i == 0 {
+		return Topo
+	}
+	return fmt.Sprintf("%s-%d", Topo, i+1)
 }
 
 // Gateway returns the name of the gateway with zero-based index i.
@@ -286,14 +318,25 @@ func (c *Cluster) log(name string) string { return filepath.Join(c.Dir, name+".l
 func (c *Cluster) args(name string) []string {
 	ip := c.hosts[name].Addr().String()
 	at := func(port int) string { return fmt.Sprintf("%s:%d", ip, port) }
-	etcd := fmt.Sprintf("--etcd=https://%s:%d", c.hosts[Topo].Addr(), topoPort)
+	var endpoints, members []string
+	for i := range c.options.TopoMembers {
+		if h := c.hosts[TopoMember(i)]; h != nil {
+			endpoints = append(endpoints, fmt.Sprintf("https://%s:%d", h.Addr(), topoPort))
+			members = append(members, fmt.Sprintf("%s=%s:%d", h.Name(), h.Addr(), topoPeerPort))
+		}
+	}
+	etcd := "--etcd=" + strings.Join(endpoints, ",")
 	role, _, _ := strings.Cut(name, "-")
 	switch role {
 	case "topo":
-		return []string{
-			"run", "topo", "--host=" + ip, "--data-dir=" + filepath.Join(c.Dir, "topo"),
+		args := []string{
+			"run", "topo", "--host=" + ip, "--data-dir=" + filepath.Join(c.Dir, name),
 			fmt.Sprintf("--client-port=%d", topoPort), fmt.Sprintf("--peer-port=%d", topoPeerPort),
 		}
+		if len(members) > 1 {
+			args = append(args, "--name="+name, "--members="+strings.Join(members, ","))
+		}
+		return args
 	case "control":
 		args := []string{"run", "control", etcd, "--listen=" + at(controlPort), "--name=" + name}
 		if c.options.MovesData {
