@@ -320,7 +320,7 @@ func timingRules() []rule {
 			when: func(s *analyzer, t *evidence.Tablet) fact.Truth {
 				return fact.Both(use(s, t.Alias, "taken_at", t.Status.TakenAt), t.ReceivedAt, ClockSkewed)
 			},
-			advice: "synchronize the clocks; skew does not affect safety, but it distorts displayed times",
+			advice: "synchronize the clocks; skew can expire binlogs early, and makes replicas appear to lag",
 		},
 		{
 			code:        LeaseAnomaly,
