@@ -72,7 +72,9 @@ func (r *Runner) ResolveDefiner(q Statement) ([]byte, error) {
 		r.addConditions("Warning", errcode.New(errcode.DefinerReplaced, named.SQL(), own.Name.SQL()))
 	case definer == nil:
 		return nil, errcode.New(errcode.DefinerRefused, named.SQL(), "that needs the CREATE USER privilege")
-	case !own.Grants.Covers(definer.Grants):
+	// Inactive roles count too. The code could grant them to the sender with the definer's ADMIN
+	// OPTION.
+	case !own.Grants.Covers(definer.Grants), !definer.IsCoveredBy(own.Grants):
 		return nil, errcode.New(errcode.DefinerRefused, definer.Name.SQL(), "it has privileges that you lack")
 	default:
 		r.stmt.definer = definer
