@@ -105,12 +105,15 @@ func (a Account) Activated() Account {
 // withholdDefining removes Defining from the grants.
 func withholdDefining(grants grant.Set) {
 	for o, p := range grants {
+		rest := p &^ Defining
 		switch isOnDatabase := o.Database != "" && o.Table == ""; {
-		case p&^Defining != 0:
-			grants[o] = p &^ Defining
-		case isOnDatabase:
-			// The entry must go on hiding a pattern. Alone, this privilege allows nothing.
-			grants[o] = grant.GrantOption
+		case rest == p:
+		case isOnDatabase && rest&^grant.KeyspaceLevel == 0:
+			// The entry must go on hiding a pattern, which KeyspaceLevel does not. Alone, this
+			// privilege allows nothing.
+			grants[o] = rest | grant.GrantOption
+		case rest != 0:
+			grants[o] = rest
 		default:
 			delete(grants, o)
 		}
