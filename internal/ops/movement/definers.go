@@ -138,7 +138,12 @@ func (d *definers) namesakeOf(part *reshardv1.Movement, o *stored.Object) *strin
 // That holds for the users that an import creates. Any other user with the name of a source's
 // account may be someone else, such as the cluster's root or another tenant.
 func (d *definers) isConfined(user *users.Account, database string) bool {
-	for o, privileges := range user.Grants {
+	// Inactive roles count too, because the code could use the user's ADMIN OPTION on them.
+	sets := []grant.Set{user.Grants}
+	for _, role := range user.Roles {
+		sets = append(sets, role.Grants)
+	}
+	for o, privileges := range grant.Union(sets...) {
 		if privileges&grant.DatabaseLevel != 0 && (o.Pattern || !d.moved[o.Database]) {
 			return false
 		}
