@@ -46,12 +46,13 @@ func (b *fixture) roles(t *testing.T) {
 	expectAll(t, c, "0 "+write, "0 SET ROLE writing", "SELECT COUNT(*) FROM other")
 
 	// CREATE USER must give no way to the privileges of a role, even one that is not active.
-	b.newUser(t, "manager", "CREATE USER ON *.*", "SELECT ON main.*")
-	b.newUser(t, "latent")
+	b.newUser(t, "manager", "CREATE USER ON *.*", "SELECT, CREATE VIEW ON main.*")
+	b.newUser(t, "latent", "CREATE VIEW ON main.*")
 	expectAll(t, root, "GRANT writing TO latent")
 	manager := b.login(t, "manager", "")
 	expectAll(t, manager, "1227 GRANT writing TO manager", "1227 CREATE USER puppet DEFAULT ROLE writing",
-		"1227 ALTER USER latent IDENTIFIED BY 'x'", "1227 DROP ROLE writing", "GRANT reading TO latent")
+		"1227 ALTER USER latent IDENTIFIED BY 'x'", "1227 DROP ROLE writing", "GRANT reading TO latent",
+		"1227 CREATE DEFINER = latent VIEW main.as_latent AS SELECT 1")
 	expectAll(t, root, "GRANT writing TO manager WITH ADMIN OPTION")
 	expectAll(t, manager, "REVOKE writing FROM latent")
 	expectAll(t, root, "DROP ROLE reading, writing", "DROP PROCEDURE as_caller", "DROP USER member, manager, latent")

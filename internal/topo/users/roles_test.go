@@ -64,3 +64,14 @@ func TestRoleSetsAreLimited(t *testing.T) {
 		t.Errorf("after a role was revoked: %d sets, %v", len(a.roleSets), err)
 	}
 }
+
+func TestWithheldPrivilegesStillHidePatterns(t *testing.T) {
+	grants := grant.Set{
+		{Database: "sh%", Pattern: true}: grant.Select,
+		{Database: "shop"}:               grant.Event | grant.KeyspaceLevel,
+	}
+	withholdDefining(grants)
+	if got := grants.On("shop", ""); got&(grant.Select|grant.Event) != 0 {
+		t.Errorf("the privileges on the database are %s", got)
+	}
+}
