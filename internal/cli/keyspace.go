@@ -156,7 +156,7 @@ func (a *app) keyspaceShow() *cobra.Command {
 			if err := a.keyspaceTable([]*topov1.Keyspace{res.GetKeyspace()}, counts); err != nil {
 				return err
 			}
-			if cells := res.GetKeyspace().GetPrimaryCells(); len(cells) > 0 {
+			if cells := res.GetKeyspace().GetPrimaryCells().GetNames(); len(cells) > 0 {
 				fmt.Fprintf(a.Out, "\nprimary cells: %s\n", strings.Join(cells, ", "))
 			}
 			fmt.Fprintln(a.Out)
@@ -189,7 +189,7 @@ func (a *app) keyspaceSet() *cobra.Command {
 			}
 			req := &controlv1.UpdateKeyspaceRequest{Name: &args[0], Durability: d, MakeDefault: &makeDefault}
 			if setsPrimaryCells {
-				req.PrimaryCells = &controlv1.NameList{Names: primaryCells}
+				req.PrimaryCells = &topov1.NameList{Names: primaryCells}
 			}
 			if setsDiskCheck {
 				req.SkipsDiskCheck = new(!diskCheck)

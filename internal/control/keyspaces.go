@@ -58,7 +58,9 @@ func (s keyspaceService) CreateKeyspace(
 	}
 	rec := &topov1.Keyspace{
 		Name: proto.String(m.GetName()), Durability: m.Durability, CreatedAt: timestamppb.New(time.Now()),
-		PrimaryCells: m.GetPrimaryCells(),
+	}
+	if cells := m.GetPrimaryCells(); len(cells) > 0 {
+		rec.PrimaryCells = &topov1.NameList{Names: cells}
 	}
 	if m.GetDbName() != "" {
 		rec.DbName = m.DbName
@@ -139,7 +141,7 @@ func (s keyspaceService) checkUnfinished(ctx context.Context, m *controlv1.Creat
 	switch {
 	case otherSettings:
 		return fmt.Errorf("%w, with another durability or database name", exists)
-	case !slices.Equal(rec.GetPrimaryCells(), m.GetPrimaryCells()):
+	case !slices.Equal(rec.GetPrimaryCells().GetNames(), m.GetPrimaryCells()):
 		return fmt.Errorf("%w, with other primary cells", exists)
 	case otherShards:
 		return fmt.Errorf("%w, with other shards", exists)
@@ -258,10 +260,10 @@ func (s keyspaceService) UpdateKeyspace(
 			rec.TrashPeriod = m.TrashPeriod
 		}
 		if m.PrimaryCells != nil {
-			rec.PrimaryCells = m.PrimaryCells.GetNames()
+			rec.PrimaryCells = m.PrimaryCells
 		}
 		if m.VacatingTablets != nil {
-			rec.VacatingTablets = m.VacatingTablets.GetNames()
+			rec.VacatingTablets = m.VacatingTablets
 		}
 		if m.SkipsDiskCheck != nil {
 			rec.SkipsDiskCheck = m.SkipsDiskCheck

@@ -135,7 +135,7 @@ func (w *world) writeInitialRecords() {
 	shard := "keyspaces/" + keyspaceName + "/shards/" + shardName
 	keyspace := &topov1.Keyspace{Name: proto.String(keyspaceName), Durability: &policy}
 	if w.spec.PrimaryCell != "" {
-		keyspace.PrimaryCells = []string{w.spec.PrimaryCell}
+		keyspace.PrimaryCells = &topov1.NameList{Names: []string{w.spec.PrimaryCell}}
 	}
 	put("keyspaces/"+keyspaceName+"/record", keyspace)
 	put(shard+"/record", &topov1.Shard{

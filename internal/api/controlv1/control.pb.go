@@ -1602,8 +1602,8 @@ type UpdateKeyspaceRequest struct {
 	// trash_period is described in pelorus.topo.v1.Keyspace. Existing entries keep their expiry.
 	TrashPeriod *durationpb.Duration `protobuf:"bytes,4,opt,name=trash_period,json=trashPeriod" json:"trash_period,omitempty"`
 	// primary_cells and vacating_tablets replace the lists in pelorus.topo.v1.Keyspace.
-	PrimaryCells    *NameList `protobuf:"bytes,5,opt,name=primary_cells,json=primaryCells" json:"primary_cells,omitempty"`
-	VacatingTablets *NameList `protobuf:"bytes,6,opt,name=vacating_tablets,json=vacatingTablets" json:"vacating_tablets,omitempty"`
+	PrimaryCells    *topov1.NameList `protobuf:"bytes,5,opt,name=primary_cells,json=primaryCells" json:"primary_cells,omitempty"`
+	VacatingTablets *topov1.NameList `protobuf:"bytes,6,opt,name=vacating_tablets,json=vacatingTablets" json:"vacating_tablets,omitempty"`
 	// skips_disk_check is described in pelorus.topo.v1.Keyspace.
 	SkipsDiskCheck *bool `protobuf:"varint,110,opt,name=skips_disk_check,json=skipsDiskCheck" json:"skips_disk_check,omitempty"`
 	unknownFields  protoimpl.UnknownFields
@@ -1668,14 +1668,14 @@ func (x *UpdateKeyspaceRequest) GetTrashPeriod() *durationpb.Duration {
 	return nil
 }
 
-func (x *UpdateKeyspaceRequest) GetPrimaryCells() *NameList {
+func (x *UpdateKeyspaceRequest) GetPrimaryCells() *topov1.NameList {
 	if x != nil {
 		return x.PrimaryCells
 	}
 	return nil
 }
 
-func (x *UpdateKeyspaceRequest) GetVacatingTablets() *NameList {
+func (x *UpdateKeyspaceRequest) GetVacatingTablets() *topov1.NameList {
 	if x != nil {
 		return x.VacatingTablets
 	}
@@ -1689,51 +1689,6 @@ func (x *UpdateKeyspaceRequest) GetSkipsDiskCheck() bool {
 	return false
 }
 
-// NameList lets a request distinguish an empty list from an omitted one.
-type NameList struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Names         []string               `protobuf:"bytes,1,rep,name=names" json:"names,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *NameList) Reset() {
-	*x = NameList{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[23]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *NameList) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*NameList) ProtoMessage() {}
-
-func (x *NameList) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[23]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use NameList.ProtoReflect.Descriptor instead.
-func (*NameList) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{23}
-}
-
-func (x *NameList) GetNames() []string {
-	if x != nil {
-		return x.Names
-	}
-	return nil
-}
-
 type UpdateKeyspaceResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Keyspace      *topov1.Keyspace       `protobuf:"bytes,1,opt,name=keyspace" json:"keyspace,omitempty"`
@@ -1743,7 +1698,7 @@ type UpdateKeyspaceResponse struct {
 
 func (x *UpdateKeyspaceResponse) Reset() {
 	*x = UpdateKeyspaceResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[24]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1755,7 +1710,7 @@ func (x *UpdateKeyspaceResponse) String() string {
 func (*UpdateKeyspaceResponse) ProtoMessage() {}
 
 func (x *UpdateKeyspaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[24]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1768,7 +1723,7 @@ func (x *UpdateKeyspaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateKeyspaceResponse.ProtoReflect.Descriptor instead.
 func (*UpdateKeyspaceResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{24}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *UpdateKeyspaceResponse) GetKeyspace() *topov1.Keyspace {
@@ -1792,7 +1747,7 @@ type DeleteKeyspaceRequest struct {
 
 func (x *DeleteKeyspaceRequest) Reset() {
 	*x = DeleteKeyspaceRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[25]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1804,7 +1759,7 @@ func (x *DeleteKeyspaceRequest) String() string {
 func (*DeleteKeyspaceRequest) ProtoMessage() {}
 
 func (x *DeleteKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[25]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1817,7 +1772,7 @@ func (x *DeleteKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*DeleteKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{25}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *DeleteKeyspaceRequest) GetName() string {
@@ -1849,7 +1804,7 @@ type DeleteKeyspaceResponse struct {
 
 func (x *DeleteKeyspaceResponse) Reset() {
 	*x = DeleteKeyspaceResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[26]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1861,7 +1816,7 @@ func (x *DeleteKeyspaceResponse) String() string {
 func (*DeleteKeyspaceResponse) ProtoMessage() {}
 
 func (x *DeleteKeyspaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[26]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1874,7 +1829,7 @@ func (x *DeleteKeyspaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteKeyspaceResponse.ProtoReflect.Descriptor instead.
 func (*DeleteKeyspaceResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{26}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{25}
 }
 
 type GetVSchemaRequest struct {
@@ -1886,7 +1841,7 @@ type GetVSchemaRequest struct {
 
 func (x *GetVSchemaRequest) Reset() {
 	*x = GetVSchemaRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[27]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1898,7 +1853,7 @@ func (x *GetVSchemaRequest) String() string {
 func (*GetVSchemaRequest) ProtoMessage() {}
 
 func (x *GetVSchemaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[27]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1911,7 +1866,7 @@ func (x *GetVSchemaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVSchemaRequest.ProtoReflect.Descriptor instead.
 func (*GetVSchemaRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{27}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *GetVSchemaRequest) GetDatabase() string {
@@ -1932,7 +1887,7 @@ type GetVSchemaResponse struct {
 
 func (x *GetVSchemaResponse) Reset() {
 	*x = GetVSchemaResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[28]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1944,7 +1899,7 @@ func (x *GetVSchemaResponse) String() string {
 func (*GetVSchemaResponse) ProtoMessage() {}
 
 func (x *GetVSchemaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[28]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1957,7 +1912,7 @@ func (x *GetVSchemaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVSchemaResponse.ProtoReflect.Descriptor instead.
 func (*GetVSchemaResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{28}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *GetVSchemaResponse) GetJson() string {
@@ -1997,7 +1952,7 @@ type ApplyVSchemaRequest struct {
 
 func (x *ApplyVSchemaRequest) Reset() {
 	*x = ApplyVSchemaRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[29]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2009,7 +1964,7 @@ func (x *ApplyVSchemaRequest) String() string {
 func (*ApplyVSchemaRequest) ProtoMessage() {}
 
 func (x *ApplyVSchemaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[29]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2022,7 +1977,7 @@ func (x *ApplyVSchemaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyVSchemaRequest.ProtoReflect.Descriptor instead.
 func (*ApplyVSchemaRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{29}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ApplyVSchemaRequest) GetDatabase() string {
@@ -2072,7 +2027,7 @@ type ApplyVSchemaResponse struct {
 
 func (x *ApplyVSchemaResponse) Reset() {
 	*x = ApplyVSchemaResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[30]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2084,7 +2039,7 @@ func (x *ApplyVSchemaResponse) String() string {
 func (*ApplyVSchemaResponse) ProtoMessage() {}
 
 func (x *ApplyVSchemaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[30]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2097,7 +2052,7 @@ func (x *ApplyVSchemaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyVSchemaResponse.ProtoReflect.Descriptor instead.
 func (*ApplyVSchemaResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{30}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ApplyVSchemaResponse) GetJson() string {
@@ -2134,7 +2089,7 @@ type GetSchemaRequest struct {
 
 func (x *GetSchemaRequest) Reset() {
 	*x = GetSchemaRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[31]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2146,7 +2101,7 @@ func (x *GetSchemaRequest) String() string {
 func (*GetSchemaRequest) ProtoMessage() {}
 
 func (x *GetSchemaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[31]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2159,7 +2114,7 @@ func (x *GetSchemaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSchemaRequest.ProtoReflect.Descriptor instead.
 func (*GetSchemaRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{31}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *GetSchemaRequest) GetDatabase() string {
@@ -2195,7 +2150,7 @@ type GetSchemaResponse struct {
 
 func (x *GetSchemaResponse) Reset() {
 	*x = GetSchemaResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[32]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2207,7 +2162,7 @@ func (x *GetSchemaResponse) String() string {
 func (*GetSchemaResponse) ProtoMessage() {}
 
 func (x *GetSchemaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[32]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2220,7 +2175,7 @@ func (x *GetSchemaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSchemaResponse.ProtoReflect.Descriptor instead.
 func (*GetSchemaResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{32}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *GetSchemaResponse) GetKeyspace() string {
@@ -2272,7 +2227,7 @@ type ApplySchemaRequest struct {
 
 func (x *ApplySchemaRequest) Reset() {
 	*x = ApplySchemaRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[33]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2284,7 +2239,7 @@ func (x *ApplySchemaRequest) String() string {
 func (*ApplySchemaRequest) ProtoMessage() {}
 
 func (x *ApplySchemaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[33]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2297,7 +2252,7 @@ func (x *ApplySchemaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplySchemaRequest.ProtoReflect.Descriptor instead.
 func (*ApplySchemaRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{33}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ApplySchemaRequest) GetDatabase() string {
@@ -2367,7 +2322,7 @@ type ApplySchemaResponse struct {
 
 func (x *ApplySchemaResponse) Reset() {
 	*x = ApplySchemaResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[34]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2379,7 +2334,7 @@ func (x *ApplySchemaResponse) String() string {
 func (*ApplySchemaResponse) ProtoMessage() {}
 
 func (x *ApplySchemaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[34]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2392,7 +2347,7 @@ func (x *ApplySchemaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplySchemaResponse.ProtoReflect.Descriptor instead.
 func (*ApplySchemaResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{34}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ApplySchemaResponse) GetStatements() []string {
@@ -2446,7 +2401,7 @@ type ShardSchemaResult struct {
 
 func (x *ShardSchemaResult) Reset() {
 	*x = ShardSchemaResult{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[35]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2458,7 +2413,7 @@ func (x *ShardSchemaResult) String() string {
 func (*ShardSchemaResult) ProtoMessage() {}
 
 func (x *ShardSchemaResult) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[35]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2471,7 +2426,7 @@ func (x *ShardSchemaResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardSchemaResult.ProtoReflect.Descriptor instead.
 func (*ShardSchemaResult) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{35}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ShardSchemaResult) GetShard() string {
@@ -2530,7 +2485,7 @@ type CreateShardRequest struct {
 
 func (x *CreateShardRequest) Reset() {
 	*x = CreateShardRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[36]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2542,7 +2497,7 @@ func (x *CreateShardRequest) String() string {
 func (*CreateShardRequest) ProtoMessage() {}
 
 func (x *CreateShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[36]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2555,7 +2510,7 @@ func (x *CreateShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateShardRequest.ProtoReflect.Descriptor instead.
 func (*CreateShardRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{36}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *CreateShardRequest) GetKeyspace() string {
@@ -2595,7 +2550,7 @@ type CreateShardResponse struct {
 
 func (x *CreateShardResponse) Reset() {
 	*x = CreateShardResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[37]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2607,7 +2562,7 @@ func (x *CreateShardResponse) String() string {
 func (*CreateShardResponse) ProtoMessage() {}
 
 func (x *CreateShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[37]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2620,7 +2575,7 @@ func (x *CreateShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateShardResponse.ProtoReflect.Descriptor instead.
 func (*CreateShardResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{37}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *CreateShardResponse) GetShard() *topov1.Shard {
@@ -2640,7 +2595,7 @@ type ListShardsRequest struct {
 
 func (x *ListShardsRequest) Reset() {
 	*x = ListShardsRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[38]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2652,7 +2607,7 @@ func (x *ListShardsRequest) String() string {
 func (*ListShardsRequest) ProtoMessage() {}
 
 func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[38]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2665,7 +2620,7 @@ func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsRequest.ProtoReflect.Descriptor instead.
 func (*ListShardsRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{38}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ListShardsRequest) GetKeyspace() string {
@@ -2686,7 +2641,7 @@ type ListShardsResponse struct {
 
 func (x *ListShardsResponse) Reset() {
 	*x = ListShardsResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[39]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2698,7 +2653,7 @@ func (x *ListShardsResponse) String() string {
 func (*ListShardsResponse) ProtoMessage() {}
 
 func (x *ListShardsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[39]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2711,7 +2666,7 @@ func (x *ListShardsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsResponse.ProtoReflect.Descriptor instead.
 func (*ListShardsResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{39}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ListShardsResponse) GetShards() []*topov1.Shard {
@@ -2738,7 +2693,7 @@ type GetShardRequest struct {
 
 func (x *GetShardRequest) Reset() {
 	*x = GetShardRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[40]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2750,7 +2705,7 @@ func (x *GetShardRequest) String() string {
 func (*GetShardRequest) ProtoMessage() {}
 
 func (x *GetShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[40]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2763,7 +2718,7 @@ func (x *GetShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShardRequest.ProtoReflect.Descriptor instead.
 func (*GetShardRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{40}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *GetShardRequest) GetKeyspace() string {
@@ -2794,7 +2749,7 @@ type GetShardResponse struct {
 
 func (x *GetShardResponse) Reset() {
 	*x = GetShardResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[41]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2806,7 +2761,7 @@ func (x *GetShardResponse) String() string {
 func (*GetShardResponse) ProtoMessage() {}
 
 func (x *GetShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[41]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2819,7 +2774,7 @@ func (x *GetShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShardResponse.ProtoReflect.Descriptor instead.
 func (*GetShardResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{41}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *GetShardResponse) GetShard() *topov1.Shard {
@@ -2870,7 +2825,7 @@ type UpdateShardRequest struct {
 
 func (x *UpdateShardRequest) Reset() {
 	*x = UpdateShardRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[42]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2882,7 +2837,7 @@ func (x *UpdateShardRequest) String() string {
 func (*UpdateShardRequest) ProtoMessage() {}
 
 func (x *UpdateShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[42]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2895,7 +2850,7 @@ func (x *UpdateShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateShardRequest.ProtoReflect.Descriptor instead.
 func (*UpdateShardRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{42}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *UpdateShardRequest) GetKeyspace() string {
@@ -2935,7 +2890,7 @@ type UpdateShardResponse struct {
 
 func (x *UpdateShardResponse) Reset() {
 	*x = UpdateShardResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[43]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2947,7 +2902,7 @@ func (x *UpdateShardResponse) String() string {
 func (*UpdateShardResponse) ProtoMessage() {}
 
 func (x *UpdateShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[43]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2960,7 +2915,7 @@ func (x *UpdateShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateShardResponse.ProtoReflect.Descriptor instead.
 func (*UpdateShardResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{43}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *UpdateShardResponse) GetShard() *topov1.Shard {
@@ -2986,7 +2941,7 @@ type DeleteShardRequest struct {
 
 func (x *DeleteShardRequest) Reset() {
 	*x = DeleteShardRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[44]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2998,7 +2953,7 @@ func (x *DeleteShardRequest) String() string {
 func (*DeleteShardRequest) ProtoMessage() {}
 
 func (x *DeleteShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[44]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3011,7 +2966,7 @@ func (x *DeleteShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteShardRequest.ProtoReflect.Descriptor instead.
 func (*DeleteShardRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{44}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *DeleteShardRequest) GetKeyspace() string {
@@ -3059,7 +3014,7 @@ type DeleteShardResponse struct {
 
 func (x *DeleteShardResponse) Reset() {
 	*x = DeleteShardResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[45]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3071,7 +3026,7 @@ func (x *DeleteShardResponse) String() string {
 func (*DeleteShardResponse) ProtoMessage() {}
 
 func (x *DeleteShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[45]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3084,7 +3039,7 @@ func (x *DeleteShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteShardResponse.ProtoReflect.Descriptor instead.
 func (*DeleteShardResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{45}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *DeleteShardResponse) GetWarnings() []string {
@@ -3111,7 +3066,7 @@ type Step struct {
 
 func (x *Step) Reset() {
 	*x = Step{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[46]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3123,7 +3078,7 @@ func (x *Step) String() string {
 func (*Step) ProtoMessage() {}
 
 func (x *Step) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[46]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3136,7 +3091,7 @@ func (x *Step) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Step.ProtoReflect.Descriptor instead.
 func (*Step) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{46}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Step) GetName() string {
@@ -3198,7 +3153,7 @@ type InitShardRequest struct {
 
 func (x *InitShardRequest) Reset() {
 	*x = InitShardRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[47]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3210,7 +3165,7 @@ func (x *InitShardRequest) String() string {
 func (*InitShardRequest) ProtoMessage() {}
 
 func (x *InitShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[47]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3223,7 +3178,7 @@ func (x *InitShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitShardRequest.ProtoReflect.Descriptor instead.
 func (*InitShardRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{47}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *InitShardRequest) GetKeyspace() string {
@@ -3278,7 +3233,7 @@ type InitShardResponse struct {
 
 func (x *InitShardResponse) Reset() {
 	*x = InitShardResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[48]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3290,7 +3245,7 @@ func (x *InitShardResponse) String() string {
 func (*InitShardResponse) ProtoMessage() {}
 
 func (x *InitShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[48]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3303,7 +3258,7 @@ func (x *InitShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitShardResponse.ProtoReflect.Descriptor instead.
 func (*InitShardResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{48}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *InitShardResponse) GetShard() *topov1.Shard {
@@ -3338,7 +3293,7 @@ type VerifyRequest struct {
 
 func (x *VerifyRequest) Reset() {
 	*x = VerifyRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[49]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3350,7 +3305,7 @@ func (x *VerifyRequest) String() string {
 func (*VerifyRequest) ProtoMessage() {}
 
 func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[49]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3363,7 +3318,7 @@ func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyRequest.ProtoReflect.Descriptor instead.
 func (*VerifyRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{49}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *VerifyRequest) GetKeyspace() string {
@@ -3417,7 +3372,7 @@ type VerifyResponse struct {
 
 func (x *VerifyResponse) Reset() {
 	*x = VerifyResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[50]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3429,7 +3384,7 @@ func (x *VerifyResponse) String() string {
 func (*VerifyResponse) ProtoMessage() {}
 
 func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[50]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3442,7 +3397,7 @@ func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyResponse.ProtoReflect.Descriptor instead.
 func (*VerifyResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{50}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *VerifyResponse) GetWorkflow() *workflowv1.Workflow {
@@ -3461,7 +3416,7 @@ type ListIndexesRequest struct {
 
 func (x *ListIndexesRequest) Reset() {
 	*x = ListIndexesRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[51]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3473,7 +3428,7 @@ func (x *ListIndexesRequest) String() string {
 func (*ListIndexesRequest) ProtoMessage() {}
 
 func (x *ListIndexesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[51]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3486,7 +3441,7 @@ func (x *ListIndexesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListIndexesRequest.ProtoReflect.Descriptor instead.
 func (*ListIndexesRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{51}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ListIndexesRequest) GetDatabase() string {
@@ -3505,7 +3460,7 @@ type ListIndexesResponse struct {
 
 func (x *ListIndexesResponse) Reset() {
 	*x = ListIndexesResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[52]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3517,7 +3472,7 @@ func (x *ListIndexesResponse) String() string {
 func (*ListIndexesResponse) ProtoMessage() {}
 
 func (x *ListIndexesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[52]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3530,7 +3485,7 @@ func (x *ListIndexesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListIndexesResponse.ProtoReflect.Descriptor instead.
 func (*ListIndexesResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{52}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ListIndexesResponse) GetIndexes() []*GlobalIndex {
@@ -3562,7 +3517,7 @@ type GlobalIndex struct {
 
 func (x *GlobalIndex) Reset() {
 	*x = GlobalIndex{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[53]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3574,7 +3529,7 @@ func (x *GlobalIndex) String() string {
 func (*GlobalIndex) ProtoMessage() {}
 
 func (x *GlobalIndex) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[53]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3587,7 +3542,7 @@ func (x *GlobalIndex) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GlobalIndex.ProtoReflect.Descriptor instead.
 func (*GlobalIndex) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{53}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *GlobalIndex) GetTable() string {
@@ -3659,7 +3614,7 @@ type RebuildIndexesRequest struct {
 
 func (x *RebuildIndexesRequest) Reset() {
 	*x = RebuildIndexesRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[54]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3671,7 +3626,7 @@ func (x *RebuildIndexesRequest) String() string {
 func (*RebuildIndexesRequest) ProtoMessage() {}
 
 func (x *RebuildIndexesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[54]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3684,7 +3639,7 @@ func (x *RebuildIndexesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RebuildIndexesRequest.ProtoReflect.Descriptor instead.
 func (*RebuildIndexesRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{54}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *RebuildIndexesRequest) GetDatabase() string {
@@ -3726,7 +3681,7 @@ type RebuildIndexesResponse struct {
 
 func (x *RebuildIndexesResponse) Reset() {
 	*x = RebuildIndexesResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[55]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3738,7 +3693,7 @@ func (x *RebuildIndexesResponse) String() string {
 func (*RebuildIndexesResponse) ProtoMessage() {}
 
 func (x *RebuildIndexesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[55]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3751,7 +3706,7 @@ func (x *RebuildIndexesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RebuildIndexesResponse.ProtoReflect.Descriptor instead.
 func (*RebuildIndexesResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{55}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *RebuildIndexesResponse) GetWorkflow() *workflowv1.Workflow {
@@ -3787,7 +3742,7 @@ type ReparentPlannedRequest struct {
 
 func (x *ReparentPlannedRequest) Reset() {
 	*x = ReparentPlannedRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[56]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3799,7 +3754,7 @@ func (x *ReparentPlannedRequest) String() string {
 func (*ReparentPlannedRequest) ProtoMessage() {}
 
 func (x *ReparentPlannedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[56]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3812,7 +3767,7 @@ func (x *ReparentPlannedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReparentPlannedRequest.ProtoReflect.Descriptor instead.
 func (*ReparentPlannedRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{56}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ReparentPlannedRequest) GetKeyspace() string {
@@ -3874,7 +3829,7 @@ type ReparentPlannedResponse struct {
 
 func (x *ReparentPlannedResponse) Reset() {
 	*x = ReparentPlannedResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[57]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3886,7 +3841,7 @@ func (x *ReparentPlannedResponse) String() string {
 func (*ReparentPlannedResponse) ProtoMessage() {}
 
 func (x *ReparentPlannedResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[57]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3899,7 +3854,7 @@ func (x *ReparentPlannedResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReparentPlannedResponse.ProtoReflect.Descriptor instead.
 func (*ReparentPlannedResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{57}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ReparentPlannedResponse) GetShard() *topov1.Shard {
@@ -3932,7 +3887,7 @@ type ReparentEmergencyRequest struct {
 
 func (x *ReparentEmergencyRequest) Reset() {
 	*x = ReparentEmergencyRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[58]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3944,7 +3899,7 @@ func (x *ReparentEmergencyRequest) String() string {
 func (*ReparentEmergencyRequest) ProtoMessage() {}
 
 func (x *ReparentEmergencyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[58]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3957,7 +3912,7 @@ func (x *ReparentEmergencyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReparentEmergencyRequest.ProtoReflect.Descriptor instead.
 func (*ReparentEmergencyRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{58}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ReparentEmergencyRequest) GetKeyspace() string {
@@ -4012,7 +3967,7 @@ type ReparentEmergencyResponse struct {
 
 func (x *ReparentEmergencyResponse) Reset() {
 	*x = ReparentEmergencyResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[59]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4024,7 +3979,7 @@ func (x *ReparentEmergencyResponse) String() string {
 func (*ReparentEmergencyResponse) ProtoMessage() {}
 
 func (x *ReparentEmergencyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[59]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4037,7 +3992,7 @@ func (x *ReparentEmergencyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReparentEmergencyResponse.ProtoReflect.Descriptor instead.
 func (*ReparentEmergencyResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{59}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ReparentEmergencyResponse) GetShard() *topov1.Shard {
@@ -4066,7 +4021,7 @@ type ListTransactionsRequest struct {
 
 func (x *ListTransactionsRequest) Reset() {
 	*x = ListTransactionsRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[60]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4078,7 +4033,7 @@ func (x *ListTransactionsRequest) String() string {
 func (*ListTransactionsRequest) ProtoMessage() {}
 
 func (x *ListTransactionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[60]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4091,7 +4046,7 @@ func (x *ListTransactionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransactionsRequest.ProtoReflect.Descriptor instead.
 func (*ListTransactionsRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{60}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ListTransactionsRequest) GetKeyspace() string {
@@ -4124,7 +4079,7 @@ type ListTransactionsResponse struct {
 
 func (x *ListTransactionsResponse) Reset() {
 	*x = ListTransactionsResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[61]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4136,7 +4091,7 @@ func (x *ListTransactionsResponse) String() string {
 func (*ListTransactionsResponse) ProtoMessage() {}
 
 func (x *ListTransactionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[61]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4149,7 +4104,7 @@ func (x *ListTransactionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransactionsResponse.ProtoReflect.Descriptor instead.
 func (*ListTransactionsResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{61}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ListTransactionsResponse) GetTransactions() []*tabletv1.Transaction {
@@ -4172,7 +4127,7 @@ type RetryTransactionRequest struct {
 
 func (x *RetryTransactionRequest) Reset() {
 	*x = RetryTransactionRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[62]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4184,7 +4139,7 @@ func (x *RetryTransactionRequest) String() string {
 func (*RetryTransactionRequest) ProtoMessage() {}
 
 func (x *RetryTransactionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[62]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4197,7 +4152,7 @@ func (x *RetryTransactionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetryTransactionRequest.ProtoReflect.Descriptor instead.
 func (*RetryTransactionRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{62}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *RetryTransactionRequest) GetKeyspace() string {
@@ -4236,7 +4191,7 @@ type RetryTransactionResponse struct {
 
 func (x *RetryTransactionResponse) Reset() {
 	*x = RetryTransactionResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[63]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4248,7 +4203,7 @@ func (x *RetryTransactionResponse) String() string {
 func (*RetryTransactionResponse) ProtoMessage() {}
 
 func (x *RetryTransactionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[63]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4261,7 +4216,7 @@ func (x *RetryTransactionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetryTransactionResponse.ProtoReflect.Descriptor instead.
 func (*RetryTransactionResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{63}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{62}
 }
 
 type DiscardTransactionRequest struct {
@@ -4275,7 +4230,7 @@ type DiscardTransactionRequest struct {
 
 func (x *DiscardTransactionRequest) Reset() {
 	*x = DiscardTransactionRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[64]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4287,7 +4242,7 @@ func (x *DiscardTransactionRequest) String() string {
 func (*DiscardTransactionRequest) ProtoMessage() {}
 
 func (x *DiscardTransactionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[64]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4300,7 +4255,7 @@ func (x *DiscardTransactionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiscardTransactionRequest.ProtoReflect.Descriptor instead.
 func (*DiscardTransactionRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{64}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *DiscardTransactionRequest) GetKeyspace() string {
@@ -4332,7 +4287,7 @@ type DiscardTransactionResponse struct {
 
 func (x *DiscardTransactionResponse) Reset() {
 	*x = DiscardTransactionResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[65]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4344,7 +4299,7 @@ func (x *DiscardTransactionResponse) String() string {
 func (*DiscardTransactionResponse) ProtoMessage() {}
 
 func (x *DiscardTransactionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[65]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4357,7 +4312,7 @@ func (x *DiscardTransactionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiscardTransactionResponse.ProtoReflect.Descriptor instead.
 func (*DiscardTransactionResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{65}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{64}
 }
 
 type ListTabletsRequest struct {
@@ -4371,7 +4326,7 @@ type ListTabletsRequest struct {
 
 func (x *ListTabletsRequest) Reset() {
 	*x = ListTabletsRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[66]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4383,7 +4338,7 @@ func (x *ListTabletsRequest) String() string {
 func (*ListTabletsRequest) ProtoMessage() {}
 
 func (x *ListTabletsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[66]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4396,7 +4351,7 @@ func (x *ListTabletsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTabletsRequest.ProtoReflect.Descriptor instead.
 func (*ListTabletsRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{66}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ListTabletsRequest) GetKeyspace() string {
@@ -4429,7 +4384,7 @@ type ListTabletsResponse struct {
 
 func (x *ListTabletsResponse) Reset() {
 	*x = ListTabletsResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[67]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4441,7 +4396,7 @@ func (x *ListTabletsResponse) String() string {
 func (*ListTabletsResponse) ProtoMessage() {}
 
 func (x *ListTabletsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[67]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4454,7 +4409,7 @@ func (x *ListTabletsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTabletsResponse.ProtoReflect.Descriptor instead.
 func (*ListTabletsResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{67}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ListTabletsResponse) GetTablets() []*TabletStatus {
@@ -4473,7 +4428,7 @@ type GetTabletRequest struct {
 
 func (x *GetTabletRequest) Reset() {
 	*x = GetTabletRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[68]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4485,7 +4440,7 @@ func (x *GetTabletRequest) String() string {
 func (*GetTabletRequest) ProtoMessage() {}
 
 func (x *GetTabletRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[68]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4498,7 +4453,7 @@ func (x *GetTabletRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTabletRequest.ProtoReflect.Descriptor instead.
 func (*GetTabletRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{68}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *GetTabletRequest) GetAlias() string {
@@ -4517,7 +4472,7 @@ type GetTabletResponse struct {
 
 func (x *GetTabletResponse) Reset() {
 	*x = GetTabletResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[69]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4529,7 +4484,7 @@ func (x *GetTabletResponse) String() string {
 func (*GetTabletResponse) ProtoMessage() {}
 
 func (x *GetTabletResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[69]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4542,7 +4497,7 @@ func (x *GetTabletResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTabletResponse.ProtoReflect.Descriptor instead.
 func (*GetTabletResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{69}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *GetTabletResponse) GetTablet() *TabletStatus {
@@ -4561,7 +4516,7 @@ type GetTabletStatusRequest struct {
 
 func (x *GetTabletStatusRequest) Reset() {
 	*x = GetTabletStatusRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[70]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4573,7 +4528,7 @@ func (x *GetTabletStatusRequest) String() string {
 func (*GetTabletStatusRequest) ProtoMessage() {}
 
 func (x *GetTabletStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[70]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4586,7 +4541,7 @@ func (x *GetTabletStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTabletStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetTabletStatusRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{70}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *GetTabletStatusRequest) GetAlias() string {
@@ -4605,7 +4560,7 @@ type GetTabletStatusResponse struct {
 
 func (x *GetTabletStatusResponse) Reset() {
 	*x = GetTabletStatusResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[71]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4617,7 +4572,7 @@ func (x *GetTabletStatusResponse) String() string {
 func (*GetTabletStatusResponse) ProtoMessage() {}
 
 func (x *GetTabletStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[71]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4630,7 +4585,7 @@ func (x *GetTabletStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTabletStatusResponse.ProtoReflect.Descriptor instead.
 func (*GetTabletStatusResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{71}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *GetTabletStatusResponse) GetStatus() *tabletv1.FullStatus {
@@ -4650,7 +4605,7 @@ type SetTabletTypeRequest struct {
 
 func (x *SetTabletTypeRequest) Reset() {
 	*x = SetTabletTypeRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[72]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4662,7 +4617,7 @@ func (x *SetTabletTypeRequest) String() string {
 func (*SetTabletTypeRequest) ProtoMessage() {}
 
 func (x *SetTabletTypeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[72]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4675,7 +4630,7 @@ func (x *SetTabletTypeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTabletTypeRequest.ProtoReflect.Descriptor instead.
 func (*SetTabletTypeRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{72}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *SetTabletTypeRequest) GetAlias() string {
@@ -4701,7 +4656,7 @@ type SetTabletTypeResponse struct {
 
 func (x *SetTabletTypeResponse) Reset() {
 	*x = SetTabletTypeResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[73]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4713,7 +4668,7 @@ func (x *SetTabletTypeResponse) String() string {
 func (*SetTabletTypeResponse) ProtoMessage() {}
 
 func (x *SetTabletTypeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[73]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4726,7 +4681,7 @@ func (x *SetTabletTypeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTabletTypeResponse.ProtoReflect.Descriptor instead.
 func (*SetTabletTypeResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{73}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *SetTabletTypeResponse) GetTablet() *topov1.Tablet {
@@ -4749,7 +4704,7 @@ type UpdateTabletRequest struct {
 
 func (x *UpdateTabletRequest) Reset() {
 	*x = UpdateTabletRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[74]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4761,7 +4716,7 @@ func (x *UpdateTabletRequest) String() string {
 func (*UpdateTabletRequest) ProtoMessage() {}
 
 func (x *UpdateTabletRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[74]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4774,7 +4729,7 @@ func (x *UpdateTabletRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateTabletRequest.ProtoReflect.Descriptor instead.
 func (*UpdateTabletRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{74}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *UpdateTabletRequest) GetAlias() string {
@@ -4807,7 +4762,7 @@ type UpdateTabletResponse struct {
 
 func (x *UpdateTabletResponse) Reset() {
 	*x = UpdateTabletResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[75]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4819,7 +4774,7 @@ func (x *UpdateTabletResponse) String() string {
 func (*UpdateTabletResponse) ProtoMessage() {}
 
 func (x *UpdateTabletResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[75]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4832,7 +4787,7 @@ func (x *UpdateTabletResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateTabletResponse.ProtoReflect.Descriptor instead.
 func (*UpdateTabletResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{75}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *UpdateTabletResponse) GetTablet() *topov1.Tablet {
@@ -4854,7 +4809,7 @@ type StartTabletRequest struct {
 
 func (x *StartTabletRequest) Reset() {
 	*x = StartTabletRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[76]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4866,7 +4821,7 @@ func (x *StartTabletRequest) String() string {
 func (*StartTabletRequest) ProtoMessage() {}
 
 func (x *StartTabletRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[76]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4879,7 +4834,7 @@ func (x *StartTabletRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartTabletRequest.ProtoReflect.Descriptor instead.
 func (*StartTabletRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{76}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *StartTabletRequest) GetAlias() string {
@@ -4904,7 +4859,7 @@ type StartTabletResponse struct {
 
 func (x *StartTabletResponse) Reset() {
 	*x = StartTabletResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[77]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4916,7 +4871,7 @@ func (x *StartTabletResponse) String() string {
 func (*StartTabletResponse) ProtoMessage() {}
 
 func (x *StartTabletResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[77]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4929,7 +4884,7 @@ func (x *StartTabletResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartTabletResponse.ProtoReflect.Descriptor instead.
 func (*StartTabletResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{77}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{76}
 }
 
 type StopTabletRequest struct {
@@ -4945,7 +4900,7 @@ type StopTabletRequest struct {
 
 func (x *StopTabletRequest) Reset() {
 	*x = StopTabletRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[78]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4957,7 +4912,7 @@ func (x *StopTabletRequest) String() string {
 func (*StopTabletRequest) ProtoMessage() {}
 
 func (x *StopTabletRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[78]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4970,7 +4925,7 @@ func (x *StopTabletRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopTabletRequest.ProtoReflect.Descriptor instead.
 func (*StopTabletRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{78}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *StopTabletRequest) GetAlias() string {
@@ -5005,7 +4960,7 @@ type StopTabletResponse struct {
 
 func (x *StopTabletResponse) Reset() {
 	*x = StopTabletResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[79]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5017,7 +4972,7 @@ func (x *StopTabletResponse) String() string {
 func (*StopTabletResponse) ProtoMessage() {}
 
 func (x *StopTabletResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[79]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5030,7 +4985,7 @@ func (x *StopTabletResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopTabletResponse.ProtoReflect.Descriptor instead.
 func (*StopTabletResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{79}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *StopTabletResponse) GetKilled() bool {
@@ -5051,7 +5006,7 @@ type DeleteTabletRequest struct {
 
 func (x *DeleteTabletRequest) Reset() {
 	*x = DeleteTabletRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[80]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5063,7 +5018,7 @@ func (x *DeleteTabletRequest) String() string {
 func (*DeleteTabletRequest) ProtoMessage() {}
 
 func (x *DeleteTabletRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[80]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5076,7 +5031,7 @@ func (x *DeleteTabletRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTabletRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTabletRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{80}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *DeleteTabletRequest) GetAlias() string {
@@ -5101,7 +5056,7 @@ type DeleteTabletResponse struct {
 
 func (x *DeleteTabletResponse) Reset() {
 	*x = DeleteTabletResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[81]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5113,7 +5068,7 @@ func (x *DeleteTabletResponse) String() string {
 func (*DeleteTabletResponse) ProtoMessage() {}
 
 func (x *DeleteTabletResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[81]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5126,7 +5081,7 @@ func (x *DeleteTabletResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTabletResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTabletResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{81}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{80}
 }
 
 type SetUserRequest struct {
@@ -5165,7 +5120,7 @@ type SetUserRequest struct {
 
 func (x *SetUserRequest) Reset() {
 	*x = SetUserRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[82]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5177,7 +5132,7 @@ func (x *SetUserRequest) String() string {
 func (*SetUserRequest) ProtoMessage() {}
 
 func (x *SetUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[82]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5190,7 +5145,7 @@ func (x *SetUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetUserRequest.ProtoReflect.Descriptor instead.
 func (*SetUserRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{82}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *SetUserRequest) GetName() string {
@@ -5314,7 +5269,7 @@ type KeyspaceList struct {
 
 func (x *KeyspaceList) Reset() {
 	*x = KeyspaceList{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[83]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5326,7 +5281,7 @@ func (x *KeyspaceList) String() string {
 func (*KeyspaceList) ProtoMessage() {}
 
 func (x *KeyspaceList) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[83]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5339,7 +5294,7 @@ func (x *KeyspaceList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyspaceList.ProtoReflect.Descriptor instead.
 func (*KeyspaceList) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{83}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *KeyspaceList) GetNames() []string {
@@ -5360,7 +5315,7 @@ type SetUserResponse struct {
 
 func (x *SetUserResponse) Reset() {
 	*x = SetUserResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[84]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5372,7 +5327,7 @@ func (x *SetUserResponse) String() string {
 func (*SetUserResponse) ProtoMessage() {}
 
 func (x *SetUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[84]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5385,7 +5340,7 @@ func (x *SetUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetUserResponse.ProtoReflect.Descriptor instead.
 func (*SetUserResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{84}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *SetUserResponse) GetUser() *UserInfo {
@@ -5435,7 +5390,7 @@ type UserInfo struct {
 
 func (x *UserInfo) Reset() {
 	*x = UserInfo{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[85]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5447,7 +5402,7 @@ func (x *UserInfo) String() string {
 func (*UserInfo) ProtoMessage() {}
 
 func (x *UserInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[85]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5460,7 +5415,7 @@ func (x *UserInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserInfo.ProtoReflect.Descriptor instead.
 func (*UserInfo) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{85}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *UserInfo) GetName() string {
@@ -5569,7 +5524,7 @@ type ListUsersRequest struct {
 
 func (x *ListUsersRequest) Reset() {
 	*x = ListUsersRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[86]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5581,7 +5536,7 @@ func (x *ListUsersRequest) String() string {
 func (*ListUsersRequest) ProtoMessage() {}
 
 func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[86]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5594,7 +5549,7 @@ func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersRequest.ProtoReflect.Descriptor instead.
 func (*ListUsersRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{86}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{85}
 }
 
 type ListUsersResponse struct {
@@ -5606,7 +5561,7 @@ type ListUsersResponse struct {
 
 func (x *ListUsersResponse) Reset() {
 	*x = ListUsersResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[87]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5618,7 +5573,7 @@ func (x *ListUsersResponse) String() string {
 func (*ListUsersResponse) ProtoMessage() {}
 
 func (x *ListUsersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[87]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5631,7 +5586,7 @@ func (x *ListUsersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersResponse.ProtoReflect.Descriptor instead.
 func (*ListUsersResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{87}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ListUsersResponse) GetUsers() []*UserInfo {
@@ -5652,7 +5607,7 @@ type DeleteUserRequest struct {
 
 func (x *DeleteUserRequest) Reset() {
 	*x = DeleteUserRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[88]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5664,7 +5619,7 @@ func (x *DeleteUserRequest) String() string {
 func (*DeleteUserRequest) ProtoMessage() {}
 
 func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[88]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5677,7 +5632,7 @@ func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserRequest.ProtoReflect.Descriptor instead.
 func (*DeleteUserRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{88}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *DeleteUserRequest) GetName() string {
@@ -5703,7 +5658,7 @@ type DeleteUserResponse struct {
 
 func (x *DeleteUserResponse) Reset() {
 	*x = DeleteUserResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[89]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5715,7 +5670,7 @@ func (x *DeleteUserResponse) String() string {
 func (*DeleteUserResponse) ProtoMessage() {}
 
 func (x *DeleteUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[89]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5728,7 +5683,7 @@ func (x *DeleteUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserResponse.ProtoReflect.Descriptor instead.
 func (*DeleteUserResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{89}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *DeleteUserResponse) GetWarnings() []string {
@@ -5751,7 +5706,7 @@ type RenameUserRequest struct {
 
 func (x *RenameUserRequest) Reset() {
 	*x = RenameUserRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[90]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5763,7 +5718,7 @@ func (x *RenameUserRequest) String() string {
 func (*RenameUserRequest) ProtoMessage() {}
 
 func (x *RenameUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[90]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5776,7 +5731,7 @@ func (x *RenameUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenameUserRequest.ProtoReflect.Descriptor instead.
 func (*RenameUserRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{90}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *RenameUserRequest) GetName() string {
@@ -5816,7 +5771,7 @@ type RenameUserResponse struct {
 
 func (x *RenameUserResponse) Reset() {
 	*x = RenameUserResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[91]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5828,7 +5783,7 @@ func (x *RenameUserResponse) String() string {
 func (*RenameUserResponse) ProtoMessage() {}
 
 func (x *RenameUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[91]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5841,7 +5796,7 @@ func (x *RenameUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenameUserResponse.ProtoReflect.Descriptor instead.
 func (*RenameUserResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{91}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *RenameUserResponse) GetWarnings() []string {
@@ -5867,7 +5822,7 @@ type ChangeGrantsRequest struct {
 
 func (x *ChangeGrantsRequest) Reset() {
 	*x = ChangeGrantsRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[92]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5879,7 +5834,7 @@ func (x *ChangeGrantsRequest) String() string {
 func (*ChangeGrantsRequest) ProtoMessage() {}
 
 func (x *ChangeGrantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[92]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5892,7 +5847,7 @@ func (x *ChangeGrantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeGrantsRequest.ProtoReflect.Descriptor instead.
 func (*ChangeGrantsRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{92}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *ChangeGrantsRequest) GetName() string {
@@ -5940,7 +5895,7 @@ type ChangeGrantsResponse struct {
 
 func (x *ChangeGrantsResponse) Reset() {
 	*x = ChangeGrantsResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[93]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5952,7 +5907,7 @@ func (x *ChangeGrantsResponse) String() string {
 func (*ChangeGrantsResponse) ProtoMessage() {}
 
 func (x *ChangeGrantsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[93]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5965,7 +5920,7 @@ func (x *ChangeGrantsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeGrantsResponse.ProtoReflect.Descriptor instead.
 func (*ChangeGrantsResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{93}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *ChangeGrantsResponse) GetUser() *UserInfo {
@@ -5992,7 +5947,7 @@ type ListConnectionsRequest struct {
 
 func (x *ListConnectionsRequest) Reset() {
 	*x = ListConnectionsRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[94]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6004,7 +5959,7 @@ func (x *ListConnectionsRequest) String() string {
 func (*ListConnectionsRequest) ProtoMessage() {}
 
 func (x *ListConnectionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[94]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6017,7 +5972,7 @@ func (x *ListConnectionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListConnectionsRequest.ProtoReflect.Descriptor instead.
 func (*ListConnectionsRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{94}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *ListConnectionsRequest) GetUser() string {
@@ -6037,7 +5992,7 @@ type ListConnectionsResponse struct {
 
 func (x *ListConnectionsResponse) Reset() {
 	*x = ListConnectionsResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[95]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6049,7 +6004,7 @@ func (x *ListConnectionsResponse) String() string {
 func (*ListConnectionsResponse) ProtoMessage() {}
 
 func (x *ListConnectionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[95]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6062,7 +6017,7 @@ func (x *ListConnectionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListConnectionsResponse.ProtoReflect.Descriptor instead.
 func (*ListConnectionsResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{95}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *ListConnectionsResponse) GetConnections() []*topov1.ClientConnection {
@@ -6093,7 +6048,7 @@ type KillConnectionsRequest struct {
 
 func (x *KillConnectionsRequest) Reset() {
 	*x = KillConnectionsRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[96]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6105,7 +6060,7 @@ func (x *KillConnectionsRequest) String() string {
 func (*KillConnectionsRequest) ProtoMessage() {}
 
 func (x *KillConnectionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[96]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6118,7 +6073,7 @@ func (x *KillConnectionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KillConnectionsRequest.ProtoReflect.Descriptor instead.
 func (*KillConnectionsRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{96}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *KillConnectionsRequest) GetId() uint32 {
@@ -6159,7 +6114,7 @@ type KillConnectionsResponse struct {
 
 func (x *KillConnectionsResponse) Reset() {
 	*x = KillConnectionsResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[97]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6171,7 +6126,7 @@ func (x *KillConnectionsResponse) String() string {
 func (*KillConnectionsResponse) ProtoMessage() {}
 
 func (x *KillConnectionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[97]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6184,7 +6139,7 @@ func (x *KillConnectionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KillConnectionsResponse.ProtoReflect.Descriptor instead.
 func (*KillConnectionsResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{97}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *KillConnectionsResponse) GetConnections() []*topov1.ClientConnection {
@@ -6214,7 +6169,7 @@ type ListWorkflowsRequest struct {
 
 func (x *ListWorkflowsRequest) Reset() {
 	*x = ListWorkflowsRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[98]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6226,7 +6181,7 @@ func (x *ListWorkflowsRequest) String() string {
 func (*ListWorkflowsRequest) ProtoMessage() {}
 
 func (x *ListWorkflowsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[98]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6239,7 +6194,7 @@ func (x *ListWorkflowsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWorkflowsRequest.ProtoReflect.Descriptor instead.
 func (*ListWorkflowsRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{98}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *ListWorkflowsRequest) GetKeyspace() string {
@@ -6272,7 +6227,7 @@ type ListWorkflowsResponse struct {
 
 func (x *ListWorkflowsResponse) Reset() {
 	*x = ListWorkflowsResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[99]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6284,7 +6239,7 @@ func (x *ListWorkflowsResponse) String() string {
 func (*ListWorkflowsResponse) ProtoMessage() {}
 
 func (x *ListWorkflowsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[99]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6297,7 +6252,7 @@ func (x *ListWorkflowsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWorkflowsResponse.ProtoReflect.Descriptor instead.
 func (*ListWorkflowsResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{99}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *ListWorkflowsResponse) GetWorkflows() []*workflowv1.Workflow {
@@ -6320,7 +6275,7 @@ type GetWorkflowRequest struct {
 
 func (x *GetWorkflowRequest) Reset() {
 	*x = GetWorkflowRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[100]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6332,7 +6287,7 @@ func (x *GetWorkflowRequest) String() string {
 func (*GetWorkflowRequest) ProtoMessage() {}
 
 func (x *GetWorkflowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[100]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6345,7 +6300,7 @@ func (x *GetWorkflowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetWorkflowRequest.ProtoReflect.Descriptor instead.
 func (*GetWorkflowRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{100}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *GetWorkflowRequest) GetId() string {
@@ -6378,7 +6333,7 @@ type GetWorkflowResponse struct {
 
 func (x *GetWorkflowResponse) Reset() {
 	*x = GetWorkflowResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[101]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6390,7 +6345,7 @@ func (x *GetWorkflowResponse) String() string {
 func (*GetWorkflowResponse) ProtoMessage() {}
 
 func (x *GetWorkflowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[101]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6403,7 +6358,7 @@ func (x *GetWorkflowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetWorkflowResponse.ProtoReflect.Descriptor instead.
 func (*GetWorkflowResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{101}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *GetWorkflowResponse) GetWorkflow() *workflowv1.Workflow {
@@ -6422,7 +6377,7 @@ type PauseWorkflowRequest struct {
 
 func (x *PauseWorkflowRequest) Reset() {
 	*x = PauseWorkflowRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[102]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6434,7 +6389,7 @@ func (x *PauseWorkflowRequest) String() string {
 func (*PauseWorkflowRequest) ProtoMessage() {}
 
 func (x *PauseWorkflowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[102]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6447,7 +6402,7 @@ func (x *PauseWorkflowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseWorkflowRequest.ProtoReflect.Descriptor instead.
 func (*PauseWorkflowRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{102}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *PauseWorkflowRequest) GetId() string {
@@ -6466,7 +6421,7 @@ type PauseWorkflowResponse struct {
 
 func (x *PauseWorkflowResponse) Reset() {
 	*x = PauseWorkflowResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[103]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6478,7 +6433,7 @@ func (x *PauseWorkflowResponse) String() string {
 func (*PauseWorkflowResponse) ProtoMessage() {}
 
 func (x *PauseWorkflowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[103]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6491,7 +6446,7 @@ func (x *PauseWorkflowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseWorkflowResponse.ProtoReflect.Descriptor instead.
 func (*PauseWorkflowResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{103}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *PauseWorkflowResponse) GetWorkflow() *workflowv1.Workflow {
@@ -6510,7 +6465,7 @@ type ResumeWorkflowRequest struct {
 
 func (x *ResumeWorkflowRequest) Reset() {
 	*x = ResumeWorkflowRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[104]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6522,7 +6477,7 @@ func (x *ResumeWorkflowRequest) String() string {
 func (*ResumeWorkflowRequest) ProtoMessage() {}
 
 func (x *ResumeWorkflowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[104]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6535,7 +6490,7 @@ func (x *ResumeWorkflowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeWorkflowRequest.ProtoReflect.Descriptor instead.
 func (*ResumeWorkflowRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{104}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *ResumeWorkflowRequest) GetId() string {
@@ -6554,7 +6509,7 @@ type ResumeWorkflowResponse struct {
 
 func (x *ResumeWorkflowResponse) Reset() {
 	*x = ResumeWorkflowResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[105]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6566,7 +6521,7 @@ func (x *ResumeWorkflowResponse) String() string {
 func (*ResumeWorkflowResponse) ProtoMessage() {}
 
 func (x *ResumeWorkflowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[105]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6579,7 +6534,7 @@ func (x *ResumeWorkflowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeWorkflowResponse.ProtoReflect.Descriptor instead.
 func (*ResumeWorkflowResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{105}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *ResumeWorkflowResponse) GetWorkflow() *workflowv1.Workflow {
@@ -6600,7 +6555,7 @@ type CancelWorkflowRequest struct {
 
 func (x *CancelWorkflowRequest) Reset() {
 	*x = CancelWorkflowRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[106]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6612,7 +6567,7 @@ func (x *CancelWorkflowRequest) String() string {
 func (*CancelWorkflowRequest) ProtoMessage() {}
 
 func (x *CancelWorkflowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[106]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6625,7 +6580,7 @@ func (x *CancelWorkflowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelWorkflowRequest.ProtoReflect.Descriptor instead.
 func (*CancelWorkflowRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{106}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *CancelWorkflowRequest) GetId() string {
@@ -6651,7 +6606,7 @@ type CancelWorkflowResponse struct {
 
 func (x *CancelWorkflowResponse) Reset() {
 	*x = CancelWorkflowResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[107]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6663,7 +6618,7 @@ func (x *CancelWorkflowResponse) String() string {
 func (*CancelWorkflowResponse) ProtoMessage() {}
 
 func (x *CancelWorkflowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[107]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6676,7 +6631,7 @@ func (x *CancelWorkflowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelWorkflowResponse.ProtoReflect.Descriptor instead.
 func (*CancelWorkflowResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{107}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *CancelWorkflowResponse) GetWorkflow() *workflowv1.Workflow {
@@ -6706,7 +6661,7 @@ type Upgrade struct {
 
 func (x *Upgrade) Reset() {
 	*x = Upgrade{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[108]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6718,7 +6673,7 @@ func (x *Upgrade) String() string {
 func (*Upgrade) ProtoMessage() {}
 
 func (x *Upgrade) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[108]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6731,7 +6686,7 @@ func (x *Upgrade) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Upgrade.ProtoReflect.Descriptor instead.
 func (*Upgrade) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{108}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *Upgrade) GetNewest() string {
@@ -6786,7 +6741,7 @@ type UpgradeComponent struct {
 
 func (x *UpgradeComponent) Reset() {
 	*x = UpgradeComponent{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[109]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6798,7 +6753,7 @@ func (x *UpgradeComponent) String() string {
 func (*UpgradeComponent) ProtoMessage() {}
 
 func (x *UpgradeComponent) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[109]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6811,7 +6766,7 @@ func (x *UpgradeComponent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpgradeComponent.ProtoReflect.Descriptor instead.
 func (*UpgradeComponent) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{109}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *UpgradeComponent) GetKind() string {
@@ -6851,7 +6806,7 @@ type Capabilities struct {
 
 func (x *Capabilities) Reset() {
 	*x = Capabilities{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[110]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6863,7 +6818,7 @@ func (x *Capabilities) String() string {
 func (*Capabilities) ProtoMessage() {}
 
 func (x *Capabilities) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[110]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6876,7 +6831,7 @@ func (x *Capabilities) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Capabilities.ProtoReflect.Descriptor instead.
 func (*Capabilities) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{110}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *Capabilities) GetNames() []string {
@@ -6899,7 +6854,7 @@ type UpgradeStep struct {
 
 func (x *UpgradeStep) Reset() {
 	*x = UpgradeStep{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[111]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6911,7 +6866,7 @@ func (x *UpgradeStep) String() string {
 func (*UpgradeStep) ProtoMessage() {}
 
 func (x *UpgradeStep) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[111]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6924,7 +6879,7 @@ func (x *UpgradeStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpgradeStep.ProtoReflect.Descriptor instead.
 func (*UpgradeStep) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{111}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *UpgradeStep) GetKind() string {
@@ -6961,7 +6916,7 @@ type IncompleteAnalysis struct {
 
 func (x *IncompleteAnalysis) Reset() {
 	*x = IncompleteAnalysis{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[112]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6973,7 +6928,7 @@ func (x *IncompleteAnalysis) String() string {
 func (*IncompleteAnalysis) ProtoMessage() {}
 
 func (x *IncompleteAnalysis) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[112]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6986,7 +6941,7 @@ func (x *IncompleteAnalysis) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IncompleteAnalysis.ProtoReflect.Descriptor instead.
 func (*IncompleteAnalysis) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{112}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *IncompleteAnalysis) GetCode() string {
@@ -7025,7 +6980,7 @@ type CloneTabletRequest struct {
 
 func (x *CloneTabletRequest) Reset() {
 	*x = CloneTabletRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[113]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7037,7 +6992,7 @@ func (x *CloneTabletRequest) String() string {
 func (*CloneTabletRequest) ProtoMessage() {}
 
 func (x *CloneTabletRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[113]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7050,7 +7005,7 @@ func (x *CloneTabletRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneTabletRequest.ProtoReflect.Descriptor instead.
 func (*CloneTabletRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{113}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *CloneTabletRequest) GetAlias() string {
@@ -7090,7 +7045,7 @@ type CloneTabletResponse struct {
 
 func (x *CloneTabletResponse) Reset() {
 	*x = CloneTabletResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[114]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7102,7 +7057,7 @@ func (x *CloneTabletResponse) String() string {
 func (*CloneTabletResponse) ProtoMessage() {}
 
 func (x *CloneTabletResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[114]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7115,7 +7070,7 @@ func (x *CloneTabletResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneTabletResponse.ProtoReflect.Descriptor instead.
 func (*CloneTabletResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{114}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *CloneTabletResponse) GetWorkflow() *workflowv1.Workflow {
@@ -7134,7 +7089,7 @@ type ListErrantRequest struct {
 
 func (x *ListErrantRequest) Reset() {
 	*x = ListErrantRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[115]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7146,7 +7101,7 @@ func (x *ListErrantRequest) String() string {
 func (*ListErrantRequest) ProtoMessage() {}
 
 func (x *ListErrantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[115]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7159,7 +7114,7 @@ func (x *ListErrantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListErrantRequest.ProtoReflect.Descriptor instead.
 func (*ListErrantRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{115}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *ListErrantRequest) GetAlias() string {
@@ -7178,7 +7133,7 @@ type ListErrantResponse struct {
 
 func (x *ListErrantResponse) Reset() {
 	*x = ListErrantResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[116]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7190,7 +7145,7 @@ func (x *ListErrantResponse) String() string {
 func (*ListErrantResponse) ProtoMessage() {}
 
 func (x *ListErrantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[116]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7203,7 +7158,7 @@ func (x *ListErrantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListErrantResponse.ProtoReflect.Descriptor instead.
 func (*ListErrantResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{116}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *ListErrantResponse) GetFiles() []*tabletv1.ErrantFile {
@@ -7225,7 +7180,7 @@ type ReadErrantRequest struct {
 
 func (x *ReadErrantRequest) Reset() {
 	*x = ReadErrantRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[117]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7237,7 +7192,7 @@ func (x *ReadErrantRequest) String() string {
 func (*ReadErrantRequest) ProtoMessage() {}
 
 func (x *ReadErrantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[117]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7250,7 +7205,7 @@ func (x *ReadErrantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadErrantRequest.ProtoReflect.Descriptor instead.
 func (*ReadErrantRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{117}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *ReadErrantRequest) GetAlias() string {
@@ -7284,7 +7239,7 @@ type ReadErrantResponse struct {
 
 func (x *ReadErrantResponse) Reset() {
 	*x = ReadErrantResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[118]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7296,7 +7251,7 @@ func (x *ReadErrantResponse) String() string {
 func (*ReadErrantResponse) ProtoMessage() {}
 
 func (x *ReadErrantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[118]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7309,7 +7264,7 @@ func (x *ReadErrantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadErrantResponse.ProtoReflect.Descriptor instead.
 func (*ReadErrantResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{118}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *ReadErrantResponse) GetData() []byte {
@@ -7432,19 +7387,17 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"\x13GetKeyspaceResponse\x125\n" +
 	"\bkeyspace\x18\x01 \x01(\v2\x19.pelorus.topo.v1.KeyspaceR\bkeyspace\x12.\n" +
 	"\x06shards\x18\x02 \x03(\v2\x16.pelorus.topo.v1.ShardR\x06shards\x12\x1c\n" +
-	"\tdatabases\x18\x03 \x01(\rR\tdatabases\"\xff\x02\n" +
+	"\tdatabases\x18\x03 \x01(\rR\tdatabases\"\xf9\x02\n" +
 	"\x15UpdateKeyspaceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12;\n" +
 	"\n" +
 	"durability\x18\x02 \x01(\x0e2\x1b.pelorus.topo.v1.DurabilityR\n" +
 	"durability\x12!\n" +
 	"\fmake_default\x18\x03 \x01(\bR\vmakeDefault\x12<\n" +
-	"\ftrash_period\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\vtrashPeriod\x12A\n" +
-	"\rprimary_cells\x18\x05 \x01(\v2\x1c.pelorus.control.v1.NameListR\fprimaryCells\x12G\n" +
-	"\x10vacating_tablets\x18\x06 \x01(\v2\x1c.pelorus.control.v1.NameListR\x0fvacatingTablets\x12(\n" +
-	"\x10skips_disk_check\x18n \x01(\bR\x0eskipsDiskCheck\" \n" +
-	"\bNameList\x12\x14\n" +
-	"\x05names\x18\x01 \x03(\tR\x05names\"O\n" +
+	"\ftrash_period\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\vtrashPeriod\x12>\n" +
+	"\rprimary_cells\x18\x05 \x01(\v2\x19.pelorus.topo.v1.NameListR\fprimaryCells\x12D\n" +
+	"\x10vacating_tablets\x18\x06 \x01(\v2\x19.pelorus.topo.v1.NameListR\x0fvacatingTablets\x12(\n" +
+	"\x10skips_disk_check\x18n \x01(\bR\x0eskipsDiskCheck\"O\n" +
 	"\x16UpdateKeyspaceResponse\x125\n" +
 	"\bkeyspace\x18\x01 \x01(\v2\x19.pelorus.topo.v1.KeyspaceR\bkeyspace\"_\n" +
 	"\x15DeleteKeyspaceRequest\x12\x12\n" +
@@ -7901,7 +7854,7 @@ func file_pelorus_control_v1_control_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_control_v1_control_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_pelorus_control_v1_control_proto_msgTypes = make([]protoimpl.MessageInfo, 120)
+var file_pelorus_control_v1_control_proto_msgTypes = make([]protoimpl.MessageInfo, 119)
 var file_pelorus_control_v1_control_proto_goTypes = []any{
 	(Health)(0),                        // 0: pelorus.control.v1.Health
 	(Severity)(0),                      // 1: pelorus.control.v1.Severity
@@ -7928,114 +7881,114 @@ var file_pelorus_control_v1_control_proto_goTypes = []any{
 	(*GetKeyspaceRequest)(nil),         // 22: pelorus.control.v1.GetKeyspaceRequest
 	(*GetKeyspaceResponse)(nil),        // 23: pelorus.control.v1.GetKeyspaceResponse
 	(*UpdateKeyspaceRequest)(nil),      // 24: pelorus.control.v1.UpdateKeyspaceRequest
-	(*NameList)(nil),                   // 25: pelorus.control.v1.NameList
-	(*UpdateKeyspaceResponse)(nil),     // 26: pelorus.control.v1.UpdateKeyspaceResponse
-	(*DeleteKeyspaceRequest)(nil),      // 27: pelorus.control.v1.DeleteKeyspaceRequest
-	(*DeleteKeyspaceResponse)(nil),     // 28: pelorus.control.v1.DeleteKeyspaceResponse
-	(*GetVSchemaRequest)(nil),          // 29: pelorus.control.v1.GetVSchemaRequest
-	(*GetVSchemaResponse)(nil),         // 30: pelorus.control.v1.GetVSchemaResponse
-	(*ApplyVSchemaRequest)(nil),        // 31: pelorus.control.v1.ApplyVSchemaRequest
-	(*ApplyVSchemaResponse)(nil),       // 32: pelorus.control.v1.ApplyVSchemaResponse
-	(*GetSchemaRequest)(nil),           // 33: pelorus.control.v1.GetSchemaRequest
-	(*GetSchemaResponse)(nil),          // 34: pelorus.control.v1.GetSchemaResponse
-	(*ApplySchemaRequest)(nil),         // 35: pelorus.control.v1.ApplySchemaRequest
-	(*ApplySchemaResponse)(nil),        // 36: pelorus.control.v1.ApplySchemaResponse
-	(*ShardSchemaResult)(nil),          // 37: pelorus.control.v1.ShardSchemaResult
-	(*CreateShardRequest)(nil),         // 38: pelorus.control.v1.CreateShardRequest
-	(*CreateShardResponse)(nil),        // 39: pelorus.control.v1.CreateShardResponse
-	(*ListShardsRequest)(nil),          // 40: pelorus.control.v1.ListShardsRequest
-	(*ListShardsResponse)(nil),         // 41: pelorus.control.v1.ListShardsResponse
-	(*GetShardRequest)(nil),            // 42: pelorus.control.v1.GetShardRequest
-	(*GetShardResponse)(nil),           // 43: pelorus.control.v1.GetShardResponse
-	(*UpdateShardRequest)(nil),         // 44: pelorus.control.v1.UpdateShardRequest
-	(*UpdateShardResponse)(nil),        // 45: pelorus.control.v1.UpdateShardResponse
-	(*DeleteShardRequest)(nil),         // 46: pelorus.control.v1.DeleteShardRequest
-	(*DeleteShardResponse)(nil),        // 47: pelorus.control.v1.DeleteShardResponse
-	(*Step)(nil),                       // 48: pelorus.control.v1.Step
-	(*InitShardRequest)(nil),           // 49: pelorus.control.v1.InitShardRequest
-	(*InitShardResponse)(nil),          // 50: pelorus.control.v1.InitShardResponse
-	(*VerifyRequest)(nil),              // 51: pelorus.control.v1.VerifyRequest
-	(*VerifyResponse)(nil),             // 52: pelorus.control.v1.VerifyResponse
-	(*ListIndexesRequest)(nil),         // 53: pelorus.control.v1.ListIndexesRequest
-	(*ListIndexesResponse)(nil),        // 54: pelorus.control.v1.ListIndexesResponse
-	(*GlobalIndex)(nil),                // 55: pelorus.control.v1.GlobalIndex
-	(*RebuildIndexesRequest)(nil),      // 56: pelorus.control.v1.RebuildIndexesRequest
-	(*RebuildIndexesResponse)(nil),     // 57: pelorus.control.v1.RebuildIndexesResponse
-	(*ReparentPlannedRequest)(nil),     // 58: pelorus.control.v1.ReparentPlannedRequest
-	(*ReparentPlannedResponse)(nil),    // 59: pelorus.control.v1.ReparentPlannedResponse
-	(*ReparentEmergencyRequest)(nil),   // 60: pelorus.control.v1.ReparentEmergencyRequest
-	(*ReparentEmergencyResponse)(nil),  // 61: pelorus.control.v1.ReparentEmergencyResponse
-	(*ListTransactionsRequest)(nil),    // 62: pelorus.control.v1.ListTransactionsRequest
-	(*ListTransactionsResponse)(nil),   // 63: pelorus.control.v1.ListTransactionsResponse
-	(*RetryTransactionRequest)(nil),    // 64: pelorus.control.v1.RetryTransactionRequest
-	(*RetryTransactionResponse)(nil),   // 65: pelorus.control.v1.RetryTransactionResponse
-	(*DiscardTransactionRequest)(nil),  // 66: pelorus.control.v1.DiscardTransactionRequest
-	(*DiscardTransactionResponse)(nil), // 67: pelorus.control.v1.DiscardTransactionResponse
-	(*ListTabletsRequest)(nil),         // 68: pelorus.control.v1.ListTabletsRequest
-	(*ListTabletsResponse)(nil),        // 69: pelorus.control.v1.ListTabletsResponse
-	(*GetTabletRequest)(nil),           // 70: pelorus.control.v1.GetTabletRequest
-	(*GetTabletResponse)(nil),          // 71: pelorus.control.v1.GetTabletResponse
-	(*GetTabletStatusRequest)(nil),     // 72: pelorus.control.v1.GetTabletStatusRequest
-	(*GetTabletStatusResponse)(nil),    // 73: pelorus.control.v1.GetTabletStatusResponse
-	(*SetTabletTypeRequest)(nil),       // 74: pelorus.control.v1.SetTabletTypeRequest
-	(*SetTabletTypeResponse)(nil),      // 75: pelorus.control.v1.SetTabletTypeResponse
-	(*UpdateTabletRequest)(nil),        // 76: pelorus.control.v1.UpdateTabletRequest
-	(*UpdateTabletResponse)(nil),       // 77: pelorus.control.v1.UpdateTabletResponse
-	(*StartTabletRequest)(nil),         // 78: pelorus.control.v1.StartTabletRequest
-	(*StartTabletResponse)(nil),        // 79: pelorus.control.v1.StartTabletResponse
-	(*StopTabletRequest)(nil),          // 80: pelorus.control.v1.StopTabletRequest
-	(*StopTabletResponse)(nil),         // 81: pelorus.control.v1.StopTabletResponse
-	(*DeleteTabletRequest)(nil),        // 82: pelorus.control.v1.DeleteTabletRequest
-	(*DeleteTabletResponse)(nil),       // 83: pelorus.control.v1.DeleteTabletResponse
-	(*SetUserRequest)(nil),             // 84: pelorus.control.v1.SetUserRequest
-	(*KeyspaceList)(nil),               // 85: pelorus.control.v1.KeyspaceList
-	(*SetUserResponse)(nil),            // 86: pelorus.control.v1.SetUserResponse
-	(*UserInfo)(nil),                   // 87: pelorus.control.v1.UserInfo
-	(*ListUsersRequest)(nil),           // 88: pelorus.control.v1.ListUsersRequest
-	(*ListUsersResponse)(nil),          // 89: pelorus.control.v1.ListUsersResponse
-	(*DeleteUserRequest)(nil),          // 90: pelorus.control.v1.DeleteUserRequest
-	(*DeleteUserResponse)(nil),         // 91: pelorus.control.v1.DeleteUserResponse
-	(*RenameUserRequest)(nil),          // 92: pelorus.control.v1.RenameUserRequest
-	(*RenameUserResponse)(nil),         // 93: pelorus.control.v1.RenameUserResponse
-	(*ChangeGrantsRequest)(nil),        // 94: pelorus.control.v1.ChangeGrantsRequest
-	(*ChangeGrantsResponse)(nil),       // 95: pelorus.control.v1.ChangeGrantsResponse
-	(*ListConnectionsRequest)(nil),     // 96: pelorus.control.v1.ListConnectionsRequest
-	(*ListConnectionsResponse)(nil),    // 97: pelorus.control.v1.ListConnectionsResponse
-	(*KillConnectionsRequest)(nil),     // 98: pelorus.control.v1.KillConnectionsRequest
-	(*KillConnectionsResponse)(nil),    // 99: pelorus.control.v1.KillConnectionsResponse
-	(*ListWorkflowsRequest)(nil),       // 100: pelorus.control.v1.ListWorkflowsRequest
-	(*ListWorkflowsResponse)(nil),      // 101: pelorus.control.v1.ListWorkflowsResponse
-	(*GetWorkflowRequest)(nil),         // 102: pelorus.control.v1.GetWorkflowRequest
-	(*GetWorkflowResponse)(nil),        // 103: pelorus.control.v1.GetWorkflowResponse
-	(*PauseWorkflowRequest)(nil),       // 104: pelorus.control.v1.PauseWorkflowRequest
-	(*PauseWorkflowResponse)(nil),      // 105: pelorus.control.v1.PauseWorkflowResponse
-	(*ResumeWorkflowRequest)(nil),      // 106: pelorus.control.v1.ResumeWorkflowRequest
-	(*ResumeWorkflowResponse)(nil),     // 107: pelorus.control.v1.ResumeWorkflowResponse
-	(*CancelWorkflowRequest)(nil),      // 108: pelorus.control.v1.CancelWorkflowRequest
-	(*CancelWorkflowResponse)(nil),     // 109: pelorus.control.v1.CancelWorkflowResponse
-	(*Upgrade)(nil),                    // 110: pelorus.control.v1.Upgrade
-	(*UpgradeComponent)(nil),           // 111: pelorus.control.v1.UpgradeComponent
-	(*Capabilities)(nil),               // 112: pelorus.control.v1.Capabilities
-	(*UpgradeStep)(nil),                // 113: pelorus.control.v1.UpgradeStep
-	(*IncompleteAnalysis)(nil),         // 114: pelorus.control.v1.IncompleteAnalysis
-	(*CloneTabletRequest)(nil),         // 115: pelorus.control.v1.CloneTabletRequest
-	(*CloneTabletResponse)(nil),        // 116: pelorus.control.v1.CloneTabletResponse
-	(*ListErrantRequest)(nil),          // 117: pelorus.control.v1.ListErrantRequest
-	(*ListErrantResponse)(nil),         // 118: pelorus.control.v1.ListErrantResponse
-	(*ReadErrantRequest)(nil),          // 119: pelorus.control.v1.ReadErrantRequest
-	(*ReadErrantResponse)(nil),         // 120: pelorus.control.v1.ReadErrantResponse
-	nil,                                // 121: pelorus.control.v1.ListKeyspacesResponse.DatabasesEntry
-	(*timestamppb.Timestamp)(nil),      // 122: google.protobuf.Timestamp
-	(*workflowv1.Workflow)(nil),        // 123: pelorus.workflow.v1.Workflow
-	(*specv1.Status)(nil),              // 124: pelorus.spec.v1.Status
-	(*GetOverloadResponse)(nil),        // 125: pelorus.control.v1.GetOverloadResponse
-	(*topov1.Keyspace)(nil),            // 126: pelorus.topo.v1.Keyspace
-	(*BinlogStatus)(nil),               // 127: pelorus.control.v1.BinlogStatus
-	(*topov1.Shard)(nil),               // 128: pelorus.topo.v1.Shard
-	(*topov1.Tablet)(nil),              // 129: pelorus.topo.v1.Tablet
-	(*tabletv1.FullStatus)(nil),        // 130: pelorus.tablet.v1.FullStatus
-	(topov1.Durability)(0),             // 131: pelorus.topo.v1.Durability
-	(*durationpb.Duration)(nil),        // 132: google.protobuf.Duration
+	(*UpdateKeyspaceResponse)(nil),     // 25: pelorus.control.v1.UpdateKeyspaceResponse
+	(*DeleteKeyspaceRequest)(nil),      // 26: pelorus.control.v1.DeleteKeyspaceRequest
+	(*DeleteKeyspaceResponse)(nil),     // 27: pelorus.control.v1.DeleteKeyspaceResponse
+	(*GetVSchemaRequest)(nil),          // 28: pelorus.control.v1.GetVSchemaRequest
+	(*GetVSchemaResponse)(nil),         // 29: pelorus.control.v1.GetVSchemaResponse
+	(*ApplyVSchemaRequest)(nil),        // 30: pelorus.control.v1.ApplyVSchemaRequest
+	(*ApplyVSchemaResponse)(nil),       // 31: pelorus.control.v1.ApplyVSchemaResponse
+	(*GetSchemaRequest)(nil),           // 32: pelorus.control.v1.GetSchemaRequest
+	(*GetSchemaResponse)(nil),          // 33: pelorus.control.v1.GetSchemaResponse
+	(*ApplySchemaRequest)(nil),         // 34: pelorus.control.v1.ApplySchemaRequest
+	(*ApplySchemaResponse)(nil),        // 35: pelorus.control.v1.ApplySchemaResponse
+	(*ShardSchemaResult)(nil),          // 36: pelorus.control.v1.ShardSchemaResult
+	(*CreateShardRequest)(nil),         // 37: pelorus.control.v1.CreateShardRequest
+	(*CreateShardResponse)(nil),        // 38: pelorus.control.v1.CreateShardResponse
+	(*ListShardsRequest)(nil),          // 39: pelorus.control.v1.ListShardsRequest
+	(*ListShardsResponse)(nil),         // 40: pelorus.control.v1.ListShardsResponse
+	(*GetShardRequest)(nil),            // 41: pelorus.control.v1.GetShardRequest
+	(*GetShardResponse)(nil),           // 42: pelorus.control.v1.GetShardResponse
+	(*UpdateShardRequest)(nil),         // 43: pelorus.control.v1.UpdateShardRequest
+	(*UpdateShardResponse)(nil),        // 44: pelorus.control.v1.UpdateShardResponse
+	(*DeleteShardRequest)(nil),         // 45: pelorus.control.v1.DeleteShardRequest
+	(*DeleteShardResponse)(nil),        // 46: pelorus.control.v1.DeleteShardResponse
+	(*Step)(nil),                       // 47: pelorus.control.v1.Step
+	(*InitShardRequest)(nil),           // 48: pelorus.control.v1.InitShardRequest
+	(*InitShardResponse)(nil),          // 49: pelorus.control.v1.InitShardResponse
+	(*VerifyRequest)(nil),              // 50: pelorus.control.v1.VerifyRequest
+	(*VerifyResponse)(nil),             // 51: pelorus.control.v1.VerifyResponse
+	(*ListIndexesRequest)(nil),         // 52: pelorus.control.v1.ListIndexesRequest
+	(*ListIndexesResponse)(nil),        // 53: pelorus.control.v1.ListIndexesResponse
+	(*GlobalIndex)(nil),                // 54: pelorus.control.v1.GlobalIndex
+	(*RebuildIndexesRequest)(nil),      // 55: pelorus.control.v1.RebuildIndexesRequest
+	(*RebuildIndexesResponse)(nil),     // 56: pelorus.control.v1.RebuildIndexesResponse
+	(*ReparentPlannedRequest)(nil),     // 57: pelorus.control.v1.ReparentPlannedRequest
+	(*ReparentPlannedResponse)(nil),    // 58: pelorus.control.v1.ReparentPlannedResponse
+	(*ReparentEmergencyRequest)(nil),   // 59: pelorus.control.v1.ReparentEmergencyRequest
+	(*ReparentEmergencyResponse)(nil),  // 60: pelorus.control.v1.ReparentEmergencyResponse
+	(*ListTransactionsRequest)(nil),    // 61: pelorus.control.v1.ListTransactionsRequest
+	(*ListTransactionsResponse)(nil),   // 62: pelorus.control.v1.ListTransactionsResponse
+	(*RetryTransactionRequest)(nil),    // 63: pelorus.control.v1.RetryTransactionRequest
+	(*RetryTransactionResponse)(nil),   // 64: pelorus.control.v1.RetryTransactionResponse
+	(*DiscardTransactionRequest)(nil),  // 65: pelorus.control.v1.DiscardTransactionRequest
+	(*DiscardTransactionResponse)(nil), // 66: pelorus.control.v1.DiscardTransactionResponse
+	(*ListTabletsRequest)(nil),         // 67: pelorus.control.v1.ListTabletsRequest
+	(*ListTabletsResponse)(nil),        // 68: pelorus.control.v1.ListTabletsResponse
+	(*GetTabletRequest)(nil),           // 69: pelorus.control.v1.GetTabletRequest
+	(*GetTabletResponse)(nil),          // 70: pelorus.control.v1.GetTabletResponse
+	(*GetTabletStatusRequest)(nil),     // 71: pelorus.control.v1.GetTabletStatusRequest
+	(*GetTabletStatusResponse)(nil),    // 72: pelorus.control.v1.GetTabletStatusResponse
+	(*SetTabletTypeRequest)(nil),       // 73: pelorus.control.v1.SetTabletTypeRequest
+	(*SetTabletTypeResponse)(nil),      // 74: pelorus.control.v1.SetTabletTypeResponse
+	(*UpdateTabletRequest)(nil),        // 75: pelorus.control.v1.UpdateTabletRequest
+	(*UpdateTabletResponse)(nil),       // 76: pelorus.control.v1.UpdateTabletResponse
+	(*StartTabletRequest)(nil),         // 77: pelorus.control.v1.StartTabletRequest
+	(*StartTabletResponse)(nil),        // 78: pelorus.control.v1.StartTabletResponse
+	(*StopTabletRequest)(nil),          // 79: pelorus.control.v1.StopTabletRequest
+	(*StopTabletResponse)(nil),         // 80: pelorus.control.v1.StopTabletResponse
+	(*DeleteTabletRequest)(nil),        // 81: pelorus.control.v1.DeleteTabletRequest
+	(*DeleteTabletResponse)(nil),       // 82: pelorus.control.v1.DeleteTabletResponse
+	(*SetUserRequest)(nil),             // 83: pelorus.control.v1.SetUserRequest
+	(*KeyspaceList)(nil),               // 84: pelorus.control.v1.KeyspaceList
+	(*SetUserResponse)(nil),            // 85: pelorus.control.v1.SetUserResponse
+	(*UserInfo)(nil),                   // 86: pelorus.control.v1.UserInfo
+	(*ListUsersRequest)(nil),           // 87: pelorus.control.v1.ListUsersRequest
+	(*ListUsersResponse)(nil),          // 88: pelorus.control.v1.ListUsersResponse
+	(*DeleteUserRequest)(nil),          // 89: pelorus.control.v1.DeleteUserRequest
+	(*DeleteUserResponse)(nil),         // 90: pelorus.control.v1.DeleteUserResponse
+	(*RenameUserRequest)(nil),          // 91: pelorus.control.v1.RenameUserRequest
+	(*RenameUserResponse)(nil),         // 92: pelorus.control.v1.RenameUserResponse
+	(*ChangeGrantsRequest)(nil),        // 93: pelorus.control.v1.ChangeGrantsRequest
+	(*ChangeGrantsResponse)(nil),       // 94: pelorus.control.v1.ChangeGrantsResponse
+	(*ListConnectionsRequest)(nil),     // 95: pelorus.control.v1.ListConnectionsRequest
+	(*ListConnectionsResponse)(nil),    // 96: pelorus.control.v1.ListConnectionsResponse
+	(*KillConnectionsRequest)(nil),     // 97: pelorus.control.v1.KillConnectionsRequest
+	(*KillConnectionsResponse)(nil),    // 98: pelorus.control.v1.KillConnectionsResponse
+	(*ListWorkflowsRequest)(nil),       // 99: pelorus.control.v1.ListWorkflowsRequest
+	(*ListWorkflowsResponse)(nil),      // 100: pelorus.control.v1.ListWorkflowsResponse
+	(*GetWorkflowRequest)(nil),         // 101: pelorus.control.v1.GetWorkflowRequest
+	(*GetWorkflowResponse)(nil),        // 102: pelorus.control.v1.GetWorkflowResponse
+	(*PauseWorkflowRequest)(nil),       // 103: pelorus.control.v1.PauseWorkflowRequest
+	(*PauseWorkflowResponse)(nil),      // 104: pelorus.control.v1.PauseWorkflowResponse
+	(*ResumeWorkflowRequest)(nil),      // 105: pelorus.control.v1.ResumeWorkflowRequest
+	(*ResumeWorkflowResponse)(nil),     // 106: pelorus.control.v1.ResumeWorkflowResponse
+	(*CancelWorkflowRequest)(nil),      // 107: pelorus.control.v1.CancelWorkflowRequest
+	(*CancelWorkflowResponse)(nil),     // 108: pelorus.control.v1.CancelWorkflowResponse
+	(*Upgrade)(nil),                    // 109: pelorus.control.v1.Upgrade
+	(*UpgradeComponent)(nil),           // 110: pelorus.control.v1.UpgradeComponent
+	(*Capabilities)(nil),               // 111: pelorus.control.v1.Capabilities
+	(*UpgradeStep)(nil),                // 112: pelorus.control.v1.UpgradeStep
+	(*IncompleteAnalysis)(nil),         // 113: pelorus.control.v1.IncompleteAnalysis
+	(*CloneTabletRequest)(nil),         // 114: pelorus.control.v1.CloneTabletRequest
+	(*CloneTabletResponse)(nil),        // 115: pelorus.control.v1.CloneTabletResponse
+	(*ListErrantRequest)(nil),          // 116: pelorus.control.v1.ListErrantRequest
+	(*ListErrantResponse)(nil),         // 117: pelorus.control.v1.ListErrantResponse
+	(*ReadErrantRequest)(nil),          // 118: pelorus.control.v1.ReadErrantRequest
+	(*ReadErrantResponse)(nil),         // 119: pelorus.control.v1.ReadErrantResponse
+	nil,                                // 120: pelorus.control.v1.ListKeyspacesResponse.DatabasesEntry
+	(*timestamppb.Timestamp)(nil),      // 121: google.protobuf.Timestamp
+	(*workflowv1.Workflow)(nil),        // 122: pelorus.workflow.v1.Workflow
+	(*specv1.Status)(nil),              // 123: pelorus.spec.v1.Status
+	(*GetOverloadResponse)(nil),        // 124: pelorus.control.v1.GetOverloadResponse
+	(*topov1.Keyspace)(nil),            // 125: pelorus.topo.v1.Keyspace
+	(*BinlogStatus)(nil),               // 126: pelorus.control.v1.BinlogStatus
+	(*topov1.Shard)(nil),               // 127: pelorus.topo.v1.Shard
+	(*topov1.Tablet)(nil),              // 128: pelorus.topo.v1.Tablet
+	(*tabletv1.FullStatus)(nil),        // 129: pelorus.tablet.v1.FullStatus
+	(topov1.Durability)(0),             // 130: pelorus.topo.v1.Durability
+	(*durationpb.Duration)(nil),        // 131: google.protobuf.Duration
+	(*topov1.NameList)(nil),            // 132: pelorus.topo.v1.NameList
 	(*tabletv1.TableSchema)(nil),       // 133: pelorus.tablet.v1.TableSchema
 	(*errorv1.Error)(nil),              // 134: pelorus.error.v1.Error
 	(*tabletv1.Transaction)(nil),       // 135: pelorus.tablet.v1.Transaction
@@ -8045,94 +7998,94 @@ var file_pelorus_control_v1_control_proto_goTypes = []any{
 	(*tabletv1.ErrantFile)(nil),        // 139: pelorus.tablet.v1.ErrantFile
 }
 var file_pelorus_control_v1_control_proto_depIdxs = []int32{
-	122, // 0: pelorus.control.v1.GetStatusResponse.taken_at:type_name -> google.protobuf.Timestamp
+	121, // 0: pelorus.control.v1.GetStatusResponse.taken_at:type_name -> google.protobuf.Timestamp
 	5,   // 1: pelorus.control.v1.GetStatusResponse.keyspaces:type_name -> pelorus.control.v1.KeyspaceStatus
 	10,  // 2: pelorus.control.v1.GetStatusResponse.topology:type_name -> pelorus.control.v1.Finding
-	123, // 3: pelorus.control.v1.GetStatusResponse.workflows:type_name -> pelorus.workflow.v1.Workflow
+	122, // 3: pelorus.control.v1.GetStatusResponse.workflows:type_name -> pelorus.workflow.v1.Workflow
 	4,   // 4: pelorus.control.v1.GetStatusResponse.gateways:type_name -> pelorus.control.v1.GatewayStatus
-	124, // 5: pelorus.control.v1.GetStatusResponse.spec:type_name -> pelorus.spec.v1.Status
-	125, // 6: pelorus.control.v1.GetStatusResponse.overload:type_name -> pelorus.control.v1.GetOverloadResponse
-	126, // 7: pelorus.control.v1.KeyspaceStatus.keyspace:type_name -> pelorus.topo.v1.Keyspace
+	123, // 5: pelorus.control.v1.GetStatusResponse.spec:type_name -> pelorus.spec.v1.Status
+	124, // 6: pelorus.control.v1.GetStatusResponse.overload:type_name -> pelorus.control.v1.GetOverloadResponse
+	125, // 7: pelorus.control.v1.KeyspaceStatus.keyspace:type_name -> pelorus.topo.v1.Keyspace
 	6,   // 8: pelorus.control.v1.KeyspaceStatus.shards:type_name -> pelorus.control.v1.ShardStatus
-	127, // 9: pelorus.control.v1.KeyspaceStatus.binlog:type_name -> pelorus.control.v1.BinlogStatus
-	128, // 10: pelorus.control.v1.ShardStatus.shard:type_name -> pelorus.topo.v1.Shard
+	126, // 9: pelorus.control.v1.KeyspaceStatus.binlog:type_name -> pelorus.control.v1.BinlogStatus
+	127, // 10: pelorus.control.v1.ShardStatus.shard:type_name -> pelorus.topo.v1.Shard
 	7,   // 11: pelorus.control.v1.ShardStatus.tablets:type_name -> pelorus.control.v1.TabletStatus
 	0,   // 12: pelorus.control.v1.ShardStatus.health:type_name -> pelorus.control.v1.Health
-	129, // 13: pelorus.control.v1.TabletStatus.tablet:type_name -> pelorus.topo.v1.Tablet
-	130, // 14: pelorus.control.v1.TabletStatus.status:type_name -> pelorus.tablet.v1.FullStatus
-	122, // 15: pelorus.control.v1.TabletStatus.received_at:type_name -> google.protobuf.Timestamp
+	128, // 13: pelorus.control.v1.TabletStatus.tablet:type_name -> pelorus.topo.v1.Tablet
+	129, // 14: pelorus.control.v1.TabletStatus.status:type_name -> pelorus.tablet.v1.FullStatus
+	121, // 15: pelorus.control.v1.TabletStatus.received_at:type_name -> google.protobuf.Timestamp
 	0,   // 16: pelorus.control.v1.TabletStatus.health:type_name -> pelorus.control.v1.Health
 	10,  // 17: pelorus.control.v1.RunDoctorResponse.findings:type_name -> pelorus.control.v1.Finding
-	110, // 18: pelorus.control.v1.RunDoctorResponse.upgrade:type_name -> pelorus.control.v1.Upgrade
+	109, // 18: pelorus.control.v1.RunDoctorResponse.upgrade:type_name -> pelorus.control.v1.Upgrade
 	1,   // 19: pelorus.control.v1.Finding.severity:type_name -> pelorus.control.v1.Severity
 	13,  // 20: pelorus.control.v1.GetVersionResponse.components:type_name -> pelorus.control.v1.ComponentVersion
 	4,   // 21: pelorus.control.v1.GetVersionResponse.gateways:type_name -> pelorus.control.v1.GatewayStatus
-	131, // 22: pelorus.control.v1.CreateKeyspaceRequest.durability:type_name -> pelorus.topo.v1.Durability
-	126, // 23: pelorus.control.v1.CreateKeyspaceResponse.keyspace:type_name -> pelorus.topo.v1.Keyspace
-	128, // 24: pelorus.control.v1.CreateKeyspaceResponse.shards:type_name -> pelorus.topo.v1.Shard
-	126, // 25: pelorus.control.v1.ListKeyspacesResponse.keyspaces:type_name -> pelorus.topo.v1.Keyspace
-	121, // 26: pelorus.control.v1.ListKeyspacesResponse.databases:type_name -> pelorus.control.v1.ListKeyspacesResponse.DatabasesEntry
-	126, // 27: pelorus.control.v1.GetKeyspaceResponse.keyspace:type_name -> pelorus.topo.v1.Keyspace
-	128, // 28: pelorus.control.v1.GetKeyspaceResponse.shards:type_name -> pelorus.topo.v1.Shard
-	131, // 29: pelorus.control.v1.UpdateKeyspaceRequest.durability:type_name -> pelorus.topo.v1.Durability
-	132, // 30: pelorus.control.v1.UpdateKeyspaceRequest.trash_period:type_name -> google.protobuf.Duration
-	25,  // 31: pelorus.control.v1.UpdateKeyspaceRequest.primary_cells:type_name -> pelorus.control.v1.NameList
-	25,  // 32: pelorus.control.v1.UpdateKeyspaceRequest.vacating_tablets:type_name -> pelorus.control.v1.NameList
-	126, // 33: pelorus.control.v1.UpdateKeyspaceResponse.keyspace:type_name -> pelorus.topo.v1.Keyspace
-	122, // 34: pelorus.control.v1.GetVSchemaResponse.updated_at:type_name -> google.protobuf.Timestamp
+	130, // 22: pelorus.control.v1.CreateKeyspaceRequest.durability:type_name -> pelorus.topo.v1.Durability
+	125, // 23: pelorus.control.v1.CreateKeyspaceResponse.keyspace:type_name -> pelorus.topo.v1.Keyspace
+	127, // 24: pelorus.control.v1.CreateKeyspaceResponse.shards:type_name -> pelorus.topo.v1.Shard
+	125, // 25: pelorus.control.v1.ListKeyspacesResponse.keyspaces:type_name -> pelorus.topo.v1.Keyspace
+	120, // 26: pelorus.control.v1.ListKeyspacesResponse.databases:type_name -> pelorus.control.v1.ListKeyspacesResponse.DatabasesEntry
+	125, // 27: pelorus.control.v1.GetKeyspaceResponse.keyspace:type_name -> pelorus.topo.v1.Keyspace
+	127, // 28: pelorus.control.v1.GetKeyspaceResponse.shards:type_name -> pelorus.topo.v1.Shard
+	130, // 29: pelorus.control.v1.UpdateKeyspaceRequest.durability:type_name -> pelorus.topo.v1.Durability
+	131, // 30: pelorus.control.v1.UpdateKeyspaceRequest.trash_period:type_name -> google.protobuf.Duration
+	132, // 31: pelorus.control.v1.UpdateKeyspaceRequest.primary_cells:type_name -> pelorus.topo.v1.NameList
+	132, // 32: pelorus.control.v1.UpdateKeyspaceRequest.vacating_tablets:type_name -> pelorus.topo.v1.NameList
+	125, // 33: pelorus.control.v1.UpdateKeyspaceResponse.keyspace:type_name -> pelorus.topo.v1.Keyspace
+	121, // 34: pelorus.control.v1.GetVSchemaResponse.updated_at:type_name -> google.protobuf.Timestamp
 	133, // 35: pelorus.control.v1.GetSchemaResponse.tables:type_name -> pelorus.tablet.v1.TableSchema
-	37,  // 36: pelorus.control.v1.ApplySchemaResponse.results:type_name -> pelorus.control.v1.ShardSchemaResult
+	36,  // 36: pelorus.control.v1.ApplySchemaResponse.results:type_name -> pelorus.control.v1.ShardSchemaResult
 	134, // 37: pelorus.control.v1.ShardSchemaResult.error_detail:type_name -> pelorus.error.v1.Error
-	132, // 38: pelorus.control.v1.ShardSchemaResult.duration:type_name -> google.protobuf.Duration
-	128, // 39: pelorus.control.v1.CreateShardResponse.shard:type_name -> pelorus.topo.v1.Shard
-	128, // 40: pelorus.control.v1.ListShardsResponse.shards:type_name -> pelorus.topo.v1.Shard
+	131, // 38: pelorus.control.v1.ShardSchemaResult.duration:type_name -> google.protobuf.Duration
+	127, // 39: pelorus.control.v1.CreateShardResponse.shard:type_name -> pelorus.topo.v1.Shard
+	127, // 40: pelorus.control.v1.ListShardsResponse.shards:type_name -> pelorus.topo.v1.Shard
 	6,   // 41: pelorus.control.v1.ListShardsResponse.statuses:type_name -> pelorus.control.v1.ShardStatus
-	128, // 42: pelorus.control.v1.GetShardResponse.shard:type_name -> pelorus.topo.v1.Shard
-	129, // 43: pelorus.control.v1.GetShardResponse.tablets:type_name -> pelorus.topo.v1.Tablet
+	127, // 42: pelorus.control.v1.GetShardResponse.shard:type_name -> pelorus.topo.v1.Shard
+	128, // 43: pelorus.control.v1.GetShardResponse.tablets:type_name -> pelorus.topo.v1.Tablet
 	0,   // 44: pelorus.control.v1.GetShardResponse.health:type_name -> pelorus.control.v1.Health
-	128, // 45: pelorus.control.v1.UpdateShardResponse.shard:type_name -> pelorus.topo.v1.Shard
-	122, // 46: pelorus.control.v1.Step.started_at:type_name -> google.protobuf.Timestamp
-	132, // 47: pelorus.control.v1.Step.duration:type_name -> google.protobuf.Duration
-	132, // 48: pelorus.control.v1.InitShardRequest.timeout:type_name -> google.protobuf.Duration
-	128, // 49: pelorus.control.v1.InitShardResponse.shard:type_name -> pelorus.topo.v1.Shard
-	48,  // 50: pelorus.control.v1.InitShardResponse.steps:type_name -> pelorus.control.v1.Step
-	132, // 51: pelorus.control.v1.VerifyRequest.every:type_name -> google.protobuf.Duration
-	123, // 52: pelorus.control.v1.VerifyResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	55,  // 53: pelorus.control.v1.ListIndexesResponse.indexes:type_name -> pelorus.control.v1.GlobalIndex
-	123, // 54: pelorus.control.v1.RebuildIndexesResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	48,  // 55: pelorus.control.v1.RebuildIndexesResponse.steps:type_name -> pelorus.control.v1.Step
-	132, // 56: pelorus.control.v1.ReparentPlannedRequest.timeout:type_name -> google.protobuf.Duration
-	128, // 57: pelorus.control.v1.ReparentPlannedResponse.shard:type_name -> pelorus.topo.v1.Shard
-	48,  // 58: pelorus.control.v1.ReparentPlannedResponse.steps:type_name -> pelorus.control.v1.Step
-	132, // 59: pelorus.control.v1.ReparentEmergencyRequest.timeout:type_name -> google.protobuf.Duration
-	128, // 60: pelorus.control.v1.ReparentEmergencyResponse.shard:type_name -> pelorus.topo.v1.Shard
-	48,  // 61: pelorus.control.v1.ReparentEmergencyResponse.steps:type_name -> pelorus.control.v1.Step
+	127, // 45: pelorus.control.v1.UpdateShardResponse.shard:type_name -> pelorus.topo.v1.Shard
+	121, // 46: pelorus.control.v1.Step.started_at:type_name -> google.protobuf.Timestamp
+	131, // 47: pelorus.control.v1.Step.duration:type_name -> google.protobuf.Duration
+	131, // 48: pelorus.control.v1.InitShardRequest.timeout:type_name -> google.protobuf.Duration
+	127, // 49: pelorus.control.v1.InitShardResponse.shard:type_name -> pelorus.topo.v1.Shard
+	47,  // 50: pelorus.control.v1.InitShardResponse.steps:type_name -> pelorus.control.v1.Step
+	131, // 51: pelorus.control.v1.VerifyRequest.every:type_name -> google.protobuf.Duration
+	122, // 52: pelorus.control.v1.VerifyResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	54,  // 53: pelorus.control.v1.ListIndexesResponse.indexes:type_name -> pelorus.control.v1.GlobalIndex
+	122, // 54: pelorus.control.v1.RebuildIndexesResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	47,  // 55: pelorus.control.v1.RebuildIndexesResponse.steps:type_name -> pelorus.control.v1.Step
+	131, // 56: pelorus.control.v1.ReparentPlannedRequest.timeout:type_name -> google.protobuf.Duration
+	127, // 57: pelorus.control.v1.ReparentPlannedResponse.shard:type_name -> pelorus.topo.v1.Shard
+	47,  // 58: pelorus.control.v1.ReparentPlannedResponse.steps:type_name -> pelorus.control.v1.Step
+	131, // 59: pelorus.control.v1.ReparentEmergencyRequest.timeout:type_name -> google.protobuf.Duration
+	127, // 60: pelorus.control.v1.ReparentEmergencyResponse.shard:type_name -> pelorus.topo.v1.Shard
+	47,  // 61: pelorus.control.v1.ReparentEmergencyResponse.steps:type_name -> pelorus.control.v1.Step
 	135, // 62: pelorus.control.v1.ListTransactionsResponse.transactions:type_name -> pelorus.tablet.v1.Transaction
 	7,   // 63: pelorus.control.v1.ListTabletsResponse.tablets:type_name -> pelorus.control.v1.TabletStatus
 	7,   // 64: pelorus.control.v1.GetTabletResponse.tablet:type_name -> pelorus.control.v1.TabletStatus
-	130, // 65: pelorus.control.v1.GetTabletStatusResponse.status:type_name -> pelorus.tablet.v1.FullStatus
+	129, // 65: pelorus.control.v1.GetTabletStatusResponse.status:type_name -> pelorus.tablet.v1.FullStatus
 	136, // 66: pelorus.control.v1.SetTabletTypeRequest.type:type_name -> pelorus.topo.v1.TabletType
-	129, // 67: pelorus.control.v1.SetTabletTypeResponse.tablet:type_name -> pelorus.topo.v1.Tablet
+	128, // 67: pelorus.control.v1.SetTabletTypeResponse.tablet:type_name -> pelorus.topo.v1.Tablet
 	137, // 68: pelorus.control.v1.UpdateTabletRequest.promotion:type_name -> pelorus.topo.v1.Promotion
-	129, // 69: pelorus.control.v1.UpdateTabletResponse.tablet:type_name -> pelorus.topo.v1.Tablet
-	85,  // 70: pelorus.control.v1.SetUserRequest.keyspaces:type_name -> pelorus.control.v1.KeyspaceList
-	87,  // 71: pelorus.control.v1.SetUserResponse.user:type_name -> pelorus.control.v1.UserInfo
-	87,  // 72: pelorus.control.v1.ListUsersResponse.users:type_name -> pelorus.control.v1.UserInfo
-	87,  // 73: pelorus.control.v1.ChangeGrantsResponse.user:type_name -> pelorus.control.v1.UserInfo
+	128, // 69: pelorus.control.v1.UpdateTabletResponse.tablet:type_name -> pelorus.topo.v1.Tablet
+	84,  // 70: pelorus.control.v1.SetUserRequest.keyspaces:type_name -> pelorus.control.v1.KeyspaceList
+	86,  // 71: pelorus.control.v1.SetUserResponse.user:type_name -> pelorus.control.v1.UserInfo
+	86,  // 72: pelorus.control.v1.ListUsersResponse.users:type_name -> pelorus.control.v1.UserInfo
+	86,  // 73: pelorus.control.v1.ChangeGrantsResponse.user:type_name -> pelorus.control.v1.UserInfo
 	138, // 74: pelorus.control.v1.ListConnectionsResponse.connections:type_name -> pelorus.topo.v1.ClientConnection
 	138, // 75: pelorus.control.v1.KillConnectionsResponse.connections:type_name -> pelorus.topo.v1.ClientConnection
-	123, // 76: pelorus.control.v1.ListWorkflowsResponse.workflows:type_name -> pelorus.workflow.v1.Workflow
-	122, // 77: pelorus.control.v1.GetWorkflowRequest.changed_since:type_name -> google.protobuf.Timestamp
-	132, // 78: pelorus.control.v1.GetWorkflowRequest.wait:type_name -> google.protobuf.Duration
-	123, // 79: pelorus.control.v1.GetWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	123, // 80: pelorus.control.v1.PauseWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	123, // 81: pelorus.control.v1.ResumeWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	123, // 82: pelorus.control.v1.CancelWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	111, // 83: pelorus.control.v1.Upgrade.components:type_name -> pelorus.control.v1.UpgradeComponent
-	113, // 84: pelorus.control.v1.Upgrade.next:type_name -> pelorus.control.v1.UpgradeStep
-	114, // 85: pelorus.control.v1.Upgrade.incomplete_analyses:type_name -> pelorus.control.v1.IncompleteAnalysis
-	112, // 86: pelorus.control.v1.UpgradeComponent.capabilities:type_name -> pelorus.control.v1.Capabilities
-	123, // 87: pelorus.control.v1.CloneTabletResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	122, // 76: pelorus.control.v1.ListWorkflowsResponse.workflows:type_name -> pelorus.workflow.v1.Workflow
+	121, // 77: pelorus.control.v1.GetWorkflowRequest.changed_since:type_name -> google.protobuf.Timestamp
+	131, // 78: pelorus.control.v1.GetWorkflowRequest.wait:type_name -> google.protobuf.Duration
+	122, // 79: pelorus.control.v1.GetWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	122, // 80: pelorus.control.v1.PauseWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	122, // 81: pelorus.control.v1.ResumeWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	122, // 82: pelorus.control.v1.CancelWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	110, // 83: pelorus.control.v1.Upgrade.components:type_name -> pelorus.control.v1.UpgradeComponent
+	112, // 84: pelorus.control.v1.Upgrade.next:type_name -> pelorus.control.v1.UpgradeStep
+	113, // 85: pelorus.control.v1.Upgrade.incomplete_analyses:type_name -> pelorus.control.v1.IncompleteAnalysis
+	111, // 86: pelorus.control.v1.UpgradeComponent.capabilities:type_name -> pelorus.control.v1.Capabilities
+	122, // 87: pelorus.control.v1.CloneTabletResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
 	139, // 88: pelorus.control.v1.ListErrantResponse.files:type_name -> pelorus.tablet.v1.ErrantFile
 	2,   // 89: pelorus.control.v1.ClusterService.GetStatus:input_type -> pelorus.control.v1.GetStatusRequest
 	8,   // 90: pelorus.control.v1.ClusterService.RunDoctor:input_type -> pelorus.control.v1.RunDoctorRequest
@@ -8143,48 +8096,48 @@ var file_pelorus_control_v1_control_proto_depIdxs = []int32{
 	20,  // 95: pelorus.control.v1.KeyspaceService.ListKeyspaces:input_type -> pelorus.control.v1.ListKeyspacesRequest
 	22,  // 96: pelorus.control.v1.KeyspaceService.GetKeyspace:input_type -> pelorus.control.v1.GetKeyspaceRequest
 	24,  // 97: pelorus.control.v1.KeyspaceService.UpdateKeyspace:input_type -> pelorus.control.v1.UpdateKeyspaceRequest
-	27,  // 98: pelorus.control.v1.KeyspaceService.DeleteKeyspace:input_type -> pelorus.control.v1.DeleteKeyspaceRequest
-	29,  // 99: pelorus.control.v1.KeyspaceService.GetVSchema:input_type -> pelorus.control.v1.GetVSchemaRequest
-	31,  // 100: pelorus.control.v1.KeyspaceService.ApplyVSchema:input_type -> pelorus.control.v1.ApplyVSchemaRequest
-	33,  // 101: pelorus.control.v1.KeyspaceService.GetSchema:input_type -> pelorus.control.v1.GetSchemaRequest
-	35,  // 102: pelorus.control.v1.KeyspaceService.ApplySchema:input_type -> pelorus.control.v1.ApplySchemaRequest
-	51,  // 103: pelorus.control.v1.KeyspaceService.Verify:input_type -> pelorus.control.v1.VerifyRequest
-	53,  // 104: pelorus.control.v1.KeyspaceService.ListIndexes:input_type -> pelorus.control.v1.ListIndexesRequest
-	56,  // 105: pelorus.control.v1.KeyspaceService.RebuildIndexes:input_type -> pelorus.control.v1.RebuildIndexesRequest
-	38,  // 106: pelorus.control.v1.ShardService.CreateShard:input_type -> pelorus.control.v1.CreateShardRequest
-	40,  // 107: pelorus.control.v1.ShardService.ListShards:input_type -> pelorus.control.v1.ListShardsRequest
-	42,  // 108: pelorus.control.v1.ShardService.GetShard:input_type -> pelorus.control.v1.GetShardRequest
-	44,  // 109: pelorus.control.v1.ShardService.UpdateShard:input_type -> pelorus.control.v1.UpdateShardRequest
-	46,  // 110: pelorus.control.v1.ShardService.DeleteShard:input_type -> pelorus.control.v1.DeleteShardRequest
-	49,  // 111: pelorus.control.v1.ShardService.InitShard:input_type -> pelorus.control.v1.InitShardRequest
-	58,  // 112: pelorus.control.v1.ShardService.ReparentPlanned:input_type -> pelorus.control.v1.ReparentPlannedRequest
-	60,  // 113: pelorus.control.v1.ShardService.ReparentEmergency:input_type -> pelorus.control.v1.ReparentEmergencyRequest
-	62,  // 114: pelorus.control.v1.ShardService.ListTransactions:input_type -> pelorus.control.v1.ListTransactionsRequest
-	64,  // 115: pelorus.control.v1.ShardService.RetryTransaction:input_type -> pelorus.control.v1.RetryTransactionRequest
-	66,  // 116: pelorus.control.v1.ShardService.DiscardTransaction:input_type -> pelorus.control.v1.DiscardTransactionRequest
-	68,  // 117: pelorus.control.v1.FleetService.ListTablets:input_type -> pelorus.control.v1.ListTabletsRequest
-	70,  // 118: pelorus.control.v1.FleetService.GetTablet:input_type -> pelorus.control.v1.GetTabletRequest
-	72,  // 119: pelorus.control.v1.FleetService.GetTabletStatus:input_type -> pelorus.control.v1.GetTabletStatusRequest
-	74,  // 120: pelorus.control.v1.FleetService.SetTabletType:input_type -> pelorus.control.v1.SetTabletTypeRequest
-	76,  // 121: pelorus.control.v1.FleetService.UpdateTablet:input_type -> pelorus.control.v1.UpdateTabletRequest
-	78,  // 122: pelorus.control.v1.FleetService.StartTablet:input_type -> pelorus.control.v1.StartTabletRequest
-	80,  // 123: pelorus.control.v1.FleetService.StopTablet:input_type -> pelorus.control.v1.StopTabletRequest
-	82,  // 124: pelorus.control.v1.FleetService.DeleteTablet:input_type -> pelorus.control.v1.DeleteTabletRequest
-	115, // 125: pelorus.control.v1.FleetService.CloneTablet:input_type -> pelorus.control.v1.CloneTabletRequest
-	117, // 126: pelorus.control.v1.FleetService.ListErrant:input_type -> pelorus.control.v1.ListErrantRequest
-	119, // 127: pelorus.control.v1.FleetService.ReadErrant:input_type -> pelorus.control.v1.ReadErrantRequest
-	84,  // 128: pelorus.control.v1.UserService.SetUser:input_type -> pelorus.control.v1.SetUserRequest
-	88,  // 129: pelorus.control.v1.UserService.ListUsers:input_type -> pelorus.control.v1.ListUsersRequest
-	90,  // 130: pelorus.control.v1.UserService.DeleteUser:input_type -> pelorus.control.v1.DeleteUserRequest
-	92,  // 131: pelorus.control.v1.UserService.RenameUser:input_type -> pelorus.control.v1.RenameUserRequest
-	94,  // 132: pelorus.control.v1.UserService.ChangeGrants:input_type -> pelorus.control.v1.ChangeGrantsRequest
-	96,  // 133: pelorus.control.v1.UserService.ListConnections:input_type -> pelorus.control.v1.ListConnectionsRequest
-	98,  // 134: pelorus.control.v1.UserService.KillConnections:input_type -> pelorus.control.v1.KillConnectionsRequest
-	100, // 135: pelorus.control.v1.WorkflowService.ListWorkflows:input_type -> pelorus.control.v1.ListWorkflowsRequest
-	102, // 136: pelorus.control.v1.WorkflowService.GetWorkflow:input_type -> pelorus.control.v1.GetWorkflowRequest
-	104, // 137: pelorus.control.v1.WorkflowService.PauseWorkflow:input_type -> pelorus.control.v1.PauseWorkflowRequest
-	106, // 138: pelorus.control.v1.WorkflowService.ResumeWorkflow:input_type -> pelorus.control.v1.ResumeWorkflowRequest
-	108, // 139: pelorus.control.v1.WorkflowService.CancelWorkflow:input_type -> pelorus.control.v1.CancelWorkflowRequest
+	26,  // 98: pelorus.control.v1.KeyspaceService.DeleteKeyspace:input_type -> pelorus.control.v1.DeleteKeyspaceRequest
+	28,  // 99: pelorus.control.v1.KeyspaceService.GetVSchema:input_type -> pelorus.control.v1.GetVSchemaRequest
+	30,  // 100: pelorus.control.v1.KeyspaceService.ApplyVSchema:input_type -> pelorus.control.v1.ApplyVSchemaRequest
+	32,  // 101: pelorus.control.v1.KeyspaceService.GetSchema:input_type -> pelorus.control.v1.GetSchemaRequest
+	34,  // 102: pelorus.control.v1.KeyspaceService.ApplySchema:input_type -> pelorus.control.v1.ApplySchemaRequest
+	50,  // 103: pelorus.control.v1.KeyspaceService.Verify:input_type -> pelorus.control.v1.VerifyRequest
+	52,  // 104: pelorus.control.v1.KeyspaceService.ListIndexes:input_type -> pelorus.control.v1.ListIndexesRequest
+	55,  // 105: pelorus.control.v1.KeyspaceService.RebuildIndexes:input_type -> pelorus.control.v1.RebuildIndexesRequest
+	37,  // 106: pelorus.control.v1.ShardService.CreateShard:input_type -> pelorus.control.v1.CreateShardRequest
+	39,  // 107: pelorus.control.v1.ShardService.ListShards:input_type -> pelorus.control.v1.ListShardsRequest
+	41,  // 108: pelorus.control.v1.ShardService.GetShard:input_type -> pelorus.control.v1.GetShardRequest
+	43,  // 109: pelorus.control.v1.ShardService.UpdateShard:input_type -> pelorus.control.v1.UpdateShardRequest
+	45,  // 110: pelorus.control.v1.ShardService.DeleteShard:input_type -> pelorus.control.v1.DeleteShardRequest
+	48,  // 111: pelorus.control.v1.ShardService.InitShard:input_type -> pelorus.control.v1.InitShardRequest
+	57,  // 112: pelorus.control.v1.ShardService.ReparentPlanned:input_type -> pelorus.control.v1.ReparentPlannedRequest
+	59,  // 113: pelorus.control.v1.ShardService.ReparentEmergency:input_type -> pelorus.control.v1.ReparentEmergencyRequest
+	61,  // 114: pelorus.control.v1.ShardService.ListTransactions:input_type -> pelorus.control.v1.ListTransactionsRequest
+	63,  // 115: pelorus.control.v1.ShardService.RetryTransaction:input_type -> pelorus.control.v1.RetryTransactionRequest
+	65,  // 116: pelorus.control.v1.ShardService.DiscardTransaction:input_type -> pelorus.control.v1.DiscardTransactionRequest
+	67,  // 117: pelorus.control.v1.FleetService.ListTablets:input_type -> pelorus.control.v1.ListTabletsRequest
+	69,  // 118: pelorus.control.v1.FleetService.GetTablet:input_type -> pelorus.control.v1.GetTabletRequest
+	71,  // 119: pelorus.control.v1.FleetService.GetTabletStatus:input_type -> pelorus.control.v1.GetTabletStatusRequest
+	73,  // 120: pelorus.control.v1.FleetService.SetTabletType:input_type -> pelorus.control.v1.SetTabletTypeRequest
+	75,  // 121: pelorus.control.v1.FleetService.UpdateTablet:input_type -> pelorus.control.v1.UpdateTabletRequest
+	77,  // 122: pelorus.control.v1.FleetService.StartTablet:input_type -> pelorus.control.v1.StartTabletRequest
+	79,  // 123: pelorus.control.v1.FleetService.StopTablet:input_type -> pelorus.control.v1.StopTabletRequest
+	81,  // 124: pelorus.control.v1.FleetService.DeleteTablet:input_type -> pelorus.control.v1.DeleteTabletRequest
+	114, // 125: pelorus.control.v1.FleetService.CloneTablet:input_type -> pelorus.control.v1.CloneTabletRequest
+	116, // 126: pelorus.control.v1.FleetService.ListErrant:input_type -> pelorus.control.v1.ListErrantRequest
+	118, // 127: pelorus.control.v1.FleetService.ReadErrant:input_type -> pelorus.control.v1.ReadErrantRequest
+	83,  // 128: pelorus.control.v1.UserService.SetUser:input_type -> pelorus.control.v1.SetUserRequest
+	87,  // 129: pelorus.control.v1.UserService.ListUsers:input_type -> pelorus.control.v1.ListUsersRequest
+	89,  // 130: pelorus.control.v1.UserService.DeleteUser:input_type -> pelorus.control.v1.DeleteUserRequest
+	91,  // 131: pelorus.control.v1.UserService.RenameUser:input_type -> pelorus.control.v1.RenameUserRequest
+	93,  // 132: pelorus.control.v1.UserService.ChangeGrants:input_type -> pelorus.control.v1.ChangeGrantsRequest
+	95,  // 133: pelorus.control.v1.UserService.ListConnections:input_type -> pelorus.control.v1.ListConnectionsRequest
+	97,  // 134: pelorus.control.v1.UserService.KillConnections:input_type -> pelorus.control.v1.KillConnectionsRequest
+	99,  // 135: pelorus.control.v1.WorkflowService.ListWorkflows:input_type -> pelorus.control.v1.ListWorkflowsRequest
+	101, // 136: pelorus.control.v1.WorkflowService.GetWorkflow:input_type -> pelorus.control.v1.GetWorkflowRequest
+	103, // 137: pelorus.control.v1.WorkflowService.PauseWorkflow:input_type -> pelorus.control.v1.PauseWorkflowRequest
+	105, // 138: pelorus.control.v1.WorkflowService.ResumeWorkflow:input_type -> pelorus.control.v1.ResumeWorkflowRequest
+	107, // 139: pelorus.control.v1.WorkflowService.CancelWorkflow:input_type -> pelorus.control.v1.CancelWorkflowRequest
 	3,   // 140: pelorus.control.v1.ClusterService.GetStatus:output_type -> pelorus.control.v1.GetStatusResponse
 	9,   // 141: pelorus.control.v1.ClusterService.RunDoctor:output_type -> pelorus.control.v1.RunDoctorResponse
 	12,  // 142: pelorus.control.v1.ClusterService.GetVersion:output_type -> pelorus.control.v1.GetVersionResponse
@@ -8193,49 +8146,49 @@ var file_pelorus_control_v1_control_proto_depIdxs = []int32{
 	19,  // 145: pelorus.control.v1.KeyspaceService.CreateKeyspace:output_type -> pelorus.control.v1.CreateKeyspaceResponse
 	21,  // 146: pelorus.control.v1.KeyspaceService.ListKeyspaces:output_type -> pelorus.control.v1.ListKeyspacesResponse
 	23,  // 147: pelorus.control.v1.KeyspaceService.GetKeyspace:output_type -> pelorus.control.v1.GetKeyspaceResponse
-	26,  // 148: pelorus.control.v1.KeyspaceService.UpdateKeyspace:output_type -> pelorus.control.v1.UpdateKeyspaceResponse
-	28,  // 149: pelorus.control.v1.KeyspaceService.DeleteKeyspace:output_type -> pelorus.control.v1.DeleteKeyspaceResponse
-	30,  // 150: pelorus.control.v1.KeyspaceService.GetVSchema:output_type -> pelorus.control.v1.GetVSchemaResponse
-	32,  // 151: pelorus.control.v1.KeyspaceService.ApplyVSchema:output_type -> pelorus.control.v1.ApplyVSchemaResponse
-	34,  // 152: pelorus.control.v1.KeyspaceService.GetSchema:output_type -> pelorus.control.v1.GetSchemaResponse
-	36,  // 153: pelorus.control.v1.KeyspaceService.ApplySchema:output_type -> pelorus.control.v1.ApplySchemaResponse
-	52,  // 154: pelorus.control.v1.KeyspaceService.Verify:output_type -> pelorus.control.v1.VerifyResponse
-	54,  // 155: pelorus.control.v1.KeyspaceService.ListIndexes:output_type -> pelorus.control.v1.ListIndexesResponse
-	57,  // 156: pelorus.control.v1.KeyspaceService.RebuildIndexes:output_type -> pelorus.control.v1.RebuildIndexesResponse
-	39,  // 157: pelorus.control.v1.ShardService.CreateShard:output_type -> pelorus.control.v1.CreateShardResponse
-	41,  // 158: pelorus.control.v1.ShardService.ListShards:output_type -> pelorus.control.v1.ListShardsResponse
-	43,  // 159: pelorus.control.v1.ShardService.GetShard:output_type -> pelorus.control.v1.GetShardResponse
-	45,  // 160: pelorus.control.v1.ShardService.UpdateShard:output_type -> pelorus.control.v1.UpdateShardResponse
-	47,  // 161: pelorus.control.v1.ShardService.DeleteShard:output_type -> pelorus.control.v1.DeleteShardResponse
-	50,  // 162: pelorus.control.v1.ShardService.InitShard:output_type -> pelorus.control.v1.InitShardResponse
-	59,  // 163: pelorus.control.v1.ShardService.ReparentPlanned:output_type -> pelorus.control.v1.ReparentPlannedResponse
-	61,  // 164: pelorus.control.v1.ShardService.ReparentEmergency:output_type -> pelorus.control.v1.ReparentEmergencyResponse
-	63,  // 165: pelorus.control.v1.ShardService.ListTransactions:output_type -> pelorus.control.v1.ListTransactionsResponse
-	65,  // 166: pelorus.control.v1.ShardService.RetryTransaction:output_type -> pelorus.control.v1.RetryTransactionResponse
-	67,  // 167: pelorus.control.v1.ShardService.DiscardTransaction:output_type -> pelorus.control.v1.DiscardTransactionResponse
-	69,  // 168: pelorus.control.v1.FleetService.ListTablets:output_type -> pelorus.control.v1.ListTabletsResponse
-	71,  // 169: pelorus.control.v1.FleetService.GetTablet:output_type -> pelorus.control.v1.GetTabletResponse
-	73,  // 170: pelorus.control.v1.FleetService.GetTabletStatus:output_type -> pelorus.control.v1.GetTabletStatusResponse
-	75,  // 171: pelorus.control.v1.FleetService.SetTabletType:output_type -> pelorus.control.v1.SetTabletTypeResponse
-	77,  // 172: pelorus.control.v1.FleetService.UpdateTablet:output_type -> pelorus.control.v1.UpdateTabletResponse
-	79,  // 173: pelorus.control.v1.FleetService.StartTablet:output_type -> pelorus.control.v1.StartTabletResponse
-	81,  // 174: pelorus.control.v1.FleetService.StopTablet:output_type -> pelorus.control.v1.StopTabletResponse
-	83,  // 175: pelorus.control.v1.FleetService.DeleteTablet:output_type -> pelorus.control.v1.DeleteTabletResponse
-	116, // 176: pelorus.control.v1.FleetService.CloneTablet:output_type -> pelorus.control.v1.CloneTabletResponse
-	118, // 177: pelorus.control.v1.FleetService.ListErrant:output_type -> pelorus.control.v1.ListErrantResponse
-	120, // 178: pelorus.control.v1.FleetService.ReadErrant:output_type -> pelorus.control.v1.ReadErrantResponse
-	86,  // 179: pelorus.control.v1.UserService.SetUser:output_type -> pelorus.control.v1.SetUserResponse
-	89,  // 180: pelorus.control.v1.UserService.ListUsers:output_type -> pelorus.control.v1.ListUsersResponse
-	91,  // 181: pelorus.control.v1.UserService.DeleteUser:output_type -> pelorus.control.v1.DeleteUserResponse
-	93,  // 182: pelorus.control.v1.UserService.RenameUser:output_type -> pelorus.control.v1.RenameUserResponse
-	95,  // 183: pelorus.control.v1.UserService.ChangeGrants:output_type -> pelorus.control.v1.ChangeGrantsResponse
-	97,  // 184: pelorus.control.v1.UserService.ListConnections:output_type -> pelorus.control.v1.ListConnectionsResponse
-	99,  // 185: pelorus.control.v1.UserService.KillConnections:output_type -> pelorus.control.v1.KillConnectionsResponse
-	101, // 186: pelorus.control.v1.WorkflowService.ListWorkflows:output_type -> pelorus.control.v1.ListWorkflowsResponse
-	103, // 187: pelorus.control.v1.WorkflowService.GetWorkflow:output_type -> pelorus.control.v1.GetWorkflowResponse
-	105, // 188: pelorus.control.v1.WorkflowService.PauseWorkflow:output_type -> pelorus.control.v1.PauseWorkflowResponse
-	107, // 189: pelorus.control.v1.WorkflowService.ResumeWorkflow:output_type -> pelorus.control.v1.ResumeWorkflowResponse
-	109, // 190: pelorus.control.v1.WorkflowService.CancelWorkflow:output_type -> pelorus.control.v1.CancelWorkflowResponse
+	25,  // 148: pelorus.control.v1.KeyspaceService.UpdateKeyspace:output_type -> pelorus.control.v1.UpdateKeyspaceResponse
+	27,  // 149: pelorus.control.v1.KeyspaceService.DeleteKeyspace:output_type -> pelorus.control.v1.DeleteKeyspaceResponse
+	29,  // 150: pelorus.control.v1.KeyspaceService.GetVSchema:output_type -> pelorus.control.v1.GetVSchemaResponse
+	31,  // 151: pelorus.control.v1.KeyspaceService.ApplyVSchema:output_type -> pelorus.control.v1.ApplyVSchemaResponse
+	33,  // 152: pelorus.control.v1.KeyspaceService.GetSchema:output_type -> pelorus.control.v1.GetSchemaResponse
+	35,  // 153: pelorus.control.v1.KeyspaceService.ApplySchema:output_type -> pelorus.control.v1.ApplySchemaResponse
+	51,  // 154: pelorus.control.v1.KeyspaceService.Verify:output_type -> pelorus.control.v1.VerifyResponse
+	53,  // 155: pelorus.control.v1.KeyspaceService.ListIndexes:output_type -> pelorus.control.v1.ListIndexesResponse
+	56,  // 156: pelorus.control.v1.KeyspaceService.RebuildIndexes:output_type -> pelorus.control.v1.RebuildIndexesResponse
+	38,  // 157: pelorus.control.v1.ShardService.CreateShard:output_type -> pelorus.control.v1.CreateShardResponse
+	40,  // 158: pelorus.control.v1.ShardService.ListShards:output_type -> pelorus.control.v1.ListShardsResponse
+	42,  // 159: pelorus.control.v1.ShardService.GetShard:output_type -> pelorus.control.v1.GetShardResponse
+	44,  // 160: pelorus.control.v1.ShardService.UpdateShard:output_type -> pelorus.control.v1.UpdateShardResponse
+	46,  // 161: pelorus.control.v1.ShardService.DeleteShard:output_type -> pelorus.control.v1.DeleteShardResponse
+	49,  // 162: pelorus.control.v1.ShardService.InitShard:output_type -> pelorus.control.v1.InitShardResponse
+	58,  // 163: pelorus.control.v1.ShardService.ReparentPlanned:output_type -> pelorus.control.v1.ReparentPlannedResponse
+	60,  // 164: pelorus.control.v1.ShardService.ReparentEmergency:output_type -> pelorus.control.v1.ReparentEmergencyResponse
+	62,  // 165: pelorus.control.v1.ShardService.ListTransactions:output_type -> pelorus.control.v1.ListTransactionsResponse
+	64,  // 166: pelorus.control.v1.ShardService.RetryTransaction:output_type -> pelorus.control.v1.RetryTransactionResponse
+	66,  // 167: pelorus.control.v1.ShardService.DiscardTransaction:output_type -> pelorus.control.v1.DiscardTransactionResponse
+	68,  // 168: pelorus.control.v1.FleetService.ListTablets:output_type -> pelorus.control.v1.ListTabletsResponse
+	70,  // 169: pelorus.control.v1.FleetService.GetTablet:output_type -> pelorus.control.v1.GetTabletResponse
+	72,  // 170: pelorus.control.v1.FleetService.GetTabletStatus:output_type -> pelorus.control.v1.GetTabletStatusResponse
+	74,  // 171: pelorus.control.v1.FleetService.SetTabletType:output_type -> pelorus.control.v1.SetTabletTypeResponse
+	76,  // 172: pelorus.control.v1.FleetService.UpdateTablet:output_type -> pelorus.control.v1.UpdateTabletResponse
+	78,  // 173: pelorus.control.v1.FleetService.StartTablet:output_type -> pelorus.control.v1.StartTabletResponse
+	80,  // 174: pelorus.control.v1.FleetService.StopTablet:output_type -> pelorus.control.v1.StopTabletResponse
+	82,  // 175: pelorus.control.v1.FleetService.DeleteTablet:output_type -> pelorus.control.v1.DeleteTabletResponse
+	115, // 176: pelorus.control.v1.FleetService.CloneTablet:output_type -> pelorus.control.v1.CloneTabletResponse
+	117, // 177: pelorus.control.v1.FleetService.ListErrant:output_type -> pelorus.control.v1.ListErrantResponse
+	119, // 178: pelorus.control.v1.FleetService.ReadErrant:output_type -> pelorus.control.v1.ReadErrantResponse
+	85,  // 179: pelorus.control.v1.UserService.SetUser:output_type -> pelorus.control.v1.SetUserResponse
+	88,  // 180: pelorus.control.v1.UserService.ListUsers:output_type -> pelorus.control.v1.ListUsersResponse
+	90,  // 181: pelorus.control.v1.UserService.DeleteUser:output_type -> pelorus.control.v1.DeleteUserResponse
+	92,  // 182: pelorus.control.v1.UserService.RenameUser:output_type -> pelorus.control.v1.RenameUserResponse
+	94,  // 183: pelorus.control.v1.UserService.ChangeGrants:output_type -> pelorus.control.v1.ChangeGrantsResponse
+	96,  // 184: pelorus.control.v1.UserService.ListConnections:output_type -> pelorus.control.v1.ListConnectionsResponse
+	98,  // 185: pelorus.control.v1.UserService.KillConnections:output_type -> pelorus.control.v1.KillConnectionsResponse
+	100, // 186: pelorus.control.v1.WorkflowService.ListWorkflows:output_type -> pelorus.control.v1.ListWorkflowsResponse
+	102, // 187: pelorus.control.v1.WorkflowService.GetWorkflow:output_type -> pelorus.control.v1.GetWorkflowResponse
+	104, // 188: pelorus.control.v1.WorkflowService.PauseWorkflow:output_type -> pelorus.control.v1.PauseWorkflowResponse
+	106, // 189: pelorus.control.v1.WorkflowService.ResumeWorkflow:output_type -> pelorus.control.v1.ResumeWorkflowResponse
+	108, // 190: pelorus.control.v1.WorkflowService.CancelWorkflow:output_type -> pelorus.control.v1.CancelWorkflowResponse
 	140, // [140:191] is the sub-list for method output_type
 	89,  // [89:140] is the sub-list for method input_type
 	89,  // [89:89] is the sub-list for extension type_name
@@ -8256,7 +8209,7 @@ func file_pelorus_control_v1_control_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_control_v1_control_proto_rawDesc), len(file_pelorus_control_v1_control_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   120,
+			NumMessages:   119,
 			NumExtensions: 0,
 			NumServices:   6,
 		},

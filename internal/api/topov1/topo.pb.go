@@ -570,11 +570,11 @@ type Keyspace struct {
 	// writes, rounded up to a second. The binlogs of the remaining shards can lack earlier statements.
 	// It is absent if no deleted shard has served.
 	DeletedShardsServedUntil *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=deleted_shards_served_until,json=deletedShardsServedUntil" json:"deleted_shards_served_until,omitempty"`
-	// primary_cells lists the cells in which the primaries belong. If it is empty, any cell will do.
-	PrimaryCells []string `protobuf:"bytes,8,rep,name=primary_cells,json=primaryCells" json:"primary_cells,omitempty"`
+	// primary_cells lists the cells in which the primaries belong. Without any, any cell will do.
+	PrimaryCells *NameList `protobuf:"bytes,8,opt,name=primary_cells,json=primaryCells" json:"primary_cells,omitempty"`
 	// vacating_tablets lists the tablets in primary_cells that the reconciler keeps free of the primary
 	// role, for example on a drained host. The orchestrator does not move a primary back to them.
-	VacatingTablets []string        `protobuf:"bytes,9,rep,name=vacating_tablets,json=vacatingTablets" json:"vacating_tablets,omitempty"`
+	VacatingTablets *NameList       `protobuf:"bytes,9,opt,name=vacating_tablets,json=vacatingTablets" json:"vacating_tablets,omitempty"`
 	BackupSchedule  *BackupSchedule `protobuf:"bytes,20,opt,name=backup_schedule,json=backupSchedule" json:"backup_schedule,omitempty"`
 	// imports lists the unfinished imports into the keyspace.
 	Imports *Imports `protobuf:"bytes,21,opt,name=imports" json:"imports,omitempty"`
@@ -665,14 +665,14 @@ func (x *Keyspace) GetDeletedShardsServedUntil() *timestamppb.Timestamp {
 	return nil
 }
 
-func (x *Keyspace) GetPrimaryCells() []string {
+func (x *Keyspace) GetPrimaryCells() *NameList {
 	if x != nil {
 		return x.PrimaryCells
 	}
 	return nil
 }
 
-func (x *Keyspace) GetVacatingTablets() []string {
+func (x *Keyspace) GetVacatingTablets() *NameList {
 	if x != nil {
 		return x.VacatingTablets
 	}
@@ -707,6 +707,51 @@ func (x *Keyspace) GetSkipsDiskCheck() bool {
 	return false
 }
 
+// NameList gives a list of names explicit presence.
+type NameList struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Names         []string               `protobuf:"bytes,1,rep,name=names" json:"names,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NameList) Reset() {
+	*x = NameList{}
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NameList) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NameList) ProtoMessage() {}
+
+func (x *NameList) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NameList.ProtoReflect.Descriptor instead.
+func (*NameList) Descriptor() ([]byte, []int) {
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *NameList) GetNames() []string {
+	if x != nil {
+		return x.Names
+	}
+	return nil
+}
+
 // MergedBinlog has the identity and the settings of a keyspace's merged binlog. Enabling the log again
 // gives it a new identity, so no position of an earlier one is valid in it.
 type MergedBinlog struct {
@@ -728,7 +773,7 @@ type MergedBinlog struct {
 
 func (x *MergedBinlog) Reset() {
 	*x = MergedBinlog{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[1]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -740,7 +785,7 @@ func (x *MergedBinlog) String() string {
 func (*MergedBinlog) ProtoMessage() {}
 
 func (x *MergedBinlog) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[1]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -753,7 +798,7 @@ func (x *MergedBinlog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MergedBinlog.ProtoReflect.Descriptor instead.
 func (*MergedBinlog) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{1}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *MergedBinlog) GetUuid() string {
@@ -814,7 +859,7 @@ type Imports struct {
 
 func (x *Imports) Reset() {
 	*x = Imports{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[2]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -826,7 +871,7 @@ func (x *Imports) String() string {
 func (*Imports) ProtoMessage() {}
 
 func (x *Imports) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[2]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -839,7 +884,7 @@ func (x *Imports) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Imports.ProtoReflect.Descriptor instead.
 func (*Imports) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{2}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Imports) GetList() []*Import {
@@ -870,7 +915,7 @@ type Import struct {
 
 func (x *Import) Reset() {
 	*x = Import{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[3]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -882,7 +927,7 @@ func (x *Import) String() string {
 func (*Import) ProtoMessage() {}
 
 func (x *Import) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[3]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -895,7 +940,7 @@ func (x *Import) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Import.ProtoReflect.Descriptor instead.
 func (*Import) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{3}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Import) GetWorkflow() string {
@@ -949,7 +994,7 @@ type DatabaseNames struct {
 
 func (x *DatabaseNames) Reset() {
 	*x = DatabaseNames{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[4]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -961,7 +1006,7 @@ func (x *DatabaseNames) String() string {
 func (*DatabaseNames) ProtoMessage() {}
 
 func (x *DatabaseNames) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[4]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -974,7 +1019,7 @@ func (x *DatabaseNames) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DatabaseNames.ProtoReflect.Descriptor instead.
 func (*DatabaseNames) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{4}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *DatabaseNames) GetList() []string {
@@ -993,7 +1038,7 @@ type SealedPasswords struct {
 
 func (x *SealedPasswords) Reset() {
 	*x = SealedPasswords{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[5]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1005,7 +1050,7 @@ func (x *SealedPasswords) String() string {
 func (*SealedPasswords) ProtoMessage() {}
 
 func (x *SealedPasswords) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[5]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1018,7 +1063,7 @@ func (x *SealedPasswords) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SealedPasswords.ProtoReflect.Descriptor instead.
 func (*SealedPasswords) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{5}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *SealedPasswords) GetList() [][]byte {
@@ -1052,7 +1097,7 @@ type ExternalServer struct {
 
 func (x *ExternalServer) Reset() {
 	*x = ExternalServer{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[6]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1064,7 +1109,7 @@ func (x *ExternalServer) String() string {
 func (*ExternalServer) ProtoMessage() {}
 
 func (x *ExternalServer) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[6]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1077,7 +1122,7 @@ func (x *ExternalServer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExternalServer.ProtoReflect.Descriptor instead.
 func (*ExternalServer) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{6}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ExternalServer) GetHost() string {
@@ -1160,7 +1205,7 @@ type BackupSchedule struct {
 
 func (x *BackupSchedule) Reset() {
 	*x = BackupSchedule{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[7]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1172,7 +1217,7 @@ func (x *BackupSchedule) String() string {
 func (*BackupSchedule) ProtoMessage() {}
 
 func (x *BackupSchedule) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[7]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1185,7 +1230,7 @@ func (x *BackupSchedule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupSchedule.ProtoReflect.Descriptor instead.
 func (*BackupSchedule) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{7}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *BackupSchedule) GetWhen() string {
@@ -1250,7 +1295,7 @@ type Shard struct {
 
 func (x *Shard) Reset() {
 	*x = Shard{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[8]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1262,7 +1307,7 @@ func (x *Shard) String() string {
 func (*Shard) ProtoMessage() {}
 
 func (x *Shard) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[8]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1275,7 +1320,7 @@ func (x *Shard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shard.ProtoReflect.Descriptor instead.
 func (*Shard) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{8}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Shard) GetKeyspace() string {
@@ -1378,7 +1423,7 @@ type PromotionPosition struct {
 
 func (x *PromotionPosition) Reset() {
 	*x = PromotionPosition{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[9]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1390,7 +1435,7 @@ func (x *PromotionPosition) String() string {
 func (*PromotionPosition) ProtoMessage() {}
 
 func (x *PromotionPosition) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[9]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1403,7 +1448,7 @@ func (x *PromotionPosition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromotionPosition.ProtoReflect.Descriptor instead.
 func (*PromotionPosition) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{9}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *PromotionPosition) GetTerm() uint64 {
@@ -1431,7 +1476,7 @@ type Reads struct {
 
 func (x *Reads) Reset() {
 	*x = Reads{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[10]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1443,7 +1488,7 @@ func (x *Reads) String() string {
 func (*Reads) ProtoMessage() {}
 
 func (x *Reads) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[10]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1456,7 +1501,7 @@ func (x *Reads) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reads.ProtoReflect.Descriptor instead.
 func (*Reads) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{10}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Reads) GetReplica() bool {
@@ -1486,7 +1531,7 @@ type Switchover struct {
 
 func (x *Switchover) Reset() {
 	*x = Switchover{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[11]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1498,7 +1543,7 @@ func (x *Switchover) String() string {
 func (*Switchover) ProtoMessage() {}
 
 func (x *Switchover) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[11]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1511,7 +1556,7 @@ func (x *Switchover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Switchover.ProtoReflect.Descriptor instead.
 func (*Switchover) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{11}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Switchover) GetTerm() uint64 {
@@ -1541,7 +1586,7 @@ type IdleSessions struct {
 
 func (x *IdleSessions) Reset() {
 	*x = IdleSessions{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[12]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1553,7 +1598,7 @@ func (x *IdleSessions) String() string {
 func (*IdleSessions) ProtoMessage() {}
 
 func (x *IdleSessions) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[12]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1566,7 +1611,7 @@ func (x *IdleSessions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdleSessions.ProtoReflect.Descriptor instead.
 func (*IdleSessions) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{12}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *IdleSessions) GetIds() []uint32 {
@@ -1622,7 +1667,7 @@ type Tablet struct {
 
 func (x *Tablet) Reset() {
 	*x = Tablet{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[13]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1634,7 +1679,7 @@ func (x *Tablet) String() string {
 func (*Tablet) ProtoMessage() {}
 
 func (x *Tablet) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[13]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1647,7 +1692,7 @@ func (x *Tablet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tablet.ProtoReflect.Descriptor instead.
 func (*Tablet) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{13}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Tablet) GetAlias() string {
@@ -1809,7 +1854,7 @@ type SourceOf struct {
 
 func (x *SourceOf) Reset() {
 	*x = SourceOf{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[14]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1821,7 +1866,7 @@ func (x *SourceOf) String() string {
 func (*SourceOf) ProtoMessage() {}
 
 func (x *SourceOf) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[14]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1834,7 +1879,7 @@ func (x *SourceOf) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SourceOf.ProtoReflect.Descriptor instead.
 func (*SourceOf) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{14}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *SourceOf) GetImport() *Import {
@@ -1862,7 +1907,7 @@ type TabletLocator struct {
 
 func (x *TabletLocator) Reset() {
 	*x = TabletLocator{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[15]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1874,7 +1919,7 @@ func (x *TabletLocator) String() string {
 func (*TabletLocator) ProtoMessage() {}
 
 func (x *TabletLocator) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[15]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1887,7 +1932,7 @@ func (x *TabletLocator) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TabletLocator.ProtoReflect.Descriptor instead.
 func (*TabletLocator) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{15}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *TabletLocator) GetKeyspace() string {
@@ -1941,7 +1986,7 @@ type Database struct {
 
 func (x *Database) Reset() {
 	*x = Database{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[16]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1953,7 +1998,7 @@ func (x *Database) String() string {
 func (*Database) ProtoMessage() {}
 
 func (x *Database) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[16]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1966,7 +2011,7 @@ func (x *Database) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Database.ProtoReflect.Descriptor instead.
 func (*Database) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{16}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Database) GetName() string {
@@ -2084,7 +2129,7 @@ type DatabaseMove struct {
 
 func (x *DatabaseMove) Reset() {
 	*x = DatabaseMove{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[17]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2096,7 +2141,7 @@ func (x *DatabaseMove) String() string {
 func (*DatabaseMove) ProtoMessage() {}
 
 func (x *DatabaseMove) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[17]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2109,7 +2154,7 @@ func (x *DatabaseMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DatabaseMove.ProtoReflect.Descriptor instead.
 func (*DatabaseMove) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{17}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *DatabaseMove) GetWorkflow() string {
@@ -2131,7 +2176,7 @@ type DatabaseOption struct {
 
 func (x *DatabaseOption) Reset() {
 	*x = DatabaseOption{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[18]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2143,7 +2188,7 @@ func (x *DatabaseOption) String() string {
 func (*DatabaseOption) ProtoMessage() {}
 
 func (x *DatabaseOption) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[18]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2156,7 +2201,7 @@ func (x *DatabaseOption) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DatabaseOption.ProtoReflect.Descriptor instead.
 func (*DatabaseOption) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{18}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *DatabaseOption) GetName() string {
@@ -2194,7 +2239,7 @@ type DatabaseOperation struct {
 
 func (x *DatabaseOperation) Reset() {
 	*x = DatabaseOperation{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[19]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2206,7 +2251,7 @@ func (x *DatabaseOperation) String() string {
 func (*DatabaseOperation) ProtoMessage() {}
 
 func (x *DatabaseOperation) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[19]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2219,7 +2264,7 @@ func (x *DatabaseOperation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DatabaseOperation.ProtoReflect.Descriptor instead.
 func (*DatabaseOperation) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{19}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *DatabaseOperation) GetId() uint64 {
@@ -2297,7 +2342,7 @@ type DatabaseReport struct {
 
 func (x *DatabaseReport) Reset() {
 	*x = DatabaseReport{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[20]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2309,7 +2354,7 @@ func (x *DatabaseReport) String() string {
 func (*DatabaseReport) ProtoMessage() {}
 
 func (x *DatabaseReport) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[20]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2322,7 +2367,7 @@ func (x *DatabaseReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DatabaseReport.ProtoReflect.Descriptor instead.
 func (*DatabaseReport) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{20}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *DatabaseReport) GetDone() []string {
@@ -2377,7 +2422,7 @@ type VSchema struct {
 
 func (x *VSchema) Reset() {
 	*x = VSchema{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[21]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2389,7 +2434,7 @@ func (x *VSchema) String() string {
 func (*VSchema) ProtoMessage() {}
 
 func (x *VSchema) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[21]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2402,7 +2447,7 @@ func (x *VSchema) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VSchema.ProtoReflect.Descriptor instead.
 func (*VSchema) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{21}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *VSchema) GetJson() string {
@@ -2452,7 +2497,7 @@ type Barrier struct {
 
 func (x *Barrier) Reset() {
 	*x = Barrier{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[22]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2464,7 +2509,7 @@ func (x *Barrier) String() string {
 func (*Barrier) ProtoMessage() {}
 
 func (x *Barrier) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[22]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2477,7 +2522,7 @@ func (x *Barrier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Barrier.ProtoReflect.Descriptor instead.
 func (*Barrier) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{22}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Barrier) GetWorkflow() string {
@@ -2517,7 +2562,7 @@ type Redefinitions struct {
 
 func (x *Redefinitions) Reset() {
 	*x = Redefinitions{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[23]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2529,7 +2574,7 @@ func (x *Redefinitions) String() string {
 func (*Redefinitions) ProtoMessage() {}
 
 func (x *Redefinitions) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[23]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2542,7 +2587,7 @@ func (x *Redefinitions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Redefinitions.ProtoReflect.Descriptor instead.
 func (*Redefinitions) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{23}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Redefinitions) GetList() []*Redefinition {
@@ -2580,7 +2625,7 @@ type TableSwap struct {
 
 func (x *TableSwap) Reset() {
 	*x = TableSwap{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[24]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2592,7 +2637,7 @@ func (x *TableSwap) String() string {
 func (*TableSwap) ProtoMessage() {}
 
 func (x *TableSwap) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[24]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2605,7 +2650,7 @@ func (x *TableSwap) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TableSwap.ProtoReflect.Descriptor instead.
 func (*TableSwap) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{24}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *TableSwap) GetTable() string {
@@ -2645,7 +2690,7 @@ type Redefinition struct {
 
 func (x *Redefinition) Reset() {
 	*x = Redefinition{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[25]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2657,7 +2702,7 @@ func (x *Redefinition) String() string {
 func (*Redefinition) ProtoMessage() {}
 
 func (x *Redefinition) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[25]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2670,7 +2715,7 @@ func (x *Redefinition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Redefinition.ProtoReflect.Descriptor instead.
 func (*Redefinition) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{25}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Redefinition) GetWorkflow() string {
@@ -2732,7 +2777,7 @@ type RoutingRules struct {
 
 func (x *RoutingRules) Reset() {
 	*x = RoutingRules{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[26]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2744,7 +2789,7 @@ func (x *RoutingRules) String() string {
 func (*RoutingRules) ProtoMessage() {}
 
 func (x *RoutingRules) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[26]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2757,7 +2802,7 @@ func (x *RoutingRules) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoutingRules.ProtoReflect.Descriptor instead.
 func (*RoutingRules) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{26}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *RoutingRules) GetJson() string {
@@ -2779,7 +2824,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[27]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2791,7 +2836,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[27]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2804,7 +2849,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{27}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *User) GetName() string {
@@ -2858,7 +2903,7 @@ type Account struct {
 
 func (x *Account) Reset() {
 	*x = Account{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[28]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2870,7 +2915,7 @@ func (x *Account) String() string {
 func (*Account) ProtoMessage() {}
 
 func (x *Account) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[28]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2883,7 +2928,7 @@ func (x *Account) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Account.ProtoReflect.Descriptor instead.
 func (*Account) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{28}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Account) GetHost() string {
@@ -3010,7 +3055,7 @@ type Membership struct {
 
 func (x *Membership) Reset() {
 	*x = Membership{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[29]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3022,7 +3067,7 @@ func (x *Membership) String() string {
 func (*Membership) ProtoMessage() {}
 
 func (x *Membership) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[29]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3035,7 +3080,7 @@ func (x *Membership) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Membership.ProtoReflect.Descriptor instead.
 func (*Membership) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{29}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Membership) GetName() string {
@@ -3091,7 +3136,7 @@ type RoleSet struct {
 
 func (x *RoleSet) Reset() {
 	*x = RoleSet{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[30]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3103,7 +3148,7 @@ func (x *RoleSet) String() string {
 func (*RoleSet) ProtoMessage() {}
 
 func (x *RoleSet) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[30]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3116,7 +3161,7 @@ func (x *RoleSet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoleSet.ProtoReflect.Descriptor instead.
 func (*RoleSet) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{30}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *RoleSet) GetIds() []uint64 {
@@ -3147,7 +3192,7 @@ type Password struct {
 
 func (x *Password) Reset() {
 	*x = Password{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[31]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3159,7 +3204,7 @@ func (x *Password) String() string {
 func (*Password) ProtoMessage() {}
 
 func (x *Password) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[31]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3172,7 +3217,7 @@ func (x *Password) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Password.ProtoReflect.Descriptor instead.
 func (*Password) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{31}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Password) GetSaltedHash() []byte {
@@ -3229,7 +3274,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[32]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3241,7 +3286,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[32]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3254,7 +3299,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{32}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Grant) GetKeyspace() string {
@@ -3318,7 +3363,7 @@ type ClientConnection struct {
 
 func (x *ClientConnection) Reset() {
 	*x = ClientConnection{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[33]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3330,7 +3375,7 @@ func (x *ClientConnection) String() string {
 func (*ClientConnection) ProtoMessage() {}
 
 func (x *ClientConnection) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[33]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3343,7 +3388,7 @@ func (x *ClientConnection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClientConnection.ProtoReflect.Descriptor instead.
 func (*ClientConnection) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{33}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ClientConnection) GetId() uint32 {
@@ -3418,7 +3463,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[34]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3430,7 +3475,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[34]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3443,7 +3488,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{34}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Lease) GetAlias() string {
@@ -3489,7 +3534,7 @@ type Restore struct {
 
 func (x *Restore) Reset() {
 	*x = Restore{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[35]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3501,7 +3546,7 @@ func (x *Restore) String() string {
 func (*Restore) ProtoMessage() {}
 
 func (x *Restore) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[35]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3514,7 +3559,7 @@ func (x *Restore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Restore.ProtoReflect.Descriptor instead.
 func (*Restore) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{35}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Restore) GetPreviousType() TabletType {
@@ -3542,7 +3587,7 @@ var File_pelorus_topo_v1_topo_proto protoreflect.FileDescriptor
 
 const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\n" +
-	"\x1apelorus/topo/v1/topo.proto\x12\x0fpelorus.topo.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1cpelorus/error/v1/error.proto\"\xa2\x05\n" +
+	"\x1apelorus/topo/v1/topo.proto\x12\x0fpelorus.topo.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1cpelorus/error/v1/error.proto\"\xd8\x05\n" +
 	"\bKeyspace\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +
 	"\adb_name\x18\x02 \x01(\tR\x06dbName\x12;\n" +
@@ -3553,13 +3598,15 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"created_at\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\tcreatedAt\x12)\n" +
 	"\x10default_priority\x18\x05 \x01(\x04R\x0fdefaultPriority\x12<\n" +
 	"\ftrash_period\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\vtrashPeriod\x12Y\n" +
-	"\x1bdeleted_shards_served_until\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\x18deletedShardsServedUntil\x12#\n" +
-	"\rprimary_cells\x18\b \x03(\tR\fprimaryCells\x12)\n" +
-	"\x10vacating_tablets\x18\t \x03(\tR\x0fvacatingTablets\x12H\n" +
+	"\x1bdeleted_shards_served_until\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\x18deletedShardsServedUntil\x12>\n" +
+	"\rprimary_cells\x18\b \x01(\v2\x19.pelorus.topo.v1.NameListR\fprimaryCells\x12D\n" +
+	"\x10vacating_tablets\x18\t \x01(\v2\x19.pelorus.topo.v1.NameListR\x0fvacatingTablets\x12H\n" +
 	"\x0fbackup_schedule\x18\x14 \x01(\v2\x1f.pelorus.topo.v1.BackupScheduleR\x0ebackupSchedule\x122\n" +
 	"\aimports\x18\x15 \x01(\v2\x18.pelorus.topo.v1.ImportsR\aimports\x125\n" +
 	"\x06binlog\x18\x16 \x01(\v2\x1d.pelorus.topo.v1.MergedBinlogR\x06binlog\x12(\n" +
-	"\x10skips_disk_check\x18n \x01(\bR\x0eskipsDiskCheck\"\x8e\x02\n" +
+	"\x10skips_disk_check\x18n \x01(\bR\x0eskipsDiskCheck\" \n" +
+	"\bNameList\x12\x14\n" +
+	"\x05names\x18\x01 \x03(\tR\x05names\"\x8e\x02\n" +
 	"\fMergedBinlog\x12\x12\n" +
 	"\x04uuid\x18\x01 \x01(\tR\x04uuid\x12\x1b\n" +
 	"\tserver_id\x18\x02 \x01(\rR\bserverId\x12\x1b\n" +
@@ -3880,7 +3927,7 @@ func file_pelorus_topo_v1_topo_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_topo_v1_topo_proto_enumTypes = make([]protoimpl.EnumInfo, 9)
-var file_pelorus_topo_v1_topo_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
+var file_pelorus_topo_v1_topo_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
 var file_pelorus_topo_v1_topo_proto_goTypes = []any{
 	(TabletType)(0),               // 0: pelorus.topo.v1.TabletType
 	(Durability)(0),               // 1: pelorus.topo.v1.Durability
@@ -3892,106 +3939,109 @@ var file_pelorus_topo_v1_topo_proto_goTypes = []any{
 	(DatabasePhase)(0),            // 7: pelorus.topo.v1.DatabasePhase
 	(BarrierClass)(0),             // 8: pelorus.topo.v1.BarrierClass
 	(*Keyspace)(nil),              // 9: pelorus.topo.v1.Keyspace
-	(*MergedBinlog)(nil),          // 10: pelorus.topo.v1.MergedBinlog
-	(*Imports)(nil),               // 11: pelorus.topo.v1.Imports
-	(*Import)(nil),                // 12: pelorus.topo.v1.Import
-	(*DatabaseNames)(nil),         // 13: pelorus.topo.v1.DatabaseNames
-	(*SealedPasswords)(nil),       // 14: pelorus.topo.v1.SealedPasswords
-	(*ExternalServer)(nil),        // 15: pelorus.topo.v1.ExternalServer
-	(*BackupSchedule)(nil),        // 16: pelorus.topo.v1.BackupSchedule
-	(*Shard)(nil),                 // 17: pelorus.topo.v1.Shard
-	(*PromotionPosition)(nil),     // 18: pelorus.topo.v1.PromotionPosition
-	(*Reads)(nil),                 // 19: pelorus.topo.v1.Reads
-	(*Switchover)(nil),            // 20: pelorus.topo.v1.Switchover
-	(*IdleSessions)(nil),          // 21: pelorus.topo.v1.IdleSessions
-	(*Tablet)(nil),                // 22: pelorus.topo.v1.Tablet
-	(*SourceOf)(nil),              // 23: pelorus.topo.v1.SourceOf
-	(*TabletLocator)(nil),         // 24: pelorus.topo.v1.TabletLocator
-	(*Database)(nil),              // 25: pelorus.topo.v1.Database
-	(*DatabaseMove)(nil),          // 26: pelorus.topo.v1.DatabaseMove
-	(*DatabaseOption)(nil),        // 27: pelorus.topo.v1.DatabaseOption
-	(*DatabaseOperation)(nil),     // 28: pelorus.topo.v1.DatabaseOperation
-	(*DatabaseReport)(nil),        // 29: pelorus.topo.v1.DatabaseReport
-	(*VSchema)(nil),               // 30: pelorus.topo.v1.VSchema
-	(*Barrier)(nil),               // 31: pelorus.topo.v1.Barrier
-	(*Redefinitions)(nil),         // 32: pelorus.topo.v1.Redefinitions
-	(*TableSwap)(nil),             // 33: pelorus.topo.v1.TableSwap
-	(*Redefinition)(nil),          // 34: pelorus.topo.v1.Redefinition
-	(*RoutingRules)(nil),          // 35: pelorus.topo.v1.RoutingRules
-	(*User)(nil),                  // 36: pelorus.topo.v1.User
-	(*Account)(nil),               // 37: pelorus.topo.v1.Account
-	(*Membership)(nil),            // 38: pelorus.topo.v1.Membership
-	(*RoleSet)(nil),               // 39: pelorus.topo.v1.RoleSet
-	(*Password)(nil),              // 40: pelorus.topo.v1.Password
-	(*Grant)(nil),                 // 41: pelorus.topo.v1.Grant
-	(*ClientConnection)(nil),      // 42: pelorus.topo.v1.ClientConnection
-	(*Lease)(nil),                 // 43: pelorus.topo.v1.Lease
-	(*Restore)(nil),               // 44: pelorus.topo.v1.Restore
-	(*timestamppb.Timestamp)(nil), // 45: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 46: google.protobuf.Duration
-	(*errorv1.Error)(nil),         // 47: pelorus.error.v1.Error
+	(*NameList)(nil),              // 10: pelorus.topo.v1.NameList
+	(*MergedBinlog)(nil),          // 11: pelorus.topo.v1.MergedBinlog
+	(*Imports)(nil),               // 12: pelorus.topo.v1.Imports
+	(*Import)(nil),                // 13: pelorus.topo.v1.Import
+	(*DatabaseNames)(nil),         // 14: pelorus.topo.v1.DatabaseNames
+	(*SealedPasswords)(nil),       // 15: pelorus.topo.v1.SealedPasswords
+	(*ExternalServer)(nil),        // 16: pelorus.topo.v1.ExternalServer
+	(*BackupSchedule)(nil),        // 17: pelorus.topo.v1.BackupSchedule
+	(*Shard)(nil),                 // 18: pelorus.topo.v1.Shard
+	(*PromotionPosition)(nil),     // 19: pelorus.topo.v1.PromotionPosition
+	(*Reads)(nil),                 // 20: pelorus.topo.v1.Reads
+	(*Switchover)(nil),            // 21: pelorus.topo.v1.Switchover
+	(*IdleSessions)(nil),          // 22: pelorus.topo.v1.IdleSessions
+	(*Tablet)(nil),                // 23: pelorus.topo.v1.Tablet
+	(*SourceOf)(nil),              // 24: pelorus.topo.v1.SourceOf
+	(*TabletLocator)(nil),         // 25: pelorus.topo.v1.TabletLocator
+	(*Database)(nil),              // 26: pelorus.topo.v1.Database
+	(*DatabaseMove)(nil),          // 27: pelorus.topo.v1.DatabaseMove
+	(*DatabaseOption)(nil),        // 28: pelorus.topo.v1.DatabaseOption
+	(*DatabaseOperation)(nil),     // 29: pelorus.topo.v1.DatabaseOperation
+	(*DatabaseReport)(nil),        // 30: pelorus.topo.v1.DatabaseReport
+	(*VSchema)(nil),               // 31: pelorus.topo.v1.VSchema
+	(*Barrier)(nil),               // 32: pelorus.topo.v1.Barrier
+	(*Redefinitions)(nil),         // 33: pelorus.topo.v1.Redefinitions
+	(*TableSwap)(nil),             // 34: pelorus.topo.v1.TableSwap
+	(*Redefinition)(nil),          // 35: pelorus.topo.v1.Redefinition
+	(*RoutingRules)(nil),          // 36: pelorus.topo.v1.RoutingRules
+	(*User)(nil),                  // 37: pelorus.topo.v1.User
+	(*Account)(nil),               // 38: pelorus.topo.v1.Account
+	(*Membership)(nil),            // 39: pelorus.topo.v1.Membership
+	(*RoleSet)(nil),               // 40: pelorus.topo.v1.RoleSet
+	(*Password)(nil),              // 41: pelorus.topo.v1.Password
+	(*Grant)(nil),                 // 42: pelorus.topo.v1.Grant
+	(*ClientConnection)(nil),      // 43: pelorus.topo.v1.ClientConnection
+	(*Lease)(nil),                 // 44: pelorus.topo.v1.Lease
+	(*Restore)(nil),               // 45: pelorus.topo.v1.Restore
+	(*timestamppb.Timestamp)(nil), // 46: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 47: google.protobuf.Duration
+	(*errorv1.Error)(nil),         // 48: pelorus.error.v1.Error
 }
 var file_pelorus_topo_v1_topo_proto_depIdxs = []int32{
 	1,  // 0: pelorus.topo.v1.Keyspace.durability:type_name -> pelorus.topo.v1.Durability
-	45, // 1: pelorus.topo.v1.Keyspace.created_at:type_name -> google.protobuf.Timestamp
-	46, // 2: pelorus.topo.v1.Keyspace.trash_period:type_name -> google.protobuf.Duration
-	45, // 3: pelorus.topo.v1.Keyspace.deleted_shards_served_until:type_name -> google.protobuf.Timestamp
-	16, // 4: pelorus.topo.v1.Keyspace.backup_schedule:type_name -> pelorus.topo.v1.BackupSchedule
-	11, // 5: pelorus.topo.v1.Keyspace.imports:type_name -> pelorus.topo.v1.Imports
-	10, // 6: pelorus.topo.v1.Keyspace.binlog:type_name -> pelorus.topo.v1.MergedBinlog
-	46, // 7: pelorus.topo.v1.MergedBinlog.retention:type_name -> google.protobuf.Duration
-	45, // 8: pelorus.topo.v1.MergedBinlog.enabled_at:type_name -> google.protobuf.Timestamp
-	12, // 9: pelorus.topo.v1.Imports.list:type_name -> pelorus.topo.v1.Import
-	15, // 10: pelorus.topo.v1.Import.source:type_name -> pelorus.topo.v1.ExternalServer
-	13, // 11: pelorus.topo.v1.Import.databases:type_name -> pelorus.topo.v1.DatabaseNames
-	14, // 12: pelorus.topo.v1.ExternalServer.sealed_passwords:type_name -> pelorus.topo.v1.SealedPasswords
-	3,  // 13: pelorus.topo.v1.ExternalServer.tls:type_name -> pelorus.topo.v1.ExternalTls
-	46, // 14: pelorus.topo.v1.BackupSchedule.keep_for:type_name -> google.protobuf.Duration
-	45, // 15: pelorus.topo.v1.Shard.primary_since:type_name -> google.protobuf.Timestamp
-	45, // 16: pelorus.topo.v1.Shard.created_at:type_name -> google.protobuf.Timestamp
-	20, // 17: pelorus.topo.v1.Shard.switchover:type_name -> pelorus.topo.v1.Switchover
-	19, // 18: pelorus.topo.v1.Shard.reads:type_name -> pelorus.topo.v1.Reads
-	18, // 19: pelorus.topo.v1.Shard.promotion_position:type_name -> pelorus.topo.v1.PromotionPosition
-	45, // 20: pelorus.topo.v1.Shard.served_until:type_name -> google.protobuf.Timestamp
-	21, // 21: pelorus.topo.v1.Switchover.idle:type_name -> pelorus.topo.v1.IdleSessions
-	0,  // 22: pelorus.topo.v1.Tablet.type:type_name -> pelorus.topo.v1.TabletType
-	45, // 23: pelorus.topo.v1.Tablet.registered_at:type_name -> google.protobuf.Timestamp
-	2,  // 24: pelorus.topo.v1.Tablet.promotion:type_name -> pelorus.topo.v1.Promotion
-	44, // 25: pelorus.topo.v1.Tablet.restore:type_name -> pelorus.topo.v1.Restore
-	23, // 26: pelorus.topo.v1.Tablet.source_of:type_name -> pelorus.topo.v1.SourceOf
-	12, // 27: pelorus.topo.v1.SourceOf.import:type_name -> pelorus.topo.v1.Import
-	5,  // 28: pelorus.topo.v1.Database.sharding:type_name -> pelorus.topo.v1.Sharding
-	4,  // 29: pelorus.topo.v1.Database.state:type_name -> pelorus.topo.v1.DatabaseState
-	45, // 30: pelorus.topo.v1.Database.created_at:type_name -> google.protobuf.Timestamp
-	45, // 31: pelorus.topo.v1.Database.moved_at:type_name -> google.protobuf.Timestamp
-	28, // 32: pelorus.topo.v1.Database.operation:type_name -> pelorus.topo.v1.DatabaseOperation
-	26, // 33: pelorus.topo.v1.Database.move:type_name -> pelorus.topo.v1.DatabaseMove
-	6,  // 34: pelorus.topo.v1.DatabaseOperation.action:type_name -> pelorus.topo.v1.DatabaseAction
-	7,  // 35: pelorus.topo.v1.DatabaseOperation.phase:type_name -> pelorus.topo.v1.DatabasePhase
-	27, // 36: pelorus.topo.v1.DatabaseOperation.options:type_name -> pelorus.topo.v1.DatabaseOption
-	29, // 37: pelorus.topo.v1.DatabaseOperation.report:type_name -> pelorus.topo.v1.DatabaseReport
-	47, // 38: pelorus.topo.v1.DatabaseReport.error:type_name -> pelorus.error.v1.Error
-	47, // 39: pelorus.topo.v1.DatabaseReport.warnings:type_name -> pelorus.error.v1.Error
-	45, // 40: pelorus.topo.v1.VSchema.updated_at:type_name -> google.protobuf.Timestamp
-	32, // 41: pelorus.topo.v1.VSchema.redefinitions:type_name -> pelorus.topo.v1.Redefinitions
-	31, // 42: pelorus.topo.v1.VSchema.barriers:type_name -> pelorus.topo.v1.Barrier
-	8,  // 43: pelorus.topo.v1.Barrier.class:type_name -> pelorus.topo.v1.BarrierClass
-	34, // 44: pelorus.topo.v1.Redefinitions.list:type_name -> pelorus.topo.v1.Redefinition
-	33, // 45: pelorus.topo.v1.Redefinitions.swaps:type_name -> pelorus.topo.v1.TableSwap
-	37, // 46: pelorus.topo.v1.User.accounts:type_name -> pelorus.topo.v1.Account
-	40, // 47: pelorus.topo.v1.Account.password:type_name -> pelorus.topo.v1.Password
-	41, // 48: pelorus.topo.v1.Account.grants:type_name -> pelorus.topo.v1.Grant
-	38, // 49: pelorus.topo.v1.Account.roles:type_name -> pelorus.topo.v1.Membership
-	39, // 50: pelorus.topo.v1.Account.role_sets:type_name -> pelorus.topo.v1.RoleSet
-	41, // 51: pelorus.topo.v1.Membership.grants:type_name -> pelorus.topo.v1.Grant
-	40, // 52: pelorus.topo.v1.Password.old:type_name -> pelorus.topo.v1.Password
-	45, // 53: pelorus.topo.v1.Lease.acquired_at:type_name -> google.protobuf.Timestamp
-	0,  // 54: pelorus.topo.v1.Restore.previous_type:type_name -> pelorus.topo.v1.TabletType
-	55, // [55:55] is the sub-list for method output_type
-	55, // [55:55] is the sub-list for method input_type
-	55, // [55:55] is the sub-list for extension type_name
-	55, // [55:55] is the sub-list for extension extendee
-	0,  // [0:55] is the sub-list for field type_name
+	46, // 1: pelorus.topo.v1.Keyspace.created_at:type_name -> google.protobuf.Timestamp
+	47, // 2: pelorus.topo.v1.Keyspace.trash_period:type_name -> google.protobuf.Duration
+	46, // 3: pelorus.topo.v1.Keyspace.deleted_shards_served_until:type_name -> google.protobuf.Timestamp
+	10, // 4: pelorus.topo.v1.Keyspace.primary_cells:type_name -> pelorus.topo.v1.NameList
+	10, // 5: pelorus.topo.v1.Keyspace.vacating_tablets:type_name -> pelorus.topo.v1.NameList
+	17, // 6: pelorus.topo.v1.Keyspace.backup_schedule:type_name -> pelorus.topo.v1.BackupSchedule
+	12, // 7: pelorus.topo.v1.Keyspace.imports:type_name -> pelorus.topo.v1.Imports
+	11, // 8: pelorus.topo.v1.Keyspace.binlog:type_name -> pelorus.topo.v1.MergedBinlog
+	47, // 9: pelorus.topo.v1.MergedBinlog.retention:type_name -> google.protobuf.Duration
+	46, // 10: pelorus.topo.v1.MergedBinlog.enabled_at:type_name -> google.protobuf.Timestamp
+	13, // 11: pelorus.topo.v1.Imports.list:type_name -> pelorus.topo.v1.Import
+	16, // 12: pelorus.topo.v1.Import.source:type_name -> pelorus.topo.v1.ExternalServer
+	14, // 13: pelorus.topo.v1.Import.databases:type_name -> pelorus.topo.v1.DatabaseNames
+	15, // 14: pelorus.topo.v1.ExternalServer.sealed_passwords:type_name -> pelorus.topo.v1.SealedPasswords
+	3,  // 15: pelorus.topo.v1.ExternalServer.tls:type_name -> pelorus.topo.v1.ExternalTls
+	47, // 16: pelorus.topo.v1.BackupSchedule.keep_for:type_name -> google.protobuf.Duration
+	46, // 17: pelorus.topo.v1.Shard.primary_since:type_name -> google.protobuf.Timestamp
+	46, // 18: pelorus.topo.v1.Shard.created_at:type_name -> google.protobuf.Timestamp
+	21, // 19: pelorus.topo.v1.Shard.switchover:type_name -> pelorus.topo.v1.Switchover
+	20, // 20: pelorus.topo.v1.Shard.reads:type_name -> pelorus.topo.v1.Reads
+	19, // 21: pelorus.topo.v1.Shard.promotion_position:type_name -> pelorus.topo.v1.PromotionPosition
+	46, // 22: pelorus.topo.v1.Shard.served_until:type_name -> google.protobuf.Timestamp
+	22, // 23: pelorus.topo.v1.Switchover.idle:type_name -> pelorus.topo.v1.IdleSessions
+	0,  // 24: pelorus.topo.v1.Tablet.type:type_name -> pelorus.topo.v1.TabletType
+	46, // 25: pelorus.topo.v1.Tablet.registered_at:type_name -> google.protobuf.Timestamp
+	2,  // 26: pelorus.topo.v1.Tablet.promotion:type_name -> pelorus.topo.v1.Promotion
+	45, // 27: pelorus.topo.v1.Tablet.restore:type_name -> pelorus.topo.v1.Restore
+	24, // 28: pelorus.topo.v1.Tablet.source_of:type_name -> pelorus.topo.v1.SourceOf
+	13, // 29: pelorus.topo.v1.SourceOf.import:type_name -> pelorus.topo.v1.Import
+	5,  // 30: pelorus.topo.v1.Database.sharding:type_name -> pelorus.topo.v1.Sharding
+	4,  // 31: pelorus.topo.v1.Database.state:type_name -> pelorus.topo.v1.DatabaseState
+	46, // 32: pelorus.topo.v1.Database.created_at:type_name -> google.protobuf.Timestamp
+	46, // 33: pelorus.topo.v1.Database.moved_at:type_name -> google.protobuf.Timestamp
+	29, // 34: pelorus.topo.v1.Database.operation:type_name -> pelorus.topo.v1.DatabaseOperation
+	27, // 35: pelorus.topo.v1.Database.move:type_name -> pelorus.topo.v1.DatabaseMove
+	6,  // 36: pelorus.topo.v1.DatabaseOperation.action:type_name -> pelorus.topo.v1.DatabaseAction
+	7,  // 37: pelorus.topo.v1.DatabaseOperation.phase:type_name -> pelorus.topo.v1.DatabasePhase
+	28, // 38: pelorus.topo.v1.DatabaseOperation.options:type_name -> pelorus.topo.v1.DatabaseOption
+	30, // 39: pelorus.topo.v1.DatabaseOperation.report:type_name -> pelorus.topo.v1.DatabaseReport
+	48, // 40: pelorus.topo.v1.DatabaseReport.error:type_name -> pelorus.error.v1.Error
+	48, // 41: pelorus.topo.v1.DatabaseReport.warnings:type_name -> pelorus.error.v1.Error
+	46, // 42: pelorus.topo.v1.VSchema.updated_at:type_name -> google.protobuf.Timestamp
+	33, // 43: pelorus.topo.v1.VSchema.redefinitions:type_name -> pelorus.topo.v1.Redefinitions
+	32, // 44: pelorus.topo.v1.VSchema.barriers:type_name -> pelorus.topo.v1.Barrier
+	8,  // 45: pelorus.topo.v1.Barrier.class:type_name -> pelorus.topo.v1.BarrierClass
+	35, // 46: pelorus.topo.v1.Redefinitions.list:type_name -> pelorus.topo.v1.Redefinition
+	34, // 47: pelorus.topo.v1.Redefinitions.swaps:type_name -> pelorus.topo.v1.TableSwap
+	38, // 48: pelorus.topo.v1.User.accounts:type_name -> pelorus.topo.v1.Account
+	41, // 49: pelorus.topo.v1.Account.password:type_name -> pelorus.topo.v1.Password
+	42, // 50: pelorus.topo.v1.Account.grants:type_name -> pelorus.topo.v1.Grant
+	39, // 51: pelorus.topo.v1.Account.roles:type_name -> pelorus.topo.v1.Membership
+	40, // 52: pelorus.topo.v1.Account.role_sets:type_name -> pelorus.topo.v1.RoleSet
+	42, // 53: pelorus.topo.v1.Membership.grants:type_name -> pelorus.topo.v1.Grant
+	41, // 54: pelorus.topo.v1.Password.old:type_name -> pelorus.topo.v1.Password
+	46, // 55: pelorus.topo.v1.Lease.acquired_at:type_name -> google.protobuf.Timestamp
+	0,  // 56: pelorus.topo.v1.Restore.previous_type:type_name -> pelorus.topo.v1.TabletType
+	57, // [57:57] is the sub-list for method output_type
+	57, // [57:57] is the sub-list for method input_type
+	57, // [57:57] is the sub-list for extension type_name
+	57, // [57:57] is the sub-list for extension extendee
+	0,  // [0:57] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_topo_v1_topo_proto_init() }
@@ -4005,7 +4055,7 @@ func file_pelorus_topo_v1_topo_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_topo_v1_topo_proto_rawDesc), len(file_pelorus_topo_v1_topo_proto_rawDesc)),
 			NumEnums:      9,
-			NumMessages:   36,
+			NumMessages:   37,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

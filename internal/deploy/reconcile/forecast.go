@@ -216,7 +216,7 @@ func (c *Cluster) AssumeCalled(request proto.Message, now time.Time) {
 	case *controlv1.CreateKeyspaceRequest:
 		k := c.Keyspace(r.GetName())
 		k.Record = cmp.Or(k.Record, &topov1.Keyspace{
-			Name: r.Name, Durability: r.Durability, PrimaryCells: r.PrimaryCells,
+			Name: r.Name, Durability: r.Durability, PrimaryCells: &topov1.NameList{Names: r.PrimaryCells},
 		})
 		for _, name := range r.GetShards() {
 			addShard(r.GetName(), name, true)
@@ -229,10 +229,10 @@ func (c *Cluster) AssumeCalled(request proto.Message, now time.Time) {
 		record.Durability = cmp.Or(r.Durability, record.Durability)
 		record.TrashPeriod = cmp.Or(r.TrashPeriod, record.TrashPeriod)
 		if r.PrimaryCells != nil {
-			record.PrimaryCells = r.PrimaryCells.GetNames()
+			record.PrimaryCells = r.PrimaryCells
 		}
 		if r.VacatingTablets != nil {
-			record.VacatingTablets = r.VacatingTablets.GetNames()
+			record.VacatingTablets = r.VacatingTablets
 		}
 	case *controlv1.SetBackupScheduleRequest:
 		c.Keyspace(r.GetKeyspace()).Record.BackupSchedule = r.GetSchedule()

@@ -52,7 +52,7 @@ func (s *shard) moveToPrimaryCell(c census) (isPlaced bool) {
 func (k *keyspace) reconcilePrimaryCells() {
 	want := k.spec.PrimaryCells
 	switch {
-	case slices.Equal(k.seen.Record.GetPrimaryCells(), want):
+	case slices.Equal(k.seen.Record.GetPrimaryCells().GetNames(), want):
 		k.finish(taskPrimaryCells)
 		return
 	case !k.has(taskPrimaryCells):
@@ -69,7 +69,7 @@ func (k *keyspace) reconcilePrimaryCells() {
 			return
 		}
 	}
-	req := &controlv1.UpdateKeyspaceRequest{Name: &k.name, PrimaryCells: &controlv1.NameList{Names: want}}
+	req := &controlv1.UpdateKeyspaceRequest{Name: &k.name, PrimaryCells: &topov1.NameList{Names: want}}
 	k.call(k.name, req, "set the primary cells to [%s]", strings.Join(want, ", "))
 }
 
@@ -79,15 +79,15 @@ func (k *keyspace) publishVacating(shards []*shard) {
 	var want []string
 	for _, s := range shards {
 		for _, m := range s.members {
-			isInside := slices.Contains(k.seen.Record.GetPrimaryCells(), m.cell())
+			isInside := slices.Contains(k.seen.Record.GetPrimaryCells().GetNames(), m.cell())
 			if isInside && (m.isDrained() || s.whyReplace(m) != "") {
 				want = append(want, m.name())
 			}
 		}
 	}
 	slices.Sort(want)
-	if !slices.Equal(k.seen.Record.GetVacatingTablets(), want) {
-		req := &controlv1.UpdateKeyspaceRequest{Name: &k.name, VacatingTablets: &controlv1.NameList{Names: want}}
+	if !slices.Equal(k.seen.Record.GetVacatingTablets().GetNames(), want) {
+		req := &controlv1.UpdateKeyspaceRequest{Name: &k.name, VacatingTablets: &topov1.NameList{Names: want}}
 		k.call(k.name+"/vacating", req, "set the tablets that must not get a primary back to [%s]",
 			strings.Join(want, ", "))
 	}

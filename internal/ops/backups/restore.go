@@ -412,8 +412,8 @@ func (r *restore) createRecords(ctx context.Context) error {
 		notes := []string(nil)
 		rec.VacatingTablets = nil
 		// A restore often goes to other cells, for example after the loss of the primary cells.
-		if len(rec.GetPrimaryCells()) > 0 {
-			notes = append(notes, "its primary cells ("+strings.Join(rec.GetPrimaryCells(), ", ")+") are not restored")
+		if cells := rec.GetPrimaryCells().GetNames(); len(cells) > 0 {
+			notes = append(notes, "its primary cells ("+strings.Join(cells, ", ")+") are not restored")
 			rec.PrimaryCells = nil
 		}
 		if name != original {

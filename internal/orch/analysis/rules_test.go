@@ -553,7 +553,7 @@ func replicaExamples() []example {
 }
 
 func cellExamples() []example {
-	misplaced := func(s testShard) { s.Keyspace.PrimaryCells = []string{"b"} }
+	misplaced := func(s testShard) { s.Keyspace.PrimaryCells = &topov1.NameList{Names: []string{"b"}} }
 	var out []example
 	// Each of these keeps the only replica in the primary cell from taking over.
 	for _, obstacle := range []func(testShard){
@@ -564,11 +564,11 @@ func cellExamples() []example {
 		func(s testShard) { s.Status(et.Far).Server.DiskFreeBytes = new(uint64(1 << 20)) },
 		func(s testShard) { s.Status(et.Far).Server.Executed = new(s.GTIDs(100, 3, 3)) },
 		func(s testShard) { s.Record(et.Far).Promotion = topov1.Promotion_PROMOTION_MUST_NOT.Enum() },
-		func(s testShard) { s.Keyspace.VacatingTablets = []string{et.Far} },
+		func(s testShard) { s.Keyspace.VacatingTablets = &topov1.NameList{Names: []string{et.Far}} },
 	} {
 		out = append(out, example{
 			code: analysis.PrimaryMisplaced, tablet: et.Primary, yes: misplaced,
-			no:          func(s testShard) { s.Keyspace.PrimaryCells = []string{"b", "a"} },
+			no:          func(s testShard) { s.Keyspace.PrimaryCells = &topov1.NameList{Names: []string{"b", "a"}} },
 			unknown:     func(s testShard) { misplaced(s); s.Record(et.Primary).Cell = nil },
 			unconfirmed: all(misplaced, obstacle),
 		})

@@ -187,8 +187,10 @@ func Build(in Input, now time.Time) *Snapshot {
 		w.PrimaryCells = fact.Missing[[]string](fact.NeverReported, "the keyspace has no record")
 		w.VacatingTablets = w.PrimaryCells
 	} else {
-		w.PrimaryCells = fact.Map(rec.always(true), func(bool) []string { return in.Keyspace.GetPrimaryCells() })
-		w.VacatingTablets = fact.Map(rec.always(true), func(bool) []string { return in.Keyspace.GetVacatingTablets() })
+		// An absent list counts as empty. Without primary cells, no primary is moved for its cell.
+		cells, vacating := in.Keyspace.GetPrimaryCells(), in.Keyspace.GetVacatingTablets()
+		w.PrimaryCells = fact.Map(rec.always(true), func(bool) []string { return cells.GetNames() })
+		w.VacatingTablets = fact.Map(rec.always(true), func(bool) []string { return vacating.GetNames() })
 		w.Policy = fact.Map(rec.always(in.Keyspace.Durability != nil), func(set bool) topov1.Durability {
 			return in.Keyspace.GetDurability()
 		})

@@ -13,7 +13,8 @@ import (
 // InPrimaryCells reports whether a keyspace's primaries belong in a cell. Without primary cells,
 // they belong in any.
 func InPrimaryCells(keyspace *topov1.Keyspace, cell string) bool {
-	return len(keyspace.GetPrimaryCells()) == 0 || slices.Contains(keyspace.GetPrimaryCells(), cell)
+	cells := keyspace.GetPrimaryCells().GetNames()
+	return len(cells) == 0 || slices.Contains(cells, cell)
 }
 
 // CanHavePrimaryIn reports whether the records of a shard's tablets allow a primary in one of the
@@ -33,7 +34,7 @@ func (s Shard) outsideNotes(next string) []string {
 		return nil
 	}
 	return []string{fmt.Sprintf("%s is outside the primary cells (%s); the orchestrator moves the primary back "+
-		"when a replica there is healthy", next, strings.Join(s.Keyspace.GetPrimaryCells(), ", "))}
+		"when a replica there is healthy", next, strings.Join(s.Keyspace.GetPrimaryCells().GetNames(), ", "))}
 }
 
 // PlanReturn plans the planned reparent that moves a primary back to the primary cells. Unlike
@@ -44,7 +45,7 @@ func PlanReturn(s Shard) (Plan, error) {
 		return Plan{}, errcode.Refused("the primary of shard %s is not outside the primary cells", s.Path())
 	}
 	next, err := bestSuccessor(s, false, func(t Tablet) bool {
-		return !s.isOutside(t) && !slices.Contains(s.Keyspace.GetVacatingTablets(), t.Record.GetAlias())
+		return !s.isOutside(t) && !slices.Contains(s.Keyspace.GetVacatingTablets().GetNames(), t.Record.GetAlias())
 	})
 	if err != nil {
 		return Plan{}, err

@@ -20,7 +20,7 @@ import (
 // other criterion prefers the replica one.
 func misplacedShard(flavor, position string) recovery.Shard {
 	s := testShard(flavor, map[string]string{old: position, one: position, two: position})
-	s.Keyspace.PrimaryCells = []string{"zone2"}
+	s.Keyspace.PrimaryCells = &topov1.NameList{Names: []string{"zone2"}}
 	s.Tablets[one].Record.Promotion = topov1.Promotion_PROMOTION_PREFER.Enum()
 	return s
 }
@@ -91,7 +91,7 @@ func TestPlansPreferPrimaryCells(t *testing.T) {
 	if plan, err := recovery.PlanReturn(s); err != nil || plan.New != two {
 		t.Errorf("return: %+v, %v", plan, err)
 	}
-	s.Keyspace.VacatingTablets = []string{two}
+	s.Keyspace.VacatingTablets = &topov1.NameList{Names: []string{two}}
 	if plan, err := recovery.PlanReturn(s); !errcode.Has(err, errcode.NoCandidate) {
 		t.Errorf("return to a vacating tablet: %+v, %v", plan, err)
 	}

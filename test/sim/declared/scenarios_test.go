@@ -421,18 +421,19 @@ func TestNewPrimaryCellGetsAReplica(t *testing.T) {
 		w.apply(file(keyspace, "cells: [a, b, c]", "primary_cells: [c]"))
 		w.settle()
 		record, tablets := w.truth.Keyspace("shop").Record, sorted(w.shard("-").Tablets)
-		w.require(slices.Equal(record.GetPrimaryCells(), []string{"c"}), "the record is %v", record)
+		w.require(slices.Equal(record.GetPrimaryCells().GetNames(), []string{"c"}), "the record is %v", record)
 		w.require(strings.HasPrefix(tablets[len(tablets)-1], "c-"), "the tablets are %v", tablets)
 		w.apply(file(keyspace, "cells: [a, b, c]"))
 		w.settle()
-		w.require(len(w.truth.Keyspace("shop").Record.GetPrimaryCells()) == 0, "the primary cells have stayed")
+		remaining := w.truth.Keyspace("shop").Record.GetPrimaryCells().GetNames()
+		w.require(len(remaining) == 0, "the primary cells have stayed")
 	}
 }
 
 func TestDrainedHostGetsNoPrimaryBack(t *testing.T) {
 	w := start(t, 3, file("shards: 1", "cells: [zone1, zone2, zone3]", "primary_cells: [zone2]"))
 	first := w.shard("-").Record.GetPrimary()
-	vacating := func() []string { return w.truth.Keyspace("shop").Record.GetVacatingTablets() }
+	vacating := func() []string { return w.truth.Keyspace("shop").Record.GetVacatingTablets().GetNames() }
 	w.setMode("db2", specv1.ProviderMode_PROVIDER_MODE_DRAINED)
 	w.settle()
 	w.require(w.primariesByCell()["zone2"] == 0 && slices.Equal(vacating(), []string{first}), "vacating %v", vacating())
