@@ -304,13 +304,11 @@ func openStores(cfg Config, node *transport.Node, log *slog.Logger, deps Deps) (
 }
 
 func newAgent(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) (*Agent, error) {
-	creds, err := credentials.Watch(ctx, cfg.Credentials, log)
-	if err == nil && creds.GatewayOnly() {
-		err = fmt.Errorf("credentials %s: %w", cfg.Credentials, credentials.ErrGatewayOnly)
-	}
+	creds, err := credentials.WatchShard(ctx, cfg.Credentials, cfg.Keyspace, cfg.Shard, log)
 	if err != nil {
 		return nil, err
 	}
+	cfg.Backup.Shard = creds.Shard
 	hidden, err := presence.ParsePaths(&tabletv1.FullStatus{}, cfg.HideStatusFields)
 	if err != nil {
 		return nil, err

@@ -67,12 +67,9 @@ func (a *Agent) setUpBackups() (err error) {
 		Shard: shard, Server: a.srv, Clones: clones, Donor: donor, DB: a.db, Reconcile: a.triggerReconcile, Log: a.log,
 		Dial:           dial,
 		CommitRestored: func(ctx context.Context) (int, error) { return a.redo.CommitRestored(ctx, a.db) },
-		Primary: func(ctx context.Context, keyspace, shard string) (client.Config, error) {
-			addr, err := txresolver.Primaries{Topo: a.topo}.Primary(ctx, keyspace+"/"+shard)
-			login := a.creds.Stream
-			return client.Config{
-				Addr: addr, User: login.User, Password: login.Secret(), TLSPolicy: a.node.ServerPolicy,
-			}, err
+		Primary: func(ctx context.Context, shard string) (client.Config, error) {
+			addr, err := txresolver.Primaries{Topo: a.topo}.Primary(ctx, shard)
+			return client.Config{Addr: addr, User: a.creds.Stream.User, TLSPolicy: a.node.ServerPolicy}, err
 		},
 		PollIdle: func(ctx context.Context, mayIdle bool) *backupv1.Idle {
 			if a.archiver == nil {

@@ -50,7 +50,11 @@ type member struct {
 
 func startShard(t *testing.T, flavor string, n int) *shard {
 	t.Helper()
-	s := &shard{t: t, store: mem.New(), creds: credentials.Generate()}
+	creds, err := credentials.Generate().ForShard("shop", "-80")
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := &shard{t: t, store: mem.New(), creds: creds}
 	s.topo = topo.New(s.store)
 	dir := servers.TempDir(t)
 	file := filepath.Join(dir, "credentials.yaml")

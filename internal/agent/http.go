@@ -48,7 +48,8 @@ func (a *Agent) serve(ctx context.Context, l net.Listener) error {
 	mux.Handle("GET /security", a.node.ReportHandler(a.reportServerTLS))
 	mux.Handle("GET /diagnostics", support.Reporter{Log: a.log, Metrics: a.registry, Extra: a.serverDiagnostics})
 	a.log.Info("agent_listening", "addr", l.Addr().String())
-	return a.node.Serve(ctx, l, access.NewGuard(a.node, access.AgentRules(), nil, a.audit).Wrap(mux), 0)
+	guard := access.NewGuard(a.node, access.AgentRules(), nil, a.audit)
+	return a.node.Serve(ctx, l, guard.Wrap(a.confineAgents(mux)), 0)
 }
 
 func (a *Agent) registerServerMetrics() {

@@ -86,12 +86,12 @@ func (a *Agent) newSourceStreamer(rec *topov1.Import) *sourceStreamer {
 	s := new(sourceStreamer)
 	s.record.Store(rec)
 	dial := func(ctx context.Context, initial []string) (*client.Conn, error) {
-		return external.Dial(ctx, s.record.Load().GetSource(), a.creds.Stream, client.Config{InitSQL: initial})
+		return external.Dial(ctx, s.record.Load().GetSource(), a.creds.KeyspacePeer, client.Config{InitSQL: initial})
 	}
 	s.Streamer = streamer.New(streamer.Config{
 		Keyspace: topo.SourceKeyspace(rec.GetWorkflow()), Shard: topo.SourceShard,
 		Alias: external.Addr(rec.GetSource()), Imported: rec.GetDatabases().GetList(),
-		Topo: a.topo, Login: a.creds.Stream,
+		Topo: a.topo, Login: a.creds.Stream, SourceHolder: a.creds.KeyspacePeer,
 		// The next primary's agent continues from the positions on the targets, so a demoted one
 		// has nothing to finish.
 		IsPrimary: a.isWritablePrimary, InPlannedReparent: func() bool { return false },
@@ -114,7 +114,7 @@ func (s sourceService) onSource(h http.Header, f func(*dba.DB) error) error {
 		return err
 	}
 	db := dba.Open(dba.Config{Dial: func(ctx context.Context) (*client.Conn, error) {
-		return external.Dial(ctx, rec.GetSource(), s.agent.creds.Stream, client.Config{})
+		return external.Dial(ctx, rec.GetSource(), s.agent.creds.KeyspacePeer, client.Config{})
 	}})
 	defer db.Close()
 	return f(db)
@@ -199,7 +199,7 @@ func (s sourceService) ApplyObjects(
 		if err != nil {
 			return err
 		}
-		source := &objects.Source{Import: rec, Topo: s.agent.topo, Holder: s.agent.creds.Stream}
+		source := &objects.Source{Import: rec, Topo: s.agent.topo, Holder: s.agent.creds.KeyspacePeer}
 		out, err = s.agent.applyObjects(ctx, objects.Database{DB: db, Source: source}, req)
 		return err
 	})

@@ -46,7 +46,8 @@ func (a *Agent) dialUnsigned(as credentials.Login) func(context.Context, []strin
 func (a *Agent) newStreamer() *streamer.Streamer {
 	return streamer.New(streamer.Config{
 		Keyspace: a.cfg.Keyspace, Shard: a.cfg.Shard, Alias: a.cfg.Alias, Topo: a.topo, Login: a.creds.Stream,
-		IsPrimary: a.isWritablePrimary, InPlannedReparent: a.isDemotedPrimary, Agent: a.peers.Client, Log: a.log,
+		SourceHolder: a.creds.KeyspacePeer,
+		IsPrimary:    a.isWritablePrimary, InPlannedReparent: a.isDemotedPrimary, Agent: a.peers.Client, Log: a.log,
 		DialSource: a.dialLocal(a.creds.DBA), DialCleanup: a.dialLocal(a.creds.Stream),
 		Trusted: []string{a.creds.Stream.User, a.creds.DBA.User}, Sealer: a.creds.Sealer(), Acks: a.acks,
 	})

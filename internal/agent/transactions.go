@@ -15,7 +15,8 @@ import (
 func (a *Agent) newResolver() *txresolver.Resolver {
 	local := a.db.As(a.creds.App.User, a.creds.App.Secret())
 	return txresolver.New(txresolver.Config{
-		Network: local.Network, Addr: local.Addr, App: a.creds.App, Admin: a.creds.DBA, Stream: a.creds.Stream,
+		Network: local.Network, Addr: local.Addr, App: a.creds.App, Admin: a.creds.DBA, Peer: a.creds.ClusterPeer,
+		Sealer: a.creds.Sealer(),
 		Shards: txresolver.Primaries{Topo: a.topo}, Dir: a.cfg.Dir, ClockSteps: a.hostMonitor.ClockSteps(),
 		Log: a.log, Timings: txresolver.DefaultTimings(), Registerer: a.registry, TLS: a.node.ServerPolicy,
 	})

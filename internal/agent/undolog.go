@@ -14,13 +14,13 @@ func (a *Agent) newUndoLog() *undolog.Service {
 	return undolog.New(undolog.Config{
 		Shard: a.cfg.Keyspace + "/" + a.cfg.Shard,
 		Dial:  func(ctx context.Context) (*client.Conn, error) { return dial(ctx, move.SessionSQL()) },
-		DialPrimary: func(ctx context.Context, shard string) (*client.Conn, error) {
+		DialPrimary: func(ctx context.Context, shard, password string) (*client.Conn, error) {
 			addr, err := txresolver.Primaries{Topo: a.topo}.Primary(ctx, shard)
 			if err != nil {
 				return nil, err
 			}
 			return client.DialReserved(ctx, client.Config{
-				Addr: addr, User: a.creds.DBA.User, Password: a.creds.DBA.Secret(), TLSPolicy: a.node.ServerPolicy,
+				Addr: addr, User: a.creds.Stream.User, Password: password, TLSPolicy: a.node.ServerPolicy,
 				InitSQL: move.SessionSQL(),
 			})
 		},

@@ -29,7 +29,8 @@ const Donor = "backup"
 const baseName = "base"
 
 // Archive is the part of a repository that belongs to one cluster. A restored cluster has a new
-// ID, so it never writes to the archive that it was restored from.
+// ID, so it never writes to the archive that it was restored from. Package storage chooses the key
+// of each object by its path, and must know of any new kind of object that agents use.
 type Archive struct {
 	Repo    *storage.Repository
 	Cluster string
@@ -221,4 +222,28 @@ func (a Archive) Shards(ctx context.Context, keyspace string) ([]*backupv1.Shard
 	}
 	slices.SortStableFunc(out, func(x, y *backupv1.ShardRef) int { return cmp.Compare(x.GetId(), y.GetId()) })
 	return out, err
+}
+
+// KeysForRestore returns the value of storage.Config.LentKeys for an agent that rebuilds a shard at
+// a cut. It has the keys of all archived shards, because any of them can have decided a transaction
+// that the agent finds unfinished. It is nil without encryption.
+func (a Archive) KeysForRestore(ctx context.Context) ([]byte, error) {
+	if !a.Repo.Encrypted() {
+		return nil, nil
+	}
+	keyspaces, err := a.Keyspaces(ctx)
+	if err != nil {
+		return nil, err
+	}
+	var paths []string
+	for _, keyspace := range keyspaces {
+		shards, err := a.Shards(ctx, keyspace)
+		if err != nil {
+			return nil, err
+		}
+		for _, s := range shards {
+			paths = append(paths, Path(s))
+		}
+	}
+	return a.Repo.KeysOfShards(paths...)
 }

@@ -47,7 +47,7 @@ func (a *app) backupCommand() *cobra.Command {
 			"docs/guides/backups.md.",
 	}
 	cmd.AddCommand(a.backupCreate(), a.backupList(), a.backupShow(), a.backupVerify(), a.backupFind(),
-		a.backupRestore(), a.backupSchedule(), a.backupPrune(), a.backupDelete(), a.backupKeygen())
+		a.backupRestore(), a.backupSchedule(), a.backupPrune(), a.backupDelete(), a.backupKeygen(), a.backupShardKey())
 	return cmd
 }
 
@@ -466,8 +466,9 @@ func (a *app) backupKeygen() *cobra.Command {
 	return &cobra.Command{
 		Use: "keygen FILE", Short: "Create a key for encrypted backups", Args: exactArgs("FILE"),
 		Example: "  pelorus backup keygen /etc/pelorus/backup.key",
-		Long: "Create a key for encrypted backups.\n\nThe file is an age identity. Give it to all agents and control " +
-			"nodes with\n--backup-key-file, and keep a copy outside the cluster. Without it, nothing can be\nrestored.",
+		Long: "Create a key for encrypted backups.\n\nThe file is an age identity. Give it to all control nodes " +
+			"with --backup-key-file,\nand keep a copy outside the cluster. Without it, nothing can be restored. " +
+			"Agents need\nonly the keys of their shard; see pelorus backup shard-key.",
 		RunE: func(_ *cobra.Command, args []string) error {
 			if err := storage.GenerateKey(args[0]); err != nil {
 				return err
@@ -488,4 +489,24 @@ func parseInstant(flag, text string) (*timestamppb.Timestamp, error) {
 		return nil, nil
 	}
 	return timestamppb.New(t), nil
+}
+
+func (a *app) backupShardKey() *cobra.Command {
+	return &cobra.Command{
+		Use: "shard-key FILE KEYSPACE/SHARD OUTPUT", Short: "Write the backup key for the agents of one shard",
+		Args:    exactArgs("FILE", "KEYSPACE/SHARD", "OUTPUT"),
+		Example: "  pelorus backup shard-key backup.key commerce/-80 low-backup.key",
+		Long: "Write the backup key for the agents of one shard.\n\nOUTPUT derives from the cluster's key in FILE, " +
+			"and decrypts no rows of other shards.\nIt must not exist.",
+		RunE: func(_ *cobra.Command, args []string) error {
+			if _, _, err := splitShard(args[1]); err != nil {
+				return err
+			}
+			if err := storage.WriteShardKey(args[0], args[1], args[2]); err != nil {
+				return err
+			}
+			_, err := fmt.Fprintf(a.Out, "wrote %s\n", args[2])
+			return err
+		},
+	}
 }

@@ -37,9 +37,9 @@ func (a *app) certsCommand() *cobra.Command {
 
 func (a *app) certsIssueCommand(ca *certs.Authority) *cobra.Command {
 	var (
-		r     certs.Request
-		dir   certs.Dir
-		roles []string
+		r             certs.Request
+		dir           certs.Dir
+		roles, shards []string
 	)
 	cmd := &cobra.Command{
 		Use: "issue", Short: "Issue certificates for a host or an API user", Args: noArgs,
@@ -51,6 +51,14 @@ func (a *app) certsIssueCommand(ca *certs.Authority) *cobra.Command {
 			}
 			if len(r.Hosts) > 0 {
 				r.Name = cmp.Or(r.Name, r.Hosts[0])
+			}
+			for _, path := range shards {
+				if _, _, err := splitShard(path); err != nil {
+					return err
+				}
+			}
+			if len(shards) > 0 {
+				r.Shards = certs.OnlyShards(shards...)
 			}
 			for _, role := range roles {
 				r.Role = certs.Role(role)
@@ -66,6 +74,8 @@ func (a *app) certsIssueCommand(ca *certs.Authority) *cobra.Command {
 	f.StringVar((*string)(&dir), "dir", "", "directory to write to, which becomes the --certs-dir of the roles")
 	f.StringSliceVar(&roles, "roles", nil, "any of topo, control, tablet, gateway, viewer, operator and admin")
 	f.StringSliceVar(&r.Hosts, "hosts", nil, "DNS names and IP addresses of the host")
+	f.StringSliceVar(&shards, "shards", nil, "the only shards, as KEYSPACE/SHARD, for which role tablet may act "+
+		"(default: all)")
 	f.StringVar(&r.Name, "name", "", "name in audit logs (default: the first of --hosts)")
 	f.DurationVar(&r.Validity, "valid-for", certs.DefaultValidity, "lifetime of the certificates")
 	return cmd

@@ -28,7 +28,7 @@ func (a *app) credentialsCommand() *cobra.Command {
 		Use: "credentials", Short: "Create and rotate the passwords of the internal server accounts",
 		RunE: helpOnly,
 	}
-	cmd.AddCommand(a.credentialsInit(), a.credentialsRotate())
+	cmd.AddCommand(a.credentialsInit(), a.credentialsShard(), a.credentialsRotate())
 	return cmd
 }
 
@@ -49,6 +49,36 @@ func (a *app) credentialsInit() *cobra.Command {
 	}
 	cmd.Flags().StringVar(&gatewayFile, "gateway-file", "", gatewayFileUsage)
 	return cmd
+}
+
+func (a *app) credentialsShard() *cobra.Command {
+	return &cobra.Command{
+		Use: "shard FILE KEYSPACE/SHARD OUTPUT", Short: "Write the credentials file for the agents of one shard",
+		Args: exactArgs("FILE", "KEYSPACE/SHARD", "OUTPUT"),
+		Long: "Write the credentials file for the agents of one shard.\n\n" +
+			"OUTPUT has the passwords that the shard's servers accept. They derive from those in FILE,\n" +
+			"and open no other shard. Run the command again after each step of a rotation.",
+		Example: "  pelorus security credentials shard credentials.yaml commerce/-80 low-credentials.yaml",
+		RunE: func(_ *cobra.Command, args []string) error {
+			keyspace, shard, err := splitShard(args[1])
+			if err != nil {
+				return err
+			}
+			all, err := credentials.Load(args[0])
+			if err != nil {
+				return err
+			}
+			own, err := all.ForShard(keyspace, shard)
+			if err != nil {
+				return err
+			}
+			if old, err := credentials.Load(args[2]); err == nil && old.Shard != own.Shard {
+				return fmt.Errorf("%s has other credentials than those of shard %s; choose another OUTPUT", args[2],
+					own.Shard)
+			}
+			return a.saveCredentials(own, credentials.Step(own.Shard), args[2], "")
+		},
+	}
 }
 
 func (a *app) saveCredentials(c credentials.Credentials, step credentials.Step, file, gatewayFile string) error {
@@ -75,8 +105,8 @@ func (a *app) credentialsRotate() *cobra.Command {
 		Long: "Replace all internal passwords without downtime.\n\n" +
 			"A rotation has three steps: add, switch and retire. Before each, the command waits until\n" +
 			"every agent has applied FILE. If all processes read the same file, one call takes all\n" +
-			"steps. Otherwise use --step, and copy the file to every host after each step. Processes\n" +
-			"reload it within a second.",
+			"steps. Otherwise use --step. After each step, write the files of the shards again, and\n" +
+			"copy each file to its hosts. Processes reload it within a second.",
 		Example: "  pelorus security credentials rotate pelorus-data/credentials.yaml",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			c, err := credentials.Load(args[0])
@@ -85,6 +115,8 @@ func (a *app) credentialsRotate() *cobra.Command {
 				return err
 			case c.GatewayOnly():
 				return credentials.ErrGatewayOnly
+			case c.Shard != "":
+				return credentials.ErrShardOnly
 			case step != "" && step != string(c.NextStep()):
 				return usagef("the next step of %s is %s, not %s", args[0], c.NextStep(), step)
 			case force && step == "":

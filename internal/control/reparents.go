@@ -137,7 +137,9 @@ func (s *Server) checkSwitchover(ctx context.Context, m *controlv1.ReparentPlann
 	if err != nil {
 		return err
 	}
-	if cert := transport.PeerOf(ctx).Cert; cert == nil || cert.VerifyHostname(tablet.GetHost()) != nil {
+	cert := transport.PeerOf(ctx).Cert
+	isOnOwnHost := cert != nil && cert.VerifyHostname(tablet.GetHost()) == nil
+	if !isOnOwnHost || !certs.ShardsOf(cert).Has(tablet.GetKeyspace(), tablet.GetShard()) {
 		return denied
 	}
 	return nil

@@ -371,6 +371,11 @@ func (s specService) SyncProvider(
 			return nil, err
 		}
 		res := &controlv1.SyncProviderResponse{Instances: reconcile.Assignments(rec, s.Topo.Epoch(), report)}
+		if s.Hosts != nil {
+			if err := s.Hosts.FollowAssignments(ctx, report, res.GetInstances()); err != nil {
+				return nil, fmt.Errorf("give host %s the secrets of its shards: %w", report.GetProvider(), err)
+			}
+		}
 		encoded, err := proto.MarshalOptions{Deterministic: true}.Marshal(res)
 		if err != nil {
 			return nil, err

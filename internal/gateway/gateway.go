@@ -22,6 +22,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/audit"
 	"github.com/pelorusdb/pelorus/internal/base/obs"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
@@ -339,14 +340,21 @@ func (g *gateway) drain(sessions *sync.WaitGroup, timeout time.Duration, disconn
 }
 
 // newPool creates the connection pool for one database on one server.
-func (g *gateway) newPool(addr, socket, db string) *pool.Pool {
-	return pool.New(g.poolConfig(addr, socket, db))
+func (g *gateway) newPool(t *topov1.Tablet, socket, db string) *pool.Pool {
+	return pool.New(g.tabletPoolConfig(t, socket, db))
+}
+
+func (g *gateway) tabletPoolConfig(t *topov1.Tablet, socket, db string) pool.Config {
+	cfg := g.poolConfig(topo.ServerAddr(t), socket, db)
+	cfg.Login = g.creds.App.On(t)
+	return cfg
 }
 
 // newSourcePool creates the connection pool for the source of an import.
 func (g *gateway) newSourcePool(addr string, account *pool.External) *pool.Pool {
 	cfg := g.poolConfig(addr, "", pool.NoDatabase().Name)
 	cfg.External = account
+	cfg.Login = g.creds.App // it only keys the names of locks
 	return pool.New(cfg)
 }
 
@@ -361,7 +369,7 @@ func (g *gateway) poolConfig(addr, socket, db string) pool.Config {
 			Attrs: map[string]string{"program_name": "pelorus-gateway"},
 		},
 		Max: g.cfg.PoolSize, Shared: true, Wait: g.cfg.PoolWait, IdleTimeout: g.cfg.PoolIdle, MaxHandles: 50,
-		Login: g.creds.App, StallTimeout: g.cfg.StallTimeout, PeerTimeout: serverPeerTimeout, Log: g.log,
+		StallTimeout: g.cfg.StallTimeout, PeerTimeout: serverPeerTimeout, Log: g.log,
 	}
 }
 
@@ -438,7 +446,7 @@ func (g *gateway) initShared(ctx context.Context) error {
 				SmallInputRows: g.cfg.SmallInputRows,
 			},
 			MaxRedoBytes: 24 << 20, FindAccount: g.accounts.Find, AccountWait: g.cfg.PoolWait,
-			MarkerKey:     marker.Following(g.creds.App.Secret),
+			MarkerKey:     marker.Following(credentials.ClusterPeerOf(g.creds.App).Secret),
 			ReloadCatalog: g.schemas.Reload,
 			Crashes:       g.crashes,
 			Replicas:      replicaread.NewMonitor(g.targets, g.reg),

@@ -21,7 +21,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/schema/eventqueue"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
-	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
 	"github.com/pelorusdb/pelorus/internal/topo/users/userstest"
 	"github.com/pelorusdb/pelorus/internal/upgrade"
@@ -154,7 +153,7 @@ func newFixtureOn(t *testing.T, flavor string, l layout, change func(*Config)) *
 	top := topo.New(mem.New())
 	b.topo = top
 	b.populateTopo(t, ctx, top, l)
-	creds := credentials.Generate()
+	creds := provision.SharedCredentials()
 	for i, s := range b.servers {
 		provision.New(t, s, creds, map[string]string{"main": "main", "shop": "shop"}).Follow(t, top)
 		for _, statement := range autoinc.SetupSQL("CURRENT_USER", creds.App.User) {

@@ -5,6 +5,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/clients"
 	"github.com/pelorusdb/pelorus/internal/gateway/crashguard"
@@ -32,8 +33,8 @@ func (g *gateway) mirrorConfig() mirror.Config {
 }
 
 func (g *gateway) newRehearsalWatcher(cfg discovery.Config) *discovery.Watcher {
-	cfg.NewPool = func(addr, socket, db string) *pool.Pool {
-		small := g.poolConfig(addr, socket, db)
+	cfg.NewPool = func(t *topov1.Tablet, socket, db string) *pool.Pool {
+		small := g.tabletPoolConfig(t, socket, db)
 		small.Max = mirror.Connections
 		return pool.New(small)
 	}

@@ -38,7 +38,7 @@ func (p Prober) Probe(ctx context.Context, t *topov1.Tablet) error {
 	}
 	addr := topo.ServerAddr(t)
 	conn, err := client.Dial(ctx, client.Config{
-		Addr: addr, User: p.Login.User, Password: p.Login.Secret(), ConnectTimeout: probeTimeout,
+		Addr: addr, User: p.Login.User, Password: p.Login.On(t).Secret(), ConnectTimeout: probeTimeout,
 	})
 	var serverErr *wire.MySQLError
 	switch {

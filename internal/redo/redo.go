@@ -289,12 +289,6 @@ func InsertDecision(txnID string, v Decision, participants []string) string {
 		hex(txnID), v, hex(strings.Join(participants, ",")))
 }
 
-// SelectDecision returns a query for a decision's state. The result is empty if there is no
-// decision.
-func SelectDecision(txnID string) string {
-	return "SELECT state FROM " + decisionTable + whereTxn(txnID)
-}
-
 // ConfirmCommit returns an UPDATE that affects one row if the decision is commit, and none if it is
 // abort or missing. The UPDATE waits for a commit in progress. Because it is a write, its semi-sync
 // ACK also covers the decision. A restarted server therefore cannot confirm a decision that no
@@ -341,14 +335,6 @@ func SelectSessions(connIDs []uint64) string {
 		b = strconv.AppendUint(b, id, 10)
 	}
 	return string(append(b, ')'))
-}
-
-// SelectTransaction returns a query that yields a row if the connection has an open transaction at
-// least ageMicros old. The session's time zone must be SYSTEM, which InnoDB uses for these times.
-// InnoDB caches innodb_trx for 100 ms or more, so the result is only a hint.
-func SelectTransaction(connID uint64, ageMicros int64) string {
-	return fmt.Sprintf("SELECT trx_started FROM information_schema.innodb_trx WHERE trx_mysql_thread_id = %d"+
-		" AND TIMESTAMPDIFF(MICROSECOND, trx_started, NOW(6)) >= %d", connID, ageMicros)
 }
 
 // packVersion is the first byte of a record that has its statements in its own row. They follow in

@@ -146,7 +146,7 @@ func TestStatementsCarryNoRawBytes(t *testing.T) {
 	}
 	for _, sql := range append(Barrier(evil), string(InsertRecord(&r)), LockRecord(evil), DeleteRecord(evil),
 		CountRecord(evil),
-		InsertDecision(evil, Commit, []string{evil}), SelectDecision(evil), DeleteDecision(evil),
+		InsertDecision(evil, Commit, []string{evil}), PeerSelectDecision(evil), DeleteDecision(evil),
 		SelectHeaders(1, evil)) {
 		if strings.Contains(sql, "1=1") || strings.Contains(sql, "\x00") {
 			t.Errorf("raw bytes in %q", sql)

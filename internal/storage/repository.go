@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/storage/backupkey"
 )
 
 const (
@@ -31,6 +32,10 @@ type Config struct {
 	URL string
 	// KeyFile, if set, is the age identity file that encrypts all objects.
 	KeyFile string
+	// Shard, if set, is the KEYSPACE/SHARD of an agent. It then uses only the keys of that shard,
+	// and LentKeys, which is a result of KeysOfShards.
+	Shard    string
+	LentKeys []byte
 }
 
 // Validate checks the URL and the key file, but does not contact the storage.
@@ -40,7 +45,7 @@ func (c Config) Validate() error {
 			return err
 		}
 	}
-	_, err := newCodec(c.KeyFile)
+	_, err := newCodec(c)
 	return err
 }
 
@@ -63,7 +68,7 @@ func Open(cfg Config) (*Repository, error) {
 
 // New is like Open for a given store.
 func New(store Store, cfg Config) (*Repository, error) {
-	c, err := newCodec(cfg.KeyFile)
+	c, err := newCodec(cfg)
 	if err != nil {
 		return nil, err
 	}
@@ -74,7 +79,15 @@ func New(store Store, cfg Config) (*Repository, error) {
 func (r *Repository) URL() string { return r.url }
 
 // Encrypted reports whether the repository has a key.
-func (r *Repository) Encrypted() bool { return r.codec.recipient != nil }
+func (r *Repository) Encrypted() bool { return r.codec.keys != nil }
+
+// KeysOfShards is backupkey.ForShards for the repository's key. It returns nil without encryption.
+func (r *Repository) KeysOfShards(shards ...string) ([]byte, error) {
+	if !r.Encrypted() {
+		return nil, nil
+	}
+	return r.codec.keys.ForShards(shards...)
+}
 
 // Init creates the repository if the location has none, and then calls Check.
 func (r *Repository) Init(ctx context.Context) error {
@@ -147,7 +160,8 @@ func (r *Repository) get(ctx context.Context, key string, dst []byte) ([]byte, e
 		dst, err = r.codec.open(key, stored, dst)
 	}
 	// The marker decides whether the key is right. Any other unreadable object counts as damaged.
-	if _, wrongKey := errors.AsType[keyError](err); wrongKey && key == MarkerKey {
+	_, isWrongKey := errors.AsType[keyError](err)
+	if isWrongKey && key == MarkerKey || errors.Is(err, backupkey.ErrMissing) {
 		return nil, errcode.Wrap(errcode.BackupKey, err, r.url)
 	}
 	if err != nil {

@@ -14,11 +14,13 @@ import (
 	"github.com/klauspost/compress/zstd"
 
 	"github.com/pelorusdb/pelorus/internal/base/atomicfile"
+	"github.com/pelorusdb/pelorus/internal/storage/backupkey"
 )
 
 // An object is a zstd frame followed by a skippable frame (RFC 8878) that holds the SHA-256 of the
 // object's key and the first frame. The key in the hash detects a misplaced object. In an encrypted
-// repository the whole is an age file (age-encryption.org/v1). "age -d | zstd -d" reads any object.
+// repository the whole is an age file (age-encryption.org/v1). With the key of its scope,
+// "age -d | zstd -d" reads any object.
 const (
 	checksumHeader = "\x50\x2a\x4d\x18\x20\x00\x00\x00"
 	ageHeader      = "age-encryption.org/"
@@ -31,18 +33,16 @@ func (e keyError) Error() string { return string(e) }
 
 // codec converts between contents and stored objects. It is safe for concurrent use.
 type codec struct {
-	encoder    *zstd.Encoder
-	decoder    *zstd.Decoder
-	identities []age.Identity
-	// recipient is nil without encryption.
-	recipient age.Recipient
+	encoder *zstd.Encoder
+	decoder *zstd.Decoder
+	// keys is nil without encryption.
+	keys *backupkey.Ring
 	// nameKey hides the names of tables in the keys of objects. It is empty without encryption.
 	nameKey []byte
 }
 
-// newCodec reads an age identity file, unless keyFile is empty. The first identity encrypts, and
-// all of them decrypt.
-func newCodec(keyFile string) (*codec, error) {
+// newCodec reads the key file of cfg, if it has one.
+func newCodec(cfg Config) (*codec, error) {
 	c := new(codec)
 	var err error
 	// Each worker keeps its history buffer for the life of the process, even an idle one.
@@ -53,26 +53,21 @@ func newCodec(keyFile string) (*codec, error) {
 		return nil, err
 	}
 	if c.decoder, err = zstd.NewReader(nil, zstd.WithDecoderMaxMemory(maxObjectBytes),
-		zstd.WithDecoderConcurrency(streamWorkers())); err != nil || keyFile == "" {
+		zstd.WithDecoderConcurrency(streamWorkers())); err != nil || cfg.KeyFile == "" {
 		return c, err
 	}
-	text, err := os.ReadFile(keyFile)
+	text, err := os.ReadFile(cfg.KeyFile)
+	if err == nil && cfg.Shard != "" {
+		text, err = backupkey.ForShards(text, cfg.Shard)
+	}
 	if err == nil {
-		c.identities, err = age.ParseIdentities(bytes.NewReader(text))
+		c.keys, err = backupkey.Parse(slices.Concat(text, cfg.LentKeys))
 	}
 	if err != nil {
-		return nil, fmt.Errorf("read the backup key %s, which \"pelorus backup keygen\" creates: %w", keyFile, err)
+		return nil, fmt.Errorf("read the backup key %s, which \"pelorus backup keygen\" creates: %w", cfg.KeyFile, err)
 	}
 	sum := sha256.Sum256(append([]byte("object names\x00"), text...))
 	c.nameKey = sum[:]
-	switch id := c.identities[0].(type) {
-	case *age.X25519Identity:
-		c.recipient = id.Recipient()
-	case *age.HybridIdentity:
-		c.recipient = id.Recipient()
-	default:
-		return nil, fmt.Errorf("the backup key %s has an unsupported type of age identity", keyFile)
-	}
 	return c, nil
 }
 
@@ -82,11 +77,29 @@ func GenerateKey(path string) error {
 	if err != nil {
 		return err
 	}
+	const comment = "# Pelorus backup key. Backups cannot be restored without it."
+	return createKeyFile(path, fmt.Appendf(nil, "%s\n%s\n", comment, id))
+}
+
+// WriteShardKey writes the keys of a KEYSPACE/SHARD, which derive from those in keyFile, to a file
+// that must not exist.
+func WriteShardKey(keyFile, shard, path string) error {
+	text, err := os.ReadFile(keyFile)
+	if err == nil {
+		text, err = backupkey.ForShards(text, shard)
+	}
+	if err != nil {
+		return fmt.Errorf("read the backup key %s: %w", keyFile, err)
+	}
+	return createKeyFile(path, text)
+}
+
+func createKeyFile(path string, text []byte) error {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if err != nil {
 		return fmt.Errorf("create the backup key: %w", err)
 	}
-	_, err = fmt.Fprintf(f, "# Pelorus backup key. Backups cannot be restored without it.\n%s\n", id)
+	_, err = f.Write(text)
 	return errors.Join(err, f.Sync(), f.Close(), atomicfile.SyncDir(filepath.Dir(path)))
 }
 
@@ -107,11 +120,15 @@ type buffers struct {
 func (c *codec) seal(key string, data []byte, buf *buffers) ([]byte, error) {
 	frame := c.encoder.EncodeAll(data, buf.compressed[:0])
 	buf.compressed = append(frame, checksum(key, frame)...)
-	if c.recipient == nil {
+	if c.keys == nil {
 		return buf.compressed, nil
 	}
+	keys, err := c.keys.OfObject(key)
+	if err != nil {
+		return nil, err
+	}
 	buf.encrypted.Reset()
-	w, err := age.Encrypt(&buf.encrypted, c.recipient)
+	w, err := age.Encrypt(&buf.encrypted, keys.Recipient)
 	if err != nil {
 		return nil, err
 	}
@@ -124,12 +141,16 @@ func (c *codec) seal(key string, data []byte, buf *buffers) ([]byte, error) {
 // open verifies a stored object and appends its contents to dst.
 func (c *codec) open(key string, stored, dst []byte) ([]byte, error) {
 	switch encrypted := bytes.HasPrefix(stored, []byte(ageHeader)); {
-	case encrypted && c.recipient == nil:
+	case encrypted && c.keys == nil:
 		return nil, keyError("it is encrypted, but no --backup-key-file was given")
-	case !encrypted && c.recipient != nil:
+	case !encrypted && c.keys != nil:
 		return nil, keyError("it is not encrypted, but a --backup-key-file was given")
 	case encrypted:
-		r, err := age.Decrypt(bytes.NewReader(stored), c.identities...)
+		keys, err := c.keys.OfObject(key)
+		if err != nil {
+			return nil, err
+		}
+		r, err := age.Decrypt(bytes.NewReader(stored), keys.Identities...)
 		if _, wrong := errors.AsType[*age.NoIdentityMatchError](err); wrong {
 			return nil, keyError("the key in --backup-key-file does not decrypt it")
 		}

@@ -170,7 +170,7 @@ func TestPlainS3Requests(t *testing.T) {
 }
 
 func FuzzOpen(f *testing.F) {
-	c, err := newCodec("")
+	c, err := newCodec(Config{})
 	must(f, err)
 	sealed, err := c.seal("key", []byte("contents"), new(buffers))
 	must(f, err)

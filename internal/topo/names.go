@@ -334,6 +334,18 @@ func DatabaseOfKey(key string) (keyspace, database string) {
 	return keyspace, database
 }
 
+// OwnerOfKey returns the keyspace and the shard to which a key belongs. Each is empty if there is
+// none.
+func OwnerOfKey(key string) (keyspace, shard string) {
+	rest, isInKeyspace := strings.CutPrefix(key, keyspacesPrefix)
+	if !isInKeyspace {
+		return "", ""
+	}
+	keyspace, _, _ = strings.Cut(rest, "/")
+	_, _, shard, _ = parseKeyspaceKey(key)
+	return keyspace, shard
+}
+
 // parseKeyspaceKey parses a key under keyspaces/. shard and alias are empty if they do not apply to
 // the kind.
 func parseKeyspaceKey(key string) (kind Class, keyspace, shard, alias string) {

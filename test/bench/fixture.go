@@ -297,7 +297,8 @@ func (b *fixture) createUser(ctx context.Context) error {
 		return err
 	}
 	c := mysql.NewConfig()
-	c.User, c.Passwd, c.Net, c.AllowNativePasswords = creds.DBA.User, creds.DBA.Password, "tcp", true
+	admin := creds.DBA.OnShard(b.targets[targetDirect].db + "/-")
+	c.User, c.Passwd, c.Net, c.AllowNativePasswords = admin.User, admin.Secret(), "tcp", true
 	c.Addr = net.JoinHostPort("127.0.0.1", strconv.Itoa(b.targets[targetDirect].port))
 	if b.certs != "" {
 		c.TLSConfig = "skip-verify"

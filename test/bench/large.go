@@ -163,7 +163,7 @@ func (b *largeBench) connect(ctx context.Context) error {
 
 func (b *largeBench) dialServer(ctx context.Context, server devcluster.Process) (*client.Conn, error) {
 	return client.Dial(ctx, client.Config{
-		Addr: fmt.Sprint("127.0.0.1:", server.Port), User: b.admin.User, Password: b.admin.Password,
+		Addr: fmt.Sprint("127.0.0.1:", server.Port), User: b.admin.User, Password: b.admin.On(server).Secret(),
 	})
 }
 

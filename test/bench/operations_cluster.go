@@ -270,7 +270,7 @@ func (b *operationsBench) awaitProxiedSource(ctx context.Context, replica devclu
 		return err
 	}
 	c, err := client.Dial(ctx, client.Config{
-		Addr: fmt.Sprint("127.0.0.1:", replica.Port), User: creds.DBA.User, Password: creds.DBA.Password,
+		Addr: fmt.Sprint("127.0.0.1:", replica.Port), User: creds.DBA.User, Password: creds.DBA.On(replica).Secret(),
 	})
 	if err != nil {
 		return err

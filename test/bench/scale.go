@@ -215,7 +215,9 @@ func (b *scaleBench) disconnect() {
 
 // adminLogin returns the administrator's login to a server.
 func (b *scaleBench) adminLogin(server devcluster.Process) client.Config {
-	return client.Config{Addr: fmt.Sprint("127.0.0.1:", server.Port), User: b.admin.User, Password: b.admin.Password}
+	return client.Config{
+		Addr: fmt.Sprint("127.0.0.1:", server.Port), User: b.admin.User, Password: b.admin.On(server).Secret(),
+	}
 }
 
 // createTables creates the tables of all workloads, and verifies that only those of workloadORM

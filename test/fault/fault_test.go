@@ -169,7 +169,7 @@ func (w *fixture) server(p devcluster.Process) *sql.DB {
 	w.t.Helper()
 	cfg := mysql.NewConfig()
 	cfg.Net, cfg.Addr, cfg.User, cfg.Passwd = "tcp", fmt.Sprintf("127.0.0.1:%d", p.Port), w.creds.DBA.User,
-		w.creds.DBA.Password
+		w.creds.DBA.On(p).Secret()
 	cfg.Logger = nopLogger{}
 	connector, err := mysql.NewConnector(cfg)
 	if err != nil {

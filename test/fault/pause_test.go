@@ -51,7 +51,7 @@ func (w *fixture) connectAsApp(p devcluster.Process) *sql.Conn {
 	w.t.Helper()
 	cfg := mysql.NewConfig()
 	cfg.Net, cfg.Addr, cfg.User, cfg.Passwd = "tcp", fmt.Sprintf("127.0.0.1:%d", p.Port), w.creds.App.User,
-		w.creds.App.Password
+		w.creds.App.On(p).Secret()
 	cfg.DBName, cfg.Logger = keyspace, nopLogger{}
 	connector, err := mysql.NewConnector(cfg)
 	if err != nil {

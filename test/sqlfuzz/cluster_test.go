@@ -55,7 +55,7 @@ type fleet struct {
 // take returns n servers with empty databases, and replaces those that have crashed.
 func (f *fleet) take(t *testing.T, n int) []server {
 	if len(f.servers) == 0 {
-		f.creds = credentials.Generate()
+		f.creds = provision.SharedCredentials()
 	}
 	f.servers = slices.DeleteFunc(f.servers, func(s server) bool { return s.conn.Ping(t.Context()) != nil })
 	for len(f.servers) < n {

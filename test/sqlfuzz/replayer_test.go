@@ -66,7 +66,8 @@ func (r *replayer) attach(t *testing.T, creds credentials.Credentials, c *cluste
 			execute(t, s.conn, "DELETE FROM _pelorus.redo", "DELETE FROM _pelorus.decision")
 			shard := &resolvedShard{addr: s.Addr, db: dba.Open(dba.Config{Network: "tcp", Addr: s.Addr, User: "root"})}
 			shard.Resolver = txresolver.New(txresolver.Config{
-				Network: "tcp", Addr: s.Addr, App: creds.App, Admin: creds.DBA, Stream: creds.Stream, Shards: r,
+				Network: "tcp", Addr: s.Addr, App: creds.App, Admin: creds.DBA, Shards: r,
+				Peer:    credentials.ClusterPeerOf(creds.App),
 				Log:     slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelError})),
 				Timings: timings,
 			})

@@ -235,7 +235,8 @@ func (m *Manager) syncAccounts(ctx context.Context) (more bool, err error) {
 			a.grants.execute(infoschema.BodiesProcedure)
 		}
 		// Package bootstrap grants these too, but not again to an account that is recreated here.
-		usesCounters := a.User == m.creds.App.User || a.User == m.creds.Stream.User
+		usesCounters := slices.Contains([]string{m.creds.App.User, m.creds.Stream.User, flavor.KeyspacePeerAccount},
+			a.User)
 		if usesCounters && m.hasCounters {
 			a.grants.on(flavor.Sidecar, autoinc.ViewName, privilege.DML)
 			a.grants.execute(autoinc.Procedure)

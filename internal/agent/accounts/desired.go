@@ -8,6 +8,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/schema/autoinc"
 	"github.com/pelorusdb/pelorus/internal/schema/eventqueue"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/schema/routineddl"
@@ -194,7 +195,7 @@ func systemAccounts(fl *flavor.Flavor, c credentials.Credentials, d *Desired, ad
 	commit := newAccount(fl, c.DBA.Derive(flavor.CommitAccount, ""))
 	commit.grants.on(flavor.Sidecar, "meta", grant.Select)
 	commit.grants.on(flavor.Sidecar, redo.Table, grant.Select|grant.Delete)
-	commit.grants.on(flavor.Sidecar, "decision", grant.Insert)
+	commit.grants.on(flavor.Sidecar, redo.DecisionTable, grant.Select|grant.Insert|grant.Delete)
 	commit.grants.on(flavor.Sidecar, redo.ReceiptTable, grant.Insert)
 	commit.grants.on(flavor.Sidecar, redo.BatchTable, grant.Select|grant.Update)
 	commit.grants.on(flavor.Sidecar, eventqueue.Table, grant.Select|grant.Insert|grant.Update)
@@ -213,14 +214,32 @@ func systemAccounts(fl *flavor.Flavor, c credentials.Credentials, d *Desired, ad
 	lookup.grants.execute(redo.StatementProcedure)
 	lookup.grants.execute(redo.StatementProofProcedure)
 	commit.grants.execute(redo.StatementProofProcedure)
+
+	clusterPeer := newAccount(fl, clusterPeerOf(c))
+	clusterPeer.grants.execute(redo.PeerQueryProcedure)
+	clusterPeer.grants.execute(redo.PeerAbortProcedure)
 	list := []*account{
 		admin, app, internal(c.Repl, flavor.RoleRepl), internal(c.Stream, flavor.RoleStream),
-		commit, owner, recovery, sequence, lookup,
+		commit, owner, recovery, sequence, lookup, clusterPeer,
+	}
+	if c.Shard != "" {
+		keyspacePeer := newAccount(fl, c.KeyspacePeer)
+		keyspacePeer.grants.execute(autoinc.PeerProcedure)
+		list = append(list, keyspacePeer)
 	}
 	if fl.IsMariaDB() {
 		list = append(list, routineAccount(fl, c, d))
 	}
 	return list
+}
+
+// clusterPeerOf also accepts credentials that are not those of a shard, for a server that holds
+// several.
+func clusterPeerOf(c credentials.Credentials) credentials.Login {
+	if c.Shard != "" {
+		return c.ClusterPeer
+	}
+	return credentials.ClusterPeerOf(c.App)
 }
 
 // routineAccount returns the definer of routineddl.Procedure.

@@ -43,6 +43,9 @@ func (m *Manager) syncSidecar(ctx context.Context, found map[string]authenticati
 		{redo.StatementProcedure, flavor.LookupAccount, redo.StatementDefinition(m.fl.IsMariaDB())},
 		{redo.UnsealProcedure, flavor.CommitAccount, redo.UnsealDefinition(m.fl.IsMariaDB())},
 		{redo.DispatchProcedure, flavor.CommitAccount, redo.DispatchDefinition()},
+		{redo.PeerQueryProcedure, m.creds.DBA.User, redo.PeerQueryDefinition(m.fl)},
+		{redo.PeerAbortProcedure, flavor.CommitAccount, redo.PeerAbortDefinition()},
+		{autoinc.PeerProcedure, m.creds.DBA.User, autoinc.PeerDefinition()},
 		{eventqueue.Procedure, flavor.CommitAccount, eventqueue.Definition()},
 	}
 	if m.fl.IsMariaDB() {
@@ -127,10 +130,11 @@ func (m *Manager) missingMarkerKeys(ctx context.Context) (statements []string, _
 	if err != nil {
 		return nil, fmt.Errorf("read the keys of the binlog's markers: %w", err)
 	}
-	// The local root account has the password of DBA.
+	// The local root account has the password of DBA. A gateway sends one text to several shards, so
+	// it signs with the password of the cluster's peers.
 	owner := m.creds.DBA.Derive(flavor.OwnerAccount, "")
 	passwords := slices.Concat(m.creds.App.Accepted(), m.creds.DBA.Accepted(), m.creds.Stream.Accepted(),
-		owner.Accepted())
+		owner.Accepted(), clusterPeerOf(m.creds).Accepted())
 	names := stored.Pairs()
 	for _, password := range passwords {
 		key := marker.KeyOf(password)

@@ -32,6 +32,8 @@ type extraction struct {
 	// load has room for one request. The job reads only the first.
 	load chan *tabletv1.ExtractLoad
 	hold atomic.Bool
+	// passwords is the latest RunJobRequest.stream_passwords. It is set before load is.
+	passwords atomic.Pointer[map[string]string]
 }
 
 func newExtraction() *extraction {
@@ -43,7 +45,11 @@ func newExtraction() *extraction {
 func (e *extraction) enter(phase tabletv1.ExtractPhase) { e.phase.Store(int32(phase)) }
 
 // poll passes a request on to the job, and returns the job's status.
-func (e *extraction) poll(req *tabletv1.Extract) *tabletv1.ExtractStatus {
+func (e *extraction) poll(job *tabletv1.RunJobRequest) *tabletv1.ExtractStatus {
+	req := job.GetExtract()
+	if req.GetLoad() != nil || len(job.GetStreamPasswords()) > 0 {
+		e.passwords.Store(&job.StreamPasswords)
+	}
 	e.hold.Store(req.GetHold())
 	if req.GetLoad() != nil {
 		select {
@@ -60,7 +66,7 @@ func (e *extraction) poll(req *tabletv1.Extract) *tabletv1.ExtractStatus {
 
 // extract rebuilds a shard at its cut, describes the wanted objects, and copies the tables that a
 // later request names.
-func (s *Service) extract(ctx context.Context, j *job, source *tabletv1.ExtractSource) error {
+func (s *Service) extract(ctx context.Context, j *job, source *tabletv1.ExtractSource, lentKeys []byte) error {
 	plan := source.GetPlan()
 	at := slices.IndexFunc(plan.GetCuts(), func(c *backupv1.Cut) bool {
 		return c.GetRestored() && backup.SameShard(c.GetShard(), source.GetShard())
@@ -68,7 +74,7 @@ func (s *Service) extract(ctx context.Context, j *job, source *tabletv1.ExtractS
 	if at < 0 {
 		return fmt.Errorf("the plan does not restore shard %s", backup.Path(source.GetShard()))
 	}
-	r, err := s.openRecipe(ctx, source.GetUrl(), plan, plan.GetCuts()[at])
+	r, err := s.openRecipe(ctx, source.GetUrl(), lentKeys, plan, plan.GetCuts()[at])
 	if err != nil {
 		return err
 	}

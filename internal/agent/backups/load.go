@@ -9,6 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/move/loader"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
@@ -16,8 +17,14 @@ import (
 func (s *Service) load(
 	ctx context.Context, j *job, server *scratchServer, database string, req *tabletv1.ExtractLoad,
 ) error {
+	primary := func(ctx context.Context, keyspace, shard string) (client.Config, error) {
+		path := keyspace + "/" + shard
+		cfg, err := s.cfg.Primary(ctx, path)
+		cfg.Password = (*j.extraction.passwords.Load())[path]
+		return cfg, err
+	}
 	l, err := loader.New(loader.Config{
-		Keyspace: req.GetKeyspace(), Shards: req.GetShards(), Primary: s.cfg.Primary,
+		Keyspace: req.GetKeyspace(), Shards: req.GetShards(), Primary: primary,
 		Hold: func(context.Context) bool { return j.extraction.hold.Load() },
 		Rows: &j.rows, Bytes: &j.bytes, Copies: &j.copies,
 	})

@@ -64,8 +64,9 @@ type Config struct {
 	Reconcile func()
 	// CommitRestored is txresolver.Resolver.CommitRestored.
 	CommitRestored func(ctx context.Context) (int, error)
-	// Primary returns how to reach the primary of any shard with the account of row streams.
-	Primary func(ctx context.Context, keyspace, shard string) (client.Config, error)
+	// Primary returns how to reach the primary of a KEYSPACE/SHARD with the account of row streams.
+	// The result lacks the password, which a control node supplies.
+	Primary func(ctx context.Context, shard string) (client.Config, error)
 	Log     *slog.Logger
 }
 
@@ -205,7 +206,7 @@ func (s *Service) RunJob(
 	res.Tables, res.Rows = new(j.tables.Load()), new(j.rows.Load())
 	if j.extraction != nil {
 		res.Copies = new(j.copies.Load())
-		res.Extract = j.extraction.poll(req.Msg.GetExtract())
+		res.Extract = j.extraction.poll(req.Msg)
 	}
 	return connect.NewResponse(res), nil
 }
@@ -228,9 +229,11 @@ func (s *Service) start(ctx context.Context, archive backup.Archive, req *tablet
 		began := time.Now()
 		switch {
 		case req.Extract != nil:
-			j.err = s.extract(ctx, j, req.GetExtract().GetSource())
+			j.err = s.extract(ctx, j, req.GetExtract().GetSource(), req.GetBackupKeys())
 		case req.Verify != nil:
-			j.err = s.verify(ctx, j, archive, req.GetBackup(), req.GetVerify())
+			if archive.Repo, j.err = s.openRepository(ctx, "", req.GetBackupKeys()); j.err == nil {
+				j.err = s.verify(ctx, j, archive, req.GetBackup(), req.GetVerify())
+			}
 		default:
 			j.err = s.copyServer(ctx, j, archive, req.GetBackup())
 		}
@@ -318,7 +321,7 @@ func (s *Service) StageRestore(
 	if i < 0 {
 		return nil, refused(fmt.Errorf("the plan does not restore shard %s/%s", m.GetKeyspace(), s.cfg.ShardName))
 	}
-	r, err := s.openRecipe(ctx, m.GetUrl(), m.GetPlan(), m.GetPlan().GetCuts()[i])
+	r, err := s.openRecipe(ctx, m.GetUrl(), m.GetBackupKeys(), m.GetPlan(), m.GetPlan().GetCuts()[i])
 	if err == nil {
 		source := s.source(r, func(ctx context.Context, db *dba.DB) error {
 			return s.detach(ctx, db, r.archive, m.GetPlan(), m.GetKeyspace())
@@ -332,9 +335,11 @@ func (s *Service) StageRestore(
 	return connect.NewResponse(&tabletv1.StageRestoreResponse{}), nil
 }
 
-// openRecipe returns the recipe for one cut of a plan. url defaults to the agent's own storage.
-func (s *Service) openRecipe(ctx context.Context, url string, plan *backupv1.Plan, c *backupv1.Cut) (*recipe, error) {
+// openRepository opens a storage with the keys that a control node has lent for one job. url
+// defaults to the agent's own storage.
+func (s *Service) openRepository(ctx context.Context, url string, lentKeys []byte) (*storage.Repository, error) {
 	cfg := s.cfg.Storage
+	cfg.LentKeys = lentKeys
 	if url != "" {
 		cfg.URL = url
 	}
@@ -345,7 +350,15 @@ func (s *Service) openRecipe(ctx context.Context, url string, plan *backupv1.Pla
 	if err != nil {
 		return nil, err
 	}
-	if err := repo.Check(ctx); err != nil {
+	return repo, repo.Check(ctx)
+}
+
+// openRecipe returns the recipe for one cut of a plan. url and lentKeys are as for openRepository.
+func (s *Service) openRecipe(
+	ctx context.Context, url string, lentKeys []byte, plan *backupv1.Plan, c *backupv1.Cut,
+) (*recipe, error) {
+	repo, err := s.openRepository(ctx, url, lentKeys)
+	if err != nil {
 		return nil, err
 	}
 	return recipeForCut(ctx, backup.Archive{Repo: repo, Cluster: plan.GetCluster()}, c)

@@ -44,9 +44,9 @@ type Config struct {
 	Topo            *topo.Topo
 	// DialLocal connects to the local server and runs initial statements.
 	DialLocal func(ctx context.Context, initial []string) (*client.Conn, error)
-	// Login is the stream account, with which the agent connects to the keyspace's primaries.
-	Login credentials.Login
-	TLS   client.TLSPolicy
+	// The agent connects to its own shard as Stream, and to the keyspace's others as Peer.
+	Stream, Peer credentials.Login
+	TLS          client.TLSPolicy
 	// Active reports whether the server is a writable primary.
 	Active func() bool
 	Log    *slog.Logger
@@ -263,20 +263,27 @@ func (r *reporter) servers(d *topo.Database) (*autoinc.Direct, error) {
 		if !shard.GetServing() {
 			continue
 		}
-		p := autoinc.Primary{Shard: name, OnlyRecords: !d.BelongsOn(name)}
+		login := r.Peer
+		if name == r.Shard {
+			login = r.Stream
+		}
+		p := autoinc.Primary{
+			Shard: name, OnlyRecords: !d.BelongsOn(name),
+			Login: client.Config{User: login.User, Password: login.Secret(), TLSPolicy: r.TLS},
+		}
 		if tablet := r.view.Tablets[shard.GetPrimary()]; tablet != nil {
-			p.Addr = topo.ServerAddr(tablet)
+			p.Login.Addr = topo.ServerAddr(tablet)
 		}
 		primaries = append(primaries, p)
 	}
-	return autoinc.NewDirect(client.Config{User: r.Login.User, Password: r.Login.Secret(), TLSPolicy: r.TLS}, primaries)
+	return autoinc.NewDirect(primaries)
 }
 
 // report makes a table's counter, which is on counterShard, follow this shard.
 func (r *reporter) report(
 	ctx context.Context, servers *autoinc.Direct, dbName string, t *vschema.Table, counterShard string,
 ) error {
-	table := autoinc.Table{Database: t.Database.Name, DBName: dbName, Name: t.Name, Servers: servers}
+	table := autoinc.Table{Database: t.Database.Name, DBName: dbName, Name: t.Name, Servers: servers, OwnShard: r.Shard}
 	if err := table.Describe(ctx, r.Shard); err != nil || table.Column == "" {
 		return err
 	}

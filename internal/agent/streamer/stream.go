@@ -258,11 +258,13 @@ func (s *stream) dial(ctx context.Context, to *reshardv1.MovementEnd) (*client.C
 	session := append(applier.SessionSQL(), "SET SESSION wait_timeout = 60")
 	cfg := client.Config{FoundRows: true, LocalFiles: true, InitSQL: session}
 	if source := t.GetSourceOf().GetImport().GetSource(); source != nil {
-		return external.Dial(ctx, source, s.cfg.Login, cfg)
+		return external.Dial(ctx, source, s.cfg.SourceHolder, cfg)
 	}
 	cfg.Addr = topo.ServerAddr(t)
 	cfg.User = s.cfg.Login.User
-	cfg.Password = s.cfg.Login.Secret()
+	if cfg.Password, err = s.passwordOf(ctx, t); err != nil {
+		return nil, err
+	}
 	conn, err := client.DialReserved(ctx, cfg)
 	if err == nil && s.fillsLoggedShards() {
 		ddlnote.Sign(conn)

@@ -62,8 +62,9 @@ type Config struct {
 	// read_only, which on MariaDB the admin account is not. The primary term can end at any time,
 	// and a write after its final position would be an errant transaction.
 	DialCleanup func(ctx context.Context, initial []string) (*client.Conn, error)
-	// Login is the account for other tablets' servers.
-	Login credentials.Login
+	// Login is the stream account of this tablet's shard. The agents of other shards supply their
+	// passwords for it. SourceHolder opens the password of an import's source.
+	Login, SourceHolder credentials.Login
 	// IsPrimary reports whether the tablet is the writable primary of its shard. InPlannedReparent
 	// reports whether the tablet was demoted on request and no other tablet has been promoted yet.
 	// In that state the rest of its binlog must still be streamed.
@@ -104,6 +105,8 @@ type Streamer struct {
 	// assigned to readers.
 	hub       *dump.Hub
 	readerSeq atomic.Uint32
+	// passwords has those of the targets.
+	passwords passwordCache
 	// feedSlots is a semaphore that limits the number of open change feeds.
 	feedSlots chan struct{}
 

@@ -36,13 +36,13 @@ func (r *Resolver) resolveDecision(ctx context.Context, h *header) (redo.Decisio
 func (r *Resolver) decide(ctx context.Context, h *header) (redo.Decision, error) {
 	ctx, cancel := context.WithTimeout(ctx, r.cfg.Timings.RemoteTimeout)
 	defer cancel()
-	c, accountLocked, err := r.dialShard(ctx, h.coordinator)
+	c, err := r.dialShard(ctx, h.coordinator)
 	if err != nil {
 		return "", err
 	}
 	defer c.Close()
 	v, err := settle(coordinatorLog{ctx, c, h})
-	if err == nil && v == redo.Abort && !accountLocked { // locking the account already killed the connection
+	if err == nil && v == redo.Abort {
 		err = killCoordinatorConn(ctx, c, h)
 	}
 	if err != nil {
@@ -51,21 +51,15 @@ func (r *Resolver) decide(ctx context.Context, h *header) (redo.Decision, error)
 	return v, nil
 }
 
-// dialShard connects to a shard's primary with the application account, so that a stale primary
-// rejects writes. A shard whose data has moved to other shards locks that account but still holds
-// its decisions. In that case it uses the stream account, which read_only restricts in the same
-// way.
-func (r *Resolver) dialShard(ctx context.Context, shard string) (c *client.Conn, accountLocked bool, err error) {
+// dialShard connects to a shard's primary as a peer, whose writes a stale primary rejects. A shard
+// whose data has moved to other shards locks the gateways' accounts, but not this one, because it
+// still holds its decisions.
+func (r *Resolver) dialShard(ctx context.Context, shard string) (*client.Conn, error) {
 	addr, err := r.cfg.Shards.Primary(ctx, shard)
 	if err != nil {
-		return nil, false, fmt.Errorf("find the primary of %s: %w", shard, err)
+		return nil, fmt.Errorf("find the primary of %s: %w", shard, err)
 	}
-	c, err = dial(ctx, "tcp", addr, r.cfg.App, coordinatorLockTimeout)
-	if errno.IsAccountLocked(err) {
-		c, err = dial(ctx, "tcp", addr, r.cfg.Stream, coordinatorLockTimeout)
-		return c, true, err
-	}
-	return c, false, err
+	return dial(ctx, "tcp", addr, r.cfg.Peer, coordinatorLockTimeout)
 }
 
 // coordinatorLog is the decisionLog of one exchange with the coordinator's primary.
@@ -76,7 +70,7 @@ type coordinatorLog struct {
 }
 
 func (l coordinatorLog) read() (redo.Decision, error) {
-	rows, err := query(l.ctx, l.conn, redo.SelectDecision(l.txn.txnID))
+	rows, err := query(l.ctx, l.conn, redo.PeerSelectDecision(l.txn.txnID))
 	if err != nil || len(rows) == 0 {
 		return "", err
 	}
@@ -85,7 +79,7 @@ func (l coordinatorLog) read() (redo.Decision, error) {
 
 func (l coordinatorLog) insertAbort() error {
 	shards := []string{l.txn.coordinator, l.txn.participant}
-	_, err := l.conn.Exec(l.ctx, redo.InsertDecision(l.txn.txnID, redo.Abort, shards))
+	_, err := l.conn.Exec(l.ctx, redo.PeerInsertAbort(l.txn.txnID, shards))
 	return err
 }
 
@@ -96,7 +90,7 @@ func barrier(ctx context.Context, c *client.Conn) error {
 	if err := checkNotBlocked(ctx, c); err != nil {
 		return err
 	}
-	for _, sql := range redo.Barrier("barrier-" + rand.Text()) {
+	for _, sql := range redo.PeerBarrier("barrier-" + rand.Text()) {
 		if _, err := c.Exec(ctx, sql); err != nil {
 			return fmt.Errorf("wait for earlier commits: %w", err)
 		}
@@ -104,15 +98,15 @@ func barrier(ctx context.Context, c *client.Conn) error {
 	return nil
 }
 
-// checkNotBlocked fails if a commit of the connection's account has been blocked for 2 s. A barrier
-// would block too, and would keep its server connection after the timeout. Repeated attempts would
-// exhaust max_connections, so that no replica could connect to end the wait.
+// checkNotBlocked fails if a commit has been blocked for 2 s. A barrier would block too, and would
+// keep its server connection after the timeout. Repeated attempts would exhaust max_connections, so
+// that no replica could connect to end the wait.
 func checkNotBlocked(ctx context.Context, c *client.Conn) error {
 	fl, _, err := flavor.Detect(c.ServerVersion())
 	if err != nil {
 		return err
 	}
-	rows, err := query(ctx, c, fl.StatesQuery()+" WHERE TIME >= 2 AND INFO = 'COMMIT'")
+	rows, err := query(ctx, c, redo.PeerSelectSlowCommits())
 	if err != nil {
 		return fmt.Errorf("check for blocked commits: %w", err)
 	}
@@ -127,18 +121,15 @@ func checkNotBlocked(ctx context.Context, c *client.Conn) error {
 // killCoordinatorConn kills the coordinator's transaction if a stalled gateway still has it open.
 // The transaction can no longer commit but still holds its locks.
 func killCoordinatorConn(ctx context.Context, c *client.Conn, h *header) error {
-	rows, err := query(ctx, c, redo.SelectTransaction(h.coordConnID, h.ageNow().Microseconds()))
-	if err != nil {
-		return fmt.Errorf("find the coordinator's transaction: %w", err)
+	killed, err := query(ctx, c, redo.PeerKillTransaction(h.coordConnID, h.ageNow().Microseconds()))
+	if err != nil && !errno.Is(err, errno.NoSuchThread) {
+		return fmt.Errorf("kill the coordinator's transaction: %w", err)
 	}
-	if len(rows) == 0 {
+	if len(killed) == 0 {
 		return nil
 	}
-	if err := kill(ctx, c, h.coordConnID); err != nil {
-		return err
-	}
 	for {
-		rows, err := query(ctx, c, redo.SelectSessions([]uint64{h.coordConnID}))
+		rows, err := query(ctx, c, redo.PeerSelectSession(h.coordConnID))
 		if err != nil {
 			return fmt.Errorf("find the coordinator's connection: %w", err)
 		}

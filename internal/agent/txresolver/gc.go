@@ -112,14 +112,14 @@ func (r *Resolver) oldDecisions(local func(sql string) ([][]string, error)) ([][
 func (r *Resolver) resolvedOn(ctx context.Context, shard string, ids []string) (map[string]bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, r.cfg.Timings.RemoteTimeout)
 	defer cancel()
-	c, _, err := r.dialShard(ctx, shard)
+	c, err := r.dialShard(ctx, shard)
 	if err != nil {
 		return nil, err
 	}
 	defer c.Close()
 	resolved := make(map[string]bool, len(ids))
 	for _, id := range ids {
-		rows, err := query(ctx, c, redo.CountRecord(id))
+		rows, err := query(ctx, c, redo.PeerCountRecord(id))
 		if err != nil {
 			return nil, fmt.Errorf("check for the redo record of %s on %s: %w", id, shard, err)
 		}

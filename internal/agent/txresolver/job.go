@@ -239,7 +239,7 @@ func (j *job) markLostLocks(ctx context.Context, c *client.Conn) {
 		return
 	}
 	// The transaction must commit even without the mark, and a broken connection fails that anyway.
-	_, _ = c.Exec(ctx, stamp.Savepoint{Kind: stamp.LostLocks}.SQL(marker.KeyOf(j.r.cfg.App.Secret())))
+	_, _ = c.Exec(ctx, stamp.Savepoint{Kind: stamp.LostLocks}.SQL(marker.KeyOf(j.r.cfg.Peer.Secret())))
 }
 
 // dropUnreadable deletes a redo record that cannot be replayed, provided that the decision is

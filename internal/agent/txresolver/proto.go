@@ -10,7 +10,6 @@ import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/base/rowdata"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
 // maxShown limits the number of statements reported for a transaction, and maxShownBytes limits the
@@ -58,17 +57,12 @@ func (r *Resolver) ListProto(ctx context.Context, txnID string) ([]*tabletv1.Tra
 		if err != nil {
 			return nil, err
 		}
-		return []*tabletv1.Transaction{one.ToProto(r.sealer())}, nil
+		return []*tabletv1.Transaction{one.ToProto(r.cfg.Sealer)}, nil
 	}
 	list, err := r.List(ctx)
 	out := make([]*tabletv1.Transaction, len(list))
 	for i := range list {
-		out[i] = list[i].ToProto(r.sealer())
+		out[i] = list[i].ToProto(r.cfg.Sealer)
 	}
 	return out, err
-}
-
-// sealer lets an admin read why a replay has failed, as in "Duplicate entry".
-func (r *Resolver) sealer() rowdata.Sealer {
-	return credentials.Credentials{App: r.cfg.App}.Sealer()
 }

@@ -22,6 +22,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/base/hostpause"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
+	"github.com/pelorusdb/pelorus/internal/base/rowdata"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
@@ -90,12 +91,14 @@ type Config struct {
 	TLS client.TLSPolicy
 	// Network and Addr locate the local server: "unix" and a path, or "tcp" and HOST:PORT.
 	Network, Addr string
-	// App is the gateways' account on all servers. Admin is the agent's account. Stream is the
-	// account of change streams, which can log in when App is locked.
-	App, Admin, Stream credentials.Login
-	Shards             Shards
-	Log                *slog.Logger
-	Timings            Timings
+	// App and Admin are the accounts of the gateways and the agent on the local server. Peer is
+	// flavor.ClusterPeerAccount, for the primaries of all shards.
+	App, Admin, Peer credentials.Login
+	// Sealer lets an admin read why a replay has failed, as in "Duplicate entry".
+	Sealer  rowdata.Sealer
+	Shards  Shards
+	Log     *slog.Logger
+	Timings Timings
 	// ClockSteps has the jumps of the host's clock, which must not age a row. It may be nil.
 	ClockSteps *hostpause.Steps
 	// Dir receives the statements of discarded transactions. If it is empty, they are not saved.

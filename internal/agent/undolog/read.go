@@ -55,7 +55,7 @@ func (s *Service) ReadPart(
 	// binary string, for example, or which foreign keys cascade.
 	r.successors = map[string]*client.Conn{}
 	for database, shard := range req.GetDefinedOn() {
-		successor, err := s.cfg.DialPrimary(ctx, shard)
+		successor, err := s.cfg.DialPrimary(ctx, shard, req.GetStreamPasswords()[shard])
 		if err != nil {
 			return fmt.Errorf("read the definitions of database %s on %s: %w", database, shard, err)
 		}

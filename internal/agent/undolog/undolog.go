@@ -40,8 +40,8 @@ type Config struct {
 	Shard string
 	// Dial opens an administrative session on the local server.
 	Dial func(ctx context.Context) (*client.Conn, error)
-	// DialPrimary is like Dial for the primary of a "keyspace/shard".
-	DialPrimary func(ctx context.Context, shard string) (*client.Conn, error)
+	// DialPrimary opens a session on the primary of a "keyspace/shard", with its stream account.
+	DialPrimary func(ctx context.Context, shard, password string) (*client.Conn, error)
 	// ReaderID returns a new server ID for a binlog reader.
 	ReaderID func() uint32
 	// Describe returns the current definition of a table, or nil if it does not exist.

@@ -93,8 +93,10 @@ type Host struct {
 	// keys maps the roles of certificates to public keys in PKIX format.
 	Keys map[string][]byte `protobuf:"bytes,5,rep,name=keys" json:"keys,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// recipient is the age key for which the registry is encrypted once the host has a seat.
-	Recipient     *string `protobuf:"bytes,6,opt,name=recipient" json:"recipient,omitempty"`
-	Seat          *Seat   `protobuf:"varint,7,opt,name=seat,enum=pelorus.host.v1.Seat" json:"seat,omitempty"`
+	Recipient *string `protobuf:"bytes,6,opt,name=recipient" json:"recipient,omitempty"`
+	Seat      *Seat   `protobuf:"varint,7,opt,name=seat,enum=pelorus.host.v1.Seat" json:"seat,omitempty"`
+	// shards has the shards of the host's tablets, as KEYSPACE/SHARD. The host gets only their secrets.
+	Shards        []string `protobuf:"bytes,8,rep,name=shards" json:"shards,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -176,6 +178,13 @@ func (x *Host) GetSeat() Seat {
 		return *x.Seat
 	}
 	return Seat_SEAT_UNSPECIFIED
+}
+
+func (x *Host) GetShards() []string {
+	if x != nil {
+		return x.Shards
+	}
+	return nil
 }
 
 // Registry is the cluster's hosts and secrets. It is stored only in encrypted form.
@@ -450,8 +459,10 @@ type Config struct {
 	GatewayCredentials []byte `protobuf:"bytes,10,opt,name=gateway_credentials,json=gatewayCredentials" json:"gateway_credentials,omitempty"`
 	BackupKey          []byte `protobuf:"bytes,11,opt,name=backup_key,json=backupKey" json:"backup_key,omitempty"`
 	AccessFile         []byte `protobuf:"bytes,12,opt,name=access_file,json=accessFile" json:"access_file,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// shard_secrets has an entry for each of host.shards.
+	ShardSecrets  map[string]*ShardSecrets `protobuf:"bytes,13,rep,name=shard_secrets,json=shardSecrets" json:"shard_secrets,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Config) Reset() {
@@ -568,6 +579,66 @@ func (x *Config) GetAccessFile() []byte {
 	return nil
 }
 
+func (x *Config) GetShardSecrets() map[string]*ShardSecrets {
+	if x != nil {
+		return x.ShardSecrets
+	}
+	return nil
+}
+
+// ShardSecrets has the contents of the files for the agents of one shard.
+type ShardSecrets struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Credentials   []byte                 `protobuf:"bytes,1,opt,name=credentials" json:"credentials,omitempty"`
+	BackupKey     []byte                 `protobuf:"bytes,2,opt,name=backup_key,json=backupKey" json:"backup_key,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ShardSecrets) Reset() {
+	*x = ShardSecrets{}
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ShardSecrets) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ShardSecrets) ProtoMessage() {}
+
+func (x *ShardSecrets) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ShardSecrets.ProtoReflect.Descriptor instead.
+func (*ShardSecrets) Descriptor() ([]byte, []int) {
+	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *ShardSecrets) GetCredentials() []byte {
+	if x != nil {
+		return x.Credentials
+	}
+	return nil
+}
+
+func (x *ShardSecrets) GetBackupKey() []byte {
+	if x != nil {
+		return x.BackupKey
+	}
+	return nil
+}
+
 type GetTrustRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// fingerprint identifies the key of the caller's role "host", if it has joined.
@@ -578,7 +649,7 @@ type GetTrustRequest struct {
 
 func (x *GetTrustRequest) Reset() {
 	*x = GetTrustRequest{}
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[4]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -590,7 +661,7 @@ func (x *GetTrustRequest) String() string {
 func (*GetTrustRequest) ProtoMessage() {}
 
 func (x *GetTrustRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[4]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -603,7 +674,7 @@ func (x *GetTrustRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTrustRequest.ProtoReflect.Descriptor instead.
 func (*GetTrustRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{4}
+	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *GetTrustRequest) GetFingerprint() string {
@@ -623,7 +694,7 @@ type GetTrustResponse struct {
 
 func (x *GetTrustResponse) Reset() {
 	*x = GetTrustResponse{}
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[5]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -635,7 +706,7 @@ func (x *GetTrustResponse) String() string {
 func (*GetTrustResponse) ProtoMessage() {}
 
 func (x *GetTrustResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[5]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -648,7 +719,7 @@ func (x *GetTrustResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTrustResponse.ProtoReflect.Descriptor instead.
 func (*GetTrustResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{5}
+	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *GetTrustResponse) GetTrustedCas() []byte {
@@ -675,7 +746,7 @@ type JoinHostRequest struct {
 
 func (x *JoinHostRequest) Reset() {
 	*x = JoinHostRequest{}
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[6]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -687,7 +758,7 @@ func (x *JoinHostRequest) String() string {
 func (*JoinHostRequest) ProtoMessage() {}
 
 func (x *JoinHostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[6]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -700,7 +771,7 @@ func (x *JoinHostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinHostRequest.ProtoReflect.Descriptor instead.
 func (*JoinHostRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{6}
+	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *JoinHostRequest) GetToken() string {
@@ -727,7 +798,7 @@ type JoinHostResponse struct {
 
 func (x *JoinHostResponse) Reset() {
 	*x = JoinHostResponse{}
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[7]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -739,7 +810,7 @@ func (x *JoinHostResponse) String() string {
 func (*JoinHostResponse) ProtoMessage() {}
 
 func (x *JoinHostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[7]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -752,7 +823,7 @@ func (x *JoinHostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinHostResponse.ProtoReflect.Descriptor instead.
 func (*JoinHostResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{7}
+	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *JoinHostResponse) GetConfig() *Config {
@@ -773,7 +844,7 @@ type SyncHostRequest struct {
 
 func (x *SyncHostRequest) Reset() {
 	*x = SyncHostRequest{}
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[8]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -785,7 +856,7 @@ func (x *SyncHostRequest) String() string {
 func (*SyncHostRequest) ProtoMessage() {}
 
 func (x *SyncHostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[8]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -798,7 +869,7 @@ func (x *SyncHostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncHostRequest.ProtoReflect.Descriptor instead.
 func (*SyncHostRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{8}
+	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *SyncHostRequest) GetGeneration() uint64 {
@@ -825,7 +896,7 @@ type SyncHostResponse struct {
 
 func (x *SyncHostResponse) Reset() {
 	*x = SyncHostResponse{}
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[9]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -837,7 +908,7 @@ func (x *SyncHostResponse) String() string {
 func (*SyncHostResponse) ProtoMessage() {}
 
 func (x *SyncHostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[9]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -850,7 +921,7 @@ func (x *SyncHostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncHostResponse.ProtoReflect.Descriptor instead.
 func (*SyncHostResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{9}
+	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *SyncHostResponse) GetConfig() *Config {
@@ -877,7 +948,7 @@ type CreateJoinTokenRequest struct {
 
 func (x *CreateJoinTokenRequest) Reset() {
 	*x = CreateJoinTokenRequest{}
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[10]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -889,7 +960,7 @@ func (x *CreateJoinTokenRequest) String() string {
 func (*CreateJoinTokenRequest) ProtoMessage() {}
 
 func (x *CreateJoinTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[10]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -902,7 +973,7 @@ func (x *CreateJoinTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateJoinTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateJoinTokenRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{10}
+	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *CreateJoinTokenRequest) GetValidFor() *durationpb.Duration {
@@ -944,7 +1015,7 @@ type CreateJoinTokenResponse struct {
 
 func (x *CreateJoinTokenResponse) Reset() {
 	*x = CreateJoinTokenResponse{}
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[11]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -956,7 +1027,7 @@ func (x *CreateJoinTokenResponse) String() string {
 func (*CreateJoinTokenResponse) ProtoMessage() {}
 
 func (x *CreateJoinTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[11]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -969,7 +1040,7 @@ func (x *CreateJoinTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateJoinTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateJoinTokenResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{11}
+	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *CreateJoinTokenResponse) GetToken() string {
@@ -994,7 +1065,7 @@ type RevokeJoinTokensRequest struct {
 
 func (x *RevokeJoinTokensRequest) Reset() {
 	*x = RevokeJoinTokensRequest{}
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[12]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1006,7 +1077,7 @@ func (x *RevokeJoinTokensRequest) String() string {
 func (*RevokeJoinTokensRequest) ProtoMessage() {}
 
 func (x *RevokeJoinTokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[12]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1019,7 +1090,7 @@ func (x *RevokeJoinTokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeJoinTokensRequest.ProtoReflect.Descriptor instead.
 func (*RevokeJoinTokensRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{12}
+	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{13}
 }
 
 type RevokeJoinTokensResponse struct {
@@ -1030,7 +1101,7 @@ type RevokeJoinTokensResponse struct {
 
 func (x *RevokeJoinTokensResponse) Reset() {
 	*x = RevokeJoinTokensResponse{}
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[13]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1042,7 +1113,7 @@ func (x *RevokeJoinTokensResponse) String() string {
 func (*RevokeJoinTokensResponse) ProtoMessage() {}
 
 func (x *RevokeJoinTokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[13]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1055,7 +1126,7 @@ func (x *RevokeJoinTokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeJoinTokensResponse.ProtoReflect.Descriptor instead.
 func (*RevokeJoinTokensResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{13}
+	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{14}
 }
 
 type ListHostsRequest struct {
@@ -1066,7 +1137,7 @@ type ListHostsRequest struct {
 
 func (x *ListHostsRequest) Reset() {
 	*x = ListHostsRequest{}
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[14]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1078,7 +1149,7 @@ func (x *ListHostsRequest) String() string {
 func (*ListHostsRequest) ProtoMessage() {}
 
 func (x *ListHostsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[14]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1091,7 +1162,7 @@ func (x *ListHostsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListHostsRequest.ProtoReflect.Descriptor instead.
 func (*ListHostsRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{14}
+	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{15}
 }
 
 type ListHostsResponse struct {
@@ -1107,7 +1178,7 @@ type ListHostsResponse struct {
 
 func (x *ListHostsResponse) Reset() {
 	*x = ListHostsResponse{}
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[15]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1119,7 +1190,7 @@ func (x *ListHostsResponse) String() string {
 func (*ListHostsResponse) ProtoMessage() {}
 
 func (x *ListHostsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[15]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1132,7 +1203,7 @@ func (x *ListHostsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListHostsResponse.ProtoReflect.Descriptor instead.
 func (*ListHostsResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{15}
+	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ListHostsResponse) GetHosts() []*Host {
@@ -1167,7 +1238,7 @@ type RemoveHostRequest struct {
 
 func (x *RemoveHostRequest) Reset() {
 	*x = RemoveHostRequest{}
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[16]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1179,7 +1250,7 @@ func (x *RemoveHostRequest) String() string {
 func (*RemoveHostRequest) ProtoMessage() {}
 
 func (x *RemoveHostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[16]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1192,7 +1263,7 @@ func (x *RemoveHostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveHostRequest.ProtoReflect.Descriptor instead.
 func (*RemoveHostRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{16}
+	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *RemoveHostRequest) GetName() string {
@@ -1217,7 +1288,7 @@ type RemoveHostResponse struct {
 
 func (x *RemoveHostResponse) Reset() {
 	*x = RemoveHostResponse{}
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[17]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1229,7 +1300,7 @@ func (x *RemoveHostResponse) String() string {
 func (*RemoveHostResponse) ProtoMessage() {}
 
 func (x *RemoveHostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[17]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1242,7 +1313,7 @@ func (x *RemoveHostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveHostResponse.ProtoReflect.Descriptor instead.
 func (*RemoveHostResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{17}
+	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{18}
 }
 
 type RotateSecretsRequest struct {
@@ -1259,7 +1330,7 @@ type RotateSecretsRequest struct {
 
 func (x *RotateSecretsRequest) Reset() {
 	*x = RotateSecretsRequest{}
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[18]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1271,7 +1342,7 @@ func (x *RotateSecretsRequest) String() string {
 func (*RotateSecretsRequest) ProtoMessage() {}
 
 func (x *RotateSecretsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[18]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1284,7 +1355,7 @@ func (x *RotateSecretsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateSecretsRequest.ProtoReflect.Descriptor instead.
 func (*RotateSecretsRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{18}
+	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *RotateSecretsRequest) GetPasswords() bool {
@@ -1323,7 +1394,7 @@ type RotateSecretsResponse struct {
 
 func (x *RotateSecretsResponse) Reset() {
 	*x = RotateSecretsResponse{}
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[19]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1335,7 +1406,7 @@ func (x *RotateSecretsResponse) String() string {
 func (*RotateSecretsResponse) ProtoMessage() {}
 
 func (x *RotateSecretsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[19]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1348,7 +1419,7 @@ func (x *RotateSecretsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateSecretsResponse.ProtoReflect.Descriptor instead.
 func (*RotateSecretsResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{19}
+	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{20}
 }
 
 type ReadAccessFileRequest struct {
@@ -1359,7 +1430,7 @@ type ReadAccessFileRequest struct {
 
 func (x *ReadAccessFileRequest) Reset() {
 	*x = ReadAccessFileRequest{}
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[20]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1371,7 +1442,7 @@ func (x *ReadAccessFileRequest) String() string {
 func (*ReadAccessFileRequest) ProtoMessage() {}
 
 func (x *ReadAccessFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[20]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1384,7 +1455,7 @@ func (x *ReadAccessFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadAccessFileRequest.ProtoReflect.Descriptor instead.
 func (*ReadAccessFileRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{20}
+	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{21}
 }
 
 type ReadAccessFileResponse struct {
@@ -1396,7 +1467,7 @@ type ReadAccessFileResponse struct {
 
 func (x *ReadAccessFileResponse) Reset() {
 	*x = ReadAccessFileResponse{}
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[21]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1408,7 +1479,7 @@ func (x *ReadAccessFileResponse) String() string {
 func (*ReadAccessFileResponse) ProtoMessage() {}
 
 func (x *ReadAccessFileResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[21]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1421,7 +1492,7 @@ func (x *ReadAccessFileResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadAccessFileResponse.ProtoReflect.Descriptor instead.
 func (*ReadAccessFileResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{21}
+	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ReadAccessFileResponse) GetText() []byte {
@@ -1441,7 +1512,7 @@ type WriteAccessFileRequest struct {
 
 func (x *WriteAccessFileRequest) Reset() {
 	*x = WriteAccessFileRequest{}
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[22]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1453,7 +1524,7 @@ func (x *WriteAccessFileRequest) String() string {
 func (*WriteAccessFileRequest) ProtoMessage() {}
 
 func (x *WriteAccessFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[22]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1466,7 +1537,7 @@ func (x *WriteAccessFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteAccessFileRequest.ProtoReflect.Descriptor instead.
 func (*WriteAccessFileRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{22}
+	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *WriteAccessFileRequest) GetPrevious() []byte {
@@ -1493,7 +1564,7 @@ type WriteAccessFileResponse struct {
 
 func (x *WriteAccessFileResponse) Reset() {
 	*x = WriteAccessFileResponse{}
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[23]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1505,7 +1576,7 @@ func (x *WriteAccessFileResponse) String() string {
 func (*WriteAccessFileResponse) ProtoMessage() {}
 
 func (x *WriteAccessFileResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[23]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1518,7 +1589,7 @@ func (x *WriteAccessFileResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteAccessFileResponse.ProtoReflect.Descriptor instead.
 func (*WriteAccessFileResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{23}
+	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *WriteAccessFileResponse) GetBehind() []string {
@@ -1532,7 +1603,7 @@ var File_pelorus_host_v1_host_proto protoreflect.FileDescriptor
 
 const file_pelorus_host_v1_host_proto_rawDesc = "" +
 	"\n" +
-	"\x1apelorus/host/v1/host.proto\x12\x0fpelorus.host.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa4\x02\n" +
+	"\x1apelorus/host/v1/host.proto\x12\x0fpelorus.host.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xbc\x02\n" +
 	"\x04Host\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x14\n" +
@@ -1540,7 +1611,8 @@ const file_pelorus_host_v1_host_proto_rawDesc = "" +
 	"\fpublic_names\x18\x04 \x03(\tR\vpublicNames\x123\n" +
 	"\x04keys\x18\x05 \x03(\v2\x1f.pelorus.host.v1.Host.KeysEntryR\x04keys\x12\x1c\n" +
 	"\trecipient\x18\x06 \x01(\tR\trecipient\x12)\n" +
-	"\x04seat\x18\a \x01(\x0e2\x15.pelorus.host.v1.SeatR\x04seat\x1a7\n" +
+	"\x04seat\x18\a \x01(\x0e2\x15.pelorus.host.v1.SeatR\x04seat\x12\x16\n" +
+	"\x06shards\x18\b \x03(\tR\x06shards\x1a7\n" +
 	"\tKeysEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\"\xc3\x04\n" +
@@ -1574,7 +1646,7 @@ const file_pelorus_host_v1_host_proto_rawDesc = "" +
 	"\x05roles\x18\x03 \x03(\tR\x05roles\x12\x1b\n" +
 	"\tmax_hosts\x18\x04 \x01(\rR\bmaxHosts\x12!\n" +
 	"\fpublic_names\x18\x05 \x03(\tR\vpublicNames\x12\x17\n" +
-	"\aused_by\x18\x06 \x03(\tR\x06usedBy\"\x93\x04\n" +
+	"\aused_by\x18\x06 \x03(\tR\x06usedBy\"\xc3\x05\n" +
 	"\x06Config\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\x04R\n" +
@@ -1593,10 +1665,18 @@ const file_pelorus_host_v1_host_proto_rawDesc = "" +
 	"\n" +
 	"backup_key\x18\v \x01(\fR\tbackupKey\x12\x1f\n" +
 	"\vaccess_file\x18\f \x01(\fR\n" +
-	"accessFile\x1a?\n" +
+	"accessFile\x12N\n" +
+	"\rshard_secrets\x18\r \x03(\v2).pelorus.host.v1.Config.ShardSecretsEntryR\fshardSecrets\x1a?\n" +
 	"\x11CertificatesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\"3\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\x1a^\n" +
+	"\x11ShardSecretsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x123\n" +
+	"\x05value\x18\x02 \x01(\v2\x1d.pelorus.host.v1.ShardSecretsR\x05value:\x028\x01\"O\n" +
+	"\fShardSecrets\x12 \n" +
+	"\vcredentials\x18\x01 \x01(\fR\vcredentials\x12\x1d\n" +
+	"\n" +
+	"backup_key\x18\x02 \x01(\fR\tbackupKey\"3\n" +
 	"\x0fGetTrustRequest\x12 \n" +
 	"\vfingerprint\x18\x01 \x01(\tR\vfingerprint\"M\n" +
 	"\x10GetTrustResponse\x12\x1f\n" +
@@ -1683,80 +1763,84 @@ func file_pelorus_host_v1_host_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_host_v1_host_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_pelorus_host_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
+var file_pelorus_host_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
 var file_pelorus_host_v1_host_proto_goTypes = []any{
 	(Seat)(0),                        // 0: pelorus.host.v1.Seat
 	(*Host)(nil),                     // 1: pelorus.host.v1.Host
 	(*Registry)(nil),                 // 2: pelorus.host.v1.Registry
 	(*JoinToken)(nil),                // 3: pelorus.host.v1.JoinToken
 	(*Config)(nil),                   // 4: pelorus.host.v1.Config
-	(*GetTrustRequest)(nil),          // 5: pelorus.host.v1.GetTrustRequest
-	(*GetTrustResponse)(nil),         // 6: pelorus.host.v1.GetTrustResponse
-	(*JoinHostRequest)(nil),          // 7: pelorus.host.v1.JoinHostRequest
-	(*JoinHostResponse)(nil),         // 8: pelorus.host.v1.JoinHostResponse
-	(*SyncHostRequest)(nil),          // 9: pelorus.host.v1.SyncHostRequest
-	(*SyncHostResponse)(nil),         // 10: pelorus.host.v1.SyncHostResponse
-	(*CreateJoinTokenRequest)(nil),   // 11: pelorus.host.v1.CreateJoinTokenRequest
-	(*CreateJoinTokenResponse)(nil),  // 12: pelorus.host.v1.CreateJoinTokenResponse
-	(*RevokeJoinTokensRequest)(nil),  // 13: pelorus.host.v1.RevokeJoinTokensRequest
-	(*RevokeJoinTokensResponse)(nil), // 14: pelorus.host.v1.RevokeJoinTokensResponse
-	(*ListHostsRequest)(nil),         // 15: pelorus.host.v1.ListHostsRequest
-	(*ListHostsResponse)(nil),        // 16: pelorus.host.v1.ListHostsResponse
-	(*RemoveHostRequest)(nil),        // 17: pelorus.host.v1.RemoveHostRequest
-	(*RemoveHostResponse)(nil),       // 18: pelorus.host.v1.RemoveHostResponse
-	(*RotateSecretsRequest)(nil),     // 19: pelorus.host.v1.RotateSecretsRequest
-	(*RotateSecretsResponse)(nil),    // 20: pelorus.host.v1.RotateSecretsResponse
-	(*ReadAccessFileRequest)(nil),    // 21: pelorus.host.v1.ReadAccessFileRequest
-	(*ReadAccessFileResponse)(nil),   // 22: pelorus.host.v1.ReadAccessFileResponse
-	(*WriteAccessFileRequest)(nil),   // 23: pelorus.host.v1.WriteAccessFileRequest
-	(*WriteAccessFileResponse)(nil),  // 24: pelorus.host.v1.WriteAccessFileResponse
-	nil,                              // 25: pelorus.host.v1.Host.KeysEntry
-	nil,                              // 26: pelorus.host.v1.Config.CertificatesEntry
-	nil,                              // 27: pelorus.host.v1.SyncHostRequest.CertificatesEntry
-	(*durationpb.Duration)(nil),      // 28: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),    // 29: google.protobuf.Timestamp
+	(*ShardSecrets)(nil),             // 5: pelorus.host.v1.ShardSecrets
+	(*GetTrustRequest)(nil),          // 6: pelorus.host.v1.GetTrustRequest
+	(*GetTrustResponse)(nil),         // 7: pelorus.host.v1.GetTrustResponse
+	(*JoinHostRequest)(nil),          // 8: pelorus.host.v1.JoinHostRequest
+	(*JoinHostResponse)(nil),         // 9: pelorus.host.v1.JoinHostResponse
+	(*SyncHostRequest)(nil),          // 10: pelorus.host.v1.SyncHostRequest
+	(*SyncHostResponse)(nil),         // 11: pelorus.host.v1.SyncHostResponse
+	(*CreateJoinTokenRequest)(nil),   // 12: pelorus.host.v1.CreateJoinTokenRequest
+	(*CreateJoinTokenResponse)(nil),  // 13: pelorus.host.v1.CreateJoinTokenResponse
+	(*RevokeJoinTokensRequest)(nil),  // 14: pelorus.host.v1.RevokeJoinTokensRequest
+	(*RevokeJoinTokensResponse)(nil), // 15: pelorus.host.v1.RevokeJoinTokensResponse
+	(*ListHostsRequest)(nil),         // 16: pelorus.host.v1.ListHostsRequest
+	(*ListHostsResponse)(nil),        // 17: pelorus.host.v1.ListHostsResponse
+	(*RemoveHostRequest)(nil),        // 18: pelorus.host.v1.RemoveHostRequest
+	(*RemoveHostResponse)(nil),       // 19: pelorus.host.v1.RemoveHostResponse
+	(*RotateSecretsRequest)(nil),     // 20: pelorus.host.v1.RotateSecretsRequest
+	(*RotateSecretsResponse)(nil),    // 21: pelorus.host.v1.RotateSecretsResponse
+	(*ReadAccessFileRequest)(nil),    // 22: pelorus.host.v1.ReadAccessFileRequest
+	(*ReadAccessFileResponse)(nil),   // 23: pelorus.host.v1.ReadAccessFileResponse
+	(*WriteAccessFileRequest)(nil),   // 24: pelorus.host.v1.WriteAccessFileRequest
+	(*WriteAccessFileResponse)(nil),  // 25: pelorus.host.v1.WriteAccessFileResponse
+	nil,                              // 26: pelorus.host.v1.Host.KeysEntry
+	nil,                              // 27: pelorus.host.v1.Config.CertificatesEntry
+	nil,                              // 28: pelorus.host.v1.Config.ShardSecretsEntry
+	nil,                              // 29: pelorus.host.v1.SyncHostRequest.CertificatesEntry
+	(*durationpb.Duration)(nil),      // 30: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),    // 31: google.protobuf.Timestamp
 }
 var file_pelorus_host_v1_host_proto_depIdxs = []int32{
-	25, // 0: pelorus.host.v1.Host.keys:type_name -> pelorus.host.v1.Host.KeysEntry
+	26, // 0: pelorus.host.v1.Host.keys:type_name -> pelorus.host.v1.Host.KeysEntry
 	0,  // 1: pelorus.host.v1.Host.seat:type_name -> pelorus.host.v1.Seat
 	1,  // 2: pelorus.host.v1.Registry.hosts:type_name -> pelorus.host.v1.Host
 	3,  // 3: pelorus.host.v1.Registry.join_tokens:type_name -> pelorus.host.v1.JoinToken
-	28, // 4: pelorus.host.v1.Registry.certificate_validity:type_name -> google.protobuf.Duration
-	29, // 5: pelorus.host.v1.JoinToken.expires:type_name -> google.protobuf.Timestamp
+	30, // 4: pelorus.host.v1.Registry.certificate_validity:type_name -> google.protobuf.Duration
+	31, // 5: pelorus.host.v1.JoinToken.expires:type_name -> google.protobuf.Timestamp
 	1,  // 6: pelorus.host.v1.Config.host:type_name -> pelorus.host.v1.Host
-	26, // 7: pelorus.host.v1.Config.certificates:type_name -> pelorus.host.v1.Config.CertificatesEntry
-	1,  // 8: pelorus.host.v1.JoinHostRequest.host:type_name -> pelorus.host.v1.Host
-	4,  // 9: pelorus.host.v1.JoinHostResponse.config:type_name -> pelorus.host.v1.Config
-	27, // 10: pelorus.host.v1.SyncHostRequest.certificates:type_name -> pelorus.host.v1.SyncHostRequest.CertificatesEntry
-	4,  // 11: pelorus.host.v1.SyncHostResponse.config:type_name -> pelorus.host.v1.Config
-	28, // 12: pelorus.host.v1.CreateJoinTokenRequest.valid_for:type_name -> google.protobuf.Duration
-	1,  // 13: pelorus.host.v1.ListHostsResponse.hosts:type_name -> pelorus.host.v1.Host
-	28, // 14: pelorus.host.v1.RotateSecretsRequest.certificate_validity:type_name -> google.protobuf.Duration
-	5,  // 15: pelorus.host.v1.HostService.GetTrust:input_type -> pelorus.host.v1.GetTrustRequest
-	7,  // 16: pelorus.host.v1.HostService.JoinHost:input_type -> pelorus.host.v1.JoinHostRequest
-	9,  // 17: pelorus.host.v1.HostService.SyncHost:input_type -> pelorus.host.v1.SyncHostRequest
-	11, // 18: pelorus.host.v1.HostService.CreateJoinToken:input_type -> pelorus.host.v1.CreateJoinTokenRequest
-	13, // 19: pelorus.host.v1.HostService.RevokeJoinTokens:input_type -> pelorus.host.v1.RevokeJoinTokensRequest
-	15, // 20: pelorus.host.v1.HostService.ListHosts:input_type -> pelorus.host.v1.ListHostsRequest
-	17, // 21: pelorus.host.v1.HostService.RemoveHost:input_type -> pelorus.host.v1.RemoveHostRequest
-	19, // 22: pelorus.host.v1.HostService.RotateSecrets:input_type -> pelorus.host.v1.RotateSecretsRequest
-	21, // 23: pelorus.host.v1.HostService.ReadAccessFile:input_type -> pelorus.host.v1.ReadAccessFileRequest
-	23, // 24: pelorus.host.v1.HostService.WriteAccessFile:input_type -> pelorus.host.v1.WriteAccessFileRequest
-	6,  // 25: pelorus.host.v1.HostService.GetTrust:output_type -> pelorus.host.v1.GetTrustResponse
-	8,  // 26: pelorus.host.v1.HostService.JoinHost:output_type -> pelorus.host.v1.JoinHostResponse
-	10, // 27: pelorus.host.v1.HostService.SyncHost:output_type -> pelorus.host.v1.SyncHostResponse
-	12, // 28: pelorus.host.v1.HostService.CreateJoinToken:output_type -> pelorus.host.v1.CreateJoinTokenResponse
-	14, // 29: pelorus.host.v1.HostService.RevokeJoinTokens:output_type -> pelorus.host.v1.RevokeJoinTokensResponse
-	16, // 30: pelorus.host.v1.HostService.ListHosts:output_type -> pelorus.host.v1.ListHostsResponse
-	18, // 31: pelorus.host.v1.HostService.RemoveHost:output_type -> pelorus.host.v1.RemoveHostResponse
-	20, // 32: pelorus.host.v1.HostService.RotateSecrets:output_type -> pelorus.host.v1.RotateSecretsResponse
-	22, // 33: pelorus.host.v1.HostService.ReadAccessFile:output_type -> pelorus.host.v1.ReadAccessFileResponse
-	24, // 34: pelorus.host.v1.HostService.WriteAccessFile:output_type -> pelorus.host.v1.WriteAccessFileResponse
-	25, // [25:35] is the sub-list for method output_type
-	15, // [15:25] is the sub-list for method input_type
-	15, // [15:15] is the sub-list for extension type_name
-	15, // [15:15] is the sub-list for extension extendee
-	0,  // [0:15] is the sub-list for field type_name
+	27, // 7: pelorus.host.v1.Config.certificates:type_name -> pelorus.host.v1.Config.CertificatesEntry
+	28, // 8: pelorus.host.v1.Config.shard_secrets:type_name -> pelorus.host.v1.Config.ShardSecretsEntry
+	1,  // 9: pelorus.host.v1.JoinHostRequest.host:type_name -> pelorus.host.v1.Host
+	4,  // 10: pelorus.host.v1.JoinHostResponse.config:type_name -> pelorus.host.v1.Config
+	29, // 11: pelorus.host.v1.SyncHostRequest.certificates:type_name -> pelorus.host.v1.SyncHostRequest.CertificatesEntry
+	4,  // 12: pelorus.host.v1.SyncHostResponse.config:type_name -> pelorus.host.v1.Config
+	30, // 13: pelorus.host.v1.CreateJoinTokenRequest.valid_for:type_name -> google.protobuf.Duration
+	1,  // 14: pelorus.host.v1.ListHostsResponse.hosts:type_name -> pelorus.host.v1.Host
+	30, // 15: pelorus.host.v1.RotateSecretsRequest.certificate_validity:type_name -> google.protobuf.Duration
+	5,  // 16: pelorus.host.v1.Config.ShardSecretsEntry.value:type_name -> pelorus.host.v1.ShardSecrets
+	6,  // 17: pelorus.host.v1.HostService.GetTrust:input_type -> pelorus.host.v1.GetTrustRequest
+	8,  // 18: pelorus.host.v1.HostService.JoinHost:input_type -> pelorus.host.v1.JoinHostRequest
+	10, // 19: pelorus.host.v1.HostService.SyncHost:input_type -> pelorus.host.v1.SyncHostRequest
+	12, // 20: pelorus.host.v1.HostService.CreateJoinToken:input_type -> pelorus.host.v1.CreateJoinTokenRequest
+	14, // 21: pelorus.host.v1.HostService.RevokeJoinTokens:input_type -> pelorus.host.v1.RevokeJoinTokensRequest
+	16, // 22: pelorus.host.v1.HostService.ListHosts:input_type -> pelorus.host.v1.ListHostsRequest
+	18, // 23: pelorus.host.v1.HostService.RemoveHost:input_type -> pelorus.host.v1.RemoveHostRequest
+	20, // 24: pelorus.host.v1.HostService.RotateSecrets:input_type -> pelorus.host.v1.RotateSecretsRequest
+	22, // 25: pelorus.host.v1.HostService.ReadAccessFile:input_type -> pelorus.host.v1.ReadAccessFileRequest
+	24, // 26: pelorus.host.v1.HostService.WriteAccessFile:input_type -> pelorus.host.v1.WriteAccessFileRequest
+	7,  // 27: pelorus.host.v1.HostService.GetTrust:output_type -> pelorus.host.v1.GetTrustResponse
+	9,  // 28: pelorus.host.v1.HostService.JoinHost:output_type -> pelorus.host.v1.JoinHostResponse
+	11, // 29: pelorus.host.v1.HostService.SyncHost:output_type -> pelorus.host.v1.SyncHostResponse
+	13, // 30: pelorus.host.v1.HostService.CreateJoinToken:output_type -> pelorus.host.v1.CreateJoinTokenResponse
+	15, // 31: pelorus.host.v1.HostService.RevokeJoinTokens:output_type -> pelorus.host.v1.RevokeJoinTokensResponse
+	17, // 32: pelorus.host.v1.HostService.ListHosts:output_type -> pelorus.host.v1.ListHostsResponse
+	19, // 33: pelorus.host.v1.HostService.RemoveHost:output_type -> pelorus.host.v1.RemoveHostResponse
+	21, // 34: pelorus.host.v1.HostService.RotateSecrets:output_type -> pelorus.host.v1.RotateSecretsResponse
+	23, // 35: pelorus.host.v1.HostService.ReadAccessFile:output_type -> pelorus.host.v1.ReadAccessFileResponse
+	25, // 36: pelorus.host.v1.HostService.WriteAccessFile:output_type -> pelorus.host.v1.WriteAccessFileResponse
+	27, // [27:37] is the sub-list for method output_type
+	17, // [17:27] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_host_v1_host_proto_init() }
@@ -1770,7 +1854,7 @@ func file_pelorus_host_v1_host_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_host_v1_host_proto_rawDesc), len(file_pelorus_host_v1_host_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   27,
+			NumMessages:   29,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -128,9 +128,15 @@ type RunJobRequest struct {
 	BytesPerSecond *uint64  `protobuf:"varint,4,opt,name=bytes_per_second,json=bytesPerSecond" json:"bytes_per_second,omitempty"`
 	Extract        *Extract `protobuf:"bytes,5,opt,name=extract" json:"extract,omitempty"`
 	// no_local_copy is described at pelorus.backup.v1.Limits.
-	NoLocalCopy   *bool `protobuf:"varint,20,opt,name=no_local_copy,json=noLocalCopy" json:"no_local_copy,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	NoLocalCopy *bool `protobuf:"varint,20,opt,name=no_local_copy,json=noLocalCopy" json:"no_local_copy,omitempty"`
+	// backup_keys has the keys of the shards whose backups the job reads, as in a key file. The agent
+	// has only that of its own shard, and does not store these.
+	BackupKeys []byte `protobuf:"bytes,30,opt,name=backup_keys,json=backupKeys" json:"backup_keys,omitempty"`
+	// stream_passwords maps the shards into which an extract loads rows, as KEYSPACE/SHARD, to the
+	// password of their stream account. Each poll renews them.
+	StreamPasswords map[string]string `protobuf:"bytes,31,rep,name=stream_passwords,json=streamPasswords" json:"stream_passwords,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *RunJobRequest) Reset() {
@@ -203,6 +209,20 @@ func (x *RunJobRequest) GetNoLocalCopy() bool {
 		return *x.NoLocalCopy
 	}
 	return false
+}
+
+func (x *RunJobRequest) GetBackupKeys() []byte {
+	if x != nil {
+		return x.BackupKeys
+	}
+	return nil
+}
+
+func (x *RunJobRequest) GetStreamPasswords() map[string]string {
+	if x != nil {
+		return x.StreamPasswords
+	}
+	return nil
 }
 
 type RunJobResponse struct {
@@ -406,7 +426,9 @@ type StageRestoreRequest struct {
 	Url  *string        `protobuf:"bytes,2,opt,name=url" json:"url,omitempty"`
 	Plan *backupv1.Plan `protobuf:"bytes,3,opt,name=plan" json:"plan,omitempty"`
 	// keyspace is the original name of the tablet's keyspace.
-	Keyspace      *string `protobuf:"bytes,4,opt,name=keyspace" json:"keyspace,omitempty"`
+	Keyspace *string `protobuf:"bytes,4,opt,name=keyspace" json:"keyspace,omitempty"`
+	// backup_keys is described at RunJobRequest.
+	BackupKeys    []byte `protobuf:"bytes,30,opt,name=backup_keys,json=backupKeys" json:"backup_keys,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -467,6 +489,13 @@ func (x *StageRestoreRequest) GetKeyspace() string {
 		return *x.Keyspace
 	}
 	return ""
+}
+
+func (x *StageRestoreRequest) GetBackupKeys() []byte {
+	if x != nil {
+		return x.BackupKeys
+	}
+	return nil
 }
 
 type StageRestoreResponse struct {
@@ -673,14 +702,20 @@ const file_pelorus_tablet_v1_backup_proto_rawDesc = "" +
 	"\x0fPollIdleRequest\x12\x19\n" +
 	"\bmay_idle\x18\x01 \x01(\bR\amayIdle\"?\n" +
 	"\x10PollIdleResponse\x12+\n" +
-	"\x04idle\x18\x01 \x01(\v2\x17.pelorus.backup.v1.IdleR\x04idle\"\xf0\x01\n" +
+	"\x04idle\x18\x01 \x01(\v2\x17.pelorus.backup.v1.IdleR\x04idle\"\xb7\x03\n" +
 	"\rRunJobRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06backup\x18\x02 \x01(\tR\x06backup\x123\n" +
 	"\x06verify\x18\x03 \x01(\v2\x1b.pelorus.backup.v1.ShardRefR\x06verify\x12(\n" +
 	"\x10bytes_per_second\x18\x04 \x01(\x04R\x0ebytesPerSecond\x124\n" +
 	"\aextract\x18\x05 \x01(\v2\x1a.pelorus.tablet.v1.ExtractR\aextract\x12\"\n" +
-	"\rno_local_copy\x18\x14 \x01(\bR\vnoLocalCopy\"\xb1\x02\n" +
+	"\rno_local_copy\x18\x14 \x01(\bR\vnoLocalCopy\x12\x1f\n" +
+	"\vbackup_keys\x18\x1e \x01(\fR\n" +
+	"backupKeys\x12`\n" +
+	"\x10stream_passwords\x18\x1f \x03(\v25.pelorus.tablet.v1.RunJobRequest.StreamPasswordsEntryR\x0fstreamPasswords\x1aB\n" +
+	"\x14StreamPasswordsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb1\x02\n" +
 	"\x0eRunJobResponse\x12\x12\n" +
 	"\x04done\x18\x01 \x01(\bR\x04done\x12-\n" +
 	"\x05error\x18\x02 \x01(\v2\x17.pelorus.error.v1.ErrorR\x05error\x12%\n" +
@@ -694,12 +729,14 @@ const file_pelorus_tablet_v1_backup_proto_rawDesc = "" +
 	"\aextract\x18\b \x01(\v2 .pelorus.tablet.v1.ExtractStatusR\aextract\"\"\n" +
 	"\x10CancelJobRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"\x13\n" +
-	"\x11CancelJobResponse\"\x80\x01\n" +
+	"\x11CancelJobResponse\"\xa1\x01\n" +
 	"\x13StageRestoreRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x10\n" +
 	"\x03url\x18\x02 \x01(\tR\x03url\x12+\n" +
 	"\x04plan\x18\x03 \x01(\v2\x17.pelorus.backup.v1.PlanR\x04plan\x12\x1a\n" +
-	"\bkeyspace\x18\x04 \x01(\tR\bkeyspace\"\x16\n" +
+	"\bkeyspace\x18\x04 \x01(\tR\bkeyspace\x12\x1f\n" +
+	"\vbackup_keys\x18\x1e \x01(\fR\n" +
+	"backupKeys\"\x16\n" +
 	"\x14StageRestoreResponse\"'\n" +
 	"\x15InstallRestoreRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"\x18\n" +
@@ -727,7 +764,7 @@ func file_pelorus_tablet_v1_backup_proto_rawDescGZIP() []byte {
 	return file_pelorus_tablet_v1_backup_proto_rawDescData
 }
 
-var file_pelorus_tablet_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
+var file_pelorus_tablet_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
 var file_pelorus_tablet_v1_backup_proto_goTypes = []any{
 	(*PollIdleRequest)(nil),        // 0: pelorus.tablet.v1.PollIdleRequest
 	(*PollIdleResponse)(nil),       // 1: pelorus.tablet.v1.PollIdleResponse
@@ -741,37 +778,39 @@ var file_pelorus_tablet_v1_backup_proto_goTypes = []any{
 	(*InstallRestoreResponse)(nil), // 9: pelorus.tablet.v1.InstallRestoreResponse
 	(*FinishRestoreRequest)(nil),   // 10: pelorus.tablet.v1.FinishRestoreRequest
 	(*FinishRestoreResponse)(nil),  // 11: pelorus.tablet.v1.FinishRestoreResponse
-	(*backupv1.Idle)(nil),          // 12: pelorus.backup.v1.Idle
-	(*backupv1.ShardRef)(nil),      // 13: pelorus.backup.v1.ShardRef
-	(*Extract)(nil),                // 14: pelorus.tablet.v1.Extract
-	(*errorv1.Error)(nil),          // 15: pelorus.error.v1.Error
-	(*ExtractStatus)(nil),          // 16: pelorus.tablet.v1.ExtractStatus
-	(*backupv1.Plan)(nil),          // 17: pelorus.backup.v1.Plan
+	nil,                            // 12: pelorus.tablet.v1.RunJobRequest.StreamPasswordsEntry
+	(*backupv1.Idle)(nil),          // 13: pelorus.backup.v1.Idle
+	(*backupv1.ShardRef)(nil),      // 14: pelorus.backup.v1.ShardRef
+	(*Extract)(nil),                // 15: pelorus.tablet.v1.Extract
+	(*errorv1.Error)(nil),          // 16: pelorus.error.v1.Error
+	(*ExtractStatus)(nil),          // 17: pelorus.tablet.v1.ExtractStatus
+	(*backupv1.Plan)(nil),          // 18: pelorus.backup.v1.Plan
 }
 var file_pelorus_tablet_v1_backup_proto_depIdxs = []int32{
-	12, // 0: pelorus.tablet.v1.PollIdleResponse.idle:type_name -> pelorus.backup.v1.Idle
-	13, // 1: pelorus.tablet.v1.RunJobRequest.verify:type_name -> pelorus.backup.v1.ShardRef
-	14, // 2: pelorus.tablet.v1.RunJobRequest.extract:type_name -> pelorus.tablet.v1.Extract
-	15, // 3: pelorus.tablet.v1.RunJobResponse.error:type_name -> pelorus.error.v1.Error
-	16, // 4: pelorus.tablet.v1.RunJobResponse.extract:type_name -> pelorus.tablet.v1.ExtractStatus
-	17, // 5: pelorus.tablet.v1.StageRestoreRequest.plan:type_name -> pelorus.backup.v1.Plan
-	2,  // 6: pelorus.tablet.v1.BackupService.RunJob:input_type -> pelorus.tablet.v1.RunJobRequest
-	4,  // 7: pelorus.tablet.v1.BackupService.CancelJob:input_type -> pelorus.tablet.v1.CancelJobRequest
-	6,  // 8: pelorus.tablet.v1.BackupService.StageRestore:input_type -> pelorus.tablet.v1.StageRestoreRequest
-	8,  // 9: pelorus.tablet.v1.BackupService.InstallRestore:input_type -> pelorus.tablet.v1.InstallRestoreRequest
-	10, // 10: pelorus.tablet.v1.BackupService.FinishRestore:input_type -> pelorus.tablet.v1.FinishRestoreRequest
-	0,  // 11: pelorus.tablet.v1.BackupService.PollIdle:input_type -> pelorus.tablet.v1.PollIdleRequest
-	3,  // 12: pelorus.tablet.v1.BackupService.RunJob:output_type -> pelorus.tablet.v1.RunJobResponse
-	5,  // 13: pelorus.tablet.v1.BackupService.CancelJob:output_type -> pelorus.tablet.v1.CancelJobResponse
-	7,  // 14: pelorus.tablet.v1.BackupService.StageRestore:output_type -> pelorus.tablet.v1.StageRestoreResponse
-	9,  // 15: pelorus.tablet.v1.BackupService.InstallRestore:output_type -> pelorus.tablet.v1.InstallRestoreResponse
-	11, // 16: pelorus.tablet.v1.BackupService.FinishRestore:output_type -> pelorus.tablet.v1.FinishRestoreResponse
-	1,  // 17: pelorus.tablet.v1.BackupService.PollIdle:output_type -> pelorus.tablet.v1.PollIdleResponse
-	12, // [12:18] is the sub-list for method output_type
-	6,  // [6:12] is the sub-list for method input_type
-	6,  // [6:6] is the sub-list for extension type_name
-	6,  // [6:6] is the sub-list for extension extendee
-	0,  // [0:6] is the sub-list for field type_name
+	13, // 0: pelorus.tablet.v1.PollIdleResponse.idle:type_name -> pelorus.backup.v1.Idle
+	14, // 1: pelorus.tablet.v1.RunJobRequest.verify:type_name -> pelorus.backup.v1.ShardRef
+	15, // 2: pelorus.tablet.v1.RunJobRequest.extract:type_name -> pelorus.tablet.v1.Extract
+	12, // 3: pelorus.tablet.v1.RunJobRequest.stream_passwords:type_name -> pelorus.tablet.v1.RunJobRequest.StreamPasswordsEntry
+	16, // 4: pelorus.tablet.v1.RunJobResponse.error:type_name -> pelorus.error.v1.Error
+	17, // 5: pelorus.tablet.v1.RunJobResponse.extract:type_name -> pelorus.tablet.v1.ExtractStatus
+	18, // 6: pelorus.tablet.v1.StageRestoreRequest.plan:type_name -> pelorus.backup.v1.Plan
+	2,  // 7: pelorus.tablet.v1.BackupService.RunJob:input_type -> pelorus.tablet.v1.RunJobRequest
+	4,  // 8: pelorus.tablet.v1.BackupService.CancelJob:input_type -> pelorus.tablet.v1.CancelJobRequest
+	6,  // 9: pelorus.tablet.v1.BackupService.StageRestore:input_type -> pelorus.tablet.v1.StageRestoreRequest
+	8,  // 10: pelorus.tablet.v1.BackupService.InstallRestore:input_type -> pelorus.tablet.v1.InstallRestoreRequest
+	10, // 11: pelorus.tablet.v1.BackupService.FinishRestore:input_type -> pelorus.tablet.v1.FinishRestoreRequest
+	0,  // 12: pelorus.tablet.v1.BackupService.PollIdle:input_type -> pelorus.tablet.v1.PollIdleRequest
+	3,  // 13: pelorus.tablet.v1.BackupService.RunJob:output_type -> pelorus.tablet.v1.RunJobResponse
+	5,  // 14: pelorus.tablet.v1.BackupService.CancelJob:output_type -> pelorus.tablet.v1.CancelJobResponse
+	7,  // 15: pelorus.tablet.v1.BackupService.StageRestore:output_type -> pelorus.tablet.v1.StageRestoreResponse
+	9,  // 16: pelorus.tablet.v1.BackupService.InstallRestore:output_type -> pelorus.tablet.v1.InstallRestoreResponse
+	11, // 17: pelorus.tablet.v1.BackupService.FinishRestore:output_type -> pelorus.tablet.v1.FinishRestoreResponse
+	1,  // 18: pelorus.tablet.v1.BackupService.PollIdle:output_type -> pelorus.tablet.v1.PollIdleResponse
+	13, // [13:19] is the sub-list for method output_type
+	7,  // [7:13] is the sub-list for method input_type
+	7,  // [7:7] is the sub-list for extension type_name
+	7,  // [7:7] is the sub-list for extension extendee
+	0,  // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_tablet_v1_backup_proto_init() }
@@ -786,7 +825,7 @@ func file_pelorus_tablet_v1_backup_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_tablet_v1_backup_proto_rawDesc), len(file_pelorus_tablet_v1_backup_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   12,
+			NumMessages:   13,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

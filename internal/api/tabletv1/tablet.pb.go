@@ -4884,6 +4884,86 @@ func (x *SortIndexesResponse) GetDone() bool {
 	return false
 }
 
+type GetStreamPasswordRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetStreamPasswordRequest) Reset() {
+	*x = GetStreamPasswordRequest{}
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[61]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetStreamPasswordRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetStreamPasswordRequest) ProtoMessage() {}
+
+func (x *GetStreamPasswordRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[61]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetStreamPasswordRequest.ProtoReflect.Descriptor instead.
+func (*GetStreamPasswordRequest) Descriptor() ([]byte, []int) {
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{61}
+}
+
+type GetStreamPasswordResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Password      *string                `protobuf:"bytes,1,opt,name=password" json:"password,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetStreamPasswordResponse) Reset() {
+	*x = GetStreamPasswordResponse{}
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[62]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetStreamPasswordResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetStreamPasswordResponse) ProtoMessage() {}
+
+func (x *GetStreamPasswordResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[62]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetStreamPasswordResponse.ProtoReflect.Descriptor instead.
+func (*GetStreamPasswordResponse) Descriptor() ([]byte, []int) {
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{62}
+}
+
+func (x *GetStreamPasswordResponse) GetPassword() string {
+	if x != nil && x.Password != nil {
+		return *x.Password
+	}
+	return ""
+}
+
 type ReassignDefinersRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// dry_run only lists the objects.
@@ -4896,7 +4976,7 @@ type ReassignDefinersRequest struct {
 
 func (x *ReassignDefinersRequest) Reset() {
 	*x = ReassignDefinersRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[61]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4908,7 +4988,7 @@ func (x *ReassignDefinersRequest) String() string {
 func (*ReassignDefinersRequest) ProtoMessage() {}
 
 func (x *ReassignDefinersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[61]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4921,7 +5001,7 @@ func (x *ReassignDefinersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReassignDefinersRequest.ProtoReflect.Descriptor instead.
 func (*ReassignDefinersRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{61}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ReassignDefinersRequest) GetDryRun() bool {
@@ -4950,7 +5030,7 @@ type ReassignDefinersResponse struct {
 
 func (x *ReassignDefinersResponse) Reset() {
 	*x = ReassignDefinersResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[62]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4962,7 +5042,7 @@ func (x *ReassignDefinersResponse) String() string {
 func (*ReassignDefinersResponse) ProtoMessage() {}
 
 func (x *ReassignDefinersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[62]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4975,7 +5055,7 @@ func (x *ReassignDefinersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReassignDefinersResponse.ProtoReflect.Descriptor instead.
 func (*ReassignDefinersResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{62}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ReassignDefinersResponse) GetObjects() []string {
@@ -5015,7 +5095,7 @@ type ExecuteSqlRequest struct {
 
 func (x *ExecuteSqlRequest) Reset() {
 	*x = ExecuteSqlRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[63]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5027,7 +5107,7 @@ func (x *ExecuteSqlRequest) String() string {
 func (*ExecuteSqlRequest) ProtoMessage() {}
 
 func (x *ExecuteSqlRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[63]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5040,7 +5120,7 @@ func (x *ExecuteSqlRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecuteSqlRequest.ProtoReflect.Descriptor instead.
 func (*ExecuteSqlRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{63}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ExecuteSqlRequest) GetSql() string {
@@ -5126,7 +5206,7 @@ type ExecuteSqlResponse struct {
 
 func (x *ExecuteSqlResponse) Reset() {
 	*x = ExecuteSqlResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[64]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5138,7 +5218,7 @@ func (x *ExecuteSqlResponse) String() string {
 func (*ExecuteSqlResponse) ProtoMessage() {}
 
 func (x *ExecuteSqlResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[64]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5151,7 +5231,7 @@ func (x *ExecuteSqlResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecuteSqlResponse.ProtoReflect.Descriptor instead.
 func (*ExecuteSqlResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{64}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ExecuteSqlResponse) GetColumns() []*Column {
@@ -5201,7 +5281,7 @@ type Column struct {
 
 func (x *Column) Reset() {
 	*x = Column{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[65]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5213,7 +5293,7 @@ func (x *Column) String() string {
 func (*Column) ProtoMessage() {}
 
 func (x *Column) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[65]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5226,7 +5306,7 @@ func (x *Column) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Column.ProtoReflect.Descriptor instead.
 func (*Column) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{65}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *Column) GetName() string {
@@ -5266,7 +5346,7 @@ type Row struct {
 
 func (x *Row) Reset() {
 	*x = Row{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[66]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5278,7 +5358,7 @@ func (x *Row) String() string {
 func (*Row) ProtoMessage() {}
 
 func (x *Row) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[66]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5291,7 +5371,7 @@ func (x *Row) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Row.ProtoReflect.Descriptor instead.
 func (*Row) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{66}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *Row) GetValues() []*Value {
@@ -5311,7 +5391,7 @@ type Value struct {
 
 func (x *Value) Reset() {
 	*x = Value{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[67]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5323,7 +5403,7 @@ func (x *Value) String() string {
 func (*Value) ProtoMessage() {}
 
 func (x *Value) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[67]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5336,7 +5416,7 @@ func (x *Value) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Value.ProtoReflect.Descriptor instead.
 func (*Value) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{67}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *Value) GetText() []byte {
@@ -5361,7 +5441,7 @@ type GetSchemaRequest struct {
 
 func (x *GetSchemaRequest) Reset() {
 	*x = GetSchemaRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[68]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5373,7 +5453,7 @@ func (x *GetSchemaRequest) String() string {
 func (*GetSchemaRequest) ProtoMessage() {}
 
 func (x *GetSchemaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[68]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5386,7 +5466,7 @@ func (x *GetSchemaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSchemaRequest.ProtoReflect.Descriptor instead.
 func (*GetSchemaRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{68}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *GetSchemaRequest) GetDatabase() string {
@@ -5430,7 +5510,7 @@ type GetSchemaResponse struct {
 
 func (x *GetSchemaResponse) Reset() {
 	*x = GetSchemaResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[69]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5442,7 +5522,7 @@ func (x *GetSchemaResponse) String() string {
 func (*GetSchemaResponse) ProtoMessage() {}
 
 func (x *GetSchemaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[69]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5455,7 +5535,7 @@ func (x *GetSchemaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSchemaResponse.ProtoReflect.Descriptor instead.
 func (*GetSchemaResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{69}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *GetSchemaResponse) GetDatabase() string {
@@ -5494,7 +5574,7 @@ type DatabaseSize struct {
 
 func (x *DatabaseSize) Reset() {
 	*x = DatabaseSize{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[70]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5506,7 +5586,7 @@ func (x *DatabaseSize) String() string {
 func (*DatabaseSize) ProtoMessage() {}
 
 func (x *DatabaseSize) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[70]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5519,7 +5599,7 @@ func (x *DatabaseSize) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DatabaseSize.ProtoReflect.Descriptor instead.
 func (*DatabaseSize) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{70}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *DatabaseSize) GetName() string {
@@ -5566,7 +5646,7 @@ type TableSchema struct {
 
 func (x *TableSchema) Reset() {
 	*x = TableSchema{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[71]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5578,7 +5658,7 @@ func (x *TableSchema) String() string {
 func (*TableSchema) ProtoMessage() {}
 
 func (x *TableSchema) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[71]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5591,7 +5671,7 @@ func (x *TableSchema) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TableSchema.ProtoReflect.Descriptor instead.
 func (*TableSchema) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{71}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *TableSchema) GetName() string {
@@ -5658,7 +5738,7 @@ type ColumnSchema struct {
 
 func (x *ColumnSchema) Reset() {
 	*x = ColumnSchema{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[72]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5670,7 +5750,7 @@ func (x *ColumnSchema) String() string {
 func (*ColumnSchema) ProtoMessage() {}
 
 func (x *ColumnSchema) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[72]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5683,7 +5763,7 @@ func (x *ColumnSchema) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ColumnSchema.ProtoReflect.Descriptor instead.
 func (*ColumnSchema) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{72}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *ColumnSchema) GetName() string {
@@ -5745,7 +5825,7 @@ type SaveErrantRequest struct {
 
 func (x *SaveErrantRequest) Reset() {
 	*x = SaveErrantRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[73]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5757,7 +5837,7 @@ func (x *SaveErrantRequest) String() string {
 func (*SaveErrantRequest) ProtoMessage() {}
 
 func (x *SaveErrantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[73]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5770,7 +5850,7 @@ func (x *SaveErrantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveErrantRequest.ProtoReflect.Descriptor instead.
 func (*SaveErrantRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{73}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *SaveErrantRequest) GetTerm() uint64 {
@@ -5798,7 +5878,7 @@ type SaveErrantResponse struct {
 
 func (x *SaveErrantResponse) Reset() {
 	*x = SaveErrantResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[74]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5810,7 +5890,7 @@ func (x *SaveErrantResponse) String() string {
 func (*SaveErrantResponse) ProtoMessage() {}
 
 func (x *SaveErrantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[74]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5823,7 +5903,7 @@ func (x *SaveErrantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveErrantResponse.ProtoReflect.Descriptor instead.
 func (*SaveErrantResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{74}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *SaveErrantResponse) GetPosition() string {
@@ -5883,7 +5963,7 @@ type ErrantFile struct {
 
 func (x *ErrantFile) Reset() {
 	*x = ErrantFile{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[75]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5895,7 +5975,7 @@ func (x *ErrantFile) String() string {
 func (*ErrantFile) ProtoMessage() {}
 
 func (x *ErrantFile) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[75]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5908,7 +5988,7 @@ func (x *ErrantFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrantFile.ProtoReflect.Descriptor instead.
 func (*ErrantFile) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{75}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *ErrantFile) GetName() string {
@@ -5987,7 +6067,7 @@ type ErrantTable struct {
 
 func (x *ErrantTable) Reset() {
 	*x = ErrantTable{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[76]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5999,7 +6079,7 @@ func (x *ErrantTable) String() string {
 func (*ErrantTable) ProtoMessage() {}
 
 func (x *ErrantTable) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[76]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6012,7 +6092,7 @@ func (x *ErrantTable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrantTable.ProtoReflect.Descriptor instead.
 func (*ErrantTable) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{76}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *ErrantTable) GetName() string {
@@ -6051,7 +6131,7 @@ type ListErrantRequest struct {
 
 func (x *ListErrantRequest) Reset() {
 	*x = ListErrantRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[77]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6063,7 +6143,7 @@ func (x *ListErrantRequest) String() string {
 func (*ListErrantRequest) ProtoMessage() {}
 
 func (x *ListErrantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[77]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6076,7 +6156,7 @@ func (x *ListErrantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListErrantRequest.ProtoReflect.Descriptor instead.
 func (*ListErrantRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{77}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{79}
 }
 
 type ListErrantResponse struct {
@@ -6088,7 +6168,7 @@ type ListErrantResponse struct {
 
 func (x *ListErrantResponse) Reset() {
 	*x = ListErrantResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[78]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6100,7 +6180,7 @@ func (x *ListErrantResponse) String() string {
 func (*ListErrantResponse) ProtoMessage() {}
 
 func (x *ListErrantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[78]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6113,7 +6193,7 @@ func (x *ListErrantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListErrantResponse.ProtoReflect.Descriptor instead.
 func (*ListErrantResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{78}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *ListErrantResponse) GetFiles() []*ErrantFile {
@@ -6134,7 +6214,7 @@ type ReadErrantRequest struct {
 
 func (x *ReadErrantRequest) Reset() {
 	*x = ReadErrantRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[79]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6146,7 +6226,7 @@ func (x *ReadErrantRequest) String() string {
 func (*ReadErrantRequest) ProtoMessage() {}
 
 func (x *ReadErrantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[79]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6159,7 +6239,7 @@ func (x *ReadErrantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadErrantRequest.ProtoReflect.Descriptor instead.
 func (*ReadErrantRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{79}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *ReadErrantRequest) GetName() string {
@@ -6186,7 +6266,7 @@ type ReadErrantResponse struct {
 
 func (x *ReadErrantResponse) Reset() {
 	*x = ReadErrantResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[80]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6198,7 +6278,7 @@ func (x *ReadErrantResponse) String() string {
 func (*ReadErrantResponse) ProtoMessage() {}
 
 func (x *ReadErrantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[80]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6211,7 +6291,7 @@ func (x *ReadErrantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadErrantResponse.ProtoReflect.Descriptor instead.
 func (*ReadErrantResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{80}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *ReadErrantResponse) GetData() []byte {
@@ -6235,7 +6315,7 @@ type CloneRequest struct {
 
 func (x *CloneRequest) Reset() {
 	*x = CloneRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[81]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6247,7 +6327,7 @@ func (x *CloneRequest) String() string {
 func (*CloneRequest) ProtoMessage() {}
 
 func (x *CloneRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[81]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6260,7 +6340,7 @@ func (x *CloneRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneRequest.ProtoReflect.Descriptor instead.
 func (*CloneRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{81}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *CloneRequest) GetTerm() uint64 {
@@ -6293,7 +6373,7 @@ type CloneResponse struct {
 
 func (x *CloneResponse) Reset() {
 	*x = CloneResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[82]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6305,7 +6385,7 @@ func (x *CloneResponse) String() string {
 func (*CloneResponse) ProtoMessage() {}
 
 func (x *CloneResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[82]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6318,7 +6398,7 @@ func (x *CloneResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneResponse.ProtoReflect.Descriptor instead.
 func (*CloneResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{82}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *CloneResponse) GetClone() *CloneStatus {
@@ -6341,7 +6421,7 @@ type InstallCloneRequest struct {
 
 func (x *InstallCloneRequest) Reset() {
 	*x = InstallCloneRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[83]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6353,7 +6433,7 @@ func (x *InstallCloneRequest) String() string {
 func (*InstallCloneRequest) ProtoMessage() {}
 
 func (x *InstallCloneRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[83]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6366,7 +6446,7 @@ func (x *InstallCloneRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstallCloneRequest.ProtoReflect.Descriptor instead.
 func (*InstallCloneRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{83}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *InstallCloneRequest) GetTerm() uint64 {
@@ -6399,7 +6479,7 @@ type InstallCloneResponse struct {
 
 func (x *InstallCloneResponse) Reset() {
 	*x = InstallCloneResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[84]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6411,7 +6491,7 @@ func (x *InstallCloneResponse) String() string {
 func (*InstallCloneResponse) ProtoMessage() {}
 
 func (x *InstallCloneResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[84]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6424,7 +6504,7 @@ func (x *InstallCloneResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstallCloneResponse.ProtoReflect.Descriptor instead.
 func (*InstallCloneResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{84}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *InstallCloneResponse) GetClone() *CloneStatus {
@@ -6443,7 +6523,7 @@ type AbandonCloneRequest struct {
 
 func (x *AbandonCloneRequest) Reset() {
 	*x = AbandonCloneRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[85]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6455,7 +6535,7 @@ func (x *AbandonCloneRequest) String() string {
 func (*AbandonCloneRequest) ProtoMessage() {}
 
 func (x *AbandonCloneRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[85]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6468,7 +6548,7 @@ func (x *AbandonCloneRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbandonCloneRequest.ProtoReflect.Descriptor instead.
 func (*AbandonCloneRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{85}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *AbandonCloneRequest) GetId() string {
@@ -6486,7 +6566,7 @@ type AbandonCloneResponse struct {
 
 func (x *AbandonCloneResponse) Reset() {
 	*x = AbandonCloneResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[86]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6498,7 +6578,7 @@ func (x *AbandonCloneResponse) String() string {
 func (*AbandonCloneResponse) ProtoMessage() {}
 
 func (x *AbandonCloneResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[86]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6511,7 +6591,7 @@ func (x *AbandonCloneResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbandonCloneResponse.ProtoReflect.Descriptor instead.
 func (*AbandonCloneResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{86}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{88}
 }
 
 type SendDataRequest struct {
@@ -6524,7 +6604,7 @@ type SendDataRequest struct {
 
 func (x *SendDataRequest) Reset() {
 	*x = SendDataRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[87]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6536,7 +6616,7 @@ func (x *SendDataRequest) String() string {
 func (*SendDataRequest) ProtoMessage() {}
 
 func (x *SendDataRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[87]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6549,7 +6629,7 @@ func (x *SendDataRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendDataRequest.ProtoReflect.Descriptor instead.
 func (*SendDataRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{87}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *SendDataRequest) GetFor() string {
@@ -6571,7 +6651,7 @@ type SendDataResponse struct {
 
 func (x *SendDataResponse) Reset() {
 	*x = SendDataResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[88]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6583,7 +6663,7 @@ func (x *SendDataResponse) String() string {
 func (*SendDataResponse) ProtoMessage() {}
 
 func (x *SendDataResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[88]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6596,7 +6676,7 @@ func (x *SendDataResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendDataResponse.ProtoReflect.Descriptor instead.
 func (*SendDataResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{88}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *SendDataResponse) GetData() []byte {
@@ -7004,7 +7084,10 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\bposition\x18\x04 \x01(\tR\bposition\x12\x12\n" +
 	"\x04stop\x18\x05 \x01(\bR\x04stop\")\n" +
 	"\x13SortIndexesResponse\x12\x12\n" +
-	"\x04done\x18\x01 \x01(\bR\x04done\"N\n" +
+	"\x04done\x18\x01 \x01(\bR\x04done\"\x1a\n" +
+	"\x18GetStreamPasswordRequest\"7\n" +
+	"\x19GetStreamPasswordResponse\x12\x1a\n" +
+	"\bpassword\x18\x01 \x01(\tR\bpassword\"N\n" +
 	"\x17ReassignDefinersRequest\x12\x17\n" +
 	"\adry_run\x18\x01 \x01(\bR\x06dryRun\x12\x1a\n" +
 	"\bdatabase\x18\x02 \x01(\tR\bdatabase\"R\n" +
@@ -7156,7 +7239,7 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"STALL_HUNG\x10\x02\x12\x0e\n" +
 	"\n" +
 	"STALL_DISK\x10\x03\x12\x10\n" +
-	"\fSTALL_COMMIT\x10\x042\x96\x17\n" +
+	"\fSTALL_COMMIT\x10\x042\x86\x18\n" +
 	"\rTabletService\x12b\n" +
 	"\rGetFullStatus\x12'.pelorus.tablet.v1.GetFullStatusRequest\x1a(.pelorus.tablet.v1.GetFullStatusResponse\x12^\n" +
 	"\vWatchStatus\x12%.pelorus.tablet.v1.WatchStatusRequest\x1a&.pelorus.tablet.v1.WatchStatusResponse0\x01\x12\\\n" +
@@ -7174,7 +7257,8 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\vFenceServer\x12%.pelorus.tablet.v1.FenceServerRequest\x1a&.pelorus.tablet.v1.FenceServerResponse\x12\\\n" +
 	"\vSetSemiSync\x12%.pelorus.tablet.v1.SetSemiSyncRequest\x1a&.pelorus.tablet.v1.SetSemiSyncResponse\x12_\n" +
 	"\fWaitPosition\x12&.pelorus.tablet.v1.WaitPositionRequest\x1a'.pelorus.tablet.v1.WaitPositionResponse\x12\\\n" +
-	"\vSortIndexes\x12%.pelorus.tablet.v1.SortIndexesRequest\x1a&.pelorus.tablet.v1.SortIndexesResponse\x12Y\n" +
+	"\vSortIndexes\x12%.pelorus.tablet.v1.SortIndexesRequest\x1a&.pelorus.tablet.v1.SortIndexesResponse\x12n\n" +
+	"\x11GetStreamPassword\x12+.pelorus.tablet.v1.GetStreamPasswordRequest\x1a,.pelorus.tablet.v1.GetStreamPasswordResponse\x12Y\n" +
 	"\n" +
 	"ExecuteSql\x12$.pelorus.tablet.v1.ExecuteSqlRequest\x1a%.pelorus.tablet.v1.ExecuteSqlResponse\x12k\n" +
 	"\x10ReassignDefiners\x12*.pelorus.tablet.v1.ReassignDefinersRequest\x1a+.pelorus.tablet.v1.ReassignDefinersResponse\x12\\\n" +
@@ -7209,7 +7293,7 @@ func file_pelorus_tablet_v1_tablet_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_tablet_v1_tablet_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_pelorus_tablet_v1_tablet_proto_msgTypes = make([]protoimpl.MessageInfo, 90)
+var file_pelorus_tablet_v1_tablet_proto_msgTypes = make([]protoimpl.MessageInfo, 92)
 var file_pelorus_tablet_v1_tablet_proto_goTypes = []any{
 	(TransactionState)(0),              // 0: pelorus.tablet.v1.TransactionState
 	(ClonePhase)(0),                    // 1: pelorus.tablet.v1.ClonePhase
@@ -7276,61 +7360,63 @@ var file_pelorus_tablet_v1_tablet_proto_goTypes = []any{
 	(*WaitPositionResponse)(nil),       // 62: pelorus.tablet.v1.WaitPositionResponse
 	(*SortIndexesRequest)(nil),         // 63: pelorus.tablet.v1.SortIndexesRequest
 	(*SortIndexesResponse)(nil),        // 64: pelorus.tablet.v1.SortIndexesResponse
-	(*ReassignDefinersRequest)(nil),    // 65: pelorus.tablet.v1.ReassignDefinersRequest
-	(*ReassignDefinersResponse)(nil),   // 66: pelorus.tablet.v1.ReassignDefinersResponse
-	(*ExecuteSqlRequest)(nil),          // 67: pelorus.tablet.v1.ExecuteSqlRequest
-	(*ExecuteSqlResponse)(nil),         // 68: pelorus.tablet.v1.ExecuteSqlResponse
-	(*Column)(nil),                     // 69: pelorus.tablet.v1.Column
-	(*Row)(nil),                        // 70: pelorus.tablet.v1.Row
-	(*Value)(nil),                      // 71: pelorus.tablet.v1.Value
-	(*GetSchemaRequest)(nil),           // 72: pelorus.tablet.v1.GetSchemaRequest
-	(*GetSchemaResponse)(nil),          // 73: pelorus.tablet.v1.GetSchemaResponse
-	(*DatabaseSize)(nil),               // 74: pelorus.tablet.v1.DatabaseSize
-	(*TableSchema)(nil),                // 75: pelorus.tablet.v1.TableSchema
-	(*ColumnSchema)(nil),               // 76: pelorus.tablet.v1.ColumnSchema
-	(*SaveErrantRequest)(nil),          // 77: pelorus.tablet.v1.SaveErrantRequest
-	(*SaveErrantResponse)(nil),         // 78: pelorus.tablet.v1.SaveErrantResponse
-	(*ErrantFile)(nil),                 // 79: pelorus.tablet.v1.ErrantFile
-	(*ErrantTable)(nil),                // 80: pelorus.tablet.v1.ErrantTable
-	(*ListErrantRequest)(nil),          // 81: pelorus.tablet.v1.ListErrantRequest
-	(*ListErrantResponse)(nil),         // 82: pelorus.tablet.v1.ListErrantResponse
-	(*ReadErrantRequest)(nil),          // 83: pelorus.tablet.v1.ReadErrantRequest
-	(*ReadErrantResponse)(nil),         // 84: pelorus.tablet.v1.ReadErrantResponse
-	(*CloneRequest)(nil),               // 85: pelorus.tablet.v1.CloneRequest
-	(*CloneResponse)(nil),              // 86: pelorus.tablet.v1.CloneResponse
-	(*InstallCloneRequest)(nil),        // 87: pelorus.tablet.v1.InstallCloneRequest
-	(*InstallCloneResponse)(nil),       // 88: pelorus.tablet.v1.InstallCloneResponse
-	(*AbandonCloneRequest)(nil),        // 89: pelorus.tablet.v1.AbandonCloneRequest
-	(*AbandonCloneResponse)(nil),       // 90: pelorus.tablet.v1.AbandonCloneResponse
-	(*SendDataRequest)(nil),            // 91: pelorus.tablet.v1.SendDataRequest
-	(*SendDataResponse)(nil),           // 92: pelorus.tablet.v1.SendDataResponse
-	nil,                                // 93: pelorus.tablet.v1.FullStatus.UnknownsEntry
-	(*durationpb.Duration)(nil),        // 94: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),      // 95: google.protobuf.Timestamp
-	(topov1.TabletType)(0),             // 96: pelorus.topo.v1.TabletType
-	(*errorv1.Error)(nil),              // 97: pelorus.error.v1.Error
-	(topov1.Durability)(0),             // 98: pelorus.topo.v1.Durability
-	(*topov1.IdleSessions)(nil),        // 99: pelorus.topo.v1.IdleSessions
-	(*ReadObjectsRequest)(nil),         // 100: pelorus.tablet.v1.ReadObjectsRequest
-	(*ApplyObjectsRequest)(nil),        // 101: pelorus.tablet.v1.ApplyObjectsRequest
-	(*ReadObjectsResponse)(nil),        // 102: pelorus.tablet.v1.ReadObjectsResponse
-	(*ApplyObjectsResponse)(nil),       // 103: pelorus.tablet.v1.ApplyObjectsResponse
+	(*GetStreamPasswordRequest)(nil),   // 65: pelorus.tablet.v1.GetStreamPasswordRequest
+	(*GetStreamPasswordResponse)(nil),  // 66: pelorus.tablet.v1.GetStreamPasswordResponse
+	(*ReassignDefinersRequest)(nil),    // 67: pelorus.tablet.v1.ReassignDefinersRequest
+	(*ReassignDefinersResponse)(nil),   // 68: pelorus.tablet.v1.ReassignDefinersResponse
+	(*ExecuteSqlRequest)(nil),          // 69: pelorus.tablet.v1.ExecuteSqlRequest
+	(*ExecuteSqlResponse)(nil),         // 70: pelorus.tablet.v1.ExecuteSqlResponse
+	(*Column)(nil),                     // 71: pelorus.tablet.v1.Column
+	(*Row)(nil),                        // 72: pelorus.tablet.v1.Row
+	(*Value)(nil),                      // 73: pelorus.tablet.v1.Value
+	(*GetSchemaRequest)(nil),           // 74: pelorus.tablet.v1.GetSchemaRequest
+	(*GetSchemaResponse)(nil),          // 75: pelorus.tablet.v1.GetSchemaResponse
+	(*DatabaseSize)(nil),               // 76: pelorus.tablet.v1.DatabaseSize
+	(*TableSchema)(nil),                // 77: pelorus.tablet.v1.TableSchema
+	(*ColumnSchema)(nil),               // 78: pelorus.tablet.v1.ColumnSchema
+	(*SaveErrantRequest)(nil),          // 79: pelorus.tablet.v1.SaveErrantRequest
+	(*SaveErrantResponse)(nil),         // 80: pelorus.tablet.v1.SaveErrantResponse
+	(*ErrantFile)(nil),                 // 81: pelorus.tablet.v1.ErrantFile
+	(*ErrantTable)(nil),                // 82: pelorus.tablet.v1.ErrantTable
+	(*ListErrantRequest)(nil),          // 83: pelorus.tablet.v1.ListErrantRequest
+	(*ListErrantResponse)(nil),         // 84: pelorus.tablet.v1.ListErrantResponse
+	(*ReadErrantRequest)(nil),          // 85: pelorus.tablet.v1.ReadErrantRequest
+	(*ReadErrantResponse)(nil),         // 86: pelorus.tablet.v1.ReadErrantResponse
+	(*CloneRequest)(nil),               // 87: pelorus.tablet.v1.CloneRequest
+	(*CloneResponse)(nil),              // 88: pelorus.tablet.v1.CloneResponse
+	(*InstallCloneRequest)(nil),        // 89: pelorus.tablet.v1.InstallCloneRequest
+	(*InstallCloneResponse)(nil),       // 90: pelorus.tablet.v1.InstallCloneResponse
+	(*AbandonCloneRequest)(nil),        // 91: pelorus.tablet.v1.AbandonCloneRequest
+	(*AbandonCloneResponse)(nil),       // 92: pelorus.tablet.v1.AbandonCloneResponse
+	(*SendDataRequest)(nil),            // 93: pelorus.tablet.v1.SendDataRequest
+	(*SendDataResponse)(nil),           // 94: pelorus.tablet.v1.SendDataResponse
+	nil,                                // 95: pelorus.tablet.v1.FullStatus.UnknownsEntry
+	(*durationpb.Duration)(nil),        // 96: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),      // 97: google.protobuf.Timestamp
+	(topov1.TabletType)(0),             // 98: pelorus.topo.v1.TabletType
+	(*errorv1.Error)(nil),              // 99: pelorus.error.v1.Error
+	(topov1.Durability)(0),             // 100: pelorus.topo.v1.Durability
+	(*topov1.IdleSessions)(nil),        // 101: pelorus.topo.v1.IdleSessions
+	(*ReadObjectsRequest)(nil),         // 102: pelorus.tablet.v1.ReadObjectsRequest
+	(*ApplyObjectsRequest)(nil),        // 103: pelorus.tablet.v1.ApplyObjectsRequest
+	(*ReadObjectsResponse)(nil),        // 104: pelorus.tablet.v1.ReadObjectsResponse
+	(*ApplyObjectsResponse)(nil),       // 105: pelorus.tablet.v1.ApplyObjectsResponse
 }
 var file_pelorus_tablet_v1_tablet_proto_depIdxs = []int32{
 	6,   // 0: pelorus.tablet.v1.ListTransactionsResponse.transactions:type_name -> pelorus.tablet.v1.Transaction
-	94,  // 1: pelorus.tablet.v1.Transaction.age:type_name -> google.protobuf.Duration
+	96,  // 1: pelorus.tablet.v1.Transaction.age:type_name -> google.protobuf.Duration
 	0,   // 2: pelorus.tablet.v1.Transaction.state:type_name -> pelorus.tablet.v1.TransactionState
 	15,  // 3: pelorus.tablet.v1.GetFullStatusResponse.status:type_name -> pelorus.tablet.v1.FullStatus
 	15,  // 4: pelorus.tablet.v1.WatchStatusResponse.status:type_name -> pelorus.tablet.v1.FullStatus
 	33,  // 5: pelorus.tablet.v1.FullStatus.capabilities:type_name -> pelorus.tablet.v1.Capabilities
-	95,  // 6: pelorus.tablet.v1.FullStatus.agent_started_at:type_name -> google.protobuf.Timestamp
-	95,  // 7: pelorus.tablet.v1.FullStatus.taken_at:type_name -> google.protobuf.Timestamp
-	96,  // 8: pelorus.tablet.v1.FullStatus.topo_type:type_name -> pelorus.topo.v1.TabletType
-	96,  // 9: pelorus.tablet.v1.FullStatus.own_type:type_name -> pelorus.topo.v1.TabletType
+	97,  // 6: pelorus.tablet.v1.FullStatus.agent_started_at:type_name -> google.protobuf.Timestamp
+	97,  // 7: pelorus.tablet.v1.FullStatus.taken_at:type_name -> google.protobuf.Timestamp
+	98,  // 8: pelorus.tablet.v1.FullStatus.topo_type:type_name -> pelorus.topo.v1.TabletType
+	98,  // 9: pelorus.tablet.v1.FullStatus.own_type:type_name -> pelorus.topo.v1.TabletType
 	34,  // 10: pelorus.tablet.v1.FullStatus.server:type_name -> pelorus.tablet.v1.ServerStatus
 	35,  // 11: pelorus.tablet.v1.FullStatus.replication:type_name -> pelorus.tablet.v1.ReplicationStatus
 	36,  // 12: pelorus.tablet.v1.FullStatus.semi_sync:type_name -> pelorus.tablet.v1.SemiSyncStatus
-	93,  // 13: pelorus.tablet.v1.FullStatus.unknowns:type_name -> pelorus.tablet.v1.FullStatus.UnknownsEntry
+	95,  // 13: pelorus.tablet.v1.FullStatus.unknowns:type_name -> pelorus.tablet.v1.FullStatus.UnknownsEntry
 	37,  // 14: pelorus.tablet.v1.FullStatus.lag:type_name -> pelorus.tablet.v1.LagStatus
 	38,  // 15: pelorus.tablet.v1.FullStatus.redo:type_name -> pelorus.tablet.v1.RedoStatus
 	27,  // 16: pelorus.tablet.v1.FullStatus.host:type_name -> pelorus.tablet.v1.HostStatus
@@ -7342,63 +7428,63 @@ var file_pelorus_tablet_v1_tablet_proto_depIdxs = []int32{
 	18,  // 22: pelorus.tablet.v1.FullStatus.fitness:type_name -> pelorus.tablet.v1.FitnessStatus
 	17,  // 23: pelorus.tablet.v1.FullStatus.archive:type_name -> pelorus.tablet.v1.ArchiveStatus
 	16,  // 24: pelorus.tablet.v1.FullStatus.acknowledged_writes:type_name -> pelorus.tablet.v1.AcknowledgedWrites
-	94,  // 25: pelorus.tablet.v1.AcknowledgedWrites.first_ago:type_name -> google.protobuf.Duration
-	94,  // 26: pelorus.tablet.v1.AcknowledgedWrites.last_ago:type_name -> google.protobuf.Duration
-	94,  // 27: pelorus.tablet.v1.ArchiveStatus.lag:type_name -> google.protobuf.Duration
-	94,  // 28: pelorus.tablet.v1.SetDivergenceRequest.older_than:type_name -> google.protobuf.Duration
+	96,  // 25: pelorus.tablet.v1.AcknowledgedWrites.first_ago:type_name -> google.protobuf.Duration
+	96,  // 26: pelorus.tablet.v1.AcknowledgedWrites.last_ago:type_name -> google.protobuf.Duration
+	96,  // 27: pelorus.tablet.v1.ArchiveStatus.lag:type_name -> google.protobuf.Duration
+	96,  // 28: pelorus.tablet.v1.SetDivergenceRequest.older_than:type_name -> google.protobuf.Duration
 	22,  // 29: pelorus.tablet.v1.StreamsStatus.list:type_name -> pelorus.tablet.v1.StreamStatus
-	94,  // 30: pelorus.tablet.v1.StreamStatus.lag:type_name -> google.protobuf.Duration
-	97,  // 31: pelorus.tablet.v1.StreamStatus.error_detail:type_name -> pelorus.error.v1.Error
-	94,  // 32: pelorus.tablet.v1.StreamStatus.stalled_for:type_name -> google.protobuf.Duration
+	96,  // 30: pelorus.tablet.v1.StreamStatus.lag:type_name -> google.protobuf.Duration
+	99,  // 31: pelorus.tablet.v1.StreamStatus.error_detail:type_name -> pelorus.error.v1.Error
+	96,  // 32: pelorus.tablet.v1.StreamStatus.stalled_for:type_name -> google.protobuf.Duration
 	23,  // 33: pelorus.tablet.v1.StreamStatus.recopies:type_name -> pelorus.tablet.v1.TableRecopies
 	24,  // 34: pelorus.tablet.v1.TableRecopies.list:type_name -> pelorus.tablet.v1.TableRecopy
 	1,   // 35: pelorus.tablet.v1.CloneStatus.phase:type_name -> pelorus.tablet.v1.ClonePhase
-	95,  // 36: pelorus.tablet.v1.CloneStatus.started_at:type_name -> google.protobuf.Timestamp
-	97,  // 37: pelorus.tablet.v1.CloneStatus.error_detail:type_name -> pelorus.error.v1.Error
-	94,  // 38: pelorus.tablet.v1.HostStatus.paused_for:type_name -> google.protobuf.Duration
-	95,  // 39: pelorus.tablet.v1.HostStatus.paused_until:type_name -> google.protobuf.Timestamp
-	94,  // 40: pelorus.tablet.v1.LeaseStatus.left:type_name -> google.protobuf.Duration
-	94,  // 41: pelorus.tablet.v1.LeaseStatus.leadership_left:type_name -> google.protobuf.Duration
+	97,  // 36: pelorus.tablet.v1.CloneStatus.started_at:type_name -> google.protobuf.Timestamp
+	99,  // 37: pelorus.tablet.v1.CloneStatus.error_detail:type_name -> pelorus.error.v1.Error
+	96,  // 38: pelorus.tablet.v1.HostStatus.paused_for:type_name -> google.protobuf.Duration
+	97,  // 39: pelorus.tablet.v1.HostStatus.paused_until:type_name -> google.protobuf.Timestamp
+	96,  // 40: pelorus.tablet.v1.LeaseStatus.left:type_name -> google.protobuf.Duration
+	96,  // 41: pelorus.tablet.v1.LeaseStatus.leadership_left:type_name -> google.protobuf.Duration
 	29,  // 42: pelorus.tablet.v1.LeaseStatus.confirmations:type_name -> pelorus.tablet.v1.Confirmations
-	94,  // 43: pelorus.tablet.v1.LeaseStatus.granted_left:type_name -> google.protobuf.Duration
-	95,  // 44: pelorus.tablet.v1.LeaseStatus.lapsed_at:type_name -> google.protobuf.Timestamp
+	96,  // 43: pelorus.tablet.v1.LeaseStatus.granted_left:type_name -> google.protobuf.Duration
+	97,  // 44: pelorus.tablet.v1.LeaseStatus.lapsed_at:type_name -> google.protobuf.Timestamp
 	30,  // 45: pelorus.tablet.v1.Confirmations.list:type_name -> pelorus.tablet.v1.Confirmation
-	94,  // 46: pelorus.tablet.v1.Confirmation.left:type_name -> google.protobuf.Duration
+	96,  // 46: pelorus.tablet.v1.Confirmation.left:type_name -> google.protobuf.Duration
 	32,  // 47: pelorus.tablet.v1.Peers.list:type_name -> pelorus.tablet.v1.Peer
 	2,   // 48: pelorus.tablet.v1.Peer.agent:type_name -> pelorus.tablet.v1.Contact
 	2,   // 49: pelorus.tablet.v1.Peer.server:type_name -> pelorus.tablet.v1.Contact
-	94,  // 50: pelorus.tablet.v1.Peer.agent_since:type_name -> google.protobuf.Duration
-	94,  // 51: pelorus.tablet.v1.Peer.server_since:type_name -> google.protobuf.Duration
-	94,  // 52: pelorus.tablet.v1.ServerStatus.probe_duration:type_name -> google.protobuf.Duration
-	94,  // 53: pelorus.tablet.v1.ServerStatus.disk_blocked_for:type_name -> google.protobuf.Duration
-	94,  // 54: pelorus.tablet.v1.ServerStatus.commit_blocked_for:type_name -> google.protobuf.Duration
+	96,  // 50: pelorus.tablet.v1.Peer.agent_since:type_name -> google.protobuf.Duration
+	96,  // 51: pelorus.tablet.v1.Peer.server_since:type_name -> google.protobuf.Duration
+	96,  // 52: pelorus.tablet.v1.ServerStatus.probe_duration:type_name -> google.protobuf.Duration
+	96,  // 53: pelorus.tablet.v1.ServerStatus.disk_blocked_for:type_name -> google.protobuf.Duration
+	96,  // 54: pelorus.tablet.v1.ServerStatus.commit_blocked_for:type_name -> google.protobuf.Duration
 	3,   // 55: pelorus.tablet.v1.ServerStatus.stall:type_name -> pelorus.tablet.v1.Stall
-	95,  // 56: pelorus.tablet.v1.ReplicationStatus.last_heartbeat_at:type_name -> google.protobuf.Timestamp
-	94,  // 57: pelorus.tablet.v1.ReplicationStatus.heartbeat_period:type_name -> google.protobuf.Duration
-	94,  // 58: pelorus.tablet.v1.ReplicationStatus.silent_for:type_name -> google.protobuf.Duration
-	94,  // 59: pelorus.tablet.v1.ReplicationStatus.delay:type_name -> google.protobuf.Duration
-	95,  // 60: pelorus.tablet.v1.ReplicationStatus.last_ended_at:type_name -> google.protobuf.Timestamp
-	94,  // 61: pelorus.tablet.v1.LagStatus.heartbeat_lag:type_name -> google.protobuf.Duration
-	95,  // 62: pelorus.tablet.v1.RedoStatus.oldest_at:type_name -> google.protobuf.Timestamp
-	98,  // 63: pelorus.tablet.v1.PromoteRequest.durability:type_name -> pelorus.topo.v1.Durability
-	94,  // 64: pelorus.tablet.v1.PromoteRequest.wait:type_name -> google.protobuf.Duration
-	94,  // 65: pelorus.tablet.v1.DemoteRequest.drain:type_name -> google.protobuf.Duration
-	99,  // 66: pelorus.tablet.v1.DemoteResponse.idle_sessions:type_name -> pelorus.topo.v1.IdleSessions
-	94,  // 67: pelorus.tablet.v1.StopReceiverResponse.confirmed_for:type_name -> google.protobuf.Duration
+	97,  // 56: pelorus.tablet.v1.ReplicationStatus.last_heartbeat_at:type_name -> google.protobuf.Timestamp
+	96,  // 57: pelorus.tablet.v1.ReplicationStatus.heartbeat_period:type_name -> google.protobuf.Duration
+	96,  // 58: pelorus.tablet.v1.ReplicationStatus.silent_for:type_name -> google.protobuf.Duration
+	96,  // 59: pelorus.tablet.v1.ReplicationStatus.delay:type_name -> google.protobuf.Duration
+	97,  // 60: pelorus.tablet.v1.ReplicationStatus.last_ended_at:type_name -> google.protobuf.Timestamp
+	96,  // 61: pelorus.tablet.v1.LagStatus.heartbeat_lag:type_name -> google.protobuf.Duration
+	97,  // 62: pelorus.tablet.v1.RedoStatus.oldest_at:type_name -> google.protobuf.Timestamp
+	100, // 63: pelorus.tablet.v1.PromoteRequest.durability:type_name -> pelorus.topo.v1.Durability
+	96,  // 64: pelorus.tablet.v1.PromoteRequest.wait:type_name -> google.protobuf.Duration
+	96,  // 65: pelorus.tablet.v1.DemoteRequest.drain:type_name -> google.protobuf.Duration
+	101, // 66: pelorus.tablet.v1.DemoteResponse.idle_sessions:type_name -> pelorus.topo.v1.IdleSessions
+	96,  // 67: pelorus.tablet.v1.StopReceiverResponse.confirmed_for:type_name -> google.protobuf.Duration
 	18,  // 68: pelorus.tablet.v1.StopReceiverResponse.fitness:type_name -> pelorus.tablet.v1.FitnessStatus
-	94,  // 69: pelorus.tablet.v1.ConfirmLeadershipResponse.confirmed_for:type_name -> google.protobuf.Duration
-	94,  // 70: pelorus.tablet.v1.FenceServerRequest.grace_period:type_name -> google.protobuf.Duration
-	94,  // 71: pelorus.tablet.v1.WaitPositionRequest.timeout:type_name -> google.protobuf.Duration
-	69,  // 72: pelorus.tablet.v1.ExecuteSqlResponse.columns:type_name -> pelorus.tablet.v1.Column
-	70,  // 73: pelorus.tablet.v1.ExecuteSqlResponse.rows:type_name -> pelorus.tablet.v1.Row
-	71,  // 74: pelorus.tablet.v1.Row.values:type_name -> pelorus.tablet.v1.Value
-	75,  // 75: pelorus.tablet.v1.GetSchemaResponse.tables:type_name -> pelorus.tablet.v1.TableSchema
-	74,  // 76: pelorus.tablet.v1.GetSchemaResponse.other_sizes:type_name -> pelorus.tablet.v1.DatabaseSize
-	76,  // 77: pelorus.tablet.v1.TableSchema.columns:type_name -> pelorus.tablet.v1.ColumnSchema
-	79,  // 78: pelorus.tablet.v1.SaveErrantResponse.file:type_name -> pelorus.tablet.v1.ErrantFile
-	95,  // 79: pelorus.tablet.v1.ErrantFile.saved_at:type_name -> google.protobuf.Timestamp
-	80,  // 80: pelorus.tablet.v1.ErrantFile.tables:type_name -> pelorus.tablet.v1.ErrantTable
-	79,  // 81: pelorus.tablet.v1.ListErrantResponse.files:type_name -> pelorus.tablet.v1.ErrantFile
+	96,  // 69: pelorus.tablet.v1.ConfirmLeadershipResponse.confirmed_for:type_name -> google.protobuf.Duration
+	96,  // 70: pelorus.tablet.v1.FenceServerRequest.grace_period:type_name -> google.protobuf.Duration
+	96,  // 71: pelorus.tablet.v1.WaitPositionRequest.timeout:type_name -> google.protobuf.Duration
+	71,  // 72: pelorus.tablet.v1.ExecuteSqlResponse.columns:type_name -> pelorus.tablet.v1.Column
+	72,  // 73: pelorus.tablet.v1.ExecuteSqlResponse.rows:type_name -> pelorus.tablet.v1.Row
+	73,  // 74: pelorus.tablet.v1.Row.values:type_name -> pelorus.tablet.v1.Value
+	77,  // 75: pelorus.tablet.v1.GetSchemaResponse.tables:type_name -> pelorus.tablet.v1.TableSchema
+	76,  // 76: pelorus.tablet.v1.GetSchemaResponse.other_sizes:type_name -> pelorus.tablet.v1.DatabaseSize
+	78,  // 77: pelorus.tablet.v1.TableSchema.columns:type_name -> pelorus.tablet.v1.ColumnSchema
+	81,  // 78: pelorus.tablet.v1.SaveErrantResponse.file:type_name -> pelorus.tablet.v1.ErrantFile
+	97,  // 79: pelorus.tablet.v1.ErrantFile.saved_at:type_name -> google.protobuf.Timestamp
+	82,  // 80: pelorus.tablet.v1.ErrantFile.tables:type_name -> pelorus.tablet.v1.ErrantTable
+	81,  // 81: pelorus.tablet.v1.ListErrantResponse.files:type_name -> pelorus.tablet.v1.ErrantFile
 	25,  // 82: pelorus.tablet.v1.CloneResponse.clone:type_name -> pelorus.tablet.v1.CloneStatus
 	25,  // 83: pelorus.tablet.v1.InstallCloneResponse.clone:type_name -> pelorus.tablet.v1.CloneStatus
 	11,  // 84: pelorus.tablet.v1.TabletService.GetFullStatus:input_type -> pelorus.tablet.v1.GetFullStatusRequest
@@ -7416,55 +7502,57 @@ var file_pelorus_tablet_v1_tablet_proto_depIdxs = []int32{
 	59,  // 96: pelorus.tablet.v1.TabletService.SetSemiSync:input_type -> pelorus.tablet.v1.SetSemiSyncRequest
 	61,  // 97: pelorus.tablet.v1.TabletService.WaitPosition:input_type -> pelorus.tablet.v1.WaitPositionRequest
 	63,  // 98: pelorus.tablet.v1.TabletService.SortIndexes:input_type -> pelorus.tablet.v1.SortIndexesRequest
-	67,  // 99: pelorus.tablet.v1.TabletService.ExecuteSql:input_type -> pelorus.tablet.v1.ExecuteSqlRequest
-	65,  // 100: pelorus.tablet.v1.TabletService.ReassignDefiners:input_type -> pelorus.tablet.v1.ReassignDefinersRequest
-	100, // 101: pelorus.tablet.v1.TabletService.ReadObjects:input_type -> pelorus.tablet.v1.ReadObjectsRequest
-	101, // 102: pelorus.tablet.v1.TabletService.ApplyObjects:input_type -> pelorus.tablet.v1.ApplyObjectsRequest
-	72,  // 103: pelorus.tablet.v1.TabletService.GetSchema:input_type -> pelorus.tablet.v1.GetSchemaRequest
-	4,   // 104: pelorus.tablet.v1.TabletService.ListTransactions:input_type -> pelorus.tablet.v1.ListTransactionsRequest
-	7,   // 105: pelorus.tablet.v1.TabletService.RetryTransaction:input_type -> pelorus.tablet.v1.RetryTransactionRequest
-	9,   // 106: pelorus.tablet.v1.TabletService.DiscardTransaction:input_type -> pelorus.tablet.v1.DiscardTransactionRequest
-	77,  // 107: pelorus.tablet.v1.TabletService.SaveErrant:input_type -> pelorus.tablet.v1.SaveErrantRequest
-	81,  // 108: pelorus.tablet.v1.TabletService.ListErrant:input_type -> pelorus.tablet.v1.ListErrantRequest
-	83,  // 109: pelorus.tablet.v1.TabletService.ReadErrant:input_type -> pelorus.tablet.v1.ReadErrantRequest
-	85,  // 110: pelorus.tablet.v1.TabletService.Clone:input_type -> pelorus.tablet.v1.CloneRequest
-	87,  // 111: pelorus.tablet.v1.TabletService.InstallClone:input_type -> pelorus.tablet.v1.InstallCloneRequest
-	89,  // 112: pelorus.tablet.v1.TabletService.AbandonClone:input_type -> pelorus.tablet.v1.AbandonCloneRequest
-	91,  // 113: pelorus.tablet.v1.TabletService.SendData:input_type -> pelorus.tablet.v1.SendDataRequest
-	19,  // 114: pelorus.tablet.v1.TabletService.SetDivergence:input_type -> pelorus.tablet.v1.SetDivergenceRequest
-	12,  // 115: pelorus.tablet.v1.TabletService.GetFullStatus:output_type -> pelorus.tablet.v1.GetFullStatusResponse
-	14,  // 116: pelorus.tablet.v1.TabletService.WatchStatus:output_type -> pelorus.tablet.v1.WatchStatusResponse
-	40,  // 117: pelorus.tablet.v1.TabletService.StartServer:output_type -> pelorus.tablet.v1.StartServerResponse
-	42,  // 118: pelorus.tablet.v1.TabletService.StopServer:output_type -> pelorus.tablet.v1.StopServerResponse
-	44,  // 119: pelorus.tablet.v1.TabletService.Promote:output_type -> pelorus.tablet.v1.PromoteResponse
-	46,  // 120: pelorus.tablet.v1.TabletService.Demote:output_type -> pelorus.tablet.v1.DemoteResponse
-	48,  // 121: pelorus.tablet.v1.TabletService.UndoDemote:output_type -> pelorus.tablet.v1.UndoDemoteResponse
-	50,  // 122: pelorus.tablet.v1.TabletService.SetSource:output_type -> pelorus.tablet.v1.SetSourceResponse
-	52,  // 123: pelorus.tablet.v1.TabletService.StopReceiver:output_type -> pelorus.tablet.v1.StopReceiverResponse
-	54,  // 124: pelorus.tablet.v1.TabletService.StartReceiver:output_type -> pelorus.tablet.v1.StartReceiverResponse
-	56,  // 125: pelorus.tablet.v1.TabletService.ConfirmLeadership:output_type -> pelorus.tablet.v1.ConfirmLeadershipResponse
-	58,  // 126: pelorus.tablet.v1.TabletService.FenceServer:output_type -> pelorus.tablet.v1.FenceServerResponse
-	60,  // 127: pelorus.tablet.v1.TabletService.SetSemiSync:output_type -> pelorus.tablet.v1.SetSemiSyncResponse
-	62,  // 128: pelorus.tablet.v1.TabletService.WaitPosition:output_type -> pelorus.tablet.v1.WaitPositionResponse
-	64,  // 129: pelorus.tablet.v1.TabletService.SortIndexes:output_type -> pelorus.tablet.v1.SortIndexesResponse
-	68,  // 130: pelorus.tablet.v1.TabletService.ExecuteSql:output_type -> pelorus.tablet.v1.ExecuteSqlResponse
-	66,  // 131: pelorus.tablet.v1.TabletService.ReassignDefiners:output_type -> pelorus.tablet.v1.ReassignDefinersResponse
-	102, // 132: pelorus.tablet.v1.TabletService.ReadObjects:output_type -> pelorus.tablet.v1.ReadObjectsResponse
-	103, // 133: pelorus.tablet.v1.TabletService.ApplyObjects:output_type -> pelorus.tablet.v1.ApplyObjectsResponse
-	73,  // 134: pelorus.tablet.v1.TabletService.GetSchema:output_type -> pelorus.tablet.v1.GetSchemaResponse
-	5,   // 135: pelorus.tablet.v1.TabletService.ListTransactions:output_type -> pelorus.tablet.v1.ListTransactionsResponse
-	8,   // 136: pelorus.tablet.v1.TabletService.RetryTransaction:output_type -> pelorus.tablet.v1.RetryTransactionResponse
-	10,  // 137: pelorus.tablet.v1.TabletService.DiscardTransaction:output_type -> pelorus.tablet.v1.DiscardTransactionResponse
-	78,  // 138: pelorus.tablet.v1.TabletService.SaveErrant:output_type -> pelorus.tablet.v1.SaveErrantResponse
-	82,  // 139: pelorus.tablet.v1.TabletService.ListErrant:output_type -> pelorus.tablet.v1.ListErrantResponse
-	84,  // 140: pelorus.tablet.v1.TabletService.ReadErrant:output_type -> pelorus.tablet.v1.ReadErrantResponse
-	86,  // 141: pelorus.tablet.v1.TabletService.Clone:output_type -> pelorus.tablet.v1.CloneResponse
-	88,  // 142: pelorus.tablet.v1.TabletService.InstallClone:output_type -> pelorus.tablet.v1.InstallCloneResponse
-	90,  // 143: pelorus.tablet.v1.TabletService.AbandonClone:output_type -> pelorus.tablet.v1.AbandonCloneResponse
-	92,  // 144: pelorus.tablet.v1.TabletService.SendData:output_type -> pelorus.tablet.v1.SendDataResponse
-	20,  // 145: pelorus.tablet.v1.TabletService.SetDivergence:output_type -> pelorus.tablet.v1.SetDivergenceResponse
-	115, // [115:146] is the sub-list for method output_type
-	84,  // [84:115] is the sub-list for method input_type
+	65,  // 99: pelorus.tablet.v1.TabletService.GetStreamPassword:input_type -> pelorus.tablet.v1.GetStreamPasswordRequest
+	69,  // 100: pelorus.tablet.v1.TabletService.ExecuteSql:input_type -> pelorus.tablet.v1.ExecuteSqlRequest
+	67,  // 101: pelorus.tablet.v1.TabletService.ReassignDefiners:input_type -> pelorus.tablet.v1.ReassignDefinersRequest
+	102, // 102: pelorus.tablet.v1.TabletService.ReadObjects:input_type -> pelorus.tablet.v1.ReadObjectsRequest
+	103, // 103: pelorus.tablet.v1.TabletService.ApplyObjects:input_type -> pelorus.tablet.v1.ApplyObjectsRequest
+	74,  // 104: pelorus.tablet.v1.TabletService.GetSchema:input_type -> pelorus.tablet.v1.GetSchemaRequest
+	4,   // 105: pelorus.tablet.v1.TabletService.ListTransactions:input_type -> pelorus.tablet.v1.ListTransactionsRequest
+	7,   // 106: pelorus.tablet.v1.TabletService.RetryTransaction:input_type -> pelorus.tablet.v1.RetryTransactionRequest
+	9,   // 107: pelorus.tablet.v1.TabletService.DiscardTransaction:input_type -> pelorus.tablet.v1.DiscardTransactionRequest
+	79,  // 108: pelorus.tablet.v1.TabletService.SaveErrant:input_type -> pelorus.tablet.v1.SaveErrantRequest
+	83,  // 109: pelorus.tablet.v1.TabletService.ListErrant:input_type -> pelorus.tablet.v1.ListErrantRequest
+	85,  // 110: pelorus.tablet.v1.TabletService.ReadErrant:input_type -> pelorus.tablet.v1.ReadErrantRequest
+	87,  // 111: pelorus.tablet.v1.TabletService.Clone:input_type -> pelorus.tablet.v1.CloneRequest
+	89,  // 112: pelorus.tablet.v1.TabletService.InstallClone:input_type -> pelorus.tablet.v1.InstallCloneRequest
+	91,  // 113: pelorus.tablet.v1.TabletService.AbandonClone:input_type -> pelorus.tablet.v1.AbandonCloneRequest
+	93,  // 114: pelorus.tablet.v1.TabletService.SendData:input_type -> pelorus.tablet.v1.SendDataRequest
+	19,  // 115: pelorus.tablet.v1.TabletService.SetDivergence:input_type -> pelorus.tablet.v1.SetDivergenceRequest
+	12,  // 116: pelorus.tablet.v1.TabletService.GetFullStatus:output_type -> pelorus.tablet.v1.GetFullStatusResponse
+	14,  // 117: pelorus.tablet.v1.TabletService.WatchStatus:output_type -> pelorus.tablet.v1.WatchStatusResponse
+	40,  // 118: pelorus.tablet.v1.TabletService.StartServer:output_type -> pelorus.tablet.v1.StartServerResponse
+	42,  // 119: pelorus.tablet.v1.TabletService.StopServer:output_type -> pelorus.tablet.v1.StopServerResponse
+	44,  // 120: pelorus.tablet.v1.TabletService.Promote:output_type -> pelorus.tablet.v1.PromoteResponse
+	46,  // 121: pelorus.tablet.v1.TabletService.Demote:output_type -> pelorus.tablet.v1.DemoteResponse
+	48,  // 122: pelorus.tablet.v1.TabletService.UndoDemote:output_type -> pelorus.tablet.v1.UndoDemoteResponse
+	50,  // 123: pelorus.tablet.v1.TabletService.SetSource:output_type -> pelorus.tablet.v1.SetSourceResponse
+	52,  // 124: pelorus.tablet.v1.TabletService.StopReceiver:output_type -> pelorus.tablet.v1.StopReceiverResponse
+	54,  // 125: pelorus.tablet.v1.TabletService.StartReceiver:output_type -> pelorus.tablet.v1.StartReceiverResponse
+	56,  // 126: pelorus.tablet.v1.TabletService.ConfirmLeadership:output_type -> pelorus.tablet.v1.ConfirmLeadershipResponse
+	58,  // 127: pelorus.tablet.v1.TabletService.FenceServer:output_type -> pelorus.tablet.v1.FenceServerResponse
+	60,  // 128: pelorus.tablet.v1.TabletService.SetSemiSync:output_type -> pelorus.tablet.v1.SetSemiSyncResponse
+	62,  // 129: pelorus.tablet.v1.TabletService.WaitPosition:output_type -> pelorus.tablet.v1.WaitPositionResponse
+	64,  // 130: pelorus.tablet.v1.TabletService.SortIndexes:output_type -> pelorus.tablet.v1.SortIndexesResponse
+	66,  // 131: pelorus.tablet.v1.TabletService.GetStreamPassword:output_type -> pelorus.tablet.v1.GetStreamPasswordResponse
+	70,  // 132: pelorus.tablet.v1.TabletService.ExecuteSql:output_type -> pelorus.tablet.v1.ExecuteSqlResponse
+	68,  // 133: pelorus.tablet.v1.TabletService.ReassignDefiners:output_type -> pelorus.tablet.v1.ReassignDefinersResponse
+	104, // 134: pelorus.tablet.v1.TabletService.ReadObjects:output_type -> pelorus.tablet.v1.ReadObjectsResponse
+	105, // 135: pelorus.tablet.v1.TabletService.ApplyObjects:output_type -> pelorus.tablet.v1.ApplyObjectsResponse
+	75,  // 136: pelorus.tablet.v1.TabletService.GetSchema:output_type -> pelorus.tablet.v1.GetSchemaResponse
+	5,   // 137: pelorus.tablet.v1.TabletService.ListTransactions:output_type -> pelorus.tablet.v1.ListTransactionsResponse
+	8,   // 138: pelorus.tablet.v1.TabletService.RetryTransaction:output_type -> pelorus.tablet.v1.RetryTransactionResponse
+	10,  // 139: pelorus.tablet.v1.TabletService.DiscardTransaction:output_type -> pelorus.tablet.v1.DiscardTransactionResponse
+	80,  // 140: pelorus.tablet.v1.TabletService.SaveErrant:output_type -> pelorus.tablet.v1.SaveErrantResponse
+	84,  // 141: pelorus.tablet.v1.TabletService.ListErrant:output_type -> pelorus.tablet.v1.ListErrantResponse
+	86,  // 142: pelorus.tablet.v1.TabletService.ReadErrant:output_type -> pelorus.tablet.v1.ReadErrantResponse
+	88,  // 143: pelorus.tablet.v1.TabletService.Clone:output_type -> pelorus.tablet.v1.CloneResponse
+	90,  // 144: pelorus.tablet.v1.TabletService.InstallClone:output_type -> pelorus.tablet.v1.InstallCloneResponse
+	92,  // 145: pelorus.tablet.v1.TabletService.AbandonClone:output_type -> pelorus.tablet.v1.AbandonCloneResponse
+	94,  // 146: pelorus.tablet.v1.TabletService.SendData:output_type -> pelorus.tablet.v1.SendDataResponse
+	20,  // 147: pelorus.tablet.v1.TabletService.SetDivergence:output_type -> pelorus.tablet.v1.SetDivergenceResponse
+	116, // [116:148] is the sub-list for method output_type
+	84,  // [84:116] is the sub-list for method input_type
 	84,  // [84:84] is the sub-list for extension type_name
 	84,  // [84:84] is the sub-list for extension extendee
 	0,   // [0:84] is the sub-list for field type_name
@@ -7482,7 +7570,7 @@ func file_pelorus_tablet_v1_tablet_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_tablet_v1_tablet_proto_rawDesc), len(file_pelorus_tablet_v1_tablet_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   90,
+			NumMessages:   92,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

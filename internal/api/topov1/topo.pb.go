@@ -1079,8 +1079,8 @@ type ExternalServer struct {
 	Host  *string                `protobuf:"bytes,1,opt,name=host" json:"host,omitempty"`
 	Port  *uint32                `protobuf:"varint,2,opt,name=port" json:"port,omitempty"`
 	User  *string                `protobuf:"bytes,3,opt,name=user" json:"user,omitempty"`
-	// sealed_passwords has the password once for each of the accounts app and stream, encrypted with a
-	// key that derives from that account's password.
+	// sealed_passwords has the password once for each of the logins app, stream and keyspace_peer,
+	// encrypted with a key that derives from that login's password.
 	SealedPasswords *SealedPasswords `protobuf:"bytes,4,opt,name=sealed_passwords,json=sealedPasswords" json:"sealed_passwords,omitempty"`
 	Tls             *ExternalTls     `protobuf:"varint,5,opt,name=tls,enum=pelorus.topo.v1.ExternalTls" json:"tls,omitempty"`
 	// ca has the PEM certificates that the server's must chain to. If it is absent, the system's do.

@@ -1201,9 +1201,11 @@ type ReadPartRequest struct {
 	Position  *string                `protobuf:"bytes,3,opt,name=position" json:"position,omitempty"`
 	// defined_on has the databases of the part that have left this shard, by their names on the
 	// server. Each value is a "keyspace/shard" whose primary has the present definitions.
-	DefinedOn     map[string]string `protobuf:"bytes,4,rep,name=defined_on,json=definedOn" json:"defined_on,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	DefinedOn map[string]string `protobuf:"bytes,4,rep,name=defined_on,json=definedOn" json:"defined_on,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// stream_passwords maps the values of defined_on to the password of their stream account.
+	StreamPasswords map[string]string `protobuf:"bytes,5,rep,name=stream_passwords,json=streamPasswords" json:"stream_passwords,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *ReadPartRequest) Reset() {
@@ -1260,6 +1262,13 @@ func (x *ReadPartRequest) GetPosition() string {
 func (x *ReadPartRequest) GetDefinedOn() map[string]string {
 	if x != nil {
 		return x.DefinedOn
+	}
+	return nil
+}
+
+func (x *ReadPartRequest) GetStreamPasswords() map[string]string {
+	if x != nil {
+		return x.StreamPasswords
 	}
 	return nil
 }
@@ -2171,17 +2180,21 @@ const file_pelorus_undo_v1_undo_proto_rawDesc = "" +
 	"\x05peers\x18\b \x03(\tR\x05peers\"9\n" +
 	"\tStatement\x12\x18\n" +
 	"\alabeled\x18\x01 \x01(\bR\alabeled\x12\x12\n" +
-	"\x04text\x18\x02 \x01(\tR\x04text\"\xdc\x02\n" +
+	"\x04text\x18\x02 \x01(\tR\x04text\"\x82\x04\n" +
 	"\x0fReadPartRequest\x12M\n" +
 	"\tdatabases\x18\x01 \x03(\v2/.pelorus.undo.v1.ReadPartRequest.DatabasesEntryR\tdatabases\x12\x12\n" +
 	"\x04gtid\x18\x02 \x01(\tR\x04gtid\x12\x1a\n" +
 	"\bposition\x18\x03 \x01(\tR\bposition\x12N\n" +
 	"\n" +
-	"defined_on\x18\x04 \x03(\v2/.pelorus.undo.v1.ReadPartRequest.DefinedOnEntryR\tdefinedOn\x1a<\n" +
+	"defined_on\x18\x04 \x03(\v2/.pelorus.undo.v1.ReadPartRequest.DefinedOnEntryR\tdefinedOn\x12`\n" +
+	"\x10stream_passwords\x18\x05 \x03(\v25.pelorus.undo.v1.ReadPartRequest.StreamPasswordsEntryR\x0fstreamPasswords\x1a<\n" +
 	"\x0eDatabasesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a<\n" +
 	"\x0eDefinedOnEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1aB\n" +
+	"\x14StreamPasswordsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"}\n" +
 	"\x10ReadPartResponse\x12/\n" +
@@ -2266,7 +2279,7 @@ func file_pelorus_undo_v1_undo_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_undo_v1_undo_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_pelorus_undo_v1_undo_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
+var file_pelorus_undo_v1_undo_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
 var file_pelorus_undo_v1_undo_proto_goTypes = []any{
 	(OnConflict)(0),                           // 0: pelorus.undo.v1.OnConflict
 	(*ListUndoableRequest)(nil),               // 1: pelorus.undo.v1.ListUndoableRequest
@@ -2300,75 +2313,77 @@ var file_pelorus_undo_v1_undo_proto_goTypes = []any{
 	nil,                                       // 29: pelorus.undo.v1.FindPartsRequest.DatabasesEntry
 	nil,                                       // 30: pelorus.undo.v1.ReadPartRequest.DatabasesEntry
 	nil,                                       // 31: pelorus.undo.v1.ReadPartRequest.DefinedOnEntry
-	(*timestamppb.Timestamp)(nil),             // 32: google.protobuf.Timestamp
-	(*controlv1.Dropped)(nil),                 // 33: pelorus.control.v1.Dropped
-	(*controlv1.RestoreDroppedResponse)(nil),  // 34: pelorus.control.v1.RestoreDroppedResponse
-	(*controlv1.RevertMigrationResponse)(nil), // 35: pelorus.control.v1.RevertMigrationResponse
-	(*changev1.Column)(nil),                   // 36: pelorus.change.v1.Column
-	(*batchv1.Statement)(nil),                 // 37: pelorus.batch.v1.Statement
-	(*batchv1.Position)(nil),                  // 38: pelorus.batch.v1.Position
-	(*errorv1.Error)(nil),                     // 39: pelorus.error.v1.Error
+	nil,                                       // 32: pelorus.undo.v1.ReadPartRequest.StreamPasswordsEntry
+	(*timestamppb.Timestamp)(nil),             // 33: google.protobuf.Timestamp
+	(*controlv1.Dropped)(nil),                 // 34: pelorus.control.v1.Dropped
+	(*controlv1.RestoreDroppedResponse)(nil),  // 35: pelorus.control.v1.RestoreDroppedResponse
+	(*controlv1.RevertMigrationResponse)(nil), // 36: pelorus.control.v1.RevertMigrationResponse
+	(*changev1.Column)(nil),                   // 37: pelorus.change.v1.Column
+	(*batchv1.Statement)(nil),                 // 38: pelorus.batch.v1.Statement
+	(*batchv1.Position)(nil),                  // 39: pelorus.batch.v1.Position
+	(*errorv1.Error)(nil),                     // 40: pelorus.error.v1.Error
 }
 var file_pelorus_undo_v1_undo_proto_depIdxs = []int32{
-	32, // 0: pelorus.undo.v1.ListUndoableRequest.since:type_name -> google.protobuf.Timestamp
-	32, // 1: pelorus.undo.v1.ListUndoableRequest.until:type_name -> google.protobuf.Timestamp
+	33, // 0: pelorus.undo.v1.ListUndoableRequest.since:type_name -> google.protobuf.Timestamp
+	33, // 1: pelorus.undo.v1.ListUndoableRequest.until:type_name -> google.protobuf.Timestamp
 	3,  // 2: pelorus.undo.v1.ListUndoableResponse.mistakes:type_name -> pelorus.undo.v1.Mistake
 	4,  // 3: pelorus.undo.v1.ListUndoableResponse.transactions:type_name -> pelorus.undo.v1.Transaction
-	33, // 4: pelorus.undo.v1.ListUndoableResponse.dropped:type_name -> pelorus.control.v1.Dropped
-	32, // 5: pelorus.undo.v1.Mistake.time:type_name -> google.protobuf.Timestamp
-	32, // 6: pelorus.undo.v1.Mistake.expires:type_name -> google.protobuf.Timestamp
-	32, // 7: pelorus.undo.v1.Transaction.committed:type_name -> google.protobuf.Timestamp
+	34, // 4: pelorus.undo.v1.ListUndoableResponse.dropped:type_name -> pelorus.control.v1.Dropped
+	33, // 5: pelorus.undo.v1.Mistake.time:type_name -> google.protobuf.Timestamp
+	33, // 6: pelorus.undo.v1.Mistake.expires:type_name -> google.protobuf.Timestamp
+	33, // 7: pelorus.undo.v1.Transaction.committed:type_name -> google.protobuf.Timestamp
 	5,  // 8: pelorus.undo.v1.Transaction.tables:type_name -> pelorus.undo.v1.TableCount
 	0,  // 9: pelorus.undo.v1.UndoRequest.on_conflict:type_name -> pelorus.undo.v1.OnConflict
 	4,  // 10: pelorus.undo.v1.UndoResponse.transaction:type_name -> pelorus.undo.v1.Transaction
 	8,  // 11: pelorus.undo.v1.UndoResponse.tables:type_name -> pelorus.undo.v1.TableUndo
-	34, // 12: pelorus.undo.v1.UndoResponse.restore:type_name -> pelorus.control.v1.RestoreDroppedResponse
-	35, // 13: pelorus.undo.v1.UndoResponse.revert:type_name -> pelorus.control.v1.RevertMigrationResponse
+	35, // 12: pelorus.undo.v1.UndoResponse.restore:type_name -> pelorus.control.v1.RestoreDroppedResponse
+	36, // 13: pelorus.undo.v1.UndoResponse.revert:type_name -> pelorus.control.v1.RevertMigrationResponse
 	5,  // 14: pelorus.undo.v1.TableUndo.count:type_name -> pelorus.undo.v1.TableCount
 	9,  // 15: pelorus.undo.v1.TableUndo.examples:type_name -> pelorus.undo.v1.Example
 	29, // 16: pelorus.undo.v1.FindPartsRequest.databases:type_name -> pelorus.undo.v1.FindPartsRequest.DatabasesEntry
-	32, // 17: pelorus.undo.v1.FindPartsRequest.since:type_name -> google.protobuf.Timestamp
-	32, // 18: pelorus.undo.v1.FindPartsRequest.until:type_name -> google.protobuf.Timestamp
+	33, // 17: pelorus.undo.v1.FindPartsRequest.since:type_name -> google.protobuf.Timestamp
+	33, // 18: pelorus.undo.v1.FindPartsRequest.until:type_name -> google.protobuf.Timestamp
 	1,  // 19: pelorus.undo.v1.FindPartsRequest.filter:type_name -> pelorus.undo.v1.ListUndoableRequest
 	12, // 20: pelorus.undo.v1.FindPartsResponse.parts:type_name -> pelorus.undo.v1.Part
-	32, // 21: pelorus.undo.v1.FindPartsResponse.oldest:type_name -> google.protobuf.Timestamp
-	32, // 22: pelorus.undo.v1.Part.committed:type_name -> google.protobuf.Timestamp
+	33, // 21: pelorus.undo.v1.FindPartsResponse.oldest:type_name -> google.protobuf.Timestamp
+	33, // 22: pelorus.undo.v1.Part.committed:type_name -> google.protobuf.Timestamp
 	13, // 23: pelorus.undo.v1.Part.statements:type_name -> pelorus.undo.v1.Statement
 	5,  // 24: pelorus.undo.v1.Part.tables:type_name -> pelorus.undo.v1.TableCount
 	30, // 25: pelorus.undo.v1.ReadPartRequest.databases:type_name -> pelorus.undo.v1.ReadPartRequest.DatabasesEntry
 	31, // 26: pelorus.undo.v1.ReadPartRequest.defined_on:type_name -> pelorus.undo.v1.ReadPartRequest.DefinedOnEntry
-	16, // 27: pelorus.undo.v1.ReadPartResponse.images:type_name -> pelorus.undo.v1.Images
-	36, // 28: pelorus.undo.v1.Images.columns:type_name -> pelorus.change.v1.Column
-	17, // 29: pelorus.undo.v1.Images.rows:type_name -> pelorus.undo.v1.ImagePair
-	37, // 30: pelorus.undo.v1.OpenSessionRequest.batch:type_name -> pelorus.batch.v1.Statement
-	38, // 31: pelorus.undo.v1.RunBatchRequest.position:type_name -> pelorus.batch.v1.Position
-	38, // 32: pelorus.undo.v1.RunBatchResponse.position:type_name -> pelorus.batch.v1.Position
-	39, // 33: pelorus.undo.v1.RunBatchResponse.rejection:type_name -> pelorus.error.v1.Error
-	32, // 34: pelorus.undo.v1.TraceTablesRequest.since:type_name -> google.protobuf.Timestamp
-	28, // 35: pelorus.undo.v1.TraceTablesRequest.tables:type_name -> pelorus.undo.v1.TracedTable
-	1,  // 36: pelorus.undo.v1.UndoService.ListUndoable:input_type -> pelorus.undo.v1.ListUndoableRequest
-	6,  // 37: pelorus.undo.v1.UndoService.Undo:input_type -> pelorus.undo.v1.UndoRequest
-	10, // 38: pelorus.undo.v1.AgentUndoService.FindParts:input_type -> pelorus.undo.v1.FindPartsRequest
-	14, // 39: pelorus.undo.v1.AgentUndoService.ReadPart:input_type -> pelorus.undo.v1.ReadPartRequest
-	26, // 40: pelorus.undo.v1.AgentUndoService.TraceTables:input_type -> pelorus.undo.v1.TraceTablesRequest
-	18, // 41: pelorus.undo.v1.GatewayUndoService.OpenSession:input_type -> pelorus.undo.v1.OpenSessionRequest
-	20, // 42: pelorus.undo.v1.GatewayUndoService.RunStatement:input_type -> pelorus.undo.v1.RunStatementRequest
-	22, // 43: pelorus.undo.v1.GatewayUndoService.RunBatch:input_type -> pelorus.undo.v1.RunBatchRequest
-	24, // 44: pelorus.undo.v1.GatewayUndoService.CloseSession:input_type -> pelorus.undo.v1.CloseSessionRequest
-	2,  // 45: pelorus.undo.v1.UndoService.ListUndoable:output_type -> pelorus.undo.v1.ListUndoableResponse
-	7,  // 46: pelorus.undo.v1.UndoService.Undo:output_type -> pelorus.undo.v1.UndoResponse
-	11, // 47: pelorus.undo.v1.AgentUndoService.FindParts:output_type -> pelorus.undo.v1.FindPartsResponse
-	15, // 48: pelorus.undo.v1.AgentUndoService.ReadPart:output_type -> pelorus.undo.v1.ReadPartResponse
-	27, // 49: pelorus.undo.v1.AgentUndoService.TraceTables:output_type -> pelorus.undo.v1.TraceTablesResponse
-	19, // 50: pelorus.undo.v1.GatewayUndoService.OpenSession:output_type -> pelorus.undo.v1.OpenSessionResponse
-	21, // 51: pelorus.undo.v1.GatewayUndoService.RunStatement:output_type -> pelorus.undo.v1.RunStatementResponse
-	23, // 52: pelorus.undo.v1.GatewayUndoService.RunBatch:output_type -> pelorus.undo.v1.RunBatchResponse
-	25, // 53: pelorus.undo.v1.GatewayUndoService.CloseSession:output_type -> pelorus.undo.v1.CloseSessionResponse
-	45, // [45:54] is the sub-list for method output_type
-	36, // [36:45] is the sub-list for method input_type
-	36, // [36:36] is the sub-list for extension type_name
-	36, // [36:36] is the sub-list for extension extendee
-	0,  // [0:36] is the sub-list for field type_name
+	32, // 27: pelorus.undo.v1.ReadPartRequest.stream_passwords:type_name -> pelorus.undo.v1.ReadPartRequest.StreamPasswordsEntry
+	16, // 28: pelorus.undo.v1.ReadPartResponse.images:type_name -> pelorus.undo.v1.Images
+	37, // 29: pelorus.undo.v1.Images.columns:type_name -> pelorus.change.v1.Column
+	17, // 30: pelorus.undo.v1.Images.rows:type_name -> pelorus.undo.v1.ImagePair
+	38, // 31: pelorus.undo.v1.OpenSessionRequest.batch:type_name -> pelorus.batch.v1.Statement
+	39, // 32: pelorus.undo.v1.RunBatchRequest.position:type_name -> pelorus.batch.v1.Position
+	39, // 33: pelorus.undo.v1.RunBatchResponse.position:type_name -> pelorus.batch.v1.Position
+	40, // 34: pelorus.undo.v1.RunBatchResponse.rejection:type_name -> pelorus.error.v1.Error
+	33, // 35: pelorus.undo.v1.TraceTablesRequest.since:type_name -> google.protobuf.Timestamp
+	28, // 36: pelorus.undo.v1.TraceTablesRequest.tables:type_name -> pelorus.undo.v1.TracedTable
+	1,  // 37: pelorus.undo.v1.UndoService.ListUndoable:input_type -> pelorus.undo.v1.ListUndoableRequest
+	6,  // 38: pelorus.undo.v1.UndoService.Undo:input_type -> pelorus.undo.v1.UndoRequest
+	10, // 39: pelorus.undo.v1.AgentUndoService.FindParts:input_type -> pelorus.undo.v1.FindPartsRequest
+	14, // 40: pelorus.undo.v1.AgentUndoService.ReadPart:input_type -> pelorus.undo.v1.ReadPartRequest
+	26, // 41: pelorus.undo.v1.AgentUndoService.TraceTables:input_type -> pelorus.undo.v1.TraceTablesRequest
+	18, // 42: pelorus.undo.v1.GatewayUndoService.OpenSession:input_type -> pelorus.undo.v1.OpenSessionRequest
+	20, // 43: pelorus.undo.v1.GatewayUndoService.RunStatement:input_type -> pelorus.undo.v1.RunStatementRequest
+	22, // 44: pelorus.undo.v1.GatewayUndoService.RunBatch:input_type -> pelorus.undo.v1.RunBatchRequest
+	24, // 45: pelorus.undo.v1.GatewayUndoService.CloseSession:input_type -> pelorus.undo.v1.CloseSessionRequest
+	2,  // 46: pelorus.undo.v1.UndoService.ListUndoable:output_type -> pelorus.undo.v1.ListUndoableResponse
+	7,  // 47: pelorus.undo.v1.UndoService.Undo:output_type -> pelorus.undo.v1.UndoResponse
+	11, // 48: pelorus.undo.v1.AgentUndoService.FindParts:output_type -> pelorus.undo.v1.FindPartsResponse
+	15, // 49: pelorus.undo.v1.AgentUndoService.ReadPart:output_type -> pelorus.undo.v1.ReadPartResponse
+	27, // 50: pelorus.undo.v1.AgentUndoService.TraceTables:output_type -> pelorus.undo.v1.TraceTablesResponse
+	19, // 51: pelorus.undo.v1.GatewayUndoService.OpenSession:output_type -> pelorus.undo.v1.OpenSessionResponse
+	21, // 52: pelorus.undo.v1.GatewayUndoService.RunStatement:output_type -> pelorus.undo.v1.RunStatementResponse
+	23, // 53: pelorus.undo.v1.GatewayUndoService.RunBatch:output_type -> pelorus.undo.v1.RunBatchResponse
+	25, // 54: pelorus.undo.v1.GatewayUndoService.CloseSession:output_type -> pelorus.undo.v1.CloseSessionResponse
+	46, // [46:55] is the sub-list for method output_type
+	37, // [37:46] is the sub-list for method input_type
+	37, // [37:37] is the sub-list for extension type_name
+	37, // [37:37] is the sub-list for extension extendee
+	0,  // [0:37] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_undo_v1_undo_proto_init() }
@@ -2382,7 +2397,7 @@ func file_pelorus_undo_v1_undo_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_undo_v1_undo_proto_rawDesc), len(file_pelorus_undo_v1_undo_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   31,
+			NumMessages:   32,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

@@ -8,6 +8,7 @@ import (
 	"crypto/sha256"
 	"encoding/base64"
 	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/base/prose"
@@ -21,6 +22,9 @@ const (
 	maxValueBytes = 200
 )
 
+// shardEnd separates Sealer.Shard from the nonce and the ciphertext.
+var shardEnd = []byte{0}
+
 // sealedPattern also matches a value whose end a length limit has cut off.
 var sealedPattern = regexp.MustCompile(valuePrefix + `[\w-]*>?`)
 
@@ -29,6 +33,11 @@ type Sealer struct {
 	// Passwords returns the secrets from which the keys derive. The first one seals, and any of
 	// them opens. etcd must not contain them.
 	Passwords func() []string
+	// Shard is set if Passwords are those of one shard. Each sealed text then names that shard.
+	Shard string
+	// ShardPasswords returns the Passwords of a shard's Sealer, whose texts this one can thus open.
+	// It may be nil.
+	ShardPasswords func(shard string) []string
 }
 
 // Seal returns the text of err with its values encrypted. Any process can pass it on as plain text.
@@ -98,7 +107,8 @@ func (s Sealer) encrypt(purpose string, plain []byte) (string, bool) {
 	// The nonce derives from the content, as in the SIV mode of RFC 5297. An error that repeats
 	// thus keeps its text, and does not count as a change of a status or a record.
 	nonce := keyedHash(passwords[0], "nonce "+purpose+string(plain))[:aead.NonceSize()]
-	return base64.RawURLEncoding.EncodeToString(aead.Seal(bytes.Clone(nonce), nonce, plain, nil)), true
+	header := slices.Concat([]byte(s.Shard), shardEnd, nonce)
+	return base64.RawURLEncoding.EncodeToString(aead.Seal(header, nonce, plain, nil)), true
 }
 
 func (s Sealer) decrypt(purpose, encoded string) ([]byte, bool) {
@@ -106,7 +116,14 @@ func (s Sealer) decrypt(purpose, encoded string) ([]byte, bool) {
 	if err != nil {
 		return nil, false
 	}
-	for _, password := range s.passwords() {
+	shard, sealed, _ := bytes.Cut(sealed, shardEnd)
+	var passwords []string
+	if string(shard) == s.Shard {
+		passwords = s.passwords()
+	} else if s.ShardPasswords != nil {
+		passwords = s.ShardPasswords(string(shard))
+	}
+	for _, password := range passwords {
 		aead := newAEAD(password, purpose)
 		n := aead.NonceSize()
 		if len(sealed) < n {

@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/control/doctor"
 	"github.com/pelorusdb/pelorus/internal/mysql/activity"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/orch"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
@@ -100,7 +101,7 @@ func (r Reporter) Shard(ctx context.Context, v *topo.KeyspaceView, name string) 
 func (r Reporter) inspect(ctx context.Context, t *topov1.Tablet, probe *evidence.Probe) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	conn, err := client.Dial(ctx, client.Config{Addr: topo.ServerAddr(t), User: r.DBA.User, Password: r.DBA.Secret()})
+	conn, err := client.Dial(ctx, shards.Login(t, r.DBA))
 	if err != nil {
 		return
 	}

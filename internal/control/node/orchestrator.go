@@ -196,7 +196,7 @@ func (n identity) fence() func(context.Context, *topov1.Tablet) (bool, error) {
 		return nil
 	}
 	return func(ctx context.Context, t *topov1.Tablet) (bool, error) {
-		return fence.Remote(ctx, topo.ServerAddr(t), n.admin(), []string{n.accounts.App.User}, 0)
+		return fence.Remote(ctx, topo.ServerAddr(t), n.admin(t), []string{n.accounts.App.User}, 0)
 	}
 }
 
@@ -206,12 +206,12 @@ func (n identity) reopen() func(context.Context, *topov1.Tablet, time.Duration) 
 		return nil
 	}
 	return func(ctx context.Context, t *topov1.Tablet, since time.Duration) error {
-		return fence.Reopen(ctx, topo.ServerAddr(t), n.admin(), since)
+		return fence.Reopen(ctx, topo.ServerAddr(t), n.admin(t), since)
 	}
 }
 
-func (n identity) admin() fence.Account {
-	return fence.Account{User: n.accounts.DBA.User, Password: n.accounts.DBA.Secret()}
+func (n identity) admin(t *topov1.Tablet) fence.Account {
+	return fence.Account{User: n.accounts.DBA.User, Password: n.accounts.DBA.On(t).Secret()}
 }
 
 // shouldTakeOver reports whether this node should take over a workflow that no node is running. It

@@ -30,6 +30,12 @@ type Process struct {
 	Log      string `json:"log,omitempty"`
 }
 
+// GetKeyspace implements credentials.Server.
+func (p Process) GetKeyspace() string { return p.Keyspace }
+
+// GetShard implements credentials.Server.
+func (p Process) GetShard() string { return p.Shard }
+
 // List returns all configured processes of the cluster, running or not. Tablet types come from the
 // topology if the control node responds; otherwise the initial types are used. It takes no lock.
 func List(ctx context.Context, dir string) ([]Process, error) {

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"google.golang.org/protobuf/proto"
 	"gopkg.in/yaml.v3"
 
 	"github.com/pelorusdb/pelorus/internal/api/hostv1"
@@ -59,6 +60,13 @@ func install(t *testing.T, h Host, release string) {
 func open(t *testing.T, h Host) *daemon {
 	d, err := openDaemon(t.Context(), h, slog.New(slog.DiscardHandler))
 	must(t, err)
+	// No control node runs, so this gives the host its shards.
+	config := proto.CloneOf(d.config.Load())
+	config.ShardSecrets = map[string]*hostv1.ShardSecrets{}
+	for _, shard := range []string{"/", "contract/-80", "contract/80-"} {
+		config.ShardSecrets[shard] = new(hostv1.ShardSecrets)
+	}
+	must(t, d.adopt(config))
 	return d
 }
 

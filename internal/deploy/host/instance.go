@@ -112,7 +112,6 @@ func (h Host) command(r *record, c *hostv1.Config) process.Command {
 	add("certs-dir", h.secrets(role))
 	if role != certs.Topo {
 		add("etcd", "file://"+h.secret(role, endpointsFile))
-		add("credentials", h.secret(role, credentialsFile))
 	}
 	switch role {
 	case certs.Topo:
@@ -123,6 +122,7 @@ func (h Host) command(r *record, c *hostv1.Config) process.Command {
 		add("data-dir", h.dataDir(r))
 	case certs.Control:
 		add("listen", hosts.Addr(self, hosts.ControlPort))
+		add("credentials", h.secret(role, credentialsFile))
 		add("access-file", h.secret(role, accessFile))
 		add("backup-key-file", h.secret(role, backupKeyFile))
 		add("registry-file", h.path(registryFile))
@@ -135,8 +135,10 @@ func (h Host) command(r *record, c *hostv1.Config) process.Command {
 		add("server-bind", self.GetAddress())
 		add("server-port", firstServerPort+r.Slot)
 		add("server-binary", r.ServerBinary)
-		add("backup-key-file", h.secret(role, backupKeyFile))
+		add("credentials", h.shardSecret(hosts.ShardOf(r.Instance), credentialsFile))
+		add("backup-key-file", h.shardSecret(hosts.ShardOf(r.Instance), backupKeyFile))
 	case certs.Gateway:
+		add("credentials", h.secret(role, credentialsFile))
 		add("listen", hosts.Addr(self, gatewayPort))
 		add("http", hosts.Addr(self, gatewayHTTPPort))
 		add("require-tls", true)

@@ -25,6 +25,8 @@ import (
 const (
 	healthTimeout = 3 * time.Second
 	claimInterval = 10 * time.Millisecond
+	// secretsTimeout outlasts a call of SyncHost to a control node that has failed.
+	secretsTimeout = 3 * syncTimeout
 	// replacing is the revision of a gateway while it may have processes with different settings.
 	// After an interruption it matches no assignment, so that the gateway is replaced again.
 	replacing = "replacing"
@@ -119,6 +121,9 @@ func (d *daemon) Ensure(ctx context.Context, want *specv1.Instance) error {
 	if err := supervisor.CheckName(want); err != nil {
 		return err
 	}
+	if err := d.awaitSecrets(ctx, want); err != nil {
+		return err
+	}
 	var have *record
 	err := retry.Poll(ctx, claimInterval, func() (ok bool, _ error) {
 		have, ok = d.claim(want.GetName())
@@ -132,6 +137,22 @@ func (d *daemon) Ensure(ctx context.Context, want *specv1.Instance) error {
 		return fmt.Errorf("%s exists with another role", want.GetName())
 	}
 	return supervisor.Ensure(ctx, recordStore{d}, have, want)
+}
+
+// awaitSecrets waits until the host has the files for a tablet that is to run. They arrive with the
+// host's configuration, shortly before or after the assignment.
+func (d *daemon) awaitSecrets(ctx context.Context, want *specv1.Instance) error {
+	shard := hosts.ShardOf(want)
+	if shard == "" || want.GetState() != running {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, secretsTimeout)
+	defer cancel()
+	hasSecrets := func() (bool, error) { return d.config.Load().GetShardSecrets()[shard] != nil, nil }
+	if err := retry.Poll(ctx, claimInterval, hasSecrets); err != nil {
+		return fmt.Errorf("wait for the secrets of shard %s: %w; see `pelorus host list`", shard, err)
+	}
+	return nil
 }
 
 // recordStore implements supervisor.Store with the records in a host's directory.

@@ -7,7 +7,9 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"net/url"
 	"os"
+	"path/filepath"
 	"strings"
 	"time"
 
@@ -26,6 +28,8 @@ const (
 	accessFile      = "access.yaml"
 	endpointsFile   = "etcd-endpoints"
 	registryKeyFile = "registry.key"
+	// shardsDir has a directory for each shard of the host's tablets, with the first two files.
+	shardsDir = "shards"
 )
 
 // Errors about a host's membership.
@@ -82,12 +86,13 @@ func (h Host) apply(c *hostv1.Config) error {
 		case certs.Gateway:
 			write(h.secret(role, endpointsFile), endpoints)
 			write(h.secret(role, credentialsFile), c.GetGatewayCredentials())
-		case certs.Tablet, certs.Control:
+		case certs.Tablet:
+			write(h.secret(role, endpointsFile), endpoints)
+			err = errors.Join(err, h.applyShardSecrets(c.GetShardSecrets()))
+		case certs.Control:
 			write(h.secret(role, endpointsFile), endpoints)
 			write(h.secret(role, credentialsFile), c.GetCredentials())
 			write(h.secret(role, backupKeyFile), c.GetBackupKey())
-		}
-		if role == certs.Control {
 			write(h.secret(role, accessFile), c.GetAccessFile())
 		}
 		if err != nil {
@@ -102,6 +107,37 @@ func (h Host) apply(c *hostv1.Config) error {
 		return err
 	}
 	return writeFile(h.path(configFile), encoded, 0o600, nil)
+}
+
+// shardSecret returns the path of a file for the agents of a KEYSPACE/SHARD.
+func (h Host) shardSecret(shard, file string) string {
+	return filepath.Join(h.secret(certs.Tablet, shardsDir), url.PathEscape(shard), file)
+}
+
+// applyShardSecrets writes the files of the host's shards, and deletes those of all others.
+func (h Host) applyShardSecrets(secrets map[string]*hostv1.ShardSecrets) error {
+	root, reader := h.secret(certs.Tablet, shardsDir), h.readerOf(certs.Tablet)
+	if err := makeDir(root, 0o750, reader); err != nil {
+		return err
+	}
+	isWanted := map[string]bool{}
+	for shard, files := range secrets {
+		dir := h.shardSecret(shard, "")
+		isWanted[filepath.Base(dir)] = true
+		err := errors.Join(makeDir(dir, 0o750, reader),
+			writeFile(h.shardSecret(shard, credentialsFile), files.GetCredentials(), 0o640, reader),
+			writeFile(h.shardSecret(shard, backupKeyFile), files.GetBackupKey(), 0o640, reader))
+		if err != nil {
+			return err
+		}
+	}
+	entries, err := os.ReadDir(root)
+	for _, entry := range entries {
+		if !isWanted[entry.Name()] {
+			err = errors.Join(err, os.RemoveAll(filepath.Join(root, entry.Name())))
+		}
+	}
+	return err
 }
 
 // addKeys fills in a host's public keys. It keeps the private keys of an earlier attempt, which the

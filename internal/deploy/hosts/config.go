@@ -4,14 +4,17 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/json"
+	"fmt"
 	"net"
 	"strconv"
+	"strings"
 	"time"
 
 	"gopkg.in/yaml.v3"
 
 	"github.com/pelorusdb/pelorus/internal/api/hostv1"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
+	"github.com/pelorusdb/pelorus/internal/storage/backupkey"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
@@ -60,21 +63,40 @@ func Configure(r *hostv1.Registry, h *hostv1.Host, current map[string][]byte, no
 
 	if HasSeat(h) {
 		c.AccessFile = r.GetAccessFile()
-	}
-	if HasSeat(h) || Offers(h, certs.Tablet) {
 		c.Credentials = r.GetCredentials()
 		c.BackupKey = r.GetBackupKey()
 	}
+	all, err := credentials.Parse(r.GetCredentials())
+	if err != nil {
+		return nil, err
+	}
 	if Offers(h, certs.Gateway) {
-		all, err := credentials.Parse(r.GetCredentials())
-		if err != nil {
-			return nil, err
-		}
 		if c.GatewayCredentials, err = yaml.Marshal(credentials.Credentials{App: all.App}); err != nil {
 			return nil, err
 		}
 	}
+	c.ShardSecrets = map[string]*hostv1.ShardSecrets{}
+	for _, path := range h.GetShards() {
+		if c.ShardSecrets[path], err = shardSecrets(all, r.GetBackupKey(), path); err != nil {
+			return nil, fmt.Errorf("derive the secrets of shard %s: %w", path, err)
+		}
+	}
 	return c, nil
+}
+
+// shardSecrets derives the files for a KEYSPACE/SHARD from the secrets of the cluster.
+func shardSecrets(all credentials.Credentials, backupKey []byte, path string) (*hostv1.ShardSecrets, error) {
+	keyspace, shard, _ := strings.Cut(path, "/")
+	logins, err := all.ForShard(keyspace, shard)
+	if err != nil {
+		return nil, err
+	}
+	secrets := new(hostv1.ShardSecrets)
+	if secrets.Credentials, err = yaml.Marshal(logins); err != nil {
+		return nil, err
+	}
+	secrets.BackupKey, err = backupkey.ForShards(backupKey, path)
+	return secrets, err
 }
 
 func certificateRequest(r *hostv1.Registry, h *hostv1.Host, role certs.Role) certs.Request {
@@ -87,6 +109,8 @@ func certificateRequest(r *hostv1.Registry, h *hostv1.Host, role certs.Role) cer
 		// A host that was off for long needs this one to renew the others. Its removal, and not its
 		// expiry, is what ends it.
 		request.Validity = 10 * certs.DefaultValidity
+	case certs.Tablet:
+		request.Shards = certs.OnlyShards(h.GetShards()...)
 	case certs.Gateway, certs.Control:
 		// A tablet gets no further names, because they would let it write other tablets' records.
 		request.Hosts = append(append(request.Hosts, h.GetName()), h.GetPublicNames()...)
@@ -107,7 +131,7 @@ func renew(
 	for _, role := range ActiveRoles(h) {
 		request := certificateRequest(r, h, role)
 		cert := current[string(role)]
-		if isDue(cert, signer.Leaf, request.Validity, now) {
+		if isDue(cert, signer.Leaf, request, now) {
 			renewed = true
 			if cert, err = request.Certify(h.GetKeys()[string(role)], &signer); err != nil {
 				return nil, false, err
@@ -119,12 +143,15 @@ func renew(
 }
 
 // isDue reports whether a certificate has used half of its lifetime, or predates a change of the CA
-// or a shortening of the lifetime.
-func isDue(text []byte, ca *x509.Certificate, validity time.Duration, now time.Time) bool {
+// or of the host's shards, or a shortening of the lifetime.
+func isDue(text []byte, ca *x509.Certificate, wanted certs.Request, now time.Time) bool {
 	chain, err := certs.Parse(text)
 	if err != nil || chain[0].CheckSignatureFrom(ca) != nil {
 		return true
 	}
-	left := chain[0].NotAfter.Sub(now)
+	if !certs.ShardsOf(chain[0]).Equal(wanted.Shards) {
+		return true
+	}
+	left, validity := chain[0].NotAfter.Sub(now), wanted.Validity
 	return left < validity/2 || left > validity+validity/2
 }

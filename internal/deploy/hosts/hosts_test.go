@@ -52,7 +52,7 @@ func newHost(t testing.TB, n int, roles ...string) (*hostv1.Host, *age.X25519Ide
 
 func newRegistry(t testing.TB) (*hostv1.Registry, *age.X25519Identity) {
 	first, key := newHost(t, 1, Roles()...)
-	r, err := NewRegistry(first, []byte("the backup key"))
+	r, err := NewRegistry(first, []byte(key.String())) // any age identity will do as the backup key
 	must(t, err)
 	return r, key
 }
@@ -154,16 +154,18 @@ func TestHostsGetOnlyWhatTheyNeed(t *testing.T) {
 	join(t, r, 2, "gateway")
 	join(t, r, 3, "tablet")
 	join(t, r, 4, "control") // it has no seat
+	Find(r, "db3").Shards = []string{"shop/-80"}
 	passwords, err := credentials.Parse(r.GetCredentials())
 	must(t, err)
 	secrets := map[string]string{
-		"app": passwords.App.Password, "dba": passwords.DBA.Password, "backup": "the backup key", "ca": "PRIVATE KEY",
-		"access": "tokens:",
+		"app": passwords.App.Password, "dba": passwords.DBA.Password, "backup": string(r.GetBackupKey()),
+		"ca": "PRIVATE KEY", "access": "tokens:",
+		"low": passwords.DBA.OnShard("shop/-80").Secret(), "high": passwords.DBA.OnShard("shop/80-").Secret(),
 	}
 	for name, want := range map[string]string{
 		"db1": "[admin control gateway host tablet topo] [access app backup dba]",
 		"db2": "[gateway host] [app]",
-		"db3": "[host tablet] [app backup dba]",
+		"db3": "[host tablet] [low]",
 		"db4": "[host] []",
 	} {
 		c, err := Configure(r, Find(r, name), nil, time.Now())

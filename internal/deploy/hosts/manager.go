@@ -134,13 +134,18 @@ func (m *Manager) lagging(ctx context.Context, r *hostv1.Registry) ([]string, er
 }
 
 // CheckReport fails unless a report is the calling host's own, and has only that host's roles. A
-// host for gateways could otherwise attract tablets, which would never run.
+// host for gateways could otherwise attract tablets, which would never run. It removes the
+// tablets of other hosts' shards from the report.
 func (m *Manager) CheckReport(ctx context.Context, report *specv1.Report) error {
 	h, err := caller(ctx, m.Store.cached().registry)
 	if err != nil {
 		return err
 	}
-	return checkReport(h, report)
+	if err := checkReport(h, report); err != nil {
+		return err
+	}
+	omitForeignTablets(h, report)
+	return nil
 }
 
 func checkReport(h *hostv1.Host, report *specv1.Report) error {

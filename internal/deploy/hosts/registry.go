@@ -204,6 +204,7 @@ func add(r *hostv1.Registry, claimed *hostv1.Host) error {
 	for _, other := range r.GetHosts() {
 		asJoined := proto.CloneOf(other)
 		asJoined.Seat = nil
+		asJoined.Shards = nil
 		sharesKey := slices.ContainsFunc(slices.Collect(maps.Values(h.Keys)), func(key []byte) bool {
 			return hasKey(other, key)
 		})

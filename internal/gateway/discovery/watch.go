@@ -27,7 +27,7 @@ import (
 type Config struct {
 	// NewPool creates the connection pool of a server, whose first database is db. socket is the
 	// server's Unix socket path if it is on this machine, and empty otherwise.
-	NewPool func(addr, socket, db string) *pool.Pool
+	NewPool func(t *topov1.Tablet, socket, db string) *pool.Pool
 	// NewSourcePool is NewPool for the source of an import. Login opens the source's password.
 	NewSourcePool func(addr string, account *pool.External) *pool.Pool
 	Login         credentials.Login
@@ -556,19 +556,21 @@ func isNewerVersion(a, b string) bool {
 	return err != nil || va.Compare(vb) > 0
 }
 
-func endpointKey(e *Endpoint, db string) string { return e.Addr + "/" + db + "/" + e.socket }
+// endpointKey includes the shard, because a server of another shard that gets the same address has
+// other passwords.
+func endpointKey(e *Endpoint, db string) string { return e.Addr + "/" + db + "/" + e.socket + e.shard }
 
 func (w *Watcher) endpoint(t *topov1.Tablet, db string, used map[string]bool) *Endpoint {
 	e := &Endpoint{
 		Alias: t.GetAlias(), Addr: topo.ServerAddr(t),
-		socket: localSocket(t),
+		socket: localSocket(t), shard: t.GetKeyspace() + "/" + t.GetShard(),
 	}
 	key := endpointKey(e, db)
 	used[key] = true
 	if known := w.endpoints[key]; known != nil {
 		return known
 	}
-	e.Pool = w.cfg.NewPool(e.Addr, e.socket, db)
+	e.Pool = w.cfg.NewPool(t, e.socket, db)
 	e.health = new(health)
 	w.endpoints[key] = e
 	return e

@@ -70,7 +70,8 @@ func newSwappedFixture(t *testing.T, workflow string) *fixture {
 		NewSourcePool: func(addr string, account *pool.External) *pool.Pool {
 			return pool.New(pool.Config{Dial: client.Config{Addr: addr}, External: account, Max: 1})
 		},
-		NewPool: func(addr, _, db string) *pool.Pool {
+		NewPool: func(t *topov1.Tablet, _, db string) *pool.Pool {
+			addr := topo.ServerAddr(t)
 			p := pool.New(pool.Config{Dial: client.Config{Addr: addr, Database: db}, Max: 1})
 			x.mu.Lock()
 			defer x.mu.Unlock()

@@ -53,7 +53,8 @@ func testBufferUsesSingleProber(t *testing.T, first string) {
 		MysqlPort: proto.Uint32(3306),
 	}))
 	w := discovery.NewWatcher(top, discovery.Config{
-		Log: slog.New(slog.DiscardHandler), NewPool: func(addr, _, db string) *pool.Pool {
+		Log: slog.New(slog.DiscardHandler), NewPool: func(t *topov1.Tablet, _, db string) *pool.Pool {
+			addr := topo.ServerAddr(t)
 			return pool.New(pool.Config{Dial: client.Config{Addr: addr, Database: db}, Max: 1})
 		},
 	})

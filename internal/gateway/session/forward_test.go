@@ -253,12 +253,13 @@ func startGateway(t testing.TB, server func(testing.TB) string) (string, *topo.T
 	t.Cleanup(cancel)
 	log := slog.New(slog.NewTextHandler(io.Discard, nil))
 	top := fakeTopology(t, ctx, server)
-	targets := discovery.NewWatcher(top, discovery.Config{Log: log, NewPool: func(addr, _, db string) *pool.Pool {
+	newPool := func(t *topov1.Tablet, _, db string) *pool.Pool {
 		return pool.New(pool.Config{
-			Dial: client.Config{Addr: addr, User: "app", Database: db}, Max: 10, Wait: testTimeout,
+			Dial: client.Config{Addr: topo.ServerAddr(t), User: "app", Database: db}, Max: 10, Wait: testTimeout,
 			IdleTimeout: time.Minute,
 		})
-	}})
+	}
+	targets := discovery.NewWatcher(top, discovery.Config{Log: log, NewPool: newPool})
 	done := make(chan struct{})
 	go func() { defer close(done); targets.Run(ctx) }()
 	t.Cleanup(func() { cancel(); <-done; targets.Close() })

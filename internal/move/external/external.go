@@ -43,8 +43,8 @@ func Seal(password string, holders ...credentials.Login) (*topov1.SealedPassword
 	return all, nil
 }
 
-// Password decrypts the server's password. holder is the cluster's account app or stream. The error
-// is ErrSealed.
+// Password decrypts the server's password. holder is the cluster's login app or stream, or the
+// peer login of the import's keyspace. The error is ErrSealed.
 func Password(s *topov1.ExternalServer, holder credentials.Login) (string, error) {
 	for _, sealed := range s.GetSealedPasswords().GetList() {
 		if password, ok := (rowdata.Sealer{Passwords: holder.Accepted}).OpenData(sealed); ok {

@@ -20,6 +20,9 @@ const (
 	CommitAccount     = AccountPrefix + "commit"
 	LookupAccount     = AccountPrefix + "lookup"
 	RoutineAccount    = AccountPrefix + "routine"
+	// Agents use these two on the servers of other shards. Neither can read a table of a client.
+	ClusterPeerAccount  = AccountPrefix + "cluster_peer"
+	KeyspacePeerAccount = AccountPrefix + "keyspace_peer"
 	// RecoveryAccount lacks the prefix, because its sessions must survive a fence.
 	RecoveryAccount = "pelorus_recovery"
 	// ProxyAccountPrefix starts the names of the accounts for replays that call routines. It lacks

@@ -22,6 +22,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/backup"
 	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
@@ -231,18 +232,33 @@ func (p *pass) poll(
 ) (res *tabletv1.RunJobResponse, _ error) {
 	host := p.hosts[shard]
 	id := jobID(p.work, p.jobKey(shard))
+	job, targets := &tabletv1.RunJobRequest{Id: id, Extract: req}, req.GetLoad().GetShards()
+	if req.Source != nil {
+		repo, err := p.sourceRepo(p.spec.GetSource())
+		if err == nil {
+			job.BackupKeys, err = backup.Archive{Repo: repo, Cluster: p.plan.GetCluster()}.KeysForRestore(ctx)
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
 	err := pollAgent(ctx, func(call context.Context) (bool, error) {
 		reason := p.reasonToPause()
 		req.Hold = new(reason != "")
-		resp, err := p.Agents.Backups(host).RunJob(call,
-			connect.NewRequest(&tabletv1.RunJobRequest{Id: id, Extract: req}))
+		job.StreamPasswords = map[string]string{}
+		for _, target := range targets {
+			path := p.keyspace + "/" + target
+			job.StreamPasswords[path] = p.Schemas.Streams.OnShard(path).Secret()
+		}
+		resp, err := p.Agents.Backups(host).RunJob(call, connect.NewRequest(job))
 		if err != nil {
 			return false, err
 		}
 		if res = resp.Msg; res.Error != nil {
 			return false, apierr.FromProto(res.GetError())
 		}
-		// Both can be long, and the agent has them now.
+		// These can be long, and the agent has them now.
+		job.BackupKeys = nil
 		req.Source = nil
 		req.Load = nil
 		p.progress.waitFor(reason)
@@ -607,7 +623,7 @@ func (r *partRestore) onTargets(ctx context.Context, f onTarget) error {
 
 func (r *partRestore) onPrimaries(ctx context.Context, d *topo.Database, primaries []shards.Primary, f onTarget) error {
 	run := func(ctx context.Context, target shards.Primary) error {
-		login := r.Schemas.Streams
+		login := r.Schemas.Streams.On(target.Tablet)
 		conn, err := client.DialReserved(ctx, client.Config{
 			Addr: topo.ServerAddr(target.Tablet), User: login.User, Password: login.Secret(),
 			InitSQL: append(applier.SessionSQL(),

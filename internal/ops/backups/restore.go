@@ -330,11 +330,19 @@ func (r *restore) stage(ctx context.Context) error {
 	if err := r.awaitTablets(ctx); err != nil {
 		return err
 	}
+	source, err := r.sourceArchive()
+	if err != nil {
+		return err
+	}
+	keys, err := source.KeysForRestore(ctx)
+	if err != nil {
+		return err
+	}
 	p := newProgress(r.work)
-	err := r.eachTablet(ctx, "restore and replay", func(ctx context.Context, t *topov1.Tablet) error {
+	err = r.eachTablet(ctx, "restore and replay", func(ctx context.Context, t *topov1.Tablet) error {
 		if _, err := r.Agents.Backups(t).StageRestore(ctx, connect.NewRequest(&tabletv1.StageRestoreRequest{
 			Id: new(r.work.ID()), Url: new(r.spec.GetSource().GetUrl()), Plan: r.plan,
-			Keyspace: new(r.keyspaces()[t.GetKeyspace()]),
+			Keyspace: new(r.keyspaces()[t.GetKeyspace()]), BackupKeys: keys,
 		})); err != nil {
 			return err
 		}

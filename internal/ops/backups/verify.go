@@ -127,8 +127,13 @@ func (m *Manager) verify(ctx context.Context, w *run.Work, spec *backupv1.Verify
 	p := newProgress(w)
 	err = w.Each(ctx, slices.Sorted(maps.Keys(shards)), run.Quorum{}, "restore and check",
 		m.Limits.bound(func(ctx context.Context, shard string) error {
-			res, err := m.runJob(ctx, tablets[shard],
-				&tabletv1.RunJobRequest{Id: jobID(w, shard), Backup: spec.Id, Verify: shards[shard]}, p)
+			keys, err := a.Repo.KeysOfShards(backup.Path(shards[shard]))
+			if err != nil {
+				return err
+			}
+			res, err := m.runJob(ctx, tablets[shard], &tabletv1.RunJobRequest{
+				Id: jobID(w, shard), Backup: spec.Id, Verify: shards[shard], BackupKeys: keys,
+			}, p)
 			if res.GetBackupDamaged() {
 				damaged.Store(true)
 			}

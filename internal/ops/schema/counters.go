@@ -5,14 +5,12 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/schema/autoinc"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
-	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
 // resetTimeout limits the reset of one counter.
@@ -69,7 +67,7 @@ func (c Client) counterServers(ctx context.Context, db *vschema.Database) (*auto
 	servers := make([]autoinc.Primary, len(primaries))
 	for i, p := range primaries {
 		hasDatabase := slices.ContainsFunc(db.Shards, func(s vschema.ShardInfo) bool { return s.Name == p.Shard })
-		servers[i] = autoinc.Primary{Shard: p.Shard, Addr: topo.ServerAddr(p.Tablet), OnlyRecords: !hasDatabase}
+		servers[i] = autoinc.Primary{Shard: p.Shard, Login: shards.Login(p.Tablet, c.Streams), OnlyRecords: !hasDatabase}
 	}
-	return autoinc.NewDirect(client.Config{User: c.Streams.User, Password: c.Streams.Secret()}, servers)
+	return autoinc.NewDirect(servers)
 }

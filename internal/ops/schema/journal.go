@@ -79,13 +79,15 @@ func (k cluster) Connect(
 		return nil, err
 	}
 	// A gateway may have written the plan, so its SQL gets only accounts that gateways have.
-	login, setup := k.c.App, ddljournal.SetupSQL()
+	path := d.Keyspace + "/" + shard
+	app := k.c.App.OnShard(path)
+	login, setup := app, ddljournal.SetupSQL()
 	switch as {
 	case ddljournal.AsReader:
-		login = k.c.App.Derive(flavor.SequenceAccount, "")
+		login = app.Derive(flavor.SequenceAccount, "")
 	case ddljournal.AsClient:
 		setup = session.Settings
-		if login, err = k.loginOf(ctx, session.User, d.Keyspace); err != nil {
+		if login, err = k.loginOf(ctx, session.User, d.Keyspace, path); err != nil {
 			return nil, err
 		}
 	}
@@ -114,19 +116,21 @@ func (k cluster) Connect(
 		conn.Close()
 		return nil, err
 	}
-	password := k.c.App.Secret()
 	return &ddljournal.Conn{
-		Conn: conn, Key: marker.KeyOf(password), ProofKey: redo.Key(password), Release: func(bool) { conn.Close() },
+		Conn: conn, Key: marker.KeyOf(credentials.ClusterPeerOf(k.c.App).Secret()), ProofKey: redo.Key(app.Secret()),
+		Release: func(bool) { conn.Close() },
 	}, nil
 }
 
 // loginOf returns the server account of a SQL user, or that of schema apply if user is nil.
-func (k cluster) loginOf(ctx context.Context, user *ddlv1.User, keyspace string) (credentials.Login, error) {
+func (k cluster) loginOf(
+	ctx context.Context, user *ddlv1.User, keyspace, shardPath string,
+) (credentials.Login, error) {
 	if user == nil {
-		return k.c.DBA.Derive(flavor.OwnerAccount, ""), nil
+		return k.c.DBA.OnShard(shardPath).Derive(flavor.OwnerAccount, ""), nil
 	}
 	account, err := k.c.accountOf(ctx, user, keyspace)
-	return k.c.App.Derive(account.Name, account.Version()), err
+	return k.c.App.OnShard(shardPath).Derive(account.Name, account.Version()), err
 }
 
 // accountOf returns a user's account on the servers of a keyspace.
@@ -163,7 +167,8 @@ func (k cluster) HasLogged(ctx context.Context, database, shard, after string, s
 		return false, err
 	}
 	dial := func(ctx context.Context) (*client.Conn, error) {
-		return client.Dial(ctx, client.Config{Addr: addr, User: k.c.Streams.User, Password: k.c.Streams.Secret()})
+		login := k.c.Streams.OnShard(d.Keyspace + "/" + shard)
+		return client.Dial(ctx, client.Config{Addr: addr, User: login.User, Password: login.Secret()})
 	}
 	conn, err := dial(ctx)
 	if err != nil {

@@ -17,15 +17,21 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
+// Login returns the address of a tablet's server, and the password that an account of the cluster
+// has there.
+func Login(t *topov1.Tablet, login credentials.Login) client.Config {
+	return client.Config{Addr: topo.ServerAddr(t), User: login.User, Password: login.On(t).Secret()}
+}
+
 // Dial opens a session on a tablet's server, initialized with move.SessionSQL and ddlnote.Sign.
 func Dial(ctx context.Context, t *topov1.Tablet, login credentials.Login) (*client.Conn, error) {
 	if source := t.GetSourceOf().GetImport().GetSource(); source != nil {
 		return external.Dial(ctx, source, login, client.Config{InitSQL: move.SessionSQL()})
 	}
-	conn, err := client.DialReserved(ctx, client.Config{
-		Addr: topo.ServerAddr(t), User: login.User,
-		Password: login.Secret(), InitSQL: move.SessionSQL(), LocalFiles: true,
-	})
+	cfg := Login(t, login)
+	cfg.InitSQL = move.SessionSQL()
+	cfg.LocalFiles = true
+	conn, err := client.DialReserved(ctx, cfg)
 	if err == nil {
 		ddlnote.Sign(conn)
 	}

@@ -360,8 +360,7 @@ func (c *copying) fill(ctx context.Context) error {
 		Rows: new(atomic.Uint64), Bytes: &bytes, Copies: &written,
 		// A failover ends the attempt, because the new primary may lack some of the rows.
 		Primary: func(_ context.Context, _, name string) (client.Config, error) {
-			primary, login := c.result.shards[slices.Index(c.targets, name)].primary, c.service.DBA
-			return client.Config{Addr: topo.ServerAddr(primary), User: login.User, Password: login.Secret()}, nil
+			return shards.Login(c.result.shards[slices.Index(c.targets, name)].primary, c.service.DBA), nil
 		},
 	})
 	if err != nil {

@@ -275,9 +275,14 @@ func (c *cluster) readPart(
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	stream, err := agent.ReadPart(ctx, connect.NewRequest(&undov1.ReadPartRequest{
+	req := &undov1.ReadPartRequest{
 		Databases: databases, Gtid: part.Gtid, Position: part.Position, DefinedOn: c.definedOn(shard, part),
-	}))
+		StreamPasswords: map[string]string{},
+	}
+	for _, successor := range req.DefinedOn {
+		req.StreamPasswords[successor] = c.Movement.Login.OnShard(successor).Secret()
+	}
+	stream, err := agent.ReadPart(ctx, connect.NewRequest(req))
 	if err != nil {
 		return nil, err
 	}

@@ -59,6 +59,9 @@ type Table struct {
 	Database, DBName, Name, Column string
 	Max                            uint64 // see Largest
 	Servers                        Servers
+	// OwnShard is set by an agent, which can read the tables only on that shard. On the others it
+	// calls PeerProcedure.
+	OwnShard string
 	// Written returns the shards that the running statement has used. Only Counters needs it.
 	Written func() []string
 	// Layout changes when rows may have moved.

@@ -73,7 +73,7 @@ func (f *fixture) gateway(table, columnType string) *gateway {
 	f.run("CREATE TABLE IF NOT EXISTS " + table + " (id " + columnType + " AUTO_INCREMENT PRIMARY KEY)")
 	login := f.login
 	login.User = user
-	direct, err := NewDirect(login, []Primary{{Shard: "-", Addr: login.Addr}})
+	direct, err := NewDirect([]Primary{{Shard: "-", Login: login}})
 	f.must(err)
 	f.Cleanup(direct.Close)
 	g := &gateway{f: f, direct: direct}

@@ -16,7 +16,9 @@ const dialTimeout = 5 * time.Second
 // Primary is the primary of a serving shard.
 type Primary struct {
 	Shard string
-	Addr  string // empty if the shard has no primary
+	// Login has no address if the shard has no primary. Its account must be able to use View and
+	// Procedure and to read the tables, and must not be exempt from a fence.
+	Login client.Config
 	// OnlyRecords is true if the shard lacks the database, which is compact. It can still have the
 	// counter of a table.
 	OnlyRecords bool
@@ -26,7 +28,6 @@ type Primary struct {
 // primary at its first use, and does not wait for a failover. Close it soon: the connections of all
 // agents must not add up on one server.
 type Direct struct {
-	login  client.Config
 	names  []string
 	shards map[string]*directShard
 }
@@ -40,12 +41,11 @@ type directShard struct {
 	dialErr error // a server that is down is tried only once
 }
 
-// NewDirect returns access to primaries. login needs no address. Its account must be able to use
-// View and Procedure and to read the tables, and must not be exempt from a fence.
-func NewDirect(login client.Config, primaries []Primary) (*Direct, error) {
-	d := &Direct{login: login, shards: map[string]*directShard{}}
-	d.login.InitSQL = []string{SessionSQL}
+// NewDirect returns access to primaries.
+func NewDirect(primaries []Primary) (*Direct, error) {
+	d := &Direct{shards: map[string]*directShard{}}
 	for _, p := range primaries {
+		p.Login.InitSQL = []string{SessionSQL}
 		keys, err := vindex.ParseShardName(p.Shard)
 		if err != nil {
 			return nil, err
@@ -78,16 +78,14 @@ func (d *Direct) Records(keyspaceID []byte) Server { return d.Tables(d.Find(keys
 func (d *Direct) Tables(name string) Server {
 	return func(ctx context.Context, sql string) (Result, error) {
 		shard := d.shards[name]
-		if shard == nil || shard.Addr == "" {
+		if shard == nil || shard.Login.Addr == "" {
 			return Result{}, fmt.Errorf("shard %q is not serving or has no primary", name)
 		}
 		shard.mu.Lock()
 		defer shard.mu.Unlock()
 		if shard.conn == nil && shard.dialErr == nil {
-			login := d.login
-			login.Addr = shard.Addr
 			limited, cancel := context.WithTimeout(ctx, dialTimeout)
-			shard.conn, shard.dialErr = client.Dial(limited, login)
+			shard.conn, shard.dialErr = client.Dial(limited, shard.Login)
 			cancel()
 		}
 		if shard.dialErr != nil {

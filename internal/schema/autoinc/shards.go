@@ -9,12 +9,24 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/base/fanout"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
 
 // maxParallel is the number of shards that highest reads at once.
 const maxParallel = 16
+
+// PeerProcedure returns the AUTO_INCREMENT value of a table to an account without privileges on it.
+// Any such privilege would also show that table's histograms, which have values from its rows.
+const PeerProcedure = flavor.Sidecar + ".peer_auto_increment"
+
+// PeerDefinition returns the parameters and the body of PeerProcedure.
+func PeerDefinition() string {
+	const name = "VARCHAR(64) CHARACTER SET utf8mb3 COLLATE utf8mb3_bin"
+	return "(wanted_db " + name + ", wanted_table " + name + ") SELECT AUTO_INCREMENT " +
+		"FROM information_schema.TABLES WHERE TABLE_SCHEMA = wanted_db AND TABLE_NAME = wanted_table"
+}
 
 // Largest returns the largest value that a server generates for a type. The largest BIGINT UNSIGNED
 // is excluded, because it stands for an overflow.
@@ -51,7 +63,11 @@ func (t *Table) highest(ctx context.Context, shards []string) (uint64, error) {
 	values := make([]uint64, len(shards))
 	err := fanout.All(maxParallel, shards, func(i int, name string) error {
 		shard := t.Servers.Tables(name)
-		res, err := shard(ctx, "SELECT AUTO_INCREMENT FROM information_schema.TABLES"+t.where())
+		query := "SELECT AUTO_INCREMENT FROM information_schema.TABLES" + t.where()
+		if t.OwnShard != "" && name != t.OwnShard {
+			query = "CALL " + PeerProcedure + "(" + value.String(t.DBName) + ", " + value.String(t.Name) + ")"
+		}
+		res, err := shard(ctx, query)
 		if err != nil {
 			return err
 		}

@@ -136,7 +136,7 @@ type Fence struct {
 func DialAs(login credentials.Login) func(context.Context, *topov1.Tablet) (*client.Conn, error) {
 	return func(ctx context.Context, t *topov1.Tablet) (*client.Conn, error) {
 		return client.DialReserved(ctx, client.Config{
-			Addr: topo.ServerAddr(t), User: login.User, Password: login.Secret(),
+			Addr: topo.ServerAddr(t), User: login.User, Password: login.On(t).Secret(),
 			InitSQL: []string{SessionSQL},
 		})
 	}

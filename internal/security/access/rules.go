@@ -202,7 +202,7 @@ func AgentRules() Rules {
 	r := common()
 	r.add(service, quiet(certs.Control, certs.Admin, certs.Tablet), "GetFullStatus WatchStatus")
 	r.add(service, quiet(certs.Tablet), "ConfirmLeadership")
-	r.add(service, allow(certs.Tablet), "SendData")
+	r.add(service, allow(certs.Tablet), "SendData GetStreamPassword")
 	r.add(service, quiet(certs.Control, certs.Tablet), "SortIndexes") // it is also the poll of a sort
 	r.add(service, quiet(certs.Control, certs.Admin), "WaitPosition GetSchema ListErrant")
 	r.add(service, allow(certs.Control, certs.Admin), `StartServer StopServer Promote Demote UndoDemote SetSource

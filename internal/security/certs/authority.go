@@ -90,6 +90,8 @@ type Request struct {
 	Identity
 	// Hosts lists the DNS names and IP addresses of a process. It is ignored for API users.
 	Hosts []string
+	// Shards is ignored unless the role is Tablet.
+	Shards Shards
 	// Validity defaults to DefaultValidity.
 	Validity time.Duration
 }
@@ -142,6 +144,9 @@ func (r Request) template() (*x509.Certificate, error) {
 		default:
 			t.DNSNames = append(t.DNSNames, host)
 		}
+	}
+	if r.Role == Tablet {
+		t.URIs = r.Shards.uris()
 	}
 	if r.Role == Topo {
 		t.DNSNames = append(t.DNSNames, PeerName)

@@ -54,12 +54,14 @@ func (a Authority) list(dirs []Dir) ([]issued, error) {
 	return all, nil
 }
 
-// Renew replaces every key and certificate in dirs, keeping identities and hosts.
+// Renew replaces every key and certificate in dirs, keeping identities, hosts and shards.
 func (a Authority) Renew(validity time.Duration, dirs ...Dir) error {
 	all, err := a.list(dirs)
 	for _, old := range all {
 		if err == nil {
-			err = a.Issue(old.dir, Request{Identity: old.id, Hosts: Hosts(old.cert), Validity: validity})
+			err = a.Issue(old.dir, Request{
+				Identity: old.id, Hosts: Hosts(old.cert), Shards: ShardsOf(old.cert), Validity: validity,
+			})
 		}
 	}
 	return err

@@ -25,9 +25,10 @@ import (
 // prefix.
 type Writer struct {
 	Role certs.Role
-	// Covers reports whether the writer's certificate is valid for a host. An agent owns the
-	// tablets on those hosts.
+	// Covers reports whether the writer's certificate is valid for a host. An agent owns those
+	// tablets on such hosts that belong to one of Shards.
 	Covers func(host string) bool
+	Shards certs.Shards
 	// Restricted keeps a gateway from changing users, databases and vschemas.
 	Restricted bool
 	// Get returns the stored value of a key, or nil.
@@ -149,7 +150,7 @@ func (w Writer) mayWriteDatabase(op topo.Op) bool {
 	}
 	switch {
 	case w.Role == certs.Tablet:
-		return dbstate.AgentMayWrite(stored, next)
+		return w.Shards.HasAnyOf(keyspace) && dbstate.AgentMayWrite(stored, next)
 	case !dbstate.GatewayMayWrite(stored, next):
 		return false
 	case stored != nil:
@@ -274,7 +275,11 @@ func onlyRemovesCleanups(old *reshardv1.Movement, op topo.Op) bool {
 	return proto.Equal(old, next)
 }
 
-func (w Writer) owns(t *topov1.Tablet) bool { return t != nil && w.Covers(t.GetHost()) }
+// owns also checks the shard, because other processes send a shard's passwords and rows to any
+// server that is registered in it.
+func (w Writer) owns(t *topov1.Tablet) bool {
+	return t != nil && w.Covers(t.GetHost()) && w.Shards.Has(t.GetKeyspace(), t.GetShard())
+}
 
 // tablet returns the stored record of a tablet, or nil.
 func (w Writer) tablet(alias string) *topov1.Tablet {

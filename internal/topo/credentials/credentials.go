@@ -1,5 +1,6 @@
 // Package credentials stores the passwords of the MySQL accounts that Pelorus uses, in a file that
-// only its owner can read. It never prints a password and does not create the accounts.
+// only its owner can read, and derives those of each shard. It never prints a password and does
+// not create the accounts.
 package credentials
 
 import (
@@ -10,6 +11,7 @@ import (
 	"io"
 	"os"
 	"strings"
+	"sync/atomic"
 
 	"gopkg.in/yaml.v3"
 
@@ -17,7 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 )
 
-// maxFileSize limits the file size. Four logins need a few hundred bytes.
+// maxFileSize limits the file size. The logins need a few hundred bytes.
 const maxFileSize = 64 << 10
 
 // Login is one account.
@@ -29,6 +31,8 @@ type Login struct {
 	// set.
 	Next     string `yaml:"next_password,omitempty" json:"-"`
 	Previous string `yaml:"previous_password,omitempty" json:"-"`
+	// PerShard means that no server accepts these passwords. Each accepts those of On.
+	PerShard bool `yaml:"per_shard,omitempty" json:"-"`
 
 	live *source // nil if the login never changes
 }
@@ -43,13 +47,23 @@ type Credentials struct {
 	DBA    Login `yaml:"dba,omitempty"`
 	Repl   Login `yaml:"repl,omitempty"`
 	Stream Login `yaml:"stream,omitempty"`
+
+	// The remaining fields are set only by ForShard. Shard is KEYSPACE/SHARD, and
+	// ClusterFingerprint is the Fingerprint of the credentials from which these derive.
+	Shard              string `yaml:"shard,omitempty"`
+	ClusterFingerprint string `yaml:"cluster_fingerprint,omitempty"`
+	// These are the results of ClusterPeerOf and KeyspacePeerOf.
+	ClusterPeer  Login `yaml:"cluster_peer,omitempty"`
+	KeyspacePeer Login `yaml:"keyspace_peer,omitempty"`
+
+	file *atomic.Pointer[Credentials] // the newest state; nil unless Watch has returned the value
 }
 
 // Generate returns the default accounts with random passwords of 26 letters and digits (130 bits).
 // That is long enough for any password policy and within the 32-character limit for replication
 // passwords.
 func Generate() Credentials {
-	login := func(user string) Login { return Login{User: user, Password: rand.Text()} }
+	login := func(user string) Login { return Login{User: user, Password: rand.Text(), PerShard: true} }
 	return Credentials{
 		App: login("pelorus_app"), DBA: login("pelorus_dba"), Repl: login("pelorus_repl"),
 		Stream: login("pelorus_stream"),
@@ -76,6 +90,11 @@ func (c Credentials) Validate() error {
 		case a.name == "repl" && max(len(a.login.Password), len(a.login.Next)) > 32:
 			errs = append(errs, fmt.Errorf("repl: a replication password must not exceed 32 characters"))
 		}
+	}
+	lacksPeers := c.ClusterPeer.Password == "" || c.KeyspacePeer.Password == ""
+	if c.Shard != "" && lacksPeers {
+		errs = append(errs, errors.New("the file of a shard needs cluster_peer and keyspace_peer; write it with "+
+			"`pelorus security credentials shard`"))
 	}
 	return errors.Join(errs...)
 }

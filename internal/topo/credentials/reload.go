@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/base/retry"
-	"github.com/pelorusdb/pelorus/internal/base/rowdata"
 )
 
 // ReloadInterval is how often Watch reads the file.
@@ -45,33 +44,53 @@ func (l Login) Accepted() []string {
 // Derive returns the login of another account. Its passwords are keyed hashes of user and label.
 // They follow the rotation of l and do not reveal its passwords.
 func (l Login) Derive(user, label string) Login {
-	derive := func(password string) string {
-		m := hmac.New(sha256.New, []byte(password))
-		m.Write([]byte(user + "\x00" + label))
-		return fmt.Sprintf("%x-aA1", m.Sum(nil)[:20]) // the suffix satisfies password policies
-	}
+	return l.follow(user, func(password string) string {
+		// The suffix satisfies password policies.
+		return fmt.Sprintf("%x-aA1", keyedHash(password, user+"\x00"+label)[:20])
+	})
+}
+
+func keyedHash(password, message string) []byte {
+	m := hmac.New(sha256.New, []byte(password))
+	m.Write([]byte(message))
+	return m.Sum(nil)
+}
+
+// follow returns a login whose passwords are always the results of derive for those of l.
+func (l Login) follow(user string, derive func(password string) string) Login {
+	// Every cross-shard commit asks for a password, so the last result is kept.
+	type derivation struct{ from, to Login }
+	var last atomic.Pointer[derivation]
 	return Login{User: user, live: &source{func() Login {
 		from := l.Current()
-		out := Login{User: user, Password: derive(from.Password)}
+		if known := last.Load(); known != nil && known.from == from {
+			return known.to
+		}
+		to := Login{User: user, Password: derive(from.Password)}
 		if from.Next != "" {
-			out.Next = derive(from.Next)
+			to.Next = derive(from.Next)
 		}
 		if from.Previous != "" {
-			out.Previous = derive(from.Previous)
+			to.Previous = derive(from.Previous)
 		}
-		return out
+		last.Store(&derivation{from, to})
+		return to
 	}}}
 }
 
-// Sealer returns the sealer of row values. Its keys derive from the app password, because all roles
-// have it, and a process that has it can read all rows anyway.
-func (c Credentials) Sealer() rowdata.Sealer { return rowdata.Sealer{Passwords: c.App.Accepted} }
-
+// logins returns the logins that have passwords of their own, and thus rotate.
 func (c *Credentials) logins() [4]*Login { return [4]*Login{&c.App, &c.DBA, &c.Repl, &c.Stream} }
+
+func (c *Credentials) allLogins() [6]*Login {
+	return [6]*Login{&c.App, &c.DBA, &c.Repl, &c.Stream, &c.ClusterPeer, &c.KeyspacePeer}
+}
 
 // Current returns the newest state of all logins.
 func (c Credentials) Current() Credentials {
-	for _, l := range c.logins() {
+	if c.file != nil {
+		return *c.file.Load()
+	}
+	for _, l := range c.allLogins() {
 		*l = l.Current()
 	}
 	return c
@@ -83,8 +102,12 @@ func (c Credentials) GatewayOnly() bool {
 	return c == Credentials{App: c.App}
 }
 
-// Fingerprint returns eight hexadecimal digits that change with any password.
+// Fingerprint returns eight hexadecimal digits that change with any password of the cluster. They
+// are the same for the credentials of each shard.
 func (c Credentials) Fingerprint() string {
+	if c.Shard != "" {
+		return c.Current().ClusterFingerprint
+	}
 	h := sha256.New()
 	for _, l := range c.logins() {
 		fmt.Fprintf(h, "%q", l.Accepted())
@@ -95,10 +118,47 @@ func (c Credentials) Fingerprint() string {
 // ErrGatewayOnly means that a gateway's file was given where all logins are needed.
 var ErrGatewayOnly = errors.New("the file has only the app login; use the file that also has dba, repl and stream")
 
-// Watch loads the file and rereads it until ctx is done. The returned logins follow its passwords.
-// A file that becomes invalid or names other accounts is logged and ignored.
+// ErrShardOnly means that a shard's file was given where the cluster's passwords are needed.
+var ErrShardOnly = errors.New("the file has only the passwords of one shard, which are for its agents; use the " +
+	"cluster's file")
+
+// Watch loads the file of a gateway or a control node, and rereads it until ctx is done. The
+// returned logins follow its passwords. A file that becomes invalid or names other accounts is
+// logged and ignored.
 func Watch(ctx context.Context, path string, log *slog.Logger) (Credentials, error) {
-	first, err := Load(path)
+	return watch(ctx, path, log, func(c Credentials) (Credentials, error) {
+		if c.Shard != "" {
+			return c, ErrShardOnly
+		}
+		return c, nil
+	})
+}
+
+// WatchShard is Watch for an agent. The file can be that of the shard or that of the cluster. In
+// both cases the result is that of ForShard.
+func WatchShard(ctx context.Context, path, keyspace, shard string, log *slog.Logger) (Credentials, error) {
+	return watch(ctx, path, log, func(c Credentials) (Credentials, error) { return c.ForShard(keyspace, shard) })
+}
+
+// watch follows the results of adapt for the contents of a file.
+func watch(
+	ctx context.Context, path string, log *slog.Logger, adapt func(Credentials) (Credentials, error),
+) (Credentials, error) {
+	parse := func(text []byte) (Credentials, error) {
+		c, err := parseFile(path, text)
+		if err != nil {
+			return c, err
+		}
+		if c, err = adapt(c); err != nil {
+			return c, fmt.Errorf("credentials %s: %w", path, err)
+		}
+		return c, nil
+	}
+	text, err := read(path)
+	if err != nil {
+		return Credentials{}, err
+	}
+	first, err := parse(text)
 	if err != nil {
 		return Credentials{}, err
 	}
@@ -114,7 +174,10 @@ func Watch(ctx context.Context, path string, log *slog.Logger) (Credentials, err
 			parsed = text
 			var next Credentials
 			if err == nil {
-				next, err = reload(path, text, first)
+				next, err = parse(text)
+			}
+			if err == nil {
+				err = checkSameAccounts(path, first, next)
 			}
 			if err != nil {
 				if problem != err.Error() {
@@ -130,22 +193,21 @@ func Watch(ctx context.Context, path string, log *slog.Logger) (Credentials, err
 		}
 	}()
 	out := first
-	for i, l := range out.logins() {
-		l.live = &source{func() Login { return *latest.Load().logins()[i] }}
+	out.file = &latest
+	for i, l := range out.allLogins() {
+		l.live = &source{func() Login { return *latest.Load().allLogins()[i] }}
 	}
 	return out, nil
 }
 
-func reload(path string, text []byte, first Credentials) (Credentials, error) {
-	next, err := parseFile(path, text)
-	if err != nil {
-		return next, err
-	}
+func checkSameAccounts(path string, first, next Credentials) error {
 	for i, l := range next.logins() {
-		if was := first.logins()[i]; l.User != was.User || l.Password == "" && was.Password != "" {
-			return next, fmt.Errorf("credentials %s: account %q was renamed or lost its password, which needs a "+
-				"restart", path, was.User)
+		was := first.logins()[i]
+		hasLostPassword := l.Password == "" && was.Password != ""
+		if l.User != was.User || l.PerShard != was.PerShard || hasLostPassword {
+			return fmt.Errorf("credentials %s: account %q was renamed, lost its password or changed per_shard, "+
+				"which needs a restart", path, was.User)
 		}
 	}
-	return next, nil
+	return nil
 }

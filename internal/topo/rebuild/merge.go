@@ -81,6 +81,9 @@ type Plan struct {
 	names []string
 	// doubtful is true if only tablets say that the store has lost anything.
 	doubtful bool
+	// registered has the tablet records of the store, by alias. Unlike those in the copies, they
+	// have passed the checks of package acl.
+	registered map[string]*topov1.Tablet
 	// leaseTTL is the longest lease of a primary that did not respond.
 	leaseTTL time.Duration
 	err      error
@@ -90,7 +93,12 @@ type Plan struct {
 // copy. It does no I/O.
 func merge(src *sources) *Plan {
 	p := &Plan{src: src, records: map[string]topo.KV{}, mirrored: map[string]bool{}}
+	p.registered = map[string]*topov1.Tablet{}
 	for key, kv := range src.stored {
+		if topo.Classify(key) == topo.ClassTablet {
+			t := decode[topov1.Tablet](p, kv)
+			p.registered[t.GetAlias()] = t
+		}
 		if topo.Classify(key) == topo.ClassShard && kv.ModRevision < src.header.StateRevision {
 			p.doubtful = src.archive == nil && !src.witnessed
 		}
@@ -174,34 +182,48 @@ func (p *Plan) replaceRange(prefix string, r topo.Range) {
 		}
 		if topo.Classify(key) != topo.ClassTablet {
 			p.correct("%s: %s", strings.TrimSuffix(key, "/record"), verb)
-			p.checkUndisputed(prefix, key)
 		}
+		p.checkUndisputed(prefix, key)
 	}
 }
 
 // checkUndisputed leaves a correction to the operator if it rests on the word of some tablets
-// against that of others. One stolen agent key could otherwise report a loss and then supply any
-// record. Shard records are exempt, because tablets are the authority on terms in any case.
+// against that of others, or only on the word of tablets from other keyspaces. One stolen agent key
+// could otherwise report a loss and then supply any record. The tablets of a shard are the
+// authority on its terms in any case, so one of them is enough for the records of that shard.
 func (p *Plan) checkUndisputed(prefix, key string) {
-	if !p.doubtful || topo.Classify(key) == topo.ClassShard {
+	if !p.doubtful {
 		return
 	}
 	taken, exists := p.records[key]
+	keyspace, shard := topo.OwnerOfKey(key)
+	hasKeyspaceWitness := keyspace == ""
 	var agree, disagree []string
 	for _, alias := range slices.Sorted(maps.Keys(p.src.copies)) {
-		c := p.src.copies[alias]
+		c, witness := p.src.copies[alias], p.registered[alias]
 		r, mirrors := c.Ranges[prefix]
+		if !mirrors && shard != "" { // most tablets of a large keyspace copy only their own shard
+			r, mirrors = c.Ranges[topo.ShardRange(keyspace, shard)]
+		}
+		isInKeyspace := witness != nil && witness.GetKeyspace() == keyspace
 		switch value, has := r.Records[key]; {
 		case !mirrors || c.Seen.Cluster != p.src.cluster():
-		case has == exists && bytes.Equal(value, taken.Value):
-			agree = append(agree, alias)
-		default:
+		case has != exists || !bytes.Equal(value, taken.Value):
 			disagree = append(disagree, alias)
+		case isInKeyspace && witness.GetShard() == shard:
+			return
+		default:
+			agree = append(agree, alias)
+			hasKeyspaceWitness = hasKeyspaceWitness || isInKeyspace
 		}
 	}
-	if len(disagree) > 0 {
+	switch {
+	case len(disagree) > 0:
 		p.unproven("no control node saw etcd lose data, and the changes to %s that %s reported are unknown to %s",
 			prefix, strings.Join(agree, ", "), strings.Join(disagree, ", "))
+	case !hasKeyspaceWitness:
+		p.unproven("no control node saw etcd lose data, and no tablet of keyspace %s confirms the changes that %s "+
+			"reported", keyspace, strings.Join(agree, ", "))
 	}
 }
 

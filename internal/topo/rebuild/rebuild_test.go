@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
@@ -260,6 +261,67 @@ func TestForgedLoss(t *testing.T) {
 				_, err = store.Get(ctx, user)
 				if want := c.allAgree || c.witnessed; (err == nil) != want || len(p.Corrections) != 1 {
 					t.Errorf("reading the user: %v; corrections: %q; unproven: %q", err, p.Corrections, p.Unproven)
+				}
+			})
+		})
+	}
+}
+
+// TestForgedMembership lets the tablet of one shard report a loss, and add a server of its choice
+// to a shard. Other processes would then send that server the shard's passwords.
+func TestForgedMembership(t *testing.T) {
+	for victim, isAccepted := range map[string]bool{"k/-80": true, "k/80-": false, "invented/-": false} {
+		t.Run(victim, func(t *testing.T) {
+			testenv.Bubble(t, func(t *testing.T) {
+				ctx, store := t.Context(), topo.New(mem.New())
+				r := newRebuilder(store, nil)
+				must(t, store.CreateKeyspace(ctx, &topov1.Keyspace{Name: new("k")}))
+				encode := func(m proto.Message) []byte {
+					value, err := proto.Marshal(m)
+					must(t, err)
+					return value
+				}
+				tablet := func(keyspace, shard, alias string) topo.Op {
+					record := &topov1.Tablet{Keyspace: &keyspace, Shard: &shard, Alias: &alias}
+					return topo.Op{Key: topo.TabletKey(keyspace, shard, alias), Value: encode(record)}
+				}
+				for alias, shard := range map[string]string{"z-1": "-80", "z-2": "80-"} {
+					must(t, store.CreateShard(ctx, &topov1.Shard{Keyspace: new("k"), Name: &shard}),
+						errorOf(store.Txn(ctx, nil, []topo.Op{tablet("k", shard, alias)})))
+				}
+				must(t, r.cfg.Guard.Check(ctx))
+				h, seen := r.cfg.Guard.Header(), r.cfg.Guard.Checkpoint()
+				stored := func(keyspace string) map[string][]byte {
+					kvs, _, err := store.List(ctx, topo.KeyspaceRange(keyspace))
+					must(t, err)
+					records := map[string][]byte{topo.KeyspaceKey(keyspace): encode(&topov1.Keyspace{Name: &keyspace})}
+					for _, kv := range kvs {
+						records[kv.Key] = kv.Value
+					}
+					return records
+				}
+				honest := mirror.Copy{Seen: seen, Ranges: map[string]topo.Range{
+					topo.KeyspaceRange("k"): {At: seen.At, Records: stored("k")},
+				}}
+				ahead := seen
+				ahead.At.Revision += 100
+				keyspace, shard, _ := strings.Cut(victim, "/")
+				records, intruder := stored(keyspace), tablet(keyspace, shard, "z-9")
+				records[intruder.Key] = intruder.Value
+				forged := mirror.Copy{Seen: ahead, Ranges: map[string]topo.Range{
+					topo.KeyspaceRange(keyspace): {At: ahead.At, Records: records},
+				}}
+				_, err := h.Write(ctx, store, lineage.State{Cluster: h.Cluster, Phase: lineage.Restored})
+				must(t, err)
+				for alias, upload := range map[string]mirror.Copy{"z-1": forged, "z-2": honest} {
+					value, err := upload.Encode()
+					op := topo.Op{Key: mirror.UploadsPrefix + alias, Value: value}
+					must(t, err, errorOf(store.Txn(ctx, nil, []topo.Op{op})))
+				}
+				p, err := r.locked(ctx, r.advance)
+				must(t, err)
+				if _, err := store.Get(ctx, intruder.Key); (err == nil) != isAccepted {
+					t.Errorf("reading the forged tablet: %v; unproven: %q", err, p.Unproven)
 				}
 			})
 		})

@@ -72,7 +72,7 @@ func (p *pass) ensureSecrets(ctx context.Context, keys *secrets.Keys) error {
 		ensure(func(kube client.Client) error { return keys.EnsureRole(ctx, kube, role) })
 	}
 	for _, entry := range p.seen.tablets {
-		ensure(func(kube client.Client) error { return keys.EnsureTablet(ctx, kube, entry.GetInstance().GetName()) })
+		ensure(func(kube client.Client) error { return keys.EnsureTablet(ctx, kube, entry.GetInstance()) })
 	}
 	return errors.Join(errs...)
 }

@@ -21,7 +21,9 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/client"
 	"sigs.k8s.io/controller-runtime/pkg/controller/controllerutil"
 
+	"github.com/pelorusdb/pelorus/internal/api/specv1"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
+	"github.com/pelorusdb/pelorus/internal/storage/backupkey"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/operator/internal/manifest"
 )
@@ -106,7 +108,7 @@ func generate() (map[string][]byte, error) {
 
 // EnsureRole creates or updates the Secret that the pods of a role other than tablet share.
 func (k *Keys) EnsureRole(ctx context.Context, kube client.Client, role certs.Role) error {
-	return k.ensure(ctx, kube, certs.Request{
+	return k.ensure(ctx, kube, nil, certs.Request{
 		Identity: certs.Identity{Role: role, Name: string(role)}, Hosts: k.cluster.Hosts(role),
 	})
 }
@@ -114,20 +116,23 @@ func (k *Keys) EnsureRole(ctx context.Context, kube client.Client, role certs.Ro
 // EnsureTablet creates or updates the Secret of a tablet. Tablets do not share a wildcard
 // certificate: a cached DNS answer can lead to another tablet that has since got the address, and
 // only the name in its certificate keeps a gateway from writing there.
-func (k *Keys) EnsureTablet(ctx context.Context, kube client.Client, alias string) error {
-	return k.ensure(ctx, kube, certs.Request{
+func (k *Keys) EnsureTablet(ctx context.Context, kube client.Client, tablet *specv1.Instance) error {
+	alias := tablet.GetName()
+	return k.ensure(ctx, kube, tablet, certs.Request{
+		Shards:   certs.OnlyShards(tablet.GetKeyspace() + "/" + tablet.GetShard()),
 		Identity: certs.Identity{Role: certs.Tablet, Name: alias},
 		Hosts:    []string{k.cluster.PodHost(certs.Tablet, k.cluster.TabletPod(alias))},
 	})
 }
 
-func (k *Keys) ensure(ctx context.Context, kube client.Client, holder certs.Request) error {
+// ensure writes the Secret of a holder. tablet is nil for the other roles.
+func (k *Keys) ensure(ctx context.Context, kube client.Client, tablet *specv1.Instance, holder certs.Request) error {
 	secret := &corev1.Secret{ObjectMeta: k.cluster.Owned(holder.Name, k.cluster.Selector(holder.Role))}
 	_, err := controllerutil.CreateOrUpdate(ctx, kube, secret, func() (err error) {
 		if secret.Labels[manifest.ClusterLabel] != k.cluster.Name {
 			return fmt.Errorf("it does not belong to cluster %s; rename one of them", k.cluster.Name)
 		}
-		secret.Data, err = k.filesFor(holder, secret.Data, time.Now())
+		secret.Data, err = k.filesFor(holder, tablet, secret.Data, time.Now())
 		return err
 	})
 	if err != nil {
@@ -137,14 +142,16 @@ func (k *Keys) ensure(ctx context.Context, kube client.Client, holder certs.Requ
 }
 
 // filesFor returns the content of a pod's Secret, given its previous content.
-func (k *Keys) filesFor(holder certs.Request, previous map[string][]byte, now time.Time) (map[string][]byte, error) {
+func (k *Keys) filesFor(
+	holder certs.Request, tablet *specv1.Instance, previous map[string][]byte, now time.Time,
+) (map[string][]byte, error) {
 	logins, err := credentials.Parse(k.files[manifest.CredentialsFile])
 	if err != nil {
 		return nil, err
 	}
 	certFile, keyFile := certs.Dir("").Cert(holder.Role), certs.Dir("").Key(holder.Role)
 	pair := previous
-	if len(previous[keyFile]) == 0 || k.needsRenewal(previous[certFile], holder.Hosts, now) {
+	if len(previous[keyFile]) == 0 || k.needsRenewal(previous[certFile], holder, now) {
 		pair, err = inDirectory(k.files, func(dir string) error {
 			return certs.Authority(dir).Issue(certs.Dir(dir), holder)
 		})
@@ -160,17 +167,23 @@ func (k *Keys) filesFor(holder certs.Request, previous map[string][]byte, now ti
 		files[manifest.CredentialsFile], err = yaml.Marshal(credentials.Credentials{App: logins.App})
 	case certs.Control:
 		files[manifest.TokenFile] = bytes.TrimSpace(k.Admin.Data[manifest.TokenFile])
-		fallthrough
-	case certs.Tablet:
 		files[manifest.CredentialsFile] = k.files[manifest.CredentialsFile]
 		files[manifest.BackupKeyFile] = k.files[manifest.BackupKeyFile]
+	case certs.Tablet:
+		if logins, err = logins.ForShard(tablet.GetKeyspace(), tablet.GetShard()); err != nil {
+			return nil, err
+		}
+		if files[manifest.CredentialsFile], err = yaml.Marshal(logins); err != nil {
+			return nil, err
+		}
+		files[manifest.BackupKeyFile], err = backupkey.ForShards(k.files[manifest.BackupKeyFile], logins.Shard)
 	}
 	return files, err
 }
 
 // needsRenewal is true in the last third of a certificate's life, so that the operator can be down
 // for months. It is also true once another CA signs.
-func (k *Keys) needsRenewal(certificate []byte, hosts []string, now time.Time) bool {
+func (k *Keys) needsRenewal(certificate []byte, holder certs.Request, now time.Time) bool {
 	chain, err := certs.Parse(certificate)
 	if err != nil {
 		return true
@@ -181,7 +194,8 @@ func (k *Keys) needsRenewal(certificate []byte, hosts []string, now time.Time) b
 	}
 	leaf := chain[0]
 	isOld := leaf.NotAfter.Sub(now) < leaf.NotAfter.Sub(leaf.NotBefore)/3
-	return isOld || leaf.CheckSignatureFrom(signer[0]) != nil || !slices.Equal(certs.Hosts(leaf), hosts)
+	hasSameNames := slices.Equal(certs.Hosts(leaf), holder.Hosts) && certs.ShardsOf(leaf).Equal(holder.Shards)
+	return isOld || leaf.CheckSignatureFrom(signer[0]) != nil || !hasSameNames
 }
 
 // inDirectory runs work on a temporary copy of some files, because package certs works on

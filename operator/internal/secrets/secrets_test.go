@@ -10,6 +10,7 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 
+	"github.com/pelorusdb/pelorus/internal/api/specv1"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 )
 
@@ -23,7 +24,8 @@ func newKeys(t *testing.T) *Keys {
 
 func filesAfter(t *testing.T, days int, k *Keys, role certs.Role, previous map[string][]byte) map[string][]byte {
 	holder := certs.Request{Identity: certs.Identity{Role: role, Name: "a"}, Hosts: []string{"*.pods", "127.0.0.1"}}
-	files, err := k.filesFor(holder, previous, time.Now().AddDate(0, 0, days))
+	tablet := &specv1.Instance{Keyspace: new("shop"), Shard: new("-80")}
+	files, err := k.filesFor(holder, tablet, previous, time.Now().AddDate(0, 0, days))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -37,7 +39,13 @@ func TestEachRoleGetsOnlyItsSecrets(t *testing.T) {
 		certs.Tablet:  "backup.key ca.pem credentials.yaml tablet-key.pem tablet.pem",
 		certs.Control: "backup.key ca.pem control-key.pem control.pem credentials.yaml token",
 	} {
-		files := filesAfter(t, 0, newKeys(t), role, nil)
+		keys := newKeys(t)
+		files := filesAfter(t, 0, keys, role, nil)
+		for _, name := range []string{"credentials.yaml", "backup.key"} {
+			if role == certs.Tablet && bytes.Contains(files[name], keys.files[name]) {
+				t.Errorf("a tablet gets the cluster's %s", name)
+			}
+		}
 		if got := strings.Join(slices.Sorted(maps.Keys(files)), " "); got != want {
 			t.Errorf("%s gets %s, want %s", role, got, want)
 		}

@@ -149,7 +149,7 @@ func (p *Provider) create(
 ) error {
 	keys, err := secrets.Ensure(ctx, p.Live, cluster)
 	if err == nil {
-		err = keys.EnsureTablet(ctx, p.Live, tablet.GetName())
+		err = keys.EnsureTablet(ctx, p.Live, tablet)
 	}
 	if err == nil {
 		err = p.Live.Create(ctx, set)

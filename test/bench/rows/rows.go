@@ -220,7 +220,7 @@ func (b *fixture) findProcesses(ctx context.Context) (err error) {
 
 // db opens a pool of connections to a server.
 func (b *fixture) db(p devcluster.Process) (*sql.DB, error) {
-	return open(p, b.creds.DBA.User, b.creds.DBA.Password)
+	return open(p, b.creds.DBA.User, b.creds.DBA.On(p).Secret())
 }
 
 func open(p devcluster.Process, user, password string) (*sql.DB, error) {
@@ -361,8 +361,8 @@ func (b *fixture) dump(ctx context.Context, round int) error {
 	to := exec.CommandContext(ctx, "mysql", append(login, "--port="+strconv.Itoa(b.targets[0].Port), "peer")...)
 	var stderr bytes.Buffer
 	from.Stderr, to.Stderr = &stderr, &stderr
-	from.Env = append(os.Environ(), "MYSQL_PWD="+b.creds.DBA.Password)
-	to.Env = from.Env
+	from.Env = append(os.Environ(), "MYSQL_PWD="+b.creds.DBA.On(b.source).Secret())
+	to.Env = append(os.Environ(), "MYSQL_PWD="+b.creds.DBA.On(b.targets[0]).Secret())
 	if to.Stdin, err = from.StdoutPipe(); err != nil {
 		return err
 	}

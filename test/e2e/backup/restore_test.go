@@ -150,7 +150,7 @@ func TestDisaster(t *testing.T) {
 					continue
 				}
 				if _, err := client.Dial(t.Context(), client.Config{
-					Addr: fmt.Sprint("127.0.0.1:", p.Port), User: login.User, Password: login.Secret(),
+					Addr: fmt.Sprint("127.0.0.1:", p.Port), User: login.User, Password: login.On(p).Secret(),
 				}); !errno.IsLoginDenied(err) {
 					t.Errorf("login to %s with the old password of %s: %v", p.Name, login.User, err)
 				}

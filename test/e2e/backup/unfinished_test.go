@@ -32,7 +32,7 @@ func (f fixture) server(keyspace, shard, database string) server {
 	for _, p := range f.Processes() {
 		if p.Role == "mysqld" && p.Tablet == alias {
 			conn, err := client.Dial(f.t.Context(), client.Config{
-				Addr: fmt.Sprint("127.0.0.1:", p.Port), User: logins.DBA.User, Password: logins.DBA.Secret(),
+				Addr: fmt.Sprint("127.0.0.1:", p.Port), User: logins.DBA.User, Password: logins.DBA.On(p).Secret(),
 			})
 			must(f.t, err)
 			f.t.Cleanup(func() { conn.Close() })

@@ -118,7 +118,7 @@ func testDelayedAgent(o orphans) {
 	creds, err := credentials.Load(filepath.Join(o.Dir, "credentials.yaml"))
 	o.must(err)
 	conn, err := client.Dial(ctx, client.Config{
-		Addr: fmt.Sprint("127.0.0.1:", o.server.Port), User: creds.DBA.User, Password: creds.DBA.Secret(),
+		Addr: fmt.Sprint("127.0.0.1:", o.server.Port), User: creds.DBA.User, Password: creds.DBA.On(o.server).Secret(),
 	})
 	o.must(err)
 	defer conn.Close()

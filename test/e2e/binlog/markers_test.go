@@ -346,7 +346,7 @@ func (fx fixture) dialPrimary(ctx context.Context) (*client.Conn, error) {
 		}
 		if readOnly, _ := fx.QueryServer(p, "SELECT CONCAT(@@read_only) IN ('0', 'OFF')"); readOnly == "1" {
 			return client.Dial(ctx, client.Config{
-				Addr: fmt.Sprint("127.0.0.1:", p.Port), User: creds.DBA.User, Password: creds.DBA.Password,
+				Addr: fmt.Sprint("127.0.0.1:", p.Port), User: creds.DBA.User, Password: creds.DBA.On(p).Secret(),
 			})
 		}
 	}

@@ -74,7 +74,7 @@ func (l ddlLog) admin(i int) *client.Conn {
 	l.must(err)
 	conn, err := client.Dial(l.t.Context(), client.Config{
 		Addr: fmt.Sprint("127.0.0.1:", l.PrimaryServers()[i].Port),
-		User: logins.DBA.User, Password: logins.DBA.Secret(),
+		User: logins.DBA.User, Password: logins.DBA.On(l.PrimaryServers()[i]).Secret(),
 	})
 	l.must(err)
 	l.t.Cleanup(func() { conn.Close() })

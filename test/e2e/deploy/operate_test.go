@@ -23,6 +23,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/version"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
+	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/lan"
@@ -72,7 +73,14 @@ func (j *joined) checkAccounts() {
 		done
 		for path in . secrets/* releases/*/pelorus; do as pelorus test -e $path -a ! -w $path; done
 		test "$(grep -c password secrets/gateway/credentials.yaml)" = 1
-		test -z "$(grep -rlE 'PRIVATE KEY|AGE-SECRET-KEY' topo logs)"`)
+		test -z "$(grep -rlE 'PRIVATE KEY|AGE-SECRET-KEY' topo logs)"
+		grep -ohE 'password: .*|AGE-SECRET-KEY.*' secrets/control/{credentials.yaml,backup.key} > ~/cluster-secrets
+		test -s ~/cluster-secrets -a -z "$(grep -rlFf ~/cluster-secrets secrets/tablet)"`)
+	chain, err := certs.Parse(j.read(j.db1, certs.Dir(hostDir+"/secrets/tablet").Cert(certs.Tablet)))
+	must(j.t, err)
+	if certs.ShardsOf(chain[0]).Has("other", "-") {
+		j.t.Errorf("the certificate of the tablets is valid for any shard: %v", chain[0].URIs)
+	}
 }
 
 // tabletsOn returns a host's tablet of each shard, and the shards.
@@ -197,9 +205,14 @@ func (j *joined) replaceFirstHost() {
 // removeRunningHost checks that nothing which db3 has had remains useful.
 func (j *joined) removeRunningHost() {
 	j.run(j.db2, "pelorus host drain db3")
-	stolen, err := credentials.Parse(j.read(j.db3, hostDir+"/secrets/tablet/credentials.yaml"))
+	stolen, err := credentials.Parse(j.read(j.db3, hostDir+"/secrets/control/credentials.yaml"))
 	must(j.t, err)
-	server := j.open(j.db3, j.db2.Addr().String()+":16000", stolen.DBA.User, stolen.DBA.Password)
+	_, shards := j.tabletsOn(j.db2)
+	tablets := shards[0].GetTablets()
+	victim := tablets[slices.IndexFunc(tablets, func(t *controlv1.TabletStatus) bool {
+		return t.GetTablet().GetHost() == j.db2.Addr().String()
+	})].GetTablet()
+	server := j.open(j.db3, topo.ServerAddr(victim), stolen.DBA.User, stolen.DBA.On(victim).Secret())
 	session, err := server.Conn(j.t.Context())
 	must(j.t, err)
 	defer session.Close()

@@ -83,7 +83,7 @@ func (o *observer) gather() (evidence.Input, error) {
 func (o *observer) probeServer(ctx context.Context, t *topov1.Tablet) fact.Fact[evidence.Contact] {
 	c, err := client.Dial(ctx, client.Config{
 		Addr: fmt.Sprintf("%s:%d", t.GetHost(), t.GetMysqlPort()), User: o.creds.DBA.User,
-		Password: o.creds.DBA.Password, ConnectTimeout: o.probeTimeout,
+		Password: o.creds.DBA.On(t).Secret(), ConnectTimeout: o.probeTimeout,
 	})
 	now := time.Now()
 	reachability := evidence.Silent

@@ -265,7 +265,7 @@ func (fx *fixture) server(alias string) *dba.DB {
 		if p.Name == "mysqld-"+alias {
 			db := dba.Open(dba.Config{
 				Network: "tcp", Addr: fmt.Sprintf("127.0.0.1:%d", p.Port), User: fx.creds.DBA.User,
-				Password: fx.creds.DBA.Password,
+				Password: fx.creds.DBA.On(p).Secret(),
 			})
 			fx.t.Cleanup(db.Close)
 			return db

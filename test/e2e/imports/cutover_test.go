@@ -259,7 +259,7 @@ func (fx *fixture) primaries() (all []*sql.DB) {
 	creds, err := credentials.Load(filepath.Join(fx.Dir, "credentials.yaml"))
 	must(fx.t, err)
 	for _, p := range fx.PrimaryServers() {
-		all = append(all, open(fx.t, fmt.Sprint("127.0.0.1:", p.Port), creds.DBA.User, creds.DBA.Password, ""))
+		all = append(all, open(fx.t, fmt.Sprint("127.0.0.1:", p.Port), creds.DBA.User, creds.DBA.On(p).Secret(), ""))
 	}
 	return all
 }

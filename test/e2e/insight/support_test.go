@@ -115,7 +115,7 @@ func (f fixture) credentials() credentials.Credentials {
 }
 
 func (f fixture) onServer(server devcluster.Process, statements ...string) error {
-	login := f.credentials().DBA
+	login := f.credentials().DBA.On(server)
 	db := dba.Open(dba.Config{
 		Network: "tcp", Addr: fmt.Sprint("127.0.0.1:", server.Port), User: login.User, Password: login.Password,
 	})
@@ -165,6 +165,12 @@ func (f fixture) secrets() []string {
 		canary, canaryNumber, hex.EncodeToString([]byte(canary)), "sealed:", "PRIVATE KEY", "AGE-SECRET-KEY",
 		"insight_key", access.AdminToken, access.ViewerToken, access.ConsoleToken,
 		creds.App.Password, creds.DBA.Password, creds.Repl.Password, creds.Stream.Password,
+	}
+	for _, server := range f.PrimaryServers() {
+		own, err := creds.ForShard(server.Keyspace, server.Shard)
+		must(f.t, err)
+		secrets = append(secrets, own.App.Password, own.DBA.Password, own.Repl.Password, own.Stream.Password,
+			own.ClusterPeer.Password, own.KeyspacePeer.Password)
 	}
 	for offset := range 3 { // base64 depends on the alignment
 		for _, value := range []string{canary, canaryNumber} {

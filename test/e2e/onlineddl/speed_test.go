@@ -95,7 +95,7 @@ func (f *fixture) admin() (credentials.Login, string) {
 	if err != nil || len(sockets) == 0 {
 		f.t.Fatalf("no socket or credentials: %v", err)
 	}
-	return all.DBA, sockets[0]
+	return all.DBA.On(f.ServerOf("zone1-101")), sockets[0]
 }
 
 // underWrites runs fn while four clients send 200 updates per second.

@@ -272,7 +272,7 @@ func (fx crashFixture) simpleReads() {
 		fx.t.Fatal(err)
 	}
 	locker, err := client.Dial(fx.t.Context(), client.Config{
-		Addr: fmt.Sprint("127.0.0.1:", primary.Port), User: creds.DBA.User, Password: creds.DBA.Password,
+		Addr: fmt.Sprint("127.0.0.1:", primary.Port), User: creds.DBA.User, Password: creds.DBA.On(primary).Secret(),
 	})
 	if err != nil {
 		fx.t.Fatal(err)

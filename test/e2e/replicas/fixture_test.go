@@ -123,7 +123,7 @@ func (fx fixture) servers() map[string]server {
 	out := map[string]server{}
 	for _, p := range fx.Processes() {
 		if p.Role == devcluster.RoleMysqld && p.Pid != nil {
-			c := fx.open(fmt.Sprintf("%s:%s@tcp(127.0.0.1:%d)/", creds.DBA.User, creds.DBA.Password, p.Port))
+			c := fx.open(fmt.Sprintf("%s:%s@tcp(127.0.0.1:%d)/", creds.DBA.User, creds.DBA.On(p).Secret(), p.Port))
 			out[strconv.Itoa(p.Port)] = server{p, c, c.value("SELECT @@read_only") != "0"}
 		}
 	}

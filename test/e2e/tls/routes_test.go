@@ -227,7 +227,8 @@ func (fx *fixture) checkRoutes() {
 			kv + `|InsightService/(GetDigests|GetTraffic|GetDatabaseLoads|GetSlowQueries|GetRuleCounts|Explain)$` +
 				`|^/pelorus.binlog.v1.LogService/`},
 		"agent": {caller{node: fx.Node(certs.Tablet)},
-			kv + `|TabletService/(GetFullStatus|WatchStatus|ConfirmLeadership|SendData|SortIndexes)$`},
+			kv + `|TabletService/(GetFullStatus|WatchStatus|ConfirmLeadership|SendData|SortIndexes)$` +
+				`|TabletService/GetStreamPassword$`},
 		"viewer":                 {caller{fx.withCert("", ""), fx.Access().ViewerToken}, viewer},
 		"plaintext viewer token": {caller{token: fx.Access().ViewerToken}, viewer},
 		"plaintext console token": {caller{token: fx.Access().ConsoleToken},

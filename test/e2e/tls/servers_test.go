@@ -43,10 +43,11 @@ func forFlavors(t *testing.T, f func(t *testing.T, flavor string)) {
 	}
 }
 
-func (fx *fixture) dba() credentials.Login {
+// dba returns the administrator's login on the servers of a KEYSPACE/SHARD.
+func (fx *fixture) dba(shard string) credentials.Login {
 	creds, err := credentials.Load(filepath.Join(fx.Dir, "credentials.yaml"))
 	must(fx.t, err)
-	return creds.DBA
+	return creds.DBA.OnShard(shard)
 }
 
 // waitReloaded waits until every process and server presents the certificate that is on disk.
@@ -58,7 +59,7 @@ func (fx *fixture) waitReloaded() {
 			role, addr := certs.Role(p.Role), fmt.Sprint("127.0.0.1:", cmp.Or(p.HTTPPort, p.Port))
 			if p.Role == devcluster.RoleMysqld {
 				role = certs.Tablet
-				got, err = servertls.Verify(fx.t.Context(), node, addr, fx.dba())
+				got, err = servertls.Verify(fx.t.Context(), node, addr, fx.dba(p.Keyspace+"/"+p.Shard))
 			} else if conn, dialErr := tls.Dial("tcp", addr, &tls.Config{InsecureSkipVerify: true}); dialErr == nil {
 				got = conn.ConnectionState().PeerCertificates[0]
 				conn.Close()
@@ -114,8 +115,10 @@ func TestRotationUnderLoad(t *testing.T) {
 		t.Setenv("PELORUS_GATEWAY_TCP_ONLY", "true")
 		fx := attach(t,
 			bank.StartCluster(t, bank.Options{Flavor: flavor, Replicas: 1, Args: []string{"--server-tls=required"}}))
+		server := fx.PrimaryServers()[0]
+		admin := fx.dba(server.Keyspace + "/" + server.Shard)
 		if _, err := client.Dial(t.Context(), client.Config{
-			Addr: fx.addrs[devcluster.RoleMysqld], User: fx.dba().User, Password: fx.dba().Secret(),
+			Addr: fmt.Sprint("127.0.0.1:", server.Port), User: admin.User, Password: admin.Secret(),
 		}); err == nil {
 			t.Fatal("a server accepts plaintext")
 		}
@@ -249,9 +252,10 @@ func TestAdoptedServerThatRequiresTLS(t *testing.T) {
 	fx := attach(t,
 		cluster.Start(t, cluster.Options{Flavor: servers.MySQL, Args: []string{"--shards=-", "--replicas=0"}}))
 	addr := servers.StartExternal(t, servers.Binary(t, servers.MySQL)).Addr
+	admin := fx.dba("legacy/-")
 	root, err := client.Dial(t.Context(), client.Config{Addr: addr, User: "root", InitSQL: []string{
-		fmt.Sprintf("CREATE USER %s IDENTIFIED BY '%s'", fx.dba().User, fx.dba().Secret()),
-		"GRANT ALL ON *.* TO " + fx.dba().User + " WITH GRANT OPTION",
+		fmt.Sprintf("CREATE USER %s IDENTIFIED BY '%s'", admin.User, admin.Secret()),
+		"GRANT ALL ON *.* TO " + admin.User + " WITH GRANT OPTION",
 		"CREATE DATABASE legacy", "CREATE TABLE legacy.t (id INT PRIMARY KEY)",
 		"SET GLOBAL require_secure_transport = ON",
 	}})
@@ -259,7 +263,7 @@ func TestAdoptedServerThatRequiresTLS(t *testing.T) {
 	defer root.Close()
 	_, rows, err := root.QueryAll(t.Context(), "SELECT CONCAT(@@datadir, @@ssl_cert)")
 	must(t, err)
-	if _, err := servertls.Verify(t.Context(), fx.Node(certs.Admin), addr, fx.dba()); !transport.Rejected(err) {
+	if _, err := servertls.Verify(t.Context(), fx.Node(certs.Admin), addr, admin); !transport.Rejected(err) {
 		t.Errorf("verifying an unknown certificate gives %v", err)
 	}
 	fx.Pelorus("keyspace", "create", "legacy", "--shards=-", "--durability=none")

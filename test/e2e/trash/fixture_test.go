@@ -141,7 +141,7 @@ func (fx *fixture) dialServer(server devcluster.Process) *client.Conn {
 	creds, err := credentials.Load(filepath.Join(fx.Dir, "credentials.yaml"))
 	fx.must(err)
 	conn, err := client.Dial(fx.t.Context(), client.Config{
-		Addr: fmt.Sprint("127.0.0.1:", server.Port), User: creds.DBA.User, Password: creds.DBA.Password,
+		Addr: fmt.Sprint("127.0.0.1:", server.Port), User: creds.DBA.User, Password: creds.DBA.On(server).Secret(),
 	})
 	fx.must(err)
 	fx.t.Cleanup(func() { conn.Close() })

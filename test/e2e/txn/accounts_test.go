@@ -63,8 +63,11 @@ func (c *accountsCluster) must(err error) {
 
 func (c *accountsCluster) file() string { return filepath.Join(c.Dir, "credentials.yaml") }
 
+// credentials returns the logins for the server of primary.
 func (c *accountsCluster) credentials() credentials.Credentials {
 	creds, err := credentials.Load(c.file())
+	c.must(err)
+	creds, err = creds.ForShard("bank", "-80")
 	c.must(err)
 	return creds
 }
@@ -276,7 +279,7 @@ func (c *accountsCluster) replacedPasswords() {
 	c.Kill(agent)
 	c.must(creds.Save(c.file()))
 	c.Pelorus("local", "restart", agent, "--dir", c.Dir)
-	c.waitLogin(creds.DBA)
+	c.waitLogin(c.credentials().DBA)
 	c.WaitFor("a transfer", func() error { return c.transfer(-1) })
 }
 

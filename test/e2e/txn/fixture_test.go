@@ -173,7 +173,8 @@ func (n *node) startResolver(fx *fixture, timings txresolver.Timings) {
 	log := slog.New(slog.NewTextHandler(logWriter{n.t}, &slog.HandlerOptions{Level: slog.LevelInfo})).With("on", n.name)
 	n.metrics = prometheus.NewRegistry()
 	n.resolver = txresolver.New(txresolver.Config{
-		Network: "unix", Addr: n.srv.Socket, App: app, Admin: admin, Shards: fx, Log: log,
+		Network: "unix", Addr: n.srv.Socket, App: app, Admin: admin, Peer: credentials.ClusterPeerOf(app),
+		Shards: fx, Log: log,
 		Timings: timings, Registerer: n.metrics,
 	})
 	n.resolver.Start()

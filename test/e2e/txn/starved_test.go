@@ -63,7 +63,7 @@ func newStarvation(t *testing.T, c *cluster.Cluster) *starvation {
 		}
 		s.servers[p.Tablet] = dba.Open(dba.Config{
 			Network: "tcp", Addr: fmt.Sprintf("127.0.0.1:%d", p.Port), User: creds.DBA.User,
-			Password: creds.DBA.Password,
+			Password: creds.DBA.On(p).Secret(),
 		})
 		t.Cleanup(s.servers[p.Tablet].Close)
 		if p.Shard == starvedShard && p.Tablet != s.primary {

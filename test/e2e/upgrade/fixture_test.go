@@ -455,7 +455,7 @@ func (fx *fixture) waitAgentSessionsClosed(alias string) {
 	if err != nil {
 		fx.t.Fatal(err)
 	}
-	db := fx.open(fx.process("mysqld-"+alias).Port, creds.DBA.User, creds.DBA.Password, "")
+	db := fx.open(fx.process("mysqld-"+alias).Port, creds.DBA.User, creds.DBA.On(fx.ServerOf(alias)).Secret(), "")
 	fx.WaitFor("the agent sessions on "+alias+" to end", func() error {
 		var n int
 		err := db.QueryRow("SELECT COUNT(*) FROM information_schema.processlist WHERE user = ? AND host = 'localhost'",

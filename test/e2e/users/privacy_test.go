@@ -356,7 +356,7 @@ func (f fixture) onReplica(server devcluster.Process, sql string) {
 		f.t.Fatal(err)
 	}
 	c, err := client.Dial(f.t.Context(), client.Config{
-		Addr: fmt.Sprintf("127.0.0.1:%d", server.Port), User: creds.DBA.User, Password: creds.DBA.Password,
+		Addr: fmt.Sprintf("127.0.0.1:%d", server.Port), User: creds.DBA.User, Password: creds.DBA.On(server).Secret(),
 	})
 	if err != nil {
 		f.t.Fatal(err)

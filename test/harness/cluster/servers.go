@@ -32,7 +32,7 @@ func (c *Cluster) QueryServer(server devcluster.Process, query string) (string, 
 	defer cancel()
 	db := dba.Open(dba.Config{
 		Network: "tcp", Addr: fmt.Sprintf("127.0.0.1:%d", server.Port), User: creds.DBA.User,
-		Password: creds.DBA.Password,
+		Password: creds.DBA.On(server).Secret(),
 	})
 	defer db.Close()
 	res, err := db.Query(ctx, query)
@@ -48,6 +48,18 @@ func (c *Cluster) QueryServer(server devcluster.Process, query string) (string, 
 		lines[i] = strings.Join(cells, "\t")
 	}
 	return strings.Join(lines, "\n"), nil
+}
+
+// ServerOf returns the server of a tablet.
+func (c *Cluster) ServerOf(alias string) devcluster.Process {
+	c.t.Helper()
+	for _, p := range c.Processes() {
+		if p.Role == devcluster.RoleMysqld && p.Tablet == alias {
+			return p
+		}
+	}
+	c.t.Fatalf("there is no tablet %s", alias)
+	return devcluster.Process{}
 }
 
 // PrimaryServers returns the servers of the primaries. `local ps` gives a busy control node only a
@@ -79,7 +91,7 @@ func (c *Cluster) Tally() *tally.Meter {
 			continue
 		}
 		login := client.Config{
-			Addr: fmt.Sprintf("127.0.0.1:%d", p.Port), User: creds.DBA.User, Password: creds.DBA.Password,
+			Addr: fmt.Sprintf("127.0.0.1:%d", p.Port), User: creds.DBA.User, Password: creds.DBA.On(p).Secret(),
 		}
 		server, err := tally.Managed(c.t.Context(), p.Name, login)
 		if errors.Is(err, tally.ErrNeedsRoot) {

@@ -38,6 +38,16 @@ type Server struct {
 	linker    privilege.Linker
 }
 
+// SharedCredentials returns passwords that are the same on all shards, for a fixture in which one
+// server holds shards of several keyspaces.
+func SharedCredentials() credentials.Credentials {
+	c := credentials.Generate()
+	for _, login := range []*credentials.Login{&c.App, &c.DBA, &c.Repl, &c.Stream} {
+		login.PerShard = false
+	}
+	return c
+}
+
 // New creates the system accounts. databases maps keyspaces to their databases.
 func New(t testing.TB, srv *servers.Server, creds credentials.Credentials, databases map[string]string) *Server {
 	t.Helper()

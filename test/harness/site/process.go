@@ -74,7 +74,7 @@ func (c *Cluster) CopyFiles(alias, dir string) error {
 	cmd := exec.Command("mariadb-backup", "--no-defaults", "--backup", "--ssl", "--target-dir="+dir,
 		"--datadir="+filepath.Join(c.TabletDir(alias), "server", "data"),
 		"--host="+host.Addr().String(), fmt.Sprintf("--port=%d", ServerPort), "--user="+c.creds.DBA.User,
-		"--password="+c.creds.DBA.Password)
+		"--password="+c.loginOn(alias, c.creds.DBA).Password)
 	var output bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &output, &output
 	if err := host.Run(cmd); err != nil {

@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"fmt"
 	"net"
+	"slices"
 	"time"
 
 	"github.com/go-sql-driver/mysql"
@@ -28,14 +29,14 @@ func (c *Cluster) DB(gateway int, database string) *sql.DB {
 // finish within serverTimeout.
 func (c *Cluster) Server(alias string) *sql.DB {
 	c.t.Helper()
-	return c.pool(c.Host(alias), ServerPort, c.creds.DBA, "", serverTimeout)
+	return c.pool(c.Host(alias), ServerPort, c.loginOn(alias, c.creds.DBA), "", serverTimeout)
 }
 
 // AsApplication returns a pool of connections to a tablet's server from its own host, with the
 // account that gateways use. Only the caller's context limits a query.
 func (c *Cluster) AsApplication(alias string) *sql.DB {
 	c.t.Helper()
-	return c.pool(c.Host(alias), ServerPort, c.creds.App, Keyspace, 0)
+	return c.pool(c.Host(alias), ServerPort, c.loginOn(alias, c.creds.App), Keyspace, 0)
 }
 
 func (c *Cluster) pool(
@@ -64,3 +65,15 @@ func (c *Cluster) pool(
 type nopLogger struct{}
 
 func (nopLogger) Print(...any) {}
+
+// loginOn returns one of the cluster's logins with the password that it has on a tablet's server.
+func (c *Cluster) loginOn(alias string, login credentials.Login) credentials.Login {
+	c.t.Helper()
+	for shard, aliases := range c.tablets {
+		if slices.Contains(aliases, alias) {
+			return login.OnShard(Keyspace + "/" + shard)
+		}
+	}
+	c.t.Fatalf("there is no tablet %s", alias)
+	return login
+}

@@ -78,6 +78,9 @@ const (
 	// TabletServiceSortIndexesProcedure is the fully-qualified name of the TabletService's SortIndexes
 	// RPC.
 	TabletServiceSortIndexesProcedure = "/pelorus.tablet.v1.TabletService/SortIndexes"
+	// TabletServiceGetStreamPasswordProcedure is the fully-qualified name of the TabletService's
+	// GetStreamPassword RPC.
+	TabletServiceGetStreamPasswordProcedure = "/pelorus.tablet.v1.TabletService/GetStreamPassword"
 	// TabletServiceExecuteSqlProcedure is the fully-qualified name of the TabletService's ExecuteSql
 	// RPC.
 	TabletServiceExecuteSqlProcedure = "/pelorus.tablet.v1.TabletService/ExecuteSql"
@@ -167,6 +170,9 @@ type TabletServiceClient interface {
 	// Errors: UNAVAILABLE if the server cannot take part now, ABORTED if the sort was interrupted, and
 	// FAILED_PRECONDITION if the server has rejected it.
 	SortIndexes(context.Context, *connect.Request[tabletv1.SortIndexesRequest]) (*connect.Response[tabletv1.SortIndexesResponse], error)
+	// GetStreamPassword returns the password of the stream account on this shard's servers. Only the
+	// agents of a shard that streams rows into this one may call it.
+	GetStreamPassword(context.Context, *connect.Request[tabletv1.GetStreamPasswordRequest]) (*connect.Response[tabletv1.GetStreamPasswordResponse], error)
 	// ExecuteSql runs one statement as the dba (or app) account.
 	ExecuteSql(context.Context, *connect.Request[tabletv1.ExecuteSqlRequest]) (*connect.Response[tabletv1.ExecuteSqlResponse], error)
 	// ReassignDefiners gives each stored object whose definer is not a user to the owner of its
@@ -312,6 +318,12 @@ func NewTabletServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 			connect.WithSchema(tabletServiceMethods.ByName("SortIndexes")),
 			connect.WithClientOptions(opts...),
 		),
+		getStreamPassword: connect.NewClient[tabletv1.GetStreamPasswordRequest, tabletv1.GetStreamPasswordResponse](
+			httpClient,
+			baseURL+TabletServiceGetStreamPasswordProcedure,
+			connect.WithSchema(tabletServiceMethods.ByName("GetStreamPassword")),
+			connect.WithClientOptions(opts...),
+		),
 		executeSql: connect.NewClient[tabletv1.ExecuteSqlRequest, tabletv1.ExecuteSqlResponse](
 			httpClient,
 			baseURL+TabletServiceExecuteSqlProcedure,
@@ -428,6 +440,7 @@ type tabletServiceClient struct {
 	setSemiSync        *connect.Client[tabletv1.SetSemiSyncRequest, tabletv1.SetSemiSyncResponse]
 	waitPosition       *connect.Client[tabletv1.WaitPositionRequest, tabletv1.WaitPositionResponse]
 	sortIndexes        *connect.Client[tabletv1.SortIndexesRequest, tabletv1.SortIndexesResponse]
+	getStreamPassword  *connect.Client[tabletv1.GetStreamPasswordRequest, tabletv1.GetStreamPasswordResponse]
 	executeSql         *connect.Client[tabletv1.ExecuteSqlRequest, tabletv1.ExecuteSqlResponse]
 	reassignDefiners   *connect.Client[tabletv1.ReassignDefinersRequest, tabletv1.ReassignDefinersResponse]
 	readObjects        *connect.Client[tabletv1.ReadObjectsRequest, tabletv1.ReadObjectsResponse]
@@ -519,6 +532,11 @@ func (c *tabletServiceClient) WaitPosition(ctx context.Context, req *connect.Req
 // SortIndexes calls pelorus.tablet.v1.TabletService.SortIndexes.
 func (c *tabletServiceClient) SortIndexes(ctx context.Context, req *connect.Request[tabletv1.SortIndexesRequest]) (*connect.Response[tabletv1.SortIndexesResponse], error) {
 	return c.sortIndexes.CallUnary(ctx, req)
+}
+
+// GetStreamPassword calls pelorus.tablet.v1.TabletService.GetStreamPassword.
+func (c *tabletServiceClient) GetStreamPassword(ctx context.Context, req *connect.Request[tabletv1.GetStreamPasswordRequest]) (*connect.Response[tabletv1.GetStreamPasswordResponse], error) {
+	return c.getStreamPassword.CallUnary(ctx, req)
 }
 
 // ExecuteSql calls pelorus.tablet.v1.TabletService.ExecuteSql.
@@ -643,6 +661,9 @@ type TabletServiceHandler interface {
 	// Errors: UNAVAILABLE if the server cannot take part now, ABORTED if the sort was interrupted, and
 	// FAILED_PRECONDITION if the server has rejected it.
 	SortIndexes(context.Context, *connect.Request[tabletv1.SortIndexesRequest]) (*connect.Response[tabletv1.SortIndexesResponse], error)
+	// GetStreamPassword returns the password of the stream account on this shard's servers. Only the
+	// agents of a shard that streams rows into this one may call it.
+	GetStreamPassword(context.Context, *connect.Request[tabletv1.GetStreamPasswordRequest]) (*connect.Response[tabletv1.GetStreamPasswordResponse], error)
 	// ExecuteSql runs one statement as the dba (or app) account.
 	ExecuteSql(context.Context, *connect.Request[tabletv1.ExecuteSqlRequest]) (*connect.Response[tabletv1.ExecuteSqlResponse], error)
 	// ReassignDefiners gives each stored object whose definer is not a user to the owner of its
@@ -784,6 +805,12 @@ func NewTabletServiceHandler(svc TabletServiceHandler, opts ...connect.HandlerOp
 		connect.WithSchema(tabletServiceMethods.ByName("SortIndexes")),
 		connect.WithHandlerOptions(opts...),
 	)
+	tabletServiceGetStreamPasswordHandler := connect.NewUnaryHandler(
+		TabletServiceGetStreamPasswordProcedure,
+		svc.GetStreamPassword,
+		connect.WithSchema(tabletServiceMethods.ByName("GetStreamPassword")),
+		connect.WithHandlerOptions(opts...),
+	)
 	tabletServiceExecuteSqlHandler := connect.NewUnaryHandler(
 		TabletServiceExecuteSqlProcedure,
 		svc.ExecuteSql,
@@ -912,6 +939,8 @@ func NewTabletServiceHandler(svc TabletServiceHandler, opts ...connect.HandlerOp
 			tabletServiceWaitPositionHandler.ServeHTTP(w, r)
 		case TabletServiceSortIndexesProcedure:
 			tabletServiceSortIndexesHandler.ServeHTTP(w, r)
+		case TabletServiceGetStreamPasswordProcedure:
+			tabletServiceGetStreamPasswordHandler.ServeHTTP(w, r)
 		case TabletServiceExecuteSqlProcedure:
 			tabletServiceExecuteSqlHandler.ServeHTTP(w, r)
 		case TabletServiceReassignDefinersProcedure:
@@ -1011,6 +1040,10 @@ func (UnimplementedTabletServiceHandler) WaitPosition(context.Context, *connect.
 
 func (UnimplementedTabletServiceHandler) SortIndexes(context.Context, *connect.Request[tabletv1.SortIndexesRequest]) (*connect.Response[tabletv1.SortIndexesResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.tablet.v1.TabletService.SortIndexes is not implemented"))
+}
+
+func (UnimplementedTabletServiceHandler) GetStreamPassword(context.Context, *connect.Request[tabletv1.GetStreamPasswordRequest]) (*connect.Response[tabletv1.GetStreamPasswordResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.tablet.v1.TabletService.GetStreamPassword is not implemented"))
 }
 
 func (UnimplementedTabletServiceHandler) ExecuteSql(context.Context, *connect.Request[tabletv1.ExecuteSqlRequest]) (*connect.Response[tabletv1.ExecuteSqlResponse], error) {

@@ -46,7 +46,7 @@ const (
 // Requests turns the requests of the API into specs and records.
 type Requests struct {
 	Topo *topo.Topo
-	// App and Stream are the accounts whose holders get the source's password.
+	// App and Stream are the cluster's logins, under which the source's password is stored.
 	App, Stream credentials.Login
 }
 
@@ -59,7 +59,7 @@ func (r Requests) Create(
 	if err := topo.ValidateWorkflowID(req.GetId()); err != nil {
 		return run.Request{}, nil, err
 	}
-	server, names, err := r.parseLogin(req.GetSource())
+	server, names, err := r.parseLogin(req.GetId(), req.GetSource())
 	if err != nil {
 		return run.Request{}, nil, err
 	}
@@ -93,7 +93,9 @@ func (r Requests) Create(
 }
 
 // parseLogin returns a server without its flavor, and the databases of its URL.
-func (r Requests) parseLogin(login *controlv1.SourceLogin) (*topov1.ExternalServer, []string, error) {
+func (r Requests) parseLogin(
+	workflow string, login *controlv1.SourceLogin,
+) (*topov1.ExternalServer, []string, error) {
 	if len(login.GetCa()) > maxCABytes {
 		return nil, nil, errcode.New(errcode.WorkflowInvalid, fmt.Sprintf(
 			"the CA file has more than %d KiB; use the bundle of the server's region", maxCABytes>>10))
@@ -103,8 +105,15 @@ func (r Requests) parseLogin(login *controlv1.SourceLogin) (*topov1.ExternalServ
 		return nil, nil, errcode.New(errcode.WorkflowInvalid, err.Error())
 	}
 	server.Ca = login.GetCa()
-	server.SealedPasswords, err = external.Seal(login.GetPassword(), r.App, r.Stream)
+	server.SealedPasswords, err = r.seal(workflow, login.GetPassword())
 	return server, names, err
+}
+
+// seal encrypts the password of an import's source for the gateways, the control nodes, and the
+// agents of the import's keyspace.
+func (r Requests) seal(workflow, password string) (*topov1.SealedPasswords, error) {
+	keyspace, _, _ := strings.Cut(workflow, ".")
+	return external.Seal(password, r.App, r.Stream, credentials.KeyspacePeerOf(r.App, keyspace))
 }
 
 // inspect sets the flavor and the version of a server that answers, and checks it. A
@@ -216,7 +225,7 @@ func (r Requests) SetSource(ctx context.Context, req *controlv1.SetImportSourceR
 	if err != nil {
 		return nil, err
 	}
-	server, _, err := r.parseLogin(req.GetSource())
+	server, _, err := r.parseLogin(req.GetId(), req.GetSource())
 	if err != nil {
 		return nil, err
 	}

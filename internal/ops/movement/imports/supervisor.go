@@ -120,7 +120,7 @@ func (s Supervisor) reseal(ctx context.Context, id string) error {
 		if err != nil {
 			return nil, err
 		}
-		return external.Seal(password, s.App, s.Stream)
+		return s.seal(id, password)
 	}
 	rec, err := s.Topo.Import(ctx, id)
 	if err != nil {

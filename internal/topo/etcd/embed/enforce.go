@@ -64,6 +64,7 @@ func (e *enforcer) begin(ctx context.Context) *check {
 	c.writer = acl.Writer{
 		Role: caller.Identity.Role, Restricted: e.cfg.RestrictGateways, Get: c.get,
 		Covers: func(host string) bool { return caller.Cert.VerifyHostname(host) == nil },
+		Shards: certs.ShardsOf(caller.Cert),
 	}
 	return c
 }

@@ -140,9 +140,13 @@ func (f *partitionableStore) Watch(ctx context.Context, prefix string, revision 
 }
 
 func newShard(t *testing.T, flavorKind string) *shard {
+	creds, err := credentials.Generate().ForShard(keyspace, name)
+	if err != nil {
+		t.Fatal(err)
+	}
 	t.Helper()
 	s := &shard{
-		t: t, store: mem.New(), creds: credentials.Generate(), dialer: discovery.NewDialer(nil),
+		t: t, store: mem.New(), creds: creds, dialer: discovery.NewDialer(nil),
 		tablets: map[string]*tablet{},
 	}
 	s.topo = topo.New(s.store).WithLogger(slog.New(slog.DiscardHandler))

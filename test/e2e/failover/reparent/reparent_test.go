@@ -64,7 +64,11 @@ const waitTimeout = 3 * time.Minute
 func start(t *testing.T, flavor string) *fixture {
 	t.Helper()
 	log := slog.New(slog.NewTextHandler(io.Discard, nil))
-	fx := &fixture{t: t, store: mem.New(), creds: credentials.Generate(), tablets: make(map[string]*tablet)}
+	creds, err := credentials.Generate().ForShard("shop", "0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	fx := &fixture{t: t, store: mem.New(), creds: creds, tablets: make(map[string]*tablet)}
 	t.Cleanup(func() { fx.store.Close() })
 	tp := topo.New(fx.store).WithLogger(log)
 	dialer := discovery.NewDialer(nil)

@@ -98,7 +98,8 @@ func (fx fixture) client(gateway string, statements ...string) *sql.Conn {
 func (fx fixture) dba(shard string, statements ...string) *sql.Conn {
 	creds, err := credentials.Load(filepath.Join(fx.Dir, "credentials.yaml"))
 	must(fx.t, err)
-	return fx.open(creds.DBA.User+":"+creds.DBA.Password, fx.process("mysqld", shard), statements...)
+	server := fx.process("mysqld", shard)
+	return fx.open(creds.DBA.User+":"+creds.DBA.On(server).Secret(), server, statements...)
 }
 
 // start runs statements in the background, up to the first error.

@@ -169,7 +169,7 @@ func (fx fixture) orphanedStatement() {
 		fx.t.Fatal(err)
 	}
 	conn, err := client.Dial(fx.t.Context(), client.Config{
-		Addr: fmt.Sprint("127.0.0.1:", server.Port), User: creds.DBA.User, Password: creds.DBA.Secret(),
+		Addr: fmt.Sprint("127.0.0.1:", server.Port), User: creds.DBA.User, Password: creds.DBA.On(server).Secret(),
 	})
 	if err != nil {
 		fx.t.Fatal(err)

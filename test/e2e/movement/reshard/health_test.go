@@ -232,7 +232,7 @@ func (fx *fixture) adminOf(shard string) *sql.DB {
 		}
 	}
 	db, err := sql.Open("mysql",
-		fmt.Sprintf("%s:%s@tcp(127.0.0.1:%d)/%s", creds.DBA.User, creds.DBA.Password, port, keyspace))
+		fmt.Sprintf("%s:%s@tcp(127.0.0.1:%d)/%s", creds.DBA.User, creds.DBA.OnShard(shard).Secret(), port, keyspace))
 	must(fx.t, err)
 	fx.t.Cleanup(func() { db.Close() })
 	return db

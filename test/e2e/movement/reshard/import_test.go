@@ -214,7 +214,8 @@ func (fx *fixture) adopt(addr, keyspace, database, alias string) {
 		fx.t.Fatal(err)
 	}
 	root := openExternal(fx.t, addr, "")
-	execOn(fx.t, root, fmt.Sprintf("CREATE USER '%s'@'%%' IDENTIFIED BY '%s'", creds.DBA.User, creds.DBA.Password))
+	admin := creds.DBA.OnShard(keyspace + "/-")
+	execOn(fx.t, root, fmt.Sprintf("CREATE USER '%s'@'%%' IDENTIFIED BY '%s'", admin.User, admin.Secret()))
 	var version string
 	must(fx.t, root.QueryRow("SELECT VERSION()").Scan(&version))
 	kind := servers.MySQL

@@ -203,7 +203,7 @@ func (w *workflowEnv) killServer(shard string) {
 func (w *workflowEnv) dial(shard string, as credentials.Login) (*client.Conn, error) {
 	return client.Dial(context.Background(), client.Config{
 		Addr: net.JoinHostPort("127.0.0.1", strconv.Itoa(w.agents[shard].cfg.ServerPort)), User: as.User,
-		Password: as.Password, Database: w.keyspace(shard),
+		Password: as.OnShard(w.keyspace(shard) + "/" + shard).Secret(), Database: w.keyspace(shard),
 	})
 }
 

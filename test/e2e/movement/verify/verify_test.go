@@ -118,7 +118,7 @@ func (fx *fixture) corrupt(alias string, statements ...string) {
 		}
 		db := dba.Open(dba.Config{
 			Network: "tcp", Addr: fmt.Sprintf("127.0.0.1:%d", p.Port), User: fx.creds.DBA.User,
-			Password: fx.creds.DBA.Password,
+			Password: fx.creds.DBA.On(p).Secret(),
 		})
 		defer db.Close()
 		version, err := db.Query(fx.t.Context(), "SELECT VERSION()")
