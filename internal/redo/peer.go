@@ -49,7 +49,7 @@ func peerQuery(question, txnID string, connID uint64, micros int64) string {
 	return fmt.Sprintf("CALL %s('%s', %s, %d, %d)", PeerQueryProcedure, question, hex(txnID), connID, micros)
 }
 
-// PeerSelectDecision returns a call that yields the state of a decision, or no row if there is none.
+// PeerSelectDecision returns a call that yields the state of a decision, if there is one.
 func PeerSelectDecision(txnID string) string { return peerQuery("decision", txnID, 0, 0) }
 
 // PeerCountRecord is CountRecord for a peer.

@@ -221,7 +221,8 @@ func testDecisions(t *testing.T, srv *servers.Server) {
 	if n := b.fails(redo.InsertDecision("t1", redo.Abort, nil)); n != 1205 {
 		t.Errorf("abort during an uncommitted decision: error %d, want a lock wait timeout", n)
 	}
-	if got := b.rows("SELECT state FROM _pelorus.decision WHERE txn_id = 't1'"); len(got) != 0 {
+	const selectDecision = "SELECT state FROM _pelorus.decision WHERE txn_id = 't1'"
+	if got := b.rows(selectDecision); len(got) != 0 {
 		t.Errorf("an uncommitted decision is visible: %q", got)
 	}
 	if n := b.fails(redo.ConfirmCommit("t1")); n != 1205 {
@@ -231,7 +232,7 @@ func testDecisions(t *testing.T, srv *servers.Server) {
 	if n := b.fails(redo.InsertDecision("t1", redo.Abort, nil)); n != 1062 {
 		t.Errorf("a second decision: error %d", n)
 	}
-	if got := b.rows("SELECT state FROM _pelorus.decision WHERE txn_id = 't1'"); len(got) != 1 || got[0][0].String() != string(redo.Commit) {
+	if got := b.rows(selectDecision); len(got) != 1 || got[0][0].String() != string(redo.Commit) {
 		t.Errorf("decision %q", got)
 	}
 	b.exec(redo.InsertDecision("t2", redo.Abort, nil))

@@ -73,8 +73,9 @@ func killParticipant(t *testing.T, c *cluster.Cluster, shard int) {
 		t.Fatal(err)
 	}
 	blocker, err := client.Dial(t.Context(), client.Config{
-		Addr: fmt.Sprint("127.0.0.1:", coordinator.Port), User: creds.DBA.User, Password: creds.DBA.On(coordinator).Secret(),
-		InitSQL: []string{"BEGIN", "SELECT COUNT(*) INTO @n FROM _pelorus.decision LOCK IN SHARE MODE"},
+		Addr: fmt.Sprint("127.0.0.1:", coordinator.Port), User: creds.DBA.User,
+		Password: creds.DBA.On(coordinator).Secret(),
+		InitSQL:  []string{"BEGIN", "SELECT COUNT(*) INTO @n FROM _pelorus.decision LOCK IN SHARE MODE"},
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -81,7 +81,8 @@ func startWholeCluster(t *testing.T, flavor string) *cluster {
 			return p.Role == devcluster.RoleMysqld && p.Shard == shard
 		})
 		conn, err := client.Dial(t.Context(), client.Config{
-			Addr: fmt.Sprint("127.0.0.1:", processes[i].Port), User: creds.DBA.User, Password: creds.DBA.On(processes[i]).Secret(),
+			Addr: fmt.Sprint("127.0.0.1:", processes[i].Port), User: creds.DBA.User,
+			Password: creds.DBA.On(processes[i]).Secret(),
 		})
 		must(t, err)
 		t.Cleanup(func() { _ = conn.Close() })

@@ -130,8 +130,8 @@ func (m *Manager) missingMarkerKeys(ctx context.Context) (statements []string, _
 	if err != nil {
 		return nil, fmt.Errorf("read the keys of the binlog's markers: %w", err)
 	}
-	// The local root account has the password of DBA. A gateway sends one text to several shards, so
-	// it signs with the password of the cluster's peers.
+	// The local root account has the password of DBA. A gateway sends one text to several shards,
+	// so it signs with the password of the cluster's peers.
 	owner := m.creds.DBA.Derive(flavor.OwnerAccount, "")
 	passwords := slices.Concat(m.creds.App.Accepted(), m.creds.DBA.Accepted(), m.creds.Stream.Accepted(),
 		owner.Accepted(), clusterPeerOf(m.creds).Accepted())

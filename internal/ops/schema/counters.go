@@ -67,7 +67,8 @@ func (c Client) counterServers(ctx context.Context, db *vschema.Database) (*auto
 	servers := make([]autoinc.Primary, len(primaries))
 	for i, p := range primaries {
 		hasDatabase := slices.ContainsFunc(db.Shards, func(s vschema.ShardInfo) bool { return s.Name == p.Shard })
-		servers[i] = autoinc.Primary{Shard: p.Shard, Login: shards.Login(p.Tablet, c.Streams), OnlyRecords: !hasDatabase}
+		login := shards.Login(p.Tablet, c.Streams)
+		servers[i] = autoinc.Primary{Shard: p.Shard, Login: login, OnlyRecords: !hasDatabase}
 	}
 	return autoinc.NewDirect(servers)
 }

@@ -35,7 +35,8 @@ func TestShardFileHasNoOtherPasswords(t *testing.T) {
 		}
 		text, _ := os.ReadFile(path)
 		sibling, stranger := forShard(t, cluster, "shop", "80-"), forShard(t, cluster, "wiki", "-80")
-		others := slices.Concat(accepted(cluster), accepted(sibling), accepted(stranger), stranger.KeyspacePeer.Accepted())
+		others := slices.Concat(accepted(cluster), accepted(sibling), accepted(stranger),
+			stranger.KeyspacePeer.Accepted())
 		for _, password := range others {
 			if strings.Contains(string(text), password) {
 				t.Fatalf("the file has a password of the cluster or of another shard:\n%s", text)

@@ -466,7 +466,8 @@ func (s store) connect(shard string) *client.Conn {
 	name := "mysqld-" + s.primary("commerce", shard)
 	at := slices.IndexFunc(processes, func(p devcluster.Process) bool { return p.Name == name })
 	conn, err := client.Dial(s.t.Context(), client.Config{
-		Addr: fmt.Sprint("127.0.0.1:", processes[at].Port), User: logins.DBA.User, Password: logins.DBA.On(processes[at]).Secret(),
+		Addr: fmt.Sprint("127.0.0.1:", processes[at].Port), User: logins.DBA.User,
+		Password: logins.DBA.On(processes[at]).Secret(),
 		Database: "commerce",
 	})
 	must(s.t, err)

@@ -49,7 +49,8 @@ func (fx *fixture) execAsRoot(alias string, statements ...string) {
 		return
 	}
 	socket, err := fx.queryValue(alias, "SELECT @@socket")
-	db := dba.Open(dba.Config{Network: "unix", Addr: socket, User: "root", Password: fx.creds.DBA.On(fx.ServerOf(alias)).Secret()})
+	password := fx.creds.DBA.On(fx.ServerOf(alias)).Secret()
+	db := dba.Open(dba.Config{Network: "unix", Addr: socket, User: "root", Password: password})
 	defer db.Close()
 	if err := errors.Join(err, db.Exec(fx.t.Context(), statements...)); err != nil {
 		fx.t.Fatal(err)

@@ -140,7 +140,8 @@ func (f *fixture) server(alias string) *dba.DB {
 	creds, err := credentials.Load(filepath.Join(f.Dir, "credentials.yaml"))
 	must(f.t, err)
 	db := dba.Open(dba.Config{
-		Network: "tcp", Addr: f.addr("mysqld-" + alias), User: creds.DBA.User, Password: creds.DBA.On(f.ServerOf(alias)).Secret(),
+		Network: "tcp", Addr: f.addr("mysqld-" + alias), User: creds.DBA.User,
+		Password: creds.DBA.On(f.ServerOf(alias)).Secret(),
 	})
 	f.t.Cleanup(db.Close)
 	return db

@@ -137,7 +137,8 @@ func (f fixture) log() {
 	creds, err := credentials.Load(filepath.Join(f.Dir, "credentials.yaml"))
 	must(f.t, err)
 	server, err := tally.Managed(f.t.Context(), "primary", client.Config{
-		Addr: fmt.Sprint("127.0.0.1:", primary[0].Port), User: creds.DBA.User, Password: creds.DBA.On(primary[0]).Secret(),
+		Addr: fmt.Sprint("127.0.0.1:", primary[0].Port), User: creds.DBA.User,
+		Password: creds.DBA.On(primary[0]).Secret(),
 	})
 	if errors.Is(err, tally.ErrNeedsRoot) {
 		f.t.Skip(err)

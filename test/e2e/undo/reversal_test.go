@@ -448,7 +448,8 @@ func (fx fixture) dialHome() *client.Conn {
 		return p.Role == devcluster.RoleMysqld && p.Shard == "-80"
 	})
 	conn, err := client.Dial(fx.t.Context(), client.Config{
-		Addr: fmt.Sprint("127.0.0.1:", processes[at].Port), User: creds.Stream.User, Password: creds.Stream.On(processes[at]).Secret(),
+		Addr: fmt.Sprint("127.0.0.1:", processes[at].Port), User: creds.Stream.User,
+		Password: creds.Stream.On(processes[at]).Secret(),
 	})
 	fx.must(err)
 	fx.t.Cleanup(func() { _ = conn.Close() })

@@ -213,7 +213,8 @@ func (fx *fixture) onServer(alias, query string) (string, error) {
 	creds, err := credentials.Load(filepath.Join(fx.Dir, "credentials.yaml"))
 	fx.must(err)
 	db := dba.Open(dba.Config{
-		Network: "tcp", Addr: fx.address("mysqld-" + alias), User: creds.DBA.User, Password: creds.DBA.On(fx.ServerOf(alias)).Secret(),
+		Network: "tcp", Addr: fx.address("mysqld-" + alias), User: creds.DBA.User,
+		Password: creds.DBA.On(fx.ServerOf(alias)).Secret(),
 	})
 	defer db.Close()
 	ctx, cancel := context.WithTimeout(fx.t.Context(), time.Minute)
