@@ -9,6 +9,8 @@ import (
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
 	"os"
 	"path/filepath"
 	"slices"
@@ -16,9 +18,12 @@ import (
 	"testing"
 	"time"
 
+	"connectrpc.com/connect"
 	"github.com/coreos/go-oidc/v3/oidc"
 	"github.com/coreos/go-oidc/v3/oidc/oidctest"
 
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
 	"github.com/pelorusdb/pelorus/internal/base/audit"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
@@ -167,6 +172,103 @@ func TestTokensWithoutTLS(t *testing.T) {
 	}
 }
 
+func TestReverseProxyIsNotLocal(t *testing.T) {
+	var viewer string
+	_, tokens := openFile(t, func(f *File) { viewer = f.Add("bob", certs.Viewer, time.Time{}) })
+	node := certstest.Node(t, certstest.Issue(t, certstest.NewCA(t), "127.0.0.1"), certs.Control)
+	control := httptest.NewServer(NewGuard(node, ControlRules(), tokens, nil).Wrap(
+		http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})))
+	defer control.Close()
+	target, err := url.Parse(control.URL)
+	must(t, err)
+	proxy := httptest.NewServer(httputil.NewSingleHostReverseProxy(target))
+	defer proxy.Close()
+	for server, want := range map[*httptest.Server]int{control: 200, proxy: 401} {
+		req, err := http.NewRequest(http.MethodPost, server.URL+"/pelorus.control.v1.ClusterService/GetStatus", nil)
+		must(t, err)
+		req.Header.Set("Authorization", "Bearer "+viewer)
+		resp, err := server.Client().Do(req)
+		must(t, err)
+		resp.Body.Close()
+		if resp.StatusCode != want {
+			t.Errorf("status %d, want %d", resp.StatusCode, want)
+		}
+	}
+}
+
+func TestDenialNamesObject(t *testing.T) {
+	var viewer string
+	_, tokens := openFile(t, func(f *File) { viewer = f.Add("bob", certs.Viewer, time.Time{}) })
+	log := audit.New(slog.New(slog.DiscardHandler))
+	srv := httptest.NewServer(NewGuard(nil, ControlRules(), tokens, log).Wrap(
+		http.HandlerFunc(func(http.ResponseWriter, *http.Request) { t.Error("a denied call was served") })))
+	defer srv.Close()
+	check := func(what string, err error, code connect.Code, object string) {
+		t.Helper()
+		if e := log.Recent()[0]; connect.CodeOf(err) != code || e.Object != object || e.Result != audit.Denied {
+			t.Errorf("%s: got %v and the entry %+v, want %s and the object %s", what, err, e, code, object)
+		}
+	}
+	deleteShard := func(token, name string, option connect.ClientOption) error {
+		req := connect.NewRequest(&controlv1.DeleteShardRequest{Keyspace: new("shop"), Name: &name})
+		req.Header().Set("Authorization", "Bearer "+token)
+		_, err := controlv1connect.NewShardServiceClient(srv.Client(), srv.URL, option).DeleteShard(t.Context(), req)
+		return err
+	}
+	const denied = connect.CodePermissionDenied
+	for name, option := range map[string]connect.ClientOption{
+		"JSON": connect.WithProtoJSON(), "gzip": connect.WithSendGzip(), "gRPC": connect.WithGRPC(),
+	} {
+		check(name, deleteShard(viewer, "-80", option), denied, "shop/-80")
+		check(name+", anonymous", deleteShard("guess", "-80", option), connect.CodeUnauthenticated, "cluster")
+	}
+	check("too large", deleteShard(viewer, strings.Repeat("0", maxDeniedBytes), connect.WithSendGzip()),
+		denied, "cluster")
+
+	req := connect.NewRequest(&controlv1.WatchChangesRequest{Database: new("payroll")})
+	req.Header().Set("Authorization", "Bearer "+viewer)
+	feed, err := controlv1connect.NewReshardServiceClient(srv.Client(), srv.URL).WatchChanges(t.Context(), req)
+	must(t, err)
+	defer feed.Close()
+	feed.Receive()
+	check("a stream", feed.Err(), denied, "payroll")
+}
+
+func TestReadsOfRowValuesAreAudited(t *testing.T) {
+	var ann, cy, bob string
+	_, tokens := openFile(t, func(f *File) {
+		ann, cy = f.Add("ann", certs.Admin, time.Time{}), f.Add("cy", certs.Admin, time.Time{})
+		bob = f.Add("bob", certs.Viewer, time.Time{})
+	})
+	log := audit.New(slog.New(slog.DiscardHandler))
+	guard := NewGuard(nil, ControlRules(), tokens, log)
+	handler := guard.Wrap(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	for _, token := range []string{bob, ann, ann, cy} {
+		for _, call := range []string{
+			"activity.v1.ActivityService/GetActivity", "control.v1.QueryService/GetHotSpots",
+			"rehearsal.v1.RehearsalService/GetRehearsal", "control.v1.ClusterService/GetStatus",
+		} {
+			req := httptest.NewRequest(http.MethodPost, "http://localhost/pelorus."+call, nil)
+			req.Header.Set("Authorization", "Bearer "+token)
+			handler.ServeHTTP(httptest.NewRecorder(), req)
+		}
+	}
+	var got []string
+	for _, e := range slices.Backward(log.Recent()) {
+		got = append(got, e.Actor+" "+e.Action)
+	}
+	want := []string{
+		"admin:ann GetActivity", "admin:ann GetHotSpots", "admin:ann GetRehearsal",
+		"admin:cy GetActivity", "admin:cy GetHotSpots", "admin:cy GetRehearsal",
+	}
+	if !slices.Equal(got, want) {
+		t.Fatalf("got the entries %q, want %q", got, want)
+	}
+	if !guard.rowReads.isDue(log.Recent()[0], time.Now().Add(rowReadInterval)) {
+		t.Error("a later read gets no entry")
+	}
+}
+
 // TestOwnSecret covers a cluster with API tokens, whose gateways have none.
 func TestOwnSecret(t *testing.T) {
 	var admin string
@@ -233,6 +335,24 @@ func TestOIDC(t *testing.T) {
 			t.Errorf("%s: accepted as %s", name, got)
 		}
 	}
+
+	// The schema change begins first, so it would also be canceled first.
+	brief := sign("exp", time.Now().Add(4*time.Second).Unix())
+	call := func(procedure string, handle func(context.Context)) {
+		req := httptest.NewRequest(http.MethodPost, "http://localhost/pelorus.control.v1."+procedure, nil)
+		req.Header.Set("Authorization", "Bearer "+brief)
+		NewGuard(nil, ControlRules(), tokens, nil).Wrap(
+			http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { handle(r.Context()) }),
+		).ServeHTTP(httptest.NewRecorder(), req)
+	}
+	call("KeyspaceService/ApplySchema", func(change context.Context) {
+		call("ReshardService/WatchChanges", func(feed context.Context) {
+			eventually(t, "the feed ends with its token", func() bool { return context.Cause(feed) == ErrRevoked })
+		})
+		if change.Err() != nil {
+			t.Error("a schema change has ended with its ID token")
+		}
+	})
 }
 
 func FuzzParseFile(f *testing.F) {

@@ -5,11 +5,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"net"
 	"net/http"
 	"path"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
+	"time"
 
 	"connectrpc.com/connect"
 	"golang.org/x/time/rate"
@@ -30,8 +34,9 @@ type Guard struct {
 	tokens *Tokens
 	audit  *audit.Log
 
-	denials *rate.Limiter
-	omitted atomic.Int64
+	denials  *rate.Limiter
+	omitted  atomic.Int64
+	rowReads rowReads
 }
 
 // NewGuard returns a Guard. If tokens is nil, only certificates authenticate a caller. Unless node
@@ -39,7 +44,34 @@ type Guard struct {
 func NewGuard(node *transport.Node, rules Rules, tokens *Tokens, log *audit.Log) *Guard {
 	return &Guard{
 		node: node, rules: rules, tokens: tokens, audit: log, denials: rate.NewLimiter(denialsPerSecond, denialBurst),
+		rowReads: rowReads{audited: map[rowRead]time.Time{}},
 	}
+}
+
+// rowReadInterval is how long one audit entry stands for a caller's further requests to a path with
+// Rule.ShowsRows. The console repeats those every few seconds.
+const rowReadInterval = 10 * time.Minute
+
+// rowReads remembers when requests to the paths with Rule.ShowsRows were last audited.
+type rowReads struct {
+	mu      sync.Mutex
+	audited map[rowRead]time.Time
+}
+
+type rowRead struct{ actor, host, action string }
+
+// isDue reports whether a request needs an entry, and assumes that the caller then writes one.
+func (r *rowReads) isDue(e audit.Entry, now time.Time) bool {
+	host, _, _ := net.SplitHostPort(e.Peer) // each connection has another port
+	key := rowRead{e.Actor, host, e.Action}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	maps.DeleteFunc(r.audited, func(_ rowRead, at time.Time) bool { return now.Sub(at) >= rowReadInterval })
+	if _, isCovered := r.audited[key]; isCovered {
+		return false
+	}
+	r.audited[key] = now
+	return true
 }
 
 // request is what the Guard knows about an admitted request.
@@ -62,10 +94,9 @@ func Caller(ctx context.Context) certs.Identity {
 // MayReadRows reports whether the caller of a request may see row values in errors and results. A
 // feed token may not, because an error can be about any keyspace. A request has no caller only if
 // the process admits everyone.
-func MayReadRows(ctx context.Context) bool {
-	role := Caller(ctx).Role
-	return role == certs.Admin || role == ""
-}
+func MayReadRows(ctx context.Context) bool { return mayReadRows(Caller(ctx).Role) }
+
+func mayReadRows(role certs.Role) bool { return role == certs.Admin || role == "" }
 
 // CheckKeyspace fails if the caller of an admitted request is limited to other keyspaces. Rules
 // cannot decide that, because the keyspace is in the request's body. The handler of every path that
@@ -89,6 +120,10 @@ func (g *Guard) Wrap(h http.Handler) http.Handler {
 		entry := audit.Entry{Actor: caller.String(), Peer: r.RemoteAddr, Action: action(r), Object: "cluster"}
 		switch {
 		case err != nil:
+			// An anonymous caller must not make the process decode anything.
+			if caller.Role != "" {
+				entry.Object = cmp.Or(objectOfDenied(w, r), entry.Object)
+			}
 			g.recordDenial(entry, caller, err)
 			deny(w, r, err)
 			return
@@ -100,7 +135,9 @@ func (g *Guard) Wrap(h http.Handler) http.Handler {
 		if caller.Role == certs.Feed {
 			admitted.keyspaces = g.tokens.keyspaces(tokenOf(r))
 		}
-		if !rule.Public && !rule.Quiet {
+		readsRows := rule.ShowsRows && mayReadRows(caller.Role)
+		isAlwaysAudited := !rule.Public && !rule.Quiet
+		if isAlwaysAudited || readsRows && g.rowReads.isDue(entry, time.Now()) {
 			admitted.entry = &entry
 		}
 		ctx, cancel := context.WithCancelCause(context.WithValue(r.Context(), requestKey{}, admitted))
@@ -112,6 +149,11 @@ func (g *Guard) Wrap(h http.Handler) http.Handler {
 		// A request is authenticated only once, and a stream can outlive its token.
 		if token := tokenOf(r); token != "" && g.tokens != nil {
 			go g.tokens.cancelWhenRevoked(ctx, token, func() { cancel(ErrRevoked) })
+			// Other calls may finish, because an ID token is often shorter-lived than a schema
+			// change.
+			if rule.Endless && isIDToken(token) {
+				go g.tokens.cancelWhenRefused(ctx, token, caller, func() { cancel(ErrRevoked) })
+			}
 		}
 		status := &statusWriter{ResponseWriter: w}
 		defer func() { // also if h aborts with a panic
@@ -161,7 +203,7 @@ func (g *Guard) authenticate(r *http.Request, rule Rule) (none certs.Identity, _
 	switch {
 	case peer.Err != nil:
 		return none, fmt.Errorf("the client certificate is not accepted: %w", peer.Err)
-	case lacksTLS && !(rule.Console && transport.IsLoopback(r.RemoteAddr)):
+	case lacksTLS && !(rule.Console && isLocal(r)):
 		return none, errors.New("this port requires TLS and authentication")
 	case token != "" && g.tokens != nil:
 		id, err := g.tokens.authenticate(r.Context(), token)
@@ -181,6 +223,14 @@ func (g *Guard) authenticate(r *http.Request, rule Rule) (none certs.Identity, _
 		return none, errors.New("a client certificate is required")
 	}
 	return none, nil
+}
+
+// isLocal reports whether a request comes from this machine, and was not passed on by a reverse
+// proxy there. A proxy that adds none of the usual headers looks like an SSH tunnel.
+func isLocal(r *http.Request) bool {
+	proxyHeaders := []string{"Forwarded", "Via", "X-Forwarded-For", "X-Forwarded-Host", "X-Real-Ip"}
+	isProxied := slices.ContainsFunc(proxyHeaders, func(name string) bool { return r.Header[name] != nil })
+	return transport.IsLoopback(r.RemoteAddr) && !isProxied
 }
 
 // tokenOf returns the bearer token or the basic auth password.

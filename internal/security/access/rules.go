@@ -17,6 +17,11 @@ type Rule struct {
 	Roles  []certs.Role
 	// Quiet marks frequent requests that cannot read tables. They are audited only if denied.
 	Quiet bool
+	// ShowsRows marks quiet requests whose handler adds row values for a caller who may read rows.
+	// The requests of such a caller are audited once in rowReadInterval.
+	ShowsRows bool
+	// Endless marks calls that run until the caller ends them.
+	Endless bool
 	// Console marks what a browser requests. Even if TLS is required, a caller on the same machine
 	// may use plain HTTP with a viewer's token or one that has Token.LoopbackHTTP.
 	Console bool
@@ -45,6 +50,8 @@ func (r Rules) Allowed(role certs.Role) []string {
 func allow(roles ...certs.Role) Rule { return Rule{Roles: roles} }
 
 func quiet(roles ...certs.Role) Rule { return Rule{Roles: roles, Quiet: true} }
+
+func showsRows(roles ...certs.Role) Rule { return Rule{Roles: roles, Quiet: true, ShowsRows: true} }
 
 func common() Rules {
 	return Rules{
@@ -128,7 +135,7 @@ func ControlRules() Rules {
 		admin:   "PlanCancel",
 	}, {
 		service:  "Query",
-		viewer:   "ListDigests GetHotSpots GetOverload GetTraffic ListSlowQueries ExplainQuery ListQueryRules",
+		viewer:   "ListDigests GetOverload GetTraffic ListSlowQueries ExplainQuery ListQueryRules",
 		operator: "SetQueryRule DeleteQueryRule",
 		admin:    "ListAuditedTables SetAuditedTable",
 	}, {
@@ -157,7 +164,10 @@ func ControlRules() Rules {
 		r.add(prefix, allow(certs.Operator, certs.Admin), s.operator)
 		r.add(prefix, allow(certs.Admin), s.admin)
 	}
-	r["/pelorus.control.v1.ReshardService/WatchChanges"] = allow(certs.Feed, certs.Admin)
+	r["/pelorus.control.v1.QueryService/GetHotSpots"] = showsRows(certs.UserRoles()...)
+	r["/pelorus.control.v1.ReshardService/WatchChanges"] = Rule{
+		Roles: []certs.Role{certs.Feed, certs.Admin}, Endless: true,
+	}
 	// The handler limits an agent to handing over its own primary.
 	r["/pelorus.control.v1.ShardService/ReparentPlanned"] = allow(certs.Operator, certs.Admin, certs.Tablet)
 	r["/pelorus.control.v1.SpecService/SyncProvider"] = quiet(certs.Admin, certs.Host)
@@ -168,14 +178,15 @@ func ControlRules() Rules {
 	r.add(hosts, allow(certs.Admin), `CreateJoinToken RevokeJoinTokens RemoveHost RotateSecrets
 		ReadAccessFile WriteAccessFile`)
 	const activity = "/pelorus.activity.v1.ActivityService/"
-	r.add(activity, quiet(certs.UserRoles()...), "GetActivity") // its handler shows literals only to admins
+	r.add(activity, showsRows(certs.UserRoles()...), "GetActivity")
 	r.add(activity, allow(certs.Operator, certs.Admin), "EndSession")
 	r.add(activity, allow(certs.Admin), "ExplainOnServers") // a plan tells whether a row exists
 	r.add(activity, quiet(certs.Admin, certs.Control), "ListAudit")
 	const undo = "/pelorus.undo.v1.UndoService/"
 	r.add(undo, allow(certs.Admin), "ListUndoable Undo")
 	const rehearsals = "/pelorus.rehearsal.v1.RehearsalService/"
-	r.add(rehearsals, quiet(certs.UserRoles()...), "ListRehearsals GetRehearsal") // only admins get examples
+	r.add(rehearsals, quiet(certs.UserRoles()...), "ListRehearsals")
+	r.add(rehearsals, showsRows(certs.UserRoles()...), "GetRehearsal")
 	r.add(rehearsals, allow(certs.Operator, certs.Admin), "StartRehearsal StopRehearsal")
 	r.add(rehearsals, allow(certs.Admin), "RehearseStatements")
 	// The gateway audits each consumer.

@@ -92,12 +92,15 @@ func (t *Tokens) authenticate(ctx context.Context, token string) (certs.Identity
 	if listed, ok := ids.lookup(token); ok {
 		return certs.Identity{Role: listed.Role, Name: listed.Name}, nil
 	}
-	// An ID token is a JWT of three parts. Other tokens must not cause requests to the issuer.
-	if ids.provider != nil && strings.Count(token, ".") == 2 {
+	// Other tokens must not cause requests to the issuer.
+	if ids.provider != nil && isIDToken(token) {
 		return ids.provider.authenticate(ctx, token)
 	}
 	return certs.Identity{}, errBadToken
 }
+
+// isIDToken reports whether a token has the three parts of a JWT.
+func isIDToken(token string) bool { return strings.Count(token, ".") == 2 }
 
 // allowsLoopbackHTTP reports Token.LoopbackHTTP for a token that has been authenticated.
 func (t *Tokens) allowsLoopbackHTTP(token string) bool {
@@ -129,8 +132,7 @@ func (ids *identities) lookup(token string) (Token, bool) {
 }
 
 // cancelWhenRevoked ends a running call, such as a change feed, once its token is revoked, expires
-// or changes its role or keyspaces. It leaves OIDC tokens alone, which are often shorter-lived than
-// a schema change.
+// or changes its role or keyspaces. It leaves ID tokens alone.
 func (t *Tokens) cancelWhenRevoked(ctx context.Context, token string, cancel func()) {
 	ids, _ := t.files.Current()
 	first, listed := ids.lookup(token)
@@ -139,6 +141,16 @@ func (t *Tokens) cancelWhenRevoked(ctx context.Context, token string, cancel fun
 		now, _ := ids.lookup(token)
 		sameIdentity := now.Name == first.Name && now.Role == first.Role
 		if !sameIdentity || !slices.Equal(now.Keyspaces, first.Keyspaces) {
+			cancel()
+		}
+	}
+}
+
+// cancelWhenRefused ends a running call once a new call with its token would not be admitted as
+// caller. That is so after an ID token has expired, or its issuer or role has been removed.
+func (t *Tokens) cancelWhenRefused(ctx context.Context, token string, caller certs.Identity, cancel func()) {
+	for retry.Sleep(ctx, reload.Interval) == nil {
+		if now, err := t.authenticate(ctx, token); err != nil || now.Role != caller.Role {
 			cancel()
 		}
 	}
