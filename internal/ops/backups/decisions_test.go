@@ -6,11 +6,14 @@ import (
 	"time"
 	"unicode"
 
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/anypb"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/orchv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
@@ -70,6 +73,38 @@ func TestSelectBackups(t *testing.T) {
 		}
 		if got != c.want {
 			t.Errorf("%s: got %s (%v), want %s", c.name, got, err, c.want)
+		}
+	}
+}
+
+func TestPruneSparesReaders(t *testing.T) {
+	clone := func(keyspace, donor string) proto.Message {
+		return &orchv1.RecoverySpec{Keyspace: &keyspace, Source: &donor}
+	}
+	restore := &backupv1.RestoreSpec{Keyspaces: []string{"shop"}}
+	for _, c := range []struct {
+		name, kind string
+		spec       proto.Message
+		isRefused  bool
+	}{
+		{"a clone from a backup", "clone", clone("shop", backup.Donor), true},
+		{"a clone from a tablet", "clone", clone("shop", "zone1-101"), false},
+		{"a clone in another keyspace", "clone", clone("blog", backup.Donor), false},
+		{"the restore of a table", KindRestoreTable, restore, true},
+		{"the restore of a database", KindRestoreDatabase, restore, true},
+		{"the prune itself", KindPrune, &backupv1.PruneSpec{Keyspace: new("shop")}, false},
+	} {
+		spec, err := anypb.New(c.spec)
+		if err != nil {
+			t.Fatal(err)
+		}
+		var open []*workflowv1.Workflow
+		if w := (&workflowv1.Workflow{Kind: &c.kind, Spec: spec}); usesBackups(w, "shop") {
+			open = append(open, w)
+		}
+		_, err = selectBackups(&backupv1.PruneSpec{Keep: new(uint32(1))}, history("ab"), nil, open, noon)
+		if errcode.Has(err, errcode.BackupRefused) != c.isRefused {
+			t.Errorf("a prune during %s: got %v, want a refusal: %t", c.name, err, c.isRefused)
 		}
 	}
 }

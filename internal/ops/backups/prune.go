@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
+	"github.com/pelorusdb/pelorus/internal/api/orchv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/backup"
@@ -56,22 +57,30 @@ func (m *Manager) pruneSteps() []run.Step {
 // openWorkflows returns the unfinished workflows that write or read a keyspace's backups.
 func (m *Manager) openWorkflows(ctx context.Context, keyspace string) ([]*workflowv1.Workflow, error) {
 	all, err := m.Workflows.Journal().List(ctx, run.Filter{})
-	return slices.DeleteFunc(all, func(w *workflowv1.Workflow) bool {
-		spec, err := w.GetSpec().UnmarshalNew()
-		switch s := spec.(type) {
-		case *backupv1.RestoreSpec:
-			// A restore that names no keyspace reads all of them.
-			return len(s.GetKeyspaces()) > 0 && !slices.Contains(s.GetKeyspaces(), keyspace)
-		case *backupv1.BackupSpec:
-			return s.GetKeyspace() != keyspace
-		case *backupv1.VerifySpec:
-			return s.GetKeyspace() != keyspace
-		case *backupv1.PruneSpec:
-			return s.GetKeyspace() != keyspace
-		}
-		return err != nil || spec != nil
-	}), err
+	return slices.DeleteFunc(all, func(w *workflowv1.Workflow) bool { return !usesBackups(w, keyspace) }), err
 }
+
+// usesBackups reports whether a workflow writes or reads a keyspace's backups.
+func usesBackups(w *workflowv1.Workflow, keyspace string) bool {
+	spec, _ := w.GetSpec().UnmarshalNew() // nil if its type is unknown
+	switch s := spec.(type) {
+	case *backupv1.RestoreSpec:
+		// A restore that names no keyspace reads all of them.
+		return len(s.GetKeyspaces()) == 0 || slices.Contains(s.GetKeyspaces(), keyspace)
+	case *backupv1.BackupSpec:
+		return s.GetKeyspace() == keyspace
+	case *backupv1.VerifySpec:
+		return s.GetKeyspace() == keyspace
+	case *backupv1.PruneSpec:
+		return s.GetKeyspace() == keyspace
+	case *orchv1.RecoverySpec:
+		return s.GetKeyspace() == keyspace && s.GetSource() == backup.Donor
+	}
+	return false
+}
+
+// isClone reports whether a result of openWorkflows fills a tablet from a backup.
+func isClone(w *workflowv1.Workflow) bool { return w.GetSpec().MessageIs(new(orchv1.RecoverySpec)) }
 
 func (m *Manager) selectPruned(ctx context.Context, w *run.Work, spec *backupv1.PruneSpec) error {
 	a, err := m.archive()
@@ -114,13 +123,14 @@ type selection struct {
 }
 
 // selectBackups decides what a prune deletes. backups are the keyspace's finished backups, oldest
-// first, unfinished the IDs of the others, and open its unfinished backup workflows.
+// first, unfinished the IDs of the others, and open the result of openWorkflows.
 func selectBackups(
 	spec *backupv1.PruneSpec, backups []backup.Backup, unfinished []string, open []*workflowv1.Workflow, now time.Time,
 ) (s selection, err error) {
 	running := map[string]bool{}
 	for _, other := range open {
-		if other.GetKind() == KindRestore || other.GetKind() == KindVerify {
+		// Every other kind reads a backup and its binlogs.
+		if other.GetKind() != KindBackup && other.GetKind() != KindPrune {
 			return s, refusef("workflow %s is reading the backups of %s; wait for it or cancel it",
 				other.GetId(), spec.GetKeyspace())
 		}

@@ -234,11 +234,14 @@ func (m *Manager) startDue(ctx context.Context, view *topo.KeyspaceView, t *atte
 	defer cancel()
 	keyspace := view.Record.GetName()
 	s := m.state(ctx, view, listInterval)
-	_, goal := dueWork(view.Record, s, t.pruned, time.Now())
+	due, goal := dueWork(view.Record, s, t.pruned, time.Now())
 	if goal == "" || s.err != nil || !m.Owns("backups of "+keyspace) {
 		return nil
 	}
 	open, err := m.openWorkflows(ctx, keyspace)
+	if due.Kind != KindPrune { // a clone can take hours, and only a prune would harm it
+		open = slices.DeleteFunc(open, isClone)
+	}
 	if err != nil || len(open) > 0 {
 		t.busy = true
 		return nil // doctor reports an unreachable topology
