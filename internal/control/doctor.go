@@ -226,15 +226,8 @@ func (s *Server) checkPrivileges(ctx context.Context, f *doctor.Findings, keyspa
 			connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: new("XA RECOVER")})); err == nil {
 			prepared[i] = len(xa.Msg.GetRows())
 		}
-		listNames := func(query string) (names []string) {
-			list, err := s.Agents.Agent(t).ExecuteSql(ctx,
-				connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: new(query + " LIMIT 100")}))
-			if err != nil {
-				return nil
-			}
-			for _, row := range list.Msg.GetRows() {
-				names = append(names, string(row.GetValues()[0].GetText()))
-			}
+		listNames := func(query string) []string {
+			names, _ := s.columnReader(t)(ctx, query+" LIMIT 100") // nil after an error
 			return names
 		}
 		otherEngines[i] = listNames("SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME)" + ddl.OtherEnginesSQL)

@@ -16,9 +16,12 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/busv1"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/control/doctor"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/replicaread"
+	"github.com/pelorusdb/pelorus/internal/schema/definers"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -240,6 +243,7 @@ func (s userService) DeleteUser(
 	ctx context.Context, req *connect.Request[controlv1.DeleteUserRequest],
 ) (*connect.Response[controlv1.DeleteUserResponse], error) {
 	name := accountName(req.Msg.GetName(), req.Msg.Host)
+	gone := []grant.Name{name}
 	_, warnings, err := s.update(ctx, []string{name.User}, nil, func(e *users.Edit) error {
 		if len(e.Accounts[name.User]) == 0 && !isRetry(ctx) {
 			return errcode.New(errcode.RecordMissing, "user", name.User)
@@ -249,12 +253,17 @@ func (s userService) DeleteUser(
 				Verb: grant.VerbDrop, Targets: []grant.Target{{Name: name}}, Lenient: isRetry(ctx),
 			})
 		}
+		gone = nil
+		for _, a := range e.Accounts[name.User] {
+			gone = append(gone, a.Name)
+		}
 		e.Accounts[name.User] = nil
 		return nil
 	})
 	if err != nil {
 		return nil, err
 	}
+	warnings = append(warnings, s.lostDefiners(ctx, gone...)...)
 	return connect.NewResponse(&controlv1.DeleteUserResponse{Warnings: warnings}), nil
 }
 
@@ -276,7 +285,35 @@ func (s userService) RenameUser(
 	if err != nil {
 		return nil, err
 	}
+	warnings = append(warnings, s.lostDefiners(ctx, st.Targets[0].Name)...)
 	return connect.NewResponse(&controlv1.RenameUserResponse{Warnings: warnings}), nil
+}
+
+// lostDefiners returns a warning for each of the former users that has views or stored code.
+func (s userService) lostDefiners(ctx context.Context, gone ...grant.Name) []string {
+	var primaries []definers.Primary
+	for keyspace, view := range s.Fleet.Keyspaces() {
+		for _, shard := range view.Shards {
+			if tablet := view.Tablets[shard.GetPrimary()]; tablet != nil && shard.GetServing() {
+				primaries = append(primaries, definers.Primary{Keyspace: keyspace, Query: s.columnReader(tablet)})
+			}
+		}
+	}
+	return messages(definers.Warnings(ctx, gone, primaries))
+}
+
+// columnReader returns a function that runs a query on a tablet, and returns its first column.
+func (s *Server) columnReader(tablet *topov1.Tablet) func(context.Context, string) ([]string, error) {
+	return func(ctx context.Context, sql string) (values []string, _ error) {
+		res, err := s.Agents.Agent(tablet).ExecuteSql(ctx, connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: &sql}))
+		if err != nil {
+			return nil, err
+		}
+		for _, row := range res.Msg.GetRows() {
+			values = append(values, string(row.GetValues()[0].GetText()))
+		}
+		return values, nil
+	}
 }
 
 // ChangeGrants implements the API.

@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"fmt"
 	"net"
 	"os/exec"
 	"strings"
@@ -28,6 +29,34 @@ func (b *fixture) shownDefiners(t *testing.T) {
 			}
 			mustExec(t, c, "DROP "+kind+" named")
 		}
+	}
+}
+
+func (b *fixture) lostDefiners(t *testing.T) {
+	root := b.dial(t, "shop")
+	for i, c := range []struct {
+		kind, definition string
+		isLost           bool
+	}{
+		{"VIEW", "VIEW left_over AS SELECT 1", true},
+		{"PROCEDURE", "PROCEDURE left_over() DO 1", true},
+		{"TRIGGER", "TRIGGER left_over BEFORE INSERT ON sbtest1 FOR EACH ROW SET NEW.v = 1", true},
+		{"EVENT", "EVENT left_over ON SCHEDULE EVERY 1 DAY DISABLE DO DO 1", true},
+		{"VIEW", "SQL SECURITY INVOKER VIEW left_over AS SELECT 1", false},
+	} {
+		author := fmt.Sprint("leaver", i)
+		b.newUser(t, author, "ALL ON shop.*")
+		b.newUser(t, "bystander")
+		mustExec(t, b.login(t, author, "shop"), "CREATE "+c.definition)
+		statement := "DROP USER bystander, " + author
+		if i%2 == 1 {
+			statement = "RENAME USER " + author + " TO renamed"
+		}
+		got := runLine(root, statement+"; SHOW WARNINGS")
+		if strings.Contains(got, "definer '"+author) != c.isLost || strings.Contains(got, "bystander") {
+			t.Errorf("CREATE %s; %s: %s", c.definition, statement, got)
+		}
+		mustExec(t, root, "DROP "+c.kind+" left_over; DROP USER IF EXISTS bystander, renamed")
 	}
 }
 

@@ -39,6 +39,7 @@ func TestUsers(t *testing.T) {
 			t.Run("wrong clients", b.wrongClients)
 			t.Run("rotation with other clients", b.rotationWithTools)
 			t.Run("shown definers", b.shownDefiners)
+			t.Run("lost definers", b.lostDefiners)
 			t.Run("administration tools", b.adminTools)
 			t.Run("like a server", b.accountsLikeServer)
 			t.Run("columns and routines", b.narrowGrants)

@@ -8,11 +8,15 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/show"
+	"github.com/pelorusdb/pelorus/internal/mysql/capacity"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/schema/definers"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
+	"github.com/pelorusdb/pelorus/internal/sql/shardschema"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 	"github.com/pelorusdb/pelorus/internal/topo/users"
 )
@@ -70,8 +74,44 @@ func (s *Session) accountStatement(snap *discovery.Snapshot, sql []byte) error {
 	if err == nil && st.Verb == grant.VerbGrant && isForReplica {
 		s.warnOfReplicaPlugin(st.Targets)
 	}
+	if err == nil && (st.Verb == grant.VerbDrop || st.Verb == grant.VerbRename) {
+		s.addConditions("Warning", lostDefiners(s, snap, st.Targets)...)
+	}
 	s.last.warnings = s.last.warnings[:0]
 	return s.sendOutcome(s.shared.accountError(err))
+}
+
+// lostDefiners returns a warning for each target of DROP USER or RENAME USER that has objects.
+func lostDefiners(s *Session, snap *discovery.Snapshot, targets []grant.Target) []error {
+	var gone []grant.Name
+	for _, t := range targets {
+		if s.shared.Accounts.Find(t.Name) == nil { // a later clause can give the name to another user
+			gone = append(gone, t.Name)
+		}
+	}
+	var primaries []definers.Primary
+	for _, ks := range snap.Keyspaces {
+		for _, sh := range ks.Shards {
+			if sh.Primary != nil && !ks.IsSource() {
+				primaries = append(primaries, definers.Primary{Keyspace: ks.Name, Query: columnReader(sh.Primary.Pool)})
+			}
+		}
+	}
+	return definers.Warnings(s.back.WaitContext(), gone, primaries)
+}
+
+// columnReader returns a definers.Primary.Query. It uses a connection of its own, because MariaDB
+// can run a tenant's function in a session that opens a view.
+func columnReader(server *pool.Pool) func(context.Context, string) ([]string, error) {
+	return func(ctx context.Context, sql string) (values []string, _ error) {
+		c, err := server.DialUnpooled(ctx, capacity.Auxiliary, shardschema.SessionSQL)
+		if err != nil {
+			return nil, err
+		}
+		defer c.Close()
+		err = c.EachRow(ctx, sql, func(row []string) { values = append(values, row[0]) })
+		return values, err
+	}
 }
 
 // missingObjects returns a warning for each table, column or routine of a GRANT that db lacks.

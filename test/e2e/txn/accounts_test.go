@@ -194,7 +194,10 @@ func (c *accountsCluster) definers() {
 	}
 	c.as("root", "", "CREATE USER leaver", "GRANT ALL ON bank.* TO leaver", "GRANT SHARD_ADMIN ON *.* TO leaver")
 	c.as("leaver", "bank:-80", "CREATE VIEW orphan AS SELECT v FROM n")
-	c.as("root", "", "DROP USER leaver")
+	out, err := c.Command(c.t.Context(), "user", "delete", "leaver").CombinedOutput()
+	if err != nil || !strings.Contains(string(out), "without their definer 'leaver'") {
+		c.t.Errorf("user delete: %v: %s", err, out)
+	}
 	c.waitDoctor("(?s)foreign_definer.*VIEW orphan", true)
 	c.t.Log(c.Pelorus("schema", "apply", "bank", "--reassign-definers"))
 	c.waitDoctor("foreign_definer", false)
