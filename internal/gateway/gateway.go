@@ -53,7 +53,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/rules"
 	"github.com/pelorusdb/pelorus/internal/gateway/schematrack"
 	"github.com/pelorusdb/pelorus/internal/gateway/session"
-	"github.com/pelorusdb/pelorus/internal/gateway/tableaudit"
 	"github.com/pelorusdb/pelorus/internal/gateway/toposhare"
 	"github.com/pelorusdb/pelorus/internal/gateway/tracing"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
@@ -220,12 +219,8 @@ func (g *gateway) run(ctx context.Context) error {
 	g.shared.Insight = insight.NewCluster(g.topo, g.node,
 		&insight.Gateway{Name: g.shared.Name, Service: insightService{g}})
 	defer g.shared.Insight.Close()
-	// Otherwise a restart during an outage of etcd would end the auditing of tables.
-	g.rulesLoads++
-	g.shared.AuditedTables.Store(tableaudit.Everything(g.rulesLoads))
-	if err := g.reloadRules(ctx); err != nil {
-		g.log.Warn("cannot read the query rules; serving without them, and auditing all tables, until etcd responds",
-			"error", err)
+	if g.awaitRules(ctx) != nil {
+		return nil // ctx is done
 	}
 	wg.Go(func() { g.watchRules(workCtx) })
 	wg.Go(func() { g.crashes.Run(workCtx) })

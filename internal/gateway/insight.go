@@ -9,6 +9,7 @@ import (
 	"time"
 
 	rpc "connectrpc.com/connect"
+	"golang.org/x/time/rate"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/gatewayv1"
@@ -31,6 +32,21 @@ const (
 	// explainTimeout limits the wait for the schemas of a statement that is to be explained.
 	explainTimeout = 2 * time.Second
 )
+
+// awaitRules loads the query rules at the start, and fails only when ctx is done. A gateway without
+// them would run blocked statements and audit no table. It needs etcd for its accounts anyway.
+func (g *gateway) awaitRules(ctx context.Context) error {
+	sometimes := rate.Sometimes{Interval: time.Minute}
+	return retry.Poll(ctx, time.Second, func() (bool, error) {
+		err := g.reloadRules(ctx)
+		if err != nil && ctx.Err() == nil {
+			sometimes.Do(func() {
+				g.log.Warn("cannot read the query rules; serving no client until etcd responds", "error", err)
+			})
+		}
+		return err == nil, nil
+	})
+}
 
 // watchRules keeps the query rules up to date until ctx is done. While etcd is unreachable, the
 // last rules stay in force.

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -28,7 +29,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/insight"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 )
 
@@ -57,6 +60,7 @@ func TestInsight(t *testing.T) {
 			return len(list) == 2
 		})
 		t.Run("digests", b.digests)
+		t.Run("prepared statements", b.preparedDigests)
 		t.Run("plans", b.plans)
 		t.Run("block", b.block)
 		t.Run("limits", b.limits)
@@ -65,6 +69,7 @@ func TestInsight(t *testing.T) {
 		t.Run("guard rails", b.guardRails)
 		t.Run("coverage", b.coverage)
 		t.Run("queues", b.queues)
+		t.Run("rules at the start", b.rulesAtStart)
 	})
 }
 
@@ -151,6 +156,54 @@ func (b insightFixture) digests(t *testing.T) {
 	if all := runLine(b.dial(t, ""), "SHOW PELORUS DIGESTS"); !strings.Contains(all, "app") {
 		t.Errorf("root sees:\n%s", all)
 	}
+}
+
+func (b insightFixture) preparedDigests(t *testing.T) {
+	c := b.login(t, "app", "shop")
+	const misspelled = "SELECT mail FROM sbtest1 WHERE id = 1 AND email = 'secret1'"
+	expect(t, c, "@exec "+misspelled, "error 1054")
+	expect(t, c, "@exec SELECT v FROM sbtest1 WHERE email = 'it's secret o'clock'", "error 1064") // see noLiterals
+	if got := summary(b.digest(t, "app", misspelled, 1)); got != "none calls=1 errors=1/1054 rows=0/0 shards=0" {
+		t.Errorf("a failed prepare: %s", got)
+	}
+	// A server holds the cursor of the first query, and the gateway that of the second.
+	for _, query := range []string{
+		"SELECT n FROM sbtest1, (SELECT 1 AS n UNION SELECT 2) AS two WHERE id = 1",
+		"SELECT id, v FROM sbtest1 ORDER BY id",
+	} {
+		st, err := c.Prepare(t.Context(), query)
+		if err != nil {
+			t.Fatal(err)
+		}
+		packets(t, c, wire.ResponseCursor, wire.AppendStmtExecute(nil, st.ID, wire.CursorReadOnly, nil, nil, 0))
+		packets(t, c, wire.ResponseFetch, wire.AppendFetch(nil, st.ID, 1))
+		b.gw.digests.CompleteBatch(time.Now())
+		packets(t, c, wire.ResponseFetch, wire.AppendFetch(nil, st.ID, 5))
+		mustExec(t, c, "DO 0") // the session counts the rows before it reads the next command
+		if d := b.digest(t, "app", query, 1); d.GetRowsReturned() != 2 || d.GetCalls() != 1 {
+			t.Errorf("%s through a cursor: %s", query, summary(d))
+		}
+	}
+}
+
+// slowRules is a store whose first reads of the query rules fail.
+type slowRules struct {
+	topo.Store
+	reads atomic.Int32
+}
+
+func (s *slowRules) Get(ctx context.Context, key string) (topo.KV, error) {
+	if key == topo.QueryRulesRange && s.reads.Add(1) <= 3 {
+		return topo.KV{}, context.DeadlineExceeded
+	}
+	return s.Store.Get(ctx, key)
+}
+
+func (b insightFixture) rulesAtStart(t *testing.T) {
+	const blocked = "SELECT email, v FROM sbtest1 WHERE id = 1"
+	b.setRule(t, &topov1.QueryRule{Name: new("early"), Digest: new(digestOf(blocked)), Block: new(true)})
+	late := b.peerGatewayOn(t, b.gw.cfg, topo.New(&slowRules{Store: b.topo.Store}))
+	expect(t, late.dial(t, "shop"), blocked, "error 1148")
 }
 
 func (b insightFixture) plans(t *testing.T) {
@@ -363,6 +416,9 @@ func (b insightFixture) noLiterals(t *testing.T) {
 	// The session records a statement before it reads the next.
 	blocked := b.dial(t, "")
 	expect(t, blocked, misquoted, "error 1148")
+	mustExec(t, blocked, "DO 0")
+	mustExec(t, blocked, `PREPARE quoted FROM 'SELECT "secret"'; SET sql_mode = 'ANSI_QUOTES'`)
+	expect(t, blocked, "EXECUTE quoted", "error 1615")
 	mustExec(t, blocked, "DO 0")
 	mustExec(t, root, "SELECT SLEEP(0.1), 'secret'; DO 0")
 	list, _ := b.cluster.Digests(t.Context(), &controlv1.ListDigestsRequest{Limit: new(uint32(1000))}, nil)

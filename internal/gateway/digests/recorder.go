@@ -143,6 +143,7 @@ type totals struct {
 
 // merge adds the totals of later statements.
 func (t *totals) merge(later *totals) {
+	t.returned += later.returned // see AddFetched
 	if later.calls == 0 {
 		return
 	}
@@ -150,7 +151,6 @@ func (t *totals) merge(later *totals) {
 	t.errno = cmp.Or(later.errno, t.errno)
 	t.calls += later.calls
 	t.errors += later.errors
-	t.returned += later.returned
 	t.affected += later.affected
 	t.shards += later.shards
 	t.total += later.total
@@ -233,6 +233,17 @@ func (r *Recorder) Record(s *Statement) {
 	}
 	if r.cfg.SlowTime > 0 && took >= r.cfg.SlowTime {
 		r.slow.add(r.cfg.Log, s, took, time.Unix(0, at))
+	}
+}
+
+// AddFetched counts rows that a client has fetched from the cursor of a recorded statement. If the
+// open batch has no call of the digest, the history gets them with its next call.
+func (r *Recorder) AddFetched(shape *Shape, user, database string, rows uint64) {
+	st := &r.stripes[shape.ID%stripes]
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	if e := st.entries[key{shape.ID, user, database}]; e != nil { // it may have been evicted
+		e.recent.returned += rows
 	}
 }
 

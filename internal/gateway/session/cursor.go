@@ -41,6 +41,8 @@ func (s *Session) comFetch(payload []byte) error {
 		// The cursor existed only on that connection, so there is nothing to retry.
 		return s.cursorLost(cu, lost)
 	}
+	// The rows of a cursor that the gateway holds were counted by its execution.
+	s.shared.Digests.AddFetched(st.Shape, s.user.login.User, st.Scope.Database, s.buf.scan.Rows)
 	// Clients need not close a cursor, so its connection is released with the last row.
 	if s.buf.scan.Status&wire.StatusLastRowSent != 0 {
 		s.cursors.End(cu)

@@ -3,6 +3,7 @@ package session
 import (
 	"cmp"
 	"errors"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
@@ -126,16 +127,8 @@ func (s *Session) end(st *statement, err error) {
 		tableAuditor{s}.record(st)
 	}
 	s.back.Crashes.End(d.Errno == 0)
-	d.User, d.Host, d.Connection = s.user.login.User, s.user.host, s.id
-	// Users may list their own digests, and the caller may have no right to read a definer's code.
-	if s.user.client != nil {
-		d.User = s.user.account.Name.User
-	}
+	describeSender(s, d)
 	d.Returned, d.Affected = s.resp.returned, s.resp.affected
-	d.Mode = s.back.Mode
-	if ks := s.shared.Targets.Current().KeyspaceOf(d.Database); ks != nil {
-		d.Keyspace = ks.Name
-	}
 	d.Shards = s.back.Visits.Shards()
 	if span := s.back.Visits.Span; span != nil {
 		span.End(d)
@@ -145,4 +138,33 @@ func (s *Session) end(st *statement, err error) {
 		s.offerSample(st, *taps)
 	}
 	s.back.Visits.Reset()
+}
+
+// describeSender adds to d what the session knows of every statement. d must have its Database.
+func describeSender(s *Session, d *digests.Statement) {
+	d.User, d.Host, d.Connection = s.user.login.User, s.user.host, s.id
+	// Users may list their own digests, and the caller may have no right to read a definer's code.
+	if s.user.client != nil {
+		d.User = s.user.account.Name.User
+	}
+	d.Mode = s.back.Mode
+	if ks := s.shared.Targets.Current().KeyspaceOf(d.Database); ks != nil {
+		d.Keyspace = ks.Name
+	}
+}
+
+// recordFailedPrepare counts a COM_STMT_PREPARE that has failed as a failed call of its statement,
+// which no execution will record. began is from digests.Recorder.Now.
+func recordFailedPrepare(s *Session, t *text, began time.Duration) {
+	d := &s.stmt.digest
+	if d.Errno == 0 {
+		return
+	}
+	d.Shape = digests.NewShape(t.sql, s.back.Mode)
+	d.IsUnparsed = t.tree == nil
+	d.Database = s.back.Route.Scope.Database
+	d.Type = plan.NoPlan
+	d.Began = began
+	describeSender(s, d)
+	s.shared.Digests.Record(d)
 }

@@ -27,10 +27,11 @@ import (
 // comPrepare handles COM_STMT_PREPARE. A server describes the parameters and columns, and the
 // gateway assigns the statement ID.
 func (s *Session) comPrepare(payload []byte) error {
+	t := &text{sql: bytes.Clone(payload[1:])} // it outlives the command's buffer
+	defer recordFailedPrepare(s, t, s.shared.Digests.Now())
 	if err := s.prepared.CheckLimit(); err != nil {
 		return s.fail(err)
 	}
-	t := &text{sql: bytes.Clone(payload[1:])} // it outlives the command's buffer
 	var ok bool
 	// Unlike a fingerprint, this allows as many placeholders as the protocol does.
 	if t.slots, ok = parse.Slots(t.sql, s.back.Mode); !ok {

@@ -15,9 +15,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
-// anyTable stands for all tables of all databases.
-const anyTable = "*.*"
-
 // Choice is an immutable set of audited tables.
 type Choice struct {
 	// Version differs between the choices of one gateway, and is never 0.
@@ -27,13 +24,6 @@ type Choice struct {
 	tables map[string]plan.Access
 	// names has the same tables as the administrator wrote them, in sorted order.
 	names []string
-}
-
-// Everything returns the choice for a gateway that has yet to read the cluster's.
-func Everything(version uint64) *Choice {
-	return &Choice{
-		Version: version, tables: map[string]plan.Access{anyTable: readsAndWrites}, names: []string{anyTable},
-	}
 }
 
 // Next returns the choice that records describe, or nil if there are none. It returns c, which may
@@ -66,7 +56,7 @@ func (c *Choice) settingOf(name string) plan.Access { return c.tables[strings.To
 // accessOf returns the ways to use a table that are audited.
 func (c *Choice) accessOf(database, table string) plan.Access {
 	database = strings.ToLower(database)
-	return c.tables[database+"."+strings.ToLower(table)] | c.tables[database+".*"] | c.tables[anyTable]
+	return c.tables[database+"."+strings.ToLower(table)] | c.tables[database+".*"]
 }
 
 // CheckRenames refuses a statement that would end the auditing of a table by giving it another

@@ -20,6 +20,8 @@ const (
 	// maxGuesses limits the entries of a statement that may use any table. Beyond it, one entry
 	// stands for all.
 	maxGuesses = 16
+	// anyTable is the object of that entry.
+	anyTable = "*.*"
 )
 
 // Statement is the input of Choice.Find.
@@ -354,7 +356,7 @@ func (f *finder) keysAcrossDatabases(own *catalog.Database) []catalog.Reference 
 		}
 	}
 	for _, name := range f.choice.names {
-		if f.choice.settingOf(name)&plan.Writes == 0 || name == anyTable {
+		if f.choice.settingOf(name)&plan.Writes == 0 {
 			continue
 		}
 		database, _, _ := strings.Cut(name, ".")
