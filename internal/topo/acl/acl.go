@@ -199,12 +199,12 @@ func (w Writer) HoldsLease(key string) bool {
 func (w Writer) agentAllows(op topo.Op, txn []topo.Op) bool {
 	switch class := topo.Classify(op.Key); {
 	case class == topo.ClassTablet:
-		return w.mayWriteTablet(op)
+		return w.mayWriteTablet(op, txn)
 	case strings.HasPrefix(op.Key, topo.LocatorsRange): // only together with the record
 		to := decode[topov1.TabletLocator](op.Value)
 		key := topo.TabletKey(to.GetKeyspace(), to.GetShard(), strings.TrimPrefix(op.Key, topo.LocatorsRange))
 		return !op.Delete && slices.ContainsFunc(txn, func(o topo.Op) bool {
-			return o.Key == key && !o.Delete && w.mayWriteTablet(o)
+			return o.Key == key && !o.Delete && w.mayWriteTablet(o, txn)
 		})
 	case class == topo.ClassDatabase:
 		return w.mayWriteDatabase(op)
@@ -233,7 +233,7 @@ func (w Writer) agentAllows(op topo.Op, txn []topo.Op) bool {
 }
 
 // mayWriteTablet requires the writer to own the tablet both before and after the write.
-func (w Writer) mayWriteTablet(op topo.Op) bool {
+func (w Writer) mayWriteTablet(op topo.Op, txn []topo.Op) bool {
 	stored := decode[topov1.Tablet](w.Get(op.Key))
 	if op.Delete || stored != nil && !w.owns(stored) {
 		return w.owns(stored)
@@ -242,16 +242,34 @@ func (w Writer) mayWriteTablet(op topo.Op) bool {
 	if !w.owns(t) || op.Key != topo.TabletKey(t.GetKeyspace(), t.GetShard(), t.GetAlias()) {
 		return false
 	}
+	// This field replaces the addresses of the server and the agent, whose host owns has checked.
+	if t.SourceOf != nil {
+		return false
+	}
+	// The view of a keyspace has one tablet for each alias. A record without a locator would leave
+	// its alias free for a tablet of another shard, and could then take that tablet's place.
+	hasLocator := slices.ContainsFunc(txn, func(o topo.Op) bool {
+		to := decode[topov1.TabletLocator](o.Value)
+		isToRecord := to.GetKeyspace() == t.GetKeyspace() && to.GetShard() == t.GetShard()
+		return o.Key == topo.LocatorsRange+t.GetAlias() && !o.Delete && isToRecord
+	})
 	old := w.tablet(t.GetAlias())
-	return old == nil || w.owns(old)
+	if old == nil {
+		return hasLocator
+	}
+	oldKey := topo.TabletKey(old.GetKeyspace(), old.GetShard(), t.GetAlias())
+	replacesOld := slices.ContainsFunc(txn, func(o topo.Op) bool {
+		return o.Key == oldKey && (o.Delete || oldKey == op.Key)
+	})
+	return hasLocator && replacesOld && w.owns(old)
 }
 
 // mayAcquire allows a primary lease only for the writer's own tablet, if the shard record names it.
 func (w Writer) mayAcquire(op topo.Op) bool {
 	keyspace, name, _ := strings.Cut(strings.TrimPrefix(op.Key, topo.LeasesRange), "/")
 	shard, lease := decode[topov1.Shard](w.Get(topo.ShardKey(keyspace, name))), decode[topov1.Lease](op.Value)
-	return shard.GetPrimary() == lease.GetAlias() && shard.GetTerm() == lease.GetTerm() &&
-		w.owns(w.tablet(lease.GetAlias()))
+	isNamed := shard.GetPrimary() == lease.GetAlias() && shard.GetTerm() == lease.GetTerm()
+	return isNamed && w.Shards.Has(keyspace, name) && w.owns(w.tablet(lease.GetAlias()))
 }
 
 // onlyRemovesCleanups reports whether op changes nothing in a movement but finishes a cleanup.

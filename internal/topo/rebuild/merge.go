@@ -196,6 +196,11 @@ func (p *Plan) checkUndisputed(prefix, key string) {
 		return
 	}
 	taken, exists := p.records[key]
+	if exists && p.reachesOtherShard(taken) {
+		p.unproven("no control node saw etcd lose data, and the record %s from the tablets has the name or the "+
+			"address of another shard or tablet", key)
+		return
+	}
 	keyspace, shard := topo.OwnerOfKey(key)
 	hasKeyspaceWitness := keyspace == ""
 	var agree, disagree []string
@@ -225,6 +230,27 @@ func (p *Plan) checkUndisputed(prefix, key string) {
 		p.unproven("no control node saw etcd lose data, and no tablet of keyspace %s confirms the changes that %s "+
 			"reported", keyspace, strings.Join(agree, ", "))
 	}
+}
+
+// reachesOtherShard reports whether a shard or tablet record from a copy would affect another shard
+// than the one in its key. Readers go by a record's fields, and package acl has not checked those.
+func (p *Plan) reachesOtherShard(kv topo.KV) bool {
+	switch topo.Classify(kv.Key) {
+	case topo.ClassShard:
+		s := decode[topov1.Shard](p, kv)
+		return kv.Key != topo.ShardKey(s.GetKeyspace(), s.GetName())
+	case topo.ClassTablet:
+		t := decode[topov1.Tablet](p, kv)
+		for alias, other := range p.registered {
+			isSameShard := other.GetKeyspace() == t.GetKeyspace() && other.GetShard() == t.GetShard()
+			hasSameAgent := t.GetHost() != "" && topo.AgentAddr(other) == topo.AgentAddr(t)
+			if !isSameShard && (alias == t.GetAlias() || hasSameAgent) {
+				return true
+			}
+		}
+		return t.SourceOf != nil || kv.Key != topo.TabletKey(t.GetKeyspace(), t.GetShard(), t.GetAlias())
+	}
+	return false
 }
 
 // supersedes reports whether a record of the store was written after a copy was taken.

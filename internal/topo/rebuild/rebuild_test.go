@@ -270,8 +270,21 @@ func TestForgedLoss(t *testing.T) {
 // TestForgedMembership lets the tablet of one shard report a loss, and add a server of its choice
 // to a shard. Other processes would then send that server the shard's passwords.
 func TestForgedMembership(t *testing.T) {
-	for victim, isAccepted := range map[string]bool{"k/-80": true, "k/80-": false, "invented/-": false} {
-		t.Run(victim, func(t *testing.T) {
+	for name, c := range map[string]struct {
+		// victim is the shard in the record's key. change may be nil.
+		victim, alias string
+		change        func(*topov1.Tablet)
+		isAccepted    bool
+	}{
+		"own shard":        {"k/-80", "z-9", nil, true},
+		"another shard":    {"k/80-", "z-9", nil, false},
+		"another keyspace": {"invented/-", "z-9", nil, false},
+		"another's alias":  {"k/-80", "z-2", nil, false},
+		"misplaced record": {"k/-80", "z-9", func(r *topov1.Tablet) { r.Shard = new("80-") }, false},
+		"another's agent":  {"k/-80", "z-9", func(r *topov1.Tablet) { r.Host = new("host-z-2") }, false},
+		"import's source":  {"k/-80", "z-9", func(r *topov1.Tablet) { r.SourceOf = new(topov1.SourceOf) }, false},
+	} {
+		t.Run(name, func(t *testing.T) {
 			testenv.Bubble(t, func(t *testing.T) {
 				ctx, store := t.Context(), topo.New(mem.New())
 				r := newRebuilder(store, nil)
@@ -281,13 +294,18 @@ func TestForgedMembership(t *testing.T) {
 					must(t, err)
 					return value
 				}
-				tablet := func(keyspace, shard, alias string) topo.Op {
-					record := &topov1.Tablet{Keyspace: &keyspace, Shard: &shard, Alias: &alias}
+				tablet := func(keyspace, shard, alias string, change func(*topov1.Tablet)) topo.Op {
+					record := &topov1.Tablet{
+						Keyspace: &keyspace, Shard: &shard, Alias: &alias, Host: new("host-" + alias),
+					}
+					if change != nil {
+						change(record)
+					}
 					return topo.Op{Key: topo.TabletKey(keyspace, shard, alias), Value: encode(record)}
 				}
 				for alias, shard := range map[string]string{"z-1": "-80", "z-2": "80-"} {
 					must(t, store.CreateShard(ctx, &topov1.Shard{Keyspace: new("k"), Name: &shard}),
-						errorOf(store.Txn(ctx, nil, []topo.Op{tablet("k", shard, alias)})))
+						errorOf(store.Txn(ctx, nil, []topo.Op{tablet("k", shard, alias, nil)})))
 				}
 				must(t, r.cfg.Guard.Check(ctx))
 				h, seen := r.cfg.Guard.Header(), r.cfg.Guard.Checkpoint()
@@ -305,8 +323,8 @@ func TestForgedMembership(t *testing.T) {
 				}}
 				ahead := seen
 				ahead.At.Revision += 100
-				keyspace, shard, _ := strings.Cut(victim, "/")
-				records, intruder := stored(keyspace), tablet(keyspace, shard, "z-9")
+				keyspace, shard, _ := strings.Cut(c.victim, "/")
+				records, intruder := stored(keyspace), tablet(keyspace, shard, c.alias, c.change)
 				records[intruder.Key] = intruder.Value
 				forged := mirror.Copy{Seen: ahead, Ranges: map[string]topo.Range{
 					topo.KeyspaceRange(keyspace): {At: ahead.At, Records: records},
@@ -320,7 +338,7 @@ func TestForgedMembership(t *testing.T) {
 				}
 				p, err := r.locked(ctx, r.advance)
 				must(t, err)
-				if _, err := store.Get(ctx, intruder.Key); (err == nil) != isAccepted {
+				if _, err := store.Get(ctx, intruder.Key); (err == nil) != c.isAccepted {
 					t.Errorf("reading the forged tablet: %v; unproven: %q", err, p.Unproven)
 				}
 			})

@@ -153,7 +153,9 @@ func (th thief) tryToRegister() {
 		}
 		op := topo.Op{Key: topo.TabletKey(t.GetKeyspace(), t.GetShard(), t.GetAlias())}
 		op.Value, _ = proto.Marshal(t)
-		if _, err := store.Txn(th.t.Context(), nil, []topo.Op{op}); err != nil {
+		locator := topo.Op{Key: topo.LocatorsRange + t.GetAlias()}
+		locator.Value, _ = proto.Marshal(&topov1.TabletLocator{Keyspace: t.Keyspace, Shard: t.Shard})
+		if _, err := store.Txn(th.t.Context(), nil, []topo.Op{op, locator}); err != nil {
 			return err
 		}
 		_, err := store.Txn(th.t.Context(), nil, []topo.Op{{Key: op.Key, Delete: true}})
