@@ -75,6 +75,10 @@ func (a Archive) Base(ctx context.Context, id string, s *backupv1.ShardRef) (*ba
 	if err := a.Repo.Get(ctx, a.BaseDir(id, s)+"/"+baseName, b); err != nil {
 		return nil, unlessMissing(err)
 	}
+	// An agent writes this object, and a control node copies it into the manifest.
+	if !SameShard(b.GetShard(), s) {
+		return nil, errcode.New(errcode.BackupDamaged, a.BaseDir(id, s), "it describes another shard")
+	}
 	return b, nil
 }
 
@@ -100,10 +104,21 @@ func (a Archive) Manifest(ctx context.Context, keyspace, id string) (*backupv1.M
 	if err := a.Repo.Get(ctx, a.manifestKey(keyspace, id), m); err != nil {
 		return nil, err
 	}
-	if m.GetId() != id || m.GetKeyspace() != keyspace {
+	if !describes(m, keyspace, id) {
 		return nil, errcode.New(errcode.BackupDamaged, a.manifestKey(keyspace, id), "it describes another backup")
 	}
 	return m, nil
+}
+
+// describes reports whether m, which may be nil, can be the manifest of a backup. Every agent can
+// write manifests and their summaries. An ID with a slash would put the streams of all shards into
+// the directory of one, whose agent could then supply them.
+func describes(m *backupv1.Manifest, keyspace, id string) bool {
+	hasForeignShard := slices.ContainsFunc(m.GetBases(), func(b *backupv1.Base) bool {
+		return b.GetShard().GetKeyspace() != keyspace
+	})
+	isSameBackup := m.GetId() == id && m.GetKeyspace() == keyspace
+	return isSameBackup && !hasForeignShard && !strings.Contains(id, "/")
 }
 
 // PutVerification records the result of a backup's latest verification.
@@ -168,7 +183,7 @@ func (a Archive) readBackups(
 	return list, fanout.UntilError(ctx, storage.Parallelism, ids,
 		func(ctx context.Context, i int, _ string) (err error) {
 			list[i] = Backup{summary.GetManifests()[ids[i]], summary.GetVerifications()[ids[i]]}
-			if list[i].Manifest == nil {
+			if !describes(list[i].Manifest, keyspace, ids[i]) {
 				list[i], err = a.ReadBackup(ctx, keyspace, ids[i])
 			}
 			return err

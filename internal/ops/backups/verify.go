@@ -16,9 +16,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/backup"
+	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move/throttle"
+	"github.com/pelorusdb/pelorus/internal/storage"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/claim"
@@ -45,13 +47,29 @@ func (m *Manager) verifySteps() []run.Step {
 }
 
 // verifiers chooses a tablet for each shard of a backup.
-func (m *Manager) verifiers(manifest *backupv1.Manifest, wanted []string) (map[string]*topov1.Tablet, error) {
+func (m *Manager) verifiers(bases []*backupv1.Base, spec *backupv1.VerifySpec) (map[string]*topov1.Tablet, error) {
 	flavors, bytes := map[string]string{}, map[string]uint64{}
-	for _, b := range manifest.GetBases() {
+	for _, b := range bases {
 		flavors[b.GetShard().GetName()] = b.GetFlavor()
 		bytes[b.GetShard().GetName()] = backup.DiskBytes(b)
 	}
-	return m.chooseHosts(manifest.GetKeyspace(), flavors, bytes, wanted)
+	return m.chooseHosts(spec.GetKeyspace(), flavors, bytes, spec.GetTablets())
+}
+
+// attestedBases returns the bases of a manifest as the agents of their own shards have stored them.
+// Any agent can write a manifest. With a false flavor or size there, it could have itself chosen to
+// verify another shard, and would be lent that shard's key.
+func attestedBases(ctx context.Context, a backup.Archive, manifest *backupv1.Manifest) ([]*backupv1.Base, error) {
+	bases := make([]*backupv1.Base, len(manifest.GetBases()))
+	return bases, fanout.UntilError(ctx, storage.Parallelism, manifest.GetBases(),
+		func(ctx context.Context, i int, listed *backupv1.Base) (err error) {
+			bases[i], err = a.Base(ctx, manifest.GetId(), listed.GetShard())
+			if err == nil && bases[i] == nil {
+				return errcode.New(errcode.BackupDamaged, a.BaseDir(manifest.GetId(), listed.GetShard()),
+					"the description of this shard's copy is missing")
+			}
+			return err
+		})
 }
 
 // chooseHosts chooses the tablet whose agent runs the scratch server of each shard. flavors maps
@@ -107,12 +125,22 @@ func (m *Manager) verify(ctx context.Context, w *run.Work, spec *backupv1.Verify
 	if err := errors.Join(err, m.checkTablets("", spec.GetTablets())); err != nil {
 		return err
 	}
-	tablets, err := m.verifiers(manifest, spec.GetTablets())
+	bases, err := attestedBases(ctx, a, manifest)
+	if codeOf(err) == errcode.BackupDamaged && !w.Dry() {
+		// Without a result, the schedule would repeat this verification and take no further backup.
+		defer m.invalidate(spec.GetKeyspace())
+		failure := &backupv1.Verification{At: timestamppb.Now(), Error: new(err.Error())}
+		return errors.Join(err, a.PutVerification(ctx, spec.GetKeyspace(), spec.GetId(), failure))
+	}
+	if err != nil {
+		return err
+	}
+	tablets, err := m.verifiers(bases, spec)
 	if err != nil {
 		return err
 	}
 	shards := map[string]*backupv1.ShardRef{}
-	for _, b := range manifest.GetBases() {
+	for _, b := range bases {
 		name := b.GetShard().GetName()
 		shards[name] = b.GetShard()
 		if w.Dry() {
