@@ -256,6 +256,8 @@ type attempt struct {
 	// stopsWrites is true if gateways plan writes by the table's definition. hasStoppedWrites is
 	// true once the attempt may have opened its redefinition.
 	stopsWrites, hasStoppedWrites bool
+	// newParents has the parents of the foreign keys that a statement with remote keys adds.
+	newParents []string
 	// rowChecks read the rows of all shards, for the constraints that no single shard can check.
 	rowChecks []func(context.Context) error
 	// targetCheck does the same with the tables that are about to serve. It may be nil.
@@ -265,8 +267,8 @@ type attempt struct {
 	isAwaitedByLog bool
 	// mayHaveInertTriggers is true if gateways may fire triggers of the tables.
 	mayHaveInertTriggers bool
-	// awaitsAllShards is true in that case, or if the cutover checks rows. Only a control node may
-	// then let the writes go on.
+	// awaitsAllShards is true in that case, or if the cutover checks rows or has newParents. Only a
+	// control node may then let the writes go on.
 	awaitsAllShards bool
 }
 
@@ -337,15 +339,24 @@ func (a *attempt) fenceKeys(ctx context.Context) error {
 	if !a.changesRemoteKeys() {
 		return nil
 	}
+	tables := append([]string{a.c.GetTable()}, a.newParents...)
+	return a.deps.fence(ctx, gatewayfence.Change{Database: a.c.ClientDatabase(), Tables: tables})
+}
+
+// findNewParents sets a.newParents. They are in the table's database, or the migration would have
+// been refused.
+func (a *attempt) findNewParents() error {
+	if !a.changesRemoteKeys() {
+		return nil
+	}
 	s, err := ddl.ParseAlter(a.spec.GetSql(), ddl.ModeOf(a.c.GetSqlMode(), a.servers[0].Conn.ServerVersion()))
 	if err != nil {
 		return run.Permanent(err)
 	}
-	change := gatewayfence.Change{Database: a.c.ClientDatabase(), Tables: []string{a.c.GetTable()}}
 	for _, parent := range s.Parents {
-		change.Tables = append(change.Tables, parent.Name.Name)
+		a.newParents = append(a.newParents, parent.Name.Name)
 	}
-	return a.deps.fence(ctx, change)
+	return nil
 }
 
 // close releases the locks of the servers.

@@ -31,13 +31,17 @@ func (a *attempt) planWriteStop(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if err := a.findNewParents(); err != nil {
+		return err
+	}
+	addsKeys := len(a.newParents) > 0
 	db := vschemas.Database(a.c.ClientDatabase())
 	if db != nil && db.Sharded {
 		if a.mayHaveInertTriggers, err = a.findInertTriggers(ctx); err != nil {
 			return err
 		}
 	}
-	a.stopsWrites = a.mayHaveInertTriggers || constraint.NeedsDefinitions(db, a.c.GetTable())
+	a.stopsWrites = addsKeys || a.mayHaveInertTriggers || constraint.NeedsDefinitions(db, a.c.GetTable())
 	if !a.stopsWrites {
 		return nil
 	}
@@ -70,7 +74,8 @@ func (a *attempt) planWriteStop(ctx context.Context) error {
 			a.rowChecks = append(a.rowChecks, check)
 		}
 	}
-	a.awaitsAllShards = a.isAwaitedByLog || len(a.rowChecks) > 0
+	// A gateway that resumed its writes by itself could lack the vschema with the new keys.
+	a.awaitsAllShards = addsKeys || a.isAwaitedByLog || len(a.rowChecks) > 0
 	return nil
 }
 
@@ -122,10 +127,10 @@ func restoresColumns(sql string) bool {
 // redefinition returns the record of the cutover for the gateways.
 func (a *attempt) redefinition(open bool) *topov1.Redefinition {
 	// The plan for a parent depends on the foreign keys of its children.
-	tables := append(a.c.Tables(), a.c.GetParents()...)
+	tables := slices.Concat(a.c.Tables(), a.c.GetParents(), a.newParents)
 	// A gateway that reads the table while it lacks its inert triggers would leave writes to a
-	// server.
-	stopsAll := a.isAwaitedByLog || a.mayHaveInertTriggers
+	// server. It also leaves those of an unsharded parent to the server until it knows the new key.
+	stopsAll := a.isAwaitedByLog || a.mayHaveInertTriggers || len(a.newParents) > 0
 	r := &topov1.Redefinition{Workflow: &a.ID, Tables: tables, Open: &open, AllWrites: &stopsAll}
 	// With the ID, gateways resume their writes as soon as no server has the write block.
 	if !a.awaitsAllShards {
@@ -155,7 +160,8 @@ func (a *attempt) stopWrites(ctx context.Context) error {
 		return err
 	}
 	// Each shadow table enforces a new unique key only on its own shard. A duplicate on another
-	// shard may have been written since the step that checked the rows.
+	// shard may have been written since the step that checked the rows. The parent row of a new
+	// remote key may have been deleted.
 	for _, check := range a.rowChecks {
 		if err := check(ctx); err != nil {
 			return permanentIfRefusal(err)

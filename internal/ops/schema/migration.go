@@ -5,9 +5,11 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -72,9 +74,9 @@ func namesOtherEngine(sql []byte) bool {
 	return substitution != nil || err != nil
 }
 
-// PlanRowCheck returns the part of CheckMigration that reads the table's rows, or nil if the
-// statement needs none. A cutover repeats that part while it blocks the writes. The table must not
-// have been swapped yet.
+// PlanRowCheck returns the part of CheckMigration that reads rows, or nil if the statement needs
+// none. A cutover repeats that part while it stops the writes of the table and of the parents of
+// its new remote keys. The table must not have been swapped yet.
 func (c Client) PlanRowCheck(
 	ctx context.Context, m *migrationv1.SchemaChange, sql string,
 ) (func(context.Context) error, error) {
@@ -83,10 +85,37 @@ func (c Client) PlanRowCheck(
 		return nil, err
 	}
 	p, err := c.planMigration(ctx, vschemas, m, sql)
-	if err != nil || p == nil || !p.ChecksRows() {
+	if err != nil || p == nil {
 		return nil, err
 	}
-	return func(ctx context.Context) error { return p.Check(c.shardQuery(ctx, vschemas)) }, nil
+	if !p.ChecksRows() && len(p.Validate) == 0 {
+		return nil, nil
+	}
+	return func(ctx context.Context) error {
+		if err := p.checkNewKeys(c.lockingQuery(ctx, vschemas)); err != nil {
+			return err
+		}
+		return p.Check(c.shardQuery(ctx, vschemas))
+	}, nil
+}
+
+// lockingQuery is shardQuery for a SELECT that must wait for the open writers of its rows. Stopping
+// the writes does not end a transaction that has already deleted a parent row, and a plain read
+// would still find that row.
+func (c Client) lockingQuery(ctx context.Context, vschemas *vschema.Cluster) constraint.Query {
+	// Writes wait meanwhile, so the cutover gives up early and tries again later.
+	const timeout = 2 * time.Second
+	return func(database, sql string) (map[string][]string, error) {
+		ctx, cancel := c.Topo.WithTimeout(ctx, timeout+shards.FanOutTime(len(vschemas.Database(database).Shards)), 3)
+		defer cancel()
+		answers, err := c.shardQuery(ctx, vschemas)(database, sql+" LOCK IN SHARE MODE")
+		if err != nil {
+			// The cause is kept as text, because an error with a code would end the migration.
+			return nil, fmt.Errorf("lock the parent row of a new foreign key, which a transaction may be changing: %s",
+				err.Error())
+		}
+		return answers, nil
+	}
 }
 
 // PlanRevertCheck returns a check of the unique keys that a revert brings back, or nil if it needs
@@ -182,8 +211,8 @@ func (c Client) MigrationVSchemas(
 	return p.edits(), nil
 }
 
-// keyVSchemas is MigrationVSchemas for a statement that changes remote keys. It checks them again,
-// because their parents may have moved or lost rows during the copy.
+// keyVSchemas is MigrationVSchemas for a statement that changes remote keys. It plans them again,
+// because their parents may have moved during the copy.
 func (c Client) keyVSchemas(
 	ctx context.Context, m *migrationv1.SchemaChange, submitted string,
 ) ([]topo.VSchemaEdit, error) {
@@ -201,7 +230,7 @@ func (c Client) keyVSchemas(
 	if reason := p.obstacle(cmp.Or(m.GetDatabaseName(), m.GetKeyspace()), m.GetSql()); reason != "" {
 		return nil, ddl.Refuse(reason)
 	}
-	return p.edits(), p.checkNewKeys(c.shardQuery(ctx, vschemas))
+	return p.edits(), nil
 }
 
 func (p *migrationPlan) edits() (edits []topo.VSchemaEdit) {

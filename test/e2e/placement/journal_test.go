@@ -109,12 +109,50 @@ func (f *fixture) largeTable() {
 	f.wantError("ALTER TABLE book ADD author INT DEFAULT 2 NOT NULL"+key, "1452")
 	f.wantError("SELECT author FROM book", "1054")
 
+	f.parentIsBeingDeleted("ALTER TABLE book ADD author INT DEFAULT 1 NOT NULL" + key)
+
 	migrates("ALTER TABLE book ADD author INT DEFAULT 4 NOT NULL" + key)
 	f.wantError("UPDATE book SET author = 2 WHERE id = 1", "1452")
 	f.wantError("DELETE FROM author WHERE id = 4", "1451")
 	migrates("ALTER TABLE book DROP FOREIGN KEY book_author, DROP COLUMN author")
 	f.exec("DELETE FROM author WHERE id = 4", "ALTER TABLE book DROP CONSTRAINT book_n",
 		"UPDATE book SET n = 0 WHERE id = 1")
+}
+
+// parentIsBeingDeleted runs a statement that gives all books the author 1. A transaction has
+// deleted that author, and commits only after the cutover has checked the new key.
+func (f *fixture) parentIsBeingDeleted(alter string) {
+	deletion, err := f.open(0, f.database).Begin()
+	if err == nil {
+		_, err = deletion.Exec("DELETE FROM author WHERE id = 1")
+	}
+	if err != nil {
+		f.t.Fatal(err)
+	}
+	ended := make(chan error, 1)
+	go func() {
+		_, err := f.db.Exec(alter)
+		ended <- err
+	}()
+	f.WaitFor("the cutover to wait for the author, or to add the column", func() error {
+		for _, server := range f.PrimaryServers() {
+			found, err := f.QueryServer(server, "SELECT 1 FROM information_schema.processlist "+
+				"WHERE info LIKE 'SELECT 1 FROM `author`%SHARE MODE' UNION SELECT 1 FROM information_schema.columns "+
+				"WHERE table_name = 'book' AND column_name = 'author'")
+			if found != "" && err == nil {
+				return nil
+			}
+		}
+		return errors.New("it has done neither")
+	})
+	if err := deletion.Commit(); err != nil {
+		f.t.Fatal(err)
+	}
+	if err := <-ended; !strings.Contains(fmt.Sprint(err), "1452") {
+		f.t.Fatalf("a key whose parent row was deleted during the cutover: got %v, want error 1452", err)
+	}
+	f.wantError("SELECT author FROM book", "1054")
+	f.exec("INSERT INTO author VALUES (1)")
 }
 
 func (f *fixture) withoutSelect() {
