@@ -191,7 +191,7 @@ type Progress struct {
 	lockWait *time.Duration
 	// keepFailures has the reason of each attempt that could not put the tables into the trash.
 	keepFailures []string
-	// needsRenameSince is when an agent reported a table that it cannot keep as a copy, or zero.
+	// needsRenameSince is when an attempt that allowed the trash only copies has failed, or zero.
 	needsRenameSince time.Time
 	// detour is the plan whose placement.Detour has unsharded the table, or nil.
 	detour *decision

@@ -75,11 +75,11 @@ func (j *job) tryTables(ctx context.Context, w *run.Work) error {
 	if j.plan.HoldsBriefly {
 		j.release(ctx)
 	}
-	if !j.plan.ChecksRows {
+	if !j.plan.ChecksRows && !j.plan.main().Keeps {
 		return nil
 	}
 	// A gateway that has missed the hold may have begun a transaction since the last probe. The
-	// check must see its rows.
+	// check, or the copy in the trash, must see its rows.
 	return j.probe(ctx, j.targets[0])
 }
 

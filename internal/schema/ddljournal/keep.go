@@ -121,6 +121,30 @@ func (p *plan) doomedTables() (parts []*busv1.DoomedTables) {
 	return parts
 }
 
+// stopWritesForCopies makes p stop all writes to the tables that the agents copy. The statement
+// would remove a later row, and the copy would lack it. A hold does not prevent that row, because a
+// gateway can miss the hold, and because it expires when its owner dies or is paused.
+func (p *plan) stopWritesForCopies() {
+	p.StopsOnlyForCopies = len(p.Redefined) == 0
+	for _, part := range p.doomedTables() {
+		for _, table := range part.GetTables() {
+			p.Redefined = append(p.Redefined, name{part.GetDatabase(), table})
+		}
+	}
+	p.Redefined = distinct(p.Redefined)
+}
+
+// doomedShards returns the shards on which the plan drops or empties tables of a database.
+func (p *plan) doomedShards(database string) (shards []string) {
+	for _, s := range p.Statements {
+		isTarget := func(o object) bool { return o.IsTarget && o.Database == database }
+		if s.Keeps && slices.ContainsFunc(s.Objects, isTarget) {
+			shards = append(shards, s.Shards...)
+		}
+	}
+	return shards
+}
+
 // findTemporary marks the tables that the session's temporary tables hide from the statement.
 func (j *job) findTemporary(ctx context.Context) error {
 	main := j.plan.main()

@@ -73,6 +73,8 @@ type plan struct {
 	IsAwaitedByLog bool `json:",omitempty"`
 	// ChangesFiring is the result of decision.changesFiring. All writes to Redefined then stop.
 	ChangesFiring bool `json:",omitempty"`
+	// StopsOnlyForCopies is true if Redefined has tables only because of stopWritesForCopies.
+	StopsOnlyForCopies bool `json:",omitempty"`
 	// MayRename is true if all writes to Redefined stop, so that the trash may rename the tables.
 	// LocalParents then has the tables to which those have foreign keys on the servers.
 	MayRename    bool   `json:",omitempty"`
@@ -196,6 +198,8 @@ func (o *firstOwner) makePlan(ctx context.Context) (*plan, error) {
 		if err := o.planRenames(ctx, p); err != nil {
 			return nil, err
 		}
+	} else if o.keeps {
+		p.stopWritesForCopies()
 	}
 	// One server fills all rows of a new column with one time. The copies of a reference table must
 	// also agree on the less obvious uses of the clock, such as the date of a TIME that becomes a

@@ -4,9 +4,11 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/fact"
@@ -133,10 +135,14 @@ func (j *job) stopWrites(ctx context.Context, w *run.Work) error {
 		return nil
 	}
 	j.stopped = &writeStop{workflow: w.ID(), owns: w.Fence()}
-	stopsAll := j.plan.MayRename || j.plan.IsAwaitedByLog || j.plan.ChangesFiring
+	stopsAll := j.plan.main().Keeps || j.plan.IsAwaitedByLog || j.plan.ChangesFiring
 	for i, c := range changes {
 		changes[i].AllWrites = stopsAll
 		changes[i].Events = j.plan.IsAwaitedByLog
+		// The trash must not make the statement depend on a shard that lacks its tables.
+		if j.plan.StopsOnlyForCopies {
+			changes[i].OnlyShards = j.plan.doomedShards(c.Database)
+		}
 		r := &topov1.Redefinition{
 			Workflow: new(w.ID()), Tables: c.Tables, Open: new(true), AllWrites: &stopsAll,
 		}
@@ -152,6 +158,11 @@ func (j *job) stopWrites(ctx context.Context, w *run.Work) error {
 	case j.holdsLocks():
 		return errcode.New(errcode.Unsupported, "changing a table while another session's write waits for it",
 			"run UNLOCK TABLES first")
+	// Only the trash may have to wait, as for a long CALL that can reach the table. The plan for a
+	// rename limits that wait, and the statement then runs without the trash.
+	case j.plan.main().Keeps && !j.plan.MayRename && j.first != nil:
+		j.first.Progress.needsRenameSince = time.Now()
+		return fmt.Errorf("%w: %s", errStale, err.Error())
 	}
 	return wire.Errorf(errno.LockWaitTimeout, "Lock wait timeout exceeded; try restarting transaction")
 }
@@ -175,6 +186,10 @@ func (j *job) resumeWrites(ctx context.Context) {
 	// Rows that may return from the trash must find their parents and their keys as they were.
 	protectsKeptRows := j.plan != nil && j.plan.MayRename && j.isChecked
 	if j.stopped == nil || protectsCheck || protectsKeptRows {
+		return
+	}
+	// The agents do not copy a table again, so a later attempt would remove rows that they lack.
+	if j.plan.main().Keeps && j.mayBeKept() {
 		return
 	}
 	// The shards may differ now; see stopWritesForLog.

@@ -95,6 +95,9 @@ type Change struct {
 	// OldShards are serving shards to which an older vschema sent statements, and which no longer
 	// have the database, such as the previous home of a compact one.
 	OldShards []string
+	// OnlyShards, unless it is empty, limits the fence of a redefinition to the shards that have
+	// the rows of Tables. No write of those rows can go to another shard.
+	OnlyShards []string `json:",omitempty"`
 }
 
 // Swapping returns the Change that follows topo.Topo.RecordSwap in a cutover. It selects the older
@@ -280,6 +283,9 @@ func (f Fence) findServers(ctx context.Context, changes []Change, databases []*t
 		}
 		for name, view := range keyspaces[d.Keyspace] {
 			isConcerned := d.BelongsOn(name) || slices.Contains(changes[i].OldShards, name)
+			if only := changes[i].OnlyShards; len(only) > 0 {
+				isConcerned = slices.Contains(only, name)
+			}
 			// A gateway that learns of a shard's first primary also has the earlier vschemas.
 			hasServed := view.Shard.GetServing() && view.Shard.GetTerm() > 0
 			if !isConcerned || !hasServed {

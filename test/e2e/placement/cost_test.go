@@ -67,8 +67,9 @@ var ddlSteps = []ddlStep{
 	{sql: addColumn, hasRows: true, limits: ddlLimits{{2, 2}, {23, 11}, {23, 11}, {32, 17}}},
 	{sql: createIndex, hasRows: true, limits: ddlLimits{{2, 2}, {19, 7}, {19, 7}, {28, 13}}},
 	{sql: addKey, hasRows: true, limits: ddlLimits{{2, 2}, {25, 11}, {33, 17}, {96, 20}}},
-	{sql: "TRUNCATE t", hasRows: true, limits: ddlLimits{{15, 13}, {15, 13}, {15, 13}, {41, 13}}},
-	{sql: "DROP TABLE t", hasRows: true, limits: ddlLimits{{14, 15}, {34, 19}, {34, 19}, {40, 22}}},
+	// These include the redefinition that keeps rows from being written after the trash's copy.
+	{sql: "TRUNCATE t", hasRows: true, limits: ddlLimits{{21, 17}, {21, 17}, {21, 17}, {53, 17}}},
+	{sql: "DROP TABLE t", hasRows: true, limits: ddlLimits{{20, 19}, {42, 19}, {42, 19}, {48, 22}}},
 }
 
 // TestDDLCosts checks that DDL on a small table has a fixed cost, however many tables its database

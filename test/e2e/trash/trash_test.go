@@ -52,6 +52,8 @@ func TestTrash(t *testing.T) {
 		{"damaged table", (*fixture).damagedTable},
 		{"spread database", (*fixture).spreadDatabase},
 		{"gateway dies", (*fixture).gatewayDies},
+		{"write after a copy", (*fixture).writeAfterCopy},
+		{"in a procedure", (*fixture).inProcedure},
 		{"rows return", (*fixture).rowsReturn},
 		{"event on a parent", (*fixture).eventOnParent},
 		{"busy parents", (*fixture).busyParents},
@@ -402,13 +404,73 @@ func (fx *fixture) gatewayDies() {
 
 	fx.connect("root", "")
 	fx.WaitFor("a control node to finish the statement", func() error {
-		if strings.Contains(fx.run("vschema show shop"), "doomed") {
+		// The name stays among the former placements, but not as a key.
+		if strings.Contains(fx.run("vschema show shop"), `"doomed":`) {
 			return fmt.Errorf("the vschema has the table")
 		}
 		return nil
 	})
 	fx.run("undo trash restore " + fx.entries()[0].GetId())
 	fx.want("SELECT COUNT(*) FROM doomed", "20")
+}
+
+// writeAfterCopy inserts a row on a shard that has copied its table, while the statement has no
+// owner. If the insert is acknowledged, a restore must bring the row back.
+func (fx *fixture) writeAfterCopy() {
+	fx.exec("CREATE TABLE copied (" + columns + ") SHARD BY (id)")
+	fx.fill("copied", 20)
+	all := fx.processes("mysqld")
+	blocker := fx.dialServer(all[1])
+	fx.must(blocker.ExecAll(fx.t.Context(), "SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ", "BEGIN",
+		"SELECT COUNT(*) FROM _pelorus.trash FOR UPDATE"))
+	ended := make(chan error)
+	go func() { ended <- fx.conn.ExecAll(fx.t.Context(), "TRUNCATE copied") }()
+	fx.WaitFor("one shard to copy the table", func() error {
+		holding, _ := fx.QueryServer(all[0], "SELECT TABLE_SCHEMA FROM information_schema.TABLES "+
+			"WHERE TABLE_NAME = 'copied' AND TABLE_SCHEMA LIKE '_pelorus_trash%'")
+		if id, err := fx.QueryServer(all[0], "SELECT id FROM `"+holding+"`.copied LIMIT 1"); id == "" || err != nil {
+			return fmt.Errorf("there is no copy with rows: %v", err)
+		}
+		return nil
+	})
+	fx.Kill("control-1")
+	fx.Kill("gateway-1")
+	<-ended
+	fx.Pelorus("local", "restart", "gateway-1", "--dir", fx.Dir)
+	fx.WaitFor("the gateway", func() error { return fx.DB("shop").Ping() })
+
+	fx.connect("root", "")
+	fx.exec("SET lock_wait_timeout = 1")
+	want := "24"
+	const insert = "INSERT INTO copied (id) VALUES (-1), (21), (22), (23)" // on both shards
+	if _, err := fx.conn.Exec(fx.t.Context(), insert); errno.Is(err, errno.LockWaitTimeout) {
+		want = "20"
+	} else {
+		fx.must(err)
+	}
+	fx.must(blocker.Close())
+	fx.Up()
+
+	fx.connect("root", "")
+	fx.WaitFor("a control node to finish the statement", func() error {
+		if count := fx.rows("SELECT COUNT(*) FROM copied"); count != "0" {
+			return fmt.Errorf("the table has %s rows", count)
+		}
+		return nil
+	})
+	fx.exec("DELETE FROM copied WHERE id = 1") // writes resume at the end of the statement
+	fx.run("undo trash restore " + fx.entries()[0].GetId())
+	fx.want("SELECT COUNT(*) FROM copied", want)
+}
+
+// inProcedure truncates a table in a procedure that the gateway runs. The stop of the table's
+// writes must not wait for that CALL.
+func (fx *fixture) inProcedure() {
+	fx.exec("CREATE TABLE staged ("+columns+") SHARD BY (id)", "CREATE PROCEDURE restage() "+
+		"BEGIN INSERT INTO staged (id) VALUES (1), (4); TRUNCATE staged; INSERT INTO staged (id) VALUES (2); END",
+		"SET lock_wait_timeout = 5", "CALL restage()")
+	fx.want("SHOW WARNINGS", "")
+	fx.want("SELECT id FROM staged", "2")
 }
 
 // damagedTable drops a database with a table that the server cannot read.
