@@ -86,6 +86,7 @@ type Config struct {
 	bindings    bindings
 	shown       shownDefinitions
 	collations  sync.Map // see Statement.Collations
+	releases    exec.Releases
 	rivals      exec.Rivals
 	lockHolders sync.Map // client ID to server connection ID
 

@@ -27,6 +27,9 @@ const indexLockTimeout = 30 * time.Second
 // Collations implements exec.Indexer.
 func (r *Statement) Collations() *sync.Map { return &r.b.cfg.collations }
 
+// Releases implements exec.Indexer.
+func (r *Statement) Releases() *exec.Releases { return &r.b.cfg.releases }
+
 // Locations implements exec.Indexer.
 func (r *Statement) Locations() *locations.Cache { return r.b.cfg.Locations }
 

@@ -13,7 +13,7 @@ import (
 )
 
 // maxDataAge is the age of the oldest snapshot or replica that is searched through an index. The
-// other half of the grace period allows for the servers' clocks and for the statement's duration.
+// other half of the grace period allows for the statement's duration.
 const maxDataAge = globalindex.Grace / 2
 
 // Isolation levels, as the system variable spells them.

@@ -160,8 +160,9 @@ func (e *Executor) ClaimEntries(ctx context.Context, claims []Claim) ([]*Entries
 	return results, e.runIndexRequests(ctx, last)
 }
 
-// ReleaseEntries releases orphans that were read from x, and deletes the expired entries of their
-// hashes. See globalindex.ReleaseSQL for what the caller must know. A failure only leaves orphans.
+// ReleaseEntries releases orphans that were read from x, and deletes those that this gateway has
+// released on the same shards a grace period ago. See globalindex.ReleaseSQL for what the caller
+// must know. A failure only leaves orphans.
 func (e *Executor) ReleaseEntries(ctx context.Context, x *globalindex.Index, orphans []globalindex.Entry) error {
 	shards, err := e.session.Shards(x.Table.Database.Name)
 	if err != nil {
@@ -170,9 +171,13 @@ func (e *Executor) ReleaseEntries(ctx context.Context, x *globalindex.Index, orp
 	table := x.Readable()
 	var requests []*indexRequest
 	for _, batch := range globalindex.Batches(shards, orphans) {
-		writes := []string{
-			globalindex.ReleaseSQL(table.Name, batch),
-			globalindex.PruneSQL(table.Name, batch.Hashes(), globalindex.Grace),
+		if batch.Shard < 0 { // the serving shards do not cover the whole key range
+			continue
+		}
+		writes := []string{globalindex.ReleaseSQL(table.Name, batch)}
+		part := indexPart{ShardRef{x.Table.Database.Name, shards[batch.Shard].Name}, table.Name}
+		if due := e.session.Releases().exchange(part, batch.Entries); len(due) > 0 {
+			writes = append(writes, globalindex.PruneSQL(table.Name, due))
 		}
 		query := IndexQuery{Table: table, Writes: writes, NoWait: true}
 		requests = append(requests, &indexRequest{index: x, shards: shards, batch: batch, query: query})

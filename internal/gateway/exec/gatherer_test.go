@@ -133,6 +133,8 @@ func (f *serverSession) WithCounter(
 
 func (f *serverSession) Collations() *sync.Map { return new(sync.Map) }
 
+func (f *serverSession) Releases() *exec.Releases { return new(exec.Releases) }
+
 func (f *serverSession) QueryIndex(context.Context, exec.ShardRef, exec.IndexQuery) ([][][]byte, error) {
 	return nil, errors.New("the test tables have no global indexes")
 }

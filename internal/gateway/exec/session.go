@@ -124,6 +124,8 @@ type Indexer interface {
 	QueryIndex(ctx context.Context, sh ShardRef, q IndexQuery) ([][][]byte, error)
 	// Collations returns the gateway's globalindex.Hasher.Cache.
 	Collations() *sync.Map
+	// Releases returns the gateway's record of the entries that it has released.
+	Releases() *Releases
 	// Locations returns the cache behind Executor.GuessShard. It may be nil.
 	Locations() *locations.Cache
 	// HoldsReadLease reports whether the statement's next read of a shard cannot return the old

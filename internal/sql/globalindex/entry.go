@@ -214,8 +214,21 @@ func IsStale(err error) bool { return errno.Is(err, errno.NoSuchTable, errno.Bad
 // on their shard. Only an entry with the Digest of that value qualifies, because other values can
 // have the same hash.
 func ReleaseSQL(table string, b Batch) string {
-	sql := []byte("UPDATE " + value.Ident(table) + " SET released = " + now + " WHERE " + isCurrent + " AND (")
-	for i, e := range b.Entries {
+	return "UPDATE " + value.Ident(table) + " SET released = " + now + " WHERE " + isCurrent + " AND " +
+		hasVersionIn(b.Entries)
+}
+
+// PruneSQL deletes one or more entries that the caller has released at least Grace ago, unless they
+// have been claimed again since. The caller must measure that time itself. The stored time of the
+// release would make an entry seem old after a jump of the server's clock, or after a failover.
+func PruneSQL(table string, entries []Entry) string {
+	return "DELETE FROM " + value.Ident(table) + " WHERE released > 0 AND " + hasVersionIn(entries)
+}
+
+// hasVersionIn returns a condition for the entries that have not been claimed since they were read.
+func hasVersionIn(entries []Entry) string {
+	sql := []byte("(")
+	for i, e := range entries {
 		if i > 0 {
 			sql = append(sql, " OR "...)
 		}
@@ -223,10 +236,4 @@ func ReleaseSQL(table string, b Batch) string {
 			e.Hash, e.KeyspaceID, e.Digest, claimed, e.Claimed)
 	}
 	return string(sql) + ")"
-}
-
-// PruneSQL deletes the entries of one or more hashes that were released more than grace ago.
-func PruneSQL(table string, hashes [][]byte, grace time.Duration) string {
-	return fmt.Sprintf("DELETE FROM %s WHERE %s AND released BETWEEN 1 AND %s - %d",
-		value.Ident(table), hashIn(hashes), now, grace.Microseconds())
 }

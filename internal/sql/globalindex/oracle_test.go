@@ -380,9 +380,7 @@ func checkStatements(t *testing.T, o *oracle) {
 	o.run(ClaimSQL(table, oneShard(b)))
 	o.run(ReleaseSQL(table, oneShard(first...)))
 	expect("a release after a claim", 1, 2)
-	o.run(PruneSQL(table, hashes, Grace))
-	expect("pruning within the grace period", 1, 2)
-	o.run(PruneSQL(table, hashes, 0))
+	o.run(PruneSQL(table, first))
 	expect("pruning", 1, 1)
 
 	// A clock that goes back must not repeat a version.
@@ -394,6 +392,8 @@ func checkStatements(t *testing.T, o *oracle) {
 	expect("a release after a claim in the past", 1, 1)
 	o.run(ReleaseSQL(table, oneShard(read(Current)...)))
 	expect("a release", 0, 1)
+	o.run(PruneSQL(table, second))
+	expect("pruning after a later claim and its release", 0, 1)
 	o.run(ClaimSQL(table, oneShard(b)))
 	expect("a claim after a release", 1, 1)
 
@@ -436,7 +436,7 @@ func checkConcurrentClaims(t *testing.T, o *oracle) {
 		session := dial(t, o.cfg)
 		group.Go(func() error {
 			for _, b := range batches {
-				prune := PruneSQL(table, b.Hashes(), Grace)
+				prune := PruneSQL(table, b.Entries)
 				for _, sql := range []string{ClaimSQL(table, b), ReleaseSQL(table, b), prune} {
 					if _, err := session.try(sql); err != nil {
 						return err
