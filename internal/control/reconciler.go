@@ -30,6 +30,7 @@ const maxServingLag = 10 * time.Second
 func (s *Server) Reconciler() *loop.Loop {
 	return &loop.Loop{
 		Store: loop.Store{Topo: s.Topo}, Movement: s.movementDeps(), Call: s.dispatch, Log: s.Log,
+		ClockLead: s.Fleet.ClockLead,
 		Tablets: func(view *topo.ShardView) map[string]*reconcile.Tablet {
 			return describeTablets(view, s.Fleet.Observe, time.Now())
 		},

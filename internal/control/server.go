@@ -253,7 +253,7 @@ func (s *Server) Handler() http.Handler {
 func (s *Server) Migrations() *onlineddl.Service {
 	return &onlineddl.Service{
 		Deps: onlineddl.Deps{Deps: s.movementDeps(), Schemas: s.schemas()}, Workflows: s.Workflows, Steps: apiSteps,
-		Log: s.Log,
+		ClockLead: s.Fleet.ClockLead, Log: s.Log,
 	}
 }
 

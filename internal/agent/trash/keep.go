@@ -6,6 +6,7 @@ import (
 	"errors"
 	"slices"
 	"strings"
+	"time"
 
 	"connectrpc.com/connect"
 
@@ -34,6 +35,7 @@ func (s *Service) KeepTables(
 		r, err := c.load(ctx, wanted.GetId(), wanted.GetDatabase().GetName())
 		if err == nil && r == nil {
 			r = wanted
+			adjustExpiry(r, time.Now())
 			err = admit(s.recentSummaries(), r.GetUser())
 			if err == nil {
 				err = c.describe(ctx, r, !req.Msg.GetSkipForeignKeyChecks())

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/base/retry"
@@ -84,6 +85,10 @@ func (s *Service) Run(ctx context.Context) {
 			s.summaries.Store(nil)
 			continue
 		}
+		// The records may have their times from another primary, or from before a restart.
+		if term != readIn {
+			s.cfg.ClockSteps.Doubt()
+		}
 		if s.hasChanged.Swap(false) || term != readIn {
 			var err error
 			if records, err = s.reload(ctx, term != readIn); err != nil {
@@ -151,6 +156,16 @@ func isShortOfSpace(server *tabletv1.ServerStatus) bool {
 		return false
 	}
 	return server.GetDiskFreeBytes() < min(reservedBytes, server.GetDiskTotalBytes()/reservedShare)
+}
+
+// adjustExpiry postpones the expiry of a new record by as much as this host's clock is ahead of the
+// control node's, which has set the record's times.
+func adjustExpiry(r *tabletv1.TrashRecord, now time.Time) {
+	// A smaller difference may be the duration of the request.
+	const minLead = time.Minute
+	if lead := now.Sub(r.GetTime().AsTime()); r.Time != nil && lead > minLead {
+		r.Expires = timestamppb.New(r.GetExpires().AsTime().Add(lead))
+	}
 }
 
 // The reasons for a release.

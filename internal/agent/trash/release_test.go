@@ -63,3 +63,16 @@ func TestIsShortOfSpace(t *testing.T) {
 		t.Error("unknown free space counts as none")
 	}
 }
+
+func TestFastClockKeepsNewEntry(t *testing.T) {
+	const period = 24 * time.Hour
+	control := time.Unix(1e9, 0)
+	agent := control.Add(2 * period)
+	r := &tabletv1.TrashRecord{Time: timestamppb.New(control), Expires: timestamppb.New(control.Add(period))}
+	adjustExpiry(r, agent)
+	for elapsed, want := range map[time.Duration]string{period - time.Second: "", period: expired} {
+		if _, got := nextToRelease([]*tabletv1.TrashRecord{r}, steady(agent.Add(elapsed)), false); got != want {
+			t.Errorf("after %v, the reason for a release is %q, want %q", elapsed, got, want)
+		}
+	}
+}

@@ -33,3 +33,18 @@ func TestClockJumpDoesNotAgeAborts(t *testing.T) {
 		t.Errorf("after a jump during the query, the old decisions are %q: %v", rows, err)
 	}
 }
+
+// A new primary's clock may be ahead of the one by which the aborts were stored.
+func TestNewPrimaryKeepsAborts(t *testing.T) {
+	r := &Resolver{cfg: Config{Timings: DefaultTimings(), ClockSteps: new(hostpause.Steps)}}
+	r.Start()
+	if _, err := r.oldDecisions(func(sql string) ([][]string, error) {
+		never := int((hostpause.Unbounded + time.Hour) / time.Second)
+		if want := redo.SelectOldDecisions(60, never, gcBatchSize); sql != want {
+			t.Errorf("the query is %s, want %s", sql, want)
+		}
+		return nil, nil
+	}); err != nil {
+		t.Error(err)
+	}
+}

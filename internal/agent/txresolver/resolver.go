@@ -177,6 +177,10 @@ func (r *Resolver) Close() {
 func (r *Resolver) Start() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	// The rows may have their times from another primary, or from before a restart of the host.
+	if r.phase != phaseOpen {
+		r.cfg.ClockSteps.Doubt()
+	}
 	r.phase = phaseOpen
 	r.dropTakeover()
 }

@@ -10,7 +10,14 @@ const (
 	minStep = time.Second
 	// maxSteps limits the memory of a host whose clock keeps jumping.
 	maxSteps = 64
+	// maxDoubt limits the effect of Doubt. Data with a longer period would otherwise never expire
+	// in a cluster that restarts its processes more often than that.
+	maxDoubt = 24 * time.Hour
 )
+
+// Unbounded stands for a lead of the clock whose size is unknown. It exceeds every age, and sums of
+// a few such values do not overflow.
+const Unbounded = 50 * 365 * 24 * time.Hour
 
 // Steps remembers how far the wall clock has jumped forward while this process ran, so that a jump
 // does not make stored data expire early. A suspension of the host counts as a step.
@@ -25,6 +32,8 @@ type Steps struct {
 	mu    sync.Mutex
 	last  Reading
 	steps []step // oldest first
+	// doubted is the time of the last Doubt, with a monotonic reading, or zero.
+	doubted time.Time
 }
 
 type step struct {
@@ -49,6 +58,18 @@ func (s *Steps) Observe(r Reading) {
 	}
 }
 
+// Doubt records a step of Unbounded size. Call it when the process takes over data whose times come
+// from another host or from before its start, because its own clock may be ahead of those by any
+// amount. Nothing then expires until its period, or at most a day, has really passed.
+func (s *Steps) Doubt() {
+	if s == nil {
+		return
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.doubted = time.Now()
+}
+
 // Within returns the sum of the steps during the last period. An age that is computed from the wall
 // clock, before this call, is too high by at most that much.
 func (s *Steps) Within(period time.Duration) time.Duration { return s.within(Read(), period) }
@@ -67,6 +88,9 @@ func (s *Steps) within(r Reading, period time.Duration) (sum time.Duration) {
 	s.Observe(r)
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if !s.doubted.IsZero() && r.Now.Sub(s.doubted) <= min(period, maxDoubt) {
+		return Unbounded
+	}
 	for _, step := range s.steps {
 		if r.Now.Sub(step.noticed) <= period {
 			sum += step.size

@@ -35,3 +35,18 @@ func TestSteps(t *testing.T) {
 		t.Errorf("%d steps are remembered", len(s.steps))
 	}
 }
+
+func TestDoubt(t *testing.T) {
+	var s Steps
+	s.Doubt()
+	for _, c := range []struct{ elapsed, period, want time.Duration }{
+		{time.Minute, time.Hour, Unbounded},
+		{2 * time.Hour, time.Hour, 0},
+		{maxDoubt, 7 * maxDoubt, Unbounded},
+		{maxDoubt + time.Second, 7 * maxDoubt, 0},
+	} {
+		if got := s.within(Reading{Now: s.doubted.Add(c.elapsed)}, c.period); got != c.want {
+			t.Errorf("after %v, the steps within %v are %v, want %v", c.elapsed, c.period, got, c.want)
+		}
+	}
+}

@@ -28,6 +28,8 @@ type Cluster struct {
 	Backlogs map[string]string
 	// Calls holds the state of the latest call for each scope. A success appears in one pass.
 	Calls map[string]CallState
+	// ClockLead is an upper bound on how far the control node's clock is ahead of the tablets'.
+	ClockLead time.Duration
 }
 
 // RecopyBacklog is the entry of Cluster.Backlogs for a workflow that is copying a table again.

@@ -326,7 +326,7 @@ func (p *pass) dispose(m *member) (isGone bool) {
 			p.note(working, m.name(), "being removed from %s", m.GetProvider())
 		}
 		return m.isFulfilled()
-	case m.isTablet() && !p.elapsed(m.GetSince(), retention):
+	case m.isTablet() && !p.expired(m.GetSince(), retention):
 		p.note(scheduled, m.name(), "its files are deleted at %s", formatDeadline(m.GetSince(), retention))
 	default:
 		m.Instance.State = deleted.Enum()

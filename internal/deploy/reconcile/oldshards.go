@@ -25,7 +25,7 @@ func (k *keyspace) keep(since *timestamppb.Timestamp, shards ...string) {
 		k.state.Kept = map[string]*timestamppb.Timestamp{}
 	}
 	for _, name := range shards {
-		if k.elapsed(since, keepPeriod(k.spec, k.seen)) {
+		if k.expired(since, keepPeriod(k.spec, k.seen)) {
 			k.state.Retiring = append(k.state.Retiring, name)
 		} else {
 			k.state.Kept[name] = since
@@ -39,7 +39,7 @@ func (k *keyspace) releaseKept() {
 	for _, name := range sortedKeys(k.state.GetKept()) {
 		s, since := k.shard(name), k.state.Kept[name]
 		// retireShards also deals with a shard that an operator has deleted or put to use.
-		if k.elapsed(since, period) || s.seen.Record == nil || s.serves() {
+		if k.expired(since, period) || s.seen.Record == nil || s.serves() {
 			delete(k.state.Kept, name)
 			k.state.Retiring = append(k.state.Retiring, name)
 			continue

@@ -180,6 +180,14 @@ func (p *pass) isCalling(scope string) bool {
 	return p.cluster.Calls[scope].Running || slices.ContainsFunc(p.Calls, func(c Call) bool { return c.Scope == scope })
 }
 
+// expired is elapsed for a period at whose end data is deleted. A wrong clock must not shorten it.
+func (p *pass) expired(t *timestamppb.Timestamp, period time.Duration) bool {
+	if period > 0 {
+		period += p.cluster.ClockLead
+	}
+	return p.elapsed(t, period)
+}
+
 // elapsed reports whether a period has passed since t, which is false if t is nil.
 func (p *pass) elapsed(t *timestamppb.Timestamp, period time.Duration) bool {
 	return t != nil && p.now.Sub(t.AsTime()) >= period

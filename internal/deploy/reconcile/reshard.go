@@ -453,7 +453,7 @@ func (k *keyspace) cutOver(r *reconcilev1.Reshard, w *workflowv1.Workflow) {
 
 func (k *keyspace) completeReshard(r *reconcilev1.Reshard, w *workflowv1.Workflow) {
 	period := k.spec.RevertPeriod()
-	if !k.elapsed(r.GetSwitchedAt(), period) {
+	if !k.expired(r.GetSwitchedAt(), period) {
 		kind := scheduled
 		if k.has(taskShards) { // the next reshard needs these shards
 			kind = waiting

@@ -84,6 +84,8 @@ type Fleet interface {
 	Keyspaces() map[string]*topo.KeyspaceView
 	// Status returns a tablet's current status, or nil if its agent has not reported lately.
 	Status(*topov1.Tablet) *tabletv1.FullStatus
+	// ClockLead returns an upper bound on how far this node's clock is ahead of the tablets'.
+	ClockLead() time.Duration
 }
 
 // Deps holds the dependencies of a Manager.

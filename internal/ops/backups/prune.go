@@ -86,7 +86,12 @@ func (m *Manager) selectPruned(ctx context.Context, w *run.Work, spec *backupv1.
 	if err != nil {
 		return err
 	}
-	doomed, err := selectBackups(spec, backups, unfinished, open, m.clockSteps.Now(spec.GetKeepFor().AsDuration()))
+	now := m.clockSteps.Now(spec.GetKeepFor().AsDuration())
+	// This node's clock may have been ahead since before it started.
+	if spec.KeepFor != nil {
+		now = now.Add(-m.Fleet.ClockLead())
+	}
+	doomed, err := selectBackups(spec, backups, unfinished, open, now)
 	if err != nil {
 		return err
 	}

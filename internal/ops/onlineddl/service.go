@@ -58,7 +58,9 @@ type Service struct {
 	Workflows *run.Runner
 	// Steps converts workflow steps to their API form.
 	Steps func([]*workflowv1.Step) []*controlv1.Step
-	Log   *slog.Logger
+	// ClockLead returns an upper bound on how far this node's clock is ahead of the tablets'.
+	ClockLead func() time.Duration
+	Log       *slog.Logger
 }
 
 // Handlers returns the handlers for the requests of gateways.
@@ -133,7 +135,8 @@ func (s *Service) expire(ctx context.Context, id string) (end time.Time, _ error
 	if err := w.GetSpec().UnmarshalTo(spec); err != nil {
 		return end, err
 	}
-	if end = windowEnd(w, spec); !end.IsZero() && time.Now().After(end) {
+	// The old table has the only copy of dropped columns, so a wrong clock must not end the window.
+	if end = windowEnd(w, spec); !end.IsZero() && time.Now().After(end.Add(s.ClockLead())) {
 		_, err = s.Workflows.Operate(ctx, id, Complete, nil, "the end of the revert window", 0)
 	}
 	return end, err

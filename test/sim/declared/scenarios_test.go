@@ -135,6 +135,22 @@ func TestOldShardsRunForUndo(t *testing.T) {
 	w.settle()
 }
 
+func TestFastClockKeepsOldShards(t *testing.T) {
+	keeping := func(keyspace string) string {
+		return strings.Replace(file(keyspace), "retire_after: 2m", "revert_within: 0s", 1)
+	}
+	w := start(t, 0, keeping("shards: 1"))
+	w.apply(keeping("shards: 2"))
+	w.untilNote("the old shard runs until")
+	w.converge()
+	w.truth.ClockLead = 30 * 24 * time.Hour
+	w.now = w.now.Add(w.truth.ClockLead)
+	w.run(time.Minute)
+	w.require(w.count("delete the shard") == 0 && w.isUp("zone1-101"), "an old shard was given up")
+	w.truth.ClockLead = 0 // the other clocks agree, so the period is over
+	w.until("the end of the old shard", func() bool { return !w.isUp("zone1-101") })
+}
+
 func TestOnlyAPassingFailureRepeatsTheReshard(t *testing.T) {
 	permanent := workflowv1.ErrorClass_ERROR_CLASS_PERMANENT.Enum()
 	w := start(t, 0, file("shards: 1"))

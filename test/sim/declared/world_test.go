@@ -234,6 +234,7 @@ func (w *world) step() {
 func (w *world) observe() *reconcile.Cluster {
 	c := reconcile.NewCluster()
 	c.Epoch = w.truth.Epoch
+	c.ClockLead = w.truth.ClockLead
 	c.Calls = maps.Clone(w.truth.Calls)
 	for name, r := range w.truth.Reports {
 		c.Reports[name] = proto.CloneOf(r)

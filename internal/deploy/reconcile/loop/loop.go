@@ -40,6 +40,8 @@ type Loop struct {
 	Movement movement.Deps
 	// Tablets returns what the node knows about a shard's tablets, by alias.
 	Tablets func(*topo.ShardView) map[string]*reconcile.Tablet
+	// ClockLead returns reconcile.Cluster.ClockLead.
+	ClockLead func() time.Duration
 	// Call passes a request to its handler of the control API.
 	Call func(context.Context, proto.Message) error
 	Log  *slog.Logger

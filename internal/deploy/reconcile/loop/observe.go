@@ -28,6 +28,7 @@ import (
 // anything.
 func (l *Loop) Observe(ctx context.Context, rec *reconcilev1.Record) (*reconcile.Cluster, error) {
 	c := reconcile.NewCluster()
+	c.ClockLead = l.ClockLead()
 	reports, err := l.Reports(ctx)
 	if err != nil {
 		return nil, err
