@@ -20,6 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -426,7 +427,52 @@ func (p *insertPair) doubtfulOrphans(t *testing.T) {
 		"VALUES ('lost', 0, 1, 'shop/-80', '')")
 	expectReleased("before a replay", false)
 	mustExec(t, server, "DELETE FROM _pelorus.redo WHERE txn_id = 'lost'")
+	// This gateway would miss a failover, and so cannot tell whether the server has a successor.
+	link := &partition{Store: p.topo.Store}
+	cutOff := p.peerGatewayOn(t, p.gw.cfg, topo.New(link)).dial(t, "shop")
+	expect(t, cutOff, "SELECT k FROM t", "")
+	link.set(true)
+	connected := p.sharded
+	p.sharded = cutOff
+	expectReleased("without etcd", false)
+	p.sharded = connected
+	link.set(false)
+
 	expectReleased("with no commit in progress", true)
+}
+
+// TestDelayedWrite delays an insert on the network while another gateway replaces its table. The
+// row must not arrive in the new table without its entry.
+func TestDelayedWrite(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	forEachFlavor(t, func(t *testing.T, flavor string) {
+		b := newFixtureOn(t, flavor, layout{servers: 2, hasProxies: true}, func(*Config) {})
+		audit := newEntryAudit(t, b)
+		other := b.peerGateway(t).dial(t, "shop")
+		const create = "CREATE TABLE replaced (k INT PRIMARY KEY, u INT UNIQUE) SHARD BY (k)"
+		mustExec(t, other, create)
+		mustExec(t, other, "SET lock_wait_timeout = 1")
+		for i, setting := range []string{"DEFAULT", "'direct'"} {
+			mustExec(t, other, "SET ddl_strategy = "+setting)
+			id := fmt.Sprint(987654 + i)
+			isHeld, release := b.network.Delay(id)
+			writer := b.dial(t, "shop")
+			result := make(chan string, 1)
+			go func() { result <- runLine(writer, "INSERT INTO replaced VALUES ("+id+", 7"+fmt.Sprint(i)+")") }()
+			<-isHeld
+			for _, sql := range []string{"DROP TABLE replaced", create} {
+				if got := runLine(other, sql); !strings.HasPrefix(got, "error") {
+					t.Errorf("with the strategy %s, %s has overtaken the write: %s", setting, sql, got)
+				}
+			}
+			release()
+			if got := <-result; strings.HasPrefix(got, "error") {
+				t.Errorf("the insert gave %s", got)
+			}
+			expect(t, other, fmt.Sprint("SELECT k FROM replaced WHERE u = 7", i), id)
+			audit.check(t, "a delayed write")
+		}
+	})
 }
 
 // lostClaim ends the connection of a claim, as a failover of the entry's shard does.

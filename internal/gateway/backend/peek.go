@@ -116,7 +116,7 @@ func (r *Statement) HasAllCommits(ctx context.Context, ref exec.ShardRef) bool {
 		return values, err == nil
 	}
 
-	// A primary is fenced before its successor accepts a write.
+	// A primary that is being replaced is fenced first.
 	readOnly, ok := firstColumn("SELECT @@GLOBAL.read_only LIMIT 1")
 	if !ok || !slices.Contains(readOnly, "0") && !slices.Contains(readOnly, "OFF") {
 		return false
@@ -133,7 +133,8 @@ func (r *Statement) HasAllCommits(ctx context.Context, ref exec.ShardRef) bool {
 		}
 		pending, ok = firstColumn(redo.SelectRecords(pending, false))
 	}
-	return ok && len(pending) == 0
+	// A primary that could not be fenced stays writable, and lacks the rows of its successor.
+	return ok && len(pending) == 0 && b.cfg.Targets.ConfirmsTerm(ctx, ep)
 }
 
 func (r *Statement) peekScratch(

@@ -49,6 +49,8 @@ type Watcher struct {
 	cur      atomic.Pointer[Snapshot]
 	readable atomic.Pointer[indexTimes]
 
+	termCheck termCheck
+
 	mu             sync.Mutex
 	views          map[string]*topo.KeyspaceView
 	listed         []string // the names of all keyspaces, of which views may lack some

@@ -239,6 +239,17 @@ func TestOlderTermIsNotServed(t *testing.T) {
 	}
 }
 
+func TestConfirmsTerm(t *testing.T) {
+	x, _, b, sh := newShardWithPrimary(t)
+	if !x.w.ConfirmsTerm(t.Context(), sh.Primary) {
+		t.Error("the current term is not confirmed")
+	}
+	x.setPrimary("k", "-", b, 3)
+	if x.w.ConfirmsTerm(t.Context(), sh.Primary) {
+		t.Error("a term that has ended is confirmed")
+	}
+}
+
 // TestPlannedReparentIdleSessions checks that the previous term's idle sessions stay available
 // throughout the new term, and only if the gateway observed the previous term.
 func TestPlannedReparentIdleSessions(t *testing.T) {

@@ -52,9 +52,9 @@ type Session interface {
 	// MayReadUncommitted reports whether the session's level in a database is READ UNCOMMITTED, or
 	// is unknown.
 	MayReadUncommitted(database string) bool
-	// HasAllCommits reports whether the shard's primary is writable, and has finished every
-	// cross-shard commit that it had begun before the call. It waits only briefly, and returns
-	// false if it cannot tell.
+	// HasAllCommits reports whether the shard's primary is writable, has no successor, and has
+	// finished every cross-shard commit that it had begun before the call. It waits only briefly,
+	// and returns false if it cannot tell.
 	HasAllCommits(ctx context.Context, sh exec.ShardRef) bool
 	// ProveKeyChecks begins the proof of exec.Query.ChecksKey ahead of the commit, which repeats it
 	// if it fails. The deletion of a locked parent must already be able to find all its children.

@@ -23,6 +23,39 @@ type Network struct {
 
 	mu      sync.Mutex
 	tracing *tracing // nil between measurements
+	delay   *delay   // nil unless Delay awaits its request
+}
+
+type delay struct {
+	text           []byte
+	held, released chan struct{}
+}
+
+// Delay holds the next request that contains text, as a slow network would, until release is
+// called. The channel is closed when that request has arrived.
+func (n *Network) Delay(text string) (isHeld <-chan struct{}, release func()) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	d := &delay{text: []byte(text), held: make(chan struct{}), released: make(chan struct{})}
+	n.delay = d
+	return d.held, func() { close(d.released) }
+}
+
+// awaitDelay returns when a request may pass.
+func (n *Network) awaitDelay(ctx context.Context, request []byte) {
+	n.mu.Lock()
+	d := n.delay
+	if d == nil || !bytes.Contains(request, d.text) {
+		n.mu.Unlock()
+		return
+	}
+	n.delay = nil
+	n.mu.Unlock()
+	close(d.held)
+	select {
+	case <-d.released:
+	case <-ctx.Done():
+	}
 }
 
 // NewNetwork starts the proxies. They stop when the test ends.
@@ -82,7 +115,9 @@ func (l *link) serve(ctx context.Context, gateway net.Conn, addr string) {
 			for _, p := range packets {
 				l.noteRequest(p)
 			}
-			_, _ = server.Write(bytes.Join(packets, nil)) // the other goroutine notices a failure
+			request := bytes.Join(packets, nil)
+			l.network.awaitDelay(ctx, request)
+			_, _ = server.Write(request) // the other goroutine notices a failure
 		})
 	})
 	wg.Go(func() {
