@@ -22,7 +22,7 @@ import (
 func (a *app) feedCommand() *cobra.Command {
 	var tables []string
 	var cursor, keys, format, decimals string
-	var snapshot bool
+	var snapshot, withoutCascades bool
 	var envelope debezium.Encoder
 	cmd := &cobra.Command{
 		Use: "feed DATABASE", Short: "Stream a database's row changes as JSON (change data capture)",
@@ -46,6 +46,7 @@ func (a *app) feedCommand() *cobra.Command {
 			}
 			req := connect.NewRequest(&controlv1.WatchChangesRequest{
 				Database: &args[0], KeyRange: &keys, Snapshot: &snapshot, RequireKeys: new(printer.envelope != nil),
+				WithoutCascades: &withoutCascades,
 			})
 			if cmd.Flags().Changed("cursor") { // an empty cursor must fail, not silently skip changes
 				req.Msg.Cursor = &cursor
@@ -76,6 +77,8 @@ func (a *app) feedCommand() *cobra.Command {
 		"resume after this previously printed cursor (default: start at the current position)")
 	cmd.Flags().BoolVar(&snapshot, "snapshot", false,
 		"also deliver the existing rows; with --cursor, continue the snapshot that the cursor belongs to")
+	cmd.Flags().BoolVar(&withoutCascades, "without-cascades", false,
+		"accept tables with a foreign key that has CASCADE or SET NULL; the feed lacks the changes of those actions")
 	cmd.Flags().StringVar(&format, "format", "json", "format of the events: json or debezium")
 	cmd.Flags().StringVar(&envelope.Prefix, "topic-prefix", "pelorus", "first part of the topics of --format debezium")
 	cmd.Flags().StringVar(&decimals, "decimals", "precise",

@@ -90,6 +90,10 @@ func (m *Streamer) readChanges(
 	if err != nil {
 		return err
 	}
+	checkKeys := func() error { return m.checkCascades(ctx, req, filter) }
+	if err := checkKeys(); err != nil {
+		return err
+	}
 	m.mu.Lock()
 	rolledBack := m.rolledBack
 	m.mu.Unlock()
@@ -117,6 +121,7 @@ func (m *Streamer) readChanges(
 	heartbeat := time.AfterFunc(feedHeartbeatInterval, f.Wake)
 	defer heartbeat.Stop()
 	s := &feedSender{filter: filter, tracker: tailer.NewTracker(from), asLogged: req.GetAsLogged()}
+	s.checkKeys = checkKeys
 	s.send = func(r *changev1.ReadChangesResponse) error {
 		if !m.canStream() { // commits after the primary term may be errant
 			return errNotPrimary
@@ -142,6 +147,23 @@ func (m *Streamer) readChanges(
 		}
 	}
 	return err
+}
+
+// checkCascades fails if the request refuses cascades, and a selected table has such a key now.
+func (m *Streamer) checkCascades(ctx context.Context, req *changev1.ReadChangesRequest, filter *cdc.Filter) error {
+	if !req.GetRefusesCascades() {
+		return nil
+	}
+	conn, err := m.dialSource(ctx)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	keys, err := tabledef.CascadingKeysInto(ctx, conn, req.GetDatabase())
+	if err != nil {
+		return err
+	}
+	return filter.CheckKeysOnServer(keys)
 }
 
 // startPosition returns the GTID position after which the feed starts.
@@ -207,6 +229,8 @@ type feedSender struct {
 	send    func(*changev1.ReadChangesResponse) error
 	filter  *cdc.Filter
 	tracker *tailer.Tracker
+	// checkKeys is Streamer.checkCascades for the request.
+	checkKeys func() error
 	// snapshot is nil if the request has none.
 	snapshot *cdc.Snapshot
 	// inTxn is true if the last transaction was only partly sent. lastSent is the time of the last
@@ -223,6 +247,9 @@ type feedSender struct {
 // sendTxns sends the changes that match the filter, and periodically the feed's position. A
 // transaction that names a successor shard, or has a marker, ends the current response.
 func (s *feedSender) sendTxns(txns []tailer.Txn[cdc.Changes]) error {
+	if err := s.checkDDL(txns); err != nil {
+		return err
+	}
 	out := &changev1.ReadChangesResponse{}
 	s.lastBatchBytes = 0
 	for _, t := range txns {
@@ -251,6 +278,31 @@ func (s *feedSender) sendTxns(txns []tailer.Txn[cdc.Changes]) error {
 		return nil
 	}
 	return s.flush(out)
+}
+
+// checkDDL fails if a statement gives a selected table a cascade that the request refuses. That
+// includes the statements that the feed omits, such as those which make a remote key local.
+func (s *feedSender) checkDDL(txns []tailer.Txn[cdc.Changes]) error {
+	if s.asLogged {
+		return nil
+	}
+	hasDDL := false
+	for _, t := range txns {
+		for _, q := range t.Statements {
+			if !s.filter.MatchesStatement(q.Database, q.Text) {
+				continue
+			}
+			if err := s.filter.CheckNewKeys(q.Database, q.Text, q.Mode()); err != nil {
+				return err
+			}
+			hasDDL = true
+		}
+	}
+	if !hasDDL {
+		return nil
+	}
+	// A rename can bring a key that its statement does not show.
+	return s.checkKeys()
 }
 
 // addChanges adds what the filter selects of a transaction to a response.

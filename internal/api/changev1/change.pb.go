@@ -46,9 +46,12 @@ type ReadChangesRequest struct {
 	SkipsCopies *bool `protobuf:"varint,7,opt,name=skips_copies,json=skipsCopies" json:"skips_copies,omitempty"`
 	// as_logged asks for the transactions of all databases in the format of the binlog, as
 	// ReadChangesResponse.logged. Of the other fields, only position applies.
-	AsLogged      *bool `protobuf:"varint,8,opt,name=as_logged,json=asLogged" json:"as_logged,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	AsLogged *bool `protobuf:"varint,8,opt,name=as_logged,json=asLogged" json:"as_logged,omitempty"`
+	// refuses_cascades makes the call fail if a selected table has or gets a foreign key for which the
+	// server changes rows without logging them.
+	RefusesCascades *bool `protobuf:"varint,9,opt,name=refuses_cascades,json=refusesCascades" json:"refuses_cascades,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *ReadChangesRequest) Reset() {
@@ -133,6 +136,13 @@ func (x *ReadChangesRequest) GetSkipsCopies() bool {
 func (x *ReadChangesRequest) GetAsLogged() bool {
 	if x != nil && x.AsLogged != nil {
 		return *x.AsLogged
+	}
+	return false
+}
+
+func (x *ReadChangesRequest) GetRefusesCascades() bool {
+	if x != nil && x.RefusesCascades != nil {
+		return *x.RefusesCascades
 	}
 	return false
 }
@@ -1528,7 +1538,7 @@ var File_pelorus_change_v1_change_proto protoreflect.FileDescriptor
 
 const file_pelorus_change_v1_change_proto_rawDesc = "" +
 	"\n" +
-	"\x1epelorus/change/v1/change.proto\x12\x11pelorus.change.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a pelorus/reshard/v1/reshard.proto\"\xc1\x02\n" +
+	"\x1epelorus/change/v1/change.proto\x12\x11pelorus.change.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a pelorus/reshard/v1/reshard.proto\"\xec\x02\n" +
 	"\x12ReadChangesRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\tR\bdatabase\x12\x1a\n" +
 	"\bposition\x18\x02 \x01(\tR\bposition\x126\n" +
@@ -1538,7 +1548,8 @@ const file_pelorus_change_v1_change_proto_rawDesc = "" +
 	"\tkey_range\x18\x05 \x01(\tR\bkeyRange\x12?\n" +
 	"\bsnapshot\x18\x06 \x03(\v2#.pelorus.change.v1.SnapshotProgressR\bsnapshot\x12!\n" +
 	"\fskips_copies\x18\a \x01(\bR\vskipsCopies\x12\x1b\n" +
-	"\tas_logged\x18\b \x01(\bR\basLogged\"\xd4\x02\n" +
+	"\tas_logged\x18\b \x01(\bR\basLogged\x12)\n" +
+	"\x10refuses_cascades\x18\t \x01(\bR\x0frefusesCascades\"\xd4\x02\n" +
 	"\x13ReadChangesResponse\x12B\n" +
 	"\ftransactions\x18\x01 \x03(\v2\x1e.pelorus.change.v1.TransactionR\ftransactions\x12\x1a\n" +
 	"\bposition\x18\x02 \x01(\tR\bposition\x12>\n" +

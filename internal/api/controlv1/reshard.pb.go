@@ -42,9 +42,12 @@ type WatchChangesRequest struct {
 	Snapshot *bool `protobuf:"varint,5,opt,name=snapshot" json:"snapshot,omitempty"`
 	// require_keys refuses a selection of columns that lacks a key column or a sharding column. A
 	// snapshot implies it.
-	RequireKeys   *bool `protobuf:"varint,6,opt,name=require_keys,json=requireKeys" json:"require_keys,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	RequireKeys *bool `protobuf:"varint,6,opt,name=require_keys,json=requireKeys" json:"require_keys,omitempty"`
+	// without_cascades accepts that the feed lacks the rows which a server changes for a foreign key's
+	// CASCADE or SET NULL. Otherwise the feed fails if a selected table has or gets such a key.
+	WithoutCascades *bool `protobuf:"varint,7,opt,name=without_cascades,json=withoutCascades" json:"without_cascades,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *WatchChangesRequest) Reset() {
@@ -115,6 +118,13 @@ func (x *WatchChangesRequest) GetSnapshot() bool {
 func (x *WatchChangesRequest) GetRequireKeys() bool {
 	if x != nil && x.RequireKeys != nil {
 		return *x.RequireKeys
+	}
+	return false
+}
+
+func (x *WatchChangesRequest) GetWithoutCascades() bool {
+	if x != nil && x.WithoutCascades != nil {
+		return *x.WithoutCascades
 	}
 	return false
 }
@@ -2154,14 +2164,15 @@ var File_pelorus_control_v1_reshard_proto protoreflect.FileDescriptor
 
 const file_pelorus_control_v1_reshard_proto_rawDesc = "" +
 	"\n" +
-	" pelorus/control/v1/reshard.proto\x12\x12pelorus.control.v1\x1a\x1epelorus/change/v1/change.proto\x1a pelorus/control/v1/control.proto\x1a pelorus/reshard/v1/reshard.proto\x1a\x1epelorus/tablet/v1/tablet.proto\x1a\"pelorus/workflow/v1/workflow.proto\"\xdd\x01\n" +
+	" pelorus/control/v1/reshard.proto\x12\x12pelorus.control.v1\x1a\x1epelorus/change/v1/change.proto\x1a pelorus/control/v1/control.proto\x1a pelorus/reshard/v1/reshard.proto\x1a\x1epelorus/tablet/v1/tablet.proto\x1a\"pelorus/workflow/v1/workflow.proto\"\x88\x02\n" +
 	"\x13WatchChangesRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\tR\bkeyspace\x12\x16\n" +
 	"\x06cursor\x18\x02 \x01(\tR\x06cursor\x126\n" +
 	"\x06tables\x18\x03 \x03(\v2\x1e.pelorus.change.v1.TableFilterR\x06tables\x12\x1b\n" +
 	"\tkey_range\x18\x04 \x01(\tR\bkeyRange\x12\x1a\n" +
 	"\bsnapshot\x18\x05 \x01(\bR\bsnapshot\x12!\n" +
-	"\frequire_keys\x18\x06 \x01(\bR\vrequireKeys\"\xb3\x01\n" +
+	"\frequire_keys\x18\x06 \x01(\bR\vrequireKeys\x12)\n" +
+	"\x10without_cascades\x18\a \x01(\bR\x0fwithoutCascades\"\xb3\x01\n" +
 	"\x14WatchChangesResponse\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\tR\x05shard\x12B\n" +
 	"\ftransactions\x18\x02 \x03(\v2\x1e.pelorus.change.v1.TransactionR\ftransactions\x12\x16\n" +

@@ -30,6 +30,7 @@ func (d Deps) agentRequest(
 ) (*changev1.ReadChangesRequest, error) {
 	out := &changev1.ReadChangesRequest{
 		Database: new(db.DBName), AllTables: proto.Bool(len(req.GetTables()) == 0), KeyRange: proto.String(keys.Name()),
+		RefusesCascades: new(!req.GetWithoutCascades()),
 	}
 	for _, t := range req.GetTables() {
 		if slices.ContainsFunc(out.Tables, func(o *changev1.TableFilter) bool { return o.GetName() == t.GetName() }) {

@@ -70,6 +70,7 @@ func TestBinlogReaders(t *testing.T) {
 	runScenarios(t, []string{"--shards", "-", "--replicas", "1"}, []scenario{
 		{"failover", (*fixture).failover},
 		{"change feed", (*fixture).changeFeed},
+		{"feed with a cascade", (*fixture).feedWithCascade},
 		{"migration", (*fixture).migration},
 		{"backups", (*fixture).backups},
 		{"reshard", (*fixture).reshard},
@@ -565,6 +566,26 @@ func (fx *fixture) changeFeed() {
 	if !strings.Contains(line, "TRUNCATE fed") {
 		fx.t.Errorf("the feed begins with %s", line)
 	}
+}
+
+// feedWithCascade checks that no feed lacks the rows of a cascade without its consumer's consent.
+func (fx *fixture) feedWithCascade() {
+	const feed, refusal = "changes feed shop", "--without-cascades"
+	fx.exec("CREATE TABLE folder (id INT PRIMARY KEY)", "CREATE TABLE page (id INT PRIMARY KEY)",
+		"INSERT INTO folder VALUES (1), (2)", "INSERT INTO page VALUES (1), (2)")
+	var start struct{ Cursor string }
+	fx.must(json.Unmarshal([]byte(fx.FirstLine("cursor", strings.Fields(feed)...)), &start))
+	resume := feed + " --cursor " + start.Cursor
+	fx.exec("ALTER TABLE page ADD CONSTRAINT filed FOREIGN KEY (id) REFERENCES folder (id) ON DELETE CASCADE",
+		"DELETE FROM folder WHERE id = 1")
+	fx.refused(feed, refusal)
+	fx.FirstLine("delete", strings.Fields(resume+" --table folder")...)
+	fx.FirstLine("delete", strings.Fields(resume+" --without-cascades")...)
+
+	// The key is gone, but the feed has yet to pass its cascade.
+	fx.exec("ALTER TABLE page DROP FOREIGN KEY filed")
+	fx.refused(resume, refusal)
+	fx.FirstLine("cursor", strings.Fields(feed)...)
 }
 
 // migration truncates a table whose online schema change waits for its cutover.
