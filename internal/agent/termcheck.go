@@ -90,21 +90,24 @@ func (a *Agent) checkTermCurrent(ctx context.Context, term uint64) (err error) {
 }
 
 // missingTermVoters returns the tablets that must still respond to show that no failover has ended
-// term. Under semi-sync a failover revokes the term on the ackers, so one of them suffices.
-// Otherwise only the successor is certain to know.
+// term. Only the successor is certain to know. Under semi-sync, one tablet may stay silent all the
+// same, because a successor would have needed another tablet to acknowledge its commits.
 func missingTermVoters(
 	keyspace *topov1.Keyspace, tablets map[string]*topov1.Tablet, primary string, term uint64,
 	statuses map[string]*tabletv1.FullStatus,
 ) []string {
-	if durability.SemiSync(keyspace, tablets, primary) &&
-		slices.ContainsFunc(durability.Ackers(keyspace, tablets, primary), func(alias string) bool {
-			return statuses[alias].GetTerm() == term && statuses[alias].GetLease().GetRevokedTerm() < term
-		}) {
-		return nil
-	}
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(tablets)), func(alias string) bool {
+	silent := slices.DeleteFunc(slices.Sorted(maps.Keys(tablets)), func(alias string) bool {
 		return alias == primary || statuses[alias] != nil || !durability.Acknowledges(tablets[alias])
 	})
+	hasWitness := slices.ContainsFunc(durability.Ackers(keyspace, tablets, primary), func(alias string) bool {
+		return statuses[alias].GetTerm() == term && statuses[alias].GetLease().GetRevokedTerm() < term
+	})
+	// A witness alone proves nothing. A failover goes on without it if a control node has fenced
+	// the old primary's server, and neither of the two agents then knows.
+	if durability.SemiSync(keyspace, tablets, primary) && hasWitness && len(silent) <= durability.Acks {
+		return nil
+	}
+	return silent
 }
 
 // peerTerms returns the latest status of each peer that responds in time. It reads the status

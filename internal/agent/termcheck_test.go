@@ -33,3 +33,13 @@ func TestMissingTermVoters(t *testing.T) {
 		}
 	}
 }
+
+// The tablets c and d can be a newer primary and its replica, if a and b have missed the failover.
+func TestTwoSilentTabletsMayHaveFailedOver(t *testing.T) {
+	replica := &topov1.Tablet{Type: topov1.TabletType_TABLET_TYPE_REPLICA.Enum()}
+	tablets := map[string]*topov1.Tablet{"a": replica, "b": replica, "c": replica, "d": replica}
+	statuses := map[string]*tabletv1.FullStatus{"b": {Term: new(uint64(2))}}
+	if got := missingTermVoters(new(topov1.Keyspace), tablets, "a", 2, statuses); strings.Join(got, " ") != "c d" {
+		t.Errorf("got %q, want c and d", got)
+	}
+}

@@ -230,7 +230,13 @@ func TestDeleteRejectsServingShard(t *testing.T) {
 	})
 	wantRPCError(t, connect.CodeFailedPrecondition, a.fleet.DeleteTablet,
 		&controlv1.DeleteTabletRequest{Alias: proto.String("zone1-101")})
-	call(t, a.fleet.DeleteTablet, &controlv1.DeleteTabletRequest{Alias: proto.String("zone1-103")})
+	// The default durability would turn semi-sync off.
+	deleteReplica := &controlv1.DeleteTabletRequest{Alias: proto.String("zone1-103")}
+	wantRPCError(t, connect.CodeFailedPrecondition, a.fleet.DeleteTablet, deleteReplica)
+	call(t, a.keyspaces.UpdateKeyspace, &controlv1.UpdateKeyspaceRequest{
+		Name: proto.String("shop"), Durability: topov1.Durability_DURABILITY_SEMI_SYNC.Enum(),
+	})
+	call(t, a.fleet.DeleteTablet, deleteReplica)
 	recursive.Force = proto.Bool(true)
 	call(t, a.shards.DeleteShard, recursive)
 	if left := call(t, a.fleet.ListTablets, &controlv1.ListTabletsRequest{}).GetTablets(); len(left) != 0 {
@@ -331,22 +337,29 @@ func TestTablets(t *testing.T) {
 		setType("zone1-102", topov1.TabletType_TABLET_TYPE_BACKUP))
 	wantRPCError(t, connect.CodeFailedPrecondition, a.fleet.SetTabletType, setType("zone1-101", replica))
 	wantRPCError(t, connect.CodeNotFound, a.fleet.SetTabletType, setType("zone1-999", replica))
-	// With default durability, the primary keeps waiting for ACKs from the last replica.
-	call(t, a.fleet.SetTabletType, setType("zone1-102", rdonly))
+	// The default durability would turn semi-sync off.
+	wantRPCError(t, connect.CodeFailedPrecondition, a.fleet.SetTabletType, setType("zone1-102", rdonly))
+	// With one replica left, the primary keeps waiting for its ACKs until it restarts.
+	if err := a.topo.UpdateTablet(t.Context(), "zone1-102", func(rec *topov1.Tablet) error {
+		rec.Type = rdonly.Enum()
+		return nil
+	}); err != nil {
+		t.Fatal(err)
+	}
 	w.Do("zone1-101", func(s *orchtest.Server) { s.RequireAcks(true) })
 	wantRPCError(t, connect.CodeFailedPrecondition, a.fleet.SetTabletType, setType("zone1-103", rdonly))
 	w.Do("zone1-101", func(s *orchtest.Server) { s.RequireAcks(false) })
 	call(t, a.fleet.SetTabletType, setType("zone1-103", rdonly))
 	call(t, a.fleet.SetTabletType, setType("zone1-102", replica))
 	call(t, a.fleet.SetTabletType, setType("zone1-103", replica))
-	// While the primary is not serving, any replica may hold the only copy of its last commits.
-	w.Do("zone1-101", (*orchtest.Server).MakeReadOnly)
-	wantRPCError(t, connect.CodeFailedPrecondition, a.fleet.SetTabletType, setType("zone1-102", rdonly))
-	w.Do("zone1-101", (*orchtest.Server).MakeWritable)
 	semi := topov1.Durability_DURABILITY_SEMI_SYNC
 	call(t, a.keyspaces.UpdateKeyspace, &controlv1.UpdateKeyspaceRequest{
 		Name: proto.String("shop"), Durability: semi.Enum(),
 	})
+	// While the primary is not serving, any replica may hold the only copy of its last commits.
+	w.Do("zone1-101", (*orchtest.Server).MakeReadOnly)
+	wantRPCError(t, connect.CodeFailedPrecondition, a.fleet.SetTabletType, setType("zone1-102", rdonly))
+	w.Do("zone1-101", (*orchtest.Server).MakeWritable)
 	call(t, a.fleet.SetTabletType, setType("zone1-102", rdonly))
 	wantRPCError(t, connect.CodeFailedPrecondition, a.fleet.SetTabletType, setType("zone1-103", rdonly))
 

@@ -57,7 +57,7 @@ func (s clusterService) RunDoctor(
 		f.CheckKeyspace(ks)
 		for _, shard := range ks.GetShards() {
 			*resp.ShardsChecked++
-			f.CheckShard(shard)
+			f.CheckShard(shard, ks.GetKeyspace().GetDurability())
 			if s.Orchestrator != nil {
 				view, _ := s.Orchestrator.Shard(shard.GetKeyspace(), shard.GetName())
 				f.AddOrchestratorFindings(shard.GetKeyspace()+"/"+shard.GetName(), view.Findings)

@@ -144,14 +144,14 @@ func repeatCases() []repeatCase {
 			agentFault: failing("zone1-101", "DiscardTransaction"),
 		},
 
-		{method: "SetTabletType", body: `{"alias":"zone1-103","type":"TABLET_TYPE_SPARE"}`, setup: with(withPrimary)},
+		{method: "SetTabletType", body: `{"alias":"zone1-103","type":"TABLET_TYPE_SPARE"}`, setup: with(withSemiSync)},
 		{method: "UpdateTablet", body: `{"alias":"zone1-103","promotion":1}`, setup: with(withTablets)},
 		{
 			method: "StartTablet", body: replica, setup: with(withTablets),
 			agentFault: failing("zone1-103", "StartServer"),
 		},
 		{method: "StopTablet", body: replica, setup: with(withTablets), agentFault: failing("zone1-103", "StopServer")},
-		{method: "DeleteTablet", body: replica, setup: with(withPrimary), withoutID: missing},
+		{method: "DeleteTablet", body: replica, setup: with(withSemiSync), withoutID: missing},
 		{method: "CloneTablet", body: replica, setup: with(withPrimary), needsID: true},
 
 		{method: "SetUser", body: `{"name":"ann","password":"","keyspaces":{"names":["shop"]}}`},
@@ -253,6 +253,15 @@ func withPrimary(r *rig) {
 	r.model.Do("zone1-101", (*orchtest.Server).Write)
 	r.check(r.topo.UpdateShard(r.t.Context(), "shop", "0", func(s *topov1.Shard) error {
 		s.Primary, s.Term = new("zone1-101"), new(uint64(1))
+		return nil
+	}))
+}
+
+// withSemiSync is withPrimary for a shard that may lose one of its two replicas.
+func withSemiSync(r *rig) {
+	withPrimary(r)
+	r.check(r.topo.UpdateKeyspace(r.t.Context(), "shop", func(k *topov1.Keyspace) error {
+		k.Durability = topov1.Durability_DURABILITY_SEMI_SYNC.Enum()
 		return nil
 	}))
 }

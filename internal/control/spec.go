@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/reconcilev1"
 	"github.com/pelorusdb/pelorus/internal/api/specv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
 	"github.com/pelorusdb/pelorus/internal/deploy/reconcile"
 	"github.com/pelorusdb/pelorus/internal/deploy/spec"
@@ -24,6 +25,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/reshard"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/durability"
 	"github.com/pelorusdb/pelorus/internal/upgrade"
 	"github.com/pelorusdb/pelorus/internal/workflow/claim"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -72,6 +74,7 @@ func (s specService) ApplySpec(
 		return nil, err
 	}
 	notes := slices.Concat(choices, losses, s.reshardNotes(ctx, stored, next, cluster, req.Msg.GetDryRun()))
+	notes = append(notes, durabilityNotes(stored, next, cluster)...)
 	res := &controlv1.ApplySpecResponse{Notes: notes}
 	apply := func(rec *reconcilev1.Record) error {
 		err := reconcile.Apply(rec, cluster, next, req.Msg)
@@ -91,6 +94,28 @@ func (s specService) ApplySpec(
 	res.Plan, res.Notes = reconcile.Forecast(stored, cluster, time.Now())
 	res.Notes = slices.Concat(res.Notes, notes, estimates)
 	return connect.NewResponse(res), nil
+}
+
+// durabilityNotes warns of the keyspaces that next leaves without semi-sync by default.
+func durabilityNotes(stored *reconcilev1.Record, next *spec.Spec, cluster *reconcile.Cluster) (notes []*specv1.Note) {
+	for _, k := range next.Keyspaces {
+		var policy topov1.Durability
+		// The reconciler withdraws a policy that it has set itself.
+		isPinned := stored.GetKeyspaces()[k.Name].GetPinnedDurability()
+		if seen := cluster.Keyspaces[k.Name]; seen != nil && !isPinned {
+			policy = seen.Record.GetDurability()
+		}
+		// The stored policy stays if the file has none.
+		if !durability.LacksSemiSyncByDefault(cmp.Or(k.DurabilityPolicy(), policy), k.ReplicaCount()) {
+			continue
+		}
+		notes = append(notes, &specv1.Note{
+			Kind: specv1.NoteKind_NOTE_KIND_SCHEDULED.Enum(), Scope: &k.Name,
+			Message: new("keyspace " + k.Name + " has one replica in each shard and so no semi-sync, and a failover " +
+				"can lose acknowledged commits; add a replica, or set its durability to semi_sync or none"),
+		})
+	}
+	return notes
 }
 
 // checkNewKeyspaces returns a *spec.Error for a keyspace that next adds and that cannot be created.

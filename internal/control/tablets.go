@@ -198,6 +198,9 @@ func (s *Server) checkTypeChange(ctx context.Context, t *topov1.Tablet, to topov
 		if err := s.checkReplicaRemovable(ctx, t); err != nil {
 			return err
 		}
+		if err := s.checkKeepsSemiSync(ctx, t); err != nil {
+			return err
+		}
 	}
 	tablets, err := s.Topo.Tablets(ctx, t.GetKeyspace(), t.GetShard())
 	if err != nil {
@@ -226,6 +229,38 @@ func (s *Server) checkTypeChange(ctx context.Context, t *topov1.Tablet, to topov
 			t.GetKeyspace(), t.GetShard())
 	}
 	return nil
+}
+
+// checkKeepsSemiSync refuses to take a replica out of service if the default durability policy
+// would then turn semi-sync off. A later failover could lose commits without anyone having chosen
+// that.
+func (s *Server) checkKeepsSemiSync(ctx context.Context, leaving *topov1.Tablet) error {
+	// The reconciler keeps semi-sync on by itself, unless the cluster file has too few replicas.
+	// ApplySpec has warned of that.
+	if ctx.Value(reconcilerKey{}) != nil {
+		return nil
+	}
+	refresher := discovery.Refresher{Topo: s.Topo, Agents: s.Agents}
+	seen, err := refresher.Records(ctx, leaving.GetKeyspace(), leaving.GetShard())
+	if err != nil {
+		return err
+	}
+	records := map[string]*topov1.Tablet{}
+	for alias, t := range seen.Tablets {
+		records[alias] = t.Record
+	}
+	primary := seen.Record.GetPrimary()
+	isDefault := seen.Keyspace.GetDurability() == topov1.Durability_DURABILITY_UNSPECIFIED
+	if !isDefault || primary == "" || !durability.SemiSync(seen.Keyspace, records, primary) {
+		return nil
+	}
+	delete(records, leaving.GetAlias())
+	if durability.SemiSync(seen.Keyspace, records, primary) {
+		return nil
+	}
+	return errcode.Refused("without %s, the default durability turns semi-sync off on %s/%s, and a failover can "+
+		"lose acknowledged commits; first run \"pelorus keyspace set %[2]s --durability semi_sync\", or choose none",
+		leaving.GetAlias(), leaving.GetKeyspace(), leaving.GetShard())
 }
 
 // fetchStatus fetches the current status from a tablet's agent. It returns nil on failure.
@@ -327,6 +362,9 @@ func (s fleetService) DeleteTablet(
 	}
 	if !m.GetForce() {
 		if err := s.checkReplicaRemovable(ctx, rec); err != nil {
+			return nil, err
+		}
+		if err := s.checkKeepsSemiSync(ctx, rec); err != nil {
 			return nil, err
 		}
 	}

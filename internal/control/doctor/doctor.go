@@ -21,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/decision"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/durability"
 )
 
 // Findings collects the results of the checks.
@@ -88,7 +89,8 @@ func PartitionProblem(serving []string) string {
 }
 
 // CheckShard checks that a shard has a record, a working primary and a replica to fail over to.
-func (f *Findings) CheckShard(shard *controlv1.ShardStatus) {
+// policy is the durability of its keyspace.
+func (f *Findings) CheckShard(shard *controlv1.ShardStatus, policy topov1.Durability) {
 	scope := shard.GetKeyspace() + "/" + shard.GetName()
 	rec := shard.GetShard()
 	switch {
@@ -106,8 +108,12 @@ func (f *Findings) CheckShard(shard *controlv1.ShardStatus) {
 		f.Add(Warning, "shard_unknown", scope, strings.Join(shard.GetReasons(), "; "),
 			"this control node cannot tell whether the shard takes writes; check the primary's host and the network")
 	}
-	replicas := 0
+	replicas, ackers := 0, 0
 	for _, t := range shard.GetTablets() {
+		countsForPolicy := durability.Acknowledges(t.GetTablet()) || durability.Restoring(t.GetTablet())
+		if t.GetTablet().GetAlias() != rec.GetPrimary() && countsForPolicy {
+			ackers++
+		}
 		if t.GetTablet().GetAlias() != rec.GetPrimary() &&
 			t.GetTablet().GetType() == topov1.TabletType_TABLET_TYPE_REPLICA {
 			replicas++
@@ -116,6 +122,11 @@ func (f *Findings) CheckShard(shard *controlv1.ShardStatus) {
 	if rec.GetTerm() > 0 && replicas == 0 {
 		f.Add(Warning, "shard_without_replica", scope, "the shard has no replica to fail over to",
 			"add a tablet of type replica")
+	}
+	if rec.GetTerm() > 0 && durability.LacksSemiSyncByDefault(policy, ackers) {
+		f.Add(Warning, "shard_without_semi_sync", scope,
+			"a failover can lose acknowledged commits, because the default durability needs two replicas",
+			"add a replica, or choose semi_sync or none: pelorus keyspace set "+shard.GetKeyspace()+" --durability")
 	}
 }
 

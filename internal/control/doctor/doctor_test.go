@@ -1,6 +1,7 @@
 package doctor_test
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -8,6 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/presence"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/control/doctor"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
 	"github.com/pelorusdb/pelorus/internal/orch/decision"
@@ -65,5 +67,31 @@ func TestUnknownFindings(t *testing.T) {
 	if len(f.List) != 1 || f.List[0].GetSeverity() != doctor.Warning ||
 		!strings.Contains(f.List[0].GetHint(), "emergency_reparent not started: facts are missing") {
 		t.Errorf("findings for a primary that may be dead: %v", f.List)
+	}
+}
+
+func TestShardWithoutSemiSync(t *testing.T) {
+	for _, c := range []struct {
+		policy   topov1.Durability
+		replicas int
+		want     bool
+	}{
+		{topov1.Durability_DURABILITY_UNSPECIFIED, 0, false},
+		{topov1.Durability_DURABILITY_UNSPECIFIED, 1, true},
+		{topov1.Durability_DURABILITY_UNSPECIFIED, 2, false},
+		{topov1.Durability_DURABILITY_NONE, 1, false},
+		{topov1.Durability_DURABILITY_SEMI_SYNC, 1, false},
+	} {
+		shard := &controlv1.ShardStatus{Shard: &topov1.Shard{Term: new(uint64(1)), Primary: new("a")}}
+		for _, alias := range []string{"a", "b", "c"}[:1+c.replicas] {
+			record := &topov1.Tablet{Alias: &alias, Type: topov1.TabletType_TABLET_TYPE_REPLICA.Enum()}
+			shard.Tablets = append(shard.Tablets, &controlv1.TabletStatus{Tablet: record})
+		}
+		var f doctor.Findings
+		f.CheckShard(shard, c.policy)
+		isWarning := func(x *controlv1.Finding) bool { return x.GetCode() == "shard_without_semi_sync" }
+		if slices.ContainsFunc(f.List, isWarning) != c.want {
+			t.Errorf("%+v: the findings are %v", c, f.List)
+		}
 	}
 }

@@ -41,6 +41,9 @@ func (st *starter) apply(ctx context.Context, api *controlClient, file *File, ch
 	if err != nil {
 		return 0, fmt.Errorf("apply the cluster file: %w", err)
 	}
+	for _, note := range res.GetNotes() {
+		st.logf("warning: %s", note.GetMessage())
+	}
 	running, err := st.d.findProcesses()
 	if err != nil {
 		return 0, err

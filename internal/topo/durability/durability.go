@@ -72,3 +72,10 @@ func SemiSync(keyspace *topov1.Keyspace, tablets map[string]*topov1.Tablet, prim
 	}
 	return ackers >= 2*Acks
 }
+
+// LacksSemiSyncByDefault reports whether a shard with this many tablets of type replica, besides
+// its primary, can lose acknowledged commits in a failover although no operator has chosen that. A
+// shard without a replica has no failover.
+func LacksSemiSyncByDefault(policy topov1.Durability, replicas int) bool {
+	return policy == topov1.Durability_DURABILITY_UNSPECIFIED && replicas >= Acks && replicas < 2*Acks
+}

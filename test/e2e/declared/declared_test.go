@@ -163,6 +163,7 @@ func TestReplacement(t *testing.T) {
 			f.Kill("mysqld-zone1-103")
 			f.wantTablets("zone1-101", "zone1-102", "zone1-104")
 
+			f.Pelorus("keyspace", "set", "shop", "--durability", "semi_sync") // one replica remains
 			f.Pelorus("tablet", "set-type", "zone1-104", "rdonly")
 			f.wantText(f.apply(document+"# another edit\n"), "drift", "changed from replica to rdonly")
 			if out := f.apply(document, "--correct-drift"); strings.Contains(out, "drift") {
