@@ -20,6 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -379,7 +380,7 @@ func (p *insertPair) cascades(t *testing.T) {
 	p.createTable(t, "t", "(k INT PRIMARY KEY)") // the parent can be dropped again
 }
 
-// orphans checks that a value which keeps moving does not collect entries.
+// orphans checks that a value which keeps moving has one current entry.
 func (p *insertPair) orphans(t *testing.T) {
 	p.createTable(t, "t", "(k INT PRIMARY KEY, u VARBINARY(4) UNIQUE)")
 	x := p.audit.index(t, "t")
@@ -396,11 +397,12 @@ func (p *insertPair) orphans(t *testing.T) {
 		p.steps(t, "INSERT INTO t VALUES ("+k+", 'a')", "DELETE FROM t WHERE k = "+k)
 	}
 	expectEntries(1, 5)
-	for _, server := range p.audit.servers { // the grace period ends
+	// This is how the entries look after a server's clock has jumped. A replica still needs them.
+	for _, server := range p.audit.servers {
 		mustExec(t, server, "UPDATE "+x.Readable().Name+" SET released = 1 WHERE released > 0")
 	}
 	p.steps(t, "INSERT INTO t VALUES (5, 'a')")
-	expectEntries(1, 1)
+	expectEntries(1, 6)
 
 	// This value has the same hash. Its writer must not release the entry of the other.
 	p.steps(t, "INSERT INTO t VALUES (4, x'6100')", "1062 INSERT INTO t VALUES (6, 'a')")
@@ -425,7 +427,52 @@ func (p *insertPair) doubtfulOrphans(t *testing.T) {
 		"VALUES ('lost', 0, 1, 'shop/-80', '')")
 	expectReleased("before a replay", false)
 	mustExec(t, server, "DELETE FROM _pelorus.redo WHERE txn_id = 'lost'")
+	// This gateway would miss a failover, and so cannot tell whether the server has a successor.
+	link := &partition{Store: p.topo.Store}
+	cutOff := p.peerGatewayOn(t, p.gw.cfg, topo.New(link)).dial(t, "shop")
+	expect(t, cutOff, "SELECT k FROM t", "")
+	link.set(true)
+	connected := p.sharded
+	p.sharded = cutOff
+	expectReleased("without etcd", false)
+	p.sharded = connected
+	link.set(false)
+
 	expectReleased("with no commit in progress", true)
+}
+
+// TestDelayedWrite delays an insert on the network while another gateway replaces its table. The
+// row must not arrive in the new table without its entry.
+func TestDelayedWrite(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	forEachFlavor(t, func(t *testing.T, flavor string) {
+		b := newFixtureOn(t, flavor, layout{servers: 2, hasProxies: true}, func(*Config) {})
+		audit := newEntryAudit(t, b)
+		other := b.peerGateway(t).dial(t, "shop")
+		const create = "CREATE TABLE replaced (k INT PRIMARY KEY, u INT UNIQUE) SHARD BY (k)"
+		mustExec(t, other, create)
+		mustExec(t, other, "SET lock_wait_timeout = 1")
+		for i, setting := range []string{"DEFAULT", "'direct'"} {
+			mustExec(t, other, "SET ddl_strategy = "+setting)
+			id := fmt.Sprint(987654 + i)
+			isHeld, release := b.network.Delay(id)
+			writer := b.dial(t, "shop")
+			result := make(chan string, 1)
+			go func() { result <- runLine(writer, "INSERT INTO replaced VALUES ("+id+", 7"+fmt.Sprint(i)+")") }()
+			<-isHeld
+			for _, sql := range []string{"DROP TABLE replaced", create} {
+				if got := runLine(other, sql); !strings.HasPrefix(got, "error") {
+					t.Errorf("with the strategy %s, %s has overtaken the write: %s", setting, sql, got)
+				}
+			}
+			release()
+			if got := <-result; strings.HasPrefix(got, "error") {
+				t.Errorf("the insert gave %s", got)
+			}
+			expect(t, other, fmt.Sprint("SELECT k FROM replaced WHERE u = 7", i), id)
+			audit.check(t, "a delayed write")
+		}
+	})
 }
 
 // lostClaim ends the connection of a claim, as a failover of the entry's shard does.
