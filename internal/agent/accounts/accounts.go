@@ -235,11 +235,15 @@ func (m *Manager) syncAccounts(ctx context.Context) (more bool, err error) {
 			a.grants.execute(infoschema.BodiesProcedure)
 		}
 		// Package bootstrap grants these too, but not again to an account that is recreated here.
-		usesCounters := slices.Contains([]string{m.creds.App.User, m.creds.Stream.User, flavor.KeyspacePeerAccount},
-			a.User)
+		usesCounters := a.User == m.creds.App.User || a.User == m.creds.Stream.User
 		if usesCounters && m.hasCounters {
 			a.grants.on(flavor.Sidecar, autoinc.ViewName, privilege.DML)
 			a.grants.execute(autoinc.Procedure)
+		}
+		reportsCounters := a.User == m.creds.Stream.User || a.User == flavor.KeyspacePeerAccount
+		if reportsCounters && m.hasCounters {
+			a.grants.execute(autoinc.Procedure)
+			a.grants.execute(autoinc.SwapProcedure)
 		}
 	}
 	more, err = m.reconcile(ctx, system, found)

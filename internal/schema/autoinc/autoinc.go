@@ -59,8 +59,8 @@ type Table struct {
 	Database, DBName, Name, Column string
 	Max                            uint64 // see Largest
 	Servers                        Servers
-	// OwnShard is set by an agent, which can read the tables only on that shard. On the others it
-	// calls PeerProcedure.
+	// OwnShard is set by an agent, which can read the tables and View only on that shard. It uses
+	// PeerProcedure and SwapProcedure instead.
 	OwnShard string
 	// Written returns the shards that the running statement has used. Only Counters needs it.
 	Written func() []string

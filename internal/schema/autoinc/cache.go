@@ -61,6 +61,19 @@ func SetupSQL(definer string, users ...string) []string {
 	return statements
 }
 
+// SwapProcedure replaces a counter's record for an agent. The agents of other shards must not use
+// View: a server can evaluate their conditions on the other rows of store, and quote those in an
+// error. Its definer must be subject to read_only.
+const SwapProcedure = flavor.Sidecar + ".swap_counter"
+
+// SwapDefinition returns the parameters and the body of SwapProcedure, which yields the number of
+// changed rows.
+func SwapDefinition() string {
+	return "(counter varbinary(64), old_text varbinary(1024), new_text varbinary(1024)) BEGIN " +
+		"UPDATE " + store + " SET value = new_text WHERE name = counter AND " + isCounter + " AND value = old_text; " +
+		"SELECT ROW_COUNT(); END"
+}
+
 // CreatorSQL returns the statements that create CacheCreator. MariaDB lets its definer override
 // enforce_storage_engine only with SUPER, which Procedure thus does not need.
 func CreatorSQL(definer string) []string {
@@ -104,7 +117,7 @@ func procedureDefinition() string {
 		"WHERE name = counter AND owner = acked_owner;",
 		"END IF;",
 		// A subquery of the UPDATE would lock the record, and wait while its mark is being raised.
-		"SELECT MAX(value) INTO stored_text FROM " + store + " WHERE name = counter LIMIT 1;",
+		"SELECT MAX(value) INTO stored_text FROM " + store + " WHERE name = counter AND " + isCounter + " LIMIT 1;",
 		"SET mark = CAST(SUBSTRING_INDEX(stored_text, ' ', 1) AS UNSIGNED),",
 		"holder = SUBSTRING_INDEX(stored_text, ' ', -1);",
 		// The table lock makes this atomic. LAST_INSERT_ID(x) keeps the value from before it.
@@ -117,7 +130,7 @@ func procedureDefinition() string {
 		// Another session may create and claim the counter meanwhile, and deleting its row would
 		// skip all values up to the mark. Only a row from before the second look is left over.
 		"SELECT MAX(owner) INTO holder FROM " + cacheTable + " WHERE name = counter LIMIT 1;",
-		"SELECT MAX(value) INTO stored_text FROM " + store + " WHERE name = counter LIMIT 1;",
+		"SELECT MAX(value) INTO stored_text FROM " + store + " WHERE name = counter AND " + isCounter + " LIMIT 1;",
 		"DELETE FROM " + cacheTable + " WHERE name = counter AND owner = holder AND stored_text IS NULL;",
 		"SELECT '" + noRecord + "' LIMIT 1;",
 		"ELSE",

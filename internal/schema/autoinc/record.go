@@ -158,6 +158,11 @@ func (t *Table) read(ctx context.Context) (state, error) { return t.call(ctx, Re
 
 // swap commits a record if the current one is still from.
 func (t *Table) swap(ctx context.Context, from, to record) (bool, error) {
+	if t.OwnShard != "" {
+		res, err := t.exec(ctx, fmt.Sprintf("CALL %s(%s, %s, %s)", SwapProcedure, t.nameSQL(),
+			value.String(from.String()), value.String(to.String())))
+		return res.Value == "1", err
+	}
 	res, err := t.exec(ctx, "UPDATE "+View+" SET value = "+value.String(to.String())+
 		" WHERE name = "+t.nameSQL()+" AND value = "+value.String(from.String()))
 	return res.Affected == 1, err

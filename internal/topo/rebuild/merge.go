@@ -202,7 +202,7 @@ func (p *Plan) checkUndisputed(prefix, key string) {
 		return
 	}
 	keyspace, shard := topo.OwnerOfKey(key)
-	hasKeyspaceWitness := keyspace == ""
+	witnessHosts := map[string]bool{}
 	var agree, disagree []string
 	for _, alias := range slices.Sorted(maps.Keys(p.src.copies)) {
 		c, witness := p.src.copies[alias], p.registered[alias]
@@ -219,17 +219,32 @@ func (p *Plan) checkUndisputed(prefix, key string) {
 			return
 		default:
 			agree = append(agree, alias)
-			hasKeyspaceWitness = hasKeyspaceWitness || isInKeyspace
+			if isInKeyspace {
+				witnessHosts[witness.GetHost()] = true
+			}
 		}
 	}
 	switch {
 	case len(disagree) > 0:
 		p.unproven("no control node saw etcd lose data, and the changes to %s that %s reported are unknown to %s",
 			prefix, strings.Join(agree, ", "), strings.Join(disagree, ", "))
-	case !hasKeyspaceWitness:
-		p.unproven("no control node saw etcd lose data, and no tablet of keyspace %s confirms the changes that %s "+
-			"reported", keyspace, strings.Join(agree, ", "))
+	case keyspace != "" && len(witnessHosts) < p.witnessHostsNeeded():
+		p.unproven("no control node saw etcd lose data, and too few hosts of keyspace %s confirm the changes that "+
+			"%s reported", keyspace, strings.Join(agree, ", "))
 	}
+}
+
+// witnessHostsNeeded returns on how many hosts the tablets must be that confirm a keyspace's
+// record. Such a record can name other keyspaces, so one host is enough only if it has all tablets.
+func (p *Plan) witnessHostsNeeded() int {
+	hosts := map[string]bool{}
+	for _, t := range p.registered {
+		hosts[t.GetHost()] = true
+	}
+	if len(hosts) > 1 {
+		return 2
+	}
+	return 1
 }
 
 // reachesOtherShard reports whether a shard or tablet record from a copy would affect another shard

@@ -271,7 +271,8 @@ func TestForgedLoss(t *testing.T) {
 // to a shard. Other processes would then send that server the shard's passwords.
 func TestForgedMembership(t *testing.T) {
 	for name, c := range map[string]struct {
-		// victim is the shard in the record's key. change may be nil.
+		// victim is the shard in the record's key. Without one, the record is a vschema. change may
+		// be nil.
 		victim, alias string
 		change        func(*topov1.Tablet)
 		isAccepted    bool
@@ -279,6 +280,7 @@ func TestForgedMembership(t *testing.T) {
 		"own shard":        {"k/-80", "z-9", nil, true},
 		"another shard":    {"k/80-", "z-9", nil, false},
 		"another keyspace": {"invented/-", "z-9", nil, false},
+		"own keyspace":     {"solo/", "", nil, false},
 		"another's alias":  {"k/-80", "z-2", nil, false},
 		"misplaced record": {"k/-80", "z-9", func(r *topov1.Tablet) { r.Shard = new("80-") }, false},
 		"another's agent":  {"k/-80", "z-9", func(r *topov1.Tablet) { r.Host = new("host-z-2") }, false},
@@ -307,7 +309,10 @@ func TestForgedMembership(t *testing.T) {
 					must(t, store.CreateShard(ctx, &topov1.Shard{Keyspace: new("k"), Name: &shard}),
 						errorOf(store.Txn(ctx, nil, []topo.Op{tablet("k", shard, alias, nil)})))
 				}
-				must(t, r.cfg.Guard.Check(ctx))
+				// The attacker's host also has the only tablet of a keyspace.
+				solo := tablet("solo", "-", "z-3", func(r *topov1.Tablet) { r.Host = new("host-z-1") })
+				must(t, store.CreateKeyspace(ctx, &topov1.Keyspace{Name: new("solo")}),
+					errorOf(store.Txn(ctx, nil, []topo.Op{solo})), r.cfg.Guard.Check(ctx))
 				h, seen := r.cfg.Guard.Header(), r.cfg.Guard.Checkpoint()
 				stored := func(keyspace string) map[string][]byte {
 					kvs, _, err := store.List(ctx, topo.KeyspaceRange(keyspace))
@@ -325,13 +330,16 @@ func TestForgedMembership(t *testing.T) {
 				ahead.At.Revision += 100
 				keyspace, shard, _ := strings.Cut(c.victim, "/")
 				records, intruder := stored(keyspace), tablet(keyspace, shard, c.alias, c.change)
+				if shard == "" {
+					intruder = topo.Op{Key: topo.VSchemaKey(keyspace, "other"), Value: encode(new(topov1.VSchema))}
+				}
 				records[intruder.Key] = intruder.Value
 				forged := mirror.Copy{Seen: ahead, Ranges: map[string]topo.Range{
 					topo.KeyspaceRange(keyspace): {At: ahead.At, Records: records},
 				}}
 				_, err := h.Write(ctx, store, lineage.State{Cluster: h.Cluster, Phase: lineage.Restored})
 				must(t, err)
-				for alias, upload := range map[string]mirror.Copy{"z-1": forged, "z-2": honest} {
+				for alias, upload := range map[string]mirror.Copy{"z-1": forged, "z-2": honest, "z-3": forged} {
 					value, err := upload.Encode()
 					op := topo.Op{Key: mirror.UploadsPrefix + alias, Value: value}
 					must(t, err, errorOf(store.Txn(ctx, nil, []topo.Op{op})))

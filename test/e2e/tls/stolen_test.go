@@ -21,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/schema/autoinc"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/security/certs/certstest"
 	"github.com/pelorusdb/pelorus/internal/storage"
@@ -66,6 +67,7 @@ func TestStolenTabletHost(t *testing.T) {
 
 		th.tryPasswords()
 		th.tryPeerAccounts()
+		th.tryCounters()
 		th.tryAgents()
 		th.tryToRegister()
 		th.tryBackups()
@@ -104,7 +106,7 @@ func (th thief) tryPeerAccounts() {
 			"SELECT * FROM commerce.account", "DELETE FROM commerce.account", "SHOW CREATE TABLE commerce.account",
 			"SELECT txn_id FROM _pelorus.redo", "SELECT * FROM _pelorus.meta", "SELECT * FROM mysql.user",
 			redo.InsertDecision("forged", redo.Commit, nil), "SHOW BINARY LOGS",
-			"SELECT * FROM information_schema.innodb_trx",
+			"SELECT * FROM information_schema.innodb_trx", "SELECT * FROM " + autoinc.View,
 		} {
 			if _, _, err := conn.QueryAll(th.t.Context(), sql); errno.Of(err) == 0 {
 				th.t.Errorf("%s may run %s on another shard: %v", login.User, sql, err)
@@ -113,6 +115,23 @@ func (th thief) tryPeerAccounts() {
 		const others = "SELECT ID FROM information_schema.PROCESSLIST WHERE USER <> SUBSTRING_INDEX(USER(), '@', 1)"
 		if _, rows, err := conn.QueryAll(th.t.Context(), others); err != nil || len(rows) > 0 {
 			th.t.Errorf("%s sees %d sessions of other users: %v", login.User, len(rows), err)
+		}
+	}
+}
+
+// tryCounters passes the name of the row with the commit keys as that of a counter.
+func (th thief) tryCounters() {
+	conn, err := th.dial(th.other, th.logins.KeyspacePeer)
+	must(th.t, err)
+	key, err := th.QueryServer(th.other, "SELECT HEX(value) FROM _pelorus.meta WHERE name = '"+redo.KeysRow+"'")
+	must(th.t, err)
+	for _, call := range []string{
+		fmt.Sprintf("CALL %s('%s', x'%s', 'forged')", autoinc.SwapProcedure, redo.KeysRow, key),
+		fmt.Sprintf("CALL %s('%s', 0, 0, 1, 1, 1, '', 0)", autoinc.Procedure, redo.KeysRow),
+	} {
+		res, err := autoinc.ReadResult(conn.Query(th.t.Context(), call))
+		if err != nil || res.Value == "1" || strings.Contains(fmt.Sprintf("%X", res.Value), key) {
+			th.t.Errorf("%s returns %q, %v", call, res.Value, err)
 		}
 	}
 }
