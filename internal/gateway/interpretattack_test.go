@@ -35,6 +35,8 @@ func TestStoredCodeAttacks(t *testing.T) {
 		t.Run("messages", b.onlySafeMessagesAreShown)
 		t.Run("messages on the server", b.serverKeepsNoMessage)
 		t.Run("visible text", b.visibleTextHasNoSecret)
+		t.Run("value from a write", b.writeCanReadSecret)
+		t.Run("named locks", b.definerReleasesItsLocks)
 		t.Run("disk", b.cursorFilesAreBounded)
 		t.Run("dynamic definitions", b.dynamicDefinitionsSeeAllShards)
 		t.Run("earlier code", b.earlierCodeSeesAllShards)
@@ -140,8 +142,8 @@ func (b *fixture) visibleTextHasNoSecret(t *testing.T) {
 		{"1235 ", "SHOW TABLES WHERE EXP(p)"},
 		{"1235 ", "SHOW VARIABLES WHERE EXP(p)"},
 		{"1235 ", "SET @s = CONCAT('SHOW TABLES WHERE EXP(', p, ')'); " + dynamic},
-		{"1235 ", "DO GET_LOCK(EXP(p), 0)"},
-		{"1235 ", "SELECT IS_FREE_LOCK(EXP(p)) INTO n"},
+		{"1690 ", "DO GET_LOCK(CONCAT(EXP(p)), 0)"},
+		{"1690 ", "SELECT IS_FREE_LOCK(CONCAT(EXP(p))) INTO n"},
 		{"1235 ", "SELECT SQL_CALC_FOUND_ROWS EXP(p) FROM till LIMIT 1"},
 		{"1235 ", "CREATE TEMPORARY TABLE near.copied SELECT EXP(p) v"},
 		{"1690 ", "SET @s = CONCAT('SELECT EXP(', p, ') FROM near.migrated WHERE EXP(', p, ')'); " + dynamic},
@@ -165,6 +167,37 @@ func (b *fixture) visibleTextHasNoSecret(t *testing.T) {
 				t.Errorf("%s for an administrator: %s", test.body, got)
 			}
 		}
+	}
+}
+
+// writeCanReadSecret gets the definer's value from an UPDATE instead of a query.
+func (b *fixture) writeCanReadSecret(t *testing.T) {
+	expectAll(t, connect(t, b.addr, "bank"), "CREATE PROCEDURE peeks() BEGIN DECLARE p bigint; "+
+		"UPDATE vault SET pin = (@p := pin) WHERE id = 4; SET p = @p, @p = NULL; "+
+		"SHOW TABLES WHERE EXP(p); DELETE FROM vault WHERE pin < 0; END")
+	expectAll(t, b.login(t, "rogue", "near"), "1235 CALL bank.peeks()")
+}
+
+// definerReleasesItsLocks takes and releases a named lock around a read that only the definer may
+// make.
+func (b *fixture) definerReleasesItsLocks(t *testing.T) {
+	root, c := connect(t, b.addr, "bank"), b.login(t, "rogue", "near")
+	const read = "SELECT MAX(word) INTO w FROM vault; "
+	for i, test := range []struct{ take, release string }{
+		{"SET @name = 'sesame'; DO GET_LOCK(@name, 0); " + read, "DO RELEASE_LOCK(@name)"},
+		{"DO GET_LOCK('sesame', 0); " + read, "SET @released = RELEASE_LOCK('sesame')"},
+		{read + "SELECT GET_LOCK(w, 0) INTO n; ", "SELECT RELEASE_LOCK(w) INTO n"},
+		{read + "SET n = GET_LOCK(w, 0); ", "IF RELEASE_LOCK(w) THEN SET n = 1; END IF"},
+		{read + "SET @got = GET_LOCK(w, 0); ", "SELECT RELEASE_LOCK(w)"},
+	} {
+		name := fmt.Sprint("bank.locks", i)
+		expectAll(t, root, "CREATE PROCEDURE "+name+"(releases bool) BEGIN DECLARE w varchar(20); DECLARE n int; "+
+			test.take+"IF releases THEN "+test.release+"; END IF; END")
+		expectAll(t, c, "CALL "+name+"(TRUE)")
+		expectAll(t, root, "SELECT IS_FREE_LOCK('sesame') => 1")
+		expectAll(t, c, "BEGIN", "CALL "+name+"(FALSE)", "COMMIT")
+		expectAll(t, root, "SELECT IS_FREE_LOCK('sesame') => 0")
+		expectAll(t, c, "SELECT RELEASE_ALL_LOCKS() => 1")
 	}
 }
 

@@ -120,7 +120,8 @@ func (r *Statement) admitDefiner() error {
 	if p.CallsWriter && b.account.Load().Grants.ReadOnly() {
 		return errcode.New(errcode.PrivilegeNeeded, "write")
 	}
-	if p.Class != plan.Write {
+	// A write can also pass on a value, as in SET pin = (@p := pin).
+	if p.Class != plan.Write || p.Effects.Changes() {
 		b.hasSecrets = true
 		b.exceedsCaller = b.exceedsCaller || !b.account.Load().Grants.Covers(b.definer.Grants)
 	}
@@ -133,11 +134,14 @@ func (b *Backend) HasReadSecrets() bool { return b.exceedsCaller }
 // SetTextPublic tells whether the following statements are known to have none of those values.
 func (b *Backend) SetTextPublic(isPublic bool) { b.isTextPublic = isPublic }
 
+// MustHideText reports whether the running statement of stored code may contain such a value.
+func (b *Backend) MustHideText() bool { return b.definer != nil && b.exceedsCaller && !b.isTextPublic }
+
 // AdmitVisibleText must precede a statement of stored code that a server gets as plain text from
 // the caller's account. The caller can read that text in the process list, and on MariaDB the
 // messages that quote it.
 func (b *Backend) AdmitVisibleText() error {
-	if b.definer == nil || !b.exceedsCaller || b.isTextPublic {
+	if !b.MustHideText() {
 		return nil
 	}
 	return b.refuseForDefiner("this kind of statement with a value that only the definer may have read")

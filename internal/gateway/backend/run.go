@@ -4,6 +4,7 @@ import (
 	"errors"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/gateway/rules"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -53,10 +54,41 @@ func (r *Statement) Run(p *plan.Plan, sql []byte, slots []parse.Slot, sink exec.
 	if err != nil {
 		return wire.OK{}, err
 	}
+	return r.runOn(to, sql, slots, sink)
+}
+
+// RunLocking runs the query of a LockingStatement on to, as the definer of the running code. Unlike
+// WithConn, it keeps the names of the locks from the caller.
+func (r *Statement) RunLocking(
+	to Target, p *plan.Plan, sql []byte, slots []parse.Slot, sink exec.Sink,
+) (wire.OK, error) {
+	r.plan, r.authorized = p, p
+	defer r.resetClocks()
+	if err := r.admitDefiner(); err != nil {
+		return wire.OK{}, err
+	}
+	if err := r.b.AdmitEffects(to.Shard, p); err != nil {
+		return wire.OK{}, err
+	}
+	// The query that checks a lock by its name is not encrypted.
+	if len(r.lockNames) > 0 {
+		r.lockNames = []string{untrackedLock}
+	}
+	ok, err := r.runOn(to, sql, slots, sink)
+	if session := r.b.Tx.find(to.Shard); session != nil {
+		r.refreshNamedLocks(session) // a failed statement keeps the locks it already acquired
+	}
+	return ok, err
+}
+
+// runOn runs r.plan, which has a fast path, on its shard, and sends its rows to sink.
+func (r *Statement) runOn(to Target, sql []byte, slots []parse.Slot, sink exec.Sink) (wire.OK, error) {
+	p := r.plan
 	if p.Fast.Rewrite != nil {
 		sql = p.Fast.Rewrite.Append(nil, sql, slots)
 	}
-	rows, err := r.queryOn(ctx, to, exec.Query{SQL: sql, Write: p.Writes()})
+	// A named lock needs the primary just as a write does.
+	rows, err := r.queryOn(r.b.ctx, to, exec.Query{SQL: sql, Write: p.Writes(), Lock: r.locks != rewrite.NoLocks})
 	if err != nil {
 		return wire.OK{}, err
 	}

@@ -77,6 +77,15 @@ func (s *Session) readPinned(q *query, sink exec.Sink) (wire.OK, error) {
 	s.last.setWarnings()
 	shardQuery := exec.Query{SQL: sql, Write: p.Writes(), Lock: locks != rewrite.NoLocks}
 	r := s.back.LockingStatement(q.snap, locks, backend.LockNames(q.tree, q.sql))
+	if s.back.MustHideText() && !q.uses.CalcFoundRows {
+		ok, err := r.RunLocking(to, p, q.sql, q.slots, sink)
+		if err != nil {
+			return ok, s.back.HandleError(err)
+		}
+		s.back.AfterPlan(p)
+		s.last.setWarnings(r.Warnings...)
+		return ok, nil
+	}
 	sql = r.Labeled(p, to.Shard, shardQuery)
 	run := func(ctx context.Context, c *pool.Conn) (wire.OK, error) { return s.queryPinned(ctx, c, p, sql, sink) }
 	// A replica needs the fallback to the primary, and only the client's sink tells whether a retry

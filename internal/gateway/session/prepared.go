@@ -428,7 +428,7 @@ func (s *Session) checkPreparable(snap *discovery.Snapshot, t *text) error {
 		return nil
 	}
 	// The caller's account would prepare the text, which may have a definer's values.
-	if s.back.AdmitVisibleText() != nil {
+	if s.back.MustHideText() {
 		return nil
 	}
 	to, err := s.back.DescribeTarget(snap, p)

@@ -116,7 +116,10 @@ func (v *Variables) Evaluate(snap *discovery.Snapshot, e parse.Expr, sql []byte)
 	q := "SELECT " + text + " LIMIT 1"
 	a := v.analyze(q)
 	// A pooled connection reaches only one shard, and any state that it gets is lost.
-	if a.readsTables || a.uses.TaintsConnection() || a.uses&props.SetsLastInsertID != 0 {
+	needsSession := a.readsTables || a.uses.TaintsConnection() || a.uses&props.SetsLastInsertID != 0
+	// Only a query with a plan can run as a definer on the session's connection.
+	hidesLockName := locks != rewrite.NoLocks && v.back.MustHideText()
+	if needsSession || hidesLockName {
 		return v.evaluateRows(snap, "SELECT "+v.textOf(e, sql)+" LIMIT 1")
 	}
 	var out string
