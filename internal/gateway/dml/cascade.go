@@ -359,6 +359,9 @@ func (a *action) writeAll(ctx context.Context, shards []childShard) error {
 		statement = a.deleteSQL
 	}
 	return a.forEachPage(ctx, shards, func(page []*storedRow) error {
+		if err := a.checkInstants(ctx); err != nil {
+			return err
+		}
 		if err := a.writeByKey(ctx, page, statement, a.role()); err != nil {
 			return a.asParentError(err)
 		}
@@ -375,6 +378,19 @@ func (a *action) newValues() [][]byte {
 		return make([][]byte, len(a.sources))
 	}
 	return pick(a.cascade.changes[0].after.values, a.assigned.sources)
+}
+
+// checkInstants refuses a new key whose TIMESTAMP updateSQL would not give the children.
+func (a *action) checkInstants(ctx context.Context) error {
+	if a.deletesChildren() || !a.copiesValues() {
+		return nil
+	}
+	parent := a.cascade.changes[0].after
+	isAmbiguous, err := a.from.isAmbiguous(ctx, parent.shard, parent.values, a.assigned.sources)
+	if isAmbiguous {
+		return errRepeatedHour()
+	}
+	return err
 }
 
 // updateSQL returns the statement that updates the children for which where holds.
@@ -597,6 +613,9 @@ func (a *action) writeRow(ctx context.Context, found *storedRow, isChild []byte)
 // update updates one locked child, which where selects, and does all that an UPDATE of it would do
 // except for its own children.
 func (a *action) update(ctx context.Context, row *storedRow, where []byte) (change rowChange, _ error) {
+	if err := a.checkInstants(ctx); err != nil {
+		return change, err
+	}
 	sql, err := a.updateSQL(where)
 	if err != nil {
 		return change, err

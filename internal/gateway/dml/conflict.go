@@ -514,14 +514,33 @@ func (ins *inserter) warnIfViolated(ctx context.Context, sql []byte) (skipped bo
 	return false, err
 }
 
-// convertLikeColumn completes SQL that ends with the constant for a part, whose column has the type
-// typ. See plan.UpsertPart.StoredAsYear.
-func convertLikeColumn(sql []byte, part plan.UpsertPart, typ *catalog.Type) []byte {
+// appendPartValue appends the constant for a part that reads a column of type typ. v is a result of
+// exact.Select. mayBeAmbiguous is as insertRow.ambiguous.
+func (ins *inserter) appendPartValue(
+	dst []byte, part plan.UpsertPart, v []byte, typ *catalog.Type, mayBeAmbiguous bool,
+) ([]byte, error) {
+	isMember := typ.Kind == value.KindEnum || typ.Kind == value.KindSet
+	needsInstant := typ.Base == "timestamp" && v != nil && mayBeAmbiguous
+	switch {
+	// In flags | VALUES(flags), a SET stands for its bits. Its literal is that number.
+	case isMember && part.AsNumber:
+		return exact.AppendLiteral(dst, v, typ)
+	case isMember && !part.AsText:
+		return nil, errcode.New(errcode.Unsupported,
+			"an ENUM or SET of the new row in this expression of ON DUPLICATE KEY UPDATE",
+			"write CONCAT(value) for its text, or value + 0 for its number")
+	case needsInstant && part.StoredAsTimestamp:
+		return ins.appendInstant(dst, v)
+	// MySQL compares and chooses TIMESTAMPs by their local time.
+	case needsInstant && (ins.session.MariaDB() || !part.AsText):
+		return nil, errRepeatedHour()
+	}
+	dst, err := exact.AppendOperand(dst, v, typ)
 	isTemporal := typ.Kind == value.KindDate || typ.Kind == value.KindDateTime || typ.Kind == value.KindTime
 	if part.StoredAsYear && isTemporal {
-		return append(sql, " + 0"...)
+		dst = append(dst, " + 0"...)
 	}
-	return sql
+	return dst, err
 }
 
 // updateClauses returns what follows the verb in the UPDATE that stands for an upsert.
@@ -534,17 +553,10 @@ func (ins *inserter) updateClauses(row *insertRow, existing conflict) (sql []byt
 			continue
 		}
 		// VALUES(c) and new.c mean nothing in an UPDATE, so they become the new row's value.
-		typ := &ins.def.Columns[at].Type
-		appendValue := exact.AppendOperand
-		// In flags | VALUES(flags), a SET stands for its bits. Its literal is that number.
-		if part.AsNumber && (typ.Kind == value.KindEnum || typ.Kind == value.KindSet) {
-			appendValue = exact.AppendLiteral
-		}
-		sql, err = appendValue(append(sql, ' '), row.values[at], typ)
+		sql, err = ins.appendPartValue(append(sql, ' '), part, row.values[at], &ins.def.Columns[at].Type, row.ambiguous)
 		if err != nil {
 			return nil, err
 		}
-		sql = convertLikeColumn(sql, part, typ)
 	}
 	sql = append(sql, " WHERE "...)
 	sql = append(sql, existing.where...)

@@ -72,6 +72,9 @@ func (ins *inserter) divide(rows []*insertRow) (parts []*shardInsert) {
 // send writes rows to their shards and adds the responses to the totals. allNew is true if each row
 // was inserted without meeting another.
 func (ins *inserter) send(ctx context.Context, rows []*insertRow) (allNew bool, err error) {
+	if ins.needsUTC(rows) && !ins.canStoreInUTC() {
+		return false, errRepeatedHour()
+	}
 	parts := ins.divide(rows)
 
 	// Statements that can wait for each other's rows visit the shards one at a time, so that they

@@ -233,7 +233,7 @@ func appendNames(dst []byte, names []string) []byte {
 // insertSQL returns the client's statement for the given rows of table, which may be a copy.
 func (ins *inserter) insertSQL(table *vschema.Table, rows []*insertRow) []byte {
 	var sql []byte
-	if ins.storesInUTC(rows) {
+	if ins.needsUTC(rows) {
 		sql = []byte("SET STATEMENT time_zone = '+00:00' FOR ")
 	}
 	if rows[0].awayFromParents {
@@ -270,11 +270,12 @@ func (ins *inserter) insertSQL(table *vschema.Table, rows []*insertRow) []byte {
 	return ins.render(sql, ins.op.Returning)
 }
 
-// storesInUTC reports whether MariaDB must and can insert the rows in UTC, which repeats no hour.
-func (ins *inserter) storesInUTC(rows []*insertRow) bool {
-	if !ins.session.MariaDB() || !slices.ContainsFunc(rows, func(row *insertRow) bool { return row.ambiguous }) {
-		return false
-	}
+// needsUTC reports whether MariaDB must insert the rows in UTC, which repeats no hour.
+func (ins *inserter) needsUTC(rows []*insertRow) bool {
+	return ins.session.MariaDB() && slices.ContainsFunc(rows, func(row *insertRow) bool { return row.ambiguous })
+}
+
+func (ins *inserter) canStoreInUTC() bool {
 	// Staged values are constants, but these expressions expect the session's time zone.
 	hasClauses := ins.op.Upsert != nil || !ins.op.Returning.Empty()
 	hasGenerated := slices.ContainsFunc(ins.def.Columns, func(c catalog.Column) bool { return c.Generated != "" })

@@ -13,7 +13,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/exact"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
@@ -145,9 +144,9 @@ func (t *storedTable) reinsert(ctx context.Context, row *storedRow, to exec.Shar
 	if err != nil {
 		return err
 	}
-	stored, err := t.copyOf(row)
+	stored, err := t.copyOf(ctx, row)
 	if err != nil {
-		return t.cannotMove(err.Error())
+		return err
 	}
 	mayBeEdited := slices.ContainsFunc(t.def.Triggers, isBeforeInsert)
 	if mayBeEdited {
@@ -264,24 +263,34 @@ func (t *storedTable) undoEdits(ctx context.Context, row *storedRow, stored rowC
 // rowCopy is the SQL that stores a row unchanged: columns, their values, and settings for verbWith.
 type rowCopy struct{ names, values, settings []string }
 
-func (t *storedTable) copyOf(row *storedRow) (rowCopy, error) {
+func (t *storedTable) copyOf(ctx context.Context, row *storedRow) (_ rowCopy, err error) {
 	// The session's mode may reject a stored zero date, or generate a value in place of 0.
 	settings := []string{"sql_mode = 'ALLOW_INVALID_DATES,NO_AUTO_VALUE_ON_ZERO'"}
+	var copied []int
+	for at := range t.def.Columns {
+		if t.def.Columns[at].Generated == "" { // the new shard computes any other, and rejects a value
+			copied = append(copied, at)
+		}
+	}
 	// UTC has no repeated hour that would make a TIMESTAMP ambiguous. But a generated column may
 	// depend on the session's time zone.
-	hasGenerated := slices.ContainsFunc(t.def.Columns, func(c catalog.Column) bool { return c.Generated != "" })
-	if !hasGenerated {
+	needsInstants := false
+	if len(copied) == len(t.def.Columns) {
 		settings = append(settings, "time_zone = '+00:00'")
+	} else if needsInstants, err = t.isAmbiguous(ctx, row.shard, row.values, copied); err != nil {
+		return rowCopy{}, err
 	}
 	var names, values []string
-	for at := range t.def.Columns {
+	for _, at := range copied {
 		column := &t.def.Columns[at]
-		if column.Generated != "" { // the new shard computes it, and rejects a value
-			continue
-		}
 		literal, err := exact.AppendLiteral(nil, row.values[at], &column.Type)
 		if err != nil {
-			return rowCopy{}, err
+			return rowCopy{}, t.cannotMove(err.Error())
+		}
+		if needsInstants && column.Base == "timestamp" {
+			if literal, err = t.appendInstant(nil, row.values[at]); err != nil {
+				return rowCopy{}, err
+			}
 		}
 		names = append(names, value.Ident(column.Name))
 		values = append(values, string(literal))

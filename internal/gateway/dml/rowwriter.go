@@ -546,7 +546,7 @@ func (w *rowWriter) clauses(batch *keyBatch) (sql []byte, err error) {
 	for _, v := range w.target.Values {
 		literal, err := w.selectedLiteral(v, w.modify.selected.cols, batch.row)
 		if err != nil {
-			return nil, errcode.Wrap(errcode.GatherValue, err)
+			return nil, asValueError(err)
 		}
 		bindings.Tables = append(bindings.Tables, string(literal))
 	}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -18,6 +19,9 @@ func (r *run) selectedLiteral(v plan.SelectedValue, cols []wire.Column, row [][]
 	text := row[v.At]
 	if text == nil {
 		return []byte("NULL"), nil
+	}
+	if v.Instant != 0 && row[v.Instant] != nil {
+		return r.appendInstant(nil, row[v.Instant])
 	}
 	if v.Type != nil { // the planner knew the type, and has selected an exact encoding
 		return exact.AppendLiteral(nil, text, v.Type)
@@ -92,4 +96,12 @@ func (r *run) stringLiteral(v plan.SelectedValue, cols []wire.Column, row [][]by
 	}
 	charset := row[v.Bytes+1]
 	return fmt.Appendf(nil, "_%s x'%x'", charset, stored)
+}
+
+// asValueError returns the client's error for a value that has no literal.
+func asValueError(err error) error {
+	if errcode.Has(err, errcode.Unsupported) {
+		return err
+	}
+	return errcode.Wrap(errcode.GatherValue, err)
 }

@@ -494,7 +494,7 @@ func (s *staging) query(ctx context.Context, sql string, f func([]wire.Column, [
 // readPage returns up to limit rows that follow the previous page.
 func (s *staging) readPage(ctx context.Context, limit int) (page []*insertRow, more bool, err error) {
 	ins := s.ins
-	// decode expects all columns, the vindex inputs, the sources, and then the test for ambiguity.
+	// decode expects all columns, the vindex inputs, the sources, and then the tests for ambiguity.
 	var items []string
 	for at := range ins.def.Columns {
 		items = append(items, exact.SelectStored(ins.quotedColumn(at), &ins.def.Columns[at].Type))
@@ -505,7 +505,18 @@ func (s *staging) readPage(ctx context.Context, limit int) (page []*insertRow, m
 	if len(s.sources) > 0 {
 		items = append(items, gather.SelectList(s.sources))
 	}
-	items = append(items, ins.ambiguityTest())
+	var storedTimes, sourceTimes []string
+	for _, column := range ins.def.Columns {
+		if column.Base == "timestamp" && column.Generated == "" {
+			storedTimes = append(storedTimes, column.Name)
+		}
+	}
+	for _, column := range s.sources {
+		if column.Base == "timestamp" {
+			sourceTimes = append(sourceTimes, column.Name)
+		}
+	}
+	items = append(items, ambiguityTest(storedTimes), ambiguityTest(sourceTimes))
 	// As a binary string, the row number is not converted to character_set_results.
 	sql := fmt.Sprintf("SELECT %s, CAST(%s AS BINARY) FROM %s WHERE %[2]s > %[4]s ORDER BY %[2]s LIMIT %[5]d",
 		strings.Join(items, ", "), stagingNumber, stagingTable, s.lastRead, limit)
@@ -527,14 +538,12 @@ func (s *staging) readPage(ctx context.Context, limit int) (page []*insertRow, m
 	return page, more, cmp.Or(err, decodeErr)
 }
 
-// ambiguityTest returns the select item that is "1" for a row that is insertRow.ambiguous.
-func (ins *inserter) ambiguityTest() string {
+// ambiguityTest returns the select item that is "1" if one of some TIMESTAMP columns makes a row
+// insertRow.ambiguous.
+func ambiguityTest(columns []string) string {
 	test := "0"
-	for at := range ins.def.Columns {
-		if column := &ins.def.Columns[at]; column.Base == "timestamp" && column.Generated == "" {
-			test += fmt.Sprintf(" OR UNIX_TIMESTAMP(%[1]s) <> UNIX_TIMESTAMP(CAST(%[1]s AS DATETIME(6)))",
-				ins.quotedColumn(at))
-		}
+	for _, name := range columns {
+		test += " OR " + exact.LaterInstant(value.Ident(name)) + " IS NOT NULL"
 	}
 	return "CAST((" + test + ") AS BINARY)"
 }
@@ -555,19 +564,21 @@ func (s *staging) decode(row *insertRow, cols []wire.Column, values [][]byte) (e
 	}
 	// A source replaces a column inside an expression, so it needs its type and collation.
 	row.sources = make([][]byte, len(s.sources))
+	row.ambiguous = string(values[next+len(s.sources)]) == "1"
+	hasAmbiguousSource := string(values[next+len(s.sources)+1]) == "1"
 	for i := range s.sources {
-		row.sources[i], err = exact.AppendOperand(nil, values[next+i], &s.sources[i].Type)
-		if err != nil {
-			return errcode.Wrap(errcode.GatherValue, err)
-		}
 		// Each reference to a column of the query has a source of its own.
 		parts := ins.op.Upsert.Parts
+		part := plan.UpsertPart{AsText: true}
 		if at := slices.IndexFunc(parts, func(part plan.UpsertPart) bool { return part.Source == i }); at >= 0 {
-			row.sources[i] = convertLikeColumn(row.sources[i], parts[at], &s.sources[i].Type)
+			part = parts[at]
+		}
+		row.sources[i], err = ins.appendPartValue(nil, part, values[next+i], &s.sources[i].Type, hasAmbiguousSource)
+		if err != nil {
+			return asValueError(err)
 		}
 	}
-	row.ambiguous = string(values[next+len(s.sources)]) == "1"
-	// MariaDB has no literal with an offset; see storesInUTC.
+	// MariaDB has no literal with an offset; see needsUTC.
 	needsOffset := row.ambiguous && !ins.session.MariaDB()
 	for i, name := range ins.columns {
 		at := ins.def.ColumnIndex(name)

@@ -131,6 +131,9 @@ func (ins *inserter) tryInsert(
 		}
 		return nil
 	})
+	if err == nil && !row.ambiguous {
+		triggered.ambiguous, err = ins.isAmbiguous(ctx, shard, triggered.values, read)
+	}
 	return &triggered, err
 }
 

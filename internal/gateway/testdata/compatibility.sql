@@ -8,6 +8,13 @@ INSERT IGNORE INTO t (k, u, n) VALUES (1, 'c', -1) ON DUPLICATE KEY UPDATE u = V
 INSERT IGNORE INTO t (k, u, n) VALUES (1, 'c', -1), (4, 'd', 2) ON DUPLICATE KEY UPDATE u = VALUES(u)
 INSERT INTO t VALUES (1, 'e', 1, 'y', 'b') ON DUPLICATE KEY UPDATE u = VALUES(u), flags = flags | VALUES(flags), n = VALUES(e)
 INSERT INTO t VALUES (1, 'f', 1, 'y', 'b') ON DUPLICATE KEY UPDATE u = CONCAT(VALUES(e), VALUES(e) = 2, VALUES(e) = 'b')
+INSERT INTO t VALUES (1, 'f', 1, 'y', 'b') ON DUPLICATE KEY UPDATE u = 'f2', n = VALUES(e) + 10 * LENGTH(VALUES(flags)) + 100 * FIND_IN_SET('y', VALUES(flags))
+INSERT INTO t VALUES (1, 'f', 1, 'y', 'b') ON DUPLICATE KEY UPDATE u = 'f3', n = 1 + (VALUES(e) > e) + 10 * (VALUES(e) IN ('b', 'c')), e = IF(VALUES(n) > 0, VALUES(e), e)
+@gateway 1235 INSERT INTO t VALUES (1, 'f', 1, 'y', 'b') ON DUPLICATE KEY UPDATE u = 'f4', n = 1 + IF(n > 0, VALUES(e), e)
+@gateway 1235 INSERT INTO t VALUES (1, 'f', 1, 'y', 'b') ON DUPLICATE KEY UPDATE u = 'f4', n = ABS(VALUES(e))
+@table s (k INT PRIMARY KEY, e ENUM('7', '5'))
+INSERT INTO s VALUES (6, '5')
+INSERT INTO t (k) SELECT 1 FROM s ON DUPLICATE KEY UPDATE t.n = s.e
 
 # RETURNING has the updated row, also if it has moved or has not changed.
 @mariadb INSERT INTO t (k, u, n) VALUES (1, 'g', 5), (2, 'h', 5), (4, 'i', 5) ON DUPLICATE KEY UPDATE u = VALUES(u) RETURNING k, u, n + 1
@@ -34,7 +41,35 @@ SET timestamp = 1729989000
 INSERT INTO t (k) VALUES (0 + 2)
 INSERT INTO t (k, ts) SELECT k + 10, ts FROM t
 SELECT k, UNIX_TIMESTAMP(ts) FROM t ORDER BY k
-SET time_zone = DEFAULT, timestamp = DEFAULT
+
+# So does one in a join, an upsert or a row that moves. MariaDB has no literal for it. Under
+# NO_ZERO_DATE, MySQL itself moves a TIMESTAMP that it copies.
+SET sql_mode = 'STRICT_ALL_TABLES'
+@table s (k INT PRIMARY KEY, ts TIMESTAMP(2) NULL DEFAULT CURRENT_TIMESTAMP(2))
+@table t (k INT PRIMARY KEY, u INT UNIQUE, ts TIMESTAMP(2) NULL DEFAULT CURRENT_TIMESTAMP(2), g INT AS (u + 1))
+INSERT INTO t (k, u, ts) VALUES (1, 1, NULL), (2, 2, NULL), (3, 3, NULL), (4, 4, NULL), (5, 5, NULL)
+INSERT INTO s (k) VALUES (7)
+SET timestamp = 1729992600.25
+INSERT INTO s (k) VALUES (6)
+INSERT INTO t (k, u) VALUES (4, 14) ON DUPLICATE KEY UPDATE u = VALUES(u), ts = NOW(2)
+@mysql INSERT INTO t (k, u) VALUES (1, 11) ON DUPLICATE KEY UPDATE u = VALUES(u), ts = VALUES(ts)
+@mysql INSERT INTO t (k) SELECT 2 FROM s WHERE s.k = 6 ON DUPLICATE KEY UPDATE t.ts = s.ts
+@mysql UPDATE t, s SET t.ts = s.ts WHERE t.k = 3 AND s.k = 6
+@mysql INSERT INTO t (k, u) VALUES (0 + 8, 8)
+@mysql UPDATE t SET k = 9 WHERE k = 4
+@mariadb @gateway 1235 INSERT INTO t (k, u) VALUES (1, 11) ON DUPLICATE KEY UPDATE u = VALUES(u), ts = VALUES(ts)
+@mariadb @gateway 1235 INSERT INTO t (k, ts) SELECT 2, NULL FROM s WHERE s.k = 6 ON DUPLICATE KEY UPDATE t.ts = s.ts
+@mariadb @gateway 1235 UPDATE t, s SET t.ts = s.ts WHERE t.k = 3 AND s.k = 6
+@mariadb @gateway 1235 UPDATE t SET ts = (SELECT MAX(ts) FROM s) WHERE k = 3
+@mariadb @gateway 1235 INSERT INTO t (k, u) VALUES (0 + 8, 8)
+@mariadb @gateway 1235 UPDATE t SET k = 9 WHERE k = 4
+@gateway 1235 INSERT INTO t (k, u) VALUES (5, 15) ON DUPLICATE KEY UPDATE u = UNIX_TIMESTAMP(VALUES(ts))
+@mysql INSERT INTO t (k, u) VALUES (5, 15) ON DUPLICATE KEY UPDATE u = VALUES(u), ts = COALESCE(ts, VALUES(ts))
+UPDATE t, s SET t.ts = s.ts WHERE t.k = 5 AND s.k = 7
+SELECT k, UNIX_TIMESTAMP(ts) FROM t ORDER BY k
+@mysql UPDATE t SET ts = (SELECT ts FROM s WHERE k = 6) WHERE k = 5
+SELECT k, UNIX_TIMESTAMP(ts) FROM t ORDER BY k
+SET time_zone = DEFAULT, timestamp = DEFAULT, sql_mode = DEFAULT
 
 # With REPLACE, LOCAL does not imply IGNORE.
 @table t (k INT PRIMARY KEY, a VARCHAR(3), n INT)

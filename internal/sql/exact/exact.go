@@ -187,6 +187,15 @@ func AppendWithOffset(dst, v []byte) ([]byte, error) {
 	return append(bytes.TrimSuffix(dst, []byte("'")), "+00:00'"...), nil
 }
 
+// LaterInstant returns an expression for the seconds since the epoch of a TIMESTAMP whose local
+// time a server would read as an earlier instant, because clocks were set back. It is NULL for any
+// other value. The expression names the column more than once.
+func LaterInstant(column string) string {
+	// The text of the zero timestamp would raise a warning.
+	return fmt.Sprintf("NULLIF(%[1]s, IF(%[1]s > 0, UNIX_TIMESTAMP(CONCAT(%[2]s)), %[1]s))",
+		"UNIX_TIMESTAMP("+column+")", column)
+}
+
 // Comparable reports whether the literal for v is certain to equal the stored value. Depending on
 // sql_mode, a server rejects a comparison with a zero or invalid date.
 func Comparable(v []byte, t *catalog.Type) bool {

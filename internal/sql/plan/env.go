@@ -14,6 +14,15 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
+// HasFixedZone reports whether the session's time zone is known to have no daylight saving time.
+func (e Env) HasFixedZone() bool {
+	if zone := e.Conversion.TimeZone; zone != "" {
+		return zone == "utc" || zone[0] == '+' || zone[0] == '-'
+	}
+	// The session uses the servers' default.
+	return e.Catalog.Every(func(db *catalog.Database) bool { return db.UTC })
+}
+
 // Counted returns the AUTO_INCREMENT column of t if gateways fill it from a counter, or nil.
 func (e Env) Counted(t *vschema.Table) *catalog.Column { return constraint.Counted(e.Catalog, t) }
 

@@ -126,6 +126,10 @@ type UpsertPart struct {
 	Source   int // Text reads this one of the Upsert.Sources and Upsert.Calls; or -1
 	// AsNumber is true if the context of Text is numeric, so that an ENUM or SET is not its label.
 	AsNumber bool
+	// AsText is true if the context is known to read the label of an ENUM or SET.
+	AsText bool
+	// StoredAsTimestamp is true if Text is the whole value of a TIMESTAMP column.
+	StoredAsTimestamp bool
 	// StoredAsYear is true if MySQL assigns Text to a YEAR column. It converts a column that has a
 	// date or time as a number, unlike a constant.
 	StoredAsYear bool

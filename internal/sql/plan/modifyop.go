@@ -84,6 +84,7 @@ type SelectedValue struct {
 	Precise int           // the value as a number, with the digits that its text omits
 	Padded  bool          // a quotient that is stored as text, with a multiple of nine decimals
 	Bytes   int           // the value's stored bytes, followed by a column with their character set
+	Instant int           // the result of exact.LaterInstant for a TIMESTAMP
 }
 
 // Inputs implements Op.

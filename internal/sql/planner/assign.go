@@ -8,6 +8,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/exact"
 	"github.com/pelorusdb/pelorus/internal/sql/logical"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -226,7 +227,7 @@ func (p *assignmentPlanner) shardExpr(e parse.Expr, column *semantics.Column) *p
 		storedAsText := !usedAsNumber && column != nil && part == semantics.Unparen(e)
 		padded := storedAsText && p.isQuotient(part)
 		precise := padded || usedAsNumber && place.inexact
-		selected := p.selectValue(part, precise, padded)
+		selected := p.selectValue(part, precise, padded, p.mayCopyInstant(part, column))
 		if column != nil && part == semantics.Unparen(e) {
 			selected = p.asAssigned(selected, part, column.Type)
 		}
@@ -355,9 +356,32 @@ func storesNumbers(t *catalog.Type) bool {
 	return semantics.Classify(t).Numeric() || t.Kind == value.KindBit || t.Kind == value.KindYear
 }
 
-// selectValue adds e to Select and returns its placeholder. For precise and padded, see
+// mayCopyInstant reports whether a server may store a TIMESTAMP from e in a column, which may be
+// nil, without passing through a local time that is ambiguous.
+func (p *assignmentPlanner) mayCopyInstant(e parse.Expr, column *semantics.Column) (found bool) {
+	isTimestamp := func(c *semantics.Column) bool { return c != nil && c.Type != nil && c.Type.Base == "timestamp" }
+	if !isTimestamp(column) || p.b.env.HasFixedZone() {
+		return false
+	}
+	// Only MariaDB keeps the type through a subquery or a function such as COALESCE.
+	if !p.b.env.Mode.MariaDB {
+		return isTimestamp(p.ColumnOf(e))
+	}
+	p.Walk(e, func(u *semantics.Unit, n parse.Node) bool {
+		if ref, ok := n.(*parse.ColumnRef); ok {
+			found = found || isTimestamp(u.ColumnOf(ref))
+		}
+		return !found
+	})
+	if found && p.EffectOf(p.Unit, e) == logical.Serial { // Select would have to evaluate it again
+		p.refuse("a TIMESTAMP from an expression that changes something")
+	}
+	return found
+}
+
+// selectValue adds e to Select and returns its placeholder. For precise, padded and instant, see
 // plan.SelectedValue.
-func (p *assignmentPlanner) selectValue(e parse.Expr, precise, padded bool) *plan.Text {
+func (p *assignmentPlanner) selectValue(e parse.Expr, precise, padded, instant bool) *plan.Text {
 	// Select runs before the write, so a column that has been assigned becomes its literal.
 	p.b.walk(e, func(n parse.Node) bool {
 		ref, ok := n.(*parse.ColumnRef)
@@ -394,6 +418,10 @@ func (p *assignmentPlanner) selectValue(e parse.Expr, precise, padded bool) *pla
 		if class == semantics.Unknown || class == semantics.Text {
 			selected.Bytes = -1 // modifier.query sets the position when all items are known
 		}
+	}
+	if instant {
+		selected.Instant = len(p.items)
+		p.items = append(p.items, plan.Substitute(exact.LaterInstant("?"), text))
 	}
 	p.out.Values = append(p.out.Values, selected)
 	return plan.TableText(len(p.out.Values) - 1)

@@ -392,7 +392,7 @@ func (l *lockPlanner) hasExactLiteral(c *semantics.Column) bool {
 		return false
 	}
 	// Local time is ambiguous in the hour that repeats when daylight saving time ends.
-	return c.Type.Base != "timestamp" || (&merger{analysis: l.analysis}).fixedOffset()
+	return c.Type.Base != "timestamp" || l.b.env.HasFixedZone()
 }
 
 // chooseOrder completes l.order, and reports whether the statement needs the operator and can have

@@ -6,7 +6,6 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/logical"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -273,18 +272,9 @@ func (m *merger) columnNeedsWeight(c *semantics.Column) bool {
 		// Their text is rounded, or does not sort like their value.
 		m.inexact = true
 	case value.KindDateTime: // local time is not monotonic in a zone with daylight saving time
-		m.require(c.Type.Base != "timestamp" || m.fixedOffset())
+		m.require(c.Type.Base != "timestamp" || m.b.env.HasFixedZone())
 	}
 	return false
-}
-
-// fixedOffset reports whether the session's time zone is known to have no daylight saving time.
-func (m *merger) fixedOffset() bool {
-	if zone := m.b.env.Conversion.TimeZone; zone != "" {
-		return zone == "utc" || zone[0] == '+' || zone[0] == '-'
-	}
-	// The session uses the servers' default.
-	return m.b.env.Catalog.Every(func(db *catalog.Database) bool { return db.UTC })
 }
 
 // exprNeedsWeight is columnNeedsWeight for other expressions, which must be valid as select items.
