@@ -31,6 +31,10 @@ type environment struct {
 	isPublic func(*program.Variable) bool
 	// showsItems is true if the client receives the items of a query, which are then strings.
 	showsItems bool
+	// receivers has the types to which SELECT ... INTO assigns the items.
+	receivers []*catalog.Type
+	// isDefault is as in reading.
+	isDefault bool
 }
 
 // bind returns a statement with the values of its variables. If locksReads is true, its subqueries
@@ -47,10 +51,11 @@ func (r *Runner) bind(s *program.SQL, env environment, locksReads bool) ([]byte,
 		if err != nil {
 			return nil, err
 		}
-		if ref.Use == program.General {
-			if ref.Use, err = r.memberUse(d.typ, s, ref.Span, env); err != nil {
-				return nil, err
-			}
+		if ref.Use, err = r.variableUse(d.typ, s, ref, env); err != nil {
+			return nil, err
+		}
+		if d, err = r.withInstant(d, s, ref, env); err != nil {
+			return nil, err
 		}
 		d = r.inContext(d, s, ref.Span, env.showsItems)
 		sql, isExact, err := d.literal(ref.Use, r.columnOf(s.Tree, ref), r.mariaDB)

@@ -77,7 +77,7 @@ func (r *Runner) findBits(tree parse.Query, editsItems bool) (bitNames, error) {
 		}
 		switch x := n.(type) {
 		case *parse.SelectStmt:
-			if isEdited := editsItems && n == parse.Node(tree); !isEdited {
+			if isEdited := editsItems && x == onlySelect(tree); !isEdited {
 				items = append(items, x.Items...)
 			}
 		case *parse.Derived:

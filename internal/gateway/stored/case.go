@@ -94,10 +94,11 @@ func (f *frame) matches(o *operand, when *program.SQL) (bool, error) {
 	}
 	// A server keeps the operand as a value without a scale, and compares numbers only as exactly
 	// as their scales suggest. So CASE 3.4e0 WHEN 3 matches.
-	col, err := f.describe(when, f.environment())
+	cols, err := f.describe(when, f.environment())
 	if err != nil {
 		return false, err
 	}
+	col := cols[0]
 	const notFixed = 31
 	t, isDecimal := typeOf(col), o.typ.Kind == value.KindDecimal
 	readsStringAsDecimal := f.mariaDB && isString && isInteger(t)
@@ -113,17 +114,17 @@ func (f *frame) matches(o *operand, when *program.SQL) (bool, error) {
 	return f.holds(when, env, equals...)
 }
 
-// describe returns the column that an expression would have, without evaluating it.
-func (r *Runner) describe(s *program.SQL, env environment) (wire.Column, error) {
+// describe returns the columns that a query would have, without evaluating it.
+func (r *Runner) describe(s *program.SQL, env environment) ([]wire.Column, error) {
 	defer r.keepCounts()()
 	sql, err := r.bind(s, env, false)
 	if err != nil {
-		return wire.Column{}, err
+		return nil, err
 	}
 	rows, err := r.store(append(sql, " LIMIT 0"...), 1)
 	if err != nil {
-		return wire.Column{}, err
+		return nil, err
 	}
 	defer rows.close()
-	return rows.columns[0], nil
+	return rows.columns, nil
 }

@@ -163,7 +163,7 @@ func (r *Runner) readRow(query *program.SQL, env environment, to []*catalog.Type
 	isStrict := !r.mariaDB && !ignores && dialect.IsStrict()
 	r.isInStrictWrite = r.isInStrictWrite || isStrict
 	raised := len(r.raised)
-	rows, err := r.read(reading{sql: sql, targets: toTypes(to...), maxRows: 1})
+	rows, err := r.read(reading{sql: sql, targets: toTypes(to...), maxRows: 1, isDefault: env.isDefault})
 	if r.mayFollowRows(err) && !ignores { // a strict server stops at the warning before the error
 		err = cmp.Or(r.strictError(r.raised[min(raised, len(r.raised)):]), err)
 	}

@@ -498,16 +498,18 @@ func (f *frame) fetch(x *program.Fetch) error {
 
 func (f *frame) selectInto(x *program.SelectInto) error {
 	defer f.asQuery()()
-	sql, err := f.bind(x.Query, f.environment(), false)
-	if err != nil {
-		return err
-	}
 	types := make([]*catalog.Type, len(x.Into))
 	for i, t := range x.Into {
 		types[i] = textType() // a user variable keeps all digits, as a string does
 		if t.Variable != nil {
 			types[i] = t.Variable.Type
 		}
+	}
+	env := f.environment()
+	env.receivers = types
+	sql, err := f.bind(x.Query, env, false)
+	if err != nil {
+		return err
 	}
 	rows, err := f.read(reading{sql: sql, targets: toTypes(types...), maxRows: 2})
 	if err != nil {

@@ -1,6 +1,7 @@
 package stored
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -15,15 +16,144 @@ import (
 // An ENUM or SET is its text in one context and its number in another. No literal is both, so the
 // gateway must find out which of them a server would read.
 
+func isMember(t *catalog.Type) bool {
+	return t != nil && (t.Kind == value.KindEnum || t.Kind == value.KindSet)
+}
+
+// hasMemberColumn reports whether a node is a table that may have an ENUM or SET column.
+func (r *Runner) hasMemberColumn(n parse.Node) bool {
+	x, isTable := n.(*parse.TableRef)
+	if !isTable {
+		return false
+	}
+	def := r.tableNamed(x.Table)
+	return def != nil && slices.ContainsFunc(def.Columns, func(c catalog.Column) bool { return isMember(&c.Type) })
+}
+
+// variableUse returns program.Operand if a variable of type t is an ENUM or SET, and a server reads
+// it as a number. Otherwise it returns ref.Use.
+func (r *Runner) variableUse(t *catalog.Type, s *program.SQL, ref program.Ref, env environment) (program.Use, error) {
+	if !isMember(t) {
+		return ref.Use, nil
+	}
+	var target *catalog.Type
+	var err error
+	switch query, position := itemAt(s.Tree, ref.Span); {
+	case ref.Use == program.Stored:
+		target, err = r.assignedType(s, ref.Column, ref.Position, env)
+	case query != nil:
+		target, err = r.receiverOf(s, query, position, env)
+	case ref.Use == program.General, ref.Use == program.Compared:
+		use, err := r.memberUse(t, s, ref.Span, env)
+		if use == program.Operand || err != nil {
+			return use, err
+		}
+	}
+	if takesNumber(target) {
+		return program.Operand, err
+	}
+	return ref.Use, err
+}
+
+// itemAt returns the SELECT that has the expression at a place as an item, or nil.
+func itemAt(tree parse.Statement, at parse.Span) (_ *parse.SelectStmt, position int) {
+	if query, ok := parentOf(tree, at).(*parse.SelectStmt); ok {
+		for i, item := range query.Items {
+			if !item.Star && semantics.Unparen(item.Expr).Range() == at {
+				return query, i
+			}
+		}
+	}
+	return nil, 0
+}
+
+// receiverOf returns the type to which a server assigns a variable that is an item of a query. It
+// is nil if the server takes the text.
+func (r *Runner) receiverOf(
+	s *program.SQL, query *parse.SelectStmt, position int, env environment,
+) (*catalog.Type, error) {
+	followsStar := slices.ContainsFunc(query.Items[:position], func(item parse.SelectItem) bool { return item.Star })
+	switch x := s.Tree.(type) {
+	case parse.Query:
+		if onlySelect(x) != query {
+			break
+		}
+		if env.receivers == nil {
+			return nil, nil
+		}
+		if !followsStar && position < len(env.receivers) {
+			return env.receivers[position], nil
+		}
+	case *parse.InsertStmt:
+		if x.Query == nil || onlySelect(x.Query) != query || followsStar {
+			break
+		}
+		if position < len(x.Columns) {
+			return r.assignedType(s, x.Columns[position].Name, 0, env)
+		}
+		return r.assignedType(s, "", position, env)
+	case *parse.DDLStmt:
+		if x.Query != nil && onlySelect(x.Query) == query {
+			return nil, nil
+		}
+	}
+	// A server stores the rows of a UNION as text. It may merge any other query into the outer one,
+	// which then decides.
+	isStoredAsText := contains(s.Tree, func(n parse.Node) bool {
+		switch x := n.(type) {
+		case *parse.SetOpStmt:
+			return onlySelect(x.Left) == query || onlySelect(x.Right) == query
+		case *parse.Subquery:
+			return x.Kind == "EXISTS" && onlySelect(x.Query) == query
+		}
+		return false
+	})
+	if isStoredAsText {
+		return nil, nil
+	}
+	return nil, errUnknownMemberUse()
+}
+
+// assignedType returns the type of a column that an INSERT or UPDATE assigns. Without a name,
+// position counts the columns of the table.
+func (r *Runner) assignedType(s *program.SQL, name string, position int, env environment) (*catalog.Type, error) {
+	if t := r.columnOf(s.Tree, program.Ref{Use: program.Stored, Column: name, Position: position}); t != nil {
+		return t, nil
+	}
+	item := "*"
+	if name != "" {
+		item, position = value.Ident(name), 0
+	}
+	var tables parse.Span
+	switch x := s.Tree.(type) {
+	case *parse.InsertStmt:
+		tables = x.Table.Span
+	case *parse.UpdateStmt:
+		tables = spanOf(x.Tables)
+	default:
+		return nil, errUnknownMemberUse()
+	}
+	return r.describedType(s, position, env, "SELECT "+item+" FROM ", tables)
+}
+
 // memberUse returns program.Operand if t is an ENUM or SET, and a server reads the variable or
 // call at a place as a number. Otherwise it returns program.General.
 func (r *Runner) memberUse(t *catalog.Type, s *program.SQL, at parse.Span, env environment) (program.Use, error) {
-	if t == nil || t.Kind != value.KindEnum && t.Kind != value.KindSet {
+	if !isMember(t) {
 		return program.General, nil
 	}
 	parent := parentOf(s.Tree, at)
 	if isCondition(parent, at) || r.computesWith(parent, s, at) {
 		return program.Operand, nil
+	}
+	// Where such a choice is used as a number, it depends on MySQL's plan which of the two it gets.
+	if !r.mariaDB && passesMemberOn(parent, at) {
+		if use, err := r.memberUse(t, s, parent.Range(), env); use == program.Operand || err != nil {
+			return program.General, cmp.Or(err, errUnknownMemberUse())
+		}
+	}
+	if err := r.checkSemiJoin(parent, s, at, env); err != nil {
+		return program.General, err
 	}
 	compared := comparedWith(parent, at)
 	if len(compared) == 0 && !r.readsMemberAsText(parent, s, at) {
@@ -49,10 +179,81 @@ func (r *Runner) memberUse(t *catalog.Type, s *program.SQL, at parse.Span, env e
 		return program.General, nil
 	}
 	// NULLIF compares the number of its first argument, but returns the text.
-	if _, isNullIf := parent.(*parse.FuncCall); isNullIf {
+	if _, isNullIf := parent.(*parse.FuncCall); isNullIf || isRangeOfColumn(parent, s) {
 		return program.General, errUnknownMemberUse()
 	}
 	return program.Operand, nil
+}
+
+// passesMemberOn reports whether MySQL may ask the expression at a place for the type for which it
+// has asked parent.
+func passesMemberOn(parent parse.Node, at parse.Span) bool {
+	results, passesOn := resultsOf(parent)
+	if call, ok := parent.(*parse.FuncCall); ok && call.Name == "NULLIF" {
+		results, passesOn = call.Args[:min(1, len(call.Args))], true
+	}
+	isAt := func(e parse.Expr) bool { return semantics.Unparen(e).Range() == at }
+	return passesOn && slices.ContainsFunc(results, isAt)
+}
+
+// isRangeOfColumn reports whether a node compares a column with several values. A server may first
+// convert those to the column's type, and does that with the text of an ENUM or SET.
+func isRangeOfColumn(n parse.Node, s *program.SQL) bool {
+	var subject parse.Expr
+	switch x := n.(type) {
+	case *parse.Between:
+		subject = x.Expr
+	case *parse.InExpr:
+		if len(x.List) < 2 {
+			return false
+		}
+		subject = x.Expr
+	default:
+		return false
+	}
+	_, isName := semantics.Unparen(subject).(*parse.ColumnRef)
+	return isName && variableAt(s, subject) == nil
+}
+
+// checkSemiJoin refuses an ENUM or SET at a place if a condition looks for it among the numbers of
+// a subquery. A server compares its number if it turns the subquery into a join, and otherwise its
+// text.
+func (r *Runner) checkSemiJoin(parent parse.Node, s *program.SQL, at parse.Span, env environment) error {
+	var rows parse.Query
+	switch x := parent.(type) {
+	case *parse.InExpr:
+		rows = x.Query
+	case *parse.Binary:
+		if subquery, ok := x.Right.(*parse.Subquery); ok && (subquery.Kind == "ANY" || subquery.Kind == "ALL") {
+			rows = subquery.Query
+		}
+	}
+	isAround := func(e parse.Expr) bool { return e != nil && e.Range().Start <= at.Start && at.End <= e.Range().End }
+	isInCondition := func(n parse.Node) bool {
+		switch x := n.(type) {
+		case *parse.SelectStmt:
+			return isAround(x.Where)
+		case *parse.UpdateStmt:
+			return isAround(x.Where)
+		case *parse.DeleteStmt:
+			return isAround(x.Where)
+		case *parse.JoinExpr:
+			return isAround(x.On)
+		}
+		return false
+	}
+	if rows == nil || !contains(s.Tree, isInCondition) {
+		return nil
+	}
+	item := itemOf(rows, 0)
+	if item == nil {
+		return errUnknownMemberUse()
+	}
+	t, err := r.comparedType(s, item, env)
+	if err == nil && takesNumber(t) {
+		return errUnknownMemberUse()
+	}
+	return err
 }
 
 func errUnknownMemberUse() error {
@@ -181,6 +382,11 @@ func (r *Runner) comparedType(s *program.SQL, e parse.Expr, env environment) (*c
 	if v := variableAt(s, e); v != nil {
 		return v.Type, nil
 	}
+	if name, ok := semantics.Unparen(e).(*parse.ColumnRef); ok {
+		if t := r.columnOf(s.Tree, program.Ref{Use: program.Compared, Column: name.Name.Name}); t != nil {
+			return t, nil
+		}
+	}
 	if r.isString(s, e) {
 		return textType(), nil
 	}
@@ -192,30 +398,41 @@ func (r *Runner) comparedType(s *program.SQL, e parse.Expr, env environment) (*c
 		name, isName := n.(*parse.ColumnRef)
 		return isName && variableAt(s, name) == nil
 	})
-	if from := tablesAround(s.Tree, e.Range()); namesColumn && len(from) > 0 {
-		pieces = append(pieces, " FROM ", parse.Span{Start: from[0].Range().Start, End: from[len(from)-1].Range().End})
+	if from := tablesAround(s.Tree, e.Range()); namesColumn && from.End > from.Start {
+		pieces = append(pieces, " FROM ", from)
 	}
+	return r.describedType(s, 0, env, pieces...)
+}
+
+// describedType asks a server for the type of one column of a query. The pieces are as for derive.
+func (r *Runner) describedType(s *program.SQL, position int, env environment, pieces ...any) (*catalog.Type, error) {
 	query, err := r.derive(s, pieces...)
 	if err != nil {
 		return nil, err
 	}
-	// The statement itself raises the conditions of e.
+	// The statement itself raises the conditions of its expressions.
 	defer r.session.SetLast(r.session.Last())
 	defer func(raised int) { r.raised = r.raised[:raised] }(len(r.raised))
-	col, err := r.describe(query, env)
-	// For example, e can name a column of an outer query.
-	if err != nil && isAboutRows(err) {
-		return nil, refuse("a comparison of an ENUM or SET with an expression whose type the gateway cannot find")
+	env.receivers = nil
+	cols, err := r.describe(query, env)
+	// For example, an expression can name a column of an outer query.
+	lacksColumn := err == nil && position >= len(cols)
+	if lacksColumn || err != nil && isAboutRows(err) {
+		return nil, refuse("a value whose conversion depends on a type that the gateway cannot find")
 	}
 	if err != nil {
 		return nil, err
 	}
-	return typeOf(col), nil
+	return typeOf(cols[position]), nil
+}
+
+func spanOf(tables []parse.TableExpr) parse.Span {
+	return parse.Span{Start: tables[0].Range().Start, End: tables[len(tables)-1].Range().End}
 }
 
 // tablesAround returns the tables of the innermost query or write that has some and contains a
-// place, or nil.
-func tablesAround(tree parse.Statement, at parse.Span) (tables []parse.TableExpr) {
+// place. The span is empty if there are none.
+func tablesAround(tree parse.Statement, at parse.Span) (tables parse.Span) {
 	parse.Walk(tree, func(n parse.Node) bool {
 		if span := n.Range(); span.Start > at.Start || span.End < at.End || span == at {
 			return false
@@ -223,12 +440,14 @@ func tablesAround(tree parse.Statement, at parse.Span) (tables []parse.TableExpr
 		switch x := n.(type) {
 		case *parse.SelectStmt:
 			if len(x.From) > 0 {
-				tables = x.From
+				tables = spanOf(x.From)
 			}
 		case *parse.UpdateStmt:
-			tables = x.Tables
+			tables = spanOf(x.Tables)
+		case *parse.InsertStmt:
+			tables = x.Table.Span
 		case *parse.DeleteStmt:
-			tables = x.From
+			tables = spanOf(x.From)
 		}
 		return true
 	})

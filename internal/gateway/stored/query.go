@@ -369,10 +369,15 @@ func (c *caller) keySQL(s *site) (string, error) {
 		if err := size.add(copies * len(text)); err != nil {
 			return "", err
 		}
+		t := &s.function.Def.Params[i].Type
+		text, err := c.asArgument(text, arg, t, s.function.Def.Name)
+		if err != nil {
+			return "", err
+		}
 		// Numbers and times have the character set binary. CHARSET does not evaluate its argument.
 		probe := text
 		other := "CONCAT('b', HEX(CAST(" + text + " AS BINARY)))"
-		switch t := &s.function.Def.Params[i].Type; {
+		switch {
 		case isFloating(t):
 			other = "CONCAT('d', CAST(" + text + " AS DOUBLE))"
 		case takesNumber(t):
@@ -389,6 +394,42 @@ func (c *caller) keySQL(s *site) (string, error) {
 			"CONCAT('s', HEX(CONVERT(%[1]s USING utf8mb4)))), 'z')", text, other, probe), "'_'")
 	}
 	return "CONCAT(" + strings.Join(parts, ", ") + ")", nil
+}
+
+// asArgument returns the text of an argument in the form in which a parameter of a function
+// receives it. It asks a server for the argument's type if that can matter.
+func (c *caller) asArgument(text string, arg parse.Expr, parameter *catalog.Type, function string) (string, error) {
+	arg = semantics.Unparen(arg)
+	_, isColumn := arg.(*parse.ColumnRef)
+	mayBeMember := takesNumber(parameter) && isColumn && contains(c.sql.Tree, c.hasMemberColumn)
+	mayHideDigits := !takesNumber(parameter) && computesNumber(arg) && !c.isString(c.sql, arg)
+	if !mayBeMember && !mayHideDigits {
+		return text, nil
+	}
+	t, err := c.comparedType(c.sql, arg, environment{})
+	switch {
+	case err != nil:
+		return "", err
+	case mayBeMember && isMember(t):
+		return "(" + text + " + 0)", nil
+	case mayHideDigits && t.Kind == value.KindDecimal && t.Scale > 0:
+		return "", refuse("a computed DECIMAL as an argument that function " + function + " takes as a string")
+	}
+	return text, nil
+}
+
+// computesNumber reports whether an expression is arithmetic, or a choice between values.
+func computesNumber(e parse.Expr) bool {
+	switch x := e.(type) {
+	case *parse.Binary:
+		return slices.Contains([]string{"+", "-", "*", "MOD"}, x.Op) && !addsInterval(x)
+	case *parse.FuncCall:
+		if slices.Contains([]string{"SUM", "GREATEST", "LEAST"}, x.Name) {
+			return true
+		}
+	}
+	results, _ := resultsOf(e)
+	return results != nil
 }
 
 // argumentsOf decodes a key.

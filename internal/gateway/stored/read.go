@@ -36,6 +36,7 @@ const (
 	textForm   form = iota // as it is
 	exactForm              // through the expressions of source.items
 	doubleForm             // as a DOUBLE
+	clockForm              // the current time, with its instant as for a TIMESTAMP in exactForm
 )
 
 // source describes one value of a result.
@@ -54,6 +55,8 @@ func (s source) items(column string) []string {
 	switch {
 	case s.form == doubleForm:
 		return []string{"CAST(" + column + " AS DOUBLE)"}
+	case s.form == clockForm:
+		return []string{column, laterInstantOfNow(column)}
 	case s.form == textForm:
 	case isText(t):
 		items := []string{exact.Bytes(exact.Unpadded(column, t), t), "CAST(CHARSET(" + column + ") AS BINARY)"}
@@ -66,9 +69,7 @@ func (s source) items(column string) []string {
 		// with.
 		return []string{strings.ReplaceAll(exact.Select(column, t), "_pelorus_", "pelorus_")}
 	case t.Base == "timestamp":
-		seconds := "UNIX_TIMESTAMP(" + column + ")"
-		return []string{column, "NULLIF(" + seconds + ", IF(" + seconds + " > 0, UNIX_TIMESTAMP(CONCAT(" + column +
-			")), " + seconds + "))"}
+		return []string{column, exact.LaterInstant(column)}
 	}
 	return []string{column}
 }
@@ -85,7 +86,7 @@ func (s source) decode(fields [][]byte) datum {
 		if t.Kind != value.KindString {
 			d.number = fields[2]
 		}
-	case s.form == exactForm && t.Base == "timestamp":
+	case s.form != textForm && isTimestamp(t):
 		d.number = fields[1]
 	case s.form == exactForm:
 	case s.emptyIsInvalid && len(d.data) == 0:
@@ -241,6 +242,8 @@ type reading struct {
 	isStored bool
 	// isFlat is true for a SELECT without stars whose other clauses do not depend on its items.
 	isFlat bool
+	// isDefault is true for the DEFAULT or ON UPDATE clause of a column.
+	isDefault bool
 	// maxRows is the number of rows that the caller needs, or 0 for all.
 	maxRows int
 }
@@ -290,10 +293,19 @@ func (r *Runner) read(q reading) (*rowSet, error) {
 	rows.hasEffects = rows.hasEffects || uses&lasting != 0
 	sources := make([]source, len(rows.columns))
 	for i, col := range rows.columns {
+		item := itemOf(tree, i)
+		if item != nil && r.isStoredCall(item) { // a server assigns the text of its ENUM or SET
+			col.Flags &^= wire.FlagEnum | wire.FlagSet
+		}
 		sources[i] = r.sourceOf(col, q.targets(i), dialect)
-		sources[i].isField = q.isStored || selectsColumn(tree, i)
+		storesInstant := (r.mariaDB || q.isDefault) && !dialect.HasFixedZone
+		if storesInstant && isClock(item) && slices.ContainsFunc(q.targets(i), isTimestamp) {
+			sources[i] = source{typ: typeNamed(fmt.Sprintf("timestamp(%d)", sources[i].typ.Scale)), form: clockForm}
+		}
+		_, isColumn := item.(*parse.ColumnRef)
+		sources[i].isField = q.isStored || isColumn || item == nil
 	}
-	sql, err := r.exactQuery(q, tree, rows.columns, sources)
+	sql, width, err := r.exactQuery(q, tree, rows.columns, sources)
 	if err == nil && sql == nil && !runsOnce {
 		rows.sources = sources
 		return rows, nil
@@ -314,27 +326,12 @@ func (r *Runner) read(q reading) (*rowSet, error) {
 	if rows, err = r.store(sql, q.maxRows); err != nil {
 		return nil, err
 	}
-	width := 0
-	for _, s := range sources {
-		width += s.width()
-	}
 	if width != len(rows.columns) {
 		rows.close()
 		return nil, wire.Errorf(errno.TableDefinitionChanged, "Table definition has changed, please retry transaction")
 	}
 	rows.sources, rows.hasEffects = sources, rows.hasEffects || uses&lasting != 0
 	return rows, nil
-}
-
-// selectsColumn reports whether the ith value of a query may be a plain column.
-func selectsColumn(tree parse.Query, i int) bool {
-	query, _ := tree.(*parse.SelectStmt)
-	isStar := func(item parse.SelectItem) bool { return item.Star }
-	if query == nil || i >= len(query.Items) || slices.ContainsFunc(query.Items, isStar) {
-		return true
-	}
-	_, isColumn := semantics.Unparen(query.Items[i].Expr).(*parse.ColumnRef)
-	return isColumn
 }
 
 // mayBeMaterialized reports whether a server may evaluate a part of a query in spite of LIMIT 0.
@@ -402,7 +399,7 @@ func (r *Runner) sourceOf(col wire.Column, targets []*catalog.Type, dialect vari
 	case t.Kind == value.KindFloat, t.Kind == value.KindDouble && col.Decimals < notFixed:
 		s.form = doubleForm
 	case t.Base == "timestamp":
-		isExact = dialect.HasFixedZone || !anyTarget(func(to *catalog.Type) bool { return to.Base == "timestamp" })
+		isExact = dialect.HasFixedZone || !anyTarget(isTimestamp)
 	case t.Kind == value.KindJSON:
 		keepsText := dialect.Results == "" || dialect.Results == "utf8mb4"
 		isExact = keepsText && !anyTarget(func(to *catalog.Type) bool { return to.Kind == value.KindJSON })
@@ -443,67 +440,90 @@ func (r *Runner) charsetOf(col wire.Column, dialect variables.Dialect) string {
 }
 
 // exactQuery returns a query that returns the sources in their forms, or nil if q does that
-// already.
-func (r *Runner) exactQuery(q reading, tree parse.Query, cols []wire.Column, sources []source) ([]byte, error) {
+// already. width is its number of columns.
+func (r *Runner) exactQuery(
+	q reading, tree parse.Query, cols []wire.Column, sources []source,
+) (_ []byte, width int, _ error) {
 	var edits parse.Edits
 	needsOuterQuery := false
-	query, _ := tree.(*parse.SelectStmt)
+	query := onlySelect(tree)
 	// An item that a server does not store has more digits than it shows. Only its own query has
 	// them.
 	listsItems := query != nil &&
 		!slices.ContainsFunc(query.Items, func(item parse.SelectItem) bool { return item.Star })
-	hasOwnItems := listsItems && !query.Distinct && !q.isStored
+	mayHaveOwnItems := query != nil && !query.Distinct && !q.isStored
+	hasOwnItems := mayHaveOwnItems && listsItems
 	hasDecimal := slices.ContainsFunc(sources, func(s source) bool { return s.typ.Kind == value.KindDecimal })
 	var bits bitNames
 	if hasDecimal && !r.mariaDB {
 		var err error
 		if bits, err = r.findBits(tree, listsItems); err != nil {
-			return nil, err
+			return nil, 0, err
 		}
 	}
+	var originals []string // the items that other clauses need as numbers
 	for i, s := range sources {
-		before, after := "", ""
+		var before, after string
+		var isText bool
+		var err error
+		isDecimal := s.typ.Kind == value.KindDecimal
 		switch {
+		case mayHaveOwnItems && !listsItems && isDecimal:
+			err = r.checkStarDigits(tree, cols[i], q.targets(i))
 		case !hasOwnItems:
 		case s.form == doubleForm:
 			before, after = "CAST(", " AS DOUBLE)"
 			sources[i].form = textForm
-		case s.typ.Kind == value.KindDecimal:
-			var err error
-			if before, after, err = r.allDigits(tree, query.Items[i].Expr, cols[i], q.targets(i)); err != nil {
-				return nil, err
-			}
+		// A server stores the value by which it groups, and then has no further digits.
+		case isDecimal && !isGroupedBy(query, i, q.sql):
+			before, after, isText, err = r.allDigits(tree, query.Items[i].Expr, cols[i], q.targets(i))
 		}
-		isPlainDecimal := before == "" && s.typ.Kind == value.KindDecimal
+		if err != nil {
+			return nil, 0, err
+		}
+		isPlainDecimal := before == "" && isDecimal
 		mayBeBytes := isPlainDecimal && listsItems && !r.mariaDB
 		if mayBeBytes && (bits.isChoice(query.Items[i]) || r.choosesUnknown(tree, query.Items[i].Expr)) {
 			before, after = "(", ") + 0"
 		}
 		if before != "" {
-			item := query.Items[i]
-			edits.Insert(item.Expr.Range().Start, before)
-			if item.Alias.Name == "" { // ORDER BY can name the item
-				after += " AS " + value.Ident(fmt.Sprint("pelorus_", i))
+			item, alias := query.Items[i], " AS "+value.Ident(fmt.Sprint("pelorus_", i))
+			switch {
+			case isText && isNamedByClause(query, i, q.sql):
+				if err := r.moveOriginal(&edits, query, i, len(query.Items)+len(originals), q.sql); err != nil {
+					return nil, 0, err
+				}
+				originals = append(originals, string(item.Text(q.sql)))
+				edits.Replace(item.Span, before+string(item.Expr.Range().Text(q.sql))+after+alias)
+			default:
+				edits.Insert(item.Expr.Range().Start, before)
+				if item.Alias.Name == "" { // ORDER BY can name the item
+					after += alias
+				}
+				edits.Insert(item.Expr.Range().End, after)
 			}
-			edits.Insert(item.Expr.Range().End, after)
 		}
 		needsOuterQuery = needsOuterQuery || sources[i].form != textForm
+		width += sources[i].width()
+	}
+	if originals != nil {
+		edits.Insert(query.ItemsEnd, ", "+strings.Join(originals, ", ")+" ")
 	}
 	if needsOuterQuery && q.isFlat && expandColumns(&edits, q.sql, query, sources) {
 		needsOuterQuery = false
 	}
 	if !needsOuterQuery && edits.Empty() {
-		return nil, nil
+		return nil, width, nil
 	}
 	sql := edits.Apply(nil, q.sql)
 	if !needsOuterQuery {
-		return sql, nil
+		return sql, width + len(originals), nil
 	}
 	// With a LIMIT, a server evaluates the query once, and keeps its order.
 	if semantics.ClausesOf(tree).Limit == nil {
 		edited, err := r.parseQuery(sql)
 		if err != nil {
-			return nil, err
+			return nil, 0, err
 		}
 		sql = withLimit(sql, edited, allRows)
 	}
@@ -512,8 +532,30 @@ func (r *Runner) exactQuery(q reading, tree parse.Query, cols []wire.Column, sou
 		names = append(names, fmt.Sprint("c", i))
 		items = append(items, s.items(names[i])...)
 	}
+	for i := range originals {
+		names = append(names, fmt.Sprint("original", i))
+	}
 	return fmt.Appendf(nil, "WITH pelorus_rows (%s) AS (%s) SELECT %s FROM pelorus_rows LIMIT %d",
-		strings.Join(names, ", "), sql, strings.Join(items, ", "), allRows), nil
+		strings.Join(names, ", "), sql, strings.Join(items, ", "), allRows), width, nil
+}
+
+// onlySelect returns the SELECT whose items are those of a query, or nil.
+func onlySelect(tree parse.Query) *parse.SelectStmt {
+	if x, ok := tree.(*parse.ParenQuery); ok && x.OrderBy == nil {
+		return onlySelect(x.Query)
+	}
+	query, _ := tree.(*parse.SelectStmt)
+	return query
+}
+
+// itemOf returns the expression for the ith value of a query, or nil if it is unknown.
+func itemOf(tree parse.Query, i int) parse.Expr {
+	query := onlySelect(tree)
+	isStar := func(item parse.SelectItem) bool { return item.Star }
+	if query == nil || i >= len(query.Items) || slices.ContainsFunc(query.Items, isStar) {
+		return nil
+	}
+	return semantics.Unparen(query.Items[i].Expr)
 }
 
 // expandColumns gives the items of a query their forms, unless that would repeat an expression. It
@@ -531,57 +573,6 @@ func expandColumns(edits *parse.Edits, sql []byte, query *parse.SelectStmt, sour
 		}
 	}
 	return true
-}
-
-// allDigits returns what must enclose a DECIMAL item for the text to be the value that a server
-// would assign. For example, 1/3 is shown as 0.3333 and assigned as 0.333333333.
-func (r *Runner) allDigits(
-	tree parse.Query, item parse.Expr, col wire.Column, targets []*catalog.Type,
-) (before, after string, _ error) {
-	const maxScale, maxWholeDigits = 30, 35
-	mayHideDigits := col.Decimals >= maxScale || contains(tree, r.mayDivide)
-	becomesText := slices.ContainsFunc(targets, func(t *catalog.Type) bool { return !takesNumber(t) })
-	switch {
-	case len(targets) == 0, !mayHideDigits && (!becomesText || keepsScale(item)):
-		return "", "", nil
-	case !becomesText && int(col.Length)-int(col.Decimals) <= maxWholeDigits:
-		return "CAST(", " AS DECIMAL(65, 30))", nil
-	}
-	// A user variable keeps the digits as they are, which CAST does not.
-	name, err := r.hide("''", "", "")
-	variable := "@" + value.Ident(name)
-	// Beside an aggregate, MariaDB would read the variable before the assignment. MySQL rounds the
-	// value of the assignment itself, and would skip it in a test for NULL if it cannot be NULL.
-	if r.mariaDB {
-		return "CONCAT(" + variable + " := ", ")", err
-	}
-	return "IF(" + variable + " := ", ", " + variable + ", " + variable + ")", err
-}
-
-func (r *Runner) mayDivide(n parse.Node) bool {
-	switch x := n.(type) {
-	case *parse.Binary:
-		return x.Op == "/"
-	case *parse.FuncCall:
-		return x.Name == "AVG"
-	case *parse.TableRef:
-		def := r.tableNamed(x.Table)
-		return def != nil && def.View != nil
-	}
-	return false
-}
-
-// keepsScale reports whether a DECIMAL expression without a division is known to have as many
-// digits as it shows. COALESCE(1, 0.5) does not. Nor does arithmetic: a server stores 0 * 1.5 in a
-// string as 0.
-func keepsScale(e parse.Expr) bool {
-	switch x := semantics.Unparen(e).(type) {
-	case *parse.ColumnRef, *parse.Literal:
-		return true
-	case *parse.FuncCall:
-		return x.Name == "CAST" || x.Name == "MIN" || x.Name == "MAX"
-	}
-	return false
 }
 
 // strictError returns the first of the warnings that is an error when a strict server assigns or

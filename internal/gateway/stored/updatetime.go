@@ -72,7 +72,7 @@ func (w *writer) setUpdateTime(r *row, column int) error {
 	if err != nil {
 		return err
 	}
-	r.after[column], err = w.evaluate(query, environment{}, &c.Type)
+	r.after[column], err = w.evaluate(query, environment{isDefault: true}, &c.Type)
 	r.after[column].typ = &c.Type
 	return err
 }

@@ -278,7 +278,7 @@ func (d datum) timeSQL(use program.Use, column *catalog.Type, mariaDB bool) (str
 	case d.isNull():
 		return fmt.Sprintf("CAST(NULL AS %s(%d))", strings.Replace(keyword, "TIMESTAMP", "DATETIME", 1), t.Scale), nil
 	case keepsInstant && (mariaDB || column == nil):
-		return "", refuse("a TIMESTAMP in the hour that repeats when the session's time zone ends summer time")
+		return "", errRepeatedHour()
 	case keepsInstant:
 		sql, err := exact.AppendWithOffset(nil, d.number)
 		return string(sql), err

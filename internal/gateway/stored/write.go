@@ -375,7 +375,9 @@ func (w *writer) defaultOf(column int) (datum, error) {
 			return d, nil
 		}
 		if isPortable && !contains(tree, w.isColumn) {
-			return w.evaluate(s, environment{}, &c.Type)
+			// MySQL evaluates DEFAULT (NOW()) like any other expression.
+			isDefault := strings.HasPrefix(c.Default, "CURRENT_TIMESTAMP")
+			return w.evaluate(s, environment{isDefault: isDefault}, &c.Type)
 		}
 	}
 	return datum{}, refuse("a trigger that uses column " + c.Name + " while it has this default")
@@ -397,6 +399,10 @@ func (w *writer) valueSQL(d datum, column int, use program.Use) (string, error) 
 	if use == program.Stored && isEmptyEnum && !isAmbiguous {
 		return "'0'", nil
 	}
+	d, err := w.asClock(d, use)
+	if err != nil {
+		return "", err
+	}
 	sql, _, err := d.literal(use, t, w.mariaDB)
 	return sql, err
 }
@@ -406,7 +412,7 @@ func (w *writer) whereKey(values []datum) (string, error) {
 	var terms []string
 	for _, column := range w.key {
 		d := values[column]
-		if d.typ != nil && d.typ.Base == "timestamp" && d.number != nil {
+		if d.isLaterInstant() {
 			return "", refuse("a key with a TIMESTAMP in the hour that repeats when summer time ends")
 		}
 		sql, err := w.valueSQL(d, column, program.Compared)

@@ -611,3 +611,98 @@ UPDATE scaled SET s = 2.0 - n
 CREATE PROCEDURE scaled_sum() BEGIN DECLARE t varchar(20); SELECT SUM(CAST(n - 1 AS decimal(4,1))) INTO t FROM scaled
   WHERE id IN (1, 6); SELECT t; SELECT SUM(n * 1.5) INTO t FROM scaled; SELECT t; END
 CALL scaled_sum()
+
+@section digits from other queries
+CREATE TABLE digit (id int PRIMARY KEY, n int, s varchar(60)) /*!999999 SHARD BY (id) */
+CREATE VIEW digit_view AS SELECT id, n / 3 AS q, n * 1.5 AS p FROM digit
+CREATE FUNCTION digit_text(t varchar(60)) RETURNS varchar(60) READS SQL DATA RETURN CONCAT(t, (SELECT MIN('') FROM digit))
+INSERT INTO digit VALUES (1, 2, ''), (4, 1, ''), (6, 0, '')
+CREATE PROCEDURE digit_values() BEGIN DECLARE t varchar(60); DECLARE w decimal(20,12);
+  SELECT MIN(n * 1.5) INTO t FROM digit; SELECT t;
+  SELECT MIN(COALESCE(n, 0.5)) INTO t FROM digit; SELECT t;
+  SELECT x INTO t FROM (SELECT n * 1.5 AS x FROM digit WHERE id = 6) d; SELECT t;
+  SELECT q, q INTO t, w FROM digit_view WHERE id = 1; SELECT t, w;
+  SELECT SUM(n * 1.5) OVER (ORDER BY id) INTO t FROM digit ORDER BY id DESC LIMIT 1; SELECT t;
+  SELECT SUM(n) / 7 INTO t FROM digit GROUP BY id ORDER BY id LIMIT 1; SELECT t;
+  SELECT SUM(n * 1.5) INTO t FROM digit WHERE id > 100; SELECT t;
+  SET t = -1 * 0.0; SELECT t; SET t = GREATEST(1, 0.25); SELECT t; SET w = 0; SET t = -w; SELECT t; END
+CALL digit_values()
+CREATE PROCEDURE digit_rows() BEGIN DECLARE t varchar(60); DECLARE k int;
+  SELECT n * 5.5 AS a, id INTO t, k FROM digit ORDER BY a DESC LIMIT 1; SELECT t, k;
+  SELECT id, n * 5.5 INTO k, t FROM digit ORDER BY 2 DESC LIMIT 1; SELECT t, k;
+  SELECT n * 5.5 AS a, CAST(id AS float) + 0 INTO t, k FROM digit HAVING a > '6'; SELECT t, k;
+  SELECT n * 5.5 AS a INTO t FROM digit GROUP BY a ORDER BY a DESC LIMIT 1; SELECT t;
+  SELECT SUM(n * 5.5) AS a INTO t FROM digit GROUP BY id ORDER BY a DESC LIMIT 1; SELECT t; END
+CALL digit_rows()
+@mysql CREATE PROCEDURE digit_enclosed() BEGIN DECLARE t varchar(60); DECLARE w decimal(20,12);
+  (SELECT n / 3, n / 3 FROM digit WHERE id = 1) INTO t, w; SELECT t, w, COUNT(*) FROM digit; END
+@mysql CALL digit_enclosed()
+CREATE PROCEDURE digit_star() BEGIN DECLARE k int; DECLARE w, x decimal(20,12);
+  SELECT * INTO k, w, x FROM digit_view ORDER BY id LIMIT 1; END
+@refused CALL digit_star()
+@refused SELECT digit_text(n * 1.5) FROM digit
+SELECT digit_text(n * 2), digit_text(COALESCE(s, n)) FROM digit ORDER BY id
+
+@section members in other places
+CREATE TABLE member (id int PRIMARY KEY, n int, e enum('3', '1', 'z'), s varchar(9)) /*!999999 SHARD BY (id) */
+CREATE TABLE member_log (n int, s varchar(9))
+CREATE FUNCTION member_of(k int) RETURNS enum('3', '1', 'z') READS SQL DATA RETURN (SELECT e FROM member WHERE id = k)
+CREATE FUNCTION member_int(k int) RETURNS int READS SQL DATA RETURN k + (SELECT MIN(0) FROM member)
+INSERT INTO member VALUES (1, 1, '3', '1'), (4, 3, '1', '3'), (6, 2, 'z', '2')
+CREATE PROCEDURE member_uses(v enum('3', '1', 'z'), m set('8', '9')) BEGIN DECLARE i int;
+  DECLARE c CURSOR FOR SELECT v FROM member;
+  INSERT INTO member_log SELECT v, v; INSERT INTO member_log (s, n) SELECT m, m FROM member;
+  INSERT INTO member_log SELECT v, v UNION ALL SELECT m, m; INSERT INTO member_log VALUES (IF(1, v, v), 'if');
+  SELECT v INTO i FROM member WHERE id = 1; SELECT i; OPEN c; FETCH c INTO i; SELECT i;
+  SELECT MIN(id) FROM (SELECT id, n FROM member) d WHERE n = v;
+  SELECT MIN(id) FROM (SELECT id, s FROM member) d WHERE s = v;
+  SELECT MIN(id) FROM member GROUP BY n HAVING n = v;
+  SELECT MIN(id) FROM member WHERE v IN (SELECT s FROM member WHERE id = 4) AND e IN (v, 'z');
+  CREATE TEMPORARY TABLE member_tmp (n int, s char(3)); INSERT INTO member_tmp VALUES (v, v);
+  SELECT n, s FROM member_tmp WHERE n = v; DROP TEMPORARY TABLE member_tmp;
+  SELECT member_int(e) INTO i FROM member WHERE id = 1; SELECT i;
+  SELECT member_of(1) INTO i; SELECT i; END
+CALL member_uses('3', '9')
+CREATE PROCEDURE member_doubts(k int, v enum('3', '1', 'z')) CASE k
+  WHEN 1 THEN INSERT INTO member_log SELECT * FROM (SELECT v AS a, v AS b FROM member) d;
+  WHEN 2 THEN SELECT MIN(id) FROM member WHERE n IN (SELECT v);
+  WHEN 3 THEN SELECT MIN(id) FROM member WHERE v IN (SELECT n FROM member WHERE id = 1);
+  WHEN 4 THEN SELECT MIN(id) FROM member WHERE n BETWEEN v AND 2;
+  WHEN 5 THEN WITH c AS (SELECT id, n FROM member) SELECT MIN(id) FROM c WHERE n = v;
+  WHEN 6 THEN SELECT IF(1, v, v) + 0, NULLIF(v, 'z') + 0, CASE WHEN 1 THEN v END = 1; END CASE
+@refused CALL member_doubts(1, '3')
+@refused CALL member_doubts(2, '3')
+@refused CALL member_doubts(3, '3')
+@refused CALL member_doubts(4, '3')
+@refused CALL member_doubts(5, '3')
+@mysql @refused CALL member_doubts(6, '3')
+@mariadb CALL member_doubts(6, '3')
+CREATE TRIGGER member_up AFTER UPDATE ON member FOR EACH ROW INSERT INTO member_log SELECT NEW.e, OLD.e
+UPDATE member SET n = e WHERE id < 5
+
+@section the hour that repeats
+-- Under NO_ZERO_DATE, MySQL itself moves a TIMESTAMP that it copies.
+SET sql_mode = 'STRICT_ALL_TABLES'
+CREATE TABLE fold (id int PRIMARY KEY, n int, made timestamp(2) NULL DEFAULT CURRENT_TIMESTAMP(2),
+  changed timestamp(2) NULL ON UPDATE CURRENT_TIMESTAMP(2), seen timestamp NULL) /*!999999 SHARD BY (id) */
+CREATE TABLE fold_log (at timestamp(2) NULL, n int)
+CREATE TRIGGER fold_in BEFORE INSERT ON fold FOR EACH ROW BEGIN SET NEW.seen = NOW();
+  INSERT INTO fold_log VALUES (NEW.made, 0); END
+CREATE TRIGGER fold_up BEFORE UPDATE ON fold FOR EACH ROW
+  INSERT INTO fold_log VALUES (NEW.changed, NEW.made <=> OLD.made)
+CREATE PROCEDURE fold_uses(k int) BEGIN DECLARE v timestamp(2); SELECT made INTO v FROM fold WHERE id = 1; CASE k
+  WHEN 1 THEN SELECT v, CONCAT(v), COUNT(*) FROM fold;
+  WHEN 2 THEN SELECT UNIX_TIMESTAMP(v);
+  WHEN 3 THEN INSERT INTO fold_log SELECT v, 5;
+  WHEN 4 THEN SET v = COALESCE(v); SELECT v; END CASE; END
+SET time_zone = 'Europe/Berlin', timestamp = 1729992600.25
+INSERT INTO fold (id, n) VALUES (1, 0), (4, 0)
+UPDATE fold SET n = 1, seen = NOW() WHERE id > 1
+CALL fold_uses(1)
+@refused CALL fold_uses(2)
+@refused CALL fold_uses(3)
+@mysql CALL fold_uses(4)
+@mariadb @refused CALL fold_uses(4)
+SET timestamp = 1729989000
+INSERT INTO fold (id, n) VALUES (2, 0)
+SET time_zone = '+00:00'
