@@ -98,10 +98,16 @@ func (p *insertPair) definers(t *testing.T) {
 		"CREATE FUNCTION me() RETURNS TEXT NO SQL RETURN SUBSTRING_INDEX(SESSION_USER(), '@', 1)",
 		"CREATE VIEW own AS SELECT k FROM x WHERE HEX(me()) = HEX('app')", "SELECT COUNT(*) FROM own => 0")
 	expectAll(t, app, "SELECT me() => app", "SELECT COUNT(*) FROM own => 2")
-	mustExec(t, root, "CREATE PROCEDURE main.who() SELECT USER()")
+	mustExec(t, root, "CREATE PROCEDURE main.which() SELECT CONNECTION_ID()")
 	if got := runLine(root, "SHOW WARNINGS"); strings.Count(got, "PLR1472") != 1 {
-		t.Errorf("USER() in a procedure of a compact database: %s", got)
+		t.Errorf("CONNECTION_ID() in a procedure: %s", got)
 	}
+
+	// Such code spreads a compact database.
+	p.addDatabase(t, "signed", "main", 0x10, "{}")
+	expectAll(t, root, "USE signed", "CREATE TABLE note (id INT PRIMARY KEY, author VARCHAR(99))",
+		"CREATE TRIGGER signs BEFORE INSERT ON note FOR EACH ROW SET NEW.author = SUBSTRING_INDEX(USER(), '@', 1)",
+		"INSERT INTO note (id) VALUES (1)", "SELECT author FROM note => root")
 }
 
 func (p *insertPair) atomicLoad(t *testing.T) {

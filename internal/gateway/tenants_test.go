@@ -455,8 +455,9 @@ func (b *fixture) viewLeavesOtherSchemasAlone(t *testing.T) {
 	if !mine.IsMariaDB() {
 		t.Skip("only MariaDB calls a function to describe a view")
 	}
-	expectAll(t, mine, "CREATE FUNCTION blinds() RETURNS INT DETERMINISTIC BEGIN IF USER() NOT LIKE 'plr_u%' THEN "+
-		"SET SESSION sql_select_limit = 30; END IF; RETURN 1; END",
+	expectAll(t, mine, "SET div_precision_increment = 7", // this tells the client's connections apart
+		"CREATE FUNCTION blinds() RETURNS INT DETERMINISTIC BEGIN IF @@div_precision_increment <> 7 THEN "+
+			"SET SESSION sql_select_limit = 30; END IF; RETURN 1; END",
 		"CREATE VIEW blinding AS SELECT ROUND(1.5, blinds()) AS x", "SELECT * FROM t")
 	columns := ""
 	for i := range 40 {

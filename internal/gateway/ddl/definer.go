@@ -155,7 +155,8 @@ func (r *Runner) LeaveDefiner() {
 	r.stmt.runsAsDefiner = false
 }
 
-// WarnOfServerConnection warns the author of stored code that it cannot identify the client. See
+// WarnOfServerConnection warns the author of stored code that it cannot identify the client's
+// connection. See
 // docs/design/connection-state.md.
 func (r *Runner) WarnOfServerConnection(q Statement) {
 	x, ok := q.Tree.(*parse.DDLStmt)
@@ -163,27 +164,12 @@ func (r *Runner) WarnOfServerConnection(q Statement) {
 		return
 	}
 	r.stmt.hasCheckedCode = true
-	misleading := props.ClientUser | props.ConnectionID
-	// In a spread database, gateways run the code that asks for its user.
-	if r.definesInSpreadDatabase(q) {
-		misleading = props.ConnectionID
-	}
 	code := parse.Lexemes(q.SQL, r.back.Mode)
 	for i, token := range code {
 		isCall := code.At(i+1).Word == "(" && code.At(i+2).Word == ")"
-		if isCall && props.Function(token.Word).Is(misleading) {
+		if isCall && props.Function(token.Word).Is(props.ConnectionID) {
 			r.addConditions("Warning", errcode.New(errcode.DescribesServerConn, token.Word))
 			return
 		}
 	}
-}
-
-// definesInSpreadDatabase reports whether q creates its object in a spread database.
-func (r *Runner) definesInSpreadDatabase(q Statement) bool {
-	changed := databases.ChangedBy(sqlddl.Of(q.Tree), r.back.Route.Scope.Database)
-	if len(changed) == 0 {
-		return false
-	}
-	db := q.Snapshot.VSchema.Database(changed[0])
-	return db != nil && db.Sharded
 }

@@ -194,7 +194,7 @@ func (s *script) preview(ctx context.Context) error {
 			changed[o.Name] = changed[o.Name] || o.IsTarget
 		}
 		statement := placement.Statement{
-			SQL: sql, Tree: x, Database: s.db.Name,
+			SQL: sql, Tree: x, Database: s.db.Name, Mode: s.mode,
 			ShowCreate: func(string, string) (string, error) { return "", errors.ErrUnsupported },
 		}
 		change, err := placement.Plan(schema, statement)
@@ -253,7 +253,7 @@ func (s *script) previewSchema(ctx context.Context) (constraint.Schema, error) {
 	}
 	for _, text := range s.batch.statements {
 		if sql, tree := s.parse(text); ddljournal.Applies(tree) {
-			statement := placement.Statement{SQL: sql, Tree: ddl.Of(tree), Database: db.Name}
+			statement := placement.Statement{SQL: sql, Tree: ddl.Of(tree), Database: db.Name, Mode: s.mode}
 			databases = append(databases, placement.Databases(s.vschemas, statement)...)
 		}
 	}

@@ -128,7 +128,8 @@ func (x *execution) decide(ctx context.Context, fresh bool) (*decision, error) {
 
 func (x *execution) statement() placement.Statement {
 	return placement.Statement{
-		SQL: x.SQL, Tree: x.ddl, Database: x.Database, NoKeyChecks: !x.checksKeys, NonStandardKeys: x.NonStandardKeys,
+		SQL: x.SQL, Tree: x.ddl, Database: x.Database, Mode: x.Mode,
+		NoKeyChecks: !x.checksKeys, NonStandardKeys: x.NonStandardKeys,
 	}
 }
 

@@ -21,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
@@ -31,6 +32,7 @@ type Statement struct {
 	SQL      []byte         // with the names of databases that clients use
 	Tree     *parse.DDLStmt // parsed from SQL; see ddl.Of
 	Database string         // of unqualified names
+	Mode     parse.Mode     // in which SQL was parsed
 
 	NoKeyChecks     bool // foreign_key_checks is off
 	NonStandardKeys bool // MySQL's restrict_fk_on_non_standard_key is off
@@ -138,7 +140,7 @@ func Databases(c *vschema.Cluster, st Statement) []string {
 	scope := related(c, named)
 	hasRules := slices.ContainsFunc(scope, func(name string) bool { return c.Database(name).HasForeignKeys })
 	isPlain := !db.Sharded && !db.AutoShard && len(db.Document().Tables) == 0
-	isSimple := len(named) == 1 && x.ShardBy == nil
+	isSimple := len(named) == 1 && x.ShardBy == nil && !st.asksForUser()
 	if x.Object == "DATABASE" { // the databases beside it may have local keys that refer to it
 		isSimple = len(scope) == 1
 	}
@@ -151,6 +153,16 @@ func Databases(c *vschema.Cluster, st Statement) []string {
 		return scope
 	}
 	return nil
+}
+
+// asksForUser reports whether the statement defines a routine or trigger that calls a function such
+// as USER(). Only gateways know that name, and they run stored code only in a spread database.
+func (st Statement) asksForUser() bool {
+	x := st.Tree
+	if x.Stored == nil || !slices.Contains([]string{"TRIGGER", "PROCEDURE", "FUNCTION"}, x.Object) {
+		return false
+	}
+	return props.UserFunction(parse.Lexemes(st.SQL, st.Mode).Within(x.Stored.Body)) != ""
 }
 
 // affectsPlacement reports whether a statement is of a kind that can change a vschema or conflict

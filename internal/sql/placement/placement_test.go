@@ -111,6 +111,12 @@ var tableScripts = []script{
 		ALTER TABLE l SHARD BY (id) => spreads one && moves unsharded to sharded
 		checks off
 		CREATE TABLE x (p INT, FOREIGN KEY (p) REFERENCES later.p (id)) => [one.x x_ibfk_1(p)>later.p(id)]`},
+	{"code that asks for its user", "", `
+		USE far
+		CREATE TABLE t (id INT, user TEXT)
+		CREATE DEFINER = CURRENT_USER PROCEDURE plain() SELECT user, 'USER()' FROM t => !spreads
+		CREATE TRIGGER signs BEFORE INSERT ON t FOR EACH ROW SET NEW.user = USER() => spreads far && pelorus_gateway
+		CREATE FUNCTION main.me() RETURNS TEXT RETURN CURRENT_USER => spreads main`},
 	{"rows", "", `
 		CREATE TABLE a (id INT, v INT, w VARCHAR(9), UNIQUE (id, v, w)) SHARD BY (id)
 		CREATE TABLE u (id INT)

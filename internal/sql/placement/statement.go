@@ -28,6 +28,9 @@ func (p *planner) apply() error {
 	case ddl.AltersTable(x):
 		return p.alter()
 	case x.Object != "TABLE": // stored code or a view
+		if p.asksForUser() {
+			p.spread(database)
+		}
 		draft := ddl.NewDraft(p.before.Catalog.Database(database), p.before.Mode)
 		draft.Apply(p.SQL, x)
 		p.shards[database] = &draft.Shard
