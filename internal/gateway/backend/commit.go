@@ -276,6 +276,7 @@ func (b *Backend) commitAtomic(writers []*ShardSession) error {
 			return ep.Pool, nil
 		}
 	}
+	list[0].Confirm = b.proveParentLocks
 	broken, err := b.cfg.Committer.Commit(b.ctx, list, b.Tx.marks()...)
 	b.cfg.commits.NoteCommit()
 	// A connection can break even in a commit that succeeds.

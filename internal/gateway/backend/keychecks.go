@@ -82,6 +82,22 @@ func (b *Backend) askForProof(inTurn bool, timeout time.Duration) error {
 		provenByCommit := p.wrote && !inTurn
 		return p.checkedKeys && p.mayBeInTxn() && !provenByCommit
 	}
+	return b.proveOn(needsProof, func(ctx context.Context) error { return b.awaitRemovedParents(ctx, timeout) })
+}
+
+// proveParentLocks repeats the proof on the shards where an atomic commit has only locked parents.
+// It must follow the save. A participant can lose the lock on its new child and still commit, so
+// only its redo record makes a later deletion of the parent wait.
+func (b *Backend) proveParentLocks() error {
+	needsProof := func(p *ShardSession) bool { return p.lockedParents && p.mayBeInTxn() && !p.wrote }
+	if !slices.ContainsFunc(b.Tx.shardSessions, needsProof) {
+		return nil
+	}
+	return b.proveOn(needsProof, func(context.Context) error { return nil })
+}
+
+// proveOn runs primaryProof on some shard sessions. It calls meanwhile during that round trip.
+func (b *Backend) proveOn(needsProof func(*ShardSession) bool, meanwhile func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(b.ctx, proofTimeout)
 	defer cancel()
 	// All shards get the query before any response is read, so they share one round trip.
@@ -91,7 +107,7 @@ func (b *Backend) askForProof(inTurn bool, timeout time.Duration) error {
 			requests = append(requests, request{p, p.Conn.Send(ctx, []byte(primaryProof))})
 		}
 	}
-	failure := b.awaitRemovedParents(ctx, timeout) // during that round trip
+	failure := meanwhile(ctx)
 	for _, sent := range requests {
 		err := readProof(sent.Pending)
 		if err == nil && b.shardReplaced(sent.to.shard) {

@@ -467,6 +467,7 @@ func (a *snapshotAttempt) quiesce() (_ txn.Pause, resume func() error, _ error) 
 	primaries := txn.Primaries{}
 	paused := slices.DeleteFunc(slices.Clone(a.group), topo.IsSourceKeyspace)
 	for _, sh := range a.shardsOf(paused) {
+		primaries[shardName(sh)] = nil
 		if sh.Primary != nil {
 			primaries[shardName(sh)] = sh.Primary.Pool
 		}

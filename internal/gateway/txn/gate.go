@@ -6,7 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -29,7 +31,7 @@ const (
 	gateRestFactor = 4
 )
 
-// Primaries maps KEYSPACE/SHARD to the pool of the shard's primary.
+// Primaries maps KEYSPACE/SHARD to the pool of the shard's primary, or to nil if it has none.
 type Primaries map[string]*pool.Pool
 
 // ErrGateLost means that commits may have resumed before the snapshots were taken.
@@ -113,8 +115,8 @@ func (p Pause) Check(shard string, server *pool.Pool, rows footprint.Set) error 
 }
 
 // Quiesce returns when every transaction among the shards of the keyspaces is committed on all of
-// them or on none. The names must be sorted, and primaries must have all of their shards that have
-// a primary. Other keyspaces are not contacted.
+// them or on none. The names must be sorted, and primaries must have all of their shards. Other
+// keyspaces are not contacted.
 //
 // The caller must take its snapshots quickly, and then call resume. If that returns an error, the
 // snapshots are not consistent.
@@ -237,6 +239,11 @@ func (g *gate) serve(q *roundQueue, r *round, refusal error) time.Duration {
 			peers[[2]string{keyspace, peer}] = true
 		}
 	}
+	// A shard that has not been locked may still decide the transactions of other gateways.
+	hasGap := slices.ContainsFunc(shards, func(s *gatedShard) bool { return !s.locked })
+	if hasGap {
+		forEachGated(shards, (*gatedShard).markReceipts)
+	}
 	forEachGated(shards, func(s *gatedShard, ctx context.Context) error { return s.drain(ctx, decided, gated) })
 	r.pause = Pause{Peers: slices.Collect(maps.Keys(peers)), primaries: r.primaries, failures: map[string]error{}}
 	q.stuck = map[string][]Unresolved{}
@@ -260,13 +267,22 @@ func (g *gate) serve(q *roundQueue, r *round, refusal error) time.Duration {
 	r.over = true
 	g.mu.Unlock()
 	forEachGated(shards, (*gatedShard).unlock)
+	held := time.Since(began)
+	if hasGap {
+		forEachGated(shards, func(s *gatedShard, ctx context.Context) error {
+			if !s.locked || r.pause.failures[s.name] != nil { // no snapshot includes it
+				return nil
+			}
+			return s.checkNoneSlipped(ctx, gated)
+		})
+	}
 	for _, s := range shards {
 		if s.locked && s.err != nil {
 			r.err = fmt.Errorf("%w: %s: %w", ErrGateLost, s.name, s.err)
 		}
 	}
 	close(r.resumed)
-	return time.Since(began)
+	return held
 }
 
 // gatedShard is the state of one shard during a round.
@@ -279,7 +295,9 @@ type gatedShard struct {
 	decided map[string]bool // its commit decisions
 	peers   []string        // the keyspaces that its markers name
 	stuck   []Unresolved    // the records that do not finish
-	err     error
+	// receipts is above the numbers of its receipts from before drain; see markReceipts.
+	receipts uint64
+	err      error
 }
 
 // forEachGated runs a step concurrently on the shards that have not failed.
@@ -297,6 +315,9 @@ func forEachGated(shards []*gatedShard, step func(*gatedShard, context.Context) 
 
 // connect finds the servers that do not respond, before any commit has to wait for them.
 func (s *gatedShard) connect(ctx context.Context) (err error) {
+	if s.server == nil {
+		return errors.New("it has no primary")
+	}
 	if s.conn, err = s.server.GetOverflow(ctx); err != nil {
 		return err
 	}
@@ -359,6 +380,60 @@ func (s *gatedShard) drain(ctx context.Context, decided, gated map[string]bool) 
 		_ = s.conn.Close() // a deadlock has released the locks, so unlock must fail
 	}
 	return nil
+}
+
+// markReceipts must precede drain if the round ends with checkNoneSlipped.
+func (s *gatedShard) markReceipts(ctx context.Context) error {
+	_, rows, err := s.conn.QueryAll(ctx, redo.Probe(math.MaxUint64))
+	for _, row := range rows {
+		if row[0].String() == redo.ProbeServer {
+			s.receipts, err = strconv.ParseUint(row[1].String(), 10, 64)
+		}
+	}
+	return err
+}
+
+// checkNoneSlipped fails if a transaction that includes a shard outside the pause may have
+// committed on some gated shards before their snapshots, and on others after them. One of the
+// latter then has a record that drain has not seen, or a new receipt.
+func (s *gatedShard) checkNoneSlipped(ctx context.Context, gated map[string]bool) error {
+	maySlip := func(text string) bool {
+		shards := slices.Collect(maps.Keys(footprint.Parse(text)))
+		total := len(shards)
+		paused := len(slices.DeleteFunc(shards, func(shard string) bool { return !gated[shard] }))
+		isUnknown := total == 0
+		return isUnknown || paused > 1 && paused < total
+	}
+	slipped := errors.New("a shard outside the pause has decided a transaction")
+	c, err := s.server.GetOverflow(ctx)
+	if err != nil {
+		return err
+	}
+	defer c.Release()
+	// A commit replaces a record with a receipt, so the records are read first.
+	_, records, err := c.QueryAll(ctx, redo.SelectFootprints())
+	if err != nil {
+		return err
+	}
+	for _, row := range records {
+		isKnown := slices.ContainsFunc(s.stuck, func(u Unresolved) bool { return u.ID == row[0].String() })
+		if !isKnown && !gated[row[1].String()] && maySlip(row[2].String()) {
+			return slipped
+		}
+	}
+	_, rows, err := c.QueryAll(ctx, redo.Probe(s.receipts))
+	receipts := 0
+	for _, row := range rows {
+		if row[0].String() != redo.ProbeReceipt {
+			continue
+		}
+		receipts++
+		mayLackOlder := receipts == redo.KeptReceipts
+		if mayLackOlder || maySlip(row[2].String()) {
+			return slipped
+		}
+	}
+	return err
 }
 
 // unlock returns nil only if the locks were held until now.

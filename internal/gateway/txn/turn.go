@@ -25,6 +25,9 @@ var errNoTurn = errors.New("the snapshots of other gateways have kept it busy")
 // snapshot is wrong if gateways choose different servers or the lock is lost.
 func awaitTurn(primaries Primaries) (end func(), _ error) {
 	for _, shard := range slices.Sorted(maps.Keys(primaries)) {
+		if primaries[shard] == nil {
+			continue
+		}
 		release, err := takeTurn(primaries[shard], shard)
 		if err == nil {
 			return release, nil

@@ -61,6 +61,9 @@ type Participant struct {
 	// BeforeDecision is a statement for the gateway's own account, or "". It is committed on the
 	// shard's server when all redo records exist, and before any shard commits.
 	BeforeDecision string
+	// Confirm, unless it is nil, is called when all redo records exist. Its error rolls the
+	// transaction back.
+	Confirm func() error
 	// Vacates is true if another participant may get a unique value that this one gives up. The
 	// commit must then have the mark redo.MovesRows.
 	Vacates bool
@@ -194,7 +197,10 @@ func (c *Committer) Commit(
 	defer timeout.Stop()
 	start := time.Now()
 	c.failpoint("begin")
-	if err := c.prepare(ctx, id, parts); err != nil {
+	if err := c.prepare(ctx, id, parts, slices.Contains(marks, redo.AddsChildren)); err != nil {
+		return c.abort(ctx, id, parts), err
+	}
+	if err := confirm(parts); err != nil {
 		return c.abort(ctx, id, parts), err
 	}
 	if err := runBeforeDecision(ctx, parts); err != nil {
@@ -282,9 +288,12 @@ func idPrefix(at int64) string { return fmt.Sprintf("%012x-", at) }
 // prepare saves a redo record for each participant except the first, in a separate transaction. It
 // then deletes the record inside the participant's transaction. This proves that the transaction is
 // still open, and locks the record so that recovery cannot replay it before it ends.
-func (c *Committer) prepare(ctx context.Context, id string, parts []Participant) error {
+//
+// If savesFirst is true, every proof follows all saves. The lock on a parent must be known to have
+// lasted until its child has a record, for which a deletion waits.
+func (c *Committer) prepare(ctx context.Context, id string, parts []Participant, savesFirst bool) error {
 	written := footprintOf(parts)
-	return forEachParticipant(parts[1:], func(p *Participant) error {
+	save := func(p *Participant) error {
 		r := redo.Record{
 			TxnID: id, Participant: p.name(), Coordinator: parts[0].name(), Term: p.Term,
 			ConnID: uint64(p.Conn.ConnectionID()), CoordConnID: uint64(parts[0].Conn.ConnectionID()),
@@ -305,6 +314,19 @@ func (c *Committer) prepare(ctx context.Context, id string, parts []Participant)
 			return prepareError(p, err)
 		}
 		c.failpoint("saved")
+		return nil
+	}
+	if savesFirst {
+		if err := forEachParticipant(parts[1:], save); err != nil {
+			return err
+		}
+	}
+	return forEachParticipant(parts[1:], func(p *Participant) error {
+		if !savesFirst {
+			if err := save(p); err != nil {
+				return err
+			}
+		}
 		ok, err := c.lockRecord(ctx, p, id)
 		if err != nil {
 			return prepareError(p, err)
@@ -335,6 +357,19 @@ func footprintOf(parts []Participant) string {
 		}
 	}
 	return f.String()
+}
+
+// confirm calls each Participant.Confirm.
+func confirm(parts []Participant) error {
+	for i := range parts {
+		if parts[i].Confirm == nil {
+			continue
+		}
+		if err := parts[i].Confirm(); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // runBeforeDecision runs each Participant.BeforeDecision.
