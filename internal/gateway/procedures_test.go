@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -80,19 +81,21 @@ func (b *fixture) transactionFollowsProcedure(t *testing.T) {
 		{[]string{manual, lock4, "CALL commits(1)", isFree, add4}, "1,0"},
 		{[]string{"BEGIN", lock4, "CALL restarts(1)", isFree, add4, "COMMIT"}, "1,10"},
 		{[]string{"BEGIN", lock4, "CALL restarts(1)", add4, "ROLLBACK"}, "0,0"},
-		{[]string{"BEGIN", add1, add4, "1235 CALL commits(1)", "ROLLBACK"}, "0,0"},
-		{[]string{manual, add4, "1235 CALL nests(1)", "COMMIT"}, "0,10"},
-		{[]string{"BEGIN", add4, "1235 CALL rolls_back(1)", "COMMIT"}, "0,10"},
+		{[]string{"BEGIN", add1, add4, "CALL commits(1)", "ROLLBACK"}, "11,10"},
+		{[]string{manual, add4, "CALL nests(1)", "ROLLBACK"}, "1,10"},
+		{[]string{"BEGIN", add4, "1062 CALL rolls_back(1)", "COMMIT"}, "0,0"},
+		{[]string{"BEGIN", add4, "USE `app:-80`", "1235 CALL adds(1)", "COMMIT"}, "0,10"},
 		{[]string{"BEGIN", add4, "CALL adds(1)", "CALL undoes(1)", isLocked, "COMMIT"}, "1,10"},
 		{[]string{"CALL begins()", add4, "CALL adds(1)", "COMMIT"}, "1,10"},
 		{[]string{"BEGIN", add4, "1644 CALL fails(1)", isLocked, "COMMIT"}, "1,10"},
 		{[]string{manual, add4, "CALL noop(1)", isLocked, "CALL adds(1)", "COMMIT"}, "1,10"},
-		{[]string{"BEGIN", add1, add4, "SAVEPOINT own", "1213 CALL skips(1)", "COMMIT"}, "0,0"},
-		{[]string{"BEGIN", add1, add4, "SAVEPOINT own", "1213 CALL releases(1)", "COMMIT"}, "0,0"},
-		{[]string{manual, "CALL marks(1)", add4, "1213 CALL skips(1)", "COMMIT"}, "0,0"},
+		{[]string{"BEGIN", add1, add4, "SAVEPOINT own", "CALL skips(1)", "COMMIT"}, "10,10"},
+		{[]string{"BEGIN", add1, add4, "SAVEPOINT own", "CALL releases(1)", "COMMIT"}, "11,10"},
+		{[]string{manual, "CALL marks(1)", add4, "1305 CALL skips(1)", "ROLLBACK"}, "0,0"},
 		{[]string{"BEGIN", add1, lock4, "SAVEPOINT own", "1213 CALL releases(1)", "COMMIT"}, "0,0"},
-		{[]string{"BEGIN", add4, "SAVEPOINT own", add4, "CALL undoes(1)", add1, "1213 ROLLBACK TO own", "COMMIT"},
-			"0,0"},
+		{[]string{"BEGIN", add4, "SAVEPOINT own", add4, "CALL undoes(1)", add1, "ROLLBACK TO own", "COMMIT"},
+			"0,20"},
+		{[]string{"BEGIN", lock4, "SAVEPOINT own", "CALL undoes(1)", add1, "1213 ROLLBACK TO own", "COMMIT"}, "0,0"},
 		{[]string{"SET sql_select_limit = 1", "BEGIN", lock4, "CALL commits(1)", isFree, add4}, "1,10"},
 	} {
 		t.Run(fmt.Sprint(i), func(t *testing.T) {
@@ -111,25 +114,17 @@ func (b *fixture) transactionFollowsProcedure(t *testing.T) {
 	}
 	if b.flavor == servers.MariaDB {
 		expectAll(t, admin, "1644 BEGIN NOT ATOMIC START TRANSACTION; SIGNAL SQLSTATE '45000'; END",
-			"DELETE FROM t", "1235 BEGIN NOT ATOMIC COMMIT; END", "ROLLBACK", "SELECT COUNT(*) FROM t => 2")
+			"DELETE FROM t", "1235 BEGIN NOT ATOMIC COMMIT; END", "BEGIN NOT ATOMIC CALL adds(1); END", "ROLLBACK",
+			"SELECT COUNT(*) FROM t => 2")
 	}
 }
 
 // shardsFollowRedefinedProcedure replaces a procedure on its server while its caller waits for a
-// row. The transaction has written to the other shard, and the client then sends last.
+// row. The transaction has written to the other shard, so the server must not run the new COMMIT.
 func (b *fixture) shardsFollowRedefinedProcedure(t *testing.T) {
 	admin, blocker, first := b.dial(t, "app"), b.dial(t, "app"), b.direct(t, 0, "app")
 	expectAll(t, admin, "CREATE TABLE r (id INT PRIMARY KEY, v INT) SHARD BY (id)")
-	for i, test := range []struct{ body, wantErr, last, want string }{
-		{"COMMIT", "", "ROLLBACK", "1,10"},
-		{"SELECT 1; COMMIT", "", "ROLLBACK", "1,10"},
-		{"DROP TABLE IF EXISTS absent", "", "ROLLBACK", "1,10"},
-		{"COMMIT; SIGNAL SQLSTATE '45000'", "1644", "ROLLBACK", "1,10"},
-		{"COMMIT; SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1213", "1213", "ROLLBACK", "1,10"},
-		{"SELECT 1; START TRANSACTION; UPDATE r SET v = 5", "1180", "", "1,10"},
-		{"ROLLBACK", "", "COMMIT", "0,0"},
-		{"ROLLBACK; START TRANSACTION", "1180", "", "0,0"},
-	} {
+	for i, isPrepared := range []bool{false, true} {
 		fill := strings.NewReplacer("#", fmt.Sprint(i)).Replace
 		expectAll(t, admin, "DELETE FROM r", "INSERT INTO r VALUES (1, 0), (4, 0)",
 			fill("CREATE PROCEDURE callee#(k INT) UPDATE r SET v = v WHERE id = k"),
@@ -142,25 +137,24 @@ func (b *fixture) shardsFollowRedefinedProcedure(t *testing.T) {
 		done := make(chan error, 1)
 		go func() {
 			var err error
-			if i%2 == 0 {
-				_, err = db.Exec(fill("CALL caller#(1)"))
-			} else {
+			if isPrepared {
 				_, err = db.Exec(fill("CALL caller#(?)"), 1)
+			} else {
+				_, err = db.Exec(fill("CALL caller#(1)"))
 			}
 			done <- err
 		}()
 		b.awaitRowLockWait(t, 0)
 		run(t, first, fill("DROP PROCEDURE callee#"))
-		run(t, first, fill("CREATE PROCEDURE callee#(k INT) SQL SECURITY INVOKER BEGIN ")+test.body+"; END")
+		run(t, first, fill("CREATE PROCEDURE callee#(k INT) SQL SECURITY INVOKER COMMIT"))
 		expectAll(t, blocker, "ROLLBACK")
-		if err := <-done; (err == nil) != (test.wantErr == "") || !strings.Contains(fmt.Sprint(err), test.wantErr) {
-			t.Errorf("%s: got %v, want error %q", test.body, err, test.wantErr)
+		// The gateway runs the definition that it has, unless it sees that the shards differ.
+		if err := <-done; err != nil && !strings.Contains(err.Error(), errcode.SchemaDrift.String()) {
+			t.Errorf("prepared %t: %v", isPrepared, err)
 		}
-		if test.last != "" {
-			run(t, db, test.last)
-		}
+		run(t, db, "ROLLBACK")
 		_ = db.Close()
-		expectAll(t, admin, "SELECT * FROM r FOR UPDATE", "SELECT GROUP_CONCAT(v ORDER BY id) FROM r => "+test.want)
+		expectAll(t, admin, "SELECT * FROM r FOR UPDATE", "SELECT GROUP_CONCAT(v ORDER BY id) FROM r => 0,0")
 	}
 }
 
@@ -172,7 +166,11 @@ func (b *fixture) handledDeadlockEndsAllShards(t *testing.T) {
 		"CREATE PROCEDURE handles(p INT) BEGIN DECLARE CONTINUE HANDLER FOR SQLEXCEPTION BEGIN END; "+
 			"UPDATE d SET v = 1 WHERE k = p AND id = 1; UPDATE d SET v = 1 WHERE k = p AND id = 2; "+
 			"UPDATE d SET v = 1 WHERE k = p AND id = 3; END")
-	for _, begin := range []string{"BEGIN", "SET autocommit = 0"} {
+	// After a write on the other shard, the gateway runs the procedure.
+	const lock, write = "SELECT v FROM d WHERE k = 4 FOR UPDATE", "UPDATE d SET v = 1 WHERE k = 4 AND id = 4"
+	for _, begin := range [][]string{
+		{"BEGIN", lock}, {"SET autocommit = 0", lock}, {"BEGIN", write}, {"SET autocommit = 0", write},
+	} {
 		expectAll(t, c, "DELETE FROM d", "INSERT INTO d VALUES (1, 1, 0), (1, 2, 0), (1, 3, 0), (4, 4, 0)")
 		// InnoDB rolls back the transaction that has changed fewer rows.
 		rival := b.dial(t, "app")
@@ -180,12 +178,13 @@ func (b *fixture) handledDeadlockEndsAllShards(t *testing.T) {
 		for id := 10; id < 30; id++ {
 			expectAll(t, rival, fmt.Sprintf("INSERT INTO d VALUES (1, %d, 0)", id))
 		}
-		expectAll(t, c, begin, "UPDATE d SET v = 1 WHERE k = 4 AND id = 4")
+		expectAll(t, c, begin...)
 		done := make(chan error, 1)
 		go func() { done <- requireRow(t.Context(), c, "CALL handles(1)") }()
 		// InnoDB's status cannot show the wait, because it also describes the previous deadlock.
 		awaitCatalog(t, "the second UPDATE", func() bool {
-			return rows(t, first, "SELECT 1 FROM information_schema.processlist WHERE info LIKE 'UPDATE % = 2'") != ""
+			return rows(t, first, "SELECT 1 FROM information_schema.processlist "+
+				"WHERE info LIKE '%UPDATE % id = 2%' AND id <> CONNECTION_ID()") != ""
 		})
 		expectAll(t, rival, "UPDATE d SET v = 2 WHERE k = 1 AND id = 1", "ROLLBACK")
 		if err := <-done; err != nil {

@@ -52,9 +52,8 @@ type codeOutcome uint8
 
 const (
 	codeUnknown     codeOutcome = iota
-	codeCommitted               // all of them are committed
 	codeRolledBack              // all of them are undone
-	codeEnded                   // one of those two
+	codeEnded                   // all of them are committed, or all are undone
 	codeUncommitted             // none is committed, but some may remain in the open transaction
 )
 
@@ -84,7 +83,7 @@ func outcomeBetween(before, after sessionCounters, inTxn bool) codeOutcome {
 
 	switch {
 	case hasCommitCause && !mayHaveRolledBack && !usedSavepoints:
-		return codeCommitted
+		return codeEnded
 	case !hasCommitCause && mayHaveRolledBack && !usedSavepoints:
 		return codeRolledBack
 	case !mayHaveCommitted && (mayHaveRolledBack || usedSavepoints):

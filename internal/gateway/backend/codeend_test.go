@@ -11,10 +11,10 @@ func TestOutcomeBetween(t *testing.T) {
 		inTxn   bool
 		want    codeOutcome
 	}{
-		{"Com_update Com_commit", false, codeCommitted},
-		{"Com_alter_table", false, codeCommitted},
-		{"Com_create_table", true, codeCommitted},
-		{"Com_set_option autocommit", false, codeCommitted},
+		{"Com_update Com_commit", false, codeEnded},
+		{"Com_alter_table", false, codeEnded},
+		{"Com_create_table", true, codeEnded},
+		{"Com_set_option autocommit", false, codeEnded},
 		{"Com_update Handler_rollback", true, codeRolledBack},
 		{"Com_rollback", false, codeRolledBack},
 		{"Com_create_table Handler_rollback", false, codeUncommitted},

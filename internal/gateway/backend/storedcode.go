@@ -22,20 +22,31 @@ const codeSavepoint = "pelorus_code"
 // admitCode refuses stored code on sh if it may end the transaction, and the other shards could not
 // follow. Its commit would not be atomic with theirs.
 func (t *Txn) admitCode(sh *discovery.Shard, pl *plan.Plan) error {
-	if !MayOpenTxn(pl) || pl.KeepsTxn || sh == nil {
+	if !MayOpenTxn(pl) || sh == nil {
 		return nil
 	}
 	p := t.find(sh)
 	const what, hint = "stored code that may commit or roll back, in a transaction that ",
 		"send COMMIT or ROLLBACK from the client first"
-	if t.hasWrittenBesides(p) {
+	// A procedure can be redefined after the planner has read it.
+	mayCommit := !pl.KeepsTxn || pl.CallsProcedure
+	if mayCommit && t.hasWrittenBesides(p) {
 		return errcode.New(errcode.Unsupported, what+"has written to another shard,", hint)
 	}
 	// A rollback to one of them would look like the end of the transaction.
-	if len(t.savepoints) > 0 && t.isOpenBesides(p) {
+	if !pl.KeepsTxn && len(t.savepoints) > 0 && t.isOpenBesides(p) {
 		return errcode.New(errcode.Unsupported, what+"has savepoints on another shard,", hint)
 	}
 	return nil
+}
+
+// HasWrittenBesides reports whether the transaction has written to another shard than sh. For nil,
+// any shard counts.
+func (t *Txn) HasWrittenBesides(sh *discovery.Shard) bool {
+	if sh == nil {
+		return t.hasWrittenBesides(nil)
+	}
+	return t.hasWrittenBesides(t.find(sh))
 }
 
 // hasWrittenBesides reports whether a shard session other than p, which may be nil, has written.
@@ -116,13 +127,10 @@ func (b *Backend) followCode(p *ShardSession, inTxn bool) (hasEnded bool, _ erro
 	othersOnlyRead := !b.Tx.hasWrittenBesides(p)
 	outcome := outcomeBetween(p.beforeCode, after, inTxn)
 	hasEndedOnP := outcome != codeUnknown && (outcome != codeUncommitted || !inTxn)
-	switch {
-	case outcome == codeRolledBack, othersOnlyRead && hasEndedOnP:
+	if outcome == codeRolledBack || othersOnlyRead && hasEndedOnP {
 		b.rollbackMatching(func(other *ShardSession) bool { return other != p && other.mayBeInTxn() })
 		b.Tx.forgetCharacteristics()
 		return false, nil
-	case outcome == codeCommitted:
-		return true, b.commitAfterCode(p, inTxn)
 	}
 	b.Rollback()
 	if outcome == codeUncommitted {
@@ -131,22 +139,6 @@ func (b *Backend) followCode(p *ShardSession, inTxn bool) (hasEnded bool, _ erro
 	}
 	return true, errcode.New(errcode.OutcomeUnknown,
 		"stored code may have committed on shard "+p.name()+", and the other shards have rolled back")
-}
-
-// commitAfterCode commits the other shards after stored code has committed on p. admitCode prevents
-// that, unless the code has been redefined since the gateway read it.
-func (b *Backend) commitAfterCode(p *ShardSession, inTxn bool) error {
-	// A transaction that the code has begun afterwards must not be committed with the earlier one.
-	b.rollbackMatching(func(other *ShardSession) bool { return other == p })
-	committed := "stored code has committed on shard " + p.name()
-	if err := b.Commit(); err != nil {
-		return errcode.New(errcode.OutcomeUnknown, committed+", and the other shards have failed: "+err.Error())
-	}
-	if inTxn {
-		return errcode.New(errcode.OutcomeUnknown,
-			committed+", and so have the other shards; the code's later changes were rolled back")
-	}
-	return nil
 }
 
 // afterFailedCode is afterCode for code that has failed. An ERR packet has no status flags.

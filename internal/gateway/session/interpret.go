@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/topo/users"
 )
 
@@ -40,6 +41,29 @@ type codeHost struct{ s *Session }
 func isInterpreted(p *plan.Plan) bool {
 	_, ok := p.Root.(*plan.Interpret)
 	return ok
+}
+
+// mustTakeOverCall reports whether st must be planned again, so that the gateway runs a procedure
+// that its plan leaves to a server. A server does not lock a procedure for a CALL, so it could run
+// a new definition with a COMMIT, which would leave out the writes on other shards.
+func (h codeHost) mustTakeOverCall(st *statement) bool {
+	s, p := h.s, st.plan
+	if p == nil || !p.CallsProcedure || st.takesOverCall {
+		return false
+	}
+	if !s.back.Tx.HasWrittenBesides(nil) {
+		return false
+	}
+	var params []vindex.Value
+	var err error
+	if st.prepared != nil {
+		params, err = st.prepared.Values(&s.buf.execute)
+	}
+	if err != nil || p.Fast == nil {
+		return true
+	}
+	to, err := s.back.Find(st.snap, p.Fast, st.sql, st.slots, params)
+	return err != nil || s.back.Tx.HasWrittenBesides(to.Shard)
 }
 
 // respondInterpreted is the run and respond stages of a statement whose plan is a plan.Interpret.

@@ -74,8 +74,12 @@ func (s *Session) planWithCatalog(t *text, needs []plan.Need, env plan.Env) (*pl
 // planOnce runs the planner, and settles the session's account for that.
 func (s *Session) planOnce(t *text, env plan.Env) (*plan.Plan, error) {
 	p, err := planner.Build(t.sql, t.slots, t.tree, env)
-	if err == nil && s.ddl.DynamicSQLMayLeaveShard(p) {
-		p, err = planner.Interpreted(t.sql, t.slots, t.tree, env)
+	switch {
+	case err != nil:
+	case s.ddl.DynamicSQLMayLeaveShard(p):
+		p, err = planner.Interpreted(t.sql, t.slots, t.tree, env, "its dynamic SQL may use a sharded database")
+	case s.stmt.takesOverCall && p.CallsProcedure:
+		p, err = planner.Interpreted(t.sql, t.slots, t.tree, env, "the transaction has written to another shard")
 	}
 	s.planning.finish(t.sql, p)
 	return p, err

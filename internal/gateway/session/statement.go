@@ -71,6 +71,8 @@ type statement struct {
 	ddl      ddl.State
 	newTable newTable
 
+	takesOverCall bool // see codeHost.mustTakeOverCall
+
 	// See avoidReplayConflict.
 	wantsReplayable bool // the following attempts set query.replayable
 	guarded         bool // it runs behind a savepoint, so it cannot be forwarded
@@ -221,6 +223,10 @@ func (s *Session) runStages(st *statement) error {
 		}
 	}
 
+	if (codeHost{s}).mustTakeOverCall(st) {
+		st.takesOverCall = true
+		return errRestart
+	}
 	if q.plan != nil && st.lacksSettings() {
 		if st.prepared != nil {
 			return s.restartAsText(st)
@@ -415,6 +421,8 @@ func (s *Session) admit(st *statement) error {
 func (s *Session) reusePlan(st *statement) bool {
 	var p *plan.Plan
 	switch {
+	case st.takesOverCall:
+		return false
 	// checkDefinerStep needs the tree.
 	case s.user.client != nil && !s.user.hasOnlyDefinersRights():
 		return false
@@ -559,6 +567,7 @@ func (s *Session) planUnparsed(st *statement, syntaxErr error) error {
 	p.Databases = []string{db.Name}
 	p.Effects = planner.EffectsOf(p, st.sql, nil, s.env(st.snap))
 	p.KeepsTxn = planner.KeepsTxn(p, st.sql, nil, s.env(st.snap))
+	p.CallsProcedure = planner.CallsProcedure(p, st.sql, s.back.Mode)
 	if _, err := s.guardSource(st.text, nil, p, st.snap); err != nil {
 		return err
 	}

@@ -81,6 +81,9 @@ type Plan struct {
 	KeepsTxn bool
 	// IsCall is true for the CALL of a procedure.
 	IsCall bool
+	// CallsProcedure is true for that, and for other statements that a server runs and that may
+	// contain a CALL.
+	CallsProcedure bool
 	// Sizes is set if the statement reads the statistics of sharded tables.
 	Sizes *SizeRequest
 	// TextBytes estimates the size of the plan's SQL for the planned statement, from above.

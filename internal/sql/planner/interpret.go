@@ -150,12 +150,16 @@ func (b *builder) interpretRoutines(stmt parse.Statement, refusal error) (*plan.
 }
 
 // Interpreted is like Build, but has the gateway run a CALL or a compound statement that one server
-// could run. It is for dynamic SQL, which may name the tables of other shards.
-func Interpreted(src []byte, slots []parse.Slot, stmt parse.Statement, env plan.Env) (p *plan.Plan, err error) {
+// could run. reason says why, as in "its dynamic SQL may use a sharded database".
+func Interpreted(
+	src []byte, slots []parse.Slot, stmt parse.Statement, env plan.Env, reason string,
+) (p *plan.Plan, err error) {
 	b := newBuilder(src, slots, env)
-	b.codeFault = &constraint.Fault{Object: "the code", Reason: "its dynamic SQL may use a sharded database"}
+	b.codeFault = &constraint.Fault{Object: "the code", Reason: reason}
+	refusal := errcode.New(errcode.Unsupported, "this call of stored code, because "+reason+",",
+		"see the limits in docs/guides/stored-code.md")
 	err = b.meter.Run(func() error {
-		p, err = b.interpretRoutines(stmt, refuseInterpreted("this use of dynamic SQL"))
+		p, err = b.interpretRoutines(stmt, refusal)
 		return err
 	})
 	return p, err

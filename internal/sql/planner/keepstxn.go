@@ -29,6 +29,11 @@ func KeepsTxn(p *plan.Plan, src []byte, stmt parse.Statement, env plan.Env) bool
 	return !code.Has("EXECUTE") && !f.inCode(code, env.Mode)
 }
 
+// CallsProcedure returns plan.Plan.CallsProcedure.
+func CallsProcedure(p *plan.Plan, src []byte, mode parse.Mode) bool {
+	return p.Class == plan.Other && parse.Lexemes(src, mode).Has("CALL")
+}
+
 // txnEndFinder looks for statements that may end a transaction, in the procedures of one database.
 type txnEndFinder struct {
 	mode parse.Mode // of the session

@@ -83,6 +83,7 @@ func (b *builder) build(stmt parse.Statement, env plan.Env) (*plan.Plan, error) 
 	p.NeedsSettings = p.NeedsSettings || b.needsSettings(p, stmt)
 	p.AvoidsTemporary = b.avoidsTemporary(p, stmt)
 	p.KeepsTxn = KeepsTxn(p, b.src, stmt, b.env)
+	p.CallsProcedure = CallsProcedure(p, b.src, b.env.Mode)
 	_, p.IsCall = props.Body(stmt).(*parse.CallStmt)
 	if p.Shortcut != nil {
 		single := p.Shortcut.Plan

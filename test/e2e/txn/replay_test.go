@@ -158,7 +158,9 @@ func TestReplayMatchesOriginal(t *testing.T) {
 					"INSERT INTO edits (id, n, who) VALUES (NEW.id, NEW.n, UUID())",
 				"CREATE FUNCTION token() RETURNS char(36) NO SQL RETURN UUID()",
 				"CREATE PROCEDURE bump(x int) UPDATE item SET n = n + 1, s = NOW(6) WHERE id = x",
-				"CREATE PROCEDURE scramble(x int) UPDATE item SET s = UUID() WHERE id = x")
+				"CREATE PROCEDURE scramble(x int) UPDATE item SET s = UUID() WHERE id = x",
+				"CREATE FUNCTION scrambles(x int) RETURNS int DETERMINISTIC "+
+					"BEGIN UPDATE item SET s = UUID() WHERE id = x; RETURN 1; END")
 			t.Run("refusal", func(t *testing.T) { testRefusalKeepsTransaction(t, c.For(t)) })
 			// The connection of a temporary table cannot survive the crash, so this has none.
 			t.Run("temporary table", func(t *testing.T) {
@@ -205,7 +207,8 @@ func commitAcrossCrash(t *testing.T, c *cluster.Cluster, cases []replayCase) {
 		return answers
 	}
 	before := read(b)
-	a.exec("BEGIN", claim)
+	// A server runs a procedure only while no other shard has written.
+	a.exec("BEGIN", "CALL bump(2)", claim)
 	for _, x := range cases {
 		for _, statement := range x.statements {
 			if err := <-a.start(statement, x.args...); err != nil {
@@ -234,7 +237,7 @@ func commitAcrossCrash(t *testing.T, c *cluster.Cluster, cases []replayCase) {
 func testRefusalKeepsTransaction(t *testing.T, c *cluster.Cluster) {
 	s := open(t, c.DB(bank.Keyspace))
 	s.exec("BEGIN", "CALL scramble(4)")
-	if err := <-s.start("CALL scramble(1)"); err == nil || !strings.Contains(err.Error(), "PLR1215") {
+	if err := <-s.start("SELECT scrambles(1)"); err == nil || !strings.Contains(err.Error(), "PLR1215") {
 		t.Errorf("the second call: %v, want PLR1215", err)
 	}
 	s.exec("UPDATE item SET n = 7 WHERE id = 1", "COMMIT")
