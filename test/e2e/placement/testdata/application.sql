@@ -272,6 +272,13 @@ CREATE TRIGGER tool_log AFTER UPDATE ON tool FOR EACH ROW IF IFNULL(OLD.title, '
 UPDATE tool SET title = UPPER(title)
 SELECT * FROM logs.tool ORDER BY id, action
 
+@section signed rows in a compact database
+CREATE DATABASE signed
+CREATE TABLE signed.note (id int PRIMARY KEY, author varchar(99))
+CREATE TRIGGER signed.signs BEFORE INSERT ON signed.note FOR EACH ROW SET NEW.author = SUBSTRING_INDEX(USER(), '@', 1)
+INSERT INTO signed.note (id) VALUES (1)
+SELECT author FROM signed.note
+
 @section reports in temporary tables
 CREATE TEMPORARY TABLE summary (id int PRIMARY KEY, due int)
 INSERT INTO summary SELECT id, owed(id) FROM member
