@@ -55,6 +55,8 @@ type Options struct {
 	Server string
 	// Config is the content of a configuration file. It takes precedence over Args.
 	Config string
+	// Dir replaces the temporary cluster directory. The caller removes it.
+	Dir string
 	// Args are additional arguments for `up`, such as "--shards=-".
 	Args []string
 	// Bin is the binary of an earlier release with which to start the cluster. Later commands use
@@ -139,8 +141,11 @@ func Start(t testing.TB, o Options) *Cluster {
 	if server == "" {
 		server = servers.Binary(t, o.Flavor) // skips the test in the unit tier
 	}
+	if o.Dir == "" {
+		o.Dir = servers.TempDir(t)
+	}
 	c := &Cluster{
-		t: t, clients: new(sync.Map), Bin: Binary(t), Dir: servers.TempDir(t), Flavor: o.Flavor,
+		t: t, clients: new(sync.Map), Bin: Binary(t), Dir: o.Dir, Flavor: o.Flavor,
 		shortLease: o.ShortLease,
 	}
 	if o.Failpoints {
