@@ -29,10 +29,10 @@ pelorus() {
 const hosts = `
 unset PELORUS_CA PELORUS_TOKEN
 export PELORUS_CONTROL=127.0.0.1:%[1]d
-"$BIN" credentials init credentials.yaml
-role() { "$BIN" "$@" --etcd http://127.0.0.1:%[2]d --credentials credentials.yaml \
+"$BIN" security credentials init credentials.yaml
+role() { "$BIN" run "$@" --etcd http://127.0.0.1:%[2]d --credentials credentials.yaml \
   --backup-url "$URL" --backup-key-file "$KEY" >>roles.log 2>&1 & pids="$pids $!"; }
-"$BIN" topo --data-dir etcd --client-port %[2]d --peer-port %[3]d >>roles.log 2>&1 & pids=$!
+"$BIN" run topo --data-dir etcd --client-port %[2]d --peer-port %[3]d >>roles.log 2>&1 & pids=$!
 trap 'kill -9 $pids $(cat tablet/server/mysqld.pid); wait' EXIT
 role control --listen $PELORUS_CONTROL
 for _ in $(seq 600); do "$BIN" backup list && break; sleep 0.2; done
