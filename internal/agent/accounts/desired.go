@@ -193,7 +193,7 @@ func systemAccounts(fl *flavor.Flavor, c credentials.Credentials, d *Desired, ad
 	recovery.grants.add(fl.ReadOnlyBypass(), "*.*")
 
 	commit := newAccount(fl, c.DBA.Derive(flavor.CommitAccount, ""))
-	commit.grants.on(flavor.Sidecar, "meta", grant.Select|grant.Update)
+	commit.grants.on(flavor.Sidecar, "meta", grant.Select)
 	commit.grants.on(flavor.Sidecar, redo.Table, grant.Select|grant.Delete)
 	commit.grants.on(flavor.Sidecar, redo.DecisionTable, grant.Select|grant.Insert|grant.Delete)
 	commit.grants.on(flavor.Sidecar, redo.ReceiptTable, grant.Insert)

@@ -46,7 +46,8 @@ func (m *Manager) syncSidecar(ctx context.Context, found map[string]authenticati
 		{redo.PeerQueryProcedure, m.creds.DBA.User, redo.PeerQueryDefinition(m.fl)},
 		{redo.PeerAbortProcedure, flavor.CommitAccount, redo.PeerAbortDefinition()},
 		{autoinc.PeerProcedure, m.creds.DBA.User, autoinc.PeerDefinition()},
-		{autoinc.SwapProcedure, flavor.CommitAccount, autoinc.SwapDefinition()},
+		// flavor.CommitAccount detects a temporary table by being unable to update the real one.
+		{autoinc.SwapProcedure, m.creds.Stream.User, autoinc.SwapDefinition()},
 		{eventqueue.Procedure, flavor.CommitAccount, eventqueue.Definition()},
 	}
 	if m.fl.IsMariaDB() {
