@@ -3,6 +3,7 @@ package agent
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"time"
 
@@ -65,7 +66,7 @@ func (a *Agent) setUpBackups() (err error) {
 	a.backups = backups.New(backups.Config{
 		Alias: a.cfg.Alias, Keyspace: a.cfg.Keyspace, ShardName: a.cfg.Shard, Storage: a.cfg.Backup, Archive: archive,
 		Shard: shard, Server: a.srv, Clones: clones, Donor: donor, DB: a.db, Reconcile: a.triggerReconcile, Log: a.log,
-		Dial:           dial,
+		Dial:           a.dialForClone,
 		CommitRestored: func(ctx context.Context) (int, error) { return a.redo.CommitRestored(ctx, a.db) },
 		Primary: func(ctx context.Context, shard string) (client.Config, error) {
 			addr, err := txresolver.Primaries{Topo: a.topo}.Primary(ctx, shard)
@@ -99,6 +100,17 @@ func (a *Agent) setUpBackups() (err error) {
 		return 0
 	}))
 	return nil
+}
+
+// dialForClone implements backups.Config.Dial.
+func (a *Agent) dialForClone(ctx context.Context) (*client.Conn, error) {
+	c := a.db.As(a.creds.DBA.User, a.creds.DBA.Secret())
+	cfg := client.Config{Network: c.Network, Addr: c.Addr, User: c.User, Password: c.Password}
+	if a.srv.Encrypts() {
+		// The path of the socket identifies the server.
+		cfg.TLS = &tls.Config{MinVersion: tls.VersionTLS12, InsecureSkipVerify: true}
+	}
+	return client.DialReserved(ctx, cfg)
 }
 
 // reportArchive adds the state of binlog archiving to the status.

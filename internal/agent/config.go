@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/binlogs"
+	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
 	"github.com/pelorusdb/pelorus/internal/api/presence"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
@@ -165,6 +166,9 @@ func (c *Config) Validate() error {
 	bad(c.Lease < topo.MinLockTTL || c.Lease > leadership.MaxLeaseTTL || c.Lease%time.Second != 0,
 		"lease %v is not a whole number of seconds between 2s and 1m", c.Lease)
 	bad(c.MaxApplierWait < 0, "maximum applier wait %v is negative", c.MaxApplierWait)
+	storesKeys := mysqld.KeyringDir(c.ServerOptions) != "" && c.archives()
+	bad(storesKeys && c.Backup.KeyFile == "", "keyring_dir needs --backup-key-file, because backups contain the "+
+		"keys of the encrypted tables; create a key with \"pelorus backup keygen\", and use a new storage location")
 	listen := []string{c.Listen}
 	if c.Adopt == "" {
 		listen = append(listen, c.ServerBind)

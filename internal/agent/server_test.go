@@ -457,6 +457,9 @@ func TestConfigValidate(t *testing.T) {
 		"no such field":               func(c *Config) { c.HideStatusFields = "11,12.99" },
 		"status interval too long":    func(c *Config) { c.StatusInterval = time.Second },
 		"reconcile interval too long": func(c *Config) { c.ReconcileInterval = 2 * time.Hour },
+		"keys in unencrypted backups": func(c *Config) {
+			c.ServerOptions, c.Backup.URL = []string{"keyring_dir = /keys"}, "file:///backups"
+		},
 	} {
 		c := good
 		change(&c)

@@ -206,7 +206,7 @@ func (s *Service) upload(
 	})
 	to := fileWriter{counted, w}
 	if mariaDB {
-		err = pipe(ctx, s.cfg.Donor.Send, func(from io.Reader) error { return copyXbstream(to, from, to.StartFile) })
+		err = s.sendMariaDB(ctx, to)
 	} else {
 		err = s.sendMySQL(ctx, to, base)
 	}
@@ -264,6 +264,14 @@ func (s *Service) watchProgress(ctx context.Context, cancel context.CancelCauseF
 
 func (s *Service) stagingDir() string { return filepath.Join(s.cfg.Server.Dir(), "backup-staging") }
 
+// sendMariaDB writes the server's keys and the output of mariadb-backup.
+func (s *Service) sendMariaDB(ctx context.Context, to fileWriter) error {
+	if err := s.cfg.Server.SendKeys(to); err != nil {
+		return err
+	}
+	return pipe(ctx, s.cfg.Donor.Send, func(from io.Reader) error { return copyXbstream(to, from, to.StartFile) })
+}
+
 // sendMySQL writes a tar file of the staging directory. The server's clone is in that directory,
 // or precedes the tar file if base.Recorded is set.
 func (s *Service) sendMySQL(ctx context.Context, to fileWriter, base *backupv1.Base) (err error) {
@@ -285,6 +293,13 @@ func (s *Service) sendMySQL(ctx context.Context, to fileWriter, base *backupv1.B
 	}
 	if err := s.copyFileTables(ctx, fileTables, base); err != nil {
 		return err
+	}
+	// A local clone is encrypted with the server's master key. A recording needs none, because the
+	// server has sent the key of each tablespace.
+	if !base.GetRecorded() {
+		if err := s.cfg.Server.SendKeys(to); err != nil {
+			return err
+		}
 	}
 	return writeTar(to, os.DirFS(s.stagingDir()))
 }

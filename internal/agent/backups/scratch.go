@@ -113,14 +113,7 @@ func (s *Service) initFile() string {
 
 // removeScratch kills the scratch server and deletes its files.
 func (s *Service) removeScratch(context.Context) error {
-	server := s.cfg.Server.Scratch(s.initFile(), 0)
-	if _, err := os.Stat(server.Dir()); err != nil {
-		return nil
-	}
-	if err := server.Kill(); err != nil {
-		return err
-	}
-	return os.RemoveAll(server.Dir())
+	return s.cfg.Server.Scratch(s.initFile(), 0).Discard()
 }
 
 // withScratch builds a recipe's data in the scratch server and calls use. It deletes whatever
@@ -208,13 +201,7 @@ func (s *scratchServer) receiveClone(ctx context.Context, recording io.Reader) e
 	if err := clonestream.Play(ctx, recording, s.db.Exec, version.Text(0, 0), received); err != nil {
 		return fmt.Errorf("unpack the backup: %w", err)
 	}
-	if err := s.Kill(); err != nil {
-		return err
-	}
-	if err := os.RemoveAll(s.DataDir()); err != nil {
-		return err
-	}
-	return os.Rename(received, s.DataDir())
+	return s.SwitchToClone(received)
 }
 
 // checkVersion fails if the server binary cannot open a recipe's data.
@@ -296,19 +283,24 @@ func (s *scratchServer) unpack(ctx context.Context, r *recipe, report func(uint6
 		counted := &countingWriter{to: to, report: func(n uint64) { report(uint64(float64(n) * share)) }}
 		return r.archive.Repo.Copy(ctx, counted, dir, base.GetStream())
 	}
+	var keys []byte
+	withoutKeys := func(ctx context.Context, to io.Writer) (err error) {
+		keys, err = s.ReceiveKeys(ctx, download, to)
+		return err
+	}
 	if s.flavor.IsMariaDB() {
 		err = clone.Unpack(ctx, s.Binary(), s.DataDir(), func(ctx context.Context, to io.Writer) error {
-			return pipe(ctx, download, func(from io.Reader) error { return copyXbstream(to, from, nil) })
+			return pipe(ctx, withoutKeys, func(from io.Reader) error { return copyXbstream(to, from, nil) })
 		})
 		if err == nil {
-			err = restrictOptions(s.DataDir())
+			err = errors.Join(restrictOptions(s.DataDir()), s.StoreKeys(s.DataDir(), keys))
 		}
 		if err == nil {
 			s.position, err = clone.Prepare(ctx, s.Server, s.DataDir())
 		}
 		s.state = base.GetBinlogState()
 	} else {
-		err = pipe(ctx, download, func(from io.Reader) error {
+		err = pipe(ctx, withoutKeys, func(from io.Reader) error {
 			if base.GetRecorded() {
 				if err := s.receiveClone(ctx, from); err != nil {
 					return err
@@ -317,7 +309,7 @@ func (s *scratchServer) unpack(ctx context.Context, r *recipe, report func(uint6
 			return untar(from, s.DataDir())
 		})
 		if err == nil {
-			err = s.setFilesAside()
+			err = errors.Join(s.setFilesAside(), s.StoreKeys(s.DataDir(), keys))
 		}
 	}
 	if errors.Is(err, errUnsafe) || errors.Is(err, clonestream.ErrMalformed) {

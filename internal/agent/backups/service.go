@@ -54,7 +54,8 @@ type Config struct {
 	Clones *clone.Cloner
 	Donor  *clone.Donor
 	DB     *dba.DB
-	// Dial opens a session with the account of DB.
+	// Dial opens a session with the account of DB. It must use TLS if Server encrypts, because
+	// MySQL's clone plugin sends the keys of tablespaces over no other connection.
 	Dial func(context.Context) (*client.Conn, error)
 	// WaitingForAck reports whether a commit on the server waits for a semi-sync ACK.
 	WaitingForAck func() bool

@@ -173,7 +173,7 @@ type Source struct {
 	Fetch func(ctx context.Context, to io.Writer) error
 	// Recipient, if set, calls use with a temporary MySQL server and kills that server afterward.
 	// It stands in for a server that cannot start, because MySQL needs one to receive a clone.
-	Recipient func(ctx context.Context, use func(*dba.DB) error) error
+	Recipient func(ctx context.Context, use func(*mysqld.Server, *dba.DB) error) error
 	// Restore, if set, replaces the donor. It creates the data directory dir, of about Size bytes,
 	// and reports the bytes done. It returns the position and binlog state of MariaDB data.
 	Restore func(ctx context.Context, dir string, report func(bytes uint64)) (position, state string, err error)

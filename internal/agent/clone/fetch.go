@@ -163,12 +163,14 @@ func MaxPosition(a, b string) (string, error) {
 // left by a crashed agent is canceled first.
 func (c *Cloner) fetchMySQL(ctx context.Context, rec record, src Source) error {
 	if src.Recipient != nil {
-		return src.Recipient(ctx, func(db *dba.DB) error { return c.cloneInstance(ctx, db, rec, src) })
+		return src.Recipient(ctx, func(server *mysqld.Server, db *dba.DB) error {
+			return c.cloneInstance(ctx, server, db, rec, src)
+		})
 	}
 	if err := c.cancelServerClone(ctx); err != nil {
 		return err
 	}
-	err := c.cloneInstance(ctx, c.cfg.DB, rec, src)
+	err := c.cloneInstance(ctx, c.cfg.Server, c.cfg.DB, rec, src)
 	// Canceling the context closes only the connection, and the server would go on cloning.
 	if err != nil && ctx.Err() != nil {
 		return errors.Join(err, c.cancelServerClone(context.WithoutCancel(ctx)))
@@ -176,8 +178,8 @@ func (c *Cloner) fetchMySQL(ctx context.Context, rec record, src Source) error {
 	return err
 }
 
-// cloneInstance makes the MySQL server behind db copy the donor into the clone's directory.
-func (c *Cloner) cloneInstance(ctx context.Context, db *dba.DB, rec record, src Source) error {
+// cloneInstance makes a MySQL server copy the donor into the clone's directory. db is its pool.
+func (c *Cloner) cloneInstance(ctx context.Context, server *mysqld.Server, db *dba.DB, rec record, src Source) error {
 	// By default, a donor that loses its recipient waits five minutes for it and rejects other
 	// clones meanwhile. Servers before 8.0.24 lack the variable, so an error is ignored.
 	_ = c.execOnDonor(ctx, src, "SET GLOBAL clone_donor_timeout_after_network_failure=0")
@@ -192,7 +194,15 @@ func (c *Cloner) cloneInstance(ctx context.Context, db *dba.DB, rec record, src 
 				" IDENTIFIED BY "+value.String(c.cfg.Login.Secret())+" DATA DIRECTORY="+
 				value.String(c.siblingPath(rec.Dir))+requireTLS)
 	})
-	return redactPassword(err, c.cfg.Login.Secret())
+	if err != nil {
+		return redactPassword(err, c.cfg.Login.Secret())
+	}
+	// The server has encrypted the key of each tablespace again, with its own master key.
+	keys, err := server.Keys()
+	if err != nil {
+		return err
+	}
+	return c.cfg.Server.StoreKeys(c.siblingPath(rec.Dir), keys)
 }
 
 // secureClone sets the CA for the donor and returns the TLS clause of CLONE INSTANCE.
@@ -226,7 +236,15 @@ func (c *Cloner) fetchMariaDB(ctx context.Context, rec record, src Source) (at b
 		return at, err
 	}
 	dir := c.siblingPath(rec.Dir)
-	if err := Unpack(ctx, c.cfg.Server.Binary(), dir, src.Fetch); err != nil {
+	var keys []byte
+	err = Unpack(ctx, c.cfg.Server.Binary(), dir, func(ctx context.Context, to io.Writer) (err error) {
+		keys, err = c.cfg.Server.ReceiveKeys(ctx, src.Fetch, to)
+		return err
+	})
+	if err == nil {
+		err = c.cfg.Server.StoreKeys(dir, keys)
+	}
+	if err != nil {
 		return at, fmt.Errorf("receive the data of %s: %w", src.Alias, err)
 	}
 	after, err := c.donorState(ctx, src)
@@ -296,8 +314,12 @@ func Prepare(ctx context.Context, server *mysqld.Server, dir string) (position s
 	if err != nil {
 		return "", err
 	}
+	options, err := server.PrepareOptions(ctx, dir)
+	if err != nil {
+		return "", err
+	}
 	output := &prose.Tail{Limit: maxToolOutput}
-	cmd := exec.CommandContext(ctx, tool, "--no-defaults", "--prepare", "--target-dir="+dir)
+	cmd := exec.CommandContext(ctx, tool, options, "--prepare", "--target-dir="+dir)
 	cmd.Stdout, cmd.Stderr = output, output
 	if err := runBackupTool(cmd, output); err != nil {
 		return "", fmt.Errorf("%s: %w: %s", tool, err, output)

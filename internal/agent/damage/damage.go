@@ -267,11 +267,12 @@ func (d *Detector) forget() {
 	d.logTail = ""
 }
 
-// Failing reports whether the server keeps exiting by itself, for whatever cause.
+// Failing reports whether the server keeps exiting by itself, for whatever cause, or cannot be
+// started because its keyring is missing.
 func (d *Detector) Failing() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.history.failures >= failuresBeforeTrial
+	return d.history.failures >= failuresBeforeTrial || d.srv.LacksKeyring()
 }
 
 // MayHoldUnappliedAcks reports whether the server's relay log may have acknowledged transactions

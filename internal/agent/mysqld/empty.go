@@ -41,7 +41,7 @@ func (s *Server) empty(purpose Purpose) *Server {
 // calls use with it. It then kills that server and removes its files. The server has no TCP port.
 func (s *Server) WithEmpty(ctx context.Context, purpose Purpose, use func(*Server) error) error {
 	empty := s.empty(purpose)
-	if err := empty.discard(); err != nil {
+	if err := empty.Discard(); err != nil {
 		return err
 	}
 	err := empty.Initialize(ctx)
@@ -53,20 +53,23 @@ func (s *Server) WithEmpty(ctx context.Context, purpose Purpose, use func(*Serve
 	} else {
 		err = use(empty)
 	}
-	return errors.Join(err, empty.discard())
+	return errors.Join(err, empty.Discard())
 }
 
 // DiscardEmpty removes the temporary servers that a killed agent has left running.
 func (s *Server) DiscardEmpty() error {
-	return errors.Join(s.empty(Trial).discard(), s.empty(Recipient).discard(), s.upgrader().discard())
+	return errors.Join(s.empty(Trial).Discard(), s.empty(Recipient).Discard(), s.upgrader().Discard())
 }
 
-// discard kills the server and removes all its files.
-func (s *Server) discard() error {
+// Discard kills a temporary server and removes all its files, including its keyring.
+func (s *Server) Discard() error {
 	if _, err := os.Lstat(s.Dir()); errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
 	if err := s.Kill(); err != nil {
+		return err
+	}
+	if err := s.removeKeyring(); err != nil {
 		return err
 	}
 	if err := os.RemoveAll(s.Dir()); err != nil {

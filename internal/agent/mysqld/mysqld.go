@@ -99,6 +99,9 @@ func (c *Config) Validate() error {
 	case c.MaxConnections < 0:
 		return fmt.Errorf("the server's max_connections is %d and must not be negative", c.MaxConnections)
 	}
+	if err := checkKeyringOptions(c.Extra); err != nil {
+		return err
+	}
 	for _, line := range c.Extra {
 		if strings.ContainsAny(line, "\r\n") {
 			return fmt.Errorf("extra option %q must be one line", line)
@@ -144,6 +147,8 @@ type Server struct {
 	terminated, killed atomic.Pointer[Process]
 	id                 atomic.Uint32
 	starts             atomic.Uint64
+	// lacksKeyring is the result of LacksKeyring.
+	lacksKeyring atomic.Bool
 }
 
 // New validates the configuration and inspects the binary. It changes nothing on disk.

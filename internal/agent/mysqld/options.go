@@ -149,9 +149,11 @@ func (s *Server) optionLines(uid int) []string {
 	// The agent starts the event scheduler once the server is primary. Only DISABLED overrides
 	// this.
 	l = append(l, "event-scheduler = OFF")
-	l = append(l, slices.DeleteFunc(slices.Clone(c.Extra), startsScheduler.MatchString)...)
+	l = append(l, slices.DeleteFunc(slices.Clone(c.Extra), func(line string) bool {
+		return startsScheduler.MatchString(line) || setsKeyringDir(line)
+	})...)
 	// The last line for an option wins, however an operator has spelled an earlier one.
-	return append(l, f.RequiredOptions()...)
+	return slices.Concat(l, s.encryptionOptions(), f.RequiredOptions())
 }
 
 // relayLogSpace returns relay_log_space_limit for a disk with the given free and total bytes. It is

@@ -81,7 +81,12 @@ func (s *Server) dataPath(path string) string {
 // extraOption returns the last value of an option in Config.Extra, or fallback. The name is in
 // lower case with hyphens.
 func (s *Server) extraOption(name, fallback string) string {
-	for _, line := range s.cfg.Extra {
+	return optionValue(s.cfg.Extra, name, fallback)
+}
+
+// optionValue returns the last value that some lines give to an option, whose name has hyphens.
+func optionValue(lines []string, name, fallback string) string {
+	for _, line := range lines {
 		key, value, _ := strings.Cut(line, "=")
 		key = strings.ReplaceAll(strings.ToLower(strings.TrimSpace(key)), "_", "-")
 		if strings.TrimPrefix(key, "loose-") == name {

@@ -63,13 +63,17 @@ func (s *Server) Start(ctx context.Context, o StartOptions) (started bool, err e
 	if err := s.removeStaleLock(); err != nil {
 		return false, err
 	}
+	cmd := exec.Command(s.Binary().Path, append([]string{"--defaults-file=" + s.optionsFile()}, s.startArgs(o)...)...)
+	if err := s.useKeyring(ctx, cmd); err != nil {
+		return false, fmt.Errorf("start the server: %w", err)
+	}
 	if err := s.writeOptions(); err != nil {
 		return false, err
 	}
 	// The count rises before the launch, so that nothing verified for the previous process is
 	// trusted for this one.
 	s.starts.Add(1)
-	p, err = s.launch(o)
+	p, err = s.launch(cmd, o)
 	if err != nil {
 		return false, err
 	}
@@ -83,7 +87,7 @@ func (s *Server) Start(ctx context.Context, o StartOptions) (started bool, err e
 // launch runs the server in its own session, so that it outlives the agent and receives no signals
 // from the agent's terminal or process group. While the agent runs it must reap the server, which
 // would otherwise remain a zombie.
-func (s *Server) launch(o StartOptions) (Process, error) {
+func (s *Server) launch(cmd *exec.Cmd, o StartOptions) (Process, error) {
 	log, err := os.OpenFile(s.ErrorLog(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o640)
 	if err != nil {
 		return Process{}, fmt.Errorf("open the server's error log: %w", err)
@@ -93,7 +97,6 @@ func (s *Server) launch(o StartOptions) (Process, error) {
 	if st, err := log.Stat(); err == nil {
 		c.logOffset = st.Size()
 	}
-	cmd := exec.Command(s.Binary().Path, append([]string{"--defaults-file=" + s.optionsFile()}, s.startArgs(o)...)...)
 	cmd.Dir = s.cfg.Dir
 	cmd.Stdout, cmd.Stderr = log, log
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}

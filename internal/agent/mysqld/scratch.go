@@ -1,6 +1,7 @@
 package mysqld
 
 import (
+	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -36,6 +37,24 @@ func (s *Server) Scratch(initFile string, bufferPool int64) *Server {
 	scratch := &Server{cfg: cfg}
 	scratch.binary.Store(s.binary.Load())
 	return scratch
+}
+
+// SwitchToClone kills a scratch server, and replaces its data with a clone that it has received
+// into dir. The clone takes over the keyring, because the server has encrypted it with its own key.
+func (s *Server) SwitchToClone(dir string) error {
+	if err := s.Kill(); err != nil {
+		return err
+	}
+	if s.Encrypts() {
+		err := os.Rename(filepath.Join(s.DataDir(), keyringNameFile), filepath.Join(dir, keyringNameFile))
+		if err != nil {
+			return err
+		}
+	}
+	if err := os.RemoveAll(s.DataDir()); err != nil {
+		return err
+	}
+	return os.Rename(dir, s.DataDir())
 }
 
 // KeepBinlogs is the option that stops a server from expiring its binlogs.

@@ -199,7 +199,7 @@ func (s *Server) upgrader() *Server {
 
 func (s *Server) upgradeTables(ctx context.Context, tool string) (err error) {
 	private := s.upgrader()
-	if err := private.discard(); err != nil {
+	if err := private.Discard(); err != nil {
 		return err
 	}
 	// The server checks no passwords, so only this user may reach its socket.
@@ -208,7 +208,7 @@ func (s *Server) upgradeTables(ctx context.Context, tool string) (err error) {
 		return err
 	}
 	private.socket = filepath.Join(socketDir, "upgrade.sock")
-	defer func() { err = errors.Join(err, private.discard(), os.RemoveAll(socketDir)) }()
+	defer func() { err = errors.Join(err, private.Discard(), os.RemoveAll(socketDir)) }()
 	if err := os.MkdirAll(private.DataDir(), 0o750); err != nil { // it stays empty, but Start expects it
 		return err
 	}

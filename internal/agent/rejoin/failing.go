@@ -56,7 +56,7 @@ func (r *Rejoin) releaseFailing(p Primary, saveErr error) error {
 }
 
 // withRecipient implements clone.Source.Recipient.
-func (r *Rejoin) withRecipient(ctx context.Context, use func(*dba.DB) error) error {
+func (r *Rejoin) withRecipient(ctx context.Context, use func(*mysqld.Server, *dba.DB) error) error {
 	return r.cfg.Server.WithEmpty(ctx, mysqld.Recipient, func(empty *mysqld.Server) error {
 		db := dba.Open(dba.Config{
 			Network: "unix", Addr: empty.Socket(), User: r.cfg.DBA.User, Password: r.cfg.DBA.Secret(),
@@ -70,6 +70,6 @@ func (r *Rejoin) withRecipient(ctx context.Context, use func(*dba.DB) error) err
 		if err != nil {
 			return fmt.Errorf("set up a temporary server to receive the clone: %w", err)
 		}
-		return use(db)
+		return use(empty, db)
 	})
 }

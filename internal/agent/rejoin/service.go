@@ -274,6 +274,9 @@ func (r *Rejoin) SendData(
 	}
 	r.cfg.Log.Info("data_sent", "for", req.Msg.GetFor())
 	out := bufio.NewWriterSize(streamWriter{stream}, sendChunkSize)
+	if err := r.cfg.Server.SendKeys(out); err != nil {
+		return unavailable(err)
+	}
 	if err := r.donor.Send(ctx, out); err != nil {
 		return unavailable(err)
 	}

@@ -33,6 +33,19 @@ var reservedOptions = append([]reservedOption{
 			"wsrep_provider wsrep_notify_cmd basedir chroot",
 		reason: "it would run other code with the server's privileges",
 	},
+	{
+		names: "default_table_encryption innodb_redo_log_encrypt innodb_undo_log_encrypt innodb_encrypt_tables " +
+			"innodb_encrypt_log file_key_management_filename file_key_management_filekey",
+		reason: "agents choose it if keyring_dir is set",
+	},
+	{
+		names: "binlog_encryption encrypt_binlog", value: "off",
+		reason: "agents read binlog files to purge them, to save errant transactions and for undo",
+	},
+	{
+		names: "table_encryption_privilege_check", value: "off",
+		reason: "Pelorus must be able to copy a table whose encryption differs from its database's",
+	},
 	{names: "skip_replica_start skip_slave_start", value: "on", reason: "failovers depend on it"},
 }, requiredOptions()...)
 
@@ -107,6 +120,9 @@ func (s *Spec) checkServerOptions() error {
 		isLowestLevel := strings.EqualFold(value, flavor.ReadUncommitted) || value == "off" // its number is 0
 		if name == "transaction_isolation" && isLowestLevel {
 			return s.Errorf(path, "%s must be READ-COMMITTED or higher: atomic commits depend on it", name)
+		}
+		if name == "keyring_dir" && !strings.HasPrefix(value, "/") {
+			return s.Errorf(path, "%s must be the absolute path of a directory that every host has", name)
 		}
 		if err := s.checkSpelling(path, name); err != nil {
 			return err
