@@ -109,6 +109,9 @@ func (p *Provisioner) Missing(ctx context.Context, fl *flavor.Flavor, database s
 	if err != nil {
 		return "", err
 	}
+	if len(have.Unencrypted) > 0 {
+		return "the sidecar database is not encrypted", nil
+	}
 	if plan := PlanSidecar(SidecarTables(), have, SidecarVersion); len(plan) > 0 {
 		return "the sidecar database is older than this release", nil
 	}

@@ -160,6 +160,8 @@ func SidecarTables() []Table {
 type SidecarSchema struct {
 	Columns map[string]map[string]bool
 	Indexes map[string]map[string]bool
+	// Unencrypted has the tables that are not encrypted although the server encrypts by default.
+	Unencrypted []string
 	// Version is 0 when there is no sidecar yet.
 	Version int
 }
@@ -179,6 +181,13 @@ func PlanSidecar(want []Table, have SidecarSchema, version int) []string {
 			continue
 		}
 		out = append(out, t.alter(columns, have.Indexes[t.Name])...)
+	}
+	// Several tables hold rows of the application, such as the statements in redo records.
+	if len(have.Unencrypted) > 0 {
+		out = append(out, "ALTER DATABASE "+value.Ident(SidecarDatabase)+" DEFAULT ENCRYPTION = 'Y'")
+	}
+	for _, name := range have.Unencrypted {
+		out = append(out, "ALTER TABLE "+SidecarDatabase+"."+value.Ident(name)+" ENCRYPTION = 'Y'")
 	}
 	if have.Version < version {
 		out = append(out, fmt.Sprintf("REPLACE INTO %s.meta (name, value) VALUES ('version', '%d')",
@@ -226,6 +235,12 @@ func identList(names []string) string {
 	return strings.Join(quoted, ", ")
 }
 
+// unencryptedSQL selects SidecarSchema.Unencrypted. Only MySQL runs the comment. MariaDB encrypts
+// the existing tables by itself.
+const unencryptedSQL = "SELECT table_name FROM information_schema.tables WHERE table_schema = '" + SidecarDatabase +
+	"' AND table_type = 'BASE TABLE' AND (FALSE /*!80016 OR @@default_table_encryption AND " +
+	"create_options NOT LIKE '%ENCRYPTION=_Y_%' */)"
+
 // ReadSidecar returns the sidecar schema that exists on the server.
 func ReadSidecar(ctx context.Context, q Querier) (SidecarSchema, error) {
 	e := SidecarSchema{Columns: map[string]map[string]bool{}, Indexes: map[string]map[string]bool{}}
@@ -253,7 +268,14 @@ func ReadSidecar(ctx context.Context, q Querier) (SidecarSchema, error) {
 	if e.Columns["meta"] == nil {
 		return e, nil
 	}
-	r, err := q.Query(ctx, "SELECT value FROM "+SidecarDatabase+".meta WHERE name = 'version'")
+	r, err := q.Query(ctx, unencryptedSQL)
+	if err != nil {
+		return e, fmt.Errorf("list the unencrypted tables of %s: %w", SidecarDatabase, err)
+	}
+	for i := range r.Rows {
+		e.Unencrypted = append(e.Unencrypted, r.Text(i, 0))
+	}
+	r, err = q.Query(ctx, "SELECT value FROM "+SidecarDatabase+".meta WHERE name = 'version'")
 	if err != nil {
 		return e, fmt.Errorf("read the version of %s: %w", SidecarDatabase, err)
 	}

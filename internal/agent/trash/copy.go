@@ -105,6 +105,10 @@ func (c server) createLike(ctx context.Context, from, to table, def *ddl.Definit
 	if def.Counter() > 0 {
 		clauses = append(clauses, fmt.Sprint("AUTO_INCREMENT = ", def.Counter()))
 	}
+	// MySQL encrypts the copy of an unencrypted table if that is the default of its database.
+	if created.Options.Value("ENCRYPTION") == "Y" && def.Options.Value("ENCRYPTION") != "Y" {
+		clauses = append(clauses, "ENCRYPTION = 'N'")
+	}
 	if len(clauses) == 0 {
 		return created, nil
 	}

@@ -23,8 +23,19 @@ var indexDDLSettings = &pool.Settings{
 // no privilege on index tables. None of the steps would evaluate a view.
 func (b *Backend) RunIndexSteps(ctx context.Context, database string, steps []globalindex.Step) error {
 	return b.onEachPrimary(ctx, database, gatewayIdentity, func(c *pool.Conn) error {
+		query := func(sql string) (string, error) {
+			_, rows, err := c.QueryAll(ctx, sql)
+			if len(rows) == 0 {
+				return "", err
+			}
+			return rows[0][0].String(), err
+		}
 		for _, step := range steps {
-			if _, err := c.Exec(ctx, step.SQL); step.Check(err) != nil {
+			sql, err := step.SQLFor(query)
+			if err != nil {
+				return err
+			}
+			if _, err := c.Exec(ctx, sql); step.Check(err) != nil {
 				return err
 			}
 		}

@@ -77,6 +77,10 @@ func loadConstraints(
 	if err != nil {
 		return nil, nil, err
 	}
+	return constraintsOf(d, table)
+}
+
+func constraintsOf(d *ddl.Definition, table string) (checks []check, keys []foreignKey, _ error) {
 	for _, e := range d.Elements {
 		switch e := e.(type) {
 		case *parse.CheckDef:
@@ -100,7 +104,18 @@ func createHelper(
 		c.tag()+"CREATE TABLE "+c.qualified(helper)+" LIKE "+c.qualified(c.GetTable())); err != nil {
 		return nil, nil, fmt.Errorf("create table %s: %w", helper, err)
 	}
-	checks, keys, err := loadConstraints(ctx, conn, c, c.GetTable())
+	original, err := readDefinition(ctx, conn, c, c.GetTable())
+	if err != nil {
+		return nil, nil, err
+	}
+	// MySQL prints this option only in a database whose default is to encrypt, and LIKE has then
+	// applied the default. A statement that encrypts the table would seem to change nothing.
+	if original.Options.Value("ENCRYPTION") == "N" {
+		if _, err := conn.Exec(ctx, c.tag()+"ALTER TABLE "+c.qualified(helper)+" ENCRYPTION = 'N'"); err != nil {
+			return nil, nil, fmt.Errorf("create table %s: %w", helper, err)
+		}
+	}
+	checks, keys, err := constraintsOf(original, c.GetTable())
 	// An index stays generated after its key is dropped or has become remote, but only on the shard
 	// that created it. The statement would otherwise replace it there and keep it on the others.
 	if err == nil {

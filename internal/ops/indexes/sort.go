@@ -9,8 +9,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/extsort"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 )
 
 // This file sorts the entries that a table's rows need. A record is the position of the entry's
@@ -140,8 +143,13 @@ func (r *runStore) Put(ctx context.Context, run uint64, first int, blocks [][]by
 		if r.isTemporary {
 			create = "CREATE TEMPORARY TABLE"
 		}
-		if err := r.exec(ctx, r.shard, create+" IF NOT EXISTS "+value.Ident(r.runTable)+" (run BIGINT UNSIGNED, "+
-			"block INT, records BLOB NOT NULL, PRIMARY KEY (run, block)) ENGINE = InnoDB"); err != nil {
+		step := globalindex.Step{
+			SQL: create + " IF NOT EXISTS " + value.Ident(r.runTable) + " (run BIGINT UNSIGNED, " +
+				"block INT, records BLOB NOT NULL, PRIMARY KEY (run, block)) ENGINE = InnoDB",
+			Creates: !r.isTemporary, // MySQL cannot encrypt a temporary table
+		}
+		err := r.use(ctx, r.shard, func(conn *client.Conn) error { return movement.RunIndexStep(ctx, conn, step) })
+		if err != nil {
 			return err
 		}
 		r.isCreated = true

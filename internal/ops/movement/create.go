@@ -361,6 +361,9 @@ func (j *Job) missingTables(
 				}
 				fromMu.Lock()
 				err := checkSameMembers(ctx, from, tables[at], conn, existing)
+				if err == nil {
+					err = checkStaysEncrypted(ctx, from, tables[at], conn, existing)
+				}
 				fromMu.Unlock()
 				if err != nil {
 					return fmt.Errorf("%s: %w", p.Path(), err)

@@ -114,9 +114,10 @@ func (s *Sessions) OutdatedTargets(
 		}
 		if !slices.ContainsFunc(want, func(text string) bool {
 			if spec.GetInto() != "" {
-				return tabledef.StripPlainIndexes(tabledef.StripConstraints(text)) == tabledef.StripPlainIndexes(have)
+				return matchesDefinition(tabledef.StripPlainIndexes(have),
+					tabledef.StripPlainIndexes(tabledef.StripConstraints(text)))
 			}
-			return text == have
+			return matchesDefinition(have, text)
 		}) {
 			outdated = append(outdated, at)
 		}

@@ -105,13 +105,28 @@ func (d Deps) RunIndexSteps(ctx context.Context, database string, steps []global
 			return err
 		}
 		for _, step := range steps {
-			_, err := conn.Exec(ctx, step.SQL)
-			if err = step.Check(err); err != nil {
+			if err := RunIndexStep(ctx, conn, step); err != nil {
 				return fmt.Errorf("%.80s: %w", step.SQL, err)
 			}
 		}
 		return nil
 	})
+}
+
+// RunIndexStep runs a step in a session on one shard.
+func RunIndexStep(ctx context.Context, conn *client.Conn, step globalindex.Step) error {
+	sql, err := step.SQLFor(func(sql string) (string, error) {
+		_, rows, err := conn.QueryAll(ctx, sql)
+		if len(rows) == 0 {
+			return "", err
+		}
+		return rows[0][0].String(), err
+	})
+	if err != nil {
+		return err
+	}
+	_, err = conn.Exec(ctx, sql)
+	return step.Check(err)
 }
 
 // AnnounceIndexTables tells the gateways that index tables have changed. One that misses it learns

@@ -621,6 +621,9 @@ func (j *Job) createSchema(ctx context.Context, w *run.Work) error {
 			}
 		}
 	}
+	if err := j.copyDefaultEncryption(ctx, w, m); err != nil {
+		return err
+	}
 	large, err := j.deferIndexes(ctx, w, m)
 	if err != nil {
 		return err

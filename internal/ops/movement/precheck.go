@@ -60,6 +60,10 @@ func (j *Job) precheck(ctx context.Context, w *run.Work) error {
 	if err := j.Switcher.Precheck(ctx, w, m); err != nil {
 		return err
 	}
+	// ALTER DATABASE may have run since the copy began.
+	if err := j.copyDefaultEncryption(ctx, w, m); err != nil {
+		return err
+	}
 	// The sources of a reshard stop their events together with their writes.
 	if slices.Contains(j.types, primaryType) && !move.Reshards(m) {
 		if err := j.CheckEvents(ctx, w); err != nil {

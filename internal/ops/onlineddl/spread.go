@@ -312,13 +312,21 @@ func (j *job) readObjects(ctx context.Context, s spreading) (out definedObjects,
 	return out, errors.Join(append(errs, preflight.Join(ordered.Obstacles))...)
 }
 
-// readTables returns the statements that create the sequences and tables.
+// readTables returns the statements that give an empty database its sequences and tables.
 func (j *job) readTables(ctx context.Context, s spreading, objects definedObjects) (statements []string, _ error) {
 	_, conn, err := j.deps.connect(ctx, s.Keyspace, s.Shards[0])
 	if err != nil {
 		return nil, err
 	}
 	defer conn.Close()
+	// The new copies of the database have the default encryption of their servers.
+	_, defaults, err := conn.QueryAll(ctx, tabledef.DefaultEncryptionSQL+" WHERE schema_name = "+value.String(s.DBName))
+	if err != nil {
+		return nil, fmt.Errorf("read the default encryption of %s: %w", s.Name, err)
+	}
+	if len(defaults) > 0 && defaults[0][1].String() != "" {
+		statements = append(statements, tabledef.SetDefaultEncryptionSQL(s.DBName, defaults[0][1].String()))
+	}
 	// The default of a column can name a sequence. Only the home shard's is ever used.
 	for _, name := range objects.sequences {
 		_, rows, err := conn.QueryAll(ctx, "SHOW CREATE SEQUENCE "+value.Ident(s.DBName)+"."+value.Ident(name))

@@ -218,8 +218,16 @@ func (s *indexServers) query(ctx context.Context, p shards.Primary, sql string, 
 
 func (s *indexServers) Run(ctx context.Context, steps []globalindex.Step) error {
 	return s.each(ctx, func(p shards.Primary) error {
+		query := func(sql string) (string, error) {
+			values, err := s.query(ctx, p, sql, false)
+			return strings.Join(values, ""), err
+		}
 		for _, step := range steps {
-			if _, err := s.query(ctx, p, step.SQL, true); step.Check(err) != nil {
+			sql, err := step.SQLFor(query)
+			if err != nil {
+				return err
+			}
+			if _, err := s.query(ctx, p, sql, true); step.Check(err) != nil {
 				return err
 			}
 		}

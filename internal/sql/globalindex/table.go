@@ -35,8 +35,29 @@ func ListSQL(columns, dbName string) string {
 // can be repeated.
 type Step struct {
 	SQL string
+	// Creates is true if SQL creates a table for entries, and ends with the table's options.
+	Creates bool
 
 	tolerated []uint16
+}
+
+// encryptsSQL selects 1 on a MySQL server that encrypts by default, and otherwise 0. MariaDB
+// applies its own default to every new table.
+const encryptsSQL = "SELECT 0 /*!80016 + @@default_table_encryption */"
+
+// SQLFor returns the step's statement for one server. query runs a SELECT there, and returns its
+// only value.
+func (s Step) SQLFor(query func(sql string) (string, error)) (string, error) {
+	if !s.Creates {
+		return s.SQL, nil
+	}
+	// A guessed value can be checked against its hash. A new table would take the default of its
+	// database, which need not be that of the indexed table.
+	encrypts, err := query(encryptsSQL)
+	if err != nil || encrypts != "1" {
+		return s.SQL, err
+	}
+	return s.SQL + " ENCRYPTION = 'Y'", nil
 }
 
 // Check returns the error of the step on one shard, or nil if it only shows that there was nothing
@@ -56,7 +77,7 @@ func CreateStep(table string, id catalog.IndexIdentity) Step {
 		"keyspace_id VARBINARY(%d) NOT NULL, digest VARBINARY(%d) NOT NULL, claimed BIGINT NULL, "+
 		"released BIGINT NULL, %s TINYINT NULL, PRIMARY KEY (`hash`, keyspace_id, digest)) "+
 		"ENGINE = InnoDB DEFAULT CHARSET = ascii COMMENT = '%s'",
-		value.Ident(table), maxPlaceBytes, digestBytes, catalog.Building, catalog.IndexComment(id))}
+		value.Ident(table), maxPlaceBytes, digestBytes, catalog.Building, catalog.IndexComment(id)), Creates: true}
 }
 
 // ReadableStep makes a complete index table readable. It does nothing to one that has been retired,

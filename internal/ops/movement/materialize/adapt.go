@@ -287,7 +287,7 @@ func (j *job) createEmptyResult(
 	staging := reserved.StagingTablePrefix + j.spec.GetInto()
 	key := d.Table.KeyColumns()
 	createSQL, err := j.view.createTableSQL(value.Ident(name), value.Ident(staging), d.Table,
-		t.GetOnTargets().GetColumns())
+		t.GetOnTargets().GetColumns(), tabledef.IsEncrypted(d.CreateSQL))
 	if err != nil {
 		return run.Refused("%v", err)
 	}

@@ -163,7 +163,7 @@ func (j *job) sourceTable(ctx context.Context, p *shards.Primary, database strin
 		return nil, err
 	}
 	if err = j.view.check(list[0]); err == nil {
-		_, err = j.view.createTableSQL("t", "t", list[0], nil)
+		_, err = j.view.createTableSQL("t", "t", list[0], nil, false)
 	}
 	if err != nil {
 		return nil, run.Refused("%v", err)
@@ -289,8 +289,12 @@ func (j *job) createResult(ctx context.Context, w *run.Work) error {
 					return err
 				}
 			}
+			isEncrypted, err := tabledef.ReadEncrypted(ctx, conn, database, name)
+			if err != nil {
+				return err
+			}
 			createSQL, err := j.view.createTableSQL(result, value.Ident(database)+"."+value.Ident(name), t,
-				m.GetTables()[0].GetOnTargets().GetColumns())
+				m.GetTables()[0].GetOnTargets().GetColumns(), isEncrypted)
 			if err != nil {
 				return run.Refused("%v", err)
 			}

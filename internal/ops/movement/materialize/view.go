@@ -285,8 +285,11 @@ func coalesced(e parse.Expr) bool {
 }
 
 // createTableSQL returns the statement that creates the empty result table. sharding lists the
-// columns of the source table that choose the shard of a result row.
-func (v *view) createTableSQL(into, staging string, source *move.Table, sharding []string) (string, error) {
+// columns of the source table that choose the shard of a result row. isEncrypted is true if the
+// source has MySQL's option ENCRYPTION, which the result then gets too.
+func (v *view) createTableSQL(
+	into, staging string, source *move.Table, sharding []string, isEncrypted bool,
+) (string, error) {
 	kind, key := "PRIMARY KEY", source.KeyColumns()
 	var list, by, primary []string
 	for _, c := range v.columns {
@@ -330,6 +333,9 @@ func (v *view) createTableSQL(into, staging string, source *move.Table, sharding
 				kind = "UNIQUE KEY"
 			}
 		}
+	}
+	if isEncrypted {
+		out = "ENCRYPTION = 'Y' " + out
 	}
 	return "CREATE TABLE " + into + " (" + kind + " (" + strings.Join(primary, ", ") + ")) " + out, nil
 }
