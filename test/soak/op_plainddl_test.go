@@ -2,6 +2,7 @@ package soak
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -45,9 +46,15 @@ func (operations) PlainDDL() operation {
 		s.moment(func() { s.execute(depot, "DROP TABLE IF EXISTS "+renamed) })
 		s.wantNoTable(depot + "." + renamed)
 		s.insist(func() error { // after a fault, a control node finishes the statement
-			vschema := s.run("vschema show " + depot)
-			if strings.Contains(vschema, table) || strings.Contains(vschema, renamed) {
-				return fmt.Errorf("the vschema has kept a dropped table: %s", vschema)
+			var fields map[string]json.RawMessage
+			if err := json.Unmarshal([]byte(s.run("vschema show "+depot)), &fields); err != nil {
+				return err
+			}
+			delete(fields, "former_placements") // it has dropped tables by design, and routes nothing
+			for field, text := range fields {
+				if strings.Contains(string(text), table) || strings.Contains(string(text), renamed) {
+					return fmt.Errorf("field %s of the vschema has kept a dropped table: %s", field, text)
+				}
 			}
 			return nil
 		})
