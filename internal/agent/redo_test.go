@@ -13,9 +13,9 @@ import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/test/harness/provision"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -70,23 +70,18 @@ func (s *shard) addCoordinator(flavorKind string) *client.Conn {
 	srv := servers.Start(s.t, flavorKind)
 	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
 	defer cancel()
-	fl, _, err := flavor.Detect(srv.Version)
-	if err != nil {
-		s.t.Fatal(err)
-	}
 	c, err := client.Dial(ctx, client.Config{Addr: srv.Addr, User: "root"})
 	if err != nil {
 		s.t.Fatal(err)
 	}
 	s.t.Cleanup(func() { _ = c.Close() })
-	account := flavor.Account{User: s.creds.App.User, Password: s.creds.App.Password, Role: flavor.RoleApp}
 	statements := bootstrap.PlanSidecar(bootstrap.SidecarTables(), bootstrap.SidecarSchema{}, bootstrap.SidecarVersion)
-	statements = append(append(statements, fl.CreateAccount(account)...), fl.Grants(account, "shop")...)
 	for _, sql := range statements {
 		if _, err := c.Exec(ctx, sql); err != nil {
 			s.t.Fatal(err)
 		}
 	}
+	provision.New(s.t, srv, s.creds, map[string]string{"shop": "shop"}) // the peer's account and procedures
 	alias := "zone1-900"
 	rec := &topov1.Shard{
 		Keyspace: proto.String("shop"), Name: proto.String("80-"), Term: proto.Uint64(1), Primary: &alias,

@@ -81,6 +81,11 @@ func (s *Server) schemas() schema.Client {
 	}
 }
 
+// PruneCode runs schema.Client.PruneCode.
+func (s *Server) PruneCode(ctx context.Context, isResponsible func() bool) {
+	s.schemas().PruneCode(ctx, isResponsible)
+}
+
 func (s *Server) createMigration(ctx context.Context, req *controlv1.CreateMigrationRequest) (id string, _ error) {
 	resp, err := s.Migrations().CreateMigration(ctx, connect.NewRequest(req))
 	if err != nil {

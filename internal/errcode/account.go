@@ -35,6 +35,8 @@ const (
 	NoSuchRoutineGrant  Code = 1488 // account, routine
 	UnknownRole         Code = 1489 // role
 	RoleNotGranted      Code = 1490 // role, account
+	UnregisteredCode    Code = 1491 // object
+	CodeLeavesShards    Code = 1492 // object, what
 )
 
 func accountErrors() []Info {
@@ -190,5 +192,15 @@ func accountErrors() []Info {
 			Cause: "The account does not have the role, or has it only through another role. " +
 				"On MariaDB, the error number is 1959.",
 			Hint: "Name a role that SHOW GRANTS lists for the account, or grant it first."},
+		{Code: UnregisteredCode, Errno: errno.PrivilegeNeeded, RPC: FailedPrecondition,
+			Text: "%s was not defined through Pelorus, so it cannot use other shards", Args: []string{"object"},
+			Cause: "The topology has no record of the code and its definer. It was defined directly on a server, by " +
+				"dynamic SQL that a server ran, or while etcd was down. An attacker on a tablet's host could do that too.",
+			Hint: "Review the code, and define it again through a gateway or with `pelorus schema apply`."},
+		{Code: CodeLeavesShards, Errno: errno.PrivilegeNeeded, RPC: FailedPrecondition,
+			Text: "%s cannot use %s, which is not on the shards of its own database", Args: []string{"object", "what"},
+			Cause: "Only a database's own shards define its views, functions and triggers, so they cannot use others.",
+			Hint: "Give both databases the same home with `pelorus database move --beside`, spread the object's " +
+				"database, or use a procedure."},
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"io"
 	"net"
 	"strings"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/base/rowdata"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
@@ -16,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/schema/eventqueue"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 )
 
@@ -42,6 +44,9 @@ func (g *gateway) executeEvent(ctx context.Context, database string, e *eventque
 	if account == nil || !strings.HasPrefix(user, flavor.UserAccountPrefix) {
 		return fmt.Errorf("its definer %s is no user; run `pelorus schema apply --reassign-definers`", e.Event.Definer)
 	}
+	if err := g.checkRegistered(ctx, database, e.Event); err != nil {
+		return err
+	}
 	near, far := net.Pipe()
 	defer near.Close()
 	addr := &logins.InternalAddr{Account: account.Name, ID: account.ID, IsDefiner: true}
@@ -60,4 +65,12 @@ func (g *gateway) executeEvent(ctx context.Context, database string, e *eventque
 	_, _ = io.Copy(io.Discard, near)
 	<-ended
 	return conn.Err
+}
+
+// checkRegistered refuses an event that only the queue of its server vouches for.
+func (g *gateway) checkRegistered(ctx context.Context, database string, event *catalog.Routine) error {
+	const timeout = 15 * time.Second
+	ctx, cancel := g.topo.WithTimeout(ctx, timeout, 2)
+	defer cancel()
+	return g.code.Check(ctx, database, event)
 }

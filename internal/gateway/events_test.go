@@ -38,6 +38,7 @@ func TestEvents(t *testing.T) {
 		t.Run("privileges", b.eventPrivileges)
 		t.Run("tenant's call", b.tenantCannotUseQueue)
 		t.Run("stale catalog", b.eventAfterUnseenDDL)
+		t.Run("forged code", b.forgedCode)
 	})
 }
 

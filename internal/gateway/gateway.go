@@ -61,6 +61,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/insight"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/schema/coderegistry"
 	"github.com/pelorusdb/pelorus/internal/schema/ddljournal"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
@@ -144,6 +145,7 @@ type gateway struct {
 	schemas   *schematrack.Tracker
 	clock     *clock.Clock
 	accounts  *logins.Directory
+	code      *coderegistry.Registry
 	audit     *audit.Log
 	shared    *session.Shared
 	memory    *budget.Budget       // for large statements
@@ -190,6 +192,8 @@ func (g *gateway) run(ctx context.Context) error {
 	})
 	defer g.targets.Close()
 	wg.Go(func() { g.targets.Run(workCtx) })
+	g.code = coderegistry.New(g.topo)
+	wg.Go(func() { g.code.Watch(workCtx) })
 	g.clock = clock.New(clock.Primaries(g.targets), g.log)
 	wg.Go(func() { g.clock.Run(workCtx) })
 	g.schemas = schematrack.New(g.targets, g.topo, g.id, g.log)
@@ -466,7 +470,7 @@ func (g *gateway) initShared(ctx context.Context) error {
 			WriteTimeout: g.cfg.WriteTimeout,
 		},
 		Clients: reg, Server: server, HotRows: g.hotRows,
-		Errors: g.registerSessionMetrics(reg, plans), Admin: g, Accounts: g.accounts, Audit: g.audit,
+		Errors: g.registerSessionMetrics(reg, plans), Admin: g, Accounts: g.accounts, Code: g.code, Audit: g.audit,
 		Topo: g.topo, TopoShares: toposhare.NewLedger(g.cfg.TopologyShare), Digests: g.digests, Rules: &g.rules,
 		FingerprintSeed: maphash.String(maphash.MakeSeed(), "fingerprint"),
 		Limits: session.Limits{

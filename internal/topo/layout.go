@@ -40,6 +40,9 @@ const RehearsalsRange = "rehearsals/"
 // them. Nothing copies it, so a restored cluster never deletes a log of the original.
 const BinlogsRange = "merged_binlogs/"
 
+// CodeRange holds the digests of procedures and events; see package coderegistry.
+const CodeRange = "code/"
+
 // DatabaseNamesRange is the index that gives the keyspace of each database.
 const DatabaseNamesRange = databaseIndex + "names/"
 

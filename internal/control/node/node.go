@@ -210,6 +210,7 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 	wg.Go(func() { srv.Migrations().Run(ctx) })
 	wg.Go(func() { srv.Reconciler().Run(ctx, func() bool { return o.member.Owns(topo.SpecKey) }) })
 	wg.Go(func() { srv.DeleteExpiredRules(ctx, func() bool { return o.member.Owns(topo.QueryRulesRange) }) })
+	wg.Go(func() { srv.PruneCode(ctx, func() bool { return o.member.Owns(topo.CodeRange) }) })
 	wg.Go(func() { srv.KeepDigestHistory(ctx, func() bool { return o.member.Owns(topo.DigestHistoryRange) }) })
 	wg.Go(func() { srv.DriveRehearsals(ctx, o.member.Owns) })
 	wg.Go(func() { srv.Binlogs.Run(ctx, o.member.Owns) })

@@ -22,6 +22,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/meta"
 	"github.com/pelorusdb/pelorus/internal/gateway/prepared"
 	"github.com/pelorusdb/pelorus/internal/gateway/variables"
+	"github.com/pelorusdb/pelorus/internal/schema/coderegistry"
 	"github.com/pelorusdb/pelorus/internal/schema/ddldriver"
 	"github.com/pelorusdb/pelorus/internal/schema/ddljournal"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
@@ -38,6 +39,7 @@ import (
 // Config is what the runners of all sessions share.
 type Config struct {
 	Accounts *logins.Directory
+	Code     *coderegistry.Registry
 	Prepared *prepared.Config
 	Driver   ddldriver.Driver
 	// Journal may be nil, in which case statements run on all shards at once.
@@ -141,11 +143,19 @@ func (r *Runner) Submit(q Statement, fill func(workflow string) error) (Outcome,
 		return Outcome{}, backend.RefuseXA()
 	}
 	// The checks below are for what a server runs. Gateways check each statement of an inert event.
-	if inert, err := r.inertEvent(q); inert != nil || err != nil {
-		return Outcome{Replacement: inert}, err
+	inert, err := r.inertEvent(q)
+	if err != nil {
+		return Outcome{}, err
+	}
+	if inert != nil {
+		return Outcome{Replacement: inert}, r.register(q)
 	}
 	if err := r.checkNewCode(q); err != nil {
 		return Outcome{}, err
+	}
+	// Most code never needs its record, and DDL in a compact database works without etcd.
+	if err := r.register(q); err != nil {
+		r.addConditions("Warning", err)
 	}
 	if r.back.Mode.MariaDB {
 		if err := r.checkReplicable(q); err != nil {

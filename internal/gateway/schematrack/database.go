@@ -356,6 +356,9 @@ func (db *database) isAwaited(w wait, now time.Time) bool {
 		}
 		isYoung := func(limit time.Duration) bool { return s.read == nil || now.Sub(s.read.startedAt) < limit }
 		switch {
+		// Its agent announces another schema than has been read, so it may contradict that one's code.
+		case s.err == nil && s.schema == nil && s.summary() != nil:
+			return true
 		case s.err == nil:
 			return !served || isYoung(w.straggler)
 		// A shard that has failed may be back, but more likely it still hangs.
@@ -395,14 +398,22 @@ type variant struct {
 }
 
 // merge updates db.merged and reports whether it has changed. It leaves out unreadable shards,
-// whose schemas may be outdated. If no shard is readable, the last result stays in use.
+// whose schemas may be outdated, unless they lack code of the others. If no shard is readable, the
+// last result stays in use.
 func (db *database) merge() (changed bool) {
-	variants := variantsOf(db.shards, func(s *shard) bool {
+	isReadable := func(s *shard) bool {
 		// A server without a free connection still serves statements, so its drift still matters.
 		return s.err == nil || pool.IsBusy(s.err) && s.pending.changes.Empty()
-	})
+	}
+	variants := variantsOf(db.shards, isReadable)
 	switch {
 	case len(variants) > 0:
+		// No DDL has completed without an unreadable shard, so code that it lacks is in doubt.
+		readable := variants
+		variants = variantsOf(db.shards, func(s *shard) bool {
+			addsCode := func(v variant) bool { return v.schema.AddsCode(s.schema) }
+			return isReadable(s) || slices.ContainsFunc(readable, addsCode)
+		})
 	case db.merged != nil:
 		variants = db.variants
 	default: // a replica may have been read in place of its primary

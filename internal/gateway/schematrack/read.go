@@ -187,7 +187,9 @@ func (t *Tracker) finish(db *database, r *read, out outcome, now time.Time) {
 	source.baseline = out.baseline
 	changed := r.group.schema == nil || schema.Fingerprint != r.group.schema.Fingerprint
 	// Any other result may be due to DDL that only the source has run, so far.
-	isForAll := !changed || schema.Fingerprint == r.group.fingerprint || r.group.uniform
+	// Code gets no credit from an announcement, because the source could have altered it since.
+	isUniform := r.group.uniform && !schema.AddsCode(r.group.schema)
+	isForAll := !changed || schema.Fingerprint == r.group.fingerprint || isUniform
 	var difference shardschema.Changes
 	if !isForAll && r.group.schema != nil {
 		difference = schema.Diff(r.group.schema)

@@ -25,6 +25,14 @@ func (s *Session) sees(database string) bool {
 // authorize is the authorize stage. It checks a plan, which may come from another user's session,
 // against the grants. It does not allocate unless it fails, or the plan has dynamic SQL.
 func (s *Session) authorize(p *plan.Plan) error {
+	// The grants come first, so that the other error names only what the user may see.
+	if err := s.checkGrants(p); err != nil || !s.code.IsRunning() {
+		return err
+	}
+	return codeHost{s}.confinePlan(p)
+}
+
+func (s *Session) checkGrants(p *plan.Plan) error {
 	if s.user.global.Has(grant.GlobalLevel) {
 		return nil
 	}
@@ -203,6 +211,11 @@ func (s *Session) mayBeTemporary(o grant.Object) bool {
 
 // authorizeLocal checks a statement that the session runs without a plan.
 func (s *Session) authorizeLocal(snap *discovery.Snapshot, stmt parse.Statement) error {
+	if s.code.IsRunning() {
+		if err := (codeHost{s}).confineLocal(stmt); err != nil {
+			return err
+		}
+	}
 	switch st := stmt.(type) {
 	case *parse.VSchemaStmt:
 		// A vschema can make gateways read and write any table as a lookup or a sequence.

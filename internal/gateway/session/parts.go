@@ -24,7 +24,7 @@ func (s *Session) attachParts() {
 	}, &s.user, s.back)
 	s.ddl = ddl.New(s.ctx, ddl.Config{
 		Accounts: sh.Accounts, Prepared: sh.Prepared, Journal: sh.DDL, Sealer: sh.Sealer, MariaDB: sh.MariaDB,
-		Driver: ddldriver.Driver{Topo: sh.Topo, Fence: sh.Fence, Log: s.log},
+		Driver: ddldriver.Driver{Topo: sh.Topo, Fence: sh.Fence, Log: s.log}, Code: sh.Code,
 	}, own, s.meta, s.back, s.vars, &s.stmt.ddl)
 	s.binlog = binlogdump.NewView(sh.Binlogs, s.meta, s.back, s.vars, sh.MariaDB)
 	s.show = show.New(show.Config{

@@ -144,8 +144,8 @@ func (r *Runner) unknownPart(tree parse.Statement, p *plan.Plan, target *plan.In
 }
 
 func (r *Runner) isInTrigger() bool {
-	return slices.ContainsFunc(r.running, func(identity any) bool {
-		_, isTrigger := identity.(*catalog.Trigger)
+	return slices.ContainsFunc(r.running, func(c *code) bool {
+		_, isTrigger := c.identity.(*catalog.Trigger)
 		return isTrigger
 	})
 }

@@ -51,7 +51,7 @@ func (r *Runner) begin(routine *plan.Routine, arguments int) (*frame, error) {
 	// The catalog may have been reloaded since the outer call.
 	levels := 0
 	for _, running := range r.running {
-		if running == any(def.Kind+" "+name) {
+		if running.identity == any(def.Kind+" "+name) {
 			levels++
 		}
 	}
@@ -94,6 +94,8 @@ func (f *frame) runRoutine(routine *plan.Routine) error {
 	c := code{
 		identity: def.Kind + " " + routine.Database.Name + "." + def.Name, database: routine.Database.Name,
 		program: f.program, sqlMode: def.SQLMode, charsets: def.Charsets,
+		kind: strings.ToLower(def.Kind), name: def.Name, routine: def,
+		isRegistered: def.Kind == catalog.Event, // the gateway has checked that before the definer's login
 	}
 	if !def.Invoker {
 		c.definer = def.Definer

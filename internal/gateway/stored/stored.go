@@ -43,6 +43,8 @@ type Session interface {
 	SetUser(*users.Account)
 	// FindDefiner returns the user that a server's definer stands for, or nil.
 	FindDefiner(definer string) *users.Account
+	// CheckRegistered is coderegistry.Registry.Check.
+	CheckRegistered(database string, procedure *catalog.Routine) error
 	// UseDatabase changes the default database until restore is called.
 	UseDatabase(name string) (restore func())
 	// Catalog returns a catalog that has a database, if that exists.
@@ -132,7 +134,7 @@ type Runner struct {
 
 	depth int // of Run
 	// running has the routines and triggers that have begun and not ended, outermost first.
-	running []any
+	running []*code
 	// within is "trigger" or "function" while such code runs. It is then a part of another
 	// statement.
 	within string
@@ -383,6 +385,11 @@ type code struct {
 	sqlMode  string
 	charsets catalog.CodeCharsets
 	definer  string // empty for SQL SECURITY INVOKER
+	// kind and name describe it in messages. routine is nil for a trigger.
+	kind, name string
+	routine    *catalog.Routine
+	// isRegistered is true once it is known that a user has defined it; see Runner.Confine.
+	isRegistered bool
 }
 
 // enter gives the session the database, the privileges and the settings of c while run runs.
@@ -416,7 +423,7 @@ func (r *Runner) enter(c code, run func() error) (err error) {
 	if err != nil {
 		return err
 	}
-	r.running = append(r.running, c.identity)
+	r.running = append(r.running, &c)
 	defer func() { r.running = r.running[:len(r.running)-1] }()
 	return run()
 }

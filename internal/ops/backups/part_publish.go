@@ -29,6 +29,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
+	"github.com/pelorusdb/pelorus/internal/schema/coderegistry"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/schema/indexbuild"
 	"github.com/pelorusdb/pelorus/internal/sql/reserved"
@@ -370,6 +371,9 @@ func (r *partRestore) createObjects(ctx context.Context, o *original, contents *
 		default:
 			code = append(code, translated)
 		}
+	}
+	if err := coderegistry.RegisterObjects(ctx, r.Topo, d.Name, slices.Concat(code, events)); err != nil {
+		return err
 	}
 	if len(events) > 0 {
 		r.work.Note(r.into, "its events are disabled")

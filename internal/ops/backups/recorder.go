@@ -46,6 +46,7 @@ type pendingSnapshot struct {
 func (r *recorder) run(ctx context.Context) {
 	for _, prefix := range []string{
 		topo.KeyspacesRange, topo.UsersRange, topo.RoutingRulesRange, topo.MovementsRange, topo.SchemaChangesRange,
+		topo.CodeRange,
 	} {
 		go func() {
 			for range r.Topo.WatchRange(ctx, prefix) {

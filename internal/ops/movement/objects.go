@@ -25,6 +25,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
+	"github.com/pelorusdb/pelorus/internal/schema/coderegistry"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -369,7 +370,11 @@ func (j *Job) objectWriter(
 		}
 		var plain, linked []*tabletv1.ApplyObjectsRequest
 		for _, writer := range writers {
-			switch req := writer.request(m.GetTargets()[at], fl); {
+			req := writer.request(m.GetTargets()[at], fl)
+			if err := j.registerCode(ctx, writer.part, m.GetTargets()[at], req.GetCreate()); err != nil {
+				return err
+			}
+			switch {
 			case req == nil:
 			case len(writer.plan.Databases) > 0:
 				linked = append(linked, req)
@@ -383,6 +388,17 @@ func (j *Job) objectWriter(
 		// The agent finds an order for the views that use each other, if it gets them together.
 		return j.applyTogether(ctx, p, revision, linked)
 	}, nil
+}
+
+// registerCode lets the procedures and events that enter another database use other shards. Code
+// that stays in its database has its records already, and the source must not add any.
+func (j *Job) registerCode(
+	ctx context.Context, part *reshardv1.Movement, shard *reshardv1.MovementEnd, objects []*stored.Object,
+) error {
+	if len(objects) == 0 || move.Reshards(part) || move.KindOf(part) == move.KindDatabase {
+		return nil
+	}
+	return coderegistry.RegisterObjects(ctx, j.Topo, move.DatabaseOf(move.EndOn(part.GetTargets(), shard)), objects)
 }
 
 // partWriter builds the requests of objectWriter for one part.

@@ -54,6 +54,9 @@ func (c Client) MakeEventsInert(ctx context.Context, db *vschema.Database, names
 	if err != nil {
 		return err
 	}
+	if err := c.checkEventsRegistered(ctx, home.Tablet, record, names); err != nil {
+		return err
+	}
 	request := &tabletv1.ApplyObjectsRequest{Database: &record.DBName, InertEvents: names}
 	if _, err := c.Agents.Agent(home.Tablet).ApplyObjects(ctx, connect.NewRequest(request)); err != nil {
 		return fmt.Errorf("hand the events of database %s to the gateways: %w", db.Name, err)

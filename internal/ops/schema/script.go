@@ -287,6 +287,9 @@ func (s *script) checkDatabase(x *parse.DDLStmt) error {
 // runStatement returns an error if the statement has changed no shard, or if that is unknown.
 func (s *script) runStatement(ctx context.Context) error {
 	b := s.batch
+	if err := s.register(ctx); err != nil {
+		return err
+	}
 	if err := s.guardScans(ctx); err != nil {
 		return err
 	}

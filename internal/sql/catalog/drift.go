@@ -7,7 +7,9 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 )
 
@@ -158,6 +160,10 @@ func (d *Drift) compare(base, t *Table) (first string) {
 	}
 	note(&d.Whole, (t.View == nil) != (base.View == nil) ||
 		t.View != nil && t.View.Definition != base.View.Definition, "the definition differs")
+	if t.View != nil && base.View != nil {
+		isSame := sameDefiner(t.View.Definer, base.View.Definer) && t.View.Invoker == base.View.Invoker
+		note(&d.Whole, !isSame, "the definer differs")
+	}
 	for _, c := range slices.Concat(base.Columns, t.Columns) {
 		a := base.Column(c.Name)
 		b := t.Column(c.Name)
@@ -183,17 +189,34 @@ func (d *Drift) compare(base, t *Table) (first string) {
 	note(&d.Keys, !slices.Equal(indexSet(base, true), indexSet(t, true)), "the unique keys differ")
 	note(&d.Writes, !slices.Equal(foreignKeySet(base), foreignKeySet(t)), "the foreign keys differ")
 	sameTrigger := func(a, b Trigger) bool { return a.Timing == b.Timing && a.Event == b.Event && a.Body == b.Body }
+	// A gateway runs one shard's version on all of them.
+	runsAlike := func(a, b Trigger) bool {
+		return sameTrigger(a, b) && a.Definer == b.Definer && readsAlike(a.SQLMode, b.SQLMode)
+	}
 	note(&d.Writes, !slices.EqualFunc(base.Triggers, t.Triggers, sameTrigger) ||
-		!slices.EqualFunc(base.GatewayTriggers, t.GatewayTriggers, sameTrigger), "the triggers differ")
+		!slices.EqualFunc(base.GatewayTriggers, t.GatewayTriggers, runsAlike), "the triggers differ")
 	note(&d.Writes, base.Engine != t.Engine || base.Versioned != t.Versioned, "the engine or versioning differs")
 	note(new(bool), !slices.Equal(indexSet(base, false), indexSet(t, false)), "the non-unique indexes differ")
 	return first
 }
 
-// sameRoutine compares the signatures of two routines, and their bodies if both are known.
+// sameDefiner ignores a difference between two accounts of adopted servers. Gateways run no code for
+// those, whereas a single shard must not be able to choose a user.
+func sameDefiner(a, b string) bool {
+	return a == b || !strings.HasPrefix(a, flavor.UserAccountPrefix) && !strings.HasPrefix(b, flavor.UserAccountPrefix)
+}
+
+// readsAlike reports whether a text has the same syntax under two values of sql_mode.
+func readsAlike(a, b string) bool { return parse.Mode{}.WithSQLMode(a) == parse.Mode{}.WithSQLMode(b) }
+
+// sameRoutine compares the signatures and definers of two routines, and their bodies if both are
+// known.
 func sameRoutine(a, b *Routine) bool {
 	bodiesKnown := a.Body != "" && b.Body != ""
 	if bodiesKnown && a.Body != b.Body {
+		return false
+	}
+	if !sameDefiner(a.Definer, b.Definer) || a.Invoker != b.Invoker || !readsAlike(a.SQLMode, b.SQLMode) {
 		return false
 	}
 	return sameType(a.Returns, b.Returns) && slices.EqualFunc(a.Params, b.Params, func(p, q Param) bool {

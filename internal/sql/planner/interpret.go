@@ -272,9 +272,13 @@ func (a *analysis) gatewayFunctions(stmt parse.Statement) (_ *plan.Interpret, er
 		return nil, refuseInterpreted("a view that calls a function with SQL SECURITY INVOKER, together")
 	}
 	for _, s := range a.Sources {
-		if s.IsView() {
-			op.Views[s.Table.String()] = s.Def
+		if !s.IsView() {
+			continue
 		}
+		if d := s.Def.Drift; d != nil && d.Whole { // the steps no longer name the view
+			return nil, errcode.New(errcode.SchemaDrift, "view "+s.Def.Name, d.Detail)
+		}
+		op.Views[s.Table.String()] = s.Def
 	}
 	return op, nil
 }
@@ -341,8 +345,10 @@ func (a *analysis) interpretTarget(s *semantics.Source, assigned []*semantics.Co
 	if constraint.HasPortion(s) {
 		return nil, refuseInterpreted("FOR PORTION OF")
 	}
-	if s.Def.Drift != nil && s.Def.Drift.Writes {
-		return nil, errcode.New(errcode.SchemaDrift, "table "+s.Def.Name, s.Def.Drift.Detail)
+	// The gateway runs this code on all shards, so they must agree on it.
+	hasCode := s.Def.View != nil || s.Def.HasGatewayTriggers()
+	if d := s.Def.Drift; d != nil && (d.Writes || d.Whole && hasCode) {
+		return nil, errcode.New(errcode.SchemaDrift, d.Kind+" "+s.Def.Name, d.Detail)
 	}
 	if f := a.b.schema().CheckGatewayTriggers(s.Table); f != nil {
 		return nil, f.Err()

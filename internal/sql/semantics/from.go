@@ -280,8 +280,12 @@ func (b *binder) named(ref *parse.TableRef, sc *scope) *Source {
 		return s
 	}
 	find := b.env.FindTable
-	if sc.unit.View != nil {
+	if view := sc.unit.View; view != nil {
 		find = b.env.findPermanent
+		if err := b.env.checkViewStays(view, database, name); err != nil {
+			b.fail(err)
+			return s
+		}
 	}
 	t, err := find(database, name)
 	if err != nil {

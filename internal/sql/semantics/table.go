@@ -96,3 +96,22 @@ func (e Env) viewStaysAtHome(view *vschema.Table, def *catalog.View) bool {
 		return hidesTables && !db.AllAtHome()
 	})
 }
+
+// checkViewStays refuses a table of a view if it has rows on shards that do not define the view. The
+// view's own server could otherwise make up a query that sends it those rows. The same applies to
+// the views around it. See docs/design/tablet-hosts.md.
+func (e Env) checkViewStays(view *Source, database, table string) error {
+	named := e.VSchema.Database(database)
+	if named == nil {
+		return nil // the caller reports that
+	}
+	// A view in another keyspace has reached this one through a routing rule, which an operator made.
+	keyspace := view.Table.Database.Keyspace
+	for ; view != nil && view.Table.Database.Keyspace == keyspace; view = view.Block.View {
+		own := view.Table.Database
+		if own.Name != database && !own.HostsRowsOf(named.Resolve(table)) {
+			return errcode.New(errcode.CodeLeavesShards, "view "+view.Table.String(), "table "+database+"."+table)
+		}
+	}
+	return nil
+}

@@ -91,13 +91,39 @@ func (s *Schema) Diff(other *Schema) Changes {
 	return c
 }
 
-// seal computes the fingerprint from the other hashes.
-func (s *Schema) seal() {
-	var tables uint64
-	for _, hash := range s.tableHashes {
-		tables += hash // a sum does not depend on the order
+// AddsCode reports whether s has a view, a routine or an inert trigger that before, which may be nil,
+// lacks or defines in another way. Gateways run such code on other shards than the one they read.
+func (s *Schema) AddsCode(before *Schema) bool {
+	if before == nil {
+		before = new(Schema)
 	}
-	s.Fingerprint = hashOf([]uint64{s.databaseHash, s.routinesHash, tables})
+	if len(s.Routines) > 0 && s.routinesHash != before.routinesHash {
+		return true
+	}
+	for name, t := range s.Tables {
+		hasCode := t.View != nil || len(t.GatewayTriggers) > 0
+		if !hasCode || s.tableHashes[name] == before.tableHashes[name] {
+			continue
+		}
+		old := before.Tables[name]
+		if old == nil || !reflect.DeepEqual(t.View, old.View) || !slices.Equal(t.GatewayTriggers, old.GatewayTriggers) {
+			return true
+		}
+	}
+	return false
+}
+
+// seal computes the fingerprint from the other hashes. A gateway takes one shard's schema for all
+// that announce its fingerprint. With a mere sum, a server could add tables until that matches.
+func (s *Schema) seal() {
+	h := sha256.New()
+	b := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, s.databaseHash), s.routinesHash)
+	h.Write(b)
+	for _, name := range slices.Sorted(maps.Keys(s.tableHashes)) {
+		b = append(append(b[:0], name...), 0)
+		h.Write(binary.BigEndian.AppendUint64(b, s.tableHashes[name]))
+	}
+	s.Fingerprint = binary.BigEndian.Uint64(h.Sum(nil))
 }
 
 // hashOf hashes a value of the catalog. It uses reflection, so that a field which the catalog gains

@@ -122,3 +122,21 @@ func IsSharded(text string) bool {
 	doc, err := Parse(text)
 	return err != nil || doc.Sharded
 }
+
+// HostsRowsOf reports whether every shard with rows of t also has db. t may be nil.
+func (db *Database) HostsRowsOf(t *Table) bool {
+	if t == nil || t.Database.Keyspace != db.Keyspace {
+		return false
+	}
+	id := t.KeyspaceID()
+	isAtHome := id != nil && (bytes.Equal(id, db.Home) || Locate(db.Shards, id) >= 0)
+	return db.Sharded || t.Database == db || isAtHome
+}
+
+// Hosts reports whether every shard that has other also has db.
+func (db *Database) Hosts(other *Database) bool {
+	if other.Sharded {
+		return db.Sharded && db.Keyspace == other.Keyspace
+	}
+	return db.HostsRowsOf(&Table{Database: other})
+}

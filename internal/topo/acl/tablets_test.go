@@ -63,6 +63,7 @@ func TestTabletRecords(t *testing.T) {
 			record("c0-", "z-2", nil), record("80-c0", "z-2", nil), locator("c0-", "z-2"),
 		}, false},
 		{"move that leaves a record", []topo.Op{record("c0-", "z-1", nil), locator("c0-", "z-1")}, false},
+		{"a record of stored code", []topo.Op{{Key: topo.CodeRange + "k/EVENT/e", Value: []byte("[]")}}, false},
 		{"another shard's lease", []topo.Op{lease("-80")}, false},
 	} {
 		isAllowed := true

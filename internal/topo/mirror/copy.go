@@ -59,7 +59,7 @@ func (c Copy) Mirrors(prefix string) bool {
 func globalRanges() []string {
 	return []string{
 		topo.NamesRange, topo.RoutingRulesRange, topo.UsersRange, topo.PolicyRange, topo.QueryRulesRange,
-		topo.ClusterVersionKey,
+		topo.ClusterVersionKey, topo.CodeRange,
 		// An agent drops the helper tables of a schema change that has no record. After some shards
 		// have swapped the tables of a SHARD BY, those hold the only copy of many rows.
 		topo.SchemaChangesRange,

@@ -1,0 +1,36 @@
+package stored
+
+import (
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+)
+
+// All shards of a database agree on its code, or the planner would have refused that. The code can
+// thus do nothing on those shards that their hosts could not do themselves. For any other shard,
+// their word is not enough. See docs/design/tablet-hosts.md.
+
+// IsRunning reports whether the session's statement is a step of a routine, a trigger or an event.
+func (r *Runner) IsRunning() bool { return len(r.running) > 0 }
+
+// Confine must precede each step. beyond describes what the step uses besides the shards of a
+// database, or returns "". Confine refuses the step unless all running code of such a database is
+// registered. The callers count too, because they choose the arguments.
+func (r *Runner) Confine(beyond func(database string) string) error {
+	for _, c := range r.running {
+		if c.isRegistered {
+			continue
+		}
+		what := beyond(c.database)
+		if what == "" {
+			continue
+		}
+		if c.routine == nil || c.routine.Kind != catalog.Procedure {
+			return errcode.New(errcode.CodeLeavesShards, c.kind+" "+c.database+"."+c.name, what)
+		}
+		if err := r.session.CheckRegistered(c.database, c.routine); err != nil {
+			return err
+		}
+		c.isRegistered = true
+	}
+	return nil
+}

@@ -1,0 +1,171 @@
+package coderegistry_test
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/schema/coderegistry"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/mem"
+)
+
+// registry is a Registry on a store in memory, for the database shop.
+type registry struct {
+	t     *testing.T
+	topo  *topo.Topo
+	asked *coderegistry.Registry
+}
+
+func newRegistry(t *testing.T) registry {
+	store := mem.New()
+	t.Cleanup(func() { _ = store.Close() })
+	top := topo.New(store)
+	return registry{t, top, coderegistry.New(top)}
+}
+
+func (r registry) define(definer, charset, sql string) {
+	r.t.Helper()
+	mode := parse.Mode{Version: 80400}
+	tree, err := parse.Parse([]byte(sql), mode)
+	if err != nil || !coderegistry.Concerns(ddl.Of(tree)) {
+		r.t.Fatalf("%s: no definition: %v", sql, err)
+	}
+	err = coderegistry.Register(r.t.Context(), r.topo, coderegistry.Statement{
+		Database: "shop", SQL: []byte(sql), Tree: ddl.Of(tree), Mode: mode, Charset: charset, Definer: definer,
+	})
+	if err != nil {
+		r.t.Fatal(err)
+	}
+}
+
+func (r registry) expect(want bool, database string, code catalog.Routine) {
+	r.t.Helper()
+	err := r.asked.Check(r.t.Context(), database, &code)
+	if err != nil && !errcode.Is(err, errcode.UnregisteredCode) {
+		r.t.Fatal(err)
+	}
+	if isRegistered := err == nil; isRegistered != want {
+		r.t.Errorf("%+v in %s: registered is %v", code, database, isRegistered)
+	}
+}
+
+func TestOnlyTheDefinedCodeIsRegistered(t *testing.T) {
+	r := newRegistry(t)
+	r.define("ann", "utf8mb4", "CREATE PROCEDURE p(n int) /* why */ DELETE FROM t /*!50001 WHERE é = n */")
+	genuine := catalog.Routine{
+		Kind: catalog.Procedure, Name: "P", Definer: "ann@%", Body: "DELETE FROM t  WHERE é = n ",
+		Params: []catalog.Param{{Name: "n"}},
+	}
+	r.expect(true, "shop", genuine)
+	r.expect(false, "other", genuine)
+	for _, forge := range []func(*catalog.Routine){
+		func(c *catalog.Routine) { c.Definer = "root@%" },
+		func(c *catalog.Routine) { c.Invoker = true },
+		func(c *catalog.Routine) { c.Name = "q" },
+		func(c *catalog.Routine) { c.Kind = catalog.Event },
+		func(c *catalog.Routine) { c.Params = []catalog.Param{{Name: "é"}} },
+		func(c *catalog.Routine) { c.Body = "DELETE FROM t WHERE ü = n" },
+		func(c *catalog.Routine) { c.Body += "OR 1" },
+		func(c *catalog.Routine) { c.Body += "/*!99999 OR 1 */" },
+		func(c *catalog.Routine) { c.Body += "/*M! OR 1 */" },
+		func(c *catalog.Routine) { c.Body += "/*M! ' */ OR 1" },
+	} {
+		forged := genuine
+		forge(&forged)
+		r.expect(false, "shop", forged)
+	}
+}
+
+func TestConvertedCodeIsRegistered(t *testing.T) {
+	for _, c := range []struct{ charset, sent, reported string }{
+		{"latin1", "DO '\xe9'", "DO 'é'"},
+		{"latin1", "DO 'é'", "DO 'Ã©'"},
+		{"utf8mb4", "DO '😀?'", "DO '??'"},
+		{"utf8mb4", "DO _latin1'é'", "DO _latin1'Ã©'"},
+	} {
+		r := newRegistry(t)
+		r.define("ann", c.charset, "CREATE EVENT e ON SCHEDULE EVERY 1 DAY DO "+c.sent)
+		event := catalog.Routine{Kind: catalog.Event, Name: "e", Definer: "ann@%", Body: c.reported}
+		r.expect(true, "shop", event)
+		event.Body += ", 1"
+		r.expect(false, "shop", event)
+	}
+}
+
+func TestAlterKeepsTheBody(t *testing.T) {
+	r := newRegistry(t)
+	r.define("ann", "utf8mb4", "CREATE EVENT e ON SCHEDULE EVERY 1 DAY DO DO 1")
+	r.define("ann", "utf8mb4", "CREATE EVENT e ON SCHEDULE EVERY 1 DAY DO DO 2") // a server refuses this
+	r.define("bob", "utf8mb4", "ALTER EVENT e RENAME TO f")
+	r.expect(true, "shop", catalog.Routine{Kind: catalog.Event, Name: "f", Definer: "bob@%", Body: "DO 1"})
+	r.expect(false, "shop", catalog.Routine{Kind: catalog.Event, Name: "f", Definer: "bob@%", Body: "DO 3"})
+	r.expect(false, "shop", catalog.Routine{Kind: catalog.Event, Name: "e", Definer: "bob@%", Body: "DO 1"})
+
+	r.define("ann", "utf8mb4", "CREATE PROCEDURE p() SQL SECURITY INVOKER DO 1")
+	procedure := catalog.Routine{Kind: catalog.Procedure, Name: "p", Definer: "ann@%", Body: "DO 1"}
+	r.define("bob", "utf8mb4", "ALTER PROCEDURE p COMMENT 'x'")
+	r.expect(false, "shop", procedure)
+	r.define("bob", "utf8mb4", "ALTER PROCEDURE p SQL SECURITY DEFINER")
+	r.expect(true, "shop", procedure)
+}
+
+func TestObjectsOfAgents(t *testing.T) {
+	r := newRegistry(t)
+	procedure := &tabletv1.StoredObject{
+		Kind: new(catalog.Procedure), Name: new("p"), Definer: new("ann@%"), CharacterSetClient: new("utf8mb4"),
+		Sql: []byte("CREATE DEFINER=`ann`@`%` PROCEDURE `p`(IN n int)\n    SQL SECURITY INVOKER\nBEGIN DO n; END"),
+	}
+	if err := r.asked.CheckObject(t.Context(), "shop", procedure); !errcode.Is(err, errcode.UnregisteredCode) {
+		t.Errorf("before its registration: %v", err)
+	}
+	err := coderegistry.RegisterObjects(t.Context(), r.topo, "shop", []*tabletv1.StoredObject{procedure})
+	if err := errors.Join(err, r.asked.CheckObject(t.Context(), "shop", procedure)); err != nil {
+		t.Fatal(err)
+	}
+	r.expect(true, "shop", catalog.Routine{
+		Kind: catalog.Procedure, Name: "p", Definer: "ann@%", Invoker: true, Body: "BEGIN DO n; END",
+		Params: []catalog.Param{{Name: "n"}},
+	})
+}
+
+func TestPrune(t *testing.T) {
+	r := newRegistry(t)
+	define := func(name string) { r.define("ann", "utf8mb4", "CREATE PROCEDURE "+name+"() DO 1") }
+	expect := func(want bool, name string) {
+		t.Helper()
+		r.expect(want, "shop", catalog.Routine{Kind: catalog.Procedure, Name: name, Definer: "ann", Body: "DO 1"})
+	}
+	var failure error
+	pruner := coderegistry.Pruner{Topo: r.topo}
+	pruner.Objects = func(context.Context, string) ([]*tabletv1.StoredObject, error) {
+		return []*tabletv1.StoredObject{{Kind: new(catalog.Procedure), Name: new("Kept")}}, failure
+	}
+	prune := func(hour time.Duration) {
+		t.Helper()
+		if err := pruner.Prune(t.Context(), time.Unix(0, 0).Add(hour*time.Hour)); !errors.Is(err, failure) {
+			t.Fatal(err)
+		}
+	}
+	define("kept")
+	define("dropped")
+	define("again")
+	prune(0)
+	failure = errors.New("the home is down")
+	prune(30)
+	failure = nil
+	prune(31)
+	prune(55)
+	expect(true, "dropped")
+	define("again")
+	prune(56)
+	expect(true, "kept")
+	expect(true, "again")
+	expect(false, "dropped")
+}
