@@ -111,7 +111,7 @@ func (p *pass) run(ctx, leadership context.Context) error {
 	// Certificates are renewed and tablets are served even while the spec is rejected.
 	errs := []error{p.ensureSecrets(ctx, keys), p.ensureServices(ctx), p.ensureBudgets(ctx)}
 	control := p.openSession(leadership, keys.Admin)
-	if p.seen.rejection = p.cluster.ClusterFile().Validate(); p.seen.rejection == nil {
+	if p.seen.rejection = p.cluster.Validate(); p.seen.rejection == nil {
 		errs = append(errs, p.submit(ctx, control, keys.Admin))
 	}
 	if p.seen.rejection != nil {

@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
+	"errors"
 	"fmt"
 
 	corev1 "k8s.io/api/core/v1"
@@ -157,6 +158,17 @@ func (c Cluster) ClusterFile() *spec.Spec {
 		out.Keyspaces = append(out.Keyspaces, keyspace)
 	}
 	return out
+}
+
+// Validate returns an error if the cluster file is invalid, or asks for what pods cannot provide.
+func (c Cluster) Validate() error {
+	file := c.ClusterFile()
+	// Keys on the data's volume protect nothing, and keys in /tmp would end with their pod.
+	if file.ServerOption("keyring_dir") != "" {
+		return errors.New("serverOptions: remove keyring_dir, because a tablet's pod has no separate volume for " +
+			"keys; use an encrypted storage class instead")
+	}
+	return file.Validate()
 }
 
 func (c Cluster) backupURL() string {

@@ -46,6 +46,18 @@ func TestResourceHasEveryKeyOfTheClusterFile(t *testing.T) {
 	}
 }
 
+func TestKeyringIsRejected(t *testing.T) {
+	c := example(t)
+	for option, isValid := range map[string]bool{
+		"long_query_time = 1": true, "[client]": false, "keyring_dir = /tmp": false, "loose-keyring-dir=/tmp": false,
+	} {
+		c.Spec.ServerOptions = []string{option}
+		if err := c.Validate(); (err == nil) != isValid {
+			t.Errorf("%s: %v", option, err)
+		}
+	}
+}
+
 func TestGatewaysGoToTheZonesInTurn(t *testing.T) {
 	var got []string
 	for _, set := range example(t).StatefulSets()[2:] {
