@@ -22,6 +22,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/security/privilege"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/shardschema"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
@@ -131,6 +132,7 @@ func (a *Agent) accountsLoop(ctx context.Context, views <-chan map[string]*topo.
 	var linker privilege.Linker
 	var links *privilege.Links // nil after a change of their sources
 	var previous accountInputs
+	var previousDDL shardschema.Counters
 	var d *accounts.Desired
 	var announced []announcement
 	m := a.newAccountManager(a.lockOperation)
@@ -191,6 +193,14 @@ func (a *Agent) accountsLoop(ctx context.Context, views <-chan map[string]*topo.
 			a.accounts.fingerprint.Store(nil) // a restore waits for it before it uses the accounts
 		}
 		previous = inputs
+		// The target of a move gets its tables after its accounts. A small move reaches its cutover
+		// within accountsRest, and users with grants on columns would then be denied.
+		if counters := a.reader.DDLCounters(); counters != nil && *counters != previousDDL {
+			previousDDL = *counters
+			if m.ReexamineIncomplete() {
+				settler.Disturb()
+			}
+		}
 		if !settler.Due(inputs, time.Now()) && !blocked {
 			wait = retry.UntilTick(accountsInterval)
 			continue

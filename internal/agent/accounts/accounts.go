@@ -140,6 +140,19 @@ func (m *Manager) Reexamine() {
 	}
 }
 
+// ReexamineIncomplete is like Reexamine for the accounts with grants on columns or routines that
+// the server lacked. It reports whether there are any.
+func (m *Manager) ReexamineIncomplete() (found bool) {
+	for _, r := range m.records {
+		if r.awaitsObjects {
+			r.audit = true
+			m.isClean = false
+			found = true
+		}
+	}
+	return found
+}
+
 // Sync makes one pass and reports whether more accounts are waiting. An account that cannot be
 // repaired does not hold up the others. It does not write to a server that is up to date.
 func (m *Manager) Sync(ctx context.Context, fl *flavor.Flavor, d *Desired) (more bool, err error) {

@@ -15,7 +15,7 @@ import (
 
 // A server accepts a grant on a column or a routine only if that exists. A user's record can name
 // one that comes later, or that only another shard has. The account is complete without such a
-// grant, and gets it in the first audit after the object has appeared.
+// grant. The agent looks for the object again after any DDL, and in each audit.
 
 var objectPattern = regexp.MustCompile("^(?:([A-Z]+) )?`((?:[^`]|``)*)`\\.`((?:[^`]|``)*)`$")
 

@@ -77,6 +77,50 @@ func TestThousandUsers(t *testing.T) {
 	})
 }
 
+// TestGrantOnLaterColumn checks that a grant need not wait for an audit once its column exists.
+func TestGrantOnLaterColumn(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	servers.ForEach(t, func(t *testing.T, srv *servers.Server) {
+		db := dba.Open(dba.Config{Network: "unix", Addr: srv.Socket, User: "root"})
+		defer db.Close()
+		m := accounts.New(accounts.Config{
+			DB: db, Credentials: credentials.Generate(), Log: slog.New(slog.DiscardHandler),
+			Exclusive: func(_ context.Context, f func(bool) error) error { return f(false) },
+		})
+		rec, column := &topov1.User{}, grant.Object{Database: "shop", Table: "t"}.WithColumn("id")
+		users.Encode(rec, []users.Account{
+			{Name: grant.Name{User: "ann", Host: "%"}, Grants: grant.Set{column: grant.Select}},
+		})
+		d := &accounts.Desired{
+			Databases: map[string]string{"shop": "shop"}, Users: map[string]*topov1.User{"ann": rec},
+		}
+		for i, step := range []struct {
+			ddl            []string
+			wantIncomplete bool
+			wantGrants     string
+		}{
+			{bootstrap.PlanSidecar(bootstrap.SidecarTables(), bootstrap.SidecarSchema{}, 1), false, "0"},
+			{[]string{"CREATE DATABASE shop", "CREATE TABLE shop.t (id int PRIMARY KEY)"}, true, "1"},
+			{[]string{"CREATE TABLE shop.other (id int PRIMARY KEY)"}, false, "1"},
+		} {
+			if err := db.Exec(t.Context(), step.ddl...); err != nil {
+				t.Fatal(err)
+			}
+			isIncomplete := m.ReexamineIncomplete()
+			if _, err := m.Sync(t.Context(), srv.Binary().Flavor, d); err != nil {
+				t.Fatal(err)
+			}
+			r, err := db.Query(t.Context(), "SELECT COUNT(*) FROM mysql.columns_priv WHERE Db = 'shop'")
+			if err != nil {
+				t.Fatal(err)
+			}
+			if isIncomplete != step.wantIncomplete || r.Text(0, 0) != step.wantGrants {
+				t.Errorf("step %d: the account was incomplete: %t, and has %s grants", i, isIncomplete, r.Text(0, 0))
+			}
+		}
+	})
+}
+
 // TestMarkerKeysAreReplicated checks that a primary logs each key once, and a replica none.
 func TestMarkerKeysAreReplicated(t *testing.T) {
 	testenv.Require(t, testenv.Full)
