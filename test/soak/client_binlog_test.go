@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/deploy/devcluster"
 	"github.com/pelorusdb/pelorus/test/harness/bank"
 	"github.com/pelorusdb/pelorus/test/harness/follower"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 // outsideReplica is a plain server that replicates the merged binlog of the bank's keyspace.
@@ -30,7 +31,12 @@ type outsideReplica struct {
 // Binlog has a plain server follow the keyspace. It must apply every transaction with all keys
 // enabled, each transfer in one commit, and end up with the same rows.
 func (clients) Binlog(s *soak) client {
-	f := follower.Start(s.t, s.Flavor, "")
+	// MySQL's definitions name their encryption, so the replica of an encrypted cluster needs keys.
+	var options []string
+	if isEncrypted() && s.Flavor == servers.MySQL {
+		options = append(options, keyringOption(s.t))
+	}
+	f := follower.Start(s.t, s.Flavor, "", options...)
 	r := &outsideReplica{Follower: f, openJournal: f.OpenJournal}
 	s.outside = r
 	// A replica that stops must fail the soak while the logs still show why.

@@ -154,6 +154,11 @@ type querier interface {
 	QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error)
 }
 
+// executor is a pool or one of its connections.
+type executor interface {
+	ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error)
+}
+
 func queryRows(ctx context.Context, db querier, query string, args ...any) (lines []string, err error) {
 	rows, err := db.QueryContext(ctx, query, args...)
 	if err != nil {
@@ -194,7 +199,7 @@ type write struct {
 func newLedger() *ledger { return &ledger{inserts: map[string]write{}, deletes: map[string]write{}} }
 
 // insert runs a statement that inserts the row with a key.
-func (l *ledger) insert(ctx context.Context, db *sql.DB, key, statement string, args ...any) error {
+func (l *ledger) insert(ctx context.Context, db executor, key, statement string, args ...any) error {
 	_, err := l.exec(ctx, db, l.inserts, []string{key}, statement, args)
 	return err
 }
@@ -207,7 +212,7 @@ func (l *ledger) delete(ctx context.Context, db *sql.DB, key, statement string, 
 
 // exec runs a statement, and records it in writes for each of the keys.
 func (l *ledger) exec(
-	ctx context.Context, db *sql.DB, writes map[string]write, keys []string, statement string, args []any,
+	ctx context.Context, db executor, writes map[string]write, keys []string, statement string, args []any,
 ) (sql.Result, error) {
 	record := func(w write) {
 		l.mu.Lock()

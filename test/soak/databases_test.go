@@ -29,6 +29,7 @@ func furtherTables() map[string][]string {
 	return map[string][]string{
 		depot: {
 			"author", "crate", "folder", "page", "remark", "stock", "stock_log", "stocktaking", "task", "thread",
+			"voucher",
 		},
 		"tenant1": {"item"}, "tenant2": {"item"},
 	}
@@ -55,7 +56,7 @@ func (s *soak) createFurtherDatabases() {
 		"author_id int NOT NULL, up bigint, FOREIGN KEY (thread_id) REFERENCES thread (id) ON DELETE CASCADE, "+
 		"FOREIGN KEY (author_id) REFERENCES author (id), FOREIGN KEY (up) REFERENCES remark (id) ON DELETE CASCADE) "+
 		"SHARD BY (id)")
-	for _, statement := range append(stockSchema(), eventSchema()...) {
+	for _, statement := range slices.Concat(stockSchema(), eventSchema(), voucherSchema()) {
 		s.execute(depot, statement)
 	}
 }

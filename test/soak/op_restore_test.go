@@ -57,7 +57,12 @@ func (s *soak) restore(choose func() span) {
 		return s.restorable(target)
 	})
 	s.logf("restoring to %s", target.Format(time.StampMilli))
-	c := cluster.Start(s.t, cluster.Options{Flavor: s.Flavor, Args: []string{
+	// The restored servers get a new keyring directory, because a backup must bring its own keys.
+	config := ""
+	if option := keyringOption(s.t); option != "" {
+		config = fmt.Sprintf("server_options: [%q]\n", option)
+	}
+	c := cluster.Start(s.t, cluster.Options{Flavor: s.Flavor, Config: config, Args: []string{
 		"--restore-from", "file://" + s.backupDir, "--backup-key-file", s.backupKey, "--replicas", "0",
 		"--to-time", target.UTC().Format(time.RFC3339Nano),
 	}})
@@ -86,6 +91,7 @@ func (s *soak) restore(choose func() span) {
 	restored.checkDatabases(true)
 	checks{}.StoredRows(restored)
 	checks{}.Workflows(restored)
+	checks{}.Encryption(restored)
 	// A move that had switched traffic keeps its rules, which must lead to the table that served.
 	for _, target := range restored.ruleTargets() {
 		keyspace, _, _ := strings.Cut(target, ".")

@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
@@ -53,7 +54,9 @@ func (operations) RollOutOptions() operation {
 	return operation{lane: "shards", restartsTablets: true, run: func(s *soak) {
 		declared := s.currentSpec()
 		value := fmt.Sprint(100 + s.rng.IntN(10_000))
-		declared.ServerOptions = []string{"slow_launch_time = " + value}
+		const option = "slow_launch_time = "
+		isEarlierValue := func(line string) bool { return strings.HasPrefix(line, option) }
+		declared.ServerOptions = append(slices.DeleteFunc(declared.ServerOptions, isEarlierValue), option+value)
 		s.apply(declared)
 		s.awaitSpec()
 		for _, p := range s.list(devcluster.RoleMysqld) {

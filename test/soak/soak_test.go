@@ -215,7 +215,7 @@ func start(t *testing.T) *soak {
 	}
 	c := bank.StartCluster(t, bank.Options{
 		Flavor: selectServer(t), Gateways: 2, Controls: 2, Replicas: 2, ShortLease: true, Args: args,
-		Tables:        history.Tables(),
+		Tables: history.Tables(), ServerOption: keyringOption(t),
 		MoreKeyspaces: fmt.Sprintf("  - {name: %s, shards: ['-'], replicas: 0}\n", sideKeyspace),
 	})
 	sh.began = time.Now()
@@ -223,7 +223,8 @@ func start(t *testing.T) *soak {
 	s := &soak{Cluster: c, shared: sh, t: t, rng: testenv.Rand(t), faults: nemesis.New(t, c, bank.Keyspace)}
 	// A leak shows only in a process that lives long.
 	s.faults.Spare("gateway-2", "control-2")
-	s.logf("PELORUS_SEED=%d, server %s, cluster %s", testenv.Seed(), servers.Binary(t, c.Flavor), c.Dir)
+	s.logf("PELORUS_SEED=%d, server %s, cluster %s, encrypted: %t", testenv.Seed(), servers.Binary(t, c.Flavor),
+		c.Dir, isEncrypted())
 	s.createFurtherDatabases()
 	for _, m := range methods[func(*soak) client](clients{}) {
 		s.clients[m.name] = m.call(s)

@@ -307,13 +307,9 @@ func (f fixture) checkEncrypted(keyrings string, tables []string) {
 // flushTables reads the test's tables on a server and writes their pages to disk. It fails if any
 // table but the controls is not encrypted, which includes those of Pelorus itself.
 func (f fixture) flushTables(server devcluster.Process) error {
-	query := "SELECT name FROM information_schema.innodb_tablespaces WHERE encryption <> 'Y'"
-	if f.Flavor == servers.MariaDB {
-		query = "SELECT name FROM information_schema.innodb_sys_tablespaces WHERE space NOT IN " +
-			"(SELECT space FROM information_schema.innodb_tablespaces_encryption WHERE min_key_version > 0)"
-	}
-	unencrypted, err := f.QueryServer(server, query+" AND name LIKE '%/%' AND name NOT REGEXP '^(mysql|sys)/|/control'")
-	if err != nil || unencrypted != "" {
+	unencrypted, err := f.UnencryptedTablespaces(server)
+	unencrypted = slices.DeleteFunc(unencrypted, func(name string) bool { return strings.Contains(name, "/control") })
+	if err != nil || len(unencrypted) > 0 {
 		return errors.Join(fmt.Errorf("unencrypted tables: %q", unencrypted), err)
 	}
 	tables, err := f.QueryServer(server, "SELECT CONCAT('`', table_schema, '`.', table_name) "+

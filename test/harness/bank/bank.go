@@ -67,6 +67,8 @@ type Options struct {
 	Tables map[string]string
 	// MoreKeyspaces is YAML that continues the list of keyspaces in the configuration of `up`.
 	MoreKeyspaces string
+	// ServerOption is a line for server_options in that configuration.
+	ServerOption string
 }
 
 // StartCluster starts a cluster with a populated bank keyspace.
@@ -83,6 +85,10 @@ func StartCluster(t testing.TB, o Options) *cluster.Cluster {
 			t.Fatal(err)
 		}
 	}
+	rest := o.MoreKeyspaces
+	if o.ServerOption != "" {
+		rest += fmt.Sprintf("server_options: [%q]\n", o.ServerOption)
+	}
 	c := cluster.Start(t, cluster.Options{
 		Flavor: o.Flavor, ShortLease: o.ShortLease, Args: o.Args, Failpoints: o.Failpoints, Bin: o.Bin,
 		Server: o.Server,
@@ -95,7 +101,7 @@ keyspaces:
     replicas: %d
     schema: %s/schema.sql
     vschema: %s/vschema.json
-%s`, max(o.Gateways, 1), max(o.Controls, 1), o.Replicas, dir, dir, o.MoreKeyspaces),
+%s`, max(o.Gateways, 1), max(o.Controls, 1), o.Replicas, dir, dir, rest),
 	})
 	db := c.DB(Keyspace)
 	for i := range accounts {
@@ -128,13 +134,20 @@ func Gateways(t testing.TB, c *cluster.Cluster) []*sql.DB { return GatewaysFor(t
 // GatewaysFor is like Gateways with another default database, which may be empty.
 func GatewaysFor(t testing.TB, c *cluster.Cluster, database string) []*sql.DB {
 	t.Helper()
+	return GatewaysAs(t, c, "root", "", database)
+}
+
+// GatewaysAs is like GatewaysFor with another user.
+func GatewaysAs(t testing.TB, c *cluster.Cluster, user, password, database string) []*sql.DB {
+	t.Helper()
 	var pools []*sql.DB
 	for _, p := range c.Processes() {
 		if p.Role != devcluster.RoleGateway {
 			continue
 		}
 		cfg := mysql.NewConfig()
-		cfg.Net, cfg.Addr, cfg.User, cfg.DBName = "tcp", fmt.Sprintf("127.0.0.1:%d", p.Port), "root", database
+		cfg.Net, cfg.Addr, cfg.User, cfg.DBName = "tcp", fmt.Sprintf("127.0.0.1:%d", p.Port), user, database
+		cfg.Passwd = password
 		// COMMIT takes no context, so only the read timeout bounds it.
 		cfg.ReadTimeout, cfg.Logger = transferTimeout, &mysql.NopLogger{}
 		connector, err := mysql.NewConnector(cfg)

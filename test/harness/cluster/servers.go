@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/deploy/devcluster"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
 	"github.com/pelorusdb/pelorus/test/harness/tally"
 )
 
@@ -48,6 +49,17 @@ func (c *Cluster) QueryServer(server devcluster.Process, query string) (string, 
 		lines[i] = strings.Join(cells, "\t")
 	}
 	return strings.Join(lines, "\n"), nil
+}
+
+// UnencryptedTablespaces returns those of a server as DATABASE/TABLE, apart from the system's own.
+func (c *Cluster) UnencryptedTablespaces(server devcluster.Process) ([]string, error) {
+	query := "SELECT name FROM information_schema.innodb_tablespaces WHERE encryption <> 'Y'"
+	if c.Flavor == servers.MariaDB {
+		query = "SELECT name FROM information_schema.innodb_sys_tablespaces WHERE space NOT IN " +
+			"(SELECT space FROM information_schema.innodb_tablespaces_encryption WHERE min_key_version > 0)"
+	}
+	names, err := c.QueryServer(server, query+" AND name LIKE '%/%' AND name NOT REGEXP '^(mysql|sys)/'")
+	return strings.Fields(names), err
 }
 
 // ServerOf returns the server of a tablet.

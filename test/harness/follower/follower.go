@@ -46,10 +46,13 @@ type Follower struct {
 }
 
 // Start starts an empty server of a flavor. binary replaces the flavor's default unless it is "".
-func Start(t testing.TB, flavor, binary string) *Follower {
+// options are further lines for its option file.
+func Start(t testing.TB, flavor, binary string, options ...string) *Follower {
 	t.Helper()
 	const firstServerID = 7000
-	s := servers.StartWith(t, flavor, servers.Options{Binary: binary, ServerID: firstServerID + lastServerID.Add(1)})
+	s := servers.StartWith(t, flavor, servers.Options{
+		Binary: binary, ServerID: firstServerID + lastServerID.Add(1), Extra: options,
+	})
 	db, err := sql.Open("mysql", "root@tcp("+s.Addr+")/")
 	if err != nil {
 		t.Fatal(err)
