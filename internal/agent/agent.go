@@ -121,6 +121,9 @@ type Agent struct {
 	// newTablet receives the result for isNewTablet and is then closed.
 	newTablet chan bool
 
+	// hasServedSinceStart is true once the running server has had a role, or was found to be
+	// reverted. Its data can be replaced only while it is down. The field is guarded by op.
+	hasServedSinceStart bool
 	// rewinder is nil for an adopted server. It is guarded by op.
 	rewinder *rewind.Rewinder
 	// damage is nil for an adopted server.

@@ -138,6 +138,7 @@ func (a *Agent) applyDesiredState(ctx context.Context, d desiredState, r *mysqld
 	ctx, cancel := context.WithTimeout(ctx, convergeTimeout)
 	defer cancel()
 	if err := a.ensureSetup(ctx); err != nil {
+		a.hasServedSinceStart = false // an adopted server may be restarting
 		return err
 	}
 	if err := a.converge(ctx, d); err != nil {
@@ -214,6 +215,7 @@ func (a *Agent) startServer(ctx context.Context, d desiredState, r *mysqld.Resta
 	keepBinlog := a.damage.BeforeStart(ctx, d.Role == roleReplica)
 	begin := time.Now()
 	r.RecordAttempt(begin)
+	a.hasServedSinceStart = false
 	role := mysqld.RoleReplica
 	// A demoted tablet is still the shard's primary until the record names another one.
 	fencedPrimary := d.Role == roleFenced && d.Primary == a.cfg.Alias
@@ -287,41 +289,6 @@ func (a *Agent) publishServerVersion(ctx context.Context) {
 	if err != nil {
 		a.log.Warn("failed to update the server version in the tablet record after an upgrade", "error", err,
 			"next", "the record is updated when the agent restarts")
-	}
-}
-
-// initDataDir creates the data directory if it is missing. The server must be bootstrapped
-// afterward. It fails for a primary, because an empty server must not serve in place of the one
-// that was elected. A replica may have sent semi-sync ACKs before it lost its data, so the loss is
-// persisted first.
-func (a *Agent) initDataDir(ctx context.Context, d desiredState, role mysqld.Role) error {
-	if a.srv.Initialized() {
-		return nil
-	}
-	if role == mysqld.RolePrimary {
-		return fmt.Errorf("the primary's data directory %s is missing; restore it, or promote another tablet with "+
-			"\"pelorus reparent emergency\"", a.srv.DataDir())
-	}
-	// A new tablet, or one in a shard without a primary, cannot have acknowledged anything.
-	isNew := a.isNewTablet(ctx)
-	if d.Primary != "" && !isNew {
-		if err := errors.Join(a.stateFile.RecordTerm(d.Term, ""), repl.RecordDataLoss(a.stateFile),
-			a.stateFile.Update(func(s *statefile.State) { s.DataLost = true })); err != nil {
-			return err
-		}
-	}
-	a.resetServerCache()
-	return a.srv.Initialize(ctx)
-}
-
-// isNewTablet reports whether the tablet had neither a record nor data when this agent started. It
-// returns true at most once.
-func (a *Agent) isNewTablet(ctx context.Context) bool {
-	select {
-	case is := <-a.newTablet:
-		return is
-	case <-ctx.Done():
-		return false
 	}
 }
 
@@ -458,6 +425,7 @@ func (a *Agent) ensureReplica(ctx context.Context, rp *repl.Repl, d desiredState
 		return err
 	}
 	a.markReplica(d.Primary)
+	a.hasServedSinceStart = true
 	// Row locks left from this server's time as primary would block the replication applier.
 	if err := a.redo.ReleaseLocks(ctx, a.db); err != nil {
 		return err
@@ -555,6 +523,7 @@ func (a *Agent) ensurePrimary(ctx context.Context, rp *repl.Repl, d desiredState
 		a.log.Info("applications_admitted", "admitted", !d.LockAppAccount, "term", d.Term)
 	}
 	a.markWritable()
+	a.hasServedSinceStart = true
 	a.updateResolver(d)
 	a.setReady(true)
 	if !open {
@@ -606,6 +575,9 @@ func (a *Agent) promote(ctx context.Context, rp *repl.Repl, d desiredState) (pos
 		return "", err
 	}
 	if err := a.ensureGrants(ctx, database); err != nil { // a Promote call can precede the next pass
+		return "", err
+	}
+	if err := a.detectRevertedData(ctx, rp, d.Term); err != nil {
 		return "", err
 	}
 	if err := a.rejoin.BeforePromote(ctx, rp, d.Term); err != nil {

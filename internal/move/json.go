@@ -29,7 +29,8 @@ func jsonValuesSQL(name string) string {
 // max_allowed_packet becomes invalid JSON, which a target rejects, instead of NULL.
 func (c *Column) selectJSONExpr() string {
 	name := value.Ident(c.Name)
-	digit := "FIELD(JSON_TYPE(_pelorus_v), " + packed.TypedJSONNames + ", 'UNSIGNED INTEGER')"
+	digit := "IF(JSON_TYPE(_pelorus_v) = 'INTEGER', IF(_pelorus_v > 4294967295, 9, 0), " +
+		"FIELD(JSON_TYPE(_pelorus_v), " + packed.TypedJSONNames + ", 'UNSIGNED INTEGER'))"
 	return "/*!80014 (SELECT IF(MAX(" + digit + ") > 0, COALESCE(CONCAT('" + typedJSONMark + "', GROUP_CONCAT(" +
 		digit + " ORDER BY _pelorus_n SEPARATOR ''), ' ', " + name + "), 'too large'), " + name + ")" +
 		jsonValuesSQL(name) + ") AS */ " + name

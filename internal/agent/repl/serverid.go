@@ -161,6 +161,25 @@ func (r *Repl) mayLackOwnTransactions(
 	return lacks, begun, err
 }
 
+// LacksOwnTransactions reports whether another server's position has a transaction that originated
+// on this server, and that this server no longer has.
+func (r *Repl) LacksOwnTransactions(ctx context.Context, position string) (bool, error) {
+	local, err := r.state(ctx)
+	if err != nil {
+		return false, err
+	}
+	if r.fl.IsMariaDB() {
+		return lacksOwnMariaDB(local, position)
+	}
+	executed, err := gtid.ParseSet(text(local.Executed))
+	other, cause := gtid.ParseSet(position)
+	if err := errors.Join(err, cause); err != nil {
+		return false, err
+	}
+	isOwn := func(id gtid.SID) bool { return id.HasUUID(text(local.ServerUUID)) }
+	return slices.ContainsFunc(other.Subtract(executed).SIDs(), isOwn), nil
+}
+
 // lacksOwnMariaDB reports whether the GTID lists contain a transaction with the local server_id
 // beyond the local position.
 func lacksOwnMariaDB(local flavor.State, lists ...string) (bool, error) {

@@ -184,7 +184,8 @@ func workflowKinds(
 		}},
 		indexes.Kinds(indexDeps),
 		verify.Kinds(verify.Deps{
-			Topo: tp, Agent: dialer.Agent, Login: n.accounts.Stream, VSchema: compiled, Indexes: &indexDeps,
+			Topo: tp, Agent: dialer.Agent, Login: n.accounts.Stream, DBA: n.accounts.DBA, VSchema: compiled,
+			Indexes: &indexDeps,
 		}),
 	)
 }

@@ -20,7 +20,7 @@ func TestEdgeCaseValues(t *testing.T) {
 			('2024-02-31', 2, 1e300, 0.1, '0000-00-00', JSON_ARRAY(10.00, 0.00, -0.50, 19.5, 123456789012345678901234567890., -123456789012345678901., 1e30, 1.5e-20, 1e15, 123456789012345.67e0,
 				18446744073709551615, 9223372036854775807, -9223372036854775808, 1234567890123456.5e0, 1e14, -0e0, 1.234567890123456789e-10, 1.2345678901234567e-15)),
 			('2024-04-31', 3, 0.1, -1.5, NULL, JSON_OBJECT('ü*/', 2.20, 'none', NULL, 'deep', JSON_ARRAY(JSON_OBJECT(), JSON_ARRAY(), JSON_ARRAY('"1.10"', '\\\\', '*/', 'ä', 0.000000000000000000000000000001)))),
-			('2024-04-31', 4, 0, 0, NULL, JSON_ARRAY('1.10', '\\"', 7, 1.5)), ('2024-04-31', 5, 0, 0, NULL, '19.90'), ('2024-04-31', 6, 0, 0, NULL, NULL)`)
+			('2024-04-31', 4, 0, 0, NULL, JSON_ARRAY('1.10', '\\"', 7, 1.5, 5000000000)), ('2024-04-31', 5, 0, 0, NULL, '19.90'), ('2024-04-31', 6, 0, 0, NULL, NULL)`)
 		tables, err := tabledef.Load(t.Context(), c, "shop", []string{"item"})
 		if err != nil {
 			t.Fatal(err)
@@ -59,6 +59,9 @@ func TestEdgeCaseValues(t *testing.T) {
 		if s.Flavor == servers.MySQL {
 			if r := ask("SELECT JSON_TYPE(doc->'$.price') FROM shop.copy WHERE id = 1"); r[0][0].String() != "DECIMAL" {
 				t.Errorf("price has JSON type %s, want DECIMAL", r[0][0])
+			}
+			if r := ask("SELECT JSON_TYPE(doc->'$[4]') FROM shop.copy WHERE id = 4"); r[0][0].String() != "INTEGER" {
+				t.Errorf("a large integer has JSON type %s, want INTEGER", r[0][0])
 			}
 		}
 	})

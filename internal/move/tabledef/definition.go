@@ -192,13 +192,21 @@ func allColumns(ctx context.Context, conn *client.Conn, table string) (string, e
 }
 
 // floatDefaultByTrial returns a FLOAT default with full precision, which a temporary table would
-// not preserve. DEFAULT() needs a row, so for an empty table it returns printed.
+// not preserve. For a NOT NULL column of an empty table, MariaDB evaluates DEFAULT() only in an
+// INSERT, which the source of an import must not get. It then returns printed.
 func floatDefaultByTrial(
 	ctx context.Context, conn *client.Conn, table, column, printed string,
 ) (literal string, err error) {
-	_, rows, err := conn.QueryAll(ctx, "SELECT DEFAULT("+column+") * 1e0 FROM "+table+move.NoView+" LIMIT 1")
-	if err != nil || len(rows) == 0 || rows[0][0].IsNull() {
-		return printed, err
+	from := " FROM " + table + move.NoView
+	// The second query has a row even if the table is empty.
+	for _, rest := range []string{from + " LIMIT 1", ", COUNT(*)" + from} {
+		_, rows, err := conn.QueryAll(ctx, "SELECT DEFAULT("+column+") * 1e0"+rest)
+		if err != nil {
+			return "", err
+		}
+		if len(rows) > 0 && !rows[0][0].IsNull() {
+			return rows[0][0].String(), nil
+		}
 	}
-	return rows[0][0].String(), nil
+	return printed, nil
 }

@@ -60,10 +60,18 @@ func TestReadDefinition(t *testing.T) {
 					") VALUES (0, DEFAULT), (1, 1), (2, 2), (3, 3), (4, 4), (5, 5)")
 				return ask("SELECT HEX(" + odd + "), " + odd + " * 1e0 FROM " + table + " ORDER BY id")
 			}
+			whileEmpty, err := ReadDefinition(t.Context(), c, "a", name)
+			if err != nil {
+				t.Fatal(err)
+			}
 			want := has("a." + name)
 			text, err := ReadDefinition(t.Context(), c, "a", name)
 			if err != nil {
 				t.Fatal(err)
+			}
+			needsRow := s.Flavor == servers.MariaDB && strings.HasPrefix(column, "FLOAT NOT NULL")
+			if whileEmpty != text && !needsRow {
+				t.Errorf("%s: the empty table has the definition\n%s\nwant\n%s", column, whileEmpty, text)
 			}
 			ask(strings.Replace(text, "CREATE TABLE ", "CREATE TABLE b.", 1))
 			if got := has("b." + name); got != want {

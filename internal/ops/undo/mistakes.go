@@ -31,6 +31,8 @@ const (
 	maxNamedTables = 2
 	// estimateTimeout limits the wait for the size of a migrated table.
 	estimateTimeout = 5 * time.Second
+	// Values of Mistake.kind. An entry of the trash has the kind of its statement.
+	transactionKind, migrationKind = "transaction", "migration"
 )
 
 // ListUndoable implements the API.
@@ -117,8 +119,22 @@ func sortMistakes(mistakes []*undov1.Mistake, newestFirst bool) {
 		}
 		return m.GetRows()
 	}
+	// A binlog has only the second of a transaction. One in the last second of a migration counts
+	// as later, because the migration has usually begun before that second.
+	migrationEnds := map[int64]int64{} // in nanoseconds, by second
+	for _, m := range mistakes {
+		if second := m.GetTime().GetSeconds(); m.GetKind() == migrationKind {
+			migrationEnds[second] = max(migrationEnds[second], m.GetTime().AsTime().UnixNano())
+		}
+	}
+	moment := func(m *undov1.Mistake) int64 {
+		if end, ok := migrationEnds[m.GetTime().GetSeconds()]; ok && m.GetKind() == transactionKind {
+			return end + 1
+		}
+		return m.GetTime().AsTime().UnixNano()
+	}
 	slices.SortStableFunc(mistakes, func(a, b *undov1.Mistake) int {
-		return cmp.Or(cmp.Compare(size(b), size(a)), b.GetTime().AsTime().Compare(a.GetTime().AsTime()))
+		return cmp.Or(cmp.Compare(size(b), size(a)), cmp.Compare(moment(b), moment(a)))
 	})
 }
 
@@ -137,7 +153,7 @@ func mistakeOf(t *undov1.Transaction) *undov1.Mistake {
 		tables = append(tables, c.GetTable()+": "+strings.Join(counts, ", "))
 	}
 	m := &undov1.Mistake{
-		Id: t.Id, Kind: new("transaction"), Time: t.Committed, User: t.User,
+		Id: t.Id, Kind: new(transactionKind), Time: t.Committed, User: t.User,
 		Rows: new(undo.TotalRows(t.GetTables())), Effect: new(prose.List(tables, maxNamedTables)),
 	}
 	if len(t.GetStatements()) > 0 {
@@ -170,7 +186,7 @@ func (c *cluster) listMigrations(
 		}
 		tables := append([]string{migration.GetTable()}, migration.GetFurtherTables()...)
 		m := &undov1.Mistake{
-			Id: migration.Id, Kind: new("migration"), Time: w.GetOperation().GetEndedAt(),
+			Id: migration.Id, Kind: new(migrationKind), Time: w.GetOperation().GetEndedAt(),
 			User: new(strings.TrimPrefix(w.GetCreatedBy(), "SQL user ")), Statement: new(migration.GetSpec().GetSql()),
 			Effect: new(prose.List(tables, maxNamedTables) + ": altered"), Expires: migration.GetEndsAt(),
 		}

@@ -91,7 +91,7 @@ type unitCursor struct {
 	KeyDigest uint64   `json:"key_digest"`
 	// Before holds the counts at the start of the unit.
 	Before counts `json:"before"`
-	// Tables is a digest of the shard's table names, or "" if they are unknown.
+	// Tables is the result of tablesDigest, or "" if that is unknown.
 	Tables string `json:"tables"`
 	// Restarts counts how often the shard has been restarted.
 	Restarts int `json:"restarts,omitempty"`

@@ -88,6 +88,10 @@ func (v *shardCheck) run(ctx context.Context) error {
 	if v.fl, _, err = flavor.Detect(v.primary.ServerVersion()); err != nil {
 		return err
 	}
+	ids, err := v.readStorageIDs(ctx, tablets[primaryIndex])
+	if err != nil {
+		return err
+	}
 	err = v.loadTables(ctx)
 	if errors.Is(err, tabledef.ErrNoTable) {
 		if !v.shard.GetServing() && len(v.spec.GetShards()) == 0 {
@@ -98,7 +102,7 @@ func (v *shardCheck) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	v.checkpoint.beginShard(v.path(), v.shard.GetPrimary(), tableNamesDigest(v.lastingTables()))
+	v.checkpoint.beginShard(v.path(), v.shard.GetPrimary(), tablesDigest(v.lastingTables(), ids))
 	for _, t := range tablets {
 		if t.GetAlias() == v.shard.GetPrimary() {
 			err = v.checkPlacement(ctx, t.GetAlias())
@@ -109,7 +113,7 @@ func (v *shardCheck) run(ctx context.Context) error {
 			return err
 		}
 	}
-	return nil
+	return v.reportRenames(ctx, tablets[primaryIndex], ids)
 }
 
 // loadTables reads the tables that the shard's primary has in the databases that belong on it.
@@ -244,13 +248,13 @@ func (v *shardCheck) record(ctx context.Context, t *move.Table, p diff.Progress,
 	return v.checkpoint.record(ctx, p.LastKey, p.Rows, p.Unverified, wrong)
 }
 
-// tableNamesDigest returns a digest of the table names.
-func tableNamesDigest(tables []*move.Table) string {
+// tablesDigest returns a digest that changes if any name passes to another table.
+func tablesDigest(tables []*move.Table, ids storageIDs) string {
 	sum := fnv.New64a()
 	for _, t := range tables {
 		// Builds create and drop these by themselves, and never rename one.
 		if !reserved.IsIndexTable(t.Name) {
-			fmt.Fprintf(sum, "%q", t.Name)
+			fmt.Fprintf(sum, "%q%q", t.Name, ids[nameOf(t)])
 		}
 	}
 	return fmt.Sprint(sum.Sum64())

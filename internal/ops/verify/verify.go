@@ -55,6 +55,8 @@ type Deps struct {
 	Agent func(*topov1.Tablet) tabletv1connect.TabletServiceClient
 	// Login is the account for copies and streams.
 	Login credentials.Login
+	// DBA is the account that reads the IDs of tables.
+	DBA credentials.Login
 	// VSchema compiles the current vschemas of all databases.
 	VSchema func(ctx context.Context) (*vschema.Cluster, error)
 	// Indexes is nil if global indexes are not to be checked.

@@ -428,7 +428,7 @@ func misconfiguredPrimaryRules() []rule {
 		{
 			code: PrimaryIncomplete,
 			description: "the primary remains fenced because it cannot apply transactions that it had received: " +
-				"a restart lost its relay log, or its applier has failed",
+				"a restart lost its relay log, its disk was reverted, or its applier has failed",
 			when: func(s *analyzer, p *evidence.Tablet) fact.Truth {
 				required := use(s, p.Alias, "replication.required_position", p.Status.Replication.RequiredPosition)
 				return fact.And(s.hasPrimary(), s.responding(p), s.fenced(p),

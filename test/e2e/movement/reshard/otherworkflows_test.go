@@ -97,7 +97,9 @@ func TestSweepOtherWorkflows(t *testing.T) {
 					"INSERT INTO parcel WITH RECURSIVE n AS (SELECT 1 AS i UNION ALL SELECT i + 1 FROM n WHERE i < "+
 						"300) SELECT i, CONCAT('parcel ', i) FROM n"))
 			}
-			w.kindOverride = verify.Kinds(verify.Deps{Topo: w.topo, Login: w.creds.Stream, VSchema: compiled})[0]
+			w.kindOverride = verify.Kinds(verify.Deps{
+				Topo: w.topo, Login: w.creds.Stream, DBA: w.creds.DBA, VSchema: compiled,
+			})[0]
 			sweep("verify", func() { w.deleteWorkflowRecord() },
 				begin(run.Request{
 					ID: workflowID, Kind: verify.Kind, Title: "test", By: "a test",

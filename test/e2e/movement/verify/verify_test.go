@@ -109,37 +109,42 @@ func (fx *fixture) startWriters() (stop func()) {
 	})
 }
 
+// server returns the DBA's connections to a tablet's server.
+func (fx *fixture) server(alias string) *dba.DB {
+	fx.t.Helper()
+	for _, p := range fx.Processes() {
+		if p.Name == "mysqld-"+alias {
+			return dba.Open(dba.Config{
+				Network: "tcp", Addr: fmt.Sprintf("127.0.0.1:%d", p.Port), User: fx.creds.DBA.User,
+				Password: fx.creds.DBA.On(p).Secret(),
+			})
+		}
+	}
+	fx.t.Fatalf("no server of %s", alias)
+	return nil
+}
+
 // corrupt changes rows on a single server, bypassing read-only mode and the binlog.
 func (fx *fixture) corrupt(alias string, statements ...string) {
 	fx.t.Helper()
-	for _, p := range fx.Processes() {
-		if p.Name != "mysqld-"+alias {
-			continue
-		}
-		db := dba.Open(dba.Config{
-			Network: "tcp", Addr: fmt.Sprintf("127.0.0.1:%d", p.Port), User: fx.creds.DBA.User,
-			Password: fx.creds.DBA.On(p).Secret(),
-		})
-		defer db.Close()
-		version, err := db.Query(fx.t.Context(), "SELECT VERSION()")
-		if err != nil {
-			fx.t.Fatal(err)
-		}
-		fl, _, err := flavor.Detect(version.Text(0, 0))
-		if err != nil {
-			fx.t.Fatal(err)
-		}
-		err = db.Session(fx.t.Context(), func(c *dba.Conn) error {
-			return dba.WithoutSuperReadOnly(fx.t.Context(), c, fl, func() error {
-				return c.Exec(fx.t.Context(), append([]string{fl.NoBinlog(), "USE commerce"}, statements...)...)
-			})
-		})
-		if err != nil {
-			fx.t.Fatalf("corrupt rows on %s: %v", alias, err)
-		}
-		return
+	db := fx.server(alias)
+	defer db.Close()
+	version, err := db.Query(fx.t.Context(), "SELECT VERSION()")
+	if err != nil {
+		fx.t.Fatal(err)
 	}
-	fx.t.Fatalf("no server of %s", alias)
+	fl, _, err := flavor.Detect(version.Text(0, 0))
+	if err != nil {
+		fx.t.Fatal(err)
+	}
+	err = db.Session(fx.t.Context(), func(c *dba.Conn) error {
+		return dba.WithoutSuperReadOnly(fx.t.Context(), c, fl, func() error {
+			return c.Exec(fx.t.Context(), append([]string{fl.NoBinlog(), "USE commerce"}, statements...)...)
+		})
+	})
+	if err != nil {
+		fx.t.Fatalf("corrupt rows on %s: %v", alias, err)
+	}
 }
 
 // TestVerify checks that correct data passes under write load, and that each wrong row is reported
@@ -236,5 +241,52 @@ func TestVerifyResumesAfterControlCrash(t *testing.T) {
 	})
 	if !strings.Contains(out, "and 1 differs or is misplaced") {
 		t.Errorf("after the death of the control node:\n%s", out)
+	}
+}
+
+// TestVerifyNoticesSwap changes tables during a verification. A swap of two names makes it
+// incomplete, and a TRUNCATE does not.
+func TestVerifyNoticesSwap(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	for _, flavorKind := range servers.Flavors() {
+		t.Run(flavorKind, func(t *testing.T) {
+			fx := start(t, flavorKind)
+			fx.exec("CREATE TABLE `a-ü` (id INT PRIMARY KEY) PARTITION BY HASH (id) PARTITIONS 2",
+				"CREATE TABLE b (id INT PRIMARY KEY) PARTITION BY HASH (id) PARTITIONS 2")
+			primary := fx.server("zone1-101")
+			defer primary.Close()
+			verifyDuring := func(statement string) (out string) {
+				var id string
+				// The lock holds the verification after it has listed the tables.
+				if err := primary.Session(t.Context(), func(c *dba.Conn) error {
+					if err := c.Exec(t.Context(), "LOCK TABLES commerce.item WRITE"); err != nil {
+						return err
+					}
+					id = fx.startVerify()
+					fx.WaitFor("the verification to wait", func() error {
+						r, err := primary.Query(t.Context(), "SELECT 1 FROM information_schema.PROCESSLIST "+
+							"WHERE STATE LIKE 'Waiting for table%' AND USER = '"+fx.creds.Stream.User+"'")
+						if err == nil && len(r.Rows) == 0 {
+							return errors.New("no session waits")
+						}
+						return err
+					})
+					return errors.Join(primary.Exec(t.Context(), "USE commerce", statement),
+						c.Exec(t.Context(), "UNLOCK TABLES"))
+				}); err != nil {
+					t.Fatal(err)
+				}
+				out, _ = fx.Try("workflow", "show", id, "--wait") // it fails if the check is incomplete
+				return out
+			}
+			if out := verifyDuring("TRUNCATE b"); !strings.Contains(out, "all are correct") ||
+				strings.Contains(out, "not_all_compared") {
+				t.Errorf("after a TRUNCATE:\n%s", out)
+			}
+			out := verifyDuring("RENAME TABLE b TO c, `a-ü` TO b, c TO `a-ü`")
+			if !strings.Contains(out, "not_all_compared") || !strings.Contains(out, "commerce.a-ü: a table got") {
+				t.Errorf("after a swap:\n%s", out)
+			}
+		})
 	}
 }

@@ -60,8 +60,8 @@ type jsonWriter struct {
 	budget int
 	depth  int
 	bad    bool
-	// typed is true if some value would lose its type in JSON text: a date, decimal, binary string
-	// or small unsigned integer.
+	// typed is true if some value would lose its type in JSON text: a date, decimal, binary string,
+	// small unsigned integer or large signed one.
 	typed bool
 }
 
@@ -241,7 +241,9 @@ func (w *jsonWriter) scalar(kind byte, p []byte) {
 		w.dst = append(w.dst, [...]string{"null", "true", "false"}[p[0]]...)
 	case jsonInt16, jsonInt32, jsonInt64:
 		shift := 64 - 8*size
-		w.dst = strconv.AppendInt(w.dst, int64(LittleEndian(p)<<shift)>>shift, 10)
+		n := int64(LittleEndian(p)<<shift) >> shift
+		w.typed = w.typed || n > math.MaxUint32 // as text it would be parsed as unsigned
+		w.dst = strconv.AppendInt(w.dst, n, 10)
 	case jsonUint16, jsonUint32, jsonUint64:
 		n := LittleEndian(p)
 		w.typed = w.typed || n <= math.MaxInt64 // as text it would be parsed as signed

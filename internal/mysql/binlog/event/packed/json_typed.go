@@ -24,6 +24,7 @@ const (
 	digitBit
 	digitOpaque
 	digitUnsigned
+	digitLargeSigned
 )
 
 // jsonNode is a parsed JSON value. token is the opening delimiter of a container.
@@ -38,8 +39,9 @@ var errJSONTypes = errors.New("the types do not match the JSON text")
 
 // AppendTypedJSON is like AppendJSONLiteral, but takes JSON text as printed by MySQL, and one digit
 // for the type of each value. A digit is the position of the type in TypedJSONNames, 8 for UNSIGNED
-// INTEGER, and otherwise 0. The digits are in the order in which the server finds the paths $**[*]
-// and $**.* in an array that holds the document. ok is false if they do not match the text.
+// INTEGER, 9 for an INTEGER above 32 bits, and otherwise 0. The digits are in the order in which
+// the server finds the paths $**[*] and $**.* in an array that holds the document. ok is false if
+// they do not match the text.
 func AppendTypedJSON(dst, digits, text []byte) (out []byte, ok bool) {
 	d := json.NewDecoder(bytes.NewReader(text))
 	d.UseNumber()
@@ -152,6 +154,7 @@ func appendTypedNumber(dst []byte, digit byte, number string) ([]byte, error) {
 	switch {
 	case digit == digitUnsigned:
 		return append(dst, "CAST("+number+" AS UNSIGNED)"...), nil
+	case digit == digitLargeSigned && !point: // in SQL, unlike in JSON, such a literal is signed
 	case digit == digitDecimal && !point:
 		number += "." // the decimal point makes it a DECIMAL literal
 	case digit == digitPlain && point && !strings.Contains(number, "e"):
