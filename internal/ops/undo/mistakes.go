@@ -123,7 +123,8 @@ func sortMistakes(mistakes []*undov1.Mistake, newestFirst bool) {
 	// as later, because the migration has usually begun before that second.
 	migrationEnds := map[int64]int64{} // in nanoseconds, by second
 	for _, m := range mistakes {
-		if second := m.GetTime().GetSeconds(); m.GetKind() == migrationKind {
+		if m.GetKind() == migrationKind {
+			second := m.GetTime().GetSeconds()
 			migrationEnds[second] = max(migrationEnds[second], m.GetTime().AsTime().UnixNano())
 		}
 	}
