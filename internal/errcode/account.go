@@ -26,7 +26,6 @@ const (
 	AmbiguousConnection Code = 1469 // id
 	DefinerReplaced     Code = 1470 // definer, account
 	DefinerRefused      Code = 1471 // definer, reason
-	DescribesServerConn Code = 1472 // function
 	NothingToRetain     Code = 1473 // account
 	RetainOtherPlugin   Code = 1474 // account
 	RetainBesideEmpty   Code = 1475 // account
@@ -146,11 +145,6 @@ func accountErrors() []Info {
 			Args:  []string{"definer", "reason"},
 			Cause: "The gateway creates an object as its definer, which only an administrator may ask for.",
 			Hint:  "Remove the reason, or remove the DEFINER clause."},
-		{Code: DescribesServerConn, Errno: errno.Unknown, RPC: FailedPrecondition,
-			Text:  "%s() in stored code describes the gateway's connection to the server, not the client's",
-			Args:  []string{"function"},
-			Cause: "Clients share server connections, which log in to the user's server account. This is a warning.",
-			Hint:  "Run SET @client = USER() in the session, and read that variable in the stored code."},
 		{Code: NothingToRetain, Errno: errno.RetainedPasswordEmpty, RPC: FailedPrecondition,
 			Text:  "cannot retain the current password of %s, because it has none",
 			Args:  []string{"account"},

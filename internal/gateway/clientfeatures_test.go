@@ -21,6 +21,7 @@ func TestClientFeatures(t *testing.T) {
 		b := newFixture(t, flavor)
 		p := newInsertPair(t, b)
 		t.Run("definers", p.definers)
+		t.Run("client functions", p.clientFunctions)
 		t.Run("atomic load", p.atomicLoad)
 		t.Run("repeated steps", p.repeatedSteps)
 		t.Run("session status", p.sessionStatus)
@@ -90,24 +91,58 @@ func (p *insertPair) definers(t *testing.T) {
 
 	// In a spread database, gateways run the code that asks for its user, although one shard could.
 	mustExec(t, root, "CREATE TRIGGER signs BEFORE UPDATE ON x FOR EACH ROW SET NEW.n = 2 + (USER() LIKE 'app@%')")
-	if got := runLine(root, "SHOW WARNINGS"); strings.Contains(got, "PLR1472") {
-		t.Errorf("USER() in a trigger of a spread database: %s", got)
-	}
 	expectAll(t, app, "UPDATE x SET n = 0 WHERE k = 1", "SELECT n FROM x WHERE k = 1 => 3")
 	expectAll(t, root, "UPDATE x SET n = 0 WHERE k = 1", "SELECT n FROM x WHERE k = 1 => 2",
 		"CREATE FUNCTION me() RETURNS TEXT NO SQL RETURN SUBSTRING_INDEX(SESSION_USER(), '@', 1)",
 		"CREATE VIEW own AS SELECT k FROM x WHERE HEX(me()) = HEX('app')", "SELECT COUNT(*) FROM own => 0")
 	expectAll(t, app, "SELECT me() => app", "SELECT COUNT(*) FROM own => 2")
-	mustExec(t, root, "CREATE PROCEDURE main.which() SELECT CONNECTION_ID()")
-	if got := runLine(root, "SHOW WARNINGS"); strings.Count(got, "PLR1472") != 1 {
-		t.Errorf("CONNECTION_ID() in a procedure: %s", got)
-	}
 
 	// Such code spreads a compact database.
 	p.addDatabase(t, "signed", "main", 0x10, "{}")
 	expectAll(t, root, "USE signed", "CREATE TABLE note (id INT PRIMARY KEY, author VARCHAR(99))",
 		"CREATE TRIGGER signs BEFORE INSERT ON note FOR EACH ROW SET NEW.author = SUBSTRING_INDEX(USER(), '@', 1)",
 		"INSERT INTO note (id) VALUES (1)", "SELECT author FROM note => root")
+}
+
+// clientFunctions uses views, defaults and stored code that ask for the client. As after an
+// adoption, a server has created those of the compact database.
+func (p *insertPair) clientFunctions(t *testing.T) {
+	p.addDatabase(t, "adopted", "main", 0x20, "{}")
+	const user = "SUBSTRING_INDEX(USER(), '@', 1)"
+	expectAll(t, connect(t, p.servers[0].Addr, "adopted"),
+		"CREATE PROCEDURE who() SQL SECURITY INVOKER SELECT "+user,
+		"CREATE FUNCTION me() RETURNS TEXT NO SQL SQL SECURITY INVOKER RETURN "+user,
+		"CREATE TABLE note (id INT PRIMARY KEY, author VARCHAR(99))",
+		"CREATE TRIGGER signs BEFORE INSERT ON note FOR EACH ROW SET NEW.author = USER()")
+	c := connect(t, p.addr, "adopted")
+	p.await(t, "the catalog has the trigger", func() bool {
+		runLine(c, "SELECT * FROM note")
+		def := p.gw.targets.Current().Catalog.Table("adopted", "note")
+		return def != nil && len(def.Triggers) > 0
+	})
+	expectAll(t, c, "CALL who() => root", "SELECT me() => root", "1235 INSERT INTO note (id) VALUES (1)",
+		"SELECT COUNT(*) FROM note => 0", "DROP TRIGGER signs", "INSERT INTO note (id) VALUES (1)",
+		"UPDATE note SET author = me()", "SELECT author FROM note => root",
+		"CREATE VIEW named AS SELECT id FROM note WHERE author = me()", "SELECT * FROM named => 1")
+
+	for _, database := range []string{"adopted", "shop"} {
+		c := p.dialWithLocalFile(t, p.addr, database)
+		expectAll(t, c, "CREATE TABLE memo (k INT PRIMARY KEY, n INT, author VARCHAR(300) DEFAULT (CURRENT_USER()))",
+			"1235 INSERT INTO memo (k) VALUES (1)", "1235 INSERT INTO memo VALUES (1, 1, DEFAULT)",
+			"1235 INSERT INTO memo SET k = 1", "1235 INSERT INTO memo (k) SELECT 1",
+			"1235 LOAD DATA LOCAL INFILE '1' INTO TABLE memo (k)",
+			"INSERT INTO memo VALUES (1, DEFAULT, "+user+")", "INSERT INTO memo (k, author) SELECT 4, 'ann'",
+			"UPDATE memo SET n = DEFAULT", "1235 UPDATE memo SET author = DEFAULT", "DELETE FROM memo WHERE k = 4",
+			"CREATE VIEW mine AS SELECT k FROM memo WHERE author = "+user, "1235 SELECT * FROM mine",
+			"LOCK TABLES mine READ", "SHOW CREATE VIEW mine", "UNLOCK TABLES",
+			"CREATE VIEW here AS SELECT DATABASE() AS d FROM memo", "SELECT * FROM here => "+database,
+			"USE main", "1235 SELECT * FROM "+database+".here")
+	}
+	expectAll(t, connect(t, p.addr, "shop"), "CREATE TABLE visit (k INT PRIMARY KEY, client BIGINT)",
+		"CREATE TRIGGER visits BEFORE INSERT ON visit FOR EACH ROW SET NEW.client = CONNECTION_ID()",
+		"CREATE PROCEDURE leaves() DELETE FROM visit WHERE k = 1 AND client = CONNECTION_ID()",
+		"INSERT INTO visit (k) VALUES (1), (4)", "CALL leaves()",
+		"SELECT k FROM visit WHERE client = CONNECTION_ID() => 4")
 }
 
 func (p *insertPair) atomicLoad(t *testing.T) {

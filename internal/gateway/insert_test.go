@@ -101,6 +101,7 @@ func (p *insertPair) runAll(t *testing.T) {
 	t.Run("large", p.large)
 	t.Run("races", p.races)
 	t.Run("waits", p.waits)
+	t.Run("fenced check", p.fencedCheck)
 	t.Run("long wait", p.longWait)
 	t.Run("taken generated value", p.takenGeneratedValue)
 	t.Run("retry", p.retryWithAutocommitLookup)

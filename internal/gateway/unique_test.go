@@ -91,6 +91,22 @@ func (p *insertPair) waits(t *testing.T) {
 	}
 }
 
+// fencedCheck makes a primary read-only without the gateway's knowledge. Its successor may have the
+// value, so a write on another shard must not rely on it.
+func (p *insertPair) fencedCheck(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	p.createTable(t, "t", "(k INT PRIMARY KEY, u VARCHAR(4), UNIQUE (u(2)))") // it has no global index
+	c, fenced := connect(t, p.addr, "shop"), connect(t, p.servers[1].Addr, "")
+	mustExec(t, fenced, "SET GLOBAL read_only = 1")
+	defer mustExec(t, fenced, "SET GLOBAL read_only = 0")
+	mustExec(t, c, "BEGIN; INSERT INTO t VALUES (2, NULL)")
+	if _, err := c.Exec(t.Context(), "INSERT INTO t VALUES (1, 'a')"); err == nil {
+		t.Error("a read-only server has checked the value")
+	}
+	mustExec(t, fenced, "SET GLOBAL read_only = 0")
+	mustExec(t, c, "ROLLBACK; INSERT INTO t VALUES (1, 'a')")
+}
+
 func (p *insertPair) lastGateway() string { return p.gateways[len(p.gateways)-1] }
 
 // awaitBlocked returns a statement that is running on the first shard and satisfies a condition on

@@ -21,9 +21,12 @@ import (
 // The check of a remote foreign key relies on row locks, which a KILL or a failover can end. This
 // file keeps that from leaving an orphan. See "Lost locks" in docs/design/foreign-keys.md.
 
-// primaryProof returns a row unless the server is read-only. The values are 0 and OFF, as bytes, so
-// that no character set of the session changes them.
-const primaryProof = "SELECT 1 FROM DUAL WHERE CAST(@@GLOBAL.read_only AS BINARY) IN (x'30', x'4f4646') LIMIT 1"
+// isWritable is true unless the server is read-only. The values are 0 and OFF, as bytes, so that no
+// character set of the session changes them.
+const isWritable = "CAST(@@GLOBAL.read_only AS BINARY) IN (x'30', x'4f4646')"
+
+// primaryProof returns a row unless the server is read-only.
+const primaryProof = "SELECT 1 FROM DUAL WHERE " + isWritable + " LIMIT 1"
 
 // proofTimeout keeps a server that has stopped responding from holding the locks of other shards.
 const proofTimeout = 10 * time.Second

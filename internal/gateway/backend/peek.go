@@ -175,13 +175,22 @@ func (r *Statement) peekScratch(
 		c.Prepend(fmt.Sprintf("SET innodb_lock_wait_timeout = %d", *r.lockTimeout/time.Second))
 		defer b.publishWait(c)()
 	}
-	_, rows, err := c.QueryAll(ctx, string(sql))
-	if err != nil && (isConnBroken(err) || route.IsUnreachable(err)) {
-		// With this code, a statement outside a transaction is buffered and retried.
+	_, rows, err := c.QueryAll(ctx, "SELECT "+isWritable+", ("+string(sql)+") LIMIT 1")
+	switch {
+	case err != nil && (isConnBroken(err) || route.IsUnreachable(err)):
 		c.Discard()
-		err = b.orInterrupted(errcode.Wrap(errcode.ServerUnreachable, err, ep.Addr))
+	case err != nil:
+		return false, err
+	case len(rows) != 1:
+		return false, wire.ErrMalformed
+	case rows[0][0].String() == "1":
+		return !rows[0][1].IsNull(), nil
+	default:
+		// A primary is fenced before it is replaced, and then lacks the rows of its successor.
+		err = errors.New("the server is read-only, so it cannot check a unique key")
 	}
-	return len(rows) > 0, err
+	// With this code, a statement outside a transaction is buffered and retried.
+	return false, b.orInterrupted(errcode.Wrap(errcode.ServerUnreachable, err, ep.Addr))
 }
 
 // runContended runs an operator tree, and runs it again for as long as it races with another

@@ -82,7 +82,6 @@ type State struct {
 	// definer is the other user whom the DEFINER clause has named, or nil. See BecomeDefiner.
 	definer        *users.Account
 	runsAsDefiner  bool
-	hasCheckedCode bool // see WarnOfServerConnection
 	changesRoutine bool // see checkRoutineDDL
 
 	direct   *ddldriver.Direct // set between BeginDirect and Publish

@@ -3,7 +3,6 @@ package ddl
 import (
 	"cmp"
 	"context"
-	"slices"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -13,7 +12,6 @@ import (
 	sqlddl "github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
-	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/topo/users"
 )
 
@@ -153,23 +151,4 @@ func (r *Runner) LeaveDefiner() {
 	r.back.Rollback()
 	r.back.SetAccount(r.meta.User.Account())
 	r.stmt.runsAsDefiner = false
-}
-
-// WarnOfServerConnection warns the author of stored code that it cannot identify the client's
-// connection. See
-// docs/design/connection-state.md.
-func (r *Runner) WarnOfServerConnection(q Statement) {
-	x, ok := q.Tree.(*parse.DDLStmt)
-	if !ok || r.stmt.hasCheckedCode || !slices.Contains([]string{"TRIGGER", "PROCEDURE", "FUNCTION"}, x.Object) {
-		return
-	}
-	r.stmt.hasCheckedCode = true
-	code := parse.Lexemes(q.SQL, r.back.Mode)
-	for i, token := range code {
-		isCall := code.At(i+1).Word == "(" && code.At(i+2).Word == ")"
-		if isCall && props.Function(token.Word).Is(props.ConnectionID) {
-			r.addConditions("Warning", errcode.New(errcode.DescribesServerConn, token.Word))
-			return
-		}
-	}
 }

@@ -54,6 +54,9 @@ type Values struct {
 	// OwnCollation returns the collation of a user variable that differs from a literal's, or "".
 	// It may be nil.
 	OwnCollation func(name string) string
+	// Collation, unless it is "", is the connection's. It counts as the OwnCollation of all other
+	// strings.
+	Collation string
 	// HasCollation, if it is not nil, leaves such a variable in the text unless it is only stored,
 	// or is compared with a column for which HasCollation is true. A literal takes the column's
 	// collation.
@@ -95,7 +98,10 @@ type Result struct {
 	Replaced map[string]bool
 	// LosesCollation is true if one of those has an OwnCollation, which may affect the statement.
 	LosesCollation bool
-	Locks          Locks
+	// UsesString is true if one of them is a string with the connection's collation, and is not
+	// only stored.
+	UsesString bool
+	Locks      Locks
 	// CalcFoundRows is true if the statement has SQL_CALC_FOUND_ROWS.
 	CalcFoundRows bool
 	// Err says why a value of Values.Binlog is missing. The statement must not run then.
@@ -494,6 +500,10 @@ func (w *rewriter) userVariable(x *parse.Variable) (string, bool) {
 	}
 	if w.v.OwnCollation != nil && !w.stored[x] {
 		collation := w.v.OwnCollation(name)
+		if collation == "" && strings.HasSuffix(w.v.UserVars[name], "'") {
+			w.out.UsesString = true
+			collation = w.v.Collation
+		}
 		switch {
 		case collation == "":
 		case w.v.HasCollation == nil:

@@ -158,7 +158,12 @@ func (s *Session) planWithVariables(q *query) (err error) {
 	if triggerAssigns {
 		q.values.Assigned = p.Effects.Assigned
 	}
-	losesCollation := q.uses.LosesCollation && !needsAllValues
+	if q.uses.UsesString && routedByValue && !needsAllValues {
+		if q.values.Collation, err = s.mixedCollation(q); err != nil {
+			return err
+		}
+	}
+	losesCollation := (q.uses.LosesCollation || q.values.Collation != "") && !needsAllValues
 	if losesCollation {
 		q.values.HasCollation = hasCollation(s.meta.WithLoadedCatalog(q.snap).Catalog, p.Tables)
 	}
@@ -188,14 +193,43 @@ func (s *Session) planWithVariables(q *query) (err error) {
 	return err
 }
 
+// mixedCollation returns the connection's collation if a column that q names has another, and
+// otherwise "". A literal would give way to that column's collation, but a variable does not.
+func (s *Session) mixedCollation(q *query) (string, error) {
+	agrees := hasCollation(s.meta.WithLoadedCatalog(q.snap).Catalog, q.plan.Tables)
+	var textColumns []string
+	parse.Walk(q.tree, func(n parse.Node) bool {
+		// No text column has the empty collation.
+		if ref, ok := n.(*parse.ColumnRef); ok && !agrees(ref.Name.Name, "") {
+			textColumns = append(textColumns, ref.Name.Name)
+		}
+		return true
+	})
+	if textColumns == nil {
+		return "", nil
+	}
+	dialect, err := s.vars.Dialect()
+	differs := func(column string) bool { return !agrees(column, dialect.Collation) }
+	if err != nil || !slices.ContainsFunc(textColumns, differs) {
+		return "", err
+	}
+	return dialect.Collation, nil
+}
+
 // hasCollation returns rewrite.Values.HasCollation for a statement with the given plan.Plan.Tables.
-// The function is true unless a text column of that name in one of them has another collation.
+// The function is true unless a text column of that name in one of them has another collation,
+// with which a variable would compare differently from a literal.
 func hasCollation(c *catalog.Catalog, tables []string) func(column, collation string) bool {
 	return func(column, collation string) bool {
 		return !slices.ContainsFunc(tables, func(name string) bool {
 			database, table, _ := strings.Cut(name, ".")
 			def := c.Table(database, table).Column(column)
-			return def != nil && def.Collation != "" && def.Collation != collation
+			if def == nil || def.Collation == "" || def.Collation == collation {
+				return false
+			}
+			// Within a character set, a binary collation prevails over any other.
+			prevails := def.Collation == def.Charset+"_bin" && strings.HasPrefix(collation, def.Charset+"_")
+			return !prevails || strings.HasSuffix(collation, "_bin")
 		})
 	}
 }

@@ -51,6 +51,9 @@ func (h codeHost) mustTakeOverCall(st *statement) bool {
 	if p == nil || !p.CallsProcedure || st.takesOverCall {
 		return false
 	}
+	if h.sharesPreparedName(p) {
+		return true
+	}
 	if !s.back.Tx.HasWrittenBesides(nil) {
 		return false
 	}
@@ -64,6 +67,17 @@ func (h codeHost) mustTakeOverCall(st *statement) bool {
 	}
 	to, err := s.back.Find(st.snap, p.Fast, st.sql, st.slots, params)
 	return err != nil || s.back.Tx.HasWrittenBesides(to.Shard)
+}
+
+// sharesPreparedName reports whether stored code uses the name of one of the session's prepared
+// statements, which only the gateway has. After a server's PREPARE, the client would still execute
+// its own statement.
+func (h codeHost) sharesPreparedName(p *plan.Plan) bool {
+	isPrepared := func(name string) bool {
+		_, err := h.s.prepared.Named(name)
+		return err == nil
+	}
+	return p.Effects != nil && h.s.back.Route.Scope.Shard == "" && slices.ContainsFunc(p.Effects.Prepared, isPrepared)
 }
 
 // respondInterpreted is the run and respond stages of a statement whose plan is a plan.Interpret.

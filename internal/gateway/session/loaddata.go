@@ -133,6 +133,9 @@ func (s *Session) loadData(running *statement, st *parse.LoadDataStmt) error {
 	if st.Charset == "" { // the server then reads the file in the database's character set
 		running.plan.Uses |= props.UsesDatabaseCharset
 	}
+	if err := planner.CheckGatewayOnly(running.plan, sql, st, env); err != nil {
+		return s.fail(err)
+	}
 	running.plan.Effects = planner.EffectsOf(running.plan, sql, st, env)
 	running.plan.UnknownCode = hasUnknownCode(st, running.plan, planner.NeedsOf(st, env), env)
 	// With a stale vschema, the rows of a table that has been sharded would all go to the home.

@@ -79,7 +79,11 @@ func (s *Session) planOnce(t *text, env plan.Env) (*plan.Plan, error) {
 	case s.ddl.DynamicSQLMayLeaveShard(p):
 		p, err = planner.Interpreted(t.sql, t.slots, t.tree, env, "its dynamic SQL may use a sharded database")
 	case s.stmt.takesOverCall && p.CallsProcedure:
-		p, err = planner.Interpreted(t.sql, t.slots, t.tree, env, "the transaction has written to another shard")
+		reason := "the transaction has written to another shard"
+		if (codeHost{s}).sharesPreparedName(p) {
+			reason = "it uses the name of one of the session's prepared statements"
+		}
+		p, err = planner.Interpreted(t.sql, t.slots, t.tree, env, reason)
 	}
 	s.planning.finish(t.sql, p)
 	return p, err

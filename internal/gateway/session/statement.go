@@ -513,7 +513,6 @@ func (s *Session) parseSource(st *statement) error {
 		}
 		return nil
 	}
-	s.ddl.WarnOfServerConnection(st.forDDL())
 	resolved, err := s.ddl.ResolveDefiner(st.forDDL())
 	if err != nil {
 		return err

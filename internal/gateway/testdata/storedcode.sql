@@ -706,3 +706,39 @@ CALL fold_uses(1)
 SET timestamp = 1729989000
 INSERT INTO fold (id, n) VALUES (2, 0)
 SET time_zone = '+00:00'
+
+@section triggers and the actions of remote keys
+CREATE TABLE club (id int PRIMARY KEY, code int UNIQUE)
+CREATE TABLE player (id int PRIMARY KEY, club int,
+  FOREIGN KEY (club) REFERENCES club (code) ON DELETE CASCADE ON UPDATE CASCADE)
+CREATE TABLE goal (id int PRIMARY KEY, player int, club int, FOREIGN KEY (player) REFERENCES player (id) ON DELETE CASCADE,
+  FOREIGN KEY (club) REFERENCES club (code) ON DELETE SET NULL ON UPDATE SET NULL) /*!999999 SHARD BY (id) */
+CREATE TABLE club_log (n int)
+CREATE TRIGGER club_out AFTER DELETE ON club FOR EACH ROW INSERT INTO club_log SELECT COUNT(*) FROM player
+INSERT INTO club VALUES (1, 1), (2, 2), (3, 3)
+INSERT INTO player VALUES (1, 1), (2, 1), (3, 2)
+INSERT INTO goal VALUES (1, 1, 1), (4, 3, 2)
+DELETE FROM club WHERE id = 1
+CREATE TABLE league (id int PRIMARY KEY)
+CREATE TABLE side (id int PRIMARY KEY, league int, FOREIGN KEY (league) REFERENCES league (id)) /*!999999 SHARD BY (id) */
+CREATE TRIGGER league_out BEFORE DELETE ON league FOR EACH ROW INSERT INTO club_log VALUES (OLD.id + 100)
+INSERT INTO league VALUES (1), (2)
+INSERT INTO side VALUES (4, 1)
+@refused DELETE IGNORE FROM league
+DELETE FROM league WHERE id = 2
+
+@section collations of user variables
+CREATE TABLE word (id int PRIMARY KEY, l varchar(9) CHARSET latin1 COLLATE latin1_bin,
+  c varchar(9) COLLATE utf8mb4_unicode_ci, b varchar(9) COLLATE utf8mb4_bin, n int) /*!999999 SHARD BY (id) */
+INSERT INTO word VALUES (1, 'a', 'a', 'a', 0), (4, 'A', 'A', 'A', 0)
+SET NAMES utf8mb4 COLLATE utf8mb4_general_ci
+SET @w = 'a'
+SELECT id FROM word WHERE l = @w ORDER BY id
+UPDATE word SET n = n + 1 WHERE l = @w
+UPDATE word SET n = n + 1 WHERE l LIKE @w
+UPDATE word SET n = n + 1 WHERE b = @w
+UPDATE word SET n = n + 1 WHERE c = @w
+UPDATE word SET c = @w WHERE c = 'x'
+SET NAMES utf8mb4 COLLATE utf8mb4_bin
+SET @w = 'a'
+DELETE FROM word WHERE c = @w

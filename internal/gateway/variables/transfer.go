@@ -22,7 +22,7 @@ import (
 
 // Push implements backend.State.
 func (v *Variables) Push(ctx context.Context, c *pool.Conn, e *props.Effects) (string, error) {
-	v.before = readSettings(ctx, c, e.Settings)
+	v.before = v.readChangeable(ctx, c, e)
 	sql := v.StateSQL(e)
 	if sql == "" {
 		return "", nil
@@ -95,8 +95,9 @@ func (v *Variables) Pull(ctx context.Context, c *pool.Conn, e *props.Effects) er
 			return err
 		}
 	}
-	after := readSettings(ctx, c, e.Settings)
-	for _, name := range e.Settings {
+	after := v.readChangeable(ctx, c, e)
+	// This order puts a character set before its collation.
+	for _, name := range slices.Sorted(maps.Keys(after)) {
 		if now := after[name]; now != "" && now != v.before[name] {
 			v.unsettled = append(v.unsettled, "SESSION "+value.Ident(name)+" = "+now)
 		}
@@ -156,6 +157,32 @@ func (v *Variables) listUser(ctx context.Context, c *pool.Conn) (names []string)
 		names = append(names, strings.ToLower(string(row[0])))
 	}
 	return names
+}
+
+// readChangeable returns the system variables that code with the effects e may change. Dynamic SQL
+// can take its text from anywhere, so for it that includes all which decide what a statement stores
+// or returns.
+func (v *Variables) readChangeable(ctx context.Context, c *pool.Conn, e *props.Effects) map[string]string {
+	values := readSettings(ctx, c, e.Settings)
+	if !e.Dynamic {
+		return values
+	}
+	// A server itself restores sql_mode when a routine ends.
+	names := []string{
+		"time_zone", "foreign_key_checks", "unique_checks", "sql_safe_updates", "sql_select_limit",
+		"auto_increment_increment", "auto_increment_offset", "div_precision_increment", "group_concat_max_len",
+		"default_week_format", "lc_time_names", "max_sort_length", "character_set_results",
+	}
+	if !v.cfg.MariaDB {
+		names = append(names, "block_encryption_mode")
+	}
+	cols, rows, err := backend.QueryAll(ctx, c, "SELECT @@SESSION."+strings.Join(names, ", @@SESSION.")+" LIMIT 1", 1)
+	if err == nil && len(rows) == 1 {
+		for i, name := range names {
+			values[name] = rewrite.Literal(cols[i], rows[0][i])
+		}
+	}
+	return values
 }
 
 // readSettings returns system variables as literals. It skips names that the server does not know,

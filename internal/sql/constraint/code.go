@@ -105,6 +105,18 @@ func (c *checker) analyzeTrigger(t *vschema.Table, def *catalog.Trigger) *code {
 			Reason: "NEW." + auto.Name + " would be the generated value instead of 0", Fix: "use AFTER INSERT",
 		})
 	}
+	// A single server applies the actions of foreign keys before its AFTER triggers. A gateway
+	// applies those of remote keys after the statement that has fired the trigger.
+	if def.Timing == "AFTER" && def.Event != Insert {
+		for _, changed := range c.changedByRemoteKeys(t, def.Event) {
+			if slices.Contains(x.result.Reads, changed) {
+				x.fail(&Fault{
+					Reason: "it would use table " + changed + " before the action of a foreign key across shards",
+					Fix:    "make that change in the application",
+				})
+			}
+		}
+	}
 	// Each shard runs the trigger on its own copy of a reference table.
 	if t.Reference && t.Database.Sharded && x.result.varies {
 		x.fail(oneCopy(t))
@@ -199,10 +211,10 @@ func (x *code) checkUserFunctions(body string) {
 	if !x.database.Sharded {
 		return
 	}
-	if function := props.UserFunction(parse.Lexemes([]byte(body), x.mode)); function != "" {
+	if function := props.ClientFunction(parse.Lexemes([]byte(body), x.mode)); function != "" {
 		x.fail(&Fault{
-			Reason: "on a server, " + function + "() would name a server account instead of the user",
-			Fix:    "pass the user's name in a variable",
+			Reason: "on a server, " + function + "() would describe the gateway's connection instead of the client's",
+			Fix:    "pass the value in a variable",
 		})
 	}
 }

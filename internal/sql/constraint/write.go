@@ -133,6 +133,31 @@ func (s Schema) Reacts(database, table string) bool {
 	})
 }
 
+// changedByRemoteKeys returns the tables that may change through the actions of the remote keys
+// that refer to t, as "database.table".
+func (c *checker) changedByRemoteKeys(t *vschema.Table, event string) (names []string) {
+	seen := map[cascade]bool{}
+	var follow func(child *vschema.Table, key *catalog.ForeignKey, event string)
+	follow = func(child *vschema.Table, key *catalog.ForeignKey, event string) {
+		next, rule := actionOf(child, key, event)
+		if child == nil || rule == "" || seen[cascade{key, event}] {
+			return
+		}
+		seen[cascade{key, event}] = true
+		names = append(names, child.String())
+		for _, remote := range child.Children {
+			follow(remote.Child, &remote.ForeignKey, next.Event)
+		}
+		for _, local := range c.Catalog.Database(child.Database.Name).Children(child.Name) {
+			follow(placed(child.Database, local.Table), local.Key, next.Event)
+		}
+	}
+	for _, remote := range t.Children {
+		follow(remote.Child, &remote.ForeignKey, event)
+	}
+	return names
+}
+
 // CheckWrites returns the fault of a trigger or foreign key that a client's statement relies on.
 func (s Schema) CheckWrites(stmt *semantics.Statement) *Fault {
 	c := s.checker()

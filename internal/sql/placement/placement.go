@@ -155,14 +155,14 @@ func Databases(c *vschema.Cluster, st Statement) []string {
 	return nil
 }
 
-// asksForUser reports whether the statement defines a routine or trigger that calls a function such
-// as USER(). Only gateways know that name, and they run stored code only in a spread database.
+// asksForUser reports whether the statement defines stored code that calls a function such as
+// USER(). Only gateways know that name, and they run triggers and events only in a spread database.
 func (st Statement) asksForUser() bool {
 	x := st.Tree
-	if x.Stored == nil || !slices.Contains([]string{"TRIGGER", "PROCEDURE", "FUNCTION"}, x.Object) {
+	if x.Stored == nil || !slices.Contains([]string{"TRIGGER", "PROCEDURE", "FUNCTION", "EVENT"}, x.Object) {
 		return false
 	}
-	return props.UserFunction(parse.Lexemes(st.SQL, st.Mode).Within(x.Stored.Body)) != ""
+	return props.ClientFunction(parse.Lexemes(st.SQL, st.Mode).Within(x.Stored.Body)) != ""
 }
 
 // affectsPlacement reports whether a statement is of a kind that can change a vschema or conflict

@@ -117,6 +117,11 @@ var tableScripts = []script{
 		CREATE DEFINER = CURRENT_USER PROCEDURE plain() SELECT user, 'USER()' FROM t => !spreads
 		CREATE TRIGGER signs BEFORE INSERT ON t FOR EACH ROW SET NEW.user = USER() => spreads far && pelorus_gateway
 		CREATE FUNCTION main.me() RETURNS TEXT RETURN CURRENT_USER => spreads main`},
+	{"code that asks for its connection or role", "", `
+		CREATE FUNCTION far.id() RETURNS INT RETURN CONNECTION_ID() => spreads far
+		CREATE FUNCTION main.r() RETURNS TEXT RETURN CURRENT_ROLE() => spreads main`},
+	{"an event that asks for its definer", "", `
+		CREATE EVENT far.e ON SCHEDULE EVERY 1 DAY DO SET @a = CURRENT_USER() => spreads far && pelorus_gateway`},
 	{"rows", "", `
 		CREATE TABLE a (id INT, v INT, w VARCHAR(9), UNIQUE (id, v, w)) SHARD BY (id)
 		CREATE TABLE u (id INT)

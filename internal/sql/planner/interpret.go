@@ -251,12 +251,12 @@ func (a *analysis) gatewayFunctions(stmt parse.Statement) (_ *plan.Interpret, er
 			return true
 		}
 		hasInvokerInView = hasInvokerInView || u.View != nil && def.Invoker
-		if !constraint.Applies(db) {
-			return true
+		runsAnywhere := true
+		if constraint.Applies(db) {
+			r := b.schema().Routine(db, def)
+			runsAnywhere = r.Fault == nil && r.Pinned == nil && r.Key == nil
 		}
-		r := b.schema().Routine(db, def)
-		runsAnywhere := r.Fault == nil && r.Pinned == nil && r.Key == nil
-		if runsAnywhere {
+		if runsAnywhere && !b.env.Props().NeedsGateway(b.env.Catalog.Database(db.Name), def) {
 			return true
 		}
 		isInView = isInView || u.View != nil

@@ -19,6 +19,7 @@ type Effects struct {
 	SetsInsertID bool     // it is changed in a way that the response does not show
 	Locks        bool     // stored code uses named locks
 	LockNames    []string // the locks that it acquires, as SQL literals; "" if not constant
+	Prepared     []string // the names in the PREPARE, EXECUTE and DEALLOCATE of stored code
 	TempTables   bool     // stored code creates temporary tables, or HANDLER opens a table
 	Dynamic      bool     // stored code is hidden or builds SQL, so it may use any user variable
 	ReadsAll     bool     // an XPath expression may read any user variable
@@ -56,6 +57,9 @@ func (e Env) findCode(s Statement, uses Uses) *finder {
 	for _, name := range s.Tables {
 		db, t := e.table(name)
 		f.addTable(db, t, mayWrite)
+	}
+	if mayWrite {
+		f.checkUsedDefaults(s)
 	}
 	if e.hidesInsertID(s, uses) {
 		// The session must ask the server for the value.

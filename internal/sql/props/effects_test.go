@@ -27,9 +27,7 @@ func TestRoutine(t *testing.T) {
 		"BEGIN DECLARE x INT; SET x = ROW_COUNT(); END": {
 			Unavailable: "reading the caller's ROW_COUNT()",
 		},
-		"DELETE FROM t WHERE c = CONNECTION_ID()": {
-			Unavailable: "selecting rows by CONNECTION_ID()",
-		},
+		"DEALLOCATE PREPARE A": {Prepared: a},
 		"DO GET_LOCK('l', 0), GET_LOCK(p, 0)": {
 			Locks: true, LockNames: []string{"", "'l'"},
 		},

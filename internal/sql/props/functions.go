@@ -59,22 +59,6 @@ var traits = map[string]Trait{
 // and parse.Lexeme.Word. Use Call if there is a syntax tree.
 func Function(name string) Trait { return traits[name] }
 
-// UserFunction returns the name of the first function in stored code that names the client or the
-// definer, such as "USER". It returns "" if there is none.
-func UserFunction(code parse.Cursor) string {
-	for i, token := range code {
-		isCall := code.At(i+1).Word == "(" && code.At(i+2).Word == ")"
-		isClient := isCall && Function(token.Word).Is(ClientUser)
-		// CURRENT_USER is a reserved word, and needs no parentheses.
-		isAccount := token.Word == "CURRENT_USER"
-		isQualified := code.At(i-1).Word == "."
-		if !isQualified && (isAccount || isClient) {
-			return token.Word
-		}
-	}
-	return ""
-}
-
 // Call returns the traits of one call. It knows that shop.uuid() is a stored function, that
 // UNIX_TIMESTAMP(date) reads no clock, and that NEXT VALUE FOR s uses a sequence.
 func Call(f *parse.FuncCall) Trait {

@@ -23,6 +23,8 @@ type Properties struct {
 	// Effects is the connection state to copy to and from the server. It is nil for most
 	// statements.
 	Effects *Effects
+	// GatewayOnly is the first construct that the statement reaches and no server may evaluate.
+	GatewayOnly GatewayOnly
 	// ReplicaSafe is true if the statement has no side effects and reads only replicated data, so
 	// that read/write splitting may send it to replicas.
 	ReplicaSafe bool
@@ -127,6 +129,7 @@ func (e Env) Derive(s Statement) Properties {
 	p := Properties{
 		Uses:        uses,
 		Effects:     effects,
+		GatewayOnly: code.gatewayOnly,
 		Elsewhere:   code.elsewhere,
 		ReplicaSafe: e.replicaSafe(s, uses, effects),
 		SameServer:  sameServer(s, uses, code),

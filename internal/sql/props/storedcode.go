@@ -17,6 +17,8 @@ type finder struct {
 	// scansLiterals is true once the outermost code is a string, which dynamic SQL may execute.
 	scansLiterals bool
 
+	gatewayOnly GatewayOnly
+
 	effects  Effects
 	primary  bool // see needsPrimary
 	writes   bool // a routine or trigger may change rows
@@ -76,13 +78,13 @@ func (f *finder) result() *Effects {
 		}
 	}
 	readsState := f.effects.InsertID || len(f.effects.Variables) > 0 || f.effects.ReadsAll
-	readsState = readsState || f.effects.ReachesHidden
+	readsState = readsState || f.effects.ReachesHidden || len(f.effects.Prepared) > 0
 	// Nil lets the session forward the statement without copying any state.
 	if !readsState && !f.effects.Changes() && f.effects.Unavailable == "" {
 		return nil
 	}
 	out := f.effects
-	for _, list := range []*[]string{&out.Variables, &out.Assigned, &out.Settings, &out.LockNames} {
+	for _, list := range []*[]string{&out.Variables, &out.Assigned, &out.Settings, &out.LockNames, &out.Prepared} {
 		slices.Sort(*list)
 		*list = slices.Compact(*list)
 	}
@@ -100,12 +102,14 @@ func (f *finder) addTable(db *catalog.Database, t *catalog.Table, write bool) {
 		return
 	}
 	// A view that was first read may be written later, which reaches the triggers of its tables.
-	if !f.seen.add([3]any{t, write, f.crossings > 0}) {
+	if !f.seen.add([4]any{t, write, f.crossings > 0, f.depth+f.views > 0}) {
 		return
 	}
 	if t.View != nil {
+		query := tokensOf(t.View.Definition, "", f.mode)
+		f.checkView(db, query)
 		f.views++
-		f.scan(db, tokensOf(t.View.Definition, "", f.mode), write, true)
+		f.scan(db, query, write, true)
 		f.views--
 		return
 	}
@@ -116,6 +120,10 @@ func (f *finder) addTable(db *catalog.Database, t *catalog.Table, write bool) {
 	for i := range t.Columns {
 		if c := &t.Columns[i]; c.DefaultIsExpr {
 			f.scan(db, tokensOf(c.Default, "", f.mode), false, true)
+			// Only the client's statement has a tree that shows which defaults it uses.
+			if f.depth+f.views > 0 {
+				f.checkDefault(db, c)
+			}
 		}
 	}
 }
@@ -139,7 +147,7 @@ func (f *finder) addStatement(db *catalog.Database, sql []byte, write, compound 
 	if compound {
 		f.depth++
 		defer func() { f.depth-- }()
-		f.effects.Settings = append(f.effects.Settings, assignedSettings(code, nil)...)
+		f.addSettings(code, nil)
 	}
 	f.scan(db, code, write, compound)
 
@@ -184,18 +192,26 @@ func (f *finder) addBody(db *catalog.Database, text, sqlMode string, params []ca
 	f.depth++
 	f.scan(db, code, writes, true)
 	f.depth--
-	f.effects.Settings = append(f.effects.Settings, assignedSettings(code, params)...)
+	f.addSettings(code, params)
+}
+
+// addSettings adds the system variables that stored code assigns, and calls checkCode.
+func (f *finder) addSettings(code parse.Cursor, params []catalog.Param) {
+	settings := assignedSettings(code, params)
+	f.effects.Settings = append(f.effects.Settings, settings...)
+	f.checkCode(code, settings)
 }
 
 // scan adds the variables that code uses, and follows the tables and routines that it names. stored
 // is false for the client's own statement, whose locks and temporary tables the session tracks.
 func (f *finder) scan(db *catalog.Database, code parse.Cursor, write, stored bool) {
 	if stored {
-		refusal := f.effects.Unavailable
+		refusal, gatewayOnly := f.effects.Unavailable, f.gatewayOnly
 		f.addQualified(db, code, write)
 		// Any user can put any database into a string, so a refusal must not describe its code.
 		if isLiteral := f.scansLiterals && f.depth == 1; isLiteral {
 			f.effects.Unavailable = refusal
+			f.gatewayOnly = gatewayOnly
 		}
 	}
 	e := &f.effects
@@ -290,12 +306,6 @@ func (s *Effects) addResources(code parse.Cursor, i int) {
 		} else {
 			s.LockNames = append(s.LockNames, "")
 		}
-	case "CONNECTION_ID":
-		// Storing the ID is harmless. A condition expects the same ID as an earlier statement,
-		// which may have run on another pooled connection.
-		if code.At(i+1).Word == "(" && precededInStatement(code, i, "WHERE") {
-			s.Unavailable = "selecting rows by CONNECTION_ID()"
-		}
 	case "XA":
 		if endsXA(code, i) {
 			s.Unavailable = XAFeature
@@ -306,6 +316,10 @@ func (s *Effects) addResources(code parse.Cursor, i int) {
 	case "EXECUTE":
 		s.Dynamic = true
 		s.InsertID = true
+	}
+	next := code.At(i + 1)
+	if namesHandle := word == "PREPARE" || word == "EXECUTE" && next.Word != "IMMEDIATE"; namesHandle {
+		s.Prepared = append(s.Prepared, strings.ToLower(next.Name))
 	}
 }
 

@@ -70,3 +70,30 @@ func TestGatewayTriggers(t *testing.T) {
 		})
 	}
 }
+
+// TestTriggerThatAsksForItsUser imports an audit trigger without a vschema. It must never store the
+// name of a gateway's account.
+func TestTriggerThatAsksForItsUser(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			s := startSource(t, servers.Binary(t, flavor))
+			exec(t, s.root, "CREATE TABLE shop.note (id INT PRIMARY KEY, author VARCHAR(99))",
+				"CREATE TRIGGER shop.signs BEFORE INSERT ON shop.note FOR EACH ROW "+
+					"SET NEW.author = SUBSTRING_INDEX(USER(), '@', 1)")
+			fx := startCluster(t, servers.Binary(t, flavor), withoutReplicas)
+			fx.Pelorus(append([]string{
+				"import", "create", "legacy", "--keyspace", keyspace, "--replace-definers", "--wait",
+			}, s.loginFlags("wiki,shop")...)...)
+			db := fx.app()
+			_, err := db.Exec("INSERT INTO note (id) VALUES (1)")
+			if err == nil || !strings.Contains(err.Error(), "USER()") {
+				t.Errorf("a write that the source would sign: %v", err)
+			}
+			fx.do("switch-traffic")
+			exec(t, db, "INSERT INTO note (id) VALUES (2)")
+			wantSame(t, "the author", rows(t, db, "SELECT author FROM note"), []string{appUser})
+			placeOrder(t, db, "last@example.com")
+		})
+	}
+}

@@ -85,6 +85,18 @@ SELECT IS_USED_LOCK('import') = CONNECTION_ID()
 @conn a
 @reset
 @conn c
+# Dynamic SQL can take a setting from anywhere, and shares its names with the client.
+@conn dynamic
+SET @zone = 'SET time_zone = ''+05:00'', div_precision_increment = 6'
+CALL dyn(@zone)
+SELECT @@time_zone, 1 / 3
+PREPARE s FROM 'SELECT ''of the client'''
+CALL dyn('SELECT ''of the procedure''')
+EXECUTE s
+CREATE PROCEDURE rewind() SET timestamp = 1000000000
+CALL rewind()
+SELECT NOW()
+@conn c
 # Transaction characteristics
 SET completion_type = 1
 BEGIN

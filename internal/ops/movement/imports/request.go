@@ -72,12 +72,17 @@ func (r Requests) Create(
 		IntoKeyspace: &keyspace, FirstSource: server, SkipUsers: req.SkipUsers, ReplaceDefiners: req.ReplaceDefiners,
 		EarlyIndexes: req.EarlyIndexes, NoThrottle: req.NoThrottle, Priority: req.Priority,
 	}
-	if err := r.place(ctx, spec, names, req.GetVschemas()); err != nil {
-		return run.Request{}, nil, err
-	}
 	result, err := r.inspect(ctx, server, sourcecheck.Options{
 		Databases: names, ReplaceDefiners: req.GetReplaceDefiners(), CopiesUsers: !req.GetSkipUsers(),
 	})
+	vschemas := map[string]string{}
+	maps.Copy(vschemas, req.GetVschemas())
+	if err := r.spreadForCode(ctx, vschemas, result.NeedGateways); err != nil {
+		return run.Request{}, nil, err
+	}
+	if err := r.place(ctx, spec, names, vschemas); err != nil {
+		return run.Request{}, nil, err
+	}
 	if result.NeedsWorkerAccount {
 		server.WorkerUser = new(external.WorkerUser(req.GetId(), server))
 	}
@@ -138,6 +143,29 @@ func (r Requests) inspect(
 		server.ServerVersion = &result.ServerVersion
 	}
 	return result, preflight.Report(err)
+}
+
+// spreadForCode adds a vschema for each of some databases that has none. Gateways must run their
+// code, and they run triggers and events only in a spread database.
+func (r Requests) spreadForCode(ctx context.Context, vschemas map[string]string, names []string) error {
+	for _, name := range names {
+		if _, isGiven := vschemas[name]; isGiven {
+			continue
+		}
+		doc := &vschema.Document{}
+		stored, err := r.Topo.Database(ctx, name)
+		if err == nil {
+			doc, err = vschema.Parse(stored.Resolve(nil).VSchema)
+		}
+		if err != nil && !errors.Is(err, topo.ErrNotFound) {
+			return err
+		}
+		if !doc.Sharded {
+			doc.Sharded = true
+			vschemas[name] = doc.Encode()
+		}
+	}
+	return nil
 }
 
 // place completes a spec with its databases, their home and their shards.

@@ -37,7 +37,9 @@ type Result struct {
 	NeedsWorkerAccount bool
 	// Identity is equal for two addresses of one running server.
 	Identity string
-	Warnings []string
+	// NeedGateways has the databases whose stored code calls a props.ClientFunction.
+	NeedGateways []string
+	Warnings     []string
 }
 
 // check is the state of one call of Check.
@@ -73,7 +75,7 @@ func Check(ctx context.Context, conn *client.Conn, o Options) (Result, error) {
 	}
 	for _, step := range []func(context.Context) error{
 		c.identify, c.checkDatabases, c.checkReplication, c.checkPrivileges, c.checkDefiners, c.checkBinlog,
-		c.checkRetention, c.checkConnections, c.checkUsers,
+		c.checkRetention, c.checkConnections, c.checkUsers, c.checkClientFunctions,
 	} {
 		if err := step(ctx); err != nil {
 			return Result{}, fmt.Errorf("check the source: %w", err)

@@ -1,0 +1,36 @@
+package planner
+
+import (
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
+)
+
+// CheckGatewayOnly refuses a plan under which a server would evaluate a props.GatewayOnly
+// construct. It is for plans that do not come from Build.
+func CheckGatewayOnly(p *plan.Plan, src []byte, stmt parse.Statement, env plan.Env) error {
+	b := newBuilder(src, nil, env)
+	return b.checkGatewayOnly(env.Props().Derive(b.describe(p, stmt)).GatewayOnly, stmt)
+}
+
+func (b *builder) checkGatewayOnly(found props.GatewayOnly, stmt parse.Statement) error {
+	// A session for one shard has asked for that server's own answers.
+	if found.Construct == "" || b.env.ForcedShard != "" || !evaluates(props.Body(stmt)) {
+		return nil
+	}
+	return errcode.New(errcode.Unsupported, found.Construct, found.Fix)
+}
+
+// evaluates reports whether a statement runs the views and code that it names. LOCK TABLES and
+// SHOW CREATE VIEW do not, so a dump still has such objects.
+func evaluates(stmt parse.Statement) bool {
+	switch x := stmt.(type) {
+	case parse.Query, *parse.InsertStmt, *parse.UpdateStmt, *parse.DeleteStmt, *parse.LoadDataStmt, *parse.DoStmt,
+		*parse.CallStmt:
+		return true
+	case *parse.DDLStmt:
+		return x.Object == "TABLE" && x.Query != nil
+	}
+	return props.IsCompound(stmt)
+}

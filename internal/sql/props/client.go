@@ -1,0 +1,150 @@
+package props
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+)
+
+// A server takes a pooled connection for the client. This file finds the views, defaults and stored
+// code in which that would change a value. See docs/design/connection-state.md.
+
+// GatewayOnly describes a construct that a server would run with another result than the client
+// expects. The zero value means that there is none.
+type GatewayOnly struct {
+	// Construct names no object, because the user may have no right to know of it.
+	Construct string
+	Fix       string
+}
+
+// ClientFunction returns the name of the first function in code that describes the client's
+// connection or account, such as "USER". It returns "" if there is none.
+func ClientFunction(code parse.Cursor) string {
+	return firstCall(code, ClientUser|Account|ConnectionID)
+}
+
+// firstCall returns the first function without arguments that has one of the traits, or "".
+func firstCall(code parse.Cursor, mask Trait) string {
+	for i, token := range code {
+		// CURRENT_USER is a reserved word, and needs no parentheses.
+		isCall := code.At(i+1).Word == "(" && code.At(i+2).Word == ")" || token.Word == "CURRENT_USER"
+		isQualified := code.At(i-1).Word == "."
+		if isCall && !isQualified && Function(token.Word).Is(mask) {
+			return token.Word
+		}
+	}
+	return ""
+}
+
+// NeedsGateway reports whether a call of a stored function reaches a GatewayOnly construct.
+func (e Env) NeedsGateway(db *catalog.Database, function *catalog.Routine) bool {
+	f := finder{mode: e.Mode, env: e}
+	f.addRoutine(db, function)
+	f.result()
+	return f.gatewayOnly != GatewayOnly{}
+}
+
+func (f *finder) needGateway(construct, fix string) {
+	if f.gatewayOnly == (GatewayOnly{}) {
+		f.gatewayOnly = GatewayOnly{construct, fix}
+	}
+}
+
+// checkCode examines a routine, a trigger or a compound statement that assigns the settings.
+func (f *finder) checkCode(code parse.Cursor, settings []string) {
+	if name := ClientFunction(code); name != "" {
+		f.needGateway(name+"() in stored code that a server runs", "create that code again through a gateway")
+	}
+	// The gateway cannot read these back, because they change by themselves. A literal does not
+	// count, because it can be the second half of an UPDATE.
+	for _, name := range []string{"timestamp", "insert_id"} {
+		if slices.Contains(settings, name) && !f.scansLiterals {
+			f.needGateway("SET "+name+" in stored code that a server runs", "remove that assignment")
+		}
+	}
+}
+
+// checkView examines the query of a view of db.
+func (f *finder) checkView(db *catalog.Database, query parse.Cursor) {
+	if name := f.misledCall(db, query); name != "" {
+		f.needGateway(name+"() in a view", "let the view call a stored function that returns the value")
+	}
+}
+
+// checkDefault examines the default of a column in db, which a write may use.
+func (f *finder) checkDefault(db *catalog.Database, c *catalog.Column) {
+	if name := f.misledCall(db, tokensOf(c.Default, "", f.mode)); name != "" {
+		f.needGateway(name+"() as the default of a column",
+			"give the column a value, or replace the default with a BEFORE INSERT trigger")
+	}
+}
+
+// misledCall returns the first function in a view or default of db for which a server would have
+// another value than the session, or "".
+func (f *finder) misledCall(db *catalog.Database, code parse.Cursor) string {
+	mask := ClientUser | Account | ConnectionID
+	// A server connection selects the database of the statement's tables. Stored code selects its
+	// own, as on one server.
+	if f.depth == 0 && f.env.Database != db.Name {
+		mask |= Database
+	}
+	return firstCall(code, mask)
+}
+
+// checkUsedDefaults examines the defaults that the client's own statement uses.
+func (f *finder) checkUsedDefaults(s Statement) {
+	for _, name := range s.Tables {
+		db, t := f.env.table(name)
+		for i := 0; t != nil && i < len(t.Columns); i++ {
+			if c := &t.Columns[i]; c.DefaultIsExpr && mayUseDefault(s.Tree, t, c) {
+				f.checkDefault(db, c)
+			}
+		}
+	}
+}
+
+// mayUseDefault reports whether a statement may evaluate the default of c, a column of t.
+func mayUseDefault(stmt parse.Statement, t *catalog.Table, c *catalog.Column) bool {
+	isColumn := func(name parse.Ident) bool { return strings.EqualFold(name.Name, c.Name) }
+	assigns := func(a parse.Assignment) bool { return isColumn(a.Column.Name) }
+	assignsDefault := func(a parse.Assignment) bool { return assigns(a) && isDefault(a.Value) }
+	namesDefault := contains(stmt, func(n parse.Node) bool {
+		x, ok := n.(*parse.Default)
+		return ok && isColumn(x.Column)
+	})
+	if namesDefault {
+		return true
+	}
+	switch x := stmt.(type) {
+	case *parse.UpdateStmt:
+		return slices.ContainsFunc(x.Set, assignsDefault)
+	case *parse.LoadDataStmt:
+		isLoaded := slices.ContainsFunc(x.Columns, func(field parse.LoadColumn) bool { return isColumn(field.Column) })
+		isGiven := isLoaded || len(x.Columns) == 0 && !c.Invisible || slices.ContainsFunc(x.Set, assigns)
+		return !isGiven || slices.ContainsFunc(x.Set, assignsDefault)
+	case *parse.InsertStmt:
+		switch {
+		case !strings.EqualFold(x.Table.Name.Name, t.Name):
+			return false
+		case slices.ContainsFunc(slices.Concat(x.Set, x.OnDuplicate), assignsDefault):
+			return true
+		case x.Set != nil:
+			return !slices.ContainsFunc(x.Set, assigns)
+		}
+		at := slices.IndexFunc(x.Columns, isColumn)
+		if len(x.Columns) == 0 {
+			visible := slices.DeleteFunc(slices.Clone(t.Columns), func(c catalog.Column) bool { return c.Invisible })
+			at = slices.IndexFunc(visible, func(other catalog.Column) bool { return other.Name == c.Name })
+		}
+		lacksValue := func(row parse.Row) bool { return at >= len(row.Values) || isDefault(row.Values[at]) }
+		return at < 0 || slices.ContainsFunc(x.Rows, lacksValue)
+	}
+	return false
+}
+
+func isDefault(e parse.Expr) bool {
+	_, ok := e.(*parse.Default)
+	return ok
+}
