@@ -102,6 +102,10 @@ func (p *insertPair) definers(t *testing.T) {
 	expectAll(t, root, "USE signed", "CREATE TABLE note (id INT PRIMARY KEY, author VARCHAR(99))",
 		"CREATE TRIGGER signs BEFORE INSERT ON note FOR EACH ROW SET NEW.author = SUBSTRING_INDEX(USER(), '@', 1)",
 		"INSERT INTO note (id) VALUES (1)", "SELECT author FROM note => root")
+	p.addDatabase(t, "timed", "main", 0x11, "{}")
+	mustExec(t, root, "CREATE EVENT timed.e ON SCHEDULE EVERY 1 DAY DISABLE DO SET @who = CURRENT_USER()")
+	expectAll(t, connect(t, p.servers[0].Addr, ""), "SELECT event_definition LIKE 'pelorus_gateway%' "+
+		"FROM information_schema.events WHERE event_schema = 'timed' => 1")
 }
 
 // clientFunctions uses views, defaults and stored code that ask for the client. As after an

@@ -121,7 +121,7 @@ var tableScripts = []script{
 		CREATE FUNCTION far.id() RETURNS INT RETURN CONNECTION_ID() => spreads far
 		CREATE FUNCTION main.r() RETURNS TEXT RETURN CURRENT_ROLE() => spreads main`},
 	{"an event that asks for its definer", "", `
-		CREATE EVENT far.e ON SCHEDULE EVERY 1 DAY DO SET @a = CURRENT_USER() => spreads far && pelorus_gateway`},
+		CREATE EVENT far.e ON SCHEDULE EVERY 1 DAY DO SET @a = CURRENT_USER() => spreads far`},
 	{"rows", "", `
 		CREATE TABLE a (id INT, v INT, w VARCHAR(9), UNIQUE (id, v, w)) SHARD BY (id)
 		CREATE TABLE u (id INT)

@@ -220,6 +220,12 @@ func (p *assignmentPlanner) shardExpr(e parse.Expr, column *semantics.Column) *p
 		}
 
 		usedAsNumber := isOperand[part] || column != nil && storesNumbers(column.Type)
+		if isMember(p.ColumnOf(part)) && part != semantics.Unparen(e) {
+			usedAsNumber = p.numericOperands(e)[part]
+			if !usedAsNumber && !p.textOperands(e, p.mayBeNumber)[part] {
+				p.refuse("this use of another table's ENUM or SET beside a column that the same SET assigns")
+			}
+		}
 		if isFloat(p.ColumnOf(e)) {
 			usedAsNumber = true // a server stores all digits even in a string column
 		}
@@ -271,6 +277,8 @@ func (p *assignmentPlanner) mayBeTemporal(e parse.Expr) (found bool) {
 	})
 	return found
 }
+
+func isMember(c *semantics.Column) bool { return c != nil && c.Type != nil && c.Type.Values != nil }
 
 func isFloat(c *semantics.Column) bool {
 	return c != nil && c.Type != nil && c.Type.Kind == value.KindFloat

@@ -32,7 +32,10 @@ func (ins *insertPlanner) planUpsert() (err error) {
 	// A reference reads either the new row or, in INSERT ... SELECT, a table of the query.
 	references := map[parse.Span]plan.UpsertPart{}
 	for _, set := range x.OnDuplicate {
-		numbers, texts := ins.numericOperands(set), ins.textOperands(set)
+		numbers, texts := ins.numericOperands(set.Value), ins.textOperands(set.Value, ins.mayBeNumber)
+		if c := ins.assignedColumn(set); c != nil && storesNumbers(&c.Type) {
+			numbers[semantics.Unparen(set.Value)] = true
+		}
 		ins.b.walk(set.Value, func(n parse.Node) bool {
 			part := plan.UpsertPart{Inserted: ins.insertedColumn(n), Source: -1, AsNumber: numbers[n], AsText: texts[n]}
 			if c := ins.assignedColumn(set); c != nil && n == parse.Node(semantics.Unparen(set.Value)) {
@@ -83,99 +86,13 @@ func (ins *insertPlanner) planUpsert() (err error) {
 	return nil
 }
 
-// numericOperands returns the expressions of an assignment that an operator, or the assigned
-// column, takes as numbers.
-func (ins *insertPlanner) numericOperands(set parse.Assignment) map[parse.Node]bool {
-	numbers := map[parse.Node]bool{}
-	if c := ins.assignedColumn(set); c != nil && storesNumbers(&c.Type) {
-		numbers[semantics.Unparen(set.Value)] = true
-	}
-	ins.b.walk(set.Value, func(n parse.Node) bool {
-		switch x := n.(type) {
-		case *parse.Unary:
-			numbers[semantics.Unparen(x.Expr)] = x.Op == "-" || x.Op == "~"
-		case *parse.Binary:
-			switch x.Op {
-			case "+", "-", "*", "/", "%", "DIV", "MOD", "|", "&", "^", "<<", ">>":
-				numbers[semantics.Unparen(x.Left)] = true
-				numbers[semantics.Unparen(x.Right)] = true
-			case "=", "<=>", "<>", "!=", "<", "<=", ">", ">=":
-				numbers[semantics.Unparen(x.Left)] = ins.TypeOf(x.Right).Numeric()
-				numbers[semantics.Unparen(x.Right)] = ins.TypeOf(x.Left).Numeric()
-			}
-		}
-		return true
-	})
-	return numbers
-}
-
-// textOperands returns the expressions of an assignment that are known to be read as strings,
-// unless numericOperands has them too.
-func (ins *insertPlanner) textOperands(set parse.Assignment) map[parse.Node]bool {
-	texts := map[parse.Node]bool{semantics.Unparen(set.Value): true}
-	mark := func(isText bool, operands ...parse.Expr) {
-		for _, e := range operands {
-			texts[semantics.Unparen(e)] = isText
-		}
-	}
-	markCompared := func(operands ...parse.Expr) { mark(!slices.ContainsFunc(operands, ins.mayBeNumber), operands...) }
-	// The walk visits an expression before its operands.
-	ins.b.walk(set.Value, func(n parse.Node) bool {
-		switch x := n.(type) {
-		case *parse.Binary:
-			switch x.Op {
-			case "=", "<=>", "<>", "!=", "<", "<=", ">", ">=":
-				markCompared(x.Left, x.Right)
-			case "LIKE", "NOT LIKE", "REGEXP", "NOT REGEXP", "||":
-				mark(true, x.Left, x.Right)
-			}
-		case *parse.InExpr:
-			if x.Query == nil {
-				markCompared(append([]parse.Expr{x.Expr}, x.List...)...)
-			}
-		case *parse.Between:
-			markCompared(x.Expr, x.Low, x.High)
-		case *parse.IsExpr:
-			mark(x.What == "NULL", x.Expr)
-		case *parse.CaseExpr: // like IF, it reads a result in the way in which it is read itself
-			compared := []parse.Expr{x.Operand}
-			for _, when := range x.Whens {
-				compared = append(compared, when.Cond)
-				mark(texts[x], when.Result)
-			}
-			if x.Else != nil {
-				mark(texts[x], x.Else)
-			}
-			if x.Operand != nil {
-				markCompared(compared...)
-			}
-		case *parse.FuncCall:
-			switch x.Name {
-			case "IF":
-				mark(texts[x], x.Args[min(1, len(x.Args)):]...)
-			case "FIELD", "GREATEST", "LEAST", "NULLIF":
-				markCompared(x.Args...)
-			case "COALESCE", "IFNULL", "ISNULL", "CONCAT", "CONCAT_WS", "REPLACE", "UPPER", "LOWER", "TRIM", "LENGTH",
-				"CHAR_LENGTH", "FIND_IN_SET", "JSON_ARRAY", "JSON_OBJECT":
-				mark(true, x.Args...)
-			}
-		}
-		return true
-	})
-	return texts
-}
-
-// mayBeNumber is false for an expression of an assignment that is known to be a string, an ENUM or
-// a SET.
+// mayBeNumber also knows the columns of the new row.
 func (ins *insertPlanner) mayBeNumber(e parse.Expr) bool {
 	e = semantics.Unparen(e)
 	if at := ins.insertedColumn(e); at >= 0 {
 		return storesNumbers(&ins.def.Columns[at].Type)
 	}
-	if c := ins.ColumnOf(e); c != nil && c.Type != nil {
-		return storesNumbers(c.Type)
-	}
-	return ins.TypeOf(e).Class != semantics.Text
+	return ins.analysis.mayBeNumber(e)
 }
 
 // assignedColumn returns the column of an assignment, or nil if the catalog lacks it.
