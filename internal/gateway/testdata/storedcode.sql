@@ -742,3 +742,123 @@ UPDATE word SET c = @w WHERE c = 'x'
 SET NAMES utf8mb4 COLLATE utf8mb4_bin
 SET @w = 'a'
 DELETE FROM word WHERE c = @w
+
+@section probe one
+CREATE TABLE pa (id int PRIMARY KEY, n int, m int, u varchar(60), w varchar(60), e enum('3', '1', 'z'), f set('8', '9'), d decimal(20,12), b bit(8), y year) /*!999999 SHARD BY (id) */
+CREATE TABLE pb (id int PRIMARY KEY, k int UNIQUE, n int, u varchar(60), e enum('3', '1', 'z'), f set('8', '9'), d decimal(20,12), fl float) /*!999999 SHARD BY (id) */
+CREATE TABLE pl (n int, u varchar(60), d decimal(20,12))
+INSERT INTO pa (id, n, m, u, e, f) VALUES (1, 1, 0, '9', '3', '9'), (4, 2, 0, '9', '1', '8,9')
+INSERT INTO pb VALUES (6, 1, 1, 'x', '3', '9', 0, 0.1), (2, 4, 2, 'y', '1', '8', 0, 0.1)
+UPDATE pa JOIN pb ON pb.k = pa.id SET pa.u = CONCAT(pa.u), pa.m = FIND_IN_SET(pa.u, pb.f)
+UPDATE pa STRAIGHT_JOIN pb ON pb.k = pa.id SET pa.n = pa.n + 0, pa.w = pa.n | pb.f
+UPDATE pa STRAIGHT_JOIN pb ON pb.k = pa.id SET pa.n = pa.n + 0, pa.w = pa.n + pb.e
+UPDATE pa STRAIGHT_JOIN pb ON pb.k = pa.id SET pa.n = pa.n + 0, pa.m = CONCAT(pa.n, pb.e)
+UPDATE pa STRAIGHT_JOIN pb ON pb.k = pa.id SET pa.n = pa.n + 0, pa.w = (pa.n = pb.e)
+UPDATE pa STRAIGHT_JOIN pb ON pb.k = pa.id SET pa.u = CONCAT(3), pa.m = (pa.u = pb.e)
+UPDATE pa STRAIGHT_JOIN pb ON pb.k = pa.id SET pa.n = pa.n + 0, pa.m = IF(pa.n, pb.e, 0)
+UPDATE pa STRAIGHT_JOIN pb ON pb.k = pa.id SET pa.n = pa.n + 0, pa.w = GREATEST(pa.n * 0, pb.fl)
+UPDATE pa JOIN pb ON pb.k = pa.id SET pa.m = COALESCE(pb.e)
+UPDATE pa JOIN pb ON pb.k = pa.id SET pa.m = IF(pb.n, pb.e, pb.e)
+UPDATE pa JOIN pb ON pb.k = pa.id SET pa.m = pb.e, pa.b = pb.e, pa.y = pb.e, pa.e = pb.e, pa.f = pb.f
+UPDATE pa SET m = (SELECT e FROM pb WHERE k = pa.id)
+UPDATE pa SET m = (SELECT MAX(e) FROM pb WHERE k = pa.id)
+UPDATE pa JOIN pb ON pb.k = pa.id SET pa.w = (pb.n - 1) * 1.5, pa.u = COALESCE(pb.n, 0.5), pa.d = pb.n / 3
+UPDATE pa JOIN pb ON pb.k = pa.id SET pa.w = COALESCE(pb.n / 3), pa.u = -(pb.n / 3), pa.d = ABS(pb.n / 3)
+INSERT INTO pl SELECT COALESCE(e), n / 3, n / 3 FROM pb ORDER BY id
+INSERT INTO pl SELECT e, (n - 1) * 1.5, fl FROM pb ORDER BY id
+INSERT INTO pb (id, k, e, f) VALUES (1, 1, '3', '9') ON DUPLICATE KEY UPDATE n = COALESCE(VALUES(e), 0) + 0, u = IFNULL(VALUES(f), '') | 0
+INSERT INTO pb (id, k, e, f) VALUES (1, 1, '3', '9') ON DUPLICATE KEY UPDATE n = IF(1, VALUES(e), e)
+INSERT INTO pb (id, k, e, f) VALUES (1, 1, '3', '9') ON DUPLICATE KEY UPDATE n = CASE WHEN n THEN VALUES(e) ELSE e END
+INSERT INTO pb (id, k, e, f) VALUES (1, 1, '3', '9') ON DUPLICATE KEY UPDATE n = NULLIF(VALUES(e), 'z') + 0
+INSERT INTO pb (id, k, e, f) VALUES (1, 1, '3', '9') ON DUPLICATE KEY UPDATE n = GREATEST(VALUES(e), e) + 0
+INSERT INTO pb (id, k, e, f) VALUES (1, 1, '3', '9') ON DUPLICATE KEY UPDATE u = TRIM(VALUES(e)) = 1, d = VALUES(e) / 7
+INSERT INTO pb (id, k, e, f) VALUES (1, 1, '3', '9') ON DUPLICATE KEY UPDATE n = CAST(VALUES(e) AS UNSIGNED)
+INSERT INTO pb (id, k, e, f) VALUES (1, 1, '3', '9') ON DUPLICATE KEY UPDATE n = (VALUES(e) = n - n + 1), u = (VALUES(e) = @nothing)
+INSERT INTO pb (id, k, fl) VALUES (1, 1, 0.1) ON DUPLICATE KEY UPDATE u = VALUES(fl), d = VALUES(fl)
+CREATE PROCEDURE pp(k int, v enum('3', '1', 'z'), s set('8', '9')) BEGIN DECLARE i int; DECLARE t varchar(60); DECLARE w decimal(20,12); DECLARE x enum('1', '3');
+  SELECT COUNT(*) INTO i FROM pa; CASE k
+  WHEN 1 THEN SELECT CAST(v AS UNSIGNED), CAST(s AS SIGNED), CONVERT(v, SIGNED), HEX(v);
+  WHEN 2 THEN SELECT COALESCE(v) + 0, IFNULL(v, 0) + 0;
+  WHEN 3 THEN SET i = v; SET w = s; SET x = v; SET @u = v; SELECT i, w, x, @u;
+  WHEN 4 THEN CASE v WHEN 1 THEN SELECT 'one'; WHEN 3 THEN SELECT 'three'; END CASE;
+  WHEN 5 THEN INSERT INTO pb (id, k) VALUES (6, 1) ON DUPLICATE KEY UPDATE n = v, u = v;
+  WHEN 6 THEN UPDATE pa SET m = v, b = v, y = v, d = s, e = v;
+  WHEN 7 THEN SELECT MAX(v) + 0, SUM(v), COUNT(DISTINCT v) FROM pa;
+  WHEN 8 THEN SET i = (v); SELECT i; SET i = +v; SELECT i; SET i = (SELECT v); SELECT i;
+  WHEN 9 THEN SET i = (SELECT e FROM pa WHERE id = 1); SELECT i; SELECT MAX(e) INTO i FROM pa; SELECT i;
+  WHEN 10 THEN SELECT SUBSTRING('abcdef', v), REPEAT('a', s), LEFT('abc', v), ELT(v, 'a', 'b', 'c');
+  WHEN 11 THEN SET w = (SELECT n / 3 FROM pa WHERE id = 1 UNION SELECT 1 FROM DUAL WHERE 0); SELECT w;
+  WHEN 12 THEN SET @q = 1 / 3; SET w = @q; SET t = @q; SELECT w, t;
+  WHEN 13 THEN SET t = (SELECT n / 3 FROM pa WHERE id = 1); SET w = (SELECT AVG(n) / 7 FROM pa); SELECT t, w;
+  WHEN 14 THEN SELECT n * 5.5 AS a INTO t FROM pa ORDER BY a + 0 DESC LIMIT 1; SELECT t;
+  WHEN 15 THEN SELECT n * 5.5 AS a INTO t FROM pa ORDER BY (SELECT a) DESC LIMIT 1; SELECT t;
+  WHEN 16 THEN SELECT n * 5.5 INTO t FROM pa ORDER BY `n * 5.5` DESC LIMIT 1; SELECT t;
+  WHEN 17 THEN SELECT n * 5.5 AS a INTO t FROM pa ORDER BY +1 DESC LIMIT 1; SELECT t;
+  WHEN 18 THEN SELECT n * 5.5 AS a INTO t FROM pa ORDER BY 01 DESC LIMIT 1; SELECT t;
+  WHEN 19 THEN SELECT n / 3 AS a INTO w FROM pa HAVING a = 0.3333; SELECT w;
+  WHEN 20 THEN SELECT n / 3 INTO t FROM pa GROUP BY n/3 ORDER BY 1 LIMIT 1; SELECT t;
+  WHEN 21 THEN INSERT INTO pl SET n = v, u = s; REPLACE INTO pl (n) VALUES ((v));
+  WHEN 22 THEN IF v = 1 THEN SELECT 'a'; END IF; IF v IN (1, 5) THEN SELECT 'b'; END IF; SELECT id FROM pa WHERE e = v;
+  WHEN 23 THEN SELECT JSON_ARRAY(v), CAST(v AS CHAR) + 0, BINARY v, v LIKE 3, v COLLATE utf8mb4_bin = 1;
+  WHEN 24 THEN SELECT (SELECT v) + 0;
+  WHEN 25 THEN SELECT (@z := v) + 0;
+  END CASE; END
+CALL pp(1, '3', '9')
+CALL pp(2, '3', '9')
+CALL pp(3, '3', '9')
+CALL pp(4, '3', '9')
+CALL pp(5, '3', '9')
+CALL pp(6, '3', '9')
+CALL pp(7, '3', '9')
+CALL pp(8, '3', '9')
+CALL pp(9, '3', '9')
+CALL pp(10, '3', '9')
+CALL pp(11, '3', '9')
+CALL pp(12, '3', '9')
+CALL pp(13, '3', '9')
+CALL pp(14, '3', '9')
+CALL pp(15, '3', '9')
+CALL pp(16, '3', '9')
+CALL pp(17, '3', '9')
+CALL pp(18, '3', '9')
+CALL pp(19, '3', '9')
+CALL pp(20, '3', '9')
+CALL pp(21, '3', '9')
+CALL pp(22, '3', '9')
+CALL pp(23, '3', '9')
+CALL pp(24, '3', '9')
+CALL pp(25, '3', '9')
+
+@section probe two
+@mariadb CREATE TABLE dv (id int PRIMARY KEY, a varchar(9) DEFAULT @who) /*!999999 SHARD BY (id) */
+@mariadb CREATE TABLE du (id int PRIMARY KEY, a varchar(9) DEFAULT @who)
+@mariadb SET @who = 'ann'
+@mariadb INSERT INTO dv (id) VALUES (1), (4)
+@mariadb INSERT INTO du (id) VALUES (1)
+@mariadb SET @who = 'bob'
+@mariadb INSERT INTO du (id) VALUES (2)
+@mariadb INSERT INTO dv (id) VALUES (2 + 0), (6)
+@mariadb INSERT INTO dv (id) SELECT id + 10 FROM du
+@mariadb UPDATE dv SET a = DEFAULT
+CREATE TABLE tc (id int PRIMARY KEY) /*!999999 SHARD BY (id) */
+CREATE TABLE tu (id int PRIMARY KEY)
+CREATE PROCEDURE commits(k int) BEGIN INSERT INTO tu VALUES (k); COMMIT; END
+BEGIN
+INSERT INTO tc VALUES (1), (4)
+PREPARE c FROM 'CALL commits(1)'
+EXECUTE c
+ROLLBACK
+BEGIN
+INSERT INTO tc VALUES (2), (6)
+@exec CALL commits(2)
+ROLLBACK
+SET autocommit = 0
+INSERT INTO tc VALUES (3), (7)
+/*!50000 CALL commits(3) */
+INSERT INTO tc VALUES (5), (8)
+@mariadb SET STATEMENT max_statement_time = 9 FOR CALL commits(4)
+@mariadb EXECUTE IMMEDIATE 'CALL commits(5)'
+@mariadb BEGIN NOT ATOMIC CALL commits(6); END
+CALL missing()
+ROLLBACK
+SET autocommit = 1
