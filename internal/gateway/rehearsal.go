@@ -61,7 +61,7 @@ func (g *gateway) newRehearsalShared(targets *discovery.Watcher, shadow *rewrite
 			Crashes: crashguard.New(crashguard.Config{Secret: g.creds.App.Secret, Log: g.log}),
 		},
 		Targets: targets, Plans: plancache.New(), Scopes: real.Scopes, Variables: real.Variables,
-		Clients: clients.New(), Accounts: real.Accounts, Limits: real.Limits,
+		Clients: clients.New(), Accounts: real.Accounts, Code: real.Code, Limits: real.Limits,
 		MariaDB: real.MariaDB, Version: real.Version, FingerprintSeed: real.FingerprintSeed, Log: g.log,
 	}
 	// The other side borrows the catalog that the serving side loads.

@@ -404,7 +404,7 @@ func typedLiteral(col wire.Column, v []byte) string {
 	case wire.TypeDouble:
 		// Without an exponent, the literal would be a DECIMAL.
 		if !strings.ContainsAny(string(v), "eE") {
-			return string(v) + "e0"
+			return rewrite.Literal(col, v) + "e0"
 		}
 	case wire.TypeDatetime:
 		return "TIMESTAMP" + rewrite.String(string(v))

@@ -62,7 +62,8 @@ func (r *Runner) convert(d datum, to destination) (datum, error) {
 		return datum{}, err
 	}
 	r.warn(warnings...)
-	return s.decode(row), nil
+	stored := s.decode(row)
+	return stored, stored.check()
 }
 
 // definition returns a type for CREATE TABLE under the session's settings.

@@ -1,6 +1,7 @@
 package stored
 
 import (
+	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
@@ -103,6 +104,23 @@ func (s source) decode(fields [][]byte) datum {
 	return d
 }
 
+// check refuses a decoded value with other text than its type can have. That text goes into the
+// statements of other shards without escaping, so it would let one server run SQL on those.
+func (d datum) check() error {
+	unescaped := [][]byte{d.number}
+	if takesNumber(d.typ) || isTemporal(d.typ) {
+		unescaped = append(unescaped, d.data)
+	}
+	isMalformed := func(text []byte) bool {
+		return len(bytes.Trim(text, "0123456789.e+-: ")) > 0 || bytes.Contains(text, []byte("--"))
+	}
+	isName := strings.Trim(d.charset, "abcdefghijklmnopqrstuvwxyz0123456789") == ""
+	if !isName || slices.ContainsFunc(unescaped, isMalformed) {
+		return errcode.New(errcode.InternalFault, "a server has sent a malformed value to stored code")
+	}
+	return nil
+}
+
 // typeOf returns the type of a result's column, as far as assignments depend on it.
 func typeOf(col wire.Column) *catalog.Type {
 	const notFixed = 31
@@ -201,6 +219,9 @@ func (s *rowSet) each(f func([]datum) error) error {
 			// A number goes into later statements without quotes; see also choosesBit.
 			if d := row[i]; !d.isNull() && takesNumber(d.typ) && !isNumeral(d.data) {
 				return refuse("a number that the server sends as bytes, such as a choice between a BIT and an integer")
+			}
+			if err := row[i].check(); err != nil {
+				return err
 			}
 		}
 		return f(row)

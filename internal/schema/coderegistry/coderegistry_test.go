@@ -48,7 +48,7 @@ func (r registry) define(definer, charset, sql string) {
 func (r registry) expect(want bool, database string, code catalog.Routine) {
 	r.t.Helper()
 	err := r.asked.Check(r.t.Context(), database, &code)
-	if err != nil && !errcode.Is(err, errcode.UnregisteredCode) {
+	if err != nil && !errcode.Has(err, errcode.UnregisteredCode) {
 		r.t.Fatal(err)
 	}
 	if isRegistered := err == nil; isRegistered != want {
@@ -122,7 +122,7 @@ func TestObjectsOfAgents(t *testing.T) {
 		Kind: new(catalog.Procedure), Name: new("p"), Definer: new("ann@%"), CharacterSetClient: new("utf8mb4"),
 		Sql: []byte("CREATE DEFINER=`ann`@`%` PROCEDURE `p`(IN n int)\n    SQL SECURITY INVOKER\nBEGIN DO n; END"),
 	}
-	if err := r.asked.CheckObject(t.Context(), "shop", procedure); !errcode.Is(err, errcode.UnregisteredCode) {
+	if err := r.asked.CheckObject(t.Context(), "shop", procedure); !errcode.Has(err, errcode.UnregisteredCode) {
 		t.Errorf("before its registration: %v", err)
 	}
 	err := coderegistry.RegisterObjects(t.Context(), r.topo, "shop", []*tabletv1.StoredObject{procedure})
