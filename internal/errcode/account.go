@@ -189,7 +189,7 @@ func accountErrors() []Info {
 		{Code: UnregisteredCode, Errno: errno.PrivilegeNeeded, RPC: FailedPrecondition,
 			Text: "%s was not defined through Pelorus, so it cannot use other shards", Args: []string{"object"},
 			Cause: "The topology has no record of the code and its definer. It was defined directly on a server, by " +
-				"dynamic SQL that a server ran, or while etcd was down. An attacker on a tablet's host could do that too.",
+				"dynamic SQL that a server ran, or while etcd was down. A stolen host could do that too.",
 			Hint: "Review the code, and define it again through a gateway or with `pelorus schema apply`."},
 		{Code: CodeLeavesShards, Errno: errno.PrivilegeNeeded, RPC: FailedPrecondition,
 			Text: "%s cannot use %s, which is not on the shards of its own database", Args: []string{"object", "what"},

@@ -72,5 +72,5 @@ func (g *gateway) checkRegistered(ctx context.Context, database string, event *c
 	const timeout = 15 * time.Second
 	ctx, cancel := g.topo.WithTimeout(ctx, timeout, 2)
 	defer cancel()
-	return g.code.Check(ctx, database, event)
+	return g.code.Check(ctx, database, event, g.shared.MariaDB)
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 )
 
-// forger controls the first server. That has the database tools, and row 1 of app.vault. Row 4 is on
-// the second server, and must keep its value.
+// forger controls the first server. That has the database tools, and row 1 of app.vault. Row 4 is
+// on the second server, and must keep its value.
 type forger struct {
 	*fixture
 	server *client.Conn
@@ -57,8 +57,8 @@ func (f forger) event(t *testing.T) {
 		"BEGIN PREPARE s FROM "+value.String(body)+"; EXECUTE s; END")
 	queue := func(id, body string) {
 		mustExec(t, f.server, fmt.Sprintf("INSERT INTO _pelorus.event_queue (db, id, name, definer, sql_mode, "+
-			"time_zone, client_charset, connection_collation, body, due, is_last, pending, created_at) VALUES ('tools', "+
-			"'%s', 'genuine', '%s@%%', '', 'SYSTEM', 'utf8mb4', 'utf8mb4_bin', %s, 1, TRUE, 1, NOW())",
+			"time_zone, client_charset, connection_collation, body, due, is_last, pending, created_at) "+
+			"VALUES ('tools', '%s', 'genuine', '%s@%%', '', 'SYSTEM', 'utf8mb4', 'utf8mb4_bin', %s, 1, TRUE, 1, NOW())",
 			id, f.root, value.String(body)))
 		awaitCatalog(t, "a claim", func() bool {
 			return firstValue(t, f.server, "SELECT pending FROM _pelorus.event_queue WHERE id = '"+id+"'") == "0"
@@ -74,6 +74,10 @@ func (f forger) procedure(t *testing.T) {
 	dynamic := func(sql string) string { return "BEGIN PREPARE s FROM " + sql + "; EXECUTE s; END" }
 	expectAll(t, f.dial(t, "tools"), "CREATE PROCEDURE anything() "+dynamic("@sql"),
 		"SET @sql = 'SELECT COUNT(*) INTO @n FROM app.vault'", "CALL anything()", "SELECT @n => 2")
+	// A server removes the markers of the comments that it executes, and those of the others.
+	expectAll(t, f.dial(t, "tools"), "CREATE PROCEDURE commented() /* a */ "+
+		dynamic("/*!50001 @sql */ /*!999998 nothing */ /*M!999998 nothing */"),
+		"SET @sql = 'SELECT COUNT(*) INTO @n FROM app.vault'", "CALL commented()")
 	for i, body := range []string{
 		theft, dynamic(value.String(theft)), dynamic("'CREATE USER thief'"), dynamic("'DROP TABLE app.log'"),
 		"BEGIN SET @sql = " + value.String(theft) + "; CALL anything(); END",
@@ -82,7 +86,8 @@ func (f forger) procedure(t *testing.T) {
 		f.expectRefusal(t, "tools", fmt.Sprintf("CALL forged%d()", i), "PLR1491")
 	}
 	// Code that stays on its own shard needs no record.
-	mustExec(t, f.server, "CREATE "+f.definer+" PROCEDURE modest() "+dynamic("'SET @n = (SELECT 7 + COUNT(*) FROM till)'"))
+	mustExec(t, f.server, "CREATE "+f.definer+" PROCEDURE modest() "+
+		dynamic("'SET @n = (SELECT 7 + COUNT(*) FROM till)'"))
 	f.expectRefusal(t, "tools", "CALL modest()", "<nil>")
 }
 

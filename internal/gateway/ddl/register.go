@@ -30,7 +30,8 @@ func (r *Runner) register(q Statement) error {
 	definer := cmp.Or(r.stmt.definer, r.meta.User.Account())
 	st := coderegistry.Statement{
 		Database: db.Name, SQL: q.SQL, Tree: x, Mode: r.back.Mode,
-		Charset: cmp.Or(r.vars.Conversion().Charset, "utf8mb4"), Definer: privilege.AccountName(definer.Name, db.Keyspace),
+		Charset: cmp.Or(r.vars.Conversion().Charset, "utf8mb4"),
+		Definer: privilege.AccountName(definer.Name, db.Keyspace),
 	}
 	if to := x.Stored.RenameTo; to.Name.Name != "" {
 		st.RenameTo = cmp.Or(to.Schema.Name, r.back.Route.Scope.Database)

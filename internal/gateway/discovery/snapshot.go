@@ -27,7 +27,6 @@ type Endpoint struct {
 	Alias  string
 	Addr   string // host:port
 	socket string // path of the server's Unix socket if it is on this machine
-	shard  string // KEYSPACE/SHARD; empty for the source of an import
 	Type   string // "primary", "replica", "rdonly"
 	Pool   *pool.Pool
 	Unfit  bool // the replica's agent reports that its data may differ

@@ -560,12 +560,14 @@ func isNewerVersion(a, b string) bool {
 
 // endpointKey includes the shard, because a server of another shard that gets the same address has
 // other passwords.
-func endpointKey(e *Endpoint, db string) string { return e.Addr + "/" + db + "/" + e.socket + e.shard }
+func endpointKey(e *Endpoint, db string) string {
+	return strings.Join([]string{e.Addr, db, e.socket, e.Keyspace, e.Shard}, "/")
+}
 
 func (w *Watcher) endpoint(t *topov1.Tablet, db string, used map[string]bool) *Endpoint {
 	e := &Endpoint{
 		Alias: t.GetAlias(), Addr: topo.ServerAddr(t),
-		socket: localSocket(t), shard: t.GetKeyspace() + "/" + t.GetShard(),
+		socket: localSocket(t), Keyspace: t.GetKeyspace(), Shard: t.GetShard(),
 	}
 	key := endpointKey(e, db)
 	used[key] = true

@@ -356,7 +356,7 @@ func (db *database) isAwaited(w wait, now time.Time) bool {
 		}
 		isYoung := func(limit time.Duration) bool { return s.read == nil || now.Sub(s.read.startedAt) < limit }
 		switch {
-		// Its agent announces another schema than has been read, so it may contradict that one's code.
+		// Its agent announces a schema that has not been read, and may contradict the others' code.
 		case s.err == nil && s.schema == nil && s.summary() != nil:
 			return true
 		case s.err == nil:

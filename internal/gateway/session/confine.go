@@ -18,7 +18,7 @@ import (
 func (h codeHost) CheckRegistered(database string, procedure *catalog.Routine) error {
 	// No privilege is needed to skip the rate limit, because this rarely reads etcd.
 	return h.s.meta.WithTopo(0, func(ctx context.Context) error {
-		return h.s.shared.Code.Check(ctx, database, procedure)
+		return h.s.shared.Code.Check(ctx, database, procedure, h.s.shared.MariaDB)
 	})
 }
 
@@ -28,14 +28,15 @@ func (h codeHost) confinePlan(p *plan.Plan) error {
 	return h.s.code.Confine(func(database string) string { return usesBeyond(p, snap, database) })
 }
 
-// usesBeyond describes an object of p that is not wholly on the shards of a database, or returns "".
+// usesBeyond describes an object of p that is not wholly on a database's shards, or returns "".
 func usesBeyond(p *plan.Plan, snap *discovery.Snapshot, database string) string {
 	vschemas := snap.VSchema
 	own := vschemas.Database(database)
 	// A missing database makes the statement fail anyway.
 	isHosted := func(name string) bool {
 		other := vschemas.Database(name)
-		return name == database || other == nil || own != nil && own.Hosts(other)
+		isOnOwnShards := other != nil && own != nil && own.Hosts(other)
+		return name == database || other == nil || isOnOwnShards
 	}
 	if p.Fast != nil && p.Fast.Kind == plan.OneShard {
 		return "shard " + p.Fast.Shard
@@ -52,7 +53,8 @@ func usesBeyond(p *plan.Plan, snap *discovery.Snapshot, database string) string 
 		// DDL would reach all shards of the table's database, and so could a view or a routine.
 		other := vschemas.Database(named.Database)
 		def := snap.Catalog.Table(named.Database, named.Table)
-		usesOnlyRows := named.Table != "" && p.Class != plan.DDL && (def == nil || def.View == nil)
+		isView := def != nil && def.View != nil
+		usesOnlyRows := named.Table != "" && p.Class != plan.DDL && !isView
 		if !usesOnlyRows || own == nil || !own.HostsRowsOf(other.Resolve(named.Table)) {
 			return "database " + named.Database
 		}

@@ -1,8 +1,8 @@
 // Package coderegistry records in etcd which procedures and events users have defined.
 //
 // Gateways read stored code from the servers, and run some of it with its definer's privileges.
-// Whoever controls a server can make it report any code with any definer. A gateway therefore lets
-// code use other shards than those that define it only if this registry has its digest. Gateways
+// An attacker can make a server report any code with any definer. A gateway therefore lets code
+// use other shards than those that define it only if this registry has its digest. Gateways
 // and control nodes write the registry, and agents cannot. See docs/design/tablet-hosts.md.
 package coderegistry
 
@@ -122,8 +122,8 @@ func (r *Registry) Bytes(database string) (n int) {
 
 // Check returns errcode.UnregisteredCode unless a user has defined the code that a server reports.
 // The body must be in UTF-8, as in a catalog. Any other error is from etcd.
-func (r *Registry) Check(ctx context.Context, database string, code *catalog.Routine) error {
-	return r.check(ctx, database, code.Kind, code.Name, versionsOfReported(code))
+func (r *Registry) Check(ctx context.Context, database string, code *catalog.Routine, isMariaDB bool) error {
+	return r.check(ctx, database, code.Kind, code.Name, versionsOfReported(code, isMariaDB))
 }
 
 // check succeeds if the record of a name has one of the versions.

@@ -47,7 +47,7 @@ func (r registry) define(definer, charset, sql string) {
 
 func (r registry) expect(want bool, database string, code catalog.Routine) {
 	r.t.Helper()
-	err := r.asked.Check(r.t.Context(), database, &code)
+	err := r.asked.Check(r.t.Context(), database, &code, false)
 	if err != nil && !errcode.Has(err, errcode.UnregisteredCode) {
 		r.t.Fatal(err)
 	}
@@ -74,8 +74,8 @@ func TestOnlyTheDefinedCodeIsRegistered(t *testing.T) {
 		func(c *catalog.Routine) { c.Body = "DELETE FROM t WHERE ü = n" },
 		func(c *catalog.Routine) { c.Body += "OR 1" },
 		func(c *catalog.Routine) { c.Body += "/*!99999 OR 1 */" },
-		func(c *catalog.Routine) { c.Body += "/*M! OR 1 */" },
-		func(c *catalog.Routine) { c.Body += "/*M! ' */ OR 1" },
+		func(c *catalog.Routine) { c.Body += "/*!999999 OR 1 */" },
+		func(c *catalog.Routine) { c.Body += "/*! ' */ OR 1" },
 	} {
 		forged := genuine
 		forge(&forged)

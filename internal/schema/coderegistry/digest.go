@@ -25,13 +25,10 @@ type source struct {
 
 // tokens returns the parameters' names and the texts of the body's tokens.
 func (s source) tokens() []string {
-	// Every executable comment counts as code, because some server would run it.
-	mode := s.mode
-	mode.MariaDB, mode.Version = true, parse.AnyVersion
 	// Lexemes stops at an invalid token, which must not hide the rest.
-	out := []string{fmt.Sprint(parse.Tokenizes(s.text, mode), len(s.params))}
+	out := []string{fmt.Sprint(parse.Tokenizes(s.text, s.mode), len(s.params))}
 	out = append(out, s.params...)
-	for _, token := range parse.Lexemes(s.text, mode).Within(s.body) {
+	for _, token := range parse.Lexemes(s.text, s.mode).Within(s.body) {
 		out = append(out, string(token.Text(s.text)))
 	}
 	return out
@@ -96,10 +93,12 @@ func versionsOf(s source, definer string, isInvoker bool) []version {
 	return []version{{s.exactDigest(), account, isInvoker}, {s.asciiDigest(), account, isInvoker}}
 }
 
-func versionsOfReported(code *catalog.Routine) []version {
-	s := source{
-		text: []byte(code.Body), body: parse.Span{End: len(code.Body)}, mode: parse.Mode{}.WithSQLMode(code.SQLMode),
-	}
+func versionsOfReported(code *catalog.Routine, isMariaDB bool) []version {
+	// A genuine body has no executable comments left. Those of a forged one must count as code,
+	// whatever version its server claims to have.
+	const highestVersion = 999999
+	mode := parse.Mode{MariaDB: isMariaDB, Version: highestVersion}.WithSQLMode(code.SQLMode)
+	s := source{text: []byte(code.Body), body: parse.Span{End: len(code.Body)}, mode: mode}
 	for _, p := range code.Params {
 		s.params = append(s.params, p.Name)
 	}

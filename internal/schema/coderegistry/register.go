@@ -28,10 +28,11 @@ type Statement struct {
 
 // Concerns reports whether a statement, which may be nil, must be passed to Register.
 func Concerns(x *parse.DDLStmt) bool {
-	if x == nil || x.Stored == nil || x.Verb != "CREATE" && x.Verb != "ALTER" {
+	if x == nil || x.Stored == nil {
 		return false
 	}
-	return x.Object == catalog.Procedure || x.Object == catalog.Event
+	defines := x.Verb == "CREATE" || x.Verb == "ALTER"
+	return defines && (x.Object == catalog.Procedure || x.Object == catalog.Event)
 }
 
 func (st Statement) source() source {
@@ -79,8 +80,11 @@ func Register(ctx context.Context, t *topo.Topo, st Statement) error {
 // procedure nor an event, or cannot be parsed.
 func statementOf(database string, o *tabletv1.StoredObject) (Statement, bool) {
 	mode := parse.Mode{MariaDB: true, Version: parse.AnyVersion}.WithSQLMode(o.GetSqlMode())
+	tree := parse.ParseHeader(o.GetSql(), mode)
+	// MariaDB has removed its own executable comments, so any that remain are comments on MySQL.
+	mode.MariaDB = false
 	st := Statement{
-		Database: database, SQL: o.GetSql(), Tree: parse.ParseHeader(o.GetSql(), mode), Mode: mode,
+		Database: database, SQL: o.GetSql(), Tree: tree, Mode: mode,
 		Charset: o.GetCharacterSetClient(), Definer: o.GetDefiner(),
 	}
 	return st, Concerns(st.Tree)

@@ -200,8 +200,8 @@ func (d *Drift) compare(base, t *Table) (first string) {
 	return first
 }
 
-// sameDefiner ignores a difference between two accounts of adopted servers. Gateways run no code for
-// those, whereas a single shard must not be able to choose a user.
+// sameDefiner ignores a difference between two accounts of adopted servers. Gateways run no code
+// for those, whereas a single shard must not be able to choose a user.
 func sameDefiner(a, b string) bool {
 	return a == b || !strings.HasPrefix(a, flavor.UserAccountPrefix) && !strings.HasPrefix(b, flavor.UserAccountPrefix)
 }

@@ -347,8 +347,10 @@ func (a *analysis) interpretTarget(s *semantics.Source, assigned []*semantics.Co
 	}
 	// The gateway runs this code on all shards, so they must agree on it.
 	hasCode := s.Def.View != nil || s.Def.HasGatewayTriggers()
-	if d := s.Def.Drift; d != nil && (d.Writes || d.Whole && hasCode) {
-		return nil, errcode.New(errcode.SchemaDrift, d.Kind+" "+s.Def.Name, d.Detail)
+	if d := s.Def.Drift; d != nil {
+		if d.Writes || d.Whole && hasCode {
+			return nil, errcode.New(errcode.SchemaDrift, d.Kind+" "+s.Def.Name, d.Detail)
+		}
 	}
 	if f := a.b.schema().CheckGatewayTriggers(s.Table); f != nil {
 		return nil, f.Err()

@@ -122,7 +122,8 @@ func mayUseDefault(stmt parse.Statement, t *catalog.Table, c *catalog.Column) bo
 		return slices.ContainsFunc(x.Set, assignsDefault)
 	case *parse.LoadDataStmt:
 		isLoaded := slices.ContainsFunc(x.Columns, func(field parse.LoadColumn) bool { return isColumn(field.Column) })
-		isGiven := isLoaded || len(x.Columns) == 0 && !c.Invisible || slices.ContainsFunc(x.Set, assigns)
+		isImplied := len(x.Columns) == 0 && !c.Invisible
+		isGiven := isLoaded || isImplied || slices.ContainsFunc(x.Set, assigns)
 		return !isGiven || slices.ContainsFunc(x.Set, assignsDefault)
 	case *parse.InsertStmt:
 		switch {

@@ -97,15 +97,15 @@ func (e Env) viewStaysAtHome(view *vschema.Table, def *catalog.View) bool {
 	})
 }
 
-// checkViewStays refuses a table of a view if it has rows on shards that do not define the view. The
-// view's own server could otherwise make up a query that sends it those rows. The same applies to
-// the views around it. See docs/design/tablet-hosts.md.
+// checkViewStays refuses a table of a view if it has rows on shards that do not define the view.
+// The view's own server could otherwise make up a query that sends it those rows. The same applies
+// to the views around it. See docs/design/tablet-hosts.md.
 func (e Env) checkViewStays(view *Source, database, table string) error {
 	named := e.VSchema.Database(database)
 	if named == nil {
 		return nil // the caller reports that
 	}
-	// A view in another keyspace has reached this one through a routing rule, which an operator made.
+	// A view in another keyspace has reached this one through an operator's routing rule.
 	keyspace := view.Table.Database.Keyspace
 	for ; view != nil && view.Table.Database.Keyspace == keyspace; view = view.Block.View {
 		own := view.Table.Database

@@ -91,8 +91,8 @@ func (s *Schema) Diff(other *Schema) Changes {
 	return c
 }
 
-// AddsCode reports whether s has a view, a routine or an inert trigger that before, which may be nil,
-// lacks or defines in another way. Gateways run such code on other shards than the one they read.
+// AddsCode reports whether s has a view, a routine or an inert trigger that before, which may be
+// nil, lacks or defines in another way. Gateways run such code on other shards than they read.
 func (s *Schema) AddsCode(before *Schema) bool {
 	if before == nil {
 		before = new(Schema)
