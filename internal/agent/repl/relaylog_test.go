@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"path/filepath"
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
@@ -204,5 +205,45 @@ func TestRelayLogLostBeforeRecovery(t *testing.T) {
 				t.Errorf("StopReceiver returned %+v, %v", got, err)
 			}
 		})
+	}
+}
+
+// TestShortenedRelayLogOfAdoptedServer removes a received transaction from the relay log of a MySQL
+// server, as a crash of its host can. The replica must not report a position that lacks it.
+func TestShortenedRelayLogOfAdoptedServer(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	b := &backlog{t: t, store: new(fakePositionStore)}
+	b.p, b.r = newPrimaryAndReplica(t, servers.MySQL)
+	b.r.rp.WithPositionStore(b.store).WithAdopted(true)
+	const position = "SELECT @@GLOBAL.gtid_executed"
+	catchUp := func() {
+		waitFor(t, "the replica to catch up", func() bool {
+			b.connect()
+			b.must(b.r.rp.UpdateRequiredPosition(t.Context(), b.p.source()))
+			return b.store.required == "" && b.r.text(t, position) == b.p.text(t, position)
+		})
+	}
+	catchUp()
+	b.must(b.r.db.Exec(t.Context(), "STOP REPLICA SQL_THREAD"))
+	files, err := filepath.Glob(b.r.text(t, "SELECT @@relay_log_basename") + ".0*")
+	b.must(err)
+	relayLog := files[len(files)-1]
+	flushed, err := os.Stat(relayLog)
+	b.must(err)
+	received := b.status("Retrieved_Gtid_Set")
+	b.must(b.p.db.Exec(t.Context(), "INSERT INTO shop.t VALUES (1)"))
+	waitFor(t, "the row to arrive", func() bool { return b.status("Retrieved_Gtid_Set") != received })
+
+	b.must(b.r.Kill())
+	b.must(os.Truncate(relayLog, flushed.Size()))
+	b.must(b.r.Restart(t.Context()))
+	b.r.db.Reset()
+	if got, err := b.r.rp.StopReceiver(t.Context()); err != nil || !got.Incomplete || got.Received != nil {
+		t.Fatalf("after the crash, StopReceiver returned %+v, %v", got, err)
+	}
+
+	catchUp()
+	if got, err := b.r.rp.StopReceiver(t.Context()); err != nil || got.Incomplete || got.Received == nil {
+		t.Errorf("after the replica has reached its source, StopReceiver returned %+v, %v", got, err)
 	}
 }

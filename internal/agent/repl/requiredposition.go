@@ -192,9 +192,10 @@ func (r *Repl) persistReceived(rs flavor.ReplicaStatus, keepsRelayLog, staysStop
 
 // detectRestart records a possible relay log loss if an adopted server has restarted since the last
 // check. Such a server may resume replication by itself, and its status does not show that it is
-// refetching discarded transactions.
+// refetching discarded transactions. MySQL loses them only if its host has crashed or if it starts
+// with relay_log_recovery, but the agent may be on another host and cannot rule that out.
 func (r *Repl) detectRestart(ctx context.Context, rs flavor.ReplicaStatus) error {
-	if !r.adopted || r.positions == nil || r.fl.Has(flavor.KeepsRelayLog) {
+	if !r.adopted || r.positions == nil {
 		return nil
 	}
 	res, err := r.db.Query(ctx, r.fl.StartTimeQuery())
@@ -205,8 +206,13 @@ func (r *Repl) detectRestart(ctx context.Context, rs flavor.ReplicaStatus) error
 	if at == r.positions.ServerStartTime() {
 		return nil
 	}
-	rs.Received = nil // it covers only the time since the restart
-	if err := r.persistReceived(rs, false, false); err != nil {
+	if r.fl.Has(flavor.KeepsRelayLog) {
+		err = RecordRelayLogLoss(r.positions, r.fl, "")
+	} else {
+		rs.Received = nil // it covers only the time since the restart
+		err = r.persistReceived(rs, false, false)
+	}
+	if err != nil {
 		return err
 	}
 	// The start time is stored last, so that a crash in between detects the restart again.

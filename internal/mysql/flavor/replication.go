@@ -172,11 +172,11 @@ func (f *Flavor) ClonePlugin() (sql string, done uint16) {
 	return "INSTALL PLUGIN clone SONAME 'mysql_clone.so'", errno.FunctionExists
 }
 
-// StartTimeQuery returns the MariaDB query for the server's start time in Unix seconds. The result
-// is stable even if the clock is adjusted later.
+// StartTimeQuery returns the query for the server's start time in Unix seconds. The result is
+// stable even if the clock is adjusted later.
 func (f *Flavor) StartTimeQuery() string {
-	return "SELECT CAST(UNIX_TIMESTAMP() - VARIABLE_VALUE AS INT) FROM information_schema.GLOBAL_STATUS WHERE " +
-		"VARIABLE_NAME = 'UPTIME'"
+	return "SELECT CAST(UNIX_TIMESTAMP() - VARIABLE_VALUE AS SIGNED) FROM " +
+		f.pick("performance_schema", "information_schema") + ".global_status WHERE VARIABLE_NAME = 'UPTIME'"
 }
 
 // BinlogStateQuery returns the MariaDB query for the last GTID of each originating server in the
