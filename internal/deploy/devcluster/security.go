@@ -184,7 +184,7 @@ func (d *directory) createCredentials(ctx context.Context, stopped bool) error {
 			// These tokens have no expiry. They are stored beside the CA's key, which can issue an
 			// admin certificate at any time, so an expiry would only lock their owner out.
 			token = f.Add(t.name, t.role, time.Time{})
-			if console {
+			if console || t.role == certs.Viewer { // both are for a browser, which lacks the CA
 				f.AllowLoopbackHTTP(t.name)
 			}
 			return nil

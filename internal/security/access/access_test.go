@@ -141,11 +141,13 @@ func TestFeedRole(t *testing.T) {
 }
 
 func TestTokensWithoutTLS(t *testing.T) {
-	var admin, viewer, console string
+	var admin, viewer, console, guest string
 	_, tokens := openFile(t, func(f *File) {
 		admin, viewer = f.Add("ann", certs.Admin, time.Time{}), f.Add("bob", certs.Viewer, time.Time{})
 		console = f.Add("console", certs.Admin, time.Time{})
 		f.AllowLoopbackHTTP("console")
+		guest = f.Add("guest", certs.Viewer, time.Time{})
+		f.AllowLoopbackHTTP("guest")
 	})
 	node := certstest.Node(t, certstest.Issue(t, certstest.NewCA(t), "127.0.0.1"), certs.Control)
 	guard := NewGuard(node, ControlRules(), tokens, nil).Wrap(
@@ -158,8 +160,8 @@ func TestTokensWithoutTLS(t *testing.T) {
 	}{
 		{console, local, change, 200}, {console, remote, read, 401},
 		{console, local, "TopologyService/ExportTopology", 401},
-		{viewer, local, read, 200}, {viewer, local, change, 403}, {viewer, remote, read, 401},
-		{admin, local, read, 401}, {"", local, read, 401},
+		{guest, local, read, 200}, {guest, local, change, 403}, {guest, remote, read, 401},
+		{viewer, local, read, 401}, {admin, local, read, 401}, {"", local, read, 401},
 	} {
 		req := httptest.NewRequest(http.MethodPost, "http://localhost/pelorus.control.v1."+c.call, nil)
 		req.RemoteAddr = c.peer
@@ -174,7 +176,10 @@ func TestTokensWithoutTLS(t *testing.T) {
 
 func TestReverseProxyIsNotLocal(t *testing.T) {
 	var viewer string
-	_, tokens := openFile(t, func(f *File) { viewer = f.Add("bob", certs.Viewer, time.Time{}) })
+	_, tokens := openFile(t, func(f *File) {
+		viewer = f.Add("bob", certs.Viewer, time.Time{})
+		f.AllowLoopbackHTTP("bob")
+	})
 	node := certstest.Node(t, certstest.Issue(t, certstest.NewCA(t), "127.0.0.1"), certs.Control)
 	control := httptest.NewServer(NewGuard(node, ControlRules(), tokens, nil).Wrap(
 		http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})))

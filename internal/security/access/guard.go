@@ -207,9 +207,9 @@ func (g *Guard) authenticate(r *http.Request, rule Rule) (none certs.Identity, _
 		return none, errors.New("this port requires TLS and authentication")
 	case token != "" && g.tokens != nil:
 		id, err := g.tokens.authenticate(r.Context(), token)
-		// Without TLS, only a console request from the loopback interface gets this far.
-		privileged := err == nil && id.Role != certs.Viewer
-		if lacksTLS && privileged && !g.tokens.allowsLoopbackHTTP(token) {
+		// Without TLS, only a console request from the loopback interface gets this far. It may
+		// come from a proxy that isLocal cannot recognize, so even a viewer's token must allow it.
+		if err == nil && lacksTLS && !g.tokens.allowsLoopbackHTTP(token) {
 			return none, errors.New("this token requires TLS; use https, or a token created with --loopback-http")
 		}
 		return id, err

@@ -23,7 +23,7 @@ type Rule struct {
 	// Endless marks calls that run until the caller ends them.
 	Endless bool
 	// Console marks what a browser requests. Even if TLS is required, a caller on the same machine
-	// may use plain HTTP with a viewer's token or one that has Token.LoopbackHTTP.
+	// may use plain HTTP with a token that has Token.LoopbackHTTP.
 	Console bool
 	// OwnSecret marks paths whose handler demands a secret of the cluster's processes. These have
 	// no API token, so unless TLS is required, a caller needs no certificate either.
