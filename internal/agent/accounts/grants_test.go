@@ -98,3 +98,18 @@ func TestBlockedProcedureLosesItsOwnGrant(t *testing.T) {
 		t.Errorf("the account keeps %q", got)
 	}
 }
+
+// TestProxyHasOnlyTheGrantsOfItsUser guards against a routine with SQL SECURITY INVOKER that
+// writes other tables while its transaction is replayed.
+func TestProxyHasOnlyTheGrantsOfItsUser(t *testing.T) {
+	user := grants{}
+	user.on("shop", "orders", grant.Insert|grant.Drop)
+	user.on("shop", "", grant.Execute)
+	got := Proxy{Databases: []string{"shop"}}.grants(user)
+	if extra := got.beyond(user); len(extra) > 0 {
+		t.Errorf("the proxy also has %q", extra)
+	}
+	if lacks := user.beyond(got); !slices.Equal(lacks, []string{"DROP ON `shop`.`orders`"}) {
+		t.Errorf("the proxy lacks %q", lacks)
+	}
+}

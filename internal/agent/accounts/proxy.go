@@ -19,7 +19,7 @@ import (
 
 // Proxy describes a temporary account with which an agent replays a transaction that calls
 // routines. The user's own account would not do, because it is locked until a new primary opens,
-// and because a redo record also has the gateway's writes to lookup tables.
+// and because the user may have been dropped.
 type Proxy struct {
 	// Name starts with flavor.ProxyAccountPrefix.
 	Name string
@@ -73,24 +73,13 @@ func (p Proxy) grants(user grants) grants {
 		if !isInDatabase || !strings.HasPrefix(object, "`") {
 			continue
 		}
-		writes := false
+		// A routine with SQL SECURITY INVOKER could use any further privilege. Gateways therefore
+		// write no record that needs one beside a routine; see backend.ShardSession.checkProxy.
+		const needed = privilege.DML | grant.Execute | grant.CreateTemporaryTables | grant.LockTables
 		for _, name := range names {
-			bare, _ := splitColumn(name)
-			if grant.Named(bare)&(privilege.DML|grant.Execute|grant.CreateTemporaryTables) != 0 {
+			if bare, _ := splitColumn(name); grant.Named(bare)&needed != 0 {
 				g.add(name, object)
 			}
-			writes = writes || slices.Contains([]string{"INSERT", "UPDATE", "DELETE"}, bare)
-		}
-		if !writes {
-			continue
-		}
-		// The record may also write that database's lookup tables, and the rows of its triggers.
-		whole := object
-		if !strings.HasSuffix(object, "`.*") {
-			whole = "`" + flavor.GrantPattern(database[1:]) + "`.*"
-		}
-		for _, name := range privilege.DML.Names() {
-			g.add(name, whole)
 		}
 	}
 	if len(g) == 0 {

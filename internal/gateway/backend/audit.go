@@ -27,6 +27,8 @@ type auditRows struct {
 	shard *discovery.Shard // with the table's database
 	// above is less than the keys of all new rows. It is 0 if the whole table must be compared.
 	above uint64
+	// isRestricted is true if the user may lack the privileges to delete and insert the images.
+	isRestricted bool
 }
 
 // trackAudits notes the audit tables of a write that is about to run on p.
@@ -58,7 +60,7 @@ func (b *Backend) trackAudits(ctx context.Context, p *ShardSession, pl *plan.Pla
 		if sh == nil || !sh.Is(p.shard) {
 			continue
 		}
-		rows := &auditRows{table: table, shard: sh}
+		rows := &auditRows{table: table, shard: sh, isRestricted: b.isRestrictedIn(database)}
 		if table.Numbered && mayBeReplayed {
 			// A query in the transaction would start its snapshot earlier than on a single server.
 			// After a failure, the commit merely has to compare the whole table.

@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
+	"github.com/pelorusdb/pelorus/internal/security/privilege"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
@@ -220,22 +221,42 @@ func (r *Statement) awaitDefiner(ctx context.Context, sh *discovery.Shard) error
 	return nil
 }
 
-// noteAccounts marks p as unsafe for replay if no account could repeat all its writes. A replay
-// that calls routines has about the privileges of the caller; see accounts.Proxy.
+// noteAccounts records which privileges a replay of w needs.
 func (b *Backend) noteAccounts(p *ShardSession, w *WriteRecord) {
 	pl := cmp.Or(w.Authorized, w.Plan)
-	needsProxy := b.dependsOnAccount(pl)
+	// A statement on a lookup table has only values, whatever its plan calls.
+	needsProxy := !w.Lookup && b.dependsOnAccount(pl)
 	p.needsProxy = p.needsProxy || needsProxy
+	p.exceedsProxy = p.exceedsProxy || w.Guarded
 	if w.AsDefiner {
-		mayNotWrite := func(n plan.Need) bool { return b.account.Load().Grants.Within(n.Database).ReadOnly() }
-		p.exceedsProxy = p.exceedsProxy || needsProxy || slices.ContainsFunc(pl.Needs, mayNotWrite)
+		isRestricted := func(n plan.Need) bool { return b.isRestrictedIn(n.Database) }
+		p.exceedsProxy = p.exceedsProxy || needsProxy || slices.ContainsFunc(pl.Needs, isRestricted)
 		// The call could not clear LAST_INSERT_ID(), so a new value can look like the old one.
 		if w.Plan.Inserts && readsInsertID(w.Plan) {
 			p.markReplayUnsafe("an INSERT of a definer whose stored code uses LAST_INSERT_ID()")
 		}
 	}
-	if p.needsProxy && p.exceedsProxy {
-		p.markReplayUnsafe("a routine or view together with a write of another definer")
+	p.checkProxy()
+}
+
+// isRestrictedIn reports whether the caller lacks a privilege on some rows of a database.
+func (b *Backend) isRestrictedIn(database string) bool {
+	account := b.account.Load()
+	return account != nil && !account.Grants.On(database, "").Has(privilege.DML)
+}
+
+// checkProxy marks p as unsafe for replay if no account could repeat all its writes. A replay that
+// calls routines has only the privileges of the caller; see accounts.Proxy.
+func (p *ShardSession) checkProxy() {
+	if !p.needsProxy {
+		return
+	}
+	exceeds := p.exceedsProxy
+	for _, audit := range p.audits {
+		exceeds = exceeds || p.showsAudits && audit.isRestricted
+	}
+	if exceeds {
+		p.markReplayUnsafe("a routine or view together with a write beyond the user's own privileges")
 	}
 }
 

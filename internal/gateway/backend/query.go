@@ -402,7 +402,8 @@ func (x *shardQuery) recordSuccess(rows response) {
 			Rows: uncounted, Empty: empty, Committed: b.Autocommits(p, nil), Lookup: x.q.Lookup != nil,
 			Temporary: x.q.Temporary, Keys: hashKeys(x.q.KeyspaceIDs),
 			AsDefiner: x.call != nil, Authorized: r.authorized,
-			Known: keyed.Statement{Target: x.q.Target, Locked: x.q.Locked, Searched: x.q.Searched},
+			Guarded: needsProcedure(x.conn.Identity(), x.shard, x.q),
+			Known:   keyed.Statement{Target: x.q.Target, Locked: x.q.Locked, Searched: x.q.Searched},
 		})
 	}
 }

@@ -47,6 +47,8 @@ type WriteRecord struct {
 	Failed bool
 	// Lookup is true for a statement on a lookup table, which Plan does not describe.
 	Lookup bool
+	// Guarded is true if the caller's account lacks the privileges for it; see needsProcedure.
+	Guarded bool
 	// Temporary is exec.Query.Temporary. Other statements of Plan may write permanent tables.
 	Temporary bool
 	// AsDefiner is true if it has run with the privileges of a definer; see ActAs.

@@ -41,7 +41,7 @@ type ShardSession struct {
 	tempTables   bool
 	// tempTablesOfCode is true if stored code, including its dynamic SQL, may have created some.
 	tempTablesOfCode bool
-	// needsProxy and exceedsProxy are kept by noteAccounts.
+	// needsProxy and exceedsProxy are the inputs of checkProxy.
 	needsProxy, exceedsProxy bool
 	// volatile has the tables with values that a replay would not repeat.
 	volatile map[string][]volatileValues

@@ -141,6 +141,12 @@ func (b *Backend) capture(p *ShardSession, c *props.Capture, w *WriteRecord) boo
 	if w.AsDefiner {
 		return false
 	}
+	// A user who may insert these rows need not be allowed to update them.
+	database, _, _ := strings.Cut(c.Table, ".")
+	isRestricted := b.isRestrictedIn(database)
+	if isRestricted && p.needsProxy {
+		return false
+	}
 	// The new values may be copies of earlier ones, which the replay would generate anew.
 	if len(p.volatile[c.Table]) > 0 {
 		return false
@@ -173,6 +179,8 @@ func (b *Backend) capture(p *ShardSession, c *props.Capture, w *WriteRecord) boo
 		p.appendRedo(redo.Statement{SQL: []byte(sql), Affected: -1, Database: p.database})
 	}
 	p.showsAudits = p.showsAudits || c.NeedsAudits
+	p.exceedsProxy = p.exceedsProxy || isRestricted
+	p.checkProxy()
 	// A copy of these values that is not restored with them would disagree with its source.
 	p.redo.checks.trace.NoteShown(w.Plan.Volatility.Written)
 	return true
@@ -239,6 +247,7 @@ func (p *ShardSession) markRead(pl *plan.Plan, reason string) {
 	case reason == "":
 	case p.canSaveImages(pl):
 		p.showsAudits = true
+		p.checkProxy()
 	default:
 		p.markReplayUnsafe(reason)
 	}
