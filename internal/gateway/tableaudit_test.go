@@ -191,3 +191,30 @@ func (b *fixture) auditedTables(t *testing.T) {
 	check(c, "DELETE FROM plain", "WRITE vault.plain ok")
 	check(c, "RENAME TABLE card TO renamed", write, "WRITE vault.renamed ok")
 }
+
+// administrationInStoredCode has a server run procedures with DDL and with SET PASSWORD.
+func (b *fixture) administrationInStoredCode(t *testing.T) {
+	c := connect(t, b.addr, "main")
+	expectAll(t, c, "CREATE TABLE staged (password int)", "CREATE PROCEDURE unstage(n int) TRUNCATE staged",
+		"CREATE PROCEDURE restage() UPDATE staged SET password = 1",
+		"CALL unstage(4111)", "CALL unstage(4111)", "CALL restage()", "DO 0")
+	var got []string
+	for _, e := range b.gw.audit.Recent() {
+		if e.Action == "MAY RUN DDL" {
+			got = append(got, fmt.Sprint(e.Object, " ", e.Result, " ", e.Detail))
+		}
+	}
+	const entry = "main ok TRUNCATE TABLE in CALL unstage(?)"
+	if !slices.Equal(got, []string{entry, entry}) {
+		t.Errorf("the audit log has %q", got)
+	}
+	if b.gw.shared.MariaDB {
+		const body = " open_up() SET @a = 1, PASSWORD = ''"
+		for _, sql := range []string{"CREATE OR REPLACE PROCEDURE" + body, "BEGIN NOT ATOMIC SET PASSWORD = ''; END"} {
+			if _, err := c.Exec(t.Context(), sql); !strings.Contains(fmt.Sprint(err), "SET PASSWORD in stored code") {
+				t.Errorf("%s: got %v", sql, err)
+			}
+		}
+	}
+	expectAll(t, c, "DROP PROCEDURE unstage", "DROP PROCEDURE restage", "DROP TABLE staged")
+}

@@ -28,6 +28,7 @@ func TestUsers(t *testing.T) {
 			"INSERT INTO shop.sbtest1 VALUES (1, 1), (4, 1)")
 		t.Run("open sessions", b.openSessions)
 		t.Run("audit", b.auditLog)
+		t.Run("administration in stored code", b.administrationInStoredCode)
 		t.Run("visibility", b.visibility)
 		t.Run("hidden SQL", b.hiddenSQL)
 		t.Run("roles", b.roles)

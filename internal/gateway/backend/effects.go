@@ -42,8 +42,11 @@ func (b *Backend) AdmitEffects(sh *discovery.Shard, p *plan.Plan) error {
 	}
 	if e != nil && e.Unavailable != "" {
 		hint := "pass the value as an argument or in a user variable"
-		if e.Unavailable == props.RenameFeature {
+		switch e.Unavailable {
+		case props.RenameFeature:
 			hint = "send the rename as a statement of its own"
+		case props.PasswordFeature:
+			hint = "send it as a statement of its own"
 		}
 		return errcode.New(errcode.Unsupported, e.Unavailable+" in stored code", hint)
 	}

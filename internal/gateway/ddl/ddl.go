@@ -141,6 +141,9 @@ func (r *Runner) Submit(q Statement, fill func(workflow string) error) (Outcome,
 	if sqlddl.Of(q.Tree) != nil && props.UsesXA(q.SQL, r.back.Mode) {
 		return Outcome{}, backend.RefuseXA()
 	}
+	if err := r.checkSetPassword(q); err != nil {
+		return Outcome{}, err
+	}
 	// The checks below are for what a server runs. Gateways check each statement of an inert event.
 	inert, err := r.inertEvent(q)
 	if err != nil {

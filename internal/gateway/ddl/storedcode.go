@@ -64,6 +64,18 @@ func (r *Runner) checkNewCode(q Statement) error {
 	return r.checkInvoker(x, code, database)
 }
 
+// checkSetPassword refuses to define code with which a server account could open itself to logins.
+// MySQL refuses the statement itself.
+func (r *Runner) checkSetPassword(q Statement) error {
+	x := sqlddl.Of(q.Tree)
+	definesCode := x != nil && x.Stored != nil
+	if definesCode && r.back.Mode.MariaDB && props.SetsPassword(parse.Lexemes(q.SQL, r.back.Mode)) {
+		return errcode.New(errcode.Unsupported, props.PasswordFeature+" in stored code",
+			"send it as a statement of its own")
+	}
+	return nil
+}
+
 // isCompound reports whether a statement is one of MariaDB's, such as BEGIN NOT ATOMIC.
 func isCompound(stmt parse.Statement) bool {
 	x, ok := props.Body(stmt).(*parse.OtherStmt)

@@ -124,3 +124,17 @@ func (a *auditTrail) beginDDL(stmt parse.Statement, sql []byte) {
 		}
 	}
 }
+
+// beginStoredDDL notes a statement with which a server runs stored code that has DDL. The gateway
+// cannot see which branches of that code run. Code that it runs itself has an entry for each step.
+func (a *auditTrail) beginStoredDDL(st *statement) {
+	effects := st.plan.Effects
+	if effects == nil || len(effects.DDL) == 0 {
+		return
+	}
+	detail := strings.Join(effects.DDL, ", ")
+	if shape := st.digest.Recorded(); shape != nil {
+		detail += " in " + shape.Text
+	}
+	a.begin("MAY RUN DDL", strings.Join(st.plan.Databases, ", "), detail)
+}

@@ -333,6 +333,7 @@ func (s *Session) runStages(st *statement) error {
 	if editsWarnings && st.prepared != nil {
 		return s.restartAsText(st)
 	}
+	s.audit.beginStoredDDL(st)
 	s.beginPlan(q.plan)
 	s.limitPlan(st)
 	s.temporary.noteChanges(q)

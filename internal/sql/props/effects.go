@@ -25,6 +25,8 @@ type Effects struct {
 	ReadsAll     bool     // an XPath expression may read any user variable
 	// ReachesHidden is true if stored code may use a variable whose name starts with HiddenPrefix.
 	ReachesHidden bool
+	// DDL has the kinds of DDL in stored code and in its strings, such as "DROP TABLE".
+	DDL []string
 	// Unavailable describes a use of state that cannot be copied to a server, or is "".
 	Unavailable string
 }

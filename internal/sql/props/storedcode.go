@@ -79,12 +79,14 @@ func (f *finder) result() *Effects {
 	}
 	readsState := f.effects.InsertID || len(f.effects.Variables) > 0 || f.effects.ReadsAll
 	readsState = readsState || f.effects.ReachesHidden || len(f.effects.Prepared) > 0
+	needsAttention := f.effects.Unavailable != "" || len(f.effects.DDL) > 0
 	// Nil lets the session forward the statement without copying any state.
-	if !readsState && !f.effects.Changes() && f.effects.Unavailable == "" {
+	if !readsState && !f.effects.Changes() && !needsAttention {
 		return nil
 	}
 	out := f.effects
-	for _, list := range []*[]string{&out.Variables, &out.Assigned, &out.Settings, &out.LockNames, &out.Prepared} {
+	lists := []*[]string{&out.Variables, &out.Assigned, &out.Settings, &out.LockNames, &out.Prepared, &out.DDL}
+	for _, list := range lists {
 		slices.Sort(*list)
 		*list = slices.Compact(*list)
 	}
@@ -208,6 +210,9 @@ func (f *finder) scan(db *catalog.Database, code parse.Cursor, write, stored boo
 	if stored {
 		refusal, gatewayOnly := f.effects.Unavailable, f.gatewayOnly
 		f.addQualified(db, code, write)
+		if f.mode.MariaDB && SetsPassword(code) {
+			f.effects.Unavailable = PasswordFeature
+		}
 		// Any user can put any database into a string, so a refusal must not describe its code.
 		if isLiteral := f.scansLiterals && f.depth == 1; isLiteral {
 			f.effects.Unavailable = refusal
@@ -247,6 +252,9 @@ func (f *finder) scan(db *catalog.Database, code parse.Cursor, write, stored boo
 		}
 		if stored {
 			e.addResources(code, i)
+			if kind := kindOfDDL(code[i:]); kind != "" && previous != "SHOW" {
+				e.DDL = append(e.DDL, kind)
+			}
 			e.ReachesHidden = e.ReachesHidden || mayReachHidden(x)
 			if renamesElsewhere(db, code[i:]) {
 				e.Unavailable = RenameFeature
