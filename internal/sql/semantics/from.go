@@ -254,7 +254,7 @@ func (q *Query) OutputType(i int) *catalog.Type {
 // named binds a reference to a common table expression, table or view.
 func (b *binder) named(ref *parse.TableRef, sc *scope) *Source {
 	name, qualifier := ref.Table.Name.Name, ref.Table.Schema.Name
-	s := b.add(&Source{Ref: ref, Name: cmp.Or(ref.Alias.Name, name)})
+	s := b.add(&Source{Ref: ref, Name: cmp.Or(ref.Alias.Name, name), Block: sc.block})
 	if b.err != nil {
 		return s
 	}
