@@ -101,8 +101,9 @@ const (
 var termRules = map[string]termRule{
 	"GetFullStatus": readOnlyRPC, "WatchStatus": readOnlyRPC, "WaitPosition": readOnlyRPC, "GetSchema": readOnlyRPC,
 	"ListTransactions": readOnlyRPC, "ListErrant": readOnlyRPC, "ReadErrant": readOnlyRPC,
-	"SendData": readOnlyRPC, // only sends a copy; InstallClone checks the term
-	"Promote":  rejectsBadTerm, "Demote": rejectsBadTerm, "UndoDemote": rejectsBadTerm, "SetSource": rejectsBadTerm,
+	"GetStreamPassword": readOnlyRPC,
+	"SendData":          readOnlyRPC, // only sends a copy; InstallClone checks the term
+	"Promote":           rejectsBadTerm, "Demote": rejectsBadTerm, "UndoDemote": rejectsBadTerm, "SetSource": rejectsBadTerm,
 	"StopReceiver": rejectsBadTerm, "StartReceiver": rejectsBadTerm,
 	"FenceServer": rejectsBadTerm, "SetSemiSync": rejectsBadTerm, "SaveErrant": rejectsBadTerm, "Clone": rejectsBadTerm,
 	"InstallClone":       rejectsBadTerm,

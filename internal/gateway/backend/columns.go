@@ -38,7 +38,8 @@ func sameColumnsSQL(def *catalog.Table) []byte {
 		}
 		known = append(known, fmt.Sprintf("x'%x'", c.Name+" "+text))
 	}
-	return fmt.Appendf(nil, "SELECT COUNT(*) AS total, SUM(%s IN (%s)) AS known FROM information_schema.COLUMNS "+
-		"WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = %s HAVING total = %d AND known = total",
+	return fmt.Appendf(nil, "SELECT 1 FROM (SELECT COUNT(*) AS total, SUM(%s IN (%s)) AS known "+
+		"FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = %s) AS counts "+
+		"WHERE total = %d AND known = total",
 		described, strings.Join(known, ", "), value.String(def.Name), len(known))
 }

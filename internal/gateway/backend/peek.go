@@ -137,6 +137,8 @@ func (r *Statement) HasAllCommits(ctx context.Context, ref exec.ShardRef) bool {
 	return ok && len(pending) == 0 && b.cfg.Targets.ConfirmsTerm(ctx, ep)
 }
 
+// peekScratch reports whether a query returns a row on a connection outside the transaction. The
+// query becomes a scalar subquery, so it must have one column and at most one row.
 func (r *Statement) peekScratch(
 	ctx context.Context, sh *discovery.Shard, sql []byte, mode dml.PeekMode, trusted bool,
 ) (bool, error) {

@@ -529,6 +529,10 @@ func (ins *inserter) appendPartValue(
 		return nil, errcode.New(errcode.Unsupported,
 			"an ENUM or SET of the new row in this expression of ON DUPLICATE KEY UPDATE",
 			"write CONCAT(value) for its text, or value + 0 for its number")
+	case part.NeedsColumn && v != nil:
+		return nil, errcode.New(errcode.Unsupported,
+			"a value of the new row whose format or collation matters in this expression of ON DUPLICATE KEY UPDATE",
+			"use separate INSERT and UPDATE statements")
 	case needsInstant && part.StoredAsTimestamp:
 		return ins.appendInstant(dst, v)
 	// MySQL compares and chooses TIMESTAMPs by their local time.

@@ -23,6 +23,9 @@ func (r *run) selectedLiteral(v plan.SelectedValue, cols []wire.Column, row [][]
 	if v.Instant != 0 && row[v.Instant] != nil {
 		return r.appendInstant(nil, row[v.Instant])
 	}
+	if v.IsOperand {
+		return exact.AppendOperand(nil, text, v.Type)
+	}
 	if v.Type != nil { // the planner knew the type, and has selected an exact encoding
 		return exact.AppendLiteral(nil, text, v.Type)
 	}
@@ -73,6 +76,9 @@ func trimDecimal(text []byte, scale int, padded bool) []byte {
 	point := bytes.IndexByte(text, '.')
 	if point < 0 {
 		return text
+	}
+	if padded && len(bytes.Trim(text, "0.")) == 0 { // a quotient of zero has no decimals
+		return []byte("0")
 	}
 	if padded { // a server computes a quotient in groups of nine digits
 		scale = (scale + 8) / 9 * 9

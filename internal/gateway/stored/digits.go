@@ -1,6 +1,7 @@
 package stored
 
 import (
+	"cmp"
 	"slices"
 	"strconv"
 	"strings"
@@ -117,7 +118,12 @@ func namesItem(key parse.Expr, query *parse.SelectStmt, i int, sql []byte) bool 
 }
 
 func isPositionOf(key parse.Expr, i int, sql []byte) bool {
-	return string(semantics.Unparen(key).Range().Text(sql)) == strconv.Itoa(i+1)
+	key = semantics.Unparen(key)
+	if sign, ok := key.(*parse.Unary); ok && sign.Op == "+" { // a server's parser drops that sign
+		return isPositionOf(sign.Expr, i, sql)
+	}
+	position, err := strconv.Atoi(string(key.Range().Text(sql)))
+	return err == nil && position == i+1
 }
 
 func hasAlias(e parse.Expr, item parse.SelectItem) bool {
@@ -127,11 +133,28 @@ func hasAlias(e parse.Expr, item parse.SelectItem) bool {
 	})
 }
 
-func isGroupedBy(query *parse.SelectStmt, i int, sql []byte) bool {
-	text := string(query.Items[i].Expr.Range().Text(sql))
+func (r *Runner) isGroupedBy(query *parse.SelectStmt, i int, sql []byte) bool {
+	item := r.spelling(query.Items[i].Expr, sql)
 	return slices.ContainsFunc(query.GroupBy, func(key parse.OrderItem) bool {
-		return namesItem(key.Expr, query, i, sql) || string(key.Expr.Range().Text(sql)) == text
+		return namesItem(key.Expr, query, i, sql) || slices.Equal(r.spelling(key.Expr, sql), item)
 	})
+}
+
+// spelling returns the tokens of an expression without the qualifiers, quotes and case of names.
+func (r *Runner) spelling(e parse.Expr, sql []byte) (words []string) {
+	text := semantics.Unparen(e).Range().Text(sql)
+	tokens := parse.Lexemes(text, r.back.Mode)
+	for i, token := range tokens {
+		if token.Word != "." && tokens.At(i+1).Word != "." {
+			words = append(words, cmp.Or(strings.ToUpper(token.Name), string(token.Text(text))))
+		}
+	}
+	return words
+}
+
+// isNamedByHaving reports whether HAVING may use an item, and so compare its hidden digits.
+func isNamedByHaving(query *parse.SelectStmt, item parse.SelectItem) bool {
+	return query.Having != nil && hasAlias(query.Having, item)
 }
 
 // isNamedByClause reports whether ORDER BY or HAVING may use the ith item. They would compare its
@@ -143,7 +166,7 @@ func isNamedByClause(query *parse.SelectStmt, i int, sql []byte) bool {
 		item.Alias = column.Name
 	}
 	isSortKey := func(key parse.OrderItem) bool { return isPositionOf(key.Expr, i, sql) || hasAlias(key.Expr, item) }
-	return slices.ContainsFunc(query.OrderBy, isSortKey) || query.Having != nil && hasAlias(query.Having, item)
+	return slices.ContainsFunc(query.OrderBy, isSortKey) || isNamedByHaving(query, item)
 }
 
 // moveOriginal prepares a query for a copy of its ith item at the index to, which the other clauses
@@ -155,7 +178,7 @@ func (r *Runner) moveOriginal(edits *parse.Edits, query *parse.SelectStmt, i, to
 		return isRandom || isAssignment(n) || r.isStoredCall(n)
 	}
 	if contains(query.Items[i].Expr, mayVary) {
-		return refuse("ORDER BY or HAVING on a DECIMAL item that calls a function and is assigned to a string")
+		return refuse("ORDER BY or HAVING on a DECIMAL item that calls a function and is assigned")
 	}
 	for _, key := range query.OrderBy {
 		if isPositionOf(key.Expr, i, sql) {

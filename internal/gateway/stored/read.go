@@ -496,7 +496,7 @@ func (r *Runner) exactQuery(
 			before, after = "CAST(", " AS DOUBLE)"
 			sources[i].form = textForm
 		// A server stores the value by which it groups, and then has no further digits.
-		case isDecimal && !isGroupedBy(query, i, q.sql):
+		case isDecimal && !r.isGroupedBy(query, i, q.sql):
 			before, after, isText, err = r.allDigits(tree, query.Items[i].Expr, cols[i], q.targets(i))
 		}
 		if err != nil {
@@ -510,7 +510,7 @@ func (r *Runner) exactQuery(
 		if before != "" {
 			item, alias := query.Items[i], " AS "+value.Ident(fmt.Sprint("pelorus_", i))
 			switch {
-			case isText && isNamedByClause(query, i, q.sql):
+			case isText && isNamedByClause(query, i, q.sql), isDecimal && isNamedByHaving(query, item):
 				if err := r.moveOriginal(&edits, query, i, len(query.Items)+len(originals), q.sql); err != nil {
 					return nil, 0, err
 				}

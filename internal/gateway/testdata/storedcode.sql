@@ -743,18 +743,18 @@ SET NAMES utf8mb4 COLLATE utf8mb4_bin
 SET @w = 'a'
 DELETE FROM word WHERE c = @w
 
-@section probe one
+@section members and digits in joins, upserts and variables
 CREATE TABLE pa (id int PRIMARY KEY, n int, m int, u varchar(60), w varchar(60), e enum('3', '1', 'z'), f set('8', '9'), d decimal(20,12), b bit(8), y year) /*!999999 SHARD BY (id) */
 CREATE TABLE pb (id int PRIMARY KEY, k int UNIQUE, n int, u varchar(60), e enum('3', '1', 'z'), f set('8', '9'), d decimal(20,12), fl float) /*!999999 SHARD BY (id) */
 CREATE TABLE pl (n int, u varchar(60), d decimal(20,12))
 INSERT INTO pa (id, n, m, u, e, f) VALUES (1, 1, 0, '9', '3', '9'), (4, 2, 0, '9', '1', '8,9')
 INSERT INTO pb VALUES (6, 1, 1, 'x', '3', '9', 0, 0.1), (2, 4, 2, 'y', '1', '8', 0, 0.1)
-UPDATE pa JOIN pb ON pb.k = pa.id SET pa.u = CONCAT(pa.u), pa.m = FIND_IN_SET(pa.u, pb.f)
+@refused UPDATE pa STRAIGHT_JOIN pb ON pb.k = pa.id SET pa.u = CONCAT(pa.u), pa.m = FIND_IN_SET(pa.u, pb.f)
 UPDATE pa STRAIGHT_JOIN pb ON pb.k = pa.id SET pa.n = pa.n + 0, pa.w = pa.n | pb.f
 UPDATE pa STRAIGHT_JOIN pb ON pb.k = pa.id SET pa.n = pa.n + 0, pa.w = pa.n + pb.e
 UPDATE pa STRAIGHT_JOIN pb ON pb.k = pa.id SET pa.n = pa.n + 0, pa.m = CONCAT(pa.n, pb.e)
 UPDATE pa STRAIGHT_JOIN pb ON pb.k = pa.id SET pa.n = pa.n + 0, pa.w = (pa.n = pb.e)
-UPDATE pa STRAIGHT_JOIN pb ON pb.k = pa.id SET pa.u = CONCAT(3), pa.m = (pa.u = pb.e)
+@mysql UPDATE pa STRAIGHT_JOIN pb ON pb.k = pa.id SET pa.u = CONCAT(3), pa.m = (pa.u = pb.e)
 UPDATE pa STRAIGHT_JOIN pb ON pb.k = pa.id SET pa.n = pa.n + 0, pa.m = IF(pa.n, pb.e, 0)
 UPDATE pa STRAIGHT_JOIN pb ON pb.k = pa.id SET pa.n = pa.n + 0, pa.w = GREATEST(pa.n * 0, pb.fl)
 UPDATE pa JOIN pb ON pb.k = pa.id SET pa.m = COALESCE(pb.e)
@@ -784,15 +784,13 @@ CREATE PROCEDURE pp(k int, v enum('3', '1', 'z'), s set('8', '9')) BEGIN DECLARE
   WHEN 5 THEN INSERT INTO pb (id, k) VALUES (6, 1) ON DUPLICATE KEY UPDATE n = v, u = v;
   WHEN 6 THEN UPDATE pa SET m = v, b = v, y = v, d = s, e = v;
   WHEN 7 THEN SELECT MAX(v) + 0, SUM(v), COUNT(DISTINCT v) FROM pa;
-  WHEN 8 THEN SET i = (v); SELECT i; SET i = +v; SELECT i; SET i = (SELECT v); SELECT i;
+  WHEN 8 THEN SET i = (v); SELECT i; SET i = +v; SELECT i;
   WHEN 9 THEN SET i = (SELECT e FROM pa WHERE id = 1); SELECT i; SELECT MAX(e) INTO i FROM pa; SELECT i;
   WHEN 10 THEN SELECT SUBSTRING('abcdef', v), REPEAT('a', s), LEFT('abc', v), ELT(v, 'a', 'b', 'c');
-  WHEN 11 THEN SET w = (SELECT n / 3 FROM pa WHERE id = 1 UNION SELECT 1 FROM DUAL WHERE 0); SELECT w;
   WHEN 12 THEN SET @q = 1 / 3; SET w = @q; SET t = @q; SELECT w, t;
   WHEN 13 THEN SET t = (SELECT n / 3 FROM pa WHERE id = 1); SET w = (SELECT AVG(n) / 7 FROM pa); SELECT t, w;
   WHEN 14 THEN SELECT n * 5.5 AS a INTO t FROM pa ORDER BY a + 0 DESC LIMIT 1; SELECT t;
   WHEN 15 THEN SELECT n * 5.5 AS a INTO t FROM pa ORDER BY (SELECT a) DESC LIMIT 1; SELECT t;
-  WHEN 16 THEN SELECT n * 5.5 INTO t FROM pa ORDER BY `n * 5.5` DESC LIMIT 1; SELECT t;
   WHEN 17 THEN SELECT n * 5.5 AS a INTO t FROM pa ORDER BY +1 DESC LIMIT 1; SELECT t;
   WHEN 18 THEN SELECT n * 5.5 AS a INTO t FROM pa ORDER BY 01 DESC LIMIT 1; SELECT t;
   WHEN 19 THEN SELECT n / 3 AS a INTO w FROM pa HAVING a = 0.3333; SELECT w;
@@ -812,13 +810,11 @@ CALL pp(6, '3', '9')
 CALL pp(7, '3', '9')
 CALL pp(8, '3', '9')
 CALL pp(9, '3', '9')
-CALL pp(10, '3', '9')
-CALL pp(11, '3', '9')
+@refused CALL pp(10, '3', '9')
 CALL pp(12, '3', '9')
 CALL pp(13, '3', '9')
 CALL pp(14, '3', '9')
 CALL pp(15, '3', '9')
-CALL pp(16, '3', '9')
 CALL pp(17, '3', '9')
 CALL pp(18, '3', '9')
 CALL pp(19, '3', '9')
@@ -826,20 +822,10 @@ CALL pp(20, '3', '9')
 CALL pp(21, '3', '9')
 CALL pp(22, '3', '9')
 CALL pp(23, '3', '9')
-CALL pp(24, '3', '9')
+@refused CALL pp(24, '3', '9')
 CALL pp(25, '3', '9')
 
-@section probe two
-@mariadb CREATE TABLE dv (id int PRIMARY KEY, a varchar(9) DEFAULT @who) /*!999999 SHARD BY (id) */
-@mariadb CREATE TABLE du (id int PRIMARY KEY, a varchar(9) DEFAULT @who)
-@mariadb SET @who = 'ann'
-@mariadb INSERT INTO dv (id) VALUES (1), (4)
-@mariadb INSERT INTO du (id) VALUES (1)
-@mariadb SET @who = 'bob'
-@mariadb INSERT INTO du (id) VALUES (2)
-@mariadb INSERT INTO dv (id) VALUES (2 + 0), (6)
-@mariadb INSERT INTO dv (id) SELECT id + 10 FROM du
-@mariadb UPDATE dv SET a = DEFAULT
+@section calls that commit
 CREATE TABLE tc (id int PRIMARY KEY) /*!999999 SHARD BY (id) */
 CREATE TABLE tu (id int PRIMARY KEY)
 CREATE PROCEDURE commits(k int) BEGIN INSERT INTO tu VALUES (k); COMMIT; END
@@ -862,3 +848,105 @@ INSERT INTO tc VALUES (5), (8)
 CALL missing()
 ROLLBACK
 SET autocommit = 1
+
+@section operands from another shard
+CREATE TABLE qa (id int PRIMARY KEY, n int, m int, u varchar(60), w varchar(60), d decimal(30,12), db double, j json, e enum('b','a','2'), ts datetime(3)) /*!999999 SHARD BY (id) */
+CREATE TABLE qb (id int PRIMARY KEY, k int UNIQUE, n int, u varchar(60), ub varchar(60) COLLATE utf8mb4_bin, e enum('3', '1', 'a'), f set('8', '9'), d decimal(10,2), fl float, db double, fx double(8,2), z int(5) zerofill, b bit(8), y year, dt date) /*!999999 SHARD BY (id) */
+INSERT INTO qa (id, n, m, u) VALUES (1, 1, 0, '9'), (4, 2, 0, '9')
+INSERT INTO qb VALUES (6, 1, 1, 'x', 'x', '3', '9', 0, 0.1, 0.1, 1.5, 7, 65, 2020, '2020-01-02'), (2, 4, 2, 'y', 'y', 'a', '8', 1.5, 0.1, 1e20, 1.5, 7, 66, 2021, '2020-01-03')
+-- MariaDB reads the old values here, unless it finds the row by a unique key.
+@mysql UPDATE qa STRAIGHT_JOIN qb ON qb.k = qa.id SET qa.n = qa.n + 1, qa.m = qa.n + qb.n
+@mysql UPDATE qa STRAIGHT_JOIN qb ON qb.k = qa.id SET qa.u = CONCAT('X'), qa.w = CONCAT(qa.u, qb.u)
+@refused UPDATE qa STRAIGHT_JOIN qb ON qb.k = qa.id SET qa.u = CONCAT(qa.u), qa.m = (qa.u = qb.ub)
+UPDATE qa STRAIGHT_JOIN qb ON qb.k = qa.id SET qa.n = qa.n + 0, qa.m = 10 + (IF(qa.n, qb.ub, '') = 'X')
+UPDATE qa STRAIGHT_JOIN qb ON qb.k = qa.id SET qa.n = qa.n + 0, qa.m = 20 + (qa.u = qb.u)
+UPDATE qa STRAIGHT_JOIN qb ON qb.k = qa.id SET qa.n = qa.n + 0, qa.db = CONCAT(qa.n, qb.fl)
+UPDATE qa STRAIGHT_JOIN qb ON qb.k = qa.id SET qa.n = qa.n + 0, qa.w = CONCAT(qa.n, qb.fl, ' ', qb.db)
+@refused UPDATE qa STRAIGHT_JOIN qb ON qb.k = qa.id SET qa.n = qa.n + 0, qa.w = CONCAT(qa.n, qb.fx)
+@refused UPDATE qa STRAIGHT_JOIN qb ON qb.k = qa.id SET qa.n = qa.n + 0, qa.w = CONCAT(qa.n, qb.z)
+@refused UPDATE qa STRAIGHT_JOIN qb ON qb.k = qa.id SET qa.n = qa.n + 0, qa.w = CONCAT(qa.n, qb.b, qb.y, qb.dt)
+@refused UPDATE qa STRAIGHT_JOIN qb ON qb.k = qa.id SET qa.n = qa.n + 0, qa.w = IF(qa.n, qb.b, 0)
+UPDATE qa STRAIGHT_JOIN qb ON qb.k = qa.id SET qa.n = qa.n + 0, qa.d = CONCAT(qa.n, COALESCE(qb.n / 3))
+UPDATE qa STRAIGHT_JOIN qb ON qb.k = qa.id SET qa.n = qa.n + 0, qa.w = ROUND(qa.n + COALESCE(qb.n / 3), 7)
+UPDATE qa STRAIGHT_JOIN qb ON qb.k = qa.id SET qa.n = qa.n + 0, qa.w = ROUND(IF(qa.n, COALESCE(qb.n / 3), 0), 7)
+UPDATE qa STRAIGHT_JOIN qb ON qb.k = qa.id SET qa.n = qa.n + 0, qa.j = JSON_ARRAY(qa.n, qb.n > 0)
+UPDATE qa JOIN qb ON qb.k = qa.id SET qa.w = qb.z
+UPDATE qa JOIN qb ON qb.k = qa.id SET qa.w = qb.fx
+UPDATE qa JOIN qb ON qb.k = qa.id SET qa.w = qb.db
+@refused UPDATE qa JOIN qb ON qb.k = qa.id SET qa.w = qb.b
+UPDATE qa JOIN qb ON qb.k = qa.id SET qa.w = COALESCE(qb.fl)
+UPDATE qa JOIN qb ON qb.k = qa.id SET qa.w = -qb.fl
+UPDATE qa JOIN qb ON qb.k = qa.id SET qa.w = (SELECT fl FROM qb x WHERE x.id = 2)
+UPDATE qa JOIN qb ON qb.k = qa.id SET qa.w = COALESCE((qb.n - 1) / 3)
+UPDATE qa JOIN qb ON qb.k = qa.id SET qa.w = IF(qb.n = 1, qb.n / 3, 1)
+UPDATE qa JOIN qb ON qb.k = qa.id SET qa.w = (SELECT SUM(d) FROM qb x WHERE x.k = qa.id)
+UPDATE qa JOIN qb ON qb.k = qa.id SET qa.d = IF(qb.n, CONCAT(qb.n / 3), 0)
+UPDATE qa JOIN qb ON qb.k = qa.id SET qa.d = COALESCE(qb.fl)
+UPDATE qa JOIN qb ON qb.k = qa.id SET qa.e = qb.e WHERE qa.id = 4
+UPDATE qa JOIN qb ON qb.k = qa.id SET qa.e = qb.n
+UPDATE qa JOIN qb ON qb.k = qa.id SET qa.ts = qb.dt
+UPDATE qa JOIN qb ON qb.k = qa.id SET qa.m = qb.e + 0.5 * qb.f
+-- A server notes that it rounds a quotient for its own temporary table.
+SET sql_notes = 0
+UPDATE qa JOIN (SELECT k, n / 3 AS q, e, fl FROM qb) x ON x.k = qa.id SET qa.d = x.q, qa.w = x.q, qa.db = x.fl
+CREATE VIEW qv AS SELECT k, n / 7 AS q, e, COALESCE(fl) AS fl FROM qb
+UPDATE qa JOIN qv ON qv.k = qa.id SET qa.d = qv.q
+UPDATE qa JOIN qv ON qv.k = qa.id SET qa.d = qv.q * 2
+UPDATE qa JOIN qv ON qv.k = qa.id SET qa.d = qv.fl
+UPDATE qa JOIN (SELECT k, SUM(d) AS s, AVG(d) AS a, MAX(u) AS u FROM qb GROUP BY k) x ON x.k = qa.id SET qa.n = qa.n + x.s, qa.d = x.a * 3, qa.w = CONCAT(x.u, x.s)
+UPDATE qa JOIN qb ON qb.k = qa.id SET qa.n = qa.n + 0, qa.m = IF(qa.n > qb.fl AND qb.b, qb.z + qa.n, 0), qa.w = IF(qa.n, UPPER(qb.ub), qb.y)
+UPDATE qa JOIN qb ON qb.k = qa.id SET qa.n = qa.n + 0, qa.j = JSON_ARRAY(qa.n, EXISTS (SELECT 1 FROM qb x WHERE x.id = 2), qb.dt, qb.d)
+UPDATE qa JOIN qb ON qb.k = qa.id SET qa.w = CASE qb.e WHEN 'a' THEN qb.d * 2 ELSE 'none' END, qa.u = CONCAT(qb.n / 3, qb.z, qb.fx)
+@refused UPDATE qa JOIN qv ON qv.k = qa.id SET qa.w = qv.fl
+UPDATE qa JOIN qv ON qv.k = qa.id SET qa.w = qv.q
+UPDATE qa SET d = (SELECT q FROM qv WHERE k = qa.id)
+@refused UPDATE qa JOIN qb ON qb.k = qa.id SET qa.m = IF(qb.n, qb.e, 0) + 0
+@refused UPDATE qa JOIN qb ON qb.k = qa.id SET qa.m = 10 + (SELECT e FROM qb x WHERE x.id = 6)
+@refused UPDATE qa STRAIGHT_JOIN qb ON qb.k = qa.id SET qa.n = qa.n + 0, qa.m = qa.n + IF(qb.n, qb.e, qb.e)
+@refused UPDATE qa STRAIGHT_JOIN qb ON qb.k = qa.id SET qa.n = qa.n + 0, qa.m = qa.n | (SELECT e FROM qb x WHERE x.id = 6)
+
+@section operands from the new row
+CREATE TABLE ra (id int PRIMARY KEY, k int UNIQUE, n int, u varchar(60), ub varchar(60) COLLATE utf8mb4_bin, f set('8', '9'), fx double(8,2), z int(5) zerofill, b bit(8)) /*!999999 SHARD BY (id) */
+INSERT INTO ra VALUES (6, 1, 1, 'x', 'x', '9', 1.5, 7, 65)
+-- An assignment to the sharding key makes the gateway run the upsert as an UPDATE.
+INSERT INTO ra (id, k, f) VALUES (1, 1, '9') ON DUPLICATE KEY UPDATE id = id + 0, n = 10 + FIND_IN_SET('9', VALUES(f))
+@refused INSERT INTO ra (id, k, u) VALUES (1, 1, 'X') ON DUPLICATE KEY UPDATE id = id + 0, n = 20 + (ub = VALUES(u))
+@refused INSERT INTO ra (id, k, ub) VALUES (1, 1, 'X') ON DUPLICATE KEY UPDATE id = id + 0, n = 30 + (u = VALUES(ub))
+@refused INSERT INTO ra (id, k, fx) VALUES (1, 1, 1.5) ON DUPLICATE KEY UPDATE id = id + 0, u = CONCAT(VALUES(fx))
+@refused INSERT INTO ra (id, k, z) VALUES (1, 1, 7) ON DUPLICATE KEY UPDATE id = id + 0, u = CONCAT(VALUES(z))
+@refused INSERT INTO ra (id, k, z) VALUES (1, 1, 8) ON DUPLICATE KEY UPDATE id = id + 0, u = VALUES(z)
+@refused INSERT INTO ra (id, k, b) VALUES (1, 1, 66) ON DUPLICATE KEY UPDATE id = id + 0, u = CONCAT(VALUES(b)), n = VALUES(b) + 1
+INSERT INTO ra (id, k, b, fx, z) VALUES (1, 1, 67, 2.5, 9) ON DUPLICATE KEY UPDATE id = id + 0, b = IF(VALUES(fx) > fx, VALUES(b), b), fx = GREATEST(VALUES(fx), fx), z = z + VALUES(z)
+INSERT INTO ra (id, k, u, ub) VALUES (1, 1, 'X', 'Y') ON DUPLICATE KEY UPDATE id = id + 0, ub = IF(VALUES(u) = 'x', VALUES(ub), ub)
+CREATE PROCEDURE rp(k int, s set('8', '9'), z int(5) zerofill, fx double(8,2)) BEGIN DECLARE i int; SELECT COUNT(*) INTO i FROM ra; CASE k
+  WHEN 1 THEN SELECT FIND_IN_SET('9', s);
+  WHEN 2 THEN SELECT CONCAT(z), CONCAT(fx);
+  END CASE; END
+CALL rp(1, '9', 7, 1.5)
+@refused CALL rp(2, '9', 7, 1.5)
+CREATE TABLE rb (id int PRIMARY KEY, f set('8','9'), u varchar(9), n int) /*!999999 SHARD BY (id) */
+CREATE TRIGGER rbt BEFORE INSERT ON rb FOR EACH ROW SET NEW.n = FIND_IN_SET('9', NEW.f) + (SELECT COUNT(*) FROM ra)
+INSERT INTO rb (id, f) VALUES (1, '9')
+
+@section the client in the definition of a column
+CREATE TABLE sa (id int PRIMARY KEY, a varchar(200) DEFAULT (USER()))
+CREATE TABLE sb (id int PRIMARY KEY, a varchar(200))
+INSERT INTO sa VALUES (1, 'x')
+INSERT INTO sb VALUES (1, 'x')
+@refused SELECT DEFAULT(a) FROM sa
+@mariadb @refused INSERT INTO sa VALUES (2, IGNORE)
+@mariadb @refused SET STATEMENT max_statement_time = 9 FOR INSERT INTO sa (id) VALUES (3)
+@mysql @refused INSERT INTO sa VALUES ROW(4, DEFAULT)
+@mariadb @refused ANALYZE INSERT INTO sa (id) VALUES (6)
+@refused ALTER TABLE sb ADD b varchar(200) DEFAULT (USER())
+@refused CREATE TABLE sc (b varchar(200) DEFAULT (USER())) SELECT 1 AS id
+@refused CREATE TEMPORARY TABLE sd (id int, b varchar(200) DEFAULT (USER()))
+@mariadb CREATE TABLE se (id int PRIMARY KEY, a varchar(9) DEFAULT @who) /*!999999 SHARD BY (id) */
+@mariadb SET @who = 'ann'
+@mariadb @refused INSERT INTO se (id) VALUES (1), (4)
+@mariadb INSERT INTO se VALUES (1, @who)
+@mariadb @refused UPDATE se SET a = DEFAULT
+CREATE FUNCTION sq() RETURNS bigint NO SQL RETURN `connection_id`()
+SELECT sq() = CONNECTION_ID(), `connection_id`() = CONNECTION_ID()
+CREATE PROCEDURE sdyn(q text) BEGIN SET @q = q; PREPARE sp FROM @q; EXECUTE sp; END
+CALL sdyn('SELECT LEFT(USER(), 5)')

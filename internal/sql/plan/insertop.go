@@ -128,6 +128,8 @@ type UpsertPart struct {
 	AsNumber bool
 	// AsText is true if the context is known to read the label of an ENUM or SET.
 	AsText bool
+	// NeedsColumn is true if the context depends on a format or collation that no constant has.
+	NeedsColumn bool
 	// StoredAsTimestamp is true if Text is the whole value of a TIMESTAMP column.
 	StoredAsTimestamp bool
 	// StoredAsYear is true if MySQL assigns Text to a YEAR column. It converts a column that has a

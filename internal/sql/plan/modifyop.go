@@ -85,6 +85,8 @@ type SelectedValue struct {
 	Padded  bool          // a quotient that is stored as text, with a multiple of nine decimals
 	Bytes   int           // the value's stored bytes, followed by a column with their character set
 	Instant int           // the result of exact.LaterInstant for a TIMESTAMP
+	// IsOperand is true if the constant needs the collation or precision of Type.
+	IsOperand bool
 }
 
 // Inputs implements Op.

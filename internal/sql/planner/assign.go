@@ -101,7 +101,6 @@ func (p *assignmentPlanner) sequential() bool {
 type placement struct {
 	needsSelect bool // it has a part that only Select can compute
 	needsShard  bool // it depends on the progress of the update
-	inexact     bool // its text may be rounded, or may be the label of a number
 }
 
 func (p *assignmentPlanner) placementOf(e parse.Node) (place placement) {
@@ -123,10 +122,7 @@ func (p *assignmentPlanner) placementOf(e parse.Node) (place placement) {
 			} else { // an earlier row or a trigger may have assigned it
 				place.needsShard = true
 			}
-		case *parse.Binary:
-			place.inexact = place.inexact || x.Op == "/"
 		case *parse.FuncCall:
-			place.inexact = place.inexact || x.Name == "AVG"
 			switch {
 			case x.Name == "LAST_INSERT_ID" && len(x.Args) > 0: // the write's response reports it
 				place.needsShard = true
@@ -163,10 +159,6 @@ func (p *assignmentPlanner) placeColumn(named *semantics.Column, place *placemen
 	default: // the statement must see the old value, but the shard's single-table UPDATE would not
 		place.needsSelect = true
 	}
-	// The text of a FLOAT is rounded, and that of an ENUM is not its number.
-	if named != nil && named.Type != nil {
-		place.inexact = place.inexact || named.Type.Kind == value.KindFloat || named.Type.Values != nil
-	}
 }
 
 // changesUnderOtherAlias reports whether another target can change c, a column of the target.
@@ -182,11 +174,15 @@ func (p *assignmentPlanner) changesUnderOtherAlias(c *semantics.Column) bool {
 	})
 }
 
-// shardExpr returns e as the row's shard evaluates it. The largest parts that Select must and can
-// compute become placeholders. column receives the value, and may be nil.
+// shardExpr returns e as the row's shard evaluates it. The largest parts that Select must compute,
+// and that a constant can replace, become placeholders. column receives the value, and may be nil.
 func (p *assignmentPlanner) shardExpr(e parse.Expr, column *semantics.Column) *plan.Text {
 	ed := p.b.uncommented()
-	isOperand := map[parse.Node]bool{} // of arithmetic that stays on the shard
+	var target *catalog.Type
+	if column != nil {
+		target = column.Type
+	}
+	uses := p.operandUses(e, target, p.isNumber)
 	p.b.walk(e, func(n parse.Node) bool {
 		place := p.placementOf(n)
 		selectWhole := place.needsSelect && !place.needsShard
@@ -195,52 +191,206 @@ func (p *assignmentPlanner) shardExpr(e parse.Expr, column *semantics.Column) *p
 			// The walk gets here only if the enclosing expression could not be selected.
 			p.refuse("a subquery that uses a column or variable that the same SET assigns")
 			return false
-		case *parse.Tuple, *parse.Interval, *parse.Collate, *parse.RawExpr:
+		case *parse.Tuple, *parse.Interval, *parse.Collate, *parse.RawExpr, *parse.Paren:
 			// No select item can carry these, so only their parts are selected.
-			return true
-		case *parse.Paren:
-			isOperand[x.Expr] = isOperand[x]
 			return true
 		case *parse.Subquery:
 			// ANY (...) and a subquery with several columns are no values either.
 			isScalar := x.Kind == "" && len(p.Queries[x.Query].Outputs) < 2
 			selectWhole = selectWhole && (isScalar || x.Kind == "EXISTS")
-		case *parse.Binary:
-			// The text of a / 3 lacks digits that the server would store. Select a instead.
-			if place.inexact && slices.Contains([]string{"+", "-", "*", "/"}, x.Op) {
-				isOperand[x.Left] = true
-				isOperand[x.Right] = true
-				return true
-			}
 		}
 		part, isExpr := n.(parse.Expr)
 		if !isExpr || !selectWhole {
 			p.keep(ed, n, column)
 			return true
 		}
-
-		usedAsNumber := isOperand[part] || column != nil && storesNumbers(column.Type)
-		if isMember(p.ColumnOf(part)) && part != semantics.Unparen(e) {
-			usedAsNumber = p.numericOperands(e)[part]
-			if !usedAsNumber && !p.textOperands(e, p.mayBeNumber)[part] {
-				p.refuse("this use of another table's ENUM or SET beside a column that the same SET assigns")
-			}
+		isWhole := part == semantics.Unparen(e)
+		switch {
+		case p.staysOnShard(part, uses[part], isWhole && column == nil):
+			return true
+		case isWhole:
+			ed.substitute(part.Range(), p.selectAssigned(part, column))
+		default:
+			ed.substitute(part.Range(), p.selectOperand(part, uses[part], e, column))
 		}
-		if isFloat(p.ColumnOf(e)) {
-			usedAsNumber = true // a server stores all digits even in a string column
-		}
-		// A server stores 1 / 3 in a string column with all its hidden digits.
-		storedAsText := !usedAsNumber && column != nil && part == semantics.Unparen(e)
-		padded := storedAsText && p.isQuotient(part)
-		precise := padded || usedAsNumber && place.inexact
-		selected := p.selectValue(part, precise, padded, p.mayCopyInstant(part, column))
-		if column != nil && part == semantics.Unparen(e) {
-			selected = p.asAssigned(selected, part, column.Type)
-		}
-		ed.substitute(part.Range(), selected)
 		return false
 	})
 	return ed.compile(e.Range())
+}
+
+// staysOnShard reports whether the shard must compute e from selected operands, because no constant
+// could stand for the result. isReturned is true for a whole item of RETURNING.
+func (p *assignmentPlanner) staysOnShard(e parse.Expr, use operandUse, isReturned bool) bool {
+	switch x := e.(type) {
+	case *parse.Binary:
+		// The text of a / 3 lacks digits that the server would store. Select a instead.
+		if slices.Contains([]string{"+", "-", "*", "/"}, x.Op) && isInexact(p.Unit, x) {
+			return true
+		}
+		if rows, ok := x.Right.(*parse.Subquery); ok && rows.Kind != "" {
+			return false
+		}
+	case *parse.InExpr:
+		if x.Query != nil {
+			return false
+		}
+	case *parse.Unary, *parse.FuncCall, *parse.CaseExpr, *parse.Between, *parse.IsExpr:
+	default:
+		return false
+	}
+	// Select would evaluate all operands, also those that a server skips.
+	if p.EffectOf(p.Unit, e) != logical.Pure || isReturned {
+		return false
+	}
+	return use.kind == anyUse || use.kind == copiedUse && computesFraction(p.Unit, e)
+}
+
+// selectAssigned returns the placeholder for the whole value of a column, which may be nil.
+func (p *assignmentPlanner) selectAssigned(e parse.Expr, column *semantics.Column) *plan.Text {
+	if column == nil {
+		return p.selectValue(e, isFloat(p.ColumnOf(e)), false, false)
+	}
+	usedAsNumber, padded := storesNumbers(column.Type), false
+	if !usedAsNumber {
+		unit, result := resultOf(p.Unit, e)
+		class, isRounded := unit.TypeOf(result).Class, p.isRounded(e)
+		// Even in a string column, a server stores all digits of a FLOAT, and those that 1 / 3 hides.
+		usedAsNumber = class == semantics.Inexact
+		padded = class == semantics.Quotient && len(chosenOperands(result)) == 0 && !isRounded
+		if !padded && !isRounded && computesFraction(unit, result) {
+			p.refuse("storing a fraction that a subquery or view computes in a string column without CAST")
+		}
+		// It depends on the plan of the join whether a server stores the bytes or the digits.
+		if source := unit.ColumnOf(result); isBit(source) && column.Type.Kind != value.KindBit {
+			p.refuse("storing a BIT in a string column without CAST")
+		}
+	}
+	precise := padded || usedAsNumber && p.hidesDigits(e)
+	return p.asAssigned(p.selectValue(e, precise, padded, p.mayCopyInstant(e, column)), e, column.Type)
+}
+
+// selectOperand returns the placeholder for a part of the value that is assigned to a column, which
+// may be nil.
+func (p *assignmentPlanner) selectOperand(
+	e parse.Expr, use operandUse, assigned parse.Expr, column *semantics.Column,
+) *plan.Text {
+	named := p.ColumnOf(e)
+	usedAsNumber := use.takesNumber()
+	if isMember(named) {
+		usedAsNumber = p.numericOperands(assigned)[e]
+		if !usedAsNumber && !p.textOperands(assigned, p.mayBeNumber)[e] || p.isSearchedSet(e, assigned) {
+			p.refuse("this use of another table's ENUM or SET beside a column that the same SET assigns")
+		}
+	}
+	isColumn := named != nil && named.Type != nil
+	switch {
+	case isMember(named) && usedAsNumber:
+	case isColumn && p.needsColumn(named.Type, use, p.columnType), !isColumn && !p.hasConstant(e, use):
+		p.refuse("an expression that depends on the format or collation of another table's value")
+	case isColumn && !usedAsNumber && keepsTypeAsOperand(named.Type, use):
+		return p.selectColumn(e, named.Type)
+	}
+	selected := p.selectValue(e, usedAsNumber && p.hidesDigits(e), false, p.mayCopyInstant(e, column))
+	if use.kind == anyUse && isPredicate(e) { // JSON functions tell TRUE from 1
+		return plan.Wrap("(", selected, " <> 0)")
+	}
+	return selected
+}
+
+// hidesDigits reports whether a server may compute with another number than the text of e shows.
+func (p *assignmentPlanner) hidesDigits(e parse.Expr) bool {
+	unit, result := resultOf(p.Unit, e)
+	isRoundedQuotient := p.isRounded(e) && unit.TypeOf(result).Class == semantics.Quotient
+	return isInexact(p.Unit, e) && !isRoundedQuotient
+}
+
+// isRounded reports whether e is a column of a derived table or view whose rows a server keeps in a
+// temporary table. That table has only the digits that the column shows.
+func (p *assignmentPlanner) isRounded(e parse.Expr) bool {
+	c := p.ColumnOf(e)
+	if c == nil || c.Source.Kind != semantics.Derived || c.Source.Query == nil {
+		return false
+	}
+	// MariaDB merges only views into an UPDATE.
+	if p.b.env.Mode.MariaDB && !c.Source.IsView() {
+		return true
+	}
+	block := c.Source.Query.Unparen().Block
+	return block == nil || block.Grouped() || block.Distinct()
+}
+
+// keepsTypeAsOperand reports whether a column needs the constant of exact.AppendOperand, because a
+// plain literal would lack its collation or would print other digits.
+func keepsTypeAsOperand(t *catalog.Type, use operandUse) bool {
+	return t.Kind == value.KindFloat || t.Collation != "" && use.kind == anyUse
+}
+
+func isPredicate(e parse.Expr) bool {
+	switch x := e.(type) {
+	case *parse.InExpr:
+		return true
+	case *parse.Subquery:
+		return x.Kind == "EXISTS"
+	}
+	return comparedOperands(e) != nil
+}
+
+// isSearchedSet reports whether FIND_IN_SET searches e. For a SET column, a server returns the
+// position in the column's definition or in its text, depending on its plan.
+func (p *assignmentPlanner) isSearchedSet(e, assigned parse.Expr) (found bool) {
+	p.b.walk(assigned, func(n parse.Node) bool {
+		if call, ok := n.(*parse.FuncCall); ok && call.Name == "FIND_IN_SET" && len(call.Args) == 2 {
+			found = found || semantics.Unparen(call.Args[1]) == e
+		}
+		return !found
+	})
+	return found
+}
+
+// hasConstant reports whether a constant can stand for e, which is no plain column, in its context.
+func (p *assignmentPlanner) hasConstant(e parse.Expr, use operandUse) bool {
+	unit, result := resultOf(p.Unit, e)
+	if isPredicate(result) {
+		return true
+	}
+	// Servers differ in whether a choice or a subquery passes on the number of an ENUM or SET.
+	if use.takesNumber() {
+		return !choosesMember(unit, result)
+	}
+	// In any other context, the result must not take its format or collation from a column.
+	if use.kind == copiedUse && unit.TypeOf(result).Class == semantics.Text {
+		return true
+	}
+	isPlain := true
+	parse.Walk(result, func(n parse.Node) bool {
+		if ref, ok := n.(*parse.ColumnRef); ok {
+			inner, source := resultOf(unit, ref)
+			isPlain = isPlain && hasPlainText(inner, source, use)
+		}
+		return isPlain
+	})
+	return isPlain && !isInexact(unit, result)
+}
+
+// hasPlainText reports whether a literal with the text of e has all that matters for the use.
+func hasPlainText(u *semantics.Unit, e parse.Expr, use operandUse) bool {
+	switch u.TypeOf(e).Class {
+	case semantics.Exact:
+		c := u.ColumnOf(e)
+		return c == nil || !c.Type.Zerofill
+	case semantics.Temporal:
+		return true
+	case semantics.Text:
+		return use.kind == copiedUse
+	}
+	return false
+}
+
+// choosesMember reports whether the result of e may be the value of an ENUM or SET column.
+func choosesMember(u *semantics.Unit, e parse.Expr) bool {
+	u, e = resultOf(u, e)
+	return isMember(u.ColumnOf(e)) ||
+		slices.ContainsFunc(chosenOperands(e), func(result parse.Expr) bool { return choosesMember(u, result) })
 }
 
 // asAssigned adapts the literal for e, so that a column of type target converts it as it would e.
@@ -279,6 +429,10 @@ func (p *assignmentPlanner) mayBeTemporal(e parse.Expr) (found bool) {
 }
 
 func isMember(c *semantics.Column) bool { return c != nil && c.Type != nil && c.Type.Values != nil }
+
+func isBit(c *semantics.Column) bool {
+	return c != nil && c.Type != nil && c.Type.Kind == value.KindBit
+}
 
 func isFloat(c *semantics.Column) bool {
 	return c != nil && c.Type != nil && c.Type.Kind == value.KindFloat
@@ -350,14 +504,6 @@ func (p *assignmentPlanner) keep(ed *editor, n parse.Node, column *semantics.Col
 		// A replay will call it again, so it decides whether the write is safe for replay.
 		p.b.keptCalls = append(p.b.keptCalls, x)
 	}
-}
-
-// isQuotient reports whether e, or the result of a scalar subquery e, has hidden decimal digits.
-func (p *assignmentPlanner) isQuotient(e parse.Expr) bool {
-	if sub, ok := e.(*parse.Subquery); ok && len(p.Queries[sub.Query].Outputs) == 1 {
-		e = p.Queries[sub.Query].Outputs[0].Expr
-	}
-	return p.TypeOf(e).Class == semantics.Quotient
 }
 
 func storesNumbers(t *catalog.Type) bool {
@@ -432,5 +578,12 @@ func (p *assignmentPlanner) selectValue(e parse.Expr, precise, padded, instant b
 		p.items = append(p.items, plan.Substitute(exact.LaterInstant("?"), text))
 	}
 	p.out.Values = append(p.out.Values, selected)
+	return plan.TableText(len(p.out.Values) - 1)
+}
+
+// selectColumn adds a column to Select, and returns the placeholder for an operand of its type.
+func (p *assignmentPlanner) selectColumn(e parse.Expr, t *catalog.Type) *plan.Text {
+	p.out.Values = append(p.out.Values, plan.SelectedValue{At: len(p.items), Type: t, IsOperand: true})
+	p.items = append(p.items, transferText(p.ed.compile(e.Range()), t))
 	return plan.TableText(len(p.out.Values) - 1)
 }

@@ -29,8 +29,10 @@ func evaluates(stmt parse.Statement) bool {
 	case parse.Query, *parse.InsertStmt, *parse.UpdateStmt, *parse.DeleteStmt, *parse.LoadDataStmt, *parse.DoStmt,
 		*parse.CallStmt:
 		return true
+	case *parse.ExplainStmt:
+		return x.Analyze
 	case *parse.DDLStmt:
-		return x.Object == "TABLE" && x.Query != nil
+		return x.Object == "TABLE"
 	}
 	return props.IsCompound(stmt)
 }

@@ -33,9 +33,12 @@ func (ins *insertPlanner) planUpsert() (err error) {
 	references := map[parse.Span]plan.UpsertPart{}
 	for _, set := range x.OnDuplicate {
 		numbers, texts := ins.numericOperands(set.Value), ins.textOperands(set.Value, ins.mayBeNumber)
-		if c := ins.assignedColumn(set); c != nil && storesNumbers(&c.Type) {
-			numbers[semantics.Unparen(set.Value)] = true
+		var target *catalog.Type
+		if c := ins.assignedColumn(set); c != nil {
+			target = &c.Type
+			numbers[semantics.Unparen(set.Value)] = storesNumbers(target)
 		}
+		uses := ins.operandUses(set.Value, target, ins.isNumber)
 		ins.b.walk(set.Value, func(n parse.Node) bool {
 			part := plan.UpsertPart{Inserted: ins.insertedColumn(n), Source: -1, AsNumber: numbers[n], AsText: texts[n]}
 			if c := ins.assignedColumn(set); c != nil && n == parse.Node(semantics.Unparen(set.Value)) {
@@ -46,6 +49,8 @@ func (ins *insertPlanner) planUpsert() (err error) {
 				part.Source, err = ins.sourceColumn(ref)
 			}
 			if part.Inserted >= 0 || part.Source >= 0 {
+				t := ins.columnType(n)
+				part.NeedsColumn = t != nil && ins.needsColumn(t, uses[n], ins.columnType)
 				references[n.Range()] = part
 			}
 			if ins.valuesArgument(n) == nil {
@@ -93,6 +98,33 @@ func (ins *insertPlanner) mayBeNumber(e parse.Expr) bool {
 		return storesNumbers(&ins.def.Columns[at].Type)
 	}
 	return ins.analysis.mayBeNumber(e)
+}
+
+// isNumber also knows the columns of the new row and of the query.
+func (ins *insertPlanner) isNumber(e parse.Expr) bool {
+	if t := ins.columnType(semantics.Unparen(e)); t != nil {
+		return storesNumbers(t)
+	}
+	return ins.analysis.isNumber(e)
+}
+
+// columnType also knows the columns of the new row and of the query.
+func (ins *insertPlanner) columnType(n parse.Node) *catalog.Type {
+	if at := ins.insertedColumn(n); at >= 0 {
+		return &ins.def.Columns[at].Type
+	}
+	ref, isName := n.(*parse.ColumnRef)
+	if t := ins.analysis.columnType(n); t != nil || !isName || !ins.op.Select {
+		return t
+	}
+	if block := ins.Root.Block.Nested[0].Unparen().Block; block != nil {
+		for _, s := range block.Sources {
+			if c := s.Column(ref.Name.Name); c != nil && cmp.Or(ref.Table.Name.Name, s.Name) == s.Name {
+				return c.Type
+			}
+		}
+	}
+	return nil
 }
 
 // assignedColumn returns the column of an assignment, or nil if the catalog lacks it.

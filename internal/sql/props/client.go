@@ -31,8 +31,9 @@ func firstCall(code parse.Cursor, mask Trait) string {
 		// CURRENT_USER is a reserved word, and needs no parentheses.
 		isCall := code.At(i+1).Word == "(" && code.At(i+2).Word == ")" || token.Word == "CURRENT_USER"
 		isQualified := code.At(i-1).Word == "."
-		if isCall && !isQualified && Function(token.Word).Is(mask) {
-			return token.Word
+		// A server also finds some of these functions by a quoted name.
+		if name := strings.ToUpper(token.Name); isCall && !isQualified && Function(name).Is(mask) {
+			return name
 		}
 	}
 	return ""
@@ -75,10 +76,53 @@ func (f *finder) checkView(db *catalog.Database, query parse.Cursor) {
 
 // checkDefault examines the default of a column in db, which a write may use.
 func (f *finder) checkDefault(db *catalog.Database, c *catalog.Column) {
-	if name := f.misledCall(db, tokensOf(c.Default, "", f.mode)); name != "" {
-		f.needGateway(name+"() as the default of a column",
+	if name := f.misledValue(db, tokensOf(c.Default, "", f.mode)); name != "" {
+		f.needGateway(name+" as the default of a column",
 			"give the column a value, or replace the default with a BEFORE INSERT trigger")
 	}
+}
+
+// checkGenerated examines the expression of a generated column in db, which any statement may read.
+func (f *finder) checkGenerated(db *catalog.Database, c *catalog.Column) {
+	if name := f.misledValue(db, tokensOf(c.Generated, "", f.mode)); name != "" {
+		f.needGateway(name+" in a generated column", "drop that column")
+	}
+}
+
+// checkDefinition examines DDL whose defaults the catalog cannot guard. A new column fills the
+// existing rows at once, and the catalog has no temporary tables.
+func (f *finder) checkDefinition(x *parse.DDLStmt, src []byte) {
+	if x.Object != "TABLE" || x.Verb != "ALTER" && !x.Temporary {
+		return
+	}
+	definition := x.Span
+	if x.Query != nil {
+		definition.End = x.Query.Range().Start
+	}
+	if name := clientValue(parse.Lexemes(definition.Text(src), f.mode)); name != "" {
+		f.needGateway(name+" in a changed or temporary table", "set the column in a BEFORE INSERT trigger")
+	}
+}
+
+// misledValue is like misledCall for the definition of a column.
+func (f *finder) misledValue(db *catalog.Database, code parse.Cursor) string {
+	if name := f.misledCall(db, code); name != "" {
+		return name + "()"
+	}
+	return clientValue(code)
+}
+
+// clientValue names the first part of a column's definition that depends on the client's
+// connection, or returns "".
+func clientValue(code parse.Cursor) string {
+	if name := ClientFunction(code); name != "" {
+		return name + "()"
+	}
+	// MariaDB may keep the variable of the connection that has opened the table.
+	if slices.ContainsFunc(code, func(token parse.Lexeme) bool { return token.Variable != "" }) {
+		return "a user variable"
+	}
+	return ""
 }
 
 // misledCall returns the first function in a view or default of db for which a server would have
@@ -117,7 +161,9 @@ func mayUseDefault(stmt parse.Statement, t *catalog.Table, c *catalog.Column) bo
 	if namesDefault {
 		return true
 	}
-	switch x := stmt.(type) {
+	switch x := Body(stmt).(type) {
+	case *parse.ExplainStmt:
+		return x.Analyze && mayUseDefault(x.Stmt, t, c)
 	case *parse.UpdateStmt:
 		return slices.ContainsFunc(x.Set, assignsDefault)
 	case *parse.LoadDataStmt:
@@ -145,7 +191,11 @@ func mayUseDefault(stmt parse.Statement, t *catalog.Table, c *catalog.Column) bo
 	return false
 }
 
+// isDefault reports whether a value may stand for the default of its column.
 func isDefault(e parse.Expr) bool {
-	_, ok := e.(*parse.Default)
-	return ok
+	switch e.(type) {
+	case *parse.Default, *parse.RawExpr: // MariaDB's IGNORE is the latter
+		return true
+	}
+	return false
 }

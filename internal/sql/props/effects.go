@@ -50,15 +50,18 @@ func (e Env) EffectsOf(s Statement, uses Uses) *Effects { return e.findCode(s, u
 func (e Env) findCode(s Statement, uses Uses) *finder {
 	f := &finder{mode: e.Mode, env: e}
 	// A definition does not run its body. Only CREATE TABLE ... SELECT runs a query.
-	if x, ok := s.Tree.(*parse.DDLStmt); ok && (x.Object != "TABLE" || x.Query == nil) {
-		return f
+	if x, ok := s.Tree.(*parse.DDLStmt); ok {
+		f.checkDefinition(x, s.Src)
+		if x.Object != "TABLE" || x.Query == nil {
+			return f
+		}
 	}
 	mayWrite := s.Class == Write || s.Class == Other
 	for _, name := range s.Tables {
 		db, t := e.table(name)
 		f.addTable(db, t, mayWrite)
 	}
-	if mayWrite {
+	if mayWrite || s.Tree != nil && NamesDefault(s.Tree) {
 		f.checkUsedDefaults(s)
 	}
 	if e.hidesInsertID(s, uses) {

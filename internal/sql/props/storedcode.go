@@ -97,7 +97,13 @@ func (f *finder) addTable(db *catalog.Database, t *catalog.Table, write bool) {
 	if t != nil && f.onTable != nil {
 		f.onTable(db, t, write)
 	}
-	// Reading a table runs no code.
+	// MySQL allows only deterministic functions in a generated column.
+	for i := 0; t != nil && f.mode.MariaDB && i < len(t.Columns); i++ {
+		if c := &t.Columns[i]; c.Generated != "" {
+			f.checkGenerated(db, c)
+		}
+	}
+	// Reading a table runs no other code.
 	if t == nil || t.View == nil && !write {
 		return
 	}

@@ -1,0 +1,268 @@
+package planner
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
+)
+
+// A write that the gateway takes apart replaces some operands of an assignment with constants. A
+// constant has the value of a column, but not always its format or the strength of its collation.
+// This file finds out which of those the assignment depends on.
+
+// useKind is what an assignment takes from one of its operands.
+type useKind uint8
+
+const (
+	anyUse      useKind = iota // possibly the whole type
+	numberUse                  // the value as a number, or as a condition
+	comparedUse                // the value, which is compared with a number
+	copiedUse                  // the text, which becomes a part of the result
+)
+
+// operandUse describes the context of one operand.
+type operandUse struct {
+	kind useKind
+	// within is, for anyUse, the innermost enclosing expression that has another kind of use. The
+	// type of the operand cannot matter outside it.
+	within parse.Node
+}
+
+func (u operandUse) takesNumber() bool { return u.kind == numberUse || u.kind == comparedUse }
+
+// operandUses returns the context of each node of an assigned value. target is the type of the
+// assigned column, and may be nil. isNumber reports whether an expression is known to be a number.
+func (a *analysis) operandUses(
+	assigned parse.Expr, target *catalog.Type, isNumber func(parse.Expr) bool,
+) map[parse.Node]operandUse {
+	uses := map[parse.Node]operandUse{assigned: {kind: copiedUse}}
+	if target != nil && storesNumbers(target) {
+		uses[assigned] = operandUse{kind: numberUse}
+	}
+	mark := func(use operandUse, operands ...parse.Expr) {
+		for _, e := range operands {
+			uses[e] = use
+		}
+	}
+	// The walk visits an expression before its operands.
+	a.b.walk(assigned, func(n parse.Node) bool {
+		own := uses[n]
+		parse.Walk(n, func(operand parse.Node) bool {
+			if operand != n {
+				uses[operand] = operandUse{within: cmp.Or(own.within, n)}
+			}
+			return operand == n
+		})
+		mark(operandUse{kind: numberUse}, conditionsOf(n)...)
+		if compared := comparedOperands(n); slices.ContainsFunc(compared, isNumber) {
+			mark(operandUse{kind: comparedUse}, compared...)
+		}
+		if own.kind != anyUse {
+			mark(own, chosenOperands(n)...)
+		}
+		if own.takesNumber() {
+			mark(own, arithmeticOperands(n, isNumber)...)
+		}
+		if call, ok := n.(*parse.FuncCall); ok && own.kind == copiedUse && isConcatenation(call) {
+			mark(own, call.Args...)
+		}
+		return true
+	})
+	return uses
+}
+
+func isConcatenation(call *parse.FuncCall) bool {
+	return call.Name == "CONCAT" || call.Name == "CONCAT_WS"
+}
+
+// conditionsOf returns the operands of which n only asks whether they are true or NULL.
+func conditionsOf(n parse.Node) (conditions []parse.Expr) {
+	switch x := n.(type) {
+	case *parse.IsExpr:
+		return []parse.Expr{x.Expr}
+	case *parse.Unary:
+		if x.Op == "NOT" || x.Op == "!" {
+			return []parse.Expr{x.Expr}
+		}
+	case *parse.Binary:
+		if slices.Contains([]string{"AND", "OR", "XOR"}, x.Op) {
+			return []parse.Expr{x.Left, x.Right}
+		}
+	case *parse.CaseExpr:
+		for i := 0; x.Operand == nil && i < len(x.Whens); i++ {
+			conditions = append(conditions, x.Whens[i].Cond)
+		}
+	case *parse.FuncCall:
+		if x.Name == "IF" || x.Name == "ISNULL" {
+			return x.Args[:min(1, len(x.Args))]
+		}
+	}
+	return conditions
+}
+
+// comparedOperands returns the two operands of a comparison, or nil.
+func comparedOperands(n parse.Node) []parse.Expr {
+	x, ok := n.(*parse.Binary)
+	if ok && slices.Contains([]string{"=", "<=>", "<>", "!=", "<", "<=", ">", ">="}, x.Op) {
+		return []parse.Expr{x.Left, x.Right}
+	}
+	return nil
+}
+
+// chosenOperands returns the operands of which n returns one, without comparing them.
+func chosenOperands(n parse.Node) (results []parse.Expr) {
+	switch x := n.(type) {
+	case *parse.Paren:
+		return []parse.Expr{x.Expr}
+	case *parse.CaseExpr:
+		for _, when := range x.Whens {
+			results = append(results, when.Result)
+		}
+		if x.Else != nil {
+			results = append(results, x.Else)
+		}
+	case *parse.FuncCall:
+		switch x.Name {
+		case "IF":
+			return x.Args[min(1, len(x.Args)):]
+		case "COALESCE", "IFNULL":
+			return x.Args
+		}
+	}
+	return results
+}
+
+// arithmeticOperands returns the operands from which n computes a number.
+func arithmeticOperands(n parse.Node, isNumber func(parse.Expr) bool) []parse.Expr {
+	switch x := n.(type) {
+	case *parse.Unary:
+		if slices.Contains([]string{"-", "+", "~"}, x.Op) {
+			return []parse.Expr{x.Expr}
+		}
+	case *parse.Binary:
+		if slices.Contains([]string{"+", "-", "*", "/", "%", "DIV", "MOD", "|", "&", "^", "<<", ">>"}, x.Op) {
+			return []parse.Expr{x.Left, x.Right}
+		}
+	case *parse.FuncCall:
+		switch x.Name {
+		case "ABS", "SIGN", "ROUND", "FLOOR", "CEIL", "CEILING", "TRUNCATE", "MOD", "SQRT", "POW", "POWER":
+			return x.Args
+		case "GREATEST", "LEAST", "NULLIF": // these compare as strings if one operand is a string
+			if !slices.ContainsFunc(x.Args, func(e parse.Expr) bool { return !isNumber(e) }) {
+				return x.Args
+			}
+		}
+	}
+	return nil
+}
+
+// isNumber reports whether e is known to be a number.
+func (a *analysis) isNumber(e parse.Expr) bool {
+	if c := a.ColumnOf(e); c != nil && c.Type != nil {
+		return storesNumbers(c.Type)
+	}
+	return a.TypeOf(e).Numeric()
+}
+
+// needsColumn reports whether an assignment could have another result if the constant from
+// exact.AppendOperand replaced a column of type t. typeOf returns the type of a node that is a
+// column, and otherwise nil.
+func (a *analysis) needsColumn(t *catalog.Type, use operandUse, typeOf func(parse.Node) *catalog.Type) bool {
+	hasFixedScale := t.Length > 0 && (t.Kind == value.KindFloat || t.Kind == value.KindDouble)
+	switch {
+	case use.kind == comparedUse:
+		// A server compares FLOAT(M,D) only up to its last decimal.
+		return hasFixedScale && t.Kind == value.KindFloat
+	case use.kind == numberUse:
+		return false
+	case hasFixedScale, t.Zerofill, t.Kind == value.KindBit:
+		return true // no constant has the same text
+	case use.kind == copiedUse, t.Collation == "":
+		return false
+	}
+	// The constant's explicit collation would win over that of any other column.
+	meetsOtherCollation := false
+	a.b.walk(use.within, func(n parse.Node) bool {
+		if other := typeOf(n); other != nil && other.Collation != t.Collation {
+			isString := other.Collation != "" || other.Kind == value.KindBytes
+			meetsOtherCollation = meetsOtherCollation || isString
+		}
+		return !meetsOtherCollation
+	})
+	return meetsOtherCollation
+}
+
+// columnType returns the type of a node that is a column of a known type, and otherwise nil.
+func (a *analysis) columnType(n parse.Node) *catalog.Type {
+	if ref, ok := n.(*parse.ColumnRef); ok && a.ColumnOf(ref) != nil {
+		return a.ColumnOf(ref).Type
+	}
+	return nil
+}
+
+// resultOf returns the expression that computes e, and the unit that has it. It looks through
+// scalar subqueries, derived tables and views.
+func resultOf(u *semantics.Unit, e parse.Expr) (*semantics.Unit, parse.Expr) {
+	for {
+		var query *semantics.Query
+		at := 0
+		if sub, ok := semantics.Unparen(e).(*parse.Subquery); ok && sub.Kind == "" {
+			query = u.Queries[sub.Query]
+		} else if c := u.ColumnOf(e); c != nil && c.Source.Kind == semantics.Derived {
+			query, at = c.Source.Query, slices.Index(c.Source.Columns, c)
+		}
+		if query == nil || query.Unparen().Block == nil {
+			return u, semantics.Unparen(e)
+		}
+		query = query.Unparen()
+		if at < 0 || at >= len(query.Outputs) || query.Outputs[at].Expr == nil {
+			return u, semantics.Unparen(e)
+		}
+		u, e = query.Unit, query.Outputs[at].Expr
+	}
+}
+
+// isInexact reports whether the text of n, or of a part of it, may be rounded or may be the label
+// of a number.
+func isInexact(u *semantics.Unit, n parse.Node) (found bool) {
+	parse.Walk(n, func(n parse.Node) bool {
+		u.Meter.Work(1)
+		switch x := n.(type) {
+		case *parse.Binary:
+			found = found || x.Op == "/"
+		case *parse.FuncCall:
+			found = found || x.Name == "AVG"
+		case *parse.ColumnRef:
+			c := u.ColumnOf(x)
+			found = found || isFloat(c) || isMember(c)
+			if inner, result := resultOf(u, x); !found && result != parse.Expr(x) {
+				found = isInexact(inner, result)
+			}
+		}
+		return !found
+	})
+	return found
+}
+
+// computesFraction reports whether e computes or chooses a number that can have decimals. A server
+// stores such a number in a string with the digits that it has, and not with those that it shows.
+// For example, 0 * 1.5 is shown as 0.0 and stored as 0.
+func computesFraction(u *semantics.Unit, e parse.Node) bool {
+	if x, ok := e.(*parse.Binary); ok && x.Op == "/" {
+		return true
+	}
+	operands := slices.Concat(chosenOperands(e), arithmeticOperands(e, func(parse.Expr) bool { return true }))
+	if call, ok := e.(*parse.FuncCall); ok && (call.Name == "ROUND" || call.Name == "TRUNCATE") {
+		return false
+	}
+	return slices.ContainsFunc(operands, func(operand parse.Expr) bool {
+		inner, result := resultOf(u, operand)
+		t := inner.TypeOf(result)
+		hasDecimals := t.Numeric() && (t.Class != semantics.Exact || t.Scale > 0)
+		return hasDecimals || computesFraction(inner, result)
+	})
+}
