@@ -886,9 +886,9 @@ UPDATE qa JOIN qb ON qb.k = qa.id SET qa.e = qb.e WHERE qa.id = 4
 UPDATE qa JOIN qb ON qb.k = qa.id SET qa.e = qb.n
 UPDATE qa JOIN qb ON qb.k = qa.id SET qa.ts = qb.dt
 UPDATE qa JOIN qb ON qb.k = qa.id SET qa.m = qb.e + 0.5 * qb.f
--- A server notes that it rounds a quotient for its own temporary table.
-SET sql_notes = 0
-UPDATE qa JOIN (SELECT k, n / 3 AS q, e, fl FROM qb) x ON x.k = qa.id SET qa.d = x.q, qa.w = x.q, qa.db = x.fl
+-- MariaDB adds a note when it rounds a quotient for its own temporary table.
+@mariadb UPDATE qa JOIN (SELECT k, n / 4 AS q FROM qb) x ON x.k = qa.id SET qa.d = x.q, qa.w = x.q
+@mysql UPDATE qa JOIN (SELECT k, n / 3 AS q, e, fl FROM qb) x ON x.k = qa.id SET qa.d = x.q, qa.w = x.q, qa.db = x.fl
 CREATE VIEW qv AS SELECT k, n / 7 AS q, e, COALESCE(fl) AS fl FROM qb
 UPDATE qa JOIN qv ON qv.k = qa.id SET qa.d = qv.q
 UPDATE qa JOIN qv ON qv.k = qa.id SET qa.d = qv.q * 2
