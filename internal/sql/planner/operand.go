@@ -61,6 +61,9 @@ func (a *analysis) operandUses(
 		if compared := comparedOperands(n); slices.ContainsFunc(compared, isNumber) {
 			mark(operandUse{kind: comparedUse}, compared...)
 		}
+		if x, ok := n.(*parse.Collate); ok { // it replaces the operand's own collation
+			mark(operandUse{kind: copiedUse}, x.Expr)
+		}
 		if own.kind != anyUse {
 			mark(own, chosenOperands(n)...)
 		}
