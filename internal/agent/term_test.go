@@ -101,12 +101,12 @@ const (
 var termRules = map[string]termRule{
 	"GetFullStatus": readOnlyRPC, "WatchStatus": readOnlyRPC, "WaitPosition": readOnlyRPC, "GetSchema": readOnlyRPC,
 	"ListTransactions": readOnlyRPC, "ListErrant": readOnlyRPC, "ReadErrant": readOnlyRPC,
-	"GetStreamPassword": readOnlyRPC,
-	"SendData":          readOnlyRPC, // only sends a copy; InstallClone checks the term
-	"Promote":           rejectsBadTerm, "Demote": rejectsBadTerm, "UndoDemote": rejectsBadTerm, "SetSource": rejectsBadTerm,
+	"SendData": readOnlyRPC, // only sends a copy; InstallClone checks the term
+	"Promote":  rejectsBadTerm, "Demote": rejectsBadTerm, "UndoDemote": rejectsBadTerm, "SetSource": rejectsBadTerm,
 	"StopReceiver": rejectsBadTerm, "StartReceiver": rejectsBadTerm,
 	"FenceServer": rejectsBadTerm, "SetSemiSync": rejectsBadTerm, "SaveErrant": rejectsBadTerm, "Clone": rejectsBadTerm,
 	"InstallClone":       rejectsBadTerm,
+	"GetStreamPassword":  readOnlyRPC,
 	"ConfirmLeadership":  declinesBadTerm,
 	"StartServer":        termIndependent, // the server starts fenced and gets its role from the topology
 	"StopServer":         termIndependent, // can only stop writes

@@ -254,7 +254,7 @@ func (p *assignmentPlanner) selectAssigned(e parse.Expr, column *semantics.Colum
 	if !usedAsNumber {
 		unit, result := resultOf(p.Unit, e)
 		class, isRounded := unit.TypeOf(result).Class, p.isRounded(e)
-		// Even in a string column, a server stores all digits of a FLOAT, and those that 1 / 3 hides.
+		// Even a string column gets all digits of a FLOAT, and those that 1 / 3 hides.
 		usedAsNumber = class == semantics.Inexact
 		padded = class == semantics.Quotient && len(chosenOperands(result)) == 0 && !isRounded
 		if !padded && !isRounded && computesFraction(unit, result) {

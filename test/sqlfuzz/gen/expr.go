@@ -156,6 +156,10 @@ func (g *Generator) test(e expr) string {
 			//	SELECT tm = ?, tm IN (?, ?) FROM t
 			if e.name == "tm" && !g.mariaDB {
 				items[i] = script.Inline(items[i])
+				// For an indexed TIME, the NULL of NOT IN (x, NULL) also raises warning 1292.
+				if strings.Contains(items[i], "NULL") {
+					items[i] = "'09:30:00'"
+				}
 			}
 		}
 		return e.sql + g.maybe(20, " NOT") + " IN (" + reducibleList(items) + ")"
