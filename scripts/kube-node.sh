@@ -1,14 +1,19 @@
 #!/usr/bin/env bash
 # Usage: kube-node.sh install
 #        kube-node.sh run COMMAND...
+#        kube-node.sh join NUMBER ZONE IMAGE
 #
-# "install" puts the programs of a one-node Kubernetes cluster into bin/kubernetes, from Debian and
+# "install" puts the programs of a Kubernetes cluster into bin/kubernetes, from Debian and
 # conda-forge. The exit status is 3 if this machine cannot install or run them.
 #
 # "run" starts the node, runs COMMAND on it with kubectl, helm and ctr, and removes the node. It needs
 # root. The node has its own cgroups and its own network, mount and PID namespaces, with no link to
 # the outside, and it cannot change the machine's kernel settings. It stops after three hours at the
 # latest. Its logs stay in bin/test-results/kubernetes, and its volumes are in memory.
+#
+# COMMAND can call "join" to run a further node until that process is terminated. NUMBER is from 2 to 9,
+# and IMAGE is an archive for the node to import. The node is nested in the first, which routes its
+# packets through the link nodeNUMBER. All nodes share the volumes, as with network storage.
 set -euo pipefail
 shopt -s inherit_errexit
 fail() { echo "kube-node.sh: $1" >&2; exit "${2:-1}"; }
@@ -16,7 +21,9 @@ self=$(realpath "$0")
 project=${self%/scripts/*}
 tools=$project/bin/kubernetes
 logs=$project/bin/test-results/kubernetes
+# The first node has this address, and runs the API server and DNS. Node N has 10.77.N.1.
 address=10.77.0.1
+pods=10.77.0.0/16
 
 has_cgroup2() { [ -f /sys/fs/cgroup/cgroup.controllers ]; }
 
@@ -46,7 +53,7 @@ install_tools() {
   chmod 755 "$tools/bin/nft"
 }
 
-# run_outside creates the node's cgroups and namespaces, and removes them at the end.
+# run_outside SUBCOMMAND...: creates a node's cgroups and namespaces, and removes them at the end.
 run_outside() {
   local controllers path group pid
   [ -x "$tools/bin/nft" ] || fail "the node is not installed: run $0 install"
@@ -75,7 +82,7 @@ run_outside() {
     done
     PELORUS_NODE=$state PATH=$tools/bin:$PATH exec \
       unshare --cgroup --net --mount --uts --ipc --pid --fork --kill-child --mount-proc \
-      catatonit -- timeout --foreground 3h "$self" inside "$@"
+      catatonit -- timeout --foreground 3h "$self" "$@"
   ) <&0 &
   if has_cgroup2; then
     # The kubelet can enable controllers only once the top cgroup of its namespace has no processes.
@@ -104,13 +111,17 @@ remove_node() {
 # isolate hides what the components would otherwise change on the machine.
 isolate() {
   local controllers setting version=1
-  hostname node1
+  hostname "node$number"
   rm -rf "$logs"
   mkdir -p lib "$logs"
   printf 'nameserver %s\n' $address >resolv.conf
   mount --bind lib /var/lib
   mount --bind "$logs" /var/log
+  mkdir volumes
+  if [ "$number" = 1 ]; then mount -t tmpfs tmpfs volumes; else mount --bind /run/volumes volumes; fi
   mount -t tmpfs tmpfs /run
+  mkdir /run/volumes
+  mount --bind volumes /run/volumes
   if [ -e /etc/resolv.conf ]; then
     mount --bind resolv.conf /etc/resolv.conf
   else
@@ -144,14 +155,27 @@ isolate() {
 
   ip link set lo up
   # Without an address of its own, a bridge takes that of a pod and changes it when the pod ends.
-  ip link add cni0 address 02:00:0a:4d:00:01 type bridge
-  ip address add $address/24 dev cni0
+  ip link add cni0 address "02:00:0a:4d:0$subnet:01" type bridge
+  ip address add "10.77.$subnet.1/24" dev cni0
   ip link set cni0 up
-  ip route add default dev cni0
   echo 1 >/proc/sys/net/ipv4/ip_forward
 }
 
-configure() {
+# link_to_first connects a further node to the first, whose network namespace is descriptor 7.
+link_to_first() {
+  local near=10.78.$number.2 far=10.78.$number.1
+  ip link add uplink type veth peer name "node$number" netns /proc/self/fd/7
+  ip address add "$near/30" dev uplink
+  ip link set uplink up
+  ip route add default via "$far"
+  nsenter --net=/proc/self/fd/7 ip -batch - <<TEXT
+address add $far/30 dev node$number
+link set node$number up
+route add 10.77.$subnet.0/24 via $near
+TEXT
+}
+
+configure_cluster() {
   local token
   token=$(openssl rand -hex 16)
   echo "$token,admin,admin,system:masters" >tokens.csv
@@ -164,6 +188,18 @@ users: [{name: admin, user: {token: "$token"}}]
 contexts: [{name: node, context: {cluster: node, user: admin}}]
 current-context: node
 YAML
+  cat >Corefile <<TEXT
+cluster.local {
+  bind $address
+  kubernetes {
+    kubeconfig $PWD/kubeconfig node
+    ttl 1
+  }
+}
+TEXT
+}
+
+configure_node() {
   cat >containerd.toml <<TOML
 version = 2
 disabled_plugins = ["io.containerd.internal.v1.opt"]
@@ -176,7 +212,7 @@ TOML
   mkdir cni pause
   cat >cni/pods.conf <<JSON
 {"cniVersion": "0.4.0", "name": "pods", "type": "bridge", "bridge": "cni0", "isDefaultGateway": true,
- "hairpinMode": true, "ipam": {"type": "host-local", "subnet": "${address%.1}.0/24"}}
+ "hairpinMode": true, "ipam": {"type": "host-local", "subnet": "10.77.$subnet.0/24"}}
 JSON
   cat >kubelet.yaml <<YAML
 apiVersion: kubelet.config.k8s.io/v1beta1
@@ -194,15 +230,6 @@ imageGCHighThresholdPercent: 100
 evictionHard: {memory.available: "0%"}
 volumePluginDir: $PWD/plugins
 YAML
-  cat >Corefile <<TEXT
-cluster.local {
-  bind $address
-  kubernetes {
-    kubeconfig $PWD/kubeconfig node
-    ttl 1
-  }
-}
-TEXT
   tar -C "$tools/debian/usr/bin" -chf pause/layer.tar catatonit
   cat >pause/config.json <<JSON
 {"architecture": "$(dpkg --print-architecture)", "os": "linux", "config": {"Entrypoint": ["/catatonit", "-P"]},
@@ -224,54 +251,63 @@ await() {
 
 # volumes prints a default storage class and its volumes, because the node has no provisioner.
 volumes() {
-  local number mode
+  local volume mode
   cat <<YAML
 apiVersion: storage.k8s.io/v1
 kind: StorageClass
 metadata: {name: local, annotations: {storageclass.kubernetes.io/is-default-class: "true"}}
 provisioner: kubernetes.io/no-provisioner
 YAML
-  for number in $(seq 100); do
+  for volume in $(seq 100); do
     mode=ReadWriteOnce
-    if [ "$number" -le 10 ]; then mode=ReadWriteMany; fi
-    mkdir -p "/run/volumes/$number"
+    if [ "$volume" -le 10 ]; then mode=ReadWriteMany; fi
+    mkdir -p "/run/volumes/$volume"
     cat <<YAML
 ---
 apiVersion: v1
 kind: PersistentVolume
-metadata: {name: volume-$number}
+metadata: {name: volume-$volume}
 spec:
   storageClassName: local
   capacity: {storage: 1Ti}
   accessModes: [$mode]
-  local: {path: /run/volumes/$number}
+  local: {path: /run/volumes/$volume}
   nodeAffinity: {required: {nodeSelectorTerms: [{matchExpressions: [{key: kubernetes.io/os, operator: Exists}]}]}}
 YAML
   done
 }
 
-run_inside() {
+# start_node ZONE [IMAGE]
+start_node() {
+  local archive
+  configure_node
+  start containerd --config containerd.toml
+  for archive in pause.tar "${@:2}"; do await ctr -n k8s.io images import "$archive"; done
+  start kubelet --config kubelet.yaml --kubeconfig "$KUBECONFIG" --node-ip "10.77.$subnet.1" \
+    --node-labels "topology.kubernetes.io/zone=$1"
+  start kube-proxy --kubeconfig "$KUBECONFIG" --proxy-mode nftables --cluster-cidr $pods \
+    --conntrack-max-per-core 0 --oom-score-adj 0
+}
+
+run_first() {
+  number=1 subnet=0
   cd "${PELORUS_NODE:?use \"run\"}"
   isolate
-  configure
+  ip route add default dev cni0
+  configure_cluster
   export KUBECONFIG=$PWD/kubeconfig KUBECACHEDIR=$PWD/cache
   start etcd --data-dir /run/etcd --unsafe-no-fsync \
     --listen-client-urls http://127.0.0.1:2379 --advertise-client-urls http://127.0.0.1:2379
-  start containerd --config containerd.toml
   start kube-apiserver --etcd-servers http://127.0.0.1:2379 --cert-dir pki --advertise-address $address \
     --bind-address $address --service-cluster-ip-range 10.96.0.0/24 --token-auth-file tokens.csv \
     --authorization-mode RBAC --service-account-issuer https://kubernetes.default.svc \
     --service-account-key-file accounts.key --service-account-signing-key-file accounts.key \
     --kubelet-preferred-address-types InternalIP
-  await ctr -n k8s.io images import pause.tar
   await kubectl get --raw /readyz
   start kube-controller-manager --kubeconfig kubeconfig --leader-elect=false --secure-port 0 \
     --root-ca-file pki/apiserver.crt --service-account-private-key-file accounts.key --flex-volume-plugin-dir plugins
   start kube-scheduler --kubeconfig kubeconfig --leader-elect=false --secure-port 0
-  start kubelet --config kubelet.yaml --kubeconfig kubeconfig --node-ip $address \
-    --node-labels topology.kubernetes.io/zone=zone-a
-  start kube-proxy --kubeconfig kubeconfig --proxy-mode nftables --cluster-cidr "${address%.1}.0/24" \
-    --conntrack-max-per-core 0 --oom-score-adj 0
+  start_node zone-a
   start coredns -conf Corefile
   volumes | kubectl create --validate=false -f - >/dev/null
   await kubectl wait --for condition=Ready node/node1
@@ -280,9 +316,24 @@ run_inside() {
   "$@"
 }
 
+# run_further NUMBER ZONE IMAGE
+run_further() {
+  number=$1 subnet=$1 logs=$logs/node$1
+  cd "$PELORUS_NODE"
+  isolate
+  link_to_first
+  start_node "$2" "$3"
+  wait
+}
+
 case ${1:-} in
 install) install_tools ;;
-run) run_outside "${@:2}" ;;
-inside) run_inside "${@:2}" ;;
-*) fail "usage: kube-node.sh install | run COMMAND..." 2 ;;
+run) run_outside first "${@:2}" ;;
+join)
+  [[ -n ${PELORUS_NODE:-} && $# = 4 ]] || fail 'only the COMMAND of "run" can call "join NUMBER ZONE IMAGE"' 2
+  run_outside further "$2" "$3" "$(realpath "$4")" 7</proc/self/ns/net
+  ;;
+first) run_first "${@:2}" ;;
+further) run_further "${@:2}" ;;
+*) fail "usage: kube-node.sh install | run COMMAND... | join NUMBER ZONE IMAGE" 2 ;;
 esac

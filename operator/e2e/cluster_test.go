@@ -56,52 +56,61 @@ func testCluster(t *testing.T, flavor, series, nextSeries string) {
 	if !t.Run("install", func(t *testing.T) { s.install(t, claim) }) {
 		return
 	}
-	s.db = s.open(t, cluster.ServiceHost("gateway")+":3306", "commerce")
-	s.load = workload.StartAtRate(t, s.db, 2, 20)
+	s.startLoad(t)
 
-	stage := func(name string, tolerated *regexp.Regexp, act func(*testing.T)) {
-		isStuck := false
-		t.Run(name, func(t *testing.T) {
-			isStuck = true
-			s.awaitReason(t, "Converged")
-			must(t, s.load.WaitProgress(10, waitTimeout))
-			began, failovers := time.Now(), s.failovers(t)
-			act(t)
-			s.awaitReason(t, "Converged")
-			must(t, s.load.WaitProgress(10, waitTimeout))
-			s.checkRows(t, s.db)
-			isStuck = false
-			stats := s.load.StatsSince(began)
-			problems := slices.Concat(stats.Errors, stats.UnknownErrors)
-			t.Logf("%d writes, longest pause %v, errors %q", stats.Acknowledged, stats.Gap, problems)
-			must(t, unless(len(stats.Stale) == 0, "stale reads: %q", stats.Stale))
-			must(t, unless(len(slices.DeleteFunc(problems, tolerated.MatchString)) == 0, "clients saw errors"))
-			must(t, unless(tolerated == anyError || s.failovers(t) == failovers, "planned work caused a failover"))
-		})
-		if isStuck {
-			t.FailNow()
-		}
-	}
-	stage("invalid specs", noError, s.applyInvalidSpecs)
-	stage("evict the primary", noError, s.evictPrimary)
-	stage("lose volumes without the operator", anyError, s.loseVolumes)
-	stage("drain a gateway", closedConnection, s.drainGateway)
-	stage("replace a certificate", noError, s.replaceCertificate)
-	stage("missing image", noError, s.tryMissingImage)
-	stage("upgrade", closedConnection, func(t *testing.T) { s.upgrade(t, image(t, flavor, nextSeries), nextSeries) })
-	stage("revert a reshard", noError, s.revertReshard)
-	stage("complete a reshard", noError, s.completeReshard)
-	stage("restore", noError, s.restore)
-	stage("recreate the resource", anyError, s.recreate)
+	s.stage(t, "invalid specs", noError, s.applyInvalidSpecs)
+	s.stage(t, "evict the primary", noError, s.evictPrimary)
+	s.stage(t, "lose volumes without the operator", anyError, s.loseVolumes)
+	s.stage(t, "drain a gateway", closedConnection, s.drainGateway)
+	s.stage(t, "replace a certificate", noError, s.replaceCertificate)
+	s.stage(t, "missing image", noError, s.tryMissingImage)
+	s.stage(t, "upgrade", closedConnection, func(t *testing.T) {
+		s.upgrade(t, image(t, flavor, nextSeries), nextSeries)
+	})
+	s.stage(t, "revert a reshard", noError, s.revertReshard)
+	s.stage(t, "complete a reshard", noError, s.completeReshard)
+	s.stage(t, "restore", noError, s.restore)
+	s.stage(t, "recreate the resource", anyError, s.recreate)
 }
 
-func (s *shop) install(t *testing.T, claim client.Object) {
+// stage runs act under load, and checks that no acknowledged write is lost.
+func (s *shop) stage(t *testing.T, name string, tolerated *regexp.Regexp, act func(*testing.T)) {
+	isStuck := false
+	t.Run(name, func(t *testing.T) {
+		isStuck = true
+		s.awaitReason(t, "Converged")
+		must(t, s.load.WaitProgress(10, waitTimeout))
+		began, failovers := time.Now(), s.failovers(t)
+		act(t)
+		s.awaitReason(t, "Converged")
+		must(t, s.load.WaitProgress(10, waitTimeout))
+		s.checkRows(t, s.db)
+		isStuck = false
+		stats := s.load.StatsSince(began)
+		problems := slices.Concat(stats.Errors, stats.UnknownErrors)
+		t.Logf("%d writes, longest pause %v, errors %q", stats.Acknowledged, stats.Gap, problems)
+		must(t, unless(len(stats.Stale) == 0, "stale reads: %q", stats.Stale))
+		must(t, unless(len(slices.DeleteFunc(problems, tolerated.MatchString)) == 0, "clients saw errors"))
+		must(t, unless(tolerated == anyError || s.failovers(t) == failovers, "planned work caused a failover"))
+	})
+	if isStuck {
+		t.FailNow()
+	}
+}
+
+// create installs the operator, and creates the cluster with one shard.
+func (s *shop) create(t *testing.T, claim client.Object) {
 	run(t, "helm", "install", "pelorus", "../chart", "--namespace", s.name, "--set", "image="+s.cluster.Spec.Image)
 	s.cluster.Spec.Keyspaces[0].Shards = 1
 	s.cluster.Spec.Cutover = "approval"
 	s.cluster.Spec.RetireAfter = "10s"
 	must(t, s.Create(t.Context(), claim))
 	await(t, func() error { return s.Create(t.Context(), s.cluster.PelorusCluster) })
+}
+
+// install creates the cluster on one node.
+func (s *shop) install(t *testing.T, claim client.Object) {
+	s.create(t, claim)
 	s.awaitNote(t, "anti-affinity")
 	s.edit(t, `{"antiAffinity": "preferred"}`)
 	// The scheduler would take five minutes to notice that the first member's rule is gone.
@@ -110,10 +119,15 @@ func (s *shop) install(t *testing.T, claim client.Object) {
 		s.kubectl(t, "delete", "pods", "-l", manifest.RoleLabel+"=topo", "--field-selector", filter)
 	}
 	s.awaitReason(t, "Converged")
-	db := s.open(t, s.cluster.ServiceHost("gateway")+":3306", "commerce")
-	await(t, db.Ping)
-	_, err := db.Exec(workload.DDL + " SHARD BY (id)")
+}
+
+func (s *shop) startLoad(t *testing.T) {
+	s.db = s.open(t, s.cluster.ServiceHost("gateway")+":3306", "commerce")
+	await(t, s.db.Ping)
+	// With -keep, an earlier run has created the table.
+	_, err := s.db.Exec(strings.Replace(workload.DDL, "TABLE", "TABLE IF NOT EXISTS", 1) + " SHARD BY (id)")
 	must(t, err)
+	s.load = workload.StartAtRate(t, s.db, 2, 20)
 }
 
 func (s *shop) applyInvalidSpecs(t *testing.T) {
@@ -359,7 +373,10 @@ func (s *shop) podIDs(t *testing.T, roles ...certs.Role) (ids []types.UID) {
 
 func (s *shop) pelorus(t *testing.T, result any, command string) {
 	t.Helper()
-	out := s.kubectl(t, strings.Fields("exec shop-control-0 -- pelorus "+command+" --json")...)
+	pods := s.pods(t, s.cluster.Selector(certs.Control))
+	ready := slices.IndexFunc(pods, func(pod corev1.Pod) bool { return tablets.IsReady(&pod) })
+	must(t, unless(ready >= 0, "no control node is ready"))
+	out := s.kubectl(t, strings.Fields("exec "+pods[ready].Name+" -- pelorus "+command+" --json")...)
 	must(t, json.Unmarshal([]byte(out), result))
 }
 

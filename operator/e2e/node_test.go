@@ -41,12 +41,16 @@ type namespace struct {
 	name string
 }
 
-func newNamespace(t *testing.T, name string) *namespace {
+func requireNode(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	// This also keeps the tests away from any cluster in the user's kubeconfig.
 	if os.Getenv("PELORUS_NODE") == "" {
 		t.Skip("needs the node of scripts/kube-node.sh, which needs root and micromamba")
 	}
+}
+
+func newNamespace(t *testing.T, name string) *namespace {
+	requireNode(t)
 	ctrl.SetLogger(logr.Discard())
 	v1alpha1.AddToScheme(scheme.Scheme)
 	kube, err := client.New(ctrl.GetConfigOrDie(), client.Options{})
@@ -131,9 +135,13 @@ func image(t *testing.T, flavor, series string) string {
 	server := flavor + "-" + series
 	name := "docker.io/library/pelorus:" + version.Version + "-" + server
 	if !strings.Contains(run(t, "ctr", "-n", "k8s.io", "images", "list", "-q"), name) {
-		run(t, "ctr", "-n", "k8s.io", "images", "import", filepath.Join("../../bin/images", "pelorus-"+server+".tar"))
+		run(t, "ctr", "-n", "k8s.io", "images", "import", imageArchive(server))
 	}
 	return name
+}
+
+func imageArchive(server string) string {
+	return filepath.Join("../../bin/images", "pelorus-"+server+".tar")
 }
 
 func run(t *testing.T, program string, args ...string) string {
