@@ -97,7 +97,10 @@ run_outside() {
 
 remove_node() {
   local pid group
-  for pid in $(jobs -pr); do kill -KILL "$pid"; done
+  for pid in $(jobs -pr); do
+    disown "$pid" # or the shell would print the whole command that was killed
+    kill -KILL "$pid"
+  done
   for group in "${groups[@]}"; do
     # A cgroup is busy until the kernel has ended all processes of the PID namespace.
     for _ in $(seq 60); do
@@ -164,6 +167,8 @@ isolate() {
 # link_to_first connects a further node to the first, whose network namespace is descriptor 7.
 link_to_first() {
   local near=10.78.$number.2 far=10.78.$number.1
+  # The namespace of a node that was killed lasts until its connections have timed out.
+  nsenter --net=/proc/self/fd/7 ip link delete "node$number" 2>/dev/null || true
   ip link add uplink type veth peer name "node$number" netns /proc/self/fd/7
   ip address add "$near/30" dev uplink
   ip link set uplink up

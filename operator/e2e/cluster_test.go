@@ -80,7 +80,7 @@ func (s *shop) stage(t *testing.T, name string, tolerated *regexp.Regexp, act fu
 		isStuck = true
 		s.awaitReason(t, "Converged")
 		must(t, s.load.WaitProgress(10, waitTimeout))
-		began, failovers := time.Now(), s.failovers(t)
+		began, failovers := time.Now(), len(s.failovers(t))
 		act(t)
 		s.awaitReason(t, "Converged")
 		must(t, s.load.WaitProgress(10, waitTimeout))
@@ -91,7 +91,7 @@ func (s *shop) stage(t *testing.T, name string, tolerated *regexp.Regexp, act fu
 		t.Logf("%d writes, longest pause %v, errors %q", stats.Acknowledged, stats.Gap, problems)
 		must(t, unless(len(stats.Stale) == 0, "stale reads: %q", stats.Stale))
 		must(t, unless(len(slices.DeleteFunc(problems, tolerated.MatchString)) == 0, "clients saw errors"))
-		must(t, unless(tolerated == anyError || s.failovers(t) == failovers, "planned work caused a failover"))
+		must(t, unless(tolerated == anyError || len(s.failovers(t)) == failovers, "planned work caused a failover"))
 	})
 	if isStuck {
 		t.FailNow()
@@ -387,10 +387,18 @@ func (s *shop) primary(t *testing.T) *corev1.Pod {
 	return s.pod(t, s.cluster.TabletPod(list.Shards[0].Primary))
 }
 
-func (s *shop) failovers(t *testing.T) int {
-	var list json.RawMessage
+// failovers returns the states of all failovers, including those that were declined.
+func (s *shop) failovers(t *testing.T) (states []string) {
+	var list struct {
+		Recoveries []struct{ Action, State string }
+	}
 	s.pelorus(t, &list, "orchestrator recovery list")
-	return strings.Count(string(list), `"emergency_reparent"`)
+	for _, recovery := range list.Recoveries {
+		if recovery.Action == "emergency_reparent" {
+			states = append(states, recovery.State)
+		}
+	}
+	return states
 }
 
 func (s *shop) admin(t *testing.T) map[string][]byte {

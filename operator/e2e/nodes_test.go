@@ -42,16 +42,16 @@ func (n *node) start(t *testing.T) {
 // TestThreeNodes runs the guide's file in three zones of one node each, with the default rules for
 // placement. It drains the primary's node, and then loses the next primary's.
 func TestThreeNodes(t *testing.T) {
-	requireNode(t)
+	s := &shop{namespace: newNamespace(t, "three-nodes")}
 	nodes := []*node{{number: 2, zone: "zone-b"}, {number: 3, zone: "zone-c"}}
 	for _, n := range nodes {
 		n.start(t)
+		// This precedes the removal of the pods, which would wait forever for a node that is cut off.
 		t.Cleanup(func() {
 			n.stop()
 			run(t, "kubectl", "delete", "--ignore-not-found", "node", n.name())
 		})
 	}
-	s := &shop{namespace: newNamespace(t, "three-nodes")}
 	claim, cluster := s.guideObjects(t, "mysql", "8.4")
 	s.cluster = cluster
 	for _, n := range nodes {
@@ -95,18 +95,23 @@ func (s *shop) drainNode(t *testing.T, n *node) {
 
 // loseNode first cuts the node off, so that its primary still runs during the failover.
 func (s *shop) loseNode(t *testing.T, n *node) {
-	primary, failovers := s.movePrimaryTo(t, n), s.failovers(t)
+	primary := s.movePrimaryTo(t, n)
 	must(t, s.load.WaitProgress(100, waitTimeout))
 	run(t, "ip", "link", "set", n.name(), "down")
 	// Until Kubernetes gives the node up, its Services send a part of the connections there.
 	s.kubectl(t, "wait", "--for", "condition=Ready=Unknown", "--timeout", "10m", "node/"+n.name())
 	must(t, s.load.WaitProgress(100, waitTimeout))
 	must(t, unless(s.primary(t).Name != primary.Name, "the primary has kept its role"))
-	must(t, unless(s.failovers(t) == failovers+1, "there was not exactly one failover"))
+	failovers := s.failovers(t)
+	done := slices.DeleteFunc(slices.Clone(failovers), func(state string) bool { return state != "STATE_DONE" })
+	must(t, unless(len(done) == 1, "there was not exactly one failover: %v", failovers))
 	s.checkRows(t, s.db)
 
 	n.stop()
 	s.kubectl(t, "delete", "node", n.name())
+	await(t, func() error {
+		return unless(s.pod(t, primary.Name).UID != primary.UID, "the pod of the lost node still exists")
+	})
 	must(t, s.load.WaitProgress(100, waitTimeout))
 	n.start(t)
 	s.awaitSuccessor(t, primary)
