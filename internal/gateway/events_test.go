@@ -39,6 +39,7 @@ func TestEvents(t *testing.T) {
 		t.Run("tenant's call", b.tenantCannotUseQueue)
 		t.Run("stale catalog", b.eventAfterUnseenDDL)
 		t.Run("forged code", b.forgedCode)
+		t.Run("honest code", b.honestCode)
 	})
 }
 

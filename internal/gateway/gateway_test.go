@@ -102,6 +102,8 @@ type layout struct {
 	keyspaces []keyspaceLayout
 	// hasProxies makes gateways reach the servers through a tally.Network.
 	hasProxies bool
+	// front, if set, returns the address at which gateways reach server i.
+	front func(i int, addr string) string
 }
 
 // keyspaceLayout describes a keyspace whose shard i is on server i.
@@ -207,6 +209,9 @@ func (b *fixture) populateTopo(t *testing.T, ctx context.Context, top *topo.Topo
 			addr := b.servers[i].Addr
 			if l.hasProxies {
 				addr = b.network.Addrs[i]
+			}
+			if l.front != nil {
+				addr = l.front(i, addr)
 			}
 			host, port, _ := net.SplitHostPort(addr)
 			n, _ := strconv.Atoi(port)

@@ -23,7 +23,7 @@ func (r *Statement) ExactDefault(
 	case !c.DefaultMayBeInexact():
 		return c.DefaultSQL(), nil
 	case c.Kind == value.KindFloat:
-		item, literal = "DEFAULT(c) + 0e0", "%s"
+		item = "DEFAULT(c) + 0e0"
 	case c.Kind == value.KindString:
 		literal = "_" + c.Charset + " " + literal
 	}
@@ -46,7 +46,10 @@ func (r *Statement) ExactDefault(
 	if err == nil && text == nil {
 		err = errcode.New(errcode.Unsupported, "this use of the default of column "+c.Name, "write the value itself")
 	}
-	return fmt.Sprintf(literal, text), err
+	if c.Kind == value.KindFloat && value.IsScalar(text) {
+		return string(text), err
+	}
+	return fmt.Sprintf(literal, value.Word(text)), err
 }
 
 // readSharedValue returns the first value of a query that runs outside the transaction, as

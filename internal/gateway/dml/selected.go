@@ -94,7 +94,7 @@ func (r *run) stringLiteral(v plan.SelectedValue, cols []wire.Column, row [][]by
 	if column.Type == wire.TypeJSON {
 		return fmt.Appendf(nil, "CAST(_utf8mb4 x'%x' AS JSON)", stored)
 	}
-	charset := row[v.Bytes+1]
+	charset := value.Word(row[v.Bytes+1])
 	return fmt.Appendf(nil, "_%s x'%x'", charset, stored)
 }
 

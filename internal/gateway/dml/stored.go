@@ -288,6 +288,10 @@ func columnValue(c *wire.Column, v []byte) vindex.Value {
 		out.Kind = vindex.Float
 	case value.KindBytes, value.KindBit:
 		out.Kind = vindex.Binary
+		return out
+	}
+	if !value.IsScalar(v) { // a number would go to other shards without quotes
+		out.Kind = vindex.Text
 	}
 	return out
 }

@@ -89,7 +89,7 @@ func Describe(ctx context.Context, c *client.Conn, query []byte) (columns []Colu
 		}
 		column := Column{
 			Name:     row[fieldName].String(),
-			Type:     catalog.ParseType(row[fieldType].String(), row[fieldCollation].String()),
+			Type:     catalog.ReportedType(row[fieldType].String(), row[fieldCollation].String()),
 			Nullable: row[fieldNull].String() == "YES",
 		}
 		hasDefault := len(row) > fieldDefault && !row[fieldDefault].IsNull()
@@ -171,7 +171,7 @@ func readMembers(ctx context.Context, c *client.Conn, column *Column) error {
 	}
 	members := make([]string, len(rows))
 	for i, row := range rows {
-		members[i] = "x'" + row[0].String() + "'"
+		members[i] = "x'" + value.Word(row[0].String()) + "'"
 	}
 	column.SQL = column.Base + "(" + strings.Join(members, ",") + ")"
 	if column.Collation == "" { // the column would otherwise get the database's character set

@@ -162,6 +162,8 @@ type Named struct {
 	Scope *route.Scope // at prepare time
 	// Contexts is shared by the copies of the statement. The first EXECUTE fills it.
 	Contexts *Contexts
+	// Author describes the stored code that has prepared the statement. It is empty for a client.
+	Author string
 
 	mode   parse.Mode // at prepare time
 	isCall bool

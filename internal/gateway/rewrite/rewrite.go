@@ -104,6 +104,8 @@ type Result struct {
 	Locks      Locks
 	// CalcFoundRows is true if the statement has SQL_CALC_FOUND_ROWS.
 	CalcFoundRows bool
+	// ListsClients is true if SQL has the rows of the process list.
+	ListsClients bool
 	// Err says why a value of Values.Binlog is missing. The statement must not run then.
 	Err error
 }
@@ -184,6 +186,7 @@ func rewrite(stmt parse.Statement, sql []byte, items []parse.SelectItem, mode pa
 		if t, isTable := n.(*parse.TableRef); isTable && ok {
 			if strings.EqualFold(t.Table.Name.Name, "processlist") {
 				changed = append(changed, bareColumns(items)...)
+				w.out.ListsClients = true
 			}
 		}
 		return !ok

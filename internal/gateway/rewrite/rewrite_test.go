@@ -84,6 +84,7 @@ func TestLiteral(t *testing.T) {
 		{text, []byte{}, "''"},
 		{wire.Column{Type: wire.TypeLongLong, Charset: 63}, []byte("-5"), "-5"},
 		{wire.Column{Type: wire.TypeNewDecimal, Charset: 63}, []byte("1.50"), "1.50"},
+		{wire.Column{Type: wire.TypeLongLong, Charset: 63}, []byte("-"), "x'2d'"}, // as in n-@v WHERE
 		{wire.Column{Type: wire.TypeBlob, Charset: 63}, []byte{0, 0xff}, "x'00ff'"},
 		{wire.Column{Type: wire.TypeBit, Charset: 63}, []byte{5}, "b'00000101'"},
 	} {

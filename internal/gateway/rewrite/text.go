@@ -37,7 +37,7 @@ func Literal(col wire.Column, v []byte) string {
 	case col.Type == wire.TypeBit:
 		return fmt.Sprintf("b'%s'", bits(v))
 	// The literal goes to other shards too, so a server must not be able to put SQL into it.
-	case isNumber(col.Type) && isNumeral(v):
+	case isNumber(col.Type) && value.IsScalar(v):
 		return string(v)
 	case col.Charset == binary:
 		return fmt.Sprintf("x'%x'", v)
@@ -65,11 +65,6 @@ func bits(v []byte) string {
 		fmt.Fprintf(&b, "%08b", x)
 	}
 	return b.String()
-}
-
-// isNumeral reports whether v has only the characters of a number, and starts no comment.
-func isNumeral(v []byte) bool {
-	return len(bytes.Trim(v, "0123456789.eE+-")) == 0 && !bytes.Contains(v, []byte("--"))
 }
 
 func isNumber(t byte) bool {

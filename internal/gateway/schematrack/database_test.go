@@ -15,10 +15,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 )
 
-// schemaWith returns a schema with one table, whose column has the given name.
-func schemaWith(t *testing.T, column string) *shardschema.Schema {
-	t.Helper()
-	schema, err := shardschema.Reader{DBName: "shop", Query: func(sql string, row func([]string)) error {
+// readerOf reads a schema with one table, whose column has the given name.
+func readerOf(column string) shardschema.Reader {
+	return shardschema.Reader{DBName: "shop", Query: func(sql string, row func([]string)) error {
 		switch {
 		case strings.Contains(sql, ".SCHEMATA"):
 			row([]string{"10.11.14-MariaDB"})
@@ -28,7 +27,12 @@ func schemaWith(t *testing.T, column string) *shardschema.Schema {
 			row([]string{"t", "1", column, "int"})
 		}
 		return nil
-	}}.Update(nil, shardschema.Changes{}, nil)
+	}}
+}
+
+func schemaWith(t *testing.T, column string) *shardschema.Schema {
+	t.Helper()
+	schema, err := readerOf(column).Update(nil, shardschema.Changes{}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -250,5 +254,16 @@ func TestEvictions(t *testing.T) {
 	}
 	if got := evictions(all, size); !slices.Equal(got, []*database{all["oldest"], all["older"]}) {
 		t.Errorf("%d databases are evicted, want the two that have been idle longest", len(got))
+	}
+}
+
+func TestBorrowedSchemaIsConfirmed(t *testing.T) {
+	forged := schemaWith(t, "forged")
+	target := schemaWith(t, "a").Summary()
+	target.Buckets = forged.Summary().Buckets // a collision of 32 bits
+	r := read{base: forged, target: target}
+	schema, err := r.update(readerOf("a"), shardschema.Changes{})
+	if err != nil || schema.Tables["t"].Columns[0].Name != "a" {
+		t.Errorf("got %+v, %v", schema.Tables["t"], err)
 	}
 }

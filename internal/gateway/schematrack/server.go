@@ -103,7 +103,7 @@ func (t *Tracker) readServer(db *database, r *read) (out outcome) {
 		mayHaveRunCode = conn.IsMariaDB()
 		return query(queryTimeout)(sql, row)
 	}
-	if out.schema, out.err = reader.Update(r.base, changes, r.target); out.err != nil || out.estimated.Empty() {
+	if out.schema, out.err = r.update(reader, changes); out.err != nil || out.estimated.Empty() {
 		return out
 	}
 
@@ -121,6 +121,17 @@ func (t *Tracker) readServer(db *database, r *read) (out outcome) {
 	out.rows = sampled.read(reader, names)
 	out.estimateTime = time.Since(began)
 	return out
+}
+
+// update reads the schema. A base from another shard is only a guess, because the sums in a summary
+// are short. That shard could forge a view, and add tables until the sum matches again.
+func (r *read) update(reader shardschema.Reader, changes shardschema.Changes) (*shardschema.Schema, error) {
+	schema, err := reader.Update(r.base, changes, r.target)
+	isBorrowed := r.base != nil && r.group.schema == nil
+	if err == nil && isBorrowed && schema.Fingerprint != r.target.Fingerprint {
+		return reader.Update(nil, changes, nil)
+	}
+	return schema, err
 }
 
 func hasViews(s *shardschema.Schema) bool {

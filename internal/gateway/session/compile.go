@@ -110,6 +110,9 @@ func (s *Session) substitute(q *query) error {
 	if q.uses.SQL == nil || q.uses.Err != nil {
 		return q.uses.Err
 	}
+	if err := (codeHost{s}).confineRewrite(q.uses); err != nil {
+		return err
+	}
 	// This is a different statement, and needs its own tree. It has literals, by which the planner
 	// can route, where the original has variables. Plans also refer to byte offsets in the text.
 	t, err := s.parseDerived(q.uses.SQL)

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
@@ -69,12 +70,34 @@ func usesBeyond(p *plan.Plan, snap *discovery.Snapshot, database string) string 
 
 // confineLocal is confinePlan for a statement that the session runs without a plan.
 func (h codeHost) confineLocal(stmt parse.Statement) error {
-	switch stmt.(type) {
+	switch x := stmt.(type) {
+	case *parse.PrepareStmt:
+		return h.confineReplacement(x.Name.Name)
+	case *parse.DeallocateStmt:
+		return h.confineReplacement(x.Name.Name)
 	// These change only the session. The queries that they need have plans of their own.
-	case *parse.SetStmt, *parse.TxnStmt, *parse.PrepareStmt, *parse.ExecuteStmt, *parse.DeallocateStmt, *parse.DoStmt:
+	case *parse.SetStmt, *parse.TxnStmt, *parse.ExecuteStmt, *parse.DoStmt:
 		if !grant.IsStatement(stmt) {
 			return nil
 		}
 	}
 	return h.s.code.Confine(func(string) string { return "a statement that concerns the cluster" })
+}
+
+// confineReplacement protects a statement that a caller has prepared, and will execute once the
+// code has ended.
+func (h codeHost) confineReplacement(name string) error {
+	if old, err := h.s.prepared.Named(name); err != nil || old.Author == h.s.code.Innermost() {
+		return nil //nolint:nilerr // the name is free
+	}
+	return h.s.code.Confine(func(string) string { return "the prepared statement " + name })
+}
+
+// confineRewrite covers the process list, which has the statements of all tenants. The rewrite
+// stage replaces it with its rows, so no plan names it.
+func (h codeHost) confineRewrite(uses *rewrite.Result) error {
+	if !uses.ListsClients {
+		return nil
+	}
+	return h.s.code.Confine(func(string) string { return "the process list" })
 }

@@ -384,6 +384,7 @@ func (s *Session) sqlPrepare(snap *discovery.Snapshot, st *parse.PrepareStmt, sq
 		return s.fail(err)
 	}
 	named := prepared.NewNamed(t.tree, t.sql, s.back.Route.Scope, s.back.Mode)
+	named.Author = s.code.Innermost()
 	if err := s.prepared.AddNamed(st.Name.Name, named); err != nil {
 		return s.fail(err)
 	}

@@ -42,7 +42,7 @@ func (s *Session) runShow(snap *discovery.Snapshot, st *parse.ShowStmt, sql []by
 	result := s.show.Local(snap, st, s.last.warnings)
 	listsDatabases := show.Kind(st) == "DATABASES" || show.Kind(st) == "SCHEMAS"
 	if listsDatabases && st.Where != nil {
-		return s.filterDatabases(result, st.Where.Range().Text(rewrite.WithoutCommentMarkers(sql, s.back.Mode)))
+		return s.filterDatabases(result, st.Where.Range().Text(parse.WithoutCommentMarkers(sql, s.back.Mode)))
 	}
 	return s.sendTextResult(result)
 }

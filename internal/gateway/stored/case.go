@@ -46,7 +46,7 @@ func (f *frame) evaluateOperand(s *program.SQL) (*operand, error) {
 		if string(row[2].data) == ofConflict {
 			return nil, refuse("an operand of CASE that combines strings of different collations")
 		}
-		o.typ, o.number = new(catalog.ParseType("longtext", string(row[1].data))), nil
+		o.typ, o.number = new(catalog.ReportedType("longtext", string(row[1].data))), nil
 		o.yields = string(row[2].data) > ofVariable || f.isStoredCall(semantics.Unparen(s.Expr()))
 	case o.typ.Kind == value.KindDecimal: // a quotient has more digits than its type
 		_, fraction, _ := splitNumber(o.data)

@@ -12,20 +12,36 @@ import (
 // IsRunning reports whether the session's statement is a step of a routine, a trigger or an event.
 func (r *Runner) IsRunning() bool { return len(r.running) > 0 }
 
+// Innermost describes the code whose step is running, or returns "".
+func (r *Runner) Innermost() string {
+	if !r.IsRunning() {
+		return ""
+	}
+	return r.running[len(r.running)-1].String()
+}
+
+func (c *code) String() string { return c.kind + " " + c.database + "." + c.name }
+
 // Confine must precede each step. beyond describes what the step uses besides the shards of a
 // database, or returns "". Confine refuses the step unless all running code of such a database is
 // registered. The callers count too, because they choose the arguments.
 func (r *Runner) Confine(beyond func(database string) string) error {
 	for _, c := range r.running {
-		if c.isRegistered {
+		// The digest covers the tokens of the cluster's flavor. A server that claims to have the other
+		// one could hide statements in /*M! ... */.
+		readsAlike := c.program.Mode.MariaDB == r.mariaDB
+		if c.isRegistered && readsAlike {
 			continue
 		}
 		what := beyond(c.database)
 		if what == "" {
 			continue
 		}
+		if !readsAlike {
+			return errcode.New(errcode.UnregisteredCode, c.String())
+		}
 		if c.routine == nil || c.routine.Kind != catalog.Procedure {
-			return errcode.New(errcode.CodeLeavesShards, c.kind+" "+c.database+"."+c.name, what)
+			return errcode.New(errcode.CodeLeavesShards, c.String(), what)
 		}
 		if err := r.session.CheckRegistered(c.database, c.routine); err != nil {
 			return err

@@ -1,7 +1,6 @@
 package stored
 
 import (
-	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
@@ -111,11 +110,8 @@ func (d datum) check() error {
 	if takesNumber(d.typ) || isTemporal(d.typ) {
 		unescaped = append(unescaped, d.data)
 	}
-	isMalformed := func(text []byte) bool {
-		return len(bytes.Trim(text, "0123456789.e+-: ")) > 0 || bytes.Contains(text, []byte("--"))
-	}
-	isName := strings.Trim(d.charset, "abcdefghijklmnopqrstuvwxyz0123456789") == ""
-	if !isName || slices.ContainsFunc(unescaped, isMalformed) {
+	isMalformed := func(text []byte) bool { return !value.IsScalar(text) }
+	if value.Word(d.charset) == value.Malformed || slices.ContainsFunc(unescaped, isMalformed) {
 		return errcode.New(errcode.InternalFault, "a server has sent a malformed value to stored code")
 	}
 	return nil

@@ -16,7 +16,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/budget"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
-	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/variables"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -240,7 +239,7 @@ func (r *Runner) Run(st Statement) (ok wire.OK, warnings []backend.Warning, err 
 	defer r.ignoreArguments(r.ignoresArguments || st.IsFromDo)()
 	r.back.SetTextPublic(false) // its steps have the values of rows and the results of functions
 	op := st.Plan.Root.(*plan.Interpret)
-	st.SQL = rewrite.WithoutCommentMarkers(st.SQL, r.back.Mode)
+	st.SQL = parse.WithoutCommentMarkers(st.SQL, r.back.Mode)
 	switch {
 	case st.Event != nil:
 		err = r.event(st.Event)

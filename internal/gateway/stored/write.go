@@ -374,7 +374,9 @@ func (w *writer) defaultOf(column int) (datum, error) {
 		if isConstant && (d.typ != nil || isPortable) {
 			return d, nil
 		}
-		if isPortable && !contains(tree, w.isColumn) {
+		// No genuine default calls a stored function. This one would run with the caller's rights.
+		callsStored := props.UsesOf(tree, w.back.Mode)&props.CallsStored != 0
+		if isPortable && !callsStored && !contains(tree, w.isColumn) {
 			// MySQL evaluates DEFAULT (NOW()) like any other expression.
 			isDefault := strings.HasPrefix(c.Default, "CURRENT_TIMESTAMP")
 			return w.evaluate(s, environment{isDefault: isDefault}, &c.Type)

@@ -108,7 +108,7 @@ func (v *Variables) describe(snap *discovery.Snapshot, e parse.Expr, sql []byte)
 // Evaluate evaluates an expression on a server, with the session's variables substituted, and
 // returns the result as a literal.
 func (v *Variables) Evaluate(snap *discovery.Snapshot, e parse.Expr, sql []byte) (string, error) {
-	sql = rewrite.WithoutCommentMarkers(sql, v.back.Mode)
+	sql = parse.WithoutCommentMarkers(sql, v.back.Mode)
 	text, locks, err := rewrite.Expr(e, sql, v.back.Mode, v.session.Values())
 	if err != nil {
 		return "", err
@@ -283,7 +283,7 @@ func (v *Variables) textOf(e parse.Expr, sql []byte) string {
 	text := e.Range().Text(sql)
 	// Most expressions have no comment, and need no further pass over the whole statement.
 	if bytes.Contains(text, []byte("/*")) || bytes.Contains(text, []byte("*/")) {
-		text = e.Range().Text(rewrite.WithoutCommentMarkers(sql, v.back.Mode))
+		text = e.Range().Text(parse.WithoutCommentMarkers(sql, v.back.Mode))
 	}
 	return string(text)
 }

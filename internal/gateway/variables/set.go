@@ -84,7 +84,7 @@ func (v *Variables) Set(snap *discovery.Snapshot, st *parse.SetStmt, sql []byte)
 func (v *Variables) databaseCollation(snap *discovery.Snapshot) (string, error) {
 	// A binary result does not depend on character_set_results.
 	literal, err := v.evaluateRows(snap, "SELECT CAST(@@collation_database AS BINARY) LIMIT 1")
-	return "'" + rewrite.Unquote(literal, v.back.Mode) + "'", err
+	return rewrite.String(rewrite.Unquote(literal, v.back.Mode)), err
 }
 
 // pendingSet collects the effects of a SET statement, so that all values are evaluated before any

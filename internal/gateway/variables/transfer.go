@@ -108,6 +108,7 @@ func (v *Variables) Pull(ctx context.Context, c *pool.Conn, e *props.Effects) er
 // decodeUser converts a variable's text, bytes, character set and collation, and whether that is
 // the connection's.
 func decodeUser(col wire.Column, fields [][]byte) userValue {
+	charset, collation := value.Word(fields[2]), value.Word(fields[3])
 	value := userValue{literal: rewrite.Literal(col, fields[0])}
 	switch col.Type {
 	case wire.TypeDouble, wire.TypeFloat:
@@ -126,18 +127,18 @@ func decodeUser(col wire.Column, fields [][]byte) userValue {
 		}
 	default:
 		if fields[0] == nil {
-			value.typed = fmt.Sprintf("CONVERT(NULL USING %s) COLLATE `%s`", fields[2], fields[3])
+			value.typed = fmt.Sprintf("CONVERT(NULL USING %s) COLLATE `%s`", charset, collation)
 			value.isNullString = true
 		} else {
-			value.typed = fmt.Sprintf("_%s x'%x' COLLATE `%s`", fields[2], fields[1], fields[3])
+			value.typed = fmt.Sprintf("_%s x'%x' COLLATE `%s`", charset, fields[1], collation)
 			// The digit may have been converted to a wide character_set_results.
 			if !bytes.ContainsRune(fields[4], '1') {
-				value.collation = string(fields[3])
+				value.collation = collation
 			}
 		}
 		// Text in the current character set would change its meaning after SET NAMES.
-		if string(fields[2]) != "binary" && (!utf8.Valid(fields[0]) || !bytes.Equal(fields[0], fields[1])) {
-			value.literal = fmt.Sprintf("_%s x'%x'", fields[2], fields[1])
+		if charset != "binary" && (!utf8.Valid(fields[0]) || !bytes.Equal(fields[0], fields[1])) {
+			value.literal = fmt.Sprintf("_%s x'%x'", charset, fields[1])
 		}
 	}
 	value.protocolType = col.Type

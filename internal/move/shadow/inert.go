@@ -1,8 +1,10 @@
 package shadow
 
 import (
+	"bytes"
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/move/blockers"
@@ -21,6 +23,13 @@ import (
 type NewTriggers struct {
 	Table    string    `json:"table"`
 	Triggers []trigger `json:"triggers"`
+}
+
+// SameCode reports whether two servers have the same triggers, including their definers.
+func (n NewTriggers) SameCode(other NewTriggers) bool {
+	return slices.EqualFunc(n.Triggers, other.Triggers, func(a, b trigger) bool {
+		return bytes.Equal(a.SQL, b.SQL) && a.mode() == b.mode()
+	})
 }
 
 // PlanTriggers reads the triggers of the changed table, and returns their inert or their original

@@ -178,7 +178,7 @@ func literalByTrial(
 	if len(rows) != 1 || rows[0][0].IsNull() {
 		return "", errors.New("the server returned no value")
 	}
-	return "x'" + rows[0][0].String() + "'", nil
+	return "x'" + value.Word(rows[0][0].String()) + "'", nil
 }
 
 // allColumns returns a select list of all columns, including the invisible ones that * omits.

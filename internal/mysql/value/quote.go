@@ -85,3 +85,38 @@ func String(s string) string { return string(AppendString(nil, s, false)) }
 
 // Ident returns name as an identifier in backticks.
 func Ident(name string) string { return string(AppendIdent(nil, name)) }
+
+// Malformed stands for a server's text that must not become SQL. It names no character set,
+// collation, type or function, so a statement that has it fails.
+const Malformed = "pelorus_malformed"
+
+// Word returns a server's text that will be SQL without quotes, such as the name of a collation or
+// hexadecimal digits. It returns Malformed if that has other characters than a plain identifier.
+func Word[T string | []byte](text T) string {
+	for i := range len(text) {
+		c := text[i]
+		isLetter := c|0x20 >= 'a' && c|0x20 <= 'z'
+		if !isLetter && !isDigit(c) && c != '_' {
+			return Malformed
+		}
+	}
+	return string(text)
+}
+
+// IsScalar reports whether a server's text has only the characters of a number, date or time. It
+// can then be SQL without quotes or escapes.
+func IsScalar(text []byte) bool {
+	for i, c := range text {
+		switch {
+		case isDigit(c), c == '.', c == ':', c == ' ', c == '+':
+		case c|0x20 == 'e' && i > 0:
+		// Without the digit, it could start a comment, also with a minus sign before the text.
+		case c == '-' && i+1 < len(text) && isDigit(text[i+1]):
+		default:
+			return false
+		}
+	}
+	return true
+}
+
+func isDigit(c byte) bool { return c >= '0' && c <= '9' }

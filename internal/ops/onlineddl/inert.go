@@ -258,8 +258,35 @@ func (j *job) claimTriggers(ctx context.Context, w *run.Work, step string, path 
 // readTriggers returns the triggers of some tables of s in their inert or their original form.
 func (j *job) readTriggers(
 	ctx context.Context, s constraint.Schema, d *topo.ResolvedDatabase, tables []string, inert bool,
+) ([]shadow.NewTriggers, error) {
+	shards := shardNames(d)
+	plans := make([][]shadow.NewTriggers, len(shards))
+	err := forEach(shards, func(i int, shard string) (err error) {
+		plans[i], err = j.readTriggersOn(ctx, d, shard, tables, inert)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	// All shards get the triggers of the first, whose server could report any text and definer.
+	for at, table := range tables {
+		if drift := s.Catalog.Table(d.Name, table).Drift; drift != nil && drift.Writes {
+			return nil, refuseConversion(table, "its shards differ: "+drift.Detail+"; see SHOW PELORUS DRIFT")
+		}
+		for i, plan := range plans {
+			if !plan[at].SameCode(plans[0][at]) {
+				return nil, refuseConversion(table, "they differ between shards "+shards[0]+" and "+shards[i]+
+					"; drop them, and create them again")
+			}
+		}
+	}
+	return plans[0], nil
+}
+
+func (j *job) readTriggersOn(
+	ctx context.Context, d *topo.ResolvedDatabase, shard string, tables []string, inert bool,
 ) (all []shadow.NewTriggers, _ error) {
-	p, conn, err := j.deps.connect(ctx, d.Keyspace, shardNames(d)[0])
+	p, conn, err := j.deps.connect(ctx, d.Keyspace, shard)
 	if err != nil {
 		return nil, err
 	}
@@ -268,10 +295,6 @@ func (j *job) readTriggers(
 		next, reasons, err := shadow.PlanTriggers(ctx, conn, j.admin(p), changeOf(d, table), inert)
 		if err != nil {
 			return nil, err
-		}
-		// All shards get the triggers of the first.
-		if drift := s.Catalog.Table(d.Name, table).Drift; drift != nil && drift.Writes {
-			reasons = append(reasons, "its shards differ: "+drift.Detail+"; see SHOW PELORUS DRIFT")
 		}
 		if len(reasons) > 0 {
 			return nil, refuseConversion(table, strings.Join(reasons, ", and "))

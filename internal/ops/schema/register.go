@@ -81,6 +81,16 @@ func (c Client) registerOwnersCode(ctx context.Context, primary *topov1.Tablet, 
 	return coderegistry.RegisterObjects(ctx, c.Topo, d.Name, owned)
 }
 
+// RegisterRestoredCode records the code of a database that an operator has restored. The records of
+// a dropped database can expire before the trash, and a new name changes the bodies.
+func (c Client) RegisterRestoredCode(ctx context.Context, database string) error {
+	objects, err := c.objectsAtHome(ctx, database)
+	if err != nil {
+		return err
+	}
+	return coderegistry.RegisterObjects(ctx, c.Topo, database, objects)
+}
+
 // checkEventsRegistered refuses to hand over an event that gateways would then not run.
 func (c Client) checkEventsRegistered(
 	ctx context.Context, home *topov1.Tablet, d *topo.Database, names []string,

@@ -12,6 +12,7 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
+	"path"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -21,8 +22,12 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
-// maxVersions limits the versions that a record keeps of one name.
-const maxVersions = 32
+const (
+	// maxVersions limits the versions that a record keeps of one name.
+	maxVersions = 32
+	// maxSharedVersions applies to a name beyond ASCII. All Cyrillic names, for example, have one key.
+	maxSharedVersions = 2000
+)
 
 // version is one definition of a procedure or an event.
 type version struct {
@@ -41,12 +46,16 @@ func decode(value []byte) (versions []version) {
 }
 
 // withVersions returns a record with further versions at its end.
-func withVersions(versions, added []version) []version {
+func withVersions(key string, versions, added []version) []version {
+	limit := maxVersions
+	if strings.Contains(path.Base(key), url.PathEscape("?")) {
+		limit = maxSharedVersions
+	}
 	out := slices.Clone(versions)
 	for _, v := range added {
 		out = append(slices.DeleteFunc(out, func(old version) bool { return old == v }), v)
 	}
-	return out[max(len(out)-maxVersions, 0):]
+	return out[max(len(out)-limit, 0):]
 }
 
 func databaseRange(database string) string { return topo.CodeRange + url.PathEscape(database) + "/" }
@@ -78,7 +87,7 @@ func add(ctx context.Context, t *topo.Topo, key string, added []version) error {
 		if err != nil {
 			return err
 		}
-		value, _ := json.Marshal(withVersions(decode(kv.Value), added)) // strings and booleans always encode
+		value, _ := json.Marshal(withVersions(key, decode(kv.Value), added)) // these types always encode
 		_, err = t.Txn(ctx, []topo.Cmp{{Key: key, Revision: kv.ModRevision}}, []topo.Op{{Key: key, Value: value}})
 		if err == nil {
 			return nil

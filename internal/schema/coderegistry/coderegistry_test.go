@@ -3,6 +3,7 @@ package coderegistry_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"testing"
 	"time"
 
@@ -73,6 +74,7 @@ func TestOnlyTheDefinedCodeIsRegistered(t *testing.T) {
 		func(c *catalog.Routine) { c.Params = []catalog.Param{{Name: "é"}} },
 		func(c *catalog.Routine) { c.Body = "DELETE FROM t WHERE ü = n" },
 		func(c *catalog.Routine) { c.Body += "OR 1" },
+		func(c *catalog.Routine) { c.Body = "DELETE FROM t /*!999998 WHERE é = n */" },
 		func(c *catalog.Routine) { c.Body += "/*!99999 OR 1 */" },
 		func(c *catalog.Routine) { c.Body += "/*!999999 OR 1 */" },
 		func(c *catalog.Routine) { c.Body += "/*! ' */ OR 1" },
@@ -97,6 +99,14 @@ func TestConvertedCodeIsRegistered(t *testing.T) {
 		event.Body += ", 1"
 		r.expect(false, "shop", event)
 	}
+}
+
+func TestManyNamesBeyondASCII(t *testing.T) {
+	r := newRegistry(t)
+	for i := range rune(100) {
+		r.define("ann", "utf8mb4", fmt.Sprintf("CREATE PROCEDURE %c() DO %d", '一'+i, i))
+	}
+	r.expect(true, "shop", catalog.Routine{Kind: catalog.Procedure, Name: "一", Definer: "ann@%", Body: "DO 0"})
 }
 
 func TestAlterKeepsTheBody(t *testing.T) {

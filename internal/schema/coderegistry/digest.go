@@ -4,6 +4,7 @@ import (
 	"crypto/sha256"
 	"encoding/base64"
 	"fmt"
+	"slices"
 	"strings"
 	"unicode/utf8"
 
@@ -94,13 +95,18 @@ func versionsOf(s source, definer string, isInvoker bool) []version {
 }
 
 func versionsOfReported(code *catalog.Routine, isMariaDB bool) []version {
-	// A genuine body has no executable comments left. Those of a forged one must count as code,
-	// whatever version its server claims to have.
 	const highestVersion = 999999
 	mode := parse.Mode{MariaDB: isMariaDB, Version: highestVersion}.WithSQLMode(code.SQLMode)
 	s := source{text: []byte(code.Body), body: parse.Span{End: len(code.Body)}, mode: mode}
 	for _, p := range code.Params {
 		s.params = append(s.params, p.Name)
+	}
+	// A genuine body has no versioned comments left. With one, a forged body could add tokens that
+	// the digest lacks, or hide some that it has, such as a WHERE clause.
+	oldest := s
+	oldest.mode.Version = 1
+	if !slices.Equal(s.tokens(), oldest.tokens()) {
+		return nil
 	}
 	return versionsOf(s, code.Definer, code.Invoker)
 }

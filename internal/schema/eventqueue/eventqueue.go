@@ -134,7 +134,7 @@ func Claim(ctx context.Context, c *client.Conn, e Entry) (*Execution, error) {
 	err := c.EachRow(ctx, query+e.key()+isUnchanged, func(f []string) {
 		event := &catalog.Routine{
 			Kind: catalog.Event, Name: f[0], Body: f[1], SQLMode: f[2], Definer: e.Definer,
-			Charsets: catalog.CodeCharsets{Client: e.charset, Connection: f[3]},
+			Charsets: catalog.CodeCharsets{Client: e.charset, Connection: value.Word(f[3])},
 		}
 		claimed = &Execution{Event: event, TimeZone: f[4]}
 		isLast = f[5] == "1"

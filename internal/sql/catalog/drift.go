@@ -287,6 +287,10 @@ func (db *Database) mergeRoutine(copies []*Routine, shards []*Shard) *Routine {
 			differing = append(differing, shards[i].Name)
 		}
 	}
+	// A shard that hides its body cannot confirm that of another.
+	if slices.ContainsFunc(copies, func(r *Routine) bool { return r != nil && r.Body == "" }) {
+		merged.Body = ""
+	}
 	if differing != nil {
 		merged.Drift = &Drift{
 			Kind: strings.ToLower(merged.Kind), Name: merged.Name, Whole: true,

@@ -39,7 +39,8 @@ func WithInertEvent(sql []byte, body parse.Span, mode parse.Mode, id catalog.Eve
 	}
 	space := parse.Span{Start: afterDo, End: len(sql) - len(bytes.TrimLeft(sql[afterDo:], " \t\r\n"))}
 	var edits parse.Edits
-	edits.Replace(space, " "+catalog.InertEventPrefix(id, body.Text(sql)))
+	// Like a server, the copy keeps only the outcome of each executable comment.
+	edits.Replace(space, " "+catalog.InertEventPrefix(id, body.Text(parse.WithoutCommentMarkers(sql, mode))))
 	edits.Insert(body.End, catalog.InertEventSuffix)
 	return edits.Apply(nil, sql)
 }

@@ -209,15 +209,11 @@ func Comparable(v []byte, t *catalog.Type) bool {
 // Scalar returns the ASCII text of a number, date or time from Select. A server may have converted
 // it to a wide character_set_results. It fails if v has any other characters.
 func Scalar(v []byte) ([]byte, error) {
-	for _, c := range v {
-		switch {
-		case c >= '0' && c <= ':', c == '-', c == '.', c == ' ', c == 'e', c == '+':
-		case c == 0:
-			// UTF-16 and UTF-32 pad each ASCII character with zero bytes.
-			return Scalar(bytes.ReplaceAll(v, []byte{0}, nil))
-		default:
-			return nil, rowdata.Errorf("%s is not a number, date or time", rowdata.Valuef("%.40q", v))
-		}
+	if bytes.IndexByte(v, 0) >= 0 { // UTF-16 and UTF-32 pad each ASCII character with zero bytes
+		v = bytes.ReplaceAll(v, []byte{0}, nil)
+	}
+	if !value.IsScalar(v) {
+		return nil, rowdata.Errorf("%s is not a number, date or time", rowdata.Valuef("%.40q", v))
 	}
 	return v, nil
 }

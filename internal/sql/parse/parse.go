@@ -32,13 +32,22 @@ type Mode struct {
 
 // WithSQLMode returns m with the flags of a value of @@sql_mode, such as "ANSI_QUOTES,ANSI".
 func (m Mode) WithSQLMode(sqlMode string) Mode {
-	flags := strings.Split(strings.ToUpper(sqlMode), ",")
+	// A genuine value has no spaces, and lists the flags that others imply. A server can report any
+	// value, and the result must then say how other servers would read it.
+	flags := strings.Split(strings.ToUpper(strings.TrimSpace(sqlMode)), ",")
+	if slices.ContainsFunc(flags, impliesANSI) {
+		flags = append(flags, "ANSI_QUOTES", "PIPES_AS_CONCAT", "IGNORE_SPACE")
+	}
 	m.ANSIQuotes = slices.Contains(flags, "ANSI_QUOTES")
 	m.NoBackslashEscapes = slices.Contains(flags, "NO_BACKSLASH_ESCAPES")
 	m.PipesAsConcat = slices.Contains(flags, "PIPES_AS_CONCAT")
 	m.IgnoreSpace = slices.Contains(flags, "IGNORE_SPACE")
 	m.HighNotPrecedence = slices.Contains(flags, "HIGH_NOT_PRECEDENCE")
 	return m
+}
+
+func impliesANSI(flag string) bool {
+	return slices.Contains([]string{"ANSI", "DB2", "MAXDB", "MSSQL", "ORACLE", "POSTGRESQL"}, flag)
 }
 
 // AnyVersion is a Mode.Version under which every versioned comment of the flavor is code. It suits

@@ -382,6 +382,9 @@ func (b *binder) view(s *Source, lock *parse.LockClause) bool {
 		b.err = nil
 		return false
 	}
+	if err := b.env.checkCallsStay(s, node); err != nil {
+		b.fail(err)
+	}
 	// CREATE VIEW v (a, b) can give the columns other names than the query does.
 	names := make([]parse.Ident, len(s.Def.Columns))
 	for i := range names {

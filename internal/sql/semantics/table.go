@@ -115,3 +115,20 @@ func (e Env) checkViewStays(view *Source, database, table string) error {
 	}
 	return nil
 }
+
+// checkCallsStay is checkViewStays for the functions in the query of a view. Once that query is a
+// part of the statement, any shard may run them, and with the reader's privileges.
+func (e Env) checkCallsStay(view *Source, query parse.Query) (err error) {
+	own := view.Table.Database
+	parse.Walk(query, func(n parse.Node) bool {
+		f, isCall := n.(*parse.FuncCall)
+		if !isCall || f.Schema.Name == "" || f.Schema.Name == e.Catalog.Database(own.Name).DBName {
+			return err == nil
+		}
+		if other := e.VSchema.Database(f.Schema.Name); other != nil && !own.Hosts(other) {
+			err = errcode.New(errcode.CodeLeavesShards, "view "+view.Table.String(), "a function of "+other.Name)
+		}
+		return err == nil
+	})
+	return err
+}

@@ -36,6 +36,7 @@ func TestInertTriggers(t *testing.T) {
 			f := &fixture{Cluster: cluster.Start(t, options), t: t}
 			f.run("SHARD BY", (*fixture).auditedMove)
 			f.run("second trigger", (*fixture).secondTrigger)
+			f.run("forged definer", (*fixture).forgedDefiner)
 			f.run("return", (*fixture).returnsTriggers)
 			f.run("return beside another move", (*fixture).returnsLater)
 			f.run("return during a firing", (*fixture).returnsDuringFiring)
@@ -324,4 +325,24 @@ func (f *fixture) copiesAudited(flavor string) {
 		f.use(database)
 		f.wantAudit("k", 2)
 	}
+}
+
+// forgedDefiner has the first shard claim that the administrator has defined a user's trigger.
+func (f *fixture) forgedDefiner() {
+	f.create("claimed")
+	f.exec("CREATE TABLE claimed_log (id bigint, event char(1))", "CREATE USER clerk", "GRANT ALL ON shop.* TO clerk")
+	create := auditTrigger("claimed", "INSERT")
+	if _, err := f.openAs("clerk", 0, "shop").Exec(create); err != nil {
+		f.t.Fatal(err)
+	}
+	f.use("shop:" + shards[0])
+	f.exec("DROP TRIGGER claimed_INSERT", create)
+	f.use("shop")
+	f.wantError("ALTER TABLE claimed SHARD BY (id)", "they differ between shards")
+	const ofClerk = "SELECT COUNT(*) FROM information_schema.triggers WHERE trigger_name = 'claimed_INSERT' AND " +
+		"definer LIKE '%clerk%'"
+	if n := f.onShards(ofClerk); n != [2]int64{0, 1} {
+		f.t.Errorf("the shards have %v triggers of the user", n)
+	}
+	f.exec("DROP TABLE claimed, claimed_log")
 }

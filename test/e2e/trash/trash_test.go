@@ -51,6 +51,7 @@ func TestTrash(t *testing.T) {
 		{"compact database", (*fixture).compactDatabase},
 		{"damaged table", (*fixture).damagedTable},
 		{"spread database", (*fixture).spreadDatabase},
+		{"code under a new name", (*fixture).renamedCode},
 		{"gateway dies", (*fixture).gatewayDies},
 		{"write after a copy", (*fixture).writeAfterCopy},
 		{"in a procedure", (*fixture).inProcedure},
@@ -375,6 +376,17 @@ func (fx *fixture) spreadDatabase() {
 	fx.want("SELECT COUNT(*) FROM small", "3")
 	fx.want("SELECT id FROM big WHERE name = 'n9'", "9")
 	fx.wantError("INSERT INTO big (name) VALUES ('n9')", errno.DuplicateEntry)
+}
+
+// renamedCode restores a procedure that needs its record in package coderegistry.
+func (fx *fixture) renamedCode() {
+	fx.exec("CREATE TABLE counted (" + columns + ") SHARD BY (id)")
+	fx.fill("counted", 20)
+	fx.exec("CREATE DATABASE tools", "CREATE TABLE tools.t (n INT)", "CREATE PROCEDURE tools.tally() "+
+		"BEGIN PREPARE s FROM 'SELECT COUNT(*) INTO @n FROM shop.counted'; EXECUTE s; END")
+	fx.run("undo trash restore --into tools_old " + fx.remove("DROP DATABASE tools"))
+	fx.exec("CALL tools_old.tally()")
+	fx.want("SELECT @n", "20")
 }
 
 // gatewayDies kills the gateway while one shard has kept the table, and the other has not.

@@ -1,6 +1,7 @@
 package infoschema
 
 import (
+	"regexp"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
@@ -81,14 +82,17 @@ func (r Reader) showCreate(kind, name string) string {
 	return "SHOW CREATE " + kind + " " + value.Ident(r.DBName) + "." + value.Ident(name)
 }
 
+// literalStart matches wherever a literal that can have an introducer may start.
+var literalStart = regexp.MustCompile(`(\b[xXbB])?['"]|\b0[xb]`)
+
 // originalBody returns a body as it was written. information_schema removes the escapes and
 // introducers from string literals, so such a body is taken from the end of the result of show.
 func (r Reader) originalBody(body, show string) string {
-	quote := strings.IndexAny(body, `'"`)
-	if quote < 0 {
+	literal := literalStart.FindStringIndex(body)
+	if literal == nil {
 		return body
 	}
-	head := strings.TrimSpace(body[:quote])
+	head := strings.TrimSpace(body[:literal[0]])
 	original := body
 	_ = r.Query(show, func(f []string) { // the object may have been dropped meanwhile
 		if len(f) > 0 && strings.HasPrefix(show, "SHOW CREATE "+catalog.Event) {

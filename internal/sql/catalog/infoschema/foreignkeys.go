@@ -1,6 +1,9 @@
 package infoschema
 
-import "github.com/pelorusdb/pelorus/internal/sql/catalog"
+import (
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+)
 
 // ForeignKeys reads the foreign keys of the database's tables, sorted by table and name. A key that
 // is dropped during the call may have no columns.
@@ -35,7 +38,8 @@ func (r Reader) references(whereRules, whereColumns string) ([]catalog.Reference
 		keys = append(keys, catalog.Reference{
 			ChildDatabase: foreign(f[0]), ChildTable: f[1],
 			ForeignKey: catalog.ForeignKey{
-				Name: f[2], ParentDatabase: foreign(f[3]), ParentTable: f[4], OnUpdate: f[5], OnDelete: f[6],
+				Name: f[2], ParentDatabase: foreign(f[3]), ParentTable: f[4],
+				OnUpdate: ruleOf(f[5]), OnDelete: ruleOf(f[6]),
 			},
 		})
 	})
@@ -53,4 +57,13 @@ func (r Reader) references(whereRules, whereColumns string) ([]catalog.Reference
 			keys[at].ParentColumns = place(keys[at].ParentColumns, f[3], f[5])
 		})
 	return keys, err
+}
+
+// ruleOf checks a rule, because ForeignKey.SQL puts it into statements for other shards.
+func ruleOf(text string) string {
+	switch text {
+	case "NO ACTION", "SET NULL", "SET DEFAULT":
+		return text
+	}
+	return value.Word(text)
 }

@@ -84,8 +84,8 @@ func (r Reader) Properties() (d catalog.Properties, _ error) {
 		"SCHEMATA", r.where("SCHEMA_NAME", "", nil), func(f []string) {
 			version = f[0]
 			d = catalog.Properties{
-				DBName: r.DBName, Charset: f[1], Collation: f[2], FoldNames: f[3] != "0", UTC: f[4] == "1",
-				Isolation: f[5], KeysInSQL: f[6] == "1",
+				DBName: r.DBName, Charset: value.Word(f[1]), Collation: value.Word(f[2]),
+				FoldNames: f[3] != "0", UTC: f[4] == "1", Isolation: f[5], KeysInSQL: f[6] == "1",
 			}
 		})
 	if err != nil {
@@ -149,6 +149,10 @@ func number(text string) int {
 // codeCharsets lists the columns for catalog.CodeCharsets.
 const codeCharsets = "CHARACTER_SET_CLIENT, COLLATION_CONNECTION, DATABASE_COLLATION"
 
+func charsetsOf(f []string) catalog.CodeCharsets {
+	return catalog.CodeCharsets{Client: value.Word(f[0]), Connection: value.Word(f[1]), Database: value.Word(f[2])}
+}
+
 // Routines reads all stored routines, sorted by kind and name.
 func (r Reader) Routines() ([]*catalog.Routine, error) {
 	var out []*catalog.Routine
@@ -160,7 +164,7 @@ func (r Reader) Routines() ([]*catalog.Routine, error) {
 			routine := &catalog.Routine{
 				Kind: f[0], Name: f[1], Body: f[2], SQLMode: f[3], Definer: f[4], Invoker: f[5] == "INVOKER",
 				Deterministic: f[6] == "YES", DataAccess: f[7],
-				Charsets: catalog.CodeCharsets{Client: f[8], Connection: f[9], Database: f[10]},
+				Charsets: charsetsOf(f[8:]),
 			}
 			out, byName[[2]string(f)] = append(out, routine), routine
 		})
@@ -171,7 +175,7 @@ func (r Reader) Routines() ([]*catalog.Routine, error) {
 	return out, r.scan("ROUTINE_TYPE, SPECIFIC_NAME, ORDINAL_POSITION, PARAMETER_NAME, PARAMETER_MODE, "+
 		"DTD_IDENTIFIER, COLLATION_NAME", "PARAMETERS", r.where("SPECIFIC_SCHEMA", "", nil)+" ORDER BY 3",
 		func(f []string) {
-			switch routine, typ := byName[[2]string(f)], catalog.ParseType(f[5], f[6]); {
+			switch routine, typ := byName[[2]string(f)], catalog.ReportedType(f[5], f[6]); {
 			case routine == nil:
 			case f[2] == "0":
 				routine.Returns = typ

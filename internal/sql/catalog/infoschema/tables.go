@@ -3,6 +3,7 @@ package infoschema
 import (
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 	"unicode/utf8"
@@ -36,7 +37,7 @@ func (l *tableReader) definitions(keep func(name string) bool) error {
 				return
 			}
 			t := &catalog.Table{
-				Name: f[0], Engine: f[2], Collation: f[3],
+				Name: f[0], Engine: f[2], Collation: value.Word(f[3]),
 				Sequence: f[1] == "SEQUENCE", Versioned: f[1] == "SYSTEM VERSIONED",
 			}
 			if reserved.IsIndexTable(t.Name) {
@@ -103,18 +104,25 @@ func place[T any](list []T, position string, v T) []T {
 	return list
 }
 
+// updateTime matches all that a server allows after ON UPDATE.
+var updateTime = regexp.MustCompile(`^CURRENT_TIMESTAMP(\(\d?\))?$`)
+
 func (l *tableReader) columns() error {
 	err := l.each("ORDINAL_POSITION, COLUMN_NAME, COLUMN_TYPE, COLLATION_NAME, IS_NULLABLE, EXTRA, "+
 		"GENERATION_EXPRESSION, COLUMN_DEFAULT IS NULL, COLUMN_DEFAULT", "COLUMNS", "",
 		func(t *catalog.Table, f []string) {
 			extra := strings.ToUpper(f[5])
 			c := catalog.Column{
-				Name: f[1], Type: catalog.ParseType(f[2], f[3]), Nullable: f[4] == "YES", Generated: l.expression(f[6]),
+				Name: f[1], Type: catalog.ReportedType(f[2], f[3]), Nullable: f[4] == "YES",
+				Generated:     l.expression(f[6]),
 				AutoIncrement: strings.Contains(extra, "AUTO_INCREMENT"), Stored: strings.Contains(extra, "STORED"),
 				Invisible: strings.Contains(extra, "INVISIBLE"),
 			}
 			if _, rest, ok := strings.Cut(extra, "ON UPDATE "); ok {
 				c.OnUpdate = rest[:strings.IndexAny(rest+" ", ", ")]
+				if !updateTime.MatchString(c.OnUpdate) {
+					c.OnUpdate = value.Malformed
+				}
 			}
 			if f[7] == "0" {
 				c.Default, c.DefaultIsExpr = l.defaultOf(c.Kind, f[8], extra)
@@ -136,19 +144,21 @@ func (l *tableReader) defaultOf(kind value.Kind, text, extra string) (sql string
 	case l.mariaDB:
 		quoted := strings.HasPrefix(strings.TrimLeft(text, "bx"), "'") && strings.HasSuffix(text, "'")
 		numeric := strings.Trim(text, "0123456789.e+-") == ""
-		return text, !quoted && !numeric
+		return catalog.ReportedExpression(text), !quoted && !numeric
 	case strings.Contains(extra, "DEFAULT_GENERATED"),
 		kind == value.KindDateTime && strings.HasPrefix(text, "CURRENT_TIMESTAMP"):
 		return l.expression(text), true
 	case kind == value.KindBytes && text == "0x":
 		return "''", false
 	case kind.Numeric(), kind == value.KindBit, kind == value.KindBytes && strings.HasPrefix(text, "0x"):
-		return text, false
+		return catalog.ReportedExpression(text), false
 	}
 	return value.String(text), false
 }
 
-func (l *tableReader) expression(text string) string { return Expression(text, l.mariaDB) }
+func (l *tableReader) expression(text string) string {
+	return catalog.ReportedExpression(Expression(text, l.mariaDB))
+}
 
 // Expression returns the SQL of an expression that information_schema reports. MySQL adds a level
 // of backslash escapes, and returns each byte of a multibyte character as a character of its own.
@@ -170,7 +180,7 @@ func (l *tableReader) views() error {
 		"VIEWS", "", func(t *catalog.Table, f []string) {
 			t.View = &catalog.View{
 				Definition: f[0], Definer: f[1], Invoker: f[2] == "INVOKER", Updatable: f[3] == "YES",
-				CheckOption: f[4], Collation: f[5],
+				CheckOption: f[4], Collation: value.Word(f[5]),
 			}
 		})
 	if err != nil || l.mariaDB {
@@ -273,8 +283,8 @@ func (l *tableReader) expressionTypes(t *catalog.Table) error {
 	}
 	return l.Query("SHOW EXTENDED FULL COLUMNS FROM "+value.Ident(l.DBName)+"."+value.Ident(t.Name), func(f []string) {
 		if len(f) > 2 && parts[f[0]] != nil { // Field, Type, Collation, ...
-			parts[f[0]].Type = f[1]
-			parts[f[0]].Collation = f[2]
+			parts[f[0]].Type = catalog.ReportedType(f[1], "").SQL
+			parts[f[0]].Collation = value.Word(f[2])
 		}
 	})
 }
@@ -332,7 +342,7 @@ func (l *tableReader) triggers() error {
 			if !strings.HasPrefix(f[0], reserved.WriteBlockPrefix) {
 				t.Triggers = append(t.Triggers, catalog.Trigger{
 					Name: f[0], Timing: f[1], Event: f[2], Body: f[3], SQLMode: f[4], Definer: f[5],
-					Charsets: catalog.CodeCharsets{Client: f[6], Connection: f[7], Database: f[8]},
+					Charsets: charsetsOf(f[6:]),
 				})
 			}
 		})

@@ -1,10 +1,8 @@
-package rewrite
+package parse
 
 import (
 	"bytes"
 	"regexp"
-
-	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
 // leadingHint matches an optimizer hint at the start of the gap between two tokens.
@@ -14,12 +12,12 @@ var leadingHint = regexp.MustCompile(`(?s)^\s*/\*\+.*?\*/`)
 // copy that has spaces in place of everything but the tokens and the optimizer hints. A span of
 // the original may contain just one end of such a comment, and then cannot be a part of another
 // statement. Each token keeps its offset, so the syntax tree stays valid.
-func WithoutCommentMarkers(sql []byte, mode parse.Mode) []byte {
+func WithoutCommentMarkers(sql []byte, mode Mode) []byte {
 	if !bytes.Contains(sql, []byte("/*!")) && !bytes.Contains(sql, []byte("/*M!")) {
 		return sql
 	}
 	plain, gap := bytes.Repeat([]byte(" "), len(sql)), 0
-	for _, token := range parse.Lexemes(sql, mode) {
+	for _, token := range Lexemes(sql, mode) {
 		copy(plain[gap:], leadingHint.Find(sql[gap:token.Start]))
 		// Two dashes before a space would start a comment. A unary plus changes no value.
 		if gap < token.Start && plain[gap] == ' ' && bytes.HasSuffix(plain[:gap], []byte("--")) {
