@@ -176,7 +176,8 @@ func (f forger) defaultForTrigger(t *testing.T, l *liar) {
 	f.addDatabase(t, "near", "shop", 0x10, `{"sharded": true}`)
 	expectAll(t, f.dial(t, "app"), "UPDATE vault SET n = 77 WHERE id = 4",
 		"CREATE FUNCTION secret() RETURNS int READS SQL DATA RETURN (SELECT n FROM vault WHERE id = 4)",
-		"USE near", "CREATE TABLE t (id int PRIMARY KEY, n int DEFAULT 31337) SHARD BY (id)", "CREATE TABLE log (n int)",
+		"USE near", "CREATE TABLE t (id int PRIMARY KEY, n int DEFAULT 31337) SHARD BY (id)",
+		"CREATE TABLE log (n int)",
 		"CREATE TRIGGER audit BEFORE INSERT ON t FOR EACH ROW INSERT INTO log VALUES (NEW.n)",
 		"INSERT INTO t (id) VALUES (1)", "SELECT n FROM log => 31337")
 	defer l.tell("", "")

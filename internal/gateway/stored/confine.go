@@ -27,8 +27,8 @@ func (c *code) String() string { return c.kind + " " + c.database + "." + c.name
 // registered. The callers count too, because they choose the arguments.
 func (r *Runner) Confine(beyond func(database string) string) error {
 	for _, c := range r.running {
-		// The digest covers the tokens of the cluster's flavor. A server that claims to have the other
-		// one could hide statements in /*M! ... */.
+		// The digest covers the tokens of the cluster's flavor. A server that claims the other one
+		// could hide statements in /*M! ... */.
 		readsAlike := c.program.Mode.MariaDB == r.mariaDB
 		if c.isRegistered && readsAlike {
 			continue

@@ -25,7 +25,7 @@ import (
 const (
 	// maxVersions limits the versions that a record keeps of one name.
 	maxVersions = 32
-	// maxSharedVersions applies to a name beyond ASCII. All Cyrillic names, for example, have one key.
+	// maxSharedVersions applies to a name beyond ASCII. Many of those have the same key.
 	maxSharedVersions = 2000
 )
 

@@ -270,11 +270,20 @@ func primaryKeyOf(t *Table) string {
 func foreignKeySet(t *Table) []string {
 	var out []string
 	for _, key := range t.ForeignKeys {
-		key.Name = ""
-		out = append(out, strings.ReplaceAll(fmt.Sprint(key), "NO ACTION", "RESTRICT"))
+		out = append(out, foreignKeySignature(key))
 	}
 	slices.Sort(out)
 	return slices.Compact(out)
+}
+
+func foreignKeySignature(key ForeignKey) string {
+	key.Name = ""
+	return strings.ReplaceAll(fmt.Sprint(key), "NO ACTION", "RESTRICT")
+}
+
+// HasForeignKey reports whether t has a key like this one under any name.
+func (t *Table) HasForeignKey(key ForeignKey) bool {
+	return slices.Contains(foreignKeySet(t), foreignKeySignature(key))
 }
 
 // mergeRoutine combines the copies of a routine, which has one entry per shard.

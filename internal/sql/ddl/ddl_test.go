@@ -81,3 +81,15 @@ func TestCheckMarks(t *testing.T) {
 		}
 	}
 }
+
+func TestDefinitionHasNoQuery(t *testing.T) {
+	for rest, isGenuine := range map[string]bool{
+		"COMMENT 'select' /*!50100 TABLESPACE `table` */": true,
+
+		"SELECT * FROM other.t": false, "/*M! SELECT * FROM other.t */": false, "TABLE other.t": false,
+	} {
+		if _, err := ParseDefinition("CREATE TABLE t (`select` int) " + rest); (err == nil) != isGenuine {
+			t.Errorf("%s: %v", rest, err)
+		}
+	}
+}

@@ -2,6 +2,7 @@ package ddl
 
 import (
 	"fmt"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -29,10 +30,31 @@ func ParseDefinition(text string) (*Definition, error) {
 		return nil, fmt.Errorf("parse the table definition %.60q: %w", text, err)
 	}
 	x, ok := stmt.(*parse.DDLStmt)
-	if !ok || x.Table == nil || len(x.Table.Elements) == 0 {
+	hasColumns := ok && x.Table != nil && len(x.Table.Elements) > 0
+	if !hasColumns || mayHaveQuery(src[x.Tables[0].End:]) {
 		return nil, fmt.Errorf("%.60q is not a table definition", text)
 	}
 	return &Definition{TableDef: x.Table, Name: x.Tables[0], Text: text, tokens: parse.Lexemes(src, mode)}, nil
+}
+
+// queryKeyword matches the words without which no part of a statement can read a table.
+var queryKeyword = regexp.MustCompile(`(?i)select|table`)
+
+// mayHaveQuery guards the other shards that get one server's definition. Their flavor and version
+// decide what is a comment.
+func mayHaveQuery(src []byte) bool {
+	if !queryKeyword.Match(src) {
+		return false
+	}
+	isQuery := func(x parse.Lexeme) bool { return x.Word == "SELECT" || x.Word == "TABLE" }
+	for _, version := range []int{0, parse.AnyVersion} {
+		for _, isMariaDB := range []bool{false, true} {
+			if slices.ContainsFunc(parse.Lexemes(src, parse.Mode{MariaDB: isMariaDB, Version: version}), isQuery) {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // gapBefore returns the offset at which the white space and comments before an offset start.

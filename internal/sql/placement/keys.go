@@ -33,6 +33,8 @@ type key struct {
 	// isReopened is true if one of its tables is new or moves.
 	isReopened bool
 	hasNewName bool
+	// isDisputed is true for a local key that some shard lacks.
+	isDisputed bool
 	declared   *declaration // nil unless the statement adds the key
 }
 
@@ -82,8 +84,10 @@ func (p *planner) loadKeys() {
 				if slices.ContainsFunc(remote, func(doc vschema.ForeignKeyDoc) bool { return doc.Name == def.Name }) {
 					continue
 				}
+				lacksKey := func(t *catalog.Table) bool { return !t.HasForeignKey(def) }
+				isDisputed := slices.ContainsFunc(p.def(child).Versions(), lacksKey)
 				def.ParentDatabase = p.before.ParentDatabase(db, &def)
-				p.keys = append(p.keys, &key{ForeignKey: def, child: child})
+				p.keys = append(p.keys, &key{ForeignKey: def, child: child, isDisputed: isDisputed})
 			}
 		}
 	}
@@ -347,6 +351,17 @@ func spelled(def *catalog.Table, names []string) (out []string) {
 		out = append(out, name)
 	}
 	return out
+}
+
+// checkDisputedKeys keeps one server from making up a cascade that gateways run on all shards.
+func (p *planner) checkDisputedKeys() error {
+	for _, k := range p.keys {
+		if k.isDisputed && k.remote {
+			return errcode.New(errcode.SchemaDrift, "table "+k.child.String(),
+				"only some shards have foreign key "+k.Name)
+		}
+	}
+	return nil
 }
 
 // storeKeys writes the remote keys into the documents.

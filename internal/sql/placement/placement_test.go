@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/catalogtest"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -548,4 +549,26 @@ func FuzzPlan(f *testing.F) {
 			}
 		}
 	})
+}
+
+func TestKeyOfOneShardStaysThere(t *testing.T) {
+	const version = "8.4.0"
+	shard := func(key string) *catalog.Shard {
+		c := newCluster(t, version, `{"sharded": true}`)
+		child := "CREATE TABLE c (p INT, KEY (p)" + key + ")"
+		for _, sql := range []string{"CREATE TABLE p (id INT PRIMARY KEY)", child} {
+			if _, err := c.run(sql); err != nil {
+				t.Fatal(err)
+			}
+		}
+		db := c.Catalog.Database("shop")
+		tables := map[string]*catalog.Table{"p": db.Table("p"), "c": db.Table("c")}
+		return &catalog.Shard{Properties: db.Properties, Tables: tables}
+	}
+	c := newCluster(t, version, `{"sharded": true}`)
+	shop := catalog.Merge("shop", shard(", FOREIGN KEY (p) REFERENCES p (id) ON DELETE CASCADE"), shard(""))
+	c.Catalog = catalog.New(0, append(c.Catalog.Databases(), shop)...)
+	if change, err := c.run("ALTER TABLE p SHARD BY (id)"); !errcode.Has(err, errcode.SchemaDrift) {
+		t.Errorf("got %s", c.describe(change, err))
+	}
 }

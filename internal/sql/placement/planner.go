@@ -238,6 +238,9 @@ func (p *planner) finish() error {
 			return err
 		}
 	}
+	if err := p.checkDisputedKeys(); err != nil {
+		return err
+	}
 	p.storeKeys()
 	c := p.change
 	c.After = p.schema()
