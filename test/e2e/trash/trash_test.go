@@ -382,7 +382,7 @@ func (fx *fixture) spreadDatabase() {
 func (fx *fixture) renamedCode() {
 	fx.exec("CREATE TABLE counted (" + columns + ") SHARD BY (id)")
 	fx.fill("counted", 20)
-	fx.exec("CREATE DATABASE tools", "CREATE TABLE tools.t (n INT)", "CREATE PROCEDURE tools.tally() "+
+	fx.exec("CREATE DATABASE tools", "CREATE TABLE tools.t AS SELECT 1 AS n", "CREATE PROCEDURE tools.tally() "+
 		"BEGIN PREPARE s FROM 'SELECT COUNT(*) INTO @n FROM shop.counted'; EXECUTE s; END")
 	fx.run("undo trash restore --into tools_old " + fx.remove("DROP DATABASE tools"))
 	fx.exec("CALL tools_old.tally()")
