@@ -2,6 +2,7 @@ package shadow
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -13,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
 // This file replaces the triggers of a table with their inert form, so that gateways can fire them,
@@ -25,10 +27,29 @@ type NewTriggers struct {
 	Triggers []trigger `json:"triggers"`
 }
 
-// SameCode reports whether two servers have the same triggers, including their definers.
-func (n NewTriggers) SameCode(other NewTriggers) bool {
+// SameCode reports whether two servers have the same triggers in a database, including their
+// definers.
+func (n NewTriggers) SameCode(other NewTriggers, database string) bool {
 	return slices.EqualFunc(n.Triggers, other.Triggers, func(a, b trigger) bool {
-		return bytes.Equal(a.SQL, b.SQL) && a.mode() == b.mode()
+		readAlike := a.mode() == b.mode() && a.Charset == b.Charset
+		return readAlike && a.normalized(database) == b.normalized(database)
+	})
+}
+
+// normalized ignores the spelling of the header, which a reshard can change on only some shards.
+func (t trigger) normalized(database string) string {
+	x := parse.ParseHeader(t.SQL, t.mode())
+	if !ddl.CreatesTrigger(x) || x.Definer == nil || len(x.Opaque) > 0 {
+		return string(t.SQL)
+	}
+	header, body := t.SQL[:x.Stored.Body.Start], t.SQL[x.Stored.Body.Start:]
+	// For another flavor or version, an executable comment could be a whole other trigger.
+	if !bytes.Equal(parse.WithoutCommentMarkers(header, t.mode()), header) {
+		return string(t.SQL)
+	}
+	name := func(n parse.TableName) []string { return []string{cmp.Or(n.Schema.Name, database), n.Name.Name} }
+	return fmt.Sprintf("%q", []any{
+		x.Definer.User, x.Definer.Host, name(x.Name), name(x.Tables[0]), x.Stored.Timing, x.Stored.Events, body,
 	})
 }
 

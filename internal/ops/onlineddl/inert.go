@@ -274,7 +274,7 @@ func (j *job) readTriggers(
 			return nil, refuseConversion(table, "its shards differ: "+drift.Detail+"; see SHOW PELORUS DRIFT")
 		}
 		for i, plan := range plans {
-			if !plan[at].SameCode(plans[0][at]) {
+			if !plan[at].SameCode(plans[0][at], d.DBName) {
 				return nil, refuseConversion(table, "they differ between shards "+shards[0]+" and "+shards[i]+
 					"; drop them, and create them again")
 			}
