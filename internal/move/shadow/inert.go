@@ -39,7 +39,8 @@ func (n NewTriggers) SameCode(other NewTriggers, database string) bool {
 // normalized ignores the spelling of the header, which a reshard can change on only some shards.
 func (t trigger) normalized(database string) string {
 	x := parse.ParseHeader(t.SQL, t.mode())
-	if !ddl.CreatesTrigger(x) || x.Definer == nil || len(x.Opaque) > 0 {
+	isComplete := ddl.CreatesTrigger(x) && x.Stored != nil && len(x.Tables) == 1
+	if !isComplete || x.Definer == nil || len(x.Opaque) > 0 {
 		return string(t.SQL)
 	}
 	header, body := t.SQL[:x.Stored.Body.Start], t.SQL[x.Stored.Body.Start:]
