@@ -728,20 +728,20 @@ INSERT INTO side VALUES (4, 1)
 DELETE FROM league WHERE id = 2
 
 @section collations of user variables
-CREATE TABLE word (id int PRIMARY KEY, l varchar(9) CHARSET latin1 COLLATE latin1_bin,
+CREATE TABLE spelled (id int PRIMARY KEY, l varchar(9) CHARSET latin1 COLLATE latin1_bin,
   c varchar(9) COLLATE utf8mb4_unicode_ci, b varchar(9) COLLATE utf8mb4_bin, n int) /*!999999 SHARD BY (id) */
-INSERT INTO word VALUES (1, 'a', 'a', 'a', 0), (4, 'A', 'A', 'A', 0)
+INSERT INTO spelled VALUES (1, 'a', 'a', 'a', 0), (4, 'A', 'A', 'A', 0)
 SET NAMES utf8mb4 COLLATE utf8mb4_general_ci
 SET @w = 'a'
-SELECT id FROM word WHERE l = @w ORDER BY id
-UPDATE word SET n = n + 1 WHERE l = @w
-UPDATE word SET n = n + 1 WHERE l LIKE @w
-UPDATE word SET n = n + 1 WHERE b = @w
-UPDATE word SET n = n + 1 WHERE c = @w
-UPDATE word SET c = @w WHERE c = 'x'
+SELECT id FROM spelled WHERE l = @w ORDER BY id
+UPDATE spelled SET n = n + 1 WHERE l = @w
+UPDATE spelled SET n = n + 1 WHERE l LIKE @w
+UPDATE spelled SET n = n + 1 WHERE b = @w
+UPDATE spelled SET n = n + 1 WHERE c = @w
+UPDATE spelled SET c = @w WHERE c = 'x'
 SET NAMES utf8mb4 COLLATE utf8mb4_bin
 SET @w = 'a'
-DELETE FROM word WHERE c = @w
+DELETE FROM spelled WHERE c = @w
 
 @section members and digits in joins, upserts and variables
 CREATE TABLE pa (id int PRIMARY KEY, n int, m int, u varchar(60), w varchar(60), e enum('3', '1', 'z'), f set('8', '9'), d decimal(20,12), b bit(8), y year) /*!999999 SHARD BY (id) */
