@@ -28,17 +28,17 @@ func TestEachMechanismIsNeeded(t *testing.T) {
 			for _, m := range []struct {
 				off     txn.Fault
 				anomaly history.Anomaly
-				fault   func(*cluster.Cluster)
+				fault   func(*cluster.Cluster, *history.Recorder)
 			}{
 				{txn.NoHold, history.LostUpdate, killGatewayAfterDecision},
-				{txn.NoWait, history.StaleRead, func(c *cluster.Cluster) { c.Failpoint(string(txn.LoseParticipants)) }},
-				{txn.NoGate, history.FracturedRead, func(*cluster.Cluster) {}},
+				{txn.NoWait, history.StaleRead, loseParticipants},
+				{txn.NoGate, history.FracturedRead, func(*cluster.Cluster, *history.Recorder) {}},
 			} {
 				t.Run(string(m.off), func(t *testing.T) {
 					c := c.For(t)
 					recorder := history.Start(t, bank.Gateways(t, c)...)
 					for range cleanRounds {
-						m.fault(c)
+						m.fault(c, recorder)
 						requireNone(t, anomalies(t, c, recorder))
 					}
 					c.Failpoint(string(m.off))
@@ -53,7 +53,7 @@ func TestEachMechanismIsNeeded(t *testing.T) {
 						})
 					}
 					for round := 1; round <= maxRounds; round++ {
-						m.fault(c)
+						m.fault(c, recorder)
 						if found := anomalies(t, c, recorder)[m.anomaly]; len(found) > 0 {
 							t.Logf("round %d without the mechanism: %s: %s", round, m.anomaly, found[0])
 							return
@@ -67,7 +67,22 @@ func TestEachMechanismIsNeeded(t *testing.T) {
 	}
 }
 
-func killGatewayAfterDecision(c *cluster.Cluster) {
+// loseParticipants leaves the next commits to recovery. The fault must end, because a gateway
+// refuses a consistent snapshot of the rows of a commit that still awaits its replay.
+func loseParticipants(c *cluster.Cluster, r *history.Recorder) {
+	const affectedWrites = 20
+	c.Failpoint(string(txn.LoseParticipants))
+	defer c.ClearFailpoint(string(txn.LoseParticipants))
+	before, _ := r.Counts()
+	c.WaitFor("writes that lose their participants", func() error {
+		if writes, _ := r.Counts(); writes < before+affectedWrites {
+			return fmt.Errorf("%d new writes", writes-before)
+		}
+		return nil
+	})
+}
+
+func killGatewayAfterDecision(c *cluster.Cluster, _ *history.Recorder) {
 	before := len(c.Running())
 	c.Failpoint("kill-decided")()
 	c.WaitFor("the gateway to exit", func() error {

@@ -23,6 +23,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/schema/databases"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/placement"
 	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -330,6 +331,9 @@ func (j *job) readTables(ctx context.Context, s spreading, objects definedObject
 	// The default of a column can name a sequence. Only the home shard's is ever used.
 	for _, name := range objects.sequences {
 		_, rows, err := conn.QueryAll(ctx, "SHOW CREATE SEQUENCE "+value.Ident(s.DBName)+"."+value.Ident(name))
+		if err == nil {
+			err = ddl.CheckSequence(rows[0][1].String(), name)
+		}
 		if err != nil {
 			return nil, fmt.Errorf("read sequence %s: %w", name, err)
 		}

@@ -391,19 +391,28 @@ func (c *copying) copySequence(ctx context.Context, t *tabletv1.KeptTable) error
 			continue
 		}
 		if len(statements) == 0 {
-			create := func(row []string) { statements = append(statements, unseen+row[1]) }
-			if err := c.readers[i].EachRow(ctx, "SHOW CREATE SEQUENCE "+kept, create); err != nil {
+			var text string
+			err := c.readers[i].EachRow(ctx, "SHOW CREATE SEQUENCE "+kept, func(row []string) { text = row[1] })
+			if err != nil {
 				return err
 			}
+			// A source must not be able to run other SQL on the targets.
+			if err := ddl.CheckSequence(text, t.GetName()); err != nil {
+				return err
+			}
+			statements = append(statements, unseen+text)
 		}
-		// SETVAL never moves a sequence backward.
-		advance := func(row []string) {
-			statements = append(statements, fmt.Sprintf("DO SETVAL(%s, %s, 0, %s)", name, row[0], row[1]))
-		}
-		err := c.readers[i].EachRow(ctx, "SELECT next_not_cached_value, cycle_count FROM "+kept, advance)
+		var next, cycles string
+		read := func(row []string) { next, cycles = row[0], row[1] }
+		err := c.readers[i].EachRow(ctx, "SELECT next_not_cached_value, cycle_count FROM "+kept, read)
 		if err != nil {
 			return err
 		}
+		if !value.IsScalar([]byte(next + " " + cycles)) {
+			return fmt.Errorf("its source reports the state %.40q, %.40q, which are no numbers", next, cycles)
+		}
+		// SETVAL never moves a sequence backward.
+		statements = append(statements, fmt.Sprintf("DO SETVAL(%s, %s, 0, %s)", name, next, cycles))
 	}
 	return fanout.All(fanout.Shards, c.writers, func(_ int, conn *client.Conn) error {
 		return execAll(ctx, conn, statements...)

@@ -93,3 +93,20 @@ func TestDefinitionHasNoQuery(t *testing.T) {
 		}
 	}
 }
+
+func TestCheckSequence(t *testing.T) {
+	const options = " start with 1 minvalue -5 maxvalue 9 increment by -1 cache 1000 nocycle ENGINE=InnoDB COMMENT='a'"
+	for text, isValid := range map[string]bool{
+		"CREATE SEQUENCE `s`" + options:                true,
+		"CREATE SEQUENCE `other`.`s`" + options:        false,
+		"CREATE SEQUENCE `t`" + options:                false,
+		"CREATE OR REPLACE SEQUENCE `s`" + options:     false,
+		"CREATE SEQUENCE `s`; DROP DATABASE other":     false,
+		"CREATE TABLE `s` SELECT * FROM other.secrets": false,
+		"DROP DATABASE other":                          false,
+	} {
+		if err := CheckSequence(text, "s"); (err == nil) != isValid {
+			t.Errorf("%s: %v", text, err)
+		}
+	}
+}

@@ -40,6 +40,22 @@ func ParseDefinition(text string) (*Definition, error) {
 // queryKeyword matches the words without which no part of a statement can read a table.
 var queryKeyword = regexp.MustCompile(`(?i)select|table`)
 
+// CheckSequence returns an error unless text, which a server has sent for SHOW CREATE SEQUENCE,
+// does nothing but create a sequence with that name in the current database.
+func CheckSequence(text, name string) error {
+	src := []byte(text)
+	stmt, _ := parse.Parse(src, parse.Mode{MariaDB: true, Version: parse.AnyVersion}) // nil after an error
+	x, isDDL := stmt.(*parse.DDLStmt)
+	createsSequence := isDDL && x.Verb == "CREATE" && x.Object == "SEQUENCE"
+	if createsSequence && len(x.Tables) == 1 && !x.OrReplace {
+		created := x.Tables[0]
+		if created.Schema.Name == "" && created.Name.Name == name && !mayHaveQuery(src) {
+			return nil
+		}
+	}
+	return fmt.Errorf("%.60q is not the definition of sequence %s", text, name)
+}
+
 // mayHaveQuery guards the other shards that get one server's definition. Their flavor and version
 // decide what is a comment.
 func mayHaveQuery(src []byte) bool {

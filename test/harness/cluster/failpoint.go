@@ -44,3 +44,11 @@ func (c *Cluster) Failpoint(name string) (await func()) {
 		})
 	}
 }
+
+// ClearFailpoint deactivates a txn.Fault before the test ends.
+func (c *Cluster) ClearFailpoint(name string) {
+	c.t.Helper()
+	if err := os.Remove(filepath.Join(c.failpoints, name)); err != nil {
+		c.t.Fatalf("cannot clear failpoint %s: %v", name, err)
+	}
+}

@@ -1805,8 +1805,8 @@
   stable: SELECT * FROM $a
   conflict: ALTER TABLE $a ADD CHECK (v > 1)
 
-- name: user as a default
-  schema: CREATE TABLE $a (id INT PRIMARY KEY, n VARCHAR(300) DEFAULT (USER()), m VARCHAR(300) DEFAULT (CURRENT_USER()))
+- name: database as a default
+  schema: CREATE TABLE $a (id INT PRIMARY KEY, n VARCHAR(300) DEFAULT (DATABASE()))
   transaction: INSERT INTO $a (id) VALUES (1)
   stable: SELECT * FROM $a
   conflict: INSERT INTO $a (id) VALUES (1)
@@ -1954,7 +1954,7 @@
   conflict: UPDATE $a SET v = 5
 
 - name: several rows with generated keys and a session default
-  schema: CREATE TABLE $a (id INT AUTO_INCREMENT PRIMARY KEY, v INT, creator VARCHAR(300) DEFAULT (CURRENT_USER()))
+  schema: CREATE TABLE $a (id INT AUTO_INCREMENT PRIMARY KEY, v INT, origin VARCHAR(300) DEFAULT (DATABASE()))
   transaction: INSERT INTO $a (v) VALUES (1), (2)
   stable: SELECT * FROM $a
   conflict: INSERT INTO $a (id) VALUES (1)
