@@ -114,9 +114,9 @@ func newOffice(s *soak) *office {
 		gateways: s.list(devcluster.RoleGateway), pools: map[string][]*sql.DB{}, told: newLedger(),
 		answered: map[auditEntry]int{},
 	}
-	for _, user := range []string{clerk, deputy} {
-		o.pools[user] = bank.GatewaysAs(s.t, s.Cluster, user, clerkPassword, depot)
-	}
+	o.pools[clerk] = bank.GatewaysAs(s.t, s.Cluster, clerk, clerkPassword, depot)
+	// As on a server, the deputy may select the database only after it has activated the role.
+	o.pools[deputy] = bank.GatewaysAs(s.t, s.Cluster, deputy, clerkPassword, "")
 	return o
 }
 
@@ -140,8 +140,10 @@ func (o *office) file(ctx context.Context, rng *rand.Rand, user string, turn, id
 	}
 	defer conn.Close()
 	if user == deputy {
-		if _, err := conn.ExecContext(ctx, "SET ROLE filing"); err != nil {
-			return err
+		for _, statement := range []string{"SET ROLE filing", "USE " + depot} {
+			if _, err := conn.ExecContext(ctx, statement); err != nil {
+				return err
+			}
 		}
 	}
 
