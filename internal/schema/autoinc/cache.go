@@ -30,13 +30,14 @@ const (
 
 	// cacheDefinition uses MyISAM, because it writes without a flush. A MEMORY table would too, but
 	// after a restart a server logs a statement that empties it, even on a read-only replica.
+	// MyISAM cannot be encrypted, so the table must not inherit that from its database.
 	//
 	// used is the counter's value, and durable the highest mark whose commit is known to have been
 	// acknowledged. calls makes each update change its row. The row with the empty name has
 	// cacheStamp as its owner.
 	cacheDefinition = "CREATE TABLE IF NOT EXISTS " + cacheTable + " (name varbinary(64) NOT NULL PRIMARY KEY, " +
 		"owner varbinary(80) NOT NULL, used bigint unsigned NOT NULL, durable bigint unsigned NOT NULL, " +
-		"calls bigint unsigned NOT NULL) ENGINE=MyISAM ROW_FORMAT=FIXED"
+		"calls bigint unsigned NOT NULL) ENGINE=MyISAM ROW_FORMAT=FIXED /*!80016 ENCRYPTION='N' */"
 
 	// cacheStamp is a query for what a cache is valid for: one server, one start of it, and one
 	// primary term. Both flavors document that UUID_SHORT has the start time above its 24th bit.

@@ -180,6 +180,16 @@ func TestEncryption(t *testing.T) {
 			f.exec(f.DB("shop"), "CREATE TABLE secret_a"+columns+encrypted+" SHARD BY (id)")
 			f.run("schema apply shop --sql", "CREATE TABLE secret_b"+columns+encrypted+" SHARD BY (id)")
 		})
+		// These need tables that the servers cannot encrypt: the cache of the counters, and temporary ones.
+		step("statements across shards", func(f fixture) {
+			f.exec(f.DB("vault"),
+				"CREATE TABLE secret_numbered (id int AUTO_INCREMENT PRIMARY KEY, note varchar(80)) SHARD BY (id)",
+				"INSERT INTO secret_numbered (note) SELECT note FROM secret_too",
+				"INSERT INTO secret_numbered (note) VALUES (UUID()), (UUID())",
+				"UPDATE secret_numbered a JOIN secret_too b USING (note) SET a.id = a.id + 100 + b.id * 100",
+				"SELECT RANK() OVER (ORDER BY a.id) FROM secret_numbered a JOIN secret_too b ON a.note > b.note",
+				"CREATE TEMPORARY TABLE scratch SELECT * FROM secret_numbered")
+		})
 		step("move a table", func(f fixture) {
 			f.exec(f.DB("shop"), "CREATE DATABASE lobby /*!80016 DEFAULT ENCRYPTION = 'N' */",
 				"CREATE TABLE vault.secret_moved (id int PRIMARY KEY, note varchar(80))",
