@@ -19,10 +19,13 @@ func KeysInto(database string, isMariaDB bool) string {
 			"REFERENCED_TABLE_NAME", "DELETE_RULE"+changesChildren, "UPDATE_RULE"+changesChildren,
 			"REFERENTIAL_CONSTRAINTS", value.String(database))
 	}
-	// For that view, MariaDB opens every table of the server. InnoDB's own list has two bits of
-	// TYPE for each rule.
-	return fmt.Sprintf(table, "SUBSTRING(ID, LOCATE('/', ID) + 1)",
-		innoDBNamePart("FOR_NAME", 1), innoDBNamePart("FOR_NAME", -1),
-		innoDBNamePart("REF_NAME", 1), innoDBNamePart("REF_NAME", -1), "TYPE & 3 <> 0", "TYPE & 12 <> 0",
+	// For that view, MariaDB opens every table of the server. InnoDB's own list has names such as
+	// DATABASE/TABLE, in the encoding of file names, and two bits of TYPE for each rule.
+	part := func(column string, index int) string {
+		return fmt.Sprintf("CONVERT(CONVERT(CAST(SUBSTRING_INDEX(%s, '/', %d) AS BINARY) USING filename) "+
+			"USING utf8mb4) COLLATE utf8mb4_bin", column, index)
+	}
+	return fmt.Sprintf(table, "SUBSTRING(ID, LOCATE('/', ID) + 1)", part("FOR_NAME", 1), part("FOR_NAME", -1),
+		part("REF_NAME", 1), part("REF_NAME", -1), "TYPE & 3 <> 0", "TYPE & 12 <> 0",
 		"INNODB_SYS_FOREIGN", value.String(database))
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/ops/shards"
 	"github.com/pelorusdb/pelorus/internal/sql/reserved"
 )
@@ -16,13 +17,19 @@ import (
 
 var errRenamed = errors.New("a table got this name during the verification, and may have been skipped; verify it again")
 
-// tableName is the name of a table on a server.
-type tableName struct{ database, table string }
+// outline identifies a table as far as InnoDB's name for it does; see flavor.SplitInnoDBName.
+// Tables with the same outline all count as checked, which errs on the safe side.
+type outline struct{ database, table string }
 
-func nameOf(t *move.Table) tableName { return tableName{t.Database, t.Name} }
+func outlineOf(t *move.Table) outline {
+	return outline{flavor.NameOutline(t.Database), flavor.NameOutline(t.Name)}
+}
 
-// storageIDs holds InnoDB's IDs of each table. A partitioned table has several.
-type storageIDs map[tableName][]string
+// storage is InnoDB's name of a table, and the ID of the table or of one of its partitions.
+type storage struct{ name, id string }
+
+// storageIDs holds the storage of all tables.
+type storageIDs map[outline][]storage
 
 // readStorageIDs returns the IDs of all tables on a server.
 func (v *shardCheck) readStorageIDs(ctx context.Context, server *topov1.Tablet) (storageIDs, error) {
@@ -37,8 +44,8 @@ func (v *shardCheck) readStorageIDs(ctx context.Context, server *topov1.Tablet) 
 	}
 	ids := storageIDs{}
 	for _, r := range rows {
-		name := tableName{r[0].String(), r[1].String()}
-		ids[name] = append(ids[name], r[2].String())
+		database, table := flavor.SplitInnoDBName(r[0].String())
+		ids[outline{database, table}] = append(ids[outline{database, table}], storage{r[0].String(), r[1].String()})
 	}
 	return ids, nil
 }
@@ -51,21 +58,21 @@ func (v *shardCheck) reportRenames(ctx context.Context, primary *topov1.Tablet, 
 	if err != nil {
 		return err
 	}
-	formerNames := map[string]tableName{}
+	formerNames := map[string]string{}
 	databases := map[string]bool{}
 	for _, t := range v.tables {
-		databases[t.Database] = true
-		for _, id := range before[nameOf(t.Table)] {
-			formerNames[id] = nameOf(t.Table)
+		databases[outlineOf(t.Table).database] = true
+		for _, s := range before[outlineOf(t.Table)] {
+			formerNames[s.id] = s.name
 		}
 	}
-	for name, ids := range now {
+	for name, stored := range now {
 		// A migration or the trash has taken the table out of use.
 		if !databases[name.database] || reserved.IsInternalTable(name.table) {
 			continue
 		}
-		for _, id := range ids {
-			if former, isChecked := formerNames[id]; isChecked && former != name {
+		for _, s := range stored {
+			if former, isChecked := formerNames[s.id]; isChecked && former != s.name {
 				v.checkpoint.skip(v.path()+" "+name.database+"."+name.table, errRenamed)
 			}
 		}

@@ -254,7 +254,7 @@ func tablesDigest(tables []*move.Table, ids storageIDs) string {
 	for _, t := range tables {
 		// Builds create and drop these by themselves, and never rename one.
 		if !reserved.IsIndexTable(t.Name) {
-			fmt.Fprintf(sum, "%q%q", t.Name, ids[nameOf(t)])
+			fmt.Fprintf(sum, "%q%q", t.Name, ids[outlineOf(t)])
 		}
 	}
 	return fmt.Sprint(sum.Sum64())
