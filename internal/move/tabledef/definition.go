@@ -99,7 +99,7 @@ func ReadDefinition(ctx context.Context, conn *client.Conn, database, table stri
 	for _, lit := range slices.Backward(findLossyLiterals(d)) {
 		var exact string
 		if lit.float {
-			exact, err = floatDefaultByTrial(ctx, conn, name, lit.column, text[lit.from:lit.to])
+			exact, err = floatDefaultByTrial(ctx, conn, name, lit.column)
 		} else {
 			exact, err = literalByTrial(ctx, conn, value.Ident(database)+"."+trialTable, name, lit)
 		}
@@ -192,15 +192,18 @@ func allColumns(ctx context.Context, conn *client.Conn, table string) (string, e
 }
 
 // floatDefaultByTrial returns a FLOAT default with full precision, which a temporary table would
-// not preserve. For a NOT NULL column of an empty table, MariaDB evaluates DEFAULT() only in an
-// INSERT, which the source of an import must not get. It then returns printed.
-func floatDefaultByTrial(
-	ctx context.Context, conn *client.Conn, table, column, printed string,
-) (literal string, err error) {
-	from := " FROM " + table + move.NoView
-	// The second query has a row even if the table is empty.
-	for _, rest := range []string{from + " LIMIT 1", ", COUNT(*)" + from} {
-		_, rows, err := conn.QueryAll(ctx, "SELECT DEFAULT("+column+") * 1e0"+rest)
+// not preserve.
+func floatDefaultByTrial(ctx context.Context, conn *client.Conn, table, column string) (literal string, err error) {
+	exact, from := "SELECT DEFAULT("+column+") * 1e0", " FROM "+table+move.NoView
+	for _, query := range []string{
+		exact + from + " LIMIT 1",
+		// An aggregate has a row even if the table is empty.
+		exact + ", COUNT(*)" + from,
+		// In that row, MariaDB returns NULL for a NOT NULL column. A derived table makes it an
+		// ordinary row, and inherits the default.
+		exact + " FROM (SELECT " + column + ", COUNT(*)" + from + ") AS " + trialTable,
+	} {
+		_, rows, err := conn.QueryAll(ctx, query)
 		if err != nil {
 			return "", err
 		}
@@ -208,5 +211,5 @@ func floatDefaultByTrial(
 			return rows[0][0].String(), nil
 		}
 	}
-	return printed, nil
+	return "", errors.New("the server returned no value")
 }

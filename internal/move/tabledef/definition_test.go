@@ -24,6 +24,7 @@ func TestReadDefinition(t *testing.T) {
 		"TEXT DEFAULT ('😀?')", "VARCHAR(9) DEFAULT (CONCAT('😀', '?'))", "VARCHAR(9) COMMENT ' DEFAULT ''?'''",
 		"FLOAT DEFAULT 1234567", "FLOAT NOT NULL DEFAULT -1.2345678e-20",
 		"FLOAT(9, 2) UNSIGNED ZEROFILL DEFAULT 12345.67", "FLOAT DEFAULT (1234567 + id)",
+		"FLOAT(9, 2) NOT NULL DEFAULT 12345.67", "FLOAT NOT NULL DEFAULT 1.0000001 INVISIBLE", "FLOAT DEFAULT (-(id + 1))",
 		"ENUM(x'ed40', x'8790') CHARSET cp932",
 		"ENUM('yes', '?') DEFAULT (id)", "VARCHAR(5) DEFAULT '?' CHECK (%s <> CONCAT('x', id))",
 		"ENUM('a', 'b', 'c', 'd', 'e', '?') DEFAULT 'a' CHECK (%s <> '?')",
@@ -69,8 +70,7 @@ func TestReadDefinition(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			needsRow := s.Flavor == servers.MariaDB && strings.HasPrefix(column, "FLOAT NOT NULL")
-			if whileEmpty != text && !needsRow {
+			if whileEmpty != text {
 				t.Errorf("%s: the empty table has the definition\n%s\nwant\n%s", column, whileEmpty, text)
 			}
 			ask(strings.Replace(text, "CREATE TABLE ", "CREATE TABLE b.", 1))
