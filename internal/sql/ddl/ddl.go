@@ -108,16 +108,35 @@ func CheckReplicableCode(sql []byte, mode parse.Mode) error {
 	if err := checkTokens(sql, tokens, mode); err != nil || !tokens.Has("EXECUTE") {
 		return err
 	}
-	for _, t := range tokens {
-		if t.Kind != parse.LexString {
-			continue
-		}
-		text := []byte(t.Value)
-		if err := checkTokens(text, parse.Lexemes(text, mode), mode); err != nil {
-			return err
+	for !tokens.Empty() {
+		for _, s := range possibleTexts(tokens.Through(";")) {
+			text := []byte(s)
+			if err := checkTokens(text, parse.Lexemes(text, mode), mode); err != nil {
+				return err
+			}
 		}
 	}
 	return nil
+}
+
+// possibleTexts returns the string literals of a statement, and their concatenation. In that, a
+// name stands for each expression between two literals, as in CONCAT('ALTER TABLE ', t, ' ADD c').
+func possibleTexts(statement parse.Cursor) (texts []string) {
+	var joined strings.Builder
+	var followsExpr bool
+	for _, t := range statement {
+		if t.Kind != parse.LexString {
+			followsExpr = followsExpr || t.Word != "," && t.Word != "||"
+			continue
+		}
+		if followsExpr && len(texts) > 0 {
+			joined.WriteString("x")
+		}
+		followsExpr = false
+		joined.WriteString(t.Value)
+		texts = append(texts, t.Value)
+	}
+	return append(texts, joined.String())
 }
 
 func checkTokens(sql []byte, tokens parse.Cursor, mode parse.Mode) error {

@@ -51,6 +51,23 @@ func TestCheckReplicableCode(t *testing.T) {
 	}
 }
 
+func TestCheckReplicableConcatenation(t *testing.T) {
+	for text, refused := range map[string]bool{
+		"CONCAT('ALTER TABLE ', t, ' ADD u CHAR(36) DEFAULT UUID()')":                           true,
+		"CONCAT('ALTER TABLE `', DATABASE(), '`.', t, ' ADD ', c, ' INT DEFAULT (RAND())')":     true,
+		"CONCAT('ALTER TABLE t ADD u CHAR(36) ', 'DEFAULT UU', 'ID()')":                         true,
+		"'ALTER TABLE ' || t || ' ADD u CHAR(36) ' || 'DEFAULT UUID()'":                         true,
+		"CONCAT('ALTER TABLE ', t, ' ADD u DATETIME DEFAULT NOW()')":                            false,
+		"CONCAT('ALTER TABLE ', t, ' ALTER u SET DEFAULT UUID()')":                              false,
+		"CONCAT('ALTER TABLE ', t, ' ADD u CHAR(36)'); INSERT INTO l SET a = ' DEFAULT UUID()'": false,
+	} {
+		sql := "CREATE PROCEDURE p(t TEXT, c TEXT) BEGIN SET @q = " + text + "; EXECUTE IMMEDIATE @q; END"
+		if err := CheckReplicableCode([]byte(sql), parse.Mode{MariaDB: true}); (err != nil) != refused {
+			t.Errorf("%s: %v", text, err)
+		}
+	}
+}
+
 func TestCheckMarks(t *testing.T) {
 	const stored = "CREATE TABLE `t` (\n  `a#` int,\n  CONSTRAINT `k#` FOREIGN KEY (`a#`) REFERENCES `p` (`id`),\n" +
 		"  CONSTRAINT `Low#` CHECK ((`a#` > 0)),\n  CONSTRAINT `high` CHECK ((`a#` < 9))\n)"
