@@ -105,6 +105,9 @@ func (t *Table) hashExpr() string {
 		if c.class == classJSON && !c.ignoreJSONTypes {
 			values = append(values, c.jsonTypesExpr())
 		}
+		if c.countJSONStrings {
+			values = append(values, jsonStringCountSQL(value.Ident(c.Name)))
+		}
 		if c.memberCount() > 0 && strings.Contains(c.SQL, "''") { // an empty member name looks like no member
 			values = append(values, "CAST("+value.Ident(c.Name)+" AS UNSIGNED)")
 		}

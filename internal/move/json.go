@@ -55,6 +55,30 @@ func (t *Table) WithoutJSONTypes() *Table {
 	return &out
 }
 
+// WithJSONStringCounts returns a copy of t for comparison between MySQL servers of which one cannot
+// list the types of JSON values. Its digests tell a value such as a DATE from the string that a
+// copy from that server makes of it.
+func (t *Table) WithJSONStringCounts() *Table {
+	out := *t
+	out.Columns = slices.Clone(t.Columns)
+	for i := range out.Columns {
+		out.Columns[i].countJSONStrings = out.Columns[i].class == classJSON
+	}
+	return &out
+}
+
+// jsonStringCountSQL returns an expression for the number of strings in a document. JSON_SEARCH
+// skips the typed values that are only printed as strings.
+func jsonStringCountSQL(document string) string {
+	return "COALESCE(JSON_LENGTH(JSON_SEARCH(" + document + ", 'all', _utf8mb4 '%')), 0)"
+}
+
+// HasTypedStringsSQL returns a condition that a MySQL document has a temporal or binary value,
+// which its text shows as a string. It needs no JSON_TABLE.
+func HasTypedStringsSQL(document string) string {
+	return jsonStringCountSQL(document) + " <> " + jsonStringCountSQL("CAST(CONCAT("+document+") AS JSON)")
+}
+
 // JSONText returns the text of a JSON value in the result of SelectRangeSQL or SelectKeysSQL.
 func JSONText(v []byte) []byte {
 	_, text := splitTypedJSON(v)

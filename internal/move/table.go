@@ -39,6 +39,8 @@ type Column struct {
 	stripFractions bool
 	// ignoreJSONTypes is true if JSON values are compared by their text alone.
 	ignoreJSONTypes bool
+	// countJSONStrings is true if the number of a document's strings is compared too.
+	countJSONStrings bool
 }
 
 // Table adds the scan key and the encoding of rows to the definition of a table. It is immutable.

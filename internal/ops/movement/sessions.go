@@ -136,7 +136,9 @@ func (s *Sessions) forPart(part *reshardv1.Movement) *Sessions {
 
 // Comparable adapts a source table so that equal rows have equal digests on all servers.
 func (s *Sessions) Comparable(t *move.Table) (*move.Table, error) {
-	for _, c := range slices.Concat(s.Sources, s.Targets) {
+	servers := slices.Concat(s.Sources, s.Targets)
+	allStoreJSONTypes := !slices.ContainsFunc(servers, (*client.Conn).IsMariaDB)
+	for _, c := range servers {
 		fl, _, err := flavor.Detect(c.ServerVersion())
 		if err != nil {
 			return nil, err
@@ -146,6 +148,9 @@ func (s *Sessions) Comparable(t *move.Table) (*move.Table, error) {
 		}
 		if !fl.Has(flavor.JSONTypes) {
 			t = t.WithoutJSONTypes()
+			if allStoreJSONTypes {
+				t = t.WithJSONStringCounts()
+			}
 		}
 	}
 	return t, nil

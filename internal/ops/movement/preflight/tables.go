@@ -31,7 +31,7 @@ func CheckTables(ctx context.Context, conn *client.Conn, database string, names 
 	return errors.Join(checkBinlogSettings(ctx, conn), checkVersioning(tables),
 		checkTransactional(ctx, conn, tables), checkPeriodKeys(ctx, conn, database, tables),
 		checkHashedKeys(conn.ServerVersion(), tables), checkSequenceDefaults(database, tables),
-		checkTimeZoneDependence(ctx, conn, database, tables))
+		checkTimeZoneDependence(ctx, conn, database, tables), checkTypedJSON(ctx, conn, database, tables))
 }
 
 // CheckTarget returns an Obstacle if the server of a target cannot apply changes to the named
