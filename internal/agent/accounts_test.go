@@ -28,7 +28,7 @@ func TestReplicaLacksAccount(t *testing.T) {
 			p.wait("the primary to open", writable)
 			r.wait("replication", replicating(p, true))
 			r.kill()
-			statements := []string{"SET DEFAULT ROLE NONE FOR CURRENT_USER", "SET PASSWORD = ''"}
+			statements := []string{"SET DEFAULT ROLE NONE FOR CURRENT_USER", "SET DEFAULT ROLE NONE"}
 			if flavor == "mysql" {
 				statements = []string{"SET DEFAULT ROLE NONE TO ACCOUNT", "ALTER USER CURRENT_USER DEFAULT ROLE ALL"}
 			}

@@ -104,6 +104,9 @@ type Manager struct {
 	// These say whether package bootstrap has installed infoschema.BodiesProcedure and the objects
 	// of autoinc.SetupSQL.
 	hasBodies, hasCounters bool
+	// isReloaded is unset while MariaDB may use older passwords than those in its grant tables. An
+	// earlier process can also have left it so.
+	isReloaded bool
 }
 
 // record is the result of an account's last examination.
@@ -224,6 +227,12 @@ func (m *Manager) deriveAccounts(creds credentials.Credentials, d *Desired) {
 // syncAccounts is the part of Sync that compares whole accounts with the server.
 func (m *Manager) syncAccounts(ctx context.Context) (more bool, err error) {
 	fl, d := m.fl, m.desired
+	// A reload can be slow, and a promotion may be waiting for a pass without users.
+	if d.Users != nil && m.needsReload() {
+		if err := m.session(ctx, m.cfg.DB, func(c *dba.Conn) error { return m.reload(ctx, c) }); err != nil {
+			return false, err
+		}
+	}
 	found, err := m.readAccounts(ctx, "%")
 	if err != nil {
 		return false, err

@@ -20,7 +20,10 @@ import (
 const writeTimeout = 10 * time.Second
 
 // authentication is a row of flavor.AuthenticationQuery. It is zero for a missing account.
-type authentication struct{ state, passwords, placeholder string }
+type authentication struct {
+	state, passwords string
+	isGuarded        bool
+}
 
 // readAccounts reads the named accounts of a host, or all if there are no names.
 func (m *Manager) readAccounts(ctx context.Context, host string, names ...string) (map[string]authentication, error) {
@@ -33,7 +36,7 @@ func (m *Manager) readAccounts(ctx context.Context, host string, names ...string
 	}
 	out := make(map[string]authentication, len(r.Rows))
 	for i := range r.Rows {
-		out[r.Text(i, 0)] = authentication{r.Text(i, 1), r.Text(i, 2), r.Text(i, 3)}
+		out[r.Text(i, 0)] = authentication{r.Text(i, 1), r.Text(i, 2), r.Text(i, 3) == "1"}
 	}
 	return out, nil
 }
@@ -75,14 +78,7 @@ func (m *Manager) repair(ctx context.Context, list []*account, found map[string]
 	}
 	more = limitStatements(changes)
 	err = m.write(ctx, func(ctx context.Context, c *dba.Conn, locked bool) error {
-		for _, ch := range changes {
-			ch.err = m.apply(ctx, c, ch, locked)
-			if n := errno.Of(ch.err); ch.err != nil && (n == 0 || n == errno.LockWaitTimeout) {
-				// The others would fail too.
-				return fmt.Errorf("update account %s: %w", ch.User, ch.err)
-			}
-		}
-		return nil
+		return m.applyAll(ctx, c, changes, locked)
 	})
 	if err != nil {
 		return false, err
@@ -165,7 +161,7 @@ func (m *Manager) examine(ctx context.Context, c *dba.Conn, a *account, found au
 		return ch, nil
 	}
 	if err = m.checkLogin(ctx, a, found); errno.IsLoginDenied(err) || errors.Is(err, errOtherPassword) {
-		ch.setPassword, ch.disconnect, err = true, a.retired || found.overwritten(), nil
+		ch.setPassword, ch.disconnect, err = true, a.retired, nil
 		// The grants have changed while the agent was down, so it cannot tell whether they expose
 		// the account for the first time.
 		isNewToAgent := r == nil && len(ch.statements) > 0
@@ -174,17 +170,13 @@ func (m *Manager) examine(ctx context.Context, c *dba.Conn, a *account, found au
 	return ch, err
 }
 
-// overwritten reports whether one of the account's sessions has run SET PASSWORD on MariaDB.
-func (a authentication) overwritten() bool {
-	return a.placeholder != flavor.PlaceholderHash && strings.Contains(a.state, "mysql_old_password")
-}
-
 var errOtherPassword = errors.New("the account has other passwords than it should")
 
 // checkLogin verifies that the account has its passwords and no others. Servers check the password
 // before an account lock or offline_mode.
 func (m *Manager) checkLogin(ctx context.Context, a *account, found authentication) error {
-	if found.passwords != strconv.Itoa(len(a.passwords)) || found.overwritten() {
+	lacksGuard := m.fl.IsMariaDB() && !a.internal && !found.isGuarded
+	if found.passwords != strconv.Itoa(len(a.passwords)) || lacksGuard {
 		return errOtherPassword
 	}
 	for _, password := range a.passwords {
@@ -196,31 +188,89 @@ func (m *Manager) checkLogin(ctx context.Context, a *account, found authenticati
 	return nil
 }
 
-// blockLogin returns a CREATE USER and an ALTER USER statement with a password that is discarded.
-func (m *Manager) blockLogin(user string) []string {
-	return m.fl.CreateAccount(flavor.Account{User: user, Password: rand.Text() + "-aA1"})
+// discardedPassword returns a password that nobody knows and that validation plugins accept.
+func discardedPassword() string { return rand.Text() + "-aA1" }
+
+// createSQL returns the statement that creates an account to which nobody can log in.
+func (m *Manager) createSQL(user string) string {
+	return m.fl.CreateAccount(flavor.Account{User: user, Password: discardedPassword()})[0]
+}
+
+// applyAll takes all changes through each step before the next, because the time of a reload grows
+// with the number of accounts on the server. It records the server's refusals in the changes.
+func (m *Manager) applyAll(ctx context.Context, c *dba.Conn, changes []*change, locked bool) error {
+	for _, step := range []func(*change) error{
+		func(ch *change) error { return m.blockLogin(ctx, c, ch, locked) },
+		func(ch *change) error { return m.apply(ctx, c, ch) },
+		func(ch *change) error {
+			// This includes an incomplete change, whose next pass may no longer see the reason.
+			if !ch.disconnect {
+				return nil
+			}
+			return m.disconnect(ctx, c, ch.User)
+		},
+	} {
+		for _, ch := range changes {
+			if ch.err != nil {
+				continue
+			}
+			ch.err = step(ch)
+			if n := errno.Of(ch.err); ch.err != nil && (n == 0 || n == errno.LockWaitTimeout) {
+				// The others would fail too.
+				return fmt.Errorf("update account %s: %w", ch.User, ch.err)
+			}
+		}
+		if err := m.reload(ctx, c); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// needsReload reports whether the server may not have read the last passwords in its grant tables.
+func (m *Manager) needsReload() bool { return m.fl.IsMariaDB() && !m.isReloaded }
+
+func (m *Manager) reload(ctx context.Context, c *dba.Conn) error {
+	if !m.needsReload() {
+		return nil
+	}
+	if err := c.Exec(ctx, flavor.ReloadAccounts); err != nil {
+		return fmt.Errorf("reload the accounts: %w", err)
+	}
+	m.isReloaded = true
+	return nil
+}
+
+// blockLogin creates a missing account, and discards the password of one whose grants will change.
+// A connection keeps the grants of its login, so logins must fail while they are incomplete.
+func (m *Manager) blockLogin(ctx context.Context, c *dba.Conn, ch *change, locked bool) error {
+	if ch.create {
+		create := m.createSQL(ch.User)
+		if locked && ch.gateway {
+			create += " ACCOUNT LOCK"
+		}
+		if err := c.Exec(ctx, create); err != nil {
+			return err
+		}
+	}
+	changesGrants := len(ch.statements) > 0 || ch.incomplete
+	if !ch.setPassword || !changesGrants || ch.internal {
+		return nil
+	}
+	switch {
+	case m.fl.IsMariaDB():
+		// A new account needs its guard before a grant lets an event run under it.
+		return m.setPasswords(ctx, c, ch.account, discardedPassword())
+	case ch.create:
+		return nil
+	}
+	return c.Exec(ctx, m.fl.CreateAccount(flavor.Account{User: ch.User, Password: discardedPassword()})[1])
 }
 
 // apply sets the password last, because it tells gateways that the grants are complete.
-func (m *Manager) apply(ctx context.Context, c *dba.Conn, ch *change, locked bool) error {
+func (m *Manager) apply(ctx context.Context, c *dba.Conn, ch *change) error {
 	if ch.drop {
 		return c.Exec(ctx, ch.dropProcedure(), m.fl.DropAccount(ch.Account))
-	}
-	// A connection keeps the grants of its login, so logins must fail while they are incomplete.
-	block := m.blockLogin(ch.User)
-	changesGrants := len(ch.statements) > 0 || ch.incomplete
-	switch {
-	case ch.create && locked && ch.gateway:
-		block = []string{block[0] + " ACCOUNT LOCK"}
-	case ch.create:
-		block = block[:1]
-	case ch.setPassword && changesGrants && !ch.internal:
-		block = block[1:]
-	default:
-		block = nil
-	}
-	if err := c.Exec(ctx, block...); err != nil {
-		return err
 	}
 	statements := ch.statements
 	if ch.stopsCode {
@@ -240,27 +290,26 @@ func (m *Manager) apply(ctx context.Context, c *dba.Conn, ch *change, locked boo
 	if err := ch.run(ctx, c, statements); err != nil {
 		return err
 	}
-	// The next pass may no longer see the reason to end the connections.
-	if ch.incomplete && ch.disconnect {
-		return m.disconnect(ctx, c, ch.User)
-	}
 	if ch.incomplete || !ch.setPassword {
 		return nil
 	}
-	options := flavor.PasswordOptions{Protect: !ch.internal}
-	if m.fl.IsMariaDB() {
-		r, err := c.Query(ctx, "SELECT @@secure_auth, (SELECT COUNT(*) FROM information_schema.PLUGINS "+
-			"WHERE PLUGIN_TYPE = 'PASSWORD VALIDATION' AND PLUGIN_STATUS = 'ACTIVE')", 1)
+	return m.setPasswords(ctx, c, ch.account, ch.passwords...)
+}
+
+// setPasswords must be followed by reload.
+func (m *Manager) setPasswords(ctx context.Context, c *dba.Conn, a *account, passwords ...string) error {
+	options := flavor.PasswordOptions{Protect: !a.internal}
+	if options.Protect {
+		m.isReloaded = false
+	} else if m.fl.IsMariaDB() {
+		r, err := c.Query(ctx, "SELECT COUNT(*) FROM information_schema.PLUGINS "+
+			"WHERE PLUGIN_TYPE = 'PASSWORD VALIDATION' AND PLUGIN_STATUS = 'ACTIVE'", 1)
 		if err != nil {
 			return err
 		}
-		options.Plain = r.Text(0, 1) != "0"
-		options.Protect = options.Protect && r.Text(0, 0) == "1" && !options.Plain
+		options.Plain = r.Text(0, 0) != "0"
 	}
-	if err := c.Exec(ctx, m.fl.SetPasswords(ch.Account, ch.passwords, options)...); err != nil || !ch.disconnect {
-		return err
-	}
-	return m.disconnect(ctx, c, ch.User)
+	return c.Exec(ctx, m.fl.SetPasswords(a.Account, passwords, options)...)
 }
 
 // run executes statements that grant or revoke the account's privileges.

@@ -55,7 +55,7 @@ func TestThousandUsers(t *testing.T) {
 				t.Fatalf("%s: %v", what, err)
 			}
 			t.Logf("%s: %s", what, time.Since(began))
-			for _, counter := range []string{"grant", "revoke", "alter_user"} {
+			for _, counter := range []string{"grant", "revoke", "alter_user", "update"} {
 				statements += query("SHOW GLOBAL STATUS LIKE 'Com_" + counter + "'")
 			}
 			return statements

@@ -57,7 +57,7 @@ func (m *Manager) syncSidecar(ctx context.Context, found map[string]authenticati
 	var statements []string
 	for _, definer := range definers {
 		if _, ok := found[definer]; !ok { // MySQL needs another privilege once it is a definer
-			statements = append(statements, m.blockLogin(definer)[0])
+			statements = append(statements, m.createSQL(definer))
 		}
 	}
 	for _, p := range procedures {

@@ -1,6 +1,7 @@
 package flavor
 
 import (
+	"cmp"
 	"crypto/sha1"
 	"fmt"
 	"strings"
@@ -102,8 +103,8 @@ func (f *Flavor) MaxPasswords() int {
 }
 
 // AuthenticationQuery returns a query for the accounts of a host. The columns are the name, text
-// that changes with the account's login requirements, the number of passwords, and the hash in
-// MariaDB's placeholder method or "". If there are names, it selects only those accounts.
+// that changes with the account's login requirements, the number of passwords, and 1 if the account
+// has MariaDB's guard method or 0 otherwise. If there are names, it selects only those accounts.
 func (f *Flavor) AuthenticationQuery(host string, names ...string) string {
 	where := " WHERE Host = " + value.String(host)
 	if len(names) > 0 {
@@ -114,31 +115,34 @@ func (f *Flavor) AuthenticationQuery(host string, names ...string) string {
 		where += " AND User IN (" + strings.Join(quoted, ", ") + ")"
 	}
 	if f.IsMariaDB() {
-		const placeholder = "(JSON_VALUE(Priv, '$.plugin') <=> 'mysql_old_password')"
+		const guard = "(JSON_VALUE(Priv, '$.auth_or[0].plugin') <=> '" + guardPlugin + "')"
 		return "SELECT User, CONCAT_WS(',', JSON_EXTRACT(Priv, '$.plugin', '$.authentication_string', '$.auth_or', " +
 			"'$.ssl_type'), JSON_VALUE(Priv, '$.password_last_changed') = 0), " +
-			"GREATEST(IFNULL(JSON_LENGTH(Priv, '$.auth_or'), 1), 1) - " + placeholder + ", IF(" + placeholder +
-			", JSON_VALUE(Priv, '$.authentication_string'), '') FROM mysql.global_priv" + where
+			"GREATEST(IFNULL(JSON_LENGTH(Priv, '$.auth_or'), 1), 1) - " + guard + ", " + guard +
+			" FROM mysql.global_priv" + where
 	}
 	count := "1"
 	if f.MaxPasswords() > 1 {
 		count = "1 + IFNULL(JSON_CONTAINS_PATH(User_attributes, 'one', '$.additional_password'), 0)"
 	}
 	return "SELECT User, CONCAT_WS(',', plugin, HEX(authentication_string), password_expired, ssl_type), " + count +
-		", '' FROM mysql.user" + where
+		", 0 FROM mysql.user" + where
 }
 
-// PlaceholderHash is the hash in the MariaDB authentication method that absorbs SET PASSWORD. No
-// password has it, and secure_auth rejects the method.
-const PlaceholderHash = "ffffffffffffffff"
+// guardPlugin names the first authentication method of a protected account on MariaDB. No such
+// plugin exists. A login goes on to the next method, but SET PASSWORD fails at this one.
+const guardPlugin = "pelorus_forbids_set_password"
+
+// ReloadAccounts is the statement that makes MariaDB read its grant tables again.
+const ReloadAccounts = "FLUSH LOCAL PRIVILEGES"
 
 // PasswordOptions modifies SetPasswords.
 type PasswordOptions struct {
-	// Protect keeps the account's own sessions from replacing the passwords. On MariaDB it needs
-	// secure_auth.
+	// Protect keeps the account's own sessions from replacing the passwords. On MariaDB the
+	// statements then take effect only with ReloadAccounts.
 	Protect bool
 	// Plain sends passwords to MariaDB instead of hashes, as its validation plugins require. The
-	// process list shows them.
+	// process list shows them. A protected account does not need it.
 	Plain bool
 }
 
@@ -146,14 +150,13 @@ type PasswordOptions struct {
 // which there are one to MaxPasswords. A password that is kept works throughout.
 func (f *Flavor) SetPasswords(a Account, passwords []string, o PasswordOptions) []string {
 	alter := "ALTER USER " + a.name()
+	if f.IsMariaDB() && o.Protect {
+		return []string{f.setGuardedPasswords(a, passwords)}
+	}
 	if f.IsMariaDB() {
 		var methods []string
-		if o.Protect {
-			methods = append(methods, "mysql_old_password USING '"+PlaceholderHash+"'")
-		}
 		for _, p := range passwords {
-			once := sha1.Sum([]byte(p))
-			using := fmt.Sprintf("'*%X'", sha1.Sum(once[:]))
+			using := nativeHash(p)
 			if o.Plain || p == "" {
 				using = "PASSWORD(" + value.String(p) + ")"
 			}
@@ -176,4 +179,26 @@ func (f *Flavor) SetPasswords(a Account, passwords []string, o PasswordOptions) 
 		out = append(out, alter+" DISCARD OLD PASSWORD")
 	}
 	return out
+}
+
+// setGuardedPasswords writes to the grant table, because ALTER USER refuses a missing plugin. The
+// layout is the server's own: in auth_or, an empty object stands for the method at the top level.
+func (f *Flavor) setGuardedPasswords(a Account, passwords []string) string {
+	method := func(password string) string {
+		return "'plugin', '" + f.AuthPlugin() + "', 'authentication_string', " + nativeHash(password)
+	}
+	methods := "JSON_OBJECT('plugin', '" + guardPlugin + "'), JSON_OBJECT()"
+	for _, p := range passwords[1:] {
+		methods += ", JSON_OBJECT(" + method(p) + ")"
+	}
+	return "UPDATE mysql.global_priv SET Priv = JSON_MERGE_PATCH(Priv, JSON_OBJECT(" + method(passwords[0]) +
+		", 'auth_or', JSON_ARRAY(" + methods + "), 'password_last_changed', UNIX_TIMESTAMP(), " +
+		"'password_lifetime', 0)) WHERE Host = " + value.String(cmp.Or(a.Host, "%")) +
+		" AND User = " + value.String(a.User)
+}
+
+// nativeHash returns the hash of mysql_native_password as a literal.
+func nativeHash(password string) string {
+	once := sha1.Sum([]byte(password))
+	return fmt.Sprintf("'*%X'", sha1.Sum(once[:]))
 }

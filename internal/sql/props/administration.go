@@ -12,8 +12,8 @@ import (
 // PasswordFeature describes the statement that SetsPassword finds, for an error.
 const PasswordFeature = "SET PASSWORD"
 
-// SetsPassword reports whether stored code has a SET PASSWORD statement. MariaDB lets any account
-// run it, and after an empty password a client can log in to the server and bypass the gateways.
+// SetsPassword reports whether stored code has a SET PASSWORD statement. On a shard, the server
+// refuses it. On the source of an import, MariaDB lets it open the account to direct logins.
 func SetsPassword(code parse.Cursor) bool {
 	var depth int
 	var inSet, inWrite bool // a write ends only at a semicolon, so any SET before that is its own

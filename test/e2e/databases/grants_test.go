@@ -13,13 +13,20 @@ func testAccountsStay(fx *fixture) {
 	reader := fx.connect(1, "reader", "shop")
 	reader.exec("SHOW TABLES") // it waits for the server account
 
-	before := fx.statusOf("shop", "Com_alter_user")
+	// On MariaDB, the agent writes the passwords of users to the grant table.
+	passwords := func() string {
+		return fx.onServer(fx.primaries("shop")[0], "SELECT 0 /*M! + SUM(CRC32(Priv)) FROM mysql.global_priv */")
+	}
+	before, passwordsBefore := fx.statusOf("shop", "Com_alter_user"), passwords()
 	root.createFilled("newcomer", "")
 	reader.wantFilled("newcomer")
 	reader.wantError("DROP DATABASE newcomer", errno.DatabaseAccessDenied)
 	root.exec("DROP DATABASE newcomer")
 	if n := fx.statusOf("shop", "Com_alter_user") - before; n != 0 {
 		fx.t.Errorf("the agent has altered %d accounts", n)
+	}
+	if passwords() != passwordsBefore {
+		fx.t.Error("the agent has changed mysql.global_priv")
 	}
 }
 

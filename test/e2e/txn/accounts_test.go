@@ -2,7 +2,6 @@ package txn
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"path/filepath"
@@ -17,7 +16,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/base/testenv"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
-	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/security/privilege"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
@@ -142,21 +140,17 @@ func (c *accountsCluster) ownPassword() {
 	c.as("root", "", "CREATE USER writer", "GRANT ALL ON bank.* TO writer", "GRANT SHARD_ADMIN ON *.* TO writer")
 	c.as("writer", "bank:-80@replica", "SELECT 1 + 1")
 	c.as("writer", "bank:-80", "CREATE PROCEDURE dyn(q TEXT) BEGIN SET @q = q; PREPARE s FROM @q; EXECUTE s; END")
-	for _, s := range []string{"ALTER USER USER() IDENTIFIED BY 'mine'", "SET PASSWORD = PASSWORD('mine')"} {
+	for _, s := range []string{
+		"ALTER USER USER() IDENTIFIED BY 'mine'", "SET PASSWORD = PASSWORD('mine')", "SET PASSWORD = ''",
+	} {
 		_, err := c.query(c.Gateway, credentials.Login{User: "writer"}, "bank:-80", `CALL dyn("`+s+`")`)
-		c.t.Log(s, err)
+		if err == nil {
+			c.t.Errorf("the server has accepted %s", s)
+		}
 	}
 	name := privilege.AccountName(grant.Name{User: "writer", Host: "%"}, "bank")
 	if _, err := c.query(c.primary(), credentials.Login{User: name, Password: "mine"}, ""); !errno.IsLoginDenied(err) {
 		c.t.Errorf("login with the user's own password: %v", err)
-	}
-	if c.Flavor == servers.MariaDB {
-		c.WaitFor("the password to be reset", func() error {
-			if s := c.admin("SHOW CREATE USER " + name); !strings.Contains(s, flavor.PlaceholderHash) {
-				return errors.New(s)
-			}
-			return nil
-		})
 	}
 }
 
