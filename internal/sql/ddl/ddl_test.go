@@ -98,3 +98,32 @@ func TestCheckMarks(t *testing.T) {
 		}
 	}
 }
+
+func TestDefinitionHasNoQuery(t *testing.T) {
+	for rest, isGenuine := range map[string]bool{
+		"COMMENT 'select' /*!50100 TABLESPACE `table` */": true,
+
+		"SELECT * FROM other.t": false, "/*M! SELECT * FROM other.t */": false, "TABLE other.t": false,
+	} {
+		if _, err := ParseDefinition("CREATE TABLE t (`select` int) " + rest); (err == nil) != isGenuine {
+			t.Errorf("%s: %v", rest, err)
+		}
+	}
+}
+
+func TestCheckSequence(t *testing.T) {
+	const options = " start with 1 minvalue -5 maxvalue 9 increment by -1 cache 1000 nocycle ENGINE=InnoDB COMMENT='a'"
+	for text, isValid := range map[string]bool{
+		"CREATE SEQUENCE `s`" + options:                true,
+		"CREATE SEQUENCE `other`.`s`" + options:        false,
+		"CREATE SEQUENCE `t`" + options:                false,
+		"CREATE OR REPLACE SEQUENCE `s`" + options:     false,
+		"CREATE SEQUENCE `s`; DROP DATABASE other":     false,
+		"CREATE TABLE `s` SELECT * FROM other.secrets": false,
+		"DROP DATABASE other":                          false,
+	} {
+		if err := CheckSequence(text, "s"); (err == nil) != isValid {
+			t.Errorf("%s: %v", text, err)
+		}
+	}
+}
