@@ -1,9 +1,11 @@
 package verify
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/move"
@@ -60,9 +62,12 @@ func (v *shardCheck) reportRenames(ctx context.Context, primary *topov1.Tablet, 
 	}
 	formerNames := map[string]string{}
 	databases := map[string]bool{}
+	fullNames := map[outline][]string{}
 	for _, t := range v.tables {
-		databases[outlineOf(t.Table).database] = true
-		for _, s := range before[outlineOf(t.Table)] {
+		name := outlineOf(t.Table)
+		databases[name.database] = true
+		fullNames[name] = append(fullNames[name], t.Database+"."+t.Name)
+		for _, s := range before[name] {
 			formerNames[s.id] = s.name
 		}
 	}
@@ -73,7 +78,8 @@ func (v *shardCheck) reportRenames(ctx context.Context, primary *topov1.Tablet, 
 		}
 		for _, s := range stored {
 			if former, isChecked := formerNames[s.id]; isChecked && former != s.name {
-				v.checkpoint.skip(v.path()+" "+name.database+"."+name.table, errRenamed)
+				object := cmp.Or(strings.Join(fullNames[name], " or "), name.database+"."+name.table)
+				v.checkpoint.skip(v.path()+" "+object, errRenamed)
 			}
 		}
 	}
