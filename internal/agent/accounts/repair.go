@@ -188,10 +188,10 @@ func (m *Manager) checkLogin(ctx context.Context, a *account, found authenticati
 	return nil
 }
 
-// discardedPassword returns a password that nobody knows and that validation plugins accept.
+// discardedPassword returns a random password that validation plugins accept.
 func discardedPassword() string { return rand.Text() + "-aA1" }
 
-// createSQL returns the statement that creates an account to which nobody can log in.
+// createSQL returns the statement that creates an account with a discarded password.
 func (m *Manager) createSQL(user string) string {
 	return m.fl.CreateAccount(flavor.Account{User: user, Password: discardedPassword()})[0]
 }

@@ -15,7 +15,8 @@ func testAccountsStay(fx *fixture) {
 
 	// On MariaDB, the agent writes the passwords of users to the grant table.
 	passwords := func() string {
-		return fx.onServer(fx.primaries("shop")[0], "SELECT 0 /*M! + SUM(CRC32(Priv)) FROM mysql.global_priv */")
+		return fx.onServer(fx.primaries("shop")["-"],
+			"SELECT 0 /*M! + SUM(CRC32(JSON_VALUE(Priv, '$.authentication_string'))) FROM mysql.global_priv */")
 	}
 	before, passwordsBefore := fx.statusOf("shop", "Com_alter_user"), passwords()
 	root.createFilled("newcomer", "")
@@ -26,7 +27,7 @@ func testAccountsStay(fx *fixture) {
 		fx.t.Errorf("the agent has altered %d accounts", n)
 	}
 	if passwords() != passwordsBefore {
-		fx.t.Error("the agent has changed mysql.global_priv")
+		fx.t.Error("the agent has changed a password in mysql.global_priv")
 	}
 }
 

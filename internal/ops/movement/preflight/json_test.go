@@ -43,10 +43,13 @@ func TestTypedJSONOnOlderMySQL(t *testing.T) {
 		t.Cleanup(func() { c.Close() })
 		ask(c, "CREATE DATABASE shop")
 		ask(c, "CREATE TABLE shop.paper (id INT PRIMARY KEY, j JSON)")
+		// The releases give a binary literal different type codes, but not a column.
+		ask(c, "CREATE TABLE shop.raw (id INT PRIMARY KEY, b BLOB)")
+		ask(c, "INSERT INTO shop.raw VALUES (1, x'ff')")
 		return c
 	}
 	source, target := dial(servers.StartExternal(t, older).Addr), dial(servers.Start(t, servers.MySQL).Addr)
-	tables, err := tabledef.Load(t.Context(), source, "shop", nil)
+	tables, err := tabledef.Load(t.Context(), source, "shop", []string{"paper"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -63,10 +66,11 @@ func TestTypedJSONOnOlderMySQL(t *testing.T) {
 		"NULL": false, "JSON_ARRAY()": false, "JSON_QUOTE('a')": false,
 		`JSON_OBJECT('a"b', '2031-05-06', '', JSON_ARRAY('', '%', 'é', 0.1e0, 7, NULL))`: false,
 		"CAST(DATE'2031-05-06' AS JSON)": true, "JSON_ARRAY('a', TIME'01:02:03')": true,
-		"JSON_OBJECT('a', JSON_ARRAY('b', 'c', TIMESTAMP'2031-05-06 01:02:03'))": true, "JSON_ARRAY(x'ff')": true,
+		"JSON_OBJECT('a', JSON_ARRAY('b', 'c', TIMESTAMP'2031-05-06 01:02:03'))": true,
+		"JSON_ARRAY(b)": true,
 	} {
 		for _, c := range []*client.Conn{source, target} {
-			ask(c, "REPLACE INTO shop.paper VALUES (1, "+document+")")
+			ask(c, "REPLACE INTO shop.paper SELECT id, "+document+" FROM shop.raw")
 		}
 		err := preflight.CheckTables(t.Context(), source, "shop", nil)
 		if isObstacle := strings.Contains(fmt.Sprint(err), "column j of table paper"); isObstacle != isTyped {

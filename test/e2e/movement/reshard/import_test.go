@@ -55,7 +55,8 @@ func TestImportFromOlderReleases(t *testing.T) {
 	for _, binary := range servers.OlderBinaries() {
 		t.Run(filepath.Base(filepath.Dir(filepath.Dir(binary))), func(t *testing.T) {
 			flavor := servers.FlavorOf(binary)
-			runImport(t, servers.StartExternal(t, binary).Addr, flavor, tables)
+			// An adopted server cannot become primary without this option.
+			runImport(t, servers.StartExternal(t, binary, "--log-slave-updates").Addr, flavor, tables)
 		})
 	}
 }
