@@ -512,6 +512,11 @@ func (a *Agent) ensurePrimary(ctx context.Context, rp *repl.Repl, d desiredState
 			a.setFence(fmt.Sprintf("promotion for term %d is in progress", d.Term))
 		}
 		if _, err := a.promote(ctx, rp, d); err != nil {
+			// After a restart of the agent, its role is still unknown. The orchestrator replaces an
+			// incomplete primary only if that reports its fence.
+			if errors.Is(err, repl.ErrRefused) {
+				a.setOwnType(topov1.TabletType_TABLET_TYPE_PRIMARY)
+			}
 			return err
 		}
 		if err := a.enableWrites(ctx, rp, d); err != nil {

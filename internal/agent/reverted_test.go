@@ -81,7 +81,9 @@ func TestNewTabletWithoutPrimary(t *testing.T) {
 		m = s.add(len(s.tablets))
 		m.start()
 		t.Cleanup(m.crash)
-		st := m.wait("its server", func(st *tabletv1.FullStatus) bool { return st.GetServer().GetResponding() })
+		st := m.wait("the state of its data", func(st *tabletv1.FullStatus) bool {
+			return st.GetReplication() != nil && st.GetReplication().DataLost != nil
+		})
 		return m, st.GetReplication().GetDataLost()
 	}
 

@@ -393,7 +393,7 @@ func (b *fixture) routinesOfTenants(t *testing.T) {
 		CREATE PROCEDURE parsed() CREATE TABLE x (a INT) WITH SYSTEM VERSIONING `+
 		`PARTITION BY SYSTEM_TIME INTERVAL days() DAY (PARTITION p0 HISTORY, PARTITION pn CURRENT) => literals
 		`+useHome+`
-		BEGIN NOT ATOMIC EXECUTE IMMEDIATE CONCAT('set na', 'mes gbk'); END
+		BEGIN NOT ATOMIC EXECUTE IMMEDIATE CONCAT('set character_', 'set_client = gbk'); END
 		USE mine
 		DROP FUNCTION days => 1370`)
 

@@ -46,7 +46,7 @@ func TestThreeNodes(t *testing.T) {
 	nodes := []*node{{number: 2, zone: "zone-b"}, {number: 3, zone: "zone-c"}}
 	for _, n := range nodes {
 		n.start(t)
-		// This precedes the removal of the pods, which would wait forever for a node that is cut off.
+		// This precedes the removal of the pods, which would wait for a node that is cut off.
 		t.Cleanup(func() {
 			n.stop()
 			run(t, "kubectl", "delete", "--ignore-not-found", "node", n.name())

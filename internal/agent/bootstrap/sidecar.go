@@ -236,7 +236,7 @@ func identList(names []string) string {
 }
 
 // unencryptedSQL selects SidecarSchema.Unencrypted. Only MySQL runs the comment. MariaDB encrypts
-// the existing tables by itself. The cache of the counters cannot be encrypted, and has no row data.
+// the existing tables by itself. The cache of the counters cannot be encrypted.
 const unencryptedSQL = "SELECT table_name FROM information_schema.tables WHERE table_schema = '" + SidecarDatabase +
 	"' AND engine = 'InnoDB' AND (FALSE /*!80016 OR @@default_table_encryption AND " +
 	"create_options NOT LIKE '%ENCRYPTION=_Y_%' */)"

@@ -180,7 +180,7 @@ func TestEncryption(t *testing.T) {
 			f.exec(f.DB("shop"), "CREATE TABLE secret_a"+columns+encrypted+" SHARD BY (id)")
 			f.run("schema apply shop --sql", "CREATE TABLE secret_b"+columns+encrypted+" SHARD BY (id)")
 		})
-		// These need tables that the servers cannot encrypt: the cache of the counters, and temporary ones.
+		// These need tables that MySQL cannot encrypt: temporary ones, and the counters' cache.
 		step("statements across shards", func(f fixture) {
 			f.exec(f.DB("vault"),
 				"CREATE TABLE secret_numbered (id int AUTO_INCREMENT PRIMARY KEY, note varchar(80)) SHARD BY (id)",

@@ -79,7 +79,7 @@ func TestTriggerThatAsksForItsUser(t *testing.T) {
 		t.Run(flavor, func(t *testing.T) {
 			s := startSource(t, servers.Binary(t, flavor))
 			exec(t, s.root, "CREATE TABLE shop.note (id INT PRIMARY KEY, author VARCHAR(99))",
-				"CREATE TRIGGER shop.signs BEFORE INSERT ON shop.note FOR EACH ROW "+
+				"CREATE DEFINER = owner TRIGGER shop.signs BEFORE INSERT ON shop.note FOR EACH ROW "+
 					"SET NEW.author = SUBSTRING_INDEX(USER(), '@', 1)")
 			fx := startCluster(t, servers.Binary(t, flavor), withoutReplicas)
 			fx.Pelorus(append([]string{
