@@ -95,6 +95,16 @@ func TestNewTabletWithoutPrimary(t *testing.T) {
 	b.wait("it to catch up", func(st *tabletv1.FullStatus) bool {
 		return s.count(b) == "1" && !st.GetReplication().GetDataLost()
 	})
+	// A new tablet reads the status that its peers have last published.
+	published, err := b.client.WatchStatus(t.Context(), connect.NewRequest(&tabletv1.WatchStatusRequest{}))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for published.Receive() {
+		if r := published.Msg().GetStatus().GetReplication(); r != nil && r.DataLost != nil && !r.GetDataLost() {
+			break
+		}
+	}
 	if _, isIncomplete := addWithoutPrimary(); isIncomplete {
 		t.Error("a new tablet prevents the failover to a complete replica")
 	}

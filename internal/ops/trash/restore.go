@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/base/fanout"
 	"github.com/pelorusdb/pelorus/internal/base/prose"
+	"github.com/pelorusdb/pelorus/internal/base/retry"
 	"github.com/pelorusdb/pelorus/internal/changes/trash"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
@@ -122,7 +123,7 @@ func planRestore(e entry, m *controlv1.RestoreDroppedRequest) ([]restore, error)
 func (s Service) RestoreDropped(
 	ctx context.Context, req *connect.Request[controlv1.RestoreDroppedRequest],
 ) (*connect.Response[controlv1.RestoreDroppedResponse], error) {
-	m, resp := req.Msg, new(controlv1.RestoreDroppedResponse)
+	m := req.Msg
 	// One restore must not discard the copy that another is filling or using.
 	if !m.GetDryRun() {
 		waiting, cancel := context.WithTimeout(ctx, restoreTimeout)
@@ -137,10 +138,45 @@ func (s Service) RestoreDropped(
 		defer release()
 		ctx = held
 	}
+	// A planned reparent must not fail the command. An attempt changes nothing that the next one
+	// cannot repeat, and the workflow follows later reparents by itself.
+	for giveUp := time.Now().Add(reparentTimeout); ; {
+		resp := new(controlv1.RestoreDroppedResponse)
+		started, err := s.startRestore(ctx, m, resp)
+		if isUnavailable(err) && time.Now().Before(giveUp) && retry.Sleep(ctx, reparentPoll) == nil {
+			continue
+		}
+		if err == nil && started != nil {
+			err = s.await(ctx, started, resp)
+		}
+		return connect.NewResponse(resp), err
+	}
+}
+
+// Limits of the wait for a shard that is changing its primary.
+const (
+	reparentTimeout = 15 * time.Second
+	reparentPoll    = 500 * time.Millisecond
+)
+
+// unansweredError is a refusal that may be due to a primary that did not answer.
+type unansweredError struct{ error }
+
+func (e unansweredError) Unwrap() error { return e.error }
+
+func isUnavailable(err error) bool {
+	_, isUnanswered := errors.AsType[unansweredError](err)
+	return isUnanswered || connect.CodeOf(err) == connect.CodeUnavailable
+}
+
+// startRestore checks a restore and fills resp. It returns the entry if its workflow is running.
+func (s Service) startRestore(
+	ctx context.Context, m *controlv1.RestoreDroppedRequest, resp *controlv1.RestoreDroppedResponse,
+) (entry, error) {
 	e, shards, err := s.find(ctx, m.GetId())
 	if errcode.Has(err, errcode.NoSuchDropped) && request.From(ctx).Retry && !m.GetDryRun() {
 		resp.Warnings = []string{"the entry is no longer in the trash; an earlier attempt has probably restored it"}
-		return connect.NewResponse(resp), nil
+		return nil, nil
 	}
 	if err != nil {
 		return nil, err
@@ -157,9 +193,13 @@ func (s Service) RestoreDropped(
 	case err != nil:
 		return nil, err
 	case isRunning:
-		return connect.NewResponse(resp), s.await(ctx, e, resp)
+		return e, nil
 	case resp.Entry.Obstacle != nil:
-		return nil, errcode.New(errcode.DroppedUnavailable, m.GetId(), resp.Entry.GetObstacle())
+		err := errcode.New(errcode.DroppedUnavailable, m.GetId(), resp.Entry.GetObstacle())
+		if slices.ContainsFunc(shards, func(sh *shard) bool { return sh.GetServing() && isUnavailable(sh.err) }) {
+			return nil, unansweredError{err}
+		}
+		return nil, err
 	}
 	claims := claimsOf(restores)
 	// Those for which the restore only has to wait are left to the workflow.
@@ -181,7 +221,7 @@ func (s Service) RestoreDropped(
 		resp.Warnings = slices.Concat(resp.Warnings, warnings, ended)
 	}
 	if m.GetDryRun() {
-		return connect.NewResponse(resp), nil
+		return nil, nil
 	}
 	for _, r := range restores {
 		if err := s.relocate(ctx, r); err != nil {
@@ -191,7 +231,7 @@ func (s Service) RestoreDropped(
 	if err := s.begin(ctx, e, restores, m); err != nil {
 		return nil, err
 	}
-	return connect.NewResponse(resp), s.await(ctx, e, resp)
+	return e, nil
 }
 
 // endedWork returns a warning for each workflow that keeps a shadow of a destination current. Its

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"google.golang.org/protobuf/encoding/protojson"
 
@@ -61,6 +62,7 @@ func TestTrash(t *testing.T) {
 		{"killed late", (*fixture).killedLate},
 		{"refused early", (*fixture).refusedEarly},
 		{"agent is down", (*fixture).agentIsDown},
+		{"primary returns", (*fixture).primaryReturns},
 		{"first database", (*fixture).firstDatabase},
 		{"purge", (*fixture).purge},
 	})
@@ -509,6 +511,30 @@ func (fx *fixture) agentIsDown() {
 		fx.t.Errorf("the warnings are %q", warnings)
 	}
 	fx.want("SELECT COUNT(*) FROM doomed", "0")
+}
+
+// primaryReturns starts a restore while a primary does not answer, as during a planned reparent.
+func (fx *fixture) primaryReturns() {
+	fx.exec("CREATE TABLE patient (" + columns + ") SHARD BY (id)")
+	fx.fill("patient", 20)
+	id := fx.remove("DROP TABLE patient")
+	fx.Kill(fx.processes("tablet")[1].Name)
+	restored := make(chan error, 1)
+	go func() {
+		_, err := fx.Try("undo", "trash", "restore", id)
+		restored <- err
+	}()
+	select {
+	case err := <-restored:
+		fx.Up()
+		fx.t.Fatalf("the restore did not wait for the shard: %v", err)
+	case <-time.After(2 * time.Second):
+	}
+	fx.Up()
+	if err := <-restored; err != nil {
+		fx.t.Fatal(err)
+	}
+	fx.want("SELECT COUNT(*) FROM patient", "20")
 }
 
 // holdsOnlyEntries returns nil if no server has a record that is waiting to be released.
