@@ -123,13 +123,14 @@ func (l *Lan) Set(from, to *Host, w Link) {
 	if l.sharedNetwork {
 		l.t.Fatalf("cannot configure the link from %s to %s on a shared network", from.name, to.name)
 	}
-	v, loaded := l.links.LoadOrStore(pair{from.octet, to.octet},
-		&linkState{queue: make(chan delayedPacket, maxQueuedPackets)})
-	x := v.(*linkState)
-	x.config.Store(&w)
-	if !loaded {
-		l.done.Go(func() { l.drain(x.queue, to) })
+	// route reads the configuration as soon as the link is in the map, so it is stored first.
+	created := &linkState{queue: make(chan delayedPacket, maxQueuedPackets)}
+	created.config.Store(&w)
+	if existing, loaded := l.links.LoadOrStore(pair{from.octet, to.octet}, created); loaded {
+		existing.(*linkState).config.Store(&w)
+		return
 	}
+	l.done.Go(func() { l.drain(created.queue, to) })
 }
 
 // Between configures all links between two groups of hosts, in both directions.
