@@ -126,7 +126,8 @@ func possibleTexts(statement parse.Cursor) (texts []string) {
 	var followsExpr bool
 	for _, t := range statement {
 		if t.Kind != parse.LexString {
-			followsExpr = followsExpr || t.Word != "," && t.Word != "||"
+			joinsOperands := t.Word == "," || t.Word == "||"
+			followsExpr = followsExpr || !joinsOperands
 			continue
 		}
 		if followsExpr && len(texts) > 0 {
