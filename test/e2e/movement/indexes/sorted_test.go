@@ -131,9 +131,11 @@ func (fx fixture) resumedFill() {
 	finish := fx.stallFill()
 	// Only another scan could give this row an entry.
 	fx.onPrimaries("UPDATE bank.parcel SET label = 1000000000 WHERE number = 7")
+	// The failover comes first. A control node that has just started cannot know that all commits
+	// were semi-synchronous, and would discard the indexes.
+	fx.failOver("80-")
 	fx.Kill("control-1")
 	fx.Up()
-	fx.failOver("80-")
 	finish()
 	if out := fx.run("verify bank --tables parcel --repair --wait"); !strings.Contains(out, "added 1 missing") {
 		fx.t.Errorf("only the row that was changed directly should lack an entry: %s", out)
