@@ -350,6 +350,18 @@ func (b *fixture) codeKeepsReplicasEqual(t *testing.T) {
 		CREATE VIEW v AS SELECT ROUND(1.5, varying_noted()) AS n, ROUND(1.5, counted()) AS m
 		CREATE TABLE p (a INT) WITH SYSTEM VERSIONING PARTITION BY SYSTEM_TIME INTERVAL noted() DAY => literals`)
 	expect(t, c, "SELECT COUNT(*) FROM log", "0")
+
+	// No other rule makes the gateway run the dynamic SQL of a user with only these privileges.
+	b.addDatabase(t, "migrated", "shop", 0x90, `{}`)
+	b.newUser(t, "installer", "CREATE, ALTER, SELECT, CREATE ROUTINE, EXECUTE ON migrated.*")
+	c = b.login(t, "installer", "migrated")
+	runOrRefuse(t, c, `CREATE TABLE log (id INT PRIMARY KEY)
+		CREATE PROCEDURE add_column(spec TEXT) EXECUTE IMMEDIATE CONCAT('ALTER TABLE log ADD ', spec)
+		CALL add_column('u CHAR(36) DEFAULT UUID()') => PLR1022
+		SET @step = '`+unsafe+`'
+		BEGIN NOT ATOMIC PREPARE s FROM @step; EXECUTE s; END => PLR1022
+		CALL add_column('u CHAR(36) DEFAULT 0')
+		SELECT u FROM log`)
 }
 
 // routinesOfTenants checks that on MariaDB a routine changes only through a gateway's own

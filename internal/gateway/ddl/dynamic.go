@@ -17,19 +17,29 @@ import (
 // No gateway sees the dynamic SQL that a server runs. If it names a spread database or writes a
 // reference table, it reaches only one shard or one copy. See docs/design/privileges.md.
 
-// DynamicSQLMayLeaveShard reports whether the gateway must run the CALL or compound statement that
-// p leaves to a server, because its dynamic SQL may use another database that needs gateways. For
-// any other plan, it does not allocate.
-func (r *Runner) DynamicSQLMayLeaveShard(p *plan.Plan) bool {
+// DynamicSQLReason says why the gateway must run the CALL or compound statement that p leaves to a
+// server, or returns "". For a plan without dynamic SQL, it does not allocate.
+func (r *Runner) DynamicSQLReason(p *plan.Plan) string {
 	isDynamic := p.Class == plan.Other && p.Effects != nil && p.Effects.Dynamic
 	if !isDynamic || p.Fast == nil || r.back.Route.Scope.Shard != "" {
-		return false
+		return ""
 	}
 	snap := r.meta.Targets.Current()
-	own := snap.VSchema.Database(p.Fast.Database)
-	if own == nil {
-		return false
+	switch own := snap.VSchema.Database(p.Fast.Database); {
+	case own == nil:
+		return ""
+	case r.dynamicSQLMayLeaveShard(snap, own):
+		return "its dynamic SQL may use a sharded database"
+	case p.Effects.MayAddColumn:
+		// Only the finished text shows a default such as UUID(), which checkReplicable refuses.
+		return "its dynamic SQL may add a column"
 	}
+	return ""
+}
+
+// dynamicSQLMayLeaveShard reports whether dynamic SQL in own may use another database that needs
+// gateways.
+func (r *Runner) dynamicSQLMayLeaveShard(snap *discovery.Snapshot, own *vschema.Database) bool {
 	others := slices.DeleteFunc(snap.VSchema.Databases(), func(db *vschema.Database) bool {
 		return db == own || db.Keyspace != own.Keyspace
 	})

@@ -76,8 +76,8 @@ func (s *Session) planOnce(t *text, env plan.Env) (*plan.Plan, error) {
 	p, err := planner.Build(t.sql, t.slots, t.tree, env)
 	switch {
 	case err != nil:
-	case s.ddl.DynamicSQLMayLeaveShard(p):
-		p, err = planner.Interpreted(t.sql, t.slots, t.tree, env, "its dynamic SQL may use a sharded database")
+	case s.ddl.DynamicSQLReason(p) != "":
+		p, err = planner.Interpreted(t.sql, t.slots, t.tree, env, s.ddl.DynamicSQLReason(p))
 	case s.stmt.takesOverCall && p.CallsProcedure:
 		reason := "the transaction has written to another shard"
 		if (codeHost{s}).sharesPreparedName(p) {

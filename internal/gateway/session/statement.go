@@ -458,7 +458,7 @@ func (s *Session) reusePlan(st *statement) bool {
 	if p == nil || s.back.NeedsPreEvaluation(p) {
 		return false
 	}
-	if s.temporary.names.mayHide(st.snap) || s.ddl.DynamicSQLMayLeaveShard(p) {
+	if s.temporary.names.mayHide(st.snap) || s.ddl.DynamicSQLReason(p) != "" {
 		return false
 	}
 	// A refusal is not reported from here, because it could name a table that only the plan

@@ -203,8 +203,12 @@ func (f *finder) addBody(db *catalog.Database, text, sqlMode string, params []ca
 	f.addSettings(code, params)
 }
 
-// addSettings adds the system variables that stored code assigns, and calls checkCode.
+// addSettings adds the system variables that stored code assigns and what its dynamic SQL may do,
+// and calls checkCode.
 func (f *finder) addSettings(code parse.Cursor, params []catalog.Param) {
+	if f.mode.MariaDB && dynamicSQLMayAddColumn(code, params, f.mode) {
+		f.effects.MayAddColumn = true
+	}
 	settings := assignedSettings(code, params)
 	f.effects.Settings = append(f.effects.Settings, settings...)
 	f.checkCode(code, settings)
