@@ -69,7 +69,8 @@ func testFullCounters(fx fixture) {
 	}
 	root.exec("INSERT INTO narrow VALUES (2147483000)")
 	report = fmt.Sprint(fx.Try("doctor", "--json"))
-	if !strings.Contains(report, "narrow.id (2147483001 of 2147483647)") || strings.Contains(report, "roomy.id") {
+	// doctor reports the counter's mark, which is ahead by 1/256 of the 647 values that are left.
+	if !strings.Contains(report, "narrow.id (2147483002 of 2147483647)") || strings.Contains(report, "roomy.id") {
 		fx.t.Errorf("doctor: %s", report)
 	}
 }
