@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/changes/mergedlog/stamp"
+	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/schema/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -79,6 +80,8 @@ func (c *classifier) kind(account, text string) Kind {
 	switch {
 	case appliesSettings:
 		return Setup
+	case account == flavor.ClusterPeerAccount, account == flavor.KeyspacePeerAccount:
+		return Background // only the agents of other shards log in with these
 	case account == GatewayAccount:
 		return ownKind(text, words)
 	}
@@ -121,6 +124,11 @@ func ownKind(text string, words parse.Cursor) Kind {
 		return Background
 	// An agent's resolver polls for old records and decisions with the gateways' account.
 	case words.Is("SELECT") && names(flavor.Sidecar) && names("created_at"):
+		return Background
+	// It also prepares its connections, and deletes old receipts.
+	case text == move.BypassWriteBlockSQL:
+		return Setup
+	case words.Starts("(", "SELECT", "SERVER_ID") && names("receipt"), words.Is("DELETE") && names("receipt"):
 		return Background
 	// A gateway inserts a peer marker on each shard once an hour.
 	case words.Starts("INSERT", "IGNORE") && names(flavor.Sidecar) && names("decision"):
