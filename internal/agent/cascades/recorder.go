@@ -49,7 +49,7 @@ func (s *Service) record(ctx context.Context) error {
 	}
 	defer func() { conn.Close() }()
 	began := time.Now()
-	found, err := hasCascadingKeys(ctx, conn)
+	found, err := mayHaveCascadingKeys(ctx, conn)
 	if err != nil {
 		return err
 	}
