@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/cdc"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
@@ -47,14 +48,18 @@ type databaseKeys struct {
 	tables []*move.Table
 }
 
-// hasCascadingKeys finds out whether any key changes children, without opening tables.
-func hasCascadingKeys(ctx context.Context, conn *client.Conn) (bool, error) {
+// mayHaveCascadingKeys is false if no key changes children. It opens no tables.
+func mayHaveCascadingKeys(ctx context.Context, conn *client.Conn) (bool, error) {
 	query := "SELECT 1 FROM information_schema.REFERENTIAL_CONSTRAINTS WHERE " +
 		"DELETE_RULE IN ('CASCADE', 'SET NULL') OR UPDATE_RULE IN ('CASCADE', 'SET NULL') LIMIT 1"
 	if conn.IsMariaDB() { // the four low bits stand for those rules
 		query = "SELECT 1 FROM information_schema.INNODB_SYS_FOREIGN WHERE TYPE & 15 LIMIT 1"
 	}
 	_, rows, err := conn.QueryAll(ctx, query)
+	// An undo reads the keys of another shard with its stream account, which lacks PROCESS.
+	if errno.Is(err, errno.PrivilegeNeeded) {
+		return true, nil
+	}
 	if err != nil {
 		return false, fmt.Errorf("look for cascading foreign keys: %w", err)
 	}
@@ -63,7 +68,7 @@ func hasCascadingKeys(ctx context.Context, conn *client.Conn) (bool, error) {
 
 // load reads the databases that s lacks.
 func (s schema) load(ctx context.Context, conn *client.Conn) error {
-	if found, err := hasCascadingKeys(ctx, conn); err != nil || !found {
+	if found, err := mayHaveCascadingKeys(ctx, conn); err != nil || !found {
 		clear(s)
 		return err
 	}
