@@ -59,14 +59,19 @@ func New(log *slog.Logger) *Log { return &Log{log: log} }
 
 // Open returns a Log that appends JSON lines to a file with mode 0600, or New(log) if path is
 // empty. The file is rotated at 100 MB, and ten old files are kept. An entry that cannot be written
-// to the file goes to the process log.
+// to the file goes to the process log. Recent begins with the last entries of the files.
 func Open(path string, log *slog.Logger) (*Log, error) {
 	l := New(log)
-	if path != "" {
-		l.file = &lumberjack.Logger{Filename: path, MaxSize: fileMB, MaxBackups: oldFiles}
-		if _, err := l.file.Write(nil); err != nil {
-			return nil, fmt.Errorf("open audit log %s: %w", path, err)
-		}
+	if path == "" {
+		return l, nil
+	}
+	l.file = &lumberjack.Logger{Filename: path, MaxSize: fileMB, MaxBackups: oldFiles}
+	if _, err := l.file.Write(nil); err != nil {
+		return nil, fmt.Errorf("open audit log %s: %w", path, err)
+	}
+	var err error
+	if l.recent, err = readRecent(path); err != nil {
+		log.Warn("cannot read the audit log, so only new entries will be listed", "error", err)
 	}
 	return l, nil
 }
@@ -97,7 +102,7 @@ func (l *Log) Record(e Entry) {
 		"result", string(e.Result), "detail", e.Detail)
 }
 
-// Recent returns up to 1,000 entries of this process, newest first.
+// Recent returns up to 1,000 entries, newest first.
 func (l *Log) Recent() []Entry {
 	if l == nil {
 		return nil

@@ -7,6 +7,9 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/google/go-cmp/cmp"
+	"gopkg.in/natefinch/lumberjack.v2"
 )
 
 func TestLog(t *testing.T) {
@@ -31,4 +34,42 @@ func TestLog(t *testing.T) {
 	if _, err := Open(filepath.Join(path, "below"), slog.Default()); err == nil {
 		t.Error("an unwritable path was accepted")
 	}
+}
+
+func TestEntriesOutliveARestart(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "audit.log")
+	var l *Log
+	restart := func() {
+		t.Helper()
+		before := l.Recent()
+		if err := l.Close(); err != nil {
+			t.Fatal(err)
+		}
+		var err error
+		if l, err = Open(path, slog.Default()); err != nil {
+			t.Fatal(err)
+		}
+		if diff := cmp.Diff(before, l.Recent()); diff != "" {
+			t.Fatalf("the restart has changed the entries:\n%.1000s", diff)
+		}
+	}
+	record := func(n int) {
+		for i := range n {
+			l.Record(Entry{Actor: "ann", Action: "GRANT", Object: fmt.Sprint(i, " of ", n), Result: OK})
+		}
+	}
+	restart()
+	defer func() { l.Close() }()
+	record(2)
+	restart()
+	record(maxRecent + 1)
+	restart()
+	if err := l.file.(*lumberjack.Logger).Rotate(); err != nil {
+		t.Fatal(err)
+	}
+	record(3)
+	if _, err := l.file.Write([]byte(`{"time":"20`)); err != nil {
+		t.Fatal(err)
+	}
+	restart()
 }
